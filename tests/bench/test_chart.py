@@ -15,7 +15,7 @@ def figures(value: float = 1000.0) -> dict[str, Figure]:
     return {name: summarize(name, "", [value * 0.9, value, value * 1.1]) for name in NAMES}
 
 
-def test_the_chart_is_well_formed_and_says_what_was_measured() -> None:
+def test_benchmark_chart_is_well_formed_and_has_all_captions() -> None:
     chart = draw(figures(), "on <this> machine")
     texts = [element.text for element in ElementTree.fromstring(chart).iter() if element.tag.endswith("text")]
     assert "on <this> machine" in texts
@@ -23,14 +23,14 @@ def test_the_chart_is_well_formed_and_says_what_was_measured() -> None:
 
 
 @pytest.mark.parametrize("missing", [PACKETS[0][1], REQUESTS[-1][1], CONNECTIONS[0][1][0]])
-def test_a_figure_that_is_missing_is_named(missing: str) -> None:
+def test_benchmark_chart_error_names_missing_result(missing: str) -> None:
     known = figures()
     del known[missing]
     with pytest.raises(KeyError, match=re.escape(missing)):
         draw(known, "")
 
 
-def test_a_bar_is_as_long_as_its_value_and_the_longest_fits() -> None:
+def test_benchmark_chart_bars_are_drawn_to_scale_and_fit_panel() -> None:
     rows = [("half", "half", "#000"), ("whole", "whole", "#000")]
     known = {"half": summarize("half", "", [50]), "whole": summarize("whole", "", [90, 100, 500])}
     drawn = bars(0, "title", rows, known)
@@ -42,7 +42,7 @@ def test_a_bar_is_as_long_as_its_value_and_the_longest_fits() -> None:
 
 
 @pytest.mark.parametrize("value", [150.0, 1000.0, 999_999.0])
-def test_nothing_is_drawn_outside_of_the_chart(value: float) -> None:
+def test_benchmark_chart_draws_nothing_outside_its_bounds(value: float) -> None:
     for name in ("x", "x1", "x2", "cx"):
         for found in re.findall(rf' {name}="(-?[\d.]+)"', draw(figures(value), "")):
             assert 0 <= float(found) <= WIDTH

@@ -14,26 +14,26 @@ from bench.compare import SCRIPTS, quotients, run_benchmark
 from bench.report import report
 
 
-def test_each_round_gives_one_quotient() -> None:
+def test_benchmark_comparison_computes_one_ratio_per_round() -> None:
     (figure,) = quotients([{"a.ms": 2.0}, {"a.ms": 3.0}, {"a.ms": 1.0}], [{"a.ms": 1.0}] * 3)
     assert (figure.name, figure.value, figure.low, figure.high, figure.n) == ("a.ms.former_ratio", 2.0, 1.0, 3.0, 3)
 
 
-def test_a_figure_of_one_side_only_has_no_quotient() -> None:
+def test_benchmark_comparison_omits_ratio_if_one_source_tree_lacks_result() -> None:
     assert quotients([{"new": 1.0}], [{"old": 1.0}]) == []
     assert quotients([{"a": 1.0}], [{"a": 0.0}]) == []
 
 
-def test_a_round_that_was_cut_after_one_side_is_left_out() -> None:
+def test_incomplete_benchmark_round_is_excluded_from_comparison() -> None:
     assert [figure.n for figure in quotients([{"a": 1.0}, {"a": 1.0}], [{"a": 1.0}])] == [1]
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
-def test_every_script_leaves_figures(name: str) -> None:
+def test_every_benchmark_script_defines_its_results_variable(name: str) -> None:
     assert "figures" in compile(SCRIPTS[name], name, "exec").co_names
 
 
-def test_a_benchmark_runs_in_the_tree_that_it_belongs_to(tmp_path: Path) -> None:
+def test_benchmark_runs_in_its_own_source_tree(tmp_path: Path) -> None:
     (tmp_path / "bench").mkdir()
     (tmp_path / "bench/__init__.py").touch()
     figure = '{"name":"%s","value":7,"unit":"","low":7,"high":7,"n":1}'
@@ -42,7 +42,7 @@ def test_a_benchmark_runs_in_the_tree_that_it_belongs_to(tmp_path: Path) -> None
     assert run_benchmark(tmp_path, "figures = 'here'") == {"here": 7}
 
 
-def test_an_interrupted_benchmark_still_ends_what_it_began(tmp_path: Path) -> None:
+def test_interrupted_benchmark_still_cleans_up(tmp_path: Path) -> None:
     """Only this process hears of the interruption, as from `timeout`."""
     begun, ended = tmp_path / "begun", tmp_path / "ended"
     script = f"""
@@ -69,7 +69,7 @@ finally:
     assert ended.exists()
 
 
-def test_an_unknown_benchmark_is_refused_by_name(
+def test_unknown_benchmark_error_lists_valid_names(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(sys, "argv", ["compare", "HEAD", "speed"])
@@ -79,6 +79,6 @@ def test_an_unknown_benchmark_is_refused_by_name(
     assert "no benchmark 'speed'; there are programs, endpoint, resolution, policy" in capsys.readouterr().err
 
 
-def test_a_comparison_that_was_cut_at_once_prints_nothing(capsys: pytest.CaptureFixture[str]) -> None:
+def test_benchmark_comparison_without_complete_round_prints_nothing(capsys: pytest.CaptureFixture[str]) -> None:
     report(quotients([{"a": 1.0}], []), as_json=False)
     assert capsys.readouterr().out == ""

@@ -10,20 +10,20 @@ from bench.report import summarize
 TIME = summarize("a.ms", "ms", [0.256, 1234, 20_000])
 
 
-def test_the_generated_files_are_current():
+def test_generated_performance_pages_are_up_to_date():
     stale = [path.name for path, text in render().items() if path.read_text() != text]
     assert stale == [], "run python -m bench.performance.pages"
 
 
-def test_a_figure_is_rounded_and_shown_with_its_unit_and_range():
+def test_benchmark_result_is_shown_rounded_with_unit_and_range():
     assert fill("{b:a.ms}; {b:a.ms range}", {"b": {"a.ms": TIME}}) == "1,230 ms; 1,230 ms (0.26 to 20,000)"
 
 
-def test_a_computed_figure_is_marked():
+def test_performance_page_labels_extrapolated_results():
     assert fill("{b:a.ms}", {"b": {"a.ms": replace(TIME, note="COMPUTED: x")}}) == "1,230 ms, *extrapolated*"
 
 
-def test_a_missing_figure_is_named():
+def test_performance_page_rendering_error_names_missing_result():
     with pytest.raises(LookupError, match=r"bench\.b have no figure 'a\.ms'"):
         fill("{b:a.ms}", {})
 

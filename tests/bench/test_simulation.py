@@ -13,7 +13,7 @@ def outcome(failure: str = "") -> Outcome:
     return Outcome(failure, trace, 3600.0, 10, 10)
 
 
-def test_a_failing_seed_is_told_with_the_acts_that_it_needs(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failing_simulation_seed_is_reported_with_minimized_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     def simulate(_seed: int, history: list[Act], **_: float) -> Outcome:
         return outcome("w1 is cut" if any(act.name == "kill" for act in history) else "")
 
@@ -24,7 +24,7 @@ def test_a_failing_seed_is_told_with_the_acts_that_it_needs(monkeypatch: pytest.
     assert "node1: is gone" in told
 
 
-def test_a_seed_is_replayed_with_its_history_and_trace(capsys: pytest.CaptureFixture[str]) -> None:
+def test_simulation_seed_replay_shows_history_and_trace(capsys: pytest.CaptureFixture[str]) -> None:
     assert simulation.replay(3, 0.05) == 0
     printed = capsys.readouterr().out
     assert "pod node" in printed
@@ -32,6 +32,6 @@ def test_a_seed_is_replayed_with_its_history_and_trace(capsys: pytest.CaptureFix
     assert printed.endswith("all held\n")
 
 
-def test_no_seed_is_begun_when_the_time_is_up() -> None:
+def test_simulation_starts_no_new_run_after_time_limit() -> None:
     figures = {figure.name: figure.value for figure in simulation.measure(range(5), 1.0, limit_seconds=0.0)}
     assert (figures["simulation.seeds"], figures["simulation.failures"]) == (0, 0)

@@ -39,27 +39,25 @@ def works(generator: Generator, way: Way) -> None:
     assert generator.run("stream", way, SECONDS).count > 1_000_000
 
 
-def test_traffic_passes_plain_routing(generator: Generator, layout: Layout) -> None:
+def test_benchmark_traffic_passes_over_plain_kernel_routing(generator: Generator, layout: Layout) -> None:
     with plain_routing(layout, "plain") as (_, way):
         works(generator, way)
 
 
-def test_traffic_passes_plain_vxlan(generator: Generator, layout: Layout) -> None:
+def test_benchmark_traffic_passes_over_plain_vxlan(generator: Generator, layout: Layout) -> None:
     with plain_vxlan(layout) as way:
         works(generator, way)
 
 
 @pytest.mark.parametrize("order", Order)
-def test_nftables_passes_the_port_that_traffic_uses_and_no_other(
-    generator: Generator, layout: Layout, order: Order
-) -> None:
+def test_nftables_baseline_allows_only_benchmark_port(generator: Generator, layout: Layout, order: Order) -> None:
     with nftables(layout, 10, order) as way:
         assert generator.run("crr", way, SECONDS).count > 100
         with pytest.raises(TrafficFailed):
             generator.run("crr", Way(way.client, way.server, way.address, PORT + 1), SECONDS)
 
 
-def test_the_rule_in_the_middle_is_the_one_for_traffic() -> None:
+def test_nftables_baseline_puts_benchmark_port_rule_in_middle_of_chain() -> None:
     for count in (10, 1000, 10000):
         assert len(set(ports(count))) == count
         assert list(ports(count)).index(PORT) == count // 2

@@ -58,7 +58,7 @@ async def make_revisions(address: str, count: int) -> None:
 
 
 @pytest.mark.chaos
-async def test_a_watch_sees_every_acknowledged_put_once_and_in_order_through_two_kills(tmp_path: Path) -> None:
+async def test_etcd_watch_delivers_each_put_once_in_order_across_etcd_kills(tmp_path: Path) -> None:
     with start_etcd(tmp_path) as server:
         async with connect_kvstore(EtcdConfig(endpoints=(server.address,), timeout_seconds=1)) as etcd:
             watching = asyncio.create_task(collect_until_end(etcd, 1))
@@ -81,7 +81,7 @@ async def test_a_watch_sees_every_acknowledged_put_once_and_in_order_through_two
 
 
 @pytest.mark.chaos
-async def test_a_watch_that_breaks_while_it_catches_up_resumes_at_its_last_event(tmp_path: Path) -> None:
+async def test_etcd_watch_interrupted_during_catch_up_resumes_at_last_event(tmp_path: Path) -> None:
     """6,000 revisions of one key reach a catching-up watch in parts of 1,000, the newest revision
     in each header.
     """
@@ -119,7 +119,7 @@ asyncio.run(lead())
 
 
 @pytest.mark.chaos
-async def test_a_killed_leader_is_succeeded_once_its_lease_has_ended(tmp_path: Path) -> None:
+async def test_new_leader_is_elected_after_killed_leaders_lease_expires(tmp_path: Path) -> None:
     with (
         start_etcd(tmp_path) as server,
         subprocess.Popen([sys.executable, "-c", LEAD, server.address], stdout=subprocess.PIPE) as first,

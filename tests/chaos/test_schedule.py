@@ -11,12 +11,12 @@ def rounds(seed: int, *kinds: Kind) -> list[tuple[Act, ...]]:
     return [plan_round(seed, number, kinds, SHAPE) for number in ROUNDS]
 
 
-def test_a_seed_gives_the_same_acts_again_and_another_gives_others() -> None:
+def test_chaos_schedule_is_determined_by_seed() -> None:
     assert rounds(7, *Kind) == rounds(7, *reversed(Kind))
     assert not {*rounds(7, *Kind)} & {*rounds(8, *Kind)}
 
 
-def test_every_kind_of_fault_comes_and_only_those_that_are_wanted() -> None:
+def test_chaos_schedule_contains_exactly_requested_fault_kinds() -> None:
     def seen(*kinds: Kind) -> set[Kind]:
         return {act.what.kind for acts in rounds(1, *kinds) for act in acts if isinstance(act.what, Fault)}
 
@@ -25,12 +25,12 @@ def test_every_kind_of_fault_comes_and_only_those_that_are_wanted() -> None:
     assert seen() == set()
 
 
-def test_with_each_the_rounds_take_the_kinds_in_turn() -> None:
+def test_chaos_schedule_can_cycle_through_one_fault_kind_per_round() -> None:
     acts = [act for number in range(len(Kind)) for act in plan_round(1, 1 + number, Kind, SHAPE, each=True)]
     assert [act.what.kind for act in acts if isinstance(act.what, Fault)] == sorted(Kind)
 
 
-def test_acts_come_in_order_and_leave_the_steady_group_alone() -> None:
+def test_chaos_schedule_is_time_ordered_and_never_changes_control_group_pods() -> None:
     for acts in rounds(3, *Kind):
         assert [act.at for act in acts] == sorted(act.at for act in acts)
         assert all(isinstance(act.what, Fault) or act.what.group != STEADY_GROUP for act in acts)

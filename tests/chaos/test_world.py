@@ -31,7 +31,7 @@ def outlook(world: World) -> tuple[bool, bool]:
     return found.may_pass, found.may_fail
 
 
-def test_a_rule_is_in_force_where_that_was_said_and_before_either_may_be(world: World) -> None:
+def test_chaos_model_accepts_old_or_new_rule_until_change_is_acknowledged(world: World) -> None:
     assert outlook(world) == ALLOWED
     world.rules[1].ask(Rule.FOES)
     assert outlook(world) == EITHER
@@ -41,7 +41,7 @@ def test_a_rule_is_in_force_where_that_was_said_and_before_either_may_be(world: 
     assert outlook(world) == DENIED
 
 
-def test_a_request_without_an_answer_may_be_carried_out_until_another_is_accepted(world: World) -> None:
+def test_chaos_model_treats_unacknowledged_policy_change_as_possibly_applied(world: World) -> None:
     rule = world.rules[1]
     rule.ask(Rule.FOES)
     assert rule.stored == {Rule.ALL, Rule.FOES}
@@ -51,7 +51,7 @@ def test_a_request_without_an_answer_may_be_carried_out_until_another_is_accepte
     assert outlook(world) == ALLOWED
 
 
-def test_a_packet_is_forbidden_during_a_change_if_both_rules_deny_it(world: World, client: Client) -> None:
+def test_chaos_model_forbids_packet_denied_by_both_old_and_new_rule(world: World, client: Client) -> None:
     client.role.enforce(Role.FOE)
     world.rules[1].enforce(Rule.FRIENDS)
     began = world.now(client)
@@ -62,20 +62,20 @@ def test_a_packet_is_forbidden_during_a_change_if_both_rules_deny_it(world: Worl
     assert world.outlook(client, began) == EITHER, "it was allowed for a moment"
 
 
-def test_a_new_foe_is_denied_before_the_denying_node_knows_it(world: World, client: Client) -> None:
+def test_chaos_model_expects_denied_client_blocked_before_its_identity_propagates(world: World, client: Client) -> None:
     world.rules[1].enforce(Rule.ALL_BUT_FOES)
     client.role.enforce(Role.FOE, Role.UNKNOWN)
     assert outlook(world) == DENIED
 
 
-def test_a_restore_brings_back_only_the_backups_rule_and_changes_no_watched_rule() -> None:
+def test_chaos_model_etcd_restore_reverts_only_to_rule_in_backup() -> None:
     world = World(dict.fromkeys((STEADY_GROUP, 1), cast(Pod, Server())), ())
     world.rules[1].enforce(Rule.FRIENDS)
     world.restore({1: {Rule.FOES}})
     assert [each.in_force for each in world.rules.values()] == [{Rule.FRIENDS}, {Rule.FRIENDS, Rule.FOES}]
 
 
-def test_an_identity_that_is_not_known_everywhere_may_be_denied_and_never_gains(world: World, client: Client) -> None:
+def test_chaos_model_grants_no_extra_access_while_identity_propagates(world: World, client: Client) -> None:
     world.rules[1].enforce(Rule.FRIENDS)
     client.role.enforce(Role.FRIEND, Role.UNKNOWN)
     assert outlook(world) == EITHER
@@ -83,7 +83,7 @@ def test_an_identity_that_is_not_known_everywhere_may_be_denied_and_never_gains(
     assert outlook(world) == DENIED
 
 
-def test_parted_nodes_excuse_a_failure_until_they_hear_each_other_and_no_leak(world: World) -> None:
+def test_chaos_model_tolerates_packet_loss_but_no_policy_bypass_in_partition(world: World) -> None:
     world.part("node2", "node1")
     assert outlook(world) == EITHER
     world.rejoin("node1", "node2")
@@ -95,7 +95,7 @@ def test_parted_nodes_excuse_a_failure_until_they_hear_each_other_and_no_leak(wo
     assert outlook(world) == DENIED
 
 
-def test_a_removed_node_may_miss_a_change_but_keeps_its_rule(world: World) -> None:
+def test_chaos_model_lets_removed_node_keep_its_old_policy(world: World) -> None:
     world.acknowledge(1, Rule.FOES)
     world.remove("node1")
     assert outlook(world) == DENIED

@@ -112,7 +112,7 @@ async def changes_come_into_force(policies: Policies) -> None:
 @pytest.mark.parametrize(
     "absent", [*((name,) for name in ALL), ALL], ids=lambda names: names[0] if len(names) == 1 else "all together"
 )
-async def test_what_hangs_for_longer_than_every_timer_changes_nothing_and_its_return_neither(
+async def test_process_frozen_past_all_timeouts_changes_no_cluster_state(
     cluster: LocalCluster, policies: Policies, absent: tuple[str, ...]
 ) -> None:
     async with unchanged(cluster, policies):
@@ -127,7 +127,7 @@ async def test_what_hangs_for_longer_than_every_timer_changes_nothing_and_its_re
 
 
 @pytest.mark.parametrize("absent", [("nats",), ("service/ipam-1",), ALL], ids=["nats", "ipam", "all together"])
-async def test_what_is_dead_for_longer_than_every_timer_changes_nothing_and_its_return_neither(
+async def test_process_dead_past_all_timeouts_changes_no_cluster_state(
     cluster: LocalCluster, policies: Policies, absent: tuple[str, ...]
 ) -> None:
     async with unchanged(cluster, policies):
@@ -145,7 +145,7 @@ def is_stale(policies: Policies) -> bool:
     return "stale" in policies.cilia("node", "list").stdout
 
 
-async def test_an_agent_that_hangs_is_said_to_be_stale_and_late_and_its_pods_are_reached(
+async def test_hung_agent_is_reported_stale_and_its_pods_stay_reachable(
     cluster: LocalCluster, policies: Policies
 ) -> None:
     async with unchanged(cluster, policies):
@@ -158,7 +158,7 @@ async def test_an_agent_that_hangs_is_said_to_be_stale_and_late_and_its_pods_are
         await wait_while(lambda: asyncio.to_thread(is_stale, policies), seconds=60)
 
 
-async def test_a_change_that_a_stale_node_does_not_have_is_not_said_to_be_in_force(
+async def test_policy_change_missing_on_stale_node_is_not_reported_as_enforced(
     cluster: LocalCluster, policies: Policies
 ) -> None:
     cluster.pod("node1", "shop", "web", {"app": "web"})
@@ -172,9 +172,7 @@ async def test_a_change_that_a_stale_node_does_not_have_is_not_said_to_be_in_for
 
 
 @pytest.mark.parametrize("by_hand", [True, False], ids=["deleted by hand", "declared dead"])
-async def test_a_node_that_was_removed_is_gone_everywhere_and_comes_back_with_all_its_pods(
-    cluster: LocalCluster, by_hand: bool
-) -> None:
+async def test_node_removed_from_cluster_rejoins_with_all_its_pods(cluster: LocalCluster, by_hand: bool) -> None:
     policies = Policies(cluster)
     web = cluster.pod("node1", "shop", "web", {"app": "web"})
     client = cluster.pod("node2", "shop", "client", {"app": "client"})

@@ -51,7 +51,7 @@ def ask(cluster: LocalCluster, *words: str) -> tuple[int, str]:
     return answer.returncode, answer.stdout + answer.stderr
 
 
-async def test_a_pod_of_a_pool_that_its_namespace_chose_is_reached_from_another_node(cluster: LocalCluster) -> None:
+async def test_pod_from_namespace_selected_ip_pool_is_reachable_across_nodes(cluster: LocalCluster) -> None:
     chosen = {"cilia.io/pool": "blue"}
     web = cluster.pod("node1", "team", "web", {"app": "web"}, namespace_labels=chosen)
     plain = cluster.pod("node1", "shop", "web", {"app": "web"})
@@ -65,7 +65,7 @@ async def test_a_pod_of_a_pool_that_its_namespace_chose_is_reached_from_another_
         cluster.pod("node1", "team", "odd", {"cilia.io/pool": "red"})
 
 
-async def test_pods_of_a_pool_that_grew_are_pods_like_others(cluster: LocalCluster) -> None:
+async def test_pods_in_cidr_added_to_ip_pool_have_connectivity(cluster: LocalCluster) -> None:
     chosen = {"cilia.io/pool": "tiny"}
     first = cluster.pod("node1", "grown", "first", {"app": "web"}, namespace_labels=chosen)
     web = cluster.pod("node2", "grown", "web", {"app": "web"}, namespace_labels=chosen)
@@ -80,7 +80,7 @@ async def test_pods_of_a_pool_that_grew_are_pods_like_others(cluster: LocalClust
     assert re.search(r"^tiny +10\.246\.0\.0/28,10\.247\.0\.0/24 +2/17 ", shown, re.M), shown
 
 
-def test_a_pod_keeps_an_address_that_it_asks_for_over_its_successors(cluster: LocalCluster) -> None:
+def test_requested_fixed_ip_is_reusable_by_replacement_pod(cluster: LocalCluster) -> None:
     first = cluster.pod("node1", "shop", "db", {"app": "db"}, addresses=(CHOSEN,))
     assert first.ipv4 == CHOSEN
     for reason, node, address in (
@@ -100,7 +100,7 @@ def blocks_of(cluster: LocalCluster, node: str) -> set[str]:
     return next(set(row["pod_cidrs"]) for row in rows if row["name"] == node)
 
 
-def test_an_agent_that_starts_without_the_bus_keeps_addresses_of_all_pools(cluster: LocalCluster) -> None:
+def test_agent_started_without_nats_keeps_addresses_of_all_ip_pools(cluster: LocalCluster) -> None:
     """See cilium/cilium#26668 and #46678: what wasn't read yet was given back."""
 
     def pods(name: str) -> list[str]:
@@ -131,7 +131,7 @@ def listed(cluster: LocalCluster, node: str) -> set[str]:
     return {endpoint.ipv4 for endpoint in answer.endpoints}
 
 
-def test_a_drained_node_takes_no_pods_until_it_may_again(cluster: LocalCluster) -> None:
+def test_drained_node_rejects_new_pods_until_undrained(cluster: LocalCluster) -> None:
     code, said = ask(cluster, "node", "drain", "node2")
     assert (code, "accepts no new pods" in said) == (0, True), said
     with pytest.raises(Refused, match="cilia node undrain node2"):
@@ -141,13 +141,13 @@ def test_a_drained_node_takes_no_pods_until_it_may_again(cluster: LocalCluster) 
     cluster.pod("node2", "shop", "late", {"app": "web"})
 
 
-def test_pools_are_shown_and_all_addresses_are_right(cluster: LocalCluster) -> None:
+def test_cli_lists_ip_pools_and_finds_no_ipam_inconsistency(cluster: LocalCluster) -> None:
     code, shown = ask(cluster, "ipam", "show")
     assert (code, BLUE in shown, RESERVED in shown) == (0, True, True), shown
     assert ask(cluster, "ipam", "check")[0] == 0
 
 
-def test_the_status_names_every_certificate_that_ends_soon(cluster: LocalCluster) -> None:
+def test_cilia_status_lists_every_certificate_expiring_soon(cluster: LocalCluster) -> None:
     everybody = {
         "ipam",
         "identity",

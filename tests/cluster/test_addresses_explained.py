@@ -56,7 +56,7 @@ def explained(policies: Policies, source: str, destination: str) -> bool:
 
 
 @pytest.mark.parametrize("policy", [BLOCK, NODES, NO_HOST, WORLD_ONLY], ids=["block", "nodes", "no host", "world"])
-async def test_what_is_said_of_an_address_is_what_packets_to_it_meet(
+async def test_policy_explanation_by_ip_matches_real_packets(
     cluster: LocalCluster, policies: Policies, policy: str
 ) -> None:
     client = cluster.pod("node1", "shop", "client", {"app": "client"})

@@ -61,7 +61,9 @@ def count(cluster: LocalCluster, name: str) -> int:
     return int(next(each.value for each in samples if each.labels in ({}, {"table": "resolved"})))
 
 
-async def test_both_ends_of_a_flow_change_by_one_hand_over(cluster: LocalCluster, policies: Policies) -> None:
+async def test_client_and_server_policies_on_one_node_update_in_one_batch(
+    cluster: LocalCluster, policies: Policies
+) -> None:
     cluster.pod("node1", "shop", "client", {"app": "client"})
     cluster.pod("node1", "shop", "web", {"app": "web"})
     policies.apply(BOTH % {"port": 79})
@@ -75,9 +77,7 @@ async def test_both_ends_of_a_flow_change_by_one_hand_over(cluster: LocalCluster
     assert count(cluster, "table_assembly_timeouts") == ungathered
 
 
-async def test_a_flow_sees_one_set_of_policies_or_the_other_while_they_are_swapped(
-    cluster: LocalCluster, policies: Policies
-) -> None:
+async def test_replacing_multiple_policies_is_atomic_for_live_flows(cluster: LocalCluster, policies: Policies) -> None:
     client = cluster.pod("node1", "shop", "client", {"app": "client"})
     web = cluster.pod("node1", "shop", "web", {"app": "web"})
     policies.apply(NARROW_WEB)

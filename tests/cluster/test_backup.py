@@ -21,7 +21,7 @@ ALTERS_CLUSTER = True
 CLUSTER_CONFIG = Configuration(nodes=1, secure=True)
 
 
-def test_a_secured_cluster_is_backed_up_and_restored(cluster: LocalCluster, policies: Policies, tmp_path: Path) -> None:
+def test_backup_and_restore_work_on_cluster_with_tls(cluster: LocalCluster, policies: Policies, tmp_path: Path) -> None:
     backup = tmp_path / "backup.db"
     policies.apply(OTHER % (1, 8001))
     (tmp_path / "token").write_text("open-sesame!")
@@ -38,7 +38,7 @@ def test_a_secured_cluster_is_backed_up_and_restored(cluster: LocalCluster, poli
     assert list(data_directory(cluster).parent.glob("etcd.2*/member")), "what was is kept"
 
 
-def test_nothing_is_lost_by_a_restore_that_cant_be(cluster: LocalCluster, policies: Policies, tmp_path: Path) -> None:
+def test_failed_etcd_restore_loses_no_data(cluster: LocalCluster, policies: Policies, tmp_path: Path) -> None:
     backup, data = tmp_path / "backup.db", data_directory(cluster)
     save_snapshot(cluster, backup)
     running = policies.cilia("restore", str(backup), "--data-dir", str(data))

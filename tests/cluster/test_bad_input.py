@@ -167,7 +167,7 @@ def unchanged(shared: LocalCluster) -> Iterator[None]:
 
 
 @pytest.mark.parametrize("name", POLICIES)
-def test_a_bad_policy_is_refused_whole(shared: LocalCluster, unchanged: None, name: str) -> None:
+def test_invalid_policy_is_rejected_entirely(shared: LocalCluster, unchanged: None, name: str) -> None:
     text, expected = POLICIES[name]
     run = Policies(shared).cilia("policy", "apply", "-f", "-", text=text)
     assert run.returncode == 2, run
@@ -176,7 +176,7 @@ def test_a_bad_policy_is_refused_whole(shared: LocalCluster, unchanged: None, na
 
 
 @pytest.mark.parametrize("name", COMMANDS)
-def test_a_bad_command_says_what_is_wrong(shared: LocalCluster, unchanged: None, name: str) -> None:
+def test_invalid_command_prints_clear_error(shared: LocalCluster, unchanged: None, name: str) -> None:
     arguments, code, expected = COMMANDS[name]
     run = Policies(shared).cilia(*arguments)
     assert (run.returncode, run.stdout) == (code, ""), run
@@ -185,7 +185,7 @@ def test_a_bad_command_says_what_is_wrong(shared: LocalCluster, unchanged: None,
 
 
 @pytest.mark.parametrize("name", SETTINGS)
-def test_a_bad_setting_stops_the_process_at_once(name: str) -> None:
+def test_invalid_setting_makes_component_exit_at_startup(name: str) -> None:
     service, arguments, code, expected = SETTINGS[name]
     run = start(service, *arguments)
     assert run.returncode == code, run
@@ -195,7 +195,7 @@ def test_a_bad_setting_stops_the_process_at_once(name: str) -> None:
 
 @pytest.mark.parametrize("service", ["ipam", "identity", "policy"])
 @pytest.mark.parametrize("missing", ["etcd", "nats"])
-def test_a_missing_server_is_named(tmp_path: Path, service: str, missing: str) -> None:
+def test_connection_error_names_the_unreachable_server(tmp_path: Path, service: str, missing: str) -> None:
     address = f"127.0.0.1:{free_port()}"
     from laboratory.programs.servers import start_nats
 
@@ -225,7 +225,7 @@ def refusal(cluster: LocalCluster, call: str, arguments: Message, reply: type) -
     return str(refused.value)
 
 
-def test_the_agents_own_api_names_what_is_wrong(shared: LocalCluster, unchanged: None) -> None:
+def test_agent_api_error_messages_include_the_invalid_value(shared: LocalCluster, unchanged: None) -> None:
     assert "4711" in refusal(shared, "endpoint-get", EndpointReference(id=4711), LocalEndpoint)  # type: ignore[arg-type]
     assert "atlas" in refusal(shared, "map-get", MapQuery("atlas"), MapContents)
     assert "fly" in refusal(shared, "fly", MapQuery("x"), MapContents)
@@ -244,7 +244,7 @@ def test_the_agents_own_api_names_what_is_wrong(shared: LocalCluster, unchanged:
         ("timeout_seconds", {"timeout_seconds": 0}),
     ],
 )
-def test_an_impossible_endpoint_is_refused_by_field(
+def test_invalid_endpoint_request_error_names_field(
     shared: LocalCluster, unchanged: None, field: str, change: dict[str, object]
 ) -> None:
     fields = {"namespace": "shop", "name": "x", "netns": "/proc/self/ns/net"} | change
@@ -252,7 +252,7 @@ def test_an_impossible_endpoint_is_refused_by_field(
     assert f"(field {field}:" in said
 
 
-def test_a_pod_that_has_the_device_already_is_left_alone(shared: LocalCluster) -> None:
+def test_endpoint_create_leaves_existing_pod_interface_untouched(shared: LocalCluster) -> None:
     name = f"{Layout(shared.state.name).namespace_prefix}has-eth0"
     create_namespace(name)
     try:
@@ -265,7 +265,7 @@ def test_a_pod_that_has_the_device_already_is_left_alone(shared: LocalCluster) -
         delete_namespace(name)
 
 
-def test_a_name_that_is_taken_is_refused_and_the_first_stays(shared: LocalCluster) -> None:
+def test_duplicate_endpoint_name_is_rejected_and_original_is_kept(shared: LocalCluster) -> None:
     pod = shared.pod("node1", "shop", "taken", {})
     other = f"{Layout(shared.state.name).namespace_prefix}other"
     create_namespace(other)
@@ -280,13 +280,13 @@ def test_a_name_that_is_taken_is_refused_and_the_first_stays(shared: LocalCluste
         pod.delete()
 
 
-async def test_a_cluster_of_a_name_in_use_is_refused_and_the_first_stays(shared: LocalCluster) -> None:
+async def test_duplicate_cluster_name_is_rejected_and_original_is_kept(shared: LocalCluster) -> None:
     run = Policies(shared).cilia("cluster", "up", "--name", shared.state.name)
     assert run.returncode == 1
     assert shared.state.name in run.stderr
     await wait_while(lambda: {name: problem for name, problem in shared.problems().items() if problem})
 
 
-def test_there_are_enough_cases() -> None:
+def test_bad_input_suite_has_at_least_60_cases() -> None:
     assert len(POLICIES) + len(COMMANDS) + len(SETTINGS) >= 60
     assert os.geteuid() == 0

@@ -37,7 +37,7 @@ def policy(ports: int) -> str:
     return json.dumps({"apiVersion": "cilium.io/v2", "kind": "CiliumNetworkPolicy", "metadata": meta, "spec": spec})
 
 
-async def test_a_dry_run_tells_what_it_would_cost(cluster: LocalCluster, policies: Policies) -> None:
+async def test_dry_run_reports_policy_map_usage(cluster: LocalCluster, policies: Policies) -> None:
     cluster.pod("node1", "shop", "web", {"role": "server"})
     cluster.pod("node1", "shop", "client", {"app": "client"})
     run = policies.cilia("policy", "apply", "-f", "-", "--dry-run", text=policy(50))
@@ -45,7 +45,7 @@ async def test_a_dry_run_tells_what_it_would_cost(cluster: LocalCluster, policie
     assert f"node1: 55 entries, 57 during the update, of {ENTRIES} (19.0 %)" in run.stderr
 
 
-async def test_what_does_not_fit_is_refused_by_name_and_nothing_changes(
+async def test_policy_exceeding_map_capacity_is_rejected_without_effect(
     cluster: LocalCluster, policies: Policies
 ) -> None:
     for number in range(3):

@@ -47,14 +47,14 @@ def is_clean(policies: Policies) -> bool:
     return endpoints.strip() == "[]" and "cilia-test-" not in "".join(listed)
 
 
-def test_all_ways_of_a_healthy_cluster_are_as_they_should_be(policies: Policies) -> None:
+def test_connectivity_check_passes_on_healthy_cluster(policies: Policies) -> None:
     run = policies.cilia("connectivity", "test", *WORLD)
     assert run.returncode == 0, run.stdout + run.stderr
     assert "after a change of policy: " in run.stdout
     assert is_clean(policies)
 
 
-def test_a_failure_names_the_way_the_policy_and_the_command_that_explains_it(policies: Policies) -> None:
+def test_connectivity_failure_shows_path_policy_and_explain_command(policies: Policies) -> None:
     policies.apply(CLOSED)
     run = policies.cilia("connectivity", "test", "--node", "node1")
     assert run.returncode == 1
@@ -88,7 +88,7 @@ def to_servers(change: Callable[[Way], Way]) -> Callable[[Check], None]:
     return alter
 
 
-def test_a_policy_that_is_off_fails(cluster: LocalCluster) -> None:
+def test_connectivity_check_fails_when_enforcement_is_off(cluster: LocalCluster) -> None:
     first, second, _ = check(cluster, steps=(STEPS[0], replace(STEPS[1], policy=""), STEPS[2])).values()
     assert not first
     assert {result.problem for result in second} == {"should be denied, but passes"}
@@ -99,13 +99,17 @@ def test_a_policy_that_is_off_fails(cluster: LocalCluster) -> None:
     [lambda way: replace(way, port=81), lambda way: replace(way, address="10.244.255.250")],
     ids=["server stopped", "wrong address"],
 )
-def test_silence_for_another_reason_passes_for_no_denial(cluster: LocalCluster, change: Callable[[Way], Way]) -> None:
+def test_connectivity_check_does_not_count_unrelated_loss_as_denial(
+    cluster: LocalCluster, change: Callable[[Way], Way]
+) -> None:
     first, second, _ = check(cluster, to_servers(change)).values()
     assert len(first) == len(second) > 0
     assert all(result.problem.startswith("should pass") for result in first)
 
 
-def test_a_policy_that_comes_late_fails(cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_connectivity_check_fails_when_policy_is_enforced_late(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(running, "REALISATION_SECONDS", 1.0)
 
     enforce = Check._enforce
@@ -123,7 +127,9 @@ def test_a_policy_that_comes_late_fails(cluster: LocalCluster, monkeypatch: pyte
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_an_interrupted_test_leaves_nothing(cluster: LocalCluster, policies: Policies, number: signal.Signals) -> None:
+def test_interrupted_connectivity_check_cleans_up(
+    cluster: LocalCluster, policies: Policies, number: signal.Signals
+) -> None:
     command = ["env", "--default-signal=INT", sys.executable]  # a job in the background ignores it
     command += ["-m", "cilia.commands.cli", "--cluster", cluster.layout.name, "connectivity", "test"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
@@ -134,7 +140,7 @@ def test_an_interrupted_test_leaves_nothing(cluster: LocalCluster, policies: Pol
     assert is_clean(policies)
 
 
-def test_an_interruption_amid_the_cleaning_up_lets_that_finish(
+def test_connectivity_check_cleanup_finishes_despite_interrupt(
     cluster: LocalCluster, policies: Policies, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clean_up = running.clean_up

@@ -96,7 +96,7 @@ def on_node(cluster, program, *words):
 
 
 @pytest.mark.parametrize("node", ["node1", "node2"])
-async def test_a_server_pod_sees_the_client_pod_directly_and_behind_a_service(cluster, policies, client, node):
+async def test_tcp_dns_proxy_preserves_client_pod_ip_with_and_without_service(cluster, policies, client, node):
     server = cluster.pod(node, "shop", "dns", {"app": "dns"})
     listener, ports = server.listen(53), [{"port": 5353, "targetPort": 53}]
     Services(cluster).apply(service("dns", type="ClusterIP", selector={"app": "dns"}, ports=ports))
@@ -109,7 +109,7 @@ async def test_a_server_pod_sees_the_client_pod_directly_and_behind_a_service(cl
 
 
 @pytest.mark.parametrize("place", ["outside", "node1", "node2"])
-async def test_long_answers_of_a_host_allow_their_last_address(cluster, client, place):
+async def test_last_address_of_long_tcp_dns_answer_is_allowed_by_fqdn_rule(cluster, client, place):
     target = cluster.external_host()
     others = [str(ip_address(first) + index) for first in ("198.18.0.1", "2001:db8:53::1") for index in range(200)]
     with closing(cluster.external_host() if place == "outside" else cluster.host(place)) as host:
@@ -121,14 +121,14 @@ async def test_long_answers_of_a_host_allow_their_last_address(cluster, client, 
                 assert await reaches_tcp(client, learnt, 443, seconds=5)
 
 
-async def test_a_dead_server_closes_the_connection(client, server):
+async def test_dns_proxy_closes_connection_when_server_is_down(client, server):
     async with aclosing(Streams()) as streams:
         asking = await streams.connect(client.open_socket(socket.SOCK_STREAM), server.ipv4, 53)
         asking.send(A)
         assert await asking.receive(4) == b""
 
 
-async def test_an_open_connection_outlives_the_agent_and_follows_policy(cluster, policies, client, server):
+async def test_dns_tcp_connection_survives_agent_exit_and_obeys_policy_changes(cluster, policies, client, server):
     listener = server.listen(53)
     async with aclosing(Streams()) as streams:
         asking = await streams.connect(client.open_socket(socket.SOCK_STREAM), server.ipv4, 53)
@@ -143,7 +143,7 @@ async def test_an_open_connection_outlives_the_agent_and_follows_policy(cluster,
         assert (id_and_rcode(await asking.receive()), await serving.receive()) == ((1, Rcode.NXDOMAIN), DENIED)
 
 
-async def test_the_proxy_recovers_without_agent_and_bus(cluster, client, server):
+async def test_dns_proxy_recovers_while_agent_and_nats_are_down(cluster, client, server):
     listener = server.listen(53)
     await look_up(client, server.ipv4, listener)
     cluster.kill("agent/node1")
@@ -166,7 +166,7 @@ async def test_the_proxy_recovers_without_agent_and_bus(cluster, client, server)
         cluster.restart("agent/node1")
 
 
-async def test_status_shows_a_frozen_process_and_the_agent_replaces_a_dead_one(cluster, policies, client, server):
+async def test_dns_proxy_is_reported_when_frozen_and_restarted_when_dead(cluster, policies, client, server):
     os.kill(frozen := await wait_until(lambda: supervisor_of(cluster)), signal.SIGSTOP)
     try:
         await wait_until(lambda: "cilia-dns" in policies.cilia("status").stdout)
@@ -176,7 +176,7 @@ async def test_status_shows_a_frozen_process_and_the_agent_replaces_a_dead_one(c
     await look_up(client, server.ipv4, server.listen(53))
 
 
-async def test_the_process_follows_the_rules_ports_and_ends_after_the_last_rule(cluster, policies, client, server):
+async def test_dns_proxy_follows_ports_of_dns_rules_and_exits_when_none_remain(cluster, policies, client, server):
     await look_up(client, server.ipv4, server.listen(53))
     policies.apply(POLICY.replace('"53"', '"1053"'))
     await look_up(client, server.ipv4, server.listen(1053), port=1053)

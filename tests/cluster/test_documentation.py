@@ -35,7 +35,7 @@ def paste(*lines: str) -> str:
     return shown
 
 
-def test_the_first_policy_does_what_is_shown_and_serves_the_examples_of_integration(tmp_path: Path) -> None:
+def test_first_policy_and_integration_examples_work_as_documented(tmp_path: Path) -> None:
     typed, promised = blocks(GUIDE.partition("## A first policy")[2])[:2]
     *play, clean_up = typed.splitlines()
     issue, run = blocks(PAGE, "sh")[0].splitlines()
@@ -57,7 +57,7 @@ def test_the_first_policy_does_what_is_shown_and_serves_the_examples_of_integrat
     assert "created CiliumNetworkPolicy/shop/from-the-bus True\nspec.endpointSelectr" in shown
 
 
-def test_the_demo_tells_its_story_in_80_columns() -> None:
+def test_demo_output_is_complete_and_fits_80_columns() -> None:
     shown = paste("cd /; CILIA_NATS_URLS=nats://127.0.0.1:1 cilia demo")
     assert [line for line in shown.splitlines() if len(line) > 80] == []
     assert re.search(r"client +server +IPv4 +IPv6", shown)
@@ -66,7 +66,7 @@ def test_the_demo_tells_its_story_in_80_columns() -> None:
     assert re.search(r"pay.example.test +198.51.100.10 +shop/cart-1 .* yes", shown)
 
 
-def test_every_message_that_the_page_names_exists() -> None:
+def test_every_documented_message_type_exists() -> None:
     modules = [import_module(found.name) for found in iter_modules(contracts.__path__, "cilia.contracts.")]
     known = {name for module in modules for name in vars(module)}
     named = set(re.findall(r"`([A-Z][a-z]+[A-Z]?[A-Za-z]*)`", PAGE))

@@ -81,14 +81,14 @@ def all_ways(server: Machine) -> set[tuple[str, str]]:
     return set(product(("tcp", "udp", "icmp"), server.addresses))
 
 
-async def test_every_pair_talks_by_every_protocol_of_both_families(shared: LocalCluster, pods: list[Pod]) -> None:
+async def test_all_pod_pairs_connect_over_every_protocol_and_ip_family(shared: LocalCluster, pods: list[Pod]) -> None:
     assert all(pod.ipv4 and ":" in pod.ipv6 for pod in pods)
     async with connectivity.serving(pods):
         assert await connectivity.differences(pods, lambda _: True) == []
     await converge(shared)
 
 
-async def test_policy_allows_and_denies_alike_in_both_families(pods: list[Pod], policies: Policies) -> None:
+async def test_policy_verdicts_are_same_for_ipv4_and_ipv6(pods: list[Pod], policies: Policies) -> None:
     def expected(attempt: Attempt) -> bool:
         if "/web-" not in attempt.destination:
             return True
@@ -100,7 +100,7 @@ async def test_policy_allows_and_denies_alike_in_both_families(pods: list[Pod], 
 
 
 @pytest.mark.parametrize(("family", "kind"), [("IPv4", "8"), ("IPv6", "128"), ("IPv4", "EchoRequest")])
-async def test_a_rule_for_echoes_of_one_family_is_none_for_the_other(
+async def test_icmp_echo_rule_applies_only_to_its_ip_family(
     pods: list[Pod], policies: Policies, family: str, kind: str
 ) -> None:
     near, client, _, far = pods[:4]
@@ -110,7 +110,7 @@ async def test_a_rule_for_echoes_of_one_family_is_none_for_the_other(
         assert came == {server.ipv4 if family == "IPv4" else server.ipv6}
 
 
-async def test_hosts_and_their_pods_talk_by_both_families(
+async def test_hosts_and_pods_connect_over_ipv4_and_ipv6(
     shared: LocalCluster, pods: list[Pod], policies: Policies
 ) -> None:
     host, web, stranger = shared.host("node1"), pods[0], pods[2]
@@ -124,7 +124,7 @@ async def test_hosts_and_their_pods_talk_by_both_families(
 
 
 @pytest.mark.parametrize("families", [Families.IPV4, Families.IPV6])
-async def test_a_cluster_of_one_family_has_no_address_of_the_other(families: Families) -> None:
+async def test_single_stack_cluster_assigns_only_its_ip_family(families: Families) -> None:
     cluster = LocalCluster.up(f"{families.value}-{os.getpid()}", nodes=2, families=families)
     try:
         one, two = cluster.pod("node1", "shop", "one", {}), cluster.pod("node2", "shop", "two", {})

@@ -92,7 +92,9 @@ async def audited_flows(cluster: LocalCluster, count: int) -> AsyncIterator[list
         monitor.wait()
 
 
-async def test_the_mode_changes_at_run_time_and_flows_under_way_obey(cluster: LocalCluster, policies: Policies) -> None:
+async def test_policy_enforcement_mode_change_applies_to_established_flows(
+    cluster: LocalCluster, policies: Policies
+) -> None:
     web, client, stranger = make_pods(cluster)
     async with serving(web), steady_udp(client, web.ipv4, PORT) as tally:
         assert await reached(web, client, stranger) == [True, True]
@@ -111,7 +113,9 @@ async def test_the_mode_changes_at_run_time_and_flows_under_way_obey(cluster: Lo
         assert await reached(web, client, stranger) == [True, False]
 
 
-async def test_a_mode_has_a_history_and_can_be_rolled_back(cluster: LocalCluster, policies: Policies) -> None:
+async def test_policy_enforcement_mode_change_is_recorded_and_can_be_rolled_back(
+    cluster: LocalCluster, policies: Policies
+) -> None:
     web, client, _ = make_pods(cluster)
     async with serving(web):
         policies.apply(WEB % "")
@@ -131,7 +135,7 @@ async def test_a_mode_has_a_history_and_can_be_rolled_back(cluster: LocalCluster
         assert policies.cilia("policy", "mode").stdout == "mode default, audit off\n"
 
 
-async def test_what_the_cluster_would_drop_is_let_through_and_reported_while_it_is_audited(
+async def test_cluster_audit_mode_forwards_and_reports_denied_traffic(
     cluster: LocalCluster, policies: Policies
 ) -> None:
     web, client, stranger = make_pods(cluster)
@@ -150,7 +154,7 @@ async def test_what_the_cluster_would_drop_is_let_through_and_reported_while_it_
         assert await reached(web, client, stranger) == [True, False]
 
 
-async def test_an_audited_policy_is_reported_and_the_others_are_enforced(
+async def test_audit_mode_on_one_policy_leaves_other_policies_enforced(
     cluster: LocalCluster, policies: Policies
 ) -> None:
     web, client, stranger = make_pods(cluster)
@@ -170,7 +174,7 @@ async def test_an_audited_policy_is_reported_and_the_others_are_enforced(
         assert not await flows_again(tally)
 
 
-async def test_an_audited_endpoint_stays_so_over_a_restart_and_its_flows_end_with_the_audit(
+async def test_endpoint_audit_mode_persists_across_restart_until_disabled(
     cluster: LocalCluster, policies: Policies
 ) -> None:
     web, client, stranger = make_pods(cluster)
@@ -199,7 +203,7 @@ async def test_an_audited_endpoint_stays_so_over_a_restart_and_its_flows_end_wit
         ("{moode: always}", "spec.moode", "always"),
     ],
 )
-def test_a_mode_that_is_none_is_refused_by_field_and_value(
+def test_invalid_enforcement_mode_is_rejected(
     cluster: LocalCluster, policies: Policies, text: str, field: str, value: str
 ) -> None:
     document = f"{{apiVersion: cilia.io/v1, kind: CiliaEnforcement, metadata: {{name: cluster}}, spec: {text}}}"

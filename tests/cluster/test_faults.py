@@ -143,7 +143,7 @@ def faulty(cluster: LocalCluster) -> Iterator[LocalCluster]:
             cluster.restart(name)
 
 
-async def test_an_agent_killed_ten_times_loses_no_packet_and_leaks_none(
+async def test_repeated_agent_kills_drop_no_allowed_packet_and_pass_no_denied_packet(
     faulty: LocalCluster, policies: Policies
 ) -> None:
     async with watched_traffic(faulty, policies) as watched:
@@ -157,7 +157,7 @@ async def test_an_agent_killed_ten_times_loses_no_packet_and_leaks_none(
 
 
 @pytest.mark.parametrize("service", ["ipam", "identity", "policy"])
-async def test_a_killed_service_comes_back_and_nothing_is_lost(
+async def test_killed_control_plane_component_restarts_without_packet_loss(
     faulty: LocalCluster, policies: Policies, service: str
 ) -> None:
     async with watched_traffic(faulty, policies) as watched:
@@ -170,11 +170,11 @@ async def test_a_killed_service_comes_back_and_nothing_is_lost(
     assert_nothing_lost(watched)
 
 
-async def test_nats_killed_twice_during_changes(faulty: LocalCluster, policies: Policies) -> None:
+async def test_nats_kills_during_policy_changes_lose_no_traffic(faulty: LocalCluster, policies: Policies) -> None:
     await _kill_during_changes(faulty, policies, "nats")
 
 
-async def test_etcd_killed_twice_during_changes(faulty: LocalCluster, policies: Policies) -> None:
+async def test_etcd_kills_during_policy_changes_lose_no_traffic(faulty: LocalCluster, policies: Policies) -> None:
     await _kill_during_changes(faulty, policies, "etcd")
 
 

@@ -51,7 +51,9 @@ async def arrived(server: Pod, expected: set[bytes]) -> set[bytes]:
 CLUSTER_CONFIGS = in_both_modes(Configuration(nodes=3))
 
 
-async def test_the_first_packet_of_a_new_identity_reaches_every_node(cluster: LocalCluster, policies: Policies) -> None:
+async def test_first_packet_of_pod_with_new_identity_is_allowed_on_every_node(
+    cluster: LocalCluster, policies: Policies
+) -> None:
     servers = [cluster.pod(node, "shop", f"server-{node}", {"app": "server"}) for node in ("node1", "node2", "node3")]
     for server in servers:
         server.listen(PORT, socket.SOCK_DGRAM).setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, ROOM_BYTES)

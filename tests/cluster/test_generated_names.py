@@ -37,7 +37,7 @@ def learnt(policies: Policies, pod: str) -> list[tuple[str, bool]]:
     return [(each["address"], each["counts_for_policy"]) for each in records]
 
 
-async def test_a_generated_policy_allows_the_recorded_names_only(cluster: LocalCluster, policies: Policies) -> None:
+async def test_generated_fqdn_policy_allows_only_observed_dns_names(cluster: LocalCluster, policies: Policies) -> None:
     web, replica = (cluster.pod("node1", "named", name, {"app": "web"}) for name in ("web", "replica"))
     server, world = cluster.pod("node2", "named", "dns", {"app": "dns"}), cluster.external_host()
     ask(policies, "service", "apply", "-f", "-", "--wait", text=DNS_SERVICE)

@@ -66,7 +66,7 @@ def name(names: tuple[str, str]) -> str:
     return names[0]
 
 
-def test_a_cluster_comes_up_healthy_and_goes_without_a_trace(name: str) -> None:
+def test_local_cluster_starts_healthy_and_is_removed_completely(name: str) -> None:
     up = cilia("cluster", "up", "--name", name, "--nodes", "2", "--replicas", "2")
     assert (up.returncode, up.stdout) == (0, "")
     assert "agent/node2" in up.stderr, "progress names what has become healthy"
@@ -82,7 +82,7 @@ def test_a_cluster_comes_up_healthy_and_goes_without_a_trace(name: str) -> None:
     assert traces_of(name) == {}
 
 
-def test_two_clusters_at_once_know_nothing_of_each_other(names: tuple[str, str]) -> None:
+def test_concurrent_local_clusters_are_isolated(names: tuple[str, str]) -> None:
     with ThreadPoolExecutor() as pool:
         one, two = pool.map(lambda name: LocalCluster.up(name, nodes=1), names)
     one.pod("node1", "shop", "web", {"app": "web"})
@@ -96,7 +96,7 @@ def test_two_clusters_at_once_know_nothing_of_each_other(names: tuple[str, str])
     two.down()
 
 
-def test_a_name_in_use_is_refused_and_its_cluster_unharmed(name: str) -> None:
+def test_duplicate_cluster_name_is_rejected_without_harming_original(name: str) -> None:
     cluster = LocalCluster.up(name, nodes=1)
     again = cilia("cluster", "up", "--name", name)
     assert again.returncode == 1
@@ -105,7 +105,7 @@ def test_a_name_in_use_is_refused_and_its_cluster_unharmed(name: str) -> None:
     cluster.down()
 
 
-def test_of_two_that_start_one_name_at_once_one_does(name: str) -> None:
+def test_only_one_concurrent_start_of_same_cluster_name_succeeds(name: str) -> None:
     def attempt(_: int) -> LocalCluster | None:
         try:
             return LocalCluster.up(name, nodes=1)
@@ -118,7 +118,7 @@ def test_of_two_that_start_one_name_at_once_one_does(name: str) -> None:
     cluster.down()
 
 
-def test_down_removes_what_a_killed_starter_left(name: str) -> None:
+def test_cluster_down_command_cleans_up_after_killed_cluster_up(name: str) -> None:
     starter = begin(name)
     wait_until_begun(name)
     starter.kill()
@@ -128,7 +128,7 @@ def test_down_removes_what_a_killed_starter_left(name: str) -> None:
     assert traces_of(name) == {}
 
 
-def test_a_starter_that_is_told_to_end_removes_what_it_began(name: str) -> None:
+def test_cluster_up_command_cleans_up_on_sigterm(name: str) -> None:
     starter = begin(name)
     wait_until_begun(name)
     starter.send_signal(signal.SIGTERM)
@@ -136,14 +136,14 @@ def test_a_starter_that_is_told_to_end_removes_what_it_began(name: str) -> None:
     assert traces_of(name) == {}
 
 
-def test_down_removes_a_cluster_whose_record_is_lost(name: str) -> None:
+def test_cluster_down_command_works_without_state_file(name: str) -> None:
     LocalCluster.up(name, nodes=1)
     Layout(name).state_file.unlink()
     assert cilia("cluster", "down", "--name", name).returncode == 0
     assert traces_of(name) == {}
 
 
-def test_a_record_from_before_a_reboot_harms_no_process(name: str) -> None:
+def test_local_cluster_does_not_kill_stale_pid_from_before_reboot(name: str) -> None:
     """Process numbers come again after a reboot; the start time tells that they are others'."""
     bystander = subprocess.Popen(["sleep", "60"])
     cluster = LocalCluster.up(name, nodes=1)
@@ -159,7 +159,7 @@ def test_a_record_from_before_a_reboot_harms_no_process(name: str) -> None:
         bystander.wait()
 
 
-def test_down_spares_a_command_that_only_entered_a_namespace(name: str) -> None:
+def test_cluster_down_command_spares_unrelated_process_in_its_netns(name: str) -> None:
     cluster = LocalCluster.up(name, nodes=1)
     visitor = subprocess.Popen(["nsenter", f"--net={netns_path(cluster.layout.hub)}", "sleep", "60"])
     try:
@@ -171,7 +171,7 @@ def test_down_spares_a_command_that_only_entered_a_namespace(name: str) -> None:
         visitor.wait()
 
 
-def test_a_process_that_died_is_reported_and_starts_again_on_demand(name: str) -> None:
+def test_dead_local_cluster_process_is_reported_and_can_be_restarted(name: str) -> None:
     cluster = LocalCluster.up(name, nodes=1)
     died = cluster.process("agent/node1")
     cluster.kill("agent/node1")

@@ -56,7 +56,7 @@ def history(policies: Policies) -> list[list[str]]:
     return [line.split() for line in run.stdout.splitlines()[1:]]
 
 
-async def test_hundreds_of_policies_are_one_revision_and_one_rollback(
+async def test_hundreds_of_policies_apply_and_roll_back_as_one_revision(
     cluster: LocalCluster, policies: Policies, directory: Path
 ) -> None:
     cluster.pod("node1", "shop", "web", {"role": "server"})
@@ -84,7 +84,7 @@ async def test_hundreds_of_policies_are_one_revision_and_one_rollback(
     assert await differences(cluster) == []
 
 
-def test_a_directory_of_hundreds_is_kept_by_a_watcher(policies: Policies, directory: Path) -> None:
+def test_policy_directory_watcher_syncs_hundreds_of_policies(policies: Policies, directory: Path) -> None:
     watch = ("policy", "watch", str(directory), "--once")
     synced = policies.cilia(*watch)
     assert synced.returncode == 0, synced.stderr
@@ -97,7 +97,7 @@ def test_a_directory_of_hundreds_is_kept_by_a_watcher(policies: Policies, direct
     assert stored(policies) == MANY // 2
 
 
-def test_what_the_bus_does_not_take_is_refused_with_its_size(policies: Policies) -> None:
+def test_policy_request_over_nats_size_limit_fails_with_size_in_error(policies: Policies) -> None:
     padded = yaml.safe_load(policy(1))
     padded["metadata"]["annotations"] = {"ballast": "x" * (MAX_PAYLOAD_BYTES // 100)}
     text = json.dumps([padded | {"metadata": padded["metadata"] | {"name": f"p{number}"}} for number in range(100)])

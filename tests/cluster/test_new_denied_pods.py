@@ -67,7 +67,7 @@ def holds(cluster):
     return cluster.agent_call("node2", "map-get", MapQuery("cilia_holds"), MapContents).entries
 
 
-async def test_new_and_relabelled_pods_are_denied_by_a_node_without_agent(cluster, policies):
+async def test_deny_policy_blocks_new_and_relabelled_pods_on_node_whose_agent_is_down(cluster, policies):
     wide = {
         "web": allow("cluster"),
         "api": allow("all"),
@@ -96,7 +96,7 @@ async def test_new_and_relabelled_pods_are_denied_by_a_node_without_agent(cluste
     assert [delivered(vault, pod) for pod in (*denying, bystander)] == [0, 0, 0, 4]
 
 
-async def test_a_reused_address_inherits_no_permission_on_a_frozen_node(cluster, policies):
+async def test_reused_pod_ip_inherits_no_policy_access_on_node_with_frozen_agent(cluster, policies):
     web, friend = start(cluster, "node1", "web"), start(cluster, "node2", "friend")
     policies.apply(policy("web", ONLY_FRIEND))
     assert delivered(web, friend) == 4
@@ -111,7 +111,7 @@ async def test_a_reused_address_inherits_no_permission_on_a_frozen_node(cluster,
     assert delivered(web, heir) == 0
 
 
-async def test_a_denied_pod_starts_safely_while_the_policy_component_is_down_too(cluster, policies):
+async def test_new_pod_is_denied_while_agent_and_policy_component_are_down(cluster, policies):
     web, elsewhere = start(cluster, "node1", "web"), start(cluster, "node3", "bystander")
     start(cluster, "node2", "vault", "first")
     policies.apply(policy("web", allow("cluster") | NO_VAULT))
@@ -120,7 +120,7 @@ async def test_a_denied_pod_starts_safely_while_the_policy_component_is_down_too
         assert (delivered(web, vault), delivered(elsewhere, vault)) == (0, 4)
 
 
-async def test_denials_hold_while_a_node_is_deleted_and_while_it_rejoins(cluster, policies):
+async def test_deny_policies_stay_enforced_while_node_is_deleted_and_rejoins(cluster, policies):
     web, vault, friend = (
         start(cluster, "node1", "web"),
         start(cluster, "node2", "vault"),

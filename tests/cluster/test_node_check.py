@@ -63,7 +63,7 @@ def complaints(run):
     ],
     ids=["usual firewalls", "firewalld", "iptables", "wide route", "reserved ports"],
 )
-def test_an_ordinary_host_passes(setup):
+def test_node_check_command_passes_on_ordinary_host(setup):
     assert complaints(on_host(setup, "--network=10.244.0.0/16", "--network=fd00:244::/48", "-o", "json")) == []
 
 
@@ -96,7 +96,7 @@ FAULTS = {
 
 
 @pytest.mark.parametrize("expected", FAULTS)
-def test_each_fault_is_named_and_nothing_else(expected):
+def test_node_check_command_reports_exactly_the_injected_fault(expected):
     setup, settings = FAULTS[expected]
     (found,) = complaints(on_host(setup, "--network=10.244.0.0/16", "-o", "json", settings=settings))
     assert found.startswith(expected)
@@ -110,7 +110,7 @@ def test_each_fault_is_named_and_nothing_else(expected):
         ("", "/missing", "problem encryption: wireguard_go = '/missing'"),
     ],
 )
-def test_an_obstacle_to_encryption_is_a_complaint_only_if_the_node_encrypts(setup, program, expected, tmp_path):
+def test_node_check_command_fails_wireguard_prerequisites_only_if_encryption_is_on(setup, program, expected, tmp_path):
     settings = {"CILIA_STATE_DIRECTORY": str(tmp_path), "CILIA_WIREGUARD_GO": program}
     run = on_host(setup, "-ojson", settings=settings)
     assert complaints(run) == []
@@ -120,14 +120,14 @@ def test_an_obstacle_to_encryption_is_a_complaint_only_if_the_node_encrypts(setu
     assert expected in found
 
 
-def test_the_port_and_routes_of_cilias_wireguard_device_are_not_foreign():
+def test_node_check_command_accepts_cilias_own_wireguard_port_and_routes():
     setup = "ip link add cilia_wg0 up type vxlan id 1 dstport 51871; ip route add 10.244.1.1 dev cilia_wg0 table 9"
     run = on_host(setup, "--network=10.244.0.0/16", "-ojson", settings={"CILIA_WIREGUARD_GO": "/bin/true"})
     assert complaints(run) == []
     assert "UDP ports 51871 and 51872 are usable" in run.stdout
 
 
-def test_people_see_what_to_change():
+def test_node_check_command_prints_suggested_fix():
     run = on_host("ip link add vx up type vxlan id 1 dstport 8472")
     assert run.returncode == 1
     assert "\nproblem  ports: " in run.stdout
@@ -142,13 +142,13 @@ def test_people_see_what_to_change():
         ("ip route del default", "-ojson", "no default route"),
     ],
 )
-def test_wrong_input_is_named(setup, argument, named):
+def test_node_check_command_reports_invalid_argument(setup, argument, named):
     run = on_host(setup, argument)
     assert (run.returncode, run.stdout) == (2, "")
     assert named in run.stderr
 
 
-def test_a_running_node_passes_and_an_overlap_with_another_nodes_pods_is_found(cluster):
+def test_node_check_command_on_running_node_passes_unless_pod_cidr_overlaps(cluster):
     node, layout = cluster.host("node1"), cluster.layout
     command = ["ip", "netns", "exec", node.network, *CILIA, "--cluster", layout.name, "--nats", layout.nats]
     command += ["node", "check", "--etcd", layout.etcd, "-o", "json"]

@@ -57,9 +57,7 @@ async def reaches_web(cluster: LocalCluster, client: Pod) -> bool:
     return all([await reaches_tcp(client, address, PORT) for address in web.addresses])
 
 
-async def test_a_node_that_boots_takes_its_former_pods_out_and_new_ones_talk(
-    cluster: LocalCluster, policies: Policies
-) -> None:
+async def test_rebooted_node_removes_old_pods_and_connects_new_pods(cluster: LocalCluster, policies: Policies) -> None:
     async with watched_traffic(cluster, policies) as watched:
         former = cluster.pod(NODE, "shop", "former", {"app": "client"})
         assert await reaches_web(cluster, former)
@@ -71,7 +69,9 @@ async def test_a_node_that_boots_takes_its_former_pods_out_and_new_ones_talk(
     assert_nothing_lost(watched)
 
 
-async def test_a_node_leaves_and_joins_under_another_name_and_back(cluster: LocalCluster, policies: Policies) -> None:
+async def test_node_rejoins_under_new_and_old_name_without_traffic_loss(
+    cluster: LocalCluster, policies: Policies
+) -> None:
     def nodes() -> str:
         return policies.cilia("node", "list").stdout
 

@@ -60,7 +60,7 @@ def explain_flows(cluster: LocalCluster, flows: Sequence[ExplainFlow]) -> list[E
         return thread.submit(in_hub).result()
 
 
-async def test_explanations_are_what_packets_meet(cluster: LocalCluster, policies: Policies) -> None:
+async def test_policy_explanations_match_real_packets(cluster: LocalCluster, policies: Policies) -> None:
     _, web, client, _, db, _, probe, _ = make_pods(cluster)
     pods = [web, client, db, probe]
     ways = {"tcp": (HTTP, OTHER), "udp": (DNS,), "icmp": (8,)}
@@ -82,9 +82,7 @@ async def test_explanations_are_what_packets_meet(cluster: LocalCluster, policie
         assert told["allowed"] is allowed[first]
 
 
-async def test_the_proposed_policy_opens_what_was_asked_and_a_rollback_closes_it(
-    cluster: LocalCluster, policies: Policies
-) -> None:
+async def test_suggested_policy_allows_flow_and_rollback_denies_it(cluster: LocalCluster, policies: Policies) -> None:
     pods = make_pods(cluster)[:4]
     async with serving(pods):
         policies.apply(WEB_FROM_CLIENTS)
@@ -109,7 +107,7 @@ async def test_the_proposed_policy_opens_what_was_asked_and_a_rollback_closes_it
         assert await differences(pods, closed) == []
 
 
-async def test_blame_and_history_name_the_author(cluster: LocalCluster, policies: Policies) -> None:
+async def test_policy_blame_and_history_commands_show_author(cluster: LocalCluster, policies: Policies) -> None:
     pods = make_pods(cluster)[:3]
     async with serving(pods):
         assert await differences(pods, everything) == []

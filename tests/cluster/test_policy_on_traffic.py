@@ -74,13 +74,13 @@ def db_only_dns(attempt: Attempt) -> bool:
     return friend and (attempt.protocol, attempt.port) == ("udp", DNS)
 
 
-async def test_without_a_policy_everyone_reaches_everyone(cluster: LocalCluster) -> None:
+async def test_all_pods_reach_each_other_without_policy(cluster: LocalCluster) -> None:
     pods = make_pods(cluster)
     async with serving(pods):
         assert await differences(pods, everything) == []
 
 
-async def test_policies_decide_over_every_pair_as_they_come_and_go(cluster: LocalCluster, policies: Policies) -> None:
+async def test_verdicts_of_all_pod_pairs_track_policy_changes(cluster: LocalCluster, policies: Policies) -> None:
     pods = make_pods(cluster)
     async with serving(pods):
         policies.apply(WEB_FROM_CLIENTS)
@@ -93,7 +93,9 @@ async def test_policies_decide_over_every_pair_as_they_come_and_go(cluster: Loca
         assert await differences(pods, everything) == []
 
 
-async def test_other_labels_are_another_identity_at_once(cluster: LocalCluster, policies: Policies) -> None:
+async def test_pod_relabelling_changes_identity_and_verdicts_immediately(
+    cluster: LocalCluster, policies: Policies
+) -> None:
     pods = make_pods(cluster)
     clients = {"shop/client1", "shop/client3"}
 
@@ -114,7 +116,7 @@ async def test_other_labels_are_another_identity_at_once(cluster: LocalCluster, 
         assert await differences(pods, expected) == []
 
 
-async def test_pods_come_and_go_under_policy(cluster: LocalCluster, policies: Policies) -> None:
+async def test_policy_stays_correct_as_pods_are_added_and_removed(cluster: LocalCluster, policies: Policies) -> None:
     pods = make_pods(cluster)
     gone = pods.pop(3)
     async with serving(pods):
@@ -131,7 +133,7 @@ async def test_pods_come_and_go_under_policy(cluster: LocalCluster, policies: Po
             assert await differences(pods, web_only_from_clients) == []
 
 
-async def test_what_is_stored_and_not_enforced_yet_opens_nothing_and_is_said(
+async def test_unenforceable_policy_rule_allows_nothing_and_is_reported(
     cluster: LocalCluster, policies: Policies
 ) -> None:
     pods = make_pods(cluster)

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.cluster
 MORE_THAN_A_BLOCK = 66
 
 
-async def test_a_node_that_runs_out_of_addresses_gets_another_block(cluster: LocalCluster) -> None:
+async def test_node_that_runs_out_of_pod_ips_gets_another_pod_cidr(cluster: LocalCluster) -> None:
     pods = [cluster.pod("node1", "crowd", f"pod{number}", {"app": "one"}) for number in range(MORE_THAN_A_BLOCK)]
     assert len({pod.ipv4 for pod in pods}) == MORE_THAN_A_BLOCK
     assert len(cluster.agent_call("node1", "status", Empty(), AgentStatus).pod_cidrs) >= 2

@@ -138,7 +138,7 @@ spec:
 
 
 @pytest.mark.parametrize(("text", "expected"), CASES.values(), ids=CASES)
-async def test_peers_by_address(
+async def test_cidr_rules_allow_expected_external_hosts(
     cluster: LocalCluster, pod: Pod, policies: Policies, text: str, expected: set[str]
 ) -> None:
     if text:
@@ -146,7 +146,7 @@ async def test_peers_by_address(
     assert await reached(cluster, pod) == expected
 
 
-async def test_a_group_changes_under_the_policy_that_names_it(
+async def test_cidr_group_change_updates_referencing_policy(
     cluster: LocalCluster, pod: Pod, policies: Policies
 ) -> None:
     policies.apply(group("198.51.100.0/25") + egress("{toCIDRSet: [{cidrGroupRef: partners}]}"))
@@ -157,7 +157,7 @@ async def test_a_group_changes_under_the_policy_that_names_it(
     assert await reached(cluster, pod) == set()
 
 
-async def test_a_connection_to_the_world_outlives_a_policy_that_comes_to_name_its_prefix(
+async def test_external_host_stays_reachable_while_its_cidr_identity_changes(
     cluster: LocalCluster, pod: Pod, policies: Policies
 ) -> None:
     """A part of the world gets an identity of its own and loses it, and is reached throughout."""
@@ -188,7 +188,7 @@ async def test_a_connection_to_the_world_outlives_a_policy_that_comes_to_name_it
 
 
 @pytest.mark.parametrize("process", ["agent/node1", "service/policy-1", "service/identity-1"])
-async def test_prefixes_hold_through_a_restart(
+async def test_cidr_policy_rules_survive_restart(
     cluster: LocalCluster, pod: Pod, policies: Policies, process: str
 ) -> None:
     policies.apply(egress("{toCIDRSet: [{cidr: 198.51.100.0/24, except: [198.51.100.128/26]}]}"))

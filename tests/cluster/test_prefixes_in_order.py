@@ -78,7 +78,7 @@ async def expect(clients: list[Pod], *last: int) -> None:
         assert await reached(client) == addresses(*last)
 
 
-async def test_prefixes_allow_deny_and_except_by_the_longest_match(cluster: LocalCluster, policies: Policies) -> None:
+async def test_cidr_allow_deny_and_except_use_longest_prefix_match(cluster: LocalCluster, policies: Policies) -> None:
     clients = client_pods(cluster)
     async with listening(cluster.external_host()):
         await expect(clients, *LAST)
@@ -101,7 +101,7 @@ async def test_prefixes_allow_deny_and_except_by_the_longest_match(cluster: Loca
         await expect(clients, 10, 21)
 
 
-async def test_a_rule_for_one_family_says_nothing_of_the_other(cluster: LocalCluster, policies: Policies) -> None:
+async def test_cidr_rule_applies_only_to_its_ip_family(cluster: LocalCluster, policies: Policies) -> None:
     clients = client_pods(cluster)
     async with listening(cluster.external_host()):
         policies.apply(policy("out", 'egress: [{toCIDR: ["198.51.100.0/24"]}]'))
@@ -112,7 +112,7 @@ async def test_a_rule_for_one_family_says_nothing_of_the_other(cluster: LocalClu
             assert {ip_address(each).version for each in await reached(client)} == {6}
 
 
-async def test_what_was_never_allowed_never_passes_while_policies_and_processes_come_and_go(
+async def test_denied_ip_never_passes_during_policy_churn_and_restarts(
     cluster: LocalCluster, policies: Policies
 ) -> None:
     """The world's .10 is allowed throughout, in other words each time; .20 never is, though its
@@ -152,7 +152,7 @@ async def test_what_was_never_allowed_never_passes_while_policies_and_processes_
         assert (first.lost, second.lost) == (0, 0)
 
 
-async def test_a_prefix_decides_over_who_comes_in_from_outside(cluster: LocalCluster, policies: Policies) -> None:
+async def test_ingress_cidr_rule_filters_external_clients(cluster: LocalCluster, policies: Policies) -> None:
     clients, outside = client_pods(cluster), cluster.external_host()
     for client, node in zip(clients, ("node1", "node2"), strict=True):
         route = f"route replace {client.ipv4} via"
@@ -173,7 +173,7 @@ async def test_a_prefix_decides_over_who_comes_in_from_outside(cluster: LocalClu
         client.close()
 
 
-async def test_a_denied_prefix_is_told_apart_before_its_surroundings_are_allowed(
+async def test_denied_cidr_is_programmed_before_enclosing_cidr_is_allowed(
     cluster: LocalCluster, policies: Policies
 ) -> None:
     """Nothing but .10 is allowed, then the world but for an address that no policy has named
@@ -194,7 +194,7 @@ async def test_a_denied_prefix_is_told_apart_before_its_surroundings_are_allowed
             assert (here.received, there.received) == (0, 0)
 
 
-async def test_a_restarted_agent_tells_a_prefix_apart_before_the_policy_that_came_meanwhile(
+async def test_restarted_agent_programs_cidr_identity_before_pending_policy(
     cluster: LocalCluster, policies: Policies
 ) -> None:
     client, outside = client_pods(cluster)[0], cluster.external_host()

@@ -70,7 +70,7 @@ async def arrives(client: Pod, server: Pod, protocol: int, payload: bytes) -> bo
     return False
 
 
-async def test_every_protocol_passes_as_policy_says_and_is_explained_so(
+async def test_verdict_and_explanation_match_policy_for_every_protocol(
     ends: list[tuple[Pod, Pod]], policies: Policies
 ) -> None:
     for (client, server), (protocol, payload) in product(ends, MESSAGES.values()):

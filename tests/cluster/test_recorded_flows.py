@@ -70,7 +70,7 @@ def name(pod: Pod) -> str:
     return f"{NAMESPACE}/{pod.name.rpartition('/')[2]}"
 
 
-async def test_a_policy_goes_from_what_if_by_shadow_into_force_as_the_record_foretold(
+async def test_policy_preview_on_recorded_flows_predicts_enforced_verdicts(
     cluster: LocalCluster, policies: Policies, tmp_path: Path
 ) -> None:
     web, db, bench = make_pods(cluster)
@@ -113,9 +113,7 @@ async def test_a_policy_goes_from_what_if_by_shadow_into_force_as_the_record_for
         assert {(change["source"], change["port"]) for change in opened["newly_allowed"]} == denied
 
 
-async def test_generated_policies_keep_what_was_seen_and_close_the_rest(
-    cluster: LocalCluster, policies: Policies
-) -> None:
+async def test_generated_policies_allow_only_recorded_flows(cluster: LocalCluster, policies: Policies) -> None:
     web, db, bench = make_pods(cluster)
     async with serving([web, db, bench]):
         assert await reach((web, db, HTTP), (db, bench, OTHER)) == [True, True]
@@ -127,7 +125,7 @@ async def test_generated_policies_keep_what_was_seen_and_close_the_rest(
         assert await reach((db, bench, HTTP), (db, web, OTHER)) == [False, False]
 
 
-async def test_the_record_survives_its_recorder(cluster: LocalCluster, policies: Policies) -> None:
+async def test_recorded_flows_survive_recorder_restart(cluster: LocalCluster, policies: Policies) -> None:
     web, db, _ = make_pods(cluster)
     async with serving([web, db]):
         await reach((web, db, 7777))

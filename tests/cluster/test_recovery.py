@@ -109,7 +109,7 @@ def watching(cluster: LocalCluster, directory: Path) -> Iterator[None]:
             watcher.kill()
 
 
-async def test_encrypting_nodes_wait_for_a_watched_directory(
+async def test_encrypted_nodes_keep_policy_after_etcd_loss_until_policy_files_are_reread(
     cluster: LocalCluster, policies: Policies, tmp_path: Path
 ) -> None:
     assert policies.cilia("encrypt", "enable").returncode == 0
@@ -134,7 +134,9 @@ async def test_encrypting_nodes_wait_for_a_watched_directory(
     assert (await shop.cilia("status", "--wait")).returncode == 0
 
 
-async def test_nodes_wait_for_the_api_server(cluster: LocalCluster, policies: Policies, tmp_path: Path) -> None:
+async def test_nodes_keep_policy_after_etcd_loss_until_api_server_resync(
+    cluster: LocalCluster, policies: Policies, tmp_path: Path
+) -> None:
     shop = Shop(cluster, policies)
     settings = {"CILIA_CLUSTER": cluster.layout.name, "CILIA_NATS_URLS": cluster.state.nats}
     settings |= {"CILIA_ETCD_ENDPOINTS": cluster.layout.etcd, "CILIA_API_KUBECONFIG": str(tmp_path / "kubeconfig")}

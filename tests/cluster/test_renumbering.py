@@ -27,7 +27,9 @@ async def has_only_new_identities(policies: Policies) -> bool:
     return all(int(number) in NEW.numbers for number in listed.stdout.split())
 
 
-async def test_pods_are_renumbered_under_traffic_and_policy(cluster: LocalCluster, policies: Policies) -> None:
+async def test_pod_identities_move_to_new_cluster_id_range_under_traffic(
+    cluster: LocalCluster, policies: Policies
+) -> None:
     """Maps and the tunnel carry large cluster IDs intact, and no old identity remains in use."""
     settings = {"cluster-id": "1000", "cluster-id-bits": "10", "renumber-seconds": "0.5"}
     async with watched_traffic(cluster, policies) as watched:

@@ -27,7 +27,7 @@ spec:
 CLUSTER_CONFIG = Configuration(nodes=2, replicas=2, external_host=True)
 
 
-async def test_a_replica_that_hangs_costs_no_pod(shared_cluster: LocalCluster) -> None:
+async def test_pod_creation_succeeds_while_one_control_plane_replica_hangs(shared_cluster: LocalCluster) -> None:
     hanging = ("service/identity-1", "service/ipam-1")
     for name in hanging:
         shared_cluster.freeze(name)
@@ -42,7 +42,7 @@ async def test_a_replica_that_hangs_costs_no_pod(shared_cluster: LocalCluster) -
     await converge(shared_cluster)
 
 
-async def test_the_other_replica_goes_on(shared_cluster: LocalCluster) -> None:
+async def test_second_control_plane_replica_takes_over_from_killed_replica(shared_cluster: LocalCluster) -> None:
     policies = Policies(shared_cluster)
     web = shared_cluster.pod("node1", "shop", "web", {"app": "web"})
     client = shared_cluster.pod("node2", "shop", "client", {"app": "client"})

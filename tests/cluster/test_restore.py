@@ -61,7 +61,7 @@ async def is_listed(policies: Policies, name: str) -> bool:
 
 
 @WAYS
-async def test_a_restored_etcd_begins_anew_and_nothing_that_lives_is_cut(
+async def test_etcd_restore_keeps_running_pods_connected(
     cluster: LocalCluster, policies: Policies, tmp_path: Path, back_up: Act, restore: Act
 ) -> None:
     async with watched_traffic(cluster, policies) as watched:
@@ -80,7 +80,7 @@ async def test_a_restored_etcd_begins_anew_and_nothing_that_lives_is_cut(
     assert_nothing_lost(watched)
 
 
-async def test_an_etcd_that_was_restored_while_no_service_ran_is_found_out_by_what_agents_know(
+async def test_offline_etcd_restore_is_detected_from_agent_state(
     cluster: LocalCluster, policies: Policies, tmp_path: Path
 ) -> None:
     web = cluster.pod("node1", "shop", "web", {"app": "web"})

@@ -68,7 +68,7 @@ async def traffic(cluster: LocalCluster, policies: Policies) -> AsyncIterator[li
         udp.close()
 
 
-async def test_whatever_a_cluster_does_is_permitted(cluster: LocalCluster, policies: Policies) -> None:
+async def test_mutual_tls_cluster_runs_without_permission_violations(cluster: LocalCluster, policies: Policies) -> None:
     async with traffic(cluster, policies) as tallies:
         commands = (
             "status",
@@ -100,7 +100,7 @@ def pki(cluster: LocalCluster, policies: Policies, *words: str) -> None:
     cluster.state = load_state(cluster.state.name)
 
 
-async def test_certificates_and_their_authority_change_under_traffic(cluster: LocalCluster, policies: Policies) -> None:
+async def test_certificates_and_ca_rotate_without_packet_loss(cluster: LocalCluster, policies: Policies) -> None:
     def reconnect() -> None:
         for server in ("etcd", "nats"):
             cluster.restart(server)
@@ -127,7 +127,7 @@ def disconnects(cluster: LocalCluster, node: str) -> str:
     return next(line for line in lines if line.startswith("cilia_bus_disconnects_total"))
 
 
-async def test_a_stolen_certificate_is_shut_out_and_nobody_else_notices(
+async def test_stolen_certificate_is_revoked_without_disruption(
     cluster: LocalCluster, policies: Policies, tmp_path: Path
 ) -> None:
     def try_as(stolen: Path) -> str:

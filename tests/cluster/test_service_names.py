@@ -63,7 +63,7 @@ def everywhere(client, name):
     return [look_up(client, name, server=each, over=over) for each in gateways(client) for over in ("udp", "tcp")]
 
 
-def test_names_follow_services_and_pods_on_other_nodes(cluster, policies, client):
+def test_dns_records_track_services_and_remote_pods(cluster, policies, client):
     assert everywhere(client, DB) == [["10.96.0.80"]] * 4
     apply_service(policies, "peers", "None")
     pods = [cluster.pod(f"node{n}", "shop", f"db-{n}", {"app": "db"}) for n in (1, 2)]
@@ -73,7 +73,7 @@ def test_names_follow_services_and_pods_on_other_nodes(cluster, policies, client
     block_until(lambda: all(look_up(client, name) == [pods[1].ipv4] for name in names))
 
 
-def test_a_restarted_agent_keeps_names_without_nats_and_prunes_them_later(cluster, policies, client):
+def test_restarted_agent_keeps_service_dns_records_until_nats_returns(cluster, policies, client):
     other, gone = cluster.pod("node2", "shop", "gone", {}), "gone.shop.pod.cluster.local"
     block_until(lambda: look_up(client, gone))
     cluster.kill("agent/node1")
@@ -92,7 +92,7 @@ def test_a_restarted_agent_keeps_names_without_nats_and_prunes_them_later(cluste
     assert policies.cilia("status", "--wait").returncode == 0
 
 
-def test_a_query_waits_while_all_processes_of_the_resolver_are_dead(cluster, client):
+def test_dns_query_waits_while_all_node_resolver_processes_are_down(cluster, client):
     for _ in range(3):
         killed = block_until(lambda: resolver_processes(cluster))
         for pid in killed:
@@ -102,7 +102,7 @@ def test_a_query_waits_while_all_processes_of_the_resolver_are_dead(cluster, cli
         assert look_up(client, DB, seconds=60) == ["10.96.0.80"]
 
 
-def test_another_port_leaves_port_53_to_a_server_on_all_addresses(cluster, client):
+def test_dns_resolver_on_custom_port_leaves_port_53_to_host_server(cluster, client):
     cluster.restart("agent/node1", settings={"names-port": "1053"})
 
     def listen():
@@ -114,14 +114,14 @@ def test_another_port_leaves_port_53_to_a_server_on_all_addresses(cluster, clien
 
 
 @pytest.mark.parametrize("port", [1053, 53])
-def test_a_dns_rule_for_the_host_restricts_lookups(cluster, policies, client, port):
+def test_dns_policy_rule_for_host_restricts_lookups_at_node_resolver(cluster, policies, client, port):
     cluster.restart("agent/node1", settings={"names-port": str(port)})
     policies.apply(POLICY.format(port))
     block_until(lambda: everywhere(client, DB) == [["10.96.0.80"]] * 4)
     assert everywhere(client, WEB) == [[]] * 4
 
 
-def test_no_process_remains_after_names_are_turned_off(cluster, client):
+def test_node_dns_resolver_processes_exit_when_disabled(cluster, client):
     assert resolver_processes(cluster)
     cluster.restart("agent/node1", settings={"names-enabled": "false"})
     block_until(lambda: not resolver_processes(cluster))

@@ -32,7 +32,7 @@ def config(cluster: LocalCluster, *arguments: str, code: int = 0) -> Any:
     return run
 
 
-async def test_nodes_that_differ_are_found_by_status_and_said_by_diff(cluster: LocalCluster) -> None:
+async def test_status_and_config_diff_commands_report_differing_node_settings(cluster: LocalCluster) -> None:
     assert "no differences" in config(cluster, "diff").stderr
     cluster.restart("agent/node2", settings={"event-limit": "77"})
     assert "settings differ between nodes: see 'cilia config diff'" in Policies(cluster).cilia("status").stdout
@@ -44,7 +44,7 @@ async def test_nodes_that_differ_are_found_by_status_and_said_by_diff(cluster: L
     cluster.restart("agent/node2")
 
 
-async def test_settings_of_the_programs_change_under_traffic_and_go_with_a_restart(cluster: LocalCluster) -> None:
+async def test_datapath_settings_change_live_and_revert_on_restart(cluster: LocalCluster) -> None:
     web = cluster.pod("node1", "shop", "web", {"app": "web"})
     client = cluster.pod("node2", "shop", "client", {"app": "client"})
     server = await serve_udp(web, PORT)
@@ -67,7 +67,7 @@ def cells(table: str) -> list[list[str]]:
     return [[cell.strip() for cell in line.split("  ") if cell.strip()] for line in table.splitlines()]
 
 
-async def test_every_replica_of_a_service_is_shown_and_changed(cluster: LocalCluster) -> None:
+async def test_config_commands_view_and_change_settings_of_every_replica(cluster: LocalCluster) -> None:
     config(cluster, "set", "--service", "policy", "log.level=debug")
     shown = cells(config(cluster, "view", "--service", "policy").stdout)
     assert ["log.level", "debug", "changed while it runs", "immediately", "all"] in shown
@@ -76,7 +76,7 @@ async def test_every_replica_of_a_service_is_shown_and_changed(cluster: LocalClu
     assert [[row[1], row[-1]] for row in differing[1:]] == [["debug", "policy-1"], ["info", "policy-2"]]
 
 
-def test_every_command_of_the_page_works(cluster: LocalCluster) -> None:
+def test_every_documented_config_command_works(cluster: LocalCluster) -> None:
     page = (Path(__file__).parents[2] / "docs/reference/configuration.md").read_text().partition("## Viewing")[2]
     commands = [line.partition("#")[0].split() for line in page.split("```")[1].splitlines() if line]
     assert len(commands) > 5
@@ -85,7 +85,7 @@ def test_every_command_of_the_page_works(cluster: LocalCluster) -> None:
         config(cluster, *command[2:])
 
 
-async def test_what_takes_a_restart_is_refused_by_name(cluster: LocalCluster) -> None:
+async def test_live_change_of_restart_only_setting_is_rejected(cluster: LocalCluster) -> None:
     run = config(cluster, "set", "--node", "node1", "routing=native", code=2)
     assert "it needs a restart" in run.stderr
     assert "(routing: 'native')" in run.stderr

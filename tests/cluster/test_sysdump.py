@@ -40,7 +40,7 @@ def dump(policies: Policies, path: Path, *options: str) -> dict[str, str]:
         return {name: opened.read().decode() for name, opened in found.items() if opened} | {"stderr": run.stderr}
 
 
-def test_an_archive_has_everything_and_no_secret(cluster: LocalCluster, policies: Policies, tmp_path: Path) -> None:
+def test_sysdump_is_complete_and_contains_no_secrets(cluster: LocalCluster, policies: Policies, tmp_path: Path) -> None:
     cluster.pod("node1", "shop", "web", {"app": "web"})
     policies.apply(ANNOTATED)
     exposed = service("selector: {app: web}", f"note: {CANARY}-service")
@@ -70,7 +70,7 @@ def test_an_archive_has_everything_and_no_secret(cluster: LocalCluster, policies
     assert "machine/etcd.log" in files
 
 
-def test_an_archive_goes_to_standard_output_and_to_no_terminal(cluster: LocalCluster) -> None:
+def test_sysdump_writes_to_stdout_unless_it_is_terminal(cluster: LocalCluster) -> None:
     command = [sys.executable, "-m", "cilia.commands.cli", "--cluster", cluster.layout.name, "sysdump", "--file", "-"]
     written = subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout
     with tarfile.open(fileobj=io.BytesIO(written)) as archive:
@@ -81,7 +81,9 @@ def test_an_archive_goes_to_standard_output_and_to_no_terminal(cluster: LocalClu
     assert "standard output is a terminal" in refused.stdout
 
 
-def test_what_is_dead_holds_nothing_and_is_named(cluster: LocalCluster, policies: Policies, tmp_path: Path) -> None:
+def test_sysdump_lists_dead_components_without_blocking(
+    cluster: LocalCluster, policies: Policies, tmp_path: Path
+) -> None:
     cluster.freeze("agent/node2")
     cluster.kill("service/recorder-1")
     try:
@@ -96,7 +98,7 @@ def test_what_is_dead_holds_nothing_and_is_named(cluster: LocalCluster, policies
     assert "nodes/node1/maps/cilia_policy.json" in files
 
 
-def test_without_a_bus_there_is_what_the_machine_has(cluster: LocalCluster, policies: Policies, tmp_path: Path) -> None:
+def test_sysdump_without_nats_collects_local_files(cluster: LocalCluster, policies: Policies, tmp_path: Path) -> None:
     cluster.kill("nats")
     try:
         files = dump(policies, tmp_path / "none.tar.gz", "--timeout", "3")

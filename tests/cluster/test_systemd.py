@@ -83,7 +83,7 @@ def agent_problem(cluster: LocalCluster) -> str:
     return "" if run.returncode == 0 else run.stdout
 
 
-async def test_pods_are_connected_and_notice_no_restart(cluster: LocalCluster, machine: Machine) -> None:
+async def test_agent_systemd_unit_restart_loses_no_pod_traffic(cluster: LocalCluster, machine: Machine) -> None:
     web = await asyncio.to_thread(cluster.pod, "node1", "shop", "web", {"app": "web"})
     client = await asyncio.to_thread(cluster.pod, "node2", "shop", "client", {"app": "client"})
     async with (
@@ -101,7 +101,7 @@ async def test_pods_are_connected_and_notice_no_restart(cluster: LocalCluster, m
     assert (packets.lost, connections.lost) == (0, 0)
 
 
-async def test_the_dns_process_starts_on_demand_and_restarts_without_the_agent(
+async def test_dns_systemd_unit_starts_on_demand_and_restarts_without_agent(
     cluster: LocalCluster, policies: Policies, machine: Machine
 ) -> None:
     """The node's state directory is mounted at the default path, which the units expect."""
@@ -127,7 +127,7 @@ async def test_the_dns_process_starts_on_demand_and_restarts_without_the_agent(
     await wait_until(lambda: not machine.main_pid("cilia-dns"), seconds=60)
 
 
-def test_the_agent_shares_the_machines_mounts(machine: Machine) -> None:
+def test_agent_systemd_unit_shares_host_mounts(machine: Machine) -> None:
     agent = machine.main_pid("cilia-agent")
     shown = machine.run("readlink", "/proc/1/ns/mnt", f"/proc/{agent}/ns/mnt").stdout.split()
     assert len(shown) == 2
@@ -137,9 +137,7 @@ def test_the_agent_shares_the_machines_mounts(machine: Machine) -> None:
     assert "Seccomp:\t2" in status
 
 
-def test_a_namespace_that_was_mounted_later_is_a_containers_through_restarts(
-    cluster: LocalCluster, machine: Machine
-) -> None:
+def test_netns_mounted_after_agent_start_stays_usable_across_restarts(cluster: LocalCluster, machine: Machine) -> None:
     plugin = cilia_cni(cluster.layout, "node1")
 
     def call(command: str) -> str:
@@ -164,7 +162,9 @@ def test_a_namespace_that_was_mounted_later_is_a_containers_through_restarts(
         machine.run("ip", "netns", "delete", "later")
 
 
-def test_a_service_runs_in_its_sandbox(cluster: LocalCluster, policies: Policies, machine: Machine) -> None:
+def test_control_plane_component_runs_as_non_root_in_systemd_sandbox(
+    cluster: LocalCluster, policies: Policies, machine: Machine
+) -> None:
     settings = settings_of(cluster, "service/policy-1", PolicyConfig).replace("policy-1", "policy-of-systemd")
     settings = re.sub(r'listen = ".*"', 'listen = ""', settings)  # an address of the hub
     machine.write("/etc/cilia/policy.toml", settings)
@@ -178,7 +178,7 @@ def test_a_service_runs_in_its_sandbox(cluster: LocalCluster, policies: Policies
         cluster.start("service/policy-1")
 
 
-def test_nats_and_etcd_take_new_credentials_by_themselves(cluster: LocalCluster, machine: Machine) -> None:
+def test_nats_and_etcd_reload_credentials_automatically(cluster: LocalCluster, machine: Machine) -> None:
     def pki(*words: str) -> None:
         done = machine.run("/opt/cilia/bin/cilia", "--nats", "nats://127.0.0.1", "pki", *words, "--directory", PKI)
         assert (done.returncode, "nats-server" in done.stderr) == (0, words[0] == "init"), (
@@ -199,7 +199,7 @@ def test_nats_and_etcd_take_new_credentials_by_themselves(cluster: LocalCluster,
     pki("status")
 
 
-def test_the_units_are_whole_and_exposed_little(machine: Machine) -> None:
+def test_systemd_units_pass_verify_and_security_analysis(machine: Machine) -> None:
     units = (
         "/etc/systemd/system/cilia-agent.service",
         "/etc/systemd/system/cilia@ipam.service",
@@ -249,7 +249,7 @@ def settled_states(machine: Machine) -> tuple[str, ...]:
     return tuple(states) if set(states) <= {"configured", "unmanaged"} else ()
 
 
-async def test_pods_notice_no_restart_of_networkd_which_keeps_its_hands_off_with_the_files_for_it(
+async def test_networkd_restart_does_not_disturb_pods_with_shipped_config(
     cluster: LocalCluster, machine: Machine
 ) -> None:
     web = await asyncio.to_thread(cluster.pod, "node1", "shop", "web", {"app": "web"})
@@ -292,9 +292,7 @@ def macs(machine: Machine) -> dict[str, str]:
     return {line.split()[0].partition("@")[0]: line.split()[2] for line in shown}
 
 
-async def test_udev_leaves_pods_their_mac_addresses_and_may_change_the_nodes(
-    cluster: LocalCluster, machine: Machine
-) -> None:
+async def test_udev_mac_policy_preserves_pod_macs_and_connectivity(cluster: LocalCluster, machine: Machine) -> None:
     """With its MACAddressPolicy=persistent, and without our file for it."""
     machine.write("/etc/systemd/system/udevd.service", UDEVD)
     machine.systemctl("daemon-reload")

@@ -83,7 +83,7 @@ def knock(sender: Pod, receiver: Pod, *ports: int) -> None:
             opened.sendto(bytes(58), (receiver.ipv4, port))
 
 
-def test_a_policy_is_one_trace_from_apply_to_realised_on_each_agent(traced: tuple[LocalCluster, Collector]) -> None:
+def test_policy_apply_produces_one_otlp_trace_spanning_all_agents(traced: tuple[LocalCluster, Collector]) -> None:
     cluster, collector = traced
     cluster.pod("node2", "shop", "web1", {"app": "web"})
     cluster.pod("node1", "shop", "web2", {"app": "web"})
@@ -111,7 +111,7 @@ def test_a_policy_is_one_trace_from_apply_to_realised_on_each_agent(traced: tupl
     block_until(lambda: trace()[0].trace_id.hex() in exemplars("policy", "cilia_policy_propagation_seconds"))
 
 
-def test_a_deletion_is_one_trace_likewise(traced: tuple[LocalCluster, Collector]) -> None:
+def test_policy_deletion_produces_one_otlp_trace(traced: tuple[LocalCluster, Collector]) -> None:
     cluster, collector = traced
     policies = Policies(cluster)
     policies.apply(POLICY)
@@ -127,7 +127,7 @@ def test_a_deletion_is_one_trace_likewise(traced: tuple[LocalCluster, Collector]
 
 
 @pytest.mark.parametrize("place", PLACES)
-def test_names_kinds_labels_and_cardinality_are_as_documented(
+def test_metric_names_types_labels_and_cardinality_match_docs(
     traced: tuple[LocalCluster, Collector], place: str
 ) -> None:
     families = scrape(traced[0], place)
@@ -144,7 +144,7 @@ def test_names_kinds_labels_and_cardinality_are_as_documented(
     assert sum(len(family.samples) for family in fixed) < (264 if place == "agent" else 100)
 
 
-def test_counters_say_what_was_sent(traced: tuple[LocalCluster, Collector]) -> None:
+def test_metric_counters_match_sent_traffic(traced: tuple[LocalCluster, Collector]) -> None:
     cluster, collector = traced
     count = partial(total, cluster, destination_pod="db")
     assert count("hubble_drop_total", reason="POLICY_DENIED", protocol="UDP", source_namespace="lab") == 3
@@ -157,7 +157,9 @@ def test_counters_say_what_was_sent(traced: tuple[LocalCluster, Collector]) -> N
     block_until(lambda: "hubble_drop" in collector.metrics.get("node1", ()))
 
 
-def test_series_of_a_deleted_pod_go_and_those_of_a_silent_one_stay(traced: tuple[LocalCluster, Collector]) -> None:
+def test_metric_series_are_removed_for_deleted_pod_and_kept_for_idle_pod(
+    traced: tuple[LocalCluster, Collector],
+) -> None:
     cluster, _ = traced
     job, queue = cluster.pod("node2", "lab", "job", {"app": "job"}), cluster.pod("node1", "lab", "queue", {"app": "q"})
     knock(job, queue, 9)
@@ -169,7 +171,7 @@ def test_series_of_a_deleted_pod_go_and_those_of_a_silent_one_stay(traced: tuple
     assert total(cluster, "hubble_drop_total", source_pod="intruder") == 3
 
 
-def test_the_collector_gets_the_flows_that_were_chosen(traced: tuple[LocalCluster, Collector]) -> None:
+def test_otlp_collector_gets_only_flows_matching_export_filter(traced: tuple[LocalCluster, Collector]) -> None:
     cluster, collector = traced
     thief, vault = (
         cluster.pod("node2", "lab", "thief", {"app": "t"}),
@@ -185,7 +187,7 @@ def test_the_collector_gets_the_flows_that_were_chosen(traced: tuple[LocalCluste
     assert {attributes(each.attributes)["cilia.flow.verdict"] for each in collector.logs} == {"dropped"}
 
 
-def test_prometheus_has_data_for_every_panel_and_alert_and_keeps_exemplars(
+def test_prometheus_has_data_for_every_dashboard_panel_and_alert(
     traced: tuple[LocalCluster, Collector],
 ) -> None:
     cluster, _ = traced
@@ -205,7 +207,7 @@ def test_prometheus_has_data_for_every_panel_and_alert_and_keeps_exemplars(
     block_until(partial(ask, cluster, "query_exemplars", "cilium_policy_implementation_delay_bucket"))
 
 
-def test_an_agent_that_reports_to_nobody_is_small(traced: tuple[LocalCluster, Collector]) -> None:
+def test_agent_without_telemetry_export_uses_under_80_mb(traced: tuple[LocalCluster, Collector]) -> None:
     quiet = LocalCluster.up(f"quiet-{os.getpid()}", nodes=1)
     try:
         status = quiet.agent_call("node1", "status", Empty(), AgentStatus)

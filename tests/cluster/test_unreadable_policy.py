@@ -25,7 +25,7 @@ spec:
 """
 
 
-async def test_an_unknown_field_in_etcd_leaves_the_pod_isolated_and_shows_in_status(cluster, policies):
+async def test_stored_policy_with_unknown_field_keeps_pod_isolated_and_is_reported(cluster, policies):
     web, client, other = (cluster.pod("node1", "shop", app, {"app": app}) for app in ("web", "client", "other"))
 
     async def reached():

@@ -4,7 +4,7 @@ from laboratory.kubernetes.apiserver import ApiServer
 from laboratory.kubernetes.clients import Clients
 
 
-def test_a_service_account_may_do_only_what_it_is_granted_and_is_audited(apiserver: ApiServer) -> None:
+def test_api_server_fixture_enforces_rbac_and_audits_service_account(apiserver: ApiServer) -> None:
     apiserver.kubectl("create", "serviceaccount", "guest", "-n", "kube-system")
     guest = Clients(apiserver.kubeconfig_for("kube-system", "guest"))
     assert "Forbidden" in guest.attempt("kubectl", "get", "pods").stderr
@@ -12,7 +12,7 @@ def test_a_service_account_may_do_only_what_it_is_granted_and_is_audited(apiserv
     assert 403 in {event["responseStatus"]["code"] for event in asked}
 
 
-def test_objects_outlive_a_kill(apiserver: ApiServer) -> None:
+def test_api_server_fixture_keeps_objects_after_being_killed(apiserver: ApiServer) -> None:
     apiserver.apply({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "kept"}})
     apiserver.process.kill()
     assert apiserver.attempt("helm", "list").returncode

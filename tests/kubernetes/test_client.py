@@ -26,7 +26,7 @@ def open_sockets() -> set[str]:
 
 
 @pytest.mark.parametrize("stage", ["headers", "body"])
-async def test_an_abandoned_request_closes_its_socket(
+async def test_cancelled_kubernetes_api_request_closes_its_socket(
     apiserver: ApiServer, monkeypatch: pytest.MonkeyPatch, stage: str
 ) -> None:
     monkeypatch.setattr("asyncio.constants.SSL_SHUTDOWN_TIMEOUT", 3600.0)

@@ -23,7 +23,7 @@ async def kubeconfig(request: pytest.FixtureRequest, apiserver: ApiServer, tmp_p
         yield apiserver.kubeconfig if request.param == "real" else double.kubeconfig
 
 
-async def test_pages_and_a_watch_of_metadata_give_all_objects(kubeconfig: Path) -> None:
+async def test_kubernetes_paginated_list_and_metadata_watch_return_all_objects(kubeconfig: Path) -> None:
     names = {f"paged-{number}" for number in range(7)}
     async with follow(kubeconfig, watch_seconds=1) as watching:
         for name in names:
@@ -37,7 +37,7 @@ async def test_pages_and_a_watch_of_metadata_give_all_objects(kubeconfig: Path) 
         assert not await watching.reflector.is_gone("paged-1")
 
 
-async def test_a_write_that_builds_on_an_old_version_is_refused(kubeconfig: Path) -> None:
+async def test_write_with_stale_resource_version_is_rejected(kubeconfig: Path) -> None:
     async with follow(kubeconfig) as follower:
         api = Writer(follower.client, lambda: True)
         first = await api.create(NODES, node("fenced"))
@@ -55,7 +55,7 @@ async def test_a_write_that_builds_on_an_old_version_is_refused(kubeconfig: Path
             await api.patch(NODES, second, {})
 
 
-async def test_status_is_written_apart_and_conditions_merge_by_their_type(kubeconfig: Path) -> None:
+async def test_status_subresource_merges_conditions_by_type(kubeconfig: Path) -> None:
     async with follow(kubeconfig) as follower:
         api = Writer(follower.client, lambda: True)
         known = await api.create(NODES, node("conditioned"))
@@ -66,7 +66,7 @@ async def test_status_is_written_apart_and_conditions_merge_by_their_type(kubeco
         assert {each["type"] for each in found["status"]["conditions"]} == {"A", "B"}
 
 
-async def test_a_quiet_kind_is_resumed_while_others_change(kubeconfig: Path) -> None:
+async def test_kubernetes_watch_of_unchanged_resource_resumes_without_relist(kubeconfig: Path) -> None:
     async with follow(kubeconfig) as busy:
         await Writer(busy.client, lambda: True).create(NODES, node("later-than-any-namespace"))
     async with follow(kubeconfig, watch_seconds=1) as quiet:
@@ -74,7 +74,7 @@ async def test_a_quiet_kind_is_resumed_while_others_change(kubeconfig: Path) -> 
         assert quiet.reflector.lists == 1
 
 
-async def test_a_real_server_that_is_killed_is_caught_up_with(apiserver: ApiServer) -> None:
+async def test_reflector_catches_up_after_api_server_kill(apiserver: ApiServer) -> None:
     async with follow(apiserver.kubeconfig) as follower:
         apiserver.process.kill()
         await wait_until(lambda: follower.reflector.problem)

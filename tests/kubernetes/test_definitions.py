@@ -51,7 +51,7 @@ async def offer(api: Writer, found: Json) -> Json | str:
 
 
 @pytest.mark.parametrize("objects", [corpus.damaged, corpus.of_the_parser, corpus.from_the_wild])
-async def test_the_server_and_the_parser_agree(api: Writer, objects: Callable[[], list[Json]]) -> None:
+async def test_crd_schema_validation_agrees_with_cilia_parser(api: Writer, objects: Callable[[], list[Json]]) -> None:
     """Objects that the parser accepts are stored unchanged.
 
     An object that the parser rejects is either rejected by the API server too, or stored in a form
@@ -92,19 +92,19 @@ async def test_the_server_and_the_parser_agree(api: Writer, objects: Callable[[]
         ({}, "neither spec nor specs"),
     ],
 )
-async def test_a_slip_is_refused_with_its_place(api: Writer, fields: Json, words: str) -> None:
+async def test_crd_validation_error_gives_path_of_misspelt_field(api: Writer, fields: Json, words: str) -> None:
     """The API server rejects a misspelt or misplaced field, even without strict validation."""
     assert re.search(words, str(await offer(api, POLICY | fields)))
 
 
-async def test_the_largest_policy_is_within_the_servers_budget(api: Writer) -> None:
+async def test_largest_policy_fits_crd_validation_cost_budget(api: Writer) -> None:
     rules = [{"fromEntities": ["host"], "toPorts": [{"ports": [{"port": port + 1}]}]} for port in range(MAX_RULES)]
     largest = POLICY | {"spec": SOUND | {"ingress": rules}}
     assert not corpus.refusal(largest)
     assert isinstance(await offer(api, largest), dict)
 
 
-async def test_a_second_registration_writes_nothing(api: Writer, apiserver: ApiServer) -> None:
+async def test_second_crd_registration_writes_nothing(api: Writer, apiserver: ApiServer) -> None:
     before = api.client.requests
     for definition in DEFINITIONS:
         await register(api, definition)
@@ -129,9 +129,7 @@ def former_definition(labels: dict[str, str]) -> Json:
 
 
 @pytest.mark.parametrize("labels", [{CILIUM_SCHEMA_LABEL: "1.32.0"}, {EDITION_LABEL: "0"}], ids=["the peer's", "ours"])
-async def test_a_former_definition_is_taken_over_with_its_objects(
-    api: Writer, apiserver: ApiServer, labels: dict[str, str]
-) -> None:
+async def test_crd_upgrade_keeps_existing_objects(api: Writer, apiserver: ApiServer, labels: dict[str, str]) -> None:
     """A CRD upgrade keeps all objects, even an invalid one; status and new fields then work."""
     name, logged = DEFINITIONS[0].name, POLICY | {"spec": SOUND | {"log": {"value": "new"}}}
     apiserver.kubectl("delete", "crd", name)

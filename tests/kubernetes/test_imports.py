@@ -77,7 +77,9 @@ async def running(apiserver: ApiServer, stage: Stage) -> AsyncIterator[Stage]:  
         yield stage
 
 
-async def test_what_kubectl_applies_is_stored_and_gets_its_status_once(apiserver: ApiServer, running: Stage) -> None:
+async def test_applied_kubernetes_objects_are_imported_with_one_status_write(
+    apiserver: ApiServer, running: Stage
+) -> None:
     kubectl, keys = partial(asyncio.to_thread, apiserver.kubectl, "-n", "shop"), Keys(running.cluster)
     wait = partial(kubectl, "wait", "--timeout=60s")
     objects = [

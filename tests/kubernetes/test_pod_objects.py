@@ -12,7 +12,7 @@ from tests.unit.balancing.objects import pod_pool, redirect
 __all__ = ["api"]
 
 
-async def test_the_server_stores_pod_pools_and_redirects_unchanged(api: Writer) -> None:
+async def test_api_server_stores_pod_ip_pools_and_redirect_policies_unchanged(api: Writer) -> None:
     for path, manifest in (
         (IMPORTED["CiliumPodIPPool"].path(), pod_pool(podSelector={}, allowFirstIP=False)),
         (IMPORTED["CiliumLocalRedirectPolicy"].path("default/"), redirect(namespace="default")),

@@ -27,7 +27,7 @@ async def shown(apiserver: ApiServer, *arguments: str) -> list[list[str]]:
     return [line.split() for line in done.stdout.splitlines()]
 
 
-async def test_taint_and_condition_follow_the_agent(apiserver: ApiServer, stage: Stage) -> None:  # noqa: F811
+async def test_node_taint_and_condition_track_agent_readiness(apiserver: ApiServer, stage: Stage) -> None:  # noqa: F811
     other = {"key": "example.org/other", "effect": "NoExecute", "timeAdded": "2026-01-01T00:00:00Z"}
     ready = {"type": "Ready", "status": "True"}
     marks = {"spec": {"taints": [{"key": TAINT, "effect": "NoExecute"}, other]}, "status": {"conditions": [ready]}}
@@ -54,7 +54,7 @@ async def test_taint_and_condition_follow_the_agent(apiserver: ApiServer, stage:
         await wait_until(is_removed)
 
 
-async def test_kubectl_shows_what_is_exported_and_it_is_written_once(
+async def test_kubernetes_objects_exported_by_cilia_are_written_once_and_show_in_kubectl(
     apiserver: ApiServer,
     stage: Stage,  # noqa: F811
     monkeypatch: pytest.MonkeyPatch,

@@ -12,7 +12,7 @@ from cilia import __version__
 from laboratory.programs.environment import Environment
 
 
-def test_auditwheel_confirms_the_tag_of_the_full_wheel(packages):
+def test_auditwheel_confirms_the_platform_tag_of_the_full_wheel(packages):
     *start, platform = packages.wheel.stem.split("-")
     assert start == ["cilia", __version__, "cp311", "abi3"]
     assert platform.startswith("manylinux_2_")
@@ -35,13 +35,13 @@ def test_the_cli_wheel_has_no_compiled_file(packages):
     assert [name for name in wheel.namelist() if wheel.read(name).startswith(b"\x7fELF")] == []
 
 
-def test_the_chart_archive_has_the_version_of_the_packages(packages):
+def test_helm_chart_archive_version_equals_package_version(packages):
     with tarfile.open(packages.chart) as archive:
         chart = yaml.safe_load(archive.extractfile("cilia/Chart.yaml"))
     assert chart["version"] == chart["appVersion"] == __version__
 
 
-def test_a_source_build_without_compilers_names_the_command_that_installs_them(packages, no_compiler, tmp_path):
+def test_source_build_error_shows_how_to_install_missing_compilers(packages, no_compiler, tmp_path):
     done = Environment.create(tmp_path).attempt("pip", "install", "--no-deps", packages.sdist, PATH=no_compiler)
     assert done.returncode == 1
     assert "apt-get install gcc clang llvm libc6-dev libbpf-dev python3-dev" in done.stderr

@@ -53,7 +53,7 @@ def test_the_cli_builds_from_source_and_validates_policies(source, no_compiler, 
     assert json.loads(environment.run("cilia", "policy", "validate", "-f", ROOT / "examples/shop", "-o", "json"))
 
 
-def test_the_cli_accepts_the_examples_and_rejects_a_misspelt_policy(cli, no_compiler, tmp_path):
+def test_cli_accepts_the_example_policies_and_rejects_a_misspelt_policy(cli, no_compiler, tmp_path):
     cli.run("cilia", "demo", "--copy-examples", tmp_path / "examples")
     policy = tmp_path / "examples/shop/backend.yaml"
     cli.run("cilia", "validate", "-f", policy.parent, PATH=no_compiler)
@@ -64,12 +64,12 @@ def test_the_cli_accepts_the_examples_and_rejects_a_misspelt_policy(cli, no_comp
     assert "Traceback" not in done.stderr
 
 
-def test_every_command_imports_without_linux_and_without_the_full_dependencies(cli):
+def test_cli_only_package_imports_every_command_without_linux_or_server_dependencies(cli):
     assert "cilia.commands.admin.install" in cli.run("python", "-c", LIBRARY + IMPORT_WITHOUT_LINUX).split()
     assert "install" in cli.run("cilia", "completion", "bash")
 
 
-async def test_the_cli_works_with_running_components(cli, stage):
+async def test_cli_only_package_works_with_running_control_plane(cli, stage):
     async def cilia(line):
         target = ("--nats", stage.nats.url, "--cluster", stage.cluster)
         done = await asyncio.to_thread(cli.attempt, "cilia", *line.split(), *target)
@@ -85,20 +85,20 @@ async def test_the_cli_works_with_running_components(cli, stage):
         assert "node1" in await cilia("version -o wide")
 
 
-def test_the_cli_finds_its_own_chart(cli):
+def test_cli_only_package_finds_bundled_helm_chart(cli):
     found = cli.run("python", "-c", LIBRARY + "from cilia.commands.kubernetes.release import chart; print(chart())")
     assert found.startswith(str(cli.prefix))
     assert Path(found.strip(), "Chart.yaml").is_file()
 
 
 @pytest.mark.parametrize("command", ["demo", "cluster up", "docker serve", "node check", "cleanup"])
-def test_a_command_that_needs_the_full_package_says_so_in_one_line(cli, command):
+def test_cli_only_package_prints_one_line_error_if_command_needs_full_package(cli, command):
     done = cli.attempt("cilia", *command.split())
     (line,) = done.stderr.splitlines()
     assert (done.returncode, "needs the full package" in line) == (1, True)
 
 
-def test_the_full_package_wins_and_neither_package_removes_the_others_modules(packages, tmp_path):
+def test_full_package_takes_precedence_over_cli_only_package_until_uninstalled(packages, tmp_path):
     both = Environment.create(tmp_path)
     both.run("pip", "install", "--no-deps", packages.wheel)
     both.run("pip", "install", packages.cli)

@@ -41,13 +41,13 @@ def files_in(directory):
     return {path.relative_to(directory): path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
 
-def test_the_installation_reports_its_version_and_commit(installed, source):
+def test_installed_package_reports_its_version_and_commit(installed, source):
     shown = json.loads(installed.run("cilia", "version", "--client", "-o", "json"))
     commit = find_commit().removesuffix("-dirty") if source == "git" else find_commit()
     assert (shown["cilia"], shown["commit"]) == (__version__, commit)
 
 
-def test_the_installation_has_units_chart_and_examples_but_no_test_helpers(installed):
+def test_package_ships_systemd_units_helm_chart_and_examples_but_no_test_helpers(installed):
     (site,) = installed.prefix.glob("lib/*/site-packages")
     assert files_in(installed.prefix / "share/cilia/systemd") == files_in(ROOT / "deploy/systemd")
     assert files_in(site / "cilia/chart") == files_in(ROOT / "deploy/helm/cilia")
@@ -62,17 +62,17 @@ def test_every_component_starts_and_prints_its_help(installed):
         assert "usage" in installed.run(program, "--help")
 
 
-def test_the_cni_plugin_is_executable(installed):
+def test_installed_cni_plugin_is_executable(installed):
     (plugin,) = installed.prefix.glob("lib/*/site-packages/cilia/cni/cilia-cni")
     assert b"supportedVersions" in subprocess.check_output(plugin, env={"CNI_COMMAND": "VERSION"}, input=b"{}")
 
 
-def test_only_the_wheel_uses_its_own_libbpf(installed, source):
+def test_only_wheel_installation_uses_bundled_libbpf(installed, source):
     library = Path(installed.run("python", "-c", LOADED_LIBBPF).strip())
     assert library.is_relative_to(installed.prefix) == (source == "wheel")
 
 
-def test_a_missing_library_is_named_in_one_line(installed):
+def test_missing_shared_library_gives_one_line_error_naming_it(installed):
     (binding,) = installed.prefix.glob("lib/*/site-packages/cilia/datapath/_libbpf.abi3.so")
     original = binding.read_bytes()
     subprocess.run((Path(sys.executable).with_name("patchelf"), "--add-needed", "libbpf.so.99", binding), check=True)
@@ -85,5 +85,5 @@ def test_a_missing_library_is_named_in_one_line(installed):
 
 
 @pytest.mark.cluster
-def test_the_demo_passes_in_another_directory(installed):
+def test_installed_demo_runs_outside_source_directory(installed):
     assert "The demo passed" in installed.run("cilia", "demo")

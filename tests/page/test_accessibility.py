@@ -11,7 +11,9 @@ from tests.page.pictures import DROP, SCREENS, THEMES, WITHOUT_CART
 @pytest.mark.parametrize(
     ("view", "text"), [("", "Smallest policy"), ("what-if", "still allowed"), ("cluster", "Checks")]
 )
-def test_no_view_has_a_violation_or_is_wider_than_its_screen(page: Page, link: str, view: str, text: str) -> None:
+def test_no_web_ui_view_has_accessibility_violation_or_horizontal_overflow(
+    page: Page, link: str, view: str, text: str
+) -> None:
     page.goto(with_query(link, view=view, **DROP))
     if view == "what-if":
         page.get_by_label("Policy").fill(WITHOUT_CART)
@@ -25,12 +27,12 @@ def test_no_view_has_a_violation_or_is_wider_than_its_screen(page: Page, link: s
         assert page.evaluate("document.documentElement.scrollWidth") <= size["width"]
 
 
-def test_the_check_finds_what_is_wrong(page: Page) -> None:
+def test_accessibility_check_detects_violations(page: Page) -> None:
     page.set_content("<button></button><p style='color: #ccc'>pale</p>")
     assert {"button-name", "color-contrast"} <= {each.partition(":")[0] for each in violations(page)}
 
 
-def test_the_theme_that_was_chosen_stays(page: Page, link: str) -> None:
+def test_selected_web_ui_theme_persists_after_reload(page: Page, link: str) -> None:
     page.goto(link)
     expect(page.locator("header")).to_have_css("background-color", "rgb(255, 255, 255)")
     button(page, "light and dark").click()
@@ -38,7 +40,7 @@ def test_the_theme_that_was_chosen_stays(page: Page, link: str) -> None:
     expect(page.locator("header")).to_have_css("background-color", "rgb(20, 25, 37)")
 
 
-def test_keys_alone_lead_from_a_filter_to_an_explanation_and_back(page: Page, link: str) -> None:
+def test_web_ui_flow_filter_and_policy_explanation_work_by_keyboard_alone(page: Page, link: str) -> None:
     page.goto(link)
     keys, details = page.keyboard, page.get_by_role("region", name="Details")
     expect(page.locator(".wire")).to_have_count(9)

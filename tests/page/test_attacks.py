@@ -15,7 +15,7 @@ from tests.unit.hubble.web.samples import DENIED
 MARKUP = "<img src=x onerror=alert(1)><script>alert(2)</script>"
 
 
-def test_without_the_token_it_is_asked_for(page: Page, link: str, tolerated: list[str]) -> None:
+def test_web_ui_prompts_for_missing_access_token(page: Page, link: str, tolerated: list[str]) -> None:
     tolerated.append("401")
     address, _, token = link.partition("#token=")
     page.goto(address)
@@ -25,7 +25,7 @@ def test_without_the_token_it_is_asked_for(page: Page, link: str, tolerated: lis
     expect(button(page, "Focus on shop/db")).to_be_visible()
 
 
-def test_another_origin_reads_nothing_even_with_the_token(browser: Browser, link: str) -> None:
+def test_web_ui_cross_origin_request_is_blocked_even_with_token(browser: Browser, link: str) -> None:
     address, _, token = link.partition("#token=")
     read = "([url, token]) => fetch(url, {headers: {Authorization: `Bearer ${token}`}}).then((answer) => answer.status)"
     with browser.new_page(bypass_csp=True) as page:
@@ -35,7 +35,7 @@ def test_another_origin_reads_nothing_even_with_the_token(browser: Browser, link
             page.evaluate(read, [f"{address}api/flows", token])
 
 
-def test_markup_is_shown_as_text_and_would_not_run_anyway(page: Page, link: str, tolerated: list[str]) -> None:
+def test_web_ui_escapes_markup_and_blocks_inline_scripts(page: Page, link: str, tolerated: list[str]) -> None:
     """No pod gets such a name, so the flow is one that a node in foreign hands might send."""
     view = View(read_filter(""), 0.0, counts_past=True)
     view.hear([replace(DENIED, source_endpoint=f"a/{MARKUP}", source_labels=(MARKUP,), node=MARKUP, reason=MARKUP)])
@@ -51,7 +51,7 @@ def test_markup_is_shown_as_text_and_would_not_run_anyway(page: Page, link: str,
     assert page.evaluate("window.ran") is None
 
 
-def test_a_request_is_a_row_with_its_url_as_text(page: Page, link: str) -> None:
+def test_web_ui_http_request_row_shows_url_as_escaped_text(page: Page, link: str) -> None:
     view = View(read_filter("--protocol http"), 0.0, counts_past=True)
     view.hear([replace(DENIED, http=HttpDetails("http", "GET", "db", f"/{MARKUP}", protocol="HTTP/1.1"))])
     update = msgspec.json.encode(view.take(0.0)) + b"\n"

@@ -33,7 +33,7 @@ def fact(page: Page, title: str) -> Locator:
 
 
 @pytest.mark.parametrize("terms", ["", "--drops", "--to-service shop/db", "--drops --to-service shop/db"])
-def test_a_blocked_connection_is_one_row_with_its_service_live_and_after_a_reload(
+def test_web_ui_shows_blocked_connection_as_one_row_even_after_reload(
     page: Page, link: str, cluster: LocalCluster, terms: str
 ) -> None:
     client, server = pod(cluster, "edge/gateway-1"), pod(cluster, "shop/db")
@@ -56,7 +56,7 @@ def test_a_blocked_connection_is_one_row_with_its_service_live_and_after_a_reloa
     expect(fact(page, "Ingress")).to_contain_text(re.compile("dropped on node2.*denied by default"))
 
 
-def test_the_forwarded_filter_hides_connections_that_the_server_drops(page: Page, link: str) -> None:
+def test_web_ui_forwarded_filter_hides_connections_that_the_server_drops(page: Page, link: str) -> None:
     page.goto(with_query(link, filter="--to-workload shop/db --verdict forwarded"))
     rows = page.locator("tbody tr")
     first = rows.first.locator(".address").first.text_content()
@@ -64,7 +64,7 @@ def test_the_forwarded_filter_hides_connections_that_the_server_drops(page: Page
     assert not [text for text in rows.all_text_contents() if "edge/gateway" in text]
 
 
-def test_an_arrow_shows_its_latest_connection(page: Page, link: str, cluster: LocalCluster) -> None:
+def test_service_map_arrow_shows_verdict_of_latest_connection(page: Page, link: str, cluster: LocalCluster) -> None:
     page.goto(with_query(link, **{"from": "edge/gateway", "to": "shop/db"}))
     expect(fact(page, "Source")).to_contain_text(re.compile(rf"{pod(cluster, 'edge/gateway-1').ipv4}:\d+"))
     expect(fact(page, "Destination")).to_have_text(f"shop/db{pod(cluster, 'shop/db').ipv4}:80StatefulSet db")
@@ -74,14 +74,14 @@ def test_an_arrow_shows_its_latest_connection(page: Page, link: str, cluster: Lo
     expect(page.locator(".wire.forwarded")).to_have_count(2)
 
 
-def test_a_connection_within_a_node_shows_both_verdicts(page: Page, link: str) -> None:
+def test_web_ui_shows_ingress_and_egress_verdicts_of_same_node_connection(page: Page, link: str) -> None:
     page.goto(with_query(link, filter="--from shop/frontend-1 --to shop/catalog-1"))
     page.locator(".opener").first.click()
     expect(fact(page, "Egress")).to_have_text("forwarded on node1allowed by shop/frontend")
     expect(fact(page, "Ingress")).to_have_text("forwarded on node1allowed by shop/backend")
 
 
-def test_an_audit_names_its_policy_and_its_side(page: Page, link: str, cluster: LocalCluster) -> None:
+def test_web_ui_shows_policy_and_direction_of_audited_flow(page: Page, link: str, cluster: LocalCluster) -> None:
     assert Policies(cluster).cilia("policy", "audit", "on", "--wait").returncode == 0
     try:
         page.goto(with_query(link, filter="--from-workload edge/gateway"))
@@ -93,7 +93,9 @@ def test_an_audit_names_its_policy_and_its_side(page: Page, link: str, cluster: 
         assert Policies(cluster).cilia("policy", "audit", "off", "--wait").returncode == 0
 
 
-def test_a_pod_is_shown_under_its_owner_whatever_its_name(page: Page, link: str, cluster: LocalCluster) -> None:
+def test_web_ui_groups_pod_under_owning_workload_regardless_of_name(
+    page: Page, link: str, cluster: LocalCluster
+) -> None:
     client = cluster.pod("node2", "shop", "manual-run-29384756-x7k2p", {"app": "batch"}, owner="CronJob/batch")
     with connect(client, CLUSTER_IPS["shop/catalog"]):
         page.goto(with_query(link, filter="--from-pod shop/manual-run"))
@@ -104,7 +106,7 @@ def test_a_pod_is_shown_under_its_owner_whatever_its_name(page: Page, link: str,
     assert name.evaluate("(name) => name.scrollWidth <= name.clientWidth"), "the long name is cut off"
 
 
-def test_the_picker_offers_namespaces_that_the_filter_hides(page: Page, link: str) -> None:
+def test_web_ui_namespace_picker_also_lists_filtered_out_namespaces(page: Page, link: str) -> None:
     page.goto(with_query(link, filter="-n absent --drops"))
     picker = page.get_by_role("combobox", name="Namespace")
     expect(picker.locator("option")).to_have_text(["All namespaces", "absent", "edge", "shop"])
@@ -116,7 +118,7 @@ def test_the_picker_offers_namespaces_that_the_filter_hides(page: Page, link: st
     expect(page.locator(".wire")).to_have_count(4)
 
 
-def test_values_filter_by_click_and_by_key(page: Page, link: str, cluster: LocalCluster) -> None:
+def test_web_ui_flow_values_become_filters_by_click_or_keyboard(page: Page, link: str, cluster: LocalCluster) -> None:
     page.goto(link)
     field, table, address = page.get_by_label("Filter"), page.locator("tbody"), pod(cluster, "shop/db").ipv4
     table.get_by_role("button", name=address, exact=True).first.press("Enter")
@@ -134,7 +136,7 @@ def test_values_filter_by_click_and_by_key(page: Page, link: str, cluster: Local
     expect(page.locator(".wire")).to_have_count(9)
 
 
-def test_every_value_in_the_details_is_a_filter_that_matches(page: Page, link: str) -> None:
+def test_every_web_ui_flow_detail_value_works_as_filter(page: Page, link: str) -> None:
     page.goto(with_query(link, filter="--from edge/gateway-1 --to shop/db"))
     page.locator(".opener").first.click()
     source = str(fact(page, "Source").locator(".address").text_content())
@@ -144,7 +146,7 @@ def test_every_value_in_the_details_is_a_filter_that_matches(page: Page, link: s
     expect(page.locator("tbody tr").first).to_contain_text(source)
 
 
-def test_an_arrow_fades_while_its_traffic_stops(page: Page, link: str, paused: set[str]) -> None:
+def test_service_map_arrow_fades_when_traffic_stops(page: Page, link: str, paused: set[str]) -> None:
     page.goto(link)
     expect(page.locator(".wire:not(.idle)")).to_have_count(9)
     paused |= {"shop/cart-2", "edge/monitoring"}
@@ -161,7 +163,7 @@ def test_an_arrow_fades_while_its_traffic_stops(page: Page, link: str, paused: s
     expect(page.locator(".wire:not(.idle)")).to_have_count(9)
 
 
-def test_the_legend_explains_the_badges(page: Page, link: str) -> None:
+def test_web_ui_legend_explains_badges(page: Page, link: str) -> None:
     page.goto(link)
     button(page, "Legend").press("Enter")
     entry = page.get_by_text("Two links to this workload or namespace are dropped.")

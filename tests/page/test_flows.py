@@ -15,7 +15,7 @@ from tests.page.pictures import WITHOUT_CART
 SCRAPE = "edge/monitoring to shop/catalog, 80/TCP"
 
 
-def test_the_map_has_each_request_with_its_verdict_and_nothing_else(page: Page, link: str) -> None:
+def test_service_map_shows_exactly_the_observed_flows_and_verdicts(page: Page, link: str) -> None:
     page.goto(link)
     wires = {
         f"{' to '.join(map(workload_name, each))}, 80/TCP: {'forwarded' if each in ALLOWED else 'dropped'}"
@@ -37,7 +37,7 @@ def test_the_map_has_each_request_with_its_verdict_and_nothing_else(page: Page, 
     expect(page.locator(".wire")).to_have_count(len(wires))
 
 
-def test_a_filter_is_in_the_address_and_the_token_is_not(page: Page, link: str, tolerated: list[str]) -> None:
+def test_web_ui_url_contains_filter_but_not_token(page: Page, link: str, tolerated: list[str]) -> None:
     page.goto(link)
     page.get_by_label("Filter").fill("--to-workload shop/db")
     page.get_by_role("button", name="Dropped", exact=True).click()
@@ -54,7 +54,9 @@ def test_a_filter_is_in_the_address_and_the_token_is_not(page: Page, link: str, 
     expect(page.locator(".wire")).to_have_count(2)
 
 
-def test_what_if_names_the_flows_that_would_be_cut_or_the_mistake(page: Page, link: str, tolerated: list[str]) -> None:
+def test_web_ui_policy_preview_shows_newly_denied_flows_or_syntax_error(
+    page: Page, link: str, tolerated: list[str]
+) -> None:
     page.goto(with_query(link, view="what-if"))
     page.get_by_label("Policy").fill(WITHOUT_CART)
     button(page, "Evaluate").click()
@@ -67,9 +69,7 @@ def test_what_if_names_the_flows_that_would_be_cut_or_the_mistake(page: Page, li
     expect(page.get_by_role("alert")).to_contain_text(re.compile(r"\d+:\d+: .*egres"))
 
 
-def test_a_suggestion_mends_its_drop_and_the_slider_shows_how_it_was(
-    page: Page, link: str, cluster: LocalCluster
-) -> None:
+def test_policy_suggested_by_web_ui_allows_the_dropped_flow(page: Page, link: str, cluster: LocalCluster) -> None:
     page.goto(link)
     expect(page.locator(".wire")).to_have_count(9)
     button(page, SCRAPE).locator("text").click()

@@ -17,7 +17,7 @@ spec: {podSelector: {}, policyTypes: [Ingress]}
 """
 
 
-def test_a_node_that_hangs_is_silent_and_a_straggler(page: Page, link: str, cluster: LocalCluster) -> None:
+def test_web_ui_shows_hung_node_as_unresponsive(page: Page, link: str, cluster: LocalCluster) -> None:
     page.goto(with_query(link, view="cluster"))
     matrix, propagation = page.get_by_role("table", name="Health matrix"), page.get_by_label("Policy propagation")
     expect(matrix.get_by_text(re.compile(r"\d ms"))).to_have_count(6)
@@ -34,7 +34,7 @@ def test_a_node_that_hangs_is_silent_and_a_straggler(page: Page, link: str, clus
     expect(propagation).to_contain_text("on 3 of 3 affected nodes")
 
 
-def test_a_picture_says_that_it_is_stale_until_hubble_is_back(
+def test_web_ui_warns_of_stale_data_until_hubble_is_back(
     page: Page, link: str, cluster: LocalCluster, tolerated: list[str]
 ) -> None:
     tolerated.append("net::ERR_")

@@ -212,7 +212,7 @@ async def act(agent: Agent, line: Line, chance: Random) -> None:
 
 @given(st.integers(0, 2**32))
 @settings(max_examples=examples(5), deadline=None)
-def test_no_two_pods_ever_have_one_address(seed: int) -> None:
+def test_no_two_pods_ever_share_an_ip(seed: int) -> None:
     @in_fake_time
     async def run() -> None:
         chance, etcd = Random(seed), FakeEtcd(now)

@@ -69,7 +69,9 @@ def join_from(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -
 
 @settings(max_examples=examples(80), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(own=rule_entries, any_peer=rule_entries)
-def test_no_verdict_changes(join_from: None, own: list[RuleEntry], any_peer: list[RuleEntry]) -> None:
+def test_policy_map_compression_changes_no_verdict(
+    join_from: None, own: list[RuleEntry], any_peer: list[RuleEntry]
+) -> None:
     below = merge_rule_entries(any_peer)
     shared = split_by_direction(merge_rule_entries(own, below))
     state = rows(ANY_PEER, below) | rows(WEB, shared.rows)
@@ -87,9 +89,7 @@ def test_no_verdict_changes(join_from: None, own: list[RuleEntry], any_peer: lis
 
 @settings(max_examples=examples(80), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(own=rule_entries)
-def test_every_entry_says_what_an_entry_of_its_policy_says_for_each_of_its_ports(
-    join_from: None, own: list[RuleEntry]
-) -> None:
+def test_merged_policy_map_entry_covers_only_ports_of_its_source_policy(join_from: None, own: list[RuleEntry]) -> None:
     for match, entry in merge_rule_entries(own).items():
         mine = [one for one in own if one.cookie == entry.cookie and one.precedence == entry.precedence]
         for port in PORTS:

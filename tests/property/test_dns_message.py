@@ -47,14 +47,14 @@ def assert_same(ours, wire):
 
 
 @given(names, records, st.booleans())
-def test_messages_are_read_and_written_as_dnspython_does(name, rows, edns):
+def test_dns_messages_are_read_and_written_as_dnspython_does(name, rows, edns):
     wire = response(name, rows, edns)
     message = codec.parse(wire)
     assert_same(message, wire)
     assert_same(message, codec.build(message))
 
 
-def test_mutated_messages_are_refused_or_read_as_dnspython_does():
+def test_mutated_dns_messages_are_refused_or_read_as_dnspython_does():
     chance, compared = random.Random(1), 0
     seed = response("www.example.test.", [(1, "www.example.test.", kind, "b.example.test.") for kind in DATA], False)
     checked = {RecordType.__members__.get(kind, 999) for kind in DATA}
@@ -72,7 +72,7 @@ def test_mutated_messages_are_refused_or_read_as_dnspython_does():
     assert compared > 300
 
 
-def test_a_message_that_is_cut_short_gives_its_whole_records():
+def test_truncated_dns_message_yields_its_complete_records():
     wire = response("a.", [(1, "a.", "A", "")] * 3, False)
     for length in range(len(HEAD), len(wire)):
         message = codec.parse_partial(wire[:length])
@@ -93,24 +93,24 @@ def test_a_message_that_is_cut_short_gives_its_whole_records():
         (HEAD + bytes.fromhex("00 0001 0001 00000000 0004 00000000 00"), "follow the last record"),
     ],
 )
-def test_a_malformed_message_is_refused_with_its_reason(wire, reason):
+def test_malformed_dns_message_is_refused_with_its_reason(wire, reason):
     with pytest.raises(MalformedMessage, match=reason):
         codec.parse(wire)
 
 
 @pytest.mark.parametrize(("edns", "rcode"), [(False, Rcode.NXDOMAIN), (True, Rcode.BADVERS)])
-def test_a_response_belongs_to_its_query(edns, rcode):
+def test_built_dns_response_matches_its_query(edns, rcode):
     query = dns.message.make_query("wWw.test.", "A", use_edns=edns)
     answer = dns.message.from_wire(codec.build(codec.make_response(codec.parse(query.to_wire()), rcode)))
     assert (query.is_response(answer), answer.rcode(), answer.edns) == (True, rcode, query.edns)
 
 
-def test_the_text_of_a_name_has_only_safe_characters():
+def test_dns_name_text_has_only_safe_characters():
     assert codec.name_text(b"\5A.\x1b\xff_\4TEST\0") == "a???_.test"
     assert codec.name_text(codec.encode_name(".")) == ""
 
 
 @pytest.mark.parametrize("text", ["a..b", "a" * 64, "a." * 128, "é"])
-def test_an_invalid_name_is_not_encoded(text):
+def test_encoding_invalid_dns_name_fails(text):
     with pytest.raises(ValueError, match="DNS name"):
         codec.encode_name(text)

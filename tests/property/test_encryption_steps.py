@@ -80,7 +80,7 @@ class Mesh:
     last=TARGETS,
     seed=st.integers(),
 )
-def test_any_commands_lose_no_packet_and_end_at_the_common_target(
+def test_any_encryption_command_sequence_converges_without_packet_loss(
     *, size: int, start: Phase, commands: list[tuple[set[int], Phase, bool, int]], last: Phase, seed: int
 ) -> None:
     mesh = Mesh([Step(start)] * size, seed)
@@ -97,7 +97,7 @@ def test_any_commands_lose_no_packet_and_end_at_the_common_target(
 @example(rotations=[-1, -1, 1], is_chain=True, seed=7)
 @example(rotations=[2, 0, 0, 1], is_chain=True, seed=0)
 @given(rotations=st.lists(st.integers(-1, 6), min_size=2, max_size=4), is_chain=st.booleans(), seed=st.integers())
-def test_connected_clusters_converge_without_loss_between_those_that_were_in_step(
+def test_encryption_converges_after_mesh_connect_without_drops_between_synced_nodes(
     rotations: list[int], is_chain: bool, seed: int
 ) -> None:
     mesh = Mesh([Step(Phase.STRICT, 5 * each) if each >= 0 else Step() for each in rotations], seed, is_chain=is_chain)

@@ -22,7 +22,7 @@ FLOWS = [(protocol, port) for protocol in (6, 17) for port in (0, 1, 80, 443, 65
 
 @settings(max_examples=examples(60), deadline=None)
 @given(histories, st.lists(st.tuples(protocols, edges), min_size=1, max_size=3))
-def test_what_is_explained_is_what_the_map_state_decides(
+def test_policy_explanation_matches_policy_map_verdict(
     history: list[list[Event]], probes: list[tuple[int, int]]
 ) -> None:
     engine, world, _ = play(history)
@@ -41,9 +41,7 @@ def test_what_is_explained_is_what_the_map_state_decides(
 
 @settings(max_examples=examples(25), deadline=None)
 @given(histories, st.tuples(protocols, st.sampled_from([1, 80, 443, 65_535])))
-def test_a_proposed_policy_allows_the_flow_and_takes_nothing_away(
-    history: list[list[Event]], probe: tuple[int, int]
-) -> None:
+def test_suggested_policy_allows_flow_and_revokes_nothing(history: list[list[Event]], probe: tuple[int, int]) -> None:
     engine, world, _ = play(history)
     packet = Packet(*probe)
     ends = {Identity(number): party_of_identity(engine, Identity(number), "x") for number in world.model().workloads}

@@ -103,7 +103,7 @@ def expected(mesh: Mesh, alone: Cache) -> dict[BackendKey, tuple[str, str]]:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_merged_backends_equal_the_models(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_global_service_merged_backends_match_reference_model(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     shrink_maps(monkeypatch, ENTRIES)
     mesh, random, lagging, alone = Mesh(), Random(seed), Cache(KEYS), Cache(KEYS)
     heard, seen, levels = 0, 0, set()

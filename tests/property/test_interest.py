@@ -20,7 +20,7 @@ PACKETS = [(protocol, port) for protocol in (6, 17) for port in PORTS] + [(1, 8)
 
 @settings(max_examples=examples(150), deadline=None, suppress_health_check=list(HealthCheck))
 @given(histories)
-def test_pods_that_policy_does_not_tell_apart_fare_as_any_pod(history: list[list[Event]]) -> None:
+def test_pods_not_selected_by_policy_get_same_verdict_as_unknown_pod(history: list[list[Event]]) -> None:
     engine, _, _ = play(history)
     pods = [
         Identity(Reserved.INIT),
@@ -41,7 +41,7 @@ def test_pods_that_policy_does_not_tell_apart_fare_as_any_pod(history: list[list
 
 @settings(max_examples=examples(150), deadline=None, suppress_health_check=list(HealthCheck))
 @given(histories)
-def test_a_pod_that_no_node_has_heard_of_yet_has_no_more_than_its_due(history: list[list[Event]]) -> None:
+def test_unknown_pod_gets_no_more_access_than_its_labels_allow(history: list[list[Event]]) -> None:
     engine, _, _ = play(history)
     known = {
         subject: StateLookup(engine.map_state(subject), rows_of_set=engine.map_state) for subject in engine.subjects

@@ -102,7 +102,7 @@ def check_same(world: World, cache: Cache) -> None:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_tables_equal_a_recomputation_and_allocations_are_unique(seed: int) -> None:
+def test_incremental_load_balancer_state_equals_full_recomputation(seed: int) -> None:
     world, random = World(cluster_networks=("10.96.0.0/29", "fd00:96::/125")), Random(seed)
     lagging, heard, most = Cache(KEYS), 0, 0
     for _ in range(200):

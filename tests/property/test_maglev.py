@@ -26,7 +26,7 @@ def owners(backends: list[bytes], size: int) -> list[bytes]:
 
 @given(st.integers(), WEIGHTS, st.sampled_from(MAGLEV_SIZES))
 @settings(max_examples=50, deadline=None)
-def test_no_backend_has_a_fiftieth_more_than_its_share(seed: int, weights: list[int], size: int) -> None:
+def test_maglev_backend_exceeds_its_share_by_at_most_two_percent(seed: int, weights: list[int], size: int) -> None:
     places = Counter(maglev_table(list(zip(names(seed, len(weights)), weights, strict=True)), size))
     assert places.keys() <= set(range(len(weights)))
     for index, weight in enumerate(weights):
@@ -36,7 +36,7 @@ def test_no_backend_has_a_fiftieth_more_than_its_share(seed: int, weights: list[
 
 @given(st.integers(), st.integers(2, 1000), st.sampled_from([16_381, 32_749]))
 @settings(max_examples=50, deadline=None)
-def test_a_backend_that_goes_moves_a_hundredth_of_the_others_flows_at_most(seed: int, count: int, size: int) -> None:
+def test_maglev_backend_removal_remaps_at_most_one_percent_of_other_flows(seed: int, count: int, size: int) -> None:
     """Removing a backend moves at most 1% of the other backends' flows."""
     backends = names(seed, count)
     before = owners(backends, size)
@@ -45,20 +45,20 @@ def test_a_backend_that_goes_moves_a_hundredth_of_the_others_flows_at_most(seed:
     assert kept.count(False) <= len(kept) / 100
 
 
-def test_a_size_that_is_no_prime_of_ours_is_refused() -> None:
+def test_unsupported_maglev_table_size_is_rejected() -> None:
     with pytest.raises(ValueError, match="1000 is not a valid Maglev table size"):
         maglev_table([(b"a", 1)], 1000)
 
 
 @pytest.mark.parametrize("form", ["10.0.{}.{}", "2001:db8:{}::{}"])
-def test_neighbouring_clients_are_spread(form: str) -> None:
+def test_maglev_spreads_adjacent_clients_evenly(form: str) -> None:
     places = Counter(client_hash(parse_packed(form.format(*divmod(n, 256))), 0) % 251 for n in range(25_100))
     assert len(places) == 251
     assert 55 < min(places.values()) <= max(places.values()) < 145
 
 
 @given(WEIGHTS)
-def test_aliases_give_each_its_share(weights: list[int]) -> None:
+def test_alias_method_selection_table_matches_backend_weights(weights: list[int]) -> None:
     draws = [DRAWS] * len(weights)
     for index, (yields, alias) in enumerate(alias_columns(weights)):
         assert 0 <= yields < DRAWS

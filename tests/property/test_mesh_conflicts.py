@@ -86,7 +86,7 @@ async def slowly(txn: Any, request: Any) -> Any:
 
 @settings(max_examples=60)
 @given(st.lists(st.lists(ACTS, min_size=1, max_size=3), min_size=3, max_size=8))
-def test_whatever_is_done_at_once_no_two_clusters_claim_the_same(rounds: list[list[Any]]) -> None:
+def test_concurrent_mesh_connects_never_admit_conflicting_clusters(rounds: list[list[Any]]) -> None:
     @in_fake_time
     async def run() -> None:
         etcd = populated()

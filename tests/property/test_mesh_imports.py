@@ -114,7 +114,7 @@ class World:
 @given(ACTS)
 @example([[endpoint(6)], "settle", "restore"])
 @example([[node(2)], "settle", "cut", [gone(node(2))], "replace", "wait", "wait", "wait", "wait", "wait"])
-def test_what_is_stored_is_what_the_model_admits_and_no_valid_row_ever_vanishes(acts: list[Any]) -> None:
+def test_state_imported_from_remote_cluster_matches_reference_model(acts: list[Any]) -> None:
     @in_fake_time
     async def play() -> None:
         async with open_home() as home:

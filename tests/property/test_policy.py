@@ -276,7 +276,7 @@ def hash_bits(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -
 
 @settings(max_examples=examples(50), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(history=histories)
-def test_whoever_hears_the_differences_holds_what_a_new_engine_computes(
+def test_incremental_policy_updates_equal_full_policy_recomputation(
     hash_bits: None, history: list[list[Event]]
 ) -> None:
     engine, world, heard = play(history)
@@ -298,7 +298,7 @@ def test_whoever_hears_the_differences_holds_what_a_new_engine_computes(
 
 @settings(max_examples=examples(50), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(history=histories, probes=st.lists(st.tuples(protocols, edges), min_size=1, max_size=6))
-def test_the_data_plane_decides_as_the_rules_say(
+def test_policy_map_verdicts_match_reference_model(
     hash_bits: None, history: list[list[Event]], probes: list[tuple[int, int]]
 ) -> None:
     engine, world, _ = play(history)
@@ -316,7 +316,7 @@ def test_the_data_plane_decides_as_the_rules_say(
 
 @settings(max_examples=examples(50), deadline=None)
 @given(histories)
-def test_no_entry_stands_below_a_broader_one_that_decides_the_same_or_overrules_it(history: list[list[Event]]) -> None:
+def test_policy_map_has_no_redundant_or_shadowed_entries(history: list[list[Event]]) -> None:
     engine, _, _ = play(history)
     for subject in engine.subjects:
         state = engine.map_state(subject)
@@ -327,7 +327,7 @@ def test_no_entry_stands_below_a_broader_one_that_decides_the_same_or_overrules_
                 assert above is None or above.precedence < entry.precedence
 
 
-def test_the_model_knows_the_simplest_cases() -> None:
+def test_policy_reference_model_is_correct_on_basic_cases() -> None:
     """A model that is wrong itself proves nothing."""
     web = Workload(256, frozenset({"k8s:app=web", f"k8s:{NAMESPACE}=x"}))
     db = Workload(257, frozenset({"k8s:app=db", f"k8s:{NAMESPACE}=x"}))

@@ -97,7 +97,9 @@ def check(lookup: StateLookup, written: list[Written], is_audited: bool) -> None
 
 @settings(max_examples=examples(150), deadline=None)
 @given(st.lists(st.tuples(st.sampled_from("abcde"), WRITTEN), min_size=2, max_size=8), st.booleans())
-def test_entries_decide_as_the_rules_do_after_each_change(steps: list[tuple[str, Written]], is_audited: bool) -> None:
+def test_fqdn_and_dns_policy_entries_match_rules_after_each_change(
+    steps: list[tuple[str, Written]], is_audited: bool
+) -> None:
     engine, written = Engine(Options(cluster="a")), dict[str, Written]()
     network = IdentityPut(NETWORK, labels_of_prefix(parse_prefix("192.0.2.0/24")))
     state = engine.apply([*PODS, network, ModeSet(Mode.DEFAULT, is_audited)])[DB].upserts

@@ -93,7 +93,7 @@ def finished(kernel: Kernel, steps: Plan) -> Kernel:
 
 @settings(max_examples=examples(100), deadline=None)
 @given(st.lists(held_and_desired(), min_size=1, max_size=3))
-def test_each_packet_meets_its_old_verdict_or_its_new_one(
+def test_packet_gets_old_or_new_verdict_at_every_policy_update_step(
     pairs: list[tuple[RealisedPolicy, Mapping[PolicyKey, PolicyEntry]]],
 ) -> None:
     changes = changes_of(pairs)
@@ -110,7 +110,7 @@ def test_each_packet_meets_its_old_verdict_or_its_new_one(
 
 @settings(max_examples=examples(60), deadline=None)
 @given(st.lists(held_and_desired(), min_size=2, max_size=3))
-def test_subjects_that_switch_do_so_at_one_moment(
+def test_policy_switch_is_atomic_across_identities(
     pairs: list[tuple[RealisedPolicy, Mapping[PolicyKey, PolicyEntry]]],
 ) -> None:
     changes = changes_of(pairs)
@@ -128,7 +128,7 @@ def test_subjects_that_switch_do_so_at_one_moment(
 
 @settings(max_examples=examples(60), deadline=None)
 @given(st.lists(held_and_desired(), min_size=1, max_size=3))
-def test_a_finished_plan_holds_what_was_desired_and_nothing_else(
+def test_completed_policy_map_update_leaves_exactly_desired_entries(
     pairs: list[tuple[RealisedPolicy, Mapping[PolicyKey, PolicyEntry]]],
 ) -> None:
     changes = changes_of(pairs)
@@ -146,7 +146,7 @@ def test_a_finished_plan_holds_what_was_desired_and_nothing_else(
 
 @settings(max_examples=examples(60), deadline=None)
 @given(held_and_desired())
-def test_a_flow_that_was_allowed_and_no_longer_is_sees_a_higher_revision(
+def test_revoking_allowed_flow_increases_policy_revision(
     pair: tuple[RealisedPolicy, Mapping[PolicyKey, PolicyEntry]],
 ) -> None:
     (change,) = changes_of([pair])
@@ -158,7 +158,7 @@ def test_a_flow_that_was_allowed_and_no_longer_is_sees_a_higher_revision(
 
 
 @given(held_and_desired())
-def test_a_released_slot_denies_all_and_its_revision_still_grows(
+def test_removed_identity_policy_denies_all_traffic(
     pair: tuple[RealisedPolicy, Mapping[PolicyKey, PolicyEntry]],
 ) -> None:
     realised, _ = pair

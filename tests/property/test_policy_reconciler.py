@@ -69,7 +69,7 @@ def _is_settled(agent: Agent, identity: Identity, wanted: Entries) -> bool:
 
 @settings(max_examples=60, deadline=None)
 @given(steps, entries)
-def test_with_room_each_identity_has_its_policy_and_nothing_else_is_left(
+def test_policy_maps_converge_without_leftovers_when_capacity_suffices(
     history: list[tuple[str, object]], before: Entries
 ) -> None:
     agent = asyncio.run(play(history, before, capacity=100))
@@ -82,7 +82,7 @@ def test_with_room_each_identity_has_its_policy_and_nothing_else_is_left(
 
 @settings(max_examples=60, deadline=None)
 @given(steps, entries, st.integers(4, 8))
-def test_without_room_nothing_exceeds_the_map_and_who_is_refused_would_not_fit(
+def test_full_policy_map_rejects_only_policies_that_do_not_fit(
     history: list[tuple[str, object]], before: Entries, capacity: int
 ) -> None:
     agent = asyncio.run(play(history, before, capacity))

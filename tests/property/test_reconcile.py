@@ -122,9 +122,7 @@ class Run:
 
 @settings(max_examples=150, deadline=None)
 @given(tables, steps, st.integers(1, 5))
-def test_the_table_ends_as_desired_whatever_failed_before(
-    left: dict[str, str], history: list[Step], batch: int
-) -> None:
+def test_reconciler_converges_despite_earlier_failures(left: dict[str, str], history: list[Step], batch: int) -> None:
     run = Run(Bench(left), batch)
     for step in history:
         run.perform(step)
@@ -136,7 +134,7 @@ def test_the_table_ends_as_desired_whatever_failed_before(
 
 @settings(max_examples=120, deadline=None)
 @given(tables, steps, st.integers(1, 5))
-def test_before_completeness_only_what_was_dropped_or_came_from_others_is_removed(
+def test_reconciler_does_not_prune_before_initial_sync_completes(
     left: dict[str, str], history: list[Step], batch: int
 ) -> None:
     run, dropped = Run(Bench(left), batch), set[str]()
@@ -152,7 +150,7 @@ def test_before_completeness_only_what_was_dropped_or_came_from_others_is_remove
 
 @settings(max_examples=120, deadline=None)
 @given(tables, steps, st.integers(1, 5))
-def test_undisturbed_and_accepted_changes_are_written_once_each(
+def test_reconciler_writes_each_successful_change_exactly_once(
     left: dict[str, str], history: list[Step], batch: int
 ) -> None:
     """No write repeats the one before it of the same object."""
@@ -169,9 +167,7 @@ def test_undisturbed_and_accepted_changes_are_written_once_each(
 
 @settings(max_examples=80, deadline=None)
 @given(tables, steps)
-def test_the_state_of_each_object_follows_from_what_is_applied_and_what_failed(
-    left: dict[str, str], history: list[Step]
-) -> None:
+def test_reconciler_object_status_reflects_applied_and_failed_writes(left: dict[str, str], history: list[Step]) -> None:
     run = Run(Bench(left), 5)
     plan = run.bench.plan
     for step in history:

@@ -74,7 +74,7 @@ async def play(acts: list[tuple[str, int, bool]], directory: Path) -> None:
 
 @settings(max_examples=25, deadline=None)
 @given(st.lists(ACTS, min_size=8, max_size=30))
-def test_any_history_ends_in_the_state_of_a_fresh_list(acts: list[tuple[str, int, bool]]) -> None:
+def test_kubernetes_reflector_matches_fresh_list_after_any_event_sequence(acts: list[tuple[str, int, bool]]) -> None:
     hurried = mock.patch.multiple(reflector, FIRST_PAUSE_SECONDS=0.001, MAX_PAUSE_SECONDS=0.005)
     with tempfile.TemporaryDirectory() as directory, hurried:
         asyncio.run(play(acts, Path(directory)))

@@ -55,7 +55,7 @@ def check(text: str) -> None:
             assert (port.port | port.node_port | port.host_port) >> 16 == 0
 
 
-def test_every_field_takes_or_refuses_every_odd_value() -> None:
+def test_odd_value_in_any_service_field_is_accepted_or_cleanly_rejected() -> None:
     for body in map(json.loads, WHOLE):
         for parent, key in [*places(body)]:
             for value in (*ODD, parent[key]):
@@ -65,7 +65,9 @@ def test_every_field_takes_or_refuses_every_odd_value() -> None:
 
 @settings(max_examples=examples(150), deadline=None)
 @given(st.sampled_from(WHOLE), st.lists(st.tuples(st.integers(0, 200), VALUES), min_size=1, max_size=3))
-def test_several_fields_take_or_refuse_any_values(text: str, damages: list[tuple[int, Any]]) -> None:
+def test_multiple_corrupted_service_fields_are_accepted_or_cleanly_rejected(
+    text: str, damages: list[tuple[int, Any]]
+) -> None:
     body = json.loads(text)
     found = [*places(body)]
     for index, value in damages:
@@ -76,6 +78,8 @@ def test_several_fields_take_or_refuse_any_values(text: str, damages: list[tuple
 
 @settings(max_examples=examples(100), deadline=None)
 @given(st.sampled_from(REFERENCE), st.floats(0, 1), st.integers(0, 9), st.text(":-{}[]&*!'\"\n\0 a0é", max_size=4))
-def test_a_text_with_a_slip_is_taken_or_refused(text: str, share: float, length: int, slip: str) -> None:
+def test_service_manifest_with_typo_is_accepted_or_cleanly_rejected(
+    text: str, share: float, length: int, slip: str
+) -> None:
     at = int(share * len(text))
     check(text[:at] + slip + text[at + length :])

@@ -117,7 +117,7 @@ class History:
 
 @given(st.integers())
 @settings(max_examples=60, deadline=None)
-def test_the_maps_end_as_a_full_recomputation(seed: int) -> None:
+def test_incremental_service_maps_equal_full_recomputation(seed: int) -> None:
     history, fresh = History(Random(seed)), Rig()
     asyncio.run(history.run())
     set_services(fresh.objects.loaded, *history.truth.values())

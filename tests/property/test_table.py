@@ -200,7 +200,7 @@ def check_agreement(world: World) -> None:
 
 @settings(max_examples=300, deadline=None)
 @given(st.booleans(), st.integers(0, 6), st.lists(STEPS, max_size=60))
-def test_the_mirror_equals_the_owners_state_once_a_beacon_gets_through(
+def test_state_subscriber_converges_to_publisher_after_one_heartbeat(
     every: bool, log_limit: int, steps: list[tuple[object, ...]]
 ) -> None:
     world = World(every=every, log_limit=log_limit)
@@ -227,7 +227,7 @@ def random_step(random: Random) -> tuple[object, ...]:
     return random.choices([step for _, step in steps], [weight for weight, _ in steps])[0]
 
 
-def test_long_histories_of_random_faults_agree_in_the_end() -> None:
+def test_state_subscriber_converges_after_long_random_fault_sequences() -> None:
     for seed in range(150):
         random = Random(seed)
         world = World(every=seed % 2 == 0, log_limit=random.choice((0, 5, 50)))
@@ -237,7 +237,7 @@ def test_long_histories_of_random_faults_agree_in_the_end() -> None:
         check_agreement(world)
 
 
-def test_an_answer_for_every_shard_covers_shards_that_were_never_heard_of() -> None:
+def test_full_state_subscription_discovers_previously_unknown_shards() -> None:
     world = World(every=True, log_limit=10)
     for key in range(9):
         world.change(key, key)

@@ -146,7 +146,7 @@ def rows(resolver: EngineResolver) -> dict[SubjectKey, PolicyEntry]:
 
 @settings(max_examples=examples(50), deadline=None)
 @given(st.lists(steps, min_size=1, max_size=12))
-def test_trials_change_nothing_but_what_a_change_costs(history: list[tuple[str, object]]) -> None:
+def test_policy_dry_runs_have_no_side_effects(history: list[tuple[str, object]]) -> None:
     replica = Replica()
     for step, what in history:
         replica.play(step, what)

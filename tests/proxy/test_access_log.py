@@ -29,7 +29,7 @@ async def flows_of(rig, port, lines):
 
 
 @pytest.mark.parametrize("version", [4, 6])
-async def test_flows_have_the_judged_path_and_the_real_client(rig, port, server, version):
+async def test_http_flows_have_normalised_path_and_real_client_address(rig, port, server, version):
     rig.apply(port, allow(path="/public/.*", cookie=2**32 - 1))
     headers = [("X-Forwarded-For", "192.0.2.1"), ("X-Envoy-Original-Path", "/forged")]
     with rig.connect(port, version) as client:
@@ -44,7 +44,7 @@ async def test_flows_have_the_judged_path_and_the_real_client(rig, port, server,
     assert all(flow.http.latency_us for flow in flows[1::2])
 
 
-async def test_credentials_are_in_no_flow_and_a_rejected_request_is_a_drop(rig, port, server):
+async def test_flows_from_envoy_access_log_omit_credentials(rig, port, server):
     rig.apply(port, allow())
     cases = [
         *(
@@ -73,7 +73,7 @@ def _http2(**fields):
     return preface + len(block).to_bytes(3) + b"\1\5\0\0\0\1" + block
 
 
-async def test_no_request_breaks_a_line_even_with_queries_and_headers(rig, port, monkeypatch):
+async def test_http_request_query_and_headers_cannot_corrupt_access_log_line(rig, port, monkeypatch):
     monkeypatch.setattr(
         "tests.proxy.resources.rig.SETTINGS", replace(SETTINGS, log=LogSettings(query=True, headers=("A",)))
     )
@@ -92,7 +92,7 @@ async def test_no_request_breaks_a_line_even_with_queries_and_headers(rig, port,
     assert all((each.method + each.url).isprintable() and dict(each.headers).keys() <= {"a"} for each in odd)
 
 
-async def test_a_stream_shows_while_it_is_open_and_not_again(rig, port, listening):
+async def test_long_lived_http_stream_is_reported_once_while_still_open(rig, port, listening):
     rig.apply(port, allow())
     with rig.connect(port) as client:
         client.sendall(request())
@@ -110,7 +110,7 @@ def _hello(name):
     return sent.read()
 
 
-async def test_each_server_name_is_one_flow_and_cannot_break_a_line(rig, port, listening):
+async def test_arbitrary_sni_cannot_corrupt_envoy_access_log_line(rig, port, listening):
     rig.apply(port, Layer7Rule(cookie=5, server_names=("good.test",)))
     for name in ("bad.test", "a\r\nb.test"):
         with rig.connect(port) as client:

@@ -42,11 +42,11 @@ def write(file: Path, *documents: Any) -> Path:
     ("version", "known"),
     [("0.1", True), ("1.9", True), ("1.10", False), ("1.11b1", True), ("1.11", False), ("2", True), ("6.0.3", True)],
 )
-def test_a_version_is_known_by_its_range_or_by_name(database: Path, version: str, known: bool) -> None:
+def test_vulnerable_version_is_matched_by_range_or_explicit_list(database: Path, version: str, known: bool) -> None:
     assert bool(known_about(read_database(database), "pyyaml", version)) == known
 
 
-def test_the_last_version_of_a_range_is_in_it_and_withdrawn_names_of_others_are_not(tmp_path: Path) -> None:
+def test_security_advisory_range_includes_last_affected_version(tmp_path: Path) -> None:
     ranges = [{"type": "ECOSYSTEM", "events": [{"introduced": "1"}, {"last_affected": "1.5"}]}, {"type": "GIT"}]
     document = {"id": "A", "affected": [{"package": {"ecosystem": "PyPI", "name": "one"}, "ranges": ranges}]}
     found = read_database(write(tmp_path / "all.zip", document, {"id": "B"}))
@@ -54,7 +54,9 @@ def test_the_last_version_of_a_range_is_in_it_and_withdrawn_names_of_others_are_
     assert known_about(found, "uvloop", "0.23.0") == []
 
 
-def test_what_a_database_knows_is_named(database: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_image_scan_reports_vulnerabilities_from_database(
+    database: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert scan.main(["--database", str(database), "--sbom", str(tmp_path / "sbom.json")]) == 1
     said = capsys.readouterr().out
     assert "VULNERABLE pyyaml 6.0.3: PYSEC-1" in said
@@ -64,7 +66,9 @@ def test_what_a_database_knows_is_named(database: Path, tmp_path: Path, capsys: 
     assert {url.partition("@")[0] for url in urls} & {"pkg:npm/preact", "pkg:npm/vite"} == {"pkg:npm/preact"}
 
 
-def test_where_nobody_answers_nothing_is_known(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_image_scan_fails_if_vulnerability_source_is_unavailable(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     (tmp_path / "damaged.zip").write_text("no zip")
     ways = (
         ("--service", "http://127.0.0.1:9/v1/query"),
@@ -79,6 +83,6 @@ def test_where_nobody_answers_nothing_is_known(tmp_path: Path, capsys: pytest.Ca
         assert "known vulnerabilities in" not in said
 
 
-def test_a_package_that_was_passed_over_is_no_healthy_one() -> None:
+def test_vulnerability_scan_does_not_report_skipped_package_as_clean() -> None:
     with pytest.raises(scan.CannotAsk):
         scan.audit([scan.Package("pyyaml", "no version", "pkg:pypi/pyyaml")], "http://127.0.0.1:9/v1/query")

@@ -12,7 +12,7 @@ from laboratory.programs.services import Stage
 from laboratory.requests import ask, register
 
 
-async def test_ipam_reports_its_own_build_and_that_of_each_agents_latest_heartbeat(stage: Stage) -> None:
+async def test_ipam_reports_build_versions_of_itself_and_all_agents(stage: Stage) -> None:
     new = Build("0.2.0", "1234abcd")
     async with stage.inside("ipam", "a"):
         for name, builds in (("n1", (Build(), new)), ("n2", (new, Build()))):

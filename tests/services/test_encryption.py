@@ -52,7 +52,7 @@ async def settled(stage: Stage, step: Step) -> None:
     await until(stage, lambda status: status.plan.is_settled and status.plan.step == step)
 
 
-async def test_a_new_leader_finishes_a_change_that_a_frozen_agent_delayed(stage: Stage) -> None:
+async def test_new_ipam_leader_finishes_encryption_change_delayed_by_frozen_agent(stage: Stage) -> None:
     async with (
         stage.service("ipam", "a") as first,
         agent_of(stage, "n1", "192.0.2.1") as quick,
@@ -71,7 +71,7 @@ async def test_a_new_leader_finishes_a_change_that_a_frozen_agent_delayed(stage:
             assert [plan.step.phase for plan in agent.plans] == list(Phase)[: Phase.STRICT.rank + 1]
 
 
-async def test_the_setting_makes_the_first_node_strict_and_overrules_the_cli(stage: Stage) -> None:
+async def test_ipam_encryption_setting_cannot_be_overridden_at_runtime(stage: Stage) -> None:
     async with stage.inside("ipam", encryption="pods", wireguard_port="6000", encryption_exempt_ports="22"):
         plan = (await register(stage.bus, "n1")).encryption
         assert plan is not None
@@ -96,7 +96,7 @@ async def cluster_of_mesh(servers: Stage, number: int) -> AsyncIterator[tuple[St
             yield stage, agent
 
 
-async def test_two_clusters_enable_rotate_and_disable_together(stage: Stage) -> None:
+async def test_two_clusters_enable_rotate_and_disable_encryption_together(stage: Stage) -> None:
     async with cluster_of_mesh(stage, 1) as (east, own), cluster_of_mesh(stage, 2) as (west, remote):
         for here, there in ((east, west), (west, east)):
             claims = (await ask(there.bus, "mesh", "survey", Empty(), MeshReport)).membership

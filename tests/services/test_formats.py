@@ -12,7 +12,7 @@ NEWER = FORMAT_VERSION + 1
 
 
 @pytest.mark.parametrize("name", SERVICES)
-async def test_a_service_does_not_start_and_writes_nothing(stage: Stage, name: str) -> None:
+async def test_component_refuses_to_start_on_newer_etcd_data_format(stage: Stage, name: str) -> None:
     keys = Keys(stage.cluster)
     await stage.kvstore.put(keys.format_version("policy"), b"%d" % NEWER)
     before, _ = await stage.kvstore.range(keys.root)
@@ -22,7 +22,7 @@ async def test_a_service_does_not_start_and_writes_nothing(stage: Stage, name: s
 
 
 @pytest.mark.parametrize("name", ["ipam", "policy"])
-async def test_a_running_service_exits_with_a_message_that_names_the_key(stage: Stage, name: str) -> None:
+async def test_running_component_exits_on_newer_etcd_data_format(stage: Stage, name: str) -> None:
     keys = Keys(stage.cluster)
     key = keys.format_version("identity")
     async with stage.service(name) as service:

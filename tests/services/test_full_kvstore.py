@@ -73,7 +73,7 @@ async def apply(stage: Stage) -> PoliciesChanged:
     return await stage.bus.request(subject, ApplyPolicies(POLICY), PoliciesChanged, timeout=30)
 
 
-async def test_services_outlive_a_full_etcd_and_change_things_again_once_there_is_room(stage: Stage) -> None:
+async def test_components_resume_writes_when_full_etcd_has_space_again(stage: Stage) -> None:
     keys = Keys(stage.cluster)
     running = [asyncio.create_task(stage.run_inside(name, election_seconds="2")) for name in SERVICES]
     node = await register(stage.bus, N1)

@@ -57,7 +57,7 @@ async def grow(stage: Stage, node: Registered) -> str:
     return (await ask(stage.bus, "ipam", "grow", GrowBlocks(node.node.name, node.incarnation), Granted)).cidr
 
 
-async def test_nodes_that_register_at_once_with_two_replicas_share_no_address(stage: Stage) -> None:
+async def test_nodes_registering_concurrently_with_two_ipam_replicas_get_disjoint_cidrs(stage: Stage) -> None:
     async with stage.service("ipam", "a"), stage.inside("ipam", "b"):
         nodes = await asyncio.gather(*(register(stage.bus, f"n{i}", f"192.0.2.{i}") for i in range(1, 61)))
         blocks = [ip_network(cidr) for node in nodes for cidr in node.node.pod_cidrs]
@@ -65,7 +65,7 @@ async def test_nodes_that_register_at_once_with_two_replicas_share_no_address(st
         assert all(block.subnet_of(ip_network("10.244.0.0/16")) for block in blocks)  # type: ignore[arg-type]
 
 
-async def test_registering_again_keeps_incarnation_and_blocks_and_updates_labels(stage: Stage) -> None:
+async def test_reregistered_node_keeps_its_registration_id_and_pod_cidrs(stage: Stage) -> None:
     async with stage.inside("ipam", "a"), stage.inside("ipam", "b"):
         first = await register(stage.bus, "n1")
         again = await asyncio.gather(*(register(stage.bus, "n1") for _ in range(10)))
@@ -76,7 +76,7 @@ async def test_registering_again_keeps_incarnation_and_blocks_and_updates_labels
         assert labelled.node.labels == ("zone=a",)
 
 
-async def test_a_pool_that_grows_under_its_nodes_gives_them_blocks_of_the_new_network(stage: Stage) -> None:
+async def test_extending_ipam_pool_gives_existing_nodes_pod_cidrs_from_new_range(stage: Stage) -> None:
     async with stage.inside("ipam", "a", pools="default=10.1.0.0/25/26"):
         node = await register(stage.bus, "n1")
         await grow(stage, node)
@@ -97,7 +97,7 @@ async def tell(stage: Stage, node: Registered, *addresses: str) -> Revised:
     return await ask(stage.bus, "ipam", "addresses", request, Revised)
 
 
-async def test_a_nodes_addresses_are_entered_and_outlast_its_registrations(stage: Stage) -> None:
+async def test_node_addresses_are_stored_and_survive_reregistration(stage: Stage) -> None:
     async with stage.inside("ipam", "a"), stage.inside("ipam", "b"):
         first = await register(stage.bus, "n1")
         told = await tell(stage, first, "192.0.2.1", "2001:db8::1")
@@ -109,7 +109,7 @@ async def test_a_nodes_addresses_are_entered_and_outlast_its_registrations(stage
         assert (await register(stage.bus, "n1")).node.addresses == ()
 
 
-async def test_addresses_that_make_no_sense_are_refused(stage: Stage) -> None:
+async def test_invalid_node_addresses_are_rejected(stage: Stage) -> None:
     async with stage.inside("ipam"):
         node = await register(stage.bus, "n1")
         with pytest.raises(Refused, match=r"addresses: '192\.0\.2'"):
@@ -120,14 +120,14 @@ async def test_addresses_that_make_no_sense_are_refused(stage: Stage) -> None:
             await tell(stage, structs.replace(node, incarnation=Incarnation(1)), "192.0.2.1")
 
 
-async def test_one_name_on_two_machines_is_a_conflict_that_names_both(stage: Stage) -> None:
+async def test_duplicate_node_name_error_lists_both_machines(stage: Stage) -> None:
     async with stage.inside("ipam"):
         await register(stage.bus, "n1", "192.0.2.1")
         with pytest.raises(Refused, match=r"conflict: .*'n1'.*192\.0\.2\.1.*192\.0\.2\.9"):
             await register(stage.bus, "n1", "192.0.2.9")
 
 
-async def test_a_node_that_shows_its_incarnation_comes_back_with_another_address(stage: Stage) -> None:
+async def test_node_with_its_registration_id_can_reregister_with_new_address(stage: Stage) -> None:
     async with stage.inside("ipam"):
         first = await register(stage.bus, "n1", "192.0.2.1")
         request = RegisterNode(N1, "192.0.2.9", incarnation=first.incarnation)
@@ -136,7 +136,7 @@ async def test_a_node_that_shows_its_incarnation_comes_back_with_another_address
         assert moved.node.pod_cidrs == first.node.pod_cidrs
 
 
-async def test_an_exhausted_pool_is_named_with_its_size(stage: Stage) -> None:
+async def test_ipam_pool_exhaustion_error_includes_name_and_size(stage: Stage) -> None:
     async with stage.inside("ipam", **SMALL):
         node = await register(stage.bus, "n1")
         granted = {*node.node.pod_cidrs, *[await grow(stage, node) for _ in range(3)]}
@@ -148,7 +148,7 @@ async def test_an_exhausted_pool_is_named_with_its_size(stage: Stage) -> None:
             await register(stage.bus, "n2", "192.0.2.2")
 
 
-async def test_a_block_given_back_is_free_for_others(stage: Stage) -> None:
+async def test_released_pod_cidr_is_available_to_other_nodes(stage: Stage) -> None:
     async with stage.inside("ipam", **SMALL):
         node = await register(stage.bus, "n1")
         blocks = [await grow(stage, node) for _ in range(3)]
@@ -158,7 +158,7 @@ async def test_a_block_given_back_is_free_for_others(stage: Stage) -> None:
         assert (await register(stage.bus, "n2", "192.0.2.2")).node.pod_cidrs == (blocks[1],)
 
 
-async def test_a_silent_node_is_said_to_be_stale_and_keeps_all_that_it_has(stage: Stage) -> None:
+async def test_node_without_heartbeats_keeps_its_resources_when_marked_stale(stage: Stage) -> None:
     async with stage.inside("ipam", stale_seconds="1", **SMALL), stage.inside("identity"):
         silent = await register(stage.bus, "n1")
         await publish(stage.bus, "n1", 7, silent.incarnation, "app=web")
@@ -169,7 +169,7 @@ async def test_a_silent_node_is_said_to_be_stale_and_keeps_all_that_it_has(stage
         assert await stage.nodes() == {"n1"}
 
 
-async def test_a_node_that_is_silent_for_very_long_is_removed_and_hears_so_when_it_returns(stage: Stage) -> None:
+async def test_node_is_removed_after_long_time_without_heartbeats(stage: Stage) -> None:
     async with stage.inside("ipam", **DYING, **SMALL), stage.inside("identity"):
         kept, dead = await register(stage.bus, "n1"), await register(stage.bus, "n2", "192.0.2.2")
         await publish(stage.bus, "n2", 7, dead.incarnation, "app=web")
@@ -180,7 +180,7 @@ async def test_a_node_that_is_silent_for_very_long_is_removed_and_hears_so_when_
         assert (caught.value.problem.code, caught.value.problem.field) == ("not_found", "incarnation")
 
 
-async def test_endpoints_of_a_node_that_there_is_not_are_announced_and_then_removed(stage: Stage) -> None:
+async def test_orphaned_endpoints_are_reported_and_then_removed(stage: Stage) -> None:
     keys = Keys(stage.cluster)
     async with stage.inside("ipam", stale_seconds="0.5", dead_seconds="3", **SMALL), stage.inside("identity"):
         living = await register(stage.bus, "n1")
@@ -194,7 +194,7 @@ async def test_endpoints_of_a_node_that_there_is_not_are_announced_and_then_remo
         assert (await stage.nodes(), await stage.stale()) == ({"n1"}, set())
 
 
-async def test_a_node_that_returns_gets_its_blocks_back_of_both_families(stage: Stage) -> None:
+async def test_returning_node_regains_its_ipv4_and_ipv6_pod_cidrs(stage: Stage) -> None:
     async with stage.inside("ipam", **DYING, **DUAL):
         other, first = await register(stage.bus, "n2", "192.0.2.2"), await register(stage.bus, "n1", pool6="six")
         await grow(stage, first)
@@ -205,7 +205,7 @@ async def test_a_node_that_returns_gets_its_blocks_back_of_both_families(stage: 
         assert back.node.pod_cidrs == blocks
 
 
-async def test_what_an_absent_node_had_is_granted_when_nothing_else_is_free(stage: Stage) -> None:
+async def test_pod_cidrs_of_removed_node_are_reassigned_only_as_last_resort(stage: Stage) -> None:
     async with stage.inside("ipam", **DYING, pools="default=10.244.0.0/25/26"):
         other, absent = await register(stage.bus, "n2", "192.0.2.2"), await register(stage.bus, "n1")
         await until(stage.nodes, {"n2"}, meanwhile=lambda: beat(stage, other))
@@ -214,7 +214,7 @@ async def test_what_an_absent_node_had_is_granted_when_nothing_else_is_free(stag
             await register(stage.bus, "n1")
 
 
-async def test_a_node_is_removed_by_hand_unless_it_lives(stage: Stage) -> None:
+async def test_manual_node_deletion_is_rejected_while_node_is_alive(stage: Stage) -> None:
     async with stage.inside("ipam", stale_seconds="1", **SMALL):
         node = await register(stage.bus, "n1")
         await beat(stage, node)
@@ -226,7 +226,7 @@ async def test_a_node_is_removed_by_hand_unless_it_lives(stage: Stage) -> None:
         assert (await stage.nodes(), await stage.stale()) == (set(), set())
 
 
-async def test_a_node_that_unregisters_leaves_nothing_behind(stage: Stage) -> None:
+async def test_unregistering_node_deletes_all_its_ipam_state(stage: Stage) -> None:
     async with stage.inside("ipam", **SMALL):
         for name in ("n1", "n2", "n3", "n4", "n5", "n6"):
             await register(stage.bus, name)
@@ -242,7 +242,7 @@ def families(node: Registered) -> list[int]:
     return [ip_network(cidr).version for cidr in node.node.pod_cidrs]
 
 
-async def test_a_node_gets_blocks_of_the_families_that_it_asks_for(stage: Stage) -> None:
+async def test_node_gets_pod_cidrs_of_requested_ip_families(stage: Stage) -> None:
     async with stage.inside("ipam", **DUAL):
         both = await register(stage.bus, "n1", pool6="six")
         only = await register(stage.bus, "n2", "192.0.2.2", pool="", pool6="six")
@@ -255,7 +255,7 @@ async def test_a_node_gets_blocks_of_the_families_that_it_asks_for(stage: Stage)
         assert await stage.pools() == {"default", "six"}
 
 
-async def test_a_node_that_asks_for_ipv6_later_gets_it_beside_what_it_has(stage: Stage) -> None:
+async def test_node_adding_ipv6_keeps_its_ipv4_pod_cidrs(stage: Stage) -> None:
     async with stage.inside("ipam", **DUAL):
         before = await register(stage.bus, "n1")
         after, again = await register(stage.bus, "n1", pool6="six"), await register(stage.bus, "n1", pool6="six")
@@ -278,14 +278,16 @@ async def test_a_node_that_asks_for_ipv6_later_gets_it_beside_what_it_has(stage:
         (RegisterNode(N1, "192.0.2.1", pool="six"), "pool"),
     ],
 )
-async def test_an_impossible_registration_is_refused_by_field(stage: Stage, request_: RegisterNode, field: str) -> None:
+async def test_invalid_node_registration_error_names_the_field(
+    stage: Stage, request_: RegisterNode, field: str
+) -> None:
     async with stage.inside("ipam", **DUAL):
         with pytest.raises(Refused) as caught:
             await ask(stage.bus, "ipam", "register", request_, Registered)
         assert caught.value.problem.field == field
 
 
-async def test_impossible_pools_end_the_service_with_setting_and_value(stage: Stage) -> None:
+async def test_ipam_exits_on_invalid_pools_setting(stage: Stage) -> None:
     async with stage.service("ipam", pools="nonsense") as service:
         assert await service.wait() == 2
         assert "pools" in service.log.read_text()
@@ -293,13 +295,13 @@ async def test_impossible_pools_end_the_service_with_setting_and_value(stage: St
 
 
 @pytest.mark.parametrize("pools", ["default=10.0.0.0/33/34", "default=10.0.0.0/24/16", "nonsense"])
-async def test_impossible_pools_are_refused_with_setting_and_value(stage: Stage, pools: str) -> None:
+async def test_invalid_ipam_pools_error_names_setting_and_value(stage: Stage, pools: str) -> None:
     with pytest.raises(BadConfig, match=f"pools.*{re.escape(pools)}") as caught:
         await stage.run_inside("ipam", pools=pools)
     assert caught.value.exit_code == 2
 
 
-async def test_a_pool_may_grow_but_not_move_or_overlap_one_in_use(stage: Stage) -> None:
+async def test_ipam_pool_in_use_can_grow_but_not_move_or_be_overlapped(stage: Stage) -> None:
     async with stage.inside("ipam", pools="default=10.244.0.0/24/26"):
         await register(stage.bus, "n1")
     async with stage.inside("ipam", pools="default=10.244.0.0/16/26"):
@@ -312,7 +314,7 @@ async def test_a_pool_may_grow_but_not_move_or_overlap_one_in_use(stage: Stage) 
         assert caught.value.exit_code == 2
 
 
-async def test_a_killed_replica_is_replaced_by_the_other_without_a_gap_in_service(stage: Stage) -> None:
+async def test_ipam_keeps_serving_when_one_of_two_replicas_is_killed(stage: Stage) -> None:
     async with stage.service("ipam", "a") as victim, stage.inside("ipam", "b"):
         first = await register(stage.bus, "n1")
         await victim.kill()
@@ -321,7 +323,7 @@ async def test_a_killed_replica_is_replaced_by_the_other_without_a_gap_in_servic
         assert len(await grow(stage, again)) > 0
 
 
-async def test_an_unused_pool_is_replaced_under_more_nodes_than_one_transaction_holds(stage: Stage) -> None:
+async def test_unused_ipam_pool_is_replaced_even_if_it_takes_several_etcd_transactions(stage: Stage) -> None:
     async def register_all() -> list[Registered]:
         return await asyncio.gather(*(register(stage.bus, f"n{i}", f"192.0.2.{i}") for i in range(1, 141)))
 

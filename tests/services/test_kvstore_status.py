@@ -46,7 +46,7 @@ async def says(stage: Stage, text: str) -> None:
     await asyncio.to_thread(block_until, is_said)
 
 
-async def test_quorum_and_space_are_judged(members: list[Server], tmp_path: Path) -> None:
+async def test_cilia_status_reports_etcd_quorum_and_disk_space(members: list[Server], tmp_path: Path) -> None:
     addresses = tuple(each.address for each in members)
     with start_nats(tmp_path) as nats:
         async with (

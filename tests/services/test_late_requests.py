@@ -49,7 +49,7 @@ async def try_publishing(stage: Stage, incarnation: Incarnation) -> None:
         await stage.bus.request(stage.bus.subjects.request("identity", "publish"), request, Published, timeout=1.0)
 
 
-async def test_what_timed_out_while_a_replica_hung_is_not_done_later(stage: Stage) -> None:
+async def test_timed_out_request_is_not_executed_when_replica_resumes(stage: Stage) -> None:
     async with stage.inside("ipam"), stage.service("identity") as identity:
         incarnation = (await register(stage.bus, "n1")).incarnation
         await publish(stage.bus, "n1", 1, incarnation, "app=web")
@@ -61,7 +61,7 @@ async def test_what_timed_out_while_a_replica_hung_is_not_done_later(stage: Stag
         assert await stage.endpoints() == {"n1/1", "n1/2"}
 
 
-async def test_an_allow_that_timed_out_half_way_does_not_undo_the_deny_that_followed(stage: Stage) -> None:
+async def test_timed_out_allow_policy_request_does_not_overwrite_later_deny_policy(stage: Stage) -> None:
     """The replica hangs after it has read what is stored, and before it writes: while it asks for
     the identities of a prefix.
     """

@@ -63,7 +63,7 @@ def health(port: int) -> str:
         *("etcd", "to etcd", "from etcd"),
     ],
 )
-async def test_a_leader_that_is_cut_off_is_succeeded_and_says_why(
+async def test_partitioned_leader_steps_down_with_reason_and_is_replaced(
     stage: Stage, name: str, fault: Callable[[Leader], None], reason: str
 ) -> None:
     async def leads(replica: str) -> bool:

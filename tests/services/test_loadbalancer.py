@@ -12,7 +12,7 @@ from tests.fakes.clock import end
 from tests.unit.loadbalancer.world import balancer, pool, text_of
 
 
-async def test_replicas_that_race_give_nothing_twice(stage: Stage) -> None:
+async def test_racing_lb_replicas_never_allocate_same_service_id_ip_or_port(stage: Stage) -> None:
 
     async def apply(document: Manifest) -> int:
         request = ApplyServices(text_of(document))

@@ -33,7 +33,7 @@ async def cilia(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[
         yield run
 
 
-async def test_mixed_objects_are_applied_listed_and_deleted(cilia: Cilia) -> None:
+async def test_cli_applies_lists_and_deletes_objects_of_mixed_kinds(cilia: Cilia) -> None:
     assert "created   CiliumLoadBalancerIPPool/public\n" in await cilia("apply -f - --wait", MIXED)
     assert (await cilia("get all -o name")).split() == sorted(KEYS)
     again = json.loads(await cilia("apply -f - -o json", await cilia("get -f - -o yaml", MIXED)))
@@ -50,7 +50,7 @@ async def test_mixed_objects_are_applied_listed_and_deleted(cilia: Cilia) -> Non
     assert await cilia("get all") == ""
 
 
-async def test_a_dry_run_and_a_refused_service_store_no_policy(cilia: Cilia) -> None:
+async def test_cilia_apply_stores_no_policy_on_dry_run_or_if_a_service_is_rejected(cilia: Cilia) -> None:
     assert "+++ CiliumLoadBalancerIPPool/public" in await cilia("apply -f - --dry-run", MIXED)
     assert "192.0.2.99" in await cilia("apply -f -", MIXED.replace("type:", "clusterIP: 192.0.2.99, type:"), code=2)
     assert await cilia("get all") == ""

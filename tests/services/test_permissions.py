@@ -136,7 +136,7 @@ def endpoint(node: NodeName, number: int = 7) -> Endpoint:
     return Endpoint(node, EndpointId(number), Identity(0), address_of(node, number), namespace="default")
 
 
-async def test_a_cluster_works_with_these_permissions_and_nothing_is_refused(secure: Secure) -> None:
+async def test_default_nats_and_etcd_permissions_suffice_for_working_cluster(secure: Secure) -> None:
     async with (
         secure.connected("agent.n1") as agent,
         secure.connected("admin.ann") as ann,
@@ -184,7 +184,7 @@ async def test_a_cluster_works_with_these_permissions_and_nothing_is_refused(sec
     assert secure.violations() == []
 
 
-async def test_an_agent_speaks_for_no_other_node(secure: Secure) -> None:
+async def test_agent_cannot_impersonate_another_node(secure: Secure) -> None:
     async with secure.connected("agent.n1") as agent, secure.connected("agent.n2") as victim:
         await register(agent, N1)
         other = await register(victim, N2, "192.0.2.2")
@@ -213,7 +213,7 @@ async def test_an_agent_speaks_for_no_other_node(secure: Secure) -> None:
     assert len(secure.violations()) == len(forged)
 
 
-async def test_an_agent_neither_makes_nor_releases_identities(secure: Secure) -> None:
+async def test_agent_has_no_permission_to_allocate_or_release_identities(secure: Secure) -> None:
     async with secure.connected("agent.n1") as agent:
         calls: tuple[tuple[str, Message], ...] = (
             ("allocate", AllocateIdentity(LABELS, "n1/7")),
@@ -226,7 +226,7 @@ async def test_an_agent_neither_makes_nor_releases_identities(secure: Secure) ->
 
 
 @pytest.mark.parametrize("who", ["agent.n1", "observer.eve"])
-async def test_only_admins_change_services(secure: Secure, who: str) -> None:
+async def test_only_admins_may_change_services(secure: Secure, who: str) -> None:
     request = ApplyServices("", author=who.partition(".")[2])
     async with secure.connected(who) as bus:
         for call in ("apply", "delete", "mark"):
@@ -245,7 +245,7 @@ async def ask_as(bus: Bus, name: str, subject: str, message: Message) -> None:
                 await asyncio.sleep(0.05)
 
 
-async def test_only_admins_change_policies_and_under_their_own_names(secure: Secure) -> None:
+async def test_policy_change_requires_admin_acting_under_own_user_name(secure: Secure) -> None:
     changes: tuple[tuple[str, Message], ...] = (
         ("apply", ApplyPolicies(POLICY, author="ann")),
         ("delete", DeletePolicies(("CiliumNetworkPolicy/default/web",), author="ann")),
@@ -267,7 +267,7 @@ async def test_only_admins_change_policies_and_under_their_own_names(secure: Sec
     assert len(records) == 1
 
 
-async def test_an_agent_publishes_no_table_and_answers_nobody_who_did_not_ask(secure: Secure) -> None:
+async def test_agent_cannot_publish_cluster_state_or_unsolicited_replies(secure: Secure) -> None:
     heard: list[str] = []
 
     async def hear(message: Msg) -> None:
@@ -302,7 +302,7 @@ async def test_an_agent_publishes_no_table_and_answers_nobody_who_did_not_ask(se
         assert agent.counters.refusals == len(forbidden)
 
 
-async def test_no_service_publishes_for_an_agent_what_that_may_not(secure: Secure) -> None:
+async def test_agent_cannot_make_component_publish_to_forbidden_nats_subject(secure: Secure) -> None:
     heard: list[Msg] = []
 
     async def hear(message: Msg) -> None:
@@ -325,7 +325,7 @@ async def test_no_service_publishes_for_an_agent_what_that_may_not(secure: Secur
         assert [message.subject for message in heard] == []
 
 
-async def test_an_agent_hears_what_it_needs_and_nothing_else(secure: Secure) -> None:
+async def test_agent_can_subscribe_only_to_required_nats_subjects(secure: Secure) -> None:
     async def hear(_message: Msg) -> None:
         pytest.fail("heard")
 
@@ -355,7 +355,7 @@ async def test_an_agent_hears_what_it_needs_and_nothing_else(secure: Secure) -> 
                 await agent.request(subjects.snapshot(table, shard), Empty(), Empty, timeout=60)
 
 
-async def test_a_service_that_may_not_hear_its_requests_says_so(secure: Secure) -> None:
+async def test_component_reports_missing_nats_subscribe_permission(secure: Secure) -> None:
     """Take away a grant of each, and start another replica."""
     config = secure.pki.of(Principal(Role.NATS)) / NATS_CONFIG
     settings = json.loads(config.read_text())
@@ -374,7 +374,7 @@ async def test_a_service_that_may_not_hear_its_requests_says_so(secure: Secure) 
                 await asyncio.sleep(0.05)
 
 
-async def test_no_new_authority_signs_before_everybody_trusts_it(secure: Secure) -> None:
+async def test_new_ca_signs_only_after_all_components_trust_it(secure: Secure) -> None:
     """The keeper of credentials has renewed them on a machine of his own."""
     kept = PkiDirectory(shutil.copytree(secure.pki.path, secure.pki.path.parent / "kept"), "test")
 
@@ -408,7 +408,7 @@ def health(listen: str) -> str:
         return ""
 
 
-async def test_no_agent_may_publish_where_a_request_to_itself_wants_the_answer(secure: Secure) -> None:
+async def test_agent_cannot_gain_publish_rights_through_nats_reply_subject(secure: Secure) -> None:
     """As nats-server's ``allow_responses`` would let it."""
     heard: list[str] = []
 
@@ -439,7 +439,7 @@ async def test_no_agent_may_publish_where_a_request_to_itself_wants_the_answer(s
         assert forged not in heard
 
 
-async def test_an_observer_reads_summaries_and_a_fanout_keeps_to_its_permissions(secure: Secure) -> None:
+async def test_observer_role_can_broadcast_only_permitted_requests_to_agents(secure: Secure) -> None:
     names = [NodeName(f"n{number}") for number in range(1, 200)]
     calls: Calls = {"status": (Empty, lambda _: asyncio.sleep(0, Empty()))}
     async with (

@@ -71,7 +71,7 @@ async def place_node(stage: Stage, name: str, ipv4: str, *labels: str) -> None:
     await stage.kvstore.put(Keys(stage.cluster).node(NodeName(name)), msgspec.json.encode(row))
 
 
-async def test_an_address_is_that_of_the_pod_or_the_node_that_has_it(stage: Stage) -> None:
+async def test_policy_explain_resolves_ip_to_its_pod_or_node(stage: Stage) -> None:
     """Nodes aren't the world, whichever prefix a policy names: the kernel knows them as nodes."""
     await place(stage, 1, "db", ("sql", "TCP", 5432))
     await place(stage, 2, "web")
@@ -97,7 +97,7 @@ async def test_an_address_is_that_of_the_pod_or_the_node_that_has_it(stage: Stag
         }
 
 
-async def test_the_service_explains_flows_between_pods_that_live_in_the_cluster(stage: Stage) -> None:
+async def test_policy_component_explains_flows_between_running_pods(stage: Stage) -> None:
     await place(stage, 1, "db", ("sql", "TCP", 5432))
     await place(stage, 2, "web")
     await place(stage, 3, "bench")

@@ -46,7 +46,7 @@ async def contents(etcd: Etcd) -> dict[str, str]:
     return {name: row.document for name, row in rows.items()}
 
 
-async def test_a_rollback_restores_the_state_of_any_revision_whatever_happened_since(tmp_path: Path) -> None:
+async def test_policy_rollback_restores_any_revision_despite_later_changes(tmp_path: Path) -> None:
     choose = random.Random(7)
     with start_etcd(tmp_path) as server:
         async with connect_kvstore(EtcdConfig(endpoints=(server.address,))) as etcd:
@@ -71,7 +71,7 @@ async def test_a_rollback_restores_the_state_of_any_revision_whatever_happened_s
                 assert await contents(etcd) == states[revision]
 
 
-async def test_what_a_replica_has_not_heard_of_yet_is_not_overwritten_unseen(tmp_path: Path) -> None:
+async def test_stale_replica_does_not_overwrite_unseen_policy_changes(tmp_path: Path) -> None:
     with start_etcd(tmp_path) as server:
         async with connect_kvstore(EtcdConfig(endpoints=(server.address,))) as etcd:
             first = await store_in(etcd, KEYS).apply([row("a", '"old"')])
@@ -88,7 +88,7 @@ async def test_what_a_replica_has_not_heard_of_yet_is_not_overwritten_unseen(tmp
             assert (made.changes[0].action, made.revision > deleted.revision) == ("created", True)
 
 
-async def test_concurrent_changes_each_leave_their_revision(tmp_path: Path) -> None:
+async def test_concurrent_policy_changes_each_get_own_revision(tmp_path: Path) -> None:
     with start_etcd(tmp_path) as server:
         async with connect_kvstore(EtcdConfig(endpoints=(server.address,))) as etcd:
             store = store_in(etcd, KEYS)
@@ -97,7 +97,7 @@ async def test_concurrent_changes_each_leave_their_revision(tmp_path: Path) -> N
             assert {each.change.author for each in rows} == {f"author{n}" for n in range(50)}
 
 
-async def test_nothing_is_recorded_for_what_changes_nothing_or_fails(tmp_path: Path) -> None:
+async def test_noop_or_failed_policy_change_creates_no_revision(tmp_path: Path) -> None:
     with start_etcd(tmp_path) as server:
         async with connect_kvstore(EtcdConfig(endpoints=(server.address,))) as etcd:
             store, history = store_in(etcd, KEYS), History(etcd, KEYS.policy_revisions)
@@ -110,7 +110,7 @@ async def test_nothing_is_recorded_for_what_changes_nothing_or_fails(tmp_path: P
             assert [each.revision for each in await history.read()] == [first.revision]
 
 
-async def test_a_revert_takes_back_one_revision_and_nobodys_newer_change(tmp_path: Path) -> None:
+async def test_policy_revert_undoes_one_revision_and_keeps_newer_changes(tmp_path: Path) -> None:
     with start_etcd(tmp_path) as server:
         async with connect_kvstore(EtcdConfig(endpoints=(server.address,))) as etcd:
             store = store_in(etcd, KEYS)
@@ -125,7 +125,7 @@ async def test_a_revert_takes_back_one_revision_and_nobodys_newer_change(tmp_pat
             assert await contents(etcd) == {key("a"): '"old"', key("c"): '"theirs"'}
 
 
-async def test_old_revisions_go_and_a_rollback_beyond_them_is_refused(tmp_path: Path) -> None:
+async def test_rollback_to_pruned_policy_revision_fails(tmp_path: Path) -> None:
     with start_etcd(tmp_path) as server:
         async with connect_kvstore(EtcdConfig(endpoints=(server.address,))) as etcd:
             store, history = store_in(etcd, KEYS), History(etcd, KEYS.policy_revisions)
@@ -138,7 +138,7 @@ async def test_old_revisions_go_and_a_rollback_beyond_them_is_refused(tmp_path: 
             assert await contents(etcd) == {key("a"): '{"step": 130}'}
 
 
-async def test_the_service_tells_who_is_behind_the_rules_that_decide(stage: Stage) -> None:
+async def test_policy_blame_returns_author_of_deciding_rules(stage: Stage) -> None:
     await place(stage, 1, "db", ("sql", "TCP", 5432))
     await place(stage, 2, "web")
     widened = POLICY + "  - fromEntities: [host]\n"

@@ -156,7 +156,7 @@ async def agent(bus: Bus, *lacking: int) -> AsyncIterator[None]:
         await running
 
 
-async def test_a_wait_ends_with_the_acknowledgement_of_the_last_concerned_node(stage: Stage) -> None:
+async def test_wait_for_policy_rollout_ends_when_last_affected_node_acknowledges(stage: Stage) -> None:
     async with policy_service(stage):
         await place_web(stage)
         async with agent(stage.bus):
@@ -174,7 +174,7 @@ async def test_a_wait_ends_with_the_acknowledgement_of_the_last_concerned_node(s
         assert (await wait(stage, 0, 1)).revision == applied.revision
 
 
-async def test_a_lost_acknowledgement_is_made_good_by_asking_the_node(stage: Stage) -> None:
+async def test_lost_policy_acknowledgement_is_recovered_by_polling_node(stage: Stage) -> None:
     async with policy_service(stage):
         await place_web(stage)
         applied = await apply(stage, "k8s:app=web")
@@ -182,7 +182,7 @@ async def test_a_lost_acknowledgement_is_made_good_by_asking_the_node(stage: Sta
             assert (await wait(stage, applied.revision, 5)).complete
 
 
-async def test_after_a_restart_nodes_tell_whether_they_have_older_policy_in_force(stage: Stage) -> None:
+async def test_restarted_policy_component_polls_nodes_for_enforced_revision(stage: Stage) -> None:
     async with policy_service(stage):
         await place_web(stage)
         applied = await apply(stage, "k8s:app=web")
@@ -194,7 +194,7 @@ async def test_after_a_restart_nodes_tell_whether_they_have_older_policy_in_forc
             assert (await wait(stage, 0, 5)).revision == applied.revision
 
 
-async def test_a_revision_that_concerns_nobody_is_complete_at_once(stage: Stage) -> None:
+async def test_rollout_of_policy_revision_affecting_no_node_completes_immediately(stage: Stage) -> None:
     async with policy_service(stage), agent(stage.bus):
         await place_web(stage)
         applied = await apply(stage, "k8s:app=nobody")

@@ -29,7 +29,7 @@ async def import_b(stage: Stage) -> None:
         await stage.kvstore.put(f"{keys.remote_identities}b/{each.identity}", canonical(each.labels).encode())
 
 
-async def test_remote_pods_are_explained_by_name_and_address_and_only_our_nodes_are_waited_for(stage: Stage) -> None:
+async def test_policy_rollout_does_not_wait_for_nodes_of_remote_clusters(stage: Stage) -> None:
     await place(stage, 1, "db")
     await place(stage, 2, "web")
     await import_b(stage)

@@ -63,7 +63,7 @@ class Counters:
         return found["resolutions"], found["trials_adopted"]
 
 
-async def test_changes_that_name_new_prefixes_are_resolved_once_each_also_at_once(stage: Stage) -> None:
+async def test_policy_changes_with_new_cidrs_are_resolved_once_even_if_concurrent(stage: Stage) -> None:
     port = free_port()
     async with (
         stage.inside("ipam"),
@@ -85,7 +85,7 @@ async def test_changes_that_name_new_prefixes_are_resolved_once_each_also_at_onc
         assert await counters.read() == (7, 7)
 
 
-async def test_prefixes_of_a_refused_change_are_collected_as_nobody_uses_them(stage: Stage) -> None:
+async def test_cidr_identities_of_rejected_policy_change_are_garbage_collected(stage: Stage) -> None:
     async with (
         stage.inside("ipam"),
         stage.inside("identity", gc_seconds="0.5", gc_per_second="2000"),

@@ -20,7 +20,7 @@ from tests.unit.policy.services import (
 )
 
 
-async def test_listed_backends_have_identities_before_their_policy_and_as_they_come(stage: Stage) -> None:
+async def test_toservices_rule_gets_cidr_identities_for_existing_and_new_backends(stage: Stage) -> None:
     keys = Keys(stage.cluster)
     async with stage.inside("identity"), stage.inside("policy"):
         for spec in (service("192.0.2.9", name="unnamed"), service("192.0.2.1")):

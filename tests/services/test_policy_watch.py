@@ -84,9 +84,7 @@ async def watching(stage: Stage, directory: Path) -> AsyncIterator[Callable[[str
         await asyncio.to_thread(process.communicate)
 
 
-async def test_files_saved_together_are_one_revision_and_a_deleted_one_takes_its_policies_along(
-    stage: Stage, tmp_path: Path
-) -> None:
+async def test_policies_follow_file_changes_and_deletions_in_watched_directory(stage: Stage, tmp_path: Path) -> None:
     directory = tmp_path / "policies"
     directory.mkdir()
     (directory / "web.yaml").write_text(POLICY % ("web", "web"))
@@ -105,7 +103,7 @@ async def test_files_saved_together_are_one_revision_and_a_deleted_one_takes_its
         assert history.rows[0].change.cause == f"watch {directory}"
 
 
-async def test_a_broken_file_is_told_and_its_policies_stay_also_over_a_restart(stage: Stage, tmp_path: Path) -> None:
+async def test_policies_of_broken_watched_file_survive_watcher_restart(stage: Stage, tmp_path: Path) -> None:
     directory = tmp_path / "policies"
     directory.mkdir()
     for name in ("web", "db"):
@@ -130,7 +128,7 @@ async def test_a_broken_file_is_told_and_its_policies_stay_also_over_a_restart(s
         assert "mended" in (await held(stage))["web"].document
 
 
-async def test_a_directory_that_is_gone_deletes_nothing(stage: Stage, tmp_path: Path) -> None:
+async def test_missing_watched_policy_directory_deletes_no_policies(stage: Stage, tmp_path: Path) -> None:
     directory = tmp_path / "policies"
     directory.mkdir()
     (directory / "web.yaml").write_text(POLICY % ("web", "web"))
@@ -141,7 +139,9 @@ async def test_a_directory_that_is_gone_deletes_nothing(stage: Stage, tmp_path: 
         assert set(await held(stage)) == {"web"}
 
 
-async def test_once_is_for_ci(stage: Stage, tmp_path: Path) -> None:
+async def test_policy_watch_with_once_flag_applies_valid_files_despite_invalid_ones(
+    stage: Stage, tmp_path: Path
+) -> None:
     (tmp_path / "web.yaml").write_text(POLICY % ("web", "web"))
     (tmp_path / "db.json").write_text("{")
     async with policy_service(stage):
@@ -152,7 +152,7 @@ async def test_once_is_for_ci(stage: Stage, tmp_path: Path) -> None:
         assert set(await held(stage)) == {"web"}
 
 
-async def test_what_others_applied_is_a_conflict_or_adopted_and_never_deleted(stage: Stage) -> None:
+async def test_policy_sync_needs_adopt_flag_to_take_over_manually_applied_policy(stage: Stage) -> None:
     async with policy_service(stage):
         await ask(
             stage.bus, "policy", "apply", ApplyPolicies(POLICY % ("web", "theirs"), author="eve"), PoliciesChanged
@@ -175,16 +175,14 @@ async def test_what_others_applied_is_a_conflict_or_adopted_and_never_deleted(st
         assert await held(stage) == {}
 
 
-async def test_a_policy_in_two_files_is_refused_by_their_names(stage: Stage) -> None:
+async def test_duplicate_policy_error_names_both_files(stage: Stage) -> None:
     async with policy_service(stage):
         text = POLICY % ("web", "web")
         with pytest.raises(Refused, match=r"b.yaml: .* is also defined in a.yaml"):
             await sync(stage, files=(PolicyFile("a.yaml", text), PolicyFile("b.yaml", text)))
 
 
-async def test_refused_policies_are_reduced_in_one_revision_until_they_are_corrected(
-    stage: Stage, tmp_path: Path
-) -> None:
+async def test_invalid_watched_policy_is_stored_without_invalid_parts_until_fixed(stage: Stage, tmp_path: Path) -> None:
     async def once() -> tuple[int, str]:
         process = watch(stage, tmp_path, "--once")
         _, errors = await asyncio.to_thread(process.communicate)
@@ -213,7 +211,9 @@ async def sync_once(stage: Stage, directory: Path) -> tuple[int, str]:
     return process.returncode, errors
 
 
-async def test_a_policy_whose_name_is_taken_applies_under_a_second_name(stage: Stage, tmp_path: Path) -> None:
+async def test_synced_policy_with_conflicting_name_is_applied_under_alternate_name(
+    stage: Stage, tmp_path: Path
+) -> None:
     for file, name in (("a", "web"), ("b", "web"), ("c", "db")):
         (tmp_path / f"{file}.yaml").write_text(POLICY % (name, file))
     (tmp_path / "d.yaml").write_text("---".join([POLICY % ("x" * 253, "d")] * 3))
@@ -235,7 +235,9 @@ async def test_a_policy_whose_name_is_taken_applies_under_a_second_name(stage: S
         assert {name: row.file for name, row in (await held(stage)).items()} == {"web": "a.yaml", "db": ""}
 
 
-async def test_a_cidr_group_whose_name_is_taken_is_stored_under_a_second_name(stage: Stage, tmp_path: Path) -> None:
+async def test_synced_cidr_group_with_conflicting_name_is_stored_under_alternate_name(
+    stage: Stage, tmp_path: Path
+) -> None:
     group = "apiVersion: cilium.io/v2\nkind: CiliumCIDRGroup\nmetadata: {name: bad}\nspec: {externalCIDRs: []}\n"
     (tmp_path / "a.yaml").write_text(group)
     (tmp_path / "b.yaml").write_text(group)
@@ -244,7 +246,7 @@ async def test_a_cidr_group_whose_name_is_taken_is_stored_under_a_second_name(st
         assert {row.file for row in (await held(stage)).values()} == {"a.yaml", "b.yaml"}
 
 
-async def test_a_change_that_exceeds_a_transaction_is_stored_in_parts(stage: Stage, tmp_path: Path) -> None:
+async def test_policy_change_over_etcd_transaction_limit_is_stored_in_parts(stage: Stage, tmp_path: Path) -> None:
     def write(prefix: str) -> set[str]:
         names = {f"{prefix}{number}" for number in range(130)}
         (tmp_path / "many.yaml").write_text("---".join(POLICY % (name, name) for name in names))
@@ -266,7 +268,7 @@ async def test_a_change_that_exceeds_a_transaction_is_stored_in_parts(stage: Sta
         assert not any(step.after for step in history.rows[0].change.steps), "deletions come last"
 
 
-async def test_a_directory_that_exceeds_a_message_is_stored_in_parts(stage: Stage, tmp_path: Path) -> None:
+async def test_policy_directory_over_message_size_limit_is_stored_in_parts(stage: Stage, tmp_path: Path) -> None:
     (tmp_path / "web.yaml").write_text(POLICY % ("web", "web") + "#" * MAX_PAYLOAD_BYTES)
     async with policy_service(stage):
         await sync(stage, files=(PolicyFile("old.yaml", POLICY % ("old", "old")),))
@@ -274,7 +276,7 @@ async def test_a_directory_that_exceeds_a_message_is_stored_in_parts(stage: Stag
         assert (code, set(await held(stage))) == (0, {"web"}), errors
 
 
-async def test_a_directory_may_exceed_the_number_of_policies(
+async def test_watched_directory_is_exempt_from_policy_count_limit(
     stage: Stage, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("services.policy.changes.store.MAX_POLICIES", 1)
@@ -288,7 +290,7 @@ async def test_a_directory_may_exceed_the_number_of_policies(
             await ask(stage.bus, "policy", "apply", ApplyPolicies(POLICY % ("d", "d")), PoliciesChanged)
 
 
-async def test_the_status_names_files_whose_pods_are_unknown_until_they_are_gone(stage: Stage, tmp_path: Path) -> None:
+async def test_cilia_status_lists_unenforceable_policy_files_until_removed(stage: Stage, tmp_path: Path) -> None:
     async def warnings() -> list[str]:
         summary = await ask(stage.bus, "policy", "summary", Empty(), PolicySummary)
         return [str(each) for each in check_policies(summary) if each.level is not Level.OK]

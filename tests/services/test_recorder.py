@@ -61,7 +61,7 @@ async def flows(stage: Stage) -> dict[int, int]:
     return {flow.port: flow.count for flow in page.flows}
 
 
-async def test_what_was_answered_survives_a_kill_and_another_replica_goes_on(stage: Stage) -> None:
+async def test_acknowledged_flows_survive_recorder_failover(stage: Stage) -> None:
     async with recorder(stage), stage.service("recorder", "a", election_seconds="1") as first:
         await tell(stage, report(80, 81))
         async with stage.inside("recorder", "b"):
@@ -71,7 +71,7 @@ async def test_what_was_answered_survives_a_kill_and_another_replica_goes_on(sta
             assert await flows(stage) == {80: 1, 81: 2, 82: 1}
 
 
-async def test_a_report_that_comes_twice_counts_once(stage: Stage) -> None:
+async def test_duplicate_flow_report_is_counted_once(stage: Stage) -> None:
     async with recorder(stage, "a"):
         for _ in range(3):
             await tell(stage, report(80, count=5))
@@ -80,7 +80,7 @@ async def test_a_report_that_comes_twice_counts_once(stage: Stage) -> None:
         assert await flows(stage) == {80: 7}
 
 
-async def test_of_many_replicas_one_answers(stage: Stage) -> None:
+async def test_only_one_flow_recorder_replica_handles_flow_reports(stage: Stage) -> None:
     async with recorder(stage, "a", "b", "c", expected_replicas="3"):
         for first in range(0, 30, 10):
             ports = range(first, first + 10)
@@ -88,7 +88,7 @@ async def test_of_many_replicas_one_answers(stage: Stage) -> None:
         assert await flows(stage) == dict.fromkeys(range(30), 1)
 
 
-async def test_a_policy_in_shadow_changes_nothing_and_tells_what_it_would_do(stage: Stage) -> None:
+async def test_dry_run_policy_reports_verdicts_without_enforcing(stage: Stage) -> None:
     async with recorder(stage, "a"):
         await tell(stage, report(80))
         heard: asyncio.Queue[ShadowVerdicts] = asyncio.Queue()
@@ -113,7 +113,7 @@ async def test_a_policy_in_shadow_changes_nothing_and_tells_what_it_would_do(sta
         assert found.verdicts[0].policies == ("CiliumNetworkPolicy/shop/closed",)
 
 
-async def test_a_flow_of_an_identity_that_nobody_knows_is_left_out(stage: Stage) -> None:
+async def test_flow_with_unknown_identity_is_not_recorded(stage: Stage) -> None:
     async with recorder(stage, "a"):
         stranger = DistinctFlow(FlowPeer(999), FlowPeer(301), 6, 99, PolicyVerdict.ALLOWED, False)
         known = report(80)
@@ -126,7 +126,7 @@ def many() -> list[RecordedFlow]:
     return [seen(port) for port in range(PIECE + 500)]
 
 
-async def test_the_record_comes_back_whole_and_stays_in_few_pieces(tmp_path: Path, many: list[RecordedFlow]) -> None:
+async def test_flow_recorder_reloads_all_flows_from_compacted_storage(tmp_path: Path, many: list[RecordedFlow]) -> None:
     with start_etcd(tmp_path) as server:
         async with connect_kvstore(EtcdConfig(endpoints=(server.address,))) as etcd:
             store = FlowStore(etcd, KEYS)
@@ -149,7 +149,9 @@ async def test_the_record_comes_back_whole_and_stays_in_few_pieces(tmp_path: Pat
             assert small.evicted == len(many) - len(small.rows)
 
 
-async def test_what_could_not_be_written_is_written_later(tmp_path: Path, many: list[RecordedFlow]) -> None:
+async def test_flow_recorder_keeps_flows_pending_after_failed_etcd_write(
+    tmp_path: Path, many: list[RecordedFlow]
+) -> None:
     with start_etcd(tmp_path) as server:
         async with connect_kvstore(EtcdConfig(endpoints=(server.address,), timeout_seconds=0.5)) as etcd:
             store = FlowStore(etcd, KEYS)

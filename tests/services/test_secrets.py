@@ -82,7 +82,7 @@ async def cache(secure):
         await end(task)
 
 
-async def test_a_node_follows_creation_rotation_and_deletion(secure, cache):
+async def test_node_tracks_secret_creation_rotation_and_deletion(secure, cache):
     items = self_signed("a.test", days=3)
     assert "expires on" in await run(secure, "secret apply -f -", text=json.dumps(secret_manifest("shop/a", items)))
     await wait_until(lambda: cache.values() == {"shop/a": items})

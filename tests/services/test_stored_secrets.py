@@ -36,7 +36,7 @@ async def wait_for_key(secure, key):
     await wait_until(is_used)
 
 
-async def test_secrets_stay_readable_for_an_older_replica_and_can_be_decrypted_for_a_rollback(secure):
+async def test_secrets_in_etcd_stay_readable_by_older_release_during_upgrade_and_rollback(secure):
     async def as_older_release(_):
         return OwnCertificate()
 
@@ -67,7 +67,7 @@ async def test_secrets_stay_readable_for_an_older_replica_and_can_be_decrypted_f
     assert not secure.violations()
 
 
-async def test_a_secret_without_its_key_has_no_items_until_the_key_is_added(secure, cache, tmp_path):
+async def test_secret_is_empty_until_its_decryption_key_is_added(secure, cache, tmp_path):
     (lost := tmp_path / "lost.key").write_bytes(make_key())
     value = seal(read_keys(lost), NAME, encode(StoredSecret(SECRET)), {"secret": Secret("shop/a", {})})
     await secure.stage.kvstore.put_many([(NAME, value), (KEYS.secrets_version, b"")])

@@ -40,7 +40,7 @@ async def until(holds: Callable[[], bool], seconds: float = 60) -> None:
             await asyncio.sleep(0.02)
 
 
-async def test_rows_reach_subscribers_and_leave_with_their_node(stage: Stage) -> None:
+async def test_state_subscribers_see_records_of_a_node_until_it_is_removed(stage: Stage) -> None:
     async with (
         stage.inside("ipam", pools="default=10.244.0.0/16/26"),
         stage.inside("identity"),
@@ -59,7 +59,7 @@ async def test_rows_reach_subscribers_and_leave_with_their_node(stage: Stage) ->
         await until(lambda: not rows(nodes) and not rows(endpoints))
 
 
-async def test_publication_goes_on_when_the_leader_is_killed(stage: Stage) -> None:
+async def test_state_subscribers_keep_getting_updates_after_leader_is_killed(stage: Stage) -> None:
     async with (
         stage.inside("ipam"),
         stage.service("identity", "a", election_seconds="1") as a,

@@ -109,12 +109,12 @@ FINDINGS = {
 
 
 @pytest.mark.parametrize("finding", FINDINGS)
-def test_it_is_no_more_so_that(finding: str) -> None:
+def test_control_plane_invariants_hold_in_past_bug_scenarios(finding: str) -> None:
     outcome = simulate(1, parse(FINDINGS[finding]))
     assert not outcome.failure, "\n".join((outcome.failure, *outcome.trace.lines))
 
 
-def test_a_removed_node_that_finds_no_block_left_gives_up_the_addresses_of_its_pods() -> None:
+def test_rejoining_node_without_free_pod_cidr_gives_up_its_pod_addresses() -> None:
     pods = "\n".join(f"{9 + number / 10} pod node2 x{number} a" for number in range(14))
     history = f"""
         0 pod node1 w1 a

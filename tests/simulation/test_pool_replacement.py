@@ -9,7 +9,7 @@ from laboratory.simulation.world.simulation import simulate
 
 
 @pytest.mark.parametrize("seed", [1, 2])
-def test_pods_get_addresses_of_the_new_pool_without_an_agent_restart(
+def test_pods_get_addresses_of_replaced_ipam_pool_without_an_agent_restart(
     monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     clusters: list[Cluster] = []

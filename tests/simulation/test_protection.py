@@ -18,12 +18,12 @@ def check(*lines):
 
 
 @pytest.mark.parametrize("fault", ["wipe", "wipe offline", "restore", "restore offline", "empty"])
-def test_a_watched_policy_stays_enforced_when_etcd_loses_it(fault):
+def test_policy_from_watched_directory_stays_enforced_when_etcd_loses_it(fault):
     check("1 write f1 a<b", "3 backup", "4 write f1 a<c", "6 freeze watcher", f"7 {fault}", "14 thaw watcher")
 
 
 @pytest.mark.parametrize("fault", ["wipe offline", "restore", "restore offline"])
-def test_nodes_keep_encrypting_when_etcd_loses_the_order(fault):
+def test_nodes_keep_encrypting_when_etcd_loses_encryption_setting(fault):
     check(
         "1 encrypt on",
         "4 encrypt off",
@@ -38,7 +38,7 @@ def test_nodes_keep_encrypting_when_etcd_loses_the_order(fault):
 
 @pytest.mark.parametrize("change", ["pod node2 w3 d", "relabel w2 d"])
 @pytest.mark.parametrize(("routing", "rule"), [("", "a>cluster-d"), ("0 native", "a<all-d"), ("0 native", "a<b")])
-def test_a_pod_is_denied_from_its_first_packet_while_the_denying_agent_is_dead(routing, rule, change):
+def test_deny_policy_blocks_first_packet_of_new_pod_while_enforcing_agent_is_down(routing, rule, change):
     check(routing, f"1 apply p1 {rule}", "3 kill node1", f"4 {change}", "10 start node1")
 
 
@@ -56,7 +56,7 @@ LAGGING = {
 
 
 @pytest.mark.parametrize("case", LAGGING)
-def test_a_pod_is_denied_by_a_node_whose_agent_hangs_although(case):
+def test_deny_rule_stays_enforced_on_node_with_frozen_agent(case):
     check("0 native", "0 pod node2 w3 d", "3 freeze node1", *LAGGING[case], "15 thaw node1")
 
 
@@ -92,12 +92,12 @@ DELETED = {
 
 
 @pytest.mark.parametrize("case", DELETED)
-def test_denials_hold_for_a_deleted_node_although(case):
+def test_deny_rules_stay_enforced_for_deleted_node(case):
     check("0 native", *DELETED[case], "12 native")
 
 
 @pytest.mark.parametrize("fault", ["restore", "restore offline"])
-def test_a_pod_does_not_inherit_the_labels_that_a_backup_has_for_its_identity(monkeypatch, fault):
+def test_pod_with_reused_identity_inherits_no_labels_from_etcd_backup(monkeypatch, fault):
     picked = []
 
     def lowest(numbers, taken, _random):
@@ -113,7 +113,7 @@ def test_a_pod_does_not_inherit_the_labels_that_a_backup_has_for_its_identity(mo
     assert len(picked) > len(set(picked)), "no identity was reused"
 
 
-def test_a_pod_whose_creation_was_interrupted_does_not_hold_up_a_recovery():
+def test_interrupted_pod_creation_does_not_delay_recovery_from_etcd_data_loss():
     check(
         *("2 backup", "3 freeze identity-1", "3 freeze identity-2", "3.1 pod node2 w3 d", "3.5 kill node2"),
         *("4 wipe offline", "5 start node2", "6 apply p1 a<b", "7 within 30"),

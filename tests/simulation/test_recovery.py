@@ -93,7 +93,7 @@ def play(directory: Path, scenario: Callable[[Scene], Awaitable[None]]) -> None:
         ("last change", COMPONENTS),
     ],
 )
-def test_agents_keep_their_tables_and_identities_until_the_directory_is_read(tmp_path, loss, restarted):
+def test_agents_keep_state_after_etcd_loss_until_policy_directory_resyncs(tmp_path, loss, restarted):
     async def scenario(scene: Scene) -> None:
         if loss == "last change":
             await scene.acts.backup()
@@ -113,7 +113,7 @@ def test_agents_keep_their_tables_and_identities_until_the_directory_is_read(tmp
     play(tmp_path, scenario)
 
 
-def test_a_node_whose_agent_is_down_is_awaited_through_a_second_loss_until_it_is_skipped(tmp_path):
+def test_recovery_from_repeated_etcd_loss_waits_for_down_agent_until_skipped(tmp_path):
     async def scenario(scene: Scene) -> None:
         await scene.sync(is_watching=False)
         await scene.acts.kill("node2")
@@ -128,7 +128,7 @@ def test_a_node_whose_agent_is_down_is_awaited_through_a_second_loss_until_it_is
 
 
 @pytest.mark.parametrize("restarted", [(), COMPONENTS])
-def test_an_empty_etcd_removes_no_applied_policy_but_a_backup_does(tmp_path, restarted):
+def test_manually_applied_policy_survives_etcd_wipe_but_not_backup_restore(tmp_path, restarted):
     async def scenario(scene: Scene) -> None:
         async def apply() -> None:
             await scene.ask("policy", "apply", ApplyPolicies(WEB), Revised)
@@ -146,7 +146,7 @@ def test_an_empty_etcd_removes_no_applied_policy_but_a_backup_does(tmp_path, res
     play(tmp_path, scenario)
 
 
-def test_restarts_without_a_loss_wait_for_no_source(tmp_path):
+def test_restart_without_etcd_data_loss_starts_no_recovery(tmp_path):
     async def scenario(scene: Scene) -> None:
         async def crash_loop() -> None:
             for _ in range(10):

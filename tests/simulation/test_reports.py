@@ -36,12 +36,12 @@ REPORTS = {
 
 
 @pytest.mark.parametrize("report", REPORTS)
-def test_it_is_so_that(report: str) -> None:
+def test_control_plane_invariants_hold_in_faults_reported_against_other_cnis(report: str) -> None:
     outcome = simulate(1, parse(REPORTS[report]))
     assert not outcome.failure, "\n".join((outcome.failure, *outcome.trace.lines))
 
 
-def test_nodes_share_no_block_though_ipam_dies_fifty_times_as_they_join_and_etcd_is_slow() -> None:
+def test_node_pod_cidrs_stay_unique_despite_ipam_crashes_and_slow_etcd() -> None:
     """See cilium/cilium#21482, #17870 and #17277: each write is looked at."""
     lines = ["0 disk 0.05"]
     for number in range(50):

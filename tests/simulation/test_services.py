@@ -22,7 +22,7 @@ def failure_of(history: str) -> str:
     return simulate(1, parse(BEGINNING + history), heal_seconds=20).failure
 
 
-def test_maps_follow_pods_and_services_past_a_dead_leader_a_dead_agent_and_a_restore() -> None:
+def test_service_maps_converge_after_leader_kill_agent_kill_and_restore() -> None:
     assert not failure_of("""
         2 backup
         3 kill node2
@@ -36,13 +36,13 @@ def test_maps_follow_pods_and_services_past_a_dead_leader_a_dead_agent_and_a_res
     """)
 
 
-def test_a_backend_that_stays_behind_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulation_detects_stale_service_backend(monkeypatch: pytest.MonkeyPatch) -> None:
     feed = ServiceDirectory.feed_backends
     monkeypatch.setattr(ServiceDirectory, "feed_backends", lambda self, upserts, _: feed(self, upserts, ()))
     assert "has the services" in failure_of("2 gone w1\n3 within 1")
 
 
-def test_an_acknowledgement_of_what_is_not_in_force_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulation_detects_agent_acknowledging_unprogrammed_service(monkeypatch: pytest.MonkeyPatch) -> None:
     async def at_once(*_: object) -> None:
         pass
 

@@ -69,6 +69,6 @@ def test_a_service_answers_pods_nodes_and_external_clients(cluster):
     clear(cluster)
 
 
-def test_status_reports_a_healthy_cluster(cluster):
+def test_cilia_status_reports_a_healthy_cluster(cluster):
     run = Policies(cluster).cilia("status", "--wait", "--timeout", "60")
     assert run.returncode == 0, run.stdout

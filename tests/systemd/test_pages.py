@@ -24,7 +24,7 @@ def create_pod(site, node, name):
     ).strip()
 
 
-def test_the_installation_ends_with_a_healthy_cluster(site):
+def test_documented_systemd_installation_yields_healthy_cluster(site):
     site.follow(blocks("getting-started/systemd.md")[1:])
     status = site.run("admin", HEALTHY)
     assert "2 of 2 ready" in status
@@ -34,7 +34,7 @@ def test_the_installation_ends_with_a_healthy_cluster(site):
 
 
 @pytest.mark.parametrize("lost", ["cp1", "cp2", "cp3"])
-def test_losing_a_machine_loses_no_packet_and_changes_continue(site, lost):
+def test_systemd_cluster_drops_no_packet_when_one_machine_fails(site, lost):
     create_pod(site, "node1", f"client-{lost}")
     server = create_pod(site, "node2", f"server-{lost}")
     ping = f"ip netns exec client-{lost} ping"
@@ -58,14 +58,14 @@ def test_losing_a_machine_loses_no_packet_and_changes_continue(site, lost):
     assert sorted(replies) == list(range(1, len(replies) + 1))
 
 
-def test_etcd_accepts_no_client_certificate_from_a_member(site):
+def test_etcd_peer_port_rejects_certificates_of_non_members(site):
     request = "cd /etc/cilia/pki; curl --http1.1 -sSk https://10.0.0.1:2380/version --cert {0}tls.crt --key {0}tls.key"
     assert "etcdserver" in site.run("cp2", request.format("etcd/peers-"))
     for other in ("policy/", "nats/peers-"):
         assert site.attempt("cp2", request.format(other)).returncode
 
 
-def test_renewed_certificates_are_loaded_after_they_are_sent(site):
+def test_systemd_cluster_loads_renewed_certificates_once_distributed(site):
     site.run("admin", "cilia pki rotate")
     assert site.attempt("admin", "cilia pki status").returncode == 1
     site.follow(SEND)
@@ -73,7 +73,7 @@ def test_renewed_certificates_are_loaded_after_they_are_sent(site):
     site.run("admin", HEALTHY)
 
 
-def test_the_members_authorities_can_be_replaced(site):
+def test_etcd_member_certificate_authorities_can_be_replaced(site):
     show = "cat /etc/cilia/pki/etcd/peers-ca.crt"
     before = site.run("cp1", show)
     site.run("admin", "rm -r $CILIA_PKI/authority/members; cilia pki rotate")
@@ -83,7 +83,7 @@ def test_the_members_authorities_can_be_replaced(site):
     assert site.run("cp1", show) != before
 
 
-def test_the_control_plane_switches_to_one_process_and_back(site):
+def test_control_plane_can_switch_to_single_process_mode_and_back(site):
     merge, add_hubble, separate, separate_hubble = (step for step in blocks("operations/sizing.md") if "cp1" in step[0])
     site.follow([merge, add_hubble])
     assert site.run("admin", HEALTHY).count("3 of 3 replicas") == 6
@@ -94,7 +94,7 @@ def test_the_control_plane_switches_to_one_process_and_back(site):
     assert site.run("admin", HEALTHY).count("3 of 3 replicas") == 6
 
 
-def test_upgrade_backup_restore_and_removal_work(site):
+def test_documented_systemd_upgrade_backup_restore_and_removal_work(site):
     site.run("admin", POLICY % "saved")
     for step in blocks("operations/running.md"):
         site.follow([step])

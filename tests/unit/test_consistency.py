@@ -26,7 +26,7 @@ def pod(name: str, node: str, ipv4: str, ipv6: str = "") -> Endpoint:
         ("10.9.0.0/28", "assigned to node n3, but not in any pool"),
     ],
 )
-def test_a_block_is_one_nodes_and_of_a_pool(cidr: str, text: str) -> None:
+def test_consistency_check_reports_pod_cidr_on_two_nodes_or_outside_ip_pools(cidr: str, text: str) -> None:
     assert not [*check_blocks(POOLS, NODES)]
     (found,) = check_blocks(POOLS, (*NODES, Node(NodeName("n3"), "192.0.2.3", pod_cidrs=(cidr,))))
     assert found == (cidr, text)
@@ -42,7 +42,7 @@ def test_a_block_is_one_nodes_and_of_a_pool(cidr: str, text: str) -> None:
         (pod("db", "n1", "10.1.0.9"), "excluded from its pool"),
     ],
 )
-def test_a_pod_has_an_address_of_its_own_and_of_its_node(other: Endpoint, text: str) -> None:
+def test_consistency_check_reports_pod_ip_that_is_duplicate_or_outside_node_cidr(other: Endpoint, text: str) -> None:
     web = pod("web", "n1", "10.1.0.2", "fd00::2")
     assert not [*check_endpoints(POOLS, NODES, [web])]
     (found,) = check_endpoints(POOLS, NODES, [web, other])

@@ -37,11 +37,11 @@ def test_every_imported_module_comes_from_a_declared_dependency() -> None:
     assert {module for module in needed if declared.isdisjoint(map(name_of, providers.get(module, ())))} == set()
 
 
-def test_the_cli_package_has_a_subset_of_the_dependencies_with_the_same_ranges() -> None:
+def test_cli_package_dependencies_are_subset_of_main_package_with_same_versions() -> None:
     cli = tomllib.loads((ROOT / "packages/cli/pyproject.toml").read_text())["project"]
     assert set(cli["dependencies"]) < set(PROJECT["dependencies"])
 
 
-def test_every_declared_dependency_is_locked() -> None:
+def test_every_declared_dependency_is_in_lock_file() -> None:
     locked = set(map(name_of, (ROOT / "requirements.lock").read_text().splitlines()))
     assert set(map(name_of, PROJECT["dependencies"])) <= locked

@@ -30,7 +30,7 @@ LEFT_OUT = [
 ]
 
 
-def test_the_defaults_leave_out_what_changes_with_every_pod() -> None:
+def test_default_identity_label_filter_drops_per_pod_labels() -> None:
     plain = {label.removesuffix("=") for label in COUNTED}
     assert {label.removesuffix("=") for label in kept([*COUNTED, *LEFT_OUT])} == plain
 
@@ -47,12 +47,12 @@ def test_the_defaults_leave_out_what_changes_with_every_pod() -> None:
         (("pod-template-hash.*",), {"k8s:io.kubernetes.pod.namespace=shop"}),
     ],
 )
-def test_own_rules_stand_beside_the_defaults(rules: tuple[str, ...], expected: set[str]) -> None:
+def test_custom_identity_label_filter_rules_extend_defaults(rules: tuple[str, ...], expected: set[str]) -> None:
     labels = ["k8s:io.kubernetes.pod.namespace=shop", "k8s:app=web", "k8s:role=front", "k8s:pod-template-hash=1"]
     assert kept(labels, *rules) == expected
 
 
 @pytest.mark.parametrize("rule", ["", "!", "k8s:", "!k8s:", "k8s:!", "app(", "!*"])
-def test_what_is_no_rule_is_refused_by_name(rule: str) -> None:
+def test_invalid_identity_label_filter_rule_is_rejected(rule: str) -> None:
     with pytest.raises(BadConfig, match="labels"):
         read_label_filter([rule])

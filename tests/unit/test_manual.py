@@ -47,26 +47,26 @@ def anchors(path: Path) -> set[str]:
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_every_anchor_names_a_heading(page: str) -> None:
+def test_every_docs_link_anchor_points_to_existing_heading(page: str) -> None:
     broken = [(path.name, anchor) for path, anchor in links(ROOT / page) if anchor and anchor not in anchors(path)]
     assert broken == []
 
 
-def test_every_page_is_at_most_two_links_from_the_index() -> None:
+def test_every_docs_page_is_at_most_two_links_from_the_index() -> None:
     index = ROOT / "docs/README.md"
     listed = {path for path, _ in links(index) if path.suffix == ".md" and path.exists()}
     reached = {index, *listed, *(path for page in listed for path, _ in links(page))}
     assert set((ROOT / "docs").rglob("*.md")) - reached == set()
 
 
-def test_every_page_is_in_a_folder_named_after_a_section_of_the_index() -> None:
+def test_every_docs_page_is_in_a_folder_named_after_a_section_of_the_index() -> None:
     docs = ROOT / "docs"
     sections = re.findall(r"^## (.+)$", prose(docs / "README.md"), re.MULTILINE)
     folders = {docs / section.lower().replace(" ", "-") for section in sections}
     assert [page for page in docs.rglob("*.md") if page.parent not in folders] == [docs / "README.md"]
 
 
-def test_getting_started_concepts_guides_and_operations_stay_under_the_word_budget() -> None:
+def test_user_manual_sections_stay_under_word_limit() -> None:
     words = {
         folder: sum(len(page.read_text().split()) for page in (ROOT / "docs" / folder).glob("*.md"))
         for folder in READING_FOLDERS
@@ -76,7 +76,7 @@ def test_getting_started_concepts_guides_and_operations_stay_under_the_word_budg
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_every_yaml_object_is_accepted_by_its_parser(page: str) -> None:
+def test_every_yaml_example_in_docs_is_accepted_by_its_parser(page: str) -> None:
     for block in blocks(page, "yaml"):
         for text in block.split("\n---\n"):
             document = yaml.safe_load(text)
@@ -84,7 +84,7 @@ def test_every_yaml_object_is_accepted_by_its_parser(page: str) -> None:
                 assert (parse_objects if document["kind"] in KINDS else parse_policies)(text)
 
 
-def test_every_command_in_a_code_block_parses() -> None:
+def test_every_command_in_docs_code_blocks_parses() -> None:
     parser = build_parser()
     commands = [(page, line) for page in PAGES for text in blocks(page, "", "sh") for line in COMMAND.findall(text)]
     assert len(commands) > 100
@@ -95,7 +95,7 @@ def test_every_command_in_a_code_block_parses() -> None:
             pytest.fail(f"{page}: cilia {line}")
 
 
-def test_troubleshooting_names_only_drop_reasons_of_the_data_plane() -> None:
+def test_troubleshooting_guide_lists_only_existing_datapath_drop_reasons() -> None:
     tables = (ROOT / "docs/operations/troubleshooting.md").read_text().partition("## Drop reasons")[2]
     cells = " ".join(re.findall(r"^\| (`[^|]+) \|", tables, re.MULTILINE))
     assert cells

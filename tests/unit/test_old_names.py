@@ -21,7 +21,7 @@ from services.ipam.config import Config as IpamConfig
 NODE = ["--node", "n", "--ipv4", "192.0.2.1"]
 
 
-def test_old_settings_work_in_a_file_in_the_environment_and_as_flags(tmp_path):
+def test_old_setting_names_work_in_config_file_environment_and_flags(tmp_path):
     (tmp_path / "agent.toml").write_text("flows = true\n[maps]\nunmasqueraded = 99\n")
     environment = {"CILIA_CONFIG": str(tmp_path / "agent.toml"), "CILIA_AUDIT_SECONDS": "7"}
     config = load(AgentConfig, [*NODE, "--routes-repair-seconds", "8"], environment)
@@ -31,27 +31,27 @@ def test_old_settings_work_in_a_file_in_the_environment_and_as_flags(tmp_path):
     assert load(IpamConfig, ["--lease-seconds", "9"], {}).stale_seconds == 9
 
 
-def test_a_flag_overrides_the_environment_whichever_has_the_old_name():
+def test_flag_overrides_environment_variable_when_either_uses_old_setting_name():
     assert load(IpamConfig, ["--lease-seconds", "9"], {"CILIA_STALE_SECONDS": "5"}).stale_seconds == 9
     assert load(IpamConfig, ["--stale-seconds", "9"], {"CILIA_LEASE_SECONDS": "5"}).stale_seconds == 9
 
 
-def test_both_names_in_one_place_must_agree():
+def test_old_and_new_setting_names_in_one_source_must_agree():
     assert load(IpamConfig, ["--lease-seconds", "9", "--stale-seconds", "9"], {}).stale_seconds == 9
     with pytest.raises(BadConfig, match=r"'lease_seconds' = '9'.*old name of stale_seconds, which is set to '5'"):
         load(IpamConfig, ["--lease-seconds", "9", "--stale-seconds", "5"], {})
 
 
-def test_cluster_up_takes_world_for_external_host():
+def test_cluster_up_command_accepts_world_flag_as_alias_for_external_host_flag():
     assert build_parser(["cluster"]).parse_args(["cluster", "up", "--world"]).external_host
 
 
-def test_a_time_is_printed_as_text_and_as_nanoseconds():
+def test_json_output_has_timestamps_as_both_text_and_nanoseconds():
     data = as_data(msgspec.defstruct("Row", [("applied_ns", int)])(1_000_000_001))
     assert data == {"applied": "1970-01-01T00:00:01.000000001Z", "applied_ns": 1_000_000_001}
 
 
-def test_an_explanation_has_its_old_fields_on_the_bus():
+def test_policy_explain_nats_response_keeps_fields_of_older_releases():
     mismatch = explanations.Mismatch(explanations.Criterion.PEER, explanations.MismatchKind.LABEL, "a", "b")
     side = explanations.Side(
         "ingress", "shop/db", False, "default-deny", nearest=(explanations.NearRule("p", "r", (mismatch,)),)
@@ -62,7 +62,7 @@ def test_an_explanation_has_its_old_fields_on_the_bus():
 
 
 @pytest.mark.parametrize("module", ALIASES)
-def test_each_old_python_name_is_the_current_object(module):
+def test_old_python_names_alias_current_objects(module):
     for name, place in ALIASES[module].items():
         assert getattr(import_module(module), name) is resolve_name(place)
 
@@ -83,15 +83,15 @@ def test_each_old_module_path_imports_the_current_module(old, current):
         "from cilia.commands.output import name_some",
     ],
 )
-def test_every_form_of_import_finds_an_old_module_in_a_new_process(program):
+def test_old_module_path_works_with_every_import_syntax_in_fresh_process(program):
     assert subprocess.run([sys.executable, "-W", "error", "-c", program], check=False).returncode == 0
 
 
-def test_a_name_that_never_existed_is_still_an_error():
+def test_compatibility_aliases_do_not_resolve_python_name_that_never_existed():
     with pytest.raises(AttributeError, match="has no attribute 'Nothing'"):
         _ = messages.Nothing
 
 
-def test_the_old_identity_ranges_have_their_released_values():
+def test_legacy_identity_range_constants_keep_their_released_values():
     assert (identities.CLUSTER_ID_SHIFT, identities.LAST_ALLOCATED) == (16, 65_535)
     assert identities.cluster_range(1) == range(65_792, 131_072)

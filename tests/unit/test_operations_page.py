@@ -11,13 +11,13 @@ PAGE = (ROOT / "docs/operations/running.md").read_text()
 METRICS = (ROOT / "docs" / "reference" / "metrics.md").read_text()
 
 
-def test_alerts_are_about_metrics_that_there_are() -> None:
+def test_documented_alerts_use_existing_metrics() -> None:
     named = set(re.findall(r"`[^`]*?\b(cilia_[a-z_]+)[^`]*`", PAGE))
     assert named
     assert {name for name in named if f"`{name}`" not in METRICS} == set()
 
 
-def test_commands_in_the_text_exist() -> None:
+def test_documented_commands_exist() -> None:
     known = build_parser().format_help()
     for noun, verb in re.findall(r"`cilia ([a-z]+) ?([a-z]*)", PAGE):
         assert f"    {noun} " in known, noun

@@ -9,12 +9,12 @@ from bench.mesh.progress import figures_of
 from bench.report import Figure, summarize
 
 
-def test_a_ratio_is_of_the_same_change() -> None:
+def test_mesh_benchmark_computes_remote_to_local_latency_ratio_per_change() -> None:
     found = {each.name: each.value for each in beside_local("known", [(1, 2), (10, 20), (100, 900)])}
     assert (found["known.ms"], found["known.local.ms"], found["known.ratio"]) == (20, 10, 2)
 
 
-async def test_a_wait_that_doesnt_depend_on_the_change_gives_no_time() -> None:
+async def test_mesh_benchmark_fails_if_change_appears_complete_before_it_is_made() -> None:
     with pytest.raises(ExceptionGroup) as raised:
         await time_change(lambda: asyncio.sleep(0), _at_once())
     assert raised.group_contains(AssertionError, match="before its change")
@@ -24,7 +24,7 @@ async def _at_once() -> None:
     """End."""
 
 
-def test_what_was_measured_before_an_interruption_is_kept() -> None:
+def test_interrupted_benchmark_keeps_earlier_results() -> None:
     first = summarize("first.ms", "ms", [1])
 
     async def measure(figures: list[Figure]) -> None:

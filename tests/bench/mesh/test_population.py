@@ -20,7 +20,7 @@ from services.mesh.config import Config
 SIZE = Size(3, 60)
 
 
-def test_an_export_is_what_the_mesh_service_makes_of_such_a_cluster() -> None:
+def test_simulated_cluster_exports_same_mesh_data_as_real_cluster() -> None:
     population = Population(7, SIZE)
     keys, encode = Keys(population.name), msgspec.json.encode
     rows = {keys.numbering: encode(population.membership.numbering), keys.pool("p"): encode(Pool("10.8.0.0/16", 24))}
@@ -32,12 +32,12 @@ def test_an_export_is_what_the_mesh_service_makes_of_such_a_cluster() -> None:
     assert cache.choice.backlog.wanted == dict(population.export())
 
 
-def test_no_two_clusters_conflict() -> None:
+def test_simulated_mesh_benchmark_clusters_do_not_conflict() -> None:
     ours, *others = (Population(number, SIZE).membership for number in range(1, 52))
     assert not any(conflict(each, ours, others[:at]) for at, each in enumerate(others))
 
 
-def test_changes_are_of_pods_nodes_and_identities_and_each_is_news() -> None:
+def test_simulated_churn_really_changes_pods_nodes_and_identities() -> None:
     population = Population(7, SIZE)
     rows: dict[str, bytes | None] = dict(population.export())
     changes = list(islice(population.changes(), 300))
@@ -51,7 +51,7 @@ def test_changes_are_of_pods_nodes_and_identities_and_each_is_news() -> None:
     }
 
 
-def test_each_of_51_clusters_has_its_pods_in_a_network_of_its_own():
+def test_each_of_51_clusters_has_distinct_pod_cidr():
     clusters = [Population(number, Size(2, 20)) for number in range(1, 52)]
     networks = [ip_network(each.membership.pod_networks[0]) for each in clusters]
     assert len(set(networks)) == len(clusters)

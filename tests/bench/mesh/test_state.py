@@ -17,7 +17,7 @@ from services.agent.pods.endpoint.records import PodRecords
 from services.agent.pods.endpoint.stages import Restoration, restoration
 
 
-def test_a_started_agent_keeps_its_pods_and_finds_their_rows_as_they_should_be(tmp_path: Path) -> None:
+def test_benchmark_generated_agent_state_restores_expected_endpoints(tmp_path: Path) -> None:
     kernel, pods = (
         MemoryNode("192.0.2.1"),
         [pod for pod in pods_of(Growth(range(4), range(80), range(4))) if pod.node == 3],
@@ -33,7 +33,7 @@ def test_a_started_agent_keeps_its_pods_and_finds_their_rows_as_they_should_be(t
     assert (kept.incarnation, kept.blocks) == (7, (block_of(3),))
 
 
-def test_what_is_in_the_maps_is_counted_and_not_the_agent() -> None:
+def test_mesh_benchmark_memory_measurement_counts_map_entries_and_excludes_agent() -> None:
     kernel = MemoryNode("192.0.2.1")
     empty = held_bytes(kernel)
     kernel.objects.map(maps.HOST_ADDRESSES).update_many((HostAddressKey(bytes([n]) * 16), 1) for n in range(100))

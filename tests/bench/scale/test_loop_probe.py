@@ -19,7 +19,7 @@ uvloop.new_event_loop().run_until_complete(culprit())
 """
 
 
-def test_a_block_is_recorded_with_its_cpu_time_and_its_stack(tmp_path: Path) -> None:
+def test_event_loop_stall_is_recorded_with_cpu_time_and_stack(tmp_path: Path) -> None:
     (tmp_path / "program.py").write_text(PROGRAM)
     command = (sys.executable, "-m", loop_probe.__name__, "blocks", "python", "-m", "program")
     root = Path(loop_probe.__file__).parents[2]

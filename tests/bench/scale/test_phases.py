@@ -9,7 +9,7 @@ async def divide(name: str, divisor: int) -> Figures:
     yield figure(f"{name}.after", "ms", 1 / divisor)
 
 
-async def test_a_failed_phase_keeps_its_figures_and_the_next_phase_runs() -> None:
+async def test_failed_benchmark_phase_keeps_its_results_and_next_phase_runs() -> None:
     figures = list[Figure]()
     phases = Phases(figures.append)
     assert not await phases.run("a", divide("a", 0))

@@ -30,7 +30,7 @@ NODE = 777
 
 
 @in_fake_time
-async def test_a_node_and_its_pod_are_written_as_the_services_write_them() -> None:
+async def test_benchmark_writes_same_node_and_pod_data_as_real_components() -> None:
     etcd, ipam = FakeEtcd(), IpamCache(KEYS)
     pool = {KEYS.pool(POOL): msgspec.json.encode(Pool("10.0.0.0/8", 24))}
     await etcd.put_many(pool.items())

@@ -11,7 +11,7 @@ WORKLOAD = Workload(5)
 PODS = [pod for node in range(5) for pod in WORKLOAD.pods_on(node)]
 
 
-def test_a_thousandth_of_the_nodes_has_a_thousandth_of_everything() -> None:
+def test_benchmark_workload_scales_in_proportion_to_node_count() -> None:
     apps = Counter(pod.name.partition("-")[0] for pod in PODS)
     assert len({address_of(pod) for pod in PODS}) == len({pod.name for pod in PODS}) == 1005
     assert sum(apps[app] for app in BACKENDS) == 100
@@ -19,13 +19,13 @@ def test_a_thousandth_of_the_nodes_has_a_thousandth_of_everything() -> None:
     assert len(set(WORKLOAD.policies())) == 10
 
 
-def test_identities_match_label_sets_nodes_and_namespaces() -> None:
+def test_benchmark_pod_identities_are_consistent_with_labels_nodes_and_namespaces() -> None:
     assert len({(pod.identity, pod.labels) for pod in PODS}) == len({pod.identity for pod in PODS}) == 37
     assert set(WORKLOAD.identities_on(4)) == {pod.identity for pod in PODS if pod.node == 4}
     neighbours = {pod.identity for pod in PODS if pod.namespace == PODS[0].namespace}
     assert set(namespace_identities(PODS[0].identity)) == neighbours
 
 
-def test_each_measured_policy_is_an_enforced_change() -> None:
+def test_scale_benchmark_policies_are_distinct_and_enforceable() -> None:
     documents = {policy("team-1"), policy("team-1"), cluster_wide_policy(), DENIAL}
     assert [bool(parse_policies(each)[0].unenforced) for each in documents] == [False] * 4

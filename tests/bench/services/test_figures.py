@@ -14,13 +14,13 @@ from laboratory.datapath.rig import SIZES, node
 from laboratory.turns import Turns
 
 
-def test_each_packet_takes_the_path_that_its_figure_names() -> None:
+def test_packet_benchmark_measures_each_service_datapath() -> None:
     names = {figure.name for figure in measure_packets(Turns(lambda _: None), rounds=2, services=10)}
     subjects = ("forward", "reply", "new", "nodeport.tc", "nodeport.xdp")
     assert names >= {f"services.{subject}.{unit}" for subject in subjects for unit in ("ns", "ratio")}
 
 
-def test_programming_has_a_time_only_if_the_maps_took_all() -> None:
+def test_benchmark_reports_programming_time_only_if_all_services_fit_in_bpf_maps() -> None:
     with node(max_entries=SIZES | {maps.SLOTS.name: 1000}) as here:
         for first in (0, 100):
             assert asyncio.run(program(here.objects, numbered(range(first, first + 100), 10))) > 0
@@ -28,7 +28,7 @@ def test_programming_has_a_time_only_if_the_maps_took_all() -> None:
             asyncio.run(program(here.objects, numbered(range(101), 10)))
 
 
-def test_a_ratio_above_one_says_that_ours_is_faster() -> None:
+def test_benchmark_ratio_above_one_means_cilia_is_faster() -> None:
     rates = {"direct": 1000, "tc": 800, "sock": 900, "nft": 400, "iptables": 100}
     samples = {name: [Sample(rate, 1, 1, 1, 1)] for name, rate in rates.items()}
     values = {figure.name: figure.value for figure in figures_of(samples, "rr", 10, is_last=True)}

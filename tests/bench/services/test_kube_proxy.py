@@ -18,7 +18,7 @@ from laboratory.balancing.clients import Target, ask, outcome
 
 @pytest.mark.parametrize("backends", [1, 3])
 @pytest.mark.parametrize("rival", RIVALS)
-def test_the_middle_service_leads_to_the_server_and_no_other_does(rival: str, backends: int) -> None:
+def test_kube_proxy_baseline_forwards_only_benchmarked_service_to_server(rival: str, backends: int) -> None:
     layout, services = Layout(f"test-rules-{os.getpid()}"), numbered(range(5), backends)
     with kube_proxy(layout, rival, services) as (way, _), closing(Backends()) as servers:
         client = Machine(name="client", ipv4=address(CLIENT), network=way.client.name)
@@ -29,11 +29,11 @@ def test_the_middle_service_leads_to_the_server_and_no_other_does(rival: str, ba
     assert not namespaces_of(layout)
 
 
-def test_the_statistic_chain_gives_each_backend_the_same_share() -> None:
+def test_kube_proxy_baseline_iptables_rules_balance_backends_equally() -> None:
     draws = [rule.split() for rule in iptables_rules(numbered([0], 4)) if "--probability" in rule]
     assert [float(words[-3]) for words in draws] == pytest.approx([1 / 4, 1 / 3, 1 / 2])
 
 
-def test_no_two_services_share_an_address() -> None:
+def test_benchmark_services_have_unique_ips() -> None:
     addresses = Counter(each for service in numbered(range(600), 10) for each in (service.address, *service.backends))
     assert len(addresses) == 600 * 11

@@ -7,7 +7,7 @@ from tests.bpf.agreement.campaign import Difference, laboratory, run
 
 
 @pytest.mark.timeout(300)
-def test_explanation_and_what_if_say_what_the_programs_do() -> None:
+def test_policy_explain_and_dry_run_predictions_match_datapath_verdicts() -> None:
     with laboratory() as kernel:
         outcomes: Counter[str] = run(kernel, seed=7, flows=4000)
     assert sum(outcomes.values()) == 4000
@@ -16,7 +16,9 @@ def test_explanation_and_what_if_say_what_the_programs_do() -> None:
     assert min(outcomes[f"{verdict} by a policy across clusters"] for verdict in ("forwarded", "dropped")) > 0
 
 
-def test_an_explanation_that_forgets_deny_rules_is_found_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_datapath_comparison_detects_policy_explanation_that_ignores_deny_rules(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     honest = judgement.Judge._judge_under
 
     def forgetful(self, applying, *arguments, **options):  # type: ignore[no-untyped-def]

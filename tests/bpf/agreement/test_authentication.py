@@ -45,7 +45,7 @@ def draw_with_modes(pick):
 
 
 @pytest.mark.timeout(300)
-def test_explanations_match_the_programs_under_strict_encryption():
+def test_policy_explanations_match_datapath_under_strict_encryption():
     pick, outcomes = Random(7), Counter()
     with (
         node(pods=PODS, max_entries=SIZES, variables={"is_strict": 1}) as here,

@@ -104,7 +104,7 @@ def attach(loaded: LoadedObject, pins: Path, points: list[AttachPoint]) -> None:
 
 
 @needs_tcx
-def test_ours_run_before_what_others_attached_and_are_attached_once(
+def test_cilia_programs_attach_once_and_before_third_party_programs(
     device: int, loaded: LoadedObject, pins: Path
 ) -> None:
     with Link.attach(loaded.program(THEIRS), AttachType.TCX_INGRESS, device):
@@ -114,7 +114,9 @@ def test_ours_run_before_what_others_attached_and_are_attached_once(
 
 
 @needs_tcx
-def test_a_place_wanted_no_more_is_left_and_others_programs_stay(device: int, loaded: LoadedObject, pins: Path) -> None:
+def test_detaching_unneeded_bpf_program_keeps_third_party_programs(
+    device: int, loaded: LoadedObject, pins: Path
+) -> None:
     with Link.attach(loaded.program(THEIRS), AttachType.TCX_EGRESS, device):
         attach(loaded, pins, both(device))
         attach(loaded, pins, [AttachPoint(OURS, Side.INGRESS, device)])
@@ -124,7 +126,7 @@ def test_a_place_wanted_no_more_is_left_and_others_programs_stay(device: int, lo
 
 
 @needs_tcx
-def test_a_node_that_is_made_anew_has_its_programs_while_its_former_devices_are_still_there(
+def test_bpf_programs_attach_in_recreated_node_netns_while_old_devices_exist(
     device: int, loaded: LoadedObject, pins: Path
 ) -> None:
     attach(loaded, pins, both(device))
@@ -146,7 +148,7 @@ def without_tcx(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("without_tcx")
-def test_without_tcx_a_filter_of_our_own_stands_beside_others(device: int, loaded: LoadedObject, pins: Path) -> None:
+def test_tc_filter_coexists_with_third_party_filters_without_tcx(device: int, loaded: LoadedObject, pins: Path) -> None:
     theirs = pins / THEIRS
     loaded.program(THEIRS).pin(theirs)
     run("tc qdisc add dev one clsact")
@@ -162,7 +164,7 @@ def test_without_tcx_a_filter_of_our_own_stands_beside_others(device: int, loade
 
 
 @pytest.mark.usefixtures("without_tcx")
-def test_the_filters_of_pods_and_devices_without_any_are_not_touched(device: int, loaded: LoadedObject) -> None:
+def test_node_tc_filter_cleanup_keeps_filters_of_pod_devices(device: int, loaded: LoadedObject) -> None:
     assert device
     run("ip link set two name lxc1")
     with TrafficControl() as control:

@@ -43,7 +43,7 @@ def names(done: subprocess.CompletedProcess[str], outcome: str) -> list[str]:
     return [each["name"] for each in json.loads(done.stdout) if each["outcome"] == outcome]
 
 
-def test_the_node_returns_to_its_state_before_cilium_as_the_dry_run_predicts(node: CiliumNode) -> None:
+def test_migrate_cleanup_restores_node_to_state_before_cilium(node: CiliumNode) -> None:
     before = node.run(STATE)
     node.run(CILIUM)
     node.attach(
@@ -62,7 +62,7 @@ def test_the_node_returns_to_its_state_before_cilium_as_the_dry_run_predicts(nod
 
 
 @pytest.mark.skipif(not has_tcx(), reason="the kernel has no TCX")
-def test_only_ciliums_tcx_links_are_detached(node: CiliumNode) -> None:
+def test_migrate_cleanup_detaches_only_cilium_tcx_links(node: CiliumNode) -> None:
     node.run(CILIUM)
     node.attach(
         "other_tc TCX_EGRESS eth0 bpf/cilia/link",
@@ -75,7 +75,7 @@ def test_only_ciliums_tcx_links_are_detached(node: CiliumNode) -> None:
     assert [*map(program_name, left)] == ["other_tc"]
 
 
-def test_the_maps_stay_while_a_program_cannot_be_detached(node: CiliumNode) -> None:
+def test_migrate_cleanup_keeps_bpf_maps_if_program_detach_fails(node: CiliumNode) -> None:
     node.run(CILIUM)
     node.attach("cil_xdp_linked XDP lxc7 bpf/elsewhere/link")
     done = node.clean("--yes")
@@ -83,7 +83,7 @@ def test_the_maps_stay_while_a_program_cannot_be_detached(node: CiliumNode) -> N
     assert "cilium_lxc" in node.run(STATE)
 
 
-def test_nothing_is_removed_without_consent_with_a_wrong_path_or_while_cilium_runs(node: CiliumNode) -> None:
+def test_migrate_cleanup_refuses_if_unconfirmed_path_is_wrong_or_cilium_runs(node: CiliumNode) -> None:
     node.run(CILIUM)
     before = node.run(STATE)
     assert "pass --yes" in node.clean().stderr

@@ -44,7 +44,7 @@ def namespace() -> Iterator[Namespace]:
         yield made
 
 
-def test_devices_that_come_and_go_during_a_dump_leave_it_whole(namespace: Namespace) -> None:
+def test_netlink_dump_is_complete_despite_concurrent_device_changes(namespace: Namespace) -> None:
     with namespace.inside(), DisturbedNetlink() as netlink:
         found = {link.name for link in read_links(netlink).values()}
     assert netlink.datagrams > 2, "the dump is too short to be disturbed"

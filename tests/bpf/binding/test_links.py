@@ -64,12 +64,12 @@ def socket_in(namespace: str) -> socket.socket:
 
 
 @needs_tcx
-def test_this_kernel_lacks_nothing() -> None:
+def test_running_kernel_has_all_required_features() -> None:
     assert missing_features() == ()
 
 
 @needs_tcx
-def test_a_program_is_replaced_under_traffic_without_losing_a_packet(
+def test_bpf_program_is_replaced_under_traffic_without_losing_a_packet(
     loaded: LoadedObject, veth: tuple[str, str]
 ) -> None:
     device, namespace = veth
@@ -114,7 +114,7 @@ def test_a_program_is_replaced_under_traffic_without_losing_a_packet(
 
 
 @needs_tcx
-def test_a_pinned_link_outlives_its_process_and_is_adopted(
+def test_pinned_bpf_link_is_reused_after_its_process_exits(
     fixture_object: Path, pins: Path, veth: tuple[str, str]
 ) -> None:
     ifindex = socket.if_nametoindex(veth[0])
@@ -143,7 +143,9 @@ def test_a_pinned_link_outlives_its_process_and_is_adopted(
 
 
 @needs_tcx
-def test_a_link_whose_device_is_gone_is_made_anew(loaded: LoadedObject, pins: Path, veth: tuple[str, str]) -> None:
+def test_bpf_link_is_recreated_after_its_device_is_deleted(
+    loaded: LoadedObject, pins: Path, veth: tuple[str, str]
+) -> None:
     device, _ = veth
     program = loaded.program("pass_old")
     first_index = socket.if_nametoindex(device)
@@ -161,7 +163,7 @@ def test_a_link_whose_device_is_gone_is_made_anew(loaded: LoadedObject, pins: Pa
         assert link.info().id != first.id
 
 
-def test_a_detached_link_no_longer_sits_on_its_device(loaded: LoadedObject, veth: tuple[str, str]) -> None:
+def test_detached_bpf_link_has_no_ifindex(loaded: LoadedObject, veth: tuple[str, str]) -> None:
     ifindex = socket.if_nametoindex(veth[0])
     with Link.attach(loaded.program("shorten"), AttachType.XDP, ifindex) as link:
         assert link.info().ifindex == ifindex
@@ -169,6 +171,6 @@ def test_a_detached_link_no_longer_sits_on_its_device(loaded: LoadedObject, veth
         assert link.info().ifindex == 0
 
 
-def test_a_pin_that_is_not_there_is_named(pins: Path) -> None:
+def test_missing_bpf_pin_error_includes_path(pins: Path) -> None:
     with pytest.raises(NotPinned, match=f"no BPF object is pinned at {pins}/none"):
         Link.open_pinned(pins / "none")

@@ -34,7 +34,7 @@ def way(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None
         refuse_batches(monkeypatch)
 
 
-def test_an_element_is_there_until_it_is_deleted(loaded: LoadedObject) -> None:
+def test_bpf_map_entry_is_readable_until_deleted(loaded: LoadedObject) -> None:
     with loaded.map(HASH) as entries:
         assert entries.lookup(1) is None
         entries.update(1, 10)
@@ -44,7 +44,7 @@ def test_an_element_is_there_until_it_is_deleted(loaded: LoadedObject) -> None:
 
 
 @pytest.mark.usefixtures("way")
-def test_what_is_written_together_is_read_and_deleted_together(loaded: LoadedObject) -> None:
+def test_bpf_map_batch_update_read_and_delete_cover_all_entries(loaded: LoadedObject) -> None:
     with loaded.map(HASH) as entries:
         wanted = {number: number * 2 for number in range(100)}
         assert entries.update_many(wanted.items()) == 100
@@ -56,7 +56,7 @@ def test_what_is_written_together_is_read_and_deleted_together(loaded: LoadedObj
 
 
 @pytest.mark.usefixtures("way")
-def test_a_full_hash_says_how_far_the_batch_got(loaded: LoadedObject) -> None:
+def test_batch_update_of_full_bpf_map_reports_entries_written(loaded: LoadedObject) -> None:
     with loaded.map(HASH) as entries:
         with pytest.raises(
             MapFull, match=r"update map test_hash, key .* \(the map is full: 100 entries; \d+ entries of"
@@ -70,7 +70,7 @@ def test_a_full_hash_says_how_far_the_batch_got(loaded: LoadedObject) -> None:
 
 
 @pytest.mark.usefixtures("way")
-def test_a_batch_goes_on_from_where_it_stopped_once_there_is_room(loaded: LoadedObject) -> None:
+def test_batch_update_resumes_after_bpf_map_space_is_freed(loaded: LoadedObject) -> None:
     with loaded.map(HASH) as entries:
         entries.update_many((number, 0) for number in range(1000, 1060))
         wanted = [(number, number) for number in range(80)]
@@ -83,7 +83,7 @@ def test_a_batch_goes_on_from_where_it_stopped_once_there_is_room(loaded: Loaded
 
 
 @pytest.mark.usefixtures("way")
-def test_a_trie_answers_with_the_longest_prefix_and_names_a_bad_key(loaded: LoadedObject) -> None:
+def test_lpm_trie_returns_longest_prefix_and_reports_invalid_key(loaded: LoadedObject) -> None:
     with loaded.map(TRIE) as trie:
         trie.update_many([(TrieKey(8, b"\x0a\0\0\0"), 8), (TrieKey(24, b"\x0a\1\2\0"), 24)])
         assert trie.lookup(TrieKey(32, b"\x0a\1\2\3")) == 24
@@ -96,14 +96,14 @@ def test_a_trie_answers_with_the_longest_prefix_and_names_a_bad_key(loaded: Load
 
 
 @pytest.mark.usefixtures("way")
-def test_an_array_gives_every_element(loaded: LoadedObject) -> None:
+def test_bpf_array_map_lists_every_element(loaded: LoadedObject) -> None:
     with loaded.map(WORDS) as words:
         words.update_many([(2, 22), (3, 33)])
         assert words.items() == [(at, {2: 22, 3: 33}.get(at, 0)) for at in range(16)]
 
 
 @pytest.mark.usefixtures("way")
-def test_a_per_cpu_map_gives_the_sum_over_cpus(loaded: LoadedObject) -> None:
+def test_per_cpu_bpf_map_read_returns_sum_over_cpus(loaded: LoadedObject) -> None:
     for _ in range(3):
         loaded.program("give_answer").test_run(PACKET, repeat=10)
     with loaded.per_cpu_map(COUNTS) as counts:
@@ -111,12 +111,12 @@ def test_a_per_cpu_map_gives_the_sum_over_cpus(loaded: LoadedObject) -> None:
         assert dict(counts.items())[0] == Pair(30, 30 * 64)
 
 
-def test_a_map_of_other_sizes_than_its_layout_is_refused(loaded: LoadedObject) -> None:
+def test_bpf_map_with_mismatched_value_size_is_rejected(loaded: LoadedObject) -> None:
     with pytest.raises(MapMismatch, match="map test_hash: value_size is 4, wanted 8"):
         loaded.map(MapLayout("test_hash", MapKind.HASH, U32, U64, 100))
 
 
-def test_a_program_sees_a_word_as_soon_as_it_is_stored(loaded: LoadedObject) -> None:
+def test_bpf_program_sees_mmap_write_immediately(loaded: LoadedObject) -> None:
     program = loaded.program("give_word")
     with loaded.map(WORDS) as array, ArrayMemory(array) as words:
         for value in (1, 77, 2**31 - 1):
@@ -130,7 +130,7 @@ def test_a_program_sees_a_word_as_soon_as_it_is_stored(loaded: LoadedObject) -> 
         assert words.load_u64(3) == 5 << 32
 
 
-def test_a_word_outside_the_array_is_refused(loaded: LoadedObject) -> None:
+def test_mmap_access_outside_bpf_array_map_is_rejected(loaded: LoadedObject) -> None:
     with loaded.map(WORDS) as array, ArrayMemory(array) as words:
         for index, offset in ((16, 0), (-1, 0), (0, 8), (0, 4)):
             with pytest.raises(IndexError, match="test_words"):
@@ -139,11 +139,11 @@ def test_a_word_outside_the_array_is_refused(loaded: LoadedObject) -> None:
         words.load_u64(0)
 
 
-def test_waiting_for_readers_ends() -> None:
+def test_synchronize_rcu_completes_without_error() -> None:
     synchronize_rcu()
 
 
-def test_a_map_is_reopened_by_its_pin(loaded: LoadedObject, pins: Any) -> None:
+def test_bpf_map_can_be_reopened_from_pin_path(loaded: LoadedObject, pins: Any) -> None:
     with loaded.map(HASH) as entries:
         entries.pin(pins / "test_hash")
         entries.update(5, 6)

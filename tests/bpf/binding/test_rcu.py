@@ -14,7 +14,7 @@ ROUNDS = 5
 
 
 @pytest.mark.parametrize("code", [errno.EINVAL, errno.ENOSYS, errno.EPERM], ids=["nohz_full", "not built", "seccomp"])
-def test_a_grace_period_blocks_in_the_kernel_when_membarrier_fails(monkeypatch: pytest.MonkeyPatch, code: int) -> None:
+def test_rcu_grace_period_wait_still_blocks_when_membarrier_fails(monkeypatch: pytest.MonkeyPatch, code: int) -> None:
     functions = {name: getattr(lib, name) for name in dir(lib)} | {"cilia_synchronize_rcu": lambda: -code}
     monkeypatch.setattr(rcu, "lib", SimpleNamespace(**functions))
     rcu.synchronize_rcu()

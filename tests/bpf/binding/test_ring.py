@@ -31,7 +31,7 @@ def report(loaded: LoadedObject, mark: int, repeat: int = 1) -> int:
     return loaded.program("report").test_run(PACKET, skb_context(mark=mark), repeat).retval
 
 
-def test_a_hundred_thousand_records_arrive_once_and_within_the_budget(loaded: LoadedObject, ring: RingBuffer) -> None:
+def test_bpf_ring_buffer_delivers_100k_records_once_within_read_budget(loaded: LoadedObject, ring: RingBuffer) -> None:
     for mark in range(100, 200):
         assert report(loaded, mark, repeat=1000) == 0
     numbers = []
@@ -47,14 +47,14 @@ def test_a_hundred_thousand_records_arrive_once_and_within_the_budget(loaded: Lo
     assert ring.drain().taken == 0
 
 
-def test_a_full_ring_keeps_the_oldest_and_has_room_again_after_a_drain(loaded: LoadedObject, ring: RingBuffer) -> None:
+def test_full_bpf_ring_buffer_keeps_oldest_records_until_drained(loaded: LoadedObject, ring: RingBuffer) -> None:
     report(loaded, 1, repeat=ring.size_bytes // 24 + 1)
     assert report(loaded, 2) == 1
     assert ring.drain().taken == LIMIT
     assert report(loaded, 2) == 0
 
 
-def test_what_was_discarded_or_is_too_long_is_counted(loaded: LoadedObject, ring: RingBuffer) -> None:
+def test_discarded_and_oversized_ring_buffer_records_are_counted(loaded: LoadedObject, ring: RingBuffer) -> None:
     for mark in (1, 13, 14, 2):
         report(loaded, mark)
     drained = ring.drain()
@@ -62,7 +62,7 @@ def test_what_was_discarded_or_is_too_long_is_counted(loaded: LoadedObject, ring
     assert [number for number, _ in RECORD.iter_unpack(drained.records)] == [1, 2]
 
 
-def test_a_ring_is_reopened_by_its_pin(fixture_object: Path, pins: Path) -> None:
+def test_bpf_ring_buffer_can_be_reopened_from_pin_path(fixture_object: Path, pins: Path) -> None:
     layout = RingLayout("test_ring", 1 << 22)
     with (
         load(fixture_object, LoadOptions(pin_directory=pins)) as loaded,
@@ -72,7 +72,7 @@ def test_a_ring_is_reopened_by_its_pin(fixture_object: Path, pins: Path) -> None
         assert ring.drain().taken == 1
 
 
-async def test_an_event_loop_wakes_for_records_until_none_is_left(loaded: LoadedObject, ring: RingBuffer) -> None:
+async def test_bpf_ring_buffer_wakes_event_loop_until_drained(loaded: LoadedObject, ring: RingBuffer) -> None:
     loop = asyncio.get_running_loop()
     taken: list[int] = []
     done = asyncio.Event()
@@ -92,7 +92,7 @@ async def test_an_event_loop_wakes_for_records_until_none_is_left(loaded: Loaded
     assert max(taken) <= LIMIT
 
 
-def test_the_time_of_a_record_is_ktime(loaded: LoadedObject, ring: RingBuffer) -> None:
+def test_bpf_ring_buffer_record_timestamp_uses_ktime(loaded: LoadedObject, ring: RingBuffer) -> None:
     before = ktime_ns()
     report(loaded, 1)
     _, time_ns = RECORD.unpack(ring.drain().records)
@@ -101,6 +101,6 @@ def test_the_time_of_a_record_is_ktime(loaded: LoadedObject, ring: RingBuffer) -
     assert abs(clock.unix_ns(time_ns) - clock.unix_ns(before)) < 10**9
 
 
-def test_another_kind_of_map_is_refused(loaded: LoadedObject) -> None:
+def test_bpf_ring_buffer_reader_rejects_other_map_types(loaded: LoadedObject) -> None:
     with pytest.raises(MapMismatch, match="kind is 1, wanted 27"):
         RingBuffer(loaded.map_fd("test_hash"), record_size=16, limit=1)

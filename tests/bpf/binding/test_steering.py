@@ -22,7 +22,7 @@ from services.proxy.steering import Steering
 
 
 @pytest.mark.parametrize(("family", "mapped"), [(socket.AF_INET, "::ffff:127.0.0.1"), (socket.AF_INET6, "::1")])
-def test_only_a_recorded_handshake_reaches_the_listener(pins, tmp_path, family, mapped):
+def test_tcp_connection_is_steered_to_proxy_only_if_listed_in_handshake_map(pins, tmp_path, family, mapped):
     address, packed = mapped.removeprefix("::ffff:"), IPv6Address(mapped).packed
     with ExitStack() as stack:
         stack.callback(os.close, netns := new_netns())

@@ -56,7 +56,7 @@ def program() -> int:
     return int(device["xdp"]["prog"]["id"]) if device.get("xdp", {}).get("mode") == NATIVE else 0
 
 
-def test_the_program_outlives_its_agent_is_replaced_by_the_next_and_goes_when_turned_off(config: Config) -> None:
+def test_xdp_program_survives_agent_exit_until_replaced_or_disabled(config: Config) -> None:
     with started(config, UPLINK, BRIDGE) as hooks:
         assert hooks.status().desired == 1
         assert hooks.status().last_error.startswith(
@@ -73,7 +73,7 @@ def test_the_program_outlives_its_agent_is_replaced_by_the_next_and_goes_when_tu
         assert not program()
 
 
-def test_it_follows_what_the_uplink_can_do(config: Config) -> None:
+def test_xdp_falls_back_to_tc_while_uplink_lacks_native_support(config: Config) -> None:
     """XDP falls back to tc while the veth peer lacks NAPI or the MTU rules out native mode."""
     with started(config, UPLINK) as hooks:
 
@@ -92,7 +92,7 @@ def test_it_follows_what_the_uplink_can_do(config: Config) -> None:
         assert look() == ""
 
 
-def test_a_former_program_goes_if_ours_cant_be_loaded(
+def test_old_xdp_program_is_detached_if_new_program_fails_to_load(
     config: Config, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     with started(config, UPLINK) as hooks:
@@ -103,7 +103,7 @@ def test_a_former_program_goes_if_ours_cant_be_loaded(
 
 
 @pytest.mark.usefixtures("config")
-def test_an_uplink_that_carries_vlans_is_left_to_tc() -> None:
+def test_uplink_with_vlans_uses_tc_instead_of_xdp() -> None:
     """The VLAN devices are faked, because not every kernel can create one."""
     drivers = read_drivers()
     assert drivers[UPLINK] == Driver("eth0", "veth", socket.if_nametoindex("port"))

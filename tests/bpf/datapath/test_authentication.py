@@ -73,17 +73,17 @@ def tunnel(strict):
         (FRESH, R.identity, B, None),
     ],
 )
-def test_a_remote_source_needs_its_identity_in_the_ipcache(tunnel, source, claimed, target, reason):
+def test_remote_source_authenticates_only_with_identity_in_ipcache(tunnel, source, claimed, target, reason):
     assert drop_reason(tunnel.event(OTHER_NODE, claimed, source, target)) == reason
 
 
 @pytest.mark.parametrize(("peer", "reason"), [(R, None), (FRESH, FAILED), (W, FAILED), (Pod(OTHER_NODE, 0), FAILED)])
-def test_a_remote_destination_must_be_a_published_pod(tunnel, peer, reason):
+def test_remote_destination_is_authenticated_only_if_it_is_known_pod(tunnel, peer, reason):
     tunnel.here.run("from_pod", udp(A, peer), A.device)
     assert drop_reason(tunnel.reported()) == reason
 
 
-def test_one_flow_follows_the_ipcache_entry_of_its_source(tunnel):
+def test_flow_is_reauthenticated_when_source_ipcache_entry_changes(tunnel):
     def send(identity):
         tunnel.send(OTHER_NODE, identity, udp(FRESH, A))
         return drop_reason(tunnel.reported())
@@ -104,7 +104,7 @@ def test_one_flow_follows_the_ipcache_entry_of_its_source(tunnel):
     assert [drop_reason(tunnel.reported()), send(1009)] == [FAILED, FAILED]
 
 
-def test_a_pod_of_another_cluster_is_not_authenticated_by_its_block(tunnel):
+def test_remote_cluster_pod_is_not_authenticated_by_pod_cidr_alone(tunnel):
     join(tunnel.here)
     for claimed in (UNKNOWN_OF_B, THEIRS):
         assert drop_reason(tunnel.event(B1.ipv4, claimed, OF_B, A)) == FAILED
@@ -123,7 +123,7 @@ def test_only_local_peers_authenticate_without_encryption(here, peer, precedence
     assert (drop_reason(event), event.audited) == (FAILED if fails and not audit else None, fails and audit)
 
 
-def test_a_published_source_fails_while_clear_text_is_accepted():
+def test_remote_source_fails_authentication_without_strict_encryption():
     with open_tunnel({"encrypts": 1}) as lax:
         require(lax.here)
         assert drop_reason(lax.event(OTHER_NODE, R.identity, R, A)) == FAILED

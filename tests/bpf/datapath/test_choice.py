@@ -89,14 +89,14 @@ def node(compiled: Path) -> Iterator[Chooser]:
 
 
 @pytest.mark.parametrize("algorithm", Algorithm)
-def test_flows_are_shared_by_weight(node: Chooser, algorithm: Algorithm) -> None:
+def test_service_flows_are_distributed_by_backend_weight(node: Chooser, algorithm: Algorithm) -> None:
     weighted = {pod: Backend(1, weight=weight) for pod, weight in zip(PODS, (10, 30, 60, 0), strict=False)}
     node.set(service_view(weighted, balancing=Balancing(algorithm)))
     got = Counter(node.run(TraceService(CLIENT, VIP, 80, source_port=port)) for port in range(30_000, 35_000))
     assert got == pytest.approx({PODS[0]: 500, PODS[1]: 1500, PODS[2]: 3000}, abs=200)
 
 
-def test_a_new_backend_gets_all_flows_until_it_has_as_many_as_the_others(node: Chooser) -> None:
+def test_new_backend_gets_all_new_flows_until_loads_are_equal(node: Chooser) -> None:
     balancing = Balancing(Algorithm.LEAST_LOADED)
     node.set(service_view(PODS[:2], balancing=balancing))
     assert Counter(node.choose() for _ in range(10)) == dict.fromkeys(PODS[:2], 5)
@@ -106,14 +106,14 @@ def test_a_new_backend_gets_all_flows_until_it_has_as_many_as_the_others(node: C
 
 @pytest.mark.parametrize(("client", "vip"), [(CLIENT, VIP), ("2001:db8::7", VIP6)])
 @pytest.mark.parametrize("size", [251, 16_381])
-def test_the_trace_names_the_backend_that_maglev_gives(node: Chooser, client: str, vip: str, size: int) -> None:
+def test_service_trace_predicts_maglev_backend(node: Chooser, client: str, vip: str, size: int) -> None:
     node.set(service_view([*PODS[:3], "fd01::1", "fd01::2", "fd01::3"], balancing=Balancing(Algorithm.MAGLEV, size)))
     flows = [TraceService(client, vip, 80, source_port=port) for port in range(40_000, 40_020)]
     assert all(node.chances(flow) == {node.run(flow): 1} for flow in flows)
     assert len(set(map(node.run, flows))) == 3
 
 
-def test_under_maglev_affinity_needs_no_memory(node: Chooser) -> None:
+def test_maglev_affinity_works_without_affinity_map_entry(node: Chooser) -> None:
     """The hash alone keeps a client on one backend, so all nodes choose the same one."""
     node.set(service_view(PODS, balancing=Balancing(Algorithm.MAGLEV, affinity_seconds=60)))
     got = set()
@@ -124,7 +124,7 @@ def test_under_maglev_affinity_needs_no_memory(node: Chooser) -> None:
     assert len(got) == 1
 
 
-def test_a_client_stays_with_its_backend_while_that_takes_new_flows(node: Chooser) -> None:
+def test_session_affinity_holds_while_backend_accepts_new_flows(node: Chooser) -> None:
     """Session affinity follows the backend, even if the backend moves to another slot."""
     sticky = Balancing(affinity_seconds=600)
     node.set(service_view(PODS, balancing=sticky))
@@ -141,7 +141,9 @@ def test_a_client_stays_with_its_backend_while_that_takes_new_flows(node: Choose
 
 
 @pytest.mark.parametrize(("idle_seconds", "stays"), [(500, True), (600, False)])
-def test_affinity_ends_after_its_time_without_a_new_flow(node: Chooser, idle_seconds: int, stays: bool) -> None:
+def test_session_affinity_expires_after_timeout_without_new_flows(
+    node: Chooser, idle_seconds: int, stays: bool
+) -> None:
     node.set(service_view(PODS, balancing=Balancing(affinity_seconds=600)))
     got = set()
     with node.objects.map(maps.AFFINITY) as affinities:
@@ -153,7 +155,7 @@ def test_affinity_ends_after_its_time_without_a_new_flow(node: Chooser, idle_sec
 
 
 @pytest.mark.parametrize("denies", [False, True])
-def test_source_ranges_hold_for_clients_outside_at_public_addresses(node: Chooser, denies: bool) -> None:
+def test_service_source_ranges_filter_external_clients_of_lb_and_external_ips(node: Chooser, denies: bool) -> None:
     """A source range of one address family does not match clients of the other family."""
     for cidr, listed in (("198.51.100.0/29", {CLIENT}), ("::/0", {"2001:db8::7"})):
         balancing = Balancing(source_ranges=(cidr,), denies_ranges=denies)
@@ -170,7 +172,7 @@ def test_source_ranges_hold_for_clients_outside_at_public_addresses(node: Choose
         assert node.choose(TraceService(CLIENT, OWN, 30080, is_external=True)) == PODS[0]
 
 
-def test_who_finds_which_frontend(node: Chooser) -> None:
+def test_service_frontend_lookup_depends_on_client_origin_and_protocol(node: Chooser) -> None:
     node.set(service_view(PODS, ports=(ServicePort("", 6, 80, node_port=30080, host_port=81),)))
     found = {
         (address, port, is_external)
@@ -185,7 +187,7 @@ def test_who_finds_which_frontend(node: Chooser) -> None:
 
 
 @pytest.mark.parametrize("is_internal", [False, True])
-def test_a_traffic_policy_limits_its_own_traffic_alone(node: Chooser, is_internal: bool) -> None:
+def test_internal_and_external_traffic_policies_apply_independently(node: Chooser, is_internal: bool) -> None:
     """The internal and the external traffic policy each apply only to their own kind of traffic."""
     balancing = Balancing(internal_local=is_internal, external_local=not is_internal)
     node.set(service_view({PODS[0]: Backend(1, node="there")}, balancing=balancing))
@@ -195,7 +197,7 @@ def test_a_traffic_policy_limits_its_own_traffic_alone(node: Chooser, is_interna
 
 
 @pytest.mark.parametrize("algorithm", [Algorithm.RANDOM, Algorithm.MAGLEV])
-def test_no_choice_fails_or_strays_while_services_are_switched(node: Chooser, algorithm: Algorithm) -> None:
+def test_backend_selection_stays_correct_during_service_updates(node: Chooser, algorithm: Algorithm) -> None:
     """Lookups stay correct while another service reuses the map memory that this one frees."""
     balancing = Balancing(algorithm, 251)
     other = {"id": 2, "cluster_ips": ("10.96.0.11",), "balancer_ips": (), "ports": (ServicePort("", 6, 80),)}

@@ -12,7 +12,7 @@ SLACK = 25
 """Ticks by which a processor of a busy host may be late to count them."""
 
 
-def test_the_clock_counts_as_many_ticks_in_a_second_as_the_agent_believes(here: Node) -> None:
+def test_bpf_clock_tick_rate_matches_agent(here: Node) -> None:
     clock = CoarseClock(here.objects.program("read_clock"))
     before = time.monotonic()
     first = clock.now()
@@ -25,7 +25,7 @@ def test_the_clock_counts_as_many_ticks_in_a_second_as_the_agent_believes(here: 
     assert (ended - begun) * TICKS_PER_SECOND - SLACK <= ticks <= (after - before) * TICKS_PER_SECOND + SLACK
 
 
-def test_a_flow_is_stamped_by_the_clock_that_the_agent_reads(here: Node) -> None:
+def test_flow_timestamps_match_agent_clock(here: Node) -> None:
     clock = CoarseClock(here.objects.program("read_clock"))
     here.allow(A, EGRESS)
     here.allow(B, INGRESS)
@@ -37,9 +37,7 @@ def test_a_flow_is_stamped_by_the_clock_that_the_agent_reads(here: Node) -> None
 
 
 @pytest.mark.parametrize("started", [7, 0], ids=["long ago", "by a version that didn't note it"])
-def test_a_flow_keeps_its_start_through_a_change_of_policy_and_its_successor_has_its_own(
-    here: Node, started: int
-) -> None:
+def test_flow_start_time_survives_policy_change_and_resets_for_new_connection(here: Node, started: int) -> None:
     here.allow(A, EGRESS)
     here.allow(B, INGRESS)
     here.run("from_pod", tcp(A, B), "lxc1")

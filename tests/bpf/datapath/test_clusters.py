@@ -106,21 +106,21 @@ SENDERS = {
 
 
 @pytest.mark.parametrize("sender", SENDERS.values(), ids=SENDERS)
-def test_a_node_sends_only_its_own_clusters_numbers_from_its_own_blocks(tunnel: Tunnel, sender: Sender) -> None:
+def test_tunnel_drops_identity_or_source_ip_of_another_cluster(tunnel: Tunnel, sender: Sender) -> None:
     """The datapath drops tunnel packets whose identity or source belongs to another cluster."""
     event = tunnel.event(sender.outer, sender.key, sender.source, sender.target)
     assert event.reason == sender.reason
     assert sender.reason or event.identity[0] == sender.identity
 
 
-def test_a_flow_that_stands_cannot_go_on_under_another_clusters_number(tunnel: Tunnel) -> None:
+def test_established_flow_with_identity_of_another_cluster_is_dropped(tunnel: Tunnel) -> None:
     for key, reason in ((THEIRS, 0), (OURS, FALSE), (THIRD, FALSE)):
         tunnel.send(B1.ipv4, key, udp(OF_B, A, 44000))
         assert tunnel.reported().reason == reason
 
 
 @pytest.mark.parametrize("bits", CLUSTER_ID_BITS)
-def test_numbers_are_whole_and_their_clusters_alone_under_every_split(tunnel: Tunnel, bits: int) -> None:
+def test_tunnel_identity_is_intact_and_validated_for_every_cluster_id_width(tunnel: Tunnel, bits: int) -> None:
     """A cluster's first, last and a random identity arrive intact from the tunnel in the event."""
     pick, last = Random(bits), (1 << bits) - 1
     for ids in ((1, last, last - 1), (last, 1, 2), tuple(pick.sample(range(1, last + 1), 3))):
@@ -137,7 +137,7 @@ def test_numbers_are_whole_and_their_clusters_alone_under_every_split(tunnel: Tu
                         assert event.reason == FALSE, f"cluster {cluster_id} passed as {number:#x}"
 
 
-def test_the_greatest_number_leaves_whole_in_the_tunnels_header(tunnel: Tunnel) -> None:
+def test_highest_identity_is_not_truncated_in_vxlan_header(tunnel: Tunnel) -> None:
     """The highest identity is not truncated in the VXLAN header."""
     here, greatest = tunnel.here, A._replace(identity=Numbering(255).numbers[-1])
     netlink = here.namespace.netlink
@@ -172,7 +172,7 @@ def member(request: pytest.FixtureRequest) -> Iterator[Node]:
 
 
 @pytest.mark.parametrize(("ours", "theirs"), [(A, UNPLACED), (A6, UNPLACED6)], ids=["IPv4", "IPv6"])
-def test_nothing_goes_to_or_comes_from_a_pod_whose_node_is_not_known(member: Node, ours: Pod, theirs: Pod) -> None:
+def test_traffic_of_pod_on_unknown_node_is_dropped_both_ways(member: Node, ours: Pod, theirs: Pod) -> None:
     ways = [("from_pod", tcp(ours, theirs), "lxc1"), ("from_uplink", tcp(theirs, ours), "uplink")]
     if ours == A:
         own = tcp(Pod(GATEWAY, HOST), theirs)
@@ -182,7 +182,7 @@ def test_nothing_goes_to_or_comes_from_a_pod_whose_node_is_not_known(member: Nod
         assert [event.reason for event in member.events()] == [DropReason.NO_REMOTE_NODE], program
 
 
-def test_nothing_is_masqueraded_towards_another_clusters_pods_and_its_nodes_fare_as_ours(member: Node) -> None:
+def test_masquerading_treats_remote_cluster_pods_and_nodes_like_local_cluster(member: Node) -> None:
     def is_left_alone(frame: bytes) -> bool:
         ran = member.run("to_uplink", frame, "uplink")
         return (ran.retval, ran.packet) == (TC_ACT_UNSPEC, frame)

@@ -36,7 +36,7 @@ def reason_of(here: Node, packet: bytes, device: str = "lxc1") -> int:
 
 @KINDS
 @pytest.mark.parametrize("ends", FAMILIES)
-def test_a_denial_is_repeated_without_policy_until_something_changes(
+def test_cached_deny_verdict_skips_policy_lookup_until_state_changes(
     here: Node, ends: tuple[Pod, Pod], make: Callable[..., bytes]
 ) -> None:
     packet = make(*ends)
@@ -47,7 +47,7 @@ def test_a_denial_is_repeated_without_policy_until_something_changes(
     assert reason_of(here, packet) == 0
 
 
-def test_a_repeated_denial_is_counted_and_reported_as_the_first(here: Node) -> None:
+def test_cached_denial_is_counted_and_reported_like_first_denial(here: Node) -> None:
     here.allow(A, EGRESS)
     here.allow(B, INGRESS, A.identity, deny=True, cookie=9)
     before = here.counted(DropReason.DENIED_BY_RULE, Hook.FROM_POD)
@@ -58,7 +58,7 @@ def test_a_repeated_denial_is_counted_and_reported_as_the_first(here: Node) -> N
     assert [other._replace(time_ns=0) for other in others] == [first._replace(time_ns=0)] * 2
 
 
-def test_a_flood_from_many_ports_meets_one_memory(here: Node) -> None:
+def test_cached_deny_verdict_covers_all_source_ports(here: Node) -> None:
     reason_of(here, udp(A, B, 40000))
     open_unseen(here)
     assert [reason_of(here, udp(A, B, port)) for port in range(1, 50)] == [DropReason.POLICY_DENIED] * 49
@@ -69,7 +69,7 @@ def test_a_flood_from_many_ports_meets_one_memory(here: Node) -> None:
     [(udp(A, B, dport=54), "lxc1"), (tcp(A, B, dport=53), "lxc1"), (udp(B, A), "lxc2"), (udp(A6, B6), "lxc1")],
     ids=["port", "protocol", "direction", "family"],
 )
-def test_a_denial_is_of_what_was_denied_alone(here: Node, packet: bytes, device: str) -> None:
+def test_cached_deny_verdict_does_not_match_other_traffic(here: Node, packet: bytes, device: str) -> None:
     reason_of(here, udp(A, B))
     open_unseen(here)
     here.allow(B, EGRESS)
@@ -79,14 +79,14 @@ def test_a_denial_is_of_what_was_denied_alone(here: Node, packet: bytes, device:
     assert reason_of(here, udp(A, B)) == DropReason.POLICY_DENIED
 
 
-def test_whoever_pretends_to_be_a_denied_pod_is_told_apart(here: Node) -> None:
+def test_spoofed_source_does_not_hit_denial_cache(here: Node) -> None:
     reason_of(here, udp(A, B))
     assert reason_of(here, udp(A, B), "lxc2") == DropReason.INVALID_SOURCE
     assert reason_of(here, udp(A._replace(mac=B.mac), B)) == DropReason.INVALID_MAC
     assert reason_of(here, udp(A, B)) == DropReason.POLICY_DENIED
 
 
-def test_a_denial_stands_in_no_flows_way(here: Node) -> None:
+def test_cached_denial_does_not_block_replies_of_allowed_flow(here: Node) -> None:
     here.allow(B, EGRESS)
     here.allow(A, INGRESS)
     assert reason_of(here, udp(A, B, 53, 40000)) == DropReason.POLICY_DENIED
@@ -94,13 +94,13 @@ def test_a_denial_stands_in_no_flows_way(here: Node) -> None:
     assert here.run("from_pod", udp(A, B, 53, 40000), "lxc1").retval == TC_ACT_REDIRECT
 
 
-def test_denials_take_no_room_from_flows(here: Node) -> None:
+def test_denied_packets_create_no_conntrack_entries(here: Node) -> None:
     for port in range(1, 60):
         here.run("from_pod", udp(A, B, dport=port), "lxc1")
     assert not here.flows.items()
 
 
-def test_a_revoked_rule_is_asked_about_before_it_is_remembered(here: Node) -> None:
+def test_new_flow_is_denied_after_allow_rule_is_deleted(here: Node) -> None:
     open_unseen(here)
     assert reason_of(here, udp(A, B)) == 0
     here.policy.delete(key(A, EGRESS))

@@ -45,12 +45,12 @@ def test_a_pod_of_another_node_is_reached_through_the_overlay(here: Node) -> Non
     assert here.events()[0].identity == (A.identity, R.identity)
 
 
-def test_a_pod_of_another_node_is_refused_by_egress_policy(here: Node) -> None:
+def test_egress_policy_drops_packet_to_remote_pod(here: Node) -> None:
     assert reason_of(here, "from_pod", tcp(A, R), "lxc1") == DropReason.POLICY_DENIED
 
 
 @pytest.mark.parametrize("target", [THIS_NODE, ITS_GATEWAY, W], ids=["node", "gateway", "world"])
-def test_the_host_and_the_world_are_reached_through_the_stack_if_policy_allows_it(here: Node, target: Pod) -> None:
+def test_allowed_pod_traffic_to_host_and_world_goes_to_kernel_stack(here: Node, target: Pod) -> None:
     assert reason_of(here, "from_pod", tcp(A, target), "lxc1") == DropReason.POLICY_DENIED
     here.allow(A, EGRESS, target.identity, 6, 80)
     assert here.run("from_pod", tcp(A, target), "lxc1").retval == TC_ACT_OK
@@ -58,7 +58,7 @@ def test_the_host_and_the_world_are_reached_through_the_stack_if_policy_allows_i
 
 
 @pytest.mark.parametrize("target", [THIS_NODE, W], ids=["node", "world"])
-def test_answers_from_the_stack_need_no_policy(here: Node, target: Pod) -> None:
+def test_replies_from_host_stack_need_no_policy_rule(here: Node, target: Pod) -> None:
     here.allow(A, EGRESS, target.identity)
     for there, back in ((tcp(A, target), tcp(target, A, 80, 40000)), (echo(A, target), echo(target, A, kind=0))):
         here.run("from_pod", there, "lxc1")
@@ -67,7 +67,7 @@ def test_answers_from_the_stack_need_no_policy(here: Node, target: Pod) -> None:
         assert here.events() == []
 
 
-def test_a_router_on_the_way_to_the_world_can_say_that_a_packet_was_too_big(here: Node) -> None:
+def test_icmp_too_big_from_external_router_reaches_pod(here: Node) -> None:
     here.allow(A, EGRESS, WORLD)
     here.run("from_pod", tcp(A, W), "lxc1")
     router = Pod("203.0.113.9", WORLD)
@@ -75,7 +75,7 @@ def test_a_router_on_the_way_to_the_world_can_say_that_a_packet_was_too_big(here
 
 
 @pytest.mark.parametrize("source", [THIS_NODE, W], ids=["node", "world"])
-def test_what_the_stack_sends_to_a_pod_meets_its_ingress_policy_and_answers_pass(here: Node, source: Pod) -> None:
+def test_host_stack_traffic_obeys_pod_ingress_policy_and_replies_pass(here: Node, source: Pod) -> None:
     assert reason_of(here, "to_pod", tcp(source, A), "lxc1") == DropReason.POLICY_DENIED
     here.allow(A, INGRESS, source.identity, 6, 80)
     assert here.run("to_pod", tcp(source, A), "lxc1").retval == TC_ACT_OK
@@ -83,12 +83,12 @@ def test_what_the_stack_sends_to_a_pod_meets_its_ingress_policy_and_answers_pass
 
 
 @pytest.mark.parametrize("source", [B, R], ids=["a pod of this node", "a pod of another node"])
-def test_who_has_the_address_of_a_pod_and_comes_by_the_stack_is_not_it(here: Node, source: Pod) -> None:
+def test_spoofed_pod_address_from_host_stack_is_dropped(here: Node, source: Pod) -> None:
     here.allow(A, INGRESS)
     assert reason_of(here, "to_pod", tcp(source, A), "lxc1") == DropReason.INVALID_SOURCE
 
 
-def test_the_stack_cannot_continue_a_flow_between_pods(here: Node) -> None:
+def test_host_stack_cannot_inject_into_pod_to_pod_flow(here: Node) -> None:
     here.allow(A, EGRESS)
     here.allow(B, INGRESS)
     here.run("from_pod", tcp(A, B), "lxc1")
@@ -96,7 +96,7 @@ def test_the_stack_cannot_continue_a_flow_between_pods(here: Node) -> None:
     assert reason_of(here, "to_pod", tcp(A, B), "lxc2") == DropReason.INVALID_SOURCE
 
 
-def test_a_packet_that_the_stack_sends_to_the_wrong_pod_is_dropped(here: Node) -> None:
+def test_packet_that_the_host_stack_sends_to_the_wrong_pod_is_dropped(here: Node) -> None:
     here.allow(A, INGRESS)
     assert reason_of(here, "to_pod", tcp(W, A), "lxc2") == DropReason.NO_ENDPOINT
 
@@ -105,19 +105,19 @@ def test_the_hosts_arp_reaches_the_pod(here: Node) -> None:
     assert here.run("to_pod", arp(), "lxc1").retval == TC_ACT_OK
 
 
-def test_a_pod_without_a_realised_policy_gets_nothing_from_the_host(here: Node) -> None:
+def test_host_traffic_is_dropped_until_pod_policy_is_ready(here: Node) -> None:
     here.allow(A, INGRESS)
     here.realise(A.slot, 0)
     assert reason_of(here, "to_pod", tcp(THIS_NODE, A), "lxc1") == DropReason.POLICY_NOT_READY
 
 
-def test_what_comes_by_the_overlay_without_a_tunnel_key_is_dropped(here: Node) -> None:
+def test_overlay_packet_without_tunnel_key_is_dropped(here: Node) -> None:
     before = here.counted(DropReason.NO_TUNNEL_KEY, Hook.FROM_OVERLAY)
     assert reason_of(here, "from_overlay", tcp(R, A), "overlay") == DropReason.NO_TUNNEL_KEY
     assert here.counted(DropReason.NO_TUNNEL_KEY, Hook.FROM_OVERLAY) == before + 1
 
 
-def test_the_longest_prefix_of_the_ipcache_names_the_peer(here: Node) -> None:
+def test_longest_ipcache_prefix_determines_peer_identity(here: Node) -> None:
     here.locate("198.51.100.0/24", 1 << 24 | 5)
     here.allow(A, EGRESS, 1 << 24 | 5)
     assert here.run("from_pod", tcp(A, W), "lxc1").retval == TC_ACT_OK
@@ -125,7 +125,7 @@ def test_the_longest_prefix_of_the_ipcache_names_the_peer(here: Node) -> None:
     assert reason_of(here, "from_pod", tcp(A, Pod("203.0.113.1", WORLD)), "lxc1") == DropReason.POLICY_DENIED
 
 
-def test_without_an_overlay_another_nodes_pods_are_out_of_reach() -> None:
+def test_traffic_to_remote_pod_is_dropped_without_overlay() -> None:
     with node(has_overlay=False) as lonely:
         populate(lonely)
         lonely.allow(A, EGRESS)

@@ -62,7 +62,7 @@ def strict():
 
 @pytest.mark.parametrize("program", ["to_uplink", "from_uplink"])
 @pytest.mark.parametrize("case", CASES)
-def test_only_traffic_that_must_be_encrypted_is_dropped(strict, program, case):
+def test_strict_mode_drops_only_cleartext_that_must_be_encrypted(strict, program, case):
     build, local, remote, port, is_dropped = CASES[case]
     ends = (local, remote) if program == "to_uplink" else (remote, local)
     action = strict.run(program, build(*ends, sport=port, dport=port), "uplink").retval

@@ -54,31 +54,31 @@ def connection(here: Node, request: pytest.FixtureRequest) -> Connection:
     return Connection(here, request.param)
 
 
-def test_a_connection_is_open_until_it_ends(connection: Connection) -> None:
+def test_conntrack_does_not_mark_established_connection_closed(connection: Connection) -> None:
     assert not connection.is_closed
 
 
 @pytest.mark.parametrize("offset", [FAR, -FAR, 1 << 31, 1 << 16, -1, -60_000])
-def test_a_reset_outside_of_what_the_other_end_expects_closes_nothing(connection: Connection, offset: int) -> None:
+def test_out_of_window_rst_does_not_close_connection(connection: Connection, offset: int) -> None:
     connection.server("R", SERVER + offset)
     connection.client("R", CLIENT + offset)
     assert not connection.is_closed
 
 
 @pytest.mark.parametrize("offset", [0, 1, 1448, 60_000])
-def test_a_reset_that_the_other_end_expects_closes(connection: Connection, offset: int) -> None:
+def test_in_window_rst_closes_connection(connection: Connection, offset: int) -> None:
     connection.server("RA", SERVER + offset, CLIENT)
     assert connection.is_closed
 
 
-def test_a_reset_after_which_the_connection_goes_on_was_none(connection: Connection) -> None:
+def test_traffic_after_rst_reopens_conntrack_entry(connection: Connection) -> None:
     connection.server("R", SERVER)
     assert connection.is_closed
     connection.client("PA", CLIENT, SERVER)
     assert not connection.is_closed
 
 
-def test_a_connection_is_refused_by_a_reset_to_its_syn(here: Node) -> None:
+def test_rst_in_reply_to_syn_marks_connection_reset(here: Node) -> None:
     here.allow(A, EGRESS)
     here.allow(B, INGRESS)
     here.run("from_pod", tcp(A, B, seq=77), "lxc1")
@@ -86,7 +86,7 @@ def test_a_connection_is_refused_by_a_reset_to_its_syn(here: Node) -> None:
     assert here.flow()[1].state & CtState.RESET
 
 
-def test_two_fins_that_are_acknowledged_close(connection: Connection) -> None:
+def test_two_acknowledged_fins_close_connection(connection: Connection) -> None:
     connection.client("FA", CLIENT, SERVER)
     assert not connection.is_closed
     connection.server("FA", SERVER, CLIENT + 1)
@@ -94,7 +94,7 @@ def test_two_fins_that_are_acknowledged_close(connection: Connection) -> None:
     assert connection.is_closed
 
 
-def test_a_fin_far_ahead_counts_once_the_other_end_has_acknowledged_up_to_it(connection: Connection) -> None:
+def test_conntrack_ignores_out_of_window_fin_until_acknowledged(connection: Connection) -> None:
     connection.client("FA", CLIENT + FAR, SERVER)
     connection.server("FA", SERVER, CLIENT)
     assert not connection.is_closed
@@ -105,7 +105,7 @@ def test_a_fin_far_ahead_counts_once_the_other_end_has_acknowledged_up_to_it(con
     assert not connection.entry.state & CtState.ENDING
 
 
-def test_forged_fins_close_nothing(connection: Connection) -> None:
+def test_forged_fins_do_not_close_connection(connection: Connection) -> None:
     connection.client("FA", CLIENT, SERVER)
     connection.server("FA", SERVER + FAR, CLIENT)
     connection.server("A", SERVER, CLIENT + 1)
@@ -114,21 +114,21 @@ def test_forged_fins_close_nothing(connection: Connection) -> None:
     assert connection.is_closed
 
 
-def test_numbers_may_wrap(here: Node) -> None:
+def test_rst_closes_connection_across_sequence_number_wraparound(here: Node) -> None:
     connection = Connection(here, (A, B))
     connection.client("A", CLIENT, 0xFFFF_FFF0)
     connection.server("R", 5)
     assert connection.is_closed
 
 
-def test_a_half_closed_connection_stays_and_its_packets_need_no_closer_look(connection: Connection) -> None:
+def test_half_closed_connection_stays_open_without_tcp_close_tracking(connection: Connection) -> None:
     connection.client("FA", CLIENT, SERVER)
     connection.server("A", SERVER, CLIENT + 1)
     assert not connection.is_closed
     assert not connection.entry.state & CtState.ENDING
 
 
-def test_a_syn_begins_a_new_connection_where_one_has_ended(connection: Connection) -> None:
+def test_syn_restarts_closed_conntrack_entry(connection: Connection) -> None:
     connection.server("R", SERVER)
     connection.client("S", 7)
     entry = connection.entry

@@ -203,7 +203,7 @@ def run_after_a_drop(here: Node, frame: bytes, device: str) -> RunResult:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_packets_are_treated_as_on_the_general_path(pair: Pair, seed: int) -> None:
+def test_bpf_fast_path_gives_same_results_as_slow_path(pair: Pair, seed: int) -> None:
     random = Random(seed)
     before = [counts_of(each) for each in pair]
     for number in range(STEPS):
@@ -221,7 +221,7 @@ def test_packets_are_treated_as_on_the_general_path(pair: Pair, seed: int) -> No
 
 
 @pytest.mark.parametrize("ends", [(A, B), (A6, B6)], ids=["IPv4", "IPv6"])
-def test_connections_of_one_port_in_a_row_are_treated_as_on_the_general_path(pair: Pair, ends: tuple[Pod, Pod]) -> None:
+def test_bpf_fast_path_matches_slow_path_when_port_is_reused(pair: Pair, ends: tuple[Pod, Pod]) -> None:
     """Also with FINs that are forged or come early, and with changes between two of them."""
     random = Random(0)
     for number in range(30):
@@ -256,9 +256,7 @@ def close_silently(here: Node, slot: int) -> None:
 
 
 @pytest.mark.parametrize("ends", [(A, B), (A6, B6)], ids=["IPv4", "IPv6"])
-def test_a_stamped_flow_is_looked_at_again_once_the_word_of_changes_is_another(
-    pair: Pair, ends: tuple[Pod, Pod]
-) -> None:
+def test_conntrack_entry_is_revalidated_after_datapath_state_change(pair: Pair, ends: tuple[Pod, Pod]) -> None:
     connect(pair.short, ends)
     close_silently(pair.short, B.slot)
     frame = tcp(*ends, flags="A")
@@ -267,7 +265,7 @@ def test_a_stamped_flow_is_looked_at_again_once_the_word_of_changes_is_another(
     assert pair.short.run("from_pod", frame, "lxc1").retval == TC_ACT_SHOT
 
 
-def test_a_flow_to_another_node_takes_the_fast_path_while_it_is_stamped(pair: Pair) -> None:
+def test_validated_flow_to_remote_node_takes_fast_path(pair: Pair) -> None:
     pair.short.run("from_pod", tcp(A, R), "lxc1")
     close_silently(pair.short, A.slot)
     assert pair.short.run("from_pod", tcp(A, R, flags="A"), "lxc1").retval == TC_ACT_REDIRECT
@@ -276,7 +274,7 @@ def test_a_flow_to_another_node_takes_the_fast_path_while_it_is_stamped(pair: Pa
 
 
 @pytest.mark.parametrize("ends", [(A, B), (A6, B6)], ids=["IPv4", "IPv6"])
-def test_while_a_change_is_under_way_each_store_takes_effect_at_once(pair: Pair, ends: tuple[Pod, Pod]) -> None:
+def test_bpf_map_writes_affect_flows_before_datapath_update_finishes(pair: Pair, ends: tuple[Pod, Pod]) -> None:
     frame = tcp(*ends, flags="A")
     for here in pair:
         connect(here, ends)
@@ -288,7 +286,7 @@ def test_while_a_change_is_under_way_each_store_takes_effect_at_once(pair: Pair,
         assert here.run("from_pod", frame, "lxc1").retval == TC_ACT_SHOT
 
 
-def test_what_is_looked_at_while_a_change_is_under_way_is_not_believed_after_it(pair: Pair) -> None:
+def test_flow_validated_during_bpf_map_update_is_revalidated_afterwards(pair: Pair) -> None:
     frame = tcp(A, B, flags="A")
     for here in pair:
         connect(here, (A, B))
@@ -303,7 +301,7 @@ def test_what_is_looked_at_while_a_change_is_under_way_is_not_believed_after_it(
         assert here.run("from_pod", frame, "lxc1").retval == TC_ACT_SHOT
 
 
-def test_a_flow_without_a_change_is_stamped_anew_by_its_next_packet_alone(pair: Pair) -> None:
+def test_conntrack_entry_is_revalidated_only_once_after_unrelated_change(pair: Pair) -> None:
     connect(pair.short, (A, B))
     pair.short.note_change()
     assert pair.short.run("from_pod", tcp(A, B, flags="A"), "lxc1").retval == TC_ACT_REDIRECT
@@ -311,7 +309,7 @@ def test_a_flow_without_a_change_is_stamped_anew_by_its_next_packet_alone(pair: 
     assert pair.short.run("from_pod", tcp(A, B, flags="A"), "lxc1").retval == TC_ACT_REDIRECT, "stamped"
 
 
-def test_the_port_of_the_tunnel_is_closed_in_every_flow(pair: Pair) -> None:
+def test_vxlan_port_is_blocked_even_for_reply_packets(pair: Pair) -> None:
     for here in pair:
         for pod in (A, B):
             for direction in (EGRESS, INGRESS):
@@ -321,7 +319,7 @@ def test_the_port_of_the_tunnel_is_closed_in_every_flow(pair: Pair) -> None:
         assert here.run("from_pod", udp(A, B, 40000, 8472), "lxc1").retval == TC_ACT_SHOT
 
 
-def test_a_forged_sender_has_no_part_in_a_stamped_flow(pair: Pair) -> None:
+def test_spoofed_packet_of_fast_path_flow_is_dropped(pair: Pair) -> None:
     for here in pair:
         connect(here, (A, B))
         assert here.run("from_pod", tcp(A, B, flags="A"), "lxc2").retval == TC_ACT_SHOT

@@ -44,7 +44,7 @@ def outcome_of(tunnel: Tunnel, outer: str, key: int, frame: bytes) -> int:
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_packets_are_treated_as_on_the_general_path(short: Tunnel, long: Tunnel, seed: int) -> None:
+def test_overlay_fast_path_gives_same_results_as_slow_path(short: Tunnel, long: Tunnel, seed: int) -> None:
     random, pair, forwarded = Random(seed), (short, long), 0
     for tunnel in pair:
         tunnel.here.allow(A, EGRESS)
@@ -75,7 +75,7 @@ def test_packets_are_treated_as_on_the_general_path(short: Tunnel, long: Tunnel,
         pytest.param(STRANGER, R.identity, DropReason.UNKNOWN_SENDER, id="a stranger"),
     ],
 )
-def test_policy_is_spared_for_the_same_sender_alone(short: Tunnel, outer: str, key: int, outcome: int) -> None:
+def test_overlay_fast_path_skips_policy_only_for_same_sender(short: Tunnel, outer: str, key: int, outcome: int) -> None:
     assert outcome_of(short, OTHER_NODE, R.identity, tcp(R, A, 40000)) == Outcome.FORWARDED
     close_silently(short.here, A.slot)
     assert outcome_of(short, outer, key, tcp(R, A, 40000, flags="A")) == outcome

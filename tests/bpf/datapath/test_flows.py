@@ -59,7 +59,7 @@ def assert_dropped(here: Node, program: str, packet: bytes, device: str, reason:
     ],
     ids=["tcp", "udp", "echo"],
 )
-def test_a_flow_that_both_policies_allow_passes_in_both_directions(here: Node, forward: bytes, reply: bytes) -> None:
+def test_flow_allowed_by_egress_and_ingress_policy_passes_both_ways(here: Node, forward: bytes, reply: bytes) -> None:
     let(here)
     there, back = here.run("from_pod", forward, "lxc1"), here.run("from_pod", reply, "lxc2")
     assert (there.retval, back.retval) == (TC_ACT_REDIRECT, TC_ACT_REDIRECT)
@@ -71,7 +71,7 @@ def test_a_flow_that_both_policies_allow_passes_in_both_directions(here: Node, f
     assert event.endpoint == (A.id, B.id)
 
 
-def test_an_entry_remembers_both_ends_and_counts_both_directions(here: Node) -> None:
+def test_conntrack_entry_records_both_endpoints_and_counts_both_directions(here: Node) -> None:
     let(here)
     forward, reply = tcp(A, B, flags="S"), tcp(B, A, 80, 40000, flags="SA")
     here.run("from_pod", forward, "lxc1")
@@ -87,7 +87,7 @@ def test_an_entry_remembers_both_ends_and_counts_both_directions(here: Node) -> 
     assert entry.last_seen
 
 
-def test_the_same_ports_in_the_other_direction_are_the_same_flow_under_one_key(here: Node) -> None:
+def test_both_flow_directions_share_one_conntrack_key(here: Node) -> None:
     let(here, B, A)
     here.run("from_pod", tcp(B, A, flags="S"), "lxc2")
     key, entry = here.flow()
@@ -96,7 +96,7 @@ def test_the_same_ports_in_the_other_direction_are_the_same_flow_under_one_key(h
 
 
 @pytest.mark.parametrize("side", [EGRESS, INGRESS])
-def test_a_flow_that_one_end_does_not_allow_is_dropped_and_names_that_end(here: Node, side: int) -> None:
+def test_policy_drop_event_says_whether_ingress_or_egress_denied(here: Node, side: int) -> None:
     if side == INGRESS:
         here.allow(A, EGRESS, B.identity)
     else:
@@ -107,19 +107,19 @@ def test_a_flow_that_one_end_does_not_allow_is_dropped_and_names_that_end(here: 
     assert here.flows.items() == []
 
 
-def test_a_reply_without_a_flow_needs_a_policy_of_its_own(here: Node) -> None:
+def test_reply_without_conntrack_entry_is_subject_to_policy(here: Node) -> None:
     let(here)
     assert_dropped(here, "from_pod", tcp(B, A, 80, 40000), "lxc2", DropReason.POLICY_DENIED)
 
 
-def test_an_echo_reply_that_nobody_asked_for_is_dropped(here: Node) -> None:
+def test_unsolicited_echo_reply_is_dropped(here: Node) -> None:
     here.allow(B, EGRESS)
     here.allow(A, INGRESS)
     assert_dropped(here, "from_pod", echo(B, A, kind=0), "lxc2", DropReason.CT_INVALID)
 
 
 @pytest.mark.parametrize("identifier", [0, 1, 0xFFFF])
-def test_an_answer_to_a_ping_is_no_ping_the_other_way(here: Node, identifier: int) -> None:
+def test_ping_flow_does_not_allow_ping_in_reverse_direction(here: Node, identifier: int) -> None:
     let(here)
     for _ in range(2):
         assert here.run("from_pod", echo(A, B, identifier=identifier), "lxc1").retval == TC_ACT_REDIRECT
@@ -129,7 +129,7 @@ def test_an_answer_to_a_ping_is_no_ping_the_other_way(here: Node, identifier: in
 
 
 @pytest.mark.parametrize("about", [tcp(A, B), udp(A, B), echo(A, B)], ids=["tcp", "udp", "echo"])
-def test_an_icmp_error_follows_the_flow_that_it_is_about(here: Node, about: bytes) -> None:
+def test_icmp_error_related_to_known_flow_is_delivered(here: Node, about: bytes) -> None:
     let(here)
     refusal = error(B, A, about)
     assert_dropped(here, "from_pod", refusal, "lxc2", DropReason.CT_INVALID)
@@ -140,7 +140,7 @@ def test_an_icmp_error_follows_the_flow_that_it_is_about(here: Node, about: byte
     assert here.events() == []
 
 
-def test_an_icmp_error_about_a_packet_of_another_is_dropped(here: Node) -> None:
+def test_icmp_error_quoting_unrelated_packet_is_dropped(here: Node) -> None:
     let(here)
     here.run("from_pod", tcp(A, B), "lxc1")
     here.events()
@@ -176,11 +176,11 @@ UNREADABLE = {
 
 
 @pytest.mark.parametrize(("packet", "reason"), UNREADABLE.values(), ids=UNREADABLE)
-def test_what_cannot_be_judged_is_dropped_with_its_own_reason(here: Node, packet: bytes, reason: int) -> None:
+def test_invalid_packet_is_dropped_with_specific_reason(here: Node, packet: bytes, reason: int) -> None:
     assert_dropped(here, "from_pod", packet, "lxc1", reason)
 
 
-def test_a_pod_cannot_continue_the_flow_of_another(here: Node) -> None:
+def test_pod_cannot_inject_packets_into_flow_of_another_pod(here: Node) -> None:
     let(here)
     here.run("from_pod", tcp(A, B), "lxc1")
     here.events()
@@ -188,21 +188,21 @@ def test_a_pod_cannot_continue_the_flow_of_another(here: Node) -> None:
     assert here.run("from_pod", tcp(A, B), "lxc1").retval == TC_ACT_REDIRECT
 
 
-def test_ports_are_found_behind_ip_options(here: Node) -> None:
+def test_packet_parser_finds_l4_ports_after_ip_options(here: Node) -> None:
     let(here)
     packet = sent(A, B, TCP(sport=40000, dport=80), options=b"\x01" * 40)
     assert here.run("from_pod", packet, "lxc1").retval == TC_ACT_REDIRECT
     assert here.flow()[0].port == (40000, 80)
 
 
-def test_a_pod_whose_address_is_known_without_being_here_is_not_searched_for_elsewhere(here: Node) -> None:
+def test_packet_to_local_pod_ip_without_endpoint_is_dropped(here: Node) -> None:
     here.allow(A, EGRESS)
     here.locate("10.1.0.50", 1007)
     gone = Pod("10.1.0.50", 1007)
     assert_dropped(here, "from_pod", tcp(A, gone), "lxc1", DropReason.NO_ENDPOINT)
 
 
-def test_arp_for_the_gateway_is_answered_in_place(here: Node) -> None:
+def test_datapath_replies_to_arp_for_gateway(here: Node) -> None:
     ran = here.run("from_pod", arp(), "lxc1")
     answer = Ether(ran.packet)
     assert ran.retval == TC_ACT_REDIRECT
@@ -212,11 +212,11 @@ def test_arp_for_the_gateway_is_answered_in_place(here: Node) -> None:
     assert here.events() == []
 
 
-def test_a_pods_answer_to_the_hosts_arp_passes(here: Node) -> None:
+def test_pod_arp_reply_to_host_passes(here: Node) -> None:
     assert here.run("from_pod", arp(operation=2), "lxc1").retval == TC_ACT_OK
 
 
-def test_a_connection_that_begins_where_one_was_reset_starts_with_clean_flags(here: Node) -> None:
+def test_new_connection_after_rst_starts_with_clean_tcp_flags(here: Node) -> None:
     let(here)
     here.run("from_pod", tcp(A, B, flags="S"), "lxc1")
     here.run("from_pod", tcp(B, A, 80, 40000, flags="R"), "lxc2")
@@ -224,7 +224,7 @@ def test_a_connection_that_begins_where_one_was_reset_starts_with_clean_flags(he
     assert [side.tcp_flags for side in here.flow()[1].side] == [0x02, 0]
 
 
-def test_a_forwarded_packet_is_counted(here: Node) -> None:
+def test_datapath_counts_forwarded_packet(here: Node) -> None:
     let(here)
     before = here.counted(0, POD)
     here.run("from_pod", tcp(A, B), "lxc1", repeat=5)

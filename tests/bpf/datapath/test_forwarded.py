@@ -28,7 +28,7 @@ def reaches_host(here: Node, own: Pod, pod: Pod) -> bool:
     return here.run("from_pod", udp(pod, own, 5000, 4000), pod.device).retval == TC_ACT_OK
 
 
-def test_the_host_and_a_forwarded_client_share_no_verdict(here: Node, own: Pod, pod: Pod) -> None:
+def test_host_and_client_routed_through_host_get_separate_policy_verdicts(here: Node, own: Pod, pod: Pod) -> None:
     here.allow(pod, INGRESS, identity=HOST)
     for _ in range(2):  # first with the denial cache, then with a conntrack entry
         assert not reaches_pod(here, own, pod, "uplink")
@@ -36,7 +36,9 @@ def test_the_host_and_a_forwarded_client_share_no_verdict(here: Node, own: Pod, 
     assert here.events()[0].identity == (own.identity, pod.identity)
 
 
-def test_a_reply_evaluates_the_flow_again_as_the_worlds(here: Node, own: Pod, pod: Pod) -> None:
+def test_flow_routed_through_host_keeps_world_identity_when_reply_rechecks_policy(
+    here: Node, own: Pod, pod: Pod
+) -> None:
     here.allow(pod, INGRESS, identity=own.identity)
     assert reaches_pod(here, own, pod, "uplink")
     here.realise(pod.slot, 2)
@@ -47,7 +49,9 @@ def test_a_reply_evaluates_the_flow_again_as_the_worlds(here: Node, own: Pod, po
     assert not reaches_pod(here, own, pod, "uplink")
 
 
-def test_forwarded_replies_to_a_pod_are_the_hosts(here: Node, own: Pod, pod: Pod) -> None:
+def test_replies_to_pod_to_host_flow_keep_host_identity_when_arriving_via_uplink(
+    here: Node, own: Pod, pod: Pod
+) -> None:
     here.allow(pod, EGRESS, identity=HOST)
     assert reaches_host(here, own, pod)
     assert reaches_pod(here, own, pod, "uplink")

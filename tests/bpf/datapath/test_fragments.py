@@ -72,7 +72,7 @@ def test_a_first_fragment_without_its_whole_header_is_dropped(
 
 @pytest.mark.parametrize("ends", FAMILIES, ids=IDS)
 @pytest.mark.parametrize(("protocol", "first"), [(17, datagram(24)), (6, segment(12))], ids=["udp", "tcp"])
-def test_a_fragment_that_reaches_over_the_first_is_dropped(
+def test_fragment_overlapping_first_fragment_is_dropped(
     open_port: Node, ends: tuple[Pod, Pod], protocol: int, first: Packet
 ) -> None:
     assert reason_of(open_port, fragment(ends, first, protocol=protocol)) == 0
@@ -93,7 +93,7 @@ LENGTHS = {
 
 @pytest.mark.parametrize("ends", FAMILIES, ids=IDS)
 @pytest.mark.parametrize(("layer", "start", "more"), LENGTHS.values(), ids=LENGTHS)
-def test_a_fragment_of_a_length_that_none_has_is_dropped(
+def test_fragment_with_invalid_length_is_dropped(
     open_port: Node, ends: tuple[Pod, Pod], layer: Packet, start: int, more: bool
 ) -> None:
     assert reason_of(open_port, fragment(ends, datagram(24))) == 0
@@ -101,7 +101,7 @@ def test_a_fragment_of_a_length_that_none_has_is_dropped(
 
 
 @pytest.mark.parametrize("ends", FAMILIES, ids=IDS)
-def test_a_fragment_before_the_first_is_dropped_for_a_reason_of_its_own(open_port: Node, ends: tuple[Pod, Pod]) -> None:
+def test_fragment_arriving_before_first_fragment_is_dropped_as_unknown(open_port: Node, ends: tuple[Pod, Pod]) -> None:
     later = fragment(ends, Raw(bytes(8)), 4, more=False)
     assert reason_of(open_port, later) == DropReason.FRAGMENT_UNKNOWN
     assert reason_of(open_port, fragment(ends, datagram(24))) == 0
@@ -109,14 +109,14 @@ def test_a_fragment_before_the_first_is_dropped_for_a_reason_of_its_own(open_por
 
 
 @pytest.mark.parametrize("ends", FAMILIES, ids=IDS)
-def test_what_is_denied_leaves_no_ports_for_later_fragments(open_port: Node, ends: tuple[Pod, Pod]) -> None:
+def test_denied_first_fragment_creates_no_fragment_tracking_entry(open_port: Node, ends: tuple[Pod, Pod]) -> None:
     first = fragment(ends, UDP(sport=40000, dport=99, len=1000) / Raw(bytes(24)))
     assert reason_of(open_port, first) == DropReason.POLICY_DENIED
     assert reason_of(open_port, fragment(ends, Raw(bytes(8)), 4, more=False)) == DropReason.FRAGMENT_UNKNOWN
 
 
 @pytest.mark.parametrize("ends", FAMILIES, ids=IDS)
-def test_an_error_in_fragments_is_none(open_port: Node, ends: tuple[Pod, Pod]) -> None:
+def test_fragmented_icmp_error_is_dropped(open_port: Node, ends: tuple[Pod, Pod]) -> None:
     source, destination = ends
     whole = error(source, destination, tcp(destination, source))
     part = whole[PARTS[4] :] if not is_ipv6(source) else whole[54:]
@@ -124,7 +124,7 @@ def test_an_error_in_fragments_is_none(open_port: Node, ends: tuple[Pod, Pod]) -
     assert reason_of(open_port, frame) == DropReason.FRAGMENT
 
 
-def test_a_later_fragment_of_a_ping_has_the_pings_flow(here: Node) -> None:
+def test_later_ping_fragment_is_counted_in_same_flow(here: Node) -> None:
     here.allow(A, EGRESS, B.identity, 1, 8)
     here.allow(B, INGRESS, A.identity, 1, 8)
     assert reason_of(here, fragment((A, B), ICMP(id=5) / Raw(bytes(8)), protocol=1)) == 0
@@ -133,14 +133,14 @@ def test_a_later_fragment_of_a_ping_has_the_pings_flow(here: Node) -> None:
 
 
 @pytest.mark.parametrize("ends", FAMILIES, ids=IDS)
-def test_as_many_packets_of_one_sender_are_under_way_as_it_has_room_for(open_port: Node, ends: tuple[Pod, Pod]) -> None:
+def test_concurrent_fragmented_packets_pass_up_to_sender_quota(open_port: Node, ends: tuple[Pod, Pod]) -> None:
     numbers = range(1000, 1000 + FragmentLimit.SLOTS)
     assert {reason_of(open_port, fragment(ends, datagram(24), number=number)) for number in numbers} == {0}
     rest = [fragment(ends, Raw(bytes(8)), 4, more=False, number=number) for number in numbers]
     assert {reason_of(open_port, frame) for frame in rest} == {0}
 
 
-def test_packets_of_one_id_to_different_ends_are_told_apart(here: Node) -> None:
+def test_fragments_with_same_id_to_different_destinations_are_distinguished(here: Node) -> None:
     here.allow(A, EGRESS)
     here.allow(B, INGRESS)
     firsts = [fragment((A, B), datagram(24)), fragment((A, R), datagram(32)), fragment((A, B), segment(20), protocol=6)]
@@ -151,7 +151,7 @@ def test_packets_of_one_id_to_different_ends_are_told_apart(here: Node) -> None:
 
 
 @pytest.mark.parametrize("ends", FAMILIES, ids=IDS)
-def test_a_flood_of_fragments_takes_nobody_elses_place(here: Node, ends: tuple[Pod, Pod]) -> None:
+def test_fragment_flood_does_not_evict_fragment_state_of_other_senders(here: Node, ends: tuple[Pod, Pod]) -> None:
     outsider = ends[0]._replace(address="2001:db8::7" if is_ipv6(ends[0]) else "198.51.100.7")
     for pod in (A, B):
         here.allow(pod, EGRESS)

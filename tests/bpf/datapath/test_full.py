@@ -59,7 +59,7 @@ def ports(here: Node) -> set[int]:
     return {port for key in keys for port in key.port}
 
 
-def test_while_quotas_hold_it_is_dropped_and_known_ones_pass(full: Node) -> None:
+def test_full_conntrack_with_quotas_drops_new_flows_and_passes_established(full: Node) -> None:
     hold_quotas(full)
     ran = full.run("from_pod", FRESH, "lxc1")
     (event,) = full.events()
@@ -69,13 +69,13 @@ def test_while_quotas_hold_it_is_dropped_and_known_ones_pass(full: Node) -> None
     assert full.run("from_pod", KNOWN, "lxc1").retval == TC_ACT_REDIRECT
 
 
-def test_while_the_agent_is_away_one_that_idles_makes_room(full: Node) -> None:
+def test_full_conntrack_evicts_idle_flow_while_agent_is_down(full: Node) -> None:
     assert full.run("from_pod", FRESH, "lxc1").retval == TC_ACT_REDIRECT
     assert ports(full) >= {40000, 40001}
     assert len(full.flows.items()) == SLOTS
 
 
-def test_a_known_flow_is_decided_anew_though_quotas_hold(full: Node) -> None:
+def test_established_flow_is_reevaluated_when_conntrack_is_full(full: Node) -> None:
     hold_quotas(full)
     full.realise(B.slot, 2)
     assert full.run("from_pod", KNOWN, "lxc1").retval == TC_ACT_REDIRECT

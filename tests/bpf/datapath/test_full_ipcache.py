@@ -45,14 +45,14 @@ def maps(here: Node) -> Iterator[IpcacheMap]:
     revisions.close()
 
 
-def test_what_goes_makes_room_for_what_comes_with_it(maps: IpcacheMap) -> None:
+def test_deletions_free_ipcache_space_for_additions_in_same_batch(maps: IpcacheMap) -> None:
     maps.write({FIRST: Location(5001), SECOND: Location(5002)})
     maps.write({THIRD: Location(5003), FIRST: None})
     held = maps.read()
     assert (FIRST in held, held[SECOND], held[THIRD]) == (False, Location(5002), Location(5003))
 
 
-def test_what_was_written_before_there_was_no_room_holds_for_flows_that_stand(here: Node, maps: IpcacheMap) -> None:
+def test_partial_write_to_full_ipcache_applies_to_established_flows(here: Node, maps: IpcacheMap) -> None:
     here.allow(A, EGRESS, identity=R.identity)
     assert here.run("from_pod", tcp(A, R), "lxc1").retval == TC_ACT_REDIRECT
     moved = {Prefix(number(R.address)): Location(R.identity + 1, ipv4_number(OTHER_NODE))}

@@ -25,12 +25,12 @@ def here(loaded: Node) -> Node:
     return loaded
 
 
-def test_a_probe_passes_without_a_policy_and_without_an_event(here: Node) -> None:
+def test_health_probe_passes_without_policy_or_flow_event(here: Node) -> None:
     assert here.run("from_pod", udp(HEALTH, W), "lxc1").retval != TC_ACT_SHOT
     assert here.events() == []
 
 
-def test_a_pods_policy_applies_to_the_health_endpoint_and_is_reported(here: Node) -> None:
+def test_pod_policy_is_enforced_on_traffic_with_health_endpoint(here: Node) -> None:
     assert here.run("from_pod", udp(HEALTH, B), "lxc1").retval == TC_ACT_SHOT
     assert here.run("from_pod", udp(B, HEALTH), "lxc2").retval == TC_ACT_SHOT
     assert [event.reason for event in here.events()] == [DropReason.POLICY_DENIED] * 2
@@ -39,6 +39,6 @@ def test_a_pods_policy_applies_to_the_health_endpoint_and_is_reported(here: Node
     assert [event.kind for event in here.events()] == [EventKind.VERDICT]
 
 
-def test_a_pod_with_the_health_identity_is_not_exempt(here: Node) -> None:
+def test_pod_with_the_health_identity_is_not_exempt_from_policy(here: Node) -> None:
     here.add_pod(HEALTH._replace(id=A.id))
     assert here.run("from_pod", udp(HEALTH, W), "lxc1").retval == TC_ACT_SHOT

@@ -19,7 +19,7 @@ def labelled_address(here: Node) -> None:
 
 
 @pytest.mark.parametrize(("allowed", "reason"), [(LABELLED, 0), (Reserved.HOST, DropReason.POLICY_DENIED)])
-def test_egress_uses_the_labelled_identity_and_reports_the_host(here: Node, allowed: int, reason: int) -> None:
+def test_egress_to_host_matches_node_labels_and_reports_host_identity(here: Node, allowed: int, reason: int) -> None:
     here.allow(A, EGRESS, identity=allowed)
     here.run("from_pod", tcp(A, OWN), "lxc1")
     (event,) = here.events()
@@ -30,7 +30,7 @@ def test_egress_uses_the_labelled_identity_and_reports_the_host(here: Node, allo
     ("is_denied", "probes_pass", "reason"),
     [(False, False, 0), (True, False, DropReason.DENIED_BY_RULE), (True, True, 0)],
 )
-def test_labels_only_add_a_denial_to_ingress_unless_probes_pass(
+def test_node_label_rule_can_deny_host_ingress_unless_kubelet_probes_are_exempt(
     here: Node, is_denied: bool, probes_pass: bool, reason: int
 ) -> None:
     here.allow(A, INGRESS, identity=Reserved.HOST, precedence=DENY if probes_pass else 1)

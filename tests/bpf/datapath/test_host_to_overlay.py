@@ -48,13 +48,13 @@ STRAYS = {
 
 
 @pytest.mark.parametrize(("packet", "reason"), STRAYS.values(), ids=STRAYS)
-def test_nothing_else_gets_into_the_tunnel(here: Node, packet: bytes, reason: int) -> None:
+def test_invalid_host_packet_to_tunnel_is_dropped(here: Node, packet: bytes, reason: int) -> None:
     assert here.run("to_overlay", packet, "overlay").retval == TC_ACT_SHOT
     (event,) = here.events()
     assert event.reason == reason
 
 
 @pytest.mark.parametrize(("source", "target"), [(Pod(NODE, HOST), R), (Pod(NODE6, HOST), R6)], ids=["IPv4", "IPv6"])
-def test_all_parts_of_a_packet_reach_a_pod_of_another_node(here: Node, source: Pod, target: Pod) -> None:
+def test_all_host_fragments_reach_remote_pod(here: Node, source: Pod, target: Pod) -> None:
     parts = fragment((source, target), datagram(24)), fragment((source, target), Raw(bytes(8)), 4, more=False)
     assert [here.run("to_overlay", frame, "overlay").retval for frame in parts] == [TC_ACT_OK, TC_ACT_OK]

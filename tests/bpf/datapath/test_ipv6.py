@@ -64,7 +64,9 @@ FLOWS = {
 
 
 @pytest.mark.parametrize(("forward", "reply"), FLOWS.values(), ids=FLOWS)
-def test_a_flow_that_both_policies_allow_passes_in_both_directions(here: Node, forward: bytes, reply: bytes) -> None:
+def test_ipv6_flow_allowed_by_egress_and_ingress_policy_passes_both_ways(
+    here: Node, forward: bytes, reply: bytes
+) -> None:
     let(here)
     there, back = here.run("from_pod", forward, "lxc1"), here.run("from_pod", reply, "lxc2")
     assert (there.retval, back.retval) == (TC_ACT_REDIRECT, TC_ACT_REDIRECT)
@@ -76,7 +78,7 @@ def test_a_flow_that_both_policies_allow_passes_in_both_directions(here: Node, f
 
 
 @pytest.mark.parametrize(("forward", "reply"), FLOWS.values(), ids=FLOWS)
-def test_an_entry_counts_both_directions(here: Node, forward: bytes, reply: bytes) -> None:
+def test_ipv6_conntrack_entry_counts_both_directions(here: Node, forward: bytes, reply: bytes) -> None:
     let(here)
     here.run("from_pod", forward, "lxc1")
     here.run("from_pod", reply, "lxc2", repeat=3)
@@ -89,12 +91,12 @@ def test_an_entry_counts_both_directions(here: Node, forward: bytes, reply: byte
 
 
 @pytest.mark.parametrize("packet", [pair[0] for pair in FLOWS.values()], ids=FLOWS)
-def test_what_no_rule_allows_is_dropped(here: Node, packet: bytes) -> None:
+def test_ipv6_packet_without_allow_rule_is_dropped(here: Node, packet: bytes) -> None:
     assert reason_of(here, "from_pod", packet, "lxc1") == DropReason.POLICY_DENIED
     assert here.flows6.items() == []
 
 
-def test_an_echo_reply_that_nobody_asked_for_is_dropped(here: Node) -> None:
+def test_unsolicited_icmpv6_echo_reply_is_dropped(here: Node) -> None:
     here.allow(B6, EGRESS)
     here.allow(A6, INGRESS)
     assert reason_of(here, "from_pod", echo(B6, A6, kind=0), "lxc2") == DropReason.CT_INVALID
@@ -102,7 +104,7 @@ def test_an_echo_reply_that_nobody_asked_for_is_dropped(here: Node) -> None:
 
 @pytest.mark.parametrize("about", [pair[0] for pair in FLOWS.values()], ids=FLOWS)
 @pytest.mark.parametrize("kind", [1, 2, 3, 4], ids=["unreachable", "too big", "time exceeded", "parameter"])
-def test_an_error_follows_the_flow_that_it_is_about(here: Node, about: bytes, kind: int) -> None:
+def test_icmpv6_error_is_delivered_only_for_known_flow(here: Node, about: bytes, kind: int) -> None:
     let(here)
     told = error(B6, A6, about, kind=kind, code=0)
     assert reason_of(here, "from_pod", told, "lxc2") == DropReason.CT_INVALID
@@ -114,7 +116,7 @@ def test_an_error_follows_the_flow_that_it_is_about(here: Node, about: bytes, ki
 
 
 @pytest.mark.parametrize("kind", [1, 2, 3, 4])
-def test_a_router_on_the_way_can_say_so_too(here: Node, kind: int) -> None:
+def test_icmpv6_error_from_external_router_reaches_pod(here: Node, kind: int) -> None:
     here.allow(A6, EGRESS)
     here.run("from_pod", udp(A6, W6), "lxc1")
     told = error(Pod("2001:db8:9::9", 2), A6, udp(A6, W6), kind=kind)
@@ -122,7 +124,7 @@ def test_a_router_on_the_way_can_say_so_too(here: Node, kind: int) -> None:
 
 
 @pytest.mark.parametrize("with_mac", [True, False])
-def test_a_solicitation_for_the_gateway_is_answered_in_place(here: Node, with_mac: bool) -> None:
+def test_datapath_replies_to_neighbour_solicitation_for_gateway(here: Node, with_mac: bool) -> None:
     ran = here.run("from_pod", solicitation(with_mac=with_mac), "lxc1")
     mac = GATEWAY_MAC.hex(":")
     expected = (
@@ -158,7 +160,7 @@ CONTROL = {
 
 
 @pytest.mark.parametrize(("packet", "reason"), CONTROL.values(), ids=CONTROL)
-def test_what_cannot_be_judged_is_dropped_with_its_own_reason(here: Node, packet: bytes, reason: int) -> None:
+def test_invalid_ipv6_packet_is_dropped_with_specific_reason(here: Node, packet: bytes, reason: int) -> None:
     assert reason_of(here, "from_pod", packet, "lxc1") == reason
 
 
@@ -172,7 +174,7 @@ CHATTER = {
 
 
 @pytest.mark.parametrize("packet", CHATTER.values(), ids=CHATTER)
-def test_what_links_say_when_they_come_up_is_counted_and_not_reported(here: Node, packet: bytes) -> None:
+def test_pod_ipv6_autoconfiguration_packets_are_counted_without_flow_events(here: Node, packet: bytes) -> None:
     before = here.counted(Outcome.AUTOCONFIGURATION, Hook.FROM_POD)
     assert here.run("from_pod", packet, "lxc1").retval == TC_ACT_SHOT
     assert here.counted(Outcome.AUTOCONFIGURATION, Hook.FROM_POD) == before + 1
@@ -182,7 +184,7 @@ def test_what_links_say_when_they_come_up_is_counted_and_not_reported(here: Node
 @pytest.mark.parametrize(
     ("program", "hook", "device"), [("to_pod", Hook.TO_POD, "lxc1"), ("to_overlay", Hook.TO_OVERLAY, "overlay")]
 )
-def test_what_the_host_says_on_its_own_links_is_not_reported_either(
+def test_host_ipv6_autoconfiguration_packets_are_dropped_without_flow_events(
     here: Node, program: str, hook: Hook, device: str
 ) -> None:
     before = here.counted(Outcome.AUTOCONFIGURATION, hook)
@@ -214,7 +216,7 @@ EXTENSIONS = {
 
 
 @pytest.mark.parametrize("extensions", EXTENSIONS.values(), ids=EXTENSIONS)
-def test_ports_are_found_behind_extension_headers(here: Node, extensions: tuple[Packet, ...]) -> None:
+def test_packet_parser_finds_l4_ports_after_ipv6_extension_headers(here: Node, extensions: tuple[Packet, ...]) -> None:
     let(here)
     frame = behind(*extensions, layer=TCP(sport=40000, dport=80))
     ran = here.run("from_pod", frame, "lxc1")
@@ -232,13 +234,13 @@ def test_ports_are_found_behind_extension_headers(here: Node, extensions: tuple[
     ],
     ids=["five", "two fragment headers", "a routing header", "one behind a fragment header"],
 )
-def test_extension_headers_that_hide_what_follows_are_refused(here: Node, extensions: tuple[Packet, ...]) -> None:
+def test_extension_headers_hiding_transport_header_are_dropped(here: Node, extensions: tuple[Packet, ...]) -> None:
     let(here)
     frame = behind(*extensions, layer=TCP(sport=40000, dport=80))
     assert reason_of(here, "from_pod", frame, "lxc1") == DropReason.INVALID_EXTENSION
 
 
-def test_fragments_follow_the_first(here: Node) -> None:
+def test_later_ipv6_fragments_pass_only_after_first_fragment(here: Node) -> None:
     let(here)
     first = behind(IPv6ExtHdrFragment(id=7, m=1), layer=UDP(sport=40000, dport=53, len=32), payload=16)
     later = sent(A6, B6, IPv6ExtHdrFragment(id=7, offset=3, nh=17), b"01234567")
@@ -251,7 +253,7 @@ def test_fragments_follow_the_first(here: Node) -> None:
 
 
 @pytest.mark.parametrize("target", [THIS_NODE, ITS_GATEWAY, W6], ids=["node", "gateway", "world"])
-def test_the_host_and_the_world_are_reached_through_the_stack_if_policy_allows_it(here: Node, target: Pod) -> None:
+def test_allowed_ipv6_pod_traffic_to_host_and_world_goes_to_kernel_stack(here: Node, target: Pod) -> None:
     assert reason_of(here, "from_pod", tcp(A6, target), "lxc1") == DropReason.POLICY_DENIED
     here.allow(A6, EGRESS, target.identity, 6, 80)
     assert here.run("from_pod", tcp(A6, target), "lxc1").retval == TC_ACT_OK
@@ -259,13 +261,13 @@ def test_the_host_and_the_world_are_reached_through_the_stack_if_policy_allows_i
 
 
 @pytest.mark.parametrize("source", [THIS_NODE, W6], ids=["node", "world"])
-def test_what_the_stack_sends_to_a_pod_meets_its_ingress_policy(here: Node, source: Pod) -> None:
+def test_ipv6_from_host_stack_obeys_pod_ingress_policy(here: Node, source: Pod) -> None:
     assert reason_of(here, "to_pod", tcp(source, A6), "lxc1") == DropReason.POLICY_DENIED
     here.allow(A6, INGRESS, source.identity, 6, 80)
     assert here.run("to_pod", tcp(source, A6), "lxc1").retval == TC_ACT_OK
 
 
-def test_a_pod_of_another_node_is_reached_through_the_overlay(here: Node) -> None:
+def test_ipv6_packet_to_remote_pod_goes_through_overlay(here: Node) -> None:
     here.allow(A6, EGRESS, R6.identity, 6, 80)
     ran = here.run("from_pod", tcp(A6, R6), "lxc1")
     assert (ran.retval, ran.packet) == (TC_ACT_REDIRECT, tcp(A6, R6))

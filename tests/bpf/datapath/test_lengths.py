@@ -31,7 +31,7 @@ def lengthened(frame: bytes, at: int, by: int) -> bytes:
 
 @pytest.mark.parametrize(("client", "server", "at", "header"), FAMILIES, ids=IDS)
 @pytest.mark.parametrize("make", [tcp, udp, echo], ids=["tcp", "udp", "echo"])
-def test_a_packet_is_carried_with_whatever_is_behind_it(
+def test_packet_with_trailing_bytes_is_forwarded_unchanged(
     open_port: Node, client: Pod, server: Pod, at: int, header: int, make: type
 ) -> None:
     frame = make(client, server) + b"padding"
@@ -41,7 +41,7 @@ def test_a_packet_is_carried_with_whatever_is_behind_it(
 
 @pytest.mark.parametrize(("client", "server", "at", "header"), FAMILIES, ids=IDS)
 @pytest.mark.parametrize(("make", "bytes_read"), [(tcp, 20), (udp, 8), (echo, 8)], ids=["tcp", "udp", "echo"])
-def test_a_header_that_reaches_behind_the_packet_is_not_read(
+def test_header_extending_past_ip_length_is_dropped(
     open_port: Node, client: Pod, server: Pod, at: int, header: int, make: type, bytes_read: int
 ) -> None:
     whole = make(client, server)
@@ -53,7 +53,7 @@ def test_a_header_that_reaches_behind_the_packet_is_not_read(
 
 @pytest.mark.parametrize(("client", "server", "at", "header"), FAMILIES, ids=IDS)
 @pytest.mark.parametrize("by", [1, 1000, 60_000])
-def test_a_packet_that_says_it_is_longer_than_its_frame_is_dropped(
+def test_ip_length_exceeding_frame_is_dropped(
     open_port: Node, client: Pod, server: Pod, at: int, header: int, by: int
 ) -> None:
     frame = lengthened(tcp(client, server), at, by)
@@ -63,7 +63,7 @@ def test_a_packet_that_says_it_is_longer_than_its_frame_is_dropped(
 
 @pytest.mark.parametrize(("client", "server", "at", "header"), FAMILIES, ids=IDS)
 @pytest.mark.parametrize("gso_size", [0, 1000], ids=["one packet", "offloaded"])
-def test_a_packet_without_a_length_is_none(
+def test_packet_with_zero_ip_length_is_dropped(
     open_port: Node, client: Pod, server: Pod, at: int, header: int, gso_size: int
 ) -> None:
     frame = tcp(client, server)
@@ -80,7 +80,7 @@ def test_an_ipv4_header_longer_than_its_packet_is_dropped(open_port: Node) -> No
 
 
 @pytest.mark.parametrize("length", range(8))
-def test_an_extension_header_that_reaches_behind_the_packet_is_not_read(open_port: Node, length: int) -> None:
+def test_extension_header_extending_past_ip_length_is_dropped(open_port: Node, length: int) -> None:
     whole = tcp(A6, B6)
     extended = whole[:20] + bytes((DESTINATION_OPTIONS,)) + whole[21:54] + bytes((6, 0, 1, 4, 0, 0, 0, 0))
     frame = fit(extended[: 54 + length]) + extended[54 + length :] + whole[54:]
@@ -88,14 +88,14 @@ def test_an_extension_header_that_reaches_behind_the_packet_is_not_read(open_por
     assert [event.reason for event in open_port.events()] == [DropReason.INVALID_PACKET]
 
 
-def test_an_extension_header_ends_within_the_packet_also_if_nothing_behind_it_is_read(open_port: Node) -> None:
+def test_overlong_extension_header_is_dropped_even_if_payload_is_not_parsed(open_port: Node) -> None:
     whole, options = tcp(A6, B6), bytes((IPPROTO_GRE, 1, 1, 12)) + bytes(12)
     frame = fit(whole[:20] + bytes((DESTINATION_OPTIONS,)) + whole[21:54] + options[:8]) + options[8:]
     assert open_port.run("from_pod", frame, "lxc1").retval == TC_ACT_SHOT
     assert [event.reason for event in open_port.events()] == [DropReason.INVALID_PACKET]
 
 
-def test_ports_behind_the_last_extension_header_of_a_first_fragment_are_not_its_own(open_port: Node) -> None:
+def test_first_fragment_with_ports_beyond_ip_length_is_dropped(open_port: Node) -> None:
     """The packet ends with its destination options; an allowed port follows in the frame, and the
     real header comes in the next fragment.
     """

@@ -37,7 +37,7 @@ def talking(here, pod, peer):
 
 
 @each_message
-def test_established_and_new_flows_use_the_new_address(talking, pod, peer, message):
+def test_established_and_new_flows_use_learned_pod_mac(talking, pod, peer, message):
     changed = pod._replace(mac=NEW)
     assert talking.run("from_pod", udp(changed, peer, 40001, 53), "lxc1").retval == TC_ACT_SHOT
     assert talking.run("from_pod", message(changed), "lxc1").retval != TC_ACT_SHOT
@@ -46,19 +46,19 @@ def test_established_and_new_flows_use_the_new_address(talking, pod, peer, messa
 
 
 @each_message
-def test_a_pod_cannot_change_the_address_of_another(talking, pod, peer, message):
+def test_pod_cannot_change_mac_of_another_pod(talking, pod, peer, message):
     talking.run("from_pod", message(pod._replace(mac=NEW)), "lxc2")
     assert delivered_to(talking, pod, peer) == pod.mac
 
 
 @each_message
-def test_a_group_address_is_refused(talking, pod, peer, message):
+def test_multicast_mac_is_not_learned(talking, pod, peer, message):
     assert talking.run("from_pod", message(pod._replace(mac=b"\xff" * 6)), "lxc1").retval == TC_ACT_SHOT
     assert [event.reason for event in talking.events()] == [DropReason.INVALID_MAC]
     assert delivered_to(talking, pod, peer) == pod.mac
 
 
-def test_changes_are_refused_until_the_next_second(here):
+def test_pod_mac_changes_are_rate_limited_per_second(here):
     frames = [arp(sender=A._replace(mac=NEW[:5] + bytes([number]))) for number in range(10, 110)]
     accepted = sum(here.run("from_pod", frame, "lxc1").retval != TC_ACT_SHOT for frame in frames)
     assert 1 <= accepted < len(frames) / 2

@@ -44,7 +44,7 @@ def send(here: Node, frame: bytes) -> None:
 
 
 @pytest.mark.parametrize(("pod", "world"), FAMILIES, ids=IDS)
-async def test_mappings_of_known_flows_stay_and_of_forgotten_ones_go(
+async def test_nat_gc_removes_only_mappings_without_conntrack_entry(
     here: Node, mappings: NatGc, pod: Pod, world: Pod
 ) -> None:
     for frame in (tcp(pod, world), udp(pod, world), echo(pod, world)):
@@ -64,7 +64,7 @@ async def test_mappings_of_known_flows_stay_and_of_forgotten_ones_go(
 
 
 @pytest.mark.parametrize("is_reply", [0, 1])
-async def test_half_a_mapping_goes_with_the_second_sweep_that_finds_it_alone(
+async def test_nat_entry_without_reverse_entry_is_removed_by_second_gc_run(
     here: Node, mappings: NatGc, is_reply: int
 ) -> None:
     send(here, tcp(A, W))
@@ -76,7 +76,7 @@ async def test_half_a_mapping_goes_with_the_second_sweep_that_finds_it_alone(
     assert here.nat.items() == []
 
 
-async def test_half_a_mapping_that_was_completed_meanwhile_stays(here: Node, mappings: NatGc) -> None:
+async def test_nat_entry_that_gains_reverse_entry_between_gc_runs_is_kept(here: Node, mappings: NatGc) -> None:
     send(here, tcp(A, W))
     lost, value = next((key, value) for key, value in here.nat.items() if not key.is_reply)
     here.nat.delete(lost)

@@ -96,7 +96,7 @@ def ends(packet: Packet) -> tuple[str, str]:
 
 @pytest.mark.parametrize(("pod", "world", "address"), FAMILIES, ids=IDS)
 @pytest.mark.parametrize("make", [tcp, udp], ids=["tcp", "udp"])
-def test_a_flow_leaves_with_the_nodes_address_and_its_answers_reach_the_pod(
+def test_outbound_flow_is_masqueraded_and_replies_reach_pod(
     here: Node, pod: Pod, world: Pod, address: str, make: type
 ) -> None:
     packet = out(here, make(pod, world, 40000, 443))
@@ -115,7 +115,7 @@ def test_a_flow_leaves_with_the_nodes_address_and_its_answers_reach_the_pod(
 
 @pytest.mark.parametrize(("pod", "world", "address"), FAMILIES, ids=IDS)
 @pytest.mark.parametrize("make", [tcp, udp], ids=["tcp", "udp"])
-def test_a_reply_to_a_deleted_pod_is_dropped_and_not_left_to_the_default_route(here, pod, world, address, make):
+def test_masquerade_reply_to_deleted_pod_is_dropped_instead_of_routed(here, pod, world, address, make):
     reply = make(world, Pod(address, HOST), 443, out(here, make(pod, world, 40000, 443)).sport)
     assert here.run("from_uplink", reply, "uplink").retval == TC_ACT_REDIRECT
     for key, _ in here.endpoints.items():
@@ -127,7 +127,7 @@ def test_a_reply_to_a_deleted_pod_is_dropped_and_not_left_to_the_default_route(h
 
 
 @pytest.mark.parametrize(("pod", "world", "address"), FAMILIES, ids=IDS)
-def test_a_ping_keeps_its_answers_apart_by_identifier(here: Node, pod: Pod, world: Pod, address: str) -> None:
+def test_masqueraded_ping_replies_are_matched_by_identifier(here: Node, pod: Pod, world: Pod, address: str) -> None:
     packet = out(here, echo(pod, world))
     identifier = packet[ICMP].id if ICMP in packet else packet[ICMPv6EchoRequest].id
     assert ends(packet) == (address, world.address)
@@ -138,13 +138,13 @@ def test_a_ping_keeps_its_answers_apart_by_identifier(here: Node, pod: Pod, worl
 
 
 @pytest.mark.parametrize(("pod", "world", "address"), FAMILIES, ids=IDS)
-def test_a_flow_keeps_its_port_and_another_gets_another(here: Node, pod: Pod, world: Pod, address: str) -> None:
+def test_each_flow_keeps_its_own_snat_port(here: Node, pod: Pod, world: Pod, address: str) -> None:
     ports = [out(here, tcp(pod, world, port))[TCP].sport for port in (1, 1, 2, 2, 3, 3, 4, 4)]
     assert ports[::2] == ports[1::2]
     assert sorted(ports[::2]) == list(range(FIRST, LAST + 1))
 
 
-def test_a_flow_for_which_no_port_is_left_is_dropped_and_other_destinations_have_ports(here: Node) -> None:
+def test_snat_port_exhaustion_drops_flows_only_to_that_destination(here: Node) -> None:
     for port in range(1, LAST - FIRST + 2):
         out(here, tcp(A, W, port))
     here.run("from_pod", tcp(A, W, 99), "lxc1")
@@ -158,7 +158,7 @@ def test_a_flow_for_which_no_port_is_left_is_dropped_and_other_destinations_have
 
 
 @pytest.mark.parametrize(("pod", "world", "address"), FAMILIES, ids=IDS)
-def test_a_flow_that_has_ended_leaves_its_port_to_another(here: Node, pod: Pod, world: Pod, address: str) -> None:
+def test_snat_port_of_closed_flow_is_reused(here: Node, pod: Pod, world: Pod, address: str) -> None:
     taken = {port: out(here, tcp(pod, world, port))[TCP].sport for port in range(1, LAST - FIRST + 2)}
     here.run("from_pod", tcp(pod, world, 2, flags="RA"), "lxc1")
     assert out(here, tcp(pod, world, 99))[TCP].sport == taken[2]
@@ -169,9 +169,7 @@ def test_a_flow_that_has_ended_leaves_its_port_to_another(here: Node, pod: Pod, 
 
 
 @pytest.mark.parametrize(("pod", "world", "address"), FAMILIES, ids=IDS)
-def test_the_port_of_a_flow_that_has_ended_rests_while_others_are_free(
-    here: Node, pod: Pod, world: Pod, address: str
-) -> None:
+def test_snat_port_of_closed_flow_is_reused_last(here: Node, pod: Pod, world: Pod, address: str) -> None:
     ended = out(here, tcp(pod, world, 1))[TCP].sport
     here.run("from_pod", tcp(pod, world, 1, flags="RA"), "lxc1")
     others = {out(here, tcp(pod, world, port))[TCP].sport for port in range(2, LAST - FIRST + 2)}
@@ -181,7 +179,7 @@ def test_the_port_of_a_flow_that_has_ended_rests_while_others_are_free(
 
 @pytest.mark.parametrize(("pod", "world", "address"), FAMILIES, ids=IDS)
 @pytest.mark.parametrize("make", [tcp, udp, echo], ids=["tcp", "udp", "echo"])
-def test_an_error_from_the_way_names_the_pods_packet(
+def test_packet_embedded_in_inbound_icmp_error_is_reverse_translated(
     here: Node, pod: Pod, world: Pod, address: str, make: type
 ) -> None:
     asked = make(pod, world)
@@ -209,7 +207,7 @@ def without_inner_checksum(frame: bytes, pod: Pod) -> bytes:
     return bytes(data)
 
 
-def test_an_icmp_error_of_the_world_has_a_right_checksum(here: Node) -> None:
+def test_masqueraded_icmp_error_has_valid_checksums(here: Node) -> None:
     seen = bytes(out(here, udp(A, W)))
     back = here.run("from_uplink", error(W, Pod(NODE, HOST), seen), "uplink").packet
     assert internet_sum(back[34:]) == 0xFFFF
@@ -224,7 +222,7 @@ def internet_sum(data: bytes) -> int:
     return total
 
 
-def test_a_pods_own_error_about_an_answer_leaves_as_the_nodes(here: Node) -> None:
+def test_outbound_icmp_error_from_pod_is_masqueraded(here: Node) -> None:
     port = out(here, udp(A, W, 40000, 53))[UDP].sport
     answer = udp(W, A, 53, 40000)
     refusal = here.run("to_uplink", error(A, W, answer), "uplink")
@@ -236,7 +234,7 @@ def test_a_pods_own_error_about_an_answer_leaves_as_the_nodes(here: Node) -> Non
 
 
 @pytest.mark.parametrize(("pod", "world", "address"), FAMILIES, ids=IDS)
-def test_excluded_destinations_see_the_pods_address(here: Node, pod: Pod, world: Pod, address: str) -> None:
+def test_non_masquerade_destinations_see_pod_ip(here: Node, pod: Pod, world: Pod, address: str) -> None:
     bits = ip_address(world.address).max_prefixlen
     here.non_masquerade.update(prefix_key(f"{world.address}/{bits}"), 1)
     frame = tcp(pod, world)
@@ -246,7 +244,7 @@ def test_excluded_destinations_see_the_pods_address(here: Node, pod: Pod, world:
 
 @pytest.mark.parametrize("identity", [REMOTE_NODE, NODE_WITH_LABELS], ids=["a node", "a node with labels"])
 @pytest.mark.parametrize("is_native", [False, True], ids=["overlay", "native"])
-def test_other_nodes_see_a_pods_address_where_it_is_routed(identity: int, is_native: bool) -> None:
+def test_traffic_to_nodes_keeps_pod_ip_only_with_native_routing(identity: int, is_native: bool) -> None:
     with node(variables={"masquerades": 1, "is_native": is_native}, has_overlay=not is_native) as here:
         populate(here)
         here.allow(A, EGRESS)
@@ -255,20 +253,20 @@ def test_other_nodes_see_a_pods_address_where_it_is_routed(identity: int, is_nat
     assert source == (A.address if is_native else NODE)
 
 
-def test_pods_and_hosts_own_packets_are_left_alone(here: Node) -> None:
+def test_pod_to_pod_and_host_packets_are_not_masqueraded(here: Node) -> None:
     for frame in (tcp(A, R), tcp(Pod(NODE, HOST), W), udp(Pod(NODE, HOST), Pod(OTHER_NODE, 6), 8472, 8472)):
         assert here.run("to_uplink", frame, "uplink").packet == frame
     assert here.nat.items() == []
 
 
-def test_what_comes_for_the_host_is_the_hosts(here: Node) -> None:
+def test_masquerading_leaves_inbound_host_traffic_unchanged(here: Node) -> None:
     out(here, tcp(A, W, 40000, 80))
     for frame in (tcp(W, Pod(NODE, HOST), 80, 22), tcp(Pod("203.0.113.1", 2), Pod(NODE, HOST), 80, FIRST)):
         ran = here.run("from_uplink", frame, "uplink")
         assert (ran.retval, ran.packet) == (TC_ACT_UNSPEC, frame)
 
 
-def test_who_was_reached_by_its_own_address_answers_from_it(here: Node) -> None:
+def test_reply_to_direct_connection_to_pod_ip_is_not_masqueraded(here: Node) -> None:
     here.allow(A, INGRESS)
     assert here.run("from_uplink", tcp(W, A, 40000, 80, "S"), "uplink").retval == TC_ACT_REDIRECT
     answer = tcp(A, W, 80, 40000, "SA")
@@ -276,13 +274,13 @@ def test_who_was_reached_by_its_own_address_answers_from_it(here: Node) -> None:
 
 
 @pytest.mark.parametrize("source", [B, R], ids=["a pod of this node", "a pod of another node"])
-def test_nobody_comes_by_the_uplink_with_the_address_of_a_pod(here: Node, source: Pod) -> None:
+def test_spoofed_pod_address_on_uplink_is_dropped(here: Node, source: Pod) -> None:
     here.allow(A, INGRESS)
     assert here.run("from_uplink", tcp(source, A), "uplink").retval == TC_ACT_SHOT
     assert here.events()[-1].reason == DropReason.INVALID_SOURCE
 
 
-def test_later_fragments_get_the_same_address(here: Node) -> None:
+def test_later_fragments_are_masqueraded_like_first(here: Node) -> None:
     first = sent(A, W, UDP(sport=40000, dport=53), bytes(24), flags="MF", id=5)
     later = sent(A, W, Raw(b"x" * 16), b"", frag=4, id=5, proto=17)
     out(here, first)
@@ -301,7 +299,7 @@ def fragments_of_an_answer(source: str, port: int) -> tuple[bytes, bytes]:
     return first, sent(speaker, target, Raw(bytes(16)), b"", frag=4, id=9, proto=17)
 
 
-def test_fragments_of_an_answer_come_back(here: Node) -> None:
+def test_fragmented_reply_to_masqueraded_flow_reaches_pod(here: Node) -> None:
     port = out(here, udp(A, W, 40000, 53))[UDP].sport
     for part in fragments_of_an_answer(W.address, port):
         ran = here.run("from_uplink", part, "uplink")
@@ -310,7 +308,7 @@ def test_fragments_of_an_answer_come_back(here: Node) -> None:
     assert here.fragments() == 1
 
 
-def test_fragments_from_outside_that_nobody_asked_for_take_no_room(here: Node) -> None:
+def test_unsolicited_external_fragment_creates_no_fragment_tracking_entry(here: Node) -> None:
     port = out(here, udp(A, W, 40000, 53))[UDP].sport
     first, later = fragments_of_an_answer("203.0.113.9", port)
     assert here.run("from_uplink", first, "uplink").retval == TC_ACT_UNSPEC
@@ -318,7 +316,7 @@ def test_fragments_from_outside_that_nobody_asked_for_take_no_room(here: Node) -
     assert here.fragments() == 0
 
 
-def test_a_fragment_whose_flow_is_closed_meanwhile_takes_no_room(here: Node) -> None:
+def test_fragment_of_blocked_flow_creates_no_fragment_tracking_entry(here: Node) -> None:
     port = out(here, udp(A, W, 40000, 53))[UDP].sport
     here.realise(A.slot, 2, entry_set=1)
     first, _ = fragments_of_an_answer(W.address, port)
@@ -340,13 +338,13 @@ NEVER_LEAVE = {
 
 
 @pytest.mark.parametrize(("packet", "reason"), NEVER_LEAVE.values(), ids=NEVER_LEAVE)
-def test_what_cannot_have_the_nodes_address_does_not_leave(here: Node, packet: bytes, reason: int) -> None:
+def test_packet_that_cannot_be_masqueraded_is_dropped(here: Node, packet: bytes, reason: int) -> None:
     assert here.run("to_uplink", packet, "uplink").retval == TC_ACT_SHOT
     (event,) = here.events()
     assert (event.reason, event.endpoint) == (reason, (A.id, 0))
 
 
-def test_every_protocol_leaves_where_pods_are_known(here: Node) -> None:
+def test_sctp_and_gre_pass_to_non_masquerade_destinations(here: Node) -> None:
     here.non_masquerade.update(prefix_key(f"{W.address}/32"), 1)
     for layer in (SCTP(), GRE()):
         frame = sent(A, W, layer)
@@ -354,7 +352,7 @@ def test_every_protocol_leaves_where_pods_are_known(here: Node) -> None:
 
 
 @pytest.mark.parametrize(("question", "answer"), [(8, 0), (13, 14), (42, 43)])
-def test_answers_to_every_question_come_back(here: Node, question: int, answer: int) -> None:
+def test_replies_to_every_masqueraded_icmp_request_type_reach_pod(here: Node, question: int, answer: int) -> None:
     asked = sent(A, W, Raw(struct.pack(">BBHHH", question, 0, 0, question, 1)), proto=1)
     here.run("from_pod", asked, "lxc1")
     identifier = here.run("to_uplink", asked, "uplink").packet[38:40]
@@ -364,7 +362,7 @@ def test_answers_to_every_question_come_back(here: Node, question: int, answer: 
     assert (Ether(back)[IP].dst, back[38:40]) == (A.address, asked[38:40])
 
 
-def test_what_cannot_be_read_leaves_where_pods_are_known_and_from_the_host(here: Node) -> None:
+def test_unparsable_packet_leaves_unchanged_if_masquerading_is_not_needed(here: Node) -> None:
     here.non_masquerade.update(prefix_key(f"{W.address}/32"), 1)
     part = Raw(bytes(16))
     for source in (A, Pod(NODE, HOST)):

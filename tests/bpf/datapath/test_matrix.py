@@ -94,7 +94,9 @@ def rules(here: Node, way: Way, names: dict[str, Pod], protocol: int, port: int,
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 @pytest.mark.parametrize("way", WAYS.values(), ids=WAYS)
 @pytest.mark.parametrize("family", FAMILIES)
-def test_a_first_packet(here: Node, family: str, way: Way, protocol: str, verdict: Verdict) -> None:
+def test_first_packet_gets_expected_verdict_on_every_path_to_or_from_pod(
+    here: Node, family: str, way: Way, protocol: str, verdict: Verdict
+) -> None:
     names = FAMILIES[family]
     make, number, port = PROTOCOLS[protocol]
     if make is echo:
@@ -123,9 +125,7 @@ def test_a_first_packet(here: Node, family: str, way: Way, protocol: str, verdic
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 @pytest.mark.parametrize("way", WAYS.values(), ids=WAYS)
 @pytest.mark.parametrize("family", FAMILIES)
-def test_a_known_flow_goes_on_without_a_report_until_its_policy_denies_it(
-    here: Node, family: str, way: Way, protocol: str
-) -> None:
+def test_established_flow_passes_without_events_until_denied(here: Node, family: str, way: Way, protocol: str) -> None:
     names = FAMILIES[family]
     make, number, port = PROTOCOLS[protocol]
     if make is echo:

@@ -20,7 +20,7 @@ FAMILIES = [pytest.param((A, B), id="IPv4"), pytest.param((A6, B6), id="IPv6")]
 
 @pytest.mark.parametrize("ends", FAMILIES)
 @pytest.mark.parametrize("flags", ["A", "PA", "SA", "FA", "R", "FS", ""])
-def test_a_server_takes_no_forgotten_connection_up_whose_client_is_not_allowed(
+def test_server_cannot_resume_untracked_connection_of_denied_client(
     here: Node, ends: tuple[Pod, Pod], flags: str
 ) -> None:
     allow_server(here)
@@ -33,7 +33,7 @@ def test_a_server_takes_no_forgotten_connection_up_whose_client_is_not_allowed(
     assert here.run("from_pod", segments(*ends)[0], "lxc1").retval == TC_ACT_SHOT
 
 
-def test_a_client_takes_none_up_that_only_it_may_begin(here: Node) -> None:
+def test_midstream_connection_is_dropped_if_only_one_direction_is_allowed(here: Node) -> None:
     allow_client(here)
     assert here.run("from_pod", segments(A, B)[0], "lxc1").retval == TC_ACT_SHOT
     assert here.events()[0].reason == DropReason.CT_MIDWAY
@@ -42,7 +42,7 @@ def test_a_client_takes_none_up_that_only_it_may_begin(here: Node) -> None:
 
 @pytest.mark.parametrize("ends", FAMILIES)
 @pytest.mark.parametrize("first", [0, 1], ids=["client", "server"])
-def test_a_forgotten_connection_goes_on_where_either_end_might_have_begun_it(
+def test_midstream_connection_passes_if_both_directions_are_allowed(
     here: Node, ends: tuple[Pod, Pod], first: int
 ) -> None:
     allow_client(here)
@@ -55,7 +55,7 @@ def test_a_forgotten_connection_goes_on_where_either_end_might_have_begun_it(
 
 
 @pytest.mark.parametrize("first", [0, 1], ids=["client", "server"])
-def test_one_that_was_taken_up_ends_when_either_way_is_denied(here: Node, first: int) -> None:
+def test_midstream_connection_stops_when_either_direction_is_denied(here: Node, first: int) -> None:
     allow_client(here)
     allow_server(here)
     packets = segments(A, B)
@@ -66,7 +66,7 @@ def test_one_that_was_taken_up_ends_when_either_way_is_denied(here: Node, first:
     assert passes(here, packets) == (True, True)
 
 
-def test_a_syn_settles_who_began(here: Node) -> None:
+def test_syn_sets_conntrack_direction_of_connection_first_seen_midstream(here: Node) -> None:
     allow_client(here)
     allow_server(here)
     here.run("from_pod", segments(A, B)[1], "lxc2")
@@ -75,7 +75,7 @@ def test_a_syn_settles_who_began(here: Node) -> None:
     assert (entry.initiator, entry.state & CtState.MIDWAY) == (0, 0)
 
 
-def test_rules_about_ports_are_asked_with_the_port_of_either_end(here: Node) -> None:
+def test_midstream_connection_must_match_port_rules_in_both_directions(here: Node) -> None:
     here.allow(A, EGRESS, B.identity, 6, 80)
     here.allow(B, INGRESS, A.identity, 6, 80)
     here.allow(B, EGRESS, A.identity, 6, 40000)

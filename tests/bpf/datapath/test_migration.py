@@ -91,7 +91,9 @@ def entries(pin: Path) -> Entries:
         return {key: {field.path: field.get(value) for field in fields} for key, value in pairs}
 
 
-def test_flows_stay_established_and_both_versions_count(here: Node, later: Path, pins: Path) -> None:
+def test_bpf_map_migration_keeps_flows_and_counters_of_old_and_new_programs(
+    here: Node, later: Path, pins: Path
+) -> None:
     there, back = tcp(A, B, 40000, flags="A"), tcp(B, A, 80, 40000, flags="A")
     ((key, before),) = entries(pins / "cilia_ct4").items()
     with load_later(here, later, pins) as objects:
@@ -116,7 +118,7 @@ def test_flows_stay_established_and_both_versions_count(here: Node, later: Path,
     assert any(after[f"side[{side}].tcp_flags"] & 1 for side in (0, 1)), "the FIN that the old version saw"
 
 
-def test_a_flow_that_began_meanwhile_is_known_after(here: Node, later: Path, pins: Path) -> None:
+def test_flow_opened_during_bpf_map_migration_stays_established(here: Node, later: Path, pins: Path) -> None:
     with load_later(here, later, pins) as objects:
         migration = Migration(objects, pins)
         migration.copy()
@@ -130,7 +132,7 @@ def test_a_flow_that_began_meanwhile_is_known_after(here: Node, later: Path, pin
         assert here.events() == []
 
 
-def test_the_policy_in_force_is_the_same(here: Node, later: Path, pins: Path) -> None:
+def test_bpf_map_migration_preserves_enforced_policy(here: Node, later: Path, pins: Path) -> None:
     with load_later(here, later, pins) as objects:
         migration = Migration(objects, pins)
         migration.copy()
@@ -143,7 +145,7 @@ def test_the_policy_in_force_is_the_same(here: Node, later: Path, pins: Path) ->
         assert here.counted(Outcome.FORWARDED, Hook.FROM_POD) == 3
 
 
-def test_maps_that_format_1_pinned_under_other_names_keep_enforcing_policy(here: Node, pins: Path) -> None:
+def test_legacy_bpf_maps_with_old_pin_names_keep_enforcing_policy(here: Node, pins: Path) -> None:
     for new, old in OLD_MAP_NAMES.items():
         (pins / new).rename(pins / old)
     with load_later(here, OBJECTS / "cilia.o", pins) as objects:
@@ -153,7 +155,7 @@ def test_maps_that_format_1_pinned_under_other_names_keep_enforcing_policy(here:
         assert {pin.name for pin in pins.iterdir()} == objects.maps.keys()
 
 
-def test_the_new_pins_take_the_place_of_the_old(here: Node, later: Path, pins: Path) -> None:
+def test_bpf_map_migration_replaces_old_map_pins(here: Node, later: Path, pins: Path) -> None:
     ids = {pin.name: open_map_info(pin).id for pin in pins.iterdir()}
     with load_later(here, later, pins) as objects:
         assert set(objects.remade) == {*TABLES, "cilia_policy", "cilia_scratch"}
@@ -165,7 +167,7 @@ def test_the_new_pins_take_the_place_of_the_old(here: Node, later: Path, pins: P
         assert again.remade == ()
 
 
-def test_a_map_that_only_gets_another_size_keeps_its_entries(here: Node, pins: Path) -> None:
+def test_resized_bpf_map_keeps_its_entries(here: Node, pins: Path) -> None:
     with load_later(here, OBJECTS / "cilia.o", pins, cilia_ct4=8192, cilia_policy=512) as objects:
         assert set(objects.remade) == {"cilia_ct4", "cilia_ct4_index", "cilia_policy"}
         migrate(objects, pins)
@@ -174,7 +176,7 @@ def test_a_map_that_only_gets_another_size_keeps_its_entries(here: Node, pins: P
     assert open_map_info(pins / "cilia_ct4").max_entries == 8192
 
 
-def test_a_table_that_shrinks_keeps_as_many_flows_as_it_can(here: Node, pins: Path) -> None:
+def test_shrunk_conntrack_table_keeps_as_many_flows_as_fit(here: Node, pins: Path) -> None:
     for port in range(1, 200):
         here.run("from_pod", tcp(A, B, port), "lxc1")
     before = entries(pins / "cilia_ct4")
@@ -185,7 +187,7 @@ def test_a_table_that_shrinks_keeps_as_many_flows_as_it_can(here: Node, pins: Pa
     assert after.items() <= before.items()
 
 
-def test_flows_of_the_kernels_own_hash_move_into_a_table(here: Node, pins: Path, tmp_path: Path) -> None:
+def test_conntrack_entries_migrate_from_legacy_kernel_hash_map(here: Node, pins: Path, tmp_path: Path) -> None:
     """There earlier versions had them."""
     for name in TABLES:
         (pins / name).unlink()
@@ -200,9 +202,7 @@ def test_flows_of_the_kernels_own_hash_move_into_a_table(here: Node, pins: Path,
     assert len(entries(pins / "cilia_ct4")) == 1
 
 
-def test_a_table_of_format_version_2_is_kept_and_gets_the_new_hash_when_it_is_resized(
-    pins: Path, tmp_path: Path
-) -> None:
+def test_older_format_conntrack_table_is_rehashed_on_resize(pins: Path, tmp_path: Path) -> None:
     reply, file = tcp(B, A, 80, 40000, flags="A"), compile_variant(tmp_path, FORMAT_2)
     with node(file, pins=pins, programs=POD_PROGRAMS) as here:
         populate(here)
@@ -221,16 +221,14 @@ def test_a_table_of_format_version_2_is_kept_and_gets_the_new_hash_when_it_is_re
             load_later(here, file, pins, cilia_ct4=8192)
 
 
-def test_a_map_that_is_too_small_leaves_everything_as_it_was(here: Node, pins: Path) -> None:
+def test_migration_to_undersized_bpf_map_fails_and_changes_nothing(here: Node, pins: Path) -> None:
     ids = {pin.name: open_map_info(pin).id for pin in pins.iterdir()}
     with load_later(here, OBJECTS / "cilia.o", pins, cilia_policy=1) as objects, pytest.raises(MapFull, match="policy"):
         Migration(objects, pins).copy()
     assert {pin.name: open_map_info(pin).id for pin in pins.iterdir()} == ids
 
 
-def test_a_value_without_a_place_is_named_and_leaves_everything_as_it_was(
-    here: Node, pins: Path, tmp_path: Path
-) -> None:
+def test_bpf_map_migration_aborts_if_value_does_not_fit_new_format(here: Node, pins: Path, tmp_path: Path) -> None:
     here.allow(A, EGRESS, protocol=17, port=53, cookie=300)
     narrow = compile_variant(tmp_path, SMALLER_NAMES, source="maps/policy.h")
     options = LoadOptions(max_entries={"cilia_policy": SIZES["cilia_policy"]}, pin_directory=pins, migrate=True)
@@ -239,7 +237,7 @@ def test_a_value_without_a_place_is_named_and_leaves_everything_as_it_was(
     assert not (pins / NEXT).exists()
 
 
-def test_a_process_that_died_before_it_committed_changed_nothing(here: Node, later: Path, pins: Path) -> None:
+def test_bpf_map_migration_crash_before_commit_changes_nothing(here: Node, later: Path, pins: Path) -> None:
     ids = {pin.name: open_map_info(pin).id for pin in pins.iterdir()}
     with load_later(here, later, pins) as objects:
         Migration(objects, pins).copy()
@@ -248,7 +246,9 @@ def test_a_process_that_died_before_it_committed_changed_nothing(here: Node, lat
 
 
 @pytest.mark.parametrize("moved", [0, 1, 2, 7])
-def test_one_that_died_later_is_completed(here: Node, later: Path, pins: Path, moved: int) -> None:
+def test_bpf_map_migration_crash_after_commit_is_completed_on_recovery(
+    here: Node, later: Path, pins: Path, moved: int
+) -> None:
     with load_later(here, later, pins) as objects:
         migration = Migration(objects, pins)
         migration.copy()

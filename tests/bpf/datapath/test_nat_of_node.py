@@ -56,7 +56,7 @@ def bound(here: Node, kind: socket.SocketKind, *ports: int) -> Iterator[None]:
 
 @EACH_FAMILY
 @BOTH
-def test_a_flow_takes_no_port_that_a_socket_of_the_node_has(
+def test_snat_skips_ports_used_by_host_sockets(
     here: Node, pod: Pod, world: Pod, host: Pod, kind: socket.SocketKind, make: type
 ) -> None:
     with bound(here, kind, *(PORTS - {LAST})):
@@ -67,13 +67,13 @@ def test_a_flow_takes_no_port_that_a_socket_of_the_node_has(
 
 
 @EACH_FAMILY
-def test_ports_of_tcp_and_of_udp_are_apart(here: Node, pod: Pod, world: Pod, host: Pod) -> None:
+def test_tcp_and_udp_snat_ports_are_independent(here: Node, pod: Pod, world: Pod, host: Pod) -> None:
     with bound(here, socket.SOCK_STREAM, *PORTS):
         assert send(here, udp(pod, world, 1)) in PORTS
         assert send(here, tcp(pod, world, 1)) == 0
 
 
-def test_a_socket_that_is_connected_elsewhere_does_not_hold_its_port(here: Node) -> None:
+def test_host_socket_connected_to_other_peer_does_not_reserve_snat_port(here: Node) -> None:
     with here.namespace.inside(), closing(socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as opened:
         opened.bind(("", FIRST))
         opened.connect(("127.0.0.1", 9))
@@ -81,9 +81,7 @@ def test_a_socket_that_is_connected_elsewhere_does_not_hold_its_port(here: Node)
 
 
 @EACH_FAMILY
-def test_who_connects_to_a_port_that_listens_since_reaches_the_node(
-    here: Node, pod: Pod, world: Pod, host: Pod
-) -> None:
+def test_syn_to_new_host_listener_on_snat_port_reaches_host(here: Node, pod: Pod, world: Pod, host: Pod) -> None:
     port = send(here, tcp(pod, world, 1, 40_000, "S"))
     syn, more = tcp(world, host, 40_000, port, "S"), tcp(world, host, 40_000, port, "A")
     assert receive(here, syn) == pod.address
@@ -100,7 +98,7 @@ def test_who_connects_to_a_port_that_listens_since_reaches_the_node(
 
 @EACH_FAMILY
 @BOTH
-def test_the_node_s_own_packet_takes_the_port_from_a_pod(
+def test_host_packet_reclaims_snat_port_from_pod(
     here: Node, pod: Pod, world: Pod, host: Pod, kind: socket.SocketKind, make: type
 ) -> None:
     port = send(here, make(pod, world, 1, 53))
@@ -113,7 +111,7 @@ def test_the_node_s_own_packet_takes_the_port_from_a_pod(
 
 
 @EACH_FAMILY
-def test_a_reset_and_an_error_of_the_node_take_nothing(here: Node, pod: Pod, world: Pod, host: Pod) -> None:
+def test_host_rst_and_icmp_error_do_not_reclaim_snat_port(here: Node, pod: Pod, world: Pod, host: Pod) -> None:
     port = send(here, tcp(pod, world, 1))
     here.run("to_uplink", tcp(host, world, port, 80, "RA"), "uplink")
     kind = 3 if pod is A else 1
@@ -123,9 +121,7 @@ def test_a_reset_and_an_error_of_the_node_take_nothing(here: Node, pod: Pod, wor
 
 
 @EACH_FAMILY
-def test_a_datagram_reaches_a_socket_that_was_bound_since_within_a_second(
-    here: Node, pod: Pod, world: Pod, host: Pod
-) -> None:
+def test_new_host_udp_socket_reclaims_snat_port_within_a_second(here: Node, pod: Pod, world: Pod, host: Pod) -> None:
     port = send(here, udp(pod, world, 1))
     with bound(here, socket.SOCK_DGRAM, port):
         pass_checks(here, 1)
@@ -134,9 +130,7 @@ def test_a_datagram_reaches_a_socket_that_was_bound_since_within_a_second(
 
 
 @EACH_FAMILY
-def test_a_pod_that_goes_on_sending_keeps_no_port_that_a_socket_has(
-    here: Node, pod: Pod, world: Pod, host: Pod
-) -> None:
+def test_active_pod_flow_gives_up_snat_port_bound_by_host(here: Node, pod: Pod, world: Pod, host: Pod) -> None:
     port = send(here, udp(pod, world, 1))
     with bound(here, socket.SOCK_DGRAM, port):
         pass_checks(here, 1)
@@ -145,7 +139,7 @@ def test_a_pod_that_goes_on_sending_keeps_no_port_that_a_socket_has(
 
 
 @EACH_FAMILY
-def test_an_echo_of_the_node_keeps_its_identifier(here: Node, pod: Pod, world: Pod, host: Pod) -> None:
+def test_masquerading_keeps_icmp_identifier_of_host_ping(here: Node, pod: Pod, world: Pod, host: Pod) -> None:
     for identifier in PORTS:
         sent = echo(host, world, identifier=identifier)
         assert here.run("to_uplink", sent, "uplink").packet == sent
@@ -158,14 +152,14 @@ def test_an_echo_of_the_node_keeps_its_identifier(here: Node, pod: Pod, world: P
 
 
 @EACH_FAMILY
-def test_an_echo_of_the_node_takes_the_identifier_from_a_pod(here: Node, pod: Pod, world: Pod, host: Pod) -> None:
+def test_host_ping_reclaims_icmp_identifier_from_masqueraded_pod(here: Node, pod: Pod, world: Pod, host: Pod) -> None:
     identifier = send(here, echo(pod, world))
     here.run("to_uplink", echo(host, world, identifier=identifier), "uplink")
     assert receive(here, echo(world, host, kind=0, identifier=identifier)) == host.address
     assert send(here, echo(pod, world)) in PORTS - {identifier}
 
 
-def test_the_node_s_packets_from_other_ports_are_not_looked_at(here: Node) -> None:
+def test_host_packets_outside_snat_range_create_no_nat_entries(here: Node) -> None:
     node = FAMILIES[0][2]
     for identifier in (FIRST - 1, LAST + 1):
         here.run("to_uplink", echo(node, W, identifier=identifier), "uplink")
@@ -173,7 +167,7 @@ def test_the_node_s_packets_from_other_ports_are_not_looked_at(here: Node) -> No
     assert here.nat.items() == []
 
 
-def test_ports_from_before_a_change_of_the_range_are_looked_at_still(here: Node) -> None:
+def test_existing_nat_mappings_work_after_snat_range_changes(here: Node) -> None:
     node = FAMILIES[0][2]
     port = send(here, tcp(A, W, 1))
     here.set_ports(6000, 6001, FIRST, 6001)
@@ -184,7 +178,7 @@ def test_ports_from_before_a_change_of_the_range_are_looked_at_still(here: Node)
     assert len(mappings(here)) == 1
 
 
-def test_no_range_is_no_port(here: Node) -> None:
+def test_empty_snat_range_allocates_no_port(here: Node) -> None:
     here.set_ports(0, 0)
     assert send(here, tcp(A, W, 1)) == 0
     assert send(here, tcp(A6, FAMILIES[1][1], 1)) == 0

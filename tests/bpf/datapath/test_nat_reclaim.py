@@ -53,7 +53,7 @@ def fill(here: Node, make: Callable[..., bytes], pod: Pod, world: Pod) -> dict[i
 
 @EACH_FAMILY
 @pytest.mark.parametrize(("make", "seconds"), [(udp, 5), (tcp, 10)], ids=["udp", "tcp"])
-def test_the_port_of_what_nobody_answers_is_taken_soon(
+def test_snat_port_of_unanswered_flow_is_reclaimed_early(
     here: Node, pod: Pod, world: Pod, host: Pod, make: type, seconds: float
 ) -> None:
     taken = fill(here, make, pod, world)
@@ -65,7 +65,9 @@ def test_the_port_of_what_nobody_answers_is_taken_soon(
 
 
 @EACH_FAMILY
-def test_an_answered_query_leaves_its_port_within_a_second(here: Node, pod: Pod, world: Pod, host: Pod) -> None:
+def test_snat_port_of_answered_dns_query_is_reclaimable_within_a_second(
+    here: Node, pod: Pod, world: Pod, host: Pod
+) -> None:
     taken = fill(here, udp, pod, world)
     for port in (2, 4):
         receive(here, udp(world, host, 53, taken[port]))
@@ -76,7 +78,7 @@ def test_an_answered_query_leaves_its_port_within_a_second(here: Node, pod: Pod,
 
 
 @EACH_FAMILY
-def test_other_datagrams_keep_their_port_for_longer(here: Node, pod: Pod, world: Pod, host: Pod) -> None:
+def test_non_dns_udp_flow_keeps_snat_port_longer_than_dns_flow(here: Node, pod: Pod, world: Pod, host: Pod) -> None:
     for port in range(1, len(PORTS) + 1):
         receive(here, udp(world, host, 4433, send(here, udp(pod, world, port, 4433))))
     idle(here, 29)
@@ -86,9 +88,7 @@ def test_other_datagrams_keep_their_port_for_longer(here: Node, pod: Pod, world:
 
 
 @EACH_FAMILY
-def test_an_established_connection_keeps_its_port_whatever_it_idles(
-    here: Node, pod: Pod, world: Pod, host: Pod
-) -> None:
+def test_idle_established_connection_keeps_snat_port(here: Node, pod: Pod, world: Pod, host: Pod) -> None:
     for port in range(1, len(PORTS) + 1):
         outside = send(here, tcp(pod, world, port))
         receive(here, tcp(world, host, 80, outside))
@@ -104,7 +104,7 @@ def port_after_reclaim(here: Node, frame: bytes) -> int:
 
 
 @EACH_FAMILY
-def test_each_tcp_port_of_a_pod_gets_its_own_nat_port_again(here: Node, pod: Pod, world: Pod, host: Pod) -> None:
+def test_reused_pod_tcp_port_gets_same_snat_port(here: Node, pod: Pod, world: Pod, host: Pod) -> None:
     """A server in TIME_WAIT rejects a SYN whose timestamp is that of another client port."""
     here.set_ports(FIRST, FIRST + 15)
     first, again = ([port_after_reclaim(here, tcp(pod, world, 40000 + n)) for n in range(16)] for _ in range(2))
@@ -112,7 +112,7 @@ def test_each_tcp_port_of_a_pod_gets_its_own_nat_port_again(here: Node, pod: Pod
     assert sorted(first) == list(range(FIRST, FIRST + 16))
 
 
-def test_a_connection_gets_another_port_if_its_preferred_port_is_in_use(here: Node) -> None:
+def test_snat_picks_another_port_if_preferred_port_is_in_use(here: Node) -> None:
     assert {send(here, tcp(A, W, 40000 + n * len(PORTS))) for n in range(len(PORTS))} == PORTS
 
 
@@ -121,7 +121,7 @@ def test_the_nat_port_of_a_udp_flow_is_random(here: Node) -> None:
     assert len({port_after_reclaim(here, udp(A, W, 40000)) for _ in range(8)}) > 2
 
 
-def test_an_echo_leaves_its_identifier(here: Node) -> None:
+def test_snat_reclaims_icmp_identifier_of_idle_ping(here: Node) -> None:
     for identifier in range(1, len(PORTS) + 1):
         assert send(here, echo(A, W, identifier=identifier)) in PORTS
     assert send(here, echo(A, W, identifier=9)) == 0
@@ -130,14 +130,14 @@ def test_an_echo_leaves_its_identifier(here: Node) -> None:
 
 
 @EACH_FAMILY
-def test_the_one_that_has_idled_longest_goes_first(here: Node, pod: Pod, world: Pod, host: Pod) -> None:
+def test_longest_idle_snat_port_is_reclaimed_first(here: Node, pod: Pod, world: Pod, host: Pod) -> None:
     taken = fill(here, udp, pod, world)
     for port in (2, 4, 1, 3):
         idle(here, 20 + port, has_port(port))
     assert [send(here, udp(pod, world, port)) for port in (9, 10, 11, 12)] == [taken[4], taken[3], taken[2], taken[1]]
 
 
-def test_a_pod_s_own_idle_port_goes_before_another_s(here: Node) -> None:
+def test_pod_reclaims_its_own_idle_snat_port_first(here: Node) -> None:
     taken = [
         send(here, udp(A, W, 1)),
         send(here, udp(B, W, 1), B),
@@ -151,7 +151,7 @@ def test_a_pod_s_own_idle_port_goes_before_another_s(here: Node) -> None:
     assert send(here, udp(B, W, 9), B) == taken[2]
 
 
-def test_of_no_more_ports_than_a_sample_has_the_idle_one_is_never_missed() -> None:
+def test_idle_port_is_always_found_in_small_snat_range() -> None:
     ports = range(1, 33)
     with router(nat_quota=0) as here:
         renewed(here)
@@ -171,9 +171,7 @@ def many_ports(here: Node) -> None:
 
 
 @EACH_FAMILY
-def test_a_pod_has_no_more_mappings_in_use_than_its_quota_and_others_have_theirs(
-    here: Node, pod: Pod, world: Pod, host: Pod
-) -> None:
+def test_nat_quota_is_enforced_per_pod(here: Node, pod: Pod, world: Pod, host: Pod) -> None:
     many_ports(here)
     assert all(send(here, udp(pod, world, port)) for port in range(1, QUOTA + 1))
     while here.events():
@@ -186,7 +184,7 @@ def test_a_pod_has_no_more_mappings_in_use_than_its_quota_and_others_have_theirs
 
 
 @EACH_FAMILY
-def test_at_its_quota_a_pod_loses_its_own_that_idle(here: Node, pod: Pod, world: Pod, host: Pod) -> None:
+def test_pod_at_nat_quota_evicts_its_own_idle_mappings(here: Node, pod: Pod, world: Pod, host: Pod) -> None:
     many_ports(here)
     other = send(here, udp(B, W, 1), B)
     for port in range(1, QUOTA + 1):
@@ -200,7 +198,7 @@ def test_at_its_quota_a_pod_loses_its_own_that_idle(here: Node, pod: Pod, world:
 
 
 @EACH_FAMILY
-def test_mappings_that_the_agent_collected_count_no_more(here: Node, pod: Pod, world: Pod, host: Pod) -> None:
+def test_garbage_collected_mappings_free_nat_quota(here: Node, pod: Pod, world: Pod, host: Pod) -> None:
     many_ports(here)
     for port in range(1, QUOTA + 1):
         send(here, udp(pod, world, port))
@@ -211,7 +209,7 @@ def test_mappings_that_the_agent_collected_count_no_more(here: Node, pod: Pod, w
     assert send(here, udp(pod, world, 200)) == 0
 
 
-def test_idle_mappings_behind_many_in_use_make_room_before_anything_is_refused() -> None:
+def test_nat_eviction_skips_active_mappings_to_reclaim_idle_ones() -> None:
     """Half of the quota are connections that never end, all made before the first query."""
     quota = 128
     with router(nat_quota=quota) as here:
@@ -232,7 +230,7 @@ def test_idle_mappings_behind_many_in_use_make_room_before_anything_is_refused()
         assert len(mappings(here)) <= quota
 
 
-def test_numbers_wrap(here: Node) -> None:
+def test_nat_quota_is_enforced_across_counter_wraparound(here: Node) -> None:
     many_ports(here)
     here.usage.update(A.id, NatUsage(0xFFFF_FFFD, 0xFFFF_FFFD))
     assert all(send(here, udp(A, W, port)) for port in range(1, QUOTA + 1))
@@ -242,13 +240,13 @@ def test_numbers_wrap(here: Node) -> None:
     assert len(mappings(here)) == QUOTA
 
 
-def test_two_cpus_that_took_the_last_turn_at_once_do_not_lock_a_pod_out(here: Node) -> None:
+def test_race_on_nat_quota_counter_does_not_lock_pod_out(here: Node) -> None:
     many_ports(here)
     here.usage.update(A.id, NatUsage(5, 6))
     assert all(send(here, udp(A, W, port)) for port in range(1, QUOTA + 1))
 
 
-def test_one_pod_s_queries_by_fresh_ports_go_on_for_ever(here: Node) -> None:
+def test_answered_dns_queries_from_new_ports_never_exhaust_nat_quota(here: Node) -> None:
     """Each is answered, and a second passes while as many are sent as the quota has room for."""
     many_ports(here)
     node = Pod(NODE, HOST)
@@ -261,7 +259,7 @@ def test_one_pod_s_queries_by_fresh_ports_go_on_for_ever(here: Node) -> None:
     assert send(here, udp(B, W, 7), B) == quiet
 
 
-def test_a_full_map_takes_back_what_is_the_pod_s_own() -> None:
+def test_full_nat_map_reclaims_mappings_of_sending_pod() -> None:
     variables = {"masquerades": 1}
     with node(variables=variables, max_entries={**SIZES, "cilia_nat": 64}) as here:
         renewed(here)
@@ -280,7 +278,9 @@ def test_a_full_map_takes_back_what_is_the_pod_s_own() -> None:
 
 @EACH_FAMILY
 @pytest.mark.parametrize("is_reply", [0, 1])
-def test_half_a_mapping_is_made_whole(here: Node, pod: Pod, world: Pod, host: Pod, is_reply: int) -> None:
+def test_missing_direction_of_nat_mapping_is_recreated(
+    here: Node, pod: Pod, world: Pod, host: Pod, is_reply: int
+) -> None:
     """Nothing evicts a half; two CPUs that take one port at the same time may overwrite one."""
     send(here, udp(pod, world, 1))
     for key, _ in here.nat.items():
@@ -291,7 +291,7 @@ def test_half_a_mapping_is_made_whole(here: Node, pod: Pod, world: Pod, host: Po
     assert receive(here, udp(world, host, 53, outside)) == pod.address
 
 
-def test_a_mapping_whose_port_is_another_s_gets_another(here: Node) -> None:
+def test_nat_mapping_that_lost_its_snat_port_gets_new_port(here: Node) -> None:
     outside = send(here, udp(A, W, 1))
     for key, entry in here.nat.items():
         if key.is_reply:
@@ -300,11 +300,11 @@ def test_a_mapping_whose_port_is_another_s_gets_another(here: Node) -> None:
     assert send(here, udp(A, W, 1)) in PORTS - {outside}
 
 
-def test_no_entry_of_the_map_is_ever_evicted() -> None:
+def test_nat_map_is_plain_hash_without_lru_eviction() -> None:
     assert maps.NAT.kind is MapKind.HASH
 
 
-def test_an_entry_that_became_another_s_while_it_was_read_is_not_used(here: Node) -> None:
+def test_nat_entry_reused_during_lookup_is_ignored(here: Node) -> None:
     """The kernel gives an element to the next entry at once; the tag tells."""
     outside = send(here, udp(A, W, 1))
     for key, entry in here.nat.items():

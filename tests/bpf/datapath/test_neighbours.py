@@ -49,7 +49,7 @@ GOOD = {
 
 
 @pytest.mark.parametrize("frame", GOOD.values(), ids=GOOD)
-def test_a_pod_tells_this_host_where_its_own_address_is(here: Node, frame: bytes) -> None:
+def test_pod_can_advertise_its_own_address_to_host(here: Node, frame: bytes) -> None:
     assert here.run("from_pod", frame, "lxc1").retval == TC_ACT_OK
     assert here.events() == []
 
@@ -78,12 +78,12 @@ BAD = {
 
 
 @pytest.mark.parametrize(("frame", "reason"), BAD.values(), ids=BAD)
-def test_an_advertisement_of_anything_else_is_dropped(here: Node, frame: bytes, reason: int) -> None:
+def test_invalid_neighbour_advertisement_is_dropped(here: Node, frame: bytes, reason: int) -> None:
     assert here.run("from_pod", frame, "lxc1").retval == TC_ACT_SHOT
     assert [event.reason for event in here.events()] == [reason]
 
 
-def test_an_arp_reply_gives_the_pods_own_mac_address(here: Node) -> None:
+def test_arp_reply_must_carry_pods_own_mac(here: Node) -> None:
     frame = arp(operation=2)
     assert here.run("from_pod", frame, "lxc1").retval == TC_ACT_OK
     forged = frame[:22] + B.mac + frame[28:]
@@ -91,7 +91,7 @@ def test_an_arp_reply_gives_the_pods_own_mac_address(here: Node) -> None:
     assert [event.reason for event in here.events()] == [DropReason.INVALID_MAC]
 
 
-def test_this_host_asks_a_pod_for_its_address(here: Node) -> None:
+def test_host_neighbour_solicitation_reaches_pod(here: Node) -> None:
     assert here.run("to_pod", solicitation(A6.address, HOST_AT_LINK), "lxc1").retval == TC_ACT_OK
     assert here.events() == []
 
@@ -115,6 +115,6 @@ STRANGE = {
 
 
 @pytest.mark.parametrize("frame", STRANGE.values(), ids=STRANGE)
-def test_nothing_else_of_neighbour_discovery_reaches_a_pod(here: Node, frame: bytes) -> None:
+def test_unexpected_neighbour_discovery_message_to_pod_is_dropped(here: Node, frame: bytes) -> None:
     assert here.run("to_pod", fit(frame), "lxc1").retval == TC_ACT_SHOT
     assert [event.reason for event in here.events()] == [DropReason.UNKNOWN_ICMP_TYPE]

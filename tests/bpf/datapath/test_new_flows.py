@@ -48,7 +48,7 @@ def allow_once(here: Node, packet: bytes) -> None:
 
 @pytest.mark.parametrize("make", [tcp, udp])
 @pytest.mark.parametrize("ends", [(A, B), (A6, B6), (A, R), (A6, R6), (A, W)], ids=lambda ends: ends[1].address)
-def test_the_next_flow_between_the_same_ends_is_evaluated_again(
+def test_each_new_flow_between_same_pods_gets_policy_lookup(
     here: Node, ends: tuple[Pod, Pod], make: Callable[..., bytes]
 ) -> None:
     allow_once(here, make(*ends, 40000))
@@ -71,12 +71,14 @@ def test_the_next_flow_between_the_same_ends_is_evaluated_again(
         pytest.param(tcp(A._replace(mac=B.mac), B, 40001), "lxc1", DropReason.INVALID_MAC, id="MAC address"),
     ],
 )
-def test_an_allowed_flow_admits_no_other(here: Node, packet: bytes, device: str, reason: int) -> None:
+def test_allow_verdict_of_one_flow_is_not_reused_for_different_flow(
+    here: Node, packet: bytes, device: str, reason: int
+) -> None:
     allow_once(here, tcp(A, B, 40000))
     assert reason_of(here, packet, device) == reason
 
 
-def test_what_an_audit_lets_through_is_counted_and_reported_each_time(here: Node) -> None:
+def test_each_policy_audit_mode_flow_is_counted_and_reported(here: Node) -> None:
     open_all(here, audit=True)
     before = here.counted(Outcome.AUDITED, Hook.FROM_POD)
     for port in (40000, 40001):
@@ -85,7 +87,7 @@ def test_what_an_audit_lets_through_is_counted_and_reported_each_time(here: Node
     assert here.counted(Outcome.AUDITED, Hook.FROM_POD) == before + 2
 
 
-def test_a_connection_in_the_place_of_a_closed_one_begins_anew_and_is_not_charged_again() -> None:
+def test_connection_reusing_closed_conntrack_entry_counts_once_against_quota() -> None:
     with node(programs=POD_PROGRAMS) as here, closing(FlowQuota(here.objects, share=0.5, sweep_seconds=300)) as quota:
         populate(here)
         quota.end(quota.begin(), CoarseClock(here.objects.program("read_clock")).now())
@@ -99,7 +101,7 @@ def test_a_connection_in_the_place_of_a_closed_one_begins_anew_and_is_not_charge
         assert quota.held(A.id * 4 + 2) == 1
 
 
-def test_a_closed_connection_of_the_other_end_lends_its_entry_to_nobody(here: Node) -> None:
+def test_reverse_connection_does_not_inherit_closed_conntrack_entry(here: Node) -> None:
     open_all(here)
     reason_of(here, tcp(B, A, 80, 40001, "S"), "lxc2")
     here.run("from_pod", tcp(A, B, 40001, flags="R"), "lxc1")

@@ -50,7 +50,7 @@ def second_addresses(here: Node) -> None:
 
 
 @pytest.mark.parametrize(("own", "pod"), [(own, pod) for own, pod, _ in OWN.values()], ids=OWN)
-def test_whatever_address_of_the_node_a_pod_talks_to_is_the_host(here: Node, own: Pod, pod: Pod) -> None:
+def test_every_node_address_has_host_identity_as_destination(here: Node, own: Pod, pod: Pod) -> None:
     here.allow(pod, EGRESS, identity=WORLD)
     here.allow(pod, EGRESS, identity=HOST, deny=True)
     assert here.run("from_pod", tcp(pod, own, flags="S"), "lxc1").retval == TC_ACT_SHOT
@@ -59,14 +59,14 @@ def test_whatever_address_of_the_node_a_pod_talks_to_is_the_host(here: Node, own
 
 
 @pytest.mark.parametrize(("own", "pod"), [(own, pod) for own, pod, _ in OWN.values()], ids=OWN)
-def test_whatever_address_the_host_talks_from_it_is_the_host(here: Node, own: Pod, pod: Pod) -> None:
+def test_every_node_address_has_host_identity_as_source(here: Node, own: Pod, pod: Pod) -> None:
     here.allow(pod, INGRESS, identity=HOST)
     assert here.run("to_pod", tcp(own, pod, flags="S"), "lxc1").retval == TC_ACT_OK
     (event,) = here.events()
     assert (event.reason, event.identity) == (0, (HOST, pod.identity))
 
 
-def test_an_address_that_the_node_has_no_more_is_the_worlds_again(here: Node) -> None:
+def test_removed_node_address_reverts_to_world_identity(here: Node) -> None:
     here.allow(A, EGRESS, identity=HOST)
     assert here.run("from_pod", tcp(A, SECOND, flags="S"), "lxc1").retval == TC_ACT_OK
     here.disown(SECOND.address)
@@ -76,7 +76,7 @@ def test_an_address_that_the_node_has_no_more_is_the_worlds_again(here: Node) ->
 
 
 @pytest.mark.parametrize(("own", "pod", "world"), OWN.values(), ids=OWN)
-def test_no_address_of_the_node_comes_from_outside(here: Node, own: Pod, pod: Pod, world: Pod) -> None:
+def test_spoofed_node_address_on_uplink_is_dropped(here: Node, own: Pod, pod: Pod, world: Pod) -> None:
     here.allow(pod, INGRESS)
     for frame in (tcp(own, pod, flags="S"), udp(own, pod), echo(own, pod), tcp(own, world), udp(own, own)):
         assert here.run("from_uplink", frame, "uplink").retval == TC_ACT_SHOT
@@ -87,27 +87,27 @@ def test_no_address_of_the_node_comes_from_outside(here: Node, own: Pod, pod: Po
 
 
 @pytest.mark.parametrize(("own", "pod"), [(own, pod) for own, pod, _ in OWN.values()], ids=OWN)
-def test_nor_does_it_in_a_flow_that_the_host_has_with_a_pod(here: Node, own: Pod, pod: Pod) -> None:
+def test_spoofed_node_address_is_dropped_in_established_flow(here: Node, own: Pod, pod: Pod) -> None:
     here.allow(pod, INGRESS, identity=HOST)
     assert here.run("to_pod", udp(own, pod), "lxc1").retval == TC_ACT_OK
     assert here.run("from_uplink", udp(own, pod), "uplink").retval == TC_ACT_SHOT
     assert [event.reason for event in here.events()] == [0, DropReason.OWN_SOURCE]
 
 
-def test_what_isnt_a_flows_packet_is_asked_for_its_source_all_the_same(here: Node) -> None:
+def test_spoofed_node_address_is_dropped_in_untracked_packet(here: Node) -> None:
     frame = bytearray(udp(SECOND, Pod(NODE, HOST)))
     frame[14 + 9] = 89  # OSPF
     assert here.run("from_uplink", bytes(frame), "uplink").retval == TC_ACT_SHOT
     assert [event.reason for event in here.events()] == [DropReason.OWN_SOURCE]
 
 
-def test_who_has_an_own_address_too_can_say_so(here: Node) -> None:
+def test_duplicate_address_announcement_reaches_host(here: Node) -> None:
     claim = advertisement(SECOND6)
     assert here.run("from_uplink", claim, "uplink").retval == TC_ACT_UNSPEC
     assert here.events() == []
 
 
-def test_others_reach_the_host_by_its_uplink(here: Node) -> None:
+def test_external_traffic_reaches_host_through_uplink(here: Node) -> None:
     for frame in (tcp(W, Pod(NODE, HOST)), udp(Pod(OTHER_NODE, 6), SECOND), tcp(W6, SECOND6), tcp(W6, LINK_LOCAL)):
         assert here.run("from_uplink", frame, "uplink").retval == TC_ACT_UNSPEC
     assert here.events() == []
@@ -116,13 +116,13 @@ def test_others_reach_the_host_by_its_uplink(here: Node) -> None:
 @pytest.mark.parametrize(
     "ends", [("127.0.0.5", NODE), ("192.0.2.9", "127.0.0.1"), ("::1", NODE6), ("2001:db8::9", "::1")]
 )
-def test_nothing_of_the_loopback_device_comes_by_the_uplink(here: Node, ends: tuple[str, str]) -> None:
+def test_loopback_address_on_uplink_is_dropped_as_martian(here: Node, ends: tuple[str, str]) -> None:
     source, target = (Pod(address, 0) for address in ends)
     assert here.run("from_uplink", udp(source, target), "uplink").retval == TC_ACT_SHOT
     assert [event.reason for event in here.events()] == [DropReason.MARTIAN]
 
 
-def test_what_the_node_says_to_itself_by_the_loopback_device_goes_on(here: Node) -> None:
+def test_host_traffic_on_loopback_device_passes(here: Node) -> None:
     for ends in (("127.0.0.1", "127.0.0.1"), (NODE, NODE), ("::1", "::1"), (NODE6, NODE6)):
         source, target = (Pod(address, HOST) for address in ends)
         assert here.run("from_uplink", udp(source, target), "lo").retval == TC_ACT_UNSPEC
@@ -137,7 +137,7 @@ MARTIANS = (
 
 
 @pytest.mark.parametrize("address", MARTIANS)
-def test_a_pod_sends_to_no_address_that_no_single_host_has(here: Node, address: str) -> None:
+def test_pod_packet_to_martian_address_is_dropped(here: Node, address: str) -> None:
     pod = A6 if ":" in address else A
     here.allow(pod, EGRESS)
     assert here.run("from_pod", udp(pod, Pod(address, 0)), "lxc1").retval == TC_ACT_SHOT
@@ -146,7 +146,7 @@ def test_a_pod_sends_to_no_address_that_no_single_host_has(here: Node, address: 
 
 
 @pytest.mark.parametrize("address", MARTIANS)
-def test_a_pod_gets_nothing_from_such_an_address(here: Node, address: str) -> None:
+def test_packet_from_martian_address_to_pod_is_dropped(here: Node, address: str) -> None:
     pod = A6 if ":" in address else A
     here.allow(pod, INGRESS)
     assert here.run("to_pod", udp(Pod(address, 0), pod), "lxc1").retval == TC_ACT_SHOT
@@ -155,13 +155,13 @@ def test_a_pod_gets_nothing_from_such_an_address(here: Node, address: str) -> No
 
 
 @pytest.mark.parametrize("address", ["1.0.0.1", "126.255.255.255", "128.0.0.1", "169.254.169.254", "223.255.255.255"])
-def test_its_neighbours_are_like_any_other(here: Node, address: str) -> None:
+def test_addresses_adjacent_to_martian_ranges_pass(here: Node, address: str) -> None:
     here.allow(A, EGRESS, identity=WORLD)
     assert here.run("from_pod", udp(A, Pod(address, 0)), "lxc1").retval == TC_ACT_OK
 
 
 @pytest.mark.parametrize("is_native", [0, 1], ids=["overlay", "native"])
-def test_a_pod_sends_to_no_tunnel_in_whatever_state_the_flow_is(is_native: int) -> None:
+def test_pod_packet_to_tunnel_port_is_dropped_in_every_flow_state(is_native: int) -> None:
     with node(variables={"is_native": is_native}, has_overlay=not is_native) as here:
         populate(here)
         here.allow(A, EGRESS)
@@ -177,7 +177,7 @@ def test_a_pod_sends_to_no_tunnel_in_whatever_state_the_flow_is(is_native: int) 
         assert here.counted(DropReason.ENCAP_PROHIBITED, Hook.FROM_POD) == 6
 
 
-def test_an_error_about_an_own_address_is_the_hosts(here: Node) -> None:
+def test_icmp_error_from_secondary_node_address_reaches_pod(here: Node) -> None:
     here.allow(A, EGRESS, identity=HOST)
     asked = udp(A, SECOND)
     assert here.run("from_pod", asked, "lxc1").retval == TC_ACT_OK

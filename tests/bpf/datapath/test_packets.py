@@ -9,7 +9,7 @@ from laboratory.datapath.rig import A6, W6, A, W
 
 
 @pytest.mark.parametrize("ends", [(A, W), (W6, A6)], ids=["IPv4", "IPv6"])
-def test_frames_equal_those_of_scapy(ends):
+def test_packet_builder_output_matches_scapy(ends):
     numbers = {"seq": 2**32 - 1, "ack": 7}
     zero_sum = Ether(udp(*ends, 0))[UDP].chksum
     cases = [(udp(*ends, port), UDP(sport=port, dport=53)) for port in (1, 65535, zero_sum)]

@@ -157,7 +157,7 @@ CASES = [
 
 
 @pytest.mark.parametrize("case", CASES, ids=[case.name for case in CASES])
-def test_a_packet_is_read_or_dropped_for_its_reason(here: Node, case: Case) -> None:
+def test_bpf_parser_accepts_packet_or_drops_with_expected_reason(here: Node, case: Case) -> None:
     allow(here)
     frame = case.change(case.packet)
     ran = here.run("from_pod", frame, "lxc1")
@@ -194,7 +194,7 @@ HEADERS = [
 
 
 @pytest.mark.parametrize("header", HEADERS, ids=[header.name for header in HEADERS])
-def test_a_packet_that_ends_anywhere_in_its_headers_is_dropped(here: Node, header: Header) -> None:
+def test_packet_with_truncated_headers_is_dropped(here: Node, header: Header) -> None:
     allow(here)
     for length in range(header.shortest, header.bytes_read):
         assert here.run("from_pod", cut(length)(header.packet), "lxc1").retval == TC_ACT_SHOT, length
@@ -203,7 +203,7 @@ def test_a_packet_that_ends_anywhere_in_its_headers_is_dropped(here: Node, heade
 
 
 @pytest.mark.parametrize("header", HEADERS, ids=[header.name for header in HEADERS])
-def test_uplinks_leave_what_they_cannot_read_to_others(here: Node, header: Header) -> None:
+def test_uplink_passes_unparsable_packets_unchanged(here: Node, header: Header) -> None:
     for length in (header.shortest, header.bytes_read - 1):
         for program in ("from_uplink", "to_uplink"):
             ran = here.run(program, cut(length)(header.packet), "uplink")
@@ -216,7 +216,7 @@ ROUTER_SOLICITATION, MLD_REPORT, REDIRECT = b"\x85", b"\x8f", b"\x89"
 
 @pytest.mark.parametrize("kind", [ROUTER_SOLICITATION, MLD_REPORT, b"\x82", b"\x83", b"\x84"])
 @pytest.mark.parametrize(("program", "hook"), [("from_pod", Hook.FROM_POD), ("to_pod", Hook.TO_POD)])
-def test_what_links_say_when_they_come_up_is_counted_and_not_reported(
+def test_ipv6_autoconfiguration_packets_are_counted_without_flow_events(
     here: Node, kind: bytes, program: str, hook: Hook
 ) -> None:
     frame = at(IP6, kind)(echo(A6, B6))
@@ -226,6 +226,6 @@ def test_what_links_say_when_they_come_up_is_counted_and_not_reported(
     assert here.counted(Outcome.AUTOCONFIGURATION, hook) == before + 1
 
 
-def test_a_redirect_of_a_pod_is_dropped_and_reported(here: Node) -> None:
+def test_icmpv6_redirect_from_pod_is_dropped_and_reported(here: Node) -> None:
     assert here.run("from_pod", at(IP6, REDIRECT)(echo(A6, B6)), "lxc1").retval == TC_ACT_SHOT
     assert [event.reason for event in here.events()] == [DropReason.UNKNOWN_ICMP_TYPE]

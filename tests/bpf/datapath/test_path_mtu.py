@@ -58,7 +58,7 @@ def datagram(source: Pod, destination: Pod, size: int, **ip: object) -> bytes:
 
 @pytest.mark.parametrize(("source", "target"), [(A, R), (A6, R6)], ids=["IPv4", "IPv6"])
 @pytest.mark.parametrize("is_known", [False, True], ids=["first", "next"])
-def test_what_just_fits_passes(here: Node, source: Pod, target: Pod, is_known: bool) -> None:
+def test_packet_of_exactly_tunnel_mtu_passes(here: Node, source: Pod, target: Pod, is_known: bool) -> None:
     frame = datagram(source, target, MTU)
     if is_known:
         here.run("from_pod", frame, "lxc1")
@@ -67,7 +67,7 @@ def test_what_just_fits_passes(here: Node, source: Pod, target: Pod, is_known: b
 
 
 @pytest.mark.parametrize("is_known", [False, True], ids=["first", "next"])
-def test_a_pod_is_told_that_its_ipv4_packet_is_too_big(here: Node, is_known: bool) -> None:
+def test_oversized_ipv4_packet_gets_icmp_fragmentation_needed(here: Node, is_known: bool) -> None:
     if is_known:
         here.run("from_pod", datagram(A, R, 100), "lxc1")
         here.events()
@@ -86,7 +86,7 @@ def test_a_pod_is_told_that_its_ipv4_packet_is_too_big(here: Node, is_known: boo
 
 
 @pytest.mark.parametrize("is_known", [False, True], ids=["first", "next"])
-def test_a_pod_is_told_that_its_ipv6_packet_is_too_big(here: Node, is_known: bool) -> None:
+def test_oversized_ipv6_packet_gets_icmp_packet_too_big(here: Node, is_known: bool) -> None:
     if is_known:
         here.run("from_pod", datagram(A6, R6, 100), "lxc1")
         here.events()
@@ -104,20 +104,20 @@ def test_a_pod_is_told_that_its_ipv6_packet_is_too_big(here: Node, is_known: boo
     assert here.events()[-1].reason == DropReason.TOO_BIG
 
 
-def test_ipv4_that_may_be_fragmented_is_left_to_the_tunnel(here: Node) -> None:
+def test_oversized_ipv4_packet_without_df_enters_tunnel(here: Node) -> None:
     frame = datagram(A, R, MTU + 100, flags=0)
     ran = here.run("from_pod", frame, "lxc1")
     assert (ran.retval, ran.packet) == (TC_ACT_REDIRECT, frame)
 
 
 @pytest.mark.parametrize(("source", "target"), [(A, B), (A6, B6)], ids=["IPv4", "IPv6"])
-def test_pods_of_one_node_may_send_more(here: Node, source: Pod, target: Pod) -> None:
+def test_tunnel_mtu_does_not_limit_same_node_traffic(here: Node, source: Pod, target: Pod) -> None:
     frame = datagram(source, target, MTU + 1)
     ran = here.run("from_pod", frame, "lxc1")
     assert (ran.retval, ran.packet[12:]) == (TC_ACT_REDIRECT, frame[12:])
 
 
-def test_segments_that_fit_make_a_packet_that_does(here: Node) -> None:
+def test_gso_packet_is_checked_against_mtu_by_segment_size(here: Node) -> None:
     frame = sent(A, R, TCP(sport=40000, dport=80), b"x" * 3000, flags="DF")
     ran = here.run("from_pod", frame, "lxc1", gso_size=MTU - 40)
     assert (ran.retval, ran.packet) == (TC_ACT_REDIRECT, frame)

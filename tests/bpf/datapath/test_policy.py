@@ -58,7 +58,7 @@ def write(here: Node, *rules: Rule) -> None:
         ([Rule(B.identity, precedence=FINAL, deny=True), Rule(0, 6, 80, precedence=FINAL)], DENIED),
     ],
 )
-def test_the_higher_precedence_decides_then_the_longer_entry_then_the_peers_own(
+def test_policy_map_lookup_ranks_by_precedence_then_prefix_length_then_exact_peer(
     here: Node, rules: list[Rule], verdict: int
 ) -> None:
     write(here, *rules)
@@ -68,20 +68,20 @@ def test_the_higher_precedence_decides_then_the_longer_entry_then_the_peers_own(
     assert ran.retval == (TC_ACT_SHOT if verdict else TC_ACT_REDIRECT)
 
 
-def test_a_drop_names_the_policy_behind_the_entry_that_decided(here: Node) -> None:
+def test_drop_event_identifies_deciding_policy(here: Node) -> None:
     write(here, Rule(0), Rule(B.identity, 6, 80, deny=True))
     here.run("from_pod", tcp(A, B), "lxc1")
     assert here.events()[0].cookie == 101
 
 
-def test_a_ping_is_judged_by_its_type(here: Node) -> None:
+def test_policy_matches_ping_by_icmp_type(here: Node) -> None:
     write(here, Rule(0, 1, 8))
     assert here.run("from_pod", echo(A, B), "lxc1").retval == TC_ACT_REDIRECT
     assert here.run("from_pod", udp(A, B, dport=8), "lxc1").retval == TC_ACT_SHOT
 
 
 @pytest.mark.parametrize("by_entry", [True, False])
-def test_what_is_audited_is_reported_and_passes(here: Node, by_entry: bool) -> None:
+def test_policy_audit_mode_forwards_and_reports_denied_packet(here: Node, by_entry: bool) -> None:
     here.allow(B, INGRESS)
     if by_entry:
         here.allow(A, EGRESS, deny=True, audit=True)
@@ -93,14 +93,14 @@ def test_what_is_audited_is_reported_and_passes(here: Node, by_entry: bool) -> N
 
 
 @pytest.mark.parametrize("slot", [A.slot, B.slot])
-def test_a_pod_without_a_realised_policy_gets_and_sends_nothing(here: Node, slot: int) -> None:
+def test_pod_traffic_is_dropped_until_policy_is_ready(here: Node, slot: int) -> None:
     write(here, Rule())
     here.realise(slot, 0)
     assert here.run("from_pod", tcp(A, B), "lxc1").retval == TC_ACT_SHOT
     assert here.events()[0].reason == DropReason.POLICY_NOT_READY
 
 
-def test_a_pod_without_a_subject_sends_nothing(here: Node) -> None:
+def test_pod_cannot_send_before_its_policy_is_assigned(here: Node) -> None:
     write(here, Rule())
     here.add_pod(A, slot=0)
     assert here.run("from_pod", tcp(A, B), "lxc1").retval == TC_ACT_SHOT
@@ -119,7 +119,7 @@ def forget(here: Node, *, direction: int = EGRESS) -> None:
     here.policy.delete_many([key for key, _ in here.policy.items() if key.direction == direction])
 
 
-def test_an_established_flow_asks_no_policy_until_a_revision_grows(here: Node) -> None:
+def test_established_flow_skips_policy_lookup_until_policy_revision_changes(here: Node) -> None:
     established(here)
     forget(here)
     assert here.run("from_pod", tcp(A, B), "lxc1").retval == TC_ACT_REDIRECT
@@ -128,14 +128,14 @@ def test_an_established_flow_asks_no_policy_until_a_revision_grows(here: Node) -
 
 
 @pytest.mark.parametrize("pod", [A, B])
-def test_a_flow_is_decided_anew_after_the_owner_of_an_address_changed(here: Node, pod: object) -> None:
+def test_flow_policy_is_reevaluated_after_ip_is_reassigned(here: Node, pod: object) -> None:
     established(here)
     forget(here)
     here.renew((A if pod is A else B).address)
     assert here.run("from_pod", tcp(B, A, 80, 40000), "lxc2").retval == TC_ACT_SHOT
 
 
-def test_a_stale_flow_is_decided_in_its_initiators_direction_when_the_answer_comes_first(here: Node) -> None:
+def test_reply_packet_rechecks_changed_policy_in_flows_original_direction(here: Node) -> None:
     established(here)
     here.realise(B.slot, 2)
     assert here.run("from_pod", tcp(B, A, 80, 40000), "lxc2").retval == TC_ACT_REDIRECT
@@ -147,7 +147,7 @@ def test_a_stale_flow_is_decided_in_its_initiators_direction_when_the_answer_com
     assert here.events() == []
 
 
-def test_a_stale_flow_that_is_denied_now_is_dropped_when_the_answer_comes_first(here: Node) -> None:
+def test_reply_of_newly_denied_flow_is_dropped(here: Node) -> None:
     established(here)
     forget(here, direction=INGRESS)
     here.realise(B.slot, 2)
@@ -155,14 +155,14 @@ def test_a_stale_flow_that_is_denied_now_is_dropped_when_the_answer_comes_first(
     assert here.events()[0].direction == INGRESS
 
 
-def test_a_flow_stops_when_the_policy_of_an_end_is_withdrawn(here: Node) -> None:
+def test_flow_stops_when_either_endpoints_policy_is_withdrawn(here: Node) -> None:
     established(here)
     here.realise(B.slot, 0)
     assert here.run("from_pod", tcp(A, B), "lxc1").retval == TC_ACT_SHOT
     assert here.events()[0].reason == DropReason.POLICY_NOT_READY
 
 
-def test_the_set_in_force_decides(here: Node) -> None:
+def test_verdict_uses_only_active_version_of_policy_map_entries(here: Node) -> None:
     write(here, Rule())
     here.realise(A.slot, 2, entry_set=1)
     assert here.run("from_pod", tcp(A, B), "lxc1").retval == TC_ACT_SHOT
@@ -170,7 +170,7 @@ def test_the_set_in_force_decides(here: Node) -> None:
     assert here.run("from_pod", tcp(A, B), "lxc1").retval == TC_ACT_REDIRECT
 
 
-def test_one_store_to_the_epoch_switches_every_prepared_subject(here: Node) -> None:
+def test_single_bpf_map_write_activates_all_staged_policies(here: Node) -> None:
     established(here)
     for pod in (A, B):
         here.prepare(pod.slot, 5, epoch=3, entry_set=1)
@@ -183,7 +183,7 @@ def test_one_store_to_the_epoch_switches_every_prepared_subject(here: Node) -> N
     assert here.run("from_pod", tcp(A, B), "lxc1").retval == TC_ACT_REDIRECT
 
 
-def test_making_the_next_version_the_current_one_changes_nothing(here: Node) -> None:
+def test_finalizing_already_active_policy_version_does_not_affect_flows(here: Node) -> None:
     established(here)
     here.allow(A, EGRESS, entry_set=1)
     here.prepare(A.slot, 5, epoch=3, entry_set=1)
@@ -213,7 +213,7 @@ SET, OTHER_SET = 1 << 31 | 1, 1 << 31 | 2
         ([Rule(0, 6, 80)], ALLOWED),
     ],
 )
-def test_a_member_of_a_set_has_the_entries_of_the_set_and_no_others(
+def test_identity_in_peer_group_matches_only_that_groups_policy_map_entries(
     here: Node, rules: list[Rule], verdict: int
 ) -> None:
     write(here, *rules)
@@ -235,7 +235,7 @@ def test_a_member_of_a_set_has_the_entries_of_the_set_and_no_others(
         ([Rule(B.identity, 6, 80)], NONE),
     ],
 )
-def test_a_pod_without_an_entry_for_everything_has_those_of_every_pod(
+def test_policy_lookup_falls_back_to_any_pod_rules_if_peer_has_no_wildcard_entry(
     here: Node, rules: list[Rule], verdict: int
 ) -> None:
     write(here, *rules)
@@ -254,7 +254,9 @@ def test_a_pod_without_an_entry_for_everything_has_those_of_every_pod(
         (0, 0, ALLOWED),  # as an earlier release writes it
     ],
 )
-def test_a_shared_set_limits_the_entries_for_every_pod(here: Node, place: int, member: int, verdict: int) -> None:
+def test_policy_rule_for_any_pod_can_be_restricted_to_group_of_identities(
+    here: Node, place: int, member: int, verdict: int
+) -> None:
     write(here, Rule(PeerSet.EVERY_POD, 6, 80), Rule(SHARED_SET, precedence=place))
     key, word = word_key(member // WORD_BITS), word_entry(1 << member % WORD_BITS)
     here.allow(B, INGRESS, key.identity, precedence=word.precedence, cookie=word.cookie, entry_set=1)
@@ -263,7 +265,7 @@ def test_a_shared_set_limits_the_entries_for_every_pod(here: Node, place: int, m
     assert [event.reason for event in here.events()] == [verdict]
 
 
-def test_what_every_pod_has_is_not_for_others_nor_for_the_other_direction(here: Node) -> None:
+def test_policy_rule_for_any_pod_matches_neither_world_nor_opposite_direction(here: Node) -> None:
     write(here, Rule(PeerSet.EVERY_POD))
     here.realise(A.slot, 2, every_pod=0b11)
     here.run("from_pod", tcp(A, W), "lxc1")

@@ -22,7 +22,7 @@ def verdict_on(here: Node, ours: Numbering, identity: int) -> int:
 
 
 @pytest.mark.parametrize("bits", [2, 8, 12])
-def test_every_pod_of_ours_is_no_remote_pod(here: Node, bits: int) -> None:
+def test_policy_rule_for_all_local_pods_matches_no_remote_cluster_identity(here: Node, bits: int) -> None:
     """A rule for all local pods matches no remote identity, for any width of the cluster ID."""
     ours, last = Numbering(1, bits), Numbering((1 << bits) - 1, bits)
     write(here, Rule(PeerSet.EVERY_POD, 6, 80))
@@ -31,7 +31,7 @@ def test_every_pod_of_ours_is_no_remote_pod(here: Node, bits: int) -> None:
 
 
 @pytest.mark.parametrize("bits", [2, 8, 12])
-def test_a_denial_of_a_cluster_holds_for_all_its_numbers_but_members_of_other_sets(here: Node, bits: int) -> None:
+def test_deny_rule_for_remote_cluster_covers_its_identities_without_own_rules(here: Node, bits: int) -> None:
     ours, theirs, third = (Numbering(each, bits) for each in (1, 2, 3))
     write(here, Rule(), Rule(SET, 6, 80, precedence=FINAL, deny=True))
     here.allow(A, EGRESS, theirs.unknown_pod, cookie=SET, is_member=True)

@@ -54,7 +54,7 @@ def send(here: Node, frame: bytes, device: str = "lxc1") -> int:
 
 
 @pytest.mark.parametrize(("source", "destination"), FAMILIES, ids=IDS)
-def test_policy_decides_about_every_protocol_by_its_number(here: Node, source: Pod, destination: Pod) -> None:
+def test_policy_matches_any_ip_protocol_by_number(here: Node, source: Pod, destination: Pod) -> None:
     here.allow(B, INGRESS)
     for number in (*PORTLESS.values(), 59, 135, 253):
         assert send(here, raw(source, destination, number)) == DropReason.POLICY_DENIED
@@ -65,7 +65,7 @@ def test_policy_decides_about_every_protocol_by_its_number(here: Node, source: P
 
 
 @pytest.mark.parametrize(("source", "destination"), FAMILIES, ids=IDS)
-def test_what_is_no_protocol_of_a_family_passes_by_no_rule(here: Node, source: Pod, destination: Pod) -> None:
+def test_protocol_invalid_for_address_family_is_always_dropped(here: Node, source: Pod, destination: Pod) -> None:
     here.allow(A, EGRESS)
     here.allow(B, INGRESS)
     other = IpProtocol.ICMP if is_ipv6(source) else IpProtocol.ICMPV6
@@ -75,7 +75,7 @@ def test_what_is_no_protocol_of_a_family_passes_by_no_rule(here: Node, source: P
 
 
 @pytest.mark.parametrize(("source", "destination"), FAMILIES, ids=IDS)
-def test_sctp_has_ports_as_tcp_has(here: Node, source: Pod, destination: Pod) -> None:
+def test_policy_matches_sctp_by_port(here: Node, source: Pod, destination: Pod) -> None:
     here.allow(B, INGRESS)
     here.allow(A, EGRESS, protocol=IpProtocol.SCTP, port=3868)
     there, back = SCTP(sport=40000, dport=3868), SCTP(sport=3868, dport=40000)
@@ -86,7 +86,7 @@ def test_sctp_has_ports_as_tcp_has(here: Node, source: Pod, destination: Pod) ->
 
 
 @pytest.mark.parametrize(("source", "destination"), FAMILIES, ids=IDS)
-def test_of_icmp_questions_begin_flows_and_nothing_else_does(here: Node, source: Pod, destination: Pod) -> None:
+def test_only_icmp_requests_create_conntrack_entries(here: Node, source: Pod, destination: Pod) -> None:
     here.allow(A, EGRESS)
     here.allow(B, INGRESS)
     answers = ICMP_ANSWERS[IpProtocol.ICMPV6 if is_ipv6(source) else IpProtocol.ICMP]
@@ -100,7 +100,7 @@ def test_of_icmp_questions_begin_flows_and_nothing_else_does(here: Node, source:
 
 @pytest.mark.parametrize("identifier", [0, 8, 13, 77, 0xFFFF])
 @pytest.mark.parametrize(("source", "destination"), FAMILIES, ids=IDS)
-def test_each_question_is_a_flow_of_its_own_and_its_answer_belongs_to_it(
+def test_each_icmp_request_type_gets_own_conntrack_entry_matching_its_reply(
     here: Node, source: Pod, destination: Pod, identifier: int
 ) -> None:
     protocol = IpProtocol.ICMPV6 if is_ipv6(source) else IpProtocol.ICMP
@@ -116,7 +116,7 @@ def test_each_question_is_a_flow_of_its_own_and_its_answer_belongs_to_it(
 
 
 @pytest.mark.parametrize("node", [Pod(NODE, HOST), Pod(OTHER_NODE, REMOTE_NODE)], ids=["its own", "another"])
-def test_no_pod_has_a_node_take_a_packet_out_of_another(here: Node, node: Pod) -> None:
+def test_encapsulated_packet_from_pod_to_node_is_dropped(here: Node, node: Pod) -> None:
     here.allow(A, EGRESS)
     here.allow(B, INGRESS)
     here.locate(f"{OTHER_NODE}/32", REMOTE_NODE)
@@ -126,12 +126,12 @@ def test_no_pod_has_a_node_take_a_packet_out_of_another(here: Node, node: Pod) -
     assert send(here, raw(A, node, IpProtocol.ESP)) == 0
 
 
-def test_no_pod_has_its_node_take_a_packet_of_ipv6_out_of_another(here: Node) -> None:
+def test_ipv6_in_ipv6_from_pod_to_node_is_dropped(here: Node) -> None:
     here.allow(A, EGRESS)
     assert send(here, raw(A6, Pod(NODE6, HOST), IpProtocol.IPV6)) == DropReason.ENCAP_PROHIBITED
 
 
-def test_a_timestamp_is_read_as_others_write_it(here: Node) -> None:
+def test_icmp_timestamp_request_and_reply_pass(here: Node) -> None:
     here.allow(A, EGRESS)
     here.allow(B, INGRESS)
     assert send(here, sent(A, B, ICMP(type="timestamp-request", id=7))) == 0

@@ -21,7 +21,7 @@ def run_marked(here: Node, program: str, device: str, *, mark: int = 0, came_by:
     return ran.retval, struct.unpack_from("=I", ran.context, MARK_OFFSET)[0]
 
 
-def test_a_packet_is_marked_for_the_queue_once_it_is_allowed(here: Node) -> None:
+def test_allowed_packet_to_bandwidth_limited_pod_is_marked_for_qdisc(here: Node) -> None:
     here.add_pod(B, flags=EndpointFlag.QUEUED)
     assert run_marked(here, "from_pod", "lxc1") == (TC_ACT_SHOT, 0)
     here.allow(A, EGRESS)
@@ -36,7 +36,7 @@ def test_a_packet_is_marked_for_the_queue_once_it_is_allowed(here: Node) -> None
     assert run_marked(here, "to_pod", "lxc2", mark=mark)[0] == TC_ACT_SHOT, "a process of this host set it"
 
 
-def test_other_pods_get_theirs_past_the_queue(here: Node) -> None:
+def test_packet_to_pod_without_bandwidth_limit_bypasses_qdisc(here: Node) -> None:
     here.allow(A, EGRESS)
     here.allow(B, INGRESS)
     assert run_marked(here, "from_pod", "lxc1") == (TC_ACT_REDIRECT, 0)

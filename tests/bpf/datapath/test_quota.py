@@ -95,7 +95,7 @@ def open_flows(here: Node, source: Pod, destination: Pod, count: int, device: st
     return passed
 
 
-async def test_a_flood_takes_its_part_of_what_is_free_and_others_have_room(agent: Agent) -> None:
+async def test_conntrack_quota_stops_one_pod_from_filling_table(agent: Agent) -> None:
     await agent.gc.sweep()
     passed = open_flows(agent.here, A, B, ENTRIES)
     assert abs(passed - FAIR) <= 1
@@ -105,7 +105,7 @@ async def test_a_flood_takes_its_part_of_what_is_free_and_others_have_room(agent
     assert open_flows(agent.here, A6, B6, 100) == 100
 
 
-async def test_a_flow_that_is_known_is_charged_once(agent: Agent) -> None:
+async def test_flow_counts_once_against_conntrack_quota(agent: Agent) -> None:
     await agent.gc.sweep()
     here = agent.here
     for revision in (7, 8):
@@ -117,7 +117,7 @@ async def test_a_flow_that_is_known_is_charged_once(agent: Agent) -> None:
     assert (agent.held(A), agent.held(B), agent.held(B, IN)) == (1, 0, 0)
 
 
-async def test_what_comes_from_elsewhere_is_charged_to_whom_it_comes_apart_from_what_that_one_begins(
+async def test_inbound_flows_count_against_separate_ingress_conntrack_quota(
     agent: Agent,
 ) -> None:
     await agent.gc.sweep()
@@ -126,7 +126,7 @@ async def test_what_comes_from_elsewhere_is_charged_to_whom_it_comes_apart_from_
     assert (agent.held(A, IN), agent.held(A)) == (10, 0)
 
 
-async def test_flows_that_are_removed_leave_room(agent: Agent) -> None:
+async def test_removed_flows_free_conntrack_quota(agent: Agent) -> None:
     await agent.gc.sweep()
     open_flows(agent.here, A, B, ENTRIES)
     agent.gc.purge(0xFFFF_0A01_000A)
@@ -135,7 +135,7 @@ async def test_flows_that_are_removed_leave_room(agent: Agent) -> None:
     assert open_flows(agent.here, A, B, 100) == 100
 
 
-async def test_flows_that_begin_during_a_sweep_are_counted_once(agent: Agent) -> None:
+async def test_flows_created_during_conntrack_gc_count_once_against_quota(agent: Agent) -> None:
     open_flows(agent.here, A, B, 50)
     tally = agent.quota.begin()
     open_flows(agent.here, A, B, 30, first=1000)
@@ -145,7 +145,7 @@ async def test_flows_that_begin_during_a_sweep_are_counted_once(agent: Agent) ->
     assert agent.held(A) == 80
 
 
-async def test_flows_that_begin_as_a_sweep_does_are_never_taken_for_gone(
+async def test_flows_created_at_conntrack_gc_start_count_against_quota(
     agent: Agent, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A flood would fill the table through such a gap, and its flows would stay."""
@@ -166,9 +166,7 @@ async def test_flows_that_begin_as_a_sweep_does_are_never_taken_for_gone(
 
 
 @pytest.mark.parametrize("answered", [False, True])
-async def test_a_table_that_was_filled_while_the_agent_was_away_has_room_again_soon(
-    agent: Agent, answered: bool
-) -> None:
+async def test_conntrack_filled_during_agent_downtime_recovers_quickly(agent: Agent, answered: bool) -> None:
     """The flood goes on, so that none of its flows idles; those that somebody answered go last."""
     here = agent.here
     agent.leave()
@@ -186,7 +184,7 @@ async def test_a_table_that_was_filled_while_the_agent_was_away_has_room_again_s
     assert open_flows(here, B, A, 100, "lxc2", first=60_000) == 100
 
 
-async def test_a_count_that_went_wrong_is_right_after_the_next_sweep(agent: Agent) -> None:
+async def test_conntrack_gc_corrects_wrong_quota_usage(agent: Agent) -> None:
     open_flows(agent.here, A, B, 50)
     key, _ = agent.here.flows.items()[0]
     agent.here.flows.delete(key)  # as the kernel may, and tells nobody
@@ -194,7 +192,7 @@ async def test_a_count_that_went_wrong_is_right_after_the_next_sweep(agent: Agen
     assert agent.held(A) == 49
 
 
-async def test_nothing_is_limited_while_the_agent_is_away(agent: Agent) -> None:
+async def test_conntrack_quotas_are_off_while_agent_is_down(agent: Agent) -> None:
     await agent.gc.sweep()
     agent.leave()
     assert open_flows(agent.here, A, B, ENTRIES // 2) == ENTRIES // 2
@@ -223,7 +221,7 @@ def connect_and_close(here: Node, port: int, closing: str = "server first") -> i
 
 
 @pytest.mark.parametrize("closing", CLOSINGS)
-async def test_closed_connections_free_their_entries_without_a_sweep(agent: Agent, closing: str) -> None:
+async def test_closed_connections_free_conntrack_entries_without_gc(agent: Agent, closing: str) -> None:
     await agent.gc.sweep()
     passed = {connect_and_close(agent.here, 2000 + number, closing) for number in range(FAIR + 40)}
     assert passed == {len(HANDSHAKE + CLOSINGS[closing])}
@@ -232,7 +230,7 @@ async def test_closed_connections_free_their_entries_without_a_sweep(agent: Agen
     assert agent.held(A) == len(agent.here.flows.items())
 
 
-async def test_connections_that_close_during_a_sweep_are_not_counted_for_long(agent: Agent) -> None:
+async def test_connections_closed_during_conntrack_gc_do_not_count_against_quota(agent: Agent) -> None:
     await agent.gc.sweep()
     open_flows(agent.here, A, B, HALF)
     tally = agent.quota.begin()
@@ -247,7 +245,7 @@ async def test_connections_that_close_during_a_sweep_are_not_counted_for_long(ag
     assert agent.held(A) == len(agent.here.flows.items()) == HALF
 
 
-async def test_the_agent_hears_of_an_endpoint_that_nearly_holds_its_share(agent: Agent) -> None:
+async def test_agent_is_notified_when_endpoint_nears_conntrack_quota(agent: Agent) -> None:
     await agent.gc.sweep()
     open_flows(agent.here, A, B, FAIR // 2)
     assert not agent.quota.take_pressure()

@@ -63,7 +63,7 @@ QUOTED = {
 
 
 @pytest.mark.parametrize("packets", QUOTED.values(), ids=QUOTED)
-def test_an_error_reaches_the_flow_of_the_packet_that_it_quotes(open_port: Node, packets: list[bytes]) -> None:
+def test_icmp_error_is_matched_to_flow_of_quoted_packet(open_port: Node, packets: list[bytes]) -> None:
     source, target = (A6, B6) if packets[0][12:14] == b"\x86\xdd" else (A, B)
     told = too_big(packets[-1][ETHERNET:], target, source)
     assert reason_of(open_port, told) in (DropReason.CT_INVALID, DropReason.FRAGMENT_UNKNOWN)
@@ -75,7 +75,7 @@ def test_an_error_reaches_the_flow_of_the_packet_that_it_quotes(open_port: Node,
 
 
 @pytest.mark.parametrize(("client", "server"), [(A, B), (A6, B6)], ids=["IPv4", "IPv6"])
-def test_an_error_about_an_answer_reaches_who_answered(open_port: Node, client: Pod, server: Pod) -> None:
+def test_icmp_error_about_echo_reply_reaches_server(open_port: Node, client: Pod, server: Pod) -> None:
     assert reason_of(open_port, echo(client, server), "lxc1") == 0
     answer = echo(server, client, kind=0)
     assert reason_of(open_port, answer) == 0
@@ -92,7 +92,7 @@ HEADERS = {
 
 
 @pytest.mark.parametrize("packet", HEADERS.values(), ids=HEADERS)
-def test_eight_bytes_of_a_quoted_header_are_enough_and_fewer_are_not(open_port: Node, packet: bytes) -> None:
+def test_icmp_error_must_quote_eight_transport_header_bytes(open_port: Node, packet: bytes) -> None:
     source, target = (A6, B6) if packet[12:14] == b"\x86\xdd" else (A, B)
     header = 40 if source is A6 else 20
     assert reason_of(open_port, packet, "lxc1") == 0
@@ -103,7 +103,7 @@ def test_eight_bytes_of_a_quoted_header_are_enough_and_fewer_are_not(open_port: 
 
 
 @pytest.mark.parametrize("options", [bytes((1, 1, 1, 1)), bytes((131, 3, 4, 0))], ids=["harmless", "source route"])
-def test_options_of_a_quoted_header_are_not_read_behind_the_error(open_port: Node, options: bytes) -> None:
+def test_quoted_ip_options_past_end_of_icmp_error_are_invalid(open_port: Node, options: bytes) -> None:
     header = bytes(IP(src=A.address, dst=B.address, proto="gre", ihl=6, len=100))
     assert reason_of(open_port, too_big(header, B, A) + options) == DropReason.INVALID_PACKET
 
@@ -137,7 +137,7 @@ UNREADABLE = {
 
 
 @pytest.mark.parametrize(("change", "packet", "reason"), UNREADABLE.values(), ids=UNREADABLE)
-def test_an_error_that_quotes_what_was_never_sent_is_dropped_and_reported_as_itself(
+def test_icmp_error_quoting_unknown_flow_is_dropped_with_outer_addresses(
     open_port: Node, change: Callable[[bytes], bytes], packet: bytes, reason: int
 ) -> None:
     source, target = (A6, B6) if packet[12:14] == b"\x86\xdd" else (A, B)

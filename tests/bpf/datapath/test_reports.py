@@ -30,7 +30,7 @@ RECORD_BYTES = 88
 WAKE_BYTES = 1 << 16
 
 
-def test_a_reader_is_woken_only_for_the_first_of_a_few_reports(here: Node) -> None:
+def test_ring_buffer_reader_wakes_only_for_first_event_of_small_batch(here: Node) -> None:
     with select.epoll() as epoll:
         epoll.register(here.ring.fileno(), select.EPOLLIN | select.EPOLLET)
         here.run("from_pod", tcp(A, B), "lxc1")
@@ -40,7 +40,7 @@ def test_a_reader_is_woken_only_for_the_first_of_a_few_reports(here: Node) -> No
     assert len(here.events()) == 10
 
 
-def test_a_reader_is_woken_once_many_reports_wait(here: Node) -> None:
+def test_ring_buffer_reader_wakes_when_many_events_are_pending(here: Node) -> None:
     with select.epoll() as epoll:
         epoll.register(here.ring.fileno(), select.EPOLLIN | select.EPOLLET)
         here.run("from_pod", tcp(A, B), "lxc1")
@@ -49,7 +49,7 @@ def test_a_reader_is_woken_once_many_reports_wait(here: Node) -> None:
         assert epoll.poll(1)
 
 
-def test_reports_that_find_no_room_are_counted_and_the_packet_fares_as_before(here: Node) -> None:
+def test_full_ring_buffer_counts_lost_events_without_changing_verdict(here: Node) -> None:
     before = here.counted(Outcome.LOST_EVENT, Hook.FROM_POD)
     ran = here.run("from_pod", tcp(A, B), "lxc1", repeat=60_000)
     assert ran.retval == TC_ACT_SHOT
@@ -75,7 +75,7 @@ def traced(talkative: Node) -> Node:
     return talkative
 
 
-def test_the_beginning_and_the_end_of_a_connection_are_traced_once_each_way(traced: Node) -> None:
+def test_tcp_open_and_close_emit_one_trace_event_per_direction(traced: Node) -> None:
     there, back = [tcp(A, B, flags=flags) for flags in "SAAFA"], [tcp(B, A, 80, 40000, flags) for flags in ("SA", "FA")]
     conversation = [("lxc1", there[0]), ("lxc2", back[0]), *(("lxc1", each) for each in there[1:]), ("lxc2", back[1])]
     for device, frame in conversation:
@@ -89,14 +89,14 @@ def test_the_beginning_and_the_end_of_a_connection_are_traced_once_each_way(trac
     ]
 
 
-def test_a_reset_is_traced_with_the_identities_of_its_flow(traced: Node) -> None:
+def test_tcp_rst_trace_event_has_identities_of_its_flow(traced: Node) -> None:
     traced.run("from_pod", tcp(A, B), "lxc1")
     traced.run("from_pod", tcp(B, A, 80, 40000, "R"), "lxc2")
     event = traced.events()[-1]
     assert (event.kind, event.identity, event.is_reply) == (EventKind.TRACE, (B.identity, A.identity), 1)
 
 
-def test_a_flow_that_goes_on_is_traced_now_and_then(traced: Node) -> None:
+def test_long_lived_flow_emits_trace_events_periodically(traced: Node) -> None:
     traced.run("from_pod", tcp(A, B), "lxc1")
     traced.run("from_pod", tcp(A, B), "lxc1", repeat=100)
     assert len(traced.events()) == 1
@@ -137,7 +137,7 @@ def flood(node: Node, program: str, frame: bytes, device: str) -> int:
     return len(drain(node))
 
 
-def test_reports_above_the_limit_are_counted_and_the_packet_fares_as_before(quiet: Node) -> None:
+def test_rate_limited_flow_events_are_counted_without_changing_verdict(quiet: Node) -> None:
     before = quiet.counted(Outcome.LIMITED_EVENT, Hook.FROM_POD)
     reported = flood(quiet, "from_pod", tcp(A, B), "lxc1")
     assert BURST // 2 <= reported < 20 * BURST
@@ -147,39 +147,39 @@ def test_reports_above_the_limit_are_counted_and_the_packet_fares_as_before(quie
     assert quiet.run("from_pod", tcp(A, B), "lxc1").retval == TC_ACT_REDIRECT
 
 
-def test_a_flood_of_one_pod_hides_no_drop_of_another(quiet: Node) -> None:
+def test_event_flood_from_one_pod_does_not_hide_drops_of_another(quiet: Node) -> None:
     flood(quiet, "from_pod", tcp(A, B), "lxc1")
     quiet.run("from_pod", tcp(B, A), "lxc2")
     assert [event.source for event in drain(quiet)] == [mapped(B.address)]
 
 
-def test_a_flood_of_frames_that_are_no_packets_hides_no_such_frame_of_another(quiet: Node) -> None:
+def test_non_ip_frame_flood_does_not_hide_events_of_another_pod(quiet: Node) -> None:
     flood(quiet, "from_pod", bytes(60), "lxc1")
     quiet.run("from_pod", bytes(60), "lxc2")
     assert [event.ifindex for event in drain(quiet)] == [quiet.devices["lxc2"]]
 
 
 @pytest.mark.parametrize(("program", "device"), [("from_uplink", "uplink"), ("to_pod", "lxc1")])
-def test_a_flood_of_the_world_towards_one_pod_hides_nothing_of_another(quiet: Node, program: str, device: str) -> None:
+def test_external_flood_to_one_pod_does_not_hide_events_of_another(quiet: Node, program: str, device: str) -> None:
     flood(quiet, program, tcp(W, A), device)
     quiet.run(program, tcp(W, B), device.replace("1", "2"))
     assert [event.destination for event in drain(quiet)] == [mapped(B.address)]
 
 
-def test_a_flood_towards_a_pod_hides_nothing_of_what_it_sends(quiet: Node) -> None:
+def test_ingress_flood_does_not_hide_pods_egress_events(quiet: Node) -> None:
     flood(quiet, "from_uplink", tcp(W, A), "uplink")
     quiet.run("from_pod", tcp(A, W), "lxc1")
     assert [event.source for event in drain(quiet)] == [mapped(A.address)]
 
 
-def test_the_budget_comes_back_with_time(quiet: Node) -> None:
+def test_flow_event_rate_limit_refills_over_time(quiet: Node) -> None:
     flood(quiet, "from_pod", tcp(A, B), "lxc1")
     time.sleep(3 / LIMIT)
     quiet.run("from_pod", tcp(A, B), "lxc1")
     assert len(drain(quiet)) == 1
 
 
-def test_pods_that_spent_half_of_theirs_share_the_nodes_and_one_that_did_not_is_heard(quiet: Node) -> None:
+def test_quiet_pod_flow_events_are_reported_while_noisy_pods_hit_node_rate_limit(quiet: Node) -> None:
     both = [flood(quiet, "from_pod", tcp(*ends), device) for ends, device in (((A, B), "lxc1"), ((B, A), "lxc2"))]
     assert sum(both) < 2 * BURST
     quiet.run("from_uplink", tcp(W, A), "uplink")

@@ -26,7 +26,7 @@ def deliver(here: Node) -> int:
     return here.run("from_pod", tcp(A, B, flags="PA"), "lxc1").retval
 
 
-def test_a_packet_is_dropped_if_its_entry_was_reused_while_it_was_read(tmp_path: Path) -> None:
+def test_packet_is_dropped_if_its_conntrack_entry_is_reused_during_lookup(tmp_path: Path) -> None:
     target = tmp_path / "reused.o"
     compile_bpf(ROOT / "bpf/tests/reused.c", target)
     with node(target, variables={"reused": KEY.pack(), "has_fast_path": 0}) as here:
@@ -43,7 +43,7 @@ def test_a_packet_is_dropped_if_its_entry_was_reused_while_it_was_read(tmp_path:
         assert deliver(here) == TC_ACT_REDIRECT  # decided anew
 
 
-def test_an_entry_of_another_flow_is_not_taken_for_its_own() -> None:
+def test_conntrack_entry_of_different_flow_is_not_used() -> None:
     with node(programs=POD_PROGRAMS) as here:
         populate(here)
         here.allow(A, EGRESS)

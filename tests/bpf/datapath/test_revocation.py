@@ -191,7 +191,7 @@ WAYS = [
 @pytest.mark.parametrize("revoke", WAYS)
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("ends", FAMILIES)
-def test_a_revoked_flow_stays_denied_whatever_its_server_sends_and_goes_on_when_allowed_again(
+def test_revoked_flow_stays_denied_despite_server_traffic_until_allowed(
     here: Node,
     ends: tuple[Pod, Pod],
     kind: Callable[[Pod, Pod], Packets],
@@ -206,7 +206,7 @@ def test_a_revoked_flow_stays_denied_whatever_its_server_sends_and_goes_on_when_
     assert passes(here, packets) == (True, True)
 
 
-def test_a_denied_flow_remembers_who_began_it_and_why_it_is_denied(here: Node) -> None:
+def test_conntrack_entry_of_denied_flow_keeps_direction_and_denying_policy(here: Node) -> None:
     packets = segments(A, B)
     establish(here, (A, B), packets)
     deny_by_rule(here)
@@ -219,7 +219,7 @@ def test_a_denied_flow_remembers_who_began_it_and_why_it_is_denied(here: Node) -
     assert [(event.direction, event.cookie, event.is_reply) for event in events] == [(INGRESS, 7, 1), (INGRESS, 7, 0)]
 
 
-def test_a_rule_that_is_added_in_place_opens_a_denied_flow(here: Node) -> None:
+def test_incrementally_added_rule_unblocks_denied_flow(here: Node) -> None:
     packets = segments(A, B)
     establish(here, (A, B), packets)
     close_ingress(here)
@@ -229,7 +229,7 @@ def test_a_rule_that_is_added_in_place_opens_a_denied_flow(here: Node) -> None:
 
 
 @pytest.mark.parametrize("flags", ["S", "SA", "A", "PA", "FA", "R", "RA"])
-def test_no_segment_of_the_server_frees_a_denied_connection(here: Node, flags: str) -> None:
+def test_server_segments_cannot_unblock_denied_connection(here: Node, flags: str) -> None:
     packets = segments(A, B)
     establish(here, (A, B), packets)
     close_ingress(here)
@@ -238,7 +238,7 @@ def test_no_segment_of_the_server_frees_a_denied_connection(here: Node, flags: s
     assert here.run("from_pod", packets[0], "lxc1").retval == TC_ACT_SHOT
 
 
-def test_an_error_about_a_denied_flow_is_dropped_with_it(here: Node) -> None:
+def test_icmp_error_about_denied_flow_is_dropped(here: Node) -> None:
     packets = segments(A, B)
     establish(here, (A, B), packets)
     close_ingress(here)
@@ -246,13 +246,13 @@ def test_an_error_about_a_denied_flow_is_dropped_with_it(here: Node) -> None:
     assert here.run("from_pod", error(B, A, packets[0]), "lxc2").retval == TC_ACT_SHOT
 
 
-def test_a_server_may_begin_a_connection_of_its_own_where_its_clients_was(here: Node) -> None:
+def test_server_can_open_reverse_connection_on_same_ports(here: Node) -> None:
     establish(here, (A, B), segments(A, B))
     assert here.run("from_pod", tcp(B, A, 80, 40000, flags="S"), "lxc2").retval == TC_ACT_REDIRECT
     assert here.flow()[1].initiator == 1
 
 
-def test_a_syn_of_the_server_needs_a_policy_of_its_own_and_leaves_the_clients_connection_alone(here: Node) -> None:
+def test_reverse_syn_is_subject_to_policy_and_keeps_existing_connection(here: Node) -> None:
     allow_client(here)
     assert here.run("from_pod", tcp(A, B), "lxc1").retval == TC_ACT_REDIRECT
     assert here.run("from_pod", tcp(B, A, 80, 40000, flags="S"), "lxc2").retval == TC_ACT_SHOT
@@ -260,7 +260,7 @@ def test_a_syn_of_the_server_needs_a_policy_of_its_own_and_leaves_the_clients_co
 
 
 @pytest.mark.parametrize("blocked", [A, B], ids=["client", "server"])
-def test_an_open_flow_stops_while_one_of_its_pods_has_no_policy_slot(here: Node, blocked: Pod) -> None:
+def test_established_flow_is_dropped_while_either_pod_has_no_policy_assigned(here: Node, blocked: Pod) -> None:
     here.allow(A, EGRESS)
     here.allow(B, INGRESS)
     request, reply = datagrams(A, B)

@@ -74,7 +74,7 @@ def fast(loaded_fast):
     return loaded_fast
 
 
-def test_a_packet_that_needs_a_missing_stage_is_dropped_with_that_reason(compiled):
+def test_missing_tail_call_program_drops_packet_with_reason(compiled):
     with node(compiled, programs=POD_PROGRAMS | {"without_policy"}) as here:
         populate(here)
         allow_all(here)
@@ -94,7 +94,7 @@ def test_a_packet_that_needs_a_missing_stage_is_dropped_with_that_reason(compile
     ],
     ids=["pod", "tunnel", "host"],
 )
-def test_the_fast_path_forwards_every_listed_kind_of_next_hop(fast, peer, kind, action):
+def test_bpf_fast_path_forwards_to_every_supported_next_hop_type(fast, peer, kind, action):
     assert fast.run("from_pod", udp(A, peer), "lxc1").retval == action
     _, entry = fast.flow()
     assert [side.kind for side in entry.side] == [kind, NextHopKind.POD]
@@ -102,7 +102,7 @@ def test_the_fast_path_forwards_every_listed_kind_of_next_hop(fast, peer, kind, 
 
 
 @pytest.mark.usefixtures("one_cpu")
-def test_only_the_first_packet_of_a_connection_without_events_takes_the_general_path(compiled):
+def test_connection_takes_fast_path_after_first_packet_when_tracing_is_off(compiled):
     with node(compiled, programs=PROGRAMS, variables=SPENT | {"trace_ticks": TICKS_PER_SECOND}) as here:
         populate(here)
         open_ports(here)
@@ -120,13 +120,13 @@ def takes_fast_path(here, frame, device):
     return here.run("fast_only", frame, device).retval == TC_ACT_REDIRECT
 
 
-def test_a_routed_flow_without_a_route_takes_the_general_path(fast):
+def test_flow_falls_back_to_slow_path_when_its_route_is_missing(fast):
     fast.run("from_pod", udp(A, W), "lxc1")
     assert [side.kind for side in fast.flow()[1].side] == [NextHopKind.ROUTE, NextHopKind.POD]
     assert fast.run("fast_only", udp(A, W), "lxc1").retval == MISS
 
 
-def test_the_fast_path_routes_as_the_general_path_does_and_leaves_it_what_does_not_fit(compiled):
+def test_fast_path_routing_matches_slow_path_and_defers_oversized_packets_to_it(compiled):
     with node(compiled, programs=PROGRAMS) as here:
         populate(here)
         allow_all(here)
@@ -145,7 +145,7 @@ def test_the_fast_path_routes_as_the_general_path_does_and_leaves_it_what_does_n
 
 
 @pytest.mark.parametrize("kind", [NextHopKind.UNKNOWN, NextHopKind.KINDS, 127])
-def test_an_unknown_kind_of_next_hop_leaves_the_fast_path_and_is_chosen_again(fast, kind):
+def test_unknown_cached_next_hop_type_is_resolved_again_in_slow_path(fast, kind):
     fast.run("from_pod", tcp(A, B), "lxc1")
     key, entry = fast.flow()
     fast.flows.update(key, entry._replace(side=tuple(side._replace(kind=kind, mac=bytes(6)) for side in entry.side)))
@@ -158,7 +158,7 @@ def test_an_unknown_kind_of_next_hop_leaves_the_fast_path_and_is_chosen_again(fa
 
 
 @pytest.mark.parametrize("bits", OTHERS_MARKS.values(), ids=OTHERS_MARKS)
-def test_the_mark_of_a_queued_packet_shares_no_bit_with_other_software(here, bits):
+def test_bandwidth_limit_skb_mark_does_not_overlap_third_party_marks(here, bits):
     allow_all(here)
     here.add_pod(B, flags=EndpointFlag.QUEUED)
     _, mark = run_marked(here, "from_pod", "lxc1")
@@ -166,12 +166,12 @@ def test_the_mark_of_a_queued_packet_shares_no_bit_with_other_software(here, bit
     assert not mark & bits
 
 
-def test_the_queued_mark_of_format_version_2_is_accepted_during_an_upgrade(here):
+def test_bandwidth_limit_skb_mark_of_older_release_is_accepted_during_upgrade(here):
     assert run_marked(here, "to_pod", "lxc2", mark=0xC111A0FE, came_by=here.devices["lxc1"])[0] == TC_ACT_OK
 
 
 @pytest.mark.parametrize("bits", OTHERS_MARKS.values(), ids=OTHERS_MARKS)
-def test_a_relayed_packet_is_recognised_after_a_firewall_added_its_own_mark(bits):
+def test_load_balanced_packet_skips_masquerade_despite_extra_firewall_mark_bits(bits):
     with node(variables={"masquerades": 1}, programs=frozenset({"to_uplink"})) as here, here.namespace.inside():
         populate(here)
         frame, uplink = udp(A, W), here.devices["uplink"]
@@ -185,7 +185,7 @@ def test_a_relayed_packet_is_recognised_after_a_firewall_added_its_own_mark(bits
     ]
 
 
-def test_a_masqueraded_flow_gets_no_reply_from_an_address_that_became_the_nodes():
+def test_masqueraded_reply_is_dropped_once_its_source_becomes_node_address():
     with node(variables={"masquerades": 1}) as here:
         populate(here)
         allow_all(here)
@@ -201,7 +201,7 @@ def test_a_masqueraded_flow_gets_no_reply_from_an_address_that_became_the_nodes(
 
 
 @pytest.mark.usefixtures("one_cpu")
-def test_in_a_large_table_the_nodes_total_is_counted_in_batches_and_the_quota_still_holds():
+def test_conntrack_quota_is_enforced_with_batched_counting_in_large_table():
     slots, batch, flows = 16384, 4, 9000
     with (
         node(max_entries=SIZES | {"cilia_ct4": slots + 4096}, programs=POD_PROGRAMS) as here,

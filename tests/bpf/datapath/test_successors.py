@@ -51,7 +51,7 @@ def dropped(here: Node) -> DropReason:
 
 @pytest.mark.parametrize("family", FAMILIES)
 @pytest.mark.parametrize("packets", ["TCP", "UDP"])
-def test_a_pod_of_another_node_is_not_answered_to_as_its_predecessor(routed: Node, family: str, packets: str) -> None:
+def test_remote_pod_reusing_ip_inherits_no_conntrack_entries(routed: Node, family: str, packets: str) -> None:
     client, _, server = ENDS[family]
     first, answer = (
         (tcp(client, server), tcp(server, client, 80, 40000, flags="PA"))
@@ -77,7 +77,7 @@ def test_a_pod_of_another_node_is_not_answered_to_as_its_predecessor(routed: Nod
 
 
 @pytest.mark.parametrize("family", FAMILIES)
-def test_a_successor_begins_flows_of_its_own_over_the_ports_of_the_former(routed: Node, family: str) -> None:
+def test_pod_reusing_ip_can_open_flows_on_same_ports(routed: Node, family: str) -> None:
     client, _, server = ENDS[family]
     routed.locate(server.address, server.identity, owner=7)
     assert routed.run("from_pod", tcp(client, server), "lxc1").retval != TC_ACT_SHOT
@@ -88,7 +88,7 @@ def test_a_successor_begins_flows_of_its_own_over_the_ports_of_the_former(routed
 
 
 @pytest.mark.parametrize("family", FAMILIES)
-def test_a_pod_of_this_node_is_not_answered_to_as_its_predecessor(routed: Node, family: str) -> None:
+def test_local_pod_reusing_ip_inherits_no_conntrack_entries(routed: Node, family: str) -> None:
     client, server, _ = ENDS[family]
     routed.allow(server, INGRESS)
     routed.allow(server, EGRESS)
@@ -103,7 +103,7 @@ def test_a_pod_of_this_node_is_not_answered_to_as_its_predecessor(routed: Node, 
 
 
 @pytest.mark.parametrize("family", FAMILIES)
-def test_a_flow_outlives_a_time_in_which_nobody_knows_its_ends(routed: Node, family: str) -> None:
+def test_flow_survives_while_its_addresses_are_temporarily_unknown(routed: Node, family: str) -> None:
     client, _, server = ENDS[family]
     answer = tcp(server, client, 80, 40000, flags="PA")
     routed.locate(server.address, server.identity, owner=7)

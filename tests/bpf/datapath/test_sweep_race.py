@@ -7,7 +7,7 @@ from laboratory.datapath.rig import EGRESS, A, W
 from services.agent.datapath.conntrack.gc import FlowTable
 
 
-def test_a_closed_entry_is_removed_unless_a_new_connection_has_replaced_it(here):
+def test_conntrack_gc_removes_closed_entry_unless_new_connection_reused_it(here):
     def send(*segments):
         for flags in segments:
             here.run("from_pod", tcp(A, W, flags=flags), A.device)

@@ -194,7 +194,7 @@ def answers_ping(client: Namespace, address: str, *, seconds: float = ALLOWED_SE
         return True
 
 
-def test_pods_of_one_node_talk_as_far_as_policy_allows_it(alone: Wired) -> None:
+def test_same_node_pod_traffic_obeys_policy(alone: Wired) -> None:
     client, server = alone.pods
     assert exchanged(client, server, B.address, 80)
     assert exchanged(client, server, B.address, 53, socket.SOCK_DGRAM)
@@ -209,7 +209,7 @@ def test_the_host_answers_a_ping_that_policy_allows(alone: Wired) -> None:
     assert not answers_ping(server, GATEWAY, seconds=DENIED_SECONDS)
 
 
-def test_an_established_connection_ends_with_the_rule_that_allowed_it(alone: Wired) -> None:
+def test_established_connection_stops_when_allow_rule_is_removed(alone: Wired) -> None:
     client, server = alone.pods
     assert exchanged(client, server, B.address, 80)
     alone.node.realise(B.slot, 2, entry_set=1)
@@ -218,14 +218,14 @@ def test_an_established_connection_ends_with_the_rule_that_allowed_it(alone: Wir
     assert exchanged(client, server, B.address, 80)
 
 
-def test_pods_of_two_nodes_talk_as_far_as_policy_allows_it(pair: tuple[Wired, Wired]) -> None:
+def test_cross_node_pod_traffic_obeys_policy(pair: tuple[Wired, Wired]) -> None:
     near, far = pair
     assert exchanged(near.pods[0], far.pods[0], FAR.address, 80)
     assert answers_ping(near.pods[0], FAR.address)
     assert not exchanged(near.pods[0], far.pods[0], FAR.address, 81, seconds=DENIED_SECONDS)
 
 
-def test_the_senders_identity_crosses_the_wire(pair: tuple[Wired, Wired]) -> None:
+def test_source_identity_is_carried_across_vxlan(pair: tuple[Wired, Wired]) -> None:
     near, far = pair
     while far.node.events():
         pass
@@ -234,7 +234,7 @@ def test_the_senders_identity_crosses_the_wire(pair: tuple[Wired, Wired]) -> Non
     assert (denied.reason, denied.identity) == (DropReason.POLICY_DENIED, (A.identity, FAR.identity))
 
 
-def test_a_flow_that_came_by_the_overlay_outlives_a_change_while_the_ipcache_does_not_know_its_sender(
+def test_overlay_flow_survives_revalidation_with_sender_missing_from_ipcache(
     pair: tuple[Wired, Wired],
 ) -> None:
     near, far = pair
@@ -243,7 +243,7 @@ def test_a_flow_that_came_by_the_overlay_outlives_a_change_while_the_ipcache_doe
     assert answers_ping(near.pods[0], FAR.address)
 
 
-def test_an_answer_of_a_known_flow_counts_only_from_the_node_that_the_ipcache_has_its_sender_behind(
+def test_tunnelled_reply_is_accepted_only_from_node_in_ipcache(
     pair: tuple[Wired, Wired],
 ) -> None:
     near, far = pair

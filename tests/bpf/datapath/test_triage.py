@@ -45,7 +45,7 @@ def random_flows(first):
 
 
 @pytest.mark.parametrize(("layout", "first"), [(maps.CT4, number("10.9.0.0")), (maps.CT6, number("fd09::"))])
-async def test_a_sweep_has_the_same_result_without_the_filter(here, monkeypatch, layout, first):
+async def test_conntrack_gc_removes_same_entries_with_and_without_c_prefilter(here, monkeypatch, layout, first):
     async def sweep():
         with (
             here.objects.map(layout) as table,

@@ -167,19 +167,19 @@ FORGED = {
 
 
 @pytest.mark.parametrize("sender", HONEST.values(), ids=HONEST)
-def test_a_sender_counts_whom_the_tables_have_behind_the_node_that_sent_it(tunnel: Tunnel, sender: Sender) -> None:
+def test_tunnelled_packet_from_sources_own_node_is_accepted(tunnel: Tunnel, sender: Sender) -> None:
     event = tunnel.event(sender.outer, sender.key, sender.source, sender.target)
     assert (event.kind, event.reason) == (EventKind.VERDICT, 0)
     assert event.identity == (sender.identity, sender.target.identity)
 
 
 @pytest.mark.parametrize("sender", FORGED.values(), ids=FORGED)
-def test_a_forged_sender_is_dropped(tunnel: Tunnel, sender: Sender) -> None:
+def test_tunnelled_packet_with_forged_sender_is_dropped(tunnel: Tunnel, sender: Sender) -> None:
     event = tunnel.event(sender.outer, sender.key, sender.source, sender.target)
     assert (event.kind, event.reason) == (EventKind.DROP, sender.reason)
 
 
-def test_a_known_flow_goes_on_from_whichever_address_of_its_node(tunnel: Tunnel) -> None:
+def test_tunnelled_flow_is_accepted_from_any_address_of_its_node(tunnel: Tunnel) -> None:
     tunnel.send(OTHER_NODE, R.identity, udp(R, A, 43000))
     assert tunnel.reported().reason == 0
     for outer in (FORMER, OTHER_NODE, FORMER):
@@ -189,7 +189,7 @@ def test_a_known_flow_goes_on_from_whichever_address_of_its_node(tunnel: Tunnel)
 
 
 @pytest.mark.parametrize("outer", [STRANGER, THIRD_NODE])
-def test_a_known_flow_goes_on_from_its_node_only(tunnel: Tunnel, outer: str) -> None:
+def test_tunnelled_flow_is_rejected_from_other_nodes(tunnel: Tunnel, outer: str) -> None:
     flow = tcp(R, A, 41000, flags="S")
     tunnel.send(OTHER_NODE, R.identity, flow)
     assert tunnel.reported().reason == 0
@@ -203,7 +203,7 @@ def test_a_known_flow_goes_on_from_its_node_only(tunnel: Tunnel, outer: str) -> 
         tunnel.here.flows.delete(key)
 
 
-def test_no_packet_by_the_tunnel_redirects_a_flow_of_two_pods_here(tunnel: Tunnel) -> None:
+def test_tunnelled_packet_cannot_redirect_local_pod_flow(tunnel: Tunnel) -> None:
     here = tunnel.here
     here.allow(A, EGRESS)
     assert here.run("from_pod", udp(A, B, 42000), "lxc1").retval == 7

@@ -28,7 +28,7 @@ def flow_of(here, packet):
         ({"identity": A.identity, "protocol": 6, "port": 64, "bits": 10}, "l3-l4"),
     ],
 )
-def test_one_event_has_the_match_and_the_policy_of_both_sides(here, rule, match, deny):
+def test_verdict_event_has_ingress_and_egress_policy_matches(here, rule, match, deny):
     here.allow(A, EGRESS, B.identity, cookie=1)
     here.allow(B, INGRESS, cookie=2, deny=deny, **rule)
     for port in (40000, 40001):  # a second denial comes from the cache
@@ -37,20 +37,20 @@ def test_one_event_has_the_match_and_the_policy_of_both_sides(here, rule, match,
         assert (flow.egress.policy, flow.egress.match) == ("policy 1", "l3-only")
 
 
-def test_a_default_deny_of_egress_has_no_match_and_no_second_side(here):
+def test_egress_default_deny_event_has_no_matched_rule_or_ingress_verdict(here):
     flow = flow_of(here, tcp(A, B, 40000))
     assert (flow.reason, flow.direction, flow.match, flow.egress) == ("policy-denied", "egress", "none", None)
 
 
 @pytest.mark.parametrize(("egress", "ingress"), [(True, False), (False, True), (True, True)])
-def test_an_audit_names_its_side(here, egress, ingress):
+def test_policy_audit_event_says_whether_ingress_or_egress_would_deny(here, egress, ingress):
     here.allow(A, EGRESS, deny=egress, audit=egress)
     here.allow(B, INGRESS, deny=ingress, audit=ingress)
     flow = flow_of(here, tcp(A, B, 40000))
     assert (flow.verdict, flow.egress.is_audited, flow.egress.is_ingress_audited) == ("audit", egress, ingress)
 
 
-def test_a_connection_that_is_first_seen_midway_has_the_verdict_of_its_sender(here):
+def test_midstream_connection_event_reports_senders_egress_verdict(here):
     here.allow(A, EGRESS, cookie=1)
     here.allow(A, INGRESS, cookie=2)
     flow = flow_of(here, tcp(A, R, 40000, flags="A"))
@@ -58,13 +58,13 @@ def test_a_connection_that_is_first_seen_midway_has_the_verdict_of_its_sender(he
 
 
 @pytest.mark.parametrize(("peer", "next_hop"), [(B, "pod"), (R, "overlay"), (W, "uplink")])
-def test_a_verdict_has_the_next_hop(here, peer, next_hop):
+def test_verdict_event_includes_next_hop(here, peer, next_hop):
     here.allow(A, EGRESS)
     here.allow(B, INGRESS)
     assert flow_of(here, tcp(A, peer, 40000)).next_hop == next_hop
 
 
-def test_only_a_packet_that_leaves_through_the_encrypted_tunnel_is_encrypted(here):
+def test_only_flows_through_encrypted_tunnel_are_reported_encrypted(here):
     here.allow(A, EGRESS)
     assert not flow_of(here, tcp(A, R, 40000)).encrypted
     with node(variables={"wireguard_port": 51871, "encrypts": True}) as sender:

@@ -32,7 +32,7 @@ def _without_policy(scene):
         (plain(ALLOW, 17, 53), False),
     ],
 )
-def test_an_answer_counts_if_the_policy_would_trust_the_same_lookup(scene, rules, is_adopted):
+def test_new_fqdn_rule_uses_earlier_dns_answer_only_if_policy_allows_that_lookup(scene, rules, is_adopted):
     scene.learn("db.test", 1)
     assert scene.connects(1, sport=5000)
     scene.enforce(rules, DB)
@@ -40,7 +40,7 @@ def test_an_answer_counts_if_the_policy_would_trust_the_same_lookup(scene, rules
     assert [scene.connects(1, sport=5000, flags="A"), scene.connects(1), listed.counts_for_policy] == [is_adopted] * 3
 
 
-def test_an_open_connection_continues_however_old_its_answer_is(scene):
+def test_open_connection_survives_first_fqdn_rule_despite_old_dns_answer(scene):
     scene.learn("db.test", 1)
     scene.learn("unused.test", 2)
     scene.pass_time(100)
@@ -51,7 +51,7 @@ def test_an_open_connection_continues_however_old_its_answer_is(scene):
     assert (scene.connects(1), scene.connects(2)) == (True, False)
 
 
-def test_an_address_in_use_stays_open_through_the_first_policy_and_its_edits(scene):
+def test_dns_resolved_ip_in_use_stays_allowed_across_policy_creation_and_edits(scene):
     scene.learn("db.test", 1, ttl=5)
     assert scene.connects(1, sport=5000)
     for names in (["db.test"], ["db.test", "more.test"], ["*.test"]):
@@ -60,7 +60,7 @@ def test_an_address_in_use_stays_open_through_the_first_policy_and_its_edits(sce
         assert (scene.connects(1), scene.connects(1, sport=5000, flags="A")) == (True, True)
 
 
-def test_a_server_is_recognised_by_the_cidr_that_comes_with_the_policy(scene):
+def test_fqdn_rule_uses_earlier_dns_answer_if_new_cidr_rule_matches_dns_server(scene):
     trusted = scene.server
     for number, server in enumerate([trusted, Pod(scene.address(53), WORLD)] * 2):
         scene.server = server
@@ -70,7 +70,7 @@ def test_a_server_is_recognised_by_the_cidr_that_comes_with_the_policy(scene):
     assert [*map(scene.connects, range(4))] == [True, False, True, False]
 
 
-def test_a_server_pod_counts_by_the_identity_with_which_it_answered(scene):
+def test_fqdn_rule_trusts_earlier_dns_answer_by_server_identity_at_answer_time(scene):
     scene.server = scene.neighbour
     scene.node.allow(scene.server, INGRESS)
     scene.learn("db.test", 1)
@@ -85,7 +85,9 @@ def test_a_server_pod_counts_by_the_identity_with_which_it_answered(scene):
     ("at_answer", "at_sweep", "at_policy", "is_adopted"),
     [(7, 0, 7, True), (0, 7, 7, True), (7, 7, 8, False), (0, 0, 8, False)],
 )
-def test_a_pod_without_a_known_identity_must_still_own_its_address(scene, at_answer, at_sweep, at_policy, is_adopted):
+def test_earlier_answer_of_unidentified_dns_pod_is_trusted_only_if_pod_kept_its_ip(
+    scene, at_answer, at_sweep, at_policy, is_adopted
+):
     scene.node.locate(scene.server.address, Identity.POD, owner=at_answer)
     scene.learn("db.test", 1, ttl=3600)
     assert scene.connects(1)
@@ -97,7 +99,7 @@ def test_a_pod_without_a_known_identity_must_still_own_its_address(scene, at_ans
     assert scene.connects(1) == is_adopted
 
 
-def test_an_answer_that_the_pod_sends_or_did_not_ask_for_is_not_adopted(scene):
+def test_forged_or_unsolicited_dns_answer_is_not_used_by_later_fqdn_rule(scene):
     query = make_query("db.test", "A")
     answer = response(query, record("db.test", scene.address(1)))
     assert all((scene.ask(query), scene.ask(answer), scene.ask(b"x", port=40001), scene.answer(answer, port=40001)))
@@ -105,7 +107,7 @@ def test_an_answer_that_the_pod_sends_or_did_not_ask_for_is_not_adopted(scene):
     assert not scene.connects(1)
 
 
-def test_names_of_a_release_without_use_records_are_kept_but_not_adopted(scene):
+def test_dns_cache_from_older_release_is_kept_but_not_used_by_new_fqdn_rules(scene):
     scene.learn("db.test", 1)
     scene.enforce(dns_rule("*"), DB)
     scene.learn("db.test", 2, ttl=5)

@@ -17,7 +17,7 @@ from laboratory.datapath.rig import SIZES, node
 from laboratory.dns.scene import dns_rule, open_scene, record, response, to_fqdns, wire
 
 
-def test_two_cpus_lose_none_of_each_others_addresses():
+def test_concurrent_dns_learning_on_two_cpus_loses_no_addresses():
     cpus, together = sorted(os.sched_getaffinity(0)), Barrier(2, timeout=60)
     with node(variables={"dns_address_sets": 32}) as made, open_scene(made, False) as scene:
         scene.enforce(dns_rule("*"))
@@ -41,7 +41,7 @@ def test_two_cpus_lose_none_of_each_others_addresses():
             assert list(pool.map(learn, (0, 1))) == [{(True, 240)}] * 2
 
 
-def test_the_agent_warns_of_full_maps_and_frees_the_room_of_deleted_pods():
+def test_agent_warns_of_full_dns_maps_and_frees_entries_of_deleted_pods():
     with node(max_entries=SIZES | {maps.DNS_NAMES.name: 1}) as made, open_scene(made, False) as first:
         second = copy(first)
         second.client = first.neighbour
@@ -65,7 +65,7 @@ def limit_cache(scene, name_sets, address_sets):
         caches.update(DnsSetKey(scene.endpoint().ifindex, 0, 1), DnsCache(name_sets, address_sets))
 
 
-def test_an_address_keeps_hundreds_of_names(scene):
+def test_dns_cache_keeps_hundreds_of_names_per_ip(scene):
     scene.enforce(dns_rule("*"), to_fqdns("n0.test"), to_fqdns("n299.test", port=80))
     for number in [*range(300), 299]:
         scene.learn(f"n{number}.test", 1, 2, ttl=3600)
@@ -73,7 +73,7 @@ def test_an_address_keeps_hundreds_of_names(scene):
     assert len(scene.listing(address=scene.address(1)).records) == 300
 
 
-def test_nothing_is_evicted_below_the_quota_and_an_eviction_is_reported(scene):
+def test_dns_cache_evicts_only_over_quota_and_reports_eviction(scene):
     limit_cache(scene, 6, 7)  # 84 names and 168 addresses
     scene.enforce(dns_rule("*"), to_fqdns("*.test"))
     with scene.agent() as (subsystem, _):
@@ -89,7 +89,7 @@ def test_nothing_is_evicted_below_the_quota_and_an_eviction_is_reported(scene):
     assert all(map(scene.connects, range(160, 168)))
 
 
-def test_expired_records_make_room_without_an_eviction(scene):
+def test_expired_dns_records_are_replaced_without_eviction(scene):
     limit_cache(scene, 3, 2)
     scene.enforce(dns_rule("*"), to_fqdns("*.test"))
     scene.learn("db.test", 1, ttl=3600)
@@ -101,7 +101,7 @@ def test_expired_records_make_room_without_an_eviction(scene):
     assert scene.connects(1)
 
 
-def test_a_flood_of_lookups_does_not_evict_a_name_in_use(scene):
+def test_dns_lookup_flood_does_not_evict_cached_name_in_use(scene):
     limit_cache(scene, 16, 10)
     scene.enforce(dns_rule("*"), to_fqdns("*.test"))
     scene.learn("db.test", 1)

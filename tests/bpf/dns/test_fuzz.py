@@ -87,7 +87,7 @@ def taught_by(message, query):
     return {(address, min(ttls)) for address in addresses}
 
 
-def test_an_answer_teaches_what_dnspython_reads_in_it(scene):
+def test_learned_dns_records_match_dnspython(scene):
     draw, kinds = random.Random(scene.is_ipv6), Counter()
     scene.enforce(dns_rule("*"))
     for _ in range(ROUNDS):
@@ -105,7 +105,7 @@ def test_an_answer_teaches_what_dnspython_reads_in_it(scene):
     assert min(kinds[kind] for kind in ("invalid", True, False)) > ROUNDS / 10
 
 
-def test_a_query_passes_only_if_dnspython_reads_an_allowed_name(scene):
+def test_fuzzed_dns_query_passes_only_if_dnspython_parses_an_allowed_name(scene):
     draw, query = random.Random(scene.is_ipv6), make_query("a.test", "A", id=1)
     scene.enforce(dns_rule("a.test"))
     for _ in range(ROUNDS):
@@ -126,7 +126,7 @@ def expression(pattern):
     return (r"([-\w]+\.)+" if labels else "") + rest.replace(".", r"\.").replace("*", r"[-\w]*")
 
 
-def test_the_automata_agree_with_regular_expressions(scene):
+def test_dns_name_matching_automata_agree_with_regular_expressions(scene):
     draw, verdicts = random.Random(scene.is_ipv6), Counter()
 
     def name(alphabet):

@@ -20,7 +20,7 @@ ANY = dns_rule("*")
 
 
 @pytest.mark.usefixtures("one_cpu")
-def test_a_lookup_opens_its_address_at_once_for_its_pod_and_port(scene):
+def test_dns_lookup_immediately_allows_ip_only_for_its_pod_and_port(scene):
     for pod in (scene.client, scene.neighbour):
         scene.enforce(ANY, to_fqdns("*.yes.test"), pod=pod)
     assert not scene.connects(1, sport=5000)
@@ -36,7 +36,7 @@ def test_a_lookup_opens_its_address_at_once_for_its_pod_and_port(scene):
     assert (found.name, found.ttl_seconds, found.is_trusted) == ("a.yes.test", 30, True)
 
 
-def test_a_later_rule_opens_an_earlier_lookup_and_rules_of_all_shapes_count(scene):
+def test_fqdn_rules_of_every_form_apply_to_earlier_lookups(scene):
     scene.enforce(ANY)
     for number, name in enumerate("abcd"):
         scene.learn(name, number + 1)
@@ -45,14 +45,14 @@ def test_a_later_rule_opens_an_earlier_lookup_and_rules_of_all_shapes_count(scen
     assert opened == {443: [1, 2, 3], 300: [2, 3], 80: [3]}
 
 
-def test_an_address_is_open_if_any_of_its_names_is(scene):
+def test_ip_is_allowed_if_any_of_its_dns_names_is_allowed(scene):
     scene.enforce(ANY, to_fqdns("n9.test"))
     for number in range(20):
         scene.learn(f"n{number}.test", 1)
     assert scene.connects(1)
 
 
-def test_names_open_neither_pods_nor_what_is_denied(scene):
+def test_fqdn_rule_allows_neither_pod_ips_nor_denied_ips(scene):
     scene.node.allow(scene.neighbour, INGRESS)
     scene.enforce(ANY, to_fqdns("a.test"), plain(DENY, 6, 443, WORLD))
     assert scene.look_up("a.test", record("a.test", scene.neighbour.address, scene.address(1)))
@@ -60,7 +60,7 @@ def test_names_open_neither_pods_nor_what_is_denied(scene):
     assert not scene.connects(1)
 
 
-def test_a_server_that_is_allowed_by_name_may_be_asked_anything(scene):
+def test_any_query_passes_to_dns_server_allowed_by_fqdn_rule(scene):
     scene.enforce(dns_rule("*", server=WORLD), to_fqdns("ns.test", protocol=17, port=53))
     scene.node.locate(scene.address(1), 1 << 24 | 1)
     scene.learn("ns.test", 1)
@@ -68,7 +68,7 @@ def test_a_server_that_is_allowed_by_name_may_be_asked_anything(scene):
     assert scene.may_ask("a.test")
 
 
-def test_a_cname_chain_counts_for_its_first_name_in_any_order_with_its_least_ttl(scene):
+def test_cname_chain_in_any_order_is_learned_under_query_name_with_min_ttl(scene):
     scene.enforce(ANY, to_fqdns("a.test"), to_fqdns("c.test", port=80))
     chain = [
         record("a.test", "B.test.", ttl=50),
@@ -83,14 +83,14 @@ def test_a_cname_chain_counts_for_its_first_name_in_any_order_with_its_least_ttl
 
 
 @pytest.mark.parametrize(("aliases", "is_learnt"), [(16, True), (17, False)])
-def test_a_chain_has_a_limit(scene, aliases, is_learnt):
+def test_cname_chain_over_length_limit_is_not_learned(scene, aliases, is_learnt):
     scene.enforce(ANY, to_fqdns("n0"))
     names = [f"n{number}." for number in range(aliases + 1)]
     records = [*(record(*link) for link in pairwise(names)), record(names[-1], scene.address(1))]
     assert (scene.look_up("n0", *records), scene.connects(1)) == (is_learnt, is_learnt)
 
 
-def test_other_sections_teach_nothing(scene):
+def test_records_outside_dns_answer_section_are_not_learned(scene):
     scene.enforce(ANY)
     query = make_query("a.test", "A")
     answer = response(query)
@@ -99,7 +99,7 @@ def test_other_sections_teach_nothing(scene):
     assert (scene.answer(answer), scene.records()) == (wire(answer), [])
 
 
-def test_only_the_first_answer_to_an_open_query_teaches(scene):
+def test_dns_cache_learns_only_first_response_to_pending_query(scene):
     scene.enforce(ANY)
     query, forged = make_query("a.test", "A", id=1), record("a.test", scene.address(2))
     scene.ask(query)
@@ -114,7 +114,7 @@ def test_only_the_first_answer_to_an_open_query_teaches(scene):
     assert [each.address for each in scene.records()] == [mapped(scene.address(1))]
 
 
-def test_a_rule_that_arrives_during_a_lookup_does_not_fail_it(scene):
+def test_dns_rule_added_during_lookup_does_not_fail_lookup(scene):
     scene.enforce(plain(ALLOW))
     query = make_query("a.test", "A")
     scene.ask(query)
@@ -123,7 +123,7 @@ def test_a_rule_that_arrives_during_a_lookup_does_not_fail_it(scene):
     assert scene.connects(1)
 
 
-def test_the_complete_records_of_a_truncated_answer_count(scene):
+def test_complete_records_of_truncated_dns_answer_are_learned(scene):
     scene.enforce(ANY, to_fqdns("a.test"))
     query = make_query("a.test", "A")
     answer = response(query, record("a.test", scene.address(1), scene.address(2)))
@@ -133,7 +133,7 @@ def test_the_complete_records_of_a_truncated_answer_count(scene):
     assert (scene.connects(1), scene.connects(2)) == (True, False)
 
 
-def test_an_answer_that_is_too_long_arrives_truncated(scene):
+def test_oversized_dns_answer_is_delivered_truncated(scene):
     scene.enforce(ANY)
     scene.learn("fits.test", *range(70))
     query = make_query("a.test", "A")
@@ -150,7 +150,7 @@ def fragments(scene, query, destination, port):
     return [bytes(Ether(src="02:00:00:00:00:01", dst="02:00:00:00:00:02") / part) for part in parts]
 
 
-def test_a_fragmented_answer_arrives_truncated(scene):
+def test_fragmented_dns_answer_is_delivered_truncated(scene):
     scene.enforce(ANY)
     query = make_query("a.test", "A")
     scene.ask(query)
@@ -159,7 +159,7 @@ def test_a_fragmented_answer_arrives_truncated(scene):
     assert (set(later), scene.records()) == ({None}, [])
 
 
-def test_a_fragmented_answer_to_a_masqueraded_query_arrives_truncated():
+def test_fragmented_dns_answer_to_a_masqueraded_query_arrives_truncated():
     query = make_query("a.test", "A")
     with masquerading.router() as router:
         for is_ipv6, (client, server, host) in enumerate(masquerading.FAMILIES):

@@ -15,7 +15,7 @@ ANY = dns_rule("*")
 
 
 @pytest.mark.parametrize("ttl", [0, 5, 3600])
-def test_an_unused_address_expires_after_its_ttl_and_the_grace_period(scene, ttl):
+def test_unused_fqdn_ip_expires_after_ttl_plus_grace_period(scene, ttl):
     scene.enforce(ANY, to_fqdns("*.test"))
     scene.learn("a.test", 1, ttl=ttl)
     (found,) = scene.records()
@@ -29,7 +29,7 @@ def test_an_unused_address_expires_after_its_ttl_and_the_grace_period(scene, ttl
     assert scene.connects(1)
 
 
-def test_short_connections_keep_all_addresses_of_their_name(scene):
+def test_short_connections_keep_all_ips_of_dns_name_from_expiring(scene):
     scene.enforce(ANY, to_fqdns("*.test"))
     scene.learn("a.test", 1, 2, ttl=5)
     scene.learn("b.test", 3, ttl=5)
@@ -45,7 +45,7 @@ def test_short_connections_keep_all_addresses_of_their_name(scene):
 
 
 @pytest.mark.parametrize("protocol", [6, 17])
-def test_an_idle_flow_keeps_its_name_until_it_ends(scene, protocol):
+def test_idle_flow_keeps_dns_name_from_expiring(scene, protocol):
     scene.enforce(ANY, to_fqdns("a.test"), to_fqdns("a.test", protocol=17))
     scene.learn("a.test", 1, 2, ttl=5)
     datagram = sent(scene.client, Pod(scene.address(1), WORLD), UDP(sport=5000, dport=443), b"")
@@ -57,7 +57,7 @@ def test_an_idle_flow_keeps_its_name_until_it_ends(scene, protocol):
     assert not any(map(scene.connects, (1, 2)))
 
 
-def test_only_unused_names_expire_while_the_agent_is_down(scene):
+def test_only_unused_dns_names_expire_while_agent_is_down(scene):
     scene.enforce(ANY, to_fqdns("*.test"))
     scene.learn("a.test", 1, ttl=5)
     scene.learn("b.test", 2, ttl=5)
@@ -66,7 +66,7 @@ def test_only_unused_names_expire_while_the_agent_is_down(scene):
     assert (scene.connects(1), scene.connects(2)) == (True, False)
 
 
-def test_no_flow_revives_an_expired_address(scene):
+def test_new_flow_does_not_revive_expired_dns_address(scene):
     scene.enforce(ANY, to_fqdns("a.test"), plain(ALLOW, 6, 80))
     scene.learn("a.test", 1, ttl=5)
     assert scene.connects(1)
@@ -78,7 +78,7 @@ def test_no_flow_revives_an_expired_address(scene):
     assert not scene.connects(1)
 
 
-def test_a_denied_flow_does_not_keep_its_name(scene):
+def test_denied_flow_does_not_keep_dns_name_from_expiring(scene):
     scene.enforce(ANY, to_fqdns("a.test"))
     scene.learn("a.test", 1, ttl=5)
     assert scene.connects(1, sport=5000)
@@ -88,7 +88,7 @@ def test_a_denied_flow_does_not_keep_its_name(scene):
     assert not scene.connects(1, 80)
 
 
-def test_a_shorter_ttl_does_not_end_a_longer_one(scene):
+def test_shorter_ttl_does_not_shorten_existing_dns_record(scene):
     scene.enforce(ANY, to_fqdns("a.test"))
     scene.learn("a.test", 1, ttl=3600)
     scene.learn("a.test", 1, ttl=0)
@@ -96,7 +96,7 @@ def test_a_shorter_ttl_does_not_end_a_longer_one(scene):
     assert scene.connects(1)
 
 
-def test_a_flow_lives_as_long_as_a_rule_for_its_name(scene):
+def test_flow_stays_allowed_while_any_fqdn_rule_matches(scene):
     def continues(*patterns):
         scene.enforce(ANY, to_fqdns(*patterns))
         return scene.connects(1, sport=5000, flags="A")
@@ -113,7 +113,7 @@ def test_a_flow_lives_as_long_as_a_rule_for_its_name(scene):
 
 
 @pytest.mark.parametrize("before", [ALLOW, PolicyEntry(True, PolicyPrecedence.AUDITED_DEFAULT, audit=True)])
-def test_a_flow_survives_the_end_of_a_broader_rule_or_of_an_audit(scene, before):
+def test_fqdn_flow_survives_removal_of_broader_rule_or_audit_mode(scene, before):
     scene.enforce(ANY, to_fqdns("a.test"), plain(before))
     scene.learn("a.test", 1)
     assert [scene.connects(number, sport=5000) for number in (1, 2)] == [True, True]
@@ -123,7 +123,7 @@ def test_a_flow_survives_the_end_of_a_broader_rule_or_of_an_audit(scene, before)
     assert [scene.connects(number, sport=5000, flags="A") for number in (1, 2)] == [True, False]
 
 
-def test_a_lookup_revives_a_denied_flow(scene):
+def test_dns_lookup_unblocks_denied_flow(scene):
     scene.enforce(plain(ALLOW))
     assert scene.connects(1, sport=5000)
     scene.enforce(ANY, to_fqdns("a.test"))
@@ -132,7 +132,7 @@ def test_a_lookup_revives_a_denied_flow(scene):
     assert scene.connects(1, sport=5000, flags="A")
 
 
-def test_an_object_store_displaces_only_its_own_addresses(scene):
+def test_dns_name_with_many_rotating_ips_evicts_only_its_own_ips(scene):
     scene.enforce(ANY, to_fqdns("*.test"))
     scene.learn("db.test", *range(1, 21))
     for first in range(100, 8100, 50):
@@ -143,7 +143,7 @@ def test_an_object_store_displaces_only_its_own_addresses(scene):
     assert all(map(scene.connects, [*range(1, 21), *range(8000, 8100)]))
 
 
-def test_the_smallest_quota_holds_and_never_leaves_a_known_address_closed():
+def test_dns_answer_too_large_for_smallest_cache_quota_becomes_servfail():
     variables = {"dns_name_sets": 1, "dns_address_sets": 1, "dns_denial_rcode": dns.rcode.REFUSED}
     with node(variables=variables) as small, open_scene(small, False) as scene:
         scene.enforce(dns_rule("*.test"), to_fqdns("n*.test"))

@@ -114,7 +114,7 @@ def test_a_connection_waits_until_envoy_has_the_rules_of_its_new_listener(scene,
 @pytest.mark.parametrize(
     ("state", "fate"), [(MoveState.CONFIRMED, "envoy"), (MoveState.REFUSED, "reset"), (MoveState.PENDING, "reset")]
 )
-def test_a_connection_without_rules_is_reset_unless_its_move_is_confirmed_in_time(scene, envoy, state, fate):
+def test_connection_to_removed_envoy_listener_is_reset_unless_envoy_confirms_handover(scene, envoy, state, fate):
     scene.enforce(envoy.entries(rule("/a")))
     assert envoy.accept(scene.client, scene.server)
     scene.enforce(plain(ALLOW))
@@ -123,7 +123,7 @@ def test_a_connection_without_rules_is_reset_unless_its_move_is_confirmed_in_tim
     assert [envoy.fate(scene.client, scene.server) for _ in range(2)] == [fate] * 2
 
 
-def test_a_new_connection_waits_until_envoy_has_forgotten_the_move_of_its_tuple(scene, envoy):
+def test_new_connection_waits_for_envoy_listener_handover_of_same_tuple_to_end(scene, envoy):
     scene.enforce(first := envoy.entries(rule("/a")))
     assert envoy.accept(scene.client, scene.server)
     scene.enforce(plain(ALLOW))
@@ -140,7 +140,7 @@ def test_a_new_connection_waits_until_envoy_has_forgotten_the_move_of_its_tuple(
 
 
 @pytest.mark.parametrize("is_server", [False, True])
-def test_a_user_over_its_share_keeps_its_connections_but_gets_no_new_one(scene, envoy, is_server):
+def test_l7_proxy_connection_limit_blocks_new_connections_and_keeps_existing(scene, envoy, is_server):
     scene.enforce(envoy.entries(rule("/a")))
     ends = scene.client, scene.server
     assert envoy.accept(*ends)
@@ -152,7 +152,7 @@ def test_a_user_over_its_share_keeps_its_connections_but_gets_no_new_one(scene, 
     assert [*fates, envoy.fate(*ends, "S", 40001)] == ["envoy", "dropped", "dropped", "envoy"]
 
 
-def test_a_forged_syn_does_not_revive_a_connection_to_a_former_listener(scene, envoy):
+def test_forged_syn_does_not_revive_connection_to_removed_envoy_listener(scene, envoy):
     scene.enforce(envoy.entries(rule("/.*")))
     assert envoy.accept(scene.client, scene.server)
     scene.enforce(envoy.entries(rule("/a", peers=2)))
@@ -160,7 +160,7 @@ def test_a_forged_syn_does_not_revive_a_connection_to_a_former_listener(scene, e
     assert fates == ["dropped", "reset", "envoy", "dropped", "dropped"]
 
 
-def test_the_pod_cannot_use_the_connection_that_envoy_opened_for_it(scene, envoy):
+def test_pod_cannot_inject_packets_into_envoy_upstream_connection(scene, envoy):
     client, server = scene.client, scene.server
     scene.enforce(envoy.entries(rule("/a")))
     assert envoy.send(tcp(client, server, 2000, 80))[:6] != MAC
@@ -169,7 +169,7 @@ def test_the_pod_cannot_use_the_connection_that_envoy_opened_for_it(scene, envoy
     assert Ether(envoy.send(tcp(client, server, 2000, 80, "A")))[TCP].sport == 2000
 
 
-def test_envoy_reaches_only_what_has_rules_for_it(scene, envoy):
+def test_envoy_reaches_only_destinations_with_l7_rules(scene, envoy):
     to_pod = bytes([ProxyLink.TO_POD_MAC]) + tcp(scene.server, scene.client, 2000, 80)[1:]
     scene.enforce(envoy.entries(rule("/a")))
     assert envoy.send(tcp(scene.client, scene.server, 2000, 81)) is None
@@ -179,13 +179,13 @@ def test_envoy_reaches_only_what_has_rules_for_it(scene, envoy):
 
 
 @pytest.mark.parametrize(("other", "paths"), [(ALLOW, ["/a", "*"]), (DENY, []), (replace(DENY, audit=True), ["/a"])])
-def test_no_other_rule_takes_a_connection_past_envoy(scene, envoy, other, paths):
+def test_additional_allow_rules_do_not_let_l7_traffic_bypass_envoy(scene, envoy, other, paths):
     scene.enforce(envoy.entries(rule("/a")), plain(other))
     assert envoy.fate(scene.client, scene.server, "S", 40001) != "direct"
     assert envoy.accept(scene.client, scene.server) == paths
 
 
-def test_a_plain_rule_by_name_lifts_restrictions_but_not_authentication(scene, envoy):
+def test_l4_fqdn_rule_lifts_http_restrictions_but_not_authentication(scene, envoy):
     named, other = (Pod(scene.address(number), WORLD) for number in range(2))
     scene.enforce(dns_rule("*"), to_fqdns("a.test", port=80), envoy.entries(rule("/a")))
     scene.learn("a.test", 0)
@@ -194,7 +194,7 @@ def test_a_plain_rule_by_name_lifts_restrictions_but_not_authentication(scene, e
     assert envoy.fate(scene.client, named, "S", 40001) == "dropped"
 
 
-def test_a_connection_stays_with_its_open_listener_when_its_name_expires(scene, envoy):
+def test_connection_keeps_its_envoy_listener_when_dns_name_expires(scene, envoy):
     named, other = (Pod(scene.address(number), WORLD) for number in range(2))
     scene.enforce(dns_rule("*"), rules := envoy.entries(rule("/a", "a.test")) | plain(ALLOW))
     scene.learn("a.test", 0)
@@ -205,7 +205,7 @@ def test_a_connection_stays_with_its_open_listener_when_its_name_expires(scene, 
 
 
 @pytest.mark.parametrize("names", ["at", "ta"])
-def test_the_rule_with_tls_wins_if_a_combination_of_names_has_no_listener(scene, envoy, names):
+def test_tls_rule_applies_if_no_envoy_listener_combines_all_fqdn_rules_of_ip(scene, envoy, names):
     encrypting = replace(rule("/tls", "a.test"), originating=TlsContext(SecretRef("a", "b")))
     scene.enforce(
         dns_rule("*"), envoy.entries(encrypting, *(rule("/", f"{each}.test") for each in "bcdefghijklmnopqrst"))
@@ -216,7 +216,7 @@ def test_the_rule_with_tls_wins_if_a_combination_of_names_has_no_listener(scene,
 
 
 @pytest.mark.parametrize(("encrypted", "paths"), [("a", ["/a", "*"]), ("abcdefgh", [])])
-def test_a_name_that_matches_too_many_lists_keeps_tls_or_is_closed_under_a_wider_allow(scene, envoy, encrypted, paths):
+def test_dns_name_matching_too_many_l7_rules_never_bypasses_tls_origination(scene, envoy, encrypted, paths):
     tls = dict.fromkeys(encrypted, TlsContext(SecretRef("a", "b")))
     rules = (replace(rule(f"/{each}", f"*{each}*.test"), originating=tls.get(each)) for each in "abcdefgh")
     scene.enforce(dns_rule("*"), envoy.entries(*rules), plain(ALLOW))
@@ -227,7 +227,7 @@ def test_a_name_that_matches_too_many_lists_keeps_tls_or_is_closed_under_a_wider
 
 
 @pytest.mark.parametrize("fqdns", [(), ("a.test",)])
-def test_a_connection_survives_a_new_version_of_its_listener(scene, envoy, fqdns):
+def test_connection_survives_update_of_its_envoy_listener(scene, envoy, fqdns):
     server = Pod(scene.address(0), WORLD)
     scene.enforce(dns_rule("*"), envoy.entries(rule("/a", *fqdns)))
     scene.learn("a.test", 0)
@@ -245,7 +245,7 @@ def event_from(scene):
     return bytes(frame)
 
 
-def test_a_first_rule_stops_the_servers_data_on_an_open_connection(scene, envoy):
+def test_first_l7_rule_blocks_server_data_on_open_connection(scene, envoy):
     scene.enforce(plain(ALLOW))
     assert envoy.fate(scene.client, scene.server, "S") == "direct"
     assert b"marker" in scene.run(event_from(scene), scene.server)
@@ -255,7 +255,7 @@ def test_a_first_rule_stops_the_servers_data_on_an_open_connection(scene, envoy)
 
 
 @pytest.mark.parametrize("change", ["other port", "listener", "denial"])
-def test_envoys_data_for_a_silent_client_passes_only_while_the_connection_is_valid(scene, envoy, change):
+def test_envoy_data_reaches_idle_client_only_while_connection_is_allowed(scene, envoy, change):
     scene.enforce(envoy.entries(rule("/a")))
     assert envoy.accept(scene.client, scene.server)
     rules = envoy.entries(rule("/a", peers=int(change == "listener")))
@@ -269,13 +269,13 @@ def test_a_peer_without_authentication_does_not_reach_envoy(scene, envoy):
     assert envoy.fate(scene.client, scene.server, "S") == "dropped"
 
 
-def test_without_envoy_a_connection_is_refused(scene):
+def test_l7_connection_is_reset_when_envoy_is_absent(scene):
     absent = Envoy(scene)
     scene.enforce(absent.entries(rule("/a")))
     assert absent.fate(scene.client, scene.server, "S") == "reset"
 
 
-def test_an_address_has_the_rules_of_all_its_names_and_keeps_them_when_they_expire(scene, envoy):
+def test_ip_keeps_http_rules_of_all_its_dns_names_after_expiry(scene, envoy):
     rules = envoy.entries(rule("/a", "a.test"), rule("/all", "*.test"), rule("/b", "b.example"))
     scene.enforce(dns_rule("*"), rules)
     client, servers = scene.client, [Pod(scene.address(number), WORLD) for number in range(4)]
@@ -289,7 +289,7 @@ def test_an_address_has_the_rules_of_all_its_names_and_keeps_them_when_they_expi
     assert envoy.send(tcp(client, servers[2], 2000, 80))
 
 
-def test_http_rules_adopt_and_keep_names_also_among_many_on_one_address(scene, envoy):
+def test_http_rules_of_all_dns_names_sharing_one_ip_apply_while_ip_is_in_use(scene, envoy):
     scene.enforce(plain(ALLOW))
     scene.learn("a.test", 0, ttl=5)
     scene.enforce(dns_rule("*"), envoy.entries(rule("/a", "a.test"), rule("/b", "n39.test")))
@@ -300,7 +300,7 @@ def test_http_rules_adopt_and_keep_names_also_among_many_on_one_address(scene, e
         scene.pass_time(30)
 
 
-def test_a_client_of_envoy_is_reset_when_its_server_is_denied(scene, envoy):
+def test_proxied_client_connection_is_reset_when_policy_denies_its_server(scene, envoy):
     scene.enforce(envoy.entries(rule("/a")))
     assert envoy.accept(scene.client, scene.server)
     scene.enforce(plain(DENY))
@@ -308,7 +308,7 @@ def test_a_client_of_envoy_is_reset_when_its_server_is_denied(scene, envoy):
 
 
 @pytest.mark.parametrize("egress", [True, False])
-def test_a_connection_resumes_when_policy_catches_up_with_the_new_identity_of_its_peer(scene, envoy, egress):
+def test_proxied_connection_resumes_once_policy_allows_peers_new_identity(scene, envoy, egress):
     def allow(identity):
         entries = envoy.entries(rule("/a"), egress=egress)
         scene.enforce({replace(key, identity=identity): each for key, each in entries.items()})

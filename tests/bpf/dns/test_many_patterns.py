@@ -18,7 +18,7 @@ def _divide_early(monkeypatch):
 
 
 @pytest.mark.parametrize("form", ["*{0}*.cloud.test", "{0}.*{0}*.cloud.test"], ids=["one part", "several parts"])
-def test_each_pattern_allows_its_names_and_no_others(scene, form):
+def test_each_wildcard_pattern_allows_only_matching_dns_names(scene, form):
     patterns = [form.format(word) for word in WORDS]
     names = [form.format(word).replace("*", "x") for word in (*WORDS, "iam")]
     expected = [True] * len(WORDS) + [False]
@@ -30,7 +30,7 @@ def test_each_pattern_allows_its_names_and_no_others(scene, form):
     assert [scene.connects(number) for number in range(len(names) + 1)] == [*expected, True]
 
 
-def test_a_name_gets_the_http_rules_of_lists_in_different_parts(scene, envoy):
+def test_dns_name_gets_http_rules_from_all_matching_wildcard_patterns(scene, envoy):
     rules = [rule(f"/{word}", f"*{word}*.cloud.test") for word in WORDS]
     scene.enforce(dns_rule("*"), envoy.entries(*rules, rule("/all", "*.cloud.test")))
     for number, word in enumerate(WORDS):

@@ -34,7 +34,7 @@ def inspect(scene, message, *, is_answer=False, port=40000):
     return scene.node.objects.program("inspect_dns").test_run(request.pack() + wire(message)).retval
 
 
-def test_a_connection_ends_at_the_proxy_which_checks_and_learns(proxied):
+def test_dns_over_tcp_is_redirected_to_proxy_for_fqdn_policy_enforcement(proxied):
     client, server, query = proxied.client, proxied.server, make_query("a.test", "A")
     proxied.enforce(dns_rule("a.test"), to_fqdns("a.test"))
     assert [proxied.run(tcp(client, server, 40000, 53, flags), client)[:6] for flags in "SAA"] == [MAC] * 3
@@ -47,7 +47,7 @@ def test_a_connection_ends_at_the_proxy_which_checks_and_learns(proxied):
     assert proxied.connects(1)
 
 
-def test_the_pod_cannot_use_the_connection_that_the_proxy_opened_for_it(proxied):
+def test_pod_cannot_inject_packets_into_dns_proxy_upstream_connection(proxied):
     client, server, node = proxied.client, proxied.server, proxied.node
     proxied.enforce(dns_rule("a.test"))
     passed = node.run("from_pod", tcp(client._replace(mac=MAC), server, 2000, 53), LINK)
@@ -64,7 +64,7 @@ def is_reset(scene, port):
     return bool(frame[TCP].flags.R) and frame.payload.dst == scene.client.address
 
 
-def test_a_connection_from_before_the_rule_is_reset(proxied):
+def test_tcp_connection_predating_dns_rule_is_reset(proxied):
     proxied.enforce(plain(ALLOW))
     assert proxied.connects(proxied.server, 53, sport=40000)
     proxied.enforce(dns_rule("a.test"))
@@ -72,7 +72,7 @@ def test_a_connection_from_before_the_rule_is_reset(proxied):
     assert proxied.run(tcp(proxied.client, proxied.server, 40000, 53), proxied.client)[:6] == MAC
 
 
-def test_a_connection_outlives_its_rule_and_is_reset_when_the_proxy_stops(proxied):
+def test_dns_tcp_connection_survives_rule_removal_and_resets_on_proxy_stop(proxied):
     proxied.enforce(dns_rule("a.test"))
     assert proxied.connects(proxied.server, 53, sport=40000)
     proxied.enforce(plain(ALLOW))
@@ -82,7 +82,7 @@ def test_a_connection_outlives_its_rule_and_is_reset_when_the_proxy_stops(proxie
     assert is_reset(proxied, 40000)
 
 
-def test_without_a_proxy_only_a_plain_allow_lets_tcp_through(scene):
+def test_dns_over_tcp_without_proxy_needs_l4_allow_rule(scene):
     scene.enforce(dns_rule("a.test"))
     with scene.counting(DnsOutcome.NO_PROXY):
         assert not scene.connects(scene.server, 53)

@@ -30,7 +30,7 @@ def assert_is_datagram(scene, frame, source, destination, ports):
 
 @pytest.mark.parametrize("name", [".", "no.test", "No1.TEST", "no12.test", "no123.test", LONGEST])
 @pytest.mark.parametrize("has_options", [False, True])
-def test_a_denied_query_turns_into_nxdomain(scene, name, has_options):
+def test_denied_dns_query_gets_nxdomain(scene, name, has_options):
     scene.enforce(dns_rule("yes.test"))
     query, udp, ip = make_query(name, "TXT", use_edns=0), UDP(sport=40000, dport=53), {}
     if has_options and scene.is_ipv6:
@@ -48,7 +48,7 @@ def test_a_denied_query_turns_into_nxdomain(scene, name, has_options):
     )
 
 
-def test_every_query_of_a_flow_is_checked_against_the_current_policy(scene):
+def test_every_dns_query_of_a_flow_is_checked_against_the_current_policy(scene):
     scene.enforce(dns_rule("yes.test", LONGEST))
     assert [scene.may_ask(name) for name in ("YES.test", "no.test", LONGEST, "no.test")] == [True, False] * 2
     scene.enforce(dns_rule("no.test"))
@@ -57,17 +57,17 @@ def test_every_query_of_a_flow_is_checked_against_the_current_policy(scene):
     assert scene.ask(make_query("no.test", "A")) is None
 
 
-def test_a_dot_within_a_label_is_not_a_separator(scene):
+def test_dot_inside_dns_label_is_not_treated_as_label_separator(scene):
     scene.enforce(dns_rule("*.yes.test"))
     assert not scene.may_ask(dns.name.Name([b"a.yes", b"test", b""]))
 
 
-def test_the_rules_for_the_server_and_for_any_peer_add_up(scene):
+def test_dns_rules_for_server_and_for_any_peer_are_combined(scene):
     scene.enforce(dns_rule("a.test"), dns_rule("b.test", server=WORLD), dns_rule("c.test", server=1003))
     assert [scene.may_ask(f"{label}.test") for label in "abc"] == [True, True, False]
 
 
-def test_a_plain_allow_opens_all_names_and_a_deny_closes_all(scene):
+def test_l4_allow_permits_all_dns_names_and_deny_blocks_all(scene):
     scene.enforce(dns_rule("a.test"), plain(ALLOW, 17, 53), to_fqdns("b.test"))
     scene.learn("b.test", 1)
     assert scene.connects(1)
@@ -75,7 +75,7 @@ def test_a_plain_allow_opens_all_names_and_a_deny_closes_all(scene):
     assert scene.ask(make_query("a.test", "A")) is None
 
 
-def test_audit_mode_forwards_a_denied_query(scene):
+def test_audit_mode_forwards_a_denied_dns_query(scene):
     scene.node.add_pod(scene.client, flags=EndpointFlag.AUDIT)
     scene.enforce(dns_rule("a.test"))
     assert scene.may_ask("a.test")
@@ -83,7 +83,7 @@ def test_audit_mode_forwards_a_denied_query(scene):
     assert [each.event.audited for each in scene.events()] == [0, 1]
 
 
-def test_a_server_behind_a_service_answers_and_denies_from_the_frontend(scene):
+def test_dns_answers_and_denials_have_service_ip_as_source(scene):
     client, server, vip = scene.client, scene.neighbour, Pod(WEB.cluster_ips[scene.is_ipv6], WORLD)
     set_services(scene.node.objects, service_view({server.address: Backend(1, BackendState.ACTIVE, node=HERE.node)}))
     scene.node.allow(server, INGRESS)
@@ -102,7 +102,7 @@ def test_a_server_behind_a_service_answers_and_denies_from_the_frontend(scene):
 
 @pytest.mark.parametrize("name", ["a.test", "ab.test"])
 @pytest.mark.parametrize(("asked", "forwarded"), [(512, 512), (1232, 1232), (4096, 1232)])
-def test_the_edns_size_is_lowered_to_what_needs_no_fragments(scene, name, asked, forwarded):
+def test_edns_size_is_clamped_to_avoid_fragmentation(scene, name, asked, forwarded):
     scene.enforce(dns_rule("*"))
     frames = [
         sent(scene.client, scene.server, UDP(sport=40000), wire(make_query(name, "A", payload=size, id=1)))
@@ -111,7 +111,7 @@ def test_the_edns_size_is_lowered_to_what_needs_no_fragments(scene, name, asked,
     assert scene.run(frames[0], scene.client)[12:] == frames[1][12:]
 
 
-def test_what_is_not_one_question_is_dropped_and_counted(scene):
+def test_malformed_dns_query_is_dropped_and_counted(scene):
     scene.enforce(dns_rule("a.test"))
     good, two = make_query("a.test", "A"), make_query("a.test", "A")
     two.question += make_query("b.test", "A").question
@@ -120,14 +120,14 @@ def test_what_is_not_one_question_is_dropped_and_counted(scene):
         assert [scene.ask(each) for each in bad] == [None] * len(bad)
 
 
-def test_a_second_query_cannot_hide_in_a_segmented_datagram(scene):
+def test_second_dns_query_in_udp_gso_packet_cannot_bypass_policy(scene):
     scene.enforce(dns_rule("a.test"))
     allowed, denied = (wire(make_query(name, "A")) for name in ("a.test", "b.test"))
     frame = sent(scene.client, scene.server, UDP(sport=40000), allowed + denied)
     assert scene.node.run("from_pod", frame, scene.client.device, gso_size=len(allowed)).retval == TC_ACT_SHOT
 
 
-def test_without_a_rule_nothing_is_changed_and_nothing_is_trusted(scene):
+def test_dns_lookup_without_dns_rule_passes_but_does_not_count_for_fqdn_policy(scene):
     scene.enforce(plain(ALLOW, 17, 53), to_fqdns("a.test"))
     query = wire(make_query("a.test", "A", payload=4096))
     assert (scene.ask(query), scene.ask(b"no dns"), scene.answer(b"no dns")) == (query, b"no dns", b"no dns")
@@ -136,7 +136,7 @@ def test_without_a_rule_nothing_is_changed_and_nothing_is_trusted(scene):
     assert not scene.connects(1)
 
 
-def test_each_message_has_an_event(scene):
+def test_each_dns_message_emits_event(scene):
     scene.enforce(dns_rule("a.test"))
     scene.learn("a.test", 1)
     scene.may_ask("b.test")
@@ -148,7 +148,7 @@ def test_each_message_has_an_event(scene):
     assert (denied.outcome, denied.event.kind) == (DnsOutcome.DENIED, EventKind.DROP)
 
 
-def test_a_stored_name_is_plain_text_whatever_its_bytes(scene):
+def test_stored_dns_name_is_sanitized_to_printable_text(scene):
     scene.enforce(dns_rule("*"))
     labels = [bytes(range(first, first + 32)) for first in range(0, 256, 32)]
     for label in labels:

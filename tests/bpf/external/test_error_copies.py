@@ -65,42 +65,42 @@ def copies_of(edge, packet):
     return [each for each in frames if each.endswith(packet[-40:])]
 
 
-def test_each_entry_node_gets_one_copy_and_no_flow_is_opened(edge, talk):
+def test_icmp_error_for_unknown_service_flow_is_relayed_once_to_each_ingress_node(edge, talk):
     wanted = [too_big(talk, talk.node.address, to) for to in (talk.peer.address, FAR[0][talk.is_ipv6])]
     assert sorted(copies_of(edge, too_big(talk))) == sorted(wanted)
     assert not list(edge.flows.keys())
 
 
-def test_a_copy_reaches_the_backend_of_a_known_flow(edge, talk):
+def test_icmp_error_relayed_between_nodes_reaches_backend_of_known_flow(edge, talk):
     edge.from_world(talk.packet(talk.client, talk.frontend))
     wanted = too_big(talk, talk.peer.address, about=talk.packet(talk.local, talk.client))
     assert edge.from_world(too_big(talk, talk.peer.address, talk.node.address)) == (POD, wanted)
 
 
-def test_a_copy_of_an_unknown_flow_is_neither_copied_nor_reported(edge, talk):
+def test_relayed_icmp_error_for_unknown_flow_is_not_relayed_again_or_reported(edge, talk):
     assert copies_of(edge, too_big(talk, talk.peer.address, talk.node.address)) == []
     assert not edge.here.events()
 
 
-def test_only_a_nodes_error_about_a_public_address_counts_as_a_copy(edge, talk):
+def test_relayed_icmp_error_must_come_from_node_and_concern_external_service_ip(edge, talk):
     assert edge.is_for_host(framed(too_big(talk, talk.stranger.address, talk.node.address)))
     about = talk.packet(talk.local, talk.client)
     assert edge.is_for_host(framed(too_big(talk, talk.peer.address, talk.node.address, about=about)))
 
 
-def test_errors_about_a_node_port_and_oversized_errors_are_not_copied(edge, talk):
+def test_node_port_and_oversized_icmp_errors_are_not_relayed_to_other_nodes(edge, talk):
     assert edge.from_world(talk.error(talk.packet(talk.node_port, talk.client))) is DropReason.CT_INVALID
     large = talk.error(talk.packet(talk.frontend, talk.client, size=1400), quoted=1300)
     assert edge.from_world(large) is DropReason.CT_INVALID
 
 
-def test_copies_are_limited_per_error_and_per_second(edge, talk):
+def test_icmp_error_relay_to_other_nodes_is_limited_per_error_and_per_second(edge, talk):
     list_nodes(edge, FAR)
     counts = [len(set(copies_of(edge, too_big(talk)))) for _ in range(3)]
     assert counts == [EntryNodeLimit.MAX_ERROR_COPIES] * 2 + [0]
 
 
-def test_other_errors_leave_half_of_the_budget_to_mtu_errors(edge, talk):
+def test_half_of_icmp_relay_rate_limit_is_reserved_for_mtu_errors(edge, talk):
     list_nodes(edge, FAR[:40])
     icmp = ICMPv6DestUnreach(code=4) if talk.is_ipv6 else ICMP(type=3, code=3)
     ip = talk.ip(ROUTERS[talk.is_ipv6], talk.frontend.address)
@@ -108,14 +108,14 @@ def test_other_errors_leave_half_of_the_budget_to_mtu_errors(edge, talk):
     assert [len(copies_of(edge, each)) for each in (refusal, refusal, too_big(talk))] == [40, 0, 40]
 
 
-def test_the_original_waits_for_a_neighbour_that_is_not_resolved(edge, talk):
+def test_original_icmp_error_is_forwarded_to_unresolved_neighbour(edge, talk):
     silent = "192.0.2.77", "2001:db8::77"
     list_nodes(edge, [silent])
     action, frame = edge.here.run("from_uplink", framed(too_big(talk)), "uplink")[:2]
     assert (action, frame[14:]) == (rig.TC_ACT_REDIRECT, too_big(talk, talk.node.address, silent[talk.is_ipv6]))
 
 
-def test_an_error_that_is_relayed_across_routers_has_the_nodes_address(edge, talk):
+def test_icmp_error_relayed_across_routers_has_node_source_address(edge, talk):
     edge.serve(talk.remote)
     edge.connect(talk)
     wanted = too_big(talk, talk.node.address, about=talk.packet(talk.remote, talk.node), hops=63)

@@ -31,7 +31,7 @@ XDP_PASS, XDP_TX = 2, 3
 
 
 @pytest.mark.parametrize("way", [Way.SNAT, Way.DSR], ids=["SNAT", "DSR"])
-def test_xdp_leaves_a_frame_intact_or_does_what_tc_would(edge: Edge, talk: Talk, way: Way) -> None:
+def test_xdp_leaves_malformed_frame_unchanged_or_handles_it_like_tc(edge: Edge, talk: Talk, way: Way) -> None:
     edge.serve(talk.remote, forwarding=Forwarding[way.name])
     edge.connect(talk)
     pick, relayed, ((number, flow),) = Random(str(talk)), 0, edge.flows.items()
@@ -51,7 +51,7 @@ def test_xdp_leaves_a_frame_intact_or_does_what_tc_would(edge: Edge, talk: Talk,
     assert relayed > FRAMES // 50
 
 
-def test_no_frame_of_a_client_reaches_another_than_a_backend_or_passes_for_a_node(edge: Edge, talk: Talk) -> None:
+def test_malformed_external_service_packet_cannot_spoof_node_or_reach_non_backend(edge: Edge, talk: Talk) -> None:
     edge.serve(talk.local, talk.remote)
     edge.here.set_ports(61_000, 65_535)
     empty(edge.here.policy)

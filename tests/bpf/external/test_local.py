@@ -31,7 +31,7 @@ from laboratory.service_maps import WEB, service_view, set_services
 SECONDARY = ("192.0.2.77", "2001:db8::77")
 
 
-def test_a_backend_sees_the_client_and_answers_as_the_frontend(edge: Edge, talk: Talk) -> None:
+def test_local_backend_sees_client_ip_and_replies_from_frontend(edge: Edge, talk: Talk) -> None:
     edge.serve(talk.local)
     for client, frontend in ((talk.client, talk.frontend), (talk.stranger, talk.node_port)):
         assert edge.from_world(talk.packet(client, frontend)) == (POD, talk.packet(client, talk.local))
@@ -44,7 +44,7 @@ def test_a_backend_sees_the_client_and_answers_as_the_frontend(edge: Edge, talk:
         assert edge.from_pod(talk.packet(talk.local, client, "SA")) == (ROUTER, talk.packet(frontend, client, "SA", 63))
 
 
-def test_policy_sees_the_port_of_the_backend(native: Edge, talk: Talk) -> None:
+def test_policy_matches_backend_port_for_external_service_traffic(native: Edge, talk: Talk) -> None:
     native.serve(talk.local)
     empty(native.here.policy)
     native.here.allow(A, INGRESS, WORLD, talk.protocol, 80)
@@ -53,7 +53,7 @@ def test_policy_sees_the_port_of_the_backend(native: Edge, talk: Talk) -> None:
     assert got(native.from_world(talk.packet(talk.client, talk.frontend)), POD)
 
 
-def test_one_port_of_a_client_reaches_one_backend_by_two_frontends(native: Edge, talk: Talk) -> None:
+def test_same_client_port_reaches_one_backend_through_two_frontends(native: Edge, talk: Talk) -> None:
     native.serve(talk.local)
     native.from_world(talk.packet(talk.client, talk.frontend))
     native.from_pod(talk.packet(talk.local, talk.client, "SA"))
@@ -67,7 +67,7 @@ def test_one_port_of_a_client_reaches_one_backend_by_two_frontends(native: Edge,
 
 
 @pytest.mark.parametrize("talk", UDPS, ids=str)
-def test_a_backend_may_be_the_node_itself(edge: Edge, talk: Talk) -> None:
+def test_external_service_traffic_reaches_backend_at_nodes_own_ip(edge: Edge, talk: Talk) -> None:
     edge.serve(talk.node)
     with edge.here.namespace.inside(), socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as server:
         server.settimeout(10)
@@ -79,7 +79,7 @@ def test_a_backend_may_be_the_node_itself(edge: Edge, talk: Talk) -> None:
 
 
 @pytest.mark.parametrize("talk", UDPS, ids=str)
-def test_fragments_follow_the_first_both_ways(edge: Edge, talk: Talk) -> None:
+def test_fragments_to_and_from_local_backend_are_translated(edge: Edge, talk: Talk) -> None:
     edge.serve(talk.local)
     for client, frontend in ((talk.client, talk.frontend), (talk.stranger, talk.node_port)):
         assert [got(edge.from_world(each), POD) for each in talk.fragments(client, frontend)] == talk.fragments(
@@ -90,7 +90,7 @@ def test_fragments_follow_the_first_both_ways(edge: Edge, talk: Talk) -> None:
         )
 
 
-def test_an_error_reaches_the_backend_of_its_flow_and_no_other(native: Edge, talk: Talk) -> None:
+def test_icmp_error_reaches_only_backend_of_its_flow(native: Edge, talk: Talk) -> None:
     """An ICMP error about a service flow is delivered only to the backend of that flow."""
     native.serve(talk.local)
     answer, sent = talk.packet(talk.frontend, talk.client), talk.packet(talk.local, talk.client)
@@ -100,7 +100,7 @@ def test_an_error_reaches_the_backend_of_its_flow_and_no_other(native: Edge, tal
         assert native.from_world(talk.error(answer, quoted=quoted)) == (POD, talk.error(sent, quoted=quoted))
 
 
-def test_without_a_backend_a_client_is_refused_or_ignored_until_there_is_one(native: Edge, talk: Talk) -> None:
+def test_service_without_backend_rejects_or_drops_until_backend_is_added(native: Edge, talk: Talk) -> None:
     first = talk.packet(talk.client, talk.frontend)
     native.serve()
     assert native.from_world(first) is DropReason.NO_BACKEND
@@ -116,14 +116,14 @@ def test_without_a_backend_a_client_is_refused_or_ignored_until_there_is_one(nat
 
 
 @pytest.mark.parametrize("talk", TCPS, ids=str)
-def test_a_connection_that_nobody_knows_is_reset(native: Edge, talk: Talk) -> None:
+def test_unknown_midstream_service_connection_is_reset(native: Edge, talk: Talk) -> None:
     native.serve(talk.local)
     assert native.from_world(talk.packet(talk.client, talk.frontend, "A", ack=77)) is DropReason.CT_MIDWAY
     reset = talk.read(got(native.fate(), ROUTER))[TCP]
     assert (reset.flags, reset.seq, list(native.keys.keys())) == ("R", 77, [])
 
 
-def test_what_is_for_no_external_frontend_of_this_node_is_left_alone(native: Edge, talk: Talk) -> None:
+def test_packet_matching_no_external_frontend_goes_to_host(native: Edge, talk: Talk) -> None:
     native.serve(talk.local)
     for to in (End(WEB.cluster_ips[talk.is_ipv6], 80), talk.node.at(30_081), talk.peer.at(30_080)):
         assert native.is_for_host(framed(talk.packet(talk.client, to)))
@@ -131,7 +131,7 @@ def test_what_is_for_no_external_frontend_of_this_node_is_left_alone(native: Edg
     assert not native.is_for_host(framed(talk.packet(talk.client, talk.frontend)))
 
 
-def test_what_is_for_a_public_address_and_no_frontend_is_not_routed_back(edge: Edge, talk: Talk) -> None:
+def test_packet_to_unused_port_of_public_service_ip_is_dropped(edge: Edge, talk: Talk) -> None:
     """As users of Cilium report it: cilium/cilium#14118, #14176, #20436, #32195."""
     edge.serve(talk.local)
     elsewhere, ip = talk.frontend.at(81), talk.ip(talk.client.address, talk.frontend.address)
@@ -147,7 +147,7 @@ def test_what_is_for_a_public_address_and_no_frontend_is_not_routed_back(edge: E
     assert got(edge.from_world(talk.packet(talk.client, elsewhere)), ROUTER)
 
 
-def test_a_public_address_that_the_node_has_keeps_its_other_ports(native: Edge, talk: Talk) -> None:
+def test_other_ports_of_node_owned_service_ip_reach_host(native: Edge, talk: Talk) -> None:
     own = End(SECONDARY[talk.is_ipv6], 22)
     native.here.own(own.address)
     set_services(native.here.objects, service_view([talk.local.address], external_ips=(own.address,)))
@@ -157,7 +157,9 @@ def test_a_public_address_that_the_node_has_keeps_its_other_ports(native: Edge, 
 
 
 @pytest.mark.parametrize(("hops", "is_heard"), [(255, True), (254, False)])
-def test_only_neighbours_ask_for_a_public_address_at_that_address(native: Edge, hops: int, is_heard: bool) -> None:
+def test_unicast_neighbour_solicitation_for_service_ip_is_accepted_only_on_link(
+    native: Edge, hops: int, is_heard: bool
+) -> None:
     talk = Talk(True, socket.IPPROTO_ICMPV6)
     native.serve(talk.local)
     probe = talk.ip(ROUTERS[True], talk.frontend.address, hops) / ICMPv6ND_NS(tgt=talk.frontend.address)
@@ -165,7 +167,7 @@ def test_only_neighbours_ask_for_a_public_address_at_that_address(native: Edge, 
 
 
 @pytest.mark.parametrize("talk", UDPS, ids=str)
-def test_no_client_is_loopback_the_node_or_one_of_its_pods(native: Edge, talk: Talk) -> None:
+def test_external_packet_with_loopback_node_or_pod_source_is_dropped(native: Edge, talk: Talk) -> None:
     """External packets with a loopback, node or local pod source address do not reach a backend."""
     native.serve(talk.remote)
     loopback, many = (
@@ -178,7 +180,7 @@ def test_no_client_is_loopback_the_node_or_one_of_its_pods(native: Edge, talk: T
     assert native.from_world(talk.packet(talk.client.at(8472), talk.frontend)) is DropReason.ENCAP_PROHIBITED
 
 
-def test_a_host_port_may_lead_to_the_same_port_of_the_node(native: Edge, talk: Talk) -> None:
+def test_host_port_mapped_to_same_port_on_node_is_delivered_to_host(native: Edge, talk: Talk) -> None:
     ports = (ServicePort("", talk.protocol, 80, 8080, host_port=8080),)
     set_services(native.here.objects, service_view([talk.node.address], ports=ports))
     for flags in ("S", "A"):

@@ -35,7 +35,7 @@ def first(talk: Talk, way: int, client: End | None = None, frontend: End | None 
     return talk.noted(talk.packet(source, talk.local), way, client, frontend)
 
 
-def test_under_snat_the_backend_talks_to_the_other_node(edge: Edge, talk: Talk) -> None:
+def test_snat_backend_sees_ingress_node_as_client(edge: Edge, talk: Talk) -> None:
     assert edge.from_peer(first(talk, Way.SNAT)) == (POD, talk.packet(talk.peer, talk.local))
     assert (edge.events[-1].frontend, edge.events[-1].identity[0]) == (mapped(talk.frontend.address), WORLD)
     edge.here.realise(A.slot, 2)  # decided anew, by an answer
@@ -47,7 +47,7 @@ def test_under_snat_the_backend_talks_to_the_other_node(edge: Edge, talk: Talk) 
         assert edge.from_peer(later) == (POD, later)
 
 
-def test_under_dsr_the_backend_answers_the_client_as_the_frontend(edge: Edge, talk: Talk) -> None:
+def test_dsr_backend_replies_to_client_from_service_address(edge: Edge, talk: Talk) -> None:
     edge.serve(talk.local, forwarding=Forwarding.DSR)
     for client, frontend in ((talk.client, talk.frontend), (talk.stranger, talk.peer.at(30_080))):
         assert edge.from_peer(first(talk, Way.DSR, client, frontend)) == (POD, talk.packet(client, talk.local))
@@ -58,7 +58,7 @@ def test_under_dsr_the_backend_answers_the_client_as_the_frontend(edge: Edge, ta
 
 @pytest.mark.parametrize("talk", UDPS, ids=str)
 @pytest.mark.parametrize("way", [Way.SNAT, Way.DSR], ids=["SNAT", "DSR"])
-def test_fragments_lose_their_notes(edge: Edge, talk: Talk, way: Way) -> None:
+def test_client_address_ip_option_is_stripped_from_fragments(edge: Edge, talk: Talk, way: Way) -> None:
     edge.serve(talk.local)
     source = talk.peer.at(talk.client.port)
     arrived = [got(edge.from_peer(talk.noted(each, way)), POD) for each in talk.fragments(source, talk.local)]
@@ -66,7 +66,7 @@ def test_fragments_lose_their_notes(edge: Edge, talk: Talk, way: Way) -> None:
 
 
 @pytest.mark.parametrize("way", [Way.SNAT, Way.DSR], ids=["SNAT", "DSR"])
-def test_policy_tells_clients_apart_that_come_by_one_port_of_one_node(edge: Edge, talk: Talk, way: Way) -> None:
+def test_policy_sees_original_client_ip_after_snat(edge: Edge, talk: Talk, way: Way) -> None:
     """Policy sees each client's own address, even after SNAT at the ingress node."""
     edge.serve(talk.local)
     empty(edge.here.policy)
@@ -82,7 +82,7 @@ def test_policy_tells_clients_apart_that_come_by_one_port_of_one_node(edge: Edge
 
 
 @pytest.mark.parametrize("talk", UDPS, ids=str)
-def test_no_node_makes_a_client_a_pod_or_a_host(edge: Edge, talk: Talk) -> None:
+def test_load_balancer_ip_option_cannot_grant_pod_or_host_identity_to_client(edge: Edge, talk: Talk) -> None:
     edge.serve(talk.local)
     edge.here.allow(A, INGRESS)
     edge.here.locate(talk.node.address, HOST)
@@ -93,7 +93,7 @@ def test_no_node_makes_a_client_a_pod_or_a_host(edge: Edge, talk: Talk) -> None:
 
 
 @pytest.mark.parametrize("talk", UDPS, ids=str)
-def test_a_pod_answers_only_as_a_frontend_but_before_it_is_known_as_its_backend(edge: Edge, talk: Talk) -> None:
+def test_dsr_requires_known_frontend_but_not_known_backend(edge: Edge, talk: Talk) -> None:
     edge.serve(talk.local)
     for frontend in (talk.frontend.at(81), talk.stranger.at(30_080), End(WEB.cluster_ips[talk.is_ipv6], 80)):
         assert edge.from_peer(first(talk, Way.DSR, frontend=frontend)) is DropReason.NO_BACKEND
@@ -104,7 +104,9 @@ def test_a_pod_answers_only_as_a_frontend_but_before_it_is_known_as_its_backend(
 
 @pytest.mark.parametrize("talk", TCPS, ids=str)
 @pytest.mark.parametrize("way", [Way.SNAT, Way.DSR], ids=["SNAT", "DSR"])
-def test_no_client_and_no_pod_elsewhere_is_believed(edge: Edge, talk: Talk, way: Way) -> None:
+def test_packet_with_load_balancer_ip_option_from_client_or_remote_pod_is_dropped(
+    edge: Edge, talk: Talk, way: Way
+) -> None:
     edge.serve(talk.remote)
     edge.connect(talk)
     for source, to in (
@@ -118,7 +120,7 @@ def test_no_client_and_no_pod_elsewhere_is_believed(edge: Edge, talk: Talk, way:
 
 
 @pytest.mark.parametrize("talk", UDPS, ids=str)
-def test_no_note_of_a_pod_leaves_with_the_nodes_address(native: Edge, talk: Talk) -> None:
+def test_outbound_pod_packet_with_load_balancer_ip_option_is_dropped(native: Edge, talk: Talk) -> None:
     native.serve(talk.local)
     native.here.allow(A, EGRESS)
     native.from_world(talk.packet(talk.client, talk.node_port))
@@ -128,7 +130,7 @@ def test_no_note_of_a_pod_leaves_with_the_nodes_address(native: Edge, talk: Talk
 
 @pytest.mark.parametrize("talk", TCPS, ids=str)
 @pytest.mark.parametrize("edge", ["overlay"], indirect=True)
-def test_the_tunnel_carries_the_world_from_nodes_and_for_known_flows_alone(edge: Edge, talk: Talk) -> None:
+def test_tunnelled_external_client_packet_needs_known_sender_node_and_flow(edge: Edge, talk: Talk) -> None:
     edge.serve(talk.local)
     edge.here.allow(A, INGRESS)
     assert edge.from_peer(talk.packet(talk.peer, talk.local)) is DropReason.INVALID_IDENTITY
@@ -141,7 +143,7 @@ def test_the_tunnel_carries_the_world_from_nodes_and_for_known_flows_alone(edge:
 
 
 @pytest.mark.parametrize("talk", TCPS, ids=str)
-def test_a_guest_that_is_forgotten_does_not_become_its_node(native: Edge, talk: Talk) -> None:
+def test_snated_external_client_does_not_get_node_identity_after_flow_state_loss(native: Edge, talk: Talk) -> None:
     """If a SNATed client's state is lost, its packets do not get the ingress node's identity."""
     assert got(native.from_peer(first(talk, Way.SNAT)), POD)
     empty(native.keys)
@@ -153,7 +155,7 @@ def test_a_guest_that_is_forgotten_does_not_become_its_node(native: Edge, talk: 
     assert native.from_pod(talk.packet(talk.local, talk.peer, "A")) is DropReason.POLICY_DENIED
 
 
-def test_who_comes_to_a_frontend_with_a_nodes_address_is_the_world(edge: Edge, talk: Talk) -> None:
+def test_external_service_client_with_node_address_has_world_identity(edge: Edge, talk: Talk) -> None:
     """A masqueraded pod reaches a HostPort with a node's address, and is treated as the world.
 
     Denying that pod does not deny the node's own traffic.
@@ -168,7 +170,7 @@ def test_who_comes_to_a_frontend_with_a_nodes_address_is_the_world(edge: Edge, t
 
 
 @pytest.mark.parametrize("talk", UDPS, ids=str)
-def test_a_masqueraded_pod_inherits_no_verdict_from_a_guest_that_had_its_port(edge: Edge, talk: Talk) -> None:
+def test_masqueraded_pod_inherits_no_verdict_from_snat_client_on_same_port(edge: Edge, talk: Talk) -> None:
     edge.serve(talk.local)
     empty(edge.here.policy)
     edge.here.locate(talk.client.address, PREFIX)

@@ -28,7 +28,9 @@ from laboratory.service_maps import service_view, set_services
 
 
 @pytest.mark.parametrize("way", [Way.SNAT, Way.DSR], ids=["SNAT", "DSR"])
-def test_packets_have_a_note_until_a_connection_stands_and_xdp_does_as_tc(edge: Edge, talk: Talk, way: Way) -> None:
+def test_tc_and_xdp_add_client_address_ip_option_until_connection_is_established(
+    edge: Edge, talk: Talk, way: Way
+) -> None:
     edge.serve(talk.remote, forwarding=Forwarding[way.name])
     assert edge.from_world(talk.packet(talk.client, talk.frontend)) == (PEER, talk.relayed(way))
     if way is Way.SNAT:
@@ -54,7 +56,7 @@ def test_a_backend_of_another_cluster_gets_snat_in_place_of_dsr(edge: Edge, talk
     assert edge.from_peer(talk.packet(talk.remote, talk.node, "SA")) == (ROUTER, answer)
 
 
-def test_a_backend_outside_of_the_cluster_gets_the_nodes_address_and_no_note(edge: Edge, talk: Talk) -> None:
+def test_external_backend_gets_snat_without_client_address_ip_option(edge: Edge, talk: Talk) -> None:
     backend, before = talk.stranger.at(8080), edge.by_xdp()
     edge.serve(backend, forwarding=Forwarding.DSR)
     for asks, answers in (("S", "SA"), ("A", "A")):
@@ -70,7 +72,7 @@ def test_a_backend_outside_of_the_cluster_gets_the_nodes_address_and_no_note(edg
 
 
 @pytest.mark.parametrize("talk", TCPS, ids=str)
-def test_each_tcp_port_of_a_client_gets_its_own_nat_port_again(edge: Edge, talk: Talk) -> None:
+def test_reused_client_tcp_port_gets_same_snat_port(edge: Edge, talk: Talk) -> None:
     def relayed(port: int) -> bytes:
         edge.renew()
         edge.here.set_ports(5000, 5007)
@@ -82,7 +84,7 @@ def test_each_tcp_port_of_a_client_gets_its_own_nat_port_again(edge: Edge, talk:
     assert len(set(first)) == 8
 
 
-def test_a_flow_keeps_its_backend_until_that_goes(edge: Edge, talk: Talk) -> None:
+def test_external_service_flow_keeps_backend_until_backend_is_removed(edge: Edge, talk: Talk) -> None:
     edge.serve(talk.remote)
     edge.connect(talk)
     later = talk.packet(talk.client, talk.frontend, "A")
@@ -98,7 +100,7 @@ def test_a_flow_keeps_its_backend_until_that_goes(edge: Edge, talk: Talk) -> Non
 
 
 @pytest.mark.parametrize("way", [Way.SNAT, Way.DSR], ids=["SNAT", "DSR"])
-def test_who_sends_too_much_is_told_what_fits(edge: Edge, talk: Talk, way: Way) -> None:
+def test_packet_too_big_for_load_balancer_ip_option_gets_icmp_error_with_mtu(edge: Edge, talk: Talk, way: Way) -> None:
     """A datagram, or a SYN with data, that has no space for the LB option gets an ICMP error."""
     edge.serve(talk.remote, forwarding=Forwarding[way.name])
     fits = edge.mtu - talk.note_bytes
@@ -111,7 +113,7 @@ def test_who_sends_too_much_is_told_what_fits(edge: Edge, talk: Talk, way: Way) 
 
 
 @pytest.mark.parametrize("way", [Way.SNAT, Way.DSR], ids=["SNAT", "DSR"])
-def test_what_may_be_cut_is_and_each_part_has_the_note(native: Edge, way: Way) -> None:
+def test_oversized_non_df_packet_is_fragmented_with_load_balancer_ip_option_in_each(native: Edge, way: Way) -> None:
     """An oversized packet without DF is fragmented, with the LB option in each fragment."""
     talk = UDPS[0]
     native.serve(talk.remote, forwarding=Forwarding[way.name])
@@ -123,7 +125,7 @@ def test_what_may_be_cut_is_and_each_part_has_the_note(native: Edge, way: Way) -
 
 
 @pytest.mark.parametrize("last_bytes", [1464, 1465, 1479, 1480])
-def test_a_fragment_without_room_for_the_option_is_split(native: Edge, last_bytes: int) -> None:
+def test_fragment_too_big_for_load_balancer_ip_option_is_split(native: Edge, last_bytes: int) -> None:
     talk, size = UDPS[0], 20 + 1480 + last_bytes
     native.serve(talk.remote)
     long = IP(talk.packet(talk.client, talk.frontend, size=size))
@@ -141,7 +143,7 @@ def test_a_fragment_without_room_for_the_option_is_split(native: Edge, last_byte
 
 
 @pytest.mark.parametrize("talk", UDPS, ids=str)
-def test_fragments_follow_the_first_both_ways(edge: Edge, talk: Talk) -> None:
+def test_fragments_to_and_from_remote_backend_are_translated(edge: Edge, talk: Talk) -> None:
     edge.serve(talk.remote)
     relayed = [talk.noted(each, Way.SNAT) for each in talk.fragments(talk.node, talk.remote, 63)]
     assert [got(edge.from_world(each), PEER) for each in talk.fragments(talk.client, talk.frontend)] == relayed
@@ -151,7 +153,9 @@ def test_fragments_follow_the_first_both_ways(edge: Edge, talk: Talk) -> None:
 
 
 @pytest.mark.parametrize("way", [Way.SNAT, Way.DSR], ids=["SNAT", "DSR"])
-def test_errors_quote_what_their_receiver_sent(edge: Edge, talk: Talk, way: Way) -> None:
+def test_packet_embedded_in_icmp_error_is_reverse_translated_for_remote_backend(
+    edge: Edge, talk: Talk, way: Way
+) -> None:
     """The packet quoted in an ICMP error is translated back to the form in which it was sent."""
     edge.serve(talk.remote, forwarding=Forwarding[way.name])
     edge.connect(talk)
@@ -169,19 +173,19 @@ def test_errors_quote_what_their_receiver_sent(edge: Edge, talk: Talk, way: Way)
 
 
 @pytest.mark.parametrize("talk", TCPS, ids=str)
-def test_dsr_takes_up_a_connection_that_came_by_another_node(native: Edge, talk: Talk) -> None:
+def test_dsr_accepts_midstream_connection_from_another_ingress_node(native: Edge, talk: Talk) -> None:
     native.serve(talk.remote, forwarding=Forwarding.DSR)
     assert native.from_world(talk.packet(talk.client, talk.frontend, "A")) == (PEER, talk.relayed(Way.DSR, "A"))
 
 
 @pytest.mark.parametrize("talk", UDPS, ids=str)
-def test_no_packet_goes_round_for_ever(native: Edge, talk: Talk) -> None:
+def test_packet_to_remote_backend_with_expired_ttl_is_dropped(native: Edge, talk: Talk) -> None:
     native.serve(talk.remote)
     native.connect(talk)
     assert native.from_world(talk.packet(talk.client, talk.frontend, hops=1)) is DropReason.TTL_EXCEEDED
 
 
-def test_a_datagram_without_a_checksum_stays_so(native: Edge) -> None:
+def test_zero_udp_checksum_stays_zero_when_forwarded_to_remote_backend(native: Edge) -> None:
     talk = UDPS[0]
     native.serve(talk.remote)
     for _ in ("TC", "XDP"):
@@ -191,7 +195,7 @@ def test_a_datagram_without_a_checksum_stays_so(native: Edge) -> None:
         )
 
 
-def test_xdp_leaves_an_unfinished_checksum_and_an_old_hop_to_tc(native: Edge, talk: Talk) -> None:
+def test_xdp_defers_partial_checksum_and_stale_next_hop_to_tc(native: Edge, talk: Talk) -> None:
     native.serve(talk.remote)
     native.connect(talk)
     pseudo = (
@@ -211,7 +215,7 @@ def test_xdp_leaves_an_unfinished_checksum_and_an_old_hop_to_tc(native: Edge, ta
 
 @pytest.mark.parametrize("talk", TCPS, ids=str)
 @pytest.mark.parametrize("way", [Way.SNAT, Way.DSR], ids=["SNAT", "DSR"])
-def test_a_note_stays_due_until_a_packet_leaves_with_it(native: Edge, talk: Talk, way: Way) -> None:
+def test_client_address_ip_option_is_sent_again_if_its_packet_is_dropped(native: Edge, talk: Talk, way: Way) -> None:
     native.serve(talk.remote, forwarding=Forwarding[way.name])
     native.connect(talk)
     native.idle(8000)

@@ -35,7 +35,7 @@ def ports(edge: Edge) -> set[int]:
     return {flow.outer.remote_port for _, flow in edge.flows.items()}
 
 
-def test_a_blind_flood_evicts_neither_connections_nor_answered_datagrams(native: Edge) -> None:
+def test_service_flow_flood_evicts_neither_established_tcp_nor_answered_udp_flows(native: Edge) -> None:
     talk = UDPS[0]
     native.serve(talk.local)
     shake_hands(native, 1000)
@@ -48,7 +48,7 @@ def test_a_blind_flood_evicts_neither_connections_nor_answered_datagrams(native:
     assert len(list(native.keys.keys())) == 2 * FLOWS
 
 
-def test_a_full_table_takes_a_flow_once_another_closes_or_has_idled(native: Edge) -> None:
+def test_full_service_flow_table_accepts_new_flow_after_another_closes_or_times_out(native: Edge) -> None:
     talk = TCPS[0]
     native.serve(talk.local)
     for port in range(1000, 1000 + FLOWS):
@@ -61,7 +61,7 @@ def test_a_full_table_takes_a_flow_once_another_closes_or_has_idled(native: Edge
     shake_hands(native, 3000)
 
 
-def test_a_port_in_use_is_nobody_elses_until_it_has_idled(native: Edge, talk: Talk) -> None:
+def test_snat_port_is_not_reused_until_flow_times_out(native: Edge, talk: Talk) -> None:
     """A SNAT port is not given to another flow until its flow has timed out."""
     native.serve(talk.remote)
     native.connect(talk)
@@ -74,7 +74,7 @@ def test_a_port_in_use_is_nobody_elses_until_it_has_idled(native: Edge, talk: Ta
 
 
 @pytest.mark.parametrize("talk", UDPS, ids=str)
-def test_clients_and_pods_share_no_port_and_half_are_left_to_pods(native: Edge, talk: Talk) -> None:
+def test_service_snat_and_pod_masquerading_never_use_same_port(native: Edge, talk: Talk) -> None:
     """SNAT of external clients and masquerading of pods never choose the same port."""
     backend = talk.stranger.at(8080)
     native.serve(backend)
@@ -91,7 +91,7 @@ def test_clients_and_pods_share_no_port_and_half_are_left_to_pods(native: Edge, 
 
 
 @pytest.mark.parametrize("talk", UDPS, ids=str)
-def test_the_node_takes_a_port_by_sending_from_it(native: Edge, talk: Talk) -> None:
+def test_host_packet_reclaims_service_snat_port(native: Edge, talk: Talk) -> None:
     native.serve(talk.remote)
     native.connect(talk)
     with (
@@ -106,7 +106,7 @@ def test_the_node_takes_a_port_by_sending_from_it(native: Edge, talk: Talk) -> N
 
 
 @pytest.mark.parametrize("way", [Way.SNAT, Way.DSR], ids=["SNAT", "DSR"])
-def test_a_connection_is_a_load_until_it_ends(native: Edge, way: Way) -> None:
+def test_connection_counts_toward_backend_load_until_closed(native: Edge, way: Way) -> None:
     talk = TCPS[0]
     native.serve(talk.remote, algorithm=Algorithm.LEAST_LOADED, forwarding=Forwarding[way.name])
     for flags, load in (("S", 1), ("S", 1), ("FA", 0), ("R", 0), ("S", 1)):
@@ -114,7 +114,7 @@ def test_a_connection_is_a_load_until_it_ends(native: Edge, way: Way) -> None:
         assert [(key.address, flows) for key, flows in native.loads.items()] == [(mapped(talk.remote.address), load)]
 
 
-def test_a_client_that_vanished_loses_its_place_soon_after_the_backend_has_closed(native: Edge) -> None:
+def test_flow_of_vanished_client_is_evictable_soon_after_backend_fin(native: Edge) -> None:
     talk = TCPS[0]
     native.serve(talk.remote)
     native.connect(talk)
@@ -125,7 +125,7 @@ def test_a_client_that_vanished_loses_its_place_soon_after_the_backend_has_close
 
 
 @pytest.mark.parametrize("talk", UDPS, ids=str)
-def test_a_backend_answers_as_the_frontend_although_it_has_a_mapping_to_the_client(native: Edge, talk: Talk) -> None:
+def test_service_reverse_nat_takes_precedence_over_masquerade_mapping(native: Edge, talk: Talk) -> None:
     native.here.allow(A, EGRESS)
     native.serve(talk.local)
     outgoing = talk.packet(talk.local, talk.client)

@@ -35,25 +35,27 @@ async def assert_lifetime(edge: Edge, seconds: int) -> None:
     ("way", "last", "seconds"),
     [("snat", "A", 200), ("snat", "FA", 200), ("snat", "R", 30), ("dsr", "A", 200), ("dsr", "FA", 30)],
 )
-async def test_a_connection_lasts_until_it_is_seen_to_end(native: Edge, way: str, last: str, seconds: int) -> None:
+async def test_external_service_flow_timeout_depends_on_tcp_close_state(
+    native: Edge, way: str, last: str, seconds: int
+) -> None:
     native.serve(TCP.remote, forwarding=Forwarding(way), algorithm=Algorithm.LEAST_LOADED)
     native.connect(TCP)
     native.from_world(TCP.packet(TCP.client, TCP.frontend, last))
     await assert_lifetime(native, seconds)
 
 
-async def test_a_half_open_connection_goes_soon(native: Edge) -> None:
+async def test_half_open_external_service_connection_expires_early(native: Edge) -> None:
     native.serve(TCP.local, algorithm=Algorithm.LEAST_LOADED)
     native.from_world(TCP.packet(TCP.client, TCP.frontend))
     await assert_lifetime(native, 20)
 
 
-async def test_a_guest_outlives_its_flow_at_the_other_node(native: Edge) -> None:
+async def test_service_snat_state_expires_later_on_backend_node_than_on_ingress_node(native: Edge) -> None:
     native.from_peer(UDP.noted(UDP.packet(UDP.peer, UDP.local), Way.SNAT))
     await assert_lifetime(native, 60)
 
 
-async def test_an_agent_that_dies_within_a_removal_leaves_no_key_for_ever(native: Edge) -> None:
+async def test_agent_crash_during_service_flow_gc_leaks_no_bpf_map_entries(native: Edge) -> None:
     native.serve(TCP.local)
     native.from_world(TCP.packet(TCP.client, TCP.frontend))
     ((_, flow),) = native.flows.items()

@@ -18,19 +18,19 @@ def node() -> Iterator[Node]:
         yield made
 
 
-def test_random_packets_over_random_maps_meet_what_the_model_says(node: Node) -> None:
+def test_datapath_matches_reference_model_for_random_packets_and_map_contents(node: Node) -> None:
     outcomes = run(node, seed=1, packets=15_000, shares=Shares(nearly=0, broken=0.05))
     every_day = {0, DropReason.POLICY_DENIED, DropReason.DENIED_BY_RULE, DropReason.POLICY_NOT_READY}
     assert outcomes[DropReason.NO_REMOTE_NODE] > 50
     assert all(outcomes[reason] > 50 for reason in every_day)
 
 
-def test_broken_and_hostile_packets_are_read_as_the_model_reads_them(node: Node) -> None:
+def test_datapath_matches_reference_model_for_malformed_packets(node: Node) -> None:
     outcomes = run(node, seed=2, packets=15_000, shares=Shares(nearly=0, broken=0.95))
     assert outcomes[DropReason.INVALID_PACKET] > 500
 
 
-def test_nearly_valid_packets_are_read_as_the_rfcs_have_it(node: Node) -> None:
+def test_slightly_mutated_packets_are_parsed_per_rfcs(node: Node) -> None:
     outcomes = run(node, seed=3, packets=4_000, shares=Shares(nearly=1, broken=0))
     of_reading = (
         DropReason.INVALID_PACKET,
@@ -44,6 +44,6 @@ def test_nearly_valid_packets_are_read_as_the_rfcs_have_it(node: Node) -> None:
     assert all(outcomes[reason] > 20 for reason in (0, *of_reading)), outcomes
 
 
-def test_with_services_in_the_maps_all_kinds_of_packets_meet_what_the_model_says(node: Node) -> None:
+def test_datapath_matches_reference_model_for_random_service_packets(node: Node) -> None:
     outcomes = run_with_services(node, seed=4, packets=8_000, shares=Shares(nearly=0.1, broken=0.3))
     assert all(outcomes[each] > 100 for each in (TRANSLATED, DropReason.NO_BACKEND, DropReason.POLICY_DENIED)), outcomes

@@ -30,7 +30,7 @@ def test_a_connection_whose_backend_is_gone_is_reset(tcp: Scene, gone: str) -> N
     assert tcp.reach("S") == (tcp.vip if gone == "service" else tcp.world).address
 
 
-def test_datagrams_of_one_socket_follow_the_service_through_none_to_another_backend(udp: Scene) -> None:
+def test_udp_flow_recovers_after_service_scales_to_zero_and_back(udp: Scene) -> None:
     """A UDP flow with a fixed source port recovers after the service scales to zero and back."""
     for backends, reached in (([udp.local], udp.local), ([], udp.client), ([udp.world], udp.world)):
         udp.serve(*backends)
@@ -41,7 +41,7 @@ def test_datagrams_of_one_socket_follow_the_service_through_none_to_another_back
 
 
 @pytest.mark.parametrize("first", ["client", "router", "responder"])
-def test_a_flow_that_began_before_its_frontend_finds_it(scene: Scene, first: str) -> None:
+def test_new_service_takes_effect_despite_older_conntrack_entry(scene: Scene, first: str) -> None:
     """An old conntrack entry does not hide a new service, even after a reply or ICMP error."""
     assert scene.reach("S") == scene.vip.address
     scene.serve(scene.local)
@@ -52,14 +52,14 @@ def test_a_flow_that_began_before_its_frontend_finds_it(scene: Scene, first: str
     scene.connect(scene.local)
 
 
-def test_a_connection_to_an_address_that_becomes_a_frontend_goes_on_until_it_ends(tcp: Scene) -> None:
+def test_existing_connection_survives_its_destination_becoming_service_ip(tcp: Scene) -> None:
     tcp.connect(tcp.vip)
     tcp.serve(tcp.local)
     tcp.close(tcp.vip)
     tcp.connect(tcp.local)
 
 
-def test_a_repeated_syn_keeps_its_backend_and_the_next_connection_chooses_anew(tcp: Scene) -> None:
+def test_retransmitted_syn_keeps_backend_and_new_connection_reselects(tcp: Scene) -> None:
     tcp.serve(tcp.local)
     tcp.reach("S")
     tcp.serve(tcp.world, others={tcp.local: BackendState.TERMINATING})
@@ -68,7 +68,7 @@ def test_a_repeated_syn_keeps_its_backend_and_the_next_connection_chooses_anew(t
     tcp.connect(tcp.world)
 
 
-def test_a_client_with_affinity_stays_with_its_backend_until_that_goes(tcp: Scene) -> None:
+def test_session_affinity_holds_until_backend_is_removed(tcp: Scene) -> None:
     pods = tcp.many(8)
     for first in (PORT, PORT + 10):
         tcp.serve(*pods, affinity_seconds=60)
@@ -76,7 +76,7 @@ def test_a_client_with_affinity_stays_with_its_backend_until_that_goes(tcp: Scen
         pods.remove(tcp.remote._replace(address=reached))
 
 
-def test_no_flow_leaves_a_backend_that_stays_and_none_reaches_one_that_is_none(scene: Scene) -> None:
+def test_flows_keep_valid_backends_through_random_service_changes(scene: Scene) -> None:
     """Flows keep their backend through random changes of the backends and the algorithm."""
     pick, pods, flows = Random(7), scene.many(10), dict[int, str]()
     for count in (10, 3) * 5:
@@ -93,7 +93,7 @@ def test_no_flow_leaves_a_backend_that_stays_and_none_reaches_one_that_is_none(s
             assert flows[port] in addresses
 
 
-def test_a_front_learns_the_new_way_of_its_flow(udp: Scene) -> None:
+def test_service_conntrack_entry_learns_new_next_hop(udp: Scene) -> None:
     udp.serve(udp.local)
     udp.connect(udp.local)
     moved = udp.local._replace(mac=bytes.fromhex("02bb000000ff"))
@@ -103,7 +103,7 @@ def test_a_front_learns_the_new_way_of_its_flow(udp: Scene) -> None:
 
 
 @pytest.mark.parametrize("end", ["client", "local"])
-def test_the_next_pod_at_the_address_of_either_end_inherits_no_flow(scene: Scene, end: str) -> None:
+def test_pod_reusing_client_or_backend_ip_inherits_no_flow(scene: Scene, end: str) -> None:
     scene.serve(scene.local)
     scene.connect(scene.local)
     for key, endpoint in scene.node.endpoints.items():

@@ -18,7 +18,7 @@ def reset(scene: Scene, flags: str, **numbers: int) -> bytes:
     return sent(scene.vip, scene.client, scene.header(FRONT_PORT, PORT, flags, window=0, **numbers), b"", **ip)
 
 
-def test_without_a_backend_segments_are_reset_as_a_closed_port_does(tcp: Scene) -> None:
+def test_tcp_to_service_without_backend_gets_rst(tcp: Scene) -> None:
     tcp.serve()
     tcp.deny_all()
     frame = tcp.forth(tcp.vip, "S", seq=100)
@@ -32,7 +32,7 @@ def test_without_a_backend_segments_are_reset_as_a_closed_port_does(tcp: Scene) 
 
 
 @pytest.mark.parametrize("size", [0, 1, 500])
-def test_without_a_backend_a_datagram_finds_its_port_unreachable(udp: Scene, size: int) -> None:
+def test_udp_to_service_without_backend_gets_port_unreachable(udp: Scene, size: int) -> None:
     udp.serve()
     udp.deny_all()
     frame = udp.forth(udp.vip, payload=b"x" * size)
@@ -41,14 +41,14 @@ def test_without_a_backend_a_datagram_finds_its_port_unreachable(udp: Scene, siz
     assert udp.send(frame)[addresses:] == wanted[addresses:]
 
 
-def test_a_service_may_keep_silent_and_recovers_with_its_first_backend(scene: Scene) -> None:
+def test_service_without_backends_drops_silently_if_configured_to_drop(scene: Scene) -> None:
     scene.serve(rejects=False)
     assert not scene.reach("S")
     scene.serve(scene.local)
     scene.connect(scene.local)
 
 
-def test_the_internal_policy_limits_the_cluster_ip_alone(tcp: Scene) -> None:
+def test_internal_traffic_policy_affects_only_cluster_ip(tcp: Scene) -> None:
     """internalTrafficPolicy affects only the ClusterIP, and source ranges do not apply to pods."""
     balancing = Balancing(internal_local=True, external_local=True, source_ranges=("192.0.2.0/24",))
     set_services(tcp.node.objects, service_view({tcp.remote.address: Backend(1, node="far")}, balancing=balancing))
@@ -56,7 +56,7 @@ def test_the_internal_policy_limits_the_cluster_ip_alone(tcp: Scene) -> None:
     assert same(tcp.send(tcp.forth(tcp.other_vip, "S")), tcp.forth(tcp.remote, "S"))
 
 
-def test_policy_is_asked_about_the_backend_and_its_port(tcp: Scene) -> None:
+def test_policy_is_evaluated_against_backend_address_and_port(tcp: Scene) -> None:
     tcp.serve(tcp.local)
     tcp.deny_all()
     tcp.node.allow(tcp.client, EGRESS, 0, 6, FRONT_PORT)
@@ -69,7 +69,7 @@ def test_policy_is_asked_about_the_backend_and_its_port(tcp: Scene) -> None:
     tcp.connect(tcp.local)
 
 
-def test_a_flow_stops_at_once_when_it_is_denied_and_goes_on_when_it_is_allowed(scene: Scene) -> None:
+def test_service_flow_stops_when_denied_and_resumes_when_allowed(scene: Scene) -> None:
     scene.serve(scene.local)
     scene.connect(scene.local)
     scene.deny_all()
@@ -82,7 +82,7 @@ def test_a_flow_stops_at_once_when_it_is_denied_and_goes_on_when_it_is_allowed(s
     assert scene.reach() == scene.local.address
 
 
-def test_what_is_forged_or_denied_leaves_no_flow_no_affinity_and_no_load(scene: Scene) -> None:
+def test_spoofed_or_denied_packet_creates_no_load_balancer_state(scene: Scene) -> None:
     scene.serve(scene.remote, affinity_seconds=60, algorithm=Algorithm.LEAST_LOADED)
     assert not scene.send(scene.forth(scene.vip, "S"), scene.local)
     scene.deny_all()
@@ -92,7 +92,7 @@ def test_what_is_forged_or_denied_leaves_no_flow_no_affinity_and_no_load(scene: 
         assert (affinity.items(), scene.flows.items(), scene.loads()) == ([], [], [])
 
 
-def test_nobody_speaks_for_the_client_or_the_frontend_of_a_flow(scene: Scene) -> None:
+def test_service_packet_with_spoofed_client_or_service_ip_is_dropped(scene: Scene) -> None:
     scene.serve(scene.local)
     scene.connect(scene.local)
     idle(scene.node, 5)
@@ -105,7 +105,7 @@ def test_nobody_speaks_for_the_client_or_the_frontend_of_a_flow(scene: Scene) ->
     assert dict(scene.flows.items()) == before
 
 
-def test_a_service_is_no_way_to_the_port_of_the_tunnel(udp: Scene) -> None:
+def test_service_cannot_forward_to_vxlan_port(udp: Scene) -> None:
     set_services(udp.node.objects, service_view([udp.host.address], ports=(ServicePort("udp", 17, FRONT_PORT, 8472),)))
     assert not udp.reach()
     assert [each.reason for each in udp.node.events()] == [DropReason.ENCAP_PROHIBITED]

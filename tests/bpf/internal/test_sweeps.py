@@ -33,7 +33,7 @@ def agent(tcp: Scene) -> Iterator[Agent]:
         made.leave()
 
 
-async def test_a_front_lives_as_long_as_its_flow_of_whatever_kind(udp: Scene, agent: Agent) -> None:
+async def test_pre_dnat_conntrack_entry_expires_with_its_post_dnat_entry(udp: Scene, agent: Agent) -> None:
     udp.serve(udp.client)
     udp.reach(port=PORT + 1)
     udp.serve(udp.local)
@@ -49,7 +49,9 @@ async def test_a_front_lives_as_long_as_its_flow_of_whatever_kind(udp: Scene, ag
 
 
 @pytest.mark.parametrize("gone", ["client", "remote"])
-async def test_both_entries_go_with_either_pod(tcp: Scene, agent: Agent, gone: str) -> None:
+async def test_service_conntrack_entries_are_removed_with_client_or_backend_pod(
+    tcp: Scene, agent: Agent, gone: str
+) -> None:
     tcp.serve(tcp.remote)
     tcp.reach("S")
     await agent.gc.sweep()
@@ -59,7 +61,7 @@ async def test_both_entries_go_with_either_pod(tcp: Scene, agent: Agent, gone: s
     assert not tcp.flows.items()
 
 
-def test_a_connection_that_took_the_ports_of_a_dead_one_is_not_removed_for_it(tcp: Scene) -> None:
+def test_conntrack_gc_spares_new_connection_reusing_closed_ports(tcp: Scene) -> None:
     tcp.serve(tcp.local)
     tcp.connect(tcp.local)
     tcp.close(tcp.local)
@@ -69,7 +71,7 @@ def test_a_connection_that_took_the_ports_of_a_dead_one_is_not_removed_for_it(tc
 
 
 @pytest.mark.parametrize("last", ["client", "backend"])
-async def test_a_pod_near_its_share_gives_both_entries_back_with_the_last_packet(
+async def test_closing_service_connection_frees_its_conntrack_entries_when_pod_nears_quota(
     tcp: Scene, agent: Agent, last: str
 ) -> None:
     await agent.gc.sweep()
@@ -86,7 +88,7 @@ async def test_a_pod_near_its_share_gives_both_entries_back_with_the_last_packet
     assert len(tcp.flows.items()) == agent.held(tcp.client, family=tcp.is_ipv6) == 0
 
 
-async def test_loads_are_counted_anew_with_those_of_other_tables(udp: Scene, agent: Agent) -> None:
+async def test_conntrack_gc_recounts_connections_per_backend_across_all_flow_tables(udp: Scene, agent: Agent) -> None:
     udp.serve(udp.local, algorithm=Algorithm.LEAST_LOADED)
     for port in range(PORT, PORT + 3):
         udp.reach(port=port)
@@ -102,7 +104,9 @@ async def test_loads_are_counted_anew_with_those_of_other_tables(udp: Scene, age
 
 
 @pytest.mark.parametrize("place", ["local", "client"])
-async def test_a_flow_has_one_record_with_all_its_bytes_and_its_frontend(udp: Scene, agent: Agent, place: str) -> None:
+async def test_service_connection_is_reported_once_with_total_bytes_and_service_ip(
+    udp: Scene, agent: Agent, place: str
+) -> None:
     meter, backend, named = Meter(agent.clock.now()), getattr(udp, place), list[Event]()
 
     def scan() -> list[Reading]:
@@ -126,14 +130,14 @@ async def test_a_flow_has_one_record_with_all_its_bytes_and_its_frontend(udp: Sc
     assert scan() == []
 
 
-def test_people_read_in_each_entry_where_its_twin_is(udp: Scene) -> None:
+def test_conntrack_dump_shows_address_of_matching_pre_or_post_dnat_entry(udp: Scene) -> None:
     udp.serve(udp.local)
     udp.reach()
     shown = {value["role"]: value["twin.address"] for _, value in contents(udp.node.objects, udp.flows.name, 9).entries}
     assert shown == {CtRole.FRONT: udp.local.address, CtRole.BACK: udp.vip.address}
 
 
-async def test_closed_connections_are_no_way_to_more_fronts_than_the_share(tcp: Scene, agent: Agent) -> None:
+async def test_closed_service_connections_cannot_exceed_conntrack_quota(tcp: Scene, agent: Agent) -> None:
     await agent.gc.sweep()
     with tcp.node.objects.array(maps.FLOW_ACCOUNT) as account:
         account.store_u32(0, 8, FlowAccountOffset.CAPACITY + 4 * tcp.is_ipv6)

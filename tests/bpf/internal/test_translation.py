@@ -12,7 +12,7 @@ from tests.bpf.internal.scene import BACK_PORT, FRONT_PORT, MTU, PORT, Scene, sa
 
 
 @pytest.mark.parametrize("place", ["local", "world", "host"])
-def test_a_conversation_is_translated_both_ways_from_its_first_packet_to_its_last(scene: Scene, place: str) -> None:
+def test_service_connection_is_translated_both_ways_until_close(scene: Scene, place: str) -> None:
     backend = getattr(scene, place)
     scene.serve(backend)
     for ours, theirs in (("S", "SA"), ("A", "A"), ("PA", "PA"), ("FA", "FA")):
@@ -28,7 +28,7 @@ def test_a_conversation_is_translated_both_ways_from_its_first_packet_to_its_las
 
 
 @pytest.mark.parametrize("place", ["local", "remote", "world"])
-def test_an_established_packet_needs_no_entry_but_the_one_that_it_names(scene: Scene, place: str) -> None:
+def test_established_service_packet_needs_only_one_conntrack_entry(scene: Scene, place: str) -> None:
     backend = getattr(scene, place)
     scene.serve(backend)
     assert scene.reach("S") == scene.reach() == backend.address
@@ -39,7 +39,7 @@ def test_an_established_packet_needs_no_entry_but_the_one_that_it_names(scene: S
     assert (frame[:12] == backend.mac + GATEWAY_MAC) == (place == "local")
 
 
-def test_a_backend_in_the_world_is_masqueraded_to_and_answers_as_the_frontend(scene: Scene) -> None:
+def test_external_backend_is_masqueraded_and_replies_from_frontend(scene: Scene) -> None:
     scene.serve(scene.world)
     left = scene.node.run("to_uplink", scene.send(scene.forth(scene.vip, "S")), "uplink").packet
     port = scene.source_port(left)
@@ -48,7 +48,7 @@ def test_a_backend_in_the_world_is_masqueraded_to_and_answers_as_the_frontend(sc
     assert same(scene.node.run("from_uplink", answer, "uplink").packet, scene.back(scene.vip, "SA"))
 
 
-def test_the_port_of_any_node_is_served_here_and_that_of_a_stranger_is_not(scene: Scene) -> None:
+def test_node_port_is_translated_for_cluster_node_addresses_only(scene: Scene) -> None:
     scene.serve(scene.local)
     for port, node in enumerate((scene.host, Pod(OTHER_NODE6 if scene.is_ipv6 else OTHER_NODE, 0)), PORT):
         asked = scene.send(sent(scene.client, node, scene.header(port, 30080, "S")))
@@ -65,12 +65,12 @@ def with_options(scene: Scene, to: Pod, port: int) -> bytes:
     return sent(scene.client, to, scene.header(PORT, port, "S"), options=[IPOption_NOP()] * 20)
 
 
-def test_options_and_extension_headers_are_carried(scene: Scene) -> None:
+def test_dnat_preserves_ip_options_and_extension_headers(scene: Scene) -> None:
     scene.serve(scene.local)
     assert same(scene.send(with_options(scene, scene.vip, FRONT_PORT)), with_options(scene, scene.local, BACK_PORT))
 
 
-def test_a_datagram_without_a_checksum_gets_none_and_no_other_loses_its_own(udp: Scene) -> None:
+def test_dnat_preserves_whether_udp_checksum_is_zero(udp: Scene) -> None:
     udp.serve(udp.local)
     to_zero = udp.forth(udp.local, payload=bytes(2))[udp.l4 + 6 : udp.l4 + 8]
     for _ in range(2):
@@ -88,7 +88,7 @@ def pieces(scene: Scene, source: Pod, destination: Pod, sport: int, dport: int) 
     return [bytes(each) for each in fragment6(whole, 150)]
 
 
-def test_fragments_follow_their_first_both_ways(udp: Scene) -> None:
+def test_service_fragments_are_translated_both_ways(udp: Scene) -> None:
     udp.serve(udp.local)
     client, vip, backend = udp.client, udp.vip, udp.local
     for sender, frames, wanted in (
@@ -104,7 +104,7 @@ def quote(scene: Scene, frame: bytes) -> bytes:
     return frame[14 : scene.l4 + 6] + bytes(2)
 
 
-def test_errors_of_either_end_and_of_a_router_quote_what_their_receiver_sent(scene: Scene) -> None:
+def test_packet_embedded_in_icmp_error_of_service_flow_is_translated(scene: Scene) -> None:
     """Within the cluster, ICMP errors about a service flow have their quoted packet translated."""
     client, vip, backend = scene.client, scene.vip, scene.world
     scene.serve(backend)
@@ -119,7 +119,7 @@ def test_errors_of_either_end_and_of_a_router_quote_what_their_receiver_sent(sce
     assert not scene.send(scene.unreachable(client, vip, quote(scene, scene.back(vip, port=PORT + 1))))
 
 
-def test_the_answer_to_what_is_too_big_for_the_tunnel_quotes_the_frontend(scene: Scene) -> None:
+def test_icmp_too_big_for_service_flow_embeds_service_address(scene: Scene) -> None:
     scene.serve(scene.remote)
     unbroken = {} if scene.is_ipv6 else {"flags": "DF"}
     for flags in ("S", "A", "A"):
@@ -127,7 +127,7 @@ def test_the_answer_to_what_is_too_big_for_the_tunnel_quotes_the_frontend(scene:
         assert scene.send(frame)[scene.l4 + 6 :].startswith(MTU.to_bytes(2, "big") + frame[14:82])
 
 
-def test_a_pod_reaches_itself_as_its_gateway_whatever_its_policy(scene: Scene) -> None:
+def test_hairpin_flow_uses_gateway_source_and_bypasses_policy(scene: Scene) -> None:
     """Hairpin flows pass a deny-all policy, also with a reused source port and across changes."""
     pod = scene.client
     scene.serve(pod)
@@ -143,7 +143,7 @@ def test_a_pod_reaches_itself_as_its_gateway_whatever_its_policy(scene: Scene) -
     assert {(each.source, each.destination) for each in scene.node.events()} == {(mapped(pod.address),) * 2}
 
 
-def test_a_hairpin_opens_no_way_between_pod_and_host(tcp: Scene) -> None:
+def test_hairpin_flow_does_not_allow_pod_to_host_traffic(tcp: Scene) -> None:
     tcp.serve(tcp.client)
     tcp.deny_all()
     port = tcp.source_port(tcp.send(tcp.forth(tcp.vip, "S")))
@@ -152,7 +152,7 @@ def test_a_hairpin_opens_no_way_between_pod_and_host(tcp: Scene) -> None:
     assert not tcp.send(sent(tcp.client, tcp.gateway, tcp.header(BACK_PORT, port)), tcp.local)
 
 
-def test_an_answer_of_a_forgotten_hairpin_stays_on_the_node(udp: Scene) -> None:
+def test_hairpin_reply_without_conntrack_entry_stays_on_node(udp: Scene) -> None:
     """A hairpin reply whose conntrack entry is gone must not leave the node."""
     udp.serve(udp.client)
     port = udp.source_port(udp.send(udp.forth(udp.vip)))

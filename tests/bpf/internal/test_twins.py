@@ -12,7 +12,7 @@ from tests.bpf.internal.conftest import LONG_SECOND
 from tests.bpf.internal.scene import PORT, Scene, same
 
 
-def test_one_port_talks_to_two_frontends_and_their_backend_at_once_in_any_order(scene: Scene) -> None:
+def test_one_source_port_reaches_two_frontends_and_backend_concurrently(scene: Scene) -> None:
     backend = scene.local
     scene.serve(backend)
     for targets in permutations((scene.vip, scene.other_vip, backend)):
@@ -24,7 +24,7 @@ def test_one_port_talks_to_two_frontends_and_their_backend_at_once_in_any_order(
             assert same(scene.send(scene.forth(target)), scene.forth(backend, port=port))
 
 
-def test_a_connection_that_stood_aside_outlives_the_one_that_had_its_key(tcp: Scene) -> None:
+def test_port_remapped_service_connection_survives_removal_of_colliding_flow(tcp: Scene) -> None:
     tcp.serve(tcp.local)
     tcp.connect(tcp.local)
     former = list(tcp.flows.keys())
@@ -33,7 +33,7 @@ def test_a_connection_that_stood_aside_outlives_the_one_that_had_its_key(tcp: Sc
     assert same(tcp.send(tcp.forth(tcp.local)), tcp.forth(tcp.local, port=port))
 
 
-def test_the_key_of_a_closed_connection_is_free_for_any_other(tcp: Scene) -> None:
+def test_tuple_of_closed_connection_is_reusable_through_any_frontend(tcp: Scene) -> None:
     tcp.serve(tcp.local)
     for target in (tcp.vip, tcp.local, tcp.other_vip, tcp.vip):
         for ours, theirs in (("S", "SA"), ("FA", "FA")):
@@ -41,7 +41,7 @@ def test_the_key_of_a_closed_connection_is_free_for_any_other(tcp: Scene) -> Non
             assert same(tcp.send(tcp.back(tcp.local, theirs), tcp.local), tcp.back(target, theirs))
 
 
-def test_a_connection_keeps_its_backend_with_either_entry_and_is_reset_without_both(tcp: Scene) -> None:
+def test_service_connection_survives_loss_of_only_one_of_its_two_conntrack_entries(tcp: Scene) -> None:
     tcp.serve(*tcp.many(30))
     backend = tcp.reach("S")
     for role in (CtRole.FRONT, CtRole.BACK) * 2:
@@ -52,7 +52,7 @@ def test_a_connection_keeps_its_backend_with_either_entry_and_is_reset_without_b
     assert (tcp.reach(), tcp.flows.items()) == (tcp.client.address, [])
 
 
-def test_a_flow_learns_after_a_second_what_its_front_has_counted(scene: Scene) -> None:
+def test_pre_dnat_conntrack_counters_sync_to_post_dnat_entry_after_a_second(scene: Scene) -> None:
     scene.serve(scene.local)
     scene.connect(scene.local)
     for _ in range(3):
@@ -64,7 +64,7 @@ def test_a_flow_learns_after_a_second_what_its_front_has_counted(scene: Scene) -
     assert back.side[back.initiator][:2] == (6, 6 * len(scene.forth(scene.vip)))
 
 
-def test_a_reset_is_believed_by_what_only_the_front_has_seen_acknowledged(tcp: Scene) -> None:
+def test_rst_is_validated_against_acks_seen_by_pre_dnat_conntrack_entry(tcp: Scene) -> None:
     tcp.serve(tcp.local)
     tcp.connect(tcp.local)
     tcp.send(tcp.forth(tcp.vip, ack=10**7))
@@ -73,7 +73,7 @@ def test_a_reset_is_believed_by_what_only_the_front_has_seen_acknowledged(tcp: S
         assert tcp.entry(CtRole.BACK)[1].state == state
 
 
-def test_a_connection_is_a_load_once_from_its_first_packet_to_its_end(tcp: Scene) -> None:
+def test_connection_counts_once_toward_backend_load_until_closed(tcp: Scene) -> None:
     tcp.serve(tcp.local, algorithm=Algorithm.LEAST_LOADED)
     tcp.reach("S")
     for port in (PORT, PORT + 1):
@@ -86,14 +86,14 @@ def test_a_connection_is_a_load_once_from_its_first_packet_to_its_end(tcp: Scene
     assert tcp.loads() == [0]
 
 
-def test_new_flows_go_where_the_fewest_are(udp: Scene) -> None:
+def test_new_flows_go_to_least_loaded_backend(udp: Scene) -> None:
     udp.serve(*udp.many(5), algorithm=Algorithm.LEAST_LOADED)
     for port in range(PORT, PORT + 15):
         udp.reach(port=port)
     assert udp.loads() == [3] * 5
 
 
-def test_a_front_that_stands_aside_is_not_its_backends(tcp: Scene) -> None:
+def test_backend_packet_to_original_port_of_port_remapped_flow_is_not_a_reply(tcp: Scene) -> None:
     tcp.serve(tcp.local)
     tcp.connect(tcp.local)
     former = list(tcp.flows.keys())
@@ -105,7 +105,7 @@ def test_a_front_that_stands_aside_is_not_its_backends(tcp: Scene) -> None:
     assert dict(tcp.flows.items()) == before
 
 
-def test_a_flow_of_a_release_without_kinds_of_next_hops_keeps_its_backend(scene: Scene) -> None:
+def test_service_conntrack_entry_from_older_release_keeps_its_backend(scene: Scene) -> None:
     scene.serve(scene.local)
     scene.connect(scene.local)
     scene.serve(*scene.many(20), scene.local)

@@ -28,7 +28,7 @@ def connected(node: Node) -> dict[Backend, int]:
 
 
 @pytest.mark.parametrize("others", [0, MAX_FILTERED - 2, 3000])
-def test_only_the_sockets_of_backends_that_went_end(node: Node, others: int) -> None:
+def test_only_sockets_of_removed_backends_are_destroyed(node: Node, others: int) -> None:
     """Removing a backend destroys the sockets connected to it, and no others."""
     pod = node.add_pod()
     ways = list(product((node, pod), KINDS))
@@ -47,7 +47,7 @@ def test_only_the_sockets_of_backends_that_went_end(node: Node, others: int) -> 
     assert errors_of(direct + living) == {0}
 
 
-def test_a_backend_that_leaves_one_service_keeps_its_sockets_of_another(node: Node) -> None:
+def test_backend_removal_from_one_service_spares_sockets_of_other_service(node: Node) -> None:
     node.serve(ONE)
     clients = [node.connect(kind, VIP4) for kind in KINDS]
     gone = {backend._replace(service=2): bits for backend, bits in connected(node).items()}
@@ -56,7 +56,7 @@ def test_a_backend_that_leaves_one_service_keeps_its_sockets_of_another(node: No
     assert errors_of(clients) == {0}
 
 
-def test_a_backend_that_is_back_by_the_time_of_the_search_keeps_its_sockets(node: Node) -> None:
+def test_sockets_are_not_destroyed_if_removed_backend_returns_before_cleanup(node: Node) -> None:
     node.serve(ONE)
     clients = [node.connect(kind, VIP4) for kind in KINDS]
     with inside(node.path):
@@ -64,7 +64,7 @@ def test_a_backend_that_is_back_by_the_time_of_the_search_keeps_its_sockets(node
     assert errors_of(clients) == {0}
 
 
-def test_the_kernel_filters_by_peer_and_spares_the_successor_of_a_socket(node: Node) -> None:
+def test_sock_diag_destroy_spares_other_peers_and_replacement_socket(node: Node) -> None:
     first, *_ = [node.connect(socket.SOCK_DGRAM, address, 8080) for address in (*ONE, *TWO)]
     peers = [(parse_packed(address), 8080) for address in ONE]
     with inside(node.path), SockDiag() as diag:
@@ -78,7 +78,7 @@ def test_the_kernel_filters_by_peer_and_spares_the_successor_of_a_socket(node: N
     assert errors_of([successor]) == {0}
 
 
-def test_closed_sockets_leave_the_index_and_a_full_one_leaves_pods_to_their_links(node: Node) -> None:
+def test_pod_socket_lb_falls_back_to_tc_when_map_of_open_udp_sockets_is_full(node: Node) -> None:
     pod = node.add_pod()
     node.serve(ONE)
     with RawMap(node.objects.map_fd(UDP_BACKENDS), UDP_BACKENDS) as index:
@@ -92,7 +92,7 @@ def test_closed_sockets_leave_the_index_and_a_full_one_leaves_pods_to_their_link
     assert [each.open(socket.SOCK_DGRAM, VIP4).connect_ex((VIP4, 80)) for each in (node, pod)] == [0, errno.ENETUNREACH]
 
 
-def test_a_kernel_without_udp_diag_still_ends_those_of_tcp(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tcp_sockets_are_destroyed_on_kernel_without_udp_diag(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     def only_tcp(diag: SockDiag, protocol: int, storage: int, peers: Collection[Peer]) -> Iterator[Connected]:
         return real(diag, protocol if protocol == socket.IPPROTO_TCP else socket.IPPROTO_EGP, storage, peers)
 

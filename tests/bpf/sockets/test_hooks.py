@@ -64,7 +64,7 @@ def is_served(node: Node) -> bool:
     return not node.open(SOCK_DGRAM, VIP4).connect_ex((VIP4, 80))
 
 
-def test_nothing_is_loaded_before_a_service_and_nothing_attached_when_turned_off(node: Node) -> None:
+def test_socket_lb_hooks_are_absent_without_services_or_when_disabled(node: Node) -> None:
     assert (node.repair(), node.hooks.maps, links_of(node)) == ([], {}, [])
     node.serve(ONE)
     assert (is_served(node), node.hooks.status().desired, node.hooks.status().last_error) == (True, len(HOOKS), "")
@@ -73,7 +73,7 @@ def test_nothing_is_loaded_before_a_service_and_nothing_attached_when_turned_off
     assert (is_served(node), links_of(node)) == (False, [])
 
 
-def test_the_next_agent_swaps_programs_in_the_same_links_and_sockets_keep_their_frontends(node: Node) -> None:
+def test_socket_lb_links_and_translations_survive_agent_restart(node: Node) -> None:
     node.serve(ONE)
     node.hooks.close()
     client, before = node.connect(SOCK_DGRAM, VIP4), links_of(node)
@@ -84,7 +84,7 @@ def test_the_next_agent_swaps_programs_in_the_same_links_and_sockets_keep_their_
 
 
 @pytest.mark.parametrize(("name", "is_made_anew"), [("socket_datagrams", True), (maps.AFFINITY.name, False)])
-def test_a_map_of_another_layout_is_made_anew_only_if_it_is_the_hooks_own(
+def test_incompatible_pinned_map_is_recreated_only_if_owned_by_socket_lb(
     node: Node, name: str, is_made_anew: bool
 ) -> None:
     (node.pins / name).unlink()
@@ -94,7 +94,7 @@ def test_a_map_of_another_layout_is_made_anew_only_if_it_is_the_hooks_own(
     assert (f"map {name}:" in node.hooks.status().last_error) is not is_made_anew
 
 
-def test_a_link_that_somebody_detached_is_named_and_attached_again(node: Node) -> None:
+def test_externally_detached_socket_lb_link_is_reported_and_reattached(node: Node) -> None:
     node.serve(ONE)
     with Link.open_pinned(node.pins / SOCKET_LINKS / "link_connect4") as link:
         link.detach()
@@ -103,7 +103,7 @@ def test_a_link_that_somebody_detached_is_named_and_attached_again(node: Node) -
     assert (is_served(node), node.repair()) == (True, [])
 
 
-def test_a_teardown_leaves_neither_hooks_nor_pins(node: Node) -> None:
+def test_socket_lb_teardown_removes_cgroup_hooks_and_bpf_pins(node: Node) -> None:
     node.serve(ONE)
     drop_all_links(node.pins)
     teardown._remove_pins(node.pins)
@@ -111,7 +111,7 @@ def test_a_teardown_leaves_neither_hooks_nor_pins(node: Node) -> None:
     node.pins.mkdir()  # fails if anything is left
 
 
-def test_the_status_goes_by_a_probe_and_not_by_the_links(node: Node) -> None:
+def test_socket_lb_status_is_determined_by_probe_connection(node: Node) -> None:
     """An attached hook may have no effect, so the status comes from a test of the translation."""
     node.serve(ONE)
     with inside(node.add_pod().path):
@@ -120,7 +120,7 @@ def test_the_status_goes_by_a_probe_and_not_by_the_links(node: Node) -> None:
     assert not is_hooked()
 
 
-def test_without_cgroup2_the_status_says_so_until_there_is_one(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_socket_lb_status_reports_missing_cgroup2_until_mounted(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(socket_hooks, "mount_points", lambda _: [])
     node.serve(ONE)
     assert node.hooks.status().last_error == "host processes may be unable to reach Services: cgroup v2 is not mounted"
@@ -128,7 +128,7 @@ def test_without_cgroup2_the_status_says_so_until_there_is_one(node: Node, monke
     assert (node.repair(), node.hooks.status().last_error, is_served(node)) == ([], "", True)
 
 
-def test_a_private_cgroup_namespace_is_told_unless_the_root_is_mounted_or_held(
+def test_socket_lb_reports_private_cgroup_namespace_unless_root_cgroup_is_available(
     node: Node, cgroups: list[Path], tmp_path: Path
 ) -> None:
     """The status reports if a private cgroup namespace makes the hooks miss other processes."""
@@ -149,9 +149,7 @@ def test_a_private_cgroup_namespace_is_told_unless_the_root_is_mounted_or_held(
         assert all(served(node, cgroups))
 
 
-def test_a_named_cgroup_alone_is_served_and_one_that_is_none_is_named(
-    node: Node, cgroups: list[Path], tmp_path: Path
-) -> None:
+def test_socket_lb_applies_only_to_valid_configured_cgroup(node: Node, cgroups: list[Path], tmp_path: Path) -> None:
     node.serve(ONE)
     for wrong in (tmp_path, tmp_path / "missing"):
         node.start(cgroup=str(wrong))

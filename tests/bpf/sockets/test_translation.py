@@ -26,7 +26,7 @@ def backends_of(where: Namespace, vip: str = VIP4) -> set[str]:
     return {where.backend_of(where.connect(SOCK_STREAM, vip)) for _ in range(40)}
 
 
-def test_a_connected_socket_reaches_a_backend_and_sees_the_frontend(node: Node) -> None:
+def test_socket_lb_connects_to_backend_but_reports_service_ip_as_peer(node: Node) -> None:
     node.serve(ONE)
     for where, kind, vip in product((node, node.add_pod()), KINDS, VIPS):
         client = where.connect(kind, vip)
@@ -37,7 +37,7 @@ def test_a_connected_socket_reaches_a_backend_and_sees_the_frontend(node: Node) 
             assert where.ask(client, vip) == (ONE[vip == VIP6], (vip, 80))
 
 
-def test_answers_to_datagrams_come_from_whom_each_socket_has_asked(node: Node) -> None:
+def test_socket_lb_udp_reply_appears_from_address_that_socket_sent_to(node: Node) -> None:
     """A UDP reply appears to come from the address that the socket sent to: service or backend."""
     node.serve(ONE)
     for vip, backend in zip(VIPS, (*ONE, f"::ffff:{ONE[0]}"), strict=True):
@@ -51,7 +51,7 @@ def test_answers_to_datagrams_come_from_whom_each_socket_has_asked(node: Node) -
         assert client.getpeername()[:2] == (backend, 8080)
 
 
-def test_datagrams_keep_their_backend_while_it_terminates_and_not_beyond(node: Node) -> None:
+def test_udp_socket_keeps_terminating_backend_until_removal(node: Node) -> None:
     """One UDP socket keeps working while the service goes from one backend to none and back."""
     clients = {vip: node.open(SOCK_DGRAM, vip) for vip in VIPS}
 
@@ -69,7 +69,7 @@ def test_datagrams_keep_their_backend_while_it_terminates_and_not_beyond(node: N
     assert reached() == {*TWO}
 
 
-def test_datagrams_after_a_long_pause_are_a_new_flow(node: Node) -> None:
+def test_udp_socket_reselects_backend_after_long_idle(node: Node) -> None:
     client = node.open(SOCK_DGRAM, VIP4)
     node.serve(ONE)
     node.ask(client, VIP4)
@@ -81,7 +81,7 @@ def test_datagrams_after_a_long_pause_are_a_new_flow(node: Node) -> None:
     assert node.ask(client, VIP4)[0] == TWO[0]
 
 
-def test_without_a_backend_connect_fails_at_once(node: Node) -> None:
+def test_socket_lb_connect_fails_immediately_without_backend(node: Node) -> None:
     pod = node.add_pod()
     for rejects, errors in ((True, [errno.ECONNREFUSED] * 2), (False, [errno.EPERM, UNTOUCHED])):
         node.serve([], rejects=rejects)
@@ -89,7 +89,7 @@ def test_without_a_backend_connect_fails_at_once(node: Node) -> None:
             assert [where.open(kind, vip).connect_ex((vip, 80)) for where in (node, pod)] == errors
 
 
-def test_sockets_of_other_namespaces_and_other_nodes_are_not_ours(node: Node, stack: ExitStack) -> None:
+def test_socket_lb_ignores_sockets_of_other_network_namespaces_and_nodes(node: Node, stack: ExitStack) -> None:
     """The cgroup hooks translate only sockets of their own node, even if nodes share a kernel."""
     stranger, neighbour = Namespace(stack), Node(stack, node.pins / "neighbour")
     node.serve(ONE)
@@ -101,7 +101,7 @@ def test_sockets_of_other_namespaces_and_other_nodes_are_not_ours(node: Node, st
             stranger.open(SOCK_DGRAM, vip).sendto(b"?", (vip, 80))
 
 
-def test_a_port_of_nodes_is_one_of_the_nodes_address_and_not_of_loopback(node: Node) -> None:
+def test_node_port_is_served_on_node_address_but_not_loopback(node: Node) -> None:
     """A NodePort is served on the node's address, but not on the loopback address."""
     node.serve(ONE)
     with node.objects.map(maps.HOST_ADDRESSES) as own:
@@ -114,7 +114,7 @@ def test_a_port_of_nodes_is_one_of_the_nodes_address_and_not_of_loopback(node: N
     assert node.open(SOCK_STREAM, VIP4).connect_ex(("198.51.100.1", 30080)) == UNTOUCHED
 
 
-def test_no_service_takes_an_address_of_the_control_plane(node: Node) -> None:
+def test_socket_lb_never_redirects_control_plane_address(node: Node) -> None:
     node.serve(ONE)
     barred = structs.IPCACHE_ENTRY.unpack(bytes(structs.IPCACHE_ENTRY.size))._replace(flags=IpcacheFlag.BARRED)
     with node.objects.map(maps.IPCACHE) as ipcache:
@@ -122,7 +122,7 @@ def test_no_service_takes_an_address_of_the_control_plane(node: Node) -> None:
     assert node.open(SOCK_STREAM, VIP4).connect_ex((VIP4, 80)) == UNTOUCHED
 
 
-def test_sockets_spread_under_every_algorithm(node: Node) -> None:
+def test_socket_lb_spreads_connections_over_backends_with_every_algorithm(node: Node) -> None:
     with node.objects.map(maps.LOADS) as loads:
         loads.update(structs.Backend(1, parse_packed(ONE[0]), 8080, 6), 1)
     for algorithm in Algorithm:
@@ -130,7 +130,7 @@ def test_sockets_spread_under_every_algorithm(node: Node) -> None:
         assert backends_of(node) == {ONE[0], TWO[0]}, algorithm
 
 
-def test_affinity_goes_by_the_address_of_node_or_pod_as_at_their_links(node: Node) -> None:
+def test_socket_lb_session_affinity_is_keyed_by_node_or_pod_address(node: Node) -> None:
     node.serve(BOTH, affinity_seconds=600)
     for where, vip in product((node, node.add_pod()), (VIP4, VIP6)):
         assert len(backends_of(where, vip)) == 1
@@ -138,7 +138,7 @@ def test_affinity_goes_by_the_address_of_node_or_pod_as_at_their_links(node: Nod
         assert {key.client for key, _ in affinity.items()} == {*map(parse_packed, (*NODE, *POD))}
 
 
-def test_a_pods_link_keeps_datagrams_counted_flows_and_a_family_without_an_address(node: Node) -> None:
+def test_pod_socket_lb_skips_sendto_least_loaded_services_and_missing_ip_family(node: Node) -> None:
     pod = node.add_pod((POD[0], "::"))
     node.serve(ONE)
     assert [pod.open(SOCK_DGRAM, vip).connect_ex((vip, 80)) for vip in VIPS] == [0, UNTOUCHED, 0]
@@ -148,7 +148,7 @@ def test_a_pods_link_keeps_datagrams_counted_flows_and_a_family_without_an_addre
     assert pod.open(SOCK_STREAM, VIP4).connect_ex((VIP4, 80)) == UNTOUCHED
 
 
-def test_a_connected_socket_is_not_balanced_again_if_its_backend_is_a_frontend_too(node: Node) -> None:
+def test_socket_lb_does_not_translate_twice_if_backend_ip_is_also_service_ip(node: Node) -> None:
     node.serve(ONE)
     clients = [node.connect(SOCK_DGRAM, vip) for vip in (VIP4, f"::ffff:{VIP4}")]
     node.serve(TWO)

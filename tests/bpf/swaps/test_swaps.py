@@ -23,7 +23,7 @@ def here() -> Iterator[Arena]:
         yield here
 
 
-def test_no_packet_sees_a_mixture_or_nothing_between_two_sets_of_policies(here: Arena) -> None:
+def test_policy_replacement_is_atomic_for_every_packet(here: Arena) -> None:
     result = run(here, write_as_the_agent, SWAPS)
     assert result.wrong == {}
     assert result.verdicts > SWAPS, "too little traffic to tell"
@@ -36,7 +36,7 @@ def test_no_packet_sees_a_mixture_or_nothing_between_two_sets_of_policies(here: 
         (write_one_subject_after_the_other, f"port {CLOSED_ON_BOTH_SIDES} was let through"),
     ],
 )
-def test_what_is_not_atomic_is_caught(here: Arena, write: Writer, seen: str) -> None:
+def test_atomicity_check_detects_non_atomic_policy_replacement(here: Arena, write: Writer, seen: str) -> None:
     for _ in range(20):
         result = run(here, write, 50 * SWAPS, until_wrong=True)
         assert result.wrong, f"{result.swaps} swaps under {result.packets} packets, and nothing was noticed"

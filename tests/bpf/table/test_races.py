@@ -39,7 +39,7 @@ def meddle(table: Flows, random: Random) -> None:
         assert table.key(entry.stamp) == table.key(entry.service) == key
 
 
-def test_no_key_is_there_twice_or_missed_no_entry_torn_and_no_slot_lost(file: Path) -> None:
+def test_concurrent_access_never_duplicates_loses_or_corrupts_conntrack_entries(file: Path) -> None:
     random = Random(1)
     with flows(file, 512) as table, ThreadPoolExecutor(len(PROCESSORS)) as threads:
         for number in range(1, LASTING + 1):

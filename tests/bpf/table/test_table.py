@@ -19,7 +19,7 @@ LONG_AGO = 1_000_000
 
 
 @FAMILIES
-def test_programs_and_agent_see_what_the_other_did(file: Path, family: int) -> None:
+def test_bpf_programs_and_agent_see_each_others_conntrack_writes(file: Path, family: int) -> None:
     random, model = Random(family), dict[int, int]()
     numbers = [low + high * WORD for low in range(1, 30) for high in range(5)]
     with flows(file, 512, family) as table:
@@ -46,7 +46,7 @@ def test_programs_and_agent_see_what_the_other_did(file: Path, family: int) -> N
 
 
 @pytest.mark.parametrize("slots", [1, 63, 64, 100, 1000])
-def test_every_slot_is_given_away_and_comes_back(file: Path, slots: int) -> None:
+def test_conntrack_table_can_be_filled_to_capacity_and_emptied(file: Path, slots: int) -> None:
     with flows(file, slots) as table:
         for first in (1, 10_000):
             for number in range(first, first + slots + 20):
@@ -58,7 +58,7 @@ def test_every_slot_is_given_away_and_comes_back(file: Path, slots: int) -> None
         table.check_slots()
 
 
-def test_free_slots_are_found_behind_more_taken_ones_than_a_search_looks_at(file: Path) -> None:
+def test_conntrack_insert_finds_free_space_when_nearby_entries_are_taken(file: Path) -> None:
     with flows(file, 1 << 16) as table:
         for number in range(1, 40_000):
             table.put(number)
@@ -66,7 +66,7 @@ def test_free_slots_are_found_behind_more_taken_ones_than_a_search_looks_at(file
 
 
 @FAMILIES
-def test_a_flood_evicts_its_own_and_what_idles_before_what_is_in_use(file: Path, family: int) -> None:
+def test_conntrack_flood_evicts_its_own_and_idle_entries_before_active_entries(file: Path, family: int) -> None:
     with flows(file, 1024, family) as table:
         in_use = range(1, 11)
         assert {table.run("store", number) for number in in_use} == {0}
@@ -78,7 +78,7 @@ def test_a_flood_evicts_its_own_and_what_idles_before_what_is_in_use(file: Path,
 
 
 @FAMILIES
-def test_a_full_set_refuses_a_key_or_gives_up_its_idlest(file: Path, family: int) -> None:
+def test_full_conntrack_hash_bucket_rejects_key_or_evicts_longest_idle_entry(file: Path, family: int) -> None:
     with flows(file, 256, family) as table:
         *members, late = islice(table.colliding(), TableLimit.CELLS + 1)
         for number in members:
@@ -93,7 +93,7 @@ def test_a_full_set_refuses_a_key_or_gives_up_its_idlest(file: Path, family: int
 
 
 @FAMILIES
-def test_a_key_is_not_entered_twice_though_its_home_is_free_by_now(file: Path, family: int) -> None:
+def test_conntrack_key_is_not_duplicated_after_colliding_entry_is_deleted(file: Path, family: int) -> None:
     with flows(file, 256, family) as table:
         members = list(islice(table.colliding(), TableLimit.CELLS))
         assert {table.run("store", number) for number in members} == {0}
@@ -105,7 +105,7 @@ def test_a_key_is_not_entered_twice_though_its_home_is_free_by_now(file: Path, f
 
 
 @pytest.mark.parametrize("step", [1, 1 << 8, 1 << 16, WORD, WORD << 8, WORD << 16, WORD + 1])
-def test_keys_in_a_row_spread_as_random_ones_do(file: Path, step: int) -> None:
+def test_sequential_conntrack_keys_hash_as_evenly_as_random_keys(file: Path, step: int) -> None:
     """Random keys leave 2 % of the sets of a full table empty."""
     with flows(file, 8192) as table:
         for number in range(1, 8000):
@@ -115,7 +115,7 @@ def test_keys_in_a_row_spread_as_random_ones_do(file: Path, step: int) -> None:
         assert sum(not any(lines[64 * line : 64 * line + 64]) for line in range(1, 1 + header.sets)) < 0.05 * 2048
 
 
-def test_a_flow_that_is_replaced_during_a_read_is_read_once(file: Path) -> None:
+def test_conntrack_entry_replaced_during_dump_is_listed_once(file: Path) -> None:
     with flows(file, 1024) as table:
         numbers = range(1, 300)
         for number in numbers:
@@ -127,7 +127,7 @@ def test_a_flow_that_is_replaced_during_a_read_is_read_once(file: Path) -> None:
         assert read == len(numbers)
 
 
-def test_a_table_has_a_secret_of_its_own_for_as_long_as_it_is_pinned(file: Path, pins: Path) -> None:
+def test_conntrack_hash_secret_is_unique_per_table_and_persists_while_pinned(file: Path, pins: Path) -> None:
     with flows(file, 64, pins=pins) as first, flows(file, 64) as other:
         first.put(7, 42)
         assert first.index()[0].secret != other.index()[0].secret
@@ -136,7 +136,9 @@ def test_a_table_has_a_secret_of_its_own_for_as_long_as_it_is_pinned(file: Path,
 
 
 @pytest.mark.parametrize("half", ["cilia_ct4", "cilia_ct4_index"])
-def test_a_table_of_which_one_pin_is_gone_begins_anew(file: Path, pins: Path, half: str) -> None:
+def test_conntrack_table_is_recreated_empty_if_one_of_its_pinned_maps_is_missing(
+    file: Path, pins: Path, half: str
+) -> None:
     with flows(file, 64, pins=pins) as first:
         first.put(7, 42)
         (pins / half).unlink()
@@ -146,12 +148,12 @@ def test_a_table_of_which_one_pin_is_gone_begins_anew(file: Path, pins: Path, ha
             assert first.run("find", 7) == 42, "programs that are still attached keep theirs"
 
 
-def test_more_slots_than_cells_can_name_are_refused(file: Path) -> None:
+def test_conntrack_table_size_above_maximum_is_rejected(file: Path) -> None:
     with pytest.raises(MapMismatch, match="cilia_ct4: max_entries is 16777217"), flows(file, (1 << 24) + 1):
         pass
 
 
-def test_a_table_that_is_closed_says_so(file: Path) -> None:
+def test_access_to_closed_conntrack_table_raises_error(file: Path) -> None:
     with flows(file, 64) as table:
         table.agent.close()
         with pytest.raises(MapError, match="cilia_ct4"):

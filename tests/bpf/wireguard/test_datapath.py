@@ -146,7 +146,7 @@ def is_blocked(near, far):
     return not exchanged(near.pod, far.pod, FAR.address, 53, socket.SOCK_DGRAM, seconds=0.3)
 
 
-def test_a_connection_passes_through_the_devices_without_fragments(ends):
+def test_connection_crosses_wireguard_without_fragmentation(ends):
     near, far = ends
     assert exchanged(near.pod, far.pod, FAR.address, 80, seconds=SECONDS)
     with far.inside():
@@ -155,7 +155,7 @@ def test_a_connection_passes_through_the_devices_without_fragments(ends):
     assert values[names.index("ReasmReqds")] == "0"
 
 
-def test_twenty_rotations_lose_no_datagram(ends):
+def test_twenty_wireguard_key_rotations_lose_no_datagram(ends):
     keys = set()
     with lossless_traffic(*ends):
         for slot in (1, 0) * 10:
@@ -167,7 +167,7 @@ def test_twenty_rotations_lose_no_datagram(ends):
     assert len(keys) == 40
 
 
-def test_a_packet_that_from_wireguard_did_not_mark_is_dropped(ends):
+def test_overlay_packet_without_wireguard_skb_mark_is_dropped(ends):
     near, far = ends
     before = far.count_drops(Hook.FROM_OVERLAY)
     move_to(ends, 1, marks=False)
@@ -175,7 +175,7 @@ def test_a_packet_that_from_wireguard_did_not_mark_is_dropped(ends):
     block_until(lambda: far.count_drops(Hook.FROM_OVERLAY) > before)
 
 
-def test_nothing_leaves_in_clear_without_the_device_or_the_rule(ends):
+def test_no_cleartext_leaves_without_wireguard_device_or_routing_rule(ends):
     near, far = ends
     before = near.count_drops(Hook.TO_UPLINK), far.count_drops(Hook.FROM_UPLINK)
     near.remove(0)
@@ -188,7 +188,7 @@ def test_nothing_leaves_in_clear_without_the_device_or_the_rule(ends):
     assert far.count_drops(Hook.FROM_UPLINK) == before[1]
 
 
-def test_teardown_removes_both_devices_the_routing_and_the_files(ends, tmp_path):
+def test_teardown_removes_wireguard_devices_routes_and_files(ends, tmp_path):
     move_to(ends, 1)
     (tmp_path / "wireguard").mkdir()
     (tmp_path / "encryption.json").touch()

@@ -55,7 +55,7 @@ def find_daemons(host):
     return found
 
 
-def test_a_device_starts_without_a_key_and_can_be_deleted_twice(hosts):
+def test_wireguard_device_starts_without_key_and_its_deletion_is_idempotent(hosts):
     driver = hosts[0].driver
     with hosts[0].entered():
         assert driver.read(DEVICE) is None
@@ -73,7 +73,7 @@ def test_a_device_starts_without_a_key_and_can_be_deleted_twice(hosts):
             assert driver.read(DEVICE) is None
 
 
-def test_peers_that_exceed_one_message_are_written_replaced_and_removed(hosts):
+def test_large_wireguard_peer_update_is_split_into_multiple_messages(hosts):
     host = hosts[0]
     create(host)
     peers = {
@@ -89,7 +89,7 @@ def test_peers_that_exceed_one_message_are_written_replaced_and_removed(hosts):
     assert read(host).peers == peers | changes
 
 
-def test_a_handshake_starts_right_after_link_up_and_traffic_passes(hosts):
+def test_wireguard_handshake_starts_immediately_after_link_up(hosts):
     one, two = hosts
     keys = {host: create(host) for host in hosts}
     for host, other in (hosts, hosts[::-1]):
@@ -109,14 +109,14 @@ def test_a_handshake_starts_right_after_link_up_and_traffic_passes(hosts):
 
 
 @pytest.mark.parametrize("family", [socket.AF_INET, socket.AF_INET6])
-def test_a_taken_port_is_refused_by_number(hosts, family):
+def test_wireguard_port_in_use_error_includes_port_number(hosts, family):
     with hosts[0].entered(), socket.socket(family, socket.SOCK_DGRAM) as owner:
         owner.bind(("", PORT))
         with pytest.raises(OSError, match=f"{DEVICE}: UDP port {PORT} is in use"):
             create(hosts[0])
 
 
-def test_a_kernel_without_wireguard_is_refused(monkeypatch):
+def test_wireguard_kernel_driver_fails_if_kernel_lacks_support(monkeypatch):
     monkeypatch.setattr(kernel, "find_family", lambda _: None)
     with pytest.raises(OSError, match="this kernel has no WireGuard"):
         kernel.KernelDriver().create(DEVICE)
@@ -124,13 +124,13 @@ def test_a_kernel_without_wireguard_is_refused(monkeypatch):
 
 @only_userspace
 @pytest.mark.parametrize(("path", "reason"), [("/missing", "wireguard_go = '/missing'"), ("/bin/false", "start")])
-def test_a_program_that_does_not_start_is_reported(hosts, path, reason):
+def test_wireguard_daemon_start_failure_is_reported(hosts, path, reason):
     with hosts[0].entered(), pytest.raises(OSError, match=reason):
         UserspaceDriver(path, hosts[0].directory).create(DEVICE)
 
 
 @only_userspace
-def test_the_daemon_survives_its_creators_process_group_and_ends_on_delete(hosts):
+def test_wireguard_daemon_outlives_its_parent_until_device_is_deleted(hosts):
     host = hosts[0]
     script = f"""
 import os, pathlib
@@ -149,7 +149,7 @@ os.killpg(0, 9)
 
 @only_userspace
 @pytest.mark.parametrize("loss", ["link", "directory", "process"])
-def test_nothing_remains_of_a_lost_device_and_it_can_be_created_again(hosts, loss):
+def test_lost_wireguard_device_is_cleaned_up_and_can_be_recreated(hosts, loss):
     host = hosts[0]
     key = create(host)
     (daemon,) = find_daemons(host)

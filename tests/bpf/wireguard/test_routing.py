@@ -29,7 +29,7 @@ def routing_to(nodes):
     return node_routing(device, own=OWN, nodes=nodes, port=51871, exempt_ports=[4222], exempt_sources=["198.18.9.9"])
 
 
-def test_the_kernel_returns_what_was_written_so_a_repair_writes_nothing():
+def test_unchanged_wireguard_routes_and_rules_need_no_repair():
     write_routing(routing_to(OTHER))
     with RtNetlink() as netlink:
         assert read_routing(netlink) == routing_to(OTHER)
@@ -38,7 +38,7 @@ def test_the_kernel_returns_what_was_written_so_a_repair_writes_nothing():
 
 
 @pytest.mark.parametrize(("family", "address"), list(zip(MTU_OPTIONS, OTHER, strict=True)))
-def test_a_connected_socket_follows_the_route_to_a_new_node(family, address):
+def test_connected_socket_switches_to_wireguard_route_of_new_node(family, address):
     with socket.socket(family, socket.SOCK_DGRAM) as opened:
         opened.connect((address, 9))
         for nodes, mtu in (((), CLEAR_MTU), (OTHER, TUNNEL_MTU), ((), CLEAR_MTU)):

@@ -68,14 +68,14 @@ async def test_a_created_pod_is_ready_and_talks_to_another(node: Node) -> None:
     assert answered(ping(web, db, "-c3", "-i0.05", "-W1")) == 3
 
 
-async def test_a_pod_is_answered_for_again_when_it_is_asked_for_twice(node: Node) -> None:
+async def test_repeated_endpoint_create_returns_same_endpoint(node: Node) -> None:
     await node.start()
     web = await node.add_pod("web")
     again = await node.call("endpoint-create", namespace="default", name="web", netns=web["netns"])
     assert again == web
 
 
-async def test_a_namespace_that_is_not_there_is_refused_by_name_and_leaves_nothing(node: Node) -> None:
+async def test_endpoint_create_with_missing_netns_fails_and_leaves_no_state(node: Node) -> None:
     await node.start()
     problem = await node.call("endpoint-create", namespace="default", name="web", netns="/run/netns/none")
     assert (problem["code"], problem["field"], problem["value"]) == ("invalid", "netns", "/run/netns/none")
@@ -83,7 +83,7 @@ async def test_a_namespace_that_is_not_there_is_refused_by_name_and_leaves_nothi
     assert not list((node.directory / "state/endpoints").glob("*"))
 
 
-async def test_a_deleted_pod_leaves_nothing(node: Node) -> None:
+async def test_deleted_pod_leaves_no_state(node: Node) -> None:
     await node.start()
     web = await node.add_pod("web")
     assert await node.call("endpoint-delete", namespace="default", name="web") == {}
@@ -107,7 +107,7 @@ async def test_a_killed_agent_comes_back_and_no_packet_is_lost(node: Node) -> No
     assert await asyncio.to_thread(answered, process) == 200
 
 
-async def test_pods_talk_on_while_bus_and_agent_are_away(node: Node) -> None:
+async def test_pod_traffic_continues_while_nats_and_agent_are_down(node: Node) -> None:
     await node.start()
     web, db = await node.add_pod("web"), await node.add_pod("db")
     node.kill()
@@ -118,7 +118,7 @@ async def test_pods_talk_on_while_bus_and_agent_are_away(node: Node) -> None:
     await node.owners.bus.wait_connected()
 
 
-async def test_an_agent_that_starts_without_the_bus_keeps_its_pods_and_says_what_it_waits_for(node: Node) -> None:
+async def test_agent_started_without_nats_keeps_pods_and_reports_not_ready(node: Node) -> None:
     await node.start()
     web, db = await node.add_pod("web"), await node.add_pod("db")
     process = ping(web, db, "-c300", "-i0.01", "-W1")
@@ -139,7 +139,7 @@ async def test_an_agent_that_starts_without_the_bus_keeps_its_pods_and_says_what
     await until(ready)
 
 
-async def test_a_changed_policy_is_acknowledged_once_it_is_in_force(node: Node) -> None:
+async def test_policy_change_is_acknowledged_once_enforced(node: Node) -> None:
     await node.start()
     web = await node.add_pod("web")
     acknowledged: asyncio.Queue[Acknowledgement] = asyncio.Queue()
@@ -172,7 +172,7 @@ async def test_a_relabelled_pod_has_its_new_identity_in_the_kernel(node: Node) -
     assert value["identity"] == other["identity"]
 
 
-async def test_a_pod_is_not_ready_before_its_policy_is_and_nothing_is_left_when_time_is_up(node: Node) -> None:
+async def test_pod_creation_times_out_and_rolls_back_if_its_policy_never_arrives(node: Node) -> None:
     await node.start()
     node.owners.publishers["resolved"].follow()
     node.owners.resolving = False
@@ -183,7 +183,7 @@ async def test_a_pod_is_not_ready_before_its_policy_is_and_nothing_is_left_when_
     assert (await node.call("map-get", name="cilia_endpoints"))["entries"] == []
 
 
-async def test_the_monitor_shows_flows_by_name(node: Node) -> None:
+async def test_cilia_monitor_shows_flows_with_pod_names(node: Node) -> None:
     await node.start()
     web, db = await node.add_pod("web"), await node.add_pod("db")
     async with monitor(node, "verdict") as reader:
@@ -208,13 +208,13 @@ async def test_a_denied_packet_is_reported_with_its_reason(node: Node) -> None:
     assert (flow["verdict"], flow["reason"], flow["direction"]) == ("dropped", "policy-denied", "egress")
 
 
-async def test_an_agent_that_is_told_to_stop_ends_well(node: Node) -> None:
+async def test_agent_exits_with_zero_on_stop(node: Node) -> None:
     await node.start()
     await node.add_pod("web")
     assert node.stop() == 0
 
 
-async def test_a_node_that_was_removed_registers_and_publishes_again(node: Node) -> None:
+async def test_agent_of_removed_node_registers_again_and_republishes_its_endpoints(node: Node) -> None:
     node.owners.stale_seconds = 1
     await node.start()
     web = await node.add_pod("web")
@@ -228,7 +228,7 @@ async def test_a_node_that_was_removed_registers_and_publishes_again(node: Node)
     assert programs_of(node) == programs  # their variables are the same, so they are not loaded anew
 
 
-async def test_a_policy_that_finds_no_room_is_refused_by_name_and_the_older_one_stays(node: Node) -> None:
+async def test_policy_exceeding_map_capacity_is_rejected_and_old_policy_stays(node: Node) -> None:
     await node.start(maps_policy=8)
     web = await node.add_pod("web")
     many = {PolicyKey(False, Identity(0), 6, port, 16): PolicyEntry(False, 1) for port in range(10)}
@@ -240,7 +240,7 @@ async def test_a_policy_that_finds_no_room_is_refused_by_name_and_the_older_one_
     await until(lambda: policy_error(node), gone=True)
 
 
-async def test_lockdown_drops_traffic_across_a_restart_until_the_policy_fits(node: Node) -> None:
+async def test_policy_map_overflow_lockdown_persists_across_restart_until_policy_fits(node: Node) -> None:
     await node.start(maps_policy=8, endpoint_lockdown_on_policy_overflow="true")
     web, db = await node.add_pod("web"), await node.add_pod("db")
 
@@ -263,7 +263,7 @@ async def test_lockdown_drops_traffic_across_a_restart_until_the_policy_fits(nod
     assert await replies() == 2
 
 
-async def test_a_pod_that_vanished_while_the_agent_was_away_is_forgotten(node: Node) -> None:
+async def test_pod_that_vanished_during_agent_downtime_is_removed(node: Node) -> None:
     await node.start()
     web = await node.add_pod("web")
     node.kill()
@@ -274,7 +274,7 @@ async def test_a_pod_that_vanished_while_the_agent_was_away_is_forgotten(node: N
     assert (await node.call("map-get", name="cilia_endpoints"))["entries"] == []
 
 
-async def test_a_pod_whose_link_or_namespace_goes_is_seen_to_at_once(node: Node) -> None:
+async def test_loss_of_pod_veth_or_netns_is_detected_by_agent_immediately(node: Node) -> None:
     await node.start(drift_seconds=3600)
     web, db = await node.add_pod("web"), await node.add_pod("db")
     subprocess.run(["ip", "link", "del", web["host_interface"]], check=True)
@@ -292,7 +292,7 @@ async def is_alone(node: Node, name: str) -> bool:
     return [each["name"] for each in await listed(node)] == [name]
 
 
-async def test_a_foreign_change_of_the_policy_map_is_repaired_and_reported(node: Node) -> None:
+async def test_external_policy_map_change_is_repaired_and_reported(node: Node) -> None:
     await node.start(drift_seconds=0.5)
     web, db = await node.add_pod("web"), await node.add_pod("db")
     deny = PolicyEntry(deny=True, precedence=7)
@@ -320,7 +320,7 @@ async def test_a_foreign_change_of_the_policy_map_is_repaired_and_reported(node:
     assert len(rules) == 3
 
 
-async def test_a_second_agent_ends_at_once_and_takes_nothing_from_the_first(node: Node) -> None:
+async def test_second_agent_exits_without_disturbing_first(node: Node) -> None:
     await node.start()
     pod = await node.add_pod("sole")
     first = await node.call("status")
@@ -330,7 +330,7 @@ async def test_a_second_agent_ends_at_once_and_takes_nothing_from_the_first(node
     assert (await node.call("endpoint-get", id=pod["id"]))["state"] == "ready"
 
 
-async def test_a_pod_with_a_damaged_record_lives_on_and_one_without_any_leaves_nothing(node: Node) -> None:
+async def test_agent_restart_keeps_pod_with_corrupt_state_file_only_if_backup_is_intact(node: Node) -> None:
     await node.start()
     pods = [await node.add_pod(name) for name in ("spoiled", "lost")]
     node.kill()
@@ -347,7 +347,7 @@ async def test_a_pod_with_a_damaged_record_lives_on_and_one_without_any_leaves_n
     assert told["failures"] == 3
 
 
-async def test_a_full_disk_refuses_new_pods_lets_others_go_and_keeps_no_agent_from_starting(node: Node) -> None:
+async def test_full_disk_rejects_new_pods_but_allows_deletion_and_agent_start(node: Node) -> None:
     state = node.directory / "state"
     state.mkdir()
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=64k", "cilia-test", state], check=True)

@@ -75,7 +75,7 @@ async def unreachable(web: dict[str, Any], db: dict[str, Any]) -> bool:
     return not await reaches(web, db)()
 
 
-async def test_the_ipcache_is_repaired(node: Node) -> None:
+async def test_ipcache_drift_is_repaired(node: Node) -> None:
     web, db = await two_pods(node)
     async with told(node, "ipcache") as heard:
         with Map(get_pinned(node.pins / maps.IPCACHE.name), maps.IPCACHE) as ipcache:
@@ -91,7 +91,7 @@ async def test_the_ipcache_is_repaired(node: Node) -> None:
     assert await reaches(web, db)()
 
 
-async def test_an_ipcache_that_somebody_emptied_is_filled_again(node: Node) -> None:
+async def test_externally_emptied_ipcache_is_refilled(node: Node) -> None:
     await two_pods(node)
     async with told(node, "ipcache") as heard:
         with Map(get_pinned(node.pins / maps.IPCACHE.name), maps.IPCACHE) as ipcache:
@@ -102,7 +102,7 @@ async def test_an_ipcache_that_somebody_emptied_is_filled_again(node: Node) -> N
         assert dict(ipcache.items()) == before
 
 
-async def test_the_non_masquerade_cidrs_are_repaired(node: Node) -> None:
+async def test_non_masquerade_cidr_map_drift_is_repaired(node: Node) -> None:
     await node.start(drift_seconds=0.5, masquerade_exclude="192.0.2.0/24")
     office, foreign = (IpcacheKey(96 + 24, packed(number(network))) for network in ("192.0.2.0", "198.51.100.0"))
     with Map(get_pinned(node.pins / maps.NON_MASQUERADE.name), maps.NON_MASQUERADE) as cidrs:
@@ -116,7 +116,7 @@ async def test_the_non_masquerade_cidrs_are_repaired(node: Node) -> None:
         await wait_until(lambda: (cidrs.lookup(office), cidrs.lookup(foreign)) == (1, None))
 
 
-async def test_the_endpoints_are_repaired(node: Node) -> None:
+async def test_endpoint_map_drift_is_repaired(node: Node) -> None:
     web, db = await two_pods(node)
     async with told(node, "endpoints") as heard:
         with Map(get_pinned(node.pins / maps.ENDPOINTS.name), maps.ENDPOINTS) as endpoints:
@@ -133,7 +133,7 @@ async def test_the_endpoints_are_repaired(node: Node) -> None:
     assert await reaches(web, db)()
 
 
-async def test_the_gateways_are_repaired(node: Node) -> None:
+async def test_gateway_map_drift_is_repaired(node: Node) -> None:
     web, _ = await two_pods(node)
     async with told(node, "gateways") as heard:
         with Map(get_pinned(node.pins / maps.GATEWAYS.name), maps.GATEWAYS) as gateways:
@@ -148,7 +148,9 @@ async def test_the_gateways_are_repaired(node: Node) -> None:
     ("offset", "value", "said"),
     [(0, 1 << 33, "its version was"), (16, 1, "it had an unexpected pending"), (20, 4242, "its identity was 4242")],
 )
-async def test_the_words_of_subjects_are_repaired(node: Node, offset: int, value: int, said: str) -> None:
+async def test_external_change_to_endpoint_policy_state_map_is_repaired(
+    node: Node, offset: int, value: int, said: str
+) -> None:
     """The audit bit, a pending switch, the identity."""
     web, db = await two_pods(node)
     async with told(node, "policy of slot 1") as heard:
@@ -168,7 +170,7 @@ async def test_the_words_of_subjects_are_repaired(node: Node, offset: int, value
     assert await reaches(web, db)()
 
 
-async def test_a_pods_link_without_its_programs_gets_them_back(node: Node) -> None:
+async def test_bpf_programs_removed_from_pod_veth_are_reattached(node: Node) -> None:
     web, db = await two_pods(node, drift_seconds=3600)
     node.owners.resolve(db["identity"], {})
     await until(lambda: unreachable(web, db))
@@ -181,7 +183,7 @@ async def test_a_pods_link_without_its_programs_gets_them_back(node: Node) -> No
     await until(reaches(web, db))
 
 
-async def test_a_filter_that_was_removed_comes_back_and_a_strangers_goes(node: Node) -> None:
+async def test_removed_tc_filter_is_restored_and_third_party_filter_is_deleted(node: Node) -> None:
     web, db = await two_pods(node, drift_seconds=3600)
     async with told(node, "programs") as heard:
         stranger = f"tc filter add block {BLOCK} prio 7 protocol all bpf classid 1:1 bytecode"
@@ -195,7 +197,7 @@ async def test_a_filter_that_was_removed_comes_back_and_a_strangers_goes(node: N
     assert {each["pref"] for each in json.loads(filters.stdout)} == {1}
 
 
-async def test_a_link_of_the_overlay_that_was_removed_comes_back(node: Node) -> None:
+async def test_removed_overlay_bpf_link_is_restored(node: Node) -> None:
     await two_pods(node, drift_seconds=3600)
     pins = sorted(node.pins.glob("link_*"))
     if not pins:
@@ -206,7 +208,7 @@ async def test_a_link_of_the_overlay_that_was_removed_comes_back(node: Node) -> 
     assert sorted(node.pins.glob("link_*")) == pins
 
 
-async def test_pins_that_somebody_removed_come_back_and_the_next_agent_finds_all(node: Node) -> None:
+async def test_removed_bpf_pins_are_restored_and_survive_agent_restart(node: Node) -> None:
     web, db = await two_pods(node, drift_seconds=3600)
     pins = {path.name: open_map_info(path).id for path in node.pins.glob("cilia_*")}
     async with told(node, "programs") as heard:
@@ -219,7 +221,7 @@ async def test_pins_that_somebody_removed_come_back_and_the_next_agent_finds_all
     assert await asyncio.to_thread(answered, process) == 200
 
 
-async def test_nothing_is_reported_of_what_the_agent_changes_itself(node: Node) -> None:
+async def test_agents_own_changes_are_not_reported_as_drift(node: Node) -> None:
     await two_pods(node)
     for round_ in range(20):
         pod = await node.add_pod(f"fleeting{round_}")

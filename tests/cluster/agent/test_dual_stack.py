@@ -37,7 +37,7 @@ async def addresses_in(node: Node, name: str) -> set[str]:
     return {value for key, _ in await map_of(node, name) for field, value in key.items() if "address" in field}
 
 
-async def test_pods_talk_by_both_families_with_each_other_and_with_their_node(node: Node) -> None:
+async def test_dual_stack_pods_reach_each_other_and_their_node(node: Node) -> None:
     await node.start(**DUAL)
     web, db = await node.add_pod("web"), await node.add_pod("db")
     assert (web["ipv6"], db["ipv6"]) == ("fd00:66::2", "fd00:66::3")
@@ -47,7 +47,7 @@ async def test_pods_talk_by_both_families_with_each_other_and_with_their_node(no
         assert subprocess.run(["ping", "-q", "-c1", "-W1", own], check=False, capture_output=True).returncode == 0
 
 
-async def test_a_node_of_ipv6_alone_connects_its_pods(node: Node) -> None:
+async def test_ipv6_only_node_connects_its_pods(node: Node) -> None:
     await node.start(pool="", **DUAL)
     web, db = await node.add_pod("web"), await node.add_pod("db")
     assert (web["ipv4"], web["gateway"]) == ("", "")
@@ -55,7 +55,7 @@ async def test_a_node_of_ipv6_alone_connects_its_pods(node: Node) -> None:
     assert "default" not in inside(web, "ip", "-4", "route")
 
 
-async def test_both_addresses_have_the_identity_and_go_with_the_pod_and_its_flows(node: Node) -> None:
+async def test_both_pod_addresses_share_identity_and_are_removed_with_pod(node: Node) -> None:
     await node.start(**DUAL)
     web, db = await node.add_pod("web"), await node.add_pod("db")
     both = {web["ipv4"], web["ipv6"]}
@@ -75,7 +75,7 @@ async def test_both_addresses_have_the_identity_and_go_with_the_pod_and_its_flow
     await until(flows_left, gone=True)
 
 
-async def test_a_killed_agent_finds_both_addresses_and_loses_no_packet(node: Node) -> None:
+async def test_dual_stack_pod_survives_agent_kill_without_packet_loss(node: Node) -> None:
     await node.start(**DUAL)
     web, db = await node.add_pod("web"), await node.add_pod("db")
     pinging = asyncio.create_task(asyncio.to_thread(inside, web, "ping", "-q", "-c200", "-i0.01", "-W1", db["ipv6"]))
@@ -88,7 +88,7 @@ async def test_a_killed_agent_finds_both_addresses_and_loses_no_packet(node: Nod
     assert (await node.add_pod("third"))["ipv6"] == "fd00:66::4"
 
 
-async def test_a_pod_from_before_keeps_its_family_when_the_node_gets_the_other(node: Node) -> None:
+async def test_existing_pod_stays_ipv4_only_when_node_becomes_dual_stack(node: Node) -> None:
     await node.start()
     old = await node.add_pod("old")
     node.kill()
@@ -98,7 +98,7 @@ async def test_a_pod_from_before_keeps_its_family_when_the_node_gets_the_other(n
     assert answered(old, new["ipv4"]) == answered(new, old["ipv4"]) == answered(new, new["gateway_ipv6"]) == 3
 
 
-async def test_a_pod_that_comes_up_makes_no_noise(node: Node) -> None:
+async def test_new_pod_emits_no_ipv6_autoconfiguration_traffic(node: Node) -> None:
     await node.start(**DUAL)
     node.owners.policy = {}
     async with monitor(node, "drop") as reader:
@@ -113,7 +113,7 @@ async def test_a_pod_that_comes_up_makes_no_noise(node: Node) -> None:
     assert (first["destination"], first["protocol"]) == ("fd00:66::99", "icmpv6")
 
 
-async def test_a_namespace_in_which_ipv6_is_off_gets_it_for_its_pod(node: Node) -> None:
+async def test_ipv6_is_enabled_in_pod_netns_that_had_it_disabled(node: Node) -> None:
     await node.start(**DUAL)
     other, path = await node.add_pod("other"), node.add_netns()
     inside({"netns": path}, "sysctl", "-w", "net.ipv6.conf.default.disable_ipv6=1", "net.ipv6.conf.all.disable_ipv6=1")
@@ -121,7 +121,7 @@ async def test_a_namespace_in_which_ipv6_is_off_gets_it_for_its_pod(node: Node) 
     assert answered(pod, other["ipv6"]) == answered(other, pod["ipv6"]) == 3
 
 
-async def test_icmpv6_is_decided_by_its_own_entries(node: Node) -> None:
+async def test_icmpv6_policy_is_independent_of_icmpv4(node: Node) -> None:
     await node.start(**DUAL)
     web, db = await node.add_pod("web"), await node.add_pod("db", app="db")
     deny = PolicyKey(False, Identity(0), ICMPV6, ECHO_REQUEST, 16)

@@ -10,7 +10,7 @@ from tests.cluster.agent.test_agent import answered, devices, ping
 pytestmark = pytest.mark.cluster
 
 
-async def test_a_pod_for_which_there_is_no_room_is_refused_and_leaves_nothing(node: Node) -> None:
+async def test_pod_is_rejected_and_rolled_back_when_bpf_map_is_full(node: Node) -> None:
     await node.start(maps_endpoints=1, health_endpoint="true")  # and two for the health endpoint
     await wait_until(lambda: HEALTH_DEVICE in devices())
     web, db = await node.add_pod("web"), await node.add_pod("db")
@@ -26,7 +26,7 @@ async def test_a_pod_for_which_there_is_no_room_is_refused_and_leaves_nothing(no
     assert answered(ping(web, late, "-c3", "-i0.05", "-W1")) == 3
 
 
-async def test_an_ipcache_without_room_is_reported_and_filled_once_there_is_room(node: Node) -> None:
+async def test_full_ipcache_is_reported_and_synced_once_space_is_free(node: Node) -> None:
     await node.start()
     web = await node.add_pod("web")
     room = 1 + len((await node.call("map-get", name="cilia_ipcache"))["entries"])

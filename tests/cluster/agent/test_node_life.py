@@ -33,7 +33,7 @@ def reboot(node: Node, *pods: dict[str, Any]) -> None:
     date_back(node.directory / "state")
 
 
-async def test_after_a_reboot_pods_are_gone_their_addresses_free_and_new_ones_come(node: Node) -> None:
+async def test_reboot_removes_old_pods_and_frees_their_addresses(node: Node) -> None:
     await node.start()
     former = [await node.add_pod("web", app="web"), await node.add_pod("db", app="db")]
     reboot(node, *former)
@@ -50,7 +50,7 @@ async def test_after_a_reboot_pods_are_gone_their_addresses_free_and_new_ones_co
     assert len(node.owners.rows) == 2
 
 
-async def test_an_agent_of_another_name_ends_before_it_touches_the_kernel(node: Node) -> None:
+async def test_agent_with_different_node_name_exits_before_changing_kernel(node: Node) -> None:
     await node.start()
     web, db = await node.add_pod("web"), await node.add_pod("db")
     node.kill()

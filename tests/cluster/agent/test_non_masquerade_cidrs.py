@@ -31,7 +31,7 @@ async def settle_at(node: Node, *wanted: str) -> None:
         assert await excluded(node) == set(wanted)
 
 
-async def test_exclusions_follow_settings_and_nodes_and_stale_ones_go_after_a_restart(node: Node) -> None:
+async def test_non_masquerade_cidrs_track_settings_and_nodes_across_restart(node: Node) -> None:
     await node.start(masquerade_exclude="192.0.2.0/24,198.51.100.0/24")
     publish(node, row(A, "192.0.2.2", "10.80.0.0/24"))
     await settle_at(node, "192.0.2.0/24", "198.51.100.0/24", OWN, "10.80.0.0/24")
@@ -41,7 +41,7 @@ async def test_exclusions_follow_settings_and_nodes_and_stale_ones_go_after_a_re
     await settle_at(node, "192.0.2.0/24", OWN)
 
 
-def test_a_network_that_is_none_is_refused_with_its_name_and_value() -> None:
+def test_invalid_cidr_setting_error_names_setting_and_value() -> None:
     flags = ["--node", "n", "--ipv4", "192.0.2.1", "--masquerade-exclude", "10.0.0.0/8,10.0.0.1/8"]
     run = subprocess.run(
         [sys.executable, "-m", "services.agent", *flags], cwd=ROOT, capture_output=True, text=True, check=False
@@ -51,7 +51,7 @@ def test_a_network_that_is_none_is_refused_with_its_name_and_value() -> None:
     assert "has host bits set" in run.stderr
 
 
-def test_a_routing_mode_that_is_none_is_refused_with_its_name_and_value() -> None:
+def test_invalid_routing_mode_error_names_setting_and_value() -> None:
     flags = ["--node", "n", "--ipv4", "192.0.2.1", "--routing", "magic"]
     run = subprocess.run(
         [sys.executable, "-m", "services.agent", *flags], cwd=ROOT, capture_output=True, text=True, check=False
@@ -60,6 +60,6 @@ def test_a_routing_mode_that_is_none_is_refused_with_its_name_and_value() -> Non
     assert "'routing' = 'magic'" in run.stderr
 
 
-async def test_an_uplink_that_is_none_is_refused_by_name(node: Node) -> None:
+async def test_agent_exits_on_nonexistent_uplink(node: Node) -> None:
     with pytest.raises(AssertionError, match="the agent ended"):
         await node.start(uplinks="eth7")

@@ -65,16 +65,14 @@ def in_force(maps: PolicyMaps) -> dict[int, Mapping[PolicyKey, PolicyEntry]]:
     return {slot: found.realised.entries for slot, found in maps.read().items() if found.realised.version.shapes}
 
 
-def test_what_was_realised_is_read_back(maps: PolicyMaps) -> None:
+def test_enforced_policy_is_read_back_from_bpf_maps(maps: PolicyMaps) -> None:
     realise(maps, OLD, {slot: found.realised for slot, found in maps.read().items()})
     assert in_force(maps) == OLD
     assert {slot: maps.read_entries(slot) for slot in OLD} == OLD
 
 
 @pytest.mark.parametrize("survived", range(12))
-def test_after_death_at_any_instruction_the_policy_is_the_old_or_the_new_and_the_successor_finishes(
-    maps: PolicyMaps, survived: int
-) -> None:
+def test_policy_update_is_atomic_across_crash_and_completed_on_restart(maps: PolicyMaps, survived: int) -> None:
     realised = realise(maps, OLD, {slot: found.realised for slot, found in maps.read().items()})
     steps = plan(changes(NEW, realised), policy_epoch=maps.policy_epoch, free=1000)
     instructions = [step for step in steps.visible + steps.cleanup if not isinstance(step, AwaitGracePeriod)]

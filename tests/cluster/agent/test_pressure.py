@@ -35,7 +35,7 @@ async def pressures(**wanted: float) -> dict[str, float]:
     return await wait_until(look)
 
 
-async def test_each_map_that_can_fill_tells_how_full_it_is(node: Node) -> None:
+async def test_every_bounded_bpf_map_reports_pressure_metric(node: Node) -> None:
     await node.start(telemetry_listen=LISTEN, maps_endpoints=6, maps_policy=64)  # and 2 for health
     seen = await pressures(cilia_endpoints=0, cilia_policy=0)
     assert seen.keys() == {layout.name for layout in LAYOUTS} | {"cilia_policy_slots"}
@@ -48,7 +48,7 @@ async def test_each_map_that_can_fill_tells_how_full_it_is(node: Node) -> None:
     assert held
 
 
-async def test_maps_of_flows_get_their_size_from_memory_within_the_limits(node: Node) -> None:
+async def test_bpf_flow_map_sizes_scale_with_node_memory_within_min_and_max(node: Node) -> None:
     await node.start(maps_least_entries=2048, maps_most_entries=4096, maps_nat=1000)
     sizes = {each["name"]: each["max_entries"] for each in (await node.call("map-list"))["maps"]}
     assert (sizes["cilia_ct4"], sizes["cilia_ct6"], sizes["cilia_nat"]) == (4096, 4096, 1000)

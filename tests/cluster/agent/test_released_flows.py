@@ -13,7 +13,7 @@ from tests.cluster.agent.test_agent import answered, ping
 pytestmark = pytest.mark.cluster
 
 
-async def test_flows_reach_the_nodes_subject_and_a_caller_of_monitor(node):
+async def test_agent_delivers_flow_events_to_nats_and_monitor_clients(node):
     await node.start(flows="true")
     web, db = await node.add_pod("web"), await node.add_pod("db")
     bus, published = node.owners.bus, []

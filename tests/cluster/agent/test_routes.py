@@ -34,7 +34,7 @@ def row(name: NodeName, ipv4: str, *blocks: str) -> Row:
     return Row(name, ipv4, pod_cidrs=blocks)
 
 
-async def test_the_overlay_s_routes_follow_the_nodes(node: Node) -> None:
+async def test_overlay_routes_track_node_changes(node: Node) -> None:
     await node.start()
     publish(node, row(A, "192.0.2.2", "10.80.0.0/24"), row(B, "192.0.2.3", "10.81.0.0/24"))
     await wait_until(lambda: routes().keys() == {"10.80.0.0/24", "10.81.0.0/24"})
@@ -43,7 +43,7 @@ async def test_the_overlay_s_routes_follow_the_nodes(node: Node) -> None:
     await wait_until(lambda: routes().keys() == {"10.81.0.0/24", "10.82.0.0/24"})
 
 
-async def test_routes_outlive_the_agent_and_stale_ones_go_after_its_return(node: Node) -> None:
+async def test_routes_survive_agent_exit_and_stale_routes_are_pruned_on_restart(node: Node) -> None:
     await node.start()
     publish(node, row(A, "192.0.2.2", "10.80.0.0/24"), row(B, "192.0.2.3", "10.81.0.0/24"))
     await wait_until(lambda: len(routes()) == 2)
@@ -54,7 +54,7 @@ async def test_routes_outlive_the_agent_and_stale_ones_go_after_its_return(node:
     await wait_until(lambda: routes().keys() == {"10.81.0.0/24"})
 
 
-async def test_a_route_that_somebody_removed_comes_back_and_others_routes_stay(node: Node) -> None:
+async def test_deleted_route_is_restored_and_third_party_routes_stay(node: Node) -> None:
     await node.start(routes_refresh_seconds=3600)
     publish(node, row(A, "192.0.2.2", "10.80.0.0/24"))
     await wait_until(lambda: len(routes()) == 1)
@@ -69,7 +69,7 @@ async def test_a_route_that_somebody_removed_comes_back_and_others_routes_stay(n
     assert shown.startswith("blackhole")
 
 
-async def test_native_routes_go_by_the_node_s_address_and_move_with_it(node: Node) -> None:
+async def test_native_routes_use_node_address_and_track_its_changes(node: Node) -> None:
     command("ip link add under type veth peer name other")
     command("ip address add 198.51.100.1/24 dev under")
     command("ip link set under up")
@@ -84,7 +84,7 @@ async def test_native_routes_go_by_the_node_s_address_and_move_with_it(node: Nod
     assert "cilia_vxlan" not in shown
 
 
-async def test_a_node_that_can_t_be_reached_is_named_until_it_can(node: Node) -> None:
+async def test_unreachable_node_is_reported_until_reachable(node: Node) -> None:
     await node.start(routing="native")
     publish(node, row(A, "198.51.100.2", "10.80.0.0/24"))
 
@@ -102,7 +102,7 @@ async def test_a_node_that_can_t_be_reached_is_named_until_it_can(node: Node) ->
     await wait_until(is_well)
 
 
-async def test_another_routing_mode_leaves_nothing_of_the_former(node: Node) -> None:
+async def test_routing_mode_change_removes_state_of_old_mode(node: Node) -> None:
     await node.start()
     publish(node, row(A, "192.0.2.2", "10.80.0.0/24"))
     await wait_until(lambda: len(routes()) == 1)

@@ -10,7 +10,7 @@ from tests.cluster.agent.test_agent import answered, ping, programs_of
 pytestmark = pytest.mark.cluster
 
 
-async def test_reports_of_flows_follow_a_change_and_no_packet_is_lost(node: Node) -> None:
+async def test_flow_event_settings_change_without_packet_loss(node: Node) -> None:
     await node.start(trace_seconds=0, drift_seconds=0.5)
     web, db = await node.add_pod("web"), await node.add_pod("db")
     before, process = programs_of(node), ping(web, db, "-c400", "-i0.01", "-W1")
@@ -28,7 +28,7 @@ async def test_reports_of_flows_follow_a_change_and_no_packet_is_lost(node: Node
     assert drift["failures"] == 0, "what the agent changes itself is no drift"
 
 
-async def test_a_change_that_makes_no_sense_changes_nothing(node: Node) -> None:
+async def test_invalid_datapath_setting_change_is_rejected_without_effect(node: Node) -> None:
     await node.start()
     before = programs_of(node)
     for changes, field in (

@@ -27,7 +27,7 @@ def tear_down(node: Node) -> "subprocess.CompletedProcess[str]":
     )
 
 
-async def test_teardown_removes_what_the_agent_left_and_nothing_else(node: Node) -> None:
+async def test_node_teardown_removes_only_agent_state(node: Node) -> None:
     await node.start(health_endpoint="true")
     await wait_until(lambda: HEALTH_DEVICE in devices())
     before = set(devices()) - {HEALTH_DEVICE}
@@ -47,7 +47,7 @@ async def test_teardown_removes_what_the_agent_left_and_nothing_else(node: Node)
     assert tear_down(node).returncode == 0, "what is gone already is fine"
 
 
-async def test_teardown_is_refused_while_the_agent_runs(node: Node) -> None:
+async def test_node_teardown_is_refused_while_the_agent_runs(node: Node) -> None:
     await node.start()
     before = set(devices())
     done = tear_down(node)
@@ -56,7 +56,7 @@ async def test_teardown_is_refused_while_the_agent_runs(node: Node) -> None:
     assert set(devices()) == before
 
 
-async def test_cleanup_asks_before_it_removes_what_the_settings_say(node: Node) -> None:
+async def test_cleanup_command_needs_confirmation_and_stopped_agent(node: Node) -> None:
     settings = {
         "node": "node1",
         "cluster": "test",

@@ -36,7 +36,7 @@ def packets_of_the_flow(node: Node) -> tuple[int, ...]:
         return tuple(side.packets for side in entry.side)
 
 
-async def test_no_packet_is_lost_and_flows_are_the_same(former: Node) -> None:
+async def test_agent_upgrade_preserves_flows_without_packet_loss(former: Node) -> None:
     web, db = await former.add_pod("web", app="web"), await former.add_pod("db", app="db")
     process = ping(web, db, f"-c{PACKETS}", "-i0.01", "-W1")
     await asyncio.sleep(1)
@@ -51,7 +51,7 @@ async def test_no_packet_is_lost_and_flows_are_the_same(former: Node) -> None:
     assert packets_of_the_flow(former) == (PACKETS, PACKETS)
 
 
-async def test_what_was_denied_stays_denied_at_every_moment(former: Node) -> None:
+async def test_denied_traffic_stays_denied_throughout_upgrade(former: Node) -> None:
     former.owners.policy = {}
     web, db = await former.add_pod("web"), await former.add_pod("db")
     process = ping(web, db, "-c300", "-i0.01", "-W0.1")
@@ -61,7 +61,7 @@ async def test_what_was_denied_stays_denied_at_every_moment(former: Node) -> Non
     assert await asyncio.to_thread(answered, process) == 0
 
 
-async def test_an_agent_without_room_for_what_is_in_force_does_not_start_and_pods_talk_on(former: Node) -> None:
+async def test_upgrade_with_undersized_policy_map_fails_without_breaking_traffic(former: Node) -> None:
     web, db = await former.add_pod("web", app="web"), await former.add_pod("db", app="db")
     former.kill()
     refused = await asyncio.to_thread(former.refused, maps_policy=1)

@@ -21,7 +21,7 @@ def names(cluster: LocalCluster, node: str) -> set[str]:
     return {each.name for each in cluster.agent_call(node, "endpoint-list", Empty(), LocalEndpoints).endpoints}
 
 
-async def test_a_pod_whose_namespace_is_gone_is_taken_down(cluster: LocalCluster) -> None:
+async def test_endpoint_is_removed_when_pod_netns_disappears(cluster: LocalCluster) -> None:
     pod = cluster.pod("node1", "shop", "gone", {"app": "web"})
     assert "gone" in names(cluster, "node1")
     delete_namespace(pod.network)
@@ -29,7 +29,7 @@ async def test_a_pod_whose_namespace_is_gone_is_taken_down(cluster: LocalCluster
     cluster.pods.remove(pod)
 
 
-async def test_a_pod_is_created_again_under_its_name_before_anybody_noticed(cluster: LocalCluster) -> None:
+async def test_vanished_pod_can_be_recreated_before_agent_notices(cluster: LocalCluster) -> None:
     former = cluster.pod("node1", "shop", "web", {"app": "web"})
     client = cluster.pod("node1", "shop", "client", {"app": "client"})
     delete_namespace(former.network)
@@ -40,7 +40,7 @@ async def test_a_pod_is_created_again_under_its_name_before_anybody_noticed(clus
         assert await reaches_tcp(client, fresh.ipv4, PORT)
 
 
-async def test_a_link_that_somebody_removed_is_made_again(cluster: LocalCluster) -> None:
+async def test_externally_deleted_veth_is_recreated(cluster: LocalCluster) -> None:
     pod = cluster.pod("node1", "shop", "web", {"app": "web"})
     client = cluster.pod("node1", "shop", "client", {"app": "client"})
     async with echoing([pod], tcp=(PORT,)):

@@ -74,7 +74,7 @@ def say(namespace: str, device: str, addresses: list[str]) -> int:
         return left
 
 
-def test_links_that_go_together_are_ours_alone() -> None:
+def test_batch_veth_deletion_spares_other_devices() -> None:
     with inside(netns_path(NODE)):
         links = PodLinks(TcBlocks(ingress=1, egress=2))
         names = [f"lxc{number}" for number in range(4)]
@@ -85,7 +85,7 @@ def test_links_that_go_together_are_ours_alone() -> None:
         links.close()
 
 
-def test_no_end_of_a_pods_link_drops_its_first_packets() -> None:
+def test_new_veth_pair_drops_no_first_packets() -> None:
     pods, gateways = ([pair[which] for pair in ADDRESSES] for which in (0, 1))
     said = []
     with inside(netns_path(NODE)):

@@ -60,7 +60,9 @@ def unshown_events(policies: Policies) -> str:
     return run.stdout
 
 
-async def test_a_single_drop_of_one_pod_is_seen_while_another_floods(cluster: LocalCluster, policies: Policies) -> None:
+async def test_drop_event_of_one_pod_is_reported_while_another_pod_floods(
+    cluster: LocalCluster, policies: Policies
+) -> None:
     server = cluster.pod("node1", "shop", "server", {"app": "server"})
     flooder = cluster.pod("node1", "shop", "flooder", {"app": "flooder"})
     quiet = cluster.pod("node1", "shop", "quiet", {"app": "quiet"})

@@ -55,9 +55,7 @@ def status(policies: Policies) -> str:
     return run.stdout + run.stderr
 
 
-async def test_no_connection_of_others_is_lost_while_pods_flood_each_other_with_new_flows(
-    cluster: LocalCluster, policies: Policies
-) -> None:
+async def test_flow_flood_does_not_break_connections_of_other_pods(cluster: LocalCluster, policies: Policies) -> None:
     server = cluster.pod("node1", "shop", "server", {"app": "server"})
     client = cluster.pod("node1", "shop", "client", {"app": "client"})
     victim = cluster.pod("node1", "shop", "victim", {"app": "victim"})

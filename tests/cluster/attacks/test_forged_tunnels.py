@@ -28,7 +28,9 @@ def stranger(cluster: LocalCluster) -> Iterator[Stranger]:
         yield made
 
 
-async def test_it_is_no_pod(cluster: LocalCluster, policies: Policies, server: Pod, stranger: Stranger) -> None:
+async def test_forged_vxlan_packet_cannot_impersonate_pod(
+    cluster: LocalCluster, policies: Policies, server: Pod, stranger: Stranger
+) -> None:
     client = cluster.pod("node2", "shop", "client", {"app": "client"})
     policies.apply(ONE_CLIENT)
     listener = server.listen(PORT, socket.SOCK_DGRAM)
@@ -42,7 +44,9 @@ async def test_it_is_no_pod(cluster: LocalCluster, policies: Policies, server: P
         await only_honest(listener, client, address)
 
 
-async def test_it_is_no_host(cluster: LocalCluster, policies: Policies, server: Pod, stranger: Stranger) -> None:
+async def test_forged_vxlan_packet_cannot_impersonate_node(
+    cluster: LocalCluster, policies: Policies, server: Pod, stranger: Stranger
+) -> None:
     policies.apply(HOST_ONLY.replace("[host]", "[host, remote-node]"))
     listener = server.listen(PORT, socket.SOCK_DGRAM)
     near, far = cluster.host("node1"), cluster.host("node2")
@@ -53,7 +57,7 @@ async def test_it_is_no_host(cluster: LocalCluster, policies: Policies, server: 
         await only_honest(listener, far, address)
 
 
-async def test_it_redirects_no_flow_of_two_pods_of_a_node(
+async def test_forged_vxlan_packet_cannot_redirect_local_pod_flow(
     cluster: LocalCluster, policies: Policies, server: Pod, stranger: Stranger
 ) -> None:
     near = cluster.pod("node1", "shop", "near", {"app": "client"})

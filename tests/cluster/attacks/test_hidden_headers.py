@@ -89,7 +89,7 @@ def received(opened: socket.socket) -> list[bytes]:
             return found
 
 
-async def test_a_header_in_the_second_fragment_reaches_no_denied_port(attacker: Pod, server: Pod) -> None:
+async def test_transport_header_in_second_fragment_cannot_reach_denied_port(attacker: Pod, server: Pod) -> None:
     allowed, denied = (server.listen(port, socket.SOCK_DGRAM) for port in (ALLOWED, DENIED))
     with sending_frames(attacker) as sender:
         sender.send(hidden_behind_options(attacker.ipv6, server.ipv6, port=DENIED))
@@ -99,7 +99,7 @@ async def test_a_header_in_the_second_fragment_reaches_no_denied_port(attacker: 
         assert received(denied) == []
 
 
-async def test_fragments_of_both_families_reach_the_port_that_policy_allows(attacker: Pod, server: Pod) -> None:
+async def test_ipv4_and_ipv6_fragments_reach_port_allowed_by_policy(attacker: Pod, server: Pod) -> None:
     allowed = server.listen(ALLOWED, socket.SOCK_DGRAM)
     with sending_frames(attacker) as sender:
         for source, destination in zip(attacker.addresses, server.addresses, strict=True):

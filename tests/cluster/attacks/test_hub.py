@@ -40,7 +40,9 @@ def reaches(network: str, port: int, seconds: float) -> bool:
 
 
 @pytest.mark.parametrize("change", ["list", "apply -f - --wait", "mode never --wait"])
-def test_no_policy_lets_a_pod_reach_the_control_plane(cluster: LocalCluster, policies: Policies, change: str) -> None:
+def test_pod_cannot_reach_etcd_or_nats_regardless_of_policy(
+    cluster: LocalCluster, policies: Policies, change: str
+) -> None:
     thief = cluster.pod("node1", "shop", "thief", {})
     assert policies.cilia("policy", *change.split(), text=WAY_TO_THE_HUB).returncode == 0
     for port in (2379, 4222):
@@ -50,6 +52,6 @@ def test_no_policy_lets_a_pod_reach_the_control_plane(cluster: LocalCluster, pol
     assert "denied: such packets are always dropped" in explained.stdout
 
 
-def test_only_root_reads_the_files_of_local_clusters(cluster: LocalCluster) -> None:
+def test_local_cluster_files_are_readable_only_by_root(cluster: LocalCluster) -> None:
     for directory in (cluster.layout.directory, cluster.layout.directory.parent):
         assert stat.S_IMODE(directory.stat().st_mode) == 0o700

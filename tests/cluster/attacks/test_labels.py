@@ -57,9 +57,7 @@ def netns(cluster: LocalCluster) -> Iterator[str]:
 
 
 @pytest.mark.parametrize("key", PLATFORM)
-def test_a_label_of_the_platform_is_refused_by_name_and_leaves_nothing(
-    cluster: LocalCluster, netns: str, key: str
-) -> None:
+def test_endpoint_create_with_reserved_label_is_rejected(cluster: LocalCluster, netns: str, key: str) -> None:
     asked = CreateEndpoint("shop", "guest", netns, {"app": "guest", key: PLATFORM[key]})
     with pytest.raises(Refused, match=key) as caught:
         cluster.agent_call("node1", "endpoint-create", asked, LocalEndpoint)
@@ -68,7 +66,7 @@ def test_a_label_of_the_platform_is_refused_by_name_and_leaves_nothing(
     assert "guest" not in {each.name for each in known.endpoints}
 
 
-async def test_no_relabelling_brings_a_pod_into_another_teams_namespace(
+async def test_pod_cannot_claim_another_namespace_by_changing_its_labels(
     cluster: LocalCluster, policies: Policies
 ) -> None:
     web = cluster.pod("node1", "shop", "red-web", {"app": "web"})
@@ -88,9 +86,7 @@ async def test_no_relabelling_brings_a_pod_into_another_teams_namespace(
         assert not await reaches_tcp(guest, web.ipv4, PORT, seconds=1)
 
 
-async def test_a_port_name_means_each_pods_own_number_while_a_rollout_changes_it(
-    cluster: LocalCluster, policies: Policies
-) -> None:
+async def test_named_port_resolves_per_pod_during_rollout(cluster: LocalCluster, policies: Policies) -> None:
     client = cluster.pod("node2", "rollout", "client", {"app": "client"})
     old = cluster.pod("node1", "rollout", "web-old", {"app": "web"}, named_ports=(("http", "TCP", 8080),))
     policies.apply(BY_NAME)

@@ -84,9 +84,7 @@ async def wait_for_range(cluster: LocalCluster, first: int, last: int) -> None:
 
 
 @FAMILIES
-async def test_new_flows_leave_the_node_its_ports_soon_after_their_range_has_changed(
-    cluster: LocalCluster, family: str
-) -> None:
+async def test_snat_range_follows_change_of_host_ephemeral_port_range(cluster: LocalCluster, family: str) -> None:
     pod, host, world = make_pod(cluster, "client"), cluster.host("node1"), cluster.external_host()
     for local in ((1024, 32_767), (20_000, 65_000)):
         first, last = masquerade_ports(*local)
@@ -139,7 +137,7 @@ async def is_answered_at(client: Machine, kind: socket.SocketKind, local_port: i
 
 @FAMILIES
 @pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM], ids=["tcp", "udp"])
-async def test_a_pod_cannot_take_over_what_comes_to_a_service_of_the_node(
+async def test_pod_cannot_hijack_host_service_port_through_snat(
     narrow: LocalCluster, family: str, kind: socket.SocketKind
 ) -> None:
     """The pod chooses whom it speaks to, the client of the service, and takes all ports it can."""
@@ -153,9 +151,7 @@ async def test_a_pod_cannot_take_over_what_comes_to_a_service_of_the_node(
 
 
 @FAMILIES
-async def test_a_process_of_the_node_gets_its_answers_at_a_port_that_a_pod_had(
-    narrow: LocalCluster, family: str
-) -> None:
+async def test_host_process_gets_replies_on_port_previously_used_for_snat(narrow: LocalCluster, family: str) -> None:
     thief, host, world = make_pod(narrow, "thief"), narrow.host("node1"), narrow.external_host()
     async with echoing([world], udp=(PEER,)):
         with attempts(thief, of(world, family), socket.SOCK_DGRAM, PEER, QUOTA):
@@ -163,7 +159,7 @@ async def test_a_process_of_the_node_gets_its_answers_at_a_port_that_a_pod_had(
                 assert await is_answered_at(host, socket.SOCK_DGRAM, port, of(world, family), PEER), port
 
 
-async def test_a_ping_of_the_node_gets_its_answer_whatever_identifier_it_has(narrow: LocalCluster) -> None:
+async def test_host_ping_gets_reply_with_any_identifier(narrow: LocalCluster) -> None:
     thief, host, world = make_pod(narrow, "thief"), narrow.host("node1"), narrow.external_host()
     with closing(thief.open_socket(socket.SOCK_RAW, socket.IPPROTO_ICMP)) as raw:
         for number in range(QUOTA):
@@ -215,7 +211,7 @@ async def wait_for_mappings(cluster: LocalCluster, pod: Pod, number: int) -> Non
 
 
 @FAMILIES
-async def test_a_pod_that_takes_all_ports_it_can_takes_none_from_another(narrow: LocalCluster, family: str) -> None:
+async def test_pod_exhausting_snat_ports_does_not_starve_other_pods(narrow: LocalCluster, family: str) -> None:
     """Both ask one resolver, by a fresh port each time; the other has sixteen questions in all
     until the first one's first port would be free again.
     """

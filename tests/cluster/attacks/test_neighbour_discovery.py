@@ -28,7 +28,7 @@ spec:
 CLUSTER_CONFIG = Configuration(nodes=1)
 
 
-async def test_advertisements_carry_nothing_to_another_pod(cluster: LocalCluster, policies: Policies) -> None:
+async def test_neighbour_advertisements_do_not_reach_other_pods(cluster: LocalCluster, policies: Policies) -> None:
     server = cluster.pod("node1", "shop", "server", {"app": "server"})
     attacker = cluster.pod("node1", "shop", "attacker", {"app": "attacker"})
     policies.apply(ONLY_DNS)

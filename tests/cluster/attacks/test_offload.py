@@ -74,7 +74,9 @@ def whose_checksum_is(port: int, source: str, destination: str) -> bytes:
     return bytes(IP(src=source, dst=destination, proto=17) / Raw(data))
 
 
-async def test_no_checksum_is_written_over_the_port_that_was_judged(cluster: LocalCluster, policies: Policies) -> None:
+async def test_checksum_offload_cannot_rewrite_port_after_policy_check(
+    cluster: LocalCluster, policies: Policies
+) -> None:
     attacker = cluster.pod("node1", "shop", "attacker", {"app": "attacker"})
     server = cluster.pod("node2", "shop", "server", {"app": "server"})
     policies.apply(ONE_PORT)
@@ -95,7 +97,7 @@ async def test_no_checksum_is_written_over_the_port_that_was_judged(cluster: Loc
         assert drained(allowed) == [b"offloaded!"]
 
 
-async def test_long_segments_of_a_virtual_machine_arrive(cluster: LocalCluster) -> None:
+async def test_large_gso_segments_from_virtual_machine_are_delivered(cluster: LocalCluster) -> None:
     machine = cluster.pod("node1", "shop", "machine", {"app": "machine"})
     for node in ("node1", "node2"):
         server = cluster.pod(node, "shop", f"server-{node}", {"app": "server"})

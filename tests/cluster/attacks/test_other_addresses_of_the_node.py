@@ -68,7 +68,7 @@ async def reached(client: Pod, address: str) -> bool:
 
 
 @pytest.mark.parametrize(("cidr", "device"), NEW.values(), ids=NEW)
-async def test_a_new_address_is_the_hosts_while_the_node_has_it(
+async def test_added_node_address_has_host_identity_while_assigned(
     cluster: LocalCluster, policies: Policies, cidr: str, device: str
 ) -> None:
     client = cluster.pod("node1", "shop", "client", {"app": "client"})
@@ -83,7 +83,7 @@ async def test_a_new_address_is_the_hosts_while_the_node_has_it(
 
 
 @pytest.mark.parametrize(("cidr", "device"), NEW.values(), ids=NEW)
-async def test_the_host_talks_from_a_new_address_as_the_host(
+async def test_traffic_from_added_node_address_has_host_identity(
     cluster: LocalCluster, policies: Policies, cidr: str, device: str
 ) -> None:
     server = cluster.pod("node1", "shop", "server", {"app": "server"})
@@ -115,7 +115,7 @@ ACROSS = {name: new for name, new in NEW.items() if "bridge" not in name}
 
 
 @pytest.mark.parametrize(("cidr", "device"), ACROSS.values(), ids=ACROSS)
-async def test_another_nodes_pods_know_a_new_address_as_a_nodes(
+async def test_added_node_address_has_node_identity_on_other_nodes(
     cluster: LocalCluster, policies: Policies, cidr: str, device: str
 ) -> None:
     server = cluster.pod("node2", "shop", "server", {"app": "server"})

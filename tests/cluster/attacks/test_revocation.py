@@ -260,7 +260,7 @@ async def until_denied(flows: list[Flow], server: TalkingServer) -> None:
 
 
 @pytest.mark.parametrize("revoke", WAYS)
-async def test_what_a_revoked_client_sends_arrives_no_more_until_it_is_allowed_again(
+async def test_client_stays_blocked_after_policy_revocation_until_allowed_again(
     plain: Policies, client: Pod, server: Pod, revoke: Revoke
 ) -> None:
     talker = TalkingServer(server)

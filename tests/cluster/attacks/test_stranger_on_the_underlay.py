@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 CLUSTER_CONFIGS = in_both_modes(Configuration(nodes=2))
 
 
-async def test_a_nodes_own_address_lets_nobody_into_its_pods(cluster: LocalCluster, policies: Policies) -> None:
+async def test_underlay_host_spoofing_node_address_cannot_reach_pods(cluster: LocalCluster, policies: Policies) -> None:
     server = cluster.pod("node1", "shop", "server", {"app": "server"})
     policies.apply(HOST_ONLY)
     host, listener = cluster.host("node1"), server.listen(PORT, socket.SOCK_DGRAM)

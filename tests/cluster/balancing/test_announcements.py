@@ -16,7 +16,7 @@ from services.agent.lb.l2.election import REPEAT_SECONDS
 pytestmark = pytest.mark.cluster
 
 
-def test_one_node_answers_through_faults_and_the_router_is_told_of_each_gain(site: Site) -> None:
+def test_exactly_one_node_answers_arp_for_service_ip_across_failovers(site: Site) -> None:
     """Exactly one node answers for the address, and each new holder announces it.
 
     tests/unit/agent/lb/l2/test_election.py covers a minute without the bus.
@@ -46,7 +46,7 @@ def test_one_node_answers_through_faults_and_the_router_is_told_of_each_gain(sit
     is_held_by(first)
 
 
-def test_the_address_follows_the_only_backend_is_announced_on_link_up_and_goes_with_its_service(site: Site) -> None:
+def test_l2_announcement_tracks_backend_link_state_and_service_deletion(site: Site) -> None:
     """The holder announces the address again on link-up, without a competing node to trigger it."""
     segment = Segment(site)
     ipv4, ipv6 = segment.announce(externalTrafficPolicy="Local", selector={"name": "web2"}).announced_ips

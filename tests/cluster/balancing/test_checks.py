@@ -52,7 +52,7 @@ def poll(site: Site, node: str, port: int = PORT) -> set[tuple[int, int] | None]
     return heard
 
 
-def test_a_dead_backend_is_quarantined_until_the_next_agent_finds_it_well(site: Site, policies: Policies) -> None:
+def test_dead_backend_is_quarantined_until_restarted_agent_finds_it_healthy(site: Site, policies: Policies) -> None:
     policies.apply(ONLY_THE_CLIENT)
     targets = site.targets(site.expose("web", CHECKED), Kind.CLUSTER_IP)
     ill = site.web[1]
@@ -66,7 +66,7 @@ def test_a_dead_backend_is_quarantined_until_the_next_agent_finds_it_well(site: 
     block_until(lambda: not quarantined(site))
 
 
-def test_the_health_port_follows_the_local_backend_and_the_service(site: Site) -> None:
+def test_health_check_node_port_reports_local_backends_and_closes_with_service(site: Site) -> None:
     """healthCheckNodePort reports only local backends, and closes when the service is deleted."""
 
     def expose(pod: str, port: int = PORT) -> None:

@@ -69,7 +69,7 @@ def test_all_backends_are_replaced_under_load_without_an_error(site: Site) -> No
 
 
 @pytest.mark.parametrize(("victim", "fault"), FAULTS)
-def test_a_fault_amid_churn_costs_no_flow_and_no_change(site: Site, churn: Churn, victim: str, fault: str) -> None:
+def test_fault_during_backend_churn_loses_no_flow_or_update(site: Site, churn: Churn, victim: str, fault: str) -> None:
     with under_load(churn.ways) as load, repeating(lambda: churn.step(load), 0) as churning:
         block_until(lambda: churn.steps or churning.done())
         with outage(site.cluster, VICTIMS[victim], fault):
@@ -95,7 +95,7 @@ def test_no_connection_fails_while_backends_churn(churn: Churn) -> None:
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_a_backend_is_reached_before_its_own_node_has_heard_that_it_is_one(site: Site, mode: str) -> None:
+def test_new_backend_is_reachable_before_its_node_receives_update(site: Site, mode: str) -> None:
     ways, late = site.ways(site.expose("web", {"forwarding-mode": mode}, selector=None)), site.web[1]
     with outage(site.cluster, (f"agent/{late.node}",), "frozen"):
         site.services.store(*endpoint_slices("web", {address: {} for address in late.addresses}))

@@ -26,7 +26,7 @@ def traced(site: Site, options: str) -> str:
     return f"shop/{first['pod']}"
 
 
-def test_a_service_is_applied_traced_drained_and_deleted(site: Site) -> None:
+def test_service_cli_applies_traces_drains_and_deletes_service(site: Site) -> None:
     text = text_of(address_pool(), service(sessionAffinity="ClientIP"))
     cilia(site, "service apply -f - --wait", text)
     cilia(site, "service delete shop/web --dry-run")
@@ -40,7 +40,7 @@ def test_a_service_is_applied_traced_drained_and_deleted(site: Site) -> None:
     assert causes[:3] == ["delete", "mark", "apply"]
 
 
-def test_any_node_tells_maglevs_choice_for_a_client_outside(site: Site) -> None:
+def test_service_trace_on_any_node_predicts_maglev_backend_for_external_client(site: Site) -> None:
     row = site.expose("web", {"lb-algorithm": "maglev", "forwarding-mode": "dsr"})
     for address in row.balancer_ips:
         backend, source, port = ask(site.world, Target(address, 80, "tcp"))
@@ -48,7 +48,7 @@ def test_any_node_tells_maglevs_choice_for_a_client_outside(site: Site) -> None:
     assert "shop/web" in {each["decoded"]["service"] for each in cilia(site, "map get --node node1 frontends")}
 
 
-def test_the_loadbalancers_refusal_names_object_field_and_value(site: Site) -> None:
+def test_service_validation_error_names_object_field_and_value(site: Site) -> None:
     run = Policies(site.cluster).cilia("service", "apply", "-f", "-", text=text_of(service(clusterIP="192.0.2.1")))
     assert run.returncode == 2
     assert all(part in run.stderr for part in ("Service/shop/web", "spec.clusterIP", "192.0.2.1")), run.stderr

@@ -49,7 +49,7 @@ def unlearned(site: Site) -> Iterator[None]:
     forget()
 
 
-def test_the_backends_policy_knows_the_client_by_its_address(site: Site, policies: Policies) -> None:
+def test_backend_cidr_policy_matches_external_client_ip(site: Site, policies: Policies) -> None:
     """A CIDR rule on the backend matches the external client, even through another node."""
     targets = [*remote_targets(site, "snat"), *remote_targets(site, "dsr")]
     policies.apply(POLICY % site.world.addresses)
@@ -65,7 +65,7 @@ def test_the_backends_policy_knows_the_client_by_its_address(site: Site, policie
 
 @both_ways
 @pytest.mark.usefixtures("unlearned")
-def test_full_packets_pass_or_their_sender_learns_what_fits(site: Site, way: str) -> None:
+def test_full_size_service_packet_is_delivered_or_gets_icmp_mtu_error(site: Site, way: str) -> None:
     """A full-size packet is delivered despite the forwarding overhead, or causes an ICMP error."""
     tcp, udp, tcp6, udp6 = remote_targets(site, way)
     assert {ask(site.world, target, size=20_000).backend for target in (tcp, tcp6)} == {"shop/web2"}
@@ -85,7 +85,7 @@ def test_full_packets_pass_or_their_sender_learns_what_fits(site: Site, way: str
 
 @both_ways
 @pytest.mark.usefixtures("unlearned")
-def test_a_download_gets_through_a_narrow_router(site: Site, way: str) -> None:
+def test_path_mtu_discovery_works_for_service_download(site: Site, way: str) -> None:
     """Path MTU discovery works for service flows, because ICMP errors reach the backend."""
     hub = f"-n {site.cluster.layout.hub}"
     ip(hub, [f"route add {address} dev {external_host.PORT} mtu lock 1300" for address in site.world.addresses])
@@ -97,7 +97,7 @@ def test_a_download_gets_through_a_narrow_router(site: Site, way: str) -> None:
         ip(hub, [f"route del {address}" for address in site.world.addresses])
 
 
-def test_a_packet_for_another_port_of_a_balancer_address_crosses_the_link_once(site: Site) -> None:
+def test_packet_to_unused_load_balancer_port_does_not_loop(site: Site) -> None:
     for target in site.targets(site.expose(), Kind.LOAD_BALANCER)[1::2]:
         assert ask(site.world, target)
         with frames_of(site.node.network, "eth0") as frames:
@@ -105,7 +105,7 @@ def test_a_packet_for_another_port_of_a_balancer_address_crosses_the_link_once(s
         assert sum(ip_address(target.address).packed in frame for frame in frames) == 1
 
 
-def test_connections_from_the_number_of_a_node_port_get_their_answers(site: Site) -> None:
+def test_connection_with_source_port_equal_to_node_port_gets_replies(site: Site) -> None:
     """Replies to a source port that equals a NodePort are not mistaken for service traffic."""
     site.backends.serve(site.world)
     try:

@@ -17,7 +17,7 @@ def on(node):
     return {"nodeSelector": {"matchLabels": {"kubernetes.io/hostname": node}}}
 
 
-def test_a_policy_chooses_the_nodes_interfaces_and_addresses(site, policies):
+def test_l2_announcement_policy_selects_nodes_interfaces_and_addresses(site, policies):
     segment, apply = Segment(site), site.services.apply
     ipv4, ipv6 = site.expose(externalIPs=EXTERNAL_IPS).balancer_ips
     assert not segment.arping(ipv4)

@@ -26,7 +26,7 @@ def backends_in_kernels(site: Site) -> list[int]:
     return counts
 
 
-def test_a_thousand_services_come_at_once_or_not_at_all_and_follow_a_pod(site: Site) -> None:
+def test_thousand_services_are_programmed_atomically_with_current_backend_pod(site: Site) -> None:
     names = [f"s{number}" for number in range(1000)]
     documents = [service(name, selector={"app": "many"}) for name in names]
     pod = site.add_backend("node2", "many", app="many")
@@ -44,7 +44,7 @@ def test_a_thousand_services_come_at_once_or_not_at_all_and_follow_a_pod(site: S
     assert backends_in_kernels(site) == [0] * 3
 
 
-def test_flows_outlast_a_restore_and_an_id_that_is_given_again_leads_right(site: Site, tmp_path: Path) -> None:
+def test_service_traffic_stays_correct_when_etcd_restore_causes_service_id_reuse(site: Site, tmp_path: Path) -> None:
     kept = site.expose("kept", selector={"name": "web1"})
     save_snapshot(site.cluster, tmp_path / "backup")
     lost = site.expose("lost", selector={"name": "web2"})

@@ -86,19 +86,21 @@ def forwarded_by_xdp(site: Site) -> int:
 
 
 @every_service
-def test_a_pod_is_seen_as_itself(site: Site, row: Service, backend: str) -> None:
+def test_backend_sees_source_ip_of_client_pod(site: Site, row: Service, backend: str) -> None:
     assert not list(flaws(inner_ways(site, row, site.client), backend, site.client.addresses))
 
 
 @every_service
-def test_a_node_is_seen_as_without_a_service(site: Site, row: Service, backend: str) -> None:
+def test_backend_sees_same_source_ip_for_node_client_with_and_without_service(
+    site: Site, row: Service, backend: str
+) -> None:
     (pod,) = (pod for pod in site.web if pod.endpoint.name == backend)
     sources = tuple(ask(site.node, Target(address, TARGET_PORT)).source for address in pod.addresses)
     assert not list(flaws(inner_ways(site, row, site.node), backend, sources))
 
 
 @every_service
-def test_the_world_is_seen_as_itself_unless_snat_takes_it_to_another_node(
+def test_backend_sees_external_client_ip_unless_snat_forwards_to_other_node(
     site: Site, row: Service, forwarding: str, backend: str
 ) -> None:
     seen_as = site.node if (forwarding, backend) == ("snat", "web2") else site.world
@@ -106,7 +108,7 @@ def test_the_world_is_seen_as_itself_unless_snat_takes_it_to_another_node(
 
 
 @pytest.mark.parametrize(("forwarding", "backend"), [("snat", "web2"), ("dsr", "web2"), ("hybrid", "web2")])
-def test_replies_pass_the_entry_node_under_snat_alone_and_xdp_forwards_where_it_is_on(
+def test_service_replies_return_through_ingress_node_only_in_snat_mode(
     site: Site, row: Service, forwarding: str, configuration: Configuration
 ) -> None:
     has_xdp = configuration.agent_settings == HOOKS["xdp"]
@@ -120,7 +122,7 @@ def test_replies_pass_the_entry_node_under_snat_alone_and_xdp_forwards_where_it_
         assert (forwarded_by_xdp(site) > before) == has_xdp, way
 
 
-def test_the_world_is_not_served_at_a_cluster_ip(site: Site) -> None:
+def test_cluster_ip_is_unreachable_from_outside(site: Site) -> None:
     row, hub = site.expose(), f"-n {site.cluster.layout.hub}"
     routes = [f"{address} via {via}" for address, via in zip(row.cluster_ips, site.node.addresses, strict=True)]
     ip(hub, [f"route add {route}" for route in routes])
@@ -132,9 +134,7 @@ def test_the_world_is_not_served_at_a_cluster_ip(site: Site) -> None:
 
 
 @every_service
-def test_one_port_of_a_client_reaches_a_backend_by_one_frontend_after_the_other(
-    site: Site, row: Service, backend: str
-) -> None:
+def test_client_port_is_reusable_across_frontends_of_same_backend(site: Site, row: Service, backend: str) -> None:
     port = next(DISTINCT_PORTS)
     for way in (way for way in site.ways(row) * 2 if way.target.protocol == "udp"):
         with closing(Flow(*way, source_port=port)) as flow:

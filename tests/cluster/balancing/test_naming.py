@@ -19,7 +19,7 @@ def await_fate(site: Site, target: Target, expected: str) -> None:
     asyncio.run(wait_until(lambda: fate(site, target) == expected))
 
 
-def test_a_rule_follows_its_service_which_explanations_and_flows_name(site: Site, policies: Policies) -> None:
+def test_to_services_policy_rule_follows_service_changes(site: Site, policies: Policies) -> None:
     policies.apply(json.dumps(of_clients(by_name("web", "shop", toPorts=[{"ports": [{"port": "8080"}]}]), [], "shop")))
     direct = Target(site.web[1].addresses[0], 8080, "tcp")
     assert fate(site, direct) == SILENT
@@ -38,7 +38,7 @@ def test_a_rule_follows_its_service_which_explanations_and_flows_name(site: Site
     assert fate(site, direct) == SILENT
 
 
-def test_listed_backends_are_denied_outside_and_inside_while_they_are_listed(site: Site, policies: Policies) -> None:
+def test_to_services_deny_rule_blocks_current_external_and_pod_backends(site: Site, policies: Policies) -> None:
     outside, pod = (Target(each.addresses[0], 8080, "tcp") for each in (site.world, site.web[1]))
     site.backends.serve(site.world)
     try:

@@ -27,7 +27,7 @@ spec: {podSelector: {}, policyTypes: [Ingress, Egress]}
 """
 
 
-def test_a_socket_of_udp_outlives_all_backends_and_one_of_tcp_learns_of_it(site: Site) -> None:
+def test_loss_of_all_backends_breaks_tcp_socket_but_udp_socket_recovers_later(site: Site) -> None:
     """Without a usable backend, TCP and UDP both fail; the UDP socket recovers afterwards."""
     targets = site.targets(site.expose(selector={"name": "web1"}), Kind.CLUSTER_IP)
     with open_flows(ways_of([site.client], targets)) as flows:
@@ -40,7 +40,7 @@ def test_a_socket_of_udp_outlives_all_backends_and_one_of_tcp_learns_of_it(site:
         assert {flow.ask().backend for flow in flows if flow.target.protocol == "udp"} == {"shop/web2"}
 
 
-def test_flows_stay_with_their_backends_while_others_come_and_go(site: Site) -> None:
+def test_service_flows_keep_their_backends_while_other_backends_change(site: Site) -> None:
     targets = site.targets(site.expose(selector=None), Kind.CLUSTER_IP)
     staying = [address for pod in site.web for address in pod.addresses]
     others = [f"{prefix}{number}" for prefix in ("9.0.0.", "2001:db8:9::") for number in range(1, 8)]
@@ -53,7 +53,7 @@ def test_flows_stay_with_their_backends_while_others_come_and_go(site: Site) -> 
             assert [flow.ask() for flow in flows] == answers
 
 
-def test_a_pod_behind_deny_all_reaches_itself_again_and_again_from_few_ports(site: Site, policies: Policies) -> None:
+def test_hairpin_connections_reusing_source_ports_pass_deny_all_policy(site: Site, policies: Policies) -> None:
     pod, sources = site.web[0], set[str]()
     targets = site.targets(site.expose(selector={"name": "web1"}), Kind.CLUSTER_IP)
     policies.apply(DENY_ALL)
@@ -69,7 +69,7 @@ def test_a_pod_behind_deny_all_reaches_itself_again_and_again_from_few_ports(sit
     assert not any(ends in frame for ends in to_substitutes for frame in frames)
 
 
-def test_one_port_is_connected_to_two_frontends_and_their_backend_at_once(site: Site) -> None:
+def test_one_source_port_connects_to_two_frontends_and_backend_concurrently(site: Site) -> None:
     row = site.expose(selector={"name": "web2"})
     for inner, outer in zip(site.targets(row, Kind.CLUSTER_IP), site.targets(row, Kind.LOAD_BALANCER), strict=True):
         direct = inner._replace(address=site.web[1].addresses[inner.is_ipv6], port=TARGET_PORT)
@@ -80,7 +80,7 @@ def test_one_port_is_connected_to_two_frontends_and_their_backend_at_once(site: 
             assert len({flow.ask(3000) for flow in flows * 2}) == 3
 
 
-def test_a_checksum_that_is_left_to_a_device_is_that_of_the_new_pseudo_header(site: Site) -> None:
+def test_offloaded_checksum_matches_translated_pseudo_header(site: Site) -> None:
     """No veth finishes it, and no receiver behind one would notice a wrong one."""
     served = site.targets(site.expose(selector={"name": "web1"}), Kind.CLUSTER_IP)
     refused = site.targets(site.expose("void", selector={"name": "nobody"}), Kind.CLUSTER_IP)

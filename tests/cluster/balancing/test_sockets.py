@@ -40,7 +40,7 @@ def errors_of(flows: Iterable[Flow]) -> set[int]:
     return {flow.socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) for flow in flows}
 
 
-def test_the_nodes_sockets_have_ended_when_their_backends_removal_is_acknowledged(site: Site, stack: ExitStack) -> None:
+def test_host_sockets_are_destroyed_before_backend_removal_is_acknowledged(site: Site, stack: ExitStack) -> None:
     """Sockets connected to a removed backend are destroyed, and new connections are refused."""
     targets = site.targets(site.expose(selector={"name": "web2"}), Kind.CLUSTER_IP)
     own = [each._replace(address=site.web[1].addresses[each.is_ipv6], port=TARGET_PORT) for each in targets]
@@ -52,7 +52,7 @@ def test_the_nodes_sockets_have_ended_when_their_backends_removal_is_acknowledge
     assert {outcome(site.node, target) for target in targets} == {REFUSED}
 
 
-def test_a_cache_on_the_node_serves_it_asks_upstream_and_is_replaced_when_it_dies(site: Site) -> None:
+def test_node_local_dns_cache_serves_forwards_and_fails_over(site: Site) -> None:
     """A node-local DNS cache works with the two services described in docs/guides/sockets.md."""
     upstream = site.targets(site.expose("upstream", selector={"name": "web2"}), Kind.CLUSTER_IP)
     check = {"": "tcp", "-interval": "1s", "-timeout": "1s", "-fall": "1"}
@@ -70,7 +70,7 @@ def test_a_cache_on_the_node_serves_it_asks_upstream_and_is_replaced_when_it_die
     block_until(lambda: answering() <= {"shop/web2", "shop/web3"})
 
 
-def test_pods_sockets_through_a_migration_an_absence_and_to_themselves(
+def test_pod_socket_lb_recovers_from_backend_removal_during_agent_downtime(
     site: Site, policies: Policies, stack: ExitStack
 ) -> None:
     """Sockets to a backend removed while the agent was down are destroyed, and hairpin works."""

@@ -27,13 +27,13 @@ spec: {podSelector: {matchLabels: {app: client}}, policyTypes: [Ingress]}
 
 
 @pytest.mark.parametrize(("affinity", "backends"), [("ClientIP", 1), ("None", 3)])
-def test_a_client_with_affinity_gets_one_backend_by_whichever_node(site: Site, affinity: str, backends: int) -> None:
+def test_session_affinity_selects_same_backend_through_every_node(site: Site, affinity: str, backends: int) -> None:
     row = site.expose("web", {"lb-algorithm": "maglev"}, sessionAffinity=affinity)
     for by_each_node in zip(*(site.targets(row, Kind.NODE_PORT, node=pod.node) for pod in site.web), strict=True):
         assert len({ask(site.world, target).backend for target in by_each_node * 17}) == backends
 
 
-def test_new_flows_go_to_ready_backends_else_to_serving_ones_and_open_flows_stay(site: Site) -> None:
+def test_terminating_backend_keeps_flows_and_gets_new_flows_only_as_fallback(site: Site) -> None:
     """A terminating backend keeps its connections, and gets new ones only if none is ready."""
     ways = site.ways(site.expose(selector=None))
     other, old, _ = site.web
@@ -58,7 +58,7 @@ def test_new_flows_go_to_ready_backends_else_to_serving_ones_and_open_flows_stay
             assert {flow.ask().backend for flow in flows} == {old.name}
 
 
-def test_an_agent_that_starts_keeps_every_flow_and_prunes_only_once_it_knows_all(site: Site) -> None:
+def test_restarted_agent_prunes_service_state_only_after_full_sync(site: Site) -> None:
     """A restarted agent removes stale services only after it has received the complete tables."""
     cluster, row, stale = site.cluster, site.expose(selector=None), site.expose("stale", selector={"name": "web1"})
     for number, pod in enumerate(site.web):
@@ -82,7 +82,7 @@ def test_an_agent_that_starts_keeps_every_flow_and_prunes_only_once_it_knows_all
     block_until(lambda: not any(cluster.problems().values()))
 
 
-def test_the_external_traffic_policy_limits_outsiders_alone(site: Site) -> None:
+def test_external_traffic_policy_affects_only_external_clients(site: Site) -> None:
     """externalTrafficPolicy: Local does not restrict clients inside the cluster."""
     row = site.expose(selector={"name": "web2"}, externalTrafficPolicy="Local")
     expect(ways_of([site.client, site.node], site.targets(row, Kind.CLUSTER_IP, *PUBLIC)), "shop/web2")
@@ -92,14 +92,14 @@ def test_the_external_traffic_policy_limits_outsiders_alone(site: Site) -> None:
         assert ask(site.world, target)[:2] == ("shop/web2", site.world.addresses[target.is_ipv6])
 
 
-def test_the_internal_traffic_policy_limits_the_cluster_ip_alone(site: Site) -> None:
+def test_internal_traffic_policy_affects_only_cluster_ip(site: Site) -> None:
     row = site.expose(selector={"name": "web2"}, internalTrafficPolicy="Local")
     expect(ways_of([site.client, site.node], site.targets(row, Kind.CLUSTER_IP)), REFUSED)
     expect(ways_of([site.web[1], site.cluster.host("node2")], site.targets(row, Kind.CLUSTER_IP)), "shop/web2")
     expect(ways_of([site.client, site.node, site.world], site.targets(row, *PUBLIC)), "shop/web2")
 
 
-def test_a_service_without_backends_refuses_on_the_node_until_it_has_one(site: Site, policies: Policies) -> None:
+def test_service_without_backends_rejects_connections_at_ingress_node(site: Site, policies: Policies) -> None:
     policies.apply(DENY_INGRESS)
     row = site.expose(selector={"app": "late"})
     frontends = [ip_address(each).packed for each in row.cluster_ips + row.balancer_ips]
@@ -114,7 +114,7 @@ def test_a_service_without_backends_refuses_on_the_node_until_it_has_one(site: S
 
 
 @pytest.mark.parametrize("policy", ["allow", "deny"])
-def test_source_ranges_hold_for_outsiders_at_balancer_and_external_addresses(site: Site, policy: str) -> None:
+def test_source_ranges_restrict_load_balancer_and_external_ips(site: Site, policy: str) -> None:
     """Source ranges restrict external clients at both LoadBalancer addresses and external IPs."""
     for ranges, has_world in (
         (["198.51.100.0/24", "2001:db8:100::/64"], (True, True)),

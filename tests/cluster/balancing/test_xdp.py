@@ -33,7 +33,7 @@ def flow(site: Site) -> Iterator[Flow]:
         yield flow
 
 
-def test_tagged_frames_pass_as_they_came(site: Site, flow: Flow) -> None:
+def test_xdp_passes_vlan_tagged_frames_unchanged(site: Site, flow: Flow) -> None:
     """The XDP program leaves VLAN-tagged frames unchanged."""
     hub = site.cluster.layout.hub
     with frames_of(hub, PORT) as frames:
@@ -55,9 +55,7 @@ def test_tagged_frames_pass_as_they_came(site: Site, flow: Flow) -> None:
     assert arriving(question[:12] + TAG + question[12:]) == 20
 
 
-def test_no_packet_is_lost_and_the_flow_goes_on_by_tc_when_the_other_end_stops_taking_frames(
-    site: Site, flow: Flow
-) -> None:
+def test_xdp_is_lossless_and_falls_back_to_tc_when_veth_peer_lacks_napi(site: Site, flow: Flow) -> None:
     """A veth peer without NAPI silently drops XDP frames, so the agent must fall back to tc."""
     enough = forwarded_by_xdp(site) + 10_000
 

@@ -54,14 +54,14 @@ def check(network, address, nodes=NODES):
     assert network.backends(address) == {"web1", "web2", "web3"}
 
 
-def test_the_manuals_example(network):
+def test_bgp_example_from_manual_makes_service_reachable(network):
     network.router.configure("remote-as external", peers=network.fabric.ipv4)
     network.apply(address_pool())
     check(network, expose(network, (ROOT / "docs/guides/bgp.md").read_text().split("```")[1].removeprefix("yaml")))
 
 
 @pytest.mark.parametrize("name", ["argo-l2", "flux-l2"])
-def test_l2(network, name):
+def test_l2_announcement_example_makes_service_reachable(network, name):
     segment, address = Segment(network.site, networks=()), expose(network, example(name))
     # A node that gets the Service first can hold the address briefly. A move resets connections.
     block_until(lambda: segment.arping(address) == segment.ranking(address)[:1])
@@ -69,19 +69,19 @@ def test_l2(network, name):
 
 
 @pytest.mark.parametrize(("name", "family"), [("flux-bgp", "IPv4"), ("ipv6-bgp", "IPv6")])
-def test_ebgp(network, name, family):
+def test_ebgp_example_makes_service_reachable(network, name, family):
     network.router.configure("remote-as 65010", asn=65000, peers=getattr(network.fabric, family.lower()))
     check(network, expose(network, example(name), family))
 
 
-def test_a_password_on_control_plane_nodes(network):
+def test_bgp_password_example_advertises_from_control_plane_nodes_only(network):
     network.write_password("node2", "secret", name="firewall-password")
     network.cluster.restart("agent/node2", settings={"labels": "node-role.kubernetes.io/control-plane="})
     network.router.configure("remote-as 65010", "password secret", asn=65000, peers=network.fabric.ipv4)
     check(network, expose(network, example("kustomize-gateway")), ["node2"])
 
 
-def test_two_instances_with_a_routing_daemon_on_the_host(network):
+def test_two_bgp_instances_work_beside_host_routing_daemon(network):
     layout = network.cluster.layout
     config, control = layout.directory / "host.conf", str(layout.directory / "host.ctl")
     config.write_text(HOST_DAEMON)

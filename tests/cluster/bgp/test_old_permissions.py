@@ -11,7 +11,7 @@ pytestmark = pytest.mark.cluster
 ALTERS_CLUSTER = True
 
 
-def test_services_work_and_bgp_starts_once_the_permissions_are_updated(network):
+def test_outdated_nats_permissions_block_bgp_until_updated_but_not_services(network):
     cluster = network.cluster
     config = cluster.layout.credentials / "nats/nats.conf"
     config.write_text(re.sub(r"\.(announcements|conditions)\b", ".unknown", config.read_text()))

@@ -20,7 +20,7 @@ def wait_for_bfd(network):
     block_until(lambda: [each["bfd"] for each in network.show("bgp", "peers")] == ["up"] * 3)
 
 
-def test_kills_of_the_agent_and_the_control_plane_change_nothing_at_the_router(network):
+def test_agent_and_control_plane_kills_do_not_change_bgp_routes(network):
     cluster = network.cluster
     network.connect("bfd 10 500 500", entries=(ALL_SERVICES, POD_NETWORKS), bfd=SLOW_BFD)
     addresses = network.site.expose(externalTrafficPolicy="Local").balancer_ips
@@ -58,7 +58,7 @@ def test_kills_of_the_agent_and_the_control_plane_change_nothing_at_the_router(n
 
 
 @pytest.mark.parametrize(("bfd", "rounds"), [("false", ROUNDS), (SLOW_BFD, 2)])
-def test_graceful_restarts_of_the_speaker_withdraw_nothing(network, bfd, rounds):
+def test_bgp_speaker_graceful_restart_withdraws_no_routes(network, bfd, rounds):
     fabric = network.fabric
     network.connect(*(["bfd 10 500 500"] if bfd == SLOW_BFD else []), bfd=bfd, **GRACEFUL)
     addresses = network.site.expose().balancer_ips
@@ -77,7 +77,7 @@ def test_graceful_restarts_of_the_speaker_withdraw_nothing(network, bfd, rounds)
     assert [line for line in changes if line.count("nexthop") < 3] == []
 
 
-def test_bfd_removes_a_silent_node_despite_graceful_restart(network):
+def test_bfd_removes_routes_of_unresponsive_node_despite_graceful_restart(network):
     """Without BFD, the routes would outlast the test's patience: 90 s, and then 120 s."""
     network.connect("bfd", bfd="true", **GRACEFUL)
     addresses = network.site.expose(externalTrafficPolicy="Local").balancer_ips

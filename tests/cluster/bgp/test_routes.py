@@ -19,7 +19,7 @@ pytestmark = pytest.mark.cluster
 MAGLEV_DSR = {"lb-algorithm": "maglev", "forwarding-mode": "dsr"}
 
 
-def test_a_client_behind_the_router_reaches_services_and_pods(network):
+def test_client_behind_the_bgp_router_reaches_services_and_pods(network):
     site = network.site
     network.connect(entries=(ALL_SERVICES, POD_NETWORKS))
     row = site.expose(externalIPs=EXTERNAL_IPS, externalTrafficPolicy="Local")
@@ -39,7 +39,7 @@ def test_a_client_behind_the_router_reaches_services_and_pods(network):
     assert blocks[0] in network.cilia("bgp", "routes", "--peer", "router").stdout
 
 
-def test_communities_are_merged_and_change_without_a_withdrawal(network):
+def test_merged_bgp_communities_change_without_route_withdrawal(network):
     network.connect()
     addresses = network.site.expose().balancer_ips
     network.wait_for(addresses)
@@ -61,7 +61,7 @@ def test_communities_are_merged_and_change_without_a_withdrawal(network):
     assert network.show("bgp", "routes")[0]["communities"] == ["64512:7", "65535:65281", "4200000000:1:2"]
 
 
-def test_local_routes_follow_the_backends_and_the_traffic_policy(network):
+def test_bgp_service_routes_follow_backend_nodes_and_external_traffic_policy(network):
     network.connect()
     for policy, pod, nodes in (
         ("Cluster", "web2", NODES),
@@ -78,7 +78,7 @@ def test_local_routes_follow_the_backends_and_the_traffic_policy(network):
 
 
 @pytest.mark.parametrize("policy", ["Cluster", "Local"])
-def test_a_shared_address_is_advertised_while_any_service_wants_it(network, policy):
+def test_bgp_advertises_shared_ip_while_any_service_needs_it(network, policy):
     site, sharing = network.site, {"lbipam.cilium.io/sharing-key": "one"}
     network.connect()
     addresses = site.expose("web", sharing, externalTrafficPolicy=policy).balancer_ips
@@ -92,7 +92,7 @@ def test_a_shared_address_is_advertised_while_any_service_wants_it(network, poli
 
 
 @pytest.mark.parametrize("annotations", [{}, MAGLEV_DSR], ids=["snat", "dsr"])
-def test_an_aggregate_serves_its_services_and_causes_no_loop(network, annotations):
+def test_bgp_aggregate_route_reaches_services_without_routing_loop(network, annotations):
     site = network.site
     lengths = {"addresses": ["LoadBalancerIP"], "aggregationLengthIPv4": 24, "aggregationLengthIPv6": 112}
     network.connect(entries=[ALL_SERVICES | {"service": lengths}])
@@ -106,7 +106,7 @@ def test_an_aggregate_serves_its_services_and_causes_no_loop(network, annotation
         assert outcome(site.world, Target(unused, PORT), seconds=1) == SILENT
 
 
-def test_draining_a_node_breaks_no_connection(network):
+def test_draining_a_bgp_node_breaks_no_connection(network):
     network.connect()
     addresses = network.site.expose("web", MAGLEV_DSR).balancer_ips
     network.wait_for(addresses)
@@ -133,7 +133,7 @@ def test_draining_a_node_breaks_no_connection(network):
     assert len(set(backends)) == 3
 
 
-def test_interface_addresses_follow_the_link(network):
+def test_bgp_interface_address_advertisement_tracks_link_state(network):
     node = f"-n {network.cluster.layout.namespace('node1')}"
     ip(
         node,
@@ -148,7 +148,7 @@ def test_interface_addresses_follow_the_link(network):
         ip(node, ["link del anycast"])
 
 
-def test_routes_and_a_configuration_that_another_program_removed_come_back(network):
+def test_externally_removed_bgp_routes_and_config_are_restored(network):
     network.connect()
     addresses = network.site.expose().balancer_ips
     network.wait_for(addresses)

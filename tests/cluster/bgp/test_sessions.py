@@ -24,7 +24,7 @@ pytestmark = pytest.mark.cluster
 PASSWORD = r"p#ss;w}or\d$'"
 
 
-def test_only_the_right_password_opens_a_session(network, tmp_path):
+def test_bgp_session_is_established_only_with_correct_password(network, tmp_path):
     network.write_password("node1", PASSWORD)
     network.write_password("node2", "wrong")
     network.connect(f"password {PASSWORD}", authSecretRef="tor")
@@ -41,7 +41,7 @@ def test_only_the_right_password_opens_a_session(network, tmp_path):
     assert b"p#ss" not in gzip.decompress((tmp_path / "dump.tar.gz").read_bytes())
 
 
-def test_ibgp_over_ipv6_to_a_discovered_gateway_with_an_override(network):
+def test_ipv6_ibgp_session_to_discovered_gateway_uses_per_node_config_override(network):
     network.router.configure("remote-as internal", asn=NODE_ASN, peers=network.fabric.ipv6)
     discovery = {"mode": "DefaultGateway", "defaultGateway": {"addressFamily": "ipv6"}}
     own = {"name": "main", "routerID": "192.0.2.77", "localPort": 179}
@@ -60,7 +60,7 @@ def test_ibgp_over_ipv6_to_a_discovered_gateway_with_an_override(network):
     assert {each["local_preference"] for each in network.show("bgp", "routes")} == {250}
 
 
-def test_multihop_with_bfd_beside_a_direct_peer_on_selected_nodes(network):
+def test_multihop_bfd_session_works_beside_direct_peer_on_selected_nodes(network):
     network.connect()
     addresses = network.site.expose().balancer_ips
     with closing(Router(network.cluster.layout.external_host)) as far:
@@ -80,7 +80,7 @@ def test_multihop_with_bfd_beside_a_direct_peer_on_selected_nodes(network):
         block_until(lambda: network.show("bgp", "peers", "--peer", "far")[0]["bfd"] == "up")
 
 
-def test_a_stopped_speaker_is_reported_and_catches_up(network):
+def test_stopped_bgp_speaker_is_reported_and_resyncs_after_restart(network):
     network.connect()
     network.wait_for(network.site.expose().balancer_ips)
     processes.end([network.fabric.speakers["node1"]])
@@ -95,7 +95,7 @@ def test_a_stopped_speaker_is_reported_and_catches_up(network):
     network.wait_for(addresses)
 
 
-def test_a_frozen_speaker_catches_up(network):
+def test_frozen_bgp_speaker_applies_changes_after_resuming(network):
     network.connect()
     addresses = network.site.expose().balancer_ips
     network.wait_for(addresses)

@@ -16,7 +16,7 @@ from tests.cluster.bgp.network import NODES
 pytestmark = pytest.mark.cluster
 
 
-def test_a_restart_of_the_unit_keeps_the_routes_and_a_teardown_withdraws_them(network, tmp_path):
+def test_bgp_speaker_systemd_restart_keeps_routes_until_teardown(network, tmp_path):
     fabric, layout = network.fabric, network.cluster.layout
     network.connect(gracefulRestart={"enabled": True})
     addresses = network.site.expose().balancer_ips

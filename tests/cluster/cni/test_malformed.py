@@ -107,7 +107,7 @@ def refusal(status: int, output: bytes, version: str = "1.0.0") -> tuple[int, st
 
 
 @pytest.mark.parametrize("command", ["ADD", "DEL", "CHECK", "STATUS", "GC"])
-def test_what_is_no_configuration_is_refused_with_or_without_an_agent(
+def test_undecodable_cni_config_is_rejected_with_or_without_agent(
     plugin: Plugin, new_netns: Callable[[], str], command: str
 ) -> None:
     environment = plugin.environment(command, "odd", new_netns())
@@ -115,7 +115,7 @@ def test_what_is_no_configuration_is_refused_with_or_without_an_agent(
     assert codes == dict.fromkeys(TEXTS, DECODING)
 
 
-def test_what_makes_no_sense_is_refused_by_name_and_leaves_nothing(
+def test_invalid_cni_input_is_rejected_and_leaves_no_state(
     cluster: LocalCluster, plugin: Plugin, new_netns: Callable[[], str]
 ) -> None:
     before, netns, wrong = holdings(cluster, NODE), new_netns(), list[object]()
@@ -135,7 +135,7 @@ def test_what_makes_no_sense_is_refused_by_name_and_leaves_nothing(
     assert holdings(cluster, NODE) == before
 
 
-def test_a_broken_member_that_the_plugin_does_not_read_is_refused_by_the_agent(
+def test_agent_rejects_malformed_cni_config_field_that_cni_plugin_does_not_parse(
     plugin: Plugin, new_netns: Callable[[], str]
 ) -> None:
     given = json.dumps(plugin.configuration).encode()
@@ -143,18 +143,18 @@ def test_a_broken_member_that_the_plugin_does_not_read_is_refused_by_the_agent(
     assert refusal(*plugin.call_plainly(plugin.environment("ADD", "odd", new_netns()), broken))[0] == DECODING
 
 
-def test_a_configuration_beyond_the_limit_is_refused(plugin: Plugin) -> None:
+def test_oversized_cni_config_is_rejected(plugin: Plugin) -> None:
     status, output = plugin.call("ADD", "odd", "odd", configuration={"labels": {"app": "x" * (2 << 20)}})
     assert refusal(status, output)[0] == 5
 
 
-def test_the_nodes_own_namespace_is_no_containers(cluster: LocalCluster, plugin: Plugin) -> None:
+def test_cni_add_rejects_host_network_namespace(cluster: LocalCluster, plugin: Plugin) -> None:
     node = cluster.layout.namespace(NODE)
     code, said = refusal(*plugin.call("ADD", "host", node, environment={"CNI_IFNAME": "eth7"}))
     assert (code, "this network namespace belongs to a node" in said) == (ENVIRONMENT, True)
 
 
-def test_a_device_that_the_container_has_already_is_named(plugin: Plugin, new_netns: Callable[[], str]) -> None:
+def test_cni_add_reports_conflict_with_existing_interface(plugin: Plugin, new_netns: Callable[[], str]) -> None:
     netns = new_netns()
     assert plugin.call("ADD", "first", netns).status == 0
     code, said = refusal(*plugin.call("ADD", "second", netns))
@@ -162,7 +162,7 @@ def test_a_device_that_the_container_has_already_is_named(plugin: Plugin, new_ne
     plugin.call("DEL", "first", netns)
 
 
-def test_a_check_without_a_former_result_or_of_no_container_is_refused(
+def test_cni_check_rejects_missing_prev_result_or_unknown_container(
     plugin: Plugin, new_netns: Callable[[], str]
 ) -> None:
     netns = new_netns()

@@ -38,7 +38,7 @@ def machine(netns: str, document: dict[str, list[dict[str, str]]]) -> Machine:
     return Machine(name=netns, ipv4=ipv4, ipv6=ipv6, network=netns)
 
 
-async def test_a_container_talks_from_its_result_to_its_deletion(
+async def test_container_has_connectivity_from_cni_add_until_del(
     cluster: LocalCluster, plugin: Plugin, new_netns: NewNetns
 ) -> None:
     before = holdings(cluster, NODE)
@@ -58,7 +58,7 @@ async def test_a_container_talks_from_its_result_to_its_deletion(
 
 
 @pytest.mark.parametrize("peers_node", [NODE, "node2"])
-async def test_a_container_gets_and_sends_no_more_than_its_bandwidth(
+async def test_container_bandwidth_limit_applies_in_both_directions(
     cluster: LocalCluster, plugin: Plugin, new_netns: NewNetns, peers_node: str
 ) -> None:
     """However long it takes on a busy machine: the longer, the more bytes it may have been."""
@@ -74,7 +74,7 @@ async def test_a_container_gets_and_sends_no_more_than_its_bandwidth(
     plugin.call("DEL", "slow", netns)
 
 
-async def test_no_packet_passes_once_a_deletion_is_answered(
+async def test_no_packet_passes_after_cni_del_returns(
     cluster: LocalCluster, plugin: Plugin, new_netns: NewNetns
 ) -> None:
     server, netns = cluster.pod(NODE, "shop", "web", {"app": "web"}), new_netns()
@@ -100,7 +100,7 @@ def received(inbox: socket.socket) -> bytes:
 
 
 @pytest.mark.parametrize("version", ["0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"])
-def test_a_result_has_the_shape_of_the_version_asked_for(plugin: Plugin, new_netns: NewNetns, version: str) -> None:
+def test_cni_result_matches_requested_spec_version(plugin: Plugin, new_netns: NewNetns, version: str) -> None:
     netns = new_netns()
     result = plugin.call("ADD", version, netns, configuration={"cniVersion": version}).document
     assert result["cniVersion"] == version
@@ -112,7 +112,7 @@ def test_a_result_has_the_shape_of_the_version_asked_for(plugin: Plugin, new_net
     assert plugin.call("DEL", version, netns, configuration={"cniVersion": version}) == (0, b"")
 
 
-def test_the_versions_are_told_without_an_agent(plugin: Plugin) -> None:
+def test_cni_version_command_works_without_agent(plugin: Plugin) -> None:
     answer = plugin.call_plainly({"CNI_COMMAND": "VERSION"}, b'{"cniVersion": "1.0.0"}')
     assert answer.document == {
         "cniVersion": "1.0.0",
@@ -120,13 +120,13 @@ def test_the_versions_are_told_without_an_agent(plugin: Plugin) -> None:
     }
 
 
-def test_a_deletion_that_nobody_hears_and_no_disk_keeps_is_to_be_tried_again(plugin: Plugin) -> None:
+def test_cni_del_fails_if_agent_is_down_and_deletion_queue_is_unwritable(plugin: Plugin) -> None:
     nowhere = {"socket": "/run/nowhere.cni", "deletions": "/dev/null/deletions"}
     answer = plugin.call("DEL", "lost", configuration=nowhere)
     assert (answer.status, answer.document["code"], answer.document["details"]) == (1, 5, "/dev/null/deletions")
 
 
-def test_nothing_of_a_pod_leads_the_plugin_elsewhere(plugin: Plugin, new_netns: NewNetns) -> None:
+def test_pod_annotations_cannot_override_cni_plugin_socket_or_queue_path(plugin: Plugin, new_netns: NewNetns) -> None:
     netns, elsewhere = new_netns(), {"socket": "/tmp/elsewhere", "deletions": "/tmp/elsewhere"}
     given = json.dumps({"runtimeConfig": {"io.kubernetes.cri.pod-annotations": elsewhere}, **plugin.configuration})
     quoted = json.dumps({"note": json.dumps(elsewhere), **json.loads(given)}).encode()
@@ -134,7 +134,7 @@ def test_nothing_of_a_pod_leads_the_plugin_elsewhere(plugin: Plugin, new_netns: 
         assert plugin.call_plainly(plugin.environment(command, "sly", netns), quoted).status == 0
 
 
-async def test_the_late_deletion_of_a_pods_former_container_leaves_the_new_one(
+async def test_late_cni_del_of_old_container_spares_pods_new_container(
     cluster: LocalCluster, plugin: Plugin, new_netns: NewNetns
 ) -> None:
     named = {"CNI_ARGS": "IgnoreUnknown=1;K8S_POD_NAMESPACE=shop;K8S_POD_NAME=db-0"}
@@ -150,9 +150,7 @@ async def test_the_late_deletion_of_a_pods_former_container_leaves_the_new_one(
     plugin.call("DEL", "new", new)
 
 
-async def test_what_a_killed_plugin_began_is_gone_after_the_deletion(
-    cluster: LocalCluster, plugin: Plugin, new_netns: NewNetns
-) -> None:
+async def test_cni_del_cleans_up_after_killed_add(cluster: LocalCluster, plugin: Plugin, new_netns: NewNetns) -> None:
     before, netns, chance = holdings(cluster, NODE), new_netns(), random.Random(3)
     given = json.dumps(plugin.configuration).encode()
     for number in range(200):
@@ -169,7 +167,7 @@ async def test_what_a_killed_plugin_began_is_gone_after_the_deletion(
     assert plugin.call("DEL", "after", netns).status == 0
 
 
-async def test_200_containers_eight_at_a_time_leave_nothing(
+async def test_adding_and_deleting_200_containers_concurrently_leaks_nothing(
     cluster: LocalCluster, plugin: Plugin, new_netns: NewNetns
 ) -> None:
     before, spaces = holdings(cluster, NODE), [new_netns() for _ in range(8)]
@@ -191,7 +189,7 @@ async def test_200_containers_eight_at_a_time_leave_nothing(
     await converge(cluster)
 
 
-async def test_a_deletion_succeeds_though_link_namespace_or_container_are_gone(
+async def test_cni_del_succeeds_if_veth_netns_or_container_is_already_gone(
     cluster: LocalCluster, plugin: Plugin, new_netns: NewNetns
 ) -> None:
     before = holdings(cluster, NODE)
@@ -208,7 +206,7 @@ async def test_a_deletion_succeeds_though_link_namespace_or_container_are_gone(
     await wait_until(lambda: holdings(cluster, NODE) == before)
 
 
-async def test_containers_that_the_runtime_does_not_have_any_more_are_collected(
+async def test_cni_gc_removes_containers_unknown_to_runtime(
     cluster: LocalCluster, plugin: Plugin, new_netns: NewNetns
 ) -> None:
     for name in ("stays", "goes"):
@@ -223,7 +221,7 @@ async def test_containers_that_the_runtime_does_not_have_any_more_are_collected(
         plugin.call("DEL", name)
 
 
-async def test_a_runtime_does_not_collect_the_living_containers_of_another(
+async def test_cni_gc_spares_live_containers_of_other_runtime(
     cluster: LocalCluster, plugin: Plugin, new_netns: NewNetns
 ) -> None:
     """Podman and CRI-O read the same configuration, and neither knows the other's containers."""
@@ -242,7 +240,7 @@ async def test_a_runtime_does_not_collect_the_living_containers_of_another(
     await wait_until(lambda: holdings(cluster, NODE) == before)
 
 
-async def test_deletions_wait_on_disk_for_an_agent_that_is_away(
+async def test_cni_deletions_are_queued_on_disk_while_agent_is_down(
     cluster: LocalCluster, plugin: Plugin, new_netns: NewNetns
 ) -> None:
     before, spaces = holdings(cluster, NODE), [new_netns() for _ in range(21)]
@@ -263,7 +261,7 @@ async def test_deletions_wait_on_disk_for_an_agent_that_is_away(
     assert plugin.call("STATUS", configuration={"cniVersion": "1.1.0"}) == (0, b"")
 
 
-async def test_a_deletion_that_an_agent_heard_late_spares_the_container_that_came_back(
+async def test_delayed_cni_del_spares_recreated_container(
     cluster: LocalCluster, plugin: Plugin, new_netns: NewNetns
 ) -> None:
     netns = new_netns()
@@ -280,7 +278,7 @@ async def test_a_deletion_that_an_agent_heard_late_spares_the_container_that_cam
     plugin.call("DEL", "again", netns)
 
 
-async def test_a_second_network_of_a_container_is_refused_by_name(
+async def test_second_network_attachment_of_container_is_rejected(
     cluster: LocalCluster, plugin: Plugin, new_netns: NewNetns
 ) -> None:
     """Both would be its way to everywhere (projectcalico/calico#5962)."""

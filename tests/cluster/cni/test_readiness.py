@@ -22,7 +22,7 @@ def is_ready(plugin: Plugin) -> bool:
     return plugin.call("STATUS", configuration={"cniVersion": "1.1.0"}) == (0, b"")
 
 
-async def test_the_configuration_is_installed_once_ipam_answers_and_outlives_the_agent(
+async def test_cni_config_is_installed_once_ipam_responds_and_outlives_agent(
     cluster: LocalCluster, plugin: Plugin, tmp_path: Path
 ) -> None:
     file = tmp_path / "net.d/05-cilia.conflist"

@@ -122,7 +122,7 @@ def container(cluster: LocalCluster, name: str) -> Machine:
     return Machine(name=name, ipv4=found.ipv4, ipv6=found.ipv6, network=found.netns)
 
 
-async def test_podmans_containers_talk_and_leave_nothing(cluster: LocalCluster, podman: Podman) -> None:
+async def test_podman_containers_connect_and_are_cleaned_up(cluster: LocalCluster, podman: Podman) -> None:
     before = holdings(cluster, NODE)
     other = cluster.pod("node2", "shop", "web", {"app": "web"})
     podman.run("Front_End", "-p", f"{PORT}:80")
@@ -138,7 +138,7 @@ async def test_podmans_containers_talk_and_leave_nothing(cluster: LocalCluster, 
     await wait_until(lambda: holdings(cluster, NODE) == before)
 
 
-async def test_a_network_of_podman_gives_its_containers_labels(
+async def test_podman_containers_get_labels_from_their_network(
     cluster: LocalCluster, installed: Installed, podman: Podman
 ) -> None:
     (plugin,) = NETWORK["plugins"]
@@ -172,7 +172,7 @@ async def test_annotations_give_podmans_containers_labels_before_they_start(
 
 
 @pytest.mark.parametrize("network", ["cilia", "none"])
-def test_an_image_cannot_say_who_podmans_containers_are(
+def test_image_metadata_cannot_set_podman_container_identity(
     cluster: LocalCluster, podman: Podman, tmp_path: Path, network: str
 ) -> None:
     (tmp_path / "Containerfile").write_text(f"FROM {IMAGE}\n")
@@ -226,7 +226,7 @@ def test_a_podman_container_keeps_the_dns_servers_that_its_owner_chose(
     block_until(lambda: not endpoints(cluster, NODE))
 
 
-async def test_containers_on_other_networks_are_named_as_not_protected(
+async def test_containers_on_other_networks_are_reported_as_unprotected(
     cluster: LocalCluster, policies: Policies, installed: Installed, podman: Podman
 ) -> None:
     """Such as those of podman with netavark, or older than the agent."""
@@ -252,7 +252,9 @@ async def test_containers_on_other_networks_are_named_as_not_protected(
         subprocess.run(["ip", "link", "delete", "cni-foreign"], check=True)
 
 
-async def test_plugins_before_and_after_ours(cluster: LocalCluster, installed: Installed, podman: Podman) -> None:
+async def test_cni_plugin_works_chained_with_other_plugins(
+    cluster: LocalCluster, installed: Installed, podman: Podman
+) -> None:
     before, (ours,) = holdings(cluster, NODE), NETWORK["plugins"]
     ours = {**ours, "socket": str(cluster.layout.agent_socket(NODE).with_suffix(".cni"))}
     tuning = {"type": "tuning", "sysctl": {"net.core.somaxconn": "500"}}
@@ -265,7 +267,7 @@ async def test_plugins_before_and_after_ours(cluster: LocalCluster, installed: I
     await wait_until(lambda: holdings(cluster, NODE) == before)
 
 
-async def test_podman_removes_containers_while_the_agent_is_away_and_makes_none(
+async def test_podman_can_remove_but_not_create_containers_while_agent_is_down(
     cluster: LocalCluster, podman: Podman
 ) -> None:
     before = holdings(cluster, NODE)
@@ -279,7 +281,7 @@ async def test_podman_removes_containers_while_the_agent_is_away_and_makes_none(
     await wait_until(lambda: holdings(cluster, NODE) == before)
 
 
-async def test_pods_of_containerd_are_under_the_policy_of_their_labels(
+async def test_containerd_pods_get_policy_matching_their_labels(
     cluster: LocalCluster, policies: Policies, containerd: Containerd
 ) -> None:
     before = holdings(cluster, NODE)
@@ -294,7 +296,7 @@ async def test_pods_of_containerd_are_under_the_policy_of_their_labels(
     await wait_until(lambda: holdings(cluster, NODE) == before)
 
 
-async def test_pods_of_containerd_have_the_bandwidth_of_their_annotations(
+async def test_containerd_pods_get_bandwidth_limit_from_annotations(
     cluster: LocalCluster, containerd: Containerd
 ) -> None:
     rates = {f"kubernetes.io/{way}-bandwidth": "20M" for way in ("ingress", "egress")}
@@ -306,7 +308,7 @@ async def test_pods_of_containerd_have_the_bandwidth_of_their_annotations(
     containerd.remove_pod(sandbox)
 
 
-async def test_pods_of_containerd_eight_at_a_time_leave_nothing(cluster: LocalCluster, containerd: Containerd) -> None:
+async def test_concurrent_containerd_pods_leak_no_state(cluster: LocalCluster, containerd: Containerd) -> None:
     before, count = holdings(cluster, NODE), 200
 
     def live(number: int) -> str:
@@ -327,7 +329,7 @@ async def one_more(of: list[str]) -> None:
     await wait_until(lambda: len(of) > known)
 
 
-async def test_no_pod_gets_another_network_while_the_agent_restarts(
+async def test_pods_never_fall_back_to_other_cni_during_agent_restart(
     cluster: LocalCluster, installed: Installed, containerd: Containerd
 ) -> None:
     """Runtimes take the first configuration that there is (cilia/cilia#14838)."""
@@ -361,7 +363,7 @@ async def test_no_pod_gets_another_network_while_the_agent_restarts(
     await wait_until(lambda: holdings(cluster, NODE) == before)
 
 
-async def test_a_pods_new_sandbox_stays_when_the_old_one_goes(cluster: LocalCluster, containerd: Containerd) -> None:
+async def test_new_pod_sandbox_survives_removal_of_old_sandbox(cluster: LocalCluster, containerd: Containerd) -> None:
     old = containerd.run_pod("shop", "db-0")
     new = containerd.run_pod("shop", "db-0", attempt=1)
     containerd.remove_pod(old)

@@ -8,7 +8,7 @@ from tests.cluster.commands.shell import Shell, isolate, pings
 pytestmark = pytest.mark.cluster
 
 
-def test_a_label_more_takes_no_pod_out_of_its_policy(cilia: Shell, web: Pod, db: Pod) -> None:
+def test_policy_still_selects_pod_after_label_is_added(cilia: Shell, web: Pod, db: Pod) -> None:
     cilia("apply -f - --wait", isolate("db"))
     for words, labels, enforcement in (
         ("-l tier=x,zone=a", "app=db,tier=x,zone=a", "ingress"),
@@ -22,20 +22,20 @@ def test_a_label_more_takes_no_pod_out_of_its_policy(cilia: Shell, web: Pod, db:
     assert [each["audit"] for each in cilia("get ep -o json").json] == [True, False]
 
 
-def test_a_name_is_created_again_only_as_it_is(cilia: Shell, db: Pod) -> None:
+def test_endpoint_create_is_idempotent_and_rejects_conflicts(cilia: Shell, db: Pod) -> None:
     create = f"endpoint create shop/db --netns {db.endpoint.netns}"
     assert cilia(f"{create} --node node2 -l app=db -o json").json["ipv4"] == db.ipv4
     assert "labels" in cilia(f"{create} --node node2 -l app=other", code=1).err
     assert "already exists on node2" in cilia(f"{create} --node node1 -l app=db", code=1).err
 
 
-def test_any_address_has_an_owner(cilia: Shell, db: Pod) -> None:
+def test_ip_lookup_command_shows_owner_of_every_address_kind(cilia: Shell, db: Pod) -> None:
     rows = cilia(f"ip get {db.ipv6} {db.endpoint.gateway} 172.31.0.11 10.244.255.7 192.0.2.7").table[1:]
     assert [row[2] for row in rows] == ["endpoint", "gateway", "node", "unassigned", "world"]
     assert [row[1] for row in rows[:3]] == ["shop/db", "node2", "node1"]
 
 
-def test_every_map_is_counted_and_its_numbers_have_names(cilia: Shell, web: Pod, db: Pod) -> None:
+def test_bpf_map_commands_count_entries_and_decode_ids(cilia: Shell, web: Pod, db: Pod) -> None:
     rule = {"fromEndpoints": [{"matchLabels": {"app": "web"}}], "toPorts": [{"ports": [{"port": "80"}]}]}
     cilia("apply -f - --wait", isolate("db", ingress=[rule]))
     assert not pings(web, db.ipv4)

@@ -12,7 +12,7 @@ from tests.cluster.commands.shell import Shell, isolate, pings
 pytestmark = pytest.mark.cluster
 
 
-def test_the_state_of_a_policy_is_what_packets_meet(cilia: Shell, web: Pod, db: Pod) -> None:
+def test_displayed_policy_state_matches_real_traffic(cilia: Shell, web: Pod, db: Pod) -> None:
     by_group = isolate("db", egress=[{"toGroups": [{"aws": {"region": "west"}}]}])
     for line, text, state, passes in (
         ("apply -f - --shadow", isolate("db"), "in shadow", True),
@@ -31,7 +31,7 @@ def test_the_state_of_a_policy_is_what_packets_meet(cilia: Shell, web: Pod, db: 
 
 
 @pytest.mark.usefixtures("web")
-def test_a_policy_that_selects_nobody_is_told_whom_it_may_mean(cilia: Shell) -> None:
+def test_policy_selecting_no_endpoint_gets_label_suggestion(cilia: Shell) -> None:
     for options in ("--dry-run", ""):
         warned = cilia(f"apply -f - {options}", isolate("webs")).err
         assert "warning: shop/webs selects no endpoint: did you mean app=web?" in warned
@@ -44,11 +44,11 @@ def test_a_policy_that_selects_nobody_is_told_whom_it_may_mean(cilia: Shell) -> 
 
 @pytest.mark.parametrize("revision", [1, -1, 10**9, 10**30])
 @pytest.mark.parametrize("verb", ["wait", "rollback", "history"])
-def test_a_revision_that_is_none_is_refused_by_name(cilia: Shell, verb: str, revision: int) -> None:
+def test_policy_commands_reject_unknown_revision(cilia: Shell, verb: str, revision: int) -> None:
     assert f"revision {revision}: is not in 'cilia policy history'" in cilia(f"policy {verb} {revision}", code=2).err
 
 
-def test_the_history_has_each_act_with_its_author_and_reason_and_all_is_undone(cilia: Shell, tmp_path: Path) -> None:
+def test_policy_history_records_author_and_reason_and_supports_undo(cilia: Shell, tmp_path: Path) -> None:
     (tmp_path / "cart.json").write_text(isolate("cart"))
     cilia("apply -f - --shadow -m 'to try'", isolate("vault"))
     for line in ("promote shop/vault", "audit on shop/vault", "mode always", f"watch {tmp_path} --once --owner git"):
@@ -61,7 +61,7 @@ def test_the_history_has_each_act_with_its_author_and_reason_and_all_is_undone(c
     assert [row[3] for row in cilia("policy history --policy shop/vault").table[2:5]] == causes[3:]
 
 
-def test_an_edit_is_stored_unless_another_came_between(cilia: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_policy_edit_is_stored_unless_changed_concurrently(cilia: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
     cilia("apply -f -", isolate("db"))
     monkeypatch.setenv("KUBE_EDITOR", "sed -i s/ingress/egress/")
     cilia("edit cnp db -n shop")
@@ -74,7 +74,9 @@ def test_an_edit_is_stored_unless_another_came_between(cilia: Shell, monkeypatch
     assert stored["spec"] == {"endpointSelector": {"matchLabels": {"app": "db"}}, "egress": [{}]}
 
 
-def test_explain_and_blame_take_whatever_other_commands_print(cilia: Shell, web: Pod, db: Pod) -> None:
+def test_policy_explain_and_blame_commands_accept_names_printed_by_other_commands(
+    cilia: Shell, web: Pod, db: Pod
+) -> None:
     cilia("apply -f - --wait", isolate("db"))
     for name in (
         "shop/web-1",

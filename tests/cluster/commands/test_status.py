@@ -31,7 +31,7 @@ def frozen(cluster: LocalCluster, *processes: str) -> Iterator[None]:
         yield
 
 
-def test_a_cluster_that_is_well_has_all_replicas_and_leaders(cilia: Shell) -> None:
+def test_healthy_cluster_status_shows_all_replicas_and_leaders(cilia: Shell) -> None:
     assert cilia("status --wait --strict -o json").json["verdict"] == "ok"
     cilia.until(
         "status", "etcd OK 1 of 1 member, quorum", *(f"{each} OK 2 of 2 replicas, {each}-" for each in SERVICES)
@@ -39,7 +39,7 @@ def test_a_cluster_that_is_well_has_all_replicas_and_leaders(cilia: Shell) -> No
 
 
 @pytest.mark.usefixtures("db")
-def test_whatever_lets_denied_packets_through_is_the_verdict(cilia: Shell) -> None:
+def test_cilia_status_warns_of_every_setting_that_lets_denied_packets_pass(cilia: Shell) -> None:
     cilia("apply -f - --shadow", isolate("db"))
     cilia.until("status", "OK: ", "1 in shadow")
     cilia("policy promote shop/db")
@@ -54,7 +54,7 @@ def test_whatever_lets_denied_packets_through_is_the_verdict(cilia: Shell) -> No
         cilia(undo)
 
 
-def test_dead_processes_are_named_and_restarted(cluster: LocalCluster, cilia: Shell) -> None:
+def test_cilia_status_lists_dead_processes_with_working_restart_command(cluster: LocalCluster, cilia: Shell) -> None:
     for name in ("policy-1", "policy-2", "ipam-1", "ipam-2", "recorder-2"):
         cluster.kill(f"service/{name}")
     told = ("policy ERROR no replica responds", "ipam ERROR no replica responds", "recorder ERROR 1 of 2 replicas")
@@ -65,7 +65,7 @@ def test_dead_processes_are_named_and_restarted(cluster: LocalCluster, cilia: Sh
         cilia("cluster restart policy ipam service/recorder-2")
 
 
-def test_frozen_parts_hide_nothing_of_the_others(cluster: LocalCluster, cilia: Shell) -> None:
+def test_cilia_status_shows_responsive_components_while_others_are_frozen(cluster: LocalCluster, cilia: Shell) -> None:
     with frozen(cluster, "service/identity-1", "service/identity-2", "service/operator-2", "agent/node1"):
         told = ("identity ERROR no replica responds", "operator ERROR 1 of 2", "node1 ERROR", "policy OK")
         run = cilia.until("status", *told, "node2 ready")
@@ -73,7 +73,7 @@ def test_frozen_parts_hide_nothing_of_the_others(cluster: LocalCluster, cilia: S
 
 
 @pytest.mark.usefixtures("db")
-def test_a_node_that_is_cut_off_is_a_straggler(cluster: LocalCluster, cilia: Shell) -> None:
+def test_cilia_status_shows_partitioned_node_as_lagging(cluster: LocalCluster, cilia: Shell) -> None:
     with partition(cluster, "agent/node2", "nats", Way.BACK):
         revision = cilia("apply -f - -o json", isolate("db")).json["revision"]
         assert cilia.until("status", f"revision {revision} is not enforced on node2", "node2 ERROR").code == 1
@@ -81,12 +81,12 @@ def test_a_node_that_is_cut_off_is_a_straggler(cluster: LocalCluster, cilia: She
     cilia.until("policy list", "1 in force")
 
 
-def test_an_etcd_that_hangs_is_the_first_thing_said(cluster: LocalCluster, cilia: Shell) -> None:
+def test_cilia_status_lists_hung_etcd_as_first_problem(cluster: LocalCluster, cilia: Shell) -> None:
     with frozen(cluster, "etcd"):
         assert cilia.until("status --brief", "DEGRADED: etcd: no member responds").code == 1
 
 
-def test_a_bus_that_hangs_is_said_by_status_and_by_a_monitor(cluster: LocalCluster, cilia: Shell) -> None:
+def test_status_and_monitor_commands_report_hung_nats(cluster: LocalCluster, cilia: Shell) -> None:
     with cilia.following("monitor") as shows:
         shows("listening")
         with frozen(cluster, "nats"):
@@ -95,7 +95,7 @@ def test_a_bus_that_hangs_is_said_by_status_and_by_a_monitor(cluster: LocalClust
         shows("reconnected to the bus")
 
 
-def test_logs_are_followed_across_a_restart(cilia: Shell) -> None:
+def test_logs_command_keeps_following_across_process_restart(cilia: Shell) -> None:
     assert [row.split()[0] for row in cilia("logs agent --tail 1").out.splitlines()] == [
         "[agent/node1]",
         "[agent/node2]",
@@ -107,6 +107,6 @@ def test_logs_are_followed_across_a_restart(cilia: Shell) -> None:
     assert "did you mean policy?" in cilia("cluster restart polcy", code=2).err
 
 
-def test_a_foreign_change_in_a_kernel_is_drift(cluster: LocalCluster, cilia: Shell) -> None:
+def test_cilia_status_reports_external_kernel_change_as_drift(cluster: LocalCluster, cilia: Shell) -> None:
     subprocess.run(("ip", "-n", cluster.layout.namespace("node1"), "route", "flush", "dev", "cilia_vxlan"), check=True)
     cilia.until("status", "node1 WARNING drift: ")

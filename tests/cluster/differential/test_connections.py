@@ -24,7 +24,7 @@ COMPLETE = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 UNFINISHED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n"
 
 
-def test_a_port_without_a_server_refuses_the_connection(site):
+def test_connection_through_envoy_to_closed_port_is_refused(site):
     def is_refused(address, port):
         try:
             socket.create_connection((address, int(port)), TIMEOUT_SECONDS).close()
@@ -48,7 +48,7 @@ def test_curl_falls_back_to_ipv4_if_the_server_has_no_ipv6_socket(site):
         site.compare(lambda pair: [post(pair, port) for port in IPV4_ONLY], [b"order"] * 2)
 
 
-def test_no_request_on_a_new_connection_fails_during_40_reloads(site):
+def test_new_connections_through_envoy_succeed_during_40_nginx_reloads(site):
     def workload(pair):
         statuses = set()
         for _ in range(40):
@@ -65,7 +65,7 @@ def test_no_request_on_a_new_connection_fails_during_40_reloads(site):
         site.compare(workload, {200})
 
 
-def test_a_new_connection_never_gets_a_server_connection_that_is_about_to_close(site):
+def test_envoy_never_gives_new_client_an_upstream_connection_about_to_close(site):
     """The race of a reload, made certain: the server closes just as a second request arrives."""
 
     def post(pair):
@@ -76,7 +76,7 @@ def test_a_new_connection_never_gets_a_server_connection_that_is_about_to_close(
         site.compare(lambda pair: [post(pair) for _ in range(10)], [200] * 10)
 
 
-def test_a_download_and_a_slow_request_finish_during_a_reload(site):
+def test_download_and_slow_request_through_envoy_finish_during_server_reload(site):
     def workload(pair):
         application, nginx = site.applications[pair], site.web_servers[pair]
         with pair.http(Port.NGINX) as download, pair.http(Port.NGINX) as slow:
@@ -95,7 +95,7 @@ def test_a_download_and_a_slow_request_finish_during_a_reload(site):
         site.compare(workload, (True, b"order"))
 
 
-def test_a_half_close_does_not_cancel_the_request(site):
+def test_tcp_half_close_does_not_cancel_http_request_through_envoy(site):
     def workload(pair):
         with pair.connect(Port.APPLICATION) as tcp, HTTPResponse(tcp) as response:
             tcp.sendall(b"POST /held?half HTTP/1.1\r\nHost: web\r\nContent-Length: 5\r\n\r\norder")
@@ -109,7 +109,7 @@ def test_a_half_close_does_not_cancel_the_request(site):
         site.compare(workload, (200, b"order", b""))
 
 
-def test_a_half_close_does_not_cut_off_large_pipelined_messages(site):
+def test_tcp_half_close_does_not_truncate_pipelined_http_through_envoy(site):
     body = DOWNLOAD[:2_000_000]
     request = b"POST /echo HTTP/1.1\r\nHost: web\r\nContent-Length: %d\r\n\r\n%s"
 
@@ -124,7 +124,7 @@ def test_a_half_close_does_not_cut_off_large_pipelined_messages(site):
         site.compare(workload, (True, True, b"last"))
 
 
-def test_the_client_sees_that_the_server_closed_an_idle_connection(site):
+def test_envoy_propagates_server_close_of_idle_connection_to_client(site):
     def workload(pair):
         with pair.http(Port.APPLICATION) as connection:
             return connection.status("/verbatim", "POST", body=COMPLETE), connection.sock.recv(1)
@@ -134,7 +134,7 @@ def test_the_client_sees_that_the_server_closed_an_idle_connection(site):
 
 
 @pytest.mark.parametrize("response", [COMPLETE, UNFINISHED], ids=["idle", "streaming"])
-def test_the_server_sees_that_the_client_closed_its_connection(site, response):
+def test_envoy_propagates_client_close_to_server(site, response):
     target = f"/watch?{len(response)}"
 
     def workload(pair):
@@ -149,7 +149,7 @@ def test_the_server_sees_that_the_client_closed_its_connection(site, response):
 
 
 @pytest.mark.parametrize("response", [b"", UNFINISHED], ids=["before", "during"])
-def test_a_server_that_dies_in_a_request_breaks_the_connection_and_gets_no_retry(site, response):
+def test_envoy_closes_connection_without_retry_if_server_dies_mid_request(site, response):
     """Clients retry an idempotent request after a broken connection, but not after status 503."""
     target = f"/verbatim?dies-{len(response)}"
 
@@ -166,7 +166,7 @@ def test_a_server_that_dies_in_a_request_breaks_the_connection_and_gets_no_retry
         site.compare(workload, ("broken", 1))
 
 
-def test_concurrent_clients_each_keep_one_server_connection_and_see_its_end(site):
+def test_concurrent_clients_each_keep_own_envoy_upstream_connection_until_close(site):
     def visit(pair, address):
         with pair.http(Port.APPLICATION, address) as connection:
             ports = {(connection.status("/port"), connection.body) for _ in range(3)}
@@ -180,7 +180,7 @@ def test_concurrent_clients_each_keep_one_server_connection_and_see_its_end(site
         site.compare(workload, {(1, 200, b"")})
 
 
-def test_an_http_1_0_client_can_keep_its_connection(site):
+def test_http_1_0_keep_alive_works_through_envoy(site):
     def get(tcp):
         tcp.sendall(b"GET /echo HTTP/1.0\r\nHost: web\r\nConnection: keep-alive\r\n\r\n")
         with HTTPResponse(tcp) as response:
@@ -195,7 +195,7 @@ def test_an_http_1_0_client_can_keep_its_connection(site):
         site.compare(workload, ((200, False), (200, False)))
 
 
-def test_curl_logs_in_with_ntlm_and_the_next_client_is_anonymous(site):
+def test_ntlm_login_through_envoy_does_not_leak_to_next_client(site):
     def workload(pair):
         url = pair.url(Port.APPLICATION, "/user")
         return curl(pair, "--ntlm", "-u", "ann:secret", url, url), curl(pair, "-w", "%{http_code}", url)
@@ -204,7 +204,7 @@ def test_curl_logs_in_with_ntlm_and_the_next_client_is_anonymous(site):
         site.compare(workload, (b"annann", b"401"))
 
 
-def test_interleaved_ntlm_logins_from_one_address_keep_their_users(site):
+def test_interleaved_ntlm_logins_from_one_address_stay_separate_through_envoy(site):
     users = [b"user%d" % number for number in range(6)]
 
     def send(connection, kind=0, user=b""):

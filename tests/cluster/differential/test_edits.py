@@ -44,7 +44,7 @@ def undisturbed(site):
 
 
 @pytest.mark.parametrize("addition", ADDITIONS)
-def test_connections_outlast_an_addition_to_their_rule(site, addition):
+def test_proxied_connections_survive_broadening_of_their_policy_rule(site, addition):
     try:
         with undisturbed(site):
             site.apply(**ADDITIONS[addition])
@@ -52,7 +52,7 @@ def test_connections_outlast_an_addition_to_their_rule(site, addition):
         site.apply()
 
 
-def test_connections_outlast_a_namespace_label_that_no_policy_uses(site):
+def test_connections_survive_change_of_namespace_label_that_no_policy_uses(site):
     with undisturbed(site):
         for pair in site.pairs:
             pair.client.relabel({"app": "client"}, {"team": "sales"})

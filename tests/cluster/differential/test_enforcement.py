@@ -13,14 +13,14 @@ from tests.cluster.differential.zone import UNKNOWN_ADDRESS
 pytestmark = pytest.mark.cluster
 
 
-def test_envoy_logs_requests_only_at_the_ends_that_have_rules(site):
+def test_envoy_logs_requests_only_for_endpoints_with_l7_rules(site):
     with site.through_envoy():
         site.compare(lambda pair: post_to_each(pair, [pair.host], [Port.NGINX]), [200])
     ends = [name for name, _ in site.count_requests() if name]
     assert sorted(ends) == sorted(pair.name for pair in site.pairs for _ in DIRECTIONS[pair.rules])
 
 
-def test_another_server_name_works_only_without_rules(site):
+def test_unlisted_tls_server_name_is_blocked_only_when_policy_applies(site):
     def connects(pair):
         context = ssl.create_default_context(cafile=pair.certificate)
         with socket.create_connection((pair.host, int(Port.NGINX_TLS)), TIMEOUT_SECONDS) as tcp:
@@ -33,7 +33,7 @@ def test_another_server_name_works_only_without_rules(site):
     site.compare(lambda pair: connects(pair) == (pair.rules == "none"), True)
 
 
-def test_an_address_without_a_lookup_works_only_without_rules(site):
+def test_ip_without_dns_lookup_is_blocked_only_under_fqdn_policy(site):
     def connects(pair):
         seconds = TIMEOUT_SECONDS if pair.rules == "none" else 1
         try:

@@ -81,7 +81,7 @@ def received(pair, *, method="DELETE", target="/", headers=()):
     return request
 
 
-def test_the_server_gets_the_path_that_the_client_sent(site):
+def test_envoy_forwards_request_path_unchanged(site):
     def workload(pair):
         return {name: received(pair, target=target)["target"] for name, target in TARGETS.items()}
 
@@ -89,12 +89,12 @@ def test_the_server_gets_the_path_that_the_client_sent(site):
         site.compare(workload, TARGETS)
 
 
-def test_the_server_gets_any_method_with_its_body(site):
+def test_envoy_forwards_any_http_method_with_its_body(site):
     with site.through_envoy():
         site.compare(lambda pair: tuple(received(pair, method=method)["method"] for method in METHODS), METHODS)
 
 
-def test_the_server_gets_the_headers_that_the_client_sent(site):
+def test_envoy_forwards_request_headers_unchanged(site):
     def arrived(pair, headers):
         return [each for each in received(pair, headers=headers)["headers"] if each[0] in dict(headers)]
 
@@ -102,7 +102,7 @@ def test_the_server_gets_the_headers_that_the_client_sent(site):
         site.compare(lambda pair: {name: arrived(pair, headers) for name, headers in HEADERS.items()}, HEADERS)
 
 
-def test_curl_gets_the_response_that_the_server_sent(site):
+def test_envoy_forwards_http_response_unchanged(site):
     def arrives(pair, response, pattern):
         (file := pair.directory / "response").write_bytes(response)
         try:
@@ -120,7 +120,7 @@ def test_curl_gets_the_response_that_the_server_sent(site):
         site.compare(workload, dict.fromkeys(RESPONSES, True))
 
 
-def test_pipelined_requests_and_http_1_0_are_answered(site):
+def test_pipelined_and_http_1_0_requests_work_through_envoy(site):
     pipeline = "GET /1 HTTP/1.1\r\nHost: web\r\n\r\nGET /2 HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n"
 
     def workload(pair):
@@ -130,7 +130,7 @@ def test_pipelined_requests_and_http_1_0_are_answered(site):
         site.compare(workload, [b"1", b"2", b"3"])
 
 
-def test_curl_uploads_and_downloads_with_each_protocol(site, tmp_path):
+def test_curl_uploads_and_downloads_with_each_protocol_through_envoy(site, tmp_path):
     (file := tmp_path / "upload").write_bytes(DOWNLOAD[:2_000_000])
     protocols = {
         "HTTP/1.0": (Port.NGINX, "--http1.0", "-4"),
@@ -153,7 +153,7 @@ def test_curl_uploads_and_downloads_with_each_protocol(site, tmp_path):
         site.compare(workload, dict.fromkeys(protocols, (True, True, True)))
 
 
-def test_a_refused_upload_gets_the_status_of_the_server(site):
+def test_envoy_forwards_server_status_code_for_rejected_upload(site):
     """curl waits for 100 Continue. Python sends the whole body before it reads the response."""
 
     def body(connection):

@@ -27,7 +27,7 @@ def post_to_each(pair, addresses, ports=CDN_PORTS):
     return statuses
 
 
-def test_a_name_stays_allowed_after_lookups_of_other_names_with_its_address(site):
+def test_fqdn_stays_allowed_after_other_names_resolve_to_same_ip(site):
     def workload(pair):
         addresses = resolve("api.shop.test")
         assert all(resolve(name) == addresses for name in NEIGHBOURS)
@@ -37,19 +37,19 @@ def test_a_name_stays_allowed_after_lookups_of_other_names_with_its_address(site
         site.compare(workload, [200] * 4, site.to_world)
 
 
-def test_an_alias_of_another_domain_is_reachable(site):
+def test_allowed_fqdn_with_cname_to_another_domain_is_reachable(site):
     with site.through_envoy(site.to_world):
         site.compare(lambda pair: post_to_each(pair, resolve("Alias.Shop.test")), [200] * 4, site.to_world)
 
 
-def test_all_addresses_of_an_answer_that_needs_tcp_are_reachable(site):
+def test_all_ips_of_dns_answer_over_tcp_are_reachable(site):
     """Object stores have many addresses for one name: cilium/cilium#20650 and #28427."""
     expected = [200] * len(BUCKET_ADDRESSES) * len(CDN_PORTS)
     with site.through_envoy(site.to_world):
         site.compare(lambda pair: post_to_each(pair, resolve("bucket.shop.test")), expected, site.to_world)
 
 
-def test_the_first_policy_keeps_earlier_connections_and_lookups(site, cluster):
+def test_first_fqdn_policy_keeps_existing_connections_and_lookups(site, cluster):
     pairs = [replace(pair, client=cluster.pod("node1", pair.name, "early", {"app": "early"})) for pair in site.to_world]
     held = {}
 

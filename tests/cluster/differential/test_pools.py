@@ -98,7 +98,7 @@ def reload_and_wait(site, pools):
     pools.wait_until_empty()
 
 
-def test_the_server_sees_the_same_pooled_connections_after_an_idle_period(site, pools):
+def test_pooled_http_connections_through_envoy_survive_idle_period(site, pools):
     def count_new(pair):
         return {pool: len(pools[pair].connections[pool] - before[pair][pool]) for pool in POOLS}
 
@@ -110,7 +110,7 @@ def test_the_server_sees_the_same_pooled_connections_after_an_idle_period(site, 
     site.compare(count_new, dict.fromkeys(POOLS, 0))
 
 
-def test_no_pooled_request_fails_after_a_reload(site, pools):
+def test_pooled_http_requests_through_envoy_succeed_after_server_reload(site, pools):
     with site.through_envoy():
         site.compare(lambda pair: pools[pair].order(), served_by("web"))
         for _ in range(2):
@@ -118,7 +118,7 @@ def test_no_pooled_request_fails_after_a_reload(site, pools):
             site.compare(lambda pair: pools[pair].order(), served_by("web"))
 
 
-def test_pools_move_to_the_new_backend_of_a_service_in_a_rollout(site, cluster, pools):
+def test_connection_pools_move_to_new_backend_during_rollout(site, cluster, pools):
     pairs, services = site.in_cluster, Services(cluster)
 
     def deploy(stack, name):

@@ -20,7 +20,7 @@ KEY, SECRET = "shop", "only-for-tests"
 SIGNED = ("--aws-sigv4", "aws:amz:us-east-1:s3", "-u", f"{KEY}:{SECRET}", "-Hx-amz-content-sha256: UNSIGNED-PAYLOAD")
 
 
-def test_git_pushes_and_clones(site):
+def test_git_push_and_clone_work_through_envoy(site):
     content = DOWNLOAD[:1_500_000]  # above http.postBuffer, so the push is chunked
 
     def workload(pair):
@@ -74,7 +74,7 @@ def s3(site):
 
 
 @pytest.mark.usefixtures("s3")
-def test_s3cmd_uploads_in_parts_and_downloads(site):
+def test_s3_multipart_upload_and_download_work_through_envoy(site):
     def workload(pair):
         server, config = f"{pair.host}:{Port.S3}", pair.directory / "s3cmd.ini"
         config.write_text(
@@ -91,7 +91,7 @@ def test_s3cmd_uploads_in_parts_and_downloads(site):
 
 
 @pytest.mark.usefixtures("s3")
-def test_s3_accepts_the_signature_of_a_key_with_repeated_slashes(site):
+def test_s3_signature_of_key_with_repeated_slashes_stays_valid_through_envoy(site):
     def workload(pair):
         request = *SIGNED, "-w", "%{http_code}", pair.url(Port.S3, f"/bucket/{pair.name}/a//b")
         return [curl(pair, *request, *options) for options in (["-XPUT", "-d", "object "], [], ["-XDELETE"])]

@@ -13,7 +13,7 @@ from tests.cluster.differential.streams import exchange, grpc_client, grpc_serve
 pytestmark = pytest.mark.cluster
 
 
-def test_grpc_keeps_its_messages_metadata_errors_and_deadlines(site):
+def test_envoy_preserves_grpc_messages_metadata_errors_and_deadlines(site):
     expected = {
         "echo 0": "0 00ff",
         "echo 3000000": "3000000 00ff",
@@ -33,7 +33,7 @@ def test_grpc_keeps_its_messages_metadata_errors_and_deadlines(site):
         site.compare(workload, expected)
 
 
-def test_a_grpc_stream_finishes_during_a_graceful_stop_and_the_channel_reconnects(site):
+def test_grpc_stream_through_envoy_finishes_during_graceful_server_stop(site):
     def workload(pair):
         with grpc_server(pair) as old, grpc_client(pair) as client:
             answers = [client.ask("say before")]
@@ -47,7 +47,7 @@ def test_a_grpc_stream_finishes_during_a_graceful_stop_and_the_channel_reconnect
         site.compare(workload, ["before", "during", "bye OK", True, "1 00ff"])
 
 
-def test_a_websocket_keeps_its_messages_pings_compression_and_close_code(site):
+def test_envoy_preserves_websocket_messages_pings_compression_and_close_code(site):
     def workload(pair):
         with websocket(pair) as connection:
             found = [exchange(connection, ["frag", "ments"]), connection.ping().wait(TIMEOUT_SECONDS)]
@@ -60,7 +60,7 @@ def test_a_websocket_keeps_its_messages_pings_compression_and_close_code(site):
         site.compare(workload, ["fragments", True, True, "permessage-deflate", 1001, "leaving"])
 
 
-def test_a_response_streams_while_its_request_is_still_open(site):
+def test_envoy_streams_http_response_before_request_is_complete(site):
     def workload(pair):
         with pair.connect(Port.APPLICATION) as tcp, HTTPResponse(tcp) as response:
             tcp.sendall(b"POST /duplex HTTP/1.1\r\nHost: web\r\nTransfer-Encoding: chunked\r\n\r\n")

@@ -136,5 +136,5 @@ def running(site, request):
 
 
 @pytest.mark.parametrize("name", WORKLOADS)
-def test_a_workload_outlasts_a_long_wait(running, name):
+def test_proxied_traffic_survives_slow_reads_idle_periods_and_dns_ttl_expiry(running, name):
     assert_results(running[name], WORKLOADS[name][1])

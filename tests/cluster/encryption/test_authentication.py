@@ -36,7 +36,7 @@ def wait_for_drop(policies, source):
     block_until(is_reported)
 
 
-def test_the_example_is_refused_without_encryption_and_then_loses_no_packet(unencrypted, policies):
+def test_documented_authentication_policy_passes_traffic_only_with_encryption(unencrypted, policies):
     db, near, far = shop(unencrypted)
     refused = policies.cilia("policy", "apply", "-f", "-", text=POLICY)
     assert refused.returncode != 0
@@ -51,7 +51,7 @@ def test_the_example_is_refused_without_encryption_and_then_loses_no_packet(unen
 
 
 @pytest.mark.parametrize("peers", [WEB, "fromEntities: [cluster]", "fromEntities: [all]"])
-async def test_the_first_datagram_of_a_new_pod_passes_and_another_node_fails(encrypted, policies, peers):
+async def test_authentication_rule_admits_new_pods_first_packet_but_not_remote_host(encrypted, policies, peers):
     (db,) = pods_on(encrypted, "node1", app="db")
     policies.apply(POLICY.replace(WEB, peers))
     async with echoing([db], udp=[PORT]):

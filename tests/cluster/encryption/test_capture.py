@@ -14,7 +14,7 @@ pytestmark = pytest.mark.cluster
 CLUSTER_CONFIGS = in_both_modes(CLUSTER_CONFIG)
 
 
-def test_the_capture_finds_every_marked_message_without_encryption(unencrypted):
+def test_packet_capture_detects_all_cleartext_without_encryption(unencrypted):
     with (
         capture(unencrypted) as wire,
         marked_traffic(pods_on(unencrypted, "node1", "node2")) as traffic,
@@ -25,7 +25,7 @@ def test_the_capture_finds_every_marked_message_without_encryption(unencrypted):
     assert len(wire.pod_packets) >= len(wire.marked) >= 2 * sum(stream.sent for stream in traffic.streams) > 0
 
 
-async def test_the_capture_finds_fragments_of_both_families(unencrypted):
+async def test_packet_capture_detects_ipv4_and_ipv6_fragments(unencrypted):
     client, server = unencrypted.host("node1"), unencrypted.host("node2")
     with capture(unencrypted) as wire:
         async with echoing([server], udp=[PORT]):
@@ -34,7 +34,7 @@ async def test_the_capture_finds_fragments_of_both_families(unencrypted):
     assert [each.source.version for each in wire.fragments] == [4] * 4 + [6] * 4
 
 
-def test_datagrams_count_as_lost_while_a_node_is_unplugged(unencrypted):
+def test_packet_loss_check_counts_datagrams_lost_while_node_is_disconnected(unencrypted):
     hub = f"-n {unencrypted.layout.hub}"
     with lossy_traffic(pods_on(unencrypted, "node1", "node2")) as traffic:
         traffic.wait_for_echoes()

@@ -38,7 +38,7 @@ def checks(cluster):
     return [(each["level"], each["detail"].partition(";")[0]) for each in found if each["part"] == "encryption"]
 
 
-def test_both_status_commands_follow_the_switch(unencrypted):
+def test_status_and_encrypt_status_commands_show_current_encryption_state(unencrypted):
     assert run(unencrypted, "encryption", "status").stdout == "Encryption: off\n"
     assert checks(unencrypted) == [("ok", "off")]
     enabled = run_encrypt(unencrypted, "enable")
@@ -49,7 +49,7 @@ def test_both_status_commands_follow_the_switch(unencrypted):
     assert [each["peers"] for each in devices] == [len(NODES) - 1] * len(NODES)
 
 
-def test_the_commands_of_the_manual_succeed(unencrypted):
+def test_documented_encryption_commands_succeed(unencrypted):
     page = (Path(__file__).parents[3] / "docs/guides/encryption.md").read_text()
     for line in re.findall(r"^cilia (.*)", page, re.MULTILINE):
         done = run(unencrypted, *line.split())
@@ -57,7 +57,7 @@ def test_the_commands_of_the_manual_succeed(unencrypted):
     assert checks(unencrypted) == [("ok", "on for pod traffic")]
 
 
-def test_the_connectivity_test_checks_flows_and_counters(encrypted):
+def test_connectivity_test_verifies_encryption_by_flows_and_counters(encrypted):
     with through_wireguard(encrypted, *NODES, packets=20):
         done = run(encrypted, "connectivity", "test", "-o", "json")
     rows = json.loads(done.stdout)
@@ -69,7 +69,7 @@ def test_the_connectivity_test_checks_flows_and_counters(encrypted):
     assert report(encrypted)["agents"][0]["devices"][0]["sent_packets"] >= counters.sent
 
 
-def test_a_timeout_names_the_straggler_and_skip_finishes_the_change(encrypted):
+def test_key_rotation_stalled_by_stopped_agent_completes_once_node_is_skipped(encrypted):
     with stopped(encrypted, "agent/node3"):
         late = run_encrypt(encrypted, "rotate", "--timeout", "10")
         assert (late.returncode, "node3 (its agent" in late.stderr) == (3, True), late.stderr
@@ -79,7 +79,7 @@ def test_a_timeout_names_the_straggler_and_skip_finishes_the_change(encrypted):
     block_until(lambda: checks(encrypted) == [("ok", "on for pod traffic")], seconds=60)
 
 
-def test_disable_needs_force_while_a_policy_requires_authentication(encrypted, policies):
+def test_disabling_encryption_needs_force_flag_if_policy_requires_authentication(encrypted, policies):
     policies.apply(POLICY)
     refused = run_encrypt(encrypted, "disable")
     assert (refused.returncode, "shop/vault" in refused.stderr) == (1, True), refused.stderr
@@ -87,7 +87,7 @@ def test_disable_needs_force_while_a_policy_requires_authentication(encrypted, p
     assert encrypt(encrypted, "disable", "--force") == "encryption is off\n"
 
 
-def test_a_sysdump_has_the_plan_and_the_devices(encrypted, tmp_path):
+def test_sysdump_includes_encryption_state_and_wireguard_devices(encrypted, tmp_path):
     path = tmp_path / "dump.tar.gz"
     assert run(encrypted, "sysdump", "--node", "node1", "--file", str(path)).returncode == 0
     with tarfile.open(path) as archive:

@@ -32,7 +32,7 @@ def observe(policies, pod):
     return [*map(json.loads, run.stdout.splitlines())]
 
 
-def test_both_nodes_report_encryption_and_a_local_flow_has_none(encrypted, policies):
+def test_cross_node_flows_are_reported_encrypted_and_local_flows_are_not(encrypted, policies):
     client, far = pods_on(encrypted, "node1", "node2", app="observed")
     (near,) = pods_on(encrypted, "node1", app="local")
     with lossless_traffic(encrypted, client, far, near):
@@ -41,7 +41,7 @@ def test_both_nodes_report_encryption_and_a_local_flow_has_none(encrypted, polic
     assert {flow["encrypted"] for flow in observe(policies, near)} == {False}
 
 
-def test_the_receiver_reports_denied_packets_as_encrypted(encrypted, policies):
+def test_drop_events_on_receiving_node_show_packet_was_encrypted(encrypted, policies):
     client, server = pods_on(encrypted, "node1", "node2", app="closed")
     policies.apply(DENY)
     with (

@@ -29,7 +29,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 CLUSTER_CONFIGS = in_both_modes(CLUSTER_CONFIG)
 
 
-def test_enabling_waits_with_a_reason_while_the_udp_port_is_blocked(unencrypted):
+def test_enabling_encryption_waits_and_reports_blocked_wireguard_port(unencrypted):
     with lossless_traffic(unencrypted, *pods_on(unencrypted, *NODES)) as traffic:
         with partition(unencrypted, "node1", "node2", only=f"udp dport {DEFAULT_PORT}"):
             encrypt(unencrypted, "enable", "--no-wait")
@@ -41,7 +41,7 @@ def test_enabling_waits_with_a_reason_while_the_udp_port_is_blocked(unencrypted)
         wait_until_settled(unencrypted)
 
 
-def test_a_node_without_wireguard_stops_the_change_and_disabling_undoes_it(unencrypted):
+def test_node_without_wireguard_blocks_enabling_encryption_until_rolled_back(unencrypted):
     """If this kernel has WireGuard, a missing wireguard-go takes the place of a missing module."""
     program, reason = ("/missing", "not an executable") if kernel_has_wireguard() else ("", "kernel has no WireGuard")
     pods = pods_on(unencrypted, "node1", "node3")
@@ -76,7 +76,7 @@ def rp_filter_of(host):
 
 
 @pytest.mark.usefixtures("strict_rp_filter")
-def test_a_strict_rp_filter_loses_no_packet_in_any_change(cluster):
+def test_encryption_changes_lose_no_packet_with_strict_rp_filter(cluster):
     pods = pods_on(cluster, "node1", "node2")
     host, other = cluster.host("node1"), cluster.host("node2")
     with marked_traffic(pods, (host, pods[1]), (host, other)) as traffic:

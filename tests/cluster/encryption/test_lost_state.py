@@ -19,7 +19,7 @@ CLUSTER_CONFIG = encryption.CLUSTER_CONFIG
 ALTERS_CLUSTER = True
 
 
-def test_an_agent_replaces_a_damaged_plan_without_loss(encrypted):
+def test_agent_replaces_corrupt_encryption_state_file_without_packet_loss(encrypted):
     before, directory = public_keys(encrypted), encrypted.layout.node_state("node1")
     with no_clear_text(encrypted), lossless_traffic(encrypted, *pods_on(encrypted, "node1", "node2")):
         with stopped(encrypted, "agent/node1"):
@@ -50,7 +50,7 @@ def control_plane_stopped(cluster):
         block_until(lambda: not any(cluster.problems()[name] for name in names), seconds=90)
 
 
-def test_a_lost_plan_is_recovered_with_its_keys_and_without_loss(encrypted):
+def test_lost_encryption_state_is_recovered_with_same_keys_and_no_packet_loss(encrypted):
     encrypt(encrypted, "rotate")
     before = public_keys(encrypted)
     with no_clear_text(encrypted), lossless_traffic(encrypted, *pods_on(encrypted, "node1", "node2")):
@@ -60,7 +60,7 @@ def test_a_lost_plan_is_recovered_with_its_keys_and_without_loss(encrypted):
     assert public_keys(encrypted) == before
 
 
-def test_a_backup_without_encryption_leaves_running_rebooted_and_new_nodes_encrypted(encrypted, tmp_path):
+def test_restoring_etcd_backup_from_before_encryption_keeps_nodes_encrypting(encrypted, tmp_path):
     encrypt(encrypted, "disable")
     leave(encrypted, "node3")
     save_snapshot(encrypted, tmp_path / "backup.db")
@@ -79,7 +79,7 @@ def test_a_backup_without_encryption_leaves_running_rebooted_and_new_nodes_encry
     assert not any(devices_of(encrypted, node) for node in NODES)
 
 
-def test_a_backup_with_encryption_switches_it_on_for_an_agent_that_restarts_meanwhile(encrypted, tmp_path):
+def test_restoring_backup_of_encrypted_cluster_enables_encryption_on_restarting_agent(encrypted, tmp_path):
     pods = pods_on(encrypted, "node1", "node2")
     save_snapshot(encrypted, tmp_path / "backup.db")
     encrypt(encrypted, "disable")
@@ -90,7 +90,7 @@ def test_a_backup_with_encryption_switches_it_on_for_an_agent_that_restarts_mean
         traffic.assert_encrypted(encrypted, "node1", "node2")
 
 
-def test_traffic_to_a_node_that_an_emptied_etcd_lacks_is_never_in_clear_text(cluster, policies):
+def test_traffic_to_node_missing_from_wiped_etcd_is_never_cleartext(cluster, policies):
     encrypt(cluster, "enable", "--nodes")
     hosts = cluster.host("node1"), cluster.host("node2")
     with no_clear_text(cluster), lossy_traffic(hosts, pods_on(cluster, "node1", "node2")) as traffic:

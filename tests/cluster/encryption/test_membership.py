@@ -27,7 +27,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 CLUSTER_CONFIGS = in_both_modes(CLUSTER_CONFIG)
 
 
-def test_packets_to_a_node_that_is_not_known_yet_are_dropped_with_a_reason(encrypted):
+def test_encrypting_node_drops_packets_to_unknown_node_with_drop_reason(encrypted):
     leave(encrypted, "node3")
     assert not devices_of(encrypted, "node3")
     reboot(encrypted, "node1")  # otherwise it drops the packets because node3's block is closed
@@ -56,7 +56,7 @@ def test_a_joining_node_encrypts_from_its_first_packet(encrypted):
     block_until(lambda: are_peers(encrypted))
 
 
-def test_a_rebooted_node_has_a_new_key_and_one_peer_entry_on_each_node(encrypted):
+def test_rebooted_nodes_new_wireguard_key_replaces_old_key_on_every_peer(encrypted):
     client, former = pods_on(encrypted, "node1", "node3", app="former")
     before = public_keys(encrypted)
     with no_clear_text(encrypted), lossless_traffic(encrypted, *pods_on(encrypted, "node1", "node2")):
@@ -68,7 +68,7 @@ def test_a_rebooted_node_has_a_new_key_and_one_peer_entry_on_each_node(encrypted
     assert public_keys(encrypted) - before == {device_of(encrypted, "node3").public_key}
 
 
-def test_deleting_a_node_revokes_its_key_and_it_returns_with_another(encrypted, policies):
+def test_deleted_node_has_wireguard_key_revoked_and_rejoins_with_new_key(encrypted, policies):
     near, far = pods_on(encrypted, "node1", "node3")
     revoked = device_of(encrypted, "node3").public_key
     with no_clear_text(encrypted), lossy_traffic((near, far), (far, near)) as traffic:

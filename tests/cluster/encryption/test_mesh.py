@@ -44,7 +44,7 @@ def rotate(cluster, clusters):
     assert are_peers(*clusters)
 
 
-def test_a_mesh_enables_rotates_and_disables_without_loss(clusters):
+def test_cluster_mesh_loses_no_packet_on_encryption_enable_key_rotation_or_disable(clusters):
     east, west = clusters
     connect(east, west)
     pairs = pairs_of(east, west)
@@ -68,7 +68,7 @@ def test_a_mesh_enables_rotates_and_disables_without_loss(clusters):
     assert traffic.losses() == []
 
 
-def test_clusters_with_different_numbers_of_rotations_connect_and_disconnect(clusters):
+def test_clusters_can_join_and_leave_mesh_despite_different_key_rotation_counts(clusters):
     east, west = clusters
     for change in ("enable", "rotate", "rotate", "rotate"):
         encrypt(east, change)

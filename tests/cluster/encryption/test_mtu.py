@@ -44,7 +44,7 @@ def payload(address, packet_bytes):
 
 
 @pytest.mark.parametrize(("underlay", "mtu"), [(1500, 1390), (1480, 1358), (9000, 8878)])
-def test_the_largest_packets_pass_whole_and_one_byte_more_is_too_big(encrypted, pods, underlay, mtu):
+def test_wireguard_carries_packets_unfragmented_up_to_pod_mtu_only(encrypted, pods, underlay, mtu):
     client, server = pods
     assert {*map(mtu_of, pods)} == {mtu}
     with no_clear_text(encrypted), lossless_traffic(encrypted, client, server):
@@ -60,7 +60,7 @@ def test_the_largest_packets_pass_whole_and_one_byte_more_is_too_big(encrypted, 
                 assert opened.getsockopt(*option) == mtu
 
 
-def test_a_datagram_that_the_pod_fragments_causes_no_outer_fragment(encrypted):
+def test_datagram_fragmented_by_pod_causes_no_wireguard_packet_fragmentation(encrypted):
     client, server = pods_on(encrypted, "node1", "node2")
     with no_clear_text(encrypted), lossless_traffic(encrypted, client, server):
         for address in server.addresses:

@@ -38,7 +38,7 @@ def hosts(shared_cluster):
     return found
 
 
-async def test_pods_and_hosts_reach_everything(cluster, hosts):
+async def test_pods_and_hosts_reach_all_peers_with_node_encryption(cluster, hosts):
     peers = make_peers(cluster)
     others = peers.others()
     async with answering(others.values()):
@@ -48,14 +48,14 @@ async def test_pods_and_hosts_reach_everything(cluster, hosts):
 
 
 @pytest.mark.parametrize(("target", "family"), [("host", 0), ("host", 1), ("pod", 0)])
-async def test_a_large_transfer_from_a_host_needs_no_fragments(cluster, hosts, target, family):
+async def test_large_encrypted_transfer_from_host_is_not_fragmented(cluster, hosts, target, family):
     server = hosts[1] if target == "host" else pods_on(cluster, "node2")[0]
     with no_clear_text(cluster), through_wireguard(cluster, "node1", "node2", packets=100):
         result = await transfer(hosts[0], server, server.addresses[family], 9000, megabytes=100)
     assert result.received == result.sent
 
 
-def test_a_node_port_relays_encrypted_to_a_backend_on_another_host(cluster, hosts):
+def test_node_port_traffic_to_backend_on_another_node_is_encrypted(cluster, hosts):
     manifest, world = service(type="NodePort", selector=None), cluster.external_host()
     for port in manifest["spec"]["ports"]:
         port["nodePort"] = 31000
@@ -69,7 +69,7 @@ def test_a_node_port_relays_encrypted_to_a_backend_on_another_host(cluster, host
     assert [*wire.problems(), *traffic.losses()] == []
 
 
-def test_without_the_device_only_exempt_ports_work(cluster, hosts):
+def test_only_encryption_exempt_ports_work_without_wireguard_device(cluster, hosts):
     (pod,), (one, other) = pods_on(cluster, "node1"), hosts
     with no_clear_text(cluster), lossy_traffic((one, other), (pod, other)) as traffic:
         traffic.assert_encrypted(cluster, "node1", "node2")

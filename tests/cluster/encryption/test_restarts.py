@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 CLUSTER_CONFIGS = in_both_modes(CLUSTER_CONFIG)
 
 
-def test_twenty_kills_of_agents_lose_no_packet_and_keep_the_keys(encrypted):
+def test_repeated_agent_kills_keep_wireguard_keys_and_lose_no_packet(encrypted):
     before = public_keys(encrypted)
     with no_clear_text(encrypted), lossless_traffic(encrypted, *pods_on(encrypted, *NODES)) as traffic:
         for number in range(20):
@@ -23,7 +23,7 @@ def test_twenty_kills_of_agents_lose_no_packet_and_keep_the_keys(encrypted):
     assert public_keys(encrypted) == before
 
 
-def test_an_agent_that_starts_without_the_table_of_nodes_keeps_its_peers(encrypted):
+def test_agent_keeps_wireguard_peers_when_started_without_list_of_nodes(encrypted):
     before = public_keys(encrypted)
     with no_clear_text(encrypted), lossless_traffic(encrypted, *pods_on(encrypted, *NODES)) as traffic:
         with stopped(encrypted, "service/ipam-1"):
@@ -48,7 +48,7 @@ def device_writes(unencrypted, tmp_path):
         encrypt(unencrypted, "disable")
 
 
-def test_200_pods_and_a_node_label_cause_no_write_to_the_device(cluster, policies, device_writes):
+def test_pod_and_label_changes_cause_no_wireguard_writes(cluster, policies, device_writes):
     with no_clear_text(cluster), lossless_traffic(cluster, *pods_on(cluster, "node1", "node2")):
         before = device_writes()
         assert any("allowedip" in line for line in before)

@@ -28,7 +28,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 CLUSTER_CONFIGS = in_both_modes(CLUSTER_CONFIG)
 
 
-def test_twenty_rotations_replace_all_keys_and_lose_no_packet(encrypted):
+def test_twenty_wireguard_key_rotations_lose_no_packet(encrypted):
     used = public_keys(encrypted)
     with no_clear_text(encrypted), lossless_traffic(encrypted, *pods_on(encrypted, *NODES)) as traffic:
         for _ in range(20):
@@ -39,7 +39,7 @@ def test_twenty_rotations_replace_all_keys_and_lose_no_packet(encrypted):
     assert are_peers(encrypted)
 
 
-def test_a_rotation_waits_for_an_agent_that_freezes_midway_and_survives_ipam(encrypted):
+def test_key_rotation_waits_for_frozen_agent_and_survives_ipam_restart(encrypted):
     old = public_keys(encrypted)
     (new_port,) = {DEFAULT_PORT, DEFAULT_PORT + 1} - {device_of(encrypted, "node1").port}
     with no_clear_text(encrypted), lossless_traffic(encrypted, *pods_on(encrypted, *NODES)) as traffic:
@@ -63,7 +63,7 @@ def test_a_rotation_waits_for_an_agent_that_freezes_midway_and_survives_ipam(enc
 
 
 @pytest.mark.parametrize("rotations", [1, 2])
-def test_a_skipped_node_catches_up_with_a_new_key(encrypted, rotations):
+def test_node_skipped_in_wireguard_key_rotation_catches_up_with_new_key(encrypted, rotations):
     """After two rotations, the cluster uses the device that the skipped node still has."""
     old = public_keys(encrypted)
     with no_clear_text(encrypted), lossy_traffic(pods_on(encrypted, "node3", "node1", app="late")) as late:

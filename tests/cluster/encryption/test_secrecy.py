@@ -50,7 +50,7 @@ def read_files(directory):
     return contents
 
 
-def test_no_private_key_is_in_a_sysdump_a_backup_a_file_or_a_message(unencrypted, policies, tmp_path):
+def test_no_wireguard_private_key_is_in_a_sysdump_a_backup_a_file_or_a_message(unencrypted, policies, tmp_path):
     cluster, keys = unencrypted, []
     with capture(cluster, keeps_bytes=True) as wire, reconfigured(cluster, "node1", {"log-level": "debug"}):
         with lossless_traffic(cluster, *pods_on(cluster, *NODES)):

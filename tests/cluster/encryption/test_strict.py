@@ -34,7 +34,7 @@ def damage(cluster, node, part):
 
 
 @pytest.mark.parametrize("part", ["device", "link", "rule", "route", "table"])
-def test_damage_leaks_nothing_while_the_agent_hangs_and_is_then_repaired(encrypted, part):
+def test_broken_wireguard_config_leaks_no_cleartext_and_is_repaired(encrypted, part):
     near, far = pods_on(encrypted, "node1", "node2")
     with no_clear_text(encrypted), lossy_traffic((near, far), (far, near)) as traffic:
         traffic.assert_encrypted(encrypted, "node1", "node2")
@@ -45,7 +45,7 @@ def test_damage_leaks_nothing_while_the_agent_hangs_and_is_then_repaired(encrypt
     block_until(lambda: are_peers(encrypted))
 
 
-def test_clear_text_with_a_nodes_address_is_accepted_only_without_encryption(unencrypted, configuration, policies):
+def test_cleartext_from_node_ip_is_accepted_only_while_encryption_is_off(unencrypted, configuration, policies):
     cluster = unencrypted
     server, client = pods_on(cluster, "node1", "node2")
     packets = [datagram(*ends, MARKER, dport=7000) for ends in zip(client.addresses, server.addresses, strict=True)]

@@ -73,7 +73,7 @@ def test_no_open_flow_loses_a_packet_while_encryption_is_switched_on_and_off(clu
     assert host_state(cluster) == before
 
 
-def test_flows_to_another_nodes_address_survive_every_phase(cluster):
+def test_flows_to_remote_node_survive_every_step_of_switching_encryption(cluster):
     (client,), host, other = pods_on(cluster, "node1"), cluster.host("node1"), cluster.host("node2")
     (server,) = pods_on(cluster, "node2", app="web")
     targets = expose(cluster, client)

@@ -22,7 +22,7 @@ spec:
 """
 
 
-async def test_new_identities_get_the_right_verdict_at_once_and_add_no_entries(cluster, policies):
+async def test_clusterwide_deny_handles_new_identities_without_new_policy_map_entries(cluster, policies):
     def entries():
         return json.loads(policies.cilia("policy", "get", "--endpoint", "shop/node2", "-o", "json").stdout)["rules"]
 

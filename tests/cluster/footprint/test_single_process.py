@@ -67,7 +67,7 @@ def start_separately(cluster):
     return started.values()
 
 
-def test_commands_and_metrics_show_each_component(cluster, tmp_path):
+def test_single_process_control_plane_shows_each_component_in_cli_and_metrics(cluster, tmp_path):
     assert cilia(cluster, "status --wait").count("2 of 2 replicas") == 6
     assert set(MERGED) <= set(cilia(cluster, "version").split())
     assert set(re.findall(r'cilia_leading{component="(\w+)"}', scrape(cluster))) == set(processes.SERVICES)
@@ -81,7 +81,7 @@ def test_commands_and_metrics_show_each_component(cluster, tmp_path):
     assert {name for name in MERGED if any(name in path for path in logged)} == {"policy"}
 
 
-async def test_failing_over_and_switching_both_ways_lose_no_packet(cluster, policies):
+async def test_control_plane_failover_and_switch_to_single_process_lose_no_packet(cluster, policies):
     def change(number):
         policies.apply(OTHER % (number, 8000 + number))
         cluster.pod("node2", "shop", f"new-{number}", {"app": f"new-{number}"})
@@ -109,7 +109,7 @@ async def test_failing_over_and_switching_both_ways_lose_no_packet(cluster, poli
     assert "Traceback" not in after_signal
 
 
-def test_failing_components_recover_without_disturbing_the_others(cluster, policies):
+def test_single_process_control_plane_recovers_failed_component_in_isolation(cluster, policies):
     """hubble and ipam fail after they have started, because their metrics ports are in use."""
     processes.end([cluster.process(FIRST), cluster.process(SECOND)])
     ports = (processes.HUBBLE_METRICS_PORT, processes.FIRST_HEALTH_PORT)

@@ -11,7 +11,7 @@ from tools.tree import ROOT
 
 
 @pytest.mark.cluster
-def test_the_local_example_runs():
+def test_sizing_guide_example_runs():
     section = (ROOT / "docs/operations/sizing.md").read_text().partition("### On a local cluster")[2]
     name, printed = f"small-{os.getpid()}", ""
     try:

@@ -78,7 +78,7 @@ def count_elections(cluster: LocalCluster) -> int:
     [(("service/",), 3.0, 0.7), (("service/", "etcd", "nats"), 0.8, 0.2)],
     ids=["paused", "throttled"],
 )
-async def test_a_starved_control_plane_keeps_its_leaders_and_serves_pods_and_policies(
+async def test_cpu_starved_control_plane_keeps_working_without_leader_change(
     cluster: LocalCluster, policies: Policies, kinds: tuple[str, ...], stop_seconds: float, run_seconds: float
 ) -> None:
     names = [name for name in cluster.state.processes if name.startswith(kinds)]

@@ -94,7 +94,7 @@ def test_a_second_uplink_masquerades_with_its_own_address_and_serves_node_ports(
     assert ailment(site) == ""
 
 
-def test_replies_of_node_ports_follow_rules_on_the_source_address(site, undo):
+def test_node_port_replies_obey_source_based_routing_rules(site, undo):
     provider = second_uplink(site, undo, "eth1")
     for family, address, gateway in zip(("-4", "-6"), PUBLIC, GATEWAYS, strict=True):
         options = f"{family} -n {site.node.network}"
@@ -103,7 +103,7 @@ def test_replies_of_node_ports_follow_rules_on_the_source_address(site, undo):
     assert failures(node_ports(site, provider)) == {}
 
 
-def test_masquerading_follows_rules_on_the_pods_address_and_a_routes_source(site, undo):
+def test_masquerading_obeys_policy_routing_and_route_source_address(site, undo):
     second_uplink(site, undo, "eth1")
     run(site.node, "addr add 192.0.2.11/24 dev eth1", f"route add default via {GATEWAYS[0]} src 192.0.2.11 table 100")
     run(site.node, f"rule add from {site.client.ipv4} to {BEYOND[0]} lookup 100")
@@ -121,7 +121,7 @@ def test_a_udp_flow_gets_the_new_source_address_when_its_route_changes(site, und
     assert tcp.ask().source == PUBLIC[0]
 
 
-def test_a_device_on_top_of_an_uplink_masquerades_once(site, undo):
+def test_packet_crossing_stacked_network_devices_is_masqueraded_only_once(site, undo):
     provider = second_uplink(site, undo, "eth1")
     run(site.node, "link add top0 link eth1 type macvlan")
     add_addresses(site.node, "top0", "192.0.2.12/32")
@@ -131,7 +131,7 @@ def test_a_device_on_top_of_an_uplink_masquerades_once(site, undo):
     assert sources(ways_to(site.client, provider.ipv4)) == {"192.0.2.12"}
 
 
-def test_a_pod_learns_a_routes_mtu_and_that_a_neighbour_is_missing(site, undo):
+def test_pod_gets_icmp_errors_for_route_mtu_and_unreachable_neighbour(site, undo):
     provider = second_uplink(site, undo, "eth1")
     run(site.node, *(f"route add {a} via {b} mtu 1300" for a, b in zip(BEYOND, GATEWAYS, strict=True)))
     assert failures([way for way in ways_to(site.client, *provider.addresses) if way.target.protocol == "tcp"]) == {}
@@ -140,7 +140,7 @@ def test_a_pod_learns_a_routes_mtu_and_that_a_neighbour_is_missing(site, undo):
         assert opened.connect_ex(("192.0.2.99", 80)) == errno.EHOSTUNREACH
 
 
-def test_no_packet_leaves_with_a_pods_address_by_a_device_that_the_agent_has_not_seen(site, undo):
+def test_pod_source_ip_never_leaks_through_undetected_device(site, undo):
     provider = new_machine(site, undo, "provider", GATEWAYS[0], "")
     site.cluster.freeze("agent/node1")
     undo.callback(site.cluster.thaw, "agent/node1")
@@ -156,7 +156,7 @@ def test_no_packet_leaves_with_a_pods_address_by_a_device_that_the_agent_has_not
     assert sources(ways) == {PUBLIC[0]}
 
 
-def test_everything_works_again_after_the_uplink_is_created_anew(site):
+def test_connectivity_recovers_after_uplink_is_recreated(site):
     ways, layout, node = usual_ways(site), site.cluster.layout, site.cluster.state.nodes[0]
     with closing(distinct_flow(ways_to(site.client, site.world.ipv4)[0], seconds=30)) as established:
         established.ask()
@@ -177,7 +177,7 @@ def test_everything_works_again_after_the_uplink_is_created_anew(site):
 @pytest.mark.parametrize(
     "damage", ["link del cilia_vxlan", "link del cilia_host", "link set cilia_host down", "addr flush cilia_host"]
 )
-def test_cilias_own_devices_are_restored(site, damage):
+def test_agent_restores_cilia_network_devices_after_external_change(site, damage):
     if damage.split()[2] not in subprocess.check_output(["ip", "-n", site.node.network, "link"], text=True):
         pytest.skip("native routing has no tunnel")
     ways = usual_ways(site)
@@ -199,7 +199,7 @@ def test_new_pods_get_the_uplinks_new_mtu_and_old_pods_keep_working(site, undo):
     assert failures([way for way in ways_to(site.client, *late.addresses) if way.target.protocol == "tcp"]) == {}
 
 
-def test_forwarding_is_turned_on_again_and_router_advertisements_still_count(site):
+def test_agent_reenables_ip_forwarding_without_disabling_router_advertisements(site):
     assert sysctl(site.node, "ipv6/conf/eth0/accept_ra") == sysctl(site.node, "ipv6/conf/default/accept_ra") == "2"
     site.backends.serve(site.world)
     for name in ("ipv4/ip_forward", "ipv6/conf/all/forwarding"):

@@ -49,7 +49,7 @@ def restart_agents(site, undo, **settings):
 
 
 @pytest.mark.parametrize("rules", ["KUBE_PROXY", "DOCKER", "UFW"])
-def test_all_traffic_passes_under_default_rules(site, firewall, rules):
+def test_all_traffic_passes_default_host_firewall_rules(site, firewall, rules):
     firewall(getattr(firewalls, rules))
     assert failures(usual_ways(site)) == {}
     assert ailment(site) == ""
@@ -58,7 +58,7 @@ def test_all_traffic_passes_under_default_rules(site, firewall, rules):
     assert {row["via"] for row in rows} == {"", "ClusterIP", "NodePort on node1", "NodePort on node2"}
 
 
-def test_the_connectivity_test_notices_a_host_that_forwards_pings_and_handshakes_but_no_data(site, firewall, undo):
+def test_connectivity_test_detects_firewall_that_passes_handshakes_but_drops_data(site, firewall, undo):
     restart_agents(site, undo, **{"host-routing": "stack"})
     firewall(NO_TCP_DATA)
     rows = [row for row in connectivity_test(site) if row["step"] == "without policy"]
@@ -66,7 +66,7 @@ def test_the_connectivity_test_notices_a_host_that_forwards_pings_and_handshakes
     assert not [row for row in failed(rows) if "ICMP" in row["service"]]
 
 
-def test_fragments_from_a_device_with_a_larger_mtu_pass_kube_proxys_rule(site, firewall, undo):
+def test_fragments_from_larger_mtu_device_pass_kube_proxy_firewall_rule(site, firewall, undo):
     firewall(firewalls.KUBE_PROXY)
     client = new_machine(site, undo, "neighbour", "192.0.2.1", "")
     cable(undo, site.node, client, "eth1")
@@ -78,7 +78,7 @@ def test_fragments_from_a_device_with_a_larger_mtu_pass_kube_proxys_rule(site, f
     assert failures([Way(client, Target("192.0.2.2", port, "udp"))]) == {}
 
 
-def test_routing_by_the_stack_shows_netfilter_both_directions(site, firewall, undo):
+def test_host_stack_routing_passes_both_directions_through_netfilter(site, firewall, undo):
     firewall(firewalls.KUBE_PROXY)
     restart_agents(site, undo, **{"host-routing": "stack"})
     assert failures(usual_ways(site)) == {}
@@ -86,14 +86,14 @@ def test_routing_by_the_stack_shows_netfilter_both_directions(site, firewall, un
     assert {outcome(*way) for way in to_world(site)} == {REFUSED}
 
 
-def test_the_hosts_own_masquerading_applies_when_cilias_is_off(site, firewall, undo):
+def test_host_masquerade_rules_apply_when_cilia_masquerading_is_off(site, firewall, undo):
     own = 'table inet nat { chain out { type nat hook postrouting priority srcnat; oifname "eth0" masquerade; }; }\n'
     firewall(firewalls.KUBE_PROXY + own)
     restart_agents(site, undo, masquerade="false")
     assert sources(to_world(site)) == set(site.node.addresses)
 
 
-def test_a_port_that_the_host_forwards_to_a_pod_works(site, firewall):
+def test_host_port_forwarding_rule_reaches_pod(site, firewall):
     """The portmap plugin makes such rules, and the replies have to pass them too."""
     pod = site.web[0]
     forward = f"""table inet portmap {{ chain in {{ type nat hook prerouting priority dstnat;
@@ -106,7 +106,7 @@ def test_a_port_that_the_host_forwards_to_a_pod_works(site, firewall):
 
 
 @pytest.mark.parametrize("backend", [0, 1], ids=["local", "remote"])
-def test_a_client_that_the_host_masquerades_is_the_world(site, firewall, undo, backend):
+def test_client_masqueraded_by_host_has_world_identity(site, firewall, undo, backend):
     pod, policies = site.web[backend], Policies(site.cluster)
     if backend and routing_of(site.cluster) != "overlay":
         pytest.skip("without a tunnel, the other node sees only the source address")
@@ -125,7 +125,7 @@ def test_a_client_that_the_host_masquerades_is_the_world(site, firewall, undo, b
     assert failures(ways_to(site.node, *pod.addresses)) == {}
 
 
-def test_the_hosts_rules_still_guard_link_local_addresses(site, firewall, undo):
+def test_host_firewall_rules_still_protect_link_local_addresses(site, firewall, undo):
     server = new_machine(site, undo, "neighbour", "169.254.77.2", "")
     cable(undo, site.node, server, "eth1")
     add_addresses(server, "eth0", "169.254.77.2/24")
@@ -138,7 +138,7 @@ def test_the_hosts_rules_still_guard_link_local_addresses(site, firewall, undo):
     assert {outcome(*way) for way in ways} == {REFUSED}
 
 
-def test_an_ipsec_policy_applies_to_pods(site, firewall, undo):
+def test_host_ipsec_policy_applies_to_pod_traffic(site, firewall, undo):
     firewall(firewalls.KUBE_PROXY)
     _, blocked, *others = to_world(site)  # UDP, because a cut TCP flow would block the server
     # Without a neighbour entry, packets take the stack and are blocked before the agent reacts.
@@ -177,7 +177,7 @@ def test_a_container_on_the_hosts_bridge_reaches_services(site, container, backe
     assert failures([Way(container, target) for target in targets], datagram_bytes=1200) == {}
 
 
-def test_the_hosts_rules_still_apply_to_its_own_containers(site, container, firewall):
+def test_host_firewall_rules_still_apply_to_non_cilia_containers(site, container, firewall):
     site.backends.serve(site.world)
     assert sources(ways_to(container, site.world.ipv4)) == {site.node.ipv4}
     ways = ways_to(site.client, *container.addresses)
@@ -186,7 +186,7 @@ def test_the_hosts_rules_still_apply_to_its_own_containers(site, container, fire
     assert sources(ways) == set(site.client.addresses)
 
 
-def test_a_packet_to_another_port_of_a_service_address_does_not_leave_the_node(site, container, undo):
+def test_packet_to_unused_port_of_a_service_address_does_not_leave_the_node(site, container, undo):
     row = site.expose()
     addresses = row.cluster_ips + row.balancer_ips
     server = new_machine(site, undo, "neighbour", "192.0.2.1", "2001:db8:2::1")
@@ -203,7 +203,7 @@ def test_a_packet_to_another_port_of_a_service_address_does_not_leave_the_node(s
     assert failures(ways) == {}
 
 
-def test_a_closed_udp_port_is_reported_to_a_flows_first_packet(site):
+def test_first_packet_to_closed_udp_port_gets_port_unreachable(site):
     for server in (*site.web, site.world, site.cluster.host("node2")):
         for address in server.addresses:
             with closing(site.client.open_socket(socket.SOCK_DGRAM, to=address)) as opened:

@@ -125,7 +125,7 @@ def on_node1(cluster: LocalCluster, command: str) -> None:
     subprocess.run(["ip", "netns", "exec", cluster.layout.namespace("node1"), *command.split()], check=True)
 
 
-def test_a_forward_chain_that_drops_degrades_the_status_when_pods_use_the_stack(
+def test_status_is_degraded_if_forward_chain_drops_host_routed_pod_traffic(
     cluster: LocalCluster, routing: str, cilia: Shell, node1_firewall: Firewall, undo: ExitStack
 ) -> None:
     restart(cluster, undo, host_routing="stack")  # under Docker's rules
@@ -137,7 +137,7 @@ def test_a_forward_chain_that_drops_degrades_the_status_when_pods_use_the_stack(
     assert cilia.until("status", "connectivity OK 2 of 2 paths probed, 0 failing").code == 0
 
 
-def test_a_firewall_that_sees_half_a_flow_is_noticed_although_pings_and_handshakes_pass(
+def test_health_probes_detect_firewall_that_sees_only_one_flow_direction(
     cluster: LocalCluster, routing: str, cilia: Shell, node1_firewall: Firewall, undo: ExitStack
 ) -> None:
     node1_firewall(HALF_A_FLOW)
@@ -151,7 +151,7 @@ def test_a_firewall_that_sees_half_a_flow_is_noticed_although_pings_and_handshak
     await_health(cluster)
 
 
-def test_a_closed_node_port_alone_is_a_warning(cluster: LocalCluster, cilia: Shell) -> None:
+def test_blocked_node_port_health_probe_causes_only_status_warning(cluster: LocalCluster, cilia: Shell) -> None:
     with partition(cluster, "node1", "node2", only="tcp dport 4241"):
         assert (
             cilia.until("status", "WARNING the path from node2 to node1 is impaired: no answer at a NodePort;").code
@@ -159,9 +159,7 @@ def test_a_closed_node_port_alone_is_a_warning(cluster: LocalCluster, cilia: She
         )
 
 
-def test_a_detached_uplink_program_shows_in_the_probes_and_as_a_failed_repair(
-    cluster: LocalCluster, cilia: Shell
-) -> None:
+def test_detached_uplink_bpf_program_fails_health_probes_if_reattach_fails(cluster: LocalCluster, cilia: Shell) -> None:
     (pin,) = (cluster.layout.pins / "node1").glob("link_from_uplink_*")
     cluster.freeze("agent/node1")
     try:
@@ -180,9 +178,7 @@ def test_a_detached_uplink_program_shows_in_the_probes_and_as_a_failed_repair(
     assert cilia.until("status", "agents OK 2 of 2 ready").code == 0
 
 
-def test_a_sysctl_that_cannot_be_set_again_degrades_the_status(
-    cluster: LocalCluster, cilia: Shell, undo: ExitStack
-) -> None:
+def test_failed_sysctl_repair_makes_cilia_status_degraded(cluster: LocalCluster, cilia: Shell, undo: ExitStack) -> None:
     directory = "/proc/sys/net/ipv4/conf/eth0"
     cluster.kill("agent/node1")
     read_only = f'mount --bind -o ro {directory} {directory} && exec "$@"'
@@ -194,7 +190,7 @@ def test_a_sysctl_that_cannot_be_set_again_degrades_the_status(
     cilia.until("status", "agents OK 2 of 2 ready")
 
 
-def test_a_route_that_cannot_be_written_again_degrades_the_status(cluster: LocalCluster, routing: str) -> None:
+def test_failed_route_repair_makes_cilia_status_degraded(cluster: LocalCluster, routing: str) -> None:
     """The kernel refuses an IPv6 route through a device on which IPv6 is off."""
     if routing == "native":
         pytest.skip("native routing has no tunnel")
@@ -208,7 +204,7 @@ def test_a_route_that_cannot_be_written_again_degrades_the_status(cluster: Local
     await_visits(cluster, 2)
 
 
-def test_probes_pass_under_default_deny_which_holds_for_the_health_endpoint_too(
+def test_health_probes_pass_while_default_deny_blocks_pod_to_health_endpoint(
     cluster: LocalCluster, cilia: Shell
 ) -> None:
     pod, before = cluster.pod("node1", "shop", "web", {"app": "web"}), alarms(cluster)
@@ -224,7 +220,7 @@ def test_probes_pass_under_default_deny_which_holds_for_the_health_endpoint_too(
     assert alarms(cluster) == before
 
 
-def test_the_health_endpoint_is_no_pod_no_service_and_no_flow(cluster: LocalCluster, cilia: Shell) -> None:
+def test_health_endpoint_is_hidden_from_endpoints_services_and_flows(cluster: LocalCluster, cilia: Shell) -> None:
     await_visits(cluster, 3)
     loops = {loop.name: loop for loop in status(cluster).loops}
     assert (status(cluster).endpoints, loops[LoopName.SERVICES].desired) == (0, 0)
@@ -232,7 +228,9 @@ def test_the_health_endpoint_is_no_pod_no_service_and_no_flow(cluster: LocalClus
     assert json.loads(cilia("endpoint list -o json").out) == []
 
 
-def test_a_frozen_killed_or_probeless_agent_raises_no_alarm(cluster: LocalCluster, undo: ExitStack) -> None:
+def test_health_probes_raise_no_alarm_if_peer_agent_is_frozen_killed_or_not_probing(
+    cluster: LocalCluster, undo: ExitStack
+) -> None:
     before, address = alarms(cluster), status(cluster, "node2").pod_cidrs[0].partition("/")[0]
     cluster.freeze("agent/node2")
     try:
@@ -253,7 +251,7 @@ def test_a_frozen_killed_or_probeless_agent_raises_no_alarm(cluster: LocalCluste
     assert ([cell.endpoint_probed for cell in cells(cluster, "node1")], alarms(cluster)) == ([False], before)
 
 
-def test_a_server_of_the_host_gets_the_probes_port_and_status_says_so(cluster: LocalCluster) -> None:
+def test_health_probe_port_taken_by_host_server_is_reported_in_status(cluster: LocalCluster) -> None:
     address = cluster.state.nodes[0].ipv4
     with closing(cluster.host("node1").open_socket(socket.SOCK_STREAM)) as server:
         server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -268,7 +266,7 @@ def test_a_server_of_the_host_gets_the_probes_port_and_status_says_so(cluster: L
     await_health(cluster)
 
 
-def test_a_deleted_health_link_is_created_again(cluster: LocalCluster) -> None:
+def test_deleted_health_endpoint_interface_is_recreated(cluster: LocalCluster) -> None:
     on_node1(cluster, f"ip link del {HEALTH_DEVICE}")
     namespace = cluster.layout.namespace("node1")
     block_until(lambda: HEALTH_DEVICE in subprocess.check_output(["ip", "-n", namespace, "link"], text=True))
@@ -276,7 +274,7 @@ def test_a_deleted_health_link_is_created_again(cluster: LocalCluster) -> None:
     await_health(cluster)
 
 
-def test_without_masquerading_the_host_probes_the_node_port(cluster: LocalCluster, undo: ExitStack) -> None:
+def test_node_port_health_probe_passes_with_masquerading_off(cluster: LocalCluster, undo: ExitStack) -> None:
     restart(cluster, undo, masquerade="false")
     await_health(cluster)
     assert alarms(cluster) == 0

@@ -8,7 +8,7 @@ from tests.cluster.hosts.layouts import run
 pytestmark = pytest.mark.cluster
 
 
-def test_a_pod_with_a_new_mac_address_is_reachable_before_it_sends_and_after_a_restart(site):
+def test_pod_stays_reachable_after_mac_change_and_agent_restart(site):
     pod, remote = site.web
     ways = [way for client in (site.node, site.client, remote) for way in ways_to(client, *pod.addresses)]
     ways += ways_to(pod, *remote.addresses)

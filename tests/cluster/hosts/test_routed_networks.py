@@ -118,7 +118,7 @@ def is_tunnelled(site, server):
     return answer
 
 
-def test_pods_keep_their_addresses_and_only_the_fallback_tunnels(site, mode):
+def test_native_routing_keeps_pod_ips_and_tunnels_only_as_fallback(site, mode):
     assert [is_tunnelled(site, server) for server in site.web[1:]] == [False, mode == "tunnel"]
     link = subprocess.check_output(["ip", "-n", site.client.network, "link", "show", "eth0"], text=True)
     assert f"mtu {1500 if mode == 'routes' else 1450} " in link
@@ -149,12 +149,12 @@ def test_policy_distinguishes_pods_nodes_and_clients_across_the_router(site, und
 
 
 @pytest.mark.parametrize("backend", ["web2", "web3"])
-def test_external_clients_reach_remote_backends(site, backend):
+def test_external_clients_reach_remote_backends_across_router(site, backend):
     assert sources(public_ways(site, "snat", backend)) == set(site.node.addresses)
     assert sources(public_ways(site, "dsr", backend)) == set(site.world.addresses)
 
 
-def test_only_the_tunnel_passes_a_router_that_drops_ip_options(site, mode, undo):
+def test_only_tunnelled_dsr_traffic_passes_router_that_drops_ip_options(site, mode, undo):
     if mode == "routes":
         set_firewall(site.cluster.layout.hub, DROP_OPTIONS)
         undo.callback(set_firewall, site.cluster.layout.hub, "")
@@ -170,7 +170,7 @@ def test_a_packet_to_an_unused_pod_address_does_not_loop(site):
         assert sum(unused.packed in frame for frame in frames) == 1
 
 
-def test_health_probes_and_the_connectivity_test_pass(site):
+def test_health_probes_and_connectivity_test_pass_with_nodes_behind_router(site):
     assert failed(connectivity_test(site)) == []
     for node in site.cluster.state.nodes:
         block_until(lambda name=node.name: healthy_peers(site, name) == 2, seconds=30)
@@ -178,7 +178,7 @@ def test_health_probes_and_the_connectivity_test_pass(site):
 
 
 @pytest.mark.parametrize("forwarding", ["snat", "dsr"])
-def test_downloads_pass_a_narrow_link_when_ecmp_sends_the_errors_to_another_node(site, forwarding, undo):
+def test_path_mtu_discovery_works_when_ecmp_sends_icmp_to_other_node(site, forwarding, undo):
     """The router sends all its errors to node1, as if it hashed their outer headers.
 
     That needs a rule, because Linux hashes its own errors by the packet that they quote.

@@ -21,7 +21,7 @@ def more_peers(direction):
 
 
 @both_directions
-def test_streams_survive_each_kind_of_wider_rule(policies, client, server, direction):
+def test_http_streams_survive_policy_edits_that_only_allow_more(policies, client, server, direction):
     peers, ports = more_peers(direction), [{"port": "8000", "endPort": 8100, "protocol": "TCP"}]
     policies.apply(policy(direction, PUBLIC))
     with event_streams(client, server) as start:
@@ -41,7 +41,7 @@ def test_streams_survive_each_kind_of_wider_rule(policies, client, server, direc
         assert not any(flowing(*streams))
 
 
-def test_no_request_fails_while_both_ends_get_unused_labels(policies, client, server, seen):
+def test_no_http_request_fails_when_pods_gain_labels_that_no_policy_uses(policies, client, server, seen):
     policies.apply(policy("ingress", PUBLIC) + policy("egress", PUBLIC))
     with no_failed_request(client, server):
         for pod in "shop/web", "shop/client":
@@ -51,7 +51,7 @@ def test_no_request_fails_while_both_ends_get_unused_labels(policies, client, se
         policies.apply("".join(policy(each, PUBLIC, peers=more_peers(each)) for each in ("ingress", "egress")))
 
 
-def test_rule_for_one_peer_applies_to_its_open_connection_only(cluster, policies, client, server, seen):
+def test_http_rule_for_one_peer_applies_to_its_open_connection_only(cluster, policies, client, server, seen):
     other = cluster.pod("node1", "shop", "other", {"app": "other"})
     policies.apply(policy("ingress", PUBLIC, peers={}))
     with connect(client, server.ipv4) as first, connect(other, server.ipv4) as second:
@@ -61,7 +61,9 @@ def test_rule_for_one_peer_applies_to_its_open_connection_only(cluster, policies
 
 
 @both_directions
-def test_tls_connection_lasts_as_long_as_its_server_name(policies, client, server, serve, tls, direction):
+def test_tls_connection_survives_policy_edits_while_server_name_is_allowed(
+    policies, client, server, serve, tls, direction
+):
     serve(server, tls=tls)
     policies.apply(policy(direction, serverNames=[NAME]))
     context = ssl.create_default_context(cadata=BACK["tls.crt"].decode())
@@ -75,7 +77,7 @@ def test_tls_connection_lasts_as_long_as_its_server_name(policies, client, serve
             connection.status()
 
 
-def test_forbidden_response_that_ends_during_a_move_is_not_delivered(policies, client, server):
+def test_newly_denied_http_response_is_not_delivered_during_envoy_listener_change(policies, client, server):
     policies.apply(policy("ingress", {}))
     with event_streams(client, server) as start:
         streams = start("/admin")
@@ -86,7 +88,7 @@ def test_forbidden_response_that_ends_during_a_move_is_not_delivered(policies, c
             assert read_until(receiver, b"~") == b""
 
 
-def test_connection_lasts_as_long_as_its_dns_name(cluster, client, serve, tmp_path):
+def test_connection_survives_policy_edits_while_dns_name_is_allowed(cluster, client, serve, tmp_path):
     def allow(*names):
         site.policies.apply(policy("egress", PUBLIC, peers={"toFQDNs": [{"matchName": each} for each in names]}))
 

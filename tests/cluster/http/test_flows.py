@@ -51,7 +51,7 @@ def shared_cluster(envoy, history):
 
 
 @pytest.mark.parametrize(("direction", "family"), [("ingress", 1), ("egress", 0)])
-async def test_requests_have_their_pods_verdicts_and_latency(
+async def test_http_flows_include_pods_verdict_and_latency(
     policies, cilia, hubble, client, server, seen, direction, family
 ):
     policies.apply(policy(direction, PUBLIC))
@@ -69,7 +69,7 @@ async def test_requests_have_their_pods_verdicts_and_latency(
     assert (redirected["source"], redirected["destination"]) == (request["source"], request["destination"])
 
 
-def test_a_flood_to_a_service_is_counted_and_hides_no_denial(cluster, policies, cilia, client, seen):
+def test_http_request_flood_does_not_hide_flow_events_of_denied_requests(cluster, policies, cilia, client, seen):
     Services(cluster).apply(service(ports=[{"port": 80, "targetPort": PORT}]))
     address = json.loads(cilia("service get shop/web -o json").out)["cluster_ips"][0]
     policies.apply(policy("egress", PUBLIC))
@@ -82,14 +82,14 @@ def test_a_flood_to_a_service_is_counted_and_hides_no_denial(cluster, policies, 
     assert total(cluster, "hubble_http_request_duration_seconds", le="+Inf", **labels) == 2000
 
 
-def test_a_denied_server_name_is_a_flow(policies, cilia, client, server, seen):
+def test_denied_tls_server_name_is_reported_as_flow(policies, cilia, client, server, seen):
     policies.apply(policy("egress", serverNames=["good.test"]))
     with connect(client, server.ipv4) as connection, pytest.raises((ssl.SSLError, ConnectionError)):
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_socket(connection.sock, server_hostname="bad.test")
     cilia.until("observe --all --protocol tls", "TLS bad.test DROPPED at egress of shop/client")
 
 
-def test_credentials_are_in_no_flow_history_export_log_metric_or_sysdump(
+def test_http_credentials_never_appear_in_flows_logs_metrics_or_sysdump(
     cluster, policies, cilia, client, server, seen, history, tmp_path
 ):
     (tmp_path / "token").write_text(MARKER)

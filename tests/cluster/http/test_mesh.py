@@ -25,7 +25,7 @@ def pods_of(cluster, app):
     return [{"matchLabels": {"app": app, "io.cilium.k8s.policy.cluster": cluster.layout.name}}]
 
 
-def test_rules_hold_across_clusters_while_encryption_is_enabled(clusters):
+def test_http_rules_apply_across_clusters_while_encryption_is_enabled(clusters):
     east, west = clusters
     client, server = east.pod("node1", "shop", "a", {"app": "client"}), west.pod("node1", "shop", "b", {"app": "web"})
     peers = {"fromEndpoints": pods_of(east, "client")}

@@ -44,7 +44,9 @@ def clients(cluster, client):
 
 
 @pytest.mark.parametrize("directions", [["ingress"], ["egress"], ["ingress", "egress"]], ids="+".join)
-def test_the_server_sees_the_client_directly_and_behind_a_service(policies, clients, server, seen, expose, directions):
+def test_server_behind_envoy_sees_client_ip_with_and_without_service(
+    policies, clients, server, seen, expose, directions
+):
     policies.apply("".join(policy(direction, PUBLIC) for direction in directions))
     for addresses, port in ((server.addresses, PORT), (expose(), 80)):
         for pod in clients:
@@ -55,7 +57,7 @@ def test_the_server_sees_the_client_directly_and_behind_a_service(policies, clie
 
 
 @pytest.mark.parametrize("directions", [["ingress"], ["egress"], ["ingress", "egress"]], ids="+".join)
-def test_a_closed_port_refuses_connections(cluster, policies, clients, server, expose, directions):
+def test_closed_port_refuses_connections_under_http_policy(cluster, policies, clients, server, expose, directions):
     policies.apply("".join(policy(direction, PUBLIC, peers=ANYBODY) for direction in directions))
     world = cluster.external_host()
     targets = [(each, PORT) for each in server.addresses + world.addresses] + [(each, 80) for each in expose("dsr")]
@@ -67,7 +69,7 @@ def test_a_closed_port_refuses_connections(cluster, policies, clients, server, e
 
 
 @pytest.mark.parametrize("direction", ["ingress", "egress"])
-def test_a_stream_from_a_service_lasts_as_long_as_its_permission(policies, client, server, expose, direction):
+def test_http_stream_to_service_ends_when_policy_no_longer_allows_it(policies, client, server, expose, direction):
     addresses = expose()
     with event_streams(client, server) as start:
         plain = start("/b", addresses, 80)
@@ -80,7 +82,7 @@ def test_a_stream_from_a_service_lasts_as_long_as_its_permission(policies, clien
         assert not any(flowing(*proxied))
 
 
-def test_a_request_needs_the_consent_of_both_ends(policies, clients, server, seen):
+def test_http_request_must_pass_both_egress_and_ingress_rules(policies, clients, server, seen):
     policies.apply(policy("egress", {"path": "/(a|b)"}) + policy("ingress", {"path": "/(b|c)"}))
     for pod in clients:
         assert [status(pod, server.ipv4, path) for path in ("/b", "/a", "/a", "/c")] == [200, 403, 403, 403]
@@ -89,7 +91,7 @@ def test_a_request_needs_the_consent_of_both_ends(policies, clients, server, see
     assert len(seen) == 2
 
 
-def test_requests_to_the_world_are_masqueraded_and_those_to_nodes_arrive(cluster, policies, client, serve):
+def test_proxied_http_requests_reach_nodes_and_are_masqueraded_to_world(cluster, policies, client, serve):
     policies.apply(policy("egress", PUBLIC, peers=ANYBODY))
     world = cluster.external_host()
     for host in (cluster.host("node1"), cluster.host("node2"), world):
@@ -100,7 +102,7 @@ def test_requests_to_the_world_are_masqueraded_and_those_to_nodes_arrive(cluster
 
 
 @pytest.mark.parametrize("mode", ["snat", "dsr"])
-def test_clients_of_a_node_port_are_reset_and_then_filtered(cluster, policies, seen, expose, mode):
+def test_new_http_rule_resets_and_then_filters_node_port_clients(cluster, policies, seen, expose, mode):
     expose(mode)
     world, addresses = cluster.external_host(), cluster.host("node1").addresses + cluster.host("node2").addresses
     with ExitStack() as stack:
@@ -114,7 +116,7 @@ def test_clients_of_a_node_port_are_reset_and_then_filtered(cluster, policies, s
     assert tuple(each.source for each in seen[2:]) == world.addresses
 
 
-def test_only_the_own_node_bypasses_the_rules(cluster, policies, server, seen):
+def test_only_traffic_from_local_node_bypasses_http_rules(cluster, policies, server, seen):
     policies.apply(policy("ingress", PUBLIC, peers=ANYBODY))
     for address in server.addresses:
         assert_filtered(cluster.host("node1"), address)
@@ -122,9 +124,7 @@ def test_only_the_own_node_bypasses_the_rules(cluster, policies, server, seen):
 
 
 @pytest.mark.parametrize("direction", ["ingress", "egress"])
-def test_connections_are_reset_when_they_would_enter_envoy_but_outlast_their_rules(
-    policies, clients, server, seen, expose, direction
-):
+def test_adding_http_rules_resets_connections_but_removing_does_not(policies, clients, server, seen, expose, direction):
     targets = [(address, PORT) for address in server.addresses] + [(address, 80) for address in expose()]
     with ExitStack() as stack:
         direct = [stack.enter_context(connect(pod, *target)) for pod in clients for target in targets]

@@ -50,7 +50,7 @@ def nginx(server, directory, *, http2=False):
             process.terminate()
 
 
-def test_http2(client, server, tmp_path):
+def test_http_rules_apply_to_http2(client, server, tmp_path):
     curl = ("curl", "-s", "--noproxy", "*", "--http2-prior-knowledge")
     with nginx(server, tmp_path, http2=True):
         for each in authorities(server):
@@ -58,7 +58,7 @@ def test_http2(client, server, tmp_path):
             assert "500 2xx" in run(client, "h2load", "-n", 500, "-c", 4, "-m", 10, f"http://{each}/public")
 
 
-def test_grpc(client, server, tmp_path):
+def test_http_rules_apply_to_grpc_methods(client, server, tmp_path):
     (tmp_path / "echo.proto").write_text(PROTO)
     grpcurl = (grpcurl_path(), "-v", "-plaintext", "-import-path", tmp_path, "-proto", "echo.proto", "-d", "{}")
     with grpc_server(SimpleNamespace(server=netns_path(server.network)), PORT, gate := queue.Queue()):
@@ -68,7 +68,7 @@ def test_grpc(client, server, tmp_path):
             assert "PermissionDenied" in run(client, *grpcurl, each, "Echo/Admin")
 
 
-def test_websocket(client, server):
+def test_websocket_works_under_http_rules(client, server):
     with websocket_server(server.listen(PORT)):
         for address in server.addresses:
             with connect(client, address) as tcp, open_websocket("ws://web/public", sock=tcp.sock) as websocket:
@@ -83,7 +83,9 @@ def test_websocket(client, server):
 
 
 @pytest.mark.parametrize("server", ["node2"], indirect=True)
-def test_short_connections_to_two_services_of_one_backend(cluster, policies, client, server, tmp_path):
+def test_short_connections_to_two_services_of_one_backend_need_no_syn_retry(
+    cluster, policies, client, server, tmp_path
+):
     """Only the first Service's port is proxied. nginx closes each connection after /last."""
     policies.apply("".join(policy(each, port=PORT + 1, name=f"plain-{each}") for each in ("egress", "ingress")))
     frontends = []

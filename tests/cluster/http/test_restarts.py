@@ -38,7 +38,9 @@ def envoy_in(directory):
     return max(((each.turn, each.pid) for each in records if each.turn), default=(0, 0))[1]
 
 
-def test_the_agent_and_the_supervisor_restart_also_without_the_bus(cluster, policies, client, server, directory):
+def test_agent_and_envoy_supervisor_restarts_fail_no_http_request_without_nats(
+    cluster, policies, client, server, directory
+):
     envoy = envoy_in(directory)
     with no_failed_request(client, server):
         cluster.restart("agent/node2")
@@ -58,7 +60,9 @@ def test_the_agent_and_the_supervisor_restart_also_without_the_bus(cluster, poli
     assert (status(client, server.ipv4, "/new"), envoy_in(directory)) == (200, envoy)
 
 
-def test_another_envoy_program_takes_over(cluster, client, server, directory, envoy, tmp_path_factory):
+def test_envoy_binary_is_replaced_without_breaking_connections(
+    cluster, client, server, directory, envoy, tmp_path_factory
+):
     former, copy = envoy_in(directory), shutil.copy(envoy, tmp_path_factory.mktemp("envoy"))
     with no_failed_request(client, server, on_one_connection=False), connect(client, server.ipv4) as old:
         assert old.status() == 200
@@ -68,7 +72,7 @@ def test_another_envoy_program_takes_over(cluster, client, server, directory, en
     block_until(lambda: not read_birth(former))
 
 
-def test_a_dead_envoy_fails_closed_and_returns_without_the_agent(cluster, policies, client, server, seen, directory):
+def test_dead_envoy_fails_closed_and_restarts_without_the_agent(cluster, policies, client, server, seen, directory):
     os.kill(supervisor := block_until(lambda: supervisor_in(directory)), signal.SIGSTOP)
     try:
         os.kill(block_until(lambda: envoy_in(directory)), signal.SIGKILL)
@@ -83,7 +87,7 @@ def test_a_dead_envoy_fails_closed_and_returns_without_the_agent(cluster, polici
     assert [each.path for each in seen] == ["/healthz"]
 
 
-def test_a_frozen_supervisor_delays_the_acknowledgement_but_no_revocation(policies, client, server, serve, directory):
+def test_frozen_envoy_supervisor_delays_policy_ack_but_not_l4_revocation(policies, client, server, serve, directory):
     serve(server, 81)
     policies.apply(policy("ingress", port=81, name="plain"))
     os.kill(supervisor := block_until(lambda: supervisor_in(directory)), signal.SIGSTOP)
@@ -98,13 +102,13 @@ def test_a_frozen_supervisor_delays_the_acknowledgement_but_no_revocation(polici
     assert [status(client, server.ipv4, path) for path in ("/public", "/new")] == [403, 200]
 
 
-def test_a_damaged_state_file_is_written_again(client, server, directory):
+def test_corrupt_l7_proxy_state_file_is_rewritten(client, server, directory):
     with no_failed_request(client, server):
         (directory / STATE_FILE).write_text("{")
         block_until(lambda: "public" in (directory / STATE_FILE).read_text())
 
 
-def test_no_process_stays_after_the_last_rule(policies, directory):
+def test_proxy_processes_exit_after_last_l7_rule_is_removed(policies, directory):
     processes = envoy_in(directory), supervisor_in(directory)
     assert all(map(read_birth, processes))
     policies.delete_all()

@@ -16,7 +16,7 @@ both_directions = pytest.mark.parametrize("direction", ["ingress", "egress"])
 
 
 @both_directions
-def test_a_changed_rule_holds_from_the_next_request_of_a_connection(policies, client, server, seen, direction):
+def test_http_rule_change_applies_to_next_request_on_open_connection(policies, client, server, seen, direction):
     policies.apply(policy(direction, {"path": "/a"}))
     with connect(client, server.ipv4) as connection:
         for text, expected in (
@@ -29,7 +29,7 @@ def test_a_changed_rule_holds_from_the_next_request_of_a_connection(policies, cl
     assert len({each.port for each in seen}) == 1
 
 
-def test_one_change_of_a_path_and_a_denial_never_opens_the_path_to_that_peer(cluster, policies, client, server, seen):
+def test_allowing_http_path_and_denying_peer_in_one_update_never_exposes_path(cluster, policies, client, server, seen):
     other, done = cluster.pod("node1", "shop", "other", {"app": "other"}), Event()
     denial = {"ingressDeny": [{"fromEndpoints": [{"matchLabels": {"app": "other"}}]}]}
     before = policy("ingress", PUBLIC, {"path": "/old"}, peers={})
@@ -53,7 +53,7 @@ def test_one_change_of_a_path_and_a_denial_never_opens_the_path_to_that_peer(clu
 
 
 @both_directions
-def test_a_plain_allow_and_a_deny_rule_both_win(policies, client, server, seen, direction):
+def test_l4_allow_and_deny_rules_override_http_rules(policies, client, server, seen, direction):
     policies.apply(policy(direction, PUBLIC) + policy(direction, name="plain"))
     assert status(client, server.ipv4, "/admin") == 200
     policies.apply(policy(direction, name="plain").replace(f'"{direction}": [', f'"{direction}Deny": ['))
@@ -62,7 +62,7 @@ def test_a_plain_allow_and_a_deny_rule_both_win(policies, client, server, seen, 
 
 @both_directions
 @pytest.mark.parametrize("node", ["node1", "node2"])
-def test_an_idle_client_of_a_deleted_pod_does_not_hang(cluster, policies, client, direction, node):
+def test_idle_http_client_does_not_hang_after_server_pod_is_deleted(cluster, policies, client, direction, node):
     server = cluster.pod(node, "shop", "web", {"app": "web"})
     policies.apply(policy(direction, PUBLIC))
     with ExitStack() as stack:
@@ -76,7 +76,7 @@ def test_an_idle_client_of_a_deleted_pod_does_not_hang(cluster, policies, client
                 connection.status()
 
 
-def test_port_ranges_and_rules_for_any_peer_add_up(policies, client, server, seen, serve):
+def test_http_rules_for_port_ranges_and_any_peer_are_combined(policies, client, server, seen, serve):
     serve(server, PORT + 1)
     ranged = policy("ingress", {"path": "/a"}, ports=[{"port": "8000", "endPort": 8100, "protocol": "TCP"}])
     policies.apply(ranged + policy("ingress", {"path": "/b"}, peers={}, name="anybody"))
@@ -87,7 +87,7 @@ def test_port_ranges_and_rules_for_any_peer_add_up(policies, client, server, see
 @pytest.mark.parametrize(
     "mode", [{"annotations": {"cilia.io/audit": "true"}}, {"spec": {"enableDefaultDeny": {"ingress": False}}}]
 )
-def test_a_rule_that_only_observes_is_enforced_later_on_the_same_connection(policies, client, server, seen, mode):
+def test_switch_from_http_visibility_to_enforcement_applies_to_open_connection(policies, client, server, seen, mode):
     policies.apply(policy("ingress", PUBLIC, **mode))
     with connect(client, server.ipv4) as connection:
         assert connection.status("/admin") == 200
@@ -95,7 +95,7 @@ def test_a_rule_that_only_observes_is_enforced_later_on_the_same_connection(poli
         assert connection.status("/admin") == 403
 
 
-def test_audit_mode_of_one_endpoint_leaves_its_siblings_enforced(cluster, policies, client, server, seen):
+def test_audit_mode_of_one_endpoint_leaves_other_endpoints_enforced(cluster, policies, client, server, seen):
     sibling = cluster.pod("node1", "shop", "sibling", {"app": "client"})
     policies.apply(policy("egress", PUBLIC))
     cluster.agent_call("node1", "endpoint-audit", AuditEndpoint(client.reference, True), LocalEndpoint)
@@ -103,7 +103,7 @@ def test_audit_mode_of_one_endpoint_leaves_its_siblings_enforced(cluster, polici
     assert status(sibling, server.ipv4, "/admin") == 403
 
 
-def test_the_first_request_of_a_new_identity_or_a_reused_address_gets_its_own_verdict(cluster, policies, serve):
+def test_first_http_request_of_new_identity_or_reused_ip_gets_correct_verdict(cluster, policies, serve):
     guests = {"fromEndpoints": [{"matchLabels": {"app": "guest"}}]}
     policies.apply(policy("ingress", {}) + policy("ingress", PUBLIC, peers=guests, name="guests"))
     addresses = ()
@@ -118,7 +118,7 @@ def test_the_first_request_of_a_new_identity_or_a_reused_address_gets_its_own_ve
 
 @pytest.mark.parametrize("node", ["node1", "node2"])
 @pytest.mark.parametrize("directions", [["ingress"], ["egress"], ["ingress", "egress"]], ids="+".join)
-def test_a_client_may_use_the_same_ports_as_envoy(cluster, policies, server, seen, node, directions):
+def test_client_connection_works_on_same_ports_as_envoy_connection(cluster, policies, server, seen, node, directions):
     """Each connection takes the port of the last upstream connection; others collide by chance."""
     client = cluster.pod(node, "shop", "client", {"app": "client"})
     policies.apply("".join(policy(direction, PUBLIC) for direction in directions))
@@ -154,7 +154,7 @@ WITH_HEADERS = {
 
 
 @pytest.mark.parametrize("example", EXAMPLES)
-def test_an_example_of_cilium(cluster, policies, serve, example):
+def test_cilium_http_example_gives_expected_statuses(cluster, policies, serve, example):
     of_client, of_server, port, expected = EXAMPLES[example]
     policies.apply((corpus.directory() / "cilium-policies" / example).read_text())
     client = cluster.pod("node1", "default", "a", of_client, service_account="luke")

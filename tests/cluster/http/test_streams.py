@@ -45,7 +45,7 @@ def event_streams(client, server):
 
 
 @both_directions
-def test_streams_end_with_their_path_or_the_wider_allow_and_others_go_on(policies, start, direction):
+def test_only_http_streams_that_lose_their_allow_rule_are_closed(policies, start, direction):
     policies.apply(policy(direction, {"path": "/a"}, {"path": "/b"}))
     kept, removed = start("/a"), start("/b")
     policies.apply(policy(direction, name="wider"))
@@ -58,7 +58,7 @@ def test_streams_end_with_their_path_or_the_wider_allow_and_others_go_on(policie
 
 
 @both_directions
-def test_server_cannot_send_on_a_connection_that_needs_another_listener(policies, start, direction):
+def test_server_data_is_blocked_when_connection_needs_different_envoy_listener(policies, start, direction):
     plain = start("/b")
     policies.apply(policy(direction, {"path": "/a"}))
     assert not any(flowing(*plain))
@@ -67,7 +67,7 @@ def test_server_cannot_send_on_a_connection_that_needs_another_listener(policies
     assert not any(flowing(*proxied))
 
 
-def test_stream_ends_when_its_server_is_denied(policies, start):
+def test_http_stream_ends_when_policy_denies_its_server(policies, start):
     policies.apply(policy("egress", {}))
     streams = start("/a")
     policies.apply(policy("egress", name="deny").replace('"egress": [', '"egressDeny": ['))
@@ -77,7 +77,7 @@ def test_stream_ends_when_its_server_is_denied(policies, start):
         assert read_until(receiver, b"~") == b""
 
 
-def test_stream_ends_when_its_server_gets_labels_with_other_rules(policies, client, server, start):
+def test_http_stream_ends_when_server_label_change_selects_different_rules(policies, client, server, start):
     others = {"toEndpoints": [{"matchLabels": {"app": "other"}}]}
     policies.apply(policy("egress", {}) + policy("egress", {"path": "/b"}, peers=others, name="others"))
     streams = start("/a")
@@ -87,7 +87,7 @@ def test_stream_ends_when_its_server_gets_labels_with_other_rules(policies, clie
     assert not any(flowing(*streams))
 
 
-def test_stream_has_ended_when_the_wait_for_its_secret_returns(policies, start):
+def test_http_stream_is_closed_before_policy_secret_change_is_acknowledged(policies, start):
     def secret(*arguments):
         run = policies.cilia("secret", *arguments, "--wait")
         assert run.returncode == 0, run.stderr

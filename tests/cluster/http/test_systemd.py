@@ -15,7 +15,7 @@ ALTERS_CLUSTER = True
 
 
 @pytest.mark.usefixtures("seen")
-def test_unit_starts_on_demand_and_its_restart_keeps_connections(cluster, policies, machine, client, server):  # noqa: F811
+def test_on_demand_envoy_systemd_unit_keeps_connections_across_restart(cluster, policies, machine, client, server):  # noqa: F811
     state = cluster.layout.node_state("node1")
     machine.systemctl("stop", "cilia-agent", "cilia-proxy.path")
     machine.run("mount", "--bind", str(state), "/var/lib/cilia").check_returncode()

@@ -68,7 +68,7 @@ def tls(tmp_path):
 
 
 @pytest.mark.parametrize("direction", ["ingress", "egress"])
-def test_only_the_listed_server_name_reaches_the_server(policies, client, server, serve, tls, direction):
+def test_sni_policy_allows_only_listed_server_name(policies, client, server, serve, tls, direction):
     seen = serve(server, tls=tls)
     policies.apply(policy(direction, serverNames=[NAME]))
     for target in server.addresses:
@@ -77,7 +77,7 @@ def test_only_the_listed_server_name_reaches_the_server(policies, client, server
     assert [each.source for each in seen] == list(client.addresses)
 
 
-def test_the_sni_example_of_cilium(cluster, policies, server, serve, tls):
+def test_cilium_sni_example_allows_only_listed_name(cluster, policies, server, serve, tls):
     example = (corpus.directory() / "cilium-policies/l4/l4_sni.yaml").read_text()
     pod = cluster.pod("node1", "default", "service", {"app": "myService"})
     serve(server, 443, tls)
@@ -86,7 +86,7 @@ def test_the_sni_example_of_cilium(cluster, policies, server, serve, tls):
     assert found == [200, "refused"]
 
 
-def test_termination_follows_its_secret_from_missing_to_deleted(policies, client, server, seen, store):
+def test_tls_termination_tracks_secret_lifecycle(policies, client, server, seen, store):
     target = server.addresses[0]
     policies.apply(policy("ingress", PUBLIC, **TERMINATING))
     assert https(client, target, FRONT) == "refused"
@@ -107,7 +107,7 @@ def test_termination_follows_its_secret_from_missing_to_deleted(policies, client
     assert {each.path for each in seen} == {"/public"}
 
 
-def test_origination_verifies_the_name_and_the_authority(policies, client, server, serve, tls, store):
+def test_tls_origination_verifies_server_name_and_ca(policies, client, server, serve, tls, store):
     serve(server, tls=tls)
     store(front=FRONT, roots={"ca.crt": BACK["tls.crt"]})
     policies.apply(policy("egress", PUBLIC, **TERMINATING, **ORIGINATING))
@@ -118,7 +118,7 @@ def test_origination_verifies_the_name_and_the_authority(policies, client, serve
     block_until(lambda: https(client, server.addresses[0], FRONT) == 503)
 
 
-def test_tls_is_inspected_only_for_the_addresses_of_an_allowed_name(cluster, client, serve, tls, store, tmp_path):
+def test_tls_is_inspected_only_for_the_addresses_of_an_allowed_fqdn(cluster, client, serve, tls, store, tmp_path):
     store(front=FRONT, roots={"ca.crt": BACK["tls.crt"]})
     dns = {"ports": [{"port": "53", "protocol": "ANY"}], "rules": {"dns": [{"matchPattern": "*"}]}}
     with Site(cluster, tmp_path) as site:
@@ -133,7 +133,9 @@ def test_tls_is_inspected_only_for_the_addresses_of_an_allowed_name(cluster, cli
         assert status(client, other, seconds=0.5) == "dropped"
 
 
-def test_a_wider_allow_lifts_neither_tls_nor_header_actions(cluster, client, serve, tls, store, tmp_path):
+def test_broader_allow_rule_does_not_disable_tls_interception_or_header_rewrites(
+    cluster, client, serve, tls, store, tmp_path
+):
     store(roots={"ca.crt": BACK["tls.crt"]})
     rule = PUBLIC | {"headerMatches": [{"name": "Authorization", "value": "none", "mismatch": "DELETE"}]}
     target, headers = address(1), {"Host": NAME, "Authorization": TOKEN}
@@ -146,7 +148,7 @@ def test_a_wider_allow_lifts_neither_tls_nor_header_actions(cluster, client, ser
             assert ["Authorization" in each.headers for each in seen[-2:]] == [False, True]
 
 
-def test_a_header_is_added_from_a_secret_for_the_first_request_of_a_new_pod(cluster, policies, server, seen, store):
+def test_http_header_is_added_from_a_secret_for_the_first_request_of_a_new_pod(cluster, policies, server, seen, store):
     store(token={"value": TOKEN.encode()})
     match = {"name": "x-pass", "secret": {"name": "token"}, "mismatch": "ADD"}
     policies.apply(policy("egress", {"headerMatches": [match]}))
@@ -156,7 +158,9 @@ def test_a_header_is_added_from_a_secret_for_the_first_request_of_a_new_pod(clus
 
 
 @pytest.mark.usefixtures("seen")
-def test_the_secret_of_a_header_is_only_on_the_node_that_checks_it(cluster, policies, client, server, store, tmp_path):
+def test_http_header_secret_is_sent_only_to_node_that_enforces_its_rule(
+    cluster, policies, client, server, store, tmp_path
+):
     store(token={"value": TOKEN.encode()})
     match = {"name": "x-pass", "secret": {"name": "token"}}
     policies.apply(policy("egress", PUBLIC) + policy("ingress", {"headerMatches": [match]}))

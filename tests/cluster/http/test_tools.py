@@ -39,7 +39,7 @@ def random_request(random):
     return HttpRequest(method, random.choice(PATHS), host, random.choice([(), (("X-A", "1"),), (("x-a", "2"),)]))
 
 
-def test_explanations_agree_with_real_requests_under_random_rules(cluster, policies, server, seen):
+def test_policy_explain_matches_real_http_verdicts_under_random_rules(cluster, policies, server, seen):
     outcomes = set()
     for seed in range(10):
         client = cluster.pod("node1", "shop", f"client{seed}", {"app": "client"})
@@ -58,7 +58,7 @@ def test_explanations_agree_with_real_requests_under_random_rules(cluster, polic
     assert len(outcomes) == 4
 
 
-def test_a_suggested_policy_allows_only_its_request(policies, client, server, seen):
+def test_suggested_http_policy_allows_only_the_request_it_was_suggested_for(policies, client, server, seen):
     policies.apply(policy("egress", PUBLIC) + policy("ingress", PUBLIC))
     explain = ("policy", "explain", client.name, server.name, str(PORT))
     assert policies.cilia(*explain).stdout.count("proxied by Envoy") == 2
@@ -73,7 +73,7 @@ def for_library(*http, name, isolates=True, **more):
     return policy("ingress", *http, peers={}, name=name, spec=spec, **more)
 
 
-def test_recorded_requests_give_a_policy_a_difference_and_shadow_verdicts(cluster, policies, serve):
+def test_recorded_http_requests_are_used_to_generate_and_preview_policies(cluster, policies, serve):
     # Other tests have filled the record with the requests of `client` and `web`.
     reader = cluster.pod("node1", "shop", "reader", {"app": "reader"})
     library = cluster.pod("node2", "shop", "library", {"app": "library"})

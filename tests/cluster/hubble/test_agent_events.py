@@ -23,7 +23,7 @@ LABELS = [
 
 
 @pytest.mark.usefixtures("web")
-async def test_the_affected_node_reports_a_policy_with_labels_and_rule_count(
+async def test_hubble_agent_event_for_policy_change_has_labels_and_rule_count(
     cluster: LocalCluster, cilia: Shell, hubble: HubbleClient
 ) -> None:
     path = cluster.layout.directory / "events.api.sock"

@@ -52,7 +52,7 @@ def brief(flow: Json) -> str:
 
 
 @pytest.mark.parametrize("family", [0, 1], ids=["IPv4", "IPv6"])
-async def test_a_connection_is_told_packet_by_packet(
+async def test_hubble_flows_match_each_packet_of_connection(
     hubble: HubbleClient, cilia: Shell, web: Pod, db: Pod, family: int
 ) -> None:
     cilia("policy apply --wait -f -", DB_POLICY)
@@ -97,7 +97,7 @@ async def test_a_connection_is_told_packet_by_packet(
         assert flow["interface"]["name"]
 
 
-async def test_drops_have_their_reason_their_policy_and_their_length(
+async def test_hubble_drop_flows_include_reason_policy_and_packet_length(
     hubble: HubbleClient, cilia: Shell, web: Pod, db: Pod
 ) -> None:
     cilia("policy apply --wait -f -", DB_POLICY)
@@ -142,7 +142,7 @@ async def lines_of(hubble: HubbleClient, sender: Pod, address: str, port: int, *
 
 
 @pytest.mark.parametrize("node", ["node1", "node2"])
-async def test_each_side_has_a_verdict_with_its_match_and_policy(
+async def test_ingress_and_egress_verdicts_include_match_type_and_policy(
     cluster: LocalCluster, hubble: HubbleClient, cilia: Shell, web: Pod, node: str
 ) -> None:
     db = cluster.pod(node, "shop", "db", {"app": "db"})
@@ -167,12 +167,12 @@ async def test_each_side_has_a_verdict_with_its_match_and_policy(
         cilia(off)
 
 
-async def test_a_packet_to_the_own_node_is_traced_to_the_stack(hubble: HubbleClient, web: Pod) -> None:
+async def test_hubble_reports_packet_to_local_node_as_to_stack(hubble: HubbleClient, web: Pod) -> None:
     (listed,) = await hubble.ask("GetNodes")
     assert await lines_of(hubble, web, listed["nodes"][0]["address"], 9) == ["all EGRESS FORWARDED", "TO_STACK"]
 
 
-def test_idle_pods_cause_no_drops(cluster: LocalCluster) -> None:
+def test_idle_pods_cause_no_hubble_drop_events(cluster: LocalCluster) -> None:
     def counted() -> Counter[int]:
         packets = Counter[int]()
         for key, value in cluster.agent_call(
@@ -188,7 +188,7 @@ def test_idle_pods_cause_no_drops(cluster: LocalCluster) -> None:
     assert not (counted() - before).keys() & {*DropReason}
 
 
-async def test_an_agent_serves_its_own_flows_also_without_the_bus(cluster: LocalCluster, web: Pod) -> None:
+async def test_agent_serves_local_hubble_flows_without_nats(cluster: LocalCluster, web: Pod) -> None:
     path = cluster.layout.directory / "own.api.sock"
     cluster.restart("agent/node1", settings={"hubble-socket": path.name})
     await wait_until(path.exists)
@@ -210,14 +210,14 @@ async def test_an_agent_serves_its_own_flows_also_without_the_bus(cluster: Local
             cluster.thaw("nats")
 
 
-def test_who_takes_hubble_over_can_look_and_change_nothing(cluster: LocalCluster, cilia: Shell, web: Pod) -> None:
+def test_hubble_credentials_are_read_only(cluster: LocalCluster, cilia: Shell, web: Pod) -> None:
     stolen = f"--tls {cluster.layout.credentials / 'hubble'}"
     assert "web-1" in cilia(f"endpoint list {stolen}").out
     for change in ("policy apply -f -", "endpoint delete shop/web-1", "node drain node1", "config set log.level=debug"):
         assert "permit" in cilia(f"{change} {stolen}", DB_POLICY, code=None).err, change
 
 
-async def test_nested_brackets_of_a_node_end_no_service(cluster: LocalCluster, cilia: Shell) -> None:
+async def test_deeply_nested_msgpack_from_node_crashes_no_component(cluster: LocalCluster, cilia: Shell) -> None:
     config = BusConfig(urls=(cluster.layout.nats,), tls=cluster.layout.credentials / "agent.node1")
     with cluster.entered():
         async with connect_bus(config, cluster=cluster.layout.name, name="agent.node1") as bus:

@@ -46,7 +46,7 @@ def send_syn(pod: Pod, address: str) -> None:
 
 
 @pytest.mark.parametrize("family", [0, 1], ids=["IPv4", "IPv6"])
-async def test_a_lookup_and_its_connection_are_named_without_a_dns_rule(
+async def test_hubble_flows_show_dns_names_without_dns_rule(
     cluster: LocalCluster, hubble: HubbleClient, cilia: Shell, web: Pod, db: Pod, family: int
 ) -> None:
     since, address, name = datetime.now(UTC).isoformat(), cluster.external_host().addresses[family], f"www{family}.test"
@@ -63,7 +63,7 @@ async def test_a_lookup_and_its_connection_are_named_without_a_dns_rule(
     assert '"qtype"' not in cilia("observe --all -o json").out
 
 
-def test_drops_name_the_denied_query_and_the_expired_name(
+def test_hubble_drop_flows_show_denied_query_and_expired_dns_name(
     cluster: LocalCluster, cilia: Shell, web: Pod, db: Pod
 ) -> None:
     address = cluster.external_host().ipv4

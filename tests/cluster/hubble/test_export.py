@@ -45,7 +45,9 @@ def ports_in(path: Path) -> list[int]:
     return [line["flow"]["l4"]["UDP"]["destination_port"] for line in read(path) if "flow" in line]
 
 
-def test_a_ping_within_a_node_has_two_verdicts_and_one_request_and_reply(cluster: LocalCluster, web: Pod) -> None:
+def test_hubble_metrics_count_same_node_ping_as_two_verdicts_one_request_one_reply(
+    cluster: LocalCluster, web: Pod
+) -> None:
     cache = cluster.pod("node1", "shop", "cache", {"app": "cache"})
     for family, address in (("IPv4", cache.ipv4), ("IPv6", cache.ipv6)):
         assert pings(web, address, "-W", "10")
@@ -56,7 +58,9 @@ def test_a_ping_within_a_node_has_two_verdicts_and_one_request_and_reply(cluster
     assert (count(direction="egress"), count(direction="ingress")) == (2, 2)
 
 
-def test_scans_keep_their_totals_in_few_series(cluster: LocalCluster, policies: Policies, web: Pod, db: Pod) -> None:
+def test_hubble_metrics_keep_totals_and_bounded_cardinality_during_port_scan(
+    cluster: LocalCluster, policies: Policies, web: Pod, db: Pod
+) -> None:
     policies.apply(isolate("web", egress=[{"toEndpoints": [{}]}]))
     send(web, [db.ipv4], range(1000, 1600))
     send(web, [f"198.18.{number >> 8}.{number & 255}" for number in range(600)], [443])
@@ -65,7 +69,7 @@ def test_scans_keep_their_totals_in_few_series(cluster: LocalCluster, policies: 
         assert len(scrape(cluster, "agent")[name].samples) < MAX_OPEN_SERIES
 
 
-def test_the_export_continues_after_a_restart_a_deletion_and_a_full_disk(
+def test_hubble_flow_export_continues_after_restart_file_deletion_and_full_disk(
     cluster: LocalCluster, policies: Policies, cilia: Shell, web: Pod, db: Pod
 ) -> None:
     path, knock = cluster.layout.node_state("node1") / "flows/events.log", partial(send, web, [db.ipv4])

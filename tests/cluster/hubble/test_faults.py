@@ -39,7 +39,7 @@ async def until_seen(coming: AsyncGenerator[Json, None], sender: Pod, receiver: 
                 return
 
 
-async def test_one_stream_outlives_a_node_that_hangs_and_dies_and_the_bus(
+async def test_hubble_flow_stream_survives_node_and_nats_failures(
     cluster: LocalCluster, hubble: HubbleClient, web: Pod, db: Pod
 ) -> None:
     async with hubble.following(whitelist=[{"protocol": ["udp"]}]) as coming:
@@ -63,7 +63,7 @@ async def test_one_stream_outlives_a_node_that_hangs_and_dies_and_the_bus(
     await wait_until(lambda: not any(cluster.problems().values()))
 
 
-async def test_a_flood_and_a_reader_that_stalls_cost_bounded_memory_and_stop_no_work(
+async def test_hubble_flow_flood_with_stalled_reader_uses_bounded_memory_without_blocking(
     cluster: LocalCluster, hubble: HubbleClient, cilia: Shell, web: Pod, db: Pod
 ) -> None:
     cilia("policy apply --wait -f -", isolate("db"))
@@ -85,7 +85,7 @@ async def test_a_flood_and_a_reader_that_stalls_cost_bounded_memory_and_stop_no_
         await until_seen(rare, web, db, 7, "node2")
 
 
-async def test_after_a_step_of_the_clock_new_flows_have_the_new_date_and_old_ones_keep_theirs(
+async def test_clock_step_affects_only_timestamps_of_new_flows(
     cluster: LocalCluster, hubble: HubbleClient, web: Pod, db: Pod, tmp_path: Path
 ) -> None:
     cluster.kill("agent/node1")
@@ -105,7 +105,7 @@ async def test_after_a_step_of_the_clock_new_flows_have_the_new_date_and_old_one
     cluster.restart("agent/node1")
 
 
-async def test_a_node_that_goes_while_the_relay_hears_nothing_goes_from_its_peers(
+async def test_node_deleted_while_hubble_relay_is_disconnected_is_removed_from_peers(
     cluster: LocalCluster, hubble: HubbleClient, cilia: Shell
 ) -> None:
     async with aclosing(hubble.stream("Notify")) as changes:

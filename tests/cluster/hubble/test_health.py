@@ -69,7 +69,7 @@ def events(cluster: LocalCluster) -> list[tuple[str, str]]:
     return [(each.kind, each.subject) for each in cluster.agent_call("node1", "events", Empty(), AgentEvents).events]
 
 
-def test_probes_cause_no_flow_event_and_no_drop(cluster: LocalCluster) -> None:
+def test_health_probes_cause_no_flow_event_and_no_drop(cluster: LocalCluster) -> None:
     def counted() -> list[str]:
         metrics = cluster.agent_call("node1", "report", Empty(), Report).metrics.splitlines()
         lines = [line for line in metrics if line.startswith(("cilia_flows_events_total", "cilium_drop_count_total"))]
@@ -81,14 +81,16 @@ def test_probes_cause_no_flow_event_and_no_drop(cluster: LocalCluster) -> None:
 
 
 @pytest.mark.parametrize("way", [Way.BOTH, Way.THERE])
-def test_a_partition_and_its_end_are_events(cluster: LocalCluster, way: Way) -> None:
+def test_network_partition_and_recovery_emit_hubble_agent_events(cluster: LocalCluster, way: Way) -> None:
     with partition(cluster, "node1", "node2", way):
         await_fault(cluster, "unreachable", "no answer at all")
         assert events(cluster)[-1] == ("node-unreachable", "node2")
     block_until(lambda: events(cluster)[-1] == ("node-reachable", "node2"))
 
 
-def test_a_fault_of_the_pods_path_alone_is_the_verdict(cluster: LocalCluster, routing: str, cilia: Shell) -> None:
+def test_health_probes_mark_node_unreachable_if_only_pod_network_is_broken(
+    cluster: LocalCluster, routing: str, cilia: Shell
+) -> None:
     detail = "no answer on the pods' path" if routing == "overlay" else "no answer over IPv4 on the pods' path"
     with partition(cluster, "node1", "node2", only=OF_PODS[routing]):
         await_fault(cluster, "unreachable", detail)
@@ -96,12 +98,12 @@ def test_a_fault_of_the_pods_path_alone_is_the_verdict(cluster: LocalCluster, ro
         assert cilia.until("status", said, "6 of 6 paths probed, 2 failing", "1 node1 - NONE").code == 1
 
 
-def test_a_fault_of_tcp_alone_impairs(cluster: LocalCluster, routing: str) -> None:
+def test_health_probes_report_impaired_connectivity_if_only_tcp_fails(cluster: LocalCluster, routing: str) -> None:
     with partition(cluster, "node1", "node2", only=TCP[routing]):
         await_fault(cluster, "impaired", "no answer by TCP over IPv4 on the pods' path")
 
 
-def test_a_node_whose_agent_is_frozen_and_restarts_stays_reachable(cluster: LocalCluster) -> None:
+def test_health_probes_report_node_reachable_while_its_agent_hangs_and_restarts(cluster: LocalCluster) -> None:
     before = events(cluster)
     cluster.freeze("agent/node2")
     try:
@@ -113,7 +115,7 @@ def test_a_node_whose_agent_is_frozen_and_restarts_stays_reachable(cluster: Loca
     assert events(cluster) == before
 
 
-def test_events_are_followed_and_remembered(cluster: LocalCluster, cilia: Shell) -> None:
+def test_hubble_agent_events_are_streamed_and_retained(cluster: LocalCluster, cilia: Shell) -> None:
     with cilia.following("events -f --node node3") as shows:
         shows("listening")
         pod = cluster.pod("node3", "shop", "db", {"app": "db"})
@@ -129,7 +131,7 @@ def test_events_are_followed_and_remembered(cluster: LocalCluster, cilia: Shell)
     assert revision <= max(each["number"] for each in told if each["kind"] == "policy-realised")
 
 
-def test_a_dead_node_that_is_deleted_leaves_the_matrix(cluster: LocalCluster, cilia: Shell) -> None:
+def test_deleted_node_is_removed_from_health_probe_results(cluster: LocalCluster, cilia: Shell) -> None:
     cluster.kill("agent/node3")
     try:
         with partition(cluster, "node1", "node3"):

@@ -28,7 +28,9 @@ def now() -> str:
     return format_rfc3339(time.time_ns())
 
 
-async def test_past_verdicts_are_what_traffic_met(cluster: LocalCluster, cilia: Shell, web: Pod, db: Pod) -> None:
+async def test_hubble_flow_history_verdicts_match_past_traffic(
+    cluster: LocalCluster, cilia: Shell, web: Pod, db: Pod
+) -> None:
     met: dict[str, list[bool]] = {}
 
     async def probe() -> None:
@@ -66,7 +68,9 @@ async def test_past_verdicts_are_what_traffic_met(cluster: LocalCluster, cilia: 
     assert "history begins at" in cilia("at 24h policy", code=2).err
 
 
-async def test_flows_outlive_rings_agents_and_hubble(cluster: LocalCluster, cilia: Shell, web: Pod, db: Pod) -> None:
+async def test_flow_history_survives_ring_buffer_overflow_and_process_restarts(
+    cluster: LocalCluster, cilia: Shell, web: Pod, db: Pod
+) -> None:
     def observe(options: str) -> list[Any]:
         line = f"observe --verdict DROPPED --protocol udp --to-pod shop/db {options} -o json"
         return [*map(json.loads, cilia(line).out.splitlines())]
@@ -91,7 +95,7 @@ async def test_flows_outlive_rings_agents_and_hubble(cluster: LocalCluster, cili
     assert [flow["l4"]["UDP"]["destination_port"] for flow in told] == [flow["destination_port"] for flow in flows]
 
 
-async def test_a_new_replica_hides_nothing_of_an_old_one(
+async def test_new_hubble_replica_does_not_hide_flow_history_of_old_replica(
     cluster: LocalCluster, cilia: Shell, web: Pod, db: Pod, tmp_path: Path
 ) -> None:
     cilia("policy apply -f - --wait", isolate("db"))

@@ -36,7 +36,7 @@ def replace_pod(cluster, pod, name, labels):
 
 
 @pytest.mark.parametrize("app", ["client", "other"])
-def test_a_reused_address_is_named_after_the_pod_that_sent_each_packet(cluster, policies, db, app):
+def test_hubble_flows_from_reused_ip_show_actual_sending_pod(cluster, policies, db, app):
     db.listen(7000, socket.SOCK_DGRAM)
     pod = cluster.pod("node1", "shop", "p0", {"app": "client"}, owner="Pod/p0")
     send(pod, db.ipv4, 7000)
@@ -53,7 +53,7 @@ def test_a_reused_address_is_named_after_the_pod_that_sent_each_packet(cluster, 
     assert (7004, "shop/p3", "Pod/p3") in senders(policies, "node2", db)
 
 
-def test_events_that_waited_in_the_ring_keep_the_name_of_the_deleted_pod(cluster, policies, db):
+def test_buffered_flow_events_keep_pod_name_after_pod_deletion(cluster, policies, db):
     first = cluster.pod("node1", "shop", "c", {"app": "client"}, owner="Pod/c")
     cluster.freeze("agent/node2")
     try:
@@ -65,7 +65,7 @@ def test_events_that_waited_in_the_ring_keep_the_name_of_the_deleted_pod(cluster
     assert senders(policies, "node2", db) == {(7010, "shop/c", "Pod/c"), (7011, "shop/d", "Pod/d")}
 
 
-def test_workloads_follow_owners_in_filters_the_recorder_and_explanations(cluster, policies, db):
+def test_hubble_workload_names_come_from_pod_owner_references(cluster, policies, db):
     owners = {"report-29000001-b2c4d": "CronJob/report", "report-29000002-x7k9z": "CronJob/report"}
     for name, owner in (owners | {"web-https": "Pod/web-https"}).items():
         send(cluster.pod("node1", "jobs", name, {"app": name[:3]}, owner=owner), db.ipv4, 7020)
@@ -84,7 +84,7 @@ def test_workloads_follow_owners_in_filters_the_recorder_and_explanations(cluste
     assert "jobs/report" in policies.cilia("policy", "explain", "jobs/report", "shop/db", "80").stdout
 
 
-def test_an_external_address_has_the_label_of_its_longest_prefix(policies, web):
+def test_hubble_labels_external_ip_with_longest_matching_cidr(policies, web):
     denied = [{"toCIDR": ["198.51.100.0/24", "198.51.100.0/28", "2001:db8::/32"]}]
     policy = {
         "apiVersion": "cilium.io/v2",

@@ -70,7 +70,7 @@ def warnings_of(answers: Iterable[Json]) -> list[Json]:
     return [each for each in notices if each.get("node_status", {}).get("state_change") != "NODE_CONNECTED"]
 
 
-async def test_a_paused_reader_of_a_young_cluster_gets_all_flows_and_no_warning(
+async def test_paused_hubble_client_on_new_cluster_gets_all_flows_without_warning(
     cluster: LocalCluster, hubble: HubbleClient, cilia: Shell, web: Pod, db: Pod
 ) -> None:
     assert "warning" not in cilia("observe --since 1h").err
@@ -95,7 +95,7 @@ async def test_a_paused_reader_of_a_young_cluster_gets_all_flows_and_no_warning(
         cluster.start("service/hubble-1")
 
 
-async def test_a_follower_and_the_history_get_the_flows_of_a_nats_outage(
+async def test_hubble_flows_from_nats_outage_reach_live_stream_and_history(
     cluster: LocalCluster, hubble: HubbleClient, web: Pod, db: Pod
 ) -> None:
     began = ago()
@@ -112,7 +112,7 @@ async def test_a_follower_and_the_history_get_the_flows_of_a_nats_outage(
     await wait_until(lambda: not any(cluster.problems().values()))
 
 
-async def test_a_query_gets_the_flows_of_two_replicas_that_were_down_in_turn(
+async def test_hubble_history_query_merges_flows_of_replicas_with_alternating_downtime(
     cluster: LocalCluster, web: Pod, db: Pod, tmp_path: Path
 ) -> None:
     name, first = "service/hubble-2", cluster.process("service/hubble-1")

@@ -37,7 +37,7 @@ def send(pod: Pod, address: str, port: int, packets: int = 1) -> None:
             sender.sendto(b"x", (address, port))
 
 
-def test_drops_of_a_pod_are_told_with_reason_and_function(
+def test_trace_command_shows_pod_drops_with_reason_and_kernel_function(
     cluster: LocalCluster, policies: Policies, tmp_path: Path
 ) -> None:
     db, neighbour = (cluster.pod("node1", "shop", name, {"app": name}) for name in ("db", "neighbour"))

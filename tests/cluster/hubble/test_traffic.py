@@ -98,7 +98,9 @@ def sums_of(frames: list[TrafficFrame], peer: str) -> list[int]:
     return [round(sum(seconds * getattr(row, name) for seconds, row in rows)) for name in ("flows", "drops", "bytes")]
 
 
-def test_records_and_top_tell_exactly_what_was_sent(cluster: LocalCluster, policies: Policies, tmp_path: Path) -> None:
+def test_connection_statistics_and_top_command_match_packet_capture(
+    cluster: LocalCluster, policies: Policies, tmp_path: Path
+) -> None:
     # No other test uses this name: their connections may end, and be recorded, during this one.
     web, near = (cluster.pod("node1", "shop", name, {"app": name}) for name in ("metered-1", "near"))
     far, vault = (cluster.pod("node2", "shop", name, {"app": name}) for name in ("far", "vault"))

@@ -27,7 +27,7 @@ def ask(link: str, call: str, body: str = "") -> Any:
         return json.loads(answer.readline())
 
 
-def test_a_drop_is_shown_explained_and_mended_with_an_observers_permissions(cluster: LocalCluster) -> None:
+def test_read_only_web_api_explains_dropped_flow_and_suggests_policy(cluster: LocalCluster) -> None:
     api = cluster.pod("node1", "payments", "api", {"app": "api"})
     vault = cluster.pod("node2", "payments", "vault", {"app": "vault"})
     Policies(cluster).apply(CLOSED)
@@ -43,7 +43,7 @@ def test_a_drop_is_shown_explained_and_mended_with_an_observers_permissions(clus
         assert ask(link, "cluster")["node_count"] == 3
 
 
-def test_ui_names_what_it_cannot_use(cluster: LocalCluster) -> None:
+def test_ui_command_reports_invalid_option(cluster: LocalCluster) -> None:
     with forward_page(cluster) as link:
         for option, value in (("--port", str(urlsplit(link).port)), ("--port", "70000"), ("--nats", "nats://far")):
             ended = cilia("ui", "--cluster", cluster.layout.name, option, value)

@@ -14,7 +14,7 @@ ALTERS_CLUSTER = True  # prefixes of its pods keep their identities for a while
 EVERY = 23
 
 
-async def test_a_sample_of_the_cases_on_real_traffic(cluster: LocalCluster) -> None:
+async def test_sampled_network_policy_conformance_cases_pass(cluster: LocalCluster) -> None:
     stage = Stage(cluster)
     for case in load("kubernetes-networkpolicy.json")["cases"][::EVERY]:
         for step in case["steps"]:

@@ -67,7 +67,7 @@ def shell(tmp_path: Path) -> Shell:
     return Shell(tmp_path)
 
 
-def test_the_policy_opens_the_database_until_it_is_undone(shell):
+def test_policy_guide_example_allows_database_access_until_undone(shell):
     shell.save("batch.yaml", example("guides/policy.md", "Write a policy"))
     attempt = f"{request('shop/batch', 'shop/db')} || echo denied >>responses"
     shown = shell.run_on_demo(
@@ -80,7 +80,7 @@ def test_the_policy_opens_the_database_until_it_is_undone(shell):
     assert "shop/batch -> shop/db 5432/TCP: DENIED" in shown
 
 
-def test_the_troubleshooting_steps_find_a_drop_and_allow_the_flow(shell):
+def test_troubleshooting_guide_steps_find_and_allow_dropped_flow(shell):
     shown = shell.run_on_demo(
         "cilia status --wait --timeout 1m",
         example("operations/troubleshooting.md", "Debug a drop"),
@@ -90,7 +90,7 @@ def test_the_troubleshooting_steps_find_a_drop_and_allow_the_flow(shell):
     assert shell.responses.split() == ["shop/catalog-2"]
 
 
-def test_a_service_is_created_traced_drained_and_deleted(shell):
+def test_service_guide_example_creates_traces_drains_and_deletes_service(shell):
     printed = yaml.safe_load(example("guides/services.md", "Create a Service"))
     assert printed == yaml.safe_load((ROOT / "examples/services/catalog.yaml").read_text())
     create = example("guides/services.md", "Create a Service", 1)
@@ -113,7 +113,7 @@ def test_a_service_is_created_traced_drained_and_deleted(shell):
 
 
 @pytest.mark.parametrize("announced_by", ["pool", "L2 policy"])
-def test_an_external_host_reaches_the_exposed_service(shell, announced_by):
+def test_documented_example_exposes_service_to_external_host(shell, announced_by):
     objects = example("guides/external.md", "Example")
     if announced_by == "L2 policy":
         assert "announce: true" in objects
@@ -125,7 +125,7 @@ def test_an_external_host_reaches_the_exposed_service(shell, announced_by):
     assert re.fullmatch(r"shop/frontend-\d\n", shell.responses)
 
 
-def test_observe_shows_the_denied_request_and_its_policies(shell):
+def test_documented_observe_command_shows_the_denied_request_and_its_policies(shell):
     *send, drops, latest = example("guides/hubble.md", "Hubble").splitlines()
     shown = shell.run_on_demo(*send, f"{drops} >drops", f"{latest} >latest")
     assert "no response" in shown
@@ -134,7 +134,7 @@ def test_observe_shows_the_denied_request_and_its_policies(shell):
     assert "shop/db" in shell.read("latest")
 
 
-def test_the_dns_tools_list_and_explain_the_lookup_of_the_demo(shell):
+def test_documented_dns_commands_list_and_explain_example_lookup(shell):
     listing = example("guides/dns-tools.md", "List learnt names").splitlines()[0].removeprefix("$ ")
     shown = shell.run_on_demo(listing, example("guides/dns-tools.md", "Explain a connection or a query"))
     assert "pay.example.test 198.51.100.10 shop/cart-1" in shown
@@ -149,31 +149,31 @@ def test_envoy_terminates_tls_with_the_stored_secret(shell, monkeypatch):
     assert shell.responses.endswith("edge/gateway-1\n")
 
 
-def test_a_pod_has_the_tunnels_mtu_and_is_masqueraded(shell):
+def test_pod_in_documented_example_has_tunnel_mtu_and_is_masqueraded(shell):
     shell.run(example("guides/hosts.md", "Example"))
     assert "mtu 1450 " in shell.responses
     assert "bytes from 198.51.100.10" in shell.responses
 
 
-def test_the_host_check_passes_before_the_installation():
+def test_documented_host_prerequisite_check_passes_before_installation():
     command = example("guides/hosts.md", "Check a host").splitlines()[0]
     assert complaints(on_host("", *command.removeprefix("cilia node check").split(), "-o", "json")) == []
 
 
-def test_a_pod_gets_its_addresses_from_the_pool_that_selects_its_namespace(shell):
+def test_pod_gets_its_addresses_from_the_ip_pool_that_selects_its_namespace(shell):
     shell.save("green.yaml", example("guides/addresses.md", "Example"))
     shell.run(example("guides/addresses.md", "Example", 1))
     assert " 10.50." in shell.responses
     assert " fd00:50::" in shell.responses
 
 
-def test_a_pod_reaches_a_pod_of_the_other_cluster(shell):
+def test_cluster_mesh_guide_example_connects_pods_across_clusters(shell):
     shown = shell.run(example("guides/mesh.md", "Try it"))
     assert "bytes from 10.244." in shell.responses
     assert "5432/TCP: ALLOWED" in shown
 
 
-def test_the_migration_check_reports_one_difference_and_converts_the_values(shell):
+def test_cilium_migration_guide_example_converts_helm_values_with_one_difference(shell):
     shown = shell.run(example("guides/migration.md", "Example"))
     assert "0 unsupported, 0 unknown, 1 different" in shown
     values = yaml.safe_load(shell.read("converted.yaml"))

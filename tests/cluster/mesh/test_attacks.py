@@ -75,7 +75,7 @@ def wait_for_refusals(stage: Stage, count: int) -> None:
 
 
 @in_one_mode
-def test_it_takes_no_id_or_name_of_another(stage: Stage, secret: Pod) -> None:
+def test_compromised_cluster_cannot_claim_another_clusters_id_or_name(stage: Stage, secret: Pod) -> None:
     a, b, c = stage
     theirs = a.wait_for(b, Reach.READY).remote.membership
     with attacked(stage, secret) as forger:
@@ -92,7 +92,7 @@ def test_it_takes_no_id_or_name_of_another(stage: Stage, secret: Pod) -> None:
 
 
 @in_one_mode
-def test_it_takes_no_identity_or_label_of_another(stage: Stage, secret: Pod) -> None:
+def test_compromised_cluster_cannot_claim_another_clusters_identity_or_label(stage: Stage, secret: Pod) -> None:
     a, b, c = stage
     key, number = f"endpoints/node1/{c.web.endpoint.id}", c.web.endpoint.identity
     with attacked(stage, secret) as forger:
@@ -120,7 +120,7 @@ def others_numbers(stage: Stage) -> tuple[int, ...]:
     return stage.b.web.endpoint.identity, stage.a.web.endpoint.identity, Reserved.HOST.value
 
 
-def test_it_takes_no_network_block_node_or_pod_of_another(stage: Stage, secret: Pod) -> None:
+def test_compromised_cluster_cannot_claim_another_clusters_cidr_node_or_pod(stage: Stage, secret: Pod) -> None:
     a, b, c = stage
     with attacked(stage, secret) as forger:
         node = msgspec.json.decode(forger.honest["nodes/node1"], type=Node)
@@ -146,9 +146,7 @@ def test_it_takes_no_network_block_node_or_pod_of_another(stage: Stage, secret: 
 
 
 @in_one_mode
-def test_it_gets_no_flows_of_a_service_that_is_not_meant_for_it_nor_sends_any_elsewhere(
-    stage: Stage, secret: Pod
-) -> None:
+def test_compromised_cluster_cannot_attract_or_redirect_service_traffic(stage: Stage, secret: Pod) -> None:
     a, b, c = stage
     only_b = {"service.cilia.io/clusters": b.name}
     a.services.apply(service("private", type="ClusterIP"), global_service("chosen", **only_b), global_service())
@@ -165,7 +163,7 @@ def test_it_gets_no_flows_of_a_service_that_is_not_meant_for_it_nor_sends_any_el
             wait_for_backends(ways_to(a, name), a)
 
 
-def test_its_nodes_send_under_no_number_of_another(stage: Stage, secret: Pod) -> None:
+def test_compromised_cluster_cannot_send_with_another_clusters_identity(stage: Stage, secret: Pod) -> None:
     """With native routing no number travels, and the sender's address alone says who it is."""
     a, b, c = stage
     outer = c.cluster.host("node1").ipv4
@@ -192,7 +190,7 @@ def test_its_nodes_send_under_no_number_of_another(stage: Stage, secret: Pod) ->
 
 
 @in_one_mode
-def test_its_certificate_reads_an_export_and_does_nothing_else(stage: Stage, tmp_path: Path) -> None:
+def test_cluster_mesh_certificate_can_only_read_exported_state(stage: Stage, tmp_path: Path) -> None:
     a, b, c = stage
     (record,) = asyncio.run(read_etcd(c.cluster, Keys(c.name).secrets + a.name))
     assert b"PRIVATE KEY" not in record.value

@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 
 
 @pytest.mark.parametrize("grace_seconds", [0, 3])
-def test_two_clusters_part_and_meet_again_and_the_third_loses_nothing(stage: Stage, grace_seconds: int) -> None:
+def test_disconnecting_and_reconnecting_two_clusters_does_not_affect_third(stage: Stage, grace_seconds: int) -> None:
     a, b, c = stage
     guard(stage)
     with steady(stage, [*between(a, c), *between(b, c)]):
@@ -30,7 +30,7 @@ def test_two_clusters_part_and_meet_again_and_the_third_loses_nothing(stage: Sta
             pass
 
 
-def test_flows_outlive_a_disconnection_that_is_taken_back_within_its_grace(stage: Stage) -> None:
+def test_flows_survive_mesh_disconnect_if_reconnected_within_grace_period(stage: Stage) -> None:
     a, b, c = stage
     stage.everywhere(lambda site: site.services.apply(global_service()))
     guard(stage)
@@ -44,7 +44,7 @@ def test_flows_outlive_a_disconnection_that_is_taken_back_within_its_grace(stage
 
 
 @in_one_mode
-def test_credentials_are_rotated_without_a_loss(stage: Stage) -> None:
+def test_cluster_mesh_credentials_rotate_without_packet_loss(stage: Stage) -> None:
     a, b, _ = stage
     guard(stage)
     with steady(stage, between(*stage)):

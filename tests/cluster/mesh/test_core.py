@@ -19,13 +19,13 @@ def passes_the_guard(attempt: Attempt) -> bool:
     return target.role == "client" or (target.role == "hidden" and source.site is not target.site.next)
 
 
-def test_all_pairs_pass_until_policies_name_clusters(stage: Stage) -> None:
+def test_all_cluster_mesh_pods_connect_until_policy_restricts_by_cluster(stage: Stage) -> None:
     check(stage, lambda _: True)
     guard(stage)
     check(stage, passes_the_guard)
 
 
-def test_a_global_service_goes_on_through_a_partition_and_a_restart(stage: Stage) -> None:
+def test_global_service_survives_partition_and_restart(stage: Stage) -> None:
     a, b, _ = stage
     stage.everywhere(lambda site: site.services.apply(global_service()))
     guard(stage)

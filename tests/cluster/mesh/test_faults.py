@@ -60,7 +60,7 @@ def no_flap(site: Site, other: Site) -> Iterator[None]:
 
 @pytest.mark.parametrize("letter", "abc")
 @in_one_mode
-def test_each_process_of_a_cluster_is_killed_and_frozen(stage: Stage, allowed: list[Way], letter: str) -> None:
+def test_mesh_traffic_survives_kill_and_freeze_of_each_process(stage: Stage, allowed: list[Way], letter: str) -> None:
     site: Site = getattr(stage, letter)
     cluster = site.cluster
     with steady(stage, allowed) as traffic, no_flap(site.next, site), no_flap(site, site.next):
@@ -77,7 +77,7 @@ def test_each_process_of_a_cluster_is_killed_and_frozen(stage: Stage, allowed: l
 
 @pytest.mark.parametrize("plane", [Plane.CONTROL, Plane.READING])
 @in_one_mode
-def test_what_was_known_stays_in_a_partition_and_changes_arrive_after(
+def test_remote_cluster_state_persists_in_partition_and_syncs_afterwards(
     stage: Stage, allowed: list[Way], plane: Plane
 ) -> None:
     """Rows deleted during a partition are removed afterwards, and no valid row is ever missing."""
@@ -101,7 +101,7 @@ def test_what_was_known_stays_in_a_partition_and_changes_arrive_after(
         stage.converge()
 
 
-def test_a_whole_cluster_starts_anew_while_the_others_are_out_of_reach(stage: Stage, allowed: list[Way]) -> None:
+def test_cluster_restart_during_partition_keeps_remote_cluster_state(stage: Stage, allowed: list[Way]) -> None:
     """Restarted components keep remote backends, nodes and identities that they cannot refresh."""
     a, b, c = stage
     with steady(stage, allowed) as traffic, no_flap(a, b):
@@ -119,7 +119,7 @@ def test_a_whole_cluster_starts_anew_while_the_others_are_out_of_reach(stage: St
 
 
 @pytest.mark.parametrize("plane", [Plane.CONTROL, Plane.ALL])
-def test_a_partition_outlasts_all_timers(stage: Stage, plane: Plane) -> None:
+def test_long_mesh_partition_drains_remote_backends_and_keeps_pod_identities(stage: Stage, plane: Plane) -> None:
     """The silent cluster's backends are drained, and its pods never get the world identity."""
     a, b, c = stage
     connect(a.cluster, b.cluster, *TIMERS)
@@ -141,7 +141,7 @@ def test_a_partition_outlasts_all_timers(stage: Stage, plane: Plane) -> None:
             connect(a.cluster, b.cluster, *NO_TIMERS)
 
 
-def test_a_cut_of_data_one_way_concerns_nobody_else_and_heals_by_itself(stage: Stage) -> None:
+def test_one_way_partition_between_two_mesh_clusters_does_not_affect_third(stage: Stage) -> None:
     a, b, c = stage
     guard(stage)
     with steady(stage, [*between(a, c), *between(b, c)]):
@@ -156,7 +156,7 @@ def test_a_cut_of_data_one_way_concerns_nobody_else_and_heals_by_itself(stage: S
     ("back_up", "restore"), [(save_snapshot, restore_snapshot), (copy_data, put_data_back)], ids=["snapshot", "data"]
 )
 @in_one_mode
-def test_an_etcd_is_restored_without_a_flap(
+def test_etcd_restore_does_not_flap_mesh_state(
     stage: Stage, allowed: list[Way], tmp_path: Path, back_up: Act, restore: Act
 ) -> None:
     """The etcd of cluster b is restored: a reads its export, and b keeps a's rows in it."""
@@ -179,7 +179,7 @@ def test_an_etcd_is_restored_without_a_flap(
 
 
 @in_one_mode
-def test_a_restore_with_stopped_components_loses_no_remote_pod(
+def test_etcd_restore_with_stopped_control_plane_loses_no_remote_cluster_pod(
     stage: Stage, allowed: list[Way], tmp_path: Path
 ) -> None:
     a, b, _ = stage
@@ -206,9 +206,7 @@ def test_a_restore_with_stopped_components_loses_no_remote_pod(
 
 
 @in_one_mode
-def test_a_cluster_whose_clock_jumps_a_day_ahead_is_neither_silent_nor_finds_others_so(
-    stage: Stage, allowed: list[Way], tmp_path: Path
-) -> None:
+def test_clock_jump_marks_no_remote_cluster_as_unresponsive(stage: Stage, allowed: list[Way], tmp_path: Path) -> None:
     a, b, _ = stage
     skewed, after_seconds = (MESH, "service/identity-1", "service/loadbalancer-1", "agent/node1"), 8
     connect(a.cluster, b.cluster, "--drain-after", "10m", "--forget-after", "20m")

@@ -19,7 +19,7 @@ def remote_nodes_heard(site: Site) -> int:
     return sum(table.rows for table in status.tables if table.name == REMOTE_NODES.name)
 
 
-def test_it_learns_a_cluster_when_its_pod_sends_there_or_is_sent_to(stage: Stage) -> None:
+def test_agent_subscribes_to_remote_cluster_on_first_traffic(stage: Stage) -> None:
     """With native routing it hears all, whatever their number."""
     a, b, c = stage
     for other in a.others:

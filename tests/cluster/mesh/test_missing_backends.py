@@ -29,7 +29,7 @@ def wait_for_causes(stage: Stage, *causes: str, name: str = "shop/web") -> None:
     block_until(lambda: current() == causes)
 
 
-def test_a_port_named_in_one_cluster_is_reported_until_it_is_fixed(stage: Stage) -> None:
+def test_global_service_port_name_mismatch_between_clusters_is_reported_until_fixed(stage: Stage) -> None:
     a, b, c = stage
     unnamed = global_service()
     unnamed["spec"]["ports"] = [{"port": 80, "targetPort": 8080}]
@@ -50,7 +50,7 @@ def test_a_port_named_in_one_cluster_is_reported_until_it_is_fixed(stage: Stage)
     run(stage, "mesh check")
 
 
-def test_causes_in_the_other_clusters_are_reported(stage: Stage) -> None:
+def test_cli_explains_why_global_service_has_no_remote_backends(stage: Stage) -> None:
     a, b, c = stage
     hidden = global_service(app="client")
     hidden["metadata"]["namespace"] = "vault"

@@ -8,7 +8,7 @@ from tests.cluster.hubble.test_names import replace_pod, send, senders
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 
 
-def test_a_remote_pods_name_ends_when_its_successor_is_imported(stage):
+def test_hubble_flows_show_new_pod_name_when_remote_cluster_ip_is_reused(stage):
     a, b, _ = stage
     labels = {"app": "client"}
     pod = b.cluster.pod("node1", "shop", "c", labels, owner="Pod/c")

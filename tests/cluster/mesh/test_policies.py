@@ -101,13 +101,13 @@ CASES = {
 
 
 @pytest.mark.parametrize("case", CASES.values(), ids=CASES)
-def test_a_policy_is_in_force_for_all_pairs_when_its_command_ends(stage: Stage, case: Case) -> None:
+def test_policy_is_enforced_mesh_wide_when_apply_returns(stage: Stage, case: Case) -> None:
     stage.everywhere(lambda site: site.apply(case.policy(site)))
     check(stage, case.passes)
     stage.converge()
 
 
-def test_no_cluster_named_is_all_where_a_cluster_says_so(stage: Stage) -> None:
+def test_policy_selector_without_cluster_matches_all_clusters_if_configured(stage: Stage) -> None:
     stage.everywhere(lambda site: site.apply(NO_CLUSTER_NAMED.policy(site)))
     stage.a.apply(ALL_CLUSTERS)
     check(
@@ -117,7 +117,7 @@ def test_no_cluster_named_is_all_where_a_cluster_says_so(stage: Stage) -> None:
     stage.converge()
 
 
-def test_verdicts_follow_pods_that_come_change_and_go_under_traffic(stage: Stage) -> None:
+def test_mesh_verdicts_track_pod_creation_relabelling_and_deletion_under_traffic(stage: Stage) -> None:
     def passes(attempt: Attempt, clients: set[str]) -> bool:
         source, target = attempt.source, attempt.target
         if source.role in clients:
@@ -138,7 +138,7 @@ def test_verdicts_follow_pods_that_come_change_and_go_under_traffic(stage: Stage
         stage.converge()
 
 
-def test_a_deny_of_a_cluster_ends_the_flows_that_it_has(stage: Stage) -> None:
+def test_policy_denying_remote_cluster_stops_its_established_flows(stage: Stage) -> None:
     a, b, _ = stage
     flows = [Flow(*way) for pod in (b.client, b.hidden) for way in ways(pod, a.web.addresses)]
     try:
@@ -155,7 +155,7 @@ def test_a_deny_of_a_cluster_ends_the_flows_that_it_has(stage: Stage) -> None:
             flow.close()
 
 
-def test_flows_name_the_remote_pod_its_identity_and_its_cluster(stage: Stage) -> None:
+def test_hubble_flows_show_remote_pod_name_identity_and_cluster(stage: Stage) -> None:
     a, b, _ = stage
     guard(stage)
 

@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 CHECKED = {"service.cilia.io/health-check": "tcp", "service.cilia.io/health-check-interval": "200ms"}
 
 
-def test_services_of_one_name_merge_as_far_as_each_cluster_shares(stage: Stage) -> None:
+def test_global_service_merges_only_shared_backends(stage: Stage) -> None:
     a, b, c = stage
     stage.everywhere(lambda site: site.services.apply(global_service()))
     for site in stage:
@@ -31,7 +31,7 @@ def test_services_of_one_name_merge_as_far_as_each_cluster_shares(stage: Stage) 
 
 
 @in_one_mode
-def test_affinity_holds_while_the_preferred_backends_are_healthy(stage: Stage) -> None:
+def test_global_service_affinity_applies_while_preferred_backends_are_healthy(stage: Stage) -> None:
     a, b, c = stage
     for site, affinity in zip(stage, ("local", "remote", "none"), strict=True):
         site.services.apply(global_service(affinity=affinity, **CHECKED))
@@ -47,7 +47,7 @@ def test_affinity_holds_while_the_preferred_backends_are_healthy(stage: Stage) -
             wait_for_backends(ways_to(site), *backends)
 
 
-def test_a_remote_backend_serves_pods_nodes_and_clients_outside(stage: Stage) -> None:
+def test_remote_cluster_backend_serves_pods_nodes_and_external_clients(stage: Stage) -> None:
     a, b, _ = stage
     a.services.apply(global_service(app="none"))
     b.services.apply(global_service())

@@ -54,7 +54,7 @@ def assert_meshed(*pods: Pod) -> None:
 
 
 @pytest.mark.parametrize("options", [("--replicas", "2"), ("--insecure", "--routing", "native")], ids=["tls", "open"])
-def test_clusters_join_one_that_runs_and_any_of_them_can_go(
+def test_local_dev_clusters_can_join_and_leave_running_cluster_mesh(
     names: list[str], backends: Backends, options: tuple[str, ...]
 ) -> None:
     first, second, third = names

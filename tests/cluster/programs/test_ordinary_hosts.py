@@ -120,7 +120,7 @@ def probes_of_the_forwarding_path_pass(cluster):
     return peers == [("reachable", True)] * len(NODES) * (len(NODES) - 1)
 
 
-def test_allowed_traffic_passes_denied_traffic_is_dropped_and_the_status_is_right(cluster, start, tmp_path):
+def test_policy_is_enforced_on_hosts_with_default_sysctls_and_two_nics(cluster, start, tmp_path):
     outside = add_public_network(cluster)
     client, stranger = (cluster.pod("node1", NAMESPACE, app, {"app": app}) for app in ("client", "stranger"))
     web = [cluster.pod(node, NAMESPACE, f"web-{node}", {"app": "web"}) for node in NODES[1:]]

@@ -24,7 +24,7 @@ def listed(site):
     return site.policies.cilia("fqdn", "list", "--pod", "default/client").stdout
 
 
-def test_connections_from_before_the_policy_continue_and_keep_their_addresses(site):
+def test_connections_predating_dns_policy_continue_and_ips_stay_allowed(site):
     settings = {"dns-grace-seconds": "3", "conntrack-sweep-seconds": "1"}
     site.cluster.restart(AGENT, settings=settings)
     site.callback(site.cluster.restart, AGENT)
@@ -48,7 +48,7 @@ def test_connections_from_before_the_policy_continue_and_keep_their_addresses(si
     assert "assumes a new lookup" in site.policies.cilia("policy", "explain", "default/client", "db.test", "443").stderr
 
 
-def test_a_name_stays_open_among_hundreds_on_its_address(site):
+def test_dns_name_stays_allowed_among_hundreds_sharing_its_ip(site):
     names = ["api.test", *(f"site{number}.test" for number in range(800))]
     site.serve(hosts={name: [address(1)] for name in names}, ttl=3600)
     site.policies.apply(by_name(["api.test"]))
@@ -57,7 +57,7 @@ def test_a_name_stays_open_among_hundreds_on_its_address(site):
     assert "ALLOWED" in site.policies.cilia("policy", "explain", "default/client", address(1), "443").stdout
 
 
-def test_a_fragmented_answer_of_an_outside_server_arrives_truncated(site):
+def test_fragmented_answer_from_external_dns_server_arrives_truncated(site):
     server = site.world.listen(53, socket.SOCK_DGRAM)
     server.settimeout(PATIENCE_SECONDS)
     site.policies.apply(by_name(["*.test"], server={"toEntities": ["world"]}))
@@ -70,7 +70,7 @@ def test_a_fragmented_answer_of_an_outside_server_arrives_truncated(site):
             assert from_wire(client.recv(4096)).flags & dns.flags.TC
 
 
-def test_a_tcp_connection_from_before_the_rule_is_reset_and_a_later_one_outlives_the_rule(site):
+def test_adding_dns_rule_resets_tcp_connections_but_removing_does_not(site):
     def connect(target):
         stream = site.enter_context(site.client.open_socket(socket.SOCK_STREAM, to=target))
         stream.settimeout(PATIENCE_SECONDS)

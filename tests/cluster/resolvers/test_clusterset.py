@@ -12,7 +12,7 @@ from tests.cluster.lookups import look_up
 
 
 @pytest.mark.timeout(600)
-def test_a_headless_service_has_the_backends_of_all_clusters(request):
+def test_headless_global_service_resolves_to_backends_of_all_clusters(request):
     names = [f"{name}-{os.getpid()}" for name in ("east", "west")]
     mesh = LocalMesh.up(names, nodes=1, agent_settings={"names-enabled": "true"})
     request.addfinalizer(mesh.down)

@@ -61,7 +61,7 @@ def visitor(site):
     return visit
 
 
-def test_no_first_syn_is_dropped_while_the_patterns_change(site):
+def test_first_syn_after_lookup_passes_while_fqdn_patterns_change(site):
     site.serve()
     site.policies.apply(by_name(["*.any.test"]))
     visit = visitor(site)
@@ -92,7 +92,7 @@ def kill_dns_process(cluster, *, is_worker):
     block_until(lambda: pid not in dns_processes(cluster))
 
 
-def test_lookups_of_new_names_survive_the_death_of_every_process(site):
+def test_dns_lookups_keep_working_when_each_process_is_killed(site):
     cluster, look_up, visit = site.cluster, site.open_resolver(), visitor(site)
     site.serve(hosts={"secret.test": [address(1)]})
     site.policies.apply(by_name(["*.any.test"], ask=["*.any.test"]))
@@ -128,7 +128,7 @@ def carries(near, far, seconds=PATIENCE_SECONDS):
     return False
 
 
-def test_a_connection_keeps_its_address_without_the_agent_but_does_not_outlive_its_rule(site):
+def test_open_connection_keeps_fqdn_ip_allowed_while_agent_is_down(site):
     site.cluster.restart(AGENT, settings={"dns-grace-seconds": "3"})
     site.serve(hosts={"db.test": [address(130_000)]}, ttl=1)
     site.policies.apply(by_name(["db.test", "*.any.test"]))
@@ -149,7 +149,7 @@ def test_a_connection_keeps_its_address_without_the_agent_but_does_not_outlive_i
     assert not carries(near, far, 0.5)
 
 
-def test_what_was_learnt_survives_a_restart_with_other_quotas(site):
+def test_learned_dns_records_survive_restart_with_new_quotas(site):
     site.serve(ttl=600)
     site.policies.apply(by_name(["*.any.test"]))
     targets = [site.open_resolver()(name_of(address(number))) for number in range(1, 30)]
@@ -158,7 +158,7 @@ def test_what_was_learnt_survives_a_restart_with_other_quotas(site):
     site.cluster.restart(AGENT)
 
 
-def test_an_object_store_disturbs_nobody(site):
+def test_dns_name_with_many_rotating_ips_affects_no_other_name_or_pod(site):
     other = site.cluster.pod("node1", "default", "other", {"app": "client"})
     server, numbers = site.server.listen(53, socket.SOCK_DGRAM), count(1)
     server.settimeout(0.1)

@@ -37,18 +37,18 @@ def open_ports(site, policy, labels, names):
 
 
 @pytest.mark.parametrize("example", EXAMPLES)
-def test_an_example_of_cilium(site, example):
+def test_cilium_dns_example_allows_expected_ports(site, example):
     policy = (corpus.directory() / "cilium-policies" / example).read_text()
     assert open_ports(site, policy, {"org": "alliance", "app": "test-app"}, NAMES) == EXAMPLES[example]
 
 
-def test_the_example_of_the_manual(site):
+def test_documented_dns_policy_example_allows_expected_ports(site):
     policy = re.search(r"```yaml\n(.*?)```", (ROOT / "docs/guides/dns.md").read_text(), re.DOTALL)[1]
     names = ["api.example.com", "eu.storage.example.com", "www.example.com", "db.shop.svc.cluster.local", "example.org"]
     assert open_ports(site, policy, {"app": "billing"}, names) == [[443], [443], [], [], None]
 
 
-def test_a_policy_that_is_generated_from_real_lookups_allows_them(site, resolvers):
+def test_policy_generated_from_observed_dns_lookups_allows_them(site, resolvers):
     hosts = {f"{name}.test": {address(at), address(at, 6)} for at, name in enumerate([*resolvers, "other"], 1)}
     site.serve(hosts=hosts)
     site.client = site.cluster.pod("node1", "default", "recorded", {"app": "recorded"})

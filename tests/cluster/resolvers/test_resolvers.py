@@ -14,7 +14,7 @@ pytestmark = pytest.mark.timeout(600)
 
 
 @pytest.mark.parametrize("site", ["node1", "node2"], indirect=True)
-def test_each_resolver_gets_through_its_search_list_to_an_allowed_name(site, server, resolvers):
+def test_each_dns_client_reaches_allowed_name_through_search_domains(site, server, resolvers):
     cases = {f"{name}{version}": (name, version) for name, version in product(resolvers, (4, 6))}
     hosts = {f"{case}.edge.test": {address(at), address(at, 6)} for at, case in enumerate(cases, 1)}
     aliases = {
@@ -36,7 +36,7 @@ def test_each_resolver_gets_through_its_search_list_to_an_allowed_name(site, ser
     assert ("glibc4.api.test" in seen, "secret" in seen, "cluster.local" in seen) == (True, False, False)
 
 
-def test_every_address_of_a_large_answer_is_allowed(site, server, resolvers):
+def test_fqdn_rule_allows_every_ip_of_large_dns_answer(site, server, resolvers):
     options = ("+noedns", "+bufsize=1232", "+bufsize=4096", "+dnssec", "+tcp")
     commands = resolvers | {option: ["dig", option, *resolvers["dig"][1:]] for option in options}
     cases, numbers = list(product(commands, [(25, 1), (70, 1), (200, 1), (1, 70)])), count(1)
@@ -54,7 +54,7 @@ def test_every_address_of_a_large_answer_is_allowed(site, server, resolvers):
 
 
 @pytest.mark.parametrize("entity", ["world", "host", "remote-node"])
-def test_a_server_that_is_not_a_pod(site, entity, resolvers):
+def test_dns_rules_apply_to_non_pod_dns_server(site, entity, resolvers):
     machine = site.world if entity == "world" else site.cluster.host("node1" if entity == "host" else "node2")
     sizes = product((4, 6), (1, 100))
     hosts = {

@@ -32,7 +32,7 @@ def cluster_ips(site):
     return addresses
 
 
-def test_each_resolver_finds_services_and_external_names(site, cluster_ips, resolvers):
+def test_each_dns_client_resolves_service_and_external_names(site, cluster_ips, resolvers):
     for number, (resolver, version) in enumerate(product(resolvers.values(), (4, 6)), 1):
         assert site.resolve(resolver, "kube-dns.kube-system", version) == cluster_ips, resolver
         assert not site.resolve(resolver, "missing", version), resolver
@@ -43,7 +43,7 @@ def test_each_resolver_finds_services_and_external_names(site, cluster_ips, reso
     assert "cluster.local" not in site.log.read_text()
 
 
-def test_no_lookup_fails_while_the_processes_of_the_resolver_are_killed(site, cluster_ips, resolvers):
+def test_no_dns_lookup_fails_while_node_resolver_processes_are_killed(site, cluster_ips, resolvers):
     """A killed worker loses the queries that it has read, so the client has its usual attempts."""
     glibc = ["env", "RES_OPTIONS=attempts:2 timeout:5", *resolvers["glibc"]]
 

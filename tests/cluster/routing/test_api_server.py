@@ -56,9 +56,7 @@ async def move_server(cluster: LocalCluster, peers: Peers, place: str) -> None:
     await wait_until(is_only_peer)
 
 
-async def test_ip_blocks_and_host_names_match_nodes_once_the_policy_is_enforced(
-    peers: Peers, policies: Policies
-) -> None:
+async def test_ip_block_and_hostname_label_policy_rules_match_nodes(peers: Peers, policies: Policies) -> None:
     nodes = {"own": peers.host, "other": peers.remote_host}
     async with answering([*nodes.values(), peers.client]):
         for name, excepted in nodes.items():
@@ -70,7 +68,7 @@ async def test_ip_blocks_and_host_names_match_nodes_once_the_policy_is_enforced(
         assert await reached(peers.client, peers.remote_host) == ALL
 
 
-async def test_the_entity_matches_the_server_in_each_place_and_across_restarts(
+async def test_kube_apiserver_entity_matches_wherever_api_server_runs_and_after_restarts(
     shared: LocalCluster, peers: Peers, policies: Policies
 ) -> None:
     assert "matches no address" in policies.cilia("policy", "apply", "-f", "-", "--wait", text=ENTITY).stderr

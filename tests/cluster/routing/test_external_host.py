@@ -21,7 +21,7 @@ def cluster() -> Iterator[LocalCluster]:
         cluster.down()
 
 
-async def test_nodes_and_the_world_reach_each_other_and_the_world_reaches_no_pod(cluster: LocalCluster) -> None:
+async def test_external_host_reaches_nodes_but_not_pods(cluster: LocalCluster) -> None:
     host, world = cluster.host("node1"), cluster.external_host()
     pod = cluster.pod("node1", "shop", "web", {"app": "web"})
     async with answering([host, world]):

@@ -38,7 +38,7 @@ def shared_peers(shared: LocalCluster) -> Peers:
 
 @pytest.mark.parametrize("family", ["ipv4", "ipv6"])
 @pytest.mark.parametrize("where", ["pod, same node", "pod, across", "host", "remote host", "world"])
-async def test_the_longest_packet_travels_whole_both_ways_and_none_longer(
+async def test_jumbo_mtu_packet_passes_unfragmented_and_larger_is_rejected(
     shared: LocalCluster, peers: Peers, where: str, family: str
 ) -> None:
     server = peers.others()[where]
@@ -53,7 +53,7 @@ async def test_the_longest_packet_travels_whole_both_ways_and_none_longer(
 
 
 @pytest.mark.parametrize("where", ["pod, same node", "pod, across", "world"])
-async def test_a_transfer_by_segments_of_that_length_arrives_whole(peers: Peers, where: str) -> None:
+async def test_jumbo_frame_transfer_arrives_intact(peers: Peers, where: str) -> None:
     server = peers.others()[where]
     done = await transfer(peers.client, server, server.ipv4, TRANSFER_PORT, megabytes=50)
     assert (done.bytes_received, done.received) == (50 << 20, done.sent)

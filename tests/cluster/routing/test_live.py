@@ -68,7 +68,7 @@ def lost(tallies: dict[str, Tally]) -> dict[str, int]:
 
 
 @pytest.mark.parametrize("node", ["node1", "node2"])
-async def test_nothing_is_lost_when_an_agent_dies_and_comes_back(shared: LocalCluster, peers: Peers, node: str) -> None:
+async def test_agent_crash_and_restart_lose_no_packets(shared: LocalCluster, peers: Peers, node: str) -> None:
     async with flowing(peers) as tallies:
         shared.kill(f"agent/{node}")
         await asyncio.sleep(0.5)
@@ -77,9 +77,7 @@ async def test_nothing_is_lost_when_an_agent_dies_and_comes_back(shared: LocalCl
     assert lost(tallies) == {}
 
 
-async def test_nothing_is_lost_when_udev_gives_the_nodes_devices_other_mac_addresses(
-    shared: LocalCluster, peers: Peers
-) -> None:
+async def test_udev_mac_change_on_node_devices_loses_no_packets(shared: LocalCluster, peers: Peers) -> None:
     """It does so a moment after they were made (flannel-io/flannel#1155)."""
     async with flowing(peers) as tallies:
         for node in ("node1", "node2"):

@@ -56,7 +56,7 @@ def of(machine: Machine, family: str) -> str:
 
 
 @FAMILIES
-async def test_the_world_sees_the_node_and_a_port_that_no_socket_of_the_node_takes(peers: Peers, family: str) -> None:
+async def test_external_host_sees_node_ip_and_port_from_snat_range(peers: Peers, family: str) -> None:
     first_port, last_port = masquerade_ports(*local_ports())
     address, port = await peer_seen_by(peers.external_host, peers.client, of(peers.external_host, family))
     assert address == of(peers.host, family)
@@ -64,14 +64,14 @@ async def test_the_world_sees_the_node_and_a_port_that_no_socket_of_the_node_tak
 
 
 @FAMILIES
-async def test_pods_see_each_other_by_their_own_addresses(peers: Peers, family: str) -> None:
+async def test_pod_to_pod_traffic_is_not_masqueraded(peers: Peers, family: str) -> None:
     for port, server in ((5001, peers.far), (5002, peers.near)):
         seen = await peer_seen_by(server, peers.client, of(server, family), local_port=port)
         assert seen == (of(peers.client, family), port)
 
 
 @FAMILIES
-async def test_another_node_sees_the_node_with_an_overlay_and_the_pod_without(
+async def test_remote_node_sees_node_ip_with_overlay_and_pod_ip_with_native_routing(
     shared: LocalCluster, peers: Peers, family: str
 ) -> None:
     address, _ = await peer_seen_by(peers.remote_host, peers.client, of(peers.remote_host, family))
@@ -79,7 +79,7 @@ async def test_another_node_sees_the_node_with_an_overlay_and_the_pod_without(
 
 
 @FAMILIES
-async def test_two_pods_with_the_same_port_and_identifier_are_kept_apart(peers: Peers, family: str) -> None:
+async def test_snat_distinguishes_pods_with_same_port_and_icmp_identifier(peers: Peers, family: str) -> None:
     loop = asyncio.get_running_loop()
     clients, world = (peers.client, peers.near), of(peers.external_host, family)
     async with answering([peers.external_host]):
@@ -97,7 +97,7 @@ async def test_two_pods_with_the_same_port_and_identifier_are_kept_apart(peers: 
 
 
 @FAMILIES
-async def test_an_error_of_the_world_reaches_the_pod_that_it_is_about(peers: Peers, family: str) -> None:
+async def test_external_icmp_error_reaches_originating_pod(peers: Peers, family: str) -> None:
     world = of(peers.external_host, family)
     with closing(peers.client.open_socket(socket.SOCK_DGRAM, to=world)) as opened:
         opened.connect((world, CLOSED))
@@ -124,9 +124,7 @@ def narrow(cluster: LocalCluster) -> Iterator[None]:
 
 
 @FAMILIES
-async def test_a_pod_learns_the_path_s_mtu_from_a_router_beyond_its_node(
-    shared: LocalCluster, peers: Peers, family: str
-) -> None:
+async def test_pod_learns_path_mtu_from_external_router(shared: LocalCluster, peers: Peers, family: str) -> None:
     world = of(peers.external_host, family)
     with narrow(shared), closing(unfragmented(peers.client, world, CLOSED)) as opened:
         opened.send(bytes(1400))
@@ -139,9 +137,7 @@ async def test_a_pod_learns_the_path_s_mtu_from_a_router_beyond_its_node(
 
 
 @FAMILIES
-async def test_a_pod_can_t_send_more_to_another_node_than_the_tunnel_carries(
-    shared: LocalCluster, peers: Peers, family: str
-) -> None:
+async def test_pod_cannot_exceed_tunnel_mtu_to_remote_node(shared: LocalCluster, peers: Peers, family: str) -> None:
     """The pod's own link has that MTU, so its kernel refuses at once."""
     fits = (1500 if is_native(shared) else 1450) - (48 if family == "ipv6" else 28)
     with closing(unfragmented(peers.client, of(peers.far, family), CLOSED)) as opened:
@@ -170,13 +166,13 @@ def known_route(cluster: LocalCluster, pod: Machine, node: Machine) -> Iterator[
             ip(cluster.layout.hub, f"route del {way}")
 
 
-async def test_who_knows_a_pod_by_its_address_is_answered_from_it(shared: LocalCluster, peers: Peers) -> None:
+async def test_direct_external_connection_to_pod_ip_is_not_masqueraded(shared: LocalCluster, peers: Peers) -> None:
     with known_route(shared, peers.client, peers.host):
         async with answering([peers.client]):
             assert await reached(peers.external_host, peers.client) == set(WAYS)
 
 
-async def test_an_excluded_network_sees_pods_by_their_own_addresses(shared: LocalCluster, peers: Peers) -> None:
+async def test_non_masquerade_cidr_sees_pod_source_ips(shared: LocalCluster, peers: Peers) -> None:
     async def seen() -> list[str]:
         return [
             (await peer_seen_by(peers.external_host, peers.client, each))[0] for each in peers.external_host.addresses

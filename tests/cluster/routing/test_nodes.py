@@ -50,7 +50,7 @@ def identity_of(cluster: LocalCluster, node: str, address: str) -> int:
     return next(int(value["identity"]) for key, value in contents.entries if key["address"] == address)
 
 
-async def test_a_node_is_let_in_by_its_labels(shared: LocalCluster, peers: Peers, policies: Policies) -> None:
+async def test_ingress_rule_allows_node_by_labels(shared: LocalCluster, peers: Peers, policies: Policies) -> None:
     await label(shared, "node1", "zone=a")
     async with answering([peers.near, peers.far]):
         policies.apply(FROM_NODES % "a")
@@ -64,7 +64,7 @@ async def test_a_node_is_let_in_by_its_labels(shared: LocalCluster, peers: Peers
         assert await reached(peers.host, peers.far) == ALL, "a node with labels is a node"
 
 
-async def test_a_flow_of_a_node_goes_on_when_its_labels_come(
+async def test_connection_with_node_survives_addition_of_node_labels(
     shared: LocalCluster, peers: Peers, policies: Policies
 ) -> None:
     await label(shared, "node1")
@@ -76,7 +76,7 @@ async def test_a_flow_of_a_node_goes_on_when_its_labels_come(
     assert tally.lost == 0
 
 
-async def test_a_pod_reaches_nodes_by_their_labels(shared: LocalCluster, peers: Peers, policies: Policies) -> None:
+async def test_egress_rule_allows_nodes_by_labels(shared: LocalCluster, peers: Peers, policies: Policies) -> None:
     await label(shared, "node2", "zone=b", "disk=fast")
     others = peers.others()
     async with answering(others.values()):

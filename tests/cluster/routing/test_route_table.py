@@ -45,7 +45,7 @@ def device() -> int:
     return int(ip("-o link show one").split(":")[0])
 
 
-def test_routes_of_both_families_are_read_as_they_were_written(table: RouteTable) -> None:
+def test_ipv4_and_ipv6_kernel_routes_read_back_as_written(table: RouteTable) -> None:
     overlay = {ip_network("10.1.0.0/26"): Route(NEXT_HOP[4], device(), "192.0.2.1", onlink=True)}
     native = {
         ip_network("10.2.0.0/26"): Route("192.0.2.9"),
@@ -65,14 +65,14 @@ def test_an_overlay_route_of_ipv6_needs_no_address_on_the_device(table: RouteTab
     assert is_as_wanted(table.read()[network], wanted)
 
 
-def test_routes_that_others_made_are_neither_read_nor_removed(table: RouteTable) -> None:
+def test_third_party_routes_are_neither_read_nor_removed(table: RouteTable) -> None:
     ip("route add 10.3.0.0/26 via 192.0.2.8")
     assert table.read() == {}
     assert table.write({ip_network("10.3.0.0/26"): None}).refused == {}, "there is none of ours; that is fine"
     assert "192.0.2.8" in ip("route show 10.3.0.0/26")
 
 
-def test_a_route_moves_in_one_step_and_goes(table: RouteTable) -> None:
+def test_kernel_route_is_replaced_atomically_and_deleted(table: RouteTable) -> None:
     network = ip_network("10.2.0.0/26")
     table.write({network: Route("192.0.2.9")})
     assert table.write({network: Route("192.0.2.10")}).refused == {}
@@ -81,14 +81,14 @@ def test_a_route_moves_in_one_step_and_goes(table: RouteTable) -> None:
     assert table.read() == {}
 
 
-def test_what_the_kernel_refuses_is_named_and_the_rest_is_written(table: RouteTable) -> None:
+def test_route_rejected_by_kernel_is_reported_without_blocking_other_routes(table: RouteTable) -> None:
     good, bad = ip_network("10.2.0.0/26"), ip_network("10.4.0.0/26")
     refused = table.write({bad: Route("203.0.113.1"), good: Route("192.0.2.9")}).refused
     assert refused == {bad: "Network is unreachable"}
     assert table.read().keys() == {good}
 
 
-def test_thousands_of_routes_are_written_and_read_whole(table: RouteTable) -> None:
+def test_thousands_of_kernel_routes_are_written_and_read_back_completely(table: RouteTable) -> None:
     blocks = list(IPv4Network("10.0.0.0/8").subnets(new_prefix=21))[:5000]
     wanted: dict[Network, Route | None] = dict.fromkeys(blocks, Route("192.0.2.9"))
     assert table.write(wanted).refused == {}

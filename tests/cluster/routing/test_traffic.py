@@ -73,7 +73,7 @@ async def test_a_host_reaches_its_own_pods_and_those_of_other_nodes(peers: Peers
 
 
 @pytest.mark.parametrize("entity", ALLOWED_BY)
-async def test_egress_to_an_entity_allows_it_and_denies_the_rest(peers: Peers, policies: Policies, entity: str) -> None:
+async def test_to_entities_egress_rule_allows_only_listed_entity(peers: Peers, policies: Policies, entity: str) -> None:
     policies.apply(TO_ENTITY % entity)
     others = peers.others()
     async with answering(others.values()):
@@ -82,14 +82,16 @@ async def test_egress_to_an_entity_allows_it_and_denies_the_rest(peers: Peers, p
 
 
 @pytest.mark.parametrize("version", [4, 6])
-async def test_the_world_of_one_family_is_none_of_the_other(peers: Peers, policies: Policies, version: int) -> None:
+async def test_world_entity_of_one_ip_family_excludes_other_family(
+    peers: Peers, policies: Policies, version: int
+) -> None:
     policies.apply(TO_ENTITY % f"world-ipv{version}")
     async with answering([peers.external_host]):
         came = await reached(peers.client, peers.external_host)
     assert came == {way for way in WAYS if way.endswith(f"IPv{version}")}
 
 
-async def test_egress_by_port_holds_towards_every_peer(peers: Peers, policies: Policies) -> None:
+async def test_egress_port_rule_applies_to_every_peer(peers: Peers, policies: Policies) -> None:
     policies.apply(UDP_ONLY % PORT)
     others = peers.others()
     async with answering(others.values()):
@@ -98,7 +100,7 @@ async def test_egress_by_port_holds_towards_every_peer(peers: Peers, policies: P
         )
 
 
-async def test_ingress_from_nobody_still_lets_the_own_host_in_and_no_other(peers: Peers, policies: Policies) -> None:
+async def test_ingress_default_deny_admits_only_local_host(peers: Peers, policies: Policies) -> None:
     policies.apply(FROM_ENTITY % "health")
     async with answering([peers.near, peers.far]):
         assert await reached(peers.host, peers.near) == ALL
@@ -107,7 +109,7 @@ async def test_ingress_from_nobody_still_lets_the_own_host_in_and_no_other(peers
         assert await reached(peers.client, peers.far) == NONE
 
 
-async def test_ingress_from_remote_nodes_lets_other_hosts_in(peers: Peers, policies: Policies) -> None:
+async def test_remote_node_entity_ingress_rule_allows_other_nodes(peers: Peers, policies: Policies) -> None:
     policies.apply(FROM_ENTITY % "remote-node")
     async with answering([peers.far]):
         assert await reached(peers.host, peers.far) == ALL
@@ -116,7 +118,7 @@ async def test_ingress_from_remote_nodes_lets_other_hosts_in(peers: Peers, polic
 
 @FAMILIES
 @pytest.mark.parametrize("where", ["pod, same node", "pod, across", "remote host", "world"])
-async def test_a_large_transfer_arrives_whole(peers: Peers, where: str, family: str) -> None:
+async def test_large_pod_data_transfer_arrives_intact(peers: Peers, where: str, family: str) -> None:
     server = peers.others()[where]
     done = await transfer(peers.client, server, getattr(server, family), TRANSFER_PORT, megabytes=200)
     assert (done.bytes_received, done.received) == (200 << 20, done.sent)
@@ -125,7 +127,7 @@ async def test_a_large_transfer_arrives_whole(peers: Peers, where: str, family: 
 
 @FAMILIES
 @pytest.mark.parametrize("size", [1400, 4000, 30000])
-async def test_datagrams_travel_whole_or_in_fragments_both_ways(peers: Peers, size: int, family: str) -> None:
+async def test_fragmented_and_unfragmented_udp_datagrams_pass_both_ways(peers: Peers, size: int, family: str) -> None:
     others = peers.others()
     async with answering(others.values()):
         came = await asyncio.gather(
@@ -159,7 +161,7 @@ def serving_load(server: Machine) -> Iterator[None]:
 
 @FAMILIES
 @pytest.mark.parametrize("where", ["pod, same node", "pod, across", "world"])
-def test_thousands_of_short_connections_without_a_stray_failure(peers: Peers, where: str, family: str) -> None:
+def test_thousands_of_short_connections_all_succeed(peers: Peers, where: str, family: str) -> None:
     """``python -m tests.cluster.routing`` makes a hundred thousand."""
     server = peers.others()[where]
     with serving_load(server):
@@ -182,7 +184,7 @@ def connect(client: Machine, address: str, count: int) -> dict[str, object]:
     return report
 
 
-def test_pods_have_the_mtu_that_the_underlay_leaves(shared: LocalCluster, peers: Peers) -> None:
+def test_pod_mtu_is_underlay_mtu_minus_overhead(shared: LocalCluster, peers: Peers) -> None:
     overhead = 0 if is_native(shared) else 50
     shown = subprocess.run(
         ["ip", "-n", peers.client.network, "-o", "link", "show", "eth0"], check=True, capture_output=True, text=True

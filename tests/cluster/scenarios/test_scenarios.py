@@ -19,5 +19,5 @@ def stage(shared_cluster: LocalCluster) -> Stage:
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS[::EVERY], ids=lambda scenario: scenario.name)
-async def test_a_scenario_of_the_language(stage: Stage, scenario: Scenario) -> None:
+async def test_policy_scenario_gives_expected_verdicts(stage: Stage, scenario: Scenario) -> None:
     assert await stage.play(scenario) == []

@@ -97,9 +97,7 @@ async def site(kubernetes: Site, cluster: LocalCluster) -> AsyncIterator[Site]:
     await kubernetes.clear()
 
 
-async def test_a_pod_waits_for_its_row_and_has_all_its_labels_with_its_first_packet(
-    site: Site, policies: Policies
-) -> None:
+async def test_cni_add_waits_for_pod_labels_before_first_packet(site: Site, policies: Policies) -> None:
     policies.apply(WEB_FROM_CLIENTS)
     adding = asyncio.ensure_future(site.sandbox("node1", "client", "client"))
     async with site.publishing():
@@ -116,7 +114,7 @@ async def test_a_pod_waits_for_its_row_and_has_all_its_labels_with_its_first_pac
     assert {node: site.status(node).pod_cidrs for node in POD_CIDRS} == POD_CIDRS
 
 
-async def test_labels_follow_their_row_live_and_after_a_restart_that_needs_no_publisher(
+async def test_pod_label_updates_survive_agent_restart_while_kubernetes_watcher_is_down(
     site: Site, policies: Policies
 ) -> None:
     policies.apply(WEB_FROM_CLIENTS)
@@ -139,7 +137,7 @@ async def test_labels_follow_their_row_live_and_after_a_restart_that_needs_no_pu
             await wait_while(lambda: reaches_tcp(client, web.ipv4, PORT))
 
 
-async def test_a_pod_cannot_keep_its_permissions_by_having_too_many_labels(site: Site, policies: Policies) -> None:
+async def test_pod_cannot_keep_old_policy_access_by_exceeding_label_limit(site: Site, policies: Policies) -> None:
     policies.apply(WEB_FROM_CLIENTS)
     async with site.publishing():
         site.tell_pod("node2", "web", WEB)
@@ -155,7 +153,7 @@ async def test_a_pod_cannot_keep_its_permissions_by_having_too_many_labels(site:
             await wait_until(lambda: reaches_tcp(client, web.ipv4, PORT))
 
 
-async def test_policy_follows_a_nodes_labels_and_it_stays_a_remote_node(site: Site, policies: Policies) -> None:
+async def test_policy_tracks_node_labels_and_remote_node_entity_still_matches(site: Site, policies: Policies) -> None:
     policies.apply(WEB_FROM_ZONE)
     host = site.cluster.host("node1")
     async with site.publishing():
@@ -167,7 +165,7 @@ async def test_policy_follows_a_nodes_labels_and_it_stays_a_remote_node(site: Si
             assert await reaches_tcp(host, web.ipv4, PORT + 1, seconds=PATIENT)
 
 
-async def test_a_node_probes_its_pods_whatever_policy_denies(site: Site, policies: Policies) -> None:
+async def test_local_node_reaches_its_pods_despite_deny_policy(site: Site, policies: Policies) -> None:
     policies.apply(NOBODY)
     async with site.publishing():
         pods = [await site.pod("node1", name) for name in ("denied", "closed")]
@@ -178,7 +176,7 @@ async def test_a_node_probes_its_pods_whatever_policy_denies(site: Site, policie
         assert not any(await asyncio.gather(*(reaches_tcp(other, address, PORT) for address in addresses)))
 
 
-async def test_a_host_port_leads_to_its_pod_from_everywhere_and_passes_to_a_new_sandbox(site: Site) -> None:
+async def test_host_port_reaches_pod_from_everywhere_and_moves_to_new_sandbox(site: Site) -> None:
     ports = [{"HostPort": 8080, "ContainerPort": PORT, "Protocol": each, "HostIP": ""} for each in ("tcp", "udp")]
     host, other = map(site.cluster.host, POD_CIDRS)
     async with site.publishing():
@@ -203,7 +201,7 @@ async def test_a_host_port_leads_to_its_pod_from_everywhere_and_passes_to_a_new_
         await wait_until(lambda: reaches_tcp(near, host.ipv4, 8080))
 
 
-async def test_pods_on_the_hosts_network_are_backends(site: Site) -> None:
+async def test_host_network_pods_can_be_service_backends(site: Site) -> None:
     async with site.publishing():
         clients = [await site.pod(node, "client") for node in POD_CIDRS]
     hosts, services = [*map(site.cluster.host, POD_CIDRS)], Services(site.cluster)
@@ -215,7 +213,7 @@ async def test_pods_on_the_hosts_network_are_backends(site: Site) -> None:
             assert all([await reaches_tcp(each, address, SERVICE_PORT, seconds=PATIENT) for each in (*clients, *hosts)])
 
 
-async def test_an_agent_is_ready_only_once_a_pod_would_be_connected(site: Site, tmp_path: Path) -> None:
+async def test_agent_is_ready_only_when_it_can_connect_pods(site: Site, tmp_path: Path) -> None:
     """Readiness removes the node's taint, so a pod scheduled right then must get a network."""
     file, others = tmp_path / "05-cilia.conflist", ("10.244.203.0/26", "fd00:244:0:203::/64")
     for process in ("agent/node2", "service/policy-1"):

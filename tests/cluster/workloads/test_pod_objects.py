@@ -85,7 +85,7 @@ def cilia(site: Site, line: str, text: str = "") -> str:
 
 
 @pytest.mark.parametrize("sockets", ["node", "pods"])
-async def test_no_query_fails_while_a_cache_is_replaced_and_the_cache_reaches_the_real_servers(
+async def test_node_local_dns_cache_with_redirect_policy_is_replaced_without_query_loss(
     site: Site, backends: Backends, targets: list[Target], sockets: str
 ) -> None:
     real, settings = {"shop/web", site.cluster.external_host().name}, {**OWN_POOLS, "balancer-sockets": sockets}
@@ -118,7 +118,7 @@ async def test_no_query_fails_while_a_cache_is_replaced_and_the_cache_reaches_th
     assert (servers(targets, *clients), servers(targets, new)) == ({"new"}, real)
 
 
-async def test_without_kubernetes_a_cache_serves_its_node_and_the_commands_show_it(
+async def test_local_redirect_policy_works_without_kubernetes_and_shows_in_cli(
     site: Site, backends: Backends, targets: list[Target]
 ) -> None:
     cache, client = (site.cluster.pod("node2", "shop", name, {"app": name}) for name in ("cache", "client"))
@@ -130,9 +130,7 @@ async def test_without_kubernetes_a_cache_serves_its_node_and_the_commands_show_
     assert f"{site.cluster.external_host().ipv4}:80/" in cilia(site, "service get shop/v4.local-redirect")
 
 
-async def test_pods_get_addresses_of_their_pool_and_keep_them_when_it_is_deleted(
-    site: Site, backends: Backends
-) -> None:
+async def test_pods_keep_their_ips_after_their_ip_pool_is_deleted(site: Site, backends: Backends) -> None:
     cilia(site, "apply -f -", text_of(pod_pool(podSelector={"matchLabels": {"app": "db"}})))
     async with site.publishing():
         await site.restart("node1", OWN_POOLS)

@@ -53,7 +53,7 @@ AGENTS = ["BPF", "NET_ADMIN", "NET_BIND_SERVICE", "NET_RAW", "PERFMON", "SYS_ADM
 
 
 @pytest.mark.parametrize("given", VARIANTS.values(), ids=VARIANTS)
-def test_helm_and_the_api_server_find_nothing_wrong(apiserver: ApiServer, given: Json) -> None:
+def test_chart_passes_helm_lint_and_strict_api_validation(apiserver: ApiServer, given: Json) -> None:
     """The rendered chart passes strict validation, which rejects unknown and duplicate fields."""
     assert "WARN" not in helm(apiserver, given, "lint", "--strict")
     text = helm(apiserver, given, "template", "cilia")
@@ -64,7 +64,7 @@ def test_helm_and_the_api_server_find_nothing_wrong(apiserver: ApiServer, given:
 
 
 @pytest.mark.parametrize("given", VARIANTS.values(), ids=VARIANTS)
-def test_each_program_knows_and_takes_all_of_its_settings(apiserver: ApiServer, given: Json) -> None:
+def test_each_component_accepts_all_its_helm_chart_settings(apiserver: ApiServer, given: Json) -> None:
     started = [(name, each) for name, _, each in containers(render(apiserver, given)) if name in PROGRAMS]
     assert started
     for name, container in started:
@@ -85,21 +85,23 @@ def test_each_program_knows_and_takes_all_of_its_settings(apiserver: ApiServer, 
         ),
     ],
 )
-def test_dns_values_reach_the_agent(apiserver: ApiServer, given: Json | None, expected: DnsConfig) -> None:
+def test_dns_helm_values_reach_the_agent(apiserver: ApiServer, given: Json | None, expected: DnsConfig) -> None:
     objects = render(apiserver, values(dns=given))
     agent = next(each for name, _, each in containers(objects) if name == "agent/agent")
     assert load(Config, (), environment(agent, "a.example", "192.0.2.1")).dns == expected
     assert ("DaemonSet/cilia-dns" in objects) != expected.start_process
 
 
-def test_only_the_policy_component_is_told_not_to_normalise_paths(apiserver: ApiServer) -> None:
+def test_http_path_normalisation_helm_value_reaches_only_policy_component(apiserver: ApiServer) -> None:
     objects = render(apiserver, values(envoy={"httpNormalizePath": False}))
     told = [name for name, _, each in containers(objects) if "HTTP_NORMALIZE_PATH" in str(each.get("env"))]
     assert told == ["policy/policy"]
 
 
 @pytest.mark.parametrize(("given", "is_on"), [({}, True), (None, True), ({"enabled": False}, False)])
-def test_the_agent_finds_envoy_only_with_its_daemonset(apiserver: ApiServer, given: Json | None, is_on: bool) -> None:
+def test_helm_chart_points_agent_to_envoy_only_if_envoy_daemonset_is_enabled(
+    apiserver: ApiServer, given: Json | None, is_on: bool
+) -> None:
     objects = render(apiserver, values(envoy=given))
     agent = next(each for name, _, each in containers(objects) if name == "agent/agent")
     proxy = load(Config, (), environment(agent, "a.example", "192.0.2.1")).proxy
@@ -109,7 +111,9 @@ def test_the_agent_finds_envoy_only_with_its_daemonset(apiserver: ApiServer, giv
 @pytest.mark.parametrize(
     ("path", "mounted"), [("/var/log/flows/a.log", ["/var/log/flows"]), ("/run/cilia/a.log", []), ("stdout", [])]
 )
-def test_the_export_gets_its_filters_and_its_directory(apiserver: ApiServer, path: str, mounted: list[str]) -> None:
+def test_helm_chart_configures_hubble_export_filters_and_volume_mount(
+    apiserver: ApiServer, path: str, mounted: list[str]
+) -> None:
     given = {"enabled": True, "filePath": path, "denyList": ['{"reply":[true]}', {"verdict": ["AUDIT", "ERROR"]}]}
     objects = render(apiserver, values(hubbleExport=given))
     _, pod, agent = next(each for each in containers(objects) if each[0] == "agent/agent")
@@ -119,7 +123,7 @@ def test_the_export_gets_its_filters_and_its_directory(apiserver: ApiServer, pat
     assert [each["mountPath"] for each in agent["volumeMounts"] if each["name"] == "export"] == mounted
 
 
-def test_nothing_needs_a_network_that_cilia_makes(apiserver: ApiServer) -> None:
+def test_helm_chart_components_start_without_pod_network_or_services(apiserver: ApiServer) -> None:
     """Components start without Services, DNS or pod addresses, and each knows all servers."""
     objects = render(apiserver, values(3, apiServers=["https://192.0.2.8:6443", "https://192.0.2.9:6443"]))
     assert not [name for name in objects if name.startswith("Service/")]
@@ -131,7 +135,7 @@ def test_nothing_needs_a_network_that_cilia_makes(apiserver: ApiServer) -> None:
 
 
 @pytest.mark.parametrize("given", VARIANTS.values(), ids=VARIANTS)
-def test_a_quota_covers_the_priority_class_of_every_pod(apiserver: ApiServer, given: Json) -> None:
+def test_helm_chart_resource_quota_covers_every_pod_priority_class(apiserver: ApiServer, given: Json) -> None:
     """GKE refuses critical pods outside kube-system without such a quota."""
     objects = render(apiserver, given)
     (scope,) = objects["ResourceQuota/cilia-critical-pods"]["spec"]["scopeSelector"]["matchExpressions"]
@@ -140,13 +144,15 @@ def test_a_quota_covers_the_priority_class_of_every_pod(apiserver: ApiServer, gi
 
 
 @pytest.mark.parametrize(("settings", "tls"), [({}, "/tls"), ({"api_tls": ""}, None)])
-def test_hubbles_api_has_tls_unless_the_setting_is_empty(apiserver: ApiServer, settings: Json, tls: str | None) -> None:
+def test_helm_chart_enables_hubble_api_tls_unless_tls_setting_is_empty(
+    apiserver: ApiServer, settings: Json, tls: str | None
+) -> None:
     objects = render(apiserver, values(services={"hubble": {"enabled": True, "settings": settings}}))
     hubble = next(each for name, _, each in containers(objects) if name == "hubble/hubble")
     assert environment(hubble, "", "").get("CILIA_API_TLS") == tls
 
 
-def test_containers_have_these_privileges_and_no_others(apiserver: ApiServer) -> None:
+def test_helm_chart_containers_have_only_expected_privileges(apiserver: ApiServer) -> None:
     objects = render(apiserver, values(services={"hubble": {"enabled": True}}))
     privileges = {}
     for name, pod, container in containers(objects):
@@ -169,7 +175,7 @@ def test_containers_have_these_privileges_and_no_others(apiserver: ApiServer) ->
     }
 
 
-def test_ordinary_nodes_get_no_key_and_no_token_that_the_api_server_takes(apiserver: ApiServer) -> None:
+def test_worker_nodes_get_no_private_key_or_api_server_token(apiserver: ApiServer) -> None:
     objects = render(apiserver, values())
     for name, pod, _ in containers(objects):
         if name.startswith("agent/"):
@@ -189,7 +195,7 @@ def test_ordinary_nodes_get_no_key_and_no_token_that_the_api_server_takes(apiser
     assert "cilia-agent" not in json.dumps([each.get("subjects") for each in objects.values()])
 
 
-def test_each_service_has_two_replicas_of_which_one_stays(apiserver: ApiServer) -> None:
+def test_each_control_plane_component_has_two_replicas_and_disruption_budget(apiserver: ApiServer) -> None:
     assert "Deployment/cilia-mesh" not in render(apiserver, values(3))
     objects = render(apiserver, values(3, services={"mesh": {"enabled": True}}))
     for name in ELECTED:
@@ -214,12 +220,12 @@ def test_each_service_has_two_replicas_of_which_one_stays(apiserver: ApiServer) 
         (values(services={"polcy": {}}), "'polcy' not allowed"),
     ],
 )
-def test_wrong_values_are_refused_by_name(apiserver: ApiServer, given: Json, said: str) -> None:
+def test_invalid_helm_values_are_rejected_with_reason(apiserver: ApiServer, given: Json, said: str) -> None:
     with pytest.raises(CommandFailed, match=said):
         render(apiserver, given)
 
 
-def test_etcd_keeps_its_members_until_they_are_recorded(apiserver: ApiServer) -> None:
+def test_helm_upgrade_rejects_etcd_member_change_until_current_members_are_recorded(apiserver: ApiServer) -> None:
     helm(apiserver, values(1), "install", "cilia")
     helm(apiserver, values(2), "upgrade", "cilia")
     with pytest.raises(CommandFailed, match=r"cannot change etcd's members from node1=https://192\.0\.2\.1:4380 to"):
@@ -227,7 +233,7 @@ def test_etcd_keeps_its_members_until_they_are_recorded(apiserver: ApiServer) ->
     apiserver.helm("uninstall", "cilia", "--namespace=cilia-system")
 
 
-def test_an_upgrade_must_keep_the_name_and_a_majority_of_the_recorded_members(apiserver: ApiServer) -> None:
+def test_helm_upgrade_must_keep_cluster_name_and_etcd_member_majority(apiserver: ApiServer) -> None:
     nodes = values(5)["controlPlane"]
     helm(apiserver, values(3), "install", "cilia")
     members = "\n".join(f"https://{node['address']}:4380" for node in nodes[:3])
@@ -244,6 +250,6 @@ def test_an_upgrade_must_keep_the_name_and_a_majority_of_the_recorded_members(ap
     apiserver.kubectl("delete", "secret", *record)
 
 
-def test_the_chart_has_the_packages_version() -> None:
+def test_helm_chart_version_equals_package_version() -> None:
     described = yaml.safe_load(Path(chart(), "Chart.yaml").read_text())
     assert described["version"] == described["appVersion"] == metadata.version("cilia")

@@ -92,7 +92,7 @@ def bus_of(credentials: Path, *hosts: Host) -> BusConfig:
     return BusConfig(urls=tuple(f"nats://{host.address}:{PORTS['nats']}" for host in hosts), tls=credentials)
 
 
-def test_only_the_token_of_an_agents_living_pod_gets_a_certificate(
+def test_certificate_issuer_accepts_only_tokens_of_live_agent_pods(
     hosts: list[Host], apiserver: ApiServer, tmp_path: Path
 ) -> None:
     assert str(identify(join(hosts[0], "a.example", tmp_path / "good"))) == "agent.a-example"
@@ -114,7 +114,7 @@ def test_only_the_token_of_an_agents_living_pod_gets_a_certificate(
         enrol(hosts[0], dead, tmp_path / "bad")
 
 
-def test_no_node_passes_for_a_peer_of_nats_or_etcd(hosts: list[Host], tmp_path: Path) -> None:
+def test_agent_certificate_is_rejected_as_nats_or_etcd_peer(hosts: list[Host], tmp_path: Path) -> None:
     def shake_hands(credentials: Path, port: int) -> None:
         context = ssl.create_default_context(cafile=hosts[0].root / "peers/ca.crt")
         context.load_cert_chain(credentials / "tls.crt", credentials / "tls.key")
@@ -129,7 +129,9 @@ def test_no_node_passes_for_a_peer_of_nats_or_etcd(hosts: list[Host], tmp_path: 
             shake_hands(agent, port)
 
 
-async def test_bus_etcd_and_enrolment_go_on_without_one_of_three_nodes(hosts: list[Host], tmp_path: Path) -> None:
+async def test_nats_etcd_and_certificate_issuing_survive_loss_of_one_of_three_nodes(
+    hosts: list[Host], tmp_path: Path
+) -> None:
     """The failing node is first in every server list. This test must be last in the module."""
     policy, keys = hosts[0].mount_secret("cilia-policy", "policy"), Keys("local")
     etcd = EtcdConfig(endpoints=tuple(f"{address}:{PORTS['etcd']}" for address in ADDRESSES), tls=policy)

@@ -30,11 +30,11 @@ def ipam_settings(apiserver, **given):
         ({"enabled": True, "nodeEncryption": True}, "nodes"),
     ],
 )
-def test_the_switch_reaches_ipam(apiserver, given, setting):
+def test_encryption_helm_value_reaches_ipam(apiserver, given, setting):
     assert ipam_settings(apiserver, encryption=given).encryption == setting
 
 
-def test_the_control_plane_ports_are_exempt_even_without_the_switch(apiserver):
+def test_helm_chart_exempts_control_plane_ports_from_encryption_by_default(apiserver):
     servers = ["https://[2001:db8::1]", "https://api.example:8443/prefix"]
     given = {"port": 6000, "exemptPorts": [22, 6443]}
     found = ipam_settings(apiserver, encryption=given, ports={"nats": 5222}, apiServers=servers)
@@ -60,6 +60,6 @@ def test_the_control_plane_ports_are_exempt_even_without_the_switch(apiserver):
         ({"port": 65535}, "encryption.port"),
     ],
 )
-def test_an_unsupported_value_is_refused(apiserver, given, message):
+def test_unsupported_encryption_helm_value_is_rejected(apiserver, given, message):
     with pytest.raises(CommandFailed, match=message):
         render(apiserver, values(encryption=given))

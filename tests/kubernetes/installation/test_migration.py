@@ -53,7 +53,7 @@ def cilium(apiserver: ApiServer) -> None:
     )
 
 
-def test_converted_values_render_and_each_program_takes_its_settings(apiserver: ApiServer) -> None:
+def test_helm_values_converted_from_cilium_give_valid_component_settings(apiserver: ApiServer) -> None:
     done = apiserver.attempt("cilia", "migrate", "check", "-f", str(EXAMPLES / "migration"), "-o", "json")
     for given in (*json.loads(done.stdout)["values"].values(), converted(EVERYTHING).values):
         started = [(name, each) for name, _, each in containers(render(apiserver, values(**given))) if name in PROGRAMS]
@@ -65,7 +65,7 @@ def test_converted_values_render_and_each_program_takes_its_settings(apiserver: 
             assert name != "ipam/ipam" or parse_pools(loaded.pools)
 
 
-def test_the_check_reads_objects_and_configuration_from_the_cluster(apiserver: ApiServer) -> None:
+def test_migrate_check_command_reads_cilium_objects_and_config_from_cluster(apiserver: ApiServer) -> None:
     done = apiserver.attempt("cilia", "migrate", "check", "-o", "json")
     assert done.returncode == 1, done.stderr
     report = json.loads(done.stdout)
@@ -75,7 +75,7 @@ def test_the_check_reads_objects_and_configuration_from_the_cluster(apiserver: A
     assert report["values"]["default/cilium-config"]["ipam"]["ipv4"] == "10.7.0.0/16/24"
 
 
-def test_the_cleanup_waits_for_ciliums_pods_and_deletes_its_own_after_a_timeout(apiserver: ApiServer) -> None:
+def test_migrate_cleanup_requires_cilium_pods_gone_and_deletes_own_pods_on_timeout(apiserver: ApiServer) -> None:
     """No kubelet runs here, so the pods stay pending."""
     for namespace in ("default", "kube-system"):
         apiserver.attempt("kubectl", "create", "serviceaccount", "default", f"--namespace={namespace}")
@@ -91,7 +91,9 @@ def test_the_cleanup_waits_for_ciliums_pods_and_deletes_its_own_after_a_timeout(
     assert (pod["spec"]["nodeName"], "deletionTimestamp" in pod["metadata"]) == ("node1", True)
 
 
-async def test_status_names_ignored_objects_with_the_charts_role(apiserver: ApiServer, stage: Stage) -> None:  # noqa: F811
+async def test_cilia_status_lists_ignored_cilium_objects_with_helm_chart_rbac(
+    apiserver: ApiServer, stage: Stage
+) -> None:  # noqa: F811
     objects = render(apiserver, values())
     apiserver.apply(objects["ServiceAccount/cilia-kubernetes"])
     token = apiserver.kubectl("create", "token", "cilia-kubernetes", f"--namespace={NAMESPACE}").strip()

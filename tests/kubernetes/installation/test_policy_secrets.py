@@ -17,12 +17,12 @@ from tests.kubernetes.installation.chart import render, values
 
 
 @pytest.mark.parametrize("name", ["*", "cilia-authority"])
-def test_the_chart_refuses_access_to_cilias_own_secrets(apiserver, name):
+def test_helm_chart_refuses_access_to_cilias_own_secrets(apiserver, name):
     with pytest.raises(CommandFailed, match="own credentials"):
         render(apiserver, values(policySecrets=[f"{NAMESPACE}/{name}"]))
 
 
-async def test_the_role_permits_watching_the_listed_secrets_and_no_other(apiserver):
+async def test_helm_chart_rbac_role_permits_watching_only_listed_secrets(apiserver):
     objects = render(apiserver, values(policySecrets=["default/a", "default/b"]))
     for key in ("ServiceAccount/cilia-kubernetes", "Role/cilia-policy-secrets", "RoleBinding/cilia-policy-secrets"):
         apiserver.run("kubectl", "apply", "--filename=-", text=json.dumps(objects[key]))

@@ -137,7 +137,7 @@ async def open_trial(apiserver: ApiServer, where: Stage, account: str, *, as_pro
         yield Trial(where, apiserver, admin, kubeconfig, where.service if as_process else where.inside, stack)
 
 
-def test_each_verb_of_the_chart_has_its_check_and_exports_theirs_only_when_asked_for(
+def test_helm_chart_grants_only_rbac_verbs_needed_by_enabled_features(
     apiserver: ApiServer, objects: dict[str, Json]
 ) -> None:
     assert granted(objects) == NEEDED.keys()
@@ -147,7 +147,7 @@ def test_each_verb_of_the_chart_has_its_check_and_exports_theirs_only_when_asked
 
 @pytest.mark.usefixtures("objects")
 @pytest.mark.parametrize("name", CHECKS)
-async def test_the_charts_account_passes(apiserver: ApiServer, stage: Stage, name: str) -> None:  # noqa: F811
+async def test_helm_chart_service_account_passes_all_rbac_checks(apiserver: ApiServer, stage: Stage, name: str) -> None:  # noqa: F811
     account = f"cilia-{CHECKS[name].account}"
     refusals = Refusals(apiserver, account)
     async with open_trial(apiserver, stage, account, as_process=True) as trial:
@@ -158,7 +158,7 @@ async def test_the_charts_account_passes(apiserver: ApiServer, stage: Stage, nam
 
 
 @pytest.mark.usefixtures("objects")
-async def test_the_charts_own_policy_is_valid_and_wholly_enforced(apiserver: ApiServer, stage: Stage) -> None:  # noqa: F811
+async def test_network_policy_in_helm_chart_is_valid_and_fully_enforced(apiserver: ApiServer, stage: Stage) -> None:  # noqa: F811
     kind = resources.IMPORTED["CiliumClusterwideNetworkPolicy"]
     policy = render(apiserver, values(), POLICY_KIND)[f"{kind.kind}/cilia-control-plane"]
     async with open_trial(apiserver, stage, "cilia-kubernetes", as_process=False) as trial:
@@ -173,7 +173,9 @@ async def test_the_charts_own_policy_is_valid_and_wholly_enforced(apiserver: Api
     ("grant", "name"), NEEDED.items(), ids=[f"{each.verb} {each.resource}: {name}" for each, name in NEEDED.items()]
 )
 @pytest.mark.usefixtures("objects")
-async def test_without_a_verb_its_check_fails(apiserver: ApiServer, stage: Stage, grant: Grant, name: str) -> None:  # noqa: F811
+async def test_every_rbac_verb_in_helm_chart_is_necessary(
+    apiserver: ApiServer, stage: Stage, grant: Grant, name: str
+) -> None:  # noqa: F811
     """The check gets more time than it took with the verb, counted from the refusal."""
     refusals = Refusals(apiserver, grant.account_without)
     async with open_trial(apiserver, stage, grant.account_without, as_process=False) as trial:

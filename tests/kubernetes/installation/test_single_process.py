@@ -20,7 +20,7 @@ OVERRIDES = values(
 
 
 @pytest.mark.parametrize("given", [values(), EVERYTHING, OVERRIDES], ids=["usual", "everything", "overrides"])
-def test_components_have_the_same_settings_in_both_forms(apiserver, given):
+def test_single_process_mode_has_same_settings_as_separate_deployments(apiserver, given):
     separate, single = (render(apiserver, given | {"singleProcess": {"enabled": each}}) for each in (False, True))
     variables = {name: environment(each, "a", "192.0.2.1") for name, _, each in containers(separate | single)}
     components = read_plan((), variables["control-plane/control-plane"]).components

@@ -30,7 +30,7 @@ def variables_of(objects: dict[str, Json], name: str) -> dict[str, str]:
 
 
 @pytest.mark.parametrize(("pod", "prefix"), [("identity", "CILIA_"), ("control-plane", "CILIA_IDENTITY__")])
-def test_strings_and_lists_arrive_unchanged(apiserver: ApiServer, pod: str, prefix: str) -> None:
+def test_helm_strings_and_lists_reach_components_unchanged(apiserver: ApiServer, pod: str, prefix: str) -> None:
     given = [*TEXTS, [], *([each] for each in TEXTS), *map(list, product(TEXTS, repeat=2))]
     services = {"identity": {"settings": {f"s{number}.source.labels": each for number, each in enumerate(given)}}}
     objects = render(apiserver, values(services=services, singleProcess={"enabled": pod == "control-plane"}))
@@ -40,7 +40,7 @@ def test_strings_and_lists_arrive_unchanged(apiserver: ApiServer, pod: str, pref
         assert (text if isinstance(each, str) else parse_list(text)) == each
 
 
-def test_numbers_and_maps_in_lists_arrive_unchanged(apiserver: ApiServer) -> None:
+def test_helm_numbers_and_maps_in_lists_reach_components_unchanged(apiserver: ApiServer) -> None:
     settings = {
         "otlp.filter.source.identities": [16_777_217, 1_000_000],
         "hubble_export.file_path": "stdout",
@@ -51,7 +51,7 @@ def test_numbers_and_maps_in_lists_arrive_unchanged(apiserver: ApiServer) -> Non
     assert found["CILIA_HUBBLE_EXPORT_ALLOWLIST"] == '{"verdict":["AUDIT","ERROR"]}'
 
 
-def test_commas_in_a_string_and_the_nodes_variables_keep_their_meaning(apiserver: ApiServer) -> None:
+def test_helm_string_values_support_comma_lists_and_node_variable_expansion(apiserver: ApiServer) -> None:
     settings = {
         "uplinks": "eth0,eth1",
         "barred": [""],
@@ -66,7 +66,7 @@ def test_commas_in_a_string_and_the_nodes_variables_keep_their_meaning(apiserver
     assert found["CILIA_NAMES_UPSTREAMS"] == "[fd00::1]:53,192.0.2.9", "the images of older releases need commas"
 
 
-def test_a_comma_separates_items_that_cannot_contain_one(apiserver: ApiServer) -> None:
+def test_helm_list_items_are_split_at_commas_for_device_cidr_and_label_settings(apiserver: ApiServer) -> None:
     settings = {
         "uplinks": ["eth0,eth1", " bond+ "],
         "masquerade_exclude": ["192.0.2.0/24, 2001:db8::/32"],
@@ -85,12 +85,12 @@ def test_a_comma_separates_items_that_cannot_contain_one(apiserver: ApiServer) -
         ({"controlPlane": [{"name": "a,b", "address": "192.0.2.1"}]}, "not the name of a Kubernetes node"),
     ],
 )
-def test_a_value_that_cannot_arrive_unchanged_is_refused(apiserver: ApiServer, given: Json, message: str) -> None:
+def test_helm_value_that_cannot_be_passed_intact_is_rejected(apiserver: ApiServer, given: Json, message: str) -> None:
     with pytest.raises(CommandFailed, match=message):
         render(apiserver, values(**given))
 
 
-def test_names_that_look_like_numbers_stay_strings(apiserver: ApiServer) -> None:
+def test_numeric_looking_names_in_helm_values_stay_strings(apiserver: ApiServer) -> None:
     given = values(images={"pullSecrets": ["123"]}, bgp={"enabled": True}, policySecrets=["123/123"], cluster="123")
     given["services"] = {"hubble": {"enabled": True}}
     text = apiserver.run("helm", "template", chart(), "--namespace=123", "--values=-", text=json.dumps(given))
@@ -99,7 +99,9 @@ def test_names_that_look_like_numbers_stay_strings(apiserver: ApiServer) -> None
     assert ": 123" not in objects
 
 
-def test_converted_and_stored_values_survive_an_upgrade(apiserver: ApiServer, tmp_path: Path) -> None:
+def test_helm_upgrade_preserves_existing_values_and_values_converted_from_cilium(
+    apiserver: ApiServer, tmp_path: Path
+) -> None:
     texts = [each for each in (*TEXTS, "é🙂") if "\x7f" not in each]  # the API server refuses that character
     cilium, converted = tmp_path / "cilium.yaml", tmp_path / 'a,"b".yaml'
     cilium.write_text(f"labels: '{RULE}'\ncluster: {{name: '1e3'}}\n")
@@ -115,7 +117,7 @@ def test_converted_and_stored_values_survive_an_upgrade(apiserver: ApiServer, tm
     assert (identity.config.cluster, identity.config.labels) == ("1e3", (RULE,))
 
 
-def test_the_lockdown_value_reaches_the_agent(apiserver: ApiServer) -> None:
+def test_policy_overflow_lockdown_helm_value_reaches_agent(apiserver: ApiServer) -> None:
     for given in ({}, {"endpointLockdownOnMapOverflow": True}):
         config = load(Config, (), variables_of(render(apiserver, values(**given)), "agent/agent"))
         assert config.endpoint_lockdown_on_policy_overflow is bool(given)

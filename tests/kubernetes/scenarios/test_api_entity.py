@@ -52,7 +52,7 @@ def steady_api_requests(cluster: KubernetesCluster, clients: Sequence[Machine]) 
             each.result()
 
 
-def test_a_node_is_selected_by_any_label_and_by_an_ip_block(cluster: KubernetesCluster, namespace: Namespace) -> None:
+def test_policy_selects_node_by_any_label_or_ip_block(cluster: KubernetesCluster, namespace: Namespace) -> None:
     key = f"example.org/{namespace.name}"
     allow_only(namespace, toNodes=[{"matchLabels": {key: "a"}}])
     (client,) = namespace.start(pod("client", "node1"))
@@ -65,7 +65,7 @@ def test_a_node_is_selected_by_any_label_and_by_an_ip_block(cluster: KubernetesC
     block_until(lambda: nodes_reached(cluster, client) == ["node1"])
 
 
-def test_isolated_pods_lose_no_request_while_the_api_server_moves(
+def test_policy_isolated_pods_lose_no_request_while_api_server_changes_address(
     cluster: KubernetesCluster, namespace: Namespace, world: Machine, report: Callable[[str], None]
 ) -> None:
     """The server moves from outside to each node, so each pod meets it in all three places."""

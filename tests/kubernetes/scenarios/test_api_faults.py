@@ -19,7 +19,7 @@ pytestmark = pytest.mark.timeout(1500)
 AGENT_PORT = 9962
 
 
-def test_all_goes_on_without_the_api_server_even_an_agents_start(installation: Installation, shop: Shop) -> None:
+def test_traffic_and_agent_start_work_without_api_server(installation: Installation, shop: Shop) -> None:
     cluster, node = installation.cluster, installation.cluster.node("node2")
     before = node.containers().keys()
     with shop.undisturbed():
@@ -34,7 +34,7 @@ def test_all_goes_on_without_the_api_server_even_an_agents_start(installation: I
         shop.check_changes()
 
 
-def test_an_api_server_that_is_restored_is_followed_back(
+def test_kubernetes_state_resyncs_after_api_server_restore(
     cluster: KubernetesCluster, shop: Shop, tmp_path: Path
 ) -> None:
     """Its revisions go back, and it says nothing of what it has forgotten."""
@@ -57,7 +57,7 @@ def test_an_api_server_that_is_restored_is_followed_back(
         block_until(lambda: reaches(again, shop.web))
 
 
-def test_what_was_compacted_away_is_caught_up(installation: Installation, shop: Shop) -> None:
+def test_kubernetes_watcher_resyncs_after_resource_version_compaction(installation: Installation, shop: Shop) -> None:
     """The watcher resumes with resource versions that the API server has already compacted."""
     namespace, control_plane = shop.namespace, installation.cluster.control_plane
     namespace.apply(admit("client", of_app("nobody")))
@@ -79,9 +79,7 @@ def test_what_was_compacted_away_is_caught_up(installation: Installation, shop: 
     assert expiries() > before
 
 
-def test_the_watcher_starts_with_maps_and_a_list_that_name_a_dead_api_server(
-    installation: Installation, shop: Shop
-) -> None:
+def test_kubernetes_watcher_starts_when_first_listed_api_server_is_down(installation: Installation, shop: Shop) -> None:
     """The first configured API server is down, and so is the backend of the API's Service."""
     cluster, control_plane = installation.cluster, installation.cluster.control_plane
     hub, spare = f"-n {cluster.layout.hub}", f"{SPARE_ADDRESS}/{UNDERLAY_PREFIX} dev br0"

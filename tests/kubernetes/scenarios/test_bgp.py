@@ -35,7 +35,7 @@ def router(cluster):
         yield router
 
 
-def test_routes_follow_node_labels_and_outlive_new_agents_and_speakers(installation, router, namespace, world):
+def test_bgp_routes_track_node_labels_and_survive_agent_and_speaker_restarts(installation, router, namespace, world):
     cluster = installation.cluster
     edge = cluster_config(nodeSelector={"matchLabels": {"example.com/edge": "yes"}})
     options = peer_config(authSecretRef="tor", gracefulRestart={"enabled": True})

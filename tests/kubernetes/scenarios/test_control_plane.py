@@ -20,7 +20,7 @@ AGENTS_METRICS = 9962
 OUTAGE_SECONDS = 120
 
 
-def test_no_pod_reaches_the_bus_or_etcd_whatever_its_own_policy_allows(namespace: Namespace, world: Machine) -> None:
+def test_pod_cannot_reach_nats_or_etcd_even_if_its_policy_allows_it(namespace: Namespace, world: Machine) -> None:
     everything = {"endpointSelector": {}, "egress": [{"toEntities": ["all"]}]}
     namespace.apply(manifest("CiliumNetworkPolicy", "everything", everything))
     for client in namespace.start(pod("one", "node1"), pod("two", "node2")):
@@ -32,14 +32,14 @@ def test_no_pod_reaches_the_bus_or_etcd_whatever_its_own_policy_allows(namespace
                 assert not connects(client, address, port), f"{client.name} -> {address}:{port}"
 
 
-def test_policies_change_while_one_nats_server_hangs(installation: Installation, shop: Shop) -> None:
+def test_policy_updates_apply_while_one_nats_server_hangs(installation: Installation, shop: Shop) -> None:
     for node in installation.cluster.nodes:
         with shop.undisturbed(), installation.frozen("nats", node.name):
             shop.check_changes()
         installation.settle()
 
 
-def test_nodes_stay_ready_and_services_work_without_agents_and_bus(installation: Installation, shop: Shop) -> None:
+def test_nodes_stay_ready_and_services_work_without_agents_and_nats(installation: Installation, shop: Shop) -> None:
     """containerd 2 asks the CNI plugin for its status, and the kubelet passes that on."""
 
     def ready_since() -> list[tuple[str, str]]:

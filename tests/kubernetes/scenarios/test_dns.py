@@ -78,7 +78,7 @@ def check_names(client: Machine, world: Machine, *names: str) -> None:
             assert connects(client, address, PORTS[name])
 
 
-def test_rules_by_name_work_while_the_agents_pod_is_replaced(
+def test_fqdn_rules_work_while_agent_pod_is_replaced(
     cluster: KubernetesCluster, installation: Installation, namespace: Namespace, world: Machine
 ) -> None:
     def pod_on_node1(component: str) -> str:

@@ -11,7 +11,7 @@ from tests.kubernetes.scenarios.traffic import is_kept_from
 pytestmark = pytest.mark.timeout(900)
 
 
-def test_a_pod_has_an_endpoint_that_follows_its_labels_and_goes_with_it(cluster: KubernetesCluster, shop: Shop) -> None:
+def test_cilium_endpoint_object_tracks_pod_labels_and_deletion(cluster: KubernetesCluster, shop: Shop) -> None:
     namespace = shop.namespace
 
     def endpoints() -> set[str]:
@@ -28,7 +28,7 @@ def test_a_pod_has_an_endpoint_that_follows_its_labels_and_goes_with_it(cluster:
     block_until(lambda: endpoints() == {"client", "web"}, seconds=SECONDS)
 
 
-def test_a_denied_flow_is_an_event_of_the_pod_that_denied_it(shop: Shop) -> None:
+def test_denied_flow_creates_kubernetes_event_on_denying_pod(shop: Shop) -> None:
     def messages() -> str:
         assert is_kept_from(shop.stranger, shop.web)
         events = shop.namespace.get("events", "--field-selector=reason=PolicyDenied,involvedObject.name=web")

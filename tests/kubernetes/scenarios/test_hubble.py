@@ -40,7 +40,7 @@ def first_line_of(cluster: KubernetesCluster, *command: str) -> Iterator[str]:
             os.killpg(process.pid, signal.SIGINT)
 
 
-def test_ui_forwards_a_page_that_shows_drops_and_needs_its_token(cluster: KubernetesCluster, shop: Shop) -> None:
+def test_hubble_ui_port_forward_shows_drops_and_requires_token(cluster: KubernetesCluster, shop: Shop) -> None:
     drops = "flows?" + urlencode({"filter": f"--drops --from-workload {shop.namespace.name}/stranger --port 8080"})
     ui = ("cilia", "--cluster", "k8s", "ui", "--port")
     with first_line_of(cluster, *ui, "0") as link:
@@ -66,9 +66,7 @@ def test_a_port_forward_to_hubble_relay_serves_flows_only_with_a_certificate(
 
 
 @pytest.mark.skipif(not shutil.which("hubble"), reason="Cilium's client 'hubble' is not on PATH")
-def test_the_hubble_client_works_with_the_manuals_commands(
-    installation: Installation, shop: Shop, tmp_path: Path
-) -> None:
+def test_documented_hubble_cli_commands_work(installation: Installation, shop: Shop, tmp_path: Path) -> None:
     section = (ROOT / "docs/guides/kubernetes-hubble.md").read_text().partition("## The hubble client")[2]
     try:
         for script in section.split("```")[1::2]:
@@ -79,7 +77,7 @@ def test_the_hubble_client_works_with_the_manuals_commands(
         installation.cluster.cilia("upgrade", f"--set={settings}.api_listen=0.0.0.0:4245,{settings}.api_tls=/tls")
 
 
-def test_the_exported_flows_of_another_node_name_each_pods_owner(installation: Installation, shop: Shop) -> None:
+def test_exported_hubble_flows_of_remote_node_include_pod_workload(installation: Installation, shop: Shop) -> None:
     cluster, namespace = installation.cluster, shop.namespace
     script = f"trap exit TERM; while sleep 1; do timeout 1 wget -qO- {shop.address}; done"
     spec = pod_spec("node1", containers=[container("client", script)])

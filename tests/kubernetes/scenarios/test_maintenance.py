@@ -80,13 +80,13 @@ def test_etcd_grows_from_one_member_to_three(cluster: KubernetesCluster, etcd: E
     etcd.check("node1", "node2", "node3", has="grown")
 
 
-def test_a_member_that_lost_its_disk_joins_again(etcd: Etcd) -> None:
+def test_etcd_member_that_lost_its_disk_joins_again(etcd: Etcd) -> None:
     etcd.store("rejoined")
     etcd.lose_disks("node1")
     etcd.check("node1", "node2", "node3", has="rejoined")
 
 
-def test_a_dead_member_is_replaced_and_may_return_with_its_old_data(cluster: KubernetesCluster, etcd: Etcd) -> None:
+def test_dead_etcd_member_is_replaced_and_may_return_with_its_old_data(cluster: KubernetesCluster, etcd: Etcd) -> None:
     etcd.store("replaced")
     cluster.power_off(cluster.node("node3"))
     cluster.kubectl("delete", "node", "node3")
@@ -98,7 +98,7 @@ def test_a_dead_member_is_replaced_and_may_return_with_its_old_data(cluster: Kub
     etcd.check("node1", "node2", "node3", has="returned")
 
 
-def test_a_new_authority_replaces_all_certificates_and_shuts_out_old_ones(
+def test_ca_rotation_replaces_all_certificates_and_rejects_old(
     cluster: KubernetesCluster, installation: Installation, etcd: Etcd, tmp_path: Path
 ) -> None:
     admin, peers = (installation.unpack_secret(f"cilia-{name}", tmp_path / name) for name in ("admin", "peers"))
@@ -120,7 +120,7 @@ def test_a_new_authority_replaces_all_certificates_and_shuts_out_old_ones(
     assert (peers / "ca.crt").read_bytes() not in (new_peers / "ca.crt").read_bytes()
 
 
-def test_two_empty_members_start_no_second_cluster_and_a_backup_restores_all(
+def test_wiped_etcd_majority_forms_no_new_cluster_until_backup_is_restored(
     cluster: KubernetesCluster, installation: Installation, etcd: Etcd, tmp_path: Path
 ) -> None:
     etcd.store("saved")
@@ -137,7 +137,7 @@ def test_two_empty_members_start_no_second_cluster_and_a_backup_restores_all(
     assert not installation.pods("restore")
 
 
-def test_a_restore_moves_etcd_to_nodes_that_an_upgrade_refuses(
+def test_restore_command_can_move_etcd_when_upgrade_would_lose_quorum(
     cluster: KubernetesCluster, etcd: Etcd, tmp_path: Path
 ) -> None:
     """The second move returns to the layout that the other modules expect."""

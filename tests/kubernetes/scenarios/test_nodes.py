@@ -15,7 +15,7 @@ from tests.kubernetes.scenarios.traffic import reaches, wait_for_answers
 pytestmark = [pytest.mark.timeout(1500), pytest.mark.usefixtures("installation")]
 
 
-def test_a_drained_node_gives_its_pods_and_our_services_to_the_other(
+def test_draining_node_moves_pods_and_cilia_components_to_other_node(
     cluster: KubernetesCluster, namespace: Namespace
 ) -> None:
     namespace.apply(service("web"), controller("Deployment", "web", pod_spec(), replicas=4))
@@ -46,7 +46,7 @@ def test_a_node_that_lost_its_power_returns_with_its_pods(cluster: KubernetesClu
     cluster.cilia("ipam", "check")
 
 
-def test_all_nodes_start_at_once_with_empty_maps(cluster: KubernetesCluster, shop: Shop) -> None:
+def test_all_nodes_cold_start_together_with_empty_bpf_maps(cluster: KubernetesCluster, shop: Shop) -> None:
     """Cilia needs no Service in order to start."""
     for node in cluster.nodes:
         cluster.power_off(node)
@@ -59,7 +59,7 @@ def test_all_nodes_start_at_once_with_empty_maps(cluster: KubernetesCluster, sho
     cluster.cilia("ipam", "check")
 
 
-def test_pods_that_wait_for_a_new_nodes_taint_have_a_network(installation: Installation, namespace: Namespace) -> None:
+def test_new_node_is_untainted_only_when_it_can_connect_pods(installation: Installation, namespace: Namespace) -> None:
     """The taint is removed only when the node can connect pods."""
     cluster, node = installation.cluster, installation.cluster.node("node2")
     (client,) = namespace.start(pod("client", "node1"))
@@ -76,7 +76,7 @@ def test_pods_that_wait_for_a_new_nodes_taint_have_a_network(installation: Insta
     assert not namespace.sandbox_failures()
 
 
-def test_the_taint_follows_the_agent_and_leaves_others_alone(installation: Installation) -> None:
+def test_node_taint_tracks_agent_readiness_and_other_taints_stay(installation: Installation) -> None:
     """The taint is removed when it is added again, and returns while the agent is down."""
     other = "example.com/other"
     installation.kubectl("taint", "node", "node2", f"{TAINT}:NoSchedule", f"{other}:PreferNoSchedule")

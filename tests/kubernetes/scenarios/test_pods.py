@@ -33,7 +33,7 @@ def guarded_server(namespace: Namespace) -> tuple[Machine, Machine]:
     return web, stranger
 
 
-def test_a_pod_on_the_hosts_network_is_no_endpoint_but_a_backend(namespace: Namespace) -> None:
+def test_host_network_pod_is_backend_but_not_endpoint(namespace: Namespace) -> None:
     namespace.apply(service("host"))
     client, _ = namespace.start(
         pod("client", "node1"), pod("host", "node2", hostNetwork=True, containers=[server(8181)])
@@ -43,7 +43,7 @@ def test_a_pod_on_the_hosts_network_is_no_endpoint_but_a_backend(namespace: Name
     assert namespace.endpoints() == [f"{namespace.name}/client"]
 
 
-def test_a_host_port_is_its_nodes_while_its_pod_lives(
+def test_host_port_works_only_on_pods_node_until_pod_is_deleted(
     cluster: KubernetesCluster, namespace: Namespace, world: Machine
 ) -> None:
     published = server(ports=[{"containerPort": PORT, "hostPort": 8282}])
@@ -57,7 +57,7 @@ def test_a_host_port_is_its_nodes_while_its_pod_lives(
     assert fetch(world, node.ipv4, 8282) is None
 
 
-def test_a_static_pod_has_its_labels(cluster: KubernetesCluster, namespace: Namespace) -> None:
+def test_static_pod_endpoint_gets_pod_labels(cluster: KubernetesCluster, namespace: Namespace) -> None:
     web, _ = guarded_server(namespace)
     static = pod("static", app="friend")
     static["metadata"]["namespace"] = namespace.name
@@ -71,7 +71,7 @@ def test_a_static_pod_has_its_labels(cluster: KubernetesCluster, namespace: Name
     block_until(lambda: f"{namespace.name}/static-node2" not in namespace.endpoints(), seconds=SECONDS)
 
 
-def test_the_first_packet_of_an_init_container_is_under_policy(namespace: Namespace) -> None:
+def test_policy_applies_to_first_packet_of_init_container(namespace: Namespace) -> None:
     allowed, forbidden = namespace.start(pod("allowed", "node1"), pod("forbidden", "node1"))
     egress = {**of_app("client"), "policyTypes": ["Egress"], "egress": [{"to": [of_app("allowed")]}]}
     namespace.apply(manifest("NetworkPolicy", "client", egress))
@@ -84,7 +84,7 @@ def test_the_first_packet_of_an_init_container_is_under_policy(namespace: Namesp
     assert not namespace.sandbox_failures()
 
 
-def test_an_ephemeral_container_has_its_pods_rights(namespace: Namespace) -> None:
+def test_ephemeral_container_shares_pod_policy(namespace: Namespace) -> None:
     web, _ = guarded_server(namespace)
     namespace.start(pod("friend", "node2"))
 
@@ -99,7 +99,7 @@ def test_an_ephemeral_container_has_its_pods_rights(namespace: Namespace) -> Non
     assert "web" not in said("stranger", 2).split()
 
 
-def test_pods_of_a_job_reach_their_server_at_once_and_give_their_addresses_back(namespace: Namespace) -> None:
+def test_job_pods_connect_immediately_and_release_their_ips(namespace: Namespace) -> None:
     web, _ = guarded_server(namespace)
     spec = pod_spec(containers=[container("ask", f"timeout 20 wget -qO- {web.ipv4}:{PORT}")], restartPolicy="Never")
     namespace.apply(controller("Job", "friend", spec, completions=6, parallelism=3, backoffLimit=0))
@@ -109,7 +109,7 @@ def test_pods_of_a_job_reach_their_server_at_once_and_give_their_addresses_back(
     assert len(namespace.names("friend")) == 6, "pods that have ended stay"
 
 
-def test_a_pod_that_returns_with_its_name_is_a_new_one(namespace: Namespace) -> None:
+def test_pod_recreated_with_same_name_gets_new_endpoint(namespace: Namespace) -> None:
     web, _ = guarded_server(namespace)
     namespace.apply(controller("StatefulSet", "friend", pod_spec("node2")))
     for way in ((), ("--force", "--grace-period=0"), ("--force", "--grace-period=0")):  # forced: two at a time
@@ -123,7 +123,7 @@ def test_a_pod_that_returns_with_its_name_is_a_new_one(namespace: Namespace) -> 
     assert not namespace.cluster.cilia("endpoint", "list", "-n", namespace.name, "-l", "former", "-o", "name").strip()
 
 
-def test_liveness_probes_pass_where_everything_is_denied(namespace: Namespace) -> None:
+def test_liveness_probes_pass_under_deny_all_policy(namespace: Namespace) -> None:
     namespace.apply(manifest("NetworkPolicy", "nothing", {"podSelector": {}, "policyTypes": ["Ingress", "Egress"]}))
     denial = {"endpointSelector": {}, "ingressDeny": [{"fromEntities": ["all"]}]}
     namespace.apply(manifest("CiliumNetworkPolicy", "nobody", denial))
@@ -141,7 +141,7 @@ def test_liveness_probes_pass_where_everything_is_denied(namespace: Namespace) -
     assert namespace.get("pod", "web")["status"]["containerStatuses"][0]["restartCount"] == 0
 
 
-def test_labels_of_a_pod_take_effect_while_it_runs(namespace: Namespace) -> None:
+def test_label_change_on_running_pod_updates_policy_verdicts(namespace: Namespace) -> None:
     web, client = guarded_server(namespace)
     namespace.kubectl("label", "pod", "stranger", "app=friend", "--overwrite")
     block_until(lambda: reaches(client, web))
@@ -149,7 +149,7 @@ def test_labels_of_a_pod_take_effect_while_it_runs(namespace: Namespace) -> None
     block_until(lambda: is_kept_from(client, web))
 
 
-def test_labels_of_a_namespace_take_effect_and_a_pod_cannot_forge_them(new_namespace: Callable[[], Namespace]) -> None:
+def test_policy_follows_namespace_labels_that_pods_cannot_forge(new_namespace: Callable[[], Namespace]) -> None:
     """A pod cannot set the labels that describe its namespace."""
     ours, theirs = new_namespace(), new_namespace()
     ours.apply(admit("web", {"namespaceSelector": {"matchLabels": {"team": "red"}}}, of_app("forger")))
@@ -166,7 +166,7 @@ def test_labels_of_a_namespace_take_effect_and_a_pod_cannot_forge_them(new_names
     block_until(lambda: is_kept_from(client, web))
 
 
-def test_a_pod_whose_sandbox_dies_gets_another(cluster: KubernetesCluster, namespace: Namespace) -> None:
+def test_pod_whose_sandbox_dies_gets_new_sandbox(cluster: KubernetesCluster, namespace: Namespace) -> None:
     web, stranger = guarded_server(namespace)
     (friend,) = namespace.start(pod("friend", "node2"))
     node = cluster.node("node1")

@@ -79,7 +79,7 @@ def nginx_outside(world, tmp_path_factory):
         nginx.kill()
 
 
-def test_no_verdict_changes_while_etcd_is_emptied(cluster, installation, namespace, world, tmp_path, report):
+def test_policy_verdicts_stay_unchanged_while_etcd_is_wiped(cluster, installation, namespace, world, tmp_path, report):
     cluster.load(pack_programs(tmp_path))
     http = {"ports": [{"port": str(PORT), "protocol": "TCP"}], "rules": {"http": [{"path": "/public.*"}]}}
     egress = [yaml.safe_load(DNS_RULE), {"toFQDNs": [{"matchName": "udp.example.test"}]}, {"toEndpoints": [{}]}]

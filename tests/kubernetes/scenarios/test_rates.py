@@ -18,7 +18,9 @@ CHANGES: Final = 100
 
 
 @pytest.mark.timeout(2400)
-def test_200_pods_come_and_go(cluster: KubernetesCluster, namespace: Namespace, report: Callable[[str], None]) -> None:
+def test_200_pods_are_created_and_deleted_successfully(
+    cluster: KubernetesCluster, namespace: Namespace, report: Callable[[str], None]
+) -> None:
     namespace.apply(admit("many", of_app("client")))
     client, stranger = namespace.start(pod("client", "node1"), pod("stranger", "node2"))
     spec = pod_spec(automountServiceAccountToken=False)
@@ -44,7 +46,7 @@ def test_200_pods_come_and_go(cluster: KubernetesCluster, namespace: Namespace, 
 
 
 @pytest.mark.timeout(900)
-def test_a_policy_is_in_force_soon_after_kubectl(namespace: Namespace, report: Callable[[str], None]) -> None:
+def test_policy_is_enforced_soon_after_kubectl_apply(namespace: Namespace, report: Callable[[str], None]) -> None:
     """The time is that to the first connection which the change lets through, on another node."""
     client, web = namespace.start(pod("client", "node1"), pod("web", "node2"))
     whole, after = [], []

@@ -25,7 +25,9 @@ def image_options(tag: str) -> list[str]:
     return [f"--set=images.{part}={name}:{tag}" for part, name in IMAGES.items()]
 
 
-def test_an_upgrade_takes_one_node_at_a_time_and_loses_no_request(installation: Installation, shop: Shop) -> None:
+def test_rolling_upgrade_updates_one_node_at_a_time_without_failed_requests(
+    installation: Installation, shop: Shop
+) -> None:
     load_images(installation.cluster, "next")
     with shop.undisturbed():
         installation.cluster.cilia("upgrade", "--wait", *image_options("next"))
@@ -38,9 +40,7 @@ def test_an_upgrade_takes_one_node_at_a_time_and_loses_no_request(installation: 
     assert ready["lastTransitionTime"] <= second["metadata"]["creationTimestamp"]
 
 
-def test_a_second_installation_enforces_the_kept_policies_on_restarted_pods(
-    installation: Installation, shop: Shop
-) -> None:
+def test_reinstalled_cilia_enforces_existing_policies_on_restarted_pods(installation: Installation, shop: Shop) -> None:
     namespace = shop.namespace
     installation.cluster.cilia("uninstall", "--yes")
     installation.install()
@@ -53,7 +53,7 @@ def test_a_second_installation_enforces_the_kept_policies_on_restarted_pods(
     installation.cluster.cilia("connectivity", "test")
 
 
-def test_uninstalling_leaves_only_the_users_objects(cluster: KubernetesCluster, shop: Shop) -> None:
+def test_cilia_uninstall_leaves_only_user_created_kubernetes_objects(cluster: KubernetesCluster, shop: Shop) -> None:
     """The taint and the node condition are removed; CRDs and policies stay."""
     installation = Installation(cluster)
     shop.namespace.apply(manifest("CiliumNetworkPolicy", "kept", {"endpointSelector": {}, "ingress": [{}]}))
@@ -73,7 +73,7 @@ def test_uninstalling_leaves_only_the_users_objects(cluster: KubernetesCluster, 
         ]
 
 
-def test_the_installation_pages_commands_give_a_working_network(cluster: KubernetesCluster) -> None:
+def test_installation_guide_commands_produce_working_pod_network(cluster: KubernetesCluster) -> None:
     """The chart has its default values, and node1 has the label and the taint that kubeadm sets."""
     page = (ROOT / "docs/getting-started/kubernetes.md").read_text()
     script = page.partition("## 5. Install and check")[2].split("```")[1]

@@ -35,7 +35,7 @@ def pool(cluster: KubernetesCluster) -> Iterator[None]:
     cluster.kubectl("delete", "ciliumloadbalancerippool", "scenarios")
 
 
-def test_a_cluster_ip_spreads_over_the_pods_that_are_there(cluster: KubernetesCluster, namespace: Namespace) -> None:
+def test_cluster_ip_balances_over_current_pods(cluster: KubernetesCluster, namespace: Namespace) -> None:
     namespace.apply(service("web"))
     client, *_ = namespace.start(pod("client", "node1"), *WEB)
     ipv4, ipv6 = namespace.cluster_ips("web")
@@ -62,7 +62,7 @@ def test_a_node_port_answers_at_every_node(cluster: KubernetesCluster, namespace
 
 
 @pytest.mark.usefixtures("pool")
-def test_a_load_balancer_answers_at_the_addresses_of_its_status(namespace: Namespace, world: Machine) -> None:
+def test_load_balancer_service_is_reachable_at_its_status_ips(namespace: Namespace, world: Machine) -> None:
     namespace.apply(service("web", type="LoadBalancer"))
     namespace.start(*WEB)
     given = block_until(lambda: namespace.get("service", "web")["status"]["loadBalancer"].get("ingress"))
@@ -76,7 +76,7 @@ def test_a_pod_reaches_the_api_server_by_its_service(cluster: KubernetesCluster,
     assert api_version(cluster, client)["major"] == "1"
 
 
-def test_a_roll_out_loses_no_request(namespace: Namespace, report: Callable[[str], None]) -> None:
+def test_deployment_rollout_loses_no_service_request(namespace: Namespace, report: Callable[[str], None]) -> None:
     container = server(
         readinessProbe={"httpGet": {"port": PORT}, "periodSeconds": 1, "timeoutSeconds": 10},
         lifecycle={"preStop": {"sleep": {"seconds": 10}}},  # as everybody must: nodes hear later than kubelet

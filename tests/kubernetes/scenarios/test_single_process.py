@@ -9,7 +9,9 @@ from tests.kubernetes.scenarios.test_hubble import first_line_of
 pytestmark = pytest.mark.timeout(900)
 
 
-def test_switching_to_one_process_and_back_disturbs_no_traffic(installation: Installation, shop: Shop) -> None:
+def test_switching_control_plane_to_one_process_and_back_disturbs_no_traffic(
+    installation: Installation, shop: Shop
+) -> None:
     def switch(enabled: str) -> set[str]:
         with shop.undisturbed():
             installation.cluster.cilia("upgrade", "--wait", f"--set=singleProcess.enabled={enabled}")

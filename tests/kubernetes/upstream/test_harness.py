@@ -24,24 +24,24 @@ def runner(tmp_path: Path) -> Runner:
         pytest.skip(str(reason))
 
 
-def test_every_excuse_names_a_spec(runner: Runner) -> None:
+def test_every_skip_pattern_matches_a_kubernetes_e2e_test(runner: Runner) -> None:
     names = [name for name in runner.list_specs() if find_group(name)]
     parts = [*ALONE, *ON_ONE_NODE, *(part for parts in INAPPLICABLE.values() for part in parts)]
     assert [part for part in parts if not any(part in name for name in names)] == []
 
 
-def test_no_spec_of_policies_is_excused_but_those_that_send_sctp(runner: Runner) -> None:
+def test_kubernetes_e2e_policy_suite_skips_only_sctp_tests(runner: Runner) -> None:
     names = [name for name in runner.list_specs() if "NetworkPolicy" in name]
     assert {find_group(name) for name in names} == {"policies"}
     assert [name for name in names if find_excuse(name)] == [name for name in names if "using SCTP" in name]
 
 
-def test_a_spec_fails_without_a_cluster(runner: Runner) -> None:
+def test_kubernetes_e2e_runner_reports_failure_without_cluster(runner: Runner) -> None:
     name = next(name for name in runner.list_specs() if find_group(name))
     assert runner.run_spec(name).verdict is Verdict.FAILED
 
 
-def test_an_edit_that_finds_nothing_stops_the_build(tmp_path: Path) -> None:
+def test_kubernetes_e2e_build_fails_if_source_patch_does_not_apply(tmp_path: Path) -> None:
     (tmp_path / "util.go").write_text("package framework\n")
     with pytest.raises(NotBuilt, match=r"util\.go: nothing matches 'Secrets'"):
         Edit("none", "util.go", "Secrets").apply(tmp_path)

@@ -43,7 +43,7 @@ def random_rule(draw):
     return Layer7Rule(http=http, server_names=names, terminating=terminating, originating=originating)
 
 
-def test_verdicts_and_encryption_agree(rig, port, server):
+def test_python_l7_matcher_and_envoy_agree_on_verdicts_and_tls(rig, port, server):
     draw, verdicts = random.Random(1), Counter()
     server.tls = serving(*NAMES, SERVER[4])
     for _ in range(60):
@@ -69,7 +69,7 @@ def test_verdicts_and_encryption_agree(rig, port, server):
     assert min(verdicts[True], verdicts[False]) > 300
 
 
-def test_changed_headers_agree(rig, port, server):
+def test_python_l7_matcher_and_envoy_agree_on_header_changes(rig, port, server):
     draw, changed = random.Random(1), 0
 
     def header():
@@ -89,7 +89,7 @@ def test_changed_headers_agree(rig, port, server):
     assert changed > 100
 
 
-def test_normalised_paths_agree(rig, port, server):
+def test_python_l7_matcher_and_envoy_agree_on_path_normalisation(rig, port, server):
     rig.apply(port, allow(path="/.*"))
     draw = random.Random(1)
     paths = [path for code in range(33, 256) for path in (f"/a{chr(code)}", f"/?{chr(code)}", f"/a%{code - 33:02x}")]

@@ -16,7 +16,7 @@ STREAMS = 10
 
 @pytest.mark.parametrize("rule", [allow(), Layer7Rule()], ids=["http", "tcp"])
 @pytest.mark.parametrize("is_upload", [False, True])
-def test_paused_stream_takes_less_than_256_kib(rig, port, listening, rule, is_upload):
+def test_envoy_uses_under_256_kib_for_stream_whose_reader_pauses(rig, port, listening, rule, is_upload):
     rig.apply(port, rule)
     before, senders = rig.statistic("server.memory_allocated"), []
     with ExitStack() as stack:
@@ -33,7 +33,7 @@ def test_paused_stream_takes_less_than_256_kib(rig, port, listening, rule, is_up
 
 
 @pytest.mark.parametrize("headers", [[("Large", "a" * 135_000)], [("Many", "a")] * 1001], ids=["large", "many"])
-def test_request_with_excessive_headers_is_logged_as_over_the_limit(rig, port, headers):
+def test_http_request_with_excessive_headers_is_logged_as_over_the_limit(rig, port, headers):
     rig.apply(port, allow())
     assert status(rig, port, headers=headers) == 431
     (logged,) = block_until(lambda: rig.logged(port))

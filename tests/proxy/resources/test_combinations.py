@@ -18,7 +18,7 @@ def adding(value, name="added", **conditions):
     return allow(headers=(HeaderMatch(name, value, mismatch=HeaderMismatch.ADD),), **conditions)
 
 
-def test_request_gets_the_actions_of_all_matching_rules_and_of_no_other(rig, port, server):
+def test_http_request_gets_the_actions_of_all_matching_rules_and_of_no_other(rig, port, server):
     hosts = (adding(str(number), "token", host=f"api.n{number}.test") for number in range(40))
     paths = adding("1"), adding("1", method="GET"), adding("2", path=r"\Q/a"), adding("3", path="/|/b")
     rig.apply(port, allow(), *hosts, *paths, allow(path="/a.*", headers=(DELETE,)))
@@ -27,7 +27,7 @@ def test_request_gets_the_actions_of_all_matching_rules_and_of_no_other(rig, por
         assert [values(server.requests[-1], each) for each in ("added", "token", "authorization")] == [added, ["7"], []]
 
 
-def test_header_cannot_be_forged_while_the_secret_that_replaces_it_is_missing(rig, port, server):
+def test_http_header_cannot_be_forged_while_the_secret_that_replaces_it_is_missing(rig, port, server):
     user = HeaderMatch("user", secret=SecretRef("ns", "missing"), mismatch=HeaderMismatch.REPLACE)
     rig.apply(port, allow(headers=(user, DELETE)), unmatched=Unmatched.ALLOW)
     assert status(rig, port, headers=[("user", "marker"), *BEARER]) == 200
@@ -43,7 +43,7 @@ def test_header_cannot_be_forged_while_the_secret_that_replaces_it_is_missing(ri
         Layer7Rule(http=(HttpRule(),), server_names=("a.test",), terminating=OTHER),
     ],
 )
-def test_wider_tls_rule_lifts_only_the_restriction(rig, port, server, wider):
+def test_wider_tls_rule_keeps_header_actions_of_narrower_rule(rig, port, server, wider):
     server.tls = serving("a.test")
     http = (HttpRule(path="/a", headers=(DELETE,)),)
     rig.apply(port, wider, Layer7Rule(0, 0, http, ("*.test",), OWN, TRUST), secrets=SECRETS)
@@ -54,7 +54,7 @@ def test_wider_tls_rule_lifts_only_the_restriction(rig, port, server, wider):
     assert status(rig, port, "/b", name="b.test") == 403
 
 
-def test_request_that_another_rule_allows_is_encrypted_too(rig, port, server):
+def test_tls_origination_applies_to_requests_allowed_by_other_rules(rig, port, server):
     server.tls = serving("a.test")
     rig.apply(port, allow(), Layer7Rule(http=(HttpRule(path="/a"),), originating=TRUST), secrets=SECRETS)
     assert (status(rig, port, "/b"), server.was_encrypted) == (200, True)
@@ -64,19 +64,19 @@ def test_request_that_another_rule_allows_is_encrypted_too(rig, port, server):
     "rule",
     [Layer7Rule(terminating=OWN, originating=TRUST), Layer7Rule(terminating=context("own", trusted_ca="ca.crt"))],
 )
-def test_clear_text_avoids_neither_origination_nor_the_client_certificate(rig, port, server, rule):
+def test_cleartext_cannot_bypass_tls_origination_or_client_certificate(rig, port, server, rule):
     rig.apply(port, rule, unmatched=Unmatched.ALLOW, secrets=SECRETS)
     assert (status(rig, port), server.clients) == (0, [])
 
 
 @pytest.mark.parametrize("name", ["X-Forwarded-Client-Cert", "x-envoy-internal", "x-envoy-external-address"])
-def test_header_of_a_proxy_reaches_neither_the_rules_nor_the_server(rig, port, server, name):
+def test_client_supplied_proxy_header_is_stripped_before_http_rules_apply(rig, port, server, name):
     rig.apply(port, allow(path="/"), allow(headers=(HeaderMatch(name),)))
     assert [status(rig, port, path, headers=[(name, "marker")] * 2) for path in ("/", "/a")] == [200, 403]
     assert b"marker" not in server.requests[-1]
 
 
-def test_client_cannot_claim_tls_on_a_port_where_envoy_terminates_it(rig, port, server):
+def test_cleartext_client_cannot_forge_x_forwarded_proto_https(rig, port, server):
     rig.apply(port, allow(), Layer7Rule(http=(HttpRule(),), terminating=OWN), secrets=SECRETS)
     assert status(rig, port, headers=[("X-Forwarded-Proto", "https")]) == 200
     assert values(server.requests[-1], "x-forwarded-proto") == ["http"]

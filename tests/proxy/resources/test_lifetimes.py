@@ -83,7 +83,7 @@ def receive_call(server):
 @pytest.mark.parametrize("version", [4, 6])
 @pytest.mark.parametrize("closing", [0, 1], ids=["client", "server"])
 @pytest.mark.parametrize("close", [socket.socket.close, abort])
-def test_closing_an_idle_connection_closes_its_partner_and_no_other(rig, port, pair, version, closing, close):
+def test_closing_idle_proxied_connection_closes_only_its_other_side(rig, port, pair, version, closing, close):
     pairs = []
     for _ in range(4):
         pairs.append(pair(version=version))
@@ -99,7 +99,7 @@ def test_closing_an_idle_connection_closes_its_partner_and_no_other(rig, port, p
     block_until(lambda: "envoy" not in rig.run(rig.proxy, "ss", "-Htnp", f"sport = {port} or dport = {port}"))
 
 
-def test_clients_that_start_together_keep_their_own_server_connections(rig, port, listening, stack):
+def test_concurrent_envoy_clients_keep_separate_upstream_connections(rig, port, listening, stack):
     clients = [stack.enter_context(rig.connect(port)) for _ in range(40)]
     rig.envoy.send_signal(signal.SIGSTOP)
     for number, client in enumerate(clients):
@@ -118,7 +118,7 @@ def test_clients_that_start_together_keep_their_own_server_connections(rig, port
 
 
 @pytest.mark.parametrize("close", [socket.socket.close, abort])
-def test_unanswered_request_gets_no_response_and_is_logged_without_one(rig, port, pair, close):
+def test_envoy_invents_no_response_for_request_that_server_never_answers(rig, port, pair, close):
     client, server = pair()
     read_until(server)
     close(server)
@@ -126,7 +126,7 @@ def test_unanswered_request_gets_no_response_and_is_logged_without_one(rig, port
     assert [each.head.status for each in block_until(lambda: rig.logged(port))] == [0]
 
 
-def test_status_503_of_a_closing_server_reaches_the_client(pair):
+def test_envoy_forwards_503_from_server_that_closes_connection(pair):
     client, server = pair()
     read_until(server)
     server.sendall(OK.replace(b"200", b"503"))
@@ -135,7 +135,7 @@ def test_status_503_of_a_closing_server_reaches_the_client(pair):
 
 
 @pytest.mark.parametrize("count", [1, 3])
-def test_half_close_follows_the_requests_to_the_server_which_can_still_respond(rig, port, listening, stack, count):
+def test_server_can_respond_through_envoy_after_client_half_close(rig, port, listening, stack, count):
     client = stack.enter_context(rig.connect(port))
     client.send(request() * count, socket.MSG_MORE)
     client.shutdown(socket.SHUT_WR)
@@ -147,7 +147,7 @@ def test_half_close_follows_the_requests_to_the_server_which_can_still_respond(r
     assert read_all(client).startswith(b"HTTP/1.1 200")
 
 
-def test_half_close_does_not_overtake_an_upload(pair):
+def test_envoy_forwards_tcp_half_close_only_after_upload_data(pair):
     body = b"x" * 8_000_000
     client, server = pair(request(method="PUT", headers=[("Content-Length", len(body))]))
     with ThreadPoolExecutor() as pool:
@@ -156,7 +156,7 @@ def test_half_close_does_not_overtake_an_upload(pair):
         assert read_all(server).endswith(b"\r\n\r\n" + body)
 
 
-def test_half_closed_client_gets_its_denial(rig, port):
+def test_denied_http_request_gets_403_after_client_half_close(rig, port):
     rig.apply(port, allow(method="PUT"))
     with rig.connect(port) as client:
         client.send(request(), socket.MSG_MORE)
@@ -164,7 +164,7 @@ def test_half_closed_client_gets_its_denial(rig, port):
         assert read_all(client).startswith(b"HTTP/1.1 403")
 
 
-def test_client_that_is_still_uploading_gets_its_denial(rig, port):
+def test_denied_http_request_gets_403_while_still_uploading(rig, port):
     rig.apply(port, allow(method="GET"))
     with rig.connect(port) as client:
         client.sendall(request(method="PUT", headers=[("Content-Length", 20_000_000)]) + bytes(20_000_000))
@@ -172,7 +172,7 @@ def test_client_that_is_still_uploading_gets_its_denial(rig, port):
 
 
 @pytest.mark.parametrize("header", [b"Connection: close\r\n", b""])
-def test_client_that_goes_on_uploading_gets_the_early_response_of_its_server(pair, header):
+def test_envoy_forwards_early_response_while_client_still_uploads(pair, header):
     client, server = pair(request(method="PUT", headers=[("Content-Length", 20_000_000)]))
     read_until(server)
     server.sendall(b"HTTP/1.1 413 Too Large\r\n%sContent-Length: 0\r\n\r\n" % header)
@@ -182,7 +182,7 @@ def test_client_that_goes_on_uploading_gets_the_early_response_of_its_server(pai
 
 
 @pytest.mark.parametrize("header", [b"Connection: close\r\n", b""])
-def test_paused_reader_gets_the_whole_body_of_a_server_that_has_closed(rig, port, listening, stack, header):
+def test_envoy_delivers_full_body_to_paused_client_after_server_closes(rig, port, listening, stack, header):
     def serve(server, size):
         with server:
             read_until(server)
@@ -201,7 +201,7 @@ def test_paused_reader_gets_the_whole_body_of_a_server_that_has_closed(rig, port
         assert [read_all(client).count(0) for client in clients.values()] == list(clients)
 
 
-def test_idle_connection_keeps_its_server_connection(rig, port, server, stack):
+def test_envoy_keeps_upstream_connection_of_idle_client(rig, port, server, stack):
     with rig.connect(port) as client:
         assert ask(client) == 200
         time.sleep(2)

@@ -20,13 +20,13 @@ UNUSUAL = ("/bucket/a//b", "/api/queues/%2F/q", "/a/../b", "/a/..;x/%2e%2e;/b", 
         ([replace(allow(path="/.*"), raw_paths=True)], Unmatched.DENY),
     ],
 )
-def test_server_gets_the_path_that_the_client_sent(rig, port, server, rules, unmatched):
+def test_envoy_forwards_url_path_unchanged_if_no_rule_depends_on_it(rig, port, server, rules, unmatched):
     rig.apply(port, *rules, unmatched=unmatched)
     assert {status(rig, port, each) for each in UNUSUAL} == {200}
     assert tuple(each.split()[1].decode() for each in server.requests) == UNUSUAL
 
 
-def test_first_path_rule_normalises_the_requests_of_an_open_connection(rig, port, server):
+def test_adding_first_http_path_rule_normalises_paths_on_open_connections(rig, port, server):
     rig.apply(port, allow())
     with rig.connect(port) as client:
         assert ask(client, "/public/../admin") == 200
@@ -37,7 +37,7 @@ def test_first_path_rule_normalises_the_requests_of_an_open_connection(rig, port
         assert b"\r\nlocation: /admin?a\r\n" in read_until(client)
 
 
-def test_unusual_path_does_not_avoid_a_header_action(rig, port, server):
+def test_unusual_url_path_cannot_bypass_http_header_action(rig, port, server):
     rig.apply(port, allow(), allow(path="/a", headers=(HeaderMatch("role", "guest", mismatch=HeaderMismatch.REPLACE),)))
     assert status(rig, port, "/b/../a", headers=[("role", "admin")]) == 200
     assert b"role: guest" in server.requests[-1]

@@ -74,7 +74,7 @@ def grpcurl(rig, port, method, *options, data="{}"):
 
 
 @pytest.mark.parametrize("version", ["--http1.0", "--http1.1", "--http2", "--http2-prior-knowledge"])
-def test_nginx_never_serves_a_forbidden_path_in_another_spelling(rig, port, version):
+def test_alternate_path_encodings_cannot_reach_forbidden_path(rig, port, version):
     rig.apply(port, allow(path="/public/.*"))
     url = start_nginx(rig, port, http2=version.endswith("knowledge"))
     expected = {
@@ -93,13 +93,13 @@ def test_nginx_never_serves_a_forbidden_path_in_another_spelling(rig, port, vers
     [("/", ("--h1", "-H", "Connection: close")), ("/last", ("--h1",)), ("/", ("-m", 10))],
     ids=["client closes", "server closes", "http2"],
 )
-def test_20000_requests_of_one_client_succeed(rig, port, path, options):
+def test_envoy_serves_20000_requests_of_one_client_without_failure(rig, port, path, options):
     rig.apply(port, allow(method="GET"))
     url = start_nginx(rig, port, http2="--h1" not in options)
     assert "20000 2xx" in rig.run(rig.client, "h2load", "-n", 20000, "-c", 16, *options, url + path)
 
 
-def test_grpc_works_through_termination_and_origination_and_a_denial_has_its_status(rig, port):
+def test_grpc_works_through_tls_termination_and_origination(rig, port):
     rule = Layer7Rule(http=(HttpRule("POST", "/Echo/Chat"),), terminating=context("own"), originating=context("ca"))
     rig.apply(port, rule, secrets={"ns/own": CA.issue("a.test"), "ns/ca": CA.trust})
     gate, options = queue.Queue(), ("-insecure", "-authority", "a.test")
@@ -109,7 +109,7 @@ def test_grpc_works_through_termination_and_origination_and_a_denial_has_its_sta
         assert "Code: PermissionDenied" in grpcurl(rig, port, "Admin", *options)
 
 
-def test_idle_streams_outlive_envoys_default_timeout_and_every_kind_of_change(rig, port, listening):
+def test_idle_proxied_streams_survive_envoy_default_timeout_and_config_changes(rig, port, listening):
     sockets, calls, gate = port + 10_000, port + 20_000, queue.Queue()
 
     def configure(cookie, unmatched):

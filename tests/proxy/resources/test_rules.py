@@ -18,7 +18,7 @@ def values(head, name):
     return [line.partition(": ")[2] for line in head.decode().split("\r\n") if line.lower().startswith(f"{name}:")]
 
 
-def test_changes_hold_from_the_next_request_and_are_logged_with_their_verdict(rig, port, server):
+def test_http_rule_change_applies_to_next_request(rig, port, server):
     rig.apply(port, allow(path="/a", cookie=7))
     with rig.connect(port) as client:
         assert [ask(client, path) for path in ("/a", "/a?x", "/b")] == [200, 403, 403]
@@ -31,7 +31,7 @@ def test_changes_hold_from_the_next_request_and_are_logged_with_their_verdict(ri
     assert verdicts == "allow:7 deny:0 deny:0 audit:0 allow:0 deny:0 allow:8"
 
 
-def test_no_request_fails_while_rules_are_reordered(rig, port, server):
+def test_no_request_fails_while_http_rules_are_reordered(rig, port, server):
     def change():
         for number in range(200):
             rig.apply(port, *[allow(path="/"), allow(path=f"/{number}")][:: number % 2 or -1])
@@ -44,7 +44,7 @@ def test_no_request_fails_while_rules_are_reordered(rig, port, server):
         changing.result()
 
 
-def test_mismatch_actions_apply_only_to_headers_that_differ_and_keep_their_text(rig, port, server):
+def test_header_mismatch_actions_apply_only_to_mismatched_headers(rig, port, server):
     names = ("add", "delete", "replace", "log")
     rig.apply(
         port, allow(), allow(headers=tuple(HeaderMatch(n, TEXT, mismatch=HeaderMismatch(n.upper())) for n in names))
@@ -59,7 +59,7 @@ def test_mismatch_actions_apply_only_to_headers_that_differ_and_keep_their_text(
 
 
 @pytest.mark.parametrize("value", [b"hunter2\n", b"hunter2\xff", b"hunter2" * 2000, b"", None], ids=range(5))
-def test_unusable_header_secret_closes_only_its_rule_and_is_quoted_nowhere(rig, port, server, value):
+def test_invalid_header_secret_disables_only_its_http_rule(rig, port, server, value):
     rules = (
         allow(path="/a", headers=(HeaderMatch("key", secret=TOKEN, mismatch=HeaderMismatch.REPLACE),)),
         allow(path="/b"),
@@ -74,7 +74,7 @@ def test_unusable_header_secret_closes_only_its_rule_and_is_quoted_nowhere(rig, 
     assert "hunter2" not in problem + (rig.directory / "envoy.log").read_text()
 
 
-def test_large_expressions_work_beside_invalid_ones_also_after_a_restart(rig, port, server):
+def test_large_http_rule_regexes_work_despite_invalid_ones_across_restart(rig, port, server):
     paths = ("(?=a)", r"\x{100}", "/v1/[0-9a-z-]{36}/x", "/" + "[a-z]{1000}" * 11)
     assert len(rig.apply(port, *(allow(path=path) for path in paths))) == 2
     rig.restart()
@@ -82,7 +82,7 @@ def test_large_expressions_work_beside_invalid_ones_also_after_a_restart(rig, po
 
 
 @pytest.mark.parametrize("protocol", ["h2c", "TLS/1.2", "connect", "websocket", "h2c, websocket"])
-def test_request_behind_an_upgrade_does_not_bypass_the_rules(rig, port, server, protocol):
+def test_request_sent_after_http_upgrade_request_cannot_bypass_http_rules(rig, port, server, protocol):
     rig.apply(port, allow(path="/"))
     with rig.connect(port) as client:
         client.sendall(request(headers=[("Connection", "Upgrade"), ("Upgrade", protocol)]) + request("/admin"))
@@ -92,7 +92,7 @@ def test_request_behind_an_upgrade_does_not_bypass_the_rules(rig, port, server, 
 
 
 @pytest.mark.parametrize("protocol", ["SPDY/3.1", "tcp"])
-def test_other_protocol_passes_only_where_every_request_is_allowed(rig, port, listening, protocol):
+def test_non_http_protocol_passes_envoy_only_if_all_requests_are_allowed(rig, port, listening, protocol):
     offer = request(headers=[("Connection", "Upgrade"), ("Upgrade", protocol)])
     rig.apply(port, allow(path="/"))
     with rig.connect(port) as client:
@@ -108,7 +108,7 @@ def test_other_protocol_passes_only_where_every_request_is_allowed(rig, port, li
 
 
 @pytest.mark.parametrize("rule", [allow(), allow(method="CONNECT", host="b.test:443")])
-def test_connect_needs_the_empty_rule_or_one_that_names_it(rig, port, listening, rule):
+def test_http_connect_method_needs_allow_all_or_explicit_rule(rig, port, listening, rule):
     rig.apply(port, allow(method=".*"), allow(method="CONNECT", host="b.test:443"))
     assert status(rig, port, "a.test:443", method="CONNECT") == 403
     rig.apply(port, rule)

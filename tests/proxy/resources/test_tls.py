@@ -22,7 +22,7 @@ def certificate_name(rig, port, name):
         return client.getpeercert()["subjectAltName"][0][1]
 
 
-def test_server_sees_only_connections_with_an_allowed_name(rig, port, server):
+def test_only_tls_connections_with_allowed_sni_reach_server(rig, port, server):
     server.tls = serving("server")
     rig.apply(port, Layer7Rule(server_names=("a.test", "*.b.test", "**.c.test")))
     for name in ("b.test", "x.y.b.test", "c.test", "aXtest", "a.test.evil", "", None):
@@ -33,7 +33,7 @@ def test_server_sees_only_connections_with_an_allowed_name(rig, port, server):
     block_until(lambda: ("deny", "b.test") in {(each.head.action, each.server_name) for each in rig.logged(port)})
 
 
-def test_tls_connection_survives_changes_that_end_an_audited_one(rig, port, server):
+def test_ending_audit_mode_closes_only_tls_connections_with_disallowed_sni(rig, port, server):
     server.tls = serving("server")
     rig.apply(port, Layer7Rule(1, server_names=("a.test",)), unmatched=Unmatched.AUDIT)
     with handshake(rig.connect(port), "a.test") as allowed, handshake(rig.connect(port), "b.test") as audited:
@@ -45,7 +45,7 @@ def test_tls_connection_survives_changes_that_end_an_audited_one(rig, port, serv
     block_until(lambda: {(each.head.action, each.head.cookie) for each in rig.logged(port)} == expected)
 
 
-def test_half_close_passes_under_a_rule_without_http(rig, port, listening):
+def test_envoy_forwards_tcp_half_close_under_non_http_rule(rig, port, listening):
     rig.apply(port, Layer7Rule())
     with rig.connect(port) as client, accept(listening) as server:
         client.shutdown(socket.SHUT_WR)
@@ -55,7 +55,7 @@ def test_half_close_passes_under_a_rule_without_http(rig, port, listening):
 
 
 @with_and_without_http
-def test_termination_uses_a_new_certificate_without_a_change_of_the_listener(rig, port, server, http):
+def test_tls_termination_uses_renewed_certificate_without_envoy_listener_change(rig, port, server, http):
     rule = Layer7Rule(http=http, terminating=OWN)
     rig.apply(port, rule, secrets=SECRETS)
     modified = rig.statistic("listener_manager.listener_modified")
@@ -67,7 +67,7 @@ def test_termination_uses_a_new_certificate_without_a_change_of_the_listener(rig
     assert rig.statistic("listener_manager.listener_modified") == modified
 
 
-def test_most_specific_name_chooses_the_certificate(rig, port, server):
+def test_tls_termination_uses_certificate_of_most_specific_server_name(rig, port, server):
     server.tls = serving("server")
     names = {"any": (), "wildcard": ("*.test",), "exact": ("a.test", "c.test")}
     rules = [Layer7Rule(server_names=each, terminating=context(name)) for name, each in names.items()]
@@ -75,14 +75,14 @@ def test_most_specific_name_chooses_the_certificate(rig, port, server):
     assert [certificate_name(rig, port, name) for name in ("x", "b.test", "a.test", "c.test")] == [*names, "exact"]
 
 
-def test_termination_with_a_trusted_ca_requires_a_client_certificate(rig, port, server):
+def test_tls_termination_with_a_trusted_ca_requires_a_client_certificate(rig, port, server):
     rig.apply(port, Layer7Rule(terminating=context("own", trusted_ca="ca.crt")), secrets=SECRETS)
     secrets = (CA.issue("client"), Authority().issue("client"), None)
     assert [status(rig, port, name="a.test", secret=each) for each in secrets] == [200, 0, 0]
 
 
 @with_and_without_http
-def test_origination_verifies_the_name_that_the_rule_allowed_and_the_authority(rig, port, server, http):
+def test_tls_origination_verifies_allowed_server_name_and_ca(rig, port, server, http):
     server.tls, names, failure = serving("a.test"), [], 503 if http else 0
     server.tls.sni_callback = lambda _, name, __: names.append(name)
     rule = Layer7Rule(http=http, server_names=("*.test",), terminating=OWN, originating=TRUST)
@@ -95,7 +95,7 @@ def test_origination_verifies_the_name_that_the_rule_allowed_and_the_authority(r
     assert status(rig, port, name="a.test") == failure
 
 
-def test_origination_for_plain_http_verifies_host_and_also_encrypts_audited_requests(rig, port, server):
+def test_tls_origination_for_plain_http_verifies_server_against_host_header(rig, port, server):
     server.tls = serving("a.test", SERVER[4])
     server.tls.verify_mode = ssl.CERT_REQUIRED
     rig.apply(
@@ -107,14 +107,14 @@ def test_origination_for_plain_http_verifies_host_and_also_encrypts_audited_requ
 
 
 @pytest.mark.parametrize(("name", "expected"), [(SERVER[4], 200), ("a.test", 0)])
-def test_origination_without_any_name_verifies_the_address(rig, port, server, name, expected):
+def test_tls_origination_without_server_name_verifies_ip(rig, port, server, name, expected):
     server.tls = serving(name)
     rig.apply(port, Layer7Rule(originating=TRUST), secrets=SECRETS)
     assert status(rig, port) == expected
 
 
 @with_and_without_http
-def test_origination_without_an_authority_never_falls_back_to_clear_text(rig, port, server, http):
+def test_tls_origination_without_ca_never_falls_back_to_cleartext(rig, port, server, http):
     rules = Layer7Rule(http=http, originating=TRUST), allow()
     (problem,) = rig.apply(port, *rules, unmatched=Unmatched.AUDIT, secrets={"ns/ca": CA.issue("client")})
     assert "ns/ca has no item ca.crt" in problem
@@ -124,7 +124,7 @@ def test_origination_without_an_authority_never_falls_back_to_clear_text(rig, po
     assert not server.clients
 
 
-def test_bad_secrets_close_only_their_rules_also_after_a_restart(rig, port, server):
+def test_invalid_tls_secrets_disable_only_their_rules_across_restart(rig, port, server):
     bad = {
         "is missing": None,
         "does not match": CA.issue("a") | {"tls.key": CA.issue("b")["tls.key"]},

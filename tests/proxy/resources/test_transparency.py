@@ -19,7 +19,7 @@ def allow_everything(rig, port):
 
 @pytest.mark.parametrize("version", [4, 6])
 @pytest.mark.parametrize("egress", [False, True])
-def test_upstream_socket_has_the_clients_address_and_a_mark_only_for_ingress(rig, port, listening, version, egress):
+def test_envoy_upstream_socket_has_client_ip_and_only_on_ingress_an_fwmark(rig, port, listening, version, egress):
     rig.apply(port, allow(), egress=egress)
     with rig.connect(port, version) as client:
         client.sendall(request())
@@ -30,7 +30,7 @@ def test_upstream_socket_has_the_clients_address_and_a_mark_only_for_ingress(rig
             assert rig.run(rig.proxy, *command).count("fwmark:0x1 ") == (not egress)
 
 
-def test_headers_keep_their_case_order_and_values(rig, port, server):
+def test_envoy_preserves_http_header_case_order_and_values(rig, port, server):
     names = ("X-miXed", "under_score", "x-envoy-retry-on", "X-Request-Id", "X-Forwarded-For")
     headers = [
         *((name, "10.9.9.9") for name in names),
@@ -45,21 +45,21 @@ def test_headers_keep_their_case_order_and_values(rig, port, server):
     assert server.requests == [request(headers=headers)]
 
 
-def test_many_large_headers_pass_in_both_directions(rig, port, server):
+def test_many_large_headers_pass_envoy_in_both_directions(rig, port, server):
     headers = [(f"X-{number}", "a" * 300) for number in range(300)]
     server.answer = OK[:-2] + request(headers=headers).split(b"\r\n", 2)[2]
     assert status(rig, port, headers=headers) == 200
     assert server.requests == [request(headers=headers + ADDED)]
 
 
-def test_http_1_0_and_unregistered_methods_are_forwarded(rig, port, server):
+def test_envoy_forwards_http_1_0_and_nonstandard_methods(rig, port, server):
     with rig.connect(port) as client:
         client.sendall(b"LIST / HTTP/1.0\r\n\r\n")
         assert read_until(client).startswith(b"HTTP/1.0 200")
 
 
 @pytest.mark.parametrize(("answer", "expected"), [(OK.replace(b"200", b"500"), 500), (b"", 0)])
-def test_failed_request_is_not_repeated_even_if_the_client_asks(rig, port, server, answer, expected):
+def test_envoy_does_not_retry_failed_request_even_if_client_asks(rig, port, server, answer, expected):
     server.answer = answer
     headers = [("x-envoy-retry-on", "5xx"), ("x-cilia-proxy-retry-on", "5xx")]
     assert status(rig, port, method="POST", headers=headers) == expected
@@ -67,7 +67,7 @@ def test_failed_request_is_not_repeated_even_if_the_client_asks(rig, port, serve
 
 
 @pytest.mark.parametrize("answer", [OK[:-2] + b"Connection: Close\r\n\r\n", b"", None])
-def test_client_is_told_to_reconnect_when_the_server_closes_or_is_gone(rig, port, listening, answer):
+def test_envoy_client_connection_is_closed_when_server_closes_or_is_down(rig, port, listening, answer):
     target = port + 10_000 if answer is None else port
     rig.apply(target, allow())
     with rig.connect(target) as client:
@@ -91,7 +91,7 @@ def test_grpc_client_gets_goaway_when_the_server_is_gone(rig, port):
         assert read_until(client, goaway).endswith(goaway)
 
 
-def test_100_continue_comes_from_the_server_and_trailers_pass(rig, port, listening):
+def test_envoy_forwards_100_continue_and_http_trailers(rig, port, listening):
     body = b"1\r\na\r\n0\r\nsum: 1\r\n\r\n"
     with rig.connect(port) as client:
         client.sendall(request(method="PUT", headers=[("Expect", "100-continue"), ("Transfer-Encoding", "chunked")]))
@@ -107,7 +107,7 @@ def test_100_continue_comes_from_the_server_and_trailers_pass(rig, port, listeni
 
 
 @pytest.mark.usefixtures("many_files")
-def test_more_requests_than_envoys_default_limit_are_open_at_once(rig, port, listening):
+def test_concurrent_http_requests_can_exceed_envoy_default_limit(rig, port, listening):
     with ExitStack() as stack:
         for _ in range(1100):
             stack.enter_context(rig.connect(port)).sendall(request())

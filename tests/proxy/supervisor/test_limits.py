@@ -26,7 +26,7 @@ def limited(node):
         return list(table.keys())
 
 
-def test_client_is_limited_while_it_has_more_than_its_share(node):
+def test_l7_proxy_blocks_new_connections_while_client_is_over_quota(node):
     node.write(max_connections=100)
     node.serve(listener("/a", egress=False))
     many, few = [node.connect() for _ in range(60)], node.connect(FIRST, 6)
@@ -38,7 +38,7 @@ def test_client_is_limited_while_it_has_more_than_its_share(node):
     few.close()
 
 
-def test_full_envoy_closes_new_connections_and_still_takes_rules(node):
+def test_envoy_at_connection_limit_still_accepts_config_updates(node):
     node.write(max_connections=100)
     node.serve(listener("/a"))
     first, *_, last = [node.connect() for _ in range(110)]
@@ -48,7 +48,7 @@ def test_full_envoy_closes_new_connections_and_still_takes_rules(node):
     assert get(first, "/b") == 200
 
 
-def test_unfinished_requests_lose_their_connections_when_memory_runs_out(node):
+def test_envoy_out_of_memory_closes_connections_with_unfinished_requests(node):
     node.write(max_memory_mib=64)
     node.serve(listener("/a"))
     bystander, envoys = node.connect(FIRST, 6), node.envoys()
@@ -65,7 +65,7 @@ def test_unfinished_requests_lose_their_connections_when_memory_runs_out(node):
 
 
 @pytest.mark.usefixtures("streams")  # a server that reads nothing
-def test_http2_streams_that_fill_the_memory_are_reset(node):
+def test_http2_streams_that_fill_envoy_memory_are_reset(node):
     node.write(max_memory_mib=64)
     node.serve(listener("/a"))
     bystander, sessions = node.connect(FIRST, 6), {node.connect(port=PORT).sock: H2Connection() for _ in range(2)}

@@ -39,7 +39,7 @@ def move(node, listener, *clients, state=MoveState.PENDING):
 
 
 @pytest.mark.parametrize("version", [4, 6])
-def test_moved_connection_follows_its_target_and_others_follow_the_home(node, version):
+def test_only_connection_moved_to_another_envoy_listener_gets_its_rules(node, version):
     home = rules(allow(path="/a"))
     node.serve(home, rules(allow(path="/a"), allow(path="/b"), number=OTHER))
     moved, other = node.connect(FIRST, version), node.connect(FIRST, version)
@@ -60,7 +60,7 @@ def test_moved_connection_follows_its_target_and_others_follow_the_home(node, ve
         get(moved, "/a")
 
 
-def test_moved_streams_end_only_when_their_target_forbids_them(node, streams):
+def test_streams_moved_to_another_envoy_listener_close_only_if_it_denies_them(node, streams):
     node.serve(rules(allow()), target := rules(allow(path="/[ab]"), number=OTHER))
     opened = [streams.download(each) for each in ("/a", "/b", "/c")]
     assert move(node, OTHER, *(client for _, client in opened)) == [True, True, False]
@@ -71,7 +71,7 @@ def test_moved_streams_end_only_when_their_target_forbids_them(node, streams):
     assert move(node, OTHER + 0x100, opened[0][1]) == [False]
 
 
-def test_tls_connection_moves_only_if_its_name_is_still_passed_through(node, streams):
+def test_passthrough_tls_connection_moves_only_to_envoy_listener_that_does_not_decrypt(node, streams):
     names, node.secrets = ("a.test", "b.test", "c.test"), {"ns/own": CA.issue("b.test")}
     wider = rules(Layer7Rule(server_names=(*names, "d.test")), number=OTHER)
     decrypting = Layer7Rule(server_names=names[:2]), Layer7Rule(server_names=("b.test",), terminating=context("own"))
@@ -83,7 +83,7 @@ def test_tls_connection_moves_only_if_its_name_is_still_passed_through(node, str
     assert flowing(*opened) == [True, False, False]
 
 
-def test_decrypted_connection_moves_unless_its_client_must_be_verified(node):
+def test_terminated_tls_connection_changes_envoy_listener_unless_mtls_is_required(node):
     def decrypting(*names, **fields):
         return Layer7Rule(http=allow().http, server_names=names, terminating=context("own", **fields))
 

@@ -10,7 +10,7 @@ from tests.proxy.supervisor.node import FIRST, SERVER, ip, listener
 
 
 @pytest.mark.parametrize("version", [4, 6])
-def test_connection_is_accepted_only_if_the_server_would_accept_it(node, version):
+def test_l7_proxy_accepts_connection_only_if_server_would(node, version):
     node.serve(listener("/a"))
     assert node.get("/a", FIRST, version) == 200
     with pytest.raises(ConnectionRefusedError):

@@ -52,7 +52,7 @@ def install(path, script):
     return str(path.with_suffix(".new").replace(path))
 
 
-def test_restarted_supervisor_adopts_envoy_and_sends_nothing(node):
+def test_restarted_supervisor_adopts_running_envoy_without_resending_config(node):
     node.serve(listener("/a"))
     before, connection = (node.envoys(), node.entry()), node.connect()
     with no_failed_request(node):
@@ -64,7 +64,7 @@ def test_restarted_supervisor_adopts_envoy_and_sends_nothing(node):
     assert (node.envoys(), node.entry()) == before
 
 
-def test_replaced_envoy_gets_rules_while_it_drains_and_no_request_fails(node):
+def test_draining_envoy_still_receives_rule_updates(node):
     node.serve(listener("/a|/b"))
     (old,), idle = node.envoys(), node.connect()
     assert get(idle, "/b") == 200
@@ -79,7 +79,7 @@ def test_replaced_envoy_gets_rules_while_it_drains_and_no_request_fails(node):
     assert (read_birth(old), node.status().problems) == (None, ())
 
 
-def test_stopped_container_waits_until_the_next_one_has_drained_its_envoy(node, tmp_path):
+def test_stopping_proxy_container_waits_for_replacement_to_drain_its_envoy(node, tmp_path):
     install(tmp_path / "cilia-proxy", f'exec {sys.executable} -m services.proxy "$@"')
     variables = f"PATH={tmp_path}:{os.environ['PATH']}", "HANDOVER_SECONDS=60"
     command = "env", *variables, ROOT / "deploy/cilia-proxy-on-demand", node.directory
@@ -94,7 +94,7 @@ def test_stopped_container_waits_until_the_next_one_has_drained_its_envoy(node, 
     assert (len(node.envoys()), node.status().problems) == (1, ())
 
 
-def test_broken_program_leaves_the_old_envoy_serving_until_it_is_replaced(node, tmp_path):
+def test_broken_envoy_binary_leaves_old_envoy_serving(node, tmp_path):
     node.serve(listener("/a"))
     before, program = node.envoys(), tmp_path / "envoy"
     with no_failed_request(node):
@@ -129,7 +129,7 @@ def test_dead_or_frozen_envoy_is_reported_and_restarted(node):
     assert (node.get("/a"), node.get("/b")) == (403, 200)
 
 
-def test_damaged_file_keeps_the_last_rules_even_if_both_processes_die(node):
+def test_l7_proxy_keeps_last_rules_after_crash_with_corrupt_state_file(node):
     node.serve(listener("/a"))
     for content in b"", b"\xff", b'{"generation": 2}':
         (node.directory / STATE_FILE).write_bytes(content)
@@ -142,7 +142,7 @@ def test_damaged_file_keeps_the_last_rules_even_if_both_processes_die(node):
 
 
 @pytest.mark.parametrize("is_running", [True, False])
-def test_everything_is_removed_with_the_state_file(node, is_running):
+def test_deleting_l7_proxy_state_file_shuts_proxy_down(node, is_running):
     node.serve()
     (envoy,) = node.envoys()
     if not is_running:

@@ -28,7 +28,7 @@ __main__.main()
 ETH_P_ALL = 3
 
 
-def test_handshake_selects_the_listener_and_all_else_is_refused(node):
+def test_only_connections_redirected_by_datapath_reach_envoy_listener(node):
     status = node.serve(listener("/a"), listener("/b", SECOND))
     assert (status.problems, status.envoy_version) == ((), ENVOY_VERSION)
     for version in 4, 6:
@@ -47,7 +47,7 @@ def test_handshake_selects_the_listener_and_all_else_is_refused(node):
         node.connect(SECOND)
 
 
-def test_change_holds_once_it_is_acknowledged_and_takes_one_message(node):
+def test_l7_rule_change_applies_with_one_acknowledged_xds_update(node):
     other = listener("/b", SECOND)
     before, connection = node.serve(listener("/0"), other).updates, node.connect()
     for step in range(1, 101):
@@ -60,7 +60,7 @@ def test_change_holds_once_it_is_acknowledged_and_takes_one_message(node):
         assert node.get(f"/{step}", number) == 200
 
 
-def test_rejected_routes_close_only_their_listener_also_after_a_restart(node):
+def test_rejected_envoy_routes_disable_only_their_listener_across_restart(node):
     node.write(listener("/a"), listener("/a", SECOND))
     node.start(program=("-c", WITHOUT_RULE_CHECKS))
     node.wait_until_served()
@@ -79,7 +79,7 @@ def test_rejected_routes_close_only_their_listener_also_after_a_restart(node):
     assert node.get("/c") == 200
 
 
-def test_only_upstream_frames_of_ingress_listeners_have_the_second_mac(node):
+def test_only_ingress_proxy_frames_to_pod_use_dedicated_mac_address(node):
     node.serve(listener("/a", egress=False))
     for version, ethertype in (4, b"\x08\x00"), (6, b"\x86\xdd"):
         assert node.get("/b", FIRST, version) == 403  # the node accepts only the first MAC address
@@ -92,7 +92,7 @@ def test_only_upstream_frames_of_ingress_listeners_have_the_second_mac(node):
         assert frame[{4: 36, 6: 56}[version] :].startswith((80).to_bytes(2))
 
 
-def test_link_follows_the_mtu_and_drift_is_repaired(node):
+def test_l7_proxy_network_device_is_reconciled_after_mtu_change_or_drift(node):
     node.serve(listener("/a"))
     entry, connection, inner = node.entry(), node.connect(), f"/proc/{node.envoys()[0]}/ns/net"
     rules = ip(inner, "rule", "-6 rule")
@@ -110,7 +110,7 @@ def test_link_follows_the_mtu_and_drift_is_repaired(node):
     assert ip(inner, "rule", "-6 rule") == rules
 
 
-def test_confined_supervisor_runs_envoy_with_one_capability_and_no_admin_port(node):
+def test_envoy_runs_with_one_capability_and_no_admin_port(node):
     node.write(listener("/a"))
     read_only = ("unshare", "--mount", "sh", "-c", 'mount --bind -o ro /proc/sys /proc/sys && exec "$@"', "-")
     capabilities = "-all,+bpf,+kill,+net_admin,+net_raw,+setgid,+setuid,+sys_admin,+sys_ptrace"
@@ -129,7 +129,7 @@ def test_confined_supervisor_runs_envoy_with_one_capability_and_no_admin_port(no
     assert (second.returncode, "another cilia-proxy" in second.stderr) == (1, True)
 
 
-def test_unread_access_log_is_discarded_and_every_line_is_accounted_for(node):
+def test_unread_envoy_access_log_lines_are_counted_when_discarded(node):
     node.serve(listener("/a"))
     connection, lines = node.connect(), []
     for _ in range(5000):
@@ -145,7 +145,7 @@ def test_unread_access_log_is_discarded_and_every_line_is_accounted_for(node):
         block_until(lambda: count() == 5001)
 
 
-def test_only_a_retiring_listener_without_connections_is_reported_as_idle(node):
+def test_envoy_listener_is_reported_idle_only_if_draining_without_connections(node):
     node.serve(*(listeners := (listener("/a"), listener("/a", SECOND))))
     assert get(node.connect(), "/a") == 200
     node.write(*listeners, retiring=(FIRST, SECOND))

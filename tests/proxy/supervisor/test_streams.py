@@ -94,7 +94,7 @@ def flowing(*streams, size=1):
     return [flows(*each) for each in streams]
 
 
-def test_only_streams_of_a_removed_path_end(node, streams):
+def test_removing_allowed_http_path_closes_only_streams_on_that_path(node, streams):
     node.write(rules(allow(path="/[ab]")), workers=2)
     node.serve(rules(allow(path="/[ab]")))
     opened = [start(path) for start in (streams.download, streams.websocket, streams.upload) for path in ("/a", "/b")]
@@ -107,7 +107,7 @@ def test_only_streams_of_a_removed_path_end(node, streams):
     assert (get(idle, "/a"), node.status().problems) == (200, ())
 
 
-def test_first_path_rule_ends_the_streams_that_could_avoid_it(node, streams):
+def test_adding_first_http_path_rule_closes_streams_that_could_bypass_it(node, streams):
     node.serve(rules(allow()))
     opened = [streams.download(each) for each in ("/a/b//c", "/a/../b", "/a/..%2Fb", "/a/%2e%2e;/b")]
     offer = [("Connection", "Upgrade"), ("Upgrade", "tcp")]
@@ -117,14 +117,14 @@ def test_first_path_rule_ends_the_streams_that_could_avoid_it(node, streams):
 
 
 @pytest.mark.parametrize("path", ["/a", "/b"])
-def test_http2_stream_ends_only_if_it_is_forbidden(node, streams, path):
+def test_rule_change_closes_only_http2_streams_that_it_forbids(node, streams, path):
     node.serve(rules(allow()))
     stream = streams.grpc(path)
     node.apply(rules(allow(path="/a")))
     assert flowing(stream, size=4096) == [path == "/a"]
 
 
-def test_each_kind_of_condition_ends_its_streams(node, streams):
+def test_changing_any_http_rule_field_closes_streams_no_longer_allowed(node, streams):
     kept, key = allow(headers=(HeaderMatch("Kept", "1"),)), HeaderMatch("Key", secret=SecretRef("ns", "key"))
     listed = [allow(method="POST"), allow(host="b.test"), allow(headers=(HeaderMatch("A"),)), allow(headers=(key,))]
     node.secrets = {"ns/key": {"value": b"old"}}
@@ -145,7 +145,7 @@ def test_each_kind_of_condition_ends_its_streams(node, streams):
     assert flowing(opened[-1]) == [False]
 
 
-def test_tls_connection_ends_with_audit_mode_unless_its_name_is_allowed(node, streams):
+def test_disabling_audit_closes_tls_connection_unless_sni_is_allowed(node, streams):
     rule = Layer7Rule(server_names=("a.test",))
     node.serve(rules(rule, unmatched=Unmatched.AUDIT))
     opened = streams.tls("a.test"), streams.tls("b.test")
@@ -154,7 +154,7 @@ def test_tls_connection_ends_with_audit_mode_unless_its_name_is_allowed(node, st
 
 
 @pytest.mark.parametrize("is_deleted", [False, True])
-def test_tls_connection_survives_a_renewal_but_not_the_loss_of_its_authority(node, streams, is_deleted):
+def test_tls_connection_survives_certificate_renewal_but_not_ca_removal(node, streams, is_deleted):
     listener, other = rules(Layer7Rule(terminating=context("own", trusted_ca="ca.crt"))), Authority().trust
     node.secrets = {"ns/own": CA.issue("old") | CA.trust}
     node.serve(listener)
@@ -167,7 +167,7 @@ def test_tls_connection_survives_a_renewal_but_not_the_loss_of_its_authority(nod
     assert flowing(stream) == [False]
 
 
-def test_stream_of_a_draining_envoy_ends_even_if_the_rules_changed_without_a_supervisor(node, streams):
+def test_draining_envoy_closes_stream_forbidden_while_supervisor_was_down(node, streams):
     node.serve(rules(allow()))
     opened, idle = (streams.websocket("/a"), streams.websocket("/b")), node.connect()
     node.apply(rules(allow()), workers=2)

@@ -8,7 +8,7 @@ from services.kubernetes.definitions.resources import DEFINITIONS, EDITION, EDIT
 KIND, PLURAL = "CustomResourceDefinition", "customresourcedefinitions"
 
 
-async def test_what_is_missing_or_older_is_written_and_nothing_else(stage: Stage, api: Double) -> None:
+async def test_only_missing_or_outdated_crds_are_written(stage: Stage, api: Double) -> None:
     """Older CRDs are upgraded, and an older replica does not downgrade a newer CRD."""
     older, same, newer, *missing = DEFINITIONS
     for definition, edition in ((older, EDITION - 1), (same, EDITION), (newer, EDITION + 1)):

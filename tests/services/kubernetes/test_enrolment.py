@@ -60,7 +60,7 @@ def reviews(api: Double) -> int:
     return sum(call.plural == "tokenreviews" for call in api.calls)
 
 
-async def test_a_node_that_joins_later_gets_on_the_bus_by_itself_though_an_issuer_is_dead(
+async def test_new_node_gets_nats_credentials_despite_one_dead_certificate_issuer(
     issuer: RunningIssuer, api: Double, tmp_path: Path
 ) -> None:
     with pytest.raises(Unavailable, match=r"there is no Node new\.example"):
@@ -77,7 +77,7 @@ async def test_a_node_that_joins_later_gets_on_the_bus_by_itself_though_an_issue
     await wait_until(lambda: issuer.lets_in(config.directory))
 
 
-async def test_a_node_gets_its_own_name_whatever_it_shows(issuer: RunningIssuer, api: Double, tmp_path: Path) -> None:
+async def test_node_gets_certificate_only_for_its_own_name(issuer: RunningIssuer, api: Double, tmp_path: Path) -> None:
     stolen = await issuer.enrol(tmp_path / "thief", "node2")
     api.delete("Node", "node2")
     api.apply(node("node2"), node("node.2"), node("node-2"))
@@ -90,7 +90,7 @@ async def test_a_node_gets_its_own_name_whatever_it_shows(issuer: RunningIssuer,
         await issuer.enrol(tmp_path / "twin", "node.2")
 
 
-async def test_a_deleted_node_stays_out_when_another_takes_its_name(
+async def test_deleted_node_certificate_stays_revoked_when_its_name_is_reused(
     issuer: RunningIssuer, api: Double, tmp_path: Path
 ) -> None:
     former = await issuer.enrol(tmp_path / "former", "node1")
@@ -104,7 +104,7 @@ async def test_a_deleted_node_stays_out_when_another_takes_its_name(
     assert not await issuer.lets_in(former)
 
 
-async def test_a_certificate_is_kept_until_it_is_due_or_damaged(
+async def test_certificate_is_reissued_only_if_expiring_or_corrupt(
     issuer: RunningIssuer, api: Double, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     own = tmp_path / "node1"
@@ -119,7 +119,7 @@ async def test_a_certificate_is_kept_until_it_is_due_or_damaged(
     await wait_until(lambda: issuer.lets_in(own / "tls"))
 
 
-async def test_while_the_api_server_is_away_who_has_a_certificate_goes_on(
+async def test_node_with_issued_certificate_keeps_working_while_api_server_is_down(
     issuer: RunningIssuer, api: Double, tmp_path: Path
 ) -> None:
     credentials = await issuer.enrol(tmp_path / "node1", "node1")
@@ -133,7 +133,7 @@ async def test_while_the_api_server_is_away_who_has_a_certificate_goes_on(
     await issuer.enrol(tmp_path / "node2", "node2")
 
 
-async def test_an_empty_list_shuts_no_node_out(issuer: RunningIssuer, api: Double) -> None:
+async def test_empty_kubernetes_node_list_revokes_no_node_certificate(issuer: RunningIssuer, api: Double) -> None:
     async def list_nothing(call: Call, _: web.BaseRequest) -> web.StreamResponse | None:
         empty = {"metadata": {"resourceVersion": str(api.storage.version)}, "items": []}
         return web.json_response(empty) if call[:2] == ("list", "nodes") else None
@@ -145,7 +145,7 @@ async def test_an_empty_list_shuts_no_node_out(issuer: RunningIssuer, api: Doubl
     assert "agent.node1" in issuer.users
 
 
-async def test_a_deleted_secret_is_made_anew_and_what_it_held_is_shut_out(
+async def test_deleting_credentials_secret_revokes_old_credentials(
     issuer: RunningIssuer, api: Double, tmp_path: Path
 ) -> None:
     former, users = unpack(api, "cilia-admin", tmp_path / "former"), issuer.users
@@ -157,7 +157,7 @@ async def test_a_deleted_secret_is_made_anew_and_what_it_held_is_shut_out(
     assert not await issuer.lets_in(former)
 
 
-async def test_an_older_authority_gets_a_key_for_secrets_that_only_policy_and_mesh_share(
+async def test_upgrade_gives_secret_encryption_key_only_to_policy_and_mesh_components(
     api: Double, tmp_path: Path
 ) -> None:
     async with running_issuer(api.kubeconfig, tmp_path / "old"):
@@ -175,7 +175,7 @@ async def test_an_older_authority_gets_a_key_for_secrets_that_only_policy_and_me
     assert found["cilia-authority"] == {**older, "secrets.key": key}
 
 
-async def test_issuers_that_start_together_agree_and_then_write_nothing(api: Double, tmp_path: Path) -> None:
+async def test_concurrent_certificate_issuers_converge_without_further_writes(api: Double, tmp_path: Path) -> None:
     api.faults.append(review_token)
     api.apply(node("node1"))
     async with AsyncExitStack() as stack:

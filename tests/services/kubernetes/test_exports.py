@@ -53,7 +53,7 @@ def writes(api: Double) -> list[tuple[str, str]]:
     return [(call.verb, call.plural) for call in api.writes if call.plural in KINDS]
 
 
-async def test_objects_follow_their_rows_and_are_mended(stage: Stage, api: Double) -> None:
+async def test_objects_exported_to_kubernetes_stay_in_sync_with_cilia_state(stage: Stage, api: Double) -> None:
     api.apply(node("one.lan"), node("two"), pod("shop/web-0", "one.lan", app="web"))
     async with (
         stage.inside("ipam"),
@@ -88,7 +88,7 @@ async def test_objects_follow_their_rows_and_are_mended(stage: Stage, api: Doubl
         assert status(api, "shop/web-0")["id"] == 5
 
 
-async def test_a_successor_writes_only_what_differs_and_leaves_others_objects(stage: Stage, api: Double) -> None:
+async def test_new_leader_exports_only_changed_objects_to_kubernetes(stage: Stage, api: Double) -> None:
     """The exporter writes nothing when idle, and does not react to its own writes."""
     api.apply(node("one"), pod("shop/web", "one"), pod("shop/db", "one"))
     async with stage.inside("ipam"), stage.inside("identity"):
@@ -106,7 +106,9 @@ async def test_a_successor_writes_only_what_differs_and_leaves_others_objects(st
     assert writes(api) == [("delete", "ciliumendpoints"), ("create", "ciliumendpoints")]
 
 
-async def test_nothing_is_collected_while_a_table_is_missing(stage: Stage, api: Double) -> None:
+async def test_exported_kubernetes_objects_are_not_pruned_while_source_state_is_missing(
+    stage: Stage, api: Double
+) -> None:
     api.apply(exported("CiliumIdentity", "4711", {MANAGER: "true"}))
     async with stage.inside("ipam"), stage.inside("kubernetes", api_kubeconfig=str(api.kubeconfig), **ON):
         await wait_until(lambda: len(api.all("CustomResourceDefinition")) == len(DEFINITIONS))

@@ -34,7 +34,7 @@ def run_python(tree, *arguments, text=""):
     )
 
 
-def test_new_kind_gets_rbac_rules(tree):
+def test_new_crd_kind_gets_rbac_rules(tree):
     code = "from tools.reference.kinds import render_chart_file; print(render_chart_file())"
     found = yaml.safe_load(run_python(tree, "-c", code).stdout)
     verbs = {rule["resources"][0]: rule["verbs"] for rule in found["rules"]}
@@ -43,13 +43,13 @@ def test_new_kind_gets_rbac_rules(tree):
         assert f"{plural}.cilium.io" in found["definitions"]
 
 
-def test_migration_check_supports_new_kind(tree, tmp_path):
+def test_migration_check_supports_new_crd_kind(tree, tmp_path):
     (tmp_path / "objects.yaml").write_text(yaml.safe_dump_all([banner("a", "hello"), quarantine("a", "web")]))
     report = run_python(tree, "-m", PROGRAM, "migrate", "check", "-f", str(tmp_path), "-o", "json")
     assert [each["support"] for each in json.loads(report.stdout)["findings"]] == ["unchanged"] * 2
 
 
-async def test_new_kind_is_imported_and_managed_once_all_replicas_know_it(tree, stage, api):
+async def test_new_crd_kind_is_imported_and_managed_once_all_replicas_know_it(tree, stage, api):
     async def cilia(*arguments, text=""):
         options = ("--nats", stage.nats.url, "--cluster", stage.cluster)
         run = await asyncio.to_thread(run_python, tree, "-m", PROGRAM, *options, *arguments, text=text)

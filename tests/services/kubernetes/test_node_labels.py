@@ -34,7 +34,7 @@ async def call(stage: Stage, name: str, request: LabelNode | UnregisterNode) -> 
     return (await stage.bus.request(stage.bus.subjects.request("ipam", name), request, Revised)).revision
 
 
-async def test_labels_follow_the_node_and_a_new_leader_writes_only_differences(stage: Stage, api: Double) -> None:
+async def test_kubernetes_node_labels_sync_to_etcd_without_rewrites_after_failover(stage: Stage, api: Double) -> None:
     label(api, "one", rack="a", disk="")
     label(api, "two.example.org")
     async with stage.inside("ipam"):
@@ -55,7 +55,7 @@ async def test_labels_follow_the_node_and_a_new_leader_writes_only_differences(s
         assert await stage.kvstore.get(Keys(stage.cluster).node_labels + ONE) == before
 
 
-async def test_late_and_invalid_requests_change_no_labels(stage: Stage) -> None:
+async def test_late_and_invalid_requests_change_no_node_labels(stage: Stage) -> None:
     async with stage.inside("ipam"):
         await register(stage.bus, ONE)
         revision = await call(stage, "label", LabelNode(ONE, {"rack": "a"}))

@@ -36,7 +36,7 @@ def patches(api: Double) -> list[tuple[str, str]]:
     return [(call.key, call.of) for call in api.writes if call.plural == "nodes"]
 
 
-async def test_the_marks_go_once_the_agent_is_ready_and_again_when_they_return(stage: Stage, api: Double) -> None:
+async def test_node_taint_is_removed_when_agent_is_ready_even_if_added_again(stage: Stage, api: Double) -> None:
     """The taint stays until pods can be connected; if it is added again, it is removed again."""
     unavailable = {"conditions": [READY, {"type": "NetworkUnavailable", "status": "True"}]}
     api.apply(tainted("one.example.org", OTHERS, OURS) | {"status": unavailable}, tainted("alone", OURS))
@@ -58,7 +58,7 @@ async def test_the_marks_go_once_the_agent_is_ready_and_again_when_they_return(s
     assert taints(api, "alone") == [OURS]
 
 
-async def test_a_taint_that_another_adds_meanwhile_survives(stage: Stage, api: Double) -> None:
+async def test_concurrently_added_third_party_taint_is_kept(stage: Stage, api: Double) -> None:
     """Taints of other controllers survive concurrent edits."""
 
     async def come_first(call: Call, _: web.BaseRequest) -> None:
@@ -79,7 +79,7 @@ async def test_a_taint_that_another_adds_meanwhile_survives(stage: Stage, api: D
     assert taints(api, "one") == [OTHERS]
 
 
-async def test_the_agent_of_a_node_without_marks_is_not_asked(stage: Stage, api: Double) -> None:
+async def test_agent_of_untainted_node_is_not_polled(stage: Stage, api: Double) -> None:
     well = {"status": {"conditions": [{"type": "NetworkUnavailable", "status": "False"}]}}
     api.apply(node("a-well") | well, tainted("new", OURS) | well)
     async with (
@@ -93,7 +93,7 @@ async def test_the_agent_of_a_node_without_marks_is_not_asked(stage: Stage, api:
         assert (first.asked, patches(api)) == (0, [("new", "")])
 
 
-async def test_a_silent_agent_has_its_node_tainted_until_it_returns(stage: Stage, api: Double) -> None:
+async def test_node_is_tainted_while_its_agent_is_unresponsive(stage: Stage, api: Double) -> None:
     """With ``retaint`` set, the taint returns while the agent is down."""
     api.apply(tainted("one", OTHERS, OURS))
     async with (
@@ -107,7 +107,7 @@ async def test_a_silent_agent_has_its_node_tainted_until_it_returns(stage: Stage
             await wait_until(lambda: taints(api, "one") == [OTHERS])
 
 
-async def test_only_a_silent_member_whose_node_is_really_deleted_is_removed(stage: Stage, api: Double) -> None:
+async def test_node_is_removed_only_if_unresponsive_and_deleted_in_kubernetes(stage: Stage, api: Double) -> None:
     async def hide(call: Call, _: web.BaseRequest) -> web.Response | None:
         if (call.verb, call.plural) != ("list", "nodes"):
             return None
@@ -130,7 +130,7 @@ async def test_only_a_silent_member_whose_node_is_really_deleted_is_removed(stag
     assert patches(api) == []
 
 
-async def test_a_node_cannot_claim_the_node_of_another(stage: Stage) -> None:
+async def test_agent_cannot_register_as_another_kubernetes_node(stage: Stage) -> None:
     async with stage.inside("ipam"):
         await register(stage.bus, "one")
         forged = RegisterNode(NodeName("two"), "192.0.2.2", in_kubernetes="one")

@@ -44,7 +44,7 @@ async def leader(stage: Stage) -> str:
     return record.value.decode() if record else ""
 
 
-async def test_an_agent_hears_of_its_own_node_and_pods_as_they_change(stage: Stage, api: Double) -> None:
+async def test_agent_receives_updates_of_its_own_node_and_pods(stage: Stage, api: Double) -> None:
     api.apply(namespace("shop", team="a"), pod("shop/web", app="web"), pod("shop/far", "node2"))
     api.apply(node("node1", "10.0.1.0/24", zone="a"), node("node2"))
     async with (
@@ -65,7 +65,7 @@ async def test_an_agent_hears_of_its_own_node_and_pods_as_they_change(stage: Sta
         await wait_until(lambda: not workloads.rows("node1"))
 
 
-async def test_a_frozen_leader_is_succeeded_without_a_list_and_undoes_nothing(stage: Stage, api: Double) -> None:
+async def test_kubernetes_watcher_failover_needs_no_relist(stage: Stage, api: Double) -> None:
     """A deposed leader that resumes cannot overwrite the tables of its successor."""
     api.apply(namespace("shop"), pod("shop/web", v="1"))
     async with AsyncExitStack() as stack:
@@ -86,7 +86,7 @@ async def test_a_frozen_leader_is_succeeded_without_a_list_and_undoes_nothing(st
         assert sum(call[:2] == ("list", "pods") and call.query["limit"] != "1" for call in api.calls) == 2
 
 
-async def test_the_leader_stays_while_nobody_has_the_api_server_and_yields_to_one_who_has(
+async def test_leader_without_apiserver_access_resigns_only_if_another_replica_has_access(
     stage: Stage, api: Double
 ) -> None:
     api.apply(namespace("shop"), pod("shop/web", v="1"))
@@ -102,7 +102,7 @@ async def test_the_leader_stays_while_nobody_has_the_api_server_and_yields_to_on
                 assert await leader(stage) == "b"
 
 
-async def test_no_pod_is_connected_before_the_policies_that_were_there_are_stored(stage: Stage, api: Double) -> None:
+async def test_new_pods_wait_until_existing_policies_are_imported(stage: Stage, api: Double) -> None:
     isolation = {"metadata": {"namespace": "shop", "name": "closed"}, "spec": {"podSelector": {}}}
     api.apply({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", **isolation})
     api.apply(namespace("shop"), pod("shop/web"))

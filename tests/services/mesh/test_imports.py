@@ -104,7 +104,7 @@ async def pair(stage: Stage, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
         yield Pair(home, export, server, link, tmp_path)
 
 
-async def test_changes_during_a_cut_arrive_without_a_list_and_after_a_compaction_with_one(pair: Pair) -> None:
+async def test_clustermesh_import_relists_after_partition_only_if_etcd_compacted(pair: Pair) -> None:
     """Rows deleted during a partition are removed, even at the revision of the compaction.
 
     They are removed only after the exporter's next pulse, and no valid row is removed with them.
@@ -130,7 +130,7 @@ async def test_changes_during_a_cut_arrive_without_a_list_and_after_a_compaction
 
 
 @pytest.mark.parametrize("is_ahead", [False, True], ids=["behind", "ahead"])
-async def test_another_etcd_at_the_address_is_read_anew(pair: Pair, is_ahead: bool) -> None:
+async def test_replaced_remote_etcd_is_detected_and_relisted(pair: Pair, is_ahead: bool) -> None:
     """A replaced etcd is detected even if it has the same cluster ID and is still being filled."""
     await pair.stop_pulse()
     revision = await pair.advance(30)
@@ -149,7 +149,7 @@ async def test_another_etcd_at_the_address_is_read_anew(pair: Pair, is_ahead: bo
 
 
 @pytest.mark.parametrize("way", ["plain", "overtaken", "bumped"])
-async def test_a_restored_etcd_is_read_anew_and_its_old_rows_override_nothing(pair: Pair, way: str) -> None:
+async def test_restored_remote_etcd_is_relisted_without_applying_stale_data(pair: Pair, way: str) -> None:
     """A restore is detected whether revisions went back, overtook ours, or were bumped.
 
     Bumped revisions are also compacted. In the last two cases etcd keeps its cluster ID.
@@ -188,7 +188,7 @@ def _back_up(server: Server, data: Path) -> None:
         subprocess.run(["etcdctl", "snapshot", *words], check=True, capture_output=True)
 
 
-async def test_a_transaction_stays_one_and_a_larger_one_keeps_its_order(pair: Pair) -> None:
+async def test_remote_etcd_transaction_is_imported_atomically_or_in_order_if_too_large(pair: Pair) -> None:
     """A remote transaction is not applied in part, even if the watch breaks in the middle of it."""
     home = pair.home
     few = [*(endpoint(number, on=2, of=1) for number in range(2, 100)), identity(1), node(2)]
@@ -211,7 +211,9 @@ async def test_a_transaction_stays_one_and_a_larger_one_keeps_its_order(pair: Pa
     assert pair.lists == 1
 
 
-async def test_huge_values_are_refused_in_a_watch_and_in_a_list(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_clustermesh_import_rejects_huge_values_in_etcd_watch_and_list(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Each value has 10 MB, and together they exceed the size limit of one response."""
     home = pair.home
     await pair.stop_pulse()
@@ -227,7 +229,7 @@ async def test_huge_values_are_refused_in_a_watch_and_in_a_list(pair: Pair, monk
     assert home.metric("refused_rows") == 2
 
 
-async def test_a_frozen_remote_holds_up_no_other(pair: Pair, stage: Stage) -> None:
+async def test_frozen_remote_cluster_does_not_block_other_imports(pair: Pair, stage: Stage) -> None:
     """More remote clusters hang than the limit on concurrent lists allows."""
     home = pair.home
     await pair.stop_pulse()

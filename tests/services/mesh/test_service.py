@@ -32,7 +32,7 @@ async def exports(stage: Stage, names: set[str]) -> None:
     await wait_until(is_so)
 
 
-async def test_the_export_follows_etcd_and_the_loadbalancer_and_outlasts_both_services(stage: Stage) -> None:
+async def test_clustermesh_export_follows_local_state_across_restarts(stage: Stage) -> None:
     keys = Keys(stage.cluster)
     await stage.kvstore.put_many(home(keys).items())
     services, backends = TablePublisher(stage.bus, SERVICES), TablePublisher(stage.bus, BACKENDS)
@@ -57,7 +57,7 @@ async def test_the_export_follows_etcd_and_the_loadbalancer_and_outlasts_both_se
         await exports(stage, HOME - {"endpoints/n1/1"} | pods | {"backends/shop/web/10.1.1.3"})
 
 
-async def test_of_clusters_that_claim_the_same_at_two_replicas_one_is_connected(stage: Stage) -> None:
+async def test_only_one_of_concurrent_clusters_with_same_id_joins_mesh(stage: Stage) -> None:
     """Connecting a cluster whose ID is taken is refused, with the reason."""
     await stage.kvstore.put_many(home(Keys(stage.cluster)).items())
     table = TableSubscriber(stage.bus, CLUSTERS, [ONE_SHARD])

@@ -14,16 +14,16 @@ from cilia.policy.engine import mapstate, port_ranges
 
 
 @pytest.mark.parametrize("identity", [one for one in Identity if one < Identity.ALLOCATED])
-def test_reserved_identities_have_the_numbers_that_the_programs_know(identity: Identity) -> None:
+def test_reserved_identity_ids_match_bpf_constants(identity: Identity) -> None:
     assert Reserved[identity.name].value == identity.value
 
 
-def test_the_entries_of_every_pod_have_the_number_that_the_programs_know() -> None:
+def test_any_pod_wildcard_peer_id_matches_bpf_constant() -> None:
     assert PeerSet.EVERY_POD.value == EVERY_POD
     assert EVERY_POD not in set(Reserved)
 
 
-def test_the_first_allocated_identity_is_the_one_from_which_the_programs_take_pods() -> None:
+def test_first_allocated_identity_matches_bpf_constant() -> None:
     assert Identity.ALLOCATED.value == identities.FIRST_ALLOCATED
 
 
@@ -36,11 +36,11 @@ def test_the_first_allocated_identity_is_the_one_from_which_the_programs_take_po
         (0, identities.Numbering(255).numbers),
     ],
 )
-def test_scopes_are_the_upper_bits_of_every_identity_in_their_range(scope: int, allocated: range) -> None:
+def test_identity_scope_is_encoded_in_upper_bits(scope: int, allocated: range) -> None:
     assert {allocated[0] >> IdentityScope.SHIFT, allocated[-1] >> IdentityScope.SHIFT} == {scope}
 
 
-def test_a_plain_deny_is_the_greatest_precedence_that_fits() -> None:
+def test_plain_deny_rule_has_highest_encodable_precedence() -> None:
     words = [mapstate.AUDITED_DEFAULT, mapstate.ALLOW, mapstate.AUDITED_DENY, mapstate.DENY]
     assert words == sorted(words)
     assert (words[0], words[-1]) == (min(PolicyPrecedence), max(PolicyPrecedence))
@@ -49,7 +49,7 @@ def test_a_plain_deny_is_the_greatest_precedence_that_fits() -> None:
         structs.PolicyEntry(mapstate.DENY + 1, 0, 0, 0, 0).pack()
 
 
-def test_shapes_leave_room_for_every_number_of_port_bits() -> None:
+def test_policy_map_key_types_cover_every_port_prefix_length() -> None:
     assert PolicyShape.PROTOCOL + port_ranges.PORT_BITS == PolicyShape.PORT
     assert PolicyShape.SHAPES == PolicyShape.PORT + 1
 
@@ -62,11 +62,11 @@ def test_shapes_leave_room_for_every_number_of_port_bits() -> None:
         (maps.ADDRESSES, PolicyLimit.ADDRESS_BUCKETS),
     ],
 )
-def test_limits_are_the_sizes_of_their_maps(layout: MapLayout[Any, Any], entries: int) -> None:
+def test_control_plane_entry_limits_equal_bpf_map_sizes(layout: MapLayout[Any, Any], entries: int) -> None:
     assert layout.max_entries == entries
 
 
-def test_offsets_name_the_bytes_that_are_packed() -> None:
+def test_bpf_struct_field_offsets_match_packed_bytes() -> None:
     version = structs.PolicyVersion(0, 0, 0, 0, 0, 0)
     slot = structs.PolicySlot(version, version._replace(revision=0x11111111), 0x22222222, 0x33333333).pack()
     for offset, expected in (
@@ -77,12 +77,12 @@ def test_offsets_name_the_bytes_that_are_packed() -> None:
         assert slot[offset : offset + 4] == expected
 
 
-def test_a_policy_key_tells_slot_and_set_before_its_direction() -> None:
+def test_policy_map_key_packs_policy_and_peer_ids_before_direction() -> None:
     key = structs.PolicyKey(0xAAAA, 0xBB, 1, 2, 3, 4, 5).pack()
     assert key[: offsets.PolicyKeyOffset.DIRECTION] == b"\xaa\xaa\xbb"
     assert key[offsets.PolicyKeyOffset.DIRECTION] == 1
 
 
-def test_the_gateway_has_a_locally_administered_unicast_address() -> None:
+def test_pod_gateway_mac_is_locally_administered_unicast() -> None:
     assert len(defaults.GATEWAY_MAC) == 6
     assert defaults.GATEWAY_MAC[0] & 0b11 == 0b10

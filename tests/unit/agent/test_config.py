@@ -15,7 +15,7 @@ NODE = ["--node", "node1", "--ipv4", "192.0.2.1"]
         (["--pool", "", "--pool6", "six"], (6,)),
     ],
 )
-def test_pods_get_an_address_of_each_pool_that_is_named(pools: list[str], versions: tuple[int, ...]) -> None:
+def test_configured_ip_pools_determine_pod_ip_families(pools: list[str], versions: tuple[int, ...]) -> None:
     assert load(Config, NODE + pools, {}).versions == versions
 
 
@@ -29,7 +29,7 @@ def test_pods_get_an_address_of_each_pool_that_is_named(pools: list[str], versio
         (["--pool", ""], "pool", ""),
     ],
 )
-def test_an_impossible_setting_is_refused_with_its_value(flags: list[str], field: str, value: str) -> None:
+def test_invalid_agent_setting_error_includes_field_and_value(flags: list[str], field: str, value: str) -> None:
     with pytest.raises(BadConfig) as caught:
         load(Config, NODE + flags, {})
     assert (caught.value.field, caught.value.value) == (field, value)
@@ -54,20 +54,20 @@ def test_an_impossible_setting_is_refused_with_its_value(flags: list[str], field
         (["--no-such-setting", "1"], "no-such-setting", ""),
     ],
 )
-def test_a_refusal_says_what_would_be_right(flags: list[str], field: str, said: str) -> None:
+def test_invalid_agent_setting_error_describes_valid_values(flags: list[str], field: str, said: str) -> None:
     with pytest.raises(BadConfig) as caught:
         load(Config, NODE + flags, {})
     assert field.replace("-", "_") in str(caught.value).replace("-", "_")
     assert said in str(caught.value)
 
 
-def test_a_node_without_a_name_or_an_address_is_refused() -> None:
+def test_agent_config_without_node_name_or_address_is_rejected() -> None:
     for flags in (["--node", "node1"], ["--ipv4", "192.0.2.1"]):
         with pytest.raises(BadConfig):
             load(Config, flags, {})
 
 
-def test_settings_of_parts_are_set_by_their_paths_from_flags_and_environment() -> None:
+def test_nested_agent_settings_are_set_from_flags_and_environment() -> None:
     flags = [*NODE, "--maps-policy", "300", "--timeouts-tcp-seconds", "60", "--routing", "native"]
     config = load(Config, flags, {"CILIA_MAPS_NAT": "5000", "CILIA_POOL6": "six"})
     assert (config.maps.policy, config.maps.nat, config.timeouts.tcp_seconds) == (300, 5000, 60)

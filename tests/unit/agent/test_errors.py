@@ -41,11 +41,11 @@ from services.agent.errors import AgentError, CannotStart
         (CannotStart("no bpffs"), "failed to set up the node's data plane: no bpffs"),
     ],
 )
-def test_an_error_says_what_it_knows(error: Exception, text: str) -> None:
+def test_agent_exception_message_includes_its_field_values(error: Exception, text: str) -> None:
     assert str(error) == text
 
 
-def test_every_error_stands_in_the_drawing_of_its_module() -> None:
+def test_every_agent_error_class_is_listed_in_module_docstring() -> None:
     drawn = errors.__doc__ or ""
     own = [name for name, each in vars(errors).items() if isinstance(each, type) and issubclass(each, AgentError)]
     assert len(own) > 5

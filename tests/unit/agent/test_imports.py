@@ -38,10 +38,10 @@ def imported(program: str) -> str:
     return subprocess.run([sys.executable, "-c", whole], capture_output=True, text=True, check=False).stderr.strip()
 
 
-def test_an_agent_imports_no_heavy_package() -> None:
+def test_agent_imports_no_heavy_python_package() -> None:
     assert imported(PROGRAM) == ""
 
 
 @pytest.mark.parametrize("package", ["yaml", "pyroute2"])
-def test_a_heavy_package_would_be_named(package: str) -> None:
+def test_import_check_detects_heavy_python_package(package: str) -> None:
     assert package in imported(f"import {package}\n{PROGRAM}").split(", ")

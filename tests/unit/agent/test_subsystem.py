@@ -18,10 +18,10 @@ class Named(Subsystem):
         return dict.fromkeys(self._names, self._run)
 
 
-def test_all_loops_run() -> None:
+def test_agent_collects_background_loops_of_all_subsystems() -> None:
     assert join_loops([Named("a", "b"), Subsystem(), Named("c")]).keys() == {"a", "b", "c"}
 
 
-def test_two_loops_of_one_name_are_refused() -> None:
+def test_duplicate_agent_background_loop_names_are_rejected() -> None:
     with pytest.raises(ValueError, match="Named reuses the loop names of another subsystem: b"):
         join_loops([Named("a", "b"), Named("b", "c")])

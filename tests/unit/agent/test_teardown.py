@@ -100,7 +100,7 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
     return Node(tmp_path, monkeypatch)
 
 
-def test_all_that_an_agent_made_goes_and_what_others_have_stays(node: Node) -> None:
+def test_node_teardown_removes_only_agent_state(node: Node) -> None:
     node.fill()
     tear_down(node.config)
     assert node.dropped == ["links of pins", "filters", "encryption"]
@@ -110,7 +110,7 @@ def test_all_that_an_agent_made_goes_and_what_others_have_stays(node: Node) -> N
     assert {path.name for path in node.state.iterdir()} == {MEMBERSHIP_FILE, OWNER_FILE}
 
 
-def test_the_pins_of_other_agents_stay(node: Node) -> None:
+def test_node_teardown_keeps_bpf_pins_of_other_agents(node: Node) -> None:
     node.fill()
     for name in ("next", "switching", "local/node1"):
         (node.pins / name).mkdir(parents=True)
@@ -119,7 +119,7 @@ def test_the_pins_of_other_agents_stay(node: Node) -> None:
     assert [path.relative_to(node.pins) for path in node.pins.rglob("cilia_*")] == [Path("local/node1/cilia_ct4")]
 
 
-def test_what_is_gone_already_is_fine(node: Node) -> None:
+def test_node_teardown_is_idempotent(node: Node) -> None:
     node.netlink.devices = {"eth0": 5}
     tear_down(node.config)
     tear_down(node.config)
@@ -134,7 +134,7 @@ def listening(path: str) -> Iterator[None]:
         yield
 
 
-def test_under_a_running_agent_nothing_is_removed(node: Node) -> None:
+def test_node_teardown_removes_nothing_while_agent_runs(node: Node) -> None:
     node.fill()
     with listening(node.config.socket), pytest.raises(AgentRuns, match="stop it first"):
         tear_down(node.config)
@@ -143,7 +143,7 @@ def test_under_a_running_agent_nothing_is_removed(node: Node) -> None:
     assert (node.pins / "cilia_ct4").exists()
 
 
-def test_a_socket_that_a_dead_agent_left_is_no_agent(node: Node) -> None:
+def test_stale_agent_socket_does_not_block_node_teardown(node: Node) -> None:
     node.fill()
     with listening(node.config.socket):
         pass
@@ -152,9 +152,7 @@ def test_a_socket_that_a_dead_agent_left_is_no_agent(node: Node) -> None:
     assert not node.pins.exists()
 
 
-def test_a_node_that_is_freed_leaves_the_cluster_as_the_incarnation_that_it_was(
-    node: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_teardown_unregisters_node_with_saved_registration_id(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     node.fill()
     bus = ScriptedBus(ipam_unregister=lambda _: Revised(Revision(9)))
 
@@ -170,7 +168,7 @@ def test_a_node_that_is_freed_leaves_the_cluster_as_the_incarnation_that_it_was(
     assert len(bus.asked) == 1
 
 
-def test_where_the_cluster_cannot_be_asked_somebody_is_told_what_to_do(
+def test_teardown_suggests_node_delete_command_if_cluster_is_unreachable(
     node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     node.fill()

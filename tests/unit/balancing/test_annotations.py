@@ -29,18 +29,18 @@ def imported(text):
     return read_service(json.dumps(body))
 
 
-def test_older_spellings_are_honoured_in_files_and_from_kubernetes():
+def test_legacy_service_annotation_names_work_in_files_and_kubernetes():
     text = balancer(notes=OLD)
     for spec in (read(text), read(imported(text).document)):
         assert (spec.balancer_ips, spec.sharing_key, spec.sharing_namespaces) == (("203.0.113.9",), "k", ("b",))
     assert warnings(text) == imported(text).omissions == ()
 
 
-def test_the_current_spelling_wins():
+def test_current_service_annotation_name_overrides_legacy_name():
     assert read(balancer(notes=f"{IPS}, lbipam.cilium.io/ips: 203.0.113.1")).balancer_ips == ("203.0.113.1",)
 
 
-def test_a_wrong_value_under_an_older_spelling_is_refused_by_name():
+def test_invalid_legacy_service_annotation_is_named_in_error():
     with pytest.raises(BadPolicy, match=r"io.cilium/lb-ipam-ips\]: 'x': must be an IP address"):
         read(balancer(notes="io.cilium/lb-ipam-ips: x"))
 
@@ -58,12 +58,12 @@ def test_a_wrong_value_under_an_older_spelling_is_refused_by_name():
         (service(notes="clustermesh.cilium.io/global: x"), "clustermesh.cilium.io/global"),
     ],
 )
-def test_an_annotation_without_effect_gets_a_warning(text, key):
+def test_service_annotation_without_effect_gets_warning(text, key):
     assert warnings(text) == (f"Service/default/web: the annotation {key} has no effect",)
     assert imported(text).omissions == (f"the annotation {key} has no effect",)
 
 
-def test_annotations_of_slices_policies_and_pods_get_a_warning(caplog):
+def test_ignored_annotations_on_endpoint_slices_policies_and_pods_get_warning(caplog):
     assert warnings(sliced(notes="io.cilium/a: x")) == (
         "EndpointSlice/default/web-1: the annotation io.cilium/a has no effect",
     )

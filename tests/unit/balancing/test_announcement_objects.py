@@ -29,7 +29,7 @@ def with_communities(**communities):
     return advertisement(POD_NETWORKS | {"attributes": {"communities": communities}})
 
 
-def test_defaults_are_ciliums():
+def test_bgp_peer_defaults_match_cilium():
     spec = parse(cilium_object("BGPPeerConfig", "plain", {})).spec
     assert (spec.options, spec.advertisements) == (PeerOptions((4, 6), 179, "", 90, 30, 120, 1, 0), ())
     options = parse(
@@ -38,12 +38,12 @@ def test_defaults_are_ciliums():
     assert (options.restart_seconds, options.keepalive_seconds, options.bfd) == (120, 3, Bfd(50, 5))
 
 
-def test_all_spellings_of_a_community_are_one():
+def test_equivalent_bgp_community_notations_are_deduplicated():
     manifest = with_communities(standard=["65535:65281", "4294967041"], wellKnown=["no-export"], large=["1:2:3"])
     assert parse(manifest).spec.entries[0].attributes.communities == ((1, 2, 3), (65535, 65281))
 
 
-def test_a_community_without_quotes_is_not_a_base_60_number():
+def test_unquoted_bgp_community_is_not_parsed_as_yaml_base_60_number():
     text = json.dumps(with_communities(standard=["65000:10"])).replace('"65000:10"', "65000:10")
     assert parse_objects(f"---\n{text}")[0].spec.entries[0].attributes.communities == ((65000, 10),)
 
@@ -74,7 +74,7 @@ def test_a_community_without_quotes_is_not_a_base_60_number():
         (l2_policy(interfaces=[".?" * 40 + "!"]), "interfaces[0]", "too complex"),
     ],
 )
-def test_bad_input_is_refused_with_its_field(manifest, path, reason):
+def test_invalid_bgp_or_l2_manifest_error_names_the_field(manifest, path, reason):
     with pytest.raises(BadPolicy, match=re.escape(reason)) as refusal:
         parse(manifest)
     assert refusal.value.path.endswith(path)
@@ -88,6 +88,6 @@ def test_bad_input_is_refused_with_its_field(manifest, path, reason):
         (advertisement(ALL_SERVICES | {"service": {"addresses": ["ClusterIP"]}}), "ClusterIPs are not advertised"),
     ],
 )
-def test_a_part_without_effect_gets_a_warning(manifest, warning):
+def test_bgp_or_l2_manifest_field_without_effect_gets_warning(manifest, warning):
     (found,) = object_warnings(parse(manifest))
     assert warning in found

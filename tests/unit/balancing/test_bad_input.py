@@ -163,7 +163,7 @@ def refusal(text: str) -> BadPolicy:
 
 
 @pytest.mark.parametrize(("text", "said"), BAD, ids=[said for _, said in BAD])
-def test_bad_input_is_refused_where_it_stands(text: str, said: str) -> None:
+def test_invalid_lb_manifest_error_gives_file_line_and_field(text: str, said: str) -> None:
     error = refusal(text)
     assert said in str(error)
     assert str(error).startswith(f"web.yaml:{error.line}:{error.column}: {error.path}: ")
@@ -185,7 +185,7 @@ def test_bad_input_is_refused_where_it_stands(text: str, said: str) -> None:
         ("fd00::1%eth0", "IPv6 zone"),
     ],
 )
-def test_no_field_takes_a_special_address(address: str, kind: str) -> None:
+def test_special_purpose_address_is_rejected_in_every_lb_manifest_field(address: str, kind: str) -> None:
     """As slices did in Kubernetes (CVE-2021-25737)."""
     for text in (
         service(f"clusterIP: '{address}'"),
@@ -200,13 +200,13 @@ def test_no_field_takes_a_special_address(address: str, kind: str) -> None:
         assert (error.value, kind in error.reason) == (repr(address), True)
 
 
-def test_all_wrong_elements_are_told_with_their_lines_and_their_object() -> None:
+def test_all_lb_manifest_errors_are_reported_with_line_and_object() -> None:
     text = REFERENCE[0].replace("port: 80\n", "port: 70000\n").replace("port: 53", "port: 70001")
     first = refusal(text)
     assert [each.value in text.splitlines()[each.line - 1] for each in (first, *first.others)] == [True, True]
     assert str(first).endswith("(in shop/web)")
 
 
-def test_a_text_that_could_not_be_stored_is_refused() -> None:
+def test_lb_manifest_with_unicode_surrogate_is_rejected() -> None:
     (found,) = parse_objects(service(notes="a: odd"))
     assert "surrogate" in refusal(found.document.replace("odd", r"\ud800")).reason

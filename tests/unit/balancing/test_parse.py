@@ -90,11 +90,11 @@ metadata:
 """
 
 
-def test_a_name_and_a_port_are_enough() -> None:
+def test_service_manifest_needs_only_name_and_port() -> None:
     assert read(service()) == ServiceSpec(name="web", namespace="default", ports=(ServicePort("", 6, 80),))
 
 
-def test_the_service_of_the_reference_is_read_field_by_field() -> None:
+def test_all_fields_of_example_service_are_parsed() -> None:
     assert read(REFERENCE[0]) == ServiceSpec(
         name="web",
         namespace="shop",
@@ -131,7 +131,7 @@ def test_the_service_of_the_reference_is_read_field_by_field() -> None:
     )
 
 
-def test_so_are_its_slice_and_its_pool() -> None:
+def test_example_endpoint_slice_and_ip_pool_are_parsed() -> None:
     backend = ListedBackend(
         "10.0.1.7", 0, BackendState.TERMINATING, 10, "node-1", "east", "web-7", ("east",), ("node-1",)
     )
@@ -158,18 +158,18 @@ def test_so_are_its_slice_and_its_pool() -> None:
         ("service.cilia.io/clusters: 'west, east,west'", Balancing(clusters=("east", "west"))),
     ],
 )
-def test_the_annotations_of_a_mesh_are_read_as_cilium_does(notes: str, wanted: Balancing) -> None:
+def test_global_service_annotations_are_parsed_as_in_cilium(notes: str, wanted: Balancing) -> None:
     assert read(service(notes=notes)).balancing == wanted
 
 
-def test_what_kubectl_prints_is_read_and_a_new_resource_version_is_no_change() -> None:
+def test_service_manifest_from_kubectl_is_parsed_ignoring_resource_version() -> None:
     dns, empty = parse_objects(KUBECTL)
     assert read(dns.document).ports == (ServicePort("dns", 17, 53, 53), ServicePort("dns-tcp", 6, 53, 53))
     assert empty.spec == SliceSpec(name="kube-dns-x7k2p", namespace="kube-system", service="kube-dns")
     assert parse_objects(KUBECTL.replace('"271"', '"272"')) == [dns, empty]
 
 
-def test_absent_conditions_are_ready_and_serving_and_not_terminating() -> None:
+def test_endpoint_slice_conditions_default_to_ready_serving_and_not_terminating() -> None:
     """Covers all 27 combinations of true, false and absent."""
     draining = {(False, True, True), (False, None, True)}
     for values in product((True, False, None), repeat=3):
@@ -192,7 +192,9 @@ def test_absent_conditions_are_ready_and_serving_and_not_terminating() -> None:
         ("clusterIP: None, clusterIPs: [None], ipFamilies: [IPv4]", (4,), ()),
     ],
 )
-def test_families_follow_from_four_fields(spec: str, families: tuple[int, ...], addresses: tuple[str, ...]) -> None:
+def test_ip_families_are_derived_from_service_spec(
+    spec: str, families: tuple[int, ...], addresses: tuple[str, ...]
+) -> None:
     found = read(service(spec))
     assert (found.families, found.cluster_ips) == (families, addresses)
     assert (found.prefers_dual_stack, found.is_headless) == ("Prefer" in spec, "None" in spec)
@@ -213,11 +215,11 @@ def test_families_follow_from_four_fields(spec: str, families: tuple[int, ...], 
         ("", "service.cilia.io/health-check: http", Balancing(check=HealthCheck("/"))),
     ],
 )
-def test_choices_have_defaults_and_former_spellings(spec: str, notes: str, balancing: Balancing) -> None:
+def test_lb_options_have_defaults_and_accept_legacy_names(spec: str, notes: str, balancing: Balancing) -> None:
     assert read(balancer(spec, notes)).balancing == balancing
 
 
-def test_only_a_foreign_balancer_gives_addresses_by_the_status() -> None:
+def test_service_status_ips_are_used_only_for_third_party_lb_class() -> None:
     status = "status: {loadBalancer: {ingress: [{ip: 192.0.2.1}, {ip: 192.0.2.2, ipMode: Proxy}, {hostname: a}]}}"
     foreign = read(balancer("loadBalancerClass: example.org/lb") + status)
     ours = read(balancer("loadBalancerClass: io.cilium/l2-announcer") + status)
@@ -234,7 +236,9 @@ def test_only_a_foreign_balancer_gives_addresses_by_the_status() -> None:
         ("start: 192.0.2.7", "No", 7, 7),
     ],
 )
-def test_only_a_cidr_with_room_loses_its_ends(block: str, ends: str, first: int, last: int) -> None:
+def test_lb_ip_pool_excludes_first_and_last_ip_only_from_large_enough_cidr(
+    block: str, ends: str, first: int, last: int
+) -> None:
     assert read(pool(f"{{{block}}}", f"allowFirstLastIPs: {ends}")).ranges == ((f"192.0.2.{first}", f"192.0.2.{last}"),)
 
 
@@ -247,7 +251,7 @@ def test_only_a_cidr_with_room_loses_its_ends(block: str, ends: str, first: int,
         ("DoesNotExist", ["other=a"]),
     ],
 )
-def test_a_pools_selector_means_the_same_as_a_text(operator: str, selected: list[str]) -> None:
+def test_lb_ip_pool_selector_converted_to_text_matches_expected_labels(operator: str, selected: list[str]) -> None:
     found = read(pool(spec=f"serviceSelector: {{matchExpressions: [{{key: x.io/tier, operator: {operator}}}]}}"))
     selector = LabelSelector.parse(found.selector)
     assert [each for each in ("x.io/tier=a", "x.io/tier=", "other=a") if selector.selects([each])] == selected

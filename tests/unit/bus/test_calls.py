@@ -55,7 +55,7 @@ async def ask(bus: FakeBus, pool: str) -> Granted:
 
 
 @in_fake_time
-async def test_a_call_is_answered() -> None:
+async def test_rpc_server_responds_to_request() -> None:
     async with serving(Broker()) as bus:
         assert (await ask(bus, "default")).cidr == "10.0.0.0/26"
 
@@ -69,7 +69,7 @@ async def test_a_call_is_answered() -> None:
         ("large", ProblemCode.INVALID, "the response to 'grow' has 2,000,"),
     ],
 )
-def test_what_goes_wrong_is_answered_by_its_kind(pool: str, code: ProblemCode, message: str) -> None:
+def test_rpc_handler_exception_is_returned_with_matching_error_code(pool: str, code: ProblemCode, message: str) -> None:
     @in_fake_time
     async def run() -> None:
         async with serving(Broker()) as bus:
@@ -83,7 +83,7 @@ def test_what_goes_wrong_is_answered_by_its_kind(pool: str, code: ProblemCode, m
 
 
 @in_fake_time
-async def test_beyond_the_bound_callers_hear_busy_at_once_and_room_comes_again() -> None:
+async def test_overloaded_rpc_server_returns_busy_immediately_then_recovers() -> None:
     async with serving(Broker(), concurrency=2) as bus:
         outcomes = await asyncio.gather(*(ask(bus, "slow") for _ in range(5)), return_exceptions=True)
         refused = [outcome.problem for outcome in outcomes if isinstance(outcome, Refused)]
@@ -92,7 +92,7 @@ async def test_beyond_the_bound_callers_hear_busy_at_once_and_room_comes_again()
 
 
 @in_fake_time
-async def test_a_burst_waits_for_its_turn_but_not_longer_than_its_callers() -> None:
+async def test_rpc_request_burst_is_queued_only_until_caller_timeout() -> None:
     async with serving(Broker(), concurrency=2, waiting=100) as bus:
         outcomes = await asyncio.gather(*(ask(bus, "slow") for _ in range(40)), return_exceptions=True)
         assert sum(isinstance(each, Granted) for each in outcomes) == 8, "two a second, for callers that wait for 5"
@@ -103,7 +103,7 @@ async def test_a_burst_waits_for_its_turn_but_not_longer_than_its_callers() -> N
 
 
 @in_fake_time
-async def test_a_service_with_more_to_do_than_it_can_still_answers_as_many_as_it_can() -> None:
+async def test_overloaded_rpc_server_keeps_serving_at_capacity() -> None:
     async with serving(Broker(), concurrency=2, waiting=1000) as bus:
 
         async def ask_again(number: int) -> float:
@@ -120,7 +120,7 @@ async def test_a_service_with_more_to_do_than_it_can_still_answers_as_many_as_it
 
 
 @pytest.mark.parametrize("comes_first", [True, False])
-def test_a_turn_that_is_cancelled_as_it_comes_goes_to_the_next(comes_first: bool) -> None:
+def test_cancelled_queued_rpc_request_passes_its_turn_to_next_request(comes_first: bool) -> None:
     @in_fake_time
     async def run() -> None:
         turns = Turns(1)
@@ -140,7 +140,7 @@ def test_a_turn_that_is_cancelled_as_it_comes_goes_to_the_next(comes_first: bool
 
 
 @in_fake_time
-async def test_a_request_of_the_wrong_form_names_the_field() -> None:
+async def test_malformed_rpc_request_error_names_field() -> None:
     async with serving(Broker()) as bus:
         with pytest.raises(Refused) as caught:
             await bus.request(bus.subjects.request("ipam", "grow") + ".a", Problem(ProblemCode.BUSY, "y"), Granted)
@@ -148,7 +148,7 @@ async def test_a_request_of_the_wrong_form_names_the_field() -> None:
 
 
 @in_fake_time
-async def test_each_call_is_served_by_one_replica_and_each_node_by_its_own() -> None:
+async def test_rpc_request_reaches_one_replica_or_only_the_addressed_node() -> None:
     broker = Broker()
     heard: list[str] = []
 
@@ -172,7 +172,7 @@ async def test_each_call_is_served_by_one_replica_and_each_node_by_its_own() -> 
 
 
 @in_fake_time
-async def test_a_call_that_wants_no_answer_gets_none() -> None:
+async def test_nats_request_without_reply_subject_gets_no_response() -> None:
     broker = Broker()
     async with serving(broker) as bus:
         payload = msgspec.json.encode(GrowBlocks(NodeName("n1"), Incarnation(1)))
@@ -181,14 +181,14 @@ async def test_a_call_that_wants_no_answer_gets_none() -> None:
         assert len(broker.sent) == 1
 
 
-def test_a_problem_of_decoding_has_the_path_of_its_field() -> None:
+def test_rpc_decode_error_includes_field_path() -> None:
     with pytest.raises(msgspec.DecodeError) as caught:
         msgspec.json.decode(b'{"name": "n1", "ipv4": 7}', type=RegisterNode)
     assert invalid(caught.value) == Problem(ProblemCode.INVALID, "Expected `str`, got `int`", "ipv4")
 
 
 @pytest.mark.parametrize(("waited", "answered"), [(0.0, True), (1.5, True), (4.95, False), (30.0, False)])
-def test_a_request_that_waited_until_its_caller_gave_up_is_not_carried_out(
+def test_rpc_request_that_timed_out_in_queue_is_not_executed(
     monkeypatch: pytest.MonkeyPatch, waited: float, answered: bool
 ) -> None:
     monkeypatch.setattr(Pauses, "longest_wait", lambda _: waited)
@@ -206,15 +206,13 @@ def test_a_request_that_waited_until_its_caller_gave_up_is_not_carried_out(
 
 
 @pytest.mark.parametrize(("headers", "seconds"), [(None, "inf"), ({}, "inf"), ({PATIENCE: "x"}, "inf")])
-def test_without_a_readable_patience_an_answer_is_awaited_for_ever(
-    headers: dict[str, str] | None, seconds: str
-) -> None:
+def test_missing_or_invalid_rpc_timeout_header_means_no_timeout(headers: dict[str, str] | None, seconds: str) -> None:
     assert patience_of(headers) == float(seconds)
     assert patience_of(with_patience(1.5)) == 1.5
 
 
 @in_fake_time
-async def test_what_a_request_wants_written_is_not_written_once_its_caller_has_given_up() -> None:
+async def test_etcd_write_is_skipped_after_rpc_caller_timeout() -> None:
     """It read in time and was held up before it wrote."""
     broker, etcd = Broker(), FakeEtcd()
 
@@ -237,7 +235,7 @@ async def test_what_a_request_wants_written_is_not_written_once_its_caller_has_g
 
 
 @in_fake_time
-async def test_who_asks_for_another_node_than_its_subject_names_is_refused() -> None:
+async def test_rpc_request_on_behalf_of_another_node_is_rejected() -> None:
     async with serving(Broker()) as bus:
         subject = bus.subjects.request("ipam", "grow")
         payload = msgspec.Raw(msgspec.json.encode(GrowBlocks(NodeName("b"), Incarnation(1), "default")))

@@ -28,7 +28,7 @@ def closed_bus() -> Bus:
     return bus
 
 
-async def test_what_is_sent_on_a_closed_transport_finds_the_bus_unavailable() -> None:
+async def test_nats_send_on_closed_transport_raises_unavailable() -> None:
     bus = closed_bus()
     with pytest.raises(Unavailable, match="the handler is closed"):
         await bus.publish("subject", b"")
@@ -37,6 +37,8 @@ async def test_what_is_sent_on_a_closed_transport_finds_the_bus_unavailable() ->
 
 
 @pytest.mark.parametrize("error", [RuntimeError("the handler is closed"), ConnectionResetError("Connection lost")])
-async def test_what_is_closed_already_can_be_closed(error: Exception, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_closing_already_closed_nats_client_does_not_raise(
+    error: Exception, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(ClosedClient, "close", AsyncMock(side_effect=error))
     await closed_bus().close()

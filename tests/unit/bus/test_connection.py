@@ -48,7 +48,7 @@ def want(pool: str) -> GrowBlocks:
     return GrowBlocks("a", 1, pool)  # type: ignore[arg-type]
 
 
-async def test_a_request_is_answered_or_refused_with_its_reason(bus: Bus, served: str) -> None:
+async def test_nats_request_returns_response_or_error_with_reason(bus: Bus, served: str) -> None:
     assert (await bus.request(served, want("default"), Granted)).cidr == "10.0.0.0/26"
     with pytest.raises(Refused, match="exhausted: the pool is used up"):
         await bus.request(served, want("empty"), Granted)
@@ -56,14 +56,14 @@ async def test_a_request_is_answered_or_refused_with_its_reason(bus: Bus, served
         await bus.request(served, want("bug"), Granted)
 
 
-async def test_a_request_of_the_wrong_form_names_the_field(bus: Bus, served: str) -> None:
+async def test_malformed_rpc_request_error_names_field(bus: Bus, served: str) -> None:
     with pytest.raises(Refused) as refused:
         await bus.request(f"{served}.a", Problem(ProblemCode.INTERNAL, "y"), Granted)
     assert refused.value.problem.code is ProblemCode.INVALID
     assert "node" in refused.value.problem.message
 
 
-async def test_too_many_requests_hear_busy(bus: Bus, served: str) -> None:
+async def test_nats_requests_over_concurrency_limit_get_busy_error(bus: Bus, served: str) -> None:
     answers = await asyncio.gather(
         *(bus.request(served, want("slow"), Granted) for _ in range(4)), return_exceptions=True
     )
@@ -71,7 +71,7 @@ async def test_too_many_requests_hear_busy(bus: Bus, served: str) -> None:
     assert all("busy" in str(each) for each in answers[2:])
 
 
-async def test_what_is_too_large_for_the_bus_is_refused_with_its_size_and_the_limit(bus: Bus, served: str) -> None:
+async def test_oversized_nats_message_error_gives_size_and_limit(bus: Bus, served: str) -> None:
     with pytest.raises(Refused, match=r"the request ipam.grow has 2,000,\d+ bytes; the bus .* 1,048,576 \(max_payload"):
         await bus.request(served, want("x" * 2_000_000), Granted)
     with pytest.raises(Refused, match=r"the response to 'grow' has 2,000,\d+ bytes; the bus allows at most 1,048,576"):
@@ -81,7 +81,7 @@ async def test_what_is_too_large_for_the_bus_is_refused_with_its_size_and_the_li
     assert (await bus.request(served, want("default"), Granted)).cidr == "10.0.0.0/26"
 
 
-async def test_headers_count_and_what_is_just_small_enough_does_not_cost_the_connection(bus: Bus) -> None:
+async def test_nats_message_size_limit_includes_headers(bus: Bus) -> None:
     headers = {"traceparent": "x" * 55}
     received: asyncio.Queue[int] = asyncio.Queue()
 
@@ -98,14 +98,14 @@ async def test_headers_count_and_what_is_just_small_enough_does_not_cost_the_con
     assert bus.counters.disconnects == 0
 
 
-async def test_who_does_not_answer_is_named(bus: Bus, served: str) -> None:
+async def test_nats_unavailable_error_names_unresponsive_service(bus: Bus, served: str) -> None:
     with pytest.raises(Unavailable, match="policy is unavailable: no running instance serves 'apply'"):
         await bus.request(bus.subjects.request("policy", "apply"), Empty(), Empty)
     with pytest.raises(Unavailable, match="ipam is unavailable: no answer to 'grow' within"):
         await bus.request(served, want("slow"), Granted, timeout=0.05)
 
 
-async def test_a_bus_that_is_not_there_is_unavailable() -> None:
+async def test_unreachable_nats_server_raises_unavailable() -> None:
     config = BusConfig(urls=("nats://127.0.0.1:9",), connect_seconds=0.3)
     with pytest.raises(Unavailable, match="no connection to nats://127"):
         async with connect_bus(config, cluster="test", name="tests"):
@@ -117,7 +117,7 @@ async def flush_until_it_fails(bus: Bus) -> None:
         await bus.flush(timeout=1.0)
 
 
-async def test_the_connection_comes_back_and_a_flush_across_the_break_does_not_hang() -> None:
+async def test_nats_flush_during_outage_does_not_hang() -> None:
     with start_nats() as server:
         async with connect_bus(BusConfig(urls=(server.url,)), cluster="test", name="tests") as bus:
             again = asyncio.Event()
@@ -132,7 +132,7 @@ async def test_the_connection_comes_back_and_a_flush_across_the_break_does_not_h
             assert bus.counters.disconnects == 1
 
 
-async def test_a_server_that_is_gone_has_seen_nothing() -> None:
+async def test_flush_fails_when_nats_server_is_down() -> None:
     with start_nats() as server:
         async with connect_bus(BusConfig(urls=(server.url,)), cluster="test", name="tests") as bus:
             server.kill()
@@ -141,7 +141,7 @@ async def test_a_server_that_is_gone_has_seen_nothing() -> None:
                 await bus.flush()
 
 
-async def test_a_flush_in_the_midst_of_a_return_leaves_a_connection_that_hears(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_nats_flush_during_reconnect_leaves_connection_working(monkeypatch: pytest.MonkeyPatch) -> None:
     shake_hands, shaken, heard = Link._process_connect_init, asyncio.Event(), asyncio.Queue[Msg]()
 
     async def shake_hands_and_hang(link: Link) -> None:
@@ -167,7 +167,7 @@ async def test_a_flush_in_the_midst_of_a_return_leaves_a_connection_that_hears(m
             assert bus.counters.disconnects == 1
 
 
-async def test_the_late_answer_to_a_flush_that_was_given_up_harms_nothing() -> None:
+async def test_late_reply_to_timed_out_nats_flush_keeps_connection_open() -> None:
     with start_nats() as server:
         async with connect_bus(BusConfig(urls=(server.url,)), cluster="test", name="tests") as bus:
             server.freeze()
@@ -179,7 +179,7 @@ async def test_the_late_answer_to_a_flush_that_was_given_up_harms_nothing() -> N
             assert bus.counters.disconnects == 0
 
 
-async def test_a_connection_whose_reader_fails_is_made_anew(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_nats_client_reconnects_after_reader_task_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     with start_nats() as server:
         config = BusConfig(urls=(server.url,), ping_seconds=3600)
         async with connect_bus(config, cluster="test", name="tests") as bus:
@@ -189,7 +189,7 @@ async def test_a_connection_whose_reader_fails_is_made_anew(monkeypatch: pytest.
             await wait_until(lambda: bus.counters.reconnects == 1)
 
 
-async def test_a_connection_that_is_back_is_logged_without_its_password(caplog: pytest.LogCaptureFixture) -> None:
+async def test_nats_reconnect_log_omits_password(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO")
     with start_nats(options=("--user", "ann", "--pass", "c4n4ry")) as server:
         url = server.url.replace("//", "//ann:c4n4ry@")
@@ -201,7 +201,7 @@ async def test_a_connection_that_is_back_is_logged_without_its_password(caplog: 
     assert told["url"] == server.url.removeprefix("nats://")
 
 
-async def test_a_publisher_that_waits_for_a_frozen_server_ends_when_it_is_cancelled() -> None:
+async def test_publish_to_frozen_nats_server_can_be_cancelled() -> None:
     """nats-py swallows a cancellation that arrives while it waits for space in its send buffer."""
     with start_nats() as server:
         async with connect_bus(BusConfig(urls=(server.url,)), cluster="test", name="tests") as bus:

@@ -14,9 +14,7 @@ from cilia.errors import Refused, TooLarge, Unavailable
 
 
 @given(st.integers(0, 300), st.dictionaries(st.text("abc", min_size=1), st.text("xyz"), max_size=4))
-def test_a_message_fits_exactly_when_its_bytes_and_headers_as_the_server_counts_them_do(
-    size: int, headers: dict[str, str]
-) -> None:
+def test_size_check_counts_payload_and_headers_like_nats_server(size: int, headers: dict[str, str]) -> None:
     on_the_wire = b"NATS/1.0\r\n" + b"".join(f"{k}: {v}\r\n".encode() for k, v in headers.items()) + b"\r\n"
     counted = size + (len(on_the_wire) if headers else 0)
     require_fit("it", bytes(size), headers, counted)
@@ -24,18 +22,18 @@ def test_a_message_fits_exactly_when_its_bytes_and_headers_as_the_server_counts_
         require_fit("it", bytes(size), headers, counted - 1)
 
 
-def test_without_a_trace_headers_stay_as_they_are() -> None:
+def test_nats_message_headers_are_unchanged_without_trace_context() -> None:
     assert with_trace(None) is None
     assert with_trace({}) is None
     assert with_trace({"a": "b"}) == {"a": "b"}
 
 
-def test_a_reply_is_its_content() -> None:
+def test_successful_nats_reply_decodes_to_its_payload() -> None:
     payload = msgspec.json.encode(Reply(ok=Revised(Revision(7))))
     assert read_reply(payload, Revised, service="identity", call="release") == Revised(Revision(7))
 
 
-def test_a_problem_is_raised_as_it_was_told() -> None:
+def test_nats_error_reply_raises_refused_with_same_error_details() -> None:
     problem = Problem(ProblemCode.BUSY, "try again")
     with pytest.raises(Refused) as caught:
         read_reply(msgspec.json.encode(Reply[Empty](problem=problem)), Empty, service="ipam", call="grow")
@@ -46,7 +44,7 @@ def test_a_problem_is_raised_as_it_was_told() -> None:
     ("payload", "text"),
     [(b"{", "malformed response to 'grow'"), (b"{}", "empty response to 'grow'"), (b'{"ok": 7}', "malformed response")],
 )
-def test_what_is_no_reply_names_service_and_call(payload: bytes, text: str) -> None:
+def test_malformed_nats_reply_error_names_component_and_rpc(payload: bytes, text: str) -> None:
     with pytest.raises(Unavailable, match=f"ipam is unavailable: {text}"):
         read_reply(payload, Revised, service="ipam", call="grow")
 
@@ -59,7 +57,7 @@ class Known:
         self.reconnects = failures
 
 
-def test_the_server_that_failed_least_is_tried_next_and_pauses_grow_with_its_failures() -> None:
+def test_nats_reconnect_picks_least_failed_server_with_growing_backoff() -> None:
     servers = [Known("a", 3), Known("b", 1), Known("c", 2)]
     chosen, pause = next_server(servers, None)
     assert chosen.name == "b"
@@ -68,7 +66,7 @@ def test_the_server_that_failed_least_is_tried_next_and_pauses_grow_with_its_fai
     assert MAX_PAUSE_SECONDS / 2 <= longest <= MAX_PAUSE_SECONDS
 
 
-def test_who_connects_shows_only_what_is_configured() -> None:
+def test_only_configured_credentials_are_sent_on_nats_connect() -> None:
     assert authentication(BusConfig()) == {}
     assert authentication(BusConfig(nkey_seed_file="/a", credentials_file="/b")) == {
         "nkeys_seed": "/a",

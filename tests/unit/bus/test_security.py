@@ -62,7 +62,7 @@ async def answered(bus: Bus, service: Bus) -> bool:
         await asyncio.gather(serving, return_exceptions=True)
 
 
-async def test_requests_pass_between_those_who_show_certificates(server: Server, pki: PkiDirectory) -> None:
+async def test_nats_requests_succeed_between_clients_with_certificates(server: Server, pki: PkiDirectory) -> None:
     async with (
         connect_bus(as_client_of(server, pki, "agent.node1"), cluster="test", name="agent.node1") as agent,
         connect_bus(as_client_of(server, pki, "ipam"), cluster="test", name="ipam.a") as ipam,
@@ -71,7 +71,7 @@ async def test_requests_pass_between_those_who_show_certificates(server: Server,
         assert (agent.counters.refusals, ipam.counters.refusals) == (0, 0)
 
 
-async def test_nobody_else_is_let_in_and_all_of_them_hear_it_in_time(
+async def test_unauthorized_nats_clients_are_rejected_without_hanging(
     tmp_path: Path, server: Server, pki: PkiDirectory
 ) -> None:
     strangers = make_credentials(tmp_path / "others", "test", str(AGENT))
@@ -91,7 +91,7 @@ async def test_nobody_else_is_let_in_and_all_of_them_hear_it_in_time(
                     pytest.fail(f"let in with a certificate {shown}")
 
 
-async def test_each_handshake_shows_the_newest_certificate(server: Server, pki: PkiDirectory) -> None:
+async def test_nats_client_tls_handshake_presents_newest_certificate(server: Server, pki: PkiDirectory) -> None:
     config = as_client_of(server, pki, "agent.node1")
     async with (
         connect_bus(config, cluster="test", name="agent.node1") as agent,
@@ -112,7 +112,7 @@ async def test_each_handshake_shows_the_newest_certificate(server: Server, pki: 
         assert await answered(agent, ipam)
 
 
-async def test_who_was_away_for_longer_than_his_certificate_is_let_in_once_it_is_renewed(
+async def test_nats_client_with_expired_certificate_reconnects_after_renewal(
     tmp_path: Path, server: Server, pki: PkiDirectory
 ) -> None:
     log = tmp_path / "nats-server.log"
@@ -125,7 +125,7 @@ async def test_who_was_away_for_longer_than_his_certificate_is_let_in_once_it_is
             await agent.wait_connected()
 
 
-async def test_a_server_without_tls_hears_nothing_but_a_handshake(server: Server, pki: PkiDirectory) -> None:
+async def test_nats_client_sends_no_credentials_to_server_without_tls(server: Server, pki: PkiDirectory) -> None:
     heard: list[bytes] = []
 
     async def pretend(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -147,7 +147,7 @@ async def test_a_server_without_tls_hears_nothing_but_a_handshake(server: Server
     assert not [each for each in heard if b"CONNECT" in each or b"node1" in each]
 
 
-async def test_who_may_not_ask_is_told_so_instead_of_waiting(server: Server, pki: PkiDirectory) -> None:
+async def test_forbidden_nats_request_fails_without_waiting_for_timeout(server: Server, pki: PkiDirectory) -> None:
     async with connect_bus(as_client_of(server, pki, "agent.node1"), cluster="test", name="agent.node1") as agent:
         request = GrowBlocks(NodeName("node2"), Incarnation(7))
         with pytest.raises(Refused, match=r"do not permit publishing on .*ipam\.grow\.node2") as refused:
@@ -157,7 +157,7 @@ async def test_who_may_not_ask_is_told_so_instead_of_waiting(server: Server, pki
         assert not agent.refusals.subscriptions
 
 
-async def test_answers_to_others_are_not_heard(server: Server, pki: PkiDirectory) -> None:
+async def test_subscribing_to_replies_of_other_nats_clients_is_denied(server: Server, pki: PkiDirectory) -> None:
     async def hear(_message: object) -> None:
         pytest.fail("heard")
 
@@ -169,7 +169,7 @@ async def test_answers_to_others_are_not_heard(server: Server, pki: PkiDirectory
         assert agent.refusals.subscriptions == {subject.lower() for subject in wanted}
 
 
-async def test_a_user_who_is_removed_is_back_by_itself_once_he_is_restored(server: Server, pki: PkiDirectory) -> None:
+async def test_removed_nats_user_reconnects_automatically_once_restored(server: Server, pki: PkiDirectory) -> None:
     config = pki.of(Principal(Role.NATS)) / NATS_CONFIG
     whole = config.read_text()
     without = json.loads(whole)
@@ -194,7 +194,7 @@ async def test_a_user_who_is_removed_is_back_by_itself_once_he_is_restored(serve
         assert ipam.counters.disconnects == 0
 
 
-async def test_whoever_has_a_stolen_certificate_is_cut_off_once_it_is_revoked_and_stays_out(
+async def test_nats_client_with_revoked_certificate_is_disconnected_permanently(
     server: Server, pki: PkiDirectory
 ) -> None:
     copy = shutil.copytree(pki.of(AGENT), pki.path.parent / "stolen")
@@ -225,7 +225,7 @@ async def test_whoever_has_a_stolen_certificate_is_cut_off_once_it_is_revoked_an
         assert [bus.counters.disconnects for bus in (other, ipam)] == [0, 0]
 
 
-async def test_a_server_goes_on_with_its_pair_until_the_next_one_is_whole(
+async def test_nats_server_keeps_old_certificate_until_new_key_pair_is_complete(
     tmp_path: Path, server: Server, pki: PkiDirectory
 ) -> None:
     """Copies arrive file by file."""
@@ -258,7 +258,7 @@ def shown_by(server: Server) -> list[bytes]:
     return ssl.get_server_certificate(("127.0.0.1", server.port)).encode().split()
 
 
-async def test_a_narrower_permission_ends_what_it_forbids_and_nothing_else(server: Server, pki: PkiDirectory) -> None:
+async def test_narrowed_nats_permissions_end_only_forbidden_subscriptions(server: Server, pki: PkiDirectory) -> None:
     config = pki.of(Principal(Role.NATS)) / NATS_CONFIG
     heard: asyncio.Queue[str] = asyncio.Queue()
 
@@ -287,7 +287,7 @@ async def test_a_narrower_permission_ends_what_it_forbids_and_nothing_else(serve
         assert [bus.counters.disconnects for bus in (agent, ipam)] == [0, 0]
 
 
-async def test_the_authority_changes_under_traffic_without_a_restart(server: Server, pki: PkiDirectory) -> None:
+async def test_nats_ca_rotates_under_traffic_without_restart(server: Server, pki: PkiDirectory) -> None:
     former = shutil.copytree(pki.of(AGENT), pki.path.parent / "former")
 
     async def connections_pass() -> None:
@@ -323,7 +323,7 @@ async def lets_in(config: BusConfig) -> bool:
         return False
 
 
-async def test_users_are_known_by_their_nkeys(tmp_path: Path) -> None:
+async def test_nats_users_authenticate_with_nkeys(tmp_path: Path) -> None:
     seeds = [nkeys.encode_seed(os.urandom(32), nkeys.PREFIX_BYTE_USER) for _ in range(2)]
     known = nkeys.from_seed(bytearray(seeds[0])).public_key.decode()
     (tmp_path / "nats.conf").write_text(f"authorization {{users: [{{nkey: {known}}}]}}")
@@ -340,7 +340,7 @@ async def test_users_are_known_by_their_nkeys(tmp_path: Path) -> None:
                     pass
 
 
-async def test_a_server_that_hangs_is_left_without_its_farewell(
+async def test_closing_connection_to_hung_nats_server_does_not_block(
     server: Server, pki: PkiDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("asyncio.constants.SSL_SHUTDOWN_TIMEOUT", 3600.0)

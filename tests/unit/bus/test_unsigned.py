@@ -32,7 +32,7 @@ async def ask(client, subject, **request):
                 await asyncio.sleep(0.02)
 
 
-async def test_without_tls_the_subject_needs_no_author_but_a_given_one_must_match(tmp_path):
+async def test_without_tls_author_in_nats_subject_must_match_request_if_present(tmp_path):
     with start_nats(tmp_path) as server:
         async with (
             connect_bus(BusConfig(urls=(server.url,)), cluster="test", name="policy.a") as bus,
@@ -47,7 +47,7 @@ async def test_without_tls_the_subject_needs_no_author_but_a_given_one_must_matc
                 await end(serving)
 
 
-async def test_with_tls_an_admin_cannot_name_another_author_by_leaving_the_name_out(tmp_path):
+async def test_with_tls_admin_cannot_forge_author_by_omitting_it_from_nats_subject(tmp_path):
     pki = make_credentials(tmp_path / "pki", "test", "admin.ann")
     with start_secure_nats(tmp_path, pki) as server:
         async with (

@@ -23,7 +23,7 @@ async def lose_and_restore_bus(reporter: Reporter | None) -> None:
 
 
 @in_fake_time
-async def test_a_session_logs_an_outage_and_prints_nothing_by_default(caplog, capsys):
+async def test_client_session_logs_outage_instead_of_printing_it_by_default(caplog, capsys):
     with caplog.at_level(logging.INFO, "cilia.client"):
         await lose_and_restore_bus(None)
     assert [(each.levelname, each.message) for each in caplog.records] == [("WARNING", LOST), ("INFO", RESTORED)]
@@ -31,12 +31,12 @@ async def test_a_session_logs_an_outage_and_prints_nothing_by_default(caplog, ca
 
 
 @in_fake_time
-async def test_the_terminal_reporter_prints_an_outage_on_stderr(capsys):
+async def test_cli_prints_control_plane_outage_on_stderr(capsys):
     await lose_and_restore_bus(TerminalReporter())
     assert capsys.readouterr() == ("", f"warning: {LOST}\n{RESTORED}\n")
 
 
-async def test_a_request_reports_the_component_that_it_waits_for():
+async def test_client_waiting_message_names_the_requested_component():
     reporter = MagicMock()
     await Session(Mock(request=AsyncMock()), "test", reporter=reporter).request("ipam", "usage", Empty(), Empty)
     reporter.waiting.assert_called_once_with("waiting for the ipam component")

@@ -41,13 +41,15 @@ def history(cluster: FakeCluster) -> None:
         ("at {} endpoints -l app=db", ["lab/db"]),
     ],
 )
-def test_lists_have_all_pages_and_heed_their_scope(cluster: FakeCluster, line: str, names: list[str]) -> None:
+def test_past_cluster_state_command_filters_results_across_all_pages(
+    cluster: FakeCluster, line: str, names: list[str]
+) -> None:
     words = line.format(TIME).split()
     assert [row[0] for row in cluster.run(*words).table[1:]] == names
     assert len(cluster.run(*words, "-o", "json").json) == len(names)
 
 
-def test_named_policies_are_printed_as_they_were_written(cluster: FakeCluster) -> None:
+def test_past_cluster_state_command_prints_original_text_of_given_policies(cluster: FakeCluster) -> None:
     assert cluster.run("at", TIME, "policy", "shop/web", "lab/db").out == "of: web\n---\nof: db\n"
 
 
@@ -60,7 +62,7 @@ def test_named_policies_are_printed_as_they_were_written(cluster: FakeCluster) -
         ("now verdict a b 80", 3, "only if the hubble component runs with --history-directory"),
     ],
 )
-def test_failures_say_what_is_wrong(cluster: FakeCluster, line: str, code: int, said: str) -> None:
+def test_failed_past_cluster_state_query_prints_cause(cluster: FakeCluster, line: str, code: int, said: str) -> None:
     run = cluster.run("at", *line.split())
     assert (run.code, run.out) == (code, "")
     assert said in run.err

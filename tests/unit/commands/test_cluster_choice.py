@@ -14,7 +14,7 @@ from tests.unit.commands.fake_cluster import UNAVAILABLE, FakeCluster
     ("variable", "option", "code"),
     [("", "", 0), ("west", "", 2), ("", "--cluster west", 2), ("west", "--cluster east", 0)],
 )
-def test_cleanup_runs_only_for_the_cluster_of_the_agent(
+def test_cilia_cleanup_runs_only_if_selected_cluster_matches_agent_config(
     cluster: FakeCluster, tmp_path: Path, variable: str, option: str, code: int
 ) -> None:
     teardown = Mock(return_value=Mock(returncode=0))
@@ -25,9 +25,7 @@ def test_cleanup_runs_only_for_the_cluster_of_the_agent(
     assert (run.code, teardown.called) == (code, not code)
 
 
-def test_sysdump_with_nats_collects_the_logs_of_the_cluster_in_the_variable(
-    cluster: FakeCluster, tmp_path: Path
-) -> None:
+def test_sysdump_with_nats_flag_takes_cluster_from_environment(cluster: FakeCluster, tmp_path: Path) -> None:
     collect = AsyncMock()
     cluster.monkeypatch.setattr("cilia.commands.sysdump.command.collect_machine", collect)
     cluster.monkeypatch.setattr("cilia.commands.sysdump.command.open_session", Mock(side_effect=UNAVAILABLE))
@@ -37,6 +35,6 @@ def test_sysdump_with_nats_collects_the_logs_of_the_cluster_in_the_variable(
     assert collect.call_args.args[0] == "west"
 
 
-def test_a_suggested_command_repeats_the_options_but_not_a_password() -> None:
+def test_suggested_cli_command_repeats_given_options_except_password() -> None:
     options = cluster_options(Namespace(cluster="west", nats="nats://ann:secret@a,nats://b", tls="pki/ann"))
     assert " ".join(options) == "--cluster west --nats nats://a,nats://b --tls pki/ann"

@@ -77,7 +77,7 @@ WRONG_USAGE = [
 
 
 @pytest.mark.parametrize(("arguments", "said"), WRONG_USAGE, ids=lambda value: " ".join(value) if value else "nothing")
-def test_wrong_usage_names_what_is_wrong_and_exits_with_2(cilia: Cilia, arguments: tuple[str, ...], said: str) -> None:
+def test_cli_usage_error_prints_cause_and_exits_2(cilia: Cilia, arguments: tuple[str, ...], said: str) -> None:
     run = cilia(*arguments)
     assert run.code == 2, run
     assert said in run.err
@@ -86,21 +86,21 @@ def test_wrong_usage_names_what_is_wrong_and_exits_with_2(cilia: Cilia, argument
 
 
 @pytest.mark.parametrize("verb", ["status", "down"])
-def test_a_cluster_that_is_not_there_is_named(cilia: Cilia, verb: str) -> None:
+def test_unknown_cluster_is_named_in_error(cilia: Cilia, verb: str) -> None:
     run = cilia("cluster", verb, "--name", "nowhere")
     assert run.code == 2
     assert run.err.startswith("cilia: no cluster 'nowhere'; ")
     assert run.out == ""
 
 
-def test_the_global_option_names_the_cluster_for_every_noun(cilia: Cilia) -> None:
+def test_global_cluster_flag_applies_to_every_command(cilia: Cilia) -> None:
     for command in (("status",), ("node", "list"), ("policy", "list"), ("cluster", "down")):
         run = cilia("--cluster", "nowhere", *command)
         assert run.code == 2
         assert "no cluster 'nowhere'" in run.err, command
 
 
-def test_a_bus_that_refuses_exits_with_3_and_says_where(cilia: Cilia, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_refused_nats_connection_exits_3_and_prints_url(cilia: Cilia, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("cilia.commands.session.CONNECT_SECONDS", 0.5)
     monkeypatch.setattr("cilia.commands.output.SLOW_SECONDS", 0.1)
     with socket.socket() as held:
@@ -112,7 +112,7 @@ def test_a_bus_that_refuses_exits_with_3_and_says_where(cilia: Cilia, monkeypatc
     assert f"connecting to {url}" in run.err, "it takes long, so it says what it waits for"
 
 
-def test_every_command_has_help_and_every_verb_an_example() -> None:
+def test_every_command_has_help_and_every_subcommand_an_example() -> None:
     for parser in every_parser():
         text = parser.format_help()
         assert parser.description, parser.prog
@@ -120,11 +120,11 @@ def test_every_command_has_help_and_every_verb_an_example() -> None:
         assert is_noun or "examples:\n  cilia " in text, parser.prog
 
 
-def test_help_tells_the_exit_codes(cilia: Cilia) -> None:
+def test_cli_help_lists_exit_codes(cilia: Cilia) -> None:
     assert "exit codes: 0 success, 1 failure, 2 invalid usage or input, 3 unavailable" in cilia("-h").out
 
 
-def test_the_examples_in_help_parse() -> None:
+def test_example_commands_in_cli_help_parse() -> None:
     whole = build_parser()
     for parser in every_parser():
         for line in (parser.epilog or "").splitlines():
@@ -134,13 +134,13 @@ def test_the_examples_in_help_parse() -> None:
 
 
 @pytest.mark.parametrize("page", ["reference/cli.md", "guides/services.md"])
-def test_the_examples_of_the_page_parse(page: str) -> None:
+def test_cli_examples_in_docs_parse(page: str) -> None:
     whole = build_parser()
     for line in re.findall(r"^cilia ([^|\n]*)", (schema.PATH.parent / page).read_text(), re.MULTILINE):
         whole.parse_args(arrange(shlex.split(line)).words)
 
 
-def test_the_files_that_help_names_are_there() -> None:
+def test_example_files_mentioned_in_help_exist() -> None:
     root = Path(__file__).parents[3]
     for parser in every_parser():
         for word in (parser.epilog or "").split():
@@ -148,13 +148,13 @@ def test_the_files_that_help_names_are_there() -> None:
                 assert list((root / word).glob("*.yaml")), f"{parser.prog}: {word}"
 
 
-def test_help_imports_no_library() -> None:
+def test_cli_help_imports_no_heavy_libraries() -> None:
     command = [sys.executable, "-X", "importtime", "-m", "cilia.commands.cli", "--help"]
     imported = subprocess.run(command, capture_output=True, text=True, check=True).stderr.split()
     assert not {"asyncio", "msgspec", "nats", "yaml"} & set(imported)
 
 
-def test_a_process_imports_what_its_noun_needs_and_leaves_quietly_if_its_reader_has_enough() -> None:
+def test_cli_exits_quietly_on_broken_pipe() -> None:
     reader, writer = os.pipe()
     os.close(reader)
     command = [sys.executable, "-X", "importtime", "-m", "cilia.commands.cli", "version", "--client"]
@@ -175,7 +175,7 @@ def test_a_process_imports_what_its_noun_needs_and_leaves_quietly_if_its_reader_
     ],
     ids=["a failure", "what is unavailable", "^C"],
 )
-def test_how_a_command_ends_is_its_exit_code(
+def test_cli_command_exception_maps_to_exit_code(
     cilia: Cilia, monkeypatch: pytest.MonkeyPatch, error: BaseException, code: int, said: str
 ) -> None:
     def fail(_: argparse.Namespace) -> None:
@@ -186,7 +186,7 @@ def test_how_a_command_ends_is_its_exit_code(
     assert (run.code, run.out, run.err) == (code, "", said)
 
 
-def test_a_bug_keeps_its_traceback(cilia: Cilia, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unexpected_cli_exception_keeps_traceback(cilia: Cilia, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(_: argparse.Namespace) -> None:
         raise KeyError("bug")
 
@@ -195,7 +195,7 @@ def test_a_bug_keeps_its_traceback(cilia: Cilia, monkeypatch: pytest.MonkeyPatch
         cilia("version")
 
 
-def test_a_command_may_return_nothing_or_its_exit_code(cilia: Cilia, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cli_command_handler_may_return_none_or_exit_code(cilia: Cilia, monkeypatch: pytest.MonkeyPatch) -> None:
     for returned, code in ((None, 0), (0, 0), (1, 1), (3, 3)):
         monkeypatch.setattr("cilia.commands.admin.version.show", lambda _, value=returned: value)
         assert cilia("version").code == code
@@ -211,30 +211,30 @@ def test_a_command_may_return_nothing_or_its_exit_code(cilia: Cilia, monkeypatch
     ],
     ids=" ".join,
 )
-def test_global_options_stand_before_the_noun_in_any_form(cilia: Cilia, words: tuple[str, ...]) -> None:
+def test_cli_global_options_are_accepted_before_command(cilia: Cilia, words: tuple[str, ...]) -> None:
     assert cilia(*words, "--client").code == 0
 
 
-def test_a_result_and_a_note_go_different_ways(capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_result_goes_to_stdout_and_hint_to_stderr(capsys: pytest.CaptureFixture[str]) -> None:
     note("beside it")
     print("result")
     printed = capsys.readouterr()
     assert (printed.out, printed.err) == ("result\n", "beside it\n")
 
 
-def test_every_argument_has_help() -> None:
+def test_every_cli_argument_has_help_text() -> None:
     for parser in every_parser():
         for action in parser._actions:
             if not isinstance(action, argparse._HelpAction | argparse._SubParsersAction):
                 assert action.help, f"{parser.prog}: {action.dest}"
 
 
-def test_help_has_no_default_that_is_not_filled_in() -> None:
+def test_cli_help_has_no_unexpanded_placeholders() -> None:
     for parser in every_parser():
         assert "%(" not in parser.format_help(), parser.prog
 
 
-def test_every_verb_that_prints_a_result_prints_json_too() -> None:
+def test_every_subcommand_with_result_supports_json() -> None:
     without = {
         parser.prog
         for parser in every_parser()
@@ -273,18 +273,18 @@ def test_every_verb_that_prints_a_result_prints_json_too() -> None:
     }
 
 
-def test_the_schema_in_the_documentation_is_that_of_the_commands() -> None:
+def test_documented_json_schema_matches_commands() -> None:
     assert json.loads(schema.PATH.read_text()) == schema.build_schema(), "run 'make screens'"
 
 
-def test_help_is_within_a_terminals_width(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cli_help_fits_80_columns(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COLUMNS", "80")
     for parser in every_parser():
         for line in parser.format_help().splitlines():
             assert len(line) <= 80, f"{parser.prog}: {line}"
 
 
-def test_summaries_are_sentences_without_an_end() -> None:
+def test_cli_command_summaries_have_no_trailing_period() -> None:
     for parser in every_parser():
         for action in parser._actions:
             if isinstance(action, argparse._SubParsersAction):
@@ -292,7 +292,7 @@ def test_summaries_are_sentences_without_an_end() -> None:
                     assert re.fullmatch(r"\S.*[^.]", choice.help or ""), f"{parser.prog} {choice.dest}"
 
 
-def test_no_text_from_elsewhere_controls_a_terminal() -> None:
+def test_terminal_control_sequences_in_output_are_escaped() -> None:
     """As kubectl let it (CVE-2021-25743)."""
     ours, theirs = os.openpty()
     command = (sys.executable, "-m", "cilia.commands.cli", "restore", "\x1b]0;mine\x07", "--data-dir", "/no/such")
@@ -304,12 +304,12 @@ def test_no_text_from_elsewhere_controls_a_terminal() -> None:
     assert b"\x1b" not in shown
 
 
-def test_a_file_that_cannot_be_written_is_one_line(capsys: pytest.CaptureFixture[str]) -> None:
+def test_unwritable_file_gives_one_line_error(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["pki", "init", "--directory", "/dev/null/pki"]) == 1
     assert capsys.readouterr().err.startswith("cilia: /dev/null/pki/authority")
 
 
-def test_a_wrong_address_is_called_one(capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_ip_argument_gives_clear_error(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         main(["connectivity", "test", "--world", "192.0.2.300"])
     assert "argument --world: '192.0.2.300' is not an IP address" in capsys.readouterr().err
@@ -323,6 +323,6 @@ def test_a_wrong_address_is_called_one(capsys: pytest.CaptureFixture[str]) -> No
         ("""cilia validate -f examples/shop -o 'jsonpath={[?(@.key=~"(")]}'""", 2),
     ],
 )
-def test_odd_lines_end_without_a_traceback(line: str, code: int) -> None:
+def test_unusual_command_lines_exit_without_traceback(line: str, code: int) -> None:
     ended, shown = type_in(line, 80, shell_environment())
     assert (ended, "Traceback" in shown) == (code, False), shown

@@ -38,7 +38,9 @@ def read_until(terminal: int, text: str) -> None:
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_a_tab_completes_nouns_verbs_options_and_files(cilia: Callable[..., Run], tmp_path: Path, shell: str) -> None:
+def test_tab_completes_commands_subcommands_options_and_files(
+    cilia: Callable[..., Run], tmp_path: Path, shell: str
+) -> None:
     option, preparation = SHELLS[shell]
     (tmp_path / "_cilia").write_text(cilia("completion", shell).out)
     (tmp_path / "shop.yaml").touch()

@@ -22,7 +22,7 @@ def nodes(cluster: FakeCluster) -> FakeCluster:
     return cluster
 
 
-def test_what_nodes_have_alike_is_one_row_and_what_is_their_own_none(nodes: FakeCluster) -> None:
+def test_config_view_merges_settings_that_are_equal_across_nodes(nodes: FakeCluster) -> None:
     assert nodes.run("config", "view").table == [
         ["SETTING", "VALUE", "FROM", "CHANGES", "ON"],
         ["event_limit", "500", "default", "immediately", "all"],
@@ -35,7 +35,7 @@ def test_what_nodes_have_alike_is_one_row_and_what_is_their_own_none(nodes: Fake
     assert nodes.run("config", "view", "-o", "json").json[0]["settings"][1]["is_live"]
 
 
-def test_differences_are_named_and_give_exit_code_1(nodes: FakeCluster) -> None:
+def test_config_diff_lists_differences_and_exits_1(nodes: FakeCluster) -> None:
     run = nodes.run("config", "diff")
     assert (run.code, run.out, run.err) == (0, "", "no differences\n")
     nodes.answers["node.node2.settings-get"] = settings(NODE2, "77", "environment CILIA_EVENT_LIMIT")
@@ -48,7 +48,7 @@ def test_differences_are_named_and_give_exit_code_1(nodes: FakeCluster) -> None:
     assert [each["setting"]["value"] for each in nodes.run("config", "diff", "-o", "json").json] == ["500", "77"]
 
 
-def test_a_setting_that_one_version_lacks_is_a_difference(nodes: FakeCluster) -> None:
+def test_config_diff_reports_setting_missing_from_one_agent_version(nodes: FakeCluster) -> None:
     nodes.answers["node.node1.settings-get"] = Settings(NODE1, settings(NODE1).settings[1:-1])
     assert nodes.run("config", "diff").table[1:] == [
         ["routing", "(no such setting)", "default", "node1"],
@@ -56,14 +56,14 @@ def test_a_setting_that_one_version_lacks_is_a_difference(nodes: FakeCluster) ->
     ], "its own 'node', which the former version lacks too, is none"
 
 
-def test_status_says_that_nodes_differ_unless_one_is_too_old_to_tell(nodes: FakeCluster) -> None:
+def test_cilia_status_reports_config_differences_unless_agent_is_too_old(nodes: FakeCluster) -> None:
     nodes.answers["node.node1.status"] = status(NODE1, settings="a")
     for other, said in (("a", False), ("b", True), ("", False)):
         nodes.answers["node.node2.status"] = status(NODE2, settings=other)
         assert ("cilia config diff" in nodes.run("status", "--nats", "nats://elsewhere").out) is said
 
 
-def test_a_change_says_where_it_holds_until_when_and_what_keeps_it(nodes: FakeCluster) -> None:
+def test_config_set_prints_affected_nodes_duration_and_persistence_hint(nodes: FakeCluster) -> None:
     nodes.answers["node.node1.settings-set"] = settings(NODE1, "9")
     nodes.answers["node.node2.settings-set"] = REFUSED
     run = nodes.run("config", "set", "event_limit=9", "log.level=debug")
@@ -76,7 +76,7 @@ def test_a_change_says_where_it_holds_until_when_and_what_keeps_it(nodes: FakeCl
     assert nodes.messages("node.node1.settings-set") == [ChangeSettings({"event_limit": "9", "log.level": "debug"})]
 
 
-def test_of_many_nodes_some_are_named(cluster: FakeCluster) -> None:
+def test_config_diff_truncates_long_node_lists(cluster: FakeCluster) -> None:
     names = [NodeName(f"node{number}") for number in range(1, 7)]
     cluster.tables["nodes"] = {name: Node(name, "192.0.2.1", "") for name in names}
     for name in names:

@@ -49,7 +49,7 @@ def encrypted(cluster):
 
 
 @pytest.mark.parametrize("noun", ["encrypt", "encryption"])
-def test_status_shows_key_age_devices_and_warnings(encrypted, noun):
+def test_encrypt_status_shows_key_age_devices_and_warnings(encrypted, noun):
     aged = settled(STRICT, keys_ns=time.time_ns() - 80 * 3600 * 10**9)
     encrypted.answers |= {STATUS: replace(aged, warnings=("west does not encrypt",)), "node.node2.status": None}
     run = encrypted.run(noun, "status")
@@ -63,12 +63,12 @@ def test_status_shows_key_age_devices_and_warnings(encrypted, noun):
     assert encrypted.run(noun, "status", "node9").code == 2
 
 
-def test_status_is_one_line_without_encryption(encrypted):
+def test_encrypt_status_is_one_line_without_encryption(encrypted):
     encrypted.answers |= {STATUS: OFF, **{f"node.{node}.status": status(node) for node in NODES}}
     assert encrypted.run("encrypt", "status").out == "Encryption: off\n"
 
 
-def test_status_of_5000_nodes_asks_30_agents_and_stragglers_first(encrypted):
+def test_encrypt_status_queries_only_30_of_5000_agents_preferring_lagging_ones(encrypted):
     encrypted.tables["nodes"] = NODES | {f"a{number}": NODES[NODE1] for number in range(4998)}
     encrypted.answers[STATUS] = STUCK
     run = encrypted.run("encrypt", "status")
@@ -79,7 +79,7 @@ def test_status_of_5000_nodes_asks_30_agents_and_stragglers_first(encrypted):
     assert len(encrypted.run("encrypt", "status", "-o", "wide").table) > 5000
 
 
-def test_every_transition_has_a_description():
+def test_every_encryption_state_transition_has_a_description():
     for lower, higher in pairwise(map(Step, Phase)):
         for step in (higher, lower):
             assert describe_plan(Plan(1, step, lower, higher)).startswith("enabling: ")
@@ -88,7 +88,7 @@ def test_every_transition_has_a_description():
     assert len({describe_plan(Plan(1, new, old, steps[-1])) for old, new in pairwise(steps)}) == 5
 
 
-def test_wait_shows_each_step_and_survives_a_new_leader(encrypted):
+def test_encrypt_command_keeps_showing_progress_across_leader_failover(encrypted):
     peers = EncryptionStatus(Plan(3, Step(Phase.PEERS), Step(Phase.KEYS), STRICT))
     busy = Refused(Problem(ProblemCode.UNAVAILABLE, "etcd"))
     encrypted.answers[STATUS] = [None, OFF, *[STUCK] * 200, *[None] * 200, UNAVAILABLE, busy, peers, ON]
@@ -103,7 +103,7 @@ def test_wait_shows_each_step_and_survives_a_new_leader(encrypted):
     assert encrypted.messages(CHANGE) == [ChangeEncryption(Phase.STRICT)]
 
 
-def test_rotation_also_ends_after_a_further_rotation(encrypted):
+def test_encrypt_rotate_stops_waiting_when_later_key_rotation_supersedes_it(encrypted):
     target = Step(Phase.STRICT, 5)
     encrypted.answers |= {STATUS: [ON, settled(Step(Phase.STRICT, 10))], CHANGE: replace(ON.plan, target=target)}
     assert encrypted.run("encrypt", "rotate", "-o", "json").json["step"]["key_step"] == 10
@@ -118,32 +118,32 @@ def test_rotation_also_ends_after_a_further_rotation(encrypted):
         (OFF, 1, ("replaced this change",)),
     ],
 )
-def test_unfinished_change_fails_with_the_cause(encrypted, later, code, texts):
+def test_encrypt_command_fails_with_cause_when_change_does_not_finish(encrypted, later, code, texts):
     encrypted.answers[STATUS] = [OFF, later]
     run = encrypted.run("encrypt", "enable", "--timeout", "20s")
     assert (run.code, run.out, [text for text in texts if text not in run.err]) == (code, "", [])
 
 
-def test_enable_warns_if_it_turns_node_encryption_off(encrypted):
+def test_encrypt_enable_warns_if_it_turns_node_encryption_off(encrypted):
     encrypted.answers[STATUS] = settled(Step(Phase.NODES_STRICT))
     assert encrypted.run("encrypt", "enable", "--nodes", "--no-wait").err == ""
     assert "turns node-to-node encryption off" in encrypted.run("encrypt", "enable", "--no-wait").err
     assert [each.phase for each in encrypted.messages(CHANGE)] == [Phase.NODES_STRICT, Phase.STRICT]
 
 
-def test_enable_works_if_the_stored_plan_is_unreadable(encrypted):
+def test_encrypt_enable_works_if_stored_encryption_state_is_unreadable(encrypted):
     encrypted.answers[STATUS] = [REFUSED, ON]
     assert encrypted.run("encrypt", "enable").out == "encryption is on for pod traffic\n"
 
 
-def test_skip_warns_about_connectivity(encrypted):
+def test_encrypt_skip_command_warns_that_skipped_nodes_lose_connectivity(encrypted):
     assert "lose connectivity until they apply" in encrypted.run("encrypt", "skip", "node2", "west/").err
     assert encrypted.messages(CHANGE) == [ChangeEncryption(skip=("node2", "west/"))]
 
 
 @pytest.mark.parametrize("verb", ["status", "enable", "disable", "rotate"])
 @pytest.mark.parametrize(("leads", "code", "text"), [(True, 1, "upgrade Cilia"), (False, 3, "no leader")])
-def test_old_ipam_is_distinguished_from_a_missing_leader(cluster, verb, leads, code, text):
+def test_encrypt_command_distinguishes_outdated_ipam_from_missing_leader(cluster, verb, leads, code, text):
     cluster.answers["request.ipam.status"] = (ReplicaStatus("one", leads),)
     run = cluster.run("encrypt", verb)
     assert (run.code, text in run.err, cluster.messages(CHANGE)) == (code, True, [])
@@ -161,7 +161,7 @@ def policy(name, mode, **metadata):
     ("policies", "code", "text"),
     [(policy("db", "required") | policy("web", "disabled"), 1, ": shop/db;"), (UNAVAILABLE, 3, "no answer")],
 )
-def test_disable_needs_force_if_policies_may_require_authentication(encrypted, policies, code, text):
+def test_encrypt_disable_needs_force_flag_if_policies_may_require_authentication(encrypted, policies, code, text):
     encrypted.tables["policies"], encrypted.answers[CHANGE] = policies, OFF.plan
     run = encrypted.run("encrypt", "disable")
     assert (run.code, text in run.err, "--force" in run.err, encrypted.messages(CHANGE)) == (code, True, True, [])
@@ -169,12 +169,12 @@ def test_disable_needs_force_if_policies_may_require_authentication(encrypted, p
     assert (run.code, run.out, text in run.err) == (0, "encryption is off\n", True)
 
 
-def test_disable_ignores_policies_that_enforce_no_authentication(encrypted):
+def test_encrypt_disable_ignores_policies_that_enforce_no_authentication(encrypted):
     audited = policy("db", "required", annotations={AUDIT: "true"})
     encrypted.tables["policies"], encrypted.answers[CHANGE] = audited | policy("required", "disabled"), OFF.plan
     assert encrypted.run("encrypt", "disable").code == 0
 
 
-def test_a_node_shows_its_public_keys_with_field_names(cluster):
+def test_node_get_json_shows_wireguard_public_keys_as_named_fields(cluster):
     cluster.tables["nodes"] = {NODE1: replace(NODES[NODE1], wireguard=(WireguardKey(0, KEY, 51871),))}
     assert cluster.run("node", "get", "node1", "-o", "json").json["wireguard"][0]["public_key"] == KEY

@@ -36,12 +36,12 @@ def run(cluster, monkeypatch):
         (Phase.STRICT, "disable --force", "encryption is off"),
     ],
 )
-def test_a_change_waits_until_the_leader_has_finished(run, phase, line, result):
+def test_encrypt_command_waits_until_ipam_leader_finishes_the_change(run, phase, line, result):
     done = run(phase, line)
     assert (done.code, done.out) == (0, f"{result}\n"), done.err
 
 
-def test_an_old_agent_is_named_and_can_be_skipped(run):
+def test_outdated_agent_blocking_encryption_change_can_be_skipped(run):
     late = run(Phase.OFF, "enable --timeout 10", has_old_agent=True)
     assert (late.code, "Waiting for n2 (its agent is too old" in late.err) == (3, True)
     assert run(Phase.STRICT, "skip n9", has_old_agent=True).code == 2

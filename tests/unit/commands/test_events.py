@@ -30,35 +30,35 @@ def past(cluster: FakeCluster) -> None:
 @pytest.mark.parametrize(
     ("line", "shown"), [("get events", [2, 3, 4, 5]), ("events --last 3", [3, 4, 5]), ("events --node node2", [3, 5])]
 )
-def test_nodes_are_merged_by_time(cluster: FakeCluster, line: str, shown: list[int]) -> None:
+def test_cilia_events_merges_events_of_all_nodes_by_time(cluster: FakeCluster, line: str, shown: list[int]) -> None:
     assert numbers(cluster.run(*line.split(), "-o", "json")) == shown
 
 
-def test_people_get_a_line_each_and_labels_if_they_ask(cluster: FakeCluster) -> None:
+def test_cilia_events_prints_one_line_per_event_with_labels_in_wide_output(cluster: FakeCluster) -> None:
     assert cluster.run("events").table[0][1:] == ["node1", "endpoint-created", "shop/web: identity 300"]
     assert cluster.run("events", "-o", "wide").table[0][-1] == "app=web"
 
 
-def test_silent_and_unknown_nodes_are_named(cluster: FakeCluster) -> None:
+def test_cilia_events_reports_unresponsive_and_unknown_nodes(cluster: FakeCluster) -> None:
     del cluster.answers["node.node2.events"]
     assert cluster.run("events").err == "warning: no response from node2: their events are missing\n"
     assert cluster.run("events", "--node", "node2").code == 3
     assert "did you mean node1" in cluster.run("events", "--node", "nod1").err
 
 
-def test_no_node_speaks_for_another(cluster: FakeCluster) -> None:
+def test_node_cannot_report_events_for_another_node(cluster: FakeCluster) -> None:
     cluster.answers["node.node2.events"] = AgentEvents(NODE1, events(NODE1, 9))
     assert numbers(cluster.run("events", "-o", "json")) == [2, 4]
 
 
-def test_many_nodes_are_asked_for_fewer_each(cluster: FakeCluster) -> None:
+def test_cilia_events_requests_fewer_events_per_node_in_large_cluster(cluster: FakeCluster) -> None:
     cluster.monkeypatch.setattr("cilia.relay.events.MAX_RECALLED", 4)
     assert "events of node1, node2 are available only since" in cluster.run("events", "--since", "1h").err
     (request,) = cluster.messages("node.node1.events")
     assert (request.last, request.since_ns > 0) == (2, True)
 
 
-def test_following_repeats_nothing_of_the_past_and_tells_losses(cluster: FakeCluster) -> None:
+def test_cilia_events_in_follow_mode_skips_duplicates_and_reports_lost_events(cluster: FakeCluster) -> None:
     async def interrupt(*_: object) -> None:
         await asyncio.sleep(9)
         raise KeyboardInterrupt

@@ -26,7 +26,7 @@ def tables(cluster: FakeCluster) -> None:
     cluster.tables = {"nodes": NODES, "endpoints": ENDPOINTS}
 
 
-def test_all_pages_are_listed_although_another_node_does_not_respond(cluster: FakeCluster) -> None:
+def test_fqdn_list_reads_all_pages_despite_one_unresponsive_node(cluster: FakeCluster) -> None:
     cluster.answers[CALL] = [FqdnPage((RECORD,), (7, 1)), FqdnPage((), (7, 2)), FqdnPage((UNTRUSTED, EXPIRED))]
     run = cluster.run("fqdn", "list", "--expired")
     assert run.table[1] == [API, "192.0.2.1", "shop/web", "node1", "30s", "in 3d", "yes"]
@@ -35,7 +35,7 @@ def test_all_pages_are_listed_although_another_node_does_not_respond(cluster: Fa
     assert "failed to list the DNS names that pods on node2" in run.err
 
 
-def test_ciliums_spelling_passes_the_filters_and_stops_at_the_limit(cluster: FakeCluster) -> None:
+def test_cilium_style_fqdn_command_applies_filters_and_limit(cluster: FakeCluster) -> None:
     cluster.answers[CALL] = FqdnPage((RECORD, RECORD), (7, 1))
     run = cluster.run("fqdn", "cache", "list", "-e", "shop/web", "-p", "**.test", "--limit", "1", "-o", "json")
     assert (run.code, len(run.json)) == (0, 1)
@@ -44,7 +44,7 @@ def test_ciliums_spelling_passes_the_filters_and_stops_at_the_limit(cluster: Fak
 
 
 @pytest.mark.parametrize("options", ["-p a/b", "--node node9", "--pod shop/none", "--pod shop/web --node node2"])
-def test_an_invalid_filter_is_named(cluster: FakeCluster, options: str) -> None:
+def test_fqdn_list_error_names_invalid_filter(cluster: FakeCluster, options: str) -> None:
     run = cluster.run("fqdn", "list", *options.split())
     assert run.code == 2
     assert options.split()[1] in run.err
@@ -63,7 +63,7 @@ def test_an_invalid_filter_is_named(cluster: FakeCluster, options: str) -> None:
         (API, (replace(RECORD, name=f"{API}.shop.svc.cluster.local"),), "denied", "autopath"),
     ],
 )
-def test_explain_uses_the_cache_of_the_source(
+def test_policy_explain_uses_dns_cache_of_source_pod(
     cluster: FakeCluster, destination: str, records: tuple[FqdnRecord, ...], verdict: str, text: str
 ) -> None:
     cluster.answers[CALL] = FqdnPage(records)
@@ -73,7 +73,7 @@ def test_explain_uses_the_cache_of_the_source(
     assert text in run.out
 
 
-def test_an_endpoints_entries_show_their_names_or_that_they_are_unknown(cluster: FakeCluster) -> None:
+def test_endpoint_policy_dns_entries_show_name_patterns_when_known(cluster: FakeCluster) -> None:
     state = DESCRIBED.engine.map_state(DESCRIBED.pods["shop/web"])
     rules = tuple(
         PolicyRule(key, replace(entry, names=()) if key.protocol == 44 else entry) for key, entry in state.items()
@@ -85,6 +85,6 @@ def test_an_endpoints_entries_show_their_names_or_that_they_are_unknown(cluster:
     assert rows["DNS/TCP"][-1].startswith("unknown")
 
 
-def test_validate_warns_about_names_without_a_dns_rule(cluster: FakeCluster) -> None:
+def test_policy_validate_warns_about_fqdn_rule_without_dns_rule(cluster: FakeCluster) -> None:
     assert "DNS rule" in cluster.run("validate", "-f", "-", text=json.dumps(egress(TO_API, PLAIN_DNS))).err
     assert "DNS rule" not in cluster.run("validate", "-f", "-", text=json.dumps(egress(TO_API, dns_rule("*")))).err

@@ -94,42 +94,42 @@ def chosen_by_nodes(cluster: FakeCluster, options: str, flows: list[Flow]) -> li
 
 @pytest.mark.parametrize("options", FILTERS | TIMES)
 @pytest.mark.parametrize("command", ["flows", "monitor --last 20"])
-def test_a_habit_chooses_flows_of_the_past(shop: FakeCluster, command: str, options: str) -> None:
+def test_hubble_flags_filter_past_flows(shop: FakeCluster, command: str, options: str) -> None:
     run = shop.run(*shlex.split(f"{command} {options} -o jsonpb"))
     headers = [header for line in run.out.splitlines() for header in json.loads(line)["flow"]["l4"].values()]
     assert (run.code, [each["destination_port"] for each in headers]) == (0, (FILTERS | TIMES)[options])
 
 
 @pytest.mark.parametrize("options", FILTERS)
-def test_a_habit_has_the_nodes_choose_flows_as_they_happen(shop: FakeCluster, options: str) -> None:
+def test_hubble_flags_filter_live_flows_on_nodes(shop: FakeCluster, options: str) -> None:
     assert [flow.destination_port for flow in chosen_by_nodes(shop, options, EVENTS)] == FILTERS[options]
 
 
-def test_replies_are_chosen_or_left_out(shop: FakeCluster) -> None:
+def test_flow_filter_can_include_or_exclude_reply_packets(shop: FakeCluster) -> None:
     reply = replace(EVENTS[0], kind=FlowKind.TRACE, is_reply=True)
     assert chosen_by_nodes(shop, "--reply", [*EVENTS, reply]) == [reply]
     assert chosen_by_nodes(shop, "--not --reply", [*EVENTS, reply]) == EVENTS
 
 
-def test_packets_are_chosen_by_flags_and_family(shop: FakeCluster) -> None:
+def test_flows_are_filtered_by_tcp_flags_and_ip_version(shop: FakeCluster) -> None:
     syn, answer = (replace(EVENTS[1], tcp_flags=flags) for flags in (0x02, 0x12))
     assert chosen_by_nodes(shop, "--tcp-flags syn,ACK", [syn, answer]) == [answer]
     assert chosen_by_nodes(shop, "--ip-version 6", EVENTS) == EVENTS[:1]
 
 
-def test_the_first_and_all_are_shown_also_as_dictionaries(shop: FakeCluster) -> None:
+def test_observe_supports_first_flag_all_flag_and_dict_output_format(shop: FakeCluster) -> None:
     assert "\nDESTINATION: 192.0.2.9:53 (world)\n" in shop.run("observe", "--first", "1", "-o", "dict").out
     assert shop.run("observe", "--all", "-o", "dict").out.count("VERDICT:") == len(EVENTS)
     assert "--first: cannot be combined with --follow" in shop.run("observe", "--first", "1", "-f").err
 
 
-def test_the_record_is_followed_and_what_is_new_is_shown_once(shop: FakeCluster) -> None:
+def test_following_recorded_flows_prints_each_new_flow_once(shop: FakeCluster) -> None:
     shop.answers["request.recorder.flows"] = [FlowPage(RECORD[:2]), FlowPage(RECORD)]
     shown = shop.run("flows", "--last", "1", "--follow", "--timeout", "9", "-o", "json").out
     assert [json.loads(line)["port"] for line in shown.splitlines()] == [80, 443, 5432]
 
 
-def test_a_node_that_is_silent_is_said_to_be_missing(shop: FakeCluster) -> None:
+def test_unresponsive_node_triggers_missing_flows_warning(shop: FakeCluster) -> None:
     run = shop.run("observe", "--last", "1", "-o", "table")
     assert run.table[1][1:4] == ["node1", "shop/web", "shop/db:5432"]
     assert run.err == "warning: no response from node2: their flows are missing\n"
@@ -146,7 +146,7 @@ def test_a_node_that_is_silent_is_said_to_be_missing(shop: FakeCluster) -> None:
         ("flows --from-port 9", "--from-port: recorded flows lack the field"),
     ],
 )
-def test_what_could_never_match_is_refused(shop: FakeCluster, line: str, said: str) -> None:
+def test_flow_filter_that_can_never_match_is_rejected(shop: FakeCluster, line: str, said: str) -> None:
     run = shop.run(*line.split())
     assert run.code == 2
     assert f"cilia: {said}" in run.err

@@ -75,19 +75,19 @@ def shop(cluster: FakeCluster) -> FakeCluster:
 
 
 @pytest.mark.parametrize("line", HABITS)
-def test_a_habit_gives_what_is_expected(shop: FakeCluster, line: str) -> None:
+def test_kubectl_style_command_prints_expected_output(shop: FakeCluster, line: str) -> None:
     run = shop.run(*shlex.split(line), text=TEXT)
     assert (run.code, run.out.split()) == (0, HABITS[line].split()), run.err
 
 
 @pytest.mark.parametrize("noun", ["nodes", "endpoints", "identities", "ips", "policies"])
-def test_all_forms_of_a_list_have_the_same_things(shop: FakeCluster, noun: str) -> None:
+def test_all_output_formats_list_same_objects(shop: FakeCluster, noun: str) -> None:
     things = shop.run("get", noun, "-o", "json").json
     assert yaml.safe_load(shop.run("get", noun, "-o", "yaml").out) == things
     assert len(shop.run("get", noun, "-o", "name").table) == len(things)
     assert len(shop.run("get", noun, "-o", "wide").table) == len(things) + 1
 
 
-def test_a_dry_run_deletes_nothing(shop: FakeCluster) -> None:
+def test_cli_delete_with_dry_run_flag_deletes_nothing(shop: FakeCluster) -> None:
     assert shop.run("delete", "cnp", "--dry-run", "shop/db").out.startswith(f"deleted   {DB}\n--- ")
     assert shop.requests == []

@@ -26,7 +26,7 @@ def write(directory: Path, name: str) -> None:
     (directory / name / "cluster.json").write_bytes(msgspec.json.encode(state))
 
 
-def test_the_only_cluster_is_meant_if_none_is_named(directory: Path) -> None:
+def test_cli_defaults_to_local_cluster_when_exactly_one_exists(directory: Path) -> None:
     write(directory, "one")
     found = find_cluster(None)
     assert (found.name, found.nats, str(found.hub_path)) == (
@@ -36,7 +36,9 @@ def test_the_only_cluster_is_meant_if_none_is_named(directory: Path) -> None:
     )
 
 
-def test_of_several_clusters_one_must_be_named(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cli_requires_cluster_name_when_several_local_clusters_exist(
+    directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     write(directory, "one")
     write(directory, "two")
     with pytest.raises(Ambiguous, match="one, two"):
@@ -46,7 +48,7 @@ def test_of_several_clusters_one_must_be_named(directory: Path, monkeypatch: pyt
     assert find_cluster("one").name == "one", "what is named on the command line goes first"
 
 
-def test_a_name_that_no_cluster_has_is_refused_with_those_that_there_are(directory: Path) -> None:
+def test_unknown_cluster_error_lists_existing_clusters(directory: Path) -> None:
     with pytest.raises(NoSuchCluster, match="none is running; start one"):
         find_cluster(None)
     write(directory, "one")
@@ -57,14 +59,14 @@ def test_a_name_that_no_cluster_has_is_refused_with_those_that_there_are(directo
 
 
 @pytest.mark.parametrize("name", ["../etc", "Upper", "-dash", "x" * 33, "a.b"])
-def test_a_name_that_is_none_is_refused(directory: Path, name: str) -> None:
+def test_invalid_cluster_name_is_rejected(directory: Path, name: str) -> None:
     with pytest.raises(BadClusterName, match="lower case letters"):
         find_cluster(name)
 
 
 @pytest.mark.parametrize("verb", ["up", "status", "down"])
 @pytest.mark.parametrize(("options", "selected"), [([], "a"), (["--cluster", "b"], "b"), (["--name", "c"], "c")])
-def test_cluster_commands_select_by_flag_and_then_by_the_environment(monkeypatch, verb, options, selected):
+def test_cluster_commands_prefer_cluster_flag_to_environment_variable(monkeypatch, verb, options, selected):
     def record(name, **_):
         raise LookupError(name)
 
@@ -76,14 +78,14 @@ def test_cluster_commands_select_by_flag_and_then_by_the_environment(monkeypatch
         arguments.run(arguments)
 
 
-def test_cluster_down_refuses_a_kubernetes_cluster(monkeypatch):
+def test_cluster_down_command_refuses_a_kubernetes_cluster(monkeypatch):
     monkeypatch.setenv("CILIA_CLUSTER", "k8s:production")
     arguments = build_parser(["cluster"]).parse_args(["cluster", "down"])
     with pytest.raises(BadInput, match="only local clusters"):
         arguments.run(arguments)
 
 
-def test_pki_selects_the_only_local_cluster(directory, monkeypatch):
+def test_pki_command_defaults_to_the_only_local_cluster(directory, monkeypatch):
     write(directory, "one")
     (directory / "one/pki").mkdir()
     monkeypatch.chdir(directory)

@@ -7,7 +7,7 @@ from services.agent.api.mapview import LAYOUTS, _fields
 
 
 @pytest.mark.parametrize("name", LAYOUTS)
-def test_an_entry_of_any_map_is_decoded_into_short_cells(name: str) -> None:
+def test_cli_decodes_entry_of_every_bpf_map_into_short_table_cells(name: str) -> None:
     layout = LAYOUTS[name]
     key, value = (_fields(codec.unpack(b"\1" * codec.size)) for codec in (layout.key, layout.value))
     decoded = Legend({}, {}, {}).decode(name, key, value)
@@ -15,7 +15,7 @@ def test_an_entry_of_any_map_is_decoded_into_short_cells(name: str) -> None:
     assert max(len(str(cell)) for cell in decoded.values()) < 60
 
 
-def test_roles_and_modes_keep_their_released_names_and_next_hops_are_named() -> None:
+def test_cli_decodes_bpf_map_enum_values_to_backward_compatible_names() -> None:
     legend = Legend({}, {}, {})
     shown = legend.decode("cilia_ct4", {}, {"role": 0x83, "side0.kind": 3})
     assert shown == {"role": "front,back,aside", "side0.kind": "tunnel"}

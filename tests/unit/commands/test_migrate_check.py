@@ -67,7 +67,7 @@ def check(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Check:
     return run
 
 
-def test_rules_by_name_are_supported_with_their_differences(check: Check) -> None:
+def test_migrate_check_reports_fqdn_rules_as_supported_with_differences(check: Check) -> None:
     rules = "[{toFQDNs: [{matchName: a}]}, {toPorts: [{ports: [{port: '53'}], rules: {dns: [{matchName: a}]}}]}]"
     report = check({"a.yaml": manifest("CiliumNetworkPolicy", f"{{endpointSelector: {{}}, egress: {rules}}}")})
     details = " ".join(each.detail for each in report.findings if each.support is Support.DIFFERENT)
@@ -76,13 +76,13 @@ def test_rules_by_name_are_supported_with_their_differences(check: Check) -> Non
 
 
 @pytest.mark.parametrize("name", sorted(each.name for each in (EXAMPLES / "migration").iterdir()))
-def test_an_example_passes_or_the_check_names_exactly_what_fails(check: Check, name: str) -> None:
+def test_migrate_check_reports_exactly_the_expected_failures_for_examples(check: Check, name: str) -> None:
     report = check({}, "-f", str(EXAMPLES / "migration" / name))
     assert (failing(report), len(report.values)) == (FAILING[name], 1)
 
 
 @pytest.mark.parametrize("files", LAYOUTS.values(), ids=LAYOUTS)
-def test_values_are_found_among_unrelated_files(check: Check, files: dict[str, str]) -> None:
+def test_migrate_check_finds_helm_values_among_unrelated_files(check: Check, files: dict[str, str]) -> None:
     unrelated = {"play.yaml": "- hosts: all", "t.yaml": "{{ end }}: [", "n.json": "3", "values.yaml": "MTU: 1"}
     report = check(files | unrelated)
     assert [each["agent"]["settings"]["mtu"] for each in report.values.values()] == [1400]
@@ -106,12 +106,14 @@ def test_values_are_found_among_unrelated_files(check: Check, files: dict[str, s
         (RELEASE % "valuesFrom: [{kind: Secret, name: private}]", "of the Secret private"),
     ],
 )
-def test_a_failing_object_has_one_finding_with_its_consequence(check: Check, text: str, expected: str) -> None:
+def test_migrate_check_reports_incompatible_object_once_with_its_consequence(
+    check: Check, text: str, expected: str
+) -> None:
     (finding,) = failing(check({"a.yaml": text}))
     assert expected in finding
 
 
-def test_kinds_of_other_programs_pass(check: Check) -> None:
+def test_migrate_check_reports_third_party_resource_kinds_as_unchanged(check: Check) -> None:
     files = {
         "knative.yaml": manifest("Service", "{template: {}}", "serving.knative.dev/v1"),
         "tetragon.yaml": manifest("TracingPolicy", "{}", "cilium.io/v1alpha1"),
@@ -119,7 +121,7 @@ def test_kinds_of_other_programs_pass(check: Check) -> None:
     assert [(each.subject, each.support) for each in check(files).findings] == [("TracingPolicy a", "unchanged")]
 
 
-def test_a_service_loses_the_same_parts_as_in_the_import(check: Check) -> None:
+def test_migrate_check_and_kubernetes_import_report_same_omitted_service_fields(check: Check) -> None:
     annotations = {"service.cilium.io/node": "edge", "io.cilium/lb-ipam-ips": "192.0.2.7"}
     spec = {"type": "LoadBalancer", "ports": [{"name": "a", "port": 1}, {"name": "b", "port": 2, "protocol": "SCTP"}]}
     metadata = {"name": "a", "annotations": annotations}
@@ -128,12 +130,12 @@ def test_a_service_loses_the_same_parts_as_in_the_import(check: Check) -> None:
     assert (failing(check({"a.json": text})), len(omitted)) == (omitted, 2)
 
 
-def test_a_variable_on_the_command_line_overrides_the_repository(check: Check) -> None:
+def test_migrate_check_var_flag_overrides_variable_defined_in_repository(check: Check) -> None:
     report = check({}, "-f", str(EXAMPLES / "migration/multi-pool"), "--var", "POD_NETWORK=10.9.0.0/16")
     assert [(each["cluster"], each["ipam"]["ipv4"]) for each in report.values.values()] == [("west", "10.9.0.0/16/24")]
 
 
-def test_values_are_written_once_and_only_for_one_installation(tmp_path: Path) -> None:
+def test_migrate_write_values_flag_refuses_existing_file_or_multiple_installations(tmp_path: Path) -> None:
     target = tmp_path / "cilia.yaml"
 
     def write(name: str) -> int:
@@ -157,7 +159,7 @@ def test_values_are_written_once_and_only_for_one_installation(tmp_path: Path) -
         ("--values", b"kind: HelmRelease", "pass it with -f"),
     ],
 )
-def test_a_bad_file_is_refused(
+def test_migrate_check_rejects_invalid_file(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], option: str, data: bytes, expected: str
 ) -> None:
     (tmp_path / "a.yaml").write_bytes(data)

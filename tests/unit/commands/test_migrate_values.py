@@ -52,7 +52,7 @@ def converted(*layers: str, objects: str = "") -> Conversion:
     return convert(installation, read_documents(objects, "objects.yaml"))
 
 
-def test_addresses_routing_and_masquerading_are_converted() -> None:
+def test_helm_migration_converts_address_routing_and_masquerading_values() -> None:
     result = converted(EVERYTHING)
     settings = result.values["agent"]["settings"]
     assert {each.support for each in result.findings.values()} == {"unchanged", "different"}
@@ -76,14 +76,14 @@ def test_addresses_routing_and_masquerading_are_converted() -> None:
         ("extraConfig: {tofqdns-dns-reject-response-code: refused}", {"dns.denial": "refused"}),
     ],
 )
-def test_options_of_the_dns_proxy_become_settings(text: str, expected: dict[str, object]) -> None:
+def test_helm_migration_converts_cilium_dns_proxy_options(text: str, expected: dict[str, object]) -> None:
     result = converted(text)
     assert {key: value for key, value in result.values["agent"]["settings"].items() if "dns." in key} == expected
     assert {each.support for each in result.findings.values()} <= {"unchanged", "different"}
 
 
 @pytest.mark.parametrize("value", ["null", "-1", "[[1]]", "{a: b}", "'{}'", "true", "'${X}'", "é", "10.0.0.0/32"])
-def test_each_key_has_a_finding_whatever_its_value(value: str) -> None:
+def test_helm_migration_report_covers_every_cilium_helm_key(value: str) -> None:
     for key in converted(EVERYTHING).installation.given:
         result = converted(EVERYTHING, f"{key}: {value}")
         assert result.installation.given.keys() <= result.findings.keys()
@@ -107,7 +107,9 @@ def test_each_key_has_a_finding_whatever_its_value(value: str) -> None:
         ("policyEnforcementMode", "always", "different", "cilia policy mode"),
     ],
 )
-def test_a_value_is_explained(key: str, value: str, support: str, detail: str) -> None:
+def test_helm_migration_report_gives_support_level_source_and_detail_per_value(
+    key: str, value: str, support: str, detail: str
+) -> None:
     finding = converted(f"{key}: {value}").findings[key.removeprefix("extraConfig.")]
     assert (finding.support, finding.source) == (support, "values.yaml:1")
     assert detail in finding.detail
@@ -122,18 +124,18 @@ def test_a_value_is_explained(key: str, value: str, support: str, detail: str) -
         ("encryption: {enabled: false, type: wireguard, nodeEncryption: true}", None),
     ],
 )
-def test_a_cluster_that_encrypts_keeps_encrypting(text: str, expected: object) -> None:
+def test_helm_migration_keeps_encryption_enabled(text: str, expected: object) -> None:
     assert converted(text).values.get("encryption") == expected
 
 
-def test_wireguard_options_without_a_counterpart_are_reported() -> None:
+def test_helm_migration_reports_unsupported_wireguard_options() -> None:
     options = "{persistentKeepalive: 25s, userspaceFallback: false, future: 1}"
     findings = converted(f"encryption: {{enabled: true, type: wireguard, wireguard: {options}}}").findings
     supports = [each.support for key, each in findings.items() if key.startswith("encryption.wireguard.")]
     assert supports == ["unsupported", "unchanged", "unknown"]
 
 
-def test_flow_metrics_are_converted_and_each_lost_option_is_named() -> None:
+def test_helm_migration_reports_each_unsupported_hubble_metrics_option() -> None:
     lost = ["dns:ignoreAAAA", "tcp:sourceContext=ip", "icmp:labelsContext=source_ip", "drop:sourceEgressContext=pod"]
     given = ["policy:sourceContext=app|pod", "flows-to-world:port", *lost, "httpV2", "kafka:labelsContext=source_pod"]
     result = converted(f"hubble.metrics.enabled: {given}")
@@ -145,7 +147,7 @@ def test_flow_metrics_are_converted_and_each_lost_option_is_named() -> None:
     assert f"not exported: kafka; these options are not converted: {', '.join(lost)};" in detail
 
 
-def test_the_export_is_converted_from_values_and_from_the_config_map() -> None:
+def test_migration_converts_hubble_export_from_helm_values_and_config_map() -> None:
     assert converted(EVERYTHING).values["hubbleExport"] == {
         "enabled": True,
         "filePath": "/var/run/cilium/hubble/events.log",
@@ -157,27 +159,27 @@ def test_the_export_is_converted_from_values_and_from_the_config_map() -> None:
     assert result.values["hubbleExport"] == {"enabled": True, "filePath": "stdout", "fieldMask": ["time", "IP"]}
 
 
-def test_the_export_stays_off_without_its_filter() -> None:
+def test_helm_migration_leaves_hubble_export_disabled_if_filter_is_invalid() -> None:
     result = converted(EVERYTHING, "hubble.export.static.denyList: [{verdikt: [AUDIT]}]")
     assert result.values["hubbleExport"]["enabled"] is False
     assert "correct hubble.export.static.denyList" in result.findings["hubble.export.static.enabled"].detail
 
 
-def test_a_private_key_is_not_in_the_findings() -> None:
+def test_helm_migration_report_omits_private_key() -> None:
     assert "c2VjcmV0" not in str(converted("{tls: {ca: {key: c2VjcmV0}}, other: c2VjcmV0}").findings)
 
 
-def test_null_removes_earlier_values_and_extra_config_overrides_later_ones() -> None:
+def test_helm_migration_honours_null_and_extra_config_when_merging_values_files() -> None:
     values = converted("{cluster: {name: a}, extraConfig: {mtu: '1400'}}", "{cluster: null, MTU: 9000}").values
     assert (values["cluster"], values["agent"]["settings"]["mtu"]) == ("default", 1400)
 
 
-def test_an_unknown_cluster_cidr_is_requested_and_not_guessed() -> None:
+def test_helm_migration_asks_for_unknown_cluster_cidr_instead_of_guessing() -> None:
     result = converted("ipam: {mode: kubernetes}")
     assert (result.values["ipam"], result.findings["ipam.ipv4"].support) == ({"mode": "kubernetes"}, "unknown")
 
 
-def test_objects_supply_the_default_pool_and_the_redirected_addresses() -> None:
+def test_helm_migration_reads_default_pool_and_redirect_ips_from_cilium_resources() -> None:
     objects = """
 {kind: CiliumPodIPPool, metadata: {name: default}, spec: {ipv4: {cidrs: [10.5.0.0/16], maskSize: 27}}}
 ---
@@ -188,7 +190,7 @@ def test_objects_supply_the_default_pool_and_the_redirected_addresses() -> None:
     assert values["services"]["loadbalancer"]["settings"]["redirect_networks"] == ["169.254.20.10/32"]
 
 
-def test_label_rules_are_converted_whole_or_reported() -> None:
+def test_helm_migration_reports_label_filters_that_it_cannot_fully_convert() -> None:
     settings = converted("labels: 'k8s:!run-[0-9]{1,3} !job'").values["services"]["identity"]["settings"]
     assert settings["labels"] == ["k8s:!run-[0-9]{1,3}", "!job"]
     assert "not a valid regular expression" in converted(r"labels: '!run-\pL'").findings["labels"].detail
@@ -198,9 +200,9 @@ def test_label_rules_are_converted_whole_or_reported() -> None:
     "text",
     ["endpointLockdownOnMapOverflow: true", "extraConfig: {enable-endpoint-lockdown-on-policy-overflow: 'true'}"],
 )
-def test_lockdown_is_converted(text: str) -> None:
+def test_helm_migration_converts_lockdown_on_policy_map_overflow_option(text: str) -> None:
     assert converted(text).values["endpointLockdownOnMapOverflow"] is True
 
 
-def test_path_normalisation_stays_off() -> None:
+def test_helm_migration_keeps_http_path_normalisation_disabled() -> None:
     assert converted("extraConfig: {http-normalize-path: 'false'}").values["envoy"] == {"httpNormalizePath": False}

@@ -29,7 +29,7 @@ def lines(out: str) -> list[str]:
     return [re.sub(r"^\d\d:\d\d:\d\d\.\d\d\d ", "", line) for line in out.splitlines()]
 
 
-def test_flows_are_printed_as_they_come_until_there_are_enough(cluster: FakeCluster) -> None:
+def test_monitor_streams_flows_until_count_is_reached(cluster: FakeCluster) -> None:
     cluster.published[SUBJECT] = [FlowBatch(NODE1, (PASS, DROP)), FlowBatch(NODE2, (STRANGER, STRANGER))]
     run = cluster.run("monitor", "--count", "3")
     assert (run.code, run.err) == (0, "listening; press Ctrl-C to stop\n")
@@ -41,12 +41,12 @@ def test_flows_are_printed_as_they_come_until_there_are_enough(cluster: FakeClus
     ]
 
 
-def test_a_name_cannot_smuggle_a_command_into_the_line_to_paste(cluster: FakeCluster) -> None:
+def test_suggested_command_quotes_names_against_shell_injection(cluster: FakeCluster) -> None:
     cluster.published[SUBJECT] = [FlowBatch(NODE1, (msgspec.structs.replace(DROP, source_endpoint="a/$(reboot)"),))]
     assert "explain --from 'a/$(reboot)' --to" in cluster.run("monitor", "--count", "1").out
 
 
-def test_hubbles_readers_get_hubbles_fields(cluster: FakeCluster) -> None:
+def test_jsonpb_output_uses_hubble_field_names(cluster: FakeCluster) -> None:
     drop = msgspec.structs.replace(DROP, time_ns=START + 1, tcp_flags=2, isolated_by=("NetworkPolicy/shop/all",))
     cluster.published[SUBJECT] = [FlowBatch(NODE1, (drop,))]
     seen = {"time": "2023-11-14T22:13:20.000000001Z", "node_name": "shop/node1"}
@@ -73,24 +73,24 @@ def test_hubbles_readers_get_hubbles_fields(cluster: FakeCluster) -> None:
     assert cluster.run("monitor", "--count", "1", "-o", "jsonpb").json == {"flow": flow | seen, **seen}
 
 
-def test_a_program_gets_a_line_of_json_a_flow(cluster: FakeCluster) -> None:
+def test_json_output_prints_one_line_per_flow(cluster: FakeCluster) -> None:
     cluster.published[SUBJECT] = [FlowBatch(NODE1, (PASS, DROP))]
     run = cluster.run("monitor", "--count", "2", "-o", "json")
     assert [msgspec.json.decode(line)["verdict"] for line in run.out.splitlines()] == ["forwarded", "dropped"]
 
 
-def test_events_that_were_lost_are_said(cluster: FakeCluster) -> None:
+def test_monitor_reports_lost_flow_events(cluster: FakeCluster) -> None:
     cluster.published[SUBJECT] = [FlowBatch(NODE1, (), lost=17), FlowBatch(NODE2, (STRANGER,))]
     assert cluster.run("monitor", "--count", "1").err == "listening; press Ctrl-C to stop\nnode1: 17 events lost\n"
 
 
-def test_events_above_a_limit_are_said(cluster: FakeCluster) -> None:
+def test_monitor_reports_rate_limited_flow_events(cluster: FakeCluster) -> None:
     cluster.published[SUBJECT] = [FlowBatch(NODE1, (DROP,), limited=9)]
     said = "node1: 9 events suppressed by the rate limit of their pod or node\n"
     assert cluster.run("monitor", "--count", "1").err == f"listening; press Ctrl-C to stop\n{said}"
 
 
-def test_flows_above_what_can_be_shown_are_said(cluster: FakeCluster) -> None:
+def test_monitor_reports_flows_skipped_under_overload(cluster: FakeCluster) -> None:
     cluster.published[SUBJECT] = [FlowBatch(NODE1, (DROP,), skipped=9)]
     assert "node1: 9 flows skipped because they arrived too fast\n" in cluster.run("monitor", "--count", "1").err
 
@@ -106,7 +106,7 @@ def test_flows_above_what_can_be_shown_are_said(cluster: FakeCluster) -> None:
     ],
     ids=lambda value: " ".join(value) if isinstance(value, tuple) else None,
 )
-def test_the_nodes_are_told_which_flows_are_wanted_for_as_long_as_they_are(
+def test_monitor_keeps_renewing_flow_filters_on_nodes(
     cluster: FakeCluster, options: tuple[str, ...], expected: FlowFilter
 ) -> None:
     cluster.tables["endpoints"] = ENDPOINTS
@@ -115,20 +115,20 @@ def test_the_nodes_are_told_which_flows_are_wanted_for_as_long_as_they_are(
     assert len(cluster.observed) >= 30
 
 
-def test_only_the_flows_of_one_node_are_asked_for(cluster: FakeCluster) -> None:
+def test_monitor_node_filter_requests_flows_from_that_node_only(cluster: FakeCluster) -> None:
     cluster.tables["nodes"] = NODES
     cluster.run("monitor", "--node", "node2", "--timeout", "1")
     assert {wanted.nodes for wanted in cluster.observed} == {(NODE2,)}
 
 
-def test_the_more_nodes_send_the_fewer_flows_each_may_send(cluster: FakeCluster) -> None:
+def test_monitor_lowers_per_node_flow_rate_limit_as_node_count_grows(cluster: FakeCluster) -> None:
     cluster.published[SUBJECT] = [FlowBatch(NodeName(f"node{number}"), ()) for number in range(100)]
     cluster.run("monitor", "--timeout", "1.5")
     assert [wanted.rate for wanted in cluster.observed] == [1000, FLOWS_PER_SECOND // 100]
 
 
 @pytest.mark.parametrize(("count", "code"), [((), 0), (("--count", "2"), 3), (("--count", "1"), 0)])
-def test_a_time_that_runs_out_is_an_error_only_if_flows_are_missing(
+def test_monitor_timeout_fails_only_if_flow_count_is_not_reached(
     cluster: FakeCluster, count: tuple[str, ...], code: int
 ) -> None:
     cluster.published[SUBJECT] = [FlowBatch(NODE1, (DROP,))]
@@ -182,7 +182,7 @@ def test_recorded_flows_are_listed_with_the_latest_last(cluster: FakeCluster) ->
     )
 
 
-def test_all_pages_of_the_record_are_asked_for_by_namespace(cluster: FakeCluster) -> None:
+def test_recorded_flows_are_paged_with_namespace_filter(cluster: FakeCluster) -> None:
     serve_flows(cluster)
     cluster.run("flows", "--namespace", "shop", "--workload", "shop/web", "--verdict", "denied")
     requests = cluster.messages("request.recorder.flows")
@@ -190,7 +190,7 @@ def test_all_pages_of_the_record_are_asked_for_by_namespace(cluster: FakeCluster
     assert {(each.namespace, each.limit) for each in requests} == {("shop", 1000)}
 
 
-def test_json_of_flows_has_all_addresses_of_the_pods_with_the_same_labels(cluster: FakeCluster) -> None:
+def test_flows_command_json_lists_all_addresses_of_pods_with_same_labels(cluster: FakeCluster) -> None:
     serve_flows(cluster)
     (flow,) = cluster.run("flows", "-o", "json", "--to", "shop/db").json
     assert flow["source"]["prefixes"] == ["10.244.0.2/32", "fd00:10::2/128"]
@@ -198,7 +198,7 @@ def test_json_of_flows_has_all_addresses_of_the_pods_with_the_same_labels(cluste
     assert flow["verdict"] == "allowed"
 
 
-def test_an_age_becomes_the_time_since_which_flows_are_wanted(cluster: FakeCluster) -> None:
+def test_flows_command_sends_since_flag_duration_as_start_timestamp(cluster: FakeCluster) -> None:
     serve_flows(cluster)
     cluster.monkeypatch.setattr("time.time_ns", lambda: START)
     cluster.run("flows", "--since", "2h")
@@ -206,7 +206,7 @@ def test_an_age_becomes_the_time_since_which_flows_are_wanted(cluster: FakeClust
 
 
 @pytest.mark.usefixtures("impatient")
-def test_a_recorder_that_takes_over_is_waited_for(cluster: FakeCluster) -> None:
+def test_flows_command_waits_for_recorder_failover(cluster: FakeCluster) -> None:
     away = Unavailable("recorder", "no running instance serves 'flows'")
     cluster.answers["request.recorder.flows"] = [*[away] * 20, FlowPage((), since_ns=START)]
     run = cluster.run("flows")
@@ -215,7 +215,7 @@ def test_a_recorder_that_takes_over_is_waited_for(cluster: FakeCluster) -> None:
     assert run.err.endswith(f"0 distinct flows, recorded since {format_time(START)}\nno flows\n")
 
 
-def test_a_recorder_that_stays_away_is_given_up(cluster: FakeCluster) -> None:
+def test_flows_command_fails_if_recorder_stays_unavailable(cluster: FakeCluster) -> None:
     run = cluster.run("flows")
     assert run.code == 3
     assert 45 < len(cluster.requests) < 55, "some ten seconds of virtual time"

@@ -22,7 +22,7 @@ TABLES: dict[str, Mapping[Any, Any] | Exception] = {"nodes": NODES, "endpoints":
 FIXED = ("--address", "10.244.1.9", "--address", "fd00::9", "-o", "json")
 
 
-def test_nodes_are_listed_by_name(cluster: FakeCluster) -> None:
+def test_node_list_is_sorted_by_name(cluster: FakeCluster) -> None:
     cluster.tables = TABLES
     run = cluster.run("node", "list")
     assert run.code == 0
@@ -65,14 +65,14 @@ def test_nodes_are_listed_by_name(cluster: FakeCluster) -> None:
     ]
 
 
-def test_a_stale_node_is_listed_with_the_time_for_which_it_is_silent(cluster: FakeCluster) -> None:
+def test_stale_node_is_listed_with_heartbeat_age(cluster: FakeCluster) -> None:
     since_ns = time.time_ns() - 3_900 * 10**9
     cluster.tables = TABLES | {"stale": {NODE2: Staleness(since_ns)}}
     assert [row[1] for row in cluster.run("node", "list").table] == ["HEARTBEAT", "ok", "stale for 65m"]
     assert cluster.run("node", "list", "-o", "json").json[1]["stale_since"] == format_rfc3339(since_ns)
 
 
-def test_a_node_is_removed_if_it_is_stale_or_by_force(cluster: FakeCluster) -> None:
+def test_node_delete_requires_stale_node_or_force_flag(cluster: FakeCluster) -> None:
     cluster.answers["request.ipam.unregister"] = Revised(Revision(9))
     assert cluster.run("node", "delete", "node2").err == "node node2 removed\n"
     assert cluster.run("node", "delete", "node2", "--force").code == 0
@@ -82,7 +82,7 @@ def test_a_node_is_removed_if_it_is_stale_or_by_force(cluster: FakeCluster) -> N
     assert cluster.run("node", "delete", "node2").code != 0
 
 
-def test_endpoints_are_listed_also_if_nodes_and_policy_are_silent(cluster: FakeCluster) -> None:
+def test_endpoints_are_listed_when_agents_and_policy_service_are_down(cluster: FakeCluster) -> None:
     cluster.tables = TABLES
     run = cluster.run("endpoint", "list")
     assert run.table == [
@@ -106,19 +106,19 @@ def test_identities_are_listed_with_the_reserved_ones_first(cluster: FakeCluster
 
 
 @pytest.mark.parametrize(("number", "labels"), [("300", "app=web"), ("6", "reserved:remote-node")])
-def test_one_identity_is_shown_by_its_number(cluster: FakeCluster, number: str, labels: str) -> None:
+def test_identity_get_shows_identity_by_id(cluster: FakeCluster, number: str, labels: str) -> None:
     cluster.tables = TABLES
     _, (found, _, text) = cluster.run("identity", "get", number).table
     assert (found, text.split()[0]) == (number, labels)
 
 
-def test_a_number_that_is_no_identity_is_named(cluster: FakeCluster) -> None:
+def test_unknown_identity_id_is_named_in_error(cluster: FakeCluster) -> None:
     cluster.tables = TABLES
     run = cluster.run("identity", "get", "4711")
     assert (run.code, run.out, run.err) == (2, "", "cilia: no identity '4711'; 'cilia identity list' shows all\n")
 
 
-def test_addresses_are_listed_with_their_owners(cluster: FakeCluster) -> None:
+def test_cli_lists_allocated_ips_with_their_owners(cluster: FakeCluster) -> None:
     cluster.tables = TABLES
     rows = cluster.run("ip", "list").table
     assert rows[0] == ["ADDRESS", "OWNER", "KIND", "IDENTITY", "NODE"]
@@ -144,14 +144,16 @@ def test_addresses_are_listed_with_their_owners(cluster: FakeCluster) -> None:
     ],
     ids=" ".join,
 )
-def test_an_empty_cluster_prints_nothing_to_parse(cluster: FakeCluster, words: tuple[str, ...], said: str) -> None:
+def test_list_command_on_empty_cluster_prints_nothing_on_stdout(
+    cluster: FakeCluster, words: tuple[str, ...], said: str
+) -> None:
     run = cluster.run(*words)
     assert (run.code, run.out, run.err) == (0, "", f"{said}\n")
     assert cluster.run(*words, "-o", "json").json == []
 
 
 @pytest.mark.parametrize("name", ["shop/web", "node1/7"])
-def test_an_endpoint_is_shown_as_its_node_knows_it(cluster: FakeCluster, name: str) -> None:
+def test_endpoint_get_shows_state_from_its_agent(cluster: FakeCluster, name: str) -> None:
     cluster.tables = TABLES
     cluster.answers["node.node1.endpoint-get"] = LOCAL
     run = cluster.run("endpoint", "get", name)
@@ -167,7 +169,7 @@ def test_an_endpoint_is_shown_as_its_node_knows_it(cluster: FakeCluster, name: s
     assert cluster.messages("node.node1.endpoint-get") == [EndpointReference(id=EndpointId(7))]
 
 
-def test_a_name_without_a_namespace_is_of_the_default_one(cluster: FakeCluster) -> None:
+def test_endpoint_name_without_namespace_uses_default_namespace(cluster: FakeCluster) -> None:
     cluster.tables = TABLES
     cluster.answers["node.node1.endpoint-get"] = msgspec.structs.replace(LOCAL, state=EndpointState.DISCONNECTING)
     run = cluster.run("endpoint", "get", "probe", "-o", "json")
@@ -177,7 +179,7 @@ def test_a_name_without_a_namespace_is_of_the_default_one(cluster: FakeCluster) 
 
 @pytest.mark.parametrize("name", ["web", "shop/cart", "node2/7", "node9/1", ""])
 @pytest.mark.parametrize("verb", [("get",), ("delete",), ("relabel", "-l", "a=b"), ("audit",)])
-def test_an_endpoint_that_is_not_there_is_named(cluster: FakeCluster, verb: tuple[str, ...], name: str) -> None:
+def test_unknown_endpoint_is_named_in_error(cluster: FakeCluster, verb: tuple[str, ...], name: str) -> None:
     cluster.tables = TABLES
     run = cluster.run("endpoint", *verb, name, *(("on",) if verb == ("audit",) else ()))
     advice = "did you mean shop/web?" if name == "web" else "'cilia endpoint list' shows all"
@@ -187,7 +189,7 @@ def test_an_endpoint_that_is_not_there_is_named(cluster: FakeCluster, verb: tupl
 
 
 @pytest.mark.parametrize("verb", [("get",), ("delete",), ("relabel", "-l", "a=b")])
-def test_a_name_that_two_nodes_have_means_neither(cluster: FakeCluster, verb: tuple[str, ...]) -> None:
+def test_endpoint_name_on_two_nodes_is_rejected_as_ambiguous(cluster: FakeCluster, verb: tuple[str, ...]) -> None:
     twin = msgspec.structs.replace(ENDPOINTS[EndpointKey(NODE1, EndpointId(7))], node=NODE2)
     cluster.tables["endpoints"] = ENDPOINTS | {EndpointKey(NODE2, twin.id): twin}
     run = cluster.run("endpoint", *verb, "shop/web")
@@ -196,7 +198,7 @@ def test_a_name_that_two_nodes_have_means_neither(cluster: FakeCluster, verb: tu
 
 
 @pytest.mark.parametrize(("given", "namespace", "name"), [("lab/probe", "lab", "probe"), ("probe", "default", "probe")])
-def test_a_network_namespace_is_connected_with_its_labels(
+def test_endpoint_create_attaches_netns_as_endpoint_with_given_labels(
     cluster: FakeCluster, given: str, namespace: str, name: str
 ) -> None:
     cluster.answers["node.node2.endpoint-create"] = LOCAL
@@ -209,7 +211,7 @@ def test_a_network_namespace_is_connected_with_its_labels(
     assert request.addresses == ("10.244.1.9", "fd00::9")
 
 
-def test_a_process_says_its_network_namespace(cluster: FakeCluster) -> None:
+def test_endpoint_create_finds_netns_by_pid(cluster: FakeCluster) -> None:
     cluster.answers["node.node2.endpoint-create"] = LOCAL
     assert cluster.run("endpoint", "create", "--node", "node2", "web", "--pid", "42").code == 0
     (request,) = cluster.messages("node.node2.endpoint-create")
@@ -218,7 +220,7 @@ def test_a_process_says_its_network_namespace(cluster: FakeCluster) -> None:
     assert "not allowed with" in cluster.run("endpoint", "create", "--node", "node2", "web", *both).err
 
 
-def test_labels_are_changed_and_audits_switched_on_the_endpoints_node(cluster: FakeCluster) -> None:
+def test_endpoint_label_and_audit_mode_changes_are_sent_to_its_node(cluster: FakeCluster) -> None:
     cluster.tables = TABLES
     cluster.answers |= {f"node.node2.endpoint-{call}": LOCAL for call in ("label", "audit")}
     assert cluster.run("endpoint", "relabel", "shop/db", "-l", "app=web").code == 0
@@ -229,7 +231,7 @@ def test_labels_are_changed_and_audits_switched_on_the_endpoints_node(cluster: F
     assert [request.audit for request in cluster.messages("node.node2.endpoint-audit")] == [True, False]
 
 
-def test_an_endpoint_is_deleted_on_its_node(cluster: FakeCluster) -> None:
+def test_endpoint_delete_is_sent_to_node_of_endpoint(cluster: FakeCluster) -> None:
     cluster.tables = TABLES
     cluster.answers["node.node2.endpoint-delete"] = Empty()
     run = cluster.run("endpoint", "delete", "shop/db")
@@ -245,7 +247,7 @@ MAPS = MapList(
 )
 
 
-def test_maps_of_a_node_are_listed(cluster: FakeCluster) -> None:
+def test_map_list_shows_bpf_maps_of_node(cluster: FakeCluster) -> None:
     cluster.answers["node.node1.map-list"] = MAPS
     assert cluster.run("map", "list", "--node", "node1").table == [
         ["MAP", "KIND", "ENTRIES", "MAX", "FULL", "MEMORY"],
@@ -255,7 +257,7 @@ def test_maps_of_a_node_are_listed(cluster: FakeCluster) -> None:
     assert cluster.run("map", "list", "--node", "node1", "-o", "json").json[0]["entries"] == 17
 
 
-def test_entries_of_a_map_are_shown_with_the_fields_of_key_and_value(cluster: FakeCluster) -> None:
+def test_map_get_shows_key_and_value_fields_of_each_entry(cluster: FakeCluster) -> None:
     entry: tuple[dict[str, int | str], dict[str, int | str]] = (
         {"prefix": "10.0.0.0/8", "cluster": 0},
         {"identity": 16_777_217, "tunnel": "0.0.0.0"},
@@ -272,7 +274,7 @@ def test_entries_of_a_map_are_shown_with_the_fields_of_key_and_value(cluster: Fa
     assert (shown["key"], shown["value"]) == entry
 
 
-def test_an_empty_map_says_so(cluster: FakeCluster) -> None:
+def test_map_get_prints_notice_for_empty_bpf_map(cluster: FakeCluster) -> None:
     cluster.answers["node.node1.map-get"] = MapContents("cilia_nat", ())
     run = cluster.run("map", "get", "--node", "node1", "cilia_nat")
     assert (run.code, run.out, run.err) == (0, "", "cilia_nat is empty\n")
@@ -315,7 +317,7 @@ TALKING = [
 
 @pytest.mark.parametrize("output", ["table", "json"])
 @pytest.mark.parametrize("words", TALKING, ids=" ".join)
-def test_a_cluster_that_does_not_answer_exits_with_3_and_one_line(
+def test_cli_exits_3_with_one_line_error_when_cluster_does_not_respond(
     cluster: FakeCluster, words: tuple[str, ...], output: str
 ) -> None:
     cluster.tables = dict.fromkeys(("nodes", "endpoints", "identities", "policies"), UNAVAILABLE)
@@ -342,7 +344,7 @@ ASKING = {
 
 
 @pytest.mark.parametrize("subject", ASKING)
-def test_input_that_is_refused_exits_with_2_and_names_field_and_value(cluster: FakeCluster, subject: str) -> None:
+def test_cli_exits_2_naming_field_and_value_of_rejected_input(cluster: FakeCluster, subject: str) -> None:
     cluster.tables = TABLES
     cluster.answers = {"request.policy.history": PolicyHistory((), Revision(0)), subject: REFUSED}
     run = cluster.run(*ASKING[subject], text=TEXT)
@@ -351,13 +353,15 @@ def test_input_that_is_refused_exits_with_2_and_names_field_and_value(cluster: F
 
 
 @pytest.mark.parametrize("subject", [subject for subject in ASKING if "endpoint" in subject or "map" in subject])
-def test_an_agent_is_given_more_time_than_a_table_is(cluster: FakeCluster, subject: str) -> None:
+def test_cli_timeout_is_longer_for_agent_requests_than_for_cluster_state_reads(
+    cluster: FakeCluster, subject: str
+) -> None:
     cluster.tables = TABLES
     cluster.run(*ASKING[subject])
     assert [(request.subject, request.timeout) for request in cluster.requests] == [(subject, 15.0)]
 
 
-def test_a_node_is_drained_and_says_how_many_pods_are_left(cluster: FakeCluster) -> None:
+def test_node_drain_reports_remaining_pods(cluster: FakeCluster) -> None:
     cluster.tables = TABLES
     cluster.answers["request.ipam.drain"] = Revised(Revision(9))
     assert "it still has 2 pods" in cluster.run("node", "drain", "node1").err
@@ -365,7 +369,7 @@ def test_a_node_is_drained_and_says_how_many_pods_are_left(cluster: FakeCluster)
     assert [request.message for request in cluster.requests] == [DrainNode(NODE1), DrainNode(NODE1, draining=False)]
 
 
-def test_pools_are_shown_with_their_use_and_their_outlook(cluster: FakeCluster) -> None:
+def test_ipam_show_lists_pool_usage_and_exhaustion_forecast(cluster: FakeCluster) -> None:
     cluster.tables = TABLES
     pool = Pool("10.244.0.0/24", 26, excluded=("10.244.0.9/32",))
     usages = (PoolUsage("default", pool, 4, 2, 7200.0), PoolUsage("full", Pool("10.9.0.0/26", 26), 1, 1, 0.0))
@@ -377,7 +381,7 @@ def test_pools_are_shown_with_their_use_and_their_outlook(cluster: FakeCluster) 
     assert [each["addresses"] for each in cluster.run("ipam", "show", "-o", "json").json] == [2, 0]
 
 
-def test_a_check_of_addresses_fails_where_two_have_one(cluster: FakeCluster) -> None:
+def test_ipam_check_fails_on_duplicate_address(cluster: FakeCluster) -> None:
     pools = {"default": Pool("10.244.0.0/16", 26), "six": Pool("fd00:10::/48", 64)}
     cluster.tables = TABLES | {"pools": pools}
     run = cluster.run("ipam", "check")

@@ -54,17 +54,17 @@ def components(cluster: FakeCluster) -> None:
         cluster.answers[f"request.loadbalancer.{call}"] = STORED
 
 
-def test_every_kind_has_a_name_on_the_command_line() -> None:
+def test_every_resource_kind_has_a_cli_name() -> None:
     assert {*OBJECT_KINDS.values()} == {*MixedManifests.kinds}
 
 
-def test_help_lists_the_commands_and_starts_its_examples_with_the_demo(cluster: FakeCluster) -> None:
+def test_cli_help_examples_start_with_demo_command(cluster: FakeCluster) -> None:
     commands, examples = cluster.run("--help").out.split("examples:")
     assert {"get", "apply", "delete", "validate", "observe"} <= {*re.findall(r"(?m)(?:^    |\()(\w+)", commands)}
     assert examples.split()[:2] == ["cilia", "demo"]
 
 
-def test_validate_runs_without_the_datapath_and_the_components() -> None:
+def test_cilia_validate_needs_no_datapath_or_control_plane_components() -> None:
     program = (
         "import sys; sys.modules.update(dict.fromkeys(['cilia.datapath', 'services', 'laboratory', 'grpc']));"
         "from cilia.commands.cli import main; sys.exit(main('validate -f - -o name'.split()))"
@@ -73,7 +73,9 @@ def test_validate_runs_without_the_datapath_and_the_components() -> None:
 
 
 @pytest.mark.parametrize("verb", ["apply", "delete", "validate"])
-def test_policies_alone_give_the_result_of_the_policy_command(cluster: FakeCluster, verb: str) -> None:
+def test_generic_resource_command_with_only_policies_behaves_like_policy_subcommand(
+    cluster: FakeCluster, verb: str
+) -> None:
     words = (verb, "-f", "-", "-o", "json")
     run = cluster.run(*words, text=TEXT)
     assert (run.code, run) == (0, cluster.run("policy", *words, text=TEXT))
@@ -97,13 +99,15 @@ def test_policies_alone_give_the_result_of_the_policy_command(cluster: FakeClust
     ],
     ids=lambda value: value[:24],
 )
-def test_bad_input_is_refused_before_connecting(cluster: FakeCluster, words: str, text: str, said: str) -> None:
+def test_resource_commands_reject_invalid_input_before_connecting(
+    cluster: FakeCluster, words: str, text: str, said: str
+) -> None:
     run = cluster.run(*words.split(), text=text)
     assert (run.code, cluster.sessions) == (2, 0)
     assert said in run.err
 
 
-def test_both_components_check_before_policies_and_then_services_are_stored(cluster: FakeCluster) -> None:
+def test_cilia_apply_validates_all_objects_then_stores_policies_before_services(cluster: FakeCluster) -> None:
     run = cluster.run("--cluster", "k8s", "apply", "-f", "-", "-o", "json", text=MIXED)
     assert (run.json["policies"]["revision"], run.json["services"]["revision"]) == (7, 8)
     assert "apply them with kubectl" in run.err
@@ -111,14 +115,14 @@ def test_both_components_check_before_policies_and_then_services_are_stored(clus
     assert order == [("policy", True), ("loadbalancer", True), ("policy", False), ("loadbalancer", False)]
 
 
-def test_a_failure_of_the_second_part_names_the_stored_part(cluster: FakeCluster) -> None:
+def test_failed_service_apply_reports_already_stored_policies(cluster: FakeCluster) -> None:
     cluster.answers["request.loadbalancer.apply"] = [STORED, REFUSED]
     run = cluster.run("apply", "-f", "-", text=MIXED)
     assert run.code == 1
     assert "the policies were stored in revision 7" in run.err
 
 
-def test_a_missing_policy_prevents_the_deletion_of_services(cluster: FakeCluster) -> None:
+def test_cilia_delete_deletes_no_services_if_a_given_policy_is_missing(cluster: FakeCluster) -> None:
     assert cluster.run("delete", "-f", "-", text=MIXED).code == 2
     assert not cluster.messages("request.loadbalancer.delete")
 
@@ -136,17 +140,17 @@ def test_a_missing_policy_prevents_the_deletion_of_services(cluster: FakeCluster
         ("service delete CiliumLoadBalancerIPPool/public", [POOL]),
     ],
 )
-def test_only_the_selected_objects_are_deleted(cluster: FakeCluster, words: str, keys: list[str]) -> None:
+def test_cilia_delete_deletes_only_selected_objects(cluster: FakeCluster, words: str, keys: list[str]) -> None:
     assert cluster.run(*words.split(), text=SERVICES).code == 0
     assert [key for each in cluster.messages("request.loadbalancer.delete") for key in each.keys] == keys
     assert not cluster.messages("request.policy.delete")
 
 
-def test_a_list_of_several_kinds_in_a_namespace_omits_clusterwide_objects(cluster: FakeCluster) -> None:
+def test_cilia_get_of_several_kinds_in_namespace_omits_clusterwide_objects(cluster: FakeCluster) -> None:
     assert [each["key"] for each in cluster.run("get", "svc,ippools", "-n", "shop", "-o", "json").json] == [WEB]
 
 
-def test_an_old_loadbalancer_is_reported_instead_of_an_incomplete_list(cluster: FakeCluster) -> None:
+def test_cilia_get_reports_outdated_loadbalancer_instead_of_incomplete_list(cluster: FakeCluster) -> None:
     cluster.answers["request.loadbalancer.get"] = ObjectsGot(())
     run = cluster.run("get", "all")
     assert (run.code, run.out, "too old" in run.err) == (1, "", True)

@@ -20,18 +20,18 @@ from laboratory.wait import wait_until
 print_json, print_table = Output("json").data, Output().table
 
 
-def test_columns_are_as_wide_as_their_widest_cell(capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_table_columns_are_as_wide_as_their_widest_cell(capsys: pytest.CaptureFixture[str]) -> None:
     print_table(("name", "id"), [("a", 1), ("longer", 22)], empty="none")
     assert capsys.readouterr().out == "NAME    ID\na       1\nlonger  22\n"
 
 
-def test_an_empty_table_prints_nothing_to_parse(capsys: pytest.CaptureFixture[str]) -> None:
+def test_empty_cli_table_prints_nothing_on_stdout(capsys: pytest.CaptureFixture[str]) -> None:
     print_table(("name",), [], empty="no nodes")
     printed = capsys.readouterr()
     assert (printed.out, printed.err) == ("", "no nodes\n")
 
 
-def test_rows_that_travel_as_arrays_are_printed_with_names(capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+def test_cli_prints_array_encoded_structs_with_field_names(capfdbinary: pytest.CaptureFixture[bytes]) -> None:
     node = Node(name=NodeName("node1"), ipv4="172.31.0.11", pod_cidrs=("10.244.0.0/26",))
     print_json([node])
     (printed,) = json.loads(capfdbinary.readouterr().out)
@@ -39,12 +39,12 @@ def test_rows_that_travel_as_arrays_are_printed_with_names(capfdbinary: pytest.C
     assert printed["pod_cidrs"] == ["10.244.0.0/26"]
 
 
-def test_json_of_numbered_rows_has_text_keys(capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+def test_json_output_converts_integer_keys_to_strings(capfdbinary: pytest.CaptureFixture[bytes]) -> None:
     print_json({Identity(300): ("k8s:app=web",)})
     assert json.loads(capfdbinary.readouterr().out) == {"300": ["k8s:app=web"]}
 
 
-async def test_only_what_takes_long_is_announced(
+async def test_cli_waiting_message_appears_only_for_slow_operations(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with note_if_slow("quick"):
@@ -57,7 +57,7 @@ async def test_only_what_takes_long_is_announced(
     assert (said, capsys.readouterr().err) == (["slow"], "")
 
 
-def test_what_was_realised_is_told_with_the_slowest_node() -> None:
+def test_rollout_summary_names_slowest_node() -> None:
     nodes = (NodeRealised(NodeName("node1"), 2, 3.0), NodeRealised(NodeName("node2"), 1, 7.25))
     text = describe_realisation(Realised(Revision(15), complete=True, nodes=nodes, storing_milliseconds=1.5))
     assert text == (
@@ -66,30 +66,30 @@ def test_what_was_realised_is_told_with_the_slowest_node() -> None:
     )
 
 
-def test_stragglers_are_named() -> None:
+def test_rollout_summary_names_pending_nodes() -> None:
     realised = Realised(Revision(15), complete=False, nodes=(), stragglers=(NodeName("node2"), NodeName("node3")))
     assert describe_realisation(realised) == "revision 15 is NOT in effect yet on node2, node3"
 
 
-def test_a_straggler_that_is_stale_is_said_to_be() -> None:
+def test_rollout_summary_marks_stale_pending_node() -> None:
     realised = Realised(Revision(15), complete=False, nodes=(), stragglers=(NodeName("node2"), NodeName("node3")))
     text = describe_realisation(realised, {NodeName("node2"): Staleness(10**18)})
     assert text == f"revision 15 is NOT in effect yet on node2 (stale since {format_time(10**18)}), node3"
 
 
-def test_a_time_is_told_as_kubectl_tells_it() -> None:
+def test_age_is_formatted_like_kubectl() -> None:
     ages = {-1: "0s", 59.9: "59s", 90: "90s", 1_390: "23m", 7_200: "2h", 7_500: "2h5m", 90_061: "25h", 300_000: "3d"}
     assert {seconds: format_age(seconds) for seconds in ages} == ages
 
 
-def test_a_node_that_is_never_removed_is_said_to_be() -> None:
+def test_stale_node_message_says_when_removal_is_disabled() -> None:
     text = describe_staleness(NodeName("node2"), Staleness(0), 61 * 10**9)
     assert text.startswith(
         "node2 is stale: no heartbeat for 61s. The data plane keeps its last state; the node is never"
     )
 
 
-def test_a_policy_is_found_by_any_name_that_is_its_own_alone() -> None:
+def test_policy_is_found_by_any_unambiguous_name() -> None:
     document = PolicyObject(kind="NetworkPolicy", namespace="shop", name="db", document="{}")
     known = {
         "NetworkPolicy/shop/db": document,
@@ -103,7 +103,7 @@ def test_a_policy_is_found_by_any_name_that_is_its_own_alone() -> None:
         find_key(known, "shop/cart")
 
 
-def test_arguments_are_read_or_refused() -> None:
+def test_argument_parsers_accept_valid_and_reject_invalid_values() -> None:
     assert parse_pair("app=web=2") == ("app", "web=2")
     assert parse_pair("app=") == ("app", "")
     assert parse_count("3") == 3
@@ -126,5 +126,5 @@ def test_arguments_are_read_or_refused() -> None:
         ("spec.endpointSelector.matchLabels.node:a", "no pod has a label from this source"),
     ],
 )
-def test_what_is_left_of_a_rule_that_is_not_enforced_yet(path: str, expected: str) -> None:
+def test_cli_describes_effect_of_partly_enforced_policy_rule(path: str, expected: str) -> None:
     assert describe_enforced_part(path) == expected

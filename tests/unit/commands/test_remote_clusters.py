@@ -53,7 +53,7 @@ def mesh(cluster: FakeCluster) -> None:
         ("get b/node1/7", ["b/shop/web"]),
     ],
 )
-def test_remote_endpoints_are_listed_if_asked_for_and_their_nodes_never_asked(
+def test_remote_endpoints_are_listed_without_querying_remote_nodes(
     cluster: FakeCluster, line: str, names: list[str]
 ) -> None:
     rows = cluster.run("endpoint", *line.split()).table[1:]
@@ -63,13 +63,13 @@ def test_remote_endpoints_are_listed_if_asked_for_and_their_nodes_never_asked(
 
 
 @pytest.mark.parametrize("line", ["delete b/shop/web", "delete -n shop -l app=web", "audit b/shop/web on"])
-def test_nothing_changes_a_remote_endpoint(cluster: FakeCluster, line: str) -> None:
+def test_commands_refuse_to_modify_remote_cluster_endpoint(cluster: FakeCluster, line: str) -> None:
     cluster.tables["endpoints"] = {EndpointKey(WEB.node, WEB.id): WEB}
     assert cluster.run("endpoint", *line.split()).code == 2
     assert not [each for each in cluster.requests if each.subject.startswith("node.")]
 
 
-def test_identities_have_a_column_of_clusters_once_one_is_remote(cluster: FakeCluster) -> None:
+def test_identity_list_adds_cluster_column_for_remote_identities(cluster: FakeCluster) -> None:
     assert cluster.run("identity", "list", "-l", "app=web").table == [
         ["IDENTITY", "CLUSTER", "NAMESPACE", "LABELS"],
         ["300", "-", "shop", "app=web"],
@@ -77,7 +77,7 @@ def test_identities_have_a_column_of_clusters_once_one_is_remote(cluster: FakeCl
     ]
 
 
-def test_an_address_of_a_remote_cluster_is_never_the_world(cluster: FakeCluster) -> None:
+def test_remote_cluster_ip_is_never_shown_as_world(cluster: FakeCluster) -> None:
     cluster.answers["request.identity.locate"] = PodsLocated((WEB,))
     assert cluster.run("ip", "get", WEB.ipv4, NODE.ipv4, "10.245.0.9").table[1:] == [
         [WEB.ipv4, "b/shop/web", "endpoint", str(WEB.identity), "b/node1"],
@@ -88,7 +88,7 @@ def test_an_address_of_a_remote_cluster_is_never_the_world(cluster: FakeCluster)
     assert {row[-1] for row in cluster.run("ip", "list", "--clusters", "b").table[1:]} == {"b/node1"}
 
 
-def test_flows_name_the_cluster_of_an_end(cluster: FakeCluster) -> None:
+def test_flows_show_cluster_of_remote_endpoint(cluster: FakeCluster) -> None:
     cluster.published[SUBJECT] = [FlowBatch(NODE1, (FROM_THEIRS, FROM_UNKNOWN))]
     assert [line.split(" TCP")[0] for line in lines(cluster.run("observe", "--count", "2").out)] == [
         "node1: b/shop/web:40000 -> shop/db:5432",
@@ -99,7 +99,7 @@ def test_flows_name_the_cluster_of_an_end(cluster: FakeCluster) -> None:
 
 
 @pytest.mark.parametrize("flow", [FROM_THEIRS, FROM_UNKNOWN])
-def test_hubbles_readers_get_the_cluster_of_each_end(cluster: FakeCluster, flow: Flow) -> None:
+def test_jsonpb_flows_include_source_and_destination_cluster(cluster: FakeCluster, flow: Flow) -> None:
     cluster.published[SUBJECT] = [FlowBatch(NODE1, (flow,))]
     seen = cluster.run("--cluster", "shop", "observe", "--count", "1", "-o", "jsonpb").json["flow"]
     assert (seen["source"]["cluster_name"], seen["destination"]["cluster_name"]) == ("b", "shop")
@@ -123,7 +123,7 @@ def test_hubbles_readers_get_the_cluster_of_each_end(cluster: FakeCluster, flow:
         ("--from-ip 10.245.0.2", "theirs"),
     ],
 )
-def test_single_and_recorded_flows_are_chosen_by_cluster(cluster: FakeCluster, line: str, wanted: str) -> None:
+def test_live_and_recorded_flows_are_filtered_by_cluster(cluster: FakeCluster, line: str, wanted: str) -> None:
     flows = {"ours": FROM_OURS, "theirs": FROM_THEIRS, "unknown": FROM_UNKNOWN}
     cluster.run("observe", "--timeout", "1", *line.split())
     selection = Selection(cluster.observed[0])
@@ -138,14 +138,14 @@ def test_single_and_recorded_flows_are_chosen_by_cluster(cluster: FakeCluster, l
     assert [row[0] for row in cluster.run("flows", *line.split()).table[1:]] == [*map(printed.get, wanted.split())]
 
 
-def test_a_name_that_no_cluster_can_have_is_refused(cluster: FakeCluster) -> None:
+def test_invalid_cluster_name_is_rejected(cluster: FakeCluster) -> None:
     for line in ("observe --to-cluster a,b=c", "endpoint list --clusters B!"):
         run = cluster.run(*line.split())
         assert run.code == 2
         assert line.split()[-1] in run.err
 
 
-def test_traffic_to_a_remote_cluster_counts_where_it_leaves_and_apart_from_ours() -> None:
+def test_remote_cluster_traffic_is_counted_separately_at_egress() -> None:
     leaving = replace(FROM_OURS, kind=FlowKind.VERDICT, verdict=FlowVerdict.FORWARDED, reason="", tcp_flags=2)
     leaving, tally = replace(leaving, direction=Direction.EGRESS), Tally()
     tally.add((leaving, replace(leaving, destination_labels=THEIRS), FROM_OURS, FROM_THEIRS, FROM_UNKNOWN))
@@ -157,5 +157,5 @@ def test_traffic_to_a_remote_cluster_counts_where_it_leaves_and_apart_from_ours(
     }
 
 
-def test_a_remote_pod_cannot_crowd_its_cluster_out_of_its_flows_by_many_labels() -> None:
+def test_flow_label_truncation_keeps_cluster_label() -> None:
     assert OF_B in labels_in_flows((*(f"k8s:a{number}=b" for number in range(250)), OF_B))

@@ -35,7 +35,7 @@ def restore(backup: Path, data: Path) -> int:
     return main(["restore", str(backup), "--data-dir", str(data)])
 
 
-async def test_a_backup_follows_no_link_and_takes_no_file_that_others_have_laid(tmp_path: Path) -> None:
+async def test_backup_ignores_symlinks_and_files_planted_by_attacker(tmp_path: Path) -> None:
     victim = tmp_path / "victim"
     victim.write_text("precious")
     (tmp_path / ".backup.db.part").symlink_to(victim)
@@ -43,13 +43,13 @@ async def test_a_backup_follows_no_link_and_takes_no_file_that_others_have_laid(
     assert victim.read_text() == "precious"
 
 
-async def test_an_etcd_of_others_is_no_backup(tmp_path: Path) -> None:
+async def test_backup_of_etcd_without_cilia_data_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(BadSnapshot, match="no Cilia data"):
         await save(tmp_path, "registry/pods/default/web")
     assert [name for name in os.listdir(tmp_path) if "backup" in name] == []
 
 
-def test_a_data_directory_that_is_a_disk_of_its_own_is_restored(backup: Path, tmp_path: Path) -> None:
+def test_restore_works_when_data_directory_is_mount_point(backup: Path, tmp_path: Path) -> None:
     data = tmp_path / "data"
     data.mkdir()
     subprocess.run(["mount", "-t", "tmpfs", "tmpfs", str(data)], check=True)
@@ -65,7 +65,7 @@ def test_a_data_directory_that_is_a_disk_of_its_own_is_restored(backup: Path, tm
         subprocess.run(["umount", str(data)], check=True)
 
 
-def test_lost_data_come_back_to_the_owner_of_their_place(backup: Path, tmp_path: Path) -> None:
+def test_restored_etcd_data_gets_file_owner_of_parent_directory(backup: Path, tmp_path: Path) -> None:
     place = tmp_path / "place"
     place.mkdir()
     os.chown(place, 65534, 65534)
@@ -73,7 +73,7 @@ def test_lost_data_come_back_to_the_owner_of_their_place(backup: Path, tmp_path:
     assert (place / "default/member/snap/db").stat().st_uid == 65534
 
 
-def test_a_restore_that_is_interrupted_leaves_the_data_in_their_place(
+def test_interrupted_restore_leaves_existing_data_in_place(
     backup: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     data = tmp_path / "data"
@@ -91,7 +91,7 @@ def test_a_restore_that_is_interrupted_leaves_the_data_in_their_place(
     assert not list(tmp_path.glob("data.*"))
 
 
-def test_what_is_no_directory_is_refused(
+def test_restore_rejects_target_that_is_not_directory(
     backup: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert restore(backup, backup) == 1
@@ -104,7 +104,7 @@ def test_what_is_no_directory_is_refused(
 
 
 @pytest.mark.parametrize(("version", "code"), [(FORMAT_VERSION, 0), (FORMAT_VERSION + 1, 1), (100, 1)])
-async def test_a_backup_is_restored_unless_a_newer_release_wrote_to_its_etcd(
+async def test_restore_refuses_only_etcd_backup_written_by_newer_release(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], version: int, code: int
 ) -> None:
     key, data = Keys("my-test").format_version("policy"), tmp_path / "data"

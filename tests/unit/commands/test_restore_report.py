@@ -51,23 +51,23 @@ def service(*ranges):
         (KEYS.clear_secrets("policy"), None, b"", "unencrypted again"),
     ],
 )
-def test_a_weakened_protection_is_named(key, now, then, text):
+def test_etcd_restore_reports_when_backup_weakens_security(key, now, then, text):
     (found,) = describe_weakening(*(State({} if each is None else {key: each}) for each in (now, then)))
     assert text in found
 
 
-def test_a_new_author_or_node_weakens_nothing():
+def test_etcd_restore_does_not_report_changed_author_or_node_as_weaker_security():
     now = State({POLICY: policy(author="ann"), KEYS.nodes + "n1": b"{}"})
     assert not list(describe_weakening(now, State({POLICY: policy()})))
 
 
-def test_the_needed_key_and_clear_secrets_are_named():
+def test_backup_output_names_required_encryption_key_and_cleartext_secrets():
     values = {SECRET: seal({"0a1b": bytes(32)}, SECRET, b"", {}), KEYS.secrets + "west": b"{}", POLICY: policy()}
     clear, sealed = describe_needs(State(values))
     assert ("1 secret in clear text" in clear, "1 secret encrypted with the key 0a1b" in sealed) == (True, True)
 
 
-async def test_a_restore_compares_with_the_members_data_or_says_that_it_cannot(tmp_path, capsys):
+async def test_etcd_restore_warns_if_it_cannot_compare_backup_with_existing_data(tmp_path, capsys):
     older, newer = await save(tmp_path, KEYS.nodes + "n1", "older"), await save(tmp_path, POLICY, "newer", policy())
     data, removed = tmp_path / "data", "policy NetworkPolicy/shop/web is removed"
     assert (restore(newer, data), "cannot compare" in capsys.readouterr().err) == (0, True)
@@ -84,7 +84,7 @@ async def etcd_in(directory):
             yield etcd, config
 
 
-async def test_a_backup_has_no_old_secret_and_restores_completely_with_one_history_entry(tmp_path):
+async def test_etcd_backup_restores_completely_without_containing_old_secret_values(tmp_path):
     backup, rows = tmp_path / "backup", {f"{POLICY}{size}": b"p" * size for size in range(0, 20_000, 100)}
     async with etcd_in(tmp_path) as (etcd, config):
         await RestoreLog(etcd, KEYS).check()

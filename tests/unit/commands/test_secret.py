@@ -35,19 +35,19 @@ BAD = {
 
 
 @pytest.mark.parametrize("reason", BAD)
-def test_an_unusable_secret_is_refused_with_the_reason(reason):
+def test_invalid_secret_manifest_is_rejected_with_reason(reason):
     with pytest.raises(InvalidSecret, match=reason):
         check_secret(Secret("shop/a", BAD[reason]))
 
 
-def test_a_chain_expires_with_its_leaf_and_a_bundle_with_its_last_authority():
+def test_secret_expiry_is_that_of_leaf_certificate_or_last_expiring_ca():
     both = OLD["tls.crt"] + GOOD["tls.crt"]
     assert check_secret(Secret("a/b", OLD | {"tls.crt": both, "ca.crt": b""})) < time.time()
     assert check_secret(Secret("a/b", {"ca.crt": both})) > time.time()
     assert check_secret(Secret("a/b", {"token": b"x"})) is None
 
 
-def test_string_data_overrides_data_and_lists_are_read():
+def test_secret_manifest_string_data_overrides_data():
     manifests = SecretManifests("shop")
     manifests.read("a", HEAD + "data: {x: YQ==, y: YQ==}\nstringData: {y: b}\n---\nkind: ConfigMap")
     manifests.read("b", json.dumps({"kind": "List", "items": [secret_manifest("web/tls", GOOD)]}))
@@ -74,7 +74,7 @@ def test_string_data_overrides_data_and_lists_are_read():
         "stringData: {a: sesame}\ntype: kubernetes.io/tls",
     ],
 )
-def test_no_error_quotes_a_value_even_if_the_file_is_read_for_policies(body):
+def test_errors_never_quote_secret_values(body):
     secrets, policies = SecretManifests(), PolicyManifests()
     for manifests in (secrets, policies):
         manifests.read("a.yaml", HEAD + body)

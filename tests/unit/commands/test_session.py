@@ -53,14 +53,14 @@ async def published(
 
 
 @in_fake_time
-async def test_a_table_is_read_whole_from_all_of_its_shards() -> None:
+async def test_cli_state_read_combines_all_shards_of_table() -> None:
     broker = Broker()
     async with published(broker, ENDPOINT_TABLE, ENDPOINTS):
         assert await Session(broker.bus(), "test").read(ENDPOINT_TABLE) == ENDPOINTS
 
 
 @in_fake_time
-async def test_nodes_and_endpoints_come_in_the_order_of_their_names() -> None:
+async def test_cli_session_returns_nodes_and_endpoints_sorted_by_name() -> None:
     broker = Broker()
     async with (
         published(broker, NODE_TABLE, dict(reversed(NODES.items()))),
@@ -72,14 +72,14 @@ async def test_nodes_and_endpoints_come_in_the_order_of_their_names() -> None:
 
 
 @in_fake_time
-async def test_an_empty_table_is_no_error() -> None:
+async def test_cli_read_of_empty_state_table_succeeds() -> None:
     broker = Broker()
     async with published(broker, NODE_TABLE, {}):
         assert await Session(broker.bus(), "test").nodes() == []
 
 
 @in_fake_time
-async def test_a_table_whose_owner_is_silent_is_given_up_after_five_seconds() -> None:
+async def test_cli_state_read_times_out_after_five_seconds() -> None:
     broker = Broker()
     with pytest.raises(Unavailable, match="ipam is unavailable: failed to read the nodes table within 5 s"):
         await Session(broker.bus(), "test", reporter=TerminalReporter()).read(NODE_TABLE)
@@ -88,7 +88,7 @@ async def test_a_table_whose_owner_is_silent_is_given_up_after_five_seconds() ->
 
 
 @in_fake_time
-async def test_an_owner_that_comes_late_is_waited_for() -> None:
+async def test_cli_state_read_waits_for_component_that_starts_late() -> None:
     broker = Broker()
     reading = asyncio.create_task(Session(broker.bus(), "test").read(NODE_TABLE))
     await asyncio.sleep(0.1)
@@ -96,14 +96,14 @@ async def test_an_owner_that_comes_late_is_waited_for() -> None:
         assert await reading == NODES
 
 
-def test_a_table_that_comes_in_time_is_not_announced(capsys: pytest.CaptureFixture[str]) -> None:
-    test_a_table_is_read_whole_from_all_of_its_shards()
+def test_fast_cli_state_read_prints_no_waiting_message(capsys: pytest.CaptureFixture[str]) -> None:
+    test_cli_state_read_combines_all_shards_of_table()
     assert capsys.readouterr().err == ""
 
 
 @pytest.mark.usefixtures("impatient")
-def test_a_table_that_takes_long_is_announced(capsys: pytest.CaptureFixture[str]) -> None:
-    test_a_table_whose_owner_is_silent_is_given_up_after_five_seconds()
+def test_slow_cli_state_read_prints_waiting_message(capsys: pytest.CaptureFixture[str]) -> None:
+    test_cli_state_read_times_out_after_five_seconds()
     assert capsys.readouterr().err == "waiting for the nodes table\n"
 
 
@@ -117,7 +117,7 @@ def test_a_table_that_takes_long_is_announced(capsys: pytest.CaptureFixture[str]
         ("node2/1", NODE2, 1),
     ],
 )
-def test_an_endpoint_is_found_by_either_of_its_names(name: str, node: NodeName, number: int) -> None:
+def test_cli_finds_endpoint_by_pod_name_or_by_node_and_id(name: str, node: NodeName, number: int) -> None:
     @in_fake_time
     async def find() -> None:
         broker = Broker()
@@ -129,7 +129,7 @@ def test_an_endpoint_is_found_by_either_of_its_names(name: str, node: NodeName, 
 
 
 @in_fake_time
-async def test_an_endpoint_that_is_not_there_is_named() -> None:
+async def test_unknown_endpoint_is_named_in_error() -> None:
     broker = Broker()
     async with published(broker, ENDPOINT_TABLE, ENDPOINTS):
         with pytest.raises(Unknown, match="no endpoint 'shop/cart'; 'cilia endpoint list' shows all"):
@@ -141,7 +141,7 @@ def flow(number: int) -> Flow:
 
 
 @in_fake_time
-async def test_messages_that_are_published_arrive_in_their_order() -> None:
+async def test_cli_session_receives_nats_messages_in_publish_order() -> None:
     broker = Broker()
     heard: list[int] = []
 
@@ -164,7 +164,7 @@ async def test_messages_that_are_published_arrive_in_their_order() -> None:
 
 
 @in_fake_time
-async def test_what_a_service_says_of_nodes_arrives_under_its_own_subject() -> None:
+async def test_cli_session_receives_verdicts_of_unenforced_shadow_policies() -> None:
     broker = Broker()
     here, report = Session(broker.bus(), "test"), ShadowVerdicts(NODE1, ())
     first = asyncio.ensure_future(anext(here.listen(here.bus.subjects.shadow(), ShadowVerdicts)))
@@ -174,7 +174,7 @@ async def test_what_a_service_says_of_nodes_arrives_under_its_own_subject() -> N
 
 
 @in_fake_time
-async def test_a_reader_that_is_slow_holds_the_bus_back_and_loses_nothing() -> None:
+async def test_slow_cli_subscriber_applies_backpressure_without_losing_messages() -> None:
     broker = Broker()
     here = Session(broker.bus(), "test")
     listening = here.listen(here.bus.subjects.flow("all"), FlowBatch)
@@ -227,7 +227,7 @@ async def visit(**options: Any) -> str:
         return here.cluster
 
 
-async def test_a_local_cluster_is_reached_from_the_namespace_of_its_bus(opened: list[tuple[Any, ...]]) -> None:
+async def test_cli_session_enters_netns_of_local_cluster_to_reach_nats(opened: list[tuple[Any, ...]]) -> None:
     assert await visit(cluster="two") == "two"
     assert opened == [
         ("enter", "/run/netns/cilia-two.hub"),
@@ -236,7 +236,7 @@ async def test_a_local_cluster_is_reached_from_the_namespace_of_its_bus(opened: 
     ]
 
 
-async def test_the_environment_names_a_cluster_and_the_command_line_another(
+async def test_cluster_flag_overrides_environment_variable(
     opened: list[tuple[Any, ...]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("CILIA_CLUSTER", "one")
@@ -244,14 +244,16 @@ async def test_the_environment_names_a_cluster_and_the_command_line_another(
     assert await visit(cluster="two") == "two"
 
 
-async def test_of_two_clusters_none_is_guessed(opened: list[tuple[Any, ...]]) -> None:
+async def test_cli_raises_ambiguity_error_when_neither_of_two_local_clusters_is_selected(
+    opened: list[tuple[Any, ...]],
+) -> None:
     with pytest.raises(local_clusters.Ambiguous, match=r"several local clusters \(one, two\)"):
         await visit()
     assert opened == []
 
 
 @pytest.mark.parametrize(("cluster", "expected"), [(None, "local"), ("shop", "shop")])
-async def test_another_bus_is_reached_as_it_is_named(
+async def test_cli_session_connects_to_explicit_nats_url(
     opened: list[tuple[Any, ...]], cluster: str | None, expected: str
 ) -> None:
     assert await visit(nats="nats://far:4222", cluster=cluster) == expected
@@ -259,9 +261,7 @@ async def test_another_bus_is_reached_as_it_is_named(
 
 
 @pytest.mark.parametrize(("returned", "code"), [(None, 0), (0, 0), (3, 3)])
-def test_the_exit_code_is_what_a_command_returns(
-    opened: list[tuple[Any, ...]], returned: int | None, code: int
-) -> None:
+def test_command_return_value_becomes_exit_code(opened: list[tuple[Any, ...]], returned: int | None, code: int) -> None:
     async def run(_: argparse.Namespace, here: Session) -> int | None:
         assert here.cluster == "one"
         return returned
@@ -270,7 +270,7 @@ def test_the_exit_code_is_what_a_command_returns(
     assert opened[-1] == ("close",)
 
 
-def test_a_session_is_closed_though_its_command_fails(opened: list[tuple[Any, ...]]) -> None:
+def test_cli_session_is_closed_when_command_fails(opened: list[tuple[Any, ...]]) -> None:
     async def run(_: argparse.Namespace, here: Session) -> None:
         raise Unavailable("policy", "no answer")
 
@@ -279,7 +279,7 @@ def test_a_session_is_closed_though_its_command_fails(opened: list[tuple[Any, ..
 
 
 @in_fake_time
-async def test_every_replica_is_asked_for_itself() -> None:
+async def test_cli_queries_each_control_plane_replica_individually() -> None:
     broker = Broker()
     here = Session(broker.bus(), "test")
     with pytest.raises(Unavailable, match="settings-get"):

@@ -38,7 +38,7 @@ def well(cluster: FakeCluster) -> FakeCluster:
     return cluster
 
 
-def test_a_healthy_cluster_is_one_verdict_and_then_its_parts(well: FakeCluster) -> None:
+def test_cilia_status_of_healthy_cluster_prints_summary_then_components(well: FakeCluster) -> None:
     run = well.run("status")
     assert (run.code, run.err) == (0, "")
     assert run.table[-1] == ["node2", "ready", "2/2", "2/2", "61.4 MB", "23m", "172.31.0.12", "10.244.0.64/26"]
@@ -56,7 +56,7 @@ def test_a_healthy_cluster_is_one_verdict_and_then_its_parts(well: FakeCluster) 
         (None, "its agent is not responding; the data plane keeps its last state"),
     ],
 )
-def test_a_node_that_is_not_ready_is_named_with_the_reason(well: FakeCluster, answer: Any, said: str) -> None:
+def test_cilia_status_names_not_ready_node_with_reason(well: FakeCluster, answer: Any, said: str) -> None:
     well.answers["node.node1.status"] = answer
     run = well.run("status")
     assert (run.code, run.table[0]) == (1, ["DEGRADED: agents: 1 of 2 ready, not ready: node1 (and 1 more)"])
@@ -79,14 +79,14 @@ def test_a_node_that_is_not_ready_is_named_with_the_reason(well: FakeCluster, an
         ({"loops": (LoopStatus(LoopName.RECORDS, 9, 0, 2),)}, "2 damaged endpoint state files"),
     ],
 )
-def test_what_somebody_should_know_fails_only_the_strict(well: FakeCluster, fields: dict[str, Any], said: str) -> None:
+def test_warning_fails_cilia_status_only_in_strict_mode(well: FakeCluster, fields: dict[str, Any], said: str) -> None:
     well.answers["node.node1.status"] = status(NODE1, **fields)
     run = well.run("status")
     assert run.out.startswith(f"WARNING: node1: {said}")
     assert (run.code, well.run("status", "--strict").code) == (0, 1)
 
 
-def test_stale_nodes_and_findings_are_told(well: FakeCluster) -> None:
+def test_cilia_status_shows_stale_nodes_and_operator_warnings(well: FakeCluster) -> None:
     well.tables["stale"] = {NODE1: Staleness(time.time_ns() - 400 * 10**9, 7200.0)}
     well.tables["findings"] = {"certificate/ipam": Finding("it ends")}
     del well.answers["node.node1.status"]
@@ -95,13 +95,13 @@ def test_stale_nodes_and_findings_are_told(well: FakeCluster) -> None:
     assert ["certificate", "WARNING", "ipam: it ends"] in run.table
 
 
-def test_without_ipam_the_agents_are_asked_that_policy_knows(well: FakeCluster) -> None:
+def test_cilia_status_takes_agent_list_from_policy_service_when_ipam_is_down(well: FakeCluster) -> None:
     well.tables["nodes"] = UNAVAILABLE
     run = well.run("status")
     assert (run.code, run.table[-1][:2]) == (1, ["node2", "ready"])
 
 
-def test_thousands_of_nodes_are_one_screen_and_only_overdue_agents_are_asked(well: FakeCluster) -> None:
+def test_cilia_status_of_large_cluster_queries_only_agents_with_overdue_reports(well: FakeCluster) -> None:
     names = [NodeName(f"n{number:04}") for number in range(5000)]
     well.tables["nodes"] = dict.fromkeys(names, NODES[NODE1])
     well.tables["stale"] = {name: Staleness(time.time_ns() - at * 10**9, 7200.0) for at, name in enumerate(names[:40])}
@@ -123,7 +123,7 @@ def test_thousands_of_nodes_are_one_screen_and_only_overdue_agents_are_asked(wel
     assert {check["part"] for check in well.run("status", "-o", "json").json["checks"]} >= {*names[:100]}
 
 
-def test_fresh_asks_every_agent_of_a_large_cluster(well: FakeCluster) -> None:
+def test_cilia_status_fresh_flag_queries_every_agent_of_large_cluster(well: FakeCluster) -> None:
     well.monkeypatch.setattr("cilia.client.status.survey.SMALL_CLUSTER_NODES", 1)
     well.answers["request.ipam.summaries"] = SummaryPage(dict.fromkeys(NODES, Raw(json.encode(status(NODE1)))))
     del well.answers["node.node1.status"]
@@ -131,7 +131,7 @@ def test_fresh_asks_every_agent_of_a_large_cluster(well: FakeCluster) -> None:
     assert well.run("status", "-o", "json").code == 1
 
 
-def test_a_wait_ends_when_all_is_well_or_the_time_is_up(well: FakeCluster) -> None:
+def test_cilia_status_wait_ends_when_healthy_or_on_timeout(well: FakeCluster) -> None:
     well.answers["request.ipam.status"] = [*[UNAVAILABLE] * 20, (LEADER,)]
     assert well.run("status", "--wait", "--timeout", "5s").code == 1
     run = well.run("status", "--wait")
@@ -150,28 +150,30 @@ def test_a_wait_ends_when_all_is_well_or_the_time_is_up(well: FakeCluster) -> No
         ((KvstoreMember("a:2379", has_leader=True),), "ok", "1 of 1 member, quorum, size unknown"),
     ],
 )
-def test_etcd_is_judged_by_quorum_and_space(members: tuple[KvstoreMember, ...], level: str, said: str) -> None:
+def test_etcd_health_depends_on_quorum_and_free_space(
+    members: tuple[KvstoreMember, ...], level: str, said: str
+) -> None:
     check = check_kvstore(members)
     assert (check.level, check.detail[: len(said)]) == (level, said)
 
 
 @pytest.mark.parametrize("fault", [{"leading": False}, {"ailment": "deaf"}, {"expected_replicas": 2}])
-def test_a_service_needs_a_leader_and_all_of_its_replicas_well(fault: dict[str, Any]) -> None:
+def test_component_health_requires_leader_and_healthy_replicas(fault: dict[str, Any]) -> None:
     assert check_service("ipam", [replace(LEADER, **fault)]).level == "error"
 
 
-def test_a_policy_that_cannot_be_read_is_an_error() -> None:
+def test_cilia_status_reports_unreadable_policy_as_error() -> None:
     *_, check = check_policies(replace(SUMMARY, conditions={"unreadable": 1}))
     assert (check.level, check.detail) == ("error", "2 stored, 1 unreadable")
 
 
-def test_hubble_is_shown_where_there_is_one(well: FakeCluster) -> None:
+def test_cilia_status_shows_hubble_only_when_deployed(well: FakeCluster) -> None:
     assert "hubble" not in well.run("status").out
     well.answers["request.hubble.status"] = (ReplicaStatus("a", True, "the disk is full"),)
     assert ["hubble", "WARNING", "a: the disk is full; 1 replica"] in well.run("status").table
 
 
-def test_the_mesh_is_shown_where_there_is_one_and_another_clusters_fault_is_a_warning(well: FakeCluster) -> None:
+def test_cilia_status_shows_fault_of_remote_mesh_cluster_as_warning(well: FakeCluster) -> None:
     assert "mesh" not in well.run("status").out
     well.answers["node.node1.status"] = status(NODE1, loops=(LoopStatus(LoopName.MESH, 1, 0, 0, ""),))
     assert well.run("status", "--brief").out == "DEGRADED: mesh: no replica responds\n"
@@ -184,7 +186,7 @@ def test_the_mesh_is_shown_where_there_is_one_and_another_clusters_fault_is_a_wa
     assert well.run("status", "--brief").out == "WARNING: shop <- west: silent, last contact 70s ago\n"
 
 
-def test_values_that_a_replica_cannot_read_are_an_error_that_names_them() -> None:
+def test_cilia_status_lists_etcd_keys_with_unreadable_values() -> None:
     (check,) = check_stored_values([LEADER, replace(LEADER, unreadable=("cilia/v1/a/nodes/n1",))])
     assert (check.level, "cilia/v1/a/nodes/n1" in check.detail) == ("error", True)
     assert not [*check_stored_values([LEADER])]
@@ -203,7 +205,9 @@ def test_values_that_a_replica_cannot_read_are_an_error_that_names_them() -> Non
         (REFUSED, NODE, "OK", "nodes report the state strict"),
     ],
 )
-def test_encryption_is_checked(well: FakeCluster, answer: Any, node: Any, verdict: str, said: str) -> None:
+def test_cilia_status_reports_encryption_health(
+    well: FakeCluster, answer: Any, node: Any, verdict: str, said: str
+) -> None:
     well.answers |= {STATUS: answer, **{f"node.{name}.status": status(name, encryption=node) for name in NODES}}
     run = well.run("status")
     assert run.out.startswith(verdict)
@@ -211,7 +215,7 @@ def test_encryption_is_checked(well: FakeCluster, answer: Any, node: Any, verdic
 
 
 @pytest.mark.parametrize("answer", [None, REFUSED])
-def test_an_old_ipam_or_old_permissions_cause_no_retry_or_warning(well: FakeCluster, answer: Any) -> None:
+def test_cilia_status_does_not_warn_if_old_ipam_cannot_report_encryption(well: FakeCluster, answer: Any) -> None:
     well.answers[STATUS] = answer
     run = well.run("status", "--strict")
     assert (run.code, run.err, len(well.messages(STATUS))) == (0, "", 1)

@@ -46,16 +46,16 @@ def agents(*rows: str) -> list[AgentStatus]:
         ("-X. t-. t.-", "error", "n1 can't reach n2: no answer at all; 6 of 6 paths probed, 3 failing"),
     ],
 )
-def test_the_check_names_the_worst_that_most_nodes_find(rows: str, level: str, said: str) -> None:
+def test_connectivity_check_reports_worst_and_most_observed_fault(rows: str, level: str, said: str) -> None:
     assert [(each.level, each.detail) for each in check_connectivity(agents(*rows.split()))] == [(level, said)]
 
 
 @pytest.mark.parametrize("answers", [agents("-"), [status(NODE1)] * 2, []])
-def test_nothing_is_claimed_where_nothing_is_probed(answers: list[AgentStatus]) -> None:
+def test_cilia_status_omits_node_connectivity_without_health_probes(answers: list[AgentStatus]) -> None:
     assert ([*check_connectivity(answers)], draw_matrix(answers, None)) == ([], [])
 
 
-def test_the_matrix_has_a_row_for_a_silent_agent_too() -> None:
+def test_connectivity_matrix_includes_unresponsive_agent() -> None:
     assert draw_matrix(agents("-.X", "s-t"), 80) == [
         "LATENCY (ms)  to 1  to 2  to 3",
         "1 n1             -   0.3  NONE",
@@ -65,18 +65,18 @@ def test_the_matrix_has_a_row_for_a_silent_agent_too() -> None:
 
 
 @pytest.mark.parametrize(("nodes", "width", "lines"), [(11, 80, 12), (12, 80, 0), (33, None, 34), (34, None, 0)])
-def test_the_matrix_is_shown_while_it_fits(nodes: int, width: int | None, lines: int) -> None:
+def test_connectivity_matrix_is_shown_only_if_it_fits_terminal(nodes: int, width: int | None, lines: int) -> None:
     assert len(draw_matrix(agents(*["." * nodes] * nodes), width)) == lines
 
 
-def test_one_dead_node_of_5000_is_one_line() -> None:
+def test_one_dead_node_of_5000_is_reported_as_one_fault() -> None:
     row = NodeHealth(5000, {"reachable": 4998, "unreachable": 1}, (PeerHealth(NodeName("dead"), *CELLS["X"]),))
     answers = [replace(status(NODE1), node=NodeName(f"n{number}"), health=row) for number in range(4999)]
     assert [(each.node, each.observers) for each in find_faults(answers)] == [("dead", "n0, n1, n2 and 4996 more")]
     assert draw_matrix(answers[:3], None) == []
 
 
-def test_a_young_cluster_has_the_words_of_an_old_one() -> None:
+def test_status_golden_output_check_accepts_probed_and_not_yet_probed_nodes() -> None:
     young, old = (
         "\n".join((next(check_connectivity(each)).detail, *draw_matrix(each, 80)))
         for each in (agents("-?", "?-"), agents("-.", ".-"))

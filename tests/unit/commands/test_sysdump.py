@@ -11,7 +11,7 @@ from tests.unit.commands.fake_cluster import UNAVAILABLE, FakeBus, FakeSession
 from tests.unit.commands.test_encrypt import STATUS, STUCK
 
 
-def test_the_encryption_status_is_collected_unless_ipam_is_old(cluster):
+def test_sysdump_collects_encryption_status_unless_ipam_is_too_old(cluster):
     cluster.answers[STATUS] = [STUCK, None, UNAVAILABLE]
     current, old, hung = collections = [Collection(10) for _ in range(3)]
     for collection in collections:
@@ -22,7 +22,7 @@ def test_the_encryption_status_is_collected_unless_ipam_is_old(cluster):
 
 
 @pytest.mark.parametrize(("device", "expected"), [("cilia_host", b"-6 route show table all\n"), ("eth0", None)])
-def test_routes_are_collected_only_on_a_node(monkeypatch, tmp_path, device, expected):
+def test_sysdump_collects_routes_only_when_run_on_a_node(monkeypatch, tmp_path, device, expected):
     (tmp_path / "ip").write_text('#!/bin/sh\necho "$@"\n')
     (tmp_path / "ip").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))

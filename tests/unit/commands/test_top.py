@@ -41,16 +41,14 @@ PAIRS = {
         ("pair", "name", [("mail/smtp", 10), ("shop/web", 2000), ("world", 0)]),
     ],
 )
-def test_traffic_counts_for_both_ends_but_once_in_a_row_and_in_the_total(
-    by: str, order: str, rows: list[object]
-) -> None:
+def test_cilia_top_counts_traffic_for_both_endpoints_but_once_in_total(by: str, order: str, rows: list[object]) -> None:
     total, rates = rates_of(PAIRS, 2, by=by, order=order)
     assert total == TrafficRate("", "", 4, 4, 2010)
     assert [(rate.name, rate.bytes) for rate in rates] == rows
 
 
 @pytest.mark.parametrize("size", [(20, 6), (80, 24), (200, 50)])
-def test_a_frame_fits_its_screen_and_says_what_is_left_out(size: tuple[int, int]) -> None:
+def test_cilia_top_output_fits_screen_and_reports_omitted_rows(size: tuple[int, int]) -> None:
     pairs = {(f"shop/{'long' * 60}{number}", "shop/db"): Traffic(1, 1, 1) for number in range(100)}
     frame = TrafficFrame(1, 1, 7, *rates_of(pairs, 1, by="pair", order="name"))
     summary, heading, rest = lay_out_frame(frame, "pair", size)
@@ -60,12 +58,14 @@ def test_a_frame_fits_its_screen_and_says_what_is_left_out(size: tuple[int, int]
     assert len(lay_out_frame(frame, "pair", None)[2]) == 101
 
 
-def test_volumes_have_three_digits() -> None:
+def test_cilia_top_byte_counts_have_three_significant_digits() -> None:
     assert [*map(format_volume, (0, 999, 999.6, 1_254_000, 5e12))] == ["0 B", "999 B", "1 kB", "1.25 MB", "5 TB"]
 
 
 @pytest.mark.parametrize(("term", "written"), [("xterm", b"\x1b[H\x1b[J"), ("dumb", b"")])
-def test_only_a_terminal_that_can_is_cleared(monkeypatch: pytest.MonkeyPatch, term: str, written: bytes) -> None:
+def test_cilia_top_clears_screen_only_on_capable_terminal(
+    monkeypatch: pytest.MonkeyPatch, term: str, written: bytes
+) -> None:
     monkeypatch.setenv("TERM", term)
     with Terminal(screen := io.BytesIO()) as terminal:
         assert (clear_screen(terminal), screen.getvalue()) == (bool(written), written)
@@ -96,7 +96,7 @@ def busy(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
     return cluster
 
 
-def test_steady_traffic_gives_steady_frames_and_losses_are_said(busy: FakeCluster) -> None:
+def test_cilia_top_shows_steady_rates_and_warns_of_lost_events(busy: FakeCluster) -> None:
     frame = (
         "-  1.0 flows/s  1.0 drops/s  1.5 kB/s\n"
         "WORKLOAD   FLOWS/S   DROPS/S   BYTES/S\n"
@@ -110,12 +110,14 @@ def test_steady_traffic_gives_steady_frames_and_losses_are_said(busy: FakeCluste
 
 
 @pytest.mark.parametrize("side", [("--node", "node1"), ("--traffic-direction", "egress")])
-def test_one_side_shows_what_leaves_it(busy: FakeCluster, side: tuple[str, str]) -> None:
+def test_cilia_top_filtered_to_one_side_of_connection_shows_outgoing_traffic(
+    busy: FakeCluster, side: tuple[str, str]
+) -> None:
     rows = busy.run("top", "--count", "1", "--by", "pair", "-o", "json", *side).json["rows"]
     assert rows == [{"name": "shop/web", "peer": "shop/db", "flows": 1, "drops": 0, "bytes": 1500}]
 
 
-def test_silence_is_told_from_busy_nodes_and_a_bus_that_is_away(busy: FakeCluster) -> None:
+def test_cilia_top_distinguishes_no_traffic_from_busy_nodes_and_nats_outage(busy: FakeCluster) -> None:
     run = busy.run("top", "--count", "1", "--port", "1")
     assert ("no traffic" in run.out, "bus" in run.err) == (True, False)
     assert (
@@ -126,7 +128,7 @@ def test_silence_is_told_from_busy_nodes_and_a_bus_that_is_away(busy: FakeCluste
 
 
 @pytest.mark.parametrize("form", ["compact", "table", "wide", "json", "yaml"])
-def test_records_are_asked_for_and_shown(cluster: FakeCluster, form: str) -> None:
+def test_observe_prints_connection_records_when_type_flag_is_record(cluster: FakeCluster, form: str) -> None:
     ended = replace(record(ARRIVED, 66), node=NODE1, totals=Totals(6, 1404, 4, 272, 304, has_ended=True))
     cluster.published[SUBJECT] = [FlowBatch(NODE1, (ended,))]
     out = cluster.run("observe", "--type", "drop,Record", "--count", "1", "-o", form).out
@@ -134,6 +136,6 @@ def test_records_are_asked_for_and_shown(cluster: FakeCluster, form: str) -> Non
     assert cluster.observed[0].records_seconds == 1
 
 
-def test_hubbles_form_has_no_records(cluster: FakeCluster) -> None:
+def test_observe_rejects_connection_record_type_with_jsonpb_output(cluster: FakeCluster) -> None:
     run = cluster.run("observe", "-o", "jsonpb", "--type", "record")
     assert (run.code, run.err.startswith("cilia: --type record: ")) == (2, True)

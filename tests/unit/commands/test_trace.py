@@ -50,7 +50,7 @@ def bcc(cluster: FakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
     return lambda text: (tmp_path / "python").write_text(f"#!/bin/sh\n{text}\n")
 
 
-def test_drops_are_printed_until_there_are_enough_and_the_child_ends(
+def test_cilia_trace_prints_drops_up_to_count_then_stops_child_process(
     cluster: FakeCluster, bcc: Script, tmp_path: Path
 ) -> None:
     bcc(TELLING)
@@ -65,7 +65,7 @@ def test_drops_are_printed_until_there_are_enough_and_the_child_ends(
     assert not Path("/proc", (tmp_path / "python.pid").read_text().strip()).exists()
 
 
-def test_a_program_gets_json_and_is_told_if_too_few_came(cluster: FakeCluster, bcc: Script) -> None:
+def test_cilia_trace_exits_3_if_timeout_ends_before_requested_drop_count(cluster: FakeCluster, bcc: Script) -> None:
     bcc(TELLING)
     assert cluster.run("trace", "shop/web", "--count", "1", "-o", "json").json["function"] == "udp_rcv"
     assert cluster.run("trace", "shop/web", "--count", "5", "--timeout", "0.01").code == 3
@@ -81,20 +81,18 @@ def test_a_program_gets_json_and_is_told_if_too_few_came(cluster: FakeCluster, b
         ("echo []; printf '[[' ; kill -9 $$", "bcc exited with code -9"),
     ],
 )
-def test_a_bcc_that_is_missing_or_fails_is_one_sentence(
-    cluster: FakeCluster, bcc: Script, script: str, said: str
-) -> None:
+def test_missing_or_failing_bcc_gives_short_error(cluster: FakeCluster, bcc: Script, script: str, said: str) -> None:
     bcc(script)
     run = cluster.run("trace", "shop/web")
     assert (run.code, said in run.err) == (3, True), run
 
 
-def test_a_python_that_is_not_there_is_named(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_python_interpreter_is_named_in_error(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("CILIA_BCC_PYTHON", "/no/python")
     assert "cannot import bcc in /no/python; install python3-bpfcc" in cluster.run("trace", "shop/web").err
 
 
-def test_a_pod_of_another_machine_is_refused_with_its_node(cluster: FakeCluster) -> None:
+def test_tracing_pod_on_another_machine_fails_and_names_its_node(cluster: FakeCluster) -> None:
     cluster.answers["node.node1.endpoint-place"] = replace(PLACE, boot_id="another")
     run = cluster.run("trace", "shop/web")
     assert (run.code, run.err) == (
@@ -103,11 +101,11 @@ def test_a_pod_of_another_machine_is_refused_with_its_node(cluster: FakeCluster)
     )
 
 
-def test_it_needs_root(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cilia_trace_requires_root(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("os.geteuid", lambda: 1000)
     assert cluster.run("trace", "shop/web").err == "cilia: tracing the kernel needs root\n"
 
 
-def test_a_kernel_without_the_tracepoint_is_said_to_be_so() -> None:
+def test_missing_kernel_tracepoint_is_reported() -> None:
     with pytest.raises(Unavailable, match="this kernel has no 'btf_trace_kfree_skb'"):
         read_facts(Btf(HEADER.pack(MAGIC, 1, 0, HEADER.size, 0, 0, 0, 0)))

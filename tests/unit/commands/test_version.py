@@ -22,7 +22,7 @@ def running(cluster):
     return cluster
 
 
-def test_without_a_cluster_only_the_own_version_is_shown(cilia, monkeypatch, tmp_path):
+def test_cilia_version_shows_only_client_version_without_cluster(cilia, monkeypatch, tmp_path):
     monkeypatch.setattr("cilia.localcluster.discovery.STATE_DIRECTORY", tmp_path)
     for word in ("version", "--version"):
         run = cilia(word)
@@ -30,12 +30,12 @@ def test_without_a_cluster_only_the_own_version_is_shown(cilia, monkeypatch, tmp
     assert cilia("version", "-o", "json").json["cilia"] == __version__
 
 
-def test_client_opens_no_connection(running):
+def test_cilia_version_with_client_flag_opens_no_connection(running):
     assert running.run("version", "--cluster", "shop", "--client").out == OWN
     assert running.sessions == 0
 
 
-def test_5000_agents_are_grouped_without_a_request_to_any(running):
+def test_versions_of_5000_agents_are_grouped_without_querying_agents(running):
     agents = group_by_build({f"n{number}": NEW if number else Build() for number in range(5000)})
     running.answers["request.ipam.status"] = (
         ReplicaStatus("a", False),
@@ -50,12 +50,12 @@ def test_5000_agents_are_grouped_without_a_request_to_any(running):
     assert all(request.subject.startswith("request.") for request in running.requests)
 
 
-def test_agents_are_unknown_if_ipam_does_not_report_their_builds(running):
+def test_cilia_version_shows_agent_versions_as_unknown_if_ipam_omits_them(running):
     running.tables["nodes"] = {"n1": None, "n2": None}
     assert ["agent", "unknown", "unknown", "2", "n1,n2"] in running.run("version", "--cluster", "shop").table
 
 
-def test_a_silent_component_is_named_and_the_others_are_shown(running):
+def test_cilia_version_reports_unresponsive_component_and_shows_others(running):
     running.answers["request.ipam.status"] = running.tables["nodes"] = UNAVAILABLE
     run = running.run("version", "--cluster", "shop", "-o", "json")
     assert (run.code, len(run.json["problems"])) == (0, 2)
@@ -63,7 +63,7 @@ def test_a_silent_component_is_named_and_the_others_are_shown(running):
     assert "the version of ipam is unknown" in run.err
 
 
-def test_a_hanging_kubectl_is_given_up(tmp_path):
+def test_cilia_version_times_out_when_kubectl_hangs(tmp_path):
     (tmp_path / "kubectl").write_text("#!/bin/sh\nexec sleep 100\n")
     (tmp_path / "kubectl").chmod(0o755)
     command = (sys.executable, "-m", "cilia.commands.cli", "version", "--cluster", "k8s")

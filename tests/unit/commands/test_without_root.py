@@ -33,7 +33,7 @@ def print_those_that_need_no_root() -> None:
                 print(said.getvalue(), file=sys.stderr)
 
 
-def test_every_command_that_needs_root_says_so() -> None:
+def test_privileged_commands_report_that_root_is_required_when_run_unprivileged() -> None:
     command = (*NOBODY, sys.executable, "-m", __name__)
     run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     others = {name for name in run.stdout.splitlines() if not name.startswith("pki")}  # its files may be root's

@@ -10,12 +10,12 @@ def whole(_: float, most: float) -> float:
     return most
 
 
-def test_pauses_double_up_to_the_longest() -> None:
+def test_backoff_delay_doubles_up_to_max() -> None:
     backoff = Backoff(0.1, 0.5, whole)
     assert [backoff.next_seconds() for _ in range(5)] == [0.1, 0.2, 0.4, 0.5, 0.5]
 
 
-def test_after_a_success_they_begin_again() -> None:
+def test_backoff_resets_after_success() -> None:
     backoff = Backoff(1.0, 60.0, whole)
     backoff.next_seconds()
     assert backoff.next_seconds() == 2.0
@@ -24,13 +24,13 @@ def test_after_a_success_they_begin_again() -> None:
 
 
 @given(st.integers(0, 10_000))
-def test_a_pause_never_exceeds_the_longest_however_often_it_failed(failures: int) -> None:
+def test_backoff_delay_never_exceeds_max(failures: int) -> None:
     backoff = Backoff(0.2, 10.0)
     backoff.failures = failures
     assert 0.1 <= backoff.next_seconds() <= 10.0
 
 
-async def test_a_pause_is_slept() -> None:
+async def test_backoff_sleep_increments_failure_count() -> None:
     backoff = Backoff(0.001, 0.001)
     await backoff.pause()
     assert backoff.failures == 1

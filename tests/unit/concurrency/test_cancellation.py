@@ -27,14 +27,14 @@ async def cancel_with_the_result(wait: Callable[[Awaitable[int]], Awaitable[int]
     return task
 
 
-async def test_a_cancellation_that_comes_with_the_result_is_heeded() -> None:
+async def test_task_cancellation_coinciding_with_result_is_not_swallowed() -> None:
     async def wait(result: Awaitable[int]) -> int:
         return await heed(asyncio.wait_for(result, 5))
 
     assert (await cancel_with_the_result(wait)).cancelled()
 
 
-async def test_who_was_cancelled_before_can_still_call() -> None:
+async def test_cancelled_task_can_still_await_call_during_cleanup() -> None:
     returned: list[int] = []
 
     async def tidy_up() -> int:
@@ -65,7 +65,7 @@ async def close_nothing(_client: Client) -> None:
     return
 
 
-async def test_a_connection_that_misses_its_cancellation_ends_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_connect_times_out_even_if_cancellation_is_swallowed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Client, "connect", connect_deaf)
     monkeypatch.setattr(Client, "close", close_nothing)
     async with asyncio.timeout(10):

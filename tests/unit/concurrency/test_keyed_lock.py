@@ -12,7 +12,7 @@ from tests.fakes.clock import in_fake_time, now
 
 
 @in_fake_time
-async def test_calls_for_one_pod_follow_each_other_in_order() -> None:
+async def test_pod_lock_serializes_calls_for_same_pod() -> None:
     locks, order = KeyedLock(), list[int]()
 
     async def call(number: int) -> None:
@@ -25,7 +25,7 @@ async def test_calls_for_one_pod_follow_each_other_in_order() -> None:
 
 
 @in_fake_time
-async def test_calls_for_different_pods_go_side_by_side() -> None:
+async def test_pod_lock_lets_calls_for_different_pods_run_concurrently() -> None:
     locks = KeyedLock()
 
     async def call(key: str) -> None:
@@ -37,7 +37,7 @@ async def test_calls_for_different_pods_go_side_by_side() -> None:
 
 
 @in_fake_time
-async def test_a_turn_ends_also_by_an_error_or_a_cancellation() -> None:
+async def test_pod_lock_is_released_on_error_or_cancellation() -> None:
     locks = KeyedLock()
     with pytest.raises(ZeroDivisionError):
         async with locks.hold("shop/web"):
@@ -55,7 +55,7 @@ async def test_a_turn_ends_also_by_an_error_or_a_cancellation() -> None:
 
 
 @in_fake_time
-async def test_of_pods_that_are_gone_no_lock_is_kept() -> None:
+async def test_unused_pod_locks_are_freed() -> None:
     locks = KeyedLock()
     for number in range(100):
         async with locks.hold(f"shop/web{number}"):
@@ -65,7 +65,7 @@ async def test_of_pods_that_are_gone_no_lock_is_kept() -> None:
 
 
 @in_fake_time
-async def test_keys_in_opposite_order_do_not_deadlock_and_waiting_is_reported() -> None:
+async def test_keyed_lock_does_not_deadlock_on_keys_requested_in_opposite_order() -> None:
     locks = KeyedLock()
 
     async def hold(*keys: str) -> bool:

@@ -5,7 +5,7 @@ import asyncio
 from cilia.concurrency.mailbox import Inbox
 
 
-async def test_a_full_inbox_refuses_and_counts() -> None:
+async def test_full_bounded_queue_rejects_and_counts_items() -> None:
     box: Inbox[int] = Inbox(2)
     assert [box.offer(number) for number in range(3)] == [True, True, False]
     assert box.refused == 1
@@ -14,7 +14,7 @@ async def test_a_full_inbox_refuses_and_counts() -> None:
     assert await box.take() == 4
 
 
-async def test_items_come_out_in_the_order_in_which_they_went_in() -> None:
+async def test_bounded_queue_is_fifo() -> None:
     box: Inbox[int] = Inbox(10)
     taking = asyncio.create_task(box.take_all())
     await asyncio.sleep(0)
@@ -26,7 +26,7 @@ async def test_items_come_out_in_the_order_in_which_they_went_in() -> None:
     assert len(box) == 0
 
 
-async def test_room_comes_again_as_items_are_taken() -> None:
+async def test_taking_item_frees_bounded_queue_capacity() -> None:
     box: Inbox[str] = Inbox(1)
     assert [box.offer("a"), box.offer("b")] == [True, False]
     assert await box.take() == "a"

@@ -5,7 +5,7 @@ import asyncio
 from cilia.concurrency.notify import Broadcast, Wakeup
 
 
-async def test_wake_ups_between_two_rounds_are_one() -> None:
+async def test_multiple_task_wakeups_coalesce_into_one() -> None:
     wakeup = Wakeup()
     wakeup.set()
     wakeup.set()
@@ -14,13 +14,13 @@ async def test_wake_ups_between_two_rounds_are_one() -> None:
     assert not await wakeup.wait(0.001)
 
 
-async def test_a_wake_up_before_the_wait_is_not_lost() -> None:
+async def test_task_wakeup_sent_before_wait_is_not_lost() -> None:
     wakeup = Wakeup()
     wakeup.set()
     assert await wakeup.wait(0)
 
 
-async def test_news_reach_all_who_wait_and_nobody_who_comes_later() -> None:
+async def test_broadcast_wakes_current_waiters_only() -> None:
     news, heard = Broadcast(), list[int]()
 
     async def listen(number: int) -> None:
@@ -39,7 +39,7 @@ async def test_news_reach_all_who_wait_and_nobody_who_comes_later() -> None:
     late.cancel()
 
 
-async def test_a_condition_is_looked_at_after_each_notification() -> None:
+async def test_awaited_condition_is_rechecked_after_each_notification() -> None:
     news, found = Broadcast(), 0
 
     async def count() -> None:
@@ -55,6 +55,6 @@ async def test_a_condition_is_looked_at_after_each_notification() -> None:
     await counting
 
 
-async def test_a_condition_that_holds_is_not_waited_for() -> None:
+async def test_wait_returns_immediately_if_condition_is_true() -> None:
     async with asyncio.timeout(5):
         await Broadcast().wait_until(lambda: True)

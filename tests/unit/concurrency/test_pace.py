@@ -5,7 +5,7 @@ import asyncio
 from cilia.concurrency.pace import TURN_SECONDS, Pace, Steps, in_steps
 
 
-async def test_others_have_their_turn_once_time_has_passed() -> None:
+async def test_long_work_yields_to_event_loop_after_time_slice() -> None:
     now, turns = 0.0, list[float]()
     pace = Pace(lambda: now)
 
@@ -24,7 +24,7 @@ async def test_others_have_their_turn_once_time_has_passed() -> None:
     running.cancel()
 
 
-async def test_work_in_steps_returns_what_it_found() -> None:
+async def test_generator_run_in_time_slices_returns_its_result() -> None:
     def work() -> Steps[int]:
         yield
         yield

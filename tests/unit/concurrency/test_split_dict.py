@@ -7,7 +7,7 @@ import pytest
 from cilia.concurrency import split_dict
 
 
-def test_split_dict_equals_a_dict_under_random_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_partitioned_dict_behaves_like_builtin_dict_under_random_changes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(split_dict, "SPLIT_KEYS", 20)
     split, model, random = split_dict.SplitDict[int, int](), dict[int, int](), Random(1)
     for value in range(300):

@@ -25,7 +25,7 @@ class Config(Struct, frozen=True, kw_only=True):
             raise ValueError("a node's name has no dots")
 
 
-def test_what_comes_later_wins(tmp_path: Path) -> None:
+def test_flags_override_environment_which_overrides_file(tmp_path: Path) -> None:
     file = tmp_path / "cilia.toml"
     file.write_text('node = "file"\n[bus]\nurls = ["nats://file"]\nconnect_seconds = 3\n')
     environment = {"CILIA_CONFIG": str(file), "CILIA_BUS_URLS": "nats://x, nats://y", "CILIA_VERBOSE": "true"}
@@ -44,7 +44,7 @@ def test_what_comes_later_wins(tmp_path: Path) -> None:
         (["--config", "/nowhere"], {}, "No such file"),
     ],
 )
-def test_a_bad_setting_is_named_with_its_value_and_source(
+def test_invalid_setting_error_names_setting_value_and_source(
     argv: list[str], environment: dict[str, str], text: str
 ) -> None:
     with pytest.raises(BadConfig) as error:
@@ -52,7 +52,7 @@ def test_a_bad_setting_is_named_with_its_value_and_source(
     assert text in str(error.value)
 
 
-def test_an_unknown_setting_in_the_file_is_an_error(tmp_path: Path) -> None:
+def test_unknown_setting_in_config_file_is_an_error(tmp_path: Path) -> None:
     file = tmp_path / "cilia.toml"
     file.write_text('node = "a"\n[bus]\nurl = "nats://typo"\n')
     with pytest.raises(BadConfig, match=r"'bus\.url' = 'nats://typo'.*no such setting"):
@@ -69,17 +69,17 @@ class Deep(Struct, frozen=True, kw_only=True):
 @pytest.mark.parametrize(
     ("text", "names"), [("", ()), ("a", ("a",)), ("a, b ,c", ("a", "b", "c")), (",a,,b,", ("a", "b"))]
 )
-def test_sequences_are_separated_by_commas(text: str, names: tuple[str, ...]) -> None:
+def test_list_settings_are_comma_separated(text: str, names: tuple[str, ...]) -> None:
     assert load(Deep, ["--names", text], {}).names == names
     assert load(Deep, [], {"CILIA_NAMES": text}).names == names
 
 
-def test_values_take_the_type_of_their_field() -> None:
+def test_setting_values_are_converted_to_declared_field_type() -> None:
     config = load(Deep, ["--limits", "3,1", "--file", "/a/b", "--bus-connect-seconds", "2"], {})
     assert config == Deep(limits=frozenset({1, 3}), file=Path("/a/b"), bus=Bus(connect_seconds=2.0))
 
 
-def test_a_flag_names_the_file_before_the_environment_does(tmp_path: Path) -> None:
+def test_config_file_flag_overrides_environment_variable(tmp_path: Path) -> None:
     for name in ("flag", "environment"):
         (tmp_path / name).write_text(f'names = ["{name}"]\n')
     environment = {"CILIA_CONFIG": str(tmp_path / "environment")}
@@ -87,21 +87,21 @@ def test_a_flag_names_the_file_before_the_environment_does(tmp_path: Path) -> No
     assert load(Deep, ["--config", str(tmp_path / "flag")], environment).names == ("flag",)
 
 
-def test_a_file_that_is_no_toml_is_named(tmp_path: Path) -> None:
+def test_invalid_toml_file_is_named_in_error(tmp_path: Path) -> None:
     file = tmp_path / "cilia.toml"
     file.write_text("names = [")
     with pytest.raises(BadConfig, match=rf"'config' = '{file}' \(file\)"):
         load(Deep, ["--config", str(file)], {})
 
 
-def test_a_value_where_a_group_belongs_is_no_setting(tmp_path: Path) -> None:
+def test_scalar_in_place_of_config_section_is_rejected(tmp_path: Path) -> None:
     file = tmp_path / "cilia.toml"
     file.write_text("bus = 7\n")
     with pytest.raises(BadConfig, match=r"'bus' = 7 .*no such setting"):
         load(Deep, ["--config", str(file)], {})
 
 
-def test_help_names_flag_variable_and_default(capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_shows_flag_environment_variable_and_default_of_setting(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as exit_:
         load(Config, ["--help"], {}, program="cilia-test")
     assert exit_.value.code == 0
@@ -110,7 +110,7 @@ def test_help_names_flag_variable_and_default(capsys: pytest.CaptureFixture[str]
     assert "--node TEXT (CILIA_NODE; required)" in text
 
 
-def test_a_path_can_be_given_by_every_way(tmp_path: Path) -> None:
+def test_path_setting_works_from_file_environment_and_flag(tmp_path: Path) -> None:
     file = tmp_path / "cilia.toml"
     file.write_text('tls = "/file"\n')
     given = ["--config", str(file)]
@@ -132,7 +132,7 @@ class Known(Struct, frozen=True, kw_only=True):
             raise ValueError("a node's name has no dots")
 
 
-def test_a_configuration_knows_where_its_settings_are_from(tmp_path: Path) -> None:
+def test_config_records_source_of_each_setting(tmp_path: Path) -> None:
     file = tmp_path / "cilia.toml"
     file.write_text('node = "file"\n[bus]\nconnect_seconds = 3\n')
     config = load(Known, ["--node", "flag"], {"CILIA_CONFIG": str(file), "CILIA_BUS_URLS": "nats://x"})
@@ -145,7 +145,7 @@ def test_a_configuration_knows_where_its_settings_are_from(tmp_path: Path) -> No
         load(Known, ["--node", "a", "--sources", "b"], {})
 
 
-def test_a_secret_that_is_no_text_is_not_shown(tmp_path: Path) -> None:
+def test_secret_of_wrong_type_is_not_shown_in_error(tmp_path: Path) -> None:
     file = tmp_path / "cilia.toml"
     file.write_text("password = 1234\n")
     with pytest.raises(BadConfig, match=r"'password' = '\(secret\)'") as refused:
@@ -153,7 +153,7 @@ def test_a_secret_that_is_no_text_is_not_shown(tmp_path: Path) -> None:
     assert "1234" not in str(refused.value)
 
 
-def test_a_changed_setting_leaves_the_others_and_is_checked_as_at_a_start() -> None:
+def test_runtime_setting_change_keeps_other_settings() -> None:
     config = load(Known, ["--node", "a", "--bus-urls", "nats://x"], {})
     changed = change(config, {"bus.connect_seconds": "7"}, "somebody")
     assert changed.bus == Bus(urls=("nats://x",), connect_seconds=7.0)

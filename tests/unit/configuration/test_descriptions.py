@@ -34,7 +34,7 @@ class Config(Base, frozen=True):
     """Another section."""
 
 
-def test_help_shows_inherited_descriptions_choices_and_sections(capsys: pytest.CaptureFixture[str]) -> None:
+def test_settings_help_shows_inherited_descriptions_choices_and_sections(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit, match="0"):
         load(Config, ["-h"], {})
     text = " ".join(capsys.readouterr().out.split())
@@ -43,11 +43,11 @@ def test_help_shows_inherited_descriptions_choices_and_sections(capsys: pytest.C
     assert "[second] Another section." in text
 
 
-def test_a_field_without_a_docstring_does_not_get_that_of_a_neighbour() -> None:
+def test_setting_without_docstring_does_not_get_help_text_of_adjacent_setting() -> None:
     assert describe_field(Base, "bare") == ""
 
 
-def test_a_normal_start_reads_no_descriptions(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_normal_startup_does_not_load_help_text_of_settings(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         "cilia.configuration.descriptions._read_docstrings", lambda _: pytest.fail("a source file was read")
     )
@@ -68,5 +68,5 @@ def test_a_normal_start_reads_no_descriptions(monkeypatch: pytest.MonkeyPatch) -
         ("modes", tuple[Mode, ...], "{fast,safe},..."),
     ],
 )
-def test_the_unit_follows_from_the_name_and_the_choices_from_the_type(name: str, kind: object, shown: str) -> None:
+def test_settings_help_derives_unit_from_name_and_choices_from_type(name: str, kind: object, shown: str) -> None:
     assert describe_value(name, kind) == shown

@@ -21,7 +21,7 @@ class Config(Struct, frozen=True):
     log: LogConfig = LogConfig()
 
 
-def test_the_list_has_exactly_the_settings_of_all_services():
+def test_known_environment_variable_list_matches_settings_of_all_components():
     programs = (path for path in (ROOT / "services").rglob("*.py") if ENTRY_POINT.search(path.read_text()))
     modules = (import_module(".".join(path.relative_to(ROOT).with_suffix("").parts)) for path in programs)
     configs = [module.Config for module in modules]
@@ -29,19 +29,19 @@ def test_the_list_has_exactly_the_settings_of_all_services():
     assert variables == SETTINGS, "update cilia/configuration/variables.py"
 
 
-def test_variables_of_the_command_line_and_of_compose_are_known():
+def test_cli_and_docker_compose_environment_variables_are_recognised():
     files = (*(ROOT / "cilia" / "commands").rglob("*.py"), ROOT / "compose.yaml")
     assert {name for path in files for name in re.findall(r"CILIA_[A-Z0-9_]*[A-Z0-9]\b", path.read_text())} <= KNOWN
 
 
-def test_only_unknown_variables_get_a_warning_and_it_omits_the_value():
+def test_unknown_environment_variable_warning_omits_the_value():
     environment = {"CILIA_ETCD_PASWORD": "secret", "CILIA_POOLS": "x", "CILIA_PKI": "x", "HOME": "/"}
     assert [*describe_unknown_variables(environment)] == [
         "the environment variable CILIA_ETCD_PASWORD is unknown and has no effect; did you mean CILIA_ETCD_PASSWORD?"
     ]
 
 
-def test_a_service_warns_of_an_unknown_variable_and_starts(monkeypatch, caplog):
+def test_component_starts_with_warning_about_unknown_environment_variable(monkeypatch, caplog):
     async def run(_):
         pass
 
@@ -53,7 +53,7 @@ def test_a_service_warns_of_an_unknown_variable_and_starts(monkeypatch, caplog):
     assert "CILIA_NATS_TSL is unknown" in caplog.text
 
 
-def test_the_command_line_warns_of_an_unknown_variable(monkeypatch, capsys):
+def test_cli_warns_of_unknown_environment_variable(monkeypatch, capsys):
     monkeypatch.setenv("CILIA_CLUSTR", "west")
     monkeypatch.setattr("cilia.commands.cli.signal.signal", lambda *_: None)
     monkeypatch.setattr("cilia.commands.cli.guard_terminals", lambda: None)

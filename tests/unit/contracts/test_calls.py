@@ -31,7 +31,7 @@ def handlers_in(folder):
 
 
 @pytest.mark.parametrize("component", sorted({str(call.component) for call in all_calls()}))
-def test_component_handles_exactly_its_declared_calls(component):
+def test_component_handles_exactly_its_declared_rpcs(component):
     # up-to-date is a plain subscription, because a replica that lags must not reply.
     calls = [call for call in all_calls() if call.component == component and call != KUBERNETES_UP_TO_DATE]
     declared = {(call.name, call.request) for call in calls}
@@ -45,32 +45,32 @@ def library_handlers():
     return handlers_in("cilia")
 
 
-def test_every_handler_in_the_library_has_a_declared_call():
+def test_every_shared_library_rpc_handler_has_an_rpc_declaration():
     assert library_handlers() <= {(call.name, call.request) for call in all_calls()}
 
 
-def test_no_call_or_table_is_declared_twice():
+def test_no_rpc_or_state_table_is_declared_twice():
     counts = Counter((getattr(each, "component", "table"), each.name) for each, _, _ in read_declarations())
     assert [name for name, count in counts.items() if count > 1] == []
 
 
-def test_every_call_with_an_empty_request_has_its_own_docstring():
+def test_every_rpc_with_an_empty_request_has_its_own_docstring():
     undescribed = (each for each, _, text in read_declarations() if isinstance(each, Call) and not text)
     assert [call.name for call in undescribed if call.request is Empty] == []
 
 
-def test_permissions_allow_every_declared_caller():
+def test_nats_permissions_allow_every_declared_rpc_caller():
     assert [(role, call.name) for call in all_calls() for role in call.callers if not may_call(role, call)] == []
 
 
 @pytest.mark.parametrize("line", GRANTED, ids=lambda line: "-".join(line[:2]))
-def test_older_processes_keep_their_permissions(line):
+def test_nats_permissions_still_allow_subjects_used_by_older_releases(line):
     principal, direction, *subjects = line
     derived = getattr(on_the_bus(SUBJECTS, read_principal(principal)), direction)
     assert set(subjects) <= {each.removeprefix(PREFIX) for each in derived}
 
 
-def test_new_declarations_grant_an_agent_only_its_own_subjects(monkeypatch):
+def test_new_rpc_or_state_table_grants_agent_only_nats_subjects_of_its_node(monkeypatch):
     before = of_agent(SUBJECTS, "n1")
     monkeypatch.setattr("cilia.contracts.permissions.all_calls", all_calls.__wrapped__)
     monkeypatch.setattr("cilia.contracts.permissions.all_tables", all_tables.__wrapped__)

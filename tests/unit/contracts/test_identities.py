@@ -30,7 +30,7 @@ VXLAN_BITS = 24
 
 
 @pytest.mark.parametrize("bits", CLUSTER_ID_BITS)
-def test_under_every_split_no_number_has_two_meanings(bits: int) -> None:
+def test_identity_ranges_never_overlap_for_any_cluster_id_width(bits: int) -> None:
     """The ranges of all clusters, their unknown pods, and the other scopes do not overlap."""
     clusters = [Numbering(cluster, bits) for cluster in range(1 << bits)]
     unknown = [range(each.unknown_pod, each.unknown_pod + 1) for each in clusters[1:]]
@@ -40,7 +40,7 @@ def test_under_every_split_no_number_has_two_meanings(bits: int) -> None:
 
 
 @given(bits=st.sampled_from(CLUSTER_ID_BITS), data=st.data())
-def test_a_number_tells_its_cluster_and_travels_in_24_bits(bits: int, data: st.DataObject) -> None:
+def test_identity_encodes_cluster_id_and_fits_24_bits(bits: int, data: st.DataObject) -> None:
     """Includes the lowest and the highest identity for each width of the cluster ID."""
     numbering = Numbering(data.draw(st.integers(0, (1 << bits) - 1)), bits)
     numbers = numbering.numbers
@@ -51,14 +51,14 @@ def test_a_number_tells_its_cluster_and_travels_in_24_bits(bits: int, data: st.D
         assert not is_remote_node(Identity(identity))
 
 
-def test_the_first_cluster_begins_after_the_reserved_identities() -> None:
+def test_first_cluster_identity_range_starts_after_reserved_identities() -> None:
     assert Numbering().numbers[0] == FIRST_ALLOCATED
     assert Numbering().numbers[-1] == 65_535
     assert all(is_reserved(Identity(each)) for each in Reserved)
     assert not is_reserved(Identity(FIRST_ALLOCATED))
 
 
-def test_scopes_never_travel() -> None:
+def test_cidr_and_node_identities_lie_outside_vxlan_vni_range() -> None:
     assert min(prefix_range()[0], node_range()[0]) >= 1 << VXLAN_BITS
     assert all(number & ~(PREFIX_SCOPE | 0xFFFFFF) == 0 for number in (prefix_range()[0], prefix_range()[-1]))
     assert all(number & ~(NODE_SCOPE | 0xFFFFFF) == 0 for number in (node_range()[0], node_range()[-1]))
@@ -66,7 +66,7 @@ def test_scopes_never_travel() -> None:
     assert NODE_SCOPE not in node_range()
 
 
-def test_other_nodes_are_those_of_all_and_those_with_labels() -> None:
+def test_remote_node_check_covers_reserved_and_labelled_node_identities() -> None:
     assert is_remote_node(Identity(Reserved.REMOTE_NODE))
     assert is_remote_node(Identity(node_range()[0]))
     assert is_remote_node(Identity(node_range()[-1]))
@@ -95,29 +95,29 @@ def test_labels_of_reserved_identities_are_distinct() -> None:
 
 
 @pytest.mark.parametrize("protocol", IpProtocol)
-def test_a_protocols_name_and_number_are_each_others(protocol: IpProtocol) -> None:
+def test_protocol_name_and_number_round_trip(protocol: IpProtocol) -> None:
     assert protocol_name(protocol) == protocol.name
     assert protocol_number(protocol.name) == protocol_number(protocol.name.lower()) == protocol
     assert protocol_number(str(int(protocol))) == protocol
 
 
 @given(st.integers(0, 255))
-def test_a_protocol_without_a_name_goes_by_its_number(number: int) -> None:
+def test_unnamed_protocol_is_shown_as_number(number: int) -> None:
     assert protocol_number(protocol_name(number)) == number
 
 
 @pytest.mark.parametrize("text", ["", "QUIC", "256", "-1", "6.0", "tcp ", "0x6"])
-def test_what_is_no_protocol_is_refused_with_those_there_are(text: str) -> None:
+def test_unknown_protocol_error_lists_valid_protocols(text: str) -> None:
     with pytest.raises(ValueError, match="one of ICMP, IGMP, IPIP, TCP, ") as caught:
         protocol_number(text)
     assert repr(text) in str(caught.value)
 
 
-def test_transports_have_ports_and_icmp_has_none() -> None:
+def test_transport_protocols_have_ports_and_icmp_has_none() -> None:
     assert set(TRANSPORTS) == {"TCP", "UDP", "SCTP"}
     assert all(TRANSPORTS[name].name == name for name in TRANSPORTS)
 
 
-def test_a_direction_is_what_its_flag_says() -> None:
+def test_traffic_direction_is_derived_from_egress_flag() -> None:
     assert [Direction.of(flag) for flag in (True, False)] == [Direction.EGRESS, Direction.INGRESS]
     assert [f"{each}" for each in Direction] == ["ingress", "egress"]

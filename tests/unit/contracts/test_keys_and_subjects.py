@@ -61,29 +61,29 @@ PREFIXES = (
 
 
 @pytest.mark.parametrize(("key", "text"), EVERY_KEY.items(), ids=EVERY_KEY.values())
-def test_keys_are_where_a_former_version_left_them(key: str, text: str) -> None:
+def test_etcd_keys_match_previous_release(key: str, text: str) -> None:
     assert key == text
 
 
-def test_no_prefix_holds_the_keys_of_another() -> None:
+def test_etcd_key_prefixes_do_not_overlap() -> None:
     assert [pair for pair in permutations(PREFIXES, 2) if pair[0].startswith(pair[1])] == []
 
 
-def test_history_and_flows_are_outside_of_what_is_mirrored() -> None:
+def test_history_and_flow_etcd_keys_are_outside_prefix_cached_by_replicas() -> None:
     assert not KEYS.policy_revisions.startswith(KEYS.root)
     assert not KEYS.flows.startswith(KEYS.root)
     inside = set(PREFIXES) - {KEYS.policy_revisions, KEYS.flows}
     assert all(prefix.startswith(KEYS.root) for prefix in inside)
 
 
-def test_a_cluster_never_sees_the_keys_of_one_whose_name_begins_alike() -> None:
+def test_clusters_with_similar_names_have_disjoint_etcd_keys() -> None:
     assert not OTHER.node(NODE).startswith(KEYS.root)
     assert not OTHER.flows.startswith(KEYS.flows)
     assert not OTHER.policy_revisions.startswith(KEYS.policy_revisions)
 
 
 @given(node=names, number=st.integers(1, 65_535))
-def test_an_endpoints_key_names_its_node_and_number(node: str, number: int) -> None:
+def test_endpoint_etcd_key_contains_node_and_endpoint_id(node: str, number: int) -> None:
     key = KEYS.endpoint(NodeName(node), EndpointId(number))
     assert key.removeprefix(KEYS.endpoints).split("/") == [node, str(number)]
 
@@ -91,27 +91,27 @@ def test_an_endpoints_key_names_its_node_and_number(node: str, number: int) -> N
 @given(
     pool=names, cidr=st.ip_addresses().flatmap(lambda ip: st.integers(0, ip.max_prefixlen).map(lambda n: f"{ip}/{n}"))
 )
-def test_a_blocks_key_names_its_pool_and_prefix(pool: str, cidr: str) -> None:
+def test_ipam_block_etcd_key_contains_pool_and_cidr(pool: str, cidr: str) -> None:
     found, _, block = KEYS.block(pool, cidr).removeprefix(KEYS.blocks).partition("/")
     address, _, length = block.rpartition("-")
     assert (found, f"{address}/{length}") == (pool, cidr)
 
 
 @given(number=st.integers(0, (1 << 32) - 1), holder=names)
-def test_a_references_key_names_identity_and_holder(number: int, holder: str) -> None:
+def test_identity_reference_etcd_key_contains_identity_and_holder(number: int, holder: str) -> None:
     found = KEYS.identity_ref(Identity(number), holder).removeprefix(KEYS.identity_refs)
     assert found.split("/") == [str(number), holder]
     assert KEYS.identity_ref(Identity(number), holder).startswith(f"{KEYS.identity_refs}{number}/")
 
 
 @given(kind=names, namespace=names | st.just(""), name=names)
-def test_a_policys_key_is_the_key_of_its_object(kind: str, namespace: str, name: str) -> None:
+def test_policy_etcd_key_contains_kind_namespace_and_name(kind: str, namespace: str, name: str) -> None:
     key = KEYS.policy(policy_object_key(kind, namespace, name))
     assert key.removeprefix(KEYS.policies).split("/") == [kind, namespace, name]
 
 
 @given(value=st.text("abc=:/.-", max_size=10))
-def test_a_label_sets_key_gives_the_label_set_back(value: str) -> None:
+def test_label_set_round_trips_through_etcd_key(value: str) -> None:
     labels = frozenset({Label("k8s", "app", value), Label("k8s", "tier", "x/y")})
     key = KEYS.identity_value(canonical(labels))
     assert from_canonical(key.removeprefix(KEYS.identity_values)) == labels
@@ -138,11 +138,11 @@ EVERY_SUBJECT = {
 
 
 @pytest.mark.parametrize(("subject", "text"), EVERY_SUBJECT.items(), ids=EVERY_SUBJECT.values())
-def test_subjects_are_what_a_former_version_listens_to(subject: str, text: str) -> None:
+def test_nats_subjects_match_previous_release(subject: str, text: str) -> None:
     assert subject == text
 
 
-def test_a_subscription_to_all_hears_each_and_nothing_of_another_kind() -> None:
+def test_nats_wildcard_subscription_matches_only_its_own_subject_kind() -> None:
     wild = [subject for subject in EVERY_SUBJECT if subject.endswith("*")]
     exact = [subject for subject in EVERY_SUBJECT if not subject.endswith("*")]
     for subject in exact:
@@ -151,12 +151,12 @@ def test_a_subscription_to_all_hears_each_and_nothing_of_another_kind() -> None:
         assert heard_by == [each for each in wild if each == parent], subject
 
 
-def test_no_two_kinds_share_a_subject() -> None:
+def test_nats_subjects_are_unique() -> None:
     assert [pair for pair in combinations(EVERY_SUBJECT, 2) if pair[0] == pair[1]] == []
 
 
 @given(cluster=names, node=names, call=names)
-def test_a_call_to_a_node_has_tokens_that_name_it(cluster: str, node: str, call: str) -> None:
+def test_nats_subject_of_node_request_contains_cluster_node_and_rpc_name(cluster: str, node: str, call: str) -> None:
     assert Subjects(cluster).node(NodeName(node), call).split(".") == ["cilia", "v1", cluster, "node", node, call]
 
 
@@ -165,7 +165,7 @@ def test_a_call_to_a_node_has_tokens_that_name_it(cluster: str, node: str, call:
     [(keys_module, Keys, EVERY_KEY.values()), (subjects_module, Subjects, EVERY_SUBJECT.values())],
     ids=["keys", "subjects"],
 )
-def test_the_table_in_the_docstring_has_every_one(module: object, owner: type, texts: list[str]) -> None:
+def test_docstrings_list_every_etcd_key_and_nats_subject(module: object, owner: type, texts: list[str]) -> None:
     documented = re.sub(r"``\s*\n", "``\n", inspect.getdoc(module) or "")
     joined = re.sub(r"policies/\s+.*\n", "policies/", documented)
     root = "cilia/v1/shop" if owner is Keys else "cilia.v1.shop"

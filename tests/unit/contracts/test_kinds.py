@@ -13,36 +13,36 @@ RELEASED = {0: 15}
 """Edition -> its number of kinds. A released edition cannot gain a kind."""
 
 
-def test_released_editions_gain_no_kinds():
+def test_no_resource_kind_is_added_to_already_released_schema_version():
     editions = [kind.edition for kind in KINDS.values()]
     assert {each: editions.count(each) for each in RELEASED} == RELEASED, "give the new kind a higher edition"
 
 
-def test_command_line_names_of_kinds_are_unique():
+def test_cli_names_of_resource_kinds_are_unique():
     names = [name for kind in KINDS.values() for name in kind.aliases]
     assert len(names) == len(set(names))
 
 
-def test_get_accepts_second_short_name_of_policy():
+def test_cilia_get_accepts_alternative_short_name_of_policy_kind():
     assert arrange(["get", "ciliumnp"]) == (["policy", "get"], "CiliumNetworkPolicy")
 
 
 @pytest.mark.parametrize(
     ("name", "plural"), [("Gateway", "gateways"), ("Ingress", "ingresses"), ("Policy", "policies")]
 )
-def test_plural_matches_kubernetes_resource_name(name, plural):
+def test_resource_kind_plural_matches_kubernetes_resource_name(name, plural):
     assert Kind(name, "", "").plural == plural
 
 
-def test_command_line_and_importer_have_a_store_for_each_owner():
+def test_cli_and_kubernetes_importer_support_every_component_that_stores_resources():
     assert OWNERS == tuple(STORES) == tuple(each.role for each in owners.STORES)
 
 
-def test_chart_rbac_file_is_current():
+def test_helm_chart_rbac_file_is_up_to_date():
     assert CHART_FILE.read_text() == render_chart_file(), "run `make reference`"
 
 
-def test_component_cannot_address_new_kind_of_another_owner(monkeypatch):
+def test_component_cannot_build_etcd_key_of_another_components_new_resource_kind(monkeypatch):
     monkeypatch.setitem(KINDS, "Route", Kind("Route", "loadbalancer", "", edition=1))
     keys = Keys("a")
     assert keys.stored_object("loadbalancer", "Route/x/y") == "cilia/v1/a/objects/Route/x/y"

@@ -40,7 +40,7 @@ def decode(kind: type[Struct], body: object) -> Struct:
     return msgspec.json.decode(msgspec.json.encode(body), type=kind)
 
 
-def test_every_service_has_its_messages() -> None:
+def test_message_type_discovery_covers_every_component() -> None:
     assert len(MESSAGES) > 60
     assert {kind.__module__.rpartition(".")[2] for kind in MESSAGES} >= {
         "agent",
@@ -58,23 +58,23 @@ def test_every_service_has_its_messages() -> None:
 
 @settings(max_examples=150, suppress_health_check=list(HealthCheck), deadline=None)
 @given(message=st.one_of(*map(structs_of, MESSAGES)))
-def test_what_is_sent_is_what_arrives(message: Struct) -> None:
+def test_random_message_round_trips_through_json(message: Struct) -> None:
     assert msgspec.json.decode(msgspec.json.encode(message), type=type(message)) == message
 
 
 @every_message
-def test_a_sample_of_each_arrives_as_it_was_sent(kind: type[Struct]) -> None:
+def test_sample_of_each_message_type_round_trips_through_json(kind: type[Struct]) -> None:
     assert msgspec.json.decode(msgspec.json.encode(sample_of(kind)), type=kind) == sample_of(kind)
 
 
 @every_message
-def test_fields_that_a_reader_does_not_know_are_ignored(kind: type[Struct]) -> None:
+def test_unknown_message_fields_are_ignored(kind: type[Struct]) -> None:
     message = sample_of(kind)
     assert decode(kind, {**fields_of(message), "added_in_a_later_version": [1, {"a": None}]}) == message
 
 
 @every_message
-def test_fields_that_a_writer_does_not_know_take_their_default(kind: type[Struct]) -> None:
+def test_omitted_message_fields_take_defaults(kind: type[Struct]) -> None:
     message = sample_of(kind)
     required = set(fields_where(kind, is_required))
     body = {name: value for name, value in fields_of(message).items() if name in required}
@@ -91,7 +91,7 @@ def test_fields_that_a_writer_does_not_know_take_their_default(kind: type[Struct
 
 
 @every_message
-def test_a_required_field_that_is_missing_is_named(kind: type[Struct]) -> None:
+def test_message_decoding_error_names_missing_required_field(kind: type[Struct]) -> None:
     body = fields_of(sample_of(kind))
     for name in fields_where(kind, is_required):
         with pytest.raises(msgspec.ValidationError, match=f"missing required field `{name}`"):
@@ -99,7 +99,7 @@ def test_a_required_field_that_is_missing_is_named(kind: type[Struct]) -> None:
 
 
 @every_message
-def test_a_value_of_another_type_is_refused_by_its_field(kind: type[Struct]) -> None:
+def test_message_decoding_error_names_field_with_wrong_type(kind: type[Struct]) -> None:
     body = fields_of(sample_of(kind))
     for name in kind.__struct_fields__:
         if name == "arguments":  # a Call's are decoded by whoever serves it
@@ -109,14 +109,14 @@ def test_a_value_of_another_type_is_refused_by_its_field(kind: type[Struct]) -> 
 
 
 @every_message
-def test_a_message_never_changes_once_it_is_made(kind: type[Struct]) -> None:
+def test_rpc_messages_are_immutable(kind: type[Struct]) -> None:
     message = sample_of(kind)
     for name in kind.__struct_fields__:
         with pytest.raises(AttributeError):
             setattr(message, name, None)
 
 
-def test_choices_are_found_where_the_contracts_have_them() -> None:
+def test_message_type_discovery_finds_enum_fields() -> None:
     assert {f"{kind.__name__}.{name}" for kind, name, _ in CHOICES} >= {
         "Problem.code",
         "Flow.kind",
@@ -136,9 +136,7 @@ def test_choices_are_found_where_the_contracts_have_them() -> None:
 
 
 @every_choice
-def test_a_choice_that_a_reader_does_not_know_is_refused_by_value_and_field(
-    kind: type[Struct], name: str, choice: type[StrEnum]
-) -> None:
+def test_unknown_enum_value_error_names_value_and_field(kind: type[Struct], name: str, choice: type[StrEnum]) -> None:
     is_many = get_origin(get_type_hints(kind)[name]) is tuple
     body = {**fields_of(sample_of(kind)), name: ["perhaps"] if is_many else "perhaps"}
     with pytest.raises(msgspec.ValidationError, match=rf"Invalid enum value 'perhaps' - at `\$\.{name}"):
@@ -146,7 +144,7 @@ def test_a_choice_that_a_reader_does_not_know_is_refused_by_value_and_field(
 
 
 @every_choice
-def test_a_choice_travels_as_its_text(kind: type[Struct], name: str, choice: type[StrEnum]) -> None:
+def test_enum_is_encoded_as_its_string_value(kind: type[Struct], name: str, choice: type[StrEnum]) -> None:
     body = fields_of(sample_of(kind))
     is_many = get_origin(get_type_hints(kind)[name]) is tuple
     for each in choice:
@@ -155,7 +153,7 @@ def test_a_choice_travels_as_its_text(kind: type[Struct], name: str, choice: typ
         assert (found[0] if is_many else found) is each
 
 
-def test_an_answer_is_either_a_result_or_a_problem_and_says_no_more() -> None:
+def test_rpc_reply_encodes_either_result_or_error() -> None:
     assert msgspec.json.encode(Reply(ok=Granted("10.0.0.0/26", revision=7))) == (  # type: ignore[arg-type]
         b'{"ok":{"cidr":"10.0.0.0/26","revision":7}}'
     )
@@ -167,12 +165,12 @@ def test_an_answer_is_either_a_result_or_a_problem_and_says_no_more() -> None:
 
 
 @pytest.mark.parametrize("code", ProblemCode)
-def test_a_reason_to_refuse_reads_as_its_wire_text(code: ProblemCode) -> None:
+def test_rpc_error_code_formats_as_its_wire_value(code: ProblemCode) -> None:
     assert f"{code}: because" == f"{code.value}: because"
     assert msgspec.json.encode(Problem(code, "m")).startswith(b'{"code":"%s"' % code.value.encode())
 
 
-def test_an_answer_of_the_wrong_type_is_refused_with_its_path() -> None:
+def test_rpc_reply_decoding_error_gives_path_of_field_with_wrong_type() -> None:
     with pytest.raises(msgspec.ValidationError, match=r"at `\$\.ok\.revision`"):
         msgspec.json.decode(b'{"ok":{"cidr":"10.0.0.0/26","revision":"seven"}}', type=Reply[Granted])
     with pytest.raises(msgspec.ValidationError, match=r"Invalid enum value 'odd' - at `\$\.problem\.code`"):

@@ -173,30 +173,30 @@ LAYOUTS: dict[type[Struct], tuple[str, ...]] = {
 
 
 @pytest.mark.parametrize("kind", LAYOUTS, ids=lambda kind: kind.__name__)
-def test_the_order_of_fields_is_kept(kind: type[Struct]) -> None:
+def test_state_table_row_field_order_is_stable(kind: type[Struct]) -> None:
     layout = LAYOUTS[kind]
     assert kind.__struct_fields__[: len(layout)] == layout
 
 
-def test_no_row_is_without_a_layout() -> None:
+def test_every_state_table_row_type_has_recorded_field_order() -> None:
     assert [kind.__name__ for kind in ROWS if kind not in LAYOUTS] == []
 
 
 @settings(max_examples=100, suppress_health_check=list(hypothesis.HealthCheck), deadline=None)
 @given(row=st.one_of(*map(structs_of, ROWS)))
-def test_any_row_is_the_same_after_its_way(row: Struct) -> None:
+def test_random_state_table_row_round_trips_through_msgpack(row: Struct) -> None:
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(row), type=type(row)) == row
 
 
 @every_row
-def test_a_row_is_the_same_after_its_way_by_msgpack_and_by_json(kind: type[Struct]) -> None:
+def test_sample_state_table_row_round_trips_through_msgpack_and_json(kind: type[Struct]) -> None:
     row = sample_of(kind)
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(row), type=kind) == row
     assert msgspec.json.decode(msgspec.json.encode(row), type=kind) == row
 
 
 @every_row
-def test_a_row_of_an_older_writer_takes_defaults_for_what_was_appended(kind: type[Struct]) -> None:
+def test_state_table_row_from_older_version_gets_defaults_for_new_fields(kind: type[Struct]) -> None:
     row = sample_of(kind)
     values = as_array(row)
     least = len(list(fields_where(kind, is_required)))
@@ -209,20 +209,20 @@ def test_a_row_of_an_older_writer_takes_defaults_for_what_was_appended(kind: typ
 
 
 @every_row
-def test_a_row_of_a_newer_writer_is_read_without_what_was_appended(kind: type[Struct]) -> None:
+def test_extra_fields_in_state_table_row_from_newer_version_are_ignored(kind: type[Struct]) -> None:
     row = sample_of(kind)
     longer = [*as_array(row), "appended", {"later": 1}]
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(longer), type=kind) == row
 
 
 @every_row
-def test_a_required_field_is_never_after_one_with_a_default(kind: type[Struct]) -> None:
+def test_required_fields_precede_optional_fields_in_state_table_rows(kind: type[Struct]) -> None:
     required = [is_required(field) for field in fields(kind)]
     assert required == sorted(required, reverse=True)
 
 
 @every_row
-def test_a_row_that_lacks_a_required_field_is_refused(kind: type[Struct]) -> None:
+def test_state_table_row_that_lacks_a_required_field_is_refused(kind: type[Struct]) -> None:
     values = as_array(sample_of(kind))
     least = len(list(fields_where(kind, is_required)))
     if least:
@@ -230,7 +230,7 @@ def test_a_row_that_lacks_a_required_field_is_refused(kind: type[Struct]) -> Non
             msgspec.msgpack.decode(msgspec.msgpack.encode(values[: least - 1]), type=kind)
 
 
-def test_deltas_and_snapshots_carry_keys_and_rows_of_their_table() -> None:
+def test_state_deltas_and_snapshots_round_trip_through_msgpack() -> None:
     key, row = sample_of(EndpointKey), sample_of(Endpoint)
     delta = Delta(1, 5, 6, ((key, row),), (key,), together=True)
     for kind, message in (
@@ -242,12 +242,12 @@ def test_deltas_and_snapshots_carry_keys_and_rows_of_their_table() -> None:
 
 
 @given(heads=values_of(dict[str, int]))
-def test_a_beacon_names_the_heads_of_shards(heads: dict[str, int]) -> None:
+def test_state_publisher_heartbeat_round_trips_through_msgpack(heads: dict[str, int]) -> None:
     beacon = Beacon(1, 5, 9, heads)
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(beacon), type=Beacon) == beacon
 
 
-def test_keys_are_hashed_by_value() -> None:
+def test_equal_state_table_keys_have_equal_hashes() -> None:
     def key(port: int) -> SubjectKey:
         return SubjectKey(Identity(300), PolicyKey(True, Identity(400), 6, port, 16))
 
@@ -265,7 +265,7 @@ def test_keys_are_hashed_by_value() -> None:
         (("10.244.0.64/26", "fd00:10::/64", "fd00:11::/64"), ("10.244.0.65", "fd00:10::1")),
     ],
 )
-def test_the_gateway_is_the_first_usable_address_of_the_first_block_of_a_family(
+def test_node_gateway_is_first_usable_ip_of_first_pod_cidr_per_ip_family(
     blocks: tuple[str, ...], gateways: tuple[str, ...]
 ) -> None:
     assert Node(NodeName("n1"), "172.31.0.1", pod_cidrs=blocks).gateways == gateways

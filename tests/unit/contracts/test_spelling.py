@@ -16,7 +16,7 @@ from cilia.contracts.names import suggest
         ("db", "shop/db"),
     ],
 )
-def test_a_near_spelling_is_suggested(wrong: str, right: str) -> None:
+def test_typo_suggestion_offers_similar_word(wrong: str, right: str) -> None:
     assert suggest(wrong, ["other", right]) == f"; did you mean {right}?"
 
 
@@ -24,9 +24,9 @@ def test_a_near_spelling_is_suggested(wrong: str, right: str) -> None:
     ("wrong", "other"),
     [("shop/db", "shop/web"), ("production/db", "production/lb"), ("ingress", "egress"), ("--to", "--tls"), ("", "a")],
 )
-def test_another_word_is_not_suggested(wrong: str, other: str) -> None:
+def test_typo_suggestion_omits_dissimilar_word(wrong: str, other: str) -> None:
     assert not suggest(wrong, [other])
 
 
-def test_the_nearest_spelling_wins() -> None:
+def test_typo_suggestion_picks_most_similar_word() -> None:
     assert suggest("frontnd-2", ["frontend-1", "frontend-2"]) == "; did you mean frontend-2?"

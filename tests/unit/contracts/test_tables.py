@@ -48,17 +48,17 @@ TABLES: list[Table[Any, Any]] = [
 every_table = pytest.mark.parametrize("table", TABLES, ids=lambda table: table.name)
 
 
-def test_every_table_of_the_module_is_checked_here() -> None:
+def test_every_state_table_has_a_test_case() -> None:
     assert {id(each) for each in vars(tables).values() if isinstance(each, Table)} == {id(each) for each in TABLES}
 
 
-def test_names_are_distinct_tokens_of_subjects() -> None:
+def test_state_table_names_are_unique_valid_nats_subject_tokens() -> None:
     names = [table.name for table in TABLES]
     assert len(set(names)) == len(names)
     assert all(name.isalpha() and name.islower() for name in names)
 
 
-def test_every_table_has_one_service_that_writes_it() -> None:
+def test_every_state_table_has_exactly_one_writing_component() -> None:
     assert {table.name: table.owner for table in TABLES} == {
         "nodes": "ipam",
         "stale": "ipam",
@@ -76,7 +76,9 @@ def test_every_table_has_one_service_that_writes_it() -> None:
 @every_table
 @few
 @given(data=st.data())
-def test_a_shard_is_one_token_that_no_wildcard_is(table: Table[Any, Any], data: st.DataObject) -> None:
+def test_state_shard_name_is_single_nats_subject_token_without_wildcards(
+    table: Table[Any, Any], data: st.DataObject
+) -> None:
     shard = table.shard(data.draw(values_of(table.key)))
     assert shard
     assert shard != EVERY_SHARD
@@ -86,24 +88,24 @@ def test_a_shard_is_one_token_that_no_wildcard_is(table: Table[Any, Any], data: 
 @every_table
 @few
 @given(data=st.data())
-def test_a_key_is_always_in_the_same_shard(table: Table[Any, Any], data: st.DataObject) -> None:
+def test_state_table_key_always_maps_to_same_shard(table: Table[Any, Any], data: st.DataObject) -> None:
     key = data.draw(values_of(table.key))
     assert table.shard(key) == table.shard(key)
 
 
-def test_endpoints_are_in_the_shard_of_their_node_and_addresses_in_that_of_their_identity() -> None:
+def test_endpoint_state_is_sharded_by_node_and_pod_ips_by_identity() -> None:
     node, endpoint = NodeName("node-7"), EndpointId(9)
     assert ENDPOINTS.shard(EndpointKey(node, endpoint)) == "node-7"
     assert ADDRESSES.shard(PodKey(Identity(300), node, endpoint)) == "300"
 
 
-def test_identities_spread_over_64_shards() -> None:
+def test_identity_table_is_spread_over_64_shards() -> None:
     assert {IDENTITIES.shard(Identity(number)) for number in range(256, 512)} == set(map(str, range(64)))
 
 
 @few
 @given(subject=st.integers(0, (1 << 32) - 1), data=st.data())
-def test_resolved_policy_of_an_identity_is_a_shard_of_its_own(subject: int, data: st.DataObject) -> None:
+def test_resolved_policy_table_is_sharded_by_identity(subject: int, data: st.DataObject) -> None:
     keys = [SubjectKey(Identity(subject), data.draw(values_of(PolicyKey))) for _ in range(3)]
     assert {RESOLVED.shard(key) for key in keys} == {str(subject)}
 
@@ -114,21 +116,21 @@ def test_a_policy_object_is_named_by_kind_namespace_and_name() -> None:
 
 
 @given(st.text())
-def test_a_cookie_is_32_bits_and_never_the_one_of_defaults(key: str) -> None:
+def test_policy_cookie_is_stable_nonzero_32_bit_value(key: str) -> None:
     assert 0 < policy_cookie(key) < 1 << 32
     assert policy_cookie(key) == policy_cookie(key)
 
 
-def test_cookies_tell_policies_apart() -> None:
+def test_different_policies_have_different_cookies() -> None:
     keys = [policy_object_key("NetworkPolicy", f"n{number % 7}", f"p{number}") for number in range(2000)]
     assert len({policy_cookie(key) for key in keys}) == len(keys)
 
 
-def test_the_text_whose_checksum_is_zero_has_a_cookie_too() -> None:
+def test_policy_cookie_is_nonzero_even_when_checksum_is_zero() -> None:
     assert policy_cookie("") == 1, "crc32 of nothing is 0, which stands for the default"
 
 
-def test_numbers_of_peer_sets_are_beyond_all_identities() -> None:
+def test_ids_of_policy_peer_groups_are_above_all_identity_ranges() -> None:
     from cilia.contracts.identities import Numbering, node_range, prefix_range
 
     assert max(Numbering(255).numbers[-1], node_range()[-1], prefix_range()[-1]) < FIRST_PEER_SET < 1 << 32

@@ -41,7 +41,7 @@ async def serve(_):
     log.info("flushed")
 
 
-async def test_a_bug_restarts_only_its_component(output):
+async def test_single_process_control_plane_restarts_only_the_crashed_component(output):
     async def crash(_):
         log.debug("hidden")
         raise KeyError("bug")
@@ -62,7 +62,7 @@ async def test_a_bug_restarts_only_its_component(output):
     assert "hidden" not in output.getvalue()
 
 
-async def test_a_refused_setting_stops_running_and_connecting_components(output):
+async def test_invalid_setting_stops_all_components_of_single_process_control_plane(output):
     async def refuse(_):
         raise BadConfig("pools", "x", source="flag", reason="not a pool")
 

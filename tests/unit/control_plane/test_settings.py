@@ -14,7 +14,7 @@ def configs(flags, **environment):
     return {each.name: each.config for each in read_plan(shlex.split(flags), environment).components}
 
 
-def test_the_manuals_command_gives_each_component_its_own_certificate():
+def test_documented_control_plane_command_gives_each_component_own_certificate():
     command = (
         (ROOT / "docs/operations/sizing.md").read_text().partition("```sh\ncilia-control-plane")[2].partition("```")[0]
     )
@@ -25,7 +25,7 @@ def test_the_manuals_command_gives_each_component_its_own_certificate():
 
 
 @pytest.mark.parametrize("count", range(5))
-def test_each_source_overrides_the_previous_ones(tmp_path, count):
+def test_higher_priority_config_source_overrides_lower(tmp_path, count):
     (tmp_path / "ipam.toml").write_text("concurrency = 1")
     names = ["CILIA_CONCURRENCY", "CILIA_IPAM__CONCURRENCY", "--concurrency", "--ipam.concurrency"][:count]
     given = [(name, str(value)) for value, name in enumerate(names, 2)]
@@ -35,7 +35,7 @@ def test_each_source_overrides_the_previous_ones(tmp_path, count):
     assert config.sources.by_setting["concurrency"].endswith(names[-1] if names else "ipam.toml")
 
 
-def test_old_names_work_and_unused_variables_are_left_for_a_warning():
+def test_control_plane_accepts_legacy_setting_names_in_environment_variables():
     plan = read_plan((), {"CILIA_IPAM__LEASE_SECONDS": "77", "CILIA_IPAM__POLS": "x", "CILIA_LOG_LEVEL": "error"})
     assert plan.components[0].config.stale_seconds == 77
     assert plan.component_variables == {"CILIA_IPAM__LEASE_SECONDS"}
@@ -57,14 +57,14 @@ def test_old_names_work_and_unused_variables_are_left_for_a_warning():
         ("--telemetry-listen 127.0.0.1:1 --ipam.telemetry-listen 127.0.0.1:1", "ipam and the process"),
     ],
 )
-def test_a_mistake_is_refused_by_name(flags, message):
+def test_invalid_control_plane_setting_is_named_in_error(flags, message):
     with pytest.raises(Failure, match=message) as refusal:
         configs(flags)
     assert refusal.value.exit_code == 2
 
 
 @pytest.mark.parametrize(("flag", "expected"), [("--help", "--components"), ("--ipam.help", "--pools")])
-def test_help_lists_the_settings(flag, expected, capsys):
+def test_control_plane_help_lists_the_settings(flag, expected, capsys):
     with pytest.raises(SystemExit, match="0"):
         configs(flag)
     assert expected in capsys.readouterr().out

@@ -45,36 +45,36 @@ def memory(array: MemoryArray) -> Iterator[ArrayMemory]:
         yield made
 
 
-def test_elements_begin_at_multiples_of_8_bytes(array: MemoryArray, memory: ArrayMemory) -> None:
+def test_bpf_array_elements_are_8_byte_aligned(array: MemoryArray, memory: ArrayMemory) -> None:
     memory.store_u32(3, 0xAABBCCDD, offset=8)
     assert array.word(3 * STRIDE + 8) == 0xAABBCCDD
     assert memory.load_u32(3, 8) == 0xAABBCCDD
 
 
-def test_a_word_of_64_bits_covers_two_of_32(memory: ArrayMemory) -> None:
+def test_bpf_array_u64_value_reads_as_two_u32_halves(memory: ArrayMemory) -> None:
     memory.store_u64(1, 0x1122334455667788)
     assert (memory.load_u32(1), memory.load_u32(1, 4)) == (0x55667788, 0x11223344)
     assert memory.load_u64(1) == 0x1122334455667788
 
 
-def test_elements_that_are_not_zero_are_found(memory: ArrayMemory) -> None:
+def test_nonzero_bpf_array_elements_are_listed(memory: ArrayMemory) -> None:
     for index, word in ((ELEMENTS - 1, 1), (7, 1), (0, 1), (9, 0)):
         memory.store_u32(index, word, offset=8)
     assert list(memory.written()) == [0, 7, ELEMENTS - 1]
 
 
-def test_others_writes_are_seen_without_a_call(array: MemoryArray, memory: ArrayMemory) -> None:
+def test_external_writes_are_visible_through_bpf_array_mmap(array: MemoryArray, memory: ArrayMemory) -> None:
     os.pwrite(array.fd, (77).to_bytes(4, "little"), 5 * STRIDE)
     assert memory.load_u32(5) == 77
 
 
-def test_a_sum_wraps_and_spares_its_neighbours(memory: ArrayMemory) -> None:
+def test_bpf_array_u32_addition_wraps_without_changing_adjacent_values(memory: ArrayMemory) -> None:
     memory.store_u32(2, 0xFFFF_FFFF, offset=4)
     assert memory.add_u32(2, 3, offset=4) == 2
     assert (memory.load_u32(2), memory.load_u32(2, 8)) == (0, 0)
 
 
-def test_a_range_is_added_to_from_its_first_to_its_last_element(memory: ArrayMemory) -> None:
+def test_adding_to_bpf_array_range_includes_first_and_last_element(memory: ArrayMemory) -> None:
     memory.add_each_u32(range(10, 13), 5)
     assert [memory.load_u32(index) for index in range(9, 14)] == [0, 5, 5, 5, 0]
     memory.add_each_u32(range(0))
@@ -82,28 +82,26 @@ def test_a_range_is_added_to_from_its_first_to_its_last_element(memory: ArrayMem
     assert memory.load_u32(ELEMENTS - 1) == 1
 
 
-def test_a_range_that_ends_behind_the_array_changes_nothing(memory: ArrayMemory) -> None:
+def test_adding_to_out_of_bounds_bpf_array_range_changes_nothing(memory: ArrayMemory) -> None:
     with pytest.raises(IndexError, match=f"slots: index {ELEMENTS} is out of range for {ELEMENTS} elements"):
         memory.add_each_u32(range(ELEMENTS - 2, ELEMENTS + 1))
     assert memory.load_u32(ELEMENTS - 1) == 0
 
 
 @pytest.mark.parametrize("index", [-1, ELEMENTS])
-def test_elements_that_there_are_not_are_refused(memory: ArrayMemory, index: int) -> None:
+def test_out_of_range_bpf_array_index_is_rejected(memory: ArrayMemory, index: int) -> None:
     with pytest.raises(IndexError, match=f"index {index} is out of range for {ELEMENTS} elements"):
         memory.load_u32(index)
 
 
 @pytest.mark.parametrize(("offset", "width"), [(2, 4), (12, 4), (-4, 4), (4, 8), (8, 8)])
-def test_words_that_are_not_whole_and_aligned_in_an_element_are_refused(
-    memory: ArrayMemory, offset: int, width: int
-) -> None:
+def test_misaligned_or_out_of_bounds_bpf_array_offset_is_rejected(memory: ArrayMemory, offset: int, width: int) -> None:
     load = memory.load_u32 if width == 4 else memory.load_u64
     with pytest.raises(IndexError, match=f"invalid {width}-byte access at offset {offset} of {VALUE_BYTES}"):
         load(0, offset)
 
 
-def test_after_closing_twice_nothing_is_read(array: MemoryArray) -> None:
+def test_reading_closed_bpf_array_mmap_fails(array: MemoryArray) -> None:
     memory = ArrayMemory(cast(Map[int, Any], array))
     memory.close()
     memory.close()
@@ -111,7 +109,7 @@ def test_after_closing_twice_nothing_is_read(array: MemoryArray) -> None:
         memory.load_u32(0)
 
 
-def test_an_array_that_cannot_be_mapped_is_named() -> None:
+def test_mmap_failure_names_bpf_array() -> None:
     array = MemoryArray(PAGE)
     os.close(array.fd)
     with pytest.raises(KernelError, match="mmap the BPF array slots: EBADF"):
@@ -119,7 +117,7 @@ def test_an_array_that_cannot_be_mapped_is_named() -> None:
 
 
 @given(st.dictionaries(st.tuples(st.integers(0, ELEMENTS - 1), st.sampled_from([0, 4, 8])), st.integers(0, 2**32 - 1)))
-def test_every_word_keeps_what_was_stored_last(words: dict[tuple[int, int], int]) -> None:
+def test_bpf_array_load_returns_last_stored_value_at_every_offset(words: dict[tuple[int, int], int]) -> None:
     array = MemoryArray(-(-ELEMENTS * STRIDE // PAGE) * PAGE)
     try:
         with ArrayMemory(cast(Map[int, Any], array)) as memory:

@@ -61,13 +61,13 @@ class Writer:
         (BOOL, Integer("x", 4, is_bool=True)),
     ],
 )
-def test_an_integer_is_read_with_its_encoding(encoding: int, expected: Integer) -> None:
+def test_btf_integer_is_parsed_with_its_encoding(encoding: int, expected: Integer) -> None:
     writer = Writer()
     number = writer.integer("x", 4, encoding)
     assert writer.read().type(number) == expected
 
 
-def test_the_outermost_typedef_names_an_integer_and_tells_its_byte_order() -> None:
+def test_outermost_btf_typedef_sets_integer_name_and_byte_order() -> None:
     writer = Writer()
     inner = writer.add(Kind.TYPEDEF, "__u16", writer.integer("unsigned short", 2))
     outer = writer.add(Kind.TYPEDEF, "__be16", inner)
@@ -78,13 +78,13 @@ def test_the_outermost_typedef_names_an_integer_and_tells_its_byte_order() -> No
 
 
 @pytest.mark.parametrize("qualifier", [Kind.CONST, Kind.VOLATILE])
-def test_qualifiers_are_passed_over(qualifier: Kind) -> None:
+def test_btf_type_qualifiers_are_ignored(qualifier: Kind) -> None:
     writer = Writer()
     number = writer.add(qualifier, "", writer.integer("int", 4, SIGNED))
     assert writer.read().type(number) == Integer("int", 4, is_signed=True)
 
 
-def test_a_struct_has_its_members_in_order_with_offsets_in_bits() -> None:
+def test_btf_struct_has_its_members_in_order_with_offsets_in_bits() -> None:
     writer = Writer()
     byte, word = writer.integer("u8", 1), writer.integer("u32", 4)
     array = writer.add(Kind.ARRAY, "", 0, byte, word, 6)
@@ -96,7 +96,7 @@ def test_a_struct_has_its_members_in_order_with_offsets_in_bits() -> None:
     )
 
 
-def test_a_typedef_of_a_struct_is_the_struct() -> None:
+def test_btf_typedef_of_struct_resolves_to_struct() -> None:
     writer = Writer()
     number = writer.add(Kind.TYPEDEF, "pair_t", writer.struct("pair", 4, [("a", writer.integer("u32", 4), 0)]))
     kind = writer.read().type(number)
@@ -104,7 +104,7 @@ def test_a_typedef_of_a_struct_is_the_struct() -> None:
     assert kind.name == "pair"
 
 
-def test_bitfields_have_a_width_and_plain_members_beside_them_none() -> None:
+def test_only_btf_bitfield_members_have_bit_width() -> None:
     writer = Writer()
     word = writer.integer("u32", 4)
     number = writer.struct(
@@ -119,7 +119,7 @@ def test_bitfields_have_a_width_and_plain_members_beside_them_none() -> None:
     ]
 
 
-def test_values_of_an_enum_are_unsigned_unless_it_says_otherwise() -> None:
+def test_btf_enum_is_unsigned_unless_flagged_signed() -> None:
     writer = Writer()
     plain, signed = writer.enum("reason", [("ALL", -1), ("ONE", 1)]), writer.enum("errno", [("BAD", -1)], flag=True)
     btf = writer.read()
@@ -131,14 +131,14 @@ def test_values_of_an_enum_are_unsigned_unless_it_says_otherwise() -> None:
 @pytest.mark.parametrize(
     ("kind", "name"), [(Kind.POINTER, "POINTER"), (Kind.FLOAT, "FLOAT double"), (Kind.FORWARD, "FORWARD")]
 )
-def test_types_that_cannot_stand_in_a_map_are_refused_by_name(kind: Kind, name: str) -> None:
+def test_btf_type_unsupported_in_maps_is_named_in_error(kind: Kind, name: str) -> None:
     writer = Writer()
     number = writer.add(kind, name.partition(" ")[2], 8)
     with pytest.raises(UnsupportedType, match=name):
         writer.read().type(number)
 
 
-def test_types_are_numbered_from_one_past_those_that_carry_more_data() -> None:
+def test_btf_type_ids_count_from_1_across_variable_length_records() -> None:
     writer = Writer()
     kinds = [
         writer.integer("int", 4),
@@ -162,13 +162,13 @@ def test_types_are_numbered_from_one_past_those_that_carry_more_data() -> None:
     assert btf.type(7) == Integer("last", 8)
 
 
-def test_a_kind_that_came_later_is_refused_with_its_number() -> None:
+def test_unknown_btf_kind_is_rejected() -> None:
     writer = Writer()
     writer.add(25, "", 0)
     with pytest.raises(UnsupportedType, match="BTF kind 25"):
         writer.read()
 
 
-def test_other_bytes_are_not_taken_for_btf() -> None:
+def test_wrong_btf_magic_number_is_rejected() -> None:
     with pytest.raises(UnsupportedType, match="the magic number is 0x0, not 0xeb9f"):
         Btf(bytes(24))

@@ -11,24 +11,24 @@ from cilia.datapath.layout import Array, Integer, Struct, Type
 from tests.unit.datapath.layouts import BE16, BE32, S16, S32, U8, U16, U32, struct
 
 
-def test_a_field_that_moved_is_found_by_its_name() -> None:
+def test_map_migration_matches_moved_struct_field_by_name() -> None:
     old = struct(8, ("a", U32, 0), ("b", U32, 32))
     new = struct(12, ("b", U32, 0), ("fresh", U32, 32), ("a", U32, 64))
     assert conversion(old, new)(b"aaaabbbb") == b"bbbb\0\0\0\0aaaa"
 
 
-def test_a_field_that_is_gone_is_dropped_whatever_it_holds() -> None:
+def test_map_migration_drops_removed_struct_field() -> None:
     old = struct(8, ("a", U32, 0), ("b", U32, 32))
     assert conversion(old, struct(4, ("b", U32, 0)))(b"aaaabbbb") == b"bbbb"
 
 
-def test_equal_layouts_are_copied_whole_with_their_padding() -> None:
+def test_map_migration_copies_unchanged_struct_including_padding() -> None:
     kind = struct(8, ("a", U32, 0), ("b", U8, 32))
     assert conversion(kind, kind).is_identity
     assert conversion(kind, kind)(b"aaaab...") == b"aaaab..."
 
 
-def test_the_same_size_with_other_names_is_not_the_same() -> None:
+def test_map_migration_treats_structs_with_different_field_names_as_different() -> None:
     assert not is_same(struct(4, ("a", U16, 0), ("b", U16, 16)), struct(4, ("b", U16, 0), ("a", U16, 16)))
     assert is_same(struct(4, ("a", U32, 0)), struct(4, ("a", Integer("unsigned int", 4), 0)))
 
@@ -43,38 +43,38 @@ def test_the_same_size_with_other_names_is_not_the_same() -> None:
         (S16, S32, b"\xff\xff", b"\xff\xff\xff\xff"),
     ],
 )
-def test_an_integer_keeps_its_value(old: Type, new: Type, before: bytes, after: bytes) -> None:
+def test_map_migration_keeps_value_of_resized_integer(old: Type, new: Type, before: bytes, after: bytes) -> None:
     assert conversion(struct(old.size, ("n", old, 0)), struct(new.size, ("n", new, 0)))(before) == after
 
 
 @pytest.mark.parametrize(("old", "new", "data"), [(U32, U16, b"\0\0\1\0"), (S16, U32, b"\xff\xff")])
-def test_a_value_that_has_no_place_is_named(old: Type, new: Type, data: bytes) -> None:
+def test_map_migration_overflow_error_names_field(old: Type, new: Type, data: bytes) -> None:
     with pytest.raises(DoesNotFit, match="n is "):
         conversion(struct(old.size, ("n", old, 0)), struct(new.size, ("n", new, 0)))(data)
 
 
-def test_bitfields_keep_their_values() -> None:
+def test_map_migration_keeps_bitfield_values() -> None:
     old = struct(4, ("low", U32, 0, 3), ("high", U32, 3, 18))
     new = struct(4, ("flag", U32, 0, 1), ("low", U32, 1, 3), ("high", U32, 12, 20))
     word = int.from_bytes(conversion(old, new)((5 | 0x2FFFF << 3).to_bytes(4, "little")), "little")
     assert (word & 1, word >> 1 & 7, word >> 12) == (0, 5, 0x2FFFF)
 
 
-def test_arrays_of_structs_are_matched_by_index_and_grow_with_zeros() -> None:
+def test_map_migration_pads_grown_struct_array_with_zeros() -> None:
     side = struct(4, ("a", U16, 0), ("gone", U16, 16))
     wider = struct(4, ("a", U32, 0))
     old, new = struct(8, ("side", Array(side, 2), 0)), struct(12, ("side", Array(wider, 3), 0))
     assert conversion(old, new)(b"\1\0xx\2\0xx") == b"\1\0\0\0\2\0\0\0\0\0\0\0"
 
 
-def test_an_array_that_shrinks_must_be_zero_beyond_its_end() -> None:
+def test_map_migration_shrinks_array_only_if_removed_elements_are_zero() -> None:
     old, new = struct(4, ("n", Array(U8, 4), 0)), struct(4, ("n", Array(U8, 2), 0))
     assert conversion(old, new)(b"\1\2\0\0") == b"\1\2\0\0"
     with pytest.raises(DoesNotFit, match=r"n\[3\] is 7"):
         conversion(old, new)(b"\1\2\0\7")
 
 
-def test_the_fields_of_a_type_are_named_by_their_path() -> None:
+def test_nested_bpf_struct_fields_are_named_by_their_path() -> None:
     kind = struct(6, ("side", Array(struct(2, ("port", BE16, 0)), 2), 0), ("x", U16, 32))
     assert [field.path for field in fields_of(kind)] == ["side[0].port", "side[1].port", "x"]
 
@@ -98,7 +98,7 @@ def layouts(draw: st.DrawFn) -> Struct:
 
 
 @given(layouts(), layouts(), st.data())
-def test_every_common_field_keeps_its_value_or_is_refused_by_name(
+def test_map_migration_keeps_values_of_common_fields_unless_they_overflow(
     old: Struct, new: Struct, data: st.DataObject
 ) -> None:
     before = bytearray(old.size)
@@ -112,7 +112,7 @@ def test_every_common_field_keeps_its_value_or_is_refused_by_name(
 
 
 @given(layouts(), st.data())
-def test_what_is_put_into_a_field_is_got_from_it_and_changes_no_other(kind: Struct, data: st.DataObject) -> None:
+def test_bpf_struct_field_write_round_trips_without_changing_other_fields(kind: Struct, data: st.DataObject) -> None:
     fields = list(fields_of(kind))
     chosen = data.draw(st.sampled_from(fields))
     low, high = (
@@ -129,7 +129,7 @@ def test_what_is_put_into_a_field_is_got_from_it_and_changes_no_other(kind: Stru
 @pytest.mark.parametrize(
     ("kind", "value"), [(U8, 256), (U8, -1), (S16, 1 << 15), (S16, -(1 << 15) - 1), (BE16, 1 << 16)]
 )
-def test_a_value_beyond_a_field_is_refused_and_writes_nothing(kind: Integer, value: int) -> None:
+def test_value_too_large_for_bpf_struct_field_is_rejected_without_writing(kind: Integer, value: int) -> None:
     (field,) = fields_of(struct(4, ("x", kind, 0)))
     out = bytearray(4)
     with pytest.raises(DoesNotFit, match=f"x is {value}, which does not fit in the BPF map's new layout"):
@@ -137,7 +137,7 @@ def test_a_value_beyond_a_field_is_refused_and_writes_nothing(kind: Integer, val
     assert out == bytes(4)
 
 
-def test_bitfields_share_bytes_without_touching_each_other() -> None:
+def test_writing_bitfield_keeps_other_bitfields_in_same_byte() -> None:
     kind = struct(4, ("low", U32, 0, 3), ("mid", U32, 3, 10), ("high", U32, 13, 19))
     fields = {field.path: field for field in fields_of(kind)}
     out = bytearray(4)
@@ -147,7 +147,7 @@ def test_bitfields_share_bytes_without_touching_each_other() -> None:
     assert {name: field.get(bytes(out)) for name, field in fields.items()} == {"low": 5, "mid": 512, "high": 1}
 
 
-def test_a_value_that_needs_the_elements_of_a_shorter_array_names_the_first_of_them() -> None:
+def test_map_migration_truncated_array_error_names_first_lost_element() -> None:
     old, new = struct(4, ("a", Array(U8, 4), 0)), struct(2, ("a", Array(U8, 2), 0))
     assert conversion(old, new)(b"\1\2\0\0") == b"\1\2"
     with pytest.raises(DoesNotFit) as refused:

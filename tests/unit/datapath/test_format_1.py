@@ -12,11 +12,11 @@ from tests.unit.datapath.layouts import U16, U32, struct
 @pytest.mark.parametrize(
     ("name", "member"), [("policy_key", "slot"), ("endpoint", "policy_slot"), ("ct_entry", "policy_slot")]
 )
-def test_the_policy_slot_survives_the_conversion_from_its_old_name(name: str, member: str) -> None:
+def test_map_migration_from_format_v1_keeps_value_of_renamed_policy_field(name: str, member: str) -> None:
     old, new = replace(struct(2, ("subject", U16, 0)), name=name), struct(4, (member, U16, 16))
     assert conversion(with_current_names(old), new)(b"\x07\x00") == b"\x00\x00\x07\x00"
 
 
-def test_other_types_keep_their_names() -> None:
+def test_map_migration_from_format_v1_renames_no_fields_of_unrelated_types() -> None:
     other = struct(2, ("subject", U16, 0))
     assert (with_current_names(other), with_current_names(U32)) == (other, U32)

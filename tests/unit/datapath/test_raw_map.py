@@ -124,7 +124,9 @@ WITHOUT_BATCHES = pytest.mark.parametrize("batch_error", [0, ENOTSUPP, errno.EOP
 
 
 @WITHOUT_BATCHES
-def test_all_elements_are_written_with_and_without_batches(kernel: FakeKernel, table: RawMap, batch_error: int) -> None:
+def test_bpf_map_update_writes_all_entries_with_and_without_batch_support(
+    kernel: FakeKernel, table: RawMap, batch_error: int
+) -> None:
     kernel.batch_error = batch_error
     table.update_packed(packed(range(9), key), packed(range(9), value), 9)
     assert kernel.entries == {key(n): value(n) for n in range(9)}
@@ -132,7 +134,7 @@ def test_all_elements_are_written_with_and_without_batches(kernel: FakeKernel, t
 
 
 @WITHOUT_BATCHES
-def test_a_full_map_says_how_many_elements_it_took(kernel: FakeKernel, table: RawMap, batch_error: int) -> None:
+def test_map_full_error_reports_number_of_written_entries(kernel: FakeKernel, table: RawMap, batch_error: int) -> None:
     kernel.room, kernel.batch_error = 4, batch_error
     with pytest.raises(MapFull) as full:
         table.update_packed(packed(range(9), key), packed(range(9), value), 9)
@@ -140,7 +142,7 @@ def test_a_full_map_says_how_many_elements_it_took(kernel: FakeKernel, table: Ra
 
 
 @WITHOUT_BATCHES
-def test_a_refused_element_is_named_and_those_before_it_stay(
+def test_failed_bpf_map_batch_update_keeps_entries_written_before_failing_key(
     kernel: FakeKernel, table: RawMap, batch_error: int
 ) -> None:
     kernel.refused, kernel.batch_error = {key(3): errno.EPERM}, batch_error
@@ -150,14 +152,14 @@ def test_a_refused_element_is_named_and_those_before_it_stay(
     assert list(kernel.entries) == [key(n) for n in range(3)]
 
 
-def test_nothing_to_write_is_no_call(kernel: FakeKernel, table: RawMap) -> None:
+def test_empty_bpf_map_batch_makes_no_syscall(kernel: FakeKernel, table: RawMap) -> None:
     table.update_packed(b"", b"", 0)
     assert table.delete_packed(b"") == 0
     assert kernel.singles == 0
 
 
 @WITHOUT_BATCHES
-def test_removal_goes_on_past_keys_that_are_gone(kernel: FakeKernel, table: RawMap, batch_error: int) -> None:
+def test_bpf_map_batch_delete_skips_missing_keys(kernel: FakeKernel, table: RawMap, batch_error: int) -> None:
     kernel.batch_error = batch_error
     kernel.entries = {key(n): value(n) for n in (0, 2, 5, 7)}
     assert table.delete_packed(packed(range(6), key)) == 3
@@ -165,32 +167,34 @@ def test_removal_goes_on_past_keys_that_are_gone(kernel: FakeKernel, table: RawM
 
 
 @WITHOUT_BATCHES
-def test_the_whole_map_is_read_with_and_without_batches(kernel: FakeKernel, table: RawMap, batch_error: int) -> None:
+def test_bpf_map_dump_returns_all_entries_with_and_without_batch_support(
+    kernel: FakeKernel, table: RawMap, batch_error: int
+) -> None:
     kernel.entries = {key(n): value(n) for n in range(10)}
     kernel.batch_error = batch_error
     assert {bytes(one): bytes(other) for one, other in table.pairs()} == kernel.entries
 
 
-def test_a_read_that_removals_interrupt_falls_back_to_a_walk(kernel: FakeKernel, table: RawMap) -> None:
+def test_bpf_map_batch_read_interrupted_by_deletes_falls_back_to_iteration(kernel: FakeKernel, table: RawMap) -> None:
     kernel.entries, kernel.batch_error = {key(1): value(1)}, errno.EINTR
     assert [(bytes(one), bytes(other)) for one, other in table.pairs()] == [(key(1), value(1))]
 
 
-def test_a_read_that_fails_otherwise_raises(kernel: FakeKernel, table: RawMap) -> None:
+def test_bpf_map_batch_read_raises_on_eperm(kernel: FakeKernel, table: RawMap) -> None:
     kernel.batch_error = errno.EPERM
     with pytest.raises(MapError, match="read map flows: EPERM"):
         list(table.pairs())
 
 
 @pytest.mark.parametrize("step", [1, 3, 10, 1000])
-def test_steps_together_hold_each_element_once(kernel: FakeKernel, table: RawMap, step: int) -> None:
+def test_bpf_map_batched_read_returns_each_entry_once(kernel: FakeKernel, table: RawMap, step: int) -> None:
     kernel.entries = {key(n): value(n) for n in range(10)}
     read = [bytes(keys) for keys, _ in table.batches(step)]
     assert b"".join(read) == packed(range(10), key)
     assert max(map(len, read)) <= step * KEY
 
 
-def test_a_step_grows_where_a_bucket_holds_more(
+def test_bpf_map_batch_size_grows_to_fit_large_hash_bucket(
     kernel: FakeKernel, table: RawMap, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     kernel.entries = {key(n): value(n) for n in range(10)}
@@ -206,7 +210,7 @@ def test_a_step_grows_where_a_bucket_holds_more(
     assert asked[:3] == [2, 4, 8]
 
 
-def test_lookup_tells_a_value_from_none(kernel: FakeKernel, table: RawMap) -> None:
+def test_bpf_map_lookup_returns_value_or_none_for_missing_key(kernel: FakeKernel, table: RawMap) -> None:
     kernel.entries = {key(1): value(7)}
     assert (table.lookup_bytes(key(1)), table.lookup_bytes(key(2))) == (value(7), None)
 
@@ -215,7 +219,7 @@ def test_lookup_tells_a_value_from_none(kernel: FakeKernel, table: RawMap) -> No
     ("kind", "size", "expected"),
     [(MapKind.HASH, 12, 12), (MapKind.PERCPU_HASH, 12, 64), (MapKind.PERCPU_ARRAY, 16, 64), (99, 3, 3)],
 )
-def test_an_element_holds_the_values_of_all_cpus_where_each_has_one(
+def test_per_cpu_map_element_size_covers_all_cpus(
     monkeypatch: pytest.MonkeyPatch, kind: int, size: int, expected: int
 ) -> None:
     monkeypatch.setattr(map_info, "possible_cpus", lambda: 4)
@@ -223,5 +227,5 @@ def test_an_element_holds_the_values_of_all_cpus_where_each_has_one(
 
 
 @pytest.mark.parametrize(("size", "expected"), [(0, 0), (1, 8), (8, 8), (9, 16), (12, 16)])
-def test_elements_are_padded_to_8_bytes(size: int, expected: int) -> None:
+def test_bpf_map_elements_are_padded_to_8_bytes(size: int, expected: int) -> None:
     assert map_info.padded(size) == expected

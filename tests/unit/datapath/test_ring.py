@@ -90,7 +90,7 @@ def ring(producer: Producer) -> Iterator[RingBuffer]:
         yield made
 
 
-def test_records_come_in_the_order_of_their_reservation(producer: Producer, ring: RingBuffer) -> None:
+def test_ring_buffer_records_are_read_in_reservation_order(producer: Producer, ring: RingBuffer) -> None:
     for number in range(5):
         producer.submit(record(number))
     drained = ring.drain()
@@ -98,11 +98,11 @@ def test_records_come_in_the_order_of_their_reservation(producer: Producer, ring
     assert producer.consumed() == 5 * FOOTPRINT
 
 
-def test_an_empty_ring_gives_nothing(ring: RingBuffer) -> None:
+def test_empty_ring_buffer_returns_no_records(ring: RingBuffer) -> None:
     assert ring.drain()[1:] == (0, 0, 0, 0)
 
 
-def test_a_drain_stops_at_a_record_that_is_being_written(producer: Producer, ring: RingBuffer) -> None:
+def test_ring_buffer_read_stops_at_uncommitted_record(producer: Producer, ring: RingBuffer) -> None:
     producer.submit(record(1))
     pending = producer.reserve(record(2))
     producer.submit(record(3))
@@ -112,14 +112,14 @@ def test_a_drain_stops_at_a_record_that_is_being_written(producer: Producer, rin
     assert numbers(ring.drain().records) == [2, 3]
 
 
-def test_what_a_program_gave_up_is_counted_and_passed_over(producer: Producer, ring: RingBuffer) -> None:
+def test_discarded_ring_buffer_record_is_counted_and_skipped(producer: Producer, ring: RingBuffer) -> None:
     producer.commit(producer.reserve(record(1)), RECORD_BYTES, discarded=True)
     producer.submit(record(2))
     drained = ring.drain()
     assert (numbers(drained.records), drained.discarded) == ([2], 1)
 
 
-def test_a_shorter_record_is_padded_with_zeros(producer: Producer, ring: RingBuffer) -> None:
+def test_short_ring_buffer_record_is_padded_with_zeros(producer: Producer, ring: RingBuffer) -> None:
     producer.submit(b"x" * RECORD_BYTES)
     ring.drain()
     producer.submit(b"old")
@@ -128,14 +128,14 @@ def test_a_shorter_record_is_padded_with_zeros(producer: Producer, ring: RingBuf
 
 
 @pytest.mark.parametrize("length", [RECORD_BYTES + 1, 40])
-def test_longer_records_are_counted_and_passed_over(producer: Producer, ring: RingBuffer, length: int) -> None:
+def test_oversized_ring_buffer_record_is_counted_and_skipped(producer: Producer, ring: RingBuffer, length: int) -> None:
     producer.submit(bytes(length))
     producer.submit(record(2))
     drained = ring.drain()
     assert (numbers(drained.records), drained.misfits, drained.backlog) == ([2], 1, 0)
 
 
-def test_a_limit_leaves_the_rest_for_the_next_drain(producer: Producer) -> None:
+def test_ring_buffer_records_beyond_read_limit_remain_for_next_read(producer: Producer) -> None:
     for number in range(7):
         producer.submit(record(number))
     with opened(producer, limit=3) as ring:
@@ -145,7 +145,7 @@ def test_a_limit_leaves_the_rest_for_the_next_drain(producer: Producer) -> None:
         assert (numbers(last.records), last.backlog) == ([6], 0)
 
 
-def test_a_reader_that_comes_back_goes_on_where_the_former_stopped(producer: Producer) -> None:
+def test_new_ring_buffer_reader_resumes_at_previous_position(producer: Producer) -> None:
     for number in range(4):
         producer.submit(record(number))
     with opened(producer, limit=2) as former:
@@ -154,13 +154,13 @@ def test_a_reader_that_comes_back_goes_on_where_the_former_stopped(producer: Pro
         assert numbers(later.drain().records) == [2, 3]
 
 
-def test_a_map_of_another_kind_is_refused(producer: Producer, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ring_buffer_reader_rejects_other_bpf_map_type(producer: Producer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ring_module, "map_info", lambda _fd: MapInfo(1, MapKind.HASH, 4, 4, SIZE, 0))
     with pytest.raises(MapMismatch, match="map events: kind is"):
         opened(producer)
 
 
-def test_a_ring_that_cannot_be_mapped_is_named() -> None:
+def test_mmap_failure_names_ring_buffer() -> None:
     read, write = os.pipe()
     os.close(write)
     with pytest.raises(KernelError, match="mmap the ring buffer events: EACCES"):
@@ -168,9 +168,7 @@ def test_a_ring_that_cannot_be_mapped_is_named() -> None:
 
 
 @given(st.lists(st.lists(st.integers(0, 2**32), max_size=40), max_size=20), st.integers(1, 50))
-def test_every_record_arrives_once_and_in_order_however_often_the_ring_wraps(
-    rounds: list[list[int]], limit: int
-) -> None:
+def test_ring_buffer_records_arrive_once_and_in_order_across_wraparounds(rounds: list[list[int]], limit: int) -> None:
     producer = Producer()
     try:
         with opened(producer, limit) as ring:

@@ -6,7 +6,7 @@ from pathlib import Path
 from tools.build import CC_FLAGS, ROOT
 
 
-def test_strided_keys_spread_evenly_under_every_secret(tmp_path: Path) -> None:
+def test_conntrack_hash_spreads_evenly_spaced_keys_uniformly_for_every_seed(tmp_path: Path) -> None:
     """The hash alone, compiled for this machine: 500 secrets for each of 64 strides."""
     program = tmp_path / "spread"
     source = Path(__file__).with_name("spread.c")

@@ -47,14 +47,14 @@ class Move:
 
 
 @pytest.mark.parametrize("kind", [MapKind.HASH, MapKind.LRU_HASH, MapKind.LPM_TRIE, MapKind.ARRAY])
-def test_every_entry_is_copied_field_by_field(kind: MapKind) -> None:
+def test_map_migration_copies_every_entry_field_by_field(kind: MapKind) -> None:
     move = Move(kind)
     move.old.entries = {key(n): old_value(n, n, n) for n in range(5)}
     assert move.transfer.copy() == 5
     assert move.new.entries == {key(n): new_value(n, n, n) for n in range(5)}
 
 
-def test_what_only_the_agent_writes_is_not_looked_at_again() -> None:
+def test_map_migration_second_pass_skips_maps_written_only_by_agent() -> None:
     move = Move(MapKind.HASH)
     move.transfer.copy()
     move.old.entries[key(1)] = old_value(1)
@@ -63,14 +63,14 @@ def test_what_only_the_agent_writes_is_not_looked_at_again() -> None:
 
 
 @pytest.mark.parametrize("kind", [MapKind.PROG_ARRAY, MapKind.RINGBUF])
-def test_contents_that_do_not_outlive_their_readers_are_left(kind: MapKind) -> None:
+def test_transient_map_contents_are_not_migrated(kind: MapKind) -> None:
     move = Move(kind)
     move.old.entries = {key(1): old_value(1)}
     assert (move.transfer.copy(), move.transfer.catch_up(), move.transfer.insert_missing()) == (0, 0, 0)
     assert not move.new.entries
 
 
-def test_a_new_map_that_is_too_small_says_how_far_the_copy_came() -> None:
+def test_migration_to_too_small_bpf_map_reports_copied_entry_count() -> None:
     move = Move(MapKind.HASH, room=2)
     move.old.entries = {key(n): old_value(n) for n in range(3)}
     with pytest.raises(MapFull) as full:
@@ -78,21 +78,21 @@ def test_a_new_map_that_is_too_small_says_how_far_the_copy_came() -> None:
     assert (full.value.done, full.value.max_entries) == (2, 2)
 
 
-def test_a_value_that_does_not_fit_stops_the_migration_of_a_hash_by_name() -> None:
+def test_value_overflow_aborts_hash_map_migration_and_names_field() -> None:
     move = Move(MapKind.HASH, value=struct(4, ("packets", U8, 0)))
     move.old.entries = {key(1): old_value(256)}
     with pytest.raises(CannotMigrate, match="map flows: packets is 256"):
         move.transfer.copy()
 
 
-def test_a_flow_that_does_not_fit_is_left_out() -> None:
+def test_map_migration_skips_conntrack_entry_with_overflowing_value() -> None:
     move = Move(MapKind.LRU_HASH, value=struct(4, ("packets", U8, 0)))
     move.old.entries = {key(1): old_value(256), key(2): old_value(7)}
     assert move.transfer.copy() == 1
     assert move.new.entries == {key(2): b"\7\0\0\0"}
 
 
-def test_flows_that_find_no_room_are_left_out_and_the_others_copied() -> None:
+def test_map_migration_skips_only_conntrack_entries_that_cannot_be_inserted() -> None:
     class Crowded(MemoryMap):
         def update_bytes(self, key: bytes, value: bytes, *, done: int = 0) -> None:
             if key[0] % 3 == 0:
@@ -108,12 +108,12 @@ def test_flows_that_find_no_room_are_left_out_and_the_others_copied() -> None:
     assert new.entries == {key(number): new_value(number) for number in (1, 2, 4, 5, 8)}
 
 
-def test_values_per_cpu_cannot_become_one_value() -> None:
+def test_per_cpu_map_cannot_migrate_to_non_per_cpu_map() -> None:
     with pytest.raises(CannotMigrate, match="cannot convert map type 6 to 2"):
         Move(MapKind.PERCPU_ARRAY, MapKind.ARRAY)
 
 
-def test_a_flow_that_only_the_old_programs_saw_is_copied_as_it_is_then() -> None:
+def test_map_migration_second_pass_copies_flow_seen_only_by_old_programs() -> None:
     move = Move(MapKind.LRU_HASH)
     move.old.entries[key(1)] = old_value(1)
     move.transfer.copy()
@@ -122,7 +122,7 @@ def test_a_flow_that_only_the_old_programs_saw_is_copied_as_it_is_then() -> None
     assert move.new.entries == {key(1): new_value(5, 2), key(2): new_value(9)}
 
 
-def test_counts_of_old_and_new_programs_are_added_and_flags_ored() -> None:
+def test_map_migration_second_pass_sums_counters_and_merges_flags() -> None:
     move = Move(MapKind.LRU_HASH)
     move.old.entries[key(1)] = old_value(10, 0b001, mark=3)
     move.transfer.copy()
@@ -132,7 +132,7 @@ def test_counts_of_old_and_new_programs_are_added_and_flags_ored() -> None:
     assert move.new.entries[key(1)] == new_value(21, 0b111, mark=8)
 
 
-def test_a_flow_that_both_saw_anew_counts_for_both() -> None:
+def test_map_migration_sums_counters_of_flow_created_by_old_and_new_programs() -> None:
     move = Move(MapKind.LRU_HASH)
     move.transfer.copy()
     move.old.entries[key(1)] = old_value(3)
@@ -141,7 +141,7 @@ def test_a_flow_that_both_saw_anew_counts_for_both() -> None:
     assert move.new.entries[key(1)] == new_value(7)
 
 
-def test_catching_up_again_brings_in_nothing_twice() -> None:
+def test_map_migration_second_pass_is_idempotent() -> None:
     move = Move(MapKind.LRU_HASH)
     move.old.entries[key(1)] = old_value(3)
     move.transfer.copy()
@@ -153,7 +153,7 @@ def test_catching_up_again_brings_in_nothing_twice() -> None:
     assert move.new.entries[key(1)] == new_value(101)
 
 
-def test_values_of_each_cpu_are_converted_and_merged_by_themselves() -> None:
+def test_map_migration_merges_per_cpu_values_separately_for_each_cpu() -> None:
     move = Move(MapKind.PERCPU_HASH)
     move.old.entries[key(1)] = b"".join(old_value(n) for n in (1, 2, 3))
     move.transfer.copy()
@@ -164,7 +164,7 @@ def test_values_of_each_cpu_are_converted_and_merged_by_themselves() -> None:
     assert move.new.entries[key(1)] == b"".join(new_value(n) for n in (1, 12, 103))
 
 
-def test_after_a_crash_only_what_is_missing_is_inserted() -> None:
+def test_map_migration_inserts_only_missing_entries_after_crash() -> None:
     move = Move(MapKind.LRU_HASH)
     move.old.entries = {key(1): old_value(1), key(2): old_value(2)}
     move.new.entries = {key(2): new_value(50)}
@@ -176,7 +176,7 @@ counts = st.integers(0, 1000)
 
 
 @given(st.dictionaries(st.integers(0, 5), counts), st.dictionaries(st.integers(0, 5), st.tuples(counts, counts)))
-def test_no_packet_is_lost_however_old_and_new_programs_take_turns(
+def test_map_migration_keeps_packet_counts_however_old_and_new_programs_interleave(
     before: dict[int, int], during: dict[int, tuple[int, int]]
 ) -> None:
     move = Move(MapKind.LRU_HASH)
@@ -193,7 +193,7 @@ def test_no_packet_is_lost_however_old_and_new_programs_take_turns(
             assert move.new.entries[key(flow)] == new_value(before.get(flow, 0) + by_old + by_new)
 
 
-def test_entries_of_an_lru_map_that_do_not_fit_into_a_hash_map_are_left_out() -> None:
+def test_lru_to_hash_map_migration_drops_entries_beyond_capacity() -> None:
     move = Move(MapKind.LRU_HASH, MapKind.HASH, room=3)
     move.old.entries = {key(n): old_value(n) for n in range(5)}
     assert move.transfer.copy() == len(move.new.entries) == 3

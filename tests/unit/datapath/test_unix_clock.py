@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from cilia.datapath import clock
 
 
-def test_an_interrupted_reading_does_not_shift_unix_time(monkeypatch):
+def test_ktime_to_unix_time_offset_ignores_preempted_clock_samples(monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(clock, "ktime_ns", iter((0, 900, 900, 902, 902, 990)).__next__)
         patch.setattr(clock, "time", SimpleNamespace(time_ns=iter((5001, 5901, 5903)).__next__))

@@ -31,7 +31,7 @@ from cilia.datapath.programs import skb_context
 OBJECT = Path("/somewhere/cilia.o")
 
 
-def test_ktime_grows_and_becomes_unix_time_by_a_constant_distance() -> None:
+def test_ktime_is_monotonic_and_converts_to_unix_time_by_offset() -> None:
     clock = UnixClock(offset_ns=1_000)
     earlier, later = ktime_ns(), ktime_ns()
     assert later >= earlier
@@ -39,11 +39,11 @@ def test_ktime_grows_and_becomes_unix_time_by_a_constant_distance() -> None:
     assert clock.unix_ns(0) == 1_000
 
 
-def test_a_clock_taken_now_turns_ktime_into_the_date() -> None:
+def test_current_ktime_converts_to_plausible_unix_time() -> None:
     assert UnixClock.now().unix_ns(ktime_ns()) > 1_700_000_000 * 10**9
 
 
-def test_a_context_places_its_fields_where_the_kernel_reads_them() -> None:
+def test_bpf_test_run_context_offsets_match_kernel_sk_buff() -> None:
     """Offsets of struct __sk_buff in linux/bpf.h."""
     context = skb_context(ifindex=3, ingress_ifindex=4, mark=5, cb=(6, 7), gso_size=8)
     fields = {"mark": 8, "ingress_ifindex": 36, "ifindex": 40, "cb[0]": 48, "cb[1]": 52, "cb[2]": 56, "gso_size": 176}
@@ -61,7 +61,7 @@ def test_a_context_places_its_fields_where_the_kernel_reads_them() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 2**63), st.integers(0, 2**63)), min_size=1, max_size=8))
-def test_structs_of_cpus_are_added_field_by_field(values: list[tuple[int, int]]) -> None:
+def test_per_cpu_structs_are_summed_field_by_field(values: list[tuple[int, int]]) -> None:
     total = added([Metric(*value) for value in values])
     assert total == Metric(sum(one for one, _ in values), sum(other for _, other in values))
     assert added([one for one, _ in values]) == total.packets
@@ -101,11 +101,11 @@ def test_structs_of_cpus_are_added_field_by_field(values: list[tuple[int, int]])
         (VariableMismatch(OBJECT, "port", 2, 1 << 16), "cilia.o: variable 'port' has 2 bytes, and 65536 doesn't fit"),
     ],
 )
-def test_an_error_names_what_failed_where_and_why(error: Exception, text: str) -> None:
+def test_bpf_error_message_names_operation_object_and_cause(error: Exception, text: str) -> None:
     assert str(error) == text
 
 
-def test_an_errno_without_a_name_keeps_its_number() -> None:
+def test_bpf_error_shows_unknown_errno_as_number() -> None:
     assert describe(4095).startswith("4095: ")
 
 
@@ -113,7 +113,7 @@ def test_an_errno_without_a_name_keeps_its_number() -> None:
     ("release", "expected"),
     [("6.1.0-18-amd64", (6, 1)), ("6.12", (6, 12)), ("6.18.44-fc", (6, 18)), ("7.0-rc1", (7, 0))],
 )
-def test_the_kernels_version_is_its_first_two_numbers(
+def test_kernel_version_is_parsed_as_major_and_minor(
     monkeypatch: pytest.MonkeyPatch, release: str, expected: tuple[int, int]
 ) -> None:
     monkeypatch.setattr("os.uname", lambda: SimpleNamespace(release=release))
@@ -132,6 +132,6 @@ def test_the_kernels_version_is_its_first_two_numbers(
         (b"bpf /sys/fs/bpf bpf rw 0 0\nstick /media/\xff\xe2\x80\xa8\x0c fuse rw 0 0\n", True),
     ],
 )
-def test_the_last_mount_at_a_path_counts(monkeypatch: pytest.MonkeyPatch, mounts: bytes, expected: bool) -> None:
+def test_bpffs_check_uses_topmost_mount(monkeypatch: pytest.MonkeyPatch, mounts: bytes, expected: bool) -> None:
     monkeypatch.setattr(Path, "read_bytes", lambda _self: mounts)
     assert is_bpffs(Path("/sys/fs/bpf")) is expected

@@ -35,7 +35,7 @@ def count(expression, expected):
     return {"expr": f"count({expression})", "eval_time": "3m", "exp_samples": [{"labels": "{}", "value": expected}]}
 
 
-def test_each_old_metric_is_recorded_with_exactly_its_old_labels(tmp_path):
+def test_prometheus_recording_rules_give_legacy_metrics_their_legacy_labels(tmp_path):
     released, every_label = (
         read_releases()["12a859c"],
         {"direction", "type", "hook", "map", "map_name", "table", *VALUES},
@@ -53,7 +53,7 @@ def test_each_old_metric_is_recorded_with_exactly_its_old_labels(tmp_path):
     promtool("test", "rules", tmp_path / "tests.yaml")
 
 
-def test_each_old_drop_reason_selects_the_current_wording_of_the_same_reason():
+def test_prometheus_recording_rules_map_legacy_drop_reasons_to_current_names():
     rules = [rule for rule in RULES if "labels" in rule]
     assert len(rules) == 21
     for rule in rules:

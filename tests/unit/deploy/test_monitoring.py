@@ -23,11 +23,11 @@ def promtool(*arguments: str | Path) -> None:
     assert run.returncode == 0, run.stdout + run.stderr
 
 
-def test_dashboards_are_what_their_source_gives() -> None:
+def test_committed_dashboards_match_generator_output() -> None:
     assert {path: path.read_text() for path in TARGET.iterdir()} == render(), "python -m tools.dashboards"
 
 
-def test_panels_fill_the_grid_without_overlap() -> None:
+def test_dashboard_panels_fill_the_grid_without_overlap() -> None:
     for dashboard in DASHBOARDS:
         places = [panel["gridPos"] for panel in dashboard["panels"]]
         cells = [(at["y"] + y, at["x"] + x) for at in places for y in range(at["h"]) for x in range(at["w"])]
@@ -35,14 +35,14 @@ def test_panels_fill_the_grid_without_overlap() -> None:
 
 
 @pytest.mark.parametrize(("query", "legend"), QUERIES)
-def test_a_panel_names_what_exists_and_its_legend_tells_its_lines_apart(query: str, legend: str) -> None:
+def test_dashboard_panels_use_existing_metrics_and_distinct_legends(query: str, legend: str) -> None:
     labels = labels_of(parse(query))
     assert labels - {"job"} <= set(re.findall(r"{{(\w+)}}", legend)) <= labels
     assert "instance" not in labels or query.startswith("topk")
 
 
 @pytest.mark.parametrize("name", RULES)
-def test_an_alert_names_what_exists(name: str) -> None:
+def test_alerts_use_existing_metrics_and_labels(name: str) -> None:
     rule = RULES[name]
     assert set(re.findall(r"\$labels\.(\w+)", str(rule["annotations"]))) <= labels_of(parse(rule["expr"]))
     for reasons in re.findall(r'reason=~"(.*?)"', rule["expr"]):
@@ -60,16 +60,16 @@ def test_an_alert_names_what_exists(name: str) -> None:
         ("cilium_drop_count_total / cilium_forward_count_total", "never match"),
     ],
 )
-def test_an_expression_that_would_show_nothing_is_found(query: str, fault: str) -> None:
+def test_promql_checker_detects_query_that_matches_nothing(query: str, fault: str) -> None:
     with pytest.raises(AssertionError, match=fault):
         labels_of(parse(query))
 
 
-def test_prometheus_takes_the_configuration_with_its_rules() -> None:
+def test_promtool_accepts_config_and_rules() -> None:
     promtool("check", "config", "--lint-fatal", ALERTS.with_name("prometheus.yaml"))
 
 
-def test_each_alert_is_quiet_in_one_case_and_fires_once_in_another(tmp_path: Path) -> None:
+def test_each_alert_has_firing_and_non_firing_test_case(tmp_path: Path) -> None:
     cases = yaml.safe_load(Path(__file__).with_name("alert_cases.yaml").read_text())
     assert cases.keys() == RULES.keys()
     tests = [

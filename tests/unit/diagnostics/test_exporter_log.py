@@ -5,7 +5,7 @@ import logging
 from cilia.diagnostics.telemetry import _hide_path
 
 
-def test_a_token_in_the_url_path_is_not_logged():
+def test_failed_otlp_export_does_not_log_token_in_collector_url():
     record = logging.makeLogRecord({"msg": "error %s", "args": ("with url: /token/v1/traces (refused)",)})
     assert _hide_path(record)
     assert record.getMessage() == "error with url: .../v1/traces (refused)"

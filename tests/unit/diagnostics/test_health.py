@@ -53,7 +53,7 @@ async def send(port: int, request: bytes) -> str:
         (b"nonsense", "405 Method Not Allowed", "only GET is supported\n"),
     ],
 )
-async def test_a_request_is_answered_by_method_and_path(line: bytes, status: str, body: str) -> None:
+async def test_health_server_routes_http_request_by_method_and_path(line: bytes, status: str, body: str) -> None:
     async with serving() as port:
         answer = await send(port, line + b"\r\nHost: x\r\n\r\n")
     head, _, content = answer.partition("\r\n\r\n")
@@ -62,14 +62,14 @@ async def test_a_request_is_answered_by_method_and_path(line: bytes, status: str
     assert f"Content-Length: {len(content)}" in head
 
 
-async def test_who_is_unhealthy_says_why() -> None:
+async def test_unhealthy_service_returns_503_with_reason() -> None:
     async with serving(lambda: "no state yet") as port:
         answer = await send(port, b"GET /healthz HTTP/1.1\r\n\r\n")
     assert answer.startswith("HTTP/1.1 503 Service Unavailable")
     assert answer.endswith("\r\n\r\nno state yet\n")
 
 
-async def test_who_sends_too_much_or_hangs_up_disturbs_nobody() -> None:
+async def test_health_server_survives_oversized_request_and_disconnect() -> None:
     async with serving() as port:
         assert await send(port, b"GET /" + b"x" * 100_000) == ""
         _, writer = await asyncio.open_connection("127.0.0.1", port)
@@ -79,7 +79,7 @@ async def test_who_sends_too_much_or_hangs_up_disturbs_nobody() -> None:
         assert "200 OK" in await send(port, b"GET /healthz HTTP/1.1\r\n\r\n")
 
 
-async def test_without_an_address_it_serves_nothing_until_cancelled() -> None:
+async def test_health_server_without_listen_address_idles_until_cancelled() -> None:
     task = asyncio.create_task(serve_health("", Metrics(), lambda: ""))
     await asyncio.sleep(0)
     assert not task.done()
@@ -98,14 +98,14 @@ async def test_without_an_address_it_serves_nothing_until_cancelled() -> None:
         (b"X-Accept: application/openmetrics-text", False),
     ],
 )
-async def test_openmetrics_is_for_those_who_prefer_it(header: bytes, is_openmetrics: bool) -> None:
+async def test_openmetrics_is_served_when_client_prefers_it(header: bytes, is_openmetrics: bool) -> None:
     async with serving() as port:
         answer = await send(port, b"GET /metrics HTTP/1.1\r\n" + header + b"\r\n\r\n")
     assert "cilia_endpoints 7.0" in answer
     assert ("Content-Type: application/openmetrics-text" in answer) == answer.endswith("# EOF\n") == is_openmetrics
 
 
-async def test_scrapes_beyond_their_share_of_time_wait_and_health_does_not(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_metric_scrapes_are_throttled_but_health_probes_are_not(monkeypatch: pytest.MonkeyPatch) -> None:
     Metrics().prometheus()  # its imports take their time
     monkeypatch.setattr(health, "SCRAPE_SHARE", 1e-9)
     monkeypatch.setattr(health, "REQUEST_SECONDS", 1.0)

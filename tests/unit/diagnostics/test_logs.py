@@ -26,7 +26,7 @@ def failure() -> ValueError:
         return error
 
 
-def test_a_line_of_text_has_time_level_service_logger_message_and_fields() -> None:
+def test_text_log_line_has_time_level_service_logger_message_and_fields() -> None:
     line = TextFormatter("ipam").format(record("granted %s", "10.0.0.0/26", node="n1", lease=7))
     assert line == "2023-11-14T22:13:20.123Z info ipam cilia.x: granted 10.0.0.0/26 node=n1 lease=7"
 
@@ -45,12 +45,12 @@ def test_a_line_of_text_has_time_level_service_logger_message_and_fields() -> No
     ],
     ids=["space", "tuple", "equals", "quote", "newline", "surrogate", "plain", "empty"],
 )
-def test_a_text_field_is_quoted_only_if_it_is_ambiguous(value: object, written: str) -> None:
+def test_text_log_field_is_quoted_only_if_it_is_ambiguous(value: object, written: str) -> None:
     line = TextFormatter("ipam").format(record("done", value=value, node="n1"))
     assert line.endswith(f": done value={written} node=n1")
 
 
-def test_a_line_of_json_has_the_same_and_parses() -> None:
+def test_json_log_line_has_all_fields() -> None:
     entry = json.loads(JsonFormatter("ipam").format(record("granted %s", "10.0.0.0/26", node="n1")))
     assert entry == {
         "time": "2023-11-14T22:13:20.123Z",
@@ -62,12 +62,12 @@ def test_a_line_of_json_has_the_same_and_parses() -> None:
     }
 
 
-def test_a_field_that_json_does_not_know_is_written_as_text() -> None:
+def test_non_serializable_log_field_is_written_as_string() -> None:
     entry = json.loads(JsonFormatter("ipam").format(record("x", path=object)))
     assert entry["path"] == "<class 'object'>"
 
 
-def test_an_error_brings_its_traceback() -> None:
+def test_logged_exception_includes_traceback() -> None:
     text = TextFormatter("ipam").format(record("failed", error=failure()))
     assert text.splitlines()[0].endswith("cilia.x: failed")
     assert text.endswith("ValueError: broken")
@@ -82,7 +82,7 @@ def root() -> Iterator[logging.Logger]:
     logging.basicConfig(handlers=handlers, level=level, force=True)
 
 
-def test_what_is_below_the_level_is_left_out(root: logging.Logger) -> None:
+def test_messages_below_log_level_are_omitted(root: logging.Logger) -> None:
     stream = io.StringIO()
     open_logs(LogConfig(level="warning"), "ipam", stream)
     root.info("not this")

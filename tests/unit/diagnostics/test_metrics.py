@@ -23,7 +23,7 @@ def lines(metrics: Metrics) -> list[str]:
     return metrics.prometheus().decode().splitlines()
 
 
-def test_a_family_of_several_parts_has_one_head_and_a_line_for_each() -> None:
+def test_metric_family_has_one_header_and_line_per_series() -> None:
     metrics, first, second = Metrics(), Counters(), Counters()
     metrics.count("publisher", first, table="nodes")
     metrics.count("publisher", second, table="pools")
@@ -34,24 +34,24 @@ def test_a_family_of_several_parts_has_one_head_and_a_line_for_each() -> None:
     assert 'cilia_publisher_lost_total{table="pools"} 5.0' in shown
 
 
-def test_a_field_without_help_is_helped_by_its_name() -> None:
+def test_metric_help_defaults_to_field_name() -> None:
     metrics = Metrics()
     metrics.count("x", Counters())
     assert "# HELP cilia_x_sent_total sent" in lines(metrics)
 
 
-def test_a_gauge_is_read_at_each_asking() -> None:
+def test_gauge_is_read_on_each_scrape() -> None:
     metrics, values = Metrics(), iter((1.0, 2.5))
     metrics.gauge("endpoints", "endpoints here", lambda: next(values))
     assert "cilia_endpoints 1.0" in lines(metrics)
     assert "cilia_endpoints 2.5" in lines(metrics)
 
 
-def test_nothing_to_show_is_nothing() -> None:
+def test_empty_metrics_registry_renders_empty_output() -> None:
     assert Metrics().prometheus() == b""
 
 
-def test_series_of_a_family_come_and_go() -> None:
+def test_metric_series_can_be_added_and_removed() -> None:
     metrics, drops = Metrics(), {"a": 1}
     metrics.counters("hubble_drop_total", "drops", lambda: [({"pod": pod}, count) for pod, count in drops.items()])
     assert lines(metrics)[2:] == ['hubble_drop_total{pod="a"} 1.0']
@@ -60,7 +60,7 @@ def test_series_of_a_family_come_and_go() -> None:
 
 
 @given(st.lists(st.sampled_from([0.0, 0.5, 1.0, 1.5, 2.0, 99.0])))
-def test_a_bucket_counts_all_values_up_to_its_bound(values: list[float]) -> None:
+def test_histogram_buckets_are_cumulative(values: list[float]) -> None:
     metrics, histogram = Metrics(), Histogram((1, 2))
     metrics.histogram("delay", "a delay", histogram)
     for value in values:
@@ -74,7 +74,7 @@ def test_a_bucket_counts_all_values_up_to_its_bound(values: list[float]) -> None
     ]
 
 
-def test_openmetrics_alone_has_the_latest_exemplar_of_each_bucket() -> None:
+def test_exemplars_appear_only_in_openmetrics() -> None:
     metrics, histogram = Metrics(), Histogram((1, 2))
     metrics.histogram("delay", "a delay", histogram)
     histogram.observe(1.2, f"00-{'c' * 32}-{SPAN}-01")
@@ -89,14 +89,14 @@ def test_openmetrics_alone_has_the_latest_exemplar_of_each_bucket() -> None:
 @pytest.mark.parametrize(
     "context", [f"00-{TRACE}-{SPAN}-00", f"00-{TRACE}-{SPAN}-02", f"00-{TRACE * 9}-{SPAN}-01", '"}']
 )
-def test_a_trace_that_nobody_could_look_up_is_no_exemplar(context: str) -> None:
+def test_unsampled_or_invalid_trace_gives_no_exemplar(context: str) -> None:
     histogram = Histogram()
     histogram.observe(1, context)
     assert (sum(histogram.counts), histogram.exemplars) == (1, {})
 
 
 @given(st.lists(st.floats(-1e6, 1e6), min_size=1), st.integers(1, 100))
-def test_a_percentile_is_the_smallest_value_that_so_many_do_not_exceed(values: list[float], share: int) -> None:
+def test_percentile_uses_nearest_rank(values: list[float], share: int) -> None:
     values.sort()
     found = percentile(values, share)
     assert sum(value <= found for value in values) * 100 >= share * len(values)
@@ -104,5 +104,5 @@ def test_a_percentile_is_the_smallest_value_that_so_many_do_not_exceed(values: l
     assert len(smaller) * 100 < share * len(values)
 
 
-def test_of_no_values_it_is_zero() -> None:
+def test_percentile_of_empty_list_is_zero() -> None:
     assert percentile([], 99) == 0.0

@@ -22,7 +22,7 @@ def exported(metrics: Metrics) -> Iterator[Collector]:
             yield collector
 
 
-async def test_a_counter_is_a_cumulative_sum_whose_series_go_when_ours_do() -> None:
+async def test_otlp_exports_counter_as_cumulative_sum_without_removed_series() -> None:
     metrics, drops = Metrics(), {"web": 3}
     metrics.counters("hubble_drop_total", "drops", lambda: [({"pod": pod}, count) for pod, count in drops.items()])
     metrics.gauge("routes", "routes", lambda: 7)
@@ -36,7 +36,7 @@ async def test_a_counter_is_a_cumulative_sum_whose_series_go_when_ours_do() -> N
     assert collector.metrics["node1"]["cilia_routes"].gauge.data_points[0].as_double == 7
 
 
-async def test_an_exemplar_names_a_span_that_the_collector_has() -> None:
+async def test_otlp_metric_exemplar_references_exported_span() -> None:
     metrics, histogram = Metrics(), Histogram((1, 2))
     metrics.histogram("delay", "a delay", histogram)
     with exported(metrics) as collector:
@@ -50,7 +50,7 @@ async def test_an_exemplar_names_a_span_that_the_collector_has() -> None:
     assert (exemplar.trace_id, exemplar.span_id, exemplar.as_double) == (traced.trace_id, traced.span_id, 1.5)
 
 
-async def test_state_is_read_on_its_loop_and_nothing_piles_up_behind_a_collector_that_hangs() -> None:
+async def test_otlp_metric_export_builds_no_backlog_when_collector_hangs() -> None:
     metrics, readers = Metrics(), list[int]()
 
     def read() -> float:
@@ -67,6 +67,6 @@ async def test_state_is_read_on_its_loop_and_nothing_piles_up_behind_a_collector
         await wait_until(lambda: len(readers) > 1)
 
 
-def test_exports_without_a_pause_are_refused() -> None:
+def test_zero_otlp_export_interval_is_rejected() -> None:
     with pytest.raises(BadConfig, match=r"telemetry\.metrics_seconds"):
         TelemetryConfig(metrics_seconds=0)

@@ -26,14 +26,14 @@ PEM = f"-----BEGIN EC PRIVATE KEY-----\nMHc{CANARY}\nQ==\n-----END EC PRIVATE KE
         f"cut off: -----BEGIN PRIVATE KEY-----\n{CANARY}",
     ],
 )
-def test_a_secret_goes_and_the_rest_stays(text: str) -> None:
+def test_redaction_removes_secret_and_keeps_surrounding_text(text: str) -> None:
     redacted = redact(text)
     assert CANARY not in redacted
     assert GONE in redacted
     assert redacted.split()[0].split("=")[0] == text.split()[0].split("=")[0] or text.startswith("{")
 
 
-def test_the_seed_of_an_nkey_goes_wherever_it_stands() -> None:
+def test_nats_nkey_seed_is_redacted_anywhere_in_text() -> None:
     seed = "SUAM" + "A7" * 27
     assert redact(f"seed file has {seed}.") == f"seed file has {GONE}."
 
@@ -41,5 +41,5 @@ def test_the_seed_of_an_nkey_goes_wherever_it_stands() -> None:
 @pytest.mark.parametrize(
     "text", ["identity 300 is k8s:app=token-service", "nats://10.0.0.1:4222 answers", "policy-denied, ingress"]
 )
-def test_what_is_harmless_stays(text: str) -> None:
+def test_redaction_leaves_text_without_secrets_unchanged(text: str) -> None:
     assert redact(text) == text

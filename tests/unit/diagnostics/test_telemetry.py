@@ -19,7 +19,7 @@ class Counters:
     lost: int = counter("events that found no room")
 
 
-def test_counters_are_plain_ints_that_prometheus_reads() -> None:
+def test_integer_counters_are_exported_to_prometheus() -> None:
     metrics, counters = Metrics(), Counters()
     metrics.count("flows", counters, node="a")
     metrics.gauge("endpoints", "endpoints on this node", lambda: 7)
@@ -44,7 +44,7 @@ async def ask(port: int, path: str) -> str:
     return text
 
 
-async def test_health_says_what_is_wrong_and_metrics_are_served() -> None:
+async def test_telemetry_server_exposes_health_status_and_metrics() -> None:
     port = free_port()
     reasons = ["", "etcd is unavailable"]
     server = asyncio.create_task(serve_health(f"127.0.0.1:{port}", Metrics(), lambda: reasons.pop(0)))
@@ -57,7 +57,7 @@ async def test_health_says_what_is_wrong_and_metrics_are_served() -> None:
     server.cancel()
 
 
-def test_without_a_collector_nothing_of_opentelemetry_is_imported() -> None:
+def test_opentelemetry_is_not_imported_without_configured_collector() -> None:
     program = """
 import sys, cilia.bus, cilia.diagnostics.telemetry as t
 with t.open_telemetry(t.TelemetryConfig(), "x"), t.span("a", parent="b"):
@@ -83,7 +83,7 @@ url = f"http://127.0.0.1:{server.server_port}"
 """
 
 
-def test_a_span_continues_the_context_it_is_given_and_leaves_at_the_end() -> None:
+def test_span_joins_parent_trace_and_is_exported_at_exit() -> None:
     program = (
         COLLECTOR
         + """
@@ -102,7 +102,7 @@ import os; os._exit(0)
     subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
 
 
-def test_a_log_line_in_json_has_its_fields() -> None:
+def test_json_log_line_includes_structured_fields() -> None:
     before, level = logging.root.handlers[:], logging.root.level
     stream = io.StringIO()
     try:

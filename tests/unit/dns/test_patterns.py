@@ -31,7 +31,9 @@ def matches_by_re(pattern: str, name: str) -> bool:
 
 @settings(max_examples=examples(300), deadline=None)
 @given(st.lists(PATTERNS, max_size=5), st.lists(NAMES, max_size=4), st.data())
-def test_matcher_and_automaton_agree_with_re(patterns: list[str], names: list[str], data: st.DataObject) -> None:
+def test_fqdn_pattern_matcher_and_automaton_agree_with_regex(
+    patterns: list[str], names: list[str], data: st.DataObject
+) -> None:
     compiled = compile_patterns(map(normalize_pattern, patterns))
     near = [re.sub(r"\*", lambda _: data.draw(FILLERS), pattern) for pattern in patterns * 2]
     for text in names + near:
@@ -43,13 +45,13 @@ def test_matcher_and_automaton_agree_with_re(patterns: list[str], names: list[st
     assert compile_patterns(map(normalize_pattern, reversed(patterns))) == compiled
 
 
-def test_each_character_has_its_own_symbol() -> None:
+def test_fqdn_pattern_automaton_distinguishes_every_label_character() -> None:
     compiled = compile_patterns(LABEL_CHARACTERS)
     assert [*map(compiled.match, LABEL_CHARACTERS + "?")] == [*LABEL_CHARACTERS, None]
 
 
 @pytest.mark.parametrize("form", ["*{}*.cloud.test", "**.*{}*.test", "api-*{}*.*.test"])
-def test_a_family_of_patterns_needs_few_states_for_each(form: str) -> None:
+def test_similar_fqdn_patterns_compile_to_few_automaton_states(form: str) -> None:
     patterns = [form.format(f"s{number}x") for number in range(300)]
     compiled = compile_patterns(patterns)
     assert (len(compiled.parts), len(compiled.transitions) < 10 * len(patterns)) == (1, True)
@@ -57,7 +59,7 @@ def test_a_family_of_patterns_needs_few_states_for_each(form: str) -> None:
     assert compiled.match(form.format("s300x").replace("*", "my")) is None
 
 
-def test_patterns_that_multiply_their_states_are_divided_into_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fqdn_pattern_automaton_is_split_on_state_explosion(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(automaton, "MAX_STATES", 2000)
     patterns = [f"{letter}*{letter}*.test" for letter in "abcdefghijklmnop"]
     compiled = compile_patterns(patterns)
@@ -70,7 +72,7 @@ def test_patterns_that_multiply_their_states_are_divided_into_parts(monkeypatch:
 
 
 @pytest.mark.parametrize("limit", ["MAX_STATES", "MAX_STEPS"])
-def test_patterns_beyond_the_limits_are_refused(monkeypatch: pytest.MonkeyPatch, limit: str) -> None:
+def test_fqdn_patterns_exceeding_automaton_limits_are_rejected(monkeypatch: pytest.MonkeyPatch, limit: str) -> None:
     monkeypatch.setattr(automaton, limit, 10)
     with pytest.raises(TooManyStates):
         compile_patterns(f"*{letter}*.test" for letter in "abcdefghij")

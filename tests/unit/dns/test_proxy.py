@@ -77,7 +77,7 @@ async def site(monkeypatch):
         await end(site.task, again_seconds=10)
 
 
-async def test_a_denied_query_between_two_allowed_ones_never_reaches_the_server(site):
+async def test_dns_proxy_never_forwards_denied_query_between_two_allowed_ones(site):
     client = await site.client()
     client.send(A, DENIED, AAAA)
     upstream = await site.accept(site.back)
@@ -89,7 +89,7 @@ async def test_a_denied_query_between_two_allowed_ones_never_reaches_the_server(
         assert address in site.learnt
 
 
-async def test_no_part_of_a_query_is_forwarded_before_it_is_complete(site):
+async def test_dns_proxy_forwards_no_part_of_incomplete_query(site):
     client, upstream = await site.ask()
     wire = frame(AAAA)
     for part in (wire[:1], wire[1:-1]):
@@ -101,7 +101,7 @@ async def test_no_part_of_a_query_is_forwarded_before_it_is_complete(site):
 
 
 @pytest.mark.parametrize(("count", "aliases"), [(200, 0), (200, 3), (2000, 1), (1, 40)])
-async def test_a_long_answer_is_learnt_in_parts_and_delivered_unchanged(site, count, aliases):
+async def test_dns_proxy_delivers_long_response_unchanged_after_learning_ips_in_chunks(site, count, aliases):
     addresses = [f"2001:db8::{index + 1:x}" for index in range(count)]
     response = dns.message.from_wire(answer(AAAA, *addresses, aliases=aliases))
     response.answer.append(dns.rrset.from_text("unrelated.test.", 1, "IN", "A", "192.0.2.9"))
@@ -115,14 +115,14 @@ async def test_a_long_answer_is_learnt_in_parts_and_delivered_unchanged(site, co
 
 
 @pytest.mark.parametrize("outcome", [DnsOutcome.NO_ROOM, DnsOutcome.MALFORMED, DnsOutcome.TOO_LONG])
-async def test_an_answer_that_is_not_learnt_becomes_servfail(site, outcome):
+async def test_dns_proxy_returns_servfail_if_it_cannot_record_resolved_ips(site, outcome):
     client, upstream = await site.ask()
     site.forced = outcome
     upstream.send(answer(A, "192.0.2.1"))
     assert id_and_rcode(await client.receive()) == (1, Rcode.SERVFAIL)
 
 
-async def test_answers_without_an_open_query_are_dropped_and_counted(site):
+async def test_dns_proxy_drops_responses_without_pending_query(site):
     client, upstream = await site.ask()
     wrong = [query("other.test"), query("Api.test", "AAAA"), query("Api.test", "A", 9)]
     right = answer(query("aPI.test"), "192.0.2.1")
@@ -132,13 +132,13 @@ async def test_answers_without_an_open_query_are_dropped_and_counted(site):
     assert (list(site.learnt), site.outcomes[DnsOutcome.UNSOLICITED]) == (["192.0.2.1"], 5)
 
 
-async def test_an_error_without_a_question_is_delivered(site):
+async def test_dns_proxy_delivers_error_response_without_question_section(site):
     client, upstream = await site.ask()
     upstream.send(error := b"\0\1\x80\1" + bytes(8))
     assert await client.receive() == error
 
 
-async def test_a_zone_transfer_is_delivered_whole_and_teaches_nothing(site):
+async def test_dns_proxy_delivers_zone_transfer_without_learning_its_ips(site):
     client, upstream = await site.ask(asked := query("test", "AXFR"))
     client.writer.write_eof()
     later = dns.message.from_wire(first := answer(asked, "192.0.2.1"))
@@ -148,7 +148,7 @@ async def test_a_zone_transfer_is_delivered_whole_and_teaches_nothing(site):
     assert not site.learnt
 
 
-async def test_a_zone_transfer_ends_when_its_name_is_denied(site):
+async def test_dns_proxy_ends_zone_transfer_when_policy_denies_its_domain(site):
     client, upstream = await site.ask(asked := query("test", "AXFR"))
     upstream.send(part := answer(asked, "192.0.2.1"))
     assert await client.receive() == part
@@ -157,7 +157,7 @@ async def test_a_zone_transfer_ends_when_its_name_is_denied(site):
     assert await client.receive() == b""
 
 
-async def test_a_client_that_has_half_closed_gets_its_answer(site):
+async def test_dns_proxy_delivers_response_after_client_half_close(site):
     client, upstream = await site.ask()
     client.writer.write_eof()
     assert await upstream.receive() == b""
@@ -165,7 +165,7 @@ async def test_a_client_that_has_half_closed_gets_its_answer(site):
     assert [await client.receive(), await client.receive()] == [answer(A), b""]
 
 
-async def test_a_dead_server_closes_the_connection_only_at_an_allowed_query(site):
+async def test_dns_proxy_with_dead_upstream_closes_connection_only_on_allowed_query(site):
     site.back.shutdown(socket.SHUT_RD)  # it stops listening
     client = await site.client()
     client.send(DENIED, A)
@@ -173,7 +173,7 @@ async def test_a_dead_server_closes_the_connection_only_at_an_allowed_query(site
     assert await client.receive() == b""
 
 
-async def test_malformed_queries_are_counted_and_not_forwarded(site):
+async def test_malformed_dns_queries_are_counted_and_not_forwarded(site):
     client, upstream = await site.ask()
     client.send(AAAA[:5] + b"\2" + AAAA[6:], b"")
     assert id_and_rcode(await client.receive()) == (3, Rcode.FORMERR)
@@ -181,14 +181,14 @@ async def test_malformed_queries_are_counted_and_not_forwarded(site):
     assert site.outcomes[DnsOutcome.MALFORMED] == 2
 
 
-async def test_a_connection_that_the_data_plane_has_forgotten_is_closed(site):
+async def test_dns_proxy_closes_connection_unknown_to_datapath(site):
     client, upstream = await site.ask()
     site.forced = DnsOutcome.UNSOLICITED
     client.send(AAAA)
     assert (await client.receive(), await upstream.receive()) == (b"", b"")
 
 
-async def test_queries_beyond_the_limit_wait_for_an_answer(site, monkeypatch):
+async def test_dns_proxy_delays_queries_over_in_flight_limit_until_response_arrives(site, monkeypatch):
     monkeypatch.setattr(session, "MAX_OPEN_QUERIES", 1)
     client, upstream = await site.ask()
     client.send(AAAA)
@@ -198,14 +198,14 @@ async def test_queries_beyond_the_limit_wait_for_an_answer(site, monkeypatch):
     assert await upstream.receive() == AAAA
 
 
-async def test_a_connection_without_a_complete_message_is_closed(site, monkeypatch):
+async def test_dns_proxy_closes_connection_that_sends_no_complete_message(site, monkeypatch):
     monkeypatch.setattr(relay, "IDLE_SECONDS", 0.05)
     client = await site.client()
     client.writer.write(frame(A)[:-1])
     assert await client.receive() == b""
 
 
-async def test_a_pod_at_its_limit_leaves_connections_for_other_pods(site, monkeypatch):
+async def test_dns_proxy_accepts_other_pods_when_one_reaches_its_connection_limit(site, monkeypatch):
     for name, limit in (("MAX_POD", 3), ("SHARED", 5), ("RESERVED_POD", 1)):
         monkeypatch.setattr(server, f"{name}_CONNECTIONS", limit)
     served = Counter()
@@ -216,7 +216,7 @@ async def test_a_pod_at_its_limit_leaves_connections_for_other_pods(site, monkey
     assert served == {1: 3, 2: 2, 3: 1}
 
 
-async def test_a_pod_with_many_busy_connections_does_not_delay_another_pod(site):
+async def test_pod_with_many_busy_dns_proxy_connections_does_not_delay_another_pod(site):
     *busy, other = [await site.client(f"127.0.0.{pod}") for pod in [1] * 20 + [2]]
     other.send(DENIED)
     await other.receive()
@@ -227,7 +227,7 @@ async def test_a_pod_with_many_busy_connections_does_not_delay_another_pod(site)
     assert len(site.requests) < 100
 
 
-async def test_a_stopping_proxy_delivers_the_open_answers(site):
+async def test_dns_proxy_delivers_pending_answers_on_shutdown(site):
     client, upstream = await site.ask()
     site.task.cancel()
     await asyncio.sleep(0.02)

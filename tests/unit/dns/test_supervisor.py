@@ -89,27 +89,27 @@ async def first(tmp_path, monkeypatch):
     assert (script.returncode, await pids_other_than(())) == (0, ())
 
 
-async def test_the_worker_has_no_capabilities(first):
+async def test_dns_worker_process_has_no_linux_capabilities(first):
     status = await asyncio.to_thread(Path(f"/proc/{first[0]}/status").read_text)
     assert f"CapPrm:\t{0:016}" in status
     assert "NoNewPrivs:\t1" in status
 
 
 @pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP])
-async def test_a_client_waits_while_a_dead_or_frozen_worker_is_replaced(first, fault):
+async def test_dns_client_waits_while_dead_or_frozen_worker_process_is_replaced(first, fault):
     os.kill(first[0], fault)
     await asyncio.sleep(0.05)
     worker, supervisor = await pids()
     assert (worker != first[0], supervisor) == (True, first[1])
 
 
-async def test_a_killed_supervisor_leaves_no_worker_and_is_restarted(first):
+async def test_killed_dns_supervisor_is_restarted_without_orphaned_worker(first):
     os.kill(first[1], signal.SIGKILL)
     await wait_until(lambda: has_ended(first[0]))
     assert (await wait_until(lambda: pids_other_than(first)))[1] != first[1]
 
 
-async def test_the_process_runs_only_while_a_file_exists(first):
+async def test_dns_process_runs_only_while_its_config_file_exists(first):
     os.unlink(PROXY_FILE)
     await wait_until(lambda: all(map(has_ended, first)))
     write("")
@@ -120,7 +120,7 @@ async def read_problems(directory):
     return (await read_socket(directory / STATUS_SOCKET, 3)).decode().splitlines()
 
 
-async def test_a_bad_file_is_reported_and_keeps_the_worker(first, tmp_path):
+async def test_dns_supervisor_keeps_worker_running_when_config_file_is_invalid(first, tmp_path):
     write("bad")
     assert await wait_until(lambda: read_problems(tmp_path)) == ["proxy: the file is bad"]
     assert await pids() == first
@@ -131,7 +131,7 @@ async def test_a_bad_file_is_reported_and_keeps_the_worker(first, tmp_path):
     assert await wait_until(lambda: read_problems(tmp_path)) == ["proxy: the worker failed; see the log"]
 
 
-async def test_a_second_process_is_refused(first, tmp_path):
+async def test_second_dns_supervisor_process_refuses_to_start(first, tmp_path):
     command = [sys.executable, "-m", "services.dns", "--directory", tmp_path]
     second = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert (second.returncode, "another cilia-dns" in second.stderr) == (1, True)
@@ -139,6 +139,6 @@ async def test_a_second_process_is_refused(first, tmp_path):
 
 
 @pytest.mark.parametrize("launcher", ["cilia-dns-on-demand", "systemd/cilia-dns.path"])
-def test_each_launcher_watches_the_files_of_all_roles(launcher):
+def test_every_dns_process_launcher_watches_proxy_and_resolver_config_files(launcher):
     text = (ROOT / "deploy" / launcher).read_text()
     assert all(f"/{name}" in text for name in (PROXY_FILE, NAMES_FILE))

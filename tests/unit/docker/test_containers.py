@@ -96,7 +96,7 @@ class FakeSession:
         self.created.put_nowait((node, request))
 
 
-async def test_a_container_without_a_network_has_a_namespace_to_connect(engine: FakeEngine) -> None:
+async def test_netns_is_found_for_container_without_network(engine: FakeEngine) -> None:
     engine.run("web")
     assert (await find_container("web")).netns() == "/run/docker/netns/1"
     engine.run("podmans", netns="")
@@ -107,7 +107,7 @@ async def test_a_container_without_a_network_has_a_namespace_to_connect(engine: 
     ("settings", "reason"),
     [({"network": "host"}, "its network is 'host', and must be 'none'"), ({"pid": 0}, "it is not running")],
 )
-async def test_what_cannot_be_connected_is_named_with_the_reason(
+async def test_error_explains_why_container_cannot_be_attached_to_network(
     engine: FakeEngine, settings: dict[str, Any], reason: str
 ) -> None:
     engine.run("web", **settings)
@@ -115,20 +115,20 @@ async def test_what_cannot_be_connected_is_named_with_the_reason(
         (await find_container("web")).netns()
 
 
-async def test_a_container_that_is_not_there_is_named(engine: FakeEngine) -> None:
+async def test_missing_container_is_named_in_error(engine: FakeEngine) -> None:
     assert not engine.containers
     with pytest.raises(NotConnectable, match="container 'web': No such container: web"):
         await find_container("web")
 
 
 @pytest.mark.parametrize("address", ["unix:///nowhere/docker.sock", "tcp://192.0.2.1:2375"])
-async def test_an_engine_that_cannot_be_asked_is_named(monkeypatch: pytest.MonkeyPatch, address: str) -> None:
+async def test_unreachable_container_engine_is_named_in_error(monkeypatch: pytest.MonkeyPatch, address: str) -> None:
     monkeypatch.setenv("DOCKER_HOST", address)
     with pytest.raises(Unavailable, match=address):
         await find_container("web")
 
 
-async def test_labelled_containers_join_their_node_now_and_as_they_start(
+async def test_running_and_new_labelled_containers_become_endpoints(
     engine: FakeEngine, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(containers, "REPEAT_SECONDS", 3600.0)
@@ -159,7 +159,7 @@ async def test_labelled_containers_join_their_node_now_and_as_they_start(
     assert {"type": ["container"], "event": ["start"], "label": ["cilia.node"]} in engine.filters
 
 
-async def test_a_node_that_was_away_is_asked_again(
+async def test_endpoint_creation_is_retried_when_node_was_unavailable(
     engine: FakeEngine, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(containers, "REPEAT_SECONDS", 0.01)
@@ -178,7 +178,7 @@ async def test_a_node_that_was_away_is_asked_again(
 
 
 @pytest.mark.parametrize(("only_named", "joined"), [(False, {"plain", "east"}), (True, {"east"})])
-async def test_containers_of_another_cluster_are_left_to_it(
+async def test_containers_of_another_cluster_are_ignored(
     engine: FakeEngine, only_named: bool, joined: set[str]
 ) -> None:
     session = FakeSession()

@@ -23,7 +23,7 @@ COMPOSED = BUILT | {"com.docker.compose.config-hash": "1"}
         (COMPOSED | {"cilia.namespace": "b", "cilia.label.app": "x"}, {}, {"namespace": "a"}, ("b", {"app": "x"})),
     ],
 )
-def test_labels_override_network_options_which_override_compose(labels, of_image, options, expected):
+def test_container_labels_override_docker_network_options_which_override_compose(labels, of_image, options, expected):
     listed = {"Id": "1", "Names": ["/a/link", "/My_Web"], "NetworkSettings": {}, "ImageID": "i", "Labels": labels}
     joined = (Network("n", "net", options), Member("My_Web", "e", "10.244.0.2/32"))
     wanted = endpoint_of(msgspec.convert(listed, Summary), *joined, image_labels=of_image, netns="/netns")
@@ -32,7 +32,7 @@ def test_labels_override_network_options_which_override_compose(labels, of_image
 
 
 @pytest.mark.parametrize(("protocol", "port"), [("tcp", ""), ("tcp", "0"), ("udp", "80-90"), ("sctp", "80")])
-def test_a_port_that_cannot_be_published_is_refused_by_name(protocol, port):
+def test_error_names_container_port_that_cannot_be_published(protocol, port):
     with pytest.raises(BadInput, match=f"published port 53/{protocol}"):
         parse_port(protocol, "", port, 53)
 
@@ -47,5 +47,5 @@ def test_a_port_that_cannot_be_published_is_refused_by_name(protocol, port):
         (COMPOSED | {"cilia.owner": "Job/backup"}, {}, "Job/backup"),
     ],
 )
-def test_the_owner_is_the_compose_service_or_the_container(labels, of_image, expected):
+def test_docker_endpoint_workload_is_its_compose_service_or_else_its_container(labels, of_image, expected):
     assert describe_endpoint("Web_https", labels, "/netns", image_labels=of_image).owner == expected

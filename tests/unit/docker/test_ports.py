@@ -30,7 +30,7 @@ async def expose(host, key, *ports):
 
 
 @pytest.mark.parametrize(("bound", "dialled"), [("", HERE), ("", "::1"), (HERE, HERE)])
-async def test_a_response_arrives_after_the_client_has_closed_its_direction(host, bound, dialled):
+async def test_published_container_port_delivers_response_after_client_half_close(host, bound, dialled):
     async def reverse(reader, writer):
         with closing(writer):
             writer.write((await reader.read())[::-1])
@@ -46,9 +46,7 @@ async def test_a_response_arrives_after_the_client_has_closed_its_direction(host
 
 
 @pytest.mark.parametrize(("bound", "dialled"), [("", "127.0.0.2"), ("", "::1"), ("0.0.0.0", "127.0.0.2")])
-async def test_udp_replies_come_from_the_dialled_address_also_beyond_the_client_limit(
-    host, monkeypatch, bound, dialled
-):
+async def test_published_udp_port_replies_from_contacted_ip_even_over_client_limit(host, monkeypatch, bound, dialled):
     monkeypatch.setattr(proxy, "MAX_UDP_CLIENTS", 2)
     kind, port = socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, free_port()
     with socket.socket(type=kind) as server:
@@ -62,7 +60,7 @@ async def test_udp_replies_come_from_the_dialled_address_also_beyond_the_client_
                     assert await asyncio.wait_for(asyncio.get_running_loop().sock_recv(client, 9), 30) == b"%d" % number
 
 
-async def test_a_port_is_refused_until_its_container_is_withdrawn(host):
+async def test_published_port_stays_in_use_until_container_is_removed(host):
     port = Port("tcp", HERE, free_port(), 80)
     await expose(host, "old", port)
     await expose(host, "old", port)
@@ -74,6 +72,6 @@ async def test_a_port_is_refused_until_its_container_is_withdrawn(host):
 
 
 @pytest.mark.parametrize("bound", ["", "0.0.0.0", "::"])
-async def test_a_public_port_is_refused_if_the_host_is_the_node(bound):
+async def test_publishing_container_port_is_refused_if_it_would_bypass_ingress_policy(bound):
     with pytest.raises(BadInput, match="would bypass ingress policy"):
         await expose(Host(), "web", Port("tcp", bound, free_port(), 80))

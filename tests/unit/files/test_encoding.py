@@ -31,7 +31,7 @@ def save(request, tmp_path):
     return write
 
 
-def test_settings_are_read_in_any_unicode_encoding(save):
+def test_config_file_is_read_in_any_unicode_encoding(save):
     assert load(Config, ["--config", str(save('name = "Köln"\r\n'))], {}).name == "Köln"
 
 
@@ -39,20 +39,20 @@ def test_a_manifest_is_read_in_any_unicode_encoding(save):
     assert read_file(str(save("# Köln 🚀\n"))) == "# Köln 🚀\n"
 
 
-def test_contexts_are_read_in_any_unicode_encoding(save):
+def test_cli_contexts_file_is_read_in_any_unicode_encoding(save):
     assert _read_contexts(save('[west]\r\nnats = "nats://w"\r\n'))["west"].nats == "nats://w"
 
 
-def test_a_token_is_read_in_any_unicode_encoding(save):
+def test_token_file_is_read_in_any_unicode_encoding(save):
     assert read_token(save("0123456789abcdef\r\n")) == "0123456789abcdef"
 
 
-def test_an_invitation_is_read_in_any_unicode_encoding(save):
+def test_mesh_invitation_file_is_read_in_any_unicode_encoding(save):
     invitation = Invitation("west", Membership("east", Numbering(1), (), (), ""), ("192.0.2.1:2379",), None)
     assert read_invitation(str(save(msgspec.json.encode(invitation).decode()))) == invitation
 
 
-def test_latin_1_is_refused_with_its_line_and_the_remedy(tmp_path):
+def test_latin1_file_error_gives_line_number_and_suggested_fix(tmp_path):
     file = tmp_path / "file"
     file.write_bytes('\nname = "Köln"\n'.encode("latin-1"))
     message = "line 2 has the byte 0xf6, which is not valid UTF-8; save the file as UTF-8"
@@ -65,6 +65,6 @@ def test_latin_1_is_refused_with_its_line_and_the_remedy(tmp_path):
         read_token(file)
 
 
-def test_truncated_utf_16_is_refused_with_its_line():
+def test_truncated_utf16_file_error_gives_line_number():
     with pytest.raises(BadEncoding, match=r"line 3 .* not valid UTF-16"):
         decode_text("a\nb\nc".encode("utf-16")[:-1])

@@ -47,13 +47,13 @@ DROP = named(event(2, direction=1))
         (FlowFilter(either=PeerFilter(pods=("default/pod7",), ports=(80,))), False),
     ],
 )
-def test_each_field_that_is_set_must_match_with_one_of_its_values(wanted: FlowFilter, matches: bool) -> None:
+def test_flow_filter_requires_every_field_to_match_one_of_its_values(wanted: FlowFilter, matches: bool) -> None:
     assert Selection(ObserveFlows((wanted,))).matches(DROP) is matches
     assert Selection(ObserveFlows(required=((wanted,),))).matches(DROP) is matches
     assert Selection(ObserveFlows(excluded=(wanted,))).matches(DROP) is not matches
 
 
-def test_selectors_mean_what_kubectls_do() -> None:
+def test_label_selectors_match_kubectl_semantics() -> None:
     labels = ("k8s:app=web", "k8s:example.com/canary")
     for text in ("app=web", "k8s:app==web", "app in (a, web),!old", "tier!=db", "example.com/canary", "x notin (y)"):
         assert LabelSelector.parse(text).selects(labels), text
@@ -62,18 +62,18 @@ def test_selectors_mean_what_kubectls_do() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "=web", "a=b=c", "a in b", "a in (b", "a b", ","])
-def test_what_is_no_selector_is_refused(text: str) -> None:
+def test_invalid_label_selector_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="is not a valid selector"):
         LabelSelector.parse(text)
 
 
-def test_a_pod_cannot_make_flows_large_by_its_labels() -> None:
+def test_pod_labels_in_flows_are_truncated() -> None:
     place = "k8s:io.kubernetes.pod.namespace=shop"
     kept = labels_in_flows([place, *(f"k8s:a{number}=bbbbbbbb" for number in range(255))])
     assert place in kept
     assert len(kept) < 100
 
 
-def test_a_prefix_that_is_none_is_refused() -> None:
+def test_invalid_cidr_filter_is_rejected() -> None:
     with pytest.raises(ValueError, match="has host bits set"):
         Selection(ObserveFlows((FlowFilter(source=PeerFilter(prefixes=("10.0.0.1/8",))),)))

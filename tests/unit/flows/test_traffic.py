@@ -53,30 +53,30 @@ def tallied(*flows: Flow, **options: Any) -> dict[Pair, Traffic]:
 
 
 @pytest.mark.parametrize("known_as", [301, Reserved.POD])
-def test_a_connection_that_two_nodes_see_counts_once(known_as: int) -> None:
+def test_traffic_stats_count_connection_seen_by_two_nodes_once(known_as: int) -> None:
     left = replace(LEFT, destination_identity=known_as)
     assert tallied(left, ARRIVED, record(left, 900), record(ARRIVED, 900)) == {PAIR: Traffic(1, 0, 900)}
 
 
-def test_what_is_let_out_and_denied_on_arrival_is_only_a_drop() -> None:
+def test_flow_allowed_at_egress_and_denied_at_ingress_counts_only_as_drop() -> None:
     assert tallied(LEFT, record(LEFT, 74), dropped(ARRIVED)) == tallied(dropped(LEFT)) == {PAIR: Traffic(0, 1, 0)}
 
 
-def test_who_hears_one_node_counts_what_leaves_it() -> None:
+def test_traffic_stats_of_single_node_include_egress_traffic() -> None:
     assert tallied(LEFT, record(LEFT, 900), is_one_sided=True) == {PAIR: Traffic(1, 0, 900)}
 
 
 @pytest.mark.parametrize(
     ("identity", "entity"), [(Reserved.WORLD_IPV4, "world"), (1 << 24, "world"), (Reserved.REMOTE_NODE, "remote-node")]
 )
-def test_what_goes_to_no_pod_counts_where_it_leaves(identity: int, entity: str) -> None:
+def test_traffic_to_non_pod_destination_is_counted_at_egress(identity: int, entity: str) -> None:
     out = replace(
         LEFT, destination_identity=identity, destination_endpoint="", destination_labels=(f"reserved:{entity}",)
     )
     assert tallied(out, record(out, 5)) == {("shop/web", entity): Traffic(1, 0, 5)}
 
 
-def test_copies_of_a_workload_add_up() -> None:
+def test_traffic_of_workload_replicas_is_summed() -> None:
     other = replace(ARRIVED, source_endpoint="shop/web-2", protocol="udp", tcp_flags=0)
     assert tallied(ARRIVED, other) == {PAIR: Traffic(2, 0, 0)}
 
@@ -90,31 +90,31 @@ def test_copies_of_a_workload_add_up() -> None:
         record(ARRIVED, 0),
     ],
 )
-def test_a_connection_that_goes_on_or_ends_is_no_new_flow(flow: Flow) -> None:
+def test_ongoing_or_closing_connection_is_not_counted_as_new_flow(flow: Flow) -> None:
     assert tallied(flow) == {}
 
 
-def test_a_reply_is_of_the_pair_that_it_answers_and_a_stranger_is_unknown() -> None:
+def test_traffic_stats_count_reply_under_source_and_destination_of_request() -> None:
     assert pair_of(replace(ARRIVED, is_reply=True, source_endpoint="")) == ("shop/db", "unknown")
 
 
-def test_pairs_without_room_are_added_up_and_those_with_room_go_on() -> None:
+def test_traffic_stats_aggregate_workload_pairs_over_limit_into_others_bucket() -> None:
     strangers = [replace(ARRIVED, source_endpoint=f"n{number}/web") for number in range(50)]
     assert tallied(ARRIVED, *strangers, ARRIVED, limit=1) == {PAIR: Traffic(2), OTHERS: Traffic(50)}
 
 
 @pytest.mark.parametrize("size", [-900, 10**400], ids=["hides those of others", "is no float"])
-def test_a_number_of_bytes_that_cannot_be_added_up_never_arrives(size: int) -> None:
+def test_flow_with_out_of_range_byte_count_fails_decoding(size: int) -> None:
     with pytest.raises(DecodeError):
         decode_batch(encode_batch(FlowBatch(ARRIVED.node, (record(ARRIVED, size),))))
 
 
 @pytest.mark.parametrize("name", ["x" * 1000, "web\nshop/forged"], ids=["long", "two lines"])
-def test_a_name_that_nothing_can_have_is_not_kept(name: str) -> None:
+def test_traffic_stats_count_invalid_endpoint_name_as_unknown(name: str) -> None:
     flow = replace(ARRIVED, source_endpoint=name, destination_endpoint="", destination_labels=(f"reserved:{name}",))
     assert pair_of(flow) == ("unknown", "unknown")
 
 
-def test_the_longest_name_of_a_pod_is_kept() -> None:
+def test_traffic_stats_keep_pod_name_of_maximum_length() -> None:
     name = f"{'n' * 63}/{'p' * 253}"
     assert pair_of(replace(ARRIVED, source_endpoint=name))[0] == name

@@ -49,7 +49,7 @@ class Cluster:
         return [encode_event(event, "test", each).agent_event.policy_update for each in await self.edits.behind(event)]
 
 
-async def test_a_batch_reports_each_edit_that_affects_the_node_once() -> None:
+async def test_hubble_emits_one_event_per_policy_change_that_affects_the_node() -> None:
     cluster = Cluster()
     cluster.apply(2, "before-the-agent")
     assert await cluster.realise(4) == []
@@ -60,7 +60,7 @@ async def test_a_batch_reports_each_edit_that_affects_the_node_once() -> None:
     assert await cluster.realise(9) == []
 
 
-async def test_a_large_revision_is_fetched_once_in_pages() -> None:
+async def test_hubble_fetches_large_policy_revision_once_in_pages() -> None:
     cluster = Cluster()
     cluster.apply(5, *map(str, range(PAGE_EDITS + 1)))
     assert len(await cluster.realise(5)) == PAGE_EDITS + 1
@@ -68,7 +68,7 @@ async def test_a_large_revision_is_fetched_once_in_pages() -> None:
     assert cluster.requests == 2
 
 
-async def test_a_restarted_component_knows_the_last_update_of_each_policy() -> None:
+async def test_restarted_policy_component_knows_the_last_update_of_each_policy() -> None:
     cluster = Cluster()
     cluster.journal.reset({f"{CNP}/shop/db": StoredPolicy(DB, Revision(5))})
     (update,) = await cluster.realise(5)
@@ -76,13 +76,15 @@ async def test_a_restarted_component_knows_the_last_update_of_each_policy() -> N
 
 
 @pytest.mark.parametrize(("kind", "document", "counts"), [(CNP, "{", [0]), ("CiliumCIDRGroup", '{"spec":{}}', [])])
-async def test_damaged_policies_and_cidr_groups_have_no_rules(kind: str, document: str, counts: list[int]) -> None:
+async def test_hubble_policy_events_count_no_rules_for_corrupt_policy_or_cidr_group(
+    kind: str, document: str, counts: list[int]
+) -> None:
     cluster = Cluster()
     cluster.journal.record(5, {f"{kind}//x": PolicyObject(kind, "", "x", document)}, {}, None)
     assert [each.rule_count for each in await cluster.realise(5)] == counts
 
 
-async def test_an_absent_component_is_not_asked_for_each_event() -> None:
+async def test_hubble_does_not_query_unavailable_policy_component_for_each_event() -> None:
     cluster = Cluster()
     cluster.is_down = True
     assert (await cluster.realise(5), await cluster.realise(6), cluster.requests) == ([], [], 1)

@@ -39,13 +39,13 @@ def chosen(wanted: ObserveFlows) -> list[str]:
         ("--not --service default/", ["plain"]),
     ],
 )
-def test_the_command_line_chooses_by_service(options: str, expected: list[str]) -> None:
+def test_cli_filters_flows_by_service(options: str, expected: list[str]) -> None:
     add_filters(parser := argparse.ArgumentParser())
     assert chosen(wanted_flows(parser.parse_args(options.split()))) == expected
 
 
 @pytest.mark.parametrize(("field", "expected"), [("destination_service", "asked"), ("source_service", "answer")])
-def test_hubble_has_the_service_at_the_end_that_answers(field: str, expected: str) -> None:
+def test_hubble_flow_sets_service_name_on_server_end_of_connection(field: str, expected: str) -> None:
     filters = read_filter(message_class("flow.FlowFilter")(**{field: ["store"]}))
     assert chosen(ObserveFlows(tuple(filters))) == [expected]
     shown = as_hubble(ASKED if expected == "asked" else ANSWER, "c")["flow"]
@@ -56,12 +56,12 @@ def test_hubble_has_the_service_at_the_end_that_answers(field: str, expected: st
     ("ours", "number", "name"),
     [("no-backend", 158, "SERVICE_BACKEND_NOT_FOUND"), ("source-range", 177, "DENIED_BY_LB_SRC_RANGE_CHECK")],
 )
-def test_drops_of_services_have_the_peers_names(ours: str, number: int, name: str) -> None:
+def test_service_drops_use_cilium_drop_reasons(ours: str, number: int, name: str) -> None:
     shown = as_hubble(replace(DENIED, reason=ours), "c")["flow"]
     assert (shown["drop_reason"], shown["drop_reason_desc"]) == (number, name)
 
 
-def test_lines_the_page_and_records_name_backend_service_and_frontend() -> None:
+def test_flow_shows_backend_service_and_frontend_in_cli_web_ui_and_export() -> None:
     assert f"-> default/db:80 {VIA} TCP" in describe_flow(ASKED)
     assert f"<- default/db:80 {VIA} TCP" in describe_flow(ANSWER)
     assert "db:80 via 10.96.0.7:443 TCP" in describe_flow(replace(ASKED, service=""))

@@ -62,7 +62,7 @@ def allocated(etcd: FakeEtcd) -> dict[str, int]:
 
 
 @in_fake_time
-async def test_a_new_label_set_gets_a_number_its_value_and_its_use_in_one_transaction() -> None:
+async def test_new_identity_and_reference_are_written_in_one_transaction() -> None:
     etcd = FakeEtcd()
     number, revision = await Replica(etcd).allocator.allocate(WEB, refer("n1"))
     assert number in NUMBERS
@@ -72,7 +72,7 @@ async def test_a_new_label_set_gets_a_number_its_value_and_its_use_in_one_transa
 
 
 @in_fake_time
-async def test_a_known_label_set_costs_one_transaction_and_keeps_its_number() -> None:
+async def test_known_label_set_reuses_its_identity_in_one_etcd_transaction() -> None:
     etcd = FakeEtcd()
     replica = Replica(etcd)
     number = await replica.allocate(WEB)
@@ -83,14 +83,14 @@ async def test_a_known_label_set_costs_one_transaction_and_keeps_its_number() ->
 
 
 @in_fake_time
-async def test_a_replica_that_lags_finds_the_number_that_another_gave() -> None:
+async def test_lagging_replica_finds_identity_allocated_by_another() -> None:
     etcd = FakeEtcd()
     number = await Replica(etcd, seed=1).allocate(WEB)
     assert await Replica(etcd, seed=2).allocate(WEB) == number
 
 
 @in_fake_time
-async def test_a_number_that_another_label_set_took_meanwhile_is_left_to_it() -> None:
+async def test_concurrently_taken_identity_id_is_not_reused() -> None:
     etcd = FakeEtcd()
     first, second = Replica(etcd, seed=1), Replica(etcd, seed=1)  # both draw the same numbers
     web, db = await first.allocate(WEB), await second.allocate(DB)
@@ -99,7 +99,7 @@ async def test_a_number_that_another_label_set_took_meanwhile_is_left_to_it() ->
 
 
 @in_fake_time
-async def test_what_is_remembered_but_was_deleted_is_allocated_anew() -> None:
+async def test_cached_but_deleted_identity_is_reallocated() -> None:
     etcd = FakeEtcd()
     replica = Replica(etcd)
     old = await replica.allocate(WEB)
@@ -116,7 +116,7 @@ async def test_what_is_remembered_but_was_deleted_is_allocated_anew() -> None:
 
 
 @in_fake_time
-async def test_who_begins_to_use_an_identity_removes_its_mark() -> None:
+async def test_using_identity_cancels_its_pending_garbage_collection() -> None:
     etcd = FakeEtcd()
     replica = Replica(etcd)
     number = await replica.allocate(WEB)
@@ -127,7 +127,7 @@ async def test_who_begins_to_use_an_identity_removes_its_mark() -> None:
 
 
 @in_fake_time
-async def test_a_reserved_one_has_no_user() -> None:
+async def test_preallocated_identity_has_no_reference_key_in_etcd() -> None:
     etcd = FakeEtcd()
     number, _ = await Replica(etcd).allocator.reserve(WEB)
     assert allocated(etcd) == {WEB: number}
@@ -135,7 +135,7 @@ async def test_a_reserved_one_has_no_user() -> None:
 
 
 @in_fake_time
-async def test_a_full_range_is_told_and_known_sets_still_work() -> None:
+async def test_exhausted_identity_range_fails_only_for_new_label_sets() -> None:
     etcd = FakeEtcd()
     replica = Replica(etcd, range(256, 258))
     for labels in (WEB, DB):
@@ -147,7 +147,7 @@ async def test_a_full_range_is_told_and_known_sets_still_work() -> None:
 
 
 @in_fake_time
-async def test_a_use_is_begun_only_by_a_node_that_is_the_member_that_it_was() -> None:
+async def test_identity_allocation_requires_current_node_registration() -> None:
     etcd = FakeEtcd()
     node = NodeName("n1")
     blocks = msgspec.json.encode(Node(node, "192.0.2.1", pod_cidrs=("10.1.0.0/28",)))
@@ -170,13 +170,13 @@ async def test_a_use_is_begun_only_by_a_node_that_is_the_member_that_it_was() ->
             before = etcd.keys()
 
 
-def test_no_incarnation_is_not_mistaken_for_the_absence_of_the_node() -> None:
+def test_identity_allocation_treats_registration_id_zero_as_unregistered_node() -> None:
     with pytest.raises(NotRegistered):
         Member(KEYS, NodeName("n1"), Incarnation(0))
 
 
 @in_fake_time
-async def test_one_that_always_loses_gives_up_and_says_so() -> None:
+async def test_identity_allocation_fails_after_max_write_conflicts() -> None:
     etcd = FakeEtcd()
     replica = Replica(etcd, range(256, 256 + 4 * ATTEMPTS))
 
@@ -190,7 +190,7 @@ async def test_one_that_always_loses_gives_up_and_says_so() -> None:
 
 
 @in_fake_time
-async def test_an_etcd_that_does_not_answer_is_told_as_such() -> None:
+async def test_identity_allocation_raises_unavailable_when_etcd_is_unresponsive() -> None:
     etcd = FakeEtcd()
     etcd.failures = [Unavailable("etcd", "gone")]
     with pytest.raises(Unavailable):
@@ -206,7 +206,7 @@ class DistantEtcd(FakeEtcd):
 
 
 @in_fake_time
-async def test_pods_of_a_new_deployment_try_its_labels_once_and_then_only_read_them() -> None:
+async def test_concurrent_pods_with_same_labels_create_identity_once() -> None:
     etcd = DistantEtcd()
     replica = Replica(etcd)
     numbers = await asyncio.gather(*(replica.allocate(WEB, f"pod-{number}") for number in range(100)))
@@ -216,7 +216,7 @@ async def test_pods_of_a_new_deployment_try_its_labels_once_and_then_only_read_t
 
 
 @in_fake_time
-async def test_a_maker_that_is_no_member_leaves_it_to_the_next_and_one_without_etcd_speaks_for_all() -> None:
+async def test_coalesced_identity_allocations_share_etcd_errors_but_not_node_errors() -> None:
     etcd = DistantEtcd()
     replica = Replica(etcd)
     stranger = Member(KEYS, NodeName("gone"), Incarnation(7))
@@ -231,7 +231,7 @@ async def test_a_maker_that_is_no_member_leaves_it_to_the_next_and_one_without_e
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_replicas_that_lag_and_collide_never_give_two_numbers_or_one_twice(seed: int) -> None:
+def test_racing_replicas_keep_labels_and_identities_one_to_one(seed: int) -> None:
     @in_fake_time
     async def run() -> None:
         chance, etcd = random.Random(seed), FakeEtcd()
@@ -259,7 +259,7 @@ def test_replicas_that_lag_and_collide_never_give_two_numbers_or_one_twice(seed:
     run()
 
 
-def test_the_revision_of_an_identity_is_that_of_its_master_key() -> None:
+def test_cached_identity_has_etcd_revision_of_its_id_to_labels_key() -> None:
     cache = IdentityCache(KEYS)
     cache.put(KEYS.identity(Identity(256)), WEB.encode(), Revision(5))
     assert cache.unused() == {256: 5}

@@ -36,7 +36,7 @@ async def announcing(*, is_permitted=True):
 
 
 @in_fake_time
-async def test_a_deletion_waits_for_its_batch_and_a_reuse_does_not():
+async def test_pod_ip_reuse_is_announced_immediately_while_deletions_are_batched():
     async with announcing() as (bus, history):
         history.note("a", OLD, None)
         assert await sent_within(bus, 0.1) == []
@@ -49,7 +49,7 @@ async def test_a_deletion_waits_for_its_batch_and_a_reuse_does_not():
 
 
 @in_fake_time
-async def test_mass_changes_make_one_bounded_message():
+async def test_mass_pod_changes_are_announced_in_one_bounded_message():
     async with announcing() as (bus, history):
         for before, after, expected in ((OLD, None, (MAX_CHANGED, False)), (None, NEW, (MAX_REUSED, True))):
             for address in range(2000):
@@ -58,7 +58,7 @@ async def test_mass_changes_make_one_bounded_message():
 
 
 @in_fake_time
-async def test_nothing_is_published_until_the_bus_permits_it():
+async def test_pod_changes_are_not_announced_until_nats_permissions_allow_it():
     async with announcing(is_permitted=False) as (bus, history):
         history.note("a", OLD, NEW)
         assert await sent_within(bus, 600) == []

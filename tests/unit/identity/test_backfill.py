@@ -14,7 +14,7 @@ from tests.fakes.clock import end, in_fake_time, settle
 
 @pytest.mark.parametrize("leads", [True, False])
 @in_fake_time
-async def test_a_listed_backend_waits_for_a_round_only_if_nobody_led(leads: bool) -> None:
+async def test_service_backend_identity_is_allocated_immediately_if_leader_exists(leads: bool) -> None:
     missing = ["cidr:192.0.2.2/32=;reserved:world-ipv4=;"]
 
     async def reserve(labels: str) -> tuple[int, int]:

@@ -38,7 +38,7 @@ def put_identity(cache: IdentityCache, number: int, canonical: str, revision: in
     return tuple(cache.put(KEYS.identity(Identity(number)), canonical.encode(), Revision(revision)))
 
 
-def test_an_identity_becomes_a_row_with_sorted_labels() -> None:
+def test_identity_is_published_with_sorted_labels() -> None:
     cache = IdentityCache(KEYS)
     change = put_identity(cache, 300, WEB, 5)
     labels = ("k8s:app=web", "k8s:io.kubernetes.pod.namespace=default")
@@ -46,7 +46,7 @@ def test_an_identity_becomes_a_row_with_sorted_labels() -> None:
     assert cache.number_of(WEB) == 300
 
 
-def test_an_identity_is_unused_until_an_endpoint_or_a_reference_names_it() -> None:
+def test_identity_counts_as_unused_without_endpoint_or_reference_key() -> None:
     cache = IdentityCache(KEYS)
     put_identity(cache, 300, WEB, 5)
     assert cache.unused() == {300: 5}
@@ -59,7 +59,7 @@ def test_an_identity_is_unused_until_an_endpoint_or_a_reference_names_it() -> No
     assert cache.unused() == {300: 5}
 
 
-def test_an_endpoint_that_changes_its_identity_uses_only_the_new_one() -> None:
+def test_endpoint_identity_change_leaves_only_new_identity_in_use() -> None:
     cache = IdentityCache(KEYS)
     put_identity(cache, 300, WEB, 5)
     put_identity(cache, 301, "k8s:app=db;", 6)
@@ -68,7 +68,7 @@ def test_an_endpoint_that_changes_its_identity_uses_only_the_new_one() -> None:
     assert cache.unused() == {300: 5}
 
 
-def test_hearing_of_a_key_again_counts_it_once() -> None:
+def test_duplicate_etcd_event_counts_identity_reference_once() -> None:
     cache = IdentityCache(KEYS)
     put_identity(cache, 300, WEB, 5)
     for revision in (6, 7):
@@ -77,7 +77,7 @@ def test_hearing_of_a_key_again_counts_it_once() -> None:
     assert cache.users(Identity(300)) == 2
 
 
-def test_a_deleted_endpoint_is_named_by_its_key() -> None:
+def test_identity_cache_publishes_endpoint_deletion_with_endpoint_key() -> None:
     change = IdentityCache(KEYS).delete(KEYS.endpoint(NodeName("n1"), EndpointId(7)))
     assert change == (RowChange(ENDPOINTS, EndpointKey(NodeName("n1"), EndpointId(7)), None),)
 
@@ -90,13 +90,13 @@ def name_prefix(cache: IdentityCache, *prefixes: str) -> None:
     cache.put(KEYS.policy("NetworkPolicy/shop/p"), msgspec.json.encode(row), Revision(9))
 
 
-def test_the_prefix_of_a_dns_server_needs_an_identity_although_its_row_omits_it() -> None:
+def test_dns_server_cidr_in_policy_requires_cidr_identity() -> None:
     cache, stored = IdentityCache(KEYS), names.row({"toCIDR": [PREFIX], **names.ANY_LOOKUP})
     cache.put(KEYS.policy("CiliumNetworkPolicy/shop/p"), msgspec.json.encode(stored), Revision(9))
     assert cache.missing() == (prefix_labels(PREFIX),)
 
 
-def test_a_prefix_has_a_row_until_its_identity_is_marked() -> None:
+def test_cidr_is_published_until_its_identity_is_marked_for_gc() -> None:
     cache = IdentityCache(KEYS)
     changes = put_identity(cache, NUMBER, prefix_labels(PREFIX), 5)
     assert RowChange(PREFIXES, PREFIX, PrefixRow(NUMBER)) in changes
@@ -107,7 +107,7 @@ def test_a_prefix_has_a_row_until_its_identity_is_marked() -> None:
     assert cache.delete(mark) == ()
 
 
-def test_a_prefix_is_used_while_a_policy_names_it() -> None:
+def test_cidr_identity_is_in_use_while_policy_references_it() -> None:
     cache = IdentityCache(KEYS)
     put_identity(cache, NUMBER, prefix_labels(PREFIX), 5)
     assert cache.unused() == {NUMBER: 5}
@@ -130,7 +130,7 @@ def put_node(cache: IdentityCache, name: str, address: str, *labels: str) -> Seq
     return tuple(cache.put(KEYS.node(NodeName(name)), msgspec.json.encode(row), Revision(9)))
 
 
-def test_a_nodes_addresses_have_the_identity_of_its_labels() -> None:
+def test_node_addresses_get_identity_derived_from_node_labels() -> None:
     cache = IdentityCache(KEYS)
     put_node(cache, "n1", "192.0.2.1", "zone=a")
     assert cache.missing() == (LABELS,)
@@ -149,7 +149,7 @@ def test_a_node_without_labels_has_no_identity_of_its_own() -> None:
     assert cache.missing() == ()
 
 
-def test_an_address_of_a_node_is_no_prefix_of_a_policy_while_the_node_is_there() -> None:
+def test_node_identity_overrides_cidr_identity_while_node_exists() -> None:
     cache = IdentityCache(KEYS)
     put_identity(cache, NUMBER, prefix_labels("192.0.2.1/32"), 5)
     put_identity(cache, OF_NODE, LABELS, 6)
@@ -158,7 +158,7 @@ def test_an_address_of_a_node_is_no_prefix_of_a_policy_while_the_node_is_there()
     assert RowChange(PREFIXES, "192.0.2.1/32", PrefixRow(NUMBER)) in put_node(cache, "n1", "192.0.2.1")
 
 
-def test_the_successor_of_a_node_at_its_address_keeps_its_identity() -> None:
+def test_node_reusing_address_keeps_identity_when_old_node_is_deleted() -> None:
     cache = IdentityCache(KEYS)
     put_identity(cache, OF_NODE, LABELS, 5)
     put_node(cache, "n1", "192.0.2.1", "zone=a")
@@ -168,12 +168,12 @@ def test_the_successor_of_a_node_at_its_address_keeps_its_identity() -> None:
 
 
 @pytest.mark.parametrize("text", ["10.0.0.1/8", "0.0.0.0/0", "::/0", "ten", ""])
-def test_what_is_no_prefix_of_its_own_has_no_labels(text: str) -> None:
+def test_invalid_cidr_is_rejected_when_deriving_labels(text: str) -> None:
     with pytest.raises(BadField, match="prefixes"):
         prefix_labels(text)
 
 
-def test_a_number_that_was_given_to_other_labels_no_longer_answers_to_the_old() -> None:
+def test_reassigned_identity_id_no_longer_matches_old_labels() -> None:
     cache = IdentityCache(KEYS)
     put_identity(cache, 300, WEB, 5)
     cache.delete(KEYS.identity(Identity(300)))

@@ -116,7 +116,7 @@ STEPS = st.lists(st.tuples(st.integers(0, len(PUTS) - 1), st.booleans()), max_si
 
 @settings(max_examples=80, deadline=None)
 @given(STEPS)
-def test_the_cache_knows_what_all_keys_say_and_tells_each_change_of_a_row(steps: list[tuple[int, bool]]) -> None:
+def test_identity_cache_and_its_published_changes_match_reference_model(steps: list[tuple[int, bool]]) -> None:
     cache, model = IdentityCache(KEYS), Model()
     tables: dict[str, dict[object, object]] = {table.name: {} for table in (IDENTITIES, ENDPOINTS, ADDRESSES, PREFIXES)}
     for revision, (which, deletes) in enumerate(steps, 2):
@@ -153,7 +153,7 @@ def test_the_cache_knows_what_all_keys_say_and_tells_each_change_of_a_row(steps:
 
 @settings(max_examples=50, deadline=None)
 @given(STEPS)
-def test_a_cache_that_is_told_all_at_once_knows_the_same(steps: list[tuple[int, bool]]) -> None:
+def test_bulk_loaded_identity_cache_equals_incrementally_built_cache(steps: list[tuple[int, bool]]) -> None:
     gradual, model = IdentityCache(KEYS), Model()
     for revision, (which, deletes) in enumerate(steps, 2):
         key, value = PUTS[which]

@@ -87,7 +87,7 @@ def identities(etcd: FakeEtcd) -> list[str]:
 
 
 @in_fake_time
-async def test_an_unused_identity_is_marked_and_goes_with_all_its_keys_once_two_more_rounds_saw_the_mark() -> None:
+async def test_unused_identity_is_marked_then_deleted_two_gc_rounds_later() -> None:
     etcd = FakeEtcd()
     async with running(etcd) as replica:
         number, _ = await replica.pods.reserve(WEB)
@@ -101,7 +101,7 @@ async def test_an_unused_identity_is_marked_and_goes_with_all_its_keys_once_two_
 
 
 @in_fake_time
-async def test_a_used_identity_stays_through_any_number_of_rounds() -> None:
+async def test_gc_never_deletes_used_identity() -> None:
     etcd = FakeEtcd()
     async with running(etcd) as replica:
         await replica.allocate(WEB)
@@ -111,7 +111,7 @@ async def test_a_used_identity_stays_through_any_number_of_rounds() -> None:
 
 
 @in_fake_time
-async def test_a_use_that_begins_between_the_rounds_removes_the_mark_and_saves_it() -> None:
+async def test_identity_reuse_between_gc_rounds_cancels_pending_deletion() -> None:
     etcd = FakeEtcd()
     async with running(etcd) as replica:
         number, _ = await replica.pods.reserve(WEB)
@@ -123,7 +123,7 @@ async def test_a_use_that_begins_between_the_rounds_removes_the_mark_and_saves_i
 
 
 @in_fake_time
-async def test_a_use_that_begins_as_the_deletion_is_on_its_way_wins() -> None:
+async def test_identity_reused_concurrently_with_gc_delete_is_kept() -> None:
     etcd = FakeEtcd()
     async with running(etcd) as replica:
         number, _ = await replica.pods.reserve(WEB)
@@ -137,7 +137,7 @@ async def test_a_use_that_begins_as_the_deletion_is_on_its_way_wins() -> None:
 
 
 @in_fake_time
-async def test_a_reference_of_which_the_cache_never_heard_saves_it_too() -> None:
+async def test_gc_keeps_identity_whose_reference_is_in_etcd_but_not_yet_cached() -> None:
     etcd = FakeEtcd()
     async with running(etcd) as replica:
         number, _ = await replica.pods.reserve(WEB)
@@ -150,7 +150,7 @@ async def test_a_reference_of_which_the_cache_never_heard_saves_it_too() -> None
 
 
 @in_fake_time
-async def test_who_does_not_lead_collects_nothing_and_a_new_leader_begins_to_count_anew() -> None:
+async def test_new_leader_restarts_identity_gc_grace_period() -> None:
     etcd = FakeEtcd()
     async with running(etcd) as replica:
         await replica.pods.reserve(WEB)
@@ -166,7 +166,7 @@ async def test_who_does_not_lead_collects_nothing_and_a_new_leader_begins_to_cou
 
 
 @in_fake_time
-async def test_a_round_that_etcd_does_not_answer_ends_early_and_the_next_goes_on() -> None:
+async def test_identity_gc_resumes_in_next_round_after_etcd_outage() -> None:
     etcd = FakeEtcd()
     async with running(etcd) as replica:
         for number in range(3):
@@ -179,7 +179,7 @@ async def test_a_round_that_etcd_does_not_answer_ends_early_and_the_next_goes_on
 
 
 @in_fake_time
-async def test_a_mark_of_no_identity_is_removed_and_one_that_came_back_meanwhile_stays() -> None:
+async def test_gc_marker_of_deleted_identity_is_removed_unless_identity_reappears() -> None:
     etcd = FakeEtcd()
     async with running(etcd) as replica:
         for number in (300, 301):
@@ -193,7 +193,7 @@ async def test_a_mark_of_no_identity_is_removed_and_one_that_came_back_meanwhile
 
 
 @in_fake_time
-async def test_who_loses_the_lead_in_the_midst_of_a_round_stops_there() -> None:
+async def test_identity_gc_round_stops_on_leadership_loss() -> None:
     etcd = FakeEtcd()
     async with running(etcd) as replica:
         for number in range(50):
@@ -206,7 +206,7 @@ async def test_who_loses_the_lead_in_the_midst_of_a_round_stops_there() -> None:
 
 
 @in_fake_time
-async def test_steps_keep_their_distance() -> None:
+async def test_identity_gc_writes_are_rate_limited() -> None:
     etcd = FakeEtcd()
     async with running(etcd) as replica:
         for number in range(100):
@@ -216,7 +216,7 @@ async def test_steps_keep_their_distance() -> None:
 
 
 @in_fake_time
-async def test_no_use_is_lost_whatever_the_order_of_uses_and_rounds() -> None:
+async def test_used_identity_survives_any_interleaving_with_gc() -> None:
     chance, etcd = random.Random(3), FakeEtcd()
     async with running(etcd) as first, running(etcd) as second:
 
@@ -236,7 +236,7 @@ async def test_no_use_is_lost_whatever_the_order_of_uses_and_rounds() -> None:
 
 
 @in_fake_time
-async def test_prefixes_of_policies_and_labelled_nodes_get_identities_that_they_lack() -> None:
+async def test_missing_cidr_and_node_identities_are_backfilled() -> None:
     etcd = FakeEtcd()
     policy = PolicyObject("NetworkPolicy", "shop", "p", "{}", prefixes=("10.0.0.0/8",))
     async with running(etcd) as replica:
@@ -254,7 +254,7 @@ async def test_prefixes_of_policies_and_labelled_nodes_get_identities_that_they_
 
 
 @in_fake_time
-async def test_backfill_goes_on_after_etcd_was_away_and_only_while_elected() -> None:
+async def test_only_leader_resumes_allocating_missing_identities_after_etcd_outage() -> None:
     etcd = FakeEtcd()
     policy = PolicyObject("NetworkPolicy", "shop", "p", "{}", prefixes=("10.0.0.0/8", "fd00::/8"))
     async with running(etcd) as replica:
@@ -269,7 +269,7 @@ async def test_backfill_goes_on_after_etcd_was_away_and_only_while_elected() -> 
 
 
 @in_fake_time
-async def test_a_prefix_that_is_reserved_just_before_a_round_is_not_marked() -> None:
+async def test_cidr_identity_reserved_just_before_gc_round_is_not_marked_unused() -> None:
     etcd, labels = FakeEtcd(), prefix_labels("192.0.2.0/24")
     async with running(etcd) as replica:
         for _ in range(3):
@@ -282,7 +282,7 @@ async def test_a_prefix_that_is_reserved_just_before_a_round_is_not_marked() -> 
 
 
 @in_fake_time
-async def test_a_prefix_that_is_reserved_during_a_round_is_not_marked() -> None:
+async def test_cidr_identity_reserved_during_gc_round_is_not_marked_unused() -> None:
     etcd, labels = FakeEtcd(), [prefix_labels(f"192.0.2.{each}/32") for each in range(100)]
     async with running(etcd) as replica:
         numbers = [(await replica.backfill.prefixes.reserve(each))[0] for each in labels]

@@ -39,16 +39,18 @@ def states_during(step: Reset | Changes, pods: list[Endpoint]) -> set[tuple[int,
     return {(table.sequence, len(table.rows["node1"]), cache.users(300)) for _ in informer._take(step)}
 
 
-def test_reload_shows_only_the_old_or_the_new_state() -> None:
+def test_identity_cache_reload_never_exposes_partial_state() -> None:
     assert states_during(Reset(2, [*map(record, PODS[3:10])]), PODS[:5]) == {(1, 5, 5), (2, 7, 7)}
 
 
-def test_large_step_pauses_only_between_revisions() -> None:
+def test_large_identity_cache_update_yields_only_between_etcd_revisions() -> None:
     events = tuple(Event(record(pod, 2 + n // 80), False) for n, pod in enumerate(PODS))
     assert states_during(Changes(1, 9, events), []) == {(3, 160, 160), (9, 240, 240)}
 
 
-async def test_command_finds_endpoints_in_pages_without_reading_the_table(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_cli_finds_endpoints_by_paged_search_without_reading_all_endpoints(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(search, "PAGE_BYTES", 3000)
     monkeypatch.setattr("cilia.client.session.MAX_SUGGESTED", 10)
     index = loaded(PODS[::-1])[0].endpoints
@@ -63,7 +65,7 @@ async def test_command_finds_endpoints_in_pages_without_reading_the_table(monkey
 
 
 @pytest.mark.parametrize("response", [PodsLocated(()), NoResponders("identity", "locate")])
-async def test_command_reads_the_table_if_identity_cannot_search(
+async def test_cli_reads_all_endpoints_if_identity_component_cannot_search(
     response: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     session = Session(Mock(request=AsyncMock(side_effect=[response])), "test")

@@ -12,7 +12,7 @@ from services.identity.requests import check_endpoint
     "port",
     [("a;reserved:host=;b", "TCP", 80), ("http", "TCP;A", 80), ("http", "TCP", 1 << 64), ("a" * 64, "TCP", 80)],
 )
-def test_a_port_that_would_forge_a_label_or_fits_no_table_is_refused(port: NamedPort) -> None:
+def test_invalid_named_port_is_rejected(port: NamedPort) -> None:
     with pytest.raises(Refused) as refused:
         check_endpoint(Endpoint(NodeName("n1"), EndpointId(1), Identity(0), "10.0.0.2", named_ports=(port,)))
     assert refused.value.problem.field == "endpoint.named_ports"

@@ -110,7 +110,7 @@ class Cluster:
 
 
 @in_fake_time
-async def test_a_removed_server_lingers_and_an_empty_list_keeps_the_last_one() -> None:
+async def test_removed_api_server_ip_keeps_apiserver_label_for_grace_period() -> None:
     cluster = Cluster()
     async with cluster.leader():
         assert cluster.tables[-1] == {}
@@ -128,7 +128,7 @@ async def test_a_removed_server_lingers_and_an_empty_list_keeps_the_last_one() -
 
 
 @in_fake_time
-async def test_a_configured_address_follows_its_node_and_ends_with_the_setting() -> None:
+async def test_apiserver_label_follows_node_that_owns_configured_api_server_ip() -> None:
     cluster = Cluster()
     async with cluster.leader(OUTSIDE):
         for number, addresses, more in (
@@ -146,7 +146,7 @@ async def test_a_configured_address_follows_its_node_and_ends_with_the_setting()
 
 @pytest.mark.parametrize("address", [ONE, OUTSIDE])
 @in_fake_time
-async def test_the_entity_survives_rules_for_its_address_in_any_order_and_restarts(address: str) -> None:
+async def test_apiserver_entity_survives_overlapping_rules_and_restarts(address: str) -> None:
     cluster = Cluster()
     async with cluster.leader():
         await cluster.list_servers(address)
@@ -164,7 +164,7 @@ async def test_the_entity_survives_rules_for_its_address_in_any_order_and_restar
 
 
 @in_fake_time
-async def test_only_ip_blocks_label_nodes_by_default_and_damaged_labels_are_repaired() -> None:
+async def test_node_ips_get_cidr_labels_from_ipblock_but_not_tocidr_rules_by_default() -> None:
     cluster = Cluster()
     async with cluster.leader():
         await cluster.policy("cidr", cnp("egress: [{toCIDR: [192.0.2.0/24]}]"))
@@ -177,7 +177,7 @@ async def test_only_ip_blocks_label_nodes_by_default_and_damaged_labels_are_repa
 
 
 @in_fake_time
-async def test_a_selector_of_one_host_name_needs_two_identities_for_any_number_of_nodes() -> None:
+async def test_single_hostname_node_selector_needs_two_identities_for_any_node_count() -> None:
     cluster = Cluster()
     for number in range(3, 120):
         cluster.node(number)
@@ -193,7 +193,7 @@ async def test_a_selector_of_one_host_name_needs_two_identities_for_any_number_o
 
 
 @in_fake_time
-async def test_a_reservation_returns_with_the_labels_stored_and_expires_without_a_policy() -> None:
+async def test_node_cidr_label_reservation_expires_if_no_policy_uses_it() -> None:
     cluster = Cluster()
     async with cluster.leader():
 
@@ -211,7 +211,7 @@ async def test_a_reservation_returns_with_the_labels_stored_and_expires_without_
 
 
 @pytest.mark.parametrize("value", ["pods", "10.0.0.1:6443", "10.0.0.0/8", "127.0.0.1", "fd00::1%eth0"])
-def test_invalid_settings_are_refused_by_name(value: str) -> None:
+def test_invalid_node_identity_setting_error_names_the_setting(value: str) -> None:
     with pytest.raises(BadConfig, match="kube_apiserver_addresses"):
         Config(kube_apiserver_addresses=(value,))
     with pytest.raises(BadConfig, match="policy_cidr_match_mode"):

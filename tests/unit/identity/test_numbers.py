@@ -9,7 +9,7 @@ from cilia.errors import BadConfig
 from services.identity.numbers import number_range, pick_number, reserved_identity
 
 
-def test_every_number_is_given_before_the_range_is_exhausted() -> None:
+def test_every_identity_id_is_allocated_before_range_is_exhausted() -> None:
     numbers, taken, random = range(256, 300), set[Identity](), Random(1)
     for _ in numbers:
         number = pick_number(numbers, taken, random)
@@ -21,22 +21,22 @@ def test_every_number_is_given_before_the_range_is_exhausted() -> None:
 
 
 @pytest.mark.parametrize("reserved", list(Reserved))
-def test_the_label_of_a_reserved_identity_alone_means_that_identity(reserved: Reserved) -> None:
+def test_single_reserved_label_maps_to_reserved_identity(reserved: Reserved) -> None:
     assert reserved_identity(parse_labels([reserved.label])) == Identity(reserved)
 
 
 @pytest.mark.parametrize("labels", [["reserved:init", "k8s:app=web"], ["reserved:nonsense"], ["app=web"], []])
-def test_other_label_sets_mean_no_reserved_identity(labels: list[str]) -> None:
+def test_label_set_other_than_single_reserved_label_has_no_reserved_identity(labels: list[str]) -> None:
     assert reserved_identity(parse_labels(labels)) is None
 
 
-def test_a_cluster_allocates_in_its_own_range_or_a_part_of_it() -> None:
+def test_cluster_allocates_identities_only_within_its_own_range() -> None:
     assert number_range(Numbering(3), "") == range(0x30100, 0x40000)
     assert number_range(Numbering(), "256-259") == range(256, 260)
 
 
 @pytest.mark.parametrize("limits", ["1-300", "300-256", "256", "256-70000", "a-b", "-"])
-def test_impossible_limits_are_refused_by_name(limits: str) -> None:
+def test_invalid_identity_range_is_rejected(limits: str) -> None:
     with pytest.raises(BadConfig, match="identities.*" + limits):
         number_range(Numbering(), limits)
 
@@ -51,6 +51,6 @@ def test_impossible_limits_are_refused_by_name(limits: str) -> None:
         (Numbering(1, 1), "'cluster_id_bits' = 1"),
     ],
 )
-def test_an_impossible_numbering_is_refused_by_name(numbering: Numbering, said: str) -> None:
+def test_invalid_cluster_id_settings_are_rejected(numbering: Numbering, said: str) -> None:
     with pytest.raises(BadConfig, match=said):
         number_range(numbering, "")

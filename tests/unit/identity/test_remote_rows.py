@@ -53,7 +53,7 @@ def with_remote(cache: IdentityCache | None = None) -> Tables:
     return tables
 
 
-def test_they_are_in_the_tables_for_as_long_as_they_are_stored() -> None:
+def test_remote_cluster_state_is_published_while_stored_in_etcd() -> None:
     tables = with_remote()
     assert tables.rows == {
         "identities": {THEIRS: IdentityRow(("k8s:app=web", f"k8s:{CLUSTER}=b"))},
@@ -65,7 +65,7 @@ def test_they_are_in_the_tables_for_as_long_as_they_are_stored() -> None:
     assert not any(tables.rows.values())
 
 
-def test_they_are_neither_counted_allocated_collected_nor_written_back_after_a_restore() -> None:
+def test_remote_identities_are_excluded_from_allocation_gc_and_restore() -> None:
     cache = with_remote().cache
     assert (cache.identities, cache.unused(), cache.uses, cache.strays) == ({}, {}, {}, set())
     assert cache.number_of(LABELS) is None
@@ -73,7 +73,7 @@ def test_they_are_neither_counted_allocated_collected_nor_written_back_after_a_r
 
 
 @in_fake_time
-async def test_agents_are_told_who_has_a_remote_address() -> None:
+async def test_agents_learn_which_remote_cluster_pod_owns_an_ip() -> None:
     requests, *_ = await service()
     with_remote(requests.cache)
     located = await requests.locate(LocatePods((REMOTE.ipv6,)))
@@ -83,7 +83,7 @@ async def test_agents_are_told_who_has_a_remote_address() -> None:
 
 
 @given(st.lists(st.tuples(st.sampled_from((LOCAL, REMOTE)), st.booleans()), max_size=8))
-def test_a_pod_of_ours_wins_its_address_in_every_order(history: list[tuple[Endpoint, bool]]) -> None:
+def test_local_pod_wins_address_conflict_with_remote_pod(history: list[tuple[Endpoint, bool]]) -> None:
     """A remote row never overrides a local one, even for an agent that receives only the remote."""
     tables, present = Tables(), dict[Endpoint, int]()
     for revision, (row, is_written) in enumerate(history, 1):
@@ -97,7 +97,7 @@ def test_a_pod_of_ours_wins_its_address_in_every_order(history: list[tuple[Endpo
         assert [*tables.cache.endpoints.at([LOCAL.ipv4])] == [each for each in (LOCAL, REMOTE) if each in present][:1]
 
 
-def test_an_identity_of_ours_wins_its_number() -> None:
+def test_local_identity_wins_id_conflict_with_remote_identity() -> None:
     tables = Tables()
     tables.write(KEYS.identity(THEIRS), b"k8s:app=ours;")
     tables.write(f"{KEYS.remote_identities}b/{THEIRS}", LABELS.encode())
@@ -106,7 +106,7 @@ def test_an_identity_of_ours_wins_its_number() -> None:
     assert f"k8s:{CLUSTER}=b" in tables.rows["identities"][THEIRS].labels
 
 
-def test_a_cluster_that_has_left_takes_nothing_of_the_one_that_has_its_id_now() -> None:
+def test_removing_cluster_keeps_identities_of_cluster_that_reused_its_id() -> None:
     tables = with_remote()
     tables.write(f"{KEYS.remote_identities}c/{THEIRS}", f"k8s:{CLUSTER}=c;".encode())
     tables.write(f"{KEYS.remote_identities}b/{THEIRS}", None)
@@ -114,7 +114,7 @@ def test_a_cluster_that_has_left_takes_nothing_of_the_one_that_has_its_id_now() 
 
 
 @pytest.mark.parametrize("path", ["b/n1/1", "n1/1"])
-def test_a_remote_row_can_neither_replace_nor_remove_an_endpoint_of_ours(path: str) -> None:
+def test_remote_cluster_data_cannot_replace_or_delete_local_endpoint(path: str) -> None:
     """The remote row's key contradicts its value, or names no cluster."""
     tables = Tables()
     tables.pod(LOCAL)
@@ -126,7 +126,7 @@ def test_a_remote_row_can_neither_replace_nor_remove_an_endpoint_of_ours(path: s
 
 @pytest.mark.parametrize("source", ["k8s", "container"])
 @in_fake_time
-async def test_no_request_gives_labels_a_cluster(source: str) -> None:
+async def test_identity_request_with_cluster_label_is_rejected(source: str) -> None:
     requests, etcd, _ = await service()
     with pytest.raises(Refused) as caught:
         await requests.allocate(AllocateIdentity(("app=web", f"{source}:{CLUSTER}=b"), "n1"))

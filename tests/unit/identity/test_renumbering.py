@@ -36,7 +36,7 @@ def stored(etcd: FakeEtcd) -> Numbering | None:
 
 
 @in_fake_time
-async def test_a_cluster_without_an_id_stores_nothing_and_may_get_one_unasked() -> None:
+async def test_first_cluster_id_is_assigned_without_confirmation() -> None:
     etcd = FakeEtcd()
     await settle_numbering(etcd, KEYS, NONE, NONE)
     assert etcd.keys() == []
@@ -50,7 +50,7 @@ async def test_a_cluster_without_an_id_stores_nothing_and_may_get_one_unasked() 
     ("wanted", "said"), [(FOUR, "'cluster_id' = 4"), (NONE, "'cluster_id' = 0"), (Numbering(3, 9), "_bits' = 9")]
 )
 @in_fake_time
-async def test_another_numbering_needs_consent_and_no_remotes(wanted: Numbering, said: str) -> None:
+async def test_changing_cluster_id_needs_confirmation_and_no_remote_clusters(wanted: Numbering, said: str) -> None:
     """A replica with different numbering is refused, and so is renumbering within a mesh."""
     etcd = FakeEtcd()
     await settle_numbering(etcd, KEYS, THREE, NONE)
@@ -66,7 +66,7 @@ async def test_another_numbering_needs_consent_and_no_remotes(wanted: Numbering,
 
 
 @in_fake_time
-async def test_of_two_replicas_that_start_at_once_and_disagree_one_is_refused() -> None:
+async def test_one_of_two_replicas_with_conflicting_cluster_ids_is_rejected() -> None:
     etcd = FakeEtcd()
     starts = (settle_numbering(etcd, KEYS, each, NONE) for each in (THREE, FOUR))
     outcomes = await asyncio.gather(*starts, return_exceptions=True)
@@ -119,7 +119,7 @@ async def renumbered() -> AsyncIterator[tuple[Cluster, Identity]]:
 
 
 @in_fake_time
-async def test_pods_move_to_the_new_range_and_nothing_is_left_of_the_former() -> None:
+async def test_cluster_id_change_moves_all_pods_to_new_identity_range() -> None:
     """All pods are renumbered, even by a replica that still has the previous settings."""
     async with renumbered() as (cluster, stray):
         assert cluster.cache.strays == {stray}
@@ -133,7 +133,7 @@ async def test_pods_move_to_the_new_range_and_nothing_is_left_of_the_former() ->
 
 
 @in_fake_time
-async def test_no_pod_moves_before_all_nodes_know_its_twin_but_new_pods_get_that_at_once() -> None:
+async def test_cluster_id_change_switches_pod_identity_only_after_all_nodes_know_it() -> None:
     async with renumbered() as (cluster, stray):
         cluster.stragglers = (N2,)
         await asyncio.sleep(ROUNDS)
@@ -142,7 +142,7 @@ async def test_no_pod_moves_before_all_nodes_know_its_twin_but_new_pods_get_that
 
 
 @in_fake_time
-async def test_a_pod_whose_agent_is_away_keeps_its_identity_until_that_is_back() -> None:
+async def test_cluster_id_change_keeps_old_pod_identity_while_agent_is_down() -> None:
     async with renumbered() as (cluster, stray):
         cluster.absent = {N1}
         await asyncio.sleep(10 * ROUNDS)
@@ -154,7 +154,7 @@ async def test_a_pod_whose_agent_is_away_keeps_its_identity_until_that_is_back()
 
 
 @in_fake_time
-async def test_a_replica_that_has_not_heard_of_the_change_makes_no_identity_of_the_former_range() -> None:
+async def test_stale_replica_allocates_no_identity_in_range_of_old_cluster_id() -> None:
     async with renumbered() as (cluster, _):
         twin = await cluster.publish(N1)
         frozen = Replica(cluster.etcd)
@@ -165,7 +165,7 @@ async def test_a_replica_that_has_not_heard_of_the_change_makes_no_identity_of_t
 
 
 @in_fake_time
-async def test_the_numbering_and_the_twin_survive_a_restore_and_the_numbering_its_removal() -> None:
+async def test_cluster_id_change_survives_etcd_restore_and_key_deletion() -> None:
     async with renumbered() as (cluster, _):
         twin, restored = await cluster.publish(N1), FakeEtcd()
         await settle()

@@ -50,7 +50,7 @@ def row(**fields: object) -> Endpoint:
 
 
 @in_fake_time
-async def test_an_allocation_is_referenced_by_its_holder_until_it_is_released() -> None:
+async def test_allocated_identity_has_etcd_reference_key_until_released() -> None:
     requests, etcd, _ = await service()
     allocated = await requests.allocate(AllocateIdentity(("app=web",), "n1"))
     assert etcd.value(KEYS.identity_ref(allocated.identity, "n1")) == b""
@@ -61,7 +61,7 @@ async def test_an_allocation_is_referenced_by_its_holder_until_it_is_released() 
 
 
 @in_fake_time
-async def test_what_survives_a_restore_of_etcd_is_all_that_was_written() -> None:
+async def test_all_written_identity_keys_are_republished_after_etcd_restore() -> None:
     requests, etcd, incarnation = await service()
     await requests.allocate(AllocateIdentity(("app=web",), "n1"))
     await requests.prefixes(AllocatePrefixes(("192.0.2.0/24",)))
@@ -78,7 +78,7 @@ async def test_what_survives_a_restore_of_etcd_is_all_that_was_written() -> None
 
 
 @in_fake_time
-async def test_a_reserved_label_means_its_number_and_nothing_is_allocated() -> None:
+async def test_reserved_label_returns_reserved_identity_without_allocation() -> None:
     requests, etcd, incarnation = await service()
     assert (await requests.allocate(AllocateIdentity(("reserved:init",), "n1"))).identity == 5
     assert (await requests.publish(PublishEndpoint(row(), ("reserved:health",), incarnation))).endpoint.identity == 4
@@ -86,7 +86,7 @@ async def test_a_reserved_label_means_its_number_and_nothing_is_allocated() -> N
 
 
 @in_fake_time
-async def test_an_endpoint_is_written_with_the_identity_of_its_labels_and_stays() -> None:
+async def test_endpoint_is_stored_with_identity_of_its_labels_until_deleted() -> None:
     requests, etcd, incarnation = await service()
     published = await requests.publish(
         PublishEndpoint(row(identity=Identity(99)), ("app=web", "pod-template-hash=1"), incarnation)
@@ -103,7 +103,7 @@ async def test_an_endpoint_is_written_with_the_identity_of_its_labels_and_stays(
 
 
 @in_fake_time
-async def test_prefixes_get_identities_at_one_revision_or_later() -> None:
+async def test_cidr_identity_allocation_returns_etcd_revision_of_stored_identities() -> None:
     requests, etcd, _ = await service()
     revised = await requests.prefixes(AllocatePrefixes(("10.0.0.0/8", "fd00::/8", "10.0.0.0/8")))
     assert len(etcd.keys(KEYS.identities)) == 2
@@ -122,7 +122,7 @@ async def test_prefixes_get_identities_at_one_revision_or_later() -> None:
         (("app=web",), "a/b", "holder"),
     ],
 )
-def test_an_impossible_allocation_is_refused_by_field(labels: tuple[str, ...], holder: str, field: str) -> None:
+def test_invalid_identity_allocation_error_names_field(labels: tuple[str, ...], holder: str, field: str) -> None:
     @in_fake_time
     async def run() -> None:
         requests, etcd, _ = await service()
@@ -147,7 +147,7 @@ def test_an_impossible_allocation_is_refused_by_field(labels: tuple[str, ...], h
         ({"ipv6": "fd00::1%\0"}, "endpoint.ipv6"),
     ],
 )
-def test_an_impossible_endpoint_is_refused_by_field(fields: dict[str, object], named: str) -> None:
+def test_invalid_endpoint_error_names_field(fields: dict[str, object], named: str) -> None:
     @in_fake_time
     async def run() -> None:
         requests, etcd, incarnation = await service()
@@ -173,7 +173,7 @@ def test_an_impossible_endpoint_is_refused_by_field(fields: dict[str, object], n
         "container:io.kubernetes.pod.namespace=bank",
     ],
 )
-def test_an_endpoint_passes_neither_for_what_is_no_workload_nor_for_one_of_another_namespace(label: str) -> None:
+def test_endpoint_cannot_claim_non_workload_or_other_namespace_labels(label: str) -> None:
     @in_fake_time
     async def run() -> None:
         requests, etcd, incarnation = await service()
@@ -188,7 +188,7 @@ def test_an_endpoint_passes_neither_for_what_is_no_workload_nor_for_one_of_anoth
 
 
 @in_fake_time
-async def test_an_endpoint_of_one_family_is_possible() -> None:
+async def test_single_stack_endpoint_is_accepted() -> None:
     requests, _, incarnation = await service()
     published = await requests.publish(PublishEndpoint(row(ipv4="", ipv6="fd00::9"), ("app=web",), incarnation))
     assert published.endpoint.ipv6 == "fd00::9"
@@ -196,7 +196,7 @@ async def test_an_endpoint_of_one_family_is_possible() -> None:
 
 @pytest.mark.parametrize("incarnation", [0, -1, 12345])
 @pytest.mark.parametrize("labels", [("app=web",), ("reserved:init",)])
-def test_a_node_that_is_no_member_publishes_nothing(incarnation: int, labels: tuple[str, ...]) -> None:
+def test_unregistered_node_cannot_publish_endpoints(incarnation: int, labels: tuple[str, ...]) -> None:
     @in_fake_time
     async def run() -> None:
         requests, etcd, _ = await service()
@@ -209,7 +209,7 @@ def test_a_node_that_is_no_member_publishes_nothing(incarnation: int, labels: tu
     run()
 
 
-def test_the_labels_of_addresses_name_them_and_what_they_are_of() -> None:
+def test_cidr_labels_contain_prefix_and_world_ip_family() -> None:
     assert prefix_labels("10.0.0.0/8") == "cidr:10.0.0.0/8=;reserved:world-ipv4=;"
     assert "reserved:world-ipv6" in prefix_labels("fd00::/8")
     assert (is_of_node(node_labels(("zone=a",))), is_of_node(prefix_labels("10.0.0.0/8"))) == (True, False)
@@ -220,7 +220,7 @@ def test_the_labels_of_addresses_name_them_and_what_they_are_of() -> None:
 @in_fake_time
 @pytest.mark.parametrize("labels", [("app=web",), ("reserved:health",)])
 @pytest.mark.parametrize("is_known", [True, False])
-async def test_no_address_outside_of_a_nodes_blocks_is_written(labels: tuple[str, ...], is_known: bool) -> None:
+async def test_endpoint_address_outside_node_pod_cidrs_is_rejected(labels: tuple[str, ...], is_known: bool) -> None:
     requests, etcd, incarnation = await service()
     if is_known:
         requests.allocator.cache.put(KEYS.node(N1), node("10.0.0.0/28", "fd00::/64"), Revision(incarnation))
@@ -234,7 +234,7 @@ async def test_no_address_outside_of_a_nodes_blocks_is_written(labels: tuple[str
 
 @in_fake_time
 @pytest.mark.parametrize("labels", [("app=web",), ("reserved:health",)])
-async def test_what_a_replica_knows_of_a_nodes_blocks_may_be_old(labels: tuple[str, ...]) -> None:
+async def test_endpoint_ip_is_validated_against_current_pod_cidrs_despite_stale_cache(labels: tuple[str, ...]) -> None:
     requests, etcd, incarnation = await service()
     requests.allocator.cache.put(KEYS.node(N1), node("10.0.0.0/28"), Revision(incarnation))
     etcd.set(KEYS.node(N1), node("10.0.1.0/28"))
@@ -246,7 +246,7 @@ async def test_what_a_replica_knows_of_a_nodes_blocks_may_be_old(labels: tuple[s
 
 @in_fake_time
 @pytest.mark.parametrize("name", ["a/b", "*", ">", "a.b", "a\n", ""])
-async def test_names_that_would_be_other_keys_are_refused(name: str) -> None:
+async def test_identity_requests_reject_names_that_would_escape_their_etcd_key_prefix(name: str) -> None:
     requests, etcd, incarnation = await service()
     before = etcd.keys()
     asked = [

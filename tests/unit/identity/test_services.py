@@ -35,18 +35,18 @@ def cache_of(*keys: str) -> IdentityCache:
     return cache
 
 
-def test_the_order_of_policy_service_and_slice_has_no_meaning() -> None:
+def test_service_backend_identities_do_not_depend_on_resource_arrival_order() -> None:
     assert all({*cache_of(*order).missing()} == {OWN, OF_SLICE} for order in permutations(VALUES))
 
 
 @pytest.mark.parametrize(("gone", "left"), [(POLICY, ()), (SERVICE, ()), (SLICE, (OWN,))])
-def test_what_is_named_no_more_needs_none(gone: str, left: tuple[str, ...]) -> None:
+def test_service_backend_needs_no_identity_unless_policy_selects_its_service(gone: str, left: tuple[str, ...]) -> None:
     cache = cache_of(*VALUES)
     cache.delete(gone)
     assert cache.missing() == left == cache_of(*VALUES.keys() - {gone}).missing()
 
 
-def test_backends_that_name_their_pods_need_none_beside_a_selector() -> None:
+def test_pod_backends_of_service_with_selector_need_no_cidr_identity() -> None:
     cache = cache_of(*VALUES)
     cache.put(SLICE, stored(slice_of("db", "10.0.0.1", pod="db-1")), Revision(2))
     assert {*cache.missing()} == {OWN, prefix_labels("10.0.0.1/32")}
@@ -54,7 +54,7 @@ def test_backends_that_name_their_pods_need_none_beside_a_selector() -> None:
     assert cache.missing() == (OWN,)
 
 
-def test_an_address_that_is_none_leaves_the_service_as_it_was() -> None:
+def test_invalid_backend_address_leaves_cached_service_unchanged() -> None:
     cache = cache_of(POLICY, SERVICE)
     with pytest.raises(ValueError, match="/8"):
         cache.put(SERVICE, stored(service("10.0.0.0/8")), Revision(2))

@@ -10,7 +10,7 @@ DUAL = {"default": "10.244.0.0/24/26", "six": "fd00::/48/64"}
 
 
 @in_fake_time
-async def test_a_node_has_exactly_its_pod_cidrs_whatever_it_had() -> None:
+async def test_kubernetes_assigned_pod_cidrs_replace_previous_cidrs_of_node() -> None:
     etcd = cluster(**DUAL)
     replica = Replica(etcd)
     former = await replica.grants.register(request(pool6="six"))
@@ -24,7 +24,7 @@ async def test_a_node_has_exactly_its_pod_cidrs_whatever_it_had() -> None:
 
 
 @in_fake_time
-async def test_the_pod_cidr_of_a_deleted_node_comes_once_that_is_removed() -> None:
+async def test_pod_cidr_is_reassigned_only_after_previous_node_is_removed() -> None:
     etcd = cluster()
     replica, lagging = Replica(etcd), Replica(etcd)
     former = await replica.grants.register(request(assigned=(BLOCKS[0],)))
@@ -39,7 +39,7 @@ async def test_the_pod_cidr_of_a_deleted_node_comes_once_that_is_removed() -> No
 
 
 @in_fake_time
-async def test_two_nodes_that_were_given_each_others_both_get_them() -> None:
+async def test_two_nodes_can_swap_pod_cidrs() -> None:
     etcd = cluster()
     grants = Replica(etcd).grants
     await grants.register(request(assigned=(BLOCKS[0],)))
@@ -62,9 +62,7 @@ async def test_two_nodes_that_were_given_each_others_both_get_them() -> None:
         (tuple(BLOCKS[:2]), "one block from each"),
     ],
 )
-async def test_what_is_no_block_of_its_pool_is_refused_and_the_node_keeps_what_it_has(
-    assigned: tuple[str, ...], said: str
-) -> None:
+async def test_pod_cidr_not_matching_pool_is_rejected_without_changes(assigned: tuple[str, ...], said: str) -> None:
     etcd = cluster(**DUAL)
     grants = Replica(etcd).grants
     await grants.register(request())

@@ -20,7 +20,7 @@ def cache() -> IpamCache:
     return made
 
 
-def test_nodes_and_pools_become_rows_of_their_tables() -> None:
+def test_ipam_cache_publishes_nodes_and_pools_from_etcd() -> None:
     node, pool = Node(N1, "192.0.2.1"), Pool("10.244.0.0/16", 26)
     fresh = IpamCache(KEYS)
     assert fresh.put(KEYS.node(N1), msgspec.json.encode(node), R1) == (RowChange(NODES, N1, node),)
@@ -29,7 +29,7 @@ def test_nodes_and_pools_become_rows_of_their_tables() -> None:
     assert fresh.delete(KEYS.pool("default")) == (RowChange(POOLS, "default", None),)
 
 
-def test_the_mark_of_a_silent_node_is_a_row_of_its_own_table() -> None:
+def test_ipam_cache_publishes_node_marked_stale_in_etcd() -> None:
     some, mark = cache(), Staleness(7, 60.0)
     assert some.put(KEYS.stale_node(N1), msgspec.json.encode(mark), Revision(4)) == (RowChange(STALE_NODES, N1, mark),)
     assert some.stale == {N1: Mark(mark, Revision(4))}
@@ -38,14 +38,14 @@ def test_the_mark_of_a_silent_node_is_a_row_of_its_own_table() -> None:
     assert list(some.nodes) == [N1]
 
 
-def test_a_block_is_taken_until_its_key_goes() -> None:
+def test_pod_cidr_stays_allocated_until_its_etcd_key_is_deleted() -> None:
     some = cache()
     assert some.taken("default") == {CIDR}
     some.delete(KEYS.block("default", CIDR))
     assert some.taken("default") == frozenset()
 
 
-def test_what_an_absent_node_had_is_remembered_for_others_but_not_for_itself() -> None:
+def test_pod_cidrs_of_removed_node_are_withheld_only_from_other_nodes() -> None:
     some = cache()
     assert some.remembered(N2) == set()
     some.delete(KEYS.node(N1))
@@ -54,7 +54,7 @@ def test_what_an_absent_node_had_is_remembered_for_others_but_not_for_itself() -
     assert some.remembered(N1) == set()
 
 
-def test_a_node_that_returns_regains_what_it_had_and_nobody_took() -> None:
+def test_returning_node_regains_its_pod_cidrs_that_are_still_free() -> None:
     some = cache()
     some.put(KEYS.pool("default"), msgspec.json.encode(Pool("10.244.0.0/16", 26)), R1)
     some.put(KEYS.former_grant(N1), msgspec.json.encode(FormerGrant((CIDR, "10.244.0.128/26", "10.99.0.0/26"))), R1)

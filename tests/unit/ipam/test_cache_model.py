@@ -59,7 +59,7 @@ def check(cache: IpamCache, keys: dict[str, bytes]) -> None:
 
 @settings(max_examples=80, deadline=None)
 @given(st.lists(st.tuples(st.integers(0, len(PUTS) - 1), st.booleans()), max_size=40))
-def test_the_cache_knows_what_all_keys_say_and_tells_each_change_of_a_row(steps: list[tuple[int, bool]]) -> None:
+def test_ipam_cache_and_its_published_changes_match_reference_model(steps: list[tuple[int, bool]]) -> None:
     cache, keys = IpamCache(KEYS), dict[str, bytes]()
     tables: dict[str, dict[str, object]] = {NODES.name: {}, POOLS.name: {}}
     for which, deletes in steps:

@@ -12,7 +12,7 @@ KEYS = Keys("test")
 
 
 @in_fake_time
-async def test_a_node_that_is_gone_is_forgotten_after_a_week_unless_it_returned() -> None:
+async def test_ipam_forgets_removed_node_after_a_week_unless_it_returns() -> None:
     replica, now_ns = Replica(cluster()), 10**18
     collection = Collection(replica.etcd, KEYS, replica.cache, lambda: now_ns)
 
@@ -34,7 +34,7 @@ async def test_a_node_that_is_gone_is_forgotten_after_a_week_unless_it_returned(
 
 
 @in_fake_time
-async def test_a_node_that_returns_while_it_is_collected_keeps_its_memory() -> None:
+async def test_node_returning_during_gc_keeps_its_pod_cidr_record() -> None:
     replica = Replica(cluster())
     await replica.grants.register(request())
     await replica.removal.remove(N1)

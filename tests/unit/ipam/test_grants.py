@@ -81,7 +81,7 @@ def check(etcd: FakeEtcd) -> dict[str, str]:
 
 
 @in_fake_time
-async def test_a_node_that_registers_has_a_row_and_a_block_in_one_transaction() -> None:
+async def test_node_registration_writes_node_and_pod_cidr_in_one_transaction() -> None:
     etcd = cluster()
     before = etcd.revision
     entered = await Replica(etcd).grants.register(request(labels=("zone=a",)))
@@ -94,7 +94,7 @@ async def test_a_node_that_registers_has_a_row_and_a_block_in_one_transaction() 
 
 
 @in_fake_time
-async def test_a_replica_with_an_outdated_cache_grants_no_block_of_a_deleted_pool() -> None:
+async def test_ipam_replica_with_stale_cache_allocates_no_cidr_from_deleted_pool() -> None:
     etcd = cluster()
     replica = Replica(etcd)
     etcd.apply(Txn((), [delete(KEYS.pool("default"))]))
@@ -104,7 +104,7 @@ async def test_a_replica_with_an_outdated_cache_grants_no_block_of_a_deleted_poo
 
 
 @in_fake_time
-async def test_registering_again_keeps_all_and_writes_only_what_changed() -> None:
+async def test_node_reregistration_keeps_its_pod_cidrs() -> None:
     etcd = cluster()
     replica = Replica(etcd)
     first = await replica.grants.register(request())
@@ -120,21 +120,21 @@ async def test_registering_again_keeps_all_and_writes_only_what_changed() -> Non
 
 
 @in_fake_time
-async def test_a_row_says_the_routing_that_its_node_last_registered_with() -> None:
+async def test_stored_node_has_routing_mode_of_latest_registration() -> None:
     grants = Replica(cluster()).grants
     for routing in ("vxlan:8472", "native"):
         assert (await grants.register(request(routing=routing))).row.routing == routing
 
 
 @in_fake_time
-async def test_a_row_says_whether_its_node_last_registered_with_envoy() -> None:
+async def test_stored_node_has_envoy_flag_of_latest_registration() -> None:
     grants = Replica(cluster()).grants
     for has_envoy in (True, False, True):
         assert (await grants.register(request(has_envoy=has_envoy))).row.has_envoy == has_envoy
 
 
 @in_fake_time
-async def test_a_name_of_another_machine_is_a_conflict_unless_it_shows_the_incarnation() -> None:
+async def test_node_reregistration_from_new_ip_requires_its_registration_id() -> None:
     etcd = cluster()
     replica = Replica(etcd)
     first = await replica.grants.register(request())
@@ -149,7 +149,7 @@ async def test_a_name_of_another_machine_is_a_conflict_unless_it_shows_the_incar
 
 
 @in_fake_time
-async def test_a_node_that_was_removed_is_told_so_and_has_another_incarnation_when_it_returns() -> None:
+async def test_removed_node_must_register_again_with_new_registration_id() -> None:
     etcd = cluster()
     replica = Replica(etcd)
     first = await replica.grants.register(request())
@@ -166,7 +166,7 @@ async def test_a_node_that_was_removed_is_told_so_and_has_another_incarnation_wh
 
 
 @in_fake_time
-async def test_a_node_gets_back_what_its_pods_have_where_nobody_else_has_it() -> None:
+async def test_node_reclaims_free_pod_cidrs_that_its_pods_use() -> None:
     etcd = cluster()
     replica = Replica(etcd)
     first = await replica.grants.register(request())
@@ -180,7 +180,7 @@ async def test_a_node_gets_back_what_its_pods_have_where_nobody_else_has_it() ->
 
 
 @in_fake_time
-async def test_a_node_that_returns_gets_its_former_blocks_as_far_as_they_are_free() -> None:
+async def test_returning_node_gets_previous_pod_cidrs_if_free() -> None:
     etcd = cluster()
     replica = Replica(etcd)
     first = await replica.grants.register(request())
@@ -196,7 +196,7 @@ async def test_a_node_that_returns_gets_its_former_blocks_as_far_as_they_are_fre
 
 
 @in_fake_time
-async def test_of_two_replicas_that_choose_the_same_block_one_chooses_again() -> None:
+async def test_replica_retries_after_pod_cidr_allocation_conflict() -> None:
     etcd = cluster()
     one, other = Replica(etcd), Replica(etcd)
     await one.grants.register(request("n1"))
@@ -209,7 +209,7 @@ async def test_of_two_replicas_that_choose_the_same_block_one_chooses_again() ->
 
 
 @in_fake_time
-async def test_a_node_whose_blocks_became_others_returns_without_one() -> None:
+async def test_returning_node_gets_no_pod_cidr_if_all_were_reassigned() -> None:
     etcd = cluster()
     replica = Replica(etcd)
     for number in range(1, 5):
@@ -222,7 +222,7 @@ async def test_a_node_whose_blocks_became_others_returns_without_one() -> None:
 
 
 @in_fake_time
-async def test_two_registrations_of_one_node_at_once_end_with_one_row() -> None:
+async def test_concurrent_registrations_of_same_node_store_it_once() -> None:
     etcd = cluster()
     one, other = Replica(etcd), Replica(etcd)
     row = Node(N1, "192.0.2.1", pod_cidrs=())
@@ -234,7 +234,7 @@ async def test_two_registrations_of_one_node_at_once_end_with_one_row() -> None:
 
 
 @in_fake_time
-async def test_a_node_that_is_removed_as_it_registers_again_enters_anew() -> None:
+async def test_node_removed_during_reregistration_gets_new_registration_id() -> None:
     etcd = cluster()
     replica = Replica(etcd)
     first = await replica.grants.register(request())
@@ -251,7 +251,7 @@ def remove_as_another_does(etcd: FakeEtcd, row: Node) -> None:
 
 
 @in_fake_time
-async def test_blocks_grow_and_shrink_with_the_row() -> None:
+async def test_adding_and_releasing_pod_cidrs_updates_stored_node() -> None:
     etcd = cluster()
     replica = Replica(etcd)
     entered = await replica.grants.register(request())
@@ -272,7 +272,7 @@ async def test_blocks_grow_and_shrink_with_the_row() -> None:
 
 
 @in_fake_time
-async def test_a_node_that_leaves_leaves_nothing_behind() -> None:
+async def test_node_leaving_cluster_deletes_all_its_etcd_keys() -> None:
     etcd = cluster()
     replica = Replica(etcd)
     await replica.grants.register(request())
@@ -282,7 +282,7 @@ async def test_a_node_that_leaves_leaves_nothing_behind() -> None:
 
 
 @in_fake_time
-async def test_a_node_gets_a_block_of_each_family_that_it_asks_for() -> None:
+async def test_node_gets_pod_cidr_for_each_requested_ip_family() -> None:
     etcd = cluster(default="10.244.0.0/16/26", six="fd00::/48/64")
     replica = Replica(etcd)
     both = await replica.grants.register(request(pool6="six"))
@@ -306,9 +306,7 @@ async def test_a_node_gets_a_block_of_each_family_that_it_asks_for() -> None:
         ({"pool": "six"}, WrongFamily, "pool"),
     ],
 )
-def test_an_impossible_pool_is_refused_by_field_and_nothing_is_written(
-    fields: dict[str, str], kind: type[Refused], field: str
-) -> None:
+def test_invalid_ipam_pool_is_rejected_without_writes(fields: dict[str, str], kind: type[Refused], field: str) -> None:
     @in_fake_time
     async def run() -> None:
         etcd = cluster(default="10.244.0.0/16/26", six="fd00::/48/64")
@@ -332,7 +330,7 @@ CHANGES: Mapping[str, Change] = {
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_one_that_always_loses_gives_up(change: str) -> None:
+def test_pod_cidr_allocation_fails_after_max_write_conflicts(change: str) -> None:
     @in_fake_time
     async def run() -> None:
         etcd = cluster()
@@ -350,7 +348,7 @@ def test_one_that_always_loses_gives_up(change: str) -> None:
 
 
 @pytest.mark.parametrize(("late", "early"), [*permutations(("tells", "grows", "shrinks"), 2)])
-def test_of_two_changes_of_one_node_at_once_both_hold(late: str, early: str) -> None:
+def test_concurrent_pod_cidr_changes_on_one_node_both_apply(late: str, early: str) -> None:
     @in_fake_time
     async def run() -> None:
         etcd = cluster()
@@ -376,7 +374,7 @@ def test_of_two_changes_of_one_node_at_once_both_hold(late: str, early: str) -> 
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_whatever_nodes_and_replicas_do_no_block_is_granted_twice(seed: int) -> None:
+def test_no_pod_cidr_is_granted_twice_under_random_operations(seed: int) -> None:
     @in_fake_time
     async def run() -> None:
 
@@ -419,7 +417,7 @@ def test_whatever_nodes_and_replicas_do_no_block_is_granted_twice(seed: int) -> 
 
 
 @in_fake_time
-async def test_what_survives_a_restore_of_etcd_is_all_that_was_written() -> None:
+async def test_all_written_ipam_keys_are_republished_after_etcd_restore() -> None:
     replica = Replica(cluster())
     for name, ipv4 in ((N1, "192.0.2.1"), (N2, "192.0.2.2")):
         await replica.grants.register(request(name, ipv4))
@@ -432,7 +430,7 @@ async def test_what_survives_a_restore_of_etcd_is_all_that_was_written() -> None
 
 
 @in_fake_time
-async def test_a_block_whose_grant_was_not_heard_is_the_answer_to_the_next_request() -> None:
+async def test_pod_cidr_request_retried_after_lost_response_returns_same_cidr() -> None:
     replica = Replica(cluster())
     first = await replica.grants.register(request())
     ask = GrowBlocks(N1, first.incarnation, "default", first.row.pod_cidrs)
@@ -445,7 +443,7 @@ async def test_a_block_whose_grant_was_not_heard_is_the_answer_to_the_next_reque
 
 
 @in_fake_time
-async def test_a_block_is_had_for_the_sake_of_an_address_unless_it_is_anothers() -> None:
+async def test_pod_cidr_for_requested_ip_is_granted_unless_another_node_owns_it() -> None:
     replica = Replica(cluster())
     mine, theirs = [
         (await replica.grants.register(request(name, ipv4))).incarnation
@@ -462,7 +460,7 @@ async def test_a_block_is_had_for_the_sake_of_an_address_unless_it_is_anothers()
 
 
 @in_fake_time
-async def test_a_block_with_a_pod_stays_also_if_the_pod_comes_at_the_same_time() -> None:
+async def test_pod_cidr_in_use_by_pod_is_not_released_even_in_race() -> None:
     etcd = cluster()
     replica = Replica(etcd)
     entered = await replica.grants.register(request())
@@ -475,7 +473,7 @@ async def test_a_block_with_a_pod_stays_also_if_the_pod_comes_at_the_same_time()
 
 
 @in_fake_time
-async def test_no_node_takes_all_blocks_from_the_others() -> None:
+async def test_pod_cidrs_per_node_are_capped() -> None:
     etcd = cluster(default="10.244.0.0/16/24")
     replica = Replica(etcd)
     entered = await replica.grants.register(request(blocks=tuple(f"10.244.{at}.0/24" for at in range(256))))
@@ -489,7 +487,7 @@ async def test_no_node_takes_all_blocks_from_the_others() -> None:
 
 
 @in_fake_time
-async def test_no_node_takes_the_address_of_a_pod_for_its_own() -> None:
+async def test_node_address_inside_pod_pool_is_rejected() -> None:
     etcd = cluster()
     grants = Replica(etcd).grants
     entered = await grants.register(request())
@@ -502,7 +500,7 @@ async def test_no_node_takes_the_address_of_a_pod_for_its_own() -> None:
 
 
 @in_fake_time
-async def test_a_node_is_drained_until_somebody_says_otherwise() -> None:
+async def test_node_stays_drained_until_undrained() -> None:
     replica = Replica(cluster())
     await replica.grants.register(request())
     revision = await replica.grants.drain(N1, draining=True)

@@ -124,7 +124,7 @@ async def led(cluster: Cluster, names: Iterable[NodeName] = (N1, N2, N3)) -> Asy
 
 
 @in_fake_time
-async def test_heartbeats_of_an_hour_write_nothing() -> None:
+async def test_node_heartbeats_cause_no_etcd_writes() -> None:
     cluster = Cluster()
     async with led(cluster):
         revision, transactions = cluster.etcd.revision, cluster.etcd.transactions
@@ -133,7 +133,7 @@ async def test_heartbeats_of_an_hour_write_nothing() -> None:
 
 
 @in_fake_time
-async def test_an_agent_that_is_away_for_an_hour_is_stale_and_its_return_writes_only_that() -> None:
+async def test_hour_long_agent_outage_only_marks_node_stale_temporarily() -> None:
     cluster = Cluster()
     async with led(cluster) as leader:
         before = cluster.truth()
@@ -152,7 +152,7 @@ async def test_an_agent_that_is_away_for_an_hour_is_stale_and_its_return_writes_
 
 
 @in_fake_time
-async def test_a_node_is_dead_after_its_time_and_its_agent_hears_of_it() -> None:
+async def test_node_is_removed_after_missing_heartbeats_for_dead_node_timeout() -> None:
     cluster = Cluster()
     async with led(cluster) as leader:
         others = {key: value for key, value in cluster.truth().items() if "n1" not in key and b'"n1"' not in value}
@@ -167,7 +167,7 @@ async def test_a_node_is_dead_after_its_time_and_its_agent_hears_of_it() -> None
 
 
 @pytest.mark.parametrize("absent", ["bus", "etcd", "ipam", "ipam and etcd", "all"])
-def test_no_absence_of_a_service_for_hours_removes_anything(absent: str) -> None:
+def test_long_control_plane_outage_removes_no_node(absent: str) -> None:
     @in_fake_time
     async def run() -> None:
         cluster = Cluster()
@@ -194,7 +194,7 @@ def test_no_absence_of_a_service_for_hours_removes_anything(absent: str) -> None
 
 
 @in_fake_time
-async def test_etcd_that_is_away_while_the_leader_hears_loses_nothing_and_is_told_later() -> None:
+async def test_silent_node_is_marked_stale_after_etcd_outage_ends() -> None:
     cluster = Cluster()
     async with led(cluster):
         before = cluster.truth()
@@ -207,7 +207,7 @@ async def test_etcd_that_is_away_while_the_leader_hears_loses_nothing_and_is_tol
 
 
 @in_fake_time
-async def test_one_that_leads_no_more_and_does_not_know_it_marks_and_removes_nothing() -> None:
+async def test_deposed_ipam_leader_cannot_remove_nodes_or_mark_them_stale() -> None:
     cluster = Cluster()
     async with led(cluster):
         cluster.lead("b")
@@ -217,7 +217,7 @@ async def test_one_that_leads_no_more_and_does_not_know_it_marks_and_removes_not
 
 
 @in_fake_time
-async def test_a_registration_that_the_cache_has_not_heard_of_is_looked_up() -> None:
+async def test_node_registration_missing_from_cache_is_looked_up_in_etcd() -> None:
     cluster = Cluster()
     await cluster.register(N1)
     leader = Leader(cluster)
@@ -229,7 +229,7 @@ async def test_a_registration_that_the_cache_has_not_heard_of_is_looked_up() -> 
 
 
 @in_fake_time
-async def test_an_agent_of_a_former_incarnation_keeps_no_node_alive() -> None:
+async def test_heartbeat_from_old_node_registration_is_rejected() -> None:
     cluster = Cluster()
     async with led(cluster, (N1,)) as leader:
         former = cluster.members[N1]

@@ -61,7 +61,7 @@ def nobody(_: NodeName) -> bool:
     return False
 
 
-def test_a_silent_node_is_stale_after_its_time_and_fresh_with_its_next_heartbeat() -> None:
+def test_node_turns_stale_on_timeout_and_recovers_on_heartbeat() -> None:
     term = Term()
     term.pass_time(STALE - 3, but(N1))
     assert term.steps == []
@@ -72,7 +72,7 @@ def test_a_silent_node_is_stale_after_its_time_and_fresh_with_its_next_heartbeat
     assert term.steps[1:] == [Fresh(N1)]
 
 
-def test_a_node_that_stays_silent_is_declared_dead_once_and_only_after_its_time() -> None:
+def test_node_is_declared_dead_once_after_dead_node_timeout() -> None:
     term = Term()
     term.pass_time(DEAD - 6, but(N1))
     assert term.nodes == set(NODES)
@@ -81,14 +81,14 @@ def test_a_node_that_stays_silent_is_declared_dead_once_and_only_after_its_time(
     assert [type(step) for step in term.steps] == [Stale, Dead]
 
 
-def test_with_no_time_to_die_nobody_does() -> None:
+def test_no_node_is_removed_when_dead_node_timeout_is_disabled() -> None:
     term = Term(dead_seconds=0)
     term.pass_time(100 * DEAD, but(N1), sweep_seconds=3)
     assert (term.stale, term.nodes) == ({N1}, set(NODES))
 
 
 @pytest.mark.parametrize("silent", [(N1, N2), NODES])
-def test_while_most_nodes_are_silent_the_fault_is_taken_for_ours(silent: tuple[NodeName, ...]) -> None:
+def test_no_node_is_removed_while_majority_misses_heartbeats(silent: tuple[NodeName, ...]) -> None:
     term = Term()
     term.pass_time(100 * DEAD, but(*silent))
     assert (term.stale, term.nodes) == (set(silent), set(NODES))
@@ -98,13 +98,13 @@ def test_while_most_nodes_are_silent_the_fault_is_taken_for_ours(silent: tuple[N
     assert term.nodes == {N2, N3}
 
 
-def test_a_single_node_is_never_declared_dead_by_its_own_silence() -> None:
+def test_only_node_of_cluster_is_never_declared_dead() -> None:
     term = Term(N1)
     term.pass_time(100 * DEAD, nobody)
     assert (term.stale, term.nodes) == ({N1}, {N1})
 
 
-def test_time_without_the_bus_counts_for_nothing_and_the_clocks_begin_anew() -> None:
+def test_nats_outage_resets_node_heartbeat_timers() -> None:
     term = Term()
     term.pass_time(DEAD - 30, but(N1))
     term.pass_time(100 * DEAD, nobody, bus_answers=False)
@@ -115,7 +115,7 @@ def test_time_without_the_bus_counts_for_nothing_and_the_clocks_begin_anew() -> 
     assert term.nodes == set(NODES)
 
 
-def test_after_a_pause_of_this_process_the_clocks_begin_anew() -> None:
+def test_ipam_process_stall_resets_node_heartbeat_timers() -> None:
     term = Term()
     term.pass_time(DEAD - 30, but(N1))
     assert term.liveness.sweep(term.nodes, term.stale, 100 * DEAD, bus_answers=True) == []
@@ -123,7 +123,7 @@ def test_after_a_pause_of_this_process_the_clocks_begin_anew() -> None:
     assert (term.nodes, term.stale) == (set(NODES), {N1})
 
 
-def test_a_new_leader_keeps_the_marks_until_it_hears_better() -> None:
+def test_new_ipam_leader_keeps_nodes_marked_stale_until_their_next_heartbeat() -> None:
     term = Term()
     term.stale = {N1, N2}
     term.pass_time(STALE - 3, but(N1))
@@ -132,7 +132,7 @@ def test_a_new_leader_keeps_the_marks_until_it_hears_better() -> None:
     assert term.nodes == set(NODES)
 
 
-def test_a_node_that_came_later_has_all_its_time() -> None:
+def test_newly_joined_node_gets_full_heartbeat_timeout() -> None:
     term = Term()
     term.pass_time(DEAD)
     term.nodes.add(NodeName("n4"))
@@ -148,7 +148,7 @@ ACTS = st.lists(
 
 @settings(max_examples=60, deadline=None)
 @given(ACTS)
-def test_whatever_happens_only_silence_among_a_majority_that_is_heard_kills(acts: list[tuple[str, int]]) -> None:
+def test_node_is_declared_dead_only_while_majority_sends_heartbeats(acts: list[tuple[str, int]]) -> None:
     term = Term()
     alone_silent = 0.0  # a bound: seconds in which some, but not most, were silent
     for act, sweeps in acts:

@@ -50,7 +50,7 @@ class Setting:
 
 
 @in_fake_time
-async def test_what_is_left_without_a_node_is_announced_and_removed_after_the_time_of_a_dead_node() -> None:
+async def test_endpoints_and_pod_cidrs_without_node_are_removed_after_dead_node_timeout() -> None:
     setting = Setting()
     others = await setting.fill()
     await setting.look()
@@ -64,7 +64,7 @@ async def test_what_is_left_without_a_node_is_announced_and_removed_after_the_ti
 
 
 @in_fake_time
-async def test_a_new_leader_begins_to_count_anew_and_none_removes_where_nobody_is_declared_dead() -> None:
+async def test_orphaned_ipam_state_is_kept_after_failover_or_without_dead_node_timeout() -> None:
     setting = Setting()
     await setting.fill()
     await setting.look(ROUNDS)
@@ -76,7 +76,7 @@ async def test_a_new_leader_begins_to_count_anew_and_none_removes_where_nobody_i
 
 
 @in_fake_time
-async def test_a_node_that_registers_as_its_leavings_are_removed_keeps_all() -> None:
+async def test_node_registering_during_orphan_cleanup_keeps_its_etcd_keys() -> None:
     setting = Setting()
     await setting.fill()
     await setting.look(ROUNDS)
@@ -92,7 +92,7 @@ async def test_a_node_that_registers_as_its_leavings_are_removed_keeps_all() -> 
 
 
 @in_fake_time
-async def test_a_node_that_is_removed_during_a_look_is_no_orphan(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_node_removed_during_ipam_orphan_scan_is_not_marked_as_orphan(monkeypatch: pytest.MonkeyPatch) -> None:
     setting = Setting()
     await setting.fill()
     children = setting.etcd.children
@@ -109,7 +109,7 @@ async def test_a_node_that_is_removed_during_a_look_is_no_orphan(monkeypatch: py
 
 
 @in_fake_time
-async def test_the_mark_of_a_name_of_which_nothing_is_left_goes() -> None:
+async def test_stale_node_marker_is_deleted_once_node_has_no_other_etcd_keys() -> None:
     setting = Setting()
     others = await setting.fill()
     await setting.look()
@@ -120,7 +120,7 @@ async def test_the_mark_of_a_name_of_which_nothing_is_left_goes() -> None:
 
 
 @in_fake_time
-async def test_somebody_may_remove_what_is_left_at_once_and_never_what_a_node_has() -> None:
+async def test_manual_ipam_cleanup_removes_orphaned_keys_but_not_those_of_live_nodes() -> None:
     setting = Setting()
     others = await setting.fill()
     setting.replica.catch_up()

@@ -41,7 +41,7 @@ class Leader(Replica):
 
 
 @in_fake_time
-async def test_a_deleted_pool_stays_for_a_block_that_the_leader_has_not_seen_and_goes_with_it() -> None:
+async def test_deleted_ipam_pool_stays_until_last_cidr_is_released_despite_stale_cache() -> None:
     leader = Leader(cluster())
     assert set(await leader.apply(pod_pool())) == {"default", "blue", "blue_v6"}
     await leader.delete("blue")
@@ -55,7 +55,7 @@ async def test_a_deleted_pool_stays_for_a_block_that_the_leader_has_not_seen_and
 
 
 @in_fake_time
-async def test_a_pool_moves_only_after_its_blocks_are_returned() -> None:
+async def test_ipam_pool_range_changes_only_after_its_pod_cidrs_are_released() -> None:
     leader = Leader(cluster())
     before, block = await leader.apply(pod_pool()), await leader.grant()
     assert await leader.apply(pod_pool(ipv4=family("10.51.0.0/24"))) == before
@@ -64,7 +64,7 @@ async def test_a_pool_moves_only_after_its_blocks_are_returned() -> None:
 
 
 @in_fake_time
-async def test_an_unreadable_object_keeps_its_pools() -> None:
+async def test_unreadable_cilium_pod_ip_pool_resource_keeps_its_ipam_pools() -> None:
     leader = Leader(cluster())
     before = await leader.apply(pod_pool())
     leader.etcd.set(OBJECTS + "blue", b"{")
@@ -72,7 +72,7 @@ async def test_an_unreadable_object_keeps_its_pools() -> None:
 
 
 @in_fake_time
-async def test_an_object_shares_an_equal_configured_pool_across_restarts_and_leaves_it_behind() -> None:
+async def test_configured_ipam_pool_survives_deletion_of_identical_pod_ip_pool_resource() -> None:
     leader = Leader(cluster(default="10.50.0.0/24/26", default6="fd00:50::/112/120"))
     before, bound = await leader.settle(), await leader.apply(pod_pool("default"))
     assert [row.binding for row in bound.values()] == [PoolBinding("default", is_configured=True)] * 2
@@ -85,7 +85,7 @@ async def test_an_object_shares_an_equal_configured_pool_across_restarts_and_lea
 
 
 @in_fake_time
-async def test_a_restart_without_configured_pools_does_not_take_over_an_objects_pool() -> None:
+async def test_ipam_restart_without_configured_pools_keeps_crd_defined_pool_unchanged() -> None:
     leader = Leader(cluster(main="10.1.0.0/24/26"))
     before = await leader.apply(pod_pool())
     await store_pools(leader.etcd, KEYS, {})

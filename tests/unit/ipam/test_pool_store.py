@@ -32,7 +32,7 @@ def pool(text: str) -> AddressPool:
 
 
 @in_fake_time
-async def test_what_is_configured_is_written_once_and_what_is_not_stays() -> None:
+async def test_storing_configured_ipam_pools_keeps_other_pools_in_etcd() -> None:
     etcd = FakeEtcd()
     await store_pools(etcd, KEYS, parse_pools(["default=10.0.0.0/16/26", "six=fd00::/48/64"]))
     at = etcd.revision
@@ -42,7 +42,7 @@ async def test_what_is_configured_is_written_once_and_what_is_not_stays() -> Non
 
 
 @in_fake_time
-async def test_a_pool_may_grow() -> None:
+async def test_ipam_pool_cidr_can_be_enlarged() -> None:
     etcd = FakeEtcd()
     for text in ("10.0.0.0/16/26", "10.0.0.0/8/26", "10.0.0.0/8+172.16.0.0/12/26"):
         await store_pools(etcd, KEYS, parse_pools([f"default={text}"]))
@@ -50,7 +50,7 @@ async def test_a_pool_may_grow() -> None:
 
 
 @in_fake_time
-async def test_no_pool_grows_into_a_remote_cluster_not_even_one_that_is_connected_meanwhile() -> None:
+async def test_ipam_pool_cannot_grow_into_remote_cluster_cidr_even_in_race() -> None:
     etcd = FakeEtcd()
     await store_pools(etcd, KEYS, parse_pools(["default=10.0.0.0/16/26"]))
     etcd.before_txn.append(lambda: etcd.set(KEYS.remotes + "b", encode(remote("b", 2))))
@@ -64,12 +64,12 @@ async def test_no_pool_grows_into_a_remote_cluster_not_even_one_that_is_connecte
 @pytest.mark.parametrize(
     "text", ["10.1.0.0/16/26", "10.0.0.0/17/26", "10.0.0.0/16/27", "10.0.0.0/16/25", "fd00::/48/64"]
 )
-def test_a_pool_that_moved_shrank_or_has_other_blocks_does_not_cover_the_old_one(text: str) -> None:
+def test_ipam_pool_move_shrink_or_mask_size_change_does_not_count_as_growth(text: str) -> None:
     assert not pool(text).covers(pool("10.0.0.0/16/26"))
 
 
 @in_fake_time
-async def test_a_pool_that_overlaps_one_in_etcd_is_refused_and_nothing_is_written() -> None:
+async def test_ipam_pool_overlapping_stored_pool_is_rejected_without_writes() -> None:
     etcd = FakeEtcd()
     await store_pools(etcd, KEYS, parse_pools(["default=10.0.0.0/16/26"]))
     at = etcd.revision
@@ -79,7 +79,7 @@ async def test_a_pool_that_overlaps_one_in_etcd_is_refused_and_nothing_is_writte
 
 
 @in_fake_time
-async def test_what_another_replica_wrote_meanwhile_is_looked_at_again() -> None:
+async def test_ipam_pools_are_revalidated_after_concurrent_write() -> None:
     etcd = FakeEtcd()
     etcd.before_txn.append(lambda: etcd.set(KEYS.pool("default"), msgspec.json.encode(Pool("10.0.0.0/16", 26))))
     await store_pools(etcd, KEYS, parse_pools(["default=10.0.0.0/8/26"]))
@@ -90,7 +90,7 @@ async def test_what_another_replica_wrote_meanwhile_is_looked_at_again() -> None
 
 
 @in_fake_time
-async def test_pools_that_never_hold_still_are_told() -> None:
+async def test_repeated_ipam_pool_write_conflicts_raise_unavailable() -> None:
     etcd = FakeEtcd()
     numbers = count()
 
@@ -104,7 +104,7 @@ async def test_pools_that_never_hold_still_are_told() -> None:
 
 
 @in_fake_time
-async def test_a_pool_whose_key_was_removed_is_written_again_and_its_range_is_given_to_no_other() -> None:
+async def test_ipam_pool_key_deleted_from_etcd_is_rewritten() -> None:
     replica = Replica(cluster(default="10.1.0.0/24/26"))
     etcd, key = replica.etcd, KEYS.pool("default")
     (block,) = (await replica.grants.register(request())).row.pod_cidrs
@@ -125,7 +125,7 @@ async def test_a_pool_whose_key_was_removed_is_written_again_and_its_range_is_gi
     [b'["10.0.0.0/8",24]', b'["10.0.0.0/8",24,[],[],[]]'],
 )
 @in_fake_time
-async def test_the_pool_that_a_release_stored_is_kept_and_grants_blocks_without_a_setting(value: bytes) -> None:
+async def test_ipam_pool_stored_by_older_release_works_without_configuration(value: bytes) -> None:
     etcd = FakeEtcd()
     etcd.set(KEYS.pool("default"), value)
     await store_pools(etcd, KEYS, {})
@@ -137,7 +137,7 @@ async def test_the_pool_that_a_release_stored_is_kept_and_grants_blocks_without_
 
 @pytest.mark.parametrize("text", ["10.0.0.0/8/24", "10.244.0.0/16/24"])
 @in_fake_time
-async def test_a_lost_default_pool_is_recognised_by_its_blocks(text: str) -> None:
+async def test_default_ipam_pool_lost_from_etcd_is_inferred_from_allocated_pod_cidrs(text: str) -> None:
     etcd = cluster(default=text)
     await Replica(etcd).grants.register(request())
     etcd.remove(KEYS.pool("default"))
@@ -146,7 +146,7 @@ async def test_a_lost_default_pool_is_recognised_by_its_blocks(text: str) -> Non
 
 
 @in_fake_time
-async def test_a_lost_pool_that_was_no_default_must_be_configured() -> None:
+async def test_non_default_ipam_pool_lost_from_etcd_requires_explicit_configuration() -> None:
     etcd = cluster(default="172.16.0.0/16/26")
     await Replica(etcd).grants.register(request())
     etcd.remove(KEYS.pool("default"))

@@ -19,25 +19,25 @@ def blocks(of: AddressPool) -> list[str]:
     return [each.block(index) for each in of.ranges for index in range(each.blocks)]
 
 
-def test_a_pool_is_cut_into_blocks_of_one_length() -> None:
+def test_ipam_pool_is_split_into_equal_sized_pod_cidrs() -> None:
     assert pool().blocks == 1024
     assert [blocks(pool())[index] for index in (0, 1, 1023)] == ["10.244.0.0/26", "10.244.0.64/26", "10.244.255.192/26"]
 
 
-def test_a_pool_of_ipv6_is_never_enumerated() -> None:
+def test_ipv6_ipam_pool_allocates_without_enumerating_all_cidrs() -> None:
     wide = pool("six=fd00::/8/64")
     assert wide.blocks == 2**56
     assert wide.contains(choose_block(wide, N1, taken=set()))
 
 
-def test_blocks_of_absent_nodes_are_given_last() -> None:
+def test_pod_cidrs_of_removed_nodes_are_allocated_last() -> None:
     tiny = pool("tiny=10.0.0.0/24/26")
     *remembered, free = blocks(tiny)
     assert choose_block(tiny, N1, taken=set(), remembered=set(remembered)) == free
     assert choose_block(tiny, N1, taken={free}, remembered=set(remembered)) in remembered
 
 
-def test_a_pool_grows_into_its_next_network_once_those_before_are_full() -> None:
+def test_ipam_pool_uses_next_cidr_when_earlier_cidrs_are_full() -> None:
     growing, taken, absent = pool("growing=10.9.0.0/25+10.1.0.0/26+10.5.0.0/24/27"), set[str](), {"10.9.0.32/27"}
     order = []
     for _ in range(growing.blocks):
@@ -50,7 +50,7 @@ def test_a_pool_grows_into_its_next_network_once_those_before_are_full() -> None
 
 
 @given(st.integers(0, 4), st.text("abc", min_size=1))
-def test_every_block_is_granted_once_before_the_pool_is_exhausted(bits: int, name: str) -> None:
+def test_every_pod_cidr_is_allocated_once_before_ipam_pool_is_exhausted(bits: int, name: str) -> None:
     small = pool(f"small=10.0.0.0/24/{24 + bits}")
     taken: set[str] = set()
     for _ in range(small.blocks):
@@ -81,21 +81,21 @@ def test_every_block_is_granted_once_before_the_pool_is_exhausted(bits: int, nam
         ["a=10.0.0.0/16+10.1.0.0/26"],
     ],
 )
-def test_impossible_pools_are_refused_with_setting_and_value(texts: list[str]) -> None:
+def test_invalid_ipam_pool_error_names_setting_and_value(texts: list[str]) -> None:
     with pytest.raises(BadConfig) as caught:
         parse_pools(texts)
     assert caught.value.field == "pools"
     assert caught.value.value == (texts[-1] if texts else "")
 
 
-def test_overlapping_pools_are_refused_by_name() -> None:
+def test_overlapping_ipam_pools_error_names_the_pools() -> None:
     with pytest.raises(BadConfig, match=r"a=10.0.0.0/8 and b=10.1.0.0/16.*overlap"):
         parse_pools(["a=10.0.0.0/8/26", "b=10.1.0.0/16/26", "c=fd00::/48/64"])
     with pytest.raises(BadConfig, match=r"a=10.0.0.0/16 and a=10.0.0.0/24.*overlap"):
         parse_pools(["a=10.0.0.0/16+10.0.0.0/24/26"])
 
 
-def test_blocks_that_are_kept_back_as_a_whole_are_given_to_no_node() -> None:
+def test_pod_cidrs_entirely_inside_excluded_range_are_never_allocated() -> None:
     pools = parse_pools(["a=10.1.0.0/24/26", "six=fd00::/48/64"])
     kept = keep_back(pools, reserved=["10.1.0.64/26", "10.1.0.5"], excluded=["fd00::/49"])
     assert blocks(kept["a"]) == ["10.1.0.0/26", "10.1.0.128/26", "10.1.0.192/26"]
@@ -111,7 +111,7 @@ def test_blocks_that_are_kept_back_as_a_whole_are_given_to_no_node() -> None:
 @pytest.mark.parametrize(
     ("text", "reason"), [("10.2.0.1", "is not in any of"), ("10.1.0.1/24", "host bits"), ("x", "x")]
 )
-def test_what_is_kept_back_lies_in_a_pool(text: str, reason: str) -> None:
+def test_excluded_ip_range_must_lie_within_ipam_pool(text: str, reason: str) -> None:
     with pytest.raises(BadConfig, match=reason) as caught:
         keep_back(parse_pools(["a=10.1.0.0/24/26"]), reserved=[], excluded=[text])
     assert "excluded" in str(caught.value)

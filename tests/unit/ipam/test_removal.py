@@ -52,7 +52,7 @@ class Setting:
 
 
 @in_fake_time
-async def test_row_blocks_endpoints_and_mark_go_in_one_transaction() -> None:
+async def test_node_removal_deletes_all_etcd_keys_in_one_transaction() -> None:
     setting = Setting()
     others = await setting.fill()
     before = setting.etcd.revision
@@ -61,7 +61,7 @@ async def test_row_blocks_endpoints_and_mark_go_in_one_transaction() -> None:
 
 
 @in_fake_time
-async def test_one_that_leaves_is_forgotten_and_may_leave_twice() -> None:
+async def test_node_leave_request_deletes_its_etcd_keys_idempotently() -> None:
     setting = Setting()
     others = await setting.fill()
     for _ in range(2):
@@ -70,7 +70,7 @@ async def test_one_that_leaves_is_forgotten_and_may_leave_twice() -> None:
 
 
 @in_fake_time
-async def test_a_late_farewell_of_a_former_incarnation_harms_no_successor() -> None:
+async def test_late_leave_request_from_previous_node_registration_is_ignored() -> None:
     setting = Setting()
     await setting.fill()
     everything = setting.etcd.keys()
@@ -80,7 +80,7 @@ async def test_a_late_farewell_of_a_former_incarnation_harms_no_successor() -> N
 
 
 @in_fake_time
-async def test_where_a_condition_fails_nothing_goes() -> None:
+async def test_failed_etcd_precondition_prevents_node_removal() -> None:
     setting = Setting()
     await setting.fill()
     everything = setting.etcd.keys()
@@ -90,7 +90,7 @@ async def test_where_a_condition_fails_nothing_goes() -> None:
 
 
 @in_fake_time
-async def test_a_node_that_is_heard_again_as_it_is_removed_stays() -> None:
+async def test_heartbeat_during_node_removal_cancels_the_removal() -> None:
     setting = Setting()
     await setting.fill()
     setting.etcd.before_txn.append(lambda: setting.etcd.remove(KEYS.stale_node(N1)))
@@ -102,7 +102,7 @@ async def test_a_node_that_is_heard_again_as_it_is_removed_stays() -> None:
 
 
 @in_fake_time
-async def test_a_row_that_changes_meanwhile_is_read_again_and_for_ever_is_too_often() -> None:
+async def test_node_removal_retries_etcd_write_conflicts_up_to_limit() -> None:
     setting = Setting()
     await setting.fill()
 
@@ -117,7 +117,7 @@ async def test_a_row_that_changes_meanwhile_is_read_again_and_for_ever_is_too_of
 
 
 @in_fake_time
-async def test_many_blocks_go_piece_by_piece_and_a_removal_that_breaks_off_is_taken_up_again() -> None:
+async def test_interrupted_batched_pod_cidr_removal_is_resumed() -> None:
     setting = Setting()
     others = await setting.fill()
     incarnation = setting.incarnations[N1]

@@ -23,7 +23,7 @@ def add_pod(etcd: FakeEtcd, block: str) -> None:
 
 
 @in_fake_time
-async def test_a_node_keeps_its_registration_and_the_blocks_of_other_pools() -> None:
+async def test_ipam_pool_replacement_keeps_node_and_its_cidrs_from_other_pools() -> None:
     replica = Replica(cluster(default="10.1.0.0/24/24", blue="10.2.0.0/24/24"))
     own = request(blocks=("10.2.0.0/24", "10.1.0.0/24"))
     before = await replica.grants.register(own)
@@ -36,7 +36,7 @@ async def test_a_node_keeps_its_registration_and_the_blocks_of_other_pools() -> 
 
 
 @in_fake_time
-async def test_a_pod_that_starts_during_the_replacement_prevents_it() -> None:
+async def test_ipam_pool_replacement_fails_if_pod_starts_concurrently() -> None:
     etcd = cluster()
     (block,) = (await Replica(etcd).grants.register(request())).row.pod_cidrs
     etcd.before_txn.append(lambda: add_pod(etcd, block))
@@ -46,7 +46,7 @@ async def test_a_pod_that_starts_during_the_replacement_prevents_it() -> None:
 
 
 @in_fake_time
-async def test_a_lagging_replica_grants_no_block_of_the_old_pool() -> None:
+async def test_lagging_ipam_replica_allocates_no_cidr_from_replaced_pool() -> None:
     lagging = Replica(cluster())
     await store_pools(lagging.etcd, KEYS, NEW)
     with pytest.raises(TooContended):
@@ -55,7 +55,7 @@ async def test_a_lagging_replica_grants_no_block_of_the_old_pool() -> None:
 
 
 @in_fake_time
-async def test_a_new_pool_that_contains_a_node_is_refused() -> None:
+async def test_replacement_ipam_pool_containing_node_ip_is_rejected() -> None:
     etcd = cluster()
     await Replica(etcd).grants.register(request(ipv4="10.9.0.11"))
     with pytest.raises(BadConfig, match=r"10\.9\.0\.11 of node n1"):
@@ -63,7 +63,7 @@ async def test_a_new_pool_that_contains_a_node_is_refused() -> None:
 
 
 @in_fake_time
-async def test_an_unreadable_endpoint_prevents_the_replacement() -> None:
+async def test_unreadable_endpoint_prevents_ipam_pool_replacement() -> None:
     etcd = cluster()
     etcd.set(KEYS.endpoint(N1, EndpointId(1)), b"{")
     with pytest.raises(BadConfig, match=r"endpoints/n1/1.*unreadable"):
@@ -71,7 +71,7 @@ async def test_an_unreadable_endpoint_prevents_the_replacement() -> None:
 
 
 @in_fake_time
-async def test_a_pod_whose_gateway_is_in_the_pool_prevents_the_replacement() -> None:
+async def test_ipam_pool_containing_gateway_of_a_pod_cannot_be_replaced() -> None:
     etcd = cluster(default="10.1.0.0/24/24", blue="10.2.0.0/24/24")
     await Replica(etcd).grants.register(request(blocks=("10.1.0.0/24", "10.2.0.0/24")))
     add_pod(etcd, "10.2.0.0/24")

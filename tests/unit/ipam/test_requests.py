@@ -40,7 +40,7 @@ def service() -> Requests:
 
 
 @in_fake_time
-async def test_a_node_registers_stays_grows_shrinks_and_leaves() -> None:
+async def test_ipam_serves_node_lifecycle_from_registration_to_leaving() -> None:
     requests = service()
     registered = await requests.register(GOOD)
     assert registered.stale_seconds == 30
@@ -74,7 +74,7 @@ async def test_a_node_registers_stays_grows_shrinks_and_leaves() -> None:
         ({"pool": "nope"}, "pool"),
     ],
 )
-def test_an_impossible_registration_is_refused_by_field(fields: dict[str, object], field: str) -> None:
+def test_invalid_node_registration_error_names_field(fields: dict[str, object], field: str) -> None:
     @in_fake_time
     async def run() -> None:
         with pytest.raises(Refused) as caught:
@@ -85,7 +85,7 @@ def test_an_impossible_registration_is_refused_by_field(fields: dict[str, object
 
 
 @pytest.mark.parametrize("cidr", ["", "10.0.0.0/33", "block", "10.244.0.1/26"])
-def test_an_impossible_block_is_refused_by_field(cidr: str) -> None:
+def test_invalid_pod_cidr_request_error_names_field(cidr: str) -> None:
     @in_fake_time
     async def run() -> None:
         requests = service()
@@ -98,7 +98,7 @@ def test_an_impossible_block_is_refused_by_field(cidr: str) -> None:
 
 
 @in_fake_time
-async def test_a_stranger_can_neither_grow_nor_shrink() -> None:
+async def test_pod_cidr_changes_require_registered_node_that_owns_the_cidr() -> None:
     requests = service()
     await requests.register(GOOD)
     with pytest.raises(Refused, match="register again"):
@@ -108,7 +108,7 @@ async def test_a_stranger_can_neither_grow_nor_shrink() -> None:
 
 
 @in_fake_time
-async def test_a_node_tells_its_addresses_anew_and_the_same_ones_write_nothing() -> None:
+async def test_node_address_update_writes_only_on_change() -> None:
     requests = service()
     registered = await requests.register(GOOD)
     told = [
@@ -130,7 +130,7 @@ async def test_a_node_tells_its_addresses_anew_and_the_same_ones_write_nothing()
         (("192.0.2.1",) * (MAX_NODE_ADDRESSES + 1), f"at most {MAX_NODE_ADDRESSES} addresses are allowed"),
     ],
 )
-def test_impossible_addresses_are_refused_and_the_former_ones_stay(addresses: tuple[str, ...], message: str) -> None:
+def test_invalid_node_address_update_keeps_previous_addresses(addresses: tuple[str, ...], message: str) -> None:
     @in_fake_time
     async def run() -> None:
         requests = service()

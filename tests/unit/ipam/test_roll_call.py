@@ -29,17 +29,17 @@ class Agents:
         return await roll_call.conclude([*registered], [*skipped]), self.rejoining
 
 
-async def test_unlisted_nodes_are_removed_if_silent_and_rejoin_otherwise():
+async def test_etcd_recovery_removes_node_unknown_to_other_agents_only_if_unresponsive():
     assert await Agents(c="abc", a="ab", b="ab").conclude("abcd") == (["d"], ["c"])
 
 
-async def test_a_skipped_node_is_removed_unless_it_responds():
+async def test_etcd_recovery_removes_node_skipped_by_user_unless_it_responds():
     assert await Agents(a="abc", b="abc").conclude("abc", skipped="bc") == (["c"], [])
 
 
-async def test_one_false_list_harms_no_node():
+async def test_etcd_recovery_removes_no_node_when_one_agent_has_wrong_node_list():
     assert await Agents(a="abcd", b="abcd", c="c").conclude("abcd") == ([], [])
 
 
-async def test_agents_without_lists_decide_nothing():
+async def test_etcd_recovery_removes_no_node_when_agents_report_no_node_lists():
     assert await Agents(a="").conclude("ab") == ([], [])

@@ -12,7 +12,7 @@ KEYS = Keys("test")
 NOW_NS = 10**18
 
 
-def test_a_pool_is_full_when_the_pace_of_the_last_day_has_used_it_up() -> None:
+def test_pool_exhaustion_is_forecast_from_last_day_allocation_rate() -> None:
     cache = IpamCache(KEYS)
     for name, pool in {"a": Pool("10.1.0.0/24", 28, reserved=("10.1.0.0/26",)), "b": Pool("10.2.0.0/24", 28)}.items():
         cache.put(KEYS.pool(name), msgspec.json.encode(pool), Revision(1))

@@ -9,7 +9,7 @@ def node(annotations):
     return read_node(msgspec.Raw(msgspec.json.encode({"metadata": {"name": "n", "annotations": annotations}})))
 
 
-def test_a_cilium_annotation_gets_one_warning_and_is_not_kept(caplog):
+def test_unsupported_cilium_node_annotation_is_ignored_with_one_warning(caplog):
     annotations = {"network.cilium.io/ipv4-pod-cidr": "10.9.0.0/24", "node.alpha.kubernetes.io/ttl": "0"}
     assert node(annotations) == node(annotations) == node(None)
     assert caplog.messages == [

@@ -18,7 +18,9 @@ TABLE = Table[int, tuple[str, int]]("test", "test", int, tuple[str, int], str)
 @settings(max_examples=50)
 @given(st.lists(st.tuples(st.integers(0, 3), st.none() | ROWS)))
 @in_fake_time
-async def test_a_store_has_the_latest_row_of_each_key(history: list[tuple[int, tuple[str, int] | None]]) -> None:
+async def test_informer_style_cache_of_state_table_has_latest_value_of_each_key(
+    history: list[tuple[int, tuple[str, int] | None]],
+) -> None:
     store, model = TableStore(cast(Bus, None), TABLE, lambda _, row: row[0]), dict[int, tuple[str, int]]()
     for key, row in history:
         model.pop(key, None)

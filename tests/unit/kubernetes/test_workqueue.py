@@ -11,7 +11,7 @@ from tests.fakes.clock import end, in_fake_time, now
 
 
 @in_fake_time
-async def test_a_key_has_one_look_at_a_time_and_one_more_for_all_that_came_meanwhile() -> None:
+async def test_work_queue_processes_same_key_serially_coalescing_repeated_adds() -> None:
     looks = []
 
     async def look(key: str) -> bool:
@@ -31,7 +31,7 @@ async def test_a_key_has_one_look_at_a_time_and_one_more_for_all_that_came_meanw
     assert looks == [("a", 0), ("b", 0), ("a", 10)]
 
 
-def test_keys_that_fail_are_tried_ever_less_often_and_hold_up_no_other(caplog: pytest.LogCaptureFixture) -> None:
+def test_failing_work_queue_keys_back_off_without_blocking_others(caplog: pytest.LogCaptureFixture) -> None:
     looks: dict[str, list[float]] = {"refused": [], "undone": [], "well": []}
 
     async def look(key: str) -> bool:

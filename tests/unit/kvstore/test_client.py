@@ -35,7 +35,7 @@ from laboratory.wait import wait_until
 from tests.fakes.etcd import FakeEtcd
 
 
-async def test_a_key_is_read_as_it_was_written(etcd: Etcd) -> None:
+async def test_etcd_get_returns_written_value(etcd: Etcd) -> None:
     revision = await etcd.put("a/1", b"\x00one")
     record = await etcd.get("a/1")
     assert record is not None
@@ -43,7 +43,7 @@ async def test_a_key_is_read_as_it_was_written(etcd: Etcd) -> None:
     assert await etcd.get("a/2") is None
 
 
-async def test_a_range_of_several_pages_is_of_one_revision_and_beyond_four_megabytes(etcd: Etcd) -> None:
+async def test_paged_etcd_range_over_4_mb_is_read_at_one_revision(etcd: Etcd) -> None:
     wanted = {f"r/{number:05}": bytes(2_000) for number in range(3_000)}
     last = await etcd.put_many(wanted.items())
     await etcd.put("s/other", b"")
@@ -57,7 +57,7 @@ async def test_a_range_of_several_pages_is_of_one_revision_and_beyond_four_megab
     assert len(records) == len(wanted)
 
 
-async def test_the_next_level_of_keys_is_read_without_reading_them_all(etcd: Etcd) -> None:
+async def test_etcd_child_key_names_are_listed_without_full_scan(etcd: Etcd) -> None:
     fake = FakeEtcd()
     for name in ("n1", "n1-a", "n10", "n2", "n1.b"):
         for number in range(3):
@@ -69,7 +69,7 @@ async def test_the_next_level_of_keys_is_read_without_reading_them_all(etcd: Etc
     assert await etcd.children("e/") == []
 
 
-async def test_a_transaction_does_all_of_one_branch(etcd: Etcd) -> None:
+async def test_etcd_transaction_runs_exactly_one_branch_atomically(etcd: Etcd) -> None:
     first = await etcd.txn(Txn((absent("t"),), (put("t", b"1"), put("u", b"1"))))
     assert first.succeeded
     second = await etcd.txn(Txn((absent("t"),), (put("u", b"2"),), (get("t"),)))
@@ -79,19 +79,19 @@ async def test_a_transaction_does_all_of_one_branch(etcd: Etcd) -> None:
     assert await etcd.get("t") is None
 
 
-async def test_an_empty_prefix_can_be_a_condition(etcd: Etcd) -> None:
+async def test_etcd_transaction_can_require_that_prefix_has_no_keys(etcd: Etcd) -> None:
     assert (await etcd.txn(Txn((absent_prefix("refs/1/"),), (put("x", b""),)))).succeeded
     await etcd.put("refs/1/a", b"")
     assert not (await etcd.txn(Txn((absent_prefix("refs/1/"),), (put("x", b""),)))).succeeded
 
 
-async def test_concurrent_transactions_on_one_key_have_one_winner(etcd: Etcd) -> None:
+async def test_concurrent_etcd_transactions_on_one_key_have_one_winner(etcd: Etcd) -> None:
     attempts = [etcd.txn(Txn((absent("won"),), (put("won", str(number).encode()),))) for number in range(50)]
     results = await asyncio.gather(*attempts)
     assert sum(result.succeeded for result in results) == 1
 
 
-async def test_conditions_on_each_others_keys_are_not_grouped(etcd: Etcd) -> None:
+async def test_etcd_transactions_with_write_skew_are_not_batched(etcd: Etcd) -> None:
     """Write skew: each creates what the other demands to be absent; one after the other, only one
     can succeed.
     """
@@ -105,7 +105,7 @@ async def test_conditions_on_each_others_keys_are_not_grouped(etcd: Etcd) -> Non
         assert [result.succeeded for result in results[1:]] == [True, False]
 
 
-async def test_uses_of_one_key_share_requests_and_each_is_told_its_own_outcome(etcd: Etcd) -> None:
+async def test_etcd_transactions_sharing_key_are_batched_with_individual_results(etcd: Etcd) -> None:
     """Endpoints of one identity: each compares the identity and its node, and deletes one mark."""
     node = await etcd.put("node", b"")
     before = await etcd.put("identity", b"300")
@@ -121,7 +121,7 @@ async def use(etcd: Etcd, key: str, incarnation: int) -> TxnResult:
     return await etcd.txn(Txn(conditions, (put(key, b""), delete("mark")), (get("node"),)))
 
 
-async def test_a_refusal_in_a_group_hits_only_the_one_it_concerns(etcd: Etcd) -> None:
+async def test_error_in_etcd_batch_fails_only_offending_transaction(etcd: Etcd) -> None:
     outcomes = await asyncio.gather(
         *(etcd.put(f"k{number}", b"v", lease=12345 if number == 7 else 0) for number in range(20)),
         return_exceptions=True,
@@ -130,7 +130,7 @@ async def test_a_refusal_in_a_group_hits_only_the_one_it_concerns(etcd: Etcd) ->
     assert all(isinstance(outcome, int) for number, outcome in enumerate(outcomes) if number != 7)
 
 
-async def test_a_burst_larger_than_a_transaction_takes_few_requests(etcd: Etcd) -> None:
+async def test_etcd_write_burst_over_transaction_limit_is_batched_into_few_requests(etcd: Etcd) -> None:
     """etcd charges nested transactions for their number and their longest list: 128 of one
     operation are too many.
     """
@@ -146,14 +146,14 @@ async def test_a_burst_larger_than_a_transaction_takes_few_requests(etcd: Etcd) 
         assert max(revisions) - before == len(revisions) <= burst / 60
 
 
-async def test_many_large_values_are_written_in_transactions_that_etcd_takes(etcd: Etcd) -> None:
+async def test_large_values_are_batched_within_etcd_size_limit(etcd: Etcd) -> None:
     await etcd.put_many((f"large/{number}", bytes(20_000)) for number in range(300))
     await asyncio.gather(*(etcd.put(f"large/more/{number}", bytes(50_000)) for number in range(60)))
     records, _ = await etcd.range("large/")
     assert len(records) == 360
 
 
-async def test_a_lease_that_nobody_extends_ends_with_its_keys(etcd: Etcd) -> None:
+async def test_unrenewed_etcd_lease_expires_with_its_keys(etcd: Etcd) -> None:
     lease = await etcd.grant(1)
     await etcd.put("fleeting", b"", lease)
     async with asyncio.timeout(60), aclosing(etcd.watch("fleeting", 1)) as batches:
@@ -164,7 +164,7 @@ async def test_a_lease_that_nobody_extends_ends_with_its_keys(etcd: Etcd) -> Non
         await etcd.put("fleeting", b"", lease)
 
 
-async def test_what_hangs_on_a_lease_goes_with_it(etcd: Etcd) -> None:
+async def test_revoking_etcd_lease_deletes_its_keys(etcd: Etcd) -> None:
     lease = await etcd.grant(60)
     await etcd.put("leased", b"", lease)
     assert await etcd.keep_alive(lease) == 60
@@ -177,7 +177,7 @@ async def test_what_hangs_on_a_lease_goes_with_it(etcd: Etcd) -> None:
         await etcd.keep_alive(lease)
 
 
-async def test_a_compacted_revision_is_named(etcd: Etcd) -> None:
+async def test_etcd_compaction_error_names_revision(etcd: Etcd) -> None:
     for _ in range(5):
         last = await etcd.put("c", b"")
     await etcd.compact(last)
@@ -188,7 +188,7 @@ async def test_a_compacted_revision_is_named(etcd: Etcd) -> None:
         await anext(etcd.watch("c", 2))
 
 
-async def test_a_missing_server_is_named_within_the_timeout() -> None:
+async def test_unreachable_etcd_is_named_in_timeout_error() -> None:
     port = free_port()
     config = EtcdConfig(endpoints=(f"127.0.0.1:{port}",), timeout_seconds=0.3)
     with pytest.raises(Unavailable, match=f"etcd at 127.0.0.1:{port} is unavailable: .*0.3 s .*refused"):
@@ -196,7 +196,7 @@ async def test_a_missing_server_is_named_within_the_timeout() -> None:
             pass
 
 
-async def test_a_server_that_starts_later_is_waited_for(server: Server) -> None:
+async def test_etcd_client_waits_for_server_that_starts_late(server: Server) -> None:
     server.kill()
 
     async def connect() -> int:
@@ -211,13 +211,13 @@ async def test_a_server_that_starts_later_is_waited_for(server: Server) -> None:
     assert await connecting > 0
 
 
-async def test_a_dead_endpoint_is_passed_over(server: Server) -> None:
+async def test_client_skips_dead_etcd_endpoint(server: Server) -> None:
     config = EtcdConfig(endpoints=(f"127.0.0.1:{free_port()}", server.address))
     async with connect_kvstore(config) as etcd:
         assert await etcd.put("a", b"") > 0
 
 
-async def test_calls_that_time_out_together_do_not_rotate_back_to_the_hung_endpoint(server, tmp_path):
+async def test_simultaneous_etcd_timeouts_do_not_fail_over_back_to_hung_endpoint(server, tmp_path):
     (tmp_path / "other").mkdir()
     with start_etcd(tmp_path / "other") as other:
         channel = Channel(EtcdConfig(endpoints=(server.address, other.address), timeout_seconds=2))
@@ -237,7 +237,7 @@ async def test_calls_that_time_out_together_do_not_rotate_back_to_the_hung_endpo
             await channel.close()
 
 
-async def test_a_commit_after_the_end_is_refused_instead_of_waiting(server: Server) -> None:
+async def test_commit_on_closed_etcd_client_fails_immediately(server: Server) -> None:
     async with connect_kvstore(EtcdConfig(endpoints=(server.address,))) as etcd:
         await etcd.put("a", b"")
     with pytest.raises(Unavailable, match="connection is closed"):
@@ -250,7 +250,7 @@ def is_stopped(pid: int) -> bool:
     return all(state.rpartition(")")[2].split()[0] == "T" for state in states)
 
 
-async def test_what_waited_in_line_while_etcd_hung_is_not_sent_once_nobody_waits_for_it(server: Server) -> None:
+async def test_queued_write_is_dropped_after_deadline_when_etcd_hangs(server: Server) -> None:
     async with connect_kvstore(EtcdConfig(endpoints=(server.address,), timeout_seconds=30)) as etcd:
         os.kill(server.pid, signal.SIGSTOP)
         try:

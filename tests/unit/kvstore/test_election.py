@@ -31,7 +31,7 @@ def leaders(candidates: dict[str, tuple[Election, "asyncio.Task[None]"]]) -> lis
 
 
 @in_fake_time
-async def test_of_several_one_leads_for_as_long_as_it_lives() -> None:
+async def test_leader_election_keeps_exactly_one_leader_while_it_is_alive() -> None:
     etcd = FakeEtcd(now)
     async with standing(etcd, "a", "b", "c") as candidates:
         await asyncio.sleep(1)
@@ -44,7 +44,7 @@ async def test_of_several_one_leads_for_as_long_as_it_lives() -> None:
 
 
 @in_fake_time
-async def test_one_that_resigns_is_succeeded_at_once() -> None:
+async def test_resigning_leader_is_replaced_immediately() -> None:
     etcd = FakeEtcd(now)
     async with standing(etcd, "a", "b") as candidates:
         await asyncio.sleep(1)
@@ -57,7 +57,7 @@ async def test_one_that_resigns_is_succeeded_at_once() -> None:
 
 
 @in_fake_time
-async def test_one_that_dies_is_succeeded_when_its_lease_ends() -> None:
+async def test_dead_leader_is_replaced_after_lease_expiry() -> None:
     etcd = FakeEtcd(now)
     lease = await etcd.grant(TTL)
     await etcd.put("leader", b"dead", lease)
@@ -69,7 +69,7 @@ async def test_one_that_dies_is_succeeded_when_its_lease_ends() -> None:
 
 
 @in_fake_time
-async def test_one_that_cannot_reach_etcd_steps_down_by_its_own_clock_before_another_may_lead() -> None:
+async def test_partitioned_leader_steps_down_before_lease_expires() -> None:
     etcd = FakeEtcd(now)
     async with standing(etcd, "a") as candidates:
         await asyncio.sleep(1)
@@ -83,7 +83,7 @@ async def test_one_that_cannot_reach_etcd_steps_down_by_its_own_clock_before_ano
 
 
 @in_fake_time
-async def test_an_absence_shorter_than_the_lease_changes_nothing() -> None:
+async def test_etcd_outage_shorter_than_lease_keeps_leader() -> None:
     etcd = FakeEtcd(now)
     async with standing(etcd, "a", "b") as candidates:
         await asyncio.sleep(1)
@@ -97,7 +97,7 @@ async def test_an_absence_shorter_than_the_lease_changes_nothing() -> None:
 
 
 @in_fake_time
-async def test_the_log_says_that_a_renewal_is_not_answered(
+async def test_failed_etcd_lease_renewal_is_logged(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("INFO")
@@ -110,7 +110,7 @@ async def test_the_log_says_that_a_renewal_is_not_answered(
 
 
 @in_fake_time
-async def test_a_lease_that_etcd_lost_costs_the_leadership_at_the_next_renewal() -> None:
+async def test_lost_etcd_lease_ends_leadership_at_next_renewal() -> None:
     etcd = FakeEtcd(now)
     async with standing(etcd, "a") as candidates:
         await asyncio.sleep(1)
@@ -125,7 +125,7 @@ async def test_a_lease_that_etcd_lost_costs_the_leadership_at_the_next_renewal()
 
 
 @in_fake_time
-async def test_one_whose_grant_was_carried_out_unheard_recognises_its_own_key() -> None:
+async def test_election_candidate_recognises_own_leader_key_after_lost_response() -> None:
     """The transaction fails on the way back, though etcd carried it out."""
     etcd = FakeEtcd(now)
 
@@ -140,7 +140,7 @@ async def test_one_whose_grant_was_carried_out_unheard_recognises_its_own_key() 
 
 
 @in_fake_time
-async def test_leaders_never_overlap_whatever_comes_and_goes() -> None:
+async def test_leaders_never_overlap_under_random_failures() -> None:
     etcd, chance = FakeEtcd(now), random.Random(2)
     async with standing(etcd, "a", "b", "c") as candidates:
         seen = set()
@@ -154,7 +154,7 @@ async def test_leaders_never_overlap_whatever_comes_and_goes() -> None:
 
 
 @in_fake_time
-async def test_one_that_is_not_fit_steps_down_at_once_and_leaves_it_to_others() -> None:
+async def test_unhealthy_leader_steps_down_immediately() -> None:
     etcd, ailing = FakeEtcd(now), {"a": "", "b": ""}
     candidates = {
         name: Election(
@@ -180,7 +180,7 @@ async def test_one_that_is_not_fit_steps_down_at_once_and_leaves_it_to_others() 
 
 
 @in_fake_time
-async def test_who_waits_for_the_leadership_writes_nothing() -> None:
+async def test_standby_election_candidate_writes_nothing_to_etcd() -> None:
     etcd = FakeEtcd(now)
     async with standing(etcd, *"abcde") as candidates:
         await asyncio.sleep(1)
@@ -194,7 +194,7 @@ async def test_who_waits_for_the_leadership_writes_nothing() -> None:
 
 
 @in_fake_time
-async def test_a_leader_elected_before_all_that_etcd_remembers_is_waited_for_in_peace() -> None:
+async def test_standby_election_candidate_waits_without_retries_after_etcd_compaction() -> None:
     etcd = FakeEtcd(now)
     await etcd.put("leader", b"old")
     etcd.set("other", b"")
@@ -207,7 +207,7 @@ async def test_a_leader_elected_before_all_that_etcd_remembers_is_waited_for_in_
 
 
 @in_fake_time
-async def test_a_leader_whose_key_is_gone_while_its_lease_is_not_steps_down() -> None:
+async def test_leader_steps_down_when_its_etcd_election_key_is_deleted() -> None:
     """As after a restore from a backup that was made in between."""
     etcd = FakeEtcd(now)
     async with standing(etcd, "a", "b") as candidates:

@@ -54,7 +54,7 @@ def operations(chance: random.Random) -> list[Op]:
     return chance.choice([found, [delete_prefix("f/a/")], [get_prefix("f/b/"), *found]])
 
 
-async def test_random_transactions_have_the_same_outcome_state_and_events(etcd: Etcd) -> None:
+async def test_fake_etcd_matches_real_etcd_on_random_transactions(etcd: Etcd) -> None:
     chance, fake = random.Random(3), FakeEtcd()
     base = await etcd.put("f/base", b"") - fake.set("f/base", b"")
     first = fake.revision
@@ -83,7 +83,7 @@ async def test_random_transactions_have_the_same_outcome_state_and_events(etcd: 
     assert sorted(our_events[:shorter]) == sorted(real_events[:shorter])
 
 
-async def test_a_lease_takes_its_keys_along_in_both(etcd: Etcd) -> None:
+async def test_lease_end_deletes_keys_in_fake_and_real_etcd(etcd: Etcd) -> None:
     for side in (etcd, FakeEtcd()):
         lease = await side.grant(60)
         await side.put("leased/1", b"", lease)

@@ -81,7 +81,7 @@ def puts(*keys: str, size: int = 0) -> Txn:
 
 
 @in_fake_time
-async def test_alone_it_goes_at_once_and_what_comes_meanwhile_goes_together() -> None:
+async def test_etcd_transactions_are_batched_only_after_first_is_sent_immediately() -> None:
     line = Line()
     async with committing(line) as group:
         first = asyncio.create_task(group.commit(puts("a")))
@@ -93,7 +93,7 @@ async def test_alone_it_goes_at_once_and_what_comes_meanwhile_goes_together() ->
 
 
 @in_fake_time
-async def test_what_touches_the_same_key_goes_one_after_the_other_in_order() -> None:
+async def test_etcd_transactions_on_same_key_are_serialized_in_order() -> None:
     line = Line()
     async with committing(line) as group:
         await asyncio.gather(*(group.commit(each) for each in (puts("a"), puts("a", "b"), puts("b"), puts("c"))))
@@ -101,7 +101,7 @@ async def test_what_touches_the_same_key_goes_one_after_the_other_in_order() -> 
 
 
 @in_fake_time
-async def test_a_condition_on_a_key_touches_it() -> None:
+async def test_etcd_compare_is_not_batched_with_write_of_same_key() -> None:
     line = Line()
     async with committing(line) as group:
         txns = (Txn((absent("b"),), (put("a", b""),)), Txn((absent("a"),), (put("b", b""),)))
@@ -110,7 +110,7 @@ async def test_a_condition_on_a_key_touches_it() -> None:
 
 
 @in_fake_time
-async def test_to_compare_to_read_or_to_delete_the_same_key_is_no_conflict() -> None:
+async def test_etcd_transactions_sharing_compares_reads_or_deletes_can_be_batched() -> None:
     line = Line()
     async with committing(line) as group:
         await asyncio.gather(*(group.commit(use(key)) for key in "abc"))
@@ -123,7 +123,7 @@ def use(key: str) -> Txn:
 
 
 @pytest.mark.parametrize("other", [puts("identity"), puts("node"), puts("mark"), Txn((), (delete("node"),))])
-def test_what_another_reads_or_deletes_is_not_written_beside_it(other: Txn) -> None:
+def test_etcd_write_is_not_batched_with_read_or_delete_of_same_key(other: Txn) -> None:
     @in_fake_time
     async def run() -> None:
         for txns in ((use("a"), other), (other, use("a"))):
@@ -136,7 +136,7 @@ def test_what_another_reads_or_deletes_is_not_written_beside_it(other: Txn) -> N
 
 
 @in_fake_time
-async def test_a_read_and_a_deletion_of_one_key_do_not_go_together() -> None:
+async def test_etcd_read_and_delete_of_same_key_are_not_batched() -> None:
     line = Line()
     async with committing(line) as group:
         txns = (Txn((), (delete("mark"),)), Txn((absent("mark"),), (put("a", b""),)), Txn((), (get("mark"),)))
@@ -145,7 +145,7 @@ async def test_a_read_and_a_deletion_of_one_key_do_not_go_together() -> None:
 
 
 @pytest.mark.parametrize("ranged", [Txn((absent_prefix("x/"),), (put("r", b""),)), Txn((), (delete_prefix("x/"),))])
-def test_what_touches_a_range_goes_alone_and_nothing_overtakes_it(ranged: Txn) -> None:
+def test_etcd_range_transaction_is_sent_alone_and_in_order(ranged: Txn) -> None:
     @in_fake_time
     async def run() -> None:
         line = Line()
@@ -159,7 +159,7 @@ def test_what_touches_a_range_goes_alone_and_nothing_overtakes_it(ranged: Txn) -
 
 
 @in_fake_time
-async def test_the_refusal_of_one_is_not_that_of_the_others() -> None:
+async def test_rejected_etcd_transaction_does_not_fail_rest_of_batch() -> None:
     line = Line()
     line.refused_keys = {"b"}
     async with committing(line) as group:
@@ -168,7 +168,7 @@ async def test_the_refusal_of_one_is_not_that_of_the_others() -> None:
 
 
 @in_fake_time
-async def test_a_broken_line_is_told_to_all_that_went_along_and_the_next_go_on() -> None:
+async def test_etcd_connection_error_fails_current_batch_only() -> None:
     line = Line()
     async with committing(line) as group:
         line.broken = True
@@ -179,7 +179,7 @@ async def test_a_broken_line_is_told_to_all_that_went_along_and_the_next_go_on()
 
 
 @in_fake_time
-async def test_one_that_gave_up_waiting_does_not_disturb_the_others() -> None:
+async def test_cancelled_caller_does_not_affect_etcd_transaction_batch() -> None:
     line = Line()
     async with committing(line) as group:
         impatient = asyncio.create_task(group.commit(puts("a")))
@@ -190,7 +190,7 @@ async def test_one_that_gave_up_waiting_does_not_disturb_the_others() -> None:
 
 
 @in_fake_time
-async def test_at_the_end_nobody_is_left_waiting() -> None:
+async def test_closing_etcd_client_fails_all_pending_commits() -> None:
     line = Line()
     async with committing(line) as group:
         tasks = [asyncio.create_task(group.commit(puts("a"))) for _ in range(3)]
@@ -202,7 +202,7 @@ async def test_at_the_end_nobody_is_left_waiting() -> None:
 
 
 @in_fake_time
-async def test_what_etcd_would_refuse_for_its_size_is_not_sent() -> None:
+async def test_oversized_etcd_transaction_is_rejected_before_sending() -> None:
     line = Line()
     async with committing(line) as group:
         with pytest.raises(TransactionTooLarge, match=r"21 operations .* at most 20"):
@@ -217,7 +217,7 @@ TXNS = st.lists(st.lists(st.integers(0, 12), min_size=1, max_size=6, unique=True
 
 @settings(max_examples=40, deadline=None)
 @given(TXNS, st.integers(7, 20), st.integers(100, 1000))
-def test_groups_stay_within_limits_and_keep_the_order_of_each_key(
+def test_etcd_transaction_batches_respect_size_limits_and_per_key_order(
     txns: list[list[int]], operations: int, size_bytes: int
 ) -> None:
     line = Line()
@@ -241,7 +241,7 @@ def test_groups_stay_within_limits_and_keep_the_order_of_each_key(
 
 
 @in_fake_time
-async def test_a_read_is_told_what_it_found() -> None:
+async def test_batched_etcd_read_returns_its_values() -> None:
     async def send(_request: Any) -> Any:
         response = message("TxnResponse")(succeeded=False)
         response.header.revision = 9
@@ -256,7 +256,7 @@ async def test_a_read_is_told_what_it_found() -> None:
 
 
 @in_fake_time
-async def test_what_nobody_waits_for_any_more_is_not_sent_and_what_waited_beside_it_is() -> None:
+async def test_expired_etcd_transaction_is_dropped_from_batch() -> None:
     line = Line()
 
     async def send(request: Any) -> Any:

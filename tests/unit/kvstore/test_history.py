@@ -26,7 +26,7 @@ from cilia.kvstore.config import EtcdConfig
 from laboratory.programs.servers import Server
 
 
-async def test_an_etcd_that_lost_what_it_told_is_asked_and_told_nothing_more(server: Server, tmp_path: Path) -> None:
+async def test_client_rejects_calls_after_detecting_etcd_restore(server: Server, tmp_path: Path) -> None:
     async with connect_kvstore(EtcdConfig(endpoints=(server.address,))) as etcd:
         await etcd.put("a", b"1")
         server.kill()
@@ -47,7 +47,7 @@ async def test_an_etcd_that_lost_what_it_told_is_asked_and_told_nothing_more(ser
         assert await etcd.put("c", b"1") > known
 
 
-async def test_revisions_of_a_history_mean_the_same_in_each_call(etcd: Etcd) -> None:
+async def test_etcd_revisions_after_restore_are_consistent_across_calls(etcd: Etcd) -> None:
     before = await etcd.put("h/1", b"x")
     etcd.begin_history(2)
     written = await etcd.put("h/1", b"y")

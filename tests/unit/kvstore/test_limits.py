@@ -20,7 +20,7 @@ async def held(etcd: Etcd) -> int:
     return len((await etcd.range("many/"))[0])
 
 
-async def test_a_transaction_larger_than_a_group_goes_alone_in_the_midst_of_a_burst(tmp_path: Path) -> None:
+async def test_etcd_transaction_over_batch_size_is_sent_alone(tmp_path: Path) -> None:
     with start_etcd(tmp_path, ["--max-txn-ops=1000"]) as server:
         async with connect_kvstore(EtcdConfig(endpoints=(server.address,), max_txn_ops=1000)) as etcd:
             before = [etcd.put(f"before/{number}", b"") for number in range(50)]
@@ -33,7 +33,7 @@ async def test_a_transaction_larger_than_a_group_goes_alone_in_the_midst_of_a_bu
             assert len(records) == 1000
 
 
-async def test_what_is_too_large_is_told_with_its_number_and_the_limit_and_not_sent(etcd: Etcd) -> None:
+async def test_oversized_etcd_transaction_error_gives_size_and_limit(etcd: Etcd) -> None:
     with pytest.raises(TransactionTooLarge, match=r"129 operations in one .* at most 128 \(max-txn-ops\)"):
         await etcd.txn(Txn((), puts(129)))
     with pytest.raises(
@@ -45,7 +45,7 @@ async def test_what_is_too_large_is_told_with_its_number_and_the_limit_and_not_s
     assert await held(etcd) == 128
 
 
-async def test_the_limit_in_bytes_is_the_one_of_etcd_to_the_last_kilobyte(tmp_path: Path) -> None:
+async def test_request_size_limit_matches_etcd_within_1_kb(tmp_path: Path) -> None:
     with start_etcd(tmp_path, ["--max-request-bytes=100000"]) as server:
         config = EtcdConfig(endpoints=(server.address,), max_request_bytes=100_000)
         async with connect_kvstore(config) as etcd:
@@ -58,7 +58,7 @@ async def test_the_limit_in_bytes_is_the_one_of_etcd_to_the_last_kilobyte(tmp_pa
     assert 99_000 < refused[0] <= 100_000
 
 
-async def test_groups_are_no_larger_than_an_etcd_that_takes_little(tmp_path: Path) -> None:
+async def test_transaction_batches_respect_lowered_etcd_request_limits(tmp_path: Path) -> None:
     with start_etcd(tmp_path, ["--max-txn-ops=16"]) as server:
         async with connect_kvstore(EtcdConfig(endpoints=(server.address,), max_txn_ops=16)) as etcd:
             before = await etcd.put("before", b"")
@@ -70,7 +70,7 @@ async def test_groups_are_no_larger_than_an_etcd_that_takes_little(tmp_path: Pat
             assert await held(etcd) == 0
 
 
-async def test_an_etcd_that_takes_less_than_is_configured_is_told_so(tmp_path: Path) -> None:
+async def test_etcd_server_request_limits_below_client_settings_are_reported(tmp_path: Path) -> None:
     with start_etcd(tmp_path, ["--max-txn-ops=64", "--max-request-bytes=100000"]) as server:
         async with connect_kvstore(EtcdConfig(endpoints=(server.address,))) as etcd:
             with pytest.raises(
@@ -83,7 +83,7 @@ async def test_an_etcd_that_takes_less_than_is_configured_is_told_so(tmp_path: P
             assert await held(etcd) == 0
 
 
-def test_limits_that_leave_no_room_are_refused_by_name() -> None:
+def test_too_small_etcd_request_limit_settings_are_rejected() -> None:
     with pytest.raises(BadConfig, match=r"'etcd.max_txn_ops' = 0"):
         EtcdConfig(max_txn_ops=0)
     with pytest.raises(BadConfig, match=r"'etcd.max_request_bytes' = 1024"):

@@ -22,7 +22,7 @@ from cilia.kvstore.schema import message
         lambda n: f"pool{n % 3}-with-a-long-name-ip-10-{n // 2000}-{n // 10 % 200}.internal/{n}",
     ],
 )
-def test_windows_cover_each_key_once_in_linear_time(
+def test_paged_etcd_read_covers_each_key_once_in_linear_time(
     name: Callable[[int], str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(window, "CHEAP_KEYS", 500)
@@ -40,7 +40,7 @@ def test_windows_cover_each_key_once_in_linear_time(
     assert len(counts) < 5 * len(keys) / limit
 
 
-def test_listing_returns_its_records_in_order_and_by_prefix(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_compressed_etcd_range_result_returns_keys_in_order_and_by_prefix(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listing, "PAGE_BYTES", 30)
     records = [Record(f"{kind}/{n}", b"\xff", 1, n, 7) for kind in "bca" for n in range(20)]
     held = listing.Listing()
@@ -50,7 +50,7 @@ def test_listing_returns_its_records_in_order_and_by_prefix(monkeypatch: pytest.
         assert list(held.below(prefix)) == [each for each in records if each.key.startswith(prefix)]
 
 
-async def test_slow_page_is_retried_with_longer_timeouts() -> None:
+async def test_slow_etcd_page_read_is_retried_with_longer_timeouts() -> None:
     slow = Unavailable("etcd", "no answer")
     call = AsyncMock(side_effect=[slow, slow, message("RangeResponse")()])
     assert [page async for page, _ in Etcd(Mock(call=call), Mock(), Mock()).pages("e/", retries=2)] == [[]]

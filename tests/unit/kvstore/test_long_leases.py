@@ -32,7 +32,7 @@ async def seconds_left(etcd: FakeEtcd) -> int:
 
 
 @in_fake_time
-async def test_a_single_leader_keeps_its_term_while_etcd_stalls_repeatedly() -> None:
+async def test_leader_without_standby_keeps_leadership_while_etcd_stalls_repeatedly() -> None:
     etcd = FakeEtcd(now)
     async with candidate(etcd, "a") as a:
         term = a.term
@@ -42,7 +42,7 @@ async def test_a_single_leader_keeps_its_term_while_etcd_stalls_repeatedly() -> 
 
 
 @in_fake_time
-async def test_a_hung_leader_with_a_long_lease_is_replaced_within_three_seconds_and_fenced() -> None:
+async def test_hung_leader_with_long_lease_is_replaced_within_three_seconds() -> None:
     etcd = FakeEtcd(now)
     await etcd.put("leader", b"a", await etcd.grant(LONG_LEASE_SECONDS))
     async with candidate(etcd, "b") as b:
@@ -52,7 +52,7 @@ async def test_a_hung_leader_with_a_long_lease_is_replaced_within_three_seconds_
 
 
 @in_fake_time
-async def test_a_live_leader_adopts_the_short_lease_of_a_standby() -> None:
+async def test_leader_switches_to_short_election_lease_when_standby_joins() -> None:
     etcd = FakeEtcd(now)
     async with candidate(etcd, "a") as a, candidate(etcd, "b") as b:
         revision = etcd.revision
@@ -66,7 +66,7 @@ async def test_a_live_leader_adopts_the_short_lease_of_a_standby() -> None:
 
 
 @in_fake_time
-async def test_a_starved_standby_shortens_the_lease_only_after_it_has_recovered() -> None:
+async def test_cpu_starved_standby_shortens_leader_lease_only_after_recovering() -> None:
     etcd = FakeEtcd(now)
     async with candidate(etcd, "a", is_starved=True) as a, candidate(etcd, "b", is_starved=True):
         await asyncio.sleep(STARVED_SECONDS - 1)
@@ -77,7 +77,7 @@ async def test_a_starved_standby_shortens_the_lease_only_after_it_has_recovered(
 
 
 @in_fake_time
-async def test_a_replica_that_restarts_under_its_name_leads_at_once() -> None:
+async def test_leader_restarted_with_same_name_regains_leadership_immediately() -> None:
     etcd = FakeEtcd(now)
     await etcd.put("leader", b"a", await etcd.grant(LONG_LEASE_SECONDS))
     async with candidate(etcd, "a") as a:

@@ -29,7 +29,7 @@ LETTERS = st.text(st.characters(min_codepoint=32, max_codepoint=126), max_size=6
 
 
 @given(LETTERS, LETTERS)
-def test_the_end_of_a_prefix_divides_what_begins_with_it_from_all_that_is_greater(prefix: str, other: str) -> None:
+def test_etcd_prefix_range_covers_exactly_the_keys_with_that_prefix(prefix: str, other: str) -> None:
     end = prefix_end(prefix)
     if not prefix:
         assert end == b"\0", "etcd's word for all keys"
@@ -39,7 +39,7 @@ def test_the_end_of_a_prefix_divides_what_begins_with_it_from_all_that_is_greate
     assert (prefix + other).encode() < end
 
 
-def test_a_transaction_is_etcds_request() -> None:
+def test_transaction_converts_to_etcd_request() -> None:
     request = Txn((absent("a"),), (put("a", b"1", 7), delete("b")), (get("a"),)).request()
     assert [compare.key for compare in request.compare] == [b"a"]
     first, second = request.success
@@ -48,7 +48,7 @@ def test_a_transaction_is_etcds_request() -> None:
     assert request.failure[0].request_range.key == b"a"
 
 
-def test_conditions_on_a_prefix_cover_its_range() -> None:
+def test_etcd_compare_on_prefix_covers_its_whole_key_range() -> None:
     for compare in (absent_prefix("a/"), unchanged_prefix("a/", 5)):
         assert (compare.request.key, compare.request.range_end) == (b"a/", b"a0")
     assert unchanged_prefix("a/", 5).request.mod_revision == 6
@@ -68,7 +68,7 @@ def test_conditions_on_a_prefix_cover_its_range() -> None:
         ("etcdserver: duplicate key given in txn request", KvstoreRefused),
     ],
 )
-async def test_etcds_words_become_our_errors(details: str, kind: type[KvstoreError]) -> None:
+async def test_etcd_error_messages_map_to_exception_types(details: str, kind: type[KvstoreError]) -> None:
     channel = Channel(EtcdConfig(endpoints=("127.0.0.1:1",), user="me"))
     refused = grpc.aio.AioRpcError(
         grpc.StatusCode.INVALID_ARGUMENT, grpc.aio.Metadata(), grpc.aio.Metadata(), details=details
@@ -80,7 +80,7 @@ async def test_etcds_words_become_our_errors(details: str, kind: type[KvstoreErr
 @pytest.mark.parametrize(
     "code", [grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED]
 )
-async def test_an_absence_is_unavailable_whatever_its_words(code: grpc.StatusCode) -> None:
+async def test_etcd_connection_errors_map_to_unavailable_exception(code: grpc.StatusCode) -> None:
     channel = Channel(EtcdConfig(endpoints=("127.0.0.1:1", "127.0.0.1:2")))
     gone = grpc.aio.AioRpcError(code, grpc.aio.Metadata(), grpc.aio.Metadata(), details="lease not found")
     found = channel.translate(gone, "KV/Txn")
@@ -93,7 +93,7 @@ async def test_an_absence_is_unavailable_whatever_its_words(code: grpc.StatusCod
     ("details", "kind"),
     [("Internal error from Core", Unavailable), ("etcdserver: corrupt cluster", KvstoreRefused)],
 )
-async def test_a_stream_that_breaks_is_no_refusal_of_etcd(details: str, kind: type[Exception]) -> None:
+async def test_broken_grpc_stream_is_not_treated_as_etcd_rejection(details: str, kind: type[Exception]) -> None:
     channel = Channel(EtcdConfig())
     metadata = grpc.aio.Metadata()
     broken = grpc.aio.AioRpcError(grpc.StatusCode.INTERNAL, metadata, metadata, details=details)
@@ -101,13 +101,13 @@ async def test_a_stream_that_breaks_is_no_refusal_of_etcd(details: str, kind: ty
     await channel.close()
 
 
-def test_a_stale_token_is_known_by_its_words() -> None:
+def test_stale_etcd_auth_token_is_detected_by_error_message() -> None:
     assert is_stale_token("etcdserver: invalid auth token")
     assert is_stale_token("etcdserver: revision of auth store is old")
     assert not is_stale_token("etcdserver: permission denied")
 
 
 @pytest.mark.parametrize(("field", "value"), [("max_txn_ops", 15), ("max_request_bytes", 65_535)])
-def test_limits_that_no_etcd_has_are_refused_by_name(field: str, value: int) -> None:
+def test_etcd_request_limit_settings_below_minimum_are_rejected(field: str, value: int) -> None:
     with pytest.raises(BadConfig, match=f"etcd.{field}.*must be at least"):
         EtcdConfig(**{field: value})  # type: ignore[arg-type]

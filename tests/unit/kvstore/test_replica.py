@@ -7,7 +7,7 @@ from cilia.kvstore import Changes, Election, Etcd, EtcdConfig, Reset, connect_kv
 from laboratory.programs.servers import Server
 
 
-async def test_a_replica_starts_with_everything_and_goes_on_with_changes(etcd: Etcd) -> None:
+async def test_etcd_watch_cache_gets_snapshot_then_changes(etcd: Etcd) -> None:
     await etcd.put("m/a/1", b"x")
     await etcd.put("m/c/1", b"unwanted")
     async with aclosing(replicate(etcd, "m/", ("m/a/", "m/b/"))) as steps:
@@ -28,7 +28,7 @@ async def test_a_replica_starts_with_everything_and_goes_on_with_changes(etcd: E
         assert seen == [("m/b/1", False), ("m/a/1", True)]
 
 
-async def test_a_replica_reads_again_when_its_history_was_compacted(etcd: Etcd) -> None:
+async def test_etcd_watch_cache_reloads_after_compaction(etcd: Etcd) -> None:
     await etcd.put("m/gone", b"x")
     await etcd.put("m/0", b"x")
     async with asyncio.timeout(60), aclosing(replicate(etcd, "m/", ("m/",))) as steps:
@@ -43,7 +43,7 @@ async def test_a_replica_reads_again_when_its_history_was_compacted(etcd: Etcd) 
         assert [record.key for record in reset.records] == [f"m/{number}" for number in range(5)]
 
 
-async def test_a_replica_that_must_read_again_waits_for_etcd(server: Server) -> None:
+async def test_etcd_watch_cache_resync_waits_until_etcd_is_available(server: Server) -> None:
     config = EtcdConfig(endpoints=(server.address,), timeout_seconds=0.3)
     async with connect_kvstore(config) as etcd, asyncio.timeout(60):
         await etcd.put("m/1", b"x")
@@ -66,7 +66,7 @@ async def until_leading(candidate: Election) -> None:
         await asyncio.sleep(0.02)
 
 
-async def test_one_replica_leads_and_another_takes_over(etcd: Etcd) -> None:
+async def test_standby_replica_takes_over_leadership_on_real_etcd(etcd: Etcd) -> None:
     candidates = [Election(etcd, "leader", name, ttl_seconds=2) for name in ("one", "two")]
     tasks = [asyncio.create_task(candidate.run()) for candidate in candidates]
     async with asyncio.timeout(60):

@@ -15,7 +15,7 @@ from tests.fakes.etcd import FakeEtcd
 
 
 @in_fake_time
-async def test_everything_comes_as_of_one_revision_and_then_each_change() -> None:
+async def test_etcd_list_and_watch_yields_consistent_snapshot_then_changes() -> None:
     etcd = FakeEtcd()
     etcd.set("r/a/1", b"x")
     etcd.set("r/z/1", b"nobody asked for it")
@@ -38,7 +38,7 @@ async def test_everything_comes_as_of_one_revision_and_then_each_change() -> Non
 
 
 @in_fake_time
-async def test_an_etcd_that_does_not_answer_the_first_read_is_an_error_and_later_is_waited_for() -> None:
+async def test_etcd_list_and_watch_retries_outage_only_after_first_successful_read() -> None:
     etcd = FakeEtcd()
     etcd.away = True
     with pytest.raises(Unavailable):
@@ -60,7 +60,7 @@ async def test_an_etcd_that_does_not_answer_the_first_read_is_an_error_and_later
 
 
 @in_fake_time
-async def test_one_that_lags_behind_the_history_gets_everything_again() -> None:
+async def test_etcd_watch_cache_behind_compaction_gets_full_snapshot() -> None:
     etcd = FakeEtcd()
     etcd.set("r/gone", b"")
     etcd.set("r/1", b"")
@@ -75,7 +75,7 @@ async def test_one_that_lags_behind_the_history_gets_everything_again() -> None:
 
 
 @in_fake_time
-async def test_a_replica_that_folds_the_steps_has_etcds_state_whatever_happens() -> None:
+async def test_etcd_watch_cache_converges_to_etcd_state_under_random_faults() -> None:
     etcd, chance, state = FakeEtcd(), random.Random(4), dict[str, bytes]()
 
     async def follow() -> None:

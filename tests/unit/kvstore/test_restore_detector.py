@@ -10,7 +10,7 @@ async def write(etcd: Etcd, key: str) -> Event:
     return Event(record, removed=False)
 
 
-async def test_an_event_that_arrives_during_the_check_is_not_taken_for_a_restore(etcd: Etcd, monkeypatch) -> None:
+async def test_watch_event_during_etcd_restore_check_is_not_mistaken_for_restore(etcd: Etcd, monkeypatch) -> None:
     """A key that is written often, such as a mesh's pulse, overtakes the reply to the check."""
     detector, txn = RestoreDetector(), etcd.txn
     detector.add([await write(etcd, "pulse")])

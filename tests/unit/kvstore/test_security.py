@@ -58,14 +58,14 @@ def guarded(server: Server) -> Server:
 
 
 @pytest.mark.parametrize(("user", "password"), [("", ""), ("root", "wrong"), ("nobody", "secret")])
-async def test_a_wrong_user_is_named(guarded: Server, user: str, password: str) -> None:
+async def test_etcd_authentication_error_names_user(guarded: Server, user: str, password: str) -> None:
     config = EtcdConfig(endpoints=(guarded.address,), user=user, password=Secret(password))
     with pytest.raises(NotAuthorised, match=f"etcd refuses user '{user}'"):
         async with connect_kvstore(config) as etcd:
             await etcd.get("w/1")
 
 
-async def test_a_user_without_the_permission_is_named(guarded: Server) -> None:
+async def test_etcd_permission_error_names_user(guarded: Server) -> None:
     async with connect_kvstore(
         EtcdConfig(endpoints=(guarded.address,), user="reader", password=Secret("secret"))
     ) as etcd:
@@ -76,7 +76,7 @@ async def test_a_user_without_the_permission_is_named(guarded: Server) -> None:
             await anext(etcd.watch("z/", 1))
 
 
-async def test_a_token_that_etcd_forgot_is_renewed_under_all_calls_and_watches(guarded: Server) -> None:
+async def test_invalidated_etcd_auth_token_is_renewed_for_calls_and_watches(guarded: Server) -> None:
     async with connect_kvstore(
         EtcdConfig(endpoints=(guarded.address,), user="root", password=Secret("secret"))
     ) as etcd:
@@ -95,7 +95,7 @@ def as_reader(server: Server) -> EtcdConfig:
     return EtcdConfig(endpoints=(server.address,), user="reader", password=Secret("secret"))
 
 
-async def test_a_user_without_root_sees_the_leader_and_the_alarms_of_a_member(tmp_path: Path) -> None:
+async def test_non_root_etcd_user_sees_leader_and_alarms_of_member(tmp_path: Path) -> None:
     with start_etcd(tmp_path, ["--quota-backend-bytes=1000000"]) as server:
         for command in USERS.strip().splitlines():
             etcdctl(server, command)
@@ -110,7 +110,7 @@ async def test_a_user_without_root_sees_the_leader_and_the_alarms_of_a_member(tm
             assert (member.problem, member.has_leader, member.alarms) == ("", True, ("NOSPACE",))
 
 
-async def test_a_user_without_root_sees_that_a_member_lost_its_quorum(guarded: Server) -> None:
+async def test_non_root_etcd_user_sees_that_member_lost_quorum(guarded: Server) -> None:
     config = as_reader(guarded)
     async with connect_kvstore(config) as etcd:
         etcdctl(guarded, f"--user root:secret member add absent --peer-urls http://127.0.0.1:{free_port()}")
@@ -119,7 +119,7 @@ async def test_a_user_without_root_sees_that_a_member_lost_its_quorum(guarded: S
                 await asyncio.sleep(0.1)
 
 
-async def test_a_member_is_healthy_when_etcd_forgot_the_token(guarded: Server) -> None:
+async def test_etcd_member_is_reported_healthy_after_auth_token_is_invalidated(guarded: Server) -> None:
     config = as_reader(guarded)
     async with connect_kvstore(config) as etcd:
         etcdctl(guarded, "--user root:secret user passwd reader --interactive=false", stdin="secret\n")
@@ -127,7 +127,7 @@ async def test_a_member_is_healthy_when_etcd_forgot_the_token(guarded: Server) -
         assert (member.problem, member.has_leader) == ("", True)
 
 
-async def test_a_refused_snapshot_names_the_root_role(guarded: Server, tmp_path: Path) -> None:
+async def test_etcd_snapshot_permission_error_names_required_root_role(guarded: Server, tmp_path: Path) -> None:
     with pytest.raises(NotAuthorised, match="Maintenance/Snapshot needs etcd's root role"):
         await save_snapshot(as_reader(guarded), tmp_path / "backup.db")
 
@@ -143,7 +143,9 @@ def secure(tmp_path: Path, pki: PkiDirectory) -> Iterator[Server]:
         yield server
 
 
-async def test_a_service_writes_what_it_owns_and_reads_the_rest(secure: Server, pki: PkiDirectory) -> None:
+async def test_component_has_read_only_access_to_etcd_keys_of_other_components(
+    secure: Server, pki: PkiDirectory
+) -> None:
     for _ in range(2):  # the second time all is there already
         await enforce_permissions(as_client_of_etcd(secure, pki, "keeper"), "test")
     keys = Keys("test")
@@ -165,7 +167,9 @@ async def test_a_service_writes_what_it_owns_and_reads_the_rest(secure: Server, 
             await enforce_permissions(as_client_of_etcd(secure, pki, "ipam"), "test")
 
 
-async def test_only_those_who_need_etcd_are_let_in(secure: Server, pki: PkiDirectory) -> None:
+async def test_etcd_rejects_certificates_of_components_that_need_no_etcd_access(
+    secure: Server, pki: PkiDirectory
+) -> None:
     for name in ("agent.n1", "peer.west", "nats", "etcd"):
         config = replace(as_client_of_etcd(secure, pki, name), timeout_seconds=1)
         with pytest.raises(Unavailable, match=f"etcd at {secure.address}"):
@@ -173,7 +177,7 @@ async def test_only_those_who_need_etcd_are_let_in(secure: Server, pki: PkiDirec
                 pass
 
 
-async def test_calls_watches_and_leases_go_on_with_new_certificates(secure: Server, pki: PkiDirectory) -> None:
+async def test_etcd_calls_watches_and_leases_survive_certificate_rotation(secure: Server, pki: PkiDirectory) -> None:
     ipam = Principal(Role.IPAM)
     config = replace(as_client_of_etcd(secure, pki, "ipam"), timeout_seconds=20)
     async with connect_kvstore(config) as etcd:
@@ -195,7 +199,7 @@ async def test_calls_watches_and_leases_go_on_with_new_certificates(secure: Serv
         assert await etcd.keep_alive(lease) == 300
 
 
-async def test_a_watch_goes_on_when_etcd_was_asked_to_end(secure: Server, pki: PkiDirectory) -> None:
+async def test_watch_resumes_after_graceful_etcd_shutdown(secure: Server, pki: PkiDirectory) -> None:
     async with connect_kvstore(replace(as_client_of_etcd(secure, pki, "ipam"), timeout_seconds=20)) as etcd:
         first = await etcd.put("w/0", b"")
         async with asyncio.timeout(60), aclosing(etcd.watch("w/", first)) as batches:
@@ -207,7 +211,7 @@ async def test_a_watch_goes_on_when_etcd_was_asked_to_end(secure: Server, pki: P
                 pass
 
 
-async def test_a_new_authority_is_trusted_without_a_restart_of_the_client(secure: Server, pki: PkiDirectory) -> None:
+async def test_etcd_client_trusts_new_ca_without_restart(secure: Server, pki: PkiDirectory) -> None:
     former = shutil.copytree(pki.path / "ipam", pki.path.parent / "former")
     async with connect_kvstore(replace(as_client_of_etcd(secure, pki, "ipam"), timeout_seconds=20)) as etcd:
         for step in (pki.prepare_authority, pki.switch_authority, pki.retire_authority):
@@ -221,9 +225,7 @@ async def test_a_new_authority_is_trusted_without_a_restart_of_the_client(secure
             pass
 
 
-async def test_a_revoked_certificate_opens_no_connection_and_the_service_goes_on_with_a_new_one(
-    secure: Server, pki: PkiDirectory
-) -> None:
+async def test_etcd_rejects_revoked_certificate_but_accepts_its_replacement(secure: Server, pki: PkiDirectory) -> None:
     copy = shutil.copytree(pki.path / "ipam", pki.path.parent / "stolen")
     stolen = EtcdConfig(endpoints=(secure.address,), tls=copy, timeout_seconds=2)
     pki.rotate(datetime.now(UTC))  # the thief has one of before
@@ -251,7 +253,7 @@ async def test_a_revoked_certificate_opens_no_connection_and_the_service_goes_on
             assert seen == written
 
 
-async def test_there_is_no_way_around_a_certificate(secure: Server, pki: PkiDirectory) -> None:
+async def test_etcd_json_gateway_is_disabled(secure: Server, pki: PkiDirectory) -> None:
     """The JSON gateway once took the server's own name for the caller's (CVE-2018-16886)."""
     ask = Request(f"https://{secure.address}/v3/kv/range", data=b'{"key": "AA=="}')
     with pytest.raises(HTTPError, match="404"):

@@ -12,7 +12,7 @@ from laboratory.programs.servers import Server
 from tests.fakes.clock import in_fake_time
 
 
-async def test_a_revision_is_never_split_even_when_etcd_sends_it_in_fragments(etcd: Etcd) -> None:
+async def test_etcd_watch_delivers_fragmented_revision_as_one_batch(etcd: Etcd) -> None:
     """A watch that catches up is sent far more than etcd's message size, so etcd cuts anywhere."""
     value = bytes(20_000)
     wanted = {}
@@ -32,7 +32,7 @@ async def test_a_revision_is_never_split_even_when_etcd_sends_it_in_fragments(et
     assert seen == wanted
 
 
-async def test_removals_and_writes_arrive_in_the_order_of_their_revisions(etcd: Etcd) -> None:
+async def test_etcd_watch_delivers_deletes_and_puts_in_revision_order(etcd: Etcd) -> None:
     first = await etcd.put("o/1", b"x")
     await etcd.delete("o/1")
     await etcd.put("p/1", b"elsewhere")
@@ -47,7 +47,7 @@ async def test_removals_and_writes_arrive_in_the_order_of_their_revisions(etcd: 
 
 
 @pytest.mark.parametrize("ahead", [0, 1, 5])
-async def test_an_idle_watch_stays_open_from_any_revision(etcd: Etcd, ahead: int) -> None:
+async def test_idle_etcd_watch_stays_open_for_any_start_revision(etcd: Etcd, ahead: int) -> None:
     """Newer etcd ignores progress requests until it has reached a watch's start revision."""
     start = await etcd.put("elsewhere", b"") + ahead
     async with aclosing(etcd.watch_once("i/", start)) as batches:
@@ -55,7 +55,7 @@ async def test_an_idle_watch_stays_open_from_any_revision(etcd: Etcd, ahead: int
             assert await anext(batches) == Batch(start - 1, ())
 
 
-async def test_a_watch_from_a_future_revision_skips_earlier_events(etcd: Etcd) -> None:
+async def test_etcd_watch_from_a_future_revision_skips_earlier_events(etcd: Etcd) -> None:
     start = await etcd.put("i/0", b"") + 3
     async with asyncio.timeout(30), aclosing(etcd.watch_once("i/", start)) as batches:
         await anext(batches)
@@ -66,7 +66,7 @@ async def test_a_watch_from_a_future_revision_skips_earlier_events(etcd: Etcd) -
     assert [event.key for event in batch.events] == ["i/3"]
 
 
-async def test_an_idle_watch_goes_on_after_a_compaction_at_the_current_revision(etcd: Etcd) -> None:
+async def test_idle_etcd_watch_survives_compaction_at_current_revision(etcd: Etcd) -> None:
     revision = await etcd.put("i/0", b"")
     await etcd.compact(revision)
     async with aclosing(etcd.watch_once("i/", revision + 1)) as batches:
@@ -93,7 +93,7 @@ class _EndingStream:
 
 
 @in_fake_time
-async def test_a_watch_that_ends_while_it_is_asked_for_progress_is_only_unavailable() -> None:
+async def test_etcd_watch_closed_during_progress_request_raises_unavailable() -> None:
     with pytest.raises(Unavailable, match="the watch ended"):
         await _read(_EndingStream())
 
@@ -109,7 +109,7 @@ class _SlowStream:
 
 
 @in_fake_time
-async def test_a_slow_answer_is_taken_for_a_hang_but_by_a_patient_watch() -> None:
+async def test_slow_etcd_watch_response_fails_unless_timeout_is_extended() -> None:
     with pytest.raises(Unavailable, match="stopped responding"):
         await _read(_SlowStream(), 3)
     assert await _read(_SlowStream(), 4) == "answer"

@@ -24,7 +24,7 @@ def machine(name: str) -> Machine:
     return Loopback(name=name, ipv4=HERE[0], ipv6=HERE[1], network="")
 
 
-async def test_what_is_served_is_reached_by_both_families_and_nothing_else() -> None:
+async def test_connection_probes_reach_only_listening_ports_over_ipv4_and_ipv6() -> None:
     client, server, tcp, udp = machine("client"), machine("server"), free_port(), free_port()
     async with echoing([server], tcp=(tcp,), udp=(udp,)):
         for address in HERE:
@@ -36,7 +36,7 @@ async def test_what_is_served_is_reached_by_both_families_and_nothing_else() -> 
     assert server.sockets == []
 
 
-async def test_a_small_server_answers_with_its_name() -> None:
+async def test_probe_target_server_replies_with_its_name() -> None:
     client, server, port = machine("client"), machine("shop/web"), free_port()
     async with await serve_http(server, port):
         assert await get(client, HERE[0], port, seconds=10) == "shop/web"
@@ -44,6 +44,6 @@ async def test_a_small_server_answers_with_its_name() -> None:
     assert await get(client, HERE[0], port, seconds=10) is None
 
 
-def test_a_machine_of_one_family_has_one_address() -> None:
+def test_single_stack_test_host_has_one_ip_address() -> None:
     assert machine("both").addresses == HERE
     assert Machine(name="one", ipv4="192.0.2.1", network="").addresses == ("192.0.2.1",)

@@ -21,7 +21,7 @@ def data(tmp_path: Path) -> Iterator[Path]:
         detach_below(tmp_path)
 
 
-def test_what_was_there_is_on_the_new_disk_and_a_full_one_takes_nothing(data: Path) -> None:
+def test_simulated_disk_keeps_files_and_rejects_writes_when_full(data: Path) -> None:
     disk = Disk.attach(data, mebibytes=8)
     assert (data / "record").read_text() == "kept"
     with disk.full():
@@ -31,7 +31,7 @@ def test_what_was_there_is_on_the_new_disk_and_a_full_one_takes_nothing(data: Pa
     (data / "more").write_bytes(bytes(10_000))
 
 
-def test_who_writes_to_a_hanging_disk_waits_and_who_reads_does_not(data: Path) -> None:
+def test_simulated_hung_disk_blocks_writes_but_not_reads(data: Path) -> None:
     disk = Disk.attach(data, mebibytes=8)
     writing = threading.Thread(target=(data / "more").write_text, args=("late",))
     with disk.hanging():
@@ -43,7 +43,7 @@ def test_who_writes_to_a_hanging_disk_waits_and_who_reads_does_not(data: Path) -
     assert (data / "more").read_text() == "late"
 
 
-def test_a_disk_that_hangs_is_removed_all_the_same(data: Path) -> None:
+def test_simulated_hung_disk_is_cleaned_up(data: Path) -> None:
     Disk.attach(data, mebibytes=8).hanging().__enter__()
     detach_below(data.parent)
     assert list(data.iterdir()) == []

@@ -12,16 +12,16 @@ from laboratory.programs.forked import fork
 PROGRAM = "tests.unit.laboratory.forked_program"
 
 
-def test_the_exit_code_is_that_of_the_program() -> None:
+def test_forked_process_returns_exit_code_of_its_program() -> None:
     for code in (0, 3):
         assert fork(PROGRAM, ["exit", str(code)]).wait(60) == code
 
 
-def test_an_exception_is_exit_code_1() -> None:
+def test_forked_process_exits_1_on_exception() -> None:
     assert fork(PROGRAM, ["raise"]).wait(60) == 1
 
 
-def test_a_process_that_runs_has_no_exit_code_yet() -> None:
+def test_running_forked_process_has_no_exit_code() -> None:
     process = fork(PROGRAM, ["sleep"])
     assert process.poll() is None
     with pytest.raises(subprocess.TimeoutExpired):
@@ -32,14 +32,14 @@ def test_a_process_that_runs_has_no_exit_code_yet() -> None:
     process.kill()  # again is no error
 
 
-def test_forks_do_not_share_their_chance() -> None:
+def test_forked_processes_have_independent_random_state() -> None:
     first, second = (fork(PROGRAM, ["random"]).wait(60) for _ in range(2))
     third = fork(PROGRAM, ["random"]).wait(60)
     assert len({first, second, third}) > 1
 
 
 @pytest.mark.parametrize(("ended", "code"), [(None, 0), (0, 0), (2, 2), ("no", 1)])
-def test_a_program_may_exit_with_a_number_a_text_or_nothing(
+def test_forked_process_supports_sys_exit_with_integer_string_or_none(
     ended: object, code: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert _exit_code(lambda: sys.exit(ended)) == code  # type: ignore[arg-type]

@@ -76,7 +76,7 @@ def running_service(cluster: LocalCluster) -> Iterator[Ask]:
             client.kill()
 
 
-async def test_a_service_is_parted_with_the_connection_that_it_has_and_with_new_ones(cluster: LocalCluster) -> None:
+async def test_network_partition_of_component_blocks_existing_and_new_connections(cluster: LocalCluster) -> None:
     server = hub(cluster)
     async with echoing([server], tcp=[PORT]):
         for way in Way:
@@ -89,7 +89,7 @@ async def test_a_service_is_parted_with_the_connection_that_it_has_and_with_new_
                 assert await ask("new")
 
 
-async def test_an_agent_is_parted_and_that_of_another_node_is_not(cluster: LocalCluster) -> None:
+async def test_network_partition_of_one_agent_does_not_affect_other_nodes(cluster: LocalCluster) -> None:
     server = hub(cluster)
     async with echoing([server], tcp=[PORT]):
         for way in Way:
@@ -99,7 +99,7 @@ async def test_an_agent_is_parted_and_that_of_another_node_is_not(cluster: Local
             assert await reaches_tcp(node(cluster, 1), server.ipv4, PORT)
 
 
-async def test_nodes_are_parted_from_each_other_and_not_from_the_hub(cluster: LocalCluster) -> None:
+async def test_network_partition_between_nodes_keeps_control_plane_reachable(cluster: LocalCluster) -> None:
     one, other, server = node(cluster, 1), node(cluster, 2), hub(cluster)
     async with echoing([other, server], tcp=[PORT]):
         for way in Way:

@@ -46,12 +46,14 @@ def lend(clusters: ClusterPool, *configurations: Configuration, alters_cluster: 
             pass
 
 
-def test_a_cluster_is_lent_again_by_its_configuration(clusters: ClusterPool, started: list[FakeCluster]) -> None:
+def test_cluster_fixture_is_reused_for_same_configuration(clusters: ClusterPool, started: list[FakeCluster]) -> None:
     lend(clusters, ONE, ONE, TWO, TWO)
     assert [each.configuration for each in started] == [ONE, TWO]
 
 
-def test_a_cluster_that_was_altered_ends_with_who_altered_it(clusters: ClusterPool, started: list[FakeCluster]) -> None:
+def test_deliberately_altered_cluster_fixture_is_stopped_after_use(
+    clusters: ClusterPool, started: list[FakeCluster]
+) -> None:
     lend(clusters, ONE)
     lend(clusters, ONE, alters_cluster=True)
     assert [each.runs for each in started] == [False]
@@ -59,27 +61,27 @@ def test_a_cluster_that_was_altered_ends_with_who_altered_it(clusters: ClusterPo
     assert [each.runs for each in started] == [False, True]
 
 
-def test_a_cluster_that_is_not_as_it_was_is_not_lent_again(clusters: ClusterPool, started: list[FakeCluster]) -> None:
+def test_dirty_cluster_fixture_is_not_reused(clusters: ClusterPool, started: list[FakeCluster]) -> None:
     with clusters.lend(ONE):
         started[0].fit = False
     lend(clusters, ONE)
     assert [each.runs for each in started] == [False, True]
 
 
-def test_a_cluster_under_which_a_test_failed_is_not_lent_again(
-    clusters: ClusterPool, started: list[FakeCluster]
-) -> None:
+def test_cluster_fixture_is_not_reused_after_test_failure(clusters: ClusterPool, started: list[FakeCluster]) -> None:
     with pytest.raises(KeyboardInterrupt), clusters.lend(ONE):
         raise KeyboardInterrupt
     assert [each.runs for each in started] == [False]
 
 
-def test_a_cluster_makes_room_for_the_next(clusters: ClusterPool, started: list[FakeCluster]) -> None:
+def test_full_fixture_pool_evicts_a_cluster_for_new_configuration(
+    clusters: ClusterPool, started: list[FakeCluster]
+) -> None:
     lend(clusters, ONE, TWO, THREE)
     assert [each.runs for each in started] == [False, False, True]
 
 
-def test_all_end_with_the_pool(clusters: ClusterPool, started: list[FakeCluster]) -> None:
+def test_closing_fixture_pool_stops_all_test_clusters(clusters: ClusterPool, started: list[FakeCluster]) -> None:
     lend(clusters, ONE, TWO)
     clusters.close()
     assert not any(each.runs for each in started)

@@ -18,7 +18,7 @@ print(round((time.monotonic() - steady) / 3600))
 """
 
 
-def test_a_wall_clock_steps_while_its_process_runs_and_the_steady_one_goes_on(tmp_path: Path) -> None:
+def test_wall_clock_step_does_not_affect_monotonic_clock(tmp_path: Path) -> None:
     for hours in (1, -1):
         command = (*stepped_clock(tmp_path, step_seconds=hours * 3600, after_seconds=2), sys.executable, "-c", PROGRAM)
         before = time.time()

@@ -55,21 +55,21 @@ async def echo(*loses: int) -> AsyncIterator[int]:
         transport.close()
 
 
-async def test_a_stream_that_is_answered_loses_nothing() -> None:
+async def test_traffic_generator_reports_no_loss_when_all_packets_get_replies() -> None:
     async with echo() as port, steady_udp(CLIENT, HERE, port, per_second=2000) as tally:
         await tally.wait_for_more(20)
     assert tally.sent >= 20
     assert (tally.lost, tally.missing) == (0, ())
 
 
-async def test_what_is_not_answered_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_traffic_generator_counts_unanswered_packets_as_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(traffic, "LATE_SECONDS", 0.05)
     async with echo(3, 4) as port, steady_udp(CLIENT, HERE, port, per_second=2000) as tally:
         await tally.wait_for_more(20)
     assert (tally.lost, tally.missing) == (2, (3, 4))
 
 
-async def test_an_answer_that_comes_after_the_block_still_counts() -> None:
+async def test_reply_after_traffic_generator_stops_is_not_counted_as_lost() -> None:
     tally = Tally(sent=5, received=3)
 
     async def come_late() -> None:
@@ -83,7 +83,7 @@ async def test_an_answer_that_comes_after_the_block_still_counts() -> None:
     assert tally.lost == 0
 
 
-async def test_what_comes_long_after_a_newer_one_is_late_and_not_lost() -> None:
+async def test_traffic_generator_counts_reordered_reply_as_late_not_lost() -> None:
     tally = Tally(sent=5, received=3)
 
     async def come_late() -> None:
@@ -96,12 +96,12 @@ async def test_what_comes_long_after_a_newer_one_is_late_and_not_lost() -> None:
     assert tally.lost == 0
 
 
-async def test_nothing_is_waited_for_that_was_never_sent() -> None:
+async def test_traffic_generator_that_sent_nothing_finishes_without_waiting() -> None:
     async with asyncio.timeout(5):
         await Tally().settle()
 
 
-async def test_connections_are_counted_and_the_one_cut_short_is_not() -> None:
+async def test_stopping_traffic_generator_does_not_count_open_connection_as_lost() -> None:
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(await reader.read(64))
         writer.close()
@@ -116,7 +116,7 @@ async def test_connections_are_counted_and_the_one_cut_short_is_not() -> None:
     assert tally.lost == 0
 
 
-async def test_who_refuses_or_does_not_answer_is_not_reached() -> None:
+async def test_traffic_helper_reports_refusing_or_silent_server_as_unreachable() -> None:
     with socket.socket() as bound, socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as silent:
         bound.bind((HERE, 0))
         assert not await reaches_tcp(CLIENT, HERE, bound.getsockname()[1], seconds=5)
@@ -124,7 +124,7 @@ async def test_who_refuses_or_does_not_answer_is_not_reached() -> None:
         assert not await reaches_udp(CLIENT, HERE, silent.getsockname()[1], seconds=0.05)
 
 
-async def test_a_process_that_does_not_run_for_a_while_loses_one_slice_of_its_patience(
+async def test_one_process_stall_does_not_exhaust_traffic_generator_timeout(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     now = 100.0
@@ -145,7 +145,7 @@ async def test_a_process_that_does_not_run_for_a_while_loses_one_slice_of_its_pa
     assert rounds >= SLICES
 
 
-async def test_who_is_done_in_time_is_not_interrupted() -> None:
+async def test_traffic_generator_timeout_does_not_fire_after_completion() -> None:
     async with patience(traffic.ATTEMPT_SECONDS):
         pass
     await asyncio.sleep(0)

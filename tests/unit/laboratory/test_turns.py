@@ -12,7 +12,7 @@ def silent() -> Turns:
 
 
 @given(st.integers(1, 5), st.integers(1, 12))
-def test_each_subject_is_measured_once_a_round(subjects: int, rounds: int) -> None:
+def test_each_benchmark_variant_is_measured_once_per_round(subjects: int, rounds: int) -> None:
     order: list[int] = []
 
     def measure(subject: int) -> int:
@@ -26,14 +26,14 @@ def test_each_subject_is_measured_once_a_round(subjects: int, rounds: int) -> No
         assert sorted(order[number * subjects : (number + 1) * subjects]) == list(range(subjects))
 
 
-def test_who_begins_changes_from_round_to_round() -> None:
+def test_benchmark_measurement_order_rotates_each_round() -> None:
     order: list[str] = []
     silent().take("all", {name: lambda name=name: order.append(name) for name in "abc"}, 3)  # type: ignore[misc]
     assert "".join(order) == "abcbcacab"
 
 
 @given(st.integers(0, 11))
-def test_an_interruption_keeps_the_complete_rounds_and_ends_what_comes_after(at: int) -> None:
+def test_interrupted_benchmark_keeps_completed_rounds(at: int) -> None:
     order: list[str] = []
 
     def measure(subject: str) -> int:
@@ -55,14 +55,14 @@ def test_an_interruption_keeps_the_complete_rounds_and_ends_what_comes_after(at:
     assert len(order) == at
 
 
-def test_progress_is_told_now_and_then_and_at_the_beginning() -> None:
+def test_benchmark_progress_is_reported_at_start_and_periodically() -> None:
     told: list[str] = []
     Turns(told.append).take("pods", {"one": lambda: 1}, 500)
     assert told[0] == "pods: round 1 of 500"
     assert len(told) < 500
 
 
-def test_ratios_are_of_the_same_round() -> None:
+def test_benchmark_ratios_compare_samples_of_same_round() -> None:
     assert ratios([2, 9], [1, 3]) == [2, 3]
     with pytest.raises(ValueError, match="shorter"):
         ratios([1, 2], [1])

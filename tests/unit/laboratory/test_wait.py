@@ -7,13 +7,13 @@ import pytest
 from laboratory.wait import NotInTime, block_until, wait_until, wait_while
 
 
-async def test_the_first_true_answer_is_returned() -> None:
+async def test_wait_until_returns_first_truthy_value() -> None:
     answers = iter(["", 0, None, "here", "later"])
     assert await wait_until(lambda: next(answers)) == "here"
     assert next(answers) == "later"
 
 
-async def test_a_condition_may_be_a_coroutine_function() -> None:
+async def test_wait_helper_accepts_async_condition() -> None:
     answers = iter([False, False, True])
 
     async def ask() -> bool:
@@ -23,13 +23,13 @@ async def test_a_condition_may_be_a_coroutine_function() -> None:
     assert await wait_until(ask)
 
 
-async def test_waiting_while_something_holds_ends_when_it_does_not() -> None:
+async def test_wait_while_returns_when_condition_turns_false() -> None:
     left = [0, 1, 2, 3]
     await wait_while(left.pop)
     assert left == []
 
 
-async def test_what_does_not_come_is_named_with_what_was_seen_last() -> None:
+async def test_wait_helper_timeout_error_names_condition_and_last_value() -> None:
     def door() -> str:
         return ""
 
@@ -40,12 +40,12 @@ async def test_what_does_not_come_is_named_with_what_was_seen_last() -> None:
         await wait_while(lambda: "open", seconds=0)
 
 
-def test_a_test_without_a_loop_waits_likewise() -> None:
+def test_blocking_wait_helper_works_without_event_loop() -> None:
     answers = iter([0, 0, 7])
     assert block_until(lambda: next(answers)) == 7
     with pytest.raises(NotInTime):
         block_until(lambda: False, seconds=0)
 
 
-async def test_a_condition_is_asked_once_even_if_the_time_is_up() -> None:
+async def test_wait_helper_condition_is_checked_once_even_after_deadline() -> None:
     assert await wait_until(lambda: "at once", seconds=-1) == "at once"

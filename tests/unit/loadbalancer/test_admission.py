@@ -39,7 +39,7 @@ def small_maps(monkeypatch: pytest.MonkeyPatch) -> None:
         {"ports": [{"name": "a", "port": 1, "hostPort": 81}, {"name": "b", "port": 2}]},
     ],
 )
-def test_the_forecast_covers_what_an_agent_writes(world: World, spec: dict[str, Any]) -> None:
+def test_service_map_usage_estimate_covers_entries_that_agent_writes(world: World, spec: dict[str, Any]) -> None:
     world.pod(2)
     world.pod(3, 2)
     made = world.apply(manifests.address_pool(), manifests.service("web", MAGLEV, **spec))
@@ -51,7 +51,7 @@ def test_the_forecast_covers_what_an_agent_writes(world: World, spec: dict[str, 
         assert written == forecast[layout.name] or layout.name in ("cilia_slots", "cilia_maglev")
 
 
-def test_maglevs_tables_count_before_there_are_backends(world: World) -> None:
+def test_maglev_tables_count_toward_service_map_usage_without_backends(world: World) -> None:
     largest = MAGLEV | {"service.cilia.io/maglev-table-size": "131071"}
     ports = [{"name": f"p{number}", "port": number} for number in range(1, 101)]
     world.apply(*(service(name, largest, ports=ports) for name in "abc"))
@@ -60,14 +60,14 @@ def test_maglevs_tables_count_before_there_are_backends(world: World) -> None:
 
 
 @pytest.mark.usefixtures("small_maps")
-def test_an_eighth_stays_free(world: World) -> None:
+def test_service_admission_keeps_one_eighth_of_bpf_map_free(world: World) -> None:
     world.apply(*(service(f"s{number}") for number in range(7)))
     with pytest.raises(NoCapacity, match="16 entries of cilia_frontends"):
         world.apply(service())
 
 
 @pytest.mark.usefixtures("small_maps")
-def test_the_largest_service_has_room_beside_its_successor(world: World) -> None:
+def test_service_admission_reserves_map_space_to_update_largest_service(world: World) -> None:
     world.apply(service(), endpoint_slice(*addresses(7)))
     world.apply(endpoint_slice(*addresses(8)))
     with pytest.raises(NoCapacity, match="9 entries of cilia_backends are needed, plus 8 for updates"):
@@ -75,7 +75,7 @@ def test_the_largest_service_has_room_beside_its_successor(world: World) -> None
 
 
 @pytest.mark.usefixtures("small_maps")
-def test_maps_that_pods_have_filled_can_be_emptied(world: World) -> None:
+def test_service_can_be_deleted_when_maps_are_over_capacity(world: World) -> None:
     world.apply(service("a"), service("b"))
     for number in range(2, 20):
         world.pod(number)
@@ -83,14 +83,14 @@ def test_maps_that_pods_have_filled_can_be_emptied(world: World) -> None:
     assert world.delete("b").forecast[1].entries == 18
 
 
-def test_a_service_has_only_so_many_backends(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backends_per_service_are_limited(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(admission, "MAX_BACKENDS", 3)
     world.apply(service(backends=addresses(3)))
     with pytest.raises(NoCapacity, match="4 backends in one IP family"):
         world.apply(endpoint_slice("198.51.100.99"))
 
 
-def test_slices_of_no_service_are_bounded_too(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_orphan_endpoint_slices_count_toward_object_limit(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(plan, "MAX_OBJECTS", 1)
     world.apply(endpoint_slice())
     with pytest.raises(NoCapacity, match="2 objects would be stored"):

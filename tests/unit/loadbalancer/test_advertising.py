@@ -39,7 +39,7 @@ def world():
     return AdvertisingWorld()
 
 
-def test_a_node_gets_its_own_networks_and_override_and_changes_only_its_row(world):
+def test_per_node_bgp_networks_and_overrides_do_not_affect_other_nodes(world):
     override = cilium_object("BGPNodeConfigOverride", "n2", {"bgpInstances": [{"name": "main", "localASN": 7}]})
     world.apply(cluster_config(), peer_config(), advertisement(POD_NETWORKS), override)
     assert [(row.peerings[0].local_asn, row.peerings[0].router_id) for row in world.rows.values()] == [
@@ -54,7 +54,7 @@ def test_a_node_gets_its_own_networks_and_override_and_changes_only_its_row(worl
     assert ([*world.rows], world.problems()) == (["n1"], {("n2", "NoMatchingNode")})
 
 
-def test_selectors_see_every_label_of_a_kubernetes_node_and_wait_for_them(world):
+def test_announcement_node_selectors_wait_for_all_kubernetes_node_labels(world):
     world.apply(l2_policy(nodeSelector={"matchExpressions": [{"key": "example.com/edge", "operator": "DoesNotExist"}]}))
     world.write({KEYS.node("n3"): Node("n3", "192.0.2.3", in_kubernetes="n3")})
     assert (bool(world.rows["n3"].unknown), world.rows["n3"].l2) == (True, ())
@@ -64,7 +64,7 @@ def test_selectors_see_every_label_of_a_kubernetes_node_and_wait_for_them(world)
     assert world.rows["n3"].l2
 
 
-def test_conditions_name_what_is_missing_or_in_conflict(world):
+def test_announcement_status_conditions_name_missing_or_conflicting_objects(world):
     world.apply(cluster_config(nodeSelector=EAST), advertisement())
     assert (world.rows, world.problems()) == ({}, {("racks", "MissingPeerConfigs"), ("public", "Ineffective")})
     world.apply(peer_config(), cluster_config(name="second"))
@@ -73,7 +73,7 @@ def test_conditions_name_what_is_missing_or_in_conflict(world):
     assert world.problems() == {("racks", "NoMatchingNode")}
 
 
-def test_an_unreadable_object_freezes_the_nodes(world):
+def test_unreadable_bgp_object_keeps_previous_bgp_config_of_node(world):
     world.apply(cluster_config(), peer_config(), advertisement())
     world.write({KEYS.services + "CiliumBGPPeerConfig//tor": b"{"})
     assert "CiliumBGPPeerConfig//tor cannot be read" in world.rows["n1"].unknown
@@ -81,7 +81,7 @@ def test_an_unreadable_object_freezes_the_nodes(world):
     assert world.rows["n1"].peerings
 
 
-def test_a_pool_says_what_nothing_announces(world):
+def test_lb_ip_pool_status_condition_reports_unannounced_addresses(world):
     def reason():
         return world.conditions[POOL][0].reason
 
@@ -99,7 +99,7 @@ def test_a_pool_says_what_nothing_announces(world):
     assert reason() == "Announced"
 
 
-def test_a_label_selects_a_service_but_cannot_pose_as_its_namespace(world):
+def test_service_label_cannot_spoof_namespace_in_announcement_selector(world):
     labelled = balancer()
     labelled["metadata"]["labels"] = {"tier": "edge", "io.kubernetes.service.namespace": "other"}
     for labels, is_announced in (({"tier": "edge"}, True), ({"io.kubernetes.service.namespace": "other"}, False)):

@@ -25,7 +25,7 @@ def node_ports(world: World, *listed: dict[str, Any]) -> list[int]:
     return [port.node_port for port in world.row().ports]
 
 
-def test_a_service_keeps_all_through_a_change(world: World) -> None:
+def test_service_update_keeps_id_ips_and_node_ports(world: World) -> None:
     world.apply(pool(), balancer(externalTrafficPolicy="Local"))
     before = allocated(world)
     world.apply(balancer(externalTrafficPolicy="Local", port=81, selector={"app": "other"}))
@@ -33,7 +33,7 @@ def test_a_service_keeps_all_through_a_change(world: World) -> None:
     assert len(before - {0}) == 5
 
 
-def test_nothing_is_given_again_at_once_even_by_another_replica(world: World) -> None:
+def test_released_service_allocations_are_not_reused_immediately(world: World) -> None:
     world.apply(pool(), balancer(externalTrafficPolicy="Local"))
     before = allocated(world)
     world.delete("web")
@@ -42,7 +42,7 @@ def test_nothing_is_given_again_at_once_even_by_another_replica(world: World) ->
     assert allocated(world).isdisjoint(before)
 
 
-def test_the_same_again_writes_nothing(world: World) -> None:
+def test_reapplying_unchanged_load_balancer_objects_writes_nothing(world: World) -> None:
     assert [each.action for each in world.apply(pool(), balancer()).changes] == ["created"] * 2
     again = world.apply(pool(), balancer())
     assert ([each.action for each in again.changes], again.writes) == (["unchanged"] * 2, {})
@@ -59,12 +59,12 @@ def test_the_same_again_writes_nothing(world: World) -> None:
         ({"clusterIP": "None"}, []),
     ],
 )
-def test_families(world: World, spec: dict[str, Any], families: list[int]) -> None:
+def test_cluster_ips_follow_requested_ip_families(world: World, spec: dict[str, Any], families: list[int]) -> None:
     world.apply(service(**spec))
     assert list(map(family_of, world.row().cluster_ips)) == families
 
 
-def test_a_family_that_pods_lack_may_be_preferred_and_not_required(world: World) -> None:
+def test_service_can_prefer_but_not_require_ip_family_without_pod_cidr(world: World) -> None:
     world.write({KEYS.pool("six"): None})
     world.apply(service(ipFamilyPolicy="PreferDualStack"))
     assert world.row().cluster_ips == ("10.96.1.1",)
@@ -72,7 +72,7 @@ def test_a_family_that_pods_lack_may_be_preferred_and_not_required(world: World)
         world.apply(service(ipFamilyPolicy="RequireDualStack"))
 
 
-def test_a_second_family_comes_and_goes_beside_the_first(world: World) -> None:
+def test_adding_or_removing_second_ip_family_keeps_first_cluster_ip(world: World) -> None:
     world.apply(service())
     single = world.row()
     world.apply(service(ipFamilyPolicy="RequireDualStack"))
@@ -83,44 +83,44 @@ def test_a_second_family_comes_and_goes_beside_the_first(world: World) -> None:
 
 
 @pytest.mark.parametrize(("excluded", "address"), [((), "172.30.1.1"), (("10.96.0.0/12",), "10.96.1.1")])
-def test_cluster_ips_keep_clear_of_the_pods_pool(world: World, excluded: tuple[str, ...], address: str) -> None:
+def test_cluster_ips_avoid_pod_cidr(world: World, excluded: tuple[str, ...], address: str) -> None:
     world.write({KEYS.pool("default"): Pool("10.0.0.0/8", 24, excluded=excluded)})
     world.apply(service())
     assert world.row().cluster_ips == (address,)
 
 
-def test_what_a_later_service_of_the_change_asks_for_is_not_given_to_an_earlier(world: World) -> None:
+def test_requested_service_ips_and_ports_are_reserved_before_automatic_allocation(world: World) -> None:
     asked = [{"port": 80, "nodePort": 31384}]
     world.apply(pool(), balancer("a"), balancer("b", clusterIP="10.96.1.1", loadBalancerIP="203.0.113.1", ports=asked))
     assert allocated(world, "a") >= {"10.96.1.2", "203.0.113.2", 31385}
 
 
-def test_two_services_swap_addresses_in_one_change(world: World) -> None:
+def test_two_services_can_swap_ips_in_one_apply(world: World) -> None:
     world.apply(service("a", clusterIP="10.96.0.1"), service("b", clusterIP="10.96.0.2"))
     world.apply(service("a", clusterIP="10.96.0.2"), service("b", clusterIP="10.96.0.1"))
     with pytest.raises(BadObject, match="taken by Service shop/a"):
         world.apply(service("c", clusterIP="10.96.0.2"))
 
 
-def test_node_ports_follow_their_names_or_else_their_numbers(world: World) -> None:
+def test_service_update_keeps_node_ports_matched_by_port_name_or_number(world: World) -> None:
     a, b = node_ports(world, {"name": "a", "port": 1}, {"name": "b", "port": 2})
     assert node_ports(world, {"name": "b", "port": 1}, {"name": "a", "port": 2}) == [b, a]
     assert node_ports(world, {"name": "c", "port": 1}, {"name": "a", "port": 3}) == [b, a]
     assert node_ports(world, {"name": "c", "port": 1, "nodePort": a}, {"name": "a", "port": 3}) == [a, b + 1]
 
 
-def test_tcp_and_udp_of_one_port_have_one_node_port(world: World) -> None:
+def test_tcp_and_udp_on_same_service_port_share_one_node_port(world: World) -> None:
     assert node_ports(world, {"name": "a", "port": 53}, {"name": "b", "port": 53, "protocol": "UDP"}) == [31384] * 2
 
 
-def test_a_service_that_shrinks_gives_back(world: World) -> None:
+def test_service_releases_unneeded_ips_and_node_ports(world: World) -> None:
     world.apply(pool(1, 1), balancer(externalTrafficPolicy="Local"))
     world.apply(service(), balancer("next", allocateLoadBalancerNodePorts=False))
     assert allocated(world) == {1, "10.96.1.1", 0}
     assert allocated(world, "next") == {2, "10.96.1.2", "203.0.113.1", 0}
 
 
-def test_cluster_ips_run_out_and_come_round() -> None:
+def test_cluster_ip_allocation_fails_on_full_range_until_ip_is_freed() -> None:
     world = World(cluster_networks=("10.96.0.0/30",))
     world.apply(service("a"), service("b"))
     with pytest.raises(NoCapacity, match=r"10.96.0.1-10.96.0.2 has no free address"):
@@ -130,13 +130,13 @@ def test_cluster_ips_run_out_and_come_round() -> None:
     assert world.row("c").cluster_ips == ("10.96.0.2",)
 
 
-def test_node_ports_run_out(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_exhausted_node_port_range_is_reported(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ports, "SPAN", Span(30_000, 30_001))
     world.apply(service("a", type="NodePort"), service("b", ports=[{"port": 1, "hostPort": 30_000, "protocol": "UDP"}]))
     with pytest.raises(NoCapacity, match="30000-30001 has no free port"):
         world.apply(service("c", type="NodePort"))
 
 
-def test_a_setting_that_is_no_network_is_named() -> None:
+def test_invalid_service_cidr_setting_is_named_in_error() -> None:
     with pytest.raises(BadConfig, match=r"'cluster_networks' = '10.96.0.1/16'"):
         Config(cluster_networks=("10.96.0.1/16",))

@@ -19,7 +19,7 @@ def listing(*addresses):
     return stored(SliceSpec(**NAMES, service="kubernetes", ports=ports, backends=tuple(map(ListedBackend, addresses))))
 
 
-def test_a_removed_server_is_unready_until_its_hold_expires():
+def test_removed_api_server_stays_as_unready_backend_until_grace_period_expires():
     def states(values):
         world.write(values)
         assert world.restarted().tables.backends == world.tables.backends

@@ -13,7 +13,7 @@ from services.loadbalancer.tables.roster import Roster
 from tests.unit.loadbalancer.world import KEYS, World, endpoint_slice, service
 
 
-def test_a_selector_takes_the_pods_of_its_namespace_with_all_its_labels(world: World) -> None:
+def test_service_selector_matches_pods_in_namespace_with_all_labels(world: World) -> None:
     world.pod(2, app="web", tier="a", more="x")
     world.pod(3, app="web")
     world.apply(service(selector={"app": "web", "tier": "a"}))
@@ -24,7 +24,7 @@ def test_a_selector_takes_the_pods_of_its_namespace_with_all_its_labels(world: W
     assert found == {("10.244.1.2", "p2", "n1", "east"), ("10.244.2.4", "p4", "n2", "west")}
 
 
-def test_a_pod_with_other_labels_changes_services_at_once(world: World) -> None:
+def test_relabelled_pod_moves_between_services_atomically(world: World) -> None:
     world.apply(service(), service("db", selector={"app": "db"}))
     world.pod(2)
     changed = world.pod(2, app="db")
@@ -32,7 +32,7 @@ def test_a_pod_with_other_labels_changes_services_at_once(world: World) -> None:
     assert (world.row().has_backends, world.row("db").has_backends) == (False, True)
 
 
-def test_a_named_port_is_each_pods_own(world: World) -> None:
+def test_named_target_port_is_resolved_per_pod(world: World) -> None:
     ports = [{"name": "a", "port": 80, "targetPort": "http"}, {"name": "b", "port": 81, "targetPort": "admin"}]
     world.apply(service(ports=ports))
     world.pod(2, ports=(("http", "TCP", 8080), ("admin", "tcp", 9000)))
@@ -41,7 +41,7 @@ def test_a_named_port_is_each_pods_own(world: World) -> None:
     assert world.column("ports") == {"10.244.1.2": (8080, 9000), "10.244.1.3": (8081, 0)}
 
 
-def test_backends_of_former_ports_do_not_go_with_the_new_row(world: World) -> None:
+def test_backends_with_old_ports_are_detected_as_outdated_after_service_port_change(world: World) -> None:
     world.pod(2)
     world.apply(service())
     former = world.backends()
@@ -50,14 +50,14 @@ def test_backends_of_former_ports_do_not_go_with_the_new_row(world: World) -> No
     assert is_whole(world.row(), world.backends().values())
 
 
-def test_a_change_that_leaves_the_ports_sends_no_backend(world: World) -> None:
+def test_service_update_without_port_change_republishes_no_backends(world: World) -> None:
     world.pod(2)
     world.apply(service())
     world.apply(service(sessionAffinity="ClientIP"))
     assert (list(world.last.services), world.last.backends) == (["shop/web"], {})
 
 
-def test_a_pod_or_a_block_costs_its_own_rows_alone(world: World) -> None:
+def test_pod_or_pod_cidr_change_recomputes_only_affected_backends(world: World) -> None:
     world.apply(service(backends=[f"10.244.{block}.9" for block in range(100)]))
     world.pod(2)
     with patch.object(Roster, "row", autospec=True, side_effect=Roster.row) as derived:
@@ -66,7 +66,7 @@ def test_a_pod_or_a_block_costs_its_own_rows_alone(world: World) -> None:
     assert [call.args[1].listed.address for call in derived.call_args_list] == ["10.244.1.3", "10.244.50.9"]
 
 
-def test_of_two_pods_with_one_address_the_later_has_it(world: World) -> None:
+def test_newer_pod_becomes_backend_when_two_pods_have_same_ip(world: World) -> None:
     world.apply(service())
     world.pod(9, at=2)
     world.pod(3, at=2)
@@ -74,7 +74,7 @@ def test_of_two_pods_with_one_address_the_later_has_it(world: World) -> None:
     assert not world.remove_pod(9).backends
 
 
-def test_listed_backends_get_the_node_of_their_address_or_block(world: World) -> None:
+def test_static_backend_is_assigned_to_node_that_owns_its_ip_or_pod_cidr(world: World) -> None:
     named = {"address": "198.51.100.2", "nodeName": "n2", "port": 8443}
     world.apply(service(backends=["10.244.1.7", "192.0.2.2", "10.244.3.7", named]))
     assert world.column("node") == {"10.244.1.7": "n1", "192.0.2.2": "n2", "10.244.3.7": "", "198.51.100.2": "n2"}
@@ -90,13 +90,13 @@ def test_listed_backends_get_the_node_of_their_address_or_block(world: World) ->
     assert world.column("ports")["198.51.100.2"] == (8443,)
 
 
-def test_no_node_gets_the_backend_at_anothers_address_by_claiming_it(world: World) -> None:
+def test_node_cannot_claim_backend_at_address_of_another_node(world: World) -> None:
     world.apply(service(backends=["192.0.2.2", "192.0.2.99"]))
     world.write({KEYS.nodes + "n1": Node(NodeName("n1"), "192.0.2.1", addresses=("192.0.2.2", "192.0.2.99"))})
     assert world.column("node") == {"192.0.2.2": "n2", "192.0.2.99": "n1"}
 
 
-def test_a_slice_may_come_first_and_move_to_another_service(world: World) -> None:
+def test_backends_follow_endpoint_slice_moved_to_another_service(world: World) -> None:
     world.apply(endpoint_slice("198.51.100.1"))
     world.apply(service(), service("db"))
     assert world.column("ports") == {"198.51.100.1": (8080,)}
@@ -104,7 +104,7 @@ def test_a_slice_may_come_first_and_move_to_another_service(world: World) -> Non
     assert (len(world.backends()), len(world.backends("db"))) == (0, 1)
 
 
-def test_a_slice_counts_before_the_selector_and_of_two_the_fitter(world: World) -> None:
+def test_endpoint_slice_backend_overrides_same_backend_from_service_selector(world: World) -> None:
     world.pod(2)
     world.apply(service(port=8080), endpoint_slice("10.244.1.2", name="z", ready=False, terminating=True))
     assert world.column("state") == {"10.244.1.2": "terminating"}
@@ -112,7 +112,7 @@ def test_a_slice_counts_before_the_selector_and_of_two_the_fitter(world: World) 
     assert world.column("state") == {"10.244.1.2": "active"}
 
 
-def test_a_headless_service_lists_its_pods(world: World) -> None:
+def test_headless_service_has_its_pods_as_backends(world: World) -> None:
     world.pod(2)
     plan = world.apply(service(clusterIP="None", ports=None))
     assert world.column("ports") == {"10.244.1.2": (), "fd00:244:0:1::2": ()}
@@ -128,7 +128,7 @@ def test_a_headless_service_lists_its_pods(world: World) -> None:
         KEYS.identity(Identity(256)),
     ],
 )
-def test_a_damaged_value_is_absent_for_old_and_new_replicas_alike(world: World, key: str) -> None:
+def test_load_balancer_ignores_corrupt_etcd_value_before_and_after_restart(world: World, key: str) -> None:
     world.pod(2)
     world.apply(service(), service("sound", selector=None, backends=["198.51.100.1"]))
     world.write({key: b"\xff"})
@@ -138,7 +138,7 @@ def test_a_damaged_value_is_absent_for_old_and_new_replicas_alike(world: World, 
 
 
 @pytest.mark.parametrize("key", [KEYS.services + "Service/shop/web", KEYS.allocations + "shop/web"])
-def test_a_damaged_service_can_be_applied_again_and_deleted(world: World, key: str) -> None:
+def test_service_corrupt_in_etcd_can_be_reapplied_and_deleted(world: World, key: str) -> None:
     world.apply(service(backends=["198.51.100.1"]))
     damage = {key: world.records[key].value.replace(b'.1"', b'.x"')}
     world.write(damage)
@@ -149,7 +149,7 @@ def test_a_damaged_service_can_be_applied_again_and_deleted(world: World, key: s
     assert not [each for each in world.records if "web" in each]
 
 
-def test_nothing_is_given_twice_without_the_head(world: World) -> None:
+def test_service_ids_and_ips_stay_unique_after_allocator_state_is_corrupted(world: World) -> None:
     world.apply(service("a"))
     world.write({KEYS.head: b"{"})
     world.apply(service("b"))
@@ -157,7 +157,7 @@ def test_nothing_is_given_twice_without_the_head(world: World) -> None:
 
 
 @pytest.mark.parametrize("key", [KEYS.services + "Service/shop/web", KEYS.allocations + "shop/web"])
-def test_a_damaged_service_stays_on_nodes_with_its_marks_and_is_named(world: World, key: str) -> None:
+def test_corrupt_service_stays_programmed_and_is_reported(world: World, key: str) -> None:
     world.pod(2)
     world.apply(service())
     world.mark("p2", "maintenance")
@@ -173,12 +173,12 @@ def test_a_damaged_service_stays_on_nodes_with_its_marks_and_is_named(world: Wor
     assert (world.delete("web").warnings, list(world.tables.services), world.collect()) == ((), ["shop/other"], 0)
 
 
-def test_a_pod_with_a_number_beyond_64_bits_is_left_out(world: World) -> None:
+def test_pod_with_port_beyond_64_bits_is_not_used_as_backend(world: World) -> None:
     world.apply(service())
     world.pod(2, ports=(("http", "TCP", 1 << 64),))
     assert (world.backends(), len(world.restarted().unreadable)) == ({}, 1)
 
 
-def test_apply_warns_of_an_annotation_that_has_no_effect(world: World) -> None:
+def test_service_apply_warns_of_an_annotation_that_has_no_effect(world: World) -> None:
     plan = world.apply(service(annotations={"io.cilium/later": "x"}))
     assert plan.warnings[0] == "Service/shop/web: the annotation io.cilium/later has no effect"

@@ -26,7 +26,7 @@ def mesh() -> Mesh:
     return mesh
 
 
-def test_a_remote_backend_names_its_cluster_and_nobody_here_checks_it(mesh: Mesh) -> None:
+def test_remote_cluster_backend_has_cluster_name_and_no_local_health_check(mesh: Mesh) -> None:
     mesh.apply(service("web", GLOBAL | CHECKED, selector={"app": "web"}))
     changed = mesh.share("b", IN_B, node="b/n1", zone="east", pod="web-1", weight=7)
     row = Backend(mesh.row().generation, weight=7, node="b/n1", zone="east", pod="web-1", cluster="b")
@@ -35,12 +35,12 @@ def test_a_remote_backend_names_its_cluster_and_nobody_here_checks_it(mesh: Mesh
 
 
 @pytest.mark.parametrize("node", ["n1", "c/n1"])
-def test_a_remote_backend_is_on_no_node_of_another_cluster(mesh: Mesh, node: str) -> None:
+def test_remote_cluster_backend_node_belongs_to_its_own_cluster(mesh: Mesh, node: str) -> None:
     mesh.share("b", IN_B, node=node)
     assert mesh.column("node")[IN_B] == "b/n1"
 
 
-def test_only_a_global_service_of_the_same_namespace_and_name_merges(mesh: Mesh) -> None:
+def test_global_service_merges_remote_backends_only_for_same_namespace_and_name(mesh: Mesh) -> None:
     mesh.apply(service("db", selector=None))
     for name in ("shop/db", "bank/web", "shop/none"):
         assert mesh.share("b", IN_B, of=name) == ({}, {})
@@ -51,7 +51,7 @@ def test_only_a_global_service_of_the_same_namespace_and_name_merges(mesh: Mesh)
     assert "lacks the annotation service.cilium.io/global" in plan.warnings[0]
 
 
-def test_a_cluster_serves_no_service_that_lists_others(mesh: Mesh) -> None:
+def test_unlisted_cluster_cannot_add_backends_to_global_service(mesh: Mesh) -> None:
     """A remote cluster cannot add backends to a service that lists only other clusters."""
     mesh.apply(service("web", GLOBAL | {"service.cilia.io/clusters": "b, d"}, selector=None))
     mesh.share("b", IN_B)
@@ -59,7 +59,7 @@ def test_a_cluster_serves_no_service_that_lists_others(mesh: Mesh) -> None:
     assert mesh.column("cluster") == {IN_B: "b"}
 
 
-def test_ports_go_by_name_and_protocol_and_addresses_by_family(mesh: Mesh) -> None:
+def test_remote_cluster_backends_match_by_port_name_protocol_and_ip_family(mesh: Mesh) -> None:
     """Two ports with one target lost backends in cilium/cilium#45109."""
     ports = [{"name": "a", "port": 80}, {"name": "b", "port": 81}, {"name": "c", "port": 53, "protocol": "UDP"}]
     mesh.apply(service("web", GLOBAL, ports=ports, selector=None))
@@ -68,7 +68,7 @@ def test_ports_go_by_name_and_protocol_and_addresses_by_family(mesh: Mesh) -> No
     assert mesh.column("ports") == {IN_B: (90, 90, 0)}
 
 
-def test_our_backend_wins_an_address_whatever_the_ports(mesh: Mesh) -> None:
+def test_local_backend_wins_address_conflict_with_remote(mesh: Mesh) -> None:
     """A remote backend cannot override a local backend with the same address."""
     assert mesh.share("c", OWN) == mesh.share("b", OWN, state=BackendState.UNREADY) == ({}, {})
     mesh.remove_pod(2)
@@ -89,12 +89,12 @@ def test_our_backend_wins_an_address_whatever_the_ports(mesh: Mesh) -> None:
         ("FD00::1", SharedBackend("shop/web", "FD00::1", PORTS)),
     ],
 )
-def test_a_row_that_would_harm_agents_is_counted_and_left_out(mesh: Mesh, address: str, value: object) -> None:
+def test_invalid_remote_cluster_backend_is_counted_and_skipped(mesh: Mesh, address: str, value: object) -> None:
     assert mesh.write({key_of("b", address): value}) == ({}, {})
     assert len(mesh.cache.unreadable) == 1
 
 
-def test_silence_changes_nothing_and_a_draining_cluster_keeps_its_backends_as_a_last_resort(mesh: Mesh) -> None:
+def test_unresponsive_remote_cluster_keeps_backends_active_until_it_is_drained(mesh: Mesh) -> None:
     mesh.share("b", IN_B)
     mesh.share("b", "10.2.0.2", state=BackendState.QUARANTINED)
     mesh.share("c", IN_C)
@@ -106,13 +106,13 @@ def test_silence_changes_nothing_and_a_draining_cluster_keeps_its_backends_as_a_
     assert mesh.column("state") == before
 
 
-def test_a_replica_that_starts_without_the_mesh_has_the_remote_backends_at_once(mesh: Mesh) -> None:
+def test_restarted_load_balancer_keeps_remote_backends_without_mesh_connection(mesh: Mesh) -> None:
     """Remote backends are stored in the local etcd, so an agent's first snapshot includes them."""
     mesh.share("b", IN_B)
     assert {key.address for key in mesh.restarted().tables.backends} == {OWN, IN_B}
 
 
-def test_a_mark_names_the_cluster_of_a_pod_and_goes_with_the_backend(mesh: Mesh) -> None:
+def test_manual_state_of_remote_backend_applies_only_to_its_cluster(mesh: Mesh) -> None:
     mesh.share("b", IN_B, pod="p2")
     mesh.share("c", IN_C, pod="p2")
     mesh.mark("p2", weight=1)
@@ -125,7 +125,9 @@ def test_a_mark_names_the_cluster_of_a_pod_and_goes_with_the_backend(mesh: Mesh)
     assert mesh.collect() == 1
 
 
-def test_a_flood_gets_the_room_that_is_left_and_yields_it_to_ours(mesh: Mesh, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_local_backends_displace_remote_backends_when_service_maps_are_full(
+    mesh: Mesh, monkeypatch: pytest.MonkeyPatch
+) -> None:
     shrink_maps(monkeypatch, 64)
     mesh.share("c", *many("10.3.0", 3))
     mesh.share("b", *many("10.2.0", 90), state=BackendState.UNREADY)
@@ -140,7 +142,7 @@ def test_a_flood_gets_the_room_that_is_left_and_yields_it_to_ours(mesh: Mesh, mo
     assert len(mesh.backends()) == 20
 
 
-def test_no_service_gets_more_backends_than_maglev_can_number(mesh: Mesh, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backend_count_is_capped_at_maglev_limit(mesh: Mesh, monkeypatch: pytest.MonkeyPatch) -> None:
     assert quota.LIMITS[-1] > MAX_BACKENDS
     monkeypatch.setattr(quota, "MAX_BACKENDS", 10)
     mesh.share("b", *many("10.2.0", 6))

@@ -16,7 +16,7 @@ def ids_of(names: str) -> dict[str, int]:
     return {name: plan.writes[f"{KEYS.allocations}shop/{name}"].service.id for name in names}
 
 
-def test_an_imported_service_gets_the_same_id_in_any_order():
+def test_reimported_service_gets_same_id_regardless_of_import_order():
     first = ids_of("abc")
     assert len(set(first.values())) == 3
     assert ids_of("cb").items() <= first.items()

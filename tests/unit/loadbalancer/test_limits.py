@@ -35,13 +35,13 @@ LARGE = {
 
 
 @pytest.mark.parametrize("name", LARGE)
-def test_a_large_service_fits_one_transaction_and_one_message(world: World, name: str) -> None:
+def test_large_service_fits_one_etcd_transaction_and_one_nats_message(world: World, name: str) -> None:
     plan = world.apply(LARGE[name])
     assert len(msgspec.json.encode(plan.writes)) < ETCD_REQUEST_BYTES
     assert len(encode(world.row())) < BLOCK_BYTES
 
 
-def test_a_slice_gives_its_backend_all_ports_of_a_large_service(world: World) -> None:
+def test_endpoint_slice_backend_gets_all_ports_of_large_service(world: World) -> None:
     part = {
         "apiVersion": "discovery.k8s.io/v1",
         "kind": "EndpointSlice",

@@ -23,7 +23,7 @@ def unfit(world: World) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("name", ["p2", ONE, "FD00:244:0:1:0::2"])
-def test_a_mark_holds_for_both_addresses_of_a_pod_and_through_a_change(world: World, name: str) -> None:
+def test_manual_backend_state_stays_on_both_pod_ips_after_service_update(world: World, name: str) -> None:
     world.apply(service(ipFamilyPolicy="RequireDualStack"))
     world.mark(name, "maintenance")
     world.apply(service(ipFamilyPolicy="RequireDualStack", port=81))
@@ -31,7 +31,7 @@ def test_a_mark_holds_for_both_addresses_of_a_pod_and_through_a_change(world: Wo
     assert unfit(world) == {ONE: "maintenance", "fd00:244:0:1::2": "maintenance"}
 
 
-def test_state_and_weight_are_set_and_taken_back_apart(world: World) -> None:
+def test_backend_state_and_weight_are_set_and_cleared_independently(world: World) -> None:
     world.mark("p2", "terminating")
     world.mark("p2", weight=0)
     assert unfit(world) == {ONE: "terminating"}
@@ -42,7 +42,7 @@ def test_state_and_weight_are_set_and_taken_back_apart(world: World) -> None:
     assert world.mark("p2", "active").changes[0].action == "unchanged"
 
 
-def test_a_mark_makes_no_backend_fitter_than_it_is_listed(world: World) -> None:
+def test_manual_override_cannot_make_backend_healthier_than_declared(world: World) -> None:
     world.apply(service(backends=[{"address": "198.51.100.1", "state": "maintenance"}]))
     assert "stays maintenance" in world.mark("198.51.100.1", "terminating").warnings[0]
     assert unfit(world) == {"198.51.100.1": "maintenance"}
@@ -58,13 +58,15 @@ def test_a_mark_makes_no_backend_fitter_than_it_is_listed(world: World) -> None:
         ("p2", 65_536, "web", "weight"),
     ],
 )
-def test_a_mark_of_nothing_is_refused(world: World, backend: str, weight: int, of: str, field: str) -> None:
+def test_setting_state_of_unknown_service_or_backend_is_rejected(
+    world: World, backend: str, weight: int, of: str, field: str
+) -> None:
     with pytest.raises(BadObject, match=f"field {field}"):
         world.mark(backend, weight=weight, of=of)
 
 
 @pytest.mark.parametrize("successor", ["pod", "service"])
-def test_marks_pass_to_no_successor_and_are_collected(world: World, successor: str) -> None:
+def test_manual_backend_state_does_not_outlive_its_backend(world: World, successor: str) -> None:
     world.report("n1", ONE)
     world.mark(ONE, "maintenance")
     assert world.collect() == 2
@@ -78,7 +80,7 @@ def test_marks_pass_to_no_successor_and_are_collected(world: World, successor: s
     assert world.collect() == 0
 
 
-def test_only_the_checker_is_believed(world: World) -> None:
+def test_only_assigned_node_can_report_backend_health(world: World) -> None:
     assert world.column("checker") == {ONE: "n1", TWO: "n2"}
     world.report("n1", ONE, TWO)
     world.report("n2", ONE, passes=True)
@@ -87,7 +89,7 @@ def test_only_the_checker_is_believed(world: World) -> None:
     assert unfit(world) == {}
 
 
-def test_what_the_table_says_already_is_not_written(world: World) -> None:
+def test_unchanged_backend_health_is_not_written_to_etcd(world: World) -> None:
     world.report("n1", ONE)
     written = len(world.events)
     world.report("n1", ONE)
@@ -95,19 +97,19 @@ def test_what_the_table_says_already_is_not_written(world: World) -> None:
     assert len(world.events) == written
 
 
-def test_no_checker_ends_a_persons_quarantine(world: World) -> None:
+def test_health_check_cannot_lift_manual_backend_quarantine(world: World) -> None:
     world.mark("p2", "quarantined")
     world.report("n1", ONE, passes=True)
     assert (unfit(world), world.column("checker")[ONE]) == ({ONE: "quarantined"}, "")
 
 
-def test_a_quarantine_ends_with_the_check(world: World) -> None:
+def test_removing_health_check_ends_backend_quarantine(world: World) -> None:
     world.report("n1", ONE)
     world.apply(service())
     assert (unfit(world), set(world.column("checker").values()), world.collect()) == ({}, {""}, 0)
 
 
-def test_a_stand_in_checks_for_a_stale_node_and_spares_the_last_backend(world: World) -> None:
+def test_node_health_checking_for_stale_node_cannot_quarantine_last_backend(world: World) -> None:
     world.node(3)
     world.silence("n1")
     world.silence("n2")
@@ -119,7 +121,7 @@ def test_a_stand_in_checks_for_a_stale_node_and_spares_the_last_backend(world: W
     assert len(unfit(world)) == 2
 
 
-def test_backends_outside_are_spread_and_only_those_of_a_lost_checker_move(world: World) -> None:
+def test_external_backend_health_checks_move_between_nodes_only_on_node_loss(world: World) -> None:
     world.apply(service("web", CHECKED, selector=None, backends=[f"198.51.100.{host}" for host in range(200)]))
     world.node(3)
     world.node(4)

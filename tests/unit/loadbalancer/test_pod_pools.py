@@ -22,7 +22,7 @@ def reserving(start: str, end: str) -> Manifest:
     return family("10.50.0.0/24", pool=[{"cidr": "10.50.0.0/24", "reservedRanges": [{"start": start, "end": end}]}])
 
 
-def test_a_pool_is_ready_once_ipam_has_its_rows(world: World) -> None:
+def test_pod_ip_pool_is_ready_once_ipam_has_stored_its_cidrs(world: World) -> None:
     plan = world.apply(pod_pool(ipv4=reserving("10.50.0.0", "10.50.0.64"), allowLastIP=True))
     assert "spec.allowLastIP has no effect" in plan.warnings[0]
     assert world.cache.tables.conditions.rows[KEY][0].reason == "Pending"
@@ -52,14 +52,14 @@ def test_a_pool_is_ready_once_ipam_has_its_rows(world: World) -> None:
         (pod_pool(ipv4=reserving("10.50.0.9", "fd00::1")), "must be within"),
     ],
 )
-def test_a_bad_or_overlapping_pool_is_rejected(world: World, manifest: Manifest, message: str) -> None:
+def test_invalid_or_overlapping_pod_ip_pool_is_rejected(world: World, manifest: Manifest, message: str) -> None:
     world.apply(pool(), service(externalIPs=["198.51.100.1"]))
     world.apply(pod_pool("unapplied", ipv4=family("10.60.0.0/24"), ipv6=None))
     with pytest.raises((Refused, BadPolicy), match=message):
         world.apply(manifest)
 
 
-def test_a_pool_in_use_can_grow_but_keeps_its_blocks(world: World) -> None:
+def test_pod_ip_pool_update_cannot_drop_cidrs_allocated_to_nodes(world: World) -> None:
     world.apply(pod_pool())
     run_ipam(world)
     world.node(1, "", "10.50.0.64/26")
@@ -71,7 +71,7 @@ def test_a_pool_in_use_can_grow_but_keeps_its_blocks(world: World) -> None:
     assert warning.startswith("pod pool blue takes no new pods")
 
 
-def test_the_blocks_of_a_deleted_pool_are_advertised_while_a_node_has_them() -> None:
+def test_cidrs_of_deleted_pod_ip_pool_are_advertised_while_node_has_them() -> None:
     world = AdvertisingWorld()
     entry = {"advertisementType": POD_POOL, "selector": {"matchLabels": {"io.cilium.podippool.name": "blue"}}}
     world.apply(pod_pool(), cluster_config(), peer_config(), advertisement(entry))

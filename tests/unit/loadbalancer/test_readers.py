@@ -14,7 +14,7 @@ spec: {blocks: [{cidr: 203.0.113.0/24}], serviceSelector: {matchLabels: {}}}
 """
 
 
-def test_a_stored_pool_with_a_null_label_is_disabled_and_keeps_its_ranges(caplog):
+def test_stored_lb_ip_pool_with_null_label_loads_as_disabled(caplog):
     (pool,) = parse_objects(POOL)
     assert read_object(pool.spec.key, msgspec.json.encode(pool)) == pool
     stored = replace(pool, document=pool.document.replace('"matchLabels":{}', '"matchLabels":{"team":null}'))

@@ -36,13 +36,15 @@ def problem(world: World) -> str:
         (redirect(toPorts=ports(54)), []),
     ],
 )
-def test_a_service_has_only_its_matching_ports_redirected(world: World, policy: Manifest, expected: object) -> None:
+def test_local_redirect_policy_redirects_only_matching_service_ports(
+    world: World, policy: Manifest, expected: object
+) -> None:
     world.apply(service(ports=DNS), policy)
     assert [(each.protocol, each.port, each.target) for each in world.row().redirects[0].ports] == expected
     assert problem(world) == ("" if expected else "no port of Service shop/web matches the port 54/TCP")
 
 
-def test_a_policy_waits_for_its_service_and_leaves_nothing_behind(world: World) -> None:
+def test_local_redirect_policy_takes_effect_once_its_service_exists(world: World) -> None:
     assert world.apply(redirect()).warnings == (f"{KEY}: there is no Service shop/web",)
     assert problem(world) == "there is no Service shop/web"
     world.apply(service(ports=DNS))
@@ -75,19 +77,21 @@ def test_a_policy_waits_for_its_service_and_leaves_nothing_behind(world: World) 
         (redirect(toPorts=ports(65_536)), r"toPorts\[0\].port"),
     ],
 )
-def test_a_bad_or_unconfined_policy_is_rejected(world: World, policy: Manifest, message: str) -> None:
+def test_invalid_or_out_of_scope_local_redirect_policy_is_rejected(
+    world: World, policy: Manifest, message: str
+) -> None:
     world.apply(pool(), service(externalIPs=["203.0.113.200"]))
     world.apply(redirect("by-service"), redirect("by-address", ip="198.51.100.1"))
     with pytest.raises((Refused, BadPolicy), match=message):
         world.apply(policy)
 
 
-def test_no_address_can_be_redirected_by_default() -> None:
+def test_local_redirect_by_ip_address_is_rejected_by_default() -> None:
     with pytest.raises(Refused, match="redirect_networks"):
         World().apply(redirect(ip="198.51.100.1"))
 
 
-def test_a_policy_is_suspended_while_its_address_has_an_owner(world: World) -> None:
+def test_local_redirect_is_suspended_while_service_owns_its_address(world: World) -> None:
     world.apply(redirect(ip="192.0.2.3"))
     row = world.row(ROW)
     world.apply(service(externalIPs=["192.0.2.3"]))

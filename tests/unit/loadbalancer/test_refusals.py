@@ -85,7 +85,7 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("document", "field", "value", "words"), REFUSED)
-def test_a_refusal_names_field_and_value_and_leaves_nothing(
+def test_rejected_load_balancer_object_allocates_nothing(
     document: Manifest, field: str, value: str, words: str
 ) -> None:
     world = World(external_networks=("192.0.0.0/2",))
@@ -101,13 +101,13 @@ def test_a_refusal_names_field_and_value_and_leaves_nothing(
 @pytest.mark.parametrize(
     ("key", "words"), [(POOL, "conflict: .* in use by Service shop/old"), ("x", "not_found: Service/shop/x")]
 )
-def test_what_is_in_use_or_unknown_is_not_deleted(world: World, key: str, words: str) -> None:
+def test_deleting_in_use_or_unknown_load_balancer_object_is_rejected(world: World, key: str, words: str) -> None:
     world.apply(*THERE)
     with pytest.raises(BadObject, match=words):
         world.delete(key)
 
 
-def test_another_port_or_protocol_is_another_frontend(world: World) -> None:
+def test_external_ip_can_be_shared_on_different_port_or_protocol(world: World) -> None:
     world.apply(*THERE)
     udp = [{"port": 80, "protocol": "UDP", "hostPort": 8080}]
     world.apply(
@@ -128,11 +128,13 @@ def test_another_port_or_protocol_is_another_frontend(world: World) -> None:
         ([endpoint_slice("198.51.100.1"), service(ports=[{"port": 80}])], "no port named 'tcp'"),
     ],
 )
-def test_warnings(world: World, documents: list[Manifest], words: str) -> None:
+def test_likely_misconfigured_load_balancer_objects_are_applied_with_warning(
+    world: World, documents: list[Manifest], words: str
+) -> None:
     world.pod(2)
     (warning,) = world.apply(service("sound"), *documents).warnings
     assert words in warning
 
 
-def test_warnings_are_bounded(world: World) -> None:
+def test_load_balancer_apply_returns_limited_number_of_warnings(world: World) -> None:
     assert len(world.apply(*(service(f"s{number}") for number in range(30))).warnings) == MAX_WARNINGS + 1

@@ -31,7 +31,7 @@ class SlowEtcd(FakeEtcd):
 
 
 @in_fake_time
-async def test_of_two_replicas_that_plan_at_once_one_gives_the_address() -> None:
+async def test_racing_replicas_assign_lb_ip_only_once() -> None:
     """The etcd transaction, not a replica's memory, keeps addresses unique."""
     async with running(SlowEtcd()) as one, running(one.etcd) as other:
         await one.apply(pool(1, 1))
@@ -43,7 +43,7 @@ async def test_of_two_replicas_that_plan_at_once_one_gives_the_address() -> None
 
 
 @in_fake_time
-async def test_a_large_change_gets_through_a_stream_of_small_ones() -> None:
+async def test_large_service_change_is_not_starved_by_small_changes() -> None:
     async with running(SlowEtcd()) as one, running(one.etcd) as other:
 
         async def churn() -> None:
@@ -57,7 +57,7 @@ async def test_a_large_change_gets_through_a_stream_of_small_ones() -> None:
 
 
 @in_fake_time
-async def test_precedence_of_a_dead_replica_is_waited_for_once() -> None:
+async def test_write_precedence_lock_of_dead_replica_delays_only_first_service_apply() -> None:
     async with running() as replica:
         replica.etcd.set(KEYS.precedence, b"")
         await replica.apply(service("a"))
@@ -66,7 +66,7 @@ async def test_precedence_of_a_dead_replica_is_waited_for_once() -> None:
 
 
 @in_fake_time
-async def test_a_dry_run_shows_documents_and_stores_nothing() -> None:
+async def test_load_balancer_dry_run_returns_objects_without_storing_them() -> None:
     async with running() as replica:
         await replica.apply(service())
         revision = replica.etcd.revision
@@ -75,7 +75,7 @@ async def test_a_dry_run_shows_documents_and_stores_nothing() -> None:
 
 
 @in_fake_time
-async def test_nothing_is_stored_after_the_caller_has_given_up() -> None:
+async def test_service_change_is_not_stored_after_request_deadline() -> None:
     async with running(SlowEtcd()) as replica:
         with until(now() + 0.1), pytest.raises(TooLate):
             await replica.apply(service())
@@ -84,7 +84,7 @@ async def test_nothing_is_stored_after_the_caller_has_given_up() -> None:
 
 @pytest.mark.parametrize("dry_run", [False, True])
 @in_fake_time
-async def test_more_than_a_transaction_takes_is_refused_whole(dry_run: bool) -> None:
+async def test_service_apply_over_etcd_transaction_limit_is_rejected_entirely(dry_run: bool) -> None:
     async with running() as replica:
         replica.etcd.limits = Limits(16, 100_000)
         with pytest.raises(
@@ -103,7 +103,7 @@ async def test_more_than_a_transaction_takes_is_refused_whole(dry_run: bool) -> 
     ],
 )
 @in_fake_time
-async def test_a_bad_request_names_its_field(fields: dict[str, Any], field: str) -> None:
+async def test_invalid_load_balancer_request_error_names_the_field(fields: dict[str, Any], field: str) -> None:
     async with running() as replica:
         with pytest.raises(Refused) as refused:
             await replica.requests.apply(ApplyServices(**{"text": text_of(service())} | fields))
@@ -111,7 +111,7 @@ async def test_a_bad_request_names_its_field(fields: dict[str, Any], field: str)
 
 
 @in_fake_time
-async def test_history_has_who_changed_what() -> None:
+async def test_load_balancer_history_records_author_and_change() -> None:
     async with running() as replica:
         first = await replica.apply(service(), author="ann", message="launch")
         await replica.apply(service(), service("other"))
@@ -125,7 +125,7 @@ async def test_history_has_who_changed_what() -> None:
 
 
 @in_fake_time
-async def test_another_replica_gives_at_once_what_was_applied() -> None:
+async def test_applied_lb_objects_are_immediately_readable_on_other_replica() -> None:
     async with running() as one, running(one.etcd) as other:
         await one.apply(pool(), pool(20, 29, "spare"), balancer(), endpoint_slice(), author="ann")
         got = await other.requests.get(GetObjects("shop/web"))
@@ -136,7 +136,7 @@ async def test_another_replica_gives_at_once_what_was_applied() -> None:
 
 
 @in_fake_time
-async def test_a_quarantine_is_stored_and_goes_with_its_pod() -> None:
+async def test_backend_quarantine_stays_in_etcd_until_its_pod_is_deleted() -> None:
     key = BackendKey("shop/web", "10.244.1.2", (80,))
     async with running() as first:
         await first.apply(service("web", CHECKED))
@@ -151,7 +151,7 @@ async def test_a_quarantine_is_stored_and_goes_with_its_pod() -> None:
 
 
 @in_fake_time
-async def test_who_waits_costs_no_write_and_gets_an_address_that_a_node_had() -> None:
+async def test_pending_service_gets_lb_ip_once_node_stops_using_that_address() -> None:
     async with running() as replica:
         changed = await replica.apply(address_pool(blocks=[{"cidr": "192.0.2.2/32"}]), balancer())
         await asyncio.sleep(40)
@@ -162,7 +162,7 @@ async def test_who_waits_costs_no_write_and_gets_an_address_that_a_node_had() ->
 
 
 @in_fake_time
-async def test_after_a_restore_services_are_as_the_backup_says() -> None:
+async def test_services_match_backup_after_etcd_restore() -> None:
     async with running() as replica:
         await replica.apply(service("kept"))
         before, backup = await replica.rows(), replica.etcd.back_up()
@@ -177,7 +177,7 @@ async def test_after_a_restore_services_are_as_the_backup_says() -> None:
 
 
 @in_fake_time
-async def test_stand_ins_that_report_at_once_leave_a_service_its_last_backend() -> None:
+async def test_concurrent_health_reports_from_fallback_nodes_keep_last_backend_active() -> None:
     async with running() as one, running(one.etcd) as other:
         one.etcd.set(KEYS.stale + "n1", b"[1]")
         await one.apply(service("web", CHECKED, backends=["10.244.1.3"]))
@@ -190,7 +190,7 @@ async def test_stand_ins_that_report_at_once_leave_a_service_its_last_backend() 
 
 
 @in_fake_time
-async def test_apply_warns_about_the_namespace_of_a_pool() -> None:
+async def test_applying_lb_ip_pool_with_namespace_warns_that_namespace_is_ignored() -> None:
     async with running(FakeEtcd()) as replica:
         changed = await replica.apply(pool() | {"metadata": {"name": "public", "namespace": "shop"}})
         assert "metadata.namespace: 'shop': has no effect" in changed.warnings[0]

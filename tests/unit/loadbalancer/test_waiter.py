@@ -43,7 +43,7 @@ class Agents:
 
 
 @in_fake_time
-async def test_fifty_who_wait_cost_each_node_one_question() -> None:
+async def test_concurrent_service_rollout_waits_share_one_request_per_node() -> None:
     async with running() as replica:
         agents, revision = Agents(replica), (await replica.apply(service())).revision
         await replica.rows()
@@ -57,7 +57,7 @@ async def test_fifty_who_wait_cost_each_node_one_question() -> None:
 
 
 @in_fake_time
-async def test_the_newest_includes_pods_and_asks_no_more_of_a_shard_than_its_last_delta() -> None:
+async def test_service_rollout_wait_for_latest_revision_includes_pod_changes() -> None:
     async with running() as replica:
         agents = Agents(replica)
         applied = await replica.apply(service(backends=["198.51.100.1"]))
@@ -70,7 +70,7 @@ async def test_the_newest_includes_pods_and_asks_no_more_of_a_shard_than_its_las
 
 
 @in_fake_time
-async def test_an_answer_about_an_older_revision_does_not_count() -> None:
+async def test_response_for_older_revision_does_not_complete_service_rollout_wait() -> None:
     async with running() as replica:
         agents = Agents(replica)
         first = asyncio.create_task(agents.wait())
@@ -83,7 +83,7 @@ async def test_an_answer_about_an_older_revision_does_not_count() -> None:
 
 @pytest.mark.parametrize("fault", ["absent", "behind", "stale"])
 @in_fake_time
-async def test_stragglers_are_named(fault: str) -> None:
+async def test_service_rollout_wait_reports_lagging_nodes(fault: str) -> None:
     async with running() as replica:
         agents = Agents(replica, "n1") if fault == "absent" else Agents(replica)
         if fault == "behind":
@@ -96,7 +96,7 @@ async def test_stragglers_are_named(fault: str) -> None:
 
 
 @in_fake_time
-async def test_a_wait_ends_when_stragglers_catch_up_or_are_removed() -> None:
+async def test_service_rollout_wait_ends_when_lagging_nodes_catch_up_or_are_removed() -> None:
     async with running() as replica:
         agents = Agents(replica, "n1")
         agents.behind.add("n1")
@@ -107,7 +107,7 @@ async def test_a_wait_ends_when_stragglers_catch_up_or_are_removed() -> None:
 
 
 @in_fake_time
-async def test_a_later_wait_asks_again() -> None:
+async def test_new_service_rollout_wait_polls_nodes_again() -> None:
     async with running() as replica:
         agents = Agents(replica)
         first = await agents.wait()
@@ -116,7 +116,7 @@ async def test_a_later_wait_asks_again() -> None:
 
 
 @in_fake_time
-async def test_nothing_is_vouched_for_of_the_future_or_without_etcd() -> None:
+async def test_service_rollout_wait_is_incomplete_for_future_revision_or_without_etcd() -> None:
     async with running() as replica:
         agents = Agents(replica)
         assert not (await agents.wait(10_000)).complete
@@ -125,7 +125,9 @@ async def test_nothing_is_vouched_for_of_the_future_or_without_etcd() -> None:
 
 
 @in_fake_time
-async def test_a_large_cluster_asks_only_its_stragglers_again(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_service_rollout_wait_repolls_only_lagging_nodes_in_large_cluster(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("cilia.rpc.fanout.SMALL_CLUSTER_NODES", 0)
     async with running() as replica:
         agents = Agents(replica)

@@ -20,7 +20,7 @@ def test_wireguard_go_is_used_only_if_the_kernel_has_no_wireguard(monkeypatch, h
     assert encryption.wireguard_environment() == expected
 
 
-def test_a_machine_without_any_wireguard_is_told_what_to_install(monkeypatch):
+def test_missing_wireguard_error_gives_install_command(monkeypatch):
     install(monkeypatch, has_kernel=False, program=None)
     assert encryption.wireguard_environment() == {}
     with pytest.raises(encryption.CannotEncrypt, match="apt-get install wireguard-go"):

@@ -27,7 +27,7 @@ from cilia.localcluster.layout import (
 NAMES = st.from_regex(r"[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?", fullmatch=True)
 
 
-def test_everything_of_a_cluster_bears_its_name() -> None:
+def test_netns_and_pin_paths_contain_local_cluster_name() -> None:
     layout = Layout("one")
     assert layout.hub == "cilia-one.hub"
     assert layout.namespace("node1") == "cilia-one.node1"
@@ -40,36 +40,36 @@ def test_everything_of_a_cluster_bears_its_name() -> None:
 
 
 @given(one=NAMES, other=NAMES)
-def test_no_cluster_has_a_namespace_that_looks_like_anothers(one: str, other: str) -> None:
+def test_netns_prefixes_of_local_clusters_do_not_collide(one: str, other: str) -> None:
     if one != other:
         assert not Layout(one).hub.startswith(Layout(other).namespace_prefix)
 
 
 @pytest.mark.parametrize("name", ["", "-", "a-", "-a", "A", "a.b", "a/b", "../a", "a" * 33, "ä"])
-def test_a_name_that_would_not_do_in_a_path_is_refused(name: str) -> None:
+def test_path_unsafe_local_cluster_name_is_rejected(name: str) -> None:
     with pytest.raises(BadClusterName, match="cluster name"):
         Layout(name)
 
 
-def test_nodes_are_numbered_from_one() -> None:
+def test_local_cluster_nodes_are_numbered_from_one() -> None:
     assert node_names(3) == ("node1", "node2", "node3")
     assert len(node_names(MAX_NODES)) == MAX_NODES
 
 
 @pytest.mark.parametrize("count", [-1, 0, MAX_NODES + 1])
-def test_a_number_of_nodes_out_of_range_is_refused(count: int) -> None:
+def test_local_cluster_rejects_out_of_range_node_count(count: int) -> None:
     with pytest.raises(BadNodeCount, match=f"cannot start {count} nodes"):
         node_names(count)
 
 
 @pytest.mark.parametrize("replicas", [0, 6])
-def test_a_number_of_replicas_out_of_range_is_refused(replicas: int) -> None:
+def test_local_cluster_rejects_out_of_range_replica_count(replicas: int) -> None:
     check_replicas(1)
     with pytest.raises(BadReplicaCount, match=f"cannot start {replicas} replicas"):
         check_replicas(replicas)
 
 
-def test_every_node_has_addresses_of_its_own_on_the_underlay() -> None:
+def test_local_cluster_nodes_have_unique_underlay_addresses() -> None:
     addresses = [node_addresses(index) for index in range(MAX_NODES)]
     assert len({ipv4 for ipv4, _ in addresses}) == len({ipv6 for _, ipv6 in addresses}) == MAX_NODES
     assert (HUB_ADDRESS, HUB_IPV6) not in addresses
@@ -80,7 +80,7 @@ def test_every_node_has_addresses_of_its_own_on_the_underlay() -> None:
         assert ip_address(str(ipv6)) in underlay_ipv6
 
 
-def test_seats_share_no_network_and_each_has_its_hub_and_nodes_in_its_own() -> None:
+def test_local_clusters_have_disjoint_networks_containing_their_nodes() -> None:
     networks = []
     for layout in (Layout("one", seat) for seat in SEATS):
         own = [ip_network(each) for each in layout.node_networks]
@@ -90,7 +90,7 @@ def test_seats_share_no_network_and_each_has_its_hub_and_nodes_in_its_own() -> N
     assert not any(one.overlaps(other) for one, other in combinations(networks, 2))
 
 
-def test_a_family_that_pods_lack_has_no_pool() -> None:
+def test_local_cluster_has_no_pod_cidr_for_disabled_ip_family() -> None:
     assert Families.DUAL.pools == {"pool": "default", "pool6": "default6"}
     assert Families.IPV4.pools == {"pool": "default", "pool6": ""}
     assert Families.IPV6.pools == {"pool": "", "pool6": "default6"}

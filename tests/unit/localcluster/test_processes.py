@@ -23,14 +23,14 @@ def flag(command: tuple[str, ...], name: str) -> str:
     return command[command.index(f"--{name}") + 1]
 
 
-def test_ground_comes_first_then_services_then_agents() -> None:
+def test_local_cluster_start_order_is_etcd_nats_services_agents() -> None:
     names = list(commands(LAYOUT, NODES, 2, "", {}, {}, None))
     assert names[:2] == ["etcd", "nats"]
     assert set(names[2:-2]) == {f"service/{service}-{replica}" for service in SERVICES for replica in (1, 2)}
     assert names[-2:] == ["agent/node1", "agent/node2"]
 
 
-def test_each_runs_in_the_namespace_of_its_own() -> None:
+def test_each_local_cluster_process_runs_in_correct_netns() -> None:
     found = commands(LAYOUT, NODES, 1, "", {}, {}, None)
     assert {name: namespace for name, (namespace, _) in found.items() if name.startswith("agent/")} == {
         "agent/node1": LAYOUT.namespace("node1"),
@@ -39,18 +39,18 @@ def test_each_runs_in_the_namespace_of_its_own() -> None:
     assert {namespace for name, (namespace, _) in found.items() if not name.startswith("agent/")} == {LAYOUT.hub}
 
 
-def test_no_two_processes_answer_for_their_health_at_one_address() -> None:
+def test_local_cluster_health_addresses_are_unique_per_process() -> None:
     found = [command for _, command in commands(LAYOUT, NODES, 5, "", {}, {}, None).values() if HEALTH_FLAG in command]
     addresses = [command[command.index(HEALTH_FLAG) + 1] for command in found]
     assert len(set(addresses)) == len(addresses) == 5 * len(SERVICES) + len(NODES)
 
 
-def test_settings_go_to_every_agent_and_to_nobody_else() -> None:
+def test_local_cluster_agent_settings_are_passed_only_to_agents() -> None:
     for name, (_, command) in commands(LAYOUT, NODES, 1, "", {"routing": "native"}, {}, None).items():
         assert ("--routing" in command) == name.startswith("agent/")
 
 
-def test_a_collector_is_told_to_all_that_report() -> None:
+def test_otlp_endpoint_is_passed_to_all_cilia_processes() -> None:
     for name, (_, command) in commands(LAYOUT, NODES, 1, "http://collector", {}, {}, None).items():
         if name in ("etcd", "nats"):
             assert "http://collector" not in command
@@ -70,14 +70,14 @@ STUBBORN = "import signal, time; signal.signal(15, signal.SIG_IGN); print(flush=
 
 
 @pytest.mark.parametrize(("code", "number"), [(OBEDIENT, -15), (STUBBORN, -9)], ids=["obeys", "is killed"])
-def test_a_process_is_asked_to_end_before_it_is_killed(code: str, number: int) -> None:
+def test_local_cluster_process_gets_sigterm_before_sigkill(code: str, number: int) -> None:
     process, record = started(code)
     end([record], grace_seconds=0.3 if number == -9 else 60)
     assert process.wait() == number
     process.stdout.close()  # type: ignore[union-attr]
 
 
-def test_a_later_process_of_a_recorded_pid_is_spared() -> None:
+def test_process_with_reused_pid_is_not_killed() -> None:
     process, record = started(OBEDIENT)
     former = msgspec.structs.replace(record, started=record.started - 1)
     end([former])
@@ -88,7 +88,7 @@ def test_a_later_process_of_a_recorded_pid_is_spared() -> None:
     process.stdout.close()  # type: ignore[union-attr]
 
 
-def test_each_process_shows_its_own_certificate(tmp_path: Path) -> None:
+def test_each_local_cluster_process_uses_its_own_certificate(tmp_path: Path) -> None:
     pki = PkiDirectory(tmp_path, "one")
     for name, (_, command) in commands(LAYOUT, NODES, 2, "", {}, {}, pki).items():
         if name in ("etcd", "nats"):
@@ -99,7 +99,7 @@ def test_each_process_shows_its_own_certificate(tmp_path: Path) -> None:
         assert ("--etcd-tls" in command) == (kind == "service")
 
 
-def test_settings_of_a_service_go_to_each_of_its_replicas() -> None:
+def test_local_cluster_passes_component_settings_to_each_replica() -> None:
     found = commands(LAYOUT, NODES, 2, "", {}, {"ipam": {"stale-seconds": "2"}}, None)
     ours = {name for name, (_, command) in found.items() if ("--stale-seconds", "2") in pairwise(command)}
     assert ours == {"service/ipam-1", "service/ipam-2"}

@@ -5,7 +5,7 @@ import pytest
 from cilia.localcluster import programs
 
 
-def test_one_error_names_every_missing_or_old_program(tmp_path, monkeypatch):
+def test_local_cluster_prerequisite_error_lists_all_missing_or_outdated_programs(tmp_path, monkeypatch):
     old = tmp_path / "nats-server"
     old.write_text("#!/bin/sh\necho nats-server: v2.9.10\n")
     old.chmod(0o755)

@@ -16,28 +16,28 @@ def terminal(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("terminal")
 @pytest.mark.parametrize(("style", "code"), [(Style.RED, "31"), (Style.TITLE, "1;36")])
-def test_a_style_is_ended_where_its_text_ends(style: Style, code: str) -> None:
+def test_styled_text_ends_with_ansi_reset(style: Style, code: str) -> None:
     assert styled(style, "lost") == f"\x1b[{code}mlost\x1b[0m"
 
 
 @pytest.mark.usefixtures("terminal")
-def test_whoever_wants_no_colour_gets_none(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_color_setting_disables_ansi_styles(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("NO_COLOR", "1")
     assert styled(Style.RED, "lost") == "lost"
 
 
-def test_a_file_gets_plain_text(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_non_terminal_output_is_unstyled(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys.stdout, "isatty", lambda: False)
     assert styled(Style.RED, "lost") == "lost"
 
 
 @pytest.mark.usefixtures("terminal")
-def test_columns_are_aligned_by_what_is_seen() -> None:
+def test_column_alignment_ignores_ansi_codes() -> None:
     rows = [("a", styled(Style.RED, "dropped"), "x"), ("longer", styled(Style.GREEN, "200 OK"), "y")]
     assert align(rows) == "a       \x1b[31mdropped\x1b[0m  x\nlonger  \x1b[32m200 OK\x1b[0m   y"
 
 
-def test_rows_may_end_early_and_tables_be_empty() -> None:
+def test_column_alignment_handles_short_rows_and_empty_tables() -> None:
     assert align([("a", "b"), ("longer",)]) == "a       b\nlonger"
     assert align([("a", "")]) == "a"
     assert align([]) == ""

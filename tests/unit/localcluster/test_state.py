@@ -34,7 +34,7 @@ def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def test_what_is_saved_is_loaded(directory: Path) -> None:
+def test_local_cluster_state_round_trips_through_file(directory: Path) -> None:
     ONE.save()
     assert load_state("one") == ONE
     changed = msgspec.structs.replace(ONE, processes={"etcd": StartedProcess(("etcd",), "cilia-one.hub", 7, 8)})
@@ -43,13 +43,13 @@ def test_what_is_saved_is_loaded(directory: Path) -> None:
     assert [path.name for path in (directory / "one").iterdir()] == ["cluster.json"], "no draft is left"
 
 
-def test_commands_find_what_the_laboratory_saves(directory: Path) -> None:
+def test_cli_finds_saved_local_cluster(directory: Path) -> None:
     ONE.save()
     found = find_cluster("one")
     assert (found.name, found.nats, found.hub) == (ONE.name, ONE.nats, ONE.hub)
 
 
-def test_a_cluster_without_a_state_file_is_none_but_left_something(directory: Path) -> None:
+def test_directory_without_state_file_is_not_listed_as_local_cluster(directory: Path) -> None:
     (directory / "begun").mkdir()
     ONE.save()
     assert names_on_disk() == ("begun", "one")
@@ -63,7 +63,7 @@ def write_state_file(directory: Path, content: bytes) -> Path:
     return directory / "one/cluster.json"
 
 
-def test_a_state_file_of_format_1_is_loaded_and_saved_with_the_current_version(directory: Path) -> None:
+def test_local_cluster_state_file_v1_is_upgraded_on_save(directory: Path) -> None:
     fields = {"name": "one", "nats": ONE.nats, "etcd": ONE.etcd, "nodes": ONE.nodes, "processes": {}}
     file = write_state_file(directory, msgspec.json.encode(fields))
     assert (load_state("one"), find_cluster("one").hub) == (ONE, ONE.layout.hub)
@@ -71,21 +71,21 @@ def test_a_state_file_of_format_1_is_loaded_and_saved_with_the_current_version(d
     assert msgspec.json.decode(file.read_bytes())["format_version"] == FORMAT_VERSION
 
 
-def test_a_state_file_of_a_newer_release_is_refused_by_name(directory: Path) -> None:
+def test_local_cluster_state_file_from_newer_release_is_rejected(directory: Path) -> None:
     file = write_state_file(directory, b'{"format_version": 99}')
     with pytest.raises(UnsupportedFormat, match=f"{file} has format version 99"):
         find_cluster("one")
 
 
 @pytest.mark.parametrize("content", [b"", b"[]", b'{"name": "one"}', b'{"name": "\xff"}'])
-def test_a_damaged_state_file_is_named_with_the_command_that_removes_it(directory: Path, content: bytes) -> None:
+def test_corrupt_local_cluster_state_file_error_gives_cleanup_command(directory: Path, content: bytes) -> None:
     file = write_state_file(directory, content)
     with pytest.raises(DamagedStateFile, match=f"{file} is damaged: .*cilia cluster down --name one"):
         load_state("one")
 
 
 @pytest.mark.parametrize(("content", "is_removed"), [(b"{", True), (b'{"format_version": 99}', False)])
-def test_cluster_down_removes_a_damaged_cluster_but_not_a_newer_one(
+def test_cluster_down_command_removes_corrupt_cluster_but_not_one_of_newer_release(
     directory: Path, monkeypatch: pytest.MonkeyPatch, content: bytes, is_removed: bool
 ) -> None:
     monkeypatch.setattr(layout, "PINS", directory / "pins")
@@ -100,14 +100,14 @@ def started(pid: int) -> StartedProcess:
     return StartedProcess((), "", pid, start_time(pid) or 0)
 
 
-def test_a_process_is_known_by_its_start_time() -> None:
+def test_process_is_identified_by_pid_and_start_time() -> None:
     own = started(os.getpid())
     assert is_running(own)
     later = msgspec.structs.replace(own, started=own.started + 1)
     assert not is_running(later), "another process with its number"
 
 
-def test_a_process_that_ended_does_not_run_even_before_it_is_reaped() -> None:
+def test_zombie_process_counts_as_not_running() -> None:
     ended = subprocess.Popen([sys.executable, "-c", ""])
     record = started(ended.pid)
     block_until(lambda: not is_running(record))
@@ -116,7 +116,7 @@ def test_a_process_that_ended_does_not_run_even_before_it_is_reaped() -> None:
     assert start_time(ended.pid) is None
 
 
-def test_a_name_in_proc_that_looks_like_fields_confuses_nobody(tmp_path: Path) -> None:
+def test_proc_stat_parsing_handles_unusual_process_name(tmp_path: Path) -> None:
     script = tmp_path / "a) R 1 2"
     script.write_text("#!/bin/sh\nsleep 60\n")
     script.chmod(0o755)
@@ -128,7 +128,7 @@ def test_a_name_in_proc_that_looks_like_fields_confuses_nobody(tmp_path: Path) -
         odd.wait()
 
 
-def test_processes_are_found_by_the_mark_of_their_cluster() -> None:
+def test_local_cluster_processes_are_found_by_environment_variable() -> None:
     command = [sys.executable, "-c", "print(flush=True); input()"]
     environment = os.environ | cluster_mark("marked-one")
     marked = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE)

@@ -25,7 +25,7 @@ def told(cache: MeshCache, key: str, value: bytes | None, table: object = CLUSTE
     return {change.key: change.row for change in changes if change.table is table}
 
 
-def test_claims_follow_from_pools_and_nodes() -> None:
+def test_networks_advertised_to_mesh_are_derived_from_ip_pools_and_nodes() -> None:
     cache = cache_of(home(KEYS))
     assert (cache.membership, cache.unfit()) == (claims("a", 1), "")
     told(cache, KEYS.pool("six"), encode(Pool("fd00:1::/48", 64, further=("fd00:2::/48",))))
@@ -51,7 +51,7 @@ def test_claims_follow_from_pools_and_nodes() -> None:
         ),
     ],
 )
-def test_an_unfit_cluster_is_told_what_helps(key: str, value: bytes | None, reason: str) -> None:
+def test_cluster_ineligible_for_mesh_reports_how_to_fix(key: str, value: bytes | None, reason: str) -> None:
     """Identities outside the cluster's range are refused, not truncated."""
     cache = cache_of(home(KEYS) | {KEYS.identities + str(NODE_SCOPE + 1): b"node:zone=a;"})
     assert cache.unfit() == ""
@@ -59,14 +59,14 @@ def test_an_unfit_cluster_is_told_what_helps(key: str, value: bytes | None, reas
     assert reason in cache.unfit()
 
 
-def test_a_conflict_that_comes_up_later_is_said_and_takes_no_row_away() -> None:
+def test_cidr_conflict_after_mesh_join_is_reported_without_removing_imports() -> None:
     cache = cache_of(home(KEYS) | {KEYS.remotes + "b": encode(remote("b", 2))})
     assert cache.trouble() == ""
     assert told(cache, KEYS.pool("default"), encode(Pool("10.0.0.0/8", 24))).keys() == {"a"}
     assert cache.trouble() == "the pod networks of clusters b and a overlap: 10.2.0.0/16 and 10.0.0.0/8"
 
 
-def test_our_own_row_is_there_from_the_first_remote_to_the_last() -> None:
+def test_mesh_cluster_list_includes_local_cluster_only_while_remotes_exist() -> None:
     cache = cache_of(home(KEYS))
     assert told(cache, KEYS.nodes + "n2", node("n2", 2)) == {}
     assert told(cache, KEYS.remotes + "b", encode(remote("b", 2))) == {
@@ -77,7 +77,7 @@ def test_our_own_row_is_there_from_the_first_remote_to_the_last() -> None:
     assert told(cache, KEYS.remotes + "b", None) == {"a": None, "b": None}
 
 
-def test_a_clusters_row_changes_only_when_its_nodes_pass_a_power_of_two() -> None:
+def test_published_mesh_cluster_size_changes_only_when_node_count_passes_power_of_two() -> None:
     cache = cache_of(home(KEYS) | {KEYS.remotes + "b": encode(remote("b", 2))})
     news = [told(cache, f"{KEYS.remote_nodes}b/n{number}", node(f"b/n{number}")) for number in (*range(100), 0)]
     assert [each["b"].scale for each in news if each] == [1, 2, 4, 8, 16, 32, 64, 128]
@@ -85,7 +85,7 @@ def test_a_clusters_row_changes_only_when_its_nodes_pass_a_power_of_two() -> Non
 
 
 @in_fake_time
-async def test_imported_rows_survive_a_restore_of_our_etcd() -> None:
+async def test_objects_imported_from_mesh_survive_local_etcd_restore() -> None:
     """The rows are restored from memory, so no remote cluster has to be reachable."""
     etcd, old, new = populated(), KEYS.remote_endpoints + "b/n1/1", KEYS.remote_endpoints + "b/n1/2"
     etcd.set(KEYS.remotes + "b", encode(remote("b", 2)))
@@ -112,6 +112,6 @@ async def test_imported_rows_survive_a_restore_of_our_etcd() -> None:
         ("restore_seconds", 0),
     ],
 )
-def test_a_bad_setting_is_refused_by_its_name(field: str, value: Any) -> None:
+def test_invalid_mesh_setting_error_names_the_setting(field: str, value: Any) -> None:
     with pytest.raises(BadConfig, match=field):
         Config(**{field: value})

@@ -29,7 +29,7 @@ OURS, OTHER, NEW = claims("a", 1), claims("b", 2, "10.2.0.0/16", "fd00:2::/48", 
         ({"name": "b", "numbering": Numbering(2), "pod_networks": ("10.2.0.0/17", "fd00:2::/48")}, "pod_networks", "b"),
     ],
 )
-def test_a_claim_that_is_anothers_is_refused_with_his_name(changes: dict[str, Any], field: str, other: str) -> None:
+def test_mesh_conflict_error_names_other_cluster(changes: dict[str, Any], field: str, other: str) -> None:
     """Covers IDs and names that are taken, a different ID width, and an ID that changed."""
     found = conflict(replace(NEW, **changes), OURS, [OTHER])
     assert found is not None
@@ -54,7 +54,7 @@ def test_a_claim_that_is_anothers_is_refused_with_his_name(changes: dict[str, An
     ],
     ids=lambda text: text[:24],
 )
-def test_an_absurd_network_is_refused(field: str, network: str) -> None:
+def test_invalid_mesh_network_is_rejected(field: str, network: str) -> None:
     found = conflict(replace(NEW, **{field: (network,)}), OURS, [])
     assert found is not None
     assert (found.field, found.value, found.other) == (field, network[:80], "")
@@ -74,7 +74,7 @@ def test_an_absurd_network_is_refused(field: str, network: str) -> None:
         ({"pod_networks": tuple(f"10.{3 + n // 256}.{n % 256}.0/24" for n in range(257))}, "pod_networks"),
     ],
 )
-def test_a_claim_that_is_wrong_by_itself_is_refused(changes: dict[str, Any], field: str) -> None:
+def test_invalid_mesh_membership_field_is_rejected(changes: dict[str, Any], field: str) -> None:
     found = conflict(replace(NEW, **changes), OURS, [])
     assert found is not None
     assert (found.field, found.other) == (field, "")
@@ -90,5 +90,5 @@ def test_a_claim_that_is_wrong_by_itself_is_refused(changes: dict[str, Any], fie
         {"name": "b", "numbering": Numbering(2), "pod_networks": ("10.2.0.0/15", "fd00:2::/48", "10.9.0.0/16")},
     ],
 )
-def test_clusters_may_share_nodes_networks_lack_nodes_and_grow(changes: dict[str, Any]) -> None:
+def test_mesh_conflict_check_accepts_shared_node_cidrs_and_empty_or_grown_clusters(changes: dict[str, Any]) -> None:
     assert conflict(replace(NEW, **changes), OURS, [OTHER]) is None

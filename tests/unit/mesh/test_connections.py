@@ -44,7 +44,7 @@ def stored(etcd: FakeEtcd) -> dict[str, Remote]:
     return {each.membership.name: each for each in rows}
 
 
-def test_a_connection_is_written_when_it_differs_and_its_secret_is_outside_of_the_root(
+def test_mesh_connection_and_its_secret_are_written_to_etcd_only_on_change(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """Connecting again with the same content writes nothing, and so causes no reconnection."""
@@ -83,7 +83,7 @@ def test_a_connection_is_written_when_it_differs_and_its_secret_is_outside_of_th
         (Connect(remote("b", 1, "10.2.0.0/16"), dry_run=True), "cluster_id"),
     ],
 )
-def test_a_bad_request_is_refused_by_its_field(request_: Connect, field: str) -> None:
+def test_invalid_mesh_connection_request_error_names_the_field(request_: Connect, field: str) -> None:
     @in_fake_time
     async def run() -> None:
         etcd = populated()
@@ -106,7 +106,7 @@ def test_a_bad_request_is_refused_by_its_field(request_: Connect, field: str) ->
         (KEYS.numbering, encode(Numbering(2)), "has identities outside"),
     ],
 )
-def test_what_changes_between_judgement_and_transaction_is_judged_too(key: str, value: bytes, reason: str) -> None:
+def test_mesh_connect_request_is_revalidated_after_concurrent_change(key: str, value: bytes, reason: str) -> None:
     @in_fake_time
     async def run() -> None:
         etcd = populated()
@@ -119,7 +119,7 @@ def test_what_changes_between_judgement_and_transaction_is_judged_too(key: str, 
 
 
 @in_fake_time
-async def test_an_unfit_cluster_takes_no_new_remote_and_still_new_credentials() -> None:
+async def test_cluster_ineligible_for_mesh_can_update_credentials_but_not_add_remotes() -> None:
     etcd = populated()
     async with replica(etcd, leading=False) as one:
         await one.connections.connect(Connect(B, SECRET))
@@ -132,7 +132,7 @@ async def test_an_unfit_cluster_takes_no_new_remote_and_still_new_credentials() 
 
 
 @in_fake_time
-async def test_a_cluster_that_leaves_keeps_its_claims_and_stays_if_it_is_connected_again() -> None:
+async def test_draining_remote_cluster_keeps_its_cidrs_reserved_for_reconnect() -> None:
     etcd = populated()
     async with replica(etcd, leading=False) as one:
         await one.connections.connect(Connect(B))
@@ -146,7 +146,7 @@ async def test_a_cluster_that_leaves_keeps_its_claims_and_stays_if_it_is_connect
 
 
 @in_fake_time
-async def test_without_a_grace_time_all_of_that_cluster_goes_and_nothing_of_a_namesake() -> None:
+async def test_immediate_mesh_disconnect_deletes_only_etcd_keys_of_that_cluster() -> None:
     etcd = populated()
     async with replica(etcd, leading=False) as one:
         for name, number in (("b", 2), ("b2", 3)):
@@ -158,7 +158,7 @@ async def test_without_a_grace_time_all_of_that_cluster_goes_and_nothing_of_a_na
 
 
 @in_fake_time
-async def test_a_damaged_connection_stands_in_nobodys_way_and_can_be_ended() -> None:
+async def test_corrupt_stored_mesh_connection_does_not_block_connect_or_disconnect() -> None:
     etcd = populated()
     etcd.set(KEYS.remotes + "c", b"{")
     async with replica(etcd, leading=False) as one:

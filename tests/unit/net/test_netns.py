@@ -29,28 +29,28 @@ def inode(path: str | Path) -> int:
     return os.stat(path).st_ino
 
 
-def test_a_block_inside_is_in_the_namespace_and_afterwards_the_thread_is_home(namespace: Path) -> None:
+def test_thread_enters_netns_and_returns_afterwards(namespace: Path) -> None:
     home = inode(OURS)
     with inside(namespace):
         assert inode(OURS) == inode(namespace) != home
     assert inode(OURS) == home
 
 
-def test_the_thread_comes_home_from_an_error_too(namespace: Path) -> None:
+def test_thread_leaves_netns_on_exception(namespace: Path) -> None:
     home = inode(OURS)
     with pytest.raises(ValueError, match="within"), inside(namespace):
         raise ValueError("within")
     assert inode(OURS) == home
 
 
-def test_a_descriptor_is_of_the_namespace_and_closed_behind_the_block(namespace: Path) -> None:
+def test_netns_descriptor_is_closed_on_exit(namespace: Path) -> None:
     with open_netns(namespace) as fd:
         assert os.fstat(fd).st_ino == inode(namespace)
     with pytest.raises(OSError, match="Bad file descriptor"):
         os.fstat(fd)
 
 
-def test_the_number_of_a_namespace_that_went_does_not_come_again() -> None:
+def test_netns_cookie_is_never_reused() -> None:
     """That of its inode does."""
     cookies: list[int] = []
     inodes: list[int] = []
@@ -62,7 +62,7 @@ def test_the_number_of_a_namespace_that_went_does_not_come_again() -> None:
     assert len(set(cookies)) == len(cookies)
 
 
-def test_what_is_no_network_namespace_is_named_with_the_reason(tmp_path: Path) -> None:
+def test_invalid_netns_path_error_gives_reason(tmp_path: Path) -> None:
     file = tmp_path / "file"
     file.write_text("")
     for path, reason in (

@@ -28,7 +28,7 @@ def renew(directory: Path) -> dict[str, bytes]:
     return new
 
 
-def test_a_pair_is_taken_once_both_files_are_new(directory: Path) -> None:
+def test_tls_key_pair_is_reloaded_once_both_files_are_updated(directory: Path) -> None:
     credentials, new = Credentials(directory), renew(directory)
     old = credentials.pair()
     (directory / CERTIFICATE).write_bytes(new[CERTIFICATE])
@@ -38,7 +38,9 @@ def test_a_pair_is_taken_once_both_files_are_new(directory: Path) -> None:
 
 
 @pytest.mark.parametrize("name", [AUTHORITIES, CERTIFICATE, KEY])
-def test_the_last_good_ones_outlive_what_is_wrong(directory: Path, name: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_last_good_tls_credentials_are_kept_when_files_are_invalid(
+    directory: Path, name: str, caplog: pytest.LogCaptureFixture
+) -> None:
     credentials = Credentials(directory)
     good, content = credentials.pair(), (directory / name).read_bytes()
     for damaged in (b"", content[:100], b"\xff\xfe", os.urandom(300)):
@@ -51,6 +53,6 @@ def test_the_last_good_ones_outlive_what_is_wrong(directory: Path, name: str, ca
     assert "PRIVATE" not in caplog.text
 
 
-def test_without_any_the_directory_is_named(tmp_path: Path) -> None:
+def test_missing_tls_credentials_error_names_directory(tmp_path: Path) -> None:
     with pytest.raises(Unavailable, match=f"{tmp_path} has no usable credentials"):
         Credentials(tmp_path).context()

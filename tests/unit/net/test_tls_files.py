@@ -39,13 +39,13 @@ async def connect(server, environment, seconds=20):
         pass
 
 
-async def test_nats_files_connect_to_a_server_that_begins_with_the_handshake(tmp_path, pki):
+async def test_nats_client_with_tls_files_connects_to_server_that_starts_with_handshake(tmp_path, pki):
     with start_secure_nats(tmp_path, pki) as server:
         await connect(server, files(NATS, pki.path / "ipam"))
 
 
 @pytest.mark.parametrize("is_mutual", [True, False])
-async def test_nats_files_connect_to_a_server_that_sends_info_first(tmp_path, pki, is_mutual):
+async def test_nats_client_with_tls_files_connects_to_server_that_sends_info_before_tls(tmp_path, pki, is_mutual):
     own = pki.path / "nats"
     options = ("--tls", f"--tlscert={own}/tls.crt", f"--tlskey={own}/tls.key")
     mutual = ("--tlsverify", f"--tlscacert={own}/ca.crt") if is_mutual else ()
@@ -53,12 +53,12 @@ async def test_nats_files_connect_to_a_server_that_sends_info_first(tmp_path, pk
         await connect(server, files(NATS if is_mutual else NATS[:1], pki.path / "ipam"))
 
 
-async def test_nats_files_never_connect_in_plain_text(tmp_path, pki):
+async def test_nats_client_with_tls_files_never_falls_back_to_plaintext(tmp_path, pki):
     with start_nats(tmp_path) as server, pytest.raises(Unavailable):
         await connect(server, files(NATS, pki.path / "ipam"), seconds=2)
 
 
-async def test_the_command_line_uses_the_nats_files(tmp_path, pki, monkeypatch):
+async def test_cli_uses_nats_tls_files(tmp_path, pki, monkeypatch):
     for name, value in files(NATS, pki.path / "hubble").items():
         monkeypatch.setenv(name, value)
     with start_secure_nats(tmp_path, pki) as server:
@@ -66,14 +66,14 @@ async def test_the_command_line_uses_the_nats_files(tmp_path, pki, monkeypatch):
             assert session.cluster == "test"
 
 
-async def test_etcd_files_connect_with_mutual_tls(tmp_path, pki):
+async def test_etcd_client_with_certificate_files_connects_with_mutual_tls(tmp_path, pki):
     with start_secure_etcd(tmp_path, pki) as server:
         config = load(Config, ["--etcd-endpoints", server.address], files(ETCD, pki.path / "ipam"))
         async with connect_kvstore(config.etcd) as etcd:
             assert not (await etcd.range("absent/"))[0]
 
 
-async def test_etcd_files_never_connect_in_plain_text(tmp_path, pki):
+async def test_etcd_client_with_tls_files_never_falls_back_to_plaintext(tmp_path, pki):
     with start_etcd(tmp_path) as server:
         flags = ["--etcd-endpoints", server.address, "--etcd-timeout-seconds", "1"]
         with pytest.raises(Unavailable):
@@ -91,6 +91,6 @@ async def test_etcd_files_never_connect_in_plain_text(tmp_path, pki):
         ({ETCD[0]: "a", "CILIA_ETCD_TLS": "b"}, "etcd.ca.*cannot be combined with etcd.tls"),
     ],
 )
-def test_incomplete_or_contradictory_files_are_refused(environment, message):
+def test_incomplete_or_contradictory_tls_file_settings_are_refused(environment, message):
     with pytest.raises(BadConfig, match=message):
         load(Config, [], environment)

@@ -49,14 +49,14 @@ class Cluster(ScriptedBus):
         return set(known)
 
 
-async def test_who_starts_after_the_operator_is_known_by_the_next_round(tmp_path: Path) -> None:
+async def test_operator_finds_late_starting_component_in_next_certificate_poll(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     assert await cluster.known_after(ROUND_SECONDS) == set()
     cluster.is_up = True
     assert await cluster.known_after(ROUND_SECONDS) >= {"agent.node1", "ipam"}
 
 
-async def test_who_has_answered_is_left_alone_and_stays_known(tmp_path: Path) -> None:
+async def test_component_certificate_is_cached_between_polls(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     cluster.is_up = True
     await cluster.known_after(ASK_SECONDS)
@@ -66,7 +66,7 @@ async def test_who_has_answered_is_left_alone_and_stays_known(tmp_path: Path) ->
     assert cluster.questions > 1
 
 
-async def test_who_never_answers_is_asked_more_and_more_seldom(tmp_path: Path) -> None:
+async def test_operator_polls_unresponsive_component_with_backoff(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     await cluster.known_after(3 * ASK_SECONDS)
     cluster.questions = 0
@@ -75,7 +75,7 @@ async def test_who_never_answers_is_asked_more_and_more_seldom(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("name", ["mesh", "hubble", "kubernetes"])
-async def test_an_optional_component_is_reported_as_unavailable_only_after_it_ran(
+async def test_operator_reports_optional_component_unavailable_only_if_it_ran_before(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, name: str
 ) -> None:
     caplog.set_level("INFO")
@@ -90,7 +90,7 @@ async def test_an_optional_component_is_reported_as_unavailable_only_after_it_ra
     assert f"{name} is unavailable" in caplog.text
 
 
-async def test_a_hung_optional_component_and_a_missing_required_one_are_reported(
+async def test_operator_reports_hung_optional_and_missing_required_components(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("INFO")

@@ -34,7 +34,7 @@ async def rig(tmp_path: Path) -> AsyncIterator[Rig]:
 
 
 @pytest.mark.parametrize("was_compacted_once", [False, True])
-async def test_compaction_is_overdue_some_time_after_a_write_until_it_happens(rig, was_compacted_once):
+async def test_etcd_compaction_is_reported_overdue_when_write_stays_uncompacted_too_long(rig, was_compacted_once):
     if was_compacted_once:
         await rig.etcd.compact(await rig.write())
     assert await rig.is_overdue_after(0) is None
@@ -46,7 +46,7 @@ async def test_compaction_is_overdue_some_time_after_a_write_until_it_happens(ri
     assert await rig.is_overdue_after(1) is False
 
 
-async def test_an_idle_etcd_is_not_overdue_even_right_after_its_next_write(rig):
+async def test_etcd_compaction_is_not_overdue_on_first_write_after_idle_period(rig):
     await rig.write()
     for _ in range(3):
         assert not await rig.is_overdue_after(10 * MAX_SECONDS)
@@ -54,7 +54,7 @@ async def test_an_idle_etcd_is_not_overdue_even_right_after_its_next_write(rig):
     assert not await rig.is_overdue_after(10 * MAX_SECONDS)
 
 
-async def test_a_long_retention_is_not_overdue_while_compaction_advances(rig):
+async def test_etcd_compaction_with_long_retention_is_not_overdue_while_it_advances(rig):
     for old in [await rig.write() for _ in range(20)][:6]:
         await rig.etcd.compact(old)
         for _ in range(2):
@@ -62,7 +62,7 @@ async def test_a_long_retention_is_not_overdue_while_compaction_advances(rig):
             assert not await rig.is_overdue_after(0.9 * MAX_SECONDS)
 
 
-async def test_compaction_is_still_monitored_after_a_restore(rig):
+async def test_etcd_compaction_is_still_monitored_after_a_restore(rig):
     await rig.write()
     await rig.is_overdue_after(0)
     rig.etcd.begin_history(1)

@@ -17,18 +17,18 @@ POOL = Pool("10.1.0.0/24", 28)
     ("granted", "full_in_seconds", "told"),
     [(16, 0, "the pool is full"), (15, 0, "before it is full"), (8, 3600, "fills within a day"), (8, 10**6, "")],
 )
-def test_a_pool_is_told_of_before_it_is_full(granted: int, full_in_seconds: float, told: str) -> None:
+def test_nearly_full_ip_pool_raises_warning(granted: int, full_in_seconds: float, told: str) -> None:
     found = of_pools([PoolUsage("default", POOL, 16, granted, full_in_seconds)], 0.9)
     assert (told in found["default"]) if told else not found
 
 
-def test_a_block_of_two_nodes_is_told_of() -> None:
+def test_pod_cidr_assigned_to_two_nodes_raises_warning() -> None:
     nodes = [Node(NodeName(name), "192.0.2.1", pod_cidrs=("10.1.0.0/28",)) for name in ("n1", "n2")]
     assert not of_blocks({"default": POOL}, nodes[:1])
     assert "n1" in of_blocks({"default": POOL}, nodes)["10.1.0.0-28"]
 
 
-def test_a_stored_policy_that_cannot_be_read_is_told_of() -> None:
+def test_unreadable_stored_policy_raises_warning() -> None:
     document = '{"apiVersion": "cilium.io/v2", "kind": "CiliumNetworkPolicy", "metadata": {"name": "web"}, "spec": %s}'
     good = PolicyObject("CiliumNetworkPolicy", "shop", "web", document % '{"endpointSelector": {}, "ingress": [{}]}')
     newer = PolicyObject("CiliumNetworkPolicy", "shop", "new", document % '{"endpointSelector": {}, "later": 1}')
@@ -36,13 +36,13 @@ def test_a_stored_policy_that_cannot_be_read_is_told_of() -> None:
     assert "later" in found["newer"]
 
 
-def test_a_certificate_is_told_of_before_it_ends_and_after() -> None:
+def test_expiring_and_expired_certificates_raise_warnings() -> None:
     ends = {name: NOW + timedelta(days=days) for name, days in {"old": -1, "soon": 13, "new": 15}.items()}
     found = of_certificates(ends, NOW, 14)
     assert [(name, text.split()[2]) for name, text in found.items()] == [("old", "expired"), ("soon", "expires")]
 
 
-def test_only_what_differs_is_written_and_what_could_not_be_looked_at_stays() -> None:
+def test_operator_writes_only_changed_warnings_to_etcd() -> None:
     known = {
         "pool/default": Finding("nearly full", 1),
         "pool/blue": Finding("full", 2),

@@ -35,7 +35,7 @@ def rounds(etcd: FakeEtcd, meanwhile: Callable[[], object]) -> Rounds:
     return Rounds(bus, etcd, KEYS, OperatorCache(KEYS), certificates, config, fence, compaction=compaction)
 
 
-async def test_a_leader_that_is_succeeded_while_it_looks_writes_nothing() -> None:
+async def test_operator_that_loses_leadership_during_check_writes_nothing() -> None:
     """As if it was paused there, past its lease: see cilium/cilium#42920."""
     etcd = FakeEtcd()
     etcd.set(KEYS.leader("operator"), b"a")
@@ -47,7 +47,7 @@ async def test_a_leader_that_is_succeeded_while_it_looks_writes_nothing() -> Non
     assert "the pool is full" in msgspec.json.decode(etcd.value(finding) or b"")[0]
 
 
-async def test_a_new_leader_keeps_the_compaction_finding_until_it_sees_a_compaction() -> None:
+async def test_new_operator_leader_keeps_etcd_compaction_warning_until_next_compaction() -> None:
     etcd, key = FakeEtcd(), KEYS.finding("compaction/etcd")
     etcd.set(KEYS.leader("operator"), b"a")
     etcd.set(key, b"{}")
@@ -60,7 +60,7 @@ async def test_a_new_leader_keeps_the_compaction_finding_until_it_sees_a_compact
     assert key not in etcd.keys(KEYS.findings)
 
 
-async def test_a_policy_finding_lasts_while_other_policies_change_and_ends_with_its_policy() -> None:
+async def test_operator_warning_about_policy_is_not_cleared_by_changes_to_other_policies() -> None:
     checks, cache = RowChecks(), OperatorCache(KEYS)
     for name in ("a", "b"):
         cache.policies[name] = PolicyObject("CiliumNetworkPolicy", "shop", name, "{")

@@ -23,7 +23,7 @@ from services.ipam.config import Config as IpamConfig
         (IpamConfig, {"stale_seconds": 60.0, "dead_seconds": 59.0}, "dead_seconds"),
     ],
 )
-def test_an_impossible_setting_is_refused_by_its_name(
+def test_invalid_component_setting_error_names_the_setting(
     kind: type[OwnerConfig], settings: dict[str, float], named: str
 ) -> None:
     with pytest.raises(BadConfig, match=named) as refused:
@@ -31,10 +31,10 @@ def test_an_impossible_setting_is_refused_by_its_name(
     assert str(settings[named]) in str(refused.value)
 
 
-def test_what_is_given_by_default_is_possible_and_replicas_have_names_of_their_own() -> None:
+def test_default_component_config_is_valid_and_has_replica_name() -> None:
     assert all(kind().replica for kind in (OwnerConfig, IdentityConfig, IpamConfig))
 
 
-def test_a_node_may_be_silent_for_ever() -> None:
+def test_dead_node_timeout_can_be_disabled() -> None:
     assert IpamConfig(dead_seconds=0.0).dead_seconds == 0
     assert IpamConfig(stale_seconds=10.0, dead_seconds=10.5).dead_seconds == 10.5

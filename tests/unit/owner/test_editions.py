@@ -48,13 +48,13 @@ async def find_refusal(*, key="Route//a", stored=(), is_recovering=False):
         (NoResponders("ipam", "status"), "ipam (not running)"),
     ],
 )
-async def test_first_object_of_new_kind_is_refused_while_a_process_may_be_older(responses, of_ipam, named):
+async def test_new_resource_kind_is_rejected_while_any_process_may_run_older_release(responses, of_ipam, named):
     assert not await find_refusal()
     responses["ipam"] = of_ipam
     assert named in await find_refusal()
 
 
-async def test_outage_blocks_neither_old_kinds_nor_stored_kinds_nor_recovery(responses):
+async def test_version_check_outage_does_not_block_existing_resource_kinds_or_recovery(responses):
     responses["ipam"] = Unavailable("ipam", "timeout")
     assert not await find_refusal(key="Service/shop/web")
     assert not await find_refusal(stored=["Route//b"])

@@ -38,7 +38,7 @@ def values(etcd: FakeEtcd) -> dict[str, bytes | None]:
 
 
 @pytest.mark.parametrize("service", ELECTED)
-async def test_a_component_records_its_version_once_under_a_key_that_it_may_write(service: Role) -> None:
+async def test_component_writes_its_etcd_schema_version_once_under_permitted_key(service: Role) -> None:
     etcd = FakeEtcd()
     for _ in range(2):
         await upgrade_format(etcd, KEYS, service)
@@ -47,7 +47,7 @@ async def test_a_component_records_its_version_once_under_a_key_that_it_may_writ
 
 
 @pytest.mark.parametrize("writer", ["ipam", "policy"])
-async def test_a_newer_version_of_any_component_is_refused_and_nothing_is_written(writer: str) -> None:
+async def test_component_rejects_newer_etcd_schema_version_without_writing(writer: str) -> None:
     etcd = FakeEtcd()
     await add_leased_node(etcd)
     revision = etcd.set(KEYS.format_version(writer), NEWER)
@@ -56,7 +56,7 @@ async def test_a_newer_version_of_any_component_is_refused_and_nothing_is_writte
     assert etcd.revision == revision
 
 
-async def test_a_newer_version_that_is_recorded_during_the_start_is_not_overwritten() -> None:
+async def test_newer_etcd_schema_version_written_during_startup_is_not_overwritten() -> None:
     etcd = FakeEtcd()
     etcd.before_txn.append(lambda: etcd.set(KEYS.format_version("policy"), NEWER))
     with pytest.raises(UnsupportedFormat):
@@ -65,7 +65,7 @@ async def test_a_newer_version_that_is_recorded_during_the_start_is_not_overwrit
 
 
 @in_fake_time
-async def test_a_running_replica_stops_before_it_reads_keys_of_a_newer_version() -> None:
+async def test_running_replica_stops_before_reading_etcd_keys_of_newer_schema() -> None:
     etcd = FakeEtcd(now)
     follower = Follower(etcd)
     running = asyncio.create_task(follower.run())
@@ -77,7 +77,7 @@ async def test_a_running_replica_stops_before_it_reads_keys_of_a_newer_version()
 
 
 @in_fake_time
-async def test_leased_keys_outlive_their_lease_and_keep_their_incarnation() -> None:
+async def test_etcd_migration_detaches_keys_from_lease_without_recreating_them() -> None:
     etcd = FakeEtcd(now)
     written = await add_leased_node(etcd)
     reference, created = KEYS.identity_refs + "256/tool", etcd.revision
@@ -96,7 +96,7 @@ class SlowEtcd(FakeEtcd):
 
 
 @in_fake_time
-async def test_no_key_expires_during_a_migration_that_takes_longer_than_the_lease() -> None:
+async def test_no_etcd_key_expires_during_migration_longer_than_lease_ttl() -> None:
     etcd = SlowEtcd(now)
     written = await add_leased_node(etcd, pods=2 * KEYS_PER_TRANSACTION)
     await upgrade_format(etcd, KEYS, "ipam")
@@ -104,7 +104,7 @@ async def test_no_key_expires_during_a_migration_that_takes_longer_than_the_leas
     assert values(etcd) == written
 
 
-async def test_an_endpoint_that_changes_during_the_migration_keeps_the_change() -> None:
+async def test_endpoint_update_during_etcd_migration_is_preserved() -> None:
     etcd = FakeEtcd()
     written = await add_leased_node(etcd)
     gone, changed = KEYS.endpoints + "n1/0", KEYS.endpoints + "n1/1"
@@ -116,7 +116,7 @@ async def test_an_endpoint_that_changes_during_the_migration_keeps_the_change() 
 
 
 @pytest.mark.parametrize("completed", range(3))
-async def test_an_interrupted_migration_is_completed_at_the_next_start(completed: int) -> None:
+async def test_interrupted_etcd_migration_is_completed_at_the_next_start(completed: int) -> None:
     etcd = FakeEtcd()
     await add_leased_node(etcd)
     etcd.failures += [*[None] * completed, Unavailable("etcd", "it is away")]
@@ -127,7 +127,7 @@ async def test_an_interrupted_migration_is_completed_at_the_next_start(completed
 
 
 @in_fake_time
-async def test_a_backup_of_format_1_is_migrated_when_it_is_restored_under_running_replicas() -> None:
+async def test_etcd_backup_with_schema_v1_is_migrated_when_restored_at_runtime() -> None:
     etcd = FakeEtcd(now)
     await add_leased_node(etcd)
     backup = etcd.back_up()
@@ -142,7 +142,9 @@ async def test_a_backup_of_format_1_is_migrated_when_it_is_restored_under_runnin
 @pytest.mark.parametrize(
     ("summary", "merged"), [(None, RecordSummary(100, 2)), (RecordSummary(500, 3), RecordSummary(100, 5))]
 )
-async def test_the_flow_record_keeps_its_start_time(summary: RecordSummary | None, merged: RecordSummary) -> None:
+async def test_etcd_migration_keeps_start_time_of_flow_recording(
+    summary: RecordSummary | None, merged: RecordSummary
+) -> None:
     etcd = FakeEtcd()
     etcd.set(BOOK, b'{"since_ns":100,"evicted":2}')
     if summary:
@@ -151,7 +153,7 @@ async def test_the_flow_record_keeps_its_start_time(summary: RecordSummary | Non
     assert values(etcd) == {KEYS.flow_summary: msgspec.json.encode(merged)}
 
 
-async def test_an_unreadable_flow_book_is_logged_and_kept(caplog: pytest.LogCaptureFixture) -> None:
+async def test_etcd_migration_keeps_unreadable_legacy_flow_summary(caplog: pytest.LogCaptureFixture) -> None:
     etcd = FakeEtcd()
     etcd.set(BOOK, b"{")
     await upgrade_format(etcd, KEYS, "recorder")

@@ -56,7 +56,7 @@ def record(name: str, value: bytes, revision: int) -> Record:
     return Record(KEYS.nodes + name, value, revision, revision)
 
 
-def test_the_whole_state_is_a_reset_of_every_table_under_the_epoch() -> None:
+def test_etcd_informer_snapshot_resets_all_published_state_with_new_epoch() -> None:
     some, words, sizes = informer(FakeEtcd())
     some.take(Reset(9, (record("a", b"one", 4), record("b", b"three", 8))))
     assert words.changelog.rows == {ONE_SHARD: {"a": "one", "b": "three"}}
@@ -64,7 +64,7 @@ def test_the_whole_state_is_a_reset_of_every_table_under_the_epoch() -> None:
     assert {(each.changelog.epoch, each.changelog.sequence) for each in (words, sizes)} == {(7, 9)}
 
 
-def test_a_step_is_one_commit_of_each_table_in_the_order_of_its_events() -> None:
+def test_etcd_event_batch_becomes_one_ordered_commit_per_state_table() -> None:
     some, words, sizes = informer(FakeEtcd())
     some.take(Reset(5, (record("a", b"one", 4),)))
     events = (
@@ -78,14 +78,14 @@ def test_a_step_is_one_commit_of_each_table_in_the_order_of_its_events() -> None
     assert sizes.changelog.changes(ONE_SHARD, 5) == {"b": 6, "a": None}
 
 
-def test_a_step_without_events_moves_every_table() -> None:
+def test_empty_etcd_event_batch_advances_revision_of_every_state_table() -> None:
     some, words, sizes = informer(FakeEtcd())
     some.take(Reset(5, ()))
     some.take(Changes(5, 11, ()))
     assert (words.changelog.sequence, sizes.changelog.sequence) == (11, 11)
 
 
-def test_a_reset_clears_the_cache_and_each_event_comes_with_its_revision() -> None:
+def test_etcd_informer_reset_clears_cache_before_applying_events() -> None:
     cache = WordCache()
     fold(cache, Reset(9, (record("a", b"1", 4), record("b", b"2", 8))), Unreadable())
     fold(cache, Changes(9, 12, (Event(record("a", b"2", 11), False), Event(record("b", b"", 12), True))), Unreadable())
@@ -93,7 +93,7 @@ def test_a_reset_clears_the_cache_and_each_event_comes_with_its_revision() -> No
 
 
 @in_fake_time
-async def test_it_is_ready_once_the_whole_state_is_there_and_follows_from_then_on() -> None:
+async def test_etcd_informer_is_ready_after_snapshot_then_applies_changes() -> None:
     etcd = FakeEtcd()
     etcd.set(KEYS.nodes + "a", b"one")
     some, words, _ = informer(etcd)
@@ -112,7 +112,7 @@ async def test_it_is_ready_once_the_whole_state_is_there_and_follows_from_then_o
     await end(running)
 
 
-def test_a_value_that_cannot_be_read_is_left_out_and_named_once(caplog: pytest.LogCaptureFixture) -> None:
+def test_etcd_informer_skips_unreadable_value_with_one_log_message(caplog: pytest.LogCaptureFixture) -> None:
     some, words, _ = informer(FakeEtcd())
     some.take(Reset(9, (record("a", b"one", 4), record("b", b"\xff", 8), record("c", b"\xff", 8))))
     some.take(Changes(9, 10, (Event(record("b", b"\xfe", 10), False), Event(record("d", b"four", 10), False))))

@@ -37,7 +37,7 @@ class Work:
 
 
 @in_fake_time
-async def test_work_begins_anew_in_a_term_that_follows_the_former_at_once() -> None:
+async def test_leader_only_task_restarts_on_immediate_reelection() -> None:
     candidate, work = Candidate(leading=True), Work()
     running = asyncio.create_task(run_while_elected(candidate, work.run))
     await asyncio.sleep(5)
@@ -48,7 +48,7 @@ async def test_work_begins_anew_in_a_term_that_follows_the_former_at_once() -> N
 
 
 @in_fake_time
-async def test_work_that_misses_its_cancellation_is_cancelled_again() -> None:
+async def test_leader_only_task_that_ignores_cancellation_is_cancelled_again() -> None:
     candidate, work = Candidate(leading=True), Work()
 
     async def deaf_once() -> None:
@@ -65,7 +65,7 @@ async def test_work_that_misses_its_cancellation_is_cancelled_again() -> None:
 
 
 @in_fake_time
-async def test_work_begins_and_ends_with_the_leadership() -> None:
+async def test_leader_task_starts_and_stops_with_leadership() -> None:
     candidate, work = Candidate(), Work()
     running = asyncio.create_task(run_while_elected(candidate, work.run))
     await asyncio.sleep(5)
@@ -84,7 +84,7 @@ async def test_work_begins_and_ends_with_the_leadership() -> None:
 
 
 @in_fake_time
-async def test_work_that_meets_an_absence_begins_again_after_a_pause() -> None:
+async def test_leader_task_retries_unavailable_error_with_backoff() -> None:
     candidate, work = Candidate(leading=True), Work()
     work.failure = Unavailable("etcd", "gone")
     running = asyncio.create_task(run_while_elected(candidate, work.run))
@@ -97,7 +97,7 @@ async def test_work_that_meets_an_absence_begins_again_after_a_pause() -> None:
 
 
 @in_fake_time
-async def test_any_other_failure_of_the_work_is_the_loops() -> None:
+async def test_unexpected_leader_task_error_propagates() -> None:
     candidate, work = Candidate(leading=True), Work()
     work.failure = ValueError("a bug")
     with pytest.raises(ValueError, match="a bug"):
@@ -105,7 +105,7 @@ async def test_any_other_failure_of_the_work_is_the_loops() -> None:
 
 
 @in_fake_time
-async def test_tables_are_published_while_elected() -> None:
+async def test_replica_publishes_state_while_it_is_leader() -> None:
     candidate, publisher = Candidate(), TablePublisher(Broker().bus(), WORDS)
     running = asyncio.create_task(publish_while_elected(candidate, (publisher,)))
     seen = []
@@ -118,6 +118,6 @@ async def test_tables_are_published_while_elected() -> None:
 
 
 @pytest.mark.parametrize("field", ["concurrency", "election_seconds"])
-def test_settings_that_must_be_above_zero_are_refused_by_name(field: str) -> None:
+def test_zero_is_rejected_for_settings_that_must_be_positive(field: str) -> None:
     with pytest.raises(BadConfig, match=f"'{field}' = 0 .*must be above 0"):
         msgspec.structs.replace(OwnerConfig(), **{field: 0})

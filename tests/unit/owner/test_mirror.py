@@ -71,7 +71,7 @@ def populated() -> FakeEtcd:
 
 
 @pytest.mark.parametrize("written_since", [0, 1, 100])
-def test_a_restore_brings_back_what_was_decided_and_keeps_what_lives(written_since: int) -> None:
+def test_etcd_restore_reverts_policies_but_keeps_live_endpoints(written_since: int) -> None:
     """Also if its revision has overtaken what was known, by writes of others."""
 
     @in_fake_time
@@ -97,7 +97,7 @@ def test_a_restore_brings_back_what_was_decided_and_keeps_what_lives(written_sin
 
 
 @pytest.mark.parametrize("has_remotes", [False, True])
-def test_after_a_restore_the_mesh_is_waited_for_only_where_there_are_remotes(has_remotes: bool) -> None:
+def test_etcd_restore_recovery_waits_for_mesh_component_only_with_remote_clusters(has_remotes: bool) -> None:
     @in_fake_time
     async def run() -> None:
         etcd = populated()
@@ -121,7 +121,7 @@ def test_after_a_restore_the_mesh_is_waited_for_only_where_there_are_remotes(has
 
 
 @in_fake_time
-async def test_a_broken_connection_without_a_restore_changes_nothing() -> None:
+async def test_etcd_reconnect_without_restore_leaves_replica_cache_unchanged() -> None:
     etcd = populated()
     async with following(etcd) as follower:
         etcd.set(POD, b"new")
@@ -134,7 +134,7 @@ async def test_a_broken_connection_without_a_restore_changes_nothing() -> None:
 
 
 @in_fake_time
-async def test_a_replica_can_ask_whether_etcd_is_still_the_one_that_it_knows() -> None:
+async def test_replica_detects_etcd_restore_on_demand() -> None:
     etcd = populated()
     async with following(etcd) as follower:
         backup = etcd.back_up()
@@ -150,7 +150,7 @@ async def test_a_replica_can_ask_whether_etcd_is_still_the_one_that_it_knows() -
 
 
 @in_fake_time
-async def test_a_revision_that_somebody_knows_and_etcd_does_not_begins_a_history() -> None:
+async def test_subscriber_revision_ahead_of_etcd_is_treated_as_etcd_restore() -> None:
     """All replicas were away when etcd was restored: only who subscribes to a table can tell."""
     etcd = populated()
     async with following(etcd) as follower:
@@ -164,7 +164,7 @@ async def test_a_revision_that_somebody_knows_and_etcd_does_not_begins_a_history
 
 
 @in_fake_time
-async def test_who_hears_of_a_new_history_reads_everything_again_under_it() -> None:
+async def test_new_etcd_restore_epoch_triggers_full_replica_resync() -> None:
     etcd = populated()
     async with following(etcd) as follower:
         etcd.set(KEYS.history("ipam"), b"3")
@@ -175,7 +175,7 @@ async def test_who_hears_of_a_new_history_reads_everything_again_under_it() -> N
 
 
 @in_fake_time
-async def test_silence_is_that_of_etcd() -> None:
+async def test_replica_tracks_time_since_last_etcd_response() -> None:
     etcd = populated()
     async with following(etcd) as follower:
         for _ in range(20):
@@ -199,7 +199,7 @@ class _BegunMeanwhile(FakeEtcd):
 
 
 @in_fake_time
-async def test_a_history_that_began_between_the_first_look_and_the_first_read_is_entered() -> None:
+async def test_replica_adopts_etcd_restore_epoch_that_changes_during_startup() -> None:
     etcd = _BegunMeanwhile(now)
     async with following(etcd) as follower:
         await asyncio.sleep(OWNERS_SECONDS)
@@ -208,7 +208,7 @@ async def test_a_history_that_began_between_the_first_look_and_the_first_read_is
 
 
 @in_fake_time
-async def test_a_slow_write_back_is_awaited_by_a_component_that_starts_during_it() -> None:
+async def test_starting_component_waits_until_live_state_is_rewritten_to_restored_etcd() -> None:
     async def write_slowly(etcd: FakeEtcd, survivors: Survivors) -> None:
         await asyncio.sleep(60)
         await write_survivors(etcd, survivors)
@@ -230,7 +230,7 @@ async def test_a_slow_write_back_is_awaited_by_a_component_that_starts_during_it
 
 @pytest.mark.parametrize("service", ["identity", "ipam"])
 @in_fake_time
-async def test_a_replica_waits_for_a_write_back_until_the_writer_dies(service: str) -> None:
+async def test_replica_stops_waiting_for_etcd_restore_recovery_when_its_writer_dies(service: str) -> None:
     etcd = populated()
     backup = etcd.back_up()
     etcd.set(POD, b"new")

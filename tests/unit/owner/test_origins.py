@@ -75,7 +75,7 @@ async def started(name: str) -> AsyncIterator[Owner]:
 
 @OWNERS
 @in_fake_time
-async def test_neither_origin_changes_what_the_other_has_stored(name: str) -> None:
+async def test_cli_and_kubernetes_cannot_modify_each_others_objects(name: str) -> None:
     async with started(name) as owner:
         watcher, person = (WATCHER, elect(owner.etcd, name)), ("ann", None)
         for first, second, words in ((watcher, person, "with kubectl"), (person, watcher, "by ann with cilia")):
@@ -91,7 +91,7 @@ async def test_neither_origin_changes_what_the_other_has_stored(name: str) -> No
 
 @OWNERS
 @in_fake_time
-async def test_the_watchers_name_changes_nothing_without_its_newest_fence(name: str) -> None:
+async def test_kubernetes_watcher_cannot_write_without_current_leader_fencing_token(name: str) -> None:
     """A deposed Kubernetes watcher, or a delayed request of the current one, cannot write."""
     async with started(name) as owner:
         with pytest.raises(Refused, match="forbidden"):
@@ -110,7 +110,7 @@ async def test_the_watchers_name_changes_nothing_without_its_newest_fence(name: 
 
 
 @in_fake_time
-async def test_a_rollback_leaves_kubernetes_policies_alone() -> None:
+async def test_policy_rollback_does_not_change_policies_from_kubernetes() -> None:
     store = store_in(etcd := FakeEtcd(), KEYS)
     fence = elect(etcd)
     for name, author in (("own", "ann"), ("moved", "ann"), ("changed", WATCHER), ("deleted", WATCHER)):
@@ -124,7 +124,7 @@ async def test_a_rollback_leaves_kubernetes_policies_alone() -> None:
 
 
 @in_fake_time
-async def test_a_directory_neither_adopts_nor_prunes_them() -> None:
+async def test_directory_sync_neither_adopts_nor_prunes_kubernetes_policies() -> None:
     store = store_in(etcd := FakeEtcd(), KEYS)
     await apply_policy(store, 1, WATCHER, elect(etcd))
     rows = PolicyReader(ParseCache()).read(ApplyPolicies(json.dumps(cnp()), author="ann")).rows
@@ -135,7 +135,7 @@ async def test_a_directory_neither_adopts_nor_prunes_them() -> None:
 
 
 @in_fake_time
-async def test_a_replica_that_is_behind_refuses_no_name_that_is_free() -> None:
+async def test_lagging_replica_accepts_policy_named_like_deleted_kubernetes_policy() -> None:
     (row,) = PolicyReader(ParseCache()).read(ApplyPolicies(json.dumps(cnp()), author=WATCHER)).rows
     store = store_in(FakeEtcd(), KEYS, {f"{CNP}/shop/db": StoredPolicy(row, Revision(1))})
     assert await apply_policy(store, 1, "ann")

@@ -21,7 +21,7 @@ def restored() -> FakeEtcd:
 
 
 @in_fake_time
-async def test_what_lives_is_there_again_and_what_is_as_it_was_is_not_written() -> None:
+async def test_only_missing_or_changed_keys_are_rewritten_after_etcd_restore() -> None:
     etcd = restored()
     kept = await etcd.get("r/1")
     await write_survivors(etcd, Survivors(("r/",), lambda: ROWS))
@@ -33,7 +33,7 @@ async def test_what_lives_is_there_again_and_what_is_as_it_was_is_not_written() 
 
 
 @in_fake_time
-async def test_who_writes_at_the_same_time_only_costs_another_attempt() -> None:
+async def test_rewriting_keys_after_etcd_restore_retries_on_concurrent_write() -> None:
     etcd = restored()
     etcd.before_txn.append(lambda: etcd.apply(Txn((), [put(key, b"new") for key in list(ROWS)[:5]])))
     await write_survivors(etcd, Survivors(("r/",), lambda: ROWS))

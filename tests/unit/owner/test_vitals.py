@@ -16,7 +16,7 @@ KEYS = Keys("test")
 
 
 @in_fake_time
-async def test_a_replica_is_well_while_it_hears_both() -> None:
+async def test_replica_is_healthy_only_while_nats_and_etcd_respond() -> None:
     bus, etcd = Broker().bus(), FakeEtcd(now)
     mirror = Mirror(etcd, KEYS, "tests", clock=now)
     vitals = Vitals(mirror, Pauses(bus, now))

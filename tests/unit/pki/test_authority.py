@@ -23,7 +23,7 @@ def judged(directory: Path, authority: Issued, certificate: Issued, purpose: str
     return subprocess.run(command, capture_output=True, check=False).returncode == 0
 
 
-def test_a_servers_certificate_shows_no_client_and_a_clients_serves_nobody(tmp_path: Path) -> None:
+def test_server_and_client_certificates_are_not_interchangeable(tmp_path: Path) -> None:
     server = issue(AUTHORITY, Principal(Role.NATS), ("127.0.0.1", "nats"), NOW)
     client = issue(AUTHORITY, read_principal("agent.n1"), (), NOW)
     assert judged(tmp_path, AUTHORITY, server, "sslserver")
@@ -33,7 +33,7 @@ def test_a_servers_certificate_shows_no_client_and_a_clients_serves_nobody(tmp_p
     assert not judged(tmp_path, make_authority("test", NOW), client, "sslclient")
 
 
-def test_a_certificate_says_who_has_it_and_ends_with_its_authority() -> None:
+def test_issued_certificate_has_holder_name_and_expires_no_later_than_ca() -> None:
     holder = read_certificate(issue(AUTHORITY, Principal(Role.ETCD), ("::1", "etcd"), NOW).certificate)
     assert (holder.principal, holder.hosts, holder.expires) == (Principal(Role.ETCD), ("::1", "etcd"), NOW + LIFE)
     late = issue(AUTHORITY, Principal(Role.IPAM), (), NOW + AUTHORITY_LIFE - timedelta(days=3))
@@ -54,6 +54,6 @@ def test_a_certificate_says_who_has_it_and_ends_with_its_authority() -> None:
         ("agent." + "n" * 60, "the name has 66 characters; a certificate name allows at most 64"),
     ],
 )
-def test_nobody_gets_a_name_that_means_something_else(name: str, reason: str) -> None:
+def test_invalid_certificate_principal_name_is_rejected(name: str, reason: str) -> None:
     with pytest.raises(ValueError, match=reason):
         read_principal(name)

@@ -28,19 +28,19 @@ def pki(tmp_path: Path) -> PkiDirectory:
     return directory
 
 
-def test_only_the_owner_reads_what_is_kept(pki: PkiDirectory) -> None:
+def test_credential_files_have_mode_0600(pki: PkiDirectory) -> None:
     files = [file for file in pki.path.rglob("*") if file.is_file()]
     assert len(files) > 20
     assert {oct(file.stat().st_mode & 0o777) for file in files} == {"0o600"}
 
 
-def test_what_is_there_is_not_made_again(pki: PkiDirectory) -> None:
+def test_existing_credentials_are_not_regenerated(pki: PkiDirectory) -> None:
     before = {file: file.read_bytes() for file in pki.path.rglob("tls.*") if file.parent.name != "nats"}
     assert pki.complete([AGENT, read_principal("admin.ann")], ("127.0.0.1",), NOW) == [read_principal("admin.ann")]
     assert {file: file.read_bytes() for file in before} == before
 
 
-def test_each_new_holder_has_permissions_on_the_bus_and_servers_have_none(pki: PkiDirectory) -> None:
+def test_only_client_certificates_get_nats_permissions(pki: PkiDirectory) -> None:
     config = json.loads((pki.of(Principal(Role.NATS)) / "nats.conf").read_text())
     users = {each["user"].partition(",")[2] for each in config["authorization"]["users"]}
     assert users == {
@@ -57,13 +57,13 @@ def test_each_new_holder_has_permissions_on_the_bus_and_servers_have_none(pki: P
     }
 
 
-def test_who_is_removed_may_nothing_on_the_bus(pki: PkiDirectory) -> None:
+def test_removed_certificate_holder_loses_nats_permissions(pki: PkiDirectory) -> None:
     shutil.rmtree(pki.of(AGENT))
     assert pki.complete([], (), NOW) == []
     assert "agent.n1" not in (pki.of(Principal(Role.NATS)) / "nats.conf").read_text()
 
 
-def test_a_revoked_name_may_nothing_until_it_gets_a_certificate_of_another_generation(pki: PkiDirectory) -> None:
+def test_revoked_certificate_holder_has_no_access_until_reissued(pki: PkiDirectory) -> None:
     def users() -> set[str]:
         settings = json.loads((pki.of(Principal(Role.NATS)) / "nats.conf").read_text())
         return {user["user"] for user in settings["authorization"]["users"]}
@@ -85,13 +85,15 @@ def test_a_revoked_name_may_nothing_until_it_gets_a_certificate_of_another_gener
 @pytest.mark.parametrize(
     ("name", "reason"), [("nats", "replace the CA"), ("agent.n2", "no certificate was ever issued")]
 )
-def test_whose_certificates_cannot_be_revoked_keeps_them(pki: PkiDirectory, name: str, reason: str) -> None:
+def test_certificate_revocation_is_rejected_if_any_holder_is_not_revocable(
+    pki: PkiDirectory, name: str, reason: str
+) -> None:
     with pytest.raises(NotRevocable, match=f"{name}: cannot be revoked: .*{reason}"):
         pki.revoke([AGENT, read_principal(name)], NOW)
     assert AGENT in pki.holders()
 
 
-def test_all_that_is_trusted_in_each_step_fits_to_what_is_shown(pki: PkiDirectory) -> None:
+def test_certificates_stay_trusted_in_every_ca_rotation_step(pki: PkiDirectory) -> None:
     def trusted() -> set[int]:
         pairs = [Credentials(pki.of(holder)).pair() for holder in pki.holders()]
         assert len({pair.authorities for pair in pairs}) == 1
@@ -113,7 +115,7 @@ def test_all_that_is_trusted_in_each_step_fits_to_what_is_shown(pki: PkiDirector
     assert (trusted(), signers()) == ({1}, second)
 
 
-def test_no_step_comes_before_its_turn(pki: PkiDirectory) -> None:
+def test_ca_rotation_steps_must_run_in_order(pki: PkiDirectory) -> None:
     with pytest.raises(WrongPhase, match="there is no new CA"):
         pki.switch_authority(NOW)
     with pytest.raises(WrongPhase, match="there is no previous CA"):
@@ -128,7 +130,7 @@ def test_no_step_comes_before_its_turn(pki: PkiDirectory) -> None:
         pki.retire_authority(NOW)
 
 
-def test_an_authority_that_expired_signs_nothing_until_the_next_one_does(pki: PkiDirectory) -> None:
+def test_expired_ca_cannot_sign_until_replaced(pki: PkiDirectory) -> None:
     later = NOW + AUTHORITY_LIFE + timedelta(days=1)
     with pytest.raises(AuthorityExpired, match="expired on 2036-04-28"):
         pki.issue([AGENT], (), later)
@@ -138,7 +140,7 @@ def test_an_authority_that_expired_signs_nothing_until_the_next_one_does(pki: Pk
         PkiDirectory(pki.path / "elsewhere", "test").issue([AGENT], (), NOW)
 
 
-def test_a_new_certificate_of_a_server_keeps_its_names_and_a_damaged_one_is_named(pki: PkiDirectory) -> None:
+def test_certificate_renewal_keeps_server_host_names(pki: PkiDirectory) -> None:
     etcd = Principal(Role.ETCD)
     pki.issue([etcd], (), NOW)
     assert pki.holders()[etcd].hosts == ("127.0.0.1",)
@@ -147,7 +149,7 @@ def test_a_new_certificate_of_a_server_keeps_its_names_and_a_damaged_one_is_name
         pki.holders()
 
 
-def test_commands_say_what_they_did_and_no_key(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_pki_commands_report_actions_without_printing_keys(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     where = ["--directory", str(tmp_path / "pki")]
     assert main(["pki", "init", *where, "agent.n1", "--hosts", "nats"]) == 0
     assert main(["pki", "init", *where, "agent.n1"]) == 0
@@ -169,7 +171,7 @@ def snapshot(pki: PkiDirectory, *roles: Role) -> dict[Path, bytes]:
     return {file: file.read_bytes() for role in roles for file in pki.of(Principal(role)).iterdir()}
 
 
-def test_a_directory_from_before_the_mesh_works_and_is_completed_without_a_restart_of_etcd(pki: PkiDirectory) -> None:
+def test_pki_directory_from_before_mesh_support_is_upgraded_without_etcd_restart(pki: PkiDirectory) -> None:
     mesh = Principal(Role.MESH)
     shutil.rmtree(pki.of(mesh))
     assert mesh not in pki.rotate(NOW)
@@ -182,7 +184,7 @@ def test_a_directory_from_before_the_mesh_works_and_is_completed_without_a_resta
     assert stolen in Revoked(pki.of(mesh))
 
 
-def test_peers_come_and_go_without_nats_or_etcd_and_leave_no_key(pki: PkiDirectory) -> None:
+def test_changing_mesh_peer_credentials_leaves_nats_and_etcd_config_unchanged(pki: PkiDirectory) -> None:
     before, west, serials = snapshot(pki, Role.ETCD, Role.NATS), read_principal("peer.west"), []
     for _ in range(2):
         with pki.hand_to_peer("west", NOW) as given:
@@ -195,7 +197,7 @@ def test_peers_come_and_go_without_nats_or_etcd_and_leave_no_key(pki: PkiDirecto
     assert all(serial in Revoked(pki.of(Principal(Role.MESH))) for serial in serials)
 
 
-def test_a_peer_is_behind_a_new_authority_until_credentials_have_reached_it(pki: PkiDirectory) -> None:
+def test_mesh_peer_is_behind_on_ca_rotation_until_it_gets_new_credentials(pki: PkiDirectory) -> None:
     with pki.hand_to_peer("west", NOW):
         pass
     assert pki.peers_behind() == []
@@ -210,7 +212,7 @@ def test_a_peer_is_behind_a_new_authority_until_credentials_have_reached_it(pki:
         assert pki.peers_behind() == []
 
 
-def test_a_directory_without_a_format_version_works_and_gets_one_at_its_next_change(pki: PkiDirectory) -> None:
+def test_unversioned_pki_directory_gets_format_version_on_next_change(pki: PkiDirectory) -> None:
     (pki.path / "authority/format").unlink()
     authorities = pki.authorities()
     assert main(["--cluster", "test", "pki", "issue", "agent.n2", "--directory", str(pki.path)]) == 0
@@ -218,7 +220,7 @@ def test_a_directory_without_a_format_version_works_and_gets_one_at_its_next_cha
 
 
 @pytest.mark.parametrize("words", ["init", "issue agent.n2", "rotate", "revoke agent.n1", "status"])
-def test_a_directory_of_a_newer_release_is_refused_and_left_unchanged(
+def test_pki_directory_from_newer_release_is_rejected_without_changes(
     pki: PkiDirectory, words: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (pki.path / "authority/format").write_text("99\n")

@@ -85,7 +85,7 @@ def tmp_path():
 
 
 @pytest.mark.parametrize("name", STEPS)
-def test_a_command_that_is_interrupted_anywhere_is_completed_by_the_same_again(tmp_path: Path, name: str) -> None:
+def test_interrupted_pki_command_completes_on_rerun(tmp_path: Path, name: str) -> None:
     (tmp_path / "before").mkdir()
     for former in list(STEPS)[: list(STEPS).index(name)]:
         STEPS[former](PkiDirectory(tmp_path / "before", "test"))

@@ -16,7 +16,7 @@ def copies(path):
     return {each.parent.name: each.read_bytes() for each in path.rglob(SECRETS_KEY)}
 
 
-def test_a_value_opens_only_with_its_key_and_under_its_name():
+def test_secret_decrypts_only_with_its_key_and_name():
     value = seal(KEYS, "shop/a", b"sesame", {})
     assert unseal({"newer": b"n" * 32, **KEYS}, "shop/a", value) == b"sesame"
     with pytest.raises(Locked, match="damaged"):
@@ -25,7 +25,7 @@ def test_a_value_opens_only_with_its_key_and_under_its_name():
         unseal({}, "shop/a", value)
 
 
-def test_the_key_survives_rotation_revocation_and_the_loss_of_a_copy(tmp_path):
+def test_secret_encryption_key_survives_ca_rotation_revocation_and_loss_of_one_copy(tmp_path):
     pki, now = make_credentials(tmp_path, "test", "agent.n1", "admin.ann"), datetime.now(UTC)
     before = copies(tmp_path)
     assert before == dict.fromkeys(("authority", "policy", "mesh"), before["authority"])
@@ -39,7 +39,7 @@ def test_the_key_survives_rotation_revocation_and_the_loss_of_a_copy(tmp_path):
 
 
 @pytest.mark.parametrize("content", [b"", b"\xff", b"c2hvcnQ=\n", b"A" * 43 + b"=\n!\n"])
-def test_a_damaged_key_file_is_refused_and_replaces_no_copy(tmp_path, content):
+def test_corrupt_secret_encryption_key_file_does_not_overwrite_other_copies(tmp_path, content):
     make_credentials(tmp_path, "test")
     (tmp_path / "authority" / SECRETS_KEY).write_bytes(content)
     before = copies(tmp_path)
@@ -48,6 +48,6 @@ def test_a_damaged_key_file_is_refused_and_replaces_no_copy(tmp_path, content):
     assert copies(tmp_path) == before
 
 
-def test_an_editors_byte_order_mark_and_line_ends_are_accepted(tmp_path):
+def test_secret_encryption_key_file_may_have_bom_and_editor_line_endings(tmp_path):
     (tmp_path / SECRETS_KEY).write_bytes(b"\xef\xbb\xbf" + (make_key() + make_key()).replace(b"\n", b" \r\n\r\n"))
     assert len(read_keys(tmp_path / SECRETS_KEY)) == 2

@@ -23,13 +23,13 @@ def states() -> list[dict[str, bytes]]:
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_pods_that_are_one_step_apart_trust_each_other(states: list[dict[str, bytes]], name: str) -> None:
+def test_pods_one_ca_rotation_step_apart_trust_each_other(states: list[dict[str, bytes]], name: str) -> None:
     for neighbours in pairwise(states):
         for one, other in permutations(neighbours):
             assert one[f"{name}.crt"] in other[f"{name}.crt"] + also_trusted(other, name)
 
 
-def test_only_the_prepared_authorities_remain(states: list[dict[str, bytes]]) -> None:
+def test_only_new_certificate_authorities_remain_after_ca_rotation(states: list[dict[str, bytes]]) -> None:
     first, prepared, _, last = states
     assert last.keys() == first.keys()
     assert not set(last.values()) & set(first.values())
@@ -37,7 +37,7 @@ def test_only_the_prepared_authorities_remain(states: list[dict[str, bytes]]) ->
 
 
 @pytest.mark.parametrize(("due", "other"), list(permutations(STEPS, 2)))
-def test_a_step_can_be_resumed_but_not_skipped(states: list[dict[str, bytes]], due: str, other: str) -> None:
+def test_ca_rotation_step_can_be_resumed_but_not_skipped(states: list[dict[str, bytes]], due: str, other: str) -> None:
     with pytest.raises(WrongPhase, match=f"the next step is '{due}'"):
         begin_step(states[STEPS.index(due)], other, NOW)
     begun = begin_step(states[STEPS.index(due)], due, NOW)

@@ -7,7 +7,7 @@ import pytest
 from cilia.process import heap
 
 
-def test_heap_is_frozen_after_slow_collections_and_unfrozen_when_it_doubles(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_python_gc_heap_is_frozen_after_slow_collections_until_it_doubles(monkeypatch: pytest.MonkeyPatch) -> None:
     collector, system, clock, cpu = Mock(), Mock(), Mock(return_value=0), Mock()
     monkeypatch.setattr(heap, "gc", collector)
     monkeypatch.setattr(heap, "sys", system)

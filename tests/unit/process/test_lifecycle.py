@@ -21,7 +21,7 @@ async def forever() -> None:
     await asyncio.Event().wait()
 
 
-async def test_a_failing_loop_ends_the_others_and_is_named() -> None:
+async def test_failing_background_task_stops_all_other_tasks_of_process() -> None:
     ended = asyncio.Event()
 
     async def other() -> None:
@@ -39,7 +39,7 @@ async def test_a_failing_loop_ends_the_others_and_is_named() -> None:
     assert ended.is_set()
 
 
-async def test_a_loop_that_returns_is_a_failure() -> None:
+async def test_supervised_background_task_that_returns_counts_as_failure() -> None:
     async def returning() -> None:
         return
 
@@ -47,7 +47,7 @@ async def test_a_loop_that_returns_is_a_failure() -> None:
         await supervise({"short": returning}, stop=asyncio.Event())
 
 
-async def test_cancellation_reaches_the_loops_and_the_caller() -> None:
+async def test_cancelling_supervisor_propagates_to_background_tasks_and_caller() -> None:
     task = asyncio.create_task(supervise({"forever": forever}, stop=asyncio.Event()))
     await asyncio.sleep(0.01)
     task.cancel()
@@ -55,7 +55,7 @@ async def test_cancellation_reaches_the_loops_and_the_caller() -> None:
         await task
 
 
-async def test_a_failure_while_stopping_is_not_lost() -> None:
+async def test_background_task_failure_during_shutdown_is_reported() -> None:
     async def failing_late() -> None:
         try:
             await forever()
@@ -68,14 +68,14 @@ async def test_a_failure_while_stopping_is_not_lost() -> None:
         await supervise({"late": failing_late}, stop=stop)
 
 
-async def test_a_signal_stops_in_order() -> None:
+async def test_signal_triggers_graceful_shutdown() -> None:
     async with stop_on_signals(signal.SIGUSR1) as stop:
         os.kill(os.getpid(), signal.SIGUSR1)
         async with asyncio.timeout(1):
             await supervise({"forever": forever}, stop=stop)
 
 
-def test_a_known_error_becomes_one_line_and_an_exit_code(capsys: pytest.CaptureFixture[str]) -> None:
+def test_process_exits_with_one_line_message_on_known_error(capsys: pytest.CaptureFixture[str]) -> None:
     async def run(_config: Config) -> None:
         raise Unavailable("bus", "no connection to nats://127.0.0.1:1")
 
@@ -85,7 +85,7 @@ def test_a_known_error_becomes_one_line_and_an_exit_code(capsys: pytest.CaptureF
     assert capsys.readouterr().err == "cilia-ipam: bus is unavailable: no connection to nats://127.0.0.1:1\n"
 
 
-def test_a_bad_setting_exits_with_two(capsys: pytest.CaptureFixture[str]) -> None:
+def test_process_exits_with_code_2_on_invalid_setting(capsys: pytest.CaptureFixture[str]) -> None:
     async def run(_config: Config) -> None:
         raise AssertionError
 
@@ -95,7 +95,7 @@ def test_a_bad_setting_exits_with_two(capsys: pytest.CaptureFixture[str]) -> Non
     assert "setting 'count' = 'many' (flag --count)" in capsys.readouterr().err
 
 
-async def test_loops_end_in_reverse_of_their_order() -> None:
+async def test_background_tasks_stop_in_reverse_start_order() -> None:
     ended: list[str] = []
 
     def loop(name: str) -> Loop:
@@ -115,7 +115,7 @@ async def test_loops_end_in_reverse_of_their_order() -> None:
     assert ended == ["last", "second", "first"]
 
 
-async def test_of_several_failures_the_first_ends_the_process_and_the_others_are_logged(
+async def test_process_exits_with_first_task_failure_and_logs_later_ones(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def failing() -> None:
@@ -132,7 +132,7 @@ async def test_of_several_failures_the_first_ends_the_process_and_the_others_are
     assert "loop 'second' failed: ValueError: broken" in caplog.text
 
 
-async def test_a_loop_that_somebody_else_cancelled_is_a_failure() -> None:
+async def test_externally_cancelled_background_task_is_failure() -> None:
     async def cancelled() -> None:
         raise asyncio.CancelledError
 
@@ -140,7 +140,7 @@ async def test_a_loop_that_somebody_else_cancelled_is_a_failure() -> None:
         await supervise({"one": cancelled}, stop=asyncio.Event())
 
 
-async def test_the_first_signal_stops_and_the_second_has_its_default_effect() -> None:
+async def test_second_signal_during_graceful_shutdown_has_its_default_effect() -> None:
     async with stop_on_signals(signal.SIGUSR1) as stop:
         os.kill(os.getpid(), signal.SIGUSR1)
         async with asyncio.timeout(30):
@@ -148,7 +148,7 @@ async def test_the_first_signal_stops_and_the_second_has_its_default_effect() ->
         assert signal.getsignal(signal.SIGUSR1) is signal.SIG_DFL
 
 
-def test_a_bug_keeps_its_traceback_and_a_service_that_is_told_to_stop_ends_well(
+def test_process_prints_traceback_on_crash_but_not_on_requested_stop(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     async def told_to_stop(_config: Config) -> None:

@@ -37,12 +37,12 @@ def program(request, monkeypatch):
         ("1.40.2", 0o644, "user 65530 cannot run it"),
     ],
 )
-async def test_unusable_program_is_refused_until_it_is_repaired(tmp_path, program, version, mode, problem):
+async def test_unusable_envoy_binary_is_rejected_until_fixed(tmp_path, program, version, mode, problem):
     name = install(tmp_path / "envoy", version, mode)
     assert (await program.check(name)).startswith(f"proxy.envoy = '{name}': {problem}")
     assert await program.check(install(tmp_path / "envoy", "1.37.0-dev")) == ""
 
 
-def test_program_runs_as_the_user_of_the_launcher(tmp_path):
+def test_envoy_version_check_runs_as_envoy_user(tmp_path):
     assert ENVOY_USER == launcher.ENVOY_USER
     assert f"Envoy 1.0.{ENVOY_USER};" in EnvoyProgram().check_now(install(tmp_path / "envoy", "1.0.$(id -u)"))

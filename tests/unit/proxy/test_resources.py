@@ -14,13 +14,13 @@ def translate(*rules, unmatched=Unmatched.DENY):
     return resources_for(listener, port=80, settings=SETTINGS, secrets={}, directory=Path())[0]
 
 
-def test_change_of_http_rules_changes_only_the_routes():
+def test_change_of_http_rules_changes_only_envoy_routes():
     before = translate(Layer7Rule(1, http=(HttpRule("GET"),)))
     after = translate(*(Layer7Rule(n, http=(HttpRule("PUT"),)) for n in (2, 3)), unmatched=Unmatched.AUDIT)
     assert {kind for kind in after if before[kind] != after[kind]} == {ROUTES}
 
 
-def test_envoys_idle_timeouts_of_minutes_and_hours_are_off():
+def test_envoy_idle_timeouts_are_disabled():
     (listener,) = translate(Layer7Rule())[LISTENER].values()
     http, tcp = (chain["filters"][-1]["typed_config"] for chain in listener["filter_chains"])
     timeouts = http["stream_idle_timeout"], http["common_http_protocol_options"]["idle_timeout"], tcp["idle_timeout"]

@@ -23,7 +23,7 @@ def rounds(session, desired, error=None):
     return list(filter(None, found))
 
 
-def test_clusters_come_before_their_users_and_are_removed_after_them():
+def test_xds_clusters_are_added_before_and_removed_after_listeners():
     desired = dict.fromkeys([(ROUTES, "a"), (ROUTES, "b"), (LISTENER, "b"), (CLUSTER, "b"), (SECRET, "a")], NEW)
     assert rounds(connected(), desired) == [
         [(SECRET, "a", NEW), (CLUSTER, "b", NEW)],
@@ -33,7 +33,7 @@ def test_clusters_come_before_their_users_and_are_removed_after_them():
     ]
 
 
-def test_resource_is_sent_again_only_for_a_new_subscription_or_version():
+def test_xds_resource_is_sent_again_only_for_a_new_subscription_or_version():
     session, desired = connected(), {(kind, "a"): OLD for kind in (CLUSTER, LISTENER, ROUTES)}
     assert rounds(session, desired) == []
     session.subscribe(ROUTES, ["a"], [], {})

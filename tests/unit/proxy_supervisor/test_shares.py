@@ -19,13 +19,13 @@ def fill(connections, next_connection):
     return CAPACITY
 
 
-def test_each_client_leaves_room_for_the_next_at_the_same_pod():
+def test_one_client_cannot_use_all_envoy_capacity_of_pod():
     connections = []
     counts = [fill(connections, lambda _, client=client: (client, b"web")) for client in (b"a", b"b", b"c")]
     assert counts == pytest.approx([100, 67, 45], abs=1)
 
 
-def test_pod_with_many_clients_leaves_half_for_other_pods():
+def test_one_pod_gets_at_most_half_of_envoy_capacity():
     connections = []
     counts = [fill(connections, lambda count, pod=pod: (b"%d" % count, pod)) for pod in (b"web", b"db")]
     assert counts == pytest.approx([150, 75], abs=1)

@@ -18,7 +18,7 @@ class Here:
         return opened
 
 
-async def test_a_failure_has_its_reason_and_the_port_it_was_sent_from() -> None:
+async def test_failed_connectivity_probe_reports_reason_and_source_port() -> None:
     with listen(Here(), 0, socket.SOCK_DGRAM) as silent:
         outcome = await try_udp(Here(), HERE, silent.getsockname()[1], seconds=0.05)
         assert (outcome.reached, outcome.reason) == (False, "no answer within 0.05 s")
@@ -34,7 +34,7 @@ class WithoutIpv6(Here):
         return super().open_socket(kind, protocol)
 
 
-async def test_servers_echo_on_a_kernel_without_ipv6() -> None:
+async def test_echo_servers_work_on_kernel_without_ipv6() -> None:
     datagrams = listen(WithoutIpv6(), 0, socket.SOCK_DGRAM)
     udp = UdpEcho(datagrams)
     async with await echo_tcp(listen(WithoutIpv6(), 0)) as tcp:
@@ -43,7 +43,7 @@ async def test_servers_echo_on_a_kernel_without_ipv6() -> None:
     udp.close()
 
 
-async def test_a_handshake_alone_is_no_reply_to_a_request() -> None:
+async def test_tcp_handshake_without_reply_fails_connectivity_probe() -> None:
     with listen(Here(), 0) as silent:
         outcome = await try_tcp_request(Here(), HERE, silent.getsockname()[1], seconds=0.05)
     assert (outcome.reached, outcome.reason) == (False, "no answer within 0.05 s")

@@ -41,7 +41,7 @@ def keys() -> list[Key]:
     return [Key(number) for number in range(MANY)]
 
 
-def test_a_full_table_in_its_pause_looks_at_removals_alone(keys: list[Key]) -> None:
+def test_reconciler_scans_only_deletions_while_backing_off_from_full_map(keys: list[Key]) -> None:
     desired = dict.fromkeys(keys, "wanted")
     plan = plan_of(desired, {keys[0]: "held"})
     plan.touch(keys)
@@ -53,7 +53,7 @@ def test_a_full_table_in_its_pause_looks_at_removals_alone(keys: list[Key]) -> N
     assert plan.applied == {keys[0]: "held"}
 
 
-def test_refused_objects_that_are_not_due_cost_nothing(keys: list[Key]) -> None:
+def test_reconciler_does_not_look_up_failed_objects_until_retry_is_due(keys: list[Key]) -> None:
     plan = plan_of(dict.fromkeys(keys, "wanted"), {})
     plan.touch(keys)
     batch = plan.take(0.0, MANY)
@@ -64,7 +64,7 @@ def test_refused_objects_that_are_not_due_cost_nothing(keys: list[Key]) -> None:
     assert lookups(plan.first_refusal) <= LOOKUPS
 
 
-def test_objects_that_are_as_they_should_be_are_passed_over_some_at_a_time(keys: list[Key]) -> None:
+def test_reconciler_skips_up_to_date_objects_in_bounded_batches(keys: list[Key]) -> None:
     entries = dict.fromkeys(keys, "wanted")
     plan = plan_of(entries, dict(entries))
     plan.touch(keys)
@@ -76,7 +76,7 @@ def test_objects_that_are_as_they_should_be_are_passed_over_some_at_a_time(keys:
     assert not plan.has_more
 
 
-def test_what_concerns_the_whole_table_goes_in_slices(keys: list[Key]) -> None:
+def test_reconciler_splits_whole_map_operations_into_bounded_steps(keys: list[Key]) -> None:
     plan = plan_of({}, dict.fromkeys(keys, "held"))
     slices = plan.complete()
     for _ in range(MANY // SLICE):
@@ -85,7 +85,7 @@ def test_what_concerns_the_whole_table_goes_in_slices(keys: list[Key]) -> None:
     assert plan.pending == MANY
 
 
-def test_a_look_is_compared_in_slices_and_finds_what_differs(keys: list[Key]) -> None:
+def test_reconciler_drift_check_finds_differences_in_bounded_steps(keys: list[Key]) -> None:
     half = MANY // 2
     desired = dict.fromkeys(keys, "wanted")
     plan = plan_of(desired, dict(desired))
@@ -104,7 +104,7 @@ def test_a_look_is_compared_in_slices_and_finds_what_differs(keys: list[Key]) ->
     assert plan.pending == half + 2
 
 
-def test_a_write_between_two_slices_of_a_comparison_is_no_difference(keys: list[Key]) -> None:
+def test_write_during_drift_check_is_not_reported_as_drift(keys: list[Key]) -> None:
     desired = dict.fromkeys(keys, "wanted")
     plan = plan_of(desired, dict(desired))
     plan.begin_look()

@@ -10,6 +10,6 @@ SCRIPTS = sorted(Path(__file__).parent.glob("*.txt"))
 
 
 @pytest.mark.parametrize("path", SCRIPTS, ids=lambda path: path.stem)
-def test_a_script_prints_what_it_says(path: Path) -> None:
+def test_reconciler_plans_expected_operations_in_scripted_scenarios(path: Path) -> None:
     text = path.read_text()
     assert Script().run(text) == text

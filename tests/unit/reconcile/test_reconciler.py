@@ -33,7 +33,7 @@ async def running(bench: Bench, during: Callable[[], Any]) -> None:
     await asyncio.gather(task, return_exceptions=True)
 
 
-async def test_the_loop_writes_what_is_desired_when_it_starts_and_what_changes_then() -> None:
+async def test_reconciler_loop_writes_initial_state_and_later_changes() -> None:
     bench = Bench({"a": "1"})
     bench.want("a", "1")
     bench.want("b", "2")
@@ -47,7 +47,7 @@ async def test_the_loop_writes_what_is_desired_when_it_starts_and_what_changes_t
     assert bench.kernel.writes == [{"b": "2"}, {"c": "3"}]
 
 
-async def test_changes_without_a_wake_up_are_taken_with_the_next() -> None:
+async def test_reconciler_applies_changes_only_on_next_wakeup() -> None:
     bench = Bench()
     await running(bench, lambda: bench.want("a", "1"))
     assert bench.kernel.held == {}
@@ -55,7 +55,7 @@ async def test_changes_without_a_wake_up_are_taken_with_the_next() -> None:
     assert bench.kernel.held == {"a": "1"}
 
 
-async def test_what_piled_up_is_written_in_batches_and_others_run_between() -> None:
+async def test_reconciler_backlog_is_written_in_batches_yielding_between_them() -> None:
     bench, between = Bench(batch=2), list[int]()
     for key in "abcde":
         bench.want(key, "1")
@@ -73,7 +73,7 @@ async def test_what_piled_up_is_written_in_batches_and_others_run_between() -> N
     assert {1, 2} <= set(between)
 
 
-async def test_a_refused_object_is_written_once_its_pause_is_over() -> None:
+async def test_reconciler_retries_failed_write_after_backoff() -> None:
     bench = Bench()
     bench.kernel.refusals["a"] = "no such device"
     bench.want("a", "1")
@@ -86,7 +86,7 @@ async def test_a_refused_object_is_written_once_its_pause_is_over() -> None:
     assert bench.reconciler.last_error == ""
 
 
-async def test_the_loop_wakes_by_itself_for_a_retry() -> None:
+async def test_reconciler_wakes_without_new_changes_when_retry_is_due() -> None:
     bench = Bench()
     bench.kernel.refusals["a"] = "busy"
     bench.want("a", "1")
@@ -106,7 +106,7 @@ async def test_the_loop_wakes_by_itself_for_a_retry() -> None:
     await asyncio.gather(task, return_exceptions=True)
 
 
-async def test_errors_name_one_object_and_count_the_others(caplog: pytest.LogCaptureFixture) -> None:
+async def test_reconciler_error_names_one_failed_object_and_counts_the_others(caplog: pytest.LogCaptureFixture) -> None:
     bench = Bench()
     for key in "abc":
         bench.kernel.refusals[key] = "busy"
@@ -119,7 +119,7 @@ async def test_errors_name_one_object_and_count_the_others(caplog: pytest.LogCap
     ]
 
 
-async def test_a_full_table_is_an_error_until_there_is_room() -> None:
+async def test_reconciler_reports_full_map_as_error_until_space_is_free() -> None:
     bench = Bench({"x": "1"})
     bench.kernel.capacity = 1
     bench.want("a", "1")
@@ -131,7 +131,7 @@ async def test_a_full_table_is_an_error_until_there_is_room() -> None:
     assert bench.reconciler.last_error == ""
 
 
-async def test_an_urgent_object_is_in_the_table_when_the_call_returns() -> None:
+async def test_reconciler_can_write_one_object_synchronously() -> None:
     bench = Bench(batch=1)
     for key in "abc":
         bench.want(key, "1")
@@ -142,7 +142,7 @@ async def test_an_urgent_object_is_in_the_table_when_the_call_returns() -> None:
 
 
 @pytest.mark.usefixtures("no_linger")
-async def test_what_a_former_process_left_goes_once_desired_state_is_complete() -> None:
+async def test_reconciler_prunes_stale_entries_once_desired_state_is_complete() -> None:
     bench = Bench({"a": "1", "old": "1"})
     bench.want("a", "1")
     prune = asyncio.create_task(bench.reconciler.prune())
@@ -157,7 +157,7 @@ async def test_what_a_former_process_left_goes_once_desired_state_is_complete() 
 
 
 @pytest.mark.usefixtures("no_linger")
-async def test_a_change_that_came_with_completeness_is_known_before_anything_is_pruned() -> None:
+async def test_reconciler_applies_last_pending_change_before_pruning() -> None:
     bench = Bench({"late": "1"})
 
     bench.on_known = lambda: bench.want("late", "1")
@@ -170,7 +170,7 @@ async def test_a_change_that_came_with_completeness_is_known_before_anything_is_
     assert bench.kernel.writes == []
 
 
-async def test_calls_that_block_run_elsewhere_and_changes_meanwhile_follow() -> None:
+async def test_reconciler_runs_blocking_writes_outside_event_loop() -> None:
     bench, calls = Bench(), list[Mapping[str, str | None]]()
     finish = asyncio.Event()
 
@@ -203,7 +203,7 @@ async def test_calls_that_block_run_elsewhere_and_changes_meanwhile_follow() -> 
     assert bench.kernel.held == {"a": "2"}
 
 
-async def test_who_waits_hears_of_each_batch() -> None:
+async def test_reconciler_waiters_are_notified_after_each_batch() -> None:
     bench = Bench(batch=1)
     task = asyncio.create_task(bench.reconciler.run())
     await turns()

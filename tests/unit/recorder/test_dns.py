@@ -25,14 +25,14 @@ def table_of(*flows: RecordedFlow) -> FlowTable:
     return table
 
 
-def test_addresses_of_a_name_stay_bounded_after_a_takeover() -> None:
+def test_recorded_addresses_per_dns_name_stay_bounded_after_failover() -> None:
     table = table_of()
     at_once(table.restore(table_of(*(to_name("store.test", host) for host in range(3000))).rows.values()))
     table.add(to_name("store.test", 3000))
     assert (len(table.rows), sum(flow.count for flow in table.rows.values())) == (ADDRESSES + 1, 3001)
 
 
-def test_random_domains_are_bounded_for_their_source_only() -> None:
+def test_flow_recorder_limits_number_of_dns_names_per_source() -> None:
     names = [f"n{number}.test" for number in range(2 * NAMES)]
     other = replace(seen(53), source=RecordedPeer(workload="lab/other"), query="new.test")
     table = table_of(*map(to_name, names), *(replace(seen(53), query=name) for name in names), other)
@@ -40,7 +40,7 @@ def test_random_domains_are_bounded_for_their_source_only() -> None:
     assert {"*", "new.test"} <= {flow.query for flow in table.rows.values()}
 
 
-def test_a_page_of_long_names_fits_into_a_message() -> None:
+def test_page_of_recorded_flows_with_long_dns_names_fits_one_nats_message() -> None:
     table = table_of(*(replace(to_name("n" * 900), port=port) for port in range(1000)))
     first = at_once(table.page(ListFlows(limit=1000)))
     assert len(msgspec.json.encode(first)) <= PAGE_BYTES
@@ -48,7 +48,7 @@ def test_a_page_of_long_names_fits_into_a_message() -> None:
 
 
 @in_fake_time
-async def test_queries_are_stored_and_listed_where_older_programs_do_not_see_them() -> None:
+async def test_recorded_dns_queries_are_hidden_from_readers_of_older_releases() -> None:
     etcd, query = FakeEtcd(), replace(seen(53), query="a.test", is_nxdomain=True)
     await store(etcd).write(table_of(seen(53), query), counts=False)
     assert [read_flows(etcd.value(key)) for key in pieces(etcd) if not key.endswith("-dns")] == [(seen(53),)]

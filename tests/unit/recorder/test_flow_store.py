@@ -34,13 +34,13 @@ async def loaded(etcd: FakeEtcd, limit: int = 100_000) -> FlowTable:
 
 
 @in_fake_time
-async def test_an_empty_record_begins_now() -> None:
+async def test_empty_flow_store_uses_current_time_as_recording_start() -> None:
     table = await store(FakeEtcd()).load(100)
     assert (table.since_ns, table.rows, table.evicted) == (1000, {}, 0)
 
 
 @in_fake_time
-async def test_new_flows_are_written_and_come_back_with_the_summary() -> None:
+async def test_recorded_flows_and_summary_round_trip_through_etcd() -> None:
     etcd, table = FakeEtcd(), FlowTable(100, since_ns=7)
     table.evicted = 3
     for port in range(5):
@@ -53,7 +53,7 @@ async def test_new_flows_are_written_and_come_back_with_the_summary() -> None:
 
 
 @in_fake_time
-async def test_what_has_grown_is_written_with_counts_only_and_the_later_piece_holds() -> None:
+async def test_flow_store_reloads_latest_flushed_flow_counts() -> None:
     etcd, table, some = FakeEtcd(), FlowTable(100, since_ns=7), store(FakeEtcd())
     some = store(etcd)
     table.add(seen(80, count=1))
@@ -67,7 +67,7 @@ async def test_what_has_grown_is_written_with_counts_only_and_the_later_piece_ho
 
 
 @in_fake_time
-async def test_what_is_counted_while_its_flow_is_being_written_is_written_next_time() -> None:
+async def test_flow_count_increased_during_etcd_write_is_saved_by_next_write() -> None:
     etcd, table = FakeEtcd(), FlowTable(100, since_ns=7)
     some = store(etcd)
     table.add(seen(80, count=1))
@@ -81,7 +81,7 @@ async def test_what_is_counted_while_its_flow_is_being_written_is_written_next_t
 
 
 @in_fake_time
-async def test_a_replica_whose_clock_is_behind_overrides_what_the_former_leader_wrote() -> None:
+async def test_flows_stored_by_new_leader_override_older_ones_despite_its_slow_clock() -> None:
     etcd, table = FakeEtcd(), FlowTable(100, since_ns=7)
     table.add(seen(80, count=1))
     await store(etcd, 1_000_000).write(table, counts=True)
@@ -94,7 +94,7 @@ async def test_a_replica_whose_clock_is_behind_overrides_what_the_former_leader_
 
 
 @in_fake_time
-async def test_nothing_new_writes_nothing() -> None:
+async def test_unchanged_recorded_flows_cause_no_etcd_write() -> None:
     etcd, table = FakeEtcd(), FlowTable(100, since_ns=7)
     some = store(etcd)
     table.add(seen(80))
@@ -106,7 +106,7 @@ async def test_nothing_new_writes_nothing() -> None:
 
 
 @in_fake_time
-async def test_many_flows_take_several_pieces() -> None:
+async def test_flow_store_splits_many_flows_across_etcd_values() -> None:
     etcd, table = FakeEtcd(), FlowTable(100_000, since_ns=7)
     at_once(table.restore([seen(port) for port in range(PIECE + 10)]))
     table.new.update(table.rows)
@@ -116,7 +116,7 @@ async def test_many_flows_take_several_pieces() -> None:
 
 
 @in_fake_time
-async def test_pieces_are_joined_before_they_are_too_many() -> None:
+async def test_flow_store_compacts_its_etcd_values_when_there_are_too_many() -> None:
     etcd, table = FakeEtcd(), FlowTable(100_000, since_ns=7)
     some = store(etcd)
     for port in range(3 * SPARE_PIECES):
@@ -127,7 +127,7 @@ async def test_pieces_are_joined_before_they_are_too_many() -> None:
 
 
 @in_fake_time
-async def test_a_writing_that_fails_names_its_flows_still() -> None:
+async def test_recorded_flows_stay_pending_after_failed_etcd_write() -> None:
     etcd, table = FakeEtcd(), FlowTable(100, since_ns=7)
     table.add(seen(80))
     table.add(seen(80, count=4))
@@ -138,7 +138,7 @@ async def test_a_writing_that_fails_names_its_flows_still() -> None:
 
 
 @in_fake_time
-async def test_a_join_that_is_cut_short_anywhere_loses_nothing() -> None:
+async def test_interrupted_flow_store_compaction_loses_no_flows() -> None:
     for failing in range(4):
         etcd, table = FakeEtcd(), FlowTable(100_000, since_ns=7)
         some = store(etcd)
@@ -159,7 +159,7 @@ async def test_a_join_that_is_cut_short_anywhere_loses_nothing() -> None:
 
 
 @in_fake_time
-async def test_a_smaller_limit_evicts_the_oldest_as_it_is_read() -> None:
+async def test_flow_store_loaded_with_smaller_capacity_evicts_oldest_flows() -> None:
     etcd, table = FakeEtcd(), FlowTable(1000, since_ns=7)
     for port in range(100):
         table.add(seen(port, last_ns=1000 + port))
@@ -171,7 +171,7 @@ async def test_a_smaller_limit_evicts_the_oldest_as_it_is_read() -> None:
 
 
 @in_fake_time
-async def test_keys_that_are_no_pieces_are_passed_over() -> None:
+async def test_flow_store_ignores_unrelated_etcd_keys() -> None:
     etcd = FakeEtcd()
     etcd.set(KEYS.flows + "book", b"{}")
     etcd.set(KEYS.flow_summary, msgspec.json.encode(RecordSummary(5)))
@@ -179,14 +179,14 @@ async def test_keys_that_are_no_pieces_are_passed_over() -> None:
     assert (table.rows, table.since_ns) == ({}, 5)
 
 
-def test_flows_of_the_same_ends_have_one_key_whatever_was_counted() -> None:
+def test_recorded_flow_key_ignores_count_and_time() -> None:
     flow: RecordedFlow = seen(80)
     assert key_of(flow) == key_of(seen(80, count=9, last_ns=99))
     assert key_of(flow) != key_of(seen(81))
 
 
 @in_fake_time
-async def test_a_damaged_piece_costs_no_other_and_keeps_no_replica_from_recording() -> None:
+async def test_flow_store_skips_corrupt_etcd_value() -> None:
     etcd, table = FakeEtcd(), FlowTable(100, since_ns=7)
     for port in range(2):
         table.add(seen(port))
@@ -197,7 +197,7 @@ async def test_a_damaged_piece_costs_no_other_and_keeps_no_replica_from_recordin
 
 
 @in_fake_time
-async def test_flows_of_pods_with_long_labels_are_written_in_pieces_that_etcd_takes() -> None:
+async def test_stored_flows_with_long_labels_fit_etcd_size_limit() -> None:
     etcd, table, random = FakeEtcd(), FlowTable(PIECE, since_ns=7), Random(1)
     for port in range(PIECE):
         source = RecordedPeer((f"k8s:a={b64encode(random.randbytes(1000)).decode()}",))

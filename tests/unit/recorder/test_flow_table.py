@@ -37,7 +37,7 @@ def table(limit: int = 100) -> FlowTable:
     return FlowTable(limit, since_ns=1)
 
 
-def test_what_several_nodes_saw_of_a_flow_adds_up_also_under_another_identity_of_the_same_labels() -> None:
+def test_recorded_flows_with_same_labels_merge_across_nodes_and_identities() -> None:
     kept = table()
     kept.add(seen(count=2, last_ns=20))
     kept.add(seen(source=FlowPeer(400, "shop/web"), count=3, last_ns=10))
@@ -48,7 +48,7 @@ def test_what_several_nodes_saw_of_a_flow_adds_up_also_under_another_identity_of
     assert (first.protocol, other.port) == ("TCP", 81)
 
 
-def test_an_identity_that_is_not_known_yet_gives_no_flow_and_an_outsider_is_the_world() -> None:
+def test_flow_recorder_skips_unknown_identity_but_records_external_peer_as_world() -> None:
     unknown = DistinctFlow(FlowPeer(999), FlowPeer(301), 6, 80, PolicyVerdict.ALLOWED, False)
     assert recorded(unknown, lambda identity: LABELS.get(int(identity))) is None
     outside = seen(source=FlowPeer(1 << 24 | 7, "", "192.0.2.9"))
@@ -64,7 +64,7 @@ def test_an_identity_that_is_not_known_yet_gives_no_flow_and_an_outsider_is_the_
     assert labelled.source.labels == labels
 
 
-def test_pages_hold_every_flow_once_also_while_flows_come_in_between() -> None:
+def test_flow_recorder_pagination_returns_each_flow_once_during_inserts() -> None:
     kept = table()
     for port in range(40):
         kept.add(seen(port))
@@ -79,7 +79,7 @@ def test_pages_hold_every_flow_once_also_while_flows_come_in_between() -> None:
     assert sorted(port for port in found if port < 1000) == list(range(40))
 
 
-def test_a_page_holds_what_is_asked_for() -> None:
+def test_listing_recorded_flows_applies_filters() -> None:
     kept = table()
     kept.add(seen(80, last_ns=10))
     kept.add(seen(81, last_ns=20, source=FlowPeer(2, "", "192.0.2.9")))
@@ -90,7 +90,7 @@ def test_a_page_holds_what_is_asked_for() -> None:
     assert at_once(kept.page(ListFlows(verdict=PolicyVerdict.DENIED))).flows == ()
 
 
-def test_the_oldest_make_room_outsiders_first_and_are_counted() -> None:
+def test_flow_recorder_evicts_oldest_external_flows_first() -> None:
     kept = table(limit=100)
     for port in range(60):
         kept.add(seen(port, last_ns=port))
@@ -106,7 +106,7 @@ def test_the_oldest_make_room_outsiders_first_and_are_counted() -> None:
     assert len(at_once(kept.page(ListFlows(limit=1000))).flows) == len(ports)
 
 
-def test_the_same_workload_in_two_clusters_is_two_peers_and_one_that_is_not_exported_is_its_cluster() -> None:
+def test_flow_recorder_distinguishes_peers_by_mesh_cluster() -> None:
     kept = table()
     for source in (FlowPeer(300, "shop/web"), FlowPeer(0x20100, "shop/web"), FlowPeer(0x20101, cluster="b")):
         kept.add(seen(source=source))
@@ -119,7 +119,7 @@ def test_the_same_workload_in_two_clusters_is_two_peers_and_one_that_is_not_expo
         assert [flow.source.identity for flow in at_once(kept.page(ListFlows(workload=workload))).flows] == [identity]
 
 
-def test_a_remote_pod_can_not_fill_a_page_with_its_labels() -> None:
+def test_labels_of_remote_cluster_pod_cannot_fill_page_of_recorded_flows() -> None:
     labels = seen(source=FlowPeer(0x20102, "shop/web")).source.labels
     assert labels[:2] == ("k8s:app=web", OF_B)
     assert sum(map(len, labels)) <= LABEL_CHARACTERS

@@ -82,7 +82,7 @@ async def tell(stage: Stage, message: RecordFlows) -> None:
 
 
 @in_fake_time
-async def test_what_is_answered_is_in_etcd_and_another_replica_goes_on_with_it() -> None:
+async def test_acknowledged_flows_survive_flow_recorder_failover() -> None:
     etcd = FakeEtcd()
     async with recording(etcd) as stage:
         await tell(stage, report(80, 81))
@@ -93,7 +93,7 @@ async def test_what_is_answered_is_in_etcd_and_another_replica_goes_on_with_it()
 
 
 @in_fake_time
-async def test_a_report_that_comes_twice_counts_once_and_per_node() -> None:
+async def test_flow_recorder_counts_duplicate_agent_report_once_per_node() -> None:
     async with recording() as stage:
         for _ in range(3):
             await tell(stage, report(80, count=5))
@@ -104,7 +104,7 @@ async def test_a_report_that_comes_twice_counts_once_and_per_node() -> None:
 
 
 @in_fake_time
-async def test_reports_that_wait_for_etcd_are_stored_by_one_writing() -> None:
+async def test_flow_recorder_batches_pending_agent_reports_into_one_etcd_write() -> None:
     async with recording() as stage:
         before = stage.etcd.transactions
         await asyncio.gather(*(tell(stage, report(port, node=f"n{port}")) for port in range(50)))
@@ -113,7 +113,7 @@ async def test_reports_that_wait_for_etcd_are_stored_by_one_writing() -> None:
 
 
 @in_fake_time
-async def test_a_flow_that_is_known_is_answered_without_a_writing() -> None:
+async def test_flow_recorder_acknowledges_known_flow_without_etcd_write() -> None:
     async with recording() as stage:
         await tell(stage, report(80))
         before, at = stage.etcd.transactions, now()
@@ -122,7 +122,7 @@ async def test_a_flow_that_is_known_is_answered_without_a_writing() -> None:
 
 
 @in_fake_time
-async def test_counts_are_stored_now_and_then() -> None:
+async def test_flow_counts_are_stored_periodically() -> None:
     etcd = FakeEtcd()
     async with recording(etcd, counts_seconds=60.0) as stage:
         await tell(stage, report(80))
@@ -133,7 +133,7 @@ async def test_counts_are_stored_now_and_then() -> None:
 
 
 @in_fake_time
-async def test_while_etcd_is_away_reports_are_not_answered_and_stored_once_it_is_back() -> None:
+async def test_flow_recorder_does_not_acknowledge_agent_reports_while_etcd_is_down() -> None:
     etcd = FakeEtcd()
     async with recording(etcd) as stage:
         etcd.away = True
@@ -149,7 +149,7 @@ async def test_while_etcd_is_away_reports_are_not_answered_and_stored_once_it_is
 
 
 @in_fake_time
-async def test_writings_keep_their_distance() -> None:
+async def test_flow_recorder_etcd_writes_are_rate_limited() -> None:
     async with recording() as stage:
         at, before = now(), stage.etcd.transactions
         for port in range(20):
@@ -159,7 +159,7 @@ async def test_writings_keep_their_distance() -> None:
 
 
 @in_fake_time
-async def test_a_young_identity_is_waited_for_and_one_that_stays_unknown_is_left_out() -> None:
+async def test_flow_recorder_waits_for_new_identity_but_skips_unknown_one() -> None:
     async with recording() as stage:
         telling = asyncio.create_task(tell(stage, RecordFlows("n1", (flow(80, source=500),), "1")))
         await asyncio.sleep(IDENTITY_SECONDS / 2)
@@ -175,14 +175,14 @@ async def test_a_young_identity_is_waited_for_and_one_that_stays_unknown_is_left
 
 
 @in_fake_time
-async def test_what_agents_had_no_room_for_is_counted() -> None:
+async def test_flows_dropped_by_agents_are_counted() -> None:
     async with recording() as stage:
         await tell(stage, msgspec.structs.replace(report(80), lost=7))
         assert stage.counters.lost == 7
 
 
 @in_fake_time
-async def test_the_record_is_bounded() -> None:
+async def test_recorded_flow_count_is_bounded() -> None:
     async with recording(distinct_flows=10) as stage:
         for number in range(4):
             await tell(stage, report(*range(number * 5, number * 5 + 5), batch=str(number)))
@@ -191,7 +191,7 @@ async def test_the_record_is_bounded() -> None:
 
 
 @in_fake_time
-async def test_a_policy_in_shadow_tells_what_it_would_do() -> None:
+async def test_shadow_mode_policy_verdicts_are_published() -> None:
     async with recording() as stage:
         heard: list[ShadowVerdicts] = []
 
@@ -220,7 +220,7 @@ async def test_a_policy_in_shadow_tells_what_it_would_do() -> None:
 
 
 @in_fake_time
-async def test_a_policy_that_cannot_be_read_is_passed_over() -> None:
+async def test_flow_recorder_skips_unreadable_policy() -> None:
     async with recording() as stage:
         row = PolicyObject("CiliumNetworkPolicy", "shop", "other", '{"spec": 7}')
         stage.policies.commit(6, {"CiliumNetworkPolicy/shop/other": row})
@@ -230,7 +230,7 @@ async def test_a_policy_that_cannot_be_read_is_passed_over() -> None:
 
 
 @in_fake_time
-async def test_a_garbled_request_is_refused_by_field() -> None:
+async def test_malformed_flow_recorder_request_error_names_the_field() -> None:
     async with recording() as stage:
         with pytest.raises(Refused, match="invalid"):
             await stage.agent.request(stage.agent.subjects.request("recorder", "record") + ".n1", Empty(), Empty)

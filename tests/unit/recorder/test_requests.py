@@ -44,7 +44,7 @@ def add(flows, **fields):
         ("server_name", "*.n{}.test", 0, "GET /, TLS to ?"),
     ],
 )
-def test_requests_are_bounded_and_all_counted_also_after_a_takeover(field, form, rows, last):
+def test_flow_recorder_counts_http_requests_beyond_storage_limit_across_failover(field, form, rows, last):
     table = table_of()
     for first in (0, 400):
         flows, before, table = distinct(1000), table, table_of()
@@ -59,7 +59,7 @@ def test_requests_are_bounded_and_all_counted_also_after_a_takeover(field, form,
     assert (len(table.rows), sum(each.count for each in table.rows.values())) == (rows + 1, 1600)
 
 
-def test_requests_displace_no_connection_and_are_reported_apart_without_credentials():
+def test_http_requests_are_recorded_separately_from_flows_without_credentials():
     flows = distinct(3)
     take(flows, event())
     for path in ("/a", "/b", "/c"):
@@ -70,7 +70,7 @@ def test_requests_displace_no_connection_and_are_reported_apart_without_credenti
 
 
 @in_fake_time
-async def test_requests_are_stored_and_listed_where_older_programs_do_not_see_them():
+async def test_recorded_http_requests_are_hidden_from_readers_of_older_releases():
     etcd, request = FakeEtcd(), replace(seen(80), request=RequestSummary("GET", "/a"))
     await store(etcd).write(table_of(seen(80), request), counts=False)
     assert [read_flows(etcd.value(key)) for key in pieces(etcd) if not key.endswith("-http")] == [(seen(80),)]

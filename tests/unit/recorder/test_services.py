@@ -24,7 +24,7 @@ DB = Record(KEYS.services + service().key, stored(service(selector={"app": "db"}
 
 
 @in_fake_time
-async def test_a_verdict_in_shadow_goes_with_the_service() -> None:
+async def test_shadow_mode_policy_verdict_follows_service_changes() -> None:
     async with recording() as stage:
         row = row_of(by_name())
         stage.policies.commit(6, {KEY: replace(row, document=put_in_shadow(decode_object(row), True).document)})

@@ -18,7 +18,7 @@ wrong_clocks = st.sampled_from([0, 10**8, -(10**8), 3600 * 10**9, -3600 * 10**9]
 
 
 @given(st.lists(st.tuples(st.sampled_from([NODE1, NODE2]), wrong_clocks, wrong_clocks)))
-def test_whatever_clocks_do_every_flow_leaves_soon_and_in_its_nodes_order(steps: list[tuple[str, int, int]]) -> None:
+def test_flow_relay_delivers_promptly_in_per_node_order_despite_clock_skew(steps: list[tuple[str, int, int]]) -> None:
     waiting, left, now_ns = SortBuffer(), [], 0
     for place, (node, theirs, ours) in enumerate(steps):
         now_ns += 10**8
@@ -31,7 +31,7 @@ def test_whatever_clocks_do_every_flow_leaves_soon_and_in_its_nodes_order(steps:
         assert [flow.sequence for flow in left if flow.node == node] == places
 
 
-def test_five_thousand_nodes_do_not_make_the_buffer_larger() -> None:
+def test_flow_relay_buffer_stays_bounded_with_5000_nodes() -> None:
     waiting, left = SortBuffer(), 0
     for number in range(5000):
         waiting.add(f"node{number}", [replace(DROP, time_ns=START)] * 10, 0, START)
@@ -53,20 +53,20 @@ HOSTILE = {
 
 
 @pytest.mark.parametrize("name", HOSTILE)
-async def test_a_hostile_message_is_passed_over(name: str) -> None:
+async def test_flow_relay_skips_malformed_message(name: str) -> None:
     backlog, good = Backlog(), FlowBatch(NODE1, (DROP,))
     backlog.put(NODE1, HOSTILE[name])
     backlog.put(NODE1, encode_batch(good))
     assert [await backlog.get(), await backlog.get()] == [None, good]
 
 
-async def test_a_small_message_is_not_unpacked_to_any_size() -> None:
+async def test_flow_relay_rejects_decompression_bomb() -> None:
     backlog = Backlog()
     backlog.put(NODE1, zlib.compress(b" " * LARGEST_BYTES + encode_batch(FlowBatch(NODE1, ())), 1))
     assert await backlog.get() is None
 
 
-async def test_counts_of_a_node_whose_last_batch_made_room_are_still_told(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_flow_relay_reports_lost_flow_counts_of_evicted_batch(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("cilia.relay.live.BACKLOG_BYTES", 1)
     backlog = Backlog()
     backlog.put(NODE1, encode_batch(FlowBatch(NODE1, (DROP, DROP), 1, 5, 6)))

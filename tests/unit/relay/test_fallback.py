@@ -34,7 +34,9 @@ async def read_with_pause(nodes: Nodes, *, restart: bool = False, **query: Any) 
 @pytest.mark.parametrize("restart", [False, True])
 @pytest.mark.parametrize("query", [{}, {"since_ns": START, "until_ns": START + 10**9}, {"since_ns": START}], ids=str)
 @in_fake_time
-async def test_a_paused_reader_gets_from_the_history_what_left_the_ring(query: dict[str, Any], restart: bool) -> None:
+async def test_paused_flow_reader_gets_flows_overwritten_in_ring_buffer_from_history(
+    query: dict[str, Any], restart: bool
+) -> None:
     async with running_nodes(2000) as nodes, meanwhile(nodes.serve_history()):
         flows = nodes[0].see(2000)
         items = await read_with_pause(nodes, restart=restart, **query)
@@ -44,7 +46,7 @@ async def test_a_paused_reader_gets_from_the_history_what_left_the_ring(query: d
 
 @pytest.mark.parametrize("gaps", [None, (HistoryGap(START + 1500, START + 1600, NODE1),)], ids=["older hubble", "gap"])
 @in_fake_time
-async def test_flows_that_neither_ring_nor_history_has_are_counted(gaps: tuple[HistoryGap] | None) -> None:
+async def test_flows_missing_from_ring_buffer_and_history_are_counted_as_lost(gaps: tuple[HistoryGap] | None) -> None:
     async with running_nodes(2000) as nodes, meanwhile(nodes.serve_history(gaps=gaps)):
         nodes[0].see(2000)
         del nodes[0].seen[1500:1600]
@@ -55,7 +57,7 @@ async def test_flows_that_neither_ring_nor_history_has_are_counted(gaps: tuple[H
 @pytest.mark.parametrize("event", ["none", "overwrite", "restart"])
 @pytest.mark.parametrize("history", ["none", "late", "whole"])
 @in_fake_time
-async def test_a_query_from_before_the_clusters_start_warns_only_of_real_losses(history: str, event: str) -> None:
+async def test_flow_query_from_before_cluster_start_warns_only_of_real_losses(history: str, event: str) -> None:
     async with running_nodes(4) as nodes:
         nodes[0].see(3)
         await asyncio.sleep(1)
@@ -75,7 +77,7 @@ async def test_a_query_from_before_the_clusters_start_warns_only_of_real_losses(
 
 @pytest.mark.parametrize("node", ["", NODE1])
 @in_fake_time
-async def test_a_gap_of_the_history_is_reported_once_the_ring_no_longer_covers_it(node: Any) -> None:
+async def test_flow_history_gap_is_reported_once_ring_buffer_no_longer_covers_it(node: Any) -> None:
     async with running_nodes(4) as nodes, meanwhile(nodes.serve_history(gaps=(HistoryGap(START, START + 3, node),))):
         flows = nodes[0].see(4)
         assert await nodes.ask(since_ns=START) == [flows]
@@ -85,7 +87,7 @@ async def test_a_gap_of_the_history_is_reported_once_the_ring_no_longer_covers_i
 
 
 @in_fake_time
-async def test_a_page_that_a_hung_replica_swallows_is_requested_again() -> None:
+async def test_flow_history_page_request_is_retried_when_replica_hangs() -> None:
     delays = [0, 3600]
 
     async def recall(_: RecallFlows) -> RecalledFlows:
@@ -101,7 +103,7 @@ async def test_a_page_that_a_hung_replica_swallows_is_requested_again() -> None:
 
 
 @in_fake_time
-async def test_a_request_is_repeated_if_the_connection_broke_meanwhile() -> None:
+async def test_flow_query_is_retried_after_connection_loss() -> None:
     async with running_nodes() as nodes:
         flows, loop = nodes[0].see(3), asyncio.get_running_loop()
         nodes[0].answer_seconds = 0.5

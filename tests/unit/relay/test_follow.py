@@ -18,7 +18,7 @@ from tests.unit.relay.nodes import ALL, START, by_time, flows_of, only, running_
 
 
 @in_fake_time
-async def test_following_begins_with_now_and_waits_for_the_first_flow() -> None:
+async def test_live_flow_stream_starts_at_current_time() -> None:
     async with running_nodes() as nodes:
         nodes[0].see(5)
         async with nodes.following() as items:
@@ -32,9 +32,7 @@ async def test_following_begins_with_now_and_waits_for_the_first_flow() -> None:
 
 @pytest.mark.parametrize(("number", "since_ns", "first"), [(10, 0, 44), (0, START, 1)])
 @in_fake_time
-async def test_at_the_seam_with_the_past_no_flow_is_missing_and_none_twice(
-    number: int, since_ns: int, first: int
-) -> None:
+async def test_switch_from_past_to_live_flows_has_no_gap_or_duplicate(number: int, since_ns: int, first: int) -> None:
     async with running_nodes() as nodes:
         nodes[0].see(50)
         nodes[0].meanwhile = 4
@@ -47,7 +45,7 @@ async def test_at_the_seam_with_the_past_no_flow_is_missing_and_none_twice(
 
 
 @in_fake_time
-async def test_old_flows_leave_at_once_new_ones_sorted_under_skew_and_a_late_one_all_the_same() -> None:
+async def test_live_flow_stream_sorts_flows_under_clock_skew_without_dropping_late_ones() -> None:
     async with running_nodes() as nodes:
         for node, skew_ms in zip(nodes, (-200, 0, 200), strict=True):
             node.skew_ns, node.pause_seconds = skew_ms * 10**6, 0.17 - skew_ms / 10**4
@@ -67,7 +65,7 @@ async def test_old_flows_leave_at_once_new_ones_sorted_under_skew_and_a_late_one
 
 
 @in_fake_time
-async def test_a_peak_is_one_loss_a_second_with_the_true_count_and_is_over_at_once() -> None:
+async def test_live_flow_stream_reports_exact_losses_once_per_second_during_burst() -> None:
     async with running_nodes() as nodes, nodes.following(ObserveFlows(rate=100)) as items:
         for _ in range(100):
             nodes[0].see(200)
@@ -82,7 +80,7 @@ async def test_a_peak_is_one_loss_a_second_with_the_true_count_and_is_over_at_on
 
 
 @in_fake_time
-async def test_a_reader_that_stalls_is_told_exactly_what_he_missed(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stalled_flow_stream_reader_gets_exact_count_of_lost_flows(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("cilia.relay.live.BACKLOG_BYTES", 10_000)
     async with running_nodes(10) as nodes, aclosing(nodes.relay.flows(FlowQuery(ALL, follow=True))) as coming:
         items = [await anext(coming)]
@@ -96,7 +94,7 @@ async def test_a_reader_that_stalls_is_told_exactly_what_he_missed(monkeypatch: 
 
 
 @in_fake_time
-async def test_flows_that_the_bus_loses_are_counted_if_the_ring_has_lost_them_too() -> None:
+async def test_flows_dropped_by_nats_count_as_lost_if_also_gone_from_ring_buffer() -> None:
     async with running_nodes(1) as nodes, nodes.following() as items:
         for count in (1, 7, 1):
             nodes[0].hangs = count == 7
@@ -106,7 +104,7 @@ async def test_flows_that_the_bus_loses_are_counted_if_the_ring_has_lost_them_to
 
 
 @in_fake_time
-async def test_nodes_that_fall_silent_return_join_and_go_are_said_once() -> None:
+async def test_live_flow_stream_reports_each_node_state_change_once() -> None:
     async with running_nodes() as nodes, nodes.following() as items:
         nodes.stale = {nodes[0].name, nodes[1].name}
         await asyncio.sleep(30)
@@ -125,7 +123,7 @@ async def test_nodes_that_fall_silent_return_join_and_go_are_said_once() -> None
 
 
 @in_fake_time
-async def test_a_node_with_too_many_observers_says_so_and_serves_when_there_is_room() -> None:
+async def test_node_reports_busy_only_while_at_its_limit_of_flow_observers() -> None:
     async with running_nodes() as nodes:
         for number in range(MAX_STREAMS):
             nodes[0].observers.hear(ObserveFlows((FlowFilter(protocols=(number,)),)))
@@ -138,7 +136,7 @@ async def test_a_node_with_too_many_observers_says_so_and_serves_when_there_is_r
 
 
 @in_fake_time
-async def test_following_until_a_time_ends_then() -> None:
+async def test_live_flow_stream_stops_at_requested_end_time() -> None:
     async with running_nodes() as nodes, nodes.following(until_ns=unix_ns() + 10**9) as items:
         for _ in range(5):
             nodes[0].see()
@@ -148,7 +146,7 @@ async def test_following_until_a_time_ends_then() -> None:
 
 @pytest.mark.parametrize(("capacity", "lost"), [(100, 0), (10, 24)])
 @in_fake_time
-async def test_a_node_that_was_cut_off_makes_up_from_its_ring_and_counts_the_rest(capacity: int, lost: int) -> None:
+async def test_live_flow_stream_backfills_from_ring_buffer_of_reconnected_node(capacity: int, lost: int) -> None:
     async with running_nodes(capacity) as nodes, nodes.following() as items:
         nodes[0].see(3)
         await asyncio.sleep(1)
@@ -163,7 +161,7 @@ async def test_a_node_that_was_cut_off_makes_up_from_its_ring_and_counts_the_res
 
 
 @in_fake_time
-async def test_a_node_that_hears_of_an_observer_late_sends_what_came_since_he_began() -> None:
+async def test_node_joining_live_flow_stream_late_sends_flows_since_stream_start() -> None:
     async with running_nodes() as nodes:
         nodes[0].bus.disconnect()
         nodes[0].see(3)
@@ -177,7 +175,7 @@ async def test_a_node_that_hears_of_an_observer_late_sends_what_came_since_he_be
 
 
 @in_fake_time
-async def test_what_a_ring_lost_before_the_observer_came_is_no_loss_of_his() -> None:
+async def test_flow_ring_buffer_losses_before_subscription_are_not_reported() -> None:
     async with running_nodes(10) as nodes:
         nodes[0].bus.disconnect()
         nodes[0].see(1000)

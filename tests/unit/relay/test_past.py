@@ -37,7 +37,7 @@ async def by_turns(nodes: Nodes, count: int, **fields: Any) -> list[Flow]:
 
 
 @in_fake_time
-async def test_the_latest_the_first_and_those_of_a_time_are_of_all_nodes_together() -> None:
+async def test_flow_queries_for_newest_oldest_or_time_range_span_all_nodes() -> None:
     async with running_nodes() as nodes:
         flows = await by_turns(nodes, 20)
         span: dict[str, Any] = {"since_ns": flows[4].time_ns, "until_ns": flows[11].time_ns}
@@ -49,7 +49,7 @@ async def test_the_latest_the_first_and_those_of_a_time_are_of_all_nodes_togethe
 
 
 @in_fake_time
-async def test_a_few_old_flows_are_found_behind_ten_thousand_others() -> None:
+async def test_flow_query_finds_few_old_matches_behind_10000_other_flows() -> None:
     async with running_nodes() as nodes:
         rare = await by_turns(nodes, 5, destination_port=7)
         for node in nodes:
@@ -61,7 +61,7 @@ async def test_a_few_old_flows_are_found_behind_ten_thousand_others() -> None:
 @pytest.mark.parametrize("query", [{}, {"number": 9000}, {"since_ns": START - 1}], ids=str)
 @pytest.mark.parametrize("meanwhile", [1, 1000, 5000])
 @in_fake_time
-async def test_a_full_ring_under_a_writer_gives_what_is_there_and_counts_the_rest(
+async def test_flow_query_during_ring_buffer_overwrite_returns_rest_with_loss_count(
     query: dict[str, Any], meanwhile: int
 ) -> None:
     async with running_nodes(3000) as nodes:
@@ -76,7 +76,7 @@ async def test_a_full_ring_under_a_writer_gives_what_is_there_and_counts_the_res
 
 
 @in_fake_time
-async def test_a_node_that_hangs_is_named_once_and_is_seen_again_at_once_after_an_hour() -> None:
+async def test_flow_query_reports_hung_node_once_until_it_recovers() -> None:
     async with running_nodes() as nodes:
         flows = await by_turns(nodes, 3)
         nodes[1].hangs = nodes[2].hangs = True
@@ -93,7 +93,7 @@ async def test_a_node_that_hangs_is_named_once_and_is_seen_again_at_once_after_a
 
 
 @in_fake_time
-async def test_a_clock_that_steps_back_does_not_reverse_the_flows_of_its_node() -> None:
+async def test_flows_of_node_keep_their_order_when_its_clock_steps_back() -> None:
     async with running_nodes() as nodes:
         for hours in (0, 1, 0):
             nodes[0].skew_ns = hours * 3600 * 10**9
@@ -103,7 +103,7 @@ async def test_a_clock_that_steps_back_does_not_reverse_the_flows_of_its_node() 
 
 
 @in_fake_time
-async def test_a_node_whose_clock_is_ahead_does_not_have_all_of_the_latest_flows() -> None:
+async def test_node_with_fast_clock_does_not_dominate_latest_flows() -> None:
     async with running_nodes() as nodes:
         nodes[0].skew_ns = 3600 * 10**9
         flows = await by_turns(nodes, 30)
@@ -112,7 +112,7 @@ async def test_a_node_whose_clock_is_ahead_does_not_have_all_of_the_latest_flows
 
 
 @in_fake_time
-async def test_the_history_gives_what_rings_have_lost_and_nothing_twice() -> None:
+async def test_flow_history_fills_in_overwritten_flows_without_duplicates() -> None:
     async with running_nodes(4) as nodes, meanwhile(nodes.serve_history()):
         flows = await by_turns(nodes, 30)
         nodes[1].recent = RecentFlows(4)  # its agent starts anew
@@ -124,7 +124,7 @@ async def test_the_history_gives_what_rings_have_lost_and_nothing_twice() -> Non
 
 
 @in_fake_time
-async def test_the_beginning_of_the_history_is_said_to_who_asks_for_more() -> None:
+async def test_flow_query_before_history_start_reports_start_time() -> None:
     async with running_nodes(2) as nodes:
         flows = await by_turns(nodes, 30)
         async with meanwhile(nodes.serve_history(flows[9].time_ns)):
@@ -132,7 +132,7 @@ async def test_the_beginning_of_the_history_is_said_to_who_asks_for_more() -> No
 
 
 @in_fake_time
-async def test_more_of_the_latest_than_are_held_are_cut_and_that_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_query_over_flow_limit_is_truncated_with_notice(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("cilia.relay.past.MAX_LAST", 5)
     async with running_nodes() as nodes:
         flows = await by_turns(nodes, 9)
@@ -140,14 +140,14 @@ async def test_more_of_the_latest_than_are_held_are_cut_and_that_is_said(monkeyp
 
 
 @in_fake_time
-async def test_no_node_speaks_for_another() -> None:
+async def test_node_cannot_report_flows_for_another_node() -> None:
     async with running_nodes() as nodes:
         nodes[0].see(node="node2")
         assert [flow.node for flow in flows_of(await nodes.ask())] == ["node1"]
 
 
 @in_fake_time
-async def test_a_history_that_refuses_is_not_taken_for_an_empty_one() -> None:
+async def test_flow_history_error_is_reported_as_warning() -> None:
     async def refuse(_: RecallFlows) -> RecalledFlows:
         raise Refused(Problem(ProblemCode.BUSY, "the disk is broken"))
 
@@ -163,7 +163,7 @@ async def test_a_history_that_refuses_is_not_taken_for_an_empty_one() -> None:
 
 
 @in_fake_time
-async def test_a_node_whose_pages_never_end_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_flow_query_marks_node_unavailable_if_its_pagination_never_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     async def endless(node: FakeNode, request: RecallFlows) -> RecalledFlows:
         await asyncio.sleep(1)
         return RecalledFlows(tuple(node.see(sequence=10**13)), 1, 0, RingState(10**12, 10**12))
@@ -174,7 +174,7 @@ async def test_a_node_whose_pages_never_end_is_given_up(monkeypatch: pytest.Monk
 
 
 @in_fake_time
-async def test_among_five_thousand_nodes_the_pages_of_a_busy_one_grow() -> None:
+async def test_flow_query_page_size_grows_for_one_busy_node_among_5000() -> None:
     async with running_nodes() as nodes:
         nodes.rows |= {NodeName(f"away{number}"): nodes.rows[nodes[0].name] for number in range(4997)}
         flows = nodes[0].see(4000)

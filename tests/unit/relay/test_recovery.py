@@ -46,7 +46,7 @@ async def miss(nodes: Nodes, count: int, **fields: Any) -> None:
 @pytest.mark.parametrize("seconds", [1, 30])
 @pytest.mark.parametrize("cut", ["relay", "agent", "relay agent", "agent relay"])
 @in_fake_time
-async def test_flows_of_an_outage_arrive_although_no_flow_follows(cut: str, seconds: int, earlier: int) -> None:
+async def test_idle_live_flow_stream_recovers_missed_flows(cut: str, seconds: int, earlier: int) -> None:
     async with running_nodes() as nodes:
         nodes[0].see(5, destination_port=7)
         await asyncio.sleep(1)
@@ -71,7 +71,7 @@ async def test_flows_of_an_outage_arrive_although_no_flow_follows(cut: str, seco
 
 @pytest.mark.parametrize("seed", range(20))
 @in_fake_time
-async def test_followers_of_one_stream_get_each_flow_once_under_random_outages(
+async def test_readers_of_shared_flow_stream_get_each_flow_once_under_random_outages(
     seed: int, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("DEBUG", "cilia.relay.recovery")
@@ -97,7 +97,7 @@ async def test_followers_of_one_stream_get_each_flow_once_under_random_outages(
 
 
 @in_fake_time
-async def test_joining_a_running_stream_and_staying_idle_cost_no_requests_or_batches() -> None:
+async def test_joining_idle_flow_stream_causes_no_recovery_requests_or_extra_messages() -> None:
     async with running_nodes() as nodes, observe(nodes.broker.bus(), ALL):
         await asyncio.sleep(1)
         nodes[0].see(5)
@@ -112,7 +112,9 @@ async def test_joining_a_running_stream_and_staying_idle_cost_no_requests_or_bat
 @pytest.mark.parametrize("earlier", [0, 1])
 @pytest.mark.parametrize("hours", [-1, 0, 1])
 @in_fake_time
-async def test_flows_that_left_the_ring_are_counted_whatever_the_nodes_clock_says(hours: int, earlier: int) -> None:
+async def test_flows_overwritten_in_ring_buffer_count_as_lost_regardless_of_node_clock(
+    hours: int, earlier: int
+) -> None:
     async with running_nodes(10) as nodes:
         nodes[0].skew_ns = hours * 3600 * 10**9
         async with nodes.following() as items:
@@ -124,7 +126,7 @@ async def test_flows_that_left_the_ring_are_counted_whatever_the_nodes_clock_say
 
 
 @in_fake_time
-async def test_recovery_keeps_to_the_rate_and_reports_the_counts_of_missed_batches() -> None:
+async def test_recovery_of_missed_flows_respects_stream_rate_limit() -> None:
     async with running_nodes() as nodes, nodes.following(ObserveFlows(rate=10)) as items:
         nodes[0].see()
         await asyncio.sleep(1)
@@ -134,7 +136,7 @@ async def test_recovery_keeps_to_the_rate_and_reports_the_counts_of_missed_batch
 
 
 @in_fake_time
-async def test_an_agent_restart_during_an_outage_is_reported_as_a_loss() -> None:
+async def test_flow_stream_reports_loss_if_agent_restarts_during_outage() -> None:
     async with running_nodes() as nodes, nodes.following() as items:
         expected = nodes[0].see(3)
         await asyncio.sleep(1.1)
@@ -161,7 +163,9 @@ async def test_a_node_that_does_not_return_missed_flows_delays_no_other_node() -
 
 
 @in_fake_time
-async def test_a_stalled_reader_gets_the_flows_that_its_backlog_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stalled_flow_stream_reader_recovers_flows_dropped_from_its_queue(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("cilia.relay.live.BACKLOG_BYTES", 10_000)
     async with running_nodes() as nodes, aclosing(nodes.relay.flows(FlowQuery(ALL, follow=True))) as coming:
         items = [await anext(coming)]
@@ -175,7 +179,7 @@ async def test_a_stalled_reader_gets_the_flows_that_its_backlog_dropped(monkeypa
 
 
 @in_fake_time
-async def test_a_subscription_can_start_in_the_past() -> None:
+async def test_live_flow_subscription_can_start_in_the_past() -> None:
     async with running_nodes() as nodes:
         for _ in range(2):
             latest = nodes[0].see(3)
@@ -185,12 +189,12 @@ async def test_a_subscription_can_start_in_the_past() -> None:
     assert [flow for batch in batches for flow in batch.flows] == latest
 
 
-async def test_missed_batches_of_an_older_agent_are_counted_by_offset() -> None:
+async def test_flow_stream_counts_flows_missed_from_older_agent_release_by_offset() -> None:
     backlog = Backlog()
     for offset in (5, 9):
         backlog.put(NODE1, encode_batch(FlowBatch(NODE1, (DROP,), offset=offset)))
     assert [batch.lost for batch in only(FlowBatch, [await backlog.get(), await backlog.get()])] == [0, 3]
 
 
-def test_asking_for_the_position_keeps_the_name_of_the_stream() -> None:
+def test_flow_stream_name_is_same_whether_or_not_reader_requests_its_position() -> None:
     assert replace(PORT_7, wants_position=True).stream == PORT_7.stream

@@ -61,7 +61,7 @@ async def cluster(summaries: Summaries | None = None) -> AsyncIterator[tuple[Clu
 
 
 @in_fake_time
-async def test_hung_agents_cost_one_timeout_together_and_absent_ones_none() -> None:
+async def test_request_to_all_agents_waits_only_one_timeout_for_all_hung_agents() -> None:
     async with cluster() as (agents, _):
         hung = await Fanout(agents.bus, AGENT_FLOW_STATUS, Empty()).ask(NAMES, 3)
         absent = await Fanout(agents.bus, Call("agent", "other", Empty, Empty), Empty()).ask(NAMES, 3)
@@ -71,7 +71,9 @@ async def test_hung_agents_cost_one_timeout_together_and_absent_ones_none() -> N
 
 
 @in_fake_time
-async def test_only_agents_without_a_usable_summary_are_asked(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_cluster_wide_query_contacts_only_agents_without_usable_cached_summary(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("services.ipam.summaries.PAGE_BYTES", 2000)
     summaries = Summaries(30, now=0)
     for name in NAMES:
@@ -88,24 +90,24 @@ async def test_only_agents_without_a_usable_summary_are_asked(monkeypatch: pytes
 
 
 @in_fake_time
-async def test_all_agents_are_asked_if_ipam_has_no_summaries() -> None:
+async def test_cluster_wide_query_contacts_all_agents_if_no_summaries_are_cached() -> None:
     async with cluster() as (agents, _):
         assert [node for node, each in (await read_statuses(agents)).items() if each] == LIVE
 
 
 @in_fake_time
-async def test_namespaces_come_from_the_nodes_that_are_not_stale() -> None:
+async def test_namespace_listing_queries_only_nodes_with_recent_heartbeats() -> None:
     async with cluster() as (agents, asked):
         assert (await read_namespaces(agents), asked) == (["shop"], LIVE)
 
 
-def test_a_new_leader_reports_only_stale_nodes_as_overdue_until_heartbeats_are_due() -> None:
+def test_new_leader_waits_for_heartbeats_before_reporting_live_nodes_as_overdue() -> None:
     summaries, request = Summaries(30, now=100), ListSummaries(SummarizedCall.STATUS)
     assert [*summaries.page(request, nodes=NAMES, stale=HUNG, now=111).overdue] == HUNG
     assert [*summaries.page(request, nodes=NAMES, stale=HUNG, now=113).overdue] == NAMES
 
 
-async def test_an_agent_summarizes_its_problems_only_in_a_large_cluster() -> None:
+async def test_agent_sends_status_summary_only_in_large_cluster() -> None:
     loops = (LoopStatus(LoopName.DRIFT, 9, 0, 2, "gone"), LoopStatus(LoopName.ROUTES, 9, 0, 0))
     calls: Calls = {
         "status": (Empty, lambda _: asyncio.sleep(0, status(NODE1, loops=loops))),

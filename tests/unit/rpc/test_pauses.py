@@ -44,7 +44,7 @@ async def running() -> AsyncIterator[Setting]:
 
 
 @in_fake_time
-async def test_without_a_pause_nothing_has_waited() -> None:
+async def test_rpc_queue_delay_estimate_is_zero_without_process_stall() -> None:
     async with running() as setting:
         for _ in range(1000):
             await asyncio.sleep(0.37)
@@ -52,7 +52,7 @@ async def test_without_a_pause_nothing_has_waited() -> None:
 
 
 @in_fake_time
-async def test_what_is_delivered_first_after_a_pause_may_have_waited_all_of_it() -> None:
+async def test_rpc_queue_delay_estimate_covers_whole_process_stall() -> None:
     async with running() as setting:
         await asyncio.sleep(10)
         setting.pause(30)
@@ -60,7 +60,7 @@ async def test_what_is_delivered_first_after_a_pause_may_have_waited_all_of_it()
 
 
 @in_fake_time
-async def test_once_the_server_has_answered_all_that_waited_is_here() -> None:
+async def test_rpc_queue_delay_estimate_resets_after_nats_ping_reply() -> None:
     async with running() as setting:
         setting.bus.answers_after = 0.2
         await asyncio.sleep(10)
@@ -72,7 +72,7 @@ async def test_once_the_server_has_answered_all_that_waited_is_here() -> None:
 
 
 @in_fake_time
-async def test_a_server_that_is_away_is_awaited_and_pauses_add_up() -> None:
+async def test_rpc_queue_delay_estimate_sums_process_stalls_while_nats_is_unreachable() -> None:
     async with running() as setting:
         setting.bus.disconnect()
         for _ in range(2):
@@ -86,7 +86,7 @@ async def test_a_server_that_is_away_is_awaited_and_pauses_add_up() -> None:
 
 
 @in_fake_time
-async def test_an_answer_that_waited_through_a_pause_itself_proves_nothing() -> None:
+async def test_rpc_queue_delay_estimate_is_not_reset_by_ping_reply_delayed_by_stall() -> None:
     async with running() as setting:
         setting.bus.answers_after = 0.4
         await asyncio.sleep(0.2)
@@ -98,7 +98,7 @@ async def test_an_answer_that_waited_through_a_pause_itself_proves_nothing() -> 
 
 
 @in_fake_time
-async def test_what_waited_in_a_server_that_hung_is_as_late() -> None:
+async def test_rpc_queue_delay_estimate_includes_nats_server_hang() -> None:
     async with running() as setting:
         await asyncio.sleep(10)
         setting.bus.answers_after = 30
@@ -110,7 +110,7 @@ async def test_what_waited_in_a_server_that_hung_is_as_late() -> None:
 
 
 @in_fake_time
-async def test_a_slow_server_does_not_make_requests_seem_ever_older() -> None:
+async def test_rpc_queue_delay_estimate_stays_bounded_with_slow_nats_server() -> None:
     async with running() as setting:
         setting.bus.answers_after = 1.25
         await asyncio.sleep(60)
@@ -119,7 +119,7 @@ async def test_a_slow_server_does_not_make_requests_seem_ever_older() -> None:
 
 
 @in_fake_time
-async def test_one_pause_is_not_starvation_but_two_are_for_a_while() -> None:
+async def test_process_counts_as_cpu_starved_temporarily_after_two_stalls() -> None:
     async with running() as setting:
         seen = []
         for seconds in (1, 1, 60):
@@ -131,7 +131,7 @@ async def test_one_pause_is_not_starvation_but_two_are_for_a_while() -> None:
 
 
 @in_fake_time
-async def test_a_process_without_a_standby_pings_rarely_and_still_detects_its_own_pause() -> None:
+async def test_sole_replica_detects_own_stall_despite_pinging_nats_rarely() -> None:
     async with running() as setting:
         setting.pauses.tempo.is_alone = True
         assert Pauses.of(setting.bus, now) is setting.pauses

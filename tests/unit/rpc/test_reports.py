@@ -25,7 +25,7 @@ CONFIG = OwnerConfig(
 )
 
 
-async def test_a_report_names_settings_and_log_and_no_secret() -> None:
+async def test_diagnostic_report_includes_settings_and_log_without_secrets() -> None:
     root = logging.getLogger()
     handlers, level = root.handlers[:], root.level
     try:
@@ -41,7 +41,7 @@ async def test_a_report_names_settings_and_log_and_no_secret() -> None:
     assert "info policy cilia: connected" in report.log[-1]
 
 
-async def test_thousands_of_series_of_flows_neither_burst_a_report_nor_crowd_others_out() -> None:
+async def test_many_flow_metrics_do_not_displace_other_metrics_in_diagnostic_report() -> None:
     metrics = Metrics()
     metrics.counters("hubble_drop_total", "drops", lambda: [({"pod": f"{each:0250}"}, 1) for each in range(4096)])
     metrics.gauge("routes", "routes", lambda: 7)

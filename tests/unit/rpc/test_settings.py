@@ -53,7 +53,7 @@ async def ask(settings: RunningSettings[Config], **changes: str) -> dict[str, Se
     return {each.name: each for each in answer.settings}
 
 
-async def test_every_setting_is_shown_with_its_source_and_no_secret() -> None:
+async def test_settings_listing_shows_source_of_each_setting_without_secrets() -> None:
     environment = {"CILIA_PASSWORD": "hunter2", "CILIA_URLS": "nats://ann:hunter2@a:4222,nats://b"}
     shown = await ask(running(load(Config, ["--rate", "7"], environment), []))
     assert "hunter2" not in repr(shown)
@@ -65,7 +65,7 @@ async def test_every_setting_is_shown_with_its_source_and_no_secret() -> None:
     assert "sources" not in shown
 
 
-async def test_settings_that_go_together_are_changed_together() -> None:
+async def test_related_settings_change_atomically_at_runtime() -> None:
     taken: list[Config] = []
     settings = running(Config(), taken)
     shown = await ask(settings, rate="20", limit="30")
@@ -88,7 +88,9 @@ async def test_settings_that_go_together_are_changed_together() -> None:
         ({"speed": "7"}, "speed", "no such setting"),
     ],
 )
-async def test_what_is_refused_changes_nothing(changes: dict[str, str], field: str, reason: str) -> None:
+async def test_rejected_runtime_settings_change_keeps_old_values(
+    changes: dict[str, str], field: str, reason: str
+) -> None:
     taken: list[Config] = []
     settings = running(Config(), taken)
     with pytest.raises(Refused, match=reason) as refused:
@@ -98,19 +100,19 @@ async def test_what_is_refused_changes_nothing(changes: dict[str, str], field: s
     assert (await ask(settings))["rate"].value == "5"
 
 
-async def test_a_change_that_the_process_cannot_take_is_not_shown_as_made() -> None:
+async def test_setting_keeps_old_value_if_applying_fails() -> None:
     settings = running(Config(), [], OSError("the kernel says no"))
     with pytest.raises(OSError, match="says no"):
         await ask(settings, rate="7")
     assert (await ask(settings))["rate"] == Setting("rate", "5", is_live=True)
 
 
-async def test_the_level_of_the_log_follows() -> None:
+async def test_log_level_changes_at_runtime() -> None:
     await ask(running(Config(), []), **{"log.level": "debug"})
     assert logging.getLogger().level == logging.DEBUG
 
 
-def test_digests_differ_by_what_processes_share() -> None:
+def test_settings_hash_ignores_per_process_settings() -> None:
     one, own, other = (running(config, []).digest for config in (Config(), Config(name="two"), Config(rate=6)))
     assert one == own != other
 
@@ -119,10 +121,10 @@ def test_digests_differ_by_what_processes_share() -> None:
     ("value", "text"),
     [(None, ""), ("", ""), (True, "true"), (0.5, "0.5"), (("a", "b"), "a,b"), (Path("/a"), "/a"), ((), "")],
 )
-def test_values_are_written_as_flags_take_them(value: object, text: str) -> None:
+def test_setting_values_are_displayed_in_command_line_flag_syntax(value: object, text: str) -> None:
     assert text_of(value) == text
 
 
-async def test_a_token_in_the_query_of_a_url_is_not_shown() -> None:
+async def test_settings_listing_hides_token_in_url_query_string() -> None:
     shown = await ask(running(Config(urls=("https://c/v1?token=hunter2&x=1", "nats://b")), []))
     assert shown["urls"].value == "https://c/v1?(secret),nats://b"

@@ -21,7 +21,7 @@ def outgoing(*shards: str, size: int = 1) -> list[Outgoing[str, str]]:
         ({"1": [], "2": [], "3": []}, {}),
     ],
 )
-def test_the_way_that_takes_fewer_messages_is_chosen(
+def test_state_updates_are_batched_per_subscriber_if_that_saves_messages(
     subscribers: dict[str, list[str]], batches: dict[str, list[str]]
 ) -> None:
     packed = pack(outgoing(*subscribers), subscribers.__getitem__)
@@ -30,6 +30,6 @@ def test_the_way_that_takes_fewer_messages_is_chosen(
     assert len(packed.deltas) == (0 if batches else len(subscribers))
 
 
-def test_what_does_not_fit_into_one_message_goes_by_shards() -> None:
+def test_oversized_state_update_batch_is_sent_as_one_message_per_shard() -> None:
     packed = pack(outgoing("1", "2", size=BLOCK_BYTES // 2 + 1), lambda _: ["a"])
     assert (packed.batches, len(packed.deltas)) == ((), 2)

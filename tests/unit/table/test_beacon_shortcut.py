@@ -8,7 +8,7 @@ from cilia.contracts.distribution import Beacon
 from cilia.table.shard import Snapshot, SubscribedShard
 
 
-def test_advance_unchanged_agrees_with_feed_beacon() -> None:
+def test_state_heartbeat_fast_path_gives_same_result_as_full_processing() -> None:
     spans = [(since, sequence) for sequence in range(1, 5) for since in range(1, sequence + 1)]
     beacons = [
         Beacon(epoch, *span, heads) for epoch in (1, 2) for span in spans for heads in (None, {}, {"s": span[1]})

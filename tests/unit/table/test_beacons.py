@@ -10,7 +10,7 @@ from cilia.table.beacons import (
 )
 
 
-def test_the_first_is_due_at_once_and_the_next_a_second_later() -> None:
+def test_state_publisher_sends_first_heartbeat_immediately_and_next_after_one_second() -> None:
     beacons = BeaconSchedule()
     assert beacons.seconds_left(0.0) == 0.0
     beacons.begin_interval(100.0, 5, 0)
@@ -18,7 +18,7 @@ def test_the_first_is_due_at_once_and_the_next_a_second_later() -> None:
     assert beacons.seconds_left(100.0 + 2 * BEACON_SECONDS) == 0.0
 
 
-def test_one_that_is_asked_for_is_regular_only_if_that_one_is_due_too() -> None:
+def test_on_demand_state_heartbeat_replaces_periodic_one_only_when_that_is_due() -> None:
     beacons = BeaconSchedule()
     beacons.begin_interval(100.0, 5, 0)
     assert not beacons.is_regular(100.5, asked_for=True)
@@ -26,7 +26,7 @@ def test_one_that_is_asked_for_is_regular_only_if_that_one_is_due_too() -> None:
     assert beacons.is_regular(100.5, asked_for=False)
 
 
-def test_a_regular_one_reaches_back_over_the_window_and_before_that_over_the_log() -> None:
+def test_periodic_state_heartbeat_covers_recent_changes_or_whole_changelog() -> None:
     beacons = BeaconSchedule()
     reached = [beacons.begin_interval(float(turn), 100 + turn, 7) for turn in range(BEACON_WINDOW + 3)]
     assert reached[0] == 7
@@ -35,7 +35,7 @@ def test_a_regular_one_reaches_back_over_the_window_and_before_that_over_the_log
     assert beacons.window(7) == 103
 
 
-def test_beacons_name_many_shards_after_a_quiet_time_and_few_in_the_long_run() -> None:
+def test_state_heartbeats_rate_limit_number_of_listed_shards() -> None:
     beacons, named = BeaconSchedule(), 0
     assert beacons.room(0.0) == HEADS_AT_ONCE
     for tenth in range(10_000):
@@ -47,7 +47,7 @@ def test_beacons_name_many_shards_after_a_quiet_time_and_few_in_the_long_run() -
     assert beacons.room(10_000.0) == HEADS_AT_ONCE
 
 
-def test_beacons_become_rare_after_an_idle_window_and_frequent_after_activity() -> None:
+def test_state_publisher_sends_fewer_heartbeats_while_idle() -> None:
     beacons, now, pauses = BeaconSchedule(), 0.0, []
     for _ in range(BEACON_WINDOW + 3):
         beacons.begin_interval(now, 5, 0)

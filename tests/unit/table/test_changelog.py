@@ -21,7 +21,7 @@ def deltas(changelog: Changelog[int, int]) -> dict[str, Delta[int, int]]:
     return {each.shard: each.delta for each in changelog.take_pending()}
 
 
-def test_a_change_is_one_delta_for_each_of_its_shards() -> None:
+def test_state_change_produces_one_update_per_affected_shard() -> None:
     changelog = leading(k1=10, k2=20)
     changelog.commit(6, {1: 11, 11: 110}, [2], traceparent="00-a-b-01")
     outgoing = {each.shard: each for each in changelog.take_pending()}
@@ -32,7 +32,7 @@ def test_a_change_is_one_delta_for_each_of_its_shards() -> None:
     assert not changelog.has_pending
 
 
-def test_changes_that_pile_up_leave_as_one_delta_with_the_newest_trace() -> None:
+def test_pending_state_changes_merge_into_one_update_with_newest_trace_context() -> None:
     changelog = leading(k1=10)
     changelog.commit(6, {1: 11}, traceparent="first")
     changelog.commit(7, {1: 12, 21: 1}, traceparent="second")
@@ -42,7 +42,7 @@ def test_changes_that_pile_up_leave_as_one_delta_with_the_newest_trace() -> None
     assert only.traceparent == "second"
 
 
-def test_the_next_delta_of_a_shard_follows_the_one_before() -> None:
+def test_state_update_carries_previous_revision_of_its_shard() -> None:
     changelog = leading()
     changelog.commit(6, {1: 1})
     assert deltas(changelog)["1"].previous == 5
@@ -53,7 +53,7 @@ def test_the_next_delta_of_a_shard_follows_the_one_before() -> None:
     assert (found["2"].previous, found["2"].sequence) == (5, 9)
 
 
-def test_a_sequence_that_is_not_newer_is_part_of_the_state_already() -> None:
+def test_state_changelog_ignores_commit_with_old_revision() -> None:
     changelog = leading(k1=10)
     changelog.commit(5, {1: 99})
     changelog.commit(4, {1: 98})
@@ -61,7 +61,7 @@ def test_a_sequence_that_is_not_newer_is_part_of_the_state_already() -> None:
     assert not changelog.has_pending
 
 
-def test_without_changes_a_commit_only_moves_the_sequence() -> None:
+def test_empty_state_changelog_commit_only_advances_revision() -> None:
     changelog = leading(k1=10)
     version = changelog.version("1")
     changelog.commit(9, {})
@@ -69,7 +69,7 @@ def test_without_changes_a_commit_only_moves_the_sequence() -> None:
     assert changelog.beacon(0, 9) == Beacon(1, 5, 9)
 
 
-def test_shards_of_one_act_are_marked_and_a_lone_one_is_not() -> None:
+def test_state_updates_are_flagged_atomic_only_if_commit_spans_shards() -> None:
     changelog = leading()
     changelog.commit(6, {1: 1, 2: 2}, together=True)
     assert all(delta.together for delta in deltas(changelog).values())
@@ -79,7 +79,7 @@ def test_shards_of_one_act_are_marked_and_a_lone_one_is_not() -> None:
     assert not any(delta.together for delta in deltas(changelog).values()), "the mark is of one batch only"
 
 
-def test_who_follows_has_nothing_pending_and_leads_on_with_what_the_last_leader_may_not_have_sent() -> None:
+def test_standby_state_publisher_resends_recent_changes_on_becoming_leader() -> None:
     changelog = leading()
     changelog.commit(6, {1: 1})
     changelog.follow()
@@ -92,7 +92,7 @@ def test_who_follows_has_nothing_pending_and_leads_on_with_what_the_last_leader_
     assert deltas(changelog).keys() == {"1", "2"}
 
 
-def test_changes_since_a_sequence_are_told_as_far_as_the_log_reaches() -> None:
+def test_state_changelog_returns_changes_since_any_retained_revision() -> None:
     changelog = leading(log_limit=3)
     for sequence in range(6, 11):
         changelog.commit(sequence, {1: sequence})
@@ -103,7 +103,7 @@ def test_changes_since_a_sequence_are_told_as_far_as_the_log_reaches() -> None:
     assert changelog.changes("2", 7) == {}
 
 
-def test_a_change_of_many_rows_is_forgotten_row_by_row_but_never_told_in_part() -> None:
+def test_state_changelog_never_returns_partly_trimmed_change() -> None:
     changelog = leading(log_limit=3)
     changelog.commit(6, {1: 1, 2: 2, 3: 3})
     changelog.commit(7, {4: 4})
@@ -111,14 +111,14 @@ def test_a_change_of_many_rows_is_forgotten_row_by_row_but_never_told_in_part() 
     assert changelog.changes("2", 6) == {}
 
 
-def test_a_removed_row_is_told_as_removed() -> None:
+def test_state_changelog_reports_removed_object_as_deletion() -> None:
     changelog = leading(k1=10)
     changelog.commit(6, {}, [1])
     assert changelog.changes("1", 5) == {1: None}
     assert changelog.rows == {}
 
 
-def test_shards_are_told_by_their_newest_change_the_newest_first() -> None:
+def test_state_changelog_lists_changed_shards_newest_first() -> None:
     changelog = leading()
     for sequence, key in enumerate((1, 2, 1, 3), 6):
         changelog.commit(sequence, {key: sequence})
@@ -126,14 +126,14 @@ def test_shards_are_told_by_their_newest_change_the_newest_first() -> None:
     assert changelog.beacon(7, 2) == Beacon(1, 7, 9, {"3": 9, "1": 8})
 
 
-def test_a_beacon_that_had_to_name_too_many_is_none() -> None:
+def test_state_heartbeat_is_not_built_if_too_many_shards_changed() -> None:
     changelog = leading()
     changelog.commit(6, {1: 1, 2: 2, 3: 3})
     assert changelog.beacon(5, 2) is None
     assert changelog.beacon(5, 3) is not None
 
 
-def test_what_the_log_forgets_does_not_change_what_beacons_and_unchanged_shards_say() -> None:
+def test_state_changelog_trimming_does_not_affect_heartbeats_or_unchanged_shards() -> None:
     changelog = leading(log_limit=1, k4=1)
     for sequence in range(6, 9):
         changelog.commit(sequence, {1: sequence, 2: sequence})
@@ -144,13 +144,13 @@ def test_what_the_log_forgets_does_not_change_what_beacons_and_unchanged_shards_
     assert changelog.changes("1", 7) is None
 
 
-def test_a_state_of_the_same_epoch_is_a_commit_of_the_differences() -> None:
+def test_state_changelog_reload_in_same_epoch_commits_only_differences() -> None:
     changelog = leading(k1=10, k2=20, k3=30)
     changelog.reset({1: 10, 2: 21}, 9, 1)
     assert deltas(changelog) == {"2": Delta(1, 5, 9, ((2, 21),)), "3": Delta(1, 5, 9, (), (3,))}
 
 
-def test_a_new_epoch_starts_anew_and_an_older_state_is_ignored() -> None:
+def test_state_changelog_is_reset_by_newer_epoch_but_not_by_older_state() -> None:
     changelog = leading(k1=10)
     changelog.commit(6, {1: 11})
     changelog.reset({2: 20}, 3, 2)
@@ -160,7 +160,7 @@ def test_a_new_epoch_starts_anew_and_an_older_state_is_ignored() -> None:
     assert changelog.rows == {"2": {2: 20}}
 
 
-def test_rows_that_somebody_else_computes_are_not_copied_and_a_reset_is_a_new_history_of_them() -> None:
+def test_state_changelog_uses_externally_computed_data_without_copying() -> None:
     rows = {"1": {1: 10}}
     changelog = Changelog(NUMBERS, computed=rows)
     changelog.reset({}, 5, 1)
@@ -173,7 +173,7 @@ def test_rows_that_somebody_else_computes_are_not_copied_and_a_reset_is_a_new_hi
     assert changelog.changes("1", 6) is None
 
 
-def test_a_version_names_the_content_of_a_shard() -> None:
+def test_state_shard_version_changes_with_content() -> None:
     changelog = leading(k1=10, k2=20)
     before = changelog.version("1"), changelog.version("2")
     changelog.commit(6, {1: 11})
@@ -183,7 +183,7 @@ def test_a_version_names_the_content_of_a_shard() -> None:
     assert changelog.version("1") not in (before[0], (1, 6))
 
 
-def test_a_delta_continues_from_the_change_before_whatever_the_log_has_forgotten() -> None:
+def test_state_updates_keep_link_to_previous_revision_after_changelog_trimming() -> None:
     changelog = leading(log_limit=2)
     for sequence, key in enumerate((1, 2, 3, 1), 6):
         changelog.commit(sequence, {key: sequence})
@@ -201,7 +201,7 @@ COMMITS = st.lists(
 
 @settings(max_examples=200, deadline=None)
 @given(COMMITS, st.integers(0, 20), st.integers(1, 4))
-def test_changes_since_any_sequence_lead_from_its_rows_to_those_of_now(
+def test_replaying_state_changelog_from_any_revision_gives_current_state(
     commits: list[tuple[dict[int, int], set[int]]], log_limit: int, publish_every: int
 ) -> None:
     changelog = Changelog(NUMBERS, log_limit=log_limit)

@@ -20,7 +20,7 @@ def pending(assembly_seconds: float = 5.0) -> tuple[PendingChanges[str, int], Su
 
 
 @in_fake_time
-async def test_what_piles_up_while_the_reader_is_busy_is_one_change_per_shard() -> None:
+async def test_state_subscriber_merges_pending_changes_per_shard() -> None:
     changes, counters = pending()
     changes.put([change("s", 5, a=1), change("t", 5, x=1), change("s", 6, b=2)])
     assert await changes.take() == [change("s", 6, a=1, b=2), change("t", 5, x=1)]
@@ -28,7 +28,7 @@ async def test_what_piles_up_while_the_reader_is_busy_is_one_change_per_shard() 
 
 
 @in_fake_time
-async def test_the_reader_waits_for_changes_and_never_gets_none() -> None:
+async def test_state_subscriber_read_blocks_until_changes_exist() -> None:
     changes, _ = pending()
     reading = asyncio.create_task(changes.take())
     changes.put([])
@@ -43,7 +43,7 @@ async def test_the_reader_waits_for_changes_and_never_gets_none() -> None:
 
 
 @in_fake_time
-async def test_shards_of_one_transaction_are_given_at_once_as_the_beacon_says_that_all_have_come() -> None:
+async def test_state_subscriber_delivers_whole_transaction_on_publisher_heartbeat() -> None:
     changes, counters = pending()
     changes.expect_others(6)
     changes.put([change("s", 6, a=1)])
@@ -59,7 +59,7 @@ async def test_shards_of_one_transaction_are_given_at_once_as_the_beacon_says_th
 
 
 @in_fake_time
-async def test_a_beacon_of_before_does_not_end_the_assembly() -> None:
+async def test_older_publisher_heartbeat_does_not_release_pending_state_transaction() -> None:
     changes, _ = pending()
     changes.expect_others(6)
     changes.put([change("s", 6)])
@@ -73,7 +73,7 @@ async def test_a_beacon_of_before_does_not_end_the_assembly() -> None:
 
 
 @in_fake_time
-async def test_a_beacon_that_came_before_its_delta_is_remembered() -> None:
+async def test_state_transaction_is_delivered_immediately_if_its_heartbeat_arrived_first() -> None:
     changes, _ = pending()
     changes.reach(6)
     changes.expect_others(6)
@@ -83,7 +83,7 @@ async def test_a_beacon_that_came_before_its_delta_is_remembered() -> None:
 
 
 @in_fake_time
-async def test_a_beacon_that_never_comes_delays_by_the_bound_and_is_counted() -> None:
+async def test_state_subscriber_times_out_waiting_for_end_of_transaction_heartbeat() -> None:
     changes, counters = pending()
     changes.expect_others(6)
     changes.put([change("s", 6)])
@@ -95,7 +95,7 @@ async def test_a_beacon_that_never_comes_delays_by_the_bound_and_is_counted() ->
 
 
 @in_fake_time
-async def test_who_wants_no_assembly_gets_what_there_is() -> None:
+async def test_state_subscriber_delivers_immediately_if_transaction_grouping_is_off() -> None:
     changes, _ = pending(0.0)
     changes.expect_others(6)
     changes.put([change("s", 6)])

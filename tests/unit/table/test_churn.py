@@ -12,7 +12,7 @@ from tests.unit.table.test_over_a_fake_bus import SINGLE, running
 
 
 @in_fake_time
-async def test_only_sustained_churn_is_batched_and_it_causes_no_resync() -> None:
+async def test_state_publisher_batches_updates_only_under_sustained_churn() -> None:
     broker = Broker()
     owner, reader = (
         ChurnPublisher(broker.bus(), SINGLE, clock=now),
@@ -42,7 +42,9 @@ async def test_only_sustained_churn_is_batched_and_it_causes_no_resync() -> None
 
 @pytest.mark.parametrize("kind", [SparseBeaconPublisher, ChurnPublisher])
 @in_fake_time
-async def test_sustained_churn_has_one_beacon_a_second(kind: type[SparseBeaconPublisher[int, int]]) -> None:
+async def test_state_publisher_sends_one_heartbeat_per_second_under_sustained_churn(
+    kind: type[SparseBeaconPublisher[int, int]],
+) -> None:
     broker = Broker()
     owner, reader = kind(broker.bus(), SINGLE, clock=now), TableSubscriber(broker.bus(), SINGLE, ["1"], clock=now)
     owner.reset({}, 1, 1)

@@ -52,7 +52,7 @@ async def until_equal(subscribers: list[TableSubscriber[int, int]], rows: dict[i
             await asyncio.sleep(0.02)
 
 
-async def test_a_change_arrives_with_its_trace_and_only_where_its_shard_is_wanted() -> None:
+async def test_state_change_and_trace_context_reach_only_subscribers_of_its_shard() -> None:
     with start_nats() as server:
         async with client(server, "owner") as owner, client(server, "agent") as agent:
             publisher = TablePublisher(owner, NUMBERS)
@@ -78,7 +78,7 @@ async def test_a_change_arrives_with_its_trace_and_only_where_its_shard_is_wante
                 assert state(subscriber) == {2: 21}
 
 
-async def test_an_unchanged_shard_advances_by_the_beacon_without_asking() -> None:
+async def test_publisher_heartbeat_advances_revision_of_unchanged_state_without_request() -> None:
     with start_nats() as server:
         async with client(server, "owner") as owner, client(server, "agent") as agent:
             publisher = TablePublisher(owner, NUMBERS)
@@ -93,7 +93,7 @@ async def test_an_unchanged_shard_advances_by_the_beacon_without_asking() -> Non
                 assert subscriber.counters.requests == asked
 
 
-async def test_a_big_table_comes_whole_and_a_big_delta_in_parts() -> None:
+async def test_large_state_snapshot_and_update_arrive_complete_over_nats() -> None:
     with start_nats() as server:
         async with client(server, "owner") as owner, client(server, "agent") as agent:
             publisher = TablePublisher(owner, NUMBERS)
@@ -110,7 +110,7 @@ async def test_a_big_table_comes_whole_and_a_big_delta_in_parts() -> None:
                 assert state(subscriber) == rows
 
 
-async def test_the_next_leader_continues_where_the_last_one_was_cut_off() -> None:
+async def test_state_publisher_failover_needs_no_subscriber_resync() -> None:
     with start_nats() as server:
         async with client(server, "a") as first, client(server, "b") as second, client(server, "agent") as agent:
             old, new = TablePublisher(first, NUMBERS), TablePublisher(second, NUMBERS)
@@ -129,7 +129,7 @@ async def test_the_next_leader_continues_where_the_last_one_was_cut_off() -> Non
                 assert subscriber.counters.requests == asked
 
 
-async def test_a_new_epoch_replaces_everything_even_with_smaller_sequences() -> None:
+async def test_new_publisher_epoch_replaces_subscriber_state_even_with_lower_revisions() -> None:
     with start_nats() as server:
         async with client(server, "owner") as owner, client(server, "agent") as agent:
             publisher = TablePublisher(owner, NUMBERS)
@@ -161,7 +161,7 @@ async def change_steadily(
 
 
 @pytest.mark.chaos
-async def test_fifty_subscribers_converge_after_the_server_is_killed_twice_under_load() -> None:
+async def test_fifty_state_subscribers_converge_after_nats_is_killed_twice_under_load() -> None:
     rows = dict.fromkeys(range(2000), 0)
     with start_nats() as server:
         async with AsyncExitStack() as stack:
@@ -195,7 +195,7 @@ async def test_fifty_subscribers_converge_after_the_server_is_killed_twice_under
 
 
 @pytest.mark.parametrize("together", [True, False])
-async def test_shards_that_change_together_are_handed_over_together(together: bool) -> None:
+async def test_state_shards_changed_in_one_transaction_are_delivered_together(together: bool) -> None:
     """Their deltas come apart here, as over a slow wire; the beacon behind them says that all are
     there.
     """
@@ -220,7 +220,7 @@ async def test_shards_that_change_together_are_handed_over_together(together: bo
                 assert {change.shard for change in await handed_over} == ({"1", "2"} if together else {"1"})
 
 
-async def test_who_holds_many_of_the_changed_shards_gets_them_in_one_message() -> None:
+async def test_subscriber_of_many_changed_state_shards_gets_one_message() -> None:
     with start_nats() as server:
         async with client(server, "owner") as owner, client(server, "agent") as agent, client(server, "other") as other:
             publisher = TablePublisher(owner, NUMBERS, subscribers_of=lambda shard: ("node1",) if shard != "9" else ())

@@ -70,7 +70,7 @@ def state(some: Subscriber) -> dict[int, int]:
 
 
 @in_fake_time
-async def test_a_change_arrives_at_once_and_where_its_shard_is_wanted_only() -> None:
+async def test_state_change_immediately_reaches_only_subscribers_of_its_shard() -> None:
     broker = Broker()
     owner, one, every = publisher(broker.bus(), k1=10, k2=20), subscriber(broker.bus(), "1"), subscriber(broker.bus())
     owner.lead()
@@ -87,7 +87,7 @@ async def test_a_change_arrives_at_once_and_where_its_shard_is_wanted_only() -> 
 
 
 @in_fake_time
-async def test_a_lost_delta_is_found_missing_by_the_beacon_and_only_what_changed_is_requested() -> None:
+async def test_state_subscriber_resyncs_incrementally_when_heartbeat_reveals_lost_update() -> None:
     broker = Broker()
     owner, some = publisher(broker.bus(), k1=10, k5=50), subscriber(broker.bus(), "1")
     owner.lead()
@@ -103,7 +103,7 @@ async def test_a_lost_delta_is_found_missing_by_the_beacon_and_only_what_changed
 
 
 @in_fake_time
-async def test_beacons_that_are_lost_delay_but_their_window_tells_of_all() -> None:
+async def test_later_state_publisher_heartbeat_compensates_for_lost_heartbeats() -> None:
     broker = Broker()
     owner, some = publisher(broker.bus(), k1=10), subscriber(broker.bus())
     owner.lead()
@@ -122,7 +122,7 @@ async def test_beacons_that_are_lost_delay_but_their_window_tells_of_all() -> No
 
 
 @in_fake_time
-async def test_a_snapshot_that_is_lost_on_the_way_is_requested_again() -> None:
+async def test_state_subscriber_requests_lost_snapshot_again() -> None:
     broker = Broker()
     owner, some = publisher(broker.bus(), k1=10), subscriber(broker.bus(), "1")
     owner.lead()
@@ -135,7 +135,7 @@ async def test_a_snapshot_that_is_lost_on_the_way_is_requested_again() -> None:
 
 
 @in_fake_time
-async def test_without_an_owner_the_server_says_so_and_the_request_is_repeated_ever_more_slowly() -> None:
+async def test_state_snapshot_request_backs_off_without_publisher() -> None:
     broker = Broker()
     some = subscriber(broker.bus(), "1")
     async with running(some):
@@ -148,7 +148,7 @@ async def test_without_an_owner_the_server_says_so_and_the_request_is_repeated_e
 
 
 @in_fake_time
-async def test_any_replica_answers_and_the_next_leader_continues_without_requests() -> None:
+async def test_any_publisher_replica_serves_state_snapshots_across_failover() -> None:
     broker = Broker()
     old, new = publisher(broker.bus(), k1=1), publisher(broker.bus(), k1=1)
     some = subscriber(broker.bus())
@@ -167,7 +167,7 @@ async def test_any_replica_answers_and_the_next_leader_continues_without_request
 
 
 @in_fake_time
-async def test_a_replica_that_lags_waits_for_the_sequence_that_a_request_wants() -> None:
+async def test_lagging_replica_delays_state_snapshot_until_it_has_requested_revision() -> None:
     broker = Broker()
     leader, lagging = publisher(broker.bus()), publisher(broker.bus())
     some = subscriber(broker.bus(), "1")
@@ -185,7 +185,7 @@ async def test_a_replica_that_lags_waits_for_the_sequence_that_a_request_wants()
 
 
 @in_fake_time
-async def test_after_a_lost_connection_all_is_suspect_and_one_beacon_settles_it() -> None:
+async def test_one_publisher_heartbeat_revalidates_subscriber_state_after_reconnect() -> None:
     broker = Broker()
     theirs, mine = broker.bus(), broker.bus()
     owner, some = publisher(theirs, k1=10), subscriber(mine)
@@ -208,7 +208,7 @@ async def test_after_a_lost_connection_all_is_suspect_and_one_beacon_settles_it(
 
 
 @in_fake_time
-async def test_an_owner_that_was_cut_off_keeps_its_changes_and_beacons_for_the_connection() -> None:
+async def test_disconnected_state_publisher_sends_changes_after_reconnect() -> None:
     async with pair() as both:
         both.theirs.disconnect()
         both.owner.commit(6, {1: 11})
@@ -222,7 +222,7 @@ async def test_an_owner_that_was_cut_off_keeps_its_changes_and_beacons_for_the_c
 
 
 @in_fake_time
-async def test_a_message_that_the_bus_refuses_is_counted_and_made_good_by_the_beacon() -> None:
+async def test_state_subscriber_recovers_from_failed_publish_after_next_heartbeat() -> None:
     async with pair() as both:
         await asyncio.sleep(0.5)
 
@@ -239,7 +239,7 @@ async def test_a_message_that_the_bus_refuses_is_counted_and_made_good_by_the_be
 
 
 @in_fake_time
-async def test_beacons_come_each_second_and_soon_after_a_batch() -> None:
+async def test_state_publisher_sends_heartbeat_each_second_and_soon_after_updates() -> None:
     broker = Broker()
     owner = publisher(broker.bus(), k1=10)
     owner.lead()
@@ -253,7 +253,7 @@ async def test_beacons_come_each_second_and_soon_after_a_batch() -> None:
 
 
 @in_fake_time
-async def test_who_got_a_change_of_more_rows_than_the_log_holds_asks_for_nothing() -> None:
+async def test_state_change_larger_than_changelog_needs_no_subscriber_resync() -> None:
     broker = Broker()
     owner, some = Publisher(broker.bus(), NUMBERS, log_limit=10, clock=now), subscriber(broker.bus(), "0", "1")
     owner.reset({1: 10}, 5, 1)
@@ -302,7 +302,7 @@ async def crowd(*shards: str) -> AsyncIterator[Crowd]:
 
 
 @in_fake_time
-async def test_beacons_of_a_busy_table_stay_small_and_who_holds_few_shards_advances_without_asking() -> None:
+async def test_busy_state_publisher_keeps_heartbeats_small_without_causing_resyncs() -> None:
     async with crowd("1", "2") as all_:
         await all_.change_others(5)
         before, asked = all_.owner.counters.beacon_bytes, all_.some.counters.requests
@@ -316,7 +316,7 @@ async def test_beacons_of_a_busy_table_stay_small_and_who_holds_few_shards_advan
 
 
 @in_fake_time
-async def test_a_delta_of_a_busy_table_that_was_lost_is_found_missing_by_the_next_or_within_a_minute(
+async def test_lost_state_update_is_detected_by_next_update_or_within_one_minute(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("cilia.table.beacons.HEADS_AT_ONCE", 50)  # fewer than change between two beacons
@@ -337,7 +337,7 @@ async def test_a_delta_of_a_busy_table_that_was_lost_is_found_missing_by_the_nex
 
 
 @in_fake_time
-async def test_who_dropped_messages_himself_does_not_rely_on_having_heard_all(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_state_subscriber_that_dropped_messages_resyncs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("cilia.table.beacons.HEADS_AT_ONCE", 50)
     async with crowd("1", "2") as all_:
         await all_.change_others(2)
@@ -351,14 +351,14 @@ async def test_who_dropped_messages_himself_does_not_rely_on_having_heard_all(mo
 
 
 @in_fake_time
-async def test_many_shards_are_one_request() -> None:
+async def test_many_state_shards_are_fetched_in_one_request() -> None:
     async with crowd(*map(str, range(100))) as all_:
         assert len(state(all_.some)) == 100
         assert all_.some.counters.requests == 1
 
 
 @in_fake_time
-async def test_who_does_not_lead_sends_neither_deltas_nor_beacons() -> None:
+async def test_standby_state_publisher_sends_no_updates_or_heartbeats() -> None:
     broker = Broker()
     owner = publisher(broker.bus(), k1=10)
     async with running(owner):
@@ -372,7 +372,7 @@ async def test_who_does_not_lead_sends_neither_deltas_nor_beacons() -> None:
 
 
 @in_fake_time
-async def test_interest_begins_and_ends_at_any_time() -> None:
+async def test_state_shard_subscriptions_can_change_at_any_time() -> None:
     broker = Broker()
     owner, some = publisher(broker.bus(), k1=10, k2=20), subscriber(broker.bus(), "1")
     owner.lead()
@@ -393,7 +393,7 @@ async def test_interest_begins_and_ends_at_any_time() -> None:
 
 
 @in_fake_time
-async def test_a_garbled_message_is_passed_over() -> None:
+async def test_state_subscriber_skips_malformed_message() -> None:
     broker = Broker()
     theirs = broker.bus()
     owner, some = publisher(theirs, k1=10), subscriber(broker.bus(), "1")
@@ -409,7 +409,7 @@ async def test_a_garbled_message_is_passed_over() -> None:
 
 
 @in_fake_time
-async def test_whatever_is_lost_for_a_while_all_agree_soon_after() -> None:
+async def test_state_subscribers_converge_after_random_message_loss() -> None:
     chance = random.Random(5)
     broker = Broker()
     connections = [broker.bus() for _ in range(2)]
@@ -448,7 +448,7 @@ async def test_whatever_is_lost_for_a_while_all_agree_soon_after() -> None:
 
 
 @in_fake_time
-async def test_an_optional_owner_that_is_not_there_is_asked_again_only_after_its_beacon() -> None:
+async def test_state_subscriber_retries_absent_optional_publisher_only_after_its_heartbeat() -> None:
     broker = Broker()
     some = Subscriber(broker.bus(), NUMBERS, ["1"], is_optional=True, clock=now)
     async with running(some):
@@ -462,7 +462,7 @@ async def test_an_optional_owner_that_is_not_there_is_asked_again_only_after_its
 
 
 @in_fake_time
-async def test_an_idle_table_sends_few_beacons_but_reveals_a_lost_delta_within_seconds() -> None:
+async def test_lost_state_update_is_detected_within_seconds_despite_rare_idle_heartbeats() -> None:
     async with pair() as both:
         await asyncio.sleep(30)
         both.broker.sent.clear()
@@ -477,7 +477,7 @@ async def test_an_idle_table_sends_few_beacons_but_reveals_a_lost_delta_within_s
 
 
 @in_fake_time
-async def test_an_idle_table_announces_a_new_sequence_without_rows_at_once() -> None:
+async def test_idle_state_publisher_immediately_announces_new_revision_without_changes() -> None:
     async with pair() as both:
         await asyncio.sleep(33)
         both.owner.commit(6, {})

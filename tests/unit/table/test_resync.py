@@ -29,14 +29,14 @@ def schedule() -> ResyncSchedule:
     return ResyncSchedule(Latest(1))
 
 
-def test_what_is_new_is_requested_at_once() -> None:
+def test_snapshot_of_newly_subscribed_state_shard_is_requested_immediately() -> None:
     assert schedule().choose({"a": NEW}, 10.0) == ["a"]
 
 
 @pytest.mark.parametrize(
     ("reason", "latest"), [(reason, DELAY_SECONDS[reason][1]) for reason in (GAP, SUSPECT, UNPROVEN)]
 )
-def test_other_reasons_leave_time_for_what_may_spare_the_request(reason: ResyncReason, latest: float) -> None:
+def test_non_urgent_state_subscriber_resync_is_delayed(reason: ResyncReason, latest: float) -> None:
     some = schedule()
     assert some.choose({"a": reason}, 10.0) == []
     assert some.next_time() == pytest.approx(10.0 + latest)
@@ -44,7 +44,7 @@ def test_other_reasons_leave_time_for_what_may_spare_the_request(reason: ResyncR
     assert some.choose({"a": reason}, 10.0 + latest) == ["a"]
 
 
-def test_a_reason_that_hurries_more_brings_a_request_forward() -> None:
+def test_scheduled_state_resync_starts_earlier_for_more_urgent_reason() -> None:
     some = schedule()
     assert some.choose({"a": UNPROVEN}, 0.0) == []
     assert some.choose({"a": GAP}, 1.0) == []
@@ -52,7 +52,7 @@ def test_a_reason_that_hurries_more_brings_a_request_forward() -> None:
     assert some.choose({"a": NEW}, 1.1) == ["a"]
 
 
-def test_a_request_is_in_flight_until_its_answer_settles_it() -> None:
+def test_in_flight_state_snapshot_request_is_not_repeated_until_response() -> None:
     some = schedule()
     some.choose({"a": NEW}, 0.0)
     assert some.choose({"a": NEW}, 1.0) == []
@@ -62,7 +62,7 @@ def test_a_request_is_in_flight_until_its_answer_settles_it() -> None:
     assert some.choose({"a": NEW}, 1.0) == ["a"], "a new reason is a new request"
 
 
-def test_silence_fails_a_request_and_each_chunk_gives_it_more_time() -> None:
+def test_each_state_snapshot_chunk_extends_request_timeout() -> None:
     some = schedule()
     some.choose({"a": NEW}, 0.0)
     some.progress("a", 2.0)
@@ -72,7 +72,7 @@ def test_silence_fails_a_request_and_each_chunk_gives_it_more_time() -> None:
     assert some.choose({"a": NEW}, CHUNK_SECONDS + 2.1) == ["a"], "after the first pause"
 
 
-def test_each_failure_doubles_the_pause_up_to_the_longest() -> None:
+def test_state_snapshot_retry_backoff_doubles_up_to_max() -> None:
     some, now, pauses = schedule(), 0.0, []
     for _ in range(10):
         assert some.choose({"a": NEW}, now) == ["a"]
@@ -85,14 +85,14 @@ def test_each_failure_doubles_the_pause_up_to_the_longest() -> None:
     assert pauses[-1] == pytest.approx(MAX_PAUSE_SECONDS)
 
 
-def test_failures_of_what_is_not_requested_mean_nothing() -> None:
+def test_state_subscriber_ignores_failure_of_snapshot_it_did_not_request() -> None:
     some = schedule()
     some.fail("a", 0.0)
     some.progress("a", 0.0)
     assert some.next_time() is None
 
 
-def test_few_are_in_flight_and_the_next_follow_as_they_end() -> None:
+def test_concurrent_state_snapshot_requests_are_limited() -> None:
     some = schedule()
     stale = {str(number): NEW for number in range(MAX_IN_FLIGHT + 3)}
     assert len(some.choose(stale, 0.0)) == MAX_IN_FLIGHT
@@ -108,7 +108,7 @@ def test_few_are_in_flight_and_the_next_follow_as_they_end() -> None:
     st.integers(0, 1000),
     st.lists(st.tuples(st.sampled_from(["choose", "fail", "progress", "settle"]), st.integers(0, 12), st.floats(0, 2))),
 )
-def test_whatever_happens_every_stale_shard_is_requested_in_the_end(
+def test_state_subscriber_eventually_requests_snapshot_of_every_stale_shard(
     seed: int, steps: list[tuple[str, int, float]]
 ) -> None:
     some, now = ResyncSchedule(Random(seed)), 0.0

@@ -196,14 +196,14 @@ def show(shard: SubscribedShard[str, int], changes: list[Change[str, int]]) -> s
 
 
 @pytest.mark.parametrize("script", SCRIPTS.values(), ids=SCRIPTS.keys())
-def test_a_shard_follows_the_script(script: str) -> None:
+def test_state_subscriber_makes_expected_sync_transitions_in_scripted_scenarios(script: str) -> None:
     shard = SubscribedShard[str, int]("s")
     for line in script.strip().splitlines():
         message, _, expected = (part.strip() for part in line.partition("->"))
         assert show(shard, feed(shard, message)) == expected, message
 
 
-def test_kept_deltas_are_bounded_and_the_newest_stay() -> None:
+def test_full_state_subscriber_buffer_keeps_newest_updates() -> None:
     shard = SubscribedShard[str, int]("s")
     for sequence in range(10, 10 + KEPT_DELTAS + 50):
         shard.feed_delta(Delta(1, sequence - 1, sequence, (("a", sequence),)))
@@ -214,21 +214,21 @@ def test_kept_deltas_are_bounded_and_the_newest_stay() -> None:
     assert not shard.behind
 
 
-def test_a_kept_delta_keeps_its_trace() -> None:
+def test_buffered_state_update_keeps_trace_context() -> None:
     shard = SubscribedShard[str, int]("s")
     shard.feed_delta(Delta(1, 5, 6, (("a", 6),)), "00-a-b-01")
     _, applied = shard.feed_snapshot(Snapshot(1, 5, 0, {}))
     assert applied.traceparent == "00-a-b-01"
 
 
-def test_the_end_of_interest_removes_all_rows() -> None:
+def test_unsubscribing_from_state_shard_removes_all_its_cached_objects() -> None:
     shard = SubscribedShard[str, int]("s")
     shard.feed_snapshot(Snapshot(1, 5, 0, {"a": 1, "b": 2}))
     gone = shard.forget()
     assert (set(gone.removes), gone.full, gone.sequence) == ({"a", "b"}, True, 5)
 
 
-def test_two_changes_become_one_that_means_both() -> None:
+def test_two_changes_to_same_state_shard_merge_into_one() -> None:
     first = Change("s", 5, {"a": 1, "b": 1}, frozenset({"c", "d"}), True, "first")
     later = Change("s", 6, {"c": 2, "b": 2}, frozenset({"a"}))
     both = first.then(later)

@@ -20,7 +20,7 @@ def whole(epoch: int, sequence: int, **rows: int) -> Snapshot[int, int]:
     return Snapshot(epoch, sequence, 0, {int(key[1:]): row for key, row in rows.items()})
 
 
-def test_a_new_shard_is_requested_whole_and_complete_once_it_came() -> None:
+def test_new_state_shard_is_stale_until_full_snapshot_arrives() -> None:
     shards = chosen("1", "2")
     assert shards.stale() == {"1": ResyncReason.NEW, "2": ResyncReason.NEW}
     assert shards.request("1") == SnapshotRequest()
@@ -33,7 +33,7 @@ def test_a_new_shard_is_requested_whole_and_complete_once_it_came() -> None:
     assert shards.stale() == {}
 
 
-def test_a_gap_is_requested_since_what_is_known_and_at_least_as_new_as_what_was_heard() -> None:
+def test_state_subscriber_requests_missed_range_from_applied_to_latest_seen_revision() -> None:
     shards = chosen("1")
     shards.feed_snapshot("1", whole(3, 5))
     shards.feed_delta("1", Delta(3, 7, 8, ((1, 1),)))
@@ -41,7 +41,7 @@ def test_a_gap_is_requested_since_what_is_known_and_at_least_as_new_as_what_was_
     assert shards.request("1") == SnapshotRequest(3, 5, 8)
 
 
-def test_a_suspicion_hurries_least_and_ends_with_a_beacon() -> None:
+def test_publisher_heartbeat_resolves_suspected_message_loss_of_state_subscriber() -> None:
     shards = chosen("1", "2")
     for shard in ("1", "2"):
         shards.feed_snapshot(shard, whole(1, 5))
@@ -52,7 +52,7 @@ def test_a_suspicion_hurries_least_and_ends_with_a_beacon() -> None:
     assert shards.sequence("1") == 9
 
 
-def test_shards_that_nobody_wants_are_not_kept() -> None:
+def test_unsubscribed_state_shards_are_not_stored() -> None:
     shards = chosen("1")
     assert shards.feed_delta("2", Delta(1, 5, 6, ((2, 2),))) == []
     assert shards.feed_snapshot("2", whole(1, 5, k2=1)) == []
@@ -60,7 +60,7 @@ def test_shards_that_nobody_wants_are_not_kept() -> None:
     assert shards.drop("2") is None
 
 
-def test_a_shard_that_is_dropped_gives_its_rows_back() -> None:
+def test_unsubscribing_from_state_shard_emits_deletions_for_its_objects() -> None:
     shards = chosen("1")
     shards.feed_snapshot("1", whole(1, 5, k1=1, k101=2))
     gone = shards.drop("1")
@@ -69,7 +69,7 @@ def test_a_shard_that_is_dropped_gives_its_rows_back() -> None:
     assert shards.stale() == {}
 
 
-def test_who_wants_every_shard_asks_once_for_all() -> None:
+def test_subscribing_to_all_state_shards_sends_one_snapshot_request() -> None:
     shards = SubscribedShards(NUMBERS, every=True)
     assert shards.stale() == {EVERY_SHARD: ResyncReason.NEW}
     changes = shards.feed_snapshot(EVERY_SHARD, whole(1, 5, k1=10, k2=20, k101=30))
@@ -79,7 +79,7 @@ def test_who_wants_every_shard_asks_once_for_all() -> None:
     assert shards.sequence("77") == 5, "a shard that was never heard of is empty at that sequence"
 
 
-def test_a_shard_that_is_first_heard_of_begins_where_the_rest_stands() -> None:
+def test_newly_seen_state_shard_starts_at_current_overall_revision() -> None:
     shards = SubscribedShards(NUMBERS, every=True)
     shards.feed_snapshot(EVERY_SHARD, whole(1, 5))
     [change] = shards.feed_delta("7", Delta(1, 4, 6, ((7, 70),)))
@@ -89,7 +89,7 @@ def test_a_shard_that_is_first_heard_of_begins_where_the_rest_stands() -> None:
     assert shards.request("8") == SnapshotRequest(1, 5, 8)
 
 
-def test_changes_of_every_shard_reach_each_and_the_rest() -> None:
+def test_snapshot_of_all_state_shards_also_advances_revision_of_unseen_ones() -> None:
     shards = SubscribedShards(NUMBERS, every=True)
     shards.feed_snapshot(EVERY_SHARD, whole(1, 5, k1=10, k2=20))
     shards.feed_snapshot(EVERY_SHARD, Snapshot(1, 9, 5, {3: 30, 1: 11}, (2,)))
@@ -98,7 +98,7 @@ def test_changes_of_every_shard_reach_each_and_the_rest() -> None:
     assert shards.sequence("77") == 9
 
 
-def test_many_stale_shards_are_one_request() -> None:
+def test_many_stale_state_shards_share_one_snapshot_request() -> None:
     shards = SubscribedShards(NUMBERS, every=True)
     shards.feed_snapshot(EVERY_SHARD, whole(1, 5))
     shards.feed_beacon(Beacon(1, 5, 9, {str(shard): 7 for shard in range(REQUEST_EVERY)}))
@@ -108,14 +108,14 @@ def test_many_stale_shards_are_one_request() -> None:
     assert shards.request(EVERY_SHARD).since == 5
 
 
-def test_shards_of_two_epochs_are_requested_whole() -> None:
+def test_state_shards_from_different_publisher_epochs_require_full_snapshot() -> None:
     shards = SubscribedShards(NUMBERS, every=True)
     shards.feed_snapshot(EVERY_SHARD, whole(1, 5, k1=1, k2=2))
     shards.feed_snapshot("1", whole(2, 3, k1=1))
     assert shards.request(EVERY_SHARD).since == 0
 
 
-def test_a_shard_that_nobody_follows_is_not_known_whatever_is_known_of_others() -> None:
+def test_unsubscribed_state_shard_has_no_revision() -> None:
     names = [str(number) for number in range(REQUEST_EVERY + 1)]
     shards = chosen(*names)
     assert shards.request(EVERY_SHARD).shards == tuple(names)
@@ -125,7 +125,7 @@ def test_a_shard_that_nobody_follows_is_not_known_whatever_is_known_of_others() 
     assert (shards.sequence("2"), shards.sequence("99")) == (0, 0)
 
 
-def test_whoever_follows_one_shard_asks_for_no_other_to_prove_what_was_assumed() -> None:
+def test_subscriber_of_one_state_shard_verifies_only_that_shard() -> None:
     for names, asked in ((("1",), "1"), (("1", "2"), EVERY_SHARD)):
         shards = chosen(*names)
         for name in names:

@@ -21,13 +21,13 @@ def chunk(part: int, *, last: bool = False, since: int = 0) -> SnapshotChunk[int
     return SnapshotChunk(1, 9, since, part, last, ((part, part * 10),), (100 + part,))
 
 
-def test_each_stale_shard_gets_a_request_of_its_own_name() -> None:
+def test_snapshot_request_of_each_stale_state_shard_has_unique_id() -> None:
     some = requests()
     assert some.begin(STALE, 0.0) == [("1", "a"), ("2", "b")]
     assert some.begin(STALE, 0.1) == []
 
 
-def test_chunks_in_order_join_to_a_snapshot() -> None:
+def test_state_snapshot_is_reassembled_from_in_order_chunks() -> None:
     some = requests()
     [(name, _)] = some.begin({"a": ResyncReason.NEW}, 0.0)
     assert some.take(name, chunk(0, since=5), 0.1) is None
@@ -37,7 +37,7 @@ def test_chunks_in_order_join_to_a_snapshot() -> None:
     assert some.take(name, chunk(3), 0.4) is None, "it is done"
 
 
-def test_a_chunk_that_is_missing_voids_the_answer_and_the_request_is_repeated() -> None:
+def test_state_snapshot_with_missing_chunk_is_requested_again() -> None:
     some = requests()
     [(name, _)] = some.begin({"a": ResyncReason.NEW}, 0.0)
     some.take(name, chunk(0), 0.1)
@@ -47,7 +47,7 @@ def test_a_chunk_that_is_missing_voids_the_answer_and_the_request_is_repeated() 
     assert some.begin({"a": ResyncReason.NEW}, due) == [("2", "a")]
 
 
-def test_a_late_answer_to_a_request_that_was_repeated_is_ignored() -> None:
+def test_late_response_to_superseded_state_snapshot_request_is_ignored() -> None:
     some = requests()
     [(old, _)] = some.begin({"a": ResyncReason.NEW}, 0.0)
     assert some.begin({"a": ResyncReason.NEW}, 10.0) == []  # too late: it failed
@@ -58,7 +58,7 @@ def test_a_late_answer_to_a_request_that_was_repeated_is_ignored() -> None:
     assert some.take(new, chunk(0, last=True), due) is not None
 
 
-def test_a_broken_connection_fails_all_and_is_counted() -> None:
+def test_connection_loss_fails_all_pending_state_snapshot_requests() -> None:
     counters = SubscriberCounters()
     some = SnapshotRequests[int, int](Random(1), counters)
     some.begin(STALE, 0.0)
@@ -68,7 +68,7 @@ def test_a_broken_connection_fails_all_and_is_counted() -> None:
     assert {shard for _, shard in some.begin(STALE, 1.0)} == {"a", "b"}
 
 
-def test_a_snapshot_that_left_its_shard_stale_is_requested_again_later() -> None:
+def test_state_snapshot_is_requested_again_if_subscriber_is_still_behind() -> None:
     some = requests()
     [(name, _)] = some.begin({"a": ResyncReason.NEW}, 0.0)
     done = some.take(name, chunk(0, last=True), 0.1)

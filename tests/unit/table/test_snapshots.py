@@ -30,17 +30,17 @@ def chunks(
     return [decode(chunk) for chunk in snapshots.answer(shard, SnapshotRequest(epoch, since, shards=shards))]
 
 
-def test_a_shard_comes_whole() -> None:
+def test_full_state_snapshot_contains_all_objects_of_shard() -> None:
     [only] = chunks(Snapshots(changelog({1: "a", 4: "b", 2: "c"})), "1")
     assert only == SnapshotChunk(1, 5, 0, 0, True, ((1, "a"), (4, "b")))
 
 
-def test_a_shard_that_is_empty_is_an_answer_too() -> None:
+def test_empty_state_shard_returns_empty_snapshot() -> None:
     [only] = chunks(Snapshots(changelog({})), "1")
     assert only == SnapshotChunk(1, 5, 0, 0, True)
 
 
-def test_who_has_a_sequence_gets_what_changed_since() -> None:
+def test_state_snapshot_request_with_known_revision_gets_only_later_changes() -> None:
     some = changelog({1: "a", 4: "b"})
     some.commit(6, {1: "x", 2: "y"}, [4])
     snapshots = Snapshots(some)
@@ -50,7 +50,7 @@ def test_who_has_a_sequence_gets_what_changed_since() -> None:
     assert (set(of_all.upserts), of_all.removes, of_all.since) == ({(1, "x"), (2, "y")}, (4,), 5)
 
 
-def test_one_request_names_several_shards_and_gets_only_theirs() -> None:
+def test_state_snapshot_contains_only_requested_shards() -> None:
     some = changelog({1: "a", 2: "b", 3: "c"}, log_limit=2)
     [whole] = chunks(Snapshots(some), EVERY_SHARD, 0, 0, "1", "0")
     assert whole.upserts == ((1, "a"), (3, "c"))
@@ -60,7 +60,7 @@ def test_one_request_names_several_shards_and_gets_only_theirs() -> None:
     assert (nothing.upserts, nothing.since) == ((), 5), "unchanged, whatever the log has forgotten"
 
 
-def test_rows_are_compressed_for_the_second_who_asks_and_told_at_the_sequence_of_now() -> None:
+def test_repeated_state_snapshot_is_sent_compressed_with_current_revision() -> None:
     some = changelog(dict.fromkeys(range(0, 30000, 3), "text" * 20))
     snapshots = Snapshots(some)
     first, others = snapshots.answer("0", SnapshotRequest()), snapshots.answer("0", SnapshotRequest())
@@ -72,7 +72,7 @@ def test_rows_are_compressed_for_the_second_who_asks_and_told_at_the_sequence_of
     assert {chunk.sequence for chunk in again} == {6}
 
 
-def test_encoded_rows_are_kept_in_bounded_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_state_snapshot_cache_memory_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("cilia.table.snapshots.KEPT_BYTES", 100)
     snapshots = Snapshots(changelog({0: "a" * 90, 1: "b" * 90, 2: "c" * 90}))
     for shard in ("0", "1", "2", "0"):
@@ -81,7 +81,7 @@ def test_encoded_rows_are_kept_in_bounded_memory(monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.mark.parametrize("request_", [(1, 4), (2, 6), (0, 0)])
-def test_who_has_what_the_log_does_not_reach_or_another_epoch_gets_all(request_: tuple[int, int]) -> None:
+def test_state_subscriber_with_too_old_revision_or_other_epoch_gets_full_snapshot(request_: tuple[int, int]) -> None:
     some = changelog({1: "a"}, log_limit=1)
     some.commit(6, {1: "b"})
     some.commit(7, {1: "c"})
@@ -90,7 +90,7 @@ def test_who_has_what_the_log_does_not_reach_or_another_epoch_gets_all(request_:
         assert (only.since, only.upserts) == (0, ((1, "c"),))
 
 
-def test_the_blocks_of_a_shard_are_kept_until_it_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_encoded_state_snapshot_is_cached_until_its_shard_changes(monkeypatch: pytest.MonkeyPatch) -> None:
     some = changelog({1: "a", 2: "b"})
     snapshots = Snapshots(some)
     before = [chunks(snapshots, shard) for shard in ("1", "2")]
@@ -101,7 +101,7 @@ def test_the_blocks_of_a_shard_are_kept_until_it_changes(monkeypatch: pytest.Mon
     assert two.upserts == before[1][0].upserts
 
 
-def test_a_shard_that_went_is_forgotten() -> None:
+def test_deleted_state_shard_is_evicted_from_snapshot_cache() -> None:
     some = changelog({1: "a"})
     snapshots = Snapshots(some)
     assert chunks(snapshots, "1")[0].upserts
@@ -111,7 +111,7 @@ def test_a_shard_that_went_is_forgotten() -> None:
     assert chunks(snapshots, "1")[0].upserts == ((1, "again"),)
 
 
-def test_much_comes_in_chunks_that_the_bus_takes_all_at_one_sequence() -> None:
+def test_large_state_snapshot_is_split_into_chunks_of_same_revision() -> None:
     rows = dict.fromkeys(range(2000), "x" * 1000)
     parts = Snapshots(changelog(rows)).answer(EVERY_SHARD, SnapshotRequest())
     assert all(len(part) < 2 * wire.BLOCK_BYTES for part in parts)
@@ -123,7 +123,7 @@ def test_much_comes_in_chunks_that_the_bus_takes_all_at_one_sequence() -> None:
 
 
 @given(st.lists(st.integers(0, 3 * wire.BLOCK_BYTES // 2), max_size=6))
-def test_rows_are_packed_in_order_and_only_a_big_one_alone_exceeds_a_block(sizes: list[int]) -> None:
+def test_state_snapshot_chunk_exceeds_size_limit_only_for_single_large_object(sizes: list[int]) -> None:
     items = [bytes(size) for size in sizes]
     blocks = list(wire.pack(items))
     assert [each for block in blocks for each in msgspec.msgpack.decode(bytes(wire.array(block)))] == items
@@ -131,19 +131,19 @@ def test_rows_are_packed_in_order_and_only_a_big_one_alone_exceeds_a_block(sizes
 
 
 @given(st.integers(0, 9000))
-def test_blocks_are_bounded_by_rows_too(count: int) -> None:
+def test_state_snapshot_limits_number_of_objects_per_encoded_chunk(count: int) -> None:
     blocks = list(wire.pack(range(count)))
     assert sum(block.count for block in blocks) == count
     assert all(block.count <= wire.BLOCK_ROWS for block in blocks)
 
 
-def test_an_array_of_more_rows_than_sixteen_bits_count_has_the_wide_head() -> None:
+def test_state_snapshot_array_over_65535_items_uses_32_bit_length_header() -> None:
     block = wire.Block(70_000, b"\x01" * 70_000)
     assert msgspec.msgpack.decode(bytes(wire.array(block))) == [1] * 70_000
 
 
 @given(st.integers(0, 400), st.integers(0, 400))
-def test_a_delta_comes_whole_or_in_parts_that_join_to_it(upserts: int, removes: int) -> None:
+def test_split_state_update_reassembles_to_original(upserts: int, removes: int) -> None:
     delta = Delta(
         1, 5, 6, tuple((key, "x" * 4000) for key in range(upserts)), tuple(range(1000, 1000 + removes)), together=True
     )
@@ -155,7 +155,7 @@ def test_a_delta_comes_whole_or_in_parts_that_join_to_it(upserts: int, removes: 
     assert len({part.batch for part in parts}) == 1
 
 
-def test_streamed_snapshot_keeps_its_sequence_while_the_table_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_streamed_state_snapshot_keeps_its_revision_during_concurrent_changes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(wire, "BLOCK_ROWS", 1)
     rows = dict.fromkeys(range(30), "old")
     some = changelog(rows)
@@ -168,7 +168,9 @@ def test_streamed_snapshot_keeps_its_sequence_while_the_table_changes(monkeypatc
     assert {row for chunk in chunks(snapshots, EVERY_SHARD) for _, row in chunk.upserts} == {"new"}
 
 
-def test_reset_with_many_differences_is_answered_with_a_full_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_state_publisher_serves_full_snapshot_after_reload_with_many_differences(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("cilia.table.reload.MAX_DIFFERENCES", 1)
     some = changelog({0: "a"})
     some.reset({3: "b"}, 6, 1)
@@ -176,7 +178,7 @@ def test_reset_with_many_differences_is_answered_with_a_full_snapshot(monkeypatc
     assert (only.since, dict(only.upserts)) == (0, {3: "b"})
 
 
-def test_new_leader_repeats_only_recent_changes() -> None:
+def test_newly_elected_state_publisher_resends_only_recent_changes() -> None:
     some = changelog({})
     some.commit(6, {0: "old"})
     some.commit(9, {3: "recent"})

@@ -32,22 +32,22 @@ def read(text: str) -> tuple[str, ...]:
         ("[]", ()),
     ],
 )
-def test_a_list_has_commas_or_is_a_json_array(text: str, items: tuple[str, ...]) -> None:
+def test_list_setting_accepts_comma_separated_values_or_json_array(text: str, items: tuple[str, ...]) -> None:
     assert read(text) == items
 
 
 @pytest.mark.parametrize("text", ['["a", "b"', '["a", null]', '["a"],b', '["\udcff"]'])
-def test_a_damaged_array_is_refused_instead_of_split(text: str) -> None:
+def test_list_setting_rejects_malformed_json_array_instead_of_splitting_it(text: str) -> None:
     with pytest.raises(BadConfig, match="environment CILIA_LABELS"):
         read(text)
 
 
 @given(st.lists(st.text('a,"[]{}()\\ \n', max_size=4), max_size=3))
-def test_a_shown_list_is_read_back_unchanged(items: list[str]) -> None:
+def test_list_setting_round_trips_through_formatting_and_parsing(items: list[str]) -> None:
     assert read(text_of(items)) == tuple(items)
 
 
 @pytest.mark.parametrize("text", ["k8s:!run-[0-9]{1,3}", '["k8s:!run-[0-9]{1,3}"]', '["k8s:app,k8s:tier"]'])
-def test_a_comma_in_a_label_rule_drops_no_other_label(text: str) -> None:
+def test_comma_inside_label_filter_rule_does_not_filter_out_unrelated_labels(text: str) -> None:
     kept = read_label_filter(read(text)).identity_labels(parse_labels(["k8s:app=web", "k8s:run-12=x"]))
     assert kept == parse_labels(["k8s:app=web"])

@@ -147,13 +147,13 @@ def c_bytes(tmp_path_factory: pytest.TempPathFactory) -> bytes:
     return subprocess.run([directory / "sample"], check=True, capture_output=True).stdout
 
 
-def test_python_packs_the_bytes_that_c_lays_out(generated: Any, c_bytes: bytes) -> None:
+def test_generated_python_struct_packs_same_bytes_as_c_compiler(generated: Any, c_bytes: bytes) -> None:
     structs, enums, _ = generated
     assert sample(structs, enums).pack() == c_bytes
     assert structs.SAMPLE.size == len(c_bytes)
 
 
-def test_python_unpacks_what_c_laid_out(generated: Any, c_bytes: bytes) -> None:
+def test_generated_python_struct_unpacks_bytes_from_c_compiler(generated: Any, c_bytes: bytes) -> None:
     structs, enums, _ = generated
     assert structs.Sample.unpack(c_bytes) == sample(structs, enums)
     assert list(structs.Sample.unpack_each(c_bytes * 3)) == [sample(structs, enums)] * 3
@@ -162,13 +162,15 @@ def test_python_unpacks_what_c_laid_out(generated: Any, c_bytes: bytes) -> None:
 @pytest.mark.parametrize(
     "change", [{"low": 8}, {"high": -1}, {"wrapped": b"short"}, {"wrapped": bytes(17)}, {"address": 1 << 32}]
 )
-def test_a_value_that_does_not_fit_is_refused_and_never_cut(generated: Any, change: dict[str, Any]) -> None:
+def test_generated_python_struct_rejects_overflowing_value_instead_of_truncating(
+    generated: Any, change: dict[str, Any]
+) -> None:
     structs, enums, _ = generated
     with pytest.raises(OverflowError):
         sample(structs, enums)._replace(**change).pack()
 
 
-def test_maps_are_listed_with_their_types(generated: Any) -> None:
+def test_generated_bindings_list_bpf_maps_with_their_types(generated: Any) -> None:
     _, _, sources = generated
     assert (
         'SAMPLES: Final = MapLayout("cilia_samples", MapKind.LRU_HASH, codec.U32, structs.SAMPLE, 1024)'
@@ -177,21 +179,21 @@ def test_maps_are_listed_with_their_types(generated: Any) -> None:
     assert 'NEWS: Final = RingLayout("cilia_news", 4096)' in sources["maps.py"]
 
 
-def test_fields_carry_their_c_type(generated: Any) -> None:
+def test_generated_python_struct_fields_record_their_c_type(generated: Any) -> None:
     _, _, sources = generated
     assert "    inner: tuple[Inner, Inner]  # struct inner[2]\n" in sources["structs.py"]
     assert "    many: tuple[int, ...]  # __u16[5]\n" in sources["structs.py"]
     assert "    low: int  # __u32 : 3\n" in sources["structs.py"]
 
 
-def test_every_named_struct_and_enum_is_anchored(tmp_path: Path) -> None:
+def test_abi_generator_declares_variable_per_struct_and_enum_to_force_btf_output(tmp_path: Path) -> None:
     root = header_root(tmp_path, HEADER)
     source = anchor_source(list(root.glob("bpf/maps/*.h")), root)
     assert "const volatile enum fruit_kind anchor_enum_fruit_kind;" in source
     assert "const volatile struct inner anchor_struct_inner;" in source
 
 
-def test_bitfields_that_share_a_byte_with_another_member_are_refused(tmp_path: Path) -> None:
+def test_abi_generator_rejects_bitfield_sharing_byte_with_other_member(tmp_path: Path) -> None:
     header = "#include <linux/types.h>\nstruct odd {\n\t__u8 first;\n\t__u32 middle : 20;\n\t__u8 last;\n};\n"
     root = header_root(tmp_path, header)
     source, target = tmp_path / "odd.c", tmp_path / "odd.o"
@@ -201,6 +203,6 @@ def test_bitfields_that_share_a_byte_with_another_member_are_refused(tmp_path: P
         render(ObjectBtf.of(target))
 
 
-def test_what_is_committed_is_what_the_headers_say() -> None:
+def test_committed_abi_modules_match_c_headers() -> None:
     for name, source in render(read_btf(ROOT)).items():
         assert (ROOT / "cilia/abi" / name).read_text() == source, f"cilia/abi/{name} is stale: run make abi"

@@ -28,7 +28,7 @@ def run(monkeypatch: pytest.MonkeyPatch, *arguments: str) -> int:
     return abi.main()
 
 
-def test_a_check_names_what_is_stale_or_missing_fails_and_writes_nothing(
+def test_generated_abi_check_reports_stale_or_missing_files_without_writing(
     tree: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(monkeypatch, "--check") == 1
@@ -39,7 +39,7 @@ def test_a_check_names_what_is_stale_or_missing_fails_and_writes_nothing(
     assert not (tree / "maps.py").exists()
 
 
-def test_writing_brings_all_up_to_date_so_that_a_check_passes(
+def test_generated_abi_check_passes_after_regeneration(
     tree: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(monkeypatch) == 0
@@ -49,7 +49,7 @@ def test_writing_brings_all_up_to_date_so_that_a_check_passes(
     assert capsys.readouterr().out == ""
 
 
-def test_a_file_that_is_as_it_should_be_is_not_touched(tree: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_abi_generator_does_not_rewrite_up_to_date_file(tree: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     before = (tree / "structs.py").stat().st_mtime_ns
     run(monkeypatch)
     assert (tree / "structs.py").stat().st_mtime_ns == before

@@ -50,11 +50,11 @@ def laid_out(kind: Type) -> tuple[str, list[str], str]:
         (ADDRESS, "=16s", "exact(x, 16)", "v[0]"),
     ],
 )
-def test_a_plain_value_is_one_letter(kind: Type, form: str, value: str, built: str) -> None:
+def test_c_scalar_maps_to_one_python_struct_format_character(kind: Type, form: str, value: str, built: str) -> None:
     assert laid_out(kind) == (form, [value], built)
 
 
-def test_arrays_and_structs_are_flattened_in_order() -> None:
+def test_abi_generator_flattens_c_arrays_and_structs_in_order() -> None:
     assert laid_out(Array(U16, 2)) == ("=HH", ["x[0]", "x[1]"], "(v[0], v[1])")
     assert laid_out(Array(U16, 1)) == ("=H", ["x[0]"], "(v[0],)")
     assert laid_out(PAIR) == (
@@ -70,53 +70,53 @@ def test_arrays_and_structs_are_flattened_in_order() -> None:
     )
 
 
-def test_gaps_and_named_padding_are_skipped() -> None:
+def test_abi_generator_skips_struct_gaps_and_padding_members() -> None:
     kind = Struct("gaps", 16, (Member("a", U8, 0, 0), Member("pad", U8, 8, 0), Member("b", U32, 32, 0)))
     form, values, built = laid_out(kind)
     assert (form, values, built) == ("=B3xI8x", ["x.a", "x.b"], "tuple.__new__(Gaps, [v[0], v[1]])")
     assert formats.calcsize(form) == kind.size
 
 
-def test_neighbouring_bitfields_are_one_integer_with_the_first_lowest() -> None:
+def test_adjacent_bitfields_pack_into_one_integer_lsb_first() -> None:
     members = (Member("low", U32, 0, 3), Member("unused", U32, 3, 5), Member("high", U32, 8, 24))
     form, values, built = laid_out(Struct("bits", 4, members))
     assert (form, values) == ("=I", ["fit(x.low, 3) | fit(x.high, 24) << 8"])
     assert built == "tuple.__new__(Bits, [v[0] & 0x7, v[0] >> 8 & 0xffffff])"
 
 
-def test_bitfields_are_cut_where_the_unit_of_their_type_ends() -> None:
+def test_abi_generator_splits_bitfields_at_storage_unit_boundary() -> None:
     members = (Member("one", U8, 0, 8), Member("two", U8, 8, 4))
     form, values, _ = laid_out(Struct("bits", 2, members))
     assert (form, values) == ("=BB", ["fit(x.one, 8)", "fit(x.two, 4)"])
 
 
-def test_bitfields_that_are_padding_alone_are_packed_as_zero() -> None:
+def test_padding_only_c_bitfields_are_packed_as_zero() -> None:
     form, values, built = laid_out(Struct("bits", 1, (Member("unused", U8, 0, 8),)))
     assert (form, values, built) == ("=B", ["0"], "tuple.__new__(Bits, [])")
 
 
-def test_members_that_overlap_are_refused_with_their_byte() -> None:
+def test_overlapping_c_struct_members_error_gives_byte_offset() -> None:
     kind = Struct("union_like", 4, (Member("a", U32, 0, 0), Member("b", U16, 16, 0)))
     with pytest.raises(UnsupportedLayout, match="overlap at byte 2"):
         laid_out(kind)
 
 
 @pytest.mark.parametrize(("name", "expected"), [("ct_key", "CtKey"), ("event", "Event"), ("ct4_key", "Ct4Key")])
-def test_a_struct_becomes_a_class_by_its_words(name: str, expected: str) -> None:
+def test_c_struct_name_converts_to_camel_case_class_name(name: str, expected: str) -> None:
     assert class_name(name) == expected
 
 
 @pytest.mark.parametrize("name", ["from", "class", "count", "index", "of", "pack", "int"])
-def test_a_name_that_python_uses_gets_an_underscore(name: str) -> None:
+def test_reserved_python_name_gets_trailing_underscore(name: str) -> None:
     assert field_name(name) == f"{name}_"
     assert field_name(f"{name}_x") == f"{name}_x"
 
 
-def test_padding_is_told_by_its_name() -> None:
+def test_abi_generator_recognizes_padding_by_struct_member_name() -> None:
     assert [is_padding(Member(name, U8, 0, 0)) for name in ("pad", "pad2", "unused", "spade")] == [True] * 3 + [False]
 
 
-def test_bytes_are_arrays_of_unsigned_bytes_and_structs_around_one() -> None:
+def test_c_u8_arrays_and_their_wrapper_structs_map_to_bytes() -> None:
     assert is_bytes(ADDRESS)
     assert is_bytes(Array(U8, 6))
     signed, booleans = Integer("__s8", 1, is_signed=True), Array(BOOL, 4)
@@ -137,7 +137,7 @@ def test_bytes_are_arrays_of_unsigned_bytes_and_structs_around_one() -> None:
         (ADDRESS, "bytes", "struct in6_addr"),
     ],
 )
-def test_a_type_is_annotated_in_python_and_named_in_c(kind: Type, python: str, c: str) -> None:
+def test_abi_generator_gives_each_type_python_annotation_and_c_name(kind: Type, python: str, c: str) -> None:
     assert (annotation(kind), c_name(kind)) == (python, c)
 
 
@@ -149,7 +149,9 @@ KINDS = st.recursive(
 
 
 @given(st.lists(st.tuples(KINDS, st.integers(0, 3)), max_size=6), st.integers(0, 4))
-def test_a_format_covers_its_struct_whatever_the_members_and_gaps(members: list[tuple[Type, int]], tail: int) -> None:
+def test_python_pack_format_size_equals_c_struct_size_for_random_structs(
+    members: list[tuple[Type, int]], tail: int
+) -> None:
     offset, placed = 0, []
     for number, (kind, gap) in enumerate(members):
         placed.append(Member(f"m{number}", kind, 8 * (offset + gap), 0))

@@ -37,17 +37,17 @@ def run(source: str) -> dict[str, Any]:
     return names
 
 
-def test_what_a_struct_contains_comes_before_it() -> None:
+def test_nested_struct_is_generated_before_its_container() -> None:
     source = render_structs([FLOW, PAIR])
     assert source.index("class PortPair") < source.index("class FlowKey")
     assert render_structs([PAIR, FLOW]) == source
 
 
-def test_plain_bytes_get_no_class() -> None:
+def test_abi_generator_emits_no_class_for_plain_byte_arrays() -> None:
     assert "class" not in render_structs([ADDRESS])
 
 
-def test_a_struct_packs_and_unpacks_itself() -> None:
+def test_generated_struct_class_round_trips_through_pack_and_unpack() -> None:
     names = run(render_structs([FLOW, PAIR]))
     flow = names["FlowKey"](bytes(range(16)), names["PortPair"](80, 40000), 5, 0xABC)
     packed = flow.pack()
@@ -59,7 +59,7 @@ def test_a_struct_packs_and_unpacks_itself() -> None:
 
 
 @pytest.mark.parametrize("change", [{"source": bytes(15)}, {"low": 16}, {"high": 1 << 12}, {"low": -1}])
-def test_a_value_that_does_not_fit_is_refused(change: dict[str, Any]) -> None:
+def test_generated_struct_class_rejects_value_that_does_not_fit_field(change: dict[str, Any]) -> None:
     names = run(render_structs([FLOW, PAIR]))
     flow = names["FlowKey"](bytes(16), names["PortPair"](0, 0), 0, 0)
     with pytest.raises(OverflowError):
@@ -70,7 +70,7 @@ LARGEST = {1: 0xFF, 2: 0xFFFF, 4: 0xFFFF_FFFF, 8: 0xFFFF_FFFF_FFFF_FFFF}
 
 
 @given(st.data(), st.lists(st.sampled_from([U8, U16, U32, U64, BE16, BE32, Integer("__be64", 8)]), min_size=1))
-def test_every_value_comes_back_and_stands_in_its_byte_order(data: st.DataObject, kinds: list[Integer]) -> None:
+def test_generated_struct_values_round_trip_in_declared_byte_order(data: st.DataObject, kinds: list[Integer]) -> None:
     members, offset, expected = [], 0, b""
     values = [data.draw(st.integers(0, LARGEST[kind.size])) for kind in kinds]
     for number, (kind, value) in enumerate(zip(kinds, values, strict=True)):
@@ -82,7 +82,7 @@ def test_every_value_comes_back_and_stands_in_its_byte_order(data: st.DataObject
     assert drawn.unpack(expected) == tuple(values)
 
 
-def test_enums_drop_the_words_that_they_share_with_their_members() -> None:
+def test_generated_enum_members_drop_common_prefix() -> None:
     kinds = [
         Enum("drop_reason", 4, (("DROP_POLICY", 133), ("DROP_REASON_TOTAL", 9))),
         Enum("policy_shape", 4, (("SHAPE_ANY", 0), ("OTHER", 1), ("SHAPE_4", 2))),
@@ -96,7 +96,7 @@ def definition(name: str, kind: MapKind, key: Type | None, value: Type | None, f
     return MapDefinition(name, kind, 64, flags, key, value)
 
 
-def test_maps_are_sorted_and_carry_their_types() -> None:
+def test_generated_bpf_map_definitions_are_sorted_and_typed() -> None:
     definitions = [
         definition("cilia_words", MapKind.ARRAY, U32, U64),
         definition("cilia_flows", MapKind.LRU_HASH, FLOW, ADDRESS, 1),
@@ -113,18 +113,18 @@ def test_maps_are_sorted_and_carry_their_types() -> None:
 
 
 @pytest.mark.parametrize("kind", [BE32, Integer("__s32", 4, is_signed=True), Array(U16, 2)])
-def test_a_type_that_nobody_could_read_by_itself_is_refused(kind: Type) -> None:
+def test_abi_generator_rejects_unsupported_map_key_type_not_wrapped_in_struct(kind: Type) -> None:
     with pytest.raises(UnsupportedType, match="put it into a struct"):
         render_maps([definition("cilia_bad", MapKind.HASH, kind, U32)])
 
 
-def test_offsets_leave_out_padding_and_bitfields() -> None:
+def test_generated_struct_offsets_omit_padding_and_bitfields() -> None:
     names = run(render_offsets([FLOW, ADDRESS]))
     assert {each.name: each.value for each in names["FlowKeyOffset"]} == {"SOURCE": 0, "PORTS": 16}
     assert "In6AddrOffset" not in names
 
 
-def test_defaults_are_values_of_their_types() -> None:
+def test_generated_abi_default_values_have_their_declared_types() -> None:
     variables = [
         Variable("mac", Array(U8, 3), b"\x02\x63\x69"),
         Variable("is_native", BOOL, b"\1"),
@@ -140,12 +140,12 @@ def test_defaults_are_values_of_their_types() -> None:
     assert names["RANGE"] == (61000, 65535)
 
 
-def test_configuration_that_is_a_struct_is_refused_by_name() -> None:
+def test_abi_generator_rejects_bpf_config_variable_of_struct_type() -> None:
     with pytest.raises(UnsupportedType, match="struct port_pair ports"):
         render_defaults([Variable("ports", PAIR, bytes(4))])
 
 
-def test_a_released_class_keeps_its_positional_fields_when_c_gains_a_member() -> None:
+def test_generated_class_keeps_released_field_order_when_c_struct_gains_member() -> None:
     side = structs.CtSide(1, 60, 2, 3, 4, 5, bytes(6), 0x10, 1, 7, 8)
     assert (side.ifindex, side.is_queued, side.acknowledged, side.fin, side.kind) == (3, 1, 7, 8, 0)
     assert structs.CtSide.unpack(side._replace(kind=3).pack()) == (*side[:-1], 3)

@@ -76,18 +76,20 @@ def for_arm64(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathF
     return compiled(ROOT / f"bpf/{request.param}.c", tmp_path_factory.mktemp("arm64"), "aarch64")
 
 
-def test_arm64_objects_have_barriers_where_state_is_shared(for_arm64: Path) -> None:
+def test_arm64_bpf_objects_have_memory_barriers_where_state_is_shared(for_arm64: Path) -> None:
     found = {name: len(BARRIER.findall(code)) for name, code in functions(for_arm64).items()}
     assert {name: found[name] for name, least in ORDERED[for_arm64.stem].items() if found[name] < least} == {}
 
 
-def test_arm64_objects_keep_the_limits_of_the_stack(for_arm64: Path) -> None:
+def test_arm64_bpf_objects_stay_within_stack_limits(for_arm64: Path) -> None:
     assert max(map(depth, deepest_chains(for_arm64))) <= LIMIT
     assert max(map(len, deepest_chains(for_arm64, len))) <= FRAMES
 
 
 @pytest.mark.parametrize(("machine", "barrier"), [("x86_64", []), ("aarch64", ["barrier"]), ("riscv64", ["barrier"])])
-def test_a_barrier_follows_the_tag_of_a_slot_except_on_x86(tmp_path: Path, machine: str, barrier: list[str]) -> None:
+def test_bpf_entry_overwrite_has_memory_barrier_after_header_except_on_x86(
+    tmp_path: Path, machine: str, barrier: list[str]
+) -> None:
     (tmp_path / "writer.c").write_text(WRITER)
     code = functions(compiled(tmp_path / "writer.c", tmp_path, machine))["overwrite"]
     steps = [offset or "barrier" for offset in re.findall(rf"\t\*\(u64 \*\)\(r\d \+ (\d+)\) =|{BARRIER.pattern}", code)]
@@ -100,7 +102,7 @@ def pretend_machine(monkeypatch: pytest.MonkeyPatch, machine: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["sockets", "xdp"])
-def test_an_x86_object_is_refused_on_arm64(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+def test_x86_bpf_object_is_refused_on_arm64(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     target = compiled(ROOT / f"bpf/{name}.c", tmp_path, "x86_64")
     pretend_machine(monkeypatch, "aarch64")
     with pytest.raises(WrongArchitecture, match=f"{name}.o was built for x86_64 .* that aarch64 needs"):
@@ -108,7 +110,7 @@ def test_an_x86_object_is_refused_on_arm64(tmp_path: Path, monkeypatch: pytest.M
 
 
 @pytest.mark.parametrize("machine", ["aarch64", "x86_64"])
-def test_an_arm64_object_loads_on_both_processors(
+def test_arm64_bpf_object_loads_on_both_arm64_and_x86(
     for_arm64: Path, monkeypatch: pytest.MonkeyPatch, machine: str
 ) -> None:
     pretend_machine(monkeypatch, machine)

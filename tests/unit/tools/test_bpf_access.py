@@ -28,12 +28,12 @@ def ways(text: str, path: str = "services/agent/one.py") -> list[str]:
     ],
 )
 @pytest.mark.parametrize("path", ["services/agent/one.py", "cilia/bus.py", "cilia/commands/network/map.py"])
-def test_every_other_way_to_the_kernels_bpf_is_named(text: str, way: str, path: str) -> None:
+def test_lint_reports_bpf_syscall_use_outside_datapath_package(text: str, way: str, path: str) -> None:
     assert ways(text, path) == [way]
 
 
 @pytest.mark.parametrize("path", ["cilia/datapath/maps.py", "tests/bpf/rig.py", "tools/proofs/bcc.py", "bench/one.py"])
-def test_the_owner_and_what_does_not_ship_may_use_them(path: str) -> None:
+def test_bpf_syscall_lint_allows_datapath_package_and_unshipped_code(path: str) -> None:
     assert ways("import ctypes\nlibc.syscall(321)\nrun('bpftool')\n", path) == []
 
 
@@ -48,22 +48,22 @@ def test_the_owner_and_what_does_not_ship_may_use_them(path: str) -> None:
         "# bpftool shows it\nsyscalls = 1\n",
     ],
 )
-def test_maps_of_the_owner_and_prose_are_no_way(text: str) -> None:
+def test_bpf_syscall_lint_ignores_datapath_map_api_and_comments(text: str) -> None:
     assert ways(text) == []
 
 
-def test_a_place_is_named_with_file_line_and_rule() -> None:
+def test_bpf_syscall_lint_violation_names_file_line_and_rule() -> None:
     (access,) = accesses(Source("cilia/bus.py", "\nimport ctypes\n"))
     assert str(access) == "cilia/bus.py:2: import ctypes: only cilia/datapath calls bpf(2)"
 
 
-def test_an_exception_is_for_one_module_in_one_file() -> None:
+def test_bpf_syscall_lint_exemption_covers_one_module_in_one_file() -> None:
     assert ways("import ctypes\n", "cilia/net/netns.py") == []
     assert ways("import cffi\n", "cilia/net/netns.py") == ["import cffi"]
     assert ways("libc.syscall(321)\n", "cilia/net/netns.py") == [".syscall"]
 
 
-def test_this_tree_keeps_the_rule_and_needs_every_exception() -> None:
+def test_repository_has_no_bpf_syscall_lint_violations_or_unused_exemptions() -> None:
     sources = read_tree(ROOT)
     assert [str(access) for source in sources for access in accesses(source)] == []
     used = {source.path for source in sources if any(module in source.text for module in ALLOWED.get(source.path, ()))}

@@ -6,7 +6,7 @@ from tools.bpf_layers import compile_faults, order_faults, read_includes
 from tools.build import ROOT
 
 
-def test_the_headers_of_the_data_plane_are_in_order():
+def test_bpf_headers_follow_include_order():
     includes = read_includes(ROOT)
     assert "lib/pipeline/stage.h" in includes
     assert list(order_faults(includes)) == []
@@ -21,12 +21,12 @@ def test_the_headers_of_the_data_plane_are_in_order():
         ({"lib/ct/a.h": ["lib/ct/b.h"], "lib/ct/b.h": ["lib/ct/a.h"]}, "include cycle: lib/ct/"),
     ],
 )
-def test_a_header_that_breaks_the_order_is_named(includes, message):
+def test_bpf_header_that_violates_include_order_is_reported(includes, message):
     (fault,) = order_faults(includes)
     assert fault.startswith(message)
 
 
-def test_a_header_that_relies_on_its_includer_is_named(tmp_path):
+def test_bpf_header_that_does_not_compile_alone_is_reported(tmp_path):
     folder = tmp_path / "bpf/lib/base"
     folder.mkdir(parents=True)
     (folder / "good.h").write_text("static inline int one(void) { return 1; }\n")

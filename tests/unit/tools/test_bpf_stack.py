@@ -27,14 +27,14 @@ def compiled(directory: Path, frame_bytes: int, linkage: str = "static") -> Path
 
 
 @pytest.mark.parametrize("linkage", ["static", ""])
-def test_each_frame_of_the_deepest_chain_is_rounded_up(tmp_path: Path, linkage: str) -> None:
+def test_bpf_stack_check_rounds_up_each_frame_of_deepest_call_chain(tmp_path: Path, linkage: str) -> None:
     (chain,) = bpf_stack.deepest_chains(compiled(tmp_path, 200, linkage))
     assert [each.name for each in chain] == ["entry", "middle", "deep"]
     assert bpf_stack.depth(chain) == 32 + 64 + 224
 
 
 @pytest.mark.parametrize(("frame_bytes", "status"), [(288, 0), (296, 1)])
-def test_a_chain_beyond_the_limit_fails(
+def test_bpf_stack_check_fails_on_call_chain_over_stack_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], frame_bytes: int, status: int
 ) -> None:
     monkeypatch.setattr(bpf_stack, "OBJECTS", compiled(tmp_path, frame_bytes).parent)
@@ -43,7 +43,7 @@ def test_a_chain_beyond_the_limit_fails(
 
 
 @pytest.mark.parametrize(("frames", "status"), [(6, 0), (7, 1)])
-def test_a_chain_of_too_many_frames_fails(
+def test_bpf_stack_check_fails_on_call_chain_with_too_many_frames(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], frames: int, status: int
 ) -> None:
     calls = [f"__attribute__((noinline)) int f{n}(void) {{ return f{n - 1}() + 1; }}" for n in range(1, frames)]

@@ -59,7 +59,7 @@ def btf(tmp_path_factory: pytest.TempPathFactory) -> ObjectBtf:
     return ObjectBtf.of(directory / "one.o")
 
 
-def test_maps_are_what_their_definitions_say(btf: ObjectBtf) -> None:
+def test_map_definitions_are_read_from_btf(btf: ObjectBtf) -> None:
     found = {one.name: one for one in btf.maps()}
     pairs = found["cilia_pairs"]
     assert (pairs.kind, pairs.max_entries, pairs.flags) == (MapKind.LRU_HASH, 1024, 2)
@@ -68,17 +68,17 @@ def test_maps_are_what_their_definitions_say(btf: ObjectBtf) -> None:
     assert pairs.value == Integer("__u64", 8)
 
 
-def test_a_ring_has_neither_key_nor_value(btf: ObjectBtf) -> None:
+def test_ring_buffer_map_read_from_btf_has_no_key_or_value_type(btf: ObjectBtf) -> None:
     (ring,) = (one for one in btf.maps() if one.name == "cilia_events")
     assert ring == MapDefinition("cilia_events", MapKind.RINGBUF, 4096, 0, None, None)
 
 
-def test_a_map_that_only_tells_its_sizes_has_words(btf: ObjectBtf) -> None:
+def test_bpf_map_declared_by_sizes_gets_u32_key_and_value_types(btf: ObjectBtf) -> None:
     (calls,) = (one for one in btf.maps() if one.name == "cilia_calls")
     assert (calls.kind, calls.key, calls.value) == (MapKind.PROG_ARRAY, Integer("__u32", 4), Integer("__u32", 4))
 
 
-def test_named_structs_keep_their_members_in_bits(btf: ObjectBtf) -> None:
+def test_btf_struct_members_have_bit_offsets_and_widths(btf: ObjectBtf) -> None:
     (pair,) = (one for one in btf.structs() if one.name == "pair")
     assert [(one.name, one.bit_offset, one.bit_width) for one in pair.members] == [
         ("port", 0, 0),
@@ -90,12 +90,12 @@ def test_named_structs_keep_their_members_in_bits(btf: ObjectBtf) -> None:
     assert first.is_network_order
 
 
-def test_enums_keep_their_values_in_order(btf: ObjectBtf) -> None:
+def test_btf_enums_keep_their_values_in_order(btf: ObjectBtf) -> None:
     (fruit,) = (one for one in btf.enums() if one.name == "fruit_kind")
     assert fruit.values == (("FRUIT_APPLE", 1), ("FRUIT_PEAR", 7))
 
 
-def test_configuration_has_its_type_and_its_initial_bytes(btf: ObjectBtf) -> None:
+def test_btf_reader_returns_type_and_initial_bytes_of_config_variable(btf: ObjectBtf) -> None:
     found = {one.name: one for one in btf.variables()}
     assert set(found) == {"port", "is_native", "mac", "fruit"}
     assert found["port"].initial == (8472).to_bytes(2, "little")

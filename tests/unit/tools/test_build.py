@@ -43,13 +43,13 @@ def tree(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_a_missing_target_is_stale(tmp_path: Path) -> None:
+def test_missing_build_target_is_stale(tmp_path: Path) -> None:
     assert is_stale(tmp_path / "target", [])
     assert is_stale(tmp_path / "target", [touch(tmp_path / "source", 1)])
 
 
 @given(target=st.integers(1, 9), sources=st.lists(st.integers(1, 9), max_size=4))
-def test_a_target_is_stale_once_a_source_is_newer(
+def test_build_target_is_stale_once_a_source_is_newer(
     tmp_path_factory: pytest.TempPathFactory, target: int, sources: list[int]
 ) -> None:
     directory = tmp_path_factory.mktemp("times")
@@ -57,7 +57,7 @@ def test_a_target_is_stale_once_a_source_is_newer(
     assert is_stale(touch(directory / "target", target), paths) == any(seconds > target for seconds in sources)
 
 
-def test_an_object_is_compiled_once_until_a_source_changes(tree: Path) -> None:
+def test_bpf_object_is_recompiled_only_when_source_changes(tree: Path) -> None:
     target = tree / OBJECTS / "one.o"
     assert build_objects(tree) == [target]
     assert build_objects(tree) == []
@@ -69,7 +69,7 @@ def test_an_object_is_compiled_once_until_a_source_changes(tree: Path) -> None:
     assert build_objects(tree, force=True) == [target]
 
 
-def test_an_object_carries_types_and_no_other_debugging(tree: Path) -> None:
+def test_compiled_bpf_object_has_btf_but_no_dwarf(tree: Path) -> None:
     build_objects(tree)
     headers = subprocess.run(
         ["llvm-readelf", "-S", "-W", tree / OBJECTS / "one.o"], check=True, capture_output=True, text=True
@@ -78,7 +78,7 @@ def test_an_object_carries_types_and_no_other_debugging(tree: Path) -> None:
     assert ".debug_info" not in headers
 
 
-def test_a_warning_fails_and_leaves_the_object_that_was_there(tree: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_compiler_warning_fails_build_and_keeps_old_object(tree: Path, capfd: pytest.CaptureFixture[str]) -> None:
     (target,) = build_objects(tree)
     before = target.read_bytes()
     (tree / "bpf/one.c").write_text(PROGRAM.replace("return 0", "int unused; return 0"))
@@ -88,13 +88,13 @@ def test_a_warning_fails_and_leaves_the_object_that_was_there(tree: Path, capfd:
     assert "unused" in capfd.readouterr().err
 
 
-def test_the_binding_is_left_alone_while_it_is_newer_than_its_sources(tmp_path: Path) -> None:
+def test_up_to_date_c_extension_is_not_rebuilt(tmp_path: Path) -> None:
     touch(tmp_path / "cilia/datapath/native/ring.c", 1000)
     touch(tmp_path / "cilia/datapath/_libbpf.abi3.so", 2000)
     assert build_extension(tmp_path) == []
 
 
-def test_a_binding_that_does_not_compile_leaves_the_one_that_was_there(tmp_path: Path) -> None:
+def test_failed_c_extension_build_keeps_old_binary(tmp_path: Path) -> None:
     native = tmp_path / "cilia/datapath/native"
     for name, text in (("native.h", ""), ("one.c", "int broken"), ("libbpf.cdef", ""), ("cilia.cdef", "")):
         touch(native / name, 3000)
@@ -107,7 +107,7 @@ def test_a_binding_that_does_not_compile_leaves_the_one_that_was_there(tmp_path:
     assert [path.name for path in target.parent.glob("*.so*")] == [target.name]
 
 
-def test_the_plugin_needs_no_library_of_its_host_and_is_built_once(tmp_path: Path) -> None:
+def test_cni_plugin_is_statically_linked_and_built_once(tmp_path: Path) -> None:
     source = touch(tmp_path / PLUGIN.with_suffix(".c"), 1000)
     source.write_bytes((ROOT / PLUGIN).with_suffix(".c").read_bytes())
     (target,) = build_plugin(tmp_path)
@@ -116,7 +116,7 @@ def test_the_plugin_needs_no_library_of_its_host_and_is_built_once(tmp_path: Pat
     assert build_plugin(tmp_path) == []
 
 
-def test_the_command_prints_what_it_compiled_and_nothing_when_all_is_new(
+def test_build_prints_only_recompiled_targets(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     forced: list[bool] = []
@@ -138,7 +138,7 @@ def test_the_command_prints_what_it_compiled_and_nothing_when_all_is_new(
     assert forced == [False, True]
 
 
-def test_the_command_fails_with_the_compilers_line(
+def test_build_failure_prints_compiler_command(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def refuse(*, force: bool) -> list[Path]:
@@ -150,7 +150,7 @@ def test_the_command_fails_with_the_compilers_line(
     assert capsys.readouterr().err == "build: clang -c bpf/one.c: exit 3\n"
 
 
-def test_headers_are_ours_and_the_compilers_own_of_this_machine(
+def test_build_include_path_has_project_and_host_compiler_headers(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     ours = f"-I{tmp_path / 'bpf'}"
@@ -159,7 +159,7 @@ def test_headers_are_ours_and_the_compilers_own_of_this_machine(
     assert include_flags(tmp_path) == [ours]
 
 
-def test_the_page_is_built_when_a_source_or_the_lock_is_newer(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_web_ui_is_rebuilt_when_source_or_lockfile_changes(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(build, "run_npm", lambda *_: None)
     page = tmp_path / build.PAGE
     assert build.build_page(tmp_path) == [page]

@@ -15,29 +15,29 @@ ONE = Row("6.1", "from_pod")
 BEFORE = Complexity(1000, 20000, 5000)
 
 
-def test_what_is_written_is_read_back() -> None:
+def test_verifier_complexity_baseline_round_trips_through_text() -> None:
     records = {ONE: BEFORE, Row("6.12", "to_pod"): Complexity(1, 2, 3)}
     assert parse(HEAD + render(records)) == records
 
 
-def test_older_kernels_stand_first() -> None:
+def test_verifier_complexity_baseline_is_sorted_by_kernel_version() -> None:
     text = render({Row("6.12", "a"): BEFORE, Row("6.1", "b"): BEFORE})
     assert [line.split()[0] for line in text.splitlines()] == ["kernel", "6.1", "6.12"]
 
 
 @pytest.mark.parametrize("line", ["6.1 from_pod 1 2", "6.1 from_pod 1 2 many", "6.1 from_pod 1 2 3 4"])
-def test_a_line_that_is_no_record_is_named(line: str) -> None:
+def test_verifier_complexity_baseline_error_names_malformed_line(line: str) -> None:
     with pytest.raises(BadRecord, match=f"line 1 .*{line}"):
         parse(line)
 
 
-def test_growth_within_the_tolerance_passes_and_beyond_it_is_named() -> None:
+def test_verifier_complexity_growth_beyond_tolerance_is_reported() -> None:
     assert list(faults({ONE: BEFORE}, {ONE: BEFORE._replace(verified_instructions=21000)})) == []
     (fault,) = faults({ONE: BEFORE}, {ONE: BEFORE._replace(verified_instructions=21001)})
     assert fault == "from_pod: verified_instructions grew from 20000 to 21001 (+5%)"
 
 
-def test_a_few_bytes_more_are_another_processors() -> None:
+def test_small_jit_size_growth_is_tolerated() -> None:
     small = Complexity(4, 2, 25)
     assert list(faults({ONE: small}, {ONE: small._replace(jited_bytes=29)})) == []
     assert list(faults({ONE: small}, {ONE: small._replace(jited_bytes=42)})) == [
@@ -45,12 +45,12 @@ def test_a_few_bytes_more_are_another_processors() -> None:
     ]
 
 
-def test_a_program_that_came_or_went_is_named() -> None:
+def test_verifier_complexity_check_reports_added_or_removed_bpf_program() -> None:
     found = list(faults({ONE: BEFORE}, {ONE._replace(program="new"): BEFORE}))
     assert found == ["from_pod: recorded, but there is no such program", "new: not recorded"]
 
 
-def test_records_of_other_kernels_are_not_compared(capsys: pytest.CaptureFixture[str]) -> None:
+def test_verifier_complexity_check_ignores_baselines_of_other_kernels(capsys: pytest.CaptureFixture[str]) -> None:
     assert list(faults({ONE: BEFORE, ONE._replace(kernel="6.0"): Complexity(1, 1, 1)}, {ONE: BEFORE})) == []
     assert check({Row("0.1", "from_pod"): BEFORE}, {Row(kernel_version(), "from_pod"): BEFORE}) == 0
     assert "nothing is recorded" in capsys.readouterr().out
@@ -64,7 +64,7 @@ SEC("tc") int from_overlay(void) { %s return 0; }
 """
 
 
-def test_a_longer_program_costs_more(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_longer_bpf_program_fails_complexity_check(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(complexity, "VARIABLES", {})
     source, target, costs = tmp_path / "programs.c", tmp_path / "programs.o", []
     for calls in (100, 200):
@@ -81,22 +81,22 @@ ROWS = st.builds(Row, st.sampled_from(["6.1", "6.12", "6.18"]), st.sampled_from(
 
 
 @given(st.dictionaries(ROWS, COSTS))
-def test_any_records_are_read_back_as_they_were_written(records: dict[Row, Complexity]) -> None:
+def test_random_verifier_complexity_baselines_round_trip_through_text(records: dict[Row, Complexity]) -> None:
     assert parse(HEAD + render(records)) == records
 
 
 @given(st.dictionaries(ROWS, COSTS))
-def test_what_is_measured_as_recorded_has_no_fault(records: dict[Row, Complexity]) -> None:
+def test_verifier_complexity_check_passes_when_complexity_is_unchanged(records: dict[Row, Complexity]) -> None:
     assert list(faults(records, records)) == []
 
 
 @given(COSTS, COSTS)
-def test_a_program_that_shrinks_is_never_a_fault(before: Complexity, now: Complexity) -> None:
+def test_verifier_complexity_check_passes_when_complexity_decreases(before: Complexity, now: Complexity) -> None:
     smaller = Complexity(*map(min, before, now))
     assert list(faults({ONE: before}, {ONE: smaller})) == []
 
 
-def test_growth_fails_the_check_and_says_how_to_accept_it(capsys: pytest.CaptureFixture[str]) -> None:
+def test_verifier_complexity_growth_error_explains_how_to_update_baseline(capsys: pytest.CaptureFixture[str]) -> None:
     here = Row(kernel_version(), "from_pod")
     assert check({here: BEFORE}, {here: BEFORE}) == 0
     assert capsys.readouterr().out == ""
@@ -106,7 +106,7 @@ def test_growth_fails_the_check_and_says_how_to_accept_it(capsys: pytest.Capture
     assert "make complexity" in out
 
 
-def test_columns_are_aligned_and_lines_have_no_blank_at_their_end() -> None:
+def test_verifier_complexity_baseline_is_aligned_without_trailing_whitespace() -> None:
     lines = render({ONE: BEFORE, Row("6.12", "to_the_uplink"): Complexity(1, 2, 3)}).splitlines()
     assert len({len(line) for line in lines}) == 1
     assert all(line == line.rstrip() for line in lines)
@@ -132,7 +132,7 @@ def run(monkeypatch: pytest.MonkeyPatch, *arguments: str) -> int:
     return complexity.main()
 
 
-def test_recording_replaces_this_kernels_figures_and_keeps_those_of_others(
+def test_verifier_complexity_baseline_update_affects_only_current_kernel(
     records: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(monkeypatch, "--record") == 0
@@ -141,7 +141,7 @@ def test_recording_replaces_this_kernels_figures_and_keeps_those_of_others(
     assert run(monkeypatch, "--check") == 0
 
 
-def test_a_check_fails_on_growth_and_on_programs_that_went_and_records_nothing(
+def test_failing_verifier_complexity_check_does_not_update_baseline(
     records: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     before = records.read_text()
@@ -152,7 +152,7 @@ def test_a_check_fails_on_growth_and_on_programs_that_went_and_records_nothing(
     assert records.read_text() == before
 
 
-def test_figures_are_shown_where_nothing_is_recorded_yet(
+def test_verifier_complexity_check_passes_without_recorded_baseline(
     records: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     records.unlink()

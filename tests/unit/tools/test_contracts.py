@@ -84,21 +84,21 @@ def verdict(tmp_path_factory: pytest.TempPathFactory) -> str:
 
 
 @pytest.mark.parametrize("module", BROKEN)
-def test_an_import_against_the_layers_is_refused_by_name(verdict: str, module: str) -> None:
+def test_layer_violating_import_is_reported(verdict: str, module: str) -> None:
     text, refusal = BROKEN[module]
     imported = text.removeprefix("import ")
     assert re.search(rf"{re.escape(refusal)}: .*{re.escape(module)} -> {re.escape(imported)}", verdict), verdict
 
 
-def test_a_module_of_the_library_without_a_layer_is_refused(verdict: str) -> None:
+def test_import_linter_rejects_library_module_without_assigned_layer(verdict: str) -> None:
     assert "cilia.nowhere" in verdict
 
 
-def test_a_subsystem_of_the_agent_without_a_layer_is_refused(verdict: str) -> None:
+def test_import_linter_rejects_agent_subsystem_without_assigned_layer(verdict: str) -> None:
     assert "services.agent.one" in verdict
 
 
-def test_every_member_of_an_agent_group_has_a_layer() -> None:
+def test_every_module_of_grouped_agent_packages_has_import_linter_layer() -> None:
     contracts = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
     (contract,) = (each for each in contracts if each.get("containers") == ["services.agent"])
     members = {
@@ -109,6 +109,6 @@ def test_every_member_of_an_agent_group_has_a_layer() -> None:
     assert members <= {name for layer in contract["layers"] for name in layer.split(" | ")}
 
 
-def test_packages_that_import_nothing_break_no_contract(tmp_path: Path) -> None:
+def test_import_linter_accepts_packages_without_imports(tmp_path: Path) -> None:
     skeleton(tmp_path)
     assert "0 broken" in lint(tmp_path)

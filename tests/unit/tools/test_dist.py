@@ -13,7 +13,7 @@ from tools.package_contents import commit_of_build
 from tools.tree import ROOT
 
 
-def test_versions_agree_in_this_tree_and_a_difference_is_named(tmp_path):
+def test_release_build_requires_same_version_in_all_packages(tmp_path):
     check_versions()
     shutil.copytree(ROOT / "deploy/helm", tmp_path / "deploy/helm")
     (tmp_path / "pyproject.toml").write_text('[project]\nversion = "99"')
@@ -21,7 +21,7 @@ def test_versions_agree_in_this_tree_and_a_difference_is_named(tmp_path):
         check_versions(tmp_path)
 
 
-def test_the_commit_comes_from_the_stamp_or_from_git_and_marks_changes(tmp_path):
+def test_build_commit_id_comes_from_commit_file_or_git_with_dirty_suffix(tmp_path):
     def git(*words):
         return subprocess.check_output(
             ("git", "-c", "user.name=a", "-c", "user.email=a@b", *words), cwd=tmp_path, text=True
@@ -44,7 +44,7 @@ def test_the_commit_comes_from_the_stamp_or_from_git_and_marks_changes(tmp_path)
     assert read(package) == "1234abcd"
 
 
-def test_the_environment_sets_the_commit_unless_it_is_malformed(monkeypatch):
+def test_environment_variable_sets_build_commit_id_unless_malformed(monkeypatch):
     monkeypatch.setenv("CILIA_COMMIT", "1234abcd")
     assert commit_of_build() == "1234abcd"
     monkeypatch.setenv("CILIA_COMMIT", "fatal: no repository")
@@ -64,7 +64,7 @@ def make_images(tmp_path):
 
 
 @pytest.mark.parametrize("push", [0, 1])
-def test_images_get_the_version_and_are_pushed_only_on_request(make_images, push):
+def test_versioned_container_images_are_pushed_only_on_request(make_images, push):
     names = {"cilia": "cilia", "etcd": "cilia-etcd", "nats": "cilia-nats"}
     tags = {stage: f"example.com/a/{name}:{__version__}" for stage, name in names.items()}
     assert make_images("REGISTRY=example.com/a/", f"PUSH={push}").stdout.splitlines() == [
@@ -75,7 +75,7 @@ def test_images_get_the_version_and_are_pushed_only_on_request(make_images, push
 
 
 @pytest.mark.parametrize("word", ["PUSH=1", "PUSH=no", "REGISTRY=https://example.com"])
-def test_a_bad_option_is_refused_before_any_image_is_built(make_images, word):
+def test_invalid_release_option_is_rejected_before_any_image_is_built(make_images, word):
     done = make_images(word)
     assert (done.returncode, done.stdout) == (2, "")
     assert word in done.stderr

@@ -29,11 +29,11 @@ def today():
 
 
 @pytest.mark.parametrize("release", REVISIONS.values())
-def test_nothing_of_a_release_is_removed_or_retyped(today, release):
+def test_released_public_api_has_no_removals_or_type_changes(today, release):
     assert [*find_faults(RELEASES[release], today, read_accepted().get(release, ()))] == []
 
 
-def test_faults_planted_in_the_code_fail_the_check(monkeypatch, capsys):
+def test_injected_breaking_changes_fail_api_compatibility_check(monkeypatch, capsys):
     monkeypatch.chdir(ROOT)
     monkeypatch.setattr("sys.argv", ["interface"])
     monkeypatch.delitem(grammar.NOUNS, "top")
@@ -76,7 +76,7 @@ def test_faults_planted_in_the_code_fail_the_check(monkeypatch, capsys):
         ("members cilia.table.subscriber:TableSubscriber", "changes"),
     ],
 )
-def test_a_removal_of_any_kind_is_named_once(today, owner, name):
+def test_api_compatibility_check_reports_each_removal_once(today, owner, name):
     without = today | {owner: [each for each in today[owner] if each != name]}
     assert [*find_removals(RELEASES["36902125"], without)] == [f"{owner} {name}"]
 
@@ -93,12 +93,12 @@ def test_a_removal_of_any_kind_is_named_once(today, owner, name):
         ("a b= * d= e", ["e:required"]),
     ],
 )
-def test_arguments_may_change_only_so_that_old_calls_work(now, broken):
+def test_api_compatibility_check_allows_only_backward_compatible_signature_changes(now, broken):
     released, changed = ({"arguments m:f": f"( {each} )".split()} for each in ("a b= * d=", now))
     assert [*find_removals(released, changed)] == [f"arguments m:f {each}" for each in broken]
 
 
-def test_a_map_of_strings_that_gains_an_object_and_an_array_fails_the_check():
+def test_api_compatibility_check_fails_if_json_string_becomes_object_or_array():
     assert [each for each in find_type_changes(RELEASES["36902125"], RELEASES["5ba70a14"]) if "json" in each] == [
         "json version $ components was string, is object",
         "json version $ problems was string, is array",
@@ -124,7 +124,7 @@ def test_a_map_of_strings_that_gains_an_object_and_an_array_fails_the_check():
         ({"items": {"properties": {"a": {"type": "integer"}}}}, {"items": {"properties": {"a": {}}}}, "input"),
     ],
 )
-def test_an_input_may_only_widen_and_an_output_only_narrow(before, after, allowed):
+def test_api_compatibility_check_lets_input_types_only_widen_and_outputs_only_narrow(before, after, allowed):
     def inventory(direction, kind):
         if not isinstance(kind, dict):
             return {f"{direction} f": [*describe_annotation("a", kind)]}
@@ -135,10 +135,10 @@ def test_an_input_may_only_widen_and_an_output_only_narrow(before, after, allowe
     assert passed == allowed.split()
 
 
-def test_an_accepted_removal_that_is_none_fails_the_check():
+def test_api_compatibility_check_fails_on_unused_removal_exemption():
     faults = find_faults({"routes": ["a", "b"]}, {"routes": ["b", "c"]}, ["removed: routes a", "removed: routes b"])
     assert [*faults] == ["accepted.toml lists 'removed: routes b', which matches nothing"]
 
 
-def test_an_inventory_reads_back_as_it_was_written(today):
+def test_public_api_inventory_round_trips_through_serialization(today):
     assert parse_inventory(format_inventory(today)) == today

@@ -45,7 +45,7 @@ def dead(text: str, directory: str = "") -> list[str]:
         "```\ncilia/bus.py   the bus\n```",
     ],
 )
-def test_names_that_exist_and_words_that_are_none_pass(text: str) -> None:
+def test_docs_path_check_accepts_existing_paths_and_ordinary_words(text: str) -> None:
     assert dead(text) == []
 
 
@@ -65,11 +65,11 @@ def test_names_that_exist_and_words_that_are_none_pass(text: str) -> None:
         ("```\ncilia/gone.py   the bus\n```", "cilia/gone.py"),
     ],
 )
-def test_names_that_lead_nowhere_are_told(text: str, name: str) -> None:
+def test_docs_path_check_reports_missing_files_and_broken_links(text: str, name: str) -> None:
     assert dead(text) == [name]
 
 
-def test_links_are_relative_to_their_paper_and_paths_to_the_root() -> None:
+def test_docs_links_are_relative_to_document_and_paths_to_repo_root() -> None:
     assert dead("[x](policy.md) `cilia/bus.py`", "docs") == []
     assert dead("[x](docs/policy.md)", "docs") == ["docs/policy.md"]
 
@@ -83,7 +83,7 @@ def test_links_are_relative_to_their_paper_and_paths_to_the_root() -> None:
         ("{a}", ["{a}"]),
     ],
 )
-def test_braces_stand_for_each_of_their_parts(word: str, words: list[str]) -> None:
+def test_docs_path_check_expands_braces_in_paths(word: str, words: list[str]) -> None:
     assert expand(word) == words
 
 
@@ -97,10 +97,10 @@ def names() -> Tree:
 
 
 @pytest.mark.parametrize("paper", papers())
-def test_every_name_in_the_papers_exists(paper: str, names: Tree) -> None:
+def test_every_path_in_docs_exists(paper: str, names: Tree) -> None:
     assert list(dead_names((ROOT / paper).read_text(), names, str(Path(paper).parent))) == []
 
 
-def test_what_looks_like_a_path_and_is_none_is_still_named_somewhere() -> None:
+def test_every_docs_path_check_exemption_is_still_used() -> None:
     texts = "".join((ROOT / paper).read_text() for paper in papers())
     assert all(name in texts for name in NO_PATHS)

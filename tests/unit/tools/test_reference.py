@@ -26,7 +26,7 @@ COMPONENTS = find_components()
 LIMITS_OF_MESSAGES = {"cilia.policy.language.documents.MAX_ERRORS", "cilia.policy.language.warnings.MAX_WARNINGS"}
 
 
-def test_the_pages_are_current() -> None:
+def test_generated_reference_pages_are_up_to_date() -> None:
     # A new process, as for `make reference`: other tests import and patch the commands' modules.
     code = "import json, tools.reference.__main__ as tool; print(json.dumps(tool.render_pages()))"
     pages = json.loads(subprocess.check_output((sys.executable, "-c", code), cwd=ROOT))
@@ -35,7 +35,7 @@ def test_the_pages_are_current() -> None:
         assert (DIRECTORY / name).read_text().splitlines() == text.splitlines(), "run `make reference`"
 
 
-def test_every_installed_program_is_found() -> None:
+def test_reference_docs_cover_every_installed_program() -> None:
     scripts = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scripts"]
     assert scripts.keys() - COMPONENTS.keys() == {"cilia"}
 
@@ -50,7 +50,9 @@ def test_every_setting_and_group_has_a_description_without_sphinx_roles(program:
 
 
 @pytest.mark.parametrize("program", COMPONENTS)
-def test_help_names_every_flag_and_variable(program: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_output_lists_every_flag_and_environment_variable(
+    program: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     config = COMPONENTS[program]
     with pytest.raises(SystemExit, match="0"):
         load(config, ["--help"], {}, program=program)
@@ -60,23 +62,23 @@ def test_help_names_every_flag_and_variable(program: str, capsys: pytest.Capture
 
 
 @pytest.mark.parametrize("name", ["endpoints", "ipcache", "policy", "non_masquerade"])
-def test_the_described_default_size_of_a_map_is_that_of_the_data_plane(name: str) -> None:
+def test_documented_default_bpf_map_sizes_match_datapath(name: str) -> None:
     assert f" {getattr(maps, name.upper()).max_entries:,} entries" in describe_field(MapSizes, name)
 
 
-def test_the_described_context_labels_are_those_that_the_agent_accepts() -> None:
+def test_documented_metric_context_labels_match_those_agent_accepts() -> None:
     assert tuple(re.findall(r"`(\w+)`", describe_field(FlowMetricsConfig, "context"))) == CONTEXT_LABELS
     for name, choices in (("source_context", ("source", *IDENTIFIERS)), ("options", OPTIONS)):
         assert tuple(re.findall(r"`([\w:-]+)`", describe_field(FlowMetricsConfig, name))) == choices
 
 
-def test_every_drop_reason_has_a_cause() -> None:
+def test_every_drop_reason_has_documented_cause() -> None:
     numbers = re.findall(r"\| (\d+) \| \w", (DIRECTORY / "drop-reasons.md").read_text())
     assert sorted(map(int, numbers)) == sorted(DropReason)
 
 
 @pytest.mark.parametrize("page", ["metrics.md", "helm-values.md", "limits.md"])
-def test_every_entry_has_a_description(page: str) -> None:
+def test_every_reference_docs_entry_has_a_description(page: str) -> None:
     rows = [line for line in (DIRECTORY / page).read_text().splitlines() if line.startswith("| ")]
     assert len(rows) > 50
     assert [row for row in rows if row.startswith("|  |") or row.endswith("|  |")] == []
@@ -89,17 +91,17 @@ def test_the_metrics_catalog_names_only_metrics_that_exist() -> None:
     assert [start for start in starts if f"| `{start}" not in page] == []
 
 
-def test_a_metric_never_gets_the_help_text_of_the_previous_metric() -> None:
+def test_metrics_reference_never_reuses_help_text_of_previous_metric() -> None:
     source = "text = 'first'\nm.gauge('a', text, read, kind=x)\ntext = compute()\nm.counters('b_total', text, read)"
     assert [*read_metrics(source)] == [("cilia_a", "gauge", "kind", "first"), ("b_total", "counter", "", "")]
 
 
-def test_a_helm_value_gets_only_the_comment_directly_above_it() -> None:
+def test_helm_reference_describes_value_only_with_comment_directly_above_it() -> None:
     text = "# Header.\n\na:\n  # Two\n  # lines.\n  b: 1\n  c: 2\n"
     assert read_comments(text) == {"a": "", "a.b": "Two lines.", "a.c": ""}
 
 
-def test_every_limit_of_policies_and_services_is_listed() -> None:
+def test_reference_docs_list_every_policy_and_service_limit() -> None:
     constants = {
         ".".join((*path.relative_to(ROOT).with_suffix("").parts, name))
         for path in (*ROOT.glob("cilia/policy/language/*.py"), *ROOT.glob("cilia/balancing/**/*.py"))

@@ -20,5 +20,5 @@ KEPT = "$ cilia status\nOK: up 23m\n\n$ cilia policy wait 1\nno such revision\n[
         ("no such revision\n", "", True),
     ],
 )
-def test_a_screen_that_differs_is_a_fault_or_not(old: str, new: str, is_fault: bool) -> None:
+def test_cli_output_snapshot_comparison_ignores_numbers_and_line_wrapping(old: str, new: str, is_fault: bool) -> None:
     assert any(faults(KEPT, KEPT.replace(old, new), 80)) is is_fault

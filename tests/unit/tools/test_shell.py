@@ -20,7 +20,7 @@ def run(*command: str) -> "subprocess.CompletedProcess[str]":
 
 
 @pytest.mark.parametrize("code", [0, 3])
-def test_busy_loops_run_beside_the_command_and_end_with_it_whatever_comes_of_it(code: int) -> None:
+def test_cpu_load_script_generates_load_only_while_wrapped_command_runs(code: int) -> None:
     wanted = len(os.sched_getaffinity(0))
     count = f"ps --ppid $PPID -o args= | grep -c '[w]hile True: pass' | grep -qx {wanted}"
     await_loops = f"for _ in $(seq 300); do {count} && break; sleep 0.1; done"
@@ -42,7 +42,7 @@ def process_called(name: str) -> Iterator[None]:
         process.wait()
 
 
-def test_every_component_that_still_runs_is_left_over() -> None:
+def test_leak_check_reports_cilia_processes_still_running_after_tests() -> None:
     names = [
         f"python -m services.{each} --cluster left" for each in ("agent", "identity", "ipam", "policy", "recorder")
     ]
@@ -54,7 +54,7 @@ def test_every_component_that_still_runs_is_left_over() -> None:
     assert [name for name in names if name not in found.stdout] == []
 
 
-def test_a_server_is_told_of_each_change_of_its_credentials(tmp_path: Path) -> None:
+def test_credential_watch_script_runs_reload_command_on_each_change(tmp_path: Path) -> None:
     """Also when it could not be told at first, and when the next comes while it is being told."""
     told, fails, hangs = (tmp_path / name for name in ("told", "fails", "hangs"))
     credentials = tmp_path / "credentials"

@@ -26,9 +26,9 @@ def packages_of_wheel(directory: Path, **environment: str) -> set[str]:
     return {name for name in names if not name.endswith((".dist-info", ".data"))}
 
 
-def test_a_wheel_carries_the_library_and_the_services_only(tmp_path: Path) -> None:
+def test_default_wheel_contains_only_library_and_component_packages(tmp_path: Path) -> None:
     assert packages_of_wheel(tmp_path) == {"cilia", "services"}
 
 
-def test_a_wheel_carries_the_laboratory_if_asked(tmp_path: Path) -> None:
+def test_wheel_includes_test_helper_package_on_request(tmp_path: Path) -> None:
     assert packages_of_wheel(tmp_path, CILIA_LABORATORY="1") == {"cilia", "services", "laboratory"}

@@ -10,7 +10,7 @@ from tests.unit.kubernetes.imports.manifests import balancer, cnp, pool
 DNS = {"toEntities": ["all"], "toPorts": [{"ports": [{"port": "53"}], "rules": {"dns": [{"matchPattern": "*"}]}}]}
 
 
-async def test_only_a_lasting_problem_gets_an_event(rig: Rig) -> None:
+async def test_only_persistent_import_error_creates_kubernetes_event(rig: Rig) -> None:
     async with rig.watcher():
         await rig.settle()  # adds a disabled pool: without any pool, there is no NoAddress
         rig.api.apply(
@@ -30,7 +30,9 @@ async def test_only_a_lasting_problem_gets_an_event(rig: Rig) -> None:
         assert rig.conditions()["Valid"]["message"] == "accepted"
 
 
-async def test_a_new_pool_ends_the_backoff_of_a_rejected_service(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_new_lb_ip_pool_triggers_immediate_retry_of_rejected_service(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(rounds, "FIRST_PAUSE_SECONDS", 3600)
     monkeypatch.setattr(rounds, "MAX_PAUSE_SECONDS", 3600)
     rig.api.apply(balancer(loadBalancerIP="203.0.113.9"))

@@ -11,7 +11,7 @@ from laboratory.wait import wait_until
 from tests.unit.kubernetes.imports.manifests import service
 
 
-async def test_a_node_gets_only_the_passwords_of_its_own_sessions(rig, monkeypatch):
+async def test_node_gets_only_its_own_bgp_passwords(rig, monkeypatch):
     async def passwords(node, field="found"):
         bus = rig.stage.bus
         answer = await bus.request(bus.subjects.request("kubernetes", "bgp-passwords"), GetPasswords(node), Passwords)
@@ -31,7 +31,7 @@ async def test_a_node_gets_only_the_passwords_of_its_own_sessions(rig, monkeypat
         await wait_until(lambda: "cilium.io/NoMatchingNode" in rig.conditions("racks", "CiliumBGPClusterConfig"))
 
 
-async def test_the_defaults_apply_to_exposed_services_without_annotations(rig):
+async def test_lb_defaults_apply_to_exposed_services_without_annotations(rig):
     defaults = {"service_forwarding": "dsr", "service_algorithm": "maglev"}
     async with rig.stage.inside("kubernetes", "a", api_kubeconfig=str(rig.api.kubeconfig), **defaults):
         rig.api.apply(service())

@@ -43,7 +43,7 @@ async def deliver(stage: Stage, heard: Json) -> ProblemCode | None:
     return None
 
 
-async def test_not_one_write_of_a_frozen_leader_lands(rig: Rig) -> None:
+async def test_kubernetes_import_writes_from_former_leader_are_rejected(rig: Rig) -> None:
     """A deposed leader resumes with old changes to send, and its earlier requests arrive late."""
     api, stage = rig.api, rig.stage
     api.apply(cnp(port=1), service(node_port=30_001))
@@ -74,7 +74,7 @@ async def test_not_one_write_of_a_frozen_leader_lands(rig: Rig) -> None:
             first.process.send_signal(signal.SIGCONT)
 
 
-async def test_a_request_without_an_answer_never_lands_after_the_next(
+async def test_delayed_kubernetes_import_request_cannot_overwrite_later_request(
     stage: Stage, api: Double, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Within one leader's term, a delayed request must not recreate a policy deleted after it."""
@@ -91,7 +91,7 @@ async def test_a_request_without_an_answer_never_lands_after_the_next(
             assert await deliver(stage, late) is ProblemCode.FORBIDDEN
 
 
-async def test_a_request_that_is_too_much_for_its_owner_goes_in_halves(stage: Stage, api: Double) -> None:
+async def test_oversized_kubernetes_import_batch_is_split_in_halves(stage: Stage, api: Double) -> None:
     api.apply(*(cnp(f"p{number}") for number in range(40)))
     async with (
         stage.inside("policy", etcd_max_txn_ops="16"),
@@ -101,7 +101,7 @@ async def test_a_request_that_is_too_much_for_its_owner_goes_in_halves(stage: St
     assert {each["status"]["conditions"][0]["reason"] for each in api.all(CNP).values()} == {"Accepted"}
 
 
-async def test_nothing_is_removed_because_a_list_is_missing_or_short(rig: Rig) -> None:
+async def test_missing_or_incomplete_kubernetes_list_deletes_no_imported_objects(rig: Rig) -> None:
     api, lists = rig.api, iter(range(1))
 
     async def list_none(call: Call, _: web.BaseRequest) -> web.StreamResponse | None:
@@ -128,7 +128,7 @@ class TestWithAnEtcdOfItsOwn:
         with start_etcd(tmp_path) as etcd, start_nats(tmp_path) as nats:
             yield etcd, nats
 
-    async def test_what_a_restore_has_undone_is_imported_again(self, rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def test_changes_lost_by_etcd_restore_are_reimported(self, rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
         """The backup is of this very term, so that it has the leader's key and its lease."""
         monkeypatch.setattr(mirror, "OWNERS_SECONDS", 0.0)  # ipam and identity don't run
         etcd, data, backup = rig.stage.etcd, rig.stage.directory / "etcd", rig.stage.directory / "backup"

@@ -10,7 +10,7 @@ from tests.unit.balancing.objects import POD_POOL, REDIRECT, pod_pool, ports, re
 from tests.unit.kubernetes.imports.manifests import service
 
 
-async def test_pod_pools_and_redirects_report_whether_they_are_ready(rig: Rig) -> None:
+async def test_pod_ip_pools_and_redirect_policies_report_readiness_in_status(rig: Rig) -> None:
     rig.api.apply(pod_pool(), redirect(targets=ports(53)[:1]), redirect("address", ip="198.51.100.1"))
     async with rig.watcher():
         await rig.wait_reason("Ready", "Pending", "blue", POD_POOL)
@@ -25,7 +25,7 @@ async def test_pod_pools_and_redirects_report_whether_they_are_ready(rig: Rig) -
         await rig.wait_row(redirects=())
 
 
-async def test_an_agent_learns_a_pods_pools_and_that_it_terminates(rig: Rig) -> None:
+async def test_agent_receives_ip_pool_and_terminating_state_of_kubernetes_pod(rig: Rig) -> None:
     shop, web = namespace("shop"), pod("shop/web")
     shop["metadata"]["annotations"], web["metadata"]["annotations"] = {IP_POOL: "blue"}, {FAMILY_POOLS[4]: "red"}
     web["status"] = {"conditions": [{"type": "Ready", "status": "True"}]}

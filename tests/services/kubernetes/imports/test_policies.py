@@ -23,7 +23,7 @@ from tests.unit.kubernetes.imports.manifests import CCNP, CNP, GROUP, cnp, manif
 SECOND_NAME = second_key(f"{CNP}/shop/db", "kubernetes").rpartition("/")[2]
 
 
-async def test_each_kind_comes_changes_and_goes(rig: Rig) -> None:
+async def test_create_update_and_delete_are_imported_for_each_kubernetes_policy_kind(rig: Rig) -> None:
     clusterwide = manifest("cilium.io/v2", CCNP, "all", specs=[cnp(app="cache")["spec"]])
     group = manifest("cilium.io/v2", GROUP, "office", spec={"externalCIDRs": []})
     rig.api.apply(cnp(), network_policy(), clusterwide, group)
@@ -44,7 +44,7 @@ async def test_each_kind_comes_changes_and_goes(rig: Rig) -> None:
         await rig.wait_stored("db")
 
 
-async def test_a_refused_update_says_why_keeps_its_pods_isolated_and_blocks_no_other(rig: Rig) -> None:
+async def test_invalid_kubernetes_policy_update_keeps_pods_isolated(rig: Rig) -> None:
     rule = cnp()["spec"]["ingress"][0]
     mistakes = {
         "spec.egres: unknown field; did you mean egress?": cnp(egres=[{}]),
@@ -73,7 +73,7 @@ async def test_a_refused_update_says_why_keeps_its_pods_isolated_and_blocks_no_o
         assert [reason for reason, _ in rig.events("db")] == ["Refused"] * len(mistakes)
 
 
-async def test_a_new_policy_beyond_a_limit_applies_its_other_rules_and_becomes_whole(
+async def test_oversized_kubernetes_policy_is_partly_enforced_until_it_fits(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     limit = "cilia.dns.patterns.MAX_LIST_BYTES"
@@ -93,7 +93,7 @@ async def test_a_new_policy_beyond_a_limit_applies_its_other_rules_and_becomes_w
         assert (await rig.stored())[f"{CNP}/shop/db"] == body
 
 
-async def test_what_is_not_enforced_stays_closed_and_is_said(rig: Rig) -> None:
+async def test_unsupported_policy_rule_allows_nothing_and_is_reported(rig: Rig) -> None:
     port = {"ports": [{"port": "81", "protocol": "TCP"}], "listener": {"name": "a", "envoyConfig": {"name": "b"}}}
     rig.api.apply(cnp(ingress=[*cnp()["spec"]["ingress"], {"toPorts": [port]}]))
     async with rig.watcher():
@@ -103,7 +103,7 @@ async def test_what_is_not_enforced_stays_closed_and_is_said(rig: Rig) -> None:
         assert [await rig.allows("shop/web", "shop/db", port) for port in ("80/TCP", "81/TCP")] == [True, False]
 
 
-async def test_a_policy_with_a_foreign_secret_isolates_its_pods_and_has_a_warning(rig: Rig) -> None:
+async def test_policy_with_cross_namespace_secret_isolates_pods_and_warns(rig: Rig) -> None:
     tls = {"secret": {"namespace": "kube-system", "name": "key"}}
     rig.api.apply(cnp(ingress=[{"toPorts": [{"ports": [{"port": "81", "protocol": "TCP"}], "terminatingTLS": tls}]}]))
     async with rig.watcher():
@@ -111,7 +111,7 @@ async def test_a_policy_with_a_foreign_secret_isolates_its_pods_and_has_a_warnin
         assert not await rig.allows("shop/web", "shop/db", "81/TCP")
 
 
-async def test_fqdns_without_a_dns_rule_have_a_warning_in_the_status_and_an_event(rig: Rig) -> None:
+async def test_tofqdns_policy_without_dns_rule_gets_kubernetes_warning(rig: Rig) -> None:
     rig.api.apply(cnp(egress=[{"toFQDNs": [{"matchName": "a.test"}, {"matchName": "a..test"}]}]))
     async with rig.watcher():
         message = await rig.wait_event("db", "IneffectiveRule")
@@ -120,7 +120,7 @@ async def test_fqdns_without_a_dns_rule_have_a_warning_in_the_status_and_an_even
         assert (await rig.wait_reason("Valid", "Accepted"))["message"] == f"accepted, but {message}"
 
 
-async def test_no_selector_takes_a_policy_out_of_its_namespace(rig: Rig) -> None:
+async def test_policy_selector_cannot_escape_its_namespace(rig: Rig) -> None:
     """Each of these selectors would block a pod in bank if it escaped (CVE-2023-41333)."""
     namespace = "io.kubernetes.pod.namespace"
     terms = [
@@ -146,7 +146,7 @@ async def test_no_selector_takes_a_policy_out_of_its_namespace(rig: Rig) -> None
         assert [await rig.allows("shop/web", each) for each in ("bank/db", "shop/db")] == [True, False]
 
 
-async def test_a_policy_of_the_command_line_stays_until_it_is_deleted_there(rig: Rig) -> None:
+async def test_cli_policy_is_not_overwritten_by_kubernetes_policy_of_same_name(rig: Rig) -> None:
     bus = rig.stage.bus
     await ask(bus, "policy", "apply", ApplyPolicies(json.dumps(cnp(port=22)), author="ann"), PoliciesChanged)
     rig.api.apply(cnp("before"), cnp(), cnp("later"))
@@ -161,7 +161,7 @@ async def test_a_policy_of_the_command_line_stays_until_it_is_deleted_there(rig:
         await rig.wait_stored("before", "db", "later")
 
 
-async def test_a_policy_whose_name_is_taken_applies_across_leaders_until_it_is_deleted(rig: Rig) -> None:
+async def test_policy_with_conflicting_name_stays_enforced_across_failover(rig: Rig) -> None:
     await ask(rig.stage.bus, "policy", "apply", ApplyPolicies(json.dumps(cnp(app="cache"))), PoliciesChanged)
     rig.api.apply(cnp())
     async with rig.watcher("a"):
@@ -180,7 +180,9 @@ async def test_a_policy_whose_name_is_taken_applies_across_leaders_until_it_is_d
         await rig.wait_stored("db")
 
 
-async def test_policies_may_exceed_their_maximum_number(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_kubernetes_policies_are_exempt_from_policy_count_limit(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("services.policy.changes.store.MAX_POLICIES", 0)
     rig.api.apply(cnp())
     async with rig.watcher():
@@ -188,7 +190,7 @@ async def test_policies_may_exceed_their_maximum_number(rig: Rig, monkeypatch: p
         assert await rig.stored() == {f"{CNP}/shop/db": cnp()}
 
 
-async def test_the_status_names_a_policy_whose_pods_are_unknown_until_it_is_corrected(rig: Rig) -> None:
+async def test_status_reports_policy_with_invalid_selector_until_fixed(rig: Rig) -> None:
     async with rig.watcher():
         for label, reason, count in (("a b", "Invalid", 1), ("app", "Accepted", 0)):
             spec = cnp(endpointSelector={"matchLabels": {label: "db"}})["spec"]
@@ -198,7 +200,9 @@ async def test_the_status_names_a_policy_whose_pods_are_unknown_until_it_is_corr
             assert sum(f"{CCNP}//all is not enforced" in each for each in status.warnings) == count
 
 
-async def test_in_force_counts_the_nodes_that_have_acknowledged(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_policy_enforcement_condition_counts_acknowledging_nodes(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A hundred nodes cause no more status writes than one node."""
     monkeypatch.setattr(survey, "GRACE_SECONDS", 0.0)
     monkeypatch.setattr(survey, "SWEEP_SECONDS", 0.1)
@@ -220,7 +224,7 @@ async def test_in_force_counts_the_nodes_that_have_acknowledged(rig: Rig, monkey
         await wait_until(lambda: rig.conditions()["InForce"]["message"] == "enforced on 101 of 101 nodes")
 
 
-async def test_the_enforcement_mode_shows_in_every_policy(rig: Rig) -> None:
+async def test_policy_status_condition_shows_when_enforcement_is_disabled(rig: Rig) -> None:
     rig.api.apply(cnp())
     async with rig.watcher():
         await rig.wait_reason("InForce", "Realised")
@@ -228,7 +232,7 @@ async def test_the_enforcement_mode_shows_in_every_policy(rig: Rig) -> None:
         assert (await rig.wait_reason("InForce", "EnforcementOff"))["status"] == "False"
 
 
-async def test_status_is_written_once_and_nothing_is_sent_again(rig: Rig) -> None:
+async def test_policy_status_is_written_once_without_redundant_imports(rig: Rig) -> None:
     """Our own writes, third-party annotations and a leader change cause no further writes."""
     names = [f"p{number}" for number in range(200)]
     rig.api.apply(*map(cnp, names), cnp("wrong", "99999"))
@@ -249,7 +253,7 @@ async def test_status_is_written_once_and_nothing_is_sent_again(rig: Rig) -> Non
     assert len({each["fence"]["term"] for each in requests[:-1]}) == 1
 
 
-async def test_a_status_that_is_refused_is_judged_anew_and_keeps_others_conditions(rig: Rig) -> None:
+async def test_rejected_policy_status_write_is_retried_keeping_other_conditions(rig: Rig) -> None:
     """The API server rejects status writes with 409, 429 and 500."""
     theirs = {
         "type": "Reviewed",

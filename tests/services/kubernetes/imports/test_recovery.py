@@ -9,7 +9,7 @@ from tests.services.test_secrets import naming
 from tests.unit.kubernetes.imports.manifests import cnp, pool, service
 
 
-async def test_objects_secrets_and_labels_are_stored_before_the_release(rig):
+async def test_etcd_recovery_ends_only_after_all_kubernetes_imports_are_stored(rig):
     stage, api, keys = rig.stage, rig.api, rig.keys
     settings = {"api_kubeconfig": str(api.kubeconfig), "policy_secrets": "shop/a"}
     label(api, "one", rack="a")

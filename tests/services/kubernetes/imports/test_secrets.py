@@ -11,7 +11,7 @@ from services.policy.secrets.store import SecretStore
 from tests.services.test_secrets import naming, wait_warning
 
 
-async def test_only_named_and_permitted_secrets_are_copied_and_followed(rig, monkeypatch):
+async def test_only_permitted_kubernetes_secrets_referenced_by_policies_are_synced(rig, monkeypatch):
     async def wait_copy(value):
         async def holds():
             found = {name: row.secret.items for name, row in (await store.read()).rows.items()}

@@ -17,7 +17,7 @@ from tests.unit.kubernetes.imports.manifests import (
 )
 
 
-async def test_a_service_has_what_kubernetes_allocated_and_the_backends_of_its_slices(rig: Rig) -> None:
+async def test_imported_service_has_allocated_ips_and_endpoint_slice_backends(rig: Rig) -> None:
     await rig.place("n1", app="web")
     leaving = endpoint("10.0.0.3", conditions={"ready": False, "serving": True, "terminating": True})
     rig.api.apply(service(node_port=20_080), endpoint_slice(endpoint("10.0.0.2", nodeName="n1.example.com"), leaving))
@@ -35,7 +35,7 @@ async def test_a_service_has_what_kubernetes_allocated_and_the_backends_of_its_s
     assert not rig.patches
 
 
-async def test_addresses_and_ports_change_hands_while_nobody_watches(rig: Rig) -> None:
+async def test_service_ips_and_ports_reassigned_while_importer_was_down_do_not_conflict(rig: Rig) -> None:
     rig.api.apply(service("old", "10.111.0.1"), service("a", "10.111.0.2", 30_001), service("b", "10.111.0.3", 30_002))
     async with rig.watcher():
         await rig.wait_stored("old", "a", "b")
@@ -48,7 +48,7 @@ async def test_addresses_and_ports_change_hands_while_nobody_watches(rig: Rig) -
     assert not rig.api.all("Event")
 
 
-async def test_an_address_of_a_pool_goes_to_the_status_once_and_leaves_with_the_type(rig: Rig) -> None:
+async def test_load_balancer_ip_is_in_service_status_until_service_type_changes(rig: Rig) -> None:
     rig.api.apply(pool(1, 1), balancer("first", 1))
     async with rig.overheard() as requests, rig.watcher():
         await wait_until(lambda: rig.ingress("first") == ["203.0.113.1"])
@@ -67,7 +67,7 @@ async def test_an_address_of_a_pool_goes_to_the_status_once_and_leaves_with_the_
         await rig.wait_reason("Valid", "Accepted", "public", POOL)
 
 
-async def test_a_deleted_pool_stays_until_its_last_address_is_free(rig: Rig) -> None:
+async def test_deleted_lb_ip_pool_stays_until_its_last_address_is_free(rig: Rig) -> None:
     rig.api.apply(pool(), balancer())
     async with rig.overheard() as requests, rig.watcher():
         await wait_until(rig.ingress)
@@ -78,7 +78,7 @@ async def test_a_deleted_pool_stays_until_its_last_address_is_free(rig: Rig) -> 
         await rig.wait_stored()
 
 
-async def test_after_an_installation_services_have_the_addresses_of_their_status(rig: Rig) -> None:
+async def test_existing_services_keep_load_balancer_ips_after_cilia_install(rig: Rig) -> None:
     """A service keeps its address even if pending services are listed first and pools load last."""
     waiting = [balancer(f"a{number}", number) for number in range(1, 80)]
     rig.api.apply(*waiting, with_ingress(balancer("z", 99), "203.0.113.1"), pool(1, 2), service("inner", "10.111.1.1"))
@@ -91,7 +91,7 @@ async def test_after_an_installation_services_have_the_addresses_of_their_status
     assert rig.ingress("z") == ["203.0.113.1"]
 
 
-async def test_the_address_that_a_cloud_gave_is_served_and_left_alone(rig: Rig) -> None:
+async def test_cloud_assigned_load_balancer_ip_is_served_unchanged(rig: Rig) -> None:
     rig.api.apply(balancer())
     async with rig.watcher():
         await rig.wait_row(balancer_ips=())
@@ -102,7 +102,7 @@ async def test_the_address_that_a_cloud_gave_is_served_and_left_alone(rig: Rig) 
     assert not rig.api.all("Event")
 
 
-async def test_a_refused_service_has_its_cluster_ip_and_the_rest_when_that_can_be(rig: Rig) -> None:
+async def test_conflicting_service_serves_cluster_ip_until_conflict_clears(rig: Rig) -> None:
     external: dict[str, Any] = {"externalIPs": ["198.51.100.1"], "externalTrafficPolicy": "Cluster"}
     rig.api.apply(service("first", "10.111.0.1", **external))
     async with rig.watcher():

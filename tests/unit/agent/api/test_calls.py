@@ -77,7 +77,7 @@ def named(name: str) -> EndpointReference:
 
 
 @in_fake_time
-async def test_a_created_endpoint_is_described_with_its_node_state_and_revision() -> None:
+async def test_endpoint_create_response_has_node_state_and_policy_revision() -> None:
     setting = Setting()
     made = await setting.call("endpoint-create", request("web"))
     assert (made.node, made.state, made.identity, made.policy_revision) == ("node1", EndpointState.READY, WEB, 12)
@@ -87,7 +87,7 @@ async def test_a_created_endpoint_is_described_with_its_node_state_and_revision(
 
 
 @in_fake_time
-async def test_an_impossible_request_is_refused_before_anything_happens() -> None:
+async def test_invalid_endpoint_create_request_is_rejected_without_side_effects() -> None:
     setting = Setting()
     assert await setting.refused("endpoint-create", request("Web")) == (ProblemCode.INVALID, "name")
     assert await setting.refused("endpoint-create", request(netns="")) == (ProblemCode.INVALID, "netns")
@@ -99,7 +99,7 @@ async def test_an_impossible_request_is_refused_before_anything_happens() -> Non
 
 
 @in_fake_time
-async def test_nodes_that_dont_know_a_pods_identity_yet_are_named() -> None:
+async def test_endpoint_status_lists_nodes_unaware_of_its_identity() -> None:
     setting = Setting()
     created = await setting.call("endpoint-create", request("web"))
     assert (created.known_everywhere, created.unaware_nodes) == (True, ())
@@ -109,7 +109,7 @@ async def test_nodes_that_dont_know_a_pods_identity_yet_are_named() -> None:
 
 
 @in_fake_time
-async def test_the_state_follows_the_policy() -> None:
+async def test_endpoint_state_reflects_policy_enforcement() -> None:
     setting = Setting()
     await setting.call("endpoint-create", request("web"))
     setting.node.kernel.policies[WEB] = False
@@ -120,7 +120,7 @@ async def test_the_state_follows_the_policy() -> None:
 
 
 @in_fake_time
-async def test_the_policy_of_an_endpoint_is_what_the_kernel_holds() -> None:
+async def test_agent_api_returns_policy_map_entries_from_kernel() -> None:
     setting = Setting()
     await setting.call("endpoint-create", request("web"))
     found = await setting.call("policy-get", named("web"))
@@ -130,17 +130,17 @@ async def test_the_policy_of_an_endpoint_is_what_the_kernel_holds() -> None:
 
 @pytest.mark.parametrize("call", ["endpoint-get", "endpoint-place", "policy-get"])
 @in_fake_time
-async def test_an_endpoint_that_there_is_not_is_named(call: str) -> None:
+async def test_unknown_endpoint_returns_not_found(call: str) -> None:
     assert await Setting().refused(call, named("db")) == (ProblemCode.NOT_FOUND, "name")
 
 
 @in_fake_time
-async def test_deleting_what_is_gone_is_fine() -> None:
+async def test_deleting_missing_endpoint_succeeds() -> None:
     assert await Setting().call("endpoint-delete", named("db")) == Empty()
 
 
 @in_fake_time
-async def test_prefixes_are_awaited_within_the_callers_time() -> None:
+async def test_agent_api_wait_for_cidr_programming_respects_request_timeout() -> None:
     setting = Setting()
     assert await setting.call("prefixes-wait", AwaitPrefixes(("10.0.0.0/8",), 2.0)) == Empty()
     setting.ipcache.waits = 60
@@ -150,7 +150,7 @@ async def test_prefixes_are_awaited_within_the_callers_time() -> None:
 
 
 @in_fake_time
-async def test_a_map_that_there_is_not_is_refused_with_those_that_there_are() -> None:
+async def test_unknown_bpf_map_error_lists_known_maps() -> None:
     setting = Setting()
     with pytest.raises(Refused, match=r"unknown map 'cilia_x'; known maps: cilia_.*cilia_ct4") as caught:
         await setting.call("map-get", MapQuery("cilia_x"))
@@ -158,7 +158,9 @@ async def test_a_map_that_there_is_not_is_refused_with_those_that_there_are() ->
 
 
 @in_fake_time
-async def test_an_endpoint_reports_its_block_and_its_hold(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_endpoint_status_shows_traffic_block_and_nodes_yet_to_confirm_pod(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     setting = Setting()
     made = await setting.call("endpoint-create", request("web"))
     assert (made.is_blocked, made.held_for, made.policy_problem) == (False, (), "")

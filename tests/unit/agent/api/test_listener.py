@@ -25,7 +25,7 @@ async def until_listening(paths: list[Path]) -> None:
 
 
 @pytest.mark.parametrize("count", [1, 2, 5])
-async def test_listeners_that_start_together_are_private_and_leave_the_mask_as_it_was(
+async def test_concurrently_created_agent_sockets_are_private_without_changing_umask(
     tmp_path: Path, count: int
 ) -> None:
     before = os.umask(0o022)

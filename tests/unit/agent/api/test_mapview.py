@@ -22,7 +22,7 @@ def shown(objects: FakeObjects, name: str, limit: int = 100) -> Any:
     return contents(objects.loaded, name, limit)
 
 
-def test_addresses_macs_and_numbers_are_shown_as_people_write_them(objects: FakeObjects) -> None:
+def test_bpf_map_dump_formats_ips_macs_and_numbers_readably(objects: FakeObjects) -> None:
     value = Endpoint(11, 300, 7, 4, bytes.fromhex("020000000001"), 1)
     objects.map(maps.ENDPOINTS).update(EndpointKey(packed(number("10.1.0.2"))), value)
     ((key, found),) = shown(objects, "cilia_endpoints").entries
@@ -31,13 +31,13 @@ def test_addresses_macs_and_numbers_are_shown_as_people_write_them(objects: Fake
 
 
 @pytest.mark.parametrize("address", ["10.1.0.0", "fd00::", "::"])
-def test_addresses_of_both_families_are_told_apart(objects: FakeObjects, address: str) -> None:
+def test_bpf_map_dump_distinguishes_ipv4_and_ipv6(objects: FakeObjects, address: str) -> None:
     objects.map(maps.IPCACHE).update(IpcacheKey(120, packed(number(address))), IpcacheEntry(300, 0, 0, 0))
     ((key, _),) = shown(objects, "cilia_ipcache").entries
     assert (key["prefixlen"], key["address"]) == (120, address)
 
 
-def test_both_ends_of_a_flow_have_a_field_each() -> None:
+def test_bpf_map_dump_has_separate_fields_for_each_flow_end() -> None:
     key = Ct4Key((0x0A010002, 0x0A020005), (40_000, 80), 6)
     assert _fields(key) == {
         "address0": "10.1.0.2",
@@ -48,11 +48,11 @@ def test_both_ends_of_a_flow_have_a_field_each() -> None:
     }
 
 
-def test_a_plain_value_is_called_value() -> None:
+def test_scalar_bpf_map_value_is_shown_under_value_key() -> None:
     assert _fields(7) == {"value": 7}
 
 
-def test_no_more_entries_than_asked_for_are_shown_and_that_is_said(objects: FakeObjects) -> None:
+def test_bpf_map_dump_applies_limit_and_flags_truncation(objects: FakeObjects) -> None:
     for each in range(5):
         objects.map(maps.IPCACHE).update(IpcacheKey(128, packed(each + 1)), IpcacheEntry(300, 0, 0, 0))
     found = shown(objects, "cilia_ipcache", 3)
@@ -60,7 +60,7 @@ def test_no_more_entries_than_asked_for_are_shown_and_that_is_said(objects: Fake
     assert not shown(objects, "cilia_ipcache", 5).truncated
 
 
-def test_of_an_array_only_what_is_not_zero_is_shown(objects: FakeObjects) -> None:
+def test_bpf_array_dump_omits_zero_entries(objects: FakeObjects) -> None:
     layout = LAYOUTS["cilia_policy_slots"]
     zero = layout.value.unpack(bytes(layout.value.size))
     one = layout.value.unpack(b"\x01" + bytes(layout.value.size - 1))
@@ -70,18 +70,18 @@ def test_of_an_array_only_what_is_not_zero_is_shown(objects: FakeObjects) -> Non
     assert key == {"value": 1}
 
 
-def test_an_entry_that_goes_while_it_is_read_is_left_out(objects: FakeObjects) -> None:
+def test_bpf_map_entry_deleted_during_dump_is_omitted(objects: FakeObjects) -> None:
     opened: Any = objects.map(maps.IPCACHE)
     opened.update(IpcacheKey(128, packed(1)), IpcacheEntry(300, 0, 0, 0))
     opened.lookup = lambda key: None
     assert shown(objects, "cilia_ipcache").entries == ()
 
 
-def test_a_map_that_there_is_not_has_no_contents(objects: FakeObjects) -> None:
+def test_viewing_unknown_bpf_map_raises_key_error(objects: FakeObjects) -> None:
     with pytest.raises(KeyError):
         shown(objects, "cilia_nothing")
 
 
-def test_the_index_of_a_table_is_not_shown_since_it_has_the_secret(objects: FakeObjects) -> None:
+def test_bpf_map_containing_conntrack_hash_secret_cannot_be_dumped(objects: FakeObjects) -> None:
     with pytest.raises(KeyError):
         shown(objects, maps.CT4_INDEX.name)

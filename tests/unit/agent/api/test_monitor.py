@@ -25,7 +25,7 @@ async def agent(tmp_path):
         yield path, sinks
 
 
-async def test_only_matching_flows_are_streamed_until_the_caller_leaves(agent):
+async def test_flow_monitor_streams_only_matching_flows_until_client_disconnects(agent):
     path, sinks = agent
     async with caller(path) as (reader, writer):
         writer.write(b'{"call": "monitor", "arguments": {"kinds": ["drop"], "endpoint": "shop/web"}}\n')
@@ -36,7 +36,7 @@ async def test_only_matching_flows_are_streamed_until_the_caller_leaves(agent):
     await until(lambda: not sinks)
 
 
-async def test_a_caller_that_does_not_read_misses_flows(agent):
+async def test_flow_monitor_drops_flows_for_client_that_does_not_read(agent):
     path, sinks = agent
     async with caller(path) as (reader, writer):
         writer.write(b'{"call": "monitor"}\n')
@@ -47,7 +47,7 @@ async def test_a_caller_that_does_not_read_misses_flows(agent):
         assert 10 <= (await reader.read()).count(b"\n") < 50
 
 
-async def test_a_wrong_filter_is_refused_by_its_field(agent):
+async def test_invalid_flow_monitor_filter_error_names_the_field(agent):
     async with caller(agent[0]) as (reader, writer):
         writer.write(b'{"call": "monitor", "arguments": {"kinds": 7}}\n')
         assert json.loads(await reader.readline())["problem"]["field"] == "kinds"

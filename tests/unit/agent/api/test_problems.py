@@ -42,9 +42,7 @@ CASES: tuple[tuple[Exception, ProblemCode, str, str], ...] = (
 
 
 @pytest.mark.parametrize(("error", "code", "field", "value"), CASES, ids=lambda each: type(each).__name__)
-def test_an_error_has_a_code_and_the_field_at_fault(
-    error: Exception, code: ProblemCode, field: str, value: str
-) -> None:
+def test_agent_error_maps_to_api_code_and_field(error: Exception, code: ProblemCode, field: str, value: str) -> None:
     problem = problem_of(error)  # type: ignore[arg-type]
     assert (problem.code, problem.field, problem.value) == (code, field, value)
     assert problem.message
@@ -52,7 +50,7 @@ def test_an_error_has_a_code_and_the_field_at_fault(
         assert problem.message == str(error)
 
 
-def test_no_error_of_the_agent_is_forgotten() -> None:
+def test_every_agent_error_has_api_code_test_case() -> None:
     own = {
         each
         for _, each in inspect.getmembers(errors, inspect.isclass)
@@ -62,7 +60,7 @@ def test_no_error_of_the_agent_is_forgotten() -> None:
 
 
 @pytest.mark.parametrize("error", [error for error, *_ in CASES], ids=lambda each: type(each).__name__)
-async def test_a_call_refuses_with_the_problem_of_its_error(error: Exception) -> None:
+async def test_agent_error_is_converted_to_api_error(error: Exception) -> None:
     async def answer(_request: object) -> Empty:
         raise error
 
@@ -72,7 +70,7 @@ async def test_a_call_refuses_with_the_problem_of_its_error(error: Exception) ->
     assert caught.value.__cause__ is error
 
 
-async def test_answers_refusals_and_bugs_pass_as_they_are() -> None:
+async def test_agent_error_conversion_leaves_responses_and_other_exceptions_unchanged() -> None:
     refusal = Refused(Problem(ProblemCode.BUSY, "later"))
     raised: list[Exception] = [refusal, ZeroDivisionError()]
 

@@ -78,19 +78,19 @@ def call(name: str, /, **arguments: Any) -> bytes:
     return json.dumps({"call": name, "arguments": arguments}).encode()
 
 
-async def test_a_call_is_answered_with_a_line(tmp_path: Path) -> None:
+async def test_agent_api_request_gets_one_json_line_response(tmp_path: Path) -> None:
     async with served(tmp_path) as path:
         (reply,) = await ask(path, call("echo", namespace="shop", name="web"))
     assert reply == {"ok": {"id": 0, "namespace": "shop", "name": "web", "attachment": ""}}
 
 
-async def test_calls_of_one_connection_are_answered_in_order(tmp_path: Path) -> None:
+async def test_agent_api_requests_of_one_connection_are_answered_in_order(tmp_path: Path) -> None:
     async with served(tmp_path) as path:
         replies = await ask(path, *(call("echo", id=each) for each in range(1, 20)))
     assert [reply["ok"]["id"] for reply in replies] == list(range(1, 20))
 
 
-async def test_whatever_goes_wrong_is_a_problem_and_the_connection_goes_on(tmp_path: Path) -> None:
+async def test_failed_agent_api_request_returns_error_and_keeps_connection_open(tmp_path: Path) -> None:
     lines = (
         b"no json",
         b'{"arguments": {}}',
@@ -118,7 +118,7 @@ async def test_whatever_goes_wrong_is_a_problem_and_the_connection_goes_on(tmp_p
     assert "ok" in last
 
 
-async def test_a_line_that_is_too_long_ends_its_connection_only(tmp_path: Path) -> None:
+async def test_oversized_agent_api_request_line_closes_only_its_connection(tmp_path: Path) -> None:
     async with served(tmp_path) as path:
         async with caller(path) as (reader, writer):
             writer.write(b"x" * (LINE_LIMIT + 10) + b"\n")
@@ -126,7 +126,7 @@ async def test_a_line_that_is_too_long_ends_its_connection_only(tmp_path: Path) 
         assert "ok" in (await ask(path, call("echo")))[0]
 
 
-async def test_a_caller_that_hangs_up_disturbs_nobody(tmp_path: Path) -> None:
+async def test_agent_api_client_disconnect_does_not_affect_other_clients(tmp_path: Path) -> None:
     async with served(tmp_path) as path:
         async with caller(path) as (_, writer):
             writer.write(call("wait") + b"\n")
@@ -134,7 +134,7 @@ async def test_a_caller_that_hangs_up_disturbs_nobody(tmp_path: Path) -> None:
         assert "ok" in (await ask(path, call("echo")))[0]
 
 
-async def test_one_caller_too_many_hears_that_the_agent_is_busy(tmp_path: Path, monkeypatch: Any) -> None:
+async def test_agent_api_client_over_connection_limit_gets_busy_error(tmp_path: Path, monkeypatch: Any) -> None:
     monkeypatch.setattr(module, "CALLERS", 2)
     async with served(tmp_path) as path, caller(path) as first, caller(path) as second:
         for reader, writer in (first, second):
@@ -149,7 +149,7 @@ async def test_one_caller_too_many_hears_that_the_agent_is_busy(tmp_path: Path, 
                 await asyncio.sleep(0)
 
 
-async def test_only_root_may_open_it_and_a_former_agents_socket_is_replaced(tmp_path: Path) -> None:
+async def test_agent_api_socket_is_root_only_and_replaces_stale_socket(tmp_path: Path) -> None:
     (tmp_path / "run").mkdir()
     (tmp_path / "run" / "agent.sock").write_text("left by a former agent")
     async with running(Socket(tmp_path / "run" / "agent.sock", Service().calls(), FlowSignal()).run):
@@ -160,7 +160,7 @@ async def test_only_root_may_open_it_and_a_former_agents_socket_is_replaced(tmp_
     assert not path.exists()
 
 
-async def test_a_socket_that_took_the_place_of_ours_stays(tmp_path: Path) -> None:
+async def test_agent_shutdown_keeps_socket_file_of_replacement_agent(tmp_path: Path) -> None:
     async with served(tmp_path) as path:
         await ask(path, call("echo"))
         (tmp_path / "another").touch()

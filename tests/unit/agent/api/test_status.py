@@ -88,13 +88,13 @@ def status(*subsystems: Subsystem, age: float = 60.0, complete: bool = True) -> 
         ("not connected to NATS", STARTING_SECONDS, True, AgentState.DEGRADED),
     ],
 )
-def test_the_state_follows_from_errors_age_and_tables(
+def test_agent_health_derives_from_errors_uptime_and_initial_sync(
     degraded: str, uptime: float, complete: bool, state: AgentState
 ) -> None:
     assert state_of(degraded, uptime, (table("nodes"), table("policies", complete=complete))) is state
 
 
-def test_a_status_tells_of_every_subsystem() -> None:
+def test_agent_status_includes_every_subsystem() -> None:
     found = status(FakeSubsystem("routes"), FakeSubsystem("policy")).status()
     assert [loop.name for loop in found.loops] == ["registration", "rows", "routes", "policy"]
     assert [each.name for each in found.tables] == ["nodes", "endpoints"]
@@ -105,7 +105,7 @@ def test_a_status_tells_of_every_subsystem() -> None:
     assert found.rss_bytes > 1_000_000
 
 
-def test_errors_of_subsystems_are_joined_and_empty_ones_count_for_nothing() -> None:
+def test_agent_subsystem_errors_are_joined_skipping_empty_strings() -> None:
     degraded = status(
         FakeSubsystem("routes", "", "no route"), FakeSubsystem("policy"), FakeSubsystem("ipcache", "full")
     )
@@ -114,7 +114,7 @@ def test_errors_of_subsystems_are_joined_and_empty_ones_count_for_nothing() -> N
     assert status(FakeSubsystem("routes", "")).degraded() == ""
 
 
-def test_metrics_are_those_of_the_subsystems_and_of_the_process() -> None:
+def test_agent_metrics_cover_subsystems_and_process() -> None:
     metrics = Metrics()
     status(FakeSubsystem("routes")).measure(metrics)
     text = metrics.prometheus().decode()
@@ -124,7 +124,7 @@ def test_metrics_are_those_of_the_subsystems_and_of_the_process() -> None:
     assert rss_bytes() > 0
 
 
-def test_a_subsystem_that_has_nothing_to_give_gives_nothing() -> None:
+def test_agent_subsystem_base_class_has_empty_defaults() -> None:
     subsystem = Subsystem()
     assert (dict(subsystem.loops()), tuple(subsystem.statuses()), tuple(subsystem.errors())) == ({}, (), ())
     assert dict(subsystem.map_entries()) == {}

@@ -24,7 +24,7 @@ from tests.unit.agent.pods.endpoint.node import request
         {"attachment": "cilia/4f2a/eth0"},
     ],
 )
-def test_what_is_possible_passes(fields: dict[str, Any]) -> None:
+def test_valid_endpoint_request_is_accepted(fields: dict[str, Any]) -> None:
     check_endpoint(request(**fields))
 
 
@@ -57,7 +57,7 @@ def test_what_is_possible_passes(fields: dict[str, Any]) -> None:
         ("timeout_seconds", -1.5),
     ],
 )
-def test_what_is_impossible_is_refused_by_field_and_value(field: str, value: Any) -> None:
+def test_invalid_endpoint_request_error_names_field_and_value(field: str, value: Any) -> None:
     with pytest.raises(BadField) as caught:
         check_endpoint(request(**{field: value}))
     assert (caught.value.field, caught.value.value) == (field, str(value))
@@ -77,7 +77,7 @@ def test_what_is_impossible_is_refused_by_field_and_value(field: str, value: Any
         (("", "TCP", 80), ""),
     ],
 )
-def test_a_named_port_is_refused_by_its_name(port: tuple[str, str, int], said: str) -> None:
+def test_invalid_named_port_error_includes_port_name(port: tuple[str, str, int], said: str) -> None:
     with pytest.raises(BadField) as caught:
         check_endpoint(request(named_ports=(("dns", "UDP", 53), port)))
     assert (caught.value.field, caught.value.value) == ("named_ports", said)

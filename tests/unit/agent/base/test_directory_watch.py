@@ -8,7 +8,7 @@ import pytest
 from services.agent.base.directory_watch import DirectoryWatch
 
 
-async def test_the_watch_follows_a_directory_that_is_created_and_deleted(tmp_path):
+async def test_directory_watcher_notices_directory_creation_and_deletion(tmp_path):
     directory = tmp_path / "a/b"
     changes = lambda: directory.mkdir(parents=True), (directory / "file").touch, lambda: shutil.rmtree(tmp_path / "a")
     with DirectoryWatch(directory) as watch:

@@ -20,7 +20,7 @@ from services.agent.config import Config
     ],
     ids=["own unit", "no data plane", "still starting", "crashed just now", "crashed earlier"],
 )
-async def test_absent_helper_is_started_only_if_allowed_and_due(
+async def test_agent_starts_missing_helper_process_only_if_allowed_and_after_backoff(
     tmp_path, monkeypatch, may_start, has_map, exit_code, restart_seconds, starts
 ):
     popen, on_absent = Mock(return_value=Mock(poll=lambda: exit_code)), Mock()

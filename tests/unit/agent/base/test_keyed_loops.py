@@ -10,7 +10,7 @@ from tests.unit.agent.loops import running
 
 
 @in_fake_time
-async def test_a_key_has_one_loop_which_begins_anew_only_after_its_end() -> None:
+async def test_per_key_background_task_restarts_only_after_previous_task_ends() -> None:
     story = []
 
     async def loop(key: str) -> None:
@@ -31,7 +31,7 @@ async def test_a_key_has_one_loop_which_begins_anew_only_after_its_end() -> None
 
 
 @in_fake_time
-async def test_a_loop_that_fails_ends_all() -> None:
+async def test_failing_per_key_background_task_stops_all_others() -> None:
     async def loop(key: str) -> None:
         raise KeyError(key)
 

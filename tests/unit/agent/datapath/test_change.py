@@ -24,7 +24,7 @@ class Setting:
         return self.word.load_u32(0) & ChangePart.UNDER_WAY
 
 
-def test_a_change_is_under_way_from_before_its_first_store_until_after_its_last() -> None:
+def test_datapath_change_counter_shows_update_in_progress_across_all_writes() -> None:
     here = Setting()
     before = here.word.load_u32(0)
     with here.writers[0].under_way():
@@ -33,7 +33,7 @@ def test_a_change_is_under_way_from_before_its_first_store_until_after_its_last(
     assert here.word.load_u32(0) > before
 
 
-def test_a_change_that_fails_is_done_all_the_same() -> None:
+def test_failed_map_update_does_not_leave_datapath_change_counter_in_progress() -> None:
     here = Setting()
     with pytest.raises(ValueError, match="no"), here.writers[0].under_way():
         raise ValueError("no")
@@ -41,7 +41,7 @@ def test_a_change_that_fails_is_done_all_the_same() -> None:
 
 
 @given(st.lists(st.sampled_from(("begin 0", "begin 1", "end 0", "end 1", "note")), max_size=40))
-def test_no_word_that_was_seen_before_a_change_is_seen_after_it(steps: list[str]) -> None:
+def test_datapath_change_counter_never_repeats_earlier_value(steps: list[str]) -> None:
     here = Setting()
     changes: dict[str, list[object]] = {"0": [], "1": []}
     before: list[int] = []
@@ -62,7 +62,7 @@ def test_no_word_that_was_seen_before_a_change_is_seen_after_it(steps: list[str]
 
 
 @pytest.mark.parametrize("left", [0, 1, 3, 0xFFFF_FFF1])
-def test_a_successor_ends_what_was_left_under_way_and_nothing_is_believed_any_more(left: int) -> None:
+def test_agent_restart_after_interrupted_map_update_invalidates_cached_verdicts(left: int) -> None:
     here = Setting()
     here.word.store_u32(0, left)
     settle_changes(here.objects)

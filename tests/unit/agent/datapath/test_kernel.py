@@ -72,7 +72,7 @@ def config(**settings: Any) -> Config:
     return Config(node=NodeName("node1"), ipv4="192.0.2.1", **settings)
 
 
-async def test_devices_and_programs_are_there_for_the_block_and_given_back_after_it(setting: Setting) -> None:
+async def test_agent_releases_kernel_resources_on_context_manager_exit(setting: Setting) -> None:
     async with open_kernel(config(block=7, uplinks=("eth0",))) as kernel:
         assert (kernel.devices, kernel.blocks) == (DEVICES, (7, 8))
         assert cast(Any, kernel.objects) is setting.objects
@@ -86,7 +86,7 @@ async def test_devices_and_programs_are_there_for_the_block_and_given_back_after
     [LinkFailed("creation", "cilia_*", "", "no"), DatapathError("the verifier says no"), PermissionError(1, "no")],
 )
 @pytest.mark.parametrize("step", ["devices_error", "install_error"])
-async def test_what_the_kernel_refuses_is_a_start_that_cannot_be(setting: Setting, step: str, error: Exception) -> None:
+async def test_kernel_error_becomes_agent_startup_error(setting: Setting, step: str, error: Exception) -> None:
     setattr(setting, step, error)
     with pytest.raises(CannotStart) as caught:
         async with open_kernel(config()):
@@ -95,21 +95,21 @@ async def test_what_the_kernel_refuses_is_a_start_that_cannot_be(setting: Settin
     assert caught.value.__cause__ is error
 
 
-async def test_a_bug_is_not_taken_for_a_refusal(setting: Setting) -> None:
+async def test_unexpected_exception_is_not_wrapped_as_agent_startup_error(setting: Setting) -> None:
     setting.install_error = ZeroDivisionError()
     with pytest.raises(ZeroDivisionError):
         async with open_kernel(config()):
             pytest.fail("it opened")
 
 
-async def test_it_is_given_back_also_when_the_agent_fails(setting: Setting) -> None:
+async def test_kernel_resources_are_released_when_agent_fails(setting: Setting) -> None:
     with pytest.raises(RuntimeError, match="a loop failed"):
         async with open_kernel(config()):
             raise RuntimeError("a loop failed")
     assert setting.objects.closed
 
 
-async def test_its_look_repairs_the_programs_at_the_pods_devices(setting: Setting) -> None:
+async def test_drift_check_repairs_bpf_programs_on_pod_devices(setting: Setting) -> None:
     async with open_kernel(config()) as kernel:
         kernel.check_programs_on(lambda: {7: "lxc1"})
         kernel.check_programs_on(lambda: {8: "lxc0"})

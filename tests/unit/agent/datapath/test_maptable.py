@@ -30,7 +30,7 @@ class Table:
         self.written += sorted(written)
 
 
-def test_objects_are_read_as_they_were_written() -> None:
+def test_bpf_map_adapter_reads_back_written_entries() -> None:
     here = Table()
     assert here.table.write({FIRST: OWN, SECOND: BROADCAST, SIXTH: OWN}).full == ""
     assert here.table.read() == {FIRST: OWN, SECOND: BROADCAST, SIXTH: OWN}
@@ -38,14 +38,14 @@ def test_objects_are_read_as_they_were_written() -> None:
     assert here.table.read() == {FIRST: OWN}
 
 
-def test_who_wants_to_know_hears_what_was_written_and_removed() -> None:
+def test_bpf_map_write_callback_receives_written_and_removed_keys() -> None:
     here = Table()
     here.table.write({FIRST: OWN})
     here.table.write({FIRST: None, SECOND: OWN})
     assert here.written == [FIRST, FIRST, SECOND]
 
 
-def test_removals_come_first_and_a_full_map_says_what_is_left() -> None:
+def test_write_to_full_bpf_map_returns_entries_that_do_not_fit_after_deletions() -> None:
     here = Table(cilia_host_addresses=2)
     here.table.write({FIRST: OWN, SECOND: OWN})
     assert here.table.write({SIXTH: OWN, SECOND: None}).full == ""
@@ -57,7 +57,7 @@ def test_removals_come_first_and_a_full_map_says_what_is_left() -> None:
     assert here.table.read() == {FIRST: BROADCAST, SIXTH: OWN}
 
 
-def test_the_map_is_given_back() -> None:
+def test_closing_bpf_map_adapter_closes_the_map() -> None:
     here = Table()
     here.table.close()
     assert here.objects.map(maps.HOST_ADDRESSES).closed == 2

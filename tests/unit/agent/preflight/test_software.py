@@ -24,7 +24,7 @@ def write(path, text=""):
         ("podman", "", "skipped"),
     ],
 )
-def test_runtimes_are_judged_by_their_version(program, output, verdict):
+def test_container_runtime_preflight_result_depends_on_runtime_version(program, output, verdict):
     assert judge_runtime(program, output).verdict == verdict
 
 
@@ -38,7 +38,7 @@ def test_runtimes_are_judged_by_their_version(program, output, verdict):
         ("00-multus.conf", "ok"),
     ],
 )
-def test_another_cni_configuration_matters_if_runtimes_would_take_it(tmp_path, other, verdict):
+def test_other_cni_config_is_flagged_only_if_it_takes_precedence(tmp_path, other, verdict):
     write(tmp_path / other, '{"name": "other", "plugins": [{"type": "flannel"}]}')
     config = Config(node="n", ipv4="10.0.0.1", cni=CniConfig(configuration=str(tmp_path / "05-cilia.conflist")))
     (finding,) = check_cni(config)
@@ -47,7 +47,7 @@ def test_another_cni_configuration_matters_if_runtimes_would_take_it(tmp_path, o
 
 
 @pytest.mark.parametrize("directory", ["etc", "run", "usr/lib"])
-def test_networkd_must_keep_foreign_routes_if_it_runs(tmp_path, directory):
+def test_preflight_check_requires_networkd_to_keep_third_party_routes(tmp_path, directory):
     assert [*check_networkd(tmp_path)] == []
     write(tmp_path / "run/systemd/netif/state")
     write(tmp_path / "etc/systemd/networkd.conf", "[Network]\n#ManageForeignRoutes=no\n")

@@ -30,7 +30,7 @@ def subsystem(tmp_path, ports):
     )
 
 
-async def test_the_file_exists_until_shortly_after_the_last_rule(subsystem, ports, tmp_path):
+async def test_dns_proxy_config_is_removed_shortly_after_last_dns_rule_is_deleted(subsystem, ports, tmp_path):
     file = tmp_path / "dns" / PROXY_FILE
     await subsystem.check(0)
     ports.clear()
@@ -43,12 +43,12 @@ async def test_the_file_exists_until_shortly_after_the_last_rule(subsystem, port
     assert not any(subsystem.warnings())
 
 
-async def test_a_process_that_is_still_starting_causes_no_warning(subsystem):
+async def test_agent_does_not_warn_while_dns_proxy_is_starting(subsystem):
     await subsystem.check(time.monotonic())
     assert not any(subsystem.warnings())
 
 
-async def test_a_missing_or_frozen_process_causes_a_warning(subsystem, tmp_path, monkeypatch):
+async def test_missing_or_frozen_dns_proxy_causes_warning(subsystem, tmp_path, monkeypatch):
     await subsystem.check(0)
     assert "DNS over TCP under DNS rules, but it is not running" in "".join(subsystem.warnings())
     monkeypatch.setattr(process, "STATUS_SECONDS", 0.01)
@@ -58,7 +58,7 @@ async def test_a_missing_or_frozen_process_causes_a_warning(subsystem, tmp_path,
     assert "does not respond" in "".join(subsystem.warnings())
 
 
-async def test_a_file_that_cannot_be_written_causes_a_warning_and_a_retry(subsystem, tmp_path):
+async def test_dns_proxy_config_write_failure_warns_and_retries(subsystem, tmp_path):
     (tmp_path / "dns").touch()
     assert await subsystem.check(0)
     assert "failed to configure the proxy" in "".join(subsystem.warnings())

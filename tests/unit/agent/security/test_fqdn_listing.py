@@ -55,14 +55,14 @@ async def read(listing: FqdnSubsystem, **filters: Any) -> list[FqdnRecord]:
     return records
 
 
-async def test_pages_have_each_unexpired_record_once(listing: FqdnSubsystem) -> None:
+async def test_paginated_fqdn_cache_list_returns_each_unexpired_record_once(listing: FqdnSubsystem) -> None:
     records = await read(listing)
     assert sorted(each.address for each in records) == sorted([*MANY, "192.0.2.1"])
     assert {(each.name, each.counts_for_policy) for each in records} == {("store.test", True), ("seen.test", False)}
     assert records[0].expires_ns / 1e9 == pytest.approx(time.time() + 3600, abs=600)
 
 
-async def test_a_page_ends_early_also_if_nothing_matches(listing: FqdnSubsystem) -> None:
+async def test_fqdn_cache_list_limits_entries_scanned_per_page_even_without_matches(listing: FqdnSubsystem) -> None:
     assert (await listing.read_page(ListFqdns(pattern="none.test"))).next
 
 
@@ -70,7 +70,9 @@ async def test_a_page_ends_early_also_if_nothing_matches(listing: FqdnSubsystem)
     "filters",
     [{"namespace": "lab"}, {"endpoint": 2}, {"pattern": "O*.test."}, {"prefix": "old"}, {"address": "192.0.2.2"}],
 )
-async def test_each_filter_finds_the_expired_record(listing: FqdnSubsystem, filters: dict[str, Any]) -> None:
+async def test_every_fqdn_cache_list_filter_can_match_expired_record(
+    listing: FqdnSubsystem, filters: dict[str, Any]
+) -> None:
     (record,) = await read(listing, expired=True, **filters)
     assert (record.pod, record.name, record.is_expired, record.counts_for_policy) == (
         "lab/web",
@@ -80,6 +82,6 @@ async def test_each_filter_finds_the_expired_record(listing: FqdnSubsystem, filt
     )
 
 
-async def test_an_invalid_address_is_refused(listing: FqdnSubsystem) -> None:
+async def test_fqdn_cache_list_rejects_invalid_ip_filter(listing: FqdnSubsystem) -> None:
     with pytest.raises(Refused, match="'web' is not an IP address"):
         await read(listing, address="web")

@@ -29,7 +29,7 @@ async def rig():
     await end(task)
 
 
-async def test_the_bus_is_used_only_while_a_secret_is_wanted(rig):
+async def test_agent_secret_cache_uses_nats_only_while_a_secret_is_needed(rig):
     cache, bus, _ = rig
     cache.want(())
     await asyncio.sleep(0)
@@ -42,7 +42,7 @@ async def test_the_bus_is_used_only_while_a_secret_is_wanted(rig):
     assert (cache.values(), bus.call.call_count) == ({}, 1)
 
 
-async def test_known_values_stay_and_others_settle_while_the_bus_is_down(rig):
+async def test_agent_keeps_cached_secrets_during_nats_outage(rig):
     cache, bus, changed = rig
     bus.connected, bus.call.side_effect = False, Unavailable("bus", "down")
     cache.want([OLD, NEW])
@@ -52,7 +52,7 @@ async def test_known_values_stay_and_others_settle_while_the_bus_is_down(rig):
     assert cache.problems() == ("secret a/new could not be fetched: bus is unavailable: down",)
 
 
-async def test_a_denial_by_a_lagging_replica_does_not_settle_the_secret(rig):
+async def test_secret_denied_by_lagging_replica_is_requested_again(rig):
     cache, bus, changed = rig
     bus.call.side_effect = [SecretsFetched(5, denied=("a/new",)), FETCHED]
     cache.want([NEW])
@@ -60,7 +60,7 @@ async def test_a_denial_by_a_lagging_replica_does_not_settle_the_secret(rig):
     assert (cache.values(), changed.call_count) == ({"a/new": {"x": b"2"}}, 1)
 
 
-async def test_only_a_beacon_with_another_version_causes_a_request(rig):
+async def test_agent_refetches_secrets_only_when_announced_version_changes(rig):
     cache, bus, _ = rig
     bus.call.side_effect = [FETCHED, SecretsFetched(9, missing=("a/new",))]
     cache.want([NEW])

@@ -59,7 +59,7 @@ def holder(directory: Path) -> Iterator["subprocess.Popen[str]"]:
 
 
 @pytest.mark.parametrize("shared", ["state", "pins"])
-def test_a_second_agent_is_told_who_has_what_both_would_share(tmp_path: Path, shared: str) -> None:
+def test_second_agent_on_node_fails_with_error_naming_lock_holder(tmp_path: Path, shared: str) -> None:
     own = {name: tmp_path / f"other-{name}" for name in ("state", "pins")} | {shared: tmp_path / shared}
     with holder(tmp_path) as first:
         first.send_signal(signal.SIGSTOP)  # one that hangs has it, too: it may go on
@@ -68,7 +68,7 @@ def test_a_second_agent_is_told_who_has_what_both_would_share(tmp_path: Path, sh
         assert refused.value.pid == first.pid
 
 
-def test_the_lock_goes_with_its_process_however_that_ends(tmp_path: Path) -> None:
+def test_agent_lock_is_released_when_process_is_killed(tmp_path: Path) -> None:
     with holder(tmp_path) as first:
         first.kill()
         first.wait()
@@ -76,7 +76,7 @@ def test_the_lock_goes_with_its_process_however_that_ends(tmp_path: Path) -> Non
             pass
 
 
-def test_what_a_refused_agent_had_locked_is_free_again(tmp_path: Path) -> None:
+def test_agent_that_fails_to_get_all_locks_releases_those_it_took(tmp_path: Path) -> None:
     with holder(tmp_path), pytest.raises(AgentRuns):
         lock_node(config(tmp_path / "other", tmp_path / "pins", tmp_path / "agent.sock")).__enter__()
     for _ in range(2):
@@ -84,13 +84,13 @@ def test_what_a_refused_agent_had_locked_is_free_again(tmp_path: Path) -> None:
             pass
 
 
-def test_a_directory_that_cannot_be_had_is_named(tmp_path: Path) -> None:
+def test_unusable_agent_directory_error_includes_path(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with pytest.raises(CannotStart, match="file"):
         lock_node(config(tmp_path / "file" / "state", tmp_path / "pins", tmp_path / "agent.sock")).__enter__()
 
 
-def test_directories_of_an_earlier_release_get_the_current_format_version(tmp_path: Path) -> None:
+def test_agent_directories_of_an_earlier_release_get_the_current_format_version(tmp_path: Path) -> None:
     state, pins = tmp_path / "state", tmp_path / "pins"
     state.mkdir()
     (state / "node.json").write_text('{"cluster":"local","node":"node1"}')
@@ -102,7 +102,7 @@ def test_directories_of_an_earlier_release_get_the_current_format_version(tmp_pa
 
 
 @pytest.mark.parametrize("newer", ["state", "pins"])
-def test_a_directory_of_a_newer_release_is_refused_and_neither_is_changed(tmp_path: Path, newer: str) -> None:
+def test_agent_rejects_directory_of_newer_format_without_modifying_it(tmp_path: Path, newer: str) -> None:
     state, pins = tmp_path / "state", tmp_path / "pins"
     for directory in (state, pins):
         directory.mkdir()

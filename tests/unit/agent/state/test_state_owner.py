@@ -17,7 +17,7 @@ def config(directory: Path) -> Config:
     return Config(node=NodeName("node1"), ipv4="192.0.2.1", state_directory=str(directory))
 
 
-def test_a_claimed_directory_stays_its_nodes_and_refuses_others(tmp_path: Path) -> None:
+def test_agent_rejects_state_directory_of_other_node_or_cluster(tmp_path: Path) -> None:
     own = config(tmp_path)
     for _ in range(2):
         claim_state(own)
@@ -30,7 +30,7 @@ def test_a_claimed_directory_stays_its_nodes_and_refuses_others(tmp_path: Path) 
 
 
 @pytest.mark.parametrize("content", [b"", b"{}", b"\xff", b'{"cluster":"local","node":7}'])
-def test_a_damaged_file_is_set_aside_and_written_anew(tmp_path: Path, content: bytes) -> None:
+def test_corrupt_state_directory_owner_file_is_replaced(tmp_path: Path, content: bytes) -> None:
     own = config(tmp_path)
     owner_file(own).write_bytes(content)
     claim_state(own)
@@ -38,6 +38,6 @@ def test_a_damaged_file_is_set_aside_and_written_anew(tmp_path: Path, content: b
     assert (tmp_path / "node.json.damaged").read_bytes() == content
 
 
-def test_a_disk_that_takes_nothing_keeps_no_agent_from_starting(tmp_path: Path) -> None:
+def test_unwritable_state_directory_does_not_block_agent_start(tmp_path: Path) -> None:
     claim_state(config(tmp_path / "missing"))
     assert not os.listdir(tmp_path)

@@ -47,7 +47,7 @@ async def judge(cluster):
         ((), None, "failed to read the WireGuard counters of node2"),
     ],
 )
-def test_flows_and_counters_must_both_show_encryption(cluster, capsys, flows, after, text):
+def test_connectivity_test_requires_encryption_in_flows_and_device_counters(cluster, capsys, flows, after, text):
     cluster.answers[STATUS] = ON
     cluster.answers |= {"node.node1.status": [with_device(), BUSY], "node.node2.status": [with_device(), after]}
     cluster.published["cilia.v1.shop"] = [FlowBatch(NODE2, flows)]
@@ -56,7 +56,7 @@ def test_flows_and_counters_must_both_show_encryption(cluster, capsys, flows, af
 
 
 @pytest.mark.parametrize("answer", [OFF, None, STUCK])
-def test_nothing_is_checked_unless_encryption_is_on(cluster, capsys, answer):
+def test_connectivity_test_skips_encryption_check_unless_encryption_is_on(cluster, capsys, answer):
     cluster.answers[STATUS] = answer
     assert asyncio.run(judge(cluster)) is None
     assert ("encryption is not tested" in capsys.readouterr().err) == (answer is STUCK)

@@ -30,7 +30,7 @@ DROP = Flow(
 )
 
 
-def test_a_report_belongs_to_the_attempt_whose_packet_it_names() -> None:
+def test_connectivity_test_matches_drop_event_to_probe_by_packet_fields() -> None:
     assert find_drop(WAY, SILENCE, [DROP]) is DROP
     others = (
         replace(DROP, source_port=40001),
@@ -48,7 +48,7 @@ def judge(outcome: Attempted, drop: Flow | None, *, passes: bool = False, passed
     return find_problem(passes=passes, passed_before=passed_before, outcome=outcome, drop=drop)
 
 
-def test_a_denial_needs_a_control_and_the_data_planes_word() -> None:
+def test_connectivity_test_accepts_denial_only_with_earlier_success_and_drop_event() -> None:
     assert judge(SILENCE, DROP) == ""
     assert judge(Attempted(True), None) == "should be denied, but passes"
     assert "no node reports a drop" in judge(SILENCE, None), "the server is down, or the address wrong"
@@ -56,7 +56,7 @@ def test_a_denial_needs_a_control_and_the_data_planes_word() -> None:
     assert "inconclusive" in judge(SILENCE, DROP, passed_before=False)
 
 
-def test_what_should_pass_says_who_dropped_it() -> None:
+def test_connectivity_test_reports_unexpected_drop_with_its_cause() -> None:
     assert judge(Attempted(True), None, passes=True) == ""
     assert judge(SILENCE, DROP, passes=True) == (
         "should pass, but no answer within 1 s; the data plane dropped it: policy-denied on node2, ingress"

@@ -23,7 +23,7 @@ def party(role: Role, number: int, *addresses: str) -> Party:
 PARTIES = [party(role, number) for role in (Role.CLIENT, Role.STRANGER, Role.SERVER, Role.NODE) for number in (1, 2)]
 
 
-def test_every_pair_of_nodes_is_tried_by_every_family_and_protocol() -> None:
+def test_connectivity_test_probes_every_node_pair_ip_family_and_protocol() -> None:
     found = Counter(
         (way.source.node, way.destination.node, ":" in way.address, way.protocol, way.port)
         for way in find_ways(PARTIES)
@@ -42,7 +42,7 @@ def test_every_pair_of_nodes_is_tried_by_every_family_and_protocol() -> None:
     )
 
 
-def test_a_family_that_one_end_lacks_is_not_tried() -> None:
+def test_connectivity_test_skips_ip_family_missing_on_either_end() -> None:
     old = party(Role.CLIENT, 1, "10.0.0.1")
     assert {way.address for way in find_ways([old, *PARTIES]) if way.source is old and way.destination.pod} == {
         "10.0.1.6",
@@ -52,7 +52,7 @@ def test_a_family_that_one_end_lacks_is_not_tried() -> None:
     }
 
 
-def test_each_step_denies_only_what_the_one_before_let_pass() -> None:
+def test_connectivity_test_step_denies_only_paths_that_previous_step_allowed() -> None:
     world = Party(Role.WORLD, ("192.0.2.7",))
     parties = [*(replace(each, tcp_port=4240) for each in PARTIES), world, replace(world, tcp_port=443)]
     ways = [*find_ways(parties), *find_service_ways(parties, [Exposure(PARTIES[4], ("10.96.0.9",), 30000)])]
@@ -62,7 +62,7 @@ def test_each_step_denies_only_what_the_one_before_let_pass() -> None:
         assert all(before.passes(way) for way in denied)
 
 
-def test_a_service_is_tried_at_its_cluster_ip_and_on_each_node_in_its_own_families() -> None:
+def test_connectivity_test_probes_service_at_cluster_ip_and_every_node_port() -> None:
     ways = find_service_ways(PARTIES, [Exposure(PARTIES[5], ("10.96.0.9",), 30000)])
     assert [str(way) for way in ways if way.source.node == "node1"] == [
         "client on node1 -> ClusterIP (10.96.0.9 port 80) -> server on node2",
@@ -71,7 +71,7 @@ def test_a_service_is_tried_at_its_cluster_ip_and_on_each_node_in_its_own_famili
     ]
 
 
-def test_tcp_goes_to_other_nodes_that_listen() -> None:
+def test_connectivity_test_tcp_probes_target_only_other_listening_nodes() -> None:
     parties = [*PARTIES[:-1], replace(PARTIES[-1], tcp_port=4240)]
     ways = [way for way in find_ways(parties) if way.destination.role is Role.NODE and way.port]
     assert {(way.source.node, way.destination.node, way.port) for way in ways} == {("node1", "node2", 4240)}
@@ -86,11 +86,11 @@ def test_tcp_goes_to_other_nodes_that_listen() -> None:
         ("[2001:db8::1]:80", "2001:db8::1", 80),
     ],
 )
-def test_a_server_in_the_world_may_have_a_port(text: str, address: str, port: int) -> None:
+def test_connectivity_test_external_server_address_accepts_optional_port(text: str, address: str, port: int) -> None:
     assert parse_world(text) == Party(Role.WORLD, (address,), tcp_port=port)
 
 
 @pytest.mark.parametrize("text", ["", ":80", "[]:80", "example.org:80", "192.0.2.7:0", "192.0.2.7:65536", "192.0.2.7:"])
-def test_anything_else_is_refused_by_name(text: str) -> None:
+def test_connectivity_test_error_quotes_invalid_external_server_address(text: str) -> None:
     with pytest.raises(argparse.ArgumentTypeError, match=re.escape(repr(text))):
         parse_world(text)

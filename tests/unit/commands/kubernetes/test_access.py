@@ -11,7 +11,7 @@ from tests.unit.commands.fake_cluster import Run
 from tests.unit.commands.kubernetes.conftest import Kubernetes
 
 
-def test_credentials_are_the_users_alone_and_gone_afterwards(kubernetes: Kubernetes) -> None:
+def test_cli_keeps_credentials_from_kubernetes_in_private_temporary_files(kubernetes: Kubernetes) -> None:
     files = {"ca.crt": "a", "tls.crt": "b", "tls.key": "c", "cluster": "one", "nats": "nats://x,nats://y"}
     kubernetes.secrets["cilia-admin"] = {name: base64.b64encode(text.encode()).decode() for name, text in files.items()}
     with open_access("k8s") as (cluster, urls, directory):
@@ -20,7 +20,7 @@ def test_credentials_are_the_users_alone_and_gone_afterwards(kubernetes: Kuberne
     assert not directory.exists()
 
 
-def test_only_status_goes_to_kubernetes_unasked(
+def test_only_cilia_status_falls_back_to_kubeconfig_when_no_cluster_is_selected(
     cilia: Callable[..., Run], kubernetes: Kubernetes, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr("cilia.localcluster.discovery.STATE_DIRECTORY", tmp_path)

@@ -28,7 +28,7 @@ def ready_pod(name: str, **variables: str) -> dict[str, Any]:
         ("abc", "abc", "ab", False),
     ],
 )
-def test_an_upgrade_stops_no_member_that_the_quorum_needs(
+def test_cilia_upgrade_stops_no_etcd_member_needed_for_quorum(
     cilia: Cilia, kubernetes: Kubernetes, old: str, ready: str, new: str, is_accepted: bool
 ) -> None:
     kubernetes.nodes = [node(name, f"192.0.2.{ord(name)}") for name in "abcd"]
@@ -50,7 +50,7 @@ def test_an_upgrade_stops_no_member_that_the_quorum_needs(
         ("pki rotate", "--authority: required on Kubernetes"),
     ],
 )
-def test_a_refused_command_names_the_cause_and_only_reads(
+def test_rejected_kubernetes_maintenance_command_changes_nothing(
     cilia: Cilia, kubernetes: Kubernetes, line: str, message: str
 ) -> None:
     run = cilia("--cluster", "k8s", *line.split())
@@ -58,7 +58,7 @@ def test_a_refused_command_names_the_cause_and_only_reads(
     assert all("get" in command for command in kubernetes.commands)
 
 
-def test_a_restore_needs_confirmation_nodes_and_this_clusters_backup(
+def test_kubernetes_restore_fails_without_confirmation_node_names_or_matching_backup(
     cilia: Cilia, kubernetes: Kubernetes, tmp_path: Path
 ) -> None:
     restore = ("--cluster", "k8s", "restore", str(asyncio.run(save(tmp_path, "cilia/v1/local-2/key"))))
@@ -68,19 +68,19 @@ def test_a_restore_needs_confirmation_nodes_and_this_clusters_backup(
     assert all("get" in command for command in kubernetes.commands)
 
 
-def test_an_empty_download_leaves_no_file(cilia: Cilia, kubernetes: Kubernetes, tmp_path: Path) -> None:
+def test_empty_backup_download_leaves_no_file(cilia: Cilia, kubernetes: Kubernetes, tmp_path: Path) -> None:
     kubernetes.pods = [ready_pod("a")]
     assert "incomplete" in cilia("--cluster", "k8s", "backup", "--file", str(tmp_path / "cilia.db")).err
     assert not list(tmp_path.glob("*cilia.db*"))
 
 
-def test_a_backup_suggests_the_restore_command_for_the_same_cluster(cilia, kubernetes, monkeypatch, tmp_path):
+def test_cilia_backup_suggests_the_restore_command_for_the_same_cluster(cilia, kubernetes, monkeypatch, tmp_path):
     monkeypatch.setattr("cilia.commands.admin.backup.download_snapshot", lambda *_: 1)
     asyncio.run(save(tmp_path, "cilia/v1/east/key", "cilia.db"))
     run = cilia("--cluster", "k8s:east", "backup", "--file", str(tmp_path / "cilia.db"))
     assert "restore it with 'cilia --cluster k8s:east restore'" in run.err
 
 
-def test_ui_names_a_listen_address_that_kubectl_cannot_reach(cilia: Cilia, kubernetes: Kubernetes) -> None:
+def test_cilia_ui_error_names_listen_address_that_kubectl_cannot_reach(cilia: Cilia, kubernetes: Kubernetes) -> None:
     kubernetes.pods = [ready_pod("a", CILIA_WEB_LISTEN="192.0.2.1:80")]
     assert "web.listen is '192.0.2.1:80'" in cilia("--cluster", "k8s", "ui").err

@@ -17,7 +17,9 @@ def control_plane(kubernetes: Kubernetes) -> str:
     return "".join(each["name"] for each in (kubernetes.values or {})["controlPlane"])
 
 
-def test_install_gives_the_chart_the_addresses_that_need_no_network(cilia: Cilia, kubernetes: Kubernetes) -> None:
+def test_cilia_install_passes_api_addresses_reachable_without_cni_to_chart(
+    cilia: Cilia, kubernetes: Kubernetes
+) -> None:
     """The API's Service address comes last, because it works only once Cilia runs."""
     assert cilia("install", "--set", "cluster=one").code == 0
     assert kubernetes.values == {
@@ -34,7 +36,7 @@ def test_install_gives_the_chart_the_addresses_that_need_no_network(cilia: Cilia
     ("labelled", "words", "chosen"),
     [("", (), "abc"), ("d", (), "d"), ("bcde", (), "bcd"), ("d", ("--control-plane", "e,a,e"), "ea")],
 )
-def test_the_keys_go_to_the_named_nodes_or_to_kubernetes_own_control_plane(
+def test_cilia_install_puts_control_plane_on_given_or_kubernetes_control_plane_nodes(
     cilia: Cilia, kubernetes: Kubernetes, labelled: str, words: tuple[str, ...], chosen: str
 ) -> None:
     kubernetes.nodes = [node(name, "192.0.2.1", *[CONTROL_PLANE] * (name in labelled)) for name in "edcba"]
@@ -50,46 +52,50 @@ def test_the_keys_go_to_the_named_nodes_or_to_kubernetes_own_control_plane(
         (("--cluster", "local"), "--cluster local: expected k8s or k8s:CONTEXT for a Kubernetes cluster"),
     ],
 )
-def test_wrong_input_installs_nothing(cilia: Cilia, kubernetes: Kubernetes, words: tuple[str, ...], said: str) -> None:
+def test_cilia_install_with_invalid_input_installs_nothing(
+    cilia: Cilia, kubernetes: Kubernetes, words: tuple[str, ...], said: str
+) -> None:
     kubernetes.nodes.append(node("six", "2001:db8::1"))
     run = cilia("install", *words)
     assert (run.code, said in run.err, kubernetes.values) == (2, True, None), run.err
 
 
-def test_a_kubernetes_that_does_not_tell_its_networks_is_installed_in(cilia: Cilia, kubernetes: Kubernetes) -> None:
+def test_cilia_install_succeeds_when_service_cidrs_are_unknown(cilia: Cilia, kubernetes: Kubernetes) -> None:
     kubernetes.failures["servicecidrs"] = 'error: the server doesn\'t have a resource type "servicecidrs"'
     assert (cilia("install").code, (kubernetes.values or {})["serviceNetworks"]) == (0, [])
 
 
-def test_a_dry_run_only_reads(cilia: Cilia, kubernetes: Kubernetes) -> None:
+def test_cilia_install_dry_run_changes_nothing(cilia: Cilia, kubernetes: Kubernetes) -> None:
     assert cilia("install", "--dry-run").out == "kind: DaemonSet\n"
     assert all("get" in command or "--dry-run=server" in command for command in kubernetes.commands)
 
 
-def test_every_call_goes_to_the_named_context(cilia: Cilia, kubernetes: Kubernetes) -> None:
+def test_helm_and_kubectl_calls_use_the_selected_kube_context(cilia: Cilia, kubernetes: Kubernetes) -> None:
     assert cilia("--cluster", "k8s:far:away", "install", "--wait").code == 0
     assert cilia("--cluster", "k8s:far:away", "uninstall", "--yes").code == 0
     assert {command[1] for command in kubernetes.commands} == {"--context=far:away", "--kube-context=far:away"}
 
 
-def test_install_and_upgrade_name_each_other(cilia: Cilia, kubernetes: Kubernetes) -> None:
+def test_cilia_install_and_upgrade_errors_suggest_the_other_command(cilia: Cilia, kubernetes: Kubernetes) -> None:
     assert "run 'cilia install'" in cilia("upgrade").err
     cilia("install")
     assert "use 'cilia upgrade' to change it" in cilia("install").err
 
 
-def test_a_cluster_that_does_not_answer_is_not_taken_for_an_empty_one(cilia: Cilia, kubernetes: Kubernetes) -> None:
+def test_unreachable_kubernetes_cluster_is_not_mistaken_for_missing_installation(
+    cilia: Cilia, kubernetes: Kubernetes
+) -> None:
     kubernetes.failures["values"] = "cluster unreachable"
     run = cilia("install")
     assert (run.code, run.err, kubernetes.values) == (1, "cilia: helm: cluster unreachable\n", None)
 
 
-def test_a_missing_program_is_named(cilia: Cilia, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_helm_binary_is_named_in_error(cilia: Cilia, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", "/nowhere")
     assert cilia("install").err == "cilia: helm: not found on $PATH\n"
 
 
-def test_an_upgrade_keeps_values_and_nodes_and_finishes_an_install(cilia: Cilia, kubernetes: Kubernetes) -> None:
+def test_cilia_upgrade_completes_failed_install_keeping_its_helm_values(cilia: Cilia, kubernetes: Kubernetes) -> None:
     kubernetes.failures["wait"] = "timed out"
     assert (cilia("install", "--set", "cluster=one").code, kubernetes.has_policy) == (1, False)
     kubernetes.nodes.insert(0, node("0", "192.0.2.3", CONTROL_PLANE))
@@ -98,7 +104,7 @@ def test_an_upgrade_keeps_values_and_nodes_and_finishes_an_install(cilia: Cilia,
     assert (control_plane(kubernetes), kubernetes.has_policy) == ("ab", True)
 
 
-def test_uninstall_leaves_nothing_of_ours_and_all_of_others(cilia: Cilia, kubernetes: Kubernetes) -> None:
+def test_cilia_uninstall_removes_only_cilia_resources_and_taints(cilia: Cilia, kubernetes: Kubernetes) -> None:
     """Another controller adds a taint between our read and our patch."""
     cilia("install")
     first = kubernetes.nodes[0]
@@ -111,18 +117,20 @@ def test_uninstall_leaves_nothing_of_ours_and_all_of_others(cilia: Cilia, kubern
     assert (kubernetes.is_clean, kubernetes.values, kubernetes.secrets) == (True, None, {})
 
 
-def test_uninstall_asks_first(cilia: Cilia, kubernetes: Kubernetes) -> None:
+def test_cilia_uninstall_requires_confirmation(cilia: Cilia, kubernetes: Kubernetes) -> None:
     cilia("install")
     assert (cilia("uninstall").code, "cleanup" in (kubernetes.values or {"cleanup": 1})) == (2, False)
 
 
-def test_a_node_that_is_not_clean_keeps_the_release_unless_forced(cilia: Cilia, kubernetes: Kubernetes) -> None:
+def test_uninstall_keeps_helm_release_after_failed_node_cleanup_unless_forced(
+    cilia: Cilia, kubernetes: Kubernetes
+) -> None:
     cilia("install")
     for words, code in (((), 1), (("--force",), 0)):
         kubernetes.failures["daemonset/cilia-cleanup"] = "timed out"
         assert (cilia("uninstall", "--yes", *words).code, kubernetes.values is None) == (code, not code)
 
 
-def test_an_uninstall_that_was_interrupted_is_finished(cilia: Cilia, kubernetes: Kubernetes) -> None:
+def test_interrupted_uninstall_can_be_resumed(cilia: Cilia, kubernetes: Kubernetes) -> None:
     kubernetes.nodes[1]["spec"]["taints"] = [{"key": TAINT}]
     assert (cilia("uninstall", "--yes").code, kubernetes.nodes[1]["spec"]["taints"]) == (0, [])

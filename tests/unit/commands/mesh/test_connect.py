@@ -29,7 +29,7 @@ def is_revoked(holder: Holder, host: Member) -> bool:
     return holder.serial in Revoked(host.pki.of(Principal(Role.MESH)))
 
 
-def test_each_gets_the_others_claims_and_a_certificate_of_the_others_authority(mesh: Mesh) -> None:
+def test_mesh_connect_exchanges_cluster_configuration_and_certificates(mesh: Mesh) -> None:
     run = mesh.east.run("mesh", "connect", "west", "--wait")
     assert run.code == 0
     assert "cluster west: id 2 of 8 bits; pods 10.2.0.0/16; nodes 172.31.0.0/16; routing native" in run.out
@@ -41,13 +41,13 @@ def test_each_gets_the_others_claims_and_a_certificate_of_the_others_authority(m
     assert "PRIVATE" not in run.out + run.err
 
 
-def test_a_cluster_without_tls_gives_no_credentials(mesh: Mesh) -> None:
+def test_mesh_connect_gets_no_credentials_from_cluster_without_tls(mesh: Mesh) -> None:
     mesh.west.has_tls = False
     assert mesh.east.run("mesh", "connect", "west").code == 0
     assert (mesh.east.credentials["west"], held(mesh.west, "east").principal.name) == (None, "west")
 
 
-def test_a_second_time_renews_certificates_keeps_timers_and_names_new_claims(mesh: Mesh) -> None:
+def test_repeated_mesh_connect_renews_certificates_without_changing_timers(mesh: Mesh) -> None:
     mesh.east.run("mesh", "connect", "west", "--drain-after", "30s", "--forget-after", "5m")
     first = held(mesh.east, "west")
     mesh.west.membership = replace(mesh.west.membership, pod_networks=("10.0.0.0/8",))
@@ -59,7 +59,7 @@ def test_a_second_time_renews_certificates_keeps_timers_and_names_new_claims(mes
     assert (remote.drain_seconds, remote.forget_seconds) == (30, 0)
 
 
-def test_a_rotation_renews_certificates_and_accepts_nothing_else(mesh: Mesh) -> None:
+def test_mesh_rotate_renews_certificates_and_keeps_remote_configuration(mesh: Mesh) -> None:
     assert mesh.east.run("mesh", "rotate", "west").code == 2
     mesh.east.run("mesh", "connect", "west", "--drain-after", "30s")
     first, remote = held(mesh.east, "west"), mesh.east.remotes["west"].remote
@@ -68,7 +68,7 @@ def test_a_rotation_renews_certificates_and_accepts_nothing_else(mesh: Mesh) -> 
     assert (held(mesh.east, "west") != first, mesh.east.remotes["west"].remote) == (True, remote)
 
 
-def test_nothing_is_stored_or_issued_by_a_dry_run_or_if_either_refuses(mesh: Mesh) -> None:
+def test_dry_run_or_rejected_mesh_connect_leaves_no_config_or_certificates(mesh: Mesh) -> None:
     """A cluster ID that is taken is refused, and the error names the cluster that has it."""
     assert mesh.east.run("mesh", "connect", "west", "--dry-run").code == 0
     mesh.west.cluster.answers["request.mesh.connect"] = Refused(Problem(ProblemCode.CONFLICT, "id 1 is north's"))
@@ -77,7 +77,7 @@ def test_nothing_is_stored_or_issued_by_a_dry_run_or_if_either_refuses(mesh: Mes
     assert (mesh.east.remotes, mesh.east.pki.peers(), mesh.west.pki.peers()) == ({}, {}, {})
 
 
-def test_a_cluster_gets_no_other_ones_place_by_saying_that_it_is_that(mesh: Mesh) -> None:
+def test_mesh_connect_fails_when_remote_cluster_has_unexpected_name(mesh: Mesh) -> None:
     mesh.west.membership = replace(mesh.west.membership, name="north")
     run = mesh.east.run("mesh", "connect", "west")
     assert (run.code, run.err, mesh.east.remotes) == (
@@ -87,7 +87,7 @@ def test_a_cluster_gets_no_other_ones_place_by_saying_that_it_is_that(mesh: Mesh
     )
 
 
-def test_what_is_missing_is_named_before_anything_is_stored(mesh: Mesh) -> None:
+def test_mesh_connect_reports_missing_input_before_storing_anything(mesh: Mesh) -> None:
     def refusal(*words: str) -> tuple[int, str]:
         run = mesh.east.run("mesh", "connect", *words)
         assert not mesh.east.remotes
@@ -114,7 +114,7 @@ def test_what_is_missing_is_named_before_anything_is_stored(mesh: Mesh) -> None:
     assert "unknown field `nast`" in refusal("west")[1]
 
 
-def test_a_change_of_leaders_is_waited_for_and_half_a_connection_is_said(mesh: Mesh) -> None:
+def test_mesh_connect_reports_when_only_one_cluster_stored_the_connection(mesh: Mesh) -> None:
     answers = mesh.west.cluster.answers
     answers["request.mesh.connect"] = [Empty(), UNAVAILABLE]
     run = mesh.east.run("mesh", "connect", "west")
@@ -124,7 +124,7 @@ def test_a_change_of_leaders_is_waited_for_and_half_a_connection_is_said(mesh: M
 
 
 @pytest.mark.parametrize(("reach", "age"), [(Reach.SILENT, 0.0), (Reach.READY, 1000.0)])
-def test_waiting_ends_only_with_news_since_the_connection(full: Mesh, reach: Reach, age: float) -> None:
+def test_mesh_connect_wait_ignores_sync_status_from_before_connection(full: Mesh, reach: Reach, age: float) -> None:
     stale = replace(full.west.remotes["east"], standing=Standing(reach, "no route"), age_seconds=age)
     full.west.cluster.answers["request.mesh.survey"] = replace(full.west.report(), remotes=(stale,))
     run = full.east.run("mesh", "connect", "west", "--wait", "--timeout", "3")
@@ -134,7 +134,7 @@ def test_waiting_ends_only_with_news_since_the_connection(full: Mesh, reach: Rea
     )
 
 
-def test_two_admins_connect_by_invitations_and_each_is_good_for_its_guest_and_host_alone(mesh: Mesh) -> None:
+def test_mesh_invitation_connects_only_the_two_clusters_it_names(mesh: Mesh) -> None:
     mesh.contexts.unlink()
     invitation = mesh.west.run("mesh", "invite", "east").out
 
@@ -151,7 +151,7 @@ def test_two_admins_connect_by_invitations_and_each_is_good_for_its_guest_and_ho
     assert accept(mesh.east, "west").startswith("cluster west: id 2")
 
 
-def test_a_cluster_of_kubernetes_signs_by_the_authority_in_its_secret(mesh: Mesh) -> None:
+def test_mesh_certificate_is_signed_with_ca_from_kubernetes_secret(mesh: Mesh) -> None:
     authority = make_authority("k8s", datetime.now(UTC))
     data = {"cluster.crt": authority.certificate, "cluster.key": authority.key}
     secret = json.dumps({"data": {name: base64.b64encode(value).decode() for name, value in data.items()}})
@@ -161,7 +161,7 @@ def test_a_cluster_of_kubernetes_signs_by_the_authority_in_its_secret(mesh: Mesh
     assert held(mesh.east, "west").authority == key_id(authority.certificate)
 
 
-def test_no_new_authority_signs_before_each_peer_knows_it(full: Mesh) -> None:
+def test_mesh_ca_switch_is_refused_until_every_peer_trusts_new_ca(full: Mesh) -> None:
     full.east.cluster.monkeypatch.setattr("cilia.commands.admin.pki.compare_holders", lambda *_: asyncio.sleep(0, {}))
     full.east.pki.prepare_authority(datetime.now(UTC))
     full.east.run("mesh", "connect", "north")
@@ -171,7 +171,7 @@ def test_no_new_authority_signs_before_each_peer_knows_it(full: Mesh) -> None:
     assert full.east.cluster.run("--cluster", "east", "pki", "rotate", "--authority", "switch").code == 0
 
 
-def test_a_disconnection_ends_both_ways_and_revokes_both_certificates(full: Mesh) -> None:
+def test_mesh_disconnect_removes_both_directions_and_revokes_both_certificates(full: Mesh) -> None:
     assert full.east.run("mesh", "disconnect", "west").code == 0
     assert [full.east.remotes["west"].remote.leave_seconds, full.west.remotes["east"].remote.leave_seconds] == [
         300,
@@ -184,7 +184,7 @@ def test_a_disconnection_ends_both_ways_and_revokes_both_certificates(full: Mesh
     assert not is_revoked(held(full.north, "east"), full.east)
 
 
-def test_our_side_ends_whatever_has_become_of_the_other(full: Mesh) -> None:
+def test_local_mesh_disconnect_succeeds_when_remote_side_fails(full: Mesh) -> None:
     full.west.is_reached = False
     run = full.east.run("mesh", "disconnect", "west", "--now")
     assert (run.code, [*full.east.remotes], is_revoked(held(full.west, "east"), full.east)) == (0, ["north"], True)

@@ -10,7 +10,7 @@ from tests.unit.commands.test_encrypt import OFF, ON, STATUS
     ("east", "west", "text"),
     [(ON, OFF, "west does not encrypt"), (OFF, ON, "east does not encrypt"), (ON, None, "whether west encrypts")],
 )
-def test_one_sided_encryption_is_reported(mesh, east, west, text):
+def test_mesh_commands_report_when_only_one_cluster_encrypts(mesh, east, west, text):
     mesh.east.cluster.answers[STATUS], mesh.west.cluster.answers[STATUS] = east, west
     invitation = mesh.west.run("mesh", "invite", "east").out
     assert text in mesh.east.run("mesh", "connect", "--from", "-", "--dry-run", text=invitation).err
@@ -19,7 +19,7 @@ def test_one_sided_encryption_is_reported(mesh, east, west, text):
     assert (run.code, text in run.out) == (1, True)
 
 
-def test_clusters_that_agree_get_only_the_warnings_of_ipam(mesh):
+def test_mesh_commands_add_no_encryption_warning_when_both_clusters_encrypt(mesh):
     mesh.east.cluster.answers[STATUS] = mesh.west.cluster.answers[STATUS] = ON
     assert "encrypt" not in mesh.east.run("mesh", "connect", "west").err
     assert mesh.east.run("mesh", "check").code == 0

@@ -54,7 +54,7 @@ def willing(full: Mesh) -> Mesh:
     return full
 
 
-def test_each_cluster_stores_it_and_acknowledges_its_own_revision(willing: Mesh) -> None:
+def test_multi_cluster_policy_apply_reports_revision_of_each_cluster(willing: Mesh) -> None:
     run = apply(willing, "--wait", "-o", "json")
     told = [(each["cluster"], each["report"]["realisation"]["revision"]) for each in run.json]
     assert (run.code, told) == (0, [("east", 10), ("west", 20), ("north", 30)])
@@ -62,7 +62,7 @@ def test_each_cluster_stores_it_and_acknowledges_its_own_revision(willing: Mesh)
     assert stored(willing.north)[0].cause.startswith("apply in 3 clusters")
 
 
-def test_only_those_that_are_named_are_changed_and_none_by_a_dry_run(willing: Mesh) -> None:
+def test_multi_cluster_policy_apply_changes_only_selected_clusters(willing: Mesh) -> None:
     assert apply(willing, "--dry-run").out.count("created") == 3
     assert apply(willing, clusters="west,west").code == 2
     willing.contexts.write_text('[west]\nnats = "nats://west"')
@@ -71,7 +71,7 @@ def test_only_those_that_are_named_are_changed_and_none_by_a_dry_run(willing: Me
     assert [len(stored(each)) for each in (willing.east, willing.west, willing.north)] == [1, 1, 0]
 
 
-def test_stragglers_are_named_with_their_cluster(willing: Mesh) -> None:
+def test_multi_cluster_policy_change_reports_lagging_nodes_with_their_cluster(willing: Mesh) -> None:
     willing.west.cluster.answers[WAIT] = Realised(Revision(20), False, stragglers=(NodeName("node1"),))
     willing.west.cluster.latency_seconds = 1.0
     willing.north.cluster.answers[WAIT] = UNAVAILABLE
@@ -86,7 +86,7 @@ def test_stragglers_are_named_with_their_cluster(willing: Mesh) -> None:
     assert not reverted(willing.east)
 
 
-def test_nothing_is_stored_if_one_refuses_or_is_not_reached(willing: Mesh) -> None:
+def test_policy_is_not_stored_if_any_cluster_rejects_or_is_unreachable(willing: Mesh) -> None:
     willing.north.cluster.answers[APPLY] = REFUSED
     run = apply(willing)
     assert (run.code, run.err.startswith("north: it makes no sense")) == (2, True)
@@ -96,7 +96,7 @@ def test_nothing_is_stored_if_one_refuses_or_is_not_reached(willing: Mesh) -> No
     assert not stored(willing.east) + stored(willing.west)
 
 
-def test_a_failure_midway_reverts_what_it_changed_and_nothing_else(willing: Mesh) -> None:
+def test_partly_failed_multi_cluster_policy_change_reverts_only_changed_clusters(willing: Mesh) -> None:
     willing.west.cluster.answers[APPLY] = changed(20, ChangeAction.UNCHANGED)
     willing.north.cluster.answers[APPLY] = [changed(30), REFUSED]
     run = apply(willing)
@@ -104,7 +104,7 @@ def test_a_failure_midway_reverts_what_it_changed_and_nothing_else(willing: Mesh
     assert "east: revision 10 was reverted by revision 11" in run.err
 
 
-def test_a_change_whose_answer_was_lost_is_found_and_reverted(willing: Mesh) -> None:
+def test_multi_cluster_policy_change_is_reverted_even_if_its_response_was_lost(willing: Mesh) -> None:
     def history(member: Member, _: object) -> PolicyHistory:
         causes = {33: "apply in 3 clusters (other)", 32: stored(member)[0].cause}
         rows = (HistoryRow(Revision(number), PolicyRevision("ann", 1, cause, ())) for number, cause in causes.items())
@@ -117,7 +117,7 @@ def test_a_change_whose_answer_was_lost_is_found_and_reverted(willing: Mesh) -> 
     assert (apply(willing).code, reverted(willing.north)) == (3, [32])
 
 
-def test_what_could_not_be_reverted_is_said(willing: Mesh) -> None:
+def test_failed_revert_of_multi_cluster_policy_change_prints_warning(willing: Mesh) -> None:
     willing.west.cluster.answers[REVERT] = REFUSED
     willing.north.cluster.answers |= {APPLY: [changed(30), UNAVAILABLE], "request.policy.history": UNAVAILABLE}
     said = apply(willing).err
@@ -125,7 +125,7 @@ def test_what_could_not_be_reverted_is_said(willing: Mesh) -> None:
     assert "warning: north may have the change" in said
 
 
-def test_a_deletion_needs_the_policy_in_each_unless_told_otherwise(willing: Mesh) -> None:
+def test_multi_cluster_delete_requires_policy_in_every_cluster_by_default(willing: Mesh) -> None:
     for member in (willing.west, willing.north):
         member.cluster.tables["policies"] = {KEY: PolicyObject("CiliumNetworkPolicy", "shop", "web", "{}")}
     delete = partial(willing.east.run, "policy", "delete", "shop/web", "--clusters", "all")

@@ -103,7 +103,9 @@ CASES: list[tuple[str, str, Callable[[Pair], object]]] = [
 
 
 @pytest.mark.parametrize(("cause", "text", "change"), CASES)
-def test_get_names_the_one_cause(pair: Pair, cause: str, text: str, change: Callable[[Pair], object]) -> None:
+def test_service_get_shows_cause_of_missing_remote_backends(
+    pair: Pair, cause: str, text: str, change: Callable[[Pair], object]
+) -> None:
     change(pair)
     ((found, detail),) = pair.causes()
     assert found == cause
@@ -112,18 +114,20 @@ def test_get_names_the_one_cause(pair: Pair, cause: str, text: str, change: Call
     assert len(detail) < 250
 
 
-def test_a_misspelt_cluster_is_reported_beside_the_omitted_one(pair: Pair) -> None:
+def test_misspelt_cluster_in_global_service_annotation_is_reported_as_not_connected(pair: Pair) -> None:
     pair.share().east.apply(web({CLUSTERS: "wset"}))
     assert [cause for cause, _ in pair.causes()] == ["not-allowed", "not-connected"]
 
 
-def test_backends_beyond_the_limit_are_counted(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_service_get_counts_remote_backends_that_exceed_map_capacity(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
     shrink_maps(monkeypatch, 4)
     pair.east.share("west", *(f"10.2.0.{host}" for host in range(1, 6)))
     assert "no space for 3 backends of west" in dict(pair.causes())["left-out"]
 
 
-def test_check_passes_a_service_with_backends_in_one_cluster_or_in_none(pair: Pair) -> None:
+def test_mesh_check_accepts_service_with_backends_in_at_most_one_cluster(pair: Pair) -> None:
     assert pair.share().causes() == []
     assert faults(pair.mesh) == []
     pair.east.withdraw("west", ADDRESS)
@@ -131,7 +135,7 @@ def test_check_passes_a_service_with_backends_in_one_cluster_or_in_none(pair: Pa
     assert faults(pair.mesh) == []
 
 
-def test_check_warns_of_a_choice_only_if_it_leaves_no_backend(pair: Pair) -> None:
+def test_mesh_check_warns_of_unshared_service_only_if_no_backend_remains(pair: Pair) -> None:
     pair.west.apply(web({SHARED: "false"}))
     assert [each[:2] for each in faults(pair.mesh)] == [("east <- west", "warning")]
     pair.east.pod(1)
@@ -139,7 +143,9 @@ def test_check_warns_of_a_choice_only_if_it_leaves_no_backend(pair: Pair) -> Non
     assert "not shared in west" in pair.mesh.east.run("mesh", "check").out
 
 
-def test_check_finds_a_mismatch_on_a_later_page(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_mesh_check_finds_service_mismatch_beyond_first_result_page(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(requests, "PAGE_BYTES", 1)
     pair.east.apply(service("api"), service("db"))
     pair.share(ports=(("http", 6, 80),)).east.pod(1)
@@ -148,12 +154,12 @@ def test_check_finds_a_mismatch_on_a_later_page(pair: Pair, monkeypatch: pytest.
 
 
 @pytest.mark.parametrize("answer", [ObjectsGot(()), UNAVAILABLE])
-def test_check_reports_an_old_or_absent_loadbalancer(pair: Pair, answer: object) -> None:
+def test_mesh_check_reports_outdated_or_missing_loadbalancer_component(pair: Pair, answer: object) -> None:
     pair.mesh.west.cluster.answers["request.loadbalancer.get"] = answer
     assert "Services not checked" in pair.mesh.east.run("mesh", "check").out
 
 
-def test_apply_warns_of_an_empty_selector_only_without_usable_remote_backends(pair: Pair) -> None:
+def test_service_apply_warns_of_unmatched_selector_only_without_remote_backends(pair: Pair) -> None:
     (warning,) = pair.share(ports=(("http", 6, 80),)).east.apply(web(port=81)).warnings
     assert "'cilia service get shop/web' shows why" in warning
     assert pair.share().east.apply(web()).warnings == ()

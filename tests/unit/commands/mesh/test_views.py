@@ -19,7 +19,7 @@ def faults(mesh: Mesh, *others: str) -> list[tuple[str, str, str]]:
     return found
 
 
-def test_status_has_a_row_for_each_cluster_and_says_why_one_is_not_ready(full: Mesh) -> None:
+def test_mesh_status_lists_each_cluster_with_not_ready_reason(full: Mesh) -> None:
     silent = Standing(Reach.SILENT, "no route", is_draining=True)
     full.east.remotes["north"] = replace(
         full.east.remotes["north"], standing=silent, age_seconds=400, refused=7, refusals=("nodes/x: ours",)
@@ -35,7 +35,7 @@ def test_status_has_a_row_for_each_cluster_and_says_why_one_is_not_ready(full: M
     assert full.east.run("mesh", "status", "-o", "json").json["remotes"][1]["standing"]["reach"] == "silent"
 
 
-def test_a_whole_mesh_has_no_fault_nor_has_one_whose_others_cannot_be_asked(full: Mesh) -> None:
+def test_mesh_check_passes_healthy_mesh_even_if_remotes_cannot_be_queried(full: Mesh) -> None:
     assert len(full.east.run("mesh", "check").table) == 1 + 6
     assert faults(full) == []
     full.contexts.unlink()
@@ -61,13 +61,15 @@ def test_a_whole_mesh_has_no_fault_nor_has_one_whose_others_cannot_be_asked(full
         ({"expires_ns": DAY_NS}, "error", "its certificate expired on 1970"),
     ],
 )
-def test_a_fault_between_two_others_is_found(full: Mesh, fields: dict[str, Any], level: str, said: str) -> None:
+def test_mesh_check_finds_fault_between_two_remote_clusters(
+    full: Mesh, fields: dict[str, Any], level: str, said: str
+) -> None:
     full.west.remotes["north"] = replace(full.west.remotes["north"], **fields)
     ((part, found, detail),) = faults(full)
     assert (part, found, said in detail) == ("west <- north", level, True)
 
 
-def test_connections_that_are_one_sided_or_missing_are_named_with_their_command(full: Mesh) -> None:
+def test_one_sided_or_missing_mesh_connection_is_reported_with_fix_command(full: Mesh) -> None:
     del full.west.remotes["north"]
     assert faults(full) == [
         (
@@ -81,13 +83,13 @@ def test_connections_that_are_one_sided_or_missing_are_named_with_their_command(
     assert [fault[:2] for fault in faults(full)] == [("north, west", "warning")]
 
 
-def test_a_cluster_that_leaves_the_whole_mesh_is_no_fault(full: Mesh) -> None:
+def test_mesh_check_passes_after_cluster_leaves_mesh_completely(full: Mesh) -> None:
     for member in (full.east, full.west):
         member.run("mesh", "disconnect", "north")
     assert faults(full) == []
 
 
-def test_claims_and_addresses_that_have_changed_are_named_and_so_are_their_conflicts(full: Mesh) -> None:
+def test_mesh_check_reports_changed_cidrs_and_endpoints_and_their_conflicts(full: Mesh) -> None:
     """A cluster changes its networks or endpoints after it was connected."""
     full.north.membership = replace(full.north.membership, pod_networks=("10.2.0.0/17",))
     full.west.endpoints = ("moved:1",)
@@ -104,7 +106,7 @@ def test_claims_and_addresses_that_have_changed_are_named_and_so_are_their_confl
     assert "10.2.0.0/17" in found["north, west"]
 
 
-def test_a_cluster_is_checked_before_it_joins(mesh: Mesh) -> None:
+def test_mesh_check_reports_errors_of_cluster_that_has_not_joined_yet(mesh: Mesh) -> None:
     mesh.west.membership = replace(mesh.west.membership, numbering=mesh.east.membership.numbering)
     mesh.north.unfit = "it has no id"
     errors = [part for part, level, _ in faults(mesh, "west", "north") if level == "error"]

@@ -35,7 +35,7 @@ def realised(*stragglers: NodeName, revision: int = 42, complete: bool | None = 
     return Realised(Revision(revision), not stragglers if complete is None else complete, nodes, stragglers, 1.5)
 
 
-def test_policies_are_applied_as_they_were_given(cluster: FakeCluster) -> None:
+def test_policy_apply_sends_policy_text_unchanged(cluster: FakeCluster) -> None:
     cluster.answers[APPLY] = changed((DB, ChangeAction.CREATED), (WEB, ChangeAction.UNCHANGED))
     run = cluster.run("policy", "apply", "-f", "-", "-n", "lab", text=TEXT.replace(',"namespace":"shop"', ""))
     assert (run.code, run.out, run.err) == (0, f"created   {DB}\nunchanged {WEB}\n", "revision 42\n")
@@ -45,7 +45,7 @@ def test_policies_are_applied_as_they_were_given(cluster: FakeCluster) -> None:
 
 
 @pytest.mark.parametrize("option", ["dry-run", "allow-unenforced"])
-def test_an_option_of_apply_is_one_of_the_request(cluster: FakeCluster, option: str) -> None:
+def test_each_policy_apply_flag_sets_its_rpc_request_field(cluster: FakeCluster, option: str) -> None:
     cluster.answers[APPLY] = changed((DB, ChangeAction.CHANGED))
     assert cluster.run("policy", "apply", "-f", "-", f"--{option}", text=TEXT).code == 0
     (request,) = cluster.messages(APPLY)
@@ -54,7 +54,7 @@ def test_an_option_of_apply_is_one_of_the_request(cluster: FakeCluster, option: 
 
 
 @pytest.mark.usefixtures("impatient")
-def test_a_change_may_take_a_minute_and_is_announced(cluster: FakeCluster) -> None:
+def test_policy_apply_has_one_minute_timeout(cluster: FakeCluster) -> None:
     cluster.answers[APPLY] = changed((DB, ChangeAction.CREATED))
     cluster.latency_seconds = 59
     run = cluster.run("policy", "apply", "-f", "-", text=TEXT)
@@ -83,7 +83,7 @@ BEFORE, AFTER = '{"kind":"K","spec":{"a":1}}', '{"kind":"K","spec":{"a":2}}'
         for each in (ChangeAction.CHANGED, ChangeAction.CREATED, ChangeAction.DELETED, ChangeAction.UNCHANGED)
     ],
 )
-def test_a_dry_run_shows_what_would_change(
+def test_policy_dry_run_shows_what_would_change(
     cluster: FakeCluster, action: ChangeAction, before: str, after: str, diff: str
 ) -> None:
     cluster.answers[APPLY] = PoliciesChanged(Revision(41), (PolicyChange(DB, action, before, after),))
@@ -92,7 +92,7 @@ def test_a_dry_run_shows_what_would_change(
     assert run.err == "dry run: nothing was stored\n"
 
 
-def test_a_dry_run_says_how_full_policy_maps_become(cluster: FakeCluster) -> None:
+def test_dry_run_shows_policy_map_usage(cluster: FakeCluster) -> None:
     nodes = tuple(NodeForecast(NodeName(f"node{number}"), 1000, 1500 + number, 60_000) for number in range(7))
     cluster.answers[APPLY] = PoliciesChanged(Revision(41), (PolicyChange(DB, ChangeAction.CHANGED),), nodes)
     run = cluster.run("policy", "apply", "-f", "-", "--dry-run", text=TEXT)
@@ -101,7 +101,7 @@ def test_a_dry_run_says_how_full_policy_maps_become(cluster: FakeCluster) -> Non
     assert lines[5:] == ["and 2 more nodes with lower usage", "dry run: nothing was stored"]
 
 
-def test_what_is_not_enforced_yet_is_named_with_its_effect(cluster: FakeCluster) -> None:
+def test_unenforced_policy_field_is_reported_with_its_effect(cluster: FakeCluster) -> None:
     change = PolicyChange(DB, ChangeAction.CREATED, unenforced=("spec.egress[0].toPorts[0].rules",))
     cluster.answers[APPLY] = PoliciesChanged(Revision(41), (change,))
     run = cluster.run("policy", "apply", "-f", "-", "--allow-unenforced", text=TEXT)
@@ -109,14 +109,16 @@ def test_what_is_not_enforced_yet_is_named_with_its_effect(cluster: FakeCluster)
 
 
 @pytest.mark.parametrize("wait", [(), ("--wait",)], ids=["", "--wait"])
-def test_a_program_gets_the_plan_of_a_dry_run_though_it_would_wait(cluster: FakeCluster, wait: tuple[str, ...]) -> None:
+def test_policy_dry_run_ignores_wait_flag_and_prints_planned_changes_as_json(
+    cluster: FakeCluster, wait: tuple[str, ...]
+) -> None:
     cluster.answers[APPLY] = changed((DB, ChangeAction.CHANGED))
     run = cluster.run("policy", "apply", "-f", "-", "--dry-run", "-o", "json", *wait, text=TEXT)
     assert run.json["changes"][0]["action"] == "changed"
     assert cluster.messages(WAIT) == []
 
 
-def test_a_change_that_is_in_force_everywhere_is_told_with_its_times(cluster: FakeCluster) -> None:
+def test_policy_wait_prints_latencies_once_all_nodes_enforce_the_change(cluster: FakeCluster) -> None:
     cluster.answers |= {APPLY: changed((DB, ChangeAction.CREATED)), WAIT: realised()}
     run = cluster.run("policy", "apply", "-f", "-", "--wait", text=TEXT)
     assert run.code == 0
@@ -128,7 +130,7 @@ def test_a_change_that_is_in_force_everywhere_is_told_with_its_times(cluster: Fa
     assert [request.revision for request in cluster.messages(WAIT)] == [42]
 
 
-def test_a_program_that_waits_gets_changes_and_realisation(cluster: FakeCluster) -> None:
+def test_policy_wait_with_json_output_includes_changes_and_rollout_status(cluster: FakeCluster) -> None:
     cluster.answers |= {APPLY: changed((DB, ChangeAction.CREATED)), WAIT: realised()}
     run = cluster.run("policy", "apply", "-f", "-", "--wait", "-o", "json", text=TEXT)
     assert (run.json["changes"][0]["key"], run.json["realisation"]["complete"]) == (DB, True)
@@ -137,7 +139,7 @@ def test_a_program_that_waits_gets_changes_and_realisation(cluster: FakeCluster)
     assert run.err == ""
 
 
-def test_nodes_that_are_missing_are_named_again_and_again_and_the_last_answer_counts(cluster: FakeCluster) -> None:
+def test_policy_wait_reports_pending_nodes_until_rollout_completes(cluster: FakeCluster) -> None:
     cluster.answers[WAIT] = [realised(NODE1, NODE2), realised(NODE2), realised()]
     run = cluster.run("policy", "wait", "42")
     assert run.code == 0
@@ -145,7 +147,7 @@ def test_nodes_that_are_missing_are_named_again_and_again_and_the_last_answer_co
     assert [request.timeout_seconds for request in cluster.messages(WAIT)] == [1.0, 1.0, 1.0]
 
 
-def test_a_wait_that_runs_out_exits_with_3_and_names_the_nodes(cluster: FakeCluster) -> None:
+def test_policy_wait_timeout_exits_3_and_names_pending_nodes(cluster: FakeCluster) -> None:
     cluster.latency_seconds = 1.0
     cluster.answers[WAIT] = realised(NODE2)
     run = cluster.run("policy", "wait", "42", "--timeout", "2.5")
@@ -154,7 +156,7 @@ def test_a_wait_that_runs_out_exits_with_3_and_names_the_nodes(cluster: FakeClus
     assert [request.timeout_seconds for request in cluster.messages(WAIT)] == [1.0, 1.0, 0.5]
 
 
-def test_a_revision_that_the_service_does_not_know_yet_is_not_in_force(cluster: FakeCluster) -> None:
+def test_policy_wait_fails_for_revision_unknown_to_policy_service(cluster: FakeCluster) -> None:
     cluster.latency_seconds = 1.0
     cluster.answers[WAIT] = Realised(Revision(99), complete=False)
     run = cluster.run("policy", "wait", "99", "--timeout", "2")
@@ -165,14 +167,14 @@ def test_a_revision_that_the_service_does_not_know_yet_is_not_in_force(cluster: 
     ]
 
 
-def test_a_revision_that_concerns_nobody_is_in_force(cluster: FakeCluster) -> None:
+def test_policy_wait_succeeds_for_revision_that_affects_no_endpoint(cluster: FakeCluster) -> None:
     cluster.answers[WAIT] = Realised(Revision(7), complete=True)
     run = cluster.run("policy", "wait")
     assert (run.code, run.err) == (0, "revision 7 affects no endpoint\n")
     assert [request.revision for request in cluster.messages(WAIT)] == [0], "the newest"
 
 
-def test_policies_are_deleted_by_any_name_that_is_theirs_alone(cluster: FakeCluster) -> None:
+def test_policy_delete_accepts_any_unambiguous_policy_name(cluster: FakeCluster) -> None:
     cluster.tables["policies"] = POLICIES
     cluster.answers["request.policy.delete"] = changed((DB, ChangeAction.DELETED))
     assert cluster.run("policy", "delete", "shop/db", WEB).out == f"deleted   {DB}\n"
@@ -180,7 +182,7 @@ def test_policies_are_deleted_by_any_name_that_is_theirs_alone(cluster: FakeClus
     assert (request.keys, request.author) == ((DB, WEB), "ann")
 
 
-def test_policies_from_kubernetes_are_listed_as_such_and_left_to_kubectl(cluster: FakeCluster) -> None:
+def test_cli_does_not_delete_policies_imported_from_kubernetes(cluster: FakeCluster) -> None:
     cluster.tables["policies"] = {DB: POLICIES[DB], WEB: msgspec.structs.replace(POLICIES[WEB], author="kubernetes")}
     cluster.answers["request.policy.delete"] = changed((DB, ChangeAction.DELETED))
     assert [row[-1] for row in cluster.run("policy", "list", "-A").table] == ["ORIGIN", "cilia", "kubernetes"]
@@ -198,7 +200,9 @@ def test_policies_from_kubernetes_are_listed_as_such_and_left_to_kubectl(cluster
     ],
 )
 @pytest.mark.parametrize("verb", ["delete", "get", "promote"])
-def test_a_name_that_is_none_or_several_changes_nothing(cluster: FakeCluster, verb: str, name: str, said: str) -> None:
+def test_cli_changes_nothing_for_unknown_or_ambiguous_policy_name(
+    cluster: FakeCluster, verb: str, name: str, said: str
+) -> None:
     twice = {f"{kind}/shop/twice": policy_row("twice", kind=kind) for kind in ("NetworkPolicy", "CiliumNetworkPolicy")}
     cluster.tables["policies"] = {**POLICIES, **twice}
     run = cluster.run("policy", verb, name)
@@ -207,7 +211,7 @@ def test_a_name_that_is_none_or_several_changes_nothing(cluster: FakeCluster, ve
     assert cluster.requests == []
 
 
-def test_a_rollback_names_its_revision_and_author(cluster: FakeCluster) -> None:
+def test_policy_rollback_request_carries_revision_and_author(cluster: FakeCluster) -> None:
     cluster.answers |= {"request.policy.rollback": changed((DB, ChangeAction.CHANGED)), WAIT: realised()}
     assert cluster.run("policy", "rollback", "41", "--wait").code == 0
     assert cluster.run("policy", "rollback", "41", "--dry-run").err == "dry run: nothing was stored\n"
@@ -224,7 +228,7 @@ def stored_enforcement(**spec: Any) -> dict[str, Any]:
     return {**POLICIES, KEY: msgspec.structs.replace(row, document=enforcement.document)}
 
 
-def test_the_mode_is_shown_for_people_and_programs(cluster: FakeCluster) -> None:
+def test_policy_enforcement_mode_is_shown_as_text_and_json(cluster: FakeCluster) -> None:
     assert cluster.run("policy", "mode").out == "mode default, audit off\n"
     cluster.tables["policies"] = stored_enforcement(mode="always", audit=True)
     assert cluster.run("policy", "mode").out == "mode always, audit on\n"
@@ -232,7 +236,7 @@ def test_the_mode_is_shown_for_people_and_programs(cluster: FakeCluster) -> None
     assert cluster.requests == []
 
 
-def test_a_mode_that_is_set_keeps_the_audit_and_an_audit_the_mode(cluster: FakeCluster) -> None:
+def test_policy_enforcement_mode_and_audit_mode_are_set_independently(cluster: FakeCluster) -> None:
     cluster.tables["policies"] = stored_enforcement(mode="always", audit=True)
     cluster.answers[APPLY] = changed(("e", ChangeAction.CHANGED))
     cluster.run("policy", "mode", "never")
@@ -242,7 +246,9 @@ def test_a_mode_that_is_set_keeps_the_audit_and_an_audit_the_mode(cluster: FakeC
 
 
 @pytest.mark.parametrize(("state", "value"), [("on", "true"), ("off", "false")])
-def test_an_audit_of_some_policies_is_an_annotation_of_each(cluster: FakeCluster, state: str, value: str) -> None:
+def test_policy_audit_command_sets_audit_annotation_on_each_given_policy(
+    cluster: FakeCluster, state: str, value: str
+) -> None:
     cluster.tables["policies"] = POLICIES
     cluster.answers[APPLY] = changed((DB, ChangeAction.CHANGED), (WEB, ChangeAction.CHANGED))
     cluster.run("policy", "audit", state, "shop/db", "shop/web")
@@ -252,7 +258,7 @@ def test_an_audit_of_some_policies_is_an_annotation_of_each(cluster: FakeCluster
     assert documents[1]["metadata"]["annotations"]["cilia.io/shadow"] == "true", "other annotations stay"
 
 
-def test_a_shadow_is_promoted_by_its_document_without_the_annotation(cluster: FakeCluster) -> None:
+def test_policy_promote_command_enforces_policy_by_removing_shadow_annotation(cluster: FakeCluster) -> None:
     cluster.tables["policies"] = POLICIES
     cluster.answers[APPLY] = changed((WEB, ChangeAction.CHANGED))
     assert cluster.run("policy", "promote", "shop/web").code == 0
@@ -261,7 +267,7 @@ def test_a_shadow_is_promoted_by_its_document_without_the_annotation(cluster: Fa
     assert (request.cause, [*request.based_on]) == ("promote", [WEB])
 
 
-def test_a_policy_in_force_can_not_be_promoted(cluster: FakeCluster) -> None:
+def test_policy_promote_command_rejects_already_enforced_policy(cluster: FakeCluster) -> None:
     cluster.tables["policies"] = POLICIES
     run = cluster.run("policy", "promote", "shop/db")
     assert run.code == 2
@@ -269,13 +275,13 @@ def test_a_policy_in_force_can_not_be_promoted(cluster: FakeCluster) -> None:
     assert cluster.requests == []
 
 
-def test_a_wait_for_an_answer_that_does_not_come_is_no_success(cluster: FakeCluster) -> None:
+def test_policy_wait_exits_3_when_control_plane_does_not_respond(cluster: FakeCluster) -> None:
     cluster.answers |= {APPLY: changed((DB, ChangeAction.CREATED)), WAIT: UNAVAILABLE}
     run = cluster.run("policy", "apply", "-f", "-", "--wait", text=TEXT)
     assert run.code == 3
     assert run.err.splitlines()[0] == "revision 42", "what was stored is said"
 
 
-def test_a_reason_that_is_no_text_is_wrong_input(cluster: FakeCluster) -> None:
+def test_policy_change_reason_with_invalid_utf8_is_rejected(cluster: FakeCluster) -> None:
     run = cluster.run("policy", "mode", "never", "-m", "\udcff")
     assert (run.code, run.err) == (2, "cilia: '\\udcff' cannot be encoded as utf-8\n")

@@ -20,7 +20,7 @@ def store(cluster, *, ports):
     cluster.answers["request.policy.idle"] = IdlePolicies({})
 
 
-def test_only_a_policy_that_is_already_too_large_may_be_so_after_an_edit(cluster, monkeypatch, tmp_path):
+def test_policy_edit_may_exceed_admission_limits_only_if_stored_policy_does(cluster, monkeypatch, tmp_path):
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     monkeypatch.setenv("KUBE_EDITOR", "sed -i '/1000/{p;s/1000/2000/}'")
     store(cluster, ports=40)

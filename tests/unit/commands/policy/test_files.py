@@ -24,7 +24,7 @@ def empty_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
 
 
-def test_directories_are_read_in_order_and_those_below_if_asked(cilia: Cilia) -> None:
+def test_policy_directories_are_read_recursively_only_on_request(cilia: Cilia) -> None:
     for path in map(Path, ("b.yaml", "a.yml", "c.json", "d.txt", "more/e.yaml", ".git/f.yaml")):
         path.parent.mkdir(exist_ok=True)
         path.write_text(policy_row(path.stem).document)
@@ -32,7 +32,7 @@ def test_directories_are_read_in_order_and_those_below_if_asked(cilia: Cilia) ->
         assert [key[-1] for key in cilia("validate", "-f", ".", *options, "-o", "name").out.split()] == [*names]
 
 
-def test_all_errors_are_told_at_once_each_with_its_place_and_nothing_is_asked(cluster: FakeCluster) -> None:
+def test_cli_reports_all_policy_file_errors_with_location_before_connecting(cluster: FakeCluster) -> None:
     Path("a.yaml").write_text(WEB + "  - toEntitys: [world]\n  - toCIDR: [10.0.0.0/33]\n")
     Path("b.yaml").write_text(WEB + "  - toGroups: [{aws: {region: west}}]\n")
     Path("c.yaml").write_text("kind: [\n")
@@ -49,7 +49,7 @@ def test_all_errors_are_told_at_once_each_with_its_place_and_nothing_is_asked(cl
     assert (run.code, closing, cluster.sessions) == (2, "cilia: 4 errors; nothing was changed", 0)
 
 
-def test_foreign_kinds_are_skipped_or_refused_but_a_misspelt_policy_is_never_skipped(cilia: Cilia) -> None:
+def test_misspelt_policy_kind_fails_even_when_non_policy_manifests_are_skipped(cilia: Cilia) -> None:
     mixed = f"apiVersion: apps/v1\nkind: Deployment\n---\n{TEXT}"
     run = cilia("validate", "-f", "-", text=mixed)
     assert (run.code, run.out) == (0, "valid     CiliumNetworkPolicy/shop/db\n")
@@ -68,7 +68,7 @@ def test_foreign_kinds_are_skipped_or_refused_but_a_misspelt_policy_is_never_ski
         ("/dev/null", "contains no policy"),
     ],
 )
-def test_a_file_that_cannot_be_read_is_named(cluster: FakeCluster, path: str, reason: str) -> None:
+def test_unreadable_policy_file_is_named_in_error(cluster: FakeCluster, path: str, reason: str) -> None:
     Path("binary.yaml").write_bytes(b"\xff\xfe\x00")
     Path("empty").mkdir()
     Path("loop.yaml").symlink_to("loop.yaml")

@@ -36,7 +36,7 @@ def prepare(cluster, source, destination, **web):
         (WAITING | FULL | {"audit": True}, "shop/db", "", "locked down"),
     ],
 )
-def test_a_drop_by_the_node_denies_the_flow_in_both_directions(cluster, web, peer, cause, note):
+def test_policy_explain_reports_denial_when_node_drops_flow_that_rules_allow(cluster, web, peer, cause, note):
     for side, ends in (("egress", ("shop/web", peer)), ("ingress", (peer, "shop/web"))):
         prepare(cluster, *ends, **web)
         run = cluster.run("policy", "explain", *ends, "80", "-o", "json", "--expect", "allowed")
@@ -44,7 +44,7 @@ def test_a_drop_by_the_node_denies_the_flow_in_both_directions(cluster, web, pee
         assert note in " ".join(run.json[side]["notes"])
 
 
-def test_a_held_backend_denies_its_service_and_a_silent_agent_is_named(cluster):
+def test_policy_explain_shows_when_node_drops_traffic_to_service_backend(cluster):
     prepare(cluster, "shop/db", "shop/web", held_for=("node2",))
     ports = (ServicePort("http", 6, 80),)
     cluster.tables["services"] = {"shop/web": Service(1, 1, ServiceType.CLUSTER_IP, ports, ("10.96.0.1",))}

@@ -92,7 +92,7 @@ def stricter(tmp_path: Path) -> str:
     return str(path)
 
 
-def test_flows_that_a_change_denies_are_shown_with_their_policy(record: FakeCluster, stricter: str) -> None:
+def test_policy_diff_shows_newly_denied_flows_with_their_policy(record: FakeCluster, stricter: str) -> None:
     run = record.run("policy", "diff", "-f", stricter)
     assert run.code == 1
     header, *rows = run.table
@@ -115,13 +115,13 @@ def test_flows_that_a_change_denies_are_shown_with_their_policy(record: FakeClus
 
 
 @pytest.mark.parametrize(("fail_on", "code"), [("denied", 1), ("any", 1), ("allowed", 0), ("never", 0)])
-def test_the_exit_code_is_about_the_changes_that_are_asked_for(
+def test_policy_diff_exit_code_follows_fail_on_flag(
     record: FakeCluster, stricter: str, fail_on: str, code: int
 ) -> None:
     assert record.run("policy", "diff", "-f", stricter, "--fail-on", fail_on).code == code
 
 
-def test_every_choice_of_fail_on_is_about_its_own_changes(record: FakeCluster) -> None:
+def test_policy_diff_fail_on_flag_matches_only_the_given_kind_of_change(record: FakeCluster) -> None:
     from cilia.policy.observed.comparison import FlowChange, PolicyDiff, Tally
 
     change = FlowChange("a", "b", (), (), "TCP", 80, "allowed", (), (), 1, 0, 0)
@@ -135,7 +135,7 @@ def test_every_choice_of_fail_on_is_about_its_own_changes(record: FakeCluster) -
     }
 
 
-def test_a_policy_that_goes_opens_what_it_isolated(record: FakeCluster) -> None:
+def test_policy_diff_shows_flows_newly_allowed_by_deleting_policy(record: FakeCluster) -> None:
     record.tables["policies"] = {DB: row("db", allow("web"))}
     run = record.run("policy", "diff", "--delete", "shop/db", "-o", "json")
     assert [(change["source"], change["recorded"]) for change in run.json["newly_allowed"]] == [
@@ -144,26 +144,26 @@ def test_a_policy_that_goes_opens_what_it_isolated(record: FakeCluster) -> None:
     assert run.code == 0
 
 
-def test_a_change_without_effect_says_so(record: FakeCluster, tmp_path: Path) -> None:
+def test_policy_diff_reports_when_no_verdict_changes(record: FakeCluster, tmp_path: Path) -> None:
     (tmp_path / "same.json").write_text(IN_FORCE[DB].document)
     run = record.run("policy", "diff", "-f", str(tmp_path / "same.json"))
     assert (run.code, run.out) == (0, "")
     assert "no recorded flow changes its verdict" in run.err
 
 
-def test_a_diff_without_a_change_is_wrong_usage(record: FakeCluster) -> None:
+def test_policy_diff_without_policy_change_is_usage_error(record: FakeCluster) -> None:
     run = record.run("policy", "diff")
     assert run.code == 2
     assert run.err.endswith("cilia: policy diff: specify new policies with -f, or policies to remove with --delete\n")
 
 
-def test_only_flows_since_a_time_are_judged(record: FakeCluster, stricter: str) -> None:
+def test_policy_diff_evaluates_only_flows_after_since_time(record: FakeCluster, stricter: str) -> None:
     record.monkeypatch.setattr("time.time_ns", lambda: START + 10 * HOUR)
     assert record.run("policy", "diff", "-f", stricter, "--since", "1h").code == 0
     assert record.messages("request.recorder.flows")[0].since_ns == START + 9 * HOUR
 
 
-def test_a_wrong_policy_is_named_with_its_field(record: FakeCluster, tmp_path: Path) -> None:
+def test_invalid_policy_error_names_file_and_field(record: FakeCluster, tmp_path: Path) -> None:
     (tmp_path / "wrong.json").write_text(IN_FORCE[DB].document.replace("toPorts", "toPort"))
     run = record.run("policy", "diff", "-f", str(tmp_path / "wrong.json"))
     assert run.code == 2
@@ -171,7 +171,7 @@ def test_a_wrong_policy_is_named_with_its_field(record: FakeCluster, tmp_path: P
     assert "wrong.json" in run.err
 
 
-def test_rules_are_listed_by_their_last_hit_those_without_one_first(record: FakeCluster) -> None:
+def test_policy_unused_command_sorts_rules_by_last_hit_with_unused_first(record: FakeCluster) -> None:
     run = record.run("policy", "unused")
     assert run.table == [
         ["POLICY", "RULE", "FLOWS", "COUNT", "LAST HIT"],
@@ -186,14 +186,14 @@ def test_rules_are_listed_by_their_last_hit_those_without_one_first(record: Fake
     assert [use["count"] for use in found] == [0, 100, 3]
 
 
-def test_a_cluster_without_unused_rules_does_not_fail(record: FakeCluster) -> None:
+def test_policy_unused_command_succeeds_when_all_rules_are_used(record: FakeCluster) -> None:
     record.tables["policies"] = {DB: row("db", allow("web"))}
     assert record.run("policy", "unused", "--fail").code == 0
     record.tables["policies"] = {}
     assert "no rules" in record.run("policy", "unused", "--fail").err
 
 
-def test_policies_are_generated_that_allow_what_was_recorded(record: FakeCluster) -> None:
+def test_generated_policies_allow_recorded_flows(record: FakeCluster) -> None:
     run = record.run("policy", "generate", "--from-flows", "--workload", "shop/db")
     assert run.code == 0
     (made,) = list(yaml.safe_load_all(run.out))
@@ -201,13 +201,13 @@ def test_policies_are_generated_that_allow_what_was_recorded(record: FakeCluster
     assert "verified by the policy engine: " in run.err
 
 
-def test_nothing_to_generate_from_is_said(record: FakeCluster) -> None:
+def test_policy_generate_fails_without_matching_recorded_flows(record: FakeCluster) -> None:
     run = record.run("policy", "generate", "--from-flows", "--workload", "shop/cart")
     assert run.code == 2
     assert run.err.endswith("cilia: policy generate: no allowed flow was recorded for a matching workload\n")
 
 
-def test_labels_that_are_none_are_named(record: FakeCluster) -> None:
+def test_policy_generate_rejects_conflicting_label_arguments(record: FakeCluster) -> None:
     run = record.run("policy", "generate", "--from-flows", "--labels", "app=a,app=b")
     assert run.code == 2
     assert "cilia: --labels: label " in run.err
@@ -221,7 +221,7 @@ def shadowed() -> dict[str, PolicyObject]:
     }
 
 
-def test_policies_in_shadow_are_listed_with_what_they_would_change(record: FakeCluster) -> None:
+def test_policy_shadow_command_lists_verdicts_that_enforcement_would_change(record: FakeCluster) -> None:
     closing = row("new", allow("gate", "80"), app="web", shadow=True)
     record.tables["policies"] = {**shadowed(), "CiliumNetworkPolicy/shop/other": closing}
     rows = record.run("policy", "shadow").table
@@ -238,13 +238,13 @@ def test_policies_in_shadow_are_listed_with_what_they_would_change(record: FakeC
     }
 
 
-def test_a_cluster_without_shadows_says_so(record: FakeCluster) -> None:
+def test_policy_shadow_command_prints_notice_when_list_is_empty(record: FakeCluster) -> None:
     run = record.run("policy", "shadow")
     assert (run.code, run.out) == (0, "")
     assert run.err.endswith("no shadow policies\n")
 
 
-def test_a_policy_in_force_is_no_shadow(record: FakeCluster) -> None:
+def test_policy_shadow_command_rejects_enforced_policy(record: FakeCluster) -> None:
     record.tables["policies"] = shadowed()
     run = record.run("policy", "shadow", "shop/db")
     assert run.code == 2
@@ -261,7 +261,7 @@ VERDICTS = ShadowVerdicts(
 )
 
 
-def test_verdicts_of_shadows_are_followed_as_they_are_published(record: FakeCluster) -> None:
+def test_policy_shadow_command_streams_verdicts_with_follow_flag(record: FakeCluster) -> None:
     record.published["cilia.v1.shop.shadow"] = [VERDICTS]
     run = record.run("policy", "shadow", "--follow", "--count", "3")
     assert run.out.splitlines() == [
@@ -272,14 +272,14 @@ def test_verdicts_of_shadows_are_followed_as_they_are_published(record: FakeClus
     assert run.err == "listening; press Ctrl-C to stop\n"
 
 
-def test_one_shadow_is_followed_alone(record: FakeCluster) -> None:
+def test_policy_shadow_command_filters_streamed_verdicts_by_policy_name(record: FakeCluster) -> None:
     record.tables["policies"] = shadowed()
     record.published["cilia.v1.shop.shadow"] = [VERDICTS]
     run = record.run("policy", "shadow", "shop/new", "--follow", "--count", "2", "-o", "json")
     assert [msgspec.json.decode(line) for line in run.out.splitlines()] == as_data(VERDICTS.verdicts[:2])
 
 
-def test_a_file_is_not_followed(record: FakeCluster) -> None:
+def test_policy_shadow_command_rejects_follow_flag_with_flow_file(record: FakeCluster) -> None:
     run = record.run("policy", "shadow", "--follow", "--flows", "flows.json")
     assert (run.code, run.err) == (2, "cilia: --follow: needs a running cluster; cannot be combined with --flows\n")
     assert record.sessions == 0
@@ -292,7 +292,9 @@ def flows_file(tmp_path: Path) -> str:
     return str(path)
 
 
-def test_files_stand_for_a_cluster(record: FakeCluster, flows_file: str, stricter: str, tmp_path: Path) -> None:
+def test_policy_diff_works_from_files_without_cluster(
+    record: FakeCluster, flows_file: str, stricter: str, tmp_path: Path
+) -> None:
     now = tmp_path / "now.json"
     now.write_text(IN_FORCE[DB].document)
     run = record.run("policy", "diff", "--flows", flows_file, "--policies", str(now), "-f", stricter, "-o", "json")
@@ -302,7 +304,7 @@ def test_files_stand_for_a_cluster(record: FakeCluster, flows_file: str, stricte
     assert record.sessions == 0
 
 
-def test_without_the_policies_in_force_the_recorded_verdicts_stand_for_them(
+def test_offline_policy_diff_uses_recorded_verdicts_if_current_policies_are_omitted(
     record: FakeCluster, flows_file: str, stricter: str
 ) -> None:
     assert record.run("policy", "diff", "--flows", flows_file, "-f", stricter).code == 1
@@ -314,7 +316,7 @@ def test_without_the_policies_in_force_the_recorded_verdicts_stand_for_them(
         assert (run.code, run.err) == (2, f"cilia: {said}\n")
 
 
-def test_a_file_may_come_by_standard_input(record: FakeCluster, flows_file: str) -> None:
+def test_policy_command_reads_recorded_flows_from_stdin(record: FakeCluster, flows_file: str) -> None:
     text = Path(flows_file).read_text()
     run = record.run("policy", "generate", "--from-flows", "--flows", "-", "--workload", "shop/db", text=text)
     assert run.code == 0
@@ -328,7 +330,7 @@ def test_a_file_may_come_by_standard_input(record: FakeCluster, flows_file: str)
         ('[{"source": {}}]', "missing required field `destination`"),
     ],
 )
-def test_a_file_that_is_no_record_is_named(record: FakeCluster, text: str, said: str) -> None:
+def test_invalid_flow_file_is_named_in_error(record: FakeCluster, text: str, said: str) -> None:
     run = record.run("policy", "generate", "--from-flows", "--flows", "-", text=text)
     assert run.code == 2
     assert run.err.startswith("cilia: -: ")

@@ -10,7 +10,7 @@ from tests.unit.policy.explain.test_requests import ask, cluster_with, into_db, 
 from tests.unit.policy.observed.test_requests import CONNECTION, hello, request
 
 
-def test_an_entry_that_needs_authentication_is_not_shown_as_a_denial(cluster):
+def test_policy_entry_requiring_authentication_is_not_shown_as_denial(cluster):
     described = cluster_with(into_db(port({"path": "/a"}, {}) | {"authentication": {"mode": "required"}}))
     rules = tuple(PolicyRule(*each) for each in described.engine.map_state(described.pods["shop/db"]).items())
     cluster.tables = {"policies": {}, "endpoints": ENDPOINTS}
@@ -20,13 +20,13 @@ def test_an_entry_that_needs_authentication_is_not_shown_as_a_denial(cluster):
     assert found == dict.fromkeys(("path /a", "any request"), "proxy if authenticated")
 
 
-def test_an_older_component_that_ignores_the_request_gives_no_verdict(cluster):
+def test_policy_explain_of_http_request_fails_if_policy_component_is_too_old(cluster):
     cluster.answers["request.policy.explain"] = ask(cluster_with())
     run = cluster.run("policy", "explain", "shop/web", "shop/db", "80", "--path", "/a")
     assert (run.out, "too old" in run.err) == ("", True)
 
 
-def test_recorded_requests_are_listed_and_filtered(cluster):
+def test_cli_lists_recorded_http_requests_matching_filter(cluster):
     flows = read_flows(json.dumps([CONNECTION, hello("a.test"), request("/a"), request("/b", "denied")]), "flows")
     cluster.answers["request.recorder.flows"] = FlowPage(tuple(flows))
     assert "shop/db (TLS to a.test)" in cluster.run("flows", "--requests").out

@@ -52,13 +52,15 @@ def shop(cluster: FakeCluster) -> FakeCluster:
         ("10.96.0.1:5432/UDP", []),
     ],
 )
-def test_a_frontend_is_judged_by_its_backends_at_their_ports(shop: FakeCluster, to: str, backends: list[str]) -> None:
+def test_policy_explain_evaluates_service_per_backend_and_target_port(
+    shop: FakeCluster, to: str, backends: list[str]
+) -> None:
     found = shop.run("policy", "explain", "x/client", *to.split(), "-o", "json").json
     assert {each["address"]: each["allowed"] for each in found["backends"]} == {each: each == DB for each in backends}
     assert (found["service"], found["allowed"]) == ("x/db" if backends else "", backends == [DB])
 
 
-def test_the_backend_that_is_denied_is_explained(shop: FakeCluster) -> None:
+def test_policy_explain_shows_why_service_backend_is_denied(shop: FakeCluster) -> None:
     assert shop.run("policy", "explain", "x/client", "10.96.0.1:5432").out.splitlines()[:4] == [
         "x/client -> service x/db: DENIED",
         "  backend 10.0.0.1:80: allowed",
@@ -67,7 +69,7 @@ def test_the_backend_that_is_denied_is_explained(shop: FakeCluster) -> None:
     ]
 
 
-def test_a_pod_reaches_itself_by_its_service(shop: FakeCluster) -> None:
+def test_pod_is_allowed_to_reach_itself_through_service(shop: FakeCluster) -> None:
     shop.tables["backends"] = {BackendKey("x/db", "10.0.0.0", (80, 0)): Backend(1)}
     assert "allowed: a pod can always reach itself" in shop.run("policy", "explain", "x/client", "10.96.0.1:5432").out
 
@@ -80,20 +82,20 @@ def test_a_pod_reaches_itself_by_its_service(shop: FakeCluster) -> None:
         ("service/x/bd:80", "x/bd"),
     ],
 )
-def test_what_leads_to_no_backend_is_said(shop: FakeCluster, to: str, said: str) -> None:
+def test_policy_explain_reports_service_frontend_without_backend(shop: FakeCluster, to: str, said: str) -> None:
     run = shop.run("policy", "explain", "x/client", to)
     assert run.code
     assert said in run.err
 
 
-def test_without_the_loadbalancer_an_address_is_judged_with_a_warning(shop: FakeCluster) -> None:
+def test_policy_explain_warns_of_failed_service_lookup_when_loadbalancer_is_down(shop: FakeCluster) -> None:
     shop.tables["services"] = UNAVAILABLE
     run = shop.run("policy", "explain", "x/client", f"{DB}:80")
     assert "ALLOWED" in run.out
     assert "failed to look up whether 10.0.0.1 is a Service address" in run.err
 
 
-def test_a_diff_takes_services_from_the_cluster(cluster: FakeCluster) -> None:
+def test_policy_diff_reads_services_from_running_cluster(cluster: FakeCluster) -> None:
     cluster.answers["request.recorder.flows"] = FlowPage(msgspec.convert(FLOWS, tuple[RecordedFlow, ...]))
     cluster.answers["request.policy.services"] = [
         ServiceParts({"a": ServicePart("x/db", is_slice=True, addresses=("192.0.2.1",))}),
@@ -105,7 +107,7 @@ def test_a_diff_takes_services_from_the_cluster(cluster: FakeCluster) -> None:
     assert [each.after for each in cluster.messages("request.policy.services")] == ["", "a", "b"]
 
 
-def test_a_diff_of_files_says_that_it_knows_none(cluster: FakeCluster, tmp_path: Path) -> None:
+def test_offline_policy_diff_warns_that_services_are_unknown(cluster: FakeCluster, tmp_path: Path) -> None:
     flows = write_flows(tmp_path / "flows.json", FLOWS)
     run = cluster.run("policy", "diff", "-f", "-", "--flows", flows, text=json.dumps(of_clients(by_name())))
     assert "does not describe Services" in run.err

@@ -31,7 +31,7 @@ DB, WEB = "CiliumNetworkPolicy/shop/db", "CiliumNetworkPolicy/shop/web"
 EXPLAIN = "request.policy.explain"
 
 
-def test_no_policy_is_called_in_force_unless_the_service_says_so(cluster: FakeCluster) -> None:
+def test_policy_list_shows_enforced_only_if_policy_component_confirms(cluster: FakeCluster) -> None:
     everywhere = policy_row("all", kind="CiliumClusterwideNetworkPolicy", namespace="")
     cluster.tables["policies"] = {**POLICIES, "CiliumClusterwideNetworkPolicy//all": everywhere}
     assert [row[:5] for row in cluster.run("policy", "list").table] == [
@@ -44,14 +44,14 @@ def test_no_policy_is_called_in_force_unless_the_service_says_so(cluster: FakeCl
 
 
 @pytest.mark.parametrize("name", ["shop/db", DB])
-def test_a_policy_is_shown_as_it_was_written(cluster: FakeCluster, name: str) -> None:
+def test_policy_get_prints_original_policy_text(cluster: FakeCluster, name: str) -> None:
     cluster.tables["policies"] = POLICIES
     written = msgspec.json.decode(POLICIES[DB].document)
     assert yaml.safe_load(cluster.run("policy", "get", name).out) == written
     assert cluster.run("policy", "get", name, "-o", "json").json == written
 
 
-def test_get_is_about_a_policy_or_an_endpoint(cluster: FakeCluster) -> None:
+def test_policy_get_requires_either_policy_name_or_endpoint(cluster: FakeCluster) -> None:
     run = cluster.run("policy", "get", "shop/db", "--endpoint", "shop/web")
     assert (run.code, run.err) == (2, "cilia: policy get: specify either a policy name or --endpoint, not both\n")
 
@@ -71,7 +71,7 @@ RULES = (
 )
 
 
-def test_the_entries_of_an_endpoint_are_named_by_policy_and_peer(cluster: FakeCluster) -> None:
+def test_endpoint_policy_entries_show_policy_and_peer_names(cluster: FakeCluster) -> None:
     cluster.tables = {"policies": POLICIES, "endpoints": ENDPOINTS}
     cluster.answers["node.node1.policy-get"] = EndpointPolicy(EndpointId(7), Identity(300), 41, RULES)
     run = cluster.run("policy", "get", "--endpoint", "shop/web")
@@ -89,7 +89,7 @@ def test_the_entries_of_an_endpoint_are_named_by_policy_and_peer(cluster: FakeCl
     assert cluster.messages("node.node1.policy-get") == [EndpointReference(id=EndpointId(7))]
 
 
-def test_an_endpoint_without_entries_is_told_what_that_means(cluster: FakeCluster) -> None:
+def test_endpoint_without_policy_entries_is_reported_as_deny_all(cluster: FakeCluster) -> None:
     cluster.tables = {"policies": POLICIES, "endpoints": ENDPOINTS}
     cluster.answers["node.node1.policy-get"] = EndpointPolicy(EndpointId(7), Identity(300), 0, ())
     run = cluster.run("policy", "get", "--endpoint", "shop/web")
@@ -129,7 +129,7 @@ def explain(cluster: FakeCluster, answer: Explained) -> list[str]:
     ).out.splitlines()
 
 
-def test_a_denial_names_what_isolates_what_comes_near_and_what_would_allow_it(cluster: FakeCluster) -> None:
+def test_policy_explain_of_denial_shows_almost_matching_rules_and_suggested_rule(cluster: FakeCluster) -> None:
     assert explain(cluster, explained()) == [
         "shop/web -> shop/db 5432/TCP: DENIED",
         "egress of shop/web: allowed: no rule denies it, and no policy isolates shop/web in this direction",
@@ -161,7 +161,7 @@ def test_a_denial_names_what_isolates_what_comes_near_and_what_would_allow_it(cl
         (VerdictReason.NOT_ENFORCED, "shop/db is not an endpoint of the cluster; no policy is enforced there"),
     ],
 )
-def test_every_reason_for_a_verdict_is_told(cluster: FakeCluster, because: VerdictReason, said: str) -> None:
+def test_policy_explain_prints_each_verdict_reason(cluster: FakeCluster, because: VerdictReason, said: str) -> None:
     lines = explain(cluster, explained(ingress=Side(Direction.INGRESS, "shop/db", True, because)))
     assert lines[0].endswith(": ALLOWED")
     assert lines[2].startswith("ingress of shop/db: allowed")
@@ -169,19 +169,19 @@ def test_every_reason_for_a_verdict_is_told(cluster: FakeCluster, because: Verdi
     assert len(lines) == 3
 
 
-def test_a_remote_pods_side_is_left_to_its_cluster(cluster: FakeCluster) -> None:
+def test_policy_explain_defers_remote_pod_verdict_to_its_cluster(cluster: FakeCluster) -> None:
     lines = explain(cluster, explained(ingress=Side(Direction.INGRESS, "b/shop/db", True, VerdictReason.REMOTE)))
     assert lines[0].endswith(": ALLOWED by this cluster")
     assert lines[2].startswith("ingress of b/shop/db: not evaluated here: ")
     assert lines[2].endswith("subject to its own cluster's policies; run this command there too")
 
 
-def test_every_reason_is_in_the_list_above() -> None:
+def test_every_verdict_reason_has_a_test_case() -> None:
     marks = [mark for mark in test_every_reason_for_a_verdict_is_told.pytestmark if mark.name == "parametrize"]  # type: ignore[attr-defined]
     assert {because for because, _ in marks[0].args[1]} == set(VerdictReason) - {VerdictReason.REMOTE}
 
 
-def test_a_rule_that_denies_leaves_nothing_to_suggest(cluster: FakeCluster) -> None:
+def test_policy_explain_suggests_no_allow_policy_for_explicit_deny(cluster: FakeCluster) -> None:
     side = Side(Direction.INGRESS, "shop/db", False, VerdictReason.RULE, (RulePath(DB, "spec.ingressDeny[0]"),))
     assert explain(cluster, explained(ingress=side))[2:] == [
         "ingress of shop/db: denied by",
@@ -190,14 +190,14 @@ def test_a_rule_that_denies_leaves_nothing_to_suggest(cluster: FakeCluster) -> N
     ]
 
 
-def test_an_audited_denial_is_told_with_what_would_allow_it(cluster: FakeCluster) -> None:
+def test_policy_explain_suggests_allow_policy_for_audit_mode_denial(cluster: FakeCluster) -> None:
     side = msgspec.structs.replace(DENIED, allowed=True, audited=True)
     lines = explain(cluster, explained(ingress=side))
     assert lines[2].startswith("ingress of shop/db: denied, but forwarded in audit mode by default")
     assert "  the smallest policy that allows it on this side:" in lines
 
 
-def test_peers_are_asked_for_by_name_or_as_pods_that_would_have_labels(cluster: FakeCluster) -> None:
+def test_policy_explain_accepts_peers_by_name_or_labels(cluster: FakeCluster) -> None:
     cluster.answers[EXPLAIN] = explained()
     words = ("--from-labels", "app=web,k8s:tier=x", "--from-namespace", "lab", "--to", "192.0.2.7", "--port", "8/ICMP")
     assert cluster.run("policy", "explain", *words, "-o", "json").json["egress"]["because"] == "open"
@@ -210,7 +210,7 @@ def test_peers_are_asked_for_by_name_or_as_pods_that_would_have_labels(cluster: 
     assert (request.destination.name, request.port) == ("192.0.2.7", "8/ICMP")
 
 
-def test_policies_beside_a_running_cluster_are_refused(cluster: FakeCluster) -> None:
+def test_policy_explain_policies_flag_requires_cluster_description_file(cluster: FakeCluster) -> None:
     words = ("--from", "a", "--to", "b", "--port", "80/TCP", "--policies", "new.yaml")
     run = cluster.run("policy", "explain", *words)
     assert (run.code, run.err) == (
@@ -224,7 +224,7 @@ def test_policies_beside_a_running_cluster_are_refused(cluster: FakeCluster) -> 
     [("--from", "a", "--to", "b"), ("--from", "a", "--port", "80/TCP"), ("--from", "a", "--from-labels", "x=y")],
     ids=" ".join,
 )
-def test_a_flow_is_asked_for_as_a_whole(cluster: FakeCluster, words: tuple[str, ...]) -> None:
+def test_policy_explain_rejects_incomplete_flow_arguments(cluster: FakeCluster, words: tuple[str, ...]) -> None:
     assert cluster.run("policy", "explain", *words).code == 2
     assert cluster.sessions == 0
 
@@ -240,7 +240,7 @@ def row(revision: int, cause: str, *keys: str, author: str = "ann") -> HistoryRo
 HISTORY = PolicyHistory((row(43, "rollback to 41", DB, WEB), row(42, "apply", DB, author="")), Revision(41))
 
 
-def test_revisions_are_listed_without_their_documents(cluster: FakeCluster) -> None:
+def test_policy_history_lists_revisions_without_policy_text(cluster: FakeCluster) -> None:
     cluster.answers["request.policy.history"] = HISTORY
     assert cluster.run("policy", "history", "--limit", "5", "--policy", DB).table == [
         ["REVISION", "TIME", "AUTHOR", "CAUSE", "POLICIES"],
@@ -250,26 +250,26 @@ def test_revisions_are_listed_without_their_documents(cluster: FakeCluster) -> N
     assert cluster.messages("request.policy.history") == [HistoryQuery(DB, Revision(0), 5, brief=True)]
 
 
-def test_one_revision_is_shown_with_its_diff(cluster: FakeCluster) -> None:
+def test_policy_history_shows_single_revision_with_its_diff(cluster: FakeCluster) -> None:
     cluster.answers["request.policy.history"] = PolicyHistory(HISTORY.rows[1:], Revision(41))
     run = cluster.run("policy", "history", "42")
     assert run.out == (f"revision 42, {format_time(NOW)}, -: apply\n--- {DB}\n+++ {DB}\n@@ -1 +1 @@\n-a: 1\n+a: 2\n")
     assert cluster.messages("request.policy.history") == [HistoryQuery("", Revision(42), 20, brief=False)]
 
 
-def test_a_program_gets_the_documents_of_all_revisions(cluster: FakeCluster) -> None:
+def test_policy_history_json_includes_documents_of_all_revisions(cluster: FakeCluster) -> None:
     cluster.answers["request.policy.history"] = HISTORY
     found = cluster.run("policy", "history", "-o", "json").json
     assert found[0]["change"]["steps"][1] == {"key": WEB, "before": {"a": 1}, "after": {"a": 2}}
     assert cluster.messages("request.policy.history")[0].brief is False
 
 
-def test_no_history_says_so(cluster: FakeCluster) -> None:
+def test_empty_policy_history_prints_notice(cluster: FakeCluster) -> None:
     cluster.answers["request.policy.history"] = PolicyHistory((), Revision(0))
     assert cluster.run("policy", "history").err == "no revisions\n"
 
 
-def test_the_revisions_behind_the_rules_of_a_flow_are_shown(cluster: FakeCluster) -> None:
+def test_policy_blame_shows_revisions_of_rules_matching_flow(cluster: FakeCluster) -> None:
     origins = (Origin(DB, "spec.ingress[0]", row(42, "apply", DB)), Origin(WEB, "", None))
     cluster.answers["request.policy.blame"] = Blamed(explained(), origins)
     run = cluster.run("policy", "blame", "shop/web", "shop/db", "5432/TCP")
@@ -283,6 +283,6 @@ def test_the_revisions_behind_the_rules_of_a_flow_are_shown(cluster: FakeCluster
     assert (request.source.name, request.destination.name, request.port) == ("shop/web", "shop/db", "5432/TCP")
 
 
-def test_a_flow_that_no_policy_decides_has_nobody_to_blame(cluster: FakeCluster) -> None:
+def test_policy_blame_reports_when_no_policy_applies_to_flow(cluster: FakeCluster) -> None:
     cluster.answers["request.policy.blame"] = Blamed(explained(ingress=ALLOWED), ())
     assert cluster.run("policy", "blame", "a", "b", "80/TCP").err == "no policy applies to this flow\n"

@@ -11,7 +11,7 @@ SERVICE = (
 )
 
 
-def test_policy_validate_warns_and_succeeds(cilia, tmp_path):
+def test_policy_validate_succeeds_despite_printing_warnings(cilia, tmp_path):
     (file := tmp_path / "policy.yaml").write_text(POLICY)
     run = cilia("policy", "validate", "-f", str(file))
     assert run.code == 0
@@ -19,7 +19,7 @@ def test_policy_validate_warns_and_succeeds(cilia, tmp_path):
     assert "spec.ingress[0].fromEndpoints has no value (null)" in run.err
 
 
-def test_a_client_dry_run_of_services_warns_and_succeeds(cilia, tmp_path):
+def test_service_client_side_dry_run_succeeds_despite_printing_warnings(cilia, tmp_path):
     (file := tmp_path / "service.yaml").write_text(SERVICE)
     run = cilia("service", "apply", "--dry-run=client", "-f", str(file))
     assert run.code == 0

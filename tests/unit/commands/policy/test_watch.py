@@ -65,7 +65,7 @@ def texts(cluster: FakeCluster) -> list[dict[str, str]]:
     return [{file.name: file.text for file in request.files} for request in cluster.messages(SYNC)]
 
 
-def test_all_files_of_a_directory_are_synced_once(cluster: FakeCluster, directory: Path) -> None:
+def test_policy_watch_syncs_all_files_of_directory_once(cluster: FakeCluster, directory: Path) -> None:
     cluster.answers[SYNC] = changed((WEB, ChangeAction.CREATED), (DB, ChangeAction.UNCHANGED))
     run = cluster.run("policy", "watch", str(directory), "--once", "-n", "shop", "--adopt", "--allow-unenforced")
     assert (run.code, run.out, run.err) == (0, f"created   {WEB}\n", "revision 42\n")
@@ -82,13 +82,13 @@ def test_all_files_of_a_directory_are_synced_once(cluster: FakeCluster, director
     ]
 
 
-def test_an_owner_may_have_a_name_of_its_own(cluster: FakeCluster, directory: Path) -> None:
+def test_policy_watch_owner_flag_sets_owner_of_synced_policies(cluster: FakeCluster, directory: Path) -> None:
     cluster.answers[SYNC] = changed()
     cluster.run("policy", "watch", str(directory), "--once", "--owner", "git")
     assert cluster.messages(SYNC)[0].owner == "git"
 
 
-def test_a_relative_directory_is_recorded_by_its_full_path(cluster: FakeCluster, directory: Path) -> None:
+def test_policy_watch_records_relative_directory_as_absolute_path(cluster: FakeCluster, directory: Path) -> None:
     cluster.answers[SYNC] = changed()
     cluster.monkeypatch.chdir(directory.parent)
     cluster.run("policy", "watch", directory.name, "--once")
@@ -96,12 +96,12 @@ def test_a_relative_directory_is_recorded_by_its_full_path(cluster: FakeCluster,
 
 
 @pytest.mark.parametrize("path", ["nowhere", "web.yaml"])
-def test_what_is_no_directory_is_named(cluster: FakeCluster, directory: Path, path: str) -> None:
+def test_policy_watch_rejects_path_that_is_not_directory(cluster: FakeCluster, directory: Path, path: str) -> None:
     run = cluster.run("policy", "watch", str(directory / path), "--once")
     assert (run.code, run.err) == (2, f"cilia: {directory / path}: not a directory\n")
 
 
-def test_a_change_is_synced_and_what_stays_is_not(cluster: FakeCluster, directory: Path) -> None:
+def test_policy_watch_syncs_only_when_files_change(cluster: FakeCluster, directory: Path) -> None:
     cluster.answers[SYNC] = [changed((WEB, ChangeAction.CREATED)), changed((WEB, ChangeAction.CHANGED), revision=43)]
     run = follow(cluster, directory, {10: lambda: (directory / "web.yaml").write_text("web: two")})
     assert [found["web.yaml"] for found in texts(cluster)] == ["web: 1", "web: two"]
@@ -109,7 +109,7 @@ def test_a_change_is_synced_and_what_stays_is_not(cluster: FakeCluster, director
     assert run.err.splitlines() == [f"watching {directory}; press Ctrl-C to stop", "revision 42", "revision 43"]
 
 
-def test_files_that_are_saved_one_after_the_other_are_one_revision(cluster: FakeCluster, directory: Path) -> None:
+def test_policy_watch_batches_rapid_file_saves_into_one_revision(cluster: FakeCluster, directory: Path) -> None:
     cluster.answers[SYNC] = changed()
 
     def save(number: int) -> Callable[[], Any]:
@@ -119,7 +119,7 @@ def test_files_that_are_saved_one_after_the_other_are_one_revision(cluster: Fake
     assert [len(found) for found in texts(cluster)] == [2, 10]
 
 
-def test_a_longer_debounce_waits_for_slower_hands(cluster: FakeCluster, directory: Path) -> None:
+def test_policy_watch_with_longer_debounce_batches_slower_file_changes(cluster: FakeCluster, directory: Path) -> None:
     cluster.answers[SYNC] = changed()
 
     def save(number: int) -> Callable[[], Any]:
@@ -129,13 +129,13 @@ def test_a_longer_debounce_waits_for_slower_hands(cluster: FakeCluster, director
     assert [len(found) for found in texts(cluster)] == [2, 6]
 
 
-def test_a_deleted_file_is_missing_from_the_next_sync(cluster: FakeCluster, directory: Path) -> None:
+def test_policy_watch_omits_deleted_file_from_next_sync(cluster: FakeCluster, directory: Path) -> None:
     cluster.answers[SYNC] = changed()
     follow(cluster, directory, {10: (directory / "db.yml").unlink})
     assert [sorted(found) for found in texts(cluster)] == [["db.yml", "web.yaml"], ["web.yaml"]]
 
 
-def test_other_files_and_hidden_ones_are_no_policies(cluster: FakeCluster, directory: Path) -> None:
+def test_policy_watch_ignores_hidden_and_non_policy_files(cluster: FakeCluster, directory: Path) -> None:
     cluster.answers[SYNC] = changed()
     (directory / ".hidden.yaml").write_text("no")
     (directory / "README.md").write_text("no")
@@ -143,7 +143,7 @@ def test_other_files_and_hidden_ones_are_no_policies(cluster: FakeCluster, direc
     assert [sorted(found) for found in texts(cluster)] == [["db.yml", "web.yaml"]]
 
 
-def test_a_volume_that_kubernetes_replaces_is_followed_through_its_links(cluster: FakeCluster, tmp_path: Path) -> None:
+def test_policy_watch_follows_kubernetes_volume_symlink_swap(cluster: FakeCluster, tmp_path: Path) -> None:
     for version in ("1", "2"):
         (tmp_path / version).mkdir()
         (tmp_path / version / "web.yaml").write_text(f"web: {version}")
@@ -161,14 +161,14 @@ def test_a_volume_that_kubernetes_replaces_is_followed_through_its_links(cluster
     assert texts(cluster) == [{"web.yaml": "web: 1"}, {"web.yaml": "web: 2"}]
 
 
-def test_a_directory_that_is_away_deletes_nothing(cluster: FakeCluster, directory: Path) -> None:
+def test_policy_watch_deletes_no_policies_when_directory_is_missing(cluster: FakeCluster, directory: Path) -> None:
     cluster.answers[SYNC] = changed()
     away = directory.with_name("away")
     follow(cluster, directory, {10: lambda: directory.rename(away), 20: lambda: away.rename(directory)})
     assert all(len(found) == 2 for found in texts(cluster))
 
 
-def test_changes_by_others_are_put_right_once_a_minute(cluster: FakeCluster, directory: Path) -> None:
+def test_policy_watch_reverts_external_policy_changes_every_minute(cluster: FakeCluster, directory: Path) -> None:
     cluster.answers[SYNC] = [
         changed((WEB, ChangeAction.CREATED)),
         changed((WEB, ChangeAction.UNCHANGED)),
@@ -190,7 +190,9 @@ def refuse(name: str) -> Callable[[Any], Any]:
     return answer
 
 
-def test_a_broken_file_keeps_its_policies_and_the_others_are_synced(cluster: FakeCluster, directory: Path) -> None:
+def test_policy_watch_keeps_policies_of_invalid_file_while_syncing_others(
+    cluster: FakeCluster, directory: Path
+) -> None:
     cluster.answers |= {SYNC: refuse("web.yaml"), APPLY: refuse("web.yaml")}
     run = cluster.run("policy", "watch", str(directory), "--once")
     assert run.code == 1
@@ -205,7 +207,7 @@ def test_a_broken_file_keeps_its_policies_and_the_others_are_synced(cluster: Fak
     assert {request.author for request in cluster.messages(APPLY)} == {"ann"}, "NATS permits no other name"
 
 
-def test_a_broken_file_is_said_once_and_again_when_its_error_changes(cluster: FakeCluster, directory: Path) -> None:
+def test_policy_watch_reports_invalid_file_again_only_when_error_changes(cluster: FakeCluster, directory: Path) -> None:
     cluster.answers |= {SYNC: refuse("web.yaml"), APPLY: refuse("web.yaml")}
     run = follow(
         cluster,
@@ -221,7 +223,7 @@ def test_a_broken_file_is_said_once_and_again_when_its_error_changes(cluster: Fa
     assert "not valid UTF-8" in said[1]
 
 
-def test_a_file_that_can_not_be_read_keeps_its_policies(cluster: FakeCluster, directory: Path) -> None:
+def test_policy_watch_keeps_policies_of_unreadable_file(cluster: FakeCluster, directory: Path) -> None:
     (directory / "web.yaml").write_bytes(b"\xff")
     cluster.answers[SYNC] = changed((DB, ChangeAction.CREATED))
     run = cluster.run("policy", "watch", str(directory), "--once")
@@ -230,7 +232,7 @@ def test_a_file_that_can_not_be_read_keeps_its_policies(cluster: FakeCluster, di
     assert ([file.name for file in request.files], request.keep) == (["db.yml"], ("web.yaml",))
 
 
-def test_files_that_are_refused_together_change_nothing(cluster: FakeCluster, directory: Path) -> None:
+def test_rejected_directory_sync_leaves_policies_unchanged(cluster: FakeCluster, directory: Path) -> None:
     cluster.answers |= {SYNC: Refused(Problem(ProblemCode.EXHAUSTED, "no room")), APPLY: changed()}
     run = cluster.run("policy", "watch", str(directory), "--once", "-o", "json")
     assert run.code == 1
@@ -239,7 +241,7 @@ def test_files_that_are_refused_together_change_nothing(cluster: FakeCluster, di
     assert people.err == "exhausted: no room; this file's policies are left unchanged\n"
 
 
-def test_a_service_that_is_away_is_asked_again_until_it_answers(cluster: FakeCluster, directory: Path) -> None:
+def test_policy_watch_retries_while_policy_component_is_unavailable(cluster: FakeCluster, directory: Path) -> None:
     away = Unavailable("policy", "nobody serves 'sync'")
     cluster.answers[SYNC] = [away, away, changed((WEB, ChangeAction.CREATED))]
     run = follow(cluster, directory, {})
@@ -250,11 +252,13 @@ def test_a_service_that_is_away_is_asked_again_until_it_answers(cluster: FakeClu
     ]
 
 
-def test_a_service_that_is_away_ends_a_single_sync(cluster: FakeCluster, directory: Path) -> None:
+def test_policy_watch_with_once_flag_fails_when_policy_component_is_unavailable(
+    cluster: FakeCluster, directory: Path
+) -> None:
     assert cluster.run("policy", "watch", str(directory), "--once").code == 3
 
 
-def test_a_program_gets_an_object_for_each_sync_that_changed_something(cluster: FakeCluster, directory: Path) -> None:
+def test_policy_watch_prints_json_object_per_sync_with_changes(cluster: FakeCluster, directory: Path) -> None:
     cluster.answers[SYNC] = [changed((WEB, ChangeAction.CREATED)), changed((WEB, ChangeAction.UNCHANGED))]
     run = follow(cluster, directory, {10: (directory / "web.yaml").touch}, "-o", "json")
     found, end = json.JSONDecoder().raw_decode(run.out)
@@ -262,7 +266,7 @@ def test_a_program_gets_an_object_for_each_sync_that_changed_something(cluster: 
     assert run.out[end:].strip() == "", "a sync without a change is none of a program's business"
 
 
-def test_fingerprints_tell_a_change_of_content_time_or_file(directory: Path) -> None:
+def test_policy_file_fingerprint_detects_changed_content_mtime_or_inode(directory: Path) -> None:
     path = directory / "web.yaml"
     before = read_fingerprints(directory)
     assert before == read_fingerprints(directory)
@@ -277,7 +281,7 @@ def test_fingerprints_tell_a_change_of_content_time_or_file(directory: Path) -> 
 
 
 @in_fake_time
-async def test_files_that_never_rest_are_never_taken(directory: Path) -> None:
+async def test_policy_watch_delays_sync_while_files_keep_changing(directory: Path) -> None:
     waiting = asyncio.create_task(wait_unchanged(directory, 1.0))
     for number in range(50):
         (directory / "web.yaml").write_text("x" * number)

@@ -35,7 +35,7 @@ def accepting(cluster: FakeCluster) -> None:
     cluster.answers[WAIT] = Realised(REVISION, True, (NodeRealised(NODE1, 0, 2.0),))
 
 
-def test_all_objects_go_in_one_request_with_namespace_author_and_message(cluster: FakeCluster) -> None:
+def test_service_apply_sends_all_objects_in_one_request(cluster: FakeCluster) -> None:
     text = f"{service()}---\n{pool()}"
     run = cluster.run(*FROM_STDIN, "-n", "shop", "-m", "why", "--wait", text=text)
     (request,) = cluster.messages(APPLY)
@@ -45,14 +45,14 @@ def test_all_objects_go_in_one_request_with_namespace_author_and_message(cluster
     assert "revision 42 is in effect on 1 node" in run.err
 
 
-def test_a_wait_that_runs_out_names_the_node_and_exits_with_3(cluster: FakeCluster) -> None:
+def test_service_apply_wait_timeout_exits_3_and_names_pending_node(cluster: FakeCluster) -> None:
     cluster.answers[WAIT], cluster.latency_seconds = Realised(REVISION, False, stragglers=(NODE2,)), 1.0
     run = cluster.run(*FROM_STDIN, "--wait", "--timeout", "2", "-o", "json", text=service())
     assert (run.code, run.json["realisation"]["stragglers"]) == (3, ["node2"])
     assert "waiting for node2" in run.err
 
 
-def test_a_dry_run_forecasts_all_maps_in_use_and_a_real_one_those_that_fill(cluster: FakeCluster) -> None:
+def test_service_apply_shows_only_nearly_full_bpf_maps_unless_dry_run(cluster: FakeCluster) -> None:
     cluster.answers[APPLY] = replace(CHANGED, forecast=FORECAST, warnings=("it selects no pod",))
     dry, real = (cluster.run(*FROM_STDIN, *more, text=service()) for more in (("--dry-run", "--wait"), ()))
     assert dry.err.splitlines() == [
@@ -65,14 +65,14 @@ def test_a_dry_run_forecasts_all_maps_in_use_and_a_real_one_those_that_fill(clus
     assert [each.dry_run for each in cluster.messages(APPLY)] == [True, False]
 
 
-def test_all_errors_are_told_before_the_cluster_is_asked(cluster: FakeCluster) -> None:
+def test_service_apply_reports_all_input_errors_before_connecting(cluster: FakeCluster) -> None:
     run = cluster.run(*FROM_STDIN, text=f"{service('type: Nodeport')}---\n{pool('')}---\nkind: Servce")
     assert (run.code, cluster.sessions) == (2, 0)
     assert [line.split(":")[1] for line in run.err.splitlines()] == ["4", "9", "11", " 3 errors; nothing was changed"]
 
 
 @pytest.mark.parametrize("kind", ["Deployment", "ServiceAccount", "APIService", "Endpoints", "CiliumNetworkPolicy"])
-def test_other_kinds_are_skipped_unless_that_is_forbidden(cluster: FakeCluster, kind: str) -> None:
+def test_service_apply_skips_unrelated_resource_kinds_without_strict_flag(cluster: FakeCluster, kind: str) -> None:
     text = f"kind: {kind}\n---\n{service()}"
     run = cluster.run(*FROM_STDIN, "--dry-run=client", text=text)
     assert (run.code, run.out, cluster.sessions) == (0, "valid     Service/default/web\n", 0)
@@ -80,14 +80,16 @@ def test_other_kinds_are_skipped_unless_that_is_forbidden(cluster: FakeCluster, 
     assert cluster.run(*FROM_STDIN, "--strict", text=text).code == 2
 
 
-def test_a_file_for_the_other_noun_is_no_success(cluster: FakeCluster) -> None:
+def test_service_apply_fails_on_file_with_only_unrelated_resource_kinds(cluster: FakeCluster) -> None:
     assert "contains no service" in cluster.run(*FROM_STDIN, text=TEXT).err
     run = cluster.run("policy", "apply", "-f", "-", text=service())
     assert (run.code, "'cilia apply', 'delete' and 'validate' accept all kinds" in run.err) == (2, True)
 
 
 @pytest.mark.parametrize(("answer", "code"), [(REFUSED, 2), (UNAVAILABLE, 3)])
-def test_a_refusal_and_silence_have_their_exit_codes(cluster: FakeCluster, answer: Exception, code: int) -> None:
+def test_service_command_rejection_and_timeout_have_distinct_exit_codes(
+    cluster: FakeCluster, answer: Exception, code: int
+) -> None:
     cluster.answers[APPLY] = answer
     run = cluster.run(*FROM_STDIN, text=service())
     assert (run.code, run.out) == (code, "")
@@ -105,7 +107,7 @@ def test_a_refusal_and_silence_have_their_exit_codes(cluster: FakeCluster, answe
         ("service delete --pool public -n shop", "CiliumLoadBalancerIPPool//public"),
     ],
 )
-def test_objects_are_deleted_by_any_of_their_names(cluster: FakeCluster, line: str, key: str) -> None:
+def test_service_delete_accepts_any_form_of_object_name(cluster: FakeCluster, line: str, key: str) -> None:
     assert cluster.run(*line.split(), text=service()).code == 0
     assert cluster.messages(DELETE) == [DeleteServices((key,), "ann", dry_run="--dry-run" in line)]
 
@@ -117,7 +119,7 @@ def test_objects_are_deleted_by_any_of_their_names(cluster: FakeCluster, line: s
         ("shop/web-1 --weight 0", None, 0),
     ],
 )
-def test_a_mark_sets_only_what_is_given(
+def test_service_mark_command_sets_only_given_backend_state_or_weight(
     cluster: FakeCluster, words: str, state: BackendState | None, weight: int | None
 ) -> None:
     run = cluster.run("service", "mark", "shop/web", *words.split(), "--wait", "-o", "json")
@@ -128,14 +130,14 @@ def test_a_mark_sets_only_what_is_given(
 @pytest.mark.parametrize(
     "line", ["get {}", "delete dns {}", "mark {} a --weight 1", "history --service {}", "trace --from probe --to {}"]
 )
-def test_a_misspelt_service_is_suggested_and_nothing_changes(cluster: FakeCluster, line: str) -> None:
+def test_cli_suggests_correction_for_misspelt_service_name(cluster: FakeCluster, line: str) -> None:
     cluster.answers[HISTORY] = PolicyHistory((), Revision(0))
     run = cluster.run("service", *line.format("shop/wbe").split())
     assert (run.code, run.err) == (2, "cilia: no service 'shop/wbe'; did you mean shop/web?\n")
     assert not cluster.messages(DELETE) + cluster.messages(MARK)
 
 
-def test_history_lists_revisions_and_shows_one_as_a_diff(cluster: FakeCluster) -> None:
+def test_service_history_lists_revisions_and_shows_one_as_a_diff(cluster: FakeCluster) -> None:
     step = PolicyStep("Service/shop/gone", '{"port":80}', '{"port":81}')
     kept = PolicyHistory((HistoryRow(REVISION, PolicyRevision("ann", 0, "apply", (step,), "why")),), REVISION)
     cluster.answers[HISTORY] = [kept, kept, Refused(Problem(ProblemCode.NOT_FOUND, "none")), kept]

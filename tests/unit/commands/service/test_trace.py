@@ -58,7 +58,9 @@ def trace(cluster: FakeCluster, line: str) -> Run:
         ),
     ],
 )
-def test_the_node_that_decides_is_asked(cluster: FakeCluster, line: str, node: str, flow: TraceService) -> None:
+def test_service_trace_queries_node_that_selects_backend(
+    cluster: FakeCluster, line: str, node: str, flow: TraceService
+) -> None:
     assert trace(cluster, f"{line} -o json").json["node"] == node
     assert cluster.messages(f"node.{node}.services-trace") == [flow]
 
@@ -80,13 +82,15 @@ def test_the_node_that_decides_is_asked(cluster: FakeCluster, line: str, node: s
         ("198.18.0.1 dns:dns", "has no frontend address that 198.18.0.1 can reach"),
     ],
 )
-def test_a_flow_that_cannot_be_is_wrong_usage(cluster: FakeCluster, line: str, said: str) -> None:
+def test_service_trace_rejects_invalid_flow_arguments_as_usage_error(
+    cluster: FakeCluster, line: str, said: str
+) -> None:
     run = trace(cluster, line)
     assert (run.code, cluster.requests) == (2, [])
     assert said in run.err
 
 
-def test_policy_judges_each_backend_at_its_own_port_and_a_denial_is_explained(cluster: FakeCluster) -> None:
+def test_service_trace_evaluates_policy_per_backend_port(cluster: FakeCluster) -> None:
     assert trace(cluster, "shop/db shop/web").table[:11] == [
         ["shop/db -> 10.96.0.7:80/TCP"],
         ["frontend: ClusterIP of shop/web, on node2"],
@@ -102,24 +106,24 @@ def test_policy_judges_each_backend_at_its_own_port_and_a_denial_is_explained(cl
     ]
 
 
-def test_policy_has_no_say_in_a_hairpin(cluster: FakeCluster) -> None:
+def test_service_trace_skips_policy_for_hairpin_backend(cluster: FakeCluster) -> None:
     assert trace(cluster, "shop/web shop/web").table[5][-1] == "hairpin"
     assert [each.destination.name for each in cluster.messages(EXPLAIN)] == ["198.51.100.1", "10.244.0.9"]
 
 
-def test_without_the_policy_service_the_backends_are_still_shown(cluster: FakeCluster) -> None:
+def test_service_trace_shows_backends_when_policy_component_is_down(cluster: FakeCluster) -> None:
     cluster.answers[EXPLAIN] = UNAVAILABLE
     run = trace(cluster, "shop/db shop/web")
     assert (run.code, run.table[5][-2:], run.err.count("failed to look up the policy verdict")) == (0, ["75 %", "-"], 1)
 
 
-def test_of_many_backends_policy_is_asked_about_few(cluster: FakeCluster) -> None:
+def test_service_trace_evaluates_policy_for_first_16_backends_only(cluster: FakeCluster) -> None:
     cluster.answers["node.node2.services-trace"] = replace(TRACED, backends=BACKENDS * 20)
     assert "policy was evaluated for the first 16" in trace(cluster, "shop/db shop/web").err
     assert [each.destination.name for each in cluster.messages(EXPLAIN)] == ["10.244.0.2"] * 16
 
 
-def test_a_remote_backend_is_shown_with_its_cluster(cluster: FakeCluster) -> None:
+def test_service_trace_shows_cluster_of_remote_backend(cluster: FakeCluster) -> None:
     remote = replace(
         BACKENDS[2], address="10.2.0.1", chance=0.0, why_not="the service's affinity is local", cluster="b"
     )
@@ -130,7 +134,7 @@ def test_a_remote_backend_is_shown_with_its_cluster(cluster: FakeCluster) -> Non
 
 
 @pytest.mark.parametrize(("protocol", "causes"), [("UDP", []), ("TCP", ["port-missing"])])
-def test_missing_remote_backends_are_explained_for_the_traced_port_only(
+def test_service_trace_explains_missing_remote_backends_for_traced_port_only(
     cluster: FakeCluster, protocol: str, causes: list[str]
 ) -> None:
     service = replace(SERVICES["default/dns"], balancing=Balancing(is_global=True))

@@ -23,7 +23,7 @@ def stored(cluster: FakeCluster) -> None:
     cluster.answers[GET] = ObjectsGot(tuple(parse_objects("---\n".join(REFERENCE[:2]))))
 
 
-def test_the_list_has_addresses_ports_and_active_backends(cluster: FakeCluster) -> None:
+def test_service_list_shows_addresses_ports_and_active_backends(cluster: FakeCluster) -> None:
     assert cluster.run("get", "svc").table[1:] == [
         ["default/dns", "ClusterIP", "10.96.0.10", "-", "53/UDP,53/TCP", "0/0", "random"],
         ["default/peers", "ClusterIP", "None", "-", "-", "0/0", "random"],
@@ -32,20 +32,20 @@ def test_the_list_has_addresses_ports_and_active_backends(cluster: FakeCluster) 
     ]
 
 
-def test_the_list_is_of_a_namespace_or_of_names(cluster: FakeCluster) -> None:
+def test_service_list_filters_by_namespace_or_name(cluster: FakeCluster) -> None:
     assert cluster.run("services", "-n", "shop", "-o", "name").out == "shop/late\nshop/web\n"
     found = cluster.run("service", "list", "dns", "shop/web", "-o", "json").json
     assert [(each["name"], len(each["backends"])) for each in found] == [("dns", 0), ("web", 2)]
     assert cluster.run("services", "-n", "lab").err == "no services\n"
 
 
-def test_backends_that_are_not_known_are_not_shown_as_none(cluster: FakeCluster) -> None:
+def test_service_command_fails_instead_of_showing_zero_if_backends_are_unreadable(cluster: FakeCluster) -> None:
     cluster.tables["backends"] = UNAVAILABLE
     run = cluster.run("services")
     assert (run.code, run.out) == (3, "")
 
 
-def test_one_service_is_shown_with_its_frontends_and_backends(cluster: FakeCluster) -> None:
+def test_service_get_shows_frontends_and_backends(cluster: FakeCluster) -> None:
     assert cluster.run("describe", "svc", "shop/web").table[1:] == [
         ["selector: app=web"],
         ["slices: web-canary"],
@@ -64,7 +64,7 @@ def test_one_service_is_shown_with_its_frontends_and_backends(cluster: FakeClust
     ]
 
 
-def test_a_global_service_names_the_clusters_of_its_backends(cluster: FakeCluster) -> None:
+def test_cli_shows_cluster_of_each_global_service_backend(cluster: FakeCluster) -> None:
     choices = Balancing(is_global=True, is_shared=False, cluster_affinity=Affinity.LOCAL, clusters=("b", "c"))
     remote = {BackendKey("shop/web", "10.2.0.1", (80,)): Backend(1, node="b/node1", pod="web", cluster="b")}
     cluster.tables["services"] = SERVICES | {"shop/web": replace(SERVICES["shop/web"], balancing=choices)}
@@ -79,7 +79,7 @@ def test_a_global_service_names_the_clusters_of_its_backends(cluster: FakeCluste
     assert [row[:2] for row in shown[-2:]] == [["10.244.0.2:8080", "(this)"], ["10.2.0.1:80", "b"]]
 
 
-def test_every_choice_that_is_not_the_usual_one_is_said() -> None:
+def test_every_non_default_service_option_is_shown() -> None:
     service = replace(SERVICES["shop/late"], balancing=read(REFERENCE[0]).balancing, health_port=30999)
     assert [*describe_choices(service)] == [
         "pending: pool public is full",
@@ -97,12 +97,12 @@ def test_every_choice_that_is_not_the_usual_one_is_said() -> None:
 
 
 @pytest.mark.parametrize("form", ["yaml", "json"])
-def test_what_get_prints_can_be_applied_again(cluster: FakeCluster, form: str) -> None:
+def test_service_get_output_can_be_reapplied(cluster: FakeCluster, form: str) -> None:
     cluster.run("service", "apply", "-f", "-", text=cluster.run("service", "get", "shop/web", "-o", form).out)
     assert read(cluster.messages("request.loadbalancer.apply")[0].text) == read(REFERENCE[0])
 
 
-def test_a_service_that_goes_while_it_is_read_is_not_there(cluster: FakeCluster) -> None:
+def test_service_get_reports_not_found_for_concurrently_deleted_service(cluster: FakeCluster) -> None:
     cluster.answers[GET] = ObjectsGot(())
     assert cluster.run("service", "get", "shop/web").code == 2
 
@@ -116,7 +116,7 @@ def test_a_service_that_goes_while_it_is_read_is_not_there(cluster: FakeCluster)
         (pool("{cidr: '2001:db8::/48'}"), ["2001:db8::/48", "2", "plenty", "no"]),
     ],
 )
-def test_pools_say_how_much_is_left(cluster: FakeCluster, text: str, row: list[str]) -> None:
+def test_service_pools_command_shows_free_addresses(cluster: FakeCluster, text: str, row: list[str]) -> None:
     cluster.answers[GET] = ObjectsGot(tuple(parse_objects(text)), {"public": 2})
     assert cluster.run("service", "pools").table[1:] == [["public", *row, "all"]]
     assert cluster.run("service", "pools", "-o", "json").json[0]["blocks"] == row[:1]
@@ -133,12 +133,14 @@ def test_pools_say_how_much_is_left(cluster: FakeCluster, text: str, row: list[s
         ("source_ranges", {"prefixlen": 104, "service": 7, "address": "fd00::"}, {}, ["fd00::/8", "shop/web"]),
     ],
 )
-def test_maps_name_services_and_flags(cluster: FakeCluster, name: str, key: Any, value: Any, row: list[str]) -> None:
+def test_map_get_shows_service_and_flag_names_for_load_balancer_maps(
+    cluster: FakeCluster, name: str, key: Any, value: Any, row: list[str]
+) -> None:
     cluster.answers["node.node1.map-get"] = MapContents(f"cilia_{name}", ((key, value),))
     assert cluster.run("map", "get", "--node", "node1", name).table[1:] == [row]
 
 
-def test_origins_are_shown_where_something_comes_from_kubernetes(cluster: FakeCluster) -> None:
+def test_service_list_shows_origin_column_for_kubernetes_services(cluster: FakeCluster) -> None:
     known = cluster.tables["services"]
     assert isinstance(known, dict)
     cluster.tables["services"] = {**known, "shop/web": replace(known["shop/web"], is_imported=True)}

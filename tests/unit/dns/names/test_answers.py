@@ -15,7 +15,7 @@ WEB, DB = "web.shop.svc.cluster.local.", "db.shop.svc.cluster.local."
 
 
 @pytest.mark.parametrize("over", ["udp", "tcp"])
-async def test_a_service_has_address_srv_and_ptr_records(rig, over):
+async def test_dns_resolver_serves_address_srv_and_ptr_records_for_service(rig, over):
     await rig.service("shop/db", "10.96.0.2", "fd00:96::2")
     for kind, address in (("A", "10.96.0.2"), ("AAAA", "fd00:96::2")):
         assert await rig.values(DB, kind, over=over) == [address]
@@ -26,7 +26,7 @@ async def test_a_service_has_address_srv_and_ptr_records(rig, over):
     assert await rig.values("dns-version.cluster.local", "TXT", over=over) == ['"1.1.0"']
 
 
-async def test_an_answer_keeps_the_case_of_the_question(rig):
+async def test_dns_response_keeps_letter_case_of_query_name(rig):
     for name in (WEB, WEB.upper(), WEB):
         assert str((await rig.ask(name)).answer[0]) == f"{name} 5 IN A 10.96.0.1"
 
@@ -43,13 +43,13 @@ async def test_an_answer_keeps_the_case_of_the_question(rig):
         ("web\\.shop.svc.cluster.local", "A", NXDOMAIN),
     ],
 )
-async def test_a_missing_type_is_nodata_and_a_missing_name_is_nxdomain_both_with_a_soa(rig, name, kind, rcode):
+async def test_dns_nodata_and_nxdomain_responses_include_soa_record(rig, name, kind, rcode):
     answer = await rig.ask(name, kind)
     (soa,) = answer.authority
     assert (answer.rcode(), answer.answer, str(soa.name), soa[0].minimum) == (rcode, [], "cluster.local.", 5)
 
 
-async def test_a_headless_service_lists_only_its_ready_backends(rig):
+async def test_headless_service_resolves_only_to_ready_backends(rig):
     unready = {"10.1.0.3": {"state": BackendState.UNREADY}}
     await rig.service("shop/db", backends={"10.1.0.1": {"pod": "db-0"}, "10.1.0.2": {}} | unready)
     assert {str((await rig.ask(DB)).answer[0][0]) for _ in range(50)} == {"10.1.0.1", "10.1.0.2"}
@@ -60,7 +60,7 @@ async def test_a_headless_service_lists_only_its_ready_backends(rig):
     assert (await rig.ask(DB)).rcode() == NXDOMAIN
 
 
-async def test_only_global_services_are_in_the_clusterset(rig):
+async def test_only_global_services_resolve_in_clusterset_dns_domain(rig):
     assert (await rig.ask("web.shop.svc.clusterset.local")).rcode() == NXDOMAIN
     await rig.service("shop/web", "10.96.0.1", is_global=True)
     assert await rig.values("web.shop.svc.clusterset.local") == ["10.96.0.1"]
@@ -71,20 +71,20 @@ async def test_only_global_services_are_in_the_clusterset(rig):
     assert await rig.values("db-0.east.db.shop.svc.clusterset.local") == await rig.values(DB) == ["10.1.0.1"]
 
 
-async def test_a_service_is_served_although_some_of_its_names_would_be_too_long(rig):
+async def test_service_resolves_even_if_some_of_its_dns_names_are_too_long(rig):
     long = "x" * 63
     await rig.service(f"{long}/{long}", backends={"10.2.0.1": {"pod": long, "cluster": long}}, is_global=True)
     assert await rig.values(f"{long}.{long}.svc.clusterset.local") == ["10.2.0.1"]
 
 
 @pytest.mark.parametrize(("options", "count"), [({}, 29), ({"payload": 4096}, 73), ({"over": "tcp"}, 200)])
-async def test_a_large_answer_is_truncated_to_the_size_of_its_transport(rig, options, count):
+async def test_large_dns_response_is_truncated_to_transport_size_limit(rig, options, count):
     await rig.service("shop/db", backends={f"10.1.0.{n}": {} for n in range(200)})
     answer = await rig.ask(DB, **options)
     assert (len(answer.answer[0]), bool(answer.flags & dns.flags.TC)) == (count, count < 200)
 
 
-async def test_a_shared_name_keeps_the_addresses_of_the_remaining_pods(rig):
+async def test_dns_name_shared_by_pods_resolves_to_remaining_pods_after_removal(rig):
     for key, address in (("a", "10.1.0.1"), ("b", "10.1.0.2"), ("c", "10.1.0.2")):
         await rig.put(key, pod_records(PodNames("blog", (key, "my_api"), (address,)), "cluster.local"))
     for key, left in (("b", ["10.1.0.1", "10.1.0.2"]), ("a", ["10.1.0.2"]), ("c", [])):
@@ -94,26 +94,26 @@ async def test_a_shared_name_keeps_the_addresses_of_the_remaining_pods(rig):
     assert (await rig.ask("blog.pod.cluster.local")).rcode() == NXDOMAIN
 
 
-async def test_unsupported_queries_get_an_error(rig):
+async def test_unsupported_dns_queries_get_an_error(rig):
     assert (await rig.ask(WEB, use_edns=1)).rcode() == BADVERS
     assert (await rig.ask(WEB, rdclass="CH")).rcode() == REFUSED
     assert (await rig.ask("cluster.local", "AXFR", over="tcp")).rcode() == REFUSED
 
 
-async def test_a_new_writer_keeps_the_previous_entries_of_a_file_that_it_rewrites(rig):
+async def test_restarted_zone_file_writer_keeps_existing_dns_entries(rig):
     rig.writer = ZoneWriter(rig.directory)
     await rig.service(next(f"x/s{n}" for n in range(999) if shard_of(f"x/s{n}") == shard_of("shop/web")), "10.96.0.9")
     assert (await rig.values(WEB), rig.writer.inherited) == (["10.96.0.1"], {"shop/web"})
 
 
 @pytest.mark.parametrize("content", [b"", b"\x81\xa1k\xc4\x01\xff", b"\x81\xa1k\xc4\x07\x91\x93\xc4\x00\x01\xc4\x00"])
-async def test_a_damaged_file_leaves_the_loaded_names_unchanged(rig, content):
+async def test_corrupt_dns_zone_file_leaves_loaded_records_unchanged(rig, content):
     assert await rig.values(WEB) == ["10.96.0.1"]
     shard_paths(rig.directory)[shard_of("shop/web")].write_bytes(content)
     assert await rig.values(WEB) == ["10.96.0.1"]
 
 
-async def test_a_failed_write_is_reported_and_repeated(rig):
+async def test_failed_dns_zone_file_write_is_reported_and_retried(rig):
     (path := shard_paths(rig.directory)[shard_of("shop/db")]).mkdir()
     await rig.service("shop/db", "10.96.0.2")
     assert "failed to publish DNS names" in rig.writer.error

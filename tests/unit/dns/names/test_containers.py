@@ -32,35 +32,35 @@ ENABLED = {"node": "n", "ipv4": "192.0.2.1", "names": NamesConfig(enabled=True)}
         ("port", 30_053),
     ],
 )
-def test_a_bad_setting_is_refused_by_name(field, value):
+def test_invalid_dns_resolver_setting_error_names_the_setting(field, value):
     with pytest.raises(BadConfig, match=rf"names\.{field}"):
         NamesConfig(**{field: value})
 
 
-def test_upstreams_may_have_ports():
+def test_upstream_dns_server_addresses_may_include_port():
     config = NamesConfig(upstreams=("2001:db8::53", "[::1]:54", "192.0.2.1:55"))
     assert config.servers == (("2001:db8::53", 53), ("::1", 54), ("192.0.2.1", 55))
 
 
-def test_the_resolver_is_refused_under_kubernetes():
+def test_built_in_dns_resolver_cannot_be_enabled_under_kubernetes():
     with pytest.raises(BadConfig, match="CoreDNS"):
         Config(**ENABLED, kubernetes=KubernetesConfig(enabled=True))
 
 
 @pytest.mark.parametrize(("protocol", "is_blocked"), [("udp", True), ("th", False)])
-def test_the_firewall_check_needs_the_resolvers_port_for_both_transports(protocol, is_blocked):
+def test_host_firewall_check_requires_dns_resolver_port_open_for_tcp_and_udp(protocol, is_blocked):
     findings = judge(Config(**ENABLED), [Table("filter", {"input"}, [(protocol, range(53, 54))])])
     assert ("resolver" in str(list(findings))) == is_blocked
 
 
-def test_only_the_regular_containers_of_a_compose_service_get_its_name():
+def test_compose_service_dns_name_is_given_only_to_its_regular_containers():
     labels = {f"{COMPOSE}service": "My_API", f"{COMPOSE}config-hash": "1"}
     assert aliases_of("c", labels, {}) == ("c", "my_api")
     assert aliases_of("c", labels | {f"{COMPOSE}oneoff": "True"}, {}) == ("c",)
     assert aliases_of("c", labels, image_labels=labels) == ("c",)
 
 
-def test_the_table_has_only_named_pods_of_the_local_cluster():
+def test_pod_dns_table_has_only_local_cluster_pods_with_dns_names():
     index, row = EndpointIndex(), Endpoint("n", 1, 300, "10.1.0.2", namespace="shop", dns_names=("db",))
 
     def rows_after(**changed):
@@ -71,14 +71,14 @@ def test_the_table_has_only_named_pods_of_the_local_cluster():
     assert rows_after(dns_names=()) == [None]
 
 
-def test_a_containers_own_search_domains_and_options_are_kept():
+def test_container_resolv_conf_keeps_its_own_search_domains_and_options():
     own = parse_resolv_conf("nameserver 192.0.2.1\nsearch corp.test .\noptions ndots:2 edns0\n")
     expected = ResolvConf(WANTED.nameservers, (*WANTED.search, "corp.test"), ("ndots:2", "edns0"))
     assert parse_resolv_conf(WANTED.extended(own).text()) == expected
 
 
 @pytest.mark.parametrize("link", ["etc", "etc/resolv.conf", None])
-def test_the_hook_writes_no_host_file_through_an_images_link_or_rootfs(tmp_path, link):
+def test_resolv_conf_hook_cannot_write_host_file_via_image_symlink_or_rootfs(tmp_path, link):
     bundle, host = tmp_path / "store/overlay-containers/id/userdata", tmp_path / "host"
     root = tmp_path / "store/merged" if link else host
     bundle.mkdir(parents=True)

@@ -65,27 +65,27 @@ async def use_upstreams(rig):
 
 
 @pytest.mark.parametrize("over", ["udp", "tcp"])
-async def test_other_names_go_to_the_first_server_that_does_not_fail(rig, use_upstreams, over):
+async def test_external_dns_queries_are_forwarded_to_first_working_upstream(rig, use_upstreams, over):
     assert (await rig.ask("api.test", over=over)).rcode() == REFUSED
     await use_upstreams(SERVFAIL, NOERROR)
     answer = await rig.ask("api.test", over=over)
     assert (answer.rcode(), str(answer.answer[0])) == (NOERROR, "api.test. 60 IN A 192.0.2.1")
 
 
-async def test_a_silent_server_delays_only_the_first_lookup(rig, use_upstreams):
+async def test_unresponsive_upstream_dns_server_delays_only_first_lookup(rig, use_upstreams):
     silent, _ = await use_upstreams(None, NOERROR)
     for _ in range(3):
         assert await rig.values("api.test") == ["192.0.2.1"]
     assert silent.queries == 1
 
 
-async def test_a_lookup_fails_if_no_server_answers(rig, use_upstreams, monkeypatch):
+async def test_dns_lookup_fails_if_no_upstream_server_responds(rig, use_upstreams, monkeypatch):
     monkeypatch.setattr(upstream, "LAST_SERVER_SECONDS", 0.01)
     await use_upstreams(None)
     assert (await rig.ask("api.test")).rcode() == SERVFAIL
 
 
-async def test_a_client_at_its_limit_does_not_affect_other_clients_or_names(rig, use_upstreams, monkeypatch):
+async def test_dns_forwarding_limit_of_one_client_does_not_affect_other_clients(rig, use_upstreams, monkeypatch):
     monkeypatch.setattr(server, "MAX_CLIENT_FORWARDS", 1)
     monkeypatch.setattr(upstream, "LAST_SERVER_SECONDS", 60)
     (slow,) = await use_upstreams(None)
@@ -98,7 +98,7 @@ async def test_a_client_at_its_limit_does_not_affect_other_clients_or_names(rig,
     waiting.cancel()
 
 
-async def test_outsiders_get_no_answer_and_the_node_itself_gets_no_forwarding(rig, use_upstreams):
+async def test_dns_resolver_forwards_no_queries_from_node_or_external_clients(rig, use_upstreams):
     (only,) = await use_upstreams(NOERROR)
     assert await rig.values(WEB, source=ADDRESS)
     assert (await rig.ask("api.test", source=ADDRESS)).rcode() == REFUSED
@@ -110,7 +110,7 @@ async def test_outsiders_get_no_answer_and_the_node_itself_gets_no_forwarding(ri
     assert not only.queries
 
 
-def test_the_servers_follow_resolv_conf_without_the_resolver_itself(tmp_path, monkeypatch):
+def test_dns_upstreams_follow_resolv_conf_excluding_own_address(tmp_path, monkeypatch):
     monkeypatch.setattr(upstream, "REREAD_SECONDS", 0)
     file = tmp_path / "resolv.conf"
     found = upstream.Upstreams(ResolverSettings(addresses=(ADDRESS,), domain="x", clients=(), resolv_conf=str(file)))
@@ -124,7 +124,7 @@ def test_the_servers_follow_resolv_conf_without_the_resolver_itself(tmp_path, mo
         assert found.servers() == [(address, 53)]
 
 
-async def test_pipelined_tcp_queries_are_answered_and_malformed_ones_get_formerr(rig):
+async def test_dns_resolver_answers_pipelined_tcp_queries_with_formerr_if_malformed(rig):
     wire = dns.message.make_query(WEB, "A").to_wire()
     reader, writer = await asyncio.open_connection(ADDRESS, rig.port, local_addr=(CLIENT, 0))
     sizes = range(12, len(wire) + 1)
@@ -135,7 +135,7 @@ async def test_pipelined_tcp_queries_are_answered_and_malformed_ones_get_formerr
     assert rcodes == [FORMERR] * (len(sizes) - 1) + [NOERROR]
 
 
-async def test_queries_wait_in_the_agents_copy_of_the_sockets_while_the_resolver_is_down(rig):
+async def test_dns_queries_stay_queued_in_sockets_while_resolver_is_down(rig):
     for _ in range(2):  # the second store stands for a restarted agent
         store = asyncio.create_task(store_sockets(rig.directory))
         await asyncio.sleep(0)
@@ -149,7 +149,7 @@ async def test_queries_wait_in_the_agents_copy_of_the_sockets_while_the_resolver
         await asyncio.wait([store])
 
 
-async def test_a_taken_tcp_port_is_reported_while_udp_is_served(rig):
+async def test_dns_resolver_still_serves_udp_when_its_tcp_port_is_in_use(rig):
     await rig.stop()
     with socket.create_server((ADDRESS, rig.port)):
         await rig.start()

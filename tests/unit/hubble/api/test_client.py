@@ -20,7 +20,7 @@ DEFAULT_MASK = """time verdict ethernet IP l4 source.identity source.namespace s
 SECOND = "2023-11-14T22:13:20.00000000"
 
 
-async def test_status_asks_for_the_health_of_the_observer(nodes: Nodes, client: HubbleClient) -> None:
+async def test_hubble_observer_health_check_reports_serving(nodes: Nodes, client: HubbleClient) -> None:
     assert await client.ask("Check", service="hubble.server.Observer") == [{"status": "SERVING"}]
     async with aclosing(client.stream("Watch")) as health:
         assert await anext(health) == {"status": "SERVING"}
@@ -30,7 +30,7 @@ async def test_status_asks_for_the_health_of_the_observer(nodes: Nodes, client: 
         await client.ask("Check", service="other")
 
 
-async def test_observe_sends_a_mask_with_mixed_case_and_unknown_paths(nodes: Nodes, client: HubbleClient) -> None:
+async def test_hubble_field_mask_accepts_mixed_case_and_unknown_paths(nodes: Nodes, client: HubbleClient) -> None:
     see_samples(nodes)
     first, *_ = await client.flows(number=20, mask=[*DEFAULT_MASK.split(), "of_a_later_release", "proxy_port"])
     assert " ".join(sorted(first)) == "IP Summary Type destination event_type is_reply l4 node_name source time verdict"
@@ -38,15 +38,13 @@ async def test_observe_sends_a_mask_with_mixed_case_and_unknown_paths(nodes: Nod
     assert first["is_reply"] is False, "without it the arrow is <>"
 
 
-async def test_the_default_mask_of_client_1_19_gets_what_a_verdict_line_needs(
-    nodes: Nodes, client: HubbleClient
-) -> None:
+async def test_default_field_mask_of_hubble_1_19_returns_verdict_fields(nodes: Nodes, client: HubbleClient) -> None:
     see_samples(nodes)
     first, *_ = await client.flows(number=20, mask=DEFAULT_MASK.split())
     assert (first["traffic_direction"], first["egress_allowed_by"][0]["name"]) == ("EGRESS", "out")
 
 
-async def test_a_mask_changes_neither_which_flows_come_nor_their_order(nodes: Nodes, client: HubbleClient) -> None:
+async def test_hubble_field_mask_does_not_affect_flow_selection_or_order(nodes: Nodes, client: HubbleClient) -> None:
     see_samples(nodes)
     wanted = [{"source_pod": ["shop/"], "node_name": ["node*"]}]
     whole = await client.flows(whitelist=wanted)
@@ -57,7 +55,7 @@ async def test_a_mask_changes_neither_which_flows_come_nor_their_order(nodes: No
     assert (await client.flows(mask=["l4.TCP.source_port"]))[3:5] == [{"l4": {"TCP": {"source_port": 80}}}, {}]
 
 
-async def test_observe_in_its_forms(nodes: Nodes, client: HubbleClient) -> None:
+async def test_hubble_get_flows_honours_count_filters_and_time_range(nodes: Nodes, client: HubbleClient) -> None:
     see_samples(nodes)
     either = [{f"{side}_pod": ["default/db"], f"{side}_port": ["80"]} for side in ("source", "destination")]
     assert letters(await client.flows(number=20, whitelist=either)) == "aAtr"
@@ -80,7 +78,7 @@ async def test_observe_in_its_forms(nodes: Nodes, client: HubbleClient) -> None:
         ({"whitelist": [{}] * 65}, "65 filters exceed the limit of 64"),
     ],
 )
-async def test_a_request_that_makes_no_sense_is_refused(
+async def test_invalid_hubble_api_request_returns_invalid_argument(
     client: HubbleClient, fields: dict[str, Any], said: str
 ) -> None:
     with pytest.raises(grpc.aio.AioRpcError, match="INVALID_ARGUMENT") as raised:
@@ -88,7 +86,7 @@ async def test_a_request_that_makes_no_sense_is_refused(
     assert said in raised.value.details()
 
 
-async def test_what_was_overwritten_or_is_nonsense_is_a_loss(nodes: Nodes, client: HubbleClient) -> None:
+async def test_overwritten_or_malformed_flows_are_reported_as_lost_events(nodes: Nodes, client: HubbleClient) -> None:
     nodes[0].see(130)
     nodes[1].see(source_port=-1)
     assert [each["lost_events"] for each in await client.ask("GetFlows") if "flow" not in each] == [
@@ -97,7 +95,7 @@ async def test_what_was_overwritten_or_is_nonsense_is_a_loss(nodes: Nodes, clien
     ]
 
 
-async def test_list_nodes_and_namespaces(nodes: Nodes, client: HubbleClient) -> None:
+async def test_hubble_api_lists_nodes_and_namespaces(nodes: Nodes, client: HubbleClient) -> None:
     see_samples(nodes)
     (listed,), (named,) = await client.ask("GetNodes"), await client.ask("GetNamespaces")
     assert listed["nodes"][1].pop("uptime_ns")
@@ -114,7 +112,7 @@ async def test_list_nodes_and_namespaces(nodes: Nodes, client: HubbleClient) -> 
     assert named["namespaces"] == [{"cluster": "east", "namespace": name} for name in ("default", "shop")]
 
 
-async def test_watch_peers(nodes: Nodes, client: HubbleClient) -> None:
+async def test_hubble_peer_watch_reports_added_and_deleted_nodes(nodes: Nodes, client: HubbleClient) -> None:
     async with aclosing(client.stream("Notify")) as changes:
         assert [(await anext(changes))["type"] for _ in nodes] == ["PEER_ADDED"] * 3
         nodes.rows[nodes[0].name] = replace(nodes.rows.pop(nodes[1].name), name=nodes[0].name)
@@ -122,7 +120,7 @@ async def test_watch_peers(nodes: Nodes, client: HubbleClient) -> None:
         assert await anext(changes) == {"name": "east/node2", "address": "192.0.2.2", "type": "PEER_DELETED"}
 
 
-async def test_observe_agent_events(nodes: Nodes, client: HubbleClient) -> None:
+async def test_hubble_api_streams_agent_events(nodes: Nodes, client: HubbleClient) -> None:
     for kind in AgentEventKind:
         nodes[1].events.log.add(kind, "shop/web", number=7, labels=("a",))
     events = [each["agent_event"] for each in await client.ask("GetAgentEvents", number=len(AgentEventKind))]
@@ -143,7 +141,7 @@ async def test_observe_agent_events(nodes: Nodes, client: HubbleClient) -> None:
         assert (await anext(coming))["agent_event"]["policy_update"] == {"revision": "8"}
 
 
-async def test_observe_debug_events_has_none_and_follows_all_the_same(client: HubbleClient) -> None:
+async def test_hubble_debug_event_stream_stays_open_and_empty_in_follow_mode(client: HubbleClient) -> None:
     assert await client.ask("GetDebugEvents", number=20) == []
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(client.ask("GetDebugEvents", follow=True), 0.1)

@@ -74,7 +74,7 @@ FLOWS = {
         ("t", {13: "b.test"}),
     ],
 )
-def test_dns_fields_have_the_published_numbers(letter: str, expected: dict[int, Any]) -> None:
+def test_dns_fields_use_hubble_protobuf_field_numbers(letter: str, expected: dict[int, Any]) -> None:
     response = ENCODER.encode(main_event(FLOWS[letter]))
     assert response == response_of(main_event(FLOWS[letter]), "east")
     found = read(response.flow.SerializeToString(), expected)
@@ -101,7 +101,7 @@ def test_dns_fields_have_the_published_numbers(letter: str, expected: dict[int, 
         ({"experimental": {"cel_expression": ["_flow.l7.dns.ttl > 9u"]}}, "a"),
     ],
 )
-def test_an_api_filter_allows_and_denies_the_same_flows(given: dict[str, Any], letters: str) -> None:
+def test_hubble_dns_filter_matches_same_flows_in_allowlist_and_denylist(given: dict[str, Any], letters: str) -> None:
     for field, expected in (("whitelist", {*letters}), ("blacklist", {*FLOWS} - {*letters})):
         assert {letter for letter, flow in FLOWS.items() if selected(flow, **{field: [given]})} == expected
 
@@ -109,13 +109,13 @@ def test_an_api_filter_allows_and_denies_the_same_flows(given: dict[str, Any], l
 @pytest.mark.parametrize(
     ("field", "value"), [("dns_query", "(a"), ("source_fqdn", "a..b"), ("destination_fqdn", "[a]")]
 )
-def test_an_invalid_pattern_is_refused_with_its_field_and_value(field: str, value: str) -> None:
+def test_invalid_hubble_dns_filter_pattern_error_names_field_and_value(field: str, value: str) -> None:
     with pytest.raises(BadInput, match=field) as raised:
         selected(QUERY, whitelist=[{field: [value]}])
     assert value in str(raised.value)
 
 
-def test_asking_for_dns_uses_only_fields_that_older_agents_hash_into_the_stream_name() -> None:
+def test_dns_flow_request_is_compatible_with_older_agents() -> None:
     assert msgspec.json.encode(ObserveFlows().with_dns()) == b'{"required":[[{},{"headers":["dns"]}]]}'
 
 
@@ -134,7 +134,7 @@ def test_asking_for_dns_uses_only_fields_that_older_agents_hash_into_the_stream_
         (None, "cet"),
     ],
 )
-def test_the_history_returns_whole_flows_for_the_options_of_the_cli(options: str | None, letters: str) -> None:
+def test_flow_history_returns_complete_dns_flows_for_cli_filters(options: str | None, letters: str) -> None:
     flows = {letter: replace(flow, time_ns=NOW + at) for at, (letter, flow) in enumerate(FLOWS.items())}
     request = ALL if options is None else replace(ALL, wanted=read_filter(options).wanted)
     with in_memory(flows.values()) as sql:
@@ -150,18 +150,18 @@ def test_the_history_returns_whole_flows_for_the_options_of_the_cli(options: str
         ("e", f"denied by default; {NAME} expired at 2027-01-1"),
     ],
 )
-def test_a_line_of_the_cli_has_the_name(letter: str, text: str) -> None:
+def test_cli_flow_line_shows_dns_name(letter: str, text: str) -> None:
     assert text in describe_flow(FLOWS[letter])
 
 
-def test_the_export_has_dns_flows_on_request() -> None:
+def test_hubble_export_includes_dns_flows_when_configured() -> None:
     assert [Selection(OtlpConfig(dns=each).wanted).matches(ANSWER) for each in (False, True)] == [False, True]
     assert (
         attributes(record_of(ANSWER, 1).attributes).items() >= {"dns.question.name": NAME, "cilia.dns.ttl": 30}.items()
     )
 
 
-def test_the_map_links_names_and_denied_queries() -> None:
+def test_hubble_service_map_has_edges_for_fqdns_and_denied_queries() -> None:
     links = Links(is_one_sided=False)
     for letter in "qadc":
         links.add(FLOWS[letter], 1)
@@ -173,11 +173,11 @@ def test_the_map_links_names_and_denied_queries() -> None:
     assert [link.destination for link in links.take()][MAX_NAMES - 1 :] == ["world"]
 
 
-def test_the_page_explains_a_flow_with_its_query_and_unexpired_names() -> None:
+def test_web_ui_verdict_explanation_uses_dns_query_and_unexpired_fqdns() -> None:
     questions = [question_of(FLOWS[letter]) for letter in "dce"]
     assert [(each.names, each.query) for each in questions] == [("", "bad.test"), (NAME, ""), ("", "")]
 
 
-def test_a_name_cannot_pass_for_an_entity() -> None:
+def test_dns_name_cannot_be_mistaken_for_reserved_policy_entity() -> None:
     flow = replace(FLOWS["c"], destination_names=("host",))
     assert (named_pair_of(flow)[1], pair_of(flow)[1]) == ("host.", "world")

@@ -10,7 +10,7 @@ from tests.unit.hubble.api.samples import ALLOWED, FLOWS, selected
 
 
 @pytest.mark.parametrize("encrypted", [False, True])
-def test_every_output_and_the_filter_show_whether_a_flow_is_encrypted(encrypted):
+def test_flow_encryption_status_is_available_in_every_hubble_output_and_filter(encrypted):
     flow = replace(ALLOWED, encrypted=encrypted)
     assert as_hubble(flow, "east")["flow"]["IP"].get("encrypted", False) is encrypted
     assert describe_flow(flow).endswith(" (encrypted)") is encrypted
@@ -23,12 +23,12 @@ def test_every_output_and_the_filter_show_whether_a_flow_is_encrypted(encrypted)
 @pytest.mark.parametrize(
     ("reason", "name", "events"), [("auth-required", "AUTH_REQUIRED", 2), ("unencrypted", "UNENCRYPTED_TRAFFIC", 1)]
 )
-def test_a_drop_has_hubbles_name_and_only_missing_authentication_has_a_verdict(reason, name, events):
+def test_encryption_drops_map_to_hubble_drop_reasons(reason, name, events):
     flow = replace(FLOWS["d"], reason=reason)
     assert as_hubble(flow, "east")["flow"]["drop_reason_desc"] == name
     assert len(selected(flow, whitelist=[{"drop_reason_desc": [name]}])) == events
 
 
-def test_missing_authentication_names_the_policy():
+def test_flow_dropped_for_missing_authentication_names_the_policy():
     flow = replace(FLOWS["d"], reason="auth-required", policy="CiliumNetworkPolicy/shop/db")
     assert describe_flow(flow).partition(": auth-required by ")[2].endswith("shop/db")

@@ -44,14 +44,14 @@ SAMPLES = [*EXPECTED, *FLOWS.values(), *DNS_FLOWS.values()]
 
 
 @pytest.mark.parametrize(("flow", "expected"), EXPECTED.items())
-def test_a_flow_has_a_verdict_for_each_side_and_then_a_trace_or_drop(flow, expected):
+def test_flow_yields_hubble_verdict_event_per_direction_then_trace_or_drop_event(flow, expected):
     events = events_of(replace(flow, sequence=1))
     assert ", ".join(f"{each.direction} {each.kind} {each.verdict}" for each in events) == expected
     assert len({response_of(each, "east").flow.uuid for each in events}) == len(events)
     assert (main_event(flow).kind, main_event(flow).verdict) == (flow.kind, flow.verdict)
 
 
-def test_the_filters_of_agents_hide_no_matching_event():
+def test_agent_side_flow_filters_keep_every_matching_event():
     for flow in SAMPLES:
         events = {each: response_of(each, "east").flow for each in events_of(flow)}
         for values in product((0, 1, 2, 4), (0, 1, 2), (0, 133), (0, 1, 4, 5, 129)):
@@ -72,7 +72,7 @@ def test_the_filters_of_agents_hide_no_matching_event():
     ("workload", "matches"),
     [({"kind": "CronJob"}, True), ({"name": "web", "kind": "CronJob"}, True), ({"name": "web", "kind": "Job"}, False)],
 )
-def test_a_workload_filter_compares_the_kind(workload, matches):
+def test_hubble_workload_filter_compares_workload_kind(workload, matches):
     flow = replace(TRACED, source_owner="CronJob/web")
     assert bool(selected(flow, whitelist=[{"source_workload": [workload]}])) == matches
 
@@ -93,7 +93,7 @@ ports = st.integers(0, 65535)
     ),
     st.lists(st.sampled_from(PATHS), max_size=4, unique=True),
 )
-def test_the_encoder_writes_what_protobuf_would(sample, numbers, paths):
+def test_hubble_flow_encoder_output_matches_protobuf_library(sample, numbers, paths):
     flow, mask = replace(sample, **numbers), read_mask(paths)
     for packed, event in zip(FlowEncoder("east", lambda _: (), mask).pack(flow), events_of(flow), strict=True):
         expected = whole = response_of(event, "east")
@@ -103,7 +103,7 @@ def test_the_encoder_writes_what_protobuf_would(sample, numbers, paths):
         assert Response.FromString(packed) == expected
 
 
-def test_the_manual_says_of_every_field_whether_it_is_filled():
+def test_docs_list_which_flow_fields_are_populated():
     _, *sections, _ = (ROOT / "docs/reference/flow-fields.md").read_text().split("\n## ")
     filled, empty = ({*re.findall(r"\w+", " ".join(re.findall(r"^\| (`.*?) \|", each, re.M)))} for each in sections)
     flows = [replace(each, sequence=1, service="a/b", policy="K/a/b", match=PolicyMatch.ALL) for each in SAMPLES]
@@ -115,7 +115,7 @@ def test_the_manual_says_of_every_field_whether_it_is_filled():
 @pytest.mark.parametrize(
     "wanted", [{"verdict": [1]}, {"traffic_direction": [1]}, {"event_type": [{"type": 4, "match_sub_type": True}]}]
 )
-def test_a_selection_does_not_confuse_a_flow_with_earlier_ones(wanted):
+def test_hubble_filter_result_is_independent_of_earlier_flows(wanted):
     selection = EventSelection([message_class("flow.FlowFilter")(**wanted)], [], FlowEncoder("east", lambda _: ()))
     for flow in (replace(each, next_hop=hop) for each in SAMPLES for hop in ("", "pod", "host")):
         assert [*selection.events(flow)] == selected(flow, whitelist=[wanted])

@@ -90,11 +90,11 @@ def letters(flows: list[Json]) -> str:
     return "".join(name if flow["uuid"][19] == "8" else name.upper() for name, flow in zip(names, flows, strict=True))
 
 
-def test_no_field_is_without_a_case() -> None:
+def test_every_hubble_filter_field_has_a_test_case() -> None:
     assert CASES.keys() == {*message_class("flow.FlowFilter").DESCRIPTOR.fields_by_name}
 
 
-async def test_each_field_allows_and_denies_what_it_names(nodes: Nodes, client: HubbleClient) -> None:
+async def test_each_hubble_filter_field_works_in_allowlist_and_denylist(nodes: Nodes, client: HubbleClient) -> None:
     see_samples(nodes)
     for field, case in ((field, case) for field, cases in CASES.items() for case in cases):
         filters = [as_filter({field: [case]})]
@@ -111,7 +111,9 @@ filters = fields.flatmap(
 
 
 @given(st.lists(filters, max_size=2), st.lists(filters, max_size=2))
-def test_values_are_alternatives_fields_all_hold_and_deny_wins(allowing: list[Chosen], denying: list[Chosen]) -> None:
+def test_hubble_filter_needs_match_in_every_field_and_no_denylist_match(
+    allowing: list[Chosen], denying: list[Chosen]
+) -> None:
     def matches(some: list[Chosen], letter: str) -> bool:
         return any(all(any(letter in named for _, named in cases) for cases in each.values()) for each in some)
 
@@ -137,7 +139,7 @@ BAD = {
 }
 
 
-async def test_a_value_that_is_none_is_refused_with_its_field(client: HubbleClient) -> None:
+async def test_invalid_hubble_filter_value_error_names_field(client: HubbleClient) -> None:
     for field, value in (*BAD.items(), ("experimental", "1 + 1")):
         with pytest.raises(grpc.aio.AioRpcError) as raised:
             await client.flows(blacklist=[as_filter({field: [(value, "")]})])
@@ -146,7 +148,7 @@ async def test_a_value_that_is_none_is_refused_with_its_field(client: HubbleClie
         assert value in raised.value.details()
 
 
-async def test_an_expression_cannot_run_for_ever(nodes: Nodes, client: HubbleClient) -> None:
+async def test_cel_expression_runtime_is_bounded(nodes: Nodes, client: HubbleClient) -> None:
     see_samples(nodes)
     endless = f"{[0] * 150}.all(x, " * 2 + "true))"
     assert not await client.flows(whitelist=[{"experimental": {"cel_expression": [endless]}}])
@@ -161,13 +163,13 @@ async def test_an_expression_cannot_run_for_ever(nodes: Nodes, client: HubbleCli
         {"source_ip": ["::1"] * 600},
     ],
 )
-def test_a_filter_that_would_cost_too_much_is_refused(costly: Json) -> None:
+def test_too_expensive_hubble_flow_filter_is_rejected(costly: Json) -> None:
     with pytest.raises(BadInput, match=r"at most|more than"):
         selected(ALLOWED, whitelist=[costly])
 
 
 @pytest.mark.parametrize(("cluster", "is_kept"), [("west", True), ("east", False)])
-def test_a_remote_pod_is_of_its_own_cluster(cluster: str, is_kept: bool) -> None:
+def test_remote_pod_matches_hubble_filter_for_its_own_cluster(cluster: str, is_kept: bool) -> None:
     flow = replace(FLOWS["a"], source_labels=("k8s:io.cilium.k8s.policy.cluster=west",))
     wanted = {"source_cluster_name": [cluster], "destination_cluster_name": ["east"]}
     assert bool(selected(flow, whitelist=[wanted])) == is_kept

@@ -46,14 +46,14 @@ FLOWS = {
         ("p", {2: 5}),
     ],
 )
-def test_http_fields_have_the_published_numbers(letter, expected):
+def test_http_fields_use_hubble_protobuf_field_numbers(letter, expected):
     response = ENCODER.encode(main_event(FLOWS[letter]))
     assert response == response_of(main_event(FLOWS[letter]), "east")
     found = read(response.flow.SerializeToString(), expected)
     assert {number: found.get(number) for number in expected} == expected
 
 
-def test_a_redirected_connection_has_a_verdict_and_a_trace_to_the_proxy():
+def test_l7_redirected_connection_yields_verdict_and_to_proxy_trace_events():
     assert ENCODER.encode(events_of(FLOWS["p"])[-1]).flow.trace_observation_point == 1
     for flow in (*FLOWS.values(), ALLOWED):
         assert bool(selected(flow, whitelist=[{"verdict": ["REDIRECTED"]}])) == (flow is FLOWS["p"])
@@ -75,7 +75,7 @@ def test_a_redirected_connection_has_a_verdict_and_a_trace_to_the_proxy():
         ({"experimental": {"cel_expression": ["_flow.l7.http.code > 500u"]}}, "r"),
     ],
 )
-def test_an_api_filter_allows_and_denies_the_same_flows(given, letters):
+def test_hubble_http_filter_matches_same_flows_in_allowlist_and_denylist(given, letters):
     for field, expected in (("whitelist", {*letters}), ("blacklist", {*FLOWS} - {*letters})):
         assert {letter for letter, flow in FLOWS.items() if selected(flow, **{field: [given]})} == expected
 
@@ -83,7 +83,7 @@ def test_an_api_filter_allows_and_denies_the_same_flows(given, letters):
 @pytest.mark.parametrize(
     ("field", "value"), [("http_status_code", "5xx"), ("http_path", "(?=a)"), ("http_method", "G T")]
 )
-def test_an_invalid_filter_is_refused_with_its_field_and_value(field, value):
+def test_invalid_hubble_http_filter_error_names_field_and_value(field, value):
     with pytest.raises(BadInput, match=field) as raised:
         selected(ALLOWED, whitelist=[{field: [value]}])
     assert value in str(raised.value)
@@ -100,13 +100,13 @@ def test_an_invalid_filter_is_refused_with_its_field_and_value(field, value):
         ("--http-header 'accept: a:b'", "q"),
     ],
 )
-def test_the_history_returns_whole_flows_for_the_options_of_the_cli(options, letters):
+def test_flow_history_returns_complete_http_flows_for_cli_filters(options, letters):
     flows = {letter: replace(flow, time_ns=NOW + at) for at, (letter, flow) in enumerate(FLOWS.items())}
     with in_memory(flows.values()) as sql:
         assert joined(pages(sql, replace(ALL, wanted=read_filter(options).wanted))) == [flows[each] for each in letters]
 
 
-def test_older_observers_get_no_http_flows_and_older_agents_see_no_new_field():
+def test_http_flow_support_stays_compatible_with_older_clients_and_agents():
     for wanted in (ObserveFlows(), ObserveFlows().with_dns(), OtlpConfig().wanted):
         assert Selection(wanted).select([*FLOWS.values()]) == [FLOWS["p"]]
     assert msgspec.json.encode(read_filter("--http-status 5+").wanted.filters) == b'[{"headers":["http-status=5+"]}]'
@@ -122,16 +122,16 @@ def test_older_observers_get_no_http_flows_and_older_agents_see_no_new_field():
         ("p", "(to the proxy)"),
     ],
 )
-def test_the_cli_describes_a_flow(letter, text):
+def test_cli_flow_line_shows_http_and_tls_details(letter, text):
     assert text in describe_flow(FLOWS[letter])
 
 
-def test_the_hint_for_a_denial_has_its_request():
+def test_suggested_policy_explain_command_includes_denied_http_request():
     assert explain_arguments(FLOWS["d"])[6:] == ["--method=PUT", "--path=/admin", "--host=db"]
     assert explain_arguments(FLOWS["s"])[6:] == ["--server-name=bad.test"]
 
 
-def test_both_exports_have_the_response():
+def test_json_and_otlp_exports_include_http_response():
     (line,) = LineEncoder("east", lambda _: ()).encode(FLOWS["r"])
     assert json.loads(line)["flow"]["l7"]["http"]["code"] == 503
     assert Selection(OtlpConfig(http=True).wanted).matches(FLOWS["r"])
@@ -139,7 +139,7 @@ def test_both_exports_have_the_response():
     assert attributes(record_of(FLOWS["r"], 1).attributes).items() >= expected.items()
 
 
-def test_a_denial_has_its_own_link_on_the_map_until_the_same_request_is_allowed():
+def test_denied_http_request_has_own_service_map_edge_until_allowed():
     links, later = Links(is_one_sided=False, unix_ns=lambda: 1 << 62), DENIED.time_ns + 10**10
     for flow in (FLOWS["q"], FLOWS["d"], replace(FLOWS["q"], time_ns=later)):
         links.add(flow, 1)

@@ -63,7 +63,7 @@ def live_backlogs():
     return sum(type(each) is Backlog for each in gc.get_objects())
 
 
-async def test_two_thousand_streams_that_are_cut_leave_nothing(nodes: Nodes, api: Services) -> None:
+async def test_aborting_2000_hubble_streams_leaks_no_tasks_or_subscriptions(nodes: Nodes, api: Services) -> None:
     backlogs = live_backlogs()
     async with listening(api) as config:
         tasks, listeners = len(asyncio.all_tasks()), len(nodes.broker.subscriptions)
@@ -87,7 +87,7 @@ async def test_two_thousand_streams_that_are_cut_leave_nothing(nodes: Nodes, api
         await wait_until(lambda: live_backlogs() <= backlogs)
 
 
-async def test_a_quiet_stream_may_ping_at_will_and_ends_when_ours_go_unanswered(nodes: Nodes, api: Services) -> None:
+async def test_idle_hubble_grpc_stream_closes_on_keepalive_timeout(nodes: Nodes, api: Services) -> None:
     async with listening(api, keepalive_seconds=1) as config:
         reader, writer = await asyncio.open_connection(*config.address)
         connection, events = follow_by_hand(1), list[type]()
@@ -111,13 +111,13 @@ async def test_a_quiet_stream_may_ping_at_will_and_ends_when_ours_go_unanswered(
     ],
     ids=["large", "garbage", "filter of the future"],
 )
-async def test_a_hostile_request_is_refused(client: HubbleClient, request_: bytes, said: str) -> None:
+async def test_hubble_api_rejects_malicious_request(client: HubbleClient, request_: bytes, said: str) -> None:
     with pytest.raises(grpc.aio.AioRpcError, match=said):
         await client.raw("GetFlows", request_).read()
     assert await client.flows() == []
 
 
-async def test_no_more_calls_are_served_than_there_is_room_for(
+async def test_hubble_api_calls_over_concurrency_limit_get_resource_exhausted(
     client: HubbleClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("cilia.hubble.transport.MAX_CALLS", 1)
@@ -126,7 +126,7 @@ async def test_no_more_calls_are_served_than_there_is_room_for(
             await client.flows()
 
 
-async def test_only_people_of_the_cluster_are_served_and_only_until_revoked(
+async def test_hubble_api_accepts_only_unrevoked_user_certificates_of_cluster(
     nodes: Nodes, api: Services, tmp_path: Path
 ) -> None:
     pki = make_credentials(tmp_path / "ours", "east", "observer.ann", "agent.node1")
@@ -150,9 +150,7 @@ async def test_only_people_of_the_cluster_are_served_and_only_until_revoked(
                 await anext(coming)
 
 
-async def test_tls_alone_serves_everybody_and_takes_new_credentials_while_it_runs(
-    api: Services, tmp_path: Path
-) -> None:
+async def test_hubble_api_with_server_only_tls_accepts_any_client(api: Services, tmp_path: Path) -> None:
     old, new = (make_credentials(tmp_path / name, "east").path / "hubble" for name in ("old", "new"))
     (link := tmp_path / "link").symlink_to(old)
     async with listening(api, tls=link, anonymous=True) as config:
@@ -164,6 +162,6 @@ async def test_tls_alone_serves_everybody_and_takes_new_credentials_while_it_run
 
 
 @pytest.mark.parametrize("listen", ["0.0.0.0:4245", "[::]:4245", "4245", "127.0.0.1:99999"])
-def test_flows_are_not_opened_to_the_network_by_mistake(listen: str) -> None:
+def test_unauthenticated_non_loopback_hubble_listener_is_rejected(listen: str) -> None:
     with pytest.raises(ValueError, match=r"listen (must be address:port|.* would expose all flows)"):
         ApiConfig(listen=listen)

@@ -49,7 +49,7 @@ def read(data: Any, like: Any) -> Any:
     return {number: values if len(values) > 1 else values[0] for number, values in fields.items()}
 
 
-async def test_the_first_flow_has_each_field_under_its_number(nodes: Nodes, client: HubbleClient) -> None:
+async def test_new_connection_flow_uses_hubble_protobuf_field_numbers(nodes: Nodes, client: HubbleClient) -> None:
     see_samples(nodes)
     time = {1: 1_700_000_000, 2: 1}
     flow = {
@@ -103,14 +103,14 @@ async def test_the_first_flow_has_each_field_under_its_number(nodes: Nodes, clie
         (replace(DENIED, reason="denied-by-rule", policy="K//p"), {21004: policy("K", "", "p")}),
     ],
 )
-def test_other_flows_have_their_fields_under_their_numbers(flow: Flow, expected: dict[int, Any]) -> None:
+def test_other_flow_kinds_use_hubble_protobuf_field_numbers(flow: Flow, expected: dict[int, Any]) -> None:
     response = FlowEncoder("east", lambda _: ()).encode(main_event(flow))
     assert response == response_of(main_event(flow), "east"), "the short way and the long one"
     found = read(response.flow.SerializeToString(), expected)
     assert {number: found.get(number) for number in expected} == expected
 
 
-async def test_the_status_has_its_fields_under_their_numbers(nodes: Nodes, client: HubbleClient) -> None:
+async def test_server_status_uses_hubble_protobuf_field_numbers(nodes: Nodes, client: HubbleClient) -> None:
     nodes[0].see(130)
     nodes[2].bus.disconnect()
     nodes.stale.add(nodes[2].name)
@@ -120,7 +120,7 @@ async def test_the_status_has_its_fields_under_their_numbers(nodes: Nodes, clien
     assert found == expected
 
 
-def test_filters_and_reasons_have_the_published_numbers() -> None:
+def test_filters_and_drop_reasons_use_hubble_protobuf_numbers() -> None:
     fields = POOL.FindMessageTypeByName("flow.FlowFilter").fields
     assert {each.number: each.name for each in fields} == dict(enumerate(FILTER_FIELDS.split(), 1)) | {
         999: "experimental"
@@ -130,6 +130,6 @@ def test_filters_and_reasons_have_the_published_numbers() -> None:
     } == DROP_REASONS
 
 
-def test_the_descriptors_are_those_of_the_proto_files(tmp_path: Path) -> None:
+def test_committed_protobuf_descriptors_match_proto_files(tmp_path: Path) -> None:
     compile_descriptors(tmp_path / "fresh")
     assert (tmp_path / "fresh").read_bytes() == DESCRIPTORS.read_bytes(), "python -m tools.proto"

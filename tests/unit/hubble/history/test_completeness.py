@@ -20,7 +20,9 @@ SECOND = 10**9
     ("counts", "since_ms"),
     [({"lost": 1}, 1), ({"skipped": 1}, 8500), ({"is_refused": True}, 8500), ({"limited": 1}, 0)],
 )
-async def test_a_reported_loss_is_a_gap_of_its_node(tmp_path: Path, counts: dict[str, Any], since_ms: int) -> None:
+async def test_flow_history_records_gap_when_node_reports_lost_flows(
+    tmp_path: Path, counts: dict[str, Any], since_ms: int
+) -> None:
     async with opened(tmp_path, clock=(clock := Clock())) as archive:
         await write(archive, [flow(1)])
         clock.now_ns += 10 * SECOND
@@ -32,7 +34,7 @@ async def test_a_reported_loss_is_a_gap_of_its_node(tmp_path: Path, counts: dict
         assert (await archive.recall(replace(ALL, wanted=ObserveFlows(nodes=(NODE2,))))).gaps == ()
 
 
-async def test_a_failed_write_is_a_gap_during_and_after_the_failure(tmp_path: Path) -> None:
+async def test_flow_history_reports_failed_write_as_gap(tmp_path: Path) -> None:
     async with opened(tmp_path) as archive:
         await archive.database.transact(lambda sql: sql.execute("PRAGMA query_only = 1").close())
         await write(archive, [flow(1), flow(2)])
@@ -42,7 +44,7 @@ async def test_a_failed_write_is_a_gap_during_and_after_the_failure(tmp_path: Pa
         assert (await archive.recall(ALL)).gaps == expected
 
 
-def test_the_oldest_gaps_of_a_node_are_joined() -> None:
+def test_flow_history_merges_oldest_gaps_when_node_has_too_many() -> None:
     with in_memory(()) as sql:
         for hour in range(NODE_GAPS + 2):
             add_gaps(sql, [HistoryGap(hour * HOUR, hour * HOUR + 1, NODE1)])
@@ -51,7 +53,7 @@ def test_the_oldest_gaps_of_a_node_are_joined() -> None:
 
 
 @pytest.mark.parametrize(("is_first", "sequence", "whole"), [(True, 1, (NODE1,)), (True, 2, ()), (False, 1, ())])
-async def test_a_node_is_whole_while_its_very_first_flow_is_stored(
+async def test_flow_history_reports_node_as_complete_until_its_first_flow_expires(
     tmp_path: Path, is_first: bool, sequence: int, whole: tuple[str, ...]
 ) -> None:
     position = StreamPosition(AgentRun(NOW, is_first), NOW, 0, 9000, 0, NOW, (0, 0, 0))
@@ -62,7 +64,7 @@ async def test_a_node_is_whole_while_its_very_first_flow_is_stored(
         assert (await archive.recall(ALL)).whole_nodes == ()
 
 
-async def test_a_restarted_archive_asks_for_its_downtime_and_stores_no_flow_twice(tmp_path: Path) -> None:
+async def test_restarted_flow_archive_backfills_downtime_without_duplicates(tmp_path: Path) -> None:
     async with opened(tmp_path, clock=(clock := Clock())) as archive:
         await write(archive, [flow(1), flow(1000)])
     clock.now_ns += 301 * SECOND

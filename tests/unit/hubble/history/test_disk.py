@@ -30,7 +30,7 @@ def disk(data: Path) -> Iterator[Disk]:
         detach_below(data.parent)
 
 
-async def test_a_full_disk_costs_new_flows_which_are_counted_until_there_is_room(data: Path, disk: Disk) -> None:
+async def test_flow_archive_drops_new_flows_while_disk_is_full(data: Path, disk: Disk) -> None:
     async with opened(data) as archive:
         await write(archive, [flow(1)])
         with disk.full():
@@ -41,7 +41,7 @@ async def test_a_full_disk_costs_new_flows_which_are_counted_until_there_is_room
         assert (archive.counters.written, archive.counters.dropped) == (2, 100)
 
 
-async def test_a_start_on_a_full_disk_is_survived(data: Path, disk: Disk) -> None:
+async def test_flow_archive_starts_on_full_disk(data: Path, disk: Disk) -> None:
     async with opened(data) as archive:
         with disk.full(), pytest.raises(Unavailable, match=FILE):
             await archive.recall(ALL)
@@ -50,7 +50,7 @@ async def test_a_start_on_a_full_disk_is_survived(data: Path, disk: Disk) -> Non
 
 
 @pytest.mark.usefixtures("disk")
-async def test_a_disk_that_is_smaller_than_the_limit_is_the_limit(data: Path) -> None:
+async def test_flow_archive_is_capped_by_disk_smaller_than_size_limit(data: Path) -> None:
     async with opened(data) as archive:
         for first in range(0, 14_000, 500):
             await write(archive, bulky(range(first, first + 500)))
@@ -58,7 +58,7 @@ async def test_a_disk_that_is_smaller_than_the_limit_is_the_limit(data: Path) ->
         assert archive.counters.dropped == 0 < archive.counters.removed
 
 
-async def test_a_disk_that_hangs_holds_up_neither_the_loop_nor_all_flows(data: Path, disk: Disk) -> None:
+async def test_flow_archive_on_hung_disk_does_not_block_event_loop(data: Path, disk: Disk) -> None:
     async with opened(data) as archive:
         await write(archive, [flow(0)])
         with disk.hanging():
@@ -72,7 +72,7 @@ async def test_a_disk_that_hangs_holds_up_neither_the_loop_nor_all_flows(data: P
 
 
 @pytest.mark.parametrize(("torn_bytes", "left"), [(0, [1, 2]), (100, [1])])
-async def test_a_crash_loses_only_what_was_not_written_whole(data: Path, torn_bytes: int, left: list[int]) -> None:
+async def test_flow_archive_crash_loses_only_incomplete_writes(data: Path, torn_bytes: int, left: list[int]) -> None:
     async with opened(data) as archive:
         await write(archive, [flow(1)])
         await write(archive, [flow(2)])
@@ -88,7 +88,9 @@ async def test_a_crash_loses_only_what_was_not_written_whole(data: Path, torn_by
 
 
 @pytest.mark.parametrize("is_whole_directory", [True, False])
-async def test_a_deleted_archive_begins_anew_and_says_when(data: Path, is_whole_directory: bool) -> None:
+async def test_deleted_flow_archive_is_recreated_and_reports_new_start_time(
+    data: Path, is_whole_directory: bool
+) -> None:
     async with opened(data, clock=(clock := Clock())) as archive:
         clock.now_ns = flow(2).time_ns
         await write(archive, [flow(1)])
@@ -100,7 +102,7 @@ async def test_a_deleted_archive_begins_anew_and_says_when(data: Path, is_whole_
 
 
 @pytest.mark.parametrize("intact_bytes", [0, 4096])
-async def test_a_damaged_file_is_set_aside(data: Path, intact_bytes: int) -> None:
+async def test_corrupt_flow_archive_file_is_renamed_and_replaced(data: Path, intact_bytes: int) -> None:
     async with opened(data) as archive:
         await write(archive, [flow(1)])
     whole = (data / FILE).read_bytes()
@@ -112,7 +114,7 @@ async def test_a_damaged_file_is_set_aside(data: Path, intact_bytes: int) -> Non
     assert (data / f"{FILE}.damaged").exists()
 
 
-async def test_a_second_replica_keeps_out_of_the_files_until_the_first_has_ended(data: Path) -> None:
+async def test_flow_archive_files_are_locked_against_second_replica(data: Path) -> None:
     async with opened(data) as second:
         async with opened(data) as first:
             await write(first, [flow(1)])

@@ -25,7 +25,7 @@ async def write_history(directory: Path, version: int) -> None:
         sql.execute(f"PRAGMA user_version = {version}")
 
 
-async def test_a_file_without_a_version_keeps_its_flows_and_gets_the_current_version(tmp_path: Path) -> None:
+async def test_unversioned_flow_archive_is_upgraded_without_losing_flows(tmp_path: Path) -> None:
     await write_history(tmp_path, UNVERSIONED)
     async with opened(tmp_path) as archive:
         assert await kept(archive) == [1]
@@ -33,7 +33,7 @@ async def test_a_file_without_a_version_keeps_its_flows_and_gets_the_current_ver
         assert scalar(sql, "PRAGMA user_version") == FORMAT_VERSION
 
 
-async def test_a_file_of_a_newer_version_is_refused_by_name_and_left_unchanged(tmp_path: Path) -> None:
+async def test_history_file_with_newer_format_is_rejected_without_modification(tmp_path: Path) -> None:
     await write_history(tmp_path, 99)
     before = read_files(tmp_path)
     async with opened(tmp_path) as archive:

@@ -33,7 +33,9 @@ from tests.unit.hubble.history.archives import ALL, NOW, flow, in_memory
     st.booleans(),
 )
 @example([(1, "a"), (1, "a"), (1, "b"), (1, "b")], 2, False, True)
-def test_merged_pages_have_each_flow_once(held: list[tuple[int, str]], last: int, forwards: bool, is_old: bool) -> None:
+def test_flow_history_merged_from_replicas_has_each_flow_once(
+    held: list[tuple[int, str]], last: int, forwards: bool, is_old: bool
+) -> None:
     """Flows share times, as connection records do, so the replicas give them different places."""
     flows = {flow(at, time_ns=NOW + time * 600_000): names for at, (time, names) in enumerate(sorted(held))}
 
@@ -55,7 +57,7 @@ def test_merged_pages_have_each_flow_once(held: list[tuple[int, str]], last: int
         assert [each.time_ns for each in found] == sorted((each.time_ns for each in flows), reverse=not forwards)
 
 
-def test_only_gaps_that_no_replica_fills_remain() -> None:
+def test_merged_flow_history_reports_only_gaps_common_to_all_replicas() -> None:
     old = RecalledFlows((), 0, 10, gaps=(HistoryGap(20, 30), HistoryGap(60, 70), HistoryGap(80, 90, NODE1)))
     new = RecalledFlows((), 0, 25, gaps=(HistoryGap(40, 50), HistoryGap(65, 85, NODE2)))
     page = merge_pages(ALL, [old, new])
@@ -63,13 +65,13 @@ def test_only_gaps_that_no_replica_fills_remain() -> None:
     assert page.caveat.endswith("and in 1 earlier gap")
 
 
-def test_excess_gaps_are_joined_and_not_forgotten() -> None:
+def test_excess_flow_history_gaps_are_merged_instead_of_dropped() -> None:
     gaps = bounded(HistoryGap(10 * at, 10 * at + 1, NODE1) for at in range(1, MAX_GAPS + 3))
     assert (len(gaps), gaps[:2]) == (MAX_GAPS, (HistoryGap(10, 31), HistoryGap(40, 41, NODE1)))
 
 
 @in_fake_time
-async def test_a_replica_that_hangs_or_fails_leaves_the_others_flows_and_gaps() -> None:
+async def test_flow_history_query_returns_results_of_other_replicas_when_one_fails() -> None:
     broker, faults, calls = Broker(), dict[int, str](), []
 
     async def survey(name: str) -> Coverage:

@@ -99,7 +99,7 @@ async def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
         await running
 
 
-async def test_rows_and_verdicts_outlive_their_policies_and_pods(world: World) -> None:
+async def test_cluster_state_history_keeps_deleted_policies_pods_and_their_verdicts(world: World) -> None:
     closed, opened, gone = (
         await world.recorded(),
         await world.remove_all("policies"),
@@ -117,13 +117,15 @@ async def test_rows_and_verdicts_outlive_their_policies_and_pods(world: World) -
         await world.because(gone)
 
 
-async def test_a_question_about_now_waits_until_it_is_written(world: World) -> None:
+async def test_state_history_query_for_current_time_waits_for_pending_write(world: World) -> None:
     await world.recorded()
     page = await world.ask("identities-at", ListAt(time.time_ns()), Page[PastIdentity])
     assert page.items == (PastIdentity(DB.identity, LABELS),)
 
 
-async def test_a_time_without_the_bus_is_a_gap(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_nats_outage_is_recorded_as_gap_in_cluster_state_history(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("services.hubble.history.timeline.journal.SILENCE_NS", 200_000_000)
     await world.recorded()
     world.hubble.disconnect()
@@ -136,7 +138,7 @@ async def test_a_time_without_the_bus_is_a_gap(world: World, monkeypatch: pytest
         await world.because(away_ns)
 
 
-async def test_without_its_files_it_begins_anew_with_all_rows(world: World, tmp_path: Path) -> None:
+async def test_cluster_state_history_restarts_from_full_snapshot_after_file_loss(world: World, tmp_path: Path) -> None:
     before = await world.recorded()
     shutil.rmtree((tmp_path / "data").rename(tmp_path / "gone"))
     assert await world.because(await world.recorded()) is VerdictReason.DEFAULT_DENY
@@ -144,7 +146,7 @@ async def test_without_its_files_it_begins_anew_with_all_rows(world: World, tmp_
         await world.because(before)
 
 
-async def test_a_restarted_replica_reports_its_downtime_before_it_records_again(tmp_path: Path) -> None:
+async def test_restarted_hubble_replica_reports_downtime_before_recording_resumes(tmp_path: Path) -> None:
     database, recorded_ns = Database(tmp_path / "timeline-v1.sqlite", SCHEMA), time.time_ns()
     assert await database.transact(lambda sql: append(sql, Entry(Span(recorded_ns, recorded_ns), {}, [])))
     await database.close()

@@ -36,7 +36,9 @@ EMPTIED = Coverage("emptied", (Span(10, FOREVER),), 90)
         ("without files", Empty(), ["emptied", "old", "new"]),
     ],
 )
-def test_a_question_goes_to_who_has_most_of_its_time(asked: str, question: Message, better: list[str]) -> None:
+def test_history_query_goes_to_hubble_replica_with_best_time_coverage(
+    asked: str, question: Message, better: list[str]
+) -> None:
     assert better_than(asked, (OLD, NEW, EMPTIED), question) == better
 
 
@@ -59,7 +61,7 @@ async def replica(broker: Broker, coverage: Coverage) -> AsyncIterator[Any]:
         yield replicas.calls["list"][1]
 
 
-async def test_a_replica_answers_itself_if_the_better_one_fails_or_is_gone() -> None:
+async def test_hubble_serves_history_query_locally_if_preferred_replica_fails() -> None:
     async with replica(broker := Broker(), NEW) as ask:
         async with replica(broker, OLD):
             assert (await ask(ListAt(20)))["items"] == ["old"]
@@ -68,7 +70,7 @@ async def test_a_replica_answers_itself_if_the_better_one_fails_or_is_gone() -> 
 
 
 @pytest.mark.parametrize("step", [1, -1])
-def test_a_gap_is_told_once_by_the_page_that_passes_it(step: int) -> None:
+def test_flow_history_gap_is_reported_only_on_result_page_that_spans_it(step: int) -> None:
     told = [
         bool(
             with_downtime(

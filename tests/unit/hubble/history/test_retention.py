@@ -17,7 +17,7 @@ from services.hubble.history.flows.backlog import Backlog, FlowCounters
 from tests.unit.hubble.history.archives import ALL, HOUR, NOW, Clock, batch, bulky, flow, kept, opened, write
 
 
-async def test_old_flows_go_with_all_that_only_they_used(tmp_path: Path) -> None:
+async def test_flow_archive_deletes_expired_flows_with_their_orphaned_data(tmp_path: Path) -> None:
     async with opened(tmp_path, clock=(clock := Clock())) as archive:
         await write(archive, [*bulky(range(9)), flow(9, source="10.0.0.2")])  # the last one to itself
         clock.now_ns = flow(7).time_ns + HOUR
@@ -30,7 +30,7 @@ async def test_old_flows_go_with_all_that_only_they_used(tmp_path: Path) -> None
         assert archive.counters == FlowCounters(written=10, removed=10)
 
 
-async def test_a_flood_displaces_its_own_oldest_flows_and_says_so(tmp_path: Path) -> None:
+async def test_node_flooding_flow_archive_evicts_only_its_own_oldest_flows(tmp_path: Path) -> None:
     async with opened(tmp_path, mebibytes=1) as archive:
         await write(archive, [flow(0, node="quiet")])
         for first in range(1, 1000, 25):
@@ -43,7 +43,7 @@ async def test_a_flood_displaces_its_own_oldest_flows_and_says_so(tmp_path: Path
     assert (tmp_path / "flows-v2.sqlite").stat().st_size <= 1 << 20
 
 
-async def test_a_flood_whose_clock_runs_backwards_is_bounded_too(tmp_path: Path) -> None:
+async def test_flow_archive_stays_within_size_limit_for_flood_with_decreasing_timestamps(tmp_path: Path) -> None:
     async with opened(tmp_path, mebibytes=1) as archive:
         for first in range(1500, 0, -250):
             await write(archive, bulky(range(first, first + 250)))
@@ -61,14 +61,14 @@ async def test_a_flood_whose_clock_runs_backwards_is_bounded_too(tmp_path: Path)
         {"policy": "x" * 40_000},
     ],
 )
-async def test_an_absurd_flow_is_counted_and_harms_no_other(tmp_path: Path, fields: dict[str, Any]) -> None:
+async def test_flow_archive_stores_valid_flows_despite_an_invalid_one(tmp_path: Path, fields: dict[str, Any]) -> None:
     async with opened(tmp_path) as archive:
         await write(archive, [flow(1), flow(2, **fields), flow(3)])
         assert await kept(archive) == [1, 3]
         assert archive.counters == FlowCounters(written=2, invalid=1)
 
 
-def test_a_flood_leaves_room_in_the_backlog() -> None:
+def test_flooding_node_cannot_fill_flow_archive_write_backlog() -> None:
     backlog = Backlog(HOUR, counters := FlowCounters(), limit_bytes=20_000)
     for _ in range(2):
         backlog.offer(batch(bulky(range(100))), NOW)
@@ -77,19 +77,19 @@ def test_a_flood_leaves_room_in_the_backlog() -> None:
     assert counters.dropped == 180
 
 
-def test_losses_on_the_way_are_counted() -> None:
+def test_flow_archive_counts_flows_lost_in_transit() -> None:
     backlog = Backlog(HOUR, counters := FlowCounters())
     backlog.offer(replace(batch([]), lost=1, limited=2, skipped=4, is_refused=True), NOW)
     assert counters == FlowCounters(missed=7, refusals=1)
 
 
 @pytest.mark.parametrize(("flag", "value"), [("hours", "0"), ("hours", "inf"), ("rate", "-1"), ("barred", "nowhere")])
-def test_a_bad_setting_is_named(flag: str, value: str) -> None:
+def test_invalid_flow_history_setting_is_named_in_error(flag: str, value: str) -> None:
     with pytest.raises(BadConfig, match=f"'history.{flag}' = '{value}'"):
         load(Config, [f"--history-{flag}={value}"], {})
 
 
-async def test_a_node_pays_for_its_terms_also_when_the_flows_that_brought_them_are_gone(tmp_path: Path) -> None:
+async def test_flow_archive_counts_deduplicated_data_against_node_quota_after_eviction(tmp_path: Path) -> None:
     async with opened(tmp_path, mebibytes=1) as archive:
         await write(archive, [flow(number, node="quiet") for number in range(1000)])
         for first in range(1000, 1600, 100):
@@ -98,13 +98,13 @@ async def test_a_node_pays_for_its_terms_also_when_the_flows_that_brought_them_a
         assert (await kept(archive))[:1000] == [*range(1000)]
 
 
-async def test_terms_that_only_other_nodes_still_use_flush_if_filling_too(tmp_path: Path) -> None:
+async def test_flow_archive_stays_within_size_limit_when_nodes_share_deduplicated_data(tmp_path: Path) -> None:
     async with opened(tmp_path, mebibytes=1) as archive:
         await write(archive, [*bulky(range(800)), *bulky(range(800), node="other")])
         assert archive.database.used_bytes <= 1 << 20
 
 
-async def test_a_node_cannot_heap_flows_on_one_place(tmp_path: Path) -> None:
+async def test_flow_archive_caps_flows_with_same_node_and_timestamp(tmp_path: Path) -> None:
     async with opened(tmp_path) as archive:
         for sequence in (1, 2):
             await write(archive, [flow(1, sequence=sequence), flow(5, sequence=sequence)] * 200)
@@ -113,7 +113,7 @@ async def test_a_node_cannot_heap_flows_on_one_place(tmp_path: Path) -> None:
         assert len(await kept(archive)) == 513
 
 
-async def test_searches_do_not_come_between_the_steps_of_a_write(tmp_path: Path) -> None:
+async def test_flow_archive_search_does_not_interleave_with_write(tmp_path: Path) -> None:
     async with opened(tmp_path, clock=(clock := Clock())) as archive:
         await write(archive, map(flow, range(4100)))
         clock.now_ns += 2 * HOUR

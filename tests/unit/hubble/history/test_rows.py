@@ -17,7 +17,7 @@ FLOWS = [
 ]
 
 
-def test_flows_with_different_owners_share_one_context_and_keep_all_fields() -> None:
+def test_flow_archive_losslessly_deduplicates_metadata_across_workloads() -> None:
     egress = EgressVerdict("shop/web", PolicyMatch.L3_ONLY)
     flows = [
         replace(each, icmp_code=3, match=PolicyMatch.L3_L4, egress=egress, next_hop="pod", encrypted=True)
@@ -30,7 +30,7 @@ def test_flows_with_different_owners_share_one_context_and_keep_all_fields() -> 
 
 
 @pytest.mark.parametrize(("workload", "number"), [("shop/backup", 1), ("shop/web-https", 2), ("shop/web", 3)])
-def test_a_workload_filter_uses_the_owner_or_else_the_pods_name(workload: str, number: int) -> None:
+def test_flow_archive_workload_filter_matches_pod_owner_or_else_pod_name(workload: str, number: int) -> None:
     filters = (FlowFilter(either=PeerFilter(workloads=(workload,))),)
     with in_memory(FLOWS) as sql:
         assert joined(pages(sql, replace(ALL, wanted=ObserveFlows(filters)))) == [FLOWS[number - 1]]

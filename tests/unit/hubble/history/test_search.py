@@ -81,7 +81,9 @@ def some_filters(random: Random, least: int) -> tuple[FlowFilter, ...]:
 
 
 @pytest.mark.parametrize("is_all_pushed_down", [True, False])
-def test_any_query_gives_what_selection_gives(monkeypatch: pytest.MonkeyPatch, is_all_pushed_down: bool) -> None:
+def test_flow_archive_search_matches_in_memory_filter(
+    monkeypatch: pytest.MonkeyPatch, is_all_pushed_down: bool
+) -> None:
     monkeypatch.setattr(search, "FIRST_WINDOW", 2)
     if not is_all_pushed_down:  # as when somebody adds a filter
         monkeypatch.setattr(pushdown, "_OF_CONTEXT", ("verdicts",))
@@ -113,7 +115,7 @@ def test_any_query_gives_what_selection_gives(monkeypatch: pytest.MonkeyPatch, i
     assert len(sizes) > 20, "the queries differ"
 
 
-def test_every_field_comes_back() -> None:
+def test_every_flow_field_round_trips_through_archive() -> None:
     values: dict[str, Any] = {"direction": Direction.INGRESS, "totals": Totals(1, 2**64 - 1, 3, 4, 5, True)}
     values |= {"source": "fd00::1", "destination": "fd00::2", "bytes": 1 << 48, "names_expired_ns": NOW}
     values |= {"match": PolicyMatch.L3_L4, "egress": EgressVerdict("a/b", PolicyMatch.ALL, ("a/c",), True, True)}
@@ -137,7 +139,7 @@ def test_every_field_comes_back() -> None:
         ObserveFlows(excluded=(FlowFilter(protocols=(6,)),)),
     ],
 )
-def test_flows_that_do_not_match_are_not_decoded(wanted: ObserveFlows) -> None:
+def test_flow_search_does_not_decode_non_matching_flows(wanted: ObserveFlows) -> None:
     rare = flow(50, source_port=22, source_labels=("k8s:rare=",), protocol="udp")
     with in_memory([*map(flow, range(50)), rare]) as sql:
         sql.execute("UPDATE flows SET numbers = 'unreadable' WHERE source_port != 22")
@@ -145,7 +147,7 @@ def test_flows_that_do_not_match_are_not_decoded(wanted: ObserveFlows) -> None:
 
 
 @pytest.mark.parametrize("step", [1, -1])
-def test_pages_fit_the_bus_also_where_all_flows_have_one_time(step: int) -> None:
+def test_flow_search_pages_fit_message_size_limit_when_all_timestamps_are_equal(step: int) -> None:
     flows = bulky(range(1200), time_ns=NOW)
     with in_memory(flows) as sql:
         found = pages(sql, replace(ALL, since_ns=NOW, until_ns=NOW, oldest_first=step > 0))
@@ -153,20 +155,20 @@ def test_pages_fit_the_bus_also_where_all_flows_have_one_time(step: int) -> None
     assert max(len(msgspec.json.encode(page)) for page in found) < 270_000
 
 
-def test_a_page_does_not_part_the_flows_of_two_nodes_at_one_time() -> None:
+def test_flow_search_keeps_same_timestamp_flows_of_two_nodes_on_one_page() -> None:
     flows = [flow(1), flow(2), flow(2, node="node2"), flow(3)]
     with in_memory(flows) as sql:
         assert [[*page.flows] for page in pages(sql, replace(ALL, last=2))] == [flows[:1], flows[1:3], flows[3:]]
 
 
-def test_another_replica_goes_on_where_one_ended() -> None:
+def test_flow_archive_page_cursor_works_on_another_replica() -> None:
     flows = [*map(flow, range(10))]
     with in_memory(flows) as one, in_memory(reversed(flows[2:])) as other:
         first = Search(one, replace(ALL, last=4)).page()
         assert joined([first, *pages(other, replace(ALL, before=first.next))]) == flows
 
 
-def test_a_slow_search_ends_its_page_empty_and_goes_on_in_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_flow_search_returns_empty_page_with_cursor_to_resume(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(search, "FIRST_WINDOW", 8)
     rare, wanted = flow(99, source_port=22), ObserveFlows((FlowFilter(PeerFilter(ports=(22,))),))
     with in_memory([*map(flow, range(99)), rare]) as sql:
@@ -174,19 +176,19 @@ def test_a_slow_search_ends_its_page_empty_and_goes_on_in_the_next(monkeypatch: 
     assert (found[0].flows, joined(found)) == ((), [rare])
 
 
-def test_filters_that_would_hold_the_writer_up_are_refused() -> None:
+def test_too_expensive_flow_search_filters_are_rejected() -> None:
     wanted = ObserveFlows((FlowFilter(PeerFilter(labels=("slow",))),))
     with in_memory(bulky(range(10))) as sql, pytest.raises(Refused, match="the search timed out after 4 s"):
         pages(sql, replace(ALL, wanted=wanted), count().__next__)
 
 
-def test_filters_that_no_agent_takes_are_refused() -> None:
+def test_flow_search_filter_over_512_values_is_rejected() -> None:
     wanted = ObserveFlows((FlowFilter(PeerFilter(pods=("shop/web",) * 600)),))
     with in_memory([]) as sql, pytest.raises(Refused, match="more than the limit of 512"):
         pages(sql, replace(ALL, wanted=wanted))
 
 
-def test_more_filters_than_are_pushed_down_are_answered() -> None:
+def test_flow_search_works_with_more_filters_than_sql_pushdown_limit() -> None:
     wanted = ObserveFlows(tuple(FlowFilter(PeerFilter(ports=(port,))) for port in range(1, 250)))
     with in_memory([flow(1), flow(2, source_port=80)]) as sql:
         assert joined(pages(sql, replace(ALL, wanted=wanted))) == [flow(2, source_port=80)]
@@ -201,11 +203,11 @@ def test_more_filters_than_are_pushed_down_are_answered() -> None:
         ({"last": -1}, 0),
     ],
 )
-def test_absurd_numbers_are_no_error(fields: dict[str, int], found: int) -> None:
+def test_flow_search_tolerates_extreme_numeric_parameters(fields: dict[str, int], found: int) -> None:
     with in_memory([flow(1)]) as sql:
         assert len(joined(pages(sql, replace(ALL, **fields)))) == found
 
 
-def test_a_filter_that_is_none_is_named() -> None:
+def test_invalid_flow_search_filter_is_named_in_error() -> None:
     with in_memory([]) as sql, pytest.raises(Refused, match="nowhere"):
         pages(sql, replace(ALL, wanted=ObserveFlows((FlowFilter(PeerFilter(prefixes=("nowhere",))),))))

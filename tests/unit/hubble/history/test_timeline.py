@@ -61,7 +61,7 @@ def recording(tmp_path: Path) -> Iterator[Recording]:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_every_covered_time_has_the_state_that_it_had(recording: Recording, seed: int) -> None:
+def test_cluster_state_history_returns_correct_state_at_every_recorded_time(recording: Recording, seed: int) -> None:
     random, states = Random(seed), {}
     for second in range(12, 300):
         for _ in range(random.randrange(4)):
@@ -92,13 +92,15 @@ def test_every_covered_time_has_the_state_that_it_had(recording: Recording, seed
         (2**70, "history ends at"),
     ],
 )
-def test_a_time_that_is_not_covered_is_told_why(recording: Recording, second: int, said: str) -> None:
+def test_state_history_query_for_unrecorded_time_fails_with_reason(
+    recording: Recording, second: int, said: str
+) -> None:
     recording.tick(12, 20, 21, 22)
     with pytest.raises(Refused, match=said):
         recording.at(second)
 
 
-def test_moments_are_changes_and_not_checkpoints(recording: Recording) -> None:
+def test_history_timeline_lists_policy_changes_but_not_full_state_snapshots(recording: Recording) -> None:
     for second, key, document in ((12, "web", "1"), (13, "web", "2"), (14, "db", "1")):
         recording.put(second, key, document)
         recording.tick(second)
@@ -112,7 +114,7 @@ def test_moments_are_changes_and_not_checkpoints(recording: Recording) -> None:
     )
 
 
-def test_a_clock_that_steps_back_rewrites_nothing(recording: Recording) -> None:
+def test_backward_clock_step_does_not_rewrite_cluster_state_history(recording: Recording) -> None:
     recording.tick(12, 13)
     recording.put(11, "web", "1")
     recording.tick(11, 12, 13, 14, 15)
@@ -120,7 +122,9 @@ def test_a_clock_that_steps_back_rewrites_nothing(recording: Recording) -> None:
     assert (recording.at(12), recording.at(14)) == ({}, recording.rows)
 
 
-def test_too_many_changes_give_way_to_a_checkpoint(recording: Recording, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_state_history_writes_full_snapshot_when_change_buffer_overflows(
+    recording: Recording, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("services.hubble.history.timeline.journal.MAX_CHANGES", 2)
     for key in "abcd":
         recording.put(12, key, "1")
@@ -129,14 +133,14 @@ def test_too_many_changes_give_way_to_a_checkpoint(recording: Recording, monkeyp
 
 
 @pytest.mark.parametrize(("count", "size"), [(4000, 1), (4, 400_000)])
-def test_many_rows_and_large_ones_come_in_pages(recording: Recording, count: int, size: int) -> None:
+def test_state_history_paginates_large_query_results(recording: Recording, count: int, size: int) -> None:
     for key in range(count):
         recording.put(12, str(key), "x" * size)
     recording.tick(12)
     assert recording.at(12) == recording.rows
 
 
-def test_the_oldest_versions_flush_if_filling_and_what_still_holds_stays(recording: Recording) -> None:
+def test_state_history_at_size_limit_evicts_oldest_versions_but_not_current_state(recording: Recording) -> None:
     recording.put(12, "lasting", "1")
     for second in range(12, 300):
         recording.put(second, "restless", f"{second:10000}")
@@ -147,7 +151,7 @@ def test_the_oldest_versions_flush_if_filling_and_what_still_holds_stays(recordi
     assert {key: int(row.document) for key, row in recording.at(since).items()} == {"lasting": 1, "restless": since}
 
 
-def test_a_page_of_policies_does_not_read_all_that_follow(recording: Recording) -> None:
+def test_reading_one_page_of_past_policies_does_not_scan_all_later_database_rows(recording: Recording) -> None:
     for number in range(300):
         recording.put(12, str(number), "x" * 10_000)
     recording.tick(12)

@@ -59,7 +59,7 @@ async def exporting(url: str, timeout_seconds: float = 60, **settings: Any) -> A
         await end(draining)
 
 
-async def test_flows_arrive_in_order_in_requests_of_bounded_size(collector: Collector) -> None:
+async def test_otlp_export_sends_flows_in_order_in_requests_of_bounded_size(collector: Collector) -> None:
     async with exporting(collector.url + "/", authorization="Bearer x") as line:
         line.send(*(replace(DROP, time_ns=each) for each in range(600)))
         assert await line.fates() == (600, 0, 0)
@@ -68,7 +68,7 @@ async def test_flows_arrive_in_order_in_requests_of_bounded_size(collector: Coll
 
 
 @pytest.mark.parametrize(("statuses", "requests", "taken"), [([503, 429], 3, 1), ([400], 1, 0), ([503] * 9, 5, 0)])
-async def test_a_request_is_repeated_where_the_protocol_says_so(
+async def test_export_retries_only_retryable_otlp_errors(
     collector: Collector, statuses: list[int], requests: int, taken: int
 ) -> None:
     collector.answers.extend((status, b"") for status in statuses)
@@ -79,7 +79,9 @@ async def test_a_request_is_repeated_where_the_protocol_says_so(
 
 
 @pytest.mark.parametrize(("rejected", "taken"), [(1, 2), (99, 0), (-5, 3)])
-async def test_records_that_a_collector_rejects_have_failed(collector: Collector, rejected: int, taken: int) -> None:
+async def test_flows_rejected_by_otlp_collector_count_as_failed(
+    collector: Collector, rejected: int, taken: int
+) -> None:
     answer = ExportLogsServiceResponse(partial_success=ExportLogsPartialSuccess(rejected_log_records=rejected))
     collector.answers.append((200, answer.SerializeToString()))
     async with exporting(collector.url) as line:
@@ -87,14 +89,14 @@ async def test_records_that_a_collector_rejects_have_failed(collector: Collector
         assert await line.fates() == (taken, 3 - taken, 0)
 
 
-async def test_nonsense_of_a_node_or_of_the_collector_stops_nothing(collector: Collector) -> None:
+async def test_otlp_export_survives_malformed_flow_or_collector_response(collector: Collector) -> None:
     collector.answers.append((200, b"<html>"))
     async with exporting(collector.url) as line:
         line.send(replace(DROP, source_port=1 << 63), replace(DROP, source_labels=("",) * 10_000), DROP)
         assert await line.fates() == (1, 2, 0)
 
 
-async def test_behind_a_collector_that_hangs_the_oldest_flows_are_lost_and_counted(
+async def test_oldest_flows_are_dropped_and_counted_when_otlp_collector_hangs(
     collector: Collector, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(live, "BACKLOG_BYTES", 4096)
@@ -113,7 +115,7 @@ async def test_behind_a_collector_that_hangs_the_oldest_flows_are_lost_and_count
 
 
 @pytest.mark.parametrize("is_away", [False, True])
-async def test_a_collector_that_never_answers_is_given_up_and_logged_once(
+async def test_unresponsive_otlp_collector_times_out_and_is_logged_once(
     collector: Collector, caplog: pytest.LogCaptureFixture, is_away: bool
 ) -> None:
     collector.awake.clear()
@@ -124,21 +126,21 @@ async def test_a_collector_that_never_answers_is_given_up_and_logged_once(
     assert caplog.text.count("failed to export flows") == 1
 
 
-async def test_without_a_collector_the_bus_is_left_alone() -> None:
+async def test_otlp_exporter_does_not_subscribe_to_flows_without_collector() -> None:
     running = asyncio.create_task(Line(OtlpConfig()).export.run(None))  # type: ignore[arg-type]
     await asyncio.sleep(0)
     assert not running.done()
     await end(running)
 
 
-async def test_an_agent_that_refuses_the_stream_is_counted(collector: Collector) -> None:
+async def test_otlp_exporter_counts_agent_that_refuses_to_stream_flows(collector: Collector) -> None:
     async with exporting(collector.url) as line:
         line.backlog.put(DROP.node, encode_batch(FlowBatch(DROP.node, (), is_refused=True)))
         await wait_until(lambda: line.export.counters.refusals == 1)
     assert collector.requests == []
 
 
-async def test_a_request_that_was_taken_is_not_repeated_if_its_answer_breaks_off() -> None:
+async def test_accepted_otlp_export_is_not_retried_after_truncated_response() -> None:
     async def take(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer):
             head = await reader.readuntil(b"\r\n\r\n")

@@ -24,7 +24,7 @@ DROP = Flow(
 )
 
 
-def test_a_drop_is_a_warning_that_says_who_and_why() -> None:
+def test_dropped_flow_is_exported_as_otlp_warning_with_endpoints_and_reason() -> None:
     record = record_of(DROP, 9)
     assert (record.time_unix_nano, record.observed_time_unix_nano, record.event_name) == (5, 9, "cilia.flow")
     assert record.severity_number == SEVERITY_NUMBER_WARN
@@ -52,7 +52,7 @@ def test_a_drop_is_a_warning_that_says_who_and_why() -> None:
     }
 
 
-def test_a_forwarded_ping_is_information_and_its_type_is_no_port() -> None:
+def test_forwarded_ping_is_exported_as_otlp_info_log_without_port() -> None:
     record = record_of(replace(DROP, verdict=FlowVerdict.FORWARDED, protocol="icmpv6", source="fd00::1"), 9)
     assert record.severity_number == SEVERITY_NUMBER_INFO
     assert attributes(record.attributes)["network.type"] == "ipv6"
@@ -69,7 +69,7 @@ def test_a_forwarded_ping_is_information_and_its_type_is_no_port() -> None:
         ("--exclude-destination-ports 53", True),
     ],
 )
-def test_settings_choose_the_flows(flags: str, is_wanted: bool) -> None:
+def test_otlp_export_settings_filter_flows(flags: str, is_wanted: bool) -> None:
     assert Selection(load(OtlpConfig, flags.split()).wanted).matches(DROP) == is_wanted
 
 
@@ -87,13 +87,13 @@ def test_settings_choose_the_flows(flags: str, is_wanted: bool) -> None:
         ("--exclude-source-prefixes=10.0.0.0/33", "otlp.exclude.*10.0.0.0/33"),
     ],
 )
-def test_a_bad_setting_is_named_and_no_secret_with_it(flag: str, said: str) -> None:
+def test_invalid_otlp_setting_error_does_not_leak_secret(flag: str, said: str) -> None:
     with pytest.raises(BadConfig, match=said) as refusal:
         load(OtlpConfig, [flag])
     assert "c4n4ry" not in str(refusal.value)
 
 
-def test_a_record_has_the_owner_and_the_side_that_audited() -> None:
+def test_otlp_flow_log_includes_workload_and_direction_of_audit_verdict() -> None:
     flow = Flow(
         *(1, "node1", FlowKind.VERDICT, FlowVerdict.AUDIT, "tcp", "10.1.0.2", "10.1.0.3"),
         source_endpoint="shop/web-https",

@@ -38,7 +38,7 @@ API = Api(NOBODY, NOBODY, ())
         ("Sec-Fetch-Site", "same-site", 403),
     ],
 )
-async def test_every_call_and_its_preflight_is_refused(
+async def test_web_ui_rejects_unauthorized_api_calls_and_cors_preflights(
     client: ClientSession, sources: Sources, header: str, value: str, status: int
 ) -> None:
     for route in API.routes(1):
@@ -50,12 +50,12 @@ async def test_every_call_and_its_preflight_is_refused(
 
 
 @pytest.mark.parametrize("host", ["localhost:8080", "[::1]:12000", "192.0.2.1", "hubble.example"])
-async def test_its_own_names_are_served(client: ClientSession, host: str) -> None:
+async def test_web_ui_serves_requests_for_its_own_host_names(client: ClientSession, host: str) -> None:
     async with client.get("/api/timeline", headers={"Host": host, "Origin": f"http://{host}"}) as answer:
         assert (answer.status, answer.headers["Cache-Control"]) == (200, "no-store")
 
 
-async def test_files_are_for_all_under_a_strict_policy_and_nothing_beside_them(client: ClientSession) -> None:
+async def test_web_ui_serves_only_static_files_without_authentication(client: ClientSession) -> None:
     client.headers.clear()
     async with client.get("/") as answer:
         assert "Hubble" in await answer.text()
@@ -66,7 +66,7 @@ async def test_files_are_for_all_under_a_strict_policy_and_nothing_beside_them(c
             assert answer.status == 401
 
 
-async def test_silent_strangers_flush_if_filling_and_viewers_stay(
+async def test_web_ui_evicts_idle_unauthenticated_connections_before_authenticated_ones(
     client: ClientSession, port: int, sources: Sources, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server, "MAX_STRANGERS", 1)
@@ -79,7 +79,7 @@ async def test_silent_strangers_flush_if_filling_and_viewers_stay(
         second.close()
 
 
-async def test_without_a_token_one_is_made_and_only_its_file_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+async def test_web_ui_logs_only_file_path_of_generated_access_token(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO", server.log.name)
     async with meanwhile(server.serve_page(WebConfig(listen="127.0.0.1:0"), API)):
         (file,) = map(Path, await wait_until(lambda: re.findall(r"its token is in (\S+)", caplog.text)))
@@ -88,30 +88,30 @@ async def test_without_a_token_one_is_made_and_only_its_file_is_logged(caplog: p
     assert not file.exists()
 
 
-async def test_a_port_that_is_taken_is_named(port: int) -> None:
+async def test_web_ui_port_in_use_is_named_in_error(port: int) -> None:
     with pytest.raises(BadConfig, match=rf"web.listen.*{port}"):
         await server.serve_page(WebConfig(listen=f"127.0.0.1:{port}"), API)
 
 
 @pytest.mark.parametrize("text", ["", "\n", "secret", "long enough but with spaces"])
-def test_a_weak_token_opens_nothing(tmp_path: Path, text: str) -> None:
+def test_web_ui_rejects_weak_access_token(tmp_path: Path, text: str) -> None:
     (tmp_path / "token").write_text(text)
     with pytest.raises(BadConfig, match="16 to 512"):
         read_token(tmp_path / "token")
 
 
 @pytest.mark.parametrize(("field", "value"), [("listen", "12000"), ("listen", "a:99999"), ("viewers", 0)])
-def test_a_wrong_setting_is_named(field: str, value: Any) -> None:
+def test_invalid_web_setting_is_named_in_error(field: str, value: Any) -> None:
     with pytest.raises(ValueError, match=field):
         WebConfig(**{field: value})
 
 
-def test_it_listens_on_loopback_or_not_at_all() -> None:
+def test_web_server_defaults_to_loopback_and_can_be_disabled() -> None:
     assert WebConfig().listen.startswith("127.0.0.1:")
     assert server.page_loops(WebConfig(listen=""), NOBODY, NOBODY, NOBODY) == {}
 
 
-async def test_a_strangers_nonsense_does_not_fill_the_log(port: int, caplog: pytest.LogCaptureFixture) -> None:
+async def test_malformed_http_request_logs_no_traceback(port: int, caplog: pytest.LogCaptureFixture) -> None:
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(b"GET / HTTP/1.1\r\nbad header\r\n\r\n")
     assert b"400" in await reader.read()

@@ -39,7 +39,7 @@ async def ask(port: int, trusted: Path, shown: Path | None, **headers: str) -> i
         return answer.status
 
 
-async def test_only_peoples_certificates_of_the_authority_need_no_token(port: int, tmp_path: Path) -> None:
+async def test_web_ui_waives_token_only_for_user_certificates_from_cluster_ca(port: int, tmp_path: Path) -> None:
     ours = tmp_path / "ours"
     assert await ask(port, ours, ours / "observer.ann") == 200
     assert await ask(port, ours, ours / "observer.ann", Origin="https://evil.example") == 403
@@ -50,7 +50,7 @@ async def test_only_peoples_certificates_of_the_authority_need_no_token(port: in
         await ask(port, ours, tmp_path / "theirs/observer.ann")
 
 
-async def test_a_new_authority_counts_from_the_next_handshake(port: int, tmp_path: Path) -> None:
+async def test_web_ui_uses_new_ca_from_next_tls_handshake(port: int, tmp_path: Path) -> None:
     ours, theirs = tmp_path / "ours", tmp_path / "theirs"
     shutil.copytree(theirs / "hubble", ours / "hubble", dirs_exist_ok=True)
     assert await ask(port, theirs, theirs / "observer.ann") == 200
@@ -58,7 +58,7 @@ async def test_a_new_authority_counts_from_the_next_handshake(port: int, tmp_pat
         await ask(port, theirs, ours / "observer.ann")
 
 
-async def test_a_revocation_ends_a_stream_that_is_under_way(port: int, tmp_path: Path, sources: Sources) -> None:
+async def test_certificate_revocation_closes_open_web_ui_stream(port: int, tmp_path: Path, sources: Sources) -> None:
     ours = tmp_path / "ours"
     context = Credentials(shutil.copytree(ours / "observer.ann", tmp_path / "stolen")).context()
     async with (
@@ -71,7 +71,7 @@ async def test_a_revocation_ends_a_stream_that_is_under_way(port: int, tmp_path:
     assert await ask(port, ours, tmp_path / "stolen") == 401
 
 
-async def test_no_session_is_resumed_for_its_certificate_would_not_be_verified(port: int, tmp_path: Path) -> None:
+async def test_web_ui_tls_session_resumption_is_disabled(port: int, tmp_path: Path) -> None:
     context = Credentials(tmp_path / "ours/observer.ann").context()
 
     def visit(session: ssl.SSLSession | None) -> ssl.SSLSession | None:
@@ -88,7 +88,9 @@ async def test_no_session_is_resumed_for_its_certificate_would_not_be_verified(p
         await asyncio.to_thread(visit, None)
 
 
-async def test_who_never_shakes_hands_makes_room(port: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_web_ui_connections_without_tls_handshake_are_evicted(
+    port: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("cilia.net.listener.MAX_HANDSHAKES", 1)
     silent, writer = await asyncio.open_connection("127.0.0.1", port)
     assert await ask(port, tmp_path / "ours", tmp_path / "ours/observer.ann") == 200

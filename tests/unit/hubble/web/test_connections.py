@@ -26,7 +26,7 @@ def view_of(*flows: Flow, terms: str = "") -> JoinedView:
     return view
 
 
-def test_a_blocked_connection_and_its_retries_are_one_row_in_any_order() -> None:
+def test_web_ui_shows_blocked_connection_and_its_retries_as_one_row() -> None:
     for flows in permutations([CALL, DENIED, DENIED]):
         (row,) = view_of(*flows).take(0.0).rows
         assert (row.verdict, row.drops, row.service, row.frontend) == ("dropped", 2, "shop/sql", "10.96.0.9:5432")
@@ -45,13 +45,13 @@ def test_a_blocked_connection_and_its_retries_are_one_row_in_any_order() -> None
         ([replace(CALL, verdict=FlowVerdict.AUDIT), LET_IN], ["audit"]),
     ],
 )
-def test_only_flows_of_the_same_attempt_are_joined(flows: list[Flow], verdicts: list[str]) -> None:
+def test_web_ui_merges_only_flows_of_same_connection_attempt(flows: list[Flow], verdicts: list[str]) -> None:
     view = view_of(*flows)
     assert [row.verdict for now in (0.0, WAIT_SECONDS) for row in view.take(now).rows] == verdicts
 
 
 @pytest.mark.parametrize("terms", ["", "--verdict forwarded"])
-def test_a_row_waits_for_the_other_node_and_a_late_drop_corrects_it(terms: str) -> None:
+def test_web_ui_updates_connection_row_when_second_node_reports_drop_late(terms: str) -> None:
     view = view_of(CALL, terms=terms)
     assert (view.take(0.0).rows, view.is_waiting) == ([], True)
     (row,) = view.take(WAIT_SECONDS).rows
@@ -73,14 +73,14 @@ def test_a_row_waits_for_the_other_node_and_a_late_drop_corrects_it(terms: str) 
         ("--verdict forwarded", False),
     ],
 )
-def test_a_filter_applies_to_the_joined_connection_in_table_and_map(terms: str, is_shown: bool) -> None:
+def test_web_ui_filter_applies_to_merged_connection_in_flow_table_and_service_map(terms: str, is_shown: bool) -> None:
     assert Selection(read_filter(terms, rows="connections").wanted).select([CALL, DENIED])
     update = view_of(CALL, DENIED, terms=terms).take(0.0)
     assert [row.service for row in update.rows] == ["shop/sql"] * is_shown
     assert [(link.verdict, link.flows, link.drops) for link in update.links] == [("dropped", 0, 1)] * is_shown
 
 
-def test_a_flood_evicts_the_oldest_connections() -> None:
+def test_web_ui_evicts_oldest_connections_during_flow_flood() -> None:
     flood = [replace(flow, source_port=port) for port in range(MAX_CONNECTIONS) for flow in (CALL, LET_IN)]
     view = view_of(CALL, *flood, DENIED)
     assert len(view.take(0.0).rows) == MAX_ROWS
@@ -88,7 +88,7 @@ def test_a_flood_evicts_the_oldest_connections() -> None:
 
 
 @pytest.mark.parametrize(("at_egress", "at_ingress"), [(True, False), (False, True), (True, True)])
-def test_an_audit_within_a_node_is_shown_on_its_side(at_egress: bool, at_ingress: bool) -> None:
+def test_same_node_audit_verdict_is_shown_for_correct_direction(at_egress: bool, at_ingress: bool) -> None:
     egress = EgressVerdict("NetworkPolicy/shop/out", is_audited=at_egress, is_ingress_audited=at_ingress)
     flow = replace(LET_IN, verdict=FlowVerdict.AUDIT, policy="NetworkPolicy/shop/in", egress=egress)
     first, second = row_of(0, flow).decisions
@@ -98,7 +98,7 @@ def test_an_audit_within_a_node_is_shown_on_its_side(at_egress: bool, at_ingress
 
 
 @pytest.mark.parametrize(("query", "verdicts"), [("", ["forwarded", "dropped"]), ("&rows=connections", ["dropped"])])
-async def test_rows_are_joined_only_on_request(
+async def test_web_ui_merges_flows_into_connections_only_on_request(
     client: ClientSession, sources: Sources, query: str, verdicts: list[str]
 ) -> None:
     sources.items.put_nowait([CALL, DENIED])
@@ -106,5 +106,5 @@ async def test_rows_are_joined_only_on_request(
     assert ([row["verdict"] for row in update["rows"]], update["now_ms"]) == (verdicts, 60_000)
 
 
-async def test_the_latest_connection_is_null_if_no_flow_is_kept(client: ClientSession) -> None:
+async def test_web_api_returns_null_latest_connection_when_no_flow_is_stored(client: ClientSession) -> None:
     assert await (await client.get("/api/connection?filter=--drops")).json() is None

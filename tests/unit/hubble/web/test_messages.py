@@ -11,7 +11,7 @@ from services.hubble.web import messages
 from tools.tree import ROOT
 
 
-def test_every_field_that_the_page_reads_is_sent() -> None:
+def test_server_sends_every_field_that_web_ui_reads() -> None:
     structs = vars(realisation) | vars(comparison) | vars(messages)
     interfaces = dict(re.findall(r"interface (\w+) \{(.*?)\}", (ROOT / "web/src/messages.ts").read_text(), re.S))
     assert "Update" in interfaces
@@ -19,6 +19,6 @@ def test_every_field_that_the_page_reads_is_sent() -> None:
         assert {*re.findall(r"(\w+):", body)} <= {*structs[name].__struct_fields__}, name
 
 
-def test_every_package_is_pinned_by_its_hash_and_to_no_registry() -> None:
+def test_npm_packages_are_pinned_by_hash_without_registry_url() -> None:
     _, *packages = json.loads((ROOT / "web/package-lock.json").read_text())["packages"].values()
     assert {("integrity" in each, "resolved" in each) for each in packages} == {(True, False)}

@@ -22,7 +22,7 @@ from tests.unit.commands.samples import status
 from tests.unit.hubble.web.samples import NODE
 
 
-def test_of_five_thousand_nodes_those_in_trouble_are_shown() -> None:
+def test_web_ui_overview_of_5000_nodes_lists_unhealthy_first() -> None:
     agents = [replace(status(NODE), node=f"n{number}") for number in range(5000)]
     peers = (PeerHealth(NodeName("n999"), Reachability.UNREACHABLE, detail="no answer"), PeerHealth(NodeName("n0")))
     agents[998] = replace(agents[998], health=NodeHealth(1.0, {}, peers))
@@ -35,7 +35,7 @@ def test_of_five_thousand_nodes_those_in_trouble_are_shown() -> None:
     assert found.paths == [Path("n998", "n999", False, None, "no answer")]
 
 
-async def test_all_viewers_share_one_survey(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_all_web_ui_clients_share_one_cluster_status_query(monkeypatch: pytest.MonkeyPatch) -> None:
     surveys = [Survey(replicas={}, policies=None, nodes={}, agents={}, stale={}, findings={})]
     monkeypatch.setattr(overview, "take_survey", lambda _: asyncio.sleep(0, surveys.pop()))
     monkeypatch.setattr(overview, "report_on", lambda *_: conclude([], [], "well"))
@@ -48,14 +48,14 @@ async def test_all_viewers_share_one_survey(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 @pytest.mark.parametrize("field", ["endpoints", "endpoints_ready", "rss_bytes", "health"])
-def test_a_number_that_would_end_the_survey_and_hubble_with_it_never_arrives(field: str) -> None:
+def test_out_of_range_agent_status_value_fails_decoding(field: str) -> None:
     huge = 10**4300 - 1  # one more, and Python refuses to print it
     said = status(NODE, **{field: NodeHealth(1.0, {"reachable": huge}, ()) if field == "health" else huge})
     with pytest.raises(msgspec.ValidationError, match=field):
         msgspec.json.decode(msgspec.json.encode(said), type=AgentStatus)
 
 
-def test_an_agent_fills_only_its_own_row_of_the_matrix() -> None:
+def test_agent_reports_only_its_own_connectivity_matrix_row() -> None:
     health = NodeHealth(1.0, {}, (PeerHealth(NODE, Reachability.UNREACHABLE),) * 1000)
     agents = {NodeName("liar"): status(NODE, health=health), NODE: status(NODE)}
     survey = Survey(replicas={}, policies=None, nodes={}, agents=agents, stale={}, findings={})

@@ -14,7 +14,7 @@ KEY = "NetworkPolicy/shop/db"
 EXPLAIN = "/api/explain?source=a&destination=b&port=80"
 
 
-async def test_the_past_is_explained_with_the_texts_of_that_time(client: ClientSession, sources: Sources) -> None:
+async def test_past_verdict_is_explained_with_policies_of_that_time(client: ClientSession, sources: Sources) -> None:
     egress = Side(Direction.EGRESS, "a", True, VerdictReason.RULE, (RulePath(KEY, "spec.egress[0]"),))
     ingress = Side(Direction.INGRESS, "b", True, VerdictReason.DEFAULT_DENY, isolated_by=(KEY,), audited=True)
     other, cited = (PastPolicy("NetworkPolicy", "shop", name, '{"spec": 1}', "ann", 1) for name in ("cart", "db"))
@@ -29,7 +29,7 @@ async def test_the_past_is_explained_with_the_texts_of_that_time(client: ClientS
 
 
 @pytest.mark.parametrize(("code", "status"), [(ProblemCode.NOT_FOUND, 400), (ProblemCode.BUSY, 503)])
-async def test_a_refusal_is_passed_on_as_plain_text(
+async def test_web_api_returns_control_plane_error_as_plain_text(
     client: ClientSession, sources: Sources, code: ProblemCode, status: int
 ) -> None:
     sources.answers["explain"] = [Refused(Problem(code, "<b>no"))]
@@ -37,11 +37,11 @@ async def test_a_refusal_is_passed_on_as_plain_text(
         assert (answer.status, answer.content_type, await answer.text()) == (status, "text/plain", "<b>no")
 
 
-async def test_a_missing_part_of_a_question_is_named(client: ClientSession) -> None:
+async def test_web_policy_explain_error_names_missing_parameter(client: ClientSession) -> None:
     assert "`destination`" in await (await client.get("/api/explain?source=a")).text()
 
 
-async def test_the_slider_begins_within_the_history_if_there_is_one(client: ClientSession, sources: Sources) -> None:
+async def test_web_ui_timeline_starts_within_recorded_history(client: ClientSession, sources: Sources) -> None:
     assert await (await client.get("/api/timeline")).json() is None
     sources.answers["timeline"] = [Timeline((Span(1_500_000, 10**9),), (PolicyMoment(7 * 10**6, KEY, "created"),))]
     answer = await (await client.get("/api/timeline")).json()

@@ -25,7 +25,7 @@ async def first(stream: ClientResponse, holds: Callable[[Update], object]) -> Up
     return update
 
 
-async def test_the_record_gives_the_first_picture_and_only_live_flows_add_to_it(
+async def test_service_map_starts_from_recorded_flows_then_adds_live_flows(
     client: ClientSession, sources: Sources
 ) -> None:
     sources.answers["flows"] = [FlowPage((recorded("lab/probe"),), next="more"), FlowPage((recorded("shop/web"),))]
@@ -40,19 +40,23 @@ async def test_the_record_gives_the_first_picture_and_only_live_flows_add_to_it(
     assert sources.queries[0].wanted.rate * 30 == feed.FLOWS_PER_SECOND
 
 
-async def test_without_the_recorder_flows_come_and_the_gap_is_said(client: ClientSession, sources: Sources) -> None:
+async def test_web_ui_streams_live_flows_with_notice_when_flow_recorder_is_down(
+    client: ClientSession, sources: Sources
+) -> None:
     sources.items.put_nowait([DENIED])
     async with client.get("/api/flows") as stream:
         assert "recorder is unavailable" in (await first(stream, lambda update: update.rows)).notices[0]
 
 
-async def test_without_the_bus_it_says_so(client: ClientSession, sources: Sources) -> None:
+async def test_web_ui_flow_stream_returns_503_when_nats_is_down(client: ClientSession, sources: Sources) -> None:
     sources.items.put_nowait(Unavailable("the bus", "away"))
     async with client.get("/api/flows?filter=--node+a") as answer:
         assert (answer.status, await answer.text()) == (503, "the bus is unavailable: away")
 
 
-async def test_viewers_are_bounded_and_who_leaves_makes_room(client: ClientSession, sources: Sources) -> None:
+async def test_web_ui_at_client_limit_accepts_new_client_only_after_a_disconnect(
+    client: ClientSession, sources: Sources
+) -> None:
     for _ in range(5):
         sources.answers["flows"] = [FlowPage(())] * 2
         streams = [await client.get("/api/flows") for _ in range(3)]
@@ -63,7 +67,7 @@ async def test_viewers_are_bounded_and_who_leaves_makes_room(client: ClientSessi
         await (await client.get("/api/timeline")).read()
 
 
-async def test_a_viewer_who_does_not_read_is_cut_off(
+async def test_stalled_web_ui_client_is_disconnected(
     client: ClientSession, sources: Sources, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def is_cut_off() -> bool:
@@ -76,7 +80,7 @@ async def test_a_viewer_who_does_not_read_is_cut_off(
         await wait_until(is_cut_off)
 
 
-async def test_the_past_is_one_update_that_says_if_it_is_cut_short(
+async def test_web_ui_flow_history_query_returns_one_update_with_truncation_notice(
     client: ClientSession, sources: Sources, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(feed, "MAX_PAST", 2)
@@ -105,7 +109,9 @@ async def test_the_past_is_one_update_that_says_if_it_is_cut_short(
     ],
     ids=lambda text: text[:20],
 )
-async def test_a_wrong_choice_is_named(client: ClientSession, field: str, value: str, said: str) -> None:
+async def test_invalid_web_ui_flow_stream_parameter_returns_400(
+    client: ClientSession, field: str, value: str, said: str
+) -> None:
     async with client.get("/api/flows", params={field: value}) as answer:
         assert answer.status == 400
         assert said in await answer.text()

@@ -22,7 +22,7 @@ def view() -> View:
     return View(read_filter(""), 0.0, counts_past=True)
 
 
-def test_of_a_flood_the_latest_rows_and_a_full_map_are_left(view: View) -> None:
+def test_web_ui_caps_flow_rows_and_service_map_edges_during_flow_flood(view: View) -> None:
     view.hear([replace(DENIED, source_endpoint=f"shop/w{number}") for number in range(MAX_LINKS + 1)])
     update = view.take(0.0)
     assert (len(update.links), len(update.rows)) == (MAX_LINKS, MAX_ROWS)
@@ -31,7 +31,7 @@ def test_of_a_flood_the_latest_rows_and_a_full_map_are_left(view: View) -> None:
     assert view.take(0.0) == Update([], [], None, update.notices)
 
 
-def test_a_volume_counts_one_of_two_nodes_and_fades(view: View) -> None:
+def test_web_ui_traffic_volume_is_counted_once_and_expires(view: View) -> None:
     view.hear([RECORD, replace(RECORD, direction=Direction.EGRESS)])
     assert view.take(1.0).rows == []
     assert view.take(2.0).volumes == [Volume("shop/web", "shop/db", 2000)]
@@ -39,7 +39,7 @@ def test_a_volume_counts_one_of_two_nodes_and_fades(view: View) -> None:
     assert [bool(view.take(now).volumes) for now in (6.0, 8.0, 10.0, 12.0)] == [True, True, True, False]
 
 
-def test_losses_add_up_and_a_node_is_missed_until_it_is_back(view: View) -> None:
+def test_web_ui_clears_missing_flows_notice_when_node_recovers(view: View) -> None:
     view.hear(NodeNotice(NodeState.UNAVAILABLE, (NODE,)))
     assert view.take(0.0).notices == ["No flows are shown from node1: the agent does not respond."]
     view.hear(NodeNotice(NodeState.CONNECTED, (NODE,)))
@@ -59,14 +59,16 @@ def test_losses_add_up_and_a_node_is_missed_until_it_is_back(view: View) -> None
         ("--type trace", False, False, True),
     ],
 )
-def test_a_filter_decides_about_sources(text: str, is_recorded: bool, is_one_sided: bool, has_traces: bool) -> None:
+def test_web_ui_filter_determines_whether_recorded_flows_and_traces_are_used(
+    text: str, is_recorded: bool, is_one_sided: bool, has_traces: bool
+) -> None:
     choice = read_filter(text)
     assert (choice.is_recorded, choice.is_one_sided) == (is_recorded, is_one_sided)
     assert Selection(choice.wanted).matches(replace(LET_IN, kind=FlowKind.TRACE)) == has_traces
 
 
 @pytest.mark.parametrize("field", ["protocol", "source", "reason", "policy"])
-def test_long_texts_of_a_node_are_not_kept(view: View, field: str) -> None:
+def test_web_ui_discards_oversized_strings_sent_by_node(view: View, field: str) -> None:
     texts: list[dict[str, Any]] = [{field: "x" * length} for length in (20_000, 100_000)]
     view.hear([replace(LET_IN, source_endpoint="", **text) for text in texts])
     update = view.take(0.0)
@@ -74,6 +76,6 @@ def test_long_texts_of_a_node_are_not_kept(view: View, field: str) -> None:
     assert (len(update.rows), update.notices) == (1, [f"Not shown: 1 {LossCause.SKIPPED}."])
 
 
-def test_a_duration_that_would_end_all_streams_never_arrives() -> None:
+def test_out_of_range_flow_duration_fails_decoding() -> None:
     with pytest.raises(msgspec.ValidationError, match="duration_ms"):
         msgspec.json.decode(msgspec.json.encode(replace(RECORD, totals=Totals(1, 1, 1, 1, 10**400, True))), type=Flow)

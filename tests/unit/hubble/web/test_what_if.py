@@ -17,26 +17,26 @@ from services.hubble.web.server import MAX_BODY_BYTES
 from services.hubble.web.what_if import judge
 
 
-async def test_a_body_is_bounded(client: ClientSession) -> None:
+async def test_oversized_policy_preview_request_returns_413(client: ClientSession) -> None:
     assert await (await client.post("/api/what-if", data=b"[1]")).json() == {"diff": [1], "notes": []}
     async with client.post("/api/what-if", data=bytes(MAX_BODY_BYTES + 1)) as answer:
         assert answer.status == 413
 
 
-async def test_warnings_are_kept_and_our_settings_are_not_inherited(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_policy_preview_subprocess_inherits_no_server_settings(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("CILIA_TLS", "/listeners")
     trial = await judge(["sh"], b'echo "[$CILIA_TLS]"; echo evaluating 9 flows >&2; echo warning: skipped >&2')
     assert (bytes(trial.diff), trial.notes) == (b"[]", ["warning: skipped"])
 
 
-async def test_a_mistake_is_the_users_and_any_other_end_is_not() -> None:
+async def test_policy_preview_distinguishes_invalid_policy_from_subprocess_crash() -> None:
     with pytest.raises(BadInput, match=r"^policy: 3:1: wrong$"):
         await judge(["sh"], b"echo '<stdin>:3:1: wrong' >&2; echo 'cilia: 1 error' >&2; exit 2")
     with pytest.raises(Unavailable, match="killed"):
         await judge(["sh"], b"kill -9 $$")
 
 
-async def test_memory_and_time_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_policy_preview_subprocess_memory_and_runtime_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(Unavailable, match="MemoryError"):
         await judge([sys.executable], b"bytes(3 << 30)")
     monkeypatch.setattr(what_if, "SECONDS", 0.05)
@@ -44,7 +44,7 @@ async def test_memory_and_time_are_bounded(monkeypatch: pytest.MonkeyPatch) -> N
         await judge(["sleep", "1000"], b"")
 
 
-async def test_it_ends_when_its_viewer_leaves(tmp_path: Path) -> None:
+async def test_policy_preview_subprocess_is_killed_when_client_disconnects(tmp_path: Path) -> None:
     async def ask() -> None:
         await judge(["sh"], f"echo $$ >{tmp_path}/pid; exec sleep 1000".encode())
 

@@ -41,7 +41,7 @@ def connect(rig: Rig, step: Step) -> None:
 
 
 @in_fake_time
-async def test_agents_get_every_step_in_order_with_a_pause_before_each_that_drops_packets() -> None:
+async def test_encryption_rollout_waits_before_steps_that_could_drop_packets() -> None:
     async with running() as rig:
         rig.leader.store = PlanStore(rig.etcd, KEYS, lambda: Stamp(new_stamp().version, int(now() * 1e9)))
         agent = await rig.agent(1)
@@ -59,7 +59,7 @@ async def test_agents_get_every_step_in_order_with_a_pause_before_each_that_drop
 
 @pytest.mark.parametrize("mode", ["keep", "off", "pods"])
 @in_fake_time
-async def test_a_settled_cluster_causes_no_writes_or_messages(mode: str) -> None:
+async def test_completed_encryption_rollout_causes_no_etcd_writes_or_messages(mode: str) -> None:
     async with running() as rig:
         await rig.agent(1)
         await rig.configure(Settings(mode, 6000, (22,)))
@@ -71,7 +71,7 @@ async def test_a_settled_cluster_causes_no_writes_or_messages(mode: str) -> None
 
 @pytest.mark.parametrize(("is_old", "reason"), [(True, "upgrade"), (False, "lacks WireGuard")])
 @in_fake_time
-async def test_a_node_that_cannot_encrypt_blocks_enabling_but_not_disabling(is_old: bool, reason: str) -> None:
+async def test_node_unable_to_encrypt_blocks_enabling_but_not_disabling_encryption(is_old: bool, reason: str) -> None:
     async with running() as rig:
         (await rig.agent(1, is_old=is_old)).has_wireguard = False
         status = await rig.change(Phase.STRICT)
@@ -81,7 +81,7 @@ async def test_a_node_that_cannot_encrypt_blocks_enabling_but_not_disabling(is_o
 
 
 @in_fake_time
-async def test_a_cluster_that_started_strict_can_be_disabled_without_wireguard() -> None:
+async def test_strict_encryption_set_at_cluster_start_can_be_disabled_without_wireguard() -> None:
     async with running() as rig:
         await rig.change(Phase.STRICT)
         (await rig.agent(1)).has_wireguard = False
@@ -89,7 +89,7 @@ async def test_a_cluster_that_started_strict_can_be_disabled_without_wireguard()
 
 
 @in_fake_time
-async def test_a_skipped_node_is_reported_until_it_catches_up_and_blocks_the_next_change() -> None:
+async def test_node_skipped_in_encryption_rollout_blocks_next_change_until_up_to_date() -> None:
     async with running() as rig:
         frozen, _ = await rig.agent(1), await rig.agent(2)
         frozen.thawed.clear()
@@ -105,7 +105,7 @@ async def test_a_skipped_node_is_reported_until_it_catches_up_and_blocks_the_nex
 
 
 @in_fake_time
-async def test_a_straggler_shows_in_the_metrics_until_its_node_is_deleted() -> None:
+async def test_node_lagging_in_encryption_rollout_shows_in_metrics_until_deleted() -> None:
     async with running() as rig:
         rig.leader.measure(metrics := Metrics())
         (await rig.agent(1)).thawed.clear()
@@ -117,7 +117,7 @@ async def test_a_straggler_shows_in_the_metrics_until_its_node_is_deleted() -> N
 
 
 @in_fake_time
-async def test_exempt_ports_change_at_once_and_the_wireguard_port_only_while_off() -> None:
+async def test_wireguard_port_change_applies_only_while_encryption_is_off() -> None:
     async with running() as rig:
         agent = await rig.agent(1)
         await rig.change(Phase.STRICT)
@@ -129,7 +129,7 @@ async def test_exempt_ports_change_at_once_and_the_wireguard_port_only_while_off
 
 
 @in_fake_time
-async def test_a_deposed_leader_takes_no_step() -> None:
+async def test_deposed_leader_does_not_advance_encryption_rollout() -> None:
     async with running() as rig:
         await rig.agent(1)
         rig.etcd.set(KEYS.leader("ipam"), b"b")
@@ -137,7 +137,7 @@ async def test_a_deposed_leader_takes_no_step() -> None:
 
 
 @in_fake_time
-async def test_the_plan_and_the_keys_are_written_back_to_a_restored_etcd() -> None:
+async def test_encryption_state_and_wireguard_keys_are_rewritten_after_etcd_restore() -> None:
     async with running() as rig:
         agent, restored = await rig.agent(1), FakeEtcd()
         plan = (await rig.change(Phase.STRICT)).plan
@@ -147,7 +147,7 @@ async def test_the_plan_and_the_keys_are_written_back_to_a_restored_etcd() -> No
 
 
 @in_fake_time
-async def test_enabling_waits_for_a_remote_cluster_and_for_its_keys() -> None:
+async def test_enabling_encryption_waits_for_remote_cluster_and_its_wireguard_keys() -> None:
     async with running() as rig:
         await rig.agent(1)
         connect(rig, Step())
@@ -165,7 +165,9 @@ async def test_enabling_waits_for_a_remote_cluster_and_for_its_keys() -> None:
 
 @pytest.mark.parametrize(("own", "remote", "text"), [(STRICT, Step(), "b does not"), (Step(), STRICT, "b encrypts")])
 @in_fake_time
-async def test_clusters_that_disagree_get_a_warning_and_keep_their_phase(own: Step, remote: Step, text: str) -> None:
+async def test_encryption_mismatch_between_clusters_warns_without_changing_local_mode(
+    own: Step, remote: Step, text: str
+) -> None:
     async with running() as rig:
         await rig.change(own.phase)
         connect(rig, remote)
@@ -175,7 +177,7 @@ async def test_clusters_that_disagree_get_a_warning_and_keep_their_phase(own: St
 
 
 @in_fake_time
-async def test_a_cluster_jumps_and_rotates_to_the_key_step_of_a_new_remote() -> None:
+async def test_wireguard_key_rotation_catches_up_with_new_remote_cluster() -> None:
     async with running() as rig:
         await rig.change(Phase.STRICT)
         agent = await rig.agent(1)
@@ -185,7 +187,9 @@ async def test_a_cluster_jumps_and_rotates_to_the_key_step_of_a_new_remote() -> 
 
 
 @in_fake_time
-async def test_requests_are_bounded_and_reach_all_of_5000_nodes_while_500_hang(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_encryption_rollout_polls_5000_nodes_with_bounded_concurrency_while_500_hang(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     bus, counts = Broker().bus(), Counter[str]()
 
     async def request(subject: str, *_: object, **__: object) -> NodeEncryption:

@@ -32,7 +32,7 @@ async def make_changes(rig: Rig) -> None:
 
 @pytest.mark.parametrize("has_orders", [True, False])
 @in_fake_time
-async def test_a_node_stays_in_its_step_whichever_earlier_plan_is_restored(has_orders: bool) -> None:
+async def test_node_keeps_encryption_state_after_etcd_restores_any_older_state(has_orders: bool) -> None:
     async with running() as rig:
         agent = await rig.agent(1)
         await make_changes(rig)
@@ -47,7 +47,7 @@ async def test_a_node_stays_in_its_step_whichever_earlier_plan_is_restored(has_o
 
 
 @in_fake_time
-async def test_a_node_that_missed_any_steps_follows_the_cluster() -> None:
+async def test_node_that_missed_encryption_rollout_steps_converges_with_cluster() -> None:
     async with running() as rig:
         agent = await rig.agent(1)
         await make_changes(rig)
@@ -58,7 +58,7 @@ async def test_a_node_that_missed_any_steps_follows_the_cluster() -> None:
 
 
 @in_fake_time
-async def test_a_new_node_gets_the_plan_of_the_existing_nodes() -> None:
+async def test_new_node_gets_encryption_state_of_existing_nodes() -> None:
     async with running() as rig:
         (await rig.agent(1)).plans.append(COPY)
         plan = (await rig.ipam.register(JOINING)).encryption
@@ -67,7 +67,7 @@ async def test_a_new_node_gets_the_plan_of_the_existing_nodes() -> None:
 
 
 @in_fake_time
-async def test_a_new_node_waits_a_limited_time_for_an_existing_node() -> None:
+async def test_new_node_waits_limited_time_for_encryption_state_of_existing_nodes() -> None:
     async with running() as rig:
         await rig.ipam.register(RegisterNode(NodeName("down"), "192.0.2.1"))
         await settle()
@@ -78,7 +78,7 @@ async def test_a_new_node_waits_a_limited_time_for_an_existing_node() -> None:
 
 
 @in_fake_time
-async def test_a_new_node_keeps_waiting_if_the_cluster_has_used_encryption() -> None:
+async def test_new_node_waits_indefinitely_for_existing_agents_if_encryption_was_used() -> None:
     async with running() as rig:
         await rig.ipam.register(RegisterNode(NodeName("down"), "192.0.2.1", encryption=Plan()))
         await settle()
@@ -90,7 +90,7 @@ async def test_a_new_node_keeps_waiting_if_the_cluster_has_used_encryption() -> 
 
 @pytest.mark.parametrize(("order", "step"), [(Phase.OFF, Step()), (Phase.STRICT, STRICT)])
 @in_fake_time
-async def test_an_order_after_a_restore_holds_for_a_node_that_returns_later(order: Phase, step: Step) -> None:
+async def test_encryption_command_after_etcd_restore_applies_to_returning_node(order: Phase, step: Step) -> None:
     async with running() as rig:
         await rig.ipam.register(JOINING)
         await settle()
@@ -101,24 +101,24 @@ async def test_an_order_after_a_restore_holds_for_a_node_that_returns_later(orde
 
 
 @in_fake_time
-async def test_disabling_works_if_the_lost_order_came_from_a_clock_that_was_ahead() -> None:
+async def test_encryption_can_be_disabled_after_lost_enable_command_with_future_timestamp() -> None:
     async with running() as rig:
         agent = await rig.agent(1)
         agent.plans.append(replace(COPY, orders=((Phase.STRICT, 2 * new_stamp().now_ns),)))
         assert (await rig.change(Phase.OFF)).plan.step == agent.plans[-1].step == Step()
 
 
-def test_the_setting_off_is_a_newer_order() -> None:
+def test_encryption_off_setting_overrides_earlier_commands() -> None:
     plan = recovered(Plan(), COPY, Settings("off"), new_stamp())
     assert (plan.step, plan.weakens(COPY)) == (Step(), False)
 
 
-def test_continuing_a_change_from_an_older_releases_backup_is_no_order() -> None:
+def test_rollout_resumed_from_old_etcd_backup_may_not_weaken_encryption() -> None:
     stored = read_plan(msgspec.json.encode(Plan(3, STRICT, STRICT, Step(), changed_ns=50)))
     assert begin(stored, Step(Phase.SENDING, 5), new_stamp()).weakens(COPY)
 
 
-def test_a_nodes_copy_neither_ends_encryption_nor_exempts_anything() -> None:
+def test_state_recovered_from_node_cannot_disable_encryption_or_add_exemptions() -> None:
     assert recovered(COPY, Plan(8, orders=((Phase.OFF, 200),)), Settings(), new_stamp()) == COPY
     copy = replace(COPY, port=53, exempt_ports=(80,), skipped=("n2",))
     plan = recovered(Plan(), copy, Settings(exempt_ports=(22,)), new_stamp())
@@ -127,7 +127,7 @@ def test_a_nodes_copy_neither_ends_encryption_nor_exempts_anything() -> None:
 
 @pytest.mark.parametrize("copy", [replace(COPY, target=Step(Phase.SENDING)), replace(COPY, keys_ns=-1)])
 @in_fake_time
-async def test_an_invalid_copy_is_refused(copy: Plan) -> None:
+async def test_invalid_encryption_state_reported_by_node_is_rejected(copy: Plan) -> None:
     async with running() as rig:
         with pytest.raises(Refused, match="must be"):
             await rig.ipam.register(replace(JOINING, encryption=copy))

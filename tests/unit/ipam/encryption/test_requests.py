@@ -32,14 +32,14 @@ KEY = WireguardKey(0, "B" * 42 + "A=", 51871)
     ],
 )
 @in_fake_time
-async def test_an_invalid_key_is_refused_by_field(keys: tuple[WireguardKey, ...], field: str) -> None:
+async def test_invalid_wireguard_key_error_names_field(keys: tuple[WireguardKey, ...], field: str) -> None:
     async with running() as rig:
         with pytest.raises(Refused, match=f"invalid: {field} "):
             await (await rig.agent(1)).publish(keys)
 
 
 @in_fake_time
-async def test_ipam_stamps_a_key_once_and_refuses_an_old_incarnation() -> None:
+async def test_wireguard_key_from_outdated_node_registration_is_rejected() -> None:
     async with running() as rig:
         agent = await rig.agent(1)
         await agent.publish((replace(KEY, since_ns=1),))
@@ -53,7 +53,7 @@ async def test_ipam_stamps_a_key_once_and_refuses_an_old_incarnation() -> None:
 
 
 @in_fake_time
-async def test_a_node_gets_neither_the_key_nor_the_address_of_a_live_node() -> None:
+async def test_node_cannot_claim_wireguard_key_or_address_of_another_live_node() -> None:
     async with running() as rig:
         first, second = await rig.agent(1), await rig.agent(2)
         await first.publish((KEY,))
@@ -79,7 +79,7 @@ async def test_a_node_gets_neither_the_key_nor_the_address_of_a_live_node() -> N
     ],
 )
 @in_fake_time
-async def test_an_invalid_change_stores_nothing(change: ChangeEncryption, text: str) -> None:
+async def test_invalid_encryption_change_stores_nothing(change: ChangeEncryption, text: str) -> None:
     async with running() as rig:
         await rig.agent(1)
         with pytest.raises(Refused, match=text):
@@ -88,7 +88,7 @@ async def test_an_invalid_change_stores_nothing(change: ChangeEncryption, text: 
 
 
 @in_fake_time
-async def test_a_repeated_request_adds_no_second_rotation() -> None:
+async def test_retried_key_rotation_request_starts_no_second_rotation() -> None:
     async with running() as rig:
         await rig.change(Phase.STRICT)
         (await rig.agent(1)).thawed.clear()
@@ -97,7 +97,7 @@ async def test_a_repeated_request_adds_no_second_rotation() -> None:
 
 @pytest.mark.parametrize("value", [b"\xff", b"{}", b'{"step":{"phase":"future"}}'])
 @in_fake_time
-async def test_an_unreadable_plan_fails_registrations_until_a_user_replaces_it(value: bytes) -> None:
+async def test_unreadable_encryption_state_blocks_node_registration_until_replaced(value: bytes) -> None:
     async with running() as rig:
         agent = await rig.agent(1)
         rig.etcd.set(KEYS.encryption, value)
@@ -116,6 +116,6 @@ async def test_an_unreadable_plan_fails_registrations_until_a_user_replaces_it(v
         ("encryption_exempt_ports", ",".join(map(str, range(1, 16)))),
     ],
 )
-def test_an_invalid_setting_is_refused_by_name(name: str, value: str) -> None:
+def test_invalid_encryption_setting_error_names_the_setting(name: str, value: str) -> None:
     with pytest.raises(BadConfig, match=f"setting '{name}'"):
         Settings.of(load(Config, (), {f"CILIA_{name.upper()}": value}, program="cilia-ipam"))

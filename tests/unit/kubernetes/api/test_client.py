@@ -21,7 +21,7 @@ from services.kubernetes.api.writer import Writer
 LIST = Request("GET", NAMESPACES.path())
 
 
-async def test_a_token_that_has_ended_is_read_again(api: Double) -> None:
+async def test_kubernetes_client_reloads_expired_token(api: Double) -> None:
     async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig))) as client:
         api.issue_token("second")
         await asyncio.gather(*(client.call(LIST, Page) for _ in range(5)))
@@ -30,7 +30,7 @@ async def test_a_token_that_has_ended_is_read_again(api: Double) -> None:
             await client.call(LIST, Page)
 
 
-async def test_an_exec_plugin_is_run_again_when_its_token_has_ended(api: Double, tmp_path: Path) -> None:
+async def test_kubeconfig_exec_plugin_is_rerun_when_token_expires(api: Double, tmp_path: Path) -> None:
     version, said = "client.authentication.k8s.io/v1", tmp_path / "said"
 
     def issue(token: str) -> None:
@@ -49,7 +49,7 @@ async def test_an_exec_plugin_is_run_again_when_its_token_has_ended(api: Double,
         assert client.requests == 3
 
 
-async def test_servers_that_are_down_are_passed_over_once(api: Double) -> None:
+async def test_kubernetes_client_fails_over_without_retrying_dead_api_servers(api: Double) -> None:
     """The client fails over to the next API server and does not keep trying the dead ones."""
     servers = (f"http://127.0.0.1:{free_port()}", f"http://127.0.0.1:{free_port()}", api.url)
     async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig), servers=servers)) as client:
@@ -61,7 +61,7 @@ async def test_servers_that_are_down_are_passed_over_once(api: Double) -> None:
             await client.call(LIST, Page)
 
 
-async def test_a_server_that_says_429_is_left_alone_for_as_long_as_it_asks(api: Double) -> None:
+async def test_kubernetes_client_honours_retry_after_on_429(api: Double) -> None:
     api.refuse("list", "namespaces", 429, retry_after=1)
     clock = asyncio.get_running_loop().time
     async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig))) as client:
@@ -71,7 +71,7 @@ async def test_a_server_that_says_429_is_left_alone_for_as_long_as_it_asks(api: 
         assert len(api.calls) == 2
 
 
-async def test_a_write_that_may_have_arrived_is_not_sent_again(api: Double) -> None:
+async def test_kubernetes_client_does_not_retry_write_that_may_have_been_applied(api: Double) -> None:
     api.refuse("create", "namespaces", 504)
     async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig))) as client:
         with pytest.raises(Away, match="504"):
@@ -79,7 +79,7 @@ async def test_a_write_that_may_have_arrived_is_not_sent_again(api: Double) -> N
     assert len(api.writes) == 1
 
 
-async def test_a_write_is_not_sent_once_the_term_is_over_also_if_it_waited(api: Double) -> None:
+async def test_queued_kubernetes_write_is_not_sent_after_leadership_loss(api: Double) -> None:
     """A replica that has lost leadership sends no write, even one that was already queued."""
     api.refuse("create", "namespaces", 429)
     async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig))) as client:
@@ -89,7 +89,7 @@ async def test_a_write_is_not_sent_once_the_term_is_over_also_if_it_waited(api: 
 
 
 @pytest.mark.parametrize("text", [None, "", "{", "[1]", "clusters: []", "current-context: x\ncontexts: []"])
-async def test_a_kubeconfig_that_is_none_is_refused_by_name(tmp_path: Path, text: str | None) -> None:
+async def test_invalid_kubeconfig_is_named_in_error(tmp_path: Path, text: str | None) -> None:
     path = tmp_path / "kubeconfig"
     if text is not None:
         path.write_text(text)
@@ -99,6 +99,6 @@ async def test_a_kubeconfig_that_is_none_is_refused_by_name(tmp_path: Path, text
 
 
 @pytest.mark.parametrize("settings", [{"servers": ("192.0.2.1:6443",)}, {"watch_seconds": 0}, {"page_objects": -1}])
-def test_a_wrong_setting_is_refused_by_name(settings: dict[str, object]) -> None:
+def test_invalid_kubernetes_client_setting_error_names_the_setting(settings: dict[str, object]) -> None:
     with pytest.raises(BadConfig, match=f"api.{next(iter(settings))}"):
         ApiConfig(**settings)  # type: ignore[arg-type]

@@ -39,7 +39,7 @@ def answer_once(api: Double, is_meant: Callable[[Call], bool], body: bytes, stat
     api.faults.append(fault)
 
 
-async def test_a_watch_begins_at_the_version_of_the_list_and_resumes_at_a_bookmark(api: Double) -> None:
+async def test_kubernetes_watch_starts_at_list_resource_version_and_resumes_at_bookmark(api: Double) -> None:
     api.apply(namespace("c"), namespace("b"), namespace("a"), {"kind": "Node", "metadata": {"name": "other"}})
     async with follow(api.kubeconfig, page_objects=2) as follower:
         assert watches(api)[0].query["resourceVersion"] == str(api.storage.version)
@@ -73,7 +73,9 @@ ANSWERS = {
 
 
 @pytest.mark.parametrize(("body", "status"), ANSWERS.values(), ids=ANSWERS)
-async def test_what_was_missed_comes_as_a_difference(api: Double, body: bytes, status: int) -> None:
+async def test_relist_after_expired_kubernetes_watch_emits_only_differences(
+    api: Double, body: bytes, status: int
+) -> None:
     """After a watch expires, only the differences between the new list and the cache are sent."""
     api.apply(namespace("same"), namespace("goes"), namespace("changes"))
     async with follow(api.kubeconfig, page_objects=2) as follower:
@@ -89,7 +91,7 @@ async def test_what_was_missed_comes_as_a_difference(api: Double, body: bytes, s
 @pytest.mark.parametrize(
     ("body", "status"), [(b"{}", 410), (b"{}", 200), (b'{"metadata":{"resourceVersion":"9"},"items":[', 200)]
 )
-async def test_a_list_that_breaks_off_removes_nothing(api: Double, body: bytes, status: int) -> None:
+async def test_interrupted_kubernetes_list_deletes_no_cached_objects(api: Double, body: bytes, status: int) -> None:
     api.apply(*(namespace(name) for name in "abcde"))
     async with follow(api.kubeconfig, page_objects=2) as follower:
         answer_once(api, lambda call: "continue" in call.query, body, status)
@@ -100,7 +102,7 @@ async def test_a_list_that_breaks_off_removes_nothing(api: Double, body: bytes, 
         assert (follower.told, api.faults) == (["f"], [])
 
 
-async def test_what_a_list_left_out_is_not_gone_and_is_listed_again(api: Double) -> None:
+async def test_reflector_does_not_treat_object_wrongly_omitted_from_list_as_deleted(api: Double) -> None:
     api.apply(namespace("there"))
     answer_once(api, lambda call: call.verb == "list", b'{"metadata":{"resourceVersion":"2"},"items":null}')
     async with follow(api.kubeconfig, watch_seconds=1) as follower:
@@ -113,7 +115,7 @@ async def test_what_a_list_left_out_is_not_gone_and_is_listed_again(api: Double)
         await follower.wait_equal(api)
 
 
-async def test_a_watch_that_went_quiet_is_replaced(api: Double) -> None:
+async def test_stalled_kubernetes_watch_is_restarted(api: Double) -> None:
     """The connection stays open but delivers no data."""
     async with follow(api.kubeconfig, watch_seconds=1, request_seconds=0.5) as follower:
         api.is_silent = True
@@ -128,7 +130,7 @@ async def test_a_watch_that_went_quiet_is_replaced(api: Double) -> None:
         await follower.wait_equal(api)
 
 
-async def test_a_bug_in_a_reader_ends_the_loop_and_so_the_process(api: Double) -> None:
+async def test_parser_exception_terminates_reflector(api: Double) -> None:
     """A replica must not keep running after the watch of one resource kind has died."""
     api.apply({"kind": "Pod", "metadata": {"namespace": "a", "name": "b"}})
     async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig))) as client:
@@ -136,7 +138,7 @@ async def test_a_bug_in_a_reader_ends_the_loop_and_so_the_process(api: Double) -
             await Reflector(client, PODS, lambda _: 1 / 0).run()
 
 
-async def test_a_server_that_was_restored_from_a_backup_is_listed_again(api: Double) -> None:
+async def test_reflector_relists_after_api_server_is_restored_from_backup(api: Double) -> None:
     api.apply(namespace("old"))
     restore = api.storage.backup()
     async with follow(api.kubeconfig) as follower:
@@ -148,7 +150,7 @@ async def test_a_server_that_was_restored_from_a_backup_is_listed_again(api: Dou
         assert set(follower.reflector.objects) == {"old"}
 
 
-async def test_an_object_that_cannot_be_read_stays_and_holds_up_no_other(api: Double) -> None:
+async def test_unparsable_kubernetes_object_keeps_old_value_without_blocking_others(api: Double) -> None:
     api.apply(namespace("odd", v="1"))
     async with follow(api.kubeconfig) as follower:
         api.apply(
@@ -158,7 +160,7 @@ async def test_an_object_that_cannot_be_read_stays_and_holds_up_no_other(api: Do
         assert (follower.told, follower.reflector.objects["odd"]) == (["next"], (("v", "1"),))
 
 
-async def test_what_a_real_server_said_is_understood_byte_by_byte(api: Double) -> None:
+async def test_reflector_parses_recorded_api_server_traffic_delivered_byte_by_byte(api: Double) -> None:
     """tests/kubernetes/recording.py says what happened, and records it again."""
 
     async def replay(call: Call, request: web.BaseRequest) -> web.StreamResponse | None:

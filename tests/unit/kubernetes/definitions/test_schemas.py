@@ -44,7 +44,7 @@ def _parts(schema: Schema) -> Iterator[Schema]:
         yield from _parts(inner)
 
 
-def test_schemas_refuse_what_the_parsers_refuse_and_nothing_else() -> None:
+def test_crd_schemas_reject_exactly_what_resource_parsers_reject() -> None:
     """The schemas and the parsers are checked against one corpus of valid and invalid objects."""
     validators = {
         each.kind: Draft4Validator(_as_json_schema(each.schema), format_checker=FORMATS) for each in DEFINITIONS
@@ -59,23 +59,23 @@ def test_schemas_refuse_what_the_parsers_refuse_and_nothing_else() -> None:
     assert (too_strict, too_lax) == ([], [])
 
 
-def test_samples_are_sound() -> None:
+def test_sample_resources_pass_crd_schema_validation() -> None:
     assert [corpus.refusal(each) for each in corpus.SAMPLES] == [""] * len(corpus.SAMPLES)
 
 
-def test_no_mapping_has_its_unknown_fields_pruned() -> None:
+def test_crd_schemas_never_prune_unknown_fields() -> None:
     """A field that the API server does not reject must reach the parser unchanged."""
     mappings = [part for each in DEFINITIONS for part in _parts(each.schema) if "properties" in part]
     assert len(mappings) > 100
     assert all(part[PRESERVE] for part in mappings)
 
 
-def test_the_heads_of_what_users_write_are_counted_by_cel() -> None:
+def test_crd_cel_rule_rejects_unknown_top_level_fields() -> None:
     for definition in DEFINITIONS[:4]:
         assert definition.schema[RULES][0]["message"].startswith("has an unknown field; valid fields are apiVersion")
 
 
-def test_a_changed_definition_has_a_new_edition() -> None:
+def test_changed_crd_requires_schema_version_bump() -> None:
     """Clusters upgrade a CRD only for a new edition. Raise EDITION and update the digest here."""
     manifests = json.dumps([each.manifest() for each in DEFINITIONS], sort_keys=True)
     assert (EDITION, hashlib.sha256(manifests.encode()).hexdigest()[:12]) == (4, "1fb95903a058")

@@ -9,14 +9,14 @@ from services.kubernetes.definitions.upgrade import CILIUM_SCHEMA_LABEL, is_curr
 @pytest.mark.parametrize(
     ("edition", "expected"), [(None, False), ("x", False), (EDITION - 1, False), (EDITION, True), (EDITION + 9, True)]
 )
-def test_only_our_edition_and_later_ones_are_current(edition: object, expected: bool) -> None:
+def test_installed_crd_is_up_to_date_only_with_same_or_later_schema_version(edition: object, expected: bool) -> None:
     assert (
         is_current({CILIUM_SCHEMA_LABEL: "1.32.0"} | ({} if edition is None else {EDITION_LABEL: str(edition)}))
         is expected
     )
 
 
-def test_the_peers_definition_keeps_its_version_others_metadata_and_what_is_stored() -> None:
+def test_upgrading_cilium_crd_keeps_versions_and_third_party_metadata() -> None:
     metadata = {
         "resourceVersion": "7",
         "labels": {CILIUM_SCHEMA_LABEL: "1.32.0", "team": "net"},

@@ -26,20 +26,20 @@ def generation(files: Files) -> str:
     return read_certificate(files[CERTIFICATE]).generation
 
 
-def test_a_certificate_stays_for_half_of_its_life_and_its_successor_is_of_its_generation() -> None:
+def test_certificate_is_renewed_after_half_its_lifetime() -> None:
     first = SIGNER.renew(POLICY, {}, NOW)
     assert SIGNER.renew(POLICY, first, NOW + LIFE / 2 - DAY) == first
     second = SIGNER.renew(POLICY, first, NOW + LIFE / 2 + DAY)
     assert (second != first, generation(second)) == (True, generation(first))
 
 
-def test_none_is_renewed_again_and_again_while_the_authority_ends() -> None:
+def test_certificate_is_not_renewed_repeatedly_near_ca_expiry() -> None:
     late = NOW + AUTHORITY_LIFE - 10 * DAY
     last = SIGNER.renew(POLICY, {}, late)
     assert SIGNER.renew(POLICY, last, late + DAY) == last
 
 
-def test_another_authority_renews_all_and_other_addresses_only_servers() -> None:
+def test_ca_change_renews_all_certificates_but_address_change_only_server_ones() -> None:
     policy, etcd = SIGNER.renew(POLICY, {}, NOW), SIGNER.renew(ETCD, {}, NOW)
     moved = Signer(SIGNER.authority, ("192.0.2.1", "192.0.2.2"))
     assert moved.renew(POLICY, policy, NOW) == policy
@@ -50,25 +50,25 @@ def test_another_authority_renews_all_and_other_addresses_only_servers() -> None
 @pytest.mark.parametrize(
     "content", [b"", b"nonsense", SIGNER.authority.certificate, SIGNER.issue(ETCD, "old", NOW)[CERTIFICATE]]
 )
-def test_what_is_no_certificate_of_the_principal_is_replaced_by_a_new_generation(content: bytes) -> None:
+def test_invalid_certificate_is_replaced_with_newly_issued_one(content: bytes) -> None:
     holder = read_certificate(SIGNER.renew(POLICY, {CERTIFICATE: content}, NOW)[CERTIFICATE])
     assert (holder.principal, holder.generation in ("", "old")) == (POLICY, False)
 
 
 @pytest.mark.parametrize("is_of_peers", [False, True])
-def test_only_among_peers_is_a_servers_certificate_a_clients_too(is_of_peers: bool) -> None:
+def test_server_certificate_allows_client_auth_only_if_issued_for_peer_connections(is_of_peers: bool) -> None:
     pem = Signer(SIGNER.authority, SIGNER.hosts, is_of_peers).issue(ETCD, "", NOW)[CERTIFICATE]
     usages = x509.load_pem_x509_certificate(pem).extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
     assert (ExtendedKeyUsageOID.CLIENT_AUTH in list(usages)) == is_of_peers
 
 
-def test_of_two_nodes_with_one_name_of_ours_the_older_has_it_in_whatever_order_they_come() -> None:
+def test_older_node_gets_certificate_name_when_normalized_node_names_collide() -> None:
     older, younger = Member("a.b", "1", "2030-01-01T00:00:00Z"), Member("a-b", "2", "2030-01-02T00:00:00Z")
     for members in permutations((older, younger)):
         assert admit(members) == {Principal(Role.AGENT, "a-b"): older}
 
 
-def test_a_token_of_an_agents_pod_names_its_node() -> None:
+def test_agent_pod_token_identifies_its_node() -> None:
     assert node_of(Verdict(True, (AUDIENCE,), User(AGENT, {NODE_NAME: ["node1"]})), "ours") == "node1"
 
 
@@ -83,6 +83,6 @@ def test_a_token_of_an_agents_pod_names_its_node() -> None:
         Verdict(True, (AUDIENCE,), User(AGENT, {NODE_NAME: ["node1", "node2"]})),
     ],
 )
-def test_no_other_token_does(verdict: Verdict) -> None:
+def test_node_certificate_request_with_non_agent_token_is_forbidden(verdict: Verdict) -> None:
     with pytest.raises(web.HTTPForbidden):
         node_of(verdict, "ours")

@@ -48,11 +48,13 @@ DEFAULT = "on tcp/80, no rule allows it"
         ({"policy": "CiliumClusterwideNetworkPolicy//secret"}, "ingress from pod client on tcp/80, by a deny rule"),
     ],
 )
-def test_a_namespace_hears_no_name_and_no_address_of_another(fields: dict[str, object], words: str) -> None:
+def test_denied_flow_kubernetes_event_hides_names_and_ips_of_other_namespaces(
+    fields: dict[str, object], words: str
+) -> None:
     assert describe(replace(DENIED, **fields)) == words
 
 
-def test_a_message_names_the_most_frequent_flows() -> None:
+def test_denied_flow_kubernetes_event_names_most_frequent_flows() -> None:
     denials = Denials()
     for port in (1, 2, 3, 4, 5, 5):
         denials.add(replace(DENIED, destination_port=port))
@@ -62,7 +64,7 @@ def test_a_message_names_the_most_frequent_flows() -> None:
     assert message.endswith("on tcp/2, no rule allows it (1x); 2 more")
 
 
-def test_namespaces_take_turns() -> None:
+def test_kubernetes_events_are_sent_round_robin_across_namespaces() -> None:
     denials = Denials()
     for pod in ("loud/a", "loud/b", "loud/c", "quiet/a"):
         denials.add(replace(DENIED, destination_endpoint=pod))

@@ -33,14 +33,14 @@ def digest_as_read(body: Body, **metadata: object) -> bytes:
     return read_exported(msgspec.Raw(msgspec.json.encode(stored, order="sorted"))).digest
 
 
-def test_rows_of_remote_clusters_are_not_exported() -> None:
+def test_remote_cluster_state_is_not_exported_to_kubernetes() -> None:
     key, theirs = EndpointKey(ONE, ENDPOINT.id), IdentityRow((*IDENTITY.labels, "k8s:io.cilium.k8s.policy.cluster=b"))
     assert (endpoint_key(key, ENDPOINT), identity_key(Identity(300), IDENTITY)) == ("one-lan/shop/web", "300")
     assert endpoint_key(key, msgspec.structs.replace(ENDPOINT, node="b/one-lan")) == ""
     assert identity_key(Identity(0x20100), theirs) == ""
 
 
-def test_an_endpoint_belongs_to_its_pod_and_has_the_addresses_that_there_are() -> None:
+def test_cilium_endpoint_has_pod_owner_and_addresses() -> None:
     found = endpoint_object(ENDPOINT, POD, IDENTITY, NODE)
     assert found["metadata"] == {
         "labels": {"app": "web", MANAGER: "true"},
@@ -50,20 +50,20 @@ def test_an_endpoint_belongs_to_its_pod_and_has_the_addresses_that_there_are() -
     assert found["status"]["named-ports"] == [{"name": "http", "protocol": "TCP", "port": 80}]
 
 
-def test_only_identities_of_pods_have_objects() -> None:
+def test_only_pod_identities_are_exported_to_kubernetes() -> None:
     labels = {"k8s:app": "web", "k8s:io.kubernetes.pod.namespace": "shop", "named-port:http/TCP/80": ""}
     assert (identity_object(IDENTITY) or {})["security-labels"] == labels
     assert identity_object(IdentityRow(("cidr:10.0.0.0/8", "reserved:world"))) is None
 
 
-def test_a_node_has_its_addresses_gateways_and_blocks() -> None:
+def test_cilium_node_has_addresses_gateways_and_pod_cidrs() -> None:
     spec = node_object(NODE, "uid", {})["spec"]
     addresses = [("InternalIP", "192.0.2.1"), ("CiliumInternalIP", "10.0.1.1"), ("CiliumInternalIP", "fd00:1::1")]
     assert [(each["type"], each["ip"]) for each in spec["addresses"]] == addresses
     assert spec["ipam"] == {"podCIDRs": NODE.pod_cidrs}
 
 
-def test_an_object_reads_as_the_same_whatever_the_server_adds() -> None:
+def test_kubernetes_object_digest_ignores_server_added_fields() -> None:
     body = endpoint_object(ENDPOINT, POD, IDENTITY, NODE)
     assert digest_as_read(body, annotations={"a": "b"}) == digest_of(body)
     assert digest_as_read(body, ownerReferences=[]) not in (digest_of(body), b"")
@@ -71,7 +71,7 @@ def test_an_object_reads_as_the_same_whatever_the_server_adds() -> None:
 
 
 @in_fake_time
-async def test_turns_come_evenly_and_a_quiet_time_saves_none_up() -> None:
+async def test_kubernetes_export_writes_are_evenly_paced_without_burst_after_idle() -> None:
     rate = Rate(2)
     await asyncio.sleep(100)
 

@@ -51,7 +51,7 @@ async def leading(site: Site) -> AsyncIterator[None]:
 
 
 @in_fake_time
-async def test_a_pod_has_one_event_in_a_period_whoever_leads() -> None:
+async def test_pod_gets_one_denied_flow_event_per_period_across_leader_changes() -> None:
     """Denied flows are aggregated into one Event per pod and period, even across leaders."""
     site = Site()
     for rounds in (1, int(PERIOD_SECONDS / ROUND_SECONDS) + 2):
@@ -66,7 +66,7 @@ async def test_a_pod_has_one_event_in_a_period_whoever_leads() -> None:
 
 
 @in_fake_time
-async def test_a_node_speaks_for_its_own_pods_alone() -> None:
+async def test_node_can_report_denied_flows_only_for_its_own_pods() -> None:
     site = Site()
     async with leading(site):
         await site.deny(1, reporter=2)
@@ -76,7 +76,7 @@ async def test_a_node_speaks_for_its_own_pods_alone() -> None:
     assert [each["involvedObject"]["name"] for each in site.events] == ["p3"]
 
 
-def test_a_flood_on_5000_nodes_is_neither_read_nor_written_in_full(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_kubernetes_events_for_denied_flows_from_5000_nodes_are_rate_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     read = []
     monkeypatch.setattr("cilia.relay.live.decode_batch", lambda payload: read.append(0) or decode_batch(payload))  # type: ignore[func-returns-value]
     site = Site()

@@ -33,7 +33,7 @@ def times(status: Json) -> list[tuple[str, str]]:
     return [(each["status"], each["lastTransitionTime"]) for each in status["conditions"]]
 
 
-def test_a_time_changes_only_with_the_status_of_its_condition() -> None:
+def test_condition_last_transition_time_changes_only_when_its_status_changes() -> None:
     pending = judged({}, "one", late=1)
     assert not judged(pending, "two", late=1)
     realised = judged(pending, "three")
@@ -43,29 +43,29 @@ def test_a_time_changes_only_with_the_status_of_its_condition() -> None:
     assert [each["observedGeneration"] for each in following["conditions"]] == [2, 2]
 
 
-def test_a_generation_that_was_in_force_doesnt_become_pending_again() -> None:
+def test_enforced_policy_status_returns_to_pending_only_for_new_generation() -> None:
     realised = judged({}, "one")
     assert not judged(realised, "two", late=1)
     assert judged(realised, "two", late=1, generation=2)["conditions"][1]["reason"] == "Pending"
 
 
 @pytest.mark.parametrize(("condition", "reason"), [(Condition.SHADOW, "Shadow"), (Condition.AUDITED, "Audited")])
-def test_a_policy_that_denies_nothing_is_not_in_force(condition: Condition, reason: str) -> None:
+def test_unenforced_policy_has_false_status_condition_with_reason(condition: Condition, reason: str) -> None:
     found = judged(judged({}, "one"), "two", 0, 1, condition)["conditions"][1]
     assert (found["status"], found["reason"]) == ("False", reason)
 
 
-def test_the_peers_conditions_are_taken_over() -> None:
+def test_status_condition_written_by_cilium_keeps_its_transition_time() -> None:
     theirs = {"type": "Valid", "status": "True", "message": "Policy validation succeeded", "lastTransitionTime": "then"}
     assert times(judged({"conditions": [theirs]}, "now"))[0] == ("True", "then")
 
 
-def test_only_the_first_unenforced_fields_are_named() -> None:
+def test_policy_status_condition_truncates_list_of_unenforced_fields() -> None:
     text = describe_unenforced([f"spec.egressDeny[{at}].toGroups" for at in range(5)])
     assert text.endswith("so spec.egressDeny[2] denies all peers on its ports; 2 more fields are not enforced")
 
 
-def test_a_service_is_written_only_for_addresses_of_pools() -> None:
+def test_service_status_is_written_only_for_ips_from_load_balancer_pools() -> None:
     def patch(body: Json, *addresses: str, pending: str = "") -> Json:
         return patch_service(read_service(json.dumps(body)), Addresses(addresses, pending), "now")
 

@@ -75,7 +75,7 @@ def store(world: World, *bodies: Json) -> None:
 
 
 @pytest.mark.parametrize("body", SERVICES.values(), ids=SERVICES)
-def test_a_service_is_stored_as_its_document_with_kubernetes_addresses(body: Json) -> None:
+def test_imported_service_is_stored_with_its_kubernetes_assigned_addresses(body: Json) -> None:
     world = World()
     world.apply(local.pool())
     store(world, body)
@@ -85,7 +85,7 @@ def test_a_service_is_stored_as_its_document_with_kubernetes_addresses(body: Jso
 
 
 @pytest.mark.parametrize("body", SERVICES.values(), ids=SERVICES)
-def test_a_reduced_service_has_its_ports_and_no_public_address(body: Json) -> None:
+def test_fallback_service_import_keeps_ports_but_drops_external_and_lb_ips(body: Json) -> None:
     document, whole = reduced(read(body).document), parsed(body).spec
     (found,) = parse_objects(document, is_imported=True)
     assert isinstance(found.spec, ServiceSpec)
@@ -108,11 +108,11 @@ def test_a_reduced_service_has_its_ports_and_no_public_address(body: Json) -> No
         marked(endpoint_slice(), labels=endpoint_slice()["metadata"]["labels"] | {OTHER_PROXY: "other"}),
     ],
 )
-def test_what_kube_proxy_passes_by_has_no_document(body: Json) -> None:
+def test_service_ignored_by_kube_proxy_is_not_imported(body: Json) -> None:
     assert not read(body).document
 
 
-def test_what_is_left_out_of_a_service_is_said() -> None:
+def test_kubernetes_service_import_reports_omitted_fields() -> None:
     annotations = {"service.cilium.io/node": "edge", "example.com/owner": "ann"}
     found = read(marked(service(ports=[*service()["spec"]["ports"], SCTP]), annotations=annotations))
     assert found.document == read(service()).document
@@ -123,14 +123,14 @@ def test_what_is_left_out_of_a_service_is_said() -> None:
 
 
 @pytest.mark.parametrize("name", ["service.cilium.io/global", "io.cilium/global-service"])
-def test_a_service_of_kubernetes_may_be_global(name: str) -> None:
+def test_annotated_kubernetes_service_is_imported_as_global_service(name: str) -> None:
     found = read(marked(service(), annotations={name: "true", "service.cilium.io/affinity": "local"}))
     (stored,) = parse_objects(found.document, is_imported=True)
     assert isinstance(stored.spec, ServiceSpec)
     assert (stored.spec.balancing, found.omissions) == (Balancing(is_global=True, cluster_affinity=Affinity.LOCAL), ())
 
 
-def test_what_doesnt_concern_an_owner_changes_no_document() -> None:
+def test_irrelevant_kubernetes_fields_do_not_change_imported_resource() -> None:
     assert read(with_ingress(balancer(), "203.0.113.1")).document == read(balancer()).document
     one, other = endpoint("10.0.0.1"), endpoint("10.0.0.2")
     assert (
@@ -145,7 +145,7 @@ def test_what_doesnt_concern_an_owner_changes_no_document() -> None:
     )
 
 
-def test_a_slice_keeps_states_nodes_and_hints() -> None:
+def test_imported_endpoint_slice_keeps_backend_states_nodes_and_topology_hints() -> None:
     hints = {"forZones": [{"name": "east"}], "forNodes": [{"name": "n1.lan"}]}
     body = endpoint_slice(
         endpoint("10.0.0.1", nodeName="n1.lan", zone="east", hints=hints, hostname="web-1"),
@@ -165,7 +165,7 @@ def test_a_slice_keeps_states_nodes_and_hints() -> None:
     )
 
 
-def test_backends_come_from_slices_of_the_services_own_origin_and_not_from_its_selector() -> None:
+def test_imported_service_takes_backends_only_from_imported_endpoint_slices() -> None:
     world = World()
     world.pod(1)
     world.apply(local.endpoint_slice("10.9.9.9"), local.service("own"))
@@ -177,7 +177,7 @@ def test_backends_come_from_slices_of_the_services_own_origin_and_not_from_its_s
     assert not world.backends()
 
 
-def test_policy_sees_the_selector_and_the_slices_of_that_origin() -> None:
+def test_policy_sees_selector_and_endpoint_slices_of_imported_service() -> None:
     world, index = World(), ServiceIndex()
     world.apply(local.endpoint_slice("10.9.9.9"))
     store(world, service(), endpoint_slice({"addresses": ["192.0.2.9"]}))
@@ -187,7 +187,7 @@ def test_policy_sees_the_selector_and_the_slices_of_that_origin() -> None:
     assert [*map(str, listed_prefixes(index.parts_of("shop/web")))] == ["192.0.2.9/32"]
 
 
-def test_a_status_gives_no_address_that_a_service_couldnt_have() -> None:
+def test_service_status_cannot_assign_disallowed_address() -> None:
     world = World()
     world.apply(pool(1, 3), pool(7, 7, "theirs", serviceSelector={"matchLabels": {"team": "bank"}}))
     store(world, with_ingress(balancer("first", 1), "203.0.113.2"))
@@ -196,7 +196,7 @@ def test_a_status_gives_no_address_that_a_service_couldnt_have() -> None:
     assert given == [("203.0.113.2",), ("203.0.113.1",), ("203.0.113.3",)]
 
 
-def test_nobody_takes_an_address_that_kubernetes_may_allocate() -> None:
+def test_non_kubernetes_service_cannot_take_ip_from_kubernetes_service_cidr() -> None:
     world = World(kubernetes_networks=("10.96.0.0/12",))
     world.apply(local.service("own"))
     assert world.row("own").cluster_ips[0].startswith("172.30.")

@@ -9,7 +9,7 @@ from tests.fakes.clock import in_fake_time, now
 
 
 @in_fake_time
-async def test_keys_that_fail_again_and_again_meet_and_wait_no_longer_than_the_longest_pause() -> None:
+async def test_kubernetes_importer_retries_failing_objects_in_batches_with_capped_backoff() -> None:
     rounds, taken = Rounds(10), []
     rounds.retry("a")
     for number in range(20):
@@ -22,7 +22,7 @@ async def test_keys_that_fail_again_and_again_meet_and_wait_no_longer_than_the_l
 
 
 @in_fake_time
-async def test_a_new_key_waits_behind_few_retries_and_a_forgotten_one_never_comes() -> None:
+async def test_kubernetes_importer_retries_do_not_starve_newly_changed_objects() -> None:
     rounds = Rounds(2)
     for key in "abcde":
         rounds.retry(key)

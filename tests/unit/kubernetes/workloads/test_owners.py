@@ -23,7 +23,7 @@ from services.kubernetes.workloads.rows import Rows
         ("Job", "a/b\x1b[2J", {}, "Pod/web-https"),
     ],
 )
-def test_the_owner_comes_from_the_controlling_reference(kind, name, labels, expected):
+def test_pod_workload_is_derived_from_controller_owner_reference(kind, name, labels, expected):
     references = [{"kind": "ConfigMap", "name": "other"}, {"kind": kind, "name": name, "controller": True}]
     metadata = {"name": "web-https", "labels": labels, "ownerReferences": references if kind else None}
     pod = read_pod(msgspec.json.encode({"metadata": metadata, "spec": {"nodeName": "node1"}}))

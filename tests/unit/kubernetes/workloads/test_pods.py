@@ -19,11 +19,11 @@ def read(**patch: Any) -> Pod | None:
 @pytest.mark.parametrize(
     "patch", [{"spec": {"nodeName": None}}, {"spec": {"hostNetwork": True}}, {"status": {"phase": "Succeeded"}}]
 )
-def test_a_pod_that_needs_no_network_is_not_kept(patch: dict[str, Any]) -> None:
+def test_kubernetes_pod_that_needs_no_pod_network_is_not_cached(patch: dict[str, Any]) -> None:
     assert read(**patch) is None
 
 
-def test_neither_a_state_nor_forged_labels_nor_a_deletion_under_way_change_a_pod() -> None:
+def test_pod_import_ignores_status_updates_forged_labels_and_pending_deletion() -> None:
     """Status updates, forged platform labels and a pending deletion do not change a pod's row."""
     forged = {
         "io.kubernetes.pod.namespace": "other",
@@ -34,13 +34,13 @@ def test_neither_a_state_nor_forged_labels_nor_a_deletion_under_way_change_a_pod
     assert read(metadata=metadata, status={"phase": "Running"}) == read()
 
 
-def test_a_static_pod_is_known_by_the_uid_that_its_kubelet_gave_it() -> None:
+def test_static_pod_uses_kubelet_assigned_uid() -> None:
     found = read(metadata={"uid": "mirror", "annotations": {"kubernetes.io/config.mirror": "hash"}})
     assert found
     assert (found.uid, found.sandbox_uid) == ("mirror", "hash")
 
 
-def test_ports_are_those_of_containers_and_sidecars_and_the_first_of_a_name() -> None:
+def test_named_ports_include_sidecars_and_first_duplicate_wins() -> None:
     def container(name: str, number: int, **more: str) -> dict[str, Any]:
         return {"ports": [{"name": name, "containerPort": number}, {"containerPort": 1}], **more}
 
@@ -50,14 +50,14 @@ def test_ports_are_those_of_containers_and_sidecars_and_the_first_of_a_name() ->
     assert found.named_ports == (("http", "TCP", 80), ("proxy", "TCP", 15000))
 
 
-def test_pods_of_one_workload_share_their_labels() -> None:
+def test_pods_of_one_workload_share_one_label_object_in_memory() -> None:
     one, other = read(), read(metadata={"name": "web2"})
     assert one
     assert other
     assert one.labels is other.labels
 
 
-def test_every_name_of_a_node_is_one_of_ours_and_fits_a_certificate() -> None:
+def test_node_names_are_normalized_to_fit_certificates() -> None:
     names = ["node1", "ip-10-0-0-1.ec2.internal", "a" * 58, "a" * 59, *(f"{'a.' * 100}{end}" for end in "xy")]
     ours = [node_name(each) for each in names]
     assert ours[:3] == ["node1", "ip-10-0-0-1-ec2-internal", "a" * 58]

@@ -21,7 +21,9 @@ ACTS = st.one_of(
 
 
 @given(st.lists(ACTS, max_size=30))
-def test_changes_add_up_to_the_whole_and_none_is_idle(acts: list[tuple[str, Pod | Pairs | None]]) -> None:
+def test_incremental_pod_and_namespace_updates_match_full_recomputation(
+    acts: list[tuple[str, Pod | Pairs | None]],
+) -> None:
     pods, namespaces, heard = dict[str, Pod](), dict[str, Namespace](), dict[WorkloadKey, Workload | None]()
     rows = Rows(pods, namespaces)
     for key, value in acts:

@@ -15,16 +15,16 @@ pytestmark = pytest.mark.usefixtures("backends")
 
 
 @pytest.mark.parametrize("target", TARGETS, ids=str)
-def test_a_backend_says_who_it_is_and_whom_it_sees(machine: Machine, target: Target) -> None:
+def test_fake_backend_replies_with_its_name_and_client_address(machine: Machine, target: Target) -> None:
     with closing(Flow(machine, target, source_port=5000)) as flow:
         assert flow.ask() == flow.ask(20_000) == ("alone", machine.addresses[target.is_ipv6], 5000)
 
 
-def test_a_question_may_come_in_many_segments(machine: Machine) -> None:
+def test_fake_backend_accepts_request_split_over_tcp_segments(machine: Machine) -> None:
     assert ask(machine, TARGETS[0], size=2_000_000).backend == "alone"
 
 
-def test_a_backend_that_stops_hangs_up_and_refuses(machine: Machine, backends: Backends) -> None:
+def test_stopped_fake_backend_closes_and_refuses_connections(machine: Machine, backends: Backends) -> None:
     with closing(Flow(machine, TARGETS[0])) as flow:
         flow.ask()
         backends.stop(machine)
@@ -35,6 +35,6 @@ def test_a_backend_that_stops_hangs_up_and_refuses(machine: Machine, backends: B
     assert {outcome(machine, target) for target in TARGETS} == {"alone"}
 
 
-def test_silence_is_not_a_refusal(machine: Machine) -> None:
+def test_backend_probe_distinguishes_timeout_from_connection_refused(machine: Machine) -> None:
     with machine.listen(9, socket.SOCK_DGRAM):
         assert outcome(machine, Target("::1", 9, "udp"), seconds=0.01) == SILENT

@@ -17,20 +17,20 @@ LOSE_ONE_SYN = """table ip lossy { chain input {
 type filter hook input priority 0; ip daddr 127.0.0.9 tcp flags == syn numgen inc mod 2 0 drop; }; }"""
 
 
-def test_every_flow_is_counted_at_both_ends(machine: Machine, backends: Backends) -> None:
+def test_load_generator_counts_every_flow_at_client_and_server(machine: Machine, backends: Backends) -> None:
     with under_load([Way(machine, Target("::1", TARGET_PORT, "udp"))]) as load:
         load.wait_for_more(5)
     assert load.made == load.answered["alone"] == backends.heard(machine) > 5
 
 
-def test_a_refused_flow_fails_the_block(machine: Machine) -> None:
+def test_load_generator_counts_refused_connection_as_failure(machine: Machine) -> None:
     nowhere = Way(machine, Target("::1", 9))
     with pytest.raises(AssertionError, match=r"alone to \[::1\]:9/tcp: .*refused"), under_load([nowhere]) as load:
         load.wait_for_more(0)
 
 
 @pytest.mark.usefixtures("backends")
-def test_a_lost_syn_is_a_failure_though_tcp_makes_up_for_it(machine: Machine) -> None:
+def test_load_generator_counts_retransmitted_syn_as_failure(machine: Machine) -> None:
     subprocess.run(["nsenter", f"--net={netns_path(machine.network)}", "nft", LOSE_ONE_SYN], check=True)
     load = Load([Way(machine, Target("127.0.0.9", TARGET_PORT))])
     load.make_flow()
@@ -38,6 +38,6 @@ def test_a_lost_syn_is_a_failure_though_tcp_makes_up_for_it(machine: Machine) ->
     assert load.failures == ["0, alone to [127.0.0.9]:8080/tcp: its SYN was sent again"]
 
 
-def test_an_error_of_the_thread_rises_after_the_block() -> None:
+def test_load_generator_thread_exception_is_raised_on_exit() -> None:
     with pytest.raises(ZeroDivisionError), repeating(lambda: truediv(1, 0), 0) as running:
         block_until(running.done)

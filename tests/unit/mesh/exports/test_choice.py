@@ -42,14 +42,16 @@ def wanted(cache: MeshCache, prefix: str) -> set[str]:
         ({"export_namespaces": ("shop",), "export_selector": "app=db"}, set(), set()),
     ],
 )
-def test_pods_are_chosen_by_namespace_and_labels(chosen: dict[str, Any], identities: set[int], pods: set[int]) -> None:
+def test_mesh_export_filters_pods_by_namespace_and_labels(
+    chosen: dict[str, Any], identities: set[int], pods: set[int]
+) -> None:
     cache = cache_of(home(KEYS), **chosen)
     assert wanted(cache, EXPORT.identities) == set(map(str, identities))
     assert wanted(cache, EXPORT.endpoints) == {f"n1/{number}" for number in pods}
     assert cache.choice.backlog.counts == Counts(1, len(identities), len(pods), 0)
 
 
-def test_only_identities_of_our_range_are_exported_and_their_pods() -> None:
+def test_mesh_exports_only_identities_in_local_id_range_and_their_pods() -> None:
     """An identity allocated before the cluster had its ID is left out, not truncated."""
     rows = {KEYS.identities + str(number): labels("shop", "web") for number in (300, PREFIX_SCOPE + 1)}
     rows |= {KEYS.endpoints + "n1/3": endpoint(3, 300), KEYS.endpoints + "n1/4": endpoint(4, Reserved.INIT)}
@@ -59,7 +61,7 @@ def test_only_identities_of_our_range_are_exported_and_their_pods() -> None:
 @pytest.mark.parametrize(
     ("networks", "addresses"), [((), ("192.0.3.1", "172.17.0.1")), (("192.0.0.0/16",), ("192.0.3.1",))]
 )
-def test_a_node_goes_without_labels_and_unclaimed_addresses(
+def test_mesh_node_export_omits_labels_and_addresses_outside_cluster_networks(
     networks: tuple[str, ...], addresses: tuple[str, ...]
 ) -> None:
     rows = {KEYS.nodes + "n1": node("n1", 1, "native", "192.0.3.1", "172.17.0.1", "fe80::1")}
@@ -68,7 +70,7 @@ def test_a_node_goes_without_labels_and_unclaimed_addresses(
     assert (row.labels, row.addresses, row.pod_cidrs, row.routing) == ((), addresses, ("10.1.1.0/24",), "native")
 
 
-def test_a_batch_is_bounded_by_bytes_and_has_one_row_at_least() -> None:
+def test_mesh_export_batch_is_size_limited_but_never_empty() -> None:
     backlog = cache_of(home(KEYS)).choice.backlog
     at_once(backlog.begin(()))
     assert [key for key, _ in backlog.take(100, 1)] == [EXPORT.membership]
@@ -101,7 +103,7 @@ def chosen_of(rows: dict[str, bytes]) -> dict[str, bytes]:
 
 @settings(max_examples=100)
 @given(st.lists(ACTS, min_size=10, max_size=40))
-def test_over_any_history_no_endpoint_is_without_its_identity_and_the_export_ends_as_chosen(acts: list[Any]) -> None:
+def test_mesh_export_never_contains_endpoint_without_its_identity(acts: list[Any]) -> None:
     rows, export = home(KEYS), dict[str, bytes]()
     cache = cache_of(rows, export_selector="app=web")
     backlog = cache.choice.backlog

@@ -17,7 +17,7 @@ PODS = KEYS.export.endpoints + "n1/"
 
 
 @in_fake_time
-async def test_a_pod_is_exported_without_a_pause_and_an_idle_export_costs_only_its_pulses() -> None:
+async def test_mesh_exporter_writes_only_heartbeats_until_pod_changes() -> None:
     """One in ten is seen below the root: else a service that started later, or was told of etcd's
     progress, is ahead of policy for minutes, and so long a restarted agent waits for that.
     """
@@ -34,7 +34,7 @@ async def test_a_pod_is_exported_without_a_pause_and_an_idle_export_costs_only_i
 
 
 @in_fake_time
-async def test_a_large_export_goes_in_batches_and_its_first_pulse_after_the_last() -> None:
+async def test_large_mesh_export_writes_heartbeat_only_after_last_batch() -> None:
     """At each pulse, readers delete the rows that the export lacks, so it must be complete."""
     etcd = populated()
     for number in range(1, 501):
@@ -50,7 +50,7 @@ async def test_a_large_export_goes_in_batches_and_its_first_pulse_after_the_last
 
 
 @in_fake_time
-async def test_a_successor_writes_only_the_difference_and_counts_on() -> None:
+async def test_new_mesh_leader_exports_only_differences() -> None:
     etcd = populated()
     async with replica(etcd):
         former, kept = pulse(etcd), etcd.records[PODS + "1"]
@@ -65,7 +65,7 @@ async def test_a_successor_writes_only_the_difference_and_counts_on() -> None:
 
 
 @in_fake_time
-async def test_a_replica_that_only_believes_to_lead_writes_nothing() -> None:
+async def test_mesh_replica_that_lost_leadership_exports_nothing() -> None:
     """The leader's lease can end earlier than the leader expects."""
     etcd = populated()
     async with replica(etcd):
@@ -77,7 +77,7 @@ async def test_a_replica_that_only_believes_to_lead_writes_nothing() -> None:
 
 
 @in_fake_time
-async def test_a_replica_that_does_not_hear_etcd_has_no_pulse() -> None:
+async def test_mesh_export_heartbeat_stops_while_etcd_watch_is_stalled() -> None:
     etcd = populated()
     async with replica(etcd) as one:
         one.belief.is_current, last = False, pulse(etcd)
@@ -89,7 +89,7 @@ async def test_a_replica_that_does_not_hear_etcd_has_no_pulse() -> None:
 
 
 @in_fake_time
-async def test_a_transaction_that_arrives_after_it_was_given_up_is_void(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_timed_out_mesh_export_transaction_cannot_commit_later(monkeypatch: pytest.MonkeyPatch) -> None:
     etcd, delayed = populated(), list[Txn]()
 
     async def delay(txn: Txn) -> None:
@@ -108,7 +108,7 @@ async def test_a_transaction_that_arrives_after_it_was_given_up_is_void(monkeypa
 
 
 @in_fake_time
-async def test_an_export_that_somebody_removed_is_written_again() -> None:
+async def test_mesh_export_deleted_from_etcd_is_rewritten() -> None:
     etcd = populated()
     async with replica(etcd):
         whole = exported(etcd)
@@ -118,7 +118,7 @@ async def test_an_export_that_somebody_removed_is_written_again() -> None:
 
 
 @in_fake_time
-async def test_a_cluster_without_an_id_writes_nothing_until_it_has_one() -> None:
+async def test_mesh_exports_nothing_until_cluster_has_id() -> None:
     etcd = populated()
     revision = etcd.remove(KEYS.numbering)
     async with replica(etcd):
@@ -129,7 +129,7 @@ async def test_a_cluster_without_an_id_writes_nothing_until_it_has_one() -> None
 
 
 @in_fake_time
-async def test_after_a_restore_there_is_no_pulse_until_agents_have_had_their_time() -> None:
+async def test_mesh_heartbeat_waits_for_agent_grace_period_after_etcd_restore() -> None:
     """Otherwise a pod created after the backup would briefly vanish from other clusters."""
     etcd = populated()
     async with replica(etcd, restore_seconds=15.0):
@@ -145,7 +145,7 @@ async def test_after_a_restore_there_is_no_pulse_until_agents_have_had_their_tim
 
 
 @in_fake_time
-async def test_no_pulse_lands_on_a_restored_etcd_of_which_nobody_knows_yet() -> None:
+async def test_mesh_heartbeat_is_not_written_while_etcd_restore_is_undetected() -> None:
     """The backup has the same leader and the same pulse, but lacks a row."""
     etcd = populated()
     async with replica(etcd):
@@ -159,7 +159,7 @@ async def test_no_pulse_lands_on_a_restored_etcd_of_which_nobody_knows_yet() -> 
 
 
 @in_fake_time
-async def test_nor_does_one_if_the_last_write_removed_a_pod_that_the_backup_never_had() -> None:
+async def test_no_mesh_heartbeat_is_written_to_restored_etcd_after_pod_deletion() -> None:
     """A missing key does not prove that etcd is current: it is also missing in an older backup."""
     etcd = populated()
     async with replica(etcd):
@@ -176,7 +176,7 @@ async def test_nor_does_one_if_the_last_write_removed_a_pod_that_the_backup_neve
 
 
 @in_fake_time
-async def test_a_process_that_starts_on_a_restored_etcd_waits_as_well() -> None:
+async def test_mesh_exporter_starting_on_restored_etcd_delays_heartbeat() -> None:
     etcd = populated()
     async with replica(etcd):
         last = pulse(etcd)
@@ -189,7 +189,7 @@ async def test_a_process_that_starts_on_a_restored_etcd_waits_as_well() -> None:
 
 
 @in_fake_time
-async def test_a_reload_in_steps_exports_only_the_difference_and_nothing_before_it_is_complete() -> None:
+async def test_mesh_exporter_writes_differences_only_after_state_reload_completes() -> None:
     etcd = populated()
     async with replica(etcd) as one:
         rows = {key: record.value for key, record in etcd.records.items() if key.startswith(tuple(one.cache.prefixes))}

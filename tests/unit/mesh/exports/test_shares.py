@@ -34,12 +34,12 @@ class Rig:
         return wanted(self.cache, PREFIX)
 
 
-def test_backends_of_remote_clusters_are_never_handed_on() -> None:
+def test_backends_imported_from_remote_cluster_are_never_reexported() -> None:
     assert Rig().decide(backend("10.1.1.1") | backend("10.2.1.1", cluster="b")) == {"10.1.1.1"}
 
 
 @pytest.mark.parametrize("balancing", [Balancing(), Balancing(is_global=True, is_shared=False), None])
-def test_a_service_that_is_no_longer_global_shared_or_there_shares_nothing(balancing: Balancing | None) -> None:
+def test_non_global_unshared_or_deleted_service_exports_no_backends(balancing: Balancing | None) -> None:
     rig = Rig()
     assert rig.decide(backend("10.1.1.1"))
     if balancing is None:
@@ -49,7 +49,7 @@ def test_a_service_that_is_no_longer_global_shared_or_there_shares_nothing(balan
     assert rig.decide() == set()
 
 
-def test_rows_of_one_address_become_one_with_the_ports_that_are_fittest() -> None:
+def test_mesh_export_merges_backends_with_same_ip_using_healthiest_ports() -> None:
     rig = Rig()
     unready = backend("10.1.1.1", (9090, 0), state=BackendState.UNREADY)
     rig.decide(unready | backend("10.1.1.1", weight=7, node="n1") | backend("10.1.1.1", (0, 5353)))
@@ -57,7 +57,7 @@ def test_rows_of_one_address_become_one_with_the_ports_that_are_fittest() -> Non
     assert (row.ports, row.state) == ((("dns", 17, 5353), ("http", 6, 8080)), BackendState.ACTIVE)
 
 
-def test_while_one_table_is_ahead_of_the_other_the_share_stays() -> None:
+def test_mesh_export_keeps_backends_while_service_update_is_partly_received() -> None:
     rig = Rig()
     rig.decide(backend("10.1.1.1"))
     assert rig.decide(removes=backend("10.1.1.1")) == {"10.1.1.1"}
@@ -66,7 +66,7 @@ def test_while_one_table_is_ahead_of_the_other_the_share_stays() -> None:
     assert rig.decide() == {"10.1.1.3"}
 
 
-def test_a_successor_shares_what_is_stored_until_it_knows_better() -> None:
+def test_new_mesh_leader_keeps_exported_backends_until_synced() -> None:
     """A stored backend is not obsolete just because the new leader has not received it yet."""
     rig = Rig()
     rig.shares.inherit({"shop/web/10.1.1.9": b"1", "shop/gone/fd00::1": b"2"})
@@ -78,13 +78,13 @@ def test_a_successor_shares_what_is_stored_until_it_knows_better() -> None:
     assert wanted(rig.cache, PREFIX) == {"10.1.1.1"}
 
 
-def test_a_namespace_that_is_not_chosen_shares_nothing_not_even_what_is_stored() -> None:
+def test_namespace_excluded_from_mesh_exports_no_backends() -> None:
     rig = Rig(export_namespaces=("vault",))
     rig.shares.inherit({"shop/web/10.1.1.9": b"1"})
     assert wanted(rig.cache, PREFIX) == rig.decide(backend("10.1.1.1")) == set()
 
 
-def test_with_a_selector_only_chosen_pods_are_shared_whichever_is_heard_of_first() -> None:
+def test_only_selected_pods_are_exported_as_mesh_backends_in_any_event_order() -> None:
     rig = Rig(export_selector="app=web")
     assert rig.decide(backend("10.1.1.1") | backend("10.1.1.2") | backend("10.1.1.3")) == {"10.1.1.1"}
     rig.cache.put(KEYS.endpoints + "n1/3", endpoint(3, WEB), Revision(2))

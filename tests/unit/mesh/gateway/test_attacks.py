@@ -73,7 +73,9 @@ def watch_of(key: bytes, end: bytes) -> bytes:
     return bytes(message("WatchRequest")(create_request=create).SerializeToString())
 
 
-async def test_a_peer_writes_nothing_and_makes_no_other_call(east: East, west: EtcdConfig) -> None:
+async def test_mesh_gateway_denies_etcd_writes_and_other_calls_from_remote_cluster(
+    east: East, west: EtcdConfig
+) -> None:
     """Among them all that etcd 3.4 grants any user: nested transactions, alarms, compaction."""
     before = await east.keeper.range("cilia/")
     async with raw_channel(west) as channel:
@@ -82,7 +84,7 @@ async def test_a_peer_writes_nothing_and_makes_no_other_call(east: East, west: E
     await east.keeper.put(EXPORT + "c", b"")
 
 
-async def test_a_peer_reads_and_watches_nothing_but_the_export(west: EtcdConfig) -> None:
+async def test_mesh_gateway_lets_remote_cluster_read_and_watch_only_exported_keys(west: EtcdConfig) -> None:
     async with raw_channel(west) as channel:
         for key, end in OUTSIDE:
             read = message("RangeRequest")(key=key, range_end=end).SerializeToString()
@@ -95,7 +97,7 @@ async def test_a_peer_reads_and_watches_nothing_but_the_export(west: EtcdConfig)
         assert await watch.code() == CODE.PERMISSION_DENIED
 
 
-async def test_nonsense_is_refused(west: EtcdConfig) -> None:
+async def test_mesh_gateway_rejects_malformed_requests(west: EtcdConfig) -> None:
     async with raw_channel(west) as channel:
         assert await outcome(channel, "KV/Range", b"\xff\xff") == CODE.INVALID_ARGUMENT
         assert await outcome(channel, "KV/Range", bytes(1 << 20)) == CODE.RESOURCE_EXHAUSTED
@@ -104,7 +106,7 @@ async def test_nonsense_is_refused(west: EtcdConfig) -> None:
 
 
 @pytest.mark.parametrize("limit", [0, -1, PAGE + 1])
-def test_no_read_is_larger_than_a_page_or_has_fields_that_we_dont_know(limit: int) -> None:
+def test_mesh_gateway_sanitizes_etcd_range_requests(limit: int) -> None:
     sort_order = bytes((5 << 3, 1))
     asked = message("RangeRequest").FromString(
         message("RangeRequest")(key=ROOT, limit=limit).SerializeToString() + sort_order
@@ -112,7 +114,7 @@ def test_no_read_is_larger_than_a_page_or_has_fields_that_we_dont_know(limit: in
     assert confine_range(asked, EXPORT) == message("RangeRequest")(key=ROOT, limit=PAGE)
 
 
-async def test_neither_etcd_nor_nats_lets_a_peer_in(east: East, west: EtcdConfig, tmp_path: Path) -> None:
+async def test_etcd_and_nats_reject_remote_cluster_certificate(east: East, west: EtcdConfig, tmp_path: Path) -> None:
     with pytest.raises(Unavailable):
         async with connect_kvstore(EtcdConfig(endpoints=(east.etcd.address,), tls=west.tls, timeout_seconds=0.5)):
             pass
@@ -126,14 +128,14 @@ async def test_neither_etcd_nor_nats_lets_a_peer_in(east: East, west: EtcdConfig
 
 
 @pytest.mark.usefixtures("west")
-async def test_no_other_certificate_of_the_authority_is_served(east: East) -> None:
+async def test_mesh_gateway_accepts_only_remote_cluster_certificates(east: East) -> None:
     for name in ("agent.west", "admin.west", "keeper"):
         with pytest.raises(NotAuthorised, match="a peer certificate is required"):
             async with connect_kvstore(east.client(east.pki.path / name)):
                 pass
 
 
-def test_a_connection_outlives_no_certificate() -> None:
+def test_mesh_gateway_denies_missing_or_expired_certificate() -> None:
     subject = ((("commonName", "peer.west"),),)
     shown = {"subject": subject, "serialNumber": "0A", "notAfter": f"{datetime.now(UTC) + LIFE:%b %d %X %Y} GMT"}
     peers = Peers("west".__eq__, ())
@@ -144,7 +146,9 @@ def test_a_connection_outlives_no_certificate() -> None:
 
 
 @pytest.mark.parametrize("reason", ["is revoked", "is not connected to west"])
-async def test_a_watch_ends_with_the_right_to_it(east: East, west: EtcdConfig, reason: str) -> None:
+async def test_mesh_gateway_closes_etcd_watch_when_remote_cluster_loses_access(
+    east: East, west: EtcdConfig, reason: str
+) -> None:
     """etcd's would go on until it is restarted."""
     async with connect_kvstore(west) as peer:
         first = await east.keeper.put(EXPORT + "c", b"")
@@ -161,7 +165,9 @@ async def test_a_watch_ends_with_the_right_to_it(east: East, west: EtcdConfig, r
             await peer.get(EXPORT + "a")
 
 
-async def test_a_peer_takes_no_others_calls_or_connections(east: East, west: EtcdConfig, tmp_path: Path) -> None:
+async def test_one_remote_cluster_cannot_exhaust_mesh_gateway_calls_or_connections(
+    east: East, west: EtcdConfig, tmp_path: Path
+) -> None:
     assert west.tls is not None
     host, port = east.address.split(":")
     async with AsyncExitStack() as stack:

@@ -24,7 +24,7 @@ async def next_keys(batches: AsyncIterator[Batch]) -> list[str]:
     return [event.record.key for event in events]
 
 
-async def test_a_peer_lists_and_watches_the_export_through_the_death_of_etcd(east: East, west: EtcdConfig) -> None:
+async def test_mesh_gateway_list_and_watch_survive_etcd_restart(east: East, west: EtcdConfig) -> None:
     async with connect_kvstore(west) as peer:
         assert (await peer.status())[1] == (await east.keeper.status())[1]  # the cluster ID
         listed = await peer.range(EXPORT, page=1)
@@ -39,7 +39,7 @@ async def test_a_peer_lists_and_watches_the_export_through_the_death_of_etcd(eas
             assert await next_keys(batches) == [EXPORT + "a"]
 
 
-async def test_a_peer_learns_that_history_is_compacted(east: East, west: EtcdConfig) -> None:
+async def test_mesh_gateway_reports_etcd_compaction_to_remote_cluster(east: East, west: EtcdConfig) -> None:
     revision = await east.keeper.put(EXPORT + "c", b"")
     await east.keeper.compact(revision)
     async with connect_kvstore(west) as peer:
@@ -49,7 +49,7 @@ async def test_a_peer_learns_that_history_is_compacted(east: East, west: EtcdCon
             await next_keys(peer.watch(EXPORT, revision - 1))
 
 
-async def test_credentials_of_after_prepare_last_through_a_change_of_the_authority(
+async def test_mesh_credentials_issued_during_ca_rotation_stay_valid_after_it(
     east: East, west: EtcdConfig, tmp_path: Path
 ) -> None:
     async def reads(config: EtcdConfig) -> bool:
@@ -66,7 +66,7 @@ async def test_credentials_of_after_prepare_last_through_a_change_of_the_authori
         assert await reads(renewed)
 
 
-def test_others_are_sent_to_the_hosts_of_the_bus_and_without_tls_to_etcd() -> None:
+def test_default_mesh_address_is_nats_host_with_tls_and_etcd_address_without() -> None:
     bus, etcd = BusConfig(urls=("nats://a:4222", "nats://a:4223", "nats://[fd00::1]:4222")), EtcdConfig(tls=Path("tls"))
     assert advertised(Config(nats=bus, etcd=etcd)) == ("a:2378", "[fd00::1]:2378")
     assert advertised(Config(nats=bus, etcd=etcd, advertise=("b:1",))) == ("b:1",)
@@ -74,7 +74,7 @@ def test_others_are_sent_to_the_hosts_of_the_bus_and_without_tls_to_etcd() -> No
 
 
 @pytest.mark.parametrize("address", ["192.0.2.1:2378", "nowhere"])
-async def test_an_address_at_which_nobody_can_listen_is_named(address: str) -> None:
+async def test_invalid_mesh_gateway_listen_address_is_named_in_error(address: str) -> None:
     ready = asyncio.Event()
     ready.set()
     with pytest.raises(BadConfig, match=f"'listen' = '{address}'"):

@@ -39,7 +39,7 @@ def take(admission: Admission, *rows: tuple[str, bytes | None]) -> Rows:
             return dict(end.value)
 
 
-def test_an_endpoint_waits_for_its_node_and_identity_and_goes_with_either() -> None:
+def test_remote_cluster_endpoint_is_imported_only_while_its_node_and_identity_exist() -> None:
     b = Mesh().b
     assert take(b, endpoint(), identity()).keys() == keys_of(identity())
     assert b.refusals(5) == ("endpoints/n1/5: the endpoint refers to nodes/n1, which is missing or refused",)
@@ -48,7 +48,7 @@ def test_an_endpoint_waits_for_its_node_and_identity_and_goes_with_either() -> N
     assert take(b, identity(0, "reserved:host=;")) == dict([gone(identity()), gone(endpoint())])
 
 
-def test_an_endpoint_is_within_the_blocks_of_its_own_node() -> None:
+def test_remote_cluster_endpoint_outside_its_node_pod_cidrs_is_rejected() -> None:
     b = Mesh().b
     take(b, *SMALL, node(2), endpoint(6, ipv4="10.2.2.6"))
     assert b.refusals(5) == ("endpoints/n1/6: the endpoint has an address outside of its node's blocks",)
@@ -57,14 +57,14 @@ def test_an_endpoint_is_within_the_blocks_of_its_own_node() -> None:
     assert changes[endpoint()[0]] is None
 
 
-def test_a_block_stays_with_the_node_that_had_it_until_that_goes() -> None:
+def test_mesh_import_keeps_conflicting_pod_cidr_with_first_node_until_removed() -> None:
     b = Mesh().b
     take(b, node(2))
     assert take(b, node(1, pod_cidrs=("10.2.2.0/24",)), node(2, ipv4="192.168.2.9")).keys() == keys_of(node(2))
     assert take(b, gone(node(2))).keys() == keys_of(node(1), node(2))
 
 
-def test_our_node_takes_its_address_also_when_it_comes_later() -> None:
+def test_local_node_wins_address_conflict_with_earlier_remote_cluster_node() -> None:
     """A remote row never overrides the address of a local node."""
     mesh, rows = Mesh(), (*SMALL, backend("192.168.2.1"))
     take(mesh.b, *rows)
@@ -75,7 +75,7 @@ def test_our_node_takes_its_address_also_when_it_comes_later() -> None:
     assert mesh.b.admitted.keys() == keys_of(*rows)
 
 
-def test_of_two_remotes_the_first_keeps_an_address_through_its_changes() -> None:
+def test_address_claimed_by_two_remote_clusters_stays_with_first() -> None:
     mesh = Mesh()
     take(mesh.b, node())
     assert take(mesh.c, node(pod_cidrs=()), backend("192.168.2.1")) == {}
@@ -86,7 +86,7 @@ def test_of_two_remotes_the_first_keeps_an_address_through_its_changes() -> None
     assert take(mesh.c).keys() == keys_of(node(), backend("192.168.2.1"))
 
 
-def test_a_further_address_that_is_contested_costs_a_node_only_that() -> None:
+def test_remote_node_is_imported_without_its_conflicting_secondary_address() -> None:
     mesh = Mesh()
     mesh.addresses.set_ours({canonical_number_of("192.168.122.1")})
     take(mesh.b, node(addresses=("192.168.122.1", "192.168.7.1")), backend("192.168.122.1"))
@@ -94,7 +94,7 @@ def test_a_further_address_that_is_contested_costs_a_node_only_that() -> None:
     assert mesh.b.refused.keys() == keys_of(backend("192.168.122.1"))
 
 
-def test_rows_beyond_a_limit_wait_for_room_and_displace_none() -> None:
+def test_mesh_import_defers_objects_over_quota_without_evicting_others() -> None:
     b = Mesh(most_endpoints=2).b
     take(b, node(), identity(), endpoint(8), endpoint(9))
     assert take(b, endpoint(2), endpoint(3), node(ipv6="fd99::1")).keys() == keys_of(node())
@@ -102,14 +102,14 @@ def test_rows_beyond_a_limit_wait_for_room_and_displace_none() -> None:
     assert take(b, gone(endpoint(9))).keys() == keys_of(endpoint(9), endpoint(2))
 
 
-def test_bytes_and_blocks_are_limited_too() -> None:
+def test_mesh_import_limits_total_bytes_and_pod_cidrs() -> None:
     b = Mesh(most_bytes=400, most_blocks=1).b
     take(b, identity(1, f"k8s:a={'x' * 300};"))
     assert take(b, node(1), node(2)) == {}
     assert take(b, gone(identity(1))).keys() == keys_of(identity(1), node(1))
 
 
-def test_a_change_costs_the_same_however_many_rows_there_are() -> None:
+def test_mesh_import_validation_cost_per_change_is_independent_of_object_count() -> None:
     b = Mesh().b
     take(b, identity(), *map(node, range(10)), *(endpoint(each, on) for each in range(2, 50) for on in range(10)))
     judged = b.judged
@@ -117,7 +117,7 @@ def test_a_change_costs_the_same_however_many_rows_there_are() -> None:
     assert (b.judged - judged, b.refused) == (1, {})
 
 
-def test_nothing_is_left_of_rows_that_went() -> None:
+def test_mesh_import_keeps_no_state_for_deleted_objects() -> None:
     mesh, rows = Mesh(most_nodes=1), (*SMALL, node(2), endpoint(9, on=7), ("nodes/x", b"?"), backend("192.168.2.1"))
     take(mesh.b, *rows)
     take(mesh.b, *map(gone, rows))

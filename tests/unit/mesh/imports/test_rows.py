@@ -29,7 +29,7 @@ def stored(row: Row) -> bytes:
     return found.value
 
 
-def test_rows_get_our_names_and_the_label_of_their_cluster() -> None:
+def test_mesh_import_adds_cluster_name_prefix_and_label_to_objects() -> None:
     assert msgspec.json.decode(stored(endpoint()), type=Endpoint).node == "b/n1"
     assert msgspec.json.decode(stored(backend(node="n1")), type=SharedBackend).node == "b/n1"
     assert stored(identity(0, "named-port:http/TCP/80=;k8s:app=web;")).decode() == (
@@ -38,19 +38,19 @@ def test_rows_get_our_names_and_the_label_of_their_cluster() -> None:
     assert unknown_pod(BOUNDS) == (f"identities/{2 << 16 | 255}", OURS.encode())
 
 
-def test_a_pod_loses_its_named_ports_which_would_fill_the_messages_that_tell_of_other_flows() -> None:
+def test_mesh_import_drops_named_ports_of_pod() -> None:
     ports = tuple((f"{each:063}", "t" * 50, 80) for each in range(250))
     assert stored(endpoint(named_ports=ports)) == stored(endpoint())
 
 
-def test_a_node_loses_its_labels_and_the_addresses_that_are_not_of_its_networks() -> None:
+def test_mesh_import_drops_node_labels_and_out_of_range_addresses() -> None:
     further = ("172.17.0.1", "10.1.0.1", *(f"192.168.3.{each}" for each in range(20)))
     row = msgspec.json.decode(stored(node(labels=("zone=a",), addresses=further, in_kubernetes="x")), type=Node)
     assert (row.name, row.labels, row.in_kubernetes, row.addresses) == ("b/n1", (), "", further[2:18])
 
 
 @pytest.mark.parametrize("row", [*SMALL, backend(node="n1"), identity(0, '["b/x=;')], ids=lambda row: row[0])
-def test_a_stored_row_is_read_back_as_the_same(row: Row) -> None:
+def test_object_imported_from_mesh_round_trips_through_storage(row: Row) -> None:
     assert stored((row[0], as_exported("b", row[0], stored(row)))) == stored(row)
 
 
@@ -107,7 +107,7 @@ FORGED: dict[str, tuple[Row, str]] = {
 
 
 @pytest.mark.parametrize(("row", "words"), FORGED.values(), ids=FORGED)
-def test_a_forged_row_is_refused_in_few_printable_words(row: Row, words: str) -> None:
+def test_mesh_import_rejects_forged_object_with_short_printable_reason(row: Row, words: str) -> None:
     """Covers rows of other clusters, keys that contradict their values, and malformed rows."""
     found = read_row(BOUNDS, *row)
     assert isinstance(found, Refusal)
@@ -127,7 +127,9 @@ ANYTHING = ATOMS | st.lists(TEXTS | st.tuples(ATOMS, ATOMS, ATOMS), max_size=2)
 
 @settings(max_examples=200)
 @given(st.sampled_from([node(), endpoint(), backend()]), st.data(), ANYTHING)
-def test_whatever_a_field_holds_no_address_leaves_the_bounds(row: Row, data: st.DataObject, other: Any) -> None:
+def test_mesh_import_never_accepts_out_of_range_address_from_fuzzed_input(
+    row: Row, data: st.DataObject, other: Any
+) -> None:
     """Fuzzes each field of the exported rows."""
     fields = json.loads(row[1])
     fields[data.draw(st.sampled_from(list(fields) if isinstance(fields, dict) else range(len(fields))))] = other
@@ -139,7 +141,7 @@ def test_whatever_a_field_holds_no_address_leaves_the_bounds(row: Row, data: st.
         assert stored((row[0], as_exported("b", row[0], found.value))) == found.value
 
 
-def test_networks_hold_and_overlap_by_family() -> None:
+def test_cidr_containment_and_overlap_checks_are_per_ip_family() -> None:
     networks = Networks.of(["10.0.0.0/8", "10.1.0.0/16", "::/64"])
     assert networks.holds(*Span.of("10.200.0.0/16"))
     assert not networks.holds(*Span.of("10.0.0.0/7"))
@@ -147,7 +149,7 @@ def test_networks_hold_and_overlap_by_family() -> None:
     assert not networks.overlaps(canonical_number_of("11.0.0.0"), canonical_number_of("255.255.255.255"))
 
 
-def test_only_blocks_that_our_nodes_have_are_taken_from_a_remote() -> None:
+def test_mesh_import_rejects_overlapping_ips_only_in_pod_cidrs_of_local_nodes() -> None:
     ours = membership("a", pod_networks=("10.1.0.0/16", "10.2.0.0/17"))
     bounds = Bounds.of(membership(), ours, ["10.1.0.0/24", "10.2.1.0/26"])
     assert [isinstance(read_row(bounds, *row), Refusal) for row in (node(1), backend(), node(2))] == [True, True, False]
@@ -164,11 +166,11 @@ def test_only_blocks_that_our_nodes_have_are_taken_from_a_remote() -> None:
         ({"pod_networks": ("10.0.0.0/8",)}, ""),
     ],
 )
-def test_a_membership_contradicts_the_pinned_one_by_name(changes: dict[str, Any], words: str) -> None:
+def test_mesh_import_rejects_changed_cluster_id_or_id_width_with_reason(changes: dict[str, Any], words: str) -> None:
     """A changed cluster ID or ID width is refused, so old and new identities never mix."""
     assert BOUNDS.contradiction(msgspec.json.encode(membership(**changes))).partition(";")[0] == words
 
 
-def test_a_backend_with_a_thousand_ports_is_imported() -> None:
+def test_mesh_import_accepts_backend_with_1000_ports() -> None:
     ports = tuple((f"media-{number}", 17, number) for number in range(10_000, 11_000))
     assert msgspec.json.decode(stored(backend(ports=ports)), type=SharedBackend).ports == ports

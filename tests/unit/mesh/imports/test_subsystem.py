@@ -31,7 +31,7 @@ from tests.unit.mesh.imports.rig import KEYS, Export, FakeRemote, open_home
 
 
 @in_fake_time
-async def test_a_cluster_is_ready_once_its_rows_are_stored_its_unknown_pod_first() -> None:
+async def test_remote_cluster_is_ready_once_its_imported_objects_are_stored() -> None:
     async with open_home() as home:
         await home.join(*SMALL, identity(1, "reserved:host=;"))
         assert home.rows().keys() == keys_of(*SMALL)
@@ -44,7 +44,7 @@ async def test_a_cluster_is_ready_once_its_rows_are_stored_its_unknown_pod_first
 
 
 @in_fake_time
-async def test_a_new_leader_writes_nothing_and_needs_no_remote() -> None:
+async def test_new_mesh_leader_keeps_imported_objects_while_remote_is_unreachable() -> None:
     async with open_home() as home:
         await home.join(*SMALL, backend("192.168.2.1", node="n1"))
         written = len(home.revisions)
@@ -60,7 +60,7 @@ async def test_a_new_leader_writes_nothing_and_needs_no_remote() -> None:
 
 
 @in_fake_time
-async def test_a_deposed_leader_writes_nothing() -> None:
+async def test_mesh_importer_writes_nothing_after_losing_leadership() -> None:
     async with open_home() as home:
         export = await home.join(*SMALL)
         await home.etcd.put(KEYS.leader("mesh"), b"another")
@@ -72,7 +72,7 @@ async def test_a_deposed_leader_writes_nothing() -> None:
 
 
 @in_fake_time
-async def test_a_long_silence_forgets_pods_and_backends_and_they_return() -> None:
+async def test_long_mesh_outage_removes_remote_pods_and_backends_until_reconnect() -> None:
     """Nodes and identities stay, so that the cluster's pods never get the world identity."""
     async with open_home() as home:
         export = await home.join(*SMALL, drain_seconds=20, forget_seconds=40)
@@ -91,7 +91,7 @@ async def test_a_long_silence_forgets_pods_and_backends_and_they_return() -> Non
 
 
 @in_fake_time
-async def test_what_was_forgotten_while_only_the_pulse_was_away_returns_too() -> None:
+async def test_expired_mesh_imports_return_when_remote_heartbeat_resumes() -> None:
     async with open_home() as home:
         export = await home.join(*SMALL, forget_seconds=15)
         home.pulsing.clear()
@@ -101,7 +101,7 @@ async def test_what_was_forgotten_while_only_the_pulse_was_away_returns_too() ->
 
 
 @in_fake_time
-async def test_a_cluster_that_leaves_goes_at_one_revision_with_its_secret() -> None:
+async def test_mesh_disconnect_deletes_imported_objects_and_secret_atomically() -> None:
     etcd = FakeEtcd()
     async with open_home(etcd) as home:
         await home.join(*SMALL)
@@ -115,7 +115,7 @@ async def test_a_cluster_that_leaves_goes_at_one_revision_with_its_secret() -> N
 
 
 @in_fake_time
-async def test_rows_without_a_connection_are_removed() -> None:
+async def test_imported_objects_of_unconfigured_remote_cluster_are_removed() -> None:
     etcd = FakeEtcd()
     etcd.set(KEYS.remote_endpoints + "b-old/n1/5", b"[]")
     async with open_home(etcd) as home:
@@ -125,7 +125,7 @@ async def test_rows_without_a_connection_are_removed() -> None:
 
 
 @in_fake_time
-async def test_another_id_is_refused_and_nothing_of_it_is_mixed_in() -> None:
+async def test_remote_cluster_with_changed_id_is_not_imported() -> None:
     """A connected cluster that changes its ID is refused, and its new rows are not imported."""
     async with open_home() as home:
         export = await home.join(*SMALL)
@@ -142,7 +142,7 @@ async def test_another_id_is_refused_and_nothing_of_it_is_mixed_in() -> None:
 
 
 @in_fake_time
-async def test_an_export_that_is_wiped_takes_no_row_away() -> None:
+async def test_mesh_keeps_imported_objects_when_remote_export_is_wiped() -> None:
     """Imported rows stay until the exporter marks the export as complete again."""
     async with open_home() as home:
         export = await home.join(*SMALL)
@@ -157,7 +157,7 @@ async def test_an_export_that_is_wiped_takes_no_row_away() -> None:
 
 
 @in_fake_time
-async def test_a_further_network_counts_once_it_is_connected_again() -> None:
+async def test_added_remote_cluster_cidr_is_accepted_after_reconnect() -> None:
     async with open_home() as home:
         export, wider = await home.join(*SMALL), ("10.2.0.0/16", "10.20.0.0/16")
         await export.claim(pod_networks=wider)
@@ -169,7 +169,7 @@ async def test_a_further_network_counts_once_it_is_connected_again() -> None:
 
 
 @in_fake_time
-async def test_our_own_nodes_win_even_while_the_remote_is_away() -> None:
+async def test_local_nodes_win_conflicts_while_remote_cluster_is_unreachable() -> None:
     async with open_home() as home:
         await home.join(*SMALL, node(2), node(3))
         home.remotes["b"].is_cut = True
@@ -183,7 +183,7 @@ async def test_our_own_nodes_win_even_while_the_remote_is_away() -> None:
 
 
 @in_fake_time
-async def test_a_new_leader_gives_no_address_to_whoever_answers_first() -> None:
+async def test_conflicting_address_keeps_its_owner_after_mesh_leader_failover() -> None:
     async with open_home() as home:
         await home.join(node(pod_cidrs=()), name="c")
         await home.join(*SMALL)
@@ -197,7 +197,7 @@ async def test_a_new_leader_gives_no_address_to_whoever_answers_first() -> None:
 
 
 @in_fake_time
-async def test_new_credentials_are_used_without_an_outage_and_nothing_else_reconnects() -> None:
+async def test_mesh_connection_update_reconnects_only_if_credentials_changed() -> None:
     async with open_home() as home:
         export = await home.join(*SMALL)
         await home.join(name="c")
@@ -212,7 +212,7 @@ async def test_new_credentials_are_used_without_an_outage_and_nothing_else_recon
         assert {key for keys in home.revisions[written:] for key in keys} == {"remotes/b", "endpoints/b/n1/6"}
 
 
-def test_credentials_tell_their_end_and_damaged_ones_never_mean_no_tls() -> None:
+def test_mesh_connection_with_unusable_credentials_never_falls_back_to_plaintext() -> None:
     remote, pem = Remote(membership(), ("there:1",)), make_authority("b", datetime.now(UTC)).certificate
     secret = msgspec.json.encode(PeerCredentials("", pem.decode(), ""))
     assert Dialler(remote, secret).expires_ns() == expiry(pem).timestamp() * 10**9
@@ -221,7 +221,7 @@ def test_credentials_tell_their_end_and_damaged_ones_never_mean_no_tls() -> None
 
 
 @in_fake_time
-async def test_what_a_restore_of_our_etcd_lost_is_written_again() -> None:
+async def test_mesh_imports_are_resynced_after_local_etcd_restore() -> None:
     etcd = FakeEtcd()
     async with open_home(etcd) as home:
         export = await home.join(*SMALL)
@@ -248,7 +248,7 @@ class LateEtcd(FakeEtcd):
 
 
 @in_fake_time
-async def test_a_write_that_arrives_late_brings_no_row_back() -> None:
+async def test_delayed_mesh_import_write_does_not_recreate_deleted_object() -> None:
     etcd = LateEtcd()
     async with open_home(etcd) as home:
         export, etcd.hangs = await home.join(*SMALL), True
@@ -261,7 +261,7 @@ async def test_a_write_that_arrives_late_brings_no_row_back() -> None:
 
 
 @in_fake_time
-async def test_changes_that_pile_up_go_together_and_no_transaction_is_divided() -> None:
+async def test_mesh_import_batches_changes_without_splitting_remote_transactions() -> None:
     """Queued changes are written in batches, and a batch never splits a remote transaction."""
     etcd = FakeEtcd()
     async with open_home(etcd) as home:
@@ -278,7 +278,7 @@ async def test_changes_that_pile_up_go_together_and_no_transaction_is_divided() 
 
 
 @in_fake_time
-async def test_short_successes_do_not_reset_the_pauses() -> None:
+async def test_short_lived_mesh_connections_do_not_reset_reconnect_backoff() -> None:
     """The remote closes every connection right after accepting it; the backoff must still grow."""
     async with open_home() as home:
         await home.join(*SMALL)
@@ -291,7 +291,7 @@ async def test_short_successes_do_not_reset_the_pauses() -> None:
 
 
 @in_fake_time
-async def test_many_remotes_return_spread_out_and_list_in_turns() -> None:
+async def test_mesh_reconnects_to_many_clusters_are_staggered() -> None:
     """Reconnections are jittered, and the number of concurrent lists is limited."""
     async with open_home() as home:
         for name in "bcdefghijklmnopqrstu":
@@ -312,7 +312,7 @@ async def test_many_remotes_return_spread_out_and_list_in_turns() -> None:
 
 
 @in_fake_time
-async def test_remotes_that_stall_in_their_lists_hold_up_no_other() -> None:
+async def test_stalled_mesh_list_requests_do_not_block_other_remote_clusters() -> None:
     async with open_home() as home:
         for name in "cdefghijklmnopqr":
             home.remotes[name] = FakeRemote()
@@ -325,7 +325,7 @@ async def test_remotes_that_stall_in_their_lists_hold_up_no_other() -> None:
 
 
 @in_fake_time
-async def test_changes_that_take_long_on_a_slow_link_arrive_in_the_end() -> None:
+async def test_remote_cluster_changes_on_slow_link_arrive_without_relist() -> None:
     async with open_home() as home:
         export = await home.join(*SMALL)
         home.remotes["b"].answer_seconds = 10.0
@@ -335,7 +335,7 @@ async def test_changes_that_take_long_on_a_slow_link_arrive_in_the_end() -> None
 
 
 @in_fake_time
-async def test_a_flood_is_slowed_down_and_holds_up_no_other() -> None:
+async def test_flooding_remote_cluster_is_throttled_without_blocking_others() -> None:
     async with open_home(most_bytes=20_000, most_bytes_per_second=1000) as home:
         flooder, other = await home.join(*SMALL), await home.join(name="c")
         for turn in range(400):
@@ -350,7 +350,7 @@ async def test_a_flood_is_slowed_down_and_holds_up_no_other() -> None:
 
 
 @in_fake_time
-async def test_an_export_that_outgrows_our_memory_is_left_and_what_was_known_stays() -> None:
+async def test_mesh_import_at_memory_limit_keeps_existing_objects() -> None:
     async with open_home(most_bytes=2000) as home:
         export, junk = await home.join(*SMALL), [(f"nodes/junk{each}", b"?") for each in range(60)]
         for row in junk:

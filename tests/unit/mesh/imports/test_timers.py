@@ -15,7 +15,7 @@ def tick(timers: Timers, seconds: float = 1.0, *, has_pulsed: bool = False, now_
     return timers.standing
 
 
-def test_silence_drains_and_forgets_each_in_its_time_and_a_pulse_ends_it() -> None:
+def test_remote_cluster_without_heartbeats_is_drained_then_removed() -> None:
     """A short partition changes nothing; a long one drains backends and then removes them."""
     timers = Timers(REMOTE, READY, 10)
     states = [(tick(timers).reach, timers.standing.is_draining, timers.is_forgotten) for _ in range(300)]
@@ -26,13 +26,13 @@ def test_silence_drains_and_forgets_each_in_its_time_and_a_pulse_ends_it() -> No
     assert not timers.is_forgotten
 
 
-def test_pulses_write_nothing_and_an_hour_of_silence_little() -> None:
+def test_remote_cluster_status_is_rarely_rewritten_to_etcd() -> None:
     timers = Timers(REMOTE, READY, 10)
     assert {tick(timers, has_pulsed=each % 5 == 0) for each in range(100)} == {READY}
     assert len({id(standing) for standing in [tick(timers) for _ in range(3600)]}) < 70
 
 
-def test_leaders_that_come_and_go_neither_reset_a_drain_nor_hasten_it() -> None:
+def test_leader_changes_do_not_affect_remote_cluster_drain_timer() -> None:
     """Their wall clocks are hours apart."""
     standing, seconds = READY, 0
     while not standing.is_draining:
@@ -43,17 +43,17 @@ def test_leaders_that_come_and_go_neither_reset_a_drain_nor_hasten_it() -> None:
     assert 60 <= seconds <= 70
 
 
-def test_a_pause_of_our_own_is_no_silence() -> None:
+def test_local_process_stall_does_not_count_toward_remote_cluster_timeout() -> None:
     assert tick(Timers(REMOTE, READY, 10), 3600) == READY
 
 
-def test_a_cluster_that_was_never_read_has_no_age() -> None:
+def test_never_synced_remote_cluster_reports_no_time_since_last_contact() -> None:
     timers = Timers(REMOTE, Standing(), 10)
     assert {tick(timers).reach for _ in range(20)} == {Reach.CONNECTING}
     assert (timers.age_seconds, timers.standing.reason) == (None, "no route")
 
 
-def test_leaving_drains_at_once_and_a_new_connection_ends_it() -> None:
+def test_mesh_disconnect_drains_remote_cluster_until_reconnected() -> None:
     timers = Timers(Remote(membership(), (), leave_seconds=5), READY, 10)
     states = [(tick(timers, has_pulsed=True).is_draining, timers.has_left) for _ in range(5)]
     assert states == [(True, False)] * 4 + [(True, True)]

@@ -10,7 +10,7 @@ STEP_SECONDS = 0.0001
 
 
 @in_fake_time
-async def test_a_round_of_the_loop_has_one_turn_however_many_work_and_small_work_needs_none() -> None:
+async def test_concurrent_mesh_imports_share_one_cpu_budget_per_event_loop_iteration() -> None:
     done = [0]
     turns = Turns(lambda: done[0] * STEP_SECONDS)
 

@@ -69,7 +69,7 @@ def subscribed(engine):
         (PORT, {WEB, DB, B_WEB, B_JOB, C_WEB}),
     ],
 )
-def test_agents_subscribe_to_the_pods_that_must_authenticate(peers, expected, others):
+def test_agents_subscribe_to_ips_of_pods_that_policy_requires_to_authenticate(peers, expected, others):
     engine = meshed(document(ingress=[peers | REQUIRED, *others]))
     assert subscribed(engine) == expected
     lookup = StateLookup(engine.map_state(DB), A.unknown_pod_of)
@@ -83,19 +83,19 @@ def test_agents_subscribe_to_the_pods_that_must_authenticate(peers, expected, ot
     assert not subscribed(engine)
 
 
-def test_an_unknown_identity_does_not_escape_a_requirement_through_a_rule_for_all_pods():
+def test_unknown_identity_cannot_bypass_authentication_via_all_pods_rule():
     assert A_STRANGER not in passing(meshed(document(ingress=[rule(all_of("a")), rule(app("web")) | REQUIRED])))
 
 
 @pytest.mark.parametrize("mode", [{}, DISABLED])
 @pytest.mark.parametrize(("strict", "lax"), [(ALL, PORT), (PORT, ALL), (ALL, PORT | {"fromEntities": ["world"]})])
-def test_no_allow_rule_lifts_a_requirement(strict, lax, mode):
+def test_allow_rule_does_not_override_required_authentication(strict, lax, mode):
     engine = meshed(document(ingress=[strict | REQUIRED, lax | mode]))
     assert [verdict(engine, peer).allowed for peer in (WORLD, WEB, Reserved.HOST)] == [False, True, True]
     assert verdict(engine, WORLD, 81).allowed == (lax is ALL)
 
 
-def test_an_audited_policy_reports_and_does_not_lift_a_requirement():
+def test_audit_policy_reports_but_does_not_override_authentication():
     shapes = (ALL, PORT, {"fromEntities": ["world", "cluster"]})
     for required, other, mode in product(shapes, shapes, (REQUIRED, FAILS)):
         audited = json.loads(document(ingress=[other | mode]))
@@ -114,14 +114,14 @@ def test_an_audited_policy_reports_and_does_not_lift_a_requirement():
         (FAILS, WEB, False, "authentication mode is test-always-fail"),
     ],
 )
-def test_an_explanation_names_the_mode(mode, peer, allowed, text):
+def test_policy_explanation_names_authentication_mode(mode, peer, allowed, text):
     found = explained(meshed(document(ingress=[ALL, PORT | mode])), peer)
     assert found.allowed == allowed
     assert text in list(describe_explanation(found))[-1]
 
 
 @pytest.mark.parametrize("mode", [REQUIRED, FAILS])
-def test_authentication_under_tofqdns_is_refused_or_denies_the_world(mode):
+def test_tofqdns_rule_with_authentication_is_rejected_or_becomes_deny_for_world(mode):
     text = document(egress=[{"toFQDNs": [{"matchName": "a.example"}]} | mode])
     with pytest.raises(NotEnforced, match=r"egress\[0\].authentication.*toFQDNs"):
         parse_policies(text)
@@ -131,6 +131,6 @@ def test_authentication_under_tofqdns_is_refused_or_denies_the_world(mode):
     assert "denies its peers and all external addresses" in parsed.warnings[0]
 
 
-def test_disabled_causes_a_warning():
+def test_policy_with_authentication_mode_disabled_causes_warning():
     (warning,) = policy_warnings(CNP, document(ingress=[ALL | DISABLED]))
     assert warning.startswith("spec.ingress[0].authentication is disabled, which does not exempt")

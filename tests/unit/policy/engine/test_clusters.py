@@ -87,7 +87,9 @@ def from_entity(name: str) -> str:
         (network_policy({"ipBlock": {"cidr": "10.0.0.0/8"}}), {WEB}, None),
     ],
 )
-def test_whom_a_rule_means(text: str, by_default: set[Identity], everywhere: set[Identity] | None) -> None:
+def test_policy_selector_matches_pods_only_in_selected_mesh_clusters(
+    text: str, by_default: set[Identity], everywhere: set[Identity] | None
+) -> None:
     addresses = {WEB: "10.1.0.1", B_WEB: "10.2.0.1"}
     engine = meshed(text, *(EndpointsChanged(each, frozenset([at]), frozenset()) for each, at in addresses.items()))
     assert passing(engine) == by_default
@@ -98,44 +100,44 @@ def test_whom_a_rule_means(text: str, by_default: set[Identity], everywhere: set
 
 
 @pytest.mark.parametrize("ports", [(), (80,), (80, 81)])
-def test_a_denial_of_a_cluster_holds_for_every_number_of_it(ports: tuple[int, ...]) -> None:
+def test_deny_rule_for_mesh_cluster_covers_all_its_identities(ports: tuple[int, ...]) -> None:
     """Remote pods that are forgotten or were never exported get no more access than known pods."""
     allows = [{"fromEntities": ["all"]}, rule(app("web", "b"), 80, 90)]
     assert passing(meshed(document(ingress=allows, ingressDeny=[rule(all_of("b"), *ports)]))) == OF_A | OF_C
 
 
-def test_a_pod_keeps_what_its_cluster_has_beside_its_own() -> None:
+def test_rules_for_whole_remote_cluster_and_for_one_of_its_pods_both_apply() -> None:
     allows = [rule(all_of("b"), 80, 81), rule(app("web", "b"), 90)]
     engine = meshed(document(ingress=allows, ingressDeny=[rule(app("job", "b"), 81)]))
     assert [passing(engine, port) for port in (80, 81, 90)] == [OF_B, {B_WEB}, {B_WEB}]
     assert peers_told_apart(engine.map_state(DB).items()) == {B_WEB}, "job has the same entries as an unknown pod"
 
 
-def test_all_pods_of_a_cluster_are_one_entry_and_need_no_addresses() -> None:
+def test_selecting_all_pods_of_mesh_cluster_needs_one_policy_map_entry() -> None:
     engine = meshed(document(ingress=[rule(all_of("b"), 80)]))
     assert {key.identity for key in engine.map_state(DB)} & EVERYBODY == {B.unknown_pod}
     assert peers_told_apart(engine.map_state(DB).items()) == NOBODY
     assert engine.apply([pod(B_STRANGER, "new", "b"), IdentityRemoved(B_JOB)]) == {}
 
 
-def test_a_remote_pod_is_told_apart_although_it_fares_as_our_unknown_ones() -> None:
+def test_remote_pod_ip_is_tracked_even_with_same_verdict_as_unknown_local_pod() -> None:
     allows = [rule(EVERY_POD, 80, 82), rule(app("web", "b"), 80, 82)]
     engine = meshed(document(ingress=allows, ingressDeny=[rule(app("web"), 80)]))
     assert B_WEB in peers_told_apart(engine.map_state(DB).items())
 
 
 @pytest.mark.parametrize("selector", [app("web"), EVERY_POD, {}])
-def test_a_policy_that_names_no_cluster_is_what_it_is_without_a_mesh(selector: Json) -> None:
+def test_policy_without_cluster_selector_is_unaffected_by_mesh(selector: Json) -> None:
     engine = meshed(document(ingress=[rule(selector, 80)], egress=[rule(selector, 53, side="to")]))
     assert engine.apply([IdentityRemoved(each.identity) for each in PODS if each.identity not in OF_A]) == {}
 
 
-def test_a_denial_of_remote_pods_leaves_ours_their_one_entry() -> None:
+def test_denying_remote_pods_adds_no_policy_map_entries_for_local_pods() -> None:
     engine = meshed(document(ingress=[rule(EVERY_POD, 80)], ingressDeny=[rule(app("job", "b"))]))
     assert not {key.identity for key in engine.map_state(DB)} & OF_A
 
 
-def test_remote_pods_are_no_subjects() -> None:
+def test_no_policy_is_computed_for_remote_cluster_pods() -> None:
     engine = meshed(from_pods(app("web")), pod(B_STRANGER, "db", "b"), EVERYWHERE)
     assert engine.subjects == {Reserved.INIT, WEB, DB}
 
@@ -151,20 +153,20 @@ def test_remote_pods_are_no_subjects() -> None:
         f"container:{CLUSTER}=a",
     ],
 )
-def test_no_label_makes_a_remote_pod_somebody_else(claim: str) -> None:
+def test_remote_pod_cannot_spoof_entity_cidr_or_cluster_by_label(claim: str) -> None:
     """The remote pod claims labels of entities or CIDRs, or the name of another cluster."""
     allows = [{"fromEntities": ["world", "cluster"]}, {"fromCIDR": ["10.0.0.0/8"]}, rule(all_of("a", "c"))]
     assert passing(meshed(document(ingress=allows), pod(B_WEB, "web", "b", claim))) == OF_A | OF_C
 
 
-def test_a_namespace_that_is_not_meant_does_not_mean_the_world() -> None:
+def test_negated_namespace_selector_does_not_match_world() -> None:
     state = meshed(from_pods({"matchExpressions": [{"key": NAMESPACE, "operator": "NotIn", "values": ["x"]}]}))
     for peer, allowed in ((WEB, True), (Reserved.WORLD_IPV4, False), (Reserved.REMOTE_NODE, False)):
         assert decide(state.map_state(DB), Identity(peer), egress=False, protocol=6, port=80).allowed is allowed
 
 
 @pytest.mark.parametrize("peers", [rule(all_of("b"), "http", side="to"), {"toPorts": rule({}, "http")["toPorts"]}])
-def test_a_remote_pods_port_goes_by_the_name_that_its_labels_give(peers: Json) -> None:
+def test_named_port_of_remote_cluster_pod_is_resolved_from_identity_labels(peers: Json) -> None:
     engine = meshed(document(egress=[peers]), pod(B_WEB, "web", "b", "named-port:http/TCP/8080"))
     assert (passing(engine, 8080, egress=True), passing(engine, 80, egress=True)) == ({B_WEB}, NOBODY)
 
@@ -172,11 +174,11 @@ def test_a_remote_pods_port_goes_by_the_name_that_its_labels_give(peers: Json) -
 @pytest.mark.parametrize(
     "key", ["http", "http/TCP", "http/X/80", "http/TCP/0", "http/TCP/65536", "a/TCP/" + "9" * 5000]
 )
-def test_a_label_that_names_no_port_is_passed_over(key: str) -> None:
+def test_malformed_named_port_label_is_ignored(key: str) -> None:
     assert not [*ports_named_by(frozenset({Label("named-port", key, "")}))]
 
 
-def test_a_service_means_remote_pods_while_it_is_global_whatever_the_default() -> None:
+def test_toservices_rule_matches_remote_cluster_pods_only_while_service_is_global() -> None:
     def service(*, is_global: bool) -> ServiceChanged:
         return ServiceChanged("web", ServicePart("shop/web", selector={"app": "web"}, is_global=is_global))
 
@@ -188,14 +190,14 @@ def test_a_service_means_remote_pods_while_it_is_global_whatever_the_default() -
     assert passing(engine, egress=True) == {WEB}
 
 
-def test_a_number_that_passes_to_another_cluster_leaves_its_entries() -> None:
+def test_policy_map_entries_update_when_identity_moves_to_another_cluster() -> None:
     engine = meshed(document(ingress=[rule(app("web"), 80)]), EVERYWHERE)
     heard = engine.map_state(DB)
     difference = engine.apply([IdentityPut(B_WEB, pod(WEB, "web").labels)])[DB]
     assert {key: entry for key, entry in (heard | difference.rows).items() if entry} == engine.map_state(DB) != heard
 
 
-def test_the_default_is_a_field_of_the_enforcement() -> None:
+def test_default_peer_clusters_field_is_parsed_from_policy_enforcement_config() -> None:
     text = Enforcement(peer_clusters=Clusters.ALL).document
     assert parse_policies(text)[0].enforcement == Enforcement(peer_clusters=Clusters.ALL)
     with pytest.raises(BadPolicy, match=r"spec\.peerClusters.*must be one of local, all"):

@@ -95,7 +95,7 @@ MATRIX = [
 
 
 @pytest.mark.parametrize(("sections", "tcp", "icmp"), MATRIX)
-def test_empty_and_absent_mean_what_they_mean_to_the_peer(
+def test_empty_and_absent_policy_fields_behave_as_in_cilium(
     sections: str, tcp: set[Identity], icmp: set[Identity]
 ) -> None:
     engine = engine_with(policy(f"{DB_ONLY}, {sections}"))
@@ -114,9 +114,7 @@ DENIALS = [
 
 @pytest.mark.parametrize("mode", [Mode.DEFAULT, Mode.ALWAYS])
 @pytest.mark.parametrize("denial", DENIALS)
-def test_where_probes_pass_no_denial_keeps_a_node_from_its_pods_and_nothing_else_changes(
-    denial: str, mode: Mode
-) -> None:
+def test_health_probe_exemption_overrides_deny_only_for_local_host(denial: str, mode: Mode) -> None:
     denying = policy(f"{DB_ONLY}, {denial}, egressDeny: [{{toEntities: [host]}}], egress: [{{toEntities: [all]}}]")
     assert reach(engine_with(denying, options=Options(mode))) == set()
     engine = engine_with(denying, options=Options(mode, probes_pass=True))
@@ -127,7 +125,7 @@ def test_where_probes_pass_no_denial_keeps_a_node_from_its_pods_and_nothing_else
     assert (verdict.allowed, verdict.because) == (True, VerdictReason.HOST)
 
 
-def test_clusterwide_everything_is_all_workloads_and_nobody_else() -> None:
+def test_clusterwide_empty_selector_matches_only_workloads() -> None:
     engine = engine_with(
         policy(f"{DB_ONLY}, ingress: [{{fromEndpoints: [{{}}]}}]", kind="CiliumClusterwideNetworkPolicy"),
         options=Options(admit_host=False),
@@ -157,7 +155,7 @@ KUBERNETES = [
 
 
 @pytest.mark.parametrize(("sections", "expected"), KUBERNETES)
-def test_kubernetes_policies_mean_what_their_specification_says(sections: str, expected: set[Identity]) -> None:
+def test_kubernetes_network_policies_follow_specification(sections: str, expected: set[Identity]) -> None:
     engine = engine_with(
         EndpointsChanged(WEB, frozenset({"10.0.0.1"}), frozenset()),
         EndpointsChanged(OTHER, frozenset({"10.0.0.2", "10.9.0.1"}), frozenset()),
@@ -166,12 +164,12 @@ def test_kubernetes_policies_mean_what_their_specification_says(sections: str, e
     assert reach(engine) == expected
 
 
-def test_any_protocol_is_tcp_udp_and_sctp() -> None:
+def test_policy_protocol_any_matches_tcp_udp_and_sctp() -> None:
     engine = engine_with(policy(f"{DB_ONLY}, ingress: [{{toPorts: [{{ports: [{{port: '53'}}]}}]}}]"))
     assert [protocol for protocol in range(256) if allowed(engine, DB, WEB, protocol, 53)] == [TCP, UDP, SCTP]
 
 
-def test_a_deny_wins_wherever_it_stands() -> None:
+def test_deny_wins_regardless_of_rule_order() -> None:
     engine = engine_with(
         policy(f"{DB_ONLY}, ingress: [{{fromEndpoints: [{{}}]}}]", name="allow"),
         policy(f"{DB_ONLY}, ingressDeny: [{{toPorts: [{{ports: [{{port: '80', endPort: 89}}]}}]}}]", name="deny"),
@@ -180,7 +178,7 @@ def test_a_deny_wins_wherever_it_stands() -> None:
     assert allowed(engine, DB, WEB, port=90)
 
 
-def test_a_verdict_names_its_policy_and_a_default_names_none() -> None:
+def test_verdict_identifies_deciding_policy_unless_it_is_default_verdict() -> None:
     engine = engine_with(
         policy(f"{DB_ONLY}, ingress: [{{fromEndpoints: [{{}}]}}]", name="b"),
         policy(f"{DB_ONLY}, ingress: [{{fromEndpoints: [{{}}]}}]", name="a"),
@@ -190,7 +188,7 @@ def test_a_verdict_names_its_policy_and_a_default_names_none() -> None:
     assert decide(engine.map_state(DB), WEB, egress=True, protocol=TCP, port=80).cookie == 0
 
 
-def test_without_policies_everything_is_one_entry_for_each_direction() -> None:
+def test_policy_map_has_one_allow_all_entry_per_direction_without_policies() -> None:
     engine = engine_with()
     assert engine.map_state(WEB).keys() == {PolicyKey(False, ANY_PEER, 0, 0, 0), PolicyKey(True, ANY_PEER, 0, 0, 0)}
 
@@ -199,7 +197,7 @@ def test_an_endpoint_without_labels_yet_is_denied_everything() -> None:
     assert engine_with().map_state(INIT) == {}
 
 
-def test_modes_change_at_run_time() -> None:
+def test_policy_enforcement_mode_can_change_at_runtime() -> None:
     engine = engine_with(policy(f"{DB_ONLY}, ingressDeny: [{{fromEndpoints: [{{}}]}}]"))
     engine.apply([ModeSet(Mode.NEVER)])
     assert reach(engine) == EVERYONE
@@ -211,7 +209,7 @@ def test_modes_change_at_run_time() -> None:
     assert reach(engine) == {HOST}
 
 
-def test_port_names_of_ingress_are_the_subjects_and_those_of_egress_the_peers() -> None:
+def test_named_ports_resolve_on_destination_pod() -> None:
     named = "toPorts: [{ports: [{port: http, protocol: TCP}]}]"
     engine = engine_with(
         EndpointsChanged(DB, frozenset(), frozenset({ContainerPort("http", TCP, 8080)})),
@@ -227,7 +225,7 @@ def test_port_names_of_ingress_are_the_subjects_and_those_of_egress_the_peers() 
     assert not allowed(engine, DB, WEB, port=80, egress=True)
 
 
-def test_a_name_that_pods_of_one_identity_give_to_two_ports_opens_neither() -> None:
+def test_ambiguous_named_port_allows_neither_port() -> None:
     both = frozenset({ContainerPort("http", TCP, 80), ContainerPort("http", TCP, 81)})
     engine = engine_with(
         EndpointsChanged(DB, frozenset(), both),
@@ -236,7 +234,7 @@ def test_a_name_that_pods_of_one_identity_give_to_two_ports_opens_neither() -> N
     assert reach(engine) == reach(engine, port=81) == {HOST}
 
 
-def test_the_longest_prefix_and_those_around_it_are_selected() -> None:
+def test_cidr_rule_allows_prefix_but_not_its_except_range() -> None:
     inner, outer = Identity(300), Identity(301)
     world = Label("reserved", "world", "")
     engine = engine_with(policy(f"{DB_ONLY}, egress: [{{toCIDRSet: [{{cidr: 10.0.0.0/8, except: [10.1.0.0/16]}}]}}]"))
@@ -252,7 +250,7 @@ def test_the_longest_prefix_and_those_around_it_are_selected() -> None:
     assert inner not in engine.subjects
 
 
-def test_a_policy_names_the_prefixes_that_need_identities() -> None:
+def test_parsed_policy_lists_cidrs_that_need_identities() -> None:
     put = policy(
         f"{DB_ONLY}, egress: [{{toCIDRSet: [{{cidr: 10.0.0.0/8, except: [10.1.0.0/16]}}]}}, {{toCIDR: ['::/0']}}]"
     )
@@ -261,7 +259,7 @@ def test_a_policy_names_the_prefixes_that_need_identities() -> None:
     assert parse_prefix("0--1/128") == parse_prefix("::1/128")
 
 
-def test_a_new_identity_changes_its_own_entries_of_those_who_select_it() -> None:
+def test_new_identity_updates_only_its_own_policy_map_and_those_selecting_it() -> None:
     engine = engine_with(policy(f"{DB_ONLY}, ingress: [{{fromEndpoints: [{{matchLabels: {{app: web}}}}]}}]"))
     new = Identity(400)
     changes = engine.apply([IdentityPut(new, app("web") | {Label("k8s", "track", "b")})])
@@ -273,7 +271,7 @@ def test_a_new_identity_changes_its_own_entries_of_those_who_select_it() -> None
     assert len(gone[new].removes) == 2
 
 
-def test_a_changed_policy_changes_only_the_entries_that_differ() -> None:
+def test_policy_update_changes_only_policy_map_entries_that_differ() -> None:
     both = "ingress: [{toPorts: [{ports: [{port: '80', protocol: TCP}, {port: '%s', protocol: TCP}]}]}]"
     engine = engine_with(policy(f"{DB_ONLY}, {both % '81'}"))
     changes = engine.apply([policy(f"{DB_ONLY}, {both % '82'}")])
@@ -282,7 +280,7 @@ def test_a_changed_policy_changes_only_the_entries_that_differ() -> None:
     assert changes[DB].removes == (PolicyKey(False, ANY_PEER, TCP, 81, 16),)
 
 
-def test_what_changes_nothing_is_no_difference() -> None:
+def test_no_op_events_produce_no_policy_map_changes() -> None:
     put = policy(f"{DB_ONLY}, ingress: [{{}}]")
     engine = engine_with(put)
     assert engine.apply([put]) == {}
@@ -291,14 +289,14 @@ def test_what_changes_nothing_is_no_difference() -> None:
     assert engine.apply([PolicyRemoved("unknown"), IdentityRemoved(Identity(999))]) == {}
 
 
-def test_subjects_under_the_same_policies_share_one_difference() -> None:
+def test_identities_with_same_policies_share_one_policy_map_update() -> None:
     engine = engine_with()
     changes = engine.apply([policy("endpointSelector: {}, ingress: [{}]")])
     assert changes.keys() == {WEB, DB}
     assert changes[WEB] is changes[DB]
 
 
-def test_a_stored_object_gives_the_policy_that_was_accepted() -> None:
+def test_stored_policy_parses_to_same_policy() -> None:
     meta = "apiVersion: cilium.io/v2, kind: CiliumNetworkPolicy, metadata: {name: p}"
     text = f"{{{meta}, spec: {{endpointSelector: {{}}, ingress: [{{}}]}}}}"
     (parsed,) = parse_policies(text, namespace="shop")
@@ -308,7 +306,7 @@ def test_a_stored_object_gives_the_policy_that_was_accepted() -> None:
     assert parse_policies(parsed.document)[0].document == parsed.document
 
 
-def test_yaml_json_documents_and_lists_are_read_alike() -> None:
+def test_policies_parse_identically_from_yaml_json_and_list_objects() -> None:
     item = json.dumps(
         {
             "apiVersion": "cilium.io/v2",
@@ -324,7 +322,7 @@ def test_yaml_json_documents_and_lists_are_read_alike() -> None:
     assert len(parse_policies("")) == 0
 
 
-def test_what_the_engine_gives_back_puts_it_into_the_same_state() -> None:
+def test_removed_cidr_group_can_be_restored_from_policy_engine_copy() -> None:
     engine = Engine()
     group = PrefixGroup(frozenset({ip_network("10.0.0.0/8")}), (("tier", "gold"),))
     engine.apply([PolicyPut(Policy("CiliumCIDRGroup//g", (), group=group))])
@@ -336,7 +334,7 @@ def test_what_the_engine_gives_back_puts_it_into_the_same_state() -> None:
     assert engine.prefixes == group.prefixes
 
 
-def test_a_block_counts_the_addresses_of_its_family() -> None:
+def test_network_policy_ip_block_considers_only_addresses_of_its_family() -> None:
     selector = Selector(block=Block(ip_network("10.0.0.0/8")))
     both = view_peer(Identity(300), frozenset(), addresses=PodAddresses(("10.0.0.1", "fd00::1")))
     elsewhere = view_peer(Identity(301), frozenset(), addresses=PodAddresses(("192.0.2.1", "fd00::2")))
@@ -344,7 +342,7 @@ def test_a_block_counts_the_addresses_of_its_family() -> None:
     assert [selects(selector, peer) for peer in (both, elsewhere, only_ipv6)] == [True, False, False]
 
 
-def test_a_pod_that_comes_or_goes_is_all_that_is_read_of_its_identity(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_policy_engine_parses_only_addresses_of_changed_pod(monkeypatch: pytest.MonkeyPatch) -> None:
     engine = engine_with(policy(f"{DB_ONLY}, ingress: [{{}}]"))
     parsed = Counter[str]()
 
@@ -368,7 +366,7 @@ def pods(added: str = "", removed: str = "") -> EndpointsChanged:
     return EndpointsChanged(WEB, came, frozenset(), went)
 
 
-def test_a_pod_outside_of_a_block_takes_its_identity_out_of_it_until_it_is_gone() -> None:
+def test_ipblock_does_not_match_identity_while_any_of_its_pods_is_outside_cidr() -> None:
     engine = engine_with(
         policy(
             "podSelector: {matchLabels: {app: db}}, ingress: [{from: [{ipBlock: {cidr: 10.0.0.0/16}}]}]",
@@ -400,7 +398,7 @@ STORAGE, FAST, REMOTE = Identity((2 << 24) + 1), Identity((2 << 24) + 2), Identi
         ("{}", {STORAGE, FAST, REMOTE}),
     ],
 )
-def test_nodes_are_selected_by_their_labels_and_nobody_else_is(selector: str, selected: set[Identity]) -> None:
+def test_policy_node_selector_matches_only_labelled_nodes(selector: str, selected: set[Identity]) -> None:
     engine = engine_with(policy(f"endpointSelector: {{}}, ingress: [{{fromNodes: [{selector}]}}]"))
     engine.apply([IdentityPut(STORAGE, node(["zone=a"])), IdentityPut(FAST, node(["zone=a", "disk=fast"]))])
     engine.apply([IdentityPut(Identity(300), workload("x", {"zone": "a"}))])

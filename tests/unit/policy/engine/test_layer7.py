@@ -123,13 +123,13 @@ def check_case(seed: int, egress: bool) -> None:
 
 
 @pytest.mark.parametrize("egress", [False, True])
-def test_entries_decide_as_the_rules_do_in_any_order_of_events(egress):
+def test_l7_policy_map_entries_match_reference_model_in_any_event_order(egress):
     for seed in range(150):
         check_case(seed, egress)
 
 
 @pytest.mark.parametrize(("more", "allowed"), [({}, True), ({"authentication": {"mode": "required"}}, False)])
-def test_an_unknown_pod_gets_the_rules_for_all_pods_unless_it_could_escape_authentication(more, allowed):
+def test_unknown_pod_gets_wildcard_http_rules_unless_that_bypasses_authentication(more, allowed):
     rules = [http(path="/a") | {"fromEndpoints": [all_of("a")]}, http() | {"fromEndpoints": [app("web")]} | more]
     engine = meshed(document(ingress=rules))
     lookup = StateLookup(engine.map_state(DB), rows_of_set=engine.map_state)
@@ -139,7 +139,7 @@ def test_an_unknown_pod_gets_the_rules_for_all_pods_unless_it_could_escape_authe
     assert not lookup.decide(WEB, egress=False, protocol=17, port=80).allowed
 
 
-def test_the_hash_of_peers_ignores_order_ports_http_rules_and_backends():
+def test_l7_peer_selector_hash_ignores_order_ports_http_rules_and_backends():
     one, same, other, service = (
         policy(
             http(80) | {"toEndpoints": [{"matchLabels": {"a": "1", "b": "2"}}, app("web")]},

@@ -38,7 +38,7 @@ ALL = Match(False, 0, 0, 0)
         (80, 80, 1),
     ],
 )
-def test_a_range_takes_as_few_prefixes_as_the_peers(first: int, last: int, count: int) -> None:
+def test_port_range_splits_into_as_few_prefixes_as_in_cilium(first: int, last: int, count: int) -> None:
     blocks = split_range(first, last)
     assert len(blocks) == count
     assert [port for start, bits in blocks for port in range(start, start + (1 << 16 - bits))] == list(
@@ -46,11 +46,11 @@ def test_a_range_takes_as_few_prefixes_as_the_peers(first: int, last: int, count
     )
 
 
-def test_a_range_is_written_as_the_peer_writes_it() -> None:
+def test_port_range_prefixes_match_cilium() -> None:
     assert split_range(80, 90) == ((80, 13), (88, 15), (90, 16))
 
 
-def test_the_broader_matches_of_a_port_are_its_prefixes_and_everything() -> None:
+def test_policy_map_port_key_is_covered_by_port_prefix_protocol_and_wildcard_keys() -> None:
     found = list(broader(TCP_80))
     assert len(found) == 17
     assert found[0] == Match(False, 6, 80, 15)
@@ -67,25 +67,25 @@ def verdicts(entries: Entries) -> dict[Match, bool]:
     return {match: not entry.deny for match, entry in entries.items()}
 
 
-def test_an_allow_below_a_broader_deny_is_left_out() -> None:
+def test_policy_map_omits_allow_covered_by_broader_deny() -> None:
     assert verdicts(merge_rule_entries([rule_entry(TCP_80), rule_entry(TCP, DENY)])) == {TCP: False}
 
 
-def test_a_deny_below_a_broader_allow_stays() -> None:
+def test_policy_map_keeps_deny_covered_by_broader_allow() -> None:
     assert verdicts(merge_rule_entries([rule_entry(TCP_80, DENY), rule_entry(TCP)])) == {TCP: True, TCP_80: False}
 
 
-def test_an_allow_below_a_broader_allow_is_redundant() -> None:
+def test_policy_map_omits_allow_covered_by_broader_allow() -> None:
     assert verdicts(merge_rule_entries([rule_entry(TCP_80), rule_entry(ALL)])) == {ALL: True}
 
 
-def test_a_peer_needs_no_entry_for_what_is_so_for_any_peer() -> None:
+def test_policy_map_omits_peer_entry_covered_by_wildcard_entry() -> None:
     wild = merge_rule_entries([rule_entry(TCP)])
     assert merge_rule_entries([rule_entry(TCP), rule_entry(TCP_80)], wild) == {}
     assert verdicts(merge_rule_entries([rule_entry(TCP_80, DENY)], wild)) == {TCP_80: False}
 
 
-def test_deny_wins_on_the_same_key_and_then_the_lesser_policy_is_named() -> None:
+def test_policy_map_key_conflict_prefers_deny_then_lowest_policy_cookie() -> None:
     rule_entries = [rule_entry(TCP, ALLOW, "a", 1), rule_entry(TCP, DENY, "c", 3), rule_entry(TCP, DENY, "b", 2)]
     assert merge_rule_entries(rule_entries) == {TCP: PolicyEntry(deny=True, precedence=DENY, cookie=2)}
     assert merge_rule_entries(reversed(rule_entries)) == merge_rule_entries(rule_entries)
@@ -96,17 +96,17 @@ def entry(*, deny: bool = False, cookie: int = 0) -> PolicyEntry:
     return PolicyEntry(deny=deny, precedence=DENY if deny else ALLOW, cookie=cookie)
 
 
-def test_nothing_that_matches_is_a_default_deny() -> None:
+def test_policy_map_lookup_without_match_denies() -> None:
     verdict = decide({}, WEB, egress=False, protocol=6, port=80)
     assert (verdict.allowed, verdict.entry, verdict.cookie) == (False, None, 0)
 
 
-def test_a_deny_for_any_peer_beats_a_longer_allow_of_the_peer() -> None:
+def test_wildcard_peer_deny_overrides_more_specific_allow() -> None:
     state = {PolicyKey(False, WEB, 6, 80, 16): entry(), PolicyKey(False, Identity(0), 0, 0, 0): entry(deny=True)}
     assert not decide(state, WEB, egress=False, protocol=6, port=80).allowed
 
 
-def test_of_equal_precedence_the_longer_match_is_named_and_then_the_peers_own() -> None:
+def test_policy_lookup_at_equal_precedence_prefers_longer_match_then_specific_peer() -> None:
     state = {
         PolicyKey(False, WEB, 6, 80, 12): entry(cookie=1),
         PolicyKey(False, Identity(0), 6, 80, 16): entry(cookie=2),
@@ -117,7 +117,7 @@ def test_of_equal_precedence_the_longer_match_is_named_and_then_the_peers_own() 
     assert not decide(state, WEB, egress=True, protocol=6, port=80).allowed
 
 
-def test_a_port_matches_by_its_leading_bits() -> None:
+def test_policy_map_lookup_matches_port_by_bit_prefix() -> None:
     state = {PolicyKey(False, WEB, 6, 80, 13): entry()}
     assert [port for port in range(70, 100) if decide(state, WEB, egress=False, protocol=6, port=port).allowed] == list(
         range(80, 88)
@@ -129,29 +129,29 @@ def ports_entry(first: int, last: int, *, deny: bool = False, policy: str = "a",
     return list(expand_rule(rule, policy, zlib.crc32(policy.encode()), lambda _: ()))
 
 
-def test_single_ports_that_are_neighbours_are_joined_to_prefixes() -> None:
+def test_policy_map_merges_adjacent_ports_into_prefixes() -> None:
     entries = merge_rule_entries(ports_entry(8000, 8063))
     assert [(match.port, match.bits) for match in entries] == [(8000, 10)]
 
 
-def test_every_port_of_a_protocol_one_by_one_is_the_protocol() -> None:
+def test_policy_map_merges_full_port_range_into_one_protocol_entry() -> None:
     assert [*merge_rule_entries(ports_entry(0, 65_535))] == [Match(False, 6, 0, 0)]
 
 
-def test_ports_of_different_policies_are_not_joined() -> None:
+def test_policy_map_does_not_merge_ports_of_different_policies() -> None:
     rule_entries = [
         rule_entry for port in range(8000, 8064) for rule_entry in ports_entry(port, port, policy="ab"[port % 2])
     ]
     assert len(merge_rule_entries(rule_entries)) == 64
 
 
-def test_joined_denials_take_the_place_of_what_they_overrule() -> None:
+def test_merged_deny_port_range_replaces_policy_map_entries_it_overrides() -> None:
     rule_entries = [*ports_entry(8000, 8063, deny=True), RuleEntry(Match(False, 6, 8000, 10), ALLOW, "b", 2)]
     ((match, entry),) = merge_rule_entries(rule_entries).items()
     assert (match.port, match.bits, entry.deny) == (8000, 10, True)
 
 
-def test_few_or_scattered_ports_stay_as_they_are() -> None:
+def test_policy_map_does_not_merge_few_or_scattered_ports() -> None:
     """Each length of prefix costs the first packet of a flow a probe."""
     assert len(merge_rule_entries(ports_entry(8000, 8003))) == 4
     scattered = [rule_entry for port in range(8000, 8600, 3) for rule_entry in ports_entry(port, port)]

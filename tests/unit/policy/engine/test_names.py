@@ -22,14 +22,14 @@ from tests.unit.policy.names import dns, fqdns, listed, policy, row
 WORLD = Identity(Reserved.WORLD_IPV6)
 
 
-def test_each_pattern_has_the_cookie_of_its_first_policy() -> None:
+def test_fqdn_pattern_is_attributed_to_first_policy_that_uses_it() -> None:
     first, second = policy(fqdns("A.test."), name="a"), policy(fqdns("a.test", "*.test"), name="b")
     lookup = StateLookup(meshed("", PolicyPut(second), PolicyPut(first)).map_state(DB))
     found = [lookup.decide(WORLD, egress=True, protocol=6, port=443, names=[name]) for name in ("a.test", "b.test")]
     assert [(each.pattern, each.cookie) for each in found] == [("a.test", first.cookie), ("*.test", second.cookie)]
 
 
-def test_a_dns_rule_applies_only_to_the_ports_of_its_element() -> None:
+def test_dns_rule_applies_only_to_ports_of_its_toports_item() -> None:
     state = meshed(
         row({"toPorts": [dns("a"), dns(port="80", protocol="TCP"), dns("b", port="54")]}).document
     ).map_state(DB)
@@ -38,7 +38,7 @@ def test_a_dns_rule_applies_only_to_the_ports_of_its_element() -> None:
 
 
 @pytest.mark.parametrize("peers", [{}, {"toServices": [{"k8sService": {"serviceName": "dns", "namespace": "shop"}}]}])
-def test_a_named_dns_port_is_resolved_on_the_server(peers: dict[str, object]) -> None:
+def test_named_port_in_dns_rule_is_resolved_on_dns_server_pod(peers: dict[str, object]) -> None:
     engine = meshed(
         row({**peers, "toPorts": [dns("a", port="dns")]}).document,
         EndpointsChanged(WEB, frozenset(), frozenset({ContainerPort(name="dns", protocol=17, port=5353)})),
@@ -50,7 +50,7 @@ def test_a_named_dns_port_is_resolved_on_the_server(peers: dict[str, object]) ->
     ]
 
 
-def test_fqdns_with_icmps_allow_only_that_type() -> None:
+def test_tofqdns_rule_with_icmps_allows_only_listed_icmp_type() -> None:
     rule = {"toFQDNs": listed("a"), "icmps": [{"fields": [{"type": 128, "family": "IPv6"}]}]}
     decide = StateLookup(meshed(row(rule).document).map_state(DB)).decide
     assert [decide(WORLD, egress=True, protocol=58, port=each, names=["a"]).allowed for each in (128, 130)] == [
@@ -59,19 +59,19 @@ def test_fqdns_with_icmps_allow_only_that_type() -> None:
     ]
 
 
-def test_a_peer_set_without_names_has_the_number_that_releases_compute() -> None:
+def test_id_of_shared_policy_entries_without_fqdns_matches_older_releases() -> None:
     entries = {Match(True, 6, port, 16): PolicyEntry(False, ALLOW, 7) for port in (80, 443)}
     assert split_by_direction(entries).parts[0].number == 0xFF8DB9FA
 
 
-def test_released_subscribers_read_an_entry_with_names() -> None:
+def test_older_releases_can_decode_policy_entry_with_fqdns() -> None:
     released = msgspec.defstruct("Entry", ["deny", "precedence", "cookie", "audit", "peer_set"], bases=(Row,))
     entry = PolicyEntry(False, ALLOW, 7)
     old = msgspec.msgpack.decode(encode(msgspec.structs.replace(entry, names=(("a", 7),))), type=released)
     assert msgspec.msgpack.decode(encode(old), type=PolicyEntry) == entry
 
 
-def test_the_largest_entries_fit_into_deltas_and_snapshots_among_many_small_ones() -> None:
+def test_largest_fqdn_policy_entries_fit_into_nats_messages_among_small_ones() -> None:
     rules = (
         {"toFQDNs": listed(*(f"{name}{n}.{'x' * 200}" for n in range(2000))), "toPorts": [dns()]} for name in "abc"
     )

@@ -18,7 +18,7 @@ ONE, OTHER = Selection(EVERYTHING, set()), Selection(EVERYTHING, set())
 
 @settings(max_examples=examples(200), deadline=None)
 @given(st.lists(st.sets(st.integers(1, 8).map(Identity)), max_size=5))
-def test_peers_are_split_by_who_selects_them(members: list[set[Identity]]) -> None:
+def test_policy_peers_are_grouped_by_matching_selectors(members: list[set[Identity]]) -> None:
     selections = [Selection(EVERYTHING, set(some)) for some in members]
     expected = defaultdict[frozenset[Selection], set[Identity]](set)
     for identity in set[Identity]().union(*members):
@@ -27,7 +27,7 @@ def test_peers_are_split_by_who_selects_them(members: list[set[Identity]]) -> No
     assert [each.members for each in selections] == members
 
 
-def test_members_match_their_own_classification_when_selectors_select_every_pod() -> None:
+def test_policy_peer_grouping_handles_selectors_that_match_everything() -> None:
     index, without = SelectorIndex(), {Identity(300), Identity(301)}
     pods = {Identity(300 + each): workload("shop", {"app": str(each % 3)}) for each in range(MANY_MEMBERS)}
     peers = {**reserved_labels(True), **pods, ANY_POD: frozenset()}
@@ -42,7 +42,7 @@ def test_members_match_their_own_classification_when_selectors_select_every_pod(
     assert all(len(members) == len(expected[each]) for each, members in found.items())
 
 
-def test_a_class_is_there_from_its_first_member_to_its_last() -> None:
+def test_group_of_equally_selected_policy_peers_is_removed_with_last_member() -> None:
     by_one = PeerClass(frozenset({ONE}), frozenset(), False)
     classes = PeerClasses(Criteria(frozenset({ONE}), False), {})
     nobody = classes.present
@@ -56,7 +56,7 @@ def test_a_class_is_there_from_its_first_member_to_its_last() -> None:
     assert classes.present == ()
 
 
-def test_whom_only_other_selectors_select_is_in_no_class_unless_it_is_the_host() -> None:
+def test_policy_peer_matching_no_selector_is_not_grouped_unless_it_is_host() -> None:
     criteria = Criteria(frozenset({ONE}), False)
     assert criteria.restrict(PeerClass(frozenset({OTHER}), frozenset(), False)) is None
     assert criteria.restrict(PeerClass(frozenset({OTHER}), frozenset(), True)) == PeerClass(

@@ -20,37 +20,37 @@ def member_of(number: int) -> Entries:
     return {EVERYTHING: PolicyEntry(deny=False, precedence=0, peer_set=number)}
 
 
-def test_one_entry_is_written_as_it_is() -> None:
+def test_peer_with_one_policy_map_entry_is_stored_without_indirection() -> None:
     found = split_by_direction(entries(80))
     assert (found.rows, [part.number for part in found.parts]) == (entries(80), [0])
 
 
-def test_several_are_a_set_of_which_the_peer_is_a_member() -> None:
+def test_multiple_policy_map_entries_of_peer_are_stored_as_shareable_group() -> None:
     found = split_by_direction(entries(80, 443))
     (part,) = found.parts
     assert part.number >= FIRST_PEER_SET
     assert found.rows == {EVERYTHING: PolicyEntry(deny=False, precedence=0, peer_set=part.number)}
 
 
-def test_each_direction_is_shared_by_itself() -> None:
+def test_policy_map_entries_are_grouped_separately_for_ingress_and_egress() -> None:
     found = split_by_direction(entries(80, 443) | entries(53, egress=True))
     into, out = found.parts
     assert (into.entries, out.entries, out.number) == (entries(80, 443), entries(53, egress=True), 0)
     assert found.rows.keys() == {EVERYTHING, Match(True, 6, 53, 16)}
 
 
-def test_nothing_is_nothing() -> None:
+def test_peer_without_policy_map_entries_creates_no_entry_group() -> None:
     assert split_by_direction({}) is NOTHING
 
 
-def test_the_number_depends_on_the_entries_and_not_on_their_order() -> None:
+def test_policy_map_entry_group_id_is_independent_of_entry_order() -> None:
     one, other = split_by_direction(entries(80, 443)), split_by_direction(entries(443, 80))
     assert one.parts[0].number == other.parts[0].number
     assert one.parts[0].number != split_by_direction(entries(80, 444)).parts[0].number
     assert one.parts[0].number != split_by_direction(entries(80, 443, precedence=DENY)).parts[0].number
 
 
-def test_classes_with_the_same_entries_share_one_set() -> None:
+def test_peers_with_identical_policy_map_entries_share_one_copy() -> None:
     peer = split_by_direction(entries(80, 443))
     layout = lay_out({"web": peer, "job": split_by_direction(entries(443, 80)), "nobody": NOTHING})
     assert layout.sets == {peer.parts[0].number: entries(80, 443)}
@@ -63,7 +63,7 @@ def one_number(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(peersets, "HASH_BITS", 0)
 
 
-def test_of_two_sets_with_one_number_one_has_another(one_number: None) -> None:
+def test_policy_map_entry_group_id_collision_is_resolved(one_number: None) -> None:
     web, db = split_by_direction(entries(80, 443)), split_by_direction(entries(1, 2) | entries(53, egress=True))
     assert web.parts[0].number == db.parts[0].number
     layout = lay_out({"web": web, "db": db})
@@ -75,19 +75,19 @@ def test_of_two_sets_with_one_number_one_has_another(one_number: None) -> None:
     assert lay_out({"web": web}).rows == {"web": web.rows}
 
 
-def test_who_has_what_every_pod_has_needs_nothing() -> None:
+def test_peer_covered_by_all_pods_rules_needs_no_own_policy_map_entries() -> None:
     assert split_by_direction(entries(80), entries(80)) is NOTHING
     found = split_by_direction(entries(80) | entries(53, egress=True), entries(80))
     assert found.rows == entries(53, egress=True)
 
 
-def test_who_has_more_than_every_pod_is_known_by_an_entry_for_everything() -> None:
+def test_peer_differing_from_all_pods_rules_gets_own_catch_all_policy_map_entry() -> None:
     found = split_by_direction(entries(443), entries(80))
     assert found.rows == member_of(found.parts[0].number)
     everything = {EVERYTHING: PolicyEntry(False, ALLOW, 1)}
     assert split_by_direction(everything, entries(80)).rows == everything
 
 
-def test_what_every_pod_has_is_a_set_of_its_own() -> None:
+def test_policy_map_entries_for_all_pods_are_grouped_separately() -> None:
     layout = lay_out({"web": NOTHING}, entries(80))
     assert (layout.sets, layout.rows, layout.shared) == ({EVERY_POD: entries(80)}, {}, 1)

@@ -24,7 +24,9 @@ blocks = st.builds(
 
 @settings(max_examples=examples(200), deadline=None)
 @given(st.lists(st.tuples(addresses, addresses), max_size=4), blocks)
-def test_a_block_holds_them_if_it_holds_each(history: list[tuple[set[str], set[str]]], block: Block) -> None:
+def test_cidr_matches_identity_only_if_it_contains_all_its_pod_ips(
+    history: list[tuple[set[str], set[str]]], block: Block
+) -> None:
     held, expected = PodAddresses(), set[str]()
     for added, removed in history:
         held.exchange(added, removed)
@@ -35,7 +37,7 @@ def test_a_block_holds_them_if_it_holds_each(history: list[tuple[set[str], set[s
     assert held.lie_in(block) == (bool(concerned) and all(map(block.holds, concerned)))
 
 
-def test_what_is_in_stays_in_and_what_is_out_stays_out() -> None:
+def test_adding_and_removing_pod_ips_of_identity_is_idempotent() -> None:
     held = PodAddresses(("10.0.0.1", "10.0.0.1"))
     held.exchange(("10.0.0.1",), ("10.0.0.2",))
     assert list(held) == [ip_network("10.0.0.1")]
@@ -43,7 +45,7 @@ def test_what_is_in_stays_in_and_what_is_out_stays_out() -> None:
 
 
 @pytest.mark.parametrize(("came", "moves"), [("10.0.0.5", False), ("10.0.0.1", True), ("fd00::1", True)])
-def test_the_outermost_addresses_change_only_where_one_is_further_out(came: str, moves: bool) -> None:
+def test_pod_ip_range_of_identity_changes_only_for_new_lowest_or_highest_ip(came: str, moves: bool) -> None:
     held = PodAddresses(("10.0.0.4", "10.0.0.9"))
     before = held.outermost
     held.exchange((came,), ())

@@ -23,16 +23,16 @@ ports = st.integers(0, 65_535)
         (0, 1023, [(0, 6)]),
     ],
 )
-def test_a_range_is_split_into_aligned_blocks(first: int, last: int, blocks: list[tuple[int, int]]) -> None:
+def test_port_range_is_split_into_aligned_prefixes(first: int, last: int, blocks: list[tuple[int, int]]) -> None:
     assert list(split_range(first, last)) == blocks
 
 
-def test_a_range_that_ends_before_it_begins_is_nothing() -> None:
+def test_reversed_port_range_is_empty() -> None:
     assert split_range(5, 4) == ()
 
 
 @given(ports, ports)
-def test_blocks_cover_the_range_and_nothing_else(one: int, other: int) -> None:
+def test_port_prefixes_cover_port_range_exactly(one: int, other: int) -> None:
     first, last = min(one, other), max(one, other)
     end = first
     for port, bits in split_range(first, last):
@@ -44,7 +44,7 @@ def test_blocks_cover_the_range_and_nothing_else(one: int, other: int) -> None:
 
 
 @given(ports, ports)
-def test_no_two_neighbouring_blocks_are_one_and_there_are_thirty_at_most(one: int, other: int) -> None:
+def test_port_range_splits_into_minimal_set_of_at_most_30_prefixes(one: int, other: int) -> None:
     blocks = split_range(min(one, other), max(one, other))
     assert len(blocks) <= 30
     for (port, bits), (above, same) in itertools.pairwise(blocks):

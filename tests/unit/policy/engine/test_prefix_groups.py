@@ -68,17 +68,17 @@ def reached(engine: Engine) -> set[str]:
         (["cidrGroupSelector: {}, except: [2001:db8::/32]"], set(PREFIXES[:3])),
     ],
 )
-def test_a_rule_selects_what_lies_in_the_groups_of_a_name_or_a_label(sets: list[str], expected: set[str]) -> None:
+def test_rule_selects_cidr_groups_by_name_or_label(sets: list[str], expected: set[str]) -> None:
     office = group("office", "192.0.2.0/24", tier="gold")
     lab = group("lab", "198.51.100.0/24", "2001:db8::/32", tier="bronze")
     assert reached(engine_with(office, lab, rule(*sets))) == expected
 
 
-def test_a_prefix_within_one_of_the_group_is_in_the_group_and_one_around_it_is_not() -> None:
+def test_cidr_group_matches_subnets_but_not_supernets() -> None:
     assert reached(engine_with(group("g", "192.0.2.128/25"), rule("cidrGroupRef: g"))) == {"192.0.2.128/25"}
 
 
-def test_a_group_that_changes_comes_or_goes_moves_the_rules_that_name_it() -> None:
+def test_rules_follow_cidr_group_changes() -> None:
     engine = engine_with(rule("cidrGroupRef: g"))
     assert reached(engine) == set()
     assert list(engine.apply([group("g", "198.51.100.0/24")])) == [WEB]
@@ -90,7 +90,7 @@ def test_a_group_that_changes_comes_or_goes_moves_the_rules_that_name_it() -> No
     assert reached(engine) == set()
 
 
-def test_two_groups_may_share_a_prefix_and_each_is_found_by_its_own_name_and_labels() -> None:
+def test_cidr_groups_sharing_prefix_are_each_selectable_by_name_and_labels() -> None:
     one, other = group("one", "198.51.100.0/24", a="1"), group("other", "198.51.100.0/24", b="2")
     for sets in ("cidrGroupRef: one", "cidrGroupRef: other", "cidrGroupSelector: {matchLabels: {a: '1', b: '2'}}"):
         engine = engine_with(one, other, rule(sets))
@@ -99,7 +99,7 @@ def test_two_groups_may_share_a_prefix_and_each_is_found_by_its_own_name_and_lab
     assert reached(engine) == set()
 
 
-def test_an_identity_that_comes_after_the_group_is_in_it_and_one_that_goes_leaves_no_entry() -> None:
+def test_cidr_group_policy_map_entries_follow_identity_creation_and_deletion() -> None:
     engine = engine_with(group("g", "198.51.100.0/24"), rule("cidrGroupRef: g"))
     number = Identity(PREFIX_SCOPE + 99)
     engine.apply([IdentityPut(number, labels_of_prefix(parse_prefix("198.51.100.7/32")))])
@@ -108,7 +108,7 @@ def test_an_identity_that_comes_after_the_group_is_in_it_and_one_that_goes_leave
     assert number not in {key.identity for key in engine.map_state(WEB)}
 
 
-def test_the_prefixes_of_a_group_need_identities_as_those_of_rules_do() -> None:
+def test_cidr_group_prefixes_need_identities() -> None:
     engine = engine_with(group("g", "198.51.100.0/24", "10.0.0.1"), rule("cidr: 192.0.2.0/24"))
     assert set(map(str, engine.prefixes)) == {"198.51.100.0/24", "10.0.0.1/32", "192.0.2.0/24"}
 
@@ -141,20 +141,20 @@ SET = "spec.egress[0].toCIDRSet[0]"
         ),
     ],
 )
-def test_a_mistake_in_a_group_or_where_one_is_named_is_refused(text: str, path: str, reason: str) -> None:
+def test_invalid_cidr_group_or_reference_is_rejected(text: str, path: str, reason: str) -> None:
     assert_refused(text, path, reason)
 
 
 @pytest.mark.parametrize("overlap", ["192.0.2.0/24", "192.0.2.128/25"])
 @pytest.mark.parametrize("condition", ["operator: In, values: [blocked]", "operator: NotIn, values: [partner]"])
-def test_another_groups_value_of_a_label_hides_no_prefix_from_a_selector(overlap: str, condition: str) -> None:
+def test_cidr_group_selector_matches_despite_overlapping_group_with_other_label(overlap: str, condition: str) -> None:
     groups = group("one", "192.0.2.0/24", tier="blocked"), group("other", overlap, "2001:db8::/32", tier="partner")
     selecting = rule(f"cidrGroupSelector: {{matchExpressions: [{{key: tier, {condition}}}]}}")
     for events in ((*groups, selecting), (selecting, *reversed(groups))):
         assert reached(engine_with(*events)) == {"192.0.2.0/24", "192.0.2.128/25"}
 
 
-def test_a_group_whose_name_is_taken_counts_only_for_deny_rules():
+def test_second_cidr_group_with_duplicate_name_applies_only_to_deny_rules():
     source = {"apiVersion": "cilium.io/v2", "kind": "CiliumCIDRGroup", "metadata": {"name": "office"}}
     source["spec"] = {"externalCIDRs": ["198.51.100.0/24"]}
     second = put(json.dumps(rename(source, second_key("CiliumCIDRGroup//office", "file"))))

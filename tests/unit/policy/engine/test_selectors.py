@@ -45,11 +45,13 @@ def pod(number: int, *texts: str, addresses: tuple[str, ...] = ()) -> Peer:
         (wants("host", Operator.EXISTS, source="reserved"), ["k8s:host=x"], False),
     ],
 )
-def test_a_requirement_is_met_by_the_labels_that_it_means(selector: Selector, texts: list[str], selected: bool) -> None:
+def test_label_selector_requirement_matches_expected_labels(
+    selector: Selector, texts: list[str], selected: bool
+) -> None:
     assert selects(selector, pod(256, *texts)) is selected
 
 
-def test_a_prefix_bears_the_labels_of_all_that_cover_it() -> None:
+def test_cidr_identity_has_labels_of_all_covering_cidrs() -> None:
     peer = view_peer(Identity(300), frozenset({cidr_label(parse_prefix("10.1.2.0/24"))}))
     covered = ("0.0.0.0/0", "10.0.0.0/8", "10.1.0.0/16", "10.1.2.0/24")
     assert all(selects(wants(text, Operator.EXISTS, source="cidr"), peer) for text in covered)
@@ -57,7 +59,7 @@ def test_a_prefix_bears_the_labels_of_all_that_cover_it() -> None:
     assert not any(selects(wants(text, Operator.EXISTS, source="cidr"), peer) for text in others)
 
 
-def test_groups_name_what_lies_within_their_prefixes() -> None:
+def test_prefix_inside_cidr_group_gets_group_label() -> None:
     named = {ip_network("10.0.0.0/8"): {("cidrgroup", "partner"): "yes"}}
     for text, value in (("10.1.2.0/24", "yes"), ("10.0.0.0/8", "yes"), ("192.0.2.0/24", None)):
         peer = view_peer(Identity(300), frozenset({cidr_label(parse_prefix(text))}), named=named)
@@ -76,14 +78,14 @@ def test_groups_name_what_lies_within_their_prefixes() -> None:
         ((), False),
     ],
 )
-def test_a_block_means_pods_all_of_whose_addresses_of_its_family_lie_in_it(
+def test_ip_block_matches_pod_only_if_all_same_family_ips_are_inside(
     addresses: tuple[str, ...], selected: bool
 ) -> None:
     block = Selector(block=Block(parse_prefix("10.0.0.0/8"), (parse_prefix("10.2.0.0/16"),)))
     assert selects(block, pod(256, "k8s:app=web", addresses=addresses)) is selected
 
 
-def test_a_selector_in_use_follows_identities_that_come_change_and_go() -> None:
+def test_label_selector_matches_are_updated_when_identities_change() -> None:
     index = SelectorIndex()
     web = index.use(wants("app", Operator.IN, "web"))
     index.put(pod(WEB, "k8s:app=web"))
@@ -97,7 +99,7 @@ def test_a_selector_in_use_follows_identities_that_come_change_and_go() -> None:
     assert (web.members, index.peer(DB)) == (set(), None)
 
 
-def test_users_of_the_same_selector_share_it_until_the_last_one_goes() -> None:
+def test_label_selector_is_shared_and_reference_counted() -> None:
     index = SelectorIndex()
     index.put(pod(WEB, "k8s:app=web"))
     one, other = index.use(wants("app", Operator.EXISTS)), index.use(wants("app", Operator.EXISTS))
@@ -109,7 +111,7 @@ def test_users_of_the_same_selector_share_it_until_the_last_one_goes() -> None:
     assert index.use(wants("app", Operator.EXISTS)) is not one
 
 
-def test_a_view_keeps_the_ports_that_the_pods_name() -> None:
+def test_policy_peer_built_for_selector_matching_keeps_named_ports() -> None:
     ports = frozenset({ContainerPort("http", 6, 8080)})
     assert view_peer(WEB, frozenset(), ports=ports).ports == ports
 
@@ -141,7 +143,7 @@ steps = st.one_of(
 
 @settings(max_examples=examples(100), deadline=None)
 @given(st.lists(steps, max_size=25))
-def test_the_index_equals_trying_all_pairs(history: list[tuple[str, object]]) -> None:
+def test_label_selector_index_matches_brute_force(history: list[tuple[str, object]]) -> None:
     index, known = SelectorIndex(), dict[Identity, Peer]()
     used: list[Selection] = []
     for step, what in history:

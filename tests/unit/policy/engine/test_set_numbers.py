@@ -63,7 +63,7 @@ class Heard:
         return len({key.identity for key in self.state if key.identity >= FIRST_PEER_SET})
 
 
-def test_two_sets_with_one_number_are_two_until_one_is_gone() -> None:
+def test_policy_map_entry_groups_with_colliding_ids_stay_distinct() -> None:
     heard = Heard()
     heard.take(rule("one", "web", 80, 443))
     assert (heard.sets, heard.ports(WEB)) == (1, {80, 443})
@@ -73,7 +73,7 @@ def test_two_sets_with_one_number_are_two_until_one_is_gone() -> None:
     assert (heard.sets, heard.ports(WEB), heard.ports(JOB)) == (1, set(), {81, 444})
 
 
-def test_an_identity_that_joins_or_leaves_meets_the_entries_of_its_own_set() -> None:
+def test_identity_gets_its_own_policy_map_entries_despite_group_id_collision() -> None:
     heard = Heard()
     heard.take(rule("one", "web", 80, 443), rule("other", "job", 81, 444))
     heard.take(heard.events[3])
@@ -87,7 +87,7 @@ def test_an_identity_that_joins_or_leaves_meets_the_entries_of_its_own_set() -> 
     assert (heard.sets, heard.ports(JOB)) == (1, {81, 444})
 
 
-def test_a_set_that_becomes_equal_to_the_other_is_one_with_it() -> None:
+def test_colliding_policy_map_entry_groups_merge_when_they_become_equal() -> None:
     heard = Heard()
     heard.take(rule("one", "web", 80, 443), rule("other", "job", 81, 444))
     heard.take(rule("other", "job", 80, 443))

@@ -34,7 +34,7 @@ def passes(engine, subject, peer, *, egress=False):
 
 
 @pytest.mark.parametrize("direction", ["ingress", "egress"])
-def test_a_subject_does_not_grow_with_the_identities_of_the_cluster(direction):
+def test_policy_map_size_is_independent_of_cluster_identity_count(direction):
     engine = engine_with(allowance(direction), denial(direction))
     before, more = engine.map_state(DB), range(1000, 4000)
     changed = engine.apply(IdentityPut(each, app(f"a{each}")) for each in more)
@@ -48,7 +48,7 @@ def test_a_subject_does_not_grow_with_the_identities_of_the_cluster(direction):
     assert verdicts == [True, True, False, False]
 
 
-def test_a_denied_identity_is_never_a_member_even_if_it_reuses_a_number():
+def test_denied_identity_with_reused_id_does_not_inherit_allow_all_pods_entry():
     engine = engine_with(allowance(), denial(), IdentityPut(NEW, app("new")))
     (shared,) = engine.shared_sets.numbers
     assert is_member(engine.map_state(shared), NEW)
@@ -57,7 +57,7 @@ def test_a_denied_identity_is_never_a_member_even_if_it_reuses_a_number():
         assert not is_member(engine.map_state(shared), NEW)
 
 
-def test_a_set_is_deleted_with_its_last_subject():
+def test_shared_policy_map_entries_are_deleted_with_last_identity_using_them():
     engine = engine_with(allowance(), denial())
     (shared,) = engine.shared_sets.numbers
     rows = engine.map_state(shared)
@@ -66,13 +66,13 @@ def test_a_set_is_deleted_with_its_last_subject():
     assert engine.apply([denial()])[shared].upserts == rows
 
 
-def test_a_pod_whose_denial_adds_nothing_keeps_the_access_of_every_pod():
+def test_redundant_deny_keeps_access_granted_to_all_pods():
     ssh = "[{ports: [{port: '22'}]}]"
     everybody = policy(f"endpointSelector: {{}}, ingressDeny: [{{fromEntities: [all], toPorts: {ssh}}}]")
     assert passes(engine_with(allowance(), denial(ports=ssh), everybody), DB, OTHER)
 
 
-def test_sets_with_equal_hashes_change_no_verdict(monkeypatch):
+def test_hash_collision_between_identity_sets_changes_no_policy_verdict(monkeypatch):
     monkeypatch.setattr(groups, "hash_selectors", lambda _: 7)
     denials = denial(subjects="{matchLabels: {app: db}}"), denial(namespace="z", subjects="{matchLabels: {app: web}}")
     engine = engine_with(allowance(), *denials, IdentityPut(NEW, app("new", "z")))

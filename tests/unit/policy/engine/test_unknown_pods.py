@@ -16,20 +16,20 @@ NO_JOB = [rule(app("job", "b"), 80)]
         {"enableDefaultDeny": {"ingress": False}},
     ],
 )
-def test_only_known_pods_pass_a_wide_allow_beside_a_denial_by_label(wide):
+def test_deny_by_label_blocks_remote_pods_with_unknown_labels_despite_broad_allow(wide):
     engine = meshed(document(**wide, ingressDeny=NO_JOB))
     assert passing(engine, 80) & (OF_B | OF_C) == {B_WEB} | OF_C
     assert passing(engine, 81) >= OF_B | OF_C
     assert B_WEB in peers_told_apart(engine.map_state(DB).items())
 
 
-def test_a_denial_covers_unknown_pods_that_an_http_rule_allows():
+def test_deny_rule_blocks_remote_pods_with_unknown_labels_despite_http_allow():
     allow = rule(all_of("b"), 80)
     allow["toPorts"][0]["rules"] = {"http": [{}]}
     assert passing(meshed(document(ingress=[allow], ingressDeny=[rule(app("job", "b"))]))) == {B_WEB}
 
 
-def test_a_denied_port_name_closes_its_protocol_to_unknown_pods():
+def test_named_port_deny_blocks_whole_protocol_for_remote_pods_with_unknown_labels():
     text = document(egress=[rule(all_of("b"), side="to")], egressDeny=[rule(all_of("b"), "admin", side="to")])
     assert passing(meshed(text), egress=True) == {B_WEB, B_JOB}
 
@@ -38,10 +38,10 @@ def test_a_denied_port_name_closes_its_protocol_to_unknown_pods():
     "denial",
     [rule(app("job")), {"fromEntities": ["world", "cluster"]}, {"fromCIDR": ["10.0.0.0/8"]}, {"fromNodes": [app("x")]}],
 )
-def test_a_denial_that_cannot_select_remote_pods_spares_the_unknown_ones(denial):
+def test_deny_rule_that_cannot_select_remote_pods_does_not_block_unknown_ones(denial):
     assert passing(meshed(document(ingress=[rule(all_of("b"))], ingressDeny=[denial]))) == OF_B
 
 
-def test_nodes_receive_no_further_pods_if_the_denied_port_is_not_allowed_anyway():
+def test_deny_on_port_that_is_not_allowed_sends_no_extra_remote_pod_ips_to_nodes():
     engine = meshed(document(ingress=[rule(all_of("b"), 443)], ingressDeny=NO_JOB))
     assert peers_told_apart(engine.map_state(DB).items()) == {B_JOB}

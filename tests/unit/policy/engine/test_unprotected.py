@@ -42,7 +42,7 @@ def decide(peer, *rules, port=80, **spec):
 
 @pytest.mark.parametrize("protection", PROTECTIONS)
 @pytest.mark.parametrize("kind", PEERS)
-def test_the_rule_denies_only_its_peers_and_ports(kind, protection):
+def test_unenforceable_policy_rule_denies_only_its_peers_and_ports(kind, protection):
     selector, peer = PEERS[kind]
     rules = selector | PROTECTIONS[protection], on(80, 81)
     assert not decide(peer, *rules).allowed
@@ -50,14 +50,14 @@ def test_the_rule_denies_only_its_peers_and_ports(kind, protection):
     assert decide(DB, *rules).allowed
 
 
-def test_a_dns_rule_with_authentication_denies_its_server():
+def test_dns_rule_with_unenforceable_authentication_denies_traffic_to_dns_server():
     assert not decide(WEB, ANY_LOOKUP | AUTHENTICATED, on(53), port=53).allowed
 
 
-def test_a_rule_that_only_restricts_denies_nothing():
+def test_unenforceable_header_match_does_not_override_wider_allow():
     assert decide(WEB, http(headerMatches=[{"name": "a", **FOREIGN}]), on()).allowed
 
 
-def test_rules_with_tls_that_exceed_the_limits_pass_nothing_without_default_deny():
+def test_tls_rules_over_size_limit_deny_traffic_even_without_default_deny():
     rules = [on(originatingTLS=secret()) | {"toFQDNs": listed(f"{each}.test")} for each in range(MAX_NAMED_PEERS + 1)]
     assert not decide(WORLD, *rules, enableDefaultDeny={"egress": False}).allowed

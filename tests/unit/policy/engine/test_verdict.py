@@ -31,7 +31,7 @@ def verdict(state: State, peer: Identity = WEB, *, protocol: int = 6, port: int 
     return decide(state, peer, egress=False, protocol=protocol, port=port)
 
 
-def test_what_nothing_matches_is_denied_by_default() -> None:
+def test_unmatched_flow_is_denied_by_default() -> None:
     assert verdict({}) == Verdict(False)
     assert verdict({}).cookie == 0
     assert verdict({key(WEB, egress=True): entry()}) == Verdict(False)
@@ -63,11 +63,11 @@ def test_what_nothing_matches_is_denied_by_default() -> None:
         "an audited default below an allow",
     ],
 )
-def test_the_entry_that_decides(state: State, cookie: int) -> None:
+def test_policy_lookup_picks_higher_priority_of_peer_and_wildcard_entry(state: State, cookie: int) -> None:
     assert verdict(state).cookie == cookie
 
 
-def test_audited_denials_pass_and_say_so() -> None:
+def test_flow_denied_in_audit_mode_is_allowed_with_audit_flag() -> None:
     found = verdict({key(WEB): entry(AUDITED_DENY)})
     assert (found.allowed, found.audited) == (True, True)
     found = verdict({key(WEB): entry()})
@@ -76,7 +76,7 @@ def test_audited_denials_pass_and_say_so() -> None:
     assert (found.allowed, found.audited) == (False, False)
 
 
-def test_a_member_of_a_set_has_the_sets_entries() -> None:
+def test_policy_lookup_applies_entries_of_group_that_peer_belongs_to() -> None:
     state = {
         key(WEB): PolicyEntry(deny=False, precedence=0, peer_set=SET),
         key(SET, 6, 80, 16): entry(cookie=5),
@@ -86,7 +86,7 @@ def test_a_member_of_a_set_has_the_sets_entries() -> None:
     assert not verdict(state, DB).allowed
 
 
-def test_a_protocol_without_ports_meets_entries_for_all_of_it_and_for_everything() -> None:
+def test_portless_protocol_matches_protocol_and_wildcard_policy_entries() -> None:
     state = {key(WEB, 47): entry(cookie=1), key(ANY_PEER): entry(AUDITED_DEFAULT, 2)}
     assert verdict(state, protocol=47, port=0).cookie == 1
     assert verdict(state, protocol=50, port=0).cookie == 2
@@ -131,6 +131,6 @@ def searched(state: State, protocol: int, port: int) -> Verdict:
 
 
 @given(st.dictionaries(keys, entries, max_size=8), st.sampled_from([6, 17]), st.integers(0, 127))
-def test_a_prepared_lookup_finds_what_a_search_finds(state: State, protocol: int, port: int) -> None:
+def test_indexed_policy_lookup_matches_linear_search(state: State, protocol: int, port: int) -> None:
     found = StateLookup(state).decide(WEB, egress=False, protocol=protocol, port=port)
     assert found == searched(state, protocol, port)

@@ -58,33 +58,33 @@ def explain(engine: Engine, source: str | PeerSelector, destination: str = "shop
         ("pod of b", "pod of b", False),
     ],
 )
-def test_pods_of_one_name_are_told_apart_by_their_cluster(asked: str, name: str, allowed: bool) -> None:
+def test_policy_explain_distinguishes_same_named_pods_by_cluster(asked: str, name: str, allowed: bool) -> None:
     explained = explain(meshed(document(ingress=[rule(app("web", "b"))])), asked)
     assert (explained.source, explained.allowed) == (name, allowed)
     assert (explained.egress.because is VerdictReason.REMOTE) == (name != "shop/web")
 
 
 @pytest.mark.parametrize("name", ["b/shop/db", "d/shop/web", "pod of d", "pod of a"])
-def test_a_remote_pod_that_is_not_known_is_nobody(name: str) -> None:
+def test_policy_explain_rejects_unknown_remote_cluster_pod(name: str) -> None:
     with pytest.raises(UnknownParty):
         explain(meshed(document(ingress=[{}])), name)
 
 
-def test_an_imagined_pod_may_be_of_a_remote_cluster() -> None:
+def test_policy_explain_accepts_hypothetical_pod_in_remote_cluster() -> None:
     imagined = PeerSelector(labels=("app=new", f"{CLUSTER}=b"), namespace="shop")
     explained = explain(meshed(document(ingress=[rule(all_of("b"))])), imagined)
     assert (explained.egress.because, explained.ingress.allowed) == (VerdictReason.REMOTE, True)
 
 
 @pytest.mark.parametrize(("cluster", "wanted"), [("", "a pod of this cluster"), ("a", "cluster=a"), ("c", "cluster=c")])
-def test_a_rule_for_another_cluster_comes_near(cluster: str, wanted: str) -> None:
+def test_policy_explain_shows_rule_for_other_cluster_as_almost_matching(cluster: str, wanted: str) -> None:
     (near,) = explain(meshed(document(ingress=[rule(app("web", cluster))])), "b/shop/web").ingress.nearest
     assert [(each.kind, each.wanted, each.found) for each in near.mismatches] == [("cluster", wanted, "cluster=b")]
 
 
 @pytest.mark.parametrize("enforcement", [Enforcement(), EVERYWHERE])
 @pytest.mark.parametrize(("name", "identity"), [("shop/web", WEB), ("b/shop/web", B_WEB)])
-def test_a_suggestion_opens_to_one_cluster(enforcement: Enforcement, name: str, identity: Identity) -> None:
+def test_suggested_policy_allows_only_one_cluster(enforcement: Enforcement, name: str, identity: Identity) -> None:
     engine = meshed(document(ingress=[{}]), enforcement.event)
     (suggested,) = parse_policies(explain(engine, name).ingress.suggestion)
     engine.apply([PolicyPut(suggested.policy)])
@@ -93,7 +93,7 @@ def test_a_suggestion_opens_to_one_cluster(enforcement: Enforcement, name: str, 
 
 
 @pytest.mark.parametrize("default", Clusters)
-def test_a_proposal_is_for_our_pods_and_names_the_clusters_of_their_peers(default: Clusters) -> None:
+def test_generated_policies_cover_local_pods_and_name_peer_clusters(default: Clusters) -> None:
     db, ours = observed.pod("db"), observed.pod("web")
     theirs = observed.pod("web", f"k8s:{CLUSTER}=b", workload="shop/web")
     unknown = RecordedPeer((f"k8s:{CLUSTER}=c",), "pod of c")
@@ -103,7 +103,7 @@ def test_a_proposal_is_for_our_pods_and_names_the_clusters_of_their_peers(defaul
     assert (proposal.proof.kept, proposal.proof.is_exact) == (4, True)
 
 
-def test_a_difference_tells_whom_another_default_would_let_in(tmp_path: Path) -> None:
+def test_policy_diff_shows_flows_allowed_by_changed_default_cluster_scope(tmp_path: Path) -> None:
     theirs = {"labels": [*record.WEB["labels"], f"k8s:{CLUSTER}=b"], "workload": "shop/web"}
     flows = tmp_path / "flows.json"
     flows.write_text(json.dumps([record.flow(theirs, record.DB, "80/TCP", "denied")]))
@@ -113,12 +113,12 @@ def test_a_difference_tells_whom_another_default_would_let_in(tmp_path: Path) ->
     assert [each["source"] for each in json.loads(done.stdout)["newly_allowed"]] == ["b/shop/web"]
 
 
-def test_the_examples_cases_hold_and_fail_without_its_policies() -> None:
+def test_mesh_example_policy_tests_pass_only_with_example_policies() -> None:
     cases = str(EXAMPLES / "cases.yaml")
     assert record.run("test", cases, "--policies", str(EXAMPLES / "policies.yaml")).returncode == 0
     assert record.run("test", cases).returncode == 1
 
 
-def test_a_rule_for_the_world_does_not_claim_to_require_a_local_pod():
+def test_policy_explain_does_not_claim_that_world_rule_requires_local_pod():
     (near,) = explain(meshed(document(ingress=[{"fromEntities": ["world"]}])), "b/shop/web").ingress.nearest
     assert [(each.kind, each.wanted) for each in near.mismatches] == [("entity", "world")]

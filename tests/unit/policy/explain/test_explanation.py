@@ -166,14 +166,14 @@ DIRECTIONS = ("ingress", "egress")
 
 
 @pytest.mark.parametrize(("direction", "peer", "port"), [*product(DIRECTIONS, PEERS, [ANY_PORT, *PORTS])])
-def test_a_rule_for_another_peer_is_named_with_what_differs(direction: str, peer: Wish, port: Wish) -> None:
+def test_policy_explain_shows_peer_mismatch_of_closest_rule(direction: str, peer: Wish, port: Wish) -> None:
     world = _world(direction, peer, port, {"app": "db"})
     _fits(world, direction, peer, port)
     _check(world, direction, peer.misses, port.fits, "peer", peer)
 
 
 @pytest.mark.parametrize(("direction", "peer", "port"), [*product(DIRECTIONS, [ANY_PEER, *PEERS], PORTS)])
-def test_a_rule_for_another_port_is_named_with_what_differs(direction: str, peer: Wish, port: Wish) -> None:
+def test_policy_explain_shows_port_mismatch_of_closest_rule(direction: str, peer: Wish, port: Wish) -> None:
     world = _world(direction, peer, port, {"app": "db"})
     _fits(world, direction, peer, port)
     _check(world, direction, peer.fits, port.misses, "port", port)
@@ -186,14 +186,14 @@ SUBJECTS = [
 
 
 @pytest.mark.parametrize(("direction", "peer", "case"), [*product(DIRECTIONS, PEERS, SUBJECTS)])
-def test_a_rule_of_a_policy_for_somebody_else_is_named_with_its_selector(
+def test_policy_explain_shows_endpoint_selector_mismatch_of_closest_rule(
     direction: str, peer: Wish, case: tuple[Json, Wish]
 ) -> None:
     world = _world(direction, peer, PORTS[0], case[0])
     _check(world, direction, peer.fits, PORTS[0].fits, "subject", case[1])
 
 
-def test_a_deny_rule_is_named_and_no_policy_is_proposed_against_it() -> None:
+def test_policy_explain_names_deny_rule_instead_of_suggesting_allow_policy() -> None:
     deny = _policy("deny", {}, ingressDeny=[{"fromEndpoints": [{"matchLabels": {"app": "web"}}]}])
     allow = _policy("allow", {}, ingress=[{"fromEntities": ["all"]}])
     side = _ask(_build([deny, allow]), "ingress", "shop/web", "80/TCP")
@@ -203,7 +203,7 @@ def test_a_deny_rule_is_named_and_no_policy_is_proposed_against_it() -> None:
     ]
 
 
-def test_every_rule_that_alone_allows_is_named() -> None:
+def test_policy_explanation_lists_every_allowing_rule() -> None:
     policies = [_policy(name, {}, ingress=[{"fromEntities": ["all"]}, {"fromEntities": ["cluster"]}]) for name in "ab"]
     side = _ask(_build(policies), "ingress", "shop/web", "80/TCP")
     assert [place.policy[-1] + place.rule for place in side.rules] == [
@@ -211,13 +211,13 @@ def test_every_rule_that_alone_allows_is_named() -> None:
     ]
 
 
-def test_where_no_policy_isolates_and_where_no_endpoint_is_nothing_is_denied() -> None:
+def test_policy_explain_reports_allowed_for_non_isolated_pod_and_non_endpoint() -> None:
     explained = _explain(_build([]), "world", "shop/db", "80/TCP")
     assert explained.egress.because == "not-enforced"
     assert explained.ingress.because == "open"
 
 
-def test_modes_and_the_node_itself_are_reasons_of_their_own() -> None:
+def test_policy_explain_gives_distinct_reasons_for_enforcement_mode_and_local_host() -> None:
     isolate = _policy("isolate", {}, ingress=[{}])
     assert _ask(_build([isolate]), "ingress", "host", "80/TCP").because == "host"
     assert _ask(_build([isolate], mode="never"), "ingress", "lab/web", "80/TCP").because == "mode"
@@ -225,7 +225,7 @@ def test_modes_and_the_node_itself_are_reasons_of_their_own() -> None:
     assert (closed.because, closed.isolated_by, closed.allowed) == ("closed", (), False)
 
 
-def test_a_port_name_means_the_number_that_each_pod_gives_it() -> None:
+def test_policy_explain_resolves_named_port_per_pod() -> None:
     rule = {"toPorts": [{"ports": [{"port": "sql", "protocol": "TCP"}]}]}
     policy = _policy("named", {"app": "db"}, ingress=[rule])
     (unnamed,) = _ask(_build([policy]), "ingress", "lab/web", "5432/TCP").nearest[0].mismatches
@@ -240,7 +240,7 @@ def test_a_port_name_means_the_number_that_each_pod_gives_it() -> None:
     assert other.nearest[0].mismatches[0].wanted == "sql/TCP (5432)"
 
 
-def test_an_ip_block_means_pods_as_well_and_its_difference_shows_their_address() -> None:
+def test_policy_explain_shows_pod_ip_that_does_not_match_ipblock() -> None:
     spec = {
         "podSelector": {},
         "ingress": [{"from": [{"ipBlock": {"cidr": "10.0.0.0/24", "except": ["10.0.0.9/32"]}}]}],
@@ -262,7 +262,7 @@ def test_an_ip_block_means_pods_as_well_and_its_difference_shows_their_address()
         assert found == ([] if expected is None else [expected])
 
 
-def test_an_imagined_pod_has_the_labels_of_its_namespace() -> None:
+def test_policy_explain_gives_hypothetical_pod_its_namespace_labels() -> None:
     labels = {"k8s:io.cilium.k8s.namespace.labels.team": "red", "app": "new"}
     policy = _policy("team", {"app": "db"}, ingress=[{"fromEndpoints": [{"matchLabels": labels}]}])
     world = _build([policy], namespaces={"lab": {"team": "red"}})
@@ -272,7 +272,7 @@ def test_an_imagined_pod_has_the_labels_of_its_namespace() -> None:
         assert explain(Judge(world.engine), imagined, target, Packet(6, 80)).allowed is allowed
 
 
-def test_a_proposed_policy_isolates_nobody_that_was_open() -> None:
+def test_suggested_policy_does_not_enable_default_deny() -> None:
     isolate = _policy("isolate", {"tier": "back"}, ingress=[{}])
     pods = [*PODS, {"namespace": "shop", "name": "db-2", "labels": {"app": "db", "tier": "back", "more": "1"}}]
     world = _build([isolate], pods)
@@ -281,7 +281,7 @@ def test_a_proposed_policy_isolates_nobody_that_was_open() -> None:
     assert _explain(healed, "shop/web", "shop/webb", "80/TCP").allowed
 
 
-def test_an_unknown_name_is_refused() -> None:
+def test_policy_explain_rejects_unknown_peer_name() -> None:
     world = _build([])
     with pytest.raises(UnknownParty, match="'moon'"):
         find_party(world.engine, PeerSelector("moon"), world)

@@ -13,7 +13,7 @@ from tests.unit.policy.explain.test_suggestion import ISOLATED, build
     ("labels", "hint"),
     [({"app": "wbe"}, "app=web"), ({"rol": "client"}, "role=client"), ({"app": "frontend"}, ""), ({"app": "lb"}, "")],
 )
-def test_only_a_near_label_is_suggested(labels: dict[str, str], hint: str) -> None:
+def test_unmatched_selector_hint_suggests_only_similarly_spelled_label(labels: dict[str, str], hint: str) -> None:
     document = ISOLATED | {"spec": {"endpointSelector": {"matchLabels": labels}, "ingress": [{}]}}
     (parsed,) = parse_policies(json.dumps(document))
     engine = build().engine

@@ -107,7 +107,7 @@ def wants(key: str, operator: Operator, *values: str, source: str = "k8s") -> Se
         ),
     ],
 )
-def test_what_a_selector_wants_is_set_beside_what_there_is(
+def test_policy_explain_shows_expected_and_actual_values_for_selector_mismatch(
     selector: Selector, party: Party, kind: MismatchKind, wanted: str, found: str
 ) -> None:
     assert not selects(selector, party.peer)
@@ -116,13 +116,13 @@ def test_what_a_selector_wants_is_set_beside_what_there_is(
     assert each.found.replace("/32", "").replace("/128", "") == found
 
 
-def test_a_selector_that_selects_has_no_mismatch_also_by_the_addresses_of_one_family() -> None:
+def test_policy_explain_reports_no_mismatch_for_selected_dual_stack_pod() -> None:
     for selector in (wants("app", Operator.IN, "web"), Selector(block=Block(parse_prefix("10.0.0.0/8")))):
         assert selects(selector, WEB.peer)
         assert differ_from_selector(selector, WEB, Criterion.PEER) == ()
 
 
-def test_an_address_in_a_hole_of_a_block_is_told_from_one_outside() -> None:
+def test_policy_explain_reports_ip_in_cidr_except_range_as_distinct_mismatch() -> None:
     block = Block(parse_prefix("10.0.0.0/8"), (parse_prefix("10.0.0.0/24"),))
     (found,) = differ_from_selector(Selector(block=block), WEB, Criterion.PEER)
     assert (found.kind, found.wanted) == (MismatchKind.EXCEPT, "an address outside of 10.0.0.0/24")
@@ -132,7 +132,7 @@ def rule(*ports: PortRange | NamedPort, peers: tuple[Selector, ...] | None = Non
     return Rule(False, deny, peers, ports or None)
 
 
-def test_the_nearest_of_a_rules_peers_is_told_and_a_rule_without_one_says_so() -> None:
+def test_policy_explain_reports_closest_peer_or_empty_peer_list_of_unmatched_rule() -> None:
     both = Selector((*wants("app", Operator.IN, "db").requirements, *wants("tier", Operator.EXISTS).requirements))
     near = wants("app", Operator.IN, "db")
     assert [each.wanted for each in differ_from_peers(rule(peers=(both, near)), WEB)] == ["app=db"]
@@ -156,7 +156,7 @@ def names(*numbers: int) -> NameLookup:
         ((NamedPort(TCP, "http"),), Packet(TCP, 80), "http/TCP (8080)"),
     ],
 )
-def test_the_nearest_of_a_rules_ports_is_told(
+def test_policy_explain_reports_closest_port_of_unmatched_rule(
     ports: tuple[PortRange | NamedPort, ...], packet: Packet, wanted: str
 ) -> None:
     (found,) = differ_from_ports(rule(*ports), packet, names(8080))
@@ -164,12 +164,14 @@ def test_the_nearest_of_a_rules_ports_is_told(
 
 
 @pytest.mark.parametrize(("numbers", "found"), [((), "no pod defines it"), ((80, 81), "it maps to 80, 81")])
-def test_a_name_that_nobody_or_that_two_numbers_bear_opens_nothing(numbers: tuple[int, ...], found: str) -> None:
+def test_policy_explain_reports_undefined_or_ambiguous_named_port_as_mismatch(
+    numbers: tuple[int, ...], found: str
+) -> None:
     (mismatch,) = differ_from_ports(rule(NamedPort(TCP, "http")), Packet(TCP, 80), names(*numbers))
     assert (mismatch.kind, mismatch.wanted, mismatch.found) == (MismatchKind.PORT_NAME, "http/TCP", found)
 
 
-def test_ports_that_match_and_rules_without_ports_have_no_mismatch() -> None:
+def test_policy_explain_reports_no_port_mismatch_for_matching_or_portless_rule() -> None:
     assert differ_from_ports(rule(), Packet(TCP, 1), names()) == ()
     assert differ_from_ports(rule(PortRange(TCP, 80, 90)), Packet(TCP, 85), names()) == ()
     assert differ_from_ports(rule(NamedPort(TCP, "http")), Packet(TCP, 80), names(80)) == ()

@@ -44,7 +44,7 @@ def ask(cluster: DescribedCluster, destination: str, port: str = "443", **more: 
     return explain_flow(cluster.engine, request, cluster)
 
 
-def test_verdicts_agree_with_the_policy_map_for_every_combination_of_rules() -> None:
+def test_policy_explain_agrees_with_policy_map_for_all_fqdn_rule_combinations() -> None:
     rules = (TO_API, {"toFQDNs": [{"matchPattern": "**.test"}]}, dns_rule(API), dns_rule("*.test"), PLAIN_DNS, TO_DB)
     for chosen in (each for size in range(1, 5) for each in combinations(rules, size)):
         cluster = cluster_with(egress(*chosen))
@@ -58,7 +58,7 @@ def test_verdicts_agree_with_the_policy_map_for_every_combination_of_rules() -> 
 
 
 @pytest.mark.parametrize("rules", [[PLAIN_DNS], [dns_rule("other.test")], []])
-def test_a_missing_dns_rule_is_reported_and_the_suggestion_adds_it(rules: list[Json]) -> None:
+def test_policy_explain_suggests_adding_missing_dns_rule(rules: list[Json]) -> None:
     side = ask(cluster_with(egress(TO_API, *rules)), "API.example.test.").egress
     assert not side.allowed
     assert "shop/web has no DNS rule" in side.notes[0]
@@ -69,7 +69,7 @@ def test_a_missing_dns_rule_is_reported_and_the_suggestion_adds_it(rules: list[J
     assert ask(repaired, SERVER, "53/TCP", query=API).allowed
 
 
-def test_the_suggestion_for_a_denied_query_allows_only_that_name() -> None:
+def test_suggested_policy_for_denied_dns_query_allows_only_that_name() -> None:
     document = egress(dns_rule(API))
     repaired = cluster_with(document, ask(cluster_with(document), SERVER, "53/UDP", query="b.test").egress.suggestion)
     assert ask(repaired, SERVER, "53/UDP", query="b.test").allowed
@@ -77,14 +77,14 @@ def test_the_suggestion_for_a_denied_query_allows_only_that_name() -> None:
 
 
 @pytest.mark.parametrize(("name", "note"), [("alias.test", "CNAME"), (f"{API}.shop.svc.cluster.local", "autopath")])
-def test_only_the_queried_name_counts(name: str, note: str) -> None:
+def test_fqdn_rule_matches_only_queried_name(name: str, note: str) -> None:
     side = ask(cluster_with(egress(TO_API, dns_rule("*"))), name).egress
     assert not side.allowed
     assert note in side.notes[0]
     assert f"matchName: {name}" in side.suggestion
 
 
-def test_a_name_opens_neither_a_denied_prefix_nor_a_pod() -> None:
+def test_fqdn_rule_allows_neither_denied_cidr_nor_pod() -> None:
     cluster = cluster_with(egress(TO_API, dns_rule("*"), egressDeny=[{"toCIDR": ["192.0.2.0/24"]}]))
     assert ask(cluster, "198.51.100.7", names=(API,)).allowed
     assert not ask(cluster, "192.0.2.7", names=(API,)).allowed
@@ -92,7 +92,7 @@ def test_a_name_opens_neither_a_denied_prefix_nor_a_pod() -> None:
     assert "spec.egressDeny[0] depends on it" in ask(cluster, API).egress.notes[0]
 
 
-def test_a_pod_with_a_dot_is_not_taken_for_a_dns_name() -> None:
+def test_policy_explain_does_not_treat_dotted_pod_name_as_dns_name() -> None:
     assert ask(cluster_with(egress(TO_API)), "db.v2").destination == "shop/db.v2"
 
 
@@ -107,12 +107,12 @@ def test_a_pod_with_a_dot_is_not_taken_for_a_dns_name() -> None:
         ("192.0.2.7", {"names": ("a b",)}, "fqdn 'a b'"),
     ],
 )
-def test_invalid_names_are_refused(destination: str, more: Json, message: str) -> None:
+def test_policy_explain_rejects_invalid_dns_names(destination: str, more: Json, message: str) -> None:
     with pytest.raises(PolicyError, match=message):
         ask(cluster_with(egress(TO_API)), destination, **more)
 
 
-def test_cases_and_verdicts_cover_names_and_queries() -> None:
+def test_policy_test_cases_and_verdicts_support_fqdns_and_dns_queries() -> None:
     case = {"sources": ["shop/web"], "ports": ["443/TCP"], "expect": "allowed"}
     cases = [
         case | {"destinations": [API]},

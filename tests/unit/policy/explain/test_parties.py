@@ -72,12 +72,12 @@ ALLOW_WEB = [{"fromEndpoints": [{"matchLabels": {"app": "web"}}]}]
         *(("GRE", ("0", 47)), ("0/gre", ("0", 47)), ("0/253", ("0", 253)), ("gre", ("gre", 6))),
     ],
 )
-def test_a_port_is_a_number_or_a_name_and_a_protocol(text: str, port: tuple[str, int]) -> None:
+def test_policy_explain_parses_port_as_number_or_name_with_protocol(text: str, port: tuple[str, int]) -> None:
     assert read_port(text) == port
 
 
 @pytest.mark.parametrize("text", ["", "/TCP", "80/HTTP", "65536/TCP", "8/QUIC"])
-def test_another_text_is_no_port(text: str) -> None:
+def test_policy_explain_rejects_malformed_port(text: str) -> None:
     with pytest.raises(BadPort, match="must be a port/protocol, such as 80/TCP"):
         read_port(text)
 
@@ -98,12 +98,12 @@ def test_another_text_is_no_port(text: str) -> None:
         ("0/44", "is an IPv6 extension header, not a protocol"),
     ],
 )
-def test_what_begins_no_flow_is_told_apart_from_what_is_denied(text: str, reason: str) -> None:
+def test_policy_explain_rejects_packet_type_that_cannot_start_flow(text: str, reason: str) -> None:
     with pytest.raises(BadPort, match=reason):
         read_port(text)
 
 
-def test_a_packet_is_written_as_it_is_read() -> None:
+def test_port_and_protocol_round_trip_through_text() -> None:
     packets = (Packet(6, 80), Packet(1, 8), Packet(47, 0), Packet(253, 0))
     assert [str(each) for each in packets] == ["80/TCP", "8/ICMP", "0/GRE", "0/253"]
     assert [Packet(number, int(port)) for port, number in map(read_port, map(str, packets))] == list(packets)
@@ -123,30 +123,32 @@ def test_a_packet_is_written_as_it_is_read() -> None:
         ("2001:db8::1", Identity(Reserved.WORLD_IPV6), False),
     ],
 )
-def test_a_party_goes_by_pod_identity_entity_or_address(name: str, identity: Identity, subject: bool) -> None:
+def test_policy_explain_resolves_peer_by_pod_identity_entity_or_address(
+    name: str, identity: Identity, subject: bool
+) -> None:
     found = find_party(engine(), PeerSelector(name), KNOWN)
     assert (found.peer.identity, found.is_subject) == (identity, subject)
 
 
 @pytest.mark.parametrize(("pod", "node"), [("shop/web", Reserved.HOST), ("lone", Reserved.REMOTE_NODE)])
-def test_a_node_is_the_host_to_its_own_pods_only(pod: str, node: Reserved) -> None:
+def test_node_matches_host_entity_only_for_its_own_pods(pod: str, node: Reserved) -> None:
     own, machine = PeerSelector(pod), PeerSelector("192.0.2.9")
     assert find_parties(engine(), own, machine, KNOWN)[1].peer.identity == Identity(node)
     assert find_parties(engine(), machine, own, KNOWN)[0].peer.identity == Identity(node)
 
 
 @pytest.mark.parametrize("name", ["moon", "999", "10.0.0.300", ""])
-def test_another_name_means_nobody(name: str) -> None:
+def test_policy_explain_rejects_unknown_peer_name(name: str) -> None:
     with pytest.raises(UnknownParty):
         find_party(engine(), PeerSelector(name), KNOWN)
 
 
-def test_labels_that_make_no_sense_mean_nobody() -> None:
+def test_policy_explain_rejects_invalid_peer_labels() -> None:
     with pytest.raises(UnknownParty):
         find_party(engine(), PeerSelector(labels=(";",)), KNOWN)
 
 
-def test_a_named_port_is_the_one_number_that_all_pods_give_it() -> None:
+def test_policy_explain_resolves_named_port_only_if_all_pods_use_same_number() -> None:
     found = engine()
     db = party_of_identity(found, DB, "db")
     assert (db.number("sql", 6), db.number("sql", 17), db.number("81", 6)) == (5432, None, 81)
@@ -155,7 +157,7 @@ def test_a_named_port_is_the_one_number_that_all_pods_give_it() -> None:
     assert party_of_identity(found, DB, "db").number("sql", 6) is None
 
 
-def test_an_address_goes_by_the_longest_prefix_that_policies_name() -> None:
+def test_policy_explain_resolves_ip_to_longest_matching_policy_cidr() -> None:
     found = engine(policy(ingress=[{"fromCIDR": ["10.0.0.0/8", "10.1.0.0/16"]}]))
     for address, longest in (("10.1.2.3", "10.1.0.0/16"), ("10.2.0.1", "10.0.0.0/8"), ("192.0.2.1", "0.0.0.0/0")):
         peer = find_party(found, PeerSelector(address), KNOWN).peer
@@ -175,7 +177,7 @@ def test_an_address_goes_by_the_longest_prefix_that_policies_name() -> None:
     ],
     ids=["open", "rule", "default deny", "host", "deny wins", "closed", "mode"],
 )
-def test_a_verdict_has_its_reason(
+def test_policy_explain_gives_reason_for_each_verdict(
     found: Engine, peer: Identity, port: int, allowed: bool, because: VerdictReason
 ) -> None:
     parties = [party_of_identity(found, each, "x") for each in (DB, peer)]
@@ -183,7 +185,7 @@ def test_a_verdict_has_its_reason(
     assert (side.allowed, side.because, side.audited) == (allowed, because, False)
 
 
-def test_policies_are_not_enforced_where_there_is_no_endpoint() -> None:
+def test_policy_is_not_enforced_on_side_of_flow_that_has_no_endpoint() -> None:
     found = engine(policy(ingress=ALLOW_WEB))
     host, db = (party_of_identity(found, each, "x") for each in (HOST, DB))
     judged = Judge(found).judge(host, db, Packet(6, 80))
@@ -191,7 +193,7 @@ def test_policies_are_not_enforced_where_there_is_no_endpoint() -> None:
     assert judged.allowed
 
 
-def test_an_audit_lets_a_denial_through_and_says_so() -> None:
+def test_audit_mode_allows_and_flags_denied_flow() -> None:
     for found in (
         engine(policy(ingress=[{}]), audit=True),
         engine({**policy(ingress=[{}]), "metadata": {**AUDITED}}),
@@ -204,7 +206,7 @@ def test_an_audit_lets_a_denial_through_and_says_so() -> None:
 AUDITED = {"name": "db", "namespace": "shop", "annotations": {"cilia.io/audit": "true"}}
 
 
-def test_egress_that_is_denied_decides_alone() -> None:
+def test_flow_is_denied_if_only_egress_side_denies_it() -> None:
     web_out = policy("web", endpointSelector={"matchLabels": {"app": "web"}}, egress=[{}])
     found = engine(web_out, policy(ingress=[{}]))
     web, db = (party_of_identity(found, each, "x") for each in (WEB, DB))
@@ -223,7 +225,7 @@ def test_egress_that_is_denied_decides_alone() -> None:
         ("shop/web", Packet(47, 0), {"fromEndpoints": [{"matchLabels": {"app": "web"}}], "port": "0"}),
     ],
 )
-def test_a_suggestion_names_exactly_the_peer_and_the_port(
+def test_suggested_policy_selects_exactly_peer_and_port_of_flow(
     name: str, packet: Packet, expected: dict[str, object]
 ) -> None:
     found = engine()
@@ -238,7 +240,7 @@ def test_a_suggestion_names_exactly_the_peer_and_the_port(
 
 
 @pytest.mark.parametrize("packet", [Packet(6, 0), Packet(1, 0), Packet(97, 0)])
-def test_what_the_language_cannot_name_has_no_suggestion(packet: Packet) -> None:
+def test_no_policy_is_suggested_for_flow_that_no_rule_can_express(packet: Packet) -> None:
     found = engine()
     web: Party = party_of_identity(found, WEB, "shop/web")
     assert allow_policy(party_of_identity(found, DB, "shop/db"), web, packet, egress=False) == ""

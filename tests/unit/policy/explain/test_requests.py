@@ -70,7 +70,7 @@ def random_policy(random, name, direction):
 
 
 @pytest.mark.parametrize("direction", ["ingress", "egress"])
-def test_verdicts_agree_with_the_policy_map_on_random_rules(direction):
+def test_policy_explain_agrees_with_policy_map_on_random_l7_rules(direction):
     for seed in (*range(60), 265, 531):  # the last two combine authentication with audit and names
         random = Random(seed)
         policies = [random_policy(random, name, direction) for name in "abc"[: random.randint(1, 3)]]
@@ -88,7 +88,7 @@ def test_verdicts_agree_with_the_policy_map_on_random_rules(direction):
                 assert getattr(ask(cluster, *ends, **request), direction).allowed == passes, (seed, ends, request)
 
 
-def test_a_connection_is_shown_as_proxied_with_its_rules():
+def test_policy_explain_shows_connection_as_proxied_with_its_l7_rules():
     cluster, clause = cluster_with(into_db(port(ORDERS))), "method POST, path /orders, host db, header X-Tenant: a"
     first, *lines = describe_explanation(ask(cluster))
     assert first.endswith("ALLOWED, subject to HTTP or TLS rules")
@@ -107,7 +107,7 @@ def test_a_connection_is_shown_as_proxied_with_its_rules():
         ({"headers": (("X-Tenant", "marker"),)}, "header"),
     ],
 )
-def test_the_differing_field_is_named_at_both_ends_and_the_suggestions_allow_only_that_request(change, kind):
+def test_suggested_policy_for_denied_http_request_allows_only_that_request(change, kind):
     policies = egress(port({"path": "/other"}, ORDERS)), into_db(port(ORDERS))
     assert ask(cluster_with(*policies), **ORDER).allowed
     found = ask(cluster_with(*policies), **ORDER | change)
@@ -119,7 +119,7 @@ def test_the_differing_field_is_named_at_both_ends_and_the_suggestions_allow_onl
     assert not ask(repaired, **ORDER | change | {"path": "/admin"}).allowed
 
 
-def test_a_suggestion_keeps_terminating_tls():
+def test_suggested_policy_keeps_tls_termination_of_existing_rule():
     rule = port({"path": "/a"}, serverNames=[API], terminatingTLS=SECRET, originatingTLS=SECRET)
     rules = egress(rule | {"toFQDNs": [{"matchName": API}]}, dns_rule("*", {}))
     request = {"destination": API, "server_name": API}
@@ -128,14 +128,14 @@ def test_a_suggestion_keeps_terminating_tls():
     assert [ask(repaired, path=path, **request).allowed for path in ("/a", "/b", "/c")] == [True, True, False]
 
 
-def test_another_server_name_is_denied_and_suggested():
+def test_policy_explain_suggests_policy_that_allows_denied_tls_server_name():
     rules = egress(port(serverNames=["*.a.test"]))
     side = ask(cluster_with(rules), server_name="B.test.").egress
     assert [(each.wanted, each.found) for each in side.nearest[0].mismatches] == [("*.a.test", "b.test")]
     assert ask(cluster_with(rules, more=side.suggestion), server_name="b.test").allowed
 
 
-def test_a_verdict_is_conditional_only_if_it_depends_on_a_secret():
+def test_policy_explain_verdict_is_conditional_only_if_it_depends_on_secret():
     cluster, headers = cluster_with(into_db(port({"headerMatches": [TOKEN]}, {"path": "/open"}))), (("X-Token", "1"),)
     assert not ask(cluster, path="/").allowed
     assert "ALLOWED if the header X-Token equals the secret shop/key" in next(
@@ -144,19 +144,19 @@ def test_a_verdict_is_conditional_only_if_it_depends_on_a_secret():
     assert not ask(cluster, path="/open", headers=headers).assumption
 
 
-def test_ingress_sees_the_request_as_egress_has_changed_it():
+def test_ingress_policy_evaluates_http_request_as_modified_by_egress_policy():
     adding = egress(port({"headerMatches": [TOKEN | {"mismatch": "REPLACE"}]}, terminatingTLS=SECRET))
     found = ask(cluster_with(adding, into_db(port({"headerMatches": [TOKEN]}))), path="/", server_name=API)
     assert (found.allowed, found.assumption) == (True, "")
 
 
-def test_a_plain_allow_is_reported_to_lift_http_rules():
+def test_l4_allow_is_reported_as_overriding_http_rules():
     side = ask(cluster_with(into_db(port(ORDERS), port())), path="/admin").ingress
     assert (side.allowed, side.is_proxied) == (True, True)
     assert "spec.ingress[1] allows the whole port" in side.notes[0]
 
 
-def test_ingress_sees_the_tls_and_all_header_actions_of_egress_beside_a_plain_allow():
+def test_egress_tls_and_header_actions_apply_despite_l4_allow():
     one, two = ({"headerMatches": [{"name": name, "value": "1", "mismatch": "ADD"}]} for name in "AB")
     rules = egress(port(), port(one), port(two), port({"path": "/other"}, originatingTLS=SECRET))
     demanding = into_db(port({"headers": ["A: 1", "B: 1"]}, terminatingTLS=SECRET))
@@ -177,12 +177,12 @@ def test_ingress_sees_the_tls_and_all_header_actions_of_egress_beside_a_plain_al
         ({"path": "/", "queries": [API]}, "cannot be combined"),
     ],
 )
-def test_an_invalid_request_is_refused_with_its_case(fields, message):
+def test_invalid_http_request_error_names_its_policy_test_case(fields, message):
     with pytest.raises(PolicyError, match=f"case 1: .*{message}"):
         run_cases(cluster_with(cases=[CASE | fields]))
 
 
-def test_cases_take_requests_with_headers_in_each_form():
+def test_policy_test_cases_accept_http_headers_in_every_syntax():
     forms = ({"X-Tenant": "a"}, ["X-Tenant: a"], [{"X-Tenant": "a"}], [])
     results = run_cases(
         cluster_with(into_db(port(ORDERS)), cases=[*(CASE | ORDERS | {"headers": each} for each in forms), CASE])
@@ -191,7 +191,7 @@ def test_cases_take_requests_with_headers_in_each_form():
     assert results.notes[0].startswith("case 5 tests only a connection")
 
 
-def test_the_command_line_takes_a_request(tmp_path):
+def test_policy_explain_command_gives_verdict_for_http_request(tmp_path):
     file = write(tmp_path / "cluster.json", {"pods": PODS, "policies": [into_db(port(ORDERS))]})
     request = ("--method", "POST", "--path", "//orders", "--host", "db", "--header", "X-Tenant: a")
     done = run("explain", "-f", file, "shop/web", "shop/db", "80", *request, "--expect", "allowed")
@@ -199,12 +199,12 @@ def test_the_command_line_takes_a_request(tmp_path):
 
 
 @pytest.mark.parametrize("normalises", [True, False])
-def test_explain_follows_the_setting_http_normalize_path(monkeypatch, normalises):
+def test_policy_explain_honors_http_normalize_path_setting(monkeypatch, normalises):
     monkeypatch.setattr("cilia.policy.simulate.cluster.Options", partial(Options, http_normalize_path=normalises))
     cluster = cluster_with(into_db(port({"path": "/queues/%2F/q"}, {"path": "/a/b"})))
     assert [ask(cluster, path=each).allowed for each in ("/a//b", "/queues/%2F/q")] == [normalises, not normalises]
 
 
-def test_escaped_slash_is_refused_only_by_a_side_with_path_rules():
+def test_escaped_slash_in_url_is_denied_only_in_direction_with_http_path_rules():
     for http, allowed in ({}, True), ({"path": "/.*"}, False):
         assert ask(cluster_with(egress(port(http)), into_db(port({}))), path="/a%2Fb").allowed == allowed

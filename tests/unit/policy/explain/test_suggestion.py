@@ -73,7 +73,7 @@ def suggest(peer: str, packet: Packet, *, egress: bool) -> str:
 
 @pytest.mark.parametrize("egress", [False, True])
 @pytest.mark.parametrize("peer", PEERS)
-def test_the_flow_passes_then_and_no_other_does(peer: str, egress: bool) -> None:
+def test_suggested_policy_allows_only_requested_flow(peer: str, egress: bool) -> None:
     assert passing(CLOSED, egress=egress) == set()
     for packet in PACKETS:
         opened = passing(build(yaml.safe_load(suggest(peer, packet, egress=egress))), egress=egress)
@@ -83,11 +83,11 @@ def test_the_flow_passes_then_and_no_other_does(peer: str, egress: bool) -> None
 
 
 @pytest.mark.parametrize("packet", UNNAMED, ids=str)
-def test_nothing_is_suggested_where_the_language_has_no_words(packet: Packet) -> None:
+def test_no_policy_is_suggested_for_flow_that_no_rule_can_express(packet: Packet) -> None:
     assert suggest("shop/web", packet, egress=False) == ""
 
 
-def test_a_policy_stands_in_its_subjects_namespace_and_has_a_name_that_tells_what_it_does() -> None:
+def test_suggested_policy_has_pod_namespace_and_descriptive_name() -> None:
     made = yaml.safe_load(suggest("lab/web", PACKETS[0], egress=True))
     assert made["metadata"] == {"name": "allow-web-egress-80-tcp-18c5198f", "namespace": "shop"}
     assert made["spec"]["enableDefaultDeny"] == {"egress": False}

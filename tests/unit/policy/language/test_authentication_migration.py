@@ -9,7 +9,7 @@ from tests.unit.policy.mesh import app, document, rule
 
 
 @pytest.mark.parametrize(("mode", "text"), [("required", "needs WireGuard"), ("disabled", "does not exempt")])
-def test_a_mode_is_reported_as_different(mode, text):
+def test_migration_check_reports_how_authentication_mode_differs_from_cilium(mode, text):
     policy = document(ingress=[rule(app("web")) | {"authentication": {"mode": mode}}])
     (finding,) = check_objects(read_documents(policy, "db.json"))
     assert finding.support is Support.DIFFERENT

@@ -140,7 +140,7 @@ BAD = [
 
 
 @pytest.mark.parametrize(("text", "path", "reason"), BAD)
-def test_a_mistake_is_refused_with_its_field_and_reason(text: str, path: str, reason: str) -> None:
+def test_invalid_policy_error_gives_field_and_reason(text: str, path: str, reason: str) -> None:
     assert_refused(text, path, reason)
 
 
@@ -151,7 +151,7 @@ UNENFORCED = [
 
 
 @pytest.mark.parametrize(("text", "path"), UNENFORCED)
-def test_what_has_no_effect_yet_is_refused_by_name(text: str, path: str) -> None:
+def test_unsupported_policy_field_error_names_the_field(text: str, path: str) -> None:
     with pytest.raises(NotEnforced) as caught:
         parse_policies(text)
     assert caught.value.path == path
@@ -159,20 +159,20 @@ def test_what_has_no_effect_yet_is_refused_by_name(text: str, path: str) -> None
 
 
 @pytest.mark.parametrize(("text", "path"), UNENFORCED)
-def test_what_has_no_effect_yet_opens_nothing_where_it_is_allowed(text: str, path: str) -> None:
+def test_rule_accepted_despite_unsupported_field_allows_no_traffic(text: str, path: str) -> None:
     (parsed,) = parse_policies(text, allow_unenforced=True)
     assert path in parsed.unenforced
     assert [rule.peers for rule in parsed.policy.specs[0].rules] == [()]
     assert parsed.policy.specs[0].isolates_egress
 
 
-def test_a_deny_rule_that_can_not_be_enforced_yet_denies_every_peer() -> None:
+def test_deny_rule_with_unsupported_field_denies_every_peer() -> None:
     text = cnp("egressDeny: [{toGroups: [{aws: {region: r}}]}]")
     (parsed,) = parse_policies(text, allow_unenforced=True)
     assert parsed.policy.specs[0].rules[0].peers is None
 
 
-def test_the_message_names_file_line_column_object_field_and_value() -> None:
+def test_policy_error_names_file_line_column_object_field_and_value() -> None:
     text = cnp("ingress: [{}]") + "\n---\n" + cnp('ingress:\n- toPorts:\n  - ports:\n    - port: "99999"')
     text = text.replace("name: p", "name: q", 1)
     with pytest.raises(BadPolicy) as caught:
@@ -182,19 +182,19 @@ def test_the_message_names_file_line_column_object_field_and_value() -> None:
     )
 
 
-def test_the_same_object_twice_in_a_text_is_refused() -> None:
+def test_duplicate_policy_in_file_is_rejected() -> None:
     text = cnp("ingress: [{}]")
     with pytest.raises(BadPolicy, match="is defined twice"):
         parse_policies(f"{text}\n---\n{text}")
 
 
-def test_a_text_that_unfolds_without_end_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_yaml_alias_bomb_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(texts, "MAX_EXPANDED_LENGTH", 20_000)
     bomb = "a0: &a0 [x]\n" + "".join(f"a{i}: &a{i} [{', '.join([f'*a{i - 1}'] * 9)}]\n" for i in range(1, 9))
     with pytest.raises(BadPolicy, match="too big"):
         parse_policies(bomb)
 
 
-def test_a_text_nested_without_end_is_refused() -> None:
+def test_too_deeply_nested_policy_document_is_rejected() -> None:
     with pytest.raises(BadPolicy, match="nested too deeply"):
         parse_policies('{"a":' + "[" * 100_000)

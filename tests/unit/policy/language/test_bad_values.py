@@ -356,11 +356,11 @@ MORE = [
 
 
 @pytest.mark.parametrize(("text", "path", "reason"), MORE)
-def test_a_mistake_is_refused_with_its_field_and_reason(text: str, path: str, reason: str) -> None:
+def test_invalid_policy_value_error_gives_field_and_reason(text: str, path: str, reason: str) -> None:
     assert_refused(text, path, reason)
 
 
-def test_no_mistake_is_tried_twice() -> None:
+def test_invalid_policy_test_inputs_have_no_duplicates() -> None:
     texts = [text for text, _, _ in (*BAD, *MORE)]
     assert len(set(texts)) == len(texts) >= 230
 
@@ -398,6 +398,6 @@ SOUND = [
 
 
 @pytest.mark.parametrize("text", SOUND)
-def test_what_is_sound_is_accepted(text: str) -> None:
+def test_valid_policy_is_accepted(text: str) -> None:
     (parsed,) = parse_policies(text, source="web.yaml")
     assert parsed.unenforced == ()

@@ -91,7 +91,7 @@ def path_of(steps):
 
 
 @pytest.mark.parametrize("kind", OBJECTS)
-def test_null_is_refused_or_counts_as_absent_with_a_warning(kind):
+def test_null_policy_field_is_rejected_or_ignored_with_warning(kind):
     body = OBJECTS[kind]
     assert read(body)[1] == ()
     for steps, _ in fields(body):
@@ -105,7 +105,7 @@ def test_null_is_refused_or_counts_as_absent_with_a_warning(kind):
 
 
 @pytest.mark.parametrize("kind", SPECS)
-def test_an_empty_string_is_refused_or_is_a_label_value_or_gets_a_warning(kind):
+def test_empty_string_in_policy_causes_error_or_warning_unless_it_is_label_value(kind):
     body = OBJECTS[kind]
     for steps, value in fields(body):
         if isinstance(value, str) and (result := read(changed(body, steps, ""))):
@@ -113,7 +113,7 @@ def test_an_empty_string_is_refused_or_is_a_label_value_or_gets_a_warning(kind):
 
 
 @pytest.mark.parametrize("kind", OBJECTS)
-def test_an_empty_list_or_mapping_is_refused_or_counts_as_absent_except_for_peers(kind):
+def test_empty_collection_in_policy_is_rejected_or_ignored_except_for_peer_lists(kind):
     body = OBJECTS[kind]
     for steps, value in fields(body):
         is_field = isinstance(steps[-1], str) and isinstance(value, dict | list)
@@ -126,7 +126,7 @@ def test_an_empty_list_or_mapping_is_refused_or_counts_as_absent_except_for_peer
             assert result[0] == absent[0], steps
 
 
-def test_a_label_without_a_value_is_refused_by_name():
+def test_policy_label_without_value_error_names_the_label():
     text = "apiVersion: cilium.io/v2\nkind: CiliumNetworkPolicy\nmetadata: {name: p}\n" + CILIUM
     with pytest.raises(BadPolicy, match=r"fromEndpoints\[0\].matchLabels.app: the label has no value \(null\)"):
         parse_policies(

@@ -16,7 +16,7 @@ AUDITED = "{{apiVersion: cilium.io/v2, kind: CiliumNetworkPolicy, metadata: {{na
 ISOLATED = "{endpointSelector: {}, ingress: [{}]}"
 
 
-def test_what_the_object_leaves_out_is_the_default() -> None:
+def test_omitted_policy_enforcement_config_fields_take_defaults() -> None:
     (parsed,) = parse_policies(OBJECT % ("cluster", "{mode: always}"))
     assert parsed.enforcement == Enforcement(Mode.ALWAYS, audit=False)
     assert (parsed.key, parsed.policy.specs) == ("CiliaEnforcement//cluster", ())
@@ -38,20 +38,20 @@ def test_what_the_object_leaves_out_is_the_default() -> None:
         ),
     ],
 )
-def test_mistakes_are_refused_by_field(text: str, path: str, reason: str) -> None:
+def test_invalid_policy_enforcement_config_error_names_field(text: str, path: str, reason: str) -> None:
     with pytest.raises(BadPolicy) as refused:
         parse_policies(text)
     assert (refused.value.path, reason in str(refused.value)) == (path, True)
 
 
-def test_an_annotation_audits_all_specs_of_a_policy() -> None:
+def test_audit_annotation_applies_to_all_specs_of_policy() -> None:
     (parsed,) = parse_policies(AUDITED.format("{cilia.io/audit: 'true'}", ISOLATED))
     assert [spec.audit for spec in parsed.policy.specs] == [True]
     (parsed,) = parse_policies(AUDITED.format("{cilia.io/audit: 'false'}", ISOLATED))
     assert [spec.audit for spec in parsed.policy.specs] == [False]
 
 
-def test_an_audited_denial_lifts_no_denial_of_another_policy() -> None:
+def test_audit_mode_deny_rule_does_not_override_enforced_deny() -> None:
     isolates = policy("endpointSelector: {}, ingress: [{fromEndpoints: [{matchLabels: {app: db}}]}]", name="q")
     (parsed,) = parse_policies(
         AUDITED.format("{cilia.io/audit: 'true'}", "{endpointSelector: {}, ingressDeny: [{fromEntities: [all]}]}"),
@@ -66,7 +66,7 @@ def test_an_audited_denial_lifts_no_denial_of_another_policy() -> None:
     assert (from_host.allowed, from_host.audited) == (True, True)
 
 
-def test_an_audited_denial_lifts_no_isolation_in_both_directions() -> None:
+def test_audit_mode_deny_rule_does_not_disable_default_deny() -> None:
     isolates = policy("endpointSelector: {}, ingress: [{}], egress: [{}]", name="q")
     (parsed,) = parse_policies(
         AUDITED.format(
@@ -79,7 +79,7 @@ def test_an_audited_denial_lifts_no_isolation_in_both_directions() -> None:
     assert not decide(engine.map_state(WEB), DB, egress=False, protocol=TCP, port=80).allowed
 
 
-def test_an_audited_cluster_denies_nobody_and_says_whom_it_would() -> None:
+def test_cluster_audit_mode_allows_and_flags_denied_flows() -> None:
     engine = engine_with(
         policy("endpointSelector: {matchLabels: {app: web}}, ingress: [{}]"), ModeSet(Mode.DEFAULT, True)
     )
@@ -101,5 +101,7 @@ def test_an_audited_cluster_denies_nobody_and_says_whom_it_would() -> None:
         (Match(True, 6, 80, 16), Match(True, 6, 80, 16), Match(True, 6, 80, 16)),
     ],
 )
-def test_what_two_matches_have_in_common(one: Match, other: Match, common: Match | None) -> None:
+def test_intersection_of_policy_port_ranges_is_correct_in_either_order(
+    one: Match, other: Match, common: Match | None
+) -> None:
     assert intersect(one, other) == intersect(other, one) == common

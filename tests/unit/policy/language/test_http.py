@@ -19,7 +19,7 @@ TO_WEB, TO_ALL_PODS = {"toEndpoints": [app("web")]}, {"toEndpoints": [{}]}
 LIMITED, TO_PREFIX = http(path="/a"), {"toCIDR": ["192.0.2.0/24"]}
 
 
-def test_all_fields_are_read_and_secrets_default_to_the_namespace_of_the_policy():
+def test_l7_rule_is_parsed_with_secrets_defaulting_to_policy_namespace():
     request = {"method": "GET", "path": r"/\pL+", "host": "a", "headers": ["A: 1 2", "B 3", "C"]}
     rule = on(
         rules={"http": [request | {"headerMatches": [{"name": "D", "mismatch": "ADD"} | secret()]}]},
@@ -64,7 +64,7 @@ def test_all_fields_are_read_and_secrets_default_to_the_namespace_of_the_policy(
         (on(ports=[{"port": "443", "protocol": "UDP"}], serverNames=["a"]), "TCP only"),
     ],
 )
-def test_an_unenforceable_rule_is_refused_and_allows_nothing_if_it_is_stored(rule, message):
+def test_unenforceable_l7_rule_is_rejected_or_allows_nothing_if_already_stored(rule, message):
     with pytest.raises(BadPolicy, match=message):
         parse_policies(row(rule).document)
     stored = decode_object(row(rule, on(22)))
@@ -83,12 +83,12 @@ def test_a_secret_of_a_clusterwide_policy_needs_a_namespace():
 
 
 @pytest.mark.parametrize("rule", [on(rules={"http": []}), on(serverNames=[])])
-def test_an_empty_list_is_a_plain_allow_with_a_warning(rule):
+def test_empty_l7_rule_list_is_l4_allow_with_warning(rule):
     assert policy(rule) == policy(on())
     assert "restricts nothing" in policy_warnings(CNP, row(rule).document)[0]
 
 
-def test_server_names_without_a_protocol_open_only_tcp_with_a_warning():
+def test_tls_server_names_without_a_protocol_open_only_tcp_with_a_warning():
     rule = on(ports=[{"port": "443", "endPort": 444}], serverNames=["a"])
     assert [each.ports for each in policy(rule).specs[0].rules] == [(PortRange(6, 443, 444),)]
     assert "only TCP" in policy_warnings(CNP, row(rule).document)[0]
@@ -115,12 +115,12 @@ def test_server_names_without_a_protocol_open_only_tcp_with_a_warning():
         (http(), on(originatingTLS=secret()), "differ in originatingTLS"),
     ],
 )
-def test_overlapping_rules_cause_one_warning(one, other, words):
+def test_overlapping_l7_rules_cause_one_warning(one, other, words):
     found = [text for texts in overlap_warnings([policy(one, other)]).values() for text in texts]
     assert [words in text for text in found] == ([True] if words else [])
 
 
-def test_the_migration_report_names_envoy_and_the_setting_for_a_foreign_secret():
+def test_migration_report_lists_requirements_for_envoy_and_cross_namespace_secret():
     text = row(on(terminatingTLS=secret(namespace="kube-system"))).document
     envoy, shared = check_objects(read_documents(text, "a.json"))
     assert envoy.support is shared.support is Support.DIFFERENT

@@ -36,7 +36,7 @@ def http(**rule: Json) -> Json:
         ("ingress", {"fromGroups": [{"aws": {"region": "here"}}]}, "fromGroups"),
     ],
 )
-def test_what_is_right_is_said_not_to_be_enforced_yet(direction: str, rule: Json, field: str) -> None:
+def test_valid_unsupported_policy_field_is_rejected_as_not_enforced(direction: str, rule: Json, field: str) -> None:
     with pytest.raises(NotEnforced) as refused:
         parse(rule, direction)
     assert f"spec.{direction}[0].{field}: " in str(refused.value)
@@ -75,12 +75,14 @@ def test_what_is_right_is_said_not_to_be_enforced_yet(direction: str, rule: Json
         ("egress", {"toServices": [{}]}, "toServices[0]", "exactly one of"),
     ],
 )
-def test_what_is_wrong_is_refused_for_that(direction: str, rule: Json, field: str, reason: str) -> None:
+def test_malformed_l7_field_is_reported_as_invalid_rather_than_unsupported(
+    direction: str, rule: Json, field: str, reason: str
+) -> None:
     with pytest.raises(BadPolicy) as refused:
         parse(rule, direction)
     assert f"spec.{direction}[0].{field}: " in str(refused.value)
     assert reason in str(refused.value)
 
 
-def test_authentication_that_is_switched_off_has_nothing_to_enforce() -> None:
+def test_policy_with_authentication_mode_disabled_is_accepted() -> None:
     parse({"authentication": {"mode": "disabled"}}, "ingress")

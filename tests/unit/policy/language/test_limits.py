@@ -34,12 +34,12 @@ def cnp(**spec: object) -> str:
         ("a: *a", "is not defined before this alias"),
     ],
 )
-def test_a_text_is_refused_before_it_costs_more_than_its_length(text: str, reason: str) -> None:
+def test_policy_document_too_expensive_to_parse_is_rejected(text: str, reason: str) -> None:
     with pytest.raises(BadPolicy, match=reason):
         read_documents(text, "-")
 
 
-def test_the_aliases_of_all_documents_of_a_text_count_together(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_yaml_alias_limit_spans_all_documents(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(texts, "MAX_EXPANDED_LENGTH", 100)
     document = f"a: &a {'x' * 30}\nb: [*a, *a]\n"
     assert len(read_documents(document, "-")) == 1
@@ -47,18 +47,18 @@ def test_the_aliases_of_all_documents_of_a_text_count_together(monkeypatch: pyte
         read_documents(f"{document}---\n{document}", "-")
 
 
-def test_an_alias_is_what_it_stands_for() -> None:
+def test_yaml_alias_expands_to_anchor_value() -> None:
     (document,) = read_documents("a: &a {x: [1, two]}\nb: *a\nc: [*a]\n", "-")
     inner = {"x": [1, "two"]}
     assert document.value == {"a": inner, "b": inner, "c": [inner]}
 
 
 @pytest.mark.parametrize("text", ["a: " + "9" * 5000, '{"a": ' + "9" * 5000 + "}"])
-def test_a_number_without_end_is_none(text: str) -> None:
+def test_huge_number_in_policy_document_is_parsed_as_string(text: str) -> None:
     assert read_documents(text, "-")[0].value == {"a": "9" * 5000}
 
 
-def test_an_object_has_limits_that_are_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_policy_error_names_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(BadPolicy, match=r"has 5,001 rules; at most 5,000"):
         parse_policies(cnp(ingress=[{}] * 5001))
     monkeypatch.setattr("cilia.policy.language.objects.MAX_CHARACTERS", 100)
@@ -67,6 +67,6 @@ def test_an_object_has_limits_that_are_named(monkeypatch: pytest.MonkeyPatch) ->
 
 
 @pytest.mark.parametrize("namespace", ["a/b", "*", "a\n", ">", "a.b", "", "a b", "x" * 64])
-def test_a_namespace_is_checked_also_where_the_request_gives_it(namespace: str) -> None:
+def test_namespace_passed_with_policy_request_is_validated(namespace: str) -> None:
     with pytest.raises(BadPolicy, match="is not a valid namespace"):
         parse_policies(cnp(ingress=[{}]), namespace=namespace)

@@ -34,13 +34,13 @@ def read(*texts: str, strict: bool = False) -> PolicyManifests:
     return manifests
 
 
-def test_every_error_of_every_file_has_its_place() -> None:
+def test_every_policy_file_error_has_file_line_and_column() -> None:
     errors = read(WRONG, "a: [\n", np("ingress: [{ports: [{port: 0.5}], from: [{}]}]")).errors
     places = ["a.yaml:5:22", "a.yaml:7:28", "a.yaml:10:10", "a.yaml:11:10", "a.yaml:13:5", "a.yaml:15:1"]
     assert [str(error).partition(": ")[0] for error in errors] == [*places, "b.yaml:2:1", "c.yaml:7:23", "c.yaml:7:43"]
 
 
-def test_an_error_has_its_value_once_and_says_what_to_do() -> None:
+def test_policy_error_suggests_fix_without_repeating_invalid_value() -> None:
     field, _, port, protocol, unenforced, _ = map(str, read(WRONG).errors)
     assert "spec.endpointSelector.matchLables: unknown field; did you mean matchLabels?" in field
     assert port.count("99999") == 1
@@ -48,24 +48,24 @@ def test_an_error_has_its_value_once_and_says_what_to_do() -> None:
     assert "--allow-unenforced stores it, and then spec.egress[0] allows no traffic" in unenforced
 
 
-def test_json_has_places_too() -> None:
+def test_policy_json_errors_have_line_and_column() -> None:
     text = json.dumps(yaml.safe_load(cnp("ingres: [{}]")), indent=2)
     (error,) = read(text).errors
     assert text.splitlines()[error.line - 1][error.column - 1 :].startswith('"ingres"')
 
 
-def test_a_policy_in_two_files_names_both() -> None:
+def test_duplicate_policy_error_names_both_files() -> None:
     (error,) = read(np(""), np("")).errors
     assert str(error).startswith("b.yaml:4:12: metadata.name: 'p': is defined twice: it is also in a.yaml")
 
 
 @pytest.mark.parametrize("kind", ["Deployment", "Service", "CiliumNode", "PodSecurityPolicy", "Kustomization"])
-def test_foreign_kinds_are_set_aside_unless_that_is_forbidden(kind: str) -> None:
+def test_non_policy_manifests_are_skipped_unless_parsing_is_strict(kind: str) -> None:
     found = read(f"kind: {kind}\n---{np('')}")
     assert (found.skipped, found.errors, len(found.objects)) == ([f"a.yaml:1:1: {kind}"], [], 1)
     assert read(f"kind: {kind}", strict=True).errors
 
 
 @pytest.mark.parametrize("kind", ["CiliumNetworkPolcy", "networkpolicy", "BaselineAdminNetworkPolicy"])
-def test_what_may_be_meant_to_protect_is_never_skipped(kind: str) -> None:
+def test_manifest_whose_kind_resembles_policy_is_never_skipped(kind: str) -> None:
     assert read(f"kind: {kind}").errors

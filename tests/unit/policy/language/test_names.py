@@ -25,7 +25,7 @@ from tests.unit.policy.names import ANY_LOOKUP, dns, fqdns, listed, policy, row
         (ANY_LOOKUP | {"authentication": {"mode": "required"}}, "together with toFQDNs or a DNS rule"),
     ],
 )
-def test_an_unenforceable_rule_is_refused_but_loads_and_opens_nothing_if_stored(rule: Json, reason: str) -> None:
+def test_unenforceable_dns_or_fqdn_rule_is_rejected_or_allows_nothing_if_stored(rule: Json, reason: str) -> None:
     with pytest.raises(NotEnforced, match=reason):
         parse_policies(row(rule).document)
     entries = meshed("", PolicyPut(policy(rule))).map_state(DB)
@@ -35,7 +35,7 @@ def test_an_unenforceable_rule_is_refused_but_loads_and_opens_nothing_if_stored(
 
 
 @pytest.mark.parametrize("rules", [{}, {"dns": []}])
-def test_empty_rules_are_a_plain_allow_with_a_warning(rules: Json) -> None:
+def test_empty_dns_rules_are_l4_allow_with_warning(rules: Json) -> None:
     rule = {"toPorts": [dns(protocol="TCP") | {"rules": rules}]}
     assert policy(rule) == policy({"toPorts": [dns(protocol="TCP")]})
     assert "restricts nothing" in policy_warnings(CNP, row(rule).document)[0]
@@ -52,12 +52,12 @@ def test_empty_rules_are_a_plain_allow_with_a_warning(rules: Json) -> None:
         (fqdns("a") | {"toPorts": [dns(port="https")]}, "use its number"),
     ],
 )
-def test_a_name_that_never_matches_causes_one_warning(rule: Json, words: str) -> None:
+def test_fqdn_that_can_never_match_causes_one_policy_warning(rule: Json, words: str) -> None:
     (warning,) = policy_warnings(CNP, row(rule, fqdns("*", ".", "**.a.test.", "a" * 63 + "*")).document)
     assert words in warning
 
 
-def test_the_proposed_dns_rule_ends_the_warning_and_a_plain_rule_does_not() -> None:
+def test_missing_dns_rule_warning_is_cleared_by_dns_rule_but_not_l4_rule() -> None:
     (warning,) = missing_dns_rules([policy(fqdns("a"), {"toPorts": [dns()]})]).values()
     assert warning.endswith(DNS_RULE)
     assert not missing_dns_rules([policy(fqdns("a"), yaml.safe_load(DNS_RULE))])
@@ -72,7 +72,9 @@ def test_the_proposed_dns_rule_ends_the_warning_and_a_plain_rule_does_not() -> N
         ({"namespace": "y"}, False, True),
     ],
 )
-def test_another_policy_supplies_the_dns_rule_only_to_its_pods(other: Json, is_shadow: bool, warns: bool) -> None:
+def test_dns_rule_in_other_policy_enables_tofqdns_only_for_pods_it_selects(
+    other: Json, is_shadow: bool, warns: bool
+) -> None:
     own, supplier = policy(fqdns("a")), replace(policy(ANY_LOOKUP, name="dns", **other), shadow=is_shadow)
     engine = meshed("", PolicyPut(own), PolicyPut(supplier))
     assert bool(missing_dns_rules([own, supplier])) == warns
@@ -81,7 +83,7 @@ def test_another_policy_supplies_the_dns_rule_only_to_its_pods(other: Json, is_s
     assert missing_dns_rules([own], engine, removed={supplier.key})
 
 
-def test_prefixes_of_a_dns_rule_count_although_the_stored_row_omits_them() -> None:
+def test_cidrs_of_dns_rule_are_found_even_if_stored_policy_metadata_omits_them() -> None:
     stored = row({"toCIDRSet": [{"cidr": "192.0.2.0/24", "except": ["192.0.2.1/32"]}], **ANY_LOOKUP})
     assert stored_prefixes(stored) == ("192.0.2.0/24", "192.0.2.1/32")
     assert len(node_criteria_of(stored)) == 2

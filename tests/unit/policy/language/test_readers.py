@@ -46,7 +46,7 @@ def only_rule(policy: Policy) -> Rule:
 
 
 @pytest.mark.parametrize("own", ["a" * 63, f"{'team.' * 49}example/{'a' * 63}", "team"])
-def test_a_key_of_a_namespaces_label_is_as_long_as_any_other(own: str) -> None:
+def test_namespace_label_key_has_standard_length_limit(own: str) -> None:
     key = f"io.cilium.k8s.namespace.labels.{own}"
     for source in ("", "k8s:"):
         rule = only_rule(cilium(ingress=[{"fromEndpoints": [{"matchLabels": {source + key: "red"}}]}]))
@@ -68,7 +68,7 @@ def test_a_key_of_a_namespaces_label_is_as_long_as_any_other(own: str) -> None:
         ({"protocol": "esp"}, (PortRange(50),)),
     ],
 )
-def test_a_port_of_cilium(port: dict[str, object], ports: tuple[PortRange | NamedPort, ...]) -> None:
+def test_cilium_policy_port_is_parsed(port: dict[str, object], ports: tuple[PortRange | NamedPort, ...]) -> None:
     assert only_rule(cilium(ingress=[{"toPorts": [{"ports": [port]}]}])).ports == ports
 
 
@@ -81,7 +81,7 @@ def test_a_port_of_cilium(port: dict[str, object], ports: tuple[PortRange | Name
         ({"port": "http", "protocol": "UDP"}, (NamedPort(17, "http"),)),
     ],
 )
-def test_a_port_of_kubernetes(port: dict[str, object], ports: tuple[PortRange | NamedPort, ...]) -> None:
+def test_kubernetes_policy_port_is_parsed(port: dict[str, object], ports: tuple[PortRange | NamedPort, ...]) -> None:
     assert only_rule(kubernetes(ingress=[{"ports": [port]}])).ports == ports
 
 
@@ -95,7 +95,7 @@ def test_a_port_of_kubernetes(port: dict[str, object], ports: tuple[PortRange | 
         ({"type": "NeighborSolicitation", "family": "IPv6"}, PortRange(58, 135, 135)),
     ],
 )
-def test_a_type_of_icmp(field: dict[str, object], number: PortRange) -> None:
+def test_icmp_type_in_policy_rule_is_parsed(field: dict[str, object], number: PortRange) -> None:
     assert only_rule(cilium(ingress=[{"icmps": [{"fields": [field]}]}])).ports == (number,)
 
 
@@ -139,7 +139,9 @@ APP = Requirement("any", "app", Operator.IN, ("web",))
         ),
     ],
 )
-def test_peers_of_a_rule(rule: dict[str, object], peers: tuple[Selector, ...] | None) -> None:
+def test_policy_rule_peers_are_parsed_into_selectors(
+    rule: dict[str, object], peers: tuple[Selector, ...] | None
+) -> None:
     found = only_rule(cilium(ingress=[rule]))
     if rule == {"fromEndpoints": [{"matchLabels": {"reserved:host": ""}}]}:
         ((requirement,),) = (peer.requirements for peer in found.peers or ())
@@ -160,13 +162,13 @@ def test_peers_of_a_rule(rule: dict[str, object], peers: tuple[Selector, ...] | 
         ({"key": "app", "operator": "DoesNotExist", "values": []}, Requirement("any", "app", Operator.ABSENT)),
     ],
 )
-def test_an_expression(expression: dict[str, object], requirement: Requirement) -> None:
+def test_policy_match_expression_is_parsed(expression: dict[str, object], requirement: Requirement) -> None:
     found = only_rule(cilium(egress=[{"toEndpoints": [{"matchExpressions": [expression]}]}]))
     assert found.peers is not None
     assert requirement in found.peers[0].requirements
 
 
-def test_peers_of_kubernetes_are_pods_of_the_namespace_or_of_others_or_addresses() -> None:
+def test_kubernetes_pod_namespace_and_ip_block_peers_are_parsed() -> None:
     web = Requirement("k8s", "app", Operator.IN, ("web",))
     team = Requirement("k8s", "io.cilium.k8s.namespace.labels.team", Operator.IN, ("red",))
     pods, teams, block = {"matchLabels": {"app": "web"}}, {"matchLabels": {"team": "red"}}, {"cidr": "10.0.0.0/8"}
@@ -193,7 +195,7 @@ def test_peers_of_kubernetes_are_pods_of_the_namespace_or_of_others_or_addresses
         ({"ingress": [{}], "egress": [{}], "enableDefaultDeny": {"egress": False}}, (True, False)),
     ],
 )
-def test_a_direction_with_rules_is_closed_unless_told_otherwise(
+def test_policy_direction_with_rules_is_default_deny_unless_disabled(
     spec: dict[str, object], isolates: tuple[bool, bool]
 ) -> None:
     (found,) = cilium(**spec).specs
@@ -209,12 +211,14 @@ def test_a_direction_with_rules_is_closed_unless_told_otherwise(
         ({"policyTypes": ["Ingress"], "egress": [{}]}, (True, False)),
     ],
 )
-def test_types_of_a_kubernetes_policy(spec: dict[str, object], isolates: tuple[bool, bool]) -> None:
+def test_network_policy_policytypes_field_sets_isolated_directions(
+    spec: dict[str, object], isolates: tuple[bool, bool]
+) -> None:
     (found,) = kubernetes(**spec).specs
     assert (found.isolates_ingress, found.isolates_egress) == isolates
 
 
-def test_each_rule_knows_its_path() -> None:
+def test_each_parsed_policy_rule_records_its_field_path() -> None:
     many = cilium(ingress=[{}, {}], ingressDeny=[{}], egress=[{}])
     assert [rule.path for spec in many.specs for rule in spec.rules] == [
         "spec.ingress[0]",
@@ -224,7 +228,7 @@ def test_each_rule_knows_its_path() -> None:
     ]
 
 
-def test_a_field_knows_its_line_in_yaml_and_its_path_in_json() -> None:
+def test_parsed_policy_field_records_yaml_line_and_json_path() -> None:
     (field,) = read_documents("a:\n  b:\n  - c: 1\n", "web.yaml")
     assert {path: field.document.place(path)[0] for path in ("a", "a.b", "a.b[0].c")} == {
         "a": 1,
@@ -250,14 +254,14 @@ def test_a_field_knows_its_line_in_yaml_and_its_path_in_json() -> None:
         ("2026-01-01", "2026-01-01"),
     ],
 )
-def test_a_scalar_of_yaml_is_what_kubernetes_takes_it_for(text: str, value: object) -> None:
+def test_yaml_scalars_are_typed_as_in_kubernetes(text: str, value: object) -> None:
     (field,) = read_documents(f"a: {text}\n", "")
     assert isinstance(field.value, dict)
     assert field.value["a"] == value
     assert type(field.value["a"]) is type(value)
 
 
-def test_a_document_is_canonical_and_shadow_is_one_annotation_of_it() -> None:
+def test_shadow_mode_annotation_round_trips_through_canonical_policy_document() -> None:
     texts = ("ingress: [{}], endpointSelector: {}", "endpointSelector: {}, ingress: [{}]")
     head = "{apiVersion: cilium.io/v2, kind: CiliumNetworkPolicy, metadata: {name: p, uid: x}, status: {}, spec: {%s}}"
     one, other = (parse_policies(head % text)[0] for text in texts)

@@ -31,16 +31,16 @@ def test_icmp_type_0_allows_no_other_type(kind):
     assert [each for each in range(256) if state.decide(pod, egress=False, protocol=1, port=each).allowed] == [0, 13]
 
 
-def test_an_empty_list_of_http_rules_may_be_on_udp():
+def test_empty_http_rule_list_is_accepted_on_udp_port():
     policy = read(ingress=[{"toPorts": [{"ports": [{"port": "53", "protocol": "UDP"}], "rules": {"http": []}}]}])
     assert [(rule.ports, rule.layer7) for rule in policy.specs[0].rules] == [((PortRange(17, 53, 53),), None)]
 
 
-def test_log_needs_no_value():
+def test_empty_policy_log_field_is_accepted():
     assert read(log={}) == read()
 
 
-def test_the_entity_cluster_mesh_selects_the_pods_of_all_clusters():
+def test_cluster_mesh_entity_selects_pods_of_all_clusters():
     (rule,) = read(ingress=[{"fromEntities": ["cluster-mesh"]}]).specs[0].rules
     assert Selector((NAMESPACED,), clusters=Clusters.ALL) in rule.peers
 
@@ -54,7 +54,7 @@ def test_the_entity_cluster_mesh_selects_the_pods_of_all_clusters():
         ("egress", {"serverNames": ["a.test"]}, {"rules": {"http": []}}),
     ],
 )
-def test_parser_and_schema_accept_fields_that_change_nothing(section, plain, extra):
+def test_policy_parser_and_schema_accept_fields_without_effect(section, plain, extra):
     plain = {"ports": [PORT], **plain}
     assert read(**{section: [{"toPorts": [plain | extra]}]}) == read(**{section: [{"toPorts": [plain]}]})
     Draft4Validator(port_rule(egress=section == "egress", deny=False)).validate(plain | extra)

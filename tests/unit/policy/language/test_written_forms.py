@@ -29,7 +29,7 @@ HEAD = "apiVersion: cilium.io/v2\nkind: CiliumNetworkPolicy\nmetadata: {name: p}
         "a: {'<<': {x: 1}}",
     ],
 )
-def test_merge_keys_give_what_pyyaml_gives(text):
+def test_yaml_merge_keys_are_resolved_as_in_pyyaml(text):
     assert read_documents(text, "f")[0].value == yaml.safe_load(text)
 
 
@@ -45,24 +45,24 @@ def test_merge_keys_give_what_pyyaml_gives(text):
     ],
     ids=range(6),
 )
-def test_a_wrong_merge_is_refused(text, message):
+def test_invalid_yaml_merge_is_rejected(text, message):
     with pytest.raises(BadPolicy, match=message):
         read_documents(text, "f")
 
 
-def test_a_merged_label_without_a_value_is_refused():
+def test_label_without_value_from_yaml_merge_key_is_rejected():
     with pytest.raises(BadPolicy, match="the label has no value"):
         parse_policies(HEAD + "spec: {endpointSelector: {matchLabels: {<<: {app: }}}, ingress: [{}]}")
 
 
-def test_a_repeated_key_is_found_at_the_end_of_a_large_json_object():
+def test_duplicate_key_is_detected_at_end_of_large_json_object():
     """A search in quadratic time would exceed the timeout of the tests."""
     text = json.dumps(dict.fromkeys(map(str, range(200_000)), 0))[:-1] + ', "7": 1}'
     with pytest.raises(BadPolicy, match=r"7.*the key is given twice"):
         read_documents(text, "f")
 
 
-def test_json_from_the_bus_may_begin_with_a_byte_order_mark():
+def test_policy_json_received_over_nats_may_begin_with_byte_order_mark():
     assert read_documents('\ufeff{"a": "\\ud83d\\ude80"}', "f")[0].value == {"a": "🚀"}
 
 
@@ -74,7 +74,7 @@ def test_json_from_the_bus_may_begin_with_a_byte_order_mark():
         (ServiceManifests, "CiliumLoadBalancerIPPool", "{blocks: [{cidr: 192.0.2.0/24}]}"),
     ],
 )
-def test_a_namespace_on_a_cluster_wide_object_changes_nothing_and_gets_a_warning(manifests, kind, spec):
+def test_namespace_on_cluster_scoped_object_is_ignored_with_warning(manifests, kind, spec):
     plain, kustomized = manifests(), manifests()
     for each, more in ((plain, ""), (kustomized, ", namespace: shop")):
         each.read("f", f"apiVersion: cilium.io/v2\nkind: {kind}\nmetadata: {{name: p{more}}}\nspec: {spec}")
@@ -86,13 +86,13 @@ def test_a_namespace_on_a_cluster_wide_object_changes_nothing_and_gets_a_warning
 
 
 @pytest.mark.parametrize("text", ["Köln", "防火墙", "go 🚀"])
-def test_a_diff_shows_non_ascii_text_as_it_was_written(text):
+def test_policy_diff_shows_non_ascii_text_unescaped(text):
     document = json.dumps({"description": text})
     assert f"+description: {text}\n" in diff("key", "", document)
     assert read_documents(as_yaml(document), "f")[0].value == {"description": text}
 
 
-def test_a_described_cluster_takes_merge_keys_and_unquoted_timestamps():
+def test_simulated_cluster_file_accepts_merge_keys_and_unquoted_timestamps():
     text = "pods: [&a {name: a, namespace: shop}, {<<: *a, name: b}]\npolicies: [{at: 2026-01-01T00:00:00Z}]"
     description = read_description(text, "f")
     assert [description.name_of(pod) for pod in description.pods] == ["shop/a", "shop/b"]
@@ -103,6 +103,6 @@ def test_a_described_cluster_takes_merge_keys_and_unquoted_timestamps():
     ("text", "message"),
     [("cases: []\ncases: []", "line 2: cases: the key is given twice"), ("pods: []\n---\npods: []", "has 2 documents")],
 )
-def test_a_described_cluster_is_refused_if_a_part_would_be_lost(text, message):
+def test_simulated_cluster_file_is_rejected_if_data_would_be_lost(text, message):
     with pytest.raises(BadDescription, match=message):
         read_description(text, "f")

@@ -43,7 +43,7 @@ def diff(*arguments: str) -> tuple[int, dict[str, Any]]:
     return done.returncode, json.loads(done.stdout)
 
 
-def test_what_a_stricter_policy_denies_is_listed_with_how_often_and_when(tmp_path: Path, flows: str, now: str) -> None:
+def test_policy_diff_lists_newly_denied_flows_with_count_and_time(tmp_path: Path, flows: str, now: str) -> None:
     new = write(tmp_path / "new.yaml", policy("web", ingress("web", from_app("gate", "80"))))
     code, found = diff("--flows", flows, "--policies", now, "-f", new)
     assert code == 1
@@ -60,7 +60,7 @@ def test_what_a_stricter_policy_denies_is_listed_with_how_often_and_when(tmp_pat
     assert found["newly_allowed"] == []
 
 
-def test_removing_a_policy_opens_what_it_denied_and_fails_only_if_that_is_asked_for(flows: str, now: str) -> None:
+def test_policy_diff_fails_on_newly_allowed_flows_only_if_requested(flows: str, now: str) -> None:
     given = ("--flows", flows, "--policies", now, "--delete", "shop/db")
     code, found = diff(*given)
     assert code == 0
@@ -71,7 +71,7 @@ def test_removing_a_policy_opens_what_it_denied_and_fails_only_if_that_is_asked_
     assert diff(*given, "--fail-on", "never")[0] == 0
 
 
-def test_the_rules_that_allow_after_the_change_are_named(tmp_path: Path, flows: str, now: str) -> None:
+def test_policy_diff_names_rules_that_allow_flow_after_change(tmp_path: Path, flows: str, now: str) -> None:
     new = write(tmp_path / "new.yaml", policy("ping", ingress("db", PING)))
     code, found = diff("--flows", flows, "--policies", now, "-f", new)
     assert code == 0
@@ -80,7 +80,7 @@ def test_the_rules_that_allow_after_the_change_are_named(tmp_path: Path, flows: 
     assert found["still_allowed"] == {"flows": 8, "count": 121}
 
 
-def test_without_policies_in_force_what_was_recorded_is_what_changes(tmp_path: Path, flows: str) -> None:
+def test_policy_diff_compares_with_recorded_verdicts_if_no_current_policies_given(tmp_path: Path, flows: str) -> None:
     new = write(tmp_path / "new.yaml", NOW, policy("web", ingress("web", {"fromEntities": ["world"]})))
     code, found = diff("--flows", flows, "-f", new)
     assert code == 1
@@ -88,13 +88,13 @@ def test_without_policies_in_force_what_was_recorded_is_what_changes(tmp_path: P
     assert [(change["source"], change["port"]) for change in found["newly_allowed"]] == [("203.0.113.9", 22)]
 
 
-def test_a_prefix_of_the_new_policy_means_the_addresses_in_it(tmp_path: Path, flows: str, now: str) -> None:
+def test_policy_diff_matches_new_cidr_rule_against_ips_of_recorded_flows(tmp_path: Path, flows: str, now: str) -> None:
     spec = ingress("web", {"fromCIDRSet": [{"cidr": "198.51.0.0/16", "except": ["198.51.101.0/24"]}]})
     code, found = diff("--flows", flows, "--policies", now, "-f", write(tmp_path / "new.yaml", policy("web", spec)))
     assert (code, [change["source"] for change in found["newly_denied"]]) == (1, ["203.0.113.9"])
 
 
-def test_an_ip_block_means_pods_too_whose_addresses_lie_in_it(tmp_path: Path) -> None:
+def test_policy_diff_matches_ipblock_against_pod_ips(tmp_path: Path) -> None:
     block = {"from": [{"ipBlock": {"cidr": "10.0.0.0/8", "except": ["10.9.0.0/16"]}}]}
     spec = {"podSelector": {}, "policyTypes": ["Ingress"], "ingress": [block]}
     document = {**policy("block", spec), "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy"}
@@ -105,7 +105,7 @@ def test_an_ip_block_means_pods_too_whose_addresses_lie_in_it(tmp_path: Path) ->
         assert diff("--flows", record, "-f", new)[0] == code
 
 
-def test_a_named_port_is_the_one_that_the_destination_names(tmp_path: Path) -> None:
+def test_policy_diff_resolves_named_port_on_destination(tmp_path: Path) -> None:
     record = write_flows(tmp_path / "flows.json", [flow(WEB, {**DB, "ports": [["sql", "TCP", 5432]]}, "5432/TCP")])
     new = write(tmp_path / "new.yaml", policy("db", ingress("db", from_app("web", "sql"))))
     assert diff("--flows", record, "-f", new)[0] == 0
@@ -113,7 +113,7 @@ def test_a_named_port_is_the_one_that_the_destination_names(tmp_path: Path) -> N
     assert diff("--flows", record, "-f", other)[0] == 1
 
 
-def test_a_flow_between_nodes_counts_once_and_the_newest_word_on_it_is_its_verdict(tmp_path: Path) -> None:
+def test_policy_diff_counts_cross_node_flow_once_with_latest_verdict(tmp_path: Path) -> None:
     seen = [
         flow(WEB, DB, "80/TCP", egress=True, count=10, last_ns=START + 3),
         flow(WEB, DB, "80/TCP", "denied", count=4, last_ns=START + 4),
@@ -127,7 +127,7 @@ def test_a_flow_between_nodes_counts_once_and_the_newest_word_on_it_is_its_verdi
     assert found["still_allowed"] == {"flows": 1, "count": 6}
 
 
-def test_people_get_a_table(flows: str, now: str) -> None:
+def test_policy_diff_prints_table_by_default(flows: str, now: str) -> None:
     done = run("diff", "--flows", flows, "--policies", now, "--delete", "db", "--delete", "shop/db")
     assert done.returncode == 2
     assert "no policy 'db'" in done.stderr
@@ -149,9 +149,7 @@ def test_people_get_a_table(flows: str, now: str) -> None:
         ([flow(WEB, {"labels": [";"]}, "80/TCP")], "flow 0: label ';'"),
     ],
 )
-def test_a_wrong_record_is_refused_with_the_flow_and_the_field(
-    tmp_path: Path, now: str, flows: object, reason: str
-) -> None:
+def test_invalid_flow_record_error_names_flow_and_field(tmp_path: Path, now: str, flows: object, reason: str) -> None:
     path = tmp_path / "flows.json"
     path.write_text(flows if isinstance(flows, str) else json.dumps(flows))
     done = run("diff", "--flows", str(path), "-f", now)
@@ -160,13 +158,13 @@ def test_a_wrong_record_is_refused_with_the_flow_and_the_field(
     assert "Traceback" not in done.stderr
 
 
-def test_nothing_to_compare_is_refused(flows: str) -> None:
+def test_policy_diff_and_unused_commands_fail_without_policies(flows: str) -> None:
     assert run("diff", "--flows", flows).returncode == 2
     assert "--policies" in run("diff", "--flows", flows, "--delete", "shop/db").stderr
     assert "--policies" in run("unused", "--flows", flows).stderr
 
 
-def test_rules_without_a_hit_are_unused_and_the_others_tell_their_last_one(flows: str, now: str) -> None:
+def test_policy_usage_report_shows_unhit_rules_and_last_hit_times(flows: str, now: str) -> None:
     done = run("unused", "--flows", flows, "--policies", now, "-o", "json", "--fail")
     found = json.loads(done.stdout)
     assert done.returncode == 1
@@ -175,7 +173,7 @@ def test_rules_without_a_hit_are_unused_and_the_others_tell_their_last_one(flows
     assert (used["flows"], used["count"], used["last"]) == (1, 100, format_rfc3339(START + 5 * HOUR))
 
 
-def test_a_rule_that_was_hit_long_ago_is_unused_since(flows: str, now: str) -> None:
+def test_policy_rule_last_hit_before_report_window_is_listed_as_unused(flows: str, now: str) -> None:
     done = run("unused", "--flows", flows, "--policies", now, "--since", "3000-01-01")
     assert "2 of 2 rules unused" in done.stderr
     assert run("unused", "--flows", flows, "--policies", now, "--since", "yesterday").returncode == 2

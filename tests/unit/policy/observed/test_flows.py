@@ -79,7 +79,7 @@ def judge(*texts: str) -> FlowJudge:
         "the newest word",
     ],
 )
-def test_what_is_recorded_about_a_flow_is_joined(seen: list[RecordedFlow], verdict: PolicyVerdict, count: int) -> None:
+def test_records_of_same_flow_are_merged(seen: list[RecordedFlow], verdict: PolicyVerdict, count: int) -> None:
     (found,) = gather(seen)
     assert (found.verdict, found.count, found.packet) == (verdict, count, Packet(6, 80))
     assert found.first_ns == min(each.first_ns for each in seen)
@@ -87,14 +87,14 @@ def test_what_is_recorded_about_a_flow_is_joined(seen: list[RecordedFlow], verdi
     assert found.passed is (verdict is not DENIED)
 
 
-def test_flows_of_other_ends_or_ports_are_others_and_the_most_frequent_come_first() -> None:
+def test_distinct_recorded_flows_are_listed_separately_by_count() -> None:
     other_port = replace(flow(count=3), port=81)
     other_labels = replace(flow(count=2), source=pod("web", version="2"))
     found = gather([flow(), other_labels, other_port, replace(flow(count=4), protocol="UDP")])
     assert [each.count for each in found] == [4, 3, 2, 1]
 
 
-def test_ends_have_names() -> None:
+def test_recorded_flow_peers_have_display_names() -> None:
     assert name_of(pod("web")) == "shop/web"
     assert name_of(RecordedPeer(("reserved:world",), address="192.0.2.1")) == "192.0.2.1"
     assert name_of(RecordedPeer(("reserved:host",))) == "host"
@@ -115,7 +115,7 @@ def test_ends_have_names() -> None:
         ({"port": "80"}, "Expected `int`, got `str`"),
     ],
 )
-def test_a_record_is_refused_by_flow_and_field(change: dict[str, object], reason: str) -> None:
+def test_invalid_flow_record_error_names_flow_and_field(change: dict[str, object], reason: str) -> None:
     ends = {"labels": ["k8s:app=web"]}
     whole = {"source": ends, "destination": ends, "protocol": "TCP", "port": 80, "verdict": "allowed", **change}
     with pytest.raises(BadFlows) as refused:
@@ -124,13 +124,13 @@ def test_a_record_is_refused_by_flow_and_field(change: dict[str, object], reason
     assert reason in str(refused.value)
 
 
-def test_a_right_record_is_read_as_it_stands() -> None:
+def test_valid_flow_record_is_parsed() -> None:
     text = '[{"source":{"labels":["reserved:host"]},"destination":{"address":"2001:db8::1"},"protocol":"47","port":0,'
     (found,) = read_flows(text + '"verdict":"audited"}]', "-")
     assert (found.protocol, found.verdict, found.destination.address) == ("47", AUDITED, "2001:db8::1")
 
 
-def test_parties_are_made_once_and_addresses_go_by_the_prefix_that_policies_name() -> None:
+def test_recorded_flow_ip_resolves_to_matching_policy_cidr() -> None:
     engine = Engine()
     world = json.loads(policy("db", "db", "web"))
     world["spec"]["ingress"] = [{"fromCIDR": ["192.0.2.0/24"]}]
@@ -148,7 +148,7 @@ def test_parties_are_made_once_and_addresses_go_by_the_prefix_that_policies_name
         parties.find(RecordedPeer((";",), "shop/web"))
 
 
-def test_a_change_is_compared_with_the_policies_before_or_with_what_was_recorded() -> None:
+def test_policy_diff_baseline_is_previous_policies_or_recorded_verdicts() -> None:
     flows = gather([flow(count=5), replace(flow(DENIED, count=2), source=pod("lab"))])
     after = judge(policy("db", "db", "lab"))
     found = compare(flows, None, after)
@@ -161,14 +161,14 @@ def test_a_change_is_compared_with_the_policies_before_or_with_what_was_recorded
     assert (found.still_allowed.flows, found.still_allowed.count, found.still_denied.flows) == (1, 2, 0)
 
 
-def test_policies_are_changed_by_key() -> None:
+def test_recorded_flow_analysis_replaces_and_removes_policies_by_key() -> None:
     base = {each.policy.key: each.policy for name in "ab" for each in parse_policies(policy(name, "db", "web"))}
     (put,) = (each.policy for each in parse_policies(policy("c", "db", "web")))
     found = change_policies(base, [put], ["CiliumNetworkPolicy/shop/a", "CiliumNetworkPolicy/shop/never"])
     assert [each.key.rpartition("/")[2] for each in found] == ["b", "c"]
 
 
-def test_a_rule_is_used_by_the_flows_that_it_decides() -> None:
+def test_policy_rule_usage_counts_flows_that_rule_decides() -> None:
     flows = gather([flow(count=5, at=7), replace(flow(count=2, at=9), source=pod("lab"))])
     uses = use_rules(judge(policy("db", "db", "web"), policy("lab", "db", "lab", deny=True)), flows)
     assert [(each.policy.rpartition("/")[2], each.flows, each.count, each.last_ns) for each in uses] == [
@@ -179,7 +179,7 @@ def test_a_rule_is_used_by_the_flows_that_it_decides() -> None:
     assert (unused.flows, unused.count, unused.last_ns) == (0, 0, 0)
 
 
-def test_a_policy_in_shadow_tells_what_would_be_and_only_where_it_decides() -> None:
+def test_shadow_mode_policy_reports_verdicts_only_for_flows_it_decides() -> None:
     texts = (policy("open", "db", "web"), policy("shadow", "db", "web", deny=True, shadow=True))
     shadows = Shadows({each.policy.key: each.policy for text in texts for each in parse_policies(text)}, remember=10)
     assert shadows

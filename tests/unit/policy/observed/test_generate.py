@@ -21,7 +21,7 @@ def generate(*arguments: str) -> tuple[int, dict[str, Any], str]:
     return done.returncode, {item["metadata"]["name"]: item for item in yaml.safe_load_all(done.stdout)}, done.stderr
 
 
-def test_what_was_allowed_is_allowed_by_the_workloads_labels_and_nothing_else(flows: str) -> None:
+def test_generated_policy_allows_exactly_recorded_allowed_flows(flows: str) -> None:
     code, found, said = generate("--flows", flows, "--namespace", "shop")
     assert code == 0, said
     assert "the policies still allow 10 recorded flows" in said
@@ -49,9 +49,7 @@ def test_what_was_allowed_is_allowed_by_the_workloads_labels_and_nothing_else(fl
     assert to_world["toCIDR"] == ["192.0.2.10/31"]
 
 
-def test_a_proposal_applied_to_the_record_changes_nothing_but_what_was_denied_stays_so(
-    tmp_path: Path, flows: str
-) -> None:
+def test_generated_policies_change_no_recorded_verdict(tmp_path: Path, flows: str) -> None:
     done = run("generate", "--from-flows", "--flows", flows)
     new = tmp_path / "new.yaml"
     new.write_text(done.stdout)
@@ -60,14 +58,14 @@ def test_a_proposal_applied_to_the_record_changes_nothing_but_what_was_denied_st
     assert found["still_denied"]["flows"] == 2
 
 
-def test_one_workload_alone_gets_a_policy(flows: str) -> None:
+def test_policy_generation_for_one_workload_yields_one_policy(flows: str) -> None:
     assert generate("--flows", flows, "--workload", "shop/db")[1].keys() == {"db"}
     assert generate("--flows", flows, "--labels", "app=web")[1].keys() == {"web"}
     assert run("generate", "--from-flows", "--flows", flows, "--workload", "shop/nobody").returncode == 2
     assert run("generate", "--from-flows", "--flows", flows, "--labels", "=").returncode == 2
 
 
-def test_labels_of_copies_are_left_out_unless_they_tell_who_is_allowed(tmp_path: Path) -> None:
+def test_generated_policy_uses_per_replica_labels_only_to_distinguish_peers(tmp_path: Path) -> None:
     one, other = (pod("shop", "web", **{"pod-template-hash": digits}) for digits in ("5d4f", "77aa"))
     both = write_flows(tmp_path / "both.json", [flow(one, DB, "80/TCP"), flow(other, DB, "80/TCP")])
     _, found, _ = generate("--flows", both, "--workload", "shop/db")
@@ -78,7 +76,7 @@ def test_labels_of_copies_are_left_out_unless_they_tell_who_is_allowed(tmp_path:
     assert (code, peer["matchLabels"]["pod-template-hash"]) == (0, "5d4f")
 
 
-def test_many_addresses_become_the_world_and_that_is_said(tmp_path: Path) -> None:
+def test_policy_generation_replaces_many_ips_with_world_entity_and_reports_it(tmp_path: Path) -> None:
     seen = [flow(WEB, outside(f"192.0.{number}.10"), "443/TCP", egress=True) for number in range(20)]
     seen.append(flow(WEB, outside("198.51.100.1"), "443/TCP", "denied", egress=True))
     record = write_flows(tmp_path / "flows.json", seen)
@@ -89,13 +87,13 @@ def test_many_addresses_become_the_world_and_that_is_said(tmp_path: Path) -> Non
     assert (code, len(found["web"]["spec"]["egress"][0]["toCIDR"])) == (0, 20)
 
 
-def test_what_the_language_cannot_name_is_said(tmp_path: Path) -> None:
+def test_policy_generation_reports_flow_that_no_rule_can_express(tmp_path: Path) -> None:
     record = write_flows(tmp_path / "flows.json", [flow(WEB, DB, "0/97"), flow(WEB, DB, "80/TCP")])
     code, _, said = generate("--flows", record, "--workload", "shop/db")
     assert (code, "NOT KEPT: shop/web -> shop/db 0/97 (ingress)" in said) == (1, True)
 
 
-def test_a_workload_that_only_sends_is_closed_for_ingress(tmp_path: Path) -> None:
+def test_generated_policy_denies_ingress_for_workload_with_only_egress_flows(tmp_path: Path) -> None:
     _, found, _ = generate(
         "--flows", write_flows(tmp_path / "flows.json", [flow(WEB, DNS, "53/UDP")]), "--namespace", "shop"
     )
@@ -105,7 +103,7 @@ def test_a_workload_that_only_sends_is_closed_for_ingress(tmp_path: Path) -> Non
     assert found["web"]["spec"]["ingress"] == [{}]
 
 
-def test_a_proposal_uses_all_of_its_rules(tmp_path: Path, flows: str) -> None:
+def test_generated_policies_have_no_unused_rules(tmp_path: Path, flows: str) -> None:
     proposal = json.loads(run("generate", "--from-flows", "--flows", flows, "-o", "json").stdout)
     new = write(tmp_path / "new.yaml", *proposal["policies"])
     assert run("unused", "--flows", flows, "--policies", new, "--fail").returncode == 0

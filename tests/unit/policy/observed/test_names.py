@@ -66,66 +66,66 @@ def allowed_queries(rule: Json) -> list[str]:
         ([TO_API, dns_rule("b.test"), TO_DB], ["192.0.2.1", "2001:db8::1", API]),
     ],
 )
-def test_a_named_flow_needs_a_dns_rule_for_the_server_that_its_source_uses(
+def test_recorded_fqdn_flow_is_allowed_only_with_dns_rule_for_clients_dns_server(
     rules: list[Json], denied: list[str]
 ) -> None:
     changes = compare(observe(FLOWS), None, judge(egress(*rules))).newly_denied
     assert [each.query or each.destination for each in changes] == denied
 
 
-def test_rules_by_name_count_as_used_also_without_recorded_queries() -> None:
+def test_fqdn_rules_count_as_used_without_recorded_dns_queries() -> None:
     policies = judge(egress(TO_API, dns_rule("*"), {"toFQDNs": [{"matchName": "b.test"}]}))
     assert [use.flows for use in use_rules(policies, observe(CONNECTIONS))] == [2, 1, 0]
 
 
-def test_the_dns_rule_has_service_names_but_no_search_list_misses() -> None:
+def test_generated_dns_rule_has_service_names_but_not_failed_search_domain_lookups() -> None:
     lookups, by_name = rules_of([*FLOWS, query(SERVICE, is_nxdomain=True)])
     assert allowed_queries(lookups) == [API, SERVICE]
     assert by_name == TO_API
 
 
-def test_both_sides_allow_dns_over_tcp() -> None:
+def test_generated_policies_allow_dns_over_tcp_on_client_and_server() -> None:
     (over_tcp,) = observe([flow(WEB, DNS, "53/TCP")])
     assert judge(*propose(FLOWS).policies).judge_recorded(over_tcp).allowed
 
 
-def test_every_query_is_allowed_on_request_or_if_the_queries_are_unknown() -> None:
+def test_generated_dns_rule_is_wildcard_if_requested_or_queries_are_unknown() -> None:
     for rules in (rules_of(FLOWS, DnsRules.ANY), rules_of(CONNECTIONS), rules_of([*FLOWS, query("*")])):
         assert allowed_queries(rules[0]) == ["*"]
 
 
-def test_a_pattern_replaces_the_names_that_it_matches() -> None:
+def test_generated_fqdn_pattern_replaces_dns_names_that_it_matches() -> None:
     assert allowed_queries(rules_of([*FLOWS, query("*.example.test"), query(".")])[0]) == ["*.example.test", "."]
 
 
-def test_addresses_are_used_where_names_cannot_work() -> None:
+def test_cidr_rules_are_generated_where_fqdns_cannot_work() -> None:
     assert "192.0.2.1/32" in rules_of(CONNECTIONS[1:])[0]["toCIDR"], "no DNS server is known"
     assert "192.0.2.1/32" in rules_of(FLOWS, DnsRules.NONE)[1]["toCIDR"]
     assert rules_of([*FLOWS, connection("192.0.2.9", "a?b.test")])[1]["toCIDR"] == ["192.0.2.9/32"]
     assert rules_of([connection("192.0.2.1", API, has_more_addresses=True)])[0]["toEntities"] == ["world"]
 
 
-def test_a_dns_server_is_never_allowed_by_its_own_name() -> None:
+def test_generated_policy_never_selects_dns_server_by_fqdn() -> None:
     lookups, _ = rules_of([connection("192.0.2.53", "dns.test", port="53/UDP"), connection("192.0.2.1", API)])
     assert lookups["toCIDR"] == ["192.0.2.53/32"]
 
 
-def test_denied_names_and_queries_stay_denied() -> None:
+def test_generated_policy_keeps_denied_fqdns_and_dns_queries_denied() -> None:
     shared = [connection("192.0.2.3", API, "b.test"), connection("192.0.2.4", "b.test", verdict="denied")]
     assert rules_of([*FLOWS, *shared])[1] == TO_API
     assert allowed_queries(rules_of([CONNECTIONS[0], query(SERVICE), query("b.test", "denied")])[0]) == [SERVICE]
 
 
-def test_a_workload_without_external_names_gets_no_dns_rule() -> None:
+def test_no_dns_rule_is_generated_for_workload_without_external_fqdns() -> None:
     assert "rules" not in str(rules_of([CONNECTIONS[0], query(SERVICE), flow(WEB, DB, "5432/TCP")]))
 
 
-def test_the_proof_reports_queries_that_the_rule_cannot_separate() -> None:
+def test_generated_policy_check_reports_dns_queries_whose_verdict_changes() -> None:
     proof = propose([*FLOWS, query("a?b.invalid"), query("*.test"), query("b.test", "denied")]).proof
     assert ({each.query for each in proof.lost}, {each.query for each in proof.opened}) == ({"a?b.invalid"}, {"b.test"})
 
 
 @pytest.mark.parametrize("row", [query("a\x1b.test"), connection("192.0.2.1", "*")])
-def test_a_record_with_an_invalid_name_is_refused(row: Json) -> None:
+def test_recorded_flow_with_invalid_dns_name_is_rejected(row: Json) -> None:
     with pytest.raises(BadFlows, match=r"flow 0: .* is not a DNS name"):
         observe([row])

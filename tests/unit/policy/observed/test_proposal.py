@@ -51,7 +51,7 @@ def tcp(*ports: int) -> list[dict[str, Any]]:
     return [{"ports": [{"port": str(port), "protocol": "TCP"} for port in ports]}]
 
 
-def test_each_side_of_an_allowed_flow_becomes_a_rule_and_the_other_directions_stay_shut() -> None:
+def test_allowed_flow_generates_egress_and_ingress_policy_rule_only() -> None:
     found = specs(flow(pod("web"), pod("db"), 5432))
     assert found["web"]["egress"] == [{"toEndpoints": [endpoints("db")], "toPorts": tcp(5432)}]
     assert found["db"]["ingress"] == [{"fromEndpoints": [endpoints("web")], "toPorts": tcp(5432)}]
@@ -60,11 +60,11 @@ def test_each_side_of_an_allowed_flow_becomes_a_rule_and_the_other_directions_st
 
 
 @pytest.mark.parametrize("verdict", [PolicyVerdict.DENIED, PolicyVerdict.AUDITED])
-def test_what_was_not_allowed_is_no_rule(verdict: PolicyVerdict) -> None:
+def test_flow_that_was_not_allowed_generates_no_policy_rule(verdict: PolicyVerdict) -> None:
     assert specs(flow(pod("web"), pod("db"), verdict=verdict)) == {}
 
 
-def test_labels_that_tell_copies_and_versions_apart_are_left_out_unless_asked_for() -> None:
+def test_generated_selector_omits_replica_and_version_labels_by_default() -> None:
     one = pod("web", "k8s:pod-template-hash=1", "k8s:app.kubernetes.io/version=7")
     other = pod("web", "k8s:pod-template-hash=2", "k8s:app.kubernetes.io/version=8")
     flows = flow(one, pod("db")), flow(other, pod("db"))
@@ -77,7 +77,7 @@ def test_labels_that_tell_copies_and_versions_apart_are_left_out_unless_asked_fo
     }
 
 
-def test_labels_of_namespace_and_ports_select_nobody_and_other_sources_are_named() -> None:
+def test_generated_selector_omits_namespace_and_named_port_labels() -> None:
     peer = pod(
         "web",
         "k8s:io.cilium.k8s.namespace.labels.team=a",
@@ -86,14 +86,14 @@ def test_labels_of_namespace_and_ports_select_nobody_and_other_sources_are_named
     assert specs(flow(peer, pod("db")))["web"]["endpointSelector"] == endpoints("web", **{"container:image": "nginx"})
 
 
-def test_a_peer_of_another_namespace_is_named_with_it() -> None:
+def test_generated_cross_namespace_peer_selector_includes_namespace() -> None:
     found = specs(flow(pod("web", namespace="front"), pod("db")))
     assert found["db"]["ingress"][0]["fromEndpoints"] == [
         endpoints("web", **{"k8s:io.kubernetes.pod.namespace": "front"})
     ]
 
 
-def test_peers_with_the_same_ports_share_a_rule() -> None:
+def test_peers_with_the_same_ports_share_one_generated_policy_rule() -> None:
     found = specs(flow(pod("web"), pod("db")), flow(pod("job"), pod("db")), flow(pod("job"), pod("db"), 81))
     assert found["db"]["ingress"] == [
         {"fromEndpoints": [endpoints("job")], "toPorts": tcp(80, 81)},
@@ -101,29 +101,29 @@ def test_peers_with_the_same_ports_share_a_rule() -> None:
     ]
 
 
-def test_a_rule_has_no_more_ports_than_a_policy_may_and_continues_in_the_next_group() -> None:
+def test_generated_policy_splits_port_lists_into_groups_of_40() -> None:
     (rule,) = specs(*(flow(pod("web"), pod("db"), port) for port in range(1, 91)))["db"]["ingress"]
     assert [len(group["ports"]) for group in rule["toPorts"]] == [40, 40, 10]
 
 
-def test_neighbouring_addresses_are_the_fewest_prefixes_and_too_many_are_the_world() -> None:
+def test_generated_policy_aggregates_ips_into_cidrs_or_world_if_too_many() -> None:
     flows = [flow(outside(f"192.0.2.{number}"), pod("web")) for number in (0, 1, 2, 3, 9)]
     assert specs(*flows)["web"]["ingress"][0]["fromCIDR"] == ["192.0.2.0/30", "192.0.2.9/32"]
     assert specs(*flows, max_prefixes=1)["web"]["ingress"][0]["fromEntities"] == ["world"]
 
 
-def test_collapsing_keeps_the_families_apart_and_adds_no_address() -> None:
+def test_generated_policy_cidr_aggregation_is_exact_and_per_ip_family() -> None:
     assert list(map(str, collapse(["10.0.0.1", "fd00::1", "10.0.0.0", "fd00::"]))) == ["10.0.0.0/31", "fd00::/127"]
     assert collapse([]) == []
 
 
-def test_a_node_needs_no_rule_to_reach_its_pods_and_pods_need_one_to_reach_it() -> None:
+def test_rule_is_generated_for_egress_to_host_but_not_ingress_from_host() -> None:
     assert specs(flow(HOST, pod("web")))["web"]["ingress"] == [{}]
     assert specs(flow(pod("web"), HOST))["web"]["egress"] == [{"toEntities": ["host"], "toPorts": tcp(80)}]
     assert specs(flow(pod("web"), WORLD))["web"]["egress"][0]["toEntities"] == ["world"]
 
 
-def test_icmp_stands_in_a_rule_of_its_own_beside_the_ports() -> None:
+def test_generated_policy_has_separate_rule_for_icmp() -> None:
     web, db = pod("web"), pod("db")
     found = specs(flow(web, db), flow(web, db, 8, ICMP), flow(web, db, 128, ICMPV6))
     assert [each.keys() - {"fromEndpoints"} for each in found["db"]["ingress"]] == [{"toPorts"}, {"icmps"}]
@@ -132,7 +132,7 @@ def test_icmp_stands_in_a_rule_of_its_own_beside_the_ports() -> None:
     ]
 
 
-def test_protocols_without_ports_are_named_with_the_port_of_all() -> None:
+def test_generated_policy_uses_port_zero_for_protocol_without_ports() -> None:
     (rule,) = specs(flow(pod("a"), pod("b"), 0, GRE))["b"]["ingress"]
     assert rule["toPorts"] == [{"ports": [{"port": "0", "protocol": "GRE"}]}]
 
@@ -148,7 +148,9 @@ def test_protocols_without_ports_are_named_with_the_port_of_all() -> None:
         (Packet(200, 0), False),
     ],
 )
-def test_a_rule_can_name_real_ports_and_types_and_protocols_with_a_name(packet: Packet, expressible: bool) -> None:
+def test_policy_generation_skips_ports_and_protocols_that_rules_cannot_express(
+    packet: Packet, expressible: bool
+) -> None:
     assert can_express(packet) is expressible
     rules = specs(flow(pod("web"), pod("db"), packet.port, packet.protocol))["db"]["ingress"]
     assert (rules != [{}]) is expressible
@@ -164,17 +166,17 @@ def test_a_rule_can_name_real_ports_and_types_and_protocols_with_a_name(packet: 
         (WorkloadFilter(namespace="front", workload="shop/db"), set()),
     ],
 )
-def test_policies_are_proposed_for_the_workloads_that_are_wanted(wanted: WorkloadFilter, names: set[str]) -> None:
+def test_policies_are_generated_only_for_selected_workloads(wanted: WorkloadFilter, names: set[str]) -> None:
     flows = flow(pod("web"), pod("db")), flow(pod("gate", namespace="front"), pod("web"))
     assert specs(*flows, wanted=wanted).keys() == names
 
 
-def test_only_pods_in_a_namespace_are_workloads() -> None:
+def test_policy_generation_treats_only_namespaced_pods_as_workloads() -> None:
     assert is_workload(pod("web"))
     assert not any(map(is_workload, (HOST, WORLD, outside("192.0.2.1"), RecordedPeer(("k8s:app=web",)))))
 
 
-def test_names_come_from_workloads_and_are_unique_in_their_namespace() -> None:
+def test_generated_policies_get_unique_names_derived_from_workloads() -> None:
     one, two = pod("a", workload="shop/My_App"), pod("b", workload="shop/my.app")
     elsewhere, nameless = pod("c", namespace="x", workload="x/my-app"), pod("d", workload="shop/___")
     found = propose([flow(one, two), flow(elsewhere, nameless)], ALL, max_prefixes=1)

@@ -51,7 +51,7 @@ def hello(name):
         ([hello(API)], port(), ANY, ["denied TLS"]),
     ],
 )
-def test_a_difference_lists_changed_and_uncertain_requests(flows, before, after, expected):
+def test_policy_diff_lists_http_requests_with_changed_or_uncertain_verdict(flows, before, after, expected):
     found = compare(observe([CONNECTION, *flows]), judge(into_db(before)), judge(into_db(after)))
     lines = [f"denied {each.request}" for each in found.newly_denied]
     lines += [f"allowed {each.request}" for each in found.newly_allowed]
@@ -59,13 +59,13 @@ def test_a_difference_lists_changed_and_uncertain_requests(flows, before, after,
     assert all(part in line for part, line in zip(expected, lines, strict=True)), lines
 
 
-def test_a_diff_can_fail_on_an_uncertain_flow(tmp_path):
+def test_policy_diff_can_exit_with_failure_on_flow_with_uncertain_verdict(tmp_path):
     flows, new = write_flows(tmp_path / "flows.json", [CONNECTION]), write(tmp_path / "new.json", into_db(ANY))
     done = run("diff", "--flows", flows, "-f", new, "--require-certain")
     assert (done.returncode, "uncertain" in done.stdout) == (1, True)
 
 
-def test_a_shadow_policy_evaluates_each_request():
+def test_shadow_mode_policy_is_evaluated_for_each_recorded_http_request():
     document = into_db(port({"path": "/a.*"}))
     document["metadata"]["annotations"] = {"cilia.io/shadow": "true"}
     shadows = Shadows({each.key: each.policy for each in parse_policies(json.dumps(document))}, remember=9)
@@ -73,7 +73,7 @@ def test_a_shadow_policy_evaluates_each_request():
     assert [(each.would_be, bool(each.uncertainty)) for each in found] == [(True, True), (True, False), (False, False)]
 
 
-def test_each_http_rule_is_used_unused_or_uncertain():
+def test_policy_usage_report_classifies_http_rules_as_used_unused_or_uncertain():
     def states(*flows):
         uses = use_rules(judge(into_db(port({"path": "/a"}, {"path": "/u/7"}))), observe([CONNECTION, *flows]))
         return ["uncertain" if use.is_uncertain else use.flows for use in uses]
@@ -92,7 +92,7 @@ def test_each_http_rule_is_used_unused_or_uncertain():
         ([request("/u/1"), request("/u/9", path_pattern="/u/[0-9]+")], ["/u/[0-9]+"]),
     ],
 )
-def test_generated_rules_keep_every_recorded_verdict(flows, paths):
+def test_generated_l7_rules_keep_every_recorded_verdict(flows, paths):
     proposal = propose([CONNECTION, *flows])
     assert proposal.proof.is_exact, proposal.proof
     db, web = (each["spec"] for each in proposal.policies)
@@ -102,37 +102,37 @@ def test_generated_rules_keep_every_recorded_verdict(flows, paths):
     assert found.newly_allowed == found.newly_denied == found.uncertain == ()
 
 
-def test_a_port_without_an_allowed_request_stays_closed():
+def test_generated_policy_does_not_open_port_without_allowed_http_request():
     assert not propose([CONNECTION, request("/a", "denied")]).policies
     assert not propose([CONNECTION | {"verdict": "denied"}, request("/a")]).policies
     nameless = propose([CONNECTION, hello("")])
     assert (nameless.policies[0]["spec"]["ingress"], nameless.proof.lost[0].request) == ([{}], "TLS")
 
 
-def test_paths_over_the_quota_are_allowed_and_reported():
+def test_policy_generation_reports_wildcard_used_for_too_many_http_paths():
     proof = propose([request("/s/a"), request("/s/b", path_pattern="/s/.*")]).proof
     assert (proof.lost, [each.request for each in proof.opened]) == ((), ["GET /s/.*"])
 
 
-def test_a_server_name_is_generated_together_with_to_fqdns():
+def test_generated_policy_combines_tls_server_name_with_tofqdns():
     proposal = propose([*FLOWS, FLOWS[1] | {"request": hello(API)["request"]}])
     (rule,) = (each for each in proposal.policies[-1]["spec"]["egress"] if "toFQDNs" in each)
     assert (rule["toPorts"][0]["serverNames"], proposal.proof.is_exact) == ([API], True)
 
 
-def test_many_external_clients_share_one_rule():
+def test_many_external_clients_share_one_generated_l7_rule():
     proposal = propose([request(f"/p{each}", source=outside(f"192.0.2.{2 * each}")) for each in range(20)])
     (rule,) = proposal.policies[0]["spec"]["ingress"]
     assert (rule["fromEntities"], len(rule["toPorts"][0]["rules"]["http"])) == (["world"], 20)
 
 
 @pytest.mark.parametrize("field", ["method", "path", "path_pattern", "server_name"])
-def test_an_invalid_recorded_request_is_refused(field):
+def test_invalid_recorded_http_request_is_refused(field):
     with pytest.raises(BadFlows, match=f"flow 0: request.{field}: "):
         observe([request(**{"path": "/", field: "("})])
 
 
-def test_an_unusual_path_gets_a_rule_for_its_normalised_form():
+def test_generated_http_rule_uses_normalized_form_of_unusual_path():
     proposal = propose([request("/bucket/a//b")])
     (http,) = proposal.policies[0]["spec"]["ingress"][0]["toPorts"][0]["rules"]["http"]
     assert (http["path"].startswith("/bucket/a/b"), proposal.proof.lost) == (True, ())

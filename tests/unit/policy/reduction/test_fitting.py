@@ -35,7 +35,7 @@ async def fit(one, **spec):
     return json.loads(document)["spec"], read_mark(document, LEFT_OUT)
 
 
-async def test_only_the_rule_that_overflows_is_left_out_until_there_is_space():
+async def test_only_rule_that_overflows_policy_map_is_omitted_until_space_is_free():
     etcd, rules = small_cluster(), [ports(30), ports(100, 1000), ports(1, 2000)]
     async with replica(etcd, capacity=50) as one:
         spec, left_out = await fit(one, ingress=rules)
@@ -47,7 +47,7 @@ async def test_only_the_rule_that_overflows_is_left_out_until_there_is_space():
         assert await fit(one, ingress=rules) == (spec | {"ingress": rules}, "")
 
 
-async def test_a_deny_rule_that_overflows_gets_shorter_prefixes():
+async def test_deny_rule_that_overflows_policy_map_is_widened_to_shorter_prefixes():
     rules = [{"toCIDR": [f"198.18.{each}.0/24" for each in range(60)]}, ports(1)]
     async with replica(small_cluster(), capacity=30) as one:
         spec, _ = await fit(one, egressDeny=rules, egress=[{"toEntities": ["all"]}])
@@ -57,13 +57,13 @@ async def test_a_deny_rule_that_overflows_gets_shorter_prefixes():
     )
 
 
-async def test_a_node_that_is_full_for_other_reasons_does_not_reduce_a_policy():
+async def test_policy_keeps_all_rules_when_policy_map_is_full_for_other_reasons():
     async with replica(small_cluster(), capacity=1) as one:
         spec, left_out = await fit(one, ingress=[ports(1)])
     assert (spec["ingress"], left_out) == ([ports(1)], "")
 
 
-async def test_a_rule_that_makes_the_object_too_large_is_left_out(monkeypatch):
+async def test_rule_that_makes_policy_exceed_size_limit_is_omitted(monkeypatch):
     monkeypatch.setattr("cilia.policy.language.objects.MAX_CHARACTERS", 1000)
     async with replica(small_cluster()) as one:
         spec, left_out = await fit(one, ingress=[ports(40), ports(1)])

@@ -83,7 +83,7 @@ def written(spec):
         ("ingress: []", set()),
     ],
 )
-def test_only_the_valid_parts_of_allow_rules_remain(spec, allowed):
+def test_partly_invalid_policy_keeps_only_valid_parts_of_allow_rules(spec, allowed):
     document = reduced(written(spec))
     assert (passing(document), passing(document, OPEN), passing(document, egress=True)) == (allowed, flows(), flows())
 
@@ -105,25 +105,25 @@ def test_only_the_valid_parts_of_allow_rules_remain(spec, allowed):
         ("ingress: [{fromRequires: [{matchLabels: {app: web}}]}]", flows("bank")),
     ],
 )
-def test_a_restriction_holds_in_every_form_beside_a_policy_that_allows_everything(spec, denied):
+def test_partly_invalid_policy_keeps_denials_despite_allow_all_policy(spec, denied):
     best, *smaller = (flows() - passing(reduced(written(spec), level), OPEN) for level in range(FORMS))
     assert best == denied
     assert all(denied <= each for each in smaller)
 
 
-def test_an_unenforced_rule_with_tls_does_not_leave_its_traffic_to_a_wider_allow():
+def test_traffic_of_unenforceable_tls_rule_is_denied_despite_wider_allow():
     port = f"{{ports: [{HTTP}], originatingTLS: {{secret: {{name: ca}}}}, rules: {{http: [{{path: '(?=a)'}}]}}}}"
     assert flows() - passing(json.dumps(written(f"ingress: [{{{WEB}, toPorts: [{port}]}}]")), OPEN) == flows(
         "web", "80"
     )
 
 
-def test_a_network_policy_isolates_egress_although_its_only_egress_rule_is_left_out():
+def test_network_policy_isolates_egress_even_if_its_only_egress_rule_is_dropped():
     document = reduced(network_policy(policyTypes=None, ingress=[{}], egress=[{"to": [{"ipBlock": {"cidr": "ten"}}]}]))
     assert (passing(document), passing(document, egress=True)) == (flows(), set())
 
 
-def test_a_selector_without_a_valid_part_isolates_only_a_namespace_and_only_if_the_policy_is_new():
+def test_invalid_selector_isolates_namespace_only_for_new_namespaced_policy():
     source = cnp(endpointSelector={"matchLabel": {"app": "db"}})
     assert passing(reduced(source)) == set()
     assert reduced(source, has_previous=True) is None
@@ -131,7 +131,7 @@ def test_a_selector_without_a_valid_part_isolates_only_a_namespace_and_only_if_t
 
 
 @pytest.mark.parametrize("level", range(FORMS))
-def test_a_reduced_group_denies_but_allows_nothing_also_where_its_marks_are_unknown(level):
+def test_partly_invalid_cidr_group_still_denies_but_never_allows(level):
     group = reduced(manifest("cilium.io/v2", GROUP, "g", spec={"externalCIDRs": ["192.0.2.0/24"]}), level)
     rules = [{"fromCIDRSet": [{"cidrGroupRef": "g"}]}]
     assert passing(group, json.dumps(cnp(ingress=rules))) == set()
@@ -157,7 +157,7 @@ def damaged(value):
         network_policy(ingress=[{"from": [{"podSelector": {"matchLabels": {"a": "b"}}}], "ports": [{"port": 1}]}]),
     ],
 )
-def test_any_damage_gives_a_valid_document_that_says_what_is_left_out(source):
+def test_malformed_policy_is_trimmed_to_valid_policy_with_list_of_dropped_parts(source):
     refused = [each for each in damaged(source) if key_of(each, "default") and not canonical(each, "default")]
     documents = [document for each in refused for level in (0, 2) if (document := reduced(each, level))]
     assert len(documents) > len(refused) > 40

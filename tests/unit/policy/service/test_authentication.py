@@ -19,7 +19,7 @@ def plan(**steps):
 
 
 @pytest.mark.parametrize("stored", [None, b"damaged", *(plan(**{each: Step(Phase.SENDING)}) for each in STRICT)])
-async def test_required_is_refused_unless_every_step_is_strict(stored):
+async def test_policy_requiring_authentication_is_rejected_without_strict_encryption(stored):
     etcd = FakeEtcd()
     if stored:
         await etcd.put(KEYS.encryption, stored)
@@ -31,7 +31,7 @@ async def test_required_is_refused_unless_every_step_is_strict(stored):
     assert etcd.keys(KEYS.policies) == []
 
 
-async def test_required_is_accepted_during_a_rotation_and_again_unchanged_without_encryption():
+async def test_authentication_policy_is_accepted_during_key_rotation_or_if_unchanged():
     etcd = FakeEtcd()
     calls = requests(etcd)
     await etcd.put(KEYS.encryption, plan(target=Step(Phase.NODES_STRICT, 5)))
@@ -42,7 +42,7 @@ async def test_required_is_accepted_during_a_rotation_and_again_unchanged_withou
 
 
 @pytest.mark.parametrize("option", ["allow_unenforced", "shadow"])
-async def test_forced_and_shadow_policies_are_stored_with_a_warning(option):
+async def test_forced_or_shadow_mode_authentication_policy_only_warns_without_encryption(option):
     etcd = FakeEtcd()
     (change,) = (await requests(etcd).apply(ApplyPolicies(TEXT, **{option: True}))).changes
     assert "cilia encrypt enable" in change.warnings[0]

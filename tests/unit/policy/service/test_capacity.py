@@ -84,7 +84,7 @@ def states(resolver: EngineResolver) -> dict[str, object]:
     return {shard: dict(rows) for shard, rows in resolver.rows.items()}
 
 
-async def test_peers_that_share_their_ports_cost_an_entry_each_and_the_ports_one_more(
+async def test_peers_with_same_ports_need_one_policy_map_entry_each_plus_shared_ports(
     resolver: EngineResolver, identity_nodes: IdentityNodes
 ) -> None:
     (node,) = await admission(resolver, identity_nodes).admit({key("db"): policy("db", "db")})
@@ -94,7 +94,9 @@ async def test_peers_that_share_their_ports_cost_an_entry_each_and_the_ports_one
     assert node.peak == entries + 4 * OPEN
 
 
-async def test_what_was_forecast_is_what_comes(resolver: EngineResolver, identity_nodes: IdentityNodes) -> None:
+async def test_policy_map_usage_estimate_matches_actual_entries(
+    resolver: EngineResolver, identity_nodes: IdentityNodes
+) -> None:
     wanted = {key("web"): policy("web", "web"), key("db"): policy("db", "db", PORTS[:7])}
     found = await admission(resolver, identity_nodes).admit(wanted)
     resolver.take([PolicyEvent(name, row) for name, row in wanted.items()])
@@ -103,7 +105,7 @@ async def test_what_was_forecast_is_what_comes(resolver: EngineResolver, identit
     }
 
 
-async def test_what_does_not_fit_is_refused_with_policy_subject_node_and_numbers(
+async def test_policy_map_overflow_error_names_policy_identity_node_and_counts(
     resolver: EngineResolver, identity_nodes: IdentityNodes
 ) -> None:
     wanted = {key("big"): policy("big", "web"), key("small"): policy("small", "web", (80,), peer="nobody")}
@@ -118,7 +120,7 @@ async def test_what_does_not_fit_is_refused_with_policy_subject_node_and_numbers
     )
 
 
-async def test_a_change_that_fits_afterwards_and_not_while_it_is_made_is_refused(
+async def test_policy_change_is_rejected_if_peak_usage_overflows_map(
     resolver: EngineResolver, identity_nodes: IdentityNodes
 ) -> None:
     resolver.take([PolicyEvent(key("web"), policy("web", "web"))])
@@ -126,13 +128,15 @@ async def test_a_change_that_fits_afterwards_and_not_while_it_is_made_is_refused
         await admission(resolver, identity_nodes, n1=400).admit({key("web"): policy("web", "web", PORTS[:-1])})
 
 
-async def test_deleting_is_forecast_too(resolver: EngineResolver, identity_nodes: IdentityNodes) -> None:
+async def test_policy_deletion_gets_map_usage_estimate(resolver: EngineResolver, identity_nodes: IdentityNodes) -> None:
     resolver.take([PolicyEvent(key("db"), policy("db", "db"))])
     (node,) = await admission(resolver, identity_nodes).admit({key("db"): None})
     assert node.entries == 4 * OPEN
 
 
-async def test_trying_out_leaves_no_trace(resolver: EngineResolver, identity_nodes: IdentityNodes) -> None:
+async def test_policy_dry_run_leaves_resolver_state_unchanged(
+    resolver: EngineResolver, identity_nodes: IdentityNodes
+) -> None:
     resolver.take([PolicyEvent(key("web"), policy("web", "web"))])
     before = states(resolver)
     sizes = {shard: resolver.size(Identity(int(shard))) for shard in resolver.rows}

@@ -39,7 +39,7 @@ def row(name: str, document: str = "{}", author: str = "") -> PolicyObject:
 
 
 @in_fake_time
-async def test_nothing_is_stored_when_others_win_time_and_again() -> None:
+async def test_policy_change_fails_as_busy_after_repeated_conflicts() -> None:
     etcd = FakeEtcd()
     store = store_in(etcd, KEYS)
 
@@ -51,7 +51,7 @@ async def test_nothing_is_stored_when_others_win_time_and_again() -> None:
         await store.apply([row("a")])
 
 
-async def test_a_lost_transaction_is_planned_on_what_is_there() -> None:
+async def test_policy_change_is_recomputed_after_etcd_transaction_conflict() -> None:
     etcd = FakeEtcd()
     store = store_in(etcd, KEYS)
     etcd.before_txn.append(lambda: etcd.set(KEYS.policy(key("a")), msgspec.json.encode(row("a", "[]"))))
@@ -60,7 +60,7 @@ async def test_a_lost_transaction_is_planned_on_what_is_there() -> None:
     assert changed.revision == etcd.revision
 
 
-async def test_a_row_that_is_stored_already_costs_a_look_and_no_transaction() -> None:
+async def test_unchanged_policy_causes_no_etcd_transaction() -> None:
     etcd = FakeEtcd()
     first = await store_in(etcd, KEYS).apply([row("a")])
     known = Store(etcd, KEYS, Admitted(), reserve_nothing, {}, none_listed)
@@ -68,7 +68,7 @@ async def test_a_row_that_is_stored_already_costs_a_look_and_no_transaction() ->
     assert (again.revision, etcd.revision) == (first.revision, first.revision)
 
 
-async def test_nothing_is_stored_while_etcd_is_away_or_no_identity_is_made() -> None:
+async def test_policy_is_not_stored_if_etcd_or_identity_service_is_down() -> None:
     etcd = FakeEtcd()
 
     async def refuse(_: object) -> None:
@@ -82,7 +82,7 @@ async def test_nothing_is_stored_while_etcd_is_away_or_no_identity_is_made() -> 
     assert etcd.keys() == []
 
 
-async def test_a_dry_run_is_only_forecast_and_what_is_not_made_is_withdrawn() -> None:
+async def test_failed_policy_change_is_removed_from_map_usage_estimate() -> None:
     etcd, admission = FakeEtcd(), Admitted()
     store, wanted = Store(etcd, KEYS, admission, reserve_nothing, {}, none_listed), {key("a"): row("a")}
     await store.apply([row("a")], ApplyPolicies("", dry_run=True))
@@ -96,7 +96,7 @@ async def test_a_dry_run_is_only_forecast_and_what_is_not_made_is_withdrawn() ->
     assert (admission.forecasts, admission.withdrawn) == ([wanted], [wanted, wanted])
 
 
-async def test_prefixes_are_reserved_before_a_change_is_tried_and_never_for_a_dry_run() -> None:
+async def test_policy_cidrs_get_identities_before_capacity_check_except_in_dry_run() -> None:
     acts: list[str] = []
 
     class Noted(Admitted):
@@ -115,7 +115,7 @@ async def test_prefixes_are_reserved_before_a_change_is_tried_and_never_for_a_dr
     assert acts == ["192.0.2.0/24", "try"]
 
 
-async def test_a_sync_makes_an_owners_policies_what_its_files_say() -> None:
+async def test_policy_sync_makes_policies_that_it_manages_match_files() -> None:
     etcd = FakeEtcd()
     store = store_in(etcd, KEYS)
     mine = {key(name): replace(row(name), owner="repo", file=f"{name}.yaml") for name in "ab"}
@@ -127,7 +127,7 @@ async def test_a_sync_makes_an_owners_policies_what_its_files_say() -> None:
     assert (etcd.revision, {each.action for each in again.changes}) == (before, {ChangeAction.UNCHANGED})
 
 
-async def test_a_rollback_goes_back_to_any_revision_and_not_before_the_oldest() -> None:
+async def test_policy_rollback_reaches_any_retained_revision() -> None:
     etcd = FakeEtcd()
     store = store_in(etcd, KEYS)
     one = await store.apply([row("a", "1")])
@@ -146,7 +146,7 @@ async def test_a_rollback_goes_back_to_any_revision_and_not_before_the_oldest() 
         await store_in(FakeEtcd(), KEYS).rollback(RollbackPolicies(Revision(1)))
 
 
-async def test_history_lists_the_newest_first_with_author_and_cause() -> None:
+async def test_policy_history_lists_the_newest_first_with_author_and_cause() -> None:
     etcd = FakeEtcd()
     store, history = store_in(etcd, KEYS), History(etcd, KEYS.policy_revisions)
     await store.apply([row("a", "1", "ann")])
@@ -166,7 +166,7 @@ async def test_history_lists_the_newest_first_with_author_and_cause() -> None:
 
 
 @pytest.mark.parametrize("value", [b"", b"garbage", zlib.compress(b"{}"), zlib.compress(b"\xff")])
-async def test_a_damaged_revision_is_listed_and_stops_only_rollbacks_across_it(value: bytes) -> None:
+async def test_corrupt_policy_revision_blocks_only_rollbacks_across_it(value: bytes) -> None:
     etcd = FakeEtcd()
     store, history = store_in(etcd, KEYS), History(etcd, KEYS.policy_revisions)
     first = await store.apply([row("a", "1")])
@@ -187,7 +187,7 @@ async def test_a_damaged_revision_is_listed_and_stops_only_rollbacks_across_it(v
     assert documents_at(await history.read(), third.revision) == {key("a"): "3"}
 
 
-async def test_pruning_reads_names_and_no_bodies() -> None:
+async def test_policy_history_pruning_reads_etcd_keys_without_values() -> None:
     class Counted(FakeEtcd):
         read_bytes = 0
 
@@ -206,7 +206,7 @@ async def test_pruning_reads_names_and_no_bodies() -> None:
 
 
 @in_fake_time
-async def test_the_oldest_revisions_go_while_a_replica_leads() -> None:
+async def test_policy_leader_prunes_oldest_revisions() -> None:
     etcd, leads = FakeEtcd(), [False]
     store, history = store_in(etcd, KEYS), History(etcd, KEYS.policy_revisions)
     for number in range(5):
@@ -221,7 +221,7 @@ async def test_the_oldest_revisions_go_while_a_replica_leads() -> None:
     loop.cancel()
 
 
-async def test_the_state_at_a_revision_and_the_origin_of_a_rule_are_in_the_history() -> None:
+async def test_policy_history_returns_past_policies_and_author_of_each_rule() -> None:
     etcd = FakeEtcd()
     store, history = store_in(etcd, KEYS), History(etcd, KEYS.policy_revisions)
     made = await store.apply([row("a", '{"spec": {"ingress": [{"x": 1}, {"y": 1}]}}', "ann")])

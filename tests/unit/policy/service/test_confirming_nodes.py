@@ -68,14 +68,16 @@ async def confirming(finder, revision, previous=()):
     ],
 )
 @in_fake_time
-async def test_only_nodes_that_would_allow_too_much_must_confirm(rules, previous, must_confirm):
+async def test_pod_identity_needs_ack_only_from_nodes_that_would_wrongly_allow_its_traffic(
+    rules, previous, must_confirm
+):
     async with replica(small_cluster()) as one:
         revision = (await one.store.apply([policy(rules)])).revision
         assert await confirming(finder_of(one), revision, previous) == ("n1",) * must_confirm
 
 
 @in_fake_time
-async def test_a_replaced_denial_counts_until_the_node_has_the_replacement():
+async def test_pod_identity_needs_ack_from_node_still_enforcing_replaced_deny_rule():
     async with replica(small_cluster()) as one:
         finder = finder_of(one)
         await one.store.apply([policy(DENIAL)])
@@ -86,7 +88,7 @@ async def test_a_replaced_denial_counts_until_the_node_has_the_replacement():
 
 
 @in_fake_time
-async def test_a_node_that_was_silent_since_the_replica_started_must_confirm_and_is_polled_once():
+async def test_pod_identity_needs_ack_from_node_with_unknown_policy_revision():
     async with replica(small_cluster()) as one:
         poll = AsyncMock()
         finder = ConfirmingNodeFinder(one.informer, None, poll)
@@ -97,7 +99,7 @@ async def test_a_node_that_was_silent_since_the_replica_started_must_confirm_and
 
 
 @in_fake_time
-async def test_a_denial_counts_during_a_dry_run_of_its_deletion():
+async def test_denied_pod_identity_still_needs_node_ack_during_dry_run_of_policy_deletion():
     async with replica(small_cluster()) as one:
         revision = (await one.store.apply([policy(DENIAL)])).revision
         await one.informer.reach(revision)
@@ -106,7 +108,7 @@ async def test_a_denial_counts_during_a_dry_run_of_its_deletion():
 
 
 @in_fake_time
-async def test_no_node_must_confirm_in_audit_mode():
+async def test_pod_identity_needs_no_node_ack_in_policy_audit_mode():
     async with replica(small_cluster()) as one:
         audit = PolicyObject("CiliaEnforcement", "", "cluster", Enforcement(audit=True).document)
         revision = (await one.store.apply([policy(DENIAL), audit])).revision
@@ -114,7 +116,7 @@ async def test_no_node_must_confirm_in_audit_mode():
 
 
 @in_fake_time
-async def test_a_pod_outside_the_ip_block_that_allowed_its_identity_must_be_confirmed():
+async def test_new_pod_needs_node_ack_if_outside_ipblock_that_allowed_its_identity():
     spec = {
         "podSelector": {"matchLabels": {"app": "web"}},
         "ingress": [{"from": [{"ipBlock": {"cidr": "10.0.0.0/28"}}]}],
@@ -127,7 +129,7 @@ async def test_a_pod_outside_the_ip_block_that_allowed_its_identity_must_be_conf
 
 
 @in_fake_time
-async def test_an_invalid_previous_label_is_refused_by_field():
+async def test_error_for_invalid_previous_pod_labels_names_the_request_field():
     async with replica(small_cluster()) as one:
         with pytest.raises(Refused) as refused:
             await confirming(finder_of(one), 1, (("k8s:a=1", "k8s:a=2"),))

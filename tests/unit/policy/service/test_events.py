@@ -16,7 +16,7 @@ def endpoint(node: NodeName, number: int, identity: int) -> EndpointEvent:
     return EndpointEvent(key, Endpoint(node, EndpointId(number), Identity(identity), "10.0.0.1"))
 
 
-def test_keys_that_policy_depends_on_become_events() -> None:
+def test_etcd_keys_relevant_to_policy_are_decoded_into_events() -> None:
     policy = PolicyObject("CiliumNetworkPolicy", "default", "web", "{}")
     key = "CiliumNetworkPolicy/default/web"
     assert read_event(KEYS, KEYS.policy(key), msgspec.json.encode(policy)) == PolicyEvent(key, policy)
@@ -29,11 +29,11 @@ def test_keys_that_policy_depends_on_become_events() -> None:
     assert read_event(KEYS, KEYS.node(N1), b"{}") is None
 
 
-def test_the_cause_of_a_change_is_an_event_and_its_removal_none() -> None:
+def test_policy_trace_context_etcd_key_emits_event_on_put_but_not_delete() -> None:
     cause = Cause("00-1-2-01", 7)
     assert read_event(KEYS, KEYS.policy_cause, msgspec.json.encode(cause)) == CauseEvent(cause)
     assert read_event(KEYS, KEYS.policy_cause, None) is None
 
 
-def test_an_identity_that_went_has_no_labels() -> None:
+def test_deleted_identity_event_has_no_labels() -> None:
     assert read_event(KEYS, KEYS.identity(Identity(300)), None) == IdentityEvent(Identity(300), None)

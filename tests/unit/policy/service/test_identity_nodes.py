@@ -11,7 +11,7 @@ def endpoint(node: NodeName, number: int, identity: int) -> EndpointEvent:
     return EndpointEvent(key, Endpoint(node, EndpointId(number), Identity(identity), "10.0.0.1"))
 
 
-def test_the_nodes_of_identities_follow_endpoints_as_they_come_change_and_go() -> None:
+def test_identity_to_node_index_follows_endpoint_changes() -> None:
     nodes = IdentityNodes()
     for event in (endpoint(N1, 1, 300), endpoint(N1, 2, 300), endpoint(N2, 1, 300), endpoint(N1, 1, 300)):
         nodes.take(event)

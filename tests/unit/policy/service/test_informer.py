@@ -17,7 +17,7 @@ from tests.unit.policy.service.replica import KEYS, put_fact, replica, small_clu
 
 
 @in_fake_time
-async def test_a_change_is_resolved_once_by_the_replica_that_took_it_and_once_by_the_others() -> None:
+async def test_each_replica_computes_map_entries_once_per_policy_change() -> None:
     etcd = small_cluster()
     async with replica(etcd) as one, replica(etcd) as other:
         changed = await one.store.apply([policy("db", "db", 80, 443)])
@@ -29,7 +29,7 @@ async def test_a_change_is_resolved_once_by_the_replica_that_took_it_and_once_by
 
 
 @in_fake_time
-async def test_a_change_that_names_new_prefixes_is_resolved_once() -> None:
+async def test_policy_change_with_new_cidrs_computes_map_entries_once() -> None:
     etcd = small_cluster()
     async with replica(etcd) as one, replica(etcd) as other:
         changed = await one.store.apply([outsiders("db", "db", "192.0.2.0/24", "198.51.100.0/24")])
@@ -41,7 +41,7 @@ async def test_a_change_that_names_new_prefixes_is_resolved_once() -> None:
 
 
 @in_fake_time
-async def test_changes_that_are_under_way_at_once_are_resolved_once_each() -> None:
+async def test_concurrent_policy_changes_compute_map_entries_once_each() -> None:
     etcd = small_cluster()
     async with replica(etcd) as one, replica(etcd) as other:
         wanted = [policy("db", "db", 80), policy("web", "web", 80), policy("more", "db", 81)]
@@ -53,7 +53,7 @@ async def test_changes_that_are_under_way_at_once_are_resolved_once_each() -> No
 
 
 @in_fake_time
-async def test_clients_that_change_one_policy_at_once_queue_up_and_none_is_refused() -> None:
+async def test_concurrent_edits_of_one_policy_are_queued_and_succeed() -> None:
     etcd = small_cluster()
     async with replica(etcd) as one, replica(etcd) as other:
         before = etcd.transactions
@@ -69,7 +69,7 @@ async def test_clients_that_change_one_policy_at_once_queue_up_and_none_is_refus
 
 
 @in_fake_time
-async def test_changes_that_only_fit_alone_are_not_admitted_both() -> None:
+async def test_second_policy_change_is_rejected_if_both_together_overflow_policy_map() -> None:
     etcd = small_cluster()
     async with replica(etcd, capacity=11) as one:
         wanted = [policy("db", "db", 80, 443), policy("web", "web", 80, 443)]
@@ -82,7 +82,7 @@ async def test_changes_that_only_fit_alone_are_not_admitted_both() -> None:
 
 
 @in_fake_time
-async def test_prefixes_count_before_they_have_an_identity_and_a_refused_change_leaves_them_unused() -> None:
+async def test_new_cidrs_of_policy_change_count_toward_policy_map_capacity() -> None:
     etcd = small_cluster()
     wide = outsiders("db", "db", *(f"198.51.{number}.0/24" for number in range(20)))
     async with replica(etcd, capacity=20) as one:
@@ -96,7 +96,7 @@ async def test_prefixes_count_before_they_have_an_identity_and_a_refused_change_
 
 
 @in_fake_time
-async def test_changes_at_two_replicas_at_once_end_the_same_everywhere() -> None:
+async def test_policy_concurrent_changes_on_two_replicas_converge() -> None:
     etcd = small_cluster()
     async with replica(etcd) as one, replica(etcd) as other:
         etcd.before_txn.append(lambda: put_fact(etcd, identity(303, "k8s:role=peer")))
@@ -110,7 +110,7 @@ async def test_changes_at_two_replicas_at_once_end_the_same_everywhere() -> None
 
 
 @in_fake_time
-async def test_a_transaction_that_was_lost_is_planned_anew() -> None:
+async def test_policy_change_is_recomputed_after_etcd_transaction_conflict() -> None:
     etcd = small_cluster()
     async with replica(etcd) as one, replica(etcd) as rival:
         winner = policy("db", "db", 9000)
@@ -127,7 +127,7 @@ async def test_a_transaction_that_was_lost_is_planned_anew() -> None:
 
 
 @in_fake_time
-async def test_a_change_without_room_is_refused_and_leaves_no_trace() -> None:
+async def test_policy_change_over_map_capacity_is_rejected_without_side_effects() -> None:
     etcd = small_cluster()
     async with replica(etcd, capacity=3) as one:
         before = one.rows()
@@ -140,7 +140,7 @@ async def test_a_change_without_room_is_refused_and_leaves_no_trace() -> None:
 
 
 @in_fake_time
-async def test_a_dry_run_stores_nothing_and_is_taken_back() -> None:
+async def test_policy_dry_run_stores_nothing_and_is_rolled_back() -> None:
     etcd = small_cluster()
     async with replica(etcd) as one:
         before = one.rows()
@@ -151,7 +151,7 @@ async def test_a_dry_run_stores_nothing_and_is_taken_back() -> None:
 
 
 @in_fake_time
-async def test_a_change_that_failed_leaves_no_trial_and_may_be_sent_again() -> None:
+async def test_failed_policy_change_is_rolled_back_and_can_be_retried() -> None:
     etcd = small_cluster()
     async with replica(etcd) as one:
         etcd.failures.append(Unavailable("etcd", "the answer is lost"))
@@ -165,7 +165,7 @@ async def test_a_change_that_failed_leaves_no_trial_and_may_be_sent_again() -> N
 
 
 @in_fake_time
-async def test_a_replica_that_starts_late_has_what_is_there() -> None:
+async def test_late_starting_policy_replica_loads_current_state() -> None:
     etcd = small_cluster()
     async with replica(etcd) as one:
         changed = await one.store.apply([policy("db", "db", 80), policy("web", "web", 443)])
@@ -179,7 +179,7 @@ async def test_a_replica_that_starts_late_has_what_is_there() -> None:
 
 
 @in_fake_time
-async def test_endpoints_that_come_change_and_go_move_their_nodes() -> None:
+async def test_policy_component_updates_per_node_counts_when_endpoints_change() -> None:
     etcd = small_cluster()
     async with replica(etcd) as one:
         revision = put_fact(etcd, endpoint("n9", 7, 300))
@@ -191,7 +191,7 @@ async def test_endpoints_that_come_change_and_go_move_their_nodes() -> None:
 
 
 @in_fake_time
-async def test_a_deleted_policy_is_forgotten_and_its_rules_go() -> None:
+async def test_deleting_policy_removes_its_policy_map_entries() -> None:
     etcd = small_cluster()
     async with replica(etcd) as one:
         before = one.rows()
@@ -204,7 +204,7 @@ async def test_a_deleted_policy_is_forgotten_and_its_rules_go() -> None:
 
 
 @in_fake_time
-async def test_the_prefixes_that_stored_policies_name_are_known() -> None:
+async def test_policy_component_tracks_cidrs_of_stored_policies() -> None:
     etcd = small_cluster()
     async with replica(etcd) as one:
         changed = await one.store.apply([outsiders("db", "db", "192.0.2.0/24", "198.51.100.0/24")])
@@ -213,7 +213,7 @@ async def test_the_prefixes_that_stored_policies_name_are_known() -> None:
 
 
 @in_fake_time
-async def test_an_explanation_waits_for_its_revision_and_no_longer_than_it_may() -> None:
+async def test_policy_explain_waits_for_requested_revision_until_timeout() -> None:
     etcd = small_cluster()
     async with replica(etcd) as one:
         changed = await one.store.apply([policy("db", "db", 80)])

@@ -41,13 +41,13 @@ async def status(one):
 
 
 @pytest.mark.parametrize(("with_envoy", "subject"), [("n1", "db"), ("n2", "nobody")])
-async def test_only_the_nodes_of_the_subjects_need_envoy(with_envoy, subject):
+async def test_l7_policy_requires_envoy_only_on_nodes_with_selected_pods(with_envoy, subject):
     async with replica(cluster(with_envoy)) as one:
         assert await apply(one, http(), subject=subject) == ""
 
 
 @pytest.mark.parametrize(("with_envoy", "subject", "named"), [("n2", "", "n1"), ("", "nobody", "n1, n2")])
-async def test_without_envoy_a_policy_is_refused_unless_forced_shadow_or_unchanged(with_envoy, subject, named):
+async def test_l7_policy_without_envoy_is_rejected_unless_forced_shadow_mode_or_unchanged(with_envoy, subject, named):
     async with replica(cluster(with_envoy)) as one:
         with pytest.raises(Refused, match=f"on {named}; install Envoy .*proxy.envoy"):
             await apply(one, http(), subject=subject)
@@ -58,7 +58,7 @@ async def test_without_envoy_a_policy_is_refused_unless_forced_shadow_or_unchang
         assert await status(one) == ""
 
 
-async def test_a_foreign_secret_is_refused_and_never_reaches_an_entry(monkeypatch):
+async def test_policy_cannot_use_secret_from_namespace_that_is_not_shared(monkeypatch):
     resolver = EngineResolver(ParseCache(), Options(shared_secret_namespaces=frozenset({"shared"})))
     monkeypatch.setattr("tests.unit.policy.service.replica.new_resolver", lambda: resolver)
     rules = [http(headerMatches=[{"name": "a"} | secret(namespace=each)]) for each in ("x", "shared", "kube-system")]
@@ -71,14 +71,14 @@ async def test_a_foreign_secret_is_refused_and_never_reaches_an_entry(monkeypatc
         assert "kube-system/key" in await status(one)
 
 
-async def test_a_plain_policy_that_overrides_stored_http_rules_has_a_warning():
+async def test_l4_policy_overriding_stored_http_rules_warns():
     async with replica(cluster("n1")) as one:
         await apply(one, http(path="/a"))
         assert "of x/p restrict nothing" in await apply(one, on(), name="q", subject="")
         assert "of x/q allows the same" in await status(one)
 
 
-async def test_rules_that_overflow_together_are_refused_or_allow_nothing_for_a_later_pod():
+async def test_http_rules_that_together_exceed_size_limit_are_rejected_or_fail_closed():
     large = http(headers=["A: " + "b" * 1000] * 110)
     async with replica(cluster("n1")) as one:
         await apply(one, large)
@@ -91,7 +91,7 @@ async def test_rules_that_overflow_together_are_refused_or_allow_nothing_for_a_l
         assert "allows no requests" in await status(one)
 
 
-async def test_listeners_and_names_are_bounded(monkeypatch):
+async def test_policy_admission_limits_number_of_envoy_listeners_and_tls_server_names(monkeypatch):
     named = [http() | {"toFQDNs": listed(f"{number}.test")} for number in range(32)]
     async with replica(cluster("n1")) as one:
         with pytest.raises(TooManyHttpRules, match="513 combinations"):

@@ -39,7 +39,7 @@ def ack(node: NodeName, at_ms: int, **subjects: int) -> Acknowledgement:
     return Acknowledgement(node, covered, endpoints=1, realised_ns=at_ms * MS)
 
 
-def test_a_revision_is_complete_once_every_concerned_node_acknowledged_it() -> None:
+def test_policy_rollout_completes_once_every_affected_node_acknowledges() -> None:
     ledger = new_ledger()
     ledger.change(Revision(10), [WEB], accepted_ns=100 * MS, stored_ns=102 * MS)
     ledger.acknowledge(ack(N1, 105, i300=10))
@@ -52,7 +52,7 @@ def test_a_revision_is_complete_once_every_concerned_node_acknowledged_it() -> N
     assert ended(ledger.progress(Revision(10))).complete
 
 
-def test_a_node_is_as_late_as_its_last_subject() -> None:
+def test_policy_rollout_latency_of_node_is_that_of_its_slowest_identity() -> None:
     ledger = new_ledger()
     ledger.change(Revision(10), [WEB, DB], accepted_ns=100 * MS)
     ledger.acknowledge(ack(N2, 103, i300=10))
@@ -61,7 +61,7 @@ def test_a_node_is_as_late_as_its_last_subject() -> None:
     assert ended(ledger.progress(Revision(10))).nodes == (NodeRealised(N2, 4, 20.0),)
 
 
-def test_one_node_is_told_by_itself() -> None:
+def test_policy_rollout_status_is_available_per_node() -> None:
     ledger = new_ledger()
     ledger.change(Revision(10), [WEB, DB], accepted_ns=100 * MS)
     ledger.acknowledge(ack(N2, 103, i300=10))
@@ -72,14 +72,14 @@ def test_one_node_is_told_by_itself() -> None:
     assert ledger.has_realised(N1, Revision(9))
 
 
-def test_a_later_sequence_covers_an_earlier_revision() -> None:
+def test_ack_of_later_policy_revision_also_acknowledges_earlier_one() -> None:
     ledger = new_ledger()
     ledger.change(Revision(10), [DB], accepted_ns=100 * MS)
     ledger.acknowledge(ack(N2, 130, i301=12))
     assert ended(ledger.progress(Revision(10))).complete
 
 
-def test_the_first_acknowledgement_that_covers_a_revision_tells_its_time() -> None:
+def test_policy_rollout_latency_uses_first_acknowledgement_covering_revision() -> None:
     ledger = new_ledger()
     ledger.change(Revision(10), [DB], accepted_ns=100 * MS)
     for at_ms, sequence in ((104, 10), (150, 12), (104, 10)):
@@ -87,13 +87,13 @@ def test_the_first_acknowledgement_that_covers_a_revision_tells_its_time() -> No
     assert ended(ledger.progress(Revision(10))).nodes == (NodeRealised(N2, 3, 4.0),)
 
 
-def test_a_revision_that_changed_nothing_is_complete_at_once() -> None:
+def test_policy_rollout_without_changes_completes_immediately() -> None:
     ledger = new_ledger()
     ledger.change(Revision(10), [], accepted_ns=100)
     assert ended(ledger.progress(Revision(10))).complete
 
 
-def test_a_revision_waits_for_earlier_changes_that_it_builds_on() -> None:
+def test_policy_rollout_waits_for_earlier_revisions_that_it_depends_on() -> None:
     ledger = new_ledger()
     ledger.change(Revision(10), [WEB], accepted_ns=100)
     ledger.change(Revision(11), [], accepted_ns=100)
@@ -107,7 +107,7 @@ def test_a_revision_waits_for_earlier_changes_that_it_builds_on() -> None:
     assert ended(ledger.progress(Revision(12))).stragglers == (N1, N2)
 
 
-def test_what_a_node_lacks_is_forgotten_with_its_endpoints() -> None:
+def test_policy_rollout_stops_waiting_for_node_whose_endpoints_are_deleted() -> None:
     places = Places({WEB: {N1: 1}})
     ledger = RealisationLedger(places)
     ledger.change(Revision(10), [WEB], accepted_ns=100)
@@ -118,13 +118,13 @@ def test_what_a_node_lacks_is_forgotten_with_its_endpoints() -> None:
     assert ended(ledger.progress(Revision(11))).complete
 
 
-def test_subjects_without_endpoints_concern_nobody() -> None:
+def test_policy_rollout_does_not_wait_for_identity_without_endpoints() -> None:
     ledger = new_ledger()
     ledger.change(Revision(10), [Identity(999)], accepted_ns=100)
     assert ended(ledger.progress(Revision(10))).complete
 
 
-def test_a_revision_that_is_forgotten_concerns_all_and_waits_for_the_first_change_that_is_late() -> None:
+def test_rollout_of_expired_policy_revision_still_waits_for_lagging_nodes() -> None:
     ledger = new_ledger()
     ledger.start(Revision(5), newest=Revision(3), nodes=set())
     assert (ledger.newest, ledger.start_revision) == (3, 5)
@@ -137,7 +137,7 @@ def test_a_revision_that_is_forgotten_concerns_all_and_waits_for_the_first_chang
     assert ended(ledger.progress(Revision(5))).complete
 
 
-def test_acknowledgements_of_a_node_without_endpoints_go() -> None:
+def test_policy_acknowledgements_are_dropped_for_node_without_endpoints() -> None:
     ledger = new_ledger()
     ledger.change(Revision(10), [WEB], accepted_ns=100 * MS)
     for node in (N1, N2):
@@ -147,7 +147,7 @@ def test_acknowledgements_of_a_node_without_endpoints_go() -> None:
     assert ended(ledger.progress(Revision(10))).stragglers == (N1,)
 
 
-def test_a_restart_keeps_the_acknowledgements_of_nodes_that_are_there() -> None:
+def test_policy_rollout_tracker_restart_keeps_acks_of_existing_nodes() -> None:
     ledger = new_ledger()
     for node in (N1, N2):
         ledger.acknowledge(ack(node, 105, i300=10))
@@ -156,7 +156,7 @@ def test_a_restart_keeps_the_acknowledgements_of_nodes_that_are_there() -> None:
     assert ended(ledger.progress(Revision(10))).stragglers == (N1,)
 
 
-def test_an_identity_is_known_once_every_node_whose_policy_it_changed_acknowledged_its_last_change() -> None:
+def test_identity_rollout_completes_when_affected_nodes_acknowledge() -> None:
     ledger = new_ledger()
     ledger.change_identities(Revision(10), [DB], frozenset({WEB}), stored_ns=100 * MS)
     ledger.acknowledge(ack(N1, 105, i300=10))
@@ -167,7 +167,7 @@ def test_an_identity_is_known_once_every_node_whose_policy_it_changed_acknowledg
     assert ended(ledger.progress_of_identity(DB)).stragglers == (N1, N2)
 
 
-def test_an_identity_that_no_policy_names_is_known_at_once_and_so_is_one_that_is_forgotten() -> None:
+def test_identity_rollout_needs_no_node_ack_if_untracked_or_selected_by_no_policy() -> None:
     ledger = new_ledger()
     assert ended(ledger.progress_of_identity(DB)).complete
     ledger.change_identities(Revision(10), [DB], frozenset({WEB}), stored_ns=0)
@@ -177,7 +177,7 @@ def test_an_identity_that_no_policy_names_is_known_at_once_and_so_is_one_that_is
     assert not ended(ledger.progress_of_identity(Identity(1000))).complete
 
 
-def test_changes_of_identities_are_no_revisions_of_policies() -> None:
+def test_identity_change_does_not_advance_policy_revision() -> None:
     ledger = new_ledger()
     ledger.change(Revision(8), [WEB], accepted_ns=0)
     ledger.change_identities(Revision(10), [DB], frozenset({WEB}), stored_ns=0)
@@ -186,7 +186,7 @@ def test_changes_of_identities_are_no_revisions_of_policies() -> None:
     assert ended(ledger.progress_of_identity(DB)).complete
 
 
-def test_a_thousand_nodes_with_a_hundred_subjects_take_two_megabytes() -> None:
+def test_policy_rollout_tracking_of_1000_nodes_with_100_identities_takes_under_2_mb() -> None:
     ledger, nodes = new_ledger(), [NodeName(f"n{number}") for number in range(1000)]
     subjects = {Identity(300 + number): Revision(10) for number in range(100)}
     tracemalloc.start()
@@ -198,7 +198,7 @@ def test_a_thousand_nodes_with_a_hundred_subjects_take_two_megabytes() -> None:
         tracemalloc.stop()
 
 
-def test_the_time_of_a_change_is_forgotten_before_the_change_is() -> None:
+def test_old_policy_rollout_is_still_tracked_but_without_latency() -> None:
     ledger = new_ledger()
     for revision in range(10, 11 + TIMED_CHANGES):
         ledger.change(Revision(revision), [DB], accepted_ns=100 * MS)
@@ -208,7 +208,7 @@ def test_the_time_of_a_change_is_forgotten_before_the_change_is() -> None:
     assert second.nodes == (NodeRealised(N2, 3, 11.0),)
 
 
-def test_an_acknowledgement_that_comes_before_the_change_is_known_counts() -> None:
+def test_node_ack_received_before_policy_change_counts_toward_its_rollout() -> None:
     ledger = new_ledger()
     ledger.acknowledge(ack(N2, 104, i301=10))
     ledger.change(Revision(10), [DB], accepted_ns=100 * MS)

@@ -35,7 +35,7 @@ def maps(**sizes: int) -> MapList:
 
 
 @in_fake_time
-async def test_an_agent_that_has_not_said_is_asked_once() -> None:
+async def test_unknown_policy_map_capacity_is_requested_from_agent_once() -> None:
     asking = Asking()
     await asking.serve(N1, maps(cilia_ipcache=7, **{POLICY_MAP: 1000}))
     for _ in range(2):
@@ -44,7 +44,7 @@ async def test_an_agent_that_has_not_said_is_asked_once() -> None:
 
 
 @in_fake_time
-async def test_what_an_acknowledgement_says_counts_and_nothing_said_changes_nothing() -> None:
+async def test_agent_ack_updates_policy_map_capacity_only_if_it_includes_one() -> None:
     asking = Asking()
     asking.capacities.learn(N1, 500)
     asking.capacities.learn(N1, 0)
@@ -54,7 +54,7 @@ async def test_what_an_acknowledgement_says_counts_and_nothing_said_changes_noth
 
 
 @in_fake_time
-async def test_nodes_that_do_not_answer_refuse_or_have_no_such_map_are_taken_as_by_default() -> None:
+async def test_default_policy_map_capacity_is_used_when_agent_reports_none() -> None:
     asking = Asking()
     await asking.serve(N1, Problem(ProblemCode.BUSY, "starting"))
     await asking.serve(N2, maps(cilia_ipcache=7))
@@ -66,6 +66,6 @@ async def test_nodes_that_do_not_answer_refuse_or_have_no_such_map_are_taken_as_
 
 
 @in_fake_time
-async def test_nobody_is_asked_about_no_node() -> None:
+async def test_empty_node_set_sends_no_policy_map_capacity_request() -> None:
     asking = Asking()
     assert (await asking.capacities.of(set()), asking.asked) == ({}, [])

@@ -24,13 +24,15 @@ async def store(one: Replica, *rows: PolicyObject) -> None:
     await one.informer.reach((await one.store.apply(rows)).revision)
 
 
-async def test_ports_and_subjects_with_equal_names_share_an_automaton() -> None:
+async def test_identical_fqdn_patterns_share_one_matching_automaton() -> None:
     async with replica(small_cluster()) as one:
         changed = await one.store.apply([names("a", "", 10)], ApplyPolicies("", dry_run=True))
         assert [(each.name_states, each.name_patterns) for each in changed.forecast] == [(33, 10)] * 2
 
 
-async def test_a_node_needs_room_for_the_old_and_new_patterns_of_its_pods(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_policy_update_is_rejected_if_old_plus_new_fqdn_patterns_exceed_node_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(name_capacity, "MAX_NODE_PATTERNS", 30)
     async with replica(small_cluster()) as one:
         await store(one, names("a", "web", 10), names("b", "db", 10))
@@ -42,7 +44,7 @@ async def test_a_node_needs_room_for_the_old_and_new_patterns_of_its_pods(monkey
         assert (await one.store.delete(DeletePolicies((f"{KEY}b",)))).changes
 
 
-async def test_policies_for_one_port_must_fit_into_one_automaton(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_fqdn_patterns_of_all_policies_on_one_port_must_fit_one_matcher(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(automaton, "MAX_STATES", 30)
     async with replica(small_cluster()) as one:
         await store(one, names("a", "db", 10))
@@ -57,14 +59,16 @@ async def test_policies_for_one_port_must_fit_into_one_automaton(monkeypatch: py
         (f"{name_capacity.__name__}.MAX_NODE_STATES", "33 automaton states"),
     ],
 )
-async def test_limits_apply_before_a_policy_has_pods(monkeypatch: pytest.MonkeyPatch, limit: str, words: str) -> None:
+async def test_fqdn_pattern_limits_apply_even_if_policy_selects_no_pods(
+    monkeypatch: pytest.MonkeyPatch, limit: str, words: str
+) -> None:
     monkeypatch.setattr(limit, 20)
     async with replica(small_cluster()) as one:
         with pytest.raises(TooManyNames, match=f"{KEY}a: .*{words}"):
             await store(one, names("a", "nobody", 10))
 
 
-async def test_apply_warns_only_about_pods_that_no_stored_policy_gives_a_dns_rule() -> None:
+async def test_tofqdns_policy_apply_warns_only_about_pods_without_any_dns_rule() -> None:
     async with replica(small_cluster()) as one:
         await one.store.apply([row(ANY_LOOKUP, namespace="x")])
         rows = [names("a", "web", 1), names("b", "db", 1)]

@@ -6,7 +6,7 @@ from services.policy.resolution.identity_nodes import IdentityNodes
 from tests.unit.policy.service.replica import endpoint
 
 
-def test_kept_sums_equal_new_ones_after_any_changes():
+def test_incremental_per_node_policy_map_entry_counts_match_recomputation():
     nodes, random = IdentityNodes(), Random(1)
     for _ in range(500):
         event = endpoint(random.choice("abc"), random.randint(1, 3), random.randint(300, 304))

@@ -12,7 +12,7 @@ def row(name: str) -> PolicyObject:
     return PolicyObject("CiliumNetworkPolicy", "default", name, DOCUMENT % name)
 
 
-def test_the_newest_documents_are_remembered_up_to_their_size(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_policy_parse_cache_keeps_newest_documents_within_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(parse_cache, "LIMIT", 3 * len(row("a").document))
     cache = ParseCache()
     first = {name: cache.read(row(name)) for name in "abc"}
@@ -22,7 +22,7 @@ def test_the_newest_documents_are_remembered_up_to_their_size(monkeypatch: pytes
     assert cache.read(row("a")) is not first["a"]
 
 
-def test_one_that_is_larger_than_the_limit_is_remembered_until_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_policy_parse_cache_keeps_oversized_document_until_next_read(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(parse_cache, "LIMIT", 10)
     cache = ParseCache()
     first = cache.read(row("a"))

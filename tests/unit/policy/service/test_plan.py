@@ -41,7 +41,7 @@ def request(desired: DesiredPolicies, *, owner: str = "", adopt: bool = False) -
     return ChangeRequest(desired=desired, cause=CAUSE, owner=owner, adopt=adopt)
 
 
-def test_each_policy_has_its_action() -> None:
+def test_policy_change_plan_lists_action_for_each_policy() -> None:
     desired = {
         key("new"): row("new"),
         key("same"): row("same", author="somebody else"),
@@ -62,13 +62,13 @@ def test_each_policy_has_its_action() -> None:
     assert plan.shown[3] == PolicyChange(key("gone"), ChangeAction.DELETED, "{}", "")
 
 
-def test_what_must_exist_is_refused_with_all_that_is_missing() -> None:
+def test_policy_delete_error_lists_all_missing_policies() -> None:
     wanted = ChangeRequest(desired={key("a"): None, key("b"): None, key("c"): None}, cause=CAUSE, must_exist=True)
     with pytest.raises(NoSuchPolicies, match=rf"{key('a')}, {key('c')}; nothing was deleted"):
         wanted.plan(stored(row("b")))
 
 
-def test_what_is_applied_by_itself_stays_with_its_owner() -> None:
+def test_manual_policy_apply_keeps_existing_owner_of_policy() -> None:
     plan = request({key("a"): row("a", "[]")}).plan(stored(row("a", owner="repo", file="a.yaml")))
     kept = plan.rows[key("a")]
     assert kept is not None
@@ -76,26 +76,26 @@ def test_what_is_applied_by_itself_stays_with_its_owner() -> None:
 
 
 @pytest.mark.parametrize("adopt", [False, True])
-def test_an_owner_never_takes_what_another_owner_keeps(adopt: bool) -> None:
+def test_policy_sync_cannot_take_policy_of_another_owner(adopt: bool) -> None:
     there = stored(row("a", owner="other"))
     with pytest.raises(OwnedByOthers, match="is owned by other"):
         request({key("a"): row("a", "[]", owner="repo")}, owner="repo", adopt=adopt).plan(there)
 
 
-def test_an_owner_adopts_what_nobody_owns_only_if_told_to() -> None:
+def test_policy_sync_adopts_unowned_policy_only_on_request() -> None:
     there, mine = stored(row("a", author="ann")), {key("a"): row("a", owner="repo")}
     with pytest.raises(OwnedByOthers, match="was applied by ann"):
         request(mine, owner="repo").plan(there)
     assert request(mine, owner="repo", adopt=True).plan(there).changes[0].action is ChangeAction.CHANGED
 
 
-def test_an_owner_does_not_delete_what_became_anothers_meanwhile() -> None:
+def test_policy_sync_does_not_delete_policy_whose_owner_changed() -> None:
     there = stored(row("mine", owner="repo"), row("theirs", owner="other"))
     plan = request({key("mine"): None, key("theirs"): None}, owner="repo").plan(there)
     assert list(plan.changed) == [key("mine")]
 
 
-def test_a_sync_deletes_what_no_file_holds_but_for_files_that_cannot_be_read() -> None:
+def test_policy_sync_prunes_missing_policies_except_from_unreadable_files() -> None:
     there = stored(
         row("a", owner="repo", file="a.yaml"),
         row("b", owner="repo", file="b.yaml"),
@@ -111,14 +111,14 @@ def test_a_sync_deletes_what_no_file_holds_but_for_files_that_cannot_be_read() -
     )
 
 
-def test_a_file_that_is_renamed_is_a_change() -> None:
+def test_policy_sync_treats_renamed_file_as_change() -> None:
     plan = request({key("a"): row("a", owner="repo", file="new")}, owner="repo").plan(
         stored(row("a", owner="repo", file="old"))
     )
     assert plan.changes[0].action is ChangeAction.CHANGED
 
 
-def test_prefixes_are_those_of_what_is_written_and_the_world_has_its_own() -> None:
+def test_policy_change_plan_lists_cidrs_of_written_policies_except_world() -> None:
     parsed = decode_object(row("p", WORLD % "p"))
     assert prefixes_of(parsed.policy) == ("192.0.2.0/24", "198.51.100.0/24")
     assert prefixes_of(put_in_shadow(parsed, True).policy) == ()
@@ -127,7 +127,7 @@ def test_prefixes_are_those_of_what_is_written_and_the_world_has_its_own() -> No
     assert plan.prefixes == ("192.0.2.0/24",)
 
 
-def test_a_restored_policy_names_its_prefixes_and_one_of_another_version_none() -> None:
+def test_policy_rollback_recomputes_cidrs_unless_policy_is_unreadable() -> None:
     back = restore({key("p"): WORLD % "p", key("odd"): "{}", key("gone"): ""}, CAUSE)
     wanted, odd = back[key("p")], back[key("odd")]
     assert wanted is not None
@@ -136,7 +136,7 @@ def test_a_restored_policy_names_its_prefixes_and_one_of_another_version_none() 
     assert (odd.prefixes, back[key("gone")]) == ((), None)
 
 
-def test_a_transaction_compares_all_and_writes_what_changes_with_cause_and_revision() -> None:
+def test_policy_etcd_transaction_compares_all_policies_but_writes_only_changed_ones() -> None:
     plan: ChangePlan = request({key("new"): row("new"), key("same"): row("same"), key("gone"): None}).plan(
         stored(row("same"), row("gone", "[]"))
     )
@@ -150,7 +150,7 @@ def test_a_transaction_compares_all_and_writes_what_changes_with_cause_and_revis
     assert revision.request_put.key.decode().startswith(KEYS.policy_revisions)
 
 
-def test_stored_policies_come_back_by_their_keys() -> None:
+def test_stored_policies_are_read_by_key() -> None:
     there = replace(row("a"), owner="repo")
     record = Record(KEYS.policy(key("a")), msgspec.json.encode(there), 3, 9)
     assert read_stored(KEYS, [record]) == {key("a"): StoredPolicy(there, Revision(9))}

@@ -57,7 +57,7 @@ class Reserving:
 
 
 @in_fake_time
-async def test_every_node_tells_a_new_prefix_apart_once_it_is_resolved() -> None:
+async def test_policy_change_waits_until_every_node_has_identity_of_new_cidr() -> None:
     reserving = Reserving({KNOWN})
     await reserving.serve(N1, N2)
     await reserving.reservation.reserve([NEW, KNOWN, NEW])
@@ -67,7 +67,7 @@ async def test_every_node_tells_a_new_prefix_apart_once_it_is_resolved() -> None
 
 
 @in_fake_time
-async def test_known_prefixes_are_used_again_and_nobody_waits_for_them() -> None:
+async def test_policy_change_reuses_existing_cidr_identities_without_waiting() -> None:
     reserving = Reserving({KNOWN})
     await reserving.serve(N1, N2)
     await reserving.reservation.reserve([KNOWN])
@@ -75,14 +75,14 @@ async def test_known_prefixes_are_used_again_and_nobody_waits_for_them() -> None
 
 
 @in_fake_time
-async def test_a_policy_without_prefixes_asks_nobody() -> None:
+async def test_policy_without_cidrs_requests_no_cidr_identities() -> None:
     reserving = Reserving()
     await reserving.reservation.reserve([])
     assert reserving.allocated == []
 
 
 @in_fake_time
-async def test_no_policy_names_a_prefix_that_gets_no_identity() -> None:
+async def test_policy_cidr_reservation_fails_if_no_identity_is_allocated() -> None:
     with pytest.raises(Unavailable):
         await Reserving().reservation.reserve([NEW])
     reserving = Reserving()
@@ -93,7 +93,7 @@ async def test_no_policy_names_a_prefix_that_gets_no_identity() -> None:
 
 
 @in_fake_time
-async def test_a_node_that_is_cut_off_holds_nobody_up() -> None:
+async def test_unreachable_node_does_not_block_cidr_identity_reservation() -> None:
     reserving = Reserving()
     await reserving.serve(N2)
     await reserving.reservation.reserve([NEW])
@@ -101,7 +101,7 @@ async def test_a_node_that_is_cut_off_holds_nobody_up() -> None:
 
 
 @in_fake_time
-async def test_a_replica_that_lags_holds_a_change_up_for_two_seconds_only() -> None:
+async def test_lagging_replica_delays_policy_change_at_most_two_seconds() -> None:
     reserving = Reserving()
     reserving.never = True
     await reserving.serve(N1, N2)

@@ -23,7 +23,7 @@ def after(*looks: Realised, is_leading: bool = True) -> Propagation:
     return propagation
 
 
-def test_nodes_and_stragglers_are_those_of_the_newest_revision() -> None:
+def test_policy_rollout_gauges_describe_newest_revision() -> None:
     metrics, newest = Metrics(), progress(7, "x", a=250, b=500)
     measure(metrics, lambda: newest, after(newest))
     assert dict(re.findall(r"^cilia_policy_(\w+) (\S+)$", metrics.prometheus().decode(), re.MULTILINE)) == {
@@ -34,26 +34,26 @@ def test_nodes_and_stragglers_are_those_of_the_newest_revision() -> None:
     }
 
 
-def test_a_node_is_observed_once_for_a_revision_and_with_its_trace() -> None:
+def test_policy_rollout_latency_is_recorded_once_per_node_and_revision_with_exemplar() -> None:
     histogram = after(progress(7, "b", a=250), progress(7, a=250, b=4000), progress(8, a=500)).histogram
     assert (sum(histogram.counts), histogram.sum) == (3, 4.75)
     assert {each.value: int(each.trace_id, 16) for each in histogram.exemplars.values()} == {0.25: 7, 4: 7, 0.5: 8}
 
 
-def test_a_node_whose_first_pod_comes_an_hour_after_a_revision_was_not_slow() -> None:
+def test_policy_rollout_latency_ignores_node_that_gets_its_first_pod_later() -> None:
     assert after(progress(7, "b", a=250), progress(7, "b", a=250, c=3_600_000)).histogram.sum == 0.25
 
 
-def test_a_time_that_a_restart_has_lost_is_not_observed() -> None:
+def test_policy_rollout_latency_lost_in_restart_is_not_recorded() -> None:
     assert not any(after(progress(7, a=0)).histogram.counts)
 
 
-def test_only_the_leader_observes() -> None:
+def test_only_leader_records_policy_rollout_latency() -> None:
     assert not any(after(progress(7, a=250), is_leading=False).histogram.counts)
 
 
 @in_fake_time
-async def test_nodes_are_looked_at_after_news_and_until_all_have_the_revision() -> None:
+async def test_policy_rollout_progress_is_polled_until_complete() -> None:
     revision, late, looks, progressed = Revision(7), ["n1"], list[int](), Broadcast()
 
     async def find(asked: Revision) -> Realised:

@@ -28,7 +28,7 @@ def peers_of(one: Replica) -> set[int]:
 
 
 @in_fake_time
-async def test_the_default_changes_with_a_revision_on_every_replica_and_no_remote_node_is_concerned() -> None:
+async def test_changing_default_mesh_scope_of_selectors_updates_all_policy_replicas() -> None:
     etcd = small_cluster()
     put_remote(etcd, B_WEB, "k8s:app=db", f"k8s:{CLUSTER}=b")
     pod = Endpoint(NodeName("b/n1"), EndpointId(1), B_WEB, "10.2.0.1")
@@ -47,7 +47,7 @@ async def test_the_default_changes_with_a_revision_on_every_replica_and_no_remot
 
 
 @in_fake_time
-async def test_a_row_is_its_keys_clusters_whatever_it_says() -> None:
+async def test_forged_remote_cluster_identities_change_no_policy_map_entries() -> None:
     """The rows have no cluster label, the local cluster's label, or identities that no pod has."""
     etcd = small_cluster()
     async with replica(etcd) as one:
@@ -62,7 +62,7 @@ async def test_a_row_is_its_keys_clusters_whatever_it_says() -> None:
 
 
 @in_fake_time
-async def test_a_change_for_whose_remote_peers_there_is_no_room_is_refused_and_leaves_the_default() -> None:
+async def test_policy_change_is_rejected_if_remote_peers_overflow_policy_map() -> None:
     etcd = small_cluster()
     for number in B.numbers[:100]:
         put_remote(etcd, number, f"k8s:copy={number}")
@@ -74,7 +74,7 @@ async def test_a_change_for_whose_remote_peers_there_is_no_room_is_refused_and_l
 
 
 @in_fake_time
-async def test_a_rule_whose_remote_peers_have_outgrown_a_map_can_be_taken_back() -> None:
+async def test_rule_that_overflows_policy_map_with_remote_cluster_peers_can_be_removed() -> None:
     etcd = small_cluster()
     async with replica(etcd, capacity=100) as one:
         await one.store.apply([policy("db", "db", 80), EVERYWHERE])

@@ -34,7 +34,7 @@ def requests(etcd: FakeEtcd, cache: ParseCache | None = None) -> Requests:
     return Requests(store, reader.read, history, None, None, stored=(f"{KEY}a", f"{KEY}b"))  # type: ignore[arg-type]
 
 
-async def test_policies_of_a_text_are_stored_and_removed_together() -> None:
+async def test_policies_in_one_request_are_stored_and_deleted_together() -> None:
     etcd = FakeEtcd()
     calls = requests(etcd)
     changed = await calls.apply(ApplyPolicies(f"{text('a')}\n---\n{text('b')}", "web.yaml", author="ann"))
@@ -54,7 +54,7 @@ async def test_policies_of_a_text_are_stored_and_removed_together() -> None:
         (f"{text('a')}\n---\n{text('a')}", "metadata.name", "is defined twice in the input"),
     ],
 )
-async def test_a_wrong_text_is_refused_by_document_and_field(wrong: str, field: str, message: str) -> None:
+async def test_invalid_policy_error_names_document_and_field(wrong: str, field: str, message: str) -> None:
     etcd = FakeEtcd()
     with pytest.raises(Refused, match=message) as refused:
         await requests(etcd).apply(ApplyPolicies(wrong, "web.yaml"))
@@ -62,7 +62,7 @@ async def test_a_wrong_text_is_refused_by_document_and_field(wrong: str, field: 
     assert etcd.keys() == []
 
 
-async def test_apply_and_sync_warn_only_about_the_cluster_wide_policy_that_has_a_namespace() -> None:
+async def test_ignored_namespace_warning_is_given_only_for_clusterwide_policy() -> None:
     wide = json.loads(text("a")) | {"kind": "CiliumClusterwideNetworkPolicy"}
     items = [wide | {"metadata": {"name": "a", "namespace": "shop"}}, wide | {"metadata": {"name": "b"}}]
     listed = json.dumps({"kind": "List", "items": items})
@@ -74,13 +74,13 @@ async def test_apply_and_sync_warn_only_about_the_cluster_wide_policy_that_has_a
         assert not others
 
 
-async def test_policies_are_named_by_their_cookies() -> None:
+async def test_numeric_policy_cookies_resolve_to_policy_names() -> None:
     cookie = policy_cookie(f"{KEY}b")
     answer = await requests(FakeEtcd()).names(NamePolicies((cookie, cookie ^ 1)))
     assert answer.names == ((cookie, f"{KEY}b"),)
 
 
-async def test_what_has_no_effect_yet_is_named_where_it_is_allowed() -> None:
+async def test_policy_apply_with_allow_unenforced_flag_lists_unsupported_fields() -> None:
     unenforced = text("a", egress=[{"toGroups": [{"aws": {"region": "west"}}]}])
     calls = requests(FakeEtcd())
     with pytest.raises(Refused, match="not enforced yet"):
@@ -89,7 +89,7 @@ async def test_what_has_no_effect_yet_is_named_where_it_is_allowed() -> None:
     assert changed.changes[0].unenforced == ("spec.egress[0].toGroups",)
 
 
-async def test_a_policy_in_shadow_names_no_prefix_that_needs_an_identity() -> None:
+async def test_shadow_mode_policy_allocates_no_cidr_identities() -> None:
     cache = ParseCache()
     world = text("a", egress=[{"toCIDR": ["192.0.2.0/24"]}])
     (row,) = PolicyReader(cache).read(ApplyPolicies(world, shadow=True)).rows
@@ -98,14 +98,14 @@ async def test_a_policy_in_shadow_names_no_prefix_that_needs_an_identity() -> No
     assert row.prefixes == ("192.0.2.0/24",)
 
 
-async def test_what_was_read_from_a_user_is_not_read_again() -> None:
+async def test_applied_policy_is_parsed_only_once() -> None:
     cache = ParseCache()
     (row,) = PolicyReader(cache).read(ApplyPolicies(text("a"))).rows
     assert cache.read(row) is cache.read(row)
     assert cache.read(row).document == row.document
 
 
-async def test_a_sync_takes_the_files_of_one_owner() -> None:
+async def test_policy_sync_applies_and_prunes_only_policies_of_given_owner() -> None:
     etcd = FakeEtcd()
     calls = requests(etcd)
     files = (PolicyFile("a.yaml", text("a")), PolicyFile("b.yaml", text("b")))
@@ -114,7 +114,7 @@ async def test_a_sync_takes_the_files_of_one_owner() -> None:
     assert {each.key: each.action for each in changed.changes} == {f"{KEY}b": ChangeAction.DELETED}
 
 
-async def test_a_sync_without_owner_or_with_one_policy_in_two_files_is_refused() -> None:
+async def test_policy_sync_rejects_missing_owner_or_same_policy_in_two_files() -> None:
     calls = requests(FakeEtcd())
     with pytest.raises(Refused, match="the owner must not be empty"):
         await calls.sync(SyncPolicies("", ()))
@@ -124,7 +124,7 @@ async def test_a_sync_without_owner_or_with_one_policy_in_two_files_is_refused()
 
 
 @pytest.mark.parametrize("bad", ["a\nb", "\x1b[2J", "x" * 1025])
-async def test_texts_that_people_see_are_one_line(bad: str) -> None:
+async def test_policy_request_free_text_fields_must_be_single_line(bad: str) -> None:
     etcd = FakeEtcd()
     calls = requests(etcd)
     files = (PolicyFile("a.yaml", text("a")),)
@@ -140,7 +140,7 @@ async def test_texts_that_people_see_are_one_line(bad: str) -> None:
     assert etcd.keys() == []
 
 
-async def test_a_policy_that_cannot_be_read_is_replaced_and_deleted_by_its_name() -> None:
+async def test_unreadable_stored_policy_can_be_replaced_or_deleted() -> None:
     etcd = FakeEtcd()
     calls = requests(etcd)
     for _ in range(2):
@@ -152,14 +152,14 @@ async def test_a_policy_that_cannot_be_read_is_replaced_and_deleted_by_its_name(
     assert etcd.keys(KEYS.policies) == []
 
 
-async def test_an_edit_of_what_another_has_changed_meanwhile_is_refused() -> None:
+async def test_edit_of_concurrently_changed_policy_is_rejected() -> None:
     calls = requests(FakeEtcd())
     await calls.apply(ApplyPolicies(text("a"), based_on={f"{KEY}a": 0}))
     with pytest.raises(Refused, match=r"\S+/a was changed by another request"):
         await calls.apply(ApplyPolicies(text("a", egress=[{}]), based_on={f"{KEY}a": 0}))
 
 
-async def test_the_history_has_cause_and_message_and_takes_only_lines() -> None:
+async def test_policy_history_records_cause_and_single_line_message() -> None:
     calls = requests(FakeEtcd())
     await calls.apply(ApplyPolicies(text("a"), cause="promote", message="tried for a week"))
     with pytest.raises(Refused, match="message must be one line"):
@@ -168,7 +168,7 @@ async def test_the_history_has_cause_and_message_and_takes_only_lines() -> None:
     assert (row.change.cause, row.change.message) == ("promote", "tried for a week")
 
 
-async def test_limits_are_waived_only_for_an_edit_of_a_stored_policy_that_exceeds_them(monkeypatch) -> None:
+async def test_policy_size_limits_are_waived_only_when_editing_already_oversized_policy(monkeypatch) -> None:
     calls, rules = requests(FakeEtcd()), {"ingress": [{"fromEntities": ["world"]}] * 3}
     rows = {}
     for document in (text("big", **rules), text("small")):

@@ -54,7 +54,7 @@ def resolved_alone(change: DesiredPolicies) -> EngineResolver:
     return other
 
 
-def test_a_change_that_was_tried_costs_one_resolution(resolver: EngineResolver) -> None:
+def test_committed_policy_change_reuses_dry_run_result(resolver: EngineResolver) -> None:
     resolver.try_sizes(CHANGE)
     cause = CauseEvent(Cause("", 1))
     difference = resolver.take([*events_of(CHANGE), cause])
@@ -66,19 +66,19 @@ def test_a_change_that_was_tried_costs_one_resolution(resolver: EngineResolver) 
     }
 
 
-def test_a_replica_that_did_not_try_it_resolves_it_once(resolver: EngineResolver) -> None:
+def test_replica_that_did_not_dry_run_policy_change_computes_it_once(resolver: EngineResolver) -> None:
     resolver.take(events_of(CHANGE))
     assert counts(resolver) == (1, 0, 0)
 
 
-def test_what_a_trial_tells_is_what_comes(resolver: EngineResolver) -> None:
+def test_dry_run_policy_map_sizes_match_committed_result(resolver: EngineResolver) -> None:
     sizes = resolver.try_sizes(CHANGE)
     assert sizes.before == {DB: len(resolved_alone({}).rows[str(DB)])}
     resolver.take(events_of(CHANGE))
     assert sizes.after == {DB: len(resolver.rows[str(DB)])} == {DB: resolver.size(DB)}
 
 
-def test_revisions_without_facts_leave_a_trial_alone(resolver: EngineResolver) -> None:
+def test_etcd_revisions_without_relevant_changes_keep_cached_policy_dry_run(resolver: EngineResolver) -> None:
     resolver.try_sizes(CHANGE)
     assert resolver.take([]) == resolver.take([CauseEvent(Cause("", 1))]) == NO_CHANGES
     resolver.take(events_of(CHANGE))
@@ -106,7 +106,7 @@ def test_revisions_without_facts_leave_a_trial_alone(resolver: EngineResolver) -
         "an identity's end",
     ],
 )
-def test_whatever_else_comes_first_has_the_trial_taken_back(
+def test_intervening_policy_change_discards_dry_run_result(
     resolver: EngineResolver, first: list[PolicyEvent | IdentityEvent]
 ) -> None:
     resolver.try_sizes(CHANGE)
@@ -119,7 +119,7 @@ def test_whatever_else_comes_first_has_the_trial_taken_back(
     assert resolver.counters.trials_adopted == 0
 
 
-def test_pods_that_come_and_go_leave_a_trial_alone(resolver: EngineResolver) -> None:
+def test_pod_churn_keeps_cached_policy_dry_run_result(resolver: EngineResolver) -> None:
     resolver.try_sizes(CHANGE)
     came = endpoint("n1", 1, 301)
     assert resolver.take([came]) == resolver.take([EndpointEvent(came.key, None)]) == NO_CHANGES
@@ -127,7 +127,7 @@ def test_pods_that_come_and_go_leave_a_trial_alone(resolver: EngineResolver) -> 
     assert counts(resolver) == (1, 1, 0)
 
 
-def test_a_pod_whose_address_a_policy_looks_at_has_the_trial_taken_back(resolver: EngineResolver) -> None:
+def test_change_of_pod_selected_by_ip_invalidates_cached_policy_dry_run(resolver: EngineResolver) -> None:
     block = {"ingress": [{"from": [{"ipBlock": {"cidr": "10.0.0.0/8"}}]}], "podSelector": {}}
     document = {
         "apiVersion": "networking.k8s.io/v1",
@@ -143,7 +143,7 @@ def test_a_pod_whose_address_a_policy_looks_at_has_the_trial_taken_back(resolver
         assert resolver.counters.trials_dropped == dropped + 1
 
 
-def test_a_refused_change_leaves_no_trace(resolver: EngineResolver) -> None:
+def test_rejected_change_leaves_policy_map_entries_unchanged(resolver: EngineResolver) -> None:
     before = rows(resolver)
     resolver.try_sizes(CHANGE)
     resolver.drop_trial(CHANGE)
@@ -151,7 +151,7 @@ def test_a_refused_change_leaves_no_trace(resolver: EngineResolver) -> None:
     assert counts(resolver) == (1, 0, 1)
 
 
-def test_only_the_trial_under_way_can_be_dropped(resolver: EngineResolver) -> None:
+def test_only_pending_policy_dry_run_can_be_discarded(resolver: EngineResolver) -> None:
     resolver.try_sizes(CHANGE)
     resolver.drop_trial({key("web"): None})
     resolver.take(events_of(CHANGE))
@@ -161,7 +161,7 @@ def test_only_the_trial_under_way_can_be_dropped(resolver: EngineResolver) -> No
 OTHER: DesiredPolicies = {key("more"): policy("more", "db", 80, 81, 82)}
 
 
-def test_changes_that_are_under_way_at_once_cost_one_resolution_each(resolver: EngineResolver) -> None:
+def test_concurrent_policy_changes_compute_map_entries_once_each(resolver: EngineResolver) -> None:
     first = resolver.try_sizes(CHANGE)
     second = resolver.try_sizes(OTHER)
     assert second.before == first.after
@@ -173,7 +173,7 @@ def test_changes_that_are_under_way_at_once_cost_one_resolution_each(resolver: E
     assert rows(resolver) == rows(alone)
 
 
-def test_changes_that_come_in_another_order_than_tried_are_resolved_anew(resolver: EngineResolver) -> None:
+def test_policy_changes_committed_out_of_order_are_recomputed(resolver: EngineResolver) -> None:
     resolver.try_sizes(CHANGE)
     resolver.try_sizes(OTHER)
     alone = resolved_alone({})
@@ -183,7 +183,7 @@ def test_changes_that_come_in_another_order_than_tried_are_resolved_anew(resolve
     assert rows(resolver) == rows(alone)
 
 
-def test_a_change_that_is_given_up_takes_those_tried_on_top_of_it_along(resolver: EngineResolver) -> None:
+def test_abandoned_policy_change_discards_dependent_dry_runs(resolver: EngineResolver) -> None:
     last: DesiredPolicies = {key("web"): policy("web", "web", 80)}
     for change in (CHANGE, OTHER, last):
         resolver.try_sizes(change)
@@ -200,7 +200,7 @@ CIDRS: DesiredPolicies = {key("cidrs"): outsiders("cidrs", "db", "192.0.2.0/24",
 OUTSIDE = (outside(1, "192.0.2.0/24"), outside(2, "198.51.100.0/25"))
 
 
-def test_a_change_whose_prefixes_have_identities_costs_one_resolution(resolver: EngineResolver) -> None:
+def test_policy_change_with_existing_cidr_identities_is_computed_once(resolver: EngineResolver) -> None:
     resolver.take(OUTSIDE)
     resolver.try_sizes(CIDRS)
     resolver.take(events_of(CIDRS))
@@ -211,7 +211,7 @@ def test_a_change_whose_prefixes_have_identities_costs_one_resolution(resolver: 
     assert rows(resolver) == rows(alone)
 
 
-def test_prefixes_without_an_identity_count_in_a_trial_and_leave_no_trace(resolver: EngineResolver) -> None:
+def test_policy_dry_run_counts_new_cidrs_without_side_effects(resolver: EngineResolver) -> None:
     before = rows(resolver)
     resolver.take(OUTSIDE[:1])
     sizes = resolver.try_sizes(CIDRS)
@@ -222,7 +222,7 @@ def test_prefixes_without_an_identity_count_in_a_trial_and_leave_no_trace(resolv
     assert sizes.after == {DB: resolver.size(DB)}
 
 
-def test_no_provisional_identity_comes_in_force(resolver: EngineResolver) -> None:
+def test_temporary_identity_from_policy_dry_run_is_never_published(resolver: EngineResolver) -> None:
     alone = resolved_alone({})
     resolver.try_sizes(CIDRS)
     assert resolver.take(events_of(CIDRS)) == alone.take(events_of(CIDRS))
@@ -232,14 +232,14 @@ def test_no_provisional_identity_comes_in_force(resolver: EngineResolver) -> Non
     assert rows(resolver) == rows(alone)
 
 
-def test_trying_the_same_again_costs_nothing(resolver: EngineResolver) -> None:
+def test_repeated_policy_dry_run_is_cached(resolver: EngineResolver) -> None:
     resolver.try_sizes(CHANGE)
     assert resolver.try_sizes(dict(CHANGE)).after.keys() == {DB}
     assert resolver.try_cookies(CHANGE, DB).total() == resolver.try_sizes(CHANGE).after[DB]
     assert counts(resolver) == (1, 0, 0)
 
 
-def test_readers_never_see_a_trial(resolver: EngineResolver) -> None:
+def test_readers_never_see_policy_dry_run_state(resolver: EngineResolver) -> None:
     before = rows(resolver)
     resolver.try_sizes(CHANGE)
     assert set(resolver.rows) == set(before)
@@ -250,7 +250,7 @@ def test_readers_never_see_a_trial(resolver: EngineResolver) -> None:
     assert resolver.counters.trials_dropped == 1  # only by the explanation
 
 
-def test_a_transaction_that_was_lost_is_tried_again_on_what_came_instead(resolver: EngineResolver) -> None:
+def test_dry_run_is_repeated_after_conflicting_policy_change(resolver: EngineResolver) -> None:
     resolver.try_sizes(CHANGE)
     winner = {key("db"): policy("db", "db", 9000)}
     resolver.take(events_of(winner))
@@ -260,7 +260,7 @@ def test_a_transaction_that_was_lost_is_tried_again_on_what_came_instead(resolve
     assert rows(resolver) == rows(resolved_alone(CHANGE))
 
 
-def test_the_enforcement_mode_is_tried_and_taken_back_like_a_policy(resolver: EngineResolver) -> None:
+def test_policy_enforcement_mode_change_supports_dry_run_and_rollback(resolver: EngineResolver) -> None:
     document = Enforcement(Mode.ALWAYS).document
     change: DesiredPolicies = {ENFORCEMENT: PolicyObject("CiliaEnforcement", "", "cluster", document)}
     before = rows(resolver)
@@ -274,7 +274,7 @@ def test_the_enforcement_mode_is_tried_and_taken_back_like_a_policy(resolver: En
     assert rows(resolver) == rows(resolved_alone(change))
 
 
-def test_a_restart_forgets_the_trial(resolver: EngineResolver) -> None:
+def test_policy_engine_reload_discards_cached_dry_run(resolver: EngineResolver) -> None:
     resolver.try_sizes(CHANGE)
     resolver.clear()
     resolver.load([identity(301, "k8s:app=db")])
@@ -283,18 +283,18 @@ def test_a_restart_forgets_the_trial(resolver: EngineResolver) -> None:
     assert counts(resolver) == (2, 0, 0)
 
 
-def test_a_stored_text_that_this_version_refuses_opens_nothing(resolver: EngineResolver) -> None:
+def test_unparsable_stored_policy_allows_no_peers(resolver: EngineResolver) -> None:
     resolver.take(events_of(CHANGE))
     closed = resolver.take([PolicyEvent(key("db"), PolicyObject("CiliumNetworkPolicy", "x", "db", "{}"))])
     assert all(entry is None or not name.key.identity for name, entry in closed.rows.items())
 
 
-def test_an_unknown_party_of_a_flow_is_refused_by_name(resolver: EngineResolver) -> None:
+def test_policy_explain_error_names_unknown_flow_peer(resolver: EngineResolver) -> None:
     with pytest.raises(Refused, match="'moon'"):
         resolver.explain(ExplainFlow(PeerSelector("moon"), PeerSelector(str(DB)), "80/TCP"))
 
 
-def test_a_pod_goes_by_its_namespace_and_name(resolver: EngineResolver) -> None:
+def test_policy_component_finds_pod_by_namespace_and_name(resolver: EngineResolver) -> None:
     event = endpoint("n1", 1, 301)
     assert event.row is not None
     resolver.take([event])

@@ -13,7 +13,7 @@ subjects = st.integers(0, 8).map(Identity)
 
 @settings(max_examples=examples(100), deadline=None)
 @given(st.lists(st.tuples(subjects, st.integers(1, 9).map(Revision))), st.sets(subjects))
-def test_the_newest_sequence_of_each_subject_counts(
+def test_policy_ack_tracker_keeps_newest_revision_per_identity(
     history: list[tuple[Identity, Revision]], asked: set[Identity]
 ) -> None:
     kept, model = Sequences(), dict[Identity, Revision]()
@@ -26,7 +26,7 @@ def test_the_newest_sequence_of_each_subject_counts(
 
 
 @pytest.mark.parametrize("subject", [-1, 1 << 32])
-def test_what_is_no_identity_is_refused_and_leaves_no_trace(subject: int) -> None:
+def test_policy_ack_tracker_rejects_out_of_range_identity_without_side_effects(subject: int) -> None:
     kept = Sequences()
     with pytest.raises(OverflowError):
         kept.advance({Identity(subject): Revision(1)}, set)
@@ -34,7 +34,7 @@ def test_what_is_no_identity_is_refused_and_leaves_no_trace(subject: int) -> Non
     assert kept.by_subject() == {7: 1}
 
 
-def test_subjects_that_left_the_node_are_forgotten() -> None:
+def test_policy_ack_tracker_prunes_identities_that_left_node() -> None:
     kept = Sequences()
     for number in range(1, 1001):
         kept.advance({Identity(number): Revision(number)}, lambda: {Identity(1)})

@@ -63,7 +63,7 @@ def some_change(random: Random) -> Change:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_the_differences_of_any_history_add_up_to_what_a_new_replica_resolves(seed: int) -> None:
+def test_incremental_toservices_policy_updates_match_full_recomputation(seed: int) -> None:
     random, resolver, state = Random(seed), loaded(), dict[object, Change]()
     told, seen = rows(resolver), set()
     for _ in range(150):
@@ -77,7 +77,7 @@ def test_the_differences_of_any_history_add_up_to_what_a_new_replica_resolves(se
     assert len(seen) > 5
 
 
-def test_a_service_that_nobody_names_changes_nothing_and_leaves_a_trial_alone() -> None:
+def test_service_that_no_policy_references_changes_no_policy_map_entries() -> None:
     resolver, row = loaded(written(DB)), row_of(by_name())
     resolver.try_sizes({KEY: row})
     assert not resolver.take([written(service("192.0.2.1", name="other")), written(DB)]).subjects
@@ -85,7 +85,7 @@ def test_a_service_that_nobody_names_changes_nothing_and_leaves_a_trial_alone() 
     assert (resolver.counters.trials_adopted, resolver.counters.trials_dropped) == (1, 0)
 
 
-def test_a_slice_counts_only_while_its_service_is_there() -> None:
+def test_toservices_rule_uses_endpoint_slice_only_while_service_exists() -> None:
     resolver = loaded(PolicyEvent(KEY, row_of(by_name())))
     assert not resolver.take([written(slice_of("db", "192.0.2.1"))]).subjects
     opened = resolver.take([written(service())]).rows
@@ -93,19 +93,19 @@ def test_a_slice_counts_only_while_its_service_is_there() -> None:
     assert resolver.take([ServiceChanged(DB.key, None)]).rows == dict.fromkeys(opened)
 
 
-def test_a_denial_means_the_pods_of_a_slice_that_the_selector_misses() -> None:
+def test_toservices_deny_covers_endpoint_slice_pods_outside_service_selector() -> None:
     own = written(service(selector={"statefulset.kubernetes.io/pod-name": "db-0"}))  # no identity keeps that
     resolver = loaded(own, endpoint("n1", 1, 301), PolicyEvent(KEY, row_of(ANYBODY, by_name())))
     closed = resolver.take([written(slice_of("db", "10.0.0.1", pod="db-0"))]).rows
     assert [key.key.identity for key in closed] == [301]
 
 
-def test_a_forecast_counts_listed_backends_that_have_no_identity_yet() -> None:
+def test_policy_map_usage_estimate_counts_static_backends_without_identity() -> None:
     resolver = loaded(written(service("192.0.2.7", "192.0.2.8")), PolicyEvent(KEY, row_of([{}])))
     sizes = resolver.try_sizes({KEY: row_of(by_name())})
     assert sizes.after[CLIENT] - sizes.before[CLIENT] == 2
 
 
-def test_parts_are_listed_by_pages_however_large_one_is() -> None:
+def test_service_list_pagination_puts_oversized_object_on_its_own_page() -> None:
     parts = {key: ServicePart("x" * size) for key, size in (("c", 1), ("b", 300_000), ("d", 1), ("a", 1))}
     assert [[*page_of(parts, after).parts] for after in ("", "a", "b", "d")] == [["a"], ["b"], ["c", "d"], []]

@@ -14,7 +14,7 @@ from tests.unit.policy.service.replica import KEYS, replica, small_cluster
 SET = FIRST_PEER_SET + 7
 
 
-async def test_a_new_identity_is_known_once_the_nodes_with_its_set_have_it():
+async def test_new_identity_rollout_waits_for_nodes_whose_shared_policy_entries_include_it():
     ledger = RealisationLedger(IdentityNodes())
     for node, number in (("a", SET), ("b", SET), ("c", SET), ("d", SET + 1)):
         ledger.acknowledge(Acknowledgement(node, {number: 5}, 0, 0))
@@ -27,14 +27,14 @@ async def test_a_new_identity_is_known_once_the_nodes_with_its_set_have_it():
     assert (await in_steps(ledger.progress_of_identity(300))).complete
 
 
-async def test_the_forecast_counts_a_set_once_per_node():
+async def test_policy_map_usage_estimate_counts_shared_entries_once_per_node():
     after = {300: 4, 301: 4, SET: 50}
     async with replica(small_cluster()) as one:
         needs = needs_of(one.informer.nodes, Sizes({300: 1, 301: 1}, after, sets_of=lambda _: (SET,)), after.get)
     assert needs == {"n1": EntriesNeeded(before=2, afterwards=58, peak=60)}
 
 
-async def test_a_new_replica_waits_for_nodes_whose_sets_it_does_not_know():
+async def test_new_policy_replica_waits_for_nodes_whose_shared_map_entries_are_unknown():
     ledger = RealisationLedger(IdentityNodes())
     ledger.start(5, newest=5, nodes={"a", "b"})
     ledger.change_identities(6, [300], frozenset({SET}), 0)
@@ -44,7 +44,7 @@ async def test_a_new_replica_waits_for_nodes_whose_sets_it_does_not_know():
     assert (await in_steps(ledger.progress_of_identity(301))).complete
 
 
-async def test_agents_reload_at_each_start_of_a_replica_only_while_a_layout_is_rolled_out():
+async def test_policy_replica_start_makes_agents_reload_only_during_map_format_rollout():
     etcd, other = small_cluster(), Config(probes_pass=True)
     starts = [(Config(), 1), (Config(), 2), (other, 3), (other, 4), (other, 4 + ROLLOUT_SECONDS)]
     async with replica(etcd) as one:

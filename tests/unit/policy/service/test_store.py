@@ -27,7 +27,7 @@ def key(name: str) -> str:
     return f"CiliumNetworkPolicy/default/{name}"
 
 
-def test_only_another_document_is_a_change() -> None:
+def test_reapplying_identical_policy_is_reported_as_unchanged() -> None:
     rows = {key(name): policy(name, "new") for name in ("a", "b", "c")}
     stored = {
         key("b"): StoredPolicy(policy("b", "old"), Revision(3)),
@@ -37,7 +37,7 @@ def test_only_another_document_is_a_change() -> None:
     assert [change.action for change in changes] == ["created", "changed", "unchanged"]
 
 
-async def test_policies_are_stored_and_removed_all_or_none(tmp_path: Path) -> None:
+async def test_policies_are_stored_and_deleted_atomically(tmp_path: Path) -> None:
     with start_etcd(tmp_path) as server:
         async with connect_kvstore(EtcdConfig(endpoints=(server.address,))) as etcd:
             reserved: list[str] = []
@@ -63,7 +63,7 @@ async def test_policies_are_stored_and_removed_all_or_none(tmp_path: Path) -> No
                 await store.apply([policy(f"p{number}") for number in range(129)])
 
 
-async def test_as_many_policies_as_etcd_takes_are_one_revision_that_can_be_rolled_back(tmp_path: Path) -> None:
+async def test_largest_allowed_policy_apply_can_be_rolled_back_as_one_revision(tmp_path: Path) -> None:
     with start_etcd(tmp_path, ["--max-txn-ops=502"]) as server:
         async with connect_kvstore(EtcdConfig(endpoints=(server.address,), max_txn_ops=502)) as etcd:
             store, keys = store_in(etcd, Keys("test")), Keys("test")
@@ -80,7 +80,7 @@ async def test_as_many_policies_as_etcd_takes_are_one_revision_that_can_be_rolle
             await store.delete(DeletePolicies((key("before"),)))
 
 
-async def test_documents_too_large_for_one_transaction_are_refused_whole_also_by_a_dry_run(tmp_path: Path) -> None:
+async def test_policies_too_large_for_one_etcd_transaction_are_rejected_even_in_dry_run(tmp_path: Path) -> None:
     with start_etcd(tmp_path, ["--max-request-bytes=100000"]) as server:
         config = EtcdConfig(endpoints=(server.address,), max_request_bytes=100_000)
         async with connect_kvstore(config) as etcd:

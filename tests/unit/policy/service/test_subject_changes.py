@@ -26,7 +26,7 @@ DIFFERENCE = Difference(
 )
 
 
-def test_the_messages_hold_the_rows() -> None:
+def test_encoded_policy_updates_contain_all_changed_map_entries() -> None:
     changes = SubjectChanges(WEB, DIFFERENCE)
     decode = msgspec.msgpack.Decoder(Delta[SubjectKey, PolicyEntry]).decode
     parts = [decode(payload) for payload in encode_packed(Delta(3, 4, 5, together=True), changes)]
@@ -39,7 +39,7 @@ def test_the_messages_hold_the_rows() -> None:
     assert len(rows) == 1 + 3 * len(MANY) + 2
 
 
-def test_few_are_rows_and_many_are_not_made(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_policy_update_is_encoded_without_per_entry_objects(monkeypatch: pytest.MonkeyPatch) -> None:
     few = resolved_changes({WEB: DIFFERENCE, ONE: DIFFERENCE})
     monkeypatch.setattr(subject_changes, "MANY", 10**6)
     made = resolved_changes({WEB: DIFFERENCE, ONE: DIFFERENCE})
@@ -48,7 +48,7 @@ def test_few_are_rows_and_many_are_not_made(monkeypatch: pytest.MonkeyPatch) -> 
     assert made.rows == {key: row for changes in few.packed.values() for key, row in changes}
 
 
-def test_a_change_of_many_subjects_is_published_and_a_subscriber_that_missed_it_needs_a_snapshot() -> None:
+def test_subscriber_that_missed_large_policy_update_needs_full_snapshot() -> None:
     changelog, difference = Changelog(RESOLVED, computed={}), Difference(DIFFERENCE.changes[:1])
     changelog.reset({}, 1, 1)
     changelog.lead(0)

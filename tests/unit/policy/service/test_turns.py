@@ -10,7 +10,7 @@ import pytest
 from services.policy.resolution.turns import Turns
 
 
-async def test_the_loop_goes_on_while_work_takes_long_and_others_wait() -> None:
+async def test_long_policy_engine_work_is_serialized_without_blocking_event_loop() -> None:
     turns, may_end, done = Turns(), Event(), list[str]()
 
     def long() -> str:
@@ -29,7 +29,7 @@ async def test_the_loop_goes_on_while_work_takes_long_and_others_wait() -> None:
     assert done == ["long", "short"]
 
 
-async def test_whoever_gives_up_keeps_the_turn_until_its_work_has_ended() -> None:
+async def test_cancelled_caller_holds_policy_engine_lock_until_work_ends() -> None:
     turns, may_end, done = Turns(), Event(), list[str]()
 
     def long() -> None:
@@ -49,7 +49,7 @@ async def test_whoever_gives_up_keeps_the_turn_until_its_work_has_ended() -> Non
         await impatient
 
 
-async def test_what_was_left_is_done_before_anything_else() -> None:
+async def test_deferred_policy_engine_work_runs_before_next_caller() -> None:
     turns, done = Turns(), list[str]()
     turns.leave(lambda: done.append("left"))
     await turns.run(lambda: done.append("next"))

@@ -77,7 +77,7 @@ async def verdicts(values, *flows):
     ],
 )
 @in_fake_time
-async def test_subjects_stay_isolated_and_other_pods_and_directions_stay_open(values):
+async def test_unreadable_policy_isolates_only_its_pods_and_direction(values):
     assert await verdicts(values, (PEER, DB), (WEB, DB), (PEER, WEB), (DB, WEB)) == [False, False, True, True]
 
 
@@ -98,14 +98,14 @@ async def test_an_unreadable_allow_rule_leaves_the_other_rules_in_effect():
     ],
 )
 @in_fake_time
-async def test_deny_rules_stay_in_effect_and_widen_where_they_are_unreadable(spec, expected):
+async def test_unreadable_part_of_stored_deny_rule_widens_the_deny(spec, expected):
     flows = (PEER, DB), (PEER, DB, 81), (WEB, DB), (WORLD, DB)
     assert await verdicts(ALLOW_ALL | for_db(**spec), *flows) == expected
 
 
 @pytest.mark.parametrize("document", [None, "", "{", "[]", '{"kind": "List", "items": []}', '{"spec": 1}', "[" * 9999])
 @in_fake_time
-async def test_a_value_without_a_readable_spec_closes_its_namespace_until_it_is_deleted(document):
+async def test_stored_policy_without_readable_spec_isolates_its_namespace_until_deleted(document):
     row = PolicyObject("CiliumNetworkPolicy", "x", "p", document)
     values = ALLOW_ALL | {KEYS.policy("CiliumNetworkPolicy/x/p"): msgspec.json.encode(row)}
     assert await verdicts(values, (WORLD, DB), (WEB, WORLD)) == [False, False]
@@ -118,7 +118,7 @@ async def test_a_value_without_a_readable_spec_closes_its_namespace_until_it_is_
 
 
 @in_fake_time
-async def test_an_unreadable_policy_in_shadow_or_without_default_deny_isolates_nothing():
+async def test_unreadable_policy_isolates_no_pods_in_shadow_mode_or_without_default_deny():
     spec = {"endpointSelector": OF_DB, "ingress": [FROM_PEER], "later": 1}
     assert await verdicts(stored(spec, annotations={"cilia.io/shadow": "true"}), (WEB, DB)) == [True]
     assert await verdicts(stored(spec | {"enableDefaultDeny": {"ingress": False}}), (WEB, DB)) == [True]
@@ -134,7 +134,7 @@ async def test_an_unreadable_policy_in_shadow_or_without_default_deny_isolates_n
     ids=["rules", "characters", "ports"],
 )
 @in_fake_time
-async def test_admission_limits_do_not_apply_to_a_stored_policy(spec):
+async def test_admission_size_limits_do_not_apply_to_already_stored_policy(spec):
     (value,) = (values := for_db(**deepcopy(spec))).values()
     assert not read_traits(msgspec.json.decode(value, type=PolicyObject)).conditions
     assert await verdicts(values, (PEER, DB), (WEB, DB)) == [True, False]
@@ -150,7 +150,7 @@ async def test_admission_limits_do_not_apply_to_a_stored_policy(spec):
     ],
 )
 @in_fake_time
-async def test_an_unreadable_enforcement_object_never_relaxes_enforcement(spec, expected):
+async def test_unreadable_enforcement_config_never_relaxes_enforcement(spec, expected):
     values = for_db(ingress=[{}]) | stored(spec, "CiliaEnforcement", "cluster")
     assert await verdicts(values, (PEER, DB), (PEER, WEB)) == expected
 
@@ -161,7 +161,7 @@ async def test_an_unreadable_enforcement_object_never_relaxes_enforcement(spec, 
     [({"externalCIDRs": ["203.0.113.0/24"], "later": 1}, [False, True]), ({"externalCIDRs": ["?"]}, [False, False])],
 )
 @in_fake_time
-async def test_an_unreadable_cidr_group_is_still_denied_and_not_allowed(peer, spec, expected):
+async def test_unreadable_cidr_group_matches_deny_rules_but_not_allow_rules(peer, spec, expected):
     group, rule = stored(spec, "CiliumCIDRGroup", "g"), {"fromCIDRSet": [peer]}
     flows = (BLOCKED, DB), (WORLD, DB)
     assert await verdicts(ALLOW_ALL | for_db(ingressDeny=[rule]) | group, *flows, (WEB, DB)) == [*expected, True]
@@ -190,7 +190,7 @@ async def test_a_deny_rule_narrows_again_when_its_cidr_group_is_repaired():
     ],
 )
 @in_fake_time
-async def test_a_deny_rule_that_may_name_an_unreadable_service_denies_its_ports_to_all_peers(key, is_open):
+async def test_toservices_deny_with_unreadable_service_denies_its_ports_to_all_peers(key, is_open):
     rule = {"toServices": [{"k8sService": {"serviceName": "web", "namespace": "x"}}]} | PORT_80
     (web,) = parse_objects(
         "{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {ports: [{port: 80}]}}", "", "x"
@@ -201,7 +201,7 @@ async def test_a_deny_rule_that_may_name_an_unreadable_service_denies_its_ports_
 
 
 @in_fake_time
-async def test_an_unreadable_identity_gets_no_allow_entries_and_is_reported():
+async def test_unreadable_identity_gets_no_allow_entries_in_policy_map():
     etcd = small_cluster()
     etcd.set(KEYS.identity(301), b"\xff")
     async with replica(etcd) as one:

@@ -53,7 +53,7 @@ class Waits:
 
 
 @in_fake_time
-async def test_a_wait_ends_with_the_acknowledgement_of_the_last_node() -> None:
+async def test_policy_rollout_wait_ends_with_the_acknowledgement_of_the_last_node() -> None:
     waits = Waits(N1, N2)
     waiting = asyncio.create_task(waits.waiter.wait(WaitRealised(Revision(10), 5)))
     await settle()
@@ -66,7 +66,7 @@ async def test_a_wait_ends_with_the_acknowledgement_of_the_last_node() -> None:
 
 
 @in_fake_time
-async def test_a_wait_that_is_over_names_the_stragglers() -> None:
+async def test_policy_rollout_wait_timeout_names_lagging_nodes() -> None:
     waits = Waits(N1, N2)
     waits.acknowledge(N1)
     found = await waits.waiter.wait(WaitRealised(Revision(10), 3))
@@ -74,7 +74,7 @@ async def test_a_wait_that_is_over_names_the_stragglers() -> None:
 
 
 @in_fake_time
-async def test_nobody_waits_longer_than_a_minute_or_less_than_nothing() -> None:
+async def test_policy_rollout_wait_timeout_is_clamped_between_zero_and_one_minute() -> None:
     waits = Waits(N1)
     assert not (await waits.waiter.wait(WaitRealised(Revision(10), -1))).complete
     assert now() == 0
@@ -83,14 +83,14 @@ async def test_nobody_waits_longer_than_a_minute_or_less_than_nothing() -> None:
 
 
 @in_fake_time
-async def test_without_a_revision_the_newest_is_meant() -> None:
+async def test_policy_rollout_wait_defaults_to_newest_revision() -> None:
     waits = Waits(N1)
     waits.acknowledge(N1)
     assert (await waits.waiter.wait(WaitRealised(Revision(0)))).revision == 10
 
 
 @in_fake_time
-async def test_a_revision_that_is_not_resolved_yet_is_waited_for() -> None:
+async def test_policy_rollout_wait_blocks_until_revision_is_computed() -> None:
     waits = Waits(N1)
     waits.sequence = 9
     waits.acknowledge(N1)
@@ -103,7 +103,7 @@ async def test_a_revision_that_is_not_resolved_yet_is_waited_for() -> None:
 
 
 @in_fake_time
-async def test_a_node_whose_acknowledgement_is_lost_is_asked_after_half_a_second() -> None:
+async def test_node_is_polled_half_second_after_lost_policy_acknowledgement() -> None:
     waits = Waits(N1)
     await answer(waits.bus, waits.bus.subjects.node(N1, "policy-wait"), AwaitPolicy, lambda _: Empty())
     assert (await waits.waiter.wait(WaitRealised(Revision(10), 5))).complete
@@ -111,7 +111,7 @@ async def test_a_node_whose_acknowledgement_is_lost_is_asked_after_half_a_second
 
 
 @in_fake_time
-async def test_a_node_that_is_behind_is_not_taken_for_done_and_asked_again() -> None:
+async def test_policy_rollout_wait_polls_lagging_node_again() -> None:
     waits = Waits(N1)
     told: list[Empty | Problem] = [Problem(ProblemCode.BUSY, "later"), Problem(ProblemCode.BUSY, "later"), Empty()]
     await answer(waits.bus, waits.bus.subjects.node(N1, "policy-wait"), AwaitPolicy, lambda _: told.pop(0))
@@ -120,7 +120,7 @@ async def test_a_node_that_is_behind_is_not_taken_for_done_and_asked_again() -> 
 
 
 @in_fake_time
-async def test_a_node_that_refuses_to_tell_stays_a_straggler() -> None:
+async def test_node_that_rejects_poll_stays_pending_in_policy_rollout() -> None:
     waits = Waits(N1)
     later = Problem(ProblemCode.BUSY, "later")
     await answer(waits.bus, waits.bus.subjects.node(N1, "policy-wait"), AwaitPolicy, lambda _: later)
@@ -128,7 +128,7 @@ async def test_a_node_that_refuses_to_tell_stays_a_straggler() -> None:
 
 
 @in_fake_time
-async def test_after_a_restart_each_node_proves_once_what_it_has_in_force() -> None:
+async def test_nodes_are_polled_for_enforced_policy_revision_after_restart() -> None:
     waits = Waits(N1, N2)
     waits.ledger.start(Revision(10), newest=Revision(9), nodes={N1, N2})
     waits.ledger.change(Revision(11), [], accepted_ns=0)
@@ -148,7 +148,7 @@ async def test_after_a_restart_each_node_proves_once_what_it_has_in_force() -> N
 
 
 @in_fake_time
-async def test_acknowledgements_are_heard_with_the_capacity_of_their_node() -> None:
+async def test_agent_acknowledgement_reports_policy_map_capacity() -> None:
     waits = Waits(N1)
     learnt: list[tuple[NodeName, int]] = []
     loop = asyncio.create_task(
@@ -167,7 +167,7 @@ async def test_acknowledgements_are_heard_with_the_capacity_of_their_node() -> N
 
 
 @in_fake_time
-async def test_a_new_identity_is_known_once_the_nodes_whose_policy_names_it_have_acknowledged() -> None:
+async def test_identity_rollout_wait_ends_when_affected_nodes_acknowledge() -> None:
     waits = Waits(N1, N2)
     waits.ledger.change_identities(Revision(12), [Identity(301)], frozenset({WEB}), stored_ns=0)
     waiting = asyncio.create_task(waits.waiter.known(WaitKnown(Identity(301), Revision(12))))
@@ -182,7 +182,7 @@ async def test_a_new_identity_is_known_once_the_nodes_whose_policy_names_it_have
 
 
 @in_fake_time
-async def test_who_does_not_know_an_identity_in_time_is_named() -> None:
+async def test_identity_rollout_wait_timeout_names_lagging_nodes() -> None:
     waits = Waits(N1, N2)
     waits.ledger.change_identities(Revision(10), [Identity(301)], frozenset({WEB}), stored_ns=0)
     waits.acknowledge(N1)
@@ -191,7 +191,7 @@ async def test_who_does_not_know_an_identity_in_time_is_named() -> None:
 
 
 @in_fake_time
-async def test_nothing_is_said_to_be_in_force_by_a_replica_that_knows_an_etcd_of_before_a_restore() -> None:
+async def test_policy_rollout_wait_does_not_complete_on_state_from_before_etcd_restore() -> None:
     waits = Waits(N1)
     waits.acknowledge(N1)
     waits.is_restored = True
@@ -205,7 +205,7 @@ async def test_nothing_is_said_to_be_in_force_by_a_replica_that_knows_an_etcd_of
 
 
 @in_fake_time
-async def test_a_node_whose_acknowledgement_was_lost_is_asked_despite_constant_news() -> None:
+async def test_node_with_lost_policy_ack_is_polled_despite_constant_updates() -> None:
     waits = Waits(N1, N2)
     await answer(waits.bus, waits.bus.subjects.node(N1, "policy-wait"), AwaitPolicy, lambda _: Empty())
     waiting = asyncio.create_task(waits.waiter.stragglers(2))

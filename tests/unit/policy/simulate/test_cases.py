@@ -29,26 +29,26 @@ HOLDING = [
 ]
 
 
-def test_cases_that_hold_pass_and_rules_that_none_touches_are_listed() -> None:
+def test_policy_test_command_passes_and_lists_rules_without_coverage() -> None:
     done = run(HOLDING)
     assert done.returncode == 0, done.stdout
     assert "5 flows, 0 broken; 1 of 2 rules covered (50 %)" in done.stderr
     assert "not covered: CiliumNetworkPolicy/shop/db  spec.ingress[1]" in done.stdout
 
 
-def test_too_little_coverage_fails_and_full_coverage_passes() -> None:
+def test_policy_test_command_fails_below_required_rule_coverage() -> None:
     assert run(HOLDING, "--coverage", "60").returncode == 1
     assert run([*HOLDING, case("192.0.2.9", "80/TCP", "allowed")], "--coverage", "100").returncode == 0
 
 
-def test_a_broken_case_is_named_with_the_reason() -> None:
+def test_policy_test_command_names_failing_case_with_reason() -> None:
     done = run([case("lab/bench", "sql/TCP", "allowed", name="the lab reads orders")])
     assert done.returncode == 1
     assert "BROKEN the lab reads orders: expected allowed" in done.stdout
     assert "requires namespace=shop; found namespace=lab" in done.stdout
 
 
-def test_results_are_json_as_well() -> None:
+def test_policy_test_command_can_print_results_as_json() -> None:
     done = run(
         [case("lab/bench", "sql/TCP", "allowed"), case("shop/db", "sql/TCP", "denied", "shop/web")], "-o", "json"
     )
@@ -67,7 +67,7 @@ def test_results_are_json_as_well() -> None:
         ([case("shop/web", "80/TCP", "maybe")], "maybe"),
     ],
 )
-def test_cases_that_make_no_sense_are_refused(cases: list[Json], message: str) -> None:
+def test_invalid_policy_test_cases_are_rejected(cases: list[Json], message: str) -> None:
     done = run(cases)
     assert done.returncode == 2
     assert message in done.stderr

@@ -36,7 +36,7 @@ def cluster(**more: object) -> DescribedCluster:
     return build_cluster(read_description(json.dumps(description), "cluster.json"), source="cluster.json")
 
 
-def test_pods_with_the_same_labels_and_named_ports_share_an_identity() -> None:
+def test_simulated_pods_with_the_same_labels_and_named_ports_share_an_identity() -> None:
     found = cluster(pods=[*PODS, {**PODS[0], "name": "db-3"}])
     one, two, three, lone = (found.find(name) for name in ("shop/db-1", "shop/db-2", "shop/db-3", "lone"))
     assert one.identity == three.identity
@@ -45,18 +45,18 @@ def test_pods_with_the_same_labels_and_named_ports_share_an_identity() -> None:
     assert one.number("80", 6) == 80
 
 
-def test_an_identity_of_a_description_keeps_its_number() -> None:
+def test_policy_simulator_keeps_explicit_identity_id() -> None:
     found = cluster(identities=[{"id": 260, "labels": ["k8s:app=x"], "ports": [{"name": "http", "port": 80}]}])
     assert (found.find("260").identity, found.find("260").number("http", 6)) == (260, 80)
 
 
-def test_nodes_have_the_identity_of_their_labels_or_are_just_remote_nodes() -> None:
+def test_simulated_node_gets_label_based_or_remote_node_identity() -> None:
     found = cluster()
     assert found.find("bare").identity == Identity(Reserved.REMOTE_NODE)
     assert found.find("near").identity >= 2 << 24
 
 
-def test_an_address_has_the_identity_of_the_longest_prefix_that_is_named() -> None:
+def test_policy_simulator_gives_ip_identity_of_longest_matching_cidr() -> None:
     found = cluster()
     narrow, broad, world = (found.find(text) for text in ("192.0.2.200", "192.0.2.1", "198.51.100.1"))
     assert len({narrow.identity, broad.identity, world.identity}) == 3
@@ -65,7 +65,7 @@ def test_an_address_has_the_identity_of_the_longest_prefix_that_is_named() -> No
     assert cluster(dual_stack=True).find("2001:db8::1").identity == Identity(Reserved.WORLD_IPV6)
 
 
-def test_a_flow_is_judged_on_both_sides_where_there_is_an_endpoint() -> None:
+def test_policy_simulator_evaluates_flow_on_each_side_that_has_endpoint() -> None:
     found = cluster()
     inside, outside = found.find("shop/db-1"), found.find("192.0.2.1")
     verdict = found.judge(outside, inside, protocol=6, port=80)
@@ -77,13 +77,13 @@ def test_a_flow_is_judged_on_both_sides_where_there_is_an_endpoint() -> None:
 
 
 @pytest.mark.parametrize("mode", ["always", "never"])
-def test_the_mode_of_a_description_is_that_of_its_engine(mode: str) -> None:
+def test_policy_simulator_applies_enforcement_mode_from_cluster_file(mode: str) -> None:
     found = cluster(mode=mode)
     verdict = found.judge(found.find("lone"), found.find("shop/db-1"), protocol=6, port=80)
     assert verdict.allowed is (mode == "never")
 
 
-def test_policies_beside_a_description_count_too() -> None:
+def test_policy_simulator_loads_policies_from_separate_files() -> None:
     description = read_description(json.dumps({"pods": PODS}), "cluster.json")
     assert build_cluster(description).policies == {}
     beside = build_cluster(description, more_policies=json.dumps(POLICY))
@@ -99,7 +99,7 @@ def test_policies_beside_a_description_count_too() -> None:
         ({"identities": [{"id": 1, "labels": [";"]}]}, "label ';'"),
     ],
 )
-def test_a_description_that_contradicts_itself_is_refused(change: dict[str, object], message: str) -> None:
+def test_inconsistent_simulated_cluster_file_is_rejected(change: dict[str, object], message: str) -> None:
     with pytest.raises(BadDescription, match=message):
         cluster(**change)
 
@@ -116,12 +116,12 @@ def test_a_description_that_contradicts_itself_is_refused(change: dict[str, obje
         ("- a", "Expected `object`, got `array`"),
     ],
 )
-def test_a_text_that_describes_nothing_is_refused(text: str, message: str) -> None:
+def test_malformed_simulated_cluster_file_is_rejected(text: str, message: str) -> None:
     with pytest.raises(BadDescription, match=message.replace("[", r"\[")):
         read_description(text, "cluster.json")
 
 
-def test_every_pair_of_parties_is_judged_at_every_port_and_nobody_against_itself() -> None:
+def test_policy_simulator_evaluates_all_peer_pairs_on_every_port() -> None:
     found = cluster(entities=["host"], addresses=["192.0.2.1"])
     rows = list(judge_all(found, ["80/TCP", "sql/TCP"]))
     count = len(found.parties)
@@ -132,7 +132,7 @@ def test_every_pair_of_parties_is_judged_at_every_port_and_nobody_against_itself
     assert {row.destination for row in unnamed} == found.parties.keys() - {"shop/db-1", "shop/db-2"}
 
 
-def test_cases_take_patterns_and_tell_which_rules_they_touch() -> None:
+def test_policy_test_cases_with_wildcards_report_rule_coverage() -> None:
     case = {"sources": ["192.0.2.1"], "destinations": ["shop/db-*"], "ports": ["80/TCP"], "expect": "allowed"}
     results = run_cases(cluster(cases=[case]))
     assert (results.flows, results.broken, results.coverage_percent) == (2, (), 50.0)
@@ -143,5 +143,5 @@ def test_cases_take_patterns_and_tell_which_rules_they_touch() -> None:
         run_cases(cluster(cases=[{**case, "destinations": ["moon/*"]}]))
 
 
-def test_identities_of_pods_are_counted_from_where_a_cluster_allocates() -> None:
+def test_simulated_pod_identities_start_at_256() -> None:
     assert min(cluster().pods[name] for name in ("shop/db-1", "default/lone")) >= Identity(256)

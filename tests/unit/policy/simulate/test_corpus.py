@@ -97,21 +97,21 @@ def _differences(cluster: Json, probes: list[tuple[int, int]]) -> list[str]:
 
 
 @pytest.mark.parametrize("name", ["cilium-networkpolicy.json", "cilium-networkpolicy-edge.json"])
-def test_every_verdict_on_cilium_policies_is_the_peers(name: str) -> None:
+def test_verdicts_for_real_world_policies_match_cilium(name: str) -> None:
     data = load(name)
     probes = [(PROTOCOLS[protocol], port) for protocol, port in data["probes"]]
     judged = [item for item in data["clusters"] if not item["name"].startswith(REFUSED_CLUSTERS)]
     assert [line for cluster in judged for line in _differences(cluster, probes)] == []
 
 
-def test_input_that_the_peer_misreads_is_refused() -> None:
+def test_policy_that_cilium_misreads_is_rejected() -> None:
     for cluster in load("cilium-networkpolicy-edge.json")["clusters"]:
         if cluster["name"].startswith(REFUSED_CLUSTERS):
             with pytest.raises(BadPolicy, match=r"port|endPort|type"):
                 parse_policies(json.dumps(cluster["policies"][0]))
 
 
-def test_policies_are_accepted_and_refused_as_by_the_peer_but_for_those_that_are_named() -> None:
+def test_policy_validation_matches_cilium_except_listed_differences() -> None:
     ours, theirs = {}, {}
     for case in load("cilium-validation.json")["cases"]:
         ours[case["name"]] = _accepts(json.dumps(case["policy"]))
@@ -121,7 +121,7 @@ def test_policies_are_accepted_and_refused_as_by_the_peer_but_for_those_that_are
     assert {name for name in differ if ours[name]} == SCHEMA_ONLY.keys() | NUMBERS.keys() | BEHIND_FLAGS.keys()
 
 
-def test_every_difference_is_documented_with_its_reason() -> None:
+def test_every_policy_difference_from_cilium_is_documented() -> None:
     page = (Path(__file__).parents[4] / "docs" / "internals" / "corpus.md").read_text()
     for effect, cases in (("refused", STRICTER), ("accepted", SCHEMA_ONLY | NUMBERS | BEHIND_FLAGS)):
         listed = re.findall(rf"^\| `([^`]+)` \| {effect} \| (.+) \|$", page, re.MULTILINE)
@@ -130,7 +130,7 @@ def test_every_difference_is_documented_with_its_reason() -> None:
     assert sorted(verdicts) == sorted((*REFUSED_CLUSTERS, *TYPE_0))
 
 
-def test_example_policies_are_accepted_as_by_the_peers_schema() -> None:
+def test_example_policy_validation_matches_cilium_schema() -> None:
     for case in load("schema-verdicts.json"):
         document = list(yaml.safe_load_all((directory() / case["file"]).read_text()))[case["doc"]]
         named_auth = case["file"].endswith("auth/auth.yaml")  # a field of 2023 that the schema's reader passes over
@@ -151,7 +151,7 @@ def _accepts(text: str) -> bool:
     return True
 
 
-def test_every_case_of_kubernetes_network_policies_holds_in_every_step() -> None:
+def test_kubernetes_network_policy_test_cases_pass_at_every_step() -> None:
     for case in load("kubernetes-networkpolicy.json")["cases"]:
         for number, step in enumerate(case["steps"]):
             assert _kubernetes_differences(step) == [], (case["id"], case["description"], number)

@@ -49,7 +49,7 @@ def allowed(policy: str, settings: str = "", *, egress: bool = True) -> set[str]
 
 
 @pytest.mark.parametrize(("server", "entity"), [(OWN, "host"), (SECOND, "remote-node"), (OUTSIDE, "world")])
-def test_the_entity_matches_only_the_api_server_which_keeps_its_other_entity(server: str, entity: str) -> None:
+def test_kube_apiserver_entity_matches_only_api_servers(server: str, entity: str) -> None:
     settings, members = f"kube_apiserver_addresses: [{server}]", {OWN, OWN6} if server == OWN else {server}
     assert allowed(CILIUM % "egress: [{toEntities: [kube-apiserver]}]", settings) == members
     assert allowed(CILIUM % "ingress: [{fromEntities: [kube-apiserver]}]", settings, egress=False) == members | {
@@ -73,7 +73,7 @@ def test_the_entity_matches_only_the_api_server_which_keeps_its_other_entity(ser
         ("{cidr: 0.0.0.0/0, except: [192.0.2.2/31]}", {OWN, OUTSIDE}),
     ],
 )
-def test_an_ip_block_matches_nodes_and_a_cidr_set_only_with_the_setting(block: str, covered: set[str]) -> None:
+def test_node_ips_match_ipblock_always_but_cidrset_only_with_cidr_match_mode(block: str, covered: set[str]) -> None:
     assert allowed(KUBERNETES % f"egress: [{{to: [{{ipBlock: {block}}}]}}]") == covered
     ingress = KUBERNETES % f"ingress: [{{from: [{{ipBlock: {block}}}]}}]"
     assert allowed(ingress, egress=False) == covered | {OWN, OWN6}
@@ -86,7 +86,7 @@ def test_an_ip_block_matches_nodes_and_a_cidr_set_only_with_the_setting(block: s
     ("condition", "selected"),
     [("In, values: [n1, n2]", {SECOND}), ("NotIn, values: [n2]", {THIRD}), ("Exists", {SECOND, THIRD})],
 )
-def test_node_selectors_match_the_host_name_of_other_nodes(condition: str, selected: set[str]) -> None:
+def test_policy_node_selectors_match_the_host_name_of_other_nodes(condition: str, selected: set[str]) -> None:
     selector = f"{{matchExpressions: [{{key: kubernetes.io/hostname, operator: {condition}}}]}}"
     assert allowed(CILIUM % f"egress: [{{toNodes: [{selector}]}}]") == selected
 
@@ -99,13 +99,13 @@ def test_node_selectors_match_the_host_name_of_other_nodes(condition: str, selec
         ("policy_cidr_match_mode: pods", "'pods'.*policy_cidr_match_mode"),
     ],
 )
-def test_an_invalid_description_is_refused_with_its_field_and_value(text: str, reason: str) -> None:
+def test_invalid_simulated_cluster_file_error_names_field_and_value(text: str, reason: str) -> None:
     with pytest.raises(BadDescription, match=reason):
         build_cluster(read_description(text, "test"))
 
 
 @pytest.mark.parametrize("server", [OWN, SECOND, OUTSIDE])
-def test_a_past_verdict_uses_the_recorded_prefixes_table(server: str) -> None:
+def test_historical_policy_verdict_uses_cidr_identities_stored_at_that_time(server: str) -> None:
     (policy,) = parse_policies(text := CILIUM % "egress: [{toEntities: [kube-apiserver]}]")
     description = read_description(f"{CLUSTER}kube_apiserver_addresses: [{server}]", "test")
     cluster = build_cluster(description, more_policies=text)

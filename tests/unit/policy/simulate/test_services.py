@@ -76,23 +76,23 @@ def reached(policy: Json, port: int = 80) -> set[str]:
         ([{"toServices": []}], set()),
     ],
 )
-def test_a_rule_allows_or_denies_the_backends_and_nobody_else(rules: list[Json], meant: set[str]) -> None:
+def test_toservices_rule_matches_only_backends_of_that_service(rules: list[Json], meant: set[str]) -> None:
     assert reached(of_clients(rules)) == meant
     assert reached(of_clients(ANYBODY, rules)) == PEERS - meant
 
 
-def test_one_listed_pod_opens_nothing_of_its_identity_and_closes_all() -> None:
+def test_toservices_with_one_pod_of_identity_can_deny_but_not_allow_that_identity() -> None:
     assert reached(of_clients(by_name("one"))) == set()
     assert reached(of_clients(ANYBODY, by_name("one"))) == PEERS - {"x/db1", "x/db2"}
 
 
 @pytest.mark.parametrize("port", ["80", "sql"])
-def test_ports_are_those_of_the_backends(port: str) -> None:
+def test_toservices_rule_ports_refer_to_backend_ports(port: str) -> None:
     policy = of_clients(by_name(toPorts=[{"ports": [{"port": port}]}]))
     assert (reached(policy, 80), reached(policy, 81)) == ({"x/db1", "x/db2"}, set())
 
 
-def test_an_explanation_names_the_services_of_which_the_peer_is_a_backend() -> None:
+def test_policy_explain_names_services_that_have_peer_as_backend() -> None:
     cluster = cluster_with(of_clients(by_labels("x"), by_name("mixed", "y")))
     assert "  as a backend of x/both, x/db" in describe_explanation(explain(cluster, "x/db1"))
     assert explain(cluster, "192.0.2.2").egress.services == ("y/mixed",)
@@ -102,6 +102,6 @@ def test_an_explanation_names_the_services_of_which_the_peer_is_a_backend() -> N
     ("rules", "wanted"),
     [(by_name("typo"), "x/typo (there is none)"), (by_labels("y", tier="data"), "y/* with tier=data")],
 )
-def test_a_rule_that_comes_near_names_its_service(rules: list[Json], wanted: str) -> None:
+def test_policy_explain_names_service_of_almost_matching_toservices_rule(rules: list[Json], wanted: str) -> None:
     (near,) = explain(cluster_with(of_clients(rules)), "x/db1").egress.nearest
     assert [each.wanted for each in near.mismatches] == [f"a backend of {wanted}"]

@@ -62,7 +62,7 @@ def judge(description: Json, *arguments: str) -> dict[tuple[str, str], Json]:
     return {(row["source"], row["destination"]): row for row in json.loads(done.stdout)["verdicts"]}
 
 
-def test_each_verdict_names_the_policy_behind_it() -> None:
+def test_policy_verdicts_command_names_deciding_policy_of_each_verdict() -> None:
     found = judge(SHOP)
     assert found["shop/web", "shop/db"] == {
         "source": "shop/web",
@@ -77,7 +77,7 @@ def test_each_verdict_names_the_policy_behind_it() -> None:
     assert found["shop/db", "shop/web"]["allowed"] is None
 
 
-def test_addresses_and_entities_are_judged_with_the_pods() -> None:
+def test_policy_verdicts_command_includes_ip_and_entity_peers() -> None:
     found = judge({**SHOP, "addresses": ["192.0.2.9", "198.51.100.1"], "entities": ["host"]}, "--port", "80/TCP")
     assert found["192.0.2.9", "shop/db"]["allowed"] is True
     assert found["198.51.100.1", "shop/db"]["allowed"] is False
@@ -85,12 +85,12 @@ def test_addresses_and_entities_are_judged_with_the_pods() -> None:
     assert found["shop/db", "host"]["ingress"] == {"verdict": "not-enforced", "by": ""}
 
 
-def test_the_mode_always_closes_what_no_policy_names() -> None:
+def test_enforcement_mode_set_to_always_denies_pods_that_no_policy_selects() -> None:
     assert judge(SHOP, "--port", "80/TCP")["shop/db", "shop/web"]["allowed"] is True
     assert judge({**SHOP, "mode": "always"}, "--port", "80/TCP")["shop/db", "shop/web"]["allowed"] is False
 
 
-def test_policies_are_read_from_files_beside_the_description(tmp_path: Path) -> None:
+def test_policy_verdicts_command_reads_policy_files_in_addition_to_cluster_file(tmp_path: Path) -> None:
     (tmp_path / "policy.json").write_text(json.dumps(SHOP["policies"][0]))
     alone = {key: value for key, value in SHOP.items() if key != "policies"}
     assert judge(alone, "--policies", str(tmp_path)) == judge(SHOP)
@@ -109,14 +109,14 @@ def test_policies_are_read_from_files_beside_the_description(tmp_path: Path) -> 
         ({"policies": [{"kind": "NetworkPolicy"}]}, "apiVersion"),
     ],
 )
-def test_what_is_wrong_is_named_in_one_line_with_exit_code_2(change: Json, message: str) -> None:
+def test_policy_verdicts_command_exits_2_with_one_line_on_invalid_input(change: Json, message: str) -> None:
     done = run({**SHOP, **change})
     assert done.returncode == 2
     assert message in done.stderr
     assert len(done.stderr.splitlines()) == 1
 
 
-def test_cases_of_kubernetes_network_policies_hold_through_the_command_line() -> None:
+def test_kubernetes_network_policy_test_cases_pass_through_cli() -> None:
     for case in load("kubernetes-networkpolicy.json")["cases"][::12]:
         step = case["steps"][0]
         found = run(_described(step))
@@ -159,7 +159,7 @@ def _expected(step: Json, row: Json) -> bool:
     raise AssertionError(row)
 
 
-def test_a_flow_is_explained_without_a_cluster() -> None:
+def test_policy_explain_works_without_running_cluster() -> None:
     arguments = ("explain", "-f", "-", "--from", "lab/bench", "--to", "shop/db", "--port", "sql/TCP")
     done = cilia("policy", *arguments, text=json.dumps(SHOP))
     assert done.returncode == 0, done.stderr
@@ -168,7 +168,7 @@ def test_a_flow_is_explained_without_a_cluster() -> None:
     assert "k8s:io.kubernetes.pod.namespace: lab" in done.stdout
 
 
-def test_cilium_clusters_put_as_descriptions_have_the_peers_verdicts() -> None:
+def test_policy_verdicts_for_simulated_clusters_match_cilium() -> None:
     data = load("cilium-networkpolicy.json")
     judged = 0
     for cluster in data["clusters"][:40]:

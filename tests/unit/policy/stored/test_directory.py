@@ -36,7 +36,7 @@ DIRECTORY = ClusterDirectory(
         ("shop/web/1", None),
     ],
 )
-def test_a_pod_is_found_by_namespace_and_name(name: str, owner: Owner | None) -> None:
+def test_policy_peer_lookup_finds_pod_by_namespace_and_name(name: str, owner: Owner | None) -> None:
     assert DIRECTORY.pod(name) == owner
 
 
@@ -53,22 +53,22 @@ def test_a_pod_is_found_by_namespace_and_name(name: str, owner: Owner | None) ->
         ("192.0.2.9", None),
     ],
 )
-def test_an_address_is_the_pods_or_the_nodes_that_has_it(address: str, owner: Owner | None) -> None:
+def test_policy_peer_lookup_resolves_ip_to_its_pod_or_node(address: str, owner: Owner | None) -> None:
     assert DIRECTORY.at(address) == owner
 
 
-def test_a_node_whose_labels_have_no_identity_yet_is_a_remote_node() -> None:
+def test_node_without_label_identity_yet_gets_remote_node_identity() -> None:
     found = DIRECTORY.at("192.0.2.3")
     assert found is not None
     assert (found.name, found.identity) == ("n3", 6)
 
 
-def test_ends_are_found_as_other_commands_print_them() -> None:
+def test_policy_peers_are_found_by_endpoint_id_or_node_name() -> None:
     assert DIRECTORY.pod("n2/2") == DIRECTORY.pod("lab/web")
     assert DIRECTORY.pod("n2") == DIRECTORY.at("192.0.2.2")
 
 
-def test_a_workload_is_its_pods_unless_policy_tells_them_apart() -> None:
+def test_policy_peer_lookup_accepts_workload_name_unless_its_pods_differ() -> None:
     pods = [
         Endpoint(N1, EndpointId(number), Identity(identity), "", "", "shop", f"web-{number}")
         for number, identity in enumerate((300, 300, 301))

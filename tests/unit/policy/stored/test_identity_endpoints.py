@@ -31,13 +31,13 @@ def changed(
     return EndpointsChanged(of, frozenset(added), named, frozenset(removed))
 
 
-def test_addresses_of_both_families_and_named_ports_add_up() -> None:
+def test_endpoint_index_collects_pod_ips_and_named_ports_per_identity() -> None:
     held = IdentityEndpoints()
     assert [*held.take([put(1, HTTP, ipv6="fd00::1")])] == [changed("10.0.0.1", "fd00::1", ports=(("http", 8080),))]
     assert [*held.take([put(2, HTTP, SQL)])] == [changed("10.0.0.2", ports=(("http", 8080), ("sql", 5432)))]
 
 
-def test_a_port_that_two_pods_name_stays_until_the_last_of_them_goes() -> None:
+def test_identity_keeps_named_port_until_last_pod_with_it_is_deleted() -> None:
     held = IdentityEndpoints()
     list(held.take([put(1, HTTP), put(2, HTTP, HTTP)]))
     assert [*held.take([gone(1)])] == [changed(removed=("10.0.0.1",), ports=(("http", 8080),))]
@@ -46,7 +46,7 @@ def test_a_port_that_two_pods_name_stays_until_the_last_of_them_goes() -> None:
     assert [*held.take([gone(2)])] == []
 
 
-def test_a_pod_that_changes_its_identity_concerns_both() -> None:
+def test_pod_identity_change_updates_endpoint_index_of_old_and_new_identity() -> None:
     held, db = IdentityEndpoints(), Identity(301)
     list(held.take([put(1, HTTP)]))
     assert [*held.take([put(1, HTTP, of=db)])] == [
@@ -55,11 +55,11 @@ def test_a_pod_that_changes_its_identity_concerns_both() -> None:
     ]
 
 
-def test_ports_of_protocols_that_no_rule_names_by_port_are_left_out() -> None:
+def test_named_ports_of_unsupported_protocols_are_ignored() -> None:
     assert [*IdentityEndpoints().take([put(1, ("odd", "carp", 1))])] == [changed("10.0.0.1")]
 
 
-def test_after_a_restart_nobody_is_there() -> None:
+def test_policy_endpoint_index_is_empty_after_restart() -> None:
     held = IdentityEndpoints()
     list(held.take([put(1), put(2, of=Identity(301))]))
     assert [row.id for row in held.search("shop")] == [1, 2]
@@ -68,7 +68,7 @@ def test_after_a_restart_nobody_is_there() -> None:
     assert [*held.take([gone(1)])] == []
 
 
-def test_an_address_stays_until_the_last_endpoint_that_shares_it_goes() -> None:
+def test_identity_keeps_ip_until_last_endpoint_with_that_ip_is_deleted() -> None:
     held, twin = IdentityEndpoints(), EndpointKey(NodeName("n2"), EndpointId(1))
     assert [*held.take([put(1), EndpointEvent(twin, put(1).row)])] == [changed("10.0.0.1")]
     assert [*held.take([gone(1)])] == [changed()]
@@ -94,7 +94,7 @@ events = st.one_of(
 
 @settings(max_examples=examples(100), deadline=None)
 @given(st.lists(st.lists(events, max_size=3), max_size=10))
-def test_what_was_told_adds_up_to_what_there_is(history: list[list[EndpointEvent]]) -> None:
+def test_replaying_endpoint_index_changes_reproduces_its_current_state(history: list[list[EndpointEvent]]) -> None:
     held, addresses = IdentityEndpoints(), dict[Identity, frozenset[str]]()
     names, rows = dict[Identity, set[str]](), dict[EndpointKey, Endpoint]()
     for batch in history:

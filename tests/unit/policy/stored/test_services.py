@@ -24,12 +24,14 @@ def passes(allowed: list[Json], denied: list[Json], port: str) -> bool:
 
 
 @pytest.mark.parametrize(("allowed", "denied", "rule"), [(AT_80, [], "egress"), (ANYBODY, AT_80, "egressDeny")])
-def test_a_verdict_that_depends_on_a_service_is_refused(allowed: list[Json], denied: list[Json], rule: str) -> None:
+def test_historical_policy_explain_is_rejected_if_verdict_depends_on_service(
+    allowed: list[Json], denied: list[Json], rule: str
+) -> None:
     with pytest.raises(ServicesUnknown, match=rf"{KEY} spec.{rule}\[0\]"):
         passes(allowed, denied, "80")
     assert passes(allowed, denied, "81") is bool(denied)
 
 
-def test_one_that_another_rule_settles_is_given() -> None:
+def test_historical_policy_explain_succeeds_if_verdict_depends_on_no_service() -> None:
     assert passes([*AT_80, *ANYBODY], [], "80")
     assert not passes(AT_80, ANYBODY, "80")

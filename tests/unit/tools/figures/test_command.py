@@ -30,7 +30,7 @@ def run(monkeypatch: pytest.MonkeyPatch, *arguments: str) -> int:
     return command.main()
 
 
-def test_a_check_prints_every_fault_and_fails(
+def test_code_metrics_check_prints_every_violation_and_fails(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(monkeypatch, "--check") == 1
@@ -38,20 +38,22 @@ def test_a_check_prints_every_fault_and_fails(
 
 
 @pytest.mark.parametrize(("paths", "found"), [(["services"], 1), (["cilia", "services"], 2), (["bench"], 0)])
-def test_a_check_of_paths_tells_only_of_them(
+def test_code_metrics_check_reports_only_given_paths(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], paths: list[str], found: int
 ) -> None:
     assert run(monkeypatch, "--check", *paths) == bool(found)
     assert len(capsys.readouterr().out.splitlines()) == found
 
 
-def test_a_tree_without_faults_passes(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_code_metrics_check_passes_without_violations(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     monkeypatch.setattr(command, "faults", lambda figures: [])
     assert run(monkeypatch, "--check") == 0
     assert capsys.readouterr().out == ""
 
 
-def test_figures_of_a_base_are_those_of_its_own_tree(
+def test_baseline_code_metrics_are_computed_from_base_git_revision(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     @contextmanager

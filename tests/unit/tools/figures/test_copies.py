@@ -7,18 +7,18 @@ from tests.unit.tools.figures.trees import c, numbered, python
 from tools.figures.copies import Copy, code_lines, copies
 
 
-def test_runs_up_to_the_limit_are_no_copies() -> None:
+def test_duplicate_code_check_ignores_short_matches() -> None:
     one, other = python(numbered(10) + "one()\n", "cilia/a.py"), python(numbered(10) + "two()\n", "cilia/b.py")
     assert list(copies([one, other])) == []
 
 
-def test_a_run_is_told_once_and_as_long_as_it_gets() -> None:
+def test_duplicate_code_is_reported_once_at_full_length() -> None:
     one = python("before()\n" + numbered(14), "cilia/a.py")
     other = python(numbered(14) + "after()\n", "tests/b.py")
     assert list(copies([one, other])) == [Copy("cilia/a.py", 2, "tests/b.py", 1, 14)]
 
 
-def test_blanks_comments_imports_and_indentation_make_no_difference() -> None:
+def test_duplicate_code_detection_ignores_whitespace_comments_and_imports() -> None:
     body = numbered(11).splitlines()
     one = python("import os\n" + "\n".join(body), "cilia/a.py")
     other = python("if True:\n" + "\n\n    # remark\n".join(f"    {line}" for line in body), "cilia/b.py")
@@ -26,20 +26,20 @@ def test_blanks_comments_imports_and_indentation_make_no_difference() -> None:
     assert (copy.first_line, copy.second_line, copy.lines) == (2, 2, 11)
 
 
-def test_a_file_may_repeat_itself_but_not_overlap() -> None:
+def test_duplicate_code_check_ignores_overlapping_matches_within_file() -> None:
     same = python("same()\n" * 21, "cilia/a.py")
     assert list(copies([same])) == []
     twice = python(numbered(11) + "between()\n" + numbered(11), "cilia/a.py")
     assert list(copies([twice])) == [Copy("cilia/a.py", 1, "cilia/a.py", 13, 11)]
 
 
-def test_two_runs_of_the_same_pair_are_two_copies() -> None:
+def test_duplicate_code_check_reports_two_matches_in_same_files_separately() -> None:
     one = python(numbered(11) + "x()\n" + numbered(11, "other"), "cilia/a.py")
     two = python(numbered(11) + "y()\n" + numbered(11, "other"), "cilia/b.py")
     assert [(each.first_line, each.lines) for each in copies([one, two])] == [(1, 11), (13, 11)]
 
 
-def test_three_copies_are_three_pairs() -> None:
+def test_duplicate_code_check_reports_three_copies_as_three_pairs() -> None:
     files = [python(numbered(12), f"cilia/{name}.py") for name in "abc"]
     assert [(each.first, each.second) for each in copies(files)] == [
         ("cilia/a.py", "cilia/b.py"),
@@ -48,23 +48,23 @@ def test_three_copies_are_three_pairs() -> None:
     ]
 
 
-def test_equal_imports_and_comments_are_no_copies() -> None:
+def test_identical_imports_and_comments_are_not_duplicate_code() -> None:
     text = "".join(f"import module_{number}  # remark\n# remark {number}\n" for number in range(20))
     assert list(copies([python(text, "cilia/a.py"), python(text, "cilia/b.py")])) == []
 
 
-def test_lines_of_code_keep_their_numbers() -> None:
+def test_duplicate_code_check_keeps_original_line_numbers() -> None:
     source = python('"""Module."""\n\nfrom a import (\n    b,\n)\n\nx = 1  # kept\n# gone\ny = 2\n')
     assert code_lines(source) == [(7, "x = 1  # kept"), (9, "y = 2")]
 
 
-def test_includes_and_comments_of_c_are_left_out() -> None:
+def test_duplicate_code_check_ignores_c_includes_and_comments() -> None:
     source = c("/* two\n * lines */\n#include <a.h>\nint a; /* kept */\n\nint b;\n")
     assert code_lines(source) == [(4, "int a; /* kept */"), (6, "int b;")]
 
 
 @given(st.lists(st.sampled_from("abc"), max_size=14), st.lists(st.sampled_from("abc"), max_size=14))
-def test_copies_are_exactly_the_longest_runs_that_two_files_share(one: list[str], other: list[str]) -> None:
+def test_duplicate_code_check_agrees_with_brute_force_search(one: list[str], other: list[str]) -> None:
     sources = [
         python("".join(f"{name}()\n" for name in names), f"cilia/{at}.py") for at, names in enumerate((one, other))
     ]

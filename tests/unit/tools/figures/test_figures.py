@@ -24,38 +24,38 @@ TREE = [
 ]
 
 
-def test_empty_files_have_no_size_and_tests_stand_apart() -> None:
+def test_code_metrics_count_non_empty_source_and_test_files_separately() -> None:
     figures = measure_sources(TREE)
     assert figures.files == {"cilia/bus.py": 2, "cilia/calls.py": 8, "bpf/lib/one.h": 2}
     assert figures.test_files == {"tests/unit/test_bus.py": 2, "tests/unit/test_calls.py": 4}
 
 
-def test_passages_are_counted_by_kind() -> None:
+def test_code_metrics_count_docstrings_and_comments_separately() -> None:
     figures = measure_sources(TREE)
     assert dict(figures.passages) == {Kind.DOCSTRING: 3, Kind.COMMENT: 1}
 
 
-def test_broad_handlers_count_in_the_source_only() -> None:
+def test_code_metrics_count_broad_exception_handlers_only_outside_tests() -> None:
     assert measure_sources(TREE).broad_handlers == 1
 
 
-def test_lines_of_all_areas_add_up() -> None:
+def test_code_metrics_line_counts_per_source_area_sum_to_total() -> None:
     figures = measure_sources(TREE)
     assert figures.lines[Area.LIBRARY].source_filled == 8
     assert figures.lines[Area.DATAPATH].source_filled == 2
     assert (figures.total.source_filled, figures.total.tests_filled) == (10, 6)
 
 
-def test_modules_are_counted_where_they_stand() -> None:
+def test_code_metrics_count_modules_per_package() -> None:
     assert dict(measure_sources(TREE).packages) == {"cilia": 2}
 
 
-def test_figures_do_not_depend_on_the_order_of_files() -> None:
+def test_code_metrics_are_independent_of_file_order() -> None:
     one, other = measure_sources(TREE), measure_sources(TREE[::-1])
     assert (one.files, one.lines, one.cycles, one.total) == (other.files, other.lines, other.cycles, other.total)
 
 
-def test_a_directory_is_measured_with_its_files(tmp_path: Path) -> None:
+def test_code_metrics_count_lines_of_files_in_plain_directory(tmp_path: Path) -> None:
     (tmp_path / "cilia").mkdir()
     (tmp_path / "cilia/one.py").write_text(numbered(3))
     figures = measure(tmp_path)
@@ -71,11 +71,11 @@ def test_a_directory_is_measured_with_its_files(tmp_path: Path) -> None:
         (["tests", "cilia/a"], ["cilia/a.py:1: x"]),
     ],
 )
-def test_faults_are_narrowed_to_paths_if_there_are_any(paths: list[str], kept: list[str]) -> None:
+def test_code_metrics_violations_are_filtered_by_given_paths(paths: list[str], kept: list[str]) -> None:
     assert narrowed(["cilia/a.py:1: x", "bpf/b.h:2: y"], paths) == kept
 
 
-def test_files_that_do_not_parse_are_named() -> None:
+def test_code_metrics_report_files_with_syntax_errors() -> None:
     with pytest.raises(SyntaxError) as problem:
         measure_sources([Source("cilia/bad.py", "def (:\n")])
     assert problem.value.filename == "cilia/bad.py"

@@ -11,12 +11,12 @@ from tools.figures.layers import Contracts, contracts, cycles, imports, module_n
 NAMES = st.sampled_from("abcde")
 
 
-def test_a_package_is_imported_by_the_name_of_its_directory() -> None:
+def test_import_graph_names_package_after_its_directory() -> None:
     assert module_name("cilia/bus.py") == "cilia.bus"
     assert module_name("cilia/table/__init__.py") == "cilia.table"
 
 
-def test_imports_are_those_of_ours_wherever_they_stand() -> None:
+def test_import_graph_includes_nested_first_party_imports() -> None:
     sources = [
         python("import cilia.b\nimport os\n", "cilia/a.py"),
         python("def f():\n    from cilia import c\n", "cilia/b.py"),
@@ -30,7 +30,7 @@ def test_imports_are_those_of_ours_wherever_they_stand() -> None:
     }
 
 
-def test_a_package_that_joins_modules_which_import_each_other_is_no_cycle() -> None:
+def test_package_reexporting_its_modules_is_not_import_cycle() -> None:
     sources = [
         python("from cilia.table.shard import Shard\n", "cilia/table/__init__.py"),
         python("from cilia.table import wire\n", "cilia/table/shard.py"),
@@ -39,7 +39,7 @@ def test_a_package_that_joins_modules_which_import_each_other_is_no_cycle() -> N
     assert cycles(imports(sources)) == []
 
 
-def test_a_name_of_a_package_is_an_import_of_the_package() -> None:
+def test_import_graph_counts_name_imported_from_package_as_dependency_on_it() -> None:
     sources = [
         python("from cilia.table.shard import Shard\n", "cilia/table/__init__.py"),
         python("from cilia.table import Shard, wire\n", "cilia/table/shard.py"),
@@ -48,13 +48,13 @@ def test_a_name_of_a_package_is_an_import_of_the_package() -> None:
     assert cycles(imports(sources)) == [("cilia.table", "cilia.table.shard")]
 
 
-def test_a_cycle_is_named_once_with_all_its_modules() -> None:
+def test_import_cycle_is_reported_once_with_all_its_modules() -> None:
     graph = {"a": frozenset("b"), "b": frozenset("c"), "c": frozenset("a"), "d": frozenset("a")}
     assert cycles(graph) == [("a", "b", "c")]
 
 
 @given(st.dictionaries(NAMES, st.frozensets(NAMES)))
-def test_modules_share_a_cycle_exactly_if_each_reaches_the_other(graph: dict[str, frozenset[str]]) -> None:
+def test_import_cycle_contains_exactly_the_mutually_reachable_modules(graph: dict[str, frozenset[str]]) -> None:
     def reaches(start: str, goal: str) -> bool:
         seen, ahead = set[str](), [start]
         while ahead:
@@ -67,7 +67,7 @@ def test_modules_share_a_cycle_exactly_if_each_reaches_the_other(graph: dict[str
     assert together == {(one, other) for one in graph for other in graph if reaches(one, other) and reaches(other, one)}
 
 
-def test_a_room_counts_the_modules_beside_its_init() -> None:
+def test_package_module_count_excludes_init() -> None:
     paths = ("cilia/bus.py", "cilia/table/__init__.py", "cilia/table/shard.py", "cilia/table/wire.py", "tests/a.py")
     assert packages(python("", path) for path in paths) == {"cilia": 1, "cilia/table": 2}
 
@@ -88,7 +88,7 @@ forbidden_modules = ["house.cellar"]
 """
 
 
-def test_contracts_are_judged_in_the_tree_that_has_them(tmp_path: Path) -> None:
+def test_code_metrics_run_import_linter_on_measured_source_tree(tmp_path: Path) -> None:
     (tmp_path / "pyproject.toml").write_text(PROJECT)
     (tmp_path / "house").mkdir()
     (tmp_path / "house/__init__.py").touch()
@@ -97,6 +97,6 @@ def test_contracts_are_judged_in_the_tree_that_has_them(tmp_path: Path) -> None:
     assert contracts(tmp_path) == Contracts(kept=1, broken=1)
 
 
-def test_a_linter_that_comes_to_no_conclusion_gives_no_figure() -> None:
+def test_inconclusive_import_linter_output_gives_no_result() -> None:
     assert read_outcome("Could not read any configuration.\n") is None
     assert read_outcome("a KEPT\n\nContracts: 12 kept, 0 broken.\n") == Contracts(12, 0)

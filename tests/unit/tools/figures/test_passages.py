@@ -9,7 +9,7 @@ def found(source: Source) -> list[tuple[int, Kind, str]]:
     return sorted((each.line, each.kind, each.text) for each in passages(source))
 
 
-def test_docstrings_are_those_of_modules_classes_and_functions() -> None:
+def test_module_class_and_function_docstrings_are_extracted() -> None:
     source = python(
         '''
         """Module."""
@@ -35,7 +35,7 @@ def test_docstrings_are_those_of_modules_classes_and_functions() -> None:
     assert method.lines == 4
 
 
-def test_notes_stand_behind_attributes_and_constants() -> None:
+def test_attribute_and_constant_docstrings_are_extracted() -> None:
     source = python(
         '''
         """Module."""
@@ -59,7 +59,7 @@ def test_notes_stand_behind_attributes_and_constants() -> None:
     ]
 
 
-def test_lines_of_comments_below_each_other_are_one_passage() -> None:
+def test_comment_extractor_joins_consecutive_comment_lines() -> None:
     source = python(
         """
         # One sentence
@@ -77,20 +77,20 @@ def test_lines_of_comments_below_each_other_are_one_passage() -> None:
     ]
 
 
-def test_comments_behind_code_on_lines_below_each_other_are_passages_of_their_own() -> None:
+def test_comment_extractor_does_not_join_trailing_comments() -> None:
     assert found(python("a = 1  # one\nb = 2  # two\n")) == [(1, Kind.COMMENT, "one"), (2, Kind.COMMENT, "two")]
 
 
-def test_what_machines_read_is_no_prose() -> None:
+def test_comment_extractor_skips_shebangs_and_tool_directives() -> None:
     assert found(python("#!/bin/sh\nx = f()  # type: ignore[misc]\ny = 1  # noqa: E501\n")) == []
     assert found(c("/* SPDX-License-Identifier: GPL-2.0 */\n")) == []
 
 
-def test_a_hash_in_a_string_is_no_comment() -> None:
+def test_comment_extractor_ignores_hash_sign_inside_string() -> None:
     assert found(python("x = '# no comment'\n")) == []
 
 
-def test_comments_of_c_lose_their_marks() -> None:
+def test_comment_extractor_strips_c_comment_delimiters() -> None:
     source = c(
         """
         /* One line. */
@@ -109,5 +109,5 @@ def test_comments_of_c_lose_their_marks() -> None:
     ]
 
 
-def test_scripts_hold_no_prose() -> None:
+def test_comment_extractor_finds_nothing_in_plain_text_test_scripts() -> None:
     assert found(Source("tests/unit/a.txt", "# remark\n")) == []

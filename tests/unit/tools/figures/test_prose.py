@@ -13,29 +13,29 @@ def wide(source: Source) -> list[int]:
 LONG = "x" * (COLUMNS - 3)
 
 
-def test_prose_may_fill_the_columns_and_no_more() -> None:
+def test_comment_over_column_limit_is_reported() -> None:
     assert wide(python(f"# {LONG}x\n")) == []
     assert wide(python(f"# {LONG}xx\n")) == [1]
 
 
-def test_lines_of_docstrings_count_each() -> None:
+def test_each_overlong_docstring_line_is_reported() -> None:
     assert wide(python(f'"""Short.\n\n{LONG}xxxx\n{LONG}\n{LONG}yyyy\n"""\n')) == [3, 5]
 
 
-def test_a_comment_behind_code_may_be_as_wide_as_code() -> None:
+def test_trailing_comment_is_exempt_from_width_limit() -> None:
     assert wide(python(f"call()  # {LONG}\n")) == []
     assert wide(c(f"int a; /* {LONG} */\n")) == []
 
 
-def test_tabs_of_c_are_eight_columns_wide() -> None:
+def test_comment_width_check_counts_tab_in_c_as_eight_columns() -> None:
     text = "y" * (COLUMNS - 8 - 6)
     assert wide(Source("bpf/a.c", f"\t/* {text} */\n")) == []
     assert wide(Source("bpf/a.c", f"\t/* {text}y */\n")) == [1]
 
 
-def test_lines_inside_a_comment_of_c_count_each() -> None:
+def test_each_overlong_c_comment_line_is_reported() -> None:
     assert wide(c(f"/* short\n * {LONG}x\n */\n")) == [2]
 
 
-def test_a_link_may_be_as_long_as_it_is() -> None:
+def test_url_is_exempt_from_comment_width_limit() -> None:
     assert wide(python(f"# https://example.org/{LONG}\n")) == []

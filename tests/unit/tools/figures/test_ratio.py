@@ -23,7 +23,7 @@ from tools.tree import Source
         ("laboratory/demo.py", Area.WHOLE),
     ],
 )
-def test_an_area_is_the_narrowest_directory_that_holds_a_file(path: str, area: Area) -> None:
+def test_code_metrics_group_source_file_under_most_specific_directory(path: str, area: Area) -> None:
     assert area_of_source(path) is area
 
 
@@ -40,20 +40,20 @@ def test_an_area_is_the_narrowest_directory_that_holds_a_file(path: str, area: A
         ("tests/unit/notes.txt", Area.WHOLE),
     ],
 )
-def test_directories_tell_what_a_test_is_about(path: str, area: Area) -> None:
+def test_code_metrics_attribute_test_file_to_source_by_its_directory(path: str, area: Area) -> None:
     assert area_of_test(Source(path, "")) is area
 
 
-def test_imports_tell_where_directories_do_not() -> None:
+def test_code_metrics_attribute_test_file_by_imports_if_no_directory_matches() -> None:
     text = "from cilia.bus import Bus\nfrom cilia.policy.engine import rules\nfrom cilia.policy.errors import Bad\n"
     assert area_of_test(python(text, "tests/property/test_a.py")) is Area.POLICY
 
 
-def test_a_test_that_imports_nothing_of_ours_belongs_to_the_whole() -> None:
+def test_code_metrics_attribute_test_without_project_imports_to_whole_project() -> None:
     assert area_of_test(python("import os\nfrom laboratory.pod import Pod\n", "tests/unit/test_a.py")) is Area.WHOLE
 
 
-def test_blank_lines_count_in_one_figure_and_not_in_the_other() -> None:
+def test_code_metrics_count_lines_with_and_without_blank_lines() -> None:
     counted = count(
         [
             Source("cilia/bus.py", "a\n\nb\n"),
@@ -67,5 +67,5 @@ def test_blank_lines_count_in_one_figure_and_not_in_the_other() -> None:
     assert sum(counted.values(), Lines()) == counted[Area.LIBRARY]
 
 
-def test_an_area_without_source_has_no_ratio() -> None:
+def test_ratio_of_test_to_source_lines_is_undefined_without_source() -> None:
     assert Lines(tests=4, tests_filled=4).ratio == 0.0

@@ -12,14 +12,14 @@ SMALL = measure_sources(
 )
 
 
-def test_every_figure_has_a_value_of_an_empty_tree() -> None:
+def test_every_code_metric_has_value_for_empty_source_tree() -> None:
     found = rows(Figures())
     assert found["files: median lines"] == ("0", "120")
     assert found["contracts kept"] == ("?", "")
     assert found["test : source, blanks left out"] == ("0.00", "")
 
 
-def test_values_are_those_of_the_tree() -> None:
+def test_code_metrics_report_values_match_measured_tree() -> None:
     found = {name: value for name, (value, _) in rows(SMALL).items()}
     assert found["functions: longest"] == "2"
     assert (found["contracts kept"], found["contracts broken"]) == ("3", "1")
@@ -27,7 +27,7 @@ def test_values_are_those_of_the_tree() -> None:
     assert found["  library"] == "1 : 2 = 0.50"
 
 
-def test_the_table_is_aligned_and_shows_a_base_before_today() -> None:
+def test_code_metrics_table_shows_baseline_column_before_current() -> None:
     head, *lines = table(SMALL, Figures()).splitlines()
     assert head.split() == ["before", "now", "limit"]
     (longest,) = [line for line in lines if line.startswith("functions: longest")]
@@ -36,7 +36,7 @@ def test_the_table_is_aligned_and_shows_a_base_before_today() -> None:
     assert table(SMALL).splitlines()[0].split() == ["now", "limit"]
 
 
-def test_json_names_the_places_that_figures_are_made_of() -> None:
+def test_code_metrics_json_report_includes_source_locations() -> None:
     long = python("def long():\n" + numbered(70, "    call"), "cilia/long.py")
     figures = measure_sources([long])
     found = json.loads(as_json(figures, SMALL))

@@ -13,12 +13,14 @@ from tools.tree import Source
     ("values", "share", "expected"),
     [([], 0.5, 0), ([7], 0.5, 7), ([1, 2, 3], 0.5, 2), ([4, 3, 2, 1], 0.5, 2), (range(1, 101), 0.95, 95)],
 )
-def test_a_percentile_is_one_of_the_values(values: list[int], share: float, expected: int) -> None:
+def test_percentile_returns_an_input_value_without_interpolating(
+    values: list[int], share: float, expected: int
+) -> None:
     assert percentile(values, share) == expected
 
 
 @given(st.lists(st.integers(0, 50), min_size=1), st.sampled_from([0.25, 0.5, 0.95, 1.0]))
-def test_a_percentile_is_the_least_value_that_the_share_does_not_exceed(values: list[int], share: float) -> None:
+def test_percentile_uses_nearest_rank(values: list[int], share: float) -> None:
     def covers(value: int) -> bool:
         return sum(each <= value for each in values) >= share * len(values)
 
@@ -29,7 +31,7 @@ def found(source: Source) -> list[tuple[str, int, int]]:
     return [(each.name, each.line, each.lines) for each in functions(source)]
 
 
-def test_functions_of_python_are_found_wherever_they_are_nested() -> None:
+def test_code_metrics_find_python_functions_at_any_nesting_depth() -> None:
     source = python(
         '''
         @decorated
@@ -46,7 +48,7 @@ def test_functions_of_python_are_found_wherever_they_are_nested() -> None:
     assert sorted(found(source)) == [("inner", 4, 2), ("method", 8, 2), ("outer", 2, 4)]
 
 
-def test_functions_of_c_begin_with_their_type_and_end_with_the_brace() -> None:
+def test_c_function_length_is_measured_from_return_type_to_closing_brace() -> None:
     source = c(
         """
         enum verdict {
@@ -72,7 +74,7 @@ def test_functions_of_c_begin_with_their_type_and_end_with_the_brace() -> None:
     assert found(source) == [("parse", 5, 8), ("from_pod", 15, 4)]
 
 
-def test_neither_structs_nor_initialisers_of_c_are_functions() -> None:
+def test_code_metrics_do_not_count_c_structs_or_initializers_as_functions() -> None:
     source = c(
         """
         struct key {
@@ -86,11 +88,11 @@ def test_neither_structs_nor_initialisers_of_c_are_functions() -> None:
     assert found(source) == []
 
 
-def test_scripts_have_no_functions() -> None:
+def test_code_metrics_find_no_functions_in_test_scripts() -> None:
     assert found(Source("tests/unit/a.txt", "def f():\n    pass\n")) == []
 
 
-def test_handlers_that_catch_everything_are_counted() -> None:
+def test_code_metrics_count_catch_all_exception_handlers() -> None:
     source = python(
         """
         try:

@@ -30,7 +30,7 @@ def wrong(page: str) -> list[tuple[int, str]]:
     return [each for walk in walks(page) for each in wrong_steps(walk, THERE.__contains__)]
 
 
-def test_a_walk_has_a_row_per_step_and_lines_beside_it() -> None:
+def test_docs_code_walkthrough_table_is_parsed_into_steps() -> None:
     pod, event = walks(FIRST)
     assert pod == Walk(
         "A pod",
@@ -54,11 +54,13 @@ def test_a_walk_has_a_row_per_step_and_lines_beside_it() -> None:
         ("`bpf/b.h` or", "`cilia/a.py` or", 8, "cilia/a.py is passed twice"),
     ],
 )
-def test_files_that_are_not_there_or_passed_twice_are_told(before: str, after: str, line: int, said: str) -> None:
+def test_docs_code_walkthrough_check_reports_missing_or_repeated_files(
+    before: str, after: str, line: int, said: str
+) -> None:
     assert wrong(FIRST.replace(before, after, 1)) == [(line, said)]
 
 
-def test_a_walk_may_have_any_length_but_its_steps_are_checked() -> None:
+def test_docs_code_walkthrough_check_validates_steps_without_length_limit() -> None:
     rows = "".join(f"| {number} | `cilia/f{number}.py` | |\n" for number in range(1, 31))
     sources = [python(numbered(1), f"cilia/f{number}.py") for number in range(1, 31)]
     figures = measure_sources(sources, page=f"### A pod\n{rows}| 99 | `cilia/f1.py` | |\n")

@@ -29,18 +29,18 @@ def commands(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[list[str]]
     return ran
 
 
-def test_every_kernel_of_the_matrix_has_an_arm64_package() -> None:
+def test_every_kernel_in_test_matrix_has_an_arm64_package() -> None:
     assert arm64.KERNELS.keys() == PACKAGES.keys()
 
 
-def test_apt_downloads_for_arm64_into_a_private_state(commands: list[list[str]], tmp_path: Path) -> None:
+def test_arm64_package_download_uses_private_apt_state_directory(commands: list[list[str]], tmp_path: Path) -> None:
     arm64.prepare_root(tmp_path / "root")
     (apt,) = (command for command in commands if command[0] == "apt-get")
     private = {f"-oDir::State={tmp_path}", f"-oDir::State::status={tmp_path}/status", f"-oDir::Cache={tmp_path}/cache"}
     assert {"--download-only", "-oAPT::Architecture=arm64", *private} <= set(apt)
 
 
-def test_the_root_is_filled_again_only_when_the_packages_change(
+def test_arm64_vm_rootfs_is_rebuilt_only_when_packages_change(
     commands: list[list[str]], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     arm64.prepare_root(tmp_path / "root")
@@ -52,7 +52,7 @@ def test_the_root_is_filled_again_only_when_the_packages_change(
     assert commands[0][-1] == "another"
 
 
-def test_a_root_whose_wheels_failed_is_filled_again(
+def test_arm64_vm_rootfs_is_rebuilt_after_failed_wheel_install(
     commands: list[list[str]], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(_root: Path) -> None:
@@ -66,9 +66,7 @@ def test_a_root_whose_wheels_failed_is_filled_again(
     assert any("pip" in command for command in commands)
 
 
-def test_the_guest_gets_programs_for_arm64_and_no_binary_of_the_host(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_arm64_vm_gets_arm64_programs_and_no_host_binaries(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     native = [tmp_path / PLUGIN, tmp_path / "cilia/datapath/_libbpf.abi3.so"]
     for path in native:
         path.parent.mkdir(parents=True)
@@ -81,7 +79,7 @@ def test_the_guest_gets_programs_for_arm64_and_no_binary_of_the_host(
     assert not any(path.exists() for path in native)
 
 
-def test_the_guest_boots_over_its_own_root_with_its_own_ports_and_python() -> None:
+def test_arm64_vm_boots_with_its_own_rootfs_ports_and_python() -> None:
     image = Image("6.1.0-arm64", Path("/k"), Path("/i"), arm64.board("cortex-a72"), Path("/arm"), "/usr/bin/python3")
     words = kernel_parameters(image, Path("/cilia"), ["load"], accept=False).split()
     assert {"console=ttyAMA0", "CILIA_RESULTS=ttyS0", "CILIA_PYTHON=/usr/bin/python3"} <= set(words)

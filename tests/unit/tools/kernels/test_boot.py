@@ -36,7 +36,7 @@ def guest(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[Guest], 
     return become
 
 
-def test_what_a_guest_reported_is_returned_and_an_older_report_is_not(
+def test_kernel_test_vm_returns_results_of_current_boot_not_previous_one(
     guest: Callable[[Guest], None], tmp_path: Path
 ) -> None:
     results = tmp_path / "6.1.0.results"
@@ -52,7 +52,7 @@ def test_what_a_guest_reported_is_returned_and_an_older_report_is_not(
     assert boot(IMAGE, TREE, ["load"], 10, accept=False).steps == {}
 
 
-def test_a_guest_that_takes_too_long_has_not_reached_the_rest(guest: Callable[[Guest], None]) -> None:
+def test_timed_out_kernel_test_vm_omits_unfinished_steps(guest: Callable[[Guest], None]) -> None:
     def hang(command: list[str]) -> "subprocess.CompletedProcess[str]":
         raise subprocess.TimeoutExpired(command, 10)
 
@@ -60,7 +60,7 @@ def test_a_guest_that_takes_too_long_has_not_reached_the_rest(guest: Callable[[G
     assert boot(IMAGE, TREE, ["load"], 10, accept=False).steps == {}
 
 
-def test_a_qemu_that_is_missing_or_refuses_is_named(guest: Callable[[Guest], None]) -> None:
+def test_missing_or_failing_qemu_is_reported(guest: Callable[[Guest], None]) -> None:
     def missing(command: list[str]) -> "subprocess.CompletedProcess[str]":
         raise FileNotFoundError(command[0])
 
@@ -95,12 +95,12 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., int]:
     return command
 
 
-def test_the_exit_code_tells_whether_every_step_passed(run: Callable[..., int]) -> None:
+def test_kernel_test_runner_exits_0_only_if_every_step_passed(run: Callable[..., int]) -> None:
     assert run("6.1", "--steps", "load") == 0
     assert run("6.1", "--steps", "load,fuzz") == 1
 
 
-def test_costs_are_recorded_only_when_asked_for(run: Callable[..., int]) -> None:
+def test_bpf_verifier_complexity_is_recorded_only_on_request(run: Callable[..., int]) -> None:
     before = complexity.RECORDS.read_text()
     run("6.1", "--steps", "load")
     assert complexity.RECORDS.read_text() == before
@@ -109,7 +109,7 @@ def test_costs_are_recorded_only_when_asked_for(run: Callable[..., int]) -> None
 
 
 @pytest.mark.parametrize(("words", "named"), [(["5.4"], "KERNEL: 5.4"), (["--steps", "load,dance"], "--steps: dance")])
-def test_an_unknown_kernel_or_step_is_refused_by_name(
+def test_kernel_test_runner_error_names_unknown_kernel_or_step(
     run: Callable[..., int], capsys: pytest.CaptureFixture[str], words: list[str], named: str
 ) -> None:
     with pytest.raises(SystemExit):

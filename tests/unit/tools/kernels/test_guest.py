@@ -11,17 +11,17 @@ from tools.kernels import guest
 from tools.kernels.guest import STEPS, planned, summary
 
 
-def test_steps_run_in_the_order_of_the_table_whatever_the_order_asked() -> None:
+def test_kernel_test_vm_steps_run_in_fixed_order() -> None:
     asked = list(reversed(STEPS))
     assert [step for step, _ in planned(asked, accept=False)] == list(STEPS)
 
 
-def test_a_step_that_nobody_asked_for_does_not_run() -> None:
+def test_kernel_test_vm_runs_only_requested_steps() -> None:
     assert list(planned(["packets", "no-such-step"], accept=False)) == [("packets", STEPS["packets"])]
     assert list(planned([], accept=False)) == []
 
 
-def test_accepting_measures_without_comparing_and_changes_no_other_step() -> None:
+def test_kernel_test_accept_flag_skips_only_verifier_complexity_comparison() -> None:
     accepted = dict(planned(STEPS, accept=True))
     assert accepted["load"] == ("-m", "tools.complexity")
     assert {step: accepted[step] for step in STEPS if step != "load"} == {
@@ -41,7 +41,7 @@ def test_accepting_measures_without_comparing_and_changes_no_other_step() -> Non
         ("packets agree in both families\n", "packets agree in both families"),
     ],
 )
-def test_a_summary_is_the_last_line_without_its_duration(output: str, expected: str) -> None:
+def test_kernel_test_step_summary_is_last_output_line_without_duration(output: str, expected: str) -> None:
     assert summary(output) == expected
 
 
@@ -57,7 +57,7 @@ def told(results: Path) -> list[dict[str, object]]:
     return [json.loads(line) for line in results.read_text().splitlines()]
 
 
-def test_a_step_that_fails_is_told_with_its_last_line_and_the_next_one_still_runs(
+def test_kernel_test_vm_continues_after_reporting_failed_step(
     results: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     guest.perform("load", ("-c", "print('loaded'); print('it grew'); raise SystemExit(3)"))
@@ -69,21 +69,21 @@ def test_a_step_that_fails_is_told_with_its_last_line_and_the_next_one_still_run
     assert "--- load\nloaded\nit grew" in capsys.readouterr().out
 
 
-def test_what_a_step_says_on_its_error_output_is_told_too(results: Path) -> None:
+def test_kernel_test_vm_step_stderr_is_reported(results: Path) -> None:
     guest.perform("load", ("-c", "raise ValueError('no such map')"))
     (found,) = told(results)
     assert (found["passed"], found["detail"]) == (False, "ValueError: no such map")
 
 
 @pytest.mark.parametrize(("missing", "means"), [((), "TCX"), (("TCX (Linux 6.6)",), "clsact"), (("x",), "TCX")])
-def test_programs_are_attached_by_what_the_kernel_has(
+def test_bpf_attach_method_depends_on_kernel_support(
     monkeypatch: pytest.MonkeyPatch, missing: tuple[str, ...], means: str
 ) -> None:
     monkeypatch.setattr("cilia.datapath.features.missing_features", lambda: missing)
     assert guest.attachment() == means
 
 
-def test_a_guest_tells_that_it_is_up_then_each_step_and_last_what_programs_cost(
+def test_kernel_test_vm_reports_boot_then_steps_then_verifier_complexity(
     results: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Costs are told also after a step that failed: they may say why."""

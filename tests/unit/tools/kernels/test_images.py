@@ -21,7 +21,7 @@ def module(directory: Path, name: str, *dependencies: str, compressed: bool = Fa
     return path
 
 
-def test_a_module_stands_behind_those_that_it_needs(tmp_path: Path) -> None:
+def test_kernel_module_is_ordered_after_dependencies(tmp_path: Path) -> None:
     files = {
         "vxlan": module(tmp_path, "vxlan", "udp_tunnel", "ip6_udp_tunnel"),
         "udp_tunnel": module(tmp_path, "udp_tunnel"),
@@ -30,17 +30,17 @@ def test_a_module_stands_behind_those_that_it_needs(tmp_path: Path) -> None:
     assert list(dependencies_first(["vxlan"], files)) == ["udp_tunnel", "ip6_udp_tunnel", "vxlan"]
 
 
-def test_a_module_without_a_file_is_built_in(tmp_path: Path) -> None:
+def test_kernel_module_without_file_is_treated_as_built_in(tmp_path: Path) -> None:
     files = {"overlay": module(tmp_path, "overlay", "exportfs")}
     assert list(dependencies_first(["tun", "overlay"], files)) == ["overlay"]
 
 
-def test_files_may_have_dashes_where_names_have_underscores(tmp_path: Path) -> None:
+def test_kernel_module_file_names_match_with_dashes_or_underscores(tmp_path: Path) -> None:
     files = {"sch-ingress": module(tmp_path, "sch-ingress")}
     assert list(dependencies_first(["sch_ingress"], files)) == ["sch_ingress"]
 
 
-def test_compressed_modules_are_unpacked(tmp_path: Path) -> None:
+def test_compressed_kernel_modules_are_unpacked(tmp_path: Path) -> None:
     files = {"veth": module(tmp_path, "veth", "ptp", compressed=True), "ptp": module(tmp_path, "ptp")}
     found = dependencies_first(["veth"], files)
     assert list(found) == ["ptp", "veth"]
@@ -52,7 +52,7 @@ def test_compressed_modules_are_unpacked(tmp_path: Path) -> None:
     needs=st.fixed_dictionaries({name: st.sets(st.sampled_from(NAMES)) for name in NAMES}),
     wanted=st.lists(st.sampled_from(NAMES), unique=True),
 )
-def test_every_order_keeps_what_a_module_needs_before_it(
+def test_dependencies_come_first_in_random_kernel_module_graphs(
     tmp_path_factory: pytest.TempPathFactory, needs: dict[str, set[str]], wanted: list[str]
 ) -> None:
     acyclic = {name: {other for other in others if other < name} for name, others in needs.items()}
@@ -64,18 +64,18 @@ def test_every_order_keeps_what_a_module_needs_before_it(
         assert acyclic[name] <= set(found[:at])
 
 
-def test_the_newest_kernel_is_the_one_that_the_meta_package_depends_on() -> None:
+def test_newest_kernel_is_resolved_from_apt_meta_package_dependency() -> None:
     listed = "linux-image-amd64\n  Depends: linux-image-6.1.0-37-amd64\n"
     assert kernel_package("linux-image-amd64", listed) == "linux-image-6.1.0-37-amd64"
 
 
 @pytest.mark.parametrize("listed", ["", "linux-image-amd64\n  Recommends: firmware\n"])
-def test_a_meta_package_without_a_kernel_is_named(listed: str) -> None:
+def test_kernel_fetch_error_names_meta_package_without_kernel(listed: str) -> None:
     with pytest.raises(CannotPrepare, match=r"no kernel behind linux-image-amd64; try apt-get update"):
         kernel_package("linux-image-amd64", listed)
 
 
-def test_a_tool_that_is_missing_or_refuses_is_named(tmp_path: Path) -> None:
+def test_kernel_fetch_error_names_missing_or_failing_tool(tmp_path: Path) -> None:
     with pytest.raises(CannotPrepare, match="no-such-tool is not installed"):
         run(["no-such-tool"])
     with pytest.raises(CannotPrepare, match=r"ls /no/such/place: .*No such file"):
@@ -137,9 +137,7 @@ def test_a_kernel_is_fetched_once_with_the_modules_that_the_tests_need(
     assert machine.calls.count("apt-get") == 1
 
 
-def test_a_fetch_that_fails_leaves_nothing_that_looks_like_a_kernel(
-    cache: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_failed_kernel_fetch_leaves_cache_empty(cache: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     machine = Machine()
 
     def refuse(command: list[str], directory: Path | None = None) -> str:
@@ -154,7 +152,7 @@ def test_a_fetch_that_fails_leaves_nothing_that_looks_like_a_kernel(
 
 
 @pytest.mark.parametrize("busybox", ["", "dynamically linked, stripped"])
-def test_without_a_static_busybox_it_is_said_what_to_install(
+def test_missing_static_busybox_error_gives_install_command(
     cache: Path, monkeypatch: pytest.MonkeyPatch, busybox: str
 ) -> None:
     if busybox:

@@ -20,7 +20,7 @@ def report(tmp_path: Path, *lines: object) -> Path:
 BOOT = {"step": "boot", "passed": True, "seconds": 20.5, "detail": "TCX"}
 
 
-def test_steps_are_read_in_the_order_in_which_they_ended(tmp_path: Path) -> None:
+def test_kernel_test_vm_results_are_parsed_in_completion_order(tmp_path: Path) -> None:
     load = {"step": "load", "passed": False, "seconds": 3.0, "detail": "refused"}
     found = read_report(RELEASE, tmp_path / "console", report(tmp_path, BOOT, load, {"complexity": "6.1 a 1 2 3\n"}))
     assert dict(found.steps) == {"boot": Outcome(True, 20.5, "TCX"), "load": Outcome(False, 3.0, "refused")}
@@ -28,24 +28,24 @@ def test_steps_are_read_in_the_order_in_which_they_ended(tmp_path: Path) -> None
     assert (found.release, found.console) == (RELEASE, tmp_path / "console")
 
 
-def test_a_line_cut_short_is_left_out(tmp_path: Path) -> None:
+def test_truncated_line_in_kernel_test_vm_results_is_skipped(tmp_path: Path) -> None:
     found = read_report(RELEASE, tmp_path, report(tmp_path, BOOT, '{"step": "load", "pas'))
     assert list(found.steps) == ["boot"]
 
 
-def test_bytes_that_are_no_text_are_no_reason_to_lose_the_rest(tmp_path: Path) -> None:
+def test_invalid_bytes_do_not_discard_kernel_test_vm_results(tmp_path: Path) -> None:
     path = tmp_path / "results"
     path.write_bytes(b"\xff\xfe\n" + json.dumps(BOOT).encode() + b"\n")
     assert list(read_report(RELEASE, tmp_path, path).steps) == ["boot"]
 
 
-def test_a_guest_that_never_spoke_reached_nothing(tmp_path: Path) -> None:
+def test_kernel_test_vm_without_output_has_empty_report(tmp_path: Path) -> None:
     found = read_report(RELEASE, tmp_path, tmp_path / "missing")
     assert (dict(found.steps), found.complexity) == ({}, "")
 
 
 @pytest.mark.parametrize(("accept", "last"), [(False, "CILIA_STEPS=load,fuzz"), (True, "CILIA_ACCEPT=1")])
-def test_the_guest_is_told_tree_python_and_steps(accept: bool, last: str) -> None:
+def test_vm_kernel_command_line_passes_source_path_python_and_test_steps(accept: bool, last: str) -> None:
     words = kernel_parameters(
         Image(RELEASE, Path("/k"), Path("/i")), Path("/tree"), ["load", "fuzz"], accept=accept
     ).split()
@@ -55,7 +55,7 @@ def test_the_guest_is_told_tree_python_and_steps(accept: bool, last: str) -> Non
     assert words[-1] == last
 
 
-def test_the_guest_sees_this_root_read_only_and_reports_on_the_second_port() -> None:
+def test_kernel_test_vm_has_read_only_host_root_and_serial_port_for_results() -> None:
     image = Image(RELEASE, Path("/k"), Path("/i"))
     command = qemu_command(image, "a b", console=Path("/c"), results=Path("/r"))
     assert command[command.index("-kernel") + 1] == "/k"

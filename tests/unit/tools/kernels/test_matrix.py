@@ -15,14 +15,14 @@ CUT = Report("6.12.0", Path("/c/6.12"), {"boot": Outcome(True, 9.0, "TCX")})
 ONE, OTHER = Complexity(1, 2, 3), Complexity(4, 5, 6)
 
 
-def test_a_kernel_passes_if_it_reached_and_passed_every_step() -> None:
+def test_kernel_passes_test_matrix_only_if_every_step_ran_and_passed() -> None:
     assert passed(GOOD, STEPS)
     assert not passed(CUT, STEPS)
     assert passed(CUT, ["boot"])
     assert not passed(Report("6.1", Path("/c"), {"boot": Outcome(False, 1.0, "")}), ["boot"])
 
 
-def test_a_step_that_was_not_reached_is_shown_and_the_console_named() -> None:
+def test_kernel_test_matrix_shows_unreached_step_as_failed_with_console_log_path() -> None:
     lines = render_matrix([GOOD, CUT], STEPS).splitlines()
     assert lines[0] == "Linux 6.1.0"
     assert lines[1].split() == ["boot", "ok", "12.3", "s", "TCX"]
@@ -34,12 +34,12 @@ def test_a_step_that_was_not_reached_is_shown_and_the_console_named() -> None:
     ]
 
 
-def test_records_of_the_measured_kernels_are_replaced_whole() -> None:
+def test_verifier_complexity_baseline_is_fully_replaced_for_measured_kernels() -> None:
     before = {Row("6.1", "gone"): ONE, Row("6.1", "stays"): ONE, Row("6.18", "other"): ONE}
     measured = Report("6.1.0", Path("/c"), {}, render({Row("6.1", "stays"): OTHER}))
     assert replace_records(before, [measured]) == {Row("6.1", "stays"): OTHER, Row("6.18", "other"): ONE}
 
 
-def test_a_kernel_that_measured_nothing_keeps_its_records() -> None:
+def test_verifier_complexity_baseline_is_kept_for_kernel_without_measurements() -> None:
     before = {Row("6.1", "stays"): ONE}
     assert replace_records(before, [CUT]) == before

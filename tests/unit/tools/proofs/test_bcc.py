@@ -5,7 +5,7 @@ import pytest
 from tools.proofs.bcc import LONGEST, outcome
 
 
-def test_success_is_ok_whatever_was_said() -> None:
+def test_bcc_run_exit_code_0_is_ok_regardless_of_stderr() -> None:
     assert outcome(0, "error: none") == "ok"
 
 
@@ -19,9 +19,9 @@ def test_success_is_ok_whatever_was_said() -> None:
         (-6, "LLVM ERROR: broken\n", "the process dies of signal 6: LLVM ERROR: broken"),
     ],
 )
-def test_a_failure_is_told_by_the_first_line_that_names_an_error(returncode: int, stderr: str, expected: str) -> None:
+def test_bcc_run_failure_summary_is_first_error_line(returncode: int, stderr: str, expected: str) -> None:
     assert outcome(returncode, stderr) == expected
 
 
-def test_a_long_line_is_cut() -> None:
+def test_bcc_failure_summary_truncates_long_error_line() -> None:
     assert outcome(1, "error: " + "x" * 500) == "refused: " + ("error: " + "x" * 500)[:LONGEST]

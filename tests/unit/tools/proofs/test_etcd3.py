@@ -9,7 +9,7 @@ If this call came from a _pb2.py file, regenerate it.
 """
 
 
-def test_lost_events_are_those_acknowledged_and_never_received() -> None:
+def test_etcd_client_comparison_counts_acked_write_without_watch_event_as_lost() -> None:
     table = comparison(["1", "2", "3"], {"theirs": ["1"], "ours": ["1", "2", "3"]})
     assert [line.split() for line in table.splitlines()] == [
         ["client", "acknowledged", "received", "lost", "twice"],
@@ -18,16 +18,16 @@ def test_lost_events_are_those_acknowledged_and_never_received() -> None:
     ]
 
 
-def test_an_event_received_again_counts_once_against_what_is_lost() -> None:
+def test_etcd_client_comparison_detects_lost_event_despite_duplicate_event() -> None:
     row = comparison(["1", "2"], {"ours": ["1", "1", "1"]}).splitlines()[1]
     assert row.split() == ["ours", "2", "3", "1", "2"]
 
 
-def test_an_event_that_nobody_acknowledged_is_not_lost() -> None:
+def test_etcd_client_comparison_does_not_count_unacknowledged_write_as_lost() -> None:
     row = comparison([], {"ours": ["1"]}).splitlines()[1]
     assert row.split() == ["ours", "0", "1", "0", "0"]
 
 
-def test_the_error_of_a_traceback_is_the_line_that_begins_with_its_class() -> None:
+def test_exception_line_is_extracted_from_traceback() -> None:
     assert last_error(TRACEBACK) == "TypeError: Descriptors cannot be created directly."
     assert last_error("nothing of note\n") == "no error"

@@ -15,7 +15,7 @@ def test_every_test_of_this_repository_is_in_exactly_one_suite():
     assert list(problems(ROOT, SUITES)) == []
 
 
-def test_the_kubernetes_suites_run_every_part_and_every_module_of_scenarios():
+def test_kubernetes_test_suites_together_run_every_scenario():
     commands = " ".join(suite.command for suite in SUITES if "tests.kubernetes" in suite.command)
     assert [part for part in PARTS if part not in commands] == []
     named = [name for part in PARTS.values() for names in getattr(part, "args", ()) for name in names.split()]
@@ -31,14 +31,14 @@ def test_the_kubernetes_suites_run_every_part_and_every_module_of_scenarios():
         ("tests/unit/conftest.py", None, "hides tests from pytest; give them a suite of their own instead"),
     ],
 )
-def test_a_test_that_is_left_out_repeated_or_hidden_is_named(tmp_path, path, other, problem):
+def test_suite_catalog_check_reports_unassigned_duplicate_or_hidden_test(tmp_path, path, other, problem):
     (tmp_path / path).parent.mkdir(parents=True)
     (tmp_path / path).write_text("collect_ignore_glob = ['*']\n")
     suites = [UNIT, Suite("other", "", "pytest", 1, tests=(other,) if other else ())]
     assert list(problems(tmp_path, suites)) == [f"{path} {problem}"]
 
 
-def test_only_a_suite_that_is_too_long_stays_out_of_ci(tmp_path):
+def test_only_too_slow_test_suites_are_excluded_from_ci(tmp_path):
     suites = [UNIT, Suite("short", "", "", 10, InCi.NEVER), Suite("long", "", "", 11)]
     assert list(problems(tmp_path, suites)) == [
         "suite short (10 min) fits into a CI run, so it must rotate",

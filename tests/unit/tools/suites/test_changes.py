@@ -30,25 +30,25 @@ def root(tmp_path, monkeypatch):
     return tmp_path
 
 
-def test_the_commits_of_the_last_hours_count_and_always_the_last_few(root):
+def test_ci_change_detection_covers_recent_hours_and_at_least_last_few_commits(root):
     assert read_changes(root).ages == {"c": 1, "b": 2, "a": 3}
     commit(root, "läte one", 100)
     assert read_changes(root).ages == {"läte one": 1, "c": 2}
 
 
-def test_a_base_replaces_the_rule(root):
+def test_ci_change_detection_uses_explicit_base_commit_over_default_range(root):
     assert read_changes(root, "HEAD~").ages == {"c": 1}
     assert read_changes(root, "HEAD~4").ages.keys() == {"old", "a", "b", "c"}
 
 
-def test_uncommitted_changes_are_the_newest(root):
+def test_ci_change_detection_ranks_uncommitted_changes_as_newest(root):
     git(root, "mv a moved")
     (root / "old").unlink()
     (root / "new").touch()
     assert read_changes(root).ages == {"a": 0, "moved": 0, "old": 0, "new": 0, "c": 1, "b": 2}
 
 
-def test_a_merge_brings_all_files_of_its_branch_however_old(root):
+def test_ci_change_detection_includes_all_files_of_merged_branch(root):
     git(root, "checkout -b side HEAD~3")
     commit(root, "x", 2)
     commit(root, "y", 3)
@@ -58,7 +58,7 @@ def test_a_merge_brings_all_files_of_its_branch_however_old(root):
 
 
 @pytest.mark.parametrize(("depth", "ages"), [(1, {}), (2, {"c": 1})])
-def test_a_shallow_clone_gives_the_changes_that_it_has_and_says_so(root, depth, ages):
+def test_ci_change_detection_uses_available_history_of_shallow_clone_with_notice(root, depth, ages):
     git(root, f"clone --depth {depth} file://{root} clone")
     found = read_changes(root / "clone")
     assert found.ages == ages

@@ -44,7 +44,7 @@ def long(script, **fields):
     return replace(Suite("long", "", script, 15), **fields)
 
 
-def test_the_last_lines_of_ci_name_every_suite_and_show_skipped_tests(run):
+def test_ci_summary_lists_every_suite_and_skipped_tests(run):
     assert run("--ci", FAST, long("true"), HUGE) == (
         0,
         [
@@ -56,7 +56,7 @@ def test_the_last_lines_of_ci_name_every_suite_and_show_skipped_tests(run):
     )
 
 
-def test_a_suite_that_fails_once_is_not_run_again_and_fails_ci(run, root):
+def test_failed_test_suite_fails_ci_without_retry(run, root):
     code, table = run("--ci", FAST, long("echo run >>runs; [ $(wc -l <runs) = 2 ]"))
     assert (code, table[1]) == (1, "long failed exit code 1; see build/suites/long.log")
     assert (root / "runs").read_text() == "run\n"
@@ -69,24 +69,24 @@ def test_a_suite_that_fails_once_is_not_run_again_and_fails_ci(run, root):
         ("seq 100", [str(number) for number in range(81, 101)]),
     ],
 )
-def test_the_cause_of_a_failure_is_repeated_above_the_table(root, capfd, script, excerpt):
+def test_ci_output_repeats_failure_cause_above_summary_table(root, capfd, script, excerpt):
     assert command.main([], [long(f"{script}; false"), FAST], root) == 1
     assert capfd.readouterr().out.partition("== why long failed ==\n")[2].partition("\n\n")[0].split("\n") == excerpt
 
 
-def test_later_suites_run_after_a_failure(run):
+def test_later_test_suites_run_after_a_failure(run):
     code, table = run("", replace(FAST, command="false"), long("true"))
     assert (code, table[1:]) == (1, ["long passed", "suites: 1 passed, 1 failed"])
 
 
 @pytest.mark.parametrize("more", ["", "; echo", "; echo the rest of the reason"])
-def test_a_suite_that_cannot_run_says_why_and_fails_only_in_ci(run, more):
+def test_unrunnable_test_suite_counts_as_failure_only_in_ci(run, more):
     suite = long(f"echo skipped: no QEMU{more}")
     assert run("", suite) == (0, ["long cannot run here no QEMU", "suites: 0 passed, 0 failed, 1 skipped"])
     assert run("--ci", suite) == (1, ["long failed cannot run here: no QEMU", "suites: 0 passed, 1 failed"])
 
 
-def test_a_suite_out_of_time_fails_even_if_it_exits_with_0_and_its_children_end(run, root, monkeypatch):
+def test_timed_out_test_suite_fails_and_its_children_are_killed(run, root, monkeypatch):
     monkeypatch.setattr(command, "SPARE_MINUTES", 2 / 60)
     code, table = run("", long("trap 'exit 0' INT; sh -c 'echo $$ >pid; exec sleep 600'", minutes=0))
     assert code == 1
@@ -94,19 +94,19 @@ def test_a_suite_out_of_time_fails_even_if_it_exits_with_0_and_its_children_end(
     block_until(lambda: not start_time(int((root / "pid").read_text())))
 
 
-def test_suites_that_ci_has_no_time_for_fail(run, monkeypatch):
+def test_suite_not_started_before_ci_time_limit_counts_as_failed(run, monkeypatch):
     monkeypatch.setattr(command, "CI_LIMIT_MINUTES", 0)
     assert run("--ci", FAST) == (1, ["fast failed no time was left to start it", "suites: 0 passed, 1 failed"])
 
 
-def test_leftovers_fail_the_suite_that_left_them_and_not_the_next(run):
+def test_leaked_resources_fail_only_the_test_suite_that_leaked_them(run):
     code, table = run("", replace(FAST, command="ip netns add cilia-left"), long("true"))
     assert (code, table[:2]) == (1, ["fast failed left processes, namespaces or files behind", "long passed"])
 
 
 @pytest.mark.parametrize(("check", "advice"), [(check_corpus, "CILIA_CORPUS"), (check_releases, "--unshallow")])
 @pytest.mark.parametrize("arguments", ["--ci", ""])
-def test_a_suite_without_its_data_says_how_to_get_it_and_fails_no_run(run, root, monkeypatch, check, advice, arguments):
+def test_test_suite_without_data_is_skipped_with_instructions(run, root, monkeypatch, check, advice, arguments):
     monkeypatch.setenv("CILIA_CORPUS", str(root / "absent"))
     (root / "tools/interface/releases").mkdir(parents=True)
     (root / "tools/interface/releases/12a859c.txt").touch()
@@ -116,7 +116,7 @@ def test_a_suite_without_its_data_says_how_to_get_it_and_fails_no_run(run, root,
     assert advice in table[0]
 
 
-def test_the_plan_runs_nothing_and_ci_then_fails_in_the_changed_suite(run, root, capfd):
+def test_ci_plan_flag_lists_scheduled_suites_without_running_them(run, root, capfd):
     suites = [FAST, *(long("false", name=name, own_paths=(name,)) for name in "abc")]
     for name in ("b1", "c1", "c2"):
         (root / name).touch()
@@ -131,26 +131,26 @@ def test_the_plan_runs_nothing_and_ci_then_fails_in_the_changed_suite(run, root,
     assert (code, table[2], table[3][:8]) == (1, "b not scheduled no time; changed: b1", "c failed")
 
 
-def test_an_unknown_base_is_refused_by_name(run, capfd, monkeypatch):
+def test_suite_runner_error_names_unknown_base_commit(run, capfd, monkeypatch):
     monkeypatch.setenv("CI_BASE", "mian")
     with pytest.raises(SystemExit, match="2"):
         run("--ci", FAST)
     assert "no commit 'mian'" in capfd.readouterr().err
 
 
-def test_a_named_suite_runs_alone_after_its_packages_are_installed(run, root):
+def test_suite_runner_runs_only_requested_suite_after_installing_its_packages(run, root):
     code, table = run("long", FAST, long("grep -q qemu installed", packages=("qemu",)))
     assert (code, table[:2]) == (0, ["fast not scheduled CI: every commit", "long passed"])
 
 
-def test_an_unknown_name_is_refused_with_the_choices(run, capfd):
+def test_unknown_test_suite_error_lists_valid_suite_names(run, capfd):
     with pytest.raises(SystemExit, match="2"):
         run("fats", FAST)
     assert "unknown suite 'fats'; choose from fast" in capfd.readouterr().err
 
 
 @pytest.mark.parametrize(("setup", "suites", "code"), [(0, 0, 0), (0, 1, 1), (2, 0, 2)])
-def test_the_ci_script_fails_if_the_setup_or_a_suite_does(root, monkeypatch, setup, suites, code):
+def test_ci_script_fails_if_setup_or_any_suite_fails(root, monkeypatch, setup, suites, code):
     shutil.copytree(ROOT / ".ci", root / ".ci")
     (root / ".venv/bin").mkdir(parents=True)
     for name, wanted, status in (("make", "setup", setup), ("python", "-m tools.suites --ci", suites)):

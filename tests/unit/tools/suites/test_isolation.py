@@ -21,7 +21,7 @@ def run(isolation, script):
     return subprocess.run([*isolation.enter(ROOT), "bash", "-ec", script], capture_output=True, text=True, check=False)
 
 
-def test_leftovers_count_only_for_their_suite_and_end_only_with_it(tmp_path, monkeypatch):
+def test_leaked_resources_are_tracked_and_cleaned_per_test_suite(tmp_path, monkeypatch):
     monkeypatch.setenv("LABORATORY_CACHE", str(tmp_path))
     with isolate() as careless:
         with isolate() as tidy:

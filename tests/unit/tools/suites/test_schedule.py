@@ -28,7 +28,7 @@ def runs_for_every_hash(ages):
 
 @pytest.mark.parametrize("age", [1, LATEST_COMMITS])
 @pytest.mark.parametrize("path", FEATURES)
-def test_a_changed_feature_is_tested_despite_older_features_and_newer_shared_files(path, age):
+def test_ci_schedules_suite_of_recently_changed_feature_despite_other_changes(path, age):
     shared = (
         "docs/guides/mesh.md",
         "cilia/contracts/messages.py",
@@ -39,20 +39,20 @@ def test_a_changed_feature_is_tested_despite_older_features_and_newer_shared_fil
     assert set.intersection(*runs) >= {"test", "check", "verifier", "cluster", FEATURES[path]}
 
 
-def test_among_older_changes_the_feature_with_the_most_files_is_tested():
+def test_ci_prefers_suite_with_most_changed_files_among_older_changes():
     runs = runs_for_every_hash({"services/mesh/a.py": 50, "services/mesh/b.py": 60, "compose.yaml": OLD})
     assert all("mesh" in run and "compose" not in run for run in runs)
 
 
-def test_a_related_file_puts_a_suite_ahead_of_the_rotation():
+def test_ci_schedules_suite_with_related_change_before_round_robin_suites():
     assert all("manual" in run for run in runs_for_every_hash({"docs/guides/hosts.md": 1}))
 
 
-def test_without_changes_the_rotation_reaches_every_suite_that_fits():
+def test_ci_without_changes_rotates_through_every_suite_that_fits_time_limit():
     assert set.union(*runs_for_every_hash({})) == {suite.name for suite in SUITES if suite.in_ci is not InCi.NEVER}
 
 
-def test_outdated_patterns_are_named():
+def test_outdated_path_patterns_of_ci_suites_are_reported():
     suites = [
         Suite("a", "", "", 6, own_paths=("cilia/a/", "cilia/gone/")),
         Suite("b", "", "", 6, own_paths=("*both",)),

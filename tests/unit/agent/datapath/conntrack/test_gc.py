@@ -79,7 +79,7 @@ def flow(
         (1, (0, 0), 0, 60),
     ],
 )
-def test_lifetimes_follow_the_state_of_the_connection(
+def test_conntrack_timeout_depends_on_connection_state(
     protocol: int, flags: tuple[int, int], state: int, seconds: int
 ) -> None:
     assert lifetime_seconds(*flow(protocol, flags, state=state), TIMEOUTS) == seconds
@@ -95,23 +95,23 @@ def test_lifetimes_follow_the_state_of_the_connection(
         (17, (0, 0), Space.CROWDED, 5),
     ],
 )
-def test_lifetimes_follow_the_space_that_there_is(
+def test_conntrack_timeout_depends_on_table_pressure(
     protocol: int, flags: tuple[int, int], space: Space, seconds: int
 ) -> None:
     assert lifetime_seconds(*flow(protocol, flags), TIMEOUTS, space) == seconds
 
 
-def test_a_flow_expires_after_its_lifetime_and_not_before() -> None:
+def test_conntrack_entry_expires_after_its_lifetime_and_not_before() -> None:
     edge = 1000 + 60 * TICKS_PER_SECOND
     assert not is_expired(*flow(17), edge, TIMEOUTS)
     assert is_expired(*flow(17), edge + 1, TIMEOUTS)
 
 
-def test_a_clock_that_wrapped_is_no_reason_to_forget_a_flow() -> None:
+def test_clock_wraparound_does_not_expire_conntrack_entry() -> None:
     assert not is_expired(*flow(17, last_seen=2**32 - 5), 5, TIMEOUTS)
 
 
-def test_a_flow_seen_after_our_reading_of_the_clock_is_alive() -> None:
+def test_conntrack_gc_keeps_entry_newer_than_its_start_time() -> None:
     assert not is_expired(*flow(17, last_seen=1001), 1000, TIMEOUTS)
 
 
@@ -177,7 +177,7 @@ def table() -> Table:
     return Table()
 
 
-async def test_a_sweep_forgets_what_idled_too_long_in_both_families(table: Table) -> None:
+async def test_conntrack_gc_removes_expired_flows_of_both_families(table: Table) -> None:
     table.enter(POD, WORLD)
     table.enter(POD6, WORLD6)
     table.now += 61
@@ -189,7 +189,7 @@ async def test_a_sweep_forgets_what_idled_too_long_in_both_families(table: Table
     assert (table.gc.found, table.gc.flows) == ({"cilia_ct4": 2, "cilia_ct6": 1}, 3)
 
 
-async def test_a_sweep_tells_of_each_share_what_it_found_and_what_it_removed(table: Table) -> None:
+async def test_conntrack_gc_counts_found_and_removed_flows_per_quota(table: Table) -> None:
     table.enter(POD, WORLD, endpoint=7)
     table.enter(POD, WORLD, port=5001, endpoint=7, born=1)
     table.enter(POD6, WORLD6, endpoint=7)
@@ -200,7 +200,7 @@ async def test_a_sweep_tells_of_each_share_what_it_found_and_what_it_removed(tab
     assert tally.removed == {7 * 4 + 3: 1}
 
 
-async def test_unanswered_flows_of_an_endpoint_that_holds_its_share_go_soon(table: Table) -> None:
+async def test_unanswered_flows_expire_early_for_endpoint_at_conntrack_quota(table: Table) -> None:
     table.enter(POD, WORLD, endpoint=7)
     table.enter(OTHER, WORLD, endpoint=8)
     table.quota.crowded = frozenset({7 * 4 + 2})
@@ -209,7 +209,7 @@ async def test_unanswered_flows_of_an_endpoint_that_holds_its_share_go_soon(tabl
     assert [entry.endpoint for entry in table.ct4.held.values()] == [8]
 
 
-async def test_flows_of_a_pod_that_is_gone_are_forgotten_whichever_end_it_was(table: Table) -> None:
+async def test_conntrack_entries_to_and_from_deleted_pod_are_purged(table: Table) -> None:
     table.enter(POD, WORLD)
     table.enter(number("10.0.0.1"), POD)
     table.enter(OTHER, WORLD)
@@ -223,7 +223,9 @@ async def test_flows_of_a_pod_that_is_gone_are_forgotten_whichever_end_it_was(ta
 
 
 @pytest.mark.parametrize(("port", "is_there"), [(53, False), (4789, True)])
-async def test_an_answered_query_is_over_where_room_is_short(table: Table, port: int, is_there: bool) -> None:
+async def test_answered_dns_query_expires_early_under_conntrack_pressure(
+    table: Table, port: int, is_there: bool
+) -> None:
     table.quota.crowded = frozenset({4 * 7 + 2})
     table.enter(POD, WORLD, other_port=port, endpoint=7, is_answered=True)
     table.now += TIMEOUTS.crowded_seconds + 1
@@ -231,13 +233,13 @@ async def test_an_answered_query_is_over_where_room_is_short(table: Table, port:
     assert bool(table.ct4.held) is is_there
 
 
-async def test_the_ends_of_all_flows_are_told_as_they_are_now(table: Table) -> None:
+async def test_conntrack_gc_lists_addresses_of_current_flows(table: Table) -> None:
     assert await table.gc.ends() == set()
     table.enter(POD, WORLD)
     assert await table.gc.ends() == {POD, WORLD}
 
 
-async def test_a_purge_concerns_one_sweep_only(table: Table) -> None:
+async def test_conntrack_purge_of_pod_ip_applies_to_only_one_gc_run(table: Table) -> None:
     table.gc.purge(POD)
     await table.gc.sweep()
     table.enter(POD, WORLD)
@@ -245,7 +247,7 @@ async def test_a_purge_concerns_one_sweep_only(table: Table) -> None:
     assert len(table.ct4.held) == 1
 
 
-async def test_the_loop_sweeps_soon_after_a_purge_and_goes_on_after_a_refusal(
+async def test_conntrack_gc_runs_after_purge_request_despite_map_error(
     table: Table, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(module, "GATHER_SECONDS", 0.0)
@@ -258,7 +260,7 @@ async def test_the_loop_sweeps_soon_after_a_purge_and_goes_on_after_a_refusal(
         await until(lambda: not table.ct4.held)
 
 
-async def test_the_loop_sweeps_at_once_when_an_endpoint_comes_near_its_share(
+async def test_conntrack_gc_runs_immediately_when_endpoint_nears_quota(
     table: Table, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "LOOK_SECONDS", 0.001)
@@ -270,7 +272,7 @@ async def test_the_loop_sweeps_at_once_when_an_endpoint_comes_near_its_share(
         assert len(table.quota.ended) == 2
 
 
-async def test_a_purge_whose_sweep_was_refused_is_made_good_by_the_next(table: Table) -> None:
+async def test_conntrack_purge_is_retried_after_failed_gc_run(table: Table) -> None:
     table.enter(POD, WORLD)
     table.gc.purge(POD)
     table.ct4.refusals = 1
@@ -280,7 +282,7 @@ async def test_a_purge_whose_sweep_was_refused_is_made_good_by_the_next(table: T
     assert table.ct4.held == {}
 
 
-async def test_large_tables_are_swept_in_steps_between_which_others_run(table: Table) -> None:
+async def test_conntrack_gc_of_large_table_yields_to_event_loop(table: Table) -> None:
     for port in range(3 * module.STEP):
         table.enter(POD, WORLD, port=port)
     turns = [0]

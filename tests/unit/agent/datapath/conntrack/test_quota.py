@@ -18,26 +18,26 @@ def filled_within_quotas(greedy: int, part: int) -> list[int]:
 
 
 @given(st.integers(1, 200), PARTS)
-def test_who_came_first_keeps_answered_flows_however_many_fill_the_rest(greedy: int, part: int) -> None:
+def test_established_flows_are_kept_when_later_endpoints_fill_conntrack(greedy: int, part: int) -> None:
     held = filled_within_quotas(greedy, part)
     fair = fair_share(held, CAPACITY, part)
     assert max(held) <= answered_share(sum(held), fair, CAPACITY, part)
 
 
 @given(PARTS)
-def test_one_that_got_nearly_all_while_nothing_was_limited_keeps_what_one_may_hold(part: int) -> None:
+def test_endpoint_that_filled_conntrack_without_quota_is_trimmed_to_max_quota(part: int) -> None:
     """The kernel makes room by the batch, so that the table is never found quite full."""
     held = [CAPACITY - 200, 10]
     fair = fair_share(held, CAPACITY, part)
     assert answered_share(sum(held), fair, CAPACITY, part) == part * CAPACITY // (WHOLE + part)
 
 
-def test_many_that_filled_the_table_together_keep_a_fair_share_each() -> None:
+def test_endpoints_that_filled_conntrack_together_each_keep_fair_share() -> None:
     held = [CAPACITY // 10] * 10
     fair = fair_share(held, CAPACITY, 64)
     assert answered_share(sum(held), fair, CAPACITY, 64) == fair == 64 * CAPACITY // (WHOLE + 640)
 
 
-def test_where_there_is_room_nobody_gives_anything_back() -> None:
+def test_established_flows_are_not_evicted_without_conntrack_pressure() -> None:
     held = [CAPACITY // 2]
     assert answered_share(sum(held), fair_share(held, CAPACITY, 64), CAPACITY, 64) == CAPACITY

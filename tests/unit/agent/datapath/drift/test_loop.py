@@ -42,7 +42,7 @@ def reporter_on(bus: ScriptedBus) -> DriftReporter:
     return DriftReporter(cast(Bus, bus), NODE, unix_ns=lambda: 1_000)
 
 
-async def test_a_finding_is_counted_kept_for_the_status_and_published(caplog: pytest.LogCaptureFixture) -> None:
+async def test_datapath_drift_is_reported_in_status_and_on_nats(caplog: pytest.LogCaptureFixture) -> None:
     bus = ScriptedBus()
     reporter = reporter_on(bus)
 
@@ -60,7 +60,7 @@ async def test_a_finding_is_counted_kept_for_the_status_and_published(caplog: py
     assert change == ForeignChange(NODE, 1_000, "ipcache", ("a was 1, not 2", "b was missing, not 3"), 2)
 
 
-async def test_a_finding_is_also_published_on_its_old_subject_without_tls() -> None:
+async def test_drift_is_also_published_on_legacy_nats_subject_without_tls() -> None:
     bus = ScriptedBus()
     bus.has_tls = False
     reporter = reporter_on(bus)
@@ -71,7 +71,7 @@ async def test_a_finding_is_also_published_on_its_old_subject_without_tls() -> N
     assert bus.published[0][1] == bus.published[1][1]
 
 
-async def test_of_many_differences_all_are_counted_and_some_are_told() -> None:
+async def test_drift_report_counts_all_differences_even_if_list_is_truncated() -> None:
     bus = ScriptedBus()
     reporter = reporter_on(bus)
     reporter.report(Drift("ipcache", tuple(map(str, range(100)))))
@@ -80,7 +80,7 @@ async def test_of_many_differences_all_are_counted_and_some_are_told() -> None:
     assert (bus.published[0][1].count, len(bus.published[0][1].found)) == (100, MAX_REPORTED)
 
 
-async def test_a_bus_that_is_away_loses_reports_and_the_next_ones_come() -> None:
+async def test_drift_reports_resume_after_nats_outage() -> None:
     bus = ScriptedBus()
     bus.refusals = 1
     reporter = reporter_on(bus)
@@ -91,7 +91,7 @@ async def test_a_bus_that_is_away_loses_reports_and_the_next_ones_come() -> None
     assert [change.found for _, change in bus.published] == [("second",)]
 
 
-def test_reports_that_nobody_takes_are_bounded_and_still_counted() -> None:
+def test_drift_report_queue_is_bounded_and_overflow_is_counted() -> None:
     reporter = reporter_on(ScriptedBus())
     for number in range(QUEUE_SIZE + 10):
         reporter.report(Drift("ipcache", (str(number),)))
@@ -99,7 +99,7 @@ def test_reports_that_nobody_takes_are_bounded_and_still_counted() -> None:
     assert reporter.last == f"ipcache: {QUEUE_SIZE + 9}"
 
 
-async def test_a_look_that_keeps_failing_is_an_error_until_it_succeeds() -> None:
+async def test_repeatedly_failing_drift_check_is_error_until_it_succeeds() -> None:
     outcomes = [OSError(errno.ENOMEM, "no memory"), OSError(errno.ENOMEM, "no memory"), None]
 
     async def look() -> list[Drift]:
@@ -114,7 +114,7 @@ async def test_a_look_that_keeps_failing_is_an_error_until_it_succeeds() -> None
     assert seen == [[], ["failed to check and repair the programs: [Errno 12] no memory"], []]
 
 
-async def test_a_look_that_the_kernel_refuses_is_said_and_the_others_go_on(caplog: pytest.LogCaptureFixture) -> None:
+async def test_failed_drift_check_is_logged_and_other_checks_run(caplog: pytest.LogCaptureFixture) -> None:
     reporter, seen = reporter_on(ScriptedBus()), list[str]()
 
     async def refused() -> list[Drift]:
@@ -137,7 +137,7 @@ async def test_a_look_that_the_kernel_refuses_is_said_and_the_others_go_on(caplo
     ("length", "found", "rest"),
     [(0.5, (), 30), (4, (), 40), (0.1, ("a",), 5)],
 )
-async def test_the_interval_grows_after_a_long_check_and_shrinks_after_drift(
+async def test_drift_check_interval_grows_after_slow_check_and_shrinks_after_drift(
     length: float, found: tuple[str, ...], rest: float
 ) -> None:
     pauses, now = list[float](), [0.0]
@@ -165,7 +165,7 @@ async def test_the_interval_grows_after_a_long_check_and_shrinks_after_drift(
     assert pauses == [30, rest]
 
 
-async def test_a_read_is_repeated_until_nothing_was_written_meanwhile() -> None:
+async def test_drift_check_read_is_retried_until_no_concurrent_write_occurs() -> None:
     writes, reads = [0], [0]
 
     async def read() -> int:
@@ -176,7 +176,7 @@ async def test_a_read_is_repeated_until_nothing_was_written_meanwhile() -> None:
     assert await read_undisturbed(read, lambda: writes[0]) == 3
 
 
-async def test_a_read_that_is_always_disturbed_gives_nothing() -> None:
+async def test_drift_check_read_gives_up_under_continuous_writes() -> None:
     writes = [0]
 
     async def read() -> str:
@@ -186,7 +186,7 @@ async def test_a_read_that_is_always_disturbed_gives_nothing() -> None:
     assert await read_undisturbed(read, lambda: writes[0]) is None
 
 
-def test_differences_name_both_sides() -> None:
+def test_drift_report_includes_expected_and_actual_values() -> None:
     assert differences({"a": 1, "b": 2, "c": 3}, {"a": 1, "b": 5, "d": 6}) == {
         "b": (2, 5),
         "c": (3, None),

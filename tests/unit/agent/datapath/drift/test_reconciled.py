@@ -62,7 +62,7 @@ async def _never() -> None:
     await asyncio.Event().wait()
 
 
-async def test_what_others_changed_added_and_removed_is_told_and_mended() -> None:
+async def test_drift_check_repairs_external_changes_to_reconciled_kernel_state() -> None:
     looker = Looker(a=1, b=2, c=3)
     looker.kernel.held = {"a": 1, "b": 20, "d": 4}
     async with running(looker.reconciler.run):
@@ -72,12 +72,12 @@ async def test_what_others_changed_added_and_removed_is_told_and_mended() -> Non
     assert set(drift.differences) == {"B was 0x14, not 0x2", "C was missing, not 0x3", "D was 0x4, not missing"}
 
 
-async def test_a_table_that_is_as_written_tells_nothing() -> None:
+async def test_unchanged_kernel_state_reports_no_drift() -> None:
     looker = Looker(a=1)
     assert await looker.drift.look() == [Drift("words", ())]
 
 
-async def test_what_the_reconciler_writes_while_the_table_is_read_is_no_drift() -> None:
+async def test_reconciler_write_during_drift_check_is_not_reported() -> None:
     looker = Looker(a=1)
 
     def change() -> None:
@@ -90,7 +90,7 @@ async def test_what_the_reconciler_writes_while_the_table_is_read_is_no_drift() 
     assert looker.kernel.held == {"a": 1, "b": 2}
 
 
-async def test_what_the_kernel_refuses_to_take_back_is_told_once() -> None:
+async def test_unrepairable_drift_is_reported_once() -> None:
     looker = Looker(a=1)
     looker.kernel.refused, looker.kernel.held = {"a"}, {}
     async with running(looker.reconciler.run):

@@ -21,7 +21,7 @@ def devices(*uplinks: int, vxlan: int = 0) -> NodeDevices:
     return NodeDevices(host=2, net=3, vxlan=vxlan, uplinks=uplinks, mtu_bytes=1450)
 
 
-def test_every_uplink_and_the_overlay_get_a_program_on_each_side() -> None:
+def test_uplinks_and_overlay_get_ingress_and_egress_bpf_programs() -> None:
     assert attach_points(devices(5, 6, vxlan=4)) == [
         AttachPoint("to_uplink", Side.EGRESS, 5),
         AttachPoint("to_uplink", Side.EGRESS, 6),
@@ -32,24 +32,24 @@ def test_every_uplink_and_the_overlay_get_a_program_on_each_side() -> None:
     ]
 
 
-def test_without_an_overlay_there_is_nothing_to_attach_to() -> None:
+def test_only_uplink_bpf_programs_attach_without_overlay() -> None:
     assert {point.program for point in attach_points(devices(5))} == {"from_uplink", "to_uplink"}
 
 
-def test_pins_are_told_apart_by_program_and_device() -> None:
+def test_bpf_link_pin_names_are_unique_per_program_and_device() -> None:
     points = attach_points(devices(5, 6, vxlan=4))
     assert len({point.pin for point in points}) == len(points)
     assert points[0].pin == "link_to_uplink_5"
 
 
-def test_links_that_nothing_wants_are_detached_and_maps_are_left() -> None:
+def test_bpffs_cleanup_selects_stale_link_pins_but_no_map_pins() -> None:
     present = ["link_to_uplink_5", "link_from_uplink_9", "link_from_overlay_4", "cilia_ct4"]
     assert unwanted_pins(present, ["link_to_uplink_5"]) == ["link_from_overlay_4", "link_from_uplink_9"]
     assert unwanted_pins(present, present) == []
     assert unwanted_pins([], ["link_to_uplink_5"]) == []
 
 
-def test_a_detached_link_loses_its_pin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_detached_bpf_link_is_unpinned(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     detached: list[str] = []
 
     class FakeLink:
@@ -80,13 +80,13 @@ def test_a_detached_link_loses_its_pin(tmp_path: Path, monkeypatch: pytest.Monke
     assert {pin.name for pin in tmp_path.iterdir()} == {"link_to_uplink_5", "cilia_ct4"}
 
 
-def test_filters_go_from_all_own_devices_but_the_wanted_sides_and_never_from_pods() -> None:
+def test_unwanted_tc_filters_are_removed_from_node_devices_but_not_pods() -> None:
     named = {1: "lo", 3: "cilia_net", 5: "eth0", 7: "lxc1"}
     assert sides_without_filter(named, [(5, Side.INGRESS)]) == [(1, Side.INGRESS), (1, Side.EGRESS), (5, Side.EGRESS)]
     assert sides_without_filter({7: "lxc1"}, ()) == []
 
 
-def test_wanted_sides_may_come_from_an_iterator() -> None:
+def test_stale_tc_hook_search_accepts_wanted_hooks_as_iterator() -> None:
     assert sides_without_filter({5: "eth0", 6: "eth1"}, iter([(5, Side.INGRESS), (6, Side.EGRESS)])) == [
         (5, Side.EGRESS),
         (6, Side.INGRESS),

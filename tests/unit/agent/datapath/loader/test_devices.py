@@ -117,7 +117,7 @@ def ensure(*uplinks: str, before: NodeDevices | None = None, **settings: Any) ->
     return ensure_devices(Config(node="node1", ipv4=UNDERLAY, uplinks=uplinks, **settings), BLOCKS, before)
 
 
-def test_a_new_node_gets_its_pair_and_its_overlay(kernel: Kernel) -> None:
+def test_new_node_gets_host_veth_pair_and_vxlan_device(kernel: Kernel) -> None:
     found = ensure()
     assert (found.host, found.net, found.vxlan) == tuple(map(kernel.index, (HOST, NET, VXLAN)))
     assert (found.uplinks, found.hooked_names, found.mtu_bytes) == ((kernel.index("eth0"),), ("eth0", "eth1"), 1450)
@@ -130,7 +130,7 @@ def test_a_new_node_gets_its_pair_and_its_overlay(kernel: Kernel) -> None:
     assert len(kernel.bound) == 1
 
 
-def test_all_devices_are_up_with_the_pods_mtu_and_without_link_local_addresses(kernel: Kernel) -> None:
+def test_cilia_devices_are_up_with_pod_mtu_and_no_link_local_address(kernel: Kernel) -> None:
     found = ensure()
     for name in (HOST, NET, VXLAN):
         assert (kernel.links[name]["mtu"], kernel.links[name]["flags"] & IFF_UP) == (1450, IFF_UP)
@@ -138,14 +138,14 @@ def test_all_devices_are_up_with_the_pods_mtu_and_without_link_local_addresses(k
     assert "flags" not in kernel.links["eth0"]
 
 
-def test_what_exists_is_found_again(kernel: Kernel) -> None:
+def test_agent_reuses_existing_network_devices(kernel: Kernel) -> None:
     first = ensure()
     count = len(kernel.links)
     assert ensure() == first
     assert len(kernel.links) == count
 
 
-def test_native_routing_has_the_underlays_mtu_and_removes_an_overlay(kernel: Kernel) -> None:
+def test_switch_to_native_routing_removes_overlay_device(kernel: Kernel) -> None:
     ensure()
     found = ensure(routing=RoutingMode.NATIVE)
     assert (found.vxlan, found.mtu_bytes) == (0, 1500)
@@ -153,7 +153,7 @@ def test_native_routing_has_the_underlays_mtu_and_removes_an_overlay(kernel: Ker
     assert kernel.links[HOST]["mtu"] == 1500
 
 
-def test_named_uplinks_replace_the_underlays_device(kernel: Kernel) -> None:
+def test_configured_uplinks_replace_underlay_device(kernel: Kernel) -> None:
     found = ensure("eth1", "eth0")
     assert found.uplinks == (kernel.index("eth1"), kernel.index("eth0"))
     assert found.mtu_bytes == 1450
@@ -162,11 +162,11 @@ def test_named_uplinks_replace_the_underlays_device(kernel: Kernel) -> None:
 @pytest.mark.parametrize(
     ("settings", "mtu"), [({"mtu": 9000}, 8950), ({"mtu": 1280}, 1230), ({"mtu": 1280, "pool6": "default6"}, 1280)]
 )
-def test_the_mtu_setting_replaces_the_underlays_but_ipv6_keeps_its_minimum(kernel: Kernel, settings, mtu) -> None:
+def test_mtu_setting_overrides_underlay_but_respects_ipv6_minimum(kernel: Kernel, settings, mtu) -> None:
     assert ensure(**settings).mtu_bytes == kernel.links[VXLAN]["mtu"] == mtu
 
 
-def test_a_running_agent_lists_a_missing_address_or_uplink_as_a_problem(kernel: Kernel) -> None:
+def test_running_agent_reports_missing_node_address_or_uplink(kernel: Kernel) -> None:
     before = ensure("eth1")
     kernel.addresses = {}
     del kernel.links["eth1"]
@@ -186,19 +186,19 @@ def test_a_node_with_its_address_on_lo_takes_the_smallest_mtu_of_its_uplinks(ker
     assert ensure(routing=RoutingMode.NATIVE).mtu_bytes == 65_535
 
 
-def test_an_underlay_address_that_no_device_has_is_named(kernel: Kernel) -> None:
+def test_unassigned_underlay_address_raises_error(kernel: Kernel) -> None:
     kernel.addresses = {}
     with pytest.raises(LinkFailed, match=r"the device with address 192\.0\.2\.1"):
         ensure()
     assert HOST not in kernel.links
 
 
-def test_an_uplink_that_is_not_there_is_named_with_its_setting(kernel: Kernel) -> None:
+def test_missing_uplink_error_names_device_and_setting(kernel: Kernel) -> None:
     with pytest.raises(LinkFailed, match=r"'eth9'.*setting 'uplinks'"):
         ensure("eth0", "eth9")
 
 
-def test_a_device_that_the_kernel_refuses_is_an_error_of_ours_with_its_reason(kernel: Kernel) -> None:
+def test_device_creation_failure_includes_kernel_reason(kernel: Kernel) -> None:
     kernel.refuse = errno.EOPNOTSUPP
     with pytest.raises(LinkFailed, match=r"creation of cilia_.*Operation not supported"):
         ensure()

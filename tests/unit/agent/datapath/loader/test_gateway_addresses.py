@@ -12,6 +12,6 @@ os.system("ip -brief address show lo")
 """
 
 
-def test_a_new_gateway_replaces_the_previous_one_of_its_family() -> None:
+def test_new_gateway_address_replaces_old_one_of_same_ip_family() -> None:
     shown = subprocess.check_output(["unshare", "--net", sys.executable, "-c", PROGRAM], text=True)
     assert shown.split()[2:] == ["10.9.0.1/32", "fd09::1/128"]

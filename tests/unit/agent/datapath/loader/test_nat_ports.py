@@ -27,12 +27,12 @@ from tests.unit.agent.maps import FakeObjects
         ((1024, 65535), (1024, 29999)),
     ],
 )
-def test_masqueraded_flows_take_what_the_node_leaves_over(local: tuple[int, int], expected: tuple[int, int]) -> None:
+def test_snat_range_is_chosen_outside_ephemeral_port_range(local: tuple[int, int], expected: tuple[int, int]) -> None:
     assert masquerade_ports(*local) == expected
 
 
 @given(st.integers(1024, 65_534), st.integers(0, 65_535))
-def test_masqueraded_flows_never_take_a_port_of_the_nodes_own(first: int, more: int) -> None:
+def test_snat_range_never_overlaps_host_ports(first: int, more: int) -> None:
     last = min(first + more, LAST_PORT - 1)
     low, high = masquerade_ports(first, last)
     assert low >= FIRST_PORT
@@ -41,7 +41,7 @@ def test_masqueraded_flows_never_take_a_port_of_the_nodes_own(first: int, more: 
     assert low > 32_767 or high <= LAST_SERVICE_PORT
 
 
-def test_the_node_says_which_ports_are_its_own() -> None:
+def test_ephemeral_port_range_is_read_from_host() -> None:
     first, last = local_ports()
     assert 0 < first < last <= LAST_PORT
 
@@ -56,7 +56,7 @@ def stored(objects: FakeObjects) -> NatPorts:
     return NatPorts.unpack(word.to_bytes(8, "little"))
 
 
-def test_a_change_is_told_once_and_ports_from_earlier_are_still_looked_at(objects: FakeObjects) -> None:
+def test_datapath_still_checks_old_snat_port_range_after_range_change(objects: FakeObjects) -> None:
     word = NatPortsWord(objects.loaded)
     assert word.follow(1024, 29_999)
     assert stored(objects) == NatPorts(1024, 29_999, 1024, 29_999)
@@ -65,7 +65,7 @@ def test_a_change_is_told_once_and_ports_from_earlier_are_still_looked_at(object
     assert stored(objects) == NatPorts(40_000, 65_535, 1024, 65_535)
 
 
-def test_an_agent_that_starts_anew_keeps_what_mappings_have_from_earlier(objects: FakeObjects) -> None:
+def test_datapath_still_checks_old_snat_port_range_after_agent_restart(objects: FakeObjects) -> None:
     NatPortsWord(objects.loaded).follow(50_000, 60_000)
     NatPortsWord(objects.loaded).follow(1024, 29_999)
     assert stored(objects) == NatPorts(1024, 29_999, 1024, 60_000)

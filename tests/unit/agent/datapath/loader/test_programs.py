@@ -144,14 +144,14 @@ def setting(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Setting:
     return Setting(tmp_path, monkeypatch)
 
 
-def test_what_is_as_it_ought_to_be_is_left_alone(setting: Setting) -> None:
+def test_bpf_program_repair_leaves_correct_attachments_unchanged(setting: Setting) -> None:
     setting.control.bound = {7: BOUND}
     assert setting.programs.repair({7: "lxc1"}) == []
     assert (setting.loads, setting.control.unbound) == (1, [])
 
 
 @pytest.mark.parametrize("bound", [(0, 0), (0xC111A, 0), (1, 2)])
-def test_a_pods_device_on_other_blocks_is_bound_again(setting: Setting, bound: tuple[int, int]) -> None:
+def test_pod_device_on_wrong_tc_blocks_is_rebound(setting: Setting, bound: tuple[int, int]) -> None:
     setting.control.bound = {7: bound, 8: BOUND}
     (fault,) = setting.programs.repair({7: "lxc1", 8: "lxc2"})
     assert fault == f"lxc1 was bound to the tc blocks {bound}, not {BOUND}"
@@ -165,7 +165,7 @@ def test_a_pods_device_without_a_qdisc_gets_one(setting: Setting) -> None:
     assert setting.control.unbound == []
 
 
-def test_a_device_that_is_gone_is_no_fault_and_another_error_is(setting: Setting) -> None:
+def test_bpf_program_repair_ignores_missing_device_and_raises_other_errors(setting: Setting) -> None:
     setting.control.gone = {7}
     assert setting.programs.repair({7: "lxc1"}) == []
     setting.control.error = errno.EPERM
@@ -173,7 +173,7 @@ def test_a_device_that_is_gone_is_no_fault_and_another_error_is(setting: Setting
         setting.programs.repair({7: "lxc1"})
 
 
-def test_a_foreign_filter_in_our_block_is_removed_and_named(setting: Setting) -> None:
+def test_third_party_filter_in_cilia_tc_block_is_removed_and_reported(setting: Setting) -> None:
     foreign = Filter("matchall", 5 << 16, 1, 0)
     setting.control.filters[BLOCKS.egress].insert(0, foreign)
     (fault,) = setting.programs.repair({})
@@ -182,7 +182,7 @@ def test_a_foreign_filter_in_our_block_is_removed_and_named(setting: Setting) ->
     assert setting.loads == 1
 
 
-def test_a_block_without_our_program_gets_all_programs_anew(setting: Setting) -> None:
+def test_tc_block_without_cilia_program_triggers_bpf_reload(setting: Setting) -> None:
     setting.control.filters[BLOCKS.ingress].clear()
     (fault,) = setting.programs.repair({})
     assert fault == f"tc block {BLOCKS.ingress} had the programs [], not [100] (from_pod)"
@@ -190,13 +190,13 @@ def test_a_block_without_our_program_gets_all_programs_anew(setting: Setting) ->
     assert setting.programs.repair({}) == []
 
 
-def test_another_program_under_our_handle_is_replaced(setting: Setting) -> None:
+def test_wrong_program_under_cilia_tc_handle_is_replaced(setting: Setting) -> None:
     setting.control.filters[BLOCKS.ingress] = [ours(7)]
     (fault,) = setting.programs.repair({})
     assert "had the programs [7], not [100]" in fault
 
 
-def test_a_link_that_is_gone_is_attached_again(setting: Setting) -> None:
+def test_missing_bpf_link_is_reattached(setting: Setting) -> None:
     point = POINTS[0]
     del setting.links[point.pin]
     (fault,) = setting.programs.repair({})
@@ -204,7 +204,7 @@ def test_a_link_that_is_gone_is_attached_again(setting: Setting) -> None:
     assert setting.programs.repair({}) == []
 
 
-def test_where_the_kernel_knows_no_tcx_nothing_is_said_of_links(setting: Setting) -> None:
+def test_drift_check_skips_bpf_links_without_tcx(setting: Setting) -> None:
     for pin in setting.pins.glob("link_*"):
         pin.unlink()
     setting.links.clear()
@@ -213,7 +213,7 @@ def test_where_the_kernel_knows_no_tcx_nothing_is_said_of_links(setting: Setting
     assert setting.programs.repair({}) == []
 
 
-def test_maps_without_their_pins_are_pinned_again_before_programs_are_loaded(setting: Setting) -> None:
+def test_unpinned_bpf_maps_are_repinned_before_programs_load(setting: Setting) -> None:
     setting.made.clear()
     shutil.rmtree(setting.pins)
     setting.links.clear()
@@ -226,7 +226,7 @@ def test_maps_without_their_pins_are_pinned_again_before_programs_are_loaded(set
 
 
 @pytest.mark.parametrize("remade", [(), ("cilia_nat",)])
-def test_xdp_leaves_before_tc_goes_over_to_new_maps_and_only_then(
+def test_xdp_is_detached_before_tc_reload_only_if_maps_are_recreated(
     setting: Setting, monkeypatch: pytest.MonkeyPatch, remade: tuple[str, ...]
 ) -> None:
     objects, former, when_it_left = FakeObjects(900), dict(setting.links), []
@@ -237,23 +237,23 @@ def test_xdp_leaves_before_tc_goes_over_to_new_maps_and_only_then(
     assert (former in when_it_left) is bool(remade)
 
 
-def test_devices_are_unbound_unless_both_sides_are_on_the_blocks() -> None:
+def test_device_needs_rebinding_unless_both_shared_tc_blocks_match() -> None:
     bound = {1: BOUND, 2: (0, 0xC111B), 3: BOUND[::-1]}
     assert unbound_devices([1, 2, 3, 4], bound, BLOCKS) == [2, 3, 4]
 
 
-def test_filters_are_foreign_by_handle_kind_or_priority() -> None:
+def test_third_party_tc_filters_are_detected_by_handle_kind_or_priority() -> None:
     others = [Filter("bpf", INFO, 1, 7), Filter("flower", INFO, HANDLE, 0), Filter("bpf", INFO + (1 << 16), HANDLE, 7)]
     assert foreign_filters([ours(7), *others]) == others
 
 
-def test_a_missing_link_is_named_by_its_program_and_device() -> None:
+def test_missing_bpf_link_report_names_program_and_device() -> None:
     point = AttachPoint("to_uplink", Side.EGRESS, 5)
     assert list(missing_links({point: 7}, {"to_uplink": 7})) == []
     assert list(missing_links({point: 0}, {"to_uplink": 7})) == ["to_uplink on device 5 was program 0, not 7"]
 
 
-def test_a_new_uplink_gets_the_programs_without_a_reload_and_a_new_mtu_needs_one(setting: Setting) -> None:
+def test_bpf_programs_reload_on_mtu_change_but_not_for_new_uplink(setting: Setting) -> None:
     devices = replace(DEVICES, uplinks=(5, 9))
     setting.programs.set_devices(devices)
     assert (setting.loads, setting.links["link_to_uplink_9"]) == (1, IDS["to_uplink"])

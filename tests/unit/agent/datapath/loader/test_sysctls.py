@@ -45,7 +45,7 @@ def advertise_router():
         raw.sendto(struct.pack("!BBHBBH8x", 134, 0, 0, 64, 0, 1800), ("ff02::1", 0, 0, socket.if_nametoindex("eth0")))
 
 
-def test_a_default_route_from_a_router_advertisement_survives_forwarding(host):
+def test_default_route_from_a_router_advertisement_survives_enabling_forwarding(host):
     block_until(lambda: advertise_router() or default_route())
     assert "net.ipv6.conf.all.forwarding" in enable_forwarding(["eth0"], ipv6=True)
     assert (read("ipv4/ip_forward"), read("ipv6/conf/eth0/forwarding")) == ("1", "1")
@@ -53,24 +53,24 @@ def test_a_default_route_from_a_router_advertisement_survives_forwarding(host):
     assert enable_forwarding(["eth0", "gone0"], ipv6=True) == []
 
 
-def test_a_device_that_ignored_router_advertisements_still_does(host):
+def test_enabling_forwarding_does_not_turn_on_disabled_accept_ra(host):
     (NET / "ipv6/conf/all/forwarding").write_text("1")
     enable_forwarding(["eth0"], ipv6=True)
     assert read("ipv6/conf/eth0/accept_ra") == "1"
 
 
-def test_ipv6_is_left_alone_without_an_ipv6_pool(host):
+def test_ipv6_sysctls_are_unchanged_without_ipv6_pod_pool(host):
     enable_forwarding(["eth0"], ipv6=False)
     assert (read("ipv6/conf/all/forwarding"), read("ipv6/conf/eth0/accept_ra")) == ("0", "1")
 
 
-def test_ipv6_is_turned_on_for_one_device_only(host):
+def test_enabling_ipv6_on_one_device_does_not_affect_others(host):
     (NET / "ipv6/conf/all/disable_ipv6").write_text("1")
     enable_ipv6("eth0")
     assert (read("ipv6/conf/eth0/disable_ipv6"), read("ipv6/conf/lo/disable_ipv6")) == ("0", "1")
 
 
-def test_a_sysctl_that_cannot_be_written_is_named(host, monkeypatch):
+def test_sysctl_write_error_names_sysctl(host, monkeypatch):
     def refuse(*_):
         raise OSError(30, "Read-only file system")
 

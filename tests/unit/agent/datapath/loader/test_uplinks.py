@@ -46,30 +46,30 @@ def with_role(selection, role):
 
 
 @pytest.mark.parametrize(("link", "role"), HOST, ids=[link.name for link, _ in HOST])
-def test_a_device_gets_its_role_by_its_kind(link, role):
+def test_uplink_detection_classifies_devices_by_link_type(link, role):
     device = select().devices.get(INDEX[link.name])
     assert (device and device.role) == role
 
 
-def test_only_devices_without_an_ethernet_header_are_marked_as_such():
+def test_only_devices_without_ethernet_header_are_marked_l3():
     assert [LINKS[index].name for index, device in select().devices.items() if device.is_l3] == ["tailscale0"]
 
 
-def test_named_uplinks_replace_the_detected_ones_and_leave_container_bridges_alone():
+def test_configured_uplinks_override_detection_and_skip_container_bridges():
     selection = select("bond+", "e+")
     assert with_role(selection, UPLINK) == {"bond0", "bond0.7", "eth1"}
     assert with_role(selection, BRIDGE) == {"docker0", "lxcbr0"}
     assert (selection.main, selection.problems) == (tuple(INDEX[name] for name in ("bond0", "bond0.7", "eth1")), ())
 
 
-def test_a_pattern_without_a_match_and_an_unsupported_uplink_are_problems():
+def test_unmatched_uplink_pattern_and_unsupported_link_type_are_reported():
     selection = select("wlan+", "ib0")
     assert (selection.main, with_role(selection, UPLINK)) == ((), set())
     assert "no device matches 'wlan+'" in selection.problems[0]
     assert "uplink ib0 has the unsupported link type 32" in selection.problems[1]
 
 
-def test_a_device_masquerades_with_the_nodes_address_or_else_its_first():
+def test_masquerade_source_is_node_ip_or_first_device_address():
     addresses = [("192.0.2.9", "bond0"), ("192.0.2.1", "bond0"), ("198.51.100.2", "br0"), ("198.51.100.1", "br0")]
     devices = select(addresses=addresses).devices
     assert [text(unpacked(devices[INDEX[name]].ipv4)) for name in ("bond0", "br0")] == ["192.0.2.1", "198.51.100.2"]

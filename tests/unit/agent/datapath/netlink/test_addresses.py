@@ -25,7 +25,7 @@ def found() -> dict[str, DeviceAddress]:
         return {str(ip_address(each.address)): each for each in read_addresses(netlink)}
 
 
-def test_the_addresses_of_all_devices_are_read_with_what_the_kernel_knows_of_them(namespace: Namespace) -> None:
+def test_netlink_dump_returns_device_addresses_with_attributes(namespace: Namespace) -> None:
     ip(
         "addr add 192.0.2.10/24 brd 192.0.2.127 dev d0",
         "addr add 192.0.2.11/24 dev d0",
@@ -52,14 +52,14 @@ class FakeNetlink(RtNetlink):
         return list(self.answers)
 
 
-def test_an_address_that_another_host_has_too_is_marked() -> None:
+def test_netlink_address_dump_flags_duplicate_address() -> None:
     flags = attribute(IFA_FLAGS, (IFA_F_DADFAILED | 0x200).to_bytes(4, "little"))
     body = attribute(IFA_ADDRESS, packed("2001:db8::7")) + flags
     (only,) = read_addresses(FakeNetlink(IFADDRMSG.pack(socket.AF_INET6, 64, 0, 0, 3) + body))
     assert only.is_duplicate
 
 
-def test_answers_without_an_address_and_of_other_families_are_passed_over() -> None:
+def test_netlink_messages_without_address_or_of_other_families_are_skipped() -> None:
     ours = attribute(IFA_LOCAL, packed("192.0.2.1")) + attribute(IFA_BROADCAST, packed("192.0.2.3"))
     answers = (
         IFADDRMSG.pack(socket.AF_INET, 30, 0, 0, 3),

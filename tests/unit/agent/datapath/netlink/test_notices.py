@@ -12,7 +12,7 @@ from tests.unit.agent.datapath.netlink.iproute import ip
 from tests.unit.agent.loops import running
 
 
-async def test_a_notice_comes_for_each_way_in_which_addresses_change(namespace: Namespace) -> None:
+async def test_every_kind_of_address_change_triggers_netlink_notification(namespace: Namespace) -> None:
     noticed = asyncio.Event()
     with Notices(Subject.ADDRESSES) as notices:
         async with running(lambda: notices.watch(noticed.set)):
@@ -32,7 +32,7 @@ async def test_a_notice_comes_for_each_way_in_which_addresses_change(namespace: 
                 noticed.clear()
 
 
-def test_notices_that_found_no_room_are_no_end_to_noticing(namespace: Namespace) -> None:
+def test_netlink_notifications_continue_after_buffer_overflow(namespace: Namespace) -> None:
     uvloop.run(notice_after_overflow())
 
 
@@ -51,7 +51,7 @@ async def notice_after_overflow() -> None:
                 await noticed.wait()
 
 
-async def test_of_links_only_those_that_go_are_noticed(namespace: Namespace) -> None:
+async def test_netlink_link_watcher_reports_only_device_deletions(namespace: Namespace) -> None:
     noticed = asyncio.Event()
     with Notices(Subject.LINKS, RTM_DELLINK) as notices:
         async with running(lambda: notices.watch(noticed.set)):

@@ -16,7 +16,7 @@ NAME = "cilia-test-rates"
 
 
 @pytest.mark.parametrize("rate", [MIN_RATE, 20_000_000, MAX_RATE])
-def test_a_device_gets_its_rate(rate: int) -> None:
+def test_rate_limit_installs_tbf_qdisc(rate: int) -> None:
     create_namespace(NAME)
     try:
         with inside(netns_path(NAME)), RtNetlink() as netlink:

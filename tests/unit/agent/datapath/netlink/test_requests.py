@@ -28,7 +28,7 @@ def read(kind: Any, request: Request) -> Any:
     return message
 
 
-def test_a_pair_is_made_with_its_peer_in_the_pods_namespace_at_once() -> None:
+def test_veth_netlink_request_creates_peer_in_pod_netns() -> None:
     request = requests.new_veth("lxc1", MAC, peer="eth0", peer_mac=PEER_MAC, peer_netns=5, mtu_bytes=1450)
     link = read(ifinfmsg, request)
     assert (request.kind, request.flags) == (requests.RTM_NEWLINK, NLM_F_CREATE | NLM_F_EXCL)
@@ -40,7 +40,7 @@ def test_a_pair_is_made_with_its_peer_in_the_pods_namespace_at_once() -> None:
     assert peer.get("net_ns_fd") == 5
 
 
-def test_a_pair_of_the_node_itself_gets_its_mac_addresses_from_the_kernel() -> None:
+def test_host_veth_netlink_request_leaves_macs_to_kernel() -> None:
     link = read(ifinfmsg, requests.new_local_veth("cilia_host", peer="cilia_net", mtu_bytes=1450))
     peer = link.get("linkinfo").get("data").get_attr("VETH_INFO_PEER")
     for each, name in ((link, "cilia_host"), (peer, "cilia_net")):
@@ -48,7 +48,7 @@ def test_a_pair_of_the_node_itself_gets_its_mac_addresses_from_the_kernel() -> N
     assert peer.get("net_ns_fd") is None
 
 
-def test_a_vxlan_device_gets_its_peer_with_each_packet_and_learns_none() -> None:
+def test_vxlan_netlink_request_sets_collect_metadata_and_disables_learning() -> None:
     request = requests.new_vxlan("cilia_vxlan", 8472)
     link = read(ifinfmsg, request)
     info = link.get("linkinfo")
@@ -56,14 +56,14 @@ def test_a_vxlan_device_gets_its_peer_with_each_packet_and_learns_none() -> None
     assert (link.get("ifname"), info.get("kind"), *options.values()) == ("cilia_vxlan", "vxlan", 8472, 1, 0)
 
 
-def test_a_device_gets_another_mtu_or_asks_for_no_neighbour() -> None:
+def test_netlink_link_requests_set_mtu_and_noarp() -> None:
     link = read(ifinfmsg, requests.set_mtu(7, 1450))
     assert (link["index"], link.get("mtu"), link["change"]) == (7, 1450, 0)
     silent = read(ifinfmsg, requests.without_arp(7))
     assert (silent["index"], silent["flags"], silent["change"]) == (7, 0x80, 0x80)
 
 
-def test_a_device_is_removed_by_name_and_brought_up_by_index() -> None:
+def test_netlink_requests_delete_device_by_name_and_set_it_up_by_index() -> None:
     gone = requests.delete_link("lxc1")
     assert (gone.kind, read(ifinfmsg, gone).get("ifname")) == (requests.RTM_DELLINK, "lxc1")
     up = requests.set_up(7)
@@ -71,19 +71,19 @@ def test_a_device_is_removed_by_name_and_brought_up_by_index() -> None:
     assert (up.kind, link["index"], link["flags"], link["change"]) == (requests.RTM_SETLINK, 7, 1, 1)
 
 
-def test_the_state_of_a_link_is_asked_for_by_index() -> None:
+def test_netlink_link_state_is_requested_by_index() -> None:
     request = requests.sync_link_state(7)
     assert (request.kind, read(ifinfmsg, request)["index"]) == (requests.RTM_GETLINK, 7)
 
 
-def test_a_device_gets_no_link_local_address() -> None:
+def test_netlink_link_request_disables_link_local_address_generation() -> None:
     link = read(ifinfmsg, requests.without_link_local(7))
     assert link["index"] == 7
     assert link.get("af_spec").get("AF_INET6").get("IFLA_INET6_ADDR_GEN_MODE") == 1
 
 
 @pytest.mark.parametrize(("address", "family", "bits"), [("10.1.0.2", IPV4, 32), ("fd00::2", IPV6, 128)])
-def test_an_address_is_alone_on_its_link_and_in_use_at_once(address: str, family: int, bits: int) -> None:
+def test_netlink_address_request_adds_host_address_usable_immediately(address: str, family: int, bits: int) -> None:
     request = requests.add_address(7, address)
     found = read(ifaddrmsg, request)
     assert (request.kind, request.flags) == (requests.RTM_NEWADDR, NLM_F_CREATE | NLM_F_EXCL)
@@ -92,7 +92,7 @@ def test_an_address_is_alone_on_its_link_and_in_use_at_once(address: str, family
 
 
 @pytest.mark.parametrize(("address", "family"), [("10.1.0.1", IPV4), ("fd00::1", IPV6)])
-def test_a_neighbour_is_there_for_good(address: str, family: int) -> None:
+def test_netlink_neighbour_request_adds_permanent_entry(address: str, family: int) -> None:
     request = requests.set_neighbour(7, address, MAC)
     found = read(ndmsg, request)
     assert request.flags == NLM_F_CREATE | NLM_F_REPLACE
@@ -101,25 +101,25 @@ def test_a_neighbour_is_there_for_good(address: str, family: int) -> None:
 
 
 @pytest.mark.parametrize(("address", "family", "bits"), [("10.1.0.2", IPV4, 32), ("fd00::2", IPV6, 128)])
-def test_a_pod_is_behind_its_link(address: str, family: int, bits: int) -> None:
+def test_pod_route_is_link_scoped_host_route(address: str, family: int, bits: int) -> None:
     route = read(rtmsg, requests.set_host_route(7, address))
     assert (route["family"], route["dst_len"], route["scope"], route["table"]) == (family, bits, 253, 254)
     assert (route.get("dst"), route.get("oif"), route.get("gateway")) == (address, 7, None)
 
 
 @pytest.mark.parametrize(("gateway", "family"), [("10.1.0.1", IPV4), ("fd00::1", IPV6)])
-def test_all_else_goes_by_a_gateway_that_is_on_the_link_whatever_the_addresses_say(gateway: str, family: int) -> None:
+def test_default_route_uses_onlink_gateway(gateway: str, family: int) -> None:
     route = read(rtmsg, requests.add_default_route(7, gateway))
     assert (route["family"], route["dst_len"], route["flags"]) == (family, 0, requests.RTNH_F_ONLINK)
     assert (route.get("gateway"), route.get("oif"), route.get("dst")) == (gateway, 7, None)
 
 
 @given(st.ip_addresses(), st.integers(1, 2**31 - 1))
-def test_every_address_is_read_back(address: object, ifindex: int) -> None:
+def test_any_address_round_trips_through_netlink_encoding(address: object, ifindex: int) -> None:
     found = read(ifaddrmsg, requests.add_address(ifindex, str(address)))
     assert (ip_address(found.get("local")), found["index"]) == (address, ifindex)
 
 
 @pytest.mark.parametrize("name", ["e", "eth0", "a-name-15-bytes"])
-def test_names_of_all_lengths_are_read_back(name: str) -> None:
+def test_link_names_of_any_length_round_trip_through_netlink(name: str) -> None:
     assert read(ifinfmsg, requests.delete_link(name)).get("ifname") == name

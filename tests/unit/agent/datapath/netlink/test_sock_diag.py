@@ -8,7 +8,7 @@ from services.agent.datapath.netlink.sock_diag import socket_peers
 from tests.unit.agent.datapath.netlink.iproute import ip
 
 
-def test_the_peers_of_connected_sockets_are_found_as_the_maps_have_them(namespace: Namespace) -> None:
+def test_sock_diag_lists_peer_addresses_in_bpf_map_format(namespace: Namespace) -> None:
     ip("link set lo up")
     over_tcp, over_udp = "127.77.1.2", "127.77.3.4"
     with create_server((over_tcp, 0)) as server, socket(AF_INET, SOCK_DGRAM) as datagrams:

@@ -60,7 +60,7 @@ def u32(value: int) -> bytes:
     return struct.pack("=I", value)
 
 
-def test_a_pods_device_is_bound_to_both_blocks(netlink: FakeNetlink) -> None:
+def test_pod_device_is_bound_to_ingress_and_egress_tc_blocks(netlink: FakeNetlink) -> None:
     TrafficControl().bind_to_blocks(7, TcBlocks(0xC111A, 0xC111B))
     ((kind, flags, body),) = netlink.asked
     ifindex, handle, parent, _, given = read(body)
@@ -69,7 +69,7 @@ def test_a_pods_device_is_bound_to_both_blocks(netlink: FakeNetlink) -> None:
     assert given == {1: b"clsact\0", 13: u32(0xC111A), 14: u32(0xC111B)}
 
 
-def test_a_device_that_has_a_qdisc_keeps_it_and_another_error_rises(netlink: FakeNetlink) -> None:
+def test_qdisc_creation_ignores_only_already_exists_error(netlink: FakeNetlink) -> None:
     netlink.error = errno.EEXIST
     TrafficControl().ensure_clsact(7)
     with pytest.raises(FileExistsError):
@@ -79,7 +79,7 @@ def test_a_device_that_has_a_qdisc_keeps_it_and_another_error_rises(netlink: Fak
         TrafficControl().ensure_clsact(7)
 
 
-def test_the_filter_of_a_block_runs_the_program_in_direct_action(netlink: FakeNetlink) -> None:
+def test_tc_block_filter_uses_direct_action(netlink: FakeNetlink) -> None:
     TrafficControl().replace_block_filter(0xC111A, 5, "from_pod")
     ((kind, flags, body),) = netlink.asked
     ifindex, handle, parent, info, given = read(body)
@@ -91,26 +91,26 @@ def test_the_filter_of_a_block_runs_the_program_in_direct_action(netlink: FakeNe
 
 
 @pytest.mark.parametrize(("side", "parent"), [(Side.INGRESS, 0xFFFF_FFF2), (Side.EGRESS, 0xFFFF_FFF3)])
-def test_the_filter_of_a_device_stands_on_one_side(netlink: FakeNetlink, side: Side, parent: int) -> None:
+def test_device_tc_filter_attaches_to_requested_direction(netlink: FakeNetlink, side: Side, parent: int) -> None:
     TrafficControl().replace_filter(7, side, 5, "to_uplink")
     assert read(netlink.asked[0][2])[:3] == (7, tc.HANDLE, parent)
 
 
 @pytest.mark.parametrize("error", [0, errno.ENOENT, errno.EINVAL, errno.ENODEV])
-def test_a_filter_of_ours_that_is_gone_needs_no_removal(netlink: FakeNetlink, error: int) -> None:
+def test_deleting_missing_tc_filter_succeeds(netlink: FakeNetlink, error: int) -> None:
     netlink.error = error
     TrafficControl().delete_filter(7, Side.INGRESS)
     ifindex, handle, parent, info, given = read(netlink.asked[0][2])
     assert (ifindex, handle, parent, info, given) == (7, tc.HANDLE, Side.INGRESS, tc.INFO, {1: b"bpf\0"})
 
 
-def test_a_removal_that_the_kernel_refuses_rises(netlink: FakeNetlink) -> None:
+def test_tc_filter_deletion_raises_kernel_error(netlink: FakeNetlink) -> None:
     netlink.error = errno.EPERM
     with pytest.raises(PermissionError):
         TrafficControl().delete_filter(7, Side.INGRESS)
 
 
-def test_devices_and_their_blocks_are_listed_and_other_qdiscs_are_not(netlink: FakeNetlink) -> None:
+def test_tc_block_bindings_are_listed_only_for_clsact_qdiscs(netlink: FakeNetlink) -> None:
     netlink.dumps = [
         message(7, 0, 0, 0, kind=b"clsact\0", ingress=u32(0xC111A), egress=u32(0xC111B)),
         message(8, 0, 0, 0, kind=b"clsact\0"),
@@ -119,7 +119,7 @@ def test_devices_and_their_blocks_are_listed_and_other_qdiscs_are_not(netlink: F
     assert TrafficControl().bound_blocks() == {7: (0xC111A, 0xC111B), 8: (0, 0)}
 
 
-def test_filters_of_a_block_are_listed_with_their_programs(netlink: FakeNetlink) -> None:
+def test_tc_block_filters_are_listed_with_their_bpf_programs(netlink: FakeNetlink) -> None:
     ours = attribute(11, u32(42))
     netlink.dumps = [
         message(0xFFFF_FFFF, 0, 0xC111A, tc.INFO, kind=b"bpf\0"),  # the chain's head, without options
@@ -132,7 +132,7 @@ def test_filters_of_a_block_are_listed_with_their_programs(netlink: FakeNetlink)
     assert str(found[1]) == "a matchall filter of priority 5 with program 0"
 
 
-def test_a_foreign_filter_is_removed_by_its_own_kind_and_handle(netlink: FakeNetlink) -> None:
+def test_third_party_tc_filter_is_deleted_by_kind_and_handle(netlink: FakeNetlink) -> None:
     TrafficControl().delete_block_filter(0xC111A, Filter("matchall", 5 << 16, 1, 0))
     ifindex, handle, parent, info, given = read(netlink.asked[0][2])
     assert (ifindex, handle, parent, info) == (0xFFFF_FFFF, 1, 0xC111A, 5 << 16)
@@ -141,7 +141,7 @@ def test_a_foreign_filter_is_removed_by_its_own_kind_and_handle(netlink: FakeNet
     TrafficControl().delete_block_filter(0xC111A, Filter("matchall", 5 << 16, 1, 0))
 
 
-def test_the_qdisc_goes_with_all_of_its_filters(netlink: FakeNetlink) -> None:
+def test_unbinding_device_from_tc_blocks_deletes_clsact_qdisc(netlink: FakeNetlink) -> None:
     with TrafficControl() as control:
         control.delete_clsact(7)
     assert read(netlink.asked[0][2])[:3] == (7, tc.CLSACT_HANDLE, tc.TC_H_CLSACT)

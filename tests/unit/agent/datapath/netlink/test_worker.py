@@ -10,7 +10,7 @@ import pytest
 from services.agent.datapath.netlink.worker import open_worker
 
 
-async def test_a_call_returns_its_result_or_raises_its_error_and_runs_elsewhere() -> None:
+async def test_blocking_call_runs_in_worker_thread_and_returns_result_or_error() -> None:
     async with open_worker("links") as worker:
         assert await worker.run(threading.get_ident) != threading.get_ident()
         assert await worker.run(int, "ff", base=16) == 255
@@ -18,7 +18,7 @@ async def test_a_call_returns_its_result_or_raises_its_error_and_runs_elsewhere(
             await worker.run(int, "x")
 
 
-async def test_calls_are_carried_out_one_after_the_other() -> None:
+async def test_netlink_worker_thread_runs_calls_sequentially() -> None:
     order: list[str] = []
     release = threading.Event()
 
@@ -35,7 +35,7 @@ async def test_calls_are_carried_out_one_after_the_other() -> None:
     assert order == ["slow", "fast"]
 
 
-async def test_a_call_that_has_begun_ends_even_if_its_caller_is_cancelled() -> None:
+async def test_started_worker_thread_call_completes_despite_caller_cancellation() -> None:
     begun, release, ended = threading.Event(), threading.Event(), threading.Event()
 
     def slow() -> None:

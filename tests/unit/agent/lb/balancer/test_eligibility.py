@@ -32,7 +32,7 @@ def eligible(
     return " ".join(name.decode() for name, _ in eligible_backends(targets(names), HERE, choices, is_local=is_local))
 
 
-def test_terminating_backends_serve_only_where_nothing_else_is_left() -> None:
+def test_terminating_backends_are_used_only_as_last_resort() -> None:
     assert eligible("far terminating unready maintenance quarantined weightless") == "far"
     assert eligible("terminating unready maintenance quarantined weightless") == "terminating"
     assert eligible("unready maintenance quarantined weightless") == ""
@@ -61,7 +61,9 @@ def test_terminating_backends_serve_only_where_nothing_else_is_left() -> None:
         ("for-south abroad overseas", Preference.NONE, "for-south abroad overseas"),
     ],
 )
-def test_the_closest_are_preferred_and_never_to_nobody(names: str, preference: Preference, wanted: str) -> None:
+def test_topologically_closest_backends_are_preferred_with_fallback_to_others(
+    names: str, preference: Preference, wanted: str
+) -> None:
     assert eligible(names, preference) == wanted
 
 
@@ -75,7 +77,7 @@ def test_the_closest_are_preferred_and_never_to_nobody(names: str, preference: P
         ("quarantined", False, "quarantined"),
     ],
 )
-def test_who_is_left_out_is_told_why(name: str, is_local: bool, why: str) -> None:
+def test_backend_excluded_from_load_balancing_reports_the_reason(name: str, is_local: bool, why: str) -> None:
     assert why_not_eligible(BACKENDS[name], {}, HERE, Balancing(), is_local=is_local) == why
 
 
@@ -92,18 +94,18 @@ def test_who_is_left_out_is_told_why(name: str, is_local: bool, why: str) -> Non
         ("unready draining", "local", "draining"),
     ],
 )
-def test_a_clusters_backends_are_preferred_while_they_are_fit(names: str, affinity: str, wanted: str) -> None:
+def test_cluster_affinity_applies_while_preferred_backends_are_healthy(names: str, affinity: str, wanted: str) -> None:
     """Backends of a draining cluster are used only as a last resort."""
     assert eligible(names, affinity=affinity) == wanted
 
 
-def test_affinity_comes_before_closeness_and_after_the_policy_local() -> None:
+def test_cluster_affinity_ranks_below_local_traffic_policy_and_above_topology() -> None:
     assert eligible("far abroad", Preference.SAME_ZONE, affinity="local") == "far"
     assert eligible("own abroad", is_local=True, affinity="remote") == "own"
     assert eligible("far abroad", is_local=True) == ""
 
 
-def test_affinity_is_given_as_the_reason_only_where_it_is() -> None:
+def test_cluster_affinity_is_given_as_backend_exclusion_reason_only_if_it_applies() -> None:
     choices = Balancing(cluster_affinity=Affinity.LOCAL)
     cases = (("abroad", "far"), ("overseas", "abroad"), ("draining", "far"))
     assert [

@@ -57,7 +57,7 @@ async def running() -> AsyncIterator[Tables]:
 
 
 @in_fake_time
-async def test_a_second_snapshot_changes_only_the_services_that_differ() -> None:
+async def test_second_service_snapshot_changes_only_the_services_that_differ() -> None:
     async with running() as tables:
         assert await tables.sync() == VIEWS
         restored = VIEWS | {"a/1": service_view(["10.1.0.3"], "a/1")}
@@ -70,7 +70,7 @@ async def test_a_second_snapshot_changes_only_the_services_that_differ() -> None
 
 
 @in_fake_time
-async def test_a_delta_applies_after_the_snapshot_that_the_reader_has_not_taken_yet() -> None:
+async def test_service_delta_is_applied_after_pending_snapshot() -> None:
     async with running() as tables:
         await tables.streams[1].wait_complete()
         moved = service_view(["10.1.0.3"], "a/1")

@@ -24,14 +24,14 @@ PODS = [f"10.1.0.{number}" for number in range(1, 7)]
 SHARD = [shard_of("default/web")]
 
 
-def test_all_nodes_have_the_same_table_in_whichever_order_they_heard() -> None:
+def test_maglev_table_is_independent_of_backend_order() -> None:
     """The Maglev table does not depend on the order in which a node received the backends."""
     one, other = (service_view(pods, balancing=Balancing(Algorithm.MAGLEV)) for pods in (PODS, PODS[::-1]))
     assert entries_of(one, HERE) == entries_of(other, Place("there"))
 
 
 @in_fake_time
-async def test_a_change_is_in_force_and_acknowledged_only_once_both_tables_have_it() -> None:
+async def test_service_change_is_programmed_only_after_service_and_backend_updates_arrive() -> None:
     rig = Rig()
     await rig.apply(service_view(PODS[:1]))
     moved = service_view(PODS[1:2], generation=2, ports=(ServicePort("", 6, 81),))
@@ -47,7 +47,7 @@ async def test_a_change_is_in_force_and_acknowledged_only_once_both_tables_have_
 
 
 @in_fake_time
-async def test_a_restart_writes_nothing_however_late_the_backends_come() -> None:
+async def test_agent_restart_rewrites_no_service_when_backends_arrive_late() -> None:
     """A restarted agent does not replace programmed services with incomplete tables."""
     former, view, written = Rig(), service_view(PODS), list[str]()
     await former.apply(view)
@@ -65,7 +65,7 @@ async def test_a_restart_writes_nothing_however_late_the_backends_come() -> None
 
 
 @in_fake_time
-async def test_what_was_deleted_meanwhile_goes_once_all_is_known_and_before_it_is_acknowledged() -> None:
+async def test_service_deleted_while_agent_was_down_is_pruned_before_acknowledgement() -> None:
     """A service deleted while the agent was down is pruned once the tables are complete."""
     former = Rig()
     await former.apply(service_view(PODS))
@@ -81,7 +81,7 @@ async def test_what_was_deleted_meanwhile_goes_once_all_is_known_and_before_it_i
 
 
 @in_fake_time
-async def test_a_service_without_room_stays_as_it_was_and_says_so() -> None:
+async def test_service_update_exceeding_map_capacity_is_reported_and_not_applied() -> None:
     """An update that does not fit into the maps leaves the service unchanged and is reported."""
     rig = Rig(MemoryObjects(cilia_slots=6))
     await rig.apply(service_view(PODS[:3]))
@@ -101,7 +101,7 @@ async def test_a_service_without_room_stays_as_it_was_and_says_so() -> None:
 
 
 @in_fake_time
-async def test_a_write_that_the_kernel_breaks_off_is_finished_later(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_interrupted_service_map_write_is_completed_on_retry(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> None:
         raise MapError("cilia_frontends", "update", errno.ENOMEM)
 
@@ -122,7 +122,7 @@ async def test_a_write_that_the_kernel_breaks_off_is_finished_later(monkeypatch:
 
 
 @in_fake_time
-async def test_a_set_that_was_in_use_again_waits_for_another_grace_period() -> None:
+async def test_reused_backend_set_waits_another_grace_period_before_deletion() -> None:
     rig = Rig()
 
     async def there_and_back() -> None:
@@ -137,7 +137,7 @@ async def test_a_set_that_was_in_use_again_waits_for_another_grace_period() -> N
 
 
 @in_fake_time
-async def test_flows_end_with_their_backend_and_those_of_udp_with_its_health() -> None:
+async def test_removed_backend_loses_all_flows_but_unhealthy_backend_only_udp_flows() -> None:
     rig, gone = Rig(), list[structs.Backend]()
     rig.maps.backends_ended.subscribe(gone.extend)
     await rig.apply(service_view(PODS))
@@ -150,7 +150,7 @@ async def test_flows_end_with_their_backend_and_those_of_udp_with_its_health() -
 
 
 @in_fake_time
-async def test_rows_that_make_no_entries_leave_their_service_as_it_was() -> None:
+async def test_invalid_service_updates_leave_programmed_service_unchanged() -> None:
     rig = Rig()
     await rig.apply(service_view(PODS))
     for bad in (service_view(["nowhere"]), service_view({PODS[0]: Backend(1, weight=1 << 16)})):
@@ -162,7 +162,7 @@ async def test_rows_that_make_no_entries_leave_their_service_as_it_was() -> None
 
 @pytest.mark.parametrize("meddling", [*range(len(LAYOUTS)), "frontend"])
 @in_fake_time
-async def test_meddling_is_found_and_mended(meddling: int | str) -> None:
+async def test_service_map_drift_is_detected_and_repaired(meddling: int | str) -> None:
     rig = Rig()
     await rig.apply(service_view(PODS, balancing=Balancing(Algorithm.MAGLEV, source_ranges=("10.0.0.0/8",))))
     list(rig.reconciler.plan.complete())
@@ -181,7 +181,9 @@ async def test_meddling_is_found_and_mended(meddling: int | str) -> None:
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("order", [(1, 2), (2, 1)])
 @in_fake_time
-async def test_a_shared_address_is_public_until_its_last_service_goes(order: tuple[int, int], restarts: bool) -> None:
+async def test_shared_public_ip_stays_programmed_until_last_service_is_removed(
+    order: tuple[int, int], restarts: bool
+) -> None:
     rig, address = Rig(), structs.FrontendKey(parse_packed(WEB.balancer_ips[0]), 0, 0, is_external=True)
     for _ in range(1 + restarts):
         rig = Rig(rig.objects)
@@ -197,7 +199,7 @@ async def test_a_shared_address_is_public_until_its_last_service_goes(order: tup
 
 
 @in_fake_time
-async def test_a_removal_that_failed_is_not_acknowledged(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_agent_does_not_acknowledge_failed_service_removal(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> None:
         raise MapError("cilia_frontends", "delete", errno.ENOMEM)
 
@@ -217,7 +219,7 @@ async def test_a_removal_that_failed_is_not_acknowledged(monkeypatch: pytest.Mon
 
 
 @in_fake_time
-async def test_nothing_is_acknowledged_between_two_slices_of_pruning(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_agent_acknowledges_services_only_after_pruning_stale_ones(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(plan, "SLICE", 1)
     former = Rig()
     await former.apply(service_view(PODS))
@@ -232,7 +234,7 @@ async def test_nothing_is_acknowledged_between_two_slices_of_pruning(monkeypatch
 
 
 @in_fake_time
-async def test_a_service_gets_its_id_back_from_one_that_a_restore_has_undone() -> None:
+async def test_service_regains_its_id_from_service_lost_in_etcd_restore() -> None:
     rig = Rig()
     await rig.apply(service_view(PODS[:1]))
     await rig.apply(service_view(PODS[1:], "default/lost"), "default/lost")  # its shard is behind
@@ -241,7 +243,9 @@ async def test_a_service_gets_its_id_back_from_one_that_a_restore_has_undone() -
 
 
 @in_fake_time
-async def test_flows_that_a_broken_off_write_has_ended_are_told_of(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_backends_removed_by_interrupted_service_map_write_are_still_reported(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     def refuse(*_: object) -> None:
         raise MapError("cilia_frontends", "update", errno.ENOMEM)
 
@@ -254,7 +258,7 @@ async def test_flows_that_a_broken_off_write_has_ended_are_told_of(monkeypatch: 
 
 
 @in_fake_time
-async def test_a_change_is_acknowledged_though_others_never_stop_coming() -> None:
+async def test_service_change_is_acknowledged_under_continuous_churn() -> None:
     rig, view = Rig(), service_view(PODS)
     rig.hear_service(view)
     rig.hear_backends(view)
@@ -279,7 +283,7 @@ async def test_a_node_that_learns_its_zone_prefers_the_backends_there() -> None:
 
 
 @in_fake_time
-async def test_a_service_with_more_backend_ports_than_the_map_holds_stays_as_it_was() -> None:
+async def test_service_update_with_too_many_backend_ports_is_not_applied() -> None:
     rig, ports = Rig(), tuple(ServicePort(f"p{number}", 6, number) for number in range(1, 4097))
     await rig.apply(service_view(PODS[:1], ports=ports))
     assert rig.served(4096) == PODS[:1]

@@ -50,7 +50,7 @@ async def node(tmp_path):
     return await Node(tmp_path).start()
 
 
-async def test_a_route_waits_for_the_frontend_but_a_withdrawal_does_not(node):
+async def test_bgp_advertisement_waits_for_programmed_service_but_withdrawal_does_not(node):
     node.is_programmed = False
     assert not await node.step(web=local("here"))
     node.is_programmed = True
@@ -60,27 +60,27 @@ async def test_a_route_waits_for_the_frontend_but_a_withdrawal_does_not(node):
     assert not await node.step(web=local("there"))
 
 
-async def test_a_shared_address_goes_with_the_last_local_backend(node):
+async def test_bgp_route_of_shared_service_ip_is_withdrawn_with_last_local_backend(node):
     await node.step(web=local("here"), other=local("here"))
     assert PREFIX in await node.step(web=local("there"))
     assert not await node.step(other=local("there"))
 
 
-async def test_a_new_agent_keeps_routes_and_their_classes_until_it_knows_all_services(node):
+async def test_restarted_agent_keeps_bgp_routes_and_attributes_until_services_sync(node):
     before = await node.step(TAGGED, web=WEB)
     await node.start()
     assert await node.step(is_complete=False) == before == {PREFIX: ((1, 1),)}
     assert not await node.step()
 
 
-async def test_a_damaged_state_file_changes_no_route(node):
+async def test_damaged_state_file_changes_no_bgp_route(node):
     await node.step(TAGGED, web=WEB)
     (node.directory / "bgp/state.json").write_text("{")
     await node.start()
     assert (await node.step(TAGGED, web=WEB), node.writes) == ({PREFIX: ((1, 1),)}, 1)
 
 
-async def test_routes_are_withdrawn_while_the_configuration_cannot_be_written(node):
+async def test_bgp_routes_are_withdrawn_while_the_configuration_cannot_be_written(node):
     await node.step(web=WEB)
     (obstacle := node.directory / "bgp/next.conf").mkdir()
     with pytest.raises(IsADirectoryError):
@@ -90,7 +90,7 @@ async def test_routes_are_withdrawn_while_the_configuration_cannot_be_written(no
     assert await node.step(TAGGED) == {"203.0.113.2/32": ((1, 1),)}
 
 
-async def test_a_drained_node_keeps_only_local_routes_and_marks_them(node):
+async def test_drained_node_keeps_bgp_routes_only_for_local_traffic_policy_services(node):
     assert await node.step(drain=Drain.WARNING, web=WEB) == {PREFIX: (GRACEFUL_SHUTDOWN,)}
     assert not await node.step(drain=Drain.DONE, web=WEB)
     assert await node.step(drain=Drain.DONE, web=local("here")) == {PREFIX: (GRACEFUL_SHUTDOWN,)}
@@ -100,7 +100,7 @@ async def test_a_drained_node_keeps_only_local_routes_and_marks_them(node):
     ("given", "is_advertised"),
     [(BGP_CLASS, True), (DEFAULT_CLASS, True), (L2_CLASS, False), ("example.com/other", False)],
 )
-async def test_the_class_of_a_service_decides(node, given, is_advertised):
+async def test_load_balancer_class_determines_whether_service_is_advertised_over_bgp(node, given, is_advertised):
     assert (
         bool(await node.step(web=service_view([], balancer_ips=("203.0.113.1",), balancer_class=given)))
         is is_advertised

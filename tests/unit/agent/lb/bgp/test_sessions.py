@@ -20,7 +20,7 @@ def resolve(**fields):
     return resolve_session(replace(PEERING, **fields), HOST, PASSWORDS, ("192.0.2.2",))
 
 
-def test_names_never_reach_the_configuration():
+def test_user_supplied_names_never_appear_in_bird_config():
     text = '"; } users text'
     session = resolve(instance=text, name=text, peer_config=text, address=f"fd00::1%{text}")
     config = render_config([session], {7: ((text, Attributes()),)})
@@ -28,12 +28,12 @@ def test_names_never_reach_the_configuration():
     assert "krt_metric = 7" in config
 
 
-def test_a_peer_gets_only_the_classes_of_its_peer_config():
+def test_bgp_peer_gets_only_routes_of_its_peer_config():
     config = render_config([resolve(peer_config="a")], {1: (("a", Attributes()),), 2: (("b", Attributes()),)})
     assert ("krt_metric = 1" in config, "krt_metric = 2" in config) == (True, False)
 
 
-def test_the_host_completes_a_session():
+def test_bgp_session_defaults_are_derived_from_host_network():
     assert resolve().peering.options.families == (4,)
     assert resolve(options=PeerOptions(source_interface="lo")).peering.local_address == "10.9.9.9"
     found = resolve(address="", gateway_family=6)
@@ -52,12 +52,12 @@ def test_the_host_completes_a_session():
         ({"address": "", "gateway_family": 4}, "no IPv4 default route"),
     ],
 )
-def test_an_incomplete_peering_gets_no_session(fields, reason):
+def test_incomplete_bgp_peer_config_gets_no_session(fields, reason):
     with pytest.raises(NoSession, match=reason):
         resolve(**fields)
 
 
-def test_a_session_uses_the_link_of_its_route_even_without_a_carrier():
+def test_bgp_session_uses_the_link_of_its_route_even_without_a_carrier():
     twins = {"eth0": (ip_interface("192.0.2.2/24"),), "eth1": (ip_interface("192.0.2.3/24"),)}
     host = Host(twins, sources={"192.0.2.1": "192.0.2.3"}, down={"eth1"})
     assert resolve_session(PEERING, host, PASSWORDS, ()).interface == "eth1"

@@ -13,21 +13,21 @@ ADVERT = Advert(SENDER, 7, 1.2, ONE + TWO)
 WIRE = b"CIL112345678\x02\x00\x07\x04\xb0\x02" + ONE + TWO
 
 
-def test_the_format_is_fixed_and_padding_says_nothing() -> None:
+def test_l2_election_message_wire_format_is_stable() -> None:
     assert ADVERT.pack() == WIRE
     assert Advert.parse(WIRE + bytes(20)) == ADVERT
 
 
-def test_damaged_and_foreign_frames_are_no_advertisements() -> None:
+def test_corrupt_and_unrelated_frames_are_not_parsed_as_l2_election_messages() -> None:
     wrong = [b"CIL2" + WIRE[4:], WIRE[:12] + b"\x03" + WIRE[13:], *(WIRE[:length] for length in range(len(WIRE)))]
     assert not any(map(Advert.parse, wrong))
 
 
-def test_nobody_claims_for_long_with_one_frame() -> None:
+def test_lifetime_in_l2_election_message_is_capped() -> None:
     assert Advert.parse(ADVERT._replace(life_seconds=60).pack()) == ADVERT._replace(life_seconds=MAX_LIFE_SECONDS)
 
 
-def test_a_page_is_prolonged_replaced_and_expires() -> None:
+def test_l2_election_ip_claims_expire_unless_renewed() -> None:
     claims = Claims()
     assert claims.hear(ADVERT, 0) == {ONE, TWO}
     assert not claims.hear(ADVERT, 1)
@@ -39,7 +39,9 @@ def test_a_page_is_prolonged_replaced_and_expires() -> None:
 
 
 @pytest.mark.parametrize(("bound", "kept"), [("MAX_PAGES", 10), ("MAX_CLAIMS", 5)])
-def test_a_flood_is_bounded_and_displaces_no_holder(bound: str, kept: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_l2_election_message_flood_evicts_no_existing_ip_claim(
+    bound: str, kept: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(adverts, bound, 10)
     claims = Claims()
     claims.hear(ADVERT, 0)
@@ -51,7 +53,7 @@ def test_a_flood_is_bounded_and_displaces_no_holder(bound: str, kept: int, monke
     assert [*claims.rivals(ONE)] == [SENDER]
 
 
-def test_pages_fit_a_frame_and_their_gaps_are_filled() -> None:
+def test_l2_election_ip_claims_are_split_into_frame_sized_messages() -> None:
     holdings = Holdings()
     *first, last = addresses(PAGE_ADDRESSES + 2)
     assert [*map(holdings.add, first)] == [0] * PAGE_ADDRESSES + [1]

@@ -36,14 +36,16 @@ def local(*backends: Backend, prefix: str = "10.0.0.") -> ServiceView:
         ([ANYWHERE, local(Backend(1, node="b/here", cluster="b"))], True),
     ],
 )
-def test_a_candidate_can_serve_all_that_anybody_can(views: list[ServiceView], is_candidate: bool) -> None:
+def test_node_is_l2_announcement_candidate_only_if_it_can_serve_address(
+    views: list[ServiceView], is_candidate: bool
+) -> None:
     candidacy = Candidacy("here")
     for view in views:
         candidacy.follow(None, view)
     assert bool(candidacy.addresses) == is_candidate
 
 
-def test_a_shared_address_comes_with_the_first_service_and_goes_with_the_last() -> None:
+def test_shared_ip_stays_eligible_for_l2_announcement_until_last_service_is_removed() -> None:
     candidacy = Candidacy("here")
     assert candidacy.follow(None, ANYWHERE) == {parse_packed(ADDRESS)}
     assert not candidacy.follow(None, local(HERE))

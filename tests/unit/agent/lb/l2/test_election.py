@@ -21,7 +21,7 @@ def link() -> Link:
     return link
 
 
-def test_addresses_are_spread_and_cost_a_frame_for_each_holder(link: Link) -> None:
+def test_l2_election_spreads_service_ips_over_nodes(link: Link) -> None:
     shares = Counter(link.holders().values())
     assert shares.total() == len(ALL)
     assert min(shares[name] for name in "abc") >= 6
@@ -30,7 +30,7 @@ def test_addresses_are_spread_and_cost_a_frame_for_each_holder(link: Link) -> No
     assert not link.gains
 
 
-def test_only_a_dead_holders_addresses_move_and_they_return_with_it(link: Link) -> None:
+def test_l2_announcements_fail_over_only_for_ips_of_dead_node(link: Link) -> None:
     before = link.holders()
     del link.nodes["a"]
     link.run(1.64)
@@ -42,7 +42,7 @@ def test_only_a_dead_holders_addresses_move_and_they_return_with_it(link: Link) 
     assert link.gains == [name for name in before.values() if name == "a"]
 
 
-def test_two_lost_beats_move_nothing(link: Link) -> None:
+def test_two_lost_heartbeats_cause_no_l2_announcement_failover(link: Link) -> None:
     link.mute = {"a"}
     link.run(2 * BEAT_SECONDS)
     assert not link.gains
@@ -51,7 +51,7 @@ def test_two_lost_beats_move_nothing(link: Link) -> None:
     assert not link.gains
 
 
-def test_a_restart_moves_nothing_though_the_tables_come_in_parts(link: Link) -> None:
+def test_agent_restart_with_incomplete_sync_causes_no_l2_announcement_failover(link: Link) -> None:
     link.under_way += link.nodes.pop("a").farewell()
     link.run(2)
     assert not link.gains
@@ -65,13 +65,13 @@ def test_a_restart_moves_nothing_though_the_tables_come_in_parts(link: Link) -> 
     assert set(link.gains) == {"a"}
 
 
-def test_a_farewell_without_a_successor_ends(link: Link) -> None:
+def test_l2_announcements_fail_over_if_stopped_agent_does_not_return(link: Link) -> None:
     link.under_way += link.nodes.pop("a").farewell()
     link.run(MAX_LIFE_SECONDS + 0.5)
     assert len(link.holders()) == len(ALL)
 
 
-def test_who_is_no_candidate_any_more_hands_over_without_the_wait_for_a_death(link: Link) -> None:
+def test_ineligible_node_hands_over_l2_announcement_without_timeout(link: Link) -> None:
     holder = link.holders()[ALL[0]]
     link.toggle(holder, ALL[0])
     link.run(0.8)
@@ -79,7 +79,7 @@ def test_who_is_no_candidate_any_more_hands_over_without_the_wait_for_a_death(li
 
 
 @pytest.mark.parametrize("steps", range(0, 15, 2))
-def test_the_winner_has_the_last_word_whoever_hears_the_other_first_after_a_partition(steps: int) -> None:
+def test_l2_election_winner_announces_last_after_partition_heals(steps: int) -> None:
     link = Link("ab", ALL)
     link.run(0.14)
     link.start("b")
@@ -94,7 +94,9 @@ def test_the_winner_has_the_last_word_whoever_hears_the_other_first_after_a_part
 
 
 @pytest.mark.parametrize(("away", "holders"), [("a", "bc"), ("abc", "abc")])
-def test_addresses_leave_who_alone_lacks_the_bus_and_stay_if_all_do(link: Link, away: str, holders: str) -> None:
+def test_l2_announcements_leave_node_that_lost_nats_unless_all_nodes_lost_it(
+    link: Link, away: str, holders: str
+) -> None:
     """The bus is down for a minute, and the nodes notice it five seconds apart."""
     contacts, before, moves = {name: Contact() for name in away}, link.holders(), 0
     for second in range(75 + int(DOUBT_SECONDS)):
@@ -108,14 +110,14 @@ def test_addresses_leave_who_alone_lacks_the_bus_and_stay_if_all_do(link: Link, 
     assert bool(moves) == (away == "a")
 
 
-def test_few_of_a_thousand_nodes_claim_an_address() -> None:
+def test_l2_election_among_1000_nodes_causes_few_competing_claims() -> None:
     link = Link(map(str, range(1000)), ALL[:1])
     link.run(1.2)
     assert link.holders()
     assert len(link.gains) < 10
 
 
-def test_each_gain_is_announced_twice_in_bounded_bursts() -> None:
+def test_newly_won_service_ip_is_announced_twice_on_l2_in_bounded_bursts() -> None:
     many = set(addresses(3 * MAX_ANNOUNCED))
     election = Election(Candidate(bytes(8), Standing.CONNECTED), many, 0)
     bursts = [election.step(float(second)).announced for second in range(0, 20, 2)]
@@ -133,7 +135,7 @@ ACTS = st.tuples(
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(ACTS, max_size=12))
-def test_after_any_history_the_holders_are_those_of_a_fresh_start(acts: list[tuple[str, str, bytes, float]]) -> None:
+def test_l2_election_result_is_independent_of_event_history(acts: list[tuple[str, str, bytes, float]]) -> None:
     link = Link("abc", ALL[:3])
     for act, name, address, seconds in acts:
         match act:
@@ -156,7 +158,7 @@ def test_after_any_history_the_holders_are_those_of_a_fresh_start(acts: list[tup
     assert link.holders().keys() == {address for name in held for address in link.wanted[name]}
 
 
-def test_no_address_goes_round_among_nodes_of_all_three_standings(link: Link) -> None:
+def test_l2_election_is_stable_when_only_some_nodes_reach_nats(link: Link) -> None:
     for node, standing in zip(link.nodes.values(), Standing, strict=True):
         node.stand(standing)
     link.run(3)

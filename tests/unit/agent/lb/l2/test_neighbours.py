@@ -30,24 +30,24 @@ def advertisement(mac: str, address: str, *, solicited: int) -> bytes:
 
 
 @pytest.mark.parametrize("asker", ["203.0.113.1", "0.0.0.0"])
-def test_requests_and_probes_are_answered(asker: str) -> None:
+def test_l2_announcer_replies_to_arp_requests_and_probes(asker: str) -> None:
     reply = Ether(src=OWN, dst=ASKER) / ARP(op=2, hwsrc=OWN, psrc=IPV4, hwdst=ASKER, pdst=asker)
     assert answer_arp(request(psrc=asker) + bytes(18), HELD, MAC) == bytes(reply)
 
 
 @pytest.mark.parametrize("to", [GROUP, IPV6])
-def test_solicitations_are_answered(to: str) -> None:
+def test_l2_announcer_replies_to_neighbour_solicitations(to: str) -> None:
     assert answer_solicitation(solicitation({"dst": to}), HELD, MAC) == advertisement(ASKER, "fe80::2", solicited=1)
 
 
-def test_announcements_and_the_defence_against_a_duplicate_go_to_all() -> None:
+def test_l2_announcements_and_dad_replies_are_sent_to_all_nodes() -> None:
     assert announcement(HELD[0], MAC) == bytes(Ether(src=OWN, dst=ALL) / ARP(hwsrc=OWN, psrc=IPV4, pdst=IPV4))
     unsolicited = advertisement("33:33:00:00:00:01", "ff02::1", solicited=0)
     assert announcement(HELD[1], MAC) == answer_solicitation(solicitation({"src": "::"}), HELD, MAC) == unsolicited
 
 
 @pytest.mark.parametrize("fields", [{"pdst": "203.0.113.81"}, {"op": 2}, {"psrc": IPV4}, {"hwsrc": ALL}])
-def test_other_arp_gets_no_answer(fields: dict[str, Any]) -> None:
+def test_l2_announcer_ignores_unrelated_arp(fields: dict[str, Any]) -> None:
     assert answer_arp(request(**fields), HELD, MAC) is None
 
 
@@ -64,14 +64,14 @@ def test_other_arp_gets_no_answer(fields: dict[str, Any]) -> None:
         ({}, {"tgt": f"::ffff:{IPV4}"}),
     ],
 )
-def test_other_solicitations_get_no_answer(head: dict[str, Any], fields: dict[str, Any]) -> None:
+def test_l2_announcer_ignores_unrelated_neighbour_solicitations(head: dict[str, Any], fields: dict[str, Any]) -> None:
     assert answer_solicitation(solicitation(head, **fields), HELD, MAC) is None
 
 
-def test_a_frame_that_is_cut_short_gets_no_answer() -> None:
+def test_l2_announcer_ignores_truncated_frame() -> None:
     for frame, answer in ((request(), answer_arp), (solicitation({}), answer_solicitation)):
         assert not any(answer(frame[:length], HELD, MAC) for length in range(len(frame)))
 
 
-def test_only_ipv6_has_groups() -> None:
+def test_only_ipv6_addresses_have_solicited_node_groups() -> None:
     assert [*map(solicited_group, HELD)] == [None, parse_packed(GROUP)]

@@ -34,7 +34,7 @@ def ends() -> Iterator[Ends]:
         delete_namespace(name)
 
 
-def test_only_questions_of_this_link_reach_the_agent(ends: Ends) -> None:
+def test_l2_announcer_sockets_receive_only_arp_and_nd_requests_of_their_link(ends: Ends) -> None:
     own, peer = ends
     tagged = request()[:12] + b"\x81\x00\x00\x07" + request(pdst="192.0.2.7")[12:]
     others = (solicitation({"nh": 17}), solicitation({"hlim": 254}), solicitation({}, type=128))
@@ -47,7 +47,7 @@ def test_only_questions_of_this_link_reach_the_agent(ends: Ends) -> None:
         assert heard == [frame]
 
 
-def test_groups_are_joined_and_left_beyond_what_one_socket_takes(ends: Ends) -> None:
+def test_l2_announcer_multicast_membership_scales_past_per_socket_limit(ends: Ends) -> None:
     groups = [SOLICITED_NODES + number.to_bytes(3) for number in range(1, GROUPS_PER_SOCKET + 20)]
     for wanted in (groups[10:], groups[:20], []):
         ends[0].join(set(wanted))
@@ -55,7 +55,7 @@ def test_groups_are_joined_and_left_beyond_what_one_socket_takes(ends: Ends) -> 
         assert [group for group in groups if group.hex() in joined] == wanted
 
 
-def test_the_shortest_loss_of_the_carrier_shows_and_a_dead_link_raises_nothing(ends: Ends) -> None:
+def test_l2_announcer_detects_brief_carrier_loss(ends: Ends) -> None:
     before = read_carrier(ifindex("own"))
     assert (before.is_up, before.mac.hex(":")) == (True, mac_of("own"))
     ip("", ["link set peer down", "link set peer up"])

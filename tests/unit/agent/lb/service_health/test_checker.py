@@ -67,7 +67,7 @@ async def checking() -> AsyncIterator[Rig]:
 
 
 @in_fake_time
-async def test_a_finding_is_reported_whenever_and_as_long_as_the_table_differs() -> None:
+async def test_backend_health_result_is_resent_until_backend_state_reflects_it() -> None:
     async with checking() as rig:
         rig.put("ill")
         assert not await rig.reported_in(2)
@@ -80,7 +80,7 @@ async def test_a_finding_is_reported_whenever_and_as_long_as_the_table_differs()
 
 
 @in_fake_time
-async def test_a_new_checker_ends_a_quarantine_only_after_passes_of_its_own() -> None:
+async def test_new_health_checker_unquarantines_backend_only_after_own_checks_pass() -> None:
     async with checking() as rig:
         rig.put("well", BackendState.QUARANTINED)
         rig.put("ill", BackendState.QUARANTINED)
@@ -89,7 +89,7 @@ async def test_a_new_checker_ends_a_quarantine_only_after_passes_of_its_own() ->
 
 
 @in_fake_time
-async def test_a_former_checker_is_silent_and_has_forgotten_when_it_is_one_again() -> None:
+async def test_node_stops_reporting_health_of_backend_no_longer_assigned_to_it() -> None:
     async with checking() as rig:
         rig.put("ill")
         assert await rig.reported_in(5)
@@ -102,7 +102,7 @@ async def test_a_former_checker_is_silent_and_has_forgotten_when_it_is_one_again
 
 
 @in_fake_time
-async def test_changes_of_a_service_dont_begin_the_count_anew() -> None:
+async def test_service_changes_do_not_reset_health_check_count() -> None:
     async with checking() as rig:
         for turn in range(32):
             rig.put("ill", count=1 + turn % 2)
@@ -111,7 +111,7 @@ async def test_changes_of_a_service_dont_begin_the_count_anew() -> None:
 
 
 @in_fake_time
-async def test_findings_outlast_the_loadbalancers_absence() -> None:
+async def test_backend_health_reports_are_retried_after_lb_controller_outage() -> None:
     async with checking() as rig:
         rig.is_away = True
         rig.put("ill")
@@ -123,7 +123,7 @@ async def test_findings_outlast_the_loadbalancers_absence() -> None:
 
 
 @in_fake_time
-async def test_a_lack_of_sockets_counts_against_nobody() -> None:
+async def test_socket_exhaustion_does_not_mark_backends_unhealthy() -> None:
     async with checking() as rig:
         rig.put("socketless")
         assert not await rig.reported_in(10)
@@ -131,7 +131,7 @@ async def test_a_lack_of_sockets_counts_against_nobody() -> None:
 
 
 @in_fake_time
-async def test_backends_that_hang_delay_no_other_service() -> None:
+async def test_hanging_backends_do_not_delay_health_checks_of_other_services() -> None:
     async with checking() as rig:
         rig.put("hanging", count=2 * MAX_CONCURRENT)
         rig.put("ill")
@@ -140,7 +140,7 @@ async def test_backends_that_hang_delay_no_other_service() -> None:
 
 
 @in_fake_time
-async def test_checks_at_once_are_bounded() -> None:
+async def test_concurrent_health_checks_are_limited() -> None:
     async with checking() as rig:
         for number in range(20):
             rig.put(f"hanging{number}", count=20)
@@ -149,7 +149,7 @@ async def test_checks_at_once_are_bounded() -> None:
 
 
 @in_fake_time
-async def test_many_checks_are_spread_and_all_are_reported_in_bounded_messages() -> None:
+async def test_backend_health_checks_are_paced_and_reported_in_bounded_messages() -> None:
     async with checking() as rig:
         rig.put("ill", count=300)
         await asyncio.sleep(8)
@@ -161,7 +161,7 @@ async def test_many_checks_are_spread_and_all_are_reported_in_bounded_messages()
 
 
 @in_fake_time
-async def test_services_that_hang_delay_no_other_namespace() -> None:
+async def test_hanging_services_do_not_delay_health_checks_of_other_namespaces() -> None:
     async with checking() as rig:
         for number in range(10):
             rig.put(f"hanging/{number}", count=MAX_PER_SERVICE)

@@ -25,14 +25,14 @@ DNS, HTTP = ServicePort("dns", IPPROTO_UDP, 53), ServicePort("http", IPPROTO_TCP
         ("------++", True),
     ],
 )
-def test_a_finding_takes_rise_or_fall_results_in_a_row(results: str, passes: bool | None) -> None:
+def test_backend_health_state_changes_after_consecutive_rise_or_fall_results(results: str, passes: bool | None) -> None:
     finding = Finding(passes_in_table=True)
     for result in results:
         finding.count(HealthCheck(rise=2, fall=3), has_passed=result == "+")
     assert (finding.passes, finding.is_news) == (passes, passes is False)
 
 
-def test_a_node_checks_its_own_share_and_nothing_that_is_out_of_service() -> None:
+def test_node_health_checks_only_in_service_backends_assigned_to_it() -> None:
     backends = {state.value: Backend(1, state, checker="here") for state in BackendState}
     backends["another's"] = Backend(1, node="here", checker="there")
     targets = targets_of(service_view(backends, balancing=Balancing(check=HealthCheck())), "here")
@@ -50,7 +50,7 @@ def test_a_node_checks_its_own_share_and_nothing_that_is_out_of_service() -> Non
         (None, (HTTP,), []),
     ],
 )
-def test_the_port_is_the_named_one_or_the_first_of_tcp(
+def test_backend_health_check_uses_configured_port_or_first_tcp_port(
     check: HealthCheck | None, ports: tuple[ServicePort, ...], checked: list[int]
 ) -> None:
     view = service_view({"10.0.0.1": Backend(1, checker="here")}, ports=ports, balancing=Balancing(check=check))
@@ -58,6 +58,6 @@ def test_the_port_is_the_named_one_or_the_first_of_tcp(
 
 
 @pytest.mark.parametrize(("node", "absent"), [("here", ""), ("", ""), ("there", "there")])
-def test_the_checker_of_another_nodes_backend_stands_in(node: str, absent: str) -> None:
+def test_health_check_of_remote_backend_records_the_backends_node(node: str, absent: str) -> None:
     view = service_view({"10.0.0.1": Backend(1, node=node, checker="here")}, balancing=Balancing(check=HealthCheck()))
     assert [target.absent_node for target in targets_of(view, "here")] == [absent]

@@ -63,17 +63,17 @@ async def fetch(request: bytes = GET, address: str = "127.0.0.1", port: int = PO
         *(Backend(1, state, node="here") for state in BackendState if state is not BackendState.ACTIVE),
     ],
 )
-def test_only_active_backends_of_this_node_count(backend: Backend) -> None:
+def test_health_check_node_port_counts_only_active_local_backends(backend: Backend) -> None:
     assert answers_of("shop/web", service_view({"10.0.0.1": backend}), "here")[False].startswith(b"HTTP/1.1 503")
 
 
-def test_a_service_of_one_family_answers_alike_by_both() -> None:
+def test_single_stack_service_reports_same_health_on_both_families() -> None:
     answers = answers_of("shop/web", service_view(["fd00::1"], cluster_ips=("fd00:96::1",)), "here")
     assert answers[False] == answers[True]
     assert b'"localEndpoints":1' in answers[False]
 
 
-async def test_the_answer_is_kube_proxys_for_the_family_of_the_question(namespace: str) -> None:
+async def test_health_check_node_port_response_matches_kube_proxy(namespace: str) -> None:
     async with serving(namespace):
         head, _, body = (await fetch()).partition(b"\r\n\r\n")
         assert await fetch(b"HEAD / HTTP/1.0\n\n") == head + b"\r\n\r\n"
@@ -86,7 +86,7 @@ async def test_the_answer_is_kube_proxys_for_the_family_of_the_question(namespac
     }
 
 
-async def test_a_port_passes_to_a_service_whose_shard_is_ahead_and_closes_with_that(namespace: str) -> None:
+async def test_health_check_node_port_follows_the_service_that_owns_it(namespace: str) -> None:
     async with serving(namespace) as (ports, told):
         ports.follow("shop/next", None, WEB)
         ports.follow("shop/web", WEB, WEB)
@@ -99,7 +99,7 @@ async def test_a_port_passes_to_a_service_whose_shard_is_ahead_and_closes_with_t
     assert not told
 
 
-async def test_a_taken_port_is_told_once_and_opened_when_it_is_free(namespace: str) -> None:
+async def test_busy_health_check_node_port_is_reported_once_and_opened_when_free(namespace: str) -> None:
     async with serving(namespace) as (ports, told):
         with listen("127.0.0.1", PORT + 1):
             ports.follow("shop/web", WEB, service_view([], health_port=PORT + 1))
@@ -112,7 +112,9 @@ async def test_a_taken_port_is_told_once_and_opened_when_it_is_free(namespace: s
     assert told == ["shop/web"]
 
 
-async def test_silent_and_endless_clients_keep_nobody_out(namespace: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_idle_and_oversized_requests_do_not_block_health_check_node_port(
+    namespace: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(module, "MAX_CONNECTIONS", 4)
     monkeypatch.setattr(module, "REQUEST_SECONDS", 3600)
     async with serving(namespace), asyncio.timeout(30):

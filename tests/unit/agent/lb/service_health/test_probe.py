@@ -58,16 +58,16 @@ async def check(parts: Iterable[bytes], path: str = "/", address: str = "127.0.0
         (repeat(b"HTTP/1.1 100 Continue\r\n\r\n" * 100), "no valid HTTP response"),
     ],
 )
-async def test_the_final_status_decides(parts: Iterable[bytes], verdict: str) -> None:
+async def test_final_http_status_determines_health_probe_result(parts: Iterable[bytes], verdict: str) -> None:
     assert (await check(parts))[0] == verdict
 
 
-async def test_a_path_adds_no_line_to_the_request() -> None:
+async def test_health_probe_path_cannot_inject_header_lines() -> None:
     _, request = await check([], "/a?b=%20\r\nFLUSHALL ", "::1")
     assert request.startswith(b"GET /a?b=%20%0D%0AFLUSHALL%20 HTTP/1.1\r\nHost: [::1]:")
 
 
-async def test_a_silent_server_passes_by_tcp_alone_and_a_closed_port_by_neither() -> None:
+async def test_unresponsive_open_port_passes_tcp_but_fails_http_health_check() -> None:
     with socket.socket() as server:
         server.bind(("127.0.0.1", 0))
         assert await probe(target_at(server, ""), is_alive) == "ECONNREFUSED"
@@ -76,7 +76,7 @@ async def test_a_silent_server_passes_by_tcp_alone_and_a_closed_port_by_neither(
         assert await probe(target_at(server, "/", 0.02), is_alive) == "no response within 0.02 s"
 
 
-async def test_a_stand_in_counts_silence_only_if_the_node_is_silent_too() -> None:
+async def test_remote_backend_health_probe_timeout_counts_only_if_its_node_is_down() -> None:
     with listen("127.0.0.1", 0) as server:
         target = target_at(server, "/", 0.02)
         assert await probe(target._replace(absent_node="dead"), is_alive)
@@ -85,7 +85,7 @@ async def test_a_stand_in_counts_silence_only_if_the_node_is_silent_too() -> Non
     assert await probe(target._replace(absent_node="alive"), is_alive) == "ECONNREFUSED"
 
 
-async def test_an_answer_that_trickles_is_read_ever_more_seldom(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_health_probe_reads_slowly_arriving_response_with_backoff(monkeypatch: pytest.MonkeyPatch) -> None:
     pauses: list[float] = []
 
     async def trickle(seconds: float) -> None:

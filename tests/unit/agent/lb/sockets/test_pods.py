@@ -29,7 +29,7 @@ POD = Pod(
 ENTRY = SocketPod(parse_packed(POD.ipv4), bytes(16))
 
 
-def test_a_pod_is_there_from_its_link_until_it_disconnects() -> None:
+def test_pod_is_in_socket_lb_map_from_veth_creation_until_disconnect() -> None:
     objects = MemoryObjects().loaded
     pods, found = SocketPods(objects, ()), []
     for stage in (replace(POD, ifindex=0), POD, replace(POD, disconnecting=True), replace(POD, netns_cookie=0)):
@@ -38,20 +38,20 @@ def test_a_pod_is_there_from_its_link_until_it_disconnects() -> None:
     assert found == [[], [(7, ENTRY)], [], []]
 
 
-def test_an_agent_that_serves_no_pods_removes_those_of_the_former() -> None:
+def test_agent_restart_prunes_stale_pods_from_socket_lb_map() -> None:
     objects = MemoryObjects().loaded
     for pods in ([POD], []):
         SocketPods(objects, pods)
         assert len(objects.map(maps.SOCKET_PODS).items()) == len(pods)
 
 
-def test_a_full_map_keeps_no_pod_from_being_made() -> None:
+def test_full_socket_lb_map_does_not_block_pod_creation() -> None:
     objects = MemoryObjects(cilia_socket_pods=1).loaded
     SocketPods(objects, [POD]).follow(None, replace(POD, netns_cookie=8))
     assert objects.map(maps.SOCKET_PODS).items() == [(7, ENTRY)]
 
 
-async def test_changes_of_others_are_drift_and_a_pod_that_vanished_is_none() -> None:
+async def test_socket_lb_map_drift_check_reports_external_change_but_not_vanished_pod() -> None:
     objects, present = MemoryObjects().loaded, [POD]
     pods, table = SocketPods(objects, present), objects.map(maps.SOCKET_PODS)
     table.delete(7)

@@ -64,13 +64,13 @@ async def agent() -> AsyncIterator[Agent]:
     await asyncio.wait(loops)
 
 
-async def test_without_a_service_nothing_is_hooked(agent: Agent) -> None:
+async def test_socket_lb_hooks_are_not_attached_without_services(agent: Agent) -> None:
     agent.free.set()
     assert await agent.acknowledges()
     assert not list(agent.subsystem.statuses())
 
 
-async def test_the_first_service_waits_for_the_hooks_and_a_removal_for_its_sockets(agent: Agent) -> None:
+async def test_service_acknowledgement_waits_for_socket_lb_attach_and_socket_termination(agent: Agent) -> None:
     agent.balancer.maps.services = 1
     agent.kernel.objects.map(maps.CONNECTED).update(ONE, 1)
     for gone in ([], [ONE]):

@@ -59,7 +59,7 @@ def node(monkeypatch: pytest.MonkeyPatch) -> Node:
     return Node()
 
 
-async def test_a_removal_waits_for_its_sockets_and_then_the_backend_is_forgotten(node: Node) -> None:
+async def test_backend_removal_waits_for_socket_termination(node: Node) -> None:
     async with node.running() as termination:
         node.connect(ONE)
         node.connect(TWO)
@@ -69,7 +69,7 @@ async def test_a_removal_waits_for_its_sockets_and_then_the_backend_is_forgotten
         await wait_until(lambda: node.connected.items() == [(TWO, 4)])
 
 
-async def test_nothing_waits_for_a_backend_without_sockets_and_a_late_one_is_found(node: Node) -> None:
+async def test_backend_without_connected_sockets_is_removed_immediately(node: Node) -> None:
     async with node.running() as termination:
         termination.note([ONE])
         assert not termination.pending
@@ -77,7 +77,7 @@ async def test_nothing_waits_for_a_backend_without_sockets_and_a_late_one_is_fou
         await wait_while(lambda: node.sockets)
 
 
-async def test_a_backend_that_is_back_keeps_its_sockets_and_its_entry(node: Node) -> None:
+async def test_readded_service_backend_keeps_its_connected_sockets(node: Node) -> None:
     async with node.running() as termination:
         node.connect(ONE)
         node.connect(TWO)
@@ -87,7 +87,7 @@ async def test_a_backend_that_is_back_keeps_its_sockets_and_its_entry(node: Node
         assert (node.sockets, node.connected.lookup(ONE)) == ([ONE], 4)
 
 
-async def test_the_next_agent_ends_what_one_that_was_killed_has_left(node: Node) -> None:
+async def test_restarted_agent_finishes_pending_socket_termination(node: Node) -> None:
     node.connect(ONE)
     node.connect(TWO)
     node.backends.update(TWO, BackendFlag.KEEPS_FLOWS)
@@ -96,7 +96,7 @@ async def test_the_next_agent_ends_what_one_that_was_killed_has_left(node: Node)
         assert node.sockets == [TWO]
 
 
-async def test_a_kernel_that_destroys_no_sockets_is_told_of_and_holds_nothing_up(node: Node) -> None:
+async def test_unsupported_socket_destroy_is_reported_without_blocking_backend_removal(node: Node) -> None:
     node.connect(ONE)
     node.error = OSError(errno.EOPNOTSUPP, "Operation not supported")
     async with node.running() as termination:
@@ -108,7 +108,7 @@ async def test_a_kernel_that_destroys_no_sockets_is_told_of_and_holds_nothing_up
         await wait_while(lambda: termination.last_error)
 
 
-async def test_a_search_that_failed_is_repeated_before_the_removal_counts(node: Node) -> None:
+async def test_failed_socket_scan_is_retried_before_backend_removal_completes(node: Node) -> None:
     node.connect(ONE)
     node.error = OSError(errno.EMFILE, "Too many open files")
     async with node.running() as termination:

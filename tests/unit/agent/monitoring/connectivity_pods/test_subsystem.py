@@ -73,7 +73,7 @@ def descriptors() -> int:
     return len(os.listdir("/proc/self/fd"))
 
 
-async def test_a_probe_has_a_namespace_of_its_own_until_it_is_closed() -> None:
+async def test_connectivity_test_pod_has_own_netns_until_closed() -> None:
     setting, before = Setting(), descriptors()
     assert (await setting.call("probe-open", OpenProbe("t", "web"))).ipv4 == "10.0.0.2"
     assert setting.pods.netns["web"] != netns_cookie("/proc/thread-self/ns/net")
@@ -87,7 +87,7 @@ async def test_a_probe_has_a_namespace_of_its_own_until_it_is_closed() -> None:
     assert descriptors() == before
 
 
-async def test_nothing_is_left_of_a_probe_that_cant_be_made() -> None:
+async def test_failed_connectivity_test_pod_creation_leaks_no_resources() -> None:
     setting, before = Setting(), descriptors()
     setting.pods.refuses = True
     assert await setting.refused("probe-open", OpenProbe("t", "web")) is ProblemCode.EXHAUSTED
@@ -104,7 +104,7 @@ async def test_nothing_is_left_of_a_probe_that_cant_be_made() -> None:
     assert descriptors() == before
 
 
-async def test_a_probe_that_is_closed_while_it_is_made_goes_once_it_is() -> None:
+async def test_connectivity_test_pod_closed_during_creation_is_removed_afterwards() -> None:
     setting, before = Setting(), descriptors()
     setting.pods.during = lambda: setting.call("probe-close", CloseProbes("t"))
     assert await setting.refused("probe-open", OpenProbe("t", "web")) is ProblemCode.CONFLICT
@@ -112,7 +112,7 @@ async def test_a_probe_that_is_closed_while_it_is_made_goes_once_it_is() -> None
     assert descriptors() == before
 
 
-async def test_attempts_from_nobody_or_without_end_are_refused() -> None:
+async def test_connectivity_probe_with_unknown_source_or_invalid_timeout_is_rejected() -> None:
     setting = Setting()
     attempt = Attempt(ProbeProtocol.ICMP, LOOPBACK, source="t/nobody")
     assert await setting.refused("probe-attempt", attempt) is ProblemCode.NOT_FOUND
@@ -122,7 +122,7 @@ async def test_attempts_from_nobody_or_without_end_are_refused() -> None:
     assert (await setting.call("probe-attempt", Attempt(ProbeProtocol.ICMP, LOOPBACK))).reached
 
 
-async def test_probes_of_a_test_that_was_killed_are_removed(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_pods_of_killed_connectivity_test_are_removed(monkeypatch: pytest.MonkeyPatch) -> None:
 
     setting = Setting()
     await setting.call("probe-open", OpenProbe("t", "web"))
@@ -133,7 +133,7 @@ async def test_probes_of_a_test_that_was_killed_are_removed(monkeypatch: pytest.
     forgetting.cancel()
 
 
-async def test_the_node_listens_until_the_last_test_that_asked_has_ended() -> None:
+async def test_node_echo_port_stays_open_until_last_connectivity_check_ends() -> None:
     with socket.create_server(("", 0)) as other_program:
         port = other_program.getsockname()[1]
         setting = Setting(port)
@@ -149,7 +149,7 @@ async def test_the_node_listens_until_the_last_test_that_asked_has_ended() -> No
     setting.subsystem.close()
 
 
-async def test_overlapping_close_requests_remove_each_probe_once():
+async def test_overlapping_close_requests_remove_each_connectivity_test_pod_once():
     setting = Setting()
 
     async def delete_slowly(reference):

@@ -13,7 +13,7 @@ from tests.fakes.bus import MAX_BYTES
 NODE = NodeName("n1")
 
 
-def test_events_keep_their_order_across_kinds_though_the_clock_goes_back() -> None:
+def test_agent_events_stay_ordered_when_clock_jumps_back() -> None:
     log, kinds = EventLog(NODE, count(100, -1).__next__), [*reversed(AgentEventKind), *AgentEventKind]
     for kind in kinds:
         log.add(kind)
@@ -21,7 +21,7 @@ def test_events_keep_their_order_across_kinds_though_the_clock_goes_back() -> No
         assert [event.kind for event in log.after(sequence)] == kinds[sequence:]
 
 
-def test_a_flood_of_one_kind_displaces_only_its_own_oldest() -> None:
+def test_agent_event_flood_evicts_only_oldest_events_of_same_kind() -> None:
     log = EventLog(NODE)
     log.add(AgentEventKind.NODE_UNREACHABLE, "n2")
     for revision in range(5000):
@@ -32,7 +32,7 @@ def test_a_flood_of_one_kind_displaces_only_its_own_oldest() -> None:
     assert [event.number for event in frequent] == [*range(5000 - len(frequent), 5000)]
 
 
-def test_the_largest_events_are_kept_and_fit_into_one_message() -> None:
+def test_largest_agent_events_fit_into_one_nats_message() -> None:
     log = EventLog(NODE)
     for kind in [*AgentEventKind] * 20:
         log.add(kind, labels=("\U00010000" * MAX_LABEL_LENGTH,) * MAX_LABELS, detail="\0" * 100_000)
@@ -40,7 +40,7 @@ def test_the_largest_events_are_kept_and_fit_into_one_message() -> None:
     assert len(msgspec.json.encode(AgentEvents(NODE, log.after(0)))) < MAX_BYTES
 
 
-def test_labels_that_find_no_room_are_counted() -> None:
+def test_labels_over_agent_event_size_limit_are_omitted_and_counted() -> None:
     log = EventLog(NODE)
     log.add(AgentEventKind.ENDPOINT_CREATED, labels=("a" * 1000,) * 5, detail="identity 7")
     assert [(len(event.labels), event.detail) for event in log.after(0)] == [(2, "identity 7 (labels omitted: 3)")]

@@ -32,7 +32,9 @@ GOING = replace(CONNECTED, disconnecting=True)
         ((GOING,), (GOING,), []),
     ],
 )
-def test_records_of_a_pod_tell_its_life(restored: tuple[Pod, ...], records: tuple[Pod, ...], kinds: list[str]) -> None:
+def test_pod_state_changes_emit_agent_lifecycle_events(
+    restored: tuple[Pod, ...], records: tuple[Pod, ...], kinds: list[str]
+) -> None:
     log, endpoints = EventLog(NODE), Endpoints(restored)
     endpoints.changing.subscribe(partial(note_endpoint, log))
     for pod in records:
@@ -41,7 +43,7 @@ def test_records_of_a_pod_tell_its_life(restored: tuple[Pod, ...], records: tupl
     assert told == [(f"endpoint-{kind}", "shop/web", 7) for kind in kinds]
 
 
-async def test_policy_that_is_realised_without_the_bus_is_an_event_all_the_same() -> None:
+async def test_policy_enforcement_emits_event_without_nats() -> None:
     log, bus = EventLog(NODE), Broker().bus()
     bus.disconnect()
     acknowledgements = Acknowledgements(bus, NODE, lambda _: 1, 0)
@@ -50,7 +52,7 @@ async def test_policy_that_is_realised_without_the_bus_is_an_event_all_the_same(
     assert [(event.number, event.detail) for event in log.after(0)] == [(9, "revision 9 for 2 identities")]
 
 
-def test_only_a_look_that_finds_something_is_an_event() -> None:
+def test_drift_check_emits_event_only_on_drift() -> None:
     log, reporter = EventLog(NODE), DriftReporter(Broker().bus(), NODE)
     reporter.repaired.subscribe(partial(note_drift, log))
     reporter.report(Drift("gateways", ()))

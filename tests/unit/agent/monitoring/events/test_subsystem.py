@@ -25,7 +25,7 @@ def batches(broker: Broker) -> list[AgentEvents]:
 
 
 @in_fake_time
-async def test_the_first_event_leaves_at_once_and_the_next_ones_together() -> None:
+async def test_first_agent_event_is_sent_immediately_and_later_events_are_batched() -> None:
     broker = Broker()
     subsystem = EventSubsystem(broker.bus(), NODE)
     async with running(*subsystem.loops().values()):
@@ -39,7 +39,7 @@ async def test_the_first_event_leaves_at_once_and_the_next_ones_together() -> No
 
 
 @in_fake_time
-async def test_after_an_absence_of_the_bus_each_event_is_sent_or_counted() -> None:
+async def test_agent_events_during_nats_outage_are_sent_later_or_counted_as_lost() -> None:
     broker = Broker()
     subsystem = EventSubsystem(bus := broker.bus(), NODE)
     bus.disconnect()
@@ -54,7 +54,7 @@ async def test_after_an_absence_of_the_bus_each_event_is_sent_or_counted() -> No
 
 
 @in_fake_time
-async def test_a_batch_that_the_bus_does_not_take_is_sent_again() -> None:
+async def test_failed_agent_event_batch_is_resent() -> None:
     def refuse_twice(_: object) -> bool:
         if len(broker.sent) <= 2:
             raise Unavailable("bus", "its buffer is full")
@@ -68,7 +68,7 @@ async def test_a_batch_that_the_bus_does_not_take_is_sent_again() -> None:
 
 
 @in_fake_time
-async def test_the_past_is_told_whole_or_in_part() -> None:
+async def test_agent_event_history_is_returned_in_full_or_filtered() -> None:
     subsystem = EventSubsystem(bus := Broker().bus(), NODE)
     subsystem.log.add(AgentEventKind.DRIFT)
 

@@ -38,7 +38,7 @@ def open_export(path: object, **settings: str) -> tuple[ExportSubsystem, Callabl
 
 
 @pytest.mark.parametrize("paths", ["", "verdict", "time l4.TCP.destination_port l7.dns.query source.pod_name"])
-def test_lines_equal_the_json_of_protobuf(paths: str) -> None:
+def test_flow_export_lines_match_protobuf_json(paths: str) -> None:
     fast = LineEncoder("c", lambda _: ("a=b",), paths=paths.split())
     plain = FlowEncoder("c", lambda _: ("a=b",), read_mask(paths.split()))
     answer = replace(TRACED, sequence=3, source_endpoint='a/"\n', dns=DnsDetails("a.test", "A", latency_us=9))
@@ -47,7 +47,7 @@ def test_lines_equal_the_json_of_protobuf(paths: str) -> None:
         assert [*map(json.loads, b"".join(fast.encode(flow)).splitlines())] == expected
 
 
-async def test_queued_flows_are_filtered_masked_and_written_when_the_agent_stops(capfd) -> None:
+async def test_flow_export_flushes_queued_flows_when_agent_stops(capfd) -> None:
     allow = '{"verdict":["DROPPED","ERROR"]},\n {"tcpFlags":[{"FIN":true}]}'
     export, add = open_export(
         "stdout", allowlist=allow, denylist='{"event_type":[{"type":5}]}', fieldmask="verdict Type"
@@ -76,12 +76,12 @@ async def test_queued_flows_are_filtered_masked_and_written_when_the_agent_stops
         ("file_max_size_mb", "0", "must be 1 to"),
     ],
 )
-def test_a_bad_setting_is_named(name: str, value: str, reason: str) -> None:
+def test_invalid_flow_export_setting_error_names_field(name: str, value: str, reason: str) -> None:
     with pytest.raises(BadConfig, match=rf"hubble_export\.{name}.*{reason}"):
         open_export("stdout", **{name: value})
 
 
-async def test_failed_writes_show_in_the_status_and_then_in_the_file(tmp_path: Path) -> None:
+async def test_flow_export_write_failures_show_in_status_and_as_lost_events(tmp_path: Path) -> None:
     (path := tmp_path / "a.log").mkdir()
     export, add = open_export(path)
     running = asyncio.create_task(export.loops()["hubble export"]())
@@ -98,7 +98,7 @@ async def test_failed_writes_show_in_the_status_and_then_in_the_file(tmp_path: P
     assert (notice["lost_events"]["num_events_lost"], len(flows)) == ("4", 2)
 
 
-async def test_a_hung_disk_loses_only_the_flows_beyond_the_queue() -> None:
+async def test_flow_export_on_hung_disk_loses_only_flows_that_overflow_its_queue() -> None:
     disk, written, now = threading.Event(), list[bytes](), 0.0
 
     def append(lines: deque[bytes]) -> None:

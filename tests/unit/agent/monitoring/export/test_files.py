@@ -21,7 +21,7 @@ def rotating(path: Path, max_backups: int = 2, *, compresses: bool = False) -> R
 
 
 @pytest.mark.parametrize(("backups", "compresses", "first"), [(2, False, 20), (2, True, 20), (0, False, 0)])
-def test_rotation_keeps_the_latest_lines_across_restarts(
+def test_flow_export_file_rotation_keeps_the_latest_lines_across_restarts(
     tmp_path: Path, backups: int, compresses: bool, first: int
 ) -> None:
     (foreign := tmp_path / "a-2020.log").touch()
@@ -40,7 +40,7 @@ def test_rotation_keeps_the_latest_lines_across_restarts(
     [lambda path: path.rename(f"{path}.1"), lambda path: os.truncate(path, 0), lambda path: shutil.rmtree(path.parent)],
     ids=["renamed", "truncated", "directory deleted"],
 )
-def test_the_next_lines_start_a_new_file(tmp_path: Path, change) -> None:
+def test_flow_export_starts_new_file_after_external_change(tmp_path: Path, change) -> None:
     file = rotating(path := tmp_path / "logs/a.log")
     file.append(lines(1))
     change(path)
@@ -51,7 +51,7 @@ def test_the_next_lines_start_a_new_file(tmp_path: Path, change) -> None:
 @pytest.mark.parametrize(
     ("then", "expected"), [("freed", "0001 0002 0004"), ("deleted", "0002 0004"), ("restarted", "0001 00 0004")]
 )
-def test_a_partly_written_line_does_not_damage_the_next(tmp_path: Path, then: str, expected: str) -> None:
+def test_partly_written_flow_export_line_does_not_damage_the_next(tmp_path: Path, then: str, expected: str) -> None:
     file, write = rotating(path := tmp_path / "a.log"), os.write
 
     def write_to_small_disk(descriptor: int, data: bytes) -> int:
@@ -72,7 +72,7 @@ def test_a_partly_written_line_does_not_damage_the_next(tmp_path: Path, then: st
 
 
 @pytest.mark.parametrize("create", [os.mkfifo, os.mkdir, lambda path: path.symlink_to("other")])
-def test_only_a_regular_file_is_written(tmp_path: Path, create) -> None:
+def test_flow_export_writes_only_to_regular_files(tmp_path: Path, create) -> None:
     create(tmp_path / "a.log")
     with pytest.raises(OSError, match=r"regular file|directory|symbolic link"):
         rotating(tmp_path / "a.log").append(lines(1))

@@ -31,7 +31,7 @@ def told(flows: DistinctFlows, *, everything: bool = True) -> tuple[DistinctFlow
     return flows.take_unreported(500, everything=everything)[0]
 
 
-def test_the_same_flow_counts_up_whatever_its_source_port_and_another_port_is_another_flow() -> None:
+def test_flows_aggregate_by_destination_port_ignoring_source_port() -> None:
     flows = distinct()
     for source_port in (40000, 40001, 40002):
         take(flows, event()._replace(port=(source_port, 80), time_ns=source_port))
@@ -43,7 +43,7 @@ def test_the_same_flow_counts_up_whatever_its_source_port_and_another_port_is_an
     assert (other.port, other.count) == (81, 1)
 
 
-def test_an_answer_that_is_decided_anew_belongs_to_the_flow_of_its_question() -> None:
+def test_policy_verdict_on_reply_packet_is_aggregated_with_request_flow() -> None:
     flows = distinct()
     take(flows, event())
     asked, answered = event(), event()._replace(is_reply=1)
@@ -60,7 +60,7 @@ def test_an_answer_that_is_decided_anew_belongs_to_the_flow_of_its_question() ->
 
 
 @pytest.mark.parametrize(("protocol", "question", "answer"), [(1, 8, 0), (1, 13, 14), (58, 128, 129)])
-def test_an_answer_to_a_ping_counts_as_the_ping(protocol: int, question: int, answer: int) -> None:
+def test_icmp_echo_reply_is_aggregated_into_echo_request_flow(protocol: int, question: int, answer: int) -> None:
     flows = distinct()
     take(flows, event()._replace(protocol=protocol, port=(0, answer), is_reply=1))
     assert told(flows)[0].port == question
@@ -76,20 +76,20 @@ def test_an_answer_to_a_ping_counts_as_the_ping(protocol: int, question: int, an
         (EventKind.TRACE, 0, None),
     ],
 )
-def test_only_verdicts_of_policy_are_flows(kind: EventKind, reason: int, verdict: str | None) -> None:
+def test_flow_aggregation_counts_only_policy_verdict_events(kind: EventKind, reason: int, verdict: str | None) -> None:
     flows = distinct()
     take(flows, event()._replace(kind=kind, reason=reason))
     assert [flow.verdict for flow in told(flows)] == [verdict] * (verdict is not None)
 
 
-def test_what_was_audited_is_kept_apart_from_what_was_allowed() -> None:
+def test_audited_and_allowed_flows_are_aggregated_separately() -> None:
     flows = distinct()
     take(flows, event())
     take(flows, event(audited=1))
     assert {flow.verdict for flow in told(flows)} == {"allowed", "audited"}
 
 
-def test_outsiders_are_addresses_and_entities_are_not() -> None:
+def test_aggregated_flows_keep_ip_of_world_and_cidr_peers_but_not_of_host() -> None:
     flows = distinct()
     for identity in (WORLD, 1 << 24 | 5, 1):
         take(flows, event()._replace(identity=(identity, 301), endpoint=(0, 0)))
@@ -100,7 +100,7 @@ def test_outsiders_are_addresses_and_entities_are_not() -> None:
     ]
 
 
-def test_new_flows_are_told_at_once_and_others_when_everything_is() -> None:
+def test_new_flows_are_reported_immediately_and_known_flows_periodically() -> None:
     flows = distinct()
     take(flows, event())
     assert flows.has_fresh
@@ -112,7 +112,7 @@ def test_new_flows_are_told_at_once_and_others_when_everything_is() -> None:
     assert told(flows) == ()
 
 
-def test_a_batch_holds_so_many_and_the_next_one_the_rest() -> None:
+def test_aggregated_flows_over_batch_limit_go_in_next_batch() -> None:
     flows = distinct()
     for port in range(1, 11):
         take(flows, event()._replace(port=(1, port)))
@@ -122,7 +122,7 @@ def test_a_batch_holds_so_many_and_the_next_one_the_rest() -> None:
     assert not flows.has_fresh
 
 
-def test_a_scan_from_outside_makes_room_for_itself_and_what_was_lost_is_told() -> None:
+def test_external_port_scan_evicts_only_its_own_aggregated_flows() -> None:
     flows = distinct(limit=10)
     for port in range(1, 9):
         take(flows, event()._replace(port=(1, port)))
@@ -147,7 +147,7 @@ def test_a_scan_from_outside_makes_room_for_itself_and_what_was_lost_is_told() -
         ("", ""),
     ],
 )
-def test_a_workload_is_named_without_the_endings_of_its_copies(pod: str, workload: str) -> None:
+def test_workload_name_strips_replica_suffixes(pod: str, workload: str) -> None:
     assert workload_name(pod) == workload
 
 
@@ -155,7 +155,9 @@ def test_a_workload_is_named_without_the_endings_of_its_copies(pod: str, workloa
     st.lists(st.tuples(st.integers(1, 12), st.booleans(), st.booleans()), max_size=80),
     st.integers(2, 8),
 )
-def test_every_verdict_is_reported_once_or_counted_as_lost(steps: list[tuple[int, bool, bool]], limit: int) -> None:
+def test_every_flow_verdict_is_reported_once_or_counted_as_lost(
+    steps: list[tuple[int, bool, bool]], limit: int
+) -> None:
     flows = distinct(limit)
     seen = reported = lost_flows = 0
     for port, is_outside, reports in steps:
@@ -175,7 +177,7 @@ def test_every_verdict_is_reported_once_or_counted_as_lost(steps: list[tuple[int
     assert not flows.has_fresh
 
 
-def test_a_remote_pod_without_a_name_is_told_with_its_cluster() -> None:
+def test_flow_of_unknown_remote_pod_still_names_its_cluster() -> None:
     flows, seen = distinct(), event()._replace(identity=(300, 0x20100))
     named = flow_of(seen, NodeName("node1"), UnixClock(1000), NAMES)
     flows.add(seen, replace(named, destination_endpoint="", destination_labels=("k8s:io.cilium.k8s.policy.cluster=b",)))

@@ -128,7 +128,7 @@ def agent() -> Iterator[Agent]:
         yield Agent(ring, dns_ring)
 
 
-async def test_a_lookup_precedes_its_connection(agent: Agent) -> None:
+async def test_dns_flow_is_reported_before_connection_to_resolved_address(agent: Agent) -> None:
     assert [(flow.sequence, flow.dns) for flow in await agent.see(syn(), query(), answer())] == [
         (1, DnsDetails(NAME, "A")),
         (2, DnsDetails(NAME, "A", 0, ("192.0.2.0",), ("edge.test",), ("CNAME", "A"), 7, 250)),
@@ -145,24 +145,26 @@ async def test_a_lookup_precedes_its_connection(agent: Agent) -> None:
         (DnsOutcome.DENIED, True, ("drop", "dropped", "egress", "", "denied")),
     ],
 )
-async def test_a_query_has_the_verdict_of_its_rule(agent: Agent, outcome: int, has_rule: bool, expected: tuple) -> None:
+async def test_dns_query_flow_has_verdict_of_its_rule(
+    agent: Agent, outcome: int, has_rule: bool, expected: tuple
+) -> None:
     (flow,) = await agent.see(query(NAME, outcome, has_rule=has_rule))
     assert (flow.kind, flow.verdict, flow.direction, flow.policy, agent.report()[0].verdict) == expected
 
 
-async def test_a_long_answer_is_partial_and_control_characters_are_replaced(agent: Agent) -> None:
+async def test_flow_of_long_dns_answer_is_marked_partial(agent: Agent) -> None:
     long, odd = await agent.see(answer(70), query("A\\027[2J.test"))
     assert (len(long.dns.ips), long.dns.is_partial, odd.dns.query) == (29, True, "a??2j.test")
 
 
 @given(st.integers(0, 80), st.binary(max_size=6))
-def test_a_damaged_message_gives_a_printable_flow(at: int, damage: bytes) -> None:
+def test_malformed_dns_message_yields_printable_flow(at: int, damage: bytes) -> None:
     wire = answer().message
     (message,) = read_messages(record(wire[:at] + damage + wire[at + len(damage) :], DnsOutcome.ANSWER).pack())
     assert "".join((message.details.query, *message.details.cnames)).isprintable()
 
 
-async def test_only_observers_that_ask_receive_dns_flows(agent: Agent) -> None:
+async def test_dns_flows_reach_only_subscribers_that_opt_in(agent: Agent) -> None:
     plain, asking = ObserveFlows(), ObserveFlows().with_dns()
     agent.reader.observers.hear(plain)
     agent.reader.observers.hear(asking)
@@ -174,7 +176,7 @@ async def test_only_observers_that_ask_receive_dns_flows(agent: Agent) -> None:
     assert NAME.encode() not in sent["node1"]
 
 
-async def test_a_lookup_flood_leaves_room_in_the_queue_for_other_events(agent: Agent) -> None:
+async def test_dns_event_flood_leaves_queue_capacity_for_other_flow_events(agent: Agent) -> None:
     agent.rings[DnsEvent].events += [query()] * (DNS_QUEUE_EVENTS + DRAIN)
     while agent.reader.drain():
         pass
@@ -182,7 +184,7 @@ async def test_a_lookup_flood_leaves_room_in_the_queue_for_other_events(agent: A
     assert (agent.reader.dropped, agent.reader.dropped_dns) == (0, DRAIN)
 
 
-async def test_a_connection_is_named_right_after_one_that_had_no_name(agent: Agent) -> None:
+async def test_failed_ip_to_dns_name_lookup_is_not_cached_for_next_flow(agent: Agent) -> None:
     assert (await agent.see(syn()))[0].destination_names == ()
     agent.names = {NAME: 9, "a.test": 9, "expired.test": 1}
     there, back, to_pod = await agent.see(syn(), reply_to(syn()), event())
@@ -190,14 +192,14 @@ async def test_a_connection_is_named_right_after_one_that_had_no_name(agent: Age
     assert to_pod.destination_names == ()
 
 
-async def test_a_drop_after_expiry_has_the_name_and_time_but_is_recorded_by_address(agent: Agent) -> None:
+async def test_flow_dropped_after_dns_ttl_expiry_still_shows_dns_name(agent: Agent) -> None:
     agent.names = {NAME: 9, "older.test": 3}
     (flow,) = await agent.see(syn(kind=EventKind.DROP, second=11))
     assert (flow.expired_name, round(flow.time_ns - flow.names_expired_ns, -7)) == (NAME, 2 * SECOND)
     assert agent.report()[0].destination.names == ()
 
 
-async def test_many_addresses_of_one_name_share_a_distinct_flow(agent: Agent) -> None:
+async def test_many_addresses_of_one_dns_name_aggregate_into_one_flow(agent: Agent) -> None:
     agent.names = {NAME: 9}
     await agent.see(*map(syn, range(200)))
     *single, rest = agent.report()
@@ -205,7 +207,7 @@ async def test_many_addresses_of_one_name_share_a_distinct_flow(agent: Agent) ->
     assert (rest.destination.address, rest.destination.has_more_addresses) == (f"192.0.2.{ADDRESSES}", True)
 
 
-async def test_random_names_share_a_distinct_flow_and_are_reported_apart_from_connections(agent: Agent) -> None:
+async def test_dns_queries_for_random_names_aggregate_into_wildcard_flow(agent: Agent) -> None:
     await agent.see(syn(), *(query(f"n{n}.random.test") for n in range(200)), query())
     batch = FlowExport(agent.bus.as_bus(), NodeName("node1"), agent.distinct).next_batch()
     assert [flow.port for flow in batch.flows] == [80]
@@ -215,7 +217,7 @@ async def test_random_names_share_a_distinct_flow_and_are_reported_apart_from_co
     ]
 
 
-async def test_nxdomain_is_reported_without_a_count_when_its_query_was_already_reported(agent: Agent) -> None:
+async def test_nxdomain_response_does_not_count_already_reported_dns_query_again(agent: Agent) -> None:
     for each, expected in (
         (query(), [(1, False)]),
         (answer(0), [(0, True)]),
@@ -238,7 +240,7 @@ async def test_dns_flows_count_only_in_the_dns_metrics(agent: Agent) -> None:
     }
 
 
-def test_dns_series_stay_at_the_documented_maximum() -> None:
+def test_dns_metric_series_count_stays_within_documented_maximum() -> None:
     types = tuple(map(type_text, (1, 2, 5, 12, 15, 16, 28, 33, 65, 999)))
     messages = [
         DnsDetails(NAME, qtype, rcode, ("::1",) * ips, (), types)

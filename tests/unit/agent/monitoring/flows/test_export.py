@@ -38,7 +38,7 @@ class Setting:
 
 
 @in_fake_time
-async def test_a_new_flow_is_told_within_a_second_or_so() -> None:
+async def test_new_flow_is_reported_within_about_a_second() -> None:
     setting = Setting()
     running = asyncio.create_task(setting.export.run())
     await asyncio.sleep(3)
@@ -51,7 +51,7 @@ async def test_a_new_flow_is_told_within_a_second_or_so() -> None:
 
 
 @in_fake_time
-async def test_counts_of_known_flows_wait_for_the_refresh() -> None:
+async def test_counters_of_known_flows_are_exported_only_periodically() -> None:
     setting = Setting()
     running = asyncio.create_task(setting.export.run())
     setting.see(80)
@@ -65,7 +65,7 @@ async def test_counts_of_known_flows_wait_for_the_refresh() -> None:
 
 
 @in_fake_time
-async def test_where_nothing_happens_nothing_is_sent() -> None:
+async def test_idle_flow_exporter_sends_no_batches() -> None:
     setting = Setting()
     running = asyncio.create_task(setting.export.run())
     setting.see(80)
@@ -75,7 +75,7 @@ async def test_where_nothing_happens_nothing_is_sent() -> None:
 
 
 @in_fake_time
-async def test_a_batch_is_sent_again_under_its_name_until_it_is_answered() -> None:
+async def test_flow_batch_is_resent_with_same_id_until_acknowledged() -> None:
     setting = Setting()
     answers = iter([AWAY, Refused(Problem(ProblemCode.BUSY, "later")), AWAY])
     setting.bus.answers["recorder.record"] = lambda _: next(answers, Empty())
@@ -92,7 +92,7 @@ async def test_a_batch_is_sent_again_under_its_name_until_it_is_answered() -> No
 
 
 @in_fake_time
-async def test_what_is_seen_while_the_recorder_is_away_adds_up_and_follows() -> None:
+async def test_flows_accumulate_during_recorder_outage_and_are_sent_later() -> None:
     setting = Setting()
     setting.bus.answers["recorder.record"] = lambda _: AWAY
     running = asyncio.create_task(setting.export.run())
@@ -108,7 +108,7 @@ async def test_what_is_seen_while_the_recorder_is_away_adds_up_and_follows() -> 
 
 
 @in_fake_time
-async def test_more_flows_than_a_batch_holds_follow_in_the_next() -> None:
+async def test_aggregated_flows_over_batch_limit_are_sent_in_next_batch() -> None:
     setting = Setting()
     running = asyncio.create_task(setting.export.run())
     setting.see(*range(1, BATCH_FLOWS + 101))
@@ -119,7 +119,7 @@ async def test_more_flows_than_a_batch_holds_follow_in_the_next() -> None:
 
 
 @in_fake_time
-async def test_a_refresh_that_is_larger_than_a_batch_goes_on_until_all_is_told() -> None:
+async def test_large_periodic_flow_export_is_split_into_batches() -> None:
     setting = Setting()
     running = asyncio.create_task(setting.export.run())
     ports = range(1, BATCH_FLOWS + 101)
@@ -133,7 +133,7 @@ async def test_a_refresh_that_is_larger_than_a_batch_goes_on_until_all_is_told()
 
 
 @in_fake_time
-async def test_flows_that_had_to_make_room_are_told_of() -> None:
+async def test_flows_evicted_before_export_are_reported_as_lost() -> None:
     setting = Setting(limit=10)
     running = asyncio.create_task(setting.export.run())
     setting.see(*range(1, 31))
@@ -144,7 +144,7 @@ async def test_flows_that_had_to_make_room_are_told_of() -> None:
 
 
 @in_fake_time
-async def test_batches_of_two_agents_have_different_names() -> None:
+async def test_flow_batch_ids_differ_between_agents() -> None:
     one, other = Setting(), Setting()
     for setting in (one, other):
         setting.see(80)

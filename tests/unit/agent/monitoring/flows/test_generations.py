@@ -72,7 +72,7 @@ class Cluster:
 
 
 @pytest.mark.parametrize("identity", [0, 300])
-async def test_a_successor_with_the_same_identity_and_id_gets_only_its_own_events(identity):
+async def test_flows_are_attributed_to_correct_pod_when_ip_and_identity_are_reused(identity):
     cluster = Cluster()
     first = cluster.assign("c")
     assert await cluster.name(first, identity) == "c"
@@ -81,14 +81,14 @@ async def test_a_successor_with_the_same_identity_and_id_gets_only_its_own_event
     assert cluster.requests == 2
 
 
-async def test_an_unchanged_pod_costs_one_request_in_30_seconds():
+async def test_flow_enrichment_requests_unchanged_pod_name_once_per_30_seconds():
     cluster = Cluster()
     cluster.assign("c")
     assert {await cluster.name(cluster.wait(0.2)) for _ in range(290)} == {"c"}
     assert cluster.requests == 2
 
 
-async def test_a_response_that_an_announcement_overtook_is_not_used_for_later_events():
+async def test_stale_pod_name_response_is_not_used_after_pod_change_notification():
     cluster = Cluster()
     cluster.in_transit = lambda: cluster.assign("d")
     assert await cluster.name(cluster.assign("c")) == "c"
@@ -96,7 +96,7 @@ async def test_a_response_that_an_announcement_overtook_is_not_used_for_later_ev
     assert await cluster.name(cluster.wait()) == "d"
 
 
-async def test_names_are_refreshed_after_announcements_may_have_been_lost():
+async def test_pod_name_cache_is_refreshed_if_change_notifications_may_be_lost():
     cluster = Cluster()
     await cluster.name(cluster.assign("c"))
     sent = cluster.assign("d", announce=False)
@@ -105,7 +105,7 @@ async def test_names_are_refreshed_after_announcements_may_have_been_lost():
 
 
 @pytest.mark.parametrize("ending", ["announcement", "identity", "reuse delay"])
-async def test_a_name_outlasts_an_outage_only_while_nothing_contradicts_it(ending):
+async def test_cached_pod_name_is_used_during_control_plane_outage_unless_known_stale(ending):
     def fail():
         raise Unavailable("identity", "it is down")
 
@@ -119,7 +119,7 @@ async def test_a_name_outlasts_an_outage_only_while_nothing_contradicts_it(endin
 
 
 @pytest.mark.parametrize(("identity", "expected"), [(300, None), (301, "d")])
-async def test_a_packet_that_preceded_the_import_of_its_pod_is_not_the_predecessors(identity, expected):
+async def test_flow_of_not_yet_imported_pod_is_not_attributed_to_previous_ip_owner(identity, expected):
     cluster = Cluster("b/node2")
     await cluster.name(cluster.assign("c"))
     sent = cluster.wait(5)
@@ -129,7 +129,7 @@ async def test_a_packet_that_preceded_the_import_of_its_pod_is_not_the_predecess
 
 
 @given(st.lists(st.tuples(st.sampled_from([0, 0.5, 20, 200]), st.sampled_from([None, 0, 0.05, 0.9])), max_size=12))
-def test_no_event_gets_another_pods_name_whatever_the_delays(steps):
+def test_flow_is_never_attributed_to_wrong_pod_despite_message_delays(steps):
     async def play():
         cluster, sent = Cluster(), {}
         for at, (lifetime, latency) in enumerate(steps):
@@ -149,7 +149,7 @@ def replace_local(endpoints, old, new):
     endpoints.put(new)
 
 
-async def test_events_of_one_shape_are_split_between_local_pods_with_one_id_and_address():
+async def test_flows_of_pods_reusing_endpoint_id_and_ip_are_attributed_by_timestamp():
     old = replace(pod(7), ipv4="10.1.0.5", name="c", ifindex=9, owner="Job/c")
     endpoints = Endpoints([old])
     directory = Directory(ScriptedBus().as_bus())
@@ -162,7 +162,7 @@ async def test_events_of_one_shape_are_split_between_local_pods_with_one_id_and_
     assert [flow.source_owner for flow in flows] == ["Job/c", "Job/d", "Job/c"]
 
 
-def test_a_deleted_local_pod_loses_its_address_immediately_and_is_forgotten_later():
+def test_flow_enrichment_immediately_stops_mapping_ip_to_deleted_local_pod():
     endpoints, now = Endpoints([pod(7)]), [10]
     local, address = LocalPods(endpoints, lambda: now[0]), pod(7).numbers[0]
     replace_local(endpoints, pod(7), other := replace(pod(8), ipv4="10.1.0.99"))

@@ -30,7 +30,7 @@ __all__ = ["agent"]
 DENIED = line("/admin", route="deny:0", status=403)
 
 
-async def test_a_line_is_a_request_and_a_response_with_the_identities_and_service_of_conntrack():
+async def test_envoy_log_line_yields_request_and_response_flows_with_conntrack_metadata():
     pipeline = Pipeline()
     client, server, frontend = (packed(number(each)) for each in ("10.0.0.9", "10.0.0.2", "10.96.0.1"))
     entry = CtEntry.unpack(bytes(CT_ENTRY.size))._replace(
@@ -47,7 +47,7 @@ async def test_a_line_is_a_request_and_a_response_with_the_identities_and_servic
     assert [flow.source_identity for flow in await pipeline.see(line(), line(number=8))] == [300, 0, 301, 301]
 
 
-async def test_http_flows_and_packets_share_one_sequence(agent):
+async def test_http_and_packet_flows_share_sequence_numbers(agent):
     for flow in await Pipeline().see(line()):
         agent.reader.add_http([(syn(), flow)])
     flows = await agent.see(syn(), syn(second=10**9))
@@ -58,20 +58,20 @@ async def test_http_flows_and_packets_share_one_sequence(agent):
     ("route", "verdict", "reason"),
     [("deny:0", "dropped", "policy-denied"), ("audit:0", "audit", ""), ("", "dropped", "invalid-packet")],
 )
-async def test_the_route_gives_the_verdict_of_the_request_only(route, verdict, reason):
+async def test_envoy_route_sets_verdict_of_request_but_not_response(route, verdict, reason):
     flows = await Pipeline().see(line(route=route))
     assert [(flow.verdict, flow.reason) for flow in flows] == [(verdict, reason), ("forwarded", "")]
 
 
 @pytest.mark.parametrize(("status", "early", "late"), [(200, [False, True], []), (0, [False], [True])])
-async def test_an_open_request_shows_early_and_once(status, early, late):
+async def test_in_progress_http_request_is_reported_early_and_only_once(status, early, late):
     pipeline = Pipeline()
     assert [flow.is_reply for flow in await pipeline.see(line(stage="Periodic", status=status))] == early
     assert [flow.is_reply for flow in await pipeline.see(line())] == late
     assert (pipeline.requests.counters.requests, pipeline.summaries) == (1, [("/a", 1)])
 
 
-async def test_a_flood_is_counted_and_hides_no_denial_rare_path_or_other_pod():
+async def test_http_request_flood_is_counted_without_hiding_denials_or_rare_requests():
     pipeline = Pipeline(rates=(10, 10))
     await pipeline.see(line() * 1000, line("/rare"))
     assert (len(pipeline.flows), pipeline.summaries[0]) == (40, ("/rare", 1))
@@ -84,20 +84,20 @@ async def test_a_flood_is_counted_and_hides_no_denial_rare_path_or_other_pod():
     assert len(await pipeline.see(line() * 1000)) == 10
 
 
-async def test_a_busy_reader_reports_denials_and_counts_the_rest():
+async def test_overloaded_envoy_log_reader_reports_denials_and_only_counts_other_requests():
     pipeline = Pipeline()
     await pipeline.requests.add(line() + DENIED, None, is_busy=True)
     assert (pipeline.summaries, pipeline.requests.counters.limited) == ([("/admin", 1)], 1)
 
 
-async def test_a_queue_full_of_allowed_requests_takes_a_denial():
+async def test_http_denial_flow_is_queued_even_when_allowed_requests_fill_queue():
     pipeline = Pipeline(rates=(0, 0))
     await pipeline.requests.add(line() * (HTTP_QUEUE_FLOWS // 4 + 1), None)
     assert (await pipeline.see(DENIED))[-1].verdict == "dropped"
     assert pipeline.reader.observers.unshown_with_layer7() == (3, 0)
 
 
-async def test_a_cut_or_spliced_line_is_counted_and_the_next_is_read():
+async def test_corrupt_access_log_line_is_counted_and_skipped():
     pipeline, first, second = Pipeline(), line(number=17), line(number=28)
     for at in range(3, len(first) - 4):
         flows = await pipeline.see(second[at:], first[:at] + second[at:], line("/whole"))
@@ -105,7 +105,7 @@ async def test_a_cut_or_spliced_line_is_counted_and_the_next_is_read():
         assert pipeline.requests.counters.damaged == 2 * (at - 2)
 
 
-async def test_each_mutated_line_is_a_request_or_counted_as_damaged():
+async def test_mutated_envoy_access_log_line_is_parsed_or_counted_as_corrupt():
     pipeline, chance = Pipeline(rates=(0, 0), context=["source_pod"]), random.Random(1)
     for _ in range(1000):
         at, damaged = chance.randrange(len(DENIED) - 1), pipeline.requests.counters.damaged
@@ -114,7 +114,7 @@ async def test_each_mutated_line_is_a_request_or_counted_as_damaged():
         assert bool(flows) != (pipeline.requests.counters.damaged > damaged)
 
 
-async def test_metrics_have_bounded_labels_and_histograms_end_with_their_pods():
+async def test_http_metric_cardinality_stays_bounded():
     pipeline = Pipeline(context=["source_pod"])
     await pipeline.see(*(line(method=f"M{each}", status=each) for each in range(460, 470)))
     labels = {"method": "Other", "reporter": "server", "source_pod": "client"}
@@ -133,7 +133,7 @@ async def test_metrics_have_bounded_labels_and_histograms_end_with_their_pods():
     assert histograms() == []
 
 
-async def test_version_1_of_the_metrics_counts_responses_from_the_server():
+async def test_hubble_http_v1_metrics_label_server_as_source_of_responses():
     pipeline = Pipeline(context=["source_pod"], options=("http:v1", "flow:l7"))
     await pipeline.see(DENIED)
     labels, scrape = {"method": "GET", "protocol": "HTTP/1.1", "reporter": "server"}, pipeline.node.scrape
@@ -142,7 +142,7 @@ async def test_version_1_of_the_metrics_counts_responses_from_the_server():
     assert [(each["subtype"], each["verdict"]) for each, _ in scrape()] == [("HTTP", "DROPPED"), ("HTTP", "FORWARDED")]
 
 
-async def test_a_header_that_a_secret_supplies_is_hidden_even_after_its_rule_is_gone(tmp_path):
+async def test_secret_http_header_stays_redacted_in_flows_after_its_rule_is_removed(tmp_path):
     secret = SecretHeaders(state := tmp_path / "state")
 
     async def shown():
@@ -157,12 +157,12 @@ async def test_a_header_that_a_secret_supplies_is_hidden_even_after_its_rule_is_
 
 
 @pytest.mark.parametrize("names", [(":path",), ("a)%",), ("",), tuple("abcdefghi")])
-def test_header_names_that_cannot_be_logged_are_refused(names):
+def test_http_flow_settings_reject_header_names_that_cannot_be_logged(names):
     with pytest.raises(BadConfig, match="flow_headers"):
         ProxyConfig(flow_headers=names)
 
 
-async def test_discarded_lines_are_counted_across_a_restart_of_the_supervisor(tmp_path, monkeypatch):
+async def test_discarded_access_log_lines_are_counted_across_envoy_supervisor_restart(tmp_path, monkeypatch):
     monkeypatch.setattr("services.agent.monitoring.flows.http.discards.ASK_SECONDS", 0)
     totals, added, has_read, path = [5, 8, 2], asyncio.Queue(), Wakeup(), tmp_path / "s"
 
@@ -179,7 +179,7 @@ async def test_discarded_lines_are_counted_across_a_restart_of_the_supervisor(tm
             assert await asyncio.wait_for(added.get(), 20) == expected
 
 
-def test_the_pipe_returns_whole_lines_and_bounds_a_partial_one(tmp_path):
+def test_envoy_access_log_pipe_returns_only_complete_lines(tmp_path):
     os.mkfifo(path := tmp_path / ACCESS_LOG)
     with closing(LogPipe(path)) as pipe:
         for written, read in ((b"", b""), (b"a\nb", b"a\n"), (b"c\n" + b"x" * 5000, b"bc\n"), (b"\nd\n", b"?\nd\n")):
@@ -187,7 +187,7 @@ def test_the_pipe_returns_whole_lines_and_bounds_a_partial_one(tmp_path):
             assert pipe.read() == read
 
 
-async def test_the_reader_waits_for_the_directory_reports_a_wrong_file_and_follows_a_new_pipe(tmp_path, monkeypatch):
+async def test_envoy_log_reader_recovers_from_missing_invalid_or_recreated_pipe(tmp_path, monkeypatch):
     monkeypatch.setattr("services.agent.monitoring.flows.http.reader.CHECK_SECONDS", 0.001)
     pipeline, path = Pipeline(), tmp_path / "proxy" / ACCESS_LOG
     reader = LogReader(path.parent, pipeline.requests, share=1)
@@ -210,7 +210,7 @@ async def test_the_reader_waits_for_the_directory_reports_a_wrong_file_and_follo
             assert (pipeline.summaries.pop(), reader.problem) == (("/a", 1), "")
 
 
-async def test_a_request_over_a_limit_shows_in_flows_counters_and_status_for_a_minute():
+async def test_http_request_over_envoy_limit_shows_in_flows_counters_and_status():
     pipeline = Pipeline()
     flows = await pipeline.see(line(route="", status=431), line(status=431))
     assert [flow.reason for flow in flows if flow.reason] == ["proxy-limit"]

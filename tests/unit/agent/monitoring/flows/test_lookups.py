@@ -80,17 +80,17 @@ async def lookup(*events: Event) -> Lookup:
         ("172.20.0.1", Reserved.REMOTE_NODE, (6, "", ("reserved:remote-node",))),
     ],
 )
-async def test_an_end_is_who_has_its_address(address: str, seen_as: int, expected: object) -> None:
+async def test_flow_peer_is_resolved_by_address(address: str, seen_as: int, expected: object) -> None:
     seen = event()._replace(destination=packed(number(address)), identity=(300, seen_as))
     assert (await lookup(seen)).peer(seen, 1)[:3] == expected
 
 
-async def test_a_forged_packet_is_told_as_its_senders_and_not_its_victims() -> None:
+async def test_spoofed_packet_is_attributed_to_real_sender() -> None:
     forged = event(2)._replace(source=packed(number(DB.ipv4)), identity=(0, 0), endpoint=(0, 0), ifindex=WEB.ifindex)
     assert (await lookup(forged)).peer(forged, 0).pod == "default/web"
 
 
-async def test_a_default_deny_names_the_policies_of_the_side_that_denied() -> None:
+async def test_default_deny_flow_lists_policies_that_isolate_the_endpoint() -> None:
     reply = event(2, direction=1)._replace(is_reply=1, identity=(301, 300))
     events = (event(2), event(2, direction=1), reply, event(1), event(1, audited=1))
     assert [*map((await lookup(*events)).isolating, events)] == [
@@ -102,20 +102,20 @@ async def test_a_default_deny_names_the_policies_of_the_side_that_denied() -> No
     ]
 
 
-async def test_named_ports_are_those_of_the_local_pod_or_of_who_has_the_address() -> None:
+async def test_flow_port_names_come_from_local_pod_or_pod_owning_the_ip() -> None:
     names = await lookup()
     assert names.named_ports(event(), 0) == (HTTP,)
     assert names.named_ports(event(), 1) == (DNS,)
     assert names.named_ports(event()._replace(destination=packed(number("198.51.100.1"))), 1) == ()
 
 
-async def test_policies_are_named_by_their_cookies() -> None:
+async def test_flow_policy_name_is_resolved_from_datapath_cookie() -> None:
     names = await lookup()
     assert names.policy(0xAB) == "NetworkPolicy/shop/web"
     assert names.policy(0xAC) == "#000000ac"
 
 
-async def test_a_frontend_is_looked_up_once_for_a_batch_and_anew_for_the_next() -> None:
+async def test_service_frontend_lookup_is_cached_per_flow_batch() -> None:
     names, balanced = await lookup(), event()._replace(frontend_port=443)
     assert names.service(balanced) == names.service(balanced._replace(source=bytes(16))) == "shop/first"
     await names.learn([balanced])

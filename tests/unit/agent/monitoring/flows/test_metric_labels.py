@@ -51,7 +51,7 @@ def to_ports(*ports: int) -> list[Flow]:
         ("app|identity", "reports cidr:192.0.2.0/24,reserved:world"),
     ],
 )
-def test_an_end_is_named_by_the_first_identifier_that_it_has(choices: str, expected: str) -> None:
+def test_flow_metric_context_label_uses_first_available_identifier(choices: str, expected: str) -> None:
     node = Node("source_workload", source_context=(choices,), destination_context=(choices,))
     assert count(node, FLOWS, "source_workload source destination", OUT) == {f"nightly {expected}": 1}
 
@@ -65,7 +65,9 @@ def test_an_end_is_named_by_the_first_identifier_that_it_has(choices: str, expec
         ("audit", {"is_ingress_audited": True}, ("forwarded", "audit")),
     ],
 )
-def test_a_flow_within_the_node_has_two_verdicts(verdict: str, audits: Any, actions: tuple[str, str]) -> None:
+def test_flow_metrics_count_ingress_and_egress_verdicts_of_same_node_flow(
+    verdict: str, audits: Any, actions: tuple[str, str]
+) -> None:
     egress, node = EgressVerdict(match=PolicyMatch.L3_PROTOCOL, **audits), Node(options=("policy:match",))
     flow = replace(FLOW, kind=FlowKind.VERDICT, verdict=FlowVerdict(verdict), direction=Direction.INGRESS)
     found = count(node, "hubble_policy_verdicts_total", "direction action match", replace(flow, egress=egress))
@@ -73,7 +75,7 @@ def test_a_flow_within_the_node_has_two_verdicts(verdict: str, audits: Any, acti
     assert count(node, FLOWS, "type") == {"PolicyVerdict": 1}
 
 
-def test_icmp_has_few_types_whatever_pods_send() -> None:
+def test_flow_metric_icmp_type_label_has_bounded_cardinality() -> None:
     error = replace(FLOW, icmp_error=3, icmp_code=3, destination_port=8)
     assert count(Node(), "hubble_icmp_total", "family type", error, FLOW) == {"IPv4 DestinationUnreachable(Port)": 1}
     flows = (replace(DROP, protocol="icmp", destination_port=n & 255, icmp_code=n >> 8) for n in range(8192))
@@ -90,7 +92,7 @@ def test_icmp_has_few_types_whatever_pods_send() -> None:
         ("flows-to-world:syn-only", {"FORWARDED -": 1}),
     ],
 )
-def test_ports_and_flows_to_the_world_omit_replies(option: str, expected: dict[str, int]) -> None:
+def test_hubble_port_and_world_metrics_omit_replies(option: str, expected: dict[str, int]) -> None:
     node = Node(options=(option,))
     drops = (replace(OUT, verdict=FlowVerdict.DROPPED, reason=each) for each in ("policy-denied", "barred"))
     ping = replace(FLOW, protocol="icmp", destination_port=8)
@@ -100,7 +102,7 @@ def test_ports_and_flows_to_the_world_omit_replies(option: str, expected: dict[s
 
 
 @pytest.mark.parametrize("context", [(), ("source_pod",)])
-def test_a_port_scan_keeps_the_total_and_leaves_space_for_busy_ports(context: tuple[str, ...]) -> None:
+def test_port_scan_does_not_crowd_out_metric_series_of_busy_ports(context: tuple[str, ...]) -> None:
     node = Node(*context, most_series=100)
     count(node, PORTS, "port", *to_ports(50_000))
     found = count(node, PORTS, "port", *to_ports(*range(1, 65_536), *[60_000] * BUSY_SAMPLES))
@@ -111,14 +113,14 @@ def test_a_port_scan_keeps_the_total_and_leaves_space_for_busy_ports(context: tu
     assert node.scrape("cilia_flow_series_refused_total") == [({}, 0)]
 
 
-def test_an_address_scan_keeps_its_source_and_does_not_displace_pods() -> None:
+def test_ip_scan_evicts_no_pod_flow_metric_series() -> None:
     node = Node(source_context=("workload",), destination_context=("pod", "ip"), most_series=60)
     scan = (replace(OUT, destination=f"198.18.{n >> 8}.{n & 255}") for n in range(5000))
     found = count(node, FLOWS, "source destination", *scan, replace(OUT, destination_endpoint="shop/db"))
     assert (len(found), found["shop/nightly Other"], found["shop/nightly shop/db"]) == (12, 4990, 1)
 
 
-def test_random_dns_names_keep_the_total() -> None:
+def test_random_dns_names_overflow_into_catch_all_metric_series() -> None:
     node = Node(options=("dns:query", "flow:l7"))
     queries = (replace(FLOW, dns=DnsDetails(f"{n}.test", "A")) for n in range(1000))
     found = count(node, "hubble_dns_queries_total", "query", *queries)
@@ -127,7 +129,7 @@ def test_random_dns_names_keep_the_total() -> None:
 
 
 @in_fake_time
-async def test_idle_ports_expire_only_after_scrapes_and_only_under_pressure() -> None:
+async def test_flow_metric_idle_port_series_expire_only_after_scrape_and_under_pressure() -> None:
     node = Node()
     sweeping = asyncio.create_task(node.flows.run())
     node.flows.add((), to_ports(*range(1000)))

@@ -75,7 +75,7 @@ def shown(*flows: Flow) -> list[str]:
     return [line for line in node.metrics.prometheus().decode().splitlines() if line.startswith("hubble")]
 
 
-def test_an_allowed_connection_is_a_flow_a_verdict_and_a_flag() -> None:
+def test_allowed_connection_counts_in_flow_verdict_and_tcp_flag_metrics() -> None:
     first = replace(FLOW, kind=FlowKind.VERDICT, direction=Direction.EGRESS, tcp_flags=2, source_endpoint="shop/web")
     assert shown(first, first, FLOW) == [
         'hubble_flows_processed_total{protocol="TCP",subtype="",type="PolicyVerdict",verdict="FORWARDED"} 2.0',
@@ -86,7 +86,7 @@ def test_an_allowed_connection_is_a_flow_a_verdict_and_a_flag() -> None:
     ]
 
 
-def test_a_denied_one_is_a_drop_and_its_flag_does_not_count() -> None:
+def test_denied_connection_counts_in_drop_metric_but_not_tcp_flag_metric() -> None:
     assert shown(replace(DROP, reason="denied-by-rule", direction=Direction.INGRESS, tcp_flags=2)) == [
         'hubble_drop_total{protocol="TCP",reason="POLICY_DENY"} 1.0',
         'hubble_flows_processed_total{protocol="TCP",subtype="",type="Drop",verdict="DROPPED"} 1.0',
@@ -94,25 +94,25 @@ def test_a_denied_one_is_a_drop_and_its_flag_does_not_count() -> None:
     ]
 
 
-def test_a_reason_that_hubble_lacks_keeps_our_name_and_is_no_verdict() -> None:
+def test_drop_metric_uses_cilia_reason_name_if_hubble_has_none() -> None:
     drop, _flow, _icmp = shown(replace(DROP, reason="nat-quota", protocol="icmp"))
     assert drop == 'hubble_drop_total{protocol="ICMPv4",reason="NAT_QUOTA"} 1.0'
 
 
 @pytest.mark.parametrize(("flags", "names"), [(0x12, ["SYN-ACK"]), (0x11, ["FIN"]), (5, ["FIN", "RST"]), (0x18, [])])
-def test_flags_are_named_as_hubble_does(flags: int, names: list[str]) -> None:
+def test_tcp_flag_metric_labels_match_hubble(flags: int, names: list[str]) -> None:
     expected = [f'hubble_tcp_flags_total{{family="IPv6",flag="{name}"}} 1.0' for name in names]
     assert shown(replace(FLOW, source="fd00::1", tcp_flags=flags))[2:] == expected
 
 
-def test_whatever_pods_send_there_are_no_more_series_than_the_page_says() -> None:
+def test_flow_metric_series_count_stays_within_documented_limit() -> None:
     protocols = [protocol_name(number).lower() for number in range(256)]
     drops = [replace(DROP, protocol=each, reason=reason) for each in protocols for reason in REASON_NUMBERS]
     traces = [replace(FLOW, protocol=each, hook=hook.name) for each in protocols for hook in Hook]
     assert len(shown(*drops, *traces, *(replace(FLOW, tcp_flags=flags) for flags in range(256)))) < 400
 
 
-def test_only_the_chosen_context_is_there_and_only_of_pods() -> None:
+def test_flow_metrics_set_only_configured_context_labels_for_pods() -> None:
     node = Node("source_namespace", "source_workload", "destination_pod")
     pods = [replace(DROP, reason="barred", source_endpoint=f"shop/web-7d4b9c8f6d-x2x4{each}") for each in "kz"]
     node.flows.add((), pods)
@@ -120,7 +120,7 @@ def test_only_the_chosen_context_is_there_and_only_of_pods() -> None:
     assert node.scrape("hubble_drop_total") == [(labels, 2)]
 
 
-async def test_ten_thousand_pods_through_twenty_places_leave_the_series_of_twenty() -> None:
+async def test_pod_churn_does_not_grow_metric_series_count() -> None:
     node, blocks = Node(*PODS), []
     node.talk("silent", 999)
     for generation in range(500):
@@ -139,7 +139,7 @@ async def test_ten_thousand_pods_through_twenty_places_leave_the_series_of_twent
     assert blocks[1] - blocks[0] < 4000  # less than one for each pod
 
 
-async def test_series_of_a_pod_that_has_gone_wait_for_a_scrape() -> None:
+async def test_flow_metric_series_of_deleted_pod_are_kept_until_scraped() -> None:
     node = Node(*PODS)
     node.talk("web")
     node.scrape()
@@ -152,7 +152,7 @@ async def test_series_of_a_pod_that_has_gone_wait_for_a_scrape() -> None:
     assert node.scrape() == []
 
 
-async def test_one_answer_of_a_replica_that_lags_removes_nothing() -> None:
+async def test_single_stale_pod_lookup_removes_no_flow_metric_series() -> None:
     node = Node(*PODS)
     node.talk("web")
     await node.pass_time()
@@ -163,7 +163,7 @@ async def test_one_answer_of_a_replica_that_lags_removes_nothing() -> None:
     assert node.named() == {"db", "web"}
 
 
-async def test_nothing_goes_while_nobody_can_say_who_lives() -> None:
+async def test_flow_metric_series_are_kept_while_pod_lookup_is_unavailable() -> None:
     node = Node(*PODS)
     node.talk("web")
     node.is_cut_off = True
@@ -171,7 +171,7 @@ async def test_nothing_goes_while_nobody_can_say_who_lives() -> None:
     assert node.named() == {"db", "web"}
 
 
-async def test_a_workload_lives_while_one_of_its_pods_does() -> None:
+async def test_workload_metric_series_are_kept_while_any_of_its_pods_exists() -> None:
     node = Node("source_workload")
     node.talk("web-7d4b9c8f6d-x2x4k", 0)
     node.talk("web-7d4b9c8f6d-x2x4z", 1)
@@ -183,7 +183,7 @@ async def test_a_workload_lives_while_one_of_its_pods_does() -> None:
     assert node.named("workload") == {"db"}
 
 
-async def test_beyond_the_cap_flows_count_without_context_until_there_is_room() -> None:
+async def test_flows_over_metric_series_limit_are_counted_without_context_labels() -> None:
     node = Node(*PODS, most_series=4)
     for place, name in enumerate("abcda"):
         node.talk(name, place)
@@ -196,7 +196,7 @@ async def test_beyond_the_cap_flows_count_without_context_until_there_is_room() 
     assert node.named() == {"db", "e"}
 
 
-async def test_only_silent_pods_of_other_nodes_are_asked_about_and_some_at_a_time() -> None:
+async def test_flow_metric_gc_checks_existence_of_idle_remote_pods_only() -> None:
     node = Node(*PODS)
     for place in range(AT_ONCE + 2):
         node.talk(f"web{place}", place)
@@ -207,7 +207,7 @@ async def test_only_silent_pods_of_other_nodes_are_asked_about_and_some_at_a_tim
 
 
 @in_fake_time
-async def test_series_of_a_local_pod_go_within_three_minutes() -> None:
+async def test_flow_metric_series_of_deleted_local_pod_expire_within_three_minutes() -> None:
     node = Node(*PODS)
     node.talk("web")
     node.local.clear()
@@ -229,12 +229,12 @@ async def test_series_of_a_local_pod_go_within_three_minutes() -> None:
         ("options", "query"),
     ],
 )
-def test_a_bad_setting_is_named(name: str, value: str) -> None:
+def test_invalid_flow_metrics_setting_error_names_field(name: str, value: str) -> None:
     with pytest.raises(BadConfig, match=rf"flow_metrics\.{name}.*{value}"):
         load(FlowMetricsConfig, [f"--{name.replace('_', '-')}={value}"])
 
 
-def test_a_remote_clusters_pod_has_series_of_its_own() -> None:
+def test_remote_cluster_pod_gets_separate_flow_metric_series() -> None:
     node, ours = Node("source_namespace"), replace(FLOW, source_endpoint="shop/web")
     node.flows.add((), [ours, ours, replace(ours, source_labels=("k8s:io.cilium.k8s.policy.cluster=b",))])
     counts = {(labels.get("source_cluster"), labels["source_namespace"]): count for labels, count in node.scrape()}

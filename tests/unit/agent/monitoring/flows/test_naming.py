@@ -79,14 +79,14 @@ def named(which: Event) -> Flow:
     return flow_of(which, NodeName("node1"), UnixClock(1000), NAMES)
 
 
-def test_a_verdict_names_both_ends() -> None:
+def test_policy_verdict_flow_has_source_and_destination_pod_names() -> None:
     flow = named(event())
     assert (flow.time_ns, flow.kind, flow.verdict, flow.protocol) == (1005, "verdict", "forwarded", "tcp")
     assert (flow.source, flow.source_port, flow.source_identity) == ("10.1.0.5", 40000, 300)
     assert (flow.source_endpoint, flow.destination_endpoint) == ("default/pod7", "default/remote")
 
 
-def test_a_drop_has_its_reason_and_the_policy_that_decided() -> None:
+def test_dropped_flow_has_drop_reason_and_deciding_policy() -> None:
     flow = named(event(2, cookie=9, direction=1))
     assert (flow.verdict, flow.reason, flow.policy, flow.direction) == (
         "dropped",
@@ -96,11 +96,11 @@ def test_a_drop_has_its_reason_and_the_policy_that_decided() -> None:
     )
 
 
-def test_what_would_have_been_dropped_is_an_audit() -> None:
+def test_audit_mode_event_yields_flow_with_audit_verdict() -> None:
     assert named(event(audited=1)).verdict == "audit"
 
 
-def test_ipv6_is_shown_and_named_alike() -> None:
+def test_ipv6_flow_has_addresses_and_pod_names() -> None:
     source, destination = packed(number("fd00:1::5")), packed(number("fd00:2::5"))
     flow = named(event()._replace(family=6, protocol=58, source=source, destination=destination))
     assert (flow.protocol, flow.source, flow.destination) == ("icmpv6", "fd00:1::5", "fd00:2::5")
@@ -108,14 +108,14 @@ def test_ipv6_is_shown_and_named_alike() -> None:
 
 
 @pytest.mark.parametrize("reason", list(DropReason))
-def test_every_reason_has_a_name_of_small_letters_and_dashes(reason: DropReason) -> None:
+def test_every_drop_reason_has_kebab_case_name(reason: DropReason) -> None:
     name = reason_name(reason)
     assert name == name.lower()
     assert "_" not in name
     assert not name.startswith("reason-")
 
 
-def test_a_reason_of_a_newer_program_is_shown_as_its_number() -> None:
+def test_unknown_drop_reason_is_shown_as_number() -> None:
     assert reason_name(9999) == "reason-9999"
     assert named(event(2)._replace(reason=9999)).reason == "reason-9999"
 
@@ -123,25 +123,25 @@ def test_a_reason_of_a_newer_program_is_shown_as_its_number() -> None:
 @pytest.mark.parametrize(
     ("number", "name"), [(1, "icmp"), (6, "tcp"), (17, "udp"), (58, "icmpv6"), (132, "sctp"), (47, "gre"), (253, "253")]
 )
-def test_a_protocol_without_a_name_is_shown_as_its_number(number: int, name: str) -> None:
+def test_flow_shows_unknown_ip_protocol_as_number(number: int, name: str) -> None:
     assert named(event()._replace(protocol=number)).protocol == name
 
 
-def test_a_packet_of_no_family_that_we_read_has_no_addresses() -> None:
+def test_flow_of_non_ip_packet_has_no_addresses() -> None:
     flow = named(event()._replace(family=0))
     assert (flow.source, flow.destination) == ("", "")
 
 
-def test_a_default_verdict_names_no_policy() -> None:
+def test_flow_with_default_verdict_has_no_policy_name() -> None:
     assert named(event(cookie=0)).policy == ""
 
 
-def test_a_packet_that_no_policy_was_asked_about_has_no_side() -> None:
+def test_flow_without_policy_lookup_has_no_direction() -> None:
     assert named(event(3)).direction is None
     assert named(event(2)._replace(reason=DropReason.MARTIAN)).direction is None
 
 
-async def test_names_in_bulk_are_those_of_each_alone_and_follow_the_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_batch_flow_enrichment_equals_enriching_each_event_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     first = event()
     varied = first._replace(time_ns=9, port=(1, 2), tcp_flags=16, length=99)
     events = [first, varied, first._replace(identity=(5, 6)), varied._replace(icmp_error=3), event(2)]
@@ -153,7 +153,7 @@ async def test_names_in_bulk_are_those_of_each_alone_and_follow_the_clock(monkey
         assert (await namer.name(b"".join(map(Event.pack, events)), [0] * 7, UnixClock.now()))[1] == alone
 
 
-def test_a_flow_has_a_service_only_if_its_event_has_a_frontend() -> None:
+def test_flow_has_service_name_only_if_datapath_event_has_service_address() -> None:
     flow = named(event()._replace(frontend=packed(number("10.96.0.7")), frontend_port=443))
     assert (flow.service, flow.frontend, flow.frontend_port) == ("shop/db", "10.96.0.7", 443)
     assert (flow.destination, flow.destination_port) == ("10.2.0.5", 80)

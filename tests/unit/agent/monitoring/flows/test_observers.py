@@ -29,7 +29,7 @@ class Setting:
         return dict(self.observers.batches())
 
 
-def test_each_gets_what_he_wants_and_observers_of_the_same_share_it() -> None:
+def test_flow_subscribers_with_equal_filters_share_one_stream() -> None:
     setting = Setting()
     for wanted in (DROPS, ObserveFlows(), DROPS):
         setting.observers.hear(wanted)
@@ -41,7 +41,7 @@ def test_each_gets_what_he_wants_and_observers_of_the_same_share_it() -> None:
     assert setting.see() == {}
 
 
-def test_an_observer_that_died_is_forgotten_and_one_of_other_nodes_never_heard() -> None:
+def test_agent_ignores_flow_subscriptions_that_expired_or_target_other_nodes() -> None:
     setting = Setting()
     setting.observers.hear(DROPS)
     setting.observers.hear(ObserveFlows(nodes=(NodeName("node2"),)))
@@ -54,7 +54,7 @@ def test_an_observer_that_died_is_forgotten_and_one_of_other_nodes_never_heard()
     assert not setting.observers.streams()
 
 
-def test_above_the_rate_flows_are_counted_and_told_and_so_is_what_was_lost_meanwhile() -> None:
+def test_flow_batch_reports_rate_limited_and_lost_flow_counts() -> None:
     setting = Setting()
     setting.observers.hear(ObserveFlows(rate=2))
     (batch,) = setting.see(*[event()] * 5).values()
@@ -66,7 +66,7 @@ def test_above_the_rate_flows_are_counted_and_told_and_so_is_what_was_lost_meanw
     assert (len(batch.flows), batch.skipped, batch.lost) == (2, 0, 0)
 
 
-def test_no_more_streams_are_served_than_there_is_room_for() -> None:
+def test_agent_limits_number_of_concurrent_flow_streams() -> None:
     setting = Setting()
     for number in range(MAX_STREAMS + 3):
         setting.observers.hear(ObserveFlows((FlowFilter(protocols=(number,)),)))
@@ -74,7 +74,7 @@ def test_no_more_streams_are_served_than_there_is_room_for() -> None:
 
 
 @in_fake_time
-async def test_an_agent_that_begins_later_hears_of_an_observer_too_and_garbage_does_no_harm() -> None:
+async def test_newly_started_agent_discovers_existing_flow_subscriber() -> None:
     broker = Broker()
     announcing = asyncio.create_task(announce(broker.bus(), lambda: DROPS))
     await asyncio.sleep(10)
@@ -98,7 +98,7 @@ async def test_an_agent_that_begins_later_hears_of_an_observer_too_and_garbage_d
     await end(running)
 
 
-def test_large_batches_are_compressed_and_small_ones_are_not() -> None:
+def test_only_large_flow_batches_are_compressed() -> None:
     small, large = (FlowBatch(NODE, (named(event()),) * count) for count in (1, 200))
     assert encode_batch(small).startswith(b"{")
     assert len(encode_batch(large)) < 200 * 50

@@ -117,7 +117,7 @@ def events(*ports: int) -> list[Event]:
 
 
 @in_fake_time
-async def test_events_are_published_in_order_as_flows_with_names(setting: Setting) -> None:
+async def test_datapath_events_are_published_in_order_as_enriched_flows(setting: Setting) -> None:
     reader = setting.reader()
     setting.ring.events.extend(events(1, 2, 3))
     assert reader.drain() == 3
@@ -129,7 +129,7 @@ async def test_events_are_published_in_order_as_flows_with_names(setting: Settin
 
 
 @in_fake_time
-async def test_what_is_drained_at_once_is_published_at_once(setting: Setting) -> None:
+async def test_each_ring_buffer_read_is_published_as_one_flow_batch(setting: Setting) -> None:
     reader = setting.reader()
     setting.ring.events.extend(events(*range(DRAIN + 5)))
     assert [reader.drain(), reader.drain(), reader.drain()] == [DRAIN, 5, 0]
@@ -138,7 +138,7 @@ async def test_what_is_drained_at_once_is_published_at_once(setting: Setting) ->
 
 
 @in_fake_time
-async def test_what_finds_no_room_is_counted_and_told_with_the_next_batch(setting: Setting) -> None:
+async def test_flow_event_queue_overflow_is_counted_and_reported_in_next_batch(setting: Setting) -> None:
     reader = setting.reader()
     setting.ring.events.extend(events(*range(QUEUE_EVENTS + 2 * DRAIN)))
     while reader.drain():
@@ -152,7 +152,7 @@ async def test_what_finds_no_room_is_counted_and_told_with_the_next_batch(settin
 
 
 @in_fake_time
-async def test_what_was_lost_before_the_agent_began_is_not_told(setting: Setting) -> None:
+async def test_flow_event_losses_before_agent_start_are_not_reported(setting: Setting) -> None:
     setting.lost_in_kernel = 1000
     reader = setting.reader()
     running = asyncio.create_task(reader.run())
@@ -165,7 +165,7 @@ async def test_what_was_lost_before_the_agent_began_is_not_told(setting: Setting
 
 
 @in_fake_time
-async def test_while_more_events_wait_the_loop_is_others_for_nine_tenths_of_the_time(
+async def test_busy_flow_reader_uses_at_most_a_tenth_of_event_loop_time(
     setting: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("time.thread_time", lambda: setting.now)
@@ -184,7 +184,7 @@ async def test_while_more_events_wait_the_loop_is_others_for_nine_tenths_of_the_
 
 
 @in_fake_time
-async def test_the_status_tells_what_was_not_shown_and_why(setting: Setting) -> None:
+async def test_agent_status_reports_lost_flow_events_by_cause(setting: Setting) -> None:
     reader = setting.reader()
     assert (reader.status().failures, reader.status().last_error) == (0, "")
     setting.lost_in_kernel, setting.limited = 2, 40
@@ -194,7 +194,7 @@ async def test_the_status_tells_what_was_not_shown_and_why(setting: Setting) -> 
 
 
 @in_fake_time
-async def test_while_the_bus_is_away_flows_are_aggregated_all_the_same(setting: Setting) -> None:
+async def test_flows_are_aggregated_while_nats_is_down(setting: Setting) -> None:
     reader = setting.reader(aggregate=lambda *pair: setting.aggregated.append(pair))
     setting.bus.connected = False
     setting.ring.events.extend(events(1, 2))
@@ -205,7 +205,7 @@ async def test_while_the_bus_is_away_flows_are_aggregated_all_the_same(setting: 
 
 
 @in_fake_time
-async def test_a_batch_that_the_bus_does_not_take_is_not_counted_as_published(setting: Setting) -> None:
+async def test_failed_flow_batch_is_not_counted_as_published(setting: Setting) -> None:
     reader = setting.reader()
     setting.bus.refuses_publishing = True
     setting.ring.events.extend(events(1))
@@ -215,7 +215,7 @@ async def test_a_batch_that_the_bus_does_not_take_is_not_counted_as_published(se
 
 
 @in_fake_time
-async def test_for_nobody_events_are_only_counted(setting: Setting) -> None:
+async def test_flow_events_without_consumer_are_counted_but_not_decoded(setting: Setting) -> None:
     reader = setting.reader(observed=False)
     running = asyncio.create_task(reader.run())
     setting.ring.events.extend(events(1, 2))
@@ -227,7 +227,7 @@ async def test_for_nobody_events_are_only_counted(setting: Setting) -> None:
 
 
 @in_fake_time
-async def test_without_an_observer_flows_are_aggregated_and_not_sent(setting: Setting) -> None:
+async def test_flows_without_subscriber_are_aggregated_but_not_streamed(setting: Setting) -> None:
     reader = setting.reader(observed=False, aggregate=lambda *pair: setting.aggregated.append(pair))
     setting.ring.events.extend(events(1, 2))
     reader.drain()
@@ -237,7 +237,7 @@ async def test_without_an_observer_flows_are_aggregated_and_not_sent(setting: Se
 
 
 @in_fake_time
-async def test_the_loop_looks_by_itself_and_comes_at_once_when_much_has_piled_up(setting: Setting) -> None:
+async def test_flow_event_reader_polls_periodically_and_wakes_early_on_backlog(setting: Setting) -> None:
     reader = setting.reader()
     running = asyncio.create_task(reader.run())
     await asyncio.sleep(0)
@@ -253,7 +253,7 @@ async def test_the_loop_looks_by_itself_and_comes_at_once_when_much_has_piled_up
 
 
 @in_fake_time
-async def test_the_idle_loop_does_not_poll_until_the_ring_signals(setting: Setting) -> None:
+async def test_idle_flow_reader_does_not_poll_until_ring_buffer_signals(setting: Setting) -> None:
     running = asyncio.create_task(setting.reader(observed=False).run())
     await asyncio.sleep(2)
     setting.ring.events.extend(events(1))
@@ -266,7 +266,9 @@ async def test_the_idle_loop_does_not_poll_until_the_ring_signals(setting: Setti
 
 
 @in_fake_time
-async def test_all_that_is_in_the_ring_is_taken_in_one_round(setting: Setting, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_flow_ring_buffer_is_fully_drained_in_one_round(
+    setting: Setting, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("time.thread_time", lambda: 0.0)  # else a collection of garbage earns a rest
     reader = setting.reader()
     setting.ring.events.extend(events(*range(5 * DRAIN)))
@@ -277,7 +279,7 @@ async def test_all_that_is_in_the_ring_is_taken_in_one_round(setting: Setting, m
 
 
 @in_fake_time
-async def test_the_setting_flows_publishes_plain_json_without_an_observer(setting: Setting) -> None:
+async def test_publish_all_flows_setting_sends_json_even_without_subscriber(setting: Setting) -> None:
     setting.lost_in_kernel = 5
     reader = setting.reader(observed=False, publishes_all=True)
     setting.lost_in_kernel += 2

@@ -21,14 +21,14 @@ def ring(limit: int, seen: int) -> RecentFlows:
     return recent
 
 
-async def test_the_latest_of_a_time_are_told_and_from_when_on_all_are_known() -> None:
+async def test_recent_flows_query_returns_latest_flows_in_requested_range() -> None:
     found = await in_steps(ring(6, 10).recall(RecallFlows(ALL, 2, until_ns=8)))
     assert ([flow.time_ns for flow in found.flows], found.since_ns) == ([8, 7], 5)
     found = await in_steps(ring(60, 10).recall(RecallFlows(ALL, 5, since_ns=9)))
     assert ([flow.time_ns for flow in found.flows], found.next, found.since_ns) == ([10, 9], 0, 0)
 
 
-async def test_pages_miss_and_repeat_nothing_while_more_flows_come() -> None:
+async def test_recent_flows_pagination_is_consistent_while_flows_arrive() -> None:
     recent = ring(4096, 3000)
     pages = [await in_steps(recent.recall(RecallFlows(ALL, 9999)))]
     while pages[-1].next:
@@ -38,13 +38,13 @@ async def test_pages_miss_and_repeat_nothing_while_more_flows_come() -> None:
     assert [flow.time_ns for page in pages for flow in page.flows] == [*range(3000, 0, -1)]
 
 
-async def test_a_filter_that_is_none_is_refused() -> None:
+async def test_invalid_flow_filter_is_rejected() -> None:
     wanted = ObserveFlows((FlowFilter(PeerFilter(labels=("=",))),))
     with pytest.raises(Refused, match="is not a valid selector"):
         await in_steps(ring(1, 1).recall(RecallFlows(wanted, 1)))
 
 
-def test_the_rate_is_of_the_last_minute_and_namespaces_are_of_the_last_hour() -> None:
+def test_flow_buffer_status_has_rate_of_last_minute_and_namespaces_of_last_hour() -> None:
     now = 0.0
     recent = RecentFlows(5, lambda: now)
     for now, pod in ((1.0, "old/a"), (3000.0, "earlier/a"), (3700.0, "new/a")):  # noqa: B007
@@ -53,7 +53,7 @@ def test_the_rate_is_of_the_last_minute_and_namespaces_are_of_the_last_hour() ->
     assert (status.per_second, status.namespaces, status.ring.overwritten) == (2, ("earlier", "new"), 355)
 
 
-def test_namespaces_of_remote_clusters_are_not_told_as_ours() -> None:
+def test_flow_buffer_status_omits_namespaces_of_remote_clusters() -> None:
     recent, labels = RecentFlows(5, lambda: 0.0), ("k8s:io.cilium.k8s.policy.cluster=b",)
     recent.add([replace(DROP, source_endpoint="theirs/a", source_labels=labels, destination_endpoint="ours/a")])
     assert recent.status("1").namespaces == ("ours",)

@@ -50,7 +50,7 @@ class Setting:
         return {name: float(value) for name, _, value in (line.rpartition(" ") for line in lines)}
 
 
-def test_packets_and_bytes_are_shown_by_hook() -> None:
+def test_packet_and_byte_metrics_are_labelled_by_bpf_hook() -> None:
     setting = Setting()
     setting.objects.counts[Outcome.FORWARDED, Hook.FROM_POD] = Metric(3, 300)
     shown = setting.shown()
@@ -59,7 +59,7 @@ def test_packets_and_bytes_are_shown_by_hook() -> None:
     assert shown['cilium_forward_count_total{direction="INGRESS",hook="to-pod"}'] == 0
 
 
-def test_drops_are_shown_by_reason_and_hook() -> None:
+def test_drop_metrics_are_labelled_by_reason_and_bpf_hook() -> None:
     setting = Setting()
     setting.objects.counts[DropReason.POLICY_DENIED, Hook.TO_POD] = Metric(5, 500)
     setting.objects.counts[Outcome.AUDITED, Hook.TO_POD] = Metric(2, 200)
@@ -70,7 +70,7 @@ def test_drops_are_shown_by_reason_and_hook() -> None:
     assert (sum(dropped), len(dropped)) == (5, 7)
 
 
-def test_a_rare_reason_has_series_once_it_has_occurred_and_in_the_words_of_cilium() -> None:
+def test_rare_drop_reason_gets_metric_series_on_first_drop() -> None:
     setting = Setting()
     before = setting.shown()
     setting.objects.counts[DropReason.CT_CREATE, Hook.FROM_OVERLAY] = Metric(2, 120)
@@ -82,11 +82,11 @@ def test_a_rare_reason_has_series_once_it_has_occurred_and_in_the_words_of_ciliu
     }
 
 
-def test_no_two_reasons_are_worded_alike() -> None:
+def test_drop_reason_labels_are_unique() -> None:
     assert len(set(WORDINGS.values())) == len(DropReason)
 
 
-def test_reports_without_room_and_above_the_limit_are_summed_over_hooks() -> None:
+def test_lost_and_rate_limited_event_metrics_are_summed_over_bpf_hooks() -> None:
     setting = Setting()
     setting.objects.counts[Outcome.LOST_EVENT, Hook.FROM_POD] = Metric(2, 0)
     setting.objects.counts[Outcome.LOST_EVENT, Hook.TO_UPLINK] = Metric(3, 0)
@@ -97,7 +97,7 @@ def test_reports_without_room_and_above_the_limit_are_summed_over_hooks() -> Non
     assert setting.shown()['cilium_bpf_ratelimit_dropped_total{usage="events"}'] == 4
 
 
-def test_the_map_is_read_once_a_second_however_often_it_is_asked_for() -> None:
+def test_bpf_packet_counter_map_is_read_at_most_once_per_second() -> None:
     setting = Setting()
     setting.shown()
     setting.now = 0.9
@@ -109,7 +109,7 @@ def test_the_map_is_read_once_a_second_however_often_it_is_asked_for() -> None:
     assert setting.objects.reads == 2
 
 
-def test_the_map_is_given_back() -> None:
+def test_closing_packet_metrics_closes_bpf_counter_map() -> None:
     setting = Setting()
     setting.packets.close()
     assert setting.objects.closed

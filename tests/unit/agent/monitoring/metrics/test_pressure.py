@@ -22,7 +22,7 @@ def shown(pressure: Pressure) -> dict[str, float]:
     return {name: float(value) for name, _, value in (line.rpartition(" ") for line in lines)}
 
 
-def test_a_room_that_knows_its_entries_is_asked(objects: FakeObjects) -> None:
+def test_bpf_map_pressure_metric_uses_entry_count_tracked_by_agent(objects: FakeObjects) -> None:
     entries = [25]
     pressure = Pressure(objects.loaded, {maps.IPCACHE.name: lambda: entries[0]})
     assert shown(pressure)['cilium_bpf_map_pressure{map_name="cilia_ipcache"}'] == 0.25
@@ -31,20 +31,20 @@ def test_a_room_that_knows_its_entries_is_asked(objects: FakeObjects) -> None:
     assert shown(pressure)['cilium_bpf_map_capacity{map_group="cilia_ipcache"}'] == 100
 
 
-def test_other_maps_are_counted_when_asked_for(objects: FakeObjects) -> None:
+def test_bpf_map_pressure_metric_counts_untracked_maps_on_demand(objects: FakeObjects) -> None:
     pressure = Pressure(objects.loaded, {})
     assert shown(pressure)['cilium_bpf_map_pressure{map_name="cilia_endpoints"}'] == 0
     objects.map(maps.ENDPOINTS).update(EndpointKey(bytes(16)), EndpointValue(1, 2, 3, 4, bytes(6), 0))
     assert shown(pressure)['cilium_bpf_map_pressure{map_name="cilia_endpoints"}'] == 1 / 8
 
 
-def test_an_array_is_shown_only_where_a_room_counts_its_use(objects: FakeObjects) -> None:
+def test_bpf_array_has_pressure_metric_only_if_agent_tracks_its_entry_count(objects: FakeObjects) -> None:
     assert not any("policy_slots" in name for name in shown(Pressure(objects.loaded, {})))
     pressure = Pressure(objects.loaded, {maps.POLICY_SLOTS.name: lambda: 4})
     assert shown(pressure)['cilium_bpf_map_pressure{map_name="cilia_policy_slots"}'] == 0.5
 
 
-def test_every_map_that_can_fill_is_shown(objects: FakeObjects) -> None:
+def test_every_bounded_bpf_map_has_pressure_metric(objects: FakeObjects) -> None:
     names = {layout.name for layout in LAYOUTS}
     assert {maps.CT4.name, maps.CT6.name, maps.NAT.name, maps.POLICY.name, maps.IPCACHE.name} <= names
     entries = {layout.name: (lambda: 1) for layout in LAYOUTS}

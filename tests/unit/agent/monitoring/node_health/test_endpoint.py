@@ -60,7 +60,7 @@ async def is_announced(own: HealthEndpoint) -> bool:
     return await ProbeSockets(CONFIG.health, own).have_endpoints(gateways, after_loss=True)
 
 
-async def test_the_beacon_is_open_only_while_the_endpoint_works() -> None:
+async def test_health_endpoint_readiness_port_is_open_only_while_endpoint_works() -> None:
     link = FakeLink()
     own, other = endpoint_at(OWN, FakeLink()), endpoint_at(OTHER, link)
     async with running(own.run, other.run):
@@ -75,7 +75,7 @@ async def test_the_beacon_is_open_only_while_the_endpoint_works() -> None:
         assert await is_announced(own)
 
 
-async def test_another_programs_listener_is_no_beacon_and_is_reported() -> None:
+async def test_third_party_listener_on_health_endpoint_readiness_port_is_reported() -> None:
     own, other = endpoint_at(OWN, FakeLink()), endpoint_at(OTHER, FakeLink())
     with socket.create_server((OTHER, CONFIG.health.port)):
         async with running(own.run, other.run):

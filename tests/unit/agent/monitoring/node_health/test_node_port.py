@@ -7,7 +7,7 @@ from services.agent.config import Config
 from services.agent.monitoring.node_health.node_port import HealthPort
 
 
-def test_a_pod_with_the_same_tcp_host_port_gets_it_until_it_leaves():
+def test_agent_frees_its_health_port_while_a_pod_uses_it_as_host_port():
     views, pods = [], [SimpleNamespace(full_name="default/udp", host_ports=[HostPort(4241, 80, "UDP")])]
     port = HealthPort(Config(node="n1", ipv4="192.0.2.1"), lambda view: not views.append(view), pods)
     assert port.keep(["10.0.0.0"]) == ""

@@ -11,7 +11,7 @@ from tests.unit.agent.monitoring.node_health.nodes import node
 PROBES = plan_probes(node(1), node(2))
 
 
-def test_the_pods_path_is_from_gateway_to_gateway() -> None:
+def test_node_health_probes_pod_network_between_gateway_ips() -> None:
     assert {(probe.name, probe.source, probe.destination) for probe in PROBES if probe.protocol == "tcp"} == {
         ("pods/tcp/ipv4", "10.0.1.1", "10.0.2.1"),
         ("pods/tcp/ipv6", "fd00:1::1", "fd00:2::1"),
@@ -20,7 +20,7 @@ def test_the_pods_path_is_from_gateway_to_gateway() -> None:
     }
 
 
-def test_only_what_both_nodes_have_is_probed() -> None:
+def test_node_health_probes_only_paths_and_ip_families_that_both_nodes_have() -> None:
     probes = plan_probes(replace(node(1), ipv6=""), replace(node(2), pod_cidrs=()))
     assert [probe.name for probe in probes] == ["node/icmp/ipv4", "node/tcp/ipv4"]
 
@@ -38,7 +38,9 @@ def test_only_what_both_nodes_have_is_probed() -> None:
         ("pods/icmp/ipv4|pods/tcp/ipv6", "impaired", "no answer to pods/icmp/ipv4, pods/tcp/ipv6", 2),
     ],
 )
-def test_failures_are_judged_and_put_in_few_words(failing: str, state: str, detail: str, milliseconds: int) -> None:
+def test_probe_failures_map_to_node_health_state_and_summary(
+    failing: str, state: str, detail: str, milliseconds: int
+) -> None:
     seconds = {"node": 0.001, "pods": 0.002}
     answers = {probe: None if re.search(failing, probe.name) else seconds[probe.path] for probe in PROBES}
     health = judge(node(2).name, answers, 7)
@@ -46,7 +48,7 @@ def test_failures_are_judged_and_put_in_few_words(failing: str, state: str, deta
 
 
 @pytest.mark.parametrize(("client", "sources"), [("pods", ["10.0.1.0"]), ("node", ["172.16.0.1"]), ("", [])])
-def test_endpoint_probes_use_the_first_address_of_each_block(client: str, sources: list[str]) -> None:
+def test_health_endpoint_probes_use_first_address_of_pod_cidr(client: str, sources: list[str]) -> None:
     probes = plan_endpoint_probes(replace(node(1), ipv6=""), node(2), node_port_from=client)
     assert {(probe.name, probe.source, probe.destination) for probe in probes if probe.protocol == "tcp"} == {
         ("pod-to-pod/tcp/ipv4", "10.0.1.0", "10.0.2.0"),
@@ -72,7 +74,7 @@ def test_endpoint_probes_use_the_first_address_of_each_block(client: str, source
         ),
     ],
 )
-def test_a_failing_endpoint_path_is_named(failing: str, state: str, detail: str) -> None:
+def test_node_health_reports_failing_path_between_health_endpoints(failing: str, state: str, detail: str) -> None:
     probes = PROBES + plan_endpoint_probes(node(1), node(2), node_port_from="pods")
     health = judge(node(2).name, {probe: None if re.match(failing, probe.name) else 0.001 for probe in probes}, 7)
     assert (health.state, health.detail, health.endpoint_probed) == (state, f"no answer {detail}", True)

@@ -22,21 +22,21 @@ def one_round(peers: Peers) -> list[Member]:
     return [peer for _ in range(len(peers)) if (peer := peers.take_turn())]
 
 
-def test_a_round_has_each_other_node_once_however_often_it_is_heard_of() -> None:
+def test_node_health_probe_round_includes_each_peer_once() -> None:
     peers = peers_of("n1", table(4))
     peers.feed(table(5), (), 1)
     peers.feed({}, (NodeName("n3"), NodeName("unknown")), 2)
     assert sorted((peer.row.name, peer.known_since) for peer in one_round(peers)) == [("n2", 0), ("n4", 0), ("n5", 1)]
 
 
-def test_agents_that_begin_together_cover_all_nodes_soon_and_crowd_none() -> None:
+def test_agents_started_together_spread_health_probes_evenly_over_nodes() -> None:
     rows = table(200)
     steps = [*zip(*(one_round(peers_of(name, rows))[:12] for name in rows), strict=True)]
     assert max(max(Counter(peer.row.name for peer in step).values()) for step in steps) < 10
     assert {peer.row.name for step in steps for peer in step} == rows.keys()
 
 
-def test_the_same_three_agents_visit_a_node_in_every_round() -> None:
+def test_same_three_agents_health_probe_each_node_every_round() -> None:
     rows, visitors = table(100), Counter[str]()
     for name in rows:
         visits = [peer.row.name for peer in one_round(peers_of(name, rows))]
@@ -44,7 +44,7 @@ def test_the_same_three_agents_visit_a_node_in_every_round() -> None:
     assert visitors == dict.fromkeys(rows, 3)
 
 
-def test_a_removed_peer_is_neither_counted_nor_rechecked() -> None:
+def test_node_health_neither_counts_nor_probes_removed_node() -> None:
     peers = peers_of("n1", table(2))
     (peer,) = one_round(peers)
     peers.record(peer, PeerHealth(peer.row.name, Reachability.UNREACHABLE, ("pods/tcp/ipv4",)))
@@ -52,7 +52,7 @@ def test_a_removed_peer_is_neither_counted_nor_rechecked() -> None:
     assert (peers.ailing(), {*peers.summarize(1).counts.values()}) == ([], {0})
 
 
-def test_of_1000_nodes_a_row_counts_all_and_lists_a_few_with_the_worst() -> None:
+def test_health_summary_of_1000_nodes_counts_all_and_lists_worst() -> None:
     peers = peers_of("n1", table(1000))
     assert peers.summarize(1).peers == ()
     for peer in one_round(peers) + one_round(peers):

@@ -37,18 +37,18 @@ def firewall(rule: str) -> None:
 
 
 @every_probe
-def test_a_kernel_answers_without_a_listener_unless_a_firewall_drops(probe: Probe) -> None:
+def test_node_health_probe_succeeds_without_listener_unless_firewall_drops_it(probe: Probe) -> None:
     assert uvloop.run(ProbeSockets(PATIENT).send(probe))
     firewall("drop")
     assert uvloop.run(ProbeSockets(HASTY).send(probe)) is None
 
 
-def test_a_listener_of_somebody_elses_is_an_answer_too() -> None:
+def test_node_health_probe_succeeds_against_third_party_listener() -> None:
     with socket.create_server(("127.0.0.1", PATIENT.port)):
         assert uvloop.run(ProbeSockets(PATIENT).send(PROBES[0]))
 
 
-def test_a_firewall_that_rejects_is_no_answer() -> None:
+def test_firewall_reject_counts_as_health_probe_failure() -> None:
     async def both() -> list[float | None]:
         return await asyncio.gather(*(ProbeSockets(PATIENT).send(probe) for probe in PROBES[:2]))
 
@@ -57,7 +57,7 @@ def test_a_firewall_that_rejects_is_no_answer() -> None:
 
 
 @every_probe
-def test_no_route_is_no_answer_and_no_source_is_an_error(probe: Probe) -> None:
+def test_node_health_probe_fails_without_route(probe: Probe) -> None:
     elsewhere = {"ipv4": "192.0.2.1", "ipv6": "2001:db8::1"}[probe.family]
     assert uvloop.run(ProbeSockets(PATIENT).send(probe._replace(destination=elsewhere))) is None
     with pytest.raises(OSError, match="assign"):
@@ -65,7 +65,7 @@ def test_no_route_is_no_answer_and_no_source_is_an_error(probe: Probe) -> None:
 
 
 @every_probe
-def test_an_answer_counts_that_came_while_the_agent_did_not_run(probe: Probe) -> None:
+def test_health_probe_reply_received_during_agent_stall_counts_as_success(probe: Probe) -> None:
     async def stalled() -> float | None:
         asyncio.get_running_loop().call_soon(time.sleep, 2 * HASTY.timeout_seconds)
         return await ProbeSockets(HASTY).send(probe)

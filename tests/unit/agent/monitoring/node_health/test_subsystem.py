@@ -70,7 +70,9 @@ async def cluster_of(size: int, **settings: Any) -> AsyncIterator[Network]:
 
 @pytest.mark.parametrize(("size", "period", "pause"), [(3, 10, 5), (11, 10, 1), (4901, 7000, 1)])
 @in_fake_time
-async def test_the_period_grows_so_that_the_pace_does_not(size: int, period: int, pause: int) -> None:
+async def test_node_health_probe_period_grows_with_cluster_size_to_bound_rate(
+    size: int, period: int, pause: int
+) -> None:
     async with cluster_of(size) as network:
         echoes: list[float] = []  # scans send none
         network.loses = lambda probe: probe.protocol == "icmp" and bool(echoes.append(now()))
@@ -83,7 +85,7 @@ async def test_the_period_grows_so_that_the_pace_does_not(size: int, period: int
 
 
 @in_fake_time
-async def test_only_healthy_peers_wait_for_the_long_default_period() -> None:
+async def test_only_healthy_peers_use_long_health_probe_period() -> None:
     async with cluster_of(2, period_seconds=HealthConfig().period_seconds) as network:
         await sleep(13)
         assert network.counts == {"reachable": 1}
@@ -101,7 +103,7 @@ async def test_only_healthy_peers_wait_for_the_long_default_period() -> None:
 
 
 @in_fake_time
-async def test_a_failure_and_its_end_are_told_once_each_and_measured() -> None:
+async def test_node_health_failure_and_recovery_each_emit_one_event() -> None:
     async with cluster_of(3) as network:
         network.subsystem.measure(metrics := Metrics())
         network.loses = plan_probes(node(1), node(3)).__contains__
@@ -113,7 +115,7 @@ async def test_a_failure_and_its_end_are_told_once_each_and_measured() -> None:
 
 
 @in_fake_time
-async def test_two_losses_in_three_raise_no_alarm_and_two_answers_in_three_end_none() -> None:
+async def test_intermittent_packet_loss_does_not_change_node_health_state() -> None:
     async with cluster_of(2) as network:
         network.loses = lambda probe: network.sent[probe] % 3 > 0
         await sleep(100)
@@ -126,7 +128,7 @@ async def test_two_losses_in_three_raise_no_alarm_and_two_answers_in_three_end_n
 
 
 @in_fake_time
-async def test_a_route_that_is_missing_for_a_moment_raises_no_alarm() -> None:
+async def test_briefly_missing_route_raises_no_node_health_alarm() -> None:
     async with cluster_of(2) as network:
         network.loss_seconds, network.loses = 0, lambda _: now() < network.times[0] + 1.5
         await sleep(30)
@@ -135,7 +137,7 @@ async def test_a_route_that_is_missing_for_a_moment_raises_no_alarm() -> None:
 
 @pytest.mark.parametrize("present", [range(1, 2), range(2, 20)], ids=["others join", "this one joins"])
 @in_fake_time
-async def test_nodes_get_time_to_learn_of_each_other(present: range) -> None:
+async def test_new_nodes_get_grace_period_before_health_probing(present: range) -> None:
     async with cluster_of(0) as network:
         network.subsystem.feed({row.name: row for row in map(node, present)}, ())
         await sleep(100)
@@ -147,7 +149,7 @@ async def test_nodes_get_time_to_learn_of_each_other(present: range) -> None:
 
 @pytest.mark.parametrize("deleted", ["n1", "n2"])
 @in_fake_time
-async def test_a_deletion_in_the_midst_of_a_visit_is_no_failure(deleted: NodeName) -> None:
+async def test_node_deleted_during_health_probe_is_not_reported_as_failed(deleted: NodeName) -> None:
     def delete(_: Probe) -> bool:
         network.subsystem.feed({}, (deleted,))
         return True
@@ -159,7 +161,7 @@ async def test_a_deletion_in_the_midst_of_a_visit_is_no_failure(deleted: NodeNam
 
 
 @in_fake_time
-async def test_a_node_that_was_cut_off_from_5000_sends_no_storm_and_recovers_within_a_minute() -> None:
+async def test_node_isolated_from_5000_peers_limits_its_health_probe_rate() -> None:
     async with cluster_of(5000) as network:
         network.loses = lambda _: True
         await sleep(500)
@@ -172,7 +174,7 @@ async def test_a_node_that_was_cut_off_from_5000_sends_no_storm_and_recovers_wit
 
 @pytest.mark.parametrize(("is_cut", "told"), [(False, []), (True, ["n2 unreachable"])])
 @in_fake_time
-async def test_want_of_sockets_changes_no_verdict(
+async def test_socket_exhaustion_does_not_change_node_health_state(
     is_cut: bool, told: list[str], caplog: pytest.LogCaptureFixture
 ) -> None:
     def refuse(_: Probe) -> bool:
@@ -187,20 +189,20 @@ async def test_want_of_sockets_changes_no_verdict(
 
 
 @in_fake_time
-async def test_a_period_of_zero_is_off() -> None:
+async def test_zero_period_disables_health_probes() -> None:
     async with cluster_of(3, period_seconds=0) as network:
         assert (network.subsystem.loops(), network.subsystem.summarize()) == ({}, None)
 
 
 @pytest.mark.parametrize("value", [-1, float("nan"), 10**6])
 @pytest.mark.parametrize("name", [name for name in HealthConfig.__struct_fields__ if name != "endpoint"])
-def test_a_bad_setting_is_named(name: str, value: Any) -> None:
+def test_invalid_health_setting_error_names_field(name: str, value: Any) -> None:
     with pytest.raises(BadConfig, match=f"health.{name}.*{value}"):
         HealthConfig(**{name: value})
 
 
 @in_fake_time
-async def test_want_of_sockets_makes_no_outage_of_a_firewall() -> None:
+async def test_socket_exhaustion_does_not_mark_partly_reachable_node_unreachable() -> None:
     def refuse(_: Probe) -> bool:
         raise OSError(errno.EMFILE, "too many open files")
 
@@ -213,7 +215,7 @@ async def test_want_of_sockets_makes_no_outage_of_a_firewall() -> None:
 
 
 @in_fake_time
-async def test_endpoint_paths_fail_only_while_both_nodes_have_an_endpoint() -> None:
+async def test_endpoint_probes_fail_only_if_both_nodes_have_health_endpoint() -> None:
     async with cluster_of(2) as network:
         network.loses = lambda probe: probe.path in ENDPOINT_PATHS
         await sleep(30)
@@ -227,7 +229,7 @@ async def test_endpoint_paths_fail_only_while_both_nodes_have_an_endpoint() -> N
 
 
 @in_fake_time
-async def test_an_agent_that_restarts_between_the_first_and_the_last_attempt_raises_no_alarm() -> None:
+async def test_peer_agent_restart_between_health_probe_attempts_raises_no_alarm() -> None:
     first: list[float] = []
 
     def loses(probe: Probe) -> bool:
@@ -244,7 +246,7 @@ async def test_an_agent_that_restarts_between_the_first_and_the_last_attempt_rai
 
 @pytest.mark.parametrize("path", ["node", "pods"])
 @in_fake_time
-async def test_scans_find_faults_of_single_pairs_at_one_peer_per_second(path: str) -> None:
+async def test_node_health_scan_finds_faults_between_single_node_pairs(path: str) -> None:
     probes = (probe for number in range(50, 301, 50) for probe in plan_probes(node(1), node(number)))
     lost = {probe for probe in probes if (probe.path, probe.family) == (path, "ipv6")}
     async with cluster_of(301, period_seconds=HealthConfig().period_seconds) as network:

@@ -59,11 +59,13 @@ EXPECTED = {
 
 
 @pytest.mark.parametrize(("found", "expected"), EXPECTED.values(), ids=EXPECTED)
-def test_the_stack_listens_at(found: list[DeviceAddress], expected: dict[str, HostAddressKind]) -> None:
+def test_node_local_addresses_are_derived_from_device_addresses(
+    found: list[DeviceAddress], expected: dict[str, HostAddressKind]
+) -> None:
     assert entries(*found) == expected
 
 
-def test_changes_are_those_of_the_addresses_alone() -> None:
+def test_host_address_tracker_reports_only_changed_addresses() -> None:
     addresses = HostAddresses()
     addresses.replace([on("192.0.2.10/32"), on("192.0.2.11/32")])
     assert addresses.take_changes() == {number("192.0.2.10"), number("192.0.2.11")}
@@ -74,7 +76,7 @@ def test_changes_are_those_of_the_addresses_alone() -> None:
     assert addresses.take_changes() == set()
 
 
-def test_an_address_that_two_devices_have_stays_until_neither_has_it() -> None:
+def test_host_address_on_two_devices_stays_until_removed_from_both() -> None:
     addresses = HostAddresses()
     addresses.replace([on("192.0.2.10/32", 2), on("192.0.2.10/32", 3)])
     addresses.take_changes()
@@ -84,7 +86,7 @@ def test_an_address_that_two_devices_have_stays_until_neither_has_it() -> None:
     assert addresses.take_changes() == {number("192.0.2.10")}
 
 
-def test_a_change_that_is_undone_before_it_was_taken_is_taken_all_the_same() -> None:
+def test_host_address_change_reverted_before_read_is_still_reported() -> None:
     addresses = HostAddresses()
     addresses.replace([on("192.0.2.10/32")])
     addresses.replace([])
@@ -92,7 +94,7 @@ def test_a_change_that_is_undone_before_it_was_taken_is_taken_all_the_same() -> 
     assert addresses.desired == {}
 
 
-def test_others_are_told_what_is_known_beyond_the_link() -> None:
+def test_node_publishes_only_its_global_scope_addresses() -> None:
     addresses = HostAddresses()
     addresses.replace(
         [
@@ -108,7 +110,7 @@ def test_others_are_told_what_is_known_beyond_the_link() -> None:
     assert addresses.published == ("192.0.2.10", "2001:db8::7")
 
 
-def test_a_node_with_very_many_addresses_tells_of_some_and_always_the_same() -> None:
+def test_published_node_addresses_are_capped_deterministically() -> None:
     many = [on(f"10.{number >> 8}.{number & 255}.1/32") for number in range(1000)]
     told = published_addresses(many)
     assert len(told) == MAX_NODE_ADDRESSES

@@ -43,7 +43,7 @@ class Told:
         return [(request.incarnation, request.addresses) for _, request in self.bus.asked]
 
 
-async def test_all_addresses_are_told_with_each_change_and_not_without() -> None:
+async def test_node_addresses_are_sent_to_ipam_only_on_change() -> None:
     node = Told()
     async with running(node.publication.run):
         node.publication.renew()
@@ -56,7 +56,7 @@ async def test_all_addresses_are_told_with_each_change_and_not_without() -> None
     assert node.heard() == [(7, ("192.0.2.1",)), (7, ("192.0.2.1", "198.51.100.1"))]
 
 
-async def test_a_node_that_was_removed_tells_them_again_under_its_new_incarnation() -> None:
+async def test_node_addresses_are_republished_after_node_rejoins() -> None:
     node = Told()
     node.failures = [Refused(Problem(ProblemCode.NOT_FOUND, "no such incarnation"))]
     async with running(node.publication.run):
@@ -70,7 +70,7 @@ async def test_a_node_that_was_removed_tells_them_again_under_its_new_incarnatio
     assert node.heard() == [(7, ("192.0.2.1",)), (8, ("192.0.2.1",))]
 
 
-async def test_they_are_told_until_ipam_has_them_and_then_as_they_are_by_then() -> None:
+async def test_node_address_update_retries_with_latest_addresses_until_ipam_accepts() -> None:
     node = Told()
     node.failures = [Unavailable("ipam", "nobody answers"), Refused(Problem(ProblemCode.CONFLICT, "contended"))]
     async with running(node.publication.run):

@@ -52,7 +52,7 @@ def held(host: Host) -> set[int]:
     return set(host.kernel.table.read())
 
 
-async def test_what_a_former_agent_left_goes_with_the_first_reading_and_the_rest_isnt_touched() -> None:
+async def test_first_sync_removes_only_stale_host_addresses() -> None:
     host = Host(FIRST, STALE)
     host.has("192.0.2.10", "192.0.2.11")
     await host.reconciler.read()
@@ -61,7 +61,7 @@ async def test_what_a_former_agent_left_goes_with_the_first_reading_and_the_rest
     assert host.told == 1
 
 
-async def test_a_notice_has_what_changed_written_and_nothing_else() -> None:
+async def test_netlink_notification_writes_only_changed_host_addresses() -> None:
     host = Host()
     host.has("192.0.2.10")
     await host.reconciler.read()
@@ -77,7 +77,7 @@ async def test_a_notice_has_what_changed_written_and_nothing_else() -> None:
     assert host.kernel.written == [SECOND, FIRST]
 
 
-async def test_a_reading_that_the_kernel_refuses_is_repeated() -> None:
+async def test_failed_netlink_address_dump_is_retried() -> None:
     host = Host()
     await host.reconciler.read()
     host.has("192.0.2.10")
@@ -87,7 +87,7 @@ async def test_a_reading_that_the_kernel_refuses_is_repeated() -> None:
         await until(lambda: held(host) == {FIRST})
 
 
-async def test_a_notice_of_no_change_changes_nothing() -> None:
+async def test_netlink_notification_without_address_change_causes_no_map_write() -> None:
     host = Host(FIRST)
     host.has("192.0.2.10")
     await host.reconciler.read()
@@ -95,7 +95,7 @@ async def test_a_notice_of_no_change_changes_nothing() -> None:
     assert (host.kernel.written, host.told) == ([], 1)
 
 
-async def test_a_notice_that_got_lost_is_made_good_by_the_next_look() -> None:
+async def test_lost_netlink_address_notification_is_recovered_by_next_drift_check() -> None:
     host = Host()
     await host.reconciler.read()
     host.has("192.0.2.10")
@@ -103,7 +103,7 @@ async def test_a_notice_that_got_lost_is_made_good_by_the_next_look() -> None:
     assert (drift.differences, held(host)) == ((), {FIRST})
 
 
-async def test_what_somebody_else_wrote_is_mended_and_told() -> None:
+async def test_host_address_map_drift_is_repaired_and_reported() -> None:
     host = Host()
     host.has("192.0.2.10")
     await host.reconciler.read()
@@ -114,7 +114,7 @@ async def test_what_somebody_else_wrote_is_mended_and_told() -> None:
     assert drift.differences == ("192.0.2.10 was missing, not own", "192.0.2.99 was own, not missing")
 
 
-async def test_a_full_map_is_an_error_until_there_is_room() -> None:
+async def test_full_host_address_map_reports_error_until_space_is_freed() -> None:
     host = Host(capacity=1)
     host.has("192.0.2.10", "192.0.2.11")
     await host.reconciler.read()

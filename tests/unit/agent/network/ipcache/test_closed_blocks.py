@@ -34,13 +34,13 @@ def ipcache():
     return ipcache
 
 
-def test_a_cidr_rule_does_not_open_a_part_of_the_block(ipcache):
+def test_cidr_rule_does_not_unblock_deleted_nodes_pod_cidr(ipcache):
     assert closed(ipcache) == [BLOCK, "10.0.2.8/30"]
 
 
 @pytest.mark.parametrize("node", ["here", "other"])
 @pytest.mark.parametrize("cidr", [BLOCK, "10.0.2.64/26", "10.0.0.0/22"])
-def test_an_overlapping_grant_opens_the_block(ipcache, node, cidr):
+def test_overlapping_allocation_unblocks_deleted_nodes_pod_cidr(ipcache, node, cidr):
     restarted = ipcache_with(**{node: cidr})
     restarted.close_lost(ipcache.desired)
     grant(ipcache, **{node: cidr})
@@ -48,12 +48,12 @@ def test_an_overlapping_grant_opens_the_block(ipcache, node, cidr):
 
 
 @pytest.mark.parametrize("pool", [Pool("10.1.0.0/16", 24), Pool("10.0.0.0/16", 24, excluded=(BLOCK,))])
-def test_a_block_that_leaves_the_pools_is_opened(ipcache, pool):
+def test_deleted_nodes_pod_cidr_is_unblocked_if_outside_all_ipam_pools(ipcache, pool):
     ipcache.set_pools([pool])
     assert closed(ipcache) == []
 
 
-def test_a_restarted_agent_closes_the_blocks_that_were_lost_before_or_during_its_absence(ipcache):
+def test_restarted_agent_blocks_pod_cidrs_of_deleted_nodes(ipcache):
     grant(ipcache, stays="10.0.3.0/24", goes="10.0.4.0/24")
     restarted = ipcache_with(stays="10.0.3.0/24")
     restarted.close_lost(ipcache.desired)

@@ -40,13 +40,13 @@ def at(ipcache: Ipcache, address: str) -> Location | None:
     return ipcache.desired.get(Prefix(number(address)))
 
 
-def test_the_world_and_the_node_itself_are_known_from_the_start() -> None:
+def test_initial_ipcache_has_world_and_host_entries() -> None:
     changes = Ipcache(ME, "192.0.2.1").take_changes()
     assert changes == {**WORLD_LOCATIONS, Prefix(number("192.0.2.1")): Location(1)}
     assert (WORLD_LOCATIONS[prefix("0.0.0.0/0")], WORLD_LOCATIONS[prefix("::/0")]) == (Location(9), Location(10))
 
 
-def test_a_prefix_is_known_while_policies_name_it_and_a_host_within_keeps_its_own(ipcache: Ipcache) -> None:
+def test_policy_cidr_has_ipcache_entry_only_while_referenced(ipcache: Ipcache) -> None:
     ipcache.set_local(number("10.1.0.5"), Identity(300))
     ipcache.feed_prefixes({"10.0.0.0/8": PrefixRow(Identity(77)), "10.1.0.5/32": PrefixRow(Identity(78))}, ())
     assert ipcache.desired[prefix("10.0.0.0/8")] == Location(77)
@@ -57,26 +57,26 @@ def test_a_prefix_is_known_while_policies_name_it_and_a_host_within_keeps_its_ow
     assert ipcache.desired.keys() == {*WORLD_LOCATIONS, Prefix(number("192.0.2.1"))}
 
 
-def test_a_remote_pod_lives_behind_its_node(ipcache: Ipcache) -> None:
+def test_remote_pod_ipcache_entry_has_its_node_as_tunnel_endpoint(ipcache: Ipcache) -> None:
     ipcache.feed_nodes({PEER: NODE2}, ())
     ipcache.feed_pods({key(1): row("10.2.0.5")}, ())
     assert at(ipcache, "10.2.0.5") == pod(300, "192.0.2.2")
 
 
-def test_a_pod_is_unknown_until_its_node_is_known(ipcache: Ipcache) -> None:
+def test_remote_pod_has_no_ipcache_entry_until_its_node_is_known(ipcache: Ipcache) -> None:
     ipcache.feed_pods({key(1): row("10.2.0.5")}, ())
     assert at(ipcache, "10.2.0.5") is None
     ipcache.feed_nodes({PEER: NODE2}, ())
     assert at(ipcache, "10.2.0.5") == pod(300, "192.0.2.2")
 
 
-def test_a_remote_node_is_reached_directly_and_its_gateway_by_tunnel(ipcache: Ipcache) -> None:
+def test_ipcache_tunnels_to_remote_gateway_ip_but_not_to_remote_node_ip(ipcache: Ipcache) -> None:
     ipcache.feed_nodes({PEER: NODE2}, ())
     assert at(ipcache, "192.0.2.2") == Location(6, ipv4_number("192.0.2.2"), ROUTED)
     assert at(ipcache, "10.2.0.1") == Location(6, ipv4_number("192.0.2.2"))
 
 
-def test_a_node_has_the_identity_of_its_labels_behind_the_same_tunnel(ipcache: Ipcache) -> None:
+def test_node_labels_change_ipcache_identity_but_not_tunnel_endpoint(ipcache: Ipcache) -> None:
     labelled = PrefixRow(Identity((2 << 24) + 1))
     ipcache.feed_prefixes(dict.fromkeys(("192.0.2.2/32", "10.2.0.1/32", "192.0.2.1/32"), labelled), ())
     ipcache.feed_nodes({PEER: NODE2}, ())
@@ -88,13 +88,13 @@ def test_a_node_has_the_identity_of_its_labels_behind_the_same_tunnel(ipcache: I
     assert at(ipcache, "10.2.0.1") == Location(6, ipv4_number("192.0.2.2"))
 
 
-def test_a_prefix_of_a_policy_is_no_node(ipcache: Ipcache) -> None:
+def test_policy_cidr_does_not_override_node_ipcache_entry(ipcache: Ipcache) -> None:
     ipcache.feed_nodes({PEER: NODE2}, ())
     ipcache.feed_prefixes({"192.0.2.2/32": PrefixRow(Identity(1 << 24 | 9))}, ())
     assert at(ipcache, "192.0.2.2") == Location(6, ipv4_number("192.0.2.2"), ROUTED)
 
 
-def test_pods_move_with_their_node(ipcache: Ipcache) -> None:
+def test_pod_ipcache_entries_track_node_address_change(ipcache: Ipcache) -> None:
     ipcache.feed_nodes({PEER: NODE2}, ())
     ipcache.feed_pods({key(1): row("10.2.0.5")}, ())
     ipcache.feed_nodes({PEER: Node(PEER, "192.0.2.9", pod_cidrs=("10.2.0.0/26",))}, ())
@@ -102,7 +102,7 @@ def test_pods_move_with_their_node(ipcache: Ipcache) -> None:
     assert at(ipcache, "192.0.2.2") is None
 
 
-def test_the_late_end_of_a_pod_does_not_take_its_address_from_the_successor(ipcache: Ipcache) -> None:
+def test_late_pod_deletion_keeps_ipcache_entry_of_new_ip_owner(ipcache: Ipcache) -> None:
     ipcache.feed_nodes({PEER: NODE2}, ())
     ipcache.feed_pods({key(1): row("10.2.0.5")}, ())
     ipcache.feed_pods({key(2, 301): row("10.2.0.5", since=2)}, ())
@@ -110,19 +110,19 @@ def test_the_late_end_of_a_pod_does_not_take_its_address_from_the_successor(ipca
     assert at(ipcache, "10.2.0.5") == pod(301, "192.0.2.2", 2)
 
 
-def test_rows_of_this_node_are_passed_over(ipcache: Ipcache) -> None:
+def test_ipcache_ignores_control_plane_records_of_local_pods(ipcache: Ipcache) -> None:
     ipcache.feed_pods({key(1, node=ME): row("10.1.0.5")}, ())
     assert ipcache.take_changes() == {}
 
 
-def test_a_local_pod_is_known_at_once_and_goes_when_told(ipcache: Ipcache) -> None:
+def test_local_pod_ipcache_entry_is_added_and_removed_immediately(ipcache: Ipcache) -> None:
     ipcache.set_local(number("10.1.0.5"), Identity(300))
     assert ipcache.take_changes() == {Prefix(number("10.1.0.5")): Location(300)}
     ipcache.set_local(number("10.1.0.5"), None)
     assert ipcache.take_changes() == {Prefix(number("10.1.0.5")): None}
 
 
-def test_a_remote_pod_has_one_identity_under_both_addresses(ipcache: Ipcache) -> None:
+def test_remote_pod_has_one_identity_under_ipv4_and_ipv6_addresses(ipcache: Ipcache) -> None:
     ipcache.feed_nodes({PEER: NODE2}, ())
     ipcache.feed_pods({key(1): row("10.2.0.5", "fd00:2::5")}, ())
     assert at(ipcache, "10.2.0.5") == at(ipcache, "fd00:2::5") == pod(300, "192.0.2.2")
@@ -132,7 +132,7 @@ def test_a_remote_pod_has_one_identity_under_both_addresses(ipcache: Ipcache) ->
     assert at(ipcache, "fd00:2::5") is None
 
 
-def test_the_ipv6_addresses_of_a_node_are_known_like_the_others(ipcache: Ipcache) -> None:
+def test_node_ipv6_addresses_get_ipcache_entries(ipcache: Ipcache) -> None:
     ipcache.feed_nodes({PEER: NODE2}, ())
     assert at(ipcache, "2001:db8::2") == Location(6, ipv4_number("192.0.2.2"), ROUTED)
     assert at(ipcache, "fd00:2::1") == Location(6, ipv4_number("192.0.2.2"))
@@ -141,7 +141,7 @@ def test_the_ipv6_addresses_of_a_node_are_known_like_the_others(ipcache: Ipcache
     assert at(ipcache, "2001:db8::2") is at(ipcache, "fd00:2::1") is None
 
 
-def test_the_longest_entry_that_covers_a_prefix_is_its_parent() -> None:
+def test_ipcache_parent_of_prefix_is_longest_covering_entry() -> None:
     entries = {
         **WORLD_LOCATIONS,
         prefix("10.0.0.0/8"): Location(1 << 24 | 1),
@@ -164,7 +164,7 @@ def prefixed(address: int, length: int) -> Prefix:
     st.integers(0, 255),
     st.integers(120, 128),
 )
-def test_the_covering_entry_is_the_longest_network_that_holds_a_prefix(
+def test_ipcache_covering_entry_lookup_returns_longest_matching_cidr(
     identities: dict[Prefix, int], address: int, length: int
 ) -> None:
     entries, inner = {each: Location(identity) for each, identity in identities.items()}, prefixed(address, length)
@@ -173,14 +173,14 @@ def test_the_covering_entry_is_the_longest_network_that_holds_a_prefix(
     assert covering(entries, inner) == (Reserved.WORLD_IPV6 if longest is None else identities[longest])
 
 
-def test_without_tunnels_nodes_and_pods_are_routed_and_no_node_is_behind_them() -> None:
+def test_native_routing_ipcache_entries_have_no_tunnel_endpoint() -> None:
     ipcache = Ipcache(ME, "192.0.2.1", tunnels=False)
     ipcache.feed_nodes({PEER: NODE2}, ())
     ipcache.feed_pods({key(1): row("10.2.0.5")}, ())
     assert (at(ipcache, "192.0.2.2"), at(ipcache, "10.2.0.5")) == (Location(6), pod(300))
 
 
-def test_all_addresses_of_this_node_are_the_host_until_it_has_them_no_more(ipcache: Ipcache) -> None:
+def test_local_addresses_have_host_identity_until_removed(ipcache: Ipcache) -> None:
     ipcache.set_host_addresses(map(number, ("192.0.2.50", "fe80::1")))
     assert at(ipcache, "192.0.2.50") == at(ipcache, "fe80::1") == Location(1)
     ipcache.set_host_addresses([number("192.0.2.50")])
@@ -196,7 +196,7 @@ def test_all_addresses_of_this_node_are_the_host_until_it_has_them_no_more(ipcac
     assert at(ipcache, "192.0.2.1") == Location(1), "it is configured with this one"
 
 
-def test_another_node_is_met_by_all_addresses_that_its_row_has(ipcache: Ipcache) -> None:
+def test_all_published_addresses_of_remote_node_get_ipcache_entries(ipcache: Ipcache) -> None:
     row = structs.replace(NODE2, addresses=("192.0.2.2", "198.51.100.2", "2001:db8:9::2"))
     ipcache.feed_nodes({PEER: row}, ())
     here = Location(6, ipv4_number("192.0.2.2"), ROUTED)
@@ -206,7 +206,7 @@ def test_another_node_is_met_by_all_addresses_that_its_row_has(ipcache: Ipcache)
     assert ipcache.take_changes() == {Prefix(number("2001:db8:9::2")): None}, "the others stay as they are"
 
 
-def test_no_node_takes_the_address_that_another_is_registered_with(ipcache: Ipcache) -> None:
+def test_node_cannot_claim_primary_address_of_another_node(ipcache: Ipcache) -> None:
     thief = NodeName("node3")
     ipcache.feed_nodes({PEER: NODE2}, ())
     before = at(ipcache, "192.0.2.2")
@@ -217,12 +217,12 @@ def test_no_node_takes_the_address_that_another_is_registered_with(ipcache: Ipca
     assert at(ipcache, "192.0.2.2") == at(ipcache, "192.0.2.3"), "it is free now"
 
 
-def test_what_this_nodes_row_says_of_its_devices_is_left_to_them(ipcache: Ipcache) -> None:
+def test_ipcache_ignores_addresses_in_control_plane_record_of_own_node(ipcache: Ipcache) -> None:
     ipcache.feed_nodes({ME: Node(ME, "192.0.2.1", addresses=("198.51.100.1",))}, ())
     assert at(ipcache, "198.51.100.1") is None
 
 
-def test_an_address_that_two_nodes_claim_is_the_newers_and_the_others_when_that_goes(ipcache: Ipcache) -> None:
+def test_ipcache_gives_ip_claimed_by_two_nodes_to_newer_node_until_its_removal(ipcache: Ipcache) -> None:
     third = NodeName("node3")
     ipcache.feed_nodes({PEER: NODE2}, ())
     ipcache.feed_nodes({third: Node(third, "192.0.2.3", "2001:db8::2")}, ())
@@ -233,7 +233,7 @@ def test_an_address_that_two_nodes_claim_is_the_newers_and_the_others_when_that_
     assert at(ipcache, "2001:db8::2") is None
 
 
-def test_the_next_owner_of_an_address_has_another_number_under_the_same_identity(ipcache: Ipcache) -> None:
+def test_ipcache_distinguishes_new_pod_reusing_ip_with_same_identity(ipcache: Ipcache) -> None:
     ipcache.feed_nodes({PEER: NODE2}, ())
     numbers = set()
     for endpoint in range(1, 50):
@@ -249,7 +249,7 @@ BLOCK, SIXTH = prefix("10.2.0.0/26"), prefix("fd00:2::/64")
 ANY_POD = Location(Reserved.POD, ipv4_number("192.0.2.2"))
 
 
-def test_pods_that_nobody_tells_apart_are_behind_the_node_of_their_block(ipcache: Ipcache) -> None:
+def test_pods_not_selected_by_policy_share_ipcache_entry_of_their_pod_cidr(ipcache: Ipcache) -> None:
     ipcache.feed_nodes({PEER: NODE2}, ())
     assert ipcache.desired[BLOCK] == ipcache.desired[SIXTH] == ANY_POD
     ipcache.feed_nodes({PEER: structs.replace(NODE2, ipv4="192.0.2.9")}, ())
@@ -258,7 +258,7 @@ def test_pods_that_nobody_tells_apart_are_behind_the_node_of_their_block(ipcache
     assert ipcache.desired[BLOCK] == CLOSED
 
 
-def test_of_two_that_claim_a_block_the_newer_has_it_in_whatever_order_they_go(ipcache: Ipcache) -> None:
+def test_ipcache_gives_pod_cidr_claimed_by_two_nodes_to_newer_node(ipcache: Ipcache) -> None:
     third = NodeName("node3")
     ipcache.feed_nodes({PEER: NODE2}, ())
     ipcache.feed_nodes({third: Node(third, "192.0.2.3", pod_cidrs=("10.2.0.0/26",))}, ())
@@ -269,15 +269,13 @@ def test_of_two_that_claim_a_block_the_newer_has_it_in_whatever_order_they_go(ip
     assert ipcache.desired[BLOCK] == CLOSED
 
 
-def test_this_nodes_own_blocks_are_behind_nobody(ipcache: Ipcache) -> None:
+def test_local_pod_cidrs_have_no_ipcache_entry(ipcache: Ipcache) -> None:
     ipcache.feed_nodes({ME: Node(ME, "192.0.2.1", pod_cidrs=("10.1.0.0/26",))}, ())
     assert prefix("10.1.0.0/26") not in ipcache.desired
 
 
 @pytest.mark.parametrize("nodes_first", [True, False])
-def test_a_prefix_that_policies_name_is_no_part_of_the_world_within_a_block(
-    ipcache: Ipcache, nodes_first: bool
-) -> None:
+def test_policy_cidr_inside_pod_cidr_keeps_pod_identity(ipcache: Ipcache, nodes_first: bool) -> None:
     cidrs, outside = ("10.2.0.0/16", "10.2.0.0/28", "10.2.0.9/32", "10.9.0.0/28"), Location(1 << 24 | 9)
     if nodes_first:
         ipcache.feed_nodes({PEER: NODE2}, ())
@@ -292,7 +290,7 @@ def test_a_prefix_that_policies_name_is_no_part_of_the_world_within_a_block(
     assert at(ipcache, "10.2.0.9") == outside, "there are no pods any more"
 
 
-def test_the_owner_of_an_address_has_a_number_while_there_are_flows_with_it(ipcache: Ipcache) -> None:
+def test_ipcache_tracks_owner_of_remote_pod_ip_only_while_it_has_flows(ipcache: Ipcache) -> None:
     ipcache.feed_nodes({PEER: NODE2}, ())
     ipcache.set_owners({number("10.2.0.9"): 7, number("10.2.0.10"): 8, number("203.0.113.1"): 9})
     assert at(ipcache, "10.2.0.9") == ANY_POD._replace(owner=7)
@@ -306,7 +304,7 @@ def test_the_owner_of_an_address_has_a_number_while_there_are_flows_with_it(ipca
     assert at(ipcache, "10.2.0.9") is None
 
 
-def test_an_address_with_a_number_moves_with_its_node_and_goes_with_it(ipcache: Ipcache) -> None:
+def test_ipcache_ip_owner_entry_follows_update_and_removal_of_its_node(ipcache: Ipcache) -> None:
     ipcache.set_owners({number("10.2.0.9"): 7})
     assert at(ipcache, "10.2.0.9") is None
     ipcache.feed_nodes({PEER: NODE2}, ())
@@ -317,7 +315,7 @@ def test_an_address_with_a_number_moves_with_its_node_and_goes_with_it(ipcache: 
     assert at(ipcache, "10.2.0.9") is None
 
 
-def test_a_previous_gateway_loses_the_host_identity(ipcache: Ipcache) -> None:
+def test_previous_gateway_ip_loses_the_host_identity(ipcache: Ipcache) -> None:
     ipcache.set_gateways([number("10.0.0.1")])
     ipcache.set_gateways([number("10.244.0.1")])
     assert (at(ipcache, "10.0.0.1"), at(ipcache, "10.244.0.1")) == (None, Location(1))

@@ -36,13 +36,13 @@ class Looker:
         self.renewed += 1
 
 
-async def test_as_long_as_the_digest_is_right_no_entry_is_read() -> None:
+async def test_ipcache_drift_check_skips_reading_entries_if_digest_matches() -> None:
     looker = Looker()
     assert await looker.drift.look() == []
     assert looker.reads == ["read_digest"]
 
 
-async def test_changed_missing_and_foreign_entries_are_mended_and_described() -> None:
+async def test_changed_missing_and_extra_ipcache_entries_are_repaired_and_reported() -> None:
     looker = Looker()
     table, other = looker.agent.table, Prefix(number("10.1.0.77"))
     before = dict(table.kernel)
@@ -59,7 +59,7 @@ async def test_changed_missing_and_foreign_entries_are_mended_and_described() ->
     assert await looker.drift.look() == []
 
 
-async def test_only_changes_of_whole_networks_have_all_flows_decided_anew() -> None:
+async def test_ipcache_drift_reevaluates_all_flows_only_for_cidr_entries() -> None:
     looker = Looker()
     looker.agent.table.kernel[POD] = Location(4242)
     await looker.drift.look()
@@ -69,7 +69,7 @@ async def test_only_changes_of_whole_networks_have_all_flows_decided_anew() -> N
     assert looker.renewed == 1
 
 
-async def test_a_look_during_which_the_agent_writes_is_repeated() -> None:
+async def test_ipcache_drift_check_is_retried_after_concurrent_write() -> None:
     looker, identities = Looker(), iter([Identity(400), Identity(401)])
 
     def write() -> None:
@@ -82,7 +82,7 @@ async def test_a_look_during_which_the_agent_writes_is_repeated() -> None:
     assert looker.reads == ["read_digest"] * 3
 
 
-async def test_a_look_that_is_always_disturbed_tells_nothing() -> None:
+async def test_ipcache_drift_check_under_continuous_writes_reports_nothing() -> None:
     looker, identity = Looker(), [400]
 
     def write() -> None:

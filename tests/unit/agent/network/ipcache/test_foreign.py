@@ -29,7 +29,7 @@ def ipcache() -> Ipcache:
     return made
 
 
-def test_a_pod_lives_where_its_block_does_and_goes_with_it(ipcache: Ipcache) -> None:
+def test_remote_cluster_pod_ipcache_entry_depends_on_its_pod_cidr(ipcache: Ipcache) -> None:
     ipcache.feed_pods({WEB: PodAddresses("10.2.1.9")}, ())
     entry = Location(WEB.identity, 17, IpcacheFlag.FOREIGN, owner_number(WEB.node, WEB.id))
     assert ipcache.desired[POD] == entry
@@ -42,9 +42,7 @@ def test_a_pod_lives_where_its_block_does_and_goes_with_it(ipcache: Ipcache) -> 
 
 
 @pytest.mark.parametrize("identity", [300, 1 << 16 | 300, 3 << 16 | 300, 1 << 24 | 2 << 16 | 300])
-def test_a_pod_with_another_clusters_number_neither_counts_nor_hides_the_true_one(
-    ipcache: Ipcache, identity: Identity
-) -> None:
+def test_ipcache_ignores_pod_ip_claimed_by_wrong_cluster(ipcache: Ipcache, identity: Identity) -> None:
     """A row of one remote cluster claims an address that belongs to another."""
     ipcache.feed_pods({PodKey(identity, NodeName("c/node1"), WEB.id): PodAddresses("10.2.1.9", "", Revision(9))}, ())
     assert POD not in ipcache.desired
@@ -53,14 +51,14 @@ def test_a_pod_with_another_clusters_number_neither_counts_nor_hides_the_true_on
 
 
 @pytest.mark.parametrize("address", ["10.1.2.9", "192.0.2.2", "8.8.8.8", "10.2.1.1", "10.2.7.7"])
-def test_a_pod_outside_of_its_clusters_blocks_changes_nothing(ipcache: Ipcache, address: str) -> None:
+def test_remote_pod_outside_its_cluster_cidrs_is_ignored(ipcache: Ipcache, address: str) -> None:
     ipcache.feed_nodes({NodeName("node2"): Node(NodeName("node2"), "192.0.2.2", pod_cidrs=("10.1.2.0/24",))}, ())
     ipcache.take_changes()
     ipcache.feed_pods({WEB: PodAddresses(address)}, ())
     assert ipcache.take_changes() == {}
 
 
-def test_pods_are_no_part_of_a_prefix_that_a_policy_names(ipcache: Ipcache) -> None:
+def test_policy_cidr_does_not_override_remote_cluster_pods(ipcache: Ipcache) -> None:
     named = ("10.0.0.0/8", "10.2.0.0/16", "10.2.0.0/20", "10.2.1.128/25", "10.2.1.1/32")
     ipcache.feed_prefixes({cidr: PrefixRow(Identity(1 << 24 | 1)) for cidr in named}, ())
     outside = Location(1 << 24 | 1)
@@ -69,7 +67,7 @@ def test_pods_are_no_part_of_a_prefix_that_a_policy_names(ipcache: Ipcache) -> N
     assert {ipcache.desired[prefix(cidr)] for cidr in named} == {outside}
 
 
-def test_an_address_that_there_are_flows_with_has_its_owners_number(ipcache: Ipcache) -> None:
+def test_ipcache_tracks_owner_of_remote_cluster_ip_with_flows(ipcache: Ipcache) -> None:
     ipcache.set_owners({number("10.2.1.9"): 77})
     assert ipcache.desired[POD] == BLOCK._replace(owner=77)
 
@@ -81,9 +79,7 @@ PREFIXES = st.builds(
 
 @settings(max_examples=100)
 @given(st.lists(st.tuples(PREFIXES, st.none() | st.integers(0, 3))), PREFIXES)
-def test_a_map_of_prefixes_finds_what_a_search_of_all_does(
-    puts: list[tuple[Prefix, int | None]], asked: Prefix
-) -> None:
+def test_ip_prefix_lookup_matches_linear_search(puts: list[tuple[Prefix, int | None]], asked: Prefix) -> None:
     found = PrefixMap[int]()
     for each, value in puts:
         found.put(each, value)

@@ -11,7 +11,7 @@ from services.agent.network.ipcache.interest import Interest
 WEB, DB, A, B = map(Identity, (300, 301, 400, 401))
 
 
-def test_peers_are_needed_until_the_policy_that_named_them_is_in_force_no_more() -> None:
+def test_peer_identity_is_tracked_until_its_policy_is_no_longer_enforced() -> None:
     interest = Interest()
     interest.announce(WEB, {A})
     assert interest.take_changes() == {A}
@@ -24,7 +24,7 @@ def test_peers_are_needed_until_the_policy_that_named_them_is_in_force_no_more()
     assert A not in interest
 
 
-def test_a_peer_that_came_and_went_between_two_looks_has_not_changed() -> None:
+def test_policy_peer_added_and_removed_between_polls_is_not_reported_as_change() -> None:
     interest = Interest()
     interest.announce(WEB, {A})
     interest.announce(WEB, set())
@@ -39,7 +39,7 @@ STEPS = st.lists(
 
 
 @given(STEPS)
-def test_it_is_what_any_subjects_policies_name(steps: list[tuple[str, Identity, frozenset[int]]]) -> None:
+def test_tracked_identities_are_union_of_all_policy_peers(steps: list[tuple[str, Identity, frozenset[int]]]) -> None:
     interest, next_, in_force = Interest(), dict[Identity, frozenset[int]](), dict[Identity, frozenset[int]]()
     known = set[int]()
     for act, subject, peers in steps:

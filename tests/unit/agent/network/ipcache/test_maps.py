@@ -49,27 +49,27 @@ class Table:
         return result.full
 
 
-def test_what_a_former_agent_left_is_known_with_its_digest() -> None:
+def test_existing_ipcache_entries_and_digest_are_loaded_on_start() -> None:
     table = Table(left={"10.9.0.1": Location(300, 7)})
     assert table.map.entries == {FIRST: Location(300, 7)}
     assert table.map.digest == table.map.read_digest() != 0
 
 
-def test_removals_make_room_for_what_comes_with_them() -> None:
+def test_ipcache_deletions_free_space_for_additions_in_same_batch() -> None:
     table = Table(capacity=2)
     assert table.write({FIRST: Location(1), SECOND: Location(2)}) == ""
     assert table.write({THIRD: Location(3), FIRST: None}) == ""
     assert table.map.read() == {SECOND: Location(2), THIRD: Location(3)}
 
 
-def test_a_full_map_says_which_entries_found_no_room() -> None:
+def test_write_to_full_ipcache_map_returns_unwritten_entries() -> None:
     table = Table(capacity=2)
     result = table.map.write({FIRST: Location(1), SECOND: Location(2), THIRD: Location(3)})
     assert "full: 2 entries" in result.full
     assert (result.left, result.refused) == ({THIRD}, {})
 
 
-def test_flows_of_all_changed_addresses_are_decided_anew() -> None:
+def test_ipcache_change_reevaluates_flows_of_changed_addresses() -> None:
     table = Table()
     table.write({FIRST: Location(1), OFFICE: Location(2)})
     table.write({FIRST: None})
@@ -77,7 +77,7 @@ def test_flows_of_all_changed_addresses_are_decided_anew() -> None:
 
 
 @given(st.lists(st.dictionaries(st.sampled_from([FIRST, SECOND, THIRD, OFFICE]), st.integers(-1, 2)), max_size=6))
-def test_the_digest_follows_the_writes_also_of_a_full_map(batches: list[dict[Prefix, int]]) -> None:
+def test_ipcache_digest_stays_correct_when_map_is_full(batches: list[dict[Prefix, int]]) -> None:
     table = Table(capacity=3)
     for batch in batches:
         table.write({each: None if identity < 0 else Location(identity) for each, identity in batch.items()})
@@ -85,7 +85,7 @@ def test_the_digest_follows_the_writes_also_of_a_full_map(batches: list[dict[Pre
         assert table.map.entries == table.map.read()
 
 
-def test_a_digest_is_adopted_with_the_entries_that_were_found() -> None:
+def test_ipcache_digest_matches_kernel_after_adopting_kernel_entries() -> None:
     table = Table()
     table.write({FIRST: Location(1)})
     table.kernel.held.clear()
@@ -98,14 +98,14 @@ def test_a_digest_is_adopted_with_the_entries_that_were_found() -> None:
     ("cidr", "count"),
     [("10.1.0.5/32", 1), ("10.1.0.0/24", 256), ("2001:db8::/120", 256), ("10.0.0.0/8", PolicyLimit.ADDRESS_BUCKETS)],
 )
-def test_a_prefix_has_the_buckets_of_its_addresses(cidr: str, count: int) -> None:
+def test_ipcache_prefix_maps_to_flow_invalidation_counters_of_its_addresses(cidr: str, count: int) -> None:
     buckets = buckets_of(prefix(cidr))
     assert len(buckets) == count
     assert number(cidr.split("/")[0]) % PolicyLimit.ADDRESS_BUCKETS in buckets
 
 
 @given(st.integers(0, 2**128 - 1))
-def test_an_address_lies_in_a_bucket_of_every_prefix_that_holds_it(address: int) -> None:
+def test_flow_invalidation_counters_of_cidr_include_that_of_each_contained_ip(address: int) -> None:
     (bucket,) = buckets_of(Prefix(address))
     for length in (0, 96, 120, 127):
         behind = HOST_BITS - length

@@ -20,7 +20,7 @@ def identities(ipcache: Ipcache) -> list[int]:
     return [ipcache.desired[prefix(each)].identity for each in (OWN, OTHER)]
 
 
-def test_a_restarted_agent_keeps_node_identities_until_the_prefixes_table_decides() -> None:
+def test_restarted_agent_keeps_node_identities_until_cidr_identities_sync() -> None:
     before, after = started(), started()
     before.feed_prefixes({OWN: ROW, OTHER: ROW}, ())
     after.adopt(before.desired)

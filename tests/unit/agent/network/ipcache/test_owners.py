@@ -37,7 +37,7 @@ class Setting:
 
 
 @in_fake_time
-async def test_owners_follow_the_addresses_that_there_are_flows_with() -> None:
+async def test_agent_tracks_owning_pod_only_for_ips_with_flows() -> None:
     setting = Setting()
     await setting.owners.check()
     assert setting.written == {number(A): 7, number(B): 8}
@@ -48,7 +48,7 @@ async def test_owners_follow_the_addresses_that_there_are_flows_with() -> None:
 
 
 @in_fake_time
-async def test_who_has_gone_stays_the_owner_until_somebody_else_comes() -> None:
+async def test_deleted_pod_remains_ip_owner_until_ip_is_reused() -> None:
     setting = Setting()
     await setting.owners.check()
     del setting.truth[A]
@@ -60,7 +60,7 @@ async def test_who_has_gone_stays_the_owner_until_somebody_else_comes() -> None:
 
 
 @in_fake_time
-async def test_an_address_that_nobody_had_from_the_first_has_another_owner_then() -> None:
+async def test_agent_learns_owning_pod_when_unused_ip_gets_assigned() -> None:
     setting = Setting()
     del setting.truth[A]
     await setting.owners.check()
@@ -73,7 +73,7 @@ async def test_an_address_that_nobody_had_from_the_first_has_another_owner_then(
 
 
 @in_fake_time
-async def test_many_are_asked_for_a_part_at_a_time() -> None:
+async def test_ip_to_pod_lookups_are_batched() -> None:
     setting = Setting()
     setting.peers = set(range(number(A), number(A) + 2 * module.AT_ONCE + 1))
     await setting.owners.check()
@@ -82,7 +82,7 @@ async def test_many_are_asked_for_a_part_at_a_time() -> None:
 
 
 @in_fake_time
-async def test_a_restarted_agent_keeps_the_owners_of_addresses_whose_pods_are_gone() -> None:
+async def test_restarted_agent_remembers_which_deleted_pods_owned_ips() -> None:
     setting = Setting()
     setting.truth.clear()
     unselected, selected = Prefix(number(A)), Prefix(number(B))

@@ -53,7 +53,7 @@ class Setting:
 
 
 @in_fake_time
-async def test_they_are_known_once_their_rows_are_written() -> None:
+async def test_policy_peers_are_ready_once_their_ips_are_in_ipcache() -> None:
     setting = Setting()
     async with running(*setting.loops):
         setting.peers.announce(WEB, {DB})
@@ -68,12 +68,12 @@ async def test_they_are_known_once_their_rows_are_written() -> None:
 
 
 @in_fake_time
-async def test_who_needs_nobody_waits_for_nobody() -> None:
+async def test_policy_without_peers_does_not_wait_for_ipcache() -> None:
     assert Setting().peers.are_known(WEB)
 
 
 @in_fake_time
-async def test_what_nobody_needs_is_forgotten_after_a_while_and_asked_for_again_when_somebody_does() -> None:
+async def test_agent_unsubscribes_from_ips_of_unneeded_identities_after_delay() -> None:
     setting = Setting()
     async with running(*setting.loops):
         setting.peers.announce(WEB, {DB})
@@ -97,7 +97,7 @@ async def test_what_nobody_needs_is_forgotten_after_a_while_and_asked_for_again_
 
 
 @in_fake_time
-async def test_a_pod_that_left_is_known_for_a_moment_longer() -> None:
+async def test_removed_pod_ipcache_entry_lingers_briefly() -> None:
     setting = Setting()
     async with running(*setting.loops):
         setting.peers.announce(WEB, {DB})
@@ -111,7 +111,7 @@ async def test_a_pod_that_left_is_known_for_a_moment_longer() -> None:
 
 
 @in_fake_time
-async def test_a_pod_that_is_back_in_time_stays() -> None:
+async def test_briefly_removed_pod_keeps_its_ipcache_entry() -> None:
     setting = Setting()
     async with running(*setting.loops):
         setting.peers.announce(WEB, {DB})

@@ -68,7 +68,7 @@ def no_linger(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(loop, "LINGER_SECONDS", 0.0)
 
 
-def test_a_local_pod_is_in_the_kernel_when_the_call_returns() -> None:
+def test_local_pod_ipcache_entry_is_written_synchronously() -> None:
     agent = Agent()
     agent.reconciler.set_local([POD.address], WEB)
     assert agent.identity(POD) == WEB
@@ -76,7 +76,7 @@ def test_a_local_pod_is_in_the_kernel_when_the_call_returns() -> None:
     assert agent.identity(POD) is None
 
 
-def test_a_local_pod_does_not_wait_behind_others(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_local_pod_is_written_to_ipcache_ahead_of_queued_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     agent = Agent()
     agent.reconciler._batch = 2
     agent.nodes.commit({A: NODE_A})
@@ -88,7 +88,7 @@ def test_a_local_pod_does_not_wait_behind_others(monkeypatch: pytest.MonkeyPatch
     assert agent.table.written == [{POD: Location(WEB)}]
 
 
-async def test_remote_pods_are_written_once_their_node_is_known() -> None:
+async def test_remote_pods_are_written_to_ipcache_once_their_node_is_known() -> None:
     agent = Agent()
     async with running(agent.reconciler.run):
         await agent.reconciler.put_pods({KEY: ROW})
@@ -98,7 +98,7 @@ async def test_remote_pods_are_written_once_their_node_is_known() -> None:
     assert agent.table.kernel[REMOTE_POD] == Location(DB, ipv4_number("192.0.2.2"), owner=owner_number(A, KEY.id))
 
 
-async def test_entries_of_a_former_agent_are_not_written_again_and_stay_until_all_tables_are_complete() -> None:
+async def test_existing_ipcache_entries_are_kept_until_initial_sync() -> None:
     stale = Prefix(number("10.9.9.9"))
     held = {**WORLD_LOCATIONS, POD: Location(WEB), stale: Location(DB), Prefix(number("192.0.2.1")): Location(1)}
     agent = Agent(FakeIpcacheMap(held))
@@ -114,7 +114,7 @@ async def test_entries_of_a_former_agent_are_not_written_again_and_stay_until_al
     assert Revision(7) in agent.waited
 
 
-async def test_nothing_is_pruned_while_policy_lags_behind_the_prefixes() -> None:
+async def test_ipcache_is_not_pruned_while_policy_lags_behind_cidr_identities() -> None:
     stale = Prefix(number("10.9.9.9"))
     agent = Agent(FakeIpcacheMap({stale: Location(DB)}))
     agent.reached.clear()
@@ -127,7 +127,7 @@ async def test_nothing_is_pruned_while_policy_lags_behind_the_prefixes() -> None
         await until(lambda: stale not in agent.table.kernel)
 
 
-async def test_a_prefix_is_known_once_policy_knows_its_identity_and_goes_at_once() -> None:
+async def test_cidr_ipcache_entry_waits_for_policy_but_is_removed_immediately() -> None:
     agent = Agent()
     async with running(agent.reconciler.run, agent.reconciler.watch_prefixes):
         agent.reached.clear()
@@ -141,7 +141,7 @@ async def test_a_prefix_is_known_once_policy_knows_its_identity_and_goes_at_once
         await until(lambda: agent.identity(prefix(OFFICE)) is None)
 
 
-async def test_a_wait_for_prefixes_ends_when_the_kernel_has_them() -> None:
+async def test_wait_for_cidrs_ends_when_they_are_in_ipcache_map() -> None:
     agent = Agent()
     waiting = asyncio.create_task(agent.reconciler.wait_prefixes([OFFICE]))
     async with running(agent.reconciler.run, agent.reconciler.watch_prefixes):
@@ -153,7 +153,7 @@ async def test_a_wait_for_prefixes_ends_when_the_kernel_has_them() -> None:
     assert agent.identity(prefix(OFFICE)) == OFFICE_ID
 
 
-async def test_a_wait_for_prefixes_lasts_while_the_map_is_full() -> None:
+async def test_wait_for_cidrs_continues_while_ipcache_map_is_full() -> None:
     agent = Agent(FakeIpcacheMap({**WORLD_LOCATIONS, Prefix(number("192.0.2.1")): Location(1)}, capacity=3))
     waiting = asyncio.create_task(agent.reconciler.wait_prefixes([OFFICE]))
     async with running(agent.reconciler.run, agent.reconciler.watch_prefixes):
@@ -169,7 +169,7 @@ async def test_a_wait_for_prefixes_lasts_while_the_map_is_full() -> None:
     assert agent.reconciler.last_error == ""
 
 
-async def test_prefixes_that_came_while_no_agent_ran_inherit_the_verdicts_of_their_addresses() -> None:
+async def test_cidrs_added_during_agent_downtime_inherit_covering_prefix_verdicts() -> None:
     wide, narrow = "203.0.112.0/23", OFFICE
     held = {**WORLD_LOCATIONS, prefix(wide): Location(OFFICE_ID)}
     agent = Agent(FakeIpcacheMap(held))
@@ -179,7 +179,7 @@ async def test_prefixes_that_came_while_no_agent_ran_inherit_the_verdicts_of_the
     assert agent.identity(prefix(narrow)) == OFFICE_ID + 1
 
 
-async def test_an_address_of_a_labelled_node_inherits_from_remote_nodes() -> None:
+async def test_node_label_identity_inherits_verdicts_of_remote_node_identity() -> None:
     labelled = Identity(0x02000001)
     agent = Agent(FakeIpcacheMap(WORLD_LOCATIONS))
     agent.prefixes.commit({"192.0.2.2/32": PrefixRow(labelled)})
@@ -187,7 +187,7 @@ async def test_an_address_of_a_labelled_node_inherits_from_remote_nodes() -> Non
     assert agent.inherited == {labelled: Identity(Reserved.REMOTE_NODE)}
 
 
-async def test_policy_of_a_new_history_waits_until_renumbered_prefixes_have_their_old_verdicts() -> None:
+async def test_policy_after_etcd_restore_waits_for_new_cidr_identities_to_inherit_verdicts() -> None:
     agent = Agent(FakeIpcacheMap({**WORLD_LOCATIONS, prefix(OFFICE): Location(OFFICE_ID)}))
     agent.prefixes.commit({OFFICE: PrefixRow(OFFICE_ID)})
     preparing = asyncio.create_task(agent.reconciler.write_new_prefixes(1))
@@ -198,14 +198,14 @@ async def test_policy_of_a_new_history_waits_until_renumbered_prefixes_have_thei
     assert agent.identity(prefix(OFFICE)) == OFFICE_ID + 1
 
 
-async def test_after_a_first_start_nothing_is_inherited() -> None:
+async def test_cidr_identities_inherit_no_verdicts_on_first_agent_start() -> None:
     agent = Agent(FakeIpcacheMap())
     agent.prefixes.commit({OFFICE: PrefixRow(OFFICE_ID)})
     await agent.reconciler.write_new_prefixes()
     assert agent.inherited == {}
 
 
-async def test_a_table_of_prefixes_that_does_not_come_delays_policy_only_so_long(
+async def test_missing_cidr_identity_sync_delays_policy_only_until_timeout(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(module, "PREFIXES_SECONDS", 0.01)
@@ -215,7 +215,7 @@ async def test_a_table_of_prefixes_that_does_not_come_delays_policy_only_so_long
     assert "the CIDRs in policies have not arrived after 0.01 s" in caplog.text
 
 
-async def test_gateways_of_pods_are_addresses_of_the_host() -> None:
+async def test_pod_gateways_have_host_identity() -> None:
     agent = Agent()
     async with running(agent.reconciler.run):
         agent.reconciler.set_hosts([number("10.1.0.1")])

@@ -30,7 +30,7 @@ def claims_of(*nodes: Node, clusters: tuple[Cluster, ...] = (B, C)) -> Claims:
     return claims
 
 
-def test_a_cluster_has_its_networks_and_its_nodes_their_blocks_and_addresses() -> None:
+def test_remote_cluster_networks_pod_cidrs_and_node_addresses_are_accepted() -> None:
     holding = claims_of(ME, B1, clusters=(B,)).holding
     assert {cidr_of(each): (claim.kind, claim.identity) for each, claim in holding.items()} == {
         "10.2.0.0/16": (Kind.NETWORK, OF_B),
@@ -59,7 +59,7 @@ THEFTS: dict[str, dict[str, Any]] = {
 
 
 @pytest.mark.parametrize("fields", THEFTS.values(), ids=THEFTS)
-def test_a_node_gets_nothing_of_what_is_anothers(fields: dict[str, Any]) -> None:
+def test_remote_node_cannot_claim_addresses_of_other_clusters(fields: dict[str, Any]) -> None:
     """A remote node cannot claim the addresses of the local cluster or of a third cluster."""
     modest = replace(C1, pod_cidrs=())
     expected = claims_of(ME, A2, B1, modest).holding
@@ -69,7 +69,7 @@ def test_a_node_gets_nothing_of_what_is_anothers(fields: dict[str, Any]) -> None
 
 
 @pytest.mark.parametrize("victim", [A2, B1], ids=["ours", "a third cluster's"])
-def test_a_node_that_says_it_is_another_cannot_send_as_that_one_from_where_it_is(victim: Node) -> None:
+def test_node_claiming_another_nodes_address_gets_no_tunnel_endpoint(victim: Node) -> None:
     liar = replace(C1, ipv4=victim.ipv4, addresses=(C1.ipv4,))
     claim = claims_of(ME, liar, victim).holding[prefix(C1.ipv4)]
     assert location_of(claim, tunnels=True) == Location(NODE, 0, IpcacheFlag.FOREIGN | IpcacheFlag.ROUTED)
@@ -90,11 +90,11 @@ def test_a_node_that_says_it_is_another_cannot_send_as_that_one_from_where_it_is
     ],
     ids=str,
 )
-def test_a_row_that_cannot_be_read_is_left_out_alone(fields: dict[str, Any]) -> None:
+def test_invalid_remote_cluster_node_is_skipped_without_affecting_others(fields: dict[str, Any]) -> None:
     assert claims_of(B1, replace(C1, **fields)).holding == claims_of(B1).holding
 
 
-def test_a_block_that_our_cluster_gets_later_wins_for_as_long_as_it_has_it() -> None:
+def test_local_pod_cidr_overrides_overlapping_remote_cluster_cidr() -> None:
     claims = claims_of(ME, C1)
     claims.take_changes()
     claims.feed_nodes(named(replace(A2, pod_cidrs=("10.3.0.0/22",))), ())
@@ -127,7 +127,9 @@ CLUSTERS = st.sampled_from(
 
 @settings(max_examples=150)
 @given(st.lists(ROWS | NAMES | CLUSTERS, max_size=12))
-def test_any_history_ends_as_its_last_rows_alone_do(history: list[Node | NodeName | tuple[Cluster, ...]]) -> None:
+def test_incrementally_updated_remote_cluster_addresses_equal_full_recomputation(
+    history: list[Node | NodeName | tuple[Cluster, ...]],
+) -> None:
     claims, nodes, told = Claims(), dict[NodeName, Node](), dict[Prefix, Claim | None]()
     clusters: tuple[Cluster, ...] = ()
     for step in history:

@@ -40,14 +40,14 @@ def allow(ours: Agent, peer: int, sequence: int = 1) -> bool:
         ({to(BY_NAME): NAMED}, True),
     ],
 )
-def test_the_world_is_wider_if_a_packet_passes_only_for_it(
+def test_agent_detects_policy_that_gives_world_more_access_than_nodes(
     entries: dict[PolicyKey, PolicyEntry], is_wider: bool
 ) -> None:
     assert bool(wider_than_nodes(entries, {WORLD})) == is_wider
 
 
 @in_fake_time
-async def test_only_the_clusters_in_allowed_networks_are_subscribed_to() -> None:
+async def test_agent_subscribes_only_to_remote_clusters_in_cidrs_allowed_by_policy() -> None:
     machine = Machine()
     async with mesh_service(machine, (B, C), B1, C1), agent(machine, mesh_nodes=LARGE) as ours:
         assert allow(ours, CIDR)
@@ -63,7 +63,7 @@ async def test_only_the_clusters_in_allowed_networks_are_subscribed_to() -> None
 
 
 @in_fake_time
-async def test_an_existing_policy_counts_when_the_mesh_becomes_large() -> None:
+async def test_remote_clusters_needed_by_policy_stay_subscribed_when_mesh_grows_large() -> None:
     machine = Machine()
     async with mesh_service(machine, (B,), B1, C1) as service, agent(machine, mesh_nodes=LARGE) as ours:
         allow(ours, WORLD)

@@ -56,7 +56,9 @@ USES: dict[str, Callable[[Agent], None]] = {
 
 @pytest.mark.parametrize("use", USES.values(), ids=USES)
 @in_fake_time
-async def test_of_a_large_mesh_a_cluster_is_heard_once_there_is_a_use_for_it(use: Callable[[Agent], None]) -> None:
+async def test_agent_in_large_clustermesh_subscribes_to_remote_cluster_on_first_use(
+    use: Callable[[Agent], None],
+) -> None:
     machine = Machine()
     async with mesh_service(machine, (B, C), B1, C1), agent(machine, mesh_nodes=LARGE) as ours:
         drop(ours, DropReason.POLICY_DENIED, Hook.FROM_POD, "10.1.1.5", "10.3.1.9")
@@ -70,7 +72,7 @@ async def test_of_a_large_mesh_a_cluster_is_heard_once_there_is_a_use_for_it(use
 
 @pytest.mark.parametrize("use", [name_b, serve_by_b])
 @in_fake_time
-async def test_a_use_counts_that_came_before_the_mesh(use: Callable[[Agent], None]) -> None:
+async def test_agent_subscribes_to_remote_cluster_used_before_clustermesh_sync(use: Callable[[Agent], None]) -> None:
     machine = Machine()
     async with agent(machine, mesh_nodes=LARGE) as ours:
         use(ours)
@@ -81,14 +83,16 @@ async def test_a_use_counts_that_came_before_the_mesh(use: Callable[[Agent], Non
 
 @pytest.mark.parametrize(("routing", "most"), [(RoutingMode.OVERLAY, LARGE + 1), (RoutingMode.NATIVE, 0)])
 @in_fake_time
-async def test_all_are_heard_of_a_small_mesh_and_under_native_routing(routing: RoutingMode, most: int) -> None:
+async def test_agent_subscribes_to_all_clusters_in_small_mesh_or_with_native_routing(
+    routing: RoutingMode, most: int
+) -> None:
     machine = Machine(routing)
     async with mesh_service(machine, (B, C), B1, C1), agent(machine, mesh_nodes=most) as ours:
         assert (heard(machine), len(ours.sinks), len(ours.services.service_changed)) == (["b", "c"], 0, 0)
 
 
 @in_fake_time
-async def test_clusters_whose_nodes_come_after_their_rows_are_let_go_when_the_mesh_turns_out_large() -> None:
+async def test_agent_unsubscribes_from_unused_clusters_in_large_clustermesh() -> None:
     machine = Machine(flows=["10.1.1.5", "8.8.8.8", "192.0.2.19"])
     begun = replace(B, scale=1), replace(C, scale=1)
     async with mesh_service(machine, begun, B1, C1) as service, agent(machine, mesh_nodes=LARGE):
@@ -104,7 +108,7 @@ async def test_clusters_whose_nodes_come_after_their_rows_are_let_go_when_the_me
     ids=["a pod with its pod", "a pod with its node", "the node with its pod"],
 )
 @in_fake_time
-async def test_a_cluster_that_flows_use_stays_when_the_mesh_grows_and_when_the_agent_restarts(
+async def test_remote_cluster_with_flows_stays_subscribed_after_mesh_growth_and_restart(
     flows: list[str], sockets: list[str]
 ) -> None:
     machine = Machine(flows=flows, sockets=sockets)
@@ -121,14 +125,14 @@ async def test_a_cluster_that_flows_use_stays_when_the_mesh_grows_and_when_the_a
 @pytest.mark.parametrize(
     "row", [replace(B, cluster_id=1), replace(B, cluster_id=0), replace(B, cluster_id_bits=9)], ids=str
 )
-def test_a_cluster_whose_numbers_could_be_taken_for_others_is_left_out(row: Cluster) -> None:
+def test_remote_cluster_with_conflicting_identity_range_is_ignored(row: Cluster) -> None:
     """The remote cluster has a different cluster ID width, or the local cluster's ID."""
     hearing = Hearing(2048)
     hearing.set_clusters({"a": OURS, "b": row, "c": C})
     assert (hearing.heard, hearing.remotes) == ({"c"}, {"c": C})
 
 
-def test_clusters_that_share_the_networks_of_their_nodes_are_all_asked_for() -> None:
+def test_using_one_remote_cluster_subscribes_to_all_that_share_its_node_network() -> None:
     hearing = Hearing(0)
     hearing.set_clusters({"a": OURS, "b": B, "c": replace(C, node_networks=("192.0.2.0/24", *B.node_networks))})
     assert hearing.use_addresses({number(B1.ipv4)})

@@ -30,7 +30,7 @@ each_routing = pytest.mark.parametrize("routing", RoutingMode)
 
 
 @in_fake_time
-async def test_under_an_overlay_blocks_are_behind_tunnels_and_one_route_does_for_a_network() -> None:
+async def test_overlay_mode_installs_one_route_per_remote_cluster_network() -> None:
     machine = Machine()
     async with mesh_service(machine, (B,), B1), agent(machine, (ME,)):
         tunnel = ipv4_number(B1.ipv4)
@@ -44,7 +44,7 @@ async def test_under_an_overlay_blocks_are_behind_tunnels_and_one_route_does_for
 
 
 @in_fake_time
-async def test_natively_blocks_are_routed_by_their_nodes_and_the_rest_of_a_network_into_a_dead_end() -> None:
+async def test_native_routing_discards_traffic_to_remote_cluster_outside_its_pod_cidrs() -> None:
     machine = Machine(RoutingMode.NATIVE)
     async with mesh_service(machine, (B,), B1), agent(machine, (ME,)):
         assert machine.at("10.2.1.0/24") == Location(OF_B, 0, FOREIGN)
@@ -58,7 +58,7 @@ async def test_natively_blocks_are_routed_by_their_nodes_and_the_rest_of_a_netwo
 
 @each_routing
 @in_fake_time
-async def test_a_block_that_is_a_whole_network_has_its_route(routing: RoutingMode) -> None:
+async def test_pod_cidr_equal_to_cluster_network_gets_route(routing: RoutingMode) -> None:
     machine = Machine(routing)
     async with mesh_service(machine, (replace(C, pod_networks=C1.pod_cidrs),), C1), agent(machine, (ME,)):
         assert [route.device for route in machine.routes.held.values()] in ([VXLAN], [2])
@@ -66,7 +66,7 @@ async def test_a_block_that_is_a_whole_network_has_its_route(routing: RoutingMod
 
 @each_routing
 @in_fake_time
-async def test_the_word_comes_before_the_first_entry_and_goes_after_the_last(routing: RoutingMode) -> None:
+async def test_datapath_cluster_id_config_is_set_while_remote_ipcache_entries_exist(routing: RoutingMode) -> None:
     machine = Machine(routing)
     async with agent(machine) as ours:
         before = dict(machine.ipcache.kernel), dict(machine.routes.held)
@@ -84,7 +84,7 @@ async def test_the_word_comes_before_the_first_entry_and_goes_after_the_last(rou
 
 
 @in_fake_time
-async def test_no_route_leads_to_a_cluster_that_has_left_when_its_pods_become_the_world() -> None:
+async def test_routes_to_departed_cluster_are_removed_before_its_ipcache_entries() -> None:
     machine = Machine(RoutingMode.NATIVE)
     async with mesh_service(machine, (B, C), B1, C1) as service, agent(machine, (ME,)) as ours:
         may_write = asyncio.Event()
@@ -104,7 +104,7 @@ async def test_no_route_leads_to_a_cluster_that_has_left_when_its_pods_become_th
 
 
 @in_fake_time
-async def test_without_a_mesh_service_an_agent_asks_once_and_says_nothing(caplog: pytest.LogCaptureFixture) -> None:
+async def test_agent_without_clustermesh_does_not_keep_polling_for_it(caplog: pytest.LogCaptureFixture) -> None:
     """Otherwise thousands of agents would keep polling for a component that does not exist."""
     machine = Machine()
     with caplog.at_level(logging.WARNING):
@@ -118,7 +118,7 @@ async def test_without_a_mesh_service_an_agent_asks_once_and_says_nothing(caplog
 
 @each_routing
 @in_fake_time
-async def test_a_restarted_agent_keeps_other_clusters_until_their_tables_are_complete(routing: RoutingMode) -> None:
+async def test_restarted_agent_keeps_remote_cluster_state_until_fully_synced(routing: RoutingMode) -> None:
     """The mesh component is down, then slow. Local entries are pruned in the meantime."""
     machine = Machine(routing)
     async with mesh_service(machine, (B, C), B1, B2, C1), agent(machine) as former:
@@ -147,7 +147,7 @@ async def test_a_restarted_agent_keeps_other_clusters_until_their_tables_are_com
 
 
 @in_fake_time
-async def test_a_cluster_that_left_the_mesh_while_no_agent_ran_is_as_it_was_before() -> None:
+async def test_leaving_mesh_during_agent_downtime_clears_remote_state() -> None:
     machine = Machine()
     async with agent(machine):
         before = dict(machine.ipcache.kernel), dict(machine.routes.held)
@@ -160,7 +160,7 @@ async def test_a_cluster_that_left_the_mesh_while_no_agent_ran_is_as_it_was_befo
 
 
 @in_fake_time
-async def test_a_block_that_one_of_our_nodes_gets_is_ours_in_entries_and_routes() -> None:
+async def test_local_pod_cidr_overrides_remote_ipcache_entries_and_routes() -> None:
     machine = Machine(RoutingMode.NATIVE)
     async with mesh_service(machine, (B,), B1), agent(machine) as ours:
         await ours.ipcache.put_pods(WEB)
@@ -172,7 +172,7 @@ async def test_a_block_that_one_of_our_nodes_gets_is_ours_in_entries_and_routes(
 
 
 @in_fake_time
-async def test_a_word_that_somebody_changed_is_mended_and_told() -> None:
+async def test_datapath_cluster_id_config_drift_is_repaired_and_reported() -> None:
     machine = Machine()
     async with mesh_service(machine, (B,), B1), agent(machine) as ours:
         look = ours.drift_checks.groups["address"].looks["numbering"]
@@ -184,7 +184,9 @@ async def test_a_word_that_somebody_changed_is_mended_and_told() -> None:
 @each_routing
 @pytest.mark.parametrize("leaving", [[], ["b"]], ids=["a new id", "the id of one that left"])
 @in_fake_time
-async def test_a_new_cluster_is_dropped_until_policy_knows_of_it(routing: RoutingMode, leaving: list[str]) -> None:
+async def test_traffic_of_newly_meshed_cluster_is_dropped_until_policy_includes_it(
+    routing: RoutingMode, leaving: list[str]
+) -> None:
     machine, new = Machine(routing, policy=5), replace(C, cluster_id=B.cluster_id) if leaving else C
     async with mesh_service(machine, (B,), B1) as service, agent(machine):
         service.clusters.commit(6, {"c": new}, leaving)
@@ -199,7 +201,7 @@ async def test_a_new_cluster_is_dropped_until_policy_knows_of_it(routing: Routin
 
 
 @in_fake_time
-async def test_a_restarted_agent_keeps_other_clusters_while_policy_is_away() -> None:
+async def test_restarted_agent_keeps_remote_clusters_while_policy_component_is_down() -> None:
     machine = Machine()
     async with mesh_service(machine, (B,), B1):
         async with agent(machine):

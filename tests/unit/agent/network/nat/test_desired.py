@@ -12,7 +12,7 @@ def row(name: NodeName, *blocks: str) -> dict[NodeName, Node]:
     return {name: Node(name, "192.0.2.2", pod_cidrs=blocks)}
 
 
-def test_configured_networks_and_all_blocks_of_both_families_keep_pods_addresses() -> None:
+def test_configured_networks_and_pod_cidrs_are_not_masqueraded() -> None:
     cidrs = NonMasqueradeCidrs(["192.0.2.0/24"])
     assert cidrs.take_changes() == {prefix("192.0.2.0/24")}
     cidrs.feed(row(A, "10.1.1.0/26", "fd00:1::/120"), ())
@@ -21,7 +21,7 @@ def test_configured_networks_and_all_blocks_of_both_families_keep_pods_addresses
     assert cidrs.desired.keys() == changed | {prefix("192.0.2.0/24")}
 
 
-def test_a_block_that_moves_stays_until_its_last_holder_is_gone() -> None:
+def test_pod_cidr_stays_exempt_from_masquerade_until_its_last_node_is_removed() -> None:
     cidrs = NonMasqueradeCidrs([])
     cidrs.feed(row(A, "10.1.1.0/26"), ())
     cidrs.feed(row(B, "10.1.1.0/26"), ())
@@ -31,14 +31,14 @@ def test_a_block_that_moves_stays_until_its_last_holder_is_gone() -> None:
     assert cidrs.desired == {}
 
 
-def test_a_network_that_is_configured_and_a_block_stays_when_the_block_goes() -> None:
+def test_configured_non_masquerade_cidr_stays_when_equal_pod_cidr_is_removed() -> None:
     cidrs = NonMasqueradeCidrs(["10.1.1.0/26"])
     cidrs.feed(row(A, "10.1.1.0/26"), ())
     cidrs.feed({}, [A])
     assert cidrs.desired.keys() == {prefix("10.1.1.0/26")}
 
 
-def test_rows_that_change_otherwise_touch_nothing() -> None:
+def test_unrelated_node_change_leaves_non_masquerade_cidrs_unchanged() -> None:
     cidrs = NonMasqueradeCidrs([])
     cidrs.feed(row(A, "10.1.1.0/26"), ())
     cidrs.take_changes()

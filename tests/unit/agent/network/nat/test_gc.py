@@ -50,7 +50,7 @@ def table() -> Table:
     return Table()
 
 
-def test_a_flow_has_its_lower_end_first_whichever_way_it_went() -> None:
+def test_conntrack_key_is_same_for_both_nat_directions() -> None:
     there = flow_of(KEY)
     back = flow_of(NatKey(POD, WORLD, 40_000, 443, 6, 0))
     assert (
@@ -60,27 +60,27 @@ def test_a_flow_has_its_lower_end_first_whichever_way_it_went() -> None:
     )
 
 
-def test_a_flow_of_ipv6_is_one_of_the_other_table() -> None:
+def test_ipv6_nat_key_maps_to_ipv6_conntrack_key() -> None:
     low, high = packed(number("2001:db8::1")), packed(number("fd00::5"))
     assert flow_of(NatKey(high, low, 40_000, 443, 17, 0)) == Ct6Key((low, high), (443, 40_000), 17)
 
 
 @pytest.mark.parametrize(("identifier", "port"), [(0, 0), (8, 0xFFFF), (77, 77)])
-def test_an_echo_has_its_identifier_at_the_end_that_asked_and_its_type_at_the_other(identifier: int, port: int) -> None:
+def test_icmp_echo_conntrack_key_has_identifier_and_type_as_ports(identifier: int, port: int) -> None:
     assert flow_of(NatKey(WORLD, POD, 8, identifier, 1, 0)).port == (port, 8)
 
 
-def test_ends_of_one_address_are_ordered_by_port() -> None:
+def test_conntrack_key_with_equal_addresses_is_ordered_by_port() -> None:
     assert flow_of(NatKey(POD, POD, 9, 8, 6, 0)) == flow_of(NatKey(POD, POD, 8, 9, 6, 0))
 
 
-def test_each_half_of_a_mapping_leads_to_the_other() -> None:
+def test_forward_and_reverse_nat_keys_derive_from_each_other() -> None:
     other = other_half(KEY, VALUE)
     assert (other.local, other.local_port, other.is_reply) == (NODE, 61_000, 1)
     assert other_half(other, VALUE._replace(address=POD, port=40_000)) == KEY
 
 
-async def test_a_mapping_stays_as_long_as_its_flow(table: Table) -> None:
+async def test_nat_mapping_is_kept_while_its_flow_exists(table: Table) -> None:
     table.enter()
     for _ in range(3):
         await table.gc.sweep()
@@ -89,7 +89,7 @@ async def test_a_mapping_stays_as_long_as_its_flow(table: Table) -> None:
     assert table.gc.counters.removed == 0
 
 
-async def test_both_halves_go_at_the_second_sweep_without_the_flow(table: Table) -> None:
+async def test_nat_pair_without_flow_is_removed_on_second_gc_run(table: Table) -> None:
     table.enter(flow=False)
     await table.gc.sweep()
     assert len(table.nat.held) == 2
@@ -99,7 +99,7 @@ async def test_both_halves_go_at_the_second_sweep_without_the_flow(table: Table)
     assert table.gc.counters.removed == 2
 
 
-async def test_a_flow_that_returns_between_two_sweeps_keeps_its_mapping(table: Table) -> None:
+async def test_nat_mapping_is_kept_if_its_flow_returns_between_two_gc_runs(table: Table) -> None:
     table.enter(flow=False)
     await table.gc.sweep()
     table.remember()
@@ -110,7 +110,7 @@ async def test_a_flow_that_returns_between_two_sweeps_keeps_its_mapping(table: T
 
 
 @pytest.mark.parametrize("gone", [0, 1])
-async def test_a_half_without_the_other_goes_at_the_second_sweep(table: Table, gone: int) -> None:
+async def test_unpaired_nat_entry_is_removed_on_second_gc_run(table: Table, gone: int) -> None:
     table.enter()
     del table.nat.held[list(table.nat.held)[gone]]
     await table.gc.sweep()
@@ -119,7 +119,7 @@ async def test_a_half_without_the_other_goes_at_the_second_sweep(table: Table, g
     assert table.nat.held == {}
 
 
-async def test_a_half_whose_other_half_belongs_to_another_mapping_is_no_whole(table: Table) -> None:
+async def test_nat_gc_removes_mismatched_forward_and_reverse_entries(table: Table) -> None:
     table.enter()
     table.nat.held[other_half(KEY, VALUE)] = VALUE._replace(address=POD, port=40_001)
     for _ in range(2):
@@ -127,7 +127,7 @@ async def test_a_half_whose_other_half_belongs_to_another_mapping_is_no_whole(ta
     assert table.nat.held == {}
 
 
-async def test_mappings_that_come_and_go_during_a_sweep_do_no_harm(table: Table) -> None:
+async def test_nat_gc_tolerates_concurrent_mapping_changes(table: Table) -> None:
     for port in range(40_000, 40_300):
         table.enter(KEY._replace(local_port=port), VALUE._replace(port=port), flow=port % 2 == 0)
 
@@ -142,7 +142,7 @@ async def test_mappings_that_come_and_go_during_a_sweep_do_no_harm(table: Table)
     assert {key.local_port % 2 for key in table.nat.held if not key.is_reply} == {0}
 
 
-async def test_a_refused_read_ends_the_sweep_and_the_next_goes_on(table: Table) -> None:
+async def test_nat_gc_recovers_on_next_run_after_map_read_error(table: Table) -> None:
     table.enter(flow=False)
     await table.gc.sweep()
     table.nat.refusals = 1
@@ -153,14 +153,14 @@ async def test_a_refused_read_ends_the_sweep_and_the_next_goes_on(table: Table) 
 
 
 @pytest.mark.parametrize("now", [5, (5 + NODE_ECHO_SECONDS * TICKS_PER_SECOND) % TICKS_WRAP, TICKS_WRAP - 1])
-async def test_an_echo_of_the_node_stays_while_it_is_used(table: Table, now: int) -> None:
+async def test_host_ping_nat_entry_is_kept_while_active(table: Table, now: int) -> None:
     table.nat.held[KEY._replace(is_reply=1)] = VALUE._replace(checked=5, is_node=1, endpoint=0)
     table.now = now
     await table.gc.sweep()
     assert len(table.nat.held) == 1
 
 
-async def test_an_echo_of_the_node_goes_once_it_has_idled(table: Table) -> None:
+async def test_idle_host_ping_nat_entry_is_removed(table: Table) -> None:
     table.nat.held[KEY._replace(is_reply=1)] = VALUE._replace(checked=TICKS_WRAP - 5, is_node=1, endpoint=0)
     table.now = NODE_ECHO_SECONDS * TICKS_PER_SECOND
     await table.gc.sweep()

@@ -39,7 +39,7 @@ class Node:
         return self.local
 
 
-def test_a_change_of_the_nodes_own_ports_moves_those_of_new_mappings() -> None:
+def test_ephemeral_port_range_change_moves_snat_range() -> None:
     node, word = Node(), Word()
     ports = NatPortRange(word, 5.0, node.read)  # type: ignore[arg-type]
     ports.look()
@@ -50,7 +50,7 @@ def test_a_change_of_the_nodes_own_ports_moves_those_of_new_mappings() -> None:
 
 
 @pytest.mark.parametrize("failure", [OSError("gone"), ValueError("not two numbers")])
-def test_a_setting_that_cannot_be_read_changes_nothing(failure: Exception) -> None:
+def test_unreadable_port_range_sysctl_keeps_snat_range(failure: Exception) -> None:
     node, word = Node(), Word()
     ports = NatPortRange(word, 5.0, node.read)  # type: ignore[arg-type]
     ports.look()
@@ -59,7 +59,7 @@ def test_a_setting_that_cannot_be_read_changes_nothing(failure: Exception) -> No
     assert word.ranges == [(1024, 29_999)]
 
 
-async def test_it_looks_until_it_is_cancelled_and_gives_the_map_back() -> None:
+async def test_ephemeral_port_range_watcher_polls_until_cancelled() -> None:
     node, word = Node(), Word()
     ports = NatPortRange(word, 0.0, node.read)  # type: ignore[arg-type]
     looking = asyncio.create_task(ports.run())

@@ -59,7 +59,7 @@ def no_linger(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(loop, "LINGER_SECONDS", 0.0)
 
 
-async def test_additions_are_written_at_once_and_removals_once_the_nodes_are_known() -> None:
+async def test_non_masquerade_cidrs_are_pruned_only_after_node_sync() -> None:
     agent = Agent(KernelPrefixes(STALE))
     async with running(agent.reconciler.run, agent.reconciler.prune):
         await until(lambda: agent.kernel.held == {STALE, OFFICE})
@@ -69,7 +69,7 @@ async def test_additions_are_written_at_once_and_removals_once_the_nodes_are_kno
         await until(lambda: agent.kernel.held == {OFFICE, BLOCK})
 
 
-async def test_prefixes_that_are_there_are_not_written_again_however_many_claim_them() -> None:
+async def test_existing_non_masquerade_cidrs_are_not_rewritten_for_additional_nodes() -> None:
     agent = Agent(KernelPrefixes(OFFICE, BLOCK))
     async with running(agent.reconciler.run, agent.reconciler.prune):
         agent.feed(ROW | {NodeName("b"): Node(NodeName("b"), "192.0.2.3", pod_cidrs=("10.1.1.0/26",))})
@@ -77,7 +77,7 @@ async def test_prefixes_that_are_there_are_not_written_again_however_many_claim_
     assert agent.kernel.written == []
 
 
-async def test_a_full_map_is_an_error_until_something_goes() -> None:
+async def test_full_non_masquerade_map_reports_error_until_entry_is_removed() -> None:
     agent = Agent(KernelPrefixes(STALE, capacity=2))
     async with running(agent.reconciler.run):
         agent.reconciler.feed(ROW, ())
@@ -91,7 +91,7 @@ async def test_a_full_map_is_an_error_until_something_goes() -> None:
     assert agent.reconciler.last_error == ""
 
 
-async def test_a_block_goes_with_its_node() -> None:
+async def test_pod_cidr_leaves_non_masquerade_map_when_its_node_is_removed() -> None:
     agent = Agent(KernelPrefixes())
     async with running(agent.reconciler.run, agent.reconciler.prune):
         agent.feed(ROW)

@@ -28,7 +28,7 @@ class Setting:
 
 
 @in_fake_time
-async def test_what_is_known_is_not_asked_again_until_it_is_old() -> None:
+async def test_flow_enrichment_does_not_refetch_cached_name_until_stale() -> None:
     setting = Setting()
     for _ in range(2):
         await setting.asked.learn([1, 3, 1])
@@ -40,7 +40,7 @@ async def test_what_is_known_is_not_asked_again_until_it_is_old() -> None:
 
 
 @in_fake_time
-async def test_who_has_gone_keeps_the_name_until_another_has_the_place() -> None:
+async def test_flow_enrichment_cache_keeps_name_of_deleted_object_until_replaced() -> None:
     setting = Setting()
     await setting.asked.learn([1])
     del setting.truth[1]
@@ -54,7 +54,7 @@ async def test_who_has_gone_keeps_the_name_until_another_has_the_place() -> None
 
 
 @in_fake_time
-async def test_while_nobody_answers_nobody_is_asked_for_a_while() -> None:
+async def test_failed_flow_enrichment_lookup_pauses_further_lookups() -> None:
     setting = Setting()
     setting.is_away = True
     for _ in range(3):
@@ -65,7 +65,7 @@ async def test_while_nobody_answers_nobody_is_asked_for_a_while() -> None:
     assert setting.asked.get(1) == "one"
 
 
-def test_many_are_asked_about_a_part_at_a_time_and_no_more_than_so_many_remembered(
+def test_flow_enrichment_lookups_are_batched_and_cache_size_is_bounded(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(module, "LIMIT", 10)
@@ -84,7 +84,7 @@ def test_many_are_asked_about_a_part_at_a_time_and_no_more_than_so_many_remember
 
 
 @in_fake_time
-async def test_the_name_of_a_deleted_object_expires() -> None:
+async def test_flow_enrichment_cache_expires_name_of_deleted_object() -> None:
     setting = Setting()
     await setting.asked.learn([1])
     setting.now, setting.truth = 2 * FRESH_SECONDS, {}

@@ -11,7 +11,7 @@ from tests.unit.proxy.test_program import install
 
 
 @in_fake_time
-async def test_a_change_is_reported_at_once_and_rarely_again_while_the_row_disagrees(tmp_path, monkeypatch):
+async def test_agent_immediately_reports_when_envoy_is_installed_or_removed(tmp_path, monkeypatch):
     monkeypatch.setattr(asyncio, "to_thread", lambda call, name: asyncio.sleep(0, call(name)))
     setting, program, reports = Setting(tmp_path), tmp_path / "envoy", []
     presence = EnvoyPresence(install(program, mode=0o700))

@@ -8,7 +8,7 @@ from cilia.table.shard import Change
 from services.agent.network.node.feed import SLICE, NodeFeed
 
 
-async def test_the_table_is_complete_only_after_its_last_slice() -> None:
+async def test_node_list_counts_as_synced_only_after_last_batch() -> None:
     rows = {name: Node(name, "192.0.2.1") for name in (NodeName(f"n{each}") for each in range(2 * SLICE + 1))}
     feed, seen = NodeFeed(), list[tuple[int, list[NodeName], bool]]()
     complete = asyncio.create_task(feed.wait_complete())

@@ -30,19 +30,21 @@ def gateways(monkeypatch: pytest.MonkeyPatch, kernel: FakeMap[int, bytes]) -> Ga
     return GatewayMap(objects.loaded)
 
 
-async def test_before_registration_nothing_is_expected(gateways: GatewayMap) -> None:
+async def test_gateway_map_reports_no_drift_before_node_registration(gateways: GatewayMap) -> None:
     (drift,) = await gateways.look(in_thread)
     assert drift.differences == ()
 
 
-async def test_each_family_has_its_gateway(gateways: GatewayMap, kernel: FakeMap[int, bytes]) -> None:
+async def test_gateway_map_has_entry_per_ip_family(gateways: GatewayMap, kernel: FakeMap[int, bytes]) -> None:
     gateways.write([IPV4, IPV6])
     assert kernel.held == {GatewayFamily.IPV4: packed(IPV4), GatewayFamily.IPV6: packed(IPV6)}
     gateways.write([OTHER])
     assert gateways.read() == {GatewayFamily.IPV4: OTHER, GatewayFamily.IPV6: IPV6}
 
 
-async def test_a_gateway_that_somebody_changed_is_mended(gateways: GatewayMap, kernel: FakeMap[int, bytes]) -> None:
+async def test_externally_changed_gateway_map_entry_is_repaired(
+    gateways: GatewayMap, kernel: FakeMap[int, bytes]
+) -> None:
     gateways.write([IPV4])
     kernel.held[GatewayFamily.IPV4] = packed(OTHER)
     (drift,) = await gateways.look(in_thread)
@@ -50,14 +52,16 @@ async def test_a_gateway_that_somebody_changed_is_mended(gateways: GatewayMap, k
     assert gateways.read() == {GatewayFamily.IPV4: IPV4}
 
 
-async def test_a_family_that_we_never_wrote_is_not_ours(gateways: GatewayMap, kernel: FakeMap[int, bytes]) -> None:
+async def test_gateway_map_drift_check_ignores_disabled_ip_family(
+    gateways: GatewayMap, kernel: FakeMap[int, bytes]
+) -> None:
     gateways.write([IPV4])
     kernel.held[GatewayFamily.IPV6] = packed(OTHER)
     (drift,) = await gateways.look(in_thread)
     assert drift.differences == ()
 
 
-async def test_a_gateway_written_during_a_look_is_no_difference(gateways: GatewayMap) -> None:
+async def test_gateway_written_during_drift_check_is_not_reported(gateways: GatewayMap) -> None:
     gateways.write([IPV4])
     moves = iter([OTHER])
 

@@ -35,14 +35,14 @@ def answer(stale_seconds: int = 30, incarnation: int = 7) -> Registered:
     )
 
 
-def test_a_new_node_registers_at_once() -> None:
+def test_new_node_registers_without_delay() -> None:
     membership = Membership(OWN, longest)
     assert membership.next_action(is_connected=True) is Action.REGISTER
     assert membership.pause_seconds() == 0
     assert membership.last_error == "not registered yet"
 
 
-def test_it_tries_first_and_only_then_looks_whether_the_bus_is_there() -> None:
+def test_first_node_registration_is_attempted_even_without_nats() -> None:
     membership = Membership(OWN, longest)
     assert membership.next_action(is_connected=False) is Action.REGISTER
     membership.not_registered(AWAY)
@@ -50,7 +50,7 @@ def test_it_tries_first_and_only_then_looks_whether_the_bus_is_there() -> None:
     assert membership.next_action(is_connected=True) is Action.REGISTER
 
 
-def test_pauses_between_registrations_double_up_to_the_longest() -> None:
+def test_node_registration_backoff_doubles_up_to_max() -> None:
     membership = Membership(OWN, longest)
     pauses = []
     for _ in range(8):
@@ -60,7 +60,7 @@ def test_pauses_between_registrations_double_up_to_the_longest() -> None:
     assert pauses[-1] == MAX_PAUSE_SECONDS
 
 
-def test_the_return_of_the_bus_begins_the_pauses_anew() -> None:
+def test_nats_reconnect_resets_registration_backoff() -> None:
     membership = Membership(OWN, longest)
     for _ in range(5):
         membership.not_registered(AWAY)
@@ -69,7 +69,7 @@ def test_the_return_of_the_bus_begins_the_pauses_anew() -> None:
     assert membership.pause_seconds() == FIRST_PAUSE_SECONDS
 
 
-def test_an_error_is_news_once() -> None:
+def test_repeated_node_registration_error_is_reported_once() -> None:
     membership = Membership(OWN, longest)
     assert membership.not_registered(AWAY)
     assert not membership.not_registered(AWAY)
@@ -77,7 +77,7 @@ def test_an_error_is_news_once() -> None:
     assert membership.last_error == str(BUSY)
 
 
-def test_a_member_beats_at_once_and_then_thrice_before_it_would_be_stale() -> None:
+def test_node_sends_three_heartbeats_per_stale_timeout_starting_immediately() -> None:
     membership = member(stale_seconds=30)
     assert membership.next_action(is_connected=False) is Action.HEARTBEAT
     assert membership.pause_seconds() == 0
@@ -87,11 +87,11 @@ def test_a_member_beats_at_once_and_then_thrice_before_it_would_be_stale() -> No
     assert membership.last_error == ""
 
 
-def test_an_answer_to_a_heartbeat_is_awaited_for_a_second_at_least() -> None:
+def test_node_heartbeat_timeout_is_at_least_one_second() -> None:
     assert member(stale_seconds=1).answer_seconds == 1
 
 
-def test_a_heartbeat_is_tried_thrice_before_the_node_would_be_stale_and_then_it_is_an_error() -> None:
+def test_three_failed_node_heartbeats_are_reported_as_error() -> None:
     membership, seconds = member(stale_seconds=30), 0.0
     membership.beaten()
     for _ in range(ATTEMPTS):
@@ -105,7 +105,7 @@ def test_a_heartbeat_is_tried_thrice_before_the_node_would_be_stale_and_then_it_
     assert membership.last_error == ""
 
 
-def test_only_removal_ends_membership_and_the_next_registration_shows_the_incarnation() -> None:
+def test_failed_heartbeat_triggers_reregistration_only_if_node_was_removed() -> None:
     membership = member()
     assert not membership.not_beaten(BUSY)
     assert membership.not_beaten(REMOVED)
@@ -115,7 +115,7 @@ def test_only_removal_ends_membership_and_the_next_registration_shows_the_incarn
 
 
 @given(st.lists(st.sampled_from(["registered", "away", "busy", "beaten", "silent", "removed", "bus"]), max_size=40))
-def test_whatever_happens_a_member_has_an_incarnation_and_pauses_are_bounded(events: list[str]) -> None:
+def test_registered_node_always_has_registration_id_and_bounded_heartbeat_delay(events: list[str]) -> None:
     membership = Membership(OWN)
     incarnation = 0
     for event in events:
@@ -143,7 +143,7 @@ def test_whatever_happens_a_member_has_an_incarnation_and_pauses_are_bounded(eve
 
 
 @pytest.mark.parametrize("stale_seconds", [1, 30, 60])
-def test_three_heartbeats_fit_into_the_time_after_which_a_node_is_stale(stale_seconds: int) -> None:
+def test_three_heartbeat_intervals_fit_into_node_stale_timeout(stale_seconds: int) -> None:
     membership = member(stale_seconds)
     membership.beaten()
     assert 3 * membership.pause_seconds() <= stale_seconds

@@ -25,7 +25,7 @@ def holding(*addresses: str) -> Addresses:
     return Addresses(*addresses)
 
 
-def test_the_first_address_is_the_gateway_and_never_given_out() -> None:
+def test_first_pod_cidr_address_is_reserved_for_gateway() -> None:
     pool = pool_of("10.1.0.0/29")
     assert pool.gateways == ("10.1.0.1", "")
     assert [pool.allocate().ipv4 for _ in range(5)] == [f"10.1.0.{n}" for n in range(2, 7)]
@@ -37,19 +37,19 @@ def test_a_pod_gets_one_address_of_each_family() -> None:
     assert [pool.allocate(), pool.allocate()] == [("10.1.0.2", "fd00:1::2"), ("10.1.0.3", "fd00:1::3")]
 
 
-def test_a_family_that_pods_do_not_get_is_left_alone() -> None:
+def test_disabled_ip_family_is_not_allocated() -> None:
     pool = granted("10.1.0.0/29", "fd00:1::/64", versions=[6])
     assert (pool.allocate(), pool.lacking()) == (("", "fd00:1::2"), ())
 
 
-def test_a_full_pool_says_how_many_are_in_use() -> None:
+def test_pod_ip_pool_exhaustion_error_includes_usage_count() -> None:
     pool = pool_of("10.1.0.0/30")
     pool.allocate()
     with pytest.raises(PoolExhausted, match=r"1 in use in 10\.1\.0\.0/30"):
         pool.allocate()
 
 
-def test_where_one_family_has_none_left_nothing_is_taken_of_the_other() -> None:
+def test_dual_stack_pod_gets_no_ip_if_one_family_is_exhausted() -> None:
     pool = pool_of("10.1.0.0/30", "fd00:1::/64")
     pool.allocate()
     free = pool.free(6)
@@ -59,14 +59,14 @@ def test_where_one_family_has_none_left_nothing_is_taken_of_the_other() -> None:
     assert pool.free(6) == free
 
 
-def test_a_later_block_gives_out_its_first_address_too() -> None:
+def test_additional_pod_cidr_reserves_no_gateway_address() -> None:
     pool = pool_of("10.1.0.0/30")
     pool.allocate()
     pool.add_block("10.2.0.0/30")
     assert [pool.allocate().ipv4, pool.allocate().ipv4] == ["10.2.0.1", "10.2.0.2"]
 
 
-def test_an_address_that_comes_back_is_reused_last() -> None:
+def test_released_pod_ip_is_reused_last() -> None:
     pool = pool_of("10.1.0.0/29")
     back = pool.allocate()
     pool.release(back)
@@ -74,7 +74,7 @@ def test_an_address_that_comes_back_is_reused_last() -> None:
 
 
 @pytest.mark.parametrize(("block", "claimed"), [("10.1.0.0/29", "10.1.0.2"), ("fd00::/64", "fd00::2")])
-def test_a_claimed_address_is_not_given_out_until_it_comes_back(block: str, claimed: str) -> None:
+def test_claimed_pod_ip_is_not_allocated_until_released(block: str, claimed: str) -> None:
     version = ip_address(claimed).version
     pool = pool_of(block)
     before = pool.free(version)
@@ -88,7 +88,7 @@ def test_a_claimed_address_is_not_given_out_until_it_comes_back(block: str, clai
     assert pool.free(version) == before - 1
 
 
-def test_an_address_claimed_before_its_block_came_is_not_given_out_afterwards() -> None:
+def test_ip_claimed_before_its_pod_cidr_is_granted_is_not_reallocated() -> None:
     pool = AddressPool([4])
     with pytest.raises(UnknownBlock, match=r"address 10\.1\.0\.2"):
         pool.claim(holding("10.1.0.2"))
@@ -97,7 +97,7 @@ def test_an_address_claimed_before_its_block_came_is_not_given_out_afterwards() 
     assert pool.allocate() == holding("10.1.0.3")
 
 
-def test_an_address_behind_the_ones_given_out_comes_once_after_its_return() -> None:
+def test_claimed_then_released_pod_ip_is_allocated_only_once() -> None:
     pool = pool_of("10.1.0.0/29")
     pool.claim(holding("10.1.0.4"))
     pool.release(holding("10.1.0.4"))
@@ -105,7 +105,7 @@ def test_an_address_behind_the_ones_given_out_comes_once_after_its_return() -> N
     assert given_out == ["10.1.0.2", "10.1.0.3", "10.1.0.5", "10.1.0.6", "10.1.0.4"]
 
 
-def test_growth_is_asked_for_before_the_pool_is_empty() -> None:
+def test_new_pod_cidr_is_requested_before_node_runs_out_of_ips() -> None:
     pool = pool_of("10.1.0.0/27", "fd00::/64")
     while pool.free(4) >= LOW_WATER:
         assert pool.low == ()
@@ -113,7 +113,7 @@ def test_growth_is_asked_for_before_the_pool_is_empty() -> None:
     assert pool.low == (4,)
 
 
-def test_growth_is_asked_for_rather_than_giving_an_address_again_at_once() -> None:
+def test_new_pod_cidr_is_preferred_over_reusing_just_freed_ip() -> None:
     now = 0.0
     pool = AddressPool([4], lambda: now)
     pool.add_block("10.1.0.0/27")
@@ -128,7 +128,7 @@ def test_growth_is_asked_for_rather_than_giving_an_address_again_at_once() -> No
 
 
 @given(st.lists(st.booleans(), max_size=60))
-def test_no_two_holders_ever_share_an_address(steps: list[bool]) -> None:
+def test_pod_ip_is_never_allocated_twice(steps: list[bool]) -> None:
     pool = pool_of("10.1.0.0/28", "10.9.0.0/29", "fd00::/124", "fd00:9::/125")
     held: list[Addresses] = []
     size = pool.free(4)
@@ -143,7 +143,7 @@ def test_no_two_holders_ever_share_an_address(steps: list[bool]) -> None:
     assert pool.used == 2 * len(held)
 
 
-def test_a_block_that_is_lost_is_allocated_from_no_more_and_its_addresses_are_lost() -> None:
+def test_node_stops_allocating_ips_from_pod_cidr_it_lost() -> None:
     pool = pool_of("10.1.0.0/29", "10.2.0.0/29")
     taken = [pool.allocate() for _ in range(8)]
     back = taken.pop(0)
@@ -154,7 +154,7 @@ def test_a_block_that_is_lost_is_allocated_from_no_more_and_its_addresses_are_lo
     assert [pool.allocate().ipv4 for _ in range(pool.free(4))] == ["10.2.0.4", "10.2.0.5", "10.2.0.6"]
 
 
-def test_to_hold_what_is_held_changes_nothing() -> None:
+def test_setting_same_pod_cidrs_again_leaves_ip_allocator_unchanged() -> None:
     pool = pool_of("10.1.0.0/29", "fd00:1::/64")
     pool.allocate()
     free = pool.free(4), pool.free(6)
@@ -163,7 +163,7 @@ def test_to_hold_what_is_held_changes_nothing() -> None:
     assert pool.allocate() == ("10.1.0.3", "fd00:1::3")
 
 
-def test_a_block_that_is_granted_again_has_its_pods_addresses_marked() -> None:
+def test_regranted_pod_cidr_keeps_existing_pod_addresses_reserved() -> None:
     pool = pool_of("10.1.0.0/29")
     held = [pool.allocate(), pool.allocate()]
     pool.hold([])
@@ -186,7 +186,7 @@ def with_rules(*blocks: str, clock: Callable[[], float] = lambda: 0.0) -> Addres
     return pool
 
 
-def test_what_a_pool_keeps_back_is_given_to_nobody_who_does_not_ask() -> None:
+def test_reserved_pod_ips_are_allocated_only_on_explicit_request() -> None:
     pool = with_rules("10.1.0.0/28")
     given = [pool.allocate().ipv4 for _ in range(pool.free(4))]
     assert given == [f"10.1.0.{n}" for n in (2, 3, 8, 10, 11, 12, 13, 14)]
@@ -204,14 +204,14 @@ def test_what_a_pool_keeps_back_is_given_to_nobody_who_does_not_ask() -> None:
         ("fd00::2", "no IPv6"),
     ],
 )
-def test_a_pod_that_wants_what_it_cannot_have_hears_why(address: str, reason: str) -> None:
+def test_unavailable_static_pod_ip_is_rejected_with_reason(address: str, reason: str) -> None:
     pool = with_rules("10.1.0.0/28")
     pool.allocate()
     with pytest.raises(AddressTaken, match=reason):
         pool.allocate(Wish(fixed={ip_address(address).version: address}))
 
 
-def test_pods_get_addresses_of_the_pool_that_they_choose_and_no_others_do() -> None:
+def test_named_ip_pool_serves_only_pods_that_select_it() -> None:
     pool, blue = with_rules("10.1.0.0/28", "10.2.0.0/28"), Wish(pools={4: "blue"})
     assert pool.allocate(blue) == holding("10.2.0.1")
     while not pool.lacking():
@@ -221,7 +221,7 @@ def test_pods_get_addresses_of_the_pool_that_they_choose_and_no_others_do() -> N
         pool.allocate(Wish(pools={4: "red"}))
 
 
-def test_an_address_is_kept_back_as_soon_as_the_pool_says_so() -> None:
+def test_pod_ip_reservation_takes_effect_immediately() -> None:
     pool = with_rules("10.1.0.0/28")
     first = pool.allocate()
     free = pool.free(4)
@@ -232,7 +232,7 @@ def test_an_address_is_kept_back_as_soon_as_the_pool_says_so() -> None:
     assert pool.free(4) == free
 
 
-def test_a_block_goes_once_it_has_rested_and_only_while_others_have_room() -> None:
+def test_idle_pod_cidr_is_released_only_if_other_cidrs_have_free_ips() -> None:
     now = 0.0
     pool = with_rules("10.1.0.0/26", "10.1.0.64/28", "10.2.0.0/28", clock=lambda: now)
     blue = pool.allocate(Wish(pools={4: "blue"}))

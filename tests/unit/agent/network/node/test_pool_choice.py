@@ -42,7 +42,7 @@ def pools(name: str = "web", versions: tuple[int, ...] = (4, 6), **fields: Any) 
         ({"labels": {IP_POOL: "blue"}, "uid": "of-kubernetes"}, {}),
     ],
 )
-def test_a_pod_gets_the_pool_with_the_highest_precedence(pod: dict[str, Any], expected: object) -> None:
+def test_pod_gets_the_ip_pool_with_the_highest_precedence(pod: dict[str, Any], expected: object) -> None:
     assert pools(**pod) == expected
 
 
@@ -57,6 +57,6 @@ def test_a_pod_gets_the_pool_with_the_highest_precedence(pod: dict[str, Any], ex
         ({**SELECTED, "name": "db-0"}, "several IPv4 pools select this pod: blue, red"),
     ],
 )
-def test_a_pod_without_exactly_one_usable_pool_gets_no_address(pod: dict[str, Any], message: str) -> None:
+def test_pod_without_exactly_one_usable_ip_pool_gets_no_address(pod: dict[str, Any], message: str) -> None:
     with pytest.raises(BadField, match=message):
         pools(**pod)

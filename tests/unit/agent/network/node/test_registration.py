@@ -78,7 +78,7 @@ class Setting:
 
 
 @in_fake_time
-async def test_a_node_registers_keeps_its_incarnation_and_gets_its_blocks(tmp_path: Path) -> None:
+async def test_registering_node_gets_registration_id_and_pod_cidrs(tmp_path: Path) -> None:
     setting = Setting(tmp_path)
     assert not setting.registration.is_registered
     setting.start()
@@ -91,7 +91,7 @@ async def test_a_node_registers_keeps_its_incarnation_and_gets_its_blocks(tmp_pa
 
 
 @in_fake_time
-async def test_heartbeats_come_at_once_and_thrice_before_the_node_would_be_stale(tmp_path: Path) -> None:
+async def test_node_sends_three_heartbeats_per_stale_timeout_starting_immediately(tmp_path: Path) -> None:
     setting = Setting(tmp_path)
     setting.start()
     await asyncio.sleep(60)
@@ -102,7 +102,7 @@ async def test_heartbeats_come_at_once_and_thrice_before_the_node_would_be_stale
 
 
 @in_fake_time
-async def test_a_node_that_was_removed_registers_anew_and_all_hear_of_it(tmp_path: Path) -> None:
+async def test_removed_node_reregisters_and_notifies_subsystems(tmp_path: Path) -> None:
     setting = Setting(tmp_path)
     setting.start()
     await asyncio.sleep(1)
@@ -116,7 +116,7 @@ async def test_a_node_that_was_removed_registers_anew_and_all_hear_of_it(tmp_pat
 
 
 @in_fake_time
-async def test_heartbeats_that_are_lost_are_no_reason_to_register(tmp_path: Path) -> None:
+async def test_lost_heartbeats_do_not_trigger_reregistration(tmp_path: Path) -> None:
     setting = Setting(tmp_path)
     setting.start()
     await asyncio.sleep(1)
@@ -131,7 +131,7 @@ async def test_heartbeats_that_are_lost_are_no_reason_to_register(tmp_path: Path
 
 
 @in_fake_time
-async def test_a_heartbeat_follows_the_return_of_the_bus_soon_but_not_with_all_others_at_once(tmp_path: Path) -> None:
+async def test_heartbeat_after_nats_reconnect_is_jittered(tmp_path: Path) -> None:
     setting = Setting(tmp_path)
     setting.start()
     await asyncio.sleep(1)
@@ -146,7 +146,7 @@ async def test_a_heartbeat_follows_the_return_of_the_bus_soon_but_not_with_all_o
 
 
 @in_fake_time
-async def test_a_block_that_is_anothers_now_is_not_allocated_from(tmp_path: Path) -> None:
+async def test_pod_cidr_reassigned_to_other_node_is_not_used(tmp_path: Path) -> None:
     setting = Setting(tmp_path)
     setting.start()
     await setting.registration.incarnation()
@@ -162,7 +162,7 @@ async def test_a_block_that_is_anothers_now_is_not_allocated_from(tmp_path: Path
 
 
 @in_fake_time
-async def test_while_the_bus_is_away_nothing_is_asked_and_its_return_is_answered_at_once(tmp_path: Path) -> None:
+async def test_node_registration_pauses_until_nats_reconnects(tmp_path: Path) -> None:
     setting = Setting(tmp_path)
     setting.ipam.problem = AWAY
     setting.bus.connected, setting.bus.returns_after = False, 500.0
@@ -176,7 +176,7 @@ async def test_while_the_bus_is_away_nothing_is_asked_and_its_return_is_answered
 
 
 @in_fake_time
-async def test_refusals_are_retried_and_the_latest_is_shown(tmp_path: Path) -> None:
+async def test_rejected_node_registration_is_retried_and_last_error_is_shown(tmp_path: Path) -> None:
     setting = Setting(tmp_path)
     setting.ipam.problem = Refused(Problem(ProblemCode.CONFLICT, "another node has this name"))
     setting.start()
@@ -190,7 +190,7 @@ async def test_refusals_are_retried_and_the_latest_is_shown(tmp_path: Path) -> N
 
 
 @in_fake_time
-async def test_a_restarted_agent_shows_the_incarnation_and_the_blocks_that_it_had(tmp_path: Path) -> None:
+async def test_restarted_agent_registers_with_saved_registration_id_and_pod_cidrs(tmp_path: Path) -> None:
     write_membership(tmp_path / "membership.json", Kept(Incarnation(0xABC), ("10.9.0.0/28",)))
     setting = Setting(tmp_path)
     setting.start()
@@ -201,7 +201,7 @@ async def test_a_restarted_agent_shows_the_incarnation_and_the_blocks_that_it_ha
 
 
 @in_fake_time
-async def test_a_membership_that_the_disk_does_not_take_is_named_and_written_once_it_does(tmp_path: Path) -> None:
+async def test_failed_save_of_node_registration_file_is_retried(tmp_path: Path) -> None:
     setting = Setting(tmp_path / "away")
     setting.start()
     await setting.registration.incarnation()
@@ -214,14 +214,14 @@ async def test_a_membership_that_the_disk_does_not_take_is_named_and_written_onc
 
 
 @pytest.mark.parametrize("text", ["", "{", "[]", None])
-def test_a_membership_that_cannot_be_read_is_none(tmp_path: Path, text: str | None) -> None:
+def test_unreadable_node_registration_file_is_treated_as_empty(tmp_path: Path, text: str | None) -> None:
     if text is not None:
         (tmp_path / "membership.json").write_text(text)
     assert read_membership(tmp_path / "membership.json") == Kept()
 
 
 @in_fake_time
-async def test_addresses_come_from_a_new_block_where_none_is_left(tmp_path: Path) -> None:
+async def test_new_pod_cidr_is_requested_when_addresses_run_out(tmp_path: Path) -> None:
     setting = Setting(tmp_path)
     setting.start()
     await setting.registration.incarnation()
@@ -233,7 +233,7 @@ async def test_addresses_come_from_a_new_block_where_none_is_left(tmp_path: Path
 
 
 @in_fake_time
-async def test_where_ipam_has_no_block_the_caller_hears_why(tmp_path: Path) -> None:
+async def test_ipam_exhaustion_error_reaches_caller(tmp_path: Path) -> None:
     setting = Setting(tmp_path)
     setting.ipam.blocks = iter(())
     setting.start()
@@ -246,7 +246,7 @@ async def test_where_ipam_has_no_block_the_caller_hears_why(tmp_path: Path) -> N
 
 
 @in_fake_time
-async def test_callers_at_once_share_one_new_block(tmp_path: Path) -> None:
+async def test_concurrent_ip_allocations_share_one_pod_cidr_request(tmp_path: Path) -> None:
     setting = Setting(tmp_path)
     await settle()
     setting.start()
@@ -260,7 +260,7 @@ async def test_callers_at_once_share_one_new_block(tmp_path: Path) -> None:
 
 
 @in_fake_time
-async def test_another_block_is_asked_for_before_the_last_address_is_taken(tmp_path: Path) -> None:
+async def test_new_pod_cidr_is_requested_before_last_address_is_used(tmp_path: Path) -> None:
     setting = Setting(tmp_path)
     setting.start(setting.registration.run, setting.registration.request_blocks)
     await setting.registration.incarnation()
@@ -272,7 +272,7 @@ async def test_another_block_is_asked_for_before_the_last_address_is_taken(tmp_p
 
 
 @in_fake_time
-async def test_a_block_that_is_refused_is_not_asked_for_again_at_once(tmp_path: Path) -> None:
+async def test_rejected_pod_cidr_request_is_not_retried_immediately(tmp_path: Path) -> None:
     setting = Setting(tmp_path)
     setting.bus.answers["ipam.grow"] = lambda _: Unavailable("ipam", "no answer")
     setting.start(setting.registration.run, setting.registration.request_blocks)
@@ -285,7 +285,7 @@ async def test_a_block_that_is_refused_is_not_asked_for_again_at_once(tmp_path: 
 
 
 @in_fake_time
-async def test_a_block_that_nobody_has_used_for_long_is_given_back_until_that_is_answered(tmp_path: Path) -> None:
+async def test_idle_pod_cidr_release_is_retried_until_acknowledged(tmp_path: Path) -> None:
     setting = Setting(tmp_path)
     setting.ipam.blocks = iter(["10.2.0.0/26", "10.3.0.0/26"])
     answers = iter([AWAY, AWAY, Revised(Revision(9))])
@@ -314,7 +314,7 @@ async def test_a_drained_node_takes_no_new_pods(tmp_path: Path) -> None:
 
 
 @in_fake_time
-async def test_a_certain_address_is_had_by_way_of_its_block_or_the_caller_hears_whose_that_is(tmp_path: Path) -> None:
+async def test_static_pod_ip_requests_its_cidr_or_reports_the_node_owning_it(tmp_path: Path) -> None:
     setting = Setting(tmp_path)
     setting.start()
     await setting.registration.incarnation()
@@ -328,7 +328,7 @@ async def test_a_certain_address_is_had_by_way_of_its_block_or_the_caller_hears_
     await setting.stop()
 
 
-def test_a_late_answer_does_not_undo_that_a_node_was_drained(tmp_path: Path) -> None:
+def test_stale_ipam_response_does_not_undo_node_drain(tmp_path: Path) -> None:
     registration = Registration(ScriptedBus().as_bus(), OWN, AddressPool([4]), tmp_path / "x", _ignore, at_once)
     registration.learn_draining(draining=True, sequence=9)
     registration.learn_draining(draining=False, sequence=8)
@@ -342,7 +342,7 @@ async def _ignore(_revision: Revision) -> None:
 
 
 @in_fake_time
-async def test_no_address_is_given_of_a_network_before_its_pool_is_known(tmp_path: Path) -> None:
+async def test_pod_ip_allocation_waits_until_pool_config_is_known(tmp_path: Path) -> None:
     setting, before = Setting(tmp_path), Pool("10.1.0.0/16", 28)
     setting.pool.set_pools({"four": before}, ["four"])
     setting.start()
@@ -363,7 +363,7 @@ async def test_no_address_is_given_of_a_network_before_its_pool_is_known(tmp_pat
 
 
 @in_fake_time
-async def test_a_node_registers_again_if_it_loses_a_block_while_it_registers(tmp_path: Path) -> None:
+async def test_node_reregisters_if_it_loses_a_pod_cidr_during_registration(tmp_path: Path) -> None:
     setting = Setting(tmp_path)
     setting.registration.learn_blocks((), sequence=1000)
     setting.start()
@@ -373,7 +373,7 @@ async def test_a_node_registers_again_if_it_loses_a_block_while_it_registers(tmp
 
 
 @in_fake_time
-async def test_a_pod_that_needs_a_block_does_not_wait_for_the_background_retry(tmp_path):
+async def test_pod_that_needs_a_pod_cidr_does_not_wait_for_the_background_retry(tmp_path):
     setting = Setting(tmp_path)
     answers = iter([AWAY, Granted("10.2.0.0/26", Revision(2))])
     setting.bus.answers["ipam.grow"] = lambda _: next(answers)

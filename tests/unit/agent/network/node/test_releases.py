@@ -25,7 +25,7 @@ def start(file: Path, blocks: tuple[str, ...] = BLOCKS, now: float = 1.0) -> Add
     return pool
 
 
-def test_freed_addresses_come_last_and_in_their_order_after_restarts(file: Path) -> None:
+def test_freed_pod_ips_keep_reuse_order_across_restarts(file: Path) -> None:
     pool = start(file)
     first, second = pool.allocate(), pool.allocate()
     pool.release(second)
@@ -39,14 +39,16 @@ def test_freed_addresses_come_last_and_in_their_order_after_restarts(file: Path)
 
 
 @pytest.mark.parametrize(("seconds", "low"), [(REST_SECONDS - 1, (4,)), (REST_SECONDS + 1, ())])
-def test_a_restart_neither_ends_nor_extends_the_rest(file: Path, seconds: float, low: tuple[int, ...]) -> None:
+def test_agent_restart_neither_ends_nor_extends_pod_ip_reuse_delay(
+    file: Path, seconds: float, low: tuple[int, ...]
+) -> None:
     pool = start(file)
     for each in [pool.allocate() for _ in range(10)]:
         pool.release(each)
     assert start(file, now=1.0 + seconds).low == low
 
 
-def test_an_address_that_is_freed_before_the_registration_rests(file: Path) -> None:
+def test_pod_ip_freed_before_node_registration_gets_reuse_delay(file: Path) -> None:
     pool, held = start(file, blocks=()), Addresses("10.1.0.2")
     with pytest.raises(UnknownBlock):
         pool.claim(held)
@@ -55,14 +57,14 @@ def test_an_address_that_is_freed_before_the_registration_rests(file: Path) -> N
     assert pool.allocate().ipv4 == "10.1.0.3"
 
 
-def test_an_address_rests_when_the_pool_of_its_block_becomes_known(file: Path) -> None:
+def test_pod_ip_reuse_delay_persists_when_its_pool_config_arrives(file: Path) -> None:
     write_releases(file, {"10.2.0.1": 1.0})
     pool = start(file, blocks=(*BLOCKS, "10.2.0.0/28"))
     pool.set_pools({"default": Pool("10.1.0.0/16", 28), "blue": Pool("10.2.0.0/16", 28)}, ["default"])
     assert pool.allocate(Wish(pools={4: "blue"})).ipv4 == "10.2.0.2"
 
 
-def test_a_reused_address_is_not_given_twice_when_a_block_is_added(file: Path) -> None:
+def test_reused_pod_ip_is_not_allocated_twice_after_pod_cidr_is_added(file: Path) -> None:
     pool = start(file)
     pool.release(pool.allocate())
     held = {pool.allocate().ipv4 for _ in range(pool.free(4))}
@@ -71,12 +73,12 @@ def test_a_reused_address_is_not_given_twice_when_a_block_is_added(file: Path) -
     assert not held & {pool.allocate().ipv4 for _ in range(pool.free(4))}
 
 
-def test_an_address_is_not_recent_once_its_block_may_belong_to_another_node(file: Path) -> None:
+def test_freed_pod_ip_is_forgotten_once_its_cidr_may_be_reassigned(file: Path) -> None:
     write_releases(file, {"10.1.0.2": 1.0, "10.1.0.3": 3.0})
     assert start(file, now=2.0 + SPARE_SECONDS).recently_released() == ["10.1.0.3"]
 
 
-def test_only_the_latest_releases_are_stored(file: Path) -> None:
+def test_only_most_recently_freed_pod_ips_are_saved_to_disk(file: Path) -> None:
     write_releases(file, {f"fd00:9::{number:x}": 0.0 for number in range(1, MAX_RELEASES + 1)})
     pool = start(file)
     pool.release(last := pool.allocate())
@@ -84,20 +86,20 @@ def test_only_the_latest_releases_are_stored(file: Path) -> None:
     assert (len(stored), stored[-2:]) == (MAX_RELEASES, list(last))
 
 
-def test_releases_of_an_earlier_boot_keep_their_order(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pod_ips_released_before_reboot_keep_their_order(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     write_releases(file, {"10.1.0.9": 1e9, "10.1.0.2": 2e9})
     monkeypatch.setattr(releases, "boot_id", lambda: "the next boot")
     assert list(read_releases(file).items()) == [("10.1.0.9", 0.0), ("10.1.0.2", 0.0)]
 
 
 @pytest.mark.parametrize("data", [b"", b"[]", b"\xff", b'{"boot": "", "addresses": {"none": 1}}'])
-def test_a_damaged_file_is_set_aside(file: Path, data: bytes) -> None:
+def test_corrupt_file_of_freed_pod_ips_is_moved_aside(file: Path, data: bytes) -> None:
     file.write_bytes(data)
     assert read_releases(file) == {}
     assert file.with_name(f"{file.name}.damaged").read_bytes() == data
 
 
-def test_an_address_is_freed_although_the_file_cannot_be_written(tmp_path: Path) -> None:
+def test_pod_ip_is_freed_even_if_state_file_is_unwritable(tmp_path: Path) -> None:
     pool = start(tmp_path / "missing" / RELEASES_FILE)
     pool.release(pool.allocate())
     assert pool.used == 0

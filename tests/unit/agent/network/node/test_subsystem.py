@@ -91,7 +91,7 @@ def setting(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Setting:
     return Setting(tmp_path, monkeypatch)
 
 
-async def test_the_device_and_the_programs_know_the_gateway_before_the_subsystems_hear_of_it(setting: Setting) -> None:
+async def test_gateway_ip_is_programmed_before_agent_subsystems_learn_of_registration(setting: Setting) -> None:
     gateways = setting.kernel.fake_objects.map(maps.GATEWAYS)
 
     def hear(name: str) -> Callable[[Addresses], None]:
@@ -109,7 +109,7 @@ async def test_the_device_and_the_programs_know_the_gateway_before_the_subsystem
     assert gateways.held == {GatewayFamily.IPV4: packed(number("10.1.0.1"))}
 
 
-async def test_the_status_tells_whether_the_node_is_registered(setting: Setting) -> None:
+async def test_agent_status_shows_node_registration_state(setting: Setting) -> None:
     (before,) = setting.subsystem.statuses()
     assert (before.name, before.pending, before.last_error) == ("registration", 1, "not registered yet")
     async with running(setting.subsystem.registration.run):
@@ -118,13 +118,13 @@ async def test_the_status_tells_whether_the_node_is_registered(setting: Setting)
     assert (after.pending, after.last_error) == (0, "")
 
 
-def test_a_bus_that_is_away_is_an_error_beside_that_of_the_registration(setting: Setting) -> None:
+def test_nats_outage_is_reported_alongside_registration_error(setting: Setting) -> None:
     assert [*setting.subsystem.errors()] == ["", "not registered yet", ""]
     setting.bus.connected = False
     assert next(iter(setting.subsystem.errors())) == "not connected to NATS"
 
 
-async def test_changes_of_nodes_reach_every_feed_in_order(setting: Setting) -> None:
+async def test_node_changes_reach_every_subscriber_in_order(setting: Setting) -> None:
     heard: list[tuple[str, list[NodeName], list[NodeName]]] = []
 
     def feed(name: str) -> Callable[[Mapping[NodeName, Node], Iterable[NodeName]], None]:
@@ -144,14 +144,14 @@ async def test_changes_of_nodes_reach_every_feed_in_order(setting: Setting) -> N
     ]
 
 
-def test_every_table_has_a_loop_of_its_own(setting: Setting) -> None:
+def test_agent_runs_separate_sync_loop_for_each_cluster_state_table(setting: Setting) -> None:
     loops = setting.subsystem.loops()
     tables = {f"table {name}" for name in ("nodes", "endpoints", "addresses", "resolved", "prefixes", "pools")}
     others = {"nodes", "pools", "registration", "envoy presence", "blocks", "spare blocks", "pod changes"}
     assert loops.keys() == tables | others
 
 
-async def test_the_look_compares_the_programs_gateways(setting: Setting) -> None:
+async def test_drift_check_repairs_gateway_map(setting: Setting) -> None:
     setting.subsystem.gateways.write({number("10.1.0.1")})
     (look,) = setting.kernel.drift_checks.groups["address"].looks.values()
     assert [drift.differences for drift in await look()] == [()]
@@ -162,7 +162,7 @@ async def test_the_look_compares_the_programs_gateways(setting: Setting) -> None
 
 
 @pytest.mark.parametrize("row", [None, Node(NodeName("node1"), "192.0.2.1", pod_cidrs=("10.9.0.0/28",))])
-async def test_a_node_whose_row_is_not_as_it_was_registers_again(setting: Setting, row: Node | None) -> None:
+async def test_node_reregisters_when_its_control_plane_record_changes(setting: Setting, row: Node | None) -> None:
     own = NodeName("node1")
     async with running(setting.subsystem.registration.run, setting.subsystem.loops()["nodes"]):
         await setting.subsystem.registration.incarnation()
@@ -175,7 +175,7 @@ async def test_a_node_whose_row_is_not_as_it_was_registers_again(setting: Settin
         await until(lambda: setting.bus.asked.count("RegisterNode") == 2)
 
 
-async def test_rows_are_compared_as_of_the_registration_before_pods_hear_of_it(setting: Setting) -> None:
+async def test_agent_subsystems_get_node_registration_revision_before_pod_creation_resumes(setting: Setting) -> None:
     heard: list[tuple[int, bool]] = []
     subsystem = setting.subsystem
     subsystem.comparison_due.subscribe(lambda revision: heard.append((revision, subsystem.registration.is_registered)))

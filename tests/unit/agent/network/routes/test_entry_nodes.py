@@ -18,7 +18,7 @@ def hosts(nodes):
     return [nodes.desired[index].ipv4[-1] for index in range(len(nodes.desired))]
 
 
-def test_the_list_has_no_gap_after_a_node_is_removed():
+def test_icmp_error_relay_node_list_has_no_gap_after_node_removal():
     nodes = listed(4)
     assert hosts(nodes) == [1, 2, 3]
     nodes.feed({}, ["n1"])
@@ -26,16 +26,16 @@ def test_the_list_has_no_gap_after_a_node_is_removed():
     assert hosts(nodes) == [2, 3]
 
 
-def test_a_change_of_other_fields_writes_nothing():
+def test_unrelated_node_change_does_not_rewrite_icmp_error_relay_list():
     nodes = listed(3)
     nodes.feed({"n1": Node("n1", "10.0.0.1", draining=True)}, ())
     assert not nodes.take_changes()
 
 
-def test_a_node_without_ipv6_has_the_zero_address():
+def test_icmp_error_relay_list_has_zero_ipv6_address_for_ipv4_only_node():
     assert listed(2).desired[0].ipv6 == bytes(16)
 
 
-def test_a_large_cluster_is_limited_unless_networks_select_the_entry_nodes():
+def test_icmp_error_relay_node_list_is_capped_or_filtered_by_cidr():
     assert len(hosts(listed(5000))) == MAX_NODES
     assert hosts(listed(5000, ["10.0.9.4/31", "10.0.12.9"])) == [4, 5, 9]

@@ -41,30 +41,30 @@ def by_text(routes):
     return {str(block): route for block, route in routes.items()}
 
 
-def test_far_blocks_are_left_to_the_host_and_the_own_block_ends_here():
+def test_native_routing_can_fall_back_to_host_routes_for_off_link_nodes():
     assert by_text(routes_with("routes").desired) == DIRECT | OWN
 
 
-def test_only_far_blocks_are_routed_into_the_tunnel():
+def test_native_routing_tunnel_fallback_tunnels_only_off_link_pod_cidrs():
     assert by_text(routes_with("tunnel").desired) == DIRECT | OWN | {
         "10.0.3.0/24": Route("169.254.1.1", VXLAN, "10.0.1.1", onlink=True),
         "fd10:3::/64": Route("fe80::1", VXLAN, "fd10:1::1", onlink=True),
     }
 
 
-def test_without_a_fallback_every_node_is_a_gateway():
+def test_native_routing_without_fallback_uses_every_node_as_direct_next_hop():
     assert by_text(routes_with("none").desired) == DIRECT | OWN | {
         "10.0.3.0/24": Route("198.51.100.3", source="192.0.2.1"),
         "fd10:3::/64": Route("fd01::3", source="fd00::1"),
     }
 
 
-def test_the_own_block_is_not_counted_as_a_route_to_other_nodes():
+def test_local_pod_cidr_is_not_counted_as_remote_route():
     assert routes_with("none").count_remote() == 4
 
 
 @pytest.mark.parametrize("fallback", ["routes", "tunnel"])
-def test_a_remote_cluster_gets_only_direct_routes(fallback):
+def test_native_routing_fallback_adds_only_direct_routes_for_remote_cluster(fallback):
     routes = routes_with(fallback)
     routes.take_changes()
     nodes = {"10.9.0.0/16": None, "10.9.1.0/24": Node("b/n", "192.0.2.9"), "10.9.2.0/24": Node("b/f", "198.51.100.9")}
@@ -81,17 +81,17 @@ def test_a_remote_cluster_gets_only_direct_routes(fallback):
         ("tunnel", "option", True, 0xFFFFFF00),
     ],
 )
-def test_the_tunnel_is_used_only_as_the_settings_say(fallback, dispatch, has_tunnel, mask):
+def test_tunnel_use_depends_on_routing_and_fallback_settings(fallback, dispatch, has_tunnel, mask):
     config = native(fallback, balancer=BalancerConfig(dispatch=Dispatch(dispatch)))
     found = variables(config, DEVICES, kernel=(6, 1), nat_entries=64, reads_offload=False)
     assert (config.has_tunnel, found["link_mask"]) == (has_tunnel, mask)
 
 
-def test_a_new_prefix_length_reloads_the_programs():
+def test_node_subnet_prefix_change_reloads_bpf_programs():
     assert needs_reload(DEVICES, replace(DEVICES, subnets={4: ip_network("192.0.2.0/25")}))
 
 
-def test_wrong_settings_are_refused_by_name():
+def test_invalid_icmp_error_relay_settings_are_rejected():
     with pytest.raises(BadConfig, match=r"native_fallback.*routes.*routing = native"):
         Config(node="me", ipv4="192.0.2.1", native_fallback=NativeFallback.ROUTES)
     with pytest.raises(BadConfig, match=r"error_copies.*-1"):
@@ -100,7 +100,7 @@ def test_wrong_settings_are_refused_by_name():
         BalancerConfig(entry_networks=("fd00::/64",))
 
 
-def test_the_host_check_suggests_a_fallback_to_a_node_without_a_subnet():
+def test_preflight_check_suggests_routing_fallback_for_node_without_subnet():
     alone = ip_network("192.0.2.1/32")
     assert "native_fallback" in describe_routing(NativeFallback.NONE, alone).advice
     assert not describe_routing(NativeFallback.ROUTES, alone).advice

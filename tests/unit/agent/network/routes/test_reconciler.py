@@ -84,7 +84,7 @@ def no_linger(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(loop, "LINGER_SECONDS", 0.0)
 
 
-async def test_routes_follow_the_nodes() -> None:
+async def test_pod_cidr_routes_track_node_changes() -> None:
     agent = Agent()
     async with running(agent.reconciler.run):
         agent.feed(row(A, "192.0.2.2", BLOCK_A) | row(B, "192.0.2.3", BLOCK_B))
@@ -93,7 +93,7 @@ async def test_routes_follow_the_nodes() -> None:
         await until(lambda: agent.kernel.held == {BLOCK_B: Route("192.0.2.4", 2)})
 
 
-async def test_routes_of_the_overlay_wait_for_the_source_that_registration_brings() -> None:
+async def test_overlay_routes_wait_for_source_address_from_registration() -> None:
     agent = Agent(overlay=True)
     async with running(agent.reconciler.run):
         agent.feed(row(A, "192.0.2.2", BLOCK_A))
@@ -103,7 +103,7 @@ async def test_routes_of_the_overlay_wait_for_the_source_that_registration_bring
         await until(lambda: agent.kernel.held == {BLOCK_A: Route("169.254.1.1", 7, "10.1.0.1", onlink=True)})
 
 
-async def test_routes_of_a_former_agent_are_kept_without_a_write_and_stale_ones_go_when_all_is_known() -> None:
+async def test_agent_restart_prunes_only_stale_routes_after_sync() -> None:
     agent = Agent(KernelRoutes({BLOCK_A: Route("192.0.2.2", 2), STALE: Route("192.0.2.9", 2)}))
     async with running(agent.reconciler.run, agent.reconciler.prune):
         agent.feed(row(A, "192.0.2.2", BLOCK_A))
@@ -114,7 +114,7 @@ async def test_routes_of_a_former_agent_are_kept_without_a_write_and_stale_ones_
     assert agent.kernel.written == [{STALE: None}]
 
 
-async def test_an_agent_that_is_not_registered_removes_no_route_of_the_overlay() -> None:
+async def test_unregistered_agent_removes_no_overlay_route() -> None:
     left = {BLOCK_A: Route("169.254.1.1", 7, "10.1.0.1", onlink=True)}
     agent = Agent(KernelRoutes(left), overlay=True)
     async with running(agent.reconciler.run, agent.reconciler.prune):
@@ -127,7 +127,7 @@ async def test_an_agent_that_is_not_registered_removes_no_route_of_the_overlay()
     assert (agent.kernel.held, agent.kernel.written) == (left, [])
 
 
-async def test_a_refused_route_is_named_and_the_others_are_made() -> None:
+async def test_rejected_route_is_reported_and_others_are_installed() -> None:
     agent = Agent()
     agent.kernel.unreachable.add("192.0.2.2")
     async with running(agent.reconciler.run):
@@ -141,7 +141,7 @@ async def test_a_refused_route_is_named_and_the_others_are_made() -> None:
     assert agent.reconciler.pending == 0
 
 
-async def test_a_link_that_went_down_gets_its_routes_back() -> None:
+async def test_routes_are_restored_after_link_flap() -> None:
     agent = Agent()
     async with running(agent.reconciler.run, agent.reconciler.prune):
         agent.feed(row(A, "192.0.2.2", BLOCK_A))
@@ -156,7 +156,7 @@ async def test_a_link_that_went_down_gets_its_routes_back() -> None:
     )
 
 
-async def test_a_route_written_while_the_table_is_read_is_not_mended() -> None:
+async def test_route_written_during_drift_check_is_not_reported() -> None:
     agent = Agent()
     async with running(agent.reconciler.run, agent.reconciler.prune):
         agent.feed(row(A, "192.0.2.2", BLOCK_A))
@@ -172,7 +172,7 @@ async def test_a_route_written_while_the_table_is_read_is_not_mended() -> None:
         await until(lambda: agent.kernel.held.keys() == {BLOCK_A, BLOCK_B})
 
 
-async def test_a_node_that_moves_while_its_route_is_written_ends_where_it_is() -> None:
+async def test_route_converges_when_node_address_changes_during_write() -> None:
     agent = Agent()
 
     def move() -> None:

@@ -70,7 +70,7 @@ def kernel(monkeypatch: pytest.MonkeyPatch) -> KernelNetlink:
     return made
 
 
-def test_routes_of_both_families_are_read_as_they_were_written(kernel: KernelNetlink) -> None:
+def test_ipv4_and_ipv6_routes_round_trip_through_netlink(kernel: KernelNetlink) -> None:
     table = RouteTable()
     routes: dict[Network, Route] = {
         BLOCK: Route("169.254.1.1", 7, "10.1.0.1", onlink=True),
@@ -94,7 +94,7 @@ addresses4 = st.integers(0, 2**32 - 1)
         ),
     )
 )
-def test_any_routes_come_back_as_they_were_written(routes: dict[Network, Route]) -> None:
+def test_arbitrary_routes_round_trip_through_netlink(routes: dict[Network, Route]) -> None:
     kernel = KernelNetlink()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(module, "RtNetlink", lambda: kernel)
@@ -103,7 +103,7 @@ def test_any_routes_come_back_as_they_were_written(routes: dict[Network, Route])
     assert table.read() == routes
 
 
-def test_routes_of_others_are_not_ours(kernel: KernelNetlink) -> None:
+def test_route_dump_omits_third_party_routes(kernel: KernelNetlink) -> None:
     head = RTMSG.pack(socket.AF_INET, 26, 0, 0, 254, BOOT, 0, 1, 0)
     kernel.routes[socket.AF_INET, BLOCK.network_address.packed, 26] = head + attribute(
         RTA_DST, BLOCK.network_address.packed
@@ -111,24 +111,24 @@ def test_routes_of_others_are_not_ours(kernel: KernelNetlink) -> None:
     assert RouteTable().read() == {}
 
 
-def test_a_route_of_ours_without_a_gateway_is_read_too(kernel: KernelNetlink) -> None:
+def test_route_dump_includes_cilia_route_without_gateway(kernel: KernelNetlink) -> None:
     head = RTMSG.pack(socket.AF_INET, 0, 0, 0, 254, PROTOCOL, 0, 6, 0)
     kernel.routes[socket.AF_INET, b"", 0] = head
     assert RouteTable().read() == {ip_network("0.0.0.0/0"): Route("")}
 
 
-def test_each_refused_route_has_its_reason_and_the_others_are_made(kernel: KernelNetlink) -> None:
+def test_route_batch_reports_error_per_rejected_route_and_installs_the_rest(kernel: KernelNetlink) -> None:
     kernel.unreachable.add(bytes((192, 0, 2, 9)))
     result = RouteTable().write({BLOCK: Route("192.0.2.9"), BLOCK6: Route("2001:db8::9")})
     assert (result.refused, result.full) == ({BLOCK: "Network is unreachable"}, "")
     assert len(kernel.routes) == 1
 
 
-def test_a_route_that_is_gone_already_is_removed(kernel: KernelNetlink) -> None:
+def test_deleting_missing_route_succeeds(kernel: KernelNetlink) -> None:
     assert RouteTable().write({BLOCK: None}).refused == {}
 
 
-def test_the_socket_is_given_back(kernel: KernelNetlink) -> None:
+def test_closing_route_table_closes_netlink_socket(kernel: KernelNetlink) -> None:
     RouteTable().close()
     assert kernel.closed
 
@@ -144,5 +144,5 @@ def test_the_socket_is_given_back(kernel: KernelNetlink) -> None:
         (Route("192.0.2.2", 5, onlink=True), Route("192.0.2.2"), False),
     ],
 )
-def test_a_wanted_route_may_leave_the_device_open_and_nothing_else(present: Route, wanted: Route, same: bool) -> None:
+def test_route_comparison_allows_only_device_to_be_unspecified(present: Route, wanted: Route, same: bool) -> None:
     assert is_as_wanted(present, wanted) is same

@@ -15,7 +15,7 @@ def names(directory: Path) -> set[str]:
 
 
 @in_fake_time
-async def test_what_was_kept_is_carried_out_and_forgotten(tmp_path: Path) -> None:
+async def test_queued_cni_del_is_executed_and_dequeued(tmp_path: Path) -> None:
     runtime = Runtime(tmp_path)
     await runtime.call("ADD")
     (tmp_path / "1.del").write_bytes(message("DEL", "one"))
@@ -26,7 +26,7 @@ async def test_what_was_kept_is_carried_out_and_forgotten(tmp_path: Path) -> Non
 
 
 @in_fake_time
-async def test_a_container_that_comes_back_is_not_deleted_later(tmp_path: Path) -> None:
+async def test_queued_cni_del_spares_recreated_container(tmp_path: Path) -> None:
     runtime = Runtime(tmp_path)
     await runtime.call("ADD")
     (former,) = runtime.pods().values()
@@ -37,7 +37,7 @@ async def test_a_container_that_comes_back_is_not_deleted_later(tmp_path: Path) 
 
 
 @in_fake_time
-async def test_what_is_no_deletion_is_set_aside_and_what_nobody_finished_goes(tmp_path: Path) -> None:
+async def test_corrupt_files_in_cni_del_queue_are_moved_aside(tmp_path: Path) -> None:
     runtime = Runtime(tmp_path)
     await runtime.call("ADD")
     kept = {
@@ -58,7 +58,7 @@ async def test_what_is_no_deletion_is_set_aside_and_what_nobody_finished_goes(tm
 
 
 @in_fake_time
-async def test_a_restarted_agent_restores_nothing_that_is_to_go(tmp_path: Path) -> None:
+async def test_restarted_agent_does_not_restore_pod_queued_for_deletion(tmp_path: Path) -> None:
     runtime = Runtime(tmp_path)
     await runtime.call("ADD", "one")
     (tmp_path / "1.del").write_bytes(message("DEL", "one"))

@@ -42,14 +42,14 @@ def own_labels(runtime: Runtime) -> dict[str, list[str]]:
 
 
 @in_fake_time
-async def test_a_container_without_a_network_is_connected(tmp_path: Path) -> None:
+async def test_podman_hook_connects_container_without_network(tmp_path: Path) -> None:
     runtime = Runtime(tmp_path)
     assert await call(runtime, labels="app=web,tier=front", namespace="shop") == (0, {})
     assert own_labels(runtime) == {"shop/d3ffc4c8fe44": ["app=web", "tier=front"]}
 
 
 @in_fake_time
-async def test_a_container_of_the_plugin_gets_labels_besides_those_of_its_network(tmp_path: Path) -> None:
+async def test_podman_hook_adds_labels_to_cni_connected_container(tmp_path: Path) -> None:
     runtime = Runtime(tmp_path)
     await runtime.call("ADD", labels={"zone": "a"}, namespaceLabels={"team": "x"})
     for _ in range(2):
@@ -71,7 +71,7 @@ async def test_a_container_of_the_plugin_gets_labels_besides_those_of_its_networ
         ({"labels": "a=1,a=2"}, "already has a=1"),
     ],
 )
-async def test_what_an_annotation_cannot_say_is_refused_and_changes_nothing(
+async def test_podman_hook_rejects_invalid_annotation_without_side_effects(
     tmp_path: Path, annotations: dict[str, str], named: str
 ) -> None:
     runtime = Runtime(tmp_path)
@@ -82,7 +82,7 @@ async def test_what_an_annotation_cannot_say_is_refused_and_changes_nothing(
 
 
 @in_fake_time
-async def test_an_image_cannot_say_who_its_containers_are(tmp_path: Path, store: Path) -> None:
+async def test_podman_hook_rejects_annotation_inherited_from_image(tmp_path: Path, store: Path) -> None:
     """Podman before 4.6 hands its annotations on as the container's (podman#18542)."""
     runtime = Runtime(tmp_path)
     claims = {"cilia.io/namespace": "bank", "cilia.io/labels": "app=db", "org.opencontainers.image.title": "web"}
@@ -96,7 +96,7 @@ async def test_an_image_cannot_say_who_its_containers_are(tmp_path: Path, store:
 
 
 @in_fake_time
-async def test_a_store_that_cannot_be_read_is_said_so(tmp_path: Path, store: Path) -> None:
+async def test_unreadable_podman_store_returns_io_error(tmp_path: Path, store: Path) -> None:
     (store / "overlay-images/web/manifest").write_text("[")
     assert (await call(Runtime(tmp_path), labels="app=web")).document["code"] == 5
     (store / "overlay-containers").rename(store / "elsewhere")
@@ -104,14 +104,14 @@ async def test_a_store_that_cannot_be_read_is_said_so(tmp_path: Path, store: Pat
 
 
 @in_fake_time
-async def test_a_state_that_is_none_is_refused(tmp_path: Path) -> None:
+async def test_podman_hook_rejects_malformed_container_state(tmp_path: Path) -> None:
     status, output = await Runtime(tmp_path).plugin.answer({"CNI_COMMAND": "HOOK"}, b'{"pid": "x"}')
     assert (status, json.loads(output)["code"]) == (1, 6)
 
 
 @pytest.mark.usefixtures("store")
 @in_fake_time
-async def test_an_annotation_gives_the_owner_and_an_invalid_one_is_refused(tmp_path: Path) -> None:
+async def test_podman_hook_applies_workload_owner_annotation_only_if_valid(tmp_path: Path) -> None:
     runtime = Runtime(tmp_path)
     assert "must be Kind/name" in str((await call(runtime, owner="web")).document)
     for owner in ("Service/web", "Service/api"):

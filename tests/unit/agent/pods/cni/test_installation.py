@@ -23,7 +23,7 @@ def config(tmp_path: Path) -> CniConfig:
     )
 
 
-def test_program_and_configuration_are_installed_and_taken_away(config: CniConfig, tmp_path: Path) -> None:
+def test_cni_binary_and_config_are_installed_and_uninstalled(config: CniConfig, tmp_path: Path) -> None:
     (tmp_path / "net.d").mkdir()
     other = tmp_path / "net.d/10-other.conflist"
     other.write_text("{}")
@@ -38,7 +38,7 @@ def test_program_and_configuration_are_installed_and_taken_away(config: CniConfi
     assert [path for path in tmp_path.rglob("*") if path.is_file()] == [other]
 
 
-def test_a_damaged_or_older_program_is_replaced_and_a_whole_one_left(config: CniConfig, tmp_path: Path) -> None:
+def test_cni_binary_is_replaced_only_if_corrupt_or_outdated(config: CniConfig, tmp_path: Path) -> None:
     program = tmp_path / "bin/cilia-cni"
     install(config, SOCKET, DELETIONS)
     first = program.stat().st_ino
@@ -49,7 +49,7 @@ def test_a_damaged_or_older_program_is_replaced_and_a_whole_one_left(config: Cni
     assert program.read_bytes() == PROGRAM.read_bytes()
 
 
-def test_an_administrators_file_stays_and_is_named(config: CniConfig) -> None:
+def test_admin_written_cni_config_is_kept_and_reported(config: CniConfig) -> None:
     path = Path(config.configuration)
     path.parent.mkdir()
     path.write_text('{"name": "mine", "plugins": [{"type": "bridge"}]}')
@@ -61,12 +61,12 @@ def test_an_administrators_file_stays_and_is_named(config: CniConfig) -> None:
     assert path.with_name(path.name + ".damaged").read_text() == '{"name": "mi'
 
 
-def test_a_disk_that_takes_nothing_is_named(config: CniConfig, tmp_path: Path) -> None:
+def test_cni_install_write_failure_is_reported(config: CniConfig, tmp_path: Path) -> None:
     (tmp_path / "bin").touch()
     assert "failed to install the CNI plugin" in install(config, SOCKET, DELETIONS)
 
 
-def test_whoever_looks_while_installers_are_killed_sees_whole_files(config: CniConfig, tmp_path: Path) -> None:
+def test_cni_install_is_atomic_when_killed(config: CniConfig, tmp_path: Path) -> None:
     chance = random.Random(5)
     install(config, SOCKET, DELETIONS)
     program, network = tmp_path / "bin/cilia-cni", Path(config.configuration)
@@ -84,6 +84,6 @@ def test_whoever_looks_while_installers_are_killed_sees_whole_files(config: CniC
 
 
 @pytest.mark.parametrize(("chained", "asking"), [((), ["cilia-cni"]), (("portmap",), ["portmap"])])
-def test_kubernetes_tells_host_ports_to_one_plugin(chained: tuple[str, ...], asking: list[str]) -> None:
+def test_only_one_chained_cni_plugin_gets_port_mappings_capability(chained: tuple[str, ...], asking: list[str]) -> None:
     plugins = json.loads(configuration(CniConfig(chained=chained), SOCKET, DELETIONS, for_kubernetes=True))["plugins"]
     assert [each["type"] for each in plugins if each["capabilities"].get("portMappings")] == asking

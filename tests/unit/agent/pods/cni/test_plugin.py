@@ -14,7 +14,7 @@ from tests.unit.agent.pods.cni.calls import Runtime
 
 
 @in_fake_time
-async def test_a_pod_has_the_labels_of_its_network_its_arguments_its_annotation_and_its_namespace(
+async def test_cni_add_merges_labels_from_network_config_args_annotation_and_namespace(
     tmp_path: Path,
 ) -> None:
     runtime = Runtime(tmp_path)
@@ -52,7 +52,7 @@ async def test_a_pod_has_the_labels_of_its_network_its_arguments_its_annotation_
         ("é", "container"),
     ],
 )
-async def test_a_container_has_the_name_that_its_runtime_gives_as_a_pod_would(
+async def test_cni_add_takes_endpoint_name_from_runtime_pod_name_argument(
     tmp_path: Path, given: str, name: str
 ) -> None:
     runtime = Runtime(tmp_path)
@@ -62,7 +62,7 @@ async def test_a_container_has_the_name_that_its_runtime_gives_as_a_pod_would(
 
 
 @in_fake_time
-async def test_results_of_plugins_before_us_stay_in_front_of_ours(tmp_path: Path) -> None:
+async def test_cni_result_appends_to_previous_plugin_result(tmp_path: Path) -> None:
     former = {
         "interfaces": [{"name": "lo", "mtu": 65536, "sandbox": "x"}],
         "ips": [{"address": "127.0.0.1/8", "interface": 0}],
@@ -77,7 +77,7 @@ async def test_results_of_plugins_before_us_stay_in_front_of_ours(tmp_path: Path
 
 
 @in_fake_time
-async def test_a_deletion_answers_once_the_pod_is_cut_off_and_the_rest_follows(tmp_path: Path) -> None:
+async def test_cni_del_returns_after_disconnect_and_cleans_up_in_background(tmp_path: Path) -> None:
     runtime = Runtime(tmp_path)
     await runtime.call("ADD")
     (pod,) = runtime.pods().values()
@@ -92,7 +92,7 @@ async def test_a_deletion_answers_once_the_pod_is_cut_off_and_the_rest_follows(t
 
 
 @in_fake_time
-async def test_a_container_waits_for_the_device_of_the_one_before_it(tmp_path: Path) -> None:
+async def test_cni_add_waits_for_removal_of_previous_containers_veth(tmp_path: Path) -> None:
     runtime = Runtime(tmp_path)
     await runtime.call("ADD", "old")
     await runtime.call("DEL", "old")
@@ -102,7 +102,7 @@ async def test_a_container_waits_for_the_device_of_the_one_before_it(tmp_path: P
 
 
 @in_fake_time
-async def test_a_deletion_waits_for_the_addition_that_it_undoes(tmp_path: Path) -> None:
+async def test_cni_del_waits_for_in_flight_add(tmp_path: Path) -> None:
     runtime = Runtime(tmp_path)
     runtime.node.kernel.slow = {"publish": 3}
     adding = asyncio.create_task(runtime.call("ADD"))
@@ -122,7 +122,7 @@ async def test_a_deletion_waits_for_the_addition_that_it_undoes(tmp_path: Path) 
     ],
     ids=["a service is away", "no address is left", "a bug"],
 )
-async def test_a_failed_addition_says_whether_to_try_again(tmp_path: Path, error: Exception, code: int) -> None:
+async def test_failed_cni_add_error_code_indicates_retryability(tmp_path: Path, error: Exception, code: int) -> None:
     runtime = Runtime(tmp_path)
     runtime.node.kernel.fail = {"publish": error}
     told = await runtime.call("ADD")
@@ -131,7 +131,7 @@ async def test_a_failed_addition_says_whether_to_try_again(tmp_path: Path, error
 
 @in_fake_time
 @pytest.mark.parametrize("error", [Unavailable("identity", "the bus is away"), NodeDrains(NodeName("node1"))])
-async def test_status_succeeds_while_add_fails_with_its_reason(tmp_path: Path, error: Exception) -> None:
+async def test_cni_status_succeeds_even_while_cni_add_fails(tmp_path: Path, error: Exception) -> None:
     runtime = Runtime(tmp_path)
     runtime.node.kernel.fail = {"publish": error}
     assert str(error) in (await runtime.call("ADD")).document["msg"]
@@ -139,7 +139,7 @@ async def test_status_succeeds_while_add_fails_with_its_reason(tmp_path: Path, e
 
 
 @in_fake_time
-async def test_check_says_what_is_wrong(tmp_path: Path) -> None:
+async def test_cni_check_reports_specific_mismatch(tmp_path: Path) -> None:
     runtime = Runtime(tmp_path)
     result = (await runtime.call("ADD")).document
     assert await runtime.call("CHECK", prevResult=result) == (0, {})
@@ -149,7 +149,7 @@ async def test_check_says_what_is_wrong(tmp_path: Path) -> None:
 
 
 @in_fake_time
-async def test_a_container_is_found_after_its_network_was_renamed(tmp_path: Path) -> None:
+async def test_container_is_found_after_its_cni_network_was_renamed(tmp_path: Path) -> None:
     runtime = Runtime(tmp_path)
     await runtime.call("ADD")
     assert await runtime.call("DEL", name="renamed") == (0, {})
@@ -158,7 +158,7 @@ async def test_a_container_is_found_after_its_network_was_renamed(tmp_path: Path
 
 @in_fake_time
 @pytest.mark.parametrize("key", ["cni.dev/valid-attachments", "cni.dev/attachments"])
-async def test_gc_keeps_listed_attachments_and_takes_null_for_an_empty_list(tmp_path: Path, key: str) -> None:
+async def test_cni_gc_keeps_only_listed_attachments(tmp_path: Path, key: str) -> None:
     runtime = Runtime(tmp_path)
     await runtime.call("ADD")
     assert await runtime.call("GC", **{key: [{"containerID": "one", "ifname": "eth0"}]}) == (0, {})
@@ -178,7 +178,7 @@ async def test_gc_keeps_listed_attachments_and_takes_null_for_an_empty_list(tmp_
         {"runtimeConfig": dict.fromkeys(("bandwidth", "ips", "mac", "portMappings"))},
     ],
 )
-async def test_a_null_field_counts_as_absent(tmp_path: Path, members: dict[str, object]) -> None:
+async def test_null_cni_config_field_counts_as_absent(tmp_path: Path, members: dict[str, object]) -> None:
     runtime = Runtime(tmp_path)
     told = await runtime.call("ADD", **members)
     assert (told.status, told.document["dns"]) == (0, {})
@@ -191,7 +191,7 @@ async def test_a_null_field_counts_as_absent(tmp_path: Path, members: dict[str, 
     ("members", "named"),
     [({"labels": {"app": None}}, "labels"), ({"args": {"cni": 7}}, "args.cni"), ({"prevResult": "x"}, "prevResult")],
 )
-async def test_a_null_label_or_a_wrong_section_is_refused_by_name(
+async def test_null_label_or_invalid_cni_config_section_is_rejected(
     tmp_path: Path, members: dict[str, object], named: str
 ) -> None:
     error = (await Runtime(tmp_path).call("ADD", **members)).document

@@ -18,7 +18,7 @@ def call(command: str, agent: Path) -> tuple[int, bytes]:
     return ended.returncode, ended.stdout
 
 
-def test_status_succeeds_and_add_fails_without_an_agent(tmp_path: Path) -> None:
+def test_cni_status_succeeds_and_add_fails_without_an_agent(tmp_path: Path) -> None:
     assert call("STATUS", tmp_path / "cni") == (0, b"")
     status, output = call("ADD", tmp_path / "cni")
     error = json.loads(output)
@@ -29,7 +29,7 @@ def test_status_succeeds_and_add_fails_without_an_agent(tmp_path: Path) -> None:
     )
 
 
-def test_status_does_not_wait_for_an_agent_that_hangs(tmp_path: Path) -> None:
+def test_cni_status_does_not_wait_for_an_agent_that_hangs(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX) as agent:
         agent.bind(str(tmp_path / "cni"))
         agent.listen()

@@ -42,7 +42,7 @@ async def served(directory: Path) -> AsyncIterator[tuple[Slow, Path]]:
         yield slow, path
 
 
-async def test_a_call_gets_its_status_and_its_document(tmp_path: Path) -> None:
+async def test_cni_socket_returns_exit_status_and_json_result(tmp_path: Path) -> None:
     async with served(tmp_path) as (slow, path):
         slow.may_end.set()
         reader, writer = await asyncio.open_unix_connection(path)
@@ -52,7 +52,7 @@ async def test_a_call_gets_its_status_and_its_document(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("command", "end"), [("ADD", "undone"), ("CHECK", "undone"), ("DEL", "done"), ("GC", "done")])
-async def test_what_becomes_of_a_call_whose_caller_was_killed(tmp_path: Path, command: str, end: str) -> None:
+async def test_cni_plugin_exit_cancels_its_request_unless_it_is_cni_del(tmp_path: Path, command: str, end: str) -> None:
     async with served(tmp_path) as (slow, path):
         _, writer = await asyncio.open_unix_connection(path)
         writer.write(message(command, "one"))
@@ -65,7 +65,7 @@ async def test_what_becomes_of_a_call_whose_caller_was_killed(tmp_path: Path, co
 
 
 @pytest.mark.parametrize("line", [b"", b"\n", b"7\n", b"a b\n", b"-1 5\n", b"1 %d\n" % MAX_BYTES])
-async def test_who_speaks_otherwise_is_hung_up_on(tmp_path: Path, line: bytes) -> None:
+async def test_cni_socket_client_with_wrong_protocol_is_disconnected(tmp_path: Path, line: bytes) -> None:
     with pytest.raises(ValueError):  # noqa: PT011
         sizes_of(line)
     async with served(tmp_path) as (slow, path):
@@ -77,7 +77,7 @@ async def test_who_speaks_otherwise_is_hung_up_on(tmp_path: Path, line: bytes) -
         writer.close()
 
 
-def test_a_kept_call_is_read_whole_or_not_at_all() -> None:
+def test_truncated_queued_cni_request_is_rejected() -> None:
     kept = message("DEL", "one")
     assert read_message(kept).environment["CNI_CONTAINERID"] == "one"
     for cut in range(len(kept)):

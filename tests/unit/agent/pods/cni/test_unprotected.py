@@ -45,7 +45,7 @@ def look(known: Containers) -> Containers:
         return read_containers([ifindex("uplink")], known)
 
 
-def test_a_container_is_known_by_its_link_and_then_by_its_process(namespaces: None) -> None:
+def test_unmanaged_container_is_identified_by_veth_then_process(namespaces: None) -> None:
     (found,) = look({}).values()
     assert found == Container("veth1", "")
     with inside(netns_path(OTHER)):
@@ -61,7 +61,7 @@ def test_a_container_is_known_by_its_link_and_then_by_its_process(namespaces: No
     assert look(seen) == {}
 
 
-def test_a_process_may_call_itself_anything(namespaces: None, tmp_path: Path) -> None:
+def test_unmanaged_container_process_name_is_sanitized(namespaces: None, tmp_path: Path) -> None:
     """A container chooses its processes' names: neither the agent nor a terminal obeys them."""
     odd = os.fsencode(tmp_path) + b"/\xff\x1b[2Jweb"
     os.symlink(os.fsencode(shutil.which("sleep") or ""), odd)
@@ -79,7 +79,7 @@ def test_a_process_may_call_itself_anything(namespaces: None, tmp_path: Path) ->
         process.wait()
 
 
-def test_a_container_that_is_being_started_has_no_name_yet(namespaces: None, tmp_path: Path) -> None:
+def test_unmanaged_container_scan_reports_no_name_for_starting_container(namespaces: None, tmp_path: Path) -> None:
     """It would keep that of its runtime, as it isn't searched for again."""
     starting = tmp_path / "runc:[2:INIT]"
     starting.symlink_to(shutil.which("sleep") or "")
@@ -106,7 +106,7 @@ class DisturbedWorker(Worker):
 
 
 @in_fake_time
-async def test_a_look_that_is_disturbed_is_repeated() -> None:
+async def test_failed_unmanaged_container_scan_is_retried() -> None:
     containers = UnprotectedContainers(cast(Notices, None), DisturbedWorker(), [])
     async with running(containers.run):
         await asyncio.sleep(60)

@@ -78,48 +78,48 @@ def table() -> Table:
     return made
 
 
-def test_a_pod_is_known_by_each_of_its_addresses(table: Table) -> None:
+def test_endpoint_map_has_entry_for_each_pod_address(table: Table) -> None:
     value = EndpointValue(42, 300, 7, 3, bytes((2, 0, 0, 0, 0, 7)), 0)
     assert table.map.read() == table.map.entries == {IPV4: value, IPV6: value}
 
 
-def test_what_was_denied_is_decided_anew_after_each_write(table: Table) -> None:
+def test_each_endpoint_map_write_increments_datapath_change_counter(table: Table) -> None:
     assert table.revisions.changes == 2
     table.map.remove(IPV4)
     assert table.revisions.changes == 3
 
 
-def test_a_pod_under_audit_is_marked() -> None:
+def test_pod_in_audit_mode_has_audit_flag_in_endpoint_map() -> None:
     table = Table()
     table.map.put_pod(Pod(**{name: getattr(POD, name) for name in POD.__struct_fields__} | {"audit": True}), 3)
     assert {value.flags for value in table.map.read().values()} == {EndpointFlag.AUDIT}
 
 
-def test_a_pod_without_room_is_refused_and_what_was_written_is_known() -> None:
+def test_full_endpoint_map_rejects_new_pod() -> None:
     table = Table(capacity=1)
     with pytest.raises(MapFull):
         table.map.put_pod(POD, 3)
     assert table.map.entries.keys() == table.map.read().keys() == {IPV4}
 
 
-def test_an_address_that_goes_is_forgotten_even_if_it_is_not_there(table: Table) -> None:
+def test_deleting_ip_already_missing_from_endpoint_map_updates_agent_cache(table: Table) -> None:
     table.map.remove(IPV4)
     table.map.remove(IPV4)
     assert table.map.read().keys() == table.map.entries.keys() == {IPV6}
 
 
-def test_an_agent_that_starts_knows_what_the_former_left(table: Table) -> None:
+def test_restarted_agent_loads_existing_endpoint_map_entries(table: Table) -> None:
     objects = FakeObjects()
     objects.map(maps.ENDPOINTS).held = table.kernel.held
     assert EndpointMap(objects.loaded, cast(AddressRevisions, Revisions())).entries == table.map.entries
 
 
-async def test_a_look_at_an_untouched_map_finds_nothing(table: Table) -> None:
+async def test_untouched_endpoint_map_reports_no_drift(table: Table) -> None:
     (drift,) = await table.drift.look()
     assert drift.differences == ()
 
 
-async def test_changed_missing_and_foreign_entries_are_mended_and_their_flows_decided_anew(table: Table) -> None:
+async def test_repairing_endpoint_map_drift_reevaluates_flows(table: Table) -> None:
     foreign, before = number("10.1.0.99"), table.map.read()
     table.kernel.held[EndpointKey(packed(IPV4))] = before[IPV4]._replace(flags=1)
     del table.kernel.held[EndpointKey(packed(IPV6))]
@@ -133,7 +133,7 @@ async def test_changed_missing_and_foreign_entries_are_mended_and_their_flows_de
     assert table.revisions.renewed == [Prefix(IPV4), Prefix(IPV6), Prefix(foreign)]
 
 
-async def test_a_pod_that_comes_during_a_look_is_no_difference(table: Table) -> None:
+async def test_pod_added_during_drift_check_is_not_reported(table: Table) -> None:
     def come() -> None:
         table.during = lambda: None
         table.map.put(number("10.1.0.6"), table.map.entries[IPV4])
@@ -144,7 +144,7 @@ async def test_a_pod_that_comes_during_a_look_is_no_difference(table: Table) -> 
     assert number("10.1.0.6") in table.map.read()
 
 
-async def test_pods_whose_link_is_gone_are_recovered_and_told() -> None:
+async def test_pod_with_lost_veth_is_recovered_and_reported() -> None:
     leaving, unlinked = replace(POD, id=EndpointId(8), name="leaving", disconnecting=True), replace(POD, ifindex=0)
     others = [leaving, replace(unlinked, id=EndpointId(9), name="unlinked")]
     recovered: list[EndpointId] = []
@@ -161,7 +161,7 @@ async def test_pods_whose_link_is_gone_are_recovered_and_told() -> None:
         assert told.differences == (("shop/web had lost its device lxc7",) if lost else ())
 
 
-def test_flows_of_a_pod_with_another_link_are_decided_anew() -> None:
+def test_flows_are_reevaluated_when_pod_veth_changes() -> None:
     table = Table()
     table.map.put_pod(POD, 3)
     table.map.put_pod(POD, 4)
@@ -170,7 +170,7 @@ def test_flows_of_a_pod_with_another_link_are_decided_anew() -> None:
     assert table.revisions.renewed == [Prefix(IPV4), Prefix(IPV6)]
 
 
-def test_flows_are_evaluated_again_when_a_pod_loses_or_regains_its_policy_slot() -> None:
+def test_flows_are_reevaluated_when_pod_loses_or_regains_its_programmed_policy() -> None:
     table = Table()
     for slot in (3, 0, 0, 3):
         table.map.put_pod(POD, slot)

@@ -84,7 +84,7 @@ class Cluster:
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("end", [lambda cluster: cluster.dead.clear(), lambda cluster: cluster.nodes.pop("n2")])
 @in_fake_time
-async def test_a_hold_lasts_until_the_node_confirms_or_is_removed(restarts, end):
+async def test_new_pod_traffic_to_node_is_blocked_until_node_confirms_pod_ip_or_is_removed(restarts, end):
     cluster = Cluster()
     await cluster.connect()
     if restarts:
@@ -98,7 +98,7 @@ async def test_a_hold_lasts_until_the_node_confirms_or_is_removed(restarts, end)
 
 
 @in_fake_time
-async def test_a_restarted_agent_narrows_the_hold_of_an_interrupted_creation():
+async def test_restarted_agent_blocks_half_created_pod_only_toward_nodes_unaware_of_it():
     cluster = Cluster()
     cluster.holds.begin(VAULT, 9)
     cluster.holds.begin(pod(8, "gone"), 9)
@@ -109,7 +109,7 @@ async def test_a_restarted_agent_narrows_the_hold_of_an_interrupted_creation():
 
 
 @in_fake_time
-async def test_a_relabelled_pod_is_never_held_for_nodes_that_respond():
+async def test_relabelled_pod_traffic_to_responsive_nodes_is_not_blocked():
     cluster = Cluster()
     cluster.dead.clear()
     await cluster.holds.confirm(replace(VAULT, labels=("k8s:app=new",)), 9, VAULT)
@@ -117,7 +117,7 @@ async def test_a_relabelled_pod_is_never_held_for_nodes_that_respond():
 
 
 @in_fake_time
-async def test_the_next_owner_of_an_address_waits_for_the_nodes_that_missed_the_previous_owner():
+async def test_pod_reusing_ip_waits_for_nodes_that_missed_previous_pods_removal():
     cluster = Cluster()
     await cluster.connect()
     cluster.holds.forget(VAULT)
@@ -129,7 +129,7 @@ async def test_the_next_owner_of_an_address_waits_for_the_nodes_that_missed_the_
 
 
 @in_fake_time
-async def test_without_the_policy_component_a_small_cluster_asks_all_nodes_and_a_large_one_waits():
+async def test_pod_creation_without_policy_component_proceeds_only_in_small_cluster():
     small, large = Cluster(), Cluster(MAX_UNLISTED_NODES + 1)
     small.dead = large.dead = {"policy", "n4"}
     await small.connect()
@@ -139,7 +139,7 @@ async def test_without_the_policy_component_a_small_cluster_asks_all_nodes_and_a
 
 
 @in_fake_time
-async def test_a_hold_that_another_program_deleted_is_repaired():
+async def test_drift_check_restores_deleted_map_entry_that_blocks_new_pod_traffic():
     cluster = Cluster()
     await cluster.connect()
     HoldMap(cluster.objects).replace(VAULT.id, {})
@@ -148,7 +148,7 @@ async def test_a_hold_that_another_program_deleted_is_repaired():
 
 
 @in_fake_time
-async def test_a_hold_of_the_node_that_another_program_added_is_removed():
+async def test_drift_check_removes_externally_added_node_wide_traffic_block():
     cluster = Cluster()
     HoldMap(cluster.objects).hold_node(is_held=True)
     assert [drift.total for _ in range(2) for drift in await cluster.holds.look()] == [1, 0]

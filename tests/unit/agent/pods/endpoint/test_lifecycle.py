@@ -38,7 +38,7 @@ def named(name: str) -> EndpointReference:
 
 
 @in_fake_time
-async def test_a_created_pod_is_linked_published_entered_and_under_its_policy() -> None:
+async def test_created_pod_has_veth_endpoint_record_bpf_map_entry_and_policy() -> None:
     node = Node()
     pod = await node.create()
     assert (pod.ipv4, pod.gateway, pod.identity, pod.host_interface) == ("10.1.0.2", "10.1.0.1", WEB, "lxc1")
@@ -50,7 +50,7 @@ async def test_a_created_pod_is_linked_published_entered_and_under_its_policy() 
 
 
 @in_fake_time
-async def test_link_and_row_are_made_side_by_side_and_the_policy_is_awaited_last() -> None:
+async def test_pod_creation_sets_up_veth_and_registers_endpoint_concurrently() -> None:
     node = Node()
     node.kernel.slow = {"link": 3, "publish": 3}
     await node.create()
@@ -60,7 +60,7 @@ async def test_link_and_row_are_made_side_by_side_and_the_policy_is_awaited_last
 
 
 @in_fake_time
-async def test_the_record_is_on_disk_before_the_kernel_is_touched() -> None:
+async def test_pod_state_file_is_saved_before_kernel_changes() -> None:
     node = Node()
     node.kernel.slow = {"link": 1}
     creating = asyncio.create_task(node.create())
@@ -84,7 +84,7 @@ async def test_the_record_is_on_disk_before_the_kernel_is_touched() -> None:
     ],
 )
 @in_fake_time
-async def test_whatever_step_fails_nothing_is_left_and_the_caller_hears_why(step: str, error: Exception) -> None:
+async def test_failure_at_any_endpoint_create_step_rolls_back_and_raises(step: str, error: Exception) -> None:
     node = Node()
     node.kernel.fail = {step: error}
     with pytest.raises(type(error)) as caught:
@@ -94,7 +94,7 @@ async def test_whatever_step_fails_nothing_is_left_and_the_caller_hears_why(step
 
 
 @in_fake_time
-async def test_a_link_that_fails_later_than_the_row_is_published_takes_the_row_along() -> None:
+async def test_veth_setup_failure_unregisters_the_endpoint() -> None:
     node = Node()
     node.kernel.slow = {"link": 2}
     node.kernel.fail = {"link": LinkFailed("creation", "eth0", "", "no")}
@@ -108,7 +108,7 @@ async def test_a_link_that_fails_later_than_the_row_is_published_takes_the_row_a
     [("link", "the link and identity"), ("publish", "the link and identity"), ("policy", "identity 300")],
 )
 @in_fake_time
-async def test_a_creation_that_takes_too_long_says_which_step_and_leaves_nothing(step: str, pending: str) -> None:
+async def test_endpoint_create_timeout_names_pending_step_and_rolls_back(step: str, pending: str) -> None:
     node = Node()
     node.kernel.slow = {step: 60}
     with pytest.raises(TooSlow, match=f"{pending} took longer than 5 s"):
@@ -118,7 +118,7 @@ async def test_a_creation_that_takes_too_long_says_which_step_and_leaves_nothing
 
 
 @in_fake_time
-async def test_a_creation_whose_caller_hangs_up_leaves_nothing() -> None:
+async def test_cancelled_endpoint_create_rolls_back() -> None:
     node = Node()
     node.kernel.slow = {"policy": 60}
     creating = asyncio.create_task(node.create())
@@ -130,7 +130,7 @@ async def test_a_creation_whose_caller_hangs_up_leaves_nothing() -> None:
 
 
 @in_fake_time
-async def test_an_unregistered_node_refuses_within_the_callers_time_and_says_why() -> None:
+async def test_endpoint_create_on_unregistered_node_fails_with_reason_within_timeout() -> None:
     node = Node()
     node.services.registered.clear()
     with pytest.raises(Unavailable, match=r"not registered \(ipam doesn't answer\)"):
@@ -140,7 +140,7 @@ async def test_an_unregistered_node_refuses_within_the_callers_time_and_says_why
 
 
 @in_fake_time
-async def test_a_pod_that_is_not_there_costs_no_address_and_no_identity() -> None:
+async def test_endpoint_create_with_missing_netns_allocates_no_address_or_identity() -> None:
     node = Node()
     with pytest.raises(NoNetworkNamespace):
         await node.create(netns="/run/netns/nowhere")
@@ -149,7 +149,7 @@ async def test_a_pod_that_is_not_there_costs_no_address_and_no_identity() -> Non
 
 
 @in_fake_time
-async def test_a_bad_label_is_refused_before_anything_happens() -> None:
+async def test_endpoint_create_rejects_invalid_label_without_side_effects() -> None:
     node = Node()
     with pytest.raises(BadLabel):
         await node.create(labels={"app": "web;db"})
@@ -157,7 +157,7 @@ async def test_a_bad_label_is_refused_before_anything_happens() -> None:
 
 
 @in_fake_time
-async def test_without_an_address_there_is_no_pod() -> None:
+async def test_endpoint_create_fails_when_address_pool_is_exhausted() -> None:
     node = Node()
     node.start("10.1.0.0/30")
     await node.create("one")
@@ -167,7 +167,7 @@ async def test_without_an_address_there_is_no_pod() -> None:
 
 
 @in_fake_time
-async def test_a_full_disk_gives_the_address_back() -> None:
+async def test_endpoint_create_on_full_disk_releases_address() -> None:
     node = Node()
     node.records.is_full = True
     with pytest.raises(NotRecorded, match="No space"):
@@ -178,7 +178,7 @@ async def test_a_full_disk_gives_the_address_back() -> None:
 
 
 @in_fake_time
-async def test_the_same_request_again_gives_the_same_pod() -> None:
+async def test_repeated_endpoint_create_returns_same_pod() -> None:
     node = Node()
     first = await node.create()
     links = dict(node.kernel.links)
@@ -187,7 +187,7 @@ async def test_the_same_request_again_gives_the_same_pod() -> None:
 
 
 @in_fake_time
-async def test_the_same_request_again_waits_for_the_policy_that_the_first_waits_for() -> None:
+async def test_repeated_endpoint_create_also_waits_for_policy() -> None:
     node = Node()
     pod = await node.create()
     node.kernel.policies[pod.identity] = False
@@ -201,7 +201,7 @@ async def test_the_same_request_again_waits_for_the_policy_that_the_first_waits_
 
 @pytest.mark.parametrize("other", [{"netns": "/proc/thread-self/ns/net"}, {"interface": "eth1"}])
 @in_fake_time
-async def test_the_name_of_another_pod_is_taken(other: dict[str, str]) -> None:
+async def test_endpoint_create_with_name_of_another_pod_is_rejected(other: dict[str, str]) -> None:
     node = Node()
     await node.create()
     with pytest.raises(NameTaken, match="default/web already exists"):
@@ -209,7 +209,7 @@ async def test_the_name_of_another_pod_is_taken(other: dict[str, str]) -> None:
 
 
 @in_fake_time
-async def test_two_creations_of_one_pod_follow_each_other_and_make_one() -> None:
+async def test_concurrent_creates_of_same_pod_yield_one_endpoint() -> None:
     node = Node()
     node.kernel.slow = {"link": 1}
     first, second = await asyncio.gather(node.create(), node.create())
@@ -218,7 +218,7 @@ async def test_two_creations_of_one_pod_follow_each_other_and_make_one() -> None
 
 
 @in_fake_time
-async def test_creations_of_different_pods_go_side_by_side() -> None:
+async def test_different_pods_are_created_concurrently() -> None:
     node = Node()
     node.kernel.slow = {"link": 1}
     pods = await asyncio.gather(*(node.create(f"web{each}") for each in range(5)))
@@ -227,7 +227,7 @@ async def test_creations_of_different_pods_go_side_by_side() -> None:
 
 
 @in_fake_time
-async def test_a_deleted_pod_leaves_nothing_and_its_flows_are_purged() -> None:
+async def test_pod_deletion_removes_all_its_state_including_conntrack_entries() -> None:
     node = Node()
     pod = await node.create()
     node.kernel.journal.clear()
@@ -246,7 +246,7 @@ async def test_deleting_a_pod_that_is_gone_changes_nothing() -> None:
 
 
 @in_fake_time
-async def test_two_deletions_at_once_are_one() -> None:
+async def test_concurrent_pod_deletes_unregister_endpoint_once() -> None:
     node = Node()
     await node.create()
     node.kernel.slow = {"unlink": 1}
@@ -256,7 +256,7 @@ async def test_two_deletions_at_once_are_one() -> None:
 
 
 @in_fake_time
-async def test_a_deletion_during_a_creation_comes_after_it() -> None:
+async def test_endpoint_delete_waits_for_in_flight_create() -> None:
     node = Node()
     node.kernel.slow = {"policy": 1}
     creating = asyncio.create_task(node.create())
@@ -267,7 +267,7 @@ async def test_a_deletion_during_a_creation_comes_after_it() -> None:
 
 
 @in_fake_time
-async def test_while_identity_is_away_a_deletion_cleans_the_kernel_and_answers_after_two_seconds() -> None:
+async def test_pod_delete_finishes_within_2s_while_identity_component_is_down() -> None:
     node = Node()
     pod = await node.create()
     node.services.withdraws = False
@@ -282,7 +282,7 @@ async def test_while_identity_is_away_a_deletion_cleans_the_kernel_and_answers_a
 
 
 @in_fake_time
-async def test_the_name_is_not_free_before_the_former_row_is_withdrawn() -> None:
+async def test_pod_name_is_reserved_until_old_endpoint_is_unregistered() -> None:
     node = Node()
     await node.create()
     node.services.withdraws = False
@@ -294,7 +294,7 @@ async def test_the_name_is_not_free_before_the_former_row_is_withdrawn() -> None
 
 
 @in_fake_time
-async def test_a_successor_waits_for_the_withdrawal_for_as_long_as_its_caller_does() -> None:
+async def test_recreating_pod_waits_for_old_endpoint_removal_within_request_timeout() -> None:
     node = Node()
     await node.create()
     node.services.withdraws = False
@@ -305,7 +305,7 @@ async def test_a_successor_waits_for_the_withdrawal_for_as_long_as_its_caller_do
 
 
 @in_fake_time
-async def test_the_policy_of_an_identity_stays_until_its_last_pod_goes() -> None:
+async def test_policy_of_an_identity_stays_until_its_last_pod_is_deleted() -> None:
     node = Node()
     await node.create("one", labels={"app": "web"})
     await node.create("two", labels={"app": "web"})
@@ -316,7 +316,7 @@ async def test_the_policy_of_an_identity_stays_until_its_last_pod_goes() -> None
 
 
 @in_fake_time
-async def test_a_relabelled_pod_moves_once_the_policy_of_its_new_identity_is_in_force() -> None:
+async def test_relabelled_pod_switches_identity_once_new_policy_is_enforced() -> None:
     node = Node()
     pod = await node.create()
     node.kernel.journal.clear()
@@ -328,7 +328,7 @@ async def test_a_relabelled_pod_moves_once_the_policy_of_its_new_identity_is_in_
 
 
 @in_fake_time
-async def test_a_relabelling_that_is_given_up_leaves_the_pod_as_it_is_in_the_kernel() -> None:
+async def test_abandoned_pod_label_change_keeps_old_identity() -> None:
     """Its row, which is ahead, is written anew from that."""
     node = Node()
     pod = await node.create("web")
@@ -344,7 +344,7 @@ async def test_a_relabelling_that_is_given_up_leaves_the_pod_as_it_is_in_the_ker
 
 
 @in_fake_time
-async def test_a_relabelling_that_is_refused_changes_nothing() -> None:
+async def test_rejected_pod_label_change_has_no_effect() -> None:
     node = Node()
     pod = await node.create()
     node.kernel.fail = {"publish": REFUSED}
@@ -356,7 +356,7 @@ async def test_a_relabelling_that_is_refused_changes_nothing() -> None:
 
 
 @in_fake_time
-async def test_a_pod_that_goes_cannot_be_relabelled_back_into_the_kernel() -> None:
+async def test_pod_being_deleted_cannot_be_relabelled() -> None:
     node = Node()
     await node.create()
     node.services.withdraws = False
@@ -367,7 +367,7 @@ async def test_a_pod_that_goes_cannot_be_relabelled_back_into_the_kernel() -> No
 
 
 @in_fake_time
-async def test_an_audited_pod_is_kept_so_entered_so_and_its_flows_are_decided_anew() -> None:
+async def test_changing_endpoint_audit_mode_reevaluates_its_flows() -> None:
     node = Node()
     pod = await node.create()
     audited = await node.lifecycle.audit(AuditEndpoint(named("web"), audit=True))
@@ -378,7 +378,7 @@ async def test_an_audited_pod_is_kept_so_entered_so_and_its_flows_are_decided_an
 
 
 @in_fake_time
-async def test_the_audit_of_a_pod_that_goes_does_not_bring_it_back() -> None:
+async def test_audit_mode_change_does_not_restore_pod_being_deleted() -> None:
     node = Node()
     await node.create()
     node.services.withdraws = False
@@ -387,12 +387,12 @@ async def test_the_audit_of_a_pod_that_goes_does_not_bring_it_back() -> None:
     assert not node.kernel.table
 
 
-def test_a_request_has_defaults_that_a_test_may_override() -> None:
+def test_endpoint_request_test_helper_accepts_field_overrides() -> None:
     assert request("db", interface="eth1").interface == "eth1"
 
 
 @in_fake_time
-async def test_a_pod_is_ready_once_the_nodes_whose_policy_names_it_know_its_identity() -> None:
+async def test_pod_is_ready_once_affected_nodes_know_its_identity() -> None:
     node = Node()
     node.kernel.slow = {"known": 2, "policy": 1}
     await node.create()
@@ -401,7 +401,7 @@ async def test_a_pod_is_ready_once_the_nodes_whose_policy_names_it_know_its_iden
 
 
 @in_fake_time
-async def test_a_pod_whose_link_is_gone_is_replaced_by_who_asks_for_its_name() -> None:
+async def test_endpoint_create_replaces_same_named_pod_whose_veth_is_gone() -> None:
     node = Node()
     former = await node.create()
     node.kernel.links.clear()
@@ -414,7 +414,7 @@ async def test_a_pod_whose_link_is_gone_is_replaced_by_who_asks_for_its_name() -
 
 
 @in_fake_time
-async def test_a_pod_whose_link_alone_is_gone_gets_it_again() -> None:
+async def test_endpoint_recovery_recreates_missing_veth() -> None:
     node = Node()
     pod = await node.create()
     assert not await node.lifecycle.recover(pod.id)
@@ -428,7 +428,7 @@ async def test_a_pod_whose_link_alone_is_gone_gets_it_again() -> None:
 
 
 @in_fake_time
-async def test_a_pod_that_went_with_its_namespace_is_taken_down() -> None:
+async def test_endpoint_recovery_removes_pod_whose_netns_is_gone() -> None:
     node = Node()
     pod = await node.create()
     node.endpoints.put(replace(pod, netns="/run/netns/nowhere"))
@@ -440,7 +440,7 @@ async def test_a_pod_that_went_with_its_namespace_is_taken_down() -> None:
 
 
 @in_fake_time
-async def test_another_namespace_under_the_path_of_a_former_one_is_another_pod() -> None:
+async def test_new_netns_at_same_path_creates_new_endpoint() -> None:
     node = Node()
     former = await node.create()
     node.endpoints.put(replace(former, netns_cookie=1))
@@ -450,7 +450,7 @@ async def test_another_namespace_under_the_path_of_a_former_one_is_another_pod()
 
 
 @in_fake_time
-async def test_of_changes_of_labels_at_once_none_is_lost() -> None:
+async def test_concurrent_pod_label_changes_are_all_applied() -> None:
     node = Node()
     await node.create(namespace_labels={"team": "red"})
     patches: list[dict[str, str | None]] = [{"a": "1"}, {"b": "2"}, {"a": None, "c": ""}]
@@ -461,7 +461,7 @@ async def test_of_changes_of_labels_at_once_none_is_lost() -> None:
 
 
 @in_fake_time
-async def test_a_pod_that_is_asked_for_again_and_otherwise_is_refused() -> None:
+async def test_repeated_endpoint_create_with_different_labels_or_addresses_is_rejected() -> None:
     node = Node()
     await node.create()
     with pytest.raises(ExistsOtherwise, match="different labels"):

@@ -8,7 +8,7 @@ from services.agent.pods.endpoint.previous_owners import PreviousOwner, Previous
 WEB, DB = PreviousOwner(("k8s:app=web",), ("n2",)), PreviousOwner(("k8s:app=db",), ())
 
 
-def test_an_owner_stays_until_a_successor_is_confirmed(tmp_path):
+def test_previous_ip_owner_is_remembered_until_nodes_confirm_new_pod(tmp_path):
     file = tmp_path / "owners"
     PreviousOwners(file).add(["10.0.0.2", ""], WEB)
     PreviousOwners(file).add(["10.0.0.2"], DB)
@@ -18,7 +18,7 @@ def test_an_owner_stays_until_a_successor_is_confirmed(tmp_path):
 
 
 @pytest.mark.parametrize("damage", [b'["10.0.0.9",[["k8s', b"\0\0", b'["\xff",null]', b"{}"])
-def test_a_damaged_line_loses_no_other(tmp_path, damage):
+def test_corrupt_line_in_ip_owner_history_file_does_not_affect_other_records(tmp_path, damage):
     file = tmp_path / "owners"
     file.write_bytes(b'["10.0.0.2",[["k8s:app=web"],["n2"]]]\n' + damage)
     PreviousOwners(file).add(["10.0.0.3"], DB)
@@ -26,7 +26,7 @@ def test_a_damaged_line_loses_no_other(tmp_path, damage):
     assert len(file.read_bytes().split()) == 2
 
 
-def test_only_the_latest_addresses_are_kept(tmp_path, monkeypatch):
+def test_ip_owner_history_file_keeps_only_latest_records(tmp_path, monkeypatch):
     monkeypatch.setattr(previous_owners, "MAX_ADDRESSES", 3)
     owners, addresses = PreviousOwners(file := tmp_path / "owners"), [f"10.0.0.{n}" for n in range(20)]
     for address in addresses:
@@ -35,7 +35,7 @@ def test_only_the_latest_addresses_are_kept(tmp_path, monkeypatch):
     assert [each for each in addresses if PreviousOwners(file).of([each])] == addresses[-3:]
 
 
-def test_a_failed_write_is_made_up_for(tmp_path):
+def test_failed_ip_owner_history_write_is_recovered_by_next_write(tmp_path):
     owners = PreviousOwners(file := tmp_path / "missing" / "owners")
     owners.add(["10.0.0.2"], WEB)
     file.parent.mkdir()

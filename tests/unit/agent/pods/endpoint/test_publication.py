@@ -27,7 +27,7 @@ def over(bus: ScriptedBus) -> Publication:
 
 
 @in_fake_time
-async def test_a_row_has_the_pods_addresses_labels_and_the_nodes_incarnation() -> None:
+async def test_endpoint_record_has_addresses_labels_and_node_registration_id() -> None:
     bus = ScriptedBus(identity_publish=lambda message: Published(message.endpoint, Revision(4)))
     published = await over(bus).publish(pod(7), Incarnation(9))
     ((call, message),) = bus.asked
@@ -39,7 +39,7 @@ async def test_a_row_has_the_pods_addresses_labels_and_the_nodes_incarnation() -
 
 
 @in_fake_time
-async def test_a_replica_that_hangs_costs_an_attempt_and_not_the_pod() -> None:
+async def test_endpoint_registration_is_retried_when_replica_hangs() -> None:
     answers = iter([AWAY] * (ATTEMPTS - 1))
     bus = ScriptedBus(identity_publish=lambda message: next(answers, Published(message.endpoint, Revision(4))))
     assert (await over(bus).publish(pod(7), Incarnation(9))).revision == 4
@@ -47,7 +47,7 @@ async def test_a_replica_that_hangs_costs_an_attempt_and_not_the_pod() -> None:
 
 
 @in_fake_time
-async def test_attempts_that_fail_at_once_are_repeated_with_pauses_that_grow_also_while_identity_is_busy() -> None:
+async def test_endpoint_registration_backs_off_after_immediate_failure_or_busy_error() -> None:
     busy = Refused(Problem(ProblemCode.BUSY, "too many requests"))
     answers = iter([AWAY, busy, busy])
     bus = ScriptedBus(identity_publish=lambda message: next(answers, Published(message.endpoint, Revision(4))))
@@ -58,7 +58,7 @@ async def test_attempts_that_fail_at_once_are_repeated_with_pauses_that_grow_als
 
 
 @in_fake_time
-async def test_a_refusal_for_good_is_told_at_once() -> None:
+async def test_permanent_endpoint_registration_error_is_not_retried() -> None:
     bus = ScriptedBus(identity_publish=lambda _: Refused(Problem(ProblemCode.INVALID, "no such label")))
     with pytest.raises(Refused, match="no such label"):
         await over(bus).publish(pod(7), Incarnation(9))
@@ -66,7 +66,7 @@ async def test_a_refusal_for_good_is_told_at_once() -> None:
 
 
 @in_fake_time
-async def test_who_never_answers_is_named_after_a_few_attempts() -> None:
+async def test_endpoint_registration_fails_after_max_unanswered_attempts() -> None:
     bus = ScriptedBus(identity_publish=lambda _: AWAY)
     with pytest.raises(Unavailable, match="no answer"):
         await over(bus).publish(pod(7), Incarnation(9))
@@ -74,7 +74,7 @@ async def test_who_never_answers_is_named_after_a_few_attempts() -> None:
 
 
 @in_fake_time
-async def test_a_withdrawal_is_repeated_with_growing_pauses_until_it_is_answered() -> None:
+async def test_endpoint_deregistration_is_retried_with_backoff_until_acknowledged() -> None:
     answers = iter([AWAY, AWAY, AWAY, Revised(Revision(1))])
     bus = ScriptedBus(identity_withdraw=lambda _: next(answers))
     rows = over(bus)
@@ -91,7 +91,7 @@ async def test_a_withdrawal_is_repeated_with_growing_pauses_until_it_is_answered
 
 
 @in_fake_time
-async def test_a_row_that_is_gone_already_counts_as_withdrawn_and_another_refusal_does_not() -> None:
+async def test_endpoint_deregistration_treats_only_not_found_error_as_success() -> None:
     gone = Refused(Problem(ProblemCode.NOT_FOUND, "no such row"))
     answers = iter([Refused(Problem(ProblemCode.BUSY, "later")), gone])
     rows = over(ScriptedBus(identity_withdraw=lambda _: next(answers)))
@@ -105,7 +105,7 @@ async def test_a_row_that_is_gone_already_counts_as_withdrawn_and_another_refusa
 
 
 @in_fake_time
-async def test_one_that_is_answered_is_finished_while_another_is_not() -> None:
+async def test_endpoint_deregistrations_complete_independently() -> None:
     bus = ScriptedBus(identity_withdraw=lambda message: AWAY if message.id == 8 else Revised(Revision(1)))
     rows = over(bus)
     finished: list[int] = []
@@ -118,7 +118,7 @@ async def test_one_that_is_answered_is_finished_while_another_is_not() -> None:
 
 
 @in_fake_time
-async def test_a_second_wish_to_withdraw_waits_for_the_first() -> None:
+async def test_duplicate_endpoint_deregistration_joins_the_pending_one() -> None:
     rows = over(ScriptedBus(identity_withdraw=lambda _: Revised(Revision(1))))
     finished: list[int] = []
     first = rows.withdraw(ID, lambda: finished.append(1))
@@ -140,7 +140,7 @@ def known(*, complete: bool = True, stragglers: tuple[NodeName, ...] = ()) -> Re
 
 
 @in_fake_time
-async def test_who_knows_an_identity_is_asked_once_and_the_addresses_of_each_pod_are_awaited_there() -> None:
+async def test_identity_propagation_is_checked_once_but_ip_propagation_for_each_pod() -> None:
     bus = ScriptedBus(policy_known=lambda _: known(), **ADDRESSES)
     rows = over(bus)
     for _ in range(2):
@@ -156,7 +156,7 @@ async def test_who_knows_an_identity_is_asked_once_and_the_addresses_of_each_pod
 
 
 @in_fake_time
-async def test_nodes_that_are_late_are_named_until_they_know_it() -> None:
+async def test_lagging_nodes_are_listed_until_they_learn_identity() -> None:
     answers = iter([known(complete=False, stragglers=(N2,)), known(), known()])
     waits: list[Empty | Unavailable] = [AWAY, Empty()]
     rows = over(ScriptedBus(policy_known=lambda _: next(answers), **{"n2.addresses-wait": lambda _: waits.pop(0)}))
@@ -169,7 +169,7 @@ async def test_nodes_that_are_late_are_named_until_they_know_it() -> None:
 
 
 @in_fake_time
-async def test_a_policy_service_that_is_away_leaves_open_who_knows() -> None:
+async def test_identity_propagation_is_unknown_while_policy_component_is_down() -> None:
     rows = over(ScriptedBus(policy_known=lambda _: AWAY))
     await rows.wait_known(POD, Revision(4), seconds=1)
     assert rows.unaware == {POD.identity: ()}

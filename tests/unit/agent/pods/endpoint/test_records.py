@@ -16,7 +16,7 @@ from tests.unit.agent.loops import running, until
 from tests.unit.agent.pods.endpoint.test_store import pod
 
 
-def test_a_pod_comes_back_from_its_file(tmp_path: Path) -> None:
+def test_pod_state_round_trips_through_state_file(tmp_path: Path) -> None:
     files = PodRecords(tmp_path)
     files.save(pod(7))
     files.save(msgspec.structs.replace(pod(7), ifindex=12))
@@ -25,7 +25,7 @@ def test_a_pod_comes_back_from_its_file(tmp_path: Path) -> None:
     assert files.load() == []
 
 
-def test_an_interrupted_save_leaves_the_former_record(tmp_path: Path) -> None:
+def test_interrupted_save_keeps_previous_pod_state_file(tmp_path: Path) -> None:
     files = PodRecords(tmp_path)
     files.save(pod(7))
     for name in ("7.copy.new", "8.copy.new"):
@@ -34,7 +34,7 @@ def test_an_interrupted_save_leaves_the_former_record(tmp_path: Path) -> None:
     assert {path.name for path in tmp_path.iterdir()} == {"7.json", "7.copy"}
 
 
-def test_a_record_of_a_former_version_is_read(tmp_path: Path) -> None:
+def test_pod_state_file_of_older_version_is_readable(tmp_path: Path) -> None:
     files = PodRecords(tmp_path)
     files.save(pod(7))
     old = {name: value for name, value in msgspec.to_builtins(pod(7)).items() if "ipv6" not in name}
@@ -43,7 +43,7 @@ def test_a_record_of_a_former_version_is_read(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("damage", [b"", b"{half", b"null", b"\x00\x00", msgspec.json.encode(pod(8))])
-def test_a_damaged_record_is_set_aside_and_its_pod_lives_on(tmp_path: Path, damage: bytes) -> None:
+def test_pod_with_corrupt_state_file_loads_from_backup_copy(tmp_path: Path, damage: bytes) -> None:
     for each in (pod(7), pod(9, "db")):
         PodRecords(tmp_path).save(each)
     (tmp_path / "7.json").write_bytes(damage)
@@ -53,7 +53,7 @@ def test_a_damaged_record_is_set_aside_and_its_pod_lives_on(tmp_path: Path, dama
     assert (tmp_path / "7.json.damaged").read_bytes() == damage
 
 
-def test_a_pod_of_which_nothing_is_whole_is_named_and_keeps_no_other_from_its_place(tmp_path: Path) -> None:
+def test_unrecoverable_pod_state_file_is_reported_and_others_load(tmp_path: Path) -> None:
     for each in (pod(7), pod(9, "db")):
         PodRecords(tmp_path).save(each)
     for name in ("7.json", "7.copy"):
@@ -63,7 +63,7 @@ def test_a_pod_of_which_nothing_is_whole_is_named_and_keeps_no_other_from_its_pl
     assert PodRecords(tmp_path).load() == [pod(9, "db")]
 
 
-async def test_a_record_that_was_damaged_is_written_again(tmp_path: Path) -> None:
+async def test_corrupt_pod_state_file_is_rewritten(tmp_path: Path) -> None:
     PodRecords(tmp_path).save(pod(7))
     (tmp_path / "7.json").write_bytes(b"")
     found = PodRecords(tmp_path)
@@ -98,7 +98,7 @@ def fill(disk: Path) -> Path:
     raise AssertionError
 
 
-async def test_a_full_disk_refuses_new_pods_by_name_and_lets_others_change_and_go(
+async def test_full_disk_rejects_new_pods_but_allows_update_and_delete(
     small_disk: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "RETRY_SECONDS", 0.01)
@@ -123,7 +123,7 @@ async def test_a_full_disk_refuses_new_pods_by_name_and_lets_others_change_and_g
     assert PodRecords(small_disk / "endpoints").load() == [changed, pod(8, "new")]
 
 
-def test_of_a_pod_that_found_half_the_room_nothing_is_left(small_disk: Path) -> None:
+def test_partly_written_pod_state_file_is_removed_on_full_disk(small_disk: Path) -> None:
     records = PodRecords(small_disk)
     ballast = fill(small_disk)
     with ballast.open("r+b") as file:
@@ -134,7 +134,7 @@ def test_of_a_pod_that_found_half_the_room_nothing_is_left(small_disk: Path) -> 
     assert [path.name for path in small_disk.iterdir()] == ["ballast"]
 
 
-async def test_what_a_disk_takes_no_more_is_written_once_it_does(
+async def test_pending_pod_state_files_are_written_when_disk_recovers(
     small_disk: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "RETRY_SECONDS", 0.01)

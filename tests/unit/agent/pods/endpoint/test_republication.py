@@ -44,7 +44,7 @@ async def until_published(node: Node) -> None:
 
 
 @in_fake_time
-async def test_rows_that_are_as_they_should_be_are_not_written_again() -> None:
+async def test_up_to_date_endpoints_are_not_republished() -> None:
     node = Node()
     await pods(node, 3)
     node.republication.compare(R2)
@@ -54,7 +54,7 @@ async def test_rows_that_are_as_they_should_be_are_not_written_again() -> None:
 
 
 @in_fake_time
-async def test_only_the_row_that_differs_is_written() -> None:
+async def test_only_changed_or_missing_endpoints_are_republished() -> None:
     node = Node()
     await pods(node, 3)
     wrong, right, missing = node.services.rows
@@ -67,7 +67,7 @@ async def test_only_the_row_that_differs_is_written() -> None:
 
 
 @in_fake_time
-async def test_every_row_of_a_node_that_was_removed_is_written_for_its_new_incarnation() -> None:
+async def test_all_endpoints_are_republished_after_node_rejoins() -> None:
     node = Node()
     await removed(node, 3)
     node.republication.compare(R2)
@@ -77,7 +77,7 @@ async def test_every_row_of_a_node_that_was_removed_is_written_for_its_new_incar
 
 
 @in_fake_time
-async def test_what_is_compared_is_no_older_than_the_registration() -> None:
+async def test_endpoint_resync_waits_for_cache_to_reach_node_registration_revision() -> None:
     node = Node()
     await removed(node, 1)
     node.services.mirror_revision = 1
@@ -98,7 +98,7 @@ async def test_what_is_compared_is_no_older_than_the_registration() -> None:
 
 
 @in_fake_time
-async def test_a_row_without_a_pod_goes_and_its_id_is_not_given_to_a_new_pod_before() -> None:
+async def test_orphaned_endpoint_is_unregistered_before_its_id_is_reused() -> None:
     node = Node()
     await pods(node, 1)
     (known,) = node.services.rows.values()
@@ -114,7 +114,7 @@ async def test_a_row_without_a_pod_goes_and_its_id_is_not_given_to_a_new_pod_bef
 
 
 @in_fake_time
-async def test_pods_of_a_block_that_is_anothers_now_are_disconnected_and_the_others_stay() -> None:
+async def test_only_pods_in_reassigned_pod_cidr_are_disconnected() -> None:
     node = Node()
     node.start("10.1.0.0/30", "10.2.0.0/28")
     first, *others = [await node.create(f"web{each}") for each in range(4)]
@@ -128,7 +128,7 @@ async def test_pods_of_a_block_that_is_anothers_now_are_disconnected_and_the_oth
 
 
 @in_fake_time
-async def test_not_more_than_a_few_rows_are_under_way_at_once() -> None:
+async def test_endpoint_resync_concurrency_is_limited() -> None:
     node = Node()
     await removed(node, AT_ONCE + 8)
     node.kernel.slow = {"publish": 1}
@@ -138,7 +138,7 @@ async def test_not_more_than_a_few_rows_are_under_way_at_once() -> None:
 
 
 @in_fake_time
-async def test_a_row_that_is_refused_is_tried_again_with_growing_pauses() -> None:
+async def test_rejected_endpoint_resync_is_retried_with_backoff() -> None:
     node = Node()
     await removed(node, 1)
     node.kernel.fail = {"publish": Unavailable("identity", "no answer")}
@@ -155,7 +155,7 @@ async def test_a_row_that_is_refused_is_tried_again_with_growing_pauses() -> Non
 
 
 @in_fake_time
-async def test_a_pod_that_went_meanwhile_is_not_published() -> None:
+async def test_endpoint_resync_skips_deleted_pod() -> None:
     node = Node()
     await removed(node, 2)
     node.republication.compare(R2)
@@ -166,7 +166,7 @@ async def test_a_pod_that_went_meanwhile_is_not_published() -> None:
 
 
 @in_fake_time
-async def test_an_identity_that_was_given_anew_is_adopted() -> None:
+async def test_endpoint_resync_adopts_reallocated_identity() -> None:
     node = Node()
     await removed(node, 1)
     (labels,) = node.services.identities
@@ -190,7 +190,7 @@ async def watching(node: Node) -> AsyncIterator[None]:
 
 
 @in_fake_time
-async def test_a_row_that_a_late_request_writes_for_no_pod_goes_within_moments() -> None:
+async def test_orphaned_endpoint_from_late_request_is_unregistered_promptly() -> None:
     node = Node()
     await pods(node, 1)
     async with watching(node):
@@ -202,7 +202,7 @@ async def test_a_row_that_a_late_request_writes_for_no_pod_goes_within_moments()
 
 
 @in_fake_time
-async def test_a_row_that_goes_or_changes_by_itself_is_written_again_within_moments() -> None:
+async def test_externally_changed_or_deleted_endpoint_is_republished_promptly() -> None:
     node = Node()
     await pods(node, 2)
     async with watching(node):
@@ -215,7 +215,7 @@ async def test_a_row_that_goes_or_changes_by_itself_is_written_again_within_mome
 
 
 @in_fake_time
-async def test_what_the_agent_itself_is_about_is_not_disturbed() -> None:
+async def test_endpoint_resync_skips_in_flight_create_and_delete() -> None:
     node = Node()
     await pods(node, 1)
     async with watching(node):
@@ -233,7 +233,7 @@ async def test_what_the_agent_itself_is_about_is_not_disturbed() -> None:
 
 
 @in_fake_time
-async def test_no_call_waits_for_a_row_of_a_node_that_is_not_registered() -> None:
+async def test_endpoint_resync_does_not_block_api_calls_on_unregistered_node() -> None:
     node = Node()
     await pods(node, 1)
     async with watching(node):
@@ -246,7 +246,7 @@ async def test_no_call_waits_for_a_row_of_a_node_that_is_not_registered() -> Non
 
 
 @in_fake_time
-async def test_the_rows_of_this_node_are_read_once_its_mirror_is_that_far() -> None:
+async def test_agent_reads_own_endpoint_records_once_cache_reaches_required_revision() -> None:
     table: MirroredTable[EndpointKey, Endpoint] = MirroredTable()
     mine = Endpoint(NODE, EndpointId(7), Identity(300), "10.1.0.2")
     rows = {EndpointKey(mine.node, mine.id): mine}
@@ -260,7 +260,7 @@ async def test_the_rows_of_this_node_are_read_once_its_mirror_is_that_far() -> N
 
 
 @in_fake_time
-async def test_an_owner_that_an_older_identity_component_discards_is_rewritten_rarely() -> None:
+async def test_endpoint_resync_backs_off_if_older_control_plane_drops_workload_owner() -> None:
     node = Node()
     await pods(node, 1)
     pod = await node.create("web0", labels={"app": "web"}, owner="Deployment/web")  # a repeated request

@@ -10,7 +10,7 @@ from tests.unit.agent.pods.endpoint.node import WEB, Node
 
 
 @in_fake_time
-async def test_what_is_in_force_stays_in_force() -> None:
+async def test_endpoint_restore_keeps_existing_links_and_map_entries() -> None:
     node = Node()
     pod = await node.create()
     before = dict(node.kernel.links), dict(node.kernel.table)
@@ -24,7 +24,7 @@ async def test_what_is_in_force_stays_in_force() -> None:
 
 
 @in_fake_time
-async def test_links_that_are_gone_are_made_anew() -> None:
+async def test_endpoint_restore_recreates_missing_veths() -> None:
     node = Node()
     pod = await node.create()
     node.kernel.links.clear()
@@ -37,7 +37,7 @@ async def test_links_that_are_gone_are_made_anew() -> None:
 
 
 @in_fake_time
-async def test_after_a_reboot_nothing_is_left_of_pods_and_their_addresses_are_free() -> None:
+async def test_node_reboot_frees_all_pod_state_and_ips() -> None:
     node = Node()
     pod = await node.create()
     node.kernel.links.clear()
@@ -50,7 +50,7 @@ async def test_after_a_reboot_nothing_is_left_of_pods_and_their_addresses_are_fr
 
 
 @in_fake_time
-async def test_a_namespace_that_took_the_path_of_a_pods_is_left_alone() -> None:
+async def test_endpoint_restore_ignores_different_netns_at_pods_path() -> None:
     node = Node()
     pod = await node.create()
     node.kernel.links.clear()
@@ -61,7 +61,7 @@ async def test_a_namespace_that_took_the_path_of_a_pods_is_left_alone() -> None:
 
 
 @in_fake_time
-async def test_another_device_of_the_same_name_is_not_taken_for_the_pods() -> None:
+async def test_endpoint_restore_does_not_adopt_other_device_with_same_name() -> None:
     node = Node()
     pod = await node.create()
     node.kernel.links["lxc1"] = pod.ifindex + 1
@@ -72,7 +72,7 @@ async def test_another_device_of_the_same_name_is_not_taken_for_the_pods() -> No
 
 
 @in_fake_time
-async def test_a_pod_that_is_gone_leaves_nothing() -> None:
+async def test_endpoint_restore_cleans_up_vanished_pod() -> None:
     node = Node()
     await node.create()
     node.kernel.links.clear()
@@ -83,7 +83,7 @@ async def test_a_pod_that_is_gone_leaves_nothing() -> None:
 
 
 @in_fake_time
-async def test_a_deletion_that_an_agent_began_is_brought_to_its_end_by_the_next() -> None:
+async def test_endpoint_restore_completes_interrupted_deletion() -> None:
     node = Node()
     await node.create()
     node.services.withdraws = False
@@ -94,7 +94,7 @@ async def test_a_deletion_that_an_agent_began_is_brought_to_its_end_by_the_next(
 
 
 @in_fake_time
-async def test_a_creation_that_an_agent_died_in_is_kept_out_of_the_kernels_tables() -> None:
+async def test_endpoint_restore_keeps_half_created_pod_out_of_bpf_maps() -> None:
     node = Node()
     pod = await node.create()
     node.records.save(replace(pod, identity=0))
@@ -105,7 +105,7 @@ async def test_a_creation_that_an_agent_died_in_is_kept_out_of_the_kernels_table
 
 
 @in_fake_time
-async def test_what_no_record_names_is_removed_from_cilia_endpoints() -> None:
+async def test_endpoint_restore_prunes_map_entries_without_state_file() -> None:
     node = Node()
     pod = await node.create()
     node.kernel.table[number("10.1.0.9")] = (WEB, 100, False)
@@ -115,7 +115,7 @@ async def test_what_no_record_names_is_removed_from_cilia_endpoints() -> None:
 
 
 @in_fake_time
-async def test_an_address_whose_block_is_not_granted_yet_is_not_given_to_another() -> None:
+async def test_restored_pod_ip_is_reserved_before_its_cidr_is_granted() -> None:
     node = Node()
     pod = await node.create()
     node.start("10.9.0.0/28")
@@ -126,7 +126,7 @@ async def test_an_address_whose_block_is_not_granted_yet_is_not_given_to_another
 
 
 @in_fake_time
-async def test_a_pod_of_which_no_record_is_whole_leaves_nothing() -> None:
+async def test_endpoint_restore_removes_pod_with_unrecoverable_state_file() -> None:
     node = Node()
     pod = await node.create()
     node.records.remove(pod.id)
@@ -137,7 +137,7 @@ async def test_a_pod_of_which_no_record_is_whole_leaves_nothing() -> None:
 
 
 @in_fake_time
-async def test_a_deleted_pods_address_is_purged_and_not_reused_after_a_restart() -> None:
+async def test_deleted_pods_ip_is_not_reused_right_after_agent_restart() -> None:
     node = Node()
     old = await node.create()
     await node.lifecycle.delete(EndpointReference(old.id))
@@ -148,7 +148,7 @@ async def test_a_deleted_pods_address_is_purged_and_not_reused_after_a_restart()
 
 
 @in_fake_time
-async def test_a_restart_keeps_the_flows_of_a_pod_that_asked_for_a_freed_address() -> None:
+async def test_agent_restart_keeps_flows_of_pod_that_requested_freed_address() -> None:
     node = Node()
     old = await node.create()
     await node.lifecycle.delete(EndpointReference(old.id))

@@ -34,7 +34,9 @@ WEB = replace(pod(7), ifindex=12)
         (0, True, False, EndpointState.DISCONNECTING),
     ],
 )
-def test_the_state_of_a_pod(identity: int, disconnecting: bool, in_force: bool, state: EndpointState) -> None:
+def test_pod_state_derives_from_identity_policy_and_deletion(
+    identity: int, disconnecting: bool, in_force: bool, state: EndpointState
+) -> None:
     assert state_of(replace(WEB, identity=identity, disconnecting=disconnecting), in_force=in_force) is state
 
 
@@ -51,15 +53,17 @@ def test_the_state_of_a_pod(identity: int, disconnecting: bool, in_force: bool, 
         (True, "present", 0, Restoration.DISCONNECT),
     ],
 )
-def test_what_becomes_of_a_recorded_pod(disconnecting: bool, boot: str, ifindex: int, found: Restoration) -> None:
+def test_endpoint_restore_action_depends_on_reboot_veth_and_deletion_state(
+    disconnecting: bool, boot: str, ifindex: int, found: Restoration
+) -> None:
     assert restoration(replace(WEB, disconnecting=disconnecting, boot=boot), ifindex, "present") is found
 
 
-def test_a_record_whose_link_was_never_made_is_connected() -> None:
+def test_endpoint_restore_connects_pod_whose_veth_was_never_created() -> None:
     assert restoration(pod(7), 0, "present") is Restoration.CONNECT
 
 
-def test_labels_are_sorted_and_those_of_the_namespace_are_among_them() -> None:
+def test_security_labels_are_sorted_and_include_namespace_labels() -> None:
     labels = security_labels("shop", {"tier": "front", "app": "web"}, {"team": "a"})
     assert labels == tuple(sorted(labels))
     assert {"k8s:app=web", "k8s:tier=front", "k8s:io.kubernetes.pod.namespace=shop"} <= set(labels)
@@ -74,9 +78,7 @@ def test_labels_are_sorted_and_those_of_the_namespace_are_among_them() -> None:
         (Addresses("", "fd00::2"), (("fd00::2", "fd00::1"),)),
     ],
 )
-def test_a_pod_has_a_gateway_of_each_family_that_it_has(
-    addresses: Addresses, gateways: tuple[tuple[str, str], ...]
-) -> None:
+def test_pod_has_one_gateway_per_ip_family(addresses: Addresses, gateways: tuple[tuple[str, str], ...]) -> None:
     of_the_node = Addresses("10.1.0.1", "fd00::1")
     asked = request("web", named_ports=(("http", "TCP", 80),))
     mac = "02:00:00:00:00:01"
@@ -89,22 +91,22 @@ def test_a_pod_has_a_gateway_of_each_family_that_it_has(
     assert (link.gateways, link.mtu_bytes, link.netns) == (gateways, 1450, asked.netns)
 
 
-def test_the_same_request_means_the_same_pod() -> None:
+def test_identical_endpoint_create_request_is_accepted_as_retry() -> None:
     again = request("web", netns=WEB.netns)
     check_repeated(replace(WEB, labels=security_labels(again.namespace, again.labels, {})), again)
 
 
 @pytest.mark.parametrize("other", [{"netns": "/run/netns/other"}, {"interface": "eth1"}])
-def test_another_request_of_its_name_means_another_pod(other: dict[str, str]) -> None:
+def test_different_endpoint_create_request_with_same_name_is_rejected(other: dict[str, str]) -> None:
     with pytest.raises(NameTaken):
         check_repeated(WEB, request("web", **{"netns": WEB.netns, **other}))
 
 
-def test_a_name_rests_while_its_row_is_withdrawn() -> None:
+def test_pod_name_cannot_be_reused_while_old_endpoint_is_being_unregistered() -> None:
     with pytest.raises(Unavailable, match="identity is unavailable"):
         check_repeated(replace(WEB, disconnecting=True), request("web", netns=WEB.netns))
 
 
-def test_a_pending_step_is_named_by_how_far_the_pod_is() -> None:
+def test_endpoint_being_created_reports_its_pending_step() -> None:
     assert pending_step(WEB) == "applying the policy of identity 300"
     assert pending_step(pod(7, identity=0)) == "setting up the link and identity"

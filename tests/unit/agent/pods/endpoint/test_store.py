@@ -24,24 +24,24 @@ def pod(number: int, name: str = "web", identity: int = 300) -> Pod:
     )
 
 
-def test_a_pod_is_found_by_id_and_by_name() -> None:
+def test_endpoint_store_finds_pod_by_id_and_by_name() -> None:
     endpoints = Endpoints([pod(7)])
     assert endpoints.find(EndpointReference(id=EndpointId(7))) == pod(7)
     assert endpoints.find(EndpointReference(namespace="default", name="web")) == pod(7)
 
 
-def test_an_unknown_pod_is_named() -> None:
+def test_unknown_pod_error_includes_name() -> None:
     with pytest.raises(UnknownEndpoint, match="name 'default/db'"):
         Endpoints().find(EndpointReference(namespace="default", name="db"))
 
 
-def test_two_pods_of_one_name_are_refused() -> None:
+def test_endpoint_store_rejects_duplicate_pod_name() -> None:
     endpoints = Endpoints([pod(7)])
     with pytest.raises(NameTaken, match="default/web"):
         endpoints.put(pod(8))
 
 
-def test_containers_of_one_pod_are_told_apart_and_its_name_means_the_one_that_stays() -> None:
+def test_pod_name_shared_by_two_containers_resolves_to_the_remaining_one() -> None:
     old = msgspec.structs.replace(pod(8), attachment="cilia/old/eth0")
     new = msgspec.structs.replace(pod(7), attachment="cilia/new/eth0")
     endpoints = Endpoints([old, new])
@@ -55,33 +55,33 @@ def test_containers_of_one_pod_are_told_apart_and_its_name_means_the_one_that_st
         endpoints.find(EndpointReference(attachment="cilia/old/eth0"))
 
 
-def test_an_id_is_not_given_out_again_at_once() -> None:
+def test_freed_endpoint_id_is_not_reused_immediately() -> None:
     endpoints = Endpoints([pod(7)])
     endpoints.remove(EndpointId(7))
     assert endpoints.next_id() == 8
 
 
-def test_ids_go_on_where_they_are_told_to() -> None:
+def test_endpoint_ids_continue_after_saved_last_id() -> None:
     assert Endpoints([pod(7)], last_id=300).next_id() == 301
 
 
-def test_ids_begin_anew_after_the_last_and_pass_over_those_in_use() -> None:
+def test_endpoint_ids_wrap_around_and_skip_used_ids() -> None:
     endpoints = Endpoints([pod(LAST_ID), pod(1, "db")])
     assert endpoints.next_id() == 2
 
 
-def test_when_all_ids_are_in_use_there_is_none() -> None:
+def test_endpoint_id_exhaustion_raises_error() -> None:
     endpoints = Endpoints(pod(number, f"p{number}") for number in range(1, LAST_ID + 1))
     with pytest.raises(NoEndpointId):
         endpoints.next_id()
 
 
-def test_identities_are_those_of_the_pods() -> None:
+def test_endpoint_store_lists_identities_of_its_pods() -> None:
     endpoints = Endpoints([pod(1), pod(2, "db", 301), pod(3, "new", 0)])
     assert endpoints.identities() == {300, 301}
 
 
-def test_a_pod_has_what_it_was_given_of_each_family() -> None:
+def test_pod_exposes_address_and_gateway_per_family() -> None:
     dual = msgspec.structs.replace(pod(7), ipv6="fd00:1::2", gateway_ipv6="fd00:1::1")
     assert pod(7).gateways == (("10.1.0.2", "10.1.0.1"),)
     assert dual.gateways == (("10.1.0.2", "10.1.0.1"), ("fd00:1::2", "fd00:1::1"))

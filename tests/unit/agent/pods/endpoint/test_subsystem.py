@@ -72,7 +72,7 @@ def configured(directory: Path) -> Config:
 
 
 @in_fake_time
-async def test_endpoints_are_ready_once_their_policy_is_in_force_and_until_they_go() -> None:
+async def test_endpoints_count_as_ready_from_policy_enforcement_until_deletion() -> None:
     setting = Setting()
     await setting.subsystem.lifecycle.create(request("web"))
     await setting.subsystem.lifecycle.create(request("db"))
@@ -85,7 +85,7 @@ async def test_endpoints_are_ready_once_their_policy_is_in_force_and_until_they_
 
 
 @in_fake_time
-async def test_a_registration_has_rows_that_are_missing_written_again() -> None:
+async def test_node_registration_republishes_missing_endpoints() -> None:
     setting = Setting()
     await setting.subsystem.lifecycle.create(request("web"))
     setting.node.services.rows.clear()
@@ -100,14 +100,14 @@ async def test_a_registration_has_rows_that_are_missing_written_again() -> None:
 
 
 @in_fake_time
-async def test_rows_that_are_not_withdrawn_yet_are_pending() -> None:
+async def test_agent_status_counts_pending_endpoint_deregistrations() -> None:
     setting = Setting()
     setting.rows.pending = 3
     assert [status.pending for status in setting.subsystem.statuses()] == [3, 0]
 
 
 @in_fake_time
-async def test_the_number_of_endpoints_is_measured() -> None:
+async def test_endpoint_count_is_exported_as_metric() -> None:
     setting, metrics = Setting(), Metrics()
     setting.subsystem.measure(metrics)
     await setting.subsystem.lifecycle.create(request("web"))
@@ -116,7 +116,7 @@ async def test_the_number_of_endpoints_is_measured() -> None:
     assert [labels for labels, count in states if count] == [{"endpoint_state": "ready"}]
 
 
-def test_sockets_and_map_are_given_back() -> None:
+def test_endpoint_manager_shutdown_closes_sockets_and_bpf_map() -> None:
     setting = Setting()
     setting.subsystem.close()
     assert setting.links.closed
@@ -147,7 +147,7 @@ class FailingNode:
         raise OSError(28, "no room")
 
 
-async def test_links_and_map_are_given_back_where_a_pod_can_t_be_brought_back(tmp_path: Path) -> None:
+async def test_failed_endpoint_restore_closes_sockets_and_bpf_map(tmp_path: Path) -> None:
     config, node = configured(tmp_path), FailingNode()
     PodStore(config).records.save(pod(7))
     store, rest = PodStore(config), cast(Any, node)
@@ -157,7 +157,7 @@ async def test_links_and_map_are_given_back_where_a_pod_can_t_be_brought_back(tm
     assert node.objects.map(maps.ENDPOINTS).closed == 2
 
 
-def test_a_store_has_what_a_former_agent_recorded(tmp_path: Path) -> None:
+def test_endpoint_store_loads_records_of_previous_agent(tmp_path: Path) -> None:
     first = PodStore(configured(tmp_path))
     assert (len(first.endpoints), first.gateways()) == (0, set())
     first.records.save(pod(7))
@@ -190,7 +190,7 @@ class NamedLinks:
         return 11 if interface == self.stays else 0
 
 
-async def test_links_are_made_in_the_workers_thread_and_those_that_leave_at_a_time_go_together() -> None:
+async def test_veths_are_created_in_worker_thread_and_deleted_in_batches() -> None:
     named = NamedLinks()
     async with open_worker("links") as worker:
         links = WorkerLinks(cast(PodLinks, named), worker)

@@ -101,7 +101,7 @@ def links(kernel: Kernel) -> PodLinks:
     return made
 
 
-def test_programs_are_attached_before_the_pod_can_send_and_the_pods_end_comes_up_last(kernel: Kernel) -> None:
+def test_bpf_programs_attach_before_pod_side_veth_comes_up(kernel: Kernel) -> None:
     assert links(kernel).connect(LINK) == 11
     assert kernel.journal == [
         "node: delete",
@@ -123,14 +123,14 @@ def test_programs_are_attached_before_the_pod_can_send_and_the_pods_end_comes_up
     ]
 
 
-def test_a_pod_of_both_families_gets_an_address_a_neighbour_and_a_route_of_each(kernel: Kernel) -> None:
+def test_dual_stack_pod_gets_address_neighbour_and_route_per_family(kernel: Kernel) -> None:
     links(kernel).connect(DUAL)
     inside = [step for step in kernel.journal if step.startswith("pod:")]
     assert inside.count("pod: address") == inside.count("pod: neighbour") == inside.count("pod: route") == 2
     assert kernel.journal.count("node: route") == 2
 
 
-def test_ipv6_is_switched_on_only_where_the_pod_has_it(kernel: Kernel) -> None:
+def test_ipv6_is_enabled_on_veth_only_if_pod_has_ipv6_address(kernel: Kernel) -> None:
     made = links(kernel)
     made.connect(LINK)
     assert [step for step in kernel.journal if "=" in step] == ["pod: arp_notify=1"]
@@ -140,13 +140,13 @@ def test_ipv6_is_switched_on_only_where_the_pod_has_it(kernel: Kernel) -> None:
     assert [step for step in kernel.journal if "=" in step] == switches
 
 
-def test_the_pods_end_of_a_link_whose_node_is_gone_is_replaced(kernel: Kernel) -> None:
+def test_stale_pod_side_veth_is_replaced(kernel: Kernel) -> None:
     kernel.devices[True, "eth0"], kernel.mac = 99, LINK.mac
     assert links(kernel).connect(LINK) == 11
     assert kernel.journal[:3] == ["node: delete", "pod: delete", "node: new"]
 
 
-def test_a_device_of_the_pod_that_has_the_wanted_name_is_left_alone(kernel: Kernel) -> None:
+def test_existing_pod_interface_with_requested_name_is_untouched(kernel: Kernel) -> None:
     kernel.devices[True, "eth0"] = 99
     made = links(kernel)
     kernel.devices[False, "other"] = 3
@@ -167,7 +167,7 @@ def test_a_device_of_the_pod_that_has_the_wanted_name_is_left_alone(kernel: Kern
         ("node: sync", "configuration of lxc1 in the host"),
     ],
 )
-def test_a_step_that_the_kernel_refuses_is_named_and_the_link_is_removed(kernel: Kernel, step: str, said: str) -> None:
+def test_veth_is_removed_when_a_setup_step_fails(kernel: Kernel, step: str, said: str) -> None:
     made = links(kernel)
     kernel.refuse = {step: errno.EPERM}
     with pytest.raises(LinkFailed, match=said):
@@ -176,14 +176,14 @@ def test_a_step_that_the_kernel_refuses_is_named_and_the_link_is_removed(kernel:
     assert kernel.journal[-2:] == ["node: delete", "pod: close"]
 
 
-def test_a_node_gets_no_pods_device_into_its_own_namespace(kernel: Kernel) -> None:
+def test_host_netns_is_rejected_as_pod_netns(kernel: Kernel) -> None:
     kernel.devices[True, "cilia_host"] = 3
     with pytest.raises(NoNetworkNamespace, match="this network namespace belongs to a node"):
         links(kernel).connect(LINK)
     assert "node: new" not in kernel.journal
 
 
-def test_a_link_of_that_name_is_replaced(kernel: Kernel) -> None:
+def test_host_veth_with_same_name_is_replaced(kernel: Kernel) -> None:
     made = links(kernel)
     made.connect(LINK)
     made.connect(LINK)
@@ -191,7 +191,7 @@ def test_a_link_of_that_name_is_replaced(kernel: Kernel) -> None:
     assert made.ifindex("lxc1") == 11
 
 
-def test_a_link_that_is_gone_needs_no_removal_and_another_answer_is_an_error(kernel: Kernel) -> None:
+def test_veth_removal_ignores_missing_device_and_raises_other_errors(kernel: Kernel) -> None:
     made = links(kernel)
     made.disconnect("lxc1")
     kernel.refuse = {"node: delete": errno.EBUSY}
@@ -199,12 +199,12 @@ def test_a_link_that_is_gone_needs_no_removal_and_another_answer_is_an_error(ker
         made.disconnect("lxc1")
 
 
-def test_the_socket_is_given_back(kernel: Kernel) -> None:
+def test_closing_veth_manager_closes_netlink_socket(kernel: Kernel) -> None:
     links(kernel).close()
     assert kernel.journal == ["node: close"]
 
 
-def test_a_random_mac_is_local_and_unicast() -> None:
+def test_random_mac_is_locally_administered_unicast() -> None:
     macs = {random_mac() for _ in range(100)}
     assert len(macs) == 100
     for mac in macs:
@@ -212,5 +212,5 @@ def test_a_random_mac_is_local_and_unicast() -> None:
         assert (int(first, 16) & 3, len(rest)) == (2, 5)
 
 
-def test_a_link_has_what_its_pod_has() -> None:
+def test_veth_config_is_built_from_pod_fields() -> None:
     assert PodLink("/run/netns/web", "eth0", pod(1).mac, (("10.1.0.2", "10.1.0.1"),), "lxc1", 1450) == LINK

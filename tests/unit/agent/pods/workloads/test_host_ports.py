@@ -43,15 +43,13 @@ def ways(*views: Any) -> set[tuple[str, int, int, str, int]]:
         (HostPort(8080, 80, "SCTP"), set()),
     ],
 )
-async def test_a_host_port_is_served_at_addresses_of_the_node_and_takes_nothing_of_services(
-    port: HostPort, expected: set[Any]
-) -> None:
+async def test_host_port_uses_node_addresses_without_shadowing_services(port: HostPort, expected: set[Any]) -> None:
     pod = replace(await Node().create(host_ports=(port,)), ipv6=POD6)
     assert ways(view_of(pod, NODE, OWN)) == expected
 
 
 @in_fake_time
-async def test_host_ports_come_and_go_with_their_pod_and_the_nodes_address(
+async def test_host_ports_track_pod_lifecycle_and_node_address(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     kubelet, directory = Kubelet(tmp_path), ServiceDirectory()

@@ -50,14 +50,14 @@ class Agent(Setting):
         return [message for call, message in self.bus.asked if call == "ipam.register"]
 
 
-def test_nodes_of_one_zone_and_role_have_the_same_labels_unless_more_are_wanted() -> None:
+def test_node_labels_are_limited_to_zone_and_role_unless_configured() -> None:
     one, other = (description_of(machine(name=name), config_with()) for name in ("n1", "n2"))
     assert one.labels == other.labels == ("node-role.kubernetes.io/edge=", f"{ZONE}=a")
     wanting = config_with(kubernetes=KubernetesConfig(enabled=True, node_labels=("*/hostname",)), labels=(f"{ZONE}=b",))
     assert description_of(machine(), wanting) == (("kubernetes.io/hostname=n1", f"{ZONE}=b"), "b", ())
 
 
-def test_a_node_takes_the_pod_cidrs_of_its_own_families() -> None:
+def test_node_uses_only_kubernetes_pod_cidrs_of_its_enabled_ip_families() -> None:
     dual = machine("a", "fd00:0::/64", CIDR)
     assert description_of(dual, config_with()).assigned == (CIDR,)
     assert description_of(dual, config_with(pool6="six")).assigned == (CIDR, "fd00::/64")
@@ -65,7 +65,7 @@ def test_a_node_takes_the_pod_cidrs_of_its_own_families() -> None:
         description_of(machine(), config_with(pool6="six"))
 
 
-def test_a_node_may_be_named_as_kubernetes_names_it() -> None:
+def test_kubernetes_node_name_is_accepted_and_normalised() -> None:
     flags = ["--node", "ip-10-0-0-1.ec2.internal", "--ipv4", "192.0.2.1"]
     assert load(Config, flags, {"CILIA_KUBERNETES_ENABLED": "true"}).node == "ip-10-0-0-1-ec2-internal"
     with pytest.raises(BadConfig, match=r"ec2\.internal"):
@@ -81,14 +81,14 @@ def test_a_node_may_be_named_as_kubernetes_names_it() -> None:
         ("--kubernetes-enabled true --node A.b", "node"),
     ],
 )
-def test_an_impossible_setting_is_refused_by_name(flags: str, field: str) -> None:
+def test_invalid_agent_kubernetes_setting_error_names_the_field(flags: str, field: str) -> None:
     with pytest.raises(BadConfig) as caught:
         load(Config, ["--node", "n1", "--ipv4", "192.0.2.1", *flags.split()], {})
     assert caught.value.field == field
 
 
 @in_fake_time
-async def test_a_new_node_waits_for_its_row_and_its_pod_cidr_and_says_for_which(tmp_path: Path) -> None:
+async def test_new_agent_reports_that_it_waits_for_kubernetes_node_and_pod_cidr(tmp_path: Path) -> None:
     agent = Agent(tmp_path)
     async with running(agent.registration.run):
         await asyncio.sleep(60)
@@ -104,7 +104,7 @@ async def test_a_new_node_waits_for_its_row_and_its_pod_cidr_and_says_for_which(
 
 
 @in_fake_time
-async def test_only_a_change_of_what_the_node_takes_is_registered_and_a_restart_knows_it(tmp_path: Path) -> None:
+async def test_only_relevant_kubernetes_node_changes_trigger_reregistration(tmp_path: Path) -> None:
     agent = Agent(tmp_path)
     async with running(agent.registration.run):
         for each in (machine(), machine(name="renamed"), machine("b"), Machine(pod_cidrs=("nonsense",))):
@@ -121,7 +121,7 @@ async def test_only_a_change_of_what_the_node_takes_is_registered_and_a_restart_
 
 
 @in_fake_time
-async def test_a_change_while_the_node_registers_is_registered_too(tmp_path: Path) -> None:
+async def test_kubernetes_node_change_during_registration_is_also_registered(tmp_path: Path) -> None:
     agent = Agent(tmp_path)
     await agent.machine.follow(machine())
     answer = agent.bus.answers["ipam.register"]
@@ -137,7 +137,7 @@ async def test_a_change_while_the_node_registers_is_registered_too(tmp_path: Pat
 
 
 @in_fake_time
-async def test_a_damaged_file_is_set_aside_and_a_disk_that_takes_none_stops_nothing(tmp_path: Path) -> None:
+async def test_corrupt_or_unwritable_node_state_file_does_not_stop_agent(tmp_path: Path) -> None:
     (tmp_path / MACHINE_FILE).write_bytes(b"[\xff")
     agent = Agent(tmp_path)
     assert "has not published" in agent.registration.last_error
@@ -147,7 +147,7 @@ async def test_a_damaged_file_is_set_aside_and_a_disk_that_takes_none_stops_noth
 
 
 @in_fake_time
-async def test_pod_cidrs_neither_grow_nor_go_back(tmp_path: Path) -> None:
+async def test_kubernetes_pod_cidrs_are_never_extended_or_released(tmp_path: Path) -> None:
     agent = Agent(tmp_path)
     registration = agent.registration
     await agent.machine.follow(machine())

@@ -24,7 +24,7 @@ OF_WEB = (
 
 
 @in_fake_time
-async def test_nothing_of_a_pod_is_made_before_its_row_has_come(tmp_path: Path) -> None:
+async def test_cni_add_creates_nothing_until_pod_data_arrives(tmp_path: Path) -> None:
     kubelet = Kubelet(tmp_path)
     adding = asyncio.create_task(kubelet.add())
     await asyncio.sleep(WAIT_SECONDS / 2)
@@ -45,7 +45,7 @@ async def test_nothing_of_a_pod_is_made_before_its_row_has_come(tmp_path: Path) 
         ({"web-0": row("former")}, "the pod of this name has the UID former"),
     ],
 )
-async def test_without_its_row_a_pod_is_told_to_try_again_and_what_is_missing(
+async def test_cni_add_without_pod_data_returns_try_again_later(
     tmp_path: Path, told: dict[str, Workload], said: str
 ) -> None:
     kubelet = Kubelet(tmp_path)
@@ -59,7 +59,7 @@ async def test_without_its_row_a_pod_is_told_to_try_again_and_what_is_missing(
 
 
 @in_fake_time
-async def test_nothing_that_its_owner_says_gives_a_pod_other_labels(tmp_path: Path) -> None:
+async def test_forged_labels_annotations_and_cni_args_do_not_change_identity(tmp_path: Path) -> None:
     """Forged platform labels, annotations and CNI arguments do not change a pod's identity."""
     kubelet = Kubelet(tmp_path)
     forged = {
@@ -80,7 +80,7 @@ async def test_nothing_that_its_owner_says_gives_a_pod_other_labels(tmp_path: Pa
 
 
 @in_fake_time
-async def test_a_container_that_is_no_pod_is_refused_by_plugin_and_hook(tmp_path: Path) -> None:
+async def test_non_pod_container_is_rejected_by_cni_plugin_and_podman_hook(tmp_path: Path) -> None:
     kubelet = Kubelet(tmp_path)
     told = await kubelet.runtime.call("ADD", arguments="K8S_POD_NAMESPACE=shop;K8S_POD_NAME=web-0;LABEL.app=db")
     assert told.document["code"] == Code.INVALID_ENVIRONMENT
@@ -92,7 +92,7 @@ async def test_a_container_that_is_no_pod_is_refused_by_plugin_and_hook(tmp_path
 
 
 @in_fake_time
-async def test_a_call_is_repeated_for_its_own_pod_only(tmp_path: Path) -> None:
+async def test_repeated_cni_add_is_idempotent_only_for_same_pod_uid(tmp_path: Path) -> None:
     kubelet = Kubelet(tmp_path)
     kubelet.tell(row(app="web"))
     assert await kubelet.add() == await kubelet.add()
@@ -108,7 +108,7 @@ async def test_a_call_is_repeated_for_its_own_pod_only(tmp_path: Path) -> None:
         {"hostPort": 8080, "containerPort": 80, "protocol": "UDP", "hostIP": "192.0.2.1"},
     ],
 )
-async def test_host_ports_are_read_as_containerd_and_as_others_write_them(tmp_path: Path, mapping: Any) -> None:
+async def test_cni_port_mappings_are_parsed_in_each_runtime_format(tmp_path: Path, mapping: Any) -> None:
     kubelet = Kubelet(tmp_path)
     kubelet.tell(row())
     await kubelet.add(runtimeConfig={"portMappings": [mapping, {"hostPort": 1, "containerPort": 2}]})
@@ -128,7 +128,7 @@ async def test_host_ports_are_read_as_containerd_and_as_others_write_them(tmp_pa
         ({"hostIP": "::ffff:192.0.2.1"}, "::ffff:192.0.2.1"),
     ],
 )
-async def test_a_host_port_that_is_none_is_refused_with_its_value(tmp_path: Path, wrong: Any, said: str) -> None:
+async def test_invalid_host_port_is_rejected_with_its_value(tmp_path: Path, wrong: Any, said: str) -> None:
     kubelet = Kubelet(tmp_path)
     kubelet.tell(row())
     told = await kubelet.add(runtimeConfig={"portMappings": [{"hostPort": 8080, "containerPort": 80, **wrong}]})

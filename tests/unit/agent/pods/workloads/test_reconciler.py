@@ -26,7 +26,7 @@ async def with_web(directory: Path) -> Kubelet:
 
 
 @in_fake_time
-async def test_every_sandbox_of_a_pod_follows_its_labels_and_its_namespaces(tmp_path: Path) -> None:
+async def test_every_pod_sandbox_tracks_pod_and_namespace_labels(tmp_path: Path) -> None:
     kubelet = await with_web(tmp_path)
     await kubelet.add("again")
     async with running(kubelet.labels.run):
@@ -38,7 +38,7 @@ async def test_every_sandbox_of_a_pod_follows_its_labels_and_its_namespaces(tmp_
 
 
 @in_fake_time
-async def test_a_row_that_goes_returns_or_gains_forged_labels_costs_no_request(tmp_path: Path) -> None:
+async def test_flapping_pod_metadata_or_forged_labels_do_not_relabel_endpoint(tmp_path: Path) -> None:
     """Platform labels forged in an update of a running pod are ignored."""
     kubelet = await with_web(tmp_path)
     kubelet.node.kernel.journal.clear()
@@ -50,7 +50,7 @@ async def test_a_row_that_goes_returns_or_gains_forged_labels_costs_no_request(t
 
 
 @in_fake_time
-async def test_two_pods_of_one_name_never_have_each_others_labels(tmp_path: Path) -> None:
+async def test_same_named_pods_never_swap_labels(tmp_path: Path) -> None:
     kubelet = await with_web(tmp_path)
     async with running(kubelet.labels.run):
         adding = asyncio.create_task(kubelet.add("two", uid="two"))
@@ -65,7 +65,7 @@ async def test_two_pods_of_one_name_never_have_each_others_labels(tmp_path: Path
 
 
 @in_fake_time
-async def test_a_change_during_add_follows_it(tmp_path: Path) -> None:
+async def test_label_change_during_cni_add_is_applied_afterwards(tmp_path: Path) -> None:
     kubelet = Kubelet(tmp_path)
     kubelet.tell(row(app="web"))
     kubelet.node.kernel.slow["link"] = 5
@@ -79,7 +79,7 @@ async def test_a_change_during_add_follows_it(tmp_path: Path) -> None:
 
 
 @in_fake_time
-async def test_a_change_while_no_agent_ran_is_found(tmp_path: Path) -> None:
+async def test_label_change_during_agent_downtime_is_applied(tmp_path: Path) -> None:
     kubelet = await with_web(tmp_path)
     node, known = kubelet.node, kubelet.node.services.identities
     node.start()
@@ -94,7 +94,7 @@ async def test_a_change_while_no_agent_ran_is_found(tmp_path: Path) -> None:
 
 @in_fake_time
 @pytest.mark.parametrize(("fault", "said"), [("identity", "identity is unavailable"), ("policy", "not enforced")])
-async def test_a_change_that_fails_is_told_and_tried_until_it_works(tmp_path: Path, fault: str, said: str) -> None:
+async def test_failed_pod_label_update_is_reported_and_retried(tmp_path: Path, fault: str, said: str) -> None:
     kubelet = await with_web(tmp_path)
     kernel = kubelet.node.kernel
     kernel.realises = fault != "policy"
@@ -131,7 +131,7 @@ async def test_a_pod_with_too_many_labels_delays_no_other_pod(tmp_path: Path) ->
 
 
 @in_fake_time
-async def test_nobody_else_changes_the_labels_of_a_pod_of_kubernetes(tmp_path: Path) -> None:
+async def test_kubernetes_pod_cannot_be_relabelled_through_agent_api(tmp_path: Path) -> None:
     kubelet = await with_web(tmp_path)
     with pytest.raises(BadField, match="kubectl label"):
         await kubelet.node.lifecycle.relabel(RelabelEndpoint(EndpointReference(kubelet.pod().id), {"app": "db"}))
@@ -139,7 +139,7 @@ async def test_nobody_else_changes_the_labels_of_a_pod_of_kubernetes(tmp_path: P
 
 
 @in_fake_time
-async def test_a_running_pod_gets_its_owner_and_keeps_it_under_an_older_watcher(tmp_path: Path) -> None:
+async def test_endpoint_keeps_workload_owner_when_pod_update_omits_it(tmp_path: Path) -> None:
     kubelet = await with_web(tmp_path)
     async with running(kubelet.labels.run):
         for each in (replace(row(app="web"), owner="Deployment/web"), row(app="db")):
@@ -150,7 +150,7 @@ async def test_a_running_pod_gets_its_owner_and_keeps_it_under_an_older_watcher(
 
 @in_fake_time
 @pytest.mark.parametrize("app", ["web", "db"])
-async def test_a_pod_with_too_many_labels_has_no_policy_slot_until_they_are_corrected(tmp_path: Path, app: str) -> None:
+async def test_traffic_of_pod_with_too_many_labels_is_blocked_until_fixed(tmp_path: Path, app: str) -> None:
     kubelet = await with_web(tmp_path)
     node, known = kubelet.node, kubelet.node.services.identities
 

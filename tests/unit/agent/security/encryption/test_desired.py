@@ -16,7 +16,7 @@ def row(name, address, key, since=1, slot=0, **fields):
     return Node(name, address, wireguard=(WireguardKey(slot, key, 51871 + slot, since),), **fields)
 
 
-def test_a_peer_may_send_only_from_its_nodes_addresses():
+def test_wireguard_peer_may_send_only_from_its_nodes_addresses():
     rows = [row("a", ONE, "k", ipv6="2001:db8:0::1"), row("b", TWO, "l", slot=1)]
     assert desired_peers(rows, 0) == {"k": ("a", Peer(ONE, 51871, frozenset({ONE, "2001:db8::1"})))}
     assert desired_peers(rows, 1) == {"l": ("b", Peer(TWO, 51872, frozenset({TWO})))}
@@ -31,23 +31,23 @@ CONFLICTS = {
 
 
 @pytest.mark.parametrize("rows", CONFLICTS.values(), ids=CONFLICTS)
-def test_a_conflict_has_the_same_winner_in_any_order(rows):
+def test_wireguard_peer_conflict_resolution_is_order_independent(rows):
     for order in permutations(rows):
         assert {key: each.node for key, each in desired_peers(order, 0).items()} == {"k": "a"}
 
 
-def test_a_changed_endpoint_causes_no_write():
+def test_roamed_wireguard_endpoint_is_not_reconfigured():
     found = {"k": Peer(TWO, 9, frozenset({ONE}))}
     assert peer_changes(found, desired_peers([row("a", ONE, "k")], 0), set()) == {}
 
 
-def test_a_peer_without_a_row_stays_only_while_its_cluster_is_awaited():
+def test_unknown_wireguard_peer_is_kept_only_until_its_cluster_syncs():
     found = {"k": Peer(ONE, 51871, frozenset({ONE}))}
     assert peer_changes(found, {}, {ONE}) == {}
     assert peer_changes(found, {}, {TWO}) == {"k": None}
 
 
-def test_node_encryption_covers_local_nodes_even_without_a_key():
+def test_node_encryption_covers_local_cluster_nodes_even_without_wireguard_key():
     assert local_addresses([Node("a", ONE), row("west/b", TWO, "k")]) == {ONE}
 
 
@@ -56,6 +56,6 @@ def test_node_encryption_covers_local_nodes_even_without_a_key():
     [(0, 1, 2, False), (0, 5, 2, False), (4, 6, 2, True), (0, 10, 2, True), (0, 10, 1, False)],
     ids=["next step", "one rotation", "missed the deletion", "two rotations", "jump to a mesh's step"],
 )
-def test_a_key_is_replaced_if_its_slot_was_reused_meanwhile(old, new, keys_ns, expected):
+def test_wireguard_key_is_replaced_after_missed_rotation(old, new, keys_ns, expected):
     plans = Plan(step=Step(Phase.STRICT, old), keys_ns=1), Plan(step=Step(Phase.STRICT, new), keys_ns=keys_ns)
     assert has_missed_a_key(*plans) == expected

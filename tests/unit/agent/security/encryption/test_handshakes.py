@@ -3,20 +3,20 @@
 from services.agent.security.encryption.handshakes import BATCH, RETRY_SECONDS, YIELD_SECONDS, Handshakes
 
 
-def test_only_the_end_with_the_lower_key_starts_and_retries():
+def test_only_wireguard_peer_with_lower_key_starts_and_retries_handshake():
     schedule = Handshakes("m")
     assert [schedule.take_due({"a", "z"}, now) for now in (0, 1, RETRY_SECONDS)] == [["z"], [], ["z"]]
     assert schedule.take_due(set(), 100) == []
 
 
-def test_a_new_peer_is_greeted_once_and_later_if_it_should_go_first():
+def test_handshake_with_new_wireguard_peer_is_delayed_if_peer_should_initiate():
     schedule = Handshakes("m")
     schedule.greet(["a", "z"], 0)
     assert [schedule.take_due(set(), now) for now in (0, YIELD_SECONDS, 100)] == [["z"], ["a"], []]
     assert not schedule.has_greetings
 
 
-def test_retries_do_not_starve_the_peers_of_later_batches():
+def test_wireguard_handshake_retries_do_not_starve_other_peers():
     schedule, peers = Handshakes("a"), {f"k{number}" for number in range(3 * BATCH)}
     batches = [schedule.take_due(peers, turn * RETRY_SECONDS) for turn in range(3)]
     assert [len(each) for each in batches] == [BATCH] * 3

@@ -8,20 +8,22 @@ from services.agent.datapath.loader.encryption import LOST_PLAN, PLAN_FILE, Data
 
 
 @pytest.mark.parametrize("phase", Phase)
-def test_a_saved_plan_is_read_back(tmp_path, phase):
+def test_encryption_config_round_trips_through_file(tmp_path, phase):
     plan = Plan(version=7, step=Step(phase, 3), exempt_ports=(22,))
     write_plan(str(tmp_path), plan)
     assert read_plan(str(tmp_path)) == plan
 
 
 @pytest.mark.parametrize("data", [b"", b"{}", b"null", b"\xff", b'{"step":{}}', b'{"step":{"phase":"newer"}}'])
-def test_a_damaged_file_fails_closed(tmp_path, caplog, data):
+def test_corrupt_encryption_config_fails_closed(tmp_path, caplog, data):
     (tmp_path / PLAN_FILE).write_bytes(data)
     assert DatapathEncryption.of(read_plan(str(tmp_path))).is_strict
     assert PLAN_FILE in caplog.text
 
 
 @pytest.mark.parametrize(("device", "expected"), [(0, Plan()), (9, LOST_PLAN)])
-def test_a_missing_file_means_off_only_without_a_device(tmp_path, monkeypatch, device, expected):
+def test_missing_saved_config_disables_encryption_only_without_wireguard_device(
+    tmp_path, monkeypatch, device, expected
+):
     monkeypatch.setattr(encryption, "ifindex", lambda _: device)
     assert read_plan(str(tmp_path)) == expected

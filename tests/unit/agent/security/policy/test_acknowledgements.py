@@ -15,7 +15,7 @@ def acknowledgements(bus: ScriptedBus) -> Acknowledgements:
     return Acknowledgements(bus.as_bus(), NODE, {WEB: 2, DB: 1}.__getitem__, capacity=77)
 
 
-async def test_one_message_says_what_a_hand_over_brought_into_force() -> None:
+async def test_one_acknowledgement_covers_whole_policy_batch() -> None:
     bus = ScriptedBus()
     await acknowledgements(bus).publish({WEB: Revision(5), DB: Revision(6)})
     ((subject, payload),) = bus.published
@@ -26,7 +26,7 @@ async def test_one_message_says_what_a_hand_over_brought_into_force() -> None:
 
 
 @pytest.mark.parametrize("connected", [False, True])
-async def test_a_bus_that_is_away_keeps_nothing_back(connected: bool) -> None:
+async def test_policy_acknowledgement_does_not_block_when_bus_is_down(connected: bool) -> None:
     bus = ScriptedBus()
     bus.connected, bus.refuses_publishing = connected, connected
     await acknowledgements(bus).publish({WEB: Revision(5)})

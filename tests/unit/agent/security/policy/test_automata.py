@@ -30,7 +30,7 @@ async def enforce(agent, sequence, **policies):
     await wait_until(lambda: all(agent.reconciler.realised.get(each) == sequence for each in identities))
 
 
-async def test_automata_are_shared_written_first_and_deleted_after_a_grace_period():
+async def test_dns_pattern_matcher_is_in_bpf_map_before_and_while_policies_use_it():
     agent, present = Agent(), []
     agent.reconciler.dns_rules_changed.subscribe(lambda: present.append(agent.automaton_maps.ids()))
     async with running(*agent.loops):
@@ -47,7 +47,7 @@ async def test_automata_are_shared_written_first_and_deleted_after_a_grace_perio
         await wait_until(lambda: not agent.automaton_maps.ids())
 
 
-async def test_patterns_that_do_not_fit_keep_the_old_policy_until_there_is_room():
+async def test_old_policy_stays_enforced_until_new_dns_patterns_fit_bpf_map():
     agent = Agent(objects=FakeObjects(cilia_dns_patterns=4))
     async with running(*agent.loops):
         await enforce(agent, 1, web={HTTPS: ONE}, db={HTTPS: TWO})
@@ -61,7 +61,7 @@ async def test_patterns_that_do_not_fit_keep_the_old_policy_until_there_is_room(
     assert not agent.reconciler.refused
 
 
-async def test_a_restarted_agent_without_the_bus_keeps_what_is_enforced():
+async def test_restarted_agent_without_nats_keeps_enforced_dns_patterns():
     objects = FakeObjects()
     first = Agent(objects=objects)
     async with running(*first.loops):
@@ -74,7 +74,7 @@ async def test_a_restarted_agent_without_the_bus_keeps_what_is_enforced():
     assert second.reconciler.dns_ports() == {53}
 
 
-async def test_an_automaton_that_another_process_changed_is_written_again():
+async def test_externally_changed_dns_pattern_matcher_map_is_repaired():
     objects = FakeObjects()
     agent, states = Agent(objects=objects), objects.map(maps.DNS_STATES)
     async with running(*agent.loops):
@@ -87,7 +87,7 @@ async def test_an_automaton_that_another_process_changed_is_written_again():
         assert await agent.automata.look() == []
 
 
-async def test_a_list_that_the_engine_had_to_cut_is_refused_with_a_reason():
+async def test_truncated_dns_pattern_list_is_rejected_with_reason():
     patterns = tuple(f"{number}.{'x' * 60}.{'y' * 60}.example.com" for number in range(5000))
     (cut,) = merge_names([RuleEntry(Match(True, 6, 443, 16), ALLOW, "policy", 1, patterns)]).values()
     assert len(cut.names) < len(patterns)

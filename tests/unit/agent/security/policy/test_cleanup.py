@@ -14,7 +14,7 @@ from tests.unit.agent.security.policy.test_reconciler import port
 from tests.unit.agent.tables import turns
 
 
-def test_grace_periods_divide_the_instructions_into_phases() -> None:
+def test_policy_map_cleanup_steps_are_split_into_phases_at_grace_periods() -> None:
     one, two = ClearNextVersion(1), ClearNextVersion(2)
     wait = AwaitGracePeriod()
     assert split_at_grace_periods([one, wait, two, wait]) == ((one,), (two,), ())
@@ -41,7 +41,7 @@ def removal(slot: int, *keys: PolicyKey) -> list[Instruction]:
     return [AwaitGracePeriod(), DeleteEntries(slot, 0, frozenset(keys))]
 
 
-async def test_entries_go_after_the_grace_period_and_their_slot_is_free_then() -> None:
+async def test_policy_map_entries_are_freed_after_rcu_grace_period() -> None:
     maps, done = Log(), list[int]()
     cleanups = Cleanups(maps, maps.synchronize_rcu)
     async with running(cleanups.run):
@@ -54,7 +54,7 @@ async def test_entries_go_after_the_grace_period_and_their_slot_is_free_then() -
     assert (cleanups.busy, cleanups.entries) == (set(), 0)
 
 
-async def test_cleanups_that_come_together_share_their_grace_periods() -> None:
+async def test_concurrent_policy_map_cleanups_share_rcu_grace_periods() -> None:
     maps, done = Log(), list[int]()
     cleanups = Cleanups(maps, maps.synchronize_rcu)
     cleanups.add([1], [*removal(1, port()), AwaitGracePeriod()], lambda: done.append(1))
@@ -69,7 +69,7 @@ async def test_cleanups_that_come_together_share_their_grace_periods() -> None:
     assert maps.said.count("grace period") == 2
 
 
-async def test_a_cleanup_that_comes_during_a_grace_period_takes_the_next() -> None:
+async def test_policy_map_cleanup_queued_during_rcu_grace_period_waits_for_next_one() -> None:
     maps, done = Log(), list[int]()
     cleanups = Cleanups(maps, maps.synchronize_rcu)
     async with running(cleanups.run):

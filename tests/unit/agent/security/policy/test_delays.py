@@ -6,7 +6,7 @@ from services.agent.security.policy.delays import Delays
 WEB, DB = Identity(300), Identity(301)
 
 
-def test_a_hand_over_is_as_late_as_its_oldest_change() -> None:
+def test_policy_enforcement_delay_is_measured_from_oldest_change_in_batch() -> None:
     delays = Delays(iter([1.0, 2.0, 3.0, 5.0]).__next__)
     for identity in (WEB, DB, WEB):
         delays.begin(identity)
@@ -14,7 +14,7 @@ def test_a_hand_over_is_as_late_as_its_oldest_change() -> None:
     assert (sum(delays.histogram.counts), delays.histogram.sum) == (1, 4)
 
 
-def test_a_change_that_found_no_room_waits_on() -> None:
+def test_policy_enforcement_delay_includes_time_waiting_for_map_space() -> None:
     delays = Delays(iter([0.0, 0.0, 1.0, 60.0]).__next__)
     delays.begin(WEB)
     delays.begin(DB)
@@ -23,7 +23,7 @@ def test_a_change_that_found_no_room_waits_on() -> None:
     assert (sum(delays.histogram.counts), delays.histogram.sum) == (2, 61)
 
 
-def test_an_identity_that_left_and_came_back_has_not_waited_meanwhile() -> None:
+def test_policy_enforcement_delay_is_not_recorded_for_identity_that_left_node() -> None:
     delays = Delays()
     delays.begin(WEB)
     delays.forget(WEB)

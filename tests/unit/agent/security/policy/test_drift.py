@@ -27,7 +27,7 @@ def repaired(sets: Sets = SETS, slot: PolicySlot = SLOT) -> tuple[str, ...]:
     return plan_repair(1, OWN, slot, sets, owner=WEB).differences
 
 
-def test_a_slot_as_it_was_written_needs_no_repair() -> None:
+def test_unchanged_policy_map_needs_no_repair() -> None:
     assert repaired() == ()
 
 
@@ -40,12 +40,12 @@ def test_a_slot_as_it_was_written_needs_no_repair() -> None:
         ({(1, 0): {port(): ALLOW}, (1, 1): {port(82): ALLOW}}, "not missing"),
     ],
 )
-def test_changed_missing_foreign_and_stray_entries_are_each_described(sets: Sets, said: str) -> None:
+def test_drift_report_describes_each_kind_of_policy_map_entry_change(sets: Sets, said: str) -> None:
     (difference,) = repaired(sets)
     assert said in difference
 
 
-def test_an_entry_left_over_in_the_other_set_that_went_is_no_difference() -> None:
+def test_missing_entry_of_inactive_policy_version_is_not_reported_as_drift() -> None:
     assert repaired({(1, 0): {port(): ALLOW}}) == ()
 
 
@@ -57,12 +57,12 @@ def test_an_entry_left_over_in_the_other_set_that_went_is_no_difference() -> Non
         (PolicySlot(VERSION, Version(), 0, Identity(4242)), "its identity was 4242, not 300"),
     ],
 )
-def test_the_words_of_a_slot_are_described(slot: PolicySlot, said: str) -> None:
+def test_drift_report_describes_changed_policy_map_metadata(slot: PolicySlot, said: str) -> None:
     (difference,) = repaired(slot=slot)
     assert difference.startswith(said)
 
 
-def test_a_repair_raises_the_revision_above_all_that_programs_may_have_seen() -> None:
+def test_policy_drift_repair_raises_revision_above_any_tampered_value() -> None:
     forged = PolicySlot(Version(40, 0, 1), Version(50, 1, 1), 7, WEB)
     assert plan_repair(1, OWN, forged, SETS, owner=WEB).realised.version.revision == 51
 
@@ -76,7 +76,7 @@ versions = st.builds(Version, st.integers(0, 9), st.integers(0, 1), st.integers(
 
 @settings(max_examples=150, deadline=None)
 @given(entries, entries, entries, versions, versions, st.integers(0, 9), st.sampled_from((0, 300, 4242)))
-def test_whatever_somebody_wrote_the_slot_ends_as_it_was_realised(
+def test_drift_repair_restores_policy_map_after_any_external_write(
     wanted: dict[PolicyKey, PolicyEntry],
     found: dict[PolicyKey, PolicyEntry],
     stray: dict[PolicyKey, PolicyEntry],
@@ -113,7 +113,7 @@ class Looker:
         return found
 
 
-async def test_a_look_mends_what_it_finds_and_the_next_finds_nothing() -> None:
+async def test_drift_check_repairs_policy_and_next_check_is_clean() -> None:
     looker = Looker()
     kernel = looker.agent.maps.kernel
     kernel.entries[1, 0] = {port(): DENY, port(81): ALLOW}
@@ -123,7 +123,7 @@ async def test_a_look_mends_what_it_finds_and_the_next_finds_nothing() -> None:
     assert await looker.drift.look() == []
 
 
-async def test_entries_with_the_right_digest_are_not_decoded() -> None:
+async def test_policy_drift_check_skips_decoding_when_digest_matches() -> None:
     looker = Looker()
     maps, kernel = looker.agent.maps, looker.agent.maps.kernel
     for _ in range(3):
@@ -135,7 +135,7 @@ async def test_entries_with_the_right_digest_are_not_decoded() -> None:
 
 
 @pytest.mark.parametrize("field", ["current", "policy_epoch"])
-async def test_words_are_compared_though_entries_are_as_they_were(field: str) -> None:
+async def test_policy_drift_check_verifies_metadata_even_if_entries_match(field: str) -> None:
     looker = Looker()
     assert await looker.drift.look() == []
     word = looker.agent.maps.kernel.words[1]
@@ -143,28 +143,28 @@ async def test_words_are_compared_though_entries_are_as_they_were(field: str) ->
     assert [drift.part for drift in await looker.drift.look()] == ["policy of slot 1"]
 
 
-async def test_a_slot_that_nobody_owns_is_emptied() -> None:
+async def test_drift_check_removes_policy_entries_that_belong_to_no_identity() -> None:
     looker = Looker()
     looker.agent.maps.kernel.entries[5, 0] = many(2)  # type: ignore[assignment]
     assert [drift.part for drift in await looker.drift.look()] == ["policy of slot 5"]
     assert looker.agent.maps.kernel.count() == 1
 
 
-async def test_a_slot_that_we_change_ourselves_meanwhile_is_left_to_the_next_look() -> None:
+async def test_drift_check_skips_policy_that_is_updated_concurrently() -> None:
     looker = Looker()
     looker.agent.maps.kernel.entries[1, 0] = {port(): DENY}
     looker.during = lambda: looker.agent.reconciler.repaired(1, left({port(): DENY}))
     assert await looker.drift.look() == []
 
 
-async def test_a_slot_that_is_being_cleaned_up_is_left_alone() -> None:
+async def test_drift_check_skips_policy_whose_old_entries_are_being_removed() -> None:
     looker = Looker()
     looker.agent.maps.kernel.entries[1, 0] = {port(): DENY}
     looker.agent.reconciler.cleanups.add([1], [], lambda: None)
     assert await looker.drift.look() == []
 
 
-async def test_a_repair_without_room_is_said_and_others_go_on(
+async def test_policy_drift_repair_continues_after_one_repair_fails_on_full_map(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     looker = Looker()

@@ -106,7 +106,7 @@ class Node:
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-async def test_every_request_gets_its_old_or_its_new_verdict_during_a_change(monkeypatch, restarts):
+async def test_http_request_gets_old_or_new_verdict_during_policy_change(monkeypatch, restarts):
     for first, second in permutations(POLICIES, 2):
         new, _ = (await Node(monkeypatch).apply(second))[-1]
         old, _ = (await (node := Node(monkeypatch)).apply(first))[-1]
@@ -117,7 +117,7 @@ async def test_every_request_gets_its_old_or_its_new_verdict_during_a_change(mon
 
 
 @pytest.mark.parametrize("in_two_changes", [False, True])
-async def test_a_new_peer_does_not_get_a_removed_path_while_cilia_proxy_is_frozen(monkeypatch, in_two_changes):
+async def test_newly_allowed_peer_cannot_access_removed_http_path_while_proxy_is_frozen(monkeypatch, in_two_changes):
     node, denial = Node(monkeypatch), plain(300, deny=True)
     await node.apply(http("ab") | denial)
     node.is_frozen = True
@@ -127,14 +127,14 @@ async def test_a_new_peer_does_not_get_a_removed_path_while_cilia_proxy_is_froze
     assert "keep their previous rules" in "".join(node.proxy.warnings())
 
 
-async def test_a_change_of_only_rules_or_only_peers_adds_no_listener(monkeypatch):
+async def test_changing_only_http_rules_or_only_peers_adds_no_envoy_listener(monkeypatch):
     node = Node(monkeypatch)
     for policy in http("a"), http("b") | plain(300, port=81), http("b") | plain(300, deny=True), http("b"), http("c"):
         await node.apply(policy)
         assert len(node.envoy) == 1
 
 
-async def test_status_warns_if_names_with_header_actions_overlap_in_too_many_ways(monkeypatch):
+async def test_agent_status_warns_of_too_many_overlapping_fqdn_header_rules(monkeypatch):
     deleting = HttpRule(headers=(HeaderMatch("authorization", "x", mismatch=HeaderMismatch.DELETE),))
     rules = [Layer7Rule(7, ord(each), (deleting,), fqdns=(f"*{each}*.test",)) for each in "abcdefgh"]
     node = Node(monkeypatch)
@@ -149,7 +149,7 @@ def change(table, path):
     return entry.precedence
 
 
-def test_a_superseded_version_stays_until_it_is_idle_even_if_its_rules_are_gone():
+def test_superseded_envoy_listener_stays_until_idle_even_without_rules():
     table = ListenerTable()
     first, second, third = (change(table, path) for path in PATHS)
     assert (table.retiring(1), table.retiring(LINGER_SECONDS)) == ((), (first, second))
@@ -162,13 +162,13 @@ def test_a_superseded_version_stays_until_it_is_idle_even_if_its_rules_are_gone(
     assert not table.listeners()
 
 
-def test_a_listener_without_a_free_version_is_replaced():
+def test_envoy_listener_is_replaced_when_its_version_numbers_run_out():
     table = ListenerTable()
     ids = [change(table, str(each)) for each in range(65)]
     assert (len(set(ids)), len(set(map(without_version, ids[:64])))) == (65, 1)
 
 
-async def test_listeners_without_rules_do_not_wait_for_a_dead_cilia_proxy(monkeypatch):
+async def test_envoy_listeners_without_rules_do_not_wait_for_dead_proxy_supervisor(monkeypatch):
     monkeypatch.setattr("services.agent.security.proxy.listeners.LINGER_SECONDS", 0)
     await (node := Node(monkeypatch)).apply(http("a"))
     await node.apply({})
@@ -178,7 +178,7 @@ async def test_listeners_without_rules_do_not_wait_for_a_dead_cilia_proxy(monkey
     assert not node.written.listeners
 
 
-def test_a_renumbered_peer_set_needs_another_version_only_if_its_members_or_verdicts_change():
+def test_renumbering_policy_peer_group_keeps_envoy_listener_unless_contents_change():
     def in_set(number, paths, members=(300,)):
         (entry,) = http(paths).values()
         membership = {PolicyKey(False, each, 0, 0, 0): PolicyEntry(False, 0, peer_set=number) for each in members}

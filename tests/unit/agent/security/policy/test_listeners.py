@@ -19,20 +19,20 @@ def ids(table, entries, subject=WEB):
     return {each.precedence for each in table.assign(subject, entries, {}).entries.values()}
 
 
-def test_rules_policies_and_peer_sets_change_without_a_new_listener():
+def test_envoy_listener_is_reused_when_rules_policies_or_peers_change():
     table = ListenerTable()
     assert ids(table, entry()) == ids(table, entry("/b", cookie=9, peer=5)) == ids(ListenerTable(), entry())
     assert [each.policy.rules[0].http[0].path for each in table.listeners()] == ["/b"]
 
 
-def test_other_selectors_server_names_or_subjects_need_another_listener():
+def test_different_selectors_sni_or_identities_get_separate_envoy_listeners():
     table = ListenerTable()
     for entries, subject in ((entry(), 1), (entry(), 2), (entry(peers=1), 1), (entry(server_names=("a.test",)), 1)):
         ids(table, entries, subject)
     assert len({each.id for each in table.listeners()}) == 4
 
 
-def test_connections_keep_their_listener_while_a_wider_allow_comes_and_goes():
+def test_connections_keep_envoy_listener_when_wider_allow_rule_is_added_and_removed():
     def assign(twins):
         (restricted,) = table.assign(WEB, entry(), {}, dict.fromkeys(entry(), twins)).entries.values()
         table.settle(WEB, 0)
@@ -49,11 +49,11 @@ def test_connections_keep_their_listener_while_a_wider_allow_comes_and_goes():
         assert assign(twins) == (other, {used: Unmatched.ALLOW, other: Unmatched.DENY})
 
 
-def test_different_rules_never_share_a_listener():
+def test_different_l7_rules_never_share_an_envoy_listener():
     assert len(ids(ListenerTable(), entry("/a", peer=1) | entry("/b", peer=2))) == 2
 
 
-def test_a_listener_of_the_previous_agent_stays_until_the_kernel_has_switched():
+def test_envoy_listener_from_before_restart_stays_until_policy_map_switches():
     old = ids(previous := ListenerTable(), entry())
     assert [each.policy.unmatched for each in previous.listeners({WEB})] == [Unmatched.DENY, Unmatched.AUDIT]
     table = ListenerTable(previous.listeners({WEB}))
@@ -64,7 +64,7 @@ def test_a_listener_of_the_previous_agent_stays_until_the_kernel_has_switched():
     assert {each.id for each in table.listeners()} == new
 
 
-def test_five_lists_of_names_combine_in_full_and_more_are_bounded():
+def test_all_fqdn_rule_combinations_are_precomputed_only_for_up_to_five_name_lists():
     lists = tuple((f"{number}.test",) for number in range(20))
     assert sorted(find_combinations(lists[:5]).listed) == list(range(1, 32))
     assert len(set(find_combinations(lists).listed)) == 20 + MAX_UNIONS

@@ -23,7 +23,7 @@ def agent():
     return agent
 
 
-async def test_only_the_overflowing_identity_is_locked_down_and_only_until_it_fits(agent):
+async def test_policy_map_overflow_locks_down_only_affected_identity_until_policy_fits(agent):
     async with running(*agent.loops):
         agent.resolve(5, web=many(9), db=many(3))
         await until(lambda: agent.maps.kernel.count() == 3)
@@ -35,13 +35,13 @@ async def test_only_the_overflowing_identity_is_locked_down_and_only_until_it_fi
         assert (agent.reconciler.locked_down, agent.in_force(WEB)) == ([], many(9))
 
 
-async def test_a_policy_that_fits_only_without_its_predecessor_is_enforced(agent):
+async def test_policy_that_fits_map_only_after_removing_old_version_is_enforced(agent):
     async with running(*agent.loops):
         agent.resolve(5, web=many(7))
         await until(lambda: agent.in_force(WEB) == many(7))
 
 
-async def test_entries_that_are_about_to_be_freed_cause_no_lockdown(agent):
+async def test_policy_map_entries_pending_removal_cause_no_overflow_lockdown(agent):
     async with running(*agent.loops):
         await turns()
         agent.grace.clear()
@@ -54,7 +54,7 @@ async def test_entries_that_are_about_to_be_freed_cause_no_lockdown(agent):
         await until(lambda: agent.in_force(WEB) == many(4))
 
 
-async def test_a_shared_set_that_overflows_locks_its_subjects_down(agent):
+async def test_policy_map_overflow_by_shared_peer_list_locks_down_identities_using_it(agent):
     async with running(*agent.loops):
         agent.resolve(5, web=LIMITED)
         await publish(agent, 5, 1)
@@ -64,7 +64,7 @@ async def test_a_shared_set_that_overflows_locks_its_subjects_down(agent):
         await until(lambda: agent.reconciler.in_force(WEB))
 
 
-async def test_a_wait_fails_and_the_endpoint_says_why_until_the_lockdown_ends(agent):
+async def test_wait_for_policy_fails_with_reason_during_map_overflow_lockdown(agent):
     """``--wait`` ends when a node acknowledges the revision, or answers ``policy-wait``."""
     api = Setting(agent.reconciler)
     async with running(*agent.loops):

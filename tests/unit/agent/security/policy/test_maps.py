@@ -56,14 +56,14 @@ def in_force(maps: PolicyMaps) -> dict[int, Entries]:
     return {slot: maps.read_entries(slot) for slot in OLD}
 
 
-def test_what_was_realised_is_read_back_by_a_successor(objects: FakeObjects) -> None:
+def test_restarted_agent_reads_back_enforced_policy(objects: FakeObjects) -> None:
     maps = open_maps(objects)
     maps.perform(steps(maps, OLD))
     assert in_force(maps) == OLD
     assert {slot: state.entries for slot, state in realised(open_maps(objects)).items()} == OLD
 
 
-def test_what_is_as_it_should_be_is_no_change_that_flows_would_have_to_look_at(objects: FakeObjects) -> None:
+def test_unchanged_policy_does_not_increment_datapath_change_counter(objects: FakeObjects) -> None:
     opened, word = open_maps(objects), objects.array(maps.CHANGE)
     opened.perform(steps(opened, OLD))
     before = word.load_u32(0)
@@ -72,9 +72,7 @@ def test_what_is_as_it_should_be_is_no_change_that_flows_would_have_to_look_at(o
 
 
 @pytest.mark.parametrize("survived", range(12))
-def test_after_death_at_any_instruction_the_policy_is_the_old_or_the_new_and_the_successor_finishes(
-    objects: FakeObjects, survived: int
-) -> None:
+def test_policy_map_update_stays_atomic_across_agent_crash(objects: FakeObjects, survived: int) -> None:
     maps = open_maps(objects)
     maps.perform(steps(maps, OLD))
     maps.perform(steps(maps, NEW)[:survived])
@@ -86,7 +84,7 @@ def test_after_death_at_any_instruction_the_policy_is_the_old_or_the_new_and_the
     assert not any(state.leftover for state in realised(successor).values())
 
 
-def test_a_slot_is_read_with_its_identity_and_a_pending_switch(objects: FakeObjects) -> None:
+def test_policy_read_from_bpf_maps_includes_identity_and_staged_version(objects: FakeObjects) -> None:
     maps = open_maps(objects)
     maps.perform(steps(maps, OLD))
     maps.perform([StoreIdentity(1, WEB)])
@@ -100,7 +98,7 @@ def test_a_slot_is_read_with_its_identity_and_a_pending_switch(objects: FakeObje
     assert maps.read_slot(1).next.revision == 2
 
 
-def test_a_slot_that_was_released_keeps_its_revision_for_the_next_identity(objects: FakeObjects) -> None:
+def test_released_policy_map_index_keeps_its_revision(objects: FakeObjects) -> None:
     maps = open_maps(objects)
     maps.perform(steps(maps, OLD))
     gone = plan_release(1, realised(maps)[1])
@@ -109,18 +107,18 @@ def test_a_slot_that_was_released_keeps_its_revision_for_the_next_identity(objec
     assert (left.identity, left.realised) == (0, RealisedPolicy(Version(2, 1), {}))
 
 
-def test_entries_without_room_are_refused(objects: FakeObjects) -> None:
+def test_write_to_full_policy_map_raises_error(objects: FakeObjects) -> None:
     maps = open_maps(objects)
     with pytest.raises(MapFull):
         maps.perform([PutEntries(1, 0, {port(number): ALLOW for number in range(21)})])
 
 
-def test_grace_periods_are_not_for_the_maps(objects: FakeObjects) -> None:
+def test_policy_map_writer_refuses_to_block_on_rcu_grace_period(objects: FakeObjects) -> None:
     with pytest.raises(ValueError, match="worker thread"):
         open_maps(objects).perform([AwaitGracePeriod()])
 
 
-def test_every_change_is_counted_so_that_no_denial_outlives_it(objects: FakeObjects) -> None:
+def test_every_policy_write_increments_datapath_change_counter(objects: FakeObjects) -> None:
     policy = open_maps(objects)
     count = objects.array(maps.CHANGE)
     policy.perform([PutEntries(1, 0, {port(): ALLOW})])
@@ -154,7 +152,7 @@ entries = st.builds(
 
 
 @given(st.dictionaries(keys, entries, max_size=20), st.integers(0, 1))
-def test_any_entries_are_read_as_they_were_written(wanted: dict[PolicyKey, PolicyEntry], entry_set: int) -> None:
+def test_policy_entries_round_trip_through_bpf_map(wanted: dict[PolicyKey, PolicyEntry], entry_set: int) -> None:
     maps = open_maps(FakeObjects(cilia_policy_slots=8, cilia_policy=20))
     maps.perform([PutEntries(5, entry_set, wanted)])
     assert maps.read_sets() == ({(5, entry_set): wanted} if wanted else {})
@@ -170,7 +168,7 @@ def test_any_entries_are_read_as_they_were_written(wanted: dict[PolicyKey, Polic
         st.integers(0, 3),
     )
 )
-def test_any_version_is_read_as_it_was_stored(version: Version) -> None:
+def test_policy_version_round_trips_through_bpf_map(version: Version) -> None:
     maps = open_maps(FakeObjects(cilia_policy_slots=8))
     maps.perform([StoreVersion(3, version)])
     assert maps.read_slot(3).current == version

@@ -16,16 +16,16 @@ def told_apart(*entries: tuple[int, PolicyEntry]) -> frozenset[Identity]:
     return peers_told_apart((PolicyKey(False, Identity(peer), 6, 80, 16), entry) for peer, entry in entries)
 
 
-def test_without_a_word_about_any_pod_it_is_those_that_are_named() -> None:
+def test_ipcache_tracks_all_policy_peers_if_no_rule_matches_every_pod() -> None:
     assert told_apart((0, ALLOW), (WEB, ALLOW), (DB, DENY)) == {WEB, DB}
 
 
-def test_who_fares_as_any_pod_is_not_told_apart() -> None:
+def test_ipcache_skips_policy_peer_with_same_verdict_as_all_pods_rule() -> None:
     any_pod = (Reserved.POD, ALLOW)
     assert told_apart(any_pod, (WEB, ALLOW), (DB, DENY)) == {DB, INIT, HEALTH}
     assert told_apart(any_pod, (WEB, ALLOW), (INIT, ALLOW), (HEALTH, ALLOW)) == frozenset()
 
 
-def test_nodes_prefixes_the_world_and_sets_are_no_pods() -> None:
+def test_agent_does_not_subscribe_to_pod_ips_for_non_pod_policy_peers() -> None:
     others = (Reserved.HOST, Reserved.WORLD, Reserved.REMOTE_NODE, 1 << 24 | 5, 2 << 24 | 5, FIRST_PEER_SET + 1)
     assert told_apart(*((peer, ALLOW) for peer in others)) == frozenset()

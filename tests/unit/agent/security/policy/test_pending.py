@@ -4,7 +4,7 @@ from services.agent.security.policy.pending import PendingGroups
 ONE, TWO, THREE, FOUR = map(Identity, (301, 302, 303, 304))
 
 
-def test_what_changed_in_one_act_waits_for_its_slowest() -> None:
+def test_policies_changed_together_stay_pending_until_all_are_ready() -> None:
     pending = PendingGroups()
     pending.add([ONE, TWO])
     pending.add([THREE])
@@ -13,7 +13,7 @@ def test_what_changed_in_one_act_waits_for_its_slowest() -> None:
     assert pending.take(lambda _: True) == set()
 
 
-def test_acts_that_share_a_subject_become_one() -> None:
+def test_pending_policy_changes_sharing_an_identity_are_merged() -> None:
     pending = PendingGroups()
     pending.add([ONE, TWO])
     pending.add([THREE, FOUR])
@@ -22,7 +22,7 @@ def test_acts_that_share_a_subject_become_one() -> None:
     assert pending.take(lambda _: True) == {ONE, TWO, THREE, FOUR}
 
 
-def test_nothing_is_no_act() -> None:
+def test_empty_policy_change_is_not_queued() -> None:
     pending = PendingGroups()
     pending.add([])
     assert pending.take(lambda _: False) == set()

@@ -30,13 +30,13 @@ def change(before: RealisedPolicy, desired: Entries, slot: int = 1) -> Change:
     return Change(slot, Identity(1000 + slot), before, desired)
 
 
-def test_shapes_follow_the_map_header() -> None:
+def test_policy_map_key_types_match_bpf_header() -> None:
     assert shape_of(PolicyKey(False, Identity(0), 0, 0, 0)) == 0
     assert shape_of(PolicyKey(False, Identity(0), 6, 0, 0)) == 1
     assert shape_of(port(0)) == 17
 
 
-def test_a_first_realisation_writes_the_entries_before_the_word() -> None:
+def test_first_policy_of_identity_writes_map_entries_before_activating_them() -> None:
     steps = plan([change(UNREALISED, {port(0): ALLOW})], policy_epoch=0, free=10)
     assert steps.visible == (
         PutEntries(1, 1, {port(0): ALLOW}),
@@ -45,19 +45,19 @@ def test_a_first_realisation_writes_the_entries_before_the_word() -> None:
     assert steps.cleanup == ()
 
 
-def test_an_unrealised_subject_without_entries_is_realised_as_deny_all() -> None:
+def test_new_identity_without_policy_entries_gets_deny_all() -> None:
     steps = plan([change(UNREALISED, {})], policy_epoch=0, free=0)
     assert steps.visible == (StoreVersion(1, Version(1, 1, 0, named_only=0b11)),)
 
 
-def test_a_new_peer_is_added_in_place_without_a_new_revision() -> None:
+def test_new_peer_is_added_to_policy_map_in_place_without_revision_bump() -> None:
     old = {port(300): ALLOW}
     steps = plan([change(realised(old), {**old, port(301): ALLOW})], policy_epoch=0, free=10)
     assert steps.visible == (PutEntries(1, 0, {port(301): ALLOW}),)
     assert steps.after[1].version.revision == 3
 
 
-def test_a_peer_that_leaves_is_removed_in_place_and_flows_are_decided_again() -> None:
+def test_removing_peer_from_policy_map_in_place_reevaluates_flows() -> None:
     old = {port(300): ALLOW, port(301): ALLOW}
     steps = plan([change(realised(old), {port(300): ALLOW})], policy_epoch=0, free=0)
     assert steps.visible == (
@@ -66,20 +66,20 @@ def test_a_peer_that_leaves_is_removed_in_place_and_flows_are_decided_again() ->
     )
 
 
-def test_another_port_for_a_known_peer_is_a_change_of_rules() -> None:
+def test_new_port_for_existing_peer_does_not_count_as_peer_only_policy_change() -> None:
     assert not is_churn({port(300): ALLOW}, {port(300): ALLOW, port(300, 81): ALLOW})
 
 
-def test_a_deny_for_any_peer_forbids_changes_in_place() -> None:
+def test_wildcard_deny_prevents_in_place_policy_map_update() -> None:
     assert not is_churn({port(0): DENY}, {port(0): DENY, port(300): ALLOW})
 
 
-def test_what_is_in_force_already_needs_no_instruction() -> None:
+def test_unchanged_policy_causes_no_map_writes() -> None:
     old = {port(300): ALLOW}
     assert plan([change(realised(old), dict(old))], policy_epoch=0, free=0).visible == ()
 
 
-def test_a_policy_that_does_not_fit_is_refused_by_name_and_the_others_go_on() -> None:
+def test_oversized_policy_is_rejected_and_others_are_applied() -> None:
     steps = plan(
         [change(UNREALISED, {port(0): ALLOW, port(1): ALLOW}), change(UNREALISED, {port(0): ALLOW}, slot=2)],
         policy_epoch=0,
@@ -91,7 +91,7 @@ def test_a_policy_that_does_not_fit_is_refused_by_name_and_the_others_go_on() ->
     assert list(steps.after) == [2]
 
 
-def test_an_identity_that_entries_do_not_know_inherits_those_of_another() -> None:
+def test_new_identity_inherits_policy_entries_of_its_parent_identity() -> None:
     entries = {port(9): ALLOW, port(9, 443, egress=True): DENY, port(300): ALLOW, port(5): DENY}
     heirs = {Identity(70): Identity(9), Identity(71): Identity(9), Identity(5): Identity(9), Identity(72): Identity(8)}
     expected = {port(heir): ALLOW for heir in (70, 71)} | {port(heir, 443, egress=True): DENY for heir in (70, 71)}

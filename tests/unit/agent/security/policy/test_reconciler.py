@@ -122,7 +122,7 @@ class Agent:
         return self.maps.in_force(self.reconciler.slot(identity))
 
 
-async def test_policy_is_in_force_once_it_is_known_and_is_acknowledged() -> None:
+async def test_resolved_policy_is_enforced_and_acknowledged() -> None:
     agent = Agent()
     async with running(*agent.loops):
         assert agent.reconciler.ensure(WEB) == 1
@@ -137,7 +137,7 @@ async def test_policy_is_in_force_once_it_is_known_and_is_acknowledged() -> None
     assert agent.reconciler.read(WEB) == {port(): ALLOW}
 
 
-async def test_an_empty_policy_is_realised_as_well() -> None:
+async def test_empty_policy_is_also_enforced() -> None:
     agent = Agent()
     async with running(*agent.loops):
         agent.reconciler.ensure(WEB)
@@ -146,7 +146,7 @@ async def test_an_empty_policy_is_realised_as_well() -> None:
     assert agent.reconciler.realised == {WEB: 5}
 
 
-async def test_what_changes_together_comes_into_force_by_one_store() -> None:
+async def test_policies_changed_together_activate_with_one_atomic_map_write() -> None:
     agent = Agent()
     async with running(*agent.loops):
         for identity in (WEB, DB):
@@ -162,7 +162,7 @@ async def test_what_changes_together_comes_into_force_by_one_store() -> None:
     assert agent.acknowledged[-1] == {WEB: 6, DB: 6}
 
 
-async def test_a_waiting_pod_does_not_activate_half_of_a_change() -> None:
+async def test_pod_waiting_for_policy_does_not_trigger_partial_policy_activation() -> None:
     agent = Agent()
     async with running(*agent.loops), asyncio.TaskGroup() as group:
         for identity in (WEB, DB):
@@ -180,7 +180,7 @@ async def test_a_waiting_pod_does_not_activate_half_of_a_change() -> None:
     assert agent.reconciler.counters.hand_overs == 2
 
 
-async def test_during_a_grace_period_a_slot_is_left_alone_and_what_comes_is_one_change() -> None:
+async def test_policy_changes_during_rcu_grace_period_are_coalesced() -> None:
     agent = Agent()
     async with running(*agent.loops):
         agent.reconciler.ensure(WEB)
@@ -199,7 +199,7 @@ async def test_during_a_grace_period_a_slot_is_left_alone_and_what_comes_is_one_
     assert {WEB: 3} not in agent.acknowledged
 
 
-async def test_another_identity_does_not_wait_for_a_grace_period() -> None:
+async def test_rcu_grace_period_of_one_identity_does_not_delay_policy_of_another() -> None:
     agent = Agent()
     async with running(*agent.loops):
         for identity in (WEB, DB):
@@ -213,7 +213,7 @@ async def test_another_identity_does_not_wait_for_a_grace_period() -> None:
         await until(lambda: agent.in_force(DB) == {port(): ALLOW})
 
 
-async def test_an_act_of_which_one_slot_is_busy_waits_as_a_whole() -> None:
+async def test_policy_batch_waits_while_one_identitys_previous_update_is_unfinished() -> None:
     agent = Agent()
     async with running(*agent.loops):
         for identity in (WEB, DB):
@@ -230,7 +230,7 @@ async def test_an_act_of_which_one_slot_is_busy_waits_as_a_whole() -> None:
         await until(lambda: agent.in_force(WEB) == agent.in_force(DB) == {port(81): ALLOW})
 
 
-async def test_a_policy_without_room_leaves_the_older_one_and_is_named() -> None:
+async def test_oversized_policy_is_reported_and_old_policy_stays() -> None:
     agent = Agent(FakePolicyMaps(capacity=10))
     async with running(*agent.loops):
         agent.reconciler.ensure(WEB)
@@ -245,7 +245,7 @@ async def test_a_policy_without_room_leaves_the_older_one_and_is_named() -> None
     assert agent.reconciler.counters.refused == 1
 
 
-async def test_a_policy_without_room_comes_into_force_when_another_one_goes() -> None:
+async def test_policy_that_overflowed_map_is_enforced_when_another_is_removed() -> None:
     agent = Agent(FakePolicyMaps(capacity=10))
     async with running(*agent.loops):
         for identity in (WEB, DB):
@@ -259,7 +259,7 @@ async def test_a_policy_without_room_comes_into_force_when_another_one_goes() ->
     assert agent.reconciler.refused == {}
 
 
-async def test_a_policy_without_room_comes_into_force_when_another_one_shrinks() -> None:
+async def test_policy_that_overflowed_map_is_enforced_when_another_shrinks() -> None:
     agent = Agent(FakePolicyMaps(capacity=12))
     async with running(*agent.loops):
         for identity in (WEB, DB):
@@ -273,7 +273,7 @@ async def test_a_policy_without_room_comes_into_force_when_another_one_shrinks()
     assert agent.reconciler.entries == 7
 
 
-async def test_an_identity_that_lives_here_no_more_gives_its_slot_back_after_its_entries() -> None:
+async def test_policy_map_entries_are_freed_when_identity_leaves_node() -> None:
     agent = Agent(FakePolicyMaps(slots=2))
     async with running(*agent.loops):
         slot = agent.reconciler.ensure(WEB)
@@ -288,7 +288,7 @@ async def test_an_identity_that_lives_here_no_more_gives_its_slot_back_after_its
         assert agent.reconciler.ensure(DB) == slot
 
 
-async def test_an_identity_that_returns_during_its_release_keeps_its_slot() -> None:
+async def test_identity_returning_to_node_during_cleanup_keeps_its_policy_map_index() -> None:
     agent = Agent()
     async with running(*agent.loops):
         slot = agent.reconciler.ensure(WEB)
@@ -303,7 +303,7 @@ async def test_an_identity_that_returns_during_its_release_keeps_its_slot() -> N
     assert agent.maps.identities[slot] == WEB
 
 
-async def test_after_a_restart_the_former_policy_holds_until_the_new_one_is_known() -> None:
+async def test_old_policy_stays_enforced_after_restart_until_new_policy_arrives() -> None:
     agent = Agent(FakePolicyMaps({1: (WEB, left({port(): ALLOW}))}))
     async with running(*agent.loops):
         assert agent.reconciler.ensure(WEB) == 1
@@ -316,7 +316,7 @@ async def test_after_a_restart_the_former_policy_holds_until_the_new_one_is_know
     assert agent.in_force(WEB) == {port(): ALLOW, port(81, 500): ALLOW}
 
 
-async def test_after_a_restart_slots_of_identities_that_live_here_no_more_are_freed() -> None:
+async def test_agent_restart_frees_policies_of_identities_no_longer_on_node() -> None:
     agent = Agent(FakePolicyMaps({1: (WEB, left({port(): ALLOW})), 2: (DB, left(many(3)))}))
     async with running(*agent.loops):
         agent.reconciler.ensure(WEB)
@@ -324,7 +324,7 @@ async def test_after_a_restart_slots_of_identities_that_live_here_no_more_are_fr
         await until(lambda: agent.maps.kernel.count() == 1)
 
 
-async def test_what_an_agent_left_in_the_other_set_when_it_died_is_removed() -> None:
+async def test_agent_restart_removes_leftover_entries_of_inactive_policy_version() -> None:
     agent = Agent(FakePolicyMaps({1: (WEB, left({port(): ALLOW}, many(3)))}))
     async with running(*agent.loops):
         agent.reconciler.ensure(WEB)
@@ -333,7 +333,7 @@ async def test_what_an_agent_left_in_the_other_set_when_it_died_is_removed() -> 
     assert agent.reconciler.entries == 1
 
 
-async def test_a_wait_for_realisation_ends_when_the_policy_is_in_force() -> None:
+async def test_wait_for_policy_ends_when_policy_is_enforced() -> None:
     agent = Agent()
     async with running(*agent.loops):
         agent.reconciler.ensure(WEB)
@@ -346,7 +346,7 @@ async def test_a_wait_for_realisation_ends_when_the_policy_is_in_force() -> None
             await waiting
 
 
-async def test_a_wait_for_realisation_ends_at_once_for_an_identity_that_has_rows() -> None:
+async def test_wait_for_policy_ends_promptly_for_already_resolved_identity() -> None:
     agent = Agent()
     async with running(*agent.loops), asyncio.timeout(30):
         agent.reconciler.ensure(WEB)
@@ -355,7 +355,7 @@ async def test_a_wait_for_realisation_ends_at_once_for_an_identity_that_has_rows
     assert agent.in_force(WEB) == {port(): ALLOW}
 
 
-async def test_a_wait_for_a_policy_that_never_fitted_fails() -> None:
+async def test_wait_for_policy_fails_if_policy_never_fits_map() -> None:
     agent = Agent(FakePolicyMaps(capacity=3))
     async with running(*agent.loops), asyncio.timeout(30):
         agent.reconciler.ensure(WEB)
@@ -364,7 +364,7 @@ async def test_a_wait_for_a_policy_that_never_fitted_fails() -> None:
             await agent.reconciler.wait_realised(WEB, Revision(4))
 
 
-async def test_a_revision_is_reached_when_all_that_live_here_have_it_in_force() -> None:
+async def test_policy_revision_is_reached_when_all_local_identities_enforce_it() -> None:
     agent = Agent()
     async with running(*agent.loops):
         for identity in (WEB, DB):
@@ -378,7 +378,7 @@ async def test_a_revision_is_reached_when_all_that_live_here_have_it_in_force() 
             await waiting
 
 
-async def test_a_revision_is_reached_without_an_identity_that_ceases_to_live_here() -> None:
+async def test_wait_for_policy_revision_ignores_identity_that_left_node() -> None:
     agent = Agent()
     async with running(*agent.loops), asyncio.timeout(30):
         agent.reconciler.ensure(WEB)
@@ -388,7 +388,7 @@ async def test_a_revision_is_reached_without_an_identity_that_ceases_to_live_her
         await waiting
 
 
-async def test_heirs_get_the_verdicts_of_others_where_there_is_room() -> None:
+async def test_new_identities_inherit_verdicts_only_if_policy_map_has_space() -> None:
     agent = Agent(FakePolicyMaps({1: (WEB, left({port(80, 9): ALLOW})), 2: (DB, left(many(3)))}, capacity=5))
     agent.reconciler.inherit({Identity(70): Identity(9)})
     assert agent.maps.in_force(1) == {port(80, 9): ALLOW, port(80, 70): ALLOW}
@@ -397,7 +397,7 @@ async def test_heirs_get_the_verdicts_of_others_where_there_is_room() -> None:
     assert port(80, 71) not in agent.maps.in_force(1)
 
 
-async def test_policy_waits_for_the_addresses_of_those_whom_it_tells_apart() -> None:
+async def test_policy_activation_waits_for_addresses_of_its_selected_peers() -> None:
     agent = Agent()
     agent.peers.unknown = {DB}
     async with running(*agent.loops):
@@ -419,7 +419,7 @@ async def test_policy_waits_for_the_addresses_of_those_whom_it_tells_apart() -> 
         await until(lambda: not agent.peers.announced)
 
 
-async def test_all_who_changed_together_ask_for_their_peers_at_once() -> None:
+async def test_policies_changed_together_fetch_peer_ips_concurrently() -> None:
     agent = Agent()
     agent.peers.unknown = {OTHER}
     async with running(*agent.loops):

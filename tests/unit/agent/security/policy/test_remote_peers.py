@@ -35,7 +35,7 @@ def walk(old: Entries, new: Entries) -> None:
         assert kernel.version(1).revision > realised.version.revision
 
 
-def test_each_packet_of_a_remote_pod_meets_its_old_verdict_or_its_new_one() -> None:
+def test_remote_pod_packet_gets_old_or_new_verdict_during_policy_update() -> None:
     states = [state(*chosen) for chosen in product((False, True), repeat=len(RULES) + 2)]
     in_place = [(old, new) for old, new in permutations(states, 2) if old != new and is_churn(old, new)]
     assert in_place
@@ -44,7 +44,7 @@ def test_each_packet_of_a_remote_pod_meets_its_old_verdict_or_its_new_one() -> N
         walk(old, dict(reversed([*new.items()])))
 
 
-async def test_a_remote_cluster_that_fills_the_map_leaves_room_for_taking_its_rule_back() -> None:
+async def test_rule_can_be_removed_after_remote_cluster_fills_policy_map() -> None:
     agent = Agent(FakePolicyMaps(capacity=40))
     engine = meshed(document(ingress=[rule(app("web", "b"), 80)], ingressDeny=[rule(app("web"), 80)]))
     async with running(*agent.loops):

@@ -28,7 +28,7 @@ def members(agent, subject):
     return agent.maps.kernel.entries[divmod(agent.in_force(subject)[REFERENCE].precedence, 2)]
 
 
-async def test_policy_waits_for_its_set_and_subjects_share_one_copy():
+async def test_identities_share_one_bpf_copy_of_common_policy_peer_list():
     agent = Agent()
     async with running(*agent.loops):
         for each in (WEB, DB):
@@ -44,7 +44,7 @@ async def test_policy_waits_for_its_set_and_subjects_share_one_copy():
         assert agent.acknowledged[-1] == {SET: 6}
 
 
-async def test_a_deleted_set_stays_until_the_next_policy_is_enforced_also_after_a_restart():
+async def test_deleted_shared_peer_list_stays_in_policy_map_until_next_policy_update():
     located = LIMITED | {REFERENCE: PolicyEntry(False, 2 << 1, SET)}
     agent = Agent(FakePolicyMaps({1: (WEB, left(located)), 2: (SET, left(bitmap(1)))}))
     agent.reconciler.ensure(WEB)
@@ -61,7 +61,7 @@ async def test_a_deleted_set_stays_until_the_next_policy_is_enforced_also_after_
 
 
 @pytest.mark.parametrize(("entry", "revision"), [(ALLOW, 1), (DENY, 2)])
-async def test_a_new_member_has_its_flows_evaluated_again_only_if_it_can_lose_access(entry, revision):
+async def test_identity_joining_policy_peer_list_reevaluates_flows_only_if_it_can_lose_access(entry, revision):
     agent = Agent()
     async with running(*agent.loops):
         slot = agent.reconciler.ensure(WEB)
@@ -72,7 +72,7 @@ async def test_a_new_member_has_its_flows_evaluated_again_only_if_it_can_lose_ac
 
 
 @pytest.mark.parametrize("limit", [{"slots": 3}, {"capacity": 5}])
-async def test_policy_is_refused_until_its_set_fits(limit):
+async def test_policy_is_rejected_until_its_shared_peer_list_fits_policy_map(limit):
     agent = Agent(FakePolicyMaps(**limit))
     async with running(*agent.loops):
         for each in (WEB, DB):

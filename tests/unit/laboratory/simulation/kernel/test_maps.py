@@ -5,7 +5,7 @@ from cilia.abi.offsets import PolicySlotOffset
 from laboratory.simulation.kernel.maps import MemoryObjects
 
 
-def test_what_is_added_to_a_range_is_found_at_each_of_its_elements() -> None:
+def test_adding_to_simulated_bpf_array_range_updates_every_element() -> None:
     array = MemoryObjects().array(maps.ADDRESSES)
     array.add_u32(5, 2)
     array.add_each_u32(range(4, 6))
@@ -13,13 +13,13 @@ def test_what_is_added_to_a_range_is_found_at_each_of_its_elements() -> None:
     assert [array.load_u32(index) for index in (3, 4, 5, 6)] == [0, 2, 4, 0]
 
 
-def test_a_word_wraps() -> None:
+def test_simulated_bpf_array_u32_addition_wraps_around() -> None:
     array = MemoryObjects().array(maps.CHANGE)
     array.store_u32(0, (1 << 32) - 1)
     assert array.add_u32(0) == array.load_u32(0) == 0
 
 
-def test_a_copy_has_the_words_where_the_kernel_has_them() -> None:
+def test_simulated_bpf_array_copy_matches_kernel_memory_layout() -> None:
     array = MemoryObjects(cilia_policy_slots=4).array(maps.POLICY_SLOTS)
     array.store_u64(2, 7, PolicySlotOffset.NEXT)
     stride = len(array.copy()) // 4
@@ -27,7 +27,7 @@ def test_a_copy_has_the_words_where_the_kernel_has_them() -> None:
     assert array.written() == [2]
 
 
-def test_every_change_is_told_and_a_write_of_the_same_is_none() -> None:
+def test_simulated_bpf_map_calls_write_hook_only_when_contents_change() -> None:
     objects, told = MemoryObjects(), list[str]()
     objects.written = told.append
     gateways = objects.map(maps.GATEWAYS)
@@ -39,7 +39,7 @@ def test_every_change_is_told_and_a_write_of_the_same_is_none() -> None:
     assert told == [maps.GATEWAYS.name] * 2 + [maps.POLICY_EPOCH.name]
 
 
-def test_a_map_that_is_opened_twice_is_one_map() -> None:
+def test_simulated_bpf_map_opened_twice_shares_its_contents() -> None:
     objects = MemoryObjects(cilia_endpoints=7)
     assert objects.map(maps.ENDPOINTS) is objects.map(maps.ENDPOINTS)
     assert objects.map(maps.ENDPOINTS).info.max_entries == objects.max_entries("cilia_endpoints") == 7

@@ -32,7 +32,7 @@ async def run_agent(node: MemoryNode, name: str, directory: Path, seconds: float
 
 
 @in_fake_time
-async def test_many_agents_run_side_by_side_each_on_its_own_kernel(tmp_path: Path) -> None:
+async def test_many_agents_run_concurrently_on_separate_simulated_kernels(tmp_path: Path) -> None:
     nodes = {f"node{number}": MemoryNode(f"192.0.2.{number}") for number in range(1, 6)}
     await asyncio.gather(*(run_agent(node, name, tmp_path, 60) for name, node in nodes.items()))
     for node in nodes.values():
@@ -40,7 +40,7 @@ async def test_many_agents_run_side_by_side_each_on_its_own_kernel(tmp_path: Pat
 
 
 @in_fake_time
-async def test_what_an_agent_wrote_is_there_for_its_successor(tmp_path: Path) -> None:
+async def test_simulated_bpf_map_contents_survive_agent_restart(tmp_path: Path) -> None:
     node = MemoryNode("192.0.2.1")
     await run_agent(node, "node1", tmp_path, 1)
     before = dict(node.objects.map(maps.HOST_ADDRESSES).held)

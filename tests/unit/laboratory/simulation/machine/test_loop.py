@@ -28,19 +28,19 @@ def interleaving(seed: int) -> list[tuple[str, int]]:
     return steps
 
 
-def test_the_same_seed_has_the_same_order_and_others_have_others() -> None:
+def test_simulation_seed_determines_task_interleaving() -> None:
     assert interleaving(1) == interleaving(1)
     assert len({tuple(interleaving(seed)) for seed in range(10)}) > 5
 
 
-def test_every_process_keeps_its_own_order() -> None:
+def test_simulated_event_loop_keeps_callback_order_within_each_process() -> None:
     for seed in range(10):
         steps = interleaving(seed)
         assert [number for name, number in steps if name == "a"] == list(range(5))
 
 
 @pytest.mark.parametrize("seconds", [0.0, 1e-9, 1.0, 1e6])
-def test_time_is_never_before_that_of_a_timer(seconds: float) -> None:
+def test_simulated_timer_never_fires_early(seconds: float) -> None:
     place = Place()
 
     async def history() -> float:
@@ -50,7 +50,7 @@ def test_time_is_never_before_that_of_a_timer(seconds: float) -> None:
     assert place.run(history()) >= START_SECONDS + seconds
 
 
-def test_timers_of_one_moment_come_in_their_order() -> None:
+def test_simultaneous_simulated_timers_fire_in_creation_order() -> None:
     place, came = Place(), list[int]()
 
     async def history() -> None:
@@ -62,12 +62,12 @@ def test_timers_of_one_moment_come_in_their_order() -> None:
     assert came == list(range(10))
 
 
-def test_who_waits_for_ever_is_told() -> None:
+def test_simulated_event_loop_raises_error_on_deadlock() -> None:
     with pytest.raises(Stalled):
         Place().run(asyncio.Event().wait())
 
 
-def test_a_threads_work_is_done_at_one_moment_and_known_at_a_later_one() -> None:
+def test_simulated_thread_runs_instantly_but_delivers_result_later() -> None:
     place = Place()
 
     async def history() -> float:

@@ -45,7 +45,7 @@ def talk() -> Talk:
     return Talk()
 
 
-def test_a_frozen_process_hears_all_that_waited_at_once_when_it_goes_on(talk: Talk) -> None:
+def test_frozen_simulated_process_receives_queued_messages_on_resume(talk: Talk) -> None:
     async def history() -> float:
         writer = await talk.connect()
         talk.server.freeze()
@@ -64,7 +64,7 @@ def test_a_frozen_process_hears_all_that_waited_at_once_when_it_goes_on(talk: Ta
     assert all(at == ended - 1 for at, _ in talk.heard)
 
 
-def test_what_meets_a_partition_arrives_in_order_when_it_heals(talk: Talk) -> None:
+def test_messages_arrive_in_order_after_simulated_network_partition_heals(talk: Talk) -> None:
     async def history() -> None:
         writer = await talk.connect()
         talk.place.network.cut.add(("world", "server"))
@@ -82,7 +82,7 @@ def test_what_meets_a_partition_arrives_in_order_when_it_heals(talk: Talk) -> No
     assert talk.words() == [b"a", b"b", b"c"]
 
 
-def test_nobody_connects_across_a_partition_or_to_a_port_without_listener(talk: Talk) -> None:
+def test_simulated_connect_fails_across_partition_or_without_listener(talk: Talk) -> None:
     async def history() -> None:
         with pytest.raises(ConnectionRefusedError):
             await asyncio.open_connection("server", PORT + 1)
@@ -95,7 +95,7 @@ def test_nobody_connects_across_a_partition_or_to_a_port_without_listener(talk: 
     talk.place.run(history())
 
 
-def test_a_killed_process_runs_no_finally_and_its_peers_learn_its_end(talk: Talk) -> None:
+def test_killed_simulated_process_skips_cleanup_and_peers_see_eof(talk: Talk) -> None:
     ran: list[str] = []
 
     async def client() -> None:
@@ -118,7 +118,7 @@ def test_a_killed_process_runs_no_finally_and_its_peers_learn_its_end(talk: Talk
     assert talk.words() == [b"a", b"end"]
 
 
-def test_a_stream_that_is_closed_ends_after_what_was_written(talk: Talk) -> None:
+def test_closed_simulated_connection_delivers_data_before_eof(talk: Talk) -> None:
     async def history() -> None:
         writer = await talk.connect()
         writer.write(b"last")

@@ -153,7 +153,7 @@ async def watched(etcd: Any, start: int, last: int) -> list[tuple[int, str, byte
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_generated_requests_are_answered_alike(seed: int, tmp_path: Path) -> None:
+def test_simulated_etcd_matches_real_etcd_on_random_requests(seed: int, tmp_path: Path) -> None:
     async def script(_nats: BusConfig, etcd: EtcdConfig) -> list[str]:
         return await ask_at_random(seed, etcd)
 
@@ -171,7 +171,7 @@ async def watch_while_idle(_nats: BusConfig, config: EtcdConfig) -> list[object]
             return [(await anext(batches)).events for _ in range(6)]
 
 
-def test_an_idle_watch_stays_open_on_the_double_which_is_as_strict_as_newer_etcd() -> None:
+def test_idle_watch_stays_open_on_simulated_etcd() -> None:
     assert told_by_doubles(watch_while_idle) == [()] * 6
 
 
@@ -193,7 +193,7 @@ async def use_leases(_nats: BusConfig, config: EtcdConfig) -> list[object]:
         return found
 
 
-def test_a_lease_that_is_not_kept_alive_takes_its_keys_along(tmp_path: Path) -> None:
+def test_simulated_etcd_deletes_keys_of_expired_lease(tmp_path: Path) -> None:
     with servers(tmp_path) as (nats, etcd):
         assert told_by_servers(use_leases, nats, etcd) == ["k/kept", "gone", 2]
     assert told_by_doubles(use_leases) == ["k/kept", "gone", 2]

@@ -92,7 +92,7 @@ def without_members(got: list[list[tuple[str, ...]]]) -> object:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_random_commands_have_the_same_messages(seed: int, tmp_path: Path) -> None:
+def test_simulated_nats_matches_real_nats_on_random_commands(seed: int, tmp_path: Path) -> None:
     async def script(nats: BusConfig, _etcd: EtcdConfig) -> list[object]:
         return await speak(nats, seed)
 
@@ -111,7 +111,7 @@ async def stay_silent(config: BusConfig, _etcd: EtcdConfig) -> bytes:
     return lines[-1]
 
 
-def test_who_answers_no_pings_is_cut_off(tmp_path: Path) -> None:
+def test_simulated_nats_disconnects_client_that_ignores_pings(tmp_path: Path) -> None:
     with servers(tmp_path) as (nats, etcd):
         real = told_by_servers(stay_silent, nats, etcd)
     assert real.lower().startswith(b"-err 'stale connection'") or b"authentication timeout" in real.lower()
@@ -127,7 +127,7 @@ async def ask_nobody(config: BusConfig, _etcd: EtcdConfig) -> str:
     return ""
 
 
-def test_a_call_that_nobody_serves_is_told_at_once(tmp_path: Path) -> None:
+def test_simulated_nats_request_without_responders_fails_immediately(tmp_path: Path) -> None:
     with servers(tmp_path) as (nats, etcd):
         assert told_by_servers(ask_nobody, nats, etcd) == "a is unavailable: no running instance serves 'b'"
     assert told_by_doubles(ask_nobody) == "a is unavailable: no running instance serves 'b'"
@@ -144,5 +144,5 @@ def test_a_call_that_nobody_serves_is_told_at_once(tmp_path: Path) -> None:
         ("b.*", "a.b", False),
     ],
 )
-def test_wildcards(pattern: str, subject: str, is_meant: bool) -> None:
+def test_simulated_nats_matches_subject_wildcards_like_real_nats(pattern: str, subject: str, is_meant: bool) -> None:
     assert matches(pattern, subject.split(".")) == is_meant

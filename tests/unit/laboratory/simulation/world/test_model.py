@@ -30,7 +30,9 @@ def passes(rules: tuple[Rule | None, ...], peer: str, app: str, port: int, *, eg
 
 
 @given(CHOICES, st.lists(APPS, min_size=1, max_size=2), APPS, st.sampled_from((PORT, OTHER_PORT)))
-def test_it_agrees_with_all_choices(choices: list[list[Rule | None]], peers: list[str], app: str, port: int) -> None:
+def test_simulation_model_of_allowed_flows_matches_exhaustive_enumeration(
+    choices: list[list[Rule | None]], peers: list[str], app: str, port: int
+) -> None:
     model = Model(policies={str(number): Register([], choice) for number, choice in enumerate(choices)})
     source, destination = Pod("node1", Register([], list(peers))), Pod("node2", Register.of(app))
     leaves = [passes(rules, app, peer, port, egress=True) for rules in product(*choices) for peer in peers]
@@ -39,7 +41,7 @@ def test_it_agrees_with_all_choices(choices: list[list[Rule | None]], peers: lis
     assert model.must_pass(source, destination, port) == all(leaves + enters)
 
 
-def test_a_rule_is_read_and_written() -> None:
+def test_simulation_rule_shorthand_is_rendered_as_network_policy() -> None:
     rule = Rule.parse("a<b,c")
     assert rule == Rule("a", ("b", "c"))
     spec = json.loads(rule.document("p"))["spec"]
@@ -47,13 +49,13 @@ def test_a_rule_is_read_and_written() -> None:
     assert json.loads(Rule.parse("a<").document("p"))["spec"]["ingress"] == [{}]
 
 
-def test_a_denial_is_written_beside_an_allowed_entity() -> None:
+def test_simulation_deny_rule_is_rendered_with_rule_allowing_cluster_traffic() -> None:
     spec = Rule.parse("a>cluster-d").spec()
     assert spec["egress"] == [{"toEntities": ["cluster"]}]
     assert spec["egressDeny"] == [{"toEndpoints": [{"matchLabels": {"app": "d"}}]}]
 
 
-def test_a_restore_can_undo_an_applied_policy_but_not_a_watched_one() -> None:
+def test_simulated_etcd_restore_can_undo_applied_policy_but_not_file_synced_one() -> None:
     rule = Rule.parse("a<b")
     model = Model(policies={"applied": Register.of(rule), "watched": Register.of(rule)}, files={"watched"})
     model.restore({})

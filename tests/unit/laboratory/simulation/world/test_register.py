@@ -5,7 +5,7 @@ received.
 from laboratory.simulation.world.register import Register
 
 
-def test_what_was_given_up_may_be_until_a_later_request_is_answered() -> None:
+def test_consistency_model_allows_timed_out_write_until_later_write_succeeds() -> None:
     register = Register.of("old")
     late = register.begin("late")
     register.give_up(late)
@@ -18,7 +18,7 @@ def test_what_was_given_up_may_be_until_a_later_request_is_answered() -> None:
     assert register.in_force() == ["new"]
 
 
-def test_of_two_at_a_time_the_later_revision_counts() -> None:
+def test_consistency_model_orders_concurrent_writes_by_revision() -> None:
     register = Register.of("old")
     first, second = register.begin("first"), register.begin("second")
     register.accept(second, 4)
@@ -27,13 +27,13 @@ def test_of_two_at_a_time_the_later_revision_counts() -> None:
     assert register.stored() == ["second"]
 
 
-def test_what_was_refused_never_was() -> None:
+def test_consistency_model_ignores_rejected_write() -> None:
     register = Register.of("old")
     register.refuse(register.begin("new"))
     assert register.stored() == register.in_force() == ["old"]
 
 
-def test_a_restored_register_is_what_it_was_but_both_may_be_in_force() -> None:
+def test_consistency_model_allows_enforcing_old_or_new_value_after_etcd_restore() -> None:
     register = Register.of("old")
     new = register.begin("new")
     register.accept(new, 4)
@@ -43,7 +43,7 @@ def test_a_restored_register_is_what_it_was_but_both_may_be_in_force() -> None:
     assert again.in_force() == ["new", "old"]
 
 
-def test_without_revisions_the_order_of_the_answers_counts() -> None:
+def test_consistency_model_orders_writes_without_revision_by_response_order() -> None:
     register = Register.of("old")
     for value in ("first", "second"):
         request = register.begin(value)

@@ -36,7 +36,7 @@ print(simulate(5, parse(sys.argv[1])).trace.checksum)
 """
 
 
-def test_a_seed_has_the_same_trace_in_every_process_whatever_its_hashes() -> None:
+def test_simulation_with_same_seed_is_identical_under_any_python_hash_seed() -> None:
     checksums = {
         subprocess.run(
             [sys.executable, "-c", REPLAY, HISTORY],
@@ -49,7 +49,7 @@ def test_a_seed_has_the_same_trace_in_every_process_whatever_its_hashes() -> Non
     assert len(checksums) == 1
 
 
-def test_an_acknowledgement_of_what_is_not_in_force_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulation_detects_false_policy_acknowledgement(monkeypatch: pytest.MonkeyPatch) -> None:
     async def say_yes(_self: RevisionWaiter, request: WaitRealised) -> Realised:
         return Realised(request.revision, complete=True)
 
@@ -60,7 +60,7 @@ def test_an_acknowledgement_of_what_is_not_in_force_is_noticed(monkeypatch: pyte
     assert "passes, though it is forbidden" in outcome.failure
 
 
-def test_policy_that_never_comes_is_noticed_in_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulation_detects_undelivered_policy(monkeypatch: pytest.MonkeyPatch) -> None:
     hand_over = PolicyReconciler._hand_over
 
     async def lag(self: PolicyReconciler, identities: Iterable[Identity]) -> None:
@@ -72,6 +72,6 @@ def test_policy_that_never_comes_is_noticed_in_the_end(monkeypatch: pytest.Monke
     assert "another policy" in outcome.failure
 
 
-def test_flows_are_looked_at() -> None:
+def test_simulation_checks_flow_verdicts_during_run() -> None:
     outcome = simulate(1, parse("0 pod node1 w1 a\n0 pod node2 w2 b\n2 apply p1 a<b"))
     assert (outcome.failure, outcome.looks > 10) == ("", True)

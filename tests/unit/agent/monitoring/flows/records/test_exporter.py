@@ -77,7 +77,7 @@ def sizes(records: list[Flow]) -> list[int]:
 
 
 @in_fake_time
-async def test_conntrack_is_read_only_while_records_are_wanted() -> None:
+async def test_conntrack_is_scanned_only_while_connection_stats_have_subscribers() -> None:
     async with running() as node:
         others = node.observe(0), node.observe(-1)
         await node.go_on(10, 100)
@@ -91,7 +91,7 @@ async def test_conntrack_is_read_only_while_records_are_wanted() -> None:
 
 
 @in_fake_time
-async def test_each_stream_gets_the_bytes_of_its_periods_and_none_from_before_it() -> None:
+async def test_connection_stats_subscriber_gets_byte_counts_for_its_own_interval() -> None:
     async with running() as node:
         node.send(1, 10**9, -60)
         slow = node.observe(10)
@@ -102,7 +102,7 @@ async def test_each_stream_gets_the_bytes_of_its_periods_and_none_from_before_it
 
 
 @in_fake_time
-async def test_an_end_does_not_wait_for_a_long_period() -> None:
+async def test_connection_close_is_reported_before_stats_interval_ends() -> None:
     async with running() as node:
         records = node.observe(1e300)
         await node.go_on(3, 100)
@@ -115,7 +115,7 @@ async def test_an_end_does_not_wait_for_a_long_period() -> None:
 
 
 @in_fake_time
-async def test_an_entry_of_the_former_version_has_its_bytes_and_no_duration() -> None:
+async def test_legacy_conntrack_entry_reports_bytes_without_duration() -> None:
     async with running() as node:
         node.send(1, 5000, 0)
         node.entries[1] = node.entries[1]._replace(started=0)
@@ -125,7 +125,7 @@ async def test_an_entry_of_the_former_version_has_its_bytes_and_no_duration() ->
 
 
 @in_fake_time
-async def test_the_heaviest_get_through_and_the_others_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_connection_stats_export_over_limit_keeps_largest_connections(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(exporter, "Meter", lambda since: Meter(since, limit=8))
     async with running() as node:
         records = node.observe(1, rate=2)
@@ -137,7 +137,9 @@ async def test_the_heaviest_get_through_and_the_others_are_counted(monkeypatch: 
 
 
 @in_fake_time
-async def test_a_full_backlog_is_sent_early_and_a_refused_read_is_made_up_for(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_full_connection_stats_backlog_is_flushed_early_despite_failed_scan(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(backlog, "MAX_READINGS", 4)
     async with running() as node:
         records = node.observe(60)
@@ -150,7 +152,7 @@ async def test_a_full_backlog_is_sent_early_and_a_refused_read_is_made_up_for(mo
 
 
 @in_fake_time
-async def test_scans_that_cost_much_come_seldom(clocks: SimpleNamespace) -> None:
+async def test_expensive_conntrack_scans_run_less_often(clocks: SimpleNamespace) -> None:
     async with running() as node:
         clocks.thread_time = lambda: node.scans * 1.0
         node.observe(1)

@@ -26,7 +26,7 @@ class Metered(Table):
         return told
 
 
-def test_a_connection_is_told_while_it_moves_and_when_it_is_gone() -> None:
+def test_connection_stats_are_reported_on_activity_and_on_conntrack_removal() -> None:
     table = Metered()
     table.send(1, 100, 0.5)
     assert [table.scan(1), table.scan(2)] == [[(1, 100, False)], []]
@@ -38,7 +38,7 @@ def test_a_connection_is_told_while_it_moves_and_when_it_is_gone() -> None:
 
 @pytest.mark.parametrize("started", [ticks(-50), ticks(-30 * 86_400), 0])
 @pytest.mark.parametrize("last_seen", [-1, 0.5])
-def test_what_an_older_connection_had_sent_is_not_news(started: int, last_seen: float) -> None:
+def test_connection_stats_omit_bytes_sent_before_collection_began(started: int, last_seen: float) -> None:
     table = Metered()
     table.send(1, 10**9, last_seen)
     table.entries[1] = table.entries[1]._replace(started=started)
@@ -49,7 +49,7 @@ def test_what_an_older_connection_had_sent_is_not_news(started: int, last_seen: 
 
 @pytest.mark.parametrize("state", [CtState.RESET, CtState.ENDED])
 @pytest.mark.parametrize("stays", [0, 2])
-def test_a_short_connection_is_told_once_however_long_its_entry_stays(state: CtState, stays: int) -> None:
+def test_short_connection_is_reported_once_while_its_conntrack_entry_lingers(state: CtState, stays: int) -> None:
     table = Metered()
     table.send(1, 100, 0.5, state)
     table.send(2, 100, -0.5, state)
@@ -59,7 +59,7 @@ def test_a_short_connection_is_told_once_however_long_its_entry_stays(state: CtS
     assert table.scan(9) == []
 
 
-def test_the_end_waits_for_the_last_acknowledgement() -> None:
+def test_tcp_connection_close_is_reported_after_final_ack() -> None:
     table = Metered()
     for port in (1, 2, 3):
         table.send(port, 100, 0.99, CtState.ENDED)
@@ -69,7 +69,7 @@ def test_the_end_waits_for_the_last_acknowledgement() -> None:
     assert [table.scan(2), table.scan(3)] == [[(1, 66, True), (2, 0, True), (3, 0, True)], []]
 
 
-def test_ports_that_are_used_again_are_another_connection() -> None:
+def test_connection_stats_count_reused_ports_as_new_connection() -> None:
     table = Metered()
     table.send(1, 100, 0.5)
     table.scan(1)
@@ -78,7 +78,7 @@ def test_ports_that_are_used_again_are_another_connection() -> None:
     assert table.scan(2) == [(1, 0, True), (1, 300, False)]
 
 
-def test_packets_that_are_denied_move_nothing() -> None:
+def test_connection_stats_omit_denied_packets() -> None:
     table = Metered()
     table.send(1, 100, 0.5)
     table.scan(1)
@@ -86,14 +86,14 @@ def test_packets_that_are_denied_move_nothing() -> None:
     assert table.scan(2) == []
 
 
-def test_connections_without_room_are_counted() -> None:
+def test_connections_over_stats_table_capacity_are_counted_as_lost() -> None:
     table = Metered(limit=4)
     for port in range(1, 11):
         table.send(port, 100, 0.5)
     assert (len(table.scan(1)), len(table.meter), table.meter.lost) == (4, 4, 6)
 
 
-def test_idle_connections_leave_room_for_those_that_move() -> None:
+def test_full_connection_stats_table_evicts_idle_connections_for_active_ones() -> None:
     table = Metered(limit=4)
     for port in range(1, 11):
         table.send(port, 10**6, -5)
@@ -106,7 +106,7 @@ def test_idle_connections_leave_room_for_those_that_move() -> None:
 
 
 @given(st.lists(st.tuples(st.sampled_from(["send", "close", "scan", "break"]), st.integers(1, 3)), max_size=40))
-def test_each_byte_and_each_end_is_told_once_even_if_scans_break_off(acts: list[tuple[str, int]]) -> None:
+def test_connection_stats_count_bytes_once_despite_interrupted_conntrack_scans(acts: list[tuple[str, int]]) -> None:
     table, told = Metered(), []
     for at, (act, port) in enumerate([*acts, ("scan", 0)], 1):
         if act in ("scan", "break"):
@@ -119,7 +119,7 @@ def test_each_byte_and_each_end_is_told_once_even_if_scans_break_off(acts: list[
         assert sum(ended for each, _, ended in told if each == port) == bool(entry.state)
 
 
-def test_an_end_is_not_told_again_after_scans_that_broke_off() -> None:
+def test_connection_close_is_reported_once_despite_interrupted_conntrack_scans() -> None:
     table = Metered()
     table.send(1, 100, 0.5, CtState.ENDED)
     table.send(2, 100, -5)
