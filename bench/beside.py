@@ -11,7 +11,7 @@ from typing import Final
 
 from bench.report import Figure, summarize
 from laboratory.programs.former_tree import former_tree
-from laboratory.turns import ratios
+from laboratory.rounds import ratios
 
 Subjects = dict[str, Callable[[], float]]
 """Name -> a function that runs one round and returns the mean time of a packet, in ns."""

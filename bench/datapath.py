@@ -49,10 +49,10 @@ from bench.ours import ENTRIES, Ours, our_cluster
 from bench.plain import plain_routing, plain_vxlan
 from bench.programs import measure_programs
 from bench.report import Figure, report_until_interrupted, summarize
-from bench.traffic import Generator, Sample, Way, compiled_generator
+from bench.traffic import Generator, Sample, TrafficPath, compiled_generator
 from cilia.datapath.programs import Program
 from cilia.localcluster.layout import Layout
-from laboratory.turns import Turns, ratios
+from laboratory.rounds import Rounds, ratios
 
 PROGRAM_ROUNDS: Final = 60
 ROUNDS: Final = 15
@@ -72,7 +72,7 @@ def main() -> int:
     parser.add_argument("--json", action="store_true", help="print one JSON object per figure")
     add_beside_flag(parser)
     arguments = parser.parse_args()
-    turns = Turns()
+    turns = Rounds()
     with tree_of(arguments.beside) as former:
         figures = measure_programs(PROGRAM_ROUNDS, turns, former)
         if not arguments.quick:
@@ -80,7 +80,7 @@ def main() -> int:
         return report_until_interrupted(figures, as_json=arguments.json)
 
 
-def measure_traffic(turns: Turns, rounds: int) -> Iterator[Figure]:
+def measure_traffic(turns: Rounds, rounds: int) -> Iterator[Figure]:
     """Measure real traffic on one node and across two, and the time spent in the BPF programs."""
     with ExitStack() as stack:
         generator = stack.enter_context(compiled_generator())
@@ -91,7 +91,7 @@ def measure_traffic(turns: Turns, rounds: int) -> Iterator[Figure]:
             yield from measure_live(ours, generator, minimal, turns, rounds)
 
 
-def measure_one_node(ours: Ours, generator: Generator, turns: Turns, rounds: int) -> Iterator[Figure]:
+def measure_one_node(ours: Ours, generator: Generator, turns: Rounds, rounds: int) -> Iterator[Figure]:
     """Compare Cilia with plain routing, nftables and the minimal program."""
     first = ENTRIES[0]
     ways = {"local" if count == first else f"local.{count}": ours.way(pod) for count, pod in ours.local.items()}
@@ -103,7 +103,9 @@ def measure_one_node(ours: Ours, generator: Generator, turns: Turns, rounds: int
                 ways[f"{prefix}.{count}"] = stack.enter_context(nftables(layout, count, order))
         minimal = stack.enter_context(minimal_program(ours))
         instead: Runs = {"minimal": partial(replaced, generator, ours, minimal)}
-        instead |= runs(generator, "rr", {"loopback": Way(ways["plain"].client, ways["plain"].client, "127.0.0.1")})
+        instead |= runs(
+            generator, "rr", {"loopback": TrafficPath(ways["plain"].client, ways["plain"].client, "127.0.0.1")}
+        )
         rr = turns.take("requests on one node", runs(generator, "rr", ways) | instead, rounds)
         yield from transactions("rr", rr)
         yield from ratios_on_one_node("rr", rr)
@@ -129,7 +131,7 @@ def ratios_on_one_node(kind: str, samples: Samples) -> Iterator[Figure]:
             yield ratio(f"{prefix}.{count}.{kind}.ratio", same_size, samples[f"{prefix}.{count}"])
 
 
-def measure_two_nodes(ours: Ours, generator: Generator, turns: Turns, rounds: int) -> Iterator[Figure]:
+def measure_two_nodes(ours: Ours, generator: Generator, turns: Rounds, rounds: int) -> Iterator[Figure]:
     """Compare Cilia with plain VXLAN."""
     with plain_vxlan(Layout(f"bench-{os.getpid()}-vxlan")) as plain, bare_programs(ours) as bare:
         ways = {"vxlan": ours.way(ours.remote), "plain_vxlan": plain}
@@ -156,7 +158,7 @@ def replaced(generator: Generator, ours: Ours, program: Program) -> Sample:
         return generator.run("rr", ours.way(ours.local[ENTRIES[0]]), SECONDS)
 
 
-def runs(generator: Generator, mode: str, ways: Mapping[str, Way]) -> Runs:
+def runs(generator: Generator, mode: str, ways: Mapping[str, TrafficPath]) -> Runs:
     """Return the runs of one kind of traffic."""
     return {name: lambda way=way: generator.run(mode, way, SECONDS) for name, way in ways.items()}  # type: ignore[misc]
 

@@ -37,7 +37,7 @@ from laboratory.dns.manifests import SERVER_LABELS, SERVER_NAMESPACE, by_name
 from laboratory.dns.scene import ALLOW, dns_rule, open_scene, plain, to_fqdns
 from laboratory.dns.servers import dnsmasq, inside
 from laboratory.policies import Policies
-from laboratory.turns import Turns, ratios
+from laboratory.rounds import Rounds, ratios
 
 ROUNDS, SECONDS = 15, 1
 PATTERNS, NAMES, LEARNT = 1000, 500, 100_000
@@ -89,7 +89,7 @@ def measure_lookups() -> Iterator[Figure]:
             "patterns_1000": (many, server, PORT),
             "dnsmasq": (free, forwarder, PORT),
         }
-        rates = Turns().take(
+        rates = Rounds().take(
             "lookups", {name: partial(_lookups_per_second, *path, queries) for name, path in paths.items()}, ROUNDS
         )
     yield from (summarize(f"dns.lookups.{name}.per_s", "1/s", samples) for name, samples in rates.items())
@@ -117,7 +117,7 @@ def measure_packets() -> Iterator[Figure]:
                 raise RuntimeError(f"the flow by {kind} is not prepared, so another path would be measured")
             subjects[f"established.{kind}"] = runs(scene.node, "from_pod", "lxc1", tcp(A, peer, CLIENT_PORT, 80))
             subjects[f"first.{kind}"] = runs(scene.node, "first_from_pod", "lxc1", tcp(A, peer, CLIENT_PORT, 80, SYN))
-        times = Turns().take("packets", subjects, 101)
+        times = Rounds().take("packets", subjects, 101)
     yield from (summarize(f"dns.{name}.ns", "ns", samples) for name, samples in times.items())
     for packet in ("established", "first"):
         yield summarize(f"dns.{packet}.ratio", "ratio", ratios(times[f"{packet}.name"], times[f"{packet}.cidr"]))

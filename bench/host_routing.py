@@ -24,12 +24,12 @@ from typing import Final
 from bench.datapath import ROUNDS, STREAMS, ratio, runs, throughput, transactions
 from bench.plain import CLIENT, MTU_BYTES, SERVER, PlainNode, address, ip, plain_nodes, way
 from bench.report import Figure, report_until_interrupted
-from bench.traffic import Way, compiled_generator
+from bench.traffic import TrafficPath, compiled_generator
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.external_host import ADDRESS, create_external_host
 from cilia.localcluster.layout import Layout, netns_path
 from laboratory.faults.firewalls import set_firewall
-from laboratory.turns import Turns
+from laboratory.rounds import Rounds
 
 MASQUERADE: Final = """
 table ip nat {
@@ -52,7 +52,7 @@ def main() -> int:
 
 def measure(rounds: int) -> Iterator[Figure]:
     """Yield the figures of each kind of traffic."""
-    turns = Turns()
+    turns = Rounds()
     with compiled_generator() as generator, cilia_ways() as ours, plain_ways() as plain:
         for kind, count in (("rr", rounds), ("crr", rounds), ("stream", STREAMS * rounds)):
             samples = turns.take(f"{kind} through an uplink", runs(generator, kind, ours | plain), count)
@@ -62,7 +62,7 @@ def measure(rounds: int) -> Iterator[Figure]:
 
 
 @contextmanager
-def cilia_ways() -> Iterator[dict[str, Way]]:
+def cilia_ways() -> Iterator[dict[str, TrafficPath]]:
     """Run a cluster with native routing for the block."""
     settings = {"routing": "native", "mtu": str(MTU_BYTES), "maps-conntrack": str(1 << 19), "maps-nat": str(1 << 19)}
     cluster = LocalCluster.up(f"bench-{os.getpid()}", nodes=2, external_host=True, agent_settings=settings)
@@ -70,15 +70,15 @@ def cilia_ways() -> Iterator[dict[str, Way]]:
         client, server = (cluster.pod(node, "bench", node, {"app": node}) for node in ("node1", "node2"))
         source = netns_path(client.network)
         yield {
-            "world": Way(source, netns_path(cluster.layout.external_host), str(ADDRESS)),
-            "native": Way(source, netns_path(server.network), server.ipv4),
+            "world": TrafficPath(source, netns_path(cluster.layout.external_host), str(ADDRESS)),
+            "native": TrafficPath(source, netns_path(server.network), server.ipv4),
         }
     finally:
         cluster.down()
 
 
 @contextmanager
-def plain_ways() -> Iterator[dict[str, Way]]:
+def plain_ways() -> Iterator[dict[str, TrafficPath]]:
     """Build the same network from routes and one nftables rule, for the block."""
     layout = Layout(f"bench-{os.getpid()}-plain")
     with plain_nodes(layout) as records:
@@ -89,7 +89,7 @@ def plain_ways() -> Iterator[dict[str, Way]]:
             ip(node.namespace, f"route add {address(peer)} via {records[peer - 1].ipv4}")
             set_firewall(node.namespace, MASQUERADE)
         between = way(*nodes)
-        world = Way(between.client, netns_path(layout.external_host), str(ADDRESS))
+        world = TrafficPath(between.client, netns_path(layout.external_host), str(ADDRESS))
         yield {"plain_world": world, "plain_native": between}
 
 

@@ -21,7 +21,7 @@ from cilia.bus import Bus
 from cilia.contracts.identity_service import Published, PublishEndpoint
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, NodeName
 from cilia.contracts.tables import Endpoint
-from laboratory.programs.services import Service, Stage
+from laboratory.programs.services import Harness, Service
 from laboratory.requests import address_of, allocate, publish, register
 
 REQUESTERS: Final = 512
@@ -34,7 +34,7 @@ BURST: Final = 2_000
 NODES: Final = 10
 
 
-async def measure(stage: Stage, nodes: Sequence[NodeName], identity: Service) -> list[Figure]:
+async def measure(stage: Harness, nodes: Sequence[NodeName], identity: Service) -> list[Figure]:
     """Measure new label sets, known ones, endpoints of one and of many identities, and bursts."""
     numbers = count()
     incarnations = [(await register(stage.bus, node)).incarnation for node in nodes]

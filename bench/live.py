@@ -24,14 +24,14 @@ from cilia.datapath.objects import LoadOptions, load
 from cilia.datapath.programs import Program
 from cilia.localcluster.layout import netns_path
 from cilia.net.netns import inside
-from laboratory.turns import Turns, ratios
+from laboratory.rounds import Rounds, ratios
 
 SWITCH: Final = Path("/proc/sys/kernel/bpf_stats_enabled")
 NODE: Final = "node1"
 SECONDS: Final = 0.5
 
 
-def measure_live(ours: Ours, generator: Generator, minimal: Program, turns: Turns, rounds: int) -> list[Figure]:
+def measure_live(ours: Ours, generator: Generator, minimal: Program, turns: Rounds, rounds: int) -> list[Figure]:
     """Time Cilia's program and the minimal one, with one flow and with FLOWS in random order."""
     way = ours.way(ours.local[ENTRIES[0]])
 

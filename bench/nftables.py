@@ -10,7 +10,7 @@ from enum import StrEnum
 
 from bench.ours import ports
 from bench.plain import CLIENT, SERVER, address, plain_routing
-from bench.traffic import Way
+from bench.traffic import TrafficPath
 from cilia.localcluster.layout import Layout, netns_path
 
 
@@ -24,7 +24,7 @@ class Order(StrEnum):
 
 
 @contextmanager
-def nftables(layout: Layout, count: int, order: Order) -> Iterator[Way]:
+def nftables(layout: Layout, count: int, order: Order) -> Iterator[TrafficPath]:
     """One node with two pods, and ``count`` rules between them, for the block."""
     with plain_routing(layout, f"nft-{count}-{order.replace('_', '-')}") as (node, way):
         command = ["nsenter", f"--net={netns_path(node.namespace)}", "nft", "-f", "-"]

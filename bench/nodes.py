@@ -26,7 +26,7 @@ from bench.stage import LARGE_POOL, open_stage
 from cilia.bus import BusConfig, connect_bus
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.ipam import Heartbeat, RegisterNode
-from laboratory.programs.services import Service, Stage
+from laboratory.programs.services import Harness, Service
 from laboratory.requests import register
 from services.agent.network.node.pool import AddressPool
 from services.agent.network.node.registration import Registration
@@ -84,7 +84,7 @@ async def running_nodes(url: str, directory: Path) -> AsyncIterator[list[Registr
             await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def measure(stage: Stage, ipam: Service) -> list[Figure]:
+async def measure(stage: Harness, ipam: Service) -> list[Figure]:
     """Measure registrations, heartbeats, and those after a pause of the bus."""
     beats, bus = Beats(), stage.bus
     await bus.subscribe(f"{bus.subjects.request('ipam', 'heartbeat')}.*", beats.hear)

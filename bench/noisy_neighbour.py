@@ -40,17 +40,17 @@ from msgspec.structs import replace
 
 from bench.endpoint import POLICY, apply
 from bench.report import Figure, report_until_interrupted, summarize
-from bench.traffic import CPU, PORT, Generator, Way, compiled_generator
+from bench.traffic import CPU, PORT, Generator, TrafficPath, compiled_generator
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.machine import Machine
 from cilia.localcluster.pod import Pod
 from cilia.localcluster.traffic import steady_udp
 from laboratory.policies import Policies
+from laboratory.rounds import Rounds, ratios
 from laboratory.traffic.attempts import reaches_udp
 from laboratory.traffic.echo_servers import echoing
 from laboratory.traffic.flood import flooding
-from laboratory.turns import Turns, ratios
 
 S = TypeVar("S")
 QUIET, CONTROL = "quiet", "loopback"
@@ -131,10 +131,10 @@ def main() -> int:
     arguments = parser.parse_args()
     rounds = QUICK_ROUNDS if arguments.quick else arguments.rounds
     seconds = QUICK_LOSS_SECONDS if arguments.quick else LOSS_SECONDS
-    return report_until_interrupted(measure(Turns(), rounds, seconds), as_json=arguments.json)
+    return report_until_interrupted(measure(Rounds(), rounds, seconds), as_json=arguments.json)
 
 
-def measure(turns: Turns, rounds: int, loss_seconds: float) -> Iterator[Figure]:
+def measure(turns: Rounds, rounds: int, loss_seconds: float) -> Iterator[Figure]:
     """Measure all of it on one cluster."""
     with ExitStack() as stack:
         generator = stack.enter_context(compiled_generator())
@@ -160,9 +160,9 @@ def neighbours() -> Iterator[Neighbours]:
         cluster.down()
 
 
-def measure_requests(here: Neighbours, generator: Generator, turns: Turns, rounds: int) -> Iterator[Figure]:
+def measure_requests(here: Neighbours, generator: Generator, turns: Rounds, rounds: int) -> Iterator[Figure]:
     """Measure the client's transactions per wall-clock second."""
-    way = Way(netns_path(here.user.network), netns_path(here.server.network), here.server.ipv4, PORT)
+    way = TrafficPath(netns_path(here.user.network), netns_path(here.server.network), here.server.ipv4, PORT)
 
     def rate() -> float:
         sample = generator.run("apart", way, SECONDS, shares_cpu=True)
@@ -173,7 +173,7 @@ def measure_requests(here: Neighbours, generator: Generator, turns: Turns, round
     yield from beside_quiet("rr", rates, is_rate=True)
 
 
-def measure_policy(here: Neighbours, turns: Turns, rounds: int) -> Iterator[Figure]:
+def measure_policy(here: Neighbours, turns: Rounds, rounds: int) -> Iterator[Figure]:
     """Time changes of a policy that selects neither the flooding pod nor the client."""
     ports = count(1000)
 
@@ -189,7 +189,7 @@ def measure_policy(here: Neighbours, turns: Turns, rounds: int) -> Iterator[Figu
     yield from beside_quiet("policy_realised", times, is_rate=False)
 
 
-def measure_loss(here: Neighbours, turns: Turns, seconds: float) -> Iterator[Figure]:
+def measure_loss(here: Neighbours, turns: Rounds, seconds: float) -> Iterator[Figure]:
     """Count the client's lost packets during each flood."""
     lost = turns.take("loss", during(here.floods(), lambda: asyncio.run(count_lost(here, seconds))), 1)
     yield from (summarize(f"neighbour.{name}.loss", "packets", each) for name, each in lost.items())

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final
 
-from bench.traffic import FLOW_PORTS, PORT, Way
+from bench.traffic import FLOW_PORTS, PORT, TrafficPath
 from cilia.contracts.agent import EndpointPolicy
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import netns_path
@@ -55,9 +55,9 @@ class Ours:
     local: dict[int, Pod]
     remote: Pod
 
-    def way(self, server: Pod) -> Way:
+    def way(self, server: Pod) -> TrafficPath:
         """Return how traffic gets from the client to a server."""
-        return Way(netns_path(self.client.network), netns_path(server.network), server.ipv4)
+        return TrafficPath(netns_path(self.client.network), netns_path(server.network), server.ipv4)
 
 
 class WrongPolicy(Exception):

@@ -17,7 +17,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final
 
-from bench.traffic import Way
+from bench.traffic import TrafficPath
 from cilia.abi import defaults
 from cilia.localcluster.layout import Layout, netns_path, node_addresses, node_names
 from cilia.localcluster.namespaces import ROUTER_SYSCTLS, create_namespace, delete_namespace, namespaces_of, set_sysctls
@@ -94,7 +94,7 @@ def mac(number: int) -> str:
 
 
 @contextmanager
-def plain_routing(layout: Layout, name: str) -> Iterator[tuple[PlainNode, Way]]:
+def plain_routing(layout: Layout, name: str) -> Iterator[tuple[PlainNode, TrafficPath]]:
     """One node with two pods for the block."""
     node = PlainNode(layout, name)
     with removed_after(layout, name):
@@ -116,7 +116,7 @@ def plain_nodes(layout: Layout) -> Iterator[list[UnderlayNode]]:
 
 
 @contextmanager
-def plain_vxlan(layout: Layout) -> Iterator[Way]:
+def plain_vxlan(layout: Layout) -> Iterator[TrafficPath]:
     """Two nodes with a pod each for the block."""
     with plain_nodes(layout) as records:
         nodes = [PlainNode(layout, record.name) for record in records]
@@ -126,9 +126,9 @@ def plain_vxlan(layout: Layout) -> Iterator[Way]:
         yield way(*nodes)
 
 
-def way(client: PlainNode, server: PlainNode) -> Way:
+def way(client: PlainNode, server: PlainNode) -> TrafficPath:
     """Return how traffic gets from the one pod to the other."""
-    return Way(netns_path(client.pod(CLIENT)), netns_path(server.pod(SERVER)), address(SERVER))
+    return TrafficPath(netns_path(client.pod(CLIENT)), netns_path(server.pod(SERVER)), address(SERVER))
 
 
 @contextmanager

@@ -29,7 +29,7 @@ from cilia.kvstore import EtcdConfig, connect_kvstore
 from cilia.process.lifecycle import supervise
 from cilia.table.subscriber import TableSubscriber
 from laboratory.programs.servers import start_etcd, start_nats
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 from laboratory.requests import publish, register
 
 AGENTS: Final = 1000
@@ -82,7 +82,7 @@ async def measure_agents() -> list[Figure]:
             connect_bus(BusConfig(urls=(nats.url,)), cluster=CLUSTER, name="bench") as bus,
             connect_kvstore(EtcdConfig(endpoints=(etcd.address,))) as kvstore,
         ):
-            stage = Stage(CLUSTER, etcd, nats, Path(name), bus, kvstore)
+            stage = Harness(CLUSTER, etcd, nats, Path(name), bus, kvstore)
             async with (
                 stage.service("ipam", pools=LARGE_POOL),
                 stage.service("identity"),

@@ -37,7 +37,7 @@ from cilia.contracts.tables import RESOLVED, Endpoint, PolicyObject
 from cilia.errors import Refused
 from cilia.kvstore import Etcd, EtcdConfig, connect_kvstore
 from laboratory.programs.servers import free_port, start_etcd, start_nats
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 from laboratory.requests import register
 
 CLUSTER: Final = "bench"
@@ -168,13 +168,13 @@ async def _apply(bus: Bus, text: str) -> PoliciesChanged:
 
 
 @asynccontextmanager
-async def _stage() -> AsyncIterator[Stage]:
+async def _stage() -> AsyncIterator[Harness]:
     with tempfile.TemporaryDirectory() as name, start_etcd(Path(name)) as etcd, start_nats(Path(name)) as nats:
         async with (
             connect_bus(BusConfig(urls=(nats.url,)), cluster=CLUSTER, name="bench") as bus,
             connect_kvstore(EtcdConfig(endpoints=(etcd.address,))) as kvstore,
         ):
-            yield Stage(CLUSTER, etcd, nats, Path(name), bus, kvstore)
+            yield Harness(CLUSTER, etcd, nats, Path(name), bus, kvstore)
 
 
 async def measure_replicas(*, quick: bool) -> list[Figure]:
@@ -220,7 +220,7 @@ async def _subscribe(url: str, size: int) -> AsyncIterator[Arrivals]:
         yield arrivals
 
 
-async def _measure_changes(stage: Stage, arrivals: Arrivals, healths: list[Health], size: int) -> list[Figure]:
+async def _measure_changes(stage: Harness, arrivals: Arrivals, healths: list[Health], size: int) -> list[Figure]:
     bus = stage.bus
     everybody = {str(256 + number) for number in range(size)}
     figures: list[Figure] = []
@@ -255,7 +255,7 @@ async def _measure_changes(stage: Stage, arrivals: Arrivals, healths: list[Healt
     return figures
 
 
-async def _measure_beside_pods(stage: Stage, change: Callable[[], Awaitable[None]]) -> list[Figure]:
+async def _measure_beside_pods(stage: Harness, change: Callable[[], Awaitable[None]]) -> list[Figure]:
     """Measure a change of a policy while a Deployment of another namespace gets its pods."""
     here, there = multiprocessing.Pipe()
     arguments = (stage.nats.url, there)

@@ -92,7 +92,7 @@ class Service:
     def change(self, *events: Event) -> float:
         """Resolve one revision and encode its messages; return the duration in ms."""
         started = time.perf_counter()
-        difference = self.resolver.take(events)
+        difference = self.resolver.apply_events(events)
         upserts = {key: row for key, row in difference.rows.items() if row is not None}
         removes = [key for key, row in difference.rows.items() if row is None]
         self.changelog.commit(self.changelog.sequence + 1, upserts, removes, packed=difference.packed)

@@ -21,7 +21,7 @@ from cilia.datapath.clock import TICKS_PER_SECOND
 from cilia.datapath.features import reads_kernel_context
 from cilia.datapath.objects import load, read_variables
 from laboratory.datapath.rig import EGRESS, INGRESS, A, B, Node, Pod, W, mapped, node, populate
-from laboratory.turns import Turns, ratios
+from laboratory.rounds import Rounds, ratios
 from tools.build import ROOT, compile_bpf
 
 REPEAT: Final = 200
@@ -173,9 +173,9 @@ def runs(here: Node, program: str, device: str, packet: bytes, repeat: int = REP
     return measure
 
 
-def measure_programs(rounds: int, turns: Turns | None = None, former: Path | None = None) -> Iterator[Figure]:
+def measure_programs(rounds: int, turns: Rounds | None = None, former: Path | None = None) -> Iterator[Figure]:
     """Measure every program in interleaved rounds, beside those of a ``former`` source tree."""
-    turns = turns or Turns()
+    turns = turns or Rounds()
     with ExitStack() as stack:
         here, measured = subjects(ROOT, stack)
         beside = subjects(former, stack)[1] if former else {}

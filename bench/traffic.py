@@ -48,7 +48,7 @@ class Sample(Struct, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Way:
+class TrafficPath:
     """Path of traffic: network namespaces of client and server, and the server's IPv4 address."""
 
     client: Path
@@ -74,7 +74,7 @@ class Generator:
     def run(
         self,
         mode: str,
-        way: Way,
+        way: TrafficPath,
         seconds: float,
         *,
         flows: int = FLOW_PORTS,

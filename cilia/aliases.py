@@ -14,7 +14,8 @@ from typing import Final
 
 
 def _moved(module: str, names: str) -> dict[str, str]:
-    return {name: f"cilia.{module}:{name}" for name in names.split()}
+    """Return the entries for names that moved to ``module``; a renamed one is ``old=new``."""
+    return {name.split("=")[0]: f"cilia.{module}:{name.split('=')[-1]}" for name in names.split()}
 
 
 def _renamed(module: str, **names: str) -> dict[str, dict[str, str]]:
@@ -27,14 +28,16 @@ def _grouped(package: str, modules: str) -> dict[str, str]:
 
 
 _DOCKER_DRIVER: Final = "desired host inventory plugin proxy reconciler resolver restarts routes server"
+_REPLICA_MODULES: Final = """barrier cache config formats history informer leadership marks migrations mirror
+optional_tables origins pod_pools resources restore_lock service unreadable vault"""
 MODULES: Final[Mapping[str, str]] = {
-    **_grouped("cilia.concurrency", "backoff cancellation deadline mailbox notify pace"),
+    **_grouped("cilia.concurrency", "backoff cancellation deadline mailbox notify"),
     **_grouped("cilia.diagnostics", "health logs metrics otlp redaction telemetry"),
     **_grouped("cilia.configuration", "config"),
     **_grouped("cilia.files", "disk"),
     **_grouped("cilia.net", "listener netns spans tls"),
     **_grouped("cilia.process", "lifecycle"),
-    **_grouped("cilia.rpc", "calls pauses reports settings"),
+    **_grouped("cilia.rpc", "calls reports settings"),
     **_grouped("cilia.flows", "observation selection traffic"),
     **_grouped(
         "cilia.commands.admin",
@@ -50,7 +53,7 @@ MODULES: Final[Mapping[str, str]] = {
     },
     **{
         f"cilia.commands.status.{name}": f"cilia.client.status.{name}"
-        for name in ("agents", "checks", "connectivity", "mesh", "report", "survey")
+        for name in ("agents", "checks", "connectivity", "mesh", "report")
     },
     "cilia.commands.observe.words": "cilia.client.flows.descriptions",
     "cilia.commands.remotes": "cilia.client.mesh",
@@ -58,6 +61,33 @@ MODULES: Final[Mapping[str, str]] = {
     "cilia.commands.local_clusters": "cilia.localcluster.discovery",
     "cilia.kvstore.witnesses": "cilia.kvstore.restore_detector",
     "cilia.commands.identify": "cilia.net.identify",
+    **{f"cilia.owner.{name}": f"cilia.replica.{name}" for name in _REPLICA_MODULES.split()},
+    "cilia.client.status.survey": "cilia.client.status.responses",
+    "cilia.commands.connectivity.judgement": "cilia.commands.connectivity.evaluation",
+    "cilia.commands.connectivity.ways": "cilia.commands.connectivity.paths",
+    "cilia.commands.endings": "cilia.commands.exit_codes",
+    "cilia.commands.mesh.words": "cilia.commands.mesh.formatting",
+    "cilia.commands.policy.learnt": "cilia.commands.policy.dns_cache",
+    "cilia.commands.policy.verbs": "cilia.commands.policy.subcommands",
+    "cilia.commands.service.words": "cilia.commands.service.formatting",
+    "cilia.commands.status.survey": "cilia.client.status.responses",
+    "cilia.concurrency.pace": "cilia.concurrency.time_slice",
+    "cilia.concurrency.tempo": "cilia.concurrency.lease_timing",
+    "cilia.hubble.notices": "cilia.hubble.notifications",
+    "cilia.owner": "cilia.replica",
+    "cilia.owner.survivors": "cilia.replica.live_rows",
+    "cilia.owner.vitals": "cilia.replica.health_checks",
+    "cilia.pace": "cilia.concurrency.time_slice",
+    "cilia.pauses": "cilia.rpc.stalls",
+    "cilia.policy.engine.misjudging": "cilia.policy.engine.wrong_verdicts",
+    "cilia.policy.explain.judgement": "cilia.policy.explain.evaluation",
+    "cilia.policy.explain.parties": "cilia.policy.explain.flow_ends",
+    "cilia.policy.observed.judge": "cilia.policy.observed.evaluator",
+    "cilia.policy.observed.parties": "cilia.policy.observed.flow_ends",
+    "cilia.reach.patience": "cilia.reach.timeouts",
+    "cilia.relay.census": "cilia.relay.node_statuses",
+    "cilia.relay.notices": "cilia.relay.notifications",
+    "cilia.rpc.pauses": "cilia.rpc.stalls",
 }
 """Old module path -> current module path."""
 
@@ -98,23 +128,27 @@ ALIASES: Final[Mapping[str, Mapping[str, str]]] = {
         "Parcel": "cilia.contracts.distribution:DeltaBatch",
     },
     "cilia.commands.observe.filters": {
-        **_moved("client.flows.filters", "VERDICTS TYPES FLAGS FAMILIES REASONS ENTITIES RECORDS_SECONDS NAMED"),
-        **_moved("client.flows.filters", "THIS_CLUSTER OURS SIDES Term read_peers at_home at_side read_term"),
-        **_moved("client.flows.filters", "values_of namespaces_of wanted_flows"),
+        **_moved(
+            "client.flows.filters", "VERDICTS TYPES FLAGS=TCP_FLAG_BITS FAMILIES REASONS ENTITIES RECORDS_SECONDS"
+        ),
+        **_moved("client.flows.filters", "NAMED=NAME_FILTERS at_home=localize_term at_side=side_filter"),
+        **_moved("client.flows.filters", "THIS_CLUSTER OURS=LOCAL_SELECTOR SIDES=SIDE_PREFIXES Term read_peers"),
+        **_moved("client.flows.filters", "values_of=term_values namespaces_of wanted_flows read_term"),
     },
     "cilia.commands.observe.record": _moved("client.flows.recorded", "as_event"),
     "cilia.commands.output": {
-        **_moved("client.formatting", "NAMED join_addresses name_some count"),
+        **_moved("client.formatting", "NAMED=MAX_NAMES join_addresses name_some=join_few count"),
         **_moved("client.formatting", "format_time format_age format_bytes format_volume"),
         "PATIENCE_SECONDS": "cilia.commands.output:SLOW_SECONDS",
     },
     "cilia.commands.policy.explain": _moved("client.explanations", "describe_mismatch describe_reason"),
     "cilia.commands.session": _moved(
-        "client.session", "READ_SECONDS SILENCE_SECONDS LAST_SECONDS CHANGE_SECONDS choose_endpoint"
+        "client.session",
+        "READ_SECONDS SILENCE_SECONDS=NEXT_REPLY_SECONDS LAST_SECONDS=LATE_REPLY_SECONDS CHANGE_SECONDS choose_endpoint",
     ),
     "cilia.hubble.filters": _moved("hubble.event_filters", "VERDICTS"),
     "cilia.hubble.flows": {
-        **_moved("hubble.encoder", "TEMPLATES FlowEncoder"),
+        **_moved("hubble.encoder", "TEMPLATES=MAX_TEMPLATES FlowEncoder"),
         **_moved("hubble.events", "DROP"),
         **_moved("hubble.headers", "WITH_PORTS ICMP_TYPES"),
         "TRACE_POINTS": "cilia.hubble.events:HOOK_POINTS",
@@ -132,11 +166,11 @@ ALIASES: Final[Mapping[str, Mapping[str, str]]] = {
     **_renamed("cilia.balancing.services", MOST_ADDRESSES="MAX_ADDRESSES"),
     **_renamed("cilia.bus.connection", LONGEST_PAUSE_SECONDS="MAX_PAUSE_SECONDS"),
     **_renamed("cilia.commands.endpoint.changes", PATIENCE_SECONDS="JOIN_CONNECT_SECONDS"),
-    **_renamed("cilia.commands.kubernetes.objects", MOST_CHOSEN="MAX_CHOSEN"),
-    **_renamed("cilia.commands.observe.printer", LEAST_REST="MIN_REST"),
+    **_renamed("cilia.commands.kubernetes.objects", MOST_CHOSEN="MAX_CONTROL_NODES"),
+    **_renamed("cilia.commands.observe.printer", LEAST_REST="MIN_LAST_WIDTH"),
     **_renamed("cilia.commands.policy.frontends", MOST_JUDGED="MAX_EVALUATED"),
     **_renamed("cilia.commands.service.trace", MOST_JUDGED="MAX_EVALUATED"),
-    **_renamed("cilia.commands.service.words", MOST_NAMED="MAX_NAMED"),
+    **_renamed("cilia.commands.service.formatting", MOST_NAMED="MAX_NAMED"),
     **_renamed("cilia.commands.status.command", MOST_ROWS="MAX_ROWS"),
     **_renamed("cilia.concurrency.backoff", LEAST_PART="MIN_FRACTION"),
     **_renamed("cilia.contracts.ipam", MOST_NODE_ADDRESSES="MAX_NODE_ADDRESSES"),
@@ -152,29 +186,29 @@ ALIASES: Final[Mapping[str, Mapping[str, str]]] = {
     **_renamed(
         "cilia.hubble.connections",
         MOST_CONNECTIONS="MAX_CONNECTIONS",
-        MOST_OF_HOLDER="MAX_PER_HOLDER",
+        MOST_OF_HOLDER="MAX_PER_CLIENT",
         LARGEST_REQUEST_BYTES="MAX_REQUEST_BYTES",
     ),
     **_renamed("cilia.hubble.expressions", LONGEST="MAX_LENGTH", MOST_MACROS="MAX_MACROS"),
     **_renamed("cilia.hubble.requests", MOST_FILTERS="MAX_FILTERS", LEAST_RATE="MIN_RATE"),
     **_renamed("cilia.hubble.transport", MOST_CALLS="MAX_CALLS"),
     **_renamed("cilia.kvstore", Witnesses="RestoreDetector"),
-    **_renamed("cilia.kvstore.channel", LONGEST_PAUSE_SECONDS="MAX_PAUSE_SECONDS"),
-    **_renamed("cilia.kvstore.election", LONGEST_PAUSE_SECONDS="MAX_PAUSE_SECONDS"),
-    **_renamed("cilia.kvstore.replica", LONGEST_PAUSE_SECONDS="MAX_PAUSE_SECONDS"),
+    **_renamed("cilia.kvstore.channel", LONGEST_PAUSE_SECONDS="MAX_DELAY_SECONDS"),
+    **_renamed("cilia.kvstore.election", LONGEST_PAUSE_SECONDS="MAX_DELAY_SECONDS"),
+    **_renamed("cilia.kvstore.replica", LONGEST_PAUSE_SECONDS="MAX_DELAY_SECONDS"),
     **_renamed(
         "cilia.kvstore.restore_detector",
-        LONGEST_PAUSE_SECONDS="MAX_PAUSE_SECONDS",
+        LONGEST_PAUSE_SECONDS="MAX_DELAY_SECONDS",
         MOST="MAX_EVENTS",
         Witnesses="RestoreDetector",
     ),
-    **_renamed("cilia.kvstore.watch", LONGEST_PAUSE_SECONDS="MAX_PAUSE_SECONDS"),
+    **_renamed("cilia.kvstore.watch", LONGEST_PAUSE_SECONDS="MAX_DELAY_SECONDS"),
     **_renamed("cilia.mesh.claims", MOST_NETWORKS="MAX_NETWORKS", SHORTEST_PREFIX="MIN_PREFIX_LENGTH"),
     **_renamed("cilia.net.listener", MOST_HANDSHAKES="MAX_HANDSHAKES"),
-    **_renamed("cilia.owner.history", MOST_REVISIONS="MAX_REVISIONS"),
-    **_renamed("cilia.owner.leadership", office="leader_fence", LONGEST_PAUSE_SECONDS="MAX_PAUSE_SECONDS"),
-    **_renamed("cilia.owner.mirror", LONGEST_PAUSE_SECONDS="MAX_PAUSE_SECONDS"),
-    **_renamed("cilia.policy.explain.explanation", MOST_NEAR="MAX_NEAR"),
+    **_renamed("cilia.replica.history", MOST_REVISIONS="MAX_REVISIONS"),
+    **_renamed("cilia.replica.leadership", office="leader_fence", LONGEST_PAUSE_SECONDS="MAX_DELAY_SECONDS"),
+    **_renamed("cilia.replica.mirror", LONGEST_PAUSE_SECONDS="MAX_DELAY_SECONDS"),
+    **_renamed("cilia.policy.explain.explanation", MOST_NEAR="MAX_NEAR_RULES"),
     **_renamed("cilia.policy.explain.subjects", MOST_ISOLATING="MAX_ISOLATING", MOST_COMPARED="MAX_COMPARED"),
     **_renamed("cilia.policy.language.documents", MOST_ERRORS="MAX_ERRORS"),
     **_renamed("cilia.policy.language.objects", MOST_CHARACTERS="MAX_CHARACTERS"),
@@ -188,11 +222,24 @@ ALIASES: Final[Mapping[str, Mapping[str, str]]] = {
     ),
     **_renamed("cilia.reach.echo", LONGEST_DATAGRAM="MAX_DATAGRAM_BYTES", MOST_AT_ONCE="MAX_CONCURRENT"),
     **_renamed("cilia.relay.agents", AT_ONCE="MAX_CONCURRENT_REQUESTS"),
-    **_renamed("cilia.relay.events", MOST_RECALLED="MAX_RECALLED"),
+    **_renamed("cilia.relay.events", MOST_RECALLED="MAX_PAST_EVENTS"),
     **_renamed("cilia.relay.past", MOST_LAST="MAX_LAST", LARGEST_PAGE="MAX_PAGE_FLOWS"),
     **_renamed("cilia.rpc.reports", MOST_LOG="MAX_LOG_LENGTH", MOST_METRICS="MAX_METRICS"),
     **_renamed("cilia.table.resync", LONGEST_PAUSE_SECONDS="MAX_PAUSE_SECONDS"),
     **_renamed("cilia.table.shards", MOST_ASKED="MAX_REQUESTED"),
+    **_renamed("cilia.client.status.responses", Survey="StatusResponses"),
+    **_renamed("cilia.concurrency.time_slice", Pace="TimeSlice"),
+    **_renamed("cilia.concurrency.lease_timing", Tempo="LeaseTiming"),
+    **_renamed("cilia.replica.config", OwnerConfig="ReplicaConfig"),
+    **_renamed("cilia.replica.service", Owner="Replica"),
+    **_renamed("cilia.replica.live_rows", Survivors="LiveRows"),
+    **_renamed("cilia.replica.health_checks", Vitals="HealthChecks"),
+    **_renamed("cilia.policy.explain.evaluation", Judge="Evaluator", Judgement="Evaluation"),
+    **_renamed("cilia.policy.explain.flow_ends", Party="FlowEnd"),
+    **_renamed("cilia.policy.observed.evaluator", FlowJudge="FlowEvaluator"),
+    **_renamed("cilia.rpc.calls", Turns="LifoSemaphore"),
+    **_renamed("cilia.rpc.fanout", Census="NodeResponses"),
+    **_renamed("cilia.rpc.stalls", Pauses="StallDetector"),
 }
 """Current module path -> old name -> its current place, as ``module:name``."""
 
@@ -243,6 +290,6 @@ class _OldNamesFinder:
 
 
 def keep_old_modules() -> None:
-    """Install the import hooks. Python tries old module paths only after its normal search."""
+    """Install the hooks before Python's search, which would load a moved package's files twice."""
     sys.meta_path.insert(sys.meta_path.index(PathFinder), _OldNamesFinder())
-    sys.meta_path.append(_MovedModules())
+    sys.meta_path.insert(sys.meta_path.index(PathFinder), _MovedModules())

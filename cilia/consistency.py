@@ -53,14 +53,14 @@ def check_endpoints(
             former = owners.setdefault(address, pod)
             if former != pod:
                 yield Contradiction(address, f"assigned to both pods {former} and {pod}")
-            reason = _problem(address, endpoint.node, members.get(endpoint.node))
+            reason = _address_problem(address, endpoint.node, members.get(endpoint.node))
             if reason:
                 yield Contradiction(address, f"assigned to pod {pod}, but {reason}")
             if any(ip_address(address) in network for network in excluded):
                 yield Contradiction(address, f"assigned to pod {pod}, but excluded from its pool")
 
 
-def _problem(address: str, name: NodeName, node: Node | None) -> str:
+def _address_problem(address: str, name: NodeName, node: Node | None) -> str:
     if node is None:
         return f"there is no such node; 'cilia node delete {name}' removes what is left of it"
     blocks: Sequence[str] = node.pod_cidrs

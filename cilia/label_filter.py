@@ -17,7 +17,7 @@ from cilia.contracts.labels import Label, Labels
 from cilia.errors import BadConfig
 from cilia.text.lists import split_at_commas
 
-DEFAULTS: Final = (
+DEFAULT_RULES: Final = (
     r"reserved:.*",
     r"io\.kubernetes\.pod\.namespace",
     r"io\.cilium\.k8s\.namespace\.labels",
@@ -41,7 +41,7 @@ DEFAULTS: Final = (
     r"!cilia\.io/pool",
     r"!io\.cilium\.k8s\.namespace\.labels\.cilia\.io/pool",
 )
-_RULE: Final = re.compile(r"(?P<out>!)?(?:(?P<source>[a-z0-9-]+):(?P<inner>!)?)?(?P<regex>.*)", re.DOTALL)
+_RULE_RE: Final = re.compile(r"(?P<out>!)?(?:(?P<source>[a-z0-9-]+):(?P<inner>!)?)?(?P<regex>.*)", re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +52,7 @@ class LabelRule:
     key: re.Pattern[str]
     leaves_out: bool
 
-    def matched(self, label: Label) -> int:
+    def match_length(self, label: Label) -> int:
         """Return the length of the match in the label's key; 0 if the rule does not match."""
         if self.source and self.source != label.source:
             return 0
@@ -69,10 +69,10 @@ class LabelFilter:
 
     def identity_labels(self, labels: Labels) -> Labels:
         """Return the labels that are relevant for an identity."""
-        return frozenset(filter(self._counts, labels))
+        return frozenset(filter(self._is_relevant, labels))
 
-    def _counts(self, label: Label) -> bool:
-        lengths = [(rule.matched(label), rule.leaves_out) for rule in self.rules]
+    def _is_relevant(self, label: Label) -> bool:
+        lengths = [(rule.match_length(label), rule.leaves_out) for rule in self.rules]
         taken = max((length for length, leaves_out in lengths if not leaves_out), default=0)
         left = min((length for length, leaves_out in lengths if leaves_out and length), default=0)
         return (not self.is_closed and not left) or taken > left
@@ -87,14 +87,14 @@ def read_label_filter(texts: Sequence[str], *, field: str = "labels") -> LabelFi
         BadConfig: A rule is empty, or is not a valid regular expression.
     """
     # No key has a comma. As one rule, "app,tier" would match nothing, and so exclude every label.
-    own = _read((rule for text in texts for rule in split_at_commas(text) or [""]), field)
-    return LabelFilter((*_read(DEFAULTS, field), *own), any(not rule.leaves_out for rule in own))
+    own = _parse_rules((rule for text in texts for rule in split_at_commas(text) or [""]), field)
+    return LabelFilter((*_parse_rules(DEFAULT_RULES, field), *own), any(not rule.leaves_out for rule in own))
 
 
-def _read(texts: Iterable[str], field: str) -> tuple[LabelRule, ...]:
+def _parse_rules(texts: Iterable[str], field: str) -> tuple[LabelRule, ...]:
     rules = []
     for text in texts:
-        match = _RULE.fullmatch(text)
+        match = _RULE_RE.fullmatch(text)
         source, expression = (match["source"] or "", match["regex"]) if match else ("", "")
         leaves_out = match is not None and "!" in (match["out"], match["inner"])
         if not expression:

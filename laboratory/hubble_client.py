@@ -14,7 +14,7 @@ from google.protobuf import descriptor_pb2, descriptor_pool, json_format, messag
 from grpclib.reflection.v1alpha.reflection_pb2 import ServerReflectionRequest, ServerReflectionResponse
 
 from cilia.contracts.principals import HUBBLE_HOST
-from cilia.net.tls import AUTHORITIES, CERTIFICATE, KEY
+from cilia.net.tls import CA_FILE, CERTIFICATE, KEY
 
 Json = dict[str, Any]
 REFLECTION: Final = "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"
@@ -104,7 +104,7 @@ async def open_client(
     if tls is None:
         channel = grpc.aio.insecure_channel(target, settings)
     else:
-        files = (AUTHORITIES,) if anonymous else (AUTHORITIES, KEY, CERTIFICATE)
+        files = (CA_FILE,) if anonymous else (CA_FILE, KEY, CERTIFICATE)
         credentials = grpc.ssl_channel_credentials(*((tls / name).read_bytes() for name in files))
         channel = grpc.aio.secure_channel(
             target, credentials, [*settings, ("grpc.ssl_target_name_override", HUBBLE_HOST)]

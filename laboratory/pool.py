@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from itertools import count
 
 from cilia.localcluster.cluster import STARTUP_SECONDS
-from cilia.localcluster.health import NotHealthy, wait_until_acquainted, wait_until_healthy
+from cilia.localcluster.health import NotHealthy, wait_until_healthy, wait_until_routable
 from cilia.localcluster.procfs import is_running
 from laboratory.cluster import LocalCluster
 from laboratory.faults.firewalls import USUAL, set_firewall
@@ -120,7 +120,7 @@ def reset(cluster: LocalCluster) -> bool:
     nodes = [node.name for node in cluster.state.nodes]
     try:
         wait_until_healthy(cluster.layout, cluster.state.processes, timeout_seconds=STARTUP_SECONDS)
-        wait_until_acquainted(cluster.layout, nodes, timeout_seconds=STARTUP_SECONDS)
+        wait_until_routable(cluster.layout, nodes, timeout_seconds=STARTUP_SECONDS)
     except NotHealthy:
         return False
     clear(cluster)

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from cilia.contracts.services import Backend, BackendKey, Service, ServicePort, ServiceType
 from cilia.datapath.objects import LoadedObject
-from services.agent.lb.balancer.desired import entries_of
+from services.agent.lb.balancer.desired import build_entries
 from services.agent.lb.balancer.directory import ServiceView
 from services.agent.lb.balancer.eligibility import Place
 from services.agent.lb.balancer.maps import ServiceMaps
@@ -39,6 +39,6 @@ def service_view(
 def set_services(objects: LoadedObject, *views: ServiceView) -> None:
     """Replace all Services in the maps, for the node and zone of ``HERE``."""
     with closing(ServiceMaps(objects)) as maps:
-        wanted = {view.service.id: entries_of(view, HERE) for view in views}
+        wanted = {view.service.id: build_entries(view, HERE) for view in views}
         refused = maps.write({**dict.fromkeys(maps.held), **wanted}).refused
         assert not refused, refused

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from cilia.datapath.objects import OBJECTS
+from cilia.datapath.objects import OBJECTS_DIR
 
 LIMIT: Final = 384
 ALIGNMENT: Final = 32
@@ -100,7 +100,7 @@ def _bodies(listing: str) -> Iterator[tuple[Place, str, str]]:
 
 
 def main() -> int:
-    files = sorted(OBJECTS.glob("*.o"))
+    files = sorted(OBJECTS_DIR.glob("*.o"))
     chains = [chain for file in files for chain in deepest_chains(file)]
     for chain in chains:
         calls = " > ".join(f"{each.name} {each.stack_bytes}" for each in chain)

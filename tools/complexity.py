@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from cilia.datapath.features import reads_kernel_context
-from cilia.datapath.objects import OBJECTS, LoadOptions, load
+from cilia.datapath.objects import OBJECTS_DIR, LoadOptions, load
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 RECORDS: Final = ROOT / "bpf/complexity.txt"
@@ -72,7 +72,7 @@ def kernel_version() -> str:
     return version if system.machine == "x86_64" else f"{version}-{system.machine}"
 
 
-def measure(file: Path = OBJECTS / "cilia.o") -> dict[Row, Complexity]:
+def measure(file: Path = OBJECTS_DIR / "cilia.o") -> dict[Row, Complexity]:
     """Load the data plane into this kernel; return each program's cost. Raises LoadFailed."""
     kernel = kernel_version()
     with load(file, LoadOptions(variables=VARIABLES)) as loaded:

@@ -38,7 +38,7 @@ _LIST_DEBIAN: Final = (
 )
 
 
-class CannotAsk(Exception):
+class LookupFailed(Exception):
     """The vulnerability lookup failed for at least one package."""
 
 
@@ -84,7 +84,7 @@ def audit(packages: Iterable[Package], service: str) -> list[Any]:
     """Run pip-audit, and return its result for each package.
 
     Raises:
-        CannotAsk: pip-audit failed, or skipped a package.
+        LookupFailed: pip-audit failed, or skipped a package.
     """
     program = HOME / "bin/pip-audit"
     if not program.exists():
@@ -97,11 +97,11 @@ def audit(packages: Iterable[Package], service: str) -> list[Any]:
         command = (str(program), "--vulnerability-service", "osv", "--osv-url", service, *options)
         done = subprocess.run(command, capture_output=True, text=True, check=False)
     if not done.stdout:
-        raise CannotAsk((done.stderr.splitlines() or ["pip-audit said nothing"])[-1])
+        raise LookupFailed((done.stderr.splitlines() or ["pip-audit said nothing"])[-1])
     answers: list[Any] = json.loads(done.stdout)["dependencies"]
     for answer in answers:
         if "skip_reason" in answer:  # pip-audit itself would call that "no known vulnerabilities"
-            raise CannotAsk(answer["skip_reason"])
+            raise LookupFailed(answer["skip_reason"])
     return answers
 
 
@@ -134,7 +134,7 @@ def main(words: Sequence[str] | None = None) -> int:
     try:
         with serve(read_database(arguments.database)) if arguments.database else nullcontext(arguments.service) as url:
             answers = audit(asked, url)
-    except (CannotAsk, OSError, ValueError, zipfile.BadZipFile) as reason:
+    except (LookupFailed, OSError, ValueError, zipfile.BadZipFile) as reason:
         print(f"NOT KNOWN whether they have vulnerabilities: {arguments.database or arguments.service}: {reason}")
         print(f"Where osv.dev can't be reached, --database takes a copy of {EXPORT}")
         return NOT_KNOWN

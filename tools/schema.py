@@ -14,7 +14,7 @@ from typing import Any, Final, get_args
 
 from msgspec import inspect
 
-from cilia.client.data import DOCUMENTS, TIME
+from cilia.client.data import JSON_FIELDS, TIME_SUFFIX
 from cilia.commands.cli import build_parser
 
 PATH: Final = Path(__file__).parent.parent / "docs" / "cli.schema.json"
@@ -83,11 +83,11 @@ def _describe(kind: inspect.Type, types: Schema) -> Schema:
 
 
 def _fields(field: inspect.Field, types: Schema) -> Iterator[tuple[str, Schema]]:
-    if field.name.endswith(TIME):
-        yield field.name.removesuffix(TIME), {"$ref": "#/$defs/Time"}
+    if field.name.endswith(TIME_SUFFIX):
+        yield field.name.removesuffix(TIME_SUFFIX), {"$ref": "#/$defs/Time"}
         yield field.name, {"$ref": "#/$defs/Nanoseconds"}
     else:
-        yield field.name, {"$ref": "#/$defs/Document"} if field.name in DOCUMENTS else _describe(field.type, types)
+        yield field.name, {"$ref": "#/$defs/Document"} if field.name in JSON_FIELDS else _describe(field.type, types)
 
 
 def render(value: Any, margin: str = "") -> str:

@@ -13,10 +13,10 @@ from itertools import zip_longest
 from pathlib import Path
 from typing import Final
 
-from cilia.commands.screen.terminal import fold
+from cilia.commands.screen.terminal import wrap_text
 from cilia.localcluster.cluster import remove
 from cilia.localcluster.layout import Layout
-from cilia.localcluster.terminal import shell_environment, type_in
+from cilia.localcluster.terminal import run_in_pty, shell_environment
 from tools.tree import ROOT
 
 SCRIPT: Final = Path(__file__).with_suffix(".sh")
@@ -43,7 +43,7 @@ def take_screens(columns: int) -> dict[str, str]:
                     pages[name] = ""
                     print(name, file=sys.stderr)
                 elif line and not line.startswith("#"):
-                    pages[name] += _screen(line, columns, *type_in(line, columns, environment, Path(room)))
+                    pages[name] += _screen(line, columns, *run_in_pty(line, columns, environment, Path(room)))
         finally:
             for cluster in (f"{CLUSTER}-west", CLUSTER):
                 remove(Layout(cluster))
@@ -53,7 +53,9 @@ def take_screens(columns: int) -> dict[str, str]:
 def _screen(line: str, columns: int, code: int, shown: str) -> str:
     if line.startswith(" ") and not code:
         return ""
-    return f"$ {fold(line, columns - 2)}\n{_PROGRESS.sub('', shown)}" + (f"[exit code {code}]\n\n" if code else "\n")
+    return f"$ {wrap_text(line, columns - 2)}\n{_PROGRESS.sub('', shown)}" + (
+        f"[exit code {code}]\n\n" if code else "\n"
+    )
 
 
 def faults(kept: str, taken: str, columns: int) -> Iterator[str]:

@@ -16,14 +16,14 @@ from bench.encryption.start import measure_start
 from bench.encryption.traffic import measure_traffic
 from bench.report import Figure, report_until_interrupted
 from cilia.localcluster.encryption import CannotEncrypt, require_wireguard, wireguard_environment
-from laboratory.turns import Turns
+from laboratory.rounds import Rounds
 
 PARTS: Final = ("programs", "traffic", "start", "peers")
 
 
 def measure(parts: Sequence[str], *, is_quick: bool) -> Iterator[Figure]:
     """Yield the figures of some parts, each with a note that names its WireGuard."""
-    program, turns = wireguard_environment().get("CILIA_WIREGUARD_GO", ""), Turns()
+    program, turns = wireguard_environment().get("CILIA_WIREGUARD_GO", ""), Rounds()
     peers = PEERS // 10 if is_quick else PEERS
     figures = {
         "programs": measure_programs(turns, 50 if is_quick else 1000),

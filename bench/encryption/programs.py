@@ -17,7 +17,7 @@ from cilia.contracts.encryption import DEFAULT_PORT
 from cilia.datapath.objects import load
 from laboratory.datapath import rig
 from laboratory.datapath.rig import NODE, OTHER_NODE, TC_ACT_OK, TC_ACT_REDIRECT, TC_ACT_UNSPEC, A, R
-from laboratory.turns import Turns, ratios
+from laboratory.rounds import Rounds, ratios
 
 REPEAT: Final = 2000
 PORT, VXLAN_PORT = 80, 8472
@@ -30,7 +30,7 @@ STRICT: Final = CLEAR | {"wireguard_port": DEFAULT_PORT, "encrypts": 1, "is_stri
 Subjects = dict[str, Callable[[], float]]
 
 
-def measure_programs(turns: Turns, rounds: int) -> Iterator[Figure]:
+def measure_programs(turns: Rounds, rounds: int) -> Iterator[Figure]:
     """Yield each program's time, and the ratio of the sums.
 
     Each run includes the time of the test loop, which an empty program shows. ``program.ratio``

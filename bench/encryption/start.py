@@ -30,7 +30,7 @@ from cilia.kvstore import EtcdConfig, connect_kvstore
 from cilia.localcluster.agent_client import AgentUnreachable
 from cilia.localcluster.cluster import LocalCluster
 from laboratory.encryption import encrypt
-from laboratory.turns import Turns, ratios
+from laboratory.rounds import Rounds, ratios
 from laboratory.wait import block_until
 
 NODE, AGENT = "node1", "agent/node1"
@@ -39,7 +39,7 @@ FIRST_NODE: Final = 256
 RESTARTS: Final = 2
 
 
-def measure_start(count: int, turns: Turns, rounds: int) -> Iterator[Figure]:
+def measure_start(count: int, turns: Rounds, rounds: int) -> Iterator[Figure]:
     """Yield the time from the start of the process until it has applied all nodes and peers."""
     ipam = {"pools": LARGE_POOL, "stale-seconds": "3600"}
     cluster = LocalCluster.up(

@@ -13,14 +13,14 @@ from typing import Final
 
 from bench.plain import CLIENT, SERVER, PlainNode, ip, plain_nodes, way
 from bench.report import Figure, summarize
-from bench.traffic import PORT, Generator, Way, compiled_generator
+from bench.traffic import PORT, Generator, TrafficPath, compiled_generator
 from cilia.contracts.encryption import DEFAULT_PORT, DEVICES
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import Layout, netns_path
 from cilia.net.netns import inside
 from laboratory.datapath.wireguard import count_packets, make_driver
 from laboratory.policies import Policies
-from laboratory.turns import Turns, ratios
+from laboratory.rounds import Rounds, ratios
 from services.agent.security.wireguard.driver import Peer
 from services.agent.security.wireguard.host import delete_link
 
@@ -46,7 +46,7 @@ COMPARISONS: Final = (
 """Name of a ratio, kind of traffic, numerator and denominator."""
 
 
-def measure_traffic(program: str, turns: Turns, rounds: int) -> Iterator[Figure]:
+def measure_traffic(program: str, turns: Rounds, rounds: int) -> Iterator[Figure]:
     """Yield the rates and their ratios. ``program`` is wireguard-go, or empty for the kernel."""
     with compiled_generator() as generator, ExitStack() as stack:
         paths = _start_cluster(stack) | {"plain": _build_plain(stack, program)}
@@ -61,7 +61,7 @@ def measure_traffic(program: str, turns: Turns, rounds: int) -> Iterator[Figure]
             yield summarize(f"encryption.{name}.ratio", "ratio", ratios(*samples.values()))
 
 
-def _measure_rate(generator: Generator, mode: str, path: Way, node: str) -> float:
+def _measure_rate(generator: Generator, mode: str, path: TrafficPath, node: str) -> float:
     """Run traffic, and check that the WireGuard device of the server's node received it."""
     before = _count_received(node)
     sample = generator.run(mode, path, SECONDS, shares_cpu=True)
@@ -76,7 +76,7 @@ def _count_received(node: str) -> int:
         return count_packets(DEVICE)[0]
 
 
-def _start_cluster(stack: ExitStack) -> dict[str, tuple[Way, str]]:
+def _start_cluster(stack: ExitStack) -> dict[str, tuple[TrafficPath, str]]:
     """Return the paths to two servers whose policies differ only in authentication."""
     settings = {"maps-conntrack": str(1 << 19)}
     cluster = LocalCluster.up(f"bench-{os.getpid()}", nodes=2, encrypt=True, agent_settings=settings)
@@ -85,12 +85,12 @@ def _start_cluster(stack: ExitStack) -> dict[str, tuple[Way, str]]:
     for app, authentication in (("cilia", ""), ("required", "authentication: {mode: required}")):
         server = cluster.pod("node2", "bench", app, {"app": app})
         Policies(cluster).apply(POLICY.format(app=app, port=PORT, authentication=authentication))
-        path = Way(netns_path(client.network), netns_path(server.network), server.ipv4)
+        path = TrafficPath(netns_path(client.network), netns_path(server.network), server.ipv4)
         paths[app] = path, cluster.layout.namespace("node2")
     return paths
 
 
-def _build_plain(stack: ExitStack, program: str) -> tuple[Way, str]:
+def _build_plain(stack: ExitStack, program: str) -> tuple[TrafficPath, str]:
     """Build the same links with the same MTUs, without BPF programs or routing rules."""
     layout, scratch = Layout(f"bench-{os.getpid()}-plain"), Path(stack.enter_context(TemporaryDirectory()))
     records = dict(zip((CLIENT, SERVER), stack.enter_context(plain_nodes(layout)), strict=True))

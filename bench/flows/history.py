@@ -98,9 +98,9 @@ async def _fill(directory: Path, total: int) -> list[Figure]:
 async def _search(directory: Path, wanted: FlowFilter, total: int) -> float:
     began, archive = time.perf_counter(), FlowArchive(directory, RETENTION)
     request = RecallFlows(ObserveFlows((wanted,)), total)
-    pages = [await archive.recall(request)]
+    pages = [await archive.query_flows(request)]
     while pages[-1].next:
-        pages.append(await archive.recall(replace(request, before=pages[-1].next)))
+        pages.append(await archive.query_flows(replace(request, before=pages[-1].next)))
     seconds = time.perf_counter() - began
     await archive.close()
     assert sum(len(page.flows) for page in pages) == total // RARE_EVERY

@@ -14,7 +14,7 @@ from typing import Final
 
 from bench.flows.subscriber import subscribed
 from bench.report import Figure, summarize
-from bench.traffic import Way, compiled_generator
+from bench.traffic import TrafficPath, compiled_generator
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.procfs import cpu_seconds
@@ -52,6 +52,6 @@ def measure(quick: bool) -> Iterator[Figure]:
         cluster.down()
 
 
-def _way(cluster: LocalCluster, node: str) -> Way:
+def _way(cluster: LocalCluster, node: str) -> TrafficPath:
     client, server = (cluster.pod(node, "bench", f"{role}-{node}", {"role": role}) for role in ("client", "server"))
-    return Way(netns_path(client.network), netns_path(server.network), server.ipv4)
+    return TrafficPath(netns_path(client.network), netns_path(server.network), server.ipv4)

@@ -11,7 +11,7 @@ from grpclib.client import Channel, UnaryStreamMethod, UnaryUnaryMethod
 
 from cilia.hubble.schema import message_class
 from cilia.localcluster.cluster import LocalCluster
-from cilia.relay.live import meanwhile
+from cilia.relay.live import in_background
 from laboratory.wait import block_until
 
 PACKET_TYPES: Final = (1, 4)
@@ -19,7 +19,7 @@ PACKET_TYPES: Final = (1, 4)
 
 
 @dataclass
-class Heard:
+class ReceivedCounts:
     """Counts so far."""
 
     flows: int = 0
@@ -28,9 +28,9 @@ class Heard:
 
 
 @contextmanager
-def subscribed(cluster: LocalCluster, **filters: Any) -> Iterator[Heard]:
+def subscribed(cluster: LocalCluster, **filters: Any) -> Iterator[ReceivedCounts]:
     """Follow flows for the block, in a thread; ``filters`` are fields of one FlowFilter."""
-    heard, ends = Heard(), threading.Event()
+    heard, ends = ReceivedCounts(), threading.Event()
 
     async def follow() -> None:
         async with _channel(cluster) as channel:
@@ -43,7 +43,7 @@ def subscribed(cluster: LocalCluster, **filters: Any) -> Iterator[Heard]:
                     heard.lost += response.lost_events.num_events_lost
 
     async def run() -> None:
-        async with meanwhile(follow()):
+        async with in_background(follow()):
             await asyncio.to_thread(ends.wait)
 
     thread = threading.Thread(target=asyncio.run, args=(run(),))

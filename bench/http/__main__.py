@@ -26,7 +26,7 @@ from bench.http.scene import open_scene
 from bench.programs import subjects
 from bench.report import Figure, report_until_interrupted
 from laboratory.programs.former_tree import former_tree
-from laboratory.turns import Turns
+from laboratory.rounds import Rounds
 from tools.tree import ROOT
 
 BEFORE_HTTP: Final = "961cfde3"
@@ -46,7 +46,7 @@ def measure_packets(revision: str) -> Iterator[Figure]:
     """Yield the time in the BPF programs, relative to those of a revision."""
     with former_tree(revision) as tree, ExitStack() as stack:
         today, former = subjects(ROOT, stack)[1], subjects(tree, stack)[1]
-        samples = Turns().take("packets", paired({name: today[name] for name in PACKETS}, former), 101)
+        samples = Rounds().take("packets", paired({name: today[name] for name in PACKETS}, former), 101)
     yield from former_ratios("http.unproxied", samples)
 
 

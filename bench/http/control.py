@@ -19,7 +19,7 @@ from cilia.localcluster.layout import netns_path
 from cilia.net.netns import enter
 from cilia.proxy.files import CONTROL_SOCKET, ProxyStatus, proxy_directory
 from laboratory.policies import Policies
-from laboratory.turns import ratios
+from laboratory.rounds import ratios
 
 CHANGES: Final = 60
 PEERS: Final = 1000

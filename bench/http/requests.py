@@ -17,7 +17,7 @@ from bench.report import Figure, summarize
 from cilia.localcluster.pod import Pod
 from laboratory.dns.servers import inside
 from laboratory.programs.envoy import envoy_path
-from laboratory.turns import Turns, ratios
+from laboratory.rounds import Rounds, ratios
 from services.proxy.resources.messages import Message, extension
 
 ROUNDS: Final = 15
@@ -33,7 +33,7 @@ def measure_requests(scene: Scene) -> Iterator[Figure]:
     subjects |= {name: partial(_rate, scene.clients[node], scene.servers[node]) for name, node in nodes.items()}
     options = ("--concurrency", "1", "--disable-hot-restart", "--log-level", "error")
     with serving(proxy, [str(envoy_path()), *options, "--config-yaml", config]):
-        rates = Turns().take("requests", subjects, ROUNDS)
+        rates = Rounds().take("requests", subjects, ROUNDS)
     yield from (summarize(f"http.{name}.per_s", "1/s", samples) for name, samples in rates.items())
     yield summarize("http.envoy.ratio", "ratio", ratios(rates["proxied"], rates["by_hand"]))
     yield summarize("http.envoy.with_flows.ratio", "ratio", ratios(rates["with_flows"], rates["by_hand"]))

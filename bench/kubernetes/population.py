@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from laboratory.kubernetes.double.objects import namespace
-from laboratory.kubernetes.double.storage import Json
+from laboratory.kubernetes.fake_api.objects import namespace
+from laboratory.kubernetes.fake_api.storage import Json
 
 REPLICAS: Final = 10
 WORKLOADS: Final = 100

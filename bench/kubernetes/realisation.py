@@ -31,7 +31,7 @@ from cilia.localcluster.layout import netns_path
 from cilia.net.netns import enter
 from laboratory.kubernetes.apiserver import start_apiserver
 from laboratory.kubernetes.binaries import NoKubernetes, find_binaries
-from laboratory.kubernetes.double.objects import namespace
+from laboratory.kubernetes.fake_api.objects import namespace
 from laboratory.programs.services import start_service
 from services.kubernetes.api.client import connect_api
 from services.kubernetes.api.config import ApiConfig

@@ -19,9 +19,9 @@ from cilia.contracts.workloads import WORKLOADS
 from cilia.localcluster.procfs import resident_bytes
 from cilia.table.subscriber import TableSubscriber
 from laboratory.kubernetes.agents import agent
-from laboratory.kubernetes.double.objects import node
-from laboratory.kubernetes.double.server import Double, start_double
-from laboratory.programs.services import Stage
+from laboratory.kubernetes.fake_api.objects import node
+from laboratory.kubernetes.fake_api.server import FakeApiServer, start_double
+from laboratory.programs.services import Harness
 from laboratory.wait import wait_until
 from services.kubernetes.nodes.marks import TAINT
 
@@ -75,7 +75,7 @@ async def _measure(count: int, idle_seconds: float) -> AsyncGenerator[Figure, No
             yield summarize("kubernetes.idle_requests.per_s", "requests/s", [(len(api.calls) - calls) / idle_seconds])
 
 
-async def _join(stage: Stage, api: Double) -> float:
+async def _join(stage: Harness, api: FakeApiServer) -> float:
     """Return the number of API requests per joining node, until its taint is removed."""
     names = [f"new{number}" for number in range(JOINING)]
     api.apply(*(node(name) | {"spec": {"taints": [{"key": TAINT, "effect": "NoSchedule"}]}} for name in names))
@@ -93,7 +93,7 @@ async def _seconds(work: Awaitable[None]) -> float:
     return time.perf_counter() - began
 
 
-async def _published(stage: Stage) -> None:
+async def _published(stage: Harness) -> None:
     """Wait until one node's pods are published, which happens after all pods have been listed."""
     table = TableSubscriber(stage.bus, WORKLOADS, ("node0",))
     running = asyncio.create_task(table.run())
@@ -104,7 +104,7 @@ async def _published(stage: Stage) -> None:
         await asyncio.wait([running])
 
 
-async def _stored(stage: Stage, count: int) -> None:
+async def _stored(stage: Harness, count: int) -> None:
     """Wait until so many policies are in etcd."""
     async with aclosing(stage.kvstore.watch(Keys(stage.cluster).policies, 1)) as batches:
         async for batch in batches:

@@ -40,7 +40,7 @@ from services.agent.config import Config
 from services.agent.monitoring.node_health.settings import HealthConfig
 from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.pods.endpoint.subsystem import EndpointSubsystem
-from services.agent.subsystem import Subsystem, join_loops
+from services.agent.subsystem import Subsystem, merge_loops
 
 T = TypeVar("T", bound=Subsystem)
 
@@ -91,7 +91,7 @@ class SimulatedAgent:
                 lambda _: None if looking.cancelled() else settled.set_result(time.monotonic() - began)
             )
             try:
-                await supervise(join_loops(subsystems), stop=stop)
+                await supervise(merge_loops(subsystems), stop=stop)
             finally:
                 looking.cancel()
 
@@ -102,9 +102,9 @@ async def _settle(subsystems: list[Subsystem]) -> None:
 
     def is_settled() -> bool:
         return (
-            endpoints.ready() == len(endpoints.endpoints)
+            endpoints.count_ready() == len(endpoints.endpoints)
             and not any(status.pending for subsystem in subsystems for status in subsystem.statuses())
-            and all(table.complete for table in node.tables.named().values())
+            and all(table.complete for table in node.tables.by_name().values())
         )
 
     while not is_settled():  # noqa: ASYNC110 - no single event covers all conditions

@@ -24,7 +24,7 @@ from cilia.contracts.ids import EndpointId, Revision
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import RESOLVED, PolicyEntry, SubjectKey
 from cilia.table.subscriber import TableSubscriber
-from laboratory.turns import ratios
+from laboratory.rounds import ratios
 
 SIZE: Final = Size(10, 2_000)
 PAUSE_SECONDS: Final = 0.05

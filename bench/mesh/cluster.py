@@ -26,7 +26,7 @@ from cilia.contracts.mesh_service import Connect, MeshReport
 from cilia.contracts.messages import Empty, Message, Revised
 from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.errors import Unavailable
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 
 T = TypeVar("T", bound=Message)
 
@@ -53,7 +53,7 @@ class RealCluster:
 
     population: Population
     servers: Servers
-    stage: Stage
+    stage: Harness
     incarnations: Mapping[int, Incarnation]
 
     @property

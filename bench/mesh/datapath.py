@@ -13,11 +13,11 @@ from bench.mesh.cluster import OF_CLIENTS
 from bench.mesh.progress import tell
 from bench.report import Figure, summarize
 from bench.scale.population import PROBES
-from bench.traffic import Way, compiled_generator
+from bench.traffic import TrafficPath, compiled_generator
 from cilia.localcluster.layout import netns_path
 from laboratory.mesh import LocalMesh
 from laboratory.policies import Policies
-from laboratory.turns import Turns
+from laboratory.rounds import Rounds
 
 NAMES: Final = {"rr": "mesh.datapath", "crr": "mesh.datapath.connections", "stream": "mesh.datapath.stream"}
 
@@ -25,13 +25,13 @@ NAMES: Final = {"rr": "mesh.datapath", "crr": "mesh.datapath.connections", "stre
 def measure_datapath(rounds: int) -> Iterator[Figure]:
     """Yield the rate across clusters divided by that within one; 1 is the same cost."""
     tell("two clusters start in network namespaces")
-    mesh, turns = LocalMesh.up([f"bench-{os.getpid()}-{each}" for each in "ab"], secure=False, forks=False), Turns()
+    mesh, turns = LocalMesh.up([f"bench-{os.getpid()}-{each}" for each in "ab"], secure=False, forks=False), Rounds()
     try:
         client, ways = mesh.clusters[0].pod("node1", PROBES, "client", {"app": "client"}), {}
         for name, cluster in zip(("within", "across"), mesh.clusters, strict=True):
             server = cluster.pod("node2", PROBES, "server", {"spread": "yes"})
             Policies(cluster).apply(OF_CLIENTS)
-            ways[name] = Way(netns_path(client.network), netns_path(server.network), server.ipv4)
+            ways[name] = TrafficPath(netns_path(client.network), netns_path(server.network), server.ipv4)
         with compiled_generator() as generator:
             for mode, name in NAMES.items():
                 samples = turns.take(name, runs(generator, mode, ways), rounds)

@@ -24,7 +24,7 @@ from cilia.localcluster.processes import (
     ServiceSettings,
 )
 from laboratory.programs.servers import Server, free_port, start_etcd, start_nats
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 
 CLUSTER: Final = "scale"
 REPLICAS: Final = ("a", "b")
@@ -43,7 +43,7 @@ class Servers:
     monitor: Monitor
 
     @asynccontextmanager
-    async def stage(self, cluster: str = CLUSTER) -> AsyncIterator[Stage]:
+    async def stage(self, cluster: str = CLUSTER) -> AsyncIterator[Harness]:
         """Connect to both for the block."""
         kvstore = EtcdConfig(
             endpoints=(self.etcd.address,),
@@ -55,7 +55,7 @@ class Servers:
             connect_bus(BusConfig(urls=(self.nats.url,)), cluster=cluster, name="bench") as bus,
             connect_kvstore(kvstore) as etcd,
         ):
-            yield Stage(cluster, self.etcd, self.nats, self.directory, bus, etcd)
+            yield Harness(cluster, self.etcd, self.nats, self.directory, bus, etcd)
 
 
 @contextmanager
@@ -75,7 +75,7 @@ def start_servers() -> Iterator[Servers]:
 
 @asynccontextmanager
 async def run_services(
-    stage: Stage,
+    stage: Harness,
     names: Sequence[str] = SERVICES,
     replicas: Sequence[str] = REPLICAS,
     own_settings: ServiceSettings = NO_SERVICE_SETTINGS,

@@ -12,9 +12,9 @@ from cilia.contracts.ids import EndpointId, Incarnation
 from cilia.net.netns import netns_cookie
 from laboratory.simulation.kernel.devices import MTU_BYTES
 from laboratory.simulation.kernel.node import MemoryNode
-from services.agent.network.node.registration import MEMBERSHIP_FILE, Kept, write_membership
+from services.agent.network.node.registration import MEMBERSHIP_FILE, SavedRegistration, write_membership
 from services.agent.pods.endpoint.records import PodRecords
-from services.agent.pods.endpoint.stages import link_of
+from services.agent.pods.endpoint.stages import desired_link
 from services.agent.pods.endpoint.store import Pod
 
 NETNS: Final = Path("/proc/self/ns/net")
@@ -44,6 +44,6 @@ def write_state(
     """Write the state that a previous agent would leave. The maps stay empty, as after a reboot."""
     records = PodRecords(directory / "endpoints")
     for pod in map(record_of, pods):
-        ifindex = kernel.devices.links.connect(link_of(pod, MTU_BYTES))
+        ifindex = kernel.devices.links.connect(desired_link(pod, MTU_BYTES))
         records.save(replace(pod, ifindex=ifindex))
-    write_membership(directory / MEMBERSHIP_FILE, Kept(incarnation, (block_of(node),)))
+    write_membership(directory / MEMBERSHIP_FILE, SavedRegistration(incarnation, (block_of(node),)))

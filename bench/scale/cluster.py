@@ -114,7 +114,7 @@ class Cluster:
 
     async def stop(self, names: Sequence[str]) -> None:
         """End processes."""
-        await asyncio.to_thread(processes.end, [*map(self.local.process, names)])
+        await asyncio.to_thread(processes.terminate, [*map(self.local.process, names)])
 
     async def start(self, name: str, timeout_seconds: float = 600.0) -> tuple[float, float]:
         """Start a process, and return the wall and CPU seconds until it was ready."""

@@ -18,7 +18,7 @@ from bench.services.packets import measure_packets
 from bench.services.programming import measure_programming
 from bench.services.scale import measure_scale
 from bench.services.traffic import measure_traffic
-from laboratory.turns import Turns
+from laboratory.rounds import Rounds
 
 
 class Extent(NamedTuple):
@@ -34,7 +34,7 @@ class Extent(NamedTuple):
 
 WHOLE: Final = Extent(7, (10, 1000, 10_000), 20_000, 15)
 QUICK: Final = Extent(3, (1000,), 2000, 2)
-PARTS: Final[dict[str, Callable[[Turns, Extent], Iterator[Figure]]]] = {
+PARTS: Final[dict[str, Callable[[Rounds, Extent], Iterator[Figure]]]] = {
     "packets": lambda turns, extent: measure_packets(
         turns, 6 * extent.rounds, extent.traffic_counts[-1], extent.former
     ),
@@ -58,7 +58,7 @@ def main() -> int:
     arguments = parser.parse_args()
     for unknown in set(arguments.parts) - PARTS.keys():
         parser.error(f"no part {unknown!r}; there are: {', '.join(PARTS)}")
-    turns, extent = Turns(), QUICK if arguments.quick else WHOLE
+    turns, extent = Rounds(), QUICK if arguments.quick else WHOLE
     usual = [name for name in PARTS if not (arguments.quick and name == "failover")]
     with tree_of(arguments.beside) as former:
         extent = extent._replace(former=former)

@@ -18,12 +18,12 @@ from bench.ours import FLOW_ENTRIES
 from bench.report import Figure
 from bench.services.population import PORT, Numbered
 from bench.services.scale import fill
-from bench.traffic import Way, compiled_generator
+from bench.traffic import TrafficPath, compiled_generator
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import netns_path
 from laboratory.balancing.manifests import NAMESPACE
 from laboratory.policies import Policies
-from laboratory.turns import Turns
+from laboratory.rounds import Rounds
 
 PODS: Final = 4
 SECONDS: Final = 0.3
@@ -43,7 +43,7 @@ specs:
 """
 
 
-def measure_connections(turns: Turns, rounds: int, former: Path | None = None) -> Iterator[Figure]:
+def measure_connections(turns: Rounds, rounds: int, former: Path | None = None) -> Iterator[Figure]:
     """Measure in interleaved rounds. With ``former``, a second node runs the agent of that tree."""
     with ExitStack() as stack:
         generator = stack.enter_context(compiled_generator())
@@ -64,7 +64,7 @@ def measure_connections(turns: Turns, rounds: int, former: Path | None = None) -
         yield ratio(f"services.many.{name}.crr.former_ratio", samples[name], samples[FORMER + name])
 
 
-def _populate(cluster: LocalCluster, node: str, first_service: int) -> dict[str, Way]:
+def _populate(cluster: LocalCluster, node: str, first_service: int) -> dict[str, TrafficPath]:
     clients, servers = (
         [cluster.pod(node, NAMESPACE, f"{app}-{node}-{number}", {"app": app}) for number in range(PODS)]
         for app in ("client", "server")
@@ -73,6 +73,6 @@ def _populate(cluster: LocalCluster, node: str, first_service: int) -> dict[str,
     fill(cluster, services)
     sources, destinations = ([netns_path(pod.network) for pod in pods] for pods in (clients, servers))
     return {
-        "service": Way.of_many(sources, destinations, (each.address for each in services), PORT),
-        "direct": Way.of_many(sources, destinations, (pod.ipv4 for pod in servers), PORT),
+        "service": TrafficPath.of_many(sources, destinations, (each.address for each in services), PORT),
+        "direct": TrafficPath.of_many(sources, destinations, (pod.ipv4 for pod in servers), PORT),
     }

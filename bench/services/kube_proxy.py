@@ -14,7 +14,7 @@ from typing import Final
 
 from bench.plain import SERVER, address, plain_routing
 from bench.services.population import PORT, Numbered
-from bench.traffic import Way
+from bench.traffic import TrafficPath
 from cilia.localcluster.layout import Layout, netns_path
 
 PODS: Final = "10.9.0.0/24"
@@ -69,7 +69,7 @@ RIVALS: Final = {"nft": (nftables_rules, ("nft", "-f", "-")), "iptables": (iptab
 
 
 @contextmanager
-def kube_proxy(layout: Layout, rival: str, services: Sequence[Numbered]) -> Iterator[tuple[Way, float]]:
+def kube_proxy(layout: Layout, rival: str, services: Sequence[Numbered]) -> Iterator[tuple[TrafficPath, float]]:
     """Run a node with the rules and two pods. The middle Service's backends are all the server.
 
     Yields:

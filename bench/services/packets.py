@@ -23,12 +23,12 @@ from bench.services.population import numbered
 from bench.services.replay import Replay, loaded_replay
 from cilia.abi import maps
 from cilia.contracts.services import ServicePort
-from cilia.datapath.objects import OBJECTS, load
+from cilia.datapath.objects import OBJECTS_DIR, load
 from cilia.datapath.programs import RunResult
 from laboratory.datapath.edge import OWN_MAC, ROUTER_MAC, Edge, framed, wired
 from laboratory.datapath.rig import NODE, TC_ACT_REDIRECT, A, B, Node, Pod, R, W, node
+from laboratory.rounds import Rounds, ratios
 from laboratory.service_maps import WEB, service_view, set_services
-from laboratory.turns import Turns, ratios
 from tools.build import ROOT
 
 End = tuple[str, int]
@@ -42,12 +42,12 @@ BASELINES: Final = {
 }
 
 
-def measure_packets(turns: Turns, rounds: int, services: int, former: Path | None = None) -> Iterator[Figure]:
+def measure_packets(turns: Rounds, rounds: int, services: int, former: Path | None = None) -> Iterator[Figure]:
     """Measure in interleaved rounds among ``services`` services, beside a ``former`` tree."""
     with ExitStack() as stack:
         replay = stack.enter_context(loaded_replay())
-        here, subjects = _of_objects(replay, OBJECTS, services, stack)
-        beside = _of_objects(replay, former / OBJECTS.relative_to(ROOT), services, stack)[1] if former else {}
+        here, subjects = _of_objects(replay, OBJECTS_DIR, services, stack)
+        beside = _of_objects(replay, former / OBJECTS_DIR.relative_to(ROOT), services, stack)[1] if former else {}
         gross = turns.take("packets", paired(subjects, beside) | _floors(replay, here, stack), rounds)
     overhead = gross.pop("replay")
     net = {name: [ns - median(overhead) for ns in each] for name, each in gross.items()}

@@ -18,8 +18,8 @@ from cilia.contracts.services import Backend, BackendKey, Service
 from cilia.datapath.objects import LoadedObject
 from cilia.localcluster.layout import Layout
 from laboratory.datapath.rig import empty, node
+from laboratory.rounds import Rounds
 from laboratory.service_maps import HERE
-from laboratory.turns import Turns
 from services.agent.lb.balancer.directory import ServiceDirectory
 from services.agent.lb.balancer.maps import ServiceMaps
 from services.agent.lb.balancer.reconciler import ServiceReconciler
@@ -29,7 +29,7 @@ NAME: Final = f"services.program_{SERVICES}x{BACKENDS}"
 _Rows = tuple[list[tuple[str, Service]], list[tuple[BackendKey, Backend]]]
 
 
-def measure_programming(turns: Turns, rounds: int) -> Iterator[Figure]:
+def measure_programming(turns: Rounds, rounds: int) -> Iterator[Figure]:
     """Time the agent's reconciler on real maps, and the loading of kube-proxy's rules."""
     batches = (numbered(range(each * SERVICES, (each + 1) * SERVICES), BACKENDS) for each in range(rounds))
     with node() as here:

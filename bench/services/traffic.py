@@ -15,20 +15,20 @@ from bench.report import Figure, summarize
 from bench.services.kube_proxy import RIVALS, kube_proxy
 from bench.services.population import PORT, Numbered, numbered
 from bench.services.scale import fill
-from bench.traffic import Generator, Way, compiled_generator
+from bench.traffic import Generator, TrafficPath, compiled_generator
 from cilia.abi import maps
 from cilia.datapath.table import Table
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import Layout, netns_path
 from laboratory.balancing.manifests import NAMESPACE
-from laboratory.turns import Turns
+from laboratory.rounds import Rounds
 
 SECONDS: Final = 0.15
 NODES: Final = {"tc": "node1", "sock": "node2"}
 """The node that load-balances at the tc hook, and the node that does so at the socket."""
 
 
-def measure_traffic(turns: Turns, rounds: int, counts: Sequence[int]) -> Iterator[Figure]:
+def measure_traffic(turns: Rounds, rounds: int, counts: Sequence[int]) -> Iterator[Figure]:
     """Measure at each Service count. Ratios with no count in their name use the last count."""
     layout = Layout(f"bench-{os.getpid()}-rules")
     with ExitStack() as stack:
@@ -63,19 +63,19 @@ def figures_of(samples: Samples, mode: str, count: int, *, is_last: bool) -> Ite
         yield ratio(f"services.sock.{mode}.ratio", samples["sock"], samples["direct"])
 
 
-def _our_ways(cluster: LocalCluster) -> dict[str, Way]:
-    ways: dict[str, Way] = {}
+def _our_ways(cluster: LocalCluster) -> dict[str, TrafficPath]:
+    ways: dict[str, TrafficPath] = {}
     for number, (name, node) in enumerate(NODES.items()):
         client, server = (cluster.pod(node, NAMESPACE, f"{app}-{name}", {"app": app}) for app in ("client", "server"))
         service = Numbered(number, (server.ipv4,))
         fill(cluster, [service])
-        direct = Way(netns_path(client.network), netns_path(server.network), server.ipv4)
+        direct = TrafficPath(netns_path(client.network), netns_path(server.network), server.ipv4)
         ways.setdefault("direct", direct)
         ways[name] = replace(direct, address=service.address, port=PORT)
     return ways
 
 
-def _check_hooks(cluster: LocalCluster, generator: Generator, ways: Mapping[str, Way]) -> None:
+def _check_hooks(cluster: LocalCluster, generator: Generator, ways: Mapping[str, TrafficPath]) -> None:
     """Assert that conntrack sees the ClusterIP on the tc node, but not on the socket node."""
     for name, node in NODES.items():
         generator.run("rr", ways[name], SECONDS, shares_cpu=True)

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* The clients and pods that have used up their share of Envoy (services/proxy/shares.py). */
+/* The clients and pods that have used up their share of Envoy (services/proxy/quotas.py). */
 #pragma once
 
 #include <linux/bpf.h>

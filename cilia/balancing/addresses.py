@@ -12,7 +12,7 @@ from cilia.policy.language.documents import Field
 
 Address = IPv4Address | IPv6Address
 FAMILIES: Final = {"IPv4": 4, "IPv6": 6}
-_SPECIAL: Final = {
+_SPECIAL_RANGES: Final = {
     ip_network(network): kind
     for kind, networks in {
         "unspecified": ("0.0.0.0/8", "::/128"),
@@ -24,7 +24,7 @@ _SPECIAL: Final = {
     }.items()
     for network in networks
 }
-USUAL: Final = re.compile(r"(?:10|100|172|192|198)(?:\.(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])){3}")
+COMMON_IPV4: Final = re.compile(r"(?:10|100|172|192|198)(?:\.(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])){3}")
 """Matches common IPv4 backend addresses that are canonical and not special-purpose. This fast path
 takes a tenth of the time of :mod:`ipaddress`.
 """
@@ -38,7 +38,7 @@ def family_of(address: str) -> int:
 def read_address(at: Field) -> str:
     """Read an address; return its canonical text."""
     text = at.text()
-    if USUAL.fullmatch(text):
+    if COMMON_IPV4.fullmatch(text):
         return text
     if "%" in text:
         at.refuse("must not have an IPv6 zone (%)")
@@ -58,7 +58,7 @@ def refuse_special(at: Field, first: Address, last: Address) -> None:
 
 def describe_special(first: Address, last: Address) -> str:
     """Name the special-purpose addresses in a range; empty if it has none."""
-    for network, kind in _SPECIAL.items():
+    for network, kind in _SPECIAL_RANGES.items():
         if network.version == first.version and (
             first in network or int(first) <= int(network.network_address) <= int(last)
         ):

@@ -29,28 +29,28 @@ GLOBAL: Final = "service.cilium.io/global"
 SHARED: Final = "service.cilium.io/shared"
 AFFINITY: Final = "service.cilium.io/affinity"
 CLUSTERS: Final = "service.cilia.io/clusters"
-FORMER_NAMES: Final = {
+OLD_NAMES: Final = {
     GLOBAL: "io.cilium/global-service",
     SHARED: "io.cilium/shared-service",
     AFFINITY: "io.cilium/service-affinity",
 }
 """Annotation -> its name before Cilium 1.13. The old name applies if the current one is absent."""
-OF_MESH: Final = (*FORMER_NAMES, *FORMER_NAMES.values(), CLUSTERS)
-OF_CHECKS: Final = tuple(f"{CHECK}-{each}" for each in ("path", "port", "interval", "timeout", "rise", "fall"))
-OF_IPAM: Final = (IPS, SHARING_KEY, SHARING_NAMESPACES, POOL)
-FORMER_IPAM_NAMES: Final = {
+MESH_KEYS: Final = (*OLD_NAMES, *OLD_NAMES.values(), CLUSTERS)
+CHECK_KEYS: Final = tuple(f"{CHECK}-{each}" for each in ("path", "port", "interval", "timeout", "rise", "fall"))
+IPAM_KEYS: Final = (IPS, SHARING_KEY, SHARING_NAMESPACES, POOL)
+OLD_IPAM_NAMES: Final = {
     IPS: "io.cilium/lb-ipam-ips",
     SHARING_KEY: "io.cilium/lb-ipam-sharing-key",
     SHARING_NAMESPACES: "io.cilium/lb-ipam-sharing-cross-namespace",
 }
 """Older spellings that Cilium still honours. The current spelling wins if a service has both."""
-OF_SERVICES: Final = (
+SERVICE_KEYS: Final = (
     *(ALGORITHM, FORWARDING, RANGES_POLICY, MAGLEV_SIZE, NO_BACKEND, CHECK),
-    *(*OF_CHECKS, *OF_IPAM, *FORMER_IPAM_NAMES.values(), *OF_MESH),
+    *(*CHECK_KEYS, *IPAM_KEYS, *OLD_IPAM_NAMES.values(), *MESH_KEYS),
 )
 _DOMAINS: Final = ("service.cilium.io", "lbipam.cilium.io", "service.cilia.io", "cilia.io")
-_DURATION: Final = re.compile(r"([0-9]{1,7}(?:\.[0-9]{1,3})?)(ms|s|m)")
-_MILLISECONDS: Final = {"ms": 1, "s": 1000, "m": 60_000}
+_DURATION_RE: Final = re.compile(r"([0-9]{1,7}(?:\.[0-9]{1,3})?)(ms|s|m)")
+_MS_PER_UNIT: Final = {"ms": 1, "s": 1000, "m": 60_000}
 
 
 def read_annotations(body: Mapping, known: Sequence[str]) -> Mapping:
@@ -69,26 +69,26 @@ def read_annotations(body: Mapping, known: Sequence[str]) -> Mapping:
     return annotations
 
 
-def spelling_of(annotations: Mapping, key: str) -> str:
+def find_ipam_key(annotations: Mapping, key: str) -> str:
     """Return the older spelling of an LB-IPAM annotation if only that has a value, else ``key``."""
-    old_key = FORMER_IPAM_NAMES[key]
+    old_key = OLD_IPAM_NAMES[key]
     return old_key if key not in annotations and annotations.read(old_key, Field.text, "").strip() else key
 
 
-def used_by_service(annotations: abc.Mapping[str, str], *, uses_pools: bool) -> set[str]:
+def used_annotations(annotations: abc.Mapping[str, str], *, uses_pools: bool) -> set[str]:
     """Return the keys of a service's annotations that have an effect.
 
     Args:
         uses_pools: The service is a LoadBalancer that gets its addresses from Cilia's pools.
     """
-    used = {key for key in OF_SERVICES if annotations.get(key, "").strip()}
-    for key, old_key in (FORMER_NAMES | FORMER_IPAM_NAMES).items():
+    used = {key for key in SERVICE_KEYS if annotations.get(key, "").strip()}
+    for key, old_key in (OLD_NAMES | OLD_IPAM_NAMES).items():
         if key in annotations and annotations[key] != annotations.get(old_key):
             used.discard(old_key)
     if not uses_pools:
-        used -= {*OF_IPAM, *FORMER_IPAM_NAMES.values()}
-    if used.isdisjoint((SHARING_KEY, FORMER_IPAM_NAMES[SHARING_KEY])):
-        used -= {SHARING_NAMESPACES, FORMER_IPAM_NAMES[SHARING_NAMESPACES]}
+        used -= {*IPAM_KEYS, *OLD_IPAM_NAMES.values()}
+    if used.isdisjoint((SHARING_KEY, OLD_IPAM_NAMES[SHARING_KEY])):
+        used -= {SHARING_NAMESPACES, OLD_IPAM_NAMES[SHARING_NAMESPACES]}
     return used
 
 
@@ -106,10 +106,10 @@ def as_list(at: Field) -> list[Field]:
 
 def read_seconds(at: Field) -> float:
     """Read a duration such as ``500ms``, ``2s`` or ``1m``, and return it in seconds."""
-    found = _DURATION.fullmatch(at.text())
+    found = _DURATION_RE.fullmatch(at.text())
     if found is None:
         at.refuse("must be a duration, such as 2s or 500ms")
-    seconds = float(found[1]) * _MILLISECONDS[found[2]] / 1000
+    seconds = float(found[1]) * _MS_PER_UNIT[found[2]] / 1000
     if not 0.1 <= seconds <= 3600:
         at.refuse("must be 100ms to 60m")
     return seconds

@@ -3,13 +3,13 @@
 from typing import NamedTuple
 
 from cilia.balancing.addresses import FAMILIES, family_of, read_address
-from cilia.balancing.fields import refuse_twice
+from cilia.balancing.fields import refuse_repeats
 from cilia.policy.language.documents import Field, Mapping
 
 HEADLESS = "None"
 
 
-class Stack(NamedTuple):
+class IpStack(NamedTuple):
     """A Service's IP families and ClusterIPs. The fields are those of
     :class:`~cilia.contracts.service_objects.ServiceSpec`.
     """
@@ -27,14 +27,14 @@ class Stack(NamedTuple):
         return address
 
 
-def read_stack(spec: Mapping) -> Stack:
+def read_ip_stack(spec: Mapping) -> IpStack:
     """Read ``clusterIP``, ``clusterIPs``, ``ipFamilies`` and ``ipFamilyPolicy``."""
-    given = _cluster_ips(spec)
+    given = _read_cluster_ips(spec)
     is_headless = [each.value for each in given] == [HEADLESS]
     addresses = () if is_headless else tuple(map(read_address, given))
-    refuse_twice(spec, "clusterIPs", "family", map(family_of, addresses))
+    refuse_repeats(spec, "clusterIPs", "family", map(family_of, addresses))
     named = spec.each("ipFamilies", lambda at: FAMILIES[at.one_of(tuple(FAMILIES))])
-    refuse_twice(spec, "ipFamilies", "family", named)
+    refuse_repeats(spec, "ipFamilies", "family", named)
     for at, address, family in zip(given, addresses, named, strict=False):
         if family_of(address) != family:
             at.refuse(f"is not IPv{family}, the family at the same position in spec.ipFamilies")
@@ -45,10 +45,10 @@ def read_stack(spec: Mapping) -> Stack:
     families = tuple(dict.fromkeys((*named, *map(family_of, addresses), *required)))
     if policy == "SingleStack" and len(families) > 1:
         spec.require("ipFamilyPolicy").refuse("does not allow two IP families, but the Service specifies both")
-    return Stack(families, policy == "PreferDualStack", addresses, is_headless)
+    return IpStack(families, policy == "PreferDualStack", addresses, is_headless)
 
 
-def _cluster_ips(spec: Mapping) -> list[Field]:
+def _read_cluster_ips(spec: Mapping) -> list[Field]:
     first, given = spec.get("clusterIP"), spec.read("clusterIPs", Field.items, list[Field]())
     if first is None or not first.text():
         return given

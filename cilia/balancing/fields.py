@@ -14,7 +14,7 @@ from cilia.policy.language.selectors import kubernetes_key, read_label_value, re
 T = TypeVar("T")
 MAX_WEIGHT: Final = 0xFFFF
 """Maximum weight of a backend."""
-_TERMS: Final = {
+_TERM_FORMATS: Final = {
     Operator.IN: "{} in ({})",
     Operator.NOT_IN: "{} notin ({})",
     Operator.EXISTS: "{}",
@@ -58,7 +58,7 @@ def read_labels(at: Field) -> dict[str, str]:
 def read_selector_text(at: Field) -> str:
     """Read a label selector; return it in the syntax of ``kubectl -l``."""
     terms = read_selector(at, kubernetes_key).requirements
-    return ",".join(_TERMS[each.operator].format(each.key, ",".join(each.values)) for each in terms)
+    return ",".join(_TERM_FORMATS[each.operator].format(each.key, ",".join(each.values)) for each in terms)
 
 
 def read_spec(body: Mapping, *fields: str, annotations: tuple[str, ...] = ()) -> Mapping:
@@ -67,7 +67,7 @@ def read_spec(body: Mapping, *fields: str, annotations: tuple[str, ...] = ()) ->
     return body.only("apiVersion", "kind", "metadata", "spec", "status").require("spec").mapping().only(*fields)
 
 
-def choose(body: Mapping, key: str, choices: dict[str, T], default: T) -> T:
+def read_choice(body: Mapping, key: str, choices: dict[str, T], default: T) -> T:
     """Read a field whose value must be a key of ``choices``, and return the value for that key."""
     found = body.get(key)
     return default if found is None else choices[found.one_of(tuple(choices))]
@@ -86,7 +86,7 @@ def limit(body: Mapping, key: str, most: int) -> None:
         found.refuse(f"has {len(found.value):,} elements; at most {most:,} are allowed")
 
 
-def refuse_twice(body: Mapping, key: str, field: str, values: Iterable[Hashable]) -> None:
+def refuse_repeats(body: Mapping, key: str, field: str, values: Iterable[Hashable]) -> None:
     """Reject a list element that duplicates an earlier element.
 
     Args:

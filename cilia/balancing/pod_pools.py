@@ -27,13 +27,13 @@ MAX_IPV6_MASK: Final = 126
 """Maximum IPv6 ``maskSize`` of a CiliumPodIPPool."""
 MASK_LENGTH_LIMITS: Final = {4: MAX_IPV4_MASK, 6: MAX_IPV6_MASK}
 """IP version -> longest prefix of a block. A smaller block would have no usable address."""
-EDGE_FIELDS: Final = ("allowFirstIP", "allowLastIP")
+FIRST_LAST_IP_FIELDS: Final = ("allowFirstIP", "allowLastIP")
 Network = IPv4Network | IPv6Network
 
 
 def read_pod_pool(body: Mapping, name: str, namespace: str) -> PodPoolSpec:
     """Read a CiliumPodIPPool."""
-    spec = read_spec(body, "ipv4", "ipv6", "podSelector", "namespaceSelector", *EDGE_FIELDS)
+    spec = read_spec(body, "ipv4", "ipv6", "podSelector", "namespaceSelector", *FIRST_LAST_IP_FIELDS)
     families = tuple(_read_family(at, version) for version in (4, 6) if (at := spec.get(f"ipv{version}")) is not None)
     if not families:
         body.require("spec").refuse("needs ipv4, ipv6 or both")
@@ -44,7 +44,7 @@ def read_pod_pool(body: Mapping, name: str, namespace: str) -> PodPoolSpec:
         labels=body.inner("metadata").read("labels", read_labels, dict[str, str]()),
         pod_selector=spec.read("podSelector", read_selector_text, None),
         namespace_selector=spec.read("namespaceSelector", read_selector_text, None),
-        idle_fields=tuple(key for key in EDGE_FIELDS if spec.read(key, Field.boolean, False)),
+        idle_fields=tuple(key for key in FIRST_LAST_IP_FIELDS if spec.read(key, Field.boolean, False)),
     )
 
 
@@ -117,5 +117,5 @@ _FIELDS: Final = {
     "podSelector": SELECTOR,
     "namespaceSelector": SELECTOR,
 }
-_SCHEMA: Final = mapping(_FIELDS | dict.fromkeys(EDGE_FIELDS, BOOLEAN), rare=EDGE_FIELDS)
+_SCHEMA: Final = mapping(_FIELDS | dict.fromkeys(FIRST_LAST_IP_FIELDS, BOOLEAN), rare=FIRST_LAST_IP_FIELDS)
 FORMAT: Final = Format(read_pod_pool, {"spec": _SCHEMA})

@@ -11,7 +11,7 @@ from cilia.contracts.service_objects import PoolSpec
 from cilia.policy.language.addresses import read_prefix
 from cilia.policy.language.documents import Field, Mapping
 from cilia.policy.language.formats import Format
-from cilia.policy.language.schemas.blocks import ANYTHING, BOOLEAN, column, exactly_one, having, items, mapping, never
+from cilia.policy.language.schemas.blocks import ANYTHING, BOOLEAN, column, exactly_one, having, items, mapping, none_of
 from cilia.policy.language.schemas.selectors import ADDRESS, CIDR, SELECTOR
 
 MAX_BLOCKS: Final = 256
@@ -25,7 +25,7 @@ def read_pool(body: Mapping, name: str, namespace: str) -> PoolSpec:
     read_annotations(body, ())
     limit(spec, "blocks", MAX_BLOCKS)
     has_ends = spec.read("allowFirstLastIPs", _is_yes, True)
-    blocks = spec.each("blocks", lambda at: _block(at, has_ends))
+    blocks = spec.each("blocks", lambda at: _read_block(at, has_ends))
     if not blocks:
         spec.require("blocks").refuse("needs a block")
     spans = sorted(
@@ -49,7 +49,7 @@ def _is_yes(at: Field) -> bool:
     return at.value if isinstance(at.value, bool) else at.one_of(("Yes", "No")) == "Yes"
 
 
-def _block(at: Field, has_ends: bool) -> tuple[Address, Address]:
+def _read_block(at: Field, has_ends: bool) -> tuple[Address, Address]:
     body = at.mapping().only("cidr", "start", "stop")
     if ("cidr" in body) == ("start" in body or "stop" in body):
         at.refuse("needs either cidr, or start and stop")
@@ -69,7 +69,7 @@ def _block(at: Field, has_ends: bool) -> tuple[Address, Address]:
 
 
 _BLOCK: Final = mapping(
-    {"cidr": CIDR, "start": ADDRESS, "stop": ADDRESS}, exactly_one("cidr", "start"), never(having(cidr={}, stop={}))
+    {"cidr": CIDR, "start": ADDRESS, "stop": ADDRESS}, exactly_one("cidr", "start"), none_of(having(cidr={}, stop={}))
 )
 _FIELDS: Final = {
     "blocks": items(_BLOCK, MAX_BLOCKS) | {"minItems": 1},

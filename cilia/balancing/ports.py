@@ -3,7 +3,7 @@
 from functools import partial
 from typing import Final
 
-from cilia.balancing.fields import forbid, limit, read_label, read_port, read_protocol, refuse_twice
+from cilia.balancing.fields import forbid, limit, read_label, read_port, read_protocol, refuse_repeats
 from cilia.contracts.protocols import IpProtocol
 from cilia.contracts.services import NODE_PORTS, ServicePort, ServiceType
 from cilia.policy.language.documents import Field, Mapping
@@ -18,18 +18,18 @@ for all NodePorts, and allows 128 characters per port in the largest object that
 def read_ports(spec: Mapping, kind: ServiceType) -> tuple[ServicePort, ...]:
     """Read ``spec.ports``. Names must be unique, and so must the port numbers of each protocol."""
     limit(spec, "ports", MAX_PORTS)
-    ports = spec.each("ports", partial(_port, kind=kind))
+    ports = spec.each("ports", partial(_read_port, kind=kind))
     if len(ports) < 2:
         return ports
     for item, port in zip(spec.require("ports").items(), ports, strict=True):
         if not port.name:
             item.refuse("needs a name, because the Service has several ports")
-    refuse_twice(spec, "ports", "name", (each.name for each in ports))
-    refuse_twice(spec, "ports", "port", ((each.port, each.protocol) for each in ports))
-    refuse_twice(
+    refuse_repeats(spec, "ports", "name", (each.name for each in ports))
+    refuse_repeats(spec, "ports", "port", ((each.port, each.protocol) for each in ports))
+    refuse_repeats(
         spec, "ports", "nodePort", ((each.node_port, each.protocol) if each.node_port else None for each in ports)
     )
-    refuse_twice(
+    refuse_repeats(
         spec, "ports", "hostPort", ((each.host_port, each.protocol) if each.host_port else None for each in ports)
     )
     return ports
@@ -45,7 +45,7 @@ def read_node_port(at: Field) -> int:
     return 0 if at.value == 0 else at.integer(NODE_PORTS[0], NODE_PORTS[-1])
 
 
-def _port(at: Field, kind: ServiceType) -> ServicePort:
+def _read_port(at: Field, kind: ServiceType) -> ServicePort:
     body = at.mapping().only("name", "protocol", "appProtocol", "port", "targetPort", "nodePort", "hostPort")
     if kind is ServiceType.CLUSTER_IP:
         forbid(body, ("nodePort",), "needs type: NodePort or LoadBalancer")
@@ -54,13 +54,13 @@ def _port(at: Field, kind: ServiceType) -> ServicePort:
         name=body.read("name", read_label, ""),
         protocol=body.read("protocol", read_protocol, int(IpProtocol.TCP)),
         port=read_port(body.require("port")),
-        target=_target(body.require("targetPort")) if "targetPort" in body else 0,
+        target=_read_target_port(body.require("targetPort")) if "targetPort" in body else 0,
         node_port=body.read("nodePort", read_node_port, 0),
         host_port=body.read("hostPort", read_port, 0),
     )
 
 
-def _target(at: Field) -> int | str:
+def _read_target_port(at: Field) -> int | str:
     if not isinstance(at.value, str):
         return at.integer(0, LAST_PORT)
     if at.value.isdigit():

@@ -12,7 +12,7 @@ from cilia.balancing.fields import (
     read_protocol,
     read_selector_text,
     read_spec,
-    refuse_twice,
+    refuse_repeats,
 )
 from cilia.contracts.protocols import protocol_name
 from cilia.contracts.redirects import RedirectPort, RedirectSpec
@@ -23,7 +23,7 @@ from cilia.policy.language.schemas.selectors import ADDRESS, SELECTOR
 
 MAX_PORTS: Final = 64
 """Maximum number of ports in a local redirect policy."""
-_NUMBER: Final = re.compile(r"[1-9][0-9]{0,4}")
+_NUMBER_RE: Final = re.compile(r"[1-9][0-9]{0,4}")
 
 
 class _Port(NamedTuple):
@@ -48,8 +48,8 @@ def read_redirect(body: Mapping, name: str, namespace: str) -> RedirectSpec:
         matcher = frontend.require("serviceMatcher").mapping().only("serviceName", "namespace", "toPorts")
         address, service = "", _read_service(matcher, namespace)
     ports, targets = _read_ports(matcher, is_required=bool(address)), _read_ports(backend, is_required=True)
-    refuse_twice(matcher, "toPorts", "port", ((each.protocol, each.number) for each in ports))
-    pairs = tuple(_pair(port, targets, is_alone=len(ports) == 1) for port in ports)
+    refuse_repeats(matcher, "toPorts", "port", ((each.protocol, each.number) for each in ports))
+    pairs = tuple(_pair_ports(port, targets, is_alone=len(ports) == 1) for port in ports)
     return RedirectSpec(
         name=name,
         namespace=namespace,
@@ -87,20 +87,20 @@ def _read_ports(body: Mapping, *, is_required: bool) -> tuple[_Port, ...]:
     for each in ports:
         if len(ports) > 1 and not each.name:
             each.at.refuse("needs a name, because there are several ports")
-    refuse_twice(body, "toPorts", "name", ((each.name, each.protocol) for each in ports))
+    refuse_repeats(body, "toPorts", "name", ((each.name, each.protocol) for each in ports))
     return ports
 
 
 def _read_port(at: Field) -> _Port:
     body = at.mapping().only("port", "protocol", "name")
     number = body.require("port")
-    if isinstance(number.value, str) and _NUMBER.fullmatch(number.value):
+    if isinstance(number.value, str) and _NUMBER_RE.fullmatch(number.value):
         number = Field(number.document, number.path, int(number.value))
     name = body.read("name", lambda each: read_label(Field(each.document, each.path, each.text().lower())), "")
     return _Port(at, name, read_protocol(body.require("protocol")), read_port(number))
 
 
-def _pair(port: _Port, targets: tuple[_Port, ...], *, is_alone: bool) -> RedirectPort:
+def _pair_ports(port: _Port, targets: tuple[_Port, ...], *, is_alone: bool) -> RedirectPort:
     """Pair a frontend port with the backend port of its name; a single port needs no name."""
     usable = [each for each in targets if each.protocol == port.protocol]
     found = [each for each in usable if each.name == port.name] or (usable if is_alone else [])

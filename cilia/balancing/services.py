@@ -7,11 +7,11 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.balancing import annotations as names
-from cilia.balancing.annotations import as_list, read_annotations, spelling_of
-from cilia.balancing.backends import read_listed
-from cilia.balancing.choices import read_balancing
-from cilia.balancing.families import Stack, read_stack
-from cilia.balancing.fields import choose, forbid, limit, read_label, read_labels, read_subdomain, refuse_twice
+from cilia.balancing.annotations import as_list, find_ipam_key, read_annotations
+from cilia.balancing.backends import read_backends
+from cilia.balancing.choices import read_lb_options
+from cilia.balancing.families import IpStack, read_ip_stack
+from cilia.balancing.fields import forbid, limit, read_choice, read_label, read_labels, read_subdomain, refuse_repeats
 from cilia.balancing.ports import read_node_port, read_ports
 from cilia.contracts.announcements import BGP_CLASS, L2_CLASS
 from cilia.contracts.service_objects import ServiceSpec
@@ -27,15 +27,15 @@ MAX_PUBLIC_PORTS: Final = 32_768
 """Maximum product of a Service's ports and its external and LoadBalancer addresses. Each pair takes
 two entries of cilia_frontends, and one Service may fill a quarter of that map.
 """
-OUR_CLASSES: Final = (L2_CLASS, BGP_CLASS)
+CILIA_LB_CLASSES: Final = (L2_CLASS, BGP_CLASS)
 """Values of ``loadBalancerClass`` whose Services get addresses from pools, as in Cilium."""
 _TYPES: Final = {each.value: each for each in ServiceType}
-_OF_BALANCERS: Final = ("loadBalancerIP", "loadBalancerClass", "allocateLoadBalancerNodePorts")
+_LB_FIELDS: Final = ("loadBalancerIP", "loadBalancerClass", "allocateLoadBalancerNodePorts")
 _FIELDS: Final = (
     *("type", "ports", "selector", "backends", "publishNotReadyAddresses"),
     *("clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy", "externalIPs", "loadBalancerSourceRanges"),
     *("internalTrafficPolicy", "externalTrafficPolicy", "healthCheckNodePort", "trafficDistribution"),
-    *("sessionAffinity", "sessionAffinityConfig", *_OF_BALANCERS),
+    *("sessionAffinity", "sessionAffinityConfig", *_LB_FIELDS),
 )
 
 
@@ -45,8 +45,8 @@ def read_service(body: Mapping, name: str, namespace: str) -> ServiceSpec:
     if spec.read("type", Field.text, "") == "ExternalName":
         spec.require("type").refuse("ExternalName is not supported: it is a DNS alias with no backends")
     read_label(name_field(body.at))
-    kind = choose(spec.only(*_FIELDS), "type", _TYPES, ServiceType.CLUSTER_IP)
-    annotations, stack, ports = read_annotations(body, names.OF_SERVICES), read_stack(spec), read_ports(spec, kind)
+    kind = read_choice(spec.only(*_FIELDS), "type", _TYPES, ServiceType.CLUSTER_IP)
+    annotations, stack, ports = read_annotations(body, names.SERVICE_KEYS), read_ip_stack(spec), read_ports(spec, kind)
     if not ports and not stack.is_headless:
         spec.require("ports").refuse("needs a port")
     spec.read("publishNotReadyAddresses", Field.boolean, False)  # only the EndpointSlice controller uses it
@@ -58,16 +58,16 @@ def read_service(body: Mapping, name: str, namespace: str) -> ServiceSpec:
         ports=ports,
         labels=body.inner("metadata").read("labels", read_labels, {}),
         selector=spec.read("selector", read_labels, {}),
-        backends=read_listed(spec),
+        backends=read_backends(spec),
         external_ips=spec.each("externalIPs", stack.read_frontend),
         health_port=spec.read("healthCheckNodePort", read_node_port, 0),
-        balancing=read_balancing(spec, annotations, ports),
+        balancing=read_lb_options(spec, annotations, ports),
         **stack._asdict(),
     )
-    refuse_twice(spec, "externalIPs", "address", service.external_ips)
-    _refuse_idle_fields(service, spec, annotations)
+    refuse_repeats(spec, "externalIPs", "address", service.external_ips)
+    _refuse_unused_fields(service, spec, annotations)
     if kind is ServiceType.LOAD_BALANCER:
-        service = _with_balancer(service, body, annotations, stack)
+        service = _add_lb_fields(service, body, annotations, stack)
     addresses = len(service.external_ips) + len(service.balancer_ips)
     if len(ports) * addresses > MAX_PUBLIC_PORTS:
         reason = f"{len(ports):,} ports at {addresses:,} external addresses exceed {MAX_PUBLIC_PORTS:,} frontends"
@@ -75,7 +75,7 @@ def read_service(body: Mapping, name: str, namespace: str) -> ServiceSpec:
     return service
 
 
-def _refuse_idle_fields(service: ServiceSpec, spec: Mapping, annotations: Mapping) -> None:
+def _refuse_unused_fields(service: ServiceSpec, spec: Mapping, annotations: Mapping) -> None:
     """Reject fields that would have no effect, because the Service lacks that kind of frontend."""
     is_balancer, is_inner = service.type is ServiceType.LOAD_BALANCER, service.type is ServiceType.CLUSTER_IP
     if service.is_headless:
@@ -83,8 +83,8 @@ def _refuse_idle_fields(service: ServiceSpec, spec: Mapping, annotations: Mappin
         forbid(spec, ("externalIPs",) if is_inner else ("type",), reason)
         spec.each("ports", lambda port: forbid(port.mapping(), ("hostPort",), reason))
     if not is_balancer:
-        forbid(spec, _OF_BALANCERS, "needs type: LoadBalancer")
-        forbid(annotations, names.OF_IPAM, "needs type: LoadBalancer")
+        forbid(spec, _LB_FIELDS, "needs type: LoadBalancer")
+        forbid(annotations, names.IPAM_KEYS, "needs type: LoadBalancer")
     if not is_balancer and not service.external_ips:
         forbid(spec, ("loadBalancerSourceRanges",), "needs type: LoadBalancer, or externalIPs")
         forbid(annotations, (names.RANGES,), "needs type: LoadBalancer, or externalIPs")
@@ -94,24 +94,24 @@ def _refuse_idle_fields(service: ServiceSpec, spec: Mapping, annotations: Mappin
         forbid(spec, ("healthCheckNodePort",), "needs type: LoadBalancer and externalTrafficPolicy: Local")
 
 
-def _with_balancer(service: ServiceSpec, body: Mapping, annotations: Mapping, stack: Stack) -> ServiceSpec:
+def _add_lb_fields(service: ServiceSpec, body: Mapping, annotations: Mapping, stack: IpStack) -> ServiceSpec:
     spec = body.inner("spec")
-    foreign = spec.read("loadBalancerClass", _foreign_class, "")
+    foreign = spec.read("loadBalancerClass", _read_lb_class, "")
     if foreign:
-        forbid(annotations, names.OF_IPAM, f"is not allowed: {foreign} (spec.loadBalancerClass) assigns the address")
-        given = _in_status(body)
+        forbid(annotations, names.IPAM_KEYS, f"is not allowed: {foreign} (spec.loadBalancerClass) assigns the address")
+        given = _status_ingresses(body)
     else:
         given = [spec.require("loadBalancerIP")] if spec.read("loadBalancerIP", Field.text, "") else []
-        given += annotations.read(spelling_of(annotations, names.IPS), as_list, list[Field]())
+        given += annotations.read(find_ipam_key(annotations, names.IPS), as_list, list[Field]())
     if len(given) > MAX_ADDRESSES:
         given[MAX_ADDRESSES].refuse(f"at most {MAX_ADDRESSES:,} addresses are allowed")
-    sharing_key = spelling_of(annotations, names.SHARING_KEY)
+    sharing_key = find_ipam_key(annotations, names.SHARING_KEY)
     if sharing_key not in annotations:
         forbid(annotations, (names.SHARING_NAMESPACES,), f"needs {names.SHARING_KEY}")
     is_shared = not foreign and sharing_key in annotations
-    namespaces = spelling_of(annotations, names.SHARING_NAMESPACES)
+    namespaces = find_ipam_key(annotations, names.SHARING_NAMESPACES)
     shared = annotations.read(namespaces, as_list, list[Field]()) if is_shared else []
-    former = _in_status(body) if body.at.document.is_imported and not foreign else []
+    former = _status_ingresses(body) if body.at.document.is_imported and not foreign else []
     return replace(
         service,
         balancer_class=foreign,
@@ -124,15 +124,15 @@ def _with_balancer(service: ServiceSpec, body: Mapping, annotations: Mapping, st
     )
 
 
-def _foreign_class(at: Field) -> str:
-    return "" if at.value in OUR_CLASSES else kubernetes_key(at, at.text())[1]
+def _read_lb_class(at: Field) -> str:
+    return "" if at.value in CILIA_LB_CLASSES else kubernetes_key(at, at.text())[1]
 
 
-def _in_status(body: Mapping) -> list[Field]:
-    return [each for each in body.inner("status").inner("loadBalancer").each("ingress", _ingress) if each]
+def _status_ingresses(body: Mapping) -> list[Field]:
+    return [each for each in body.inner("status").inner("loadBalancer").each("ingress", _read_ingress) if each]
 
 
-def _ingress(at: Field) -> Field | None:
+def _read_ingress(at: Field) -> Field | None:
     """Return the address that a third-party load balancer assigned.
 
     Return None for ``ipMode: Proxy``, because traffic must then pass through that load balancer.

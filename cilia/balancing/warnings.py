@@ -2,8 +2,8 @@
 
 from collections.abc import Container, Iterator, Mapping
 
-from cilia.balancing.annotations import used_by_service
-from cilia.balancing.bgp.advertisement import describe_idle_entries
+from cilia.balancing.annotations import used_annotations
+from cilia.balancing.bgp.advertisement import describe_unused_entries
 from cilia.balancing.parse import FORMATS
 from cilia.contracts.announcement_objects import AdvertisementSpec, L2PolicySpec
 from cilia.contracts.names import display_key
@@ -20,18 +20,18 @@ def object_warnings(found: ServiceObject) -> tuple[str, ...]:
     def used(annotations: Mapping[str, str]) -> Container[str]:
         if isinstance(spec, ServiceSpec):
             uses_pools = spec.type is ServiceType.LOAD_BALANCER and not spec.balancer_class
-            return used_by_service(annotations, uses_pools=uses_pools)
+            return used_annotations(annotations, uses_pools=uses_pools)
         return FORMATS[spec.kind].annotations
 
-    texts = (*document_warnings(found.document, used), *describe_idle_parts(spec))
+    texts = (*document_warnings(found.document, used), *describe_unused_parts(spec))
     return tuple(f"{display_key(spec.key)}: {text}" for text in texts)
 
 
-def describe_idle_parts(spec: AnySpec) -> Iterator[str]:
+def describe_unused_parts(spec: AnySpec) -> Iterator[str]:
     """Yield a warning for each part of an object's spec that has no effect."""
     for field in spec.idle_fields if isinstance(spec, PodPoolSpec) else ():
         yield f"spec.{field} has no effect: pods never get the first or last address of a block"
     if isinstance(spec, AdvertisementSpec):
-        yield from describe_idle_entries(spec)
+        yield from describe_unused_entries(spec)
     if isinstance(spec, L2PolicySpec) and not (spec.rule.services.balancer_ips or spec.rule.services.external_ips):
         yield "it announces nothing: set spec.loadBalancerIPs or spec.externalIPs to true"

@@ -25,7 +25,7 @@ SCAN_SECONDS: Final = 5
 """Interval of BIRD's scans, which find the changes that overflowed its netlink socket."""
 RECOVERY_SECONDS: Final = 15
 """Time for all peers to reconnect after a graceful restart. Until then, none gets updates."""
-SPARE_PORT: Final = 10179
+DEFAULT_LISTEN_PORT: Final = 10179
 """Port on which BIRD listens if no ``localPort`` is set. BIRD must listen on some port, and this
 leaves port 179 free for the host.
 """
@@ -70,8 +70,8 @@ def render_config(sessions: Sequence[Session], classes: Mapping[int, RouteClass]
         lines.append("protocol bfd { }")
     for session in sessions:
         name = protocol_name(session.peering.instance, session.peering.name)
-        lines += (f"filter to_{name} {{", *(f"  {line}" for line in _filter(session.peering, classes)), "}")
-        body = (*_ends(session), *_options(session), *_channels(session, f"to_{name}"))
+        lines += (f"filter to_{name} {{", *(f"  {line}" for line in _render_filter(session.peering, classes)), "}")
+        body = (*_render_addresses(session), *_render_options(session), *_render_channels(session, f"to_{name}"))
         lines += (f"protocol bgp {name} {{", *(f"  {line};" for line in body), "}")
     return "\n".join(lines) + "\n"
 
@@ -90,7 +90,7 @@ def _is_internal(peering: Peering) -> bool:
     return peering.local_asn == peering.peer_asn
 
 
-def _filter(peering: Peering, classes: Mapping[int, RouteClass]) -> Iterator[str]:
+def _render_filter(peering: Peering, classes: Mapping[int, RouteClass]) -> Iterator[str]:
     for metric, route_class in sorted(classes.items()):
         if (attributes := dict(route_class).get(peering.peer_config)) is None:
             continue
@@ -104,12 +104,12 @@ def _filter(peering: Peering, classes: Mapping[int, RouteClass]) -> Iterator[str
     yield "reject;"
 
 
-def _ends(session: Session) -> Iterator[str]:
+def _render_addresses(session: Session) -> Iterator[str]:
     peering = session.peering
     local = f"{_address(peering.local_address)} " if peering.local_address else ""
     remote_as = f"as {peering.peer_asn:d}" if peering.peer_asn else "external"
     yield f"router id {IPv4Address(peering.router_id)}"
-    yield f"local {local}port {peering.local_port or SPARE_PORT:d} as {peering.local_asn:d}"
+    yield f"local {local}port {peering.local_port or DEFAULT_LISTEN_PORT:d} as {peering.local_asn:d}"
     yield f"neighbor {_address(peering.address)} port {peering.options.port:d} {remote_as}"
     if session.interface:
         yield f"interface {_quote(session.interface)}"
@@ -118,7 +118,7 @@ def _ends(session: Session) -> Iterator[str]:
         yield f"multihop {255 if _is_internal(peering) else peering.options.multihop:d}"
 
 
-def _options(session: Session) -> Iterator[str]:
+def _render_options(session: Session) -> Iterator[str]:
     options = session.peering.options
     yield f"hold time {options.hold_seconds:d}"
     yield f"keepalive time {options.keepalive_seconds:d}"
@@ -147,7 +147,7 @@ def _connect_delay_seconds(options: PeerOptions) -> int:
     return 1 + min(ceil(options.bfd.interval_ms * options.bfd.multiplier / 750), options.restart_seconds // 2)
 
 
-def _channels(session: Session, export_filter: str) -> Iterator[str]:
+def _render_channels(session: Session, export_filter: str) -> Iterator[str]:
     for family in session.peering.options.families:
         given = (f" next hop address {_address(each)};" for each in session.next_hops if family_of(each) == family)
         next_hop = "next hop self;" + next(given, "")

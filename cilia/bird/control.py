@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from cilia.bird.speaker import CONTROL_SOCKET
 from cilia.errors import Failure, Unavailable
 
-ANSWER_SECONDS: Final = 3.0
+REPLY_SECONDS: Final = 3.0
 _LAST_LINE: Final = re.compile(rb"^(\d{4}) .*\n\Z", re.MULTILINE)
 _LINE_PREFIX: Final = re.compile(r"^(\d{4}[ -]| )", re.MULTILINE)
 _FIRST_ERROR_CODE: Final = 8000
@@ -37,7 +37,7 @@ class ExportedRoute(NamedTuple):
     local_preference: int | None
 
 
-async def run_command(directory: Path, command: str, seconds: float = ANSWER_SECONDS) -> str:
+async def run_command(directory: Path, command: str, seconds: float = REPLY_SECONDS) -> str:
     """Return a command's output, without reply codes.
 
     Raises:
@@ -68,12 +68,12 @@ async def _read_reply(reader: asyncio.StreamReader) -> str:
     return _LINE_PREFIX.sub("", data.decode(errors="replace"))
 
 
-def _blocks(output: str) -> list[str]:
+def _split_blocks(output: str) -> list[str]:
     """Split the output before each line that is not indented."""
     return re.split(r"\n(?=\S)", output)
 
 
-def _field(block: str, name: str) -> str:
+def _find_field(block: str, name: str) -> str:
     found = re.search(rf"^\s+{name}: *(.*)", block, re.MULTILINE)
     return found[1].strip() if found else ""
 
@@ -82,12 +82,12 @@ def parse_sessions(output: str) -> dict[str, SessionState]:
     """Parse ``show protocols all``; return the BGP sessions by name."""
     return {
         head[1]: SessionState(
-            _field(block, "BGP state").lower(),
+            _find_field(block, "BGP state").lower(),
             int(head[2]),
             sum(map(int, re.findall(r"(\d+) exported", block))),
-            _field(block, "Last error"),
+            _find_field(block, "Last error"),
         )
-        for block in _blocks(output)
+        for block in _split_blocks(output)
         if (head := re.match(r"(\w+) +BGP +\S+ +\S+ +(\d+)", block))
     }
 
@@ -101,9 +101,9 @@ def parse_bfd(output: str) -> dict[str, str]:
 
 def parse_routes(output: str) -> Iterator[ExportedRoute]:
     """Parse ``show route export NAME all``."""
-    for block in _blocks(output):
+    for block in _split_blocks(output):
         if prefix := re.match(r"[0-9a-f.:]+/\d+", block):
             listed = re.findall(r"\((\d+(?:, ?\d+)+)\)", block)
-            preference = _field(block, r"BGP\.local_pref")
+            preference = _find_field(block, r"BGP\.local_pref")
             communities = tuple(re.sub(", ?", ":", each) for each in listed)
             yield ExportedRoute(prefix[0], communities, int(preference) if preference else None)

@@ -20,7 +20,7 @@ protocol device { }
 """
 
 
-def become_speaker(directory: Path) -> NoReturn:
+def exec_bird(directory: Path) -> NoReturn:
     """Replace this process with BIRD. It has no sessions until the agent configures some.
 
     Raises:

@@ -16,8 +16,8 @@ from cilia.bus.inline import subscribe_inline
 from cilia.bus.link import Link
 from cilia.bus.payload import address, read_reply, require_fit, with_patience, with_trace
 from cilia.bus.refusals import Refusals
-from cilia.concurrency.cancellation import heed
-from cilia.concurrency.deadline import require_time, seconds_left
+from cilia.concurrency.cancellation import cancellable
+from cilia.concurrency.deadline import check_deadline, seconds_left
 from cilia.contracts.calls import Call, Q, R
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Message
@@ -29,7 +29,7 @@ from cilia.errors import NoResponders, TooLarge, Unavailable
 log = logging.getLogger(__name__)
 
 Deliver = Callable[[Msg], Awaitable[None]]
-_BROKEN: Final = (nats.errors.Error, ConnectionError, RuntimeError)
+_CONNECTION_ERRORS: Final = (nats.errors.Error, ConnectionError, RuntimeError)
 """Errors of a broken connection. uvloop raises RuntimeError if the connection has just closed."""
 
 
@@ -98,10 +98,10 @@ class Bus:
         carried = with_trace(self._with_checkpoint(headers) if reply else headers)
         try:
             self.check_size("the message", payload, carried)
-            await heed(self._client.publish(subject, payload, reply=reply, headers=carried))
+            await cancellable(self._client.publish(subject, payload, reply=reply, headers=carried))
         except TooLarge as error:
             raise Unavailable("bus", f"failed to publish on {subject}: {error.problem.message}") from error
-        except _BROKEN as error:
+        except _CONNECTION_ERRORS as error:
             raise Unavailable("bus", f"failed to publish on {subject}: {str(error) or type(error).__name__}") from error
 
     def _with_checkpoint(self, headers: Mapping[str, str] | None) -> dict[str, str]:
@@ -122,7 +122,7 @@ class Bus:
         ``deliver`` falls behind, nats-py drops the messages that exceed its queue limits.
         """
         await self._opened.wait()
-        return await heed(self._client.subscribe(subject, queue=queue, cb=deliver))
+        return await cancellable(self._client.subscribe(subject, queue=queue, cb=deliver))
 
     @asynccontextmanager
     async def subscribed(self, subject: str, deliver: Deliver) -> AsyncIterator[None]:
@@ -136,7 +136,7 @@ class Bus:
     async def subscribe_inline(self, subject: str, deliver: Callable[[Msg], None]) -> Subscription:
         """Like :meth:`subscribe`, but cheaper. ``deliver`` must be quick and must not raise."""
         await self._opened.wait()
-        return await heed(subscribe_inline(self._client, subject, deliver))
+        return await cancellable(subscribe_inline(self._client, subject, deliver))
 
     async def may_subscribe(self, subject: str) -> bool:
         """Return True if the server permits a subscription. Waits until the server responds."""
@@ -158,8 +158,8 @@ class Bus:
     async def unsubscribe(self, subscription: Subscription) -> None:
         """End a subscription; harmless after the connection has closed."""
         try:
-            await heed(subscription.unsubscribe())
-        except _BROKEN as error:
+            await cancellable(subscription.unsubscribe())
+        except _CONNECTION_ERRORS as error:
             log.debug("failed to unsubscribe: %s", error)
 
     async def flush(self, timeout: float = 5.0) -> None:
@@ -206,7 +206,7 @@ class Bus:
             Unavailable: No process serves the call, or no response arrived in time.
         """
         self._require_opened()
-        require_time()
+        check_deadline()
         timeout = min(timeout, seconds_left())
         service, call = subject.split(".")[-2:]
         node = self.subjects.asked_node(subject)
@@ -219,12 +219,12 @@ class Bus:
                     asking = self._client.ask_node(node, subject, payload, timeout=timeout, headers=headers)
                 else:
                     asking = self._client.request(subject, payload, timeout=timeout, headers=headers)
-                answer = await heed(asking)
+                answer = await cancellable(asking)
         except nats.errors.NoRespondersError as error:
             raise NoResponders(service, call) from error
         except nats.errors.TimeoutError as error:
             raise Unavailable(service, f"no answer to {call!r} within {timeout:g} s") from error
-        except _BROKEN as error:
+        except _CONNECTION_ERRORS as error:
             raise Unavailable(
                 "bus", f"failed to send {call!r} to {service}: {str(error) or type(error).__name__}"
             ) from error
@@ -282,7 +282,7 @@ class Bus:
         self._connected.clear()  # so that the deliberate disconnect is not counted as a loss
         try:
             await self._client.close()
-        except _BROKEN as error:
+        except _CONNECTION_ERRORS as error:
             log.debug("failed to close the NATS connection: %s", error)
 
 

@@ -13,7 +13,7 @@ from cilia.bus.client import Bus
 from cilia.bus.config import BusConfig, authentication
 from cilia.bus.link import Link
 from cilia.concurrency.backoff import Backoff
-from cilia.concurrency.cancellation import end
+from cilia.concurrency.cancellation import cancel_all
 from cilia.contracts.names import LABEL_IN_WORDS, is_label
 from cilia.contracts.subjects import Subjects, inbox
 from cilia.errors import BadConfig, Unavailable
@@ -38,7 +38,7 @@ async def connect_bus(config: BusConfig, *, cluster: str, name: str) -> AsyncIte
         Unavailable: No server accepted the client within ``config.connect_seconds``.
     """
     client = Link(config.credentials)
-    bus = Bus(client, _subjects(cluster), has_tls=config.has_tls)
+    bus = Bus(client, _make_subjects(cluster), has_tls=config.has_tls)
     try:
         await _connect_in_time(client, bus, config, name)
     except (TimeoutError, nats.errors.Error, OSError) as error:
@@ -58,16 +58,16 @@ async def open_bus(config: BusConfig, *, cluster: str, name: str) -> AsyncIterat
     Until the first connection, requests and publications raise Unavailable, and subscriptions wait.
     """
     client = Link(config.credentials)
-    bus = Bus(client, _subjects(cluster), has_tls=config.has_tls)
+    bus = Bus(client, _make_subjects(cluster), has_tls=config.has_tls)
     connecting = asyncio.create_task(_connect_with_retry(client, bus, config, name), name="first connection")
     try:
         yield bus
     finally:
-        await end(connecting)
+        await cancel_all(connecting)
         await bus.close()
 
 
-def _subjects(cluster: str) -> Subjects:
+def _make_subjects(cluster: str) -> Subjects:
     if not is_label(cluster):
         reason = f"a cluster name must be {LABEL_IN_WORDS}"
         raise BadConfig("cluster", cluster, source="configuration", reason=reason)
@@ -80,7 +80,7 @@ async def _connect_in_time(client: Link, bus: Bus, config: BusConfig, name: str)
         async with asyncio.timeout(config.connect_seconds):
             await asyncio.shield(connecting)
     except (TimeoutError, asyncio.CancelledError):
-        await end(connecting)
+        await cancel_all(connecting)
         raise
 
 
@@ -92,7 +92,7 @@ async def _connect_with_retry(client: Link, bus: Bus, config: BusConfig, name: s
             return
         except (nats.errors.Error, OSError) as error:
             log.warning("failed to connect to the bus (NATS), will retry: %s", str(error) or type(error).__name__)
-        await backoff.pause()
+        await backoff.sleep()
 
 
 async def _connect(client: Link, bus: Bus, config: BusConfig, name: str) -> None:

@@ -12,8 +12,8 @@ from nats.aio.msg import Msg
 from nats.js.api import Header
 from nats.protocol.parser import PERMISSIONS_ERR
 
-from cilia.concurrency.cancellation import heed
-from cilia.concurrency.tempo import wait_for_beat
+from cilia.concurrency.cancellation import cancellable
+from cilia.concurrency.lease_timing import wait_for_tick
 from cilia.errors import Unavailable
 from cilia.net.tls import Credentials, TlsFiles
 
@@ -93,7 +93,7 @@ class Link(Client):  # type: ignore[misc]
         expected = self._pongs_received
         flushed = 0  # consecutive intervals with a flush
         while True:
-            await wait_for_beat(self.options["ping_interval"])
+            await wait_for_tick(self.options["ping_interval"])
             if not self.is_connected:
                 continue
             self._pings_outstanding += 1
@@ -105,7 +105,7 @@ class Link(Client):  # type: ignore[misc]
             if flushed < 2:
                 expected += 1
                 with suppress(RuntimeError):  # uvloop's error for a connection that has just closed
-                    await heed(self._send_ping())
+                    await cancellable(self._send_ping())
 
     async def _read_loop(self) -> None:
         """Reconnect as soon as the reader fails. nats-py would notice only after missed pings."""

@@ -76,7 +76,7 @@ def read_reply(payload: bytes, reply_type: type[R], *, service: str, call: str) 
         Unavailable: The response is malformed or empty.
     """
     try:
-        reply: Reply[R] = _decoder(reply_type).decode(payload)  # type: ignore[arg-type]
+        reply: Reply[R] = _reply_decoder(reply_type).decode(payload)  # type: ignore[arg-type]
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise Unavailable(service, f"malformed response to {call!r}: {error}") from error
     if reply.problem is not None:
@@ -87,5 +87,5 @@ def read_reply(payload: bytes, reply_type: type[R], *, service: str, call: str) 
 
 
 @lru_cache
-def _decoder(reply_type: Hashable) -> "msgspec.json.Decoder[Any]":
+def _reply_decoder(reply_type: Hashable) -> "msgspec.json.Decoder[Any]":
     return msgspec.json.Decoder(Reply[reply_type])  # type: ignore[valid-type]

@@ -14,7 +14,7 @@ from typing import Final
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.errors import Refused
 
-_REFUSAL: Final = re.compile(r'permissions violation for (publish|subscription) to "([^"]+)"')
+_REFUSAL_RE: Final = re.compile(r'permissions violation for (publish|subscription) to "([^"]+)"')
 """Matches nats-server's error text, which nats-py converts to lower case."""
 
 
@@ -34,7 +34,7 @@ class Refusals:
 
     def note_probe(self, error: str) -> bool:
         """Record the refusal of a trial subscription; return False for any other error."""
-        found = _REFUSAL.search(error)
+        found = _REFUSAL_RE.search(error)
         if found and found[1] == "subscription" and found[2] in self.probes:
             self.probes[found[2]] = False
             return True
@@ -42,7 +42,7 @@ class Refusals:
 
     def note(self, error: str) -> bool:
         """Record an error from the server. Return True if it is a permission violation."""
-        found = _REFUSAL.search(error)
+        found = _REFUSAL_RE.search(error)
         if found is None:
             return False
         verb, subject = found.groups()

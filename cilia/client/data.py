@@ -12,8 +12,8 @@ import msgspec
 
 from cilia.contracts.times import format_rfc3339
 
-TIME: Final = "_ns"
-DOCUMENTS: Final = ("document", "before", "after")
+TIME_SUFFIX: Final = "_ns"
+JSON_FIELDS: Final = ("document", "before", "after")
 """Fields that hold a policy as JSON."""
 
 
@@ -21,7 +21,7 @@ def as_data(value: Any) -> Any:
     """Convert a value to dictionaries, lists, strings and numbers."""
     match value:
         case msgspec.Struct():
-            return dict(pair for name in value.__struct_fields__ for pair in _fields(name, getattr(value, name)))
+            return dict(pair for name in value.__struct_fields__ for pair in _dump_fields(name, getattr(value, name)))
         case dict():
             return {str(key): as_data(item) for key, item in value.items()}
         case list() | tuple():
@@ -30,10 +30,10 @@ def as_data(value: Any) -> Any:
             return msgspec.to_builtins(value)
 
 
-def _fields(name: str, value: Any) -> Iterator[tuple[str, Any]]:
-    if name.endswith(TIME):
-        yield name.removesuffix(TIME), format_rfc3339(value) if value else None
-    if name in DOCUMENTS:
+def _dump_fields(name: str, value: Any) -> Iterator[tuple[str, Any]]:
+    if name.endswith(TIME_SUFFIX):
+        yield name.removesuffix(TIME_SUFFIX), format_rfc3339(value) if value else None
+    if name in JSON_FIELDS:
         yield name, msgspec.json.decode(value) if value else None
     else:
         yield name, as_data(value)

@@ -2,19 +2,19 @@
 
 from typing import Final
 
-from cilia.client.formatting import NAMED
+from cilia.client.formatting import MAX_NAMES
 from cilia.client.session import Session
 from cilia.contracts.encryption import IPAM_ENCRYPTION_STATUS, EncryptionStatus, Phase, Plan, Rotation, Step
 from cilia.contracts.messages import Empty, ProblemCode
 from cilia.errors import Failure, Refused, Unavailable
 
-ANSWER_SECONDS: Final = 3.0
-_STATES: Final = {
+REPLY_SECONDS: Final = 3.0
+_STATE_TEXTS: Final = {
     Phase.OFF: "off",
     Phase.STRICT: "on for pod traffic",
     Phase.NODES_STRICT: "on for pod and node-to-node traffic",
 }
-_ENTERING: Final = {
+_ENABLE_TEXTS: Final = {
     Phase.KEYS: "nodes lower their pods' MTU and create keys",
     Phase.PEERS: "nodes exchange public keys",
     Phase.HANDSHAKES: "nodes test handshakes with each other",
@@ -24,7 +24,7 @@ _ENTERING: Final = {
     Phase.NODES_SENDING: "nodes start to encrypt node-to-node traffic",
     Phase.NODES_STRICT: "nodes start to drop unencrypted node-to-node traffic",
 }
-_RETURNING: Final = {
+_DISABLE_TEXTS: Final = {
     Phase.NODES_SENDING: "nodes accept unencrypted node-to-node traffic again",
     Phase.NODES_READY: "nodes stop encrypting node-to-node traffic",
     Phase.STRICT: "nodes return to encrypting only pod traffic",
@@ -34,7 +34,7 @@ _RETURNING: Final = {
     Phase.KEYS: "nodes prepare to delete their keys",
     Phase.OFF: "nodes delete their keys and restore their pods' MTU",
 }
-_ROTATING: Final = {
+_ROTATION_TEXTS: Final = {
     Rotation.KEYS: "nodes create new keys",
     Rotation.PEERS: "nodes exchange the new public keys",
     Rotation.HANDSHAKES: "nodes test handshakes with the new keys",
@@ -47,22 +47,22 @@ def describe_plan(plan: Plan) -> str:
     """Return the state of a settled plan, or else the change and its current step."""
     previous, step = plan.previous, plan.step
     if plan.is_settled:
-        return _STATES.get(step.phase, step.phase.value)
+        return _STATE_TEXTS.get(step.phase, step.phase.value)
     if step.phase.rank > previous.phase.rank:
-        return f"enabling: {_ENTERING[step.phase]}"
+        return f"enabling: {_ENABLE_TEXTS[step.phase]}"
     if step.phase.rank < previous.phase.rank:
-        return f"disabling: {_RETURNING[step.phase]}"
+        return f"disabling: {_DISABLE_TEXTS[step.phase]}"
     if step != previous:
-        return f"rotating keys: {_ROTATING[step.rotation]}"
+        return f"rotating keys: {_ROTATION_TEXTS[step.rotation]}"
     if step == plan.target:
-        return f"{_STATES.get(step.phase, step.phase)}: nodes apply changed settings"
+        return f"{_STATE_TEXTS.get(step.phase, step.phase)}: nodes apply changed settings"
     if step.phase is plan.target.phase:
         return "rotating keys: waiting for the next step"
     change = "enabling" if plan.target.phase.includes(step.phase) else "disabling"
     return f"{change}: waiting for the step after '{step.phase}'"
 
 
-def name_step(step: Step) -> str:
+def format_step(step: Step) -> str:
     """Return the phase, followed by the number and step of the latest key rotation, if any."""
     if step.phase is Phase.OFF or not step.key_step:
         return step.phase.value
@@ -72,9 +72,9 @@ def name_step(step: Step) -> str:
     return f"{step.phase} (rotation {finished + 1}: {step.rotation.name.lower()})"
 
 
-def name_stragglers(status: EncryptionStatus) -> str:
+def list_stragglers(status: EncryptionStatus) -> str:
     """Return the first stragglers with their reasons, and the number of the others."""
-    named = [f"{each.name} ({each.reason})" for each in status.stragglers[:NAMED]]
+    named = [f"{each.name} ({each.reason})" for each in status.stragglers[:MAX_NAMES]]
     more = status.waiting - len(named)
     return ", ".join(named) + (f" and {more:,} more" if more > 0 else "")
 
@@ -91,7 +91,7 @@ async def find_status(session: Session) -> EncryptionStatus | None:
 async def poll_status(session: Session) -> EncryptionStatus | Failure:
     """Request the status once. A temporary error is returned instead of raised."""
     try:
-        return await session.call(IPAM_ENCRYPTION_STATUS, Empty(), timeout=ANSWER_SECONDS)
+        return await session.call(IPAM_ENCRYPTION_STATUS, Empty(), timeout=REPLY_SECONDS)
     except Unavailable as error:
         return error
     except Refused as error:

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from datetime import datetime
 from typing import Final
 
-NAMED: Final = 3
+MAX_NAMES: Final = 3
 """Number of names that a list shows. Further names are only counted."""
 
 
@@ -13,7 +13,7 @@ def join_addresses(*addresses: str) -> str:
     return ",".join(filter(None, addresses))
 
 
-def name_some(names: Iterable[str], shown: int = NAMED) -> str:
+def join_few(names: Iterable[str], shown: int = MAX_NAMES) -> str:
     """Return the first few names, and the number of the others."""
     listed = [*names]
     return ", ".join(listed[:shown]) + (f" and {len(listed) - shown} more" if len(listed) > shown else "")

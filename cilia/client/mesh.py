@@ -9,9 +9,9 @@ from cilia.contracts.mesh_service import MESH_SURVEY, MeshReport, RemoteReport
 from cilia.contracts.messages import Empty, Problem, ProblemCode
 from cilia.errors import Failure, NoResponders, Refused, Unavailable
 
-ATTEMPTS: Final = 5
-PAUSE_SECONDS: Final = 1.0
-ANSWER_SECONDS: Final = 5.0
+MAX_ATTEMPTS: Final = 5
+DELAY_SECONDS: Final = 1.0
+REPLY_SECONDS: Final = 5.0
 
 
 async def call_mesh(session: Session, call: Call[Q, R], message: Q) -> R:
@@ -21,10 +21,10 @@ async def call_mesh(session: Session, call: Call[Q, R], message: Q) -> R:
         Refused, Unavailable: The request failed. The message names the cluster.
     """
     who, reason = f"the mesh component of {session.cluster}", ""
-    for attempt in range(ATTEMPTS):
-        await asyncio.sleep(PAUSE_SECONDS if attempt else 0)
+    for attempt in range(MAX_ATTEMPTS):
+        await asyncio.sleep(DELAY_SECONDS if attempt else 0)
         try:
-            return await session.call(call, message, timeout=ANSWER_SECONDS)
+            return await session.call(call, message, timeout=REPLY_SECONDS)
         except NoResponders:
             reason = "no replica is running, or none is the leader; see docs/guides/mesh-setup.md to start it"
         except Unavailable as error:
@@ -36,7 +36,7 @@ async def call_mesh(session: Session, call: Call[Q, R], message: Q) -> R:
     raise Unavailable(who, reason)
 
 
-async def survey(session: Session) -> MeshReport:
+async def fetch_report(session: Session) -> MeshReport:
     """Return a cluster's report about itself and its remote clusters.
 
     Raises:
@@ -57,6 +57,6 @@ def remotes_of(report: MeshReport) -> dict[str, RemoteReport]:
     return {each.remote.membership.name: each for each in report.remotes}
 
 
-def staying(report: MeshReport) -> list[str]:
+def active_remotes(report: MeshReport) -> list[str]:
     """Return the names of the remote clusters, except those that are being disconnected."""
     return [name for name, each in remotes_of(report).items() if not each.remote.leave_seconds]

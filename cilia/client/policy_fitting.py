@@ -16,20 +16,20 @@ from cilia.contracts.policies import NodeForecast
 from cilia.errors import Refused
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language.documents import Value
-from cilia.policy.language.left_out import REDUCED_FROM, read_mark
+from cilia.policy.language.left_out import REDUCED_FROM, read_annotation
 from cilia.policy.language.objects import write_json
 from cilia.policy.language.parse import parse_policies
 from cilia.policy.reduction.outline import Outline, digest_of, outline_of
-from cilia.policy.reduction.rules import FORMS, Form
+from cilia.policy.reduction.rules import FORM_COUNT, Form
 
-_DRY_RUNS: Final = 24
+_MAX_DRY_RUNS: Final = 24
 """Maximum number of dry runs for one step of the search."""
 
 DryRun = Callable[[str], Awaitable[Sequence[NodeForecast]]]
 """Checks a document with ``allow_overflow`` and ``allow_unenforced``. May raise Refused."""
 
 
-class Fit(NamedTuple):
+class FitResult(NamedTuple):
     """The result of a search."""
 
     documents: tuple[str, ...] = ()
@@ -45,7 +45,7 @@ def canonical(source: Value, namespace: str) -> str:
     return ""
 
 
-async def find_fit(key: str, source: Value, stored: str, dry_run: DryRun) -> Fit:
+async def find_fit(key: str, source: Value, stored: str, dry_run: DryRun) -> FitResult:
     """Return what to store for an object.
 
     Args:
@@ -53,26 +53,26 @@ async def find_fit(key: str, source: Value, stored: str, dry_run: DryRun) -> Fit
             only the best version may replace it. Another search could alternate between results,
             because old and new entries must fit together.
     """
-    is_current = read_mark(stored, REDUCED_FROM) == digest_of(source)
+    is_current = read_annotation(stored, REDUCED_FROM) == digest_of(source)
     outline = await asyncio.to_thread(outline_of, key, source, has_previous=bool(stored) and not is_current)
     whole = await asyncio.to_thread(canonical, source, key.split("/")[1] or "default")
     if outline is None:
-        return Fit(best=whole)
+        return FitResult(best=whole)
     search = _Search(outline, dry_run, [forms[-1] for forms in outline.rules])
     best = whole or outline.write([forms[0] for forms in outline.rules])
     if best == stored:
-        return Fit((best,), best)
+        return FitResult((best,), best)
     cause = await search.problem_of(best)
     goal = "" if await asyncio.to_thread(_parse_problem, best) else best
     if is_current:
-        return Fit((stored,) if cause else (best, stored), goal)
+        return FitResult((stored,) if cause else (best, stored), goal)
     search.cause = f"the whole policy is refused: {cause or 'it cannot be stored'}"
     smallest = outline.write(search.chosen, search.cause)
     if cause and await search.problem_of(smallest, is_smallest=True):
-        return Fit(best=goal)
+        return FitResult(best=goal)
     if not cause or (search.full and not await search.problem_of(best)):
-        return Fit((best, smallest), goal)
-    return Fit((await search.improve(), smallest), goal)
+        return FitResult((best, smallest), goal)
+    return FitResult((await search.restore_rules(), smallest), goal)
 
 
 def _parse_problem(document: str) -> str:
@@ -110,17 +110,17 @@ class _Search:
             self.full = frozenset(overflows)
         return next((text for where, text in overflows.items() if where not in self.full), "")
 
-    async def improve(self) -> str:
+    async def restore_rules(self) -> str:
         """Restore the deny rules step by step, and then the allow rules. Short rules come first."""
         rules = self.outline.rules
         order = sorted(range(len(rules)), key=lambda index: len(repr(rules[index][0])))
-        for level in reversed(range(FORMS - 1)):
-            await self._restore([index for index in order if rules[index][-1].denies], level)
-        await self._restore([index for index in order if not rules[index][-1].denies], 0)
+        for level in reversed(range(FORM_COUNT - 1)):
+            await self._restore_groups([index for index in order if rules[index][-1].denies], level)
+        await self._restore_groups([index for index in order if not rules[index][-1].denies], 0)
         return self.outline.write(self.chosen, self.cause)
 
-    async def _restore(self, indices: list[int], level: int) -> None:
-        groups, left = deque([indices]), _DRY_RUNS
+    async def _restore_groups(self, indices: list[int], level: int) -> None:
+        groups, left = deque([indices]), _MAX_DRY_RUNS
         while groups and left:
             group, tried, left = groups.popleft(), self.chosen.copy(), left - 1
             for index in group:

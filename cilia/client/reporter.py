@@ -16,7 +16,7 @@ class Reporter(Protocol):
     def listening(self) -> None:
         """Report that a live stream has started, so that later events will be received."""
 
-    def note(self, text: str) -> None:
+    def inform(self, text: str) -> None:
         """Report an event that needs no action."""
 
     def warn(self, text: str) -> None:
@@ -33,7 +33,7 @@ class LogReporter:
     def listening(self) -> None:
         """Ignore the start of a stream."""
 
-    def note(self, text: str) -> None:
+    def inform(self, text: str) -> None:
         """Log at the level INFO."""
         log.info("%s", text)
 

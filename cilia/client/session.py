@@ -22,7 +22,7 @@ from cilia.contracts.names import is_label
 from cilia.contracts.principals import ANONYMOUS
 from cilia.contracts.tables import ENDPOINTS, NODES, STALE_NODES, Endpoint, Node, Staleness, Table
 from cilia.errors import BadInput, Failure, NoResponders, Unavailable, Unknown
-from cilia.relay.live import meanwhile, observe
+from cilia.relay.live import in_background, observe
 from cilia.rpc.fanout import Fanout
 from cilia.table.subscriber import ALL, TableSubscriber
 from cilia.table.wire import BLOCK_ROWS
@@ -33,18 +33,18 @@ if TYPE_CHECKING:  # cilia.bus must import nats first, to leave out aiohttp
 K = TypeVar("K")
 V = TypeVar("V")
 READ_SECONDS = 5.0
-SILENCE_SECONDS = 0.5
+NEXT_REPLY_SECONDS = 0.5
 """Time to wait for the next replica's response when the number of replicas is unknown."""
-GLANCE_SECONDS = 2.0
+LOOKUP_SECONDS = 2.0
 """Timeout for optional lookups, without which the caller can continue."""
-LAST_SECONDS = 0.02
+LATE_REPLY_SECONDS = 0.02
 """Time to wait for further responses after all expected replicas have responded."""
 CHANGE_SECONDS = 60.0
 """Timeout for a policy change. Parsing thousands of policies takes seconds, or more under load."""
 MAX_READ_PERIODS: Final = 24
 MAX_SUGGESTED: Final = 5000
 """Maximum number of endpoints that are read to suggest a correction for a misspelt name."""
-_PENDING: Final = 64
+_MAX_PENDING: Final = 64
 """Size of the queue of :meth:`Session.listen`. The NATS client buffers more, and then drops."""
 
 
@@ -104,12 +104,12 @@ class Session:
         """Send a change of stored objects, which may take long."""
         return await self.call(call, message, timeout=CHANGE_SECONDS)
 
-    async def ask_node(self, node: NodeName, call: Call[Q, R], message: Q, timeout: float = 15.0) -> R:
+    async def call_node(self, node: NodeName, call: Call[Q, R], message: Q, timeout: float = 15.0) -> R:
         """Send a request to a node's agent."""
         with self.reporter.waiting(f"waiting for {node}"):
             return await self.bus.call_node(node, call, message, timeout=timeout)
 
-    async def ask_named_node(self, name: str, call: Call[Q, R], message: Q) -> R:
+    async def call_named_node(self, name: str, call: Call[Q, R], message: Q) -> R:
         """Send a request to the agent of a node whose name comes from the user and may be wrong.
 
         Raises:
@@ -119,7 +119,7 @@ class Session:
         if not is_label(name):
             raise Unknown("node", name)
         try:
-            return await self.ask_node(NodeName(name), call, message)
+            return await self.call_node(NodeName(name), call, message)
         except Unavailable:
             await self.require_nodes([name])
             raise
@@ -131,19 +131,19 @@ class Session:
             Unknown: A node does not exist.
         """
         with suppress(Unavailable):
-            known = await self.read(NODES, GLANCE_SECONDS)
+            known = await self.read(NODES, LOOKUP_SECONDS)
             for name in names:
                 if name not in known:
                     raise Unknown("node", name, known) from None
 
-    async def ask_nodes(
+    async def call_nodes(
         self, nodes: Iterable[NodeName], call: Call[Q, R], message: Q, timeout: float
     ) -> dict[NodeName, R | Failure]:
         """Send a request to several agents concurrently, and return each response or failure."""
         with self.reporter.waiting("waiting for the agents"):
-            return await Fanout(self.bus, call, message).ask(nodes, timeout)
+            return await Fanout(self.bus, call, message).gather(nodes, timeout)
 
-    async def ask_replicas(
+    async def call_replicas(
         self,
         call: Call[Q, R],
         message: Q,
@@ -155,7 +155,7 @@ class Session:
 
         Args:
             are_all: Returns True if no response is missing. Without it, the call ends when no
-                further response has arrived for :data:`SILENCE_SECONDS`.
+                further response has arrived for :data:`NEXT_REPLY_SECONDS`.
 
         Raises:
             Refused: A replica refuses the request.
@@ -169,7 +169,7 @@ class Session:
         def next_timeout() -> float:
             if not found:
                 return timeout
-            return SILENCE_SECONDS if are_all is None else LAST_SECONDS if are_all(found) else timeout / 2
+            return NEXT_REPLY_SECONDS if are_all is None else LATE_REPLY_SECONDS if are_all(found) else timeout / 2
 
         subject, inbox, found = self.bus.subjects.request(call.component, call.name), self.bus.new_inbox(), list[R]()
         subscription = await self.bus.subscribe(inbox, deliver)
@@ -190,7 +190,7 @@ class Session:
 
     async def listen(self, subject: str, kind: type[R]) -> AsyncIterator[R]:
         """Yield the messages on a NATS subject as they are published."""
-        arrived: asyncio.Queue[R] = asyncio.Queue(_PENDING)
+        arrived: asyncio.Queue[R] = asyncio.Queue(_MAX_PENDING)
         read = msgspec.json.Decoder(kind).decode
 
         async def deliver(message: "Msg") -> None:
@@ -202,16 +202,16 @@ class Session:
         await self.bus.subscribe(subject, deliver)
         await self.bus.flush()
         self.reporter.listening()
-        async with meanwhile(self.watch_bus()):
+        async with in_background(self.watch_bus()):
             while True:
                 yield await arrived.get()
 
     async def watch_bus(self, outcome: str = "events during the outage were not shown") -> None:
         """Report each loss and recovery of the NATS connection, until cancelled."""
-        self.bus.on_reconnect(lambda: self.reporter.note(f"reconnected to the bus; {outcome}"))
+        self.bus.on_reconnect(lambda: self.reporter.inform(f"reconnected to the bus; {outcome}"))
         was_connected = True
         while True:
-            await asyncio.sleep(SILENCE_SECONDS)
+            await asyncio.sleep(NEXT_REPLY_SECONDS)
             if was_connected and not self.bus.connected:
                 self.reporter.warn("lost the connection to the bus (NATS): nothing is shown until it is restored")
             was_connected = self.bus.connected
@@ -226,7 +226,7 @@ class Session:
         Args:
             listening: Awaited once the stream has started, instead of notifying the reporter.
         """
-        async with observe(self.bus, wanted) as backlog, meanwhile(self.watch_bus()):
+        async with observe(self.bus, wanted) as backlog, in_background(self.watch_bus()):
             await self.bus.flush()
             if listening:
                 await listening()
@@ -278,7 +278,7 @@ class Session:
         if node is not None and not all(map(is_label, node.split("/"))):
             return []
         search = None if namespace is None else EndpointSearch(namespace, prefix)
-        found = await self._search(search) if search and not node else None
+        found = await self._search_pods(search) if search and not node else None
         if found is None:
             table = await self.read(ENDPOINTS, shards=[node] if node else ())
             found = [row for row in table.values() if search is None or search.matches(row)]
@@ -289,15 +289,15 @@ class Session:
         """Return the endpoints of any cluster in some namespaces; reads the table at most once."""
         rows: list[Endpoint] = []
         for namespace in namespaces:
-            if (found := await self._search(EndpointSearch(namespace, ""))) is None:
+            if (found := await self._search_pods(EndpointSearch(namespace, ""))) is None:
                 return [row for row in (await self.read(ENDPOINTS)).values() if row.namespace in namespaces]
             rows += found
         return rows
 
-    async def _search(self, search: EndpointSearch) -> list[Endpoint] | None:
+    async def _search_pods(self, search: EndpointSearch) -> list[Endpoint] | None:
         """Return all pages of a search; None if the table must be read instead."""
         found: list[Endpoint] = []
-        while (page := await self._locate(LocatePods((), search))) and page.total is not None:
+        while (page := await self._locate_pods(LocatePods((), search))) and page.total is not None:
             found += page.endpoints
             self._endpoint_count = page.total
             if not page.has_more:
@@ -305,15 +305,15 @@ class Session:
             search = msgspec.structs.replace(search, after=(found[-1].node, found[-1].id))
         return None
 
-    async def _locate(self, request: LocatePods) -> PodsLocated | None:
+    async def _locate_pods(self, request: LocatePods) -> PodsLocated | None:
         try:
-            return await self.call(IDENTITY_LOCATE, request, timeout=GLANCE_SECONDS)
+            return await self.call(IDENTITY_LOCATE, request, timeout=LOOKUP_SECONDS)
         except Unavailable:  # a read of the table retries, also with other replicas
             return None
 
     async def endpoints_at(self, addresses: Collection[str]) -> list[Endpoint]:
         """Return the local and remote endpoints that have any of the addresses."""
-        if located := await self._locate(LocatePods(tuple(addresses))):
+        if located := await self._locate_pods(LocatePods(tuple(addresses))):
             return list(located.endpoints)
         return [row for row in await self.endpoints(of_mesh=True) if row.ipv4 in addresses or row.ipv6 in addresses]
 

@@ -10,21 +10,21 @@ from functools import partial
 from typing import Any, Final
 
 from cilia.client.values import parse_namespace, parse_selector
-from cilia.commands.grammar import DRY_RUNS, NOUNS, OBJECT_COMMANDS
+from cilia.commands.grammar import COMMANDS, DRY_RUNS, OBJECT_COMMANDS
 from cilia.commands.output import Output
 from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.names import suggest
 from cilia.contracts.times import parse_rfc3339
 
-Nouns = Any
+Parsers = Any
 """argparse's collection of subcommands, whose type has no public name."""
 
-Run = Callable[[argparse.Namespace], int | None]
+Handler = Callable[[argparse.Namespace], int | None]
 
-UNITS: Final = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86_400}
+UNIT_SECONDS: Final = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86_400}
 """Units of an age, in seconds."""
-_AGE: Final = re.compile(r"([0-9]{1,9}(?:\.[0-9]+)?)(ms|s|m|h|d)")
-FORMS: Final = ("table", "wide", "json", "yaml", "jsonpath")
+_AGE_RE: Final = re.compile(r"([0-9]{1,9}(?:\.[0-9]+)?)(ms|s|m|h|d)")
+OUTPUT_FORMATS: Final = ("table", "wide", "json", "yaml", "jsonpath")
 SYNONYMS: Final = {
     "monitor": ("observe",),
     "encrypt": ("encryption",),
@@ -59,7 +59,7 @@ class BadTime(argparse.ArgumentTypeError):
 
 
 def command(
-    verbs: Nouns, name: str, run: Run, summary: str, examples: str = "", *, aliases: Sequence[str] | None = None
+    verbs: Parsers, name: str, run: Handler, summary: str, examples: str = "", *, aliases: Sequence[str] | None = None
 ) -> argparse.ArgumentParser:
     """Add a subcommand that ``run`` carries out."""
     parser: argparse.ArgumentParser = verbs.add_parser(
@@ -73,14 +73,14 @@ def command(
     return parser
 
 
-def sole_command(nouns: Nouns, name: str, run: Run, examples: str) -> argparse.ArgumentParser:
+def leaf_command(nouns: Parsers, name: str, run: Handler, examples: str) -> argparse.ArgumentParser:
     """Add a command that has no subcommands."""
-    return command(nouns, name, run, NOUNS[name].summary, examples, aliases=() if name in OBJECT_COMMANDS else None)
+    return command(nouns, name, run, COMMANDS[name].summary, examples, aliases=() if name in OBJECT_COMMANDS else None)
 
 
-def noun(nouns: Nouns, name: str) -> Nouns:
+def add_group(nouns: Parsers, name: str) -> Parsers:
     """Add a command, and return the collection to which its subcommands are added."""
-    summary, aliases = NOUNS[name]
+    summary, aliases = COMMANDS[name]
     also = f"aliases: {', '.join(aliases)}" if aliases else None
     parser = nouns.add_parser(
         name,
@@ -98,16 +98,16 @@ def add_output(parser: argparse.ArgumentParser, result: object, *more: str, defa
     Args:
         result: Type of the JSON output, for docs/cli.schema.json. For a stream, the type of one
             item.
-        more: Output formats in addition to :data:`FORMS`.
+        more: Output formats in addition to :data:`OUTPUT_FORMATS`.
     """
-    forms = (*more, *FORMS)
+    forms = (*more, *OUTPUT_FORMATS)
     summary = f"output format: {', '.join(forms)}=TEMPLATE (default {default})"
     read = partial(parse_output, forms)
     parser.add_argument("-o", "--output", type=read, default=Output(default), metavar="FORMAT", help=summary)
     parser.set_defaults(result=result, forms=forms)
 
 
-def add_listing(verbs: Nouns, run: Run, item: Any, summary: str, examples: str) -> list[argparse.ArgumentParser]:
+def add_listing(verbs: Parsers, run: Handler, item: Any, summary: str, examples: str) -> list[argparse.ArgumentParser]:
     """Add the subcommands ``list`` and ``get``.
 
     They differ only in their machine-readable output; see :func:`one_or_all`.
@@ -235,11 +235,11 @@ def parse_output(forms: Sequence[str], text: str) -> Output:
         raise argparse.ArgumentTypeError(str(error)) from None
 
 
-def _seconds_of(age: str) -> float | None:
+def _parse_age(age: str) -> float | None:
     """Read an age such as ``90s`` or ``1h30m``; None if the text is something else."""
-    if not age or _AGE.sub("", age):
+    if not age or _AGE_RE.sub("", age):
         return None
-    return sum(float(number) * UNITS[unit] for number, unit in _AGE.findall(age))
+    return sum(float(number) * UNIT_SECONDS[unit] for number, unit in _AGE_RE.findall(age))
 
 
 def parse_count(text: str) -> int:
@@ -271,7 +271,7 @@ def parse_seconds(text: str) -> float:
         BadNumber: The text is not such a duration.
     """
     try:
-        seconds = _seconds_of(text) or float(text)
+        seconds = _parse_age(text) or float(text)
     except ValueError:
         raise BadNumber(text, "a time in seconds") from None
     if not 0 < seconds < math.inf:
@@ -285,7 +285,7 @@ def parse_since(text: str) -> int:
     Raises:
         BadTime: The text is something else.
     """
-    if (seconds := _seconds_of(text)) is not None:
+    if (seconds := _parse_age(text)) is not None:
         return max(time.time_ns() - round(seconds * 1000) * 1_000_000, 1)
     try:
         return parse_rfc3339(text)

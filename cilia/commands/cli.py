@@ -10,11 +10,11 @@ from collections.abc import Collection, Mapping, Sequence
 from importlib import import_module
 from typing import Any, Final, NoReturn
 
-from cilia.commands.grammar import NOUNS, OBJECT_COMMANDS, SYNONYMS, arrange
+from cilia.commands.grammar import COMMANDS, OBJECT_COMMANDS, SYNONYMS, reorder_arguments
 from cilia.commands.parser import Parser
-from cilia.commands.screen.terminal import guard_terminals
+from cilia.commands.screen.terminal import escape_terminal_output
 
-_GROUPS: Final[Mapping[str, Collection[str]]] = {
+_COMMAND_GROUPS: Final[Mapping[str, Collection[str]]] = {
     "admin": (
         "backup",
         "cleanup",
@@ -34,7 +34,7 @@ _GROUPS: Final[Mapping[str, Collection[str]]] = {
     "observe": ("at", "events", "flows", "monitor", "ui"),
 }
 """Package -> the commands that are modules in it. Every other command has its own package."""
-_MODULES: Final = {name: f"{package}.{name}" for package, names in _GROUPS.items() for name in names}
+_MODULES: Final = {name: f"{package}.{name}" for package, names in _COMMAND_GROUPS.items() for name in names}
 _EXAMPLES: Final = """\
 examples:
   cilia demo --keep
@@ -50,7 +50,7 @@ exit codes: 0 success, 1 failure, 2 invalid usage or input, 3 unavailable
 """
 
 
-def build_parser(nouns: Collection[str] = NOUNS) -> argparse.ArgumentParser:
+def build_parser(nouns: Collection[str] = COMMANDS) -> argparse.ArgumentParser:
     """Return the CLI's parser, with the subcommands and options of only the commands in ``nouns``.
 
     The other commands are merely listed, because importing their modules would slow the start.
@@ -60,7 +60,7 @@ def build_parser(nouns: Collection[str] = NOUNS) -> argparse.ArgumentParser:
     )
     parser.set_defaults(cluster=None, nats=os.environ.get("CILIA_NATS_URLS"), tls=None)
     commands = parser.add_subparsers(title="commands", dest="noun", required=True, metavar="COMMAND")
-    for name, noun in NOUNS.items():
+    for name, noun in COMMANDS.items():
         if name in nouns:
             import_module(f"cilia.commands.{_MODULES.get(name, name)}").add_parser(commands)
         else:
@@ -69,7 +69,7 @@ def build_parser(nouns: Collection[str] = NOUNS) -> argparse.ArgumentParser:
     return parser
 
 
-def _end_on_sigterm(number: int, frame: Any) -> NoReturn:
+def _exit_on_sigterm(number: int, frame: Any) -> NoReturn:
     """Exit by an exception, so that the running command cleans up as it does after an error."""
     sys.exit(128 + number)
 
@@ -77,14 +77,14 @@ def _end_on_sigterm(number: int, frame: Any) -> NoReturn:
 def main(argv: Sequence[str] | None = None) -> int:
     """Run one command; returns its exit code."""
     atexit.register(gc.freeze)  # skips the final garbage collection, a tenth of a command's time
-    guard_terminals()
-    words, kind = arrange(sys.argv[1:] if argv is None else argv)
-    nouns = words[:1] if words and words[0] in NOUNS else words
+    escape_terminal_output()
+    words, kind = reorder_arguments(sys.argv[1:] if argv is None else argv)
+    nouns = words[:1] if words and words[0] in COMMANDS else words
     arguments = build_parser(nouns).parse_args(words, argparse.Namespace(kind=kind))
-    signal.signal(signal.SIGTERM, _end_on_sigterm)
-    from cilia.commands.endings import run_to_end  # not needed for --help and usage errors
+    signal.signal(signal.SIGTERM, _exit_on_sigterm)
+    from cilia.commands.exit_codes import run_command  # not needed for --help and usage errors
 
-    return run_to_end(arguments)
+    return run_command(arguments)
 
 
 if __name__ == "__main__":

@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 
 from cilia.contracts.names import LABEL_IN_WORDS, is_label
 
-EVERY: Final = "all"
+ALL_CLUSTERS: Final = "all"
 
 
 class Clusters(NamedTuple):
@@ -20,7 +20,7 @@ class Clusters(NamedTuple):
 
         An empty ``remote`` means the local cluster, whose name is ``own``.
         """
-        return EVERY in self.names or (remote or own) in (self.names or (own,))
+        return ALL_CLUSTERS in self.names or (remote or own) in (self.names or (own,))
 
 
 def parse_clusters(text: str) -> Clusters:
@@ -33,5 +33,5 @@ def parse_clusters(text: str) -> Clusters:
 
 def add_clusters(parser: argparse.ArgumentParser) -> None:
     """Add ``--clusters``."""
-    summary = f"mesh clusters to include, comma-separated, or '{EVERY}' (default: this cluster)"
+    summary = f"mesh clusters to include, comma-separated, or '{ALL_CLUSTERS}' (default: this cluster)"
     parser.add_argument("--clusters", type=parse_clusters, default=Clusters(), metavar="NAMES", help=summary)

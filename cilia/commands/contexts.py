@@ -66,7 +66,7 @@ def arguments_for(name: str) -> Namespace:
 
 
 @asynccontextmanager
-async def open_other(name: str) -> AsyncIterator[Session]:
+async def open_cluster(name: str) -> AsyncIterator[Session]:
     """Connect to a cluster by name, with the user's credentials for that cluster."""
     async with open_session(arguments_for(name)) as session:
         yield session

@@ -6,8 +6,8 @@ from typing import Final
 
 from cilia.errors import Failure
 
-COMMANDS: Final = ("bgp speaker", "cleanup", "cluster", "demo", "docker", "node check", "trace")
-_AGENT: Final = Path(__file__).parents[2] / "services/agent"
+AGENT_COMMANDS: Final = ("bgp speaker", "cleanup", "cluster", "demo", "docker", "node check", "trace")
+_AGENT_DIR: Final = Path(__file__).parents[2] / "services/agent"
 
 
 class NeedsFullPackage(Failure):
@@ -22,7 +22,7 @@ class NeedsFullPackage(Failure):
 
 def require_agent(command: str) -> None:
     """Raise NeedsFullPackage for a command, unless the agent is installed."""
-    if not _AGENT.is_dir():
+    if not _AGENT_DIR.is_dir():
         raise NeedsFullPackage(command)
 
 
@@ -32,8 +32,8 @@ def check_package(arguments: argparse.Namespace) -> None:
     Raises:
         NeedsFullPackage: It cannot.
     """
-    if _AGENT.is_dir() or getattr(arguments, "copy_examples", None):
+    if _AGENT_DIR.is_dir() or getattr(arguments, "copy_examples", None):
         return
     for command in (arguments.noun, f"{arguments.noun} {getattr(arguments, 'verb', '')}"):
-        if command in COMMANDS:
+        if command in AGENT_COMMANDS:
             raise NeedsFullPackage(command)

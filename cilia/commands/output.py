@@ -11,7 +11,7 @@ import msgspec
 
 from cilia.client.data import as_data, dump_yaml
 from cilia.commands.screen.tables import lay_out
-from cilia.commands.screen.terminal import fold, show, width_of
+from cilia.commands.screen.terminal import show, width_of, wrap_text
 
 Row = Sequence[object]
 
@@ -66,7 +66,7 @@ class Output(NamedTuple):
             extra: Columns to show only if the terminal is wide enough, most important first.
         """
         if not rows:
-            note(empty)
+            inform(empty)
         elif self.form == "name":
             print("\n".join(dict.fromkeys(str(row[0]) for row in rows)))
         else:
@@ -77,33 +77,33 @@ class Output(NamedTuple):
 
 def say(text: str = "") -> None:
     """Print human-readable output on stdout."""
-    show(fold(text, width_of(sys.stdout)), sys.stdout)
+    show(wrap_text(text, width_of(sys.stdout)), sys.stdout)
 
 
-def note(text: str) -> None:
+def inform(text: str) -> None:
     """Print a note on stderr."""
-    show(fold(text, width_of(sys.stderr)), sys.stderr)
+    show(wrap_text(text, width_of(sys.stderr)), sys.stderr)
 
 
 def warn(text: str) -> None:
     """Print a warning on stderr."""
-    note(f"warning: {text}")
+    inform(f"warning: {text}")
 
 
-def disable_slow_notes() -> None:
-    """Turn :func:`note_if_slow` off in this task and its children: in a server it is noise."""
+def disable_slow_hints() -> None:
+    """Turn :func:`hint_if_slow` off in this task and its children: in a server it is noise."""
     _is_announced.set(True)
 
 
 @contextmanager
-def note_if_slow(text: str) -> Iterator[None]:
+def hint_if_slow(text: str) -> Iterator[None]:
     """Print a note if the block takes longer than a second. Only the outermost such block
     prints.
     """
     if _is_announced.get():
         yield
         return
-    token, timer = _is_announced.set(True), threading.Timer(SLOW_SECONDS, note, (text,))
+    token, timer = _is_announced.set(True), threading.Timer(SLOW_SECONDS, inform, (text,))
     timer.start()
     try:
         yield
@@ -117,15 +117,15 @@ class TerminalReporter:
 
     def waiting(self, text: str) -> AbstractContextManager[None]:
         """Print ``text`` if the block takes longer than a second."""
-        return note_if_slow(text)
+        return hint_if_slow(text)
 
     def listening(self) -> None:
         """Print that the live stream has started."""
-        note("listening; press Ctrl-C to stop")
+        inform("listening; press Ctrl-C to stop")
 
-    def note(self, text: str) -> None:
+    def inform(self, text: str) -> None:
         """Print a note."""
-        note(text)
+        inform(text)
 
     def warn(self, text: str) -> None:
         """Print a warning."""

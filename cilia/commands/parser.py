@@ -7,16 +7,16 @@ import textwrap
 from collections.abc import Iterable
 from typing import Any, Final, NoReturn
 
-from cilia.commands.grammar import MEANINGS, SYNONYMS, VERBS_FIRST
-from cilia.commands.screen.terminal import fold, width_of
+from cilia.commands.grammar import ALIASES, KUBECTL_VERBS, SYNONYMS
+from cilia.commands.screen.terminal import width_of, wrap_text
 from cilia.contracts.names import suggest
 
-GLOBALS: Final = (
+GLOBAL_OPTIONS: Final = (
     ("--cluster", "NAME", "cluster to use (default: $CILIA_CLUSTER, or the only local cluster)"),
     ("--nats", "URL", "NATS URL of a cluster that is not local (default: $CILIA_NATS_URLS)"),
     ("--tls", "DIRECTORY", "directory with your TLS credentials (default: $CILIA_TLS, or the local cluster's)"),
 )
-_NO_CHOICE: Final = re.compile(r"argument (COMMAND|SUBCOMMAND): invalid choice: '(.*)' \(choose from (.*)\)")
+_INVALID_CHOICE: Final = re.compile(r"argument (COMMAND|SUBCOMMAND): invalid choice: '(.*)' \(choose from (.*)\)")
 
 
 class Formatter(argparse.RawDescriptionHelpFormatter):
@@ -27,7 +27,7 @@ class Formatter(argparse.RawDescriptionHelpFormatter):
         super().add_usage(usage, [each for each in actions if each.required or not each.option_strings], [], prefix)
 
     def _fill_text(self, text: str, width: int, indent: str) -> str:
-        return fold(textwrap.indent(text, indent), width)
+        return wrap_text(textwrap.indent(text, indent), width)
 
 
 class Parser(argparse.ArgumentParser):
@@ -37,7 +37,7 @@ class Parser(argparse.ArgumentParser):
         super().__init__(**options, allow_abbrev=False, formatter_class=Formatter)
         self._is_parsing = False
         group = self.add_argument_group("global options")
-        for option, value, summary in GLOBALS:
+        for option, value, summary in GLOBAL_OPTIONS:
             group.add_argument(option, metavar=value, default=argparse.SUPPRESS, help=summary)
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
@@ -63,11 +63,11 @@ class Parser(argparse.ArgumentParser):
 
     def error(self, message: str) -> NoReturn:
         """Print the error and a pointer to ``--help``, and exit with code 2."""
-        if wrong := _NO_CHOICE.fullmatch(message):
+        if wrong := _INVALID_CHOICE.fullmatch(message):
             known = (
-                re.findall(r"[\w-]+", wrong[3]) if wrong[1] == "SUBCOMMAND" else [*MEANINGS, *VERBS_FIRST, *SYNONYMS]
+                re.findall(r"[\w-]+", wrong[3]) if wrong[1] == "SUBCOMMAND" else [*ALIASES, *KUBECTL_VERBS, *SYNONYMS]
             )
             message = f"unknown command {wrong[2]!r}{suggest(wrong[2], known)}"
         elif message.endswith(("required: COMMAND", "required: SUBCOMMAND")):
             self.exit(2, self.format_help())
-        self.exit(2, fold(f"cilia: {message}\nsee '{self.prog} --help'\n", width_of(sys.stderr)))
+        self.exit(2, wrap_text(f"cilia: {message}\nsee '{self.prog} --help'\n", width_of(sys.stderr)))

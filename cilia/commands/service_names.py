@@ -7,7 +7,7 @@ from cilia.client.session import Session
 from cilia.contracts.services import SERVICES, Service, shard_of
 from cilia.errors import Unknown
 
-NAME = "namespace/name, or a name in the -n namespace"
+NAME_HELP = "namespace/name, or a name in the -n namespace"
 
 
 async def find_services(session: Session, names: Sequence[str]) -> dict[str, Service]:

@@ -11,9 +11,9 @@ from typing import TypeVar
 import msgspec
 
 from cilia.bus import BusConfig, connect_bus
-from cilia.client.session import GLANCE_SECONDS, Session
+from cilia.client.session import LOOKUP_SECONDS, Session
 from cilia.commands.kubernetes.choice import cluster_named, is_kubernetes
-from cilia.commands.output import TerminalReporter, note_if_slow, warn
+from cilia.commands.output import TerminalReporter, hint_if_slow, warn
 from cilia.errors import Refused, Unavailable
 from cilia.localcluster.discovery import find_cluster
 from cilia.net.identify import identify
@@ -24,13 +24,13 @@ R = TypeVar("R")
 CONNECT_SECONDS = 3.0
 
 
-async def if_known(what: str, asking: Awaitable[R]) -> R | None:
+async def try_lookup(what: str, asking: Awaitable[R]) -> R | None:
     """Await an optional lookup. If it fails or is slow, print a warning and return None."""
     try:
-        async with asyncio.timeout(GLANCE_SECONDS):
+        async with asyncio.timeout(LOOKUP_SECONDS):
             return await asking
     except (TimeoutError, Unavailable, Refused) as error:
-        warn(f"failed to look up {what}: {str(error) or f'no response within {GLANCE_SECONDS:g} s'}")
+        warn(f"failed to look up {what}: {str(error) or f'no response within {LOOKUP_SECONDS:g} s'}")
         return None
 
 
@@ -71,7 +71,7 @@ async def open_session(arguments: argparse.Namespace) -> AsyncIterator[Session]:
         if config.tls is None:
             config = _with_tls_files(arguments, config)
         principal = identify(config.credentials)
-        with note_if_slow(f"connecting to {', '.join(urls)}"):
+        with hint_if_slow(f"connecting to {', '.join(urls)}"):
             bus = await stack.enter_async_context(connect_bus(config, cluster=cluster, name=str(principal)))
         yield Session(bus, cluster, principal.name, config.tls, reporter=TerminalReporter())
 

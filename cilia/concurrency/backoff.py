@@ -5,7 +5,7 @@ import random
 from collections.abc import Callable
 from typing import Final
 
-GROWTH: Final = 2.0
+GROWTH_FACTOR: Final = 2.0
 MIN_FRACTION: Final = 0.5
 """Jitter multiplies each delay by a random factor between this value and 1."""
 
@@ -33,7 +33,7 @@ class Backoff:
 
     def next_seconds(self) -> float:
         """Count a failure, and return the delay before the next attempt."""
-        full = min(self._longest, self._first * GROWTH ** min(self.failures, 64))
+        full = min(self._longest, self._first * GROWTH_FACTOR ** min(self.failures, 64))
         self.failures += 1
         return full * self._uniform(MIN_FRACTION, 1.0)
 
@@ -41,6 +41,6 @@ class Backoff:
         """Return to the first delay. Call this after a successful attempt."""
         self.failures = 0
 
-    async def pause(self) -> None:
+    async def sleep(self) -> None:
         """Count a failure, and sleep until the next attempt is due."""
         await asyncio.sleep(self.next_seconds())

@@ -12,12 +12,12 @@ from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
 
-AGAIN_SECONDS: Final = 0.2
+RECANCEL_SECONDS: Final = 0.2
 CLEANUP_SECONDS: Final = 10.0
 """Time that a cancelled loop gets to clean up, before it is cancelled again."""
 
 
-async def heed(call: Awaitable[T]) -> T:
+async def cancellable(call: Awaitable[T]) -> T:
     """Await ``call`` and return its result. Re-raise a cancellation that the call swallowed.
 
     Raises:
@@ -32,7 +32,7 @@ async def heed(call: Awaitable[T]) -> T:
     return result
 
 
-async def end(*tasks: "asyncio.Future[Any]", again_seconds: float = AGAIN_SECONDS) -> None:
+async def cancel_all(*tasks: "asyncio.Future[Any]", again_seconds: float = RECANCEL_SECONDS) -> None:
     """Cancel the tasks in order, repeatedly, until all have ended. Ignore their exceptions."""
     while running := [task for task in tasks if not task.done()]:
         for task in running:

@@ -16,7 +16,7 @@ from cilia.errors import Unavailable
 _deadline: ContextVar[float] = ContextVar("deadline", default=inf)
 
 
-class TooLate(Unavailable):
+class DeadlineExceeded(Unavailable):
     """The caller of the current request has already timed out."""
 
     def __init__(self) -> None:
@@ -24,7 +24,7 @@ class TooLate(Unavailable):
 
 
 @contextmanager
-def until(deadline: float) -> Iterator[None]:
+def use_deadline(deadline: float) -> Iterator[None]:
     """Set the deadline for the block and for the tasks that it starts.
 
     Args:
@@ -47,11 +47,11 @@ def seconds_left() -> float:
     return _deadline.get() - asyncio.get_running_loop().time()
 
 
-def require_time() -> None:
+def check_deadline() -> None:
     """Check that the caller of the current request is still waiting.
 
     Raises:
-        TooLate: The deadline has passed.
+        DeadlineExceeded: The deadline has passed.
     """
     if seconds_left() <= 0:
-        raise TooLate
+        raise DeadlineExceeded

@@ -10,8 +10,8 @@ from typing import Final, TypeVar
 K = TypeVar("K")
 V = TypeVar("V")
 
-SPLIT_KEYS: Final = 16_384
-PARTS: Final = 251
+SPLIT_THRESHOLD: Final = 16_384
+PART_COUNT: Final = 251
 
 
 class SplitDict(MutableMapping[K, V]):
@@ -43,8 +43,8 @@ class SplitDict(MutableMapping[K, V]):
     def __setitem__(self, key: K, value: V) -> None:
         part = self._parts[hash(key) % self._count]
         part[key] = value
-        if self._count == 1 and len(part) > SPLIT_KEYS:
-            self._parts, self._count = [{} for _ in range(PARTS)], PARTS
+        if self._count == 1 and len(part) > SPLIT_THRESHOLD:
+            self._parts, self._count = [{} for _ in range(PART_COUNT)], PART_COUNT
             self.update(part)
 
     def get(self, key: K) -> V | None:  # type: ignore[override]

@@ -128,10 +128,10 @@ def load(
             from_environment[setting.path] = Value(environment[setting.variable], f"environment {setting.variable}")
         if setting.name in flags:
             from_flags[setting.path] = Value(flags[setting.name], f"flag {setting.flag}")
-    return combine(config_type, path, (from_environment, from_flags))
+    return merge_layers(config_type, path, (from_environment, from_flags))
 
 
-def combine(config_type: type[C], path: str | None, layers: Iterable[Values]) -> C:
+def merge_layers(config_type: type[C], path: str | None, layers: Iterable[Values]) -> C:
     """Build a configuration from an optional TOML file and further layers; later layers win.
 
     Raises:
@@ -139,12 +139,12 @@ def combine(config_type: type[C], path: str | None, layers: Iterable[Values]) ->
     """
     settings = {setting.path: setting for setting in (*settings_of(config_type), *old_settings_of(config_type))}
     values: Values = {}
-    for layer in (dict(_from_file(path, settings)) if path else {}, *layers):
-        values |= _rename(layer, settings)
-    return _build(config_type, (), values)
+    for layer in (dict(_read_file(path, settings)) if path else {}, *layers):
+        values |= _rename_old_settings(layer, settings)
+    return _build_struct(config_type, (), values)
 
 
-def _rename(values: Values, settings: Mapping[tuple[str, ...], Setting]) -> Values:
+def _rename_old_settings(values: Values, settings: Mapping[tuple[str, ...], Setting]) -> Values:
     """Return the values under their current names.
 
     Raises:
@@ -158,7 +158,7 @@ def _rename(values: Values, settings: Mapping[tuple[str, ...], Setting]) -> Valu
     return renamed
 
 
-def change(config: C, changes: Mapping[str, str], source: str) -> C:
+def with_changes(config: C, changes: Mapping[str, str], source: str) -> C:
     """Return a copy of a configuration with some settings changed, validated as at startup.
 
     Raises:
@@ -169,7 +169,7 @@ def change(config: C, changes: Mapping[str, str], source: str) -> C:
         if name not in known:
             raise BadConfig(name, text, source=source, reason="no such setting")
     values = {known[name]: Value(text, source) for name, text in changes.items()}
-    return _build(type(config), (), values, config)
+    return _build_struct(type(config), (), values, config)
 
 
 def _is_group(kind: object) -> bool:
@@ -250,16 +250,16 @@ def _parse_flags(parser: _Parser, settings: Iterable[Setting], argv: Sequence[st
     return vars(parser.parse_args(argv))
 
 
-def _from_file(path: str, settings: Mapping[tuple[str, ...], Setting]) -> Iterator[tuple[tuple[str, ...], Value]]:
+def _read_file(path: str, settings: Mapping[tuple[str, ...], Setting]) -> Iterator[tuple[tuple[str, ...], Value]]:
     try:
         document = tomllib.loads(decode_text(Path(path).read_bytes()))
     except (OSError, BadEncoding, tomllib.TOMLDecodeError) as error:
         raise BadConfig("config", path, source="file", reason=str(error)) from error
     groups = {setting[:depth] for setting in settings for depth in range(1, len(setting))}
-    yield from _walk(document, (), path, settings, groups)
+    yield from _walk_table(document, (), path, settings, groups)
 
 
-def _walk(
+def _walk_table(
     table: Mapping[str, object],
     at: tuple[str, ...],
     path: str,
@@ -271,12 +271,12 @@ def _walk(
         if here in settings:
             yield here, Value(raw, f"file {path}")
         elif here in groups and isinstance(raw, dict):
-            yield from _walk(raw, here, path, settings, groups)
+            yield from _walk_table(raw, here, path, settings, groups)
         else:
             raise BadConfig(".".join(here), raw, source=f"file {path}", reason="no such setting")
 
 
-def _build(config_type: type[C], path: tuple[str, ...], values: Values, present: object = None) -> C:
+def _build_struct(config_type: type[C], path: tuple[str, ...], values: Values, present: object = None) -> C:
     """Build a Struct from ``values``. Other fields come from ``present`` or their defaults."""
     arguments: dict[str, object] = {}
     for field in msgspec.structs.fields(config_type):  # type: ignore[arg-type]
@@ -285,9 +285,9 @@ def _build(config_type: type[C], path: tuple[str, ...], values: Values, present:
             named = {".".join(each): value.source for each, value in values.items()}
             arguments[field.name] = Sources({**(before.by_setting if before else {}), **named})
         elif _is_group(field.type):
-            arguments[field.name] = _build(field.type, here, values, before)
+            arguments[field.name] = _build_struct(field.type, here, values, before)
         elif here in values:
-            arguments[field.name] = _convert(values[here], field.type, ".".join(here))
+            arguments[field.name] = _convert_value(values[here], field.type, ".".join(here))
         elif present is not None:
             arguments[field.name] = before
         elif field.required:
@@ -299,7 +299,7 @@ def _build(config_type: type[C], path: tuple[str, ...], values: Values, present:
         raise BadConfig(name, arguments, source="check", reason=str(error)) from error
 
 
-def _convert(value: Value, kind: object, name: str) -> object:
+def _convert_value(value: Value, kind: object, name: str) -> object:
     raw = value.raw
     try:
         if isinstance(raw, str) and get_origin(kind) in (tuple, list, frozenset):

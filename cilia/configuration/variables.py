@@ -72,12 +72,12 @@ TIMEOUTS_TCP_AMPLE_SECONDS TIMEOUTS_TCP_SECONDS TRACE_SECONDS UPLINKS VXLAN_PORT
 WEB_TOKEN_FILE WEB_VIEWERS WIREGUARD_GO WIREGUARD_PORT
 """
 _OLD_SETTINGS: Final = "AUDIT_SECONDS LEASE_SECONDS MAPS_UNMASQUERADED ROUTES_REPAIR_SECONDS"
-_COMMAND_LINE: Final = "BCC_PYTHON CONFIG CONTEXTS NAMESPACE PKI TLS"
-_DEVELOPMENT: Final = "ACCEPT COMMIT CORPUS EXAMPLES LABORATORY PYTHON STEPS TREE"
+_CLI_NAMES: Final = "BCC_PYTHON CONFIG CONTEXTS NAMESPACE PKI TLS"
+_DEV_NAMES: Final = "ACCEPT COMMIT CORPUS EXAMPLES LABORATORY PYTHON STEPS TREE"
 
 SETTINGS: Final = frozenset(_PREFIX + name for name in f"{_SETTINGS} {_OLD_SETTINGS}".split())
 """Variables that are a setting of any component."""
-KNOWN: Final = SETTINGS | {_PREFIX + name for name in f"{_COMMAND_LINE} {_DEVELOPMENT}".split()}
+KNOWN_VARIABLES: Final = SETTINGS | {_PREFIX + name for name in f"{_CLI_NAMES} {_DEV_NAMES}".split()}
 
 
 def describe_unknown_variables(environment: Iterable[str]) -> Iterator[str]:
@@ -86,6 +86,6 @@ def describe_unknown_variables(environment: Iterable[str]) -> Iterator[str]:
     The warning omits the value, because the value may be a secret.
     """
     for name in sorted(environment):
-        if name.startswith(_PREFIX) and not name.startswith(_TEST_PREFIX) and name not in KNOWN:
-            hint = suggest(name.removeprefix(_PREFIX), (each.removeprefix(_PREFIX) for each in sorted(KNOWN)))
+        if name.startswith(_PREFIX) and not name.startswith(_TEST_PREFIX) and name not in KNOWN_VARIABLES:
+            hint = suggest(name.removeprefix(_PREFIX), (each.removeprefix(_PREFIX) for each in sorted(KNOWN_VARIABLES)))
             yield f"the environment variable {name} is unknown and has no effect{hint.replace('mean ', f'mean {_PREFIX}')}"

@@ -21,7 +21,7 @@ addresses are assigned by a load balancer other than Cilia.
 
 
 @lru_cache(maxsize=1024)
-def _parse(selector: str) -> LabelSelector:
+def _parse_selector(selector: str) -> LabelSelector:
     return LabelSelector.parse(selector) if selector else LabelSelector()
 
 
@@ -33,7 +33,7 @@ def selects(selector: str, labels: dict[str, str]) -> bool:
     """
     return all(
         (term.key in labels and (term.values is None or labels[term.key] in term.values)) is not term.is_negated
-        for term in _parse(selector).terms
+        for term in _parse_selector(selector).terms
     )
 
 

@@ -48,26 +48,26 @@ class Phase(StrEnum):
     @property
     def rank(self) -> int:
         """Position in the order of the phases."""
-        return _RANKS[self]
+        return _PHASE_RANKS[self]
 
     def includes(self, other: "Phase") -> bool:
         """Return True if this phase is ``other`` or a later one."""
         return self.rank >= other.rank
 
 
-_RANKS: Final = {phase: rank for rank, phase in enumerate(Phase)}
+_PHASE_RANKS: Final = {phase: rank for rank, phase in enumerate(Phase)}
 TARGETS: Final = (Phase.OFF, Phase.STRICT, Phase.NODES_STRICT)
 """The phases that a user can order."""
 
 
 def weakest(*phases: Phase) -> Phase:
     """Return the phase that encrypts least."""
-    return min(phases, key=_RANKS.__getitem__)
+    return min(phases, key=_PHASE_RANKS.__getitem__)
 
 
 def strongest(*phases: Phase) -> Phase:
     """Return the phase that encrypts most."""
-    return max(phases, key=_RANKS.__getitem__)
+    return max(phases, key=_PHASE_RANKS.__getitem__)
 
 
 class Rotation(IntEnum):

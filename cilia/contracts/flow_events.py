@@ -31,7 +31,7 @@ HTTP: Final = "http"
 TLS: Final = "tls"
 """Values of ``FlowFilter.headers`` that match the flows of Envoy (:attr:`HttpDetails.layer`)."""
 LAYERS: Final = (DNS, HTTP, TLS)
-_ALWAYS_KEPT: Final = (f"k8s:{NAMESPACE}=", f"k8s:{CLUSTER}=")
+_KEPT_LABELS: Final = (f"k8s:{NAMESPACE}=", f"k8s:{CLUSTER}=")
 
 
 def labels_in_flows(labels: Iterable[str]) -> tuple[str, ...]:
@@ -40,7 +40,7 @@ def labels_in_flows(labels: Iterable[str]) -> tuple[str, ...]:
     If they exceed LABEL_CHARACTERS, keep the namespace, the cluster and the shortest other labels.
     """
     kept, remaining = [], LABEL_CHARACTERS
-    for label in sorted(labels, key=lambda label: (not label.startswith(_ALWAYS_KEPT), len(label))):
+    for label in sorted(labels, key=lambda label: (not label.startswith(_KEPT_LABELS), len(label))):
         remaining -= len(label)
         if remaining >= 0:
             kept.append(label)

@@ -24,7 +24,7 @@ class HttpRequest(Message, frozen=True, omit_defaults=True):
 
     def __str__(self) -> str:
         """Describe the request without its headers, which may contain credentials."""
-        return _describe(self.method, self.host + self.path, self.server_name, self.is_tls)
+        return _describe_request(self.method, self.host + self.path, self.server_name, self.is_tls)
 
 
 class RequestSummary(Message, frozen=True, omit_defaults=True):
@@ -41,9 +41,9 @@ class RequestSummary(Message, frozen=True, omit_defaults=True):
 
     def __str__(self) -> str:
         """Describe the request in one cell of a table."""
-        return _describe(self.method, self.path_pattern or self.path, self.server_name, self.is_tls)
+        return _describe_request(self.method, self.path_pattern or self.path, self.server_name, self.is_tls)
 
 
-def _describe(method: str, target: str, server_name: str, is_tls: bool | None) -> str:
+def _describe_request(method: str, target: str, server_name: str, is_tls: bool | None) -> str:
     tls = f"TLS to {server_name}" if server_name else "TLS" if is_tls else ""
     return ", ".join(filter(None, (f"{method} {target}".strip(), tls)))

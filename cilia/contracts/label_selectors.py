@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-_TERM: Final = re.compile(
+_TERM_RE: Final = re.compile(
     r"\s*+(?:!\s*+(?P<absent>[\w./:-]++)|(?P<key>[\w./:-]++)"
     r"(?:\s*+(?P<sign>==?|!=)\s*+(?P<value>[^\s,()=!]*+)|\s++(?P<word>in|notin)\s*+\((?P<values>[^()]*+)\))?)\s*+(?:,|\Z)"
 )
@@ -42,7 +42,7 @@ class LabelSelector(NamedTuple):
         """
         terms, at = list[Term](), 0
         while at < len(text) or not terms:
-            found = _TERM.match(text, at)
+            found = _TERM_RE.match(text, at)
             if found is None:
                 raise ValueError(f"{text!r} is not a valid selector; examples: app=web,tier!=db or 'env in (a,b)'")
             listed = found["value"] if found["sign"] else found["values"]

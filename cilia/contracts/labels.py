@@ -41,8 +41,8 @@ MAX_LABEL_LENGTH: Final = 1024
 label has 420.
 """
 
-_OF_CLUSTER: Final = f"{DEFAULT_SOURCE}:{CLUSTER}="
-_CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")
+_CLUSTER_PREFIX: Final = f"{DEFAULT_SOURCE}:{CLUSTER}="
+_CONTROL_CHARS: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 
 
 class BadLabel(ValueError):
@@ -60,12 +60,12 @@ def is_platform_key(key: str) -> bool:
 
 def cluster_label(cluster: str) -> str:
     """Return the label that a remote cluster's identities get in the local cluster."""
-    return _OF_CLUSTER + cluster
+    return _CLUSTER_PREFIX + cluster
 
 
 def cluster_in(labels: Iterable[str]) -> str:
     """Return the remote cluster named in the labels; empty for local pods and for non-pods."""
-    return next((label.removeprefix(_OF_CLUSTER) for label in labels if label.startswith(_OF_CLUSTER)), "")
+    return next((label.removeprefix(_CLUSTER_PREFIX) for label in labels if label.startswith(_CLUSTER_PREFIX)), "")
 
 
 class Label(NamedTuple):
@@ -107,7 +107,7 @@ def parse_labels(texts: Iterable[str]) -> Labels:
     """
     given = tuple(texts)
     for text in given:
-        if len(text) > MAX_LABEL_LENGTH or _CONTROL.search(text):
+        if len(text) > MAX_LABEL_LENGTH or _CONTROL_CHARS.search(text):
             raise BadLabel(
                 text[:MAX_LABEL_LENGTH], f"must have at most {MAX_LABEL_LENGTH:,} characters and no control characters"
             )

@@ -21,9 +21,9 @@ LABEL_IN_WORDS: Final = "lowercase letters, digits and '-', at most 63 character
 SUBDOMAIN_IN_WORDS: Final = "lowercase letters, digits, '-' and '.', at most 253 characters"
 OWNER_IN_WORDS: Final = f"Kind/name, such as Deployment/web, with a name of {SUBDOMAIN_IN_WORDS}"
 
-_KIND: Final = re.compile(r"[A-Za-z][-A-Za-z0-9]{0,62}")
-_RANDOM: Final = "bcdfghjklmnpqrstvwxz2456789"
-_COPY: Final = re.compile(rf"(-[{_RANDOM}]{{8,10}})?-[{_RANDOM}]{{5}}$|-\d+$")
+_KIND_RE: Final = re.compile(r"[A-Za-z][-A-Za-z0-9]{0,62}")
+_SUFFIX_CHARS: Final = "bcdfghjklmnpqrstvwxz2456789"
+_POD_SUFFIX: Final = re.compile(rf"(-[{_SUFFIX_CHARS}]{{8,10}})?-[{_SUFFIX_CHARS}]{{5}}$|-\d+$")
 """Suffixes that Kubernetes controllers add to pod names."""
 
 MAX_NODE_NAME_LENGTH: Final = 58
@@ -50,7 +50,7 @@ def is_subdomain(text: str) -> bool:
 def is_owner(text: str) -> bool:
     """Return True if the text is a valid ``Kind/name`` of a pod's workload."""
     kind, _, name = text.partition("/")
-    return _KIND.fullmatch(kind) is not None and is_subdomain(name)
+    return _KIND_RE.fullmatch(kind) is not None and is_subdomain(name)
 
 
 def node_name(in_kubernetes: str) -> NodeName:
@@ -73,7 +73,7 @@ def in_cluster(cluster: str, name: str) -> str:
 
 def workload_name(pod: str) -> str:
     """Return a pod's ``namespace/name`` without the suffix that its controller adds."""
-    return _COPY.sub("", pod)
+    return _POD_SUFFIX.sub("", pod)
 
 
 def workload_of(pod: str, owner: str) -> str:

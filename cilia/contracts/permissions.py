@@ -188,7 +188,7 @@ def of_admin(subjects: Subjects, name: str) -> Permissions:
             subjects.every("snapshot"),
             subjects.observe(),
         ),
-        subscribe=_seen(subjects, Principal(Role.ADMIN, name)),
+        subscribe=_readable_subjects(subjects, Principal(Role.ADMIN, name)),
     )
 
 
@@ -196,7 +196,7 @@ def of_observer(subjects: Subjects, name: str) -> Permissions:
     """Return the bus permissions of a read-only user."""
     return Permissions(
         publish=(*_calls_of(subjects, Role.OBSERVER, name), subjects.every("snapshot"), subjects.observe()),
-        subscribe=_seen(subjects, Principal(Role.OBSERVER, name)),
+        subscribe=_readable_subjects(subjects, Principal(Role.OBSERVER, name)),
     )
 
 
@@ -208,7 +208,7 @@ def of_hubble(subjects: Subjects) -> Permissions:
     mutual = subjects.request("history")
     return Permissions(
         publish=(*of_observer(subjects, "*").publish, mutual, *(f"{inbox(f'{role}.*')}.>" for role in callers)),
-        subscribe=(*_seen(subjects, Principal(Role.HUBBLE, "*")), subjects.request("hubble"), mutual),
+        subscribe=(*_readable_subjects(subjects, Principal(Role.HUBBLE, "*")), subjects.request("hubble"), mutual),
     )
 
 
@@ -224,7 +224,7 @@ def _calls_of(subjects: Subjects, role: Role, name: str) -> Iterator[str]:
             yield subjects.request(call.component, call.name)
 
 
-def _seen(subjects: Subjects, person: Principal) -> tuple[str, ...]:
+def _readable_subjects(subjects: Subjects, person: Principal) -> tuple[str, ...]:
     tables = (subjects.every("delta"), subjects.every("beacon"))
     return (
         *tables,

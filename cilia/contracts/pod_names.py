@@ -17,7 +17,7 @@ MAX_NAMES: Final = MAX_ALIASES + 1
 """Maximum number of DNS names of a pod: its own name and its aliases."""
 NAME_IN_WORDS: Final = "dot-separated labels of up to 63 lowercase letters, digits, '-' and '_', at most 120 characters"
 # The length limit leaves space for the longest namespace and domain.
-_NAME: Final = re.compile(r"(?=.{1,120}\Z)[-\w]{1,63}(\.[-\w]{1,63})*", re.ASCII)
+_NAME_RE: Final = re.compile(r"(?=.{1,120}\Z)[-\w]{1,63}(\.[-\w]{1,63})*", re.ASCII)
 
 
 class PodNames(Row, frozen=True):
@@ -30,7 +30,7 @@ class PodNames(Row, frozen=True):
 
 def is_dns_name(text: str) -> bool:
     """Return True if a pod can have this name."""
-    return bool(_NAME.fullmatch(text)) and text == text.lower()
+    return bool(_NAME_RE.fullmatch(text)) and text == text.lower()
 
 
 def select_dns_names(texts: Iterable[str]) -> tuple[str, ...]:

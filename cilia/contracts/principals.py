@@ -50,7 +50,7 @@ ELECTED: Final = (*SERVICES, Role.KUBERNETES, Role.MESH)
 """Components whose replicas elect a leader, and which therefore are etcd users."""
 SERVERS: Final = (Role.NATS, Role.ETCD)
 PEOPLE: Final = (Role.ADMIN, Role.OBSERVER)
-_NAMED: Final = (Role.AGENT, Role.PEER, *PEOPLE)
+_NAMED_ROLES: Final = (Role.AGENT, Role.PEER, *PEOPLE)
 HUBBLE_HOST: Final = "hubble.localhost"
 """Host name in hubble's certificate. Browsers resolve it to the loopback address (RFC 6761)."""
 MESH_HOST: Final = "mesh.cilia"
@@ -80,9 +80,9 @@ def read_principal(text: str) -> Principal:
     role, dot, name = text.partition(".")
     if role not in list(Role):
         raise ValueError(f"there is no role {role!r}; roles are {', '.join(Role)}")
-    if role != Role.DOCKER and (Role(role) in _NAMED) != bool(dot):
+    if role != Role.DOCKER and (Role(role) in _NAMED_ROLES) != bool(dot):
         raise ValueError(
-            f"the role needs a name: {role}.NAME" if Role(role) in _NAMED else f"the role {role!r} takes no name"
+            f"the role needs a name: {role}.NAME" if Role(role) in _NAMED_ROLES else f"the role {role!r} takes no name"
         )
     if dot and not is_label(name):
         raise ValueError(f"{name!r} is not a valid name: {LABEL_IN_WORDS}")

@@ -9,7 +9,7 @@ from cilia.contracts.calls import OBSERVERS, Call
 from cilia.contracts.messages import Message
 from cilia.contracts.service_objects import ServiceObject, ServiceSpec, SliceSpec
 
-_OBJECT: Final = msgspec.json.Decoder(ServiceObject)
+_OBJECT_DECODER: Final = msgspec.json.Decoder(ServiceObject)
 
 
 class ServicePart(Message, frozen=True, omit_defaults=True):
@@ -59,7 +59,7 @@ def read_part(value: bytes) -> ServicePart | None:
     Raises:
         msgspec.MsgspecError, ValueError: The value is not a valid object.
     """
-    spec = _OBJECT.decode(value).spec
+    spec = _OBJECT_DECODER.decode(value).spec
     if not isinstance(spec, ServiceSpec | SliceSpec):
         return None
     of_pods = tuple(str(ip_address(each.address)) for each in spec.backends if each.pod)

@@ -21,14 +21,14 @@ def count_typos(wrong: str, right: str) -> int | None:
     total = 0
     for one, other in zip(ours, theirs, strict=True):
         allowed = sum(max(len(one), len(other)) >= length for length in MIN_LENGTHS)
-        typos = next((edits for edits in range(allowed + 1) if _is_within(one, other, edits)), None)
+        typos = next((edits for edits in range(allowed + 1) if _is_within_edits(one, other, edits)), None)
         if typos is None:
             return None
         total += typos
     return total if total <= MAX_TYPOS else None
 
 
-def _is_within(one: str, other: str, edits: int) -> bool:
+def _is_within_edits(one: str, other: str, edits: int) -> bool:
     if one == other or not edits or abs(len(one) - len(other)) > edits:
         return one == other
     same = next(index for index, (ours, theirs) in enumerate(zip_longest(one, other)) if ours != theirs)
@@ -36,4 +36,4 @@ def _is_within(one: str, other: str, edits: int) -> bool:
     rests = [(one[1:], other), (one, other[1:]), (one[1:], other[1:])]
     if one[:2] == other[1::-1]:
         rests.append((one[2:], other[2:]))
-    return any(_is_within(*rest, edits - 1) for rest in rests)
+    return any(_is_within_edits(*rest, edits - 1) for rest in rests)

@@ -7,7 +7,7 @@ import re
 from datetime import UTC, datetime
 from typing import Final
 
-_FRACTION: Final = re.compile(r"\.(\d+)")
+_FRACTION_RE: Final = re.compile(r"\.(\d+)")
 
 
 def format_rfc3339(unix_ns: int) -> str:
@@ -22,6 +22,6 @@ def parse_rfc3339(text: str) -> int:
     Raises:
         ValueError: The text is not a valid timestamp.
     """
-    fraction = _FRACTION.search(text)
-    seconds = int(datetime.fromisoformat(_FRACTION.sub("", text, count=1)).timestamp())
+    fraction = _FRACTION_RE.search(text)
+    seconds = int(datetime.fromisoformat(_FRACTION_RE.sub("", text, count=1)).timestamp())
     return seconds * 10**9 + (int(fraction[1][:9].ljust(9, "0")) if fraction else 0)

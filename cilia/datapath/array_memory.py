@@ -11,10 +11,10 @@ from typing import Any, Self
 
 from cilia.datapath.descriptor import ffi, lib
 from cilia.datapath.errors import KernelError
-from cilia.datapath.map_info import padded
+from cilia.datapath.map_info import align8
 from cilia.datapath.maps import Map
 
-PAGE = mmap.PAGESIZE
+PAGE_BYTES = mmap.PAGESIZE
 
 
 class ArrayMemory:
@@ -29,8 +29,8 @@ class ArrayMemory:
         self._name = array.name
         self._count = array.info.max_entries
         self._value_size = array.info.value_size
-        self._stride_bytes = padded(array.info.value_size)
-        self._size = (self._stride_bytes * self._count + PAGE - 1) & ~(PAGE - 1)
+        self._stride_bytes = align8(array.info.value_size)
+        self._size = (self._stride_bytes * self._count + PAGE_BYTES - 1) & ~(PAGE_BYTES - 1)
         self._memory: Any = lib.cilia_map_memory(array.fileno(), self._size)
         if self._memory == ffi.NULL:
             raise KernelError(f"mmap the BPF array {array.name}", ffi.errno)
@@ -41,7 +41,7 @@ class ArrayMemory:
             raise ValueError(f"{self._name}: closed")
         return bytes(ffi.buffer(self._memory, self._stride_bytes * self._count))
 
-    def written(self) -> Iterator[int]:
+    def nonzero_indexes(self) -> Iterator[int]:
         """Return the indexes of the non-zero elements, in ascending order."""
         words, stride = self.copy(), self._stride_bytes
         zero = bytes(stride)
@@ -49,30 +49,30 @@ class ArrayMemory:
 
     def load_u32(self, index: int, offset: int = 0) -> int:
         """Read the 32-bit word at ``offset`` bytes into element ``index``."""
-        return int(lib.cilia_load_u32(self._at(index, offset, 4)))
+        return int(lib.cilia_load_u32(self._pointer(index, offset, 4)))
 
     def load_u64(self, index: int, offset: int = 0) -> int:
         """Read the 64-bit word at ``offset`` bytes into element ``index``."""
-        return int(lib.cilia_load_u64(self._at(index, offset, 8)))
+        return int(lib.cilia_load_u64(self._pointer(index, offset, 8)))
 
     def store_u32(self, index: int, value: int, offset: int = 0) -> None:
         """Write the 32-bit word at ``offset`` bytes into element ``index``."""
-        lib.cilia_store_u32(self._at(index, offset, 4), value)
+        lib.cilia_store_u32(self._pointer(index, offset, 4), value)
 
     def store_u64(self, index: int, value: int, offset: int = 0) -> None:
         """Write the 64-bit word at ``offset`` bytes into element ``index``."""
-        lib.cilia_store_u64(self._at(index, offset, 8), value)
+        lib.cilia_store_u64(self._pointer(index, offset, 8), value)
 
     def add_u32(self, index: int, value: int = 1, offset: int = 0) -> int:
         """Atomically add to a 32-bit value, with wrap-around, and return the new value."""
-        return int(lib.cilia_add_u32(self._at(index, offset, 4), value))
+        return int(lib.cilia_add_u32(self._pointer(index, offset, 4), value))
 
     def add_each_u32(self, indexes: range, value: int = 1, offset: int = 0) -> None:
         """Add to a 32-bit value in each element of a range. Each addition is atomic by itself."""
         if not indexes:
             return
-        self._at(indexes[-1], offset, 4)  # raises IndexError before anything is changed
-        lib.cilia_add_each_u32(self._at(indexes[0], offset, 4), self._stride_bytes, len(indexes), value)
+        self._pointer(indexes[-1], offset, 4)  # raises IndexError before anything is changed
+        lib.cilia_add_each_u32(self._pointer(indexes[0], offset, 4), self._stride_bytes, len(indexes), value)
 
     def close(self) -> None:
         """Unmap the array. Further calls do nothing."""
@@ -88,7 +88,7 @@ class ArrayMemory:
     ) -> None:
         self.close()
 
-    def _at(self, index: int, offset: int, width: int) -> Any:
+    def _pointer(self, index: int, offset: int, width: int) -> Any:
         if self._memory == ffi.NULL:
             raise ValueError(f"{self._name}: closed")
         if not 0 <= index < self._count:

@@ -4,7 +4,7 @@ import errno
 from pathlib import Path
 from typing import Final
 
-from cilia.datapath.descriptor import checked, ffi, lib
+from cilia.datapath.descriptor import check_errno, ffi, lib
 from cilia.datapath.links import Link
 from cilia.datapath.programs import Program
 
@@ -18,7 +18,7 @@ def program_name(program_id: int) -> str:
     """Return the first 15 characters of a program's name."""
     info = ffi.new("struct cilia_program_info *")
     with Program.open_by_id(program_id, "") as program:
-        checked(lib.cilia_program_info(program.fileno(), info), f"get info of program {program_id}")
+        check_errno(lib.cilia_program_info(program.fileno(), info), f"get info of program {program_id}")
     return str(ffi.string(info.name).decode())
 
 
@@ -40,23 +40,23 @@ def attached_programs(target: int, hook: int) -> list[int]:
     result = lib.bpf_prog_query(target, hook, 0, ffi.NULL, ids, count)
     if result in (-errno.EINVAL, -errno.ENOENT, -errno.ENODEV):
         return []
-    checked(result, f"list the programs at hook {hook}")
+    check_errno(result, f"list the programs at hook {hook}")
     return list(ids[0 : count[0]])
 
 
 def detach_program(program_id: int, target: int, hook: int) -> None:
     """Detach a program that was attached without a link."""
     with Program.open_by_id(program_id, "") as program:
-        checked(lib.bpf_prog_detach2(program.fileno(), target, hook), f"detach program {program_id}")
+        check_errno(lib.bpf_prog_detach2(program.fileno(), target, hook), f"detach program {program_id}")
 
 
 def xdp_program(ifindex: int, mode: int) -> int:
     """Return the ID of a device's XDP program in one mode, or 0."""
     found = ffi.new("uint32_t *")
-    checked(lib.bpf_xdp_query_id(ifindex, mode, found), f"query the XDP program of device {ifindex}")
+    check_errno(lib.bpf_xdp_query_id(ifindex, mode, found), f"query the XDP program of device {ifindex}")
     return int(found[0])
 
 
 def detach_xdp(ifindex: int, mode: int) -> None:
     """Detach an XDP program that was attached without a link."""
-    checked(lib.bpf_xdp_detach(ifindex, mode, ffi.NULL), f"detach the XDP program of device {ifindex}")
+    check_errno(lib.bpf_xdp_detach(ifindex, mode, ffi.NULL), f"detach the XDP program of device {ifindex}")

@@ -14,7 +14,7 @@ from cilia.datapath.layout import Array, Enum, Integer, Member, Struct, Type
 
 MAGIC: Final = 0xEB9F
 HEADER: Final = struct.Struct("=HBBIIIII")
-COMMON: Final = struct.Struct("=III")
+TYPE_HEADER: Final = struct.Struct("=III")
 IS_SIGNED, IS_BOOL = 1, 4
 
 
@@ -42,7 +42,7 @@ class Kind(IntEnum):
     ENUM64 = 19
 
 
-FORMS: Final = {
+KIND_FORMATS: Final = {
     Kind.INT: "I",
     Kind.ARRAY: "III",
     Kind.VARIABLE: "I",
@@ -50,7 +50,7 @@ FORMS: Final = {
 }
 """``struct`` format of the data that follows a type's common header."""
 
-MEMBER_FORMS: Final = {
+MEMBER_FORMATS: Final = {
     Kind.STRUCT: "III",
     Kind.UNION: "III",
     Kind.ENUM: "Ii",
@@ -93,22 +93,22 @@ class Btf:
             raise UnsupportedType(f"invalid BTF data: the magic number is {magic:#x}, not {MAGIC:#x}")
         self._text = raw[length + text_at : length + text_at + text_length]
         types = raw[length + type_at : length + type_at + type_length]
-        self.records: Mapping[int, Record] = dict(enumerate(self._read(types), 1))
+        self.records: Mapping[int, Record] = dict(enumerate(self._read_records(types), 1))
 
     def text(self, offset: int) -> str:
         """Return the name at an offset of the string table. Anonymous types have an empty name."""
         return self._text[offset : self._text.index(b"\0", offset)].decode()
 
-    def _read(self, types: bytes) -> Iterator[Record]:
+    def _read_records(self, types: bytes) -> Iterator[Record]:
         at = 0
         while at < len(types):
-            name, info, size = COMMON.unpack_from(types, at)
-            at += COMMON.size
+            name, info, size = TYPE_HEADER.unpack_from(types, at)
+            at += TYPE_HEADER.size
             try:
                 kind = Kind(info >> 24 & 0x1F)
             except ValueError as unknown:
                 raise UnsupportedType(f"unsupported BTF kind {info >> 24 & 0x1F}") from unknown
-            once, each = FORMS.get(kind), MEMBER_FORMS.get(kind)
+            once, each = KIND_FORMATS.get(kind), MEMBER_FORMATS.get(kind)
             form = struct.Struct("=" + (once or each or ""))
             count = (info & 0xFFFF) if each else int(bool(once))
             rest = tuple(form.unpack_from(types, at + index * form.size) for index in range(count))

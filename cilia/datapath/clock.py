@@ -19,7 +19,7 @@ TICKS_PER_SECOND: Final = round(1 / time.clock_getres(CLOCK_MONOTONIC_COARSE))
 """
 TICKS_WRAP: Final = 1 << 32
 """The coarse clock wraps around at this value."""
-FRAME: Final = bytes(64)
+DUMMY_FRAME: Final = bytes(64)
 """Dummy packet for test runs of the clock program, which ignores its input."""
 
 
@@ -37,7 +37,7 @@ class CoarseClock:
 
     def now(self) -> int:
         """Return the present time in ticks, modulo TICKS_WRAP."""
-        return self.program.test_run(FRAME).retval
+        return self.program.test_run(DUMMY_FRAME).retval
 
 
 @dataclass(frozen=True, slots=True)

@@ -69,13 +69,13 @@ def fields_of(kind: Type, path: str = "", bit_offset: int = 0, bit_width: int = 
                 yield from fields_of(member.type, name, bit_offset + member.bit_offset, member.bit_width)
 
 
-def is_same(old: Type, new: Type) -> bool:
+def is_same_layout(old: Type, new: Type) -> bool:
     """Return True if two types have the same layout and field names. Type names are ignored."""
     match old, new:
         case Integer(), Integer():
             return (old.size, old.is_signed, old.is_network_order) == (new.size, new.is_signed, new.is_network_order)
         case Array(), Array():
-            return old.length == new.length and is_same(old.element, new.element)
+            return old.length == new.length and is_same_layout(old.element, new.element)
         case Struct(), Struct():
             return (
                 old.size == new.size
@@ -86,7 +86,7 @@ def is_same(old: Type, new: Type) -> bool:
 
 
 def _is_same_member(old: Member, new: Member) -> bool:
-    return (old.name, old.bit_offset, old.bit_width) == (new.name, new.bit_offset, new.bit_width) and is_same(
+    return (old.name, old.bit_offset, old.bit_width) == (new.name, new.bit_offset, new.bit_width) and is_same_layout(
         old.type, new.type
     )
 
@@ -121,9 +121,9 @@ class Conversion:
         return bytes(out)
 
 
-def conversion(old: Type, new: Type) -> Conversion:
+def plan_conversion(old: Type, new: Type) -> Conversion:
     """Compute the conversion of values from type ``old`` to type ``new``."""
-    if is_same(old, new):
+    if is_same_layout(old, new):
         return Conversion(old.size, new.size, ((0, 0, new.size),), (), ())
     sources = {field.path: field for field in fields_of(old)}
     targets = {field.path: field for field in fields_of(new)}

@@ -22,7 +22,7 @@ ffi: Any = _ffi
 lib: Any = _lib
 
 
-def checked(result: int, operation: str) -> int:
+def check_errno(result: int, operation: str) -> int:
     """Return ``result``, or raise KernelError for a negative errno."""
     if result < 0:
         raise KernelError(operation, -result)
@@ -39,7 +39,7 @@ def get_pinned(path: Path) -> int:
     fd: int = lib.bpf_obj_get(bytes(path))
     if fd == -errno.ENOENT:
         raise NotPinned(path)
-    return checked(fd, f"open {path}")
+    return check_errno(fd, f"open {path}")
 
 
 class Descriptor:
@@ -67,7 +67,7 @@ class Descriptor:
         Raises:
             KernelError: EEXIST if the path already exists.
         """
-        checked(lib.bpf_obj_pin(self._fd, bytes(path)), f"pin {path}")
+        check_errno(lib.bpf_obj_pin(self._fd, bytes(path)), f"pin {path}")
 
     def __enter__(self) -> Self:
         return self

@@ -13,12 +13,12 @@ from cilia.abi.enums import DnsKind, DnsSearch
 from cilia.abi.structs import DNS_ADDRESS, DNS_NAME, DNS_USE, DnsAddress, DnsName, DnsReview, DnsSetKey, DnsUse
 from cilia.datapath.objects import LoadedObject
 
-_WORDS: Final = struct.Struct("=QQ")
-_PRIME: Final = 0x9E3779B97F4A7C15
-_MASK: Final = (1 << 64) - 1
+_TWO_U64: Final = struct.Struct("=QQ")
+_HASH_PRIME: Final = 0x9E3779B97F4A7C15
+_U64_MASK: Final = (1 << 64) - 1
 _COARSE_LAG_SECONDS: Final = 0.1
 """Upper bound of the time by which the programs' coarse clock is behind."""
-_SETTINGS: Final = {DnsKind.NAMES: "dns.pod_names", DnsKind.ADDRESSES: "dns.pod_addresses"}
+_QUOTA_SETTINGS: Final = {DnsKind.NAMES: "dns.pod_names", DnsKind.ADDRESSES: "dns.pod_addresses"}
 
 
 class LearntAddress(NamedTuple):
@@ -51,10 +51,10 @@ class Eviction(NamedTuple):
 def address_set(address: bytes, sets: int) -> int:
     """Return the home set of an address, as address_set_of() in bpf/lib/dns/sets.h does."""
     value = 0
-    for word in _WORDS.unpack(address):
-        value = (value ^ word) * _PRIME & _MASK
+    for word in _TWO_U64.unpack(address):
+        value = (value ^ word) * _HASH_PRIME & _U64_MASK
         value ^= value >> 32
-    return (value * _PRIME >> 32 & 0xFFFF_FFFF) % sets
+    return (value * _HASH_PRIME >> 32 & 0xFFFF_FFFF) % sets
 
 
 class DnsCaches:
@@ -116,7 +116,7 @@ class DnsCaches:
 
     def evictions(self, ifindex: int) -> Iterator[Eviction]:
         """Yield the latest eviction from each of a pod's quotas."""
-        for kind, setting in _SETTINGS.items():
+        for kind, setting in _QUOTA_SETTINGS.items():
             for is_trusted in (True, False):
                 overflow = self._overflow.lookup(DnsSetKey(ifindex, kind, is_trusted))
                 if overflow and overflow.evicted:
@@ -155,7 +155,7 @@ class DnsCaches:
             if address not in packed:
                 continue
             record = DnsAddress.unpack(packed)
-            if record.name and address in record.address and (name := self._text(key, record.name)) is not None:
+            if record.name and address in record.address and (name := self._read_name(key, record.name)) is not None:
                 expires, is_in_use = self._expiry(key, record)
                 times = record.learnt_ns, expires * 10**9, record.ttl
                 yield LearntAddress(name, record.address, *times, bool(key.is_trusted), is_in_use, record.name)
@@ -170,7 +170,7 @@ class DnsCaches:
         is_in_use = use.until > (self._swept.lookup(0) or 0)
         return max(record.expires, use.until, int(time.monotonic()) + 1 if is_in_use else 0), is_in_use
 
-    def _text(self, key: DnsSetKey, name_id: int) -> str | None:
+    def _read_name(self, key: DnsSetKey, name_id: int) -> str | None:
         records = self._names.lookup(key._replace(set=name_id >> 8 & 0xFFFF))
         if records is None:
             return None

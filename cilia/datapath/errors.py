@@ -23,7 +23,7 @@ ENOTSUPP = 524
 """The kernel-internal errno for "operation not supported", which strerror() does not know."""
 
 
-def describe(errno: int) -> str:
+def describe_errno(errno: int) -> str:
     """Format an errno, for example 2 as ``ENOENT: No such file or directory``."""
     if errno == ENOTSUPP:
         return "ENOTSUPP: Not supported by the kernel"
@@ -43,7 +43,7 @@ class KernelError(DatapathError):
     """
 
     def __init__(self, operation: str, errno: int, detail: str = "") -> None:
-        super().__init__(f"failed to {operation}: {describe(errno)}{detail}")
+        super().__init__(f"failed to {operation}: {describe_errno(errno)}{detail}")
         self.operation = operation
         self.errno = errno
 

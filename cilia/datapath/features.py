@@ -4,12 +4,12 @@ import os
 from itertools import takewhile
 from pathlib import Path
 
-from cilia.datapath.descriptor import checked, lib
-from cilia.datapath.errors import describe
+from cilia.datapath.descriptor import check_errno, lib
+from cilia.datapath.errors import describe_errno
 
 BPFFS = Path("/sys/fs/bpf")
 BTF = Path("/sys/kernel/btf/vmlinux")
-KERNEL_CONTEXT = (6, 2)
+KFUNC_MIN_VERSION = (6, 2)
 """First kernel version with the kfuncs that let BPF programs read ``struct sk_buff``."""
 
 
@@ -38,7 +38,7 @@ def ensure_bpffs(path: Path = BPFFS) -> None:
     if is_bpffs(path):
         return
     path.mkdir(parents=True, exist_ok=True)
-    checked(lib.cilia_mount_bpffs(bytes(path)), f"mount a BPF file system at {path}")
+    check_errno(lib.cilia_mount_bpffs(bytes(path)), f"mount a BPF file system at {path}")
 
 
 def has_tcx() -> bool:
@@ -54,7 +54,7 @@ def kernel_version() -> tuple[int, int]:
 
 def reads_kernel_context(kernel: tuple[int, int] | None = None, btf: Path = BTF) -> bool:
     """Return True if BPF programs can read ``struct sk_buff`` (``bpf_cast_to_kern_ctx``)."""
-    return (kernel or kernel_version()) >= KERNEL_CONTEXT and btf.exists()
+    return (kernel or kernel_version()) >= KFUNC_MIN_VERSION and btf.exists()
 
 
 def missing_features(bpffs: Path = BPFFS) -> tuple[str, ...]:
@@ -70,5 +70,5 @@ def missing_features(bpffs: Path = BPFFS) -> tuple[str, ...]:
     ):
         result = probe()
         if result < 0:
-            missing.append(f"{feature}: {describe(-result)}")
+            missing.append(f"{feature}: {describe_errno(-result)}")
     return tuple(missing)

@@ -9,7 +9,7 @@ from enum import IntEnum
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 
-from cilia.datapath.descriptor import Descriptor, checked, ffi, get_pinned, lib
+from cilia.datapath.descriptor import Descriptor, check_errno, ffi, get_pinned, lib
 from cilia.datapath.errors import NotPinned
 from cilia.datapath.programs import Program
 
@@ -62,7 +62,7 @@ class Link(Descriptor):
                 lacks the hook).
         """
         fd = lib.cilia_link_create(program.fileno(), target, int(hook), flags)
-        return cls(checked(fd, f"attach {program.name} at {hook.name} of {target}"))
+        return cls(check_errno(fd, f"attach {program.name} at {hook.name} of {target}"))
 
     @classmethod
     def open_pinned(cls, path: Path) -> Self:
@@ -72,18 +72,18 @@ class Link(Descriptor):
     def update(self, program: Program) -> None:
         """Replace the program atomically. Every packet runs either the old or the new program."""
         result = lib.bpf_link_update(self.fileno(), program.fileno(), ffi.NULL)
-        checked(result, f"replace the program of a link with {program.name}")
+        check_errno(result, f"replace the program of a link with {program.name}")
 
     def detach(self) -> None:
         """Detach the program immediately. Waits for an RCU grace period.
 
         The link itself exists until its last descriptor and pin are gone.
         """
-        checked(lib.bpf_link_detach(self.fileno()), "detach a link")
+        check_errno(lib.bpf_link_detach(self.fileno()), "detach a link")
 
     def info(self) -> LinkInfo:
         info = ffi.new("struct cilia_link_info *")
-        checked(lib.cilia_link_info(self.fileno(), info), "get link info")
+        check_errno(lib.cilia_link_info(self.fileno(), info), "get link info")
         return LinkInfo(info.id, info.program_id, info.ifindex, info.cgroup)
 
 

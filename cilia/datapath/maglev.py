@@ -17,7 +17,7 @@ from typing import Final
 from cilia.contracts.services import MAGLEV_SIZES
 from cilia.datapath.descriptor import ffi, lib
 
-OVERLOAD: Final = 1.02
+MAX_LOAD_FACTOR: Final = 1.02
 
 
 def maglev_table(backends: Sequence[tuple[bytes, int]], size: int) -> "array[int]":
@@ -36,7 +36,7 @@ def maglev_table(backends: Sequence[tuple[bytes, int]], size: int) -> "array[int
     for name, weight in backends:
         seed = int.from_bytes(blake2b(name, digest_size=8).digest())
         dither = seed / (1 << 64)  # so that the backends' limits do not all round up together
-        preferences.append((seed, weight, ceil(OVERLOAD * size * weight / total + dither)))
+        preferences.append((seed, weight, ceil(MAX_LOAD_FACTOR * size * weight / total + dither)))
     price = 1 << (total // len(backends)).bit_length()  # cost of a turn: the mean weight, rounded for stability
     table = array("H", bytes(2 * size))
     lib.cilia_maglev_populate(

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from cilia.abi.kinds import PER_CPU
-from cilia.datapath.descriptor import checked, ffi, get_pinned, lib
+from cilia.datapath.descriptor import check_errno, ffi, get_pinned, lib
 
 
 class MapInfo(NamedTuple):
@@ -27,13 +27,13 @@ class MapInfo(NamedTuple):
     @property
     def element_bytes(self) -> int:
         """Bytes read or written for one key. In a per-CPU map, this covers all CPUs."""
-        return padded(self.value_size) * possible_cpus() if self.is_per_cpu else self.value_size
+        return align8(self.value_size) * possible_cpus() if self.is_per_cpu else self.value_size
 
 
 def map_info(fd: int) -> MapInfo:
     """Return the properties of the map with descriptor ``fd``. Raises KernelError."""
     info = ffi.new("struct cilia_map_info *")
-    checked(lib.cilia_map_info(fd, info), "get map info")
+    check_errno(lib.cilia_map_info(fd, info), "get map info")
     return MapInfo(info.id, info.type, info.key_size, info.value_size, info.max_entries, info.flags)
 
 
@@ -55,11 +55,11 @@ def memory_bytes(fd: int) -> int:
     return 0
 
 
-def padded(size: int) -> int:
+def align8(size: int) -> int:
     """Round up to 8 bytes, the alignment of array elements and per-CPU values (arraymap.c)."""
     return (size + 7) & ~7
 
 
 def possible_cpus() -> int:
     """Return the number of possible CPUs. A per-CPU map stores a value for each of them."""
-    return checked(lib.libbpf_num_possible_cpus(), "count the CPUs")
+    return check_errno(lib.libbpf_num_possible_cpus(), "count the CPUs")

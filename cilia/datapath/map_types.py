@@ -6,26 +6,26 @@ from pathlib import Path
 from typing import Any
 
 from cilia.datapath.btf import Btf
-from cilia.datapath.conversion import is_same
-from cilia.datapath.descriptor import Descriptor, checked, ffi, get_pinned, lib
+from cilia.datapath.conversion import is_same_layout
+from cilia.datapath.descriptor import Descriptor, check_errno, ffi, get_pinned, lib
 from cilia.datapath.errors import KernelError
 from cilia.datapath.layout import Array, Integer, Member, Struct, Type
 
 Types = tuple[Type, Type]
 """Types of key and value."""
 
-NOTHING = Integer("", 0)
+NO_TYPE = Integer("", 0)
 """Placeholder type for a map without keys or values, such as a ring buffer."""
 
 
 def types_of_map(fd: int) -> Types | None:
     """Return the types of a map in the kernel, None if it was made without BTF."""
     info = ffi.new("struct cilia_map_info *")
-    checked(lib.cilia_map_info(fd, info), "get map info")
+    check_errno(lib.cilia_map_info(fd, info), "get map info")
     if not info.btf_id:
         return None
     btf = kernel_btf(info.btf_id)
-    return _type(btf, info.key_type), _type(btf, info.value_type)
+    return _read_type(btf, info.key_type), _read_type(btf, info.value_type)
 
 
 def types_of_pinned(path: Path) -> Types | None:
@@ -36,7 +36,7 @@ def types_of_pinned(path: Path) -> Types | None:
 
 def is_same_types(old: Types, new: Types) -> bool:
     """Return True if the keys and the values have the same layouts and field names."""
-    return is_same(old[0], new[0]) and is_same(old[1], new[1])
+    return is_same_layout(old[0], new[0]) and is_same_layout(old[1], new[1])
 
 
 @lru_cache(maxsize=4)
@@ -46,7 +46,7 @@ def kernel_btf(number: int) -> Btf:
     if handle == ffi.NULL:
         raise KernelError(f"get BTF object {number}", ffi.errno)
     try:
-        return _parsed(handle)
+        return _parse_btf(handle)
     finally:
         lib.btf__free(handle)
 
@@ -54,7 +54,7 @@ def kernel_btf(number: int) -> Btf:
 def btf_of_object(handle: Any) -> Btf | None:
     """Return the BTF of an open object, or None if it was compiled without BTF."""
     btf = lib.bpf_object__btf(handle)
-    return None if btf == ffi.NULL else _parsed(btf)
+    return None if btf == ffi.NULL else _parse_btf(btf)
 
 
 def btf_of_file(file: Path) -> Btf:
@@ -63,18 +63,18 @@ def btf_of_file(file: Path) -> Btf:
     if handle == ffi.NULL:
         raise KernelError(f"read the BTF of {file.name}", ffi.errno)
     try:
-        return _parsed(handle)
+        return _parse_btf(handle)
     finally:
         lib.btf__free(handle)
 
 
 def types_in_object(btf: Btf, one: Any) -> Types:
     """Return the types of a map of an open object."""
-    return _type(btf, lib.bpf_map__btf_key_type_id(one)), _type(btf, lib.bpf_map__btf_value_type_id(one))
+    return _read_type(btf, lib.bpf_map__btf_key_type_id(one)), _read_type(btf, lib.bpf_map__btf_value_type_id(one))
 
 
-def _type(btf: Btf, number: int) -> Type:
-    return _with_next_hop_kind(btf.type(number)) if number else NOTHING
+def _read_type(btf: Btf, number: int) -> Type:
+    return _with_next_hop_kind(btf.type(number)) if number else NO_TYPE
 
 
 def _with_next_hop_kind(kind: Type) -> Type:
@@ -99,7 +99,7 @@ def _with_next_hop_kind(kind: Type) -> Type:
             return kind
 
 
-def _parsed(handle: Any) -> Btf:
+def _parse_btf(handle: Any) -> Btf:
     size = ffi.new("uint32_t *")
     data = lib.btf__raw_data(handle, size)
     return Btf(bytes(ffi.buffer(data, size[0])))

@@ -23,9 +23,9 @@ class Map(RawMap, Generic[K, V]):
             MapMismatch: The map's key size or value size differs from the layout.
         """
         super().__init__(fd, layout.name)
-        self._adopt(layout)
+        self._check_layout(layout)
 
-    def _adopt(self, layout: MapLayout[K, V]) -> None:
+    def _check_layout(self, layout: MapLayout[K, V]) -> None:
         self.layout = layout
         self._pack_key, self._pack_value = layout.key.pack, layout.value.pack
         sizes = {
@@ -62,7 +62,7 @@ class Map(RawMap, Generic[K, V]):
             MapFull: The map is full. The first ``done`` entries remain written.
             MapError: An entry was rejected. The entries before it remain written.
         """
-        keys, values = self._packed(entries)
+        keys, values = self._pack_entries(entries)
         count = len(keys) // self.key_bytes
         self.update_packed(keys, values, count)
         return count
@@ -91,9 +91,9 @@ class Map(RawMap, Generic[K, V]):
 
     def digest_of(self, entries: Iterable[tuple[K, V]]) -> int:
         """Return the digest of the given entries, without reading the map."""
-        return self._digest_packed(*self._packed(entries))
+        return self._digest_packed(*self._pack_entries(entries))
 
-    def _packed(self, entries: Iterable[tuple[K, V]]) -> tuple[bytearray, bytearray]:
+    def _pack_entries(self, entries: Iterable[tuple[K, V]]) -> tuple[bytearray, bytearray]:
         keys, values = bytearray(), bytearray()
         for key, value in entries:
             keys += self._pack_key(key)

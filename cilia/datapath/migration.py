@@ -27,28 +27,28 @@ from typing import Final
 from cilia.abi.kinds import INDEX
 from cilia.datapath.errors import CannotMigrate
 from cilia.datapath.format_1 import find_pin, with_current_names
-from cilia.datapath.objects import NEXT, LoadedObject
+from cilia.datapath.objects import NEXT_PINS_DIR, LoadedObject
 from cilia.datapath.table import open_raw
 from cilia.datapath.transfer import Transfer
 
 log = logging.getLogger(__name__)
 
-SWITCHING: Final = "switching"
-OURS: Final = "cilia_"
+COMMIT_MARKER: Final = "switching"
+MAP_PREFIX: Final = "cilia_"
 """Name prefix of Cilia's maps, which distinguishes them from links in the same directory."""
 
 
 def recover(pins: Path) -> None:
     """Undo or complete a migration that a previous process left unfinished. Call before loading."""
-    shutil.rmtree(pins / NEXT, ignore_errors=True)
-    switching = pins / SWITCHING
+    shutil.rmtree(pins / NEXT_PINS_DIR, ignore_errors=True)
+    switching = pins / COMMIT_MARKER
     if not switching.is_dir():
         return
     for made in sorted(switching.iterdir()):
         missing = 0
         if (pins / made.name).exists() and not made.name.endswith(INDEX):
             with ExitStack() as stack:
-                missing = _transfer(pins / made.name, made, stack).insert_missing()
+                missing = _make_transfer(pins / made.name, made, stack).insert_missing()
         made.rename(pins / made.name)
         log.warning("map %s: completed an interrupted migration; %d entries copied", made.name, missing)
     switching.rmdir()
@@ -71,7 +71,7 @@ class Migration:
         """
         try:
             for name in (name for name in self._objects.remade if not name.endswith(INDEX)):
-                transfer = _transfer(find_pin(self._pins, name), self._pins / NEXT / name, self._stack)
+                transfer = _make_transfer(find_pin(self._pins, name), self._pins / NEXT_PINS_DIR / name, self._stack)
                 copied = transfer.copy()
                 self._transfers.append(transfer)
                 log.info("migrating map %s to a new layout or size: %d entries copied", name, copied)
@@ -79,7 +79,7 @@ class Migration:
                 transfer.catch_up()
         except Exception:
             self.close()
-            shutil.rmtree(self._pins / NEXT, ignore_errors=True)
+            shutil.rmtree(self._pins / NEXT_PINS_DIR, ignore_errors=True)
             raise
 
     def commit(self) -> None:
@@ -87,17 +87,17 @@ class Migration:
         programs.
         """
         if self._transfers:
-            (self._pins / NEXT).rename(self._pins / SWITCHING)
+            (self._pins / NEXT_PINS_DIR).rename(self._pins / COMMIT_MARKER)
 
     def finish(self) -> None:
         """Copy the latest changes, move the pins, and unpin maps that the object no longer has."""
         for transfer in self._transfers:
             transfer.catch_up()
         for name in sorted(self._objects.remade):
-            (self._pins / SWITCHING / name).rename(self._pins / name)
+            (self._pins / COMMIT_MARKER / name).rename(self._pins / name)
         if self._transfers:
-            (self._pins / SWITCHING).rmdir()
-        for pin in self._pins.glob(f"{OURS}*"):
+            (self._pins / COMMIT_MARKER).rmdir()
+        for pin in self._pins.glob(f"{MAP_PREFIX}*"):
             if pin.name not in self._objects.maps:
                 pin.unlink()
         self.close()
@@ -108,7 +108,7 @@ class Migration:
         self._stack.close()
 
 
-def _transfer(old: Path, new: Path, stack: ExitStack) -> Transfer:
+def _make_transfer(old: Path, new: Path, stack: ExitStack) -> Transfer:
     maps = [stack.enter_context(open_raw(path)) for path in (old, new)]
     types = [one.types for one in maps]
     if types[0] is None or types[1] is None:

@@ -19,7 +19,7 @@ from cilia.abi.kinds import HEADER, INDEX, MapKind
 from cilia.abi.structs import TableHeader
 from cilia.datapath.array_memory import ArrayMemory
 from cilia.datapath.btf import Btf
-from cilia.datapath.descriptor import Descriptor, checked, ffi, lib
+from cilia.datapath.descriptor import Descriptor, check_errno, ffi, lib
 from cilia.datapath.errors import LoadFailed, MapMismatch, NotPinned, UnknownName, VariableMismatch, WrongArchitecture
 from cilia.datapath.format_1 import find_pin
 from cilia.datapath.map_info import MapInfo, map_info, open_map_info
@@ -30,10 +30,10 @@ from cilia.datapath.programs import Program
 from cilia.datapath.ring import RingBuffer
 from cilia.datapath.table import Table, index_lines, plan_index, read_header, write_header
 
-OBJECTS = Path(__file__).parent / "objects"
+OBJECTS_DIR = Path(__file__).parent / "objects"
 """Directory of the objects that the build compiles."""
 
-NEXT = "next"
+NEXT_PINS_DIR = "next"
 """Subdirectory of the pin directory for replacement maps (see cilia.datapath.migration)."""
 
 
@@ -141,7 +141,7 @@ def load(file: Path, options: LoadOptions | None = None) -> LoadedObject:
             unpinned again.
     """
     options = options or LoadOptions()
-    with _opened(file) as handle:
+    with _open_object(file) as handle:
         _check_architecture(handle, file)
         for name, value in options.variables.items():
             _set_variable(handle, file, name, value)
@@ -153,11 +153,11 @@ def load(file: Path, options: LoadOptions | None = None) -> LoadedObject:
             raise _load_failed(file, -failed)
         for name, slots, index in _tables(handle):
             write_header(os.dup(lib.bpf_map__fd(index)), headers[name], lib.bpf_map__max_entries(slots))
-        return _taken_over(handle, file, remade)
+        return _duplicate_fds(handle, file, remade)
 
 
 @contextmanager
-def _opened(file: Path) -> Iterator[Any]:
+def _open_object(file: Path) -> Iterator[Any]:
     lib.cilia_log_clear()
     handle = lib.bpf_object__open(bytes(file))
     if handle == ffi.NULL:
@@ -181,7 +181,7 @@ def _load_failed(file: Path, errno: int) -> LoadFailed:
     return LoadFailed(file, refused[1] if refused else "", errno, log)
 
 
-def _maps(handle: Any) -> Iterator[tuple[str, Any]]:
+def _list_maps(handle: Any) -> Iterator[tuple[str, Any]]:
     """Yield the named maps of an object, without its global sections (.rodata, .bss, .data)."""
     one = lib.bpf_object__next_map(handle, ffi.NULL)
     while one != ffi.NULL:
@@ -192,11 +192,11 @@ def _maps(handle: Any) -> Iterator[tuple[str, Any]]:
 
 def _tables(handle: Any) -> Iterator[tuple[str, Any, Any]]:
     """Return the name, slot array and index array of each conntrack table in an object."""
-    present = dict(_maps(handle))
+    present = dict(_list_maps(handle))
     return ((name, one, present[name + INDEX]) for name, one in present.items() if name + INDEX in present)
 
 
-def _programs(handle: Any) -> Iterator[tuple[str, Any]]:
+def _list_programs(handle: Any) -> Iterator[tuple[str, Any]]:
     one = lib.bpf_object__next_program(handle, ffi.NULL)
     while one != ffi.NULL:
         yield ffi.string(lib.bpf_program__name(one)).decode(), one
@@ -218,17 +218,17 @@ def read_variables(file: Path) -> dict[str, bytes]:
     """
     variable = ffi.new("struct cilia_variable *")
     found = {}
-    with _opened(file) as handle:
+    with _open_object(file) as handle:
         for name in _variable_names(handle):
-            checked(lib.cilia_find_variable(handle, name.encode(), variable), f"find variable {name}")
+            check_errno(lib.cilia_find_variable(handle, name.encode(), variable), f"find variable {name}")
             found[name] = bytes(ffi.buffer(variable.data, variable.size))
     return found
 
 
 def read_map_names(file: Path) -> list[str]:
     """Return the names of the maps of an object file; raises LoadFailed."""
-    with _opened(file) as handle:
-        return [name for name, _ in _maps(handle)]
+    with _open_object(file) as handle:
+        return [name for name, _ in _list_maps(handle)]
 
 
 def _set_variable(handle: Any, file: Path, name: str, value: int | bytes) -> None:
@@ -251,7 +251,7 @@ def _set_variable(handle: Any, file: Path, name: str, value: int | bytes) -> Non
 def _choose_programs(handle: Any, file: Path, wanted: frozenset[str] | None) -> None:
     if wanted is None:
         return
-    present = dict(_programs(handle))
+    present = dict(_list_programs(handle))
     for name in sorted(wanted - present.keys()):
         raise UnknownName(file, "program", name, present)
     for name, program in present.items():
@@ -260,37 +260,37 @@ def _choose_programs(handle: Any, file: Path, wanted: frozenset[str] | None) -> 
 
 def _prepare_maps(handle: Any, file: Path, options: LoadOptions) -> tuple[str, ...]:
     """Set the maps' sizes and pin paths. Return the names of the pinned maps to be recreated."""
-    present = dict(_maps(handle))
+    present = dict(_list_maps(handle))
     for name, max_entries in options.max_entries.items():
         if name not in present:
             raise UnknownName(file, "map", name, present)
-        checked(lib.bpf_map__set_max_entries(present[name], max_entries), f"set max_entries of map {name}")
+        check_errno(lib.bpf_map__set_max_entries(present[name], max_entries), f"set max_entries of map {name}")
     for name, slots, index in _tables(handle):
         wanted = lib.bpf_map__max_entries(slots)
         if wanted > TableLimit.MAX_SLOTS:
             raise MapMismatch(name, {"max_entries": (wanted, f"at most {TableLimit.MAX_SLOTS}")})
-        checked(lib.bpf_map__set_max_entries(index, index_lines(plan_index(wanted))), f"size the index of {name}")
+        check_errno(lib.bpf_map__set_max_entries(index, index_lines(plan_index(wanted))), f"size the index of {name}")
     return _pin_maps(handle, options.pin_directory, options) if options.pin_directory else ()
 
 
 def _pin_maps(handle: Any, pins: Path, options: LoadOptions) -> tuple[str, ...]:
-    present = {name: one for name, one in _maps(handle) if name not in options.private_maps}
+    present = {name: one for name, one in _list_maps(handle) if name not in options.private_maps}
     btf = btf_of_object(handle)
     tables = [(name, name + INDEX) for name, _, _ in _tables(handle)]
     for halves in tables:
-        _unpin_half([pins / name for name in halves])
+        _unpin_partial_table([pins / name for name in halves])
     remade = set()
     for name, one in present.items():
         pin = find_pin(pins, name)
-        if differences := _differences(pin, one, btf) if pin.name == name else {"name": (pin.name, name)}:
+        if differences := _map_differences(pin, one, btf) if pin.name == name else {"name": (pin.name, name)}:
             if not options.migrate:
                 raise MapMismatch(name, differences)
             remade.add(name)
-            (pins / NEXT).mkdir(exist_ok=True)
+            (pins / NEXT_PINS_DIR).mkdir(exist_ok=True)
     remade.update(*(halves for halves in tables if not remade.isdisjoint(halves)))
     for name, one in present.items():
-        path = pins / NEXT / name if name in remade else pins / name
-        checked(lib.bpf_map__set_pin_path(one, bytes(path)), f"set the pin of map {name}")
+        path = pins / NEXT_PINS_DIR / name if name in remade else pins / name
+        check_errno(lib.bpf_map__set_pin_path(one, bytes(path)), f"set the pin of map {name}")
     return tuple(sorted(remade))
 
 
@@ -306,7 +306,7 @@ def _choose_header(handle: Any, file: Path, name: str, slots: Any, index: Any) -
     return header
 
 
-def _unpin_half(halves: Iterable[Path]) -> None:
+def _unpin_partial_table(halves: Iterable[Path]) -> None:
     """Unpin a table's slot array or index array if the other is missing. Neither works alone."""
     match [pin for pin in halves if pin.exists()]:
         case [alone] if open_map_info(alone).kind == MapKind.ARRAY:
@@ -315,7 +315,7 @@ def _unpin_half(halves: Iterable[Path]) -> None:
             pass
 
 
-def _differences(path: Path, wanted: Any, btf: Btf | None) -> dict[str, tuple[object, object]]:
+def _map_differences(path: Path, wanted: Any, btf: Btf | None) -> dict[str, tuple[object, object]]:
     """Return how a pinned map differs from the object's. libbpf reports only "parameter
     mismatch".
     """
@@ -342,12 +342,12 @@ def _differences(path: Path, wanted: Any, btf: Btf | None) -> dict[str, tuple[ob
     return differences
 
 
-def _taken_over(handle: Any, file: Path, remade: tuple[str, ...]) -> LoadedObject:
+def _duplicate_fds(handle: Any, file: Path, remade: tuple[str, ...]) -> LoadedObject:
     """Duplicate the descriptors of all programs and maps, so that they outlive libbpf's object."""
     programs = {}
-    for name, one in _programs(handle):
+    for name, one in _list_programs(handle):
         fd = lib.bpf_program__fd(one)
         if fd >= 0:  # negative if the program was not loaded
             programs[name] = Program(os.dup(fd), name)
-    maps = {name: Descriptor(os.dup(lib.bpf_map__fd(one))) for name, one in _maps(handle)}
+    maps = {name: Descriptor(os.dup(lib.bpf_map__fd(one))) for name, one in _list_maps(handle)}
     return LoadedObject(file, programs, maps, remade)

@@ -6,7 +6,7 @@ from typing import Any, cast
 
 from cilia.abi.codec import K, V
 from cilia.datapath.errors import MapError
-from cilia.datapath.map_info import padded
+from cilia.datapath.map_info import align8
 from cilia.datapath.maps import Map
 
 
@@ -38,10 +38,10 @@ class PerCpuMap(Map[K, V]):
 
     def _sum(self, data: memoryview) -> V:
         size, unpack = self.layout.value.size, self.layout.value.unpack
-        return added([unpack(data[at : at + size]) for at in range(0, len(data), padded(size))])
+        return sum_values([unpack(data[at : at + size]) for at in range(0, len(data), align8(size))])
 
 
-def added(values: Sequence[V]) -> V:
+def sum_values(values: Sequence[V]) -> V:
     """Return the sum of integers, or of structs field by field."""
     if not isinstance(values[0], tuple):
         return cast(V, sum(cast(Sequence[int], values)))

@@ -4,7 +4,7 @@ import struct
 from pathlib import Path
 from typing import NamedTuple, Self
 
-from cilia.datapath.descriptor import Descriptor, checked, ffi, get_pinned, lib
+from cilia.datapath.descriptor import Descriptor, check_errno, ffi, get_pinned, lib
 
 GROWTH_BYTES = 256
 """Bytes by which a packet may grow during a test run, for example through encapsulation."""
@@ -69,7 +69,7 @@ class Program(Descriptor):
     @classmethod
     def open_by_id(cls, number: int, name: str) -> Self:
         """Open any loaded program by its ID. Raises KernelError (ENOENT) if it does not exist."""
-        return cls(checked(lib.bpf_prog_get_fd_by_id(number), f"open program {name} by ID {number}"), name)
+        return cls(check_errno(lib.bpf_prog_get_fd_by_id(number), f"open program {name} by ID {number}"), name)
 
     @property
     def id(self) -> int:
@@ -79,7 +79,7 @@ class Program(Descriptor):
     def info(self) -> ProgramInfo:
         """Return the program's properties. Raises KernelError."""
         info = ffi.new("struct cilia_program_info *")
-        checked(lib.cilia_program_info(self.fileno(), info), f"get info of program {self.name}")
+        check_errno(lib.cilia_program_info(self.fileno(), info), f"get info of program {self.name}")
         return ProgramInfo(info.id, info.instructions, info.verified_instructions, info.jited_bytes)
 
     def test_run(self, packet: bytes, context: bytes = b"", repeat: int = 1) -> RunResult:
@@ -112,7 +112,7 @@ class Program(Descriptor):
                 "repeat": repeat,
             },
         )
-        checked(lib.cilia_test_run(self.fileno(), run), f"run program {self.name}")
+        check_errno(lib.cilia_test_run(self.fileno(), run), f"run program {self.name}")
         return RunResult(
             run.retval,
             bytes(packet_out[: run.packet_out_size]),

@@ -14,13 +14,13 @@ from cilia.datapath.errors import ENOTSUPP, MapError, MapFull
 from cilia.datapath.map_info import map_info, memory_bytes
 from cilia.datapath.map_types import Types, types_of_map
 
-DUMP_STEP: Final = 4096
+DUMP_BATCH_SIZE: Final = 4096
 """Number of elements to request per call when reading an entire map."""
 
-UNSUPPORTED: Final = frozenset({ENOTSUPP, errno.EOPNOTSUPP, errno.EINVAL})
+UNSUPPORTED_ERRNOS: Final = frozenset({ENOTSUPP, errno.EOPNOTSUPP, errno.EINVAL})
 """Errors of a kernel that has no batched form of an operation."""
 
-FULL: Final = frozenset({errno.E2BIG, errno.ENOSPC})
+FULL_ERRNOS: Final = frozenset({errno.E2BIG, errno.ENOSPC})
 """Errors that a full hash map and a full LPM trie return."""
 
 Packed = bytes | bytearray | memoryview
@@ -59,7 +59,7 @@ class RawMap(Descriptor):
     def update_bytes(self, key: bytes, value: bytes, *, done: int = 0) -> None:
         """Write an entry. Raises MapError, or MapFull with ``done`` as the batch's progress."""
         result = lib.bpf_map_update_elem(self.fileno(), key, value, 0)
-        if -result in FULL:
+        if -result in FULL_ERRNOS:
             raise MapFull(self.name, self.info.max_entries, -result, key=key, done=done)
         if result < 0:
             raise MapError(self.name, "update", -result, key)
@@ -83,14 +83,14 @@ class RawMap(Descriptor):
         done, batched = 0, True
         while done < count:
             if batched:
-                more, error = _batch(
+                more, error = _call_batch(
                     count - done,
                     lambda size, at=done: lib.cilia_update_batch(
                         self.fileno(), key_data + at * key_size, value_data + at * value_size, size
                     ),
                 )
                 done += more
-                batched = error not in UNSUPPORTED
+                batched = error not in UNSUPPORTED_ERRNOS
                 if not error:
                     return
             # Retry the element at which the batch stopped, so that an error can name its key.
@@ -107,12 +107,12 @@ class RawMap(Descriptor):
         batched = True
         while done < count:
             if batched:
-                more, error = _batch(
+                more, error = _call_batch(
                     count - done,
                     lambda size_, at=done: lib.cilia_delete_batch(self.fileno(), data + at * size, size_),
                 )
                 done, removed = done + more, removed + more
-                batched = error not in UNSUPPORTED
+                batched = error not in UNSUPPORTED_ERRNOS
                 if not error:
                     break
             removed += self.delete_bytes(packed[done * size : (done + 1) * size])
@@ -153,7 +153,7 @@ class RawMap(Descriptor):
         try:
             return self._dump_batched()
         except MapError as refused:
-            if refused.errno not in UNSUPPORTED | {errno.EINTR}:  # EINTR: too many concurrent deletions
+            if refused.errno not in UNSUPPORTED_ERRNOS | {errno.EINTR}:  # EINTR: too many concurrent deletions
                 raise
         pairs = [(key, value) for key in self.walk() if (value := self.lookup_bytes(key)) is not None]
         return memoryview(b"".join(key for key, _ in pairs)), memoryview(b"".join(value for _, value in pairs))
@@ -165,7 +165,7 @@ class RawMap(Descriptor):
             values += some_values
         return memoryview(keys), memoryview(values)
 
-    def batches(self, step: int = DUMP_STEP) -> Iterator[tuple[memoryview, memoryview]]:
+    def batches(self, step: int = DUMP_BATCH_SIZE) -> Iterator[tuple[memoryview, memoryview]]:
         """Read the map in batches of about ``step`` elements, so that the caller can pause.
 
         Raises:
@@ -192,7 +192,7 @@ class RawMap(Descriptor):
             after = ffi.new("char[]", bytes(ffi.buffer(cursor)))
 
 
-def _batch(count: int, call: Any) -> tuple[int, int]:
+def _call_batch(count: int, call: Any) -> tuple[int, int]:
     """Make a batched call. Return the number of processed elements, and the errno or 0.
 
     If the kernel rejects the call before the first element, it leaves the count unchanged. An error

@@ -3,7 +3,7 @@
 import os
 from functools import cache
 
-from cilia.datapath.descriptor import checked, ffi, lib
+from cilia.datapath.descriptor import check_errno, ffi, lib
 from cilia.datapath.errors import KernelError
 
 _OPERATION = "wait for an RCU grace period"
@@ -24,15 +24,15 @@ def synchronize_rcu() -> None:
     """
     if lib.cilia_synchronize_rcu() < 0:
         outer, inner = _fallback_maps()
-        checked(lib.bpf_map_update_elem(outer, ffi.new("uint32_t *", 0), ffi.new("int *", inner), 0), _OPERATION)
+        check_errno(lib.bpf_map_update_elem(outer, ffi.new("uint32_t *", 0), ffi.new("int *", inner), 0), _OPERATION)
 
 
 @cache
 def _fallback_maps() -> tuple[int, int]:
     """Return descriptors of a map of maps and of its inner map, which stay open until exit."""
-    inner = checked(lib.cilia_create_array(-1), _OPERATION)
+    inner = check_errno(lib.cilia_create_array(-1), _OPERATION)
     try:
-        return checked(lib.cilia_create_array(inner), _OPERATION), inner
+        return check_errno(lib.cilia_create_array(inner), _OPERATION), inner
     except KernelError:
         os.close(inner)
         raise

@@ -16,7 +16,7 @@ from cilia.datapath.map_info import map_info
 HEADER_BYTES = 8
 
 
-class Drained(NamedTuple):
+class DrainResult(NamedTuple):
     """The outcome of one drain."""
 
     records: memoryview
@@ -75,12 +75,12 @@ class RingBuffer(Descriptor):
         lib.cilia_ring_drain(self._ring, self._target, self.record_size, 0, self._outcome)
         return int(self._outcome.backlog)
 
-    def drain(self) -> Drained:
+    def drain(self) -> DrainResult:
         """Consume at most ``limit`` records, oldest first."""
         outcome = self._outcome
         lib.cilia_ring_drain(self._ring, self._target, self.record_size, self.limit, outcome)
         footprint = (self.record_size + HEADER_BYTES + 7) & ~7
-        return Drained(
+        return DrainResult(
             records=self._view[: outcome.records * self.record_size],
             taken=outcome.records,
             discarded=outcome.discarded,

@@ -23,13 +23,13 @@ from cilia.datapath.layout import Struct
 from cilia.datapath.map_info import map_info, possible_cpus
 from cilia.datapath.map_types import Types, types_of_map
 from cilia.datapath.maps import Map
-from cilia.datapath.raw_map import DUMP_STEP, RawMap
+from cilia.datapath.raw_map import DUMP_BATCH_SIZE, RawMap
 
 WORD_BITS: Final = 64
-WORDS_OF_A_LINE: Final = TABLE_LINE.size * 8 // WORD_BITS
+WORDS_PER_LINE: Final = TABLE_LINE.size * 8 // WORD_BITS
 SECRET_WORDS: Final = 10
-HALF_OF_A_HASH: Final = 1 << 32
-GOLDEN: Final = 0.618
+HALF_HASH: Final = 1 << 32
+GOLDEN_RATIO: Final = 0.618
 """Stride of the search for free slots, as a fraction of the bitmap. The golden ratio spreads
 successive positions most evenly.
 """
@@ -42,10 +42,10 @@ def plan_index(slots: int, *, uses_hash_v2: bool = False) -> TableHeader:
         uses_hash_v2: The table is for programs of format version 2 (bpf/maps/table.h).
     """
     sets, words = -(-slots // TableLimit.SLOTS_PER_SET), -(-slots // WORD_BITS)
-    stride = next(each for each in count(int(words * GOLDEN)) if gcd(each, words) == 1)
+    stride = next(each for each in count(int(words * GOLDEN_RATIO)) if gcd(each, words) == 1)
     secret = tuple(secrets.randbits(32) for _ in range(SECRET_WORDS))
-    first_bits, step = 1 + sets, -(-HALF_OF_A_HASH // (2 * sets)) if uses_hash_v2 else 0
-    return TableHeader(secret, sets, words, stride, first_bits, first_bits + -(-words // WORDS_OF_A_LINE), step)
+    first_bits, step = 1 + sets, -(-HALF_HASH // (2 * sets)) if uses_hash_v2 else 0
+    return TableHeader(secret, sets, words, stride, first_bits, first_bits + -(-words // WORDS_PER_LINE), step)
 
 
 def index_lines(header: TableHeader) -> int:
@@ -155,19 +155,19 @@ class RawTable(RawMap):
 
     def update_packed(self, keys: bytes | bytearray, values: bytes | bytearray, count: int) -> None:
         """Write ``count`` entries in order. Raises MapFull or MapError."""
-        pairs = zip(_pieces(keys, self.key_bytes), _pieces(values, self.element_bytes), strict=True)
+        pairs = zip(_split_packed(keys, self.key_bytes), _split_packed(values, self.element_bytes), strict=True)
         for done, (key, value) in zip(range(count), pairs, strict=False):
             self.update_bytes(key, value, done=done)
 
     def delete_packed(self, packed: bytes) -> int:
         """Remove the keys that are concatenated in ``packed``. Return how many existed."""
-        return sum(map(self.delete_bytes, _pieces(packed, self.key_bytes)))
+        return sum(map(self.delete_bytes, _split_packed(packed, self.key_bytes)))
 
     def walk(self) -> Iterator[bytes]:
         """Walk the keys."""
-        return (key for keys, _ in self.batches() for key in _pieces(keys, self.key_bytes))
+        return (key for keys, _ in self.batches() for key in _split_packed(keys, self.key_bytes))
 
-    def batches(self, step: int = DUMP_STEP) -> Iterator[tuple[memoryview, memoryview]]:
+    def batches(self, step: int = DUMP_BATCH_SIZE) -> Iterator[tuple[memoryview, memoryview]]:
         """Read batches of about ``step`` entries. An entry that exists throughout appears once."""
         capacity, at, sets = step + TableLimit.CELLS - 1, ffi.new("uint32_t *"), self._sets
         while at[0] < sets:
@@ -188,7 +188,7 @@ class Table(RawTable, Map[K, V]):
     def __init__(self, fd: int, index_fd: int, layout: MapLayout[K, V]) -> None:
         """Take ownership of both arrays' descriptors. Raises MapError or MapMismatch."""
         super().__init__(fd, index_fd, layout.name)
-        self._adopt(layout)
+        self._check_layout(layout)
 
     @classmethod
     def open_pinned(cls, directory: Path, layout: MapLayout[K, V]) -> Self:
@@ -208,5 +208,5 @@ def open_raw(pin: Path) -> RawMap:
     return RawMap(get_pinned(pin), pin.name)
 
 
-def _pieces(packed: bytes | bytearray | memoryview, size: int) -> Iterator[bytes]:
+def _split_packed(packed: bytes | bytearray | memoryview, size: int) -> Iterator[bytes]:
     return (bytes(packed[at : at + size]) for at in range(0, len(packed), size))

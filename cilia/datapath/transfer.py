@@ -9,15 +9,15 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Final
 
 from cilia.abi.kinds import LRU, TRANSIENT
-from cilia.datapath.conversion import DoesNotFit, Field, conversion, fields_of
+from cilia.datapath.conversion import DoesNotFit, Field, fields_of, plan_conversion
 from cilia.datapath.errors import CannotMigrate, MapFull
-from cilia.datapath.map_info import padded
+from cilia.datapath.map_info import align8
 from cilia.datapath.map_types import Types
 from cilia.datapath.raw_map import RawMap
 
-COUNTERS: Final = frozenset({"packets", "bytes"})
+COUNTER_FIELDS: Final = frozenset({"packets", "bytes"})
 """Counter fields. If the old and the new programs both saw a flow, their counts are added."""
-FLAGS: Final = frozenset({"tcp_flags"})
+FLAG_FIELDS: Final = frozenset({"tcp_flags"})
 """Flag fields. If the old and the new programs both saw a flow, their flags are ORed."""
 
 
@@ -35,13 +35,13 @@ class Transfer:
         self._is_per_cpu = new.info.is_per_cpu
         if old.info.is_per_cpu is not self._is_per_cpu:
             raise CannotMigrate(self.name, f"cannot convert map type {old.info.kind} to {new.info.kind}")
-        self._key = conversion(old_types[0], new_types[0])
-        self._value = conversion(old_types[1], new_types[1])
+        self._key = plan_conversion(old_types[0], new_types[0])
+        self._value = plan_conversion(old_types[1], new_types[1])
         self._is_lossy = new.info.kind in LRU or old.info.kind in LRU
         self._is_transient = new.info.kind in TRANSIENT
         fields = tuple(fields_of(new_types[1]))
-        self._added = tuple(field for field in fields if _last_name(field) in COUNTERS)
-        self._ored = tuple(field for field in fields if _last_name(field) in FLAGS)
+        self._added = tuple(field for field in fields if _leaf_name(field) in COUNTER_FIELDS)
+        self._ored = tuple(field for field in fields if _leaf_name(field) in FLAG_FIELDS)
         self._copied: dict[bytes, bytes] = {}
 
     def copy(self) -> int:
@@ -60,7 +60,7 @@ class Transfer:
         for key, value in self._entries():
             if self._is_live:
                 self._copied[key] = value
-            converted = self._converted(key, value)
+            converted = self._convert_entry(key, value)
             if converted:
                 keys += converted[0]
                 values += converted[1]
@@ -83,10 +83,10 @@ class Transfer:
             before = self._copied.get(key)
             if before == value:
                 continue
-            converted = self._converted(key, value)
+            converted = self._convert_entry(key, value)
             if converted:
                 with self._ignore_full():
-                    self._merge(*converted, self._converted(key, before) if before else None)
+                    self._merge_entry(*converted, self._convert_entry(key, before) if before else None)
                     changed += 1
             self._copied[key] = value
         return changed
@@ -97,7 +97,7 @@ class Transfer:
             return 0
         missing = 0
         for key, value in self._entries():
-            converted = self._converted(key, value)
+            converted = self._convert_entry(key, value)
             if converted and self._new.lookup_bytes(converted[0]) is None:
                 with self._ignore_full():
                     self._new.update_bytes(*converted)
@@ -127,39 +127,39 @@ class Transfer:
     def _is_live(self) -> bool:
         return self._is_lossy or self._is_per_cpu
 
-    def _converted(self, key: bytes, value: bytes) -> tuple[bytes, bytes] | None:
+    def _convert_entry(self, key: bytes, value: bytes) -> tuple[bytes, bytes] | None:
         try:
-            return self._key(key), self._each_cpu(value)
+            return self._key(key), self._convert_per_cpu(value)
         except DoesNotFit as problem:
             if self._is_lossy:
                 return None
             raise CannotMigrate(self.name, str(problem)) from problem
 
-    def _each_cpu(self, value: bytes) -> bytes:
+    def _convert_per_cpu(self, value: bytes) -> bytes:
         if not self._is_per_cpu:
             return self._value(value)
         old, new = self._value.old_size, self._value.new_size
-        parts = (self._value(value[at : at + old]) for at in range(0, len(value), padded(old)))
-        return b"".join(part.ljust(padded(new), b"\0") for part in parts)
+        parts = (self._value(value[at : at + old]) for at in range(0, len(value), align8(old)))
+        return b"".join(part.ljust(align8(new), b"\0") for part in parts)
 
-    def _merge(self, key: bytes, value: bytes, before: tuple[bytes, bytes] | None) -> None:
+    def _merge_entry(self, key: bytes, value: bytes, before: tuple[bytes, bytes] | None) -> None:
         current = self._new.lookup_bytes(key)
         if current is None or (before and current == before[1]):
             self._new.update_bytes(key, value)
             return
-        size = padded(self._value.new_size) if self._is_per_cpu else len(value)
+        size = align8(self._value.new_size) if self._is_per_cpu else len(value)
         zero = bytes(len(value))
         self._new.update_bytes(
             key,
             b"".join(
-                self._merged(
+                self._merged_value(
                     current[at : at + size], (before[1] if before else zero)[at : at + size], value[at : at + size]
                 )
                 for at in range(0, len(value), size)
             ),
         )
 
-    def _merged(self, current: bytes, before: bytes, value: bytes) -> bytes:
+    def _merged_value(self, current: bytes, before: bytes, value: bytes) -> bytes:
         """Return the new map's value plus the counts and flags that the old programs have added."""
         out = bytearray(current)
         for field in self._added:
@@ -169,5 +169,5 @@ class Transfer:
         return bytes(out)
 
 
-def _last_name(field: Field) -> str:
+def _leaf_name(field: Field) -> str:
     return field.path.rpartition(".")[2].partition("[")[0]

@@ -55,7 +55,7 @@ class FlowTriage:
         """Return the addresses of the remote pods in the live entries."""
         return [address for (address,) in self._peers]
 
-    def doubtful(self, table: RawMap, batch: Batch, now_ticks: int) -> Batch:
+    def gc_candidates(self, table: RawMap, batch: Batch, now_ticks: int) -> Batch:
         """Return the entries of a batch that may have to be deleted, or need special counting."""
         if not isinstance(table, RawTable):
             return batch
@@ -65,7 +65,7 @@ class FlowTriage:
         left = lib.cilia_triage_flows(table.native(), state, *map(ffi.from_buffer, batch), count)
         self._found.update(ffi.unpack(shares, state.share_count))
         self._peers.update(iter_unpack(f"{ADDRESS_BYTES}s", ffi.buffer(peers, state.peer_count * ADDRESS_BYTES)))
-        return _front(table, batch, left)
+        return _first_entries(table, batch, left)
 
 
 def world_flows(batch: Batch, key_bytes: int) -> Iterable[tuple[bytes, bytes]]:
@@ -76,7 +76,7 @@ def world_flows(batch: Batch, key_bytes: int) -> Iterable[tuple[bytes, bytes]]:
     return iter_unpack(f"{ADDRESS_BYTES}s" * 2, ffi.buffer(pairs, 2 * found * ADDRESS_BYTES))
 
 
-def doubtful_mappings(nat: RawMap, batch: Batch, *, ct4: RawMap, ct6: RawMap) -> tuple[Batch, int]:
+def nat_gc_candidates(nat: RawMap, batch: Batch, *, ct4: RawMap, ct6: RawMap) -> tuple[Batch, int]:
     """Return the NAT entries that may be unused, and how many of the others use a pod's quota."""
     if not (isinstance(ct4, RawTable) and isinstance(ct6, RawTable)):
         return batch, 0
@@ -84,8 +84,8 @@ def doubtful_mappings(nat: RawMap, batch: Batch, *, ct4: RawMap, ct6: RawMap) ->
     left = lib.cilia_triage_mappings(
         nat.fileno(), ct4.native(), ct6.native(), *map(ffi.from_buffer, batch), count, charged
     )
-    return _front(nat, batch, left), charged[0]
+    return _first_entries(nat, batch, left), charged[0]
 
 
-def _front(table: RawMap, batch: Batch, count: int) -> Batch:
+def _first_entries(table: RawMap, batch: Batch, count: int) -> Batch:
     return batch[0][: count * table.key_bytes], batch[1][: count * table.element_bytes]

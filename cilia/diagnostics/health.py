@@ -16,11 +16,11 @@ from cilia.diagnostics.metrics import Metrics
 log = logging.getLogger(__name__)
 
 REQUEST_SECONDS = 5.0
-SCRAPE_SHARE = 0.25
+MAX_SCRAPE_LOAD = 0.25
 """Maximum fraction of the event loop's time that metrics scrapes may use."""
-TEXT = "text/plain; charset=utf-8"
-PROMETHEUS = "text/plain; version=1.0.0; charset=utf-8; escaping=underscores"
-OPENMETRICS = "application/openmetrics-text; version=1.0.0; charset=utf-8"
+TEXT_MIME = "text/plain; charset=utf-8"
+PROMETHEUS_MIME = "text/plain; version=1.0.0; charset=utf-8; escaping=underscores"
+OPENMETRICS_MIME = "application/openmetrics-text; version=1.0.0; charset=utf-8"
 
 
 class _ScrapeLimiter:
@@ -36,7 +36,7 @@ class _ScrapeLimiter:
             await asyncio.sleep(self._rested_at - time.monotonic())
             began = time.thread_time()
             yield
-            self._rested_at = time.monotonic() + (time.thread_time() - began) * (1 / SCRAPE_SHARE - 1)
+            self._rested_at = time.monotonic() + (time.thread_time() - began) * (1 / MAX_SCRAPE_LOAD - 1)
 
 
 async def serve_health(listen: str, metrics: Metrics, unhealthy: Callable[[], str]) -> None:
@@ -74,17 +74,17 @@ def _respond(head: bytes, metrics: Metrics, unhealthy: Callable[[], str]) -> byt
     path = rest.partition(b" ")[0].partition(b"?")[0]
     match (method, path):
         case (b"GET", b"/metrics") if _prefers_openmetrics(head):
-            return http_response(HTTPStatus.OK, OPENMETRICS, metrics.openmetrics())
+            return http_response(HTTPStatus.OK, OPENMETRICS_MIME, metrics.openmetrics())
         case (b"GET", b"/metrics"):
-            return http_response(HTTPStatus.OK, PROMETHEUS, metrics.prometheus())
+            return http_response(HTTPStatus.OK, PROMETHEUS_MIME, metrics.prometheus())
         case (b"GET", b"/healthz"):
             reason = unhealthy()
             status = HTTPStatus.SERVICE_UNAVAILABLE if reason else HTTPStatus.OK
-            return http_response(status, TEXT, (reason or "ok").encode() + b"\n")
+            return http_response(status, TEXT_MIME, (reason or "ok").encode() + b"\n")
         case (b"GET", _):
-            return http_response(HTTPStatus.NOT_FOUND, TEXT, b"not found; use /metrics or /healthz\n")
+            return http_response(HTTPStatus.NOT_FOUND, TEXT_MIME, b"not found; use /metrics or /healthz\n")
         case _:
-            return http_response(HTTPStatus.METHOD_NOT_ALLOWED, TEXT, b"only GET is supported\n")
+            return http_response(HTTPStatus.METHOD_NOT_ALLOWED, TEXT_MIME, b"only GET is supported\n")
 
 
 def _prefers_openmetrics(head: bytes) -> bool:

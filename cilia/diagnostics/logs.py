@@ -16,7 +16,7 @@ from typing import Final, Literal, TextIO
 import msgspec
 from msgspec import Struct
 
-REMEMBERED: Final = 1000
+MAX_RECENT_LINES: Final = 1000
 """Number of recent log lines that a component keeps for ``cilia sysdump``."""
 COMPONENT: Final = ContextVar("component", default="")
 """The current task's component, if several share the process. Otherwise it is empty."""
@@ -31,12 +31,12 @@ class LogConfig(Struct, frozen=True, kw_only=True):
     """Format of the log: plain text, or one JSON object per line."""
 
 
-_STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
+_STANDARD_FIELDS = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
 _NEEDS_QUOTES: Final = re.compile(r'[\s"=\x00-\x1f]')
 
 
-def _fields(record: logging.LogRecord) -> dict[str, object]:
-    return {name: value for name, value in vars(record).items() if name not in _STANDARD}
+def _extra_fields(record: logging.LogRecord) -> dict[str, object]:
+    return {name: value for name, value in vars(record).items() if name not in _STANDARD_FIELDS}
 
 
 def _quote(value: object) -> str:
@@ -58,7 +58,7 @@ class TextFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         """Return the record as one line, followed by its traceback if it has one."""
-        fields = "".join(f" {name}={_quote(value)}" for name, value in _fields(record).items())
+        fields = "".join(f" {name}={_quote(value)}" for name, value in _extra_fields(record).items())
         head = f"{_timestamp(record)} {record.levelname.lower()} {self._service} {record.name}:"
         line = f"{head} {record.getMessage()}{fields}"
         return f"{line}\n{self.formatException(record.exc_info)}" if record.exc_info else line
@@ -83,7 +83,7 @@ class JsonFormatter(logging.Formatter):
             "service": self._service,
             "logger": record.name,
             "message": record.getMessage(),
-            **_fields(record),
+            **_extra_fields(record),
         }
         if record.exc_info:
             entry["error"] = self.formatException(record.exc_info)
@@ -100,7 +100,7 @@ class _Log:
 
     formatter: logging.Formatter = field(default_factory=logging.Formatter)
     level: int = logging.INFO
-    latest: deque[str] = field(default_factory=lambda: deque(maxlen=REMEMBERED))
+    latest: deque[str] = field(default_factory=lambda: deque(maxlen=MAX_RECENT_LINES))
 
 
 _logs: Final = {"": _Log()}

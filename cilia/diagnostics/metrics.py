@@ -22,9 +22,9 @@ if TYPE_CHECKING:
 Labels: TypeAlias = Mapping[str, str]
 Series: TypeAlias = Iterable[tuple[Labels, float]]
 
-SECONDS: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
+LATENCY_BUCKETS: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
 """Default upper bounds of the buckets of a latency histogram, in seconds."""
-_SAMPLED: Final = re.compile("00-([0-9a-f]{32})-([0-9a-f]{16})-[0-9a-f][13579bdf]")
+_SAMPLED_TRACE: Final = re.compile("00-([0-9a-f]{32})-([0-9a-f]{16})-[0-9a-f][13579bdf]")
 """W3C ``traceparent`` of a trace that is recorded."""
 
 
@@ -58,7 +58,7 @@ class Exemplar(NamedTuple):
 class Histogram:
     """Observations by bucket, with the latest exemplar of each; the last bucket has no bound."""
 
-    def __init__(self, bounds: Sequence[float] = SECONDS) -> None:
+    def __init__(self, bounds: Sequence[float] = LATENCY_BUCKETS) -> None:
         self.bounds = bounds
         self.counts = [0] * (len(bounds) + 1)
         self.sum = 0.0
@@ -69,7 +69,7 @@ class Histogram:
         bucket = bisect_left(self.bounds, value)
         self.counts[bucket] += 1
         self.sum += value
-        if sampled := _SAMPLED.fullmatch(traceparent):
+        if sampled := _SAMPLED_TRACE.fullmatch(traceparent):
             self.exemplars[bucket] = Exemplar(value, time.time_ns(), sampled[1], sampled[2])
 
     def observe_all(self, values: Sequence[float]) -> None:
@@ -108,7 +108,7 @@ class Metrics:
         """Export each field of ``counters`` as ``cilia_<part>_<field>_total``."""
         for each in fields(counters):
             text = str(each.metadata.get("help", each.name.replace("_", " ")))
-            self.counters(f"cilia_{part}_{each.name}_total", text, _reader(counters, each.name, labels))
+            self.counters(f"cilia_{part}_{each.name}_total", text, _counter_reader(counters, each.name, labels))
 
     def gauge(self, name: str, help_text: str, read: Callable[[], float], **labels: str) -> None:
         """Export the gauge ``cilia_<name>``, calling ``read`` on each scrape.
@@ -158,7 +158,7 @@ class Metrics:
         return bytes(generate_latest(_Collector(self.collect())))  # type: ignore[no-untyped-call]
 
 
-def measure_process(metrics: Metrics) -> None:
+def add_process_metrics(metrics: Metrics) -> None:
     """Export the resident memory and the CPU time of this process."""
     metrics.gauges(
         "cilium_process_resident_memory_bytes", "resident memory of the process", lambda: [({}, rss_bytes())]
@@ -201,5 +201,5 @@ def _add_histogram(metric: "Metric", labels: dict[str, str], histogram: Histogra
     metric.add_sample(f"{metric.name}_sum", labels, histogram.sum)
 
 
-def _reader(counters: Counters, name: str, labels: Labels) -> Callable[[], Series]:
+def _counter_reader(counters: Counters, name: str, labels: Labels) -> Callable[[], Series]:
     return lambda: [(labels, getattr(counters, name))]

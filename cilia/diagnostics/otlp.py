@@ -62,12 +62,12 @@ def as_otlp(families: Sequence[Family], resource: Resource, start_ns: int, now_n
 
 def _data(family: Family, start_ns: int, now_ns: int) -> sdk.Sum | sdk.Gauge | sdk.Histogram:
     if family.kind is Kind.HISTOGRAM:
-        return sdk.Histogram([_point(*each, start_ns, now_ns) for each in family.histograms], CUMULATIVE)
+        return sdk.Histogram([_histogram_point(*each, start_ns, now_ns) for each in family.histograms], CUMULATIVE)
     points = [sdk.NumberDataPoint(labels, start_ns, now_ns, value) for labels, value in family.numbers]
     return sdk.Sum(points, CUMULATIVE, is_monotonic=True) if family.kind is Kind.COUNTER else sdk.Gauge(points)
 
 
-def _point(labels: Labels, histogram: Histogram, start_ns: int, now_ns: int) -> sdk.HistogramDataPoint:
+def _histogram_point(labels: Labels, histogram: Histogram, start_ns: int, now_ns: int) -> sdk.HistogramDataPoint:
     return sdk.HistogramDataPoint(
         labels,
         start_ns,

@@ -7,21 +7,21 @@ such as logs.
 import re
 from typing import Final
 
-GONE: Final = "REDACTED"
-_NAMES: Final = r"(?:password|passwd|passphrase|secret|token|seed|api[_-]?key|private[_-]?key|credential)s?"
+PLACEHOLDER: Final = "REDACTED"
+_SECRET_NAMES: Final = r"(?:password|passwd|passphrase|secret|token|seed|api[_-]?key|private[_-]?key|credential)s?"
 _PATTERNS: Final = tuple(
     (re.compile(pattern, re.DOTALL | re.IGNORECASE), replacement)
     for pattern, replacement in (
-        (r"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(-----END [A-Z ]*PRIVATE KEY-----|\Z)", GONE),
-        (r"(?<=://)[^\s/@\"']+@", f"{GONE}@"),  # user and password of a URL
-        (r"(?<![\w/])[\w.-]+:[^\s/@\"']+@(?=[\w\[])", f"{GONE}@"),  # the same without its scheme
-        (r"\beyJ[\w-]{8,}\.[\w-]+\.[\w-]*", GONE),  # JSON web token
-        (r"\b(authorization[\s\"'\\:=]+(?:(?:basic|bearer)\s+)?)[^\s\"',\\]+", rf"\1{GONE}"),
-        (rf"({_NAMES}[\"'\\]*\s*[=:]\s*[\"'\\]*)[^\s\"',&\\]+", rf"\1{GONE}"),
-        (rf"(--[\w-]*{_NAMES}\s+)[^\s\"',-][^\s\"',]*", rf"\1{GONE}"),
+        (r"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(-----END [A-Z ]*PRIVATE KEY-----|\Z)", PLACEHOLDER),
+        (r"(?<=://)[^\s/@\"']+@", f"{PLACEHOLDER}@"),  # user and password of a URL
+        (r"(?<![\w/])[\w.-]+:[^\s/@\"']+@(?=[\w\[])", f"{PLACEHOLDER}@"),  # the same without its scheme
+        (r"\beyJ[\w-]{8,}\.[\w-]+\.[\w-]*", PLACEHOLDER),  # JSON web token
+        (r"\b(authorization[\s\"'\\:=]+(?:(?:basic|bearer)\s+)?)[^\s\"',\\]+", rf"\1{PLACEHOLDER}"),
+        (rf"({_SECRET_NAMES}[\"'\\]*\s*[=:]\s*[\"'\\]*)[^\s\"',&\\]+", rf"\1{PLACEHOLDER}"),
+        (rf"(--[\w-]*{_SECRET_NAMES}\s+)[^\s\"',-][^\s\"',]*", rf"\1{PLACEHOLDER}"),
     )
 )
-_SEED: Final = re.compile(r"\bS[ACNOUPX][A-Z2-7]{56}\b")
+_NKEY_SEED: Final = re.compile(r"\bS[ACNOUPX][A-Z2-7]{56}\b")
 """Matches a NATS NKey seed."""
 
 
@@ -29,4 +29,4 @@ def redact(text: str) -> str:
     """Replace secrets that have a known format, or that follow a name such as ``password``."""
     for pattern, replacement in _PATTERNS:
         text = pattern.sub(replacement, text)
-    return _SEED.sub(GONE, text)
+    return _NKEY_SEED.sub(PLACEHOLDER, text)

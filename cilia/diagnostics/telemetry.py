@@ -53,7 +53,7 @@ _tracers: Final[dict[str, "Tracer"]] = {}
 """The tracer of each component in this process that has tracing on."""
 
 
-def tracing() -> bool:
+def is_tracing() -> bool:
     """Return True if tracing is on for the current component."""
     return COMPONENT.get() in _tracers
 
@@ -123,7 +123,7 @@ def span(name: str, *, parent: str = "", attributes: Mapping[str, str | int] | N
 
 def traceparent() -> str:
     """Return the current span's W3C trace context; empty without a span or without tracing."""
-    if not tracing():
+    if not is_tracing():
         return ""
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 

@@ -26,14 +26,14 @@ MAX_STEPS: Final = 4_000_000
 """Maximum number of steps to compile one automaton. This limits a compilation to a few seconds."""
 MAX_PARTS: Final = 256
 """Maximum number of parts of one automaton. Each part reads a name once."""
-START: Final = 1
+START_STATE: Final = 1
 _STATES_PER_CHARACTER: Final = 4
 """A part with more states than this for each character of its patterns is too large."""
 _SEVERAL_STARS: Final = re.compile(r"\*[^.*]+\*")
 
 _SYMBOLS: Final = {character: symbol for symbol, character in enumerate(LABEL_CHARACTERS + ".")}
 _DOT: Final = _SYMBOLS["."]
-_OTHER: Final = _DOT + 1
+_OTHER_SYMBOL: Final = _DOT + 1
 
 
 class TooManyStates(Exception):
@@ -70,9 +70,9 @@ class Automaton:
     def read(self, name: str) -> Iterator[int]:
         """Yield the index of the state in which each part ends for a normalized name."""
         for offset in self.offsets:
-            state = START
+            state = START_STATE
             for character in reversed(name):
-                state = self.transitions[offset + state][_SYMBOLS.get(character, _OTHER)]
+                state = self.transitions[offset + state][_SYMBOLS.get(character, _OTHER_SYMBOL)]
             yield offset + state
 
     def match(self, name: str) -> str | None:
@@ -100,7 +100,7 @@ class _Node:
     def add_literal(self, character: str, family: int) -> "_Node":
         return self.literals.setdefault(_SYMBOLS[character], _Node(family=family))
 
-    def entered(self) -> tuple["_Node", ...]:
+    def with_wildcards(self) -> tuple["_Node", ...]:
         """Return the node and its wildcards, which may match nothing."""
         return self, *self.wildcards.values()
 
@@ -115,7 +115,7 @@ def _build_trie(patterns: Iterable[str], results: Mapping[str, int]) -> _Node:
     root, families = _Node(), dict[object, int]()
     for rank, pattern in enumerate(patterns, 1):
         if pattern == EVERY_NAME:
-            root.add_wildcard(_OTHER + 1).pattern = pattern
+            root.add_wildcard(_OTHER_SYMBOL + 1).pattern = pattern
             continue
         node, span = root, _differing_span(pattern)
         number = families.setdefault((pattern[: span.start], results.get(pattern)), rank)
@@ -126,7 +126,7 @@ def _build_trie(patterns: Iterable[str], results: Mapping[str, int]) -> _Node:
             else:
                 node = node.add_literal(pattern[index], family)
         if pattern.startswith(SUBDOMAINS):
-            node = node.add_wildcard(_OTHER)  # no name starts with a dot, so a label follows
+            node = node.add_wildcard(_OTHER_SYMBOL)  # no name starts with a dot, so a label follows
         node.pattern = pattern
     return root
 
@@ -180,9 +180,9 @@ def _without_redundant(nodes: list[_Node]) -> frozenset[_Node]:
 
 def _compile_part(patterns: Sequence[str], results: Mapping[str, int], max_states: int) -> Automaton:
     """Compile patterns by subset construction."""
-    states = [frozenset[_Node](), frozenset(_build_trie(patterns, results).entered())]
+    states = [frozenset[_Node](), frozenset(_build_trie(patterns, results).with_wildcards())]
     numbers = {nodes: number for number, nodes in enumerate(states)}
-    unvisited, steps = [0, START], 0
+    unvisited, steps = [0, START_STATE], 0
 
     def number_of(nodes: list[_Node]) -> int:
         nonlocal steps
@@ -203,13 +203,13 @@ def _compile_part(patterns: Sequence[str], results: Mapping[str, int], max_state
         state = states[unvisited.pop()]
         loops = [node for node in state if node.repeats_below]
         in_label, on_dot, on_other = (
-            [node for node in loops if symbol < node.repeats_below] for symbol in (0, _DOT, _OTHER)
+            [node for node in loops if symbol < node.repeats_below] for symbol in (0, _DOT, _OTHER_SYMBOL)
         )
         row = array("H", [number_of(in_label)] * _DOT + [number_of(on_dot), number_of(on_other)])
         targets: dict[int, list[_Node]] = {}
         for node in state:
             for symbol, child in node.literals.items():
-                targets.setdefault(symbol, []).extend(child.entered())
+                targets.setdefault(symbol, []).extend(child.with_wildcards())
         for symbol in sorted(targets):
             row[symbol] = number_of(targets[symbol] + (on_dot if symbol == _DOT else in_label))
         rows[state] = row

@@ -30,13 +30,13 @@ RECURSION_AVAILABLE: Final = 0x0080
 CHECKING_DISABLED: Final = 0x0010
 
 _DNSSEC_OK: Final = 0x8000
-_POINTER: Final = 0xC0
+_POINTER_BITS: Final = 0xC0
 _MAX_POINTER_TARGET: Final = 0x3FFF
 _MAX_POINTERS: Final = 127  # one for each label of the longest name
 _HEADER: Final = struct.Struct("!6H")
 _QUESTION: Final = struct.Struct("!HH")
 _RECORD: Final = struct.Struct("!HHIH")
-_SAFE: Final = bytes(byte if chr(byte) in LABEL_CHARACTERS else ord("?") for byte in bytes(range(256)).lower())
+_SAFE_BYTES: Final = bytes(byte if chr(byte) in LABEL_CHARACTERS else ord("?") for byte in bytes(range(256)).lower())
 
 
 class RecordType(IntEnum):
@@ -165,7 +165,7 @@ def name_text(name: bytes) -> str:
     Any byte but a letter, a digit, ``-`` or ``_`` becomes ``?``, so the text is safe to show. The
     root is the empty string.
     """
-    labels, offset, safe = [], 0, name.translate(_SAFE)
+    labels, offset, safe = [], 0, name.translate(_SAFE_BYTES)
     while length := name[offset]:
         labels.append(safe[offset + 1 : offset + 1 + length])
         offset += 1 + length
@@ -243,7 +243,7 @@ def build(message: Message) -> bytes:
         for record in section:
             offset = offsets.setdefault(record.name, len(wire))
             can_point = offset < len(wire) and offset <= _MAX_POINTER_TARGET and record.name != ROOT
-            wire += (_POINTER << 8 | offset).to_bytes(2) if can_point else record.name
+            wire += (_POINTER_BITS << 8 | offset).to_bytes(2) if can_point else record.name
             wire += _RECORD.pack(record.type, record.dns_class, record.ttl, len(record.data)) + record.data
     return bytes(wire)
 
@@ -329,7 +329,7 @@ def _read_name(wire: bytes, start: int, known: dict[int, bytes], pointers: int =
         raise MalformedMessage("the DNS message ends within a name") from None
     if not length:
         name, end = wire[start : offset + 1], offset + 1
-    elif length < _POINTER or not HEADER_BYTES <= target < start or pointers == _MAX_POINTERS:
+    elif length < _POINTER_BITS or not HEADER_BYTES <= target < start or pointers == _MAX_POINTERS:
         raise MalformedMessage(f"the DNS name at offset {start} has an invalid label or compression pointer")
     else:
         if target not in known:

@@ -16,7 +16,7 @@ MAX_LIST_BYTES: Final = 400_000
 """Maximum size of one pattern list, counted as its characters plus 8 bytes per pattern. See
 :func:`count_bytes`.
 """
-_STARS: Final = re.compile(r"\*+")
+_STARS_RE: Final = re.compile(r"\*+")
 _LEADING_STARS: Final = re.compile(r"\*{2,}\.")
 _PLAIN_NAME: Final = re.compile(r"[-_a-z0-9.]*")
 
@@ -30,8 +30,8 @@ def normalize_pattern(pattern: str) -> str:
     """Return a pattern as :func:`normalize_name` does, and without redundant stars."""
     pattern = normalize_name(pattern)
     if leading := _LEADING_STARS.match(pattern):
-        return SUBDOMAINS + _STARS.sub("*", pattern[leading.end() :])
-    return _STARS.sub("*", pattern)
+        return SUBDOMAINS + _STARS_RE.sub("*", pattern[leading.end() :])
+    return _STARS_RE.sub("*", pattern)
 
 
 def count_bytes(pattern: str) -> int:

@@ -13,11 +13,11 @@ from msgspec.structs import replace
 
 from cilia.contracts.flows import FlowPeer, RecordedPeer
 
-ADDRESSES: Final = 16
+MAX_ADDRESSES: Final = 16
 """Maximum number of addresses of one name that are recorded for one source."""
-SIBLINGS: Final = 64
+MAX_SIBLINGS: Final = 64
 """Maximum number of queried names with the same parent domain that are recorded for one source."""
-NAMES: Final = 512
+MAX_NAMES: Final = 512
 """Maximum number of queried names, and of destination names, that are recorded for one source."""
 
 P = TypeVar("P", FlowPeer, RecordedPeer)
@@ -33,22 +33,22 @@ class NameQuota:
 
     def limit_query(self, source: Hashable, name: str) -> str:
         """Return the name under which a query is counted: its own, ``*.<parent>`` or ``*``."""
-        if self._is_full((source, "queries"), NAMES):
+        if self._is_full((source, "queries"), MAX_NAMES):
             known = self._groups[source, "queries"]
             return next((each for each in (name, f"*.{name.partition('.')[2]}") if each in known), "*")
         parent = name.partition(".")[2]
-        if "." in parent and not self._admit((source, "below", parent), name, SIBLINGS):
+        if "." in parent and not self._admit((source, "below", parent), name, MAX_SIBLINGS):
             name = f"*.{parent}"
-        self._admit((source, "queries"), name, NAMES)
+        self._admit((source, "queries"), name, MAX_NAMES)
         return name
 
     def limit_destination(self, source: Hashable, peer: P) -> P:
         """Return a destination as it is recorded: unchanged, as an example, or without names."""
         if not peer.names or peer.has_more_addresses:
             return peer
-        if not self._admit((source, "names"), peer.names, NAMES):
+        if not self._admit((source, "names"), peer.names, MAX_NAMES):
             return replace(peer, names=())
-        fits = self._admit((source, peer.names), peer.address, ADDRESSES)
+        fits = self._admit((source, peer.names), peer.address, MAX_ADDRESSES)
         return peer if fits else replace(peer, has_more_addresses=True)
 
     def _is_full(self, group: Hashable, limit: int) -> bool:

@@ -15,7 +15,7 @@ from msgspec import Struct
 from cilia.dns.resolv_conf import DNS_PORT, Server
 
 ZONE_DIRECTORY: Final = "zone"
-SHARDS: Final = 64
+SHARD_COUNT: Final = 64
 CLUSTERSET: Final = "clusterset.local"
 
 ZoneRecord = tuple[Annotated[bytes, msgspec.Meta(min_length=1)], int, bytes]
@@ -42,12 +42,12 @@ class ResolverSettings(Struct, frozen=True, kw_only=True):
 
 def shard_of(key: str) -> int:
     """Return the number of the file that has an entry."""
-    return zlib.crc32(key.encode()) % SHARDS
+    return zlib.crc32(key.encode()) % SHARD_COUNT
 
 
 def shard_paths(directory: Path) -> list[Path]:
     """Return the files of the records, given the directory of ``names.json``."""
-    return [directory / ZONE_DIRECTORY / f"{number}.msgpack" for number in range(SHARDS)]
+    return [directory / ZONE_DIRECTORY / f"{number}.msgpack" for number in range(SHARD_COUNT)]
 
 
 def read_shard(path: Path) -> Shard:

@@ -9,24 +9,24 @@ from cilia.contracts.agent import CreateEndpoint
 from cilia.contracts.ids import NodeName
 from cilia.contracts.names import LABEL_IN_WORDS, is_label
 from cilia.docker.containers import (
+    CILIA_PREFIX,
     CLUSTER,
-    COMPOSE,
+    COMPOSE_PREFIX,
     DNS,
     LABEL,
     NAMESPACE,
-    NODE,
-    OURS,
+    NODE_LABEL,
     OWNER,
     describe_endpoint,
     endpoint_name,
     is_from_compose,
-    refuse_inherited,
+    refuse_image_labels,
 )
 from cilia.docker.engine import Container
 from cilia.docker.inventory import Member, Network, Summary
 from cilia.errors import BadInput
 
-ATTACHMENTS: Final = "docker:driver/"
+ATTACHMENT_PREFIX: Final = "docker:driver/"
 """Prefix of the driver's attachments. No CNI network can have a colon in its name."""
 _RESOLVERS: Final = ("cilia", "docker")
 _NEEDS_HOST_PORT: Final = "give one host port, as in 8080:80; Docker cannot show a port that a driver chooses"
@@ -46,7 +46,7 @@ class Port(NamedTuple):
 
 def attachment_of(endpoint_id: str) -> str:
     """Return the agent's key for a Docker endpoint."""
-    return f"{ATTACHMENTS}{endpoint_id}/eth0"
+    return f"{ATTACHMENT_PREFIX}{endpoint_id}/eth0"
 
 
 def select_node(options: Mapping[str, str] | None, nodes: Sequence[NodeName]) -> NodeName:
@@ -70,7 +70,7 @@ def check_placement(container: Summary, *, cluster: str, node: NodeName) -> None
             f"networks {', '.join(container.networks)}",
             "use only one network, because traffic on a second network would bypass policy",
         )
-    fixed = {NODE: node, CLUSTER: cluster}
+    fixed = {NODE_LABEL: node, CLUSTER: cluster}
     for key, value in (container.labels or {}).items():
         if value != fixed.get(key, value):
             raise BadInput(
@@ -79,7 +79,7 @@ def check_placement(container: Summary, *, cluster: str, node: NodeName) -> None
             )
         if key == DNS and value not in _RESOLVERS:
             raise BadInput(f"label {key}={value}", "must be cilia or docker")
-        if key.startswith(OURS) and not key.startswith(LABEL) and key not in (*fixed, NAMESPACE, DNS, OWNER):
+        if key.startswith(CILIA_PREFIX) and not key.startswith(LABEL) and key not in (*fixed, NAMESPACE, DNS, OWNER):
             raise BadInput(f"label {key}={value}", f"unknown label; use {NAMESPACE}, {DNS}, {OWNER} or {LABEL}KEY")
 
 
@@ -94,10 +94,10 @@ def endpoint_of(
 ) -> CreateEndpoint:
     """Return the endpoint of a container in one of the driver's networks."""
     labels, defaults = container.labels or {}, {}
-    refuse_inherited(container.name, labels, image_labels)
+    refuse_image_labels(container.name, labels, image_labels)
     if is_from_compose(labels, image_labels):
-        defaults[NAMESPACE] = endpoint_name(labels.get(f"{COMPOSE}project", "default"))
-        defaults[f"{LABEL}app"] = labels.get(f"{COMPOSE}service", "")
+        defaults[NAMESPACE] = endpoint_name(labels.get(f"{COMPOSE_PREFIX}project", "default"))
+        defaults[f"{LABEL}app"] = labels.get(f"{COMPOSE_PREFIX}service", "")
     if namespace := (network.options or {}).get("namespace"):
         defaults[NAMESPACE] = namespace
     request = describe_endpoint(container.name, defaults | labels, netns, image_labels=image_labels)

@@ -14,7 +14,7 @@ from cilia.errors import BadInput
 
 
 @dataclass(slots=True)
-class _Exposed:
+class _ExposedContainer:
     address: str
     node_address: str
     ports: dict[Port, Callable[[], None]] = field(default_factory=dict)
@@ -25,7 +25,7 @@ class Host:
 
     def __init__(self, *, unfiltered_ports: bool = False) -> None:
         self._unfiltered_ports = unfiltered_ports
-        self._exposed: dict[str, _Exposed] = {}
+        self._exposed: dict[str, _ExposedContainer] = {}
         self._routing = asyncio.Lock()
         self.stopped: set[str] = set()
         """Containers that stopped during the reconciler's round, which must not restore them."""
@@ -47,7 +47,7 @@ class Host:
             return
         if key in self._exposed and self._exposed[key].address != address:
             self.withdraw(key)
-        exposed = self._exposed.setdefault(key, _Exposed(address, node_address))
+        exposed = self._exposed.setdefault(key, _ExposedContainer(address, node_address))
         exposed.node_address = node_address
         failures = []
         for port in sorted(set(ports) - exposed.ports.keys()):

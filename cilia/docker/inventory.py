@@ -69,31 +69,31 @@ class Summary(Struct, rename="pascal"):
         return sorted(self.network_settings.networks or ())
 
 
-class _Info(Struct, rename="pascal"):
+class _DockerInfo(Struct, rename="pascal"):
     docker_root_dir: str
 
 
 async def read_root_directory() -> str:
     """Return the directory in which Docker keeps its containers' files."""
-    return (await _read("/info", _Info)).docker_root_dir
+    return (await _get_json("/info", _DockerInfo)).docker_root_dir
 
 
 async def read_network(network_id: str) -> Network:
     """Return a network with its endpoints."""
-    return await _read(f"/networks/{quote(network_id, safe='')}", Network)
+    return await _get_json(f"/networks/{quote(network_id, safe='')}", Network)
 
 
 async def read_networks(driver: str) -> list[Network]:
     """Return the networks of a driver, with their endpoints."""
-    return [await read_network(each.id) for each in await _read("/networks", list[Network], driver=[driver])]
+    return [await read_network(each.id) for each in await _get_json("/networks", list[Network], driver=[driver])]
 
 
 async def read_containers(**filters: list[str]) -> list[Summary]:
     """Return the running containers, or those that the filter ``status`` selects."""
-    return await _read("/containers/json", list[Summary], **filters)
+    return await _get_json("/containers/json", list[Summary], **filters)
 
 
-async def _read(path: str, kind: type[T], **filters: list[str]) -> T:
+async def _get_json(path: str, kind: type[T], **filters: list[str]) -> T:
     try:
         async with asyncio.timeout(TIMEOUT_SECONDS), call_engine(path, "GET", **filters) as (status, response):
             body = await response.read()

@@ -43,10 +43,10 @@ from cilia.docker.resolver import set_resolver
 from cilia.errors import BadInput, Failure, Unavailable
 
 DELETE_SECONDS: Final = 3.0
-_DOCKERS: Final = "com.docker.network."
+_OPTION_PREFIX: Final = "com.docker.network."
 _CONNECTED_ROUTE: Final = 1
-_STARTABLE: Final = ["created", "exited", "restarting", "running", "paused"]
-_CONSTANT: Final[dict[str, dict[str, Any]]] = {
+_STARTABLE_STATES: Final = ["created", "exited", "restarting", "running", "paused"]
+_FIXED_RESPONSES: Final[dict[str, dict[str, Any]]] = {
     "Activate": {"Implements": ["NetworkDriver"]},
     "GetCapabilities": {"Scope": "local", "ConnectivityScope": "global"},
     "EndpointOperInfo": {"Value": {}},
@@ -65,7 +65,7 @@ class _Request(Struct, rename="pascal"):
     options: dict[str, Any] | None = None
 
     def option(self, name: str) -> Any:
-        return (self.options or {}).get(_DOCKERS + name)
+        return (self.options or {}).get(_OPTION_PREFIX + name)
 
 
 class Plugin:
@@ -85,7 +85,7 @@ class Plugin:
     async def respond(self, call: str, body: bytes) -> dict[str, Any] | None:
         """Return the response to a call, or None if it is unknown. Docker shows errors to users."""
         if call not in self._handlers:
-            return _CONSTANT.get(call)
+            return _FIXED_RESPONSES.get(call)
         try:
             return await self._handlers[call](msgspec.json.decode(body, type=_Request))
         except (Failure, msgspec.DecodeError) as error:
@@ -103,13 +103,13 @@ class Plugin:
         if mac := (request.interface or {}).get("MacAddress"):
             raise BadInput(f"mac_address {mac}", "Cilia assigns the MAC address; remove the option")
         for key, value in (request.options or {}).items():
-            if not key.startswith(_DOCKERS) or key.endswith(".ifname"):
+            if not key.startswith(_OPTION_PREFIX) or key.endswith(".ifname"):
                 raise BadInput(
                     f"driver option {key}={value}",
                     "driver options are not supported on a container; set them on its network",
                 )
         node = select_node((await read_network(request.network_id)).options, self._nodes)
-        free = await self._session.ask_node(node, AGENT_DOCKER_ADDRESSES, Empty())
+        free = await self._session.call_node(node, AGENT_DOCKER_ADDRESSES, Empty())
         if not free.ipv4:
             raise BadInput(f"node {node!r}", "it has no IPv4 pool, which the Docker network driver needs")
         return {"Interface": {"Address": f"{free.ipv4}/32", "AddressIPv6": free.ipv6 and f"{free.ipv6}/128"}}
@@ -118,14 +118,14 @@ class Plugin:
         """Connect a container. After an error, Docker calls ``DeleteEndpoint``."""
         network = await read_network(request.network_id)
         node = select_node(network.options, self._nodes)
-        member, container = await _identify(network, request.endpoint_id)
+        member, container = await _find_container(network, request.endpoint_id)
         check_placement(container, cluster=self._session.cluster, node=node)
         ports = [_parse_binding(each) for each in request.option("portmap") or ()]
         image_labels = await read_image_labels(container.image)
         wanted = endpoint_of(container, network, member, image_labels=image_labels, netns=request.sandbox_key)
         wanted = replace(wanted, staging_netns=_host_netns(request.sandbox_key))
-        agent = await self._session.ask_node(node, AGENT_STATUS, Empty())
-        endpoint = await self._session.ask_node(node, AGENT_ENDPOINT_CREATE, wanted)
+        agent = await self._session.call_node(node, AGENT_STATUS, Empty())
+        endpoint = await self._session.call_node(node, AGENT_ENDPOINT_CREATE, wanted)
         if uses_resolver(container, network):
             await set_resolver(self._session, container.id, endpoint)
         await self._host.expose(wanted.attachment, ports, address=endpoint.ipv4, node_address=agent.ipv4)
@@ -146,13 +146,13 @@ class Plugin:
         self._host.withdraw(key)
         reference = EndpointReference(attachment=key)
         # If the agent is down, the reconciler deletes the endpoint later.
-        await self._session.ask_nodes(self._nodes, AGENT_ENDPOINT_DELETE, reference, DELETE_SECONDS)
+        await self._session.call_nodes(self._nodes, AGENT_ENDPOINT_DELETE, reference, DELETE_SECONDS)
         return {}
 
 
-async def _identify(network: Network, endpoint_id: str) -> tuple[Member, Summary]:
+async def _find_container(network: Network, endpoint_id: str) -> tuple[Member, Summary]:
     if member := network.member(endpoint_id):
-        for container in await read_containers(name=[f"^/?{re.escape(member.name)}$"], status=_STARTABLE):
+        for container in await read_containers(name=[f"^/?{re.escape(member.name)}$"], status=_STARTABLE_STATES):
             if container.name == member.name:
                 return member, container
     raise BadInput(

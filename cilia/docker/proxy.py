@@ -69,10 +69,10 @@ async def _forward_connection(
         async with asyncio.timeout(CONNECT_SECONDS):
             responses, server = await asyncio.open_connection(*target)
         with closing(server):
-            await asyncio.gather(_copy(reader, server), _copy(responses, client))
+            await asyncio.gather(_copy_stream(reader, server), _copy_stream(responses, client))
 
 
-async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _copy_stream(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     while data := await reader.read(READ_BYTES):
         writer.write(data)
         await writer.drain()
@@ -105,7 +105,7 @@ class _UdpProxy:
                 if len(self._clients) >= MAX_UDP_CLIENTS:
                     self._close(self._clients.pop(next(iter(self._clients))))
                 upstream = self._connect()
-                self._loop.add_reader(upstream, self._reply, upstream, destination, client)
+                self._loop.add_reader(upstream, self._forward_reply, upstream, destination, client)
             self._clients[client] = upstream
             upstream.send(data)
 
@@ -118,6 +118,6 @@ class _UdpProxy:
             raise
         return upstream
 
-    def _reply(self, upstream: socket.socket, source: list[tuple[int, int, bytes]], client: Any) -> None:
+    def _forward_reply(self, upstream: socket.socket, source: list[tuple[int, int, bytes]], client: Any) -> None:
         with suppress(OSError):
             self._listener.sendmsg([upstream.recv(1 << 16)], source, 0, client)

@@ -19,9 +19,9 @@ from cilia.contracts.docker import AGENT_DOCKER_REPORT, DockerReport
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
 from cilia.contracts.pod_names import MAX_ALIASES, select_dns_names
-from cilia.docker.containers import CLUSTER, DNS, NODE, OURS, describe_endpoint, refuse_inherited
+from cilia.docker.containers import CILIA_PREFIX, CLUSTER, DNS, NODE_LABEL, describe_endpoint, refuse_image_labels
 from cilia.docker.desired import (
-    ATTACHMENTS,
+    ATTACHMENT_PREFIX,
     attachment_of,
     check_placement,
     endpoint_of,
@@ -69,9 +69,9 @@ class Reconciler:
         except Unavailable as error:
             report = DockerReport(self._report.containers, (str(error),))
         for problem in sorted(set(report.problems) - set(self._report.problems)):
-            self._session.reporter.note(problem)
+            self._session.reporter.inform(problem)
         self._report = report
-        await self._session.ask_nodes(self._nodes[:1], AGENT_DOCKER_REPORT, report, AGENT_SECONDS)
+        await self._session.call_nodes(self._nodes[:1], AGENT_DOCKER_REPORT, report, AGENT_SECONDS)
 
     async def _repair(self) -> DockerReport:
         # Docker is read last, so a container that starts meanwhile never looks like a leftover.
@@ -87,27 +87,27 @@ class Reconciler:
         for key in exposed - alive:
             self._host.withdraw(key)
         for endpoint in (each for node in nodes.values() if node for each in node.endpoints):
-            if endpoint.attachment.startswith(ATTACHMENTS) and endpoint.attachment not in alive:
+            if endpoint.attachment.startswith(ATTACHMENT_PREFIX) and endpoint.attachment not in alive:
                 reference = EndpointReference(attachment=endpoint.attachment)
-                await self._session.ask_nodes([endpoint.node], agent.AGENT_ENDPOINT_DELETE, reference, AGENT_SECONDS)
+                await self._session.call_nodes([endpoint.node], agent.AGENT_ENDPOINT_DELETE, reference, AGENT_SECONDS)
         names = {each.name for each in networks}
         managed = [c for c in running if c.id in members or (self._is_labelled(c) and names.isdisjoint(c.networks))]
-        problems = await asyncio.gather(*(self._check(each, members.get(each.id), nodes) for each in managed))
+        problems = await asyncio.gather(*(self._check_container(each, members.get(each.id), nodes) for each in managed))
         unrouted = await self._host.route(prune=all(nodes.values()))
         return DockerReport(len(managed), (*sorted(filter(None, problems)), *unrouted.values()))
 
     async def _read_node(self, node: NodeName) -> _Node | None:
         with suppress(Failure):
-            status = await self._session.ask_node(node, agent.AGENT_STATUS, Empty(), AGENT_SECONDS)
-            listed = await self._session.ask_node(node, agent.AGENT_ENDPOINT_LIST, Empty(), AGENT_SECONDS)
+            status = await self._session.call_node(node, agent.AGENT_STATUS, Empty(), AGENT_SECONDS)
+            listed = await self._session.call_node(node, agent.AGENT_ENDPOINT_LIST, Empty(), AGENT_SECONDS)
             return _Node(status.ipv4, [each for each in listed.endpoints if each.state != EndpointState.DISCONNECTING])
         return None
 
     def _is_labelled(self, container: Summary) -> bool:
         labels, cluster = container.labels or {}, self._session.cluster
-        return labels.get(CLUSTER, cluster) == cluster and any(key.startswith(OURS) for key in labels)
+        return labels.get(CLUSTER, cluster) == cluster and any(key.startswith(CILIA_PREFIX) for key in labels)
 
-    async def _check(
+    async def _check_container(
         self, container: Summary, joined: _Membership | None, nodes: Mapping[NodeName, _Node | None]
     ) -> str:
         """Repair one container, and return its problem or an empty string."""
@@ -131,24 +131,24 @@ class Reconciler:
             return
         endpoint = next((each for each in node.endpoints if each.netns == netns), None)
         if endpoint is None or (joined and key not in self._confirmed):
-            wanted = await _request_of(container, details, joined)
+            wanted = await _build_request(container, details, joined)
             try:
-                endpoint = await self._session.ask_node(name, agent.AGENT_ENDPOINT_CREATE, wanted)
+                endpoint = await self._session.call_node(name, agent.AGENT_ENDPOINT_CREATE, wanted)
             except Refused:
                 self._host.withdraw(key)  # another pod may get its address
                 raise
             self._confirmed.add(key)
         elif not endpoint.owner:  # it was connected by an older version
             with suppress(Refused, NotConnectable):
-                wanted = await _request_of(container, details, joined)
+                wanted = await _build_request(container, details, joined)
                 if joined or (wanted.namespace, wanted.name) == (endpoint.namespace, endpoint.name):
-                    await self._session.ask_node(name, agent.AGENT_ENDPOINT_CREATE, wanted)
+                    await self._session.call_node(name, agent.AGENT_ENDPOINT_CREATE, wanted)
         if key not in self._host.stopped:
             await self._host.expose(key, ports_of(details), address=endpoint.ipv4, node_address=node.address)
             if uses_resolver(container, joined.network if joined else None):
-                await self._keep_resolver(container.id, details, endpoint)
+                await self._ensure_resolver(container.id, details, endpoint)
 
-    async def _keep_resolver(self, container_id: str, details: Container, endpoint: LocalEndpoint) -> None:
+    async def _ensure_resolver(self, container_id: str, details: Container, endpoint: LocalEndpoint) -> None:
         """Set the resolver of a container that joined by labels, once for each start."""
         state = endpoint.netns, endpoint.gateway
         if not endpoint.attachment and self._resolvers.get(container_id) != state:
@@ -159,10 +159,10 @@ class Reconciler:
             raise NotConnectable(details.name, f"{reason}; remove them, or add the label {DNS}=docker")
 
 
-async def _request_of(container: Summary, details: Container, joined: _Membership | None) -> CreateEndpoint:
+async def _build_request(container: Summary, details: Container, joined: _Membership | None) -> CreateEndpoint:
     image_labels = await read_image_labels(container.image)
     if not joined:
-        refuse_inherited(container.name, container.labels or {}, image_labels)
+        refuse_image_labels(container.name, container.labels or {}, image_labels)
         return describe_endpoint(container.name, container.labels or {}, details.netns(), image_labels=image_labels)
     wanted = endpoint_of(container, *joined, image_labels=image_labels, netns=details.network_settings.sandbox_key)
     if uses_resolver(container, joined.network):
@@ -176,6 +176,6 @@ def _label_options(container: Summary) -> dict[str, str]:
         where = f"network {', '.join(container.networks)}" if container.networks else "another container's network"
         advice = "use a network with the driver cilia, or network_mode: none"
         raise NotConnectable(container.name, f"it has Cilia's labels, but runs without policy on {where}; {advice}")
-    if not (node := (container.labels or {}).get(NODE)):
-        raise NotConnectable(container.name, f"it has network_mode: none, but no label {NODE} to name its node")
+    if not (node := (container.labels or {}).get(NODE_LABEL)):
+        raise NotConnectable(container.name, f"it has network_mode: none, but no label {NODE_LABEL} to name its node")
     return {"node": node}

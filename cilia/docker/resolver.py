@@ -21,7 +21,7 @@ async def set_resolver(session: Session, container_id: str, endpoint: LocalEndpo
         Refused: The node runs no resolver.
         BadInput: The driver cannot write the file.
     """
-    wanted = await session.ask_node(endpoint.node, AGENT_DOCKER_RESOLVER, EndpointReference(endpoint.id))
+    wanted = await session.call_node(endpoint.node, AGENT_DOCKER_RESOLVER, EndpointReference(endpoint.id))
     root = await read_root_directory()
     path = Path(root, "containers", container_id, "resolv.conf")
     try:

@@ -15,7 +15,7 @@ from cilia.docker.inventory import read_containers, read_networks
 from cilia.errors import Failure
 
 WINDOW_SECONDS: Final = 300.0
-PAUSE_SECONDS: Final = 5.0
+DELAY_SECONDS: Final = 5.0
 ON_NODE_LABEL: Final = "io.cilia.shares-node-network"
 """Label of the agents and BGP speakers in compose.yaml."""
 
@@ -28,7 +28,7 @@ async def restart_stranded(driver: str, reporter: Reporter) -> None:
                 with suppress(Failure):
                     if not await _start_all(driver, reporter):
                         return
-                await asyncio.sleep(PAUSE_SECONDS)
+                await asyncio.sleep(DELAY_SECONDS)
 
 
 async def _start_all(driver: str, reporter: Reporter) -> int:
@@ -47,7 +47,7 @@ async def _start_all(driver: str, reporter: Reporter) -> int:
             count += 1
             async with call_engine(f"/containers/{each.id}/start", "POST") as (status, _):
                 if status == "204":
-                    reporter.note(
+                    reporter.inform(
                         f"started container {each.name!r}, which Docker had tried to start before its network was ready"
                     )
     return count

@@ -19,7 +19,7 @@ from cilia.docker.plugin import Plugin
 from cilia.docker.reconciler import Reconciler
 from cilia.docker.restarts import restart_stranded
 from cilia.errors import BadInput, Unavailable
-from cilia.relay.live import meanwhile
+from cilia.relay.live import in_background
 
 
 async def serve(session: Session, nodes: Sequence[NodeName], path: Path, *, unfiltered_ports: bool) -> None:
@@ -36,7 +36,7 @@ async def serve(session: Session, nodes: Sequence[NodeName], path: Path, *, unfi
     runner = web.ServerRunner(web.Server(handle, access_log=None), shutdown_timeout=1)
     await runner.setup()
     await web.SockSite(runner, _listen(path)).start()
-    session.reporter.note(f"serving the network driver {driver!r} for {', '.join(nodes)}")
+    session.reporter.inform(f"serving the network driver {driver!r} for {', '.join(nodes)}")
     try:
         await _follow_events(session, Reconciler(session, nodes, host, driver=driver), driver)
     finally:
@@ -61,7 +61,7 @@ async def _follow_events(session: Session, reconciler: Reconciler, driver: str) 
     while True:
         with suppress(Unavailable):  # the reconciler reports it
             opening = call_engine("/events", event=["start", "die", "connect", "disconnect"])
-            async with opening as (_, events), meanwhile(restart_stranded(driver, session.reporter)):
+            async with opening as (_, events), in_background(restart_stranded(driver, session.reporter)):
                 await _reconcile_on(events, reconciler)
         await reconciler.reconcile()
         await asyncio.sleep(1)

@@ -55,11 +55,11 @@ def read_or_set_aside(path: Path, decode: Callable[[bytes], T]) -> T | None:
     except FileNotFoundError:
         return None
     except (OSError, ValueError) as error:
-        set_aside(path, error)
+        rename_damaged(path, error)
         return None
 
 
-def set_aside(path: Path, error: Exception) -> None:
+def rename_damaged(path: Path, error: Exception) -> None:
     """Rename a damaged file to ``<name>.damaged``, so that it can be inspected later."""
     aside = path.with_name(path.name + ".damaged")
     log.error("%s is damaged, moving it to %s: %s", path, aside.name, error)

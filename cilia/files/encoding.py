@@ -3,7 +3,7 @@
 import codecs
 from typing import Final
 
-_MARKS: Final = (
+_BOMS: Final = (
     (codecs.BOM_UTF32_LE, "UTF-32"),  # begins with the mark of UTF-16, so it comes first
     (codecs.BOM_UTF32_BE, "UTF-32"),
     (codecs.BOM_UTF16_LE, "UTF-16"),
@@ -38,7 +38,7 @@ def decode_text(data: bytes) -> str:
 
 def _detect_encoding(data: bytes) -> str:
     """Use the byte-order mark, or the zero byte of a first ASCII character (YAML 1.2, 5.2)."""
-    for mark, encoding in _MARKS:
+    for mark, encoding in _BOMS:
         if data.startswith(mark):
             return encoding
     return {0: "UTF-16-BE", 1: "UTF-16-LE"}.get(data.find(0, 0, 2), "UTF-8")

@@ -16,15 +16,15 @@ from cilia.errors import Unavailable
 log = logging.getLogger(__name__)
 
 ANNOUNCE_SECONDS: Final = 1.0
-COMPRESSED_BYTES: Final = 2048
+MIN_COMPRESS_BYTES: Final = 2048
 """Batches of at least this size are compressed, typically to a sixth."""
-LARGEST_BYTES: Final = 4 << 20
+MAX_BATCH_BYTES: Final = 4 << 20
 """Maximum size of a batch after decompression."""
 
 _decoder = msgspec.json.Decoder(FlowBatch)
 
 
-async def announce(bus: Bus, wanted: Callable[[], ObserveFlows]) -> None:
+async def announce_filters(bus: Bus, wanted: Callable[[], ObserveFlows]) -> None:
     """Announce the wanted flows to all agents every second, until cancelled.
 
     Agents stop sending when the last announcement expires. ``wants_position`` is sent as given in
@@ -50,7 +50,7 @@ async def announce(bus: Bus, wanted: Callable[[], ObserveFlows]) -> None:
 def encode_batch(batch: FlowBatch) -> bytes:
     """Encode a batch as JSON, and compress it with zlib if it is large."""
     payload = msgspec.json.encode(batch)
-    return zlib.compress(payload, 1) if len(payload) >= COMPRESSED_BYTES else payload
+    return zlib.compress(payload, 1) if len(payload) >= MIN_COMPRESS_BYTES else payload
 
 
 def decode_batch(payload: bytes) -> FlowBatch:
@@ -60,7 +60,7 @@ def decode_batch(payload: bytes) -> FlowBatch:
         msgspec.DecodeError: The payload is not a valid batch.
     """
     try:
-        text = payload if payload.startswith(b"{") else zlib.decompressobj().decompress(payload, LARGEST_BYTES)
+        text = payload if payload.startswith(b"{") else zlib.decompressobj().decompress(payload, MAX_BATCH_BYTES)
         return _decoder.decode(text)
     except (zlib.error, UnicodeDecodeError, RecursionError) as error:
         raise msgspec.DecodeError(str(error)) from error

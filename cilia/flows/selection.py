@@ -40,7 +40,7 @@ _NAME_PATTERN: Final = re.compile(r"[a-z0-9_*-]+(\.[a-z0-9_*-]+)*")
 _address = lru_cache(maxsize=1024)(ip_address)
 
 
-class End(NamedTuple):
+class FlowEnd(NamedTuple):
     """Sender or receiver of a flow's packet."""
 
     address: str
@@ -64,11 +64,11 @@ class End(NamedTuple):
         return cluster_in(self.labels)
 
 
-def ends_of(flow: Flow) -> tuple[End, End]:
+def ends_of(flow: Flow) -> tuple[FlowEnd, FlowEnd]:
     """Return a flow's source and its destination."""
     sending, receiving = (flow.service, "") if flow.is_reply else ("", flow.service)
     return (
-        End(
+        FlowEnd(
             flow.source,
             flow.source_port,
             flow.source_identity,
@@ -78,7 +78,7 @@ def ends_of(flow: Flow) -> tuple[End, End]:
             flow.source_names,
             flow.source_owner,
         ),
-        End(
+        FlowEnd(
             flow.destination,
             flow.destination_port,
             flow.destination_identity,
@@ -114,15 +114,15 @@ class PeerSelection:
         selectors = tuple(map(LabelSelector.parse, wanted.labels))
         self._selects = lru_cache(256)(lambda labels: any(each.selects(labels) for each in selectors))
 
-    def matches(self, end: End) -> bool:
+    def matches(self, end: FlowEnd) -> bool:
         """Return True if a source or destination matches the filter."""
         wanted = self._wanted
         return self._is_any or (
             (not wanted.ports or end.port in wanted.ports)
             and (not wanted.identities or end.identity in wanted.identities)
-            and (not wanted.pods or any(_is_named(each, end.pod) for each in wanted.pods))
-            and (not wanted.services or any(_is_named(each, end.service) for each in wanted.services))
-            and (not wanted.workloads or any(_is_named(each, end.workload) for each in wanted.workloads))
+            and (not wanted.pods or any(_matches_name(each, end.pod) for each in wanted.pods))
+            and (not wanted.services or any(_matches_name(each, end.service) for each in wanted.services))
+            and (not wanted.workloads or any(_matches_name(each, end.workload) for each in wanted.workloads))
             and (not self._prefixes or any(end.address and _address(end.address) in each for each in self._prefixes))
             and (not wanted.labels or self._selects(end.labels))
             and (not self._names or any(fnmatchcase(name, each) for name in end.names for each in self._names))
@@ -155,7 +155,7 @@ class _Filter:
             and (not self._protocols or flow.protocol in self._protocols)
             and wanted.is_reply in (None, flow.is_reply)
             and (wanted.direction is None or self._has_direction(flow, wanted.direction))
-            and (not self._names_ends or self._has_ends(*ends_of(flow)))
+            and (not self._names_ends or self._matches_peers(*ends_of(flow)))
         )
 
     def _has_message(self, flow: Flow) -> bool:
@@ -166,7 +166,7 @@ class _Filter:
     def _has_direction(self, flow: Flow, direction: Direction) -> bool:
         return has_direction(flow, direction) if self._is_of_all_kinds else flow.direction == direction
 
-    def _has_ends(self, source: End, destination: End) -> bool:
+    def _matches_peers(self, source: FlowEnd, destination: FlowEnd) -> bool:
         has_both = self._source.matches(source) and self._destination.matches(destination)
         return has_both and (self._either.matches(source) or self._either.matches(destination))
 
@@ -200,14 +200,14 @@ class Selection:
         return flows if self._wants_dns else [flow for flow in flows if flow.dns is None]
 
 
-def too_costly(wanted: ObserveFlows) -> str:
+def size_problem(wanted: ObserveFlows) -> str:
     """Return why the filters are too large for agents to evaluate; empty if they are not."""
     required = [
         *wanted.required[:-2],
         *(each for each in wanted.required[-2:] if each not in (ANY_WITH_DNS, ANY_WITH_HTTP)),
     ]
     filters = chain(wanted.filters, wanted.excluded, *required)
-    values = len(required) + sum(1 + _values(each) for each in filters)
+    values = len(required) + sum(1 + _count_values(each) for each in filters)
     return (
         f"the request has {values} filters and values, more than the limit of {MAX_VALUES}"
         if values > MAX_VALUES
@@ -221,13 +221,13 @@ def filters_by_name(wanted: ObserveFlows) -> bool:
     return any(each.queries or each.source.names or each.destination.names or each.either.names for each in filters)
 
 
-def _values(wanted: FlowFilter | PeerFilter) -> int:
+def _count_values(wanted: FlowFilter | PeerFilter) -> int:
     fields = astuple(wanted)
     listed = sum(1 + str(value).count(",") for field in fields if isinstance(field, tuple) for value in field)
-    return listed + sum(_values(field) for field in fields if isinstance(field, PeerFilter))
+    return listed + sum(_count_values(field) for field in fields if isinstance(field, PeerFilter))
 
 
-def _is_named(wanted: str, name: str) -> bool:
+def _matches_name(wanted: str, name: str) -> bool:
     if wanted.startswith("/"):
         name = name[name.find("/") :]
     return name.startswith(wanted[:-1]) if wanted.endswith("*") else name == wanted

@@ -24,7 +24,7 @@ Pair = tuple[str, str]
 """Client and server, each as ``[cluster/]namespace/workload`` or as an entity such as ``world``."""
 
 MAX_PAIRS: Final = 10_000
-OTHERS: Final[Pair] = ("others", "others")
+OVERFLOW_PAIR: Final[Pair] = ("others", "others")
 """The pair that collects the traffic of all pairs over the limit."""
 MAX_NAME_LENGTH: Final = 63 + 1 + 63 + 1 + 253
 """Maximum length of ``cluster/namespace/name``. It is enforced because names are kept in memory,
@@ -53,8 +53,9 @@ class Traffic:
         self.bytes += other.bytes
 
 
-class Tally:
-    """Traffic by client and server, for at most ``limit`` pairs in addition to :data:`OTHERS`.
+class TrafficCounter:
+    """Traffic by client and server, for at most ``limit`` pairs in addition to
+    :data:`OVERFLOW_PAIR`.
 
     Args:
         is_one_sided: The flows come from one node or direction, so they need no deduplication.
@@ -72,10 +73,10 @@ class Tally:
         for flow in flows:
             if flow.kind is FlowKind.DROP:
                 self._traffic_of(flow).drops += 1
-            elif self._is_one_sided or not goes_on_to_a_pod(flow):
+            elif self._is_one_sided or not continues_to_pod(flow):
                 if flow.kind is FlowKind.RECORD and flow.bytes:
                     self._traffic_of(flow).bytes += flow.bytes
-                elif _is_beginning(flow):
+                elif _is_new_flow(flow):
                     self._traffic_of(flow).flows += 1
 
     def take(self) -> dict[Pair, Traffic]:
@@ -86,14 +87,14 @@ class Tally:
     def _traffic_of(self, flow: Flow) -> Traffic:
         pair = self._pair_of(flow)
         return self._pairs.get(pair) or self._pairs.setdefault(
-            pair if len(self._pairs) < self._limit else OTHERS, Traffic()
+            pair if len(self._pairs) < self._limit else OVERFLOW_PAIR, Traffic()
         )
 
 
 def pair_of(flow: Flow) -> Pair:
     """Return the client and server workloads of a flow. For a reply, the sender is the server."""
-    source = _name(flow.source_endpoint, flow.source_labels, flow.source_owner)
-    destination = _name(flow.destination_endpoint, flow.destination_labels, flow.destination_owner)
+    source = _peer_name(flow.source_endpoint, flow.source_labels, flow.source_owner)
+    destination = _peer_name(flow.destination_endpoint, flow.destination_labels, flow.destination_owner)
     return (destination, source) if flow.is_reply else (source, destination)
 
 
@@ -116,20 +117,20 @@ def entity_of(labels: Collection[str]) -> str:
     return "" if entity == "unknown" else entity
 
 
-def _name(pod: str, labels: tuple[str, ...], owner: str) -> str:
+def _peer_name(pod: str, labels: tuple[str, ...], owner: str) -> str:
     name = in_cluster(cluster_in(labels), pod) or entity_of(labels)
     if not (0 < len(name) <= MAX_NAME_LENGTH and len(owner) <= MAX_NAME_LENGTH and (name + owner).isprintable()):
         return "unknown"
     return _workload(name, owner) if pod else name
 
 
-def goes_on_to_a_pod(flow: Flow) -> bool:
+def continues_to_pod(flow: Flow) -> bool:
     """Return True if another node of the local cluster gives the flow's final verdict."""
     is_leaving = flow.direction is Direction.EGRESS and is_pod(Identity(flow.destination_identity))
     return is_leaving and not cluster_in(flow.destination_labels)
 
 
-def _is_beginning(flow: Flow) -> bool:
+def _is_new_flow(flow: Flow) -> bool:
     """Return True if a verdict seems to start a connection.
 
     Verdicts also occur after a policy change. These are recognisable only if the packet is a reply,

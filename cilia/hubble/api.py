@@ -13,7 +13,7 @@ from cilia.relay.agents import Agents
 from cilia.relay.relay import Relay
 
 POLL_SECONDS: Final = 1.0
-CHECKED: Final = ("", "hubble.server.Observer", "observer.Observer", "peer.Peer")
+HEALTH_SERVICES: Final = ("", "hubble.server.Observer", "observer.Observer", "peer.Peer")
 """Service names that the health check accepts. ``hubble status`` uses the second name."""
 
 
@@ -26,12 +26,12 @@ def hubble_api(relay: Relay, cluster: str, ailment: Callable[[], str], *, is_sec
     """
     return {
         "observer.Observer": Observer(relay, cluster, is_secure=is_secure).methods(),
-        "peer.Peer": {"Notify": partial(_notify, relay.agents, cluster)},
-        "grpc.health.v1.Health": {"Check": partial(_check, ailment), "Watch": partial(_watch, ailment)},
+        "peer.Peer": {"Notify": partial(_notify_peers, relay.agents, cluster)},
+        "grpc.health.v1.Health": {"Check": partial(_check_health, ailment), "Watch": partial(_watch_health, ailment)},
     }
 
 
-async def _notify(agents: Agents, cluster: str, _: Proto) -> Replies:
+async def _notify_peers(agents: Agents, cluster: str, _: Proto) -> Replies:
     """Yield all nodes, and then their changes.
 
     Changes are found by comparing snapshots, so that none is missed during an outage of ipam.
@@ -46,20 +46,20 @@ async def _notify(agents: Agents, cluster: str, _: Proto) -> Replies:
         await asyncio.sleep(POLL_SECONDS)
 
 
-async def _check(ailment: Callable[[], str], request: Proto) -> Replies:
-    if request.service not in CHECKED:
+async def _check_health(ailment: Callable[[], str], request: Proto) -> Replies:
+    if request.service not in HEALTH_SERVICES:
         raise Unknown("service", request.service)
-    yield [_health(ailment, request)]
+    yield [_health_reply(ailment, request)]
 
 
-async def _watch(ailment: Callable[[], str], request: Proto) -> Replies:
+async def _watch_health(ailment: Callable[[], str], request: Proto) -> Replies:
     sent = None
     while True:
-        if (health := _health(ailment, request)) != sent:
+        if (health := _health_reply(ailment, request)) != sent:
             yield [sent := health]
         await asyncio.sleep(POLL_SECONDS)
 
 
-def _health(ailment: Callable[[], str], request: Proto) -> Proto:
-    status = "SERVICE_UNKNOWN" if request.service not in CHECKED else "NOT_SERVING" if ailment() else "SERVING"
+def _health_reply(ailment: Callable[[], str], request: Proto) -> Proto:
+    status = "SERVICE_UNKNOWN" if request.service not in HEALTH_SERVICES else "NOT_SERVING" if ailment() else "SERVING"
     return message_class("grpc.health.v1.HealthCheckResponse")(status=status)

@@ -29,7 +29,7 @@ def read_checks(given: Proto) -> Iterator[Check]:
     if given.encrypted:
         yield lambda flow: flow.IP.encrypted in given.encrypted
     if given.interface:
-        yield lambda flow: any(_is_at(flow.interface, each) for each in given.interface)
+        yield lambda flow: any(_matches_interface(flow.interface, each) for each in given.interface)
     if patterns := read_each(given, "node_name", node_pattern):
         yield lambda flow: any(fnmatchcase(flow.node_name, each) for each in patterns)
     if selectors := read_each(given, "node_labels", LabelSelector.parse):
@@ -71,5 +71,5 @@ def _is_workload(workload: Proto, wanted: Proto) -> bool:
     return wanted.name in ("", workload.name) and wanted.kind in ("", workload.kind)
 
 
-def _is_at(interface: Proto, wanted: Proto) -> bool:
+def _matches_interface(interface: Proto, wanted: Proto) -> bool:
     return wanted.index in (0, interface.index) and wanted.name in ("", interface.name)

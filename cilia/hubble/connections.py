@@ -20,9 +20,9 @@ from grpclib.protocol import H2Protocol
 from cilia.net.listener import accept
 
 MAX_CONNECTIONS: Final = 512
-MAX_PER_HOLDER: Final = 16
+MAX_PER_CLIENT: Final = 16
 MAX_REQUEST_BYTES: Final = 32 << 10
-Holder = Callable[[Any], str]
+ClientNamer = Callable[[Any], str]
 """Function that returns a client's name from its certificate, which may be None."""
 
 
@@ -44,7 +44,7 @@ def bounded_requests(stream: Any) -> Iterator[None]:
         del stream._stream.recv_data
 
 
-class _Calls(server.Handler):
+class _CallHandler(server.Handler):
     def accept(self, stream: Any, headers: Any, release_stream: Callable[[], Any]) -> None:
         def forget(_: object) -> None:
             self._tasks.pop(stream, None)
@@ -64,7 +64,7 @@ class _Calls(server.Handler):
 
 class _Connection(H2Protocol):
     transports: dict[asyncio.Transport, str]
-    holder: Holder | None
+    holder: ClientNamer | None
 
     def connection_made(self, transport: Any) -> None:
         super().connection_made(transport)
@@ -77,7 +77,7 @@ class _Connection(H2Protocol):
         self.connection.close = abort  # type: ignore[method-assign]
         own = self.transports[transport] = self.holder(transport.get_extra_info("peercert")) if self.holder else ""
         alike = [each for each, holder in self.transports.items() if holder == own]
-        if len(alike) > (MAX_PER_HOLDER if self.holder else MAX_CONNECTIONS):
+        if len(alike) > (MAX_PER_CLIENT if self.holder else MAX_CONNECTIONS):
             ended = alike[0] if self.holder else transport
             del self.transports[ended]
             ended.abort()
@@ -102,13 +102,13 @@ class Listener(server.Server):
     Args:
         methods: The handler of each request path.
         keepalive_seconds: Interval and timeout of the server's pings. Clients may ping at any rate.
-        holder: Identifies clients. If it is given, each client may have MAX_PER_HOLDER connections,
+        holder: Identifies clients. If it is given, each client may have MAX_PER_CLIENT connections,
             and a further connection closes that client's oldest. Otherwise, connections beyond a
             total of MAX_CONNECTIONS are refused.
     """
 
     def __init__(
-        self, methods: Mapping[str, const.Handler], keepalive_seconds: float, holder: Holder | None = None
+        self, methods: Mapping[str, const.Handler], keepalive_seconds: float, holder: ClientNamer | None = None
     ) -> None:
         pings = Configuration(
             _keepalive_time=keepalive_seconds,
@@ -134,7 +134,7 @@ class Listener(server.Server):
 
     def _protocol_factory(self) -> H2Protocol:
         connection = _Connection(
-            _Calls(self._mapping, self._codec, None, self.__dispatch__), self._config, self._h2_config
+            _CallHandler(self._mapping, self._codec, None, self.__dispatch__), self._config, self._h2_config
         )
         connection.transports, connection.holder = self._transports, self._holder
         return connection

@@ -17,10 +17,10 @@ RCODES: Final = {
 def layer7_of(dns: DnsDetails, *, is_answer: bool) -> dict[str, Any]:
     """Return the fields of ``flow.Layer7``."""
     record = {
-        "query": _absolute(dns.query),
+        "query": _absolute_name(dns.query),
         "ips": dns.ips,
         "ttl": dns.ttl,
-        "cnames": [*map(_absolute, dns.cnames)],
+        "cnames": [*map(_absolute_name, dns.cnames)],
         "observation_source": "bpf",
         "rcode": dns.rcode,
         "qtypes": [dns.qtype],
@@ -31,14 +31,14 @@ def layer7_of(dns: DnsDetails, *, is_answer: bool) -> dict[str, Any]:
 
 def summary_of(dns: DnsDetails, *, is_answer: bool) -> str:
     """Return the ``Summary`` of a DNS flow."""
-    question = f"Query {_absolute(dns.query)} {dns.qtype}"
+    question = f"Query {_absolute_name(dns.query)} {dns.qtype}"
     if not is_answer:
         return f"DNS {question}"
-    ips, cnames = ",".join(dns.ips), ",".join(map(_absolute, dns.cnames))
+    ips, cnames = ",".join(dns.ips), ",".join(map(_absolute_name, dns.cnames))
     records = " ".join(filter(None, (ips and f'"{ips}"', cnames and f'CNAMEs: "{cnames}"')))
     result = f"RCode: {RCODES.get(dns.rcode, dns.rcode)}" if dns.rcode else records
     return f"DNS Answer {result} TTL: {dns.ttl} ({question})"
 
 
-def _absolute(name: str) -> str:
+def _absolute_name(name: str) -> str:
     return f"{name.removesuffix('.')}."

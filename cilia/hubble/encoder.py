@@ -19,7 +19,7 @@ from cilia.hubble.flows import VARIANTS, Response, response_of, uuid_parts
 from cilia.hubble.headers import WITH_PORTS
 from cilia.hubble.schema import Proto
 
-TEMPLATES: Final = 4096
+MAX_TEMPLATES: Final = 4096
 _BYTE: Final = tuple(number.to_bytes() for number in range(256))
 
 
@@ -100,8 +100,8 @@ class FlowEncoder:
         """Return the serialised responses for some events of a flow, or for a single event."""
         if (flow.source_port | flow.destination_port) >> 16 or flow.time_ns >> 64:
             raise ValueError("cannot encode a flow for Hubble: its port or timestamp is out of range")
-        key = (_shape_of(flow), self._node_labels(flow.node))
-        templates = self._templates.get(key) or self._build(key)
+        key = (_template_key(flow), self._node_labels(flow.node))
+        templates = self._templates.get(key) or self._build_templates(key)
         seconds, nanos = divmod(flow.time_ns, 10**9)
         time = _FIRST + _common_varint(seconds) + _SECOND + _varint(nanos)
         time = _BYTE[len(time)] + time
@@ -122,15 +122,15 @@ class FlowEncoder:
             if each.origin in origins
         ]
 
-    def _build(self, key: tuple[Flow, Sequence[str]]) -> list[_Template]:
+    def _build_templates(self, key: tuple[Flow, Sequence[str]]) -> list[_Template]:
         shape, node_labels = key
         events = (shape,) if isinstance(shape, FlowEvent) else events_of(shape)
-        if len(self._templates) == TEMPLATES:
+        if len(self._templates) == MAX_TEMPLATES:
             self._templates.clear()
-        self._templates[key] = [self._template(event, node_labels) for event in events]
+        self._templates[key] = [self._make_template(event, node_labels) for event in events]
         return self._templates[key]
 
-    def _template(self, shape: FlowEvent, node_labels: Sequence[str]) -> _Template:
+    def _make_template(self, shape: FlowEvent, node_labels: Sequence[str]) -> _Template:
         whole = response_of(shape, self._cluster, node_labels)
         flow = whole.flow
         if self._mask is not None:
@@ -139,13 +139,13 @@ class FlowEncoder:
         layer4 = layer7 = None
         if (name := flow.l4.WhichOneof("protocol")) and shape.header in WITH_PORTS:
             header, tag = getattr(flow.l4, name), _tag(flow.l4.DESCRIPTOR.fields_by_name[name].number)
-            ports = _take(header, "source_port"), _take(header, "destination_port")
+            ports = _clear_field(header, "source_port"), _clear_field(header, "destination_port")
             layer4 = _Layer4(tag, *ports, header.SerializeToString())
             flow.ClearField("l4")
-        if _take(flow.l7, "latency_ns"):
+        if _clear_field(flow.l7, "latency_ns"):
             layer7 = flow.l7.SerializeToString()
             flow.ClearField("l7")
-        has_time, has_uuid = flow.HasField("time"), _take(flow, "uuid")
+        has_time, has_uuid = flow.HasField("time"), _clear_field(flow, "uuid")
         flow.ClearField("time")
         response = Response(node_name=whole.node_name).SerializeToString() + _RESPONSE_TIME
         return _Template(
@@ -153,7 +153,7 @@ class FlowEncoder:
         )
 
 
-def _shape_of(flow: Flow) -> Flow:
+def _template_key(flow: Flow) -> Flow:
     """Return a flow with the placeholder 1 in its variable fields, for use as a template key.
 
     The placeholder is not zero, so that a masked message shows which of these fields the mask kept.
@@ -165,7 +165,7 @@ def _shape_of(flow: Flow) -> Flow:
     return replace(flow, time_ns=1, sequence=1, bytes=0, source_port=1, destination_port=port, dns=dns)
 
 
-def _take(message: Proto, field: str) -> bool:
+def _clear_field(message: Proto, field: str) -> bool:
     """Clear a scalar field, and return whether it was set."""
     if was_set := bool(getattr(message, field)):
         message.ClearField(field)

@@ -13,9 +13,9 @@ from msgspec.structs import replace
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import Flow, FlowFilter, FlowKind, FlowVerdict
 from cilia.hubble.events import (
-    DENIALS,
     DROP,
     L7,
+    POLICY_DROPS,
     POLICY_VERDICT,
     TRACE,
     FlowEvent,
@@ -38,7 +38,7 @@ KINDS: Final = {
     POLICY_VERDICT: {FlowKind.VERDICT, FlowKind.DROP},
 }
 """Kinds of the flows that can have an event of a type."""
-CACHED: Final = 1024
+CACHE_SIZE: Final = 1024
 _traits: Final = attrgetter(
     "kind", "verdict", "reason", "direction", "egress", "is_reply", "hook", "next_hop", "source_id", "destination_id"
 )
@@ -61,7 +61,7 @@ class EventFilter:
         """Return which events of a flow match."""
         key = _traits(flow), flow.is_layer7, flow.reason and flow.family
         if (found := self._origins.get(key)) is None:
-            if len(self._origins) >= CACHED:
+            if len(self._origins) >= CACHE_SIZE:
                 self._origins.clear()
             found = self._origins[key] = frozenset(each.origin for each in events_of(flow) if self._matches(each))
         return found
@@ -78,7 +78,7 @@ class EventFilter:
     def _has_type(self, number: int, subtype: int) -> bool:
         return not self._types.isdisjoint(((number, None), (number, subtype), (0, None), (0, subtype)))
 
-    def possible(self, base: FlowFilter) -> list[FlowFilter]:
+    def narrow_to_any(self, base: FlowFilter) -> list[FlowFilter]:
         """Narrow a filter to the flows that may have a matching event."""
         verdicts = {*filter(None, self._verdicts)}
         if self._wants_redirected:
@@ -94,7 +94,9 @@ class EventFilter:
         of_types = [replace(narrowed, kinds=kinds)] * bool(kinds) + (only_layer7(narrowed) if L7 in types else [])
         filters = [narrowed] if 0 in types else of_types
         if verdicts and FlowVerdict.DROPPED not in verdicts and types & {0, POLICY_VERDICT}:
-            filters.append(replace(base, reasons=DENIALS, direction=Direction.INGRESS))  # it may have passed egress
+            filters.append(
+                replace(base, reasons=POLICY_DROPS, direction=Direction.INGRESS)
+            )  # it may have passed egress
         return filters
 
     def certain(self, base: FlowFilter) -> list[FlowFilter]:

@@ -17,7 +17,7 @@ from cilia.hubble.reasons import reason_number
 
 DROP, TRACE, POLICY_VERDICT, L7 = 1, 4, 5, 129
 """Event types (Cilium's pkg/monitor/api)."""
-DENIALS: Final = ("policy-denied", "denied-by-rule", "auth-required")
+POLICY_DROPS: Final = ("policy-denied", "denied-by-rule", "auth-required")
 """Drop reasons that are policy verdicts."""
 TO_ENDPOINT: Final = 0
 TRACE_POINTS: Final = {"pod": TO_ENDPOINT, "reset": TO_ENDPOINT, "proxy": 1, "host": 3, "overlay": 4, "uplink": 11}
@@ -54,7 +54,7 @@ def events_of(flow: Flow) -> Sequence[FlowEvent]:
         is_allowed = flow.egress is not None and not flow.egress.is_ingress_audited
         verdict = replace(event, verdict=FlowVerdict.FORWARDED) if is_allowed else event
         packet = replace(event, kind=FlowKind.TRACE, verdict=FlowVerdict.FORWARDED, origin=Origin.COMPANION)
-    elif flow.reason in DENIALS:
+    elif flow.reason in POLICY_DROPS:
         verdict, packet = replace(event, kind=FlowKind.VERDICT, origin=Origin.COMPANION), event
     else:
         return (event,)

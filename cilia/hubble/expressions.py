@@ -14,10 +14,10 @@ from cilia.hubble.schema import POOL, Proto, message_class
 MAX_LENGTH: Final = 1024
 MAX_MACROS: Final = 2
 """Macros are limited because each can multiply a value's size. The runtime limits only loops."""
-_MACRO: Final = re.compile(r"\b(?:all|exists|exists_one|map|filter)\s*(?:\(|//)")
-_PLAIN: Final = re.compile(r"(\^?)((?:[\w-]|\\\.|\.[*+]?)*)(\$?)", re.ASCII)
+_MACRO_RE: Final = re.compile(r"\b(?:all|exists|exists_one|map|filter)\s*(?:\(|//)")
+_GLOB_LIKE: Final = re.compile(r"(\^?)((?:[\w-]|\\\.|\.[*+]?)*)(\$?)", re.ASCII)
 """A regular expression that a shell pattern can express."""
-_AS_GLOB: Final = {r"\.": ".", ".": "?", ".*": "*", ".+": "?*"}
+_REGEX_TO_GLOB: Final = {r"\.": ".", ".": "?", ".*": "*", ".+": "?*"}
 
 
 def compile_query(text: str) -> Callable[[Proto], bool]:
@@ -29,8 +29,8 @@ def compile_query(text: str) -> Callable[[Proto], bool]:
     Raises:
         ValueError: The expression is invalid, or needs a runtime that is not installed.
     """
-    if len(text) <= MAX_LENGTH and (plain := _PLAIN.fullmatch(text)):
-        body = re.sub(r"\\\.|\.[*+]?", lambda dot: _AS_GLOB[dot[0]], plain[2])
+    if len(text) <= MAX_LENGTH and (plain := _GLOB_LIKE.fullmatch(text)):
+        body = re.sub(r"\\\.|\.[*+]?", lambda dot: _REGEX_TO_GLOB[dot[0]], plain[2])
         glob = f"{'' if plain[1] else '*'}{body}{'' if plain[3] else '*'}"
         return lambda flow: fnmatchcase(flow.l7.dns.query, glob)
     search = f"_flow.l7.dns.query.matches({json.dumps(text)})"
@@ -46,7 +46,7 @@ def compile_expression(text: str) -> Callable[[Proto], bool]:
         ValueError: The expression is invalid, too complex or not boolean, or the CEL runtime is not
             installed.
     """
-    loops = len(_MACRO.findall(text))
+    loops = len(_MACRO_RE.findall(text))
     if len(text) > MAX_LENGTH or loops > MAX_MACROS or (loops and "+" in text):
         raise ValueError(
             f"the CEL filter is too complex: use at most {MAX_LENGTH} characters "

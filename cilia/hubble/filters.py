@@ -22,13 +22,13 @@ from cilia.hubble.schema import Proto
 from cilia.proxy.flow_conditions import condition
 
 T = TypeVar("T")
-ABSENT: Final = ("source_ip_xlated", "trace_id", "ip_trace_id")
+ABSENT_FIELDS: Final = ("source_ip_xlated", "trace_id", "ip_trace_id")
 """Filter fields for data that Cilia's flows lack. A filter that sets one matches nothing."""
 FAMILIES: Final = {1: 4, 2: 6}
 PROTOCOLS: Final = ("tcp", "udp", "sctp", "icmp", "icmpv4", "icmpv6", "igmp", "vrrp", *LAYERS, "kafka")
 
 
-class _Impossible(Exception):
+class _NeverMatches(Exception):
     """No flow can match any value of a filter field."""
 
 
@@ -39,20 +39,20 @@ def read_filter(given: Proto) -> list[FlowFilter]:
         BadInput: A field has an invalid value.
     """
     try:
-        headers = _headers(given)
+        headers = _read_headers(given)
         base = FlowFilter(
-            _peer(given, "source"),
-            _peer(given, "destination"),
+            _read_peer(given, "source"),
+            _read_peer(given, "destination"),
             is_reply=given.reply[0] if len(set(given.reply)) == 1 else None,
-            families=_possible(given, "ip_version", FAMILIES.get),
+            families=_read_matchable(given, "ip_version", FAMILIES.get),
             headers=headers,
             tcp_flags=read_each(
                 given, "tcp_flags", lambda flags: sum(1 << f.number - 1 for f, _ in flags.ListFields())
             ),
         )
-    except _Impossible:
+    except _NeverMatches:
         return []
-    if any(getattr(given, field) for field in ABSENT):
+    if any(getattr(given, field) for field in ABSENT_FIELDS):
         return []
     filters = only_layer7(base, (DNS,)) if given.dns_query else [base]
     if conditions := read_http_conditions(given):
@@ -103,50 +103,50 @@ def read_each(given: Proto, field: str, read: Callable[[Any], T]) -> tuple[T, ..
         raise BadInput(field, str(error)) from None
 
 
-def _possible(given: Proto, field: str, read: Callable[[Any], T | None]) -> tuple[T, ...]:
+def _read_matchable(given: Proto, field: str, read: Callable[[Any], T | None]) -> tuple[T, ...]:
     found = tuple(filter(None, read_each(given, field, read)))
     if getattr(given, field) and not found:
-        raise _Impossible
+        raise _NeverMatches
     return found
 
 
-def _peer(given: Proto, side: str) -> PeerFilter:
+def _read_peer(given: Proto, side: str) -> PeerFilter:
     read_each(given, f"{side}_label", LabelSelector.parse)
     labels = read_each(given, f"{side}_label", str)
     return PeerFilter(
-        pods=read_each(given, f"{side}_pod", partial(_named, "pod")),
-        services=read_each(given, f"{side}_service", partial(_named, "service")),
+        pods=read_each(given, f"{side}_pod", partial(_name_pattern, "pod")),
+        services=read_each(given, f"{side}_service", partial(_name_pattern, "service")),
         identities=read_each(given, f"{side}_identity", int),
         prefixes=read_each(given, f"{side}_ip", lambda text: str(ip_network(text, strict=False))),
-        ports=read_each(given, f"{side}_port", _port),
+        ports=read_each(given, f"{side}_port", _read_port),
         workloads=read_each(given, f"{side}_workload", lambda workload: f"/{workload.name or '*'}"),
         labels=() if selects_cluster(labels) else labels,
         names=read_each(given, f"{side}_fqdn", name_pattern),
     )
 
 
-def _named(kind: str, text: str) -> str:
+def _name_pattern(kind: str, text: str) -> str:
     if not text:
         raise ValueError(f"{text!r} names neither a {kind} nor a namespace")
     return f"{text}*" if "/" in text else f"default/{text}*"
 
 
-def _port(text: str) -> int:
+def _read_port(text: str) -> int:
     if not text.isdecimal() or int(text) > 65_535:
         raise ValueError(f"{text!r} is not a valid port")
     return int(text)
 
 
-def _headers(given: Proto) -> tuple[str, ...]:
-    headers = set[str]().union(*read_each(given, "protocol", _protocol))
+def _read_headers(given: Proto) -> tuple[str, ...]:
+    headers = set[str]().union(*read_each(given, "protocol", _read_protocol))
     if given.source_port or given.destination_port or given.tcp_flags:
         having = {"tcp"} if given.tcp_flags else set(WITH_PORTS)
         if not (headers := headers & {*having, *LAYERS} if headers else having):
-            raise _Impossible
+            raise _NeverMatches
     return tuple(sorted(headers))
 
 
-def _protocol(text: str) -> tuple[str, ...]:
+def _read_protocol(text: str) -> tuple[str, ...]:
     if (name := text.lower()) not in PROTOCOLS:
         raise ValueError(f"{text!r} is not one of {', '.join(PROTOCOLS)}")
     return ("icmpv4", "icmpv6") if name == "icmp" else (name,)

@@ -4,16 +4,16 @@ import time
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 
-from cilia.concurrency.pace import Pace
+from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.flow_events import Flow
 from cilia.contracts.ids import NodeName
 from cilia.hubble.encoder import FlowEncoder
 from cilia.hubble.events import FlowEvent
-from cilia.hubble.notices import encode_notice
+from cilia.hubble.notifications import encode_notification
 from cilia.hubble.requests import EventSelection
 from cilia.hubble.schema import Proto
-from cilia.relay.notices import Item, Listening, Loss, LossCause, NodeNotice, NodeState
-from cilia.relay.past import CHUNK
+from cilia.relay.notifications import Item, LiveStart, Loss, LossCause, NodeChange, NodeState
+from cilia.relay.past import CHUNK_SIZE
 from cilia.relay.query import FlowQuery
 
 
@@ -24,12 +24,12 @@ class FlowStream:
         self._cluster = cluster
         self._selection = selection
         self._encoder = encoder
-        self._pace = Pace()
+        self._pace = TimeSlice()
 
     async def responses(self, query: FlowQuery, items: AsyncIterator[Item]) -> AsyncGenerator[Sequence[Proto], None]:
         """Yield batches of responses for the flows and notices of a query."""
         if query.is_backwards:
-            for item in await self._latest(items, query.number):
+            for item in await self._latest_events(items, query.number):
                 yield await self._encode(item)
         remaining = query.number if query.number and query.oldest_first else None
         async for item in items:
@@ -38,38 +38,38 @@ class FlowStream:
                 continue
             events = item
             if remaining is not None:
-                events = (await self._select(item))[:remaining]
+                events = (await self._select_events(item))[:remaining]
                 remaining -= len(events)
-            for at in range(0, len(events), CHUNK):
-                yield await self._encode(events[at : at + CHUNK])
+            for at in range(0, len(events), CHUNK_SIZE):
+                yield await self._encode(events[at : at + CHUNK_SIZE])
 
-    async def _latest(self, items: AsyncIterator[Item], number: int) -> list[Item]:
+    async def _latest_events(self, items: AsyncIterator[Item], number: int) -> list[Item]:
         """Return the last ``number`` past events. The relay's own limit counts flows, not
         events.
         """
         events, notices = deque[Flow](maxlen=number), list[Item]()
         async for item in items:
             if isinstance(item, list):
-                events += await self._select(item)
+                events += await self._select_events(item)
             else:
                 notices.append(item)
-            if isinstance(item, Listening):
+            if isinstance(item, LiveStart):
                 break
         kept = [*events]
-        return [*(kept[at : at + CHUNK] for at in range(0, len(kept), CHUNK)), *notices]
+        return [*(kept[at : at + CHUNK_SIZE] for at in range(0, len(kept), CHUNK_SIZE)), *notices]
 
-    async def _select(self, flows: Sequence[Flow]) -> list[Flow]:
+    async def _select_events(self, flows: Sequence[Flow]) -> list[Flow]:
         events = list[Flow]()
         for flow in flows:
             events += self._selection.events(flow)
-            await self._pace.keep()
+            await self._pace.maybe_yield()
         return events
 
     async def _encode(self, item: Item) -> list[Proto]:
         """Return the responses for an item. A flow that cannot be encoded is reported as lost."""
         if not isinstance(item, list):
-            notice = NodeNotice(NodeState.CONNECTED, item.nodes) if isinstance(item, Listening) else item
-            return [encode_notice(notice, self._cluster, time.time_ns())]
+            notice = NodeChange(NodeState.CONNECTED, item.nodes) if isinstance(item, LiveStart) else item
+            return [encode_notification(notice, self._cluster, time.time_ns())]
         responses, invalid = list[Proto](), Counter[NodeName]()
         for flow in item:
             try:
@@ -77,7 +77,7 @@ class FlowStream:
                     responses += self._encoder.pack(flow)
                 else:
                     responses += self._encoder.pack(flow, self._selection.origins(flow))
-                    await self._pace.keep()
+                    await self._pace.maybe_yield()
             except ValueError:
                 invalid[flow.node] += 1
         for node, count in invalid.items():

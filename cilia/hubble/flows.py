@@ -13,7 +13,7 @@ from cilia.contracts.flow_events import Flow, FlowVerdict, PolicyMatch
 from cilia.contracts.labels import cluster_label
 from cilia.contracts.names import workload_of
 from cilia.contracts.times import format_rfc3339
-from cilia.flows.selection import End, ends_of
+from cilia.flows.selection import FlowEnd, ends_of
 from cilia.hubble.dns import layer7_of, summary_of
 from cilia.hubble.events import POLICY_VERDICT, TRACE, FlowEvent, Origin, event_type_of, is_redirected, main_event
 from cilia.hubble.headers import describe_header, layer4_of
@@ -52,14 +52,14 @@ def response_of(flow: FlowEvent, cluster: str, node_labels: Sequence[str] = ()) 
         "verdict": "REDIRECTED" if is_redirected(flow) else flow.verdict.upper(),
         "IP": {**addresses, "encrypted": flow.encrypted} if flow.source or flow.destination else None,
         "l4": layer4_of(flow),
-        "source": _endpoint(source, flow.source_id, flow.source_owner, cluster),
-        "destination": _endpoint(destination, flow.destination_id, flow.destination_owner, cluster),
-        "source_service": _service(source),
-        "destination_service": _service(destination),
+        "source": _endpoint_fields(source, flow.source_id, flow.source_owner, cluster),
+        "destination": _endpoint_fields(destination, flow.destination_id, flow.destination_owner, cluster),
+        "source_service": _service_fields(source),
+        "destination_service": _service_fields(destination),
         "source_names": source.names,
         "destination_names": destination.names,
         "Type": "L7" if flow.is_layer7 else "L3_L4",
-        "l7": _layer7(flow),
+        "l7": _layer7_fields(flow),
         "node_labels": [label.partition(":")[2] or label for label in node_labels],
         "event_type": {"type": kind, "sub_type": sub_type},
         "traffic_direction": flow.direction and flow.direction.upper(),
@@ -75,7 +75,7 @@ def response_of(flow: FlowEvent, cluster: str, node_labels: Sequence[str] = ()) 
     if kind == TRACE:
         fields |= {"trace_observation_point": sub_type or "TO_ENDPOINT", "trace_reason": _trace_reason(flow)}
     else:
-        fields |= _policies(flow)
+        fields |= _policy_lists(flow)
     return Response(flow=seen | fields, **seen)
 
 
@@ -93,7 +93,7 @@ def uuid_parts(flow: Flow) -> tuple[bytes, bytes]:
     return b"%b-%b-8%b-" % (text[:8], text[8:12], text[12:15]), text[15:18] + b"-" + text[18:30]
 
 
-def _layer7(flow: Flow) -> dict[str, Any] | None:
+def _layer7_fields(flow: Flow) -> dict[str, Any] | None:
     if flow.http:
         return http_layer7(flow.http, is_response=flow.is_reply)
     return layer7_of(flow.dns, is_answer=flow.is_reply) if flow.dns else None
@@ -118,7 +118,7 @@ def _summary(flow: Flow) -> str:
     return f"{text}; {flow.reason}" if flow.reason and reason_number(flow) not in DROP_REASONS else text
 
 
-def _endpoint(end: End, local_id: int, owner: str, cluster: str) -> dict[str, Any]:
+def _endpoint_fields(end: FlowEnd, local_id: int, owner: str, cluster: str) -> dict[str, Any]:
     known = {"ID": local_id, "identity": end.identity, "labels": end.labels, "cluster_name": end.cluster}
     namespace, _, name = end.pod.partition("/")
     if not name:
@@ -129,12 +129,12 @@ def _endpoint(end: End, local_id: int, owner: str, cluster: str) -> dict[str, An
     return known | {"namespace": namespace, "pod_name": name, "workloads": [workload]}
 
 
-def _service(end: End) -> dict[str, str] | None:
+def _service_fields(end: FlowEnd) -> dict[str, str] | None:
     namespace, _, name = end.service.partition("/")
     return {"namespace": namespace, "name": name} if name else None
 
 
-def _policies(flow: Flow) -> dict[str, Any]:
+def _policy_lists(flow: Flow) -> dict[str, Any]:
     if (
         flow.verdict is FlowVerdict.AUDIT
         and flow.source_id
@@ -145,10 +145,10 @@ def _policies(flow: Flow) -> dict[str, Any]:
     keys = [key.split("/") for key in flow.isolated_by or (flow.policy,) if key.count("/") == 2]
     is_allowed = flow.verdict is FlowVerdict.FORWARDED or (flow.http and flow.policy)  # HTTP rules only allow
     field = f"{flow.direction}_{'allowed' if is_allowed else 'denied'}_by"
-    return {field: [_policy(*key) for key in keys]}
+    return {field: [_policy_fields(*key) for key in keys]}
 
 
-def _policy(kind: str, namespace: str, name: str) -> dict[str, Any]:
+def _policy_fields(kind: str, namespace: str, name: str) -> dict[str, Any]:
     parts = {"derived-from": kind, "name": name, "namespace": namespace}
     labels = [f"k8s:io.cilium.k8s.policy.{key}={value}" for key, value in parts.items() if value]
     return {"name": name, "namespace": namespace, "kind": kind, "labels": labels}

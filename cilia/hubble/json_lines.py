@@ -16,7 +16,7 @@ from cilia.hubble.masks import read_mask
 from cilia.hubble.requests import EventSelection
 from cilia.hubble.schema import Proto, message_class
 
-TEMPLATES: Final = 4096
+MAX_TEMPLATES: Final = 4096
 """Distinct events whose JSON is cached, at about 2 kB each."""
 _SEPARATORS: Final = ", \t\r\n"
 _EXAMPLE: Final = '{"verdict":["DROPPED"]}'
@@ -102,7 +102,7 @@ def _flow_line(response: Proto) -> bytes:
         varying["l7"] = _as_dict(flow.l7)
     for name in varying:
         flow.ClearField(name)
-    members = filter(None, (msgspec.json.encode(varying)[1:-1], _constant_members(flow.SerializeToString())))
+    members = filter(None, (msgspec.json.encode(varying)[1:-1], _constant_json(flow.SerializeToString())))
     fields = msgspec.Raw(b"{%b}" % b",".join(members))
     return msgspec.json.encode({"flow": fields, "node_name": response.node_name, "time": time}) + b"\n"
 
@@ -112,8 +112,8 @@ def _header(message: Proto) -> dict[str, object]:
     return {field.name: value if isinstance(value, int) else _header(value) for field, value in message.ListFields()}
 
 
-@lru_cache(TEMPLATES)
-def _constant_members(packed: bytes) -> bytes:
+@lru_cache(MAX_TEMPLATES)
+def _constant_json(packed: bytes) -> bytes:
     """Return a serialised flow as a JSON object without its braces."""
     return msgspec.json.encode(_as_dict(message_class("flow.Flow").FromString(packed)))[1:-1]
 

@@ -14,7 +14,7 @@ from cilia.contracts.names import suggest
 from cilia.errors import BadInput
 from cilia.hubble.schema import message_class
 
-LIKENESS: Final = 0.85
+MIN_SIMILARITY: Final = 0.85
 CLIENT_DEFAULT: Final = frozenset(
     (
         *("time", "verdict", "ethernet", "IP", "l4", "l7", "Type", "node_name", "event_type", "is_reply", "Summary"),
@@ -55,7 +55,7 @@ def _is_known(path: str) -> bool:
         if fields is None:
             raise BadInput("field_mask", f"{path!r} selects a subfield of a list or a scalar")
         if name not in fields:
-            if get_close_matches(name.lower(), map(str.lower, fields), 1, LIKENESS):
+            if get_close_matches(name.lower(), map(str.lower, fields), 1, MIN_SIMILARITY):
                 raise BadInput("field_mask", f"flows have no field {path!r}{suggest(name, fields)}")
             return False
         field = fields[name]

@@ -11,17 +11,17 @@ from cilia.contracts.ids import NodeName
 from cilia.hubble.encoder import FlowEncoder
 from cilia.hubble.flow_stream import FlowStream
 from cilia.hubble.masks import read_mask
-from cilia.hubble.notices import encode_event
+from cilia.hubble.notifications import encode_event
 from cilia.hubble.policy_events import PolicyEdits
-from cilia.hubble.requests import EventSelection, read_query, read_span
+from cilia.hubble.requests import EventSelection, read_query, read_time_range
 from cilia.hubble.schema import Proto, message_class
 from cilia.hubble.transport import Method, Replies
-from cilia.relay.census import read_namespaces, read_statuses
 from cilia.relay.events import agent_events
-from cilia.relay.past import CHUNK
+from cilia.relay.node_statuses import read_namespaces, read_statuses
+from cilia.relay.past import CHUNK_SIZE
 from cilia.relay.relay import Relay
 
-NAMED_NODES: Final = 10
+MAX_LISTED_NODES: Final = 10
 """Maximum number of unavailable nodes that ServerStatus lists by name."""
 
 
@@ -41,15 +41,15 @@ class Observer:
     def methods(self) -> dict[str, Method]:
         """Return the handlers by gRPC method name."""
         return {
-            "GetFlows": self._flows,
+            "GetFlows": self._get_flows,
             "GetAgentEvents": self._agent_events,
             "GetDebugEvents": self._debug_events,
-            "GetNodes": self._nodes,
-            "GetNamespaces": self._namespaces,
-            "ServerStatus": self._status,
+            "GetNodes": self._get_nodes,
+            "GetNamespaces": self._get_namespaces,
+            "ServerStatus": self._get_status,
         }
 
-    async def _flows(self, request: Proto) -> Replies:
+    async def _get_flows(self, request: Proto) -> Replies:
         mask = read_mask(request.field_mask.paths or request.experimental.field_mask.paths)
         selection = EventSelection(request.whitelist, request.blacklist, FlowEncoder(self._cluster, self._labels_of))
         query = read_query(request, self._agents.nodes(), selection)
@@ -63,30 +63,30 @@ class Observer:
 
     async def _agent_events(self, request: Proto) -> Replies:
         policies = PolicyEdits(self._agents.bus)
-        async with aclosing(agent_events(self._agents, read_span(request))) as items:
+        async with aclosing(agent_events(self._agents, read_time_range(request))) as items:
             async for item in items:
                 responses: list[Proto] = []
                 for event in item if isinstance(item, list) else ():
-                    edits = await policies.behind(event) or (None,)
+                    edits = await policies.edits_for(event) or (None,)
                     responses += (encode_event(event, self._cluster, edit) for edit in edits)
-                    if len(responses) >= CHUNK:
+                    if len(responses) >= CHUNK_SIZE:
                         yield responses
                         responses = []
                 yield responses
 
     async def _debug_events(self, request: Proto) -> Replies:
         """Yield no events, like Cilium when datapath debugging is off."""
-        follows = read_span(request).follow
+        follows = read_time_range(request).follow
         yield []
         if follows:
             await asyncio.Event().wait()
 
-    async def _nodes(self, _: Proto) -> Replies:
+    async def _get_nodes(self, _: Proto) -> Replies:
         rows = {**self._agents.nodes()}
         nodes = [
             {"name": f"{self._cluster}/{name}", "address": rows[name].ipv4, "tls": {"enabled": self._is_secure}}
             | (
-                {"state": "NODE_CONNECTED", **_figures([status], status.version)}
+                {"state": "NODE_CONNECTED", **_status_fields([status], status.version)}
                 if status
                 else {"state": "NODE_UNAVAILABLE"}
             )
@@ -94,26 +94,26 @@ class Observer:
         ]
         yield [message_class("observer.GetNodesResponse")(nodes=nodes)]
 
-    async def _namespaces(self, _: Proto) -> Replies:
+    async def _get_namespaces(self, _: Proto) -> Replies:
         names = await read_namespaces(self._agents)
         namespaces = [{"cluster": self._cluster, "namespace": name} for name in names]
         yield [message_class("observer.GetNamespacesResponse")(namespaces=namespaces)]
 
-    async def _status(self, _: Proto) -> Replies:
+    async def _get_status(self, _: Proto) -> Replies:
         census = await read_statuses(self._agents)
         present = [status for status in census.values() if status]
         away = [f"{self._cluster}/{name}" for name, status in census.items() if not status]
         status = message_class("observer.ServerStatusResponse")(
-            **_figures(present, __version__),
+            **_status_fields(present, __version__),
             num_connected_nodes={"value": len(present)},
             num_unavailable_nodes={"value": len(away)},
-            unavailable_nodes=away[:NAMED_NODES],
+            unavailable_nodes=away[:MAX_LISTED_NODES],
             flows_rate=sum(status.per_second for status in present),
         )
         yield [status]
 
 
-def _figures(statuses: Sequence[FlowStatus], version: str) -> dict[str, Any]:
+def _status_fields(statuses: Sequence[FlowStatus], version: str) -> dict[str, Any]:
     return {
         "version": f"cilia v{version}",
         "num_flows": sum(status.ring.kept for status in statuses),

@@ -31,7 +31,7 @@ class PolicyEdits:
         self._revision = 0
         self._retry_at = 0.0
 
-    async def behind(self, event: AgentEvent) -> list[PolicyEdit]:
+    async def edits_for(self, event: AgentEvent) -> list[PolicyEdit]:
         """Return the edits that took effect with an event; empty if they cannot be fetched."""
         if event.kind is not AgentEventKind.POLICY_REALISED:
             return []

@@ -11,7 +11,7 @@ from google.protobuf.unknown_fields import UnknownFieldSet
 from cilia.contracts.flow_events import Flow, FlowFilter, ObserveFlows
 from cilia.contracts.ids import NodeName
 from cilia.errors import BadInput
-from cilia.flows.selection import Selection, too_costly
+from cilia.flows.selection import Selection, size_problem
 from cilia.hubble.checks import read_checks
 from cilia.hubble.encoder import FlowEncoder
 from cilia.hubble.event_filters import EventFilter
@@ -21,11 +21,11 @@ from cilia.hubble.schema import Proto, message_class
 from cilia.relay.live import FLOWS_PER_SECOND
 from cilia.relay.query import FlowQuery
 
-ALL: Final = 1 << 31
+ALL_FLOWS: Final = 1 << 31
 """A count of at least this value means all flows. ``--all`` sends the largest possible count."""
 MAX_FILTERS: Final = 64
 MIN_RATE: Final = 1000
-_NONE: Final = frozenset[Origin]()
+_NO_ORIGINS: Final = frozenset[Origin]()
 
 
 class _Filter:
@@ -43,13 +43,13 @@ class _Filter:
     def origins(self, flow: Flow, encoder: FlowEncoder) -> frozenset[Origin]:
         found = self.of_events.origins(flow)
         if not (found and (self._is_any_packet or self._selection.matches(flow))):
-            return _NONE
+            return _NO_ORIGINS
         if not self.checks:
             return found
         events = (each for each in events_of(flow) if each.origin in found)
-        return frozenset(each.origin for each in events if self._passes(encoder.encode(each).flow))
+        return frozenset(each.origin for each in events if self._passes_checks(encoder.encode(each).flow))
 
-    def _passes(self, encoded: Proto) -> bool:
+    def _passes_checks(self, encoded: Proto) -> bool:
         return all(check(encoded) for check in self.checks)
 
 
@@ -73,13 +73,13 @@ class EventSelection:
         self._allow, self._deny = [*map(_Filter, allow or [message_class("flow.FlowFilter")()])], [*map(_Filter, deny)]
         self._encoder = encoder
         self.is_exact = all(each.of_events.is_empty and not each.needs_relay for each in (*self._allow, *self._deny))
-        self.wanted = self._for_agents(EventFilter.possible)
-        if too_costly(self.wanted):  # narrowing adds values, and is optional
-            self.wanted = self._for_agents(lambda _, base: [base])
-        if reason := too_costly(self.wanted):
+        self.wanted = self._agent_filters(EventFilter.narrow_to_any)
+        if size_problem(self.wanted):  # narrowing adds values, and is optional
+            self.wanted = self._agent_filters(lambda _, base: [base])
+        if reason := size_problem(self.wanted):
             raise BadInput("whitelist, blacklist", reason)
 
-    def _for_agents(self, narrow: Callable[[EventFilter, FlowFilter], list[FlowFilter]]) -> ObserveFlows:
+    def _agent_filters(self, narrow: Callable[[EventFilter, FlowFilter], list[FlowFilter]]) -> ObserveFlows:
         allowed = (narrow(each.of_events, base) for each in self._allow for base in each.of_packets)
         denied = (
             each.of_events.certain(base) for each in self._deny if not each.needs_relay for base in each.of_packets
@@ -93,18 +93,18 @@ class EventSelection:
 
     def origins(self, flow: Flow) -> frozenset[Origin]:
         """Return which events of a flow are selected; none if its numbers cannot be encoded."""
-        found = _NONE
+        found = _NO_ORIGINS
         try:
             for each in self._allow:
                 found |= each.origins(flow, self._encoder)
             for each in self._deny if found else ():
                 found -= each.origins(flow, self._encoder)
         except ValueError:
-            return _NONE
+            return _NO_ORIGINS
         return found
 
 
-def read_span(request: Proto) -> FlowQuery:
+def read_time_range(request: Proto) -> FlowQuery:
     """Return a query with the time range and the count of a request for flows or events.
 
     Raises:
@@ -112,10 +112,10 @@ def read_span(request: Proto) -> FlowQuery:
     """
     if request.first and request.follow:
         raise BadInput("first", "cannot be combined with follow")
-    since_ns, until_ns = (_time(request, field) for field in ("since", "until"))
+    since_ns, until_ns = (_read_time(request, field) for field in ("since", "until"))
     if 0 < until_ns < since_ns:
         raise BadInput("until", "is before since")
-    number, oldest_first = (0, True) if request.number >= ALL else (request.number, request.first)
+    number, oldest_first = (0, True) if request.number >= ALL_FLOWS else (request.number, request.first)
     return FlowQuery(ObserveFlows(), number, oldest_first, since_ns, until_ns, request.follow)
 
 
@@ -129,7 +129,7 @@ def read_query(request: Proto, nodes: Collection[NodeName], selection: EventSele
     rate = max(MIN_RATE, FLOWS_PER_SECOND // max(1, len(named or nodes)))
     wanted = msgspec.structs.replace(selection.wanted, nodes=named, rate=rate)
     keeps = None if selection.is_exact else lambda flow: bool(selection.origins(flow))
-    return replace(read_span(request), wanted=wanted, keeps=keeps)
+    return replace(read_time_range(request), wanted=wanted, keeps=keeps)
 
 
 def _named_nodes(filters: Sequence[Proto], nodes: Collection[NodeName]) -> tuple[NodeName, ...]:
@@ -138,6 +138,6 @@ def _named_nodes(filters: Sequence[Proto], nodes: Collection[NodeName]) -> tuple
     return tuple(sorted(named)) if named.issubset(nodes) else ()
 
 
-def _time(request: Proto, field: str) -> int:
+def _read_time(request: Proto, field: str) -> int:
     time = getattr(request, field)
     return int(min(max(1, time.seconds * 10**9 + time.nanos), (1 << 63) - 1)) if request.HasField(field) else 0

@@ -13,8 +13,8 @@ Proto = Any
 """A protobuf message. It has no static type, because its class is created at run time."""
 
 POOL: Final[Any] = descriptor_pool.DescriptorPool()
-_COMPILED: Final = Path(__file__).parent / "proto/descriptors.binpb"
-for _file in descriptor_pb2.FileDescriptorSet.FromString(_COMPILED.read_bytes()).file:
+_DESCRIPTOR_FILE: Final = Path(__file__).parent / "proto/descriptors.binpb"
+for _file in descriptor_pb2.FileDescriptorSet.FromString(_DESCRIPTOR_FILE.read_bytes()).file:
     POOL.Add(_file)
 
 

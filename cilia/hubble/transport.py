@@ -31,7 +31,7 @@ Method = Callable[[Proto], Replies]
 Services = Mapping[str, Mapping[str, Method]]
 
 MAX_CALLS: Final = 256
-STATUSES: Final[dict[type[Exception], Status]] = {
+ERROR_STATUSES: Final[dict[type[Exception], Status]] = {
     BadInput: Status.INVALID_ARGUMENT,
     DecodeError: Status.INVALID_ARGUMENT,
     Unknown: Status.NOT_FOUND,
@@ -71,7 +71,7 @@ class GrpcServer:
             _Service(dict(self._handler(name, *each) for each in some.items())) for name, some in self._services.items()
         ]
         guarded = {
-            path: handler._replace(func=partial(self._guard, handler.func))
+            path: handler._replace(func=partial(self._guard_call, handler.func))
             for service in ServerReflection.extend(ours, pool=POOL)
             for path, handler in service.__mapping__().items()
         }
@@ -86,34 +86,34 @@ class GrpcServer:
         declared = POOL.FindServiceByName(service).methods_by_name[name]
         request, reply = message_class(declared.input_type.full_name), message_class(declared.output_type.full_name)
         # On the wire, a unary response is the same as a stream of one message.
-        return f"/{service}/{name}", Handler(partial(self._answer, method), Cardinality.UNARY_STREAM, request, reply)
+        return f"/{service}/{name}", Handler(partial(self._respond, method), Cardinality.UNARY_STREAM, request, reply)
 
-    async def _guard(self, answer: Callable[[Any], Awaitable[None]], stream: Any) -> None:
-        self._admit(stream)
+    async def _guard_call(self, answer: Callable[[Any], Awaitable[None]], stream: Any) -> None:
+        self._authorize(stream)
         if self.calls >= MAX_CALLS:
             raise GRPCError(Status.RESOURCE_EXHAUSTED, f"the limit of {MAX_CALLS} concurrent gRPC calls is reached")
         self.calls += 1
         try:
             with bounded_requests(stream):
                 await answer(stream)
-        except tuple(STATUSES) as error:
-            status = next(status for kind, status in STATUSES.items() if isinstance(error, kind))
+        except tuple(ERROR_STATUSES) as error:
+            status = next(status for kind, status in ERROR_STATUSES.items() if isinstance(error, kind))
             raise GRPCError(status, str(error)[:1000]) from error
         finally:
             self.calls -= 1
 
-    def _admit(self, stream: Any) -> None:
+    def _authorize(self, stream: Any) -> None:
         if reason := self._refusal(stream.peer.cert()):
             raise GRPCError(Status.PERMISSION_DENIED, reason)
 
-    async def _answer(self, method: Method, stream: Any) -> None:
+    async def _respond(self, method: Method, stream: Any) -> None:
         request = await stream.recv_message()
         if request is None:
             raise BadInput("request", "the gRPC call contains no request message")
         await stream.send_initial_metadata()  # the client waits for it, to compare versions
         async with aclosing(method(request)) as replies:
             async for messages in replies:
-                self._admit(stream)
+                self._authorize(stream)
                 if messages:
                     packed = (each if isinstance(each, bytes) else each.SerializeToString() for each in messages)
                     await stream._stream.send_data(b"".join(len(each).to_bytes(5) + each for each in packed))

@@ -4,7 +4,7 @@ Cilia has its own etcd v3 client, on grpc.aio, because every other Python client
 loses events when etcd fails.
 """
 
-from cilia.kvstore.channel import Stranger
+from cilia.kvstore.channel import RemoteEtcd
 from cilia.kvstore.client import Etcd, connect_kvstore
 from cilia.kvstore.config import EtcdConfig
 from cilia.kvstore.election import Election
@@ -62,10 +62,10 @@ __all__ = [
     "Op",
     "OutOfSpace",
     "Record",
+    "RemoteEtcd",
     "Reset",
     "RestoreDetector",
     "Restored",
-    "Stranger",
     "TransactionTooLarge",
     "Txn",
     "TxnResult",

@@ -15,7 +15,7 @@ from weakref import WeakKeyDictionary
 import grpc
 
 from cilia.concurrency.backoff import Backoff
-from cilia.concurrency.deadline import require_time
+from cilia.concurrency.deadline import check_deadline
 from cilia.errors import Unavailable
 from cilia.kvstore.config import EtcdConfig
 from cilia.kvstore.errors import (
@@ -27,12 +27,12 @@ from cilia.kvstore.errors import (
     NotAuthorised,
     OutOfSpace,
 )
-from cilia.kvstore.history import Horizon
+from cilia.kvstore.history import RevisionGuard
 from cilia.kvstore.schema import message
-from cilia.net.tls import Credentials, Pair
+from cilia.net.tls import Credentials, KeyPair
 
-FIRST_PAUSE_SECONDS: Final = 0.02
-MAX_PAUSE_SECONDS: Final = 0.5
+FIRST_DELAY_SECONDS: Final = 0.02
+MAX_DELAY_SECONDS: Final = 0.5
 _OPTIONS: Final = (
     ("grpc.keepalive_time_ms", 10_000),
     ("grpc.keepalive_timeout_ms", 5_000),
@@ -43,30 +43,33 @@ _OPTIONS: Final = (
     ("grpc.use_local_subchannel_pool", 1),  # components in one process do not share a connection
     ("grpc.max_send_message_length", -1),
 )
-LOOK_SECONDS: Final = 1.0
+POLL_SECONDS: Final = 1.0
 """Minimum interval between checks for new TLS credentials."""
-_HAS_LEADER: Final = ("hasleader", "true")  # a member cut off from its leader refuses instead of serving stale state
+_REQUIRE_LEADER: Final = (
+    "hasleader",
+    "true",
+)  # a member cut off from its leader refuses instead of serving stale state
 _AUTHENTICATE: Final = "Auth/Authenticate"
 _LINEARIZABLE: Final = ("KV/Range", "KV/Txn")
 """Linearizable calls: a response never has an older revision than an earlier response."""
 OLD_PERMISSIONS: Final = "revision of auth store is old"
 _STALE_TOKEN: Final = ("invalid auth token", OLD_PERMISSIONS)
 _NOT_AUTHORISED: Final = ("auth", "permission denied", "user name is empty", "user name not found")
-_FOR_ROOT: Final = ("Auth/AuthEnable", "Auth/Role", "Auth/User", "KV/Compact", "Maintenance/")
+_ROOT_CALLS: Final = ("Auth/AuthEnable", "Auth/Role", "Auth/User", "KV/Compact", "Maintenance/")
 """Calls that need the root role in some or all versions of etcd. No component depends on them."""
 _TOO_LARGE: Final = ("too many operations", "request is too large", "received message larger than max")
-_FULL: Final = "database space exceeded"
+_NO_SPACE_TEXT: Final = "database space exceeded"
 _BROKEN_STREAM: Final = ("Internal error from Core", "Stream removed")
 """Error texts of gRPC itself. They occur if a connection breaks during a write, and if an etcd with
 TLS shuts down.
 """
-_UNREACHED: Final = ("failed to connect", "Connection refused", "connection attempt timed out", "No route to host")
+_CONNECT_ERRORS: Final = ("failed to connect", "Connection refused", "connection attempt timed out", "No route to host")
 
 
-class Stranger(NamedTuple):
+class RemoteEtcd(NamedTuple):
     """Connection parameters for the etcd of a remote cluster, which is not trusted."""
 
-    pair: Pair | None
+    pair: KeyPair | None
     """Credentials that the remote cluster issued; None if it does not use TLS."""
     most_bytes: int
     """Maximum size of one response, and of one batch of watch events."""
@@ -75,7 +78,7 @@ class Stranger(NamedTuple):
 class Channel:
     """The gRPC channels to all etcd endpoints, and the auth token if a user is configured."""
 
-    def __init__(self, config: EtcdConfig, stranger: Stranger | None = None) -> None:
+    def __init__(self, config: EtcdConfig, stranger: RemoteEtcd | None = None) -> None:
         self.most_bytes = stranger.most_bytes if stranger else sys.maxsize
         """Maximum size of one response."""
         self._options = (*_OPTIONS, ("grpc.max_receive_message_length", stranger.most_bytes if stranger else -1))
@@ -88,10 +91,10 @@ class Channel:
         self._current = 0
         self._token = ""
         self._renewal = asyncio.Lock()
-        self._horizon = Horizon()
+        self._horizon = RevisionGuard()
 
     @property
-    def who(self) -> str:
+    def label(self) -> str:
         """Description of this etcd cluster for error messages."""
         return f"etcd at {', '.join(self._config.endpoints)}"
 
@@ -149,7 +152,7 @@ class Channel:
         if method not in _LINEARIZABLE:
             return await self._call_with_timeout(ask, method, idempotent, patience)
         horizon = self._horizon
-        horizon.require_whole()
+        horizon.check_not_restored()
         known = horizon.revision
         answer = await self._call_with_timeout(ask, method, idempotent, patience)
         horizon.follow(known, answer.header)
@@ -183,12 +186,12 @@ class Channel:
         is_renewed = False
         while True:
             token = self._token
-            metadata = tuple(each for each in self._metadata(method) if needs_leader or each != _HAS_LEADER)
+            metadata = tuple(each for each in self._metadata(method) if needs_leader or each != _REQUIRE_LEADER)
             try:
                 return await stub(message(f"{name}Request")(), metadata=metadata)
             except grpc.aio.AioRpcError as error:
                 if is_renewed or not (token and is_stale_token(error.details() or "")):
-                    raise self.translate(error, method) from error
+                    raise self.translate_error(error, method) from error
             await self.authenticate(token)
             is_renewed = True
 
@@ -199,7 +202,7 @@ class Channel:
 
     def begin_history(self) -> None:
         """Forget the revisions seen so far. Call this when handling a restore of etcd."""
-        self._horizon = Horizon()
+        self._horizon = RevisionGuard()
 
     async def exchange(self, method: str, request: Any, reply: str) -> Any:
         """Send one message on a new stream, and return the first response.
@@ -221,7 +224,7 @@ class Channel:
 
         answer = await self._call_with_timeout(ask, method, idempotent=True)
         if answer is grpc.aio.EOF:
-            raise Unavailable(self.who, f"{method} ended without a response")
+            raise Unavailable(self.label, f"{method} ended without a response")
         return answer
 
     async def follow(self, method: str, request: Any, reply: str) -> AsyncGenerator[Any, None]:
@@ -244,9 +247,9 @@ class Channel:
                     return
                 yield answer
         except TimeoutError:
-            raise Unavailable(self.who, f"{method} sent no data for {self.timeout_seconds:g} s") from None
+            raise Unavailable(self.label, f"{method} sent no data for {self.timeout_seconds:g} s") from None
         except grpc.aio.AioRpcError as error:
-            raise self.translate(error, method) from error
+            raise self.translate_error(error, method) from error
         finally:
             opened.cancel()
 
@@ -266,17 +269,17 @@ class Channel:
             async with asyncio.timeout(seconds):
                 return await self._call_with_retry(attempt, method, idempotent, reasons)
         except TimeoutError:
-            self.leave_endpoint(used)  # not the current one: another call may have failed over
+            self.fail_over(used)  # not the current one: another call may have failed over
             last = f" ({reasons[-1]})" if reasons else ""
-            raise Unavailable(self.who, f"no answer within {seconds:g} s{last}") from None
+            raise Unavailable(self.label, f"no answer within {seconds:g} s{last}") from None
 
     async def _call_with_retry(
         self, ask: Callable[[], Awaitable[Any]], method: str, idempotent: bool, reasons: list[str]
     ) -> Any:
-        backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
+        backoff = Backoff(FIRST_DELAY_SECONDS, MAX_DELAY_SECONDS)
         while True:
             endpoint, token = self._current, self._token
-            require_time()
+            check_deadline()
             try:
                 return await ask()
             except grpc.aio.AioRpcError as error:
@@ -285,14 +288,14 @@ class Channel:
                     continue
                 if OLD_PERMISSIONS in (error.details() or ""):
                     continue  # permissions changed during a call that a certificate authorises
-                failure = self.translate(error, method)
+                failure = self.translate_error(error, method)
                 if not isinstance(failure, Unavailable) or isinstance(failure, OutOfSpace):
                     raise failure from error
-                self.leave_endpoint(endpoint)
+                self.fail_over(endpoint)
                 if not (idempotent or _was_not_sent(error)):
                     raise failure from error
                 reasons.append(failure.reason)
-            await backoff.pause()
+            await backoff.sleep()
 
     def open_stream(self, method: str, request: str, reply: str) -> tuple[int, Any]:
         """Open a bidirectional stream. Return the current endpoint's index and the stream."""
@@ -312,7 +315,7 @@ class Channel:
         stream still refers to it.
         """
         if self._credentials is not None and (now := time.monotonic()) >= self._next_reload:
-            self._next_reload = now + LOOK_SECONDS
+            self._next_reload = now + POLL_SECONDS
             if (pair := self._credentials.pair()) != self._pair:
                 self._pair = pair
                 self._channels = self._open_all()
@@ -321,22 +324,22 @@ class Channel:
     def _open_all(self) -> list[Any]:
         return [_open(each, self._pair, self._config.server_name, self._options) for each in self._config.endpoints]
 
-    def leave_endpoint(self, endpoint: int) -> None:
+    def fail_over(self, endpoint: int) -> None:
         """Fail over from a broken or hung endpoint, unless another call already has."""
         self._next_reload = 0.0
         if endpoint == self._current:
             self._current = (endpoint + 1) % len(self._channels)
 
-    def translate(self, error: grpc.aio.AioRpcError, call: str) -> KvstoreError | Unavailable:
+    def translate_error(self, error: grpc.aio.AioRpcError, call: str) -> KvstoreError | Unavailable:
         """Convert a gRPC error to an error of this package."""
         details = error.details() or ""
-        if _FULL in details:
-            return OutOfSpace(self.who)
-        if _is_absence(error):
-            return Unavailable(self.who, details)
-        return self.refusal(call, error.code().name, details)
+        if _NO_SPACE_TEXT in details:
+            return OutOfSpace(self.label)
+        if _is_unavailable(error):
+            return Unavailable(self.label, details)
+        return self.error_for(call, error.code().name, details)
 
-    def refusal(self, call: str, status: str, details: str) -> KvstoreError:
+    def error_for(self, call: str, status: str, details: str) -> KvstoreError:
         """Convert etcd's error text, from a failed call or a cancelled watch, to an exception."""
         if "lease not found" in details:
             return LeaseNotFound()
@@ -345,18 +348,18 @@ class Channel:
         if any(words in details for words in _TOO_LARGE):
             return LimitsDiffer(details)
         if any(words in details for words in _NOT_AUTHORISED):
-            if call.startswith(_FOR_ROOT) and "permission denied" in details:
+            if call.startswith(_ROOT_CALLS) and "permission denied" in details:
                 details += f"; {call} needs etcd's root role, which the certificate 'keeper' has"
             return NotAuthorised(self._config.user or str(self._config.credentials or ""), details)
         return KvstoreRefused(call, status, details)
 
     def _metadata(self, method: str) -> tuple[tuple[str, str], ...]:
         if not self._token or method == _AUTHENTICATE:  # with a stale token even the call for a new one is refused
-            return (_HAS_LEADER,)
-        return (_HAS_LEADER, ("token", self._token))
+            return (_REQUIRE_LEADER,)
+        return (_REQUIRE_LEADER, ("token", self._token))
 
 
-def _open(endpoint: str, pair: Pair | None, server_name: str, options: tuple[tuple[str, int], ...]) -> Any:
+def _open(endpoint: str, pair: KeyPair | None, server_name: str, options: tuple[tuple[str, int], ...]) -> Any:
     if pair is None:
         return grpc.aio.insecure_channel(endpoint, options=options)
     credentials = grpc.ssl_channel_credentials(pair.authorities, pair.key or None, pair.certificate or None)
@@ -364,14 +367,14 @@ def _open(endpoint: str, pair: Pair | None, server_name: str, options: tuple[tup
     return grpc.aio.secure_channel(endpoint, credentials, options=(*options, *named))
 
 
-def _is_absence(error: grpc.aio.AioRpcError) -> bool:
+def _is_unavailable(error: grpc.aio.AioRpcError) -> bool:
     if error.code() is grpc.StatusCode.INTERNAL:
         return any(words in (error.details() or "") for words in _BROKEN_STREAM)
     return error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
 
 
 def _was_not_sent(error: grpc.aio.AioRpcError) -> bool:
-    return any(words in (error.details() or "") for words in _UNREACHED)
+    return any(words in (error.details() or "") for words in _CONNECT_ERRORS)
 
 
 def is_stale_token(details: str) -> bool:

@@ -14,26 +14,26 @@ from cilia.concurrency.backoff import Backoff
 from cilia.contracts.ids import REVISIONS
 from cilia.contracts.replicas import KvstoreMember
 from cilia.errors import Unavailable
-from cilia.kvstore.channel import Channel, Stranger
+from cilia.kvstore.channel import Channel, RemoteEtcd
 from cilia.kvstore.config import EtcdConfig
-from cilia.kvstore.errors import TOO_MUCH, Compacted, KvstoreRefused, LeaseNotFound, NotAuthorised
+from cilia.kvstore.errors import TOO_LARGE, Compacted, KvstoreRefused, LeaseNotFound, NotAuthorised
 from cilia.kvstore.group_commit import GroupCommit
 from cilia.kvstore.history import Restored
 from cilia.kvstore.limits import Limits
-from cilia.kvstore.members import ask_members
+from cilia.kvstore.members import query_members
 from cilia.kvstore.operations import Op, Record, Txn, TxnResult, delete, delete_prefix, prefix_end, put
 from cilia.kvstore.schema import message
 from cilia.kvstore.watch import Batch, watch, watch_once
-from cilia.kvstore.window import Window
+from cilia.kvstore.window import RangeWindow
 
 log = logging.getLogger(__name__)
 
-PAGE: Final = 20_000
+MAX_PAGE: Final = 20_000
 """Maximum number of records in one page."""
 DEFAULT_PAGE: Final = 4000
 """Default page size. This many records take about 10 ms to decode."""
 LARGE_READ_RETRIES: Final = 2
-SHRINKAGE: Final = 12
+PAGE_SHRINK_FACTOR: Final = 12
 
 
 class Etcd:
@@ -47,7 +47,7 @@ class Etcd:
         """Number of etcd's history (:mod:`cilia.kvstore.history`)."""
         self.is_relaxed: Callable[[], bool] = lambda: False
         """Returns True while idle watches need only rare probes
-        (:mod:`cilia.concurrency.tempo`)."""
+        (:mod:`cilia.concurrency.lease_timing`)."""
 
     @property
     def _base(self) -> int:
@@ -71,7 +71,7 @@ class Etcd:
         """
         request = message("RangeRequest")(key=key.encode(), revision=revision and revision - self._base)
         response = await self._range(request)
-        return Record.read(response.kvs[0]).told(self._base) if response.kvs else None
+        return Record.read(response.kvs[0]).with_offset(self._base) if response.kvs else None
 
     async def range(
         self, prefix: str, *, revision: int = 0, page: int = DEFAULT_PAGE, keys_only: bool = False
@@ -101,7 +101,7 @@ class Etcd:
             retries: Further attempts for each page, each with three times the previous timeout.
                 etcd counts all keys for the first page, which can take seconds.
         """
-        window, base = Window(prefix.encode(), prefix_end(prefix)), self._base
+        window, base = RangeWindow(prefix.encode(), prefix_end(prefix)), self._base
         if 0 < revision <= base:
             raise Compacted(revision, base + 1)
         revision = revision and revision - base
@@ -112,12 +112,15 @@ class Etcd:
             try:
                 response = await self._range_with_retries(request, retries)
             except KvstoreRefused as error:
-                if error.status != TOO_MUCH or page <= 1:
+                if error.status != TOO_LARGE or page <= 1:
                     raise
-                page = max(1, page // SHRINKAGE)
+                page = max(1, page // PAGE_SHRINK_FACTOR)
                 continue
             revision = revision or response.header.revision
-            yield [Record.read(kv).told(base) if base else Record.read(kv) for kv in response.kvs], revision + base
+            yield (
+                [Record.read(kv).with_offset(base) if base else Record.read(kv) for kv in response.kvs],
+                revision + base,
+            )
             if not window.advance(response, page):
                 return
 
@@ -146,7 +149,11 @@ class Etcd:
             LeaseNotFound: The transaction writes a key with an expired lease.
         """
         base = self._base
-        return (await self._group.commit(txn.asked(base))).told(base) if base else await self._group.commit(txn)
+        return (
+            (await self._group.commit(txn.without_offset(base))).with_offset(base)
+            if base
+            else await self._group.commit(txn)
+        )
 
     async def put(self, key: str, value: bytes, lease: int = 0) -> int:
         """Write a key; returns the revision."""
@@ -187,7 +194,7 @@ class Etcd:
             raise Compacted(start, base + 1)
         async with aclosing(watch(self._channel, prefix, start - base, self.is_relaxed)) as batches:
             async for batch in batches:
-                yield batch.told(base) if base else batch
+                yield batch.with_offset(base) if base else batch
 
     def watch_once(self, prefix: str, start: int, patience: int = 1) -> AsyncGenerator[Batch, None]:
         """Yield the changes under ``prefix`` until the stream breaks.
@@ -252,7 +259,7 @@ class Etcd:
 
     async def members(self, config: EtcdConfig) -> tuple[KvstoreMember, ...]:
         """Return the status of each configured etcd member."""
-        return await ask_members(self._channel, config)
+        return await query_members(self._channel, config)
 
     async def _range_with_retries(self, request: Any, retries: int) -> Any:
         for attempt in range(retries):
@@ -276,7 +283,7 @@ class Etcd:
 
 @asynccontextmanager
 async def connect_kvstore(
-    config: EtcdConfig, *, patience_seconds: float = 0.0, stranger: Stranger | None = None
+    config: EtcdConfig, *, patience_seconds: float = 0.0, stranger: RemoteEtcd | None = None
 ) -> AsyncIterator[Etcd]:
     """Connect to etcd, and check that it responds.
 
@@ -330,4 +337,4 @@ async def _wait_for_etcd(channel: Channel, etcd: Etcd, patience_seconds: float) 
             if clock() >= until:
                 raise
             log.info("waiting for etcd: %s", error)
-        await backoff.pause()
+        await backoff.sleep()

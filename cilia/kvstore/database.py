@@ -85,7 +85,7 @@ class Database:
         for _ in self._entries(used):
             pass
         if meta.freelist < meta.pages:
-            self._enter(meta.freelist, used)
+            self._visit_page(meta.freelist, used)
         for page in set(range(meta.pages)) - used:
             self.data[page * meta.page_bytes : (page + 1) * meta.page_bytes] = bytes(meta.page_bytes)
 
@@ -95,7 +95,7 @@ class Database:
             raise ValueError("not a complete etcd database")
         return meta
 
-    def _enter(self, page: int, used: set[int]) -> int:
+    def _visit_page(self, page: int, used: set[int]) -> int:
         """Mark a page and its overflow pages as used, and return its offset."""
         offset = page * self._meta.page_bytes
         found, _, _, overflow = _PAGE.unpack_from(self.data, offset)
@@ -106,20 +106,20 @@ class Database:
 
     def _entries(self, used: set[int], offset: int = 0, bucket: bytes = b"") -> Iterator[tuple[bytes, bytes, int, int]]:
         """Yield the bucket, the key, and the value's start and end of each entry below a page."""
-        offset = offset or self._enter(self._meta.root, used)
+        offset = offset or self._visit_page(self._meta.root, used)
         _, kind, count, _ = _PAGE.unpack_from(self.data, offset)
         if kind not in (_BRANCH_PAGE, _LEAF_PAGE):
             raise ValueError(f"the page at byte {offset} is damaged")
         for at in range(offset + _PAGE.size, offset + _PAGE.size + count * _LEAF.size, _LEAF.size):
             if kind == _BRANCH_PAGE:
-                yield from self._entries(used, self._enter(_BRANCH.unpack_from(self.data, at)[0], used), bucket)
+                yield from self._entries(used, self._visit_page(_BRANCH.unpack_from(self.data, at)[0], used), bucket)
                 continue
             is_bucket, distance, key_bytes, value_bytes = _LEAF.unpack_from(self.data, at)
             start = at + distance + key_bytes
             key = self.data[at + distance : start]
             if is_bucket:
                 (root,) = _BUCKET.unpack_from(self.data, start)
-                yield from self._entries(used, self._enter(root, used) if root else start + _BUCKET.size, key)
+                yield from self._entries(used, self._visit_page(root, used) if root else start + _BUCKET.size, key)
             else:
                 yield bucket, key, start, start + value_bytes
 

@@ -15,9 +15,9 @@ from contextlib import aclosing, suppress
 from typing import Final
 
 from cilia.concurrency.backoff import Backoff
-from cilia.concurrency.cancellation import end
+from cilia.concurrency.cancellation import cancel_all
+from cilia.concurrency.lease_timing import LeaseTiming, next_tick
 from cilia.concurrency.notify import Broadcast, Wakeup
-from cilia.concurrency.tempo import Tempo, next_beat
 from cilia.errors import Unavailable
 from cilia.kvstore.client import Etcd
 from cilia.kvstore.errors import Compacted, LeaseNotFound
@@ -25,21 +25,21 @@ from cilia.kvstore.operations import Record, Txn, absent, get, put, unchanged
 
 log = logging.getLogger(__name__)
 
-LOOK_SECONDS: Final = 0.25
+POLL_SECONDS: Final = 0.25
 """Interval between checks of whether this replica is healthy enough to lead."""
 LONG_LEASE_SECONDS: Final = 15
-SPREAD_SECONDS: Final = 0.05
+JITTER_SECONDS: Final = 0.05
 """Maximum random delay of a candidate, so that most find the winner's key and write nothing."""
-FIRST_PAUSE_SECONDS: Final = 0.2
-MAX_PAUSE_SECONDS: Final = 1.0
+FIRST_DELAY_SECONDS: Final = 0.2
+MAX_DELAY_SECONDS: Final = 1.0
 
 
-def fit() -> str:
+def always_eligible() -> str:
     """The default health check, which always reports that the replica may lead."""
     return ""
 
 
-def _was_moved(holder: Record) -> bool:
+def _is_lease_shortened(holder: Record) -> bool:
     """Return True if a standby has put the leader key on a short lease."""
     return holder.mod_revision != holder.create_revision
 
@@ -48,9 +48,9 @@ class Election:
     """One replica's part in the election for ``key``. ``leading`` shows whether it is the leader.
 
     A replica uses a lease with a long TTL if it has no standby or gets too little CPU time
-    (:mod:`cilia.concurrency.tempo`). This does not delay a failover, because a healthy standby
-    moves the key to a lease with a short TTL. A live leader then renews the new lease, and a dead
-    leader loses the key when that lease expires.
+    (:mod:`cilia.concurrency.lease_timing`). This does not delay a failover, because a healthy
+    standby moves the key to a lease with a short TTL. A live leader then renews the new lease, and
+    a dead leader loses the key when that lease expires.
 
     Args:
         unfit: Returns why this replica cannot lead, or an empty string if it can.
@@ -66,9 +66,9 @@ class Election:
         name: str,
         *,
         ttl_seconds: int = 2,
-        unfit: Callable[[], str] = fit,
+        unfit: Callable[[], str] = always_eligible,
         prefers_long_lease: bool = False,
-        tempo: Tempo | None = None,
+        tempo: LeaseTiming | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._etcd = etcd
@@ -78,7 +78,7 @@ class Election:
         self._unfit = unfit
         self._clock = clock
         self._prefers_long_lease = prefers_long_lease
-        self._tempo = tempo or Tempo(clock)
+        self._tempo = tempo or LeaseTiming(clock)
         self._until = self._renew_at = -1.0
         self._lease = 0
         self.changed = Broadcast()
@@ -93,43 +93,43 @@ class Election:
 
     async def run(self) -> None:
         """Campaign for leadership and keep it until cancelled; then resign immediately."""
-        backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
+        backoff = Backoff(FIRST_DELAY_SECONDS, MAX_DELAY_SECONDS)
         while True:
             try:
                 while self._unfit():  # noqa: ASYNC110 - a change of health has no event to wait for
-                    await asyncio.sleep(LOOK_SECONDS)
-                await asyncio.sleep(random.uniform(0, SPREAD_SECONDS))
+                    await asyncio.sleep(POLL_SECONDS)
+                await asyncio.sleep(random.uniform(0, JITTER_SECONDS))
                 found = await self._etcd.txn(Txn((), (get(self._key),)))
                 if found.records:
                     await self._stand_by(found.records[0], found.revision)
                 else:
-                    await self._stand()
+                    await self._campaign()
                 backoff.reset()
                 continue
             except Compacted:
                 continue
             except (Unavailable, LeaseNotFound) as error:
                 log.warning("failed to take part in the leader election for %s, will retry: %s", self._key, error)
-            await backoff.pause()
+            await backoff.sleep()
 
     async def _stand_by(self, holder: Record, revision: int) -> None:
         """Wait until the key that was read at ``revision`` changes, or its watch breaks."""
-        is_long = not _was_moved(holder) and await self._etcd.time_to_live(holder.lease) > self._ttl_seconds
+        is_long = not _is_lease_shortened(holder) and await self._etcd.time_to_live(holder.lease) > self._ttl_seconds
         if is_long and holder.value == self._name.encode() and self._lease in (0, holder.lease):
             await self._etcd.revoke(holder.lease)  # left by this replica's last run or last term
             return
-        if is_long and self._may_shorten():
+        if is_long and self._may_shorten_lease():
             lease = await self._etcd.grant(self._ttl_seconds)
             move = put(self._key, holder.value, lease)
             await self._etcd.txn(Txn((unchanged(self._key, holder.mod_revision),), (move,)))
             return
-        await self._wait_for_change(revision, lambda: is_long and self._may_shorten())
+        await self._wait_for_change(revision, lambda: is_long and self._may_shorten_lease())
 
-    def _may_shorten(self) -> bool:
+    def _may_shorten_lease(self) -> bool:
         """Return False in a starved standby, which would not lead any better than the holder."""
         return self._prefers_long_lease or not self._tempo.is_starved
 
-    async def _stand(self) -> None:
+    async def _campaign(self) -> None:
         """Try to become the leader, and lead until the lease is lost or a health check fails."""
         is_long = (self._prefers_long_lease or self._tempo.is_starved) and self._ttl_seconds < LONG_LEASE_SECONDS / 2
         asked, seconds = self._clock(), LONG_LEASE_SECONDS if is_long else self._ttl_seconds
@@ -139,19 +139,19 @@ class Election:
             if won.succeeded:
                 log.info("replica %s is now the leader (etcd key %s)", self._name, self._key)
                 self._tempo.is_alone = is_long
-                self._extend(won.revision, asked, seconds)
-                await self._hold()
+                self._extend_term(won.revision, asked, seconds)
+                await self._hold_leadership()
         finally:
             self._until, self._tempo.is_alone = -1.0, False
             self.changed.notify()
             await self._resign(self._lease)
 
-    def _extend(self, term: int, asked: float, seconds: int) -> None:
+    def _extend_term(self, term: int, asked: float, seconds: int) -> None:
         self.term, self._until = term, asked + seconds
-        self._renew_at = next_beat(asked, seconds / 3) if self._tempo.is_alone else asked + seconds / 3
+        self._renew_at = next_tick(asked, seconds / 3) if self._tempo.is_alone else asked + seconds / 3
         self.changed.notify()
 
-    async def _hold(self) -> None:
+    async def _hold_leadership(self) -> None:
         touched = Wakeup()
         watching = asyncio.create_task(self._watch_key(touched), name="leader key")
         try:
@@ -160,14 +160,14 @@ class Election:
                     reason = "its lease expired, because etcd did not respond to renewals"
                     break
                 if self._tempo.is_alone or self._clock() >= self._renew_at:
-                    await self._renew()
+                    await self._renew_lease()
                 seconds = self._renew_at - self._clock() if self._tempo.is_alone else 0.0
-                if await touched.wait(max(seconds, LOOK_SECONDS)):
+                if await touched.wait(max(seconds, POLL_SECONDS)):
                     self._renew_at = -1.0
             log.warning("replica %s steps down as leader (etcd key %s): %s", self._name, self._key, reason)
         finally:
             self._until = -1.0
-            await end(watching)
+            await cancel_all(watching)
 
     async def _watch_key(self, touched: Wakeup) -> None:
         """Report changes of the key while the lease is long, because renewals are rare then."""
@@ -177,7 +177,7 @@ class Election:
                 if any(record.mod_revision == self.term for record in found.records):
                     await self._wait_for_change(found.revision)
             touched.set()
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(POLL_SECONDS)
 
     async def _wait_for_change(self, revision: int, or_until: Callable[[], bool] = lambda: False) -> None:
         """Wait until the key changes after ``revision``, its watch breaks, or a condition holds."""
@@ -186,7 +186,7 @@ class Election:
                 if batch.events or batch.resumed or or_until():
                     return
 
-    async def _renew(self) -> None:
+    async def _renew_lease(self) -> None:
         """Renew the key's lease, unless etcd is unavailable. Adopt a lease that a standby set.
 
         Raises:
@@ -197,7 +197,7 @@ class Election:
         try:
             async with asyncio.timeout(max(0.0, self._until - asked)):
                 holder = await self._etcd.get(self._key)
-                if holder and holder.value == self._name.encode() and _was_moved(holder):
+                if holder and holder.value == self._name.encode() and _is_lease_shortened(holder):
                     self._lease, self._tempo.is_alone = holder.lease, False
                     self._until = min(self._until, asked + self._ttl_seconds)
                 if holder is None or holder.lease != self._lease:
@@ -208,7 +208,7 @@ class Election:
                 "failed to renew the etcd lease of leader key %s, will retry: %s", self._key, str(error) or "no answer"
             )
             return
-        self._extend(holder.mod_revision, asked, seconds)  # a restore or a move begins a new term
+        self._extend_term(holder.mod_revision, asked, seconds)  # a restore or a move begins a new term
 
     async def _resign(self, lease: int) -> None:
         try:

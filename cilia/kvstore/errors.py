@@ -17,7 +17,7 @@ from typing import ClassVar, Final
 
 from cilia.errors import Failure, Unavailable
 
-TOO_MUCH: Final = "RESOURCE_EXHAUSTED"
+TOO_LARGE: Final = "RESOURCE_EXHAUSTED"
 """The gRPC status for a response that exceeds the size limit for a remote cluster's etcd."""
 
 

@@ -13,12 +13,12 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any
 
-from cilia.concurrency.deadline import TooLate, current_deadline, until
+from cilia.concurrency.deadline import DeadlineExceeded, current_deadline, use_deadline
 from cilia.concurrency.notify import Wakeup
 from cilia.errors import Failure, Unavailable
 from cilia.kvstore.errors import KvstoreError, OutOfSpace
-from cilia.kvstore.limits import Limits, depth
-from cilia.kvstore.operations import Compare, Op, Touch, Txn, TxnResult
+from cilia.kvstore.limits import Limits, count_operations
+from cilia.kvstore.operations import Compare, KeyAccess, Op, Txn, TxnResult
 from cilia.kvstore.schema import message
 
 Send = Callable[[Any], Awaitable[Any]]
@@ -46,7 +46,7 @@ class _Keys:
 
 
 @dataclass(eq=False, slots=True)
-class _Pending:
+class _PendingTxn:
     request: Any
     keys: _Keys | None
     """The keys that the transaction uses; None if it uses a key range."""
@@ -65,7 +65,7 @@ class GroupCommit:
     def __init__(self, send: Send, limits: Limits) -> None:
         self._send = send
         self._limits = limits
-        self._pending: list[_Pending] = []
+        self._pending: list[_PendingTxn] = []
         self._wake = Wakeup()
         self._closed = False
 
@@ -74,60 +74,60 @@ class GroupCommit:
 
         Raises:
             Unavailable: No endpoint responded. The transaction may have been executed.
-            TooLate: The caller's deadline has passed, so the transaction was not sent.
+            DeadlineExceeded: The caller's deadline has passed, so the transaction was not sent.
             TransactionTooLarge: The transaction exceeds the limits, and was not sent.
             KvstoreError: etcd rejected the transaction.
         """
         if self._closed:
-            raise _closed()
+            raise _closed_error()
         request = txn.request()
         self._limits.check(request)
-        mine = _Pending(request, _keys(txn), depth(request), request.ByteSize())
+        mine = _PendingTxn(request, _touched_keys(txn), count_operations(request), request.ByteSize())
         self._pending.append(mine)
         self._wake.set()
         return await mine.result
 
     async def run(self) -> None:
         """Send one batch at a time until cancelled, and then fail all pending transactions."""
-        group: list[_Pending] = []
+        group: list[_PendingTxn] = []
         try:
             while True:
                 await self._wake.wait()
                 while self._pending:
-                    group, self._pending = _split(self._pending, self._limits.group)
+                    group, self._pending = _split_batch(self._pending, self._limits.group)
                     await self._commit_group(group)
         finally:
             self._closed = True
-            _refuse(group + self._pending, _closed())
+            _fail_group(group + self._pending, _closed_error())
 
-    async def _commit_group(self, group: list[_Pending]) -> None:
+    async def _commit_group(self, group: list[_PendingTxn]) -> None:
         try:
-            with until(min(pending.deadline for pending in group)):
+            with use_deadline(min(pending.deadline for pending in group)):
                 results = await (self._send_one(group[0]) if len(group) == 1 else self._send_nested(group))
-        except TooLate as error:  # nothing was sent
+        except DeadlineExceeded as error:  # nothing was sent
             now = asyncio.get_running_loop().time()
-            _refuse([pending for pending in group if pending.deadline <= now], error)
+            _fail_group([pending for pending in group if pending.deadline <= now], error)
             in_time = [pending for pending in group if pending.deadline > now]
             if in_time:
                 await self._commit_group(in_time)
         except (KvstoreError, OutOfSpace) as error:
             if len(group) == 1:
-                _refuse(group, error)
+                _fail_group(group, error)
             else:  # one transaction made etcd reject the batch, so send each alone
                 for pending in group:
                     await self._commit_group([pending])
         except Failure as error:
-            _refuse(group, error)
+            _fail_group(group, error)
         else:
             for pending, result in zip(group, results, strict=True):
                 if not pending.result.done():
                     pending.result.set_result(result)
 
-    async def _send_one(self, pending: _Pending) -> list[TxnResult]:
+    async def _send_one(self, pending: _PendingTxn) -> list[TxnResult]:
         response = await self._send(pending.request)
         return [TxnResult.read(response, response.header.revision)]
 
-    async def _send_nested(self, group: list[_Pending]) -> list[TxnResult]:
+    async def _send_nested(self, group: list[_PendingTxn]) -> list[TxnResult]:
         outer = message("TxnRequest")()
         for pending in group:
             outer.success.add().request_txn.CopyFrom(pending.request)
@@ -135,7 +135,7 @@ class GroupCommit:
         return [TxnResult.read(part.response_txn, response.header.revision) for part in response.responses]
 
 
-def _split(pending: list[_Pending], limits: Limits) -> tuple[list[_Pending], list[_Pending]]:
+def _split_batch(pending: list[_PendingTxn], limits: Limits) -> tuple[list[_PendingTxn], list[_PendingTxn]]:
     """Return the next batch and the remaining transactions.
 
     A batch of several transactions stays within the limits. A transaction never overtakes an
@@ -144,7 +144,7 @@ def _split(pending: list[_Pending], limits: Limits) -> tuple[list[_Pending], lis
     first = pending[0]
     if first.keys is None:
         return [first], pending[1:]
-    group, rest = [first], list[_Pending]()
+    group, rest = [first], list[_PendingTxn]()
     seen, longest, size = first.keys, first.depth, first.size
     for at, later in enumerate(pending[1:], 1):
         deepest, total = max(longest, later.depth), size + later.size
@@ -159,22 +159,22 @@ def _split(pending: list[_Pending], limits: Limits) -> tuple[list[_Pending], lis
     return group, rest
 
 
-def _closed() -> Unavailable:
+def _closed_error() -> Unavailable:
     return Unavailable("etcd", "the connection is closed")
 
 
-def _refuse(group: list[_Pending], error: Failure) -> None:
+def _fail_group(group: list[_PendingTxn], error: Failure) -> None:
     for pending in group:
         if not pending.result.done():
             pending.result.set_exception(error)
 
 
-def _keys(txn: Txn) -> _Keys | None:
+def _touched_keys(txn: Txn) -> _Keys | None:
     """Return the keys that a transaction touches; None if it touches a range."""
-    of_kind: dict[Touch, set[str]] = {Touch.READ: set(), Touch.WRITE: set(), Touch.DELETE: set()}
+    of_kind: dict[KeyAccess, set[str]] = {KeyAccess.READ: set(), KeyAccess.WRITE: set(), KeyAccess.DELETE: set()}
     parts: tuple[Compare | Op, ...] = (*txn.compares, *txn.success, *txn.failure)
     for each in parts:
-        if each.touch is Touch.RANGE:
+        if each.touch is KeyAccess.RANGE:
             return None
         of_kind[each.touch].add(each.key)
     return _Keys(*map(frozenset, of_kind.values()))

@@ -19,7 +19,7 @@ class Restored(Unavailable):
         self.known = known
 
 
-class Horizon:
+class RevisionGuard:
     """Detects a restore from response headers: a lower revision, or a different cluster ID."""
 
     def __init__(self) -> None:
@@ -33,7 +33,7 @@ class Horizon:
         """etcd's cluster ID; 0 before the first response."""
         return self._cluster
 
-    def require_whole(self) -> None:
+    def check_not_restored(self) -> None:
         """Block requests to a restored etcd until the client has started a new history.
 
         Raises:

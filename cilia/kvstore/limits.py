@@ -48,7 +48,7 @@ class Limits:
         Raises:
             TransactionTooLarge: The request has too many operations or bytes.
         """
-        operations = depth(request)
+        operations = count_operations(request)
         if operations > self.operations:
             raise TransactionTooLarge(f"{operations:,} operations", f"{self.operations:,} (max-txn-ops)")
         size = request.ByteSize()
@@ -57,6 +57,6 @@ class Limits:
             raise TransactionTooLarge(f"{size + ENVELOPE_BYTES:,} bytes", limit)
 
 
-def depth(request: Any) -> int:
+def count_operations(request: Any) -> int:
     """Return the length of a TxnRequest's longest list, which is what etcd counts."""
     return max(len(request.compare), len(request.success), len(request.failure))

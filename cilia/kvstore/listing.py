@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from cilia.concurrency.pace import Steps
+from cilia.concurrency.time_slice import Steps
 from cilia.kvstore.operations import Record
 
 PAGE_BYTES: Final = 256_000

@@ -10,23 +10,23 @@ from cilia.kvstore.channel import Channel
 from cilia.kvstore.config import EtcdConfig
 from cilia.kvstore.errors import KvstoreError, NotAuthorised
 
-ANSWER_SECONDS: Final = 1.0
-_ALARM: Final = re.compile(r"alarm:\s*(\w+)")
+REPLY_SECONDS: Final = 1.0
+_ALARM_RE: Final = re.compile(r"alarm:\s*(\w+)")
 _ALARM_NAMES: Final = {1: "NOSPACE", 2: "CORRUPT"}  # etcdserverpb.AlarmType
 
 
-async def ask_members(channel: Channel, config: EtcdConfig) -> tuple[KvstoreMember, ...]:
+async def query_members(channel: Channel, config: EtcdConfig) -> tuple[KvstoreMember, ...]:
     """Return the status of all configured endpoints, which are queried concurrently."""
 
     async def ask(index: int, endpoint: str) -> KvstoreMember:
         try:
-            async with asyncio.timeout(ANSWER_SECONDS):
+            async with asyncio.timeout(REPLY_SECONDS):
                 try:
                     status = await channel.status_of(index)
                 except NotAuthorised as error:
                     if not error.lacks_permission:
                         raise
-                    return await _ask_without_root(channel, index, endpoint)
+                    return await _query_without_root(channel, index, endpoint)
         except (TimeoutError, Unavailable):
             return KvstoreMember(endpoint, "no answer")
         except KvstoreError as error:
@@ -37,13 +37,13 @@ async def ask_members(channel: Channel, config: EtcdConfig) -> tuple[KvstoreMemb
             has_leader=bool(status.leader),
             size_bytes=status.dbSize,
             quota_bytes=status.dbSizeQuota or config.quota_bytes,
-            alarms=tuple(sorted(set(_ALARM.findall(" ".join(status.errors))))),
+            alarms=tuple(sorted(set(_ALARM_RE.findall(" ".join(status.errors))))),
         )
 
     return tuple(await asyncio.gather(*(ask(*each) for each in enumerate(config.endpoints))))
 
 
-async def _ask_without_root(channel: Channel, index: int, endpoint: str) -> KvstoreMember:
+async def _query_without_root(channel: Channel, index: int, endpoint: str) -> KvstoreMember:
     """Return the leader state and the alarms of a member that reports its status only to root.
 
     etcd 3.4.42 to 3.4.45, 3.5.28 to 3.5.31 and 3.6.0 to 3.6.11 do so. Their version and size stay

@@ -13,13 +13,13 @@ _GREATER: Final = 1
 _LESS: Final = 2
 _VERSION, _CREATE, _MOD, _VALUE = 0, 1, 2, 3  # Compare.CompareTarget
 _REVISIONS: Final = {_CREATE: "create_revision", _MOD: "mod_revision"}
-_NEVER: Final = -1
+_MIN_REVISION: Final = -1
 """A revision below that of every key. It makes a condition fail."""
 _remembered = lru_cache(maxsize=4096)
 """Caches protobuf messages. They are never modified, and a burst of requests repeats a few."""
 
 
-class Touch(IntEnum):
+class KeyAccess(IntEnum):
     """Effect of an operation on its key."""
 
     READ = auto()
@@ -45,7 +45,7 @@ class Record:
         """Read etcd's KeyValue."""
         return cls(kv.key.decode(errors="backslashreplace"), kv.value, kv.create_revision, kv.mod_revision, kv.lease)
 
-    def told(self, base: int) -> "Record":
+    def with_offset(self, base: int) -> "Record":
         """Return the record with ``base``, the current history's offset, added to its revisions."""
         created = self.create_revision and self.create_revision + base
         return replace(self, create_revision=created, mod_revision=self.mod_revision + base)
@@ -78,7 +78,7 @@ class Op:
 
     request: Any
     key: str
-    touch: Touch
+    touch: KeyAccess
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,9 +87,9 @@ class Compare:
 
     request: Any
     key: str
-    touch: Touch = Touch.READ
+    touch: KeyAccess = KeyAccess.READ
 
-    def asked(self, base: int) -> "Compare":
+    def without_offset(self, base: int) -> "Compare":
         """Return the condition with ``base``, the history's offset, subtracted from its revision.
 
         A condition on a revision of an earlier history always fails.
@@ -100,7 +100,7 @@ class Compare:
             return self
         request = message("Compare")()
         request.CopyFrom(self.request)
-        setattr(request, field or "", revision - base if revision > base else _NEVER)
+        setattr(request, field or "", revision - base if revision > base else _MIN_REVISION)
         return Compare(request, self.key, self.touch)
 
 
@@ -114,9 +114,9 @@ class Txn:
     success: Sequence[Op]
     failure: Sequence[Op] = ()
 
-    def asked(self, base: int) -> "Txn":
-        """Return the transaction with etcd's own revision numbers; see :meth:`Compare.asked`."""
-        return replace(self, compares=[compare.asked(base) for compare in self.compares])
+    def without_offset(self, base: int) -> "Txn":
+        """Return the transaction with etcd's own revisions; see :meth:`Compare.without_offset`."""
+        return replace(self, compares=[compare.without_offset(base) for compare in self.compares])
 
     def request(self) -> Any:
         """Return etcd's TxnRequest."""
@@ -141,9 +141,9 @@ class TxnResult:
         found = [Record.read(kv) for part in response.responses for kv in part.response_range.kvs]
         return cls(response.succeeded, revision, tuple(found))
 
-    def told(self, base: int) -> "TxnResult":
+    def with_offset(self, base: int) -> "TxnResult":
         """Return the result with ``base``, the current history's offset, added to its revisions."""
-        return TxnResult(self.succeeded, self.revision + base, tuple(each.told(base) for each in self.records))
+        return TxnResult(self.succeeded, self.revision + base, tuple(each.with_offset(base) for each in self.records))
 
     def value(self, key: str) -> bytes | None:
         """Return the value that a read of the transaction found for ``key``."""
@@ -162,32 +162,32 @@ def prefix_end(prefix: str) -> bytes:
 def get(key: str) -> Op:
     """Read a key."""
     request = message("RequestOp")(request_range=message("RangeRequest")(key=key.encode()))
-    return Op(request, key, Touch.READ)
+    return Op(request, key, KeyAccess.READ)
 
 
 def get_prefix(prefix: str, limit: int = 0) -> Op:
     """Read up to ``limit`` keys under ``prefix``; 0 means no limit."""
     request = message("RangeRequest")(key=prefix.encode(), range_end=prefix_end(prefix), limit=limit)
-    return Op(message("RequestOp")(request_range=request), prefix, Touch.RANGE)
+    return Op(message("RequestOp")(request_range=request), prefix, KeyAccess.RANGE)
 
 
 def put(key: str, value: bytes, lease: int = 0) -> Op:
     """Write a key, and attach it to ``lease`` unless that is 0."""
     request = message("PutRequest")(key=key.encode(), value=value, lease=lease)
-    return Op(message("RequestOp")(request_put=request), key, Touch.WRITE)
+    return Op(message("RequestOp")(request_put=request), key, KeyAccess.WRITE)
 
 
 @_remembered
 def delete(key: str) -> Op:
     """Remove a key."""
     request = message("RequestOp")(request_delete_range=message("DeleteRangeRequest")(key=key.encode()))
-    return Op(request, key, Touch.DELETE)
+    return Op(request, key, KeyAccess.DELETE)
 
 
 def delete_prefix(prefix: str) -> Op:
     """Delete all keys under ``prefix``."""
     request = message("DeleteRangeRequest")(key=prefix.encode(), range_end=prefix_end(prefix))
-    return Op(message("RequestOp")(request_delete_range=request), prefix, Touch.RANGE)
+    return Op(message("RequestOp")(request_delete_range=request), prefix, KeyAccess.RANGE)
 
 
 @_remembered
@@ -213,7 +213,7 @@ def absent_prefix(prefix: str) -> Compare:
     """
     request = message("Compare")(result=_EQUAL, target=_CREATE, key=prefix.encode(), create_revision=0)
     request.range_end = prefix_end(prefix)
-    return Compare(request, prefix, Touch.RANGE)
+    return Compare(request, prefix, KeyAccess.RANGE)
 
 
 def unchanged(key: str, mod_revision: int) -> Compare:
@@ -225,7 +225,7 @@ def unchanged_prefix(prefix: str, revision: int) -> Compare:
     """Condition: no key under ``prefix`` was written after ``revision``. It ignores deletions."""
     request = message("Compare")(result=_LESS, target=_MOD, key=prefix.encode(), mod_revision=revision + 1)
     request.range_end = prefix_end(prefix)
-    return Compare(request, prefix, Touch.RANGE)
+    return Compare(request, prefix, KeyAccess.RANGE)
 
 
 @_remembered

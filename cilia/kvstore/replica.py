@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from cilia.concurrency.backoff import Backoff
-from cilia.concurrency.pace import in_steps
+from cilia.concurrency.time_slice import run_sliced
 from cilia.errors import Unavailable
 from cilia.kvstore.client import LARGE_READ_RETRIES, Etcd
 from cilia.kvstore.errors import Compacted
@@ -22,8 +22,8 @@ from cilia.kvstore.restore_detector import RestoreDetector
 
 log = logging.getLogger(__name__)
 
-FIRST_PAUSE_SECONDS: Final = 0.2
-MAX_PAUSE_SECONDS: Final = 0.5
+FIRST_DELAY_SECONDS: Final = 0.2
+MAX_DELAY_SECONDS: Final = 0.5
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,12 +70,12 @@ async def replicate(
         Restored: etcd has lost changes that were already yielded.
     """
     interest = tuple(prefixes)
-    revision, backoff = 0, Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
+    revision, backoff = 0, Backoff(FIRST_DELAY_SECONDS, MAX_DELAY_SECONDS)
     detector = detector or RestoreDetector()
     while True:
         try:
             await detector.check(etcd, revision)
-            records, revision = await _read(etcd, interest)
+            records, revision = await _read_snapshot(etcd, interest)
             yield Reset(revision, records)
             detector.begin([records.newest] if records.newest else [])
             del records
@@ -96,13 +96,13 @@ async def replicate(
             if not revision:
                 raise
             log.info("failed to read %s from etcd, will retry: %s", root, error)
-            await backoff.pause()
+            await backoff.sleep()
 
 
-async def _read(etcd: Etcd, prefixes: tuple[str, ...]) -> tuple[Listing, int]:
+async def _read_snapshot(etcd: Etcd, prefixes: tuple[str, ...]) -> tuple[Listing, int]:
     records, revision = Listing(), 0
     for prefix in prefixes:
         async for page, at in etcd.pages(prefix, revision=revision, retries=LARGE_READ_RETRIES):
-            await in_steps(records.extend(page))
+            await run_sliced(records.extend(page))
             revision = at
     return records, revision

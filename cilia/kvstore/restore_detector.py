@@ -18,8 +18,8 @@ from cilia.kvstore.operations import Event, Record, Txn, get
 
 log = logging.getLogger(__name__)
 
-FIRST_PAUSE_SECONDS: Final = 0.05
-MAX_PAUSE_SECONDS: Final = 0.5
+FIRST_DELAY_SECONDS: Final = 0.05
+MAX_DELAY_SECONDS: Final = 0.5
 MAX_EVENTS: Final = 8
 """Number of events to remember. One is not enough, because a deleted key may be absent from the
 backup too.
@@ -47,7 +47,7 @@ class RestoreDetector:
 
     async def check_with_retry(self, etcd: Etcd, revision: int) -> None:
         """Run :meth:`check`, and retry with backoff while etcd is unavailable."""
-        backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
+        backoff = Backoff(FIRST_DELAY_SECONDS, MAX_DELAY_SECONDS)
         while True:
             try:
                 await self.check(etcd, revision)
@@ -56,7 +56,7 @@ class RestoreDetector:
                 raise
             except Unavailable as error:
                 log.debug("failed to check whether etcd was restored, will retry: %s", error)
-            await backoff.pause()
+            await backoff.sleep()
 
     async def check(self, etcd: Etcd, revision: int = 0) -> int:
         """Check that etcd was not restored from a backup, and return its current revision.
@@ -77,14 +77,14 @@ class RestoreDetector:
                 raise Restored(
                     event.revision, f"etcd key {event.key} has reverted to the older revision {record.mod_revision}"
                 )
-            if record is None and not event.removed and not await _was_there(etcd, event):
+            if record is None and not event.removed and not await _key_existed(etcd, event):
                 raise Restored(event.revision, f"etcd has no record that key {event.key} was written then")
             if record is not None or not event.removed:
                 break
         return outcome.revision
 
 
-async def _was_there(etcd: Etcd, event: Event) -> bool:
+async def _key_existed(etcd: Etcd, event: Event) -> bool:
     """Return True if etcd's history shows that a deleted key was written at the event's revision.
 
     Return False if that revision was compacted, because it is safer to read everything again.

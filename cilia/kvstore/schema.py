@@ -110,7 +110,7 @@ _MESSAGES: Final = {
 }
 
 
-def _field(message: descriptor_pb2.DescriptorProto, text: str, package: str) -> None:
+def _add_field(message: descriptor_pb2.DescriptorProto, text: str, package: str) -> None:
     kind, name, number, *oneof = text.split()
     field = message.field.add(name=name, number=int(number))
     field.label = field.LABEL_REPEATED if kind.startswith("*") else field.LABEL_OPTIONAL
@@ -137,7 +137,7 @@ def build_classes(package: str, messages: Mapping[str, str]) -> dict[str, Any]:
     for name, fields in messages.items():
         message = file.message_type.add(name=name)
         for text in filter(None, fields.split(", ")):
-            _field(message, text, package)
+            _add_field(message, text, package)
     pool = descriptor_pool.DescriptorPool()
     pool.Add(file)
     return {name: message_factory.GetMessageClass(pool.FindMessageTypeByName(f"{package}.{name}")) for name in messages}

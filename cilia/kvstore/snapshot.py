@@ -23,7 +23,7 @@ from cilia.kvstore.schema import message
 PAGE_BYTES: Final = 512
 """A database's size is a multiple of this, so the remainder shows whether a checksum follows."""
 CHECKSUM_BYTES: Final = 32
-OUR_KEYS: Final = b"cilia/"
+KEY_PREFIX: Final = b"cilia/"
 """Prefix of all of Cilia's keys, which appears literally in the database's pages."""
 SECRET_KEYS: Final = rb"cilia/(?:policy-)?secrets/"
 """Expression for the keys of policy secrets and mesh credentials."""
@@ -54,7 +54,7 @@ async def save_snapshot(config: EtcdConfig, path: Path) -> int:
         BadSnapshot: The received data fails :func:`check_snapshot`.
         OSError: The file already exists, or the disk is full.
     """
-    descriptor, part = _open_draft(path)
+    descriptor, part = _open_temporary(path)
     channel = Channel(config)
     try:
         await channel.authenticate()
@@ -102,7 +102,7 @@ def read_checksum(path: Path) -> str:
         return opened.read().hex()
 
 
-def _open_draft(path: Path) -> tuple[int, Path]:
+def _open_temporary(path: Path) -> tuple[int, Path]:
     """Create a temporary file in the directory of ``path``.
 
     Its name is random, so that another user cannot plant a file or a symlink under that name.
@@ -126,8 +126,8 @@ def check_snapshot(path: Path) -> None:
         while chunk := opened.read(min(left, 1 << 20)):
             digest.update(chunk)
             left -= len(chunk)
-            has_cilia_keys = has_cilia_keys or OUR_KEYS in end + chunk
-            end = chunk[-len(OUR_KEYS) :]
+            has_cilia_keys = has_cilia_keys or KEY_PREFIX in end + chunk
+            end = chunk[-len(KEY_PREFIX) :]
         opened.seek(-CHECKSUM_BYTES, os.SEEK_END)
         if opened.read() != digest.digest():
             raise BadSnapshot(path, "its checksum is wrong: the file is damaged")

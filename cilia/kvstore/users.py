@@ -37,7 +37,7 @@ async def enforce_permissions(config: EtcdConfig, cluster: str) -> None:
         await users.add(Role.KEEPER, ROOT)
         for service in ELECTED:
             role = f"{cluster}.{service}"
-            await users.permit(role, _grants(in_etcd(Keys(cluster), service)))
+            await users.ensure_role(role, _grants(in_etcd(Keys(cluster), service)))
             await users.add(service, role)
         await users.call("AuthEnable")
     finally:
@@ -72,7 +72,7 @@ class _Users:
             await self.call("UserAdd", name=user, options=message("UserAddOptions")(no_password=True))
         await self.call("UserGrantRole", user=user, role=role)
 
-    async def permit(self, role: str, wanted: _Grants) -> None:
+    async def ensure_role(self, role: str, wanted: _Grants) -> None:
         """Create a role if it does not exist, and give it exactly these permissions."""
         if role not in (await self.call("RoleList")).roles:
             await self.call("RoleAdd", name=role)

@@ -14,26 +14,26 @@ from typing import Any, Final
 import grpc
 
 from cilia.concurrency.backoff import Backoff
-from cilia.concurrency.tempo import next_beat
+from cilia.concurrency.lease_timing import next_tick
 from cilia.errors import Unavailable
 from cilia.kvstore.channel import OLD_PERMISSIONS, Channel, is_stale_token
-from cilia.kvstore.errors import TOO_MUCH, Compacted, KvstoreRefused
+from cilia.kvstore.errors import TOO_LARGE, Compacted, KvstoreRefused
 from cilia.kvstore.operations import Event, Record, prefix_end
 from cilia.kvstore.schema import message
 
 log = logging.getLogger(__name__)
 
 _DELETE: Final = 1  # mvccpb.Event.EventType
-FIRST_PAUSE_SECONDS: Final = 0.05
-MAX_PAUSE_SECONDS: Final = 1.0
-SILENCE_SECONDS: Final = 0.5
+FIRST_DELAY_SECONDS: Final = 0.05
+MAX_DELAY_SECONDS: Final = 1.0
+IDLE_SECONDS: Final = 0.5
 """Idle time after which a stream is probed with a progress request."""
-RELAXED_SILENCE_SECONDS: Final = 5.0
-"""Idle time before the first probe in a relaxed replica (:mod:`cilia.concurrency.tempo`)."""
-QUESTIONS: Final = 3
+RELAXED_IDLE_SECONDS: Final = 5.0
+"""Idle time before the first probe in a relaxed replica (:mod:`cilia.concurrency.lease_timing`)."""
+MAX_PROBES: Final = 3
 """Number of unanswered probes after which a stream is considered hung."""
-_NOW: Final = 0  # start revision of a watch that begins with the next change
-_ASKED_FOR: Final = -1  # watch id of answers to WatchProgressRequest
+_CURRENT_REVISION: Final = 0  # start revision of a watch that begins with the next change
+_PROGRESS_WATCH_ID: Final = -1  # watch id of answers to WatchProgressRequest
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,9 +48,9 @@ class Batch:
     resumed: bool = False
     """The stream was reopened after a failure, so etcd may have been restored in the meantime."""
 
-    def told(self, base: int) -> "Batch":
+    def with_offset(self, base: int) -> "Batch":
         """Return the batch with ``base``, the current history's offset, added to its revisions."""
-        events = tuple(Event(event.record.told(base), event.removed) for event in self.events)
+        events = tuple(Event(event.record.with_offset(base), event.removed) for event in self.events)
         return Batch(self.revision + base, events, self.resumed)
 
 
@@ -68,13 +68,13 @@ async def watch(
         Compacted: The next revision was compacted, so the caller must read everything again.
         KvstoreRefused, NotAuthorised: etcd rejected the watch.
     """
-    backoff, resumed = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS), False
+    backoff, resumed = Backoff(FIRST_DELAY_SECONDS, MAX_DELAY_SECONDS), False
     while True:
         token = channel.token
         try:
             async with (
-                _open(channel, prefix, start) as stream,
-                aclosing(_batches(channel, stream, start, is_relaxed=is_relaxed)) as batches,
+                _open_stream(channel, prefix, start) as stream,
+                aclosing(_read_batches(channel, stream, start, is_relaxed=is_relaxed)) as batches,
             ):
                 if resumed:
                     yield Batch(start - 1, (), resumed=True)
@@ -84,16 +84,16 @@ async def watch(
                     backoff.reset()
                     yield batch
         except (grpc.aio.AioRpcError, Unavailable) as error:
-            failure = channel.translate(error, "Watch") if isinstance(error, grpc.aio.AioRpcError) else error
+            failure = channel.translate_error(error, "Watch") if isinstance(error, grpc.aio.AioRpcError) else error
             if not isinstance(failure, Unavailable):
                 raise failure from error
             log.debug("watch of %s resumes at revision %d: %s", prefix, start, failure)
         except _Cancelled as cancelled:
             if token and is_stale_token(cancelled.reason):
-                await _renew(channel, token)
+                await _renew_token(channel, token)
             elif OLD_PERMISSIONS not in cancelled.reason:
-                raise channel.refusal("Watch", "CANCELLED", cancelled.reason) from None
-        await backoff.pause()
+                raise channel.error_for("Watch", "CANCELLED", cancelled.reason) from None
+        await backoff.sleep()
 
 
 async def watch_once(channel: Channel, prefix: str, start: int, patience: int = 1) -> AsyncGenerator[Batch, None]:
@@ -111,16 +111,16 @@ async def watch_once(channel: Channel, prefix: str, start: int, patience: int = 
     """
     try:
         async with (
-            _open(channel, prefix, start) as stream,
-            aclosing(_batches(channel, stream, start, patience)) as batches,
+            _open_stream(channel, prefix, start) as stream,
+            aclosing(_read_batches(channel, stream, start, patience)) as batches,
         ):
             yield Batch(start - 1, ())
             async for batch in batches:
                 yield batch
     except grpc.aio.AioRpcError as error:
-        raise channel.translate(error, "Watch") from error
+        raise channel.translate_error(error, "Watch") from error
     except _Cancelled as cancelled:
-        raise channel.refusal("Watch", "CANCELLED", cancelled.reason) from None
+        raise channel.error_for("Watch", "CANCELLED", cancelled.reason) from None
 
 
 class _Cancelled(Exception):
@@ -131,7 +131,7 @@ class _Cancelled(Exception):
         self.reason = reason
 
 
-async def _renew(channel: Channel, token: str) -> None:
+async def _renew_token(channel: Channel, token: str) -> None:
     try:
         await channel.authenticate(token)
     except Unavailable as error:
@@ -139,7 +139,7 @@ async def _renew(channel: Channel, token: str) -> None:
 
 
 @asynccontextmanager
-async def _open(channel: Channel, prefix: str, start: int) -> AsyncIterator[Any]:
+async def _open_stream(channel: Channel, prefix: str, start: int) -> AsyncIterator[Any]:
     """Open a stream that has all events from ``start`` on, and that replies to progress requests.
 
     From 3.4.38, 3.5.22 and 3.6.2 on, etcd ignores progress requests until it has reached a watch's
@@ -148,16 +148,16 @@ async def _open(channel: Channel, prefix: str, start: int) -> AsyncIterator[Any]
     revision in its confirmation, so it misses nothing if that revision is before ``start``. It may
     deliver earlier events, which the caller must skip.
     """
-    async with _create(channel, prefix, _NOW) as (stream, revision):
-        if revision < start or start == _NOW:
+    async with _create_watch(channel, prefix, _CURRENT_REVISION) as (stream, revision):
+        if revision < start or start == _CURRENT_REVISION:
             yield stream
             return
-    async with _create(channel, prefix, start) as (stream, _):
+    async with _create_watch(channel, prefix, start) as (stream, _):
         yield stream
 
 
 @asynccontextmanager
-async def _create(channel: Channel, prefix: str, start: int) -> AsyncIterator[tuple[Any, int]]:
+async def _create_watch(channel: Channel, prefix: str, start: int) -> AsyncIterator[tuple[Any, int]]:
     """Open a stream with one watch. Yield it with the revision at which etcd confirmed it."""
     endpoint, stream = channel.open_stream("Watch/Watch", "WatchRequest", "WatchResponse")
     create = message("WatchCreateRequest")(
@@ -167,33 +167,33 @@ async def _create(channel: Channel, prefix: str, start: int) -> AsyncIterator[tu
         async with asyncio.timeout(channel.timeout_seconds):
             await stream.write(message("WatchRequest")(create_request=create))
             created = await stream.read()
-            _check(created, start)
+            _check_response(created, start)
         yield stream, created.header.revision
     except grpc.aio.AioRpcError:
-        channel.leave_endpoint(endpoint)
+        channel.fail_over(endpoint)
         raise
     except TimeoutError:
-        channel.leave_endpoint(endpoint)
-        raise Unavailable(channel.who, f"the watch was not confirmed within {channel.timeout_seconds:g} s") from None
+        channel.fail_over(endpoint)
+        raise Unavailable(channel.label, f"the watch was not confirmed within {channel.timeout_seconds:g} s") from None
     finally:
         stream.cancel()
 
 
-async def _batches(
+async def _read_batches(
     channel: Channel, stream: Any, start: int, patience: int = 1, *, is_relaxed: Callable[[], bool] = lambda: False
 ) -> AsyncGenerator[Batch, None]:
     fragments: list[Any] = []
     size = 0
     while True:
-        response = await _read(stream, patience, is_relaxed=is_relaxed())
-        _check(response, start)
-        if response.watch_id == _ASKED_FOR:
+        response = await _read_response(stream, patience, is_relaxed=is_relaxed())
+        _check_response(response, start)
+        if response.watch_id == _PROGRESS_WATCH_ID:
             yield Batch(start - 1, ())
             continue
         fragments.extend(response.events)
         size = size + response.ByteSize() if response.fragment else 0
         if size > channel.most_bytes:
-            raise KvstoreRefused("Watch", TOO_MUCH, f"one watch response has more than {channel.most_bytes:,} bytes")
+            raise KvstoreRefused("Watch", TOO_LARGE, f"one watch response has more than {channel.most_bytes:,} bytes")
         if response.fragment:
             continue
         events = tuple(Event(Record.read(event.kv), event.type == _DELETE) for event in fragments)
@@ -204,7 +204,7 @@ async def _batches(
             start = revision + 1
 
 
-async def _read(stream: Any, patience: int = 1, *, is_relaxed: bool = False) -> Any:
+async def _read_response(stream: Any, patience: int = 1, *, is_relaxed: bool = False) -> Any:
     """Return the next response of a stream, and probe the stream while it is idle.
 
     Raises:
@@ -212,14 +212,14 @@ async def _read(stream: Any, patience: int = 1, *, is_relaxed: bool = False) -> 
     """
     reading, now = asyncio.ensure_future(stream.read()), asyncio.get_running_loop().time()
     try:
-        for asked in range(QUESTIONS):
-            seconds = next_beat(now, RELAXED_SILENCE_SECONDS) - now if is_relaxed and not asked else SILENCE_SECONDS
+        for asked in range(MAX_PROBES):
+            seconds = next_tick(now, RELAXED_IDLE_SECONDS) - now if is_relaxed and not asked else IDLE_SECONDS
             await asyncio.wait((reading,), timeout=seconds)
             if reading.done():
                 return await reading
-            async with asyncio.timeout(SILENCE_SECONDS * patience):
+            async with asyncio.timeout(IDLE_SECONDS * patience):
                 await stream.write(message("WatchRequest")(progress_request=message("WatchProgressRequest")()))
-        await asyncio.wait((reading,), timeout=SILENCE_SECONDS * (patience * (QUESTIONS + 1) - QUESTIONS))
+        await asyncio.wait((reading,), timeout=IDLE_SECONDS * (patience * (MAX_PROBES + 1) - MAX_PROBES))
         if reading.done():
             return await reading
     except TimeoutError:
@@ -231,7 +231,7 @@ async def _read(stream: Any, patience: int = 1, *, is_relaxed: bool = False) -> 
     raise Unavailable("etcd", "the watch stopped responding")
 
 
-def _check(response: Any, start: int) -> None:
+def _check_response(response: Any, start: int) -> None:
     if response is grpc.aio.EOF:
         raise Unavailable("etcd", "the watch ended")
     if response.canceled:

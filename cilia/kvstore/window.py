@@ -8,16 +8,16 @@ because the ranges are contiguous.
 
 from typing import Any, Final
 
-CHEAP_KEYS: Final = 20_000
+FULL_RANGE_KEYS: Final = 20_000
 """Number of remaining keys up to which a request covers all of them."""
-GROWTH: Final = 4
+GROWTH_FACTOR: Final = 4
 MAX_MISSES: Final = 16
 """Number of consecutive sparse ranges after which a request covers all remaining keys."""
 KEY_BYTES: Final = 512
 """Number of leading bytes of a key that are used to convert it to an integer."""
 
 
-class Window:
+class RangeWindow:
     """The range [``start``, ``end``) of the next request."""
 
     def __init__(self, start: bytes, end: bytes) -> None:
@@ -37,19 +37,19 @@ class Window:
         self._misses = 0 if response.more or 2 * len(kvs) > limit else self._misses + 1
         if response.more:
             # The denser half counts, because the other may span a gap such as that from 199 to 200.
-            first, middle, last = (_number(kvs[at].key) for at in (0, len(kvs) // 2, -1))
-            self._width = GROWTH * min(middle - first, last - middle)
+            first, middle, last = (_key_to_int(kvs[at].key) for at in (0, len(kvs) // 2, -1))
+            self._width = GROWTH_FACTOR * min(middle - first, last - middle)
         elif self._misses:
-            self._width *= GROWTH
+            self._width *= GROWTH_FACTOR
         self.end = self._predict_end()
         return True
 
     def _predict_end(self) -> bytes:
-        end = _number(self.start) + self._width
-        if self._remaining <= CHEAP_KEYS or self._misses > MAX_MISSES or self._width <= 0:
+        end = _key_to_int(self.start) + self._width
+        if self._remaining <= FULL_RANGE_KEYS or self._misses > MAX_MISSES or self._width <= 0:
             return self._final
-        return end.to_bytes(KEY_BYTES).rstrip(b"\0") if end < _number(self._final) else self._final
+        return end.to_bytes(KEY_BYTES).rstrip(b"\0") if end < _key_to_int(self._final) else self._final
 
 
-def _number(key: bytes) -> int:
+def _key_to_int(key: bytes) -> int:
     return int.from_bytes(key[:KEY_BYTES].ljust(KEY_BYTES, b"\0"))

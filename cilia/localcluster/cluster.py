@@ -18,10 +18,10 @@ from cilia.localcluster import agent_client, processes
 from cilia.localcluster.credentials import make_credentials
 from cilia.localcluster.encryption import enable_encryption, require_wireguard
 from cilia.localcluster.external_host import create_external_host, external_host_of, host_of
-from cilia.localcluster.health import find_problem, wait_until_acquainted, wait_until_healthy
-from cilia.localcluster.layout import SEATS, Families, Layout, check_replicas, netns_path, node_addresses, node_names
+from cilia.localcluster.health import find_problem, wait_until_healthy, wait_until_routable
+from cilia.localcluster.layout import INDEXES, Families, Layout, check_replicas, netns_path, node_addresses, node_names
 from cilia.localcluster.machine import Machine
-from cilia.localcluster.mounts import detach_below
+from cilia.localcluster.mounts import unmount_below
 from cilia.localcluster.namespaces import delete_namespace, namespaces_of
 from cilia.localcluster.pod import Pod, create_pod
 from cilia.localcluster.procfs import marked_pids, start_time
@@ -46,13 +46,13 @@ class ClusterExists(Failure):
         super().__init__(f"cluster {name!r} already exists; 'cilia cluster down --name {name}' removes it")
 
 
-class NoSeat(Failure):
+class UnderlayFull(Failure):
     """The shared underlay has no free address range for another cluster."""
 
     exit_code = 2
 
     def __init__(self, name: str) -> None:
-        super().__init__(f"cannot add cluster {name!r}: a local mesh has at most {len(SEATS)} clusters")
+        super().__init__(f"cannot add cluster {name!r}: a local mesh has at most {len(INDEXES)} clusters")
 
 
 class NoSuchProcess(Failure):
@@ -122,14 +122,14 @@ class LocalCluster:
 
         Raises:
             ClusterExists: The name is in use.
-            BadNodeCount, BadReplicaCount, NoSeat: A number is out of range.
+            BadNodeCount, BadReplicaCount, UnderlayFull: A number is out of range.
             NotHealthy, ProgramMissing, NetworkFailed, CannotEncrypt: The cluster failed to start.
         """
         _check_requirements(name, replicas, encrypt=encrypt)
-        cluster = cls(_plan(name, nodes, beside), forks=forks)
+        cluster = cls(_initial_state(name, nodes, beside), forks=forks)
         layout, members = cluster.layout, cluster.state.nodes
-        agent_settings = families.pools | (_barred(layout) if bars_hub else {}) | dict(agent_settings)
-        service_settings = _complete(layout, service_settings, hubble, bars_hub=bars_hub, can_mesh=can_mesh)
+        agent_settings = families.pools | (_blocked_addresses(layout) if bars_hub else {}) | dict(agent_settings)
+        service_settings = _complete_settings(layout, service_settings, hubble, bars_hub=bars_hub, can_mesh=can_mesh)
         with cluster._starting():
             pki = cluster._make_credentials() if secure else None
             processes.write_nats_config(layout, pki)
@@ -144,7 +144,7 @@ class LocalCluster:
     @contextmanager
     def _starting(self) -> Iterator[None]:
         """Claim the cluster's name, and remove the cluster if the block fails."""
-        _claim(self.layout)
+        _claim_name(self.layout)
         try:
             self.state.save()
             yield
@@ -189,11 +189,11 @@ class LocalCluster:
             started = {
                 name: processes.start(self.layout, name, *command, forks=self._forks) for name, command in group.items()
             }
-            self._remember(started)
+            self._save_processes(started)
             wait_until_healthy(self.layout, started, timeout_seconds=timeout_seconds, progress=progress)
             if group is ground and self.state.credentials:
-                processes.authorize(self.layout)
-        wait_until_acquainted(self.layout, [node.name for node in self.state.nodes], timeout_seconds=timeout_seconds)
+                processes.authorize_etcd(self.layout)
+        wait_until_routable(self.layout, [node.name for node in self.state.nodes], timeout_seconds=timeout_seconds)
 
     def neighbours(self) -> list["LocalCluster"]:
         """Return the other clusters that share this cluster's underlay."""
@@ -210,10 +210,10 @@ class LocalCluster:
             for name, command in self.state.mesh_commands.items()
             if name not in self.state.processes
         }
-        self._remember(started)
+        self._save_processes(started)
         wait_until_healthy(self.layout, started, timeout_seconds=STARTUP_SECONDS, progress=progress)
 
-    def _remember(self, started: dict[str, StartedProcess]) -> None:
+    def _save_processes(self, started: dict[str, StartedProcess]) -> None:
         self.state = replace(self.state, processes=self.state.processes | started)
         self.state.save()
 
@@ -266,7 +266,7 @@ class LocalCluster:
         flags = tuple(part for flag, value in settings.items() for part in (f"--{flag}", value))
         command = prefix + old.command + flags
         new = processes.start(self.layout, name, old.namespace, command, forks=self._forks)
-        self._remember({name: replace(new, command=old.command)})
+        self._save_processes({name: replace(new, command=old.command)})
         self.reconfigured = self.reconfigured - {name} if command == old.command else self.reconfigured | {name}
         if wait:
             wait_until_healthy(self.layout, {name: new}, timeout_seconds=STARTUP_SECONDS)
@@ -283,7 +283,7 @@ class LocalCluster:
             NotHealthy: A process did not become healthy.
         """
         for name in names:
-            processes.end([self.process(name)])
+            processes.terminate([self.process(name)])
             self.start(name, wait=False)
         started = {name: self.process(name) for name in names}
         wait_until_healthy(self.layout, started, timeout_seconds=STARTUP_SECONDS, progress=progress)
@@ -363,7 +363,7 @@ class LocalCluster:
             )
             for pod in pods
         }
-        self._remember(started)
+        self._save_processes(started)
         wait_until_healthy(self.layout, started, timeout_seconds=STARTUP_SECONDS)
 
     @contextmanager
@@ -378,7 +378,7 @@ class LocalCluster:
         """Stop all processes, and remove namespaces, pins and files. Missing parts are ignored."""
         for pod in self.pods:
             pod.close()
-        processes.end(self.state.processes.values())
+        processes.terminate(self.state.processes.values())
         remove(self.layout)
 
 
@@ -395,11 +395,11 @@ def _check_requirements(name: str, replicas: int, *, encrypt: bool) -> None:
         require_wireguard(name)
 
 
-def _barred(layout: Layout, flag: str = "barred") -> dict[str, str]:
+def _blocked_addresses(layout: Layout, flag: str = "barred") -> dict[str, str]:
     return {flag: ",".join(map(str, layout.hub_addresses))}
 
 
-def _complete(
+def _complete_settings(
     layout: Layout,
     given: processes.ServiceSettings,
     hubble: Mapping[str, str] | None,
@@ -413,18 +413,18 @@ def _complete(
         implied["identity"] = {"cluster-id": str(layout.seat + 1)}
         implied[processes.MESH] = {"node-networks": ",".join(layout.node_networks)}
     if bars_hub:
-        implied["policy"] = _barred(layout)
+        implied["policy"] = _blocked_addresses(layout)
     if hubble is not None:
-        implied["hubble"] = (_barred(layout, "history-barred") if bars_hub else {}) | dict(hubble)
+        implied["hubble"] = (_blocked_addresses(layout, "history-barred") if bars_hub else {}) | dict(hubble)
     return {service: {**implied.get(service, {}), **given.get(service, {})} for service in (*implied, *given)}
 
 
-def _plan(name: str, nodes: int, beside: LocalCluster | None) -> ClusterState:
+def _initial_state(name: str, nodes: int, beside: LocalCluster | None) -> ClusterState:
     """Return the state of a cluster that has no process yet."""
     underlay = beside.state.underlay if beside else secrets.token_hex(8)
-    free = set(SEATS) - {state.seat for state in states_on(underlay)} if beside else {0}
+    free = set(INDEXES) - {state.seat for state in states_on(underlay)} if beside else {0}
     if not free:
-        raise NoSeat(name)
+        raise UnderlayFull(name)
     layout = Layout(name, min(free))
     members = tuple(
         UnderlayNode(node, *map(str, node_addresses(index, layout.seat)))
@@ -433,7 +433,7 @@ def _plan(name: str, nodes: int, beside: LocalCluster | None) -> ClusterState:
     return ClusterState(name, layout.nats, layout.hub, layout.etcd, members, underlay=underlay, seat=layout.seat)
 
 
-def _claim(layout: Layout) -> None:
+def _claim_name(layout: Layout) -> None:
     """Reserve the cluster's name by creating its directory. Only one concurrent caller succeeds.
 
     Raises:
@@ -453,10 +453,10 @@ def remove(layout: Layout) -> None:
     for _ in range(3):  # until they end, an agent may start cilia-proxy, and that may start Envoy
         if not (left := marked_pids(layout.name)):
             break
-        processes.end([StartedProcess((), "", pid, start_time(pid) or 0) for pid in left], grace_seconds=0.5)
+        processes.terminate([StartedProcess((), "", pid, start_time(pid) or 0) for pid in left], grace_seconds=0.5)
     for namespace in namespaces_of(layout):
         delete_namespace(namespace)
-    detach_below(layout.directory)
+    unmount_below(layout.directory)
     for directory in (layout.pins, layout.directory):
         shutil.rmtree(directory, ignore_errors=True)
         with suppress(OSError):  # other clusters still use it

@@ -4,9 +4,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from cilia.contracts.principals import Principal, Role
-from cilia.net.tls import AUTHORITIES, CERTIFICATE, KEY
+from cilia.net.tls import CA_FILE, CERTIFICATE, KEY
 from cilia.pki.authority import ETCD_CLIENT
-from cilia.pki.directory import REVOKED, PkiDirectory, read_principals
+from cilia.pki.directory import CRL_FILE, PkiDirectory, read_principals
 
 
 def make_credentials(path: Path, cluster: str, *names: str, hosts: tuple[str, ...] = ("127.0.0.1",)) -> PkiDirectory:
@@ -23,8 +23,8 @@ def etcd_options(pki: PkiDirectory) -> tuple[str, ...]:
         "--client-cert-auth",
         f"--client-cert-allowed-hostname={ETCD_CLIENT}",
         "--enable-grpc-gateway=false",
-        f"--trusted-ca-file={credentials / AUTHORITIES}",
-        f"--client-crl-file={credentials / REVOKED}",
+        f"--trusted-ca-file={credentials / CA_FILE}",
+        f"--client-crl-file={credentials / CRL_FILE}",
         f"--cert-file={credentials / CERTIFICATE}",
         f"--key-file={credentials / KEY}",
     )

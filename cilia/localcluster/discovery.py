@@ -14,7 +14,7 @@ from cilia.net.netns import DIRECTORY as NAMESPACES
 
 STATE_DIRECTORY: Final = Path("/run/cilia")
 STATE_FILE: Final = "cluster.json"
-_NAME: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?")
+_NAME_RE: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?")
 
 
 class BadClusterName(Failure):
@@ -46,7 +46,7 @@ class DamagedStateFile(Failure):
         super().__init__(f"{path} is damaged: {reason}; 'cilia cluster down --name {name}' removes the cluster")
 
 
-class Ambiguous(Failure):
+class AmbiguousCluster(Failure):
     """Several local clusters are running, and the command does not select one."""
 
     exit_code = 2
@@ -70,13 +70,13 @@ def require_root(what: str = "a local cluster") -> None:
         raise NeedsRoot(what)
 
 
-class _Guarded(Struct, frozen=True, kw_only=True):
+class _SecurityState(Struct, frozen=True, kw_only=True):
     credentials: str = ""
     """Directory with the credentials of the user who started the cluster; empty without TLS."""
     format_version: int = FORMAT_VERSION
 
 
-class LocalClusterAddress(_Guarded, frozen=True):
+class LocalClusterAddress(_SecurityState, frozen=True):
     """Address of a local cluster, from its state file."""
 
     name: str
@@ -101,7 +101,7 @@ def state_directory(name: str) -> Path:
     Raises:
         BadClusterName: The name is invalid.
     """
-    if not _NAME.fullmatch(name):
+    if not _NAME_RE.fullmatch(name):
         raise BadClusterName(name)
     return STATE_DIRECTORY / name
 
@@ -166,6 +166,6 @@ def find_cluster(name: str | None) -> LocalClusterAddress:
     wanted = name or os.environ.get("CILIA_CLUSTER")
     names = cluster_names()
     if not wanted and len(names) > 1:
-        raise Ambiguous(names)
+        raise AmbiguousCluster(names)
     found = wanted or (names[0] if names else "local")
     return read_state(found, LocalClusterAddress)

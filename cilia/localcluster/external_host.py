@@ -25,7 +25,7 @@ PREFIX: Final = 24
 IPV6: Final = IPv6Address("2001:db8:100::10")
 ROUTER_IPV6: Final = IPv6Address("2001:db8:100::1")
 PREFIX_IPV6: Final = 64
-PORT: Final = "to-world"
+BRIDGE_PORT: Final = "to-world"
 
 
 def create_external_host(layout: Layout, nodes: Sequence[UnderlayNode]) -> None:
@@ -39,10 +39,10 @@ def create_external_host(layout: Layout, nodes: Sequence[UnderlayNode]) -> None:
     ip(
         f"-n {hub}",
         [
-            f"link add {PORT} type veth peer name eth0 netns {world}",
-            f"addr add {ROUTER}/{PREFIX} dev {PORT}",
-            f"addr add {ROUTER_IPV6}/{PREFIX_IPV6} dev {PORT} nodad",
-            f"link set {PORT} up",
+            f"link add {BRIDGE_PORT} type veth peer name eth0 netns {world}",
+            f"addr add {ROUTER}/{PREFIX} dev {BRIDGE_PORT}",
+            f"addr add {ROUTER_IPV6}/{PREFIX_IPV6} dev {BRIDGE_PORT} nodad",
+            f"link set {BRIDGE_PORT} up",
         ],
     )
     ip(
@@ -56,10 +56,10 @@ def create_external_host(layout: Layout, nodes: Sequence[UnderlayNode]) -> None:
         ],
     )
     for node in nodes:
-        route_by_hub(layout, node)
+        add_default_routes(layout, node)
 
 
-def route_by_hub(layout: Layout, node: UnderlayNode) -> None:
+def add_default_routes(layout: Layout, node: UnderlayNode) -> None:
     """Add a node's default routes through the hub namespace."""
     ip(f"-n {layout.namespace(node.name)}", [f"route add default via {hub}" for hub in layout.hub_addresses])
 

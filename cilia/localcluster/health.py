@@ -74,7 +74,7 @@ def wait_until_healthy(
         time.sleep(0.05)
 
 
-def wait_until_acquainted(layout: Layout, nodes: Collection[str], *, timeout_seconds: float) -> None:
+def wait_until_routable(layout: Layout, nodes: Collection[str], *, timeout_seconds: float) -> None:
     """Wait until every node can route to all other nodes' pods. Agents report ready before that.
 
     Raises:
@@ -82,7 +82,7 @@ def wait_until_acquainted(layout: Layout, nodes: Collection[str], *, timeout_sec
     """
     deadline = time.monotonic() + timeout_seconds
     pending = set(nodes)
-    while pending := {node for node in pending if not _knows(layout, node, len(nodes))}:
+    while pending := {node for node in pending if not _knows_all_nodes(layout, node, len(nodes))}:
         if time.monotonic() > deadline:
             raise NotHealthy(
                 dict.fromkeys(pending, "its agent has not yet set up routing to all other nodes"),
@@ -91,7 +91,7 @@ def wait_until_acquainted(layout: Layout, nodes: Collection[str], *, timeout_sec
         time.sleep(0.02)
 
 
-def _knows(layout: Layout, node: str, nodes: int) -> bool:
+def _knows_all_nodes(layout: Layout, node: str, nodes: int) -> bool:
     try:
         status = call(layout.agent_socket(node), AGENT_STATUS, Empty(), timeout_seconds=_TIMEOUT_SECONDS)
     except (AgentUnreachable, Refused):
@@ -105,31 +105,31 @@ def _last_line(log: Path) -> str:
     return lines[-1] if lines else "nothing"
 
 
-def _open(namespace: str) -> socket.socket:
+def _open_socket(namespace: str) -> socket.socket:
     with inside(netns_path(namespace)):
         opened = socket.socket()
     opened.settimeout(_TIMEOUT_SECONDS)
     return opened
 
 
-def _split(address: str) -> tuple[str, int]:
+def _split_address(address: str) -> tuple[str, int]:
     host, _, port = address.rpartition(":")
     return host, int(port)
 
 
 def _find_connect_problem(namespace: str, address: str) -> str:
-    with closing(_open(namespace)) as probe:
+    with closing(_open_socket(namespace)) as probe:
         try:
-            probe.connect(_split(address))
+            probe.connect(_split_address(address))
         except OSError as error:
             return f"{address}: {error}"
     return ""
 
 
 def _find_http_problem(namespace: str, address: str) -> str:
-    with closing(_open(namespace)) as probe:
+    with closing(_open_socket(namespace)) as probe:
         try:
-            probe.connect(_split(address))
+            probe.connect(_split_address(address))
             probe.sendall(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
             head, _, body = probe.recv(4096).decode(errors="replace").partition("\r\n\r\n")
         except OSError as error:

@@ -9,7 +9,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from socketserver import TCPServer
 
 
-class Answer(BaseHTTPRequestHandler):
+class RequestHandler(BaseHTTPRequestHandler):
     """Handles HTTP requests."""
 
     protocol_version = "HTTP/1.1"
@@ -38,4 +38,4 @@ class Server(ThreadingHTTPServer):
 
 
 if __name__ == "__main__":
-    Server(("::", int(sys.argv[2])), Answer).serve_forever()
+    Server(("::", int(sys.argv[2])), RequestHandler).serve_forever()

@@ -19,7 +19,7 @@ MAX_NODES: Final = 200
 MAX_REPLICAS: Final = 5
 HUB_IPV6: Final = IPv6Address("fd00:31::1")
 UNDERLAY_IPV6_PREFIX: Final = 64
-SEATS: Final = range(10)
+INDEXES: Final = range(10)
 """Indexes of the clusters that share an underlay. The addresses above belong to index 0."""
 
 

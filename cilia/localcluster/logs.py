@@ -15,13 +15,13 @@ def read_logs(logs: Mapping[str, Path], *, tail: int | None, follow: bool) -> It
     with ExitStack() as stack:
         opened = {name: stack.enter_context(path.open("rb")) for name, path in logs.items()}
         for name, log in opened.items():
-            yield from ((name, line) for line in deque(_whole_lines(log), tail))
+            yield from ((name, line) for line in deque(_complete_lines(log), tail))
         while follow:
             time.sleep(POLL_SECONDS)
-            yield from ((name, line) for name, log in opened.items() for line in _whole_lines(log))
+            yield from ((name, line) for name, log in opened.items() for line in _complete_lines(log))
 
 
-def _whole_lines(log: BinaryIO) -> Iterator[str]:
+def _complete_lines(log: BinaryIO) -> Iterator[str]:
     while (line := log.readline()).endswith(b"\n"):
         yield line[:-1].decode(errors="replace")
     log.seek(log.tell() - len(line))

@@ -4,7 +4,7 @@ import subprocess
 from pathlib import Path
 
 
-def detach_below(directory: Path) -> None:
+def unmount_below(directory: Path) -> None:
     """Thaw and unmount every file system below a directory."""
     mounted = [line.split()[1] for line in Path("/proc/mounts").read_text().splitlines()]
     for path in mounted:

@@ -24,7 +24,7 @@ def set_offload(device: str, offload: Offload, *, is_on: bool) -> None:
         ioctl(control, SIOCETHTOOL, struct.pack("16sP16x", device.encode(), value.buffer_info()[0]))
 
 
-def serve_xdp_peer(device: str) -> None:
+def configure_xdp_peer(device: str) -> None:
     """Configure a veth whose peer runs XDP.
 
     GRO lets the veth receive the frames that XDP transmits. Checksum offload is turned off, so that

@@ -21,7 +21,7 @@ from cilia.localcluster.credentials import etcd_options
 from cilia.localcluster.discovery import token_file
 from cilia.localcluster.encryption import wireguard_environment
 from cilia.localcluster.layout import Layout, netns_path
-from cilia.localcluster.procfs import cluster_mark, is_running, start_time
+from cilia.localcluster.procfs import cluster_env_marker, is_running, start_time
 from cilia.localcluster.programs import find_program, local_environment, run_cilia
 from cilia.localcluster.state import StartedProcess, UnderlayNode
 from cilia.pki.directory import NATS_CONFIG, PkiDirectory
@@ -60,7 +60,7 @@ fork_module: Callable[[tuple[str, ...], Mapping[str, str], Path, int], tuple[int
 """Takes a command, environment, namespace and output; returns the PID and its wait function."""
 
 
-class EtcdOpen(Failure):
+class EtcdAuthFailed(Failure):
     """etcd's users could not be created."""
 
     def __init__(self, reason: str) -> None:
@@ -86,7 +86,7 @@ def commands(
     """
     hub, address = layout.hub, str(layout.hub_address)
     found: dict[str, tuple[str, tuple[str, ...]]] = {
-        "etcd": (hub, _etcd(layout, pki)),
+        "etcd": (hub, _etcd_command(layout, pki)),
         "nats": (hub, (find_program("nats-server"), "-a", address, "-p", "4222", "-c", str(layout.nats_config))),
     }
     numbers, optional = range(1, replicas + 1), service_settings.keys() & {MESH}
@@ -102,11 +102,11 @@ def commands(
     if "hubble" in service_settings:
         found["service/hubble-1"] = (
             hub,
-            _hubble(layout, _credentials(pki, "hubble", "nats") | {**service_settings["hubble"]}),
+            _hubble_command(layout, _credentials(pki, "hubble", "nats") | {**service_settings["hubble"]}),
         )
     for node in nodes:
         settings = _credentials(pki, f"agent.{node.name}", "nats") | dict(agent_settings)
-        found[f"agent/{node.name}"] = (layout.namespace(node.name), _agent(layout, node, settings))
+        found[f"agent/{node.name}"] = (layout.namespace(node.name), _agent_command(layout, node, settings))
     if otlp:
         reporting = ("--telemetry-otlp-endpoint", otlp)
         for name in found.keys() - {"etcd", "nats"}:
@@ -127,18 +127,18 @@ def write_nats_config(layout: Layout, pki: PkiDirectory | None) -> None:
     layout.nats_config.write_text(f"max_payload: {MAX_PAYLOAD_BYTES}\n{pings}{include}")
 
 
-def authorize(layout: Layout) -> None:
+def authorize_etcd(layout: Layout) -> None:
     """Create the components' users and permissions in etcd.
 
     Raises:
-        EtcdOpen: ``cilia pki authorize`` failed.
+        EtcdAuthFailed: ``cilia pki authorize`` failed.
     """
     in_hub = ("nsenter", f"--net={netns_path(layout.hub)}")
     result = run_cilia(
         layout.name, "pki", "authorize", layout.etcd, "--directory", str(layout.credentials), wrapper=in_hub
     )
     if result.returncode:
-        raise EtcdOpen(result.stderr.strip())
+        raise EtcdAuthFailed(result.stderr.strip())
 
 
 def start(
@@ -154,7 +154,7 @@ def start(
     log = layout.log(name)
     log.parent.mkdir(parents=True, exist_ok=True)
     root = str(Path(cilia.__file__).parent.parent)
-    environment = local_environment() | cluster_mark(layout.name) | {"PYTHONPATH": root, "PYTHONUNBUFFERED": "1"}
+    environment = local_environment() | cluster_env_marker(layout.name) | {"PYTHONPATH": root, "PYTHONUNBUFFERED": "1"}
     if name.startswith("agent/"):
         environment = wireguard_environment() | environment
     with log.open("ab") as output:
@@ -175,7 +175,7 @@ def start(
     return StartedProcess(command, namespace, process.pid, start_time(process.pid) or 0)
 
 
-def end(processes: Iterable[StartedProcess], *, grace_seconds: float = GRACE_SECONDS) -> None:
+def terminate(processes: Iterable[StartedProcess], *, grace_seconds: float = GRACE_SECONDS) -> None:
     """Send SIGTERM to all processes, and SIGKILL to those that outlast the grace period."""
     ending = list(processes)
     waiting = [process for process in ending if is_running(process)]
@@ -231,7 +231,7 @@ def _signal(process: StartedProcess, number: signal.Signals) -> None:
             os.kill(process.pid, number)
 
 
-def _etcd(layout: Layout, pki: PkiDirectory | None) -> tuple[str, ...]:
+def _etcd_command(layout: Layout, pki: PkiDirectory | None) -> tuple[str, ...]:
     client, peer = f"{'https' if pki else 'http'}://{layout.etcd}", "http://127.0.0.1:2380"
     options = {
         "name": "one",
@@ -262,7 +262,7 @@ def _service(layout: Layout, service: str, replica: str, port: int, settings: Ma
     return tuple(command)
 
 
-def _hubble(layout: Layout, settings: Mapping[str, str]) -> tuple[str, ...]:
+def _hubble_command(layout: Layout, settings: Mapping[str, str]) -> tuple[str, ...]:
     command = [sys.executable, "-m", "services.hubble", "--cluster", layout.name, "--replica", "hubble-1"]
     command += ["--nats-urls", layout.nats, HEALTH_FLAG, f"{layout.hub_address}:{HUBBLE_METRICS_PORT}"]
     command += ["--api-listen", layout.hubble_api]
@@ -270,7 +270,7 @@ def _hubble(layout: Layout, settings: Mapping[str, str]) -> tuple[str, ...]:
     return (*command, *(part for name, value in settings.items() for part in (f"--{name}", value)))
 
 
-def _agent(layout: Layout, node: UnderlayNode, settings: Mapping[str, str]) -> tuple[str, ...]:
+def _agent_command(layout: Layout, node: UnderlayNode, settings: Mapping[str, str]) -> tuple[str, ...]:
     command = [sys.executable, "-m", "services.agent", "--cluster", layout.name, "--node", node.name]
     command += ["--ipv4", node.ipv4, "--ipv6", node.ipv6, "--nats-urls", layout.nats]
     command += ["--socket", str(layout.agent_socket(node.name))]

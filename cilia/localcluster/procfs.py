@@ -22,7 +22,7 @@ def is_running(process: StartedProcess) -> bool:
     return start_time(process.pid) == process.started
 
 
-def cluster_mark(name: str) -> dict[str, str]:
+def cluster_env_marker(name: str) -> dict[str, str]:
     """Return the environment variable that identifies a cluster's processes without a state
     file.
     """
@@ -34,7 +34,7 @@ def marked_pids(name: str) -> set[int]:
 
     Unrelated processes in the cluster's namespaces are not included.
     """
-    ((variable, value),) = cluster_mark(name).items()
+    ((variable, value),) = cluster_env_marker(name).items()
     wanted = f"{variable}={value}".encode()
     found = set()
     for entry in Path("/proc").iterdir():

@@ -15,7 +15,7 @@ from cilia.errors import Failure
 PACKAGES: Final = {"etcd": "etcd-server", "nats-server": "nats-server", "ip": "iproute2", "nsenter": "util-linux"}
 """Program -> its package in Debian and Ubuntu."""
 MIN_VERSIONS: Final = {"etcd": (3, 4), "nats-server": (2, 10)}
-_TRIXIE: Final = r"""  cd /etc/apt
+_TRIXIE_SETUP: Final = r"""  cd /etc/apt
   echo 'deb http://deb.debian.org/debian trixie main' \
     >sources.list.d/trixie.list
   printf 'Package: *\nPin: release n=trixie\nPin-Priority: 1\n' \
@@ -31,7 +31,7 @@ class ProgramMissing(Failure):
 
     def __init__(self, problems: dict[str, str]) -> None:
         reasons = "; ".join(f"{program} {problem}" for program, problem in problems.items())
-        super().__init__(f"cannot start a local cluster: {reasons}. {_advice(list(problems))}")
+        super().__init__(f"cannot start a local cluster: {reasons}. {_install_advice(list(problems))}")
 
 
 def find_program(name: str) -> str:
@@ -84,12 +84,12 @@ def _find_problem(name: str) -> str:
     return ""
 
 
-def _advice(programs: list[str]) -> str:
+def _install_advice(programs: list[str]) -> str:
     codename = ""
     with suppress(OSError):
         codename = platform.freedesktop_os_release().get("VERSION_CODENAME", "")
     command = f"apt-get install {' '.join(PACKAGES[name] for name in programs)}"
     if codename == "bookworm" and "nats-server" in programs:
         command = command.replace("nats-server", "nats-server/trixie")
-        return f"Debian 12's nats-server is too old, so take that package from Debian 13:\n{_TRIXIE}  {command}"
+        return f"Debian 12's nats-server is too old, so take that package from Debian 13:\n{_TRIXIE_SETUP}  {command}"
     return f"On Debian and Ubuntu, run: {command}"

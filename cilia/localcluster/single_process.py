@@ -7,7 +7,7 @@ from cilia.localcluster.layout import Layout
 from cilia.localcluster.processes import HEALTH_FLAG, SERVICES
 
 CONTROL_PLANE: Final = "service/control-plane"
-MERGED: Final = (*SERVICES, "hubble")
+MERGED_COMPONENTS: Final = (*SERVICES, "hubble")
 """mesh keeps its own process, because it starts only when another cluster is connected."""
 FIRST_HEALTH_PORT: Final = 9090
 
@@ -19,7 +19,7 @@ def merge_components(layout: Layout, commands: Commands, replicas: int) -> Comma
     rest = dict(commands)
     merged: Commands = {}
     for replica in range(1, replicas + 1):
-        names = [name for name in MERGED if f"service/{name}-{replica}" in rest]
+        names = [name for name in MERGED_COMPONENTS if f"service/{name}-{replica}" in rest]
         command = [sys.executable, "-m", "services.control_plane", "--components", ",".join(names)]
         command += [HEALTH_FLAG, f"{layout.hub_address}:{FIRST_HEALTH_PORT + replica - 1}"]
         for name in names:

@@ -21,7 +21,7 @@ def shell_environment(**more: str) -> dict[str, str]:
     return inherited | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "TERM": "xterm", **more}
 
 
-def type_in(
+def run_in_pty(
     line: str, columns: int, environment: Mapping[str, str], directory: Path = EXAMPLES.parent
 ) -> tuple[int, str]:
     """Run a shell command in a pseudo-terminal. Return its exit code and its combined output."""

@@ -8,19 +8,19 @@ from dataclasses import dataclass
 from typing import Final
 
 from cilia.localcluster.machine import Machine
-from cilia.reach.patience import patience
+from cilia.reach.timeouts import sliced_timeout
 
 POLL_SECONDS: Final = 0.02
 ATTEMPT_SECONDS: Final = 0.4
 """Timeout of one attempt, after which it counts as dropped. Delivery takes less than 1 ms."""
-SILENT_SECONDS: Final = 0.3
+NO_REPLY_SECONDS: Final = 0.3
 """Time to wait for replies at the end of a stream that has received none."""
-LATE_SECONDS: Final = 2.0
+LATE_REPLY_SECONDS: Final = 2.0
 """Time without further replies after which the missing packets count as lost."""
 
 
 @dataclass(slots=True)
-class Tally:
+class PacketCounts:
     """Counts of the packets or attempts that were sent, and of the replies."""
 
     sent: int = 0
@@ -47,17 +47,17 @@ class Tally:
         another CPU.
         """
         quiet_seconds, received = 0.0, self.received
-        while self.lost and quiet_seconds < (LATE_SECONDS if received else SILENT_SECONDS):
+        while self.lost and quiet_seconds < (LATE_REPLY_SECONDS if received else NO_REPLY_SECONDS):
             await asyncio.sleep(POLL_SECONDS)
             quiet_seconds = quiet_seconds + POLL_SECONDS if self.received == received else 0.0
             received = self.received
 
 
 @asynccontextmanager
-async def steady_udp(client: Machine, address: str, port: int, *, per_second: int = 500) -> AsyncIterator[Tally]:
+async def steady_udp(client: Machine, address: str, port: int, *, per_second: int = 500) -> AsyncIterator[PacketCounts]:
     """Send numbered datagrams to an echo server on one flow. The counts are final on exit."""
     loop = asyncio.get_running_loop()
-    tally = Tally()
+    tally = PacketCounts()
     seen: set[int] = set()
     opened = client.open_socket(socket.SOCK_DGRAM, to=address)
     opened.connect((address, port))
@@ -87,11 +87,11 @@ async def steady_udp(client: Machine, address: str, port: int, *, per_second: in
             tally.missing = tuple(number for number in range(tally.sent) if number not in seen)
 
 
-async def get(client: Machine, address: str, port: int, *, seconds: float = ATTEMPT_SECONDS) -> str | None:
+async def http_get(client: Machine, address: str, port: int, *, seconds: float = ATTEMPT_SECONDS) -> str | None:
     """Send an HTTP GET. Return the response body, or None on an error or a timeout."""
     with closing(client.open_socket(socket.SOCK_STREAM, to=address)) as opened:
         try:
-            async with patience(seconds):
+            async with sliced_timeout(seconds):
                 loop = asyncio.get_running_loop()
                 await loop.sock_connect(opened, (address, port))
                 await loop.sock_sendall(opened, b"GET / HTTP/1.1\r\nHost: pod\r\n\r\n")

@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from cilia.localcluster.layout import UNDERLAY_IPV6_PREFIX, UNDERLAY_PREFIX, Layout, netns_path
 from cilia.localcluster.namespaces import NetworkFailed, create_namespace, ip
-from cilia.localcluster.offloads import serve_xdp_peer
+from cilia.localcluster.offloads import configure_xdp_peer
 from cilia.localcluster.state import UnderlayNode
 from cilia.net.netns import inside
 
@@ -81,4 +81,4 @@ def prepare_for_xdp(layout: Layout, nodes: Sequence[UnderlayNode]) -> None:
     """Configure the bridge's ports so that the nodes' XDP programs work as on a physical link."""
     with inside(netns_path(layout.hub)):
         for node in nodes:
-            serve_xdp_peer(f"to-{node.name}")
+            configure_xdp_peer(f"to-{node.name}")

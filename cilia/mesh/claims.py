@@ -17,9 +17,9 @@ from cilia.contracts.names import LABEL_IN_WORDS, is_label
 MAX_NETWORKS: Final = 256
 """Maximum number of pod networks of a cluster, and of its node networks."""
 MIN_PREFIX_LENGTH: Final = {4: 8, 6: 16}
-SHOWN: Final = 80
+MAX_SHOWN_CHARS: Final = 80
 """Maximum number of characters of an invalid value that an error message quotes."""
-_ROUTING: Final = re.compile(r"(native|vxlan:[0-9]{1,5})?")
+_ROUTING_RE: Final = re.compile(r"(native|vxlan:[0-9]{1,5})?")
 _SPECIAL: Final = {
     ip_network(network): purpose
     for purpose, networks in (
@@ -55,7 +55,7 @@ def network_of(text: str) -> IPv4Network | IPv6Network:
     return ip_network(text)
 
 
-def network_flaw(text: str) -> str:
+def network_problem(text: str) -> str:
     """Return why a CIDR cannot be a pod or node network; empty if it can."""
     try:
         network = network_of(text)
@@ -68,26 +68,26 @@ def network_flaw(text: str) -> str:
     return next((f"contains {purpose} addresses" for each, purpose in _SPECIAL.items() if each.overlaps(network)), "")
 
 
-def flaw(claims: Membership) -> Conflict | None:
+def find_invalid_claim(claims: Membership) -> Conflict | None:
     """Return the first invalid claim of a cluster; None if all claims are valid."""
-    found = next(_flaws(claims), None)
+    found = next(_invalid_claims(claims), None)
     if found is None:
         return None
     field, value, text = found
-    return Conflict(field, str(value)[:SHOWN], "", text)
+    return Conflict(field, str(value)[:MAX_SHOWN_CHARS], "", text)
 
 
-def _flaws(claims: Membership) -> Iterator[tuple[str, object, str]]:
+def _invalid_claims(claims: Membership) -> Iterator[tuple[str, object, str]]:
     name, number, bits = claims.name, claims.numbering.cluster_id, claims.numbering.cluster_id_bits
     if not is_label(name):
-        yield "name", name, f"{name[:SHOWN]!r} is not a valid cluster name: use {LABEL_IN_WORDS}"
+        yield "name", name, f"{name[:MAX_SHOWN_CHARS]!r} is not a valid cluster name: use {LABEL_IN_WORDS}"
     if bits not in CLUSTER_ID_BITS:
         allowed = f"{CLUSTER_ID_BITS[0]} to {CLUSTER_ID_BITS[-1]}"
         yield "cluster_id_bits", bits, f"cluster {name} has {bits} cluster ID bits; the allowed range is {allowed}"
     elif not 0 < number < 1 << bits:
         advice = f"set cluster_id of its identity component to a unique value from 1 to {(1 << bits) - 1}"
         yield "cluster_id", number, f"cluster {name} has ID {number}; {advice}"
-    if not _ROUTING.fullmatch(claims.routing):
+    if not _ROUTING_RE.fullmatch(claims.routing):
         yield "routing", claims.routing, f"cluster {name} must use routing 'native' or 'vxlan:<port>'"
     if not claims.pod_networks:
         yield "pod_networks", "", f"cluster {name} has no address pool yet; start its ipam component"
@@ -95,5 +95,5 @@ def _flaws(claims: Membership) -> Iterator[tuple[str, object, str]]:
         if len(networks) > MAX_NETWORKS:
             yield field, len(networks), f"cluster {name} has {len(networks):,} {field}; the limit is {MAX_NETWORKS}"
         for network in networks:
-            if reason := network_flaw(network):
-                yield field, network, f"{network[:SHOWN]!r}, one of the {field} of cluster {name}, {reason}"
+            if reason := network_problem(network):
+                yield field, network, f"{network[:MAX_SHOWN_CHARS]!r}, one of the {field} of cluster {name}, {reason}"

@@ -4,10 +4,10 @@ from collections.abc import Iterable, Iterator
 from itertools import product
 
 from cilia.contracts.mesh import Membership
-from cilia.mesh.claims import Conflict, flaw, network_of
+from cilia.mesh.claims import Conflict, find_invalid_claim, network_of
 
 
-def conflict(candidate: Membership, ours: Membership, others: Iterable[Membership]) -> Conflict | None:
+def find_conflict(candidate: Membership, ours: Membership, others: Iterable[Membership]) -> Conflict | None:
     """Return the first reason why a cluster cannot be connected; None if it can.
 
     Args:
@@ -15,7 +15,7 @@ def conflict(candidate: Membership, ours: Membership, others: Iterable[Membershi
         others: The connected remote clusters. An entry with the candidate's name holds its earlier
             claims. The candidate must keep that ID and those pod networks, but may add networks.
     """
-    if found := flaw(candidate) or clash(candidate, ours):
+    if found := find_invalid_claim(candidate) or clash(candidate, ours):
         return found
     for other in others:
         if found := next(_breaks(candidate, other), None) if other.name == candidate.name else clash(candidate, other):
@@ -25,16 +25,16 @@ def conflict(candidate: Membership, ours: Membership, others: Iterable[Membershi
 
 def clash(one: Membership, other: Membership) -> Conflict | None:
     """Return the first claim of ``one`` that conflicts with ``other``; None if there is none."""
-    found = next(_clashes(one, other), None)
+    found = next(_find_clashes(one, other), None)
     return None if found is None else Conflict(found[0], str(found[1]), other.name, found[2])
 
 
-def overlap(networks: Iterable[str], others: Iterable[str]) -> tuple[str, str] | None:
+def find_overlap(networks: Iterable[str], others: Iterable[str]) -> tuple[str, str] | None:
     """Return the first overlapping pair of a network from each list; None if there is none."""
     return next(((a, b) for a, b in product(networks, others) if network_of(a).overlaps(network_of(b))), None)
 
 
-def _clashes(one: Membership, other: Membership) -> Iterator[tuple[str, object, str]]:
+def _find_clashes(one: Membership, other: Membership) -> Iterator[tuple[str, object, str]]:
     both, numbering = f"clusters {one.name} and {other.name}", one.numbering
     if one.name == other.name:
         yield "name", one.name, f"both clusters are called {one.name}; cluster names must be unique"
@@ -51,15 +51,15 @@ def _clashes(one: Membership, other: Membership) -> Iterator[tuple[str, object, 
         yield "cluster_id", number, f"{both} both have ID {number}; cluster IDs must be unique"
     if one.routing and other.routing and one.routing != other.routing:
         yield "routing", one.routing, f"{both} use routing {one.routing} and {other.routing}; the modes must match"
-    if pair := overlap(one.pod_networks, other.pod_networks):
+    if pair := find_overlap(one.pod_networks, other.pod_networks):
         yield "pod_networks", pair[0], f"the pod networks of {both} overlap: {pair[0]} and {pair[1]}"
-    if pair := overlap(one.pod_networks, other.node_networks):
-        yield "pod_networks", pair[0], _pods_among_nodes(one, pair[0], other, pair[1])
-    if pair := overlap(one.node_networks, other.pod_networks):
-        yield "node_networks", pair[0], _pods_among_nodes(other, pair[1], one, pair[0])
+    if pair := find_overlap(one.pod_networks, other.node_networks):
+        yield "pod_networks", pair[0], _describe_overlap(one, pair[0], other, pair[1])
+    if pair := find_overlap(one.node_networks, other.pod_networks):
+        yield "node_networks", pair[0], _describe_overlap(other, pair[1], one, pair[0])
 
 
-def _pods_among_nodes(one: Membership, pods: str, other: Membership, nodes: str) -> str:
+def _describe_overlap(one: Membership, pods: str, other: Membership, nodes: str) -> str:
     return (
         f"pod network {pods} of cluster {one.name} overlaps node network {nodes} of cluster {other.name}; "
         f"if the nodes need a smaller range, set node_networks of that cluster's mesh component"

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from cilia.balancing.annotations import OF_SERVICES
+from cilia.balancing.annotations import SERVICE_KEYS
 from cilia.contracts.migration import Support
 from cilia.migration.fields import mapping_at, text_at, walk
 from cilia.policy.language.documents import Field
@@ -19,21 +19,21 @@ Result = tuple[Support, str, Field]
 POOL_ANNOTATIONS: Final = tuple(
     f"ipam.cilium.io/{name}" for name in ("ip-pool", "ipv4-pool", "ipv6-pool", "require-pool-match")
 )
-_BANDWIDTH: Final = ("kubernetes.io/egress-bandwidth", "kubernetes.io/ingress-bandwidth")
+_BANDWIDTH_KEYS: Final = ("kubernetes.io/egress-bandwidth", "kubernetes.io/ingress-bandwidth")
 _WRITTEN_BY_CILIUM: Final = re.compile(r"network\.cilium\.io/|io\.cilium\.network\.|cilium\.io/.*-checksum")
-_WITHOUT_SERVICES: Final = ("CronJob", "DaemonSet", "Deployment", "Job", "Namespace", "Node", "Pod", "StatefulSet")
+_NON_SERVICE_KINDS: Final = ("CronJob", "DaemonSet", "Deployment", "Job", "Namespace", "Node", "Pod", "StatefulSet")
 
 
 def check_annotations(document: Field) -> Iterator[Result]:
     """Yield a result for each annotation of Cilium, at any depth of a document."""
-    may_have_services = text_at(document, "kind") not in _WITHOUT_SERVICES
+    may_have_services = text_at(document, "kind") not in _NON_SERVICE_KINDS
     for name, table in walk(document):
         for key, at in mapping_at(table).items() if name.lower().endswith("annotations") else ():
-            if key in _BANDWIDTH:
+            if key in _BANDWIDTH_KEYS:
                 yield Support.DIFFERENT, f"the annotation {key} sets a token bucket when the pod is created", at
             elif key in POOL_ANNOTATIONS:
                 yield Support.DIFFERENT, f"the annotation {key} always applies, and needs ipam.mode: pools", at
-            elif key in OF_SERVICES and may_have_services:
+            elif key in SERVICE_KEYS and may_have_services:
                 yield Support.UNCHANGED, f"the annotation {key} works on a Service; its value is not checked", at
             elif _WRITTEN_BY_CILIUM.match(key):
                 yield Support.UNCHANGED, f"the annotation {key} is Cilium's own state, and is not needed", at

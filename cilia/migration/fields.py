@@ -2,13 +2,13 @@
 
 from collections.abc import Iterator
 
-from cilia.policy.language.documents import Field, join
+from cilia.policy.language.documents import Field, join_path
 
 
 def child(at: Field, *keys: str) -> Field:
     """Return a nested field. Its value is None if it is missing."""
     for key in keys:
-        at = Field(at.document, join(at.path, key), at.value.get(key) if isinstance(at.value, dict) else None)
+        at = Field(at.document, join_path(at.path, key), at.value.get(key) if isinstance(at.value, dict) else None)
     return at
 
 

@@ -15,7 +15,7 @@ from cilia.policy.language.documents import Field
 from cilia.policy.language.texts import read_documents
 
 _CHART: Final = re.compile(r"(.*/)?cilium(-[0-9].*\.tgz)?/?")
-_ONLY_CILIUMS: Final = frozenset(
+_CILIUM_ONLY_KEYS: Final = frozenset(
     {
         "autoDirectNodeRoutes",
         "bgpControlPlane",
@@ -40,7 +40,7 @@ def find_installations(repository: Repository) -> list[Installation]:
     for path, documents in repository.files.items():
         plain = [at for at in documents if mapping_at(at) and not text_at(at, "kind")]
         layers = [child(at, "cilium") if mapping_at(at, "cilium") else at for at in plain]  # a wrapper chart
-        is_values = _VALUES_FILE.search(path) or any(_ONLY_CILIUMS & mapping_at(at).keys() for at in layers)
+        is_values = _VALUES_FILE.search(path) or any(_CILIUM_ONLY_KEYS & mapping_at(at).keys() for at in layers)
         if layers and is_values and path not in finder.used:
             found.append(Installation(path))
             for at in layers:
@@ -59,12 +59,12 @@ class _Finder:
     def declared_by(self, at: Field) -> Iterator[Installation]:
         kind, name, spec = text_at(at, "kind"), text_at(at, "metadata", "name"), child(at, "spec")
         if kind == "HelmRelease" and _CHART.fullmatch(self._flux_chart(spec)):
-            yield self._flux(spec)
+            yield self._read_flux(spec)
         elif kind in ("Application", "ApplicationSet"):
             spec = spec if kind == "Application" else child(spec, "template", "spec")
             for source in (child(spec, "source"), *list_at(spec, "sources")):
                 if _CHART.fullmatch(text_at(source, "chart") or text_at(source, "repoURL").partition("oci://")[2]):
-                    yield self._argo(child(source, "helm"))
+                    yield self._read_argo(child(source, "helm"))
         elif (kind, name) == ("HelmChartConfig", "rke2-cilium") or (
             kind == "HelmChart" and _CHART.fullmatch(text_at(spec, "chart")) and "cattle" in text_at(at, "apiVersion")
         ):
@@ -80,27 +80,27 @@ class _Finder:
 
     def _flux_chart(self, spec: Field) -> str:
         name = text_at(spec, "chartRef", "name")
-        sources = self._named("OCIRepository", name, spec) if name else []
+        sources = self._find_named("OCIRepository", name, spec) if name else []
         return text_at(sources[0], "spec", "url") if sources else name or text_at(spec, "chart", "spec", "chart")
 
-    def _flux(self, spec: Field) -> Installation:
+    def _read_flux(self, spec: Field) -> Installation:
         found = Installation(source_of(spec))
         for ref in list_at(spec, "valuesFrom"):
             kind, name, key = text_at(ref, "kind"), text_at(ref, "name"), text_at(ref, "valuesKey") or "values.yaml"
-            stored = [child(at, "data", key) for at in self._named("ConfigMap", name, ref)]
-            generated = _nearest([*self._generated(name, key)], ref)
+            stored = [child(at, "data", key) for at in self._find_named("ConfigMap", name, ref)]
+            generated = _nearest_first([*self._generated_files(name, key)], ref)
             if kind != "ConfigMap" or text_at(ref, "targetPath"):
-                found.miss(ref, f"the migration check does not read {key} of the {kind} {name}")
+                found.mark_unreadable(ref, f"the migration check does not read {key} of the {kind} {name}")
             elif generated:
-                self._add_file(found, generated[0], _beside(generated[0], text_at(generated[0]).rpartition("=")[2]))
+                self._add_file(found, generated[0], _sibling(generated[0], text_at(generated[0]).rpartition("=")[2]))
             elif stored and stored[0].value is not None:
                 _add_text(found, stored[0])
             else:
-                found.miss(ref, f"{key} of the ConfigMap {name} is not among the files")
+                found.mark_unreadable(ref, f"{key} of the ConfigMap {name} is not among the files")
         found.add(child(spec, "values"))
         return found
 
-    def _argo(self, helm: Field) -> Installation:
+    def _read_argo(self, helm: Field) -> Installation:
         found = Installation(source_of(helm))
         for at in list_at(helm, "valueFiles"):
             path = os.path.normpath(re.sub(r"^\$\w+/", "", text_at(at)))  # from the root of a repository
@@ -117,21 +117,21 @@ class _Finder:
     def _kustomize(self, chart: Field) -> Installation:
         found = Installation(source_of(chart))
         if path := text_at(chart, "valuesFile"):
-            self._add_file(found, chart, _beside(chart, path))
+            self._add_file(found, chart, _sibling(chart, path))
         found.add(child(chart, "valuesInline"))
         for at in list_at(chart, "additionalValuesFiles"):
-            self._add_file(found, at, _beside(at, text_at(at)))
+            self._add_file(found, at, _sibling(at, text_at(at)))
         if text_at(chart, "valuesMerge") not in ("", "override"):
-            found.miss(chart, "the migration check supports only 'valuesMerge: override'")
+            found.mark_unreadable(chart, "the migration check supports only 'valuesMerge: override'")
         return found
 
-    def _named(self, kind: str, name: str, origin: Field) -> list[Field]:
+    def _find_named(self, kind: str, name: str, origin: Field) -> list[Field]:
         of_kind = (
             at for at in self.repository.documents if isinstance(at.value, dict) and at.value.get("kind") == kind
         )
-        return _nearest([at for at in of_kind if text_at(at, "metadata", "name") == name], origin)
+        return _nearest_first([at for at in of_kind if text_at(at, "metadata", "name") == name], origin)
 
-    def _generated(self, name: str, key: str) -> Iterator[Field]:
+    def _generated_files(self, name: str, key: str) -> Iterator[Field]:
         """Yield the entries, as ``[key=]path``, from which Kustomize fills a ConfigMap's key."""
         for at in self.repository.documents:
             for generator in list_at(at, "configMapGenerator"):
@@ -141,16 +141,16 @@ class _Finder:
     def _add_file(self, found: Installation, origin: Field, path: str) -> None:
         self.used.add(path)
         if path not in self.repository.files:
-            found.miss(origin, f"{path} is not among the readable files")
+            found.mark_unreadable(origin, f"{path} is not among the readable files")
         for at in self.repository.files.get(path, ()):
             found.add(at)
 
 
-def _beside(at: Field, path: str) -> str:
+def _sibling(at: Field, path: str) -> str:
     return os.path.normpath(os.path.join(os.path.dirname(at.document.source), path))
 
 
-def _nearest(candidates: list[Field], origin: Field) -> list[Field]:
+def _nearest_first(candidates: list[Field], origin: Field) -> list[Field]:
     """Sort by distance in the directory tree, because each cluster has objects of the same name."""
     parents = set(PurePath(origin.document.source).parents)
     return sorted(candidates, key=lambda at: -len(parents.intersection(PurePath(at.document.source).parents)))
@@ -166,4 +166,4 @@ def _add_text(found: Installation, at: Field) -> None:
             inner.document.places = {"": (0, 0)}  # its lines are not the file's
             found.add(inner)
     except BadPolicy as error:
-        found.miss(at, f"{at.path} {error.reason}")
+        found.mark_unreadable(at, f"{at.path} {error.reason}")

@@ -8,18 +8,18 @@ from cilia.migration.annotations import Result
 from cilia.migration.fields import text_at
 from cilia.policy.language.documents import Field
 
-_NO_ENVOY: Final = "Envoy only enforces policies, so its listeners and routes have no effect"
+_NO_ENVOY_TEXT: Final = "Envoy only enforces policies, so its listeners and routes have no effect"
 _EFFECTS: Final = {
     "CiliumBGPPeeringPolicy": "its BGP sessions do not start; convert it to a CiliumBGPClusterConfig",
-    "CiliumClusterwideEnvoyConfig": _NO_ENVOY,
+    "CiliumClusterwideEnvoyConfig": _NO_ENVOY_TEXT,
     "CiliumEgressGatewayPolicy": "its pods' traffic leaves from their own nodes, without the egress IP",
-    "CiliumEnvoyConfig": _NO_ENVOY,
+    "CiliumEnvoyConfig": _NO_ENVOY_TEXT,
     "CiliumExternalWorkload": "the machine does not join the cluster",
     "CiliumGatewayClassConfig": "Cilia does not implement the Gateway API",
     "CiliumNodeConfig": "its nodes get the same settings as all others",
 }
 _CONTROLLERS: Final = ("io.cilium/gateway-controller", "cilium.io/ingress-controller")
-_NO_CONTROLLER: Final = "Cilia has no Ingress or Gateway controller, so it serves no traffic; install one"
+_NO_CONTROLLER_TEXT: Final = "Cilia has no Ingress or Gateway controller, so it serves no traffic; install one"
 
 
 def group_of(at: Field) -> str:
@@ -50,4 +50,4 @@ def check_unparsed(at: Field, classes: Collection[str]) -> Iterator[Result]:
     elif group == "policy.networking.k8s.io":
         yield Support.UNSUPPORTED, "it is ignored: it neither allows nor denies traffic", at
     elif is_cilium_class(at) or chosen in classes:
-        yield Support.UNSUPPORTED, _NO_CONTROLLER, at
+        yield Support.UNSUPPORTED, _NO_CONTROLLER_TEXT, at

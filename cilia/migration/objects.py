@@ -22,10 +22,10 @@ from cilia.policy.errors import BadPolicy
 from cilia.policy.language import parse as policies
 from cilia.policy.language.cilium import protects_traffic
 from cilia.policy.language.documents import Field, describe_enforced_part
-from cilia.policy.language.name_warnings import ONLY_TCP
-from cilia.policy.language.warnings import NO_EXEMPTION, policy_warnings
+from cilia.policy.language.name_warnings import ONLY_TCP_WARNING
+from cilia.policy.language.warnings import NO_EXEMPTION_TEXT, policy_warnings
 
-_GROUPS: Final = {kind.group for kind in KINDS.values() if kind.is_imported}
+_API_GROUPS: Final = {kind.group for kind in KINDS.values() if kind.is_imported}
 """Knative's Service and Calico's NetworkPolicy are in other groups."""
 _EMPTY_ENTITIES: Final = ("ingress", "unmanaged")
 
@@ -37,13 +37,13 @@ def check_objects(documents: Sequence[Field]) -> Iterator[MigrationFinding]:
         # Helm values may contain complete objects.
         inner = (at for _, at in walk(document) if group_of(at) == "cilium.io" and text_at(at, "metadata", "name"))
         for at in (document, *inner):
-            for support, detail, where in _check(at, classes):
+            for support, detail, where in _check_object(at, classes):
                 yield MigrationFinding(support, subject_of(at), detail, source_of(where))
 
 
-def _check(at: Field, classes: Collection[str]) -> list[Result]:
+def _check_object(at: Field, classes: Collection[str]) -> list[Result]:
     kind = text_at(at, "kind")
-    if group_of(at) not in _GROUPS or kind not in KINDS:
+    if group_of(at) not in _API_GROUPS or kind not in KINDS:
         return [*check_unparsed(at, classes), *check_annotations(at)]
     at.document.is_imported = at.document.allow_unenforced = True
     at.document.unenforced.clear()
@@ -54,7 +54,7 @@ def _check(at: Field, classes: Collection[str]) -> list[Result]:
         if note := KINDS[kind].migration_note:
             results.append((Support.DIFFERENT, note, at))
     except BadPolicy as error:
-        results += [_rejection(at, each) for each in (error, *error.others)]
+        results += [_describe_rejection(at, each) for each in (error, *error.others)]
     for path in dict.fromkeys(at.document.unenforced):
         inner = path.removeprefix(f"{at.path}.")
         detail = f"{inner} is not enforced, so {describe_enforced_part(inner)}"
@@ -64,7 +64,7 @@ def _check(at: Field, classes: Collection[str]) -> list[Result]:
     return results or [(Support.UNCHANGED, "it is supported", at)]
 
 
-def _rejection(at: Field, error: BadPolicy) -> Result:
+def _describe_rejection(at: Field, error: BadPolicy) -> Result:
     where, kind = Field(at.document, error.path, None), text_at(at, "kind")
     if advice := describe_unresolved(f"{error.path} {error.value}"):
         return Support.UNKNOWN, f"not fully checked: {error.path}: {advice}", where
@@ -78,7 +78,7 @@ def _rejection(at: Field, error: BadPolicy) -> Result:
 
 def _check_policy(at: Field) -> Iterator[Result]:
     parsed = policies.parse_object(at, "default")
-    yield from (_warning(text, at) for text in policy_warnings(parsed.kind, parsed.document))
+    yield from (_classify_warning(text, at) for text in policy_warnings(parsed.kind, parsed.document))
     rules = [rule for spec in parsed.policy.specs for rule in spec.rules]
     if any(rule.fqdns for rule in rules):
         yield (
@@ -113,10 +113,10 @@ def _has_icmp_type_0(rule: Rule) -> bool:
 def _check_balancing(at: Field) -> Iterator[Result]:
     at.document.warnings.clear()
     for text in object_warnings(balancing.parse_object(at, "default")):
-        yield _warning(text.partition(": ")[2], at)
+        yield _classify_warning(text.partition(": ")[2], at)
     for text in at.document.warnings:
         if "metadata.namespace: " not in text:  # Kubernetes drops it too
-            yield _warning(text.removeprefix(at.document.source).partition(": ")[2], at)
+            yield _classify_warning(text.removeprefix(at.document.source).partition(": ")[2], at)
     if (retry := child(at, "spec", "timers", "connectRetryTimeSeconds")).value:
         yield (
             Support.DIFFERENT,
@@ -127,12 +127,12 @@ def _check_balancing(at: Field) -> Iterator[Result]:
         yield Support.DIFFERENT, "spec.interfaces selects only among the agent's uplinks", at
 
 
-def _warning(text: str, at: Field) -> Result:
+def _classify_warning(text: str, at: Field) -> Result:
     """Classify a parser's warning.
 
     Null fields, empty fields and names that never match have the same effect in Cilium.
     """
-    if text.endswith((NO_EXEMPTION, ONLY_TCP)):
+    if text.endswith((NO_EXEMPTION_TEXT, ONLY_TCP_WARNING)):
         return Support.DIFFERENT, text, at
     is_same = any(each in text for each in (" has no value (null) ", " is empty, so ", " never matches, because "))
     return Support.UNCHANGED if is_same else Support.UNSUPPORTED, text, at

@@ -12,7 +12,7 @@ from cilia.policy.errors import BadPolicy
 from cilia.policy.language.documents import Field
 from cilia.policy.language.texts import read_documents
 
-_RELEVANT: Final = re.compile(r"(?i:cilium)|NetworkPolicy|kubeProxyReplacement|kind: *Service\b")
+_RELEVANT_RE: Final = re.compile(r"(?i:cilium)|NetworkPolicy|kubeProxyReplacement|kind: *Service\b")
 
 
 @dataclass(slots=True)
@@ -32,7 +32,7 @@ class Repository:
         self.files.pop(path, None)
         self.errors.pop(path, None)
         try:
-            self.files[path] = [each for at in read_documents(text, path) for each in _unpack(at)]
+            self.files[path] = [each for at in read_documents(text, path) for each in _unpack_list(at)]
         except BadPolicy as error:
             self.errors[path] = error
 
@@ -52,12 +52,12 @@ def read_repository(texts: Mapping[str, str], variables: Mapping[str, str]) -> R
 def check_unreadable(repository: Repository, texts: Mapping[str, str]) -> Iterator[MigrationFinding]:
     """Yield a finding for each unreadable file that may concern the network."""
     for path, error in repository.errors.items():
-        if _RELEVANT.search(f"{path} {texts[path]}"):
+        if _RELEVANT_RE.search(f"{path} {texts[path]}"):
             line = "".join(texts[path].splitlines()[error.line - 1 : error.line])
             reason = describe_unresolved(line) or ": ".join(filter(None, (error.path, error.reason)))
             yield MigrationFinding(Support.UNKNOWN, "file", f"not checked: {reason}", f"{path}:{error.line}")
 
 
-def _unpack(at: Field) -> list[Field]:
+def _unpack_list(at: Field) -> list[Field]:
     is_list = text_at(at, "kind").endswith("List") and "items" in mapping_at(at)
     return list_at(at, "items") if is_list else [at]

@@ -6,9 +6,9 @@ Like ``cilia-kubernetes``, it removes the unsupported parts and then parses the 
 from collections.abc import Iterator
 from typing import Final
 
-from cilia.balancing.annotations import RANGES, used_by_service
+from cilia.balancing.annotations import RANGES, used_annotations
 from cilia.balancing.parse import parse_object
-from cilia.balancing.services import OUR_CLASSES
+from cilia.balancing.services import CILIA_LB_CLASSES
 from cilia.contracts.migration import Support
 from cilia.migration.annotations import Result
 from cilia.migration.fields import child, list_at, mapping_at, text_at
@@ -27,7 +27,7 @@ def check_service(at: Field) -> Iterator[Result]:
     kind, chosen = text_at(at, "spec", "type"), text_at(at, "spec", "loadBalancerClass")
     if kind == "ExternalName" or _OTHER_PROXY in mapping_at(at, "metadata", "labels"):
         return
-    if chosen.startswith("io.cilium/") and chosen not in OUR_CLASSES:
+    if chosen.startswith("io.cilium/") and chosen not in CILIA_LB_CLASSES:
         yield Support.UNSUPPORTED, f"it gets no address, because Cilia does not serve the class {chosen}", at
     ports: list[Value] = []
     for port in list_at(at, "spec", "ports"):
@@ -41,8 +41,8 @@ def check_service(at: Field) -> Iterator[Result]:
             )
     given = mapping_at(at, "metadata", "annotations")
     texts = {key: "" if each.value is None else str(each.value) for key, each in given.items()}
-    used = used_by_service(texts, uses_pools=kind == "LoadBalancer" and chosen in ("", *OUR_CLASSES))
-    readable = used_by_service(texts, uses_pools=True)
+    used = used_annotations(texts, uses_pools=kind == "LoadBalancer" and chosen in ("", *CILIA_LB_CLASSES))
+    readable = used_annotations(texts, uses_pools=True)
     for key in filter(is_cilium_annotation, given):
         if key not in readable and texts[key]:
             yield Support.UNSUPPORTED, f"the annotation {key} has no effect", given[key]

@@ -8,18 +8,18 @@ from typing import Final
 from cilia.migration.fields import list_at, mapping_at, text_at
 from cilia.policy.language.documents import Field
 
-_VARIABLE: Final = re.compile(r"(?<!\$)\$\{([A-Za-z_]\w*)(?::?[=-]([^${}\n]*))?\}")
-_UNRESOLVED: Final = re.compile(r"\$\{(\w+)")
+_VARIABLE_RE: Final = re.compile(r"(?<!\$)\$\{([A-Za-z_]\w*)(?::?[=-]([^${}\n]*))?\}")
+_UNRESOLVED_RE: Final = re.compile(r"\$\{(\w+)")
 
 
 def substitute(text: str, variables: Mapping[str, str]) -> str:
     """Replace variables. A variable with neither a value nor a default stays in the text."""
-    return _VARIABLE.sub(lambda found: variables.get(found[1], found[0] if found[2] is None else found[2]), text)
+    return _VARIABLE_RE.sub(lambda found: variables.get(found[1], found[0] if found[2] is None else found[2]), text)
 
 
 def describe_unresolved(value: object) -> str:
     """Return advice about the variables or the template in a value; empty if it has none."""
-    if names := dict.fromkeys(_UNRESOLVED.findall(str(value))):
+    if names := dict.fromkeys(_UNRESOLVED_RE.findall(str(value))):
         return f"a variable has no value; pass {' '.join(f'--var {name}=...' for name in names)}"
     return "it is a template; check the rendered output" if "{{" in str(value) else ""
 

@@ -21,7 +21,7 @@ BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 _CLONE_NEWNET: Final = 0x4000_0000
 _NS_GET_NSTYPE: Final = 0xB703  # linux/nsfs.h
 _SO_NETNS_COOKIE: Final = 71  # asm-generic/socket.h, Linux 5.14
-_OWN: Final = "/proc/thread-self/ns/net"
+_OWN_NETNS: Final = "/proc/thread-self/ns/net"
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -46,7 +46,7 @@ def open_netns(path: str | Path) -> Iterator[int]:
     except OSError as error:
         raise NoNetworkNamespace(str(path), error.strerror or str(error)) from error
     try:
-        _check(fd, str(path))
+        _check_is_netns(fd, str(path))
         yield fd
     finally:
         os.close(fd)
@@ -80,7 +80,7 @@ def enter(path: str | Path) -> None:
         NoNetworkNamespace: ``path`` is not a network namespace, or the process is not root.
     """
     with open_netns(path) as fd:
-        _set(fd, str(path))
+        _setns(fd, str(path))
 
 
 def new_netns() -> int:
@@ -91,13 +91,13 @@ def new_netns() -> int:
     Raises:
         OSError: The process is not root, or the kernel is out of memory.
     """
-    with open_netns(_OWN) as home:
+    with open_netns(_OWN_NETNS) as home:
         if _libc.unshare(_CLONE_NEWNET):
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
         try:
-            return os.open(_OWN, os.O_RDONLY | os.O_CLOEXEC)
+            return os.open(_OWN_NETNS, os.O_RDONLY | os.O_CLOEXEC)
         finally:
-            _set(home, "home")
+            _setns(home, "home")
 
 
 @contextmanager
@@ -107,15 +107,15 @@ def inside(path: str | Path) -> Iterator[None]:
     Raises:
         NoNetworkNamespace: ``path`` is not a network namespace, or the process is not root.
     """
-    with open_netns(_OWN) as home:
+    with open_netns(_OWN_NETNS) as home:
         enter(path)
         try:
             yield
         finally:
-            _set(home, "home")
+            _setns(home, "home")
 
 
-def _check(fd: int, path: str) -> None:
+def _check_is_netns(fd: int, path: str) -> None:
     try:
         kind = ioctl(fd, _NS_GET_NSTYPE)
     except OSError as error:
@@ -124,6 +124,6 @@ def _check(fd: int, path: str) -> None:
         raise NoNetworkNamespace(path, "the file refers to a namespace of another kind, not a network namespace")
 
 
-def _set(fd: int, path: str) -> None:
+def _setns(fd: int, path: str) -> None:
     if _libc.setns(fd, _CLONE_NEWNET):
         raise NoNetworkNamespace(path, os.strerror(ctypes.get_errno()))

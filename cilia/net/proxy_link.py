@@ -93,17 +93,17 @@ class ProxyVeth:
             OSError: The kernel refused a step.
         """
         with inside(self._netns):
-            inner = _index(INNER_DEVICE)
-        is_new = not (inner and _index(self._device) and self._block in (None, settings.ingress_block))
+            inner = _device_index(INNER_DEVICE)
+        is_new = not (inner and _device_index(self._device) and self._block in (None, settings.ingress_block))
         if is_new:
             self._create(settings)
-        host, self._block = _index(self._device), settings.ingress_block
-        self._apply([bind_ingress_to_block(host, self._block), requests.set_mtu(host, settings.mtu_bytes)])
-        self._apply([requests.set_up(host)])
+        host, self._block = _device_index(self._device), settings.ingress_block
+        self._send_requests([bind_ingress_to_block(host, self._block), requests.set_mtu(host, settings.mtu_bytes)])
+        self._send_requests([requests.set_up(host)])
         with inside(self._netns):
-            self._apply(self._inner_requests(_index(INNER_DEVICE), settings))
+            self._send_requests(self._inner_requests(_device_index(INNER_DEVICE), settings))
         if is_new:
-            self._apply([requests.sync_link_state(host)])
+            self._send_requests([requests.sync_link_state(host)])
         return host
 
     def enable_resets(self) -> None:
@@ -114,19 +114,19 @@ class ProxyVeth:
         """
         gateways = [_GATEWAYS[4].format(1 + mark) for mark in self._gateway_macs]
         with inside(self._netns):
-            self._apply([requests.delete_local_rule()], harmless=errno.ENOENT)
-            self._apply(requests.own_all_addresses(gateways))
+            self._send_requests([requests.delete_local_rule()], harmless=errno.ENOENT)
+            self._send_requests(requests.route_all_locally(gateways))
 
     def delete(self) -> None:
         """Delete the link, if it exists."""
         with inside(self._netns):
-            self._apply([requests.delete_link(INNER_DEVICE)], harmless=errno.ENODEV)
+            self._send_requests([requests.delete_link(INNER_DEVICE)], harmless=errno.ENODEV)
 
     def _create(self, settings: LinkSettings) -> None:
         self.delete()
         # An old link may exist: sockets that are still closing keep the namespace of a killed
         # process alive.
-        self._apply([requests.delete_link(self._device)], harmless=errno.ENODEV)
+        self._send_requests([requests.delete_link(self._device)], harmless=errno.ENODEV)
         with open_netns(self._netns) as netns:
             pair = requests.new_veth(
                 self._device,
@@ -136,13 +136,13 @@ class ProxyVeth:
                 peer_netns=netns,
                 mtu_bytes=settings.mtu_bytes,
             )
-            self._apply([pair])
-        self._apply([requests.without_link_local(_index(self._device))], harmless=errno.EAFNOSUPPORT)
+            self._send_requests([pair])
+        self._send_requests([requests.disable_link_local(_device_index(self._device))], harmless=errno.EAFNOSUPPORT)
         with inside(self._netns):
-            self._apply([requests.without_link_local(_index(INNER_DEVICE))], harmless=errno.EAFNOSUPPORT)
+            self._send_requests([requests.disable_link_local(_device_index(INNER_DEVICE))], harmless=errno.EAFNOSUPPORT)
 
     def _inner_requests(self, ifindex: int, settings: LinkSettings) -> list[Request]:
-        steps = [requests.without_arp(ifindex), requests.set_mtu(ifindex, settings.mtu_bytes)]
+        steps = [requests.disable_arp(ifindex), requests.set_mtu(ifindex, settings.mtu_bytes)]
         steps += [requests.set_up(requests.LOOPBACK), requests.set_up(ifindex)]
         for version in settings.versions:
             for mark, mac in self._gateway_macs.items():
@@ -155,7 +155,7 @@ class ProxyVeth:
             steps += requests.deliver_locally(FAMILIES[version], INNER_DEVICE, _LOCAL_TABLE)
         return steps
 
-    def _apply(self, steps: Sequence[Request], harmless: int = errno.EEXIST) -> None:
+    def _send_requests(self, steps: Sequence[Request], harmless: int = errno.EEXIST) -> None:
         """Send requests in the thread's network namespace, and stop at the first that fails."""
         with RtNetlink() as netlink:
             for step in steps:
@@ -170,7 +170,7 @@ def _subscribe(groups: int) -> socket.socket:
     return opened
 
 
-def _index(device: str) -> int:
+def _device_index(device: str) -> int:
     try:
         return socket.if_nametoindex(device)
     except OSError:

@@ -17,7 +17,7 @@ from cilia.concurrency.notify import wait_readable
 from cilia.dns.zone import ZONE_DIRECTORY
 
 MAX_SOCKETS: Final = 4
-ANSWER_SECONDS: Final = 0.5
+REPLY_SECONDS: Final = 0.5
 _FILE: Final = "sockets"
 
 
@@ -26,7 +26,7 @@ async def store_sockets(directory: Path) -> None:
     path, held = directory / ZONE_DIRECTORY / _FILE, list[socket.socket]()
     path.unlink(missing_ok=True)
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK) as listener:
-        _use_address(listener.bind, directory)
+        _bind_or_connect(listener.bind, directory)
         path.chmod(0o600)
         listener.listen()
         try:
@@ -57,7 +57,7 @@ class StoreClient:
             return self._connect(peer)
         return []
 
-    def keep(self, sockets: Iterable[socket.socket]) -> None:
+    def store(self, sockets: Iterable[socket.socket]) -> None:
         """Store the sockets, unless the current agent already has them."""
         given = list(sockets)
         with suppress(OSError):
@@ -70,12 +70,12 @@ class StoreClient:
                         self._stored = state
 
     def _connect(self, peer: socket.socket) -> list[socket.socket]:
-        peer.settimeout(ANSWER_SECONDS)
-        _use_address(peer.connect, self._directory)
+        peer.settimeout(REPLY_SECONDS)
+        _bind_or_connect(peer.connect, self._directory)
         return _receive(peer) or []
 
 
-def _use_address(use: Callable[[str], None], directory: Path) -> None:
+def _bind_or_connect(use: Callable[[str], None], directory: Path) -> None:
     """Bind or connect through a descriptor, because a socket's path is limited to 107 bytes."""
     opened = os.open(directory / ZONE_DIRECTORY, os.O_PATH)
     try:

@@ -19,7 +19,7 @@ from cilia.errors import BadConfig, Unavailable
 
 log = logging.getLogger(__name__)
 
-AUTHORITIES: Final = "ca.crt"
+CA_FILE: Final = "ca.crt"
 """Name of the PEM file with all trusted CA certificates."""
 CERTIFICATE: Final = "tls.crt"
 KEY: Final = "tls.key"
@@ -35,7 +35,7 @@ class TlsFiles(NamedTuple):
     @classmethod
     def of(cls, source: "Path | TlsFiles") -> "TlsFiles":
         """Return the files of a directory of credentials; single files are returned unchanged."""
-        return cls(source / AUTHORITIES, source / CERTIFICATE, source / KEY) if isinstance(source, Path) else source
+        return cls(source / CA_FILE, source / CERTIFICATE, source / KEY) if isinstance(source, Path) else source
 
     def __str__(self) -> str:
         return ", ".join(str(path) for path in self if path)
@@ -67,7 +67,7 @@ def choose_credentials(
     raise BadConfig(f"{group}.{name}", str(path), source="configuration", reason=reason)
 
 
-class Pair(NamedTuple):
+class KeyPair(NamedTuple):
     """A certificate, its private key and the trusted CA certificates, all in PEM."""
 
     authorities: bytes
@@ -85,7 +85,7 @@ class Pair(NamedTuple):
         context.verify_mode = ssl.CERT_OPTIONAL if serves else ssl.CERT_REQUIRED
         context.load_verify_locations(cadata=self.authorities.decode())
         if self.certificate or self.key or serves:
-            with _in_memory(self.certificate + b"\n" + self.key) as path:
+            with _memory_file(self.certificate + b"\n" + self.key) as path:
                 context.load_cert_chain(path, password=_refuse_password)
         return context
 
@@ -95,9 +95,9 @@ class Credentials:
 
     def __init__(self, directory: Path | TlsFiles) -> None:
         self._directory = directory
-        self._pair: Pair | None = None
+        self._pair: KeyPair | None = None
         self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        self._refused: Pair | None = None
+        self._refused: KeyPair | None = None
 
     def context(self) -> ssl.SSLContext:
         """Return the client TLS context for the next handshake.
@@ -116,7 +116,7 @@ class Credentials:
         """
 
         @lru_cache(maxsize=1)
-        def context_of(pair: Pair) -> ssl.SSLContext:
+        def context_of(pair: KeyPair) -> ssl.SSLContext:
             context = pair.context(serves=True)
             context.set_alpn_protocols([protocol])
             # Disable session resumption: a resumed session presents no certificate, so it would
@@ -128,23 +128,23 @@ class Credentials:
         first.sni_callback = lambda connection, *_: setattr(connection, "context", context_of(self.pair()))
         return first
 
-    def pair(self) -> Pair:
+    def pair(self) -> KeyPair:
         """Reload the files, and return the latest valid credentials.
 
         Raises:
             Unavailable: No valid credentials have ever been loaded.
         """
         try:
-            found = Pair(*(path.read_bytes() if path else b"" for path in TlsFiles.of(self._directory)))
+            found = KeyPair(*(path.read_bytes() if path else b"" for path in TlsFiles.of(self._directory)))
             if found not in (self._pair, self._refused):
-                self._take(found)
+                self._load_files(found)
         except OSError as error:
-            self._pass_over(f"{error.strerror or error}")
+            self._log_load_failure(f"{error.strerror or error}")
         if self._pair is None:
             raise Unavailable("TLS", f"{self._directory} has no usable credentials")
         return self._pair
 
-    def _take(self, found: Pair) -> None:
+    def _load_files(self, found: KeyPair) -> None:
         try:
             if TlsFiles.of(self._directory).certificate and not found.certificate:
                 raise ValueError("the certificate file is empty")
@@ -152,9 +152,9 @@ class Credentials:
             self._pair, self._refused = found, None
         except (OSError, ValueError) as error:
             self._refused = found
-            self._pass_over(f"the files are damaged or do not match ({error})")
+            self._log_load_failure(f"the files are damaged or do not match ({error})")
 
-    def _pass_over(self, reason: str) -> None:
+    def _log_load_failure(self, reason: str) -> None:
         kept = "keeping the previous ones" if self._pair else "there are no previous ones"
         log.warning("failed to load the credentials in %s: %s; %s", self._directory, reason, kept)
 
@@ -176,7 +176,7 @@ def own_certificate(directory: Path | TlsFiles | None) -> OwnCertificate:
 
 
 @contextmanager
-def _in_memory(data: bytes) -> Iterator[str]:
+def _memory_file(data: bytes) -> Iterator[str]:
     """Yield the path of an in-memory file with the data, because ``ssl`` loads only key files."""
     file = os.memfd_create("credentials")
     try:

@@ -41,19 +41,19 @@ IFADDRMSG: Final = struct.Struct("=4BI")
 
 _NEIGHBOUR: Final = struct.Struct("=BxxxiHBB")
 _ROUTE: Final = struct.Struct("=8BI")
-_NEW: Final = NLM_F_CREATE | NLM_F_EXCL
-_REPLACE: Final = NLM_F_CREATE | NLM_F_REPLACE
+_CREATE_FLAGS: Final = NLM_F_CREATE | NLM_F_EXCL
+_REPLACE_FLAGS: Final = NLM_F_CREATE | NLM_F_REPLACE
 
 
 def new_veth(name: str, mac: str, *, peer: str, peer_mac: str, peer_netns: int, mtu_bytes: int) -> Request:
     """Create a veth pair, with the peer in the namespace whose descriptor is ``peer_netns``."""
-    other = _named(peer, mtu_bytes, peer_mac) + attribute(IFLA_NET_NS_FD, _u32(peer_netns))
-    return _veth(_named(name, mtu_bytes, mac), other)
+    other = _link_attrs(peer, mtu_bytes, peer_mac) + attribute(IFLA_NET_NS_FD, _u32(peer_netns))
+    return _new_veth(_link_attrs(name, mtu_bytes, mac), other)
 
 
 def new_local_veth(name: str, *, peer: str, mtu_bytes: int, indexes: tuple[int, int] = (0, 0)) -> Request:
     """Create a veth pair in the current namespace. For an index of 0, the kernel chooses one."""
-    return _veth(_named(name, mtu_bytes), _named(peer, mtu_bytes), indexes)
+    return _new_veth(_link_attrs(name, mtu_bytes), _link_attrs(peer, mtu_bytes), indexes)
 
 
 def new_vxlan(name: str, port: int, ifindex: int = 0) -> Request:
@@ -95,7 +95,7 @@ def set_mtu(ifindex: int, mtu_bytes: int) -> Request:
     return Request(RTM_SETLINK, 0, _link(ifindex) + attribute(IFLA_MTU, _u32(mtu_bytes)))
 
 
-def without_arp(ifindex: int) -> Request:
+def disable_arp(ifindex: int) -> Request:
     """Disable ARP and neighbour discovery on a device (IFF_NOARP)."""
     return Request(RTM_SETLINK, 0, _link(ifindex, IFF_NOARP, IFF_NOARP))
 
@@ -109,7 +109,7 @@ def sync_link_state(ifindex: int) -> Request:
     return Request(RTM_GETLINK, 0, _link(ifindex))
 
 
-def without_link_local(ifindex: int) -> Request:
+def disable_link_local(ifindex: int) -> Request:
     """Disable a device's IPv6 link-local address, whose solicitations would count as drops."""
     mode = attribute(IFLA_INET6_ADDR_GEN_MODE, bytes([IN6_ADDR_GEN_MODE_NONE]))
     return Request(RTM_SETLINK, 0, _link(ifindex) + attribute(IFLA_AF_SPEC, attribute(socket.AF_INET6, mode)))
@@ -120,7 +120,7 @@ def add_address(ifindex: int, address: str) -> Request:
     parsed = ip_address(address)
     head = IFADDRMSG.pack(_family(parsed), parsed.max_prefixlen, IFA_F_NODAD, RT_SCOPE_UNIVERSE, ifindex)
     packed = parsed.packed
-    return Request(RTM_NEWADDR, _NEW, head + attribute(IFA_LOCAL, packed) + attribute(IFA_ADDRESS, packed))
+    return Request(RTM_NEWADDR, _CREATE_FLAGS, head + attribute(IFA_LOCAL, packed) + attribute(IFA_ADDRESS, packed))
 
 
 def delete_address(ifindex: int, address: str) -> Request:
@@ -135,7 +135,7 @@ def set_neighbour(ifindex: int, address: str, mac: str) -> Request:
     parsed = ip_address(address)
     head = _NEIGHBOUR.pack(_family(parsed), ifindex, NUD_PERMANENT, 0, 0)
     return Request(
-        RTM_NEWNEIGH, _REPLACE, head + attribute(NDA_DST, parsed.packed) + attribute(NDA_LLADDR, _bytes_of(mac))
+        RTM_NEWNEIGH, _REPLACE_FLAGS, head + attribute(NDA_DST, parsed.packed) + attribute(NDA_LLADDR, _mac_bytes(mac))
     )
 
 
@@ -144,14 +144,14 @@ def set_host_route(ifindex: int, address: str) -> Request:
     parsed = ip_address(address)
     family, bits = _family(parsed), parsed.max_prefixlen
     head = _ROUTE.pack(family, bits, 0, 0, RT_TABLE_MAIN, RTPROT_STATIC, RT_SCOPE_LINK, RTN_UNICAST, 0)
-    return Request(RTM_NEWROUTE, _REPLACE, head + attribute(RTA_DST, parsed.packed) + _by(ifindex))
+    return Request(RTM_NEWROUTE, _REPLACE_FLAGS, head + attribute(RTA_DST, parsed.packed) + _oif(ifindex))
 
 
 def add_default_route(ifindex: int, gateway: str, table: int = RT_TABLE_MAIN) -> Request:
     """Add a default route with the flag ``onlink``, so that the gateway may have any address."""
     parsed = ip_address(gateway)
     head = _ROUTE.pack(_family(parsed), 0, 0, 0, table, RTPROT_STATIC, RT_SCOPE_UNIVERSE, RTN_UNICAST, RTNH_F_ONLINK)
-    return Request(RTM_NEWROUTE, _NEW, head + attribute(RTA_GATEWAY, parsed.packed) + _by(ifindex))
+    return Request(RTM_NEWROUTE, _CREATE_FLAGS, head + attribute(RTA_GATEWAY, parsed.packed) + _oif(ifindex))
 
 
 def deliver_locally(family: int, device: str, table: int) -> list[Request]:
@@ -159,7 +159,7 @@ def deliver_locally(family: int, device: str, table: int) -> list[Request]:
     route = _ROUTE.pack(family, 0, 0, 0, table, RTPROT_STATIC, RT_SCOPE_HOST, RTN_LOCAL, 0)
     return [
         _new_rule(family, table, attribute(FRA_IIFNAME, device.encode() + b"\0")),
-        Request(RTM_NEWROUTE, _NEW, route + _by(LOOPBACK)),
+        Request(RTM_NEWROUTE, _CREATE_FLAGS, route + _oif(LOOPBACK)),
     ]
 
 
@@ -168,12 +168,12 @@ def delete_local_rule() -> Request:
     return Request(RTM_DELRULE, 0, _ROUTE.pack(socket.AF_INET, 0, 0, 0, RT_TABLE_LOCAL, 0, 0, FR_ACT_TO_TBL, 0))
 
 
-def own_all_addresses(exceptions: list[str]) -> list[Request]:
+def route_all_locally(exceptions: list[str]) -> list[Request]:
     """Enter every IPv4 address but ``exceptions`` into the table ``local``."""
     throw = _ROUTE.pack(socket.AF_INET, 32, 0, 0, RT_TABLE_LOCAL, RTPROT_STATIC, RT_SCOPE_UNIVERSE, RTN_THROW, 0)
     local = _ROUTE.pack(socket.AF_INET, 0, 0, 0, RT_TABLE_LOCAL, RTPROT_STATIC, RT_SCOPE_HOST, RTN_LOCAL, 0)
     routes = [throw + attribute(RTA_DST, IPv4Address(each).packed) for each in exceptions]
-    return [Request(RTM_NEWROUTE, _NEW, each) for each in (*routes, local + _by(LOOPBACK))]
+    return [Request(RTM_NEWROUTE, _CREATE_FLAGS, each) for each in (*routes, local + _oif(LOOPBACK))]
 
 
 def route_by_mark(family: int, mark: int, table: int) -> Request:
@@ -187,28 +187,28 @@ def _new_rule(family: int, table: int, selector: bytes) -> Request:
     Without an explicit priority, repeating the request would add a duplicate rule.
     """
     head = _ROUTE.pack(family, 0, 0, 0, table, 0, 0, FR_ACT_TO_TBL, 0)  # struct fib_rule_hdr
-    return Request(RTM_NEWRULE, _NEW, head + attribute(FRA_PRIORITY, _u32(table)) + selector)
+    return Request(RTM_NEWRULE, _CREATE_FLAGS, head + attribute(FRA_PRIORITY, _u32(table)) + selector)
 
 
 def _link(ifindex: int = 0, flags: int = 0, change: int = 0) -> bytes:
     return IFINFOMSG.pack(socket.AF_UNSPEC, 0, ifindex, flags, change)
 
 
-def _veth(end: bytes, other: bytes, indexes: tuple[int, int] = (0, 0)) -> Request:
+def _new_veth(end: bytes, other: bytes, indexes: tuple[int, int] = (0, 0)) -> Request:
     return _new_link("veth", end, attribute(VETH_INFO_PEER, _link(indexes[1]) + other), indexes[0])
 
 
 def _new_link(kind: str, given: bytes, options: bytes, ifindex: int) -> Request:
     info = attribute(IFLA_INFO_KIND, kind.encode() + b"\0") + attribute(IFLA_INFO_DATA, options)
-    return Request(RTM_NEWLINK, _NEW, _link(ifindex) + given + attribute(IFLA_LINKINFO, info))
+    return Request(RTM_NEWLINK, _CREATE_FLAGS, _link(ifindex) + given + attribute(IFLA_LINKINFO, info))
 
 
-def _named(name: str, mtu_bytes: int, mac: str = "") -> bytes:
+def _link_attrs(name: str, mtu_bytes: int, mac: str = "") -> bytes:
     text = attribute(IFLA_IFNAME, name.encode() + b"\0") + attribute(IFLA_MTU, _u32(mtu_bytes))
-    return text + (attribute(IFLA_ADDRESS, _bytes_of(mac)) if mac else b"")
+    return text + (attribute(IFLA_ADDRESS, _mac_bytes(mac)) if mac else b"")
 
 
-def _by(ifindex: int) -> bytes:
+def _oif(ifindex: int) -> bytes:
     return attribute(RTA_OIF, _u32(ifindex))
 
 
@@ -216,7 +216,7 @@ def _family(address: IPv4Address | IPv6Address) -> int:
     return socket.AF_INET if address.version == 4 else socket.AF_INET6
 
 
-def _bytes_of(mac: str) -> bytes:
+def _mac_bytes(mac: str) -> bytes:
     return bytes.fromhex(mac.replace(":", ""))
 
 

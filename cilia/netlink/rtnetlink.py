@@ -26,7 +26,7 @@ NETLINK_GET_STRICT_CHK: Final = 12
 HEADER: Final = struct.Struct("=IHHII")
 ATTRIBUTE: Final = struct.Struct("=HH")
 RECEIVE_BYTES: Final = 1 << 18
-BATCH: Final = 64
+BATCH_SIZE: Final = 64
 """Requests per batch. The receive buffer has space for about 250 acknowledgements."""
 
 
@@ -84,8 +84,8 @@ class RtNetlink:
     def call_many(self, requests: Sequence[Request]) -> list[int]:
         """Send requests that succeed or fail independently. Return the errno of each, or 0."""
         errors: list[int] = []
-        for first in range(0, len(requests), BATCH):
-            errors += self._call_batch(requests[first : first + BATCH])
+        for first in range(0, len(requests), BATCH_SIZE):
+            errors += self._call_batch(requests[first : first + BATCH_SIZE])
         return errors
 
     def get(self, kind: int, body: bytes) -> bytes:

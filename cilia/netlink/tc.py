@@ -55,7 +55,7 @@ class Filter(NamedTuple):
     """ID of the BPF program, or 0 if this is not a BPF filter."""
 
     @property
-    def is_ours(self) -> bool:
+    def is_cilia(self) -> bool:
         """Whether the filter has the kind, priority, protocol and handle of Cilia's filters."""
         return (self.kind, self.info, self.handle) == ("bpf", INFO, HANDLE)
 

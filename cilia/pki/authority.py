@@ -22,9 +22,9 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from cilia.contracts.principals import ELECTED, HUBBLE_HOST, MESH_HOST, SERVERS, Principal, Role, read_principal
 
-AUTHORITY_LIFE: Final = timedelta(days=3650)
-LIFE: Final = timedelta(days=365)
-CLOCKS_APART: Final = timedelta(hours=1)
+CA_LIFETIME: Final = timedelta(days=3650)
+LIFETIME: Final = timedelta(days=365)
+CLOCK_SKEW: Final = timedelta(hours=1)
 """Time by which a certificate's validity is backdated, to tolerate clock skew."""
 ETCD_CLIENT: Final = "etcd-client.cilia"
 """Host name in the certificates of etcd's clients, for ``--client-cert-allowed-hostname``."""
@@ -42,31 +42,31 @@ _USAGES: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Issued:
+class IssuedCert:
     """A certificate and its key, both PEM."""
 
     certificate: bytes
     key: bytes
 
 
-def make_authority(name: str, now: datetime) -> Issued:
+def make_authority(name: str, now: datetime) -> IssuedCert:
     """Create a self-signed certificate authority."""
     key = ec.generate_private_key(ec.SECP256R1())
-    subject = _name(name)
-    builder = _builder(subject, subject, key, now, now + AUTHORITY_LIFE, key)
+    subject = _x509_name(name)
+    builder = _cert_builder(subject, subject, key, now, now + CA_LIFETIME, key)
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-    return _sign(builder.add_extension(_usage(*_AUTHORITY_USAGE), critical=True), key, key)
+    return _sign(builder.add_extension(_key_usage(*_AUTHORITY_USAGE), critical=True), key, key)
 
 
 def issue(
-    authority: Issued,
+    authority: IssuedCert,
     principal: Principal,
     hosts: Sequence[str],
     now: datetime,
     *,
     generation: str = "",
     is_peer: bool = False,
-) -> Issued:
+) -> IssuedCert:
     """Issue a certificate for a principal. It expires no later than the authority.
 
     Args:
@@ -79,8 +79,8 @@ def issue(
     signing = serialization.load_pem_private_key(authority.key, None)
     assert isinstance(signing, ec.EllipticCurvePrivateKey)
     key = ec.generate_private_key(ec.SECP256R1())
-    end = min(now + LIFE, signer.not_valid_after_utc)
-    builder = _builder(_name(str(principal), generation), signer.subject, key, now, end, signing)
+    end = min(now + LIFETIME, signer.not_valid_after_utc)
+    builder = _cert_builder(_x509_name(str(principal), generation), signer.subject, key, now, end, signing)
     serves = principal.role in SERVERS
     purposes = [ExtendedKeyUsageOID.SERVER_AUTH if serves else ExtendedKeyUsageOID.CLIENT_AUTH]
     if serves and is_peer:
@@ -94,12 +94,12 @@ def issue(
     if hosts:
         builder = builder.add_extension(x509.SubjectAlternativeName([_host(host) for host in hosts]), critical=False)
     builder = builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-    builder = builder.add_extension(_usage("digital_signature"), critical=True)
+    builder = builder.add_extension(_key_usage("digital_signature"), critical=True)
     return _sign(builder.add_extension(x509.ExtendedKeyUsage(purposes), critical=False), key, signing)
 
 
 @dataclass(frozen=True, slots=True)
-class Holder:
+class CertInfo:
     """The fields of a parsed certificate."""
 
     principal: Principal
@@ -116,7 +116,7 @@ def subject_of(principal: Principal, generation: str) -> str:
     return f"SERIALNUMBER={generation},CN={principal}" if generation else f"CN={principal}"
 
 
-def read_certificate(pem: bytes) -> Holder:
+def read_certificate(pem: bytes) -> CertInfo:
     """Parse a certificate that :func:`issue` created.
 
     Raises:
@@ -132,16 +132,16 @@ def read_certificate(pem: bytes) -> Holder:
         hosts = ()
     generation = "".join(str(each.value) for each in certificate.subject.get_attributes_for_oid(NameOID.SERIAL_NUMBER))
     principal, expires = read_principal(str(name.value)), certificate.not_valid_after_utc
-    return Holder(principal, hosts, expires, signer or b"", certificate.serial_number, generation)
+    return CertInfo(principal, hosts, expires, signer or b"", certificate.serial_number, generation)
 
 
-def revoke(authority: Issued, serials: Iterable[int], now: datetime) -> bytes:
+def revoke(authority: IssuedCert, serials: Iterable[int], now: datetime) -> bytes:
     """Return a certificate revocation list with the given serial numbers, in PEM."""
     signer = x509.load_pem_x509_certificate(authority.certificate)
     signing = serialization.load_pem_private_key(authority.key, None)
     assert isinstance(signing, ec.EllipticCurvePrivateKey)
     builder = x509.CertificateRevocationListBuilder().issuer_name(signer.subject)
-    builder = builder.last_update(now).next_update(now + AUTHORITY_LIFE)
+    builder = builder.last_update(now).next_update(now + CA_LIFETIME)
     for serial in sorted(serials):
         revoked = x509.RevokedCertificateBuilder().serial_number(serial).revocation_date(now).build()
         builder = builder.add_revoked_certificate(revoked)
@@ -164,7 +164,7 @@ def expiry(certificate: bytes) -> datetime:
     return x509.load_pem_x509_certificate(certificate).not_valid_after_utc
 
 
-def _builder(
+def _cert_builder(
     subject: x509.Name,
     signer: x509.Name,
     key: ec.EllipticCurvePrivateKey,
@@ -180,7 +180,7 @@ def _builder(
         .issuer_name(signer)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
-        .not_valid_before(now - CLOCKS_APART)
+        .not_valid_before(now - CLOCK_SKEW)
         .not_valid_after(end)
         .add_extension(identity, critical=False)
         .add_extension(authority, critical=False)
@@ -189,16 +189,16 @@ def _builder(
 
 def _sign(
     builder: x509.CertificateBuilder, key: ec.EllipticCurvePrivateKey, signing: ec.EllipticCurvePrivateKey
-) -> Issued:
+) -> IssuedCert:
     certificate = builder.sign(signing, hashes.SHA256())
     encoding, nothing = serialization.Encoding.PEM, serialization.NoEncryption()
-    return Issued(
+    return IssuedCert(
         certificate.public_bytes(encoding),
         key.private_bytes(encoding, serialization.PrivateFormat.PKCS8, nothing),
     )
 
 
-def _name(common_name: str, generation: str = "") -> x509.Name:
+def _x509_name(common_name: str, generation: str = "") -> x509.Name:
     beside = [x509.NameAttribute(NameOID.SERIAL_NUMBER, generation)] if generation else []
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name), *beside])
 
@@ -210,5 +210,5 @@ def _host(host: str) -> x509.GeneralName:
         return x509.DNSName(host)
 
 
-def _usage(*allowed: str) -> x509.KeyUsage:
+def _key_usage(*allowed: str) -> x509.KeyUsage:
     return x509.KeyUsage(**{usage: usage in allowed for usage in _USAGES})

@@ -38,10 +38,10 @@ from cilia.contracts.principals import ELECTED, SERVERS, Principal, Role, read_p
 from cilia.contracts.subjects import Subjects
 from cilia.files.disk import sync_files
 from cilia.files.formats import FORMAT_VERSION, UNVERSIONED, check_format
-from cilia.net.tls import AUTHORITIES, CERTIFICATE, KEY
+from cilia.net.tls import CA_FILE, CERTIFICATE, KEY
 from cilia.pki.authority import (
-    Holder,
-    Issued,
+    CertInfo,
+    IssuedCert,
     expiry,
     issue,
     key_id,
@@ -54,13 +54,13 @@ from cilia.pki.authority import (
 from cilia.pki.errors import AuthorityExpired, BadPrincipal, DamagedCertificate, NoAuthority, NotRevocable, WrongPhase
 from cilia.pki.sealing import KEY_HOLDERS, SECRETS_KEY, make_key, read_keys
 
-EVERYWHERE: Final = tuple(Principal(role) for role in (*SERVERS, *ELECTED, Role.HUBBLE, Role.KEEPER))
+BASE_PRINCIPALS: Final = tuple(Principal(role) for role in (*SERVERS, *ELECTED, Role.HUBBLE, Role.KEEPER))
 """Principals that every cluster has."""
 _NATS: Final = Principal(Role.NATS)
 _CRL_SERVERS: Final = (Role.HUBBLE, Role.MESH, Role.ETCD)
 """Servers that check the certificate revocation list."""
 NATS_CONFIG: Final = "nats.conf"
-REVOKED: Final = "revoked.crl"
+CRL_FILE: Final = "revoked.crl"
 FORMAT_FILE: Final = "format"
 HANDSHAKE_SECONDS: Final = 10
 
@@ -94,13 +94,13 @@ class PkiDirectory:
         """Return the directory of a principal's credentials."""
         return self.path / str(principal)
 
-    def holders(self) -> dict[Principal, Holder]:
+    def holders(self) -> dict[Principal, CertInfo]:
         """Return the parsed certificate of each principal, sorted by name.
 
         Raises:
             DamagedCertificate: A certificate file is invalid.
         """
-        return _read_holders(self.path)
+        return _read_certs(self.path)
 
     def authorities(self) -> dict[str, datetime]:
         """Return the expiry time of each authority: ``current``, ``next`` and ``former``."""
@@ -114,10 +114,10 @@ class PkiDirectory:
         """
         if not self._current.exists():
             self._make_authority(self._current, now)
-        missing = [each for each in (*EVERYWHERE, *principals) if not (self.of(each) / CERTIFICATE).exists()]
-        self._spread_secrets_key()
+        missing = [each for each in (*BASE_PRINCIPALS, *principals) if not (self.of(each) / CERTIFICATE).exists()]
+        self._copy_secrets_key()
         self.issue(missing, hosts, now)
-        self._revoke((), [role for role in _CRL_SERVERS if not (self.of(Principal(role)) / REVOKED).exists()], now)
+        self._revoke((), [role for role in _CRL_SERVERS if not (self.of(Principal(role)) / CRL_FILE).exists()], now)
         return missing
 
     def issue(self, principals: Iterable[Principal], hosts: Sequence[str], now: datetime) -> None:
@@ -136,8 +136,8 @@ class PkiDirectory:
             reached = places or (former.hosts if former else ())
             generation = former.generation if former else secrets.token_hex(4)
             issued = issue(authority, principal, reached, now, generation=generation)
-            self._note(principal, read_certificate(issued.certificate).serial)
-            self._spread_trust((principal,))
+            self._record_serial(principal, read_certificate(issued.certificate).serial)
+            self._write_trust_bundles((principal,))
             if principal.role in SERVERS and principal in wanted:
                 self._issue_for_members(principal, reached, now)
             _write(self.of(principal), {KEY: issued.key, CERTIFICATE: issued.certificate})
@@ -154,7 +154,7 @@ class PkiDirectory:
             self._make_authority(place, now)
         authority = self._read_authority(now, place)
         issued = issue(authority, server, hosts, now, is_peer=True)
-        files = {AUTHORITIES: authority.certificate, KEY: issued.key, CERTIFICATE: issued.certificate}
+        files = {CA_FILE: authority.certificate, KEY: issued.key, CERTIFICATE: issued.certificate}
         _write(self.of(server), {f"peers-{name}": data for name, data in files.items()})
 
     def rotate(self, now: datetime) -> list[Principal]:
@@ -193,19 +193,19 @@ class PkiDirectory:
             for name in (CERTIFICATE, KEY):  # the directory stays: containers have it mounted
                 (self.of(principal) / name).unlink(missing_ok=True)
         if not are_peers:
-            self.issue([principal for principal in wanted if principal in EVERYWHERE], (), now)
+            self.issue([principal for principal in wanted if principal in BASE_PRINCIPALS], (), now)
 
     def is_trusted_by(self, credentials: Path) -> bool:
         """Return True if a credentials directory trusts this directory's current authority."""
         ours = self._current / CERTIFICATE
-        return ours.exists() and ours.read_bytes() in (credentials / AUTHORITIES).read_bytes()
+        return ours.exists() and ours.read_bytes() in (credentials / CA_FILE).read_bytes()
 
-    def peers(self) -> dict[Principal, Holder]:
+    def peers(self) -> dict[Principal, CertInfo]:
         """Return the latest certificate that was issued to each remote cluster."""
-        return _read_holders(self._peers)
+        return _read_certs(self._peers)
 
     @contextmanager
-    def hand_to_peer(self, name: str, now: datetime) -> Iterator[PeerCredentials]:
+    def issue_to_peer(self, name: str, now: datetime) -> Iterator[PeerCredentials]:
         """Yield new credentials for a remote cluster, which the block must deliver.
 
         The private key is not stored. The newest authority signs, even if it is only prepared, so
@@ -215,14 +215,14 @@ class PkiDirectory:
             NoAuthority, AuthorityExpired: There is no valid authority to sign the certificate.
         """
         principal = Principal(Role.PEER, name)
-        issued = issue(self._read_authority(now, self._newest()), principal, (), now)
-        self._note(principal, read_certificate(issued.certificate).serial)
-        yield PeerCredentials(self._trusted().decode(), issued.certificate.decode(), issued.key.decode())
+        issued = issue(self._read_authority(now, self._newest_authority()), principal, (), now)
+        self._record_serial(principal, read_certificate(issued.certificate).serial)
+        yield PeerCredentials(self._trust_bundle().decode(), issued.certificate.decode(), issued.key.decode())
         _write(self._peers / str(principal), {CERTIFICATE: issued.certificate})
 
-    def peers_behind(self) -> list[Principal]:
+    def outdated_peers(self) -> list[Principal]:
         """Return the remote clusters whose certificate is not signed by the newest authority."""
-        newest = self._newest() / CERTIFICATE
+        newest = self._newest_authority() / CERTIFICATE
         return [each for each, holder in self.peers().items() if holder.authority != key_id(newest.read_bytes())]
 
     def prepare_authority(self, now: datetime) -> None:
@@ -231,7 +231,7 @@ class PkiDirectory:
             raise WrongPhase("prepare", "the previous CA is still trusted; run the step 'retire' first")
         if not self._next.exists():
             self._make_authority(self._next, now)
-        self._spread_trust(self.holders())
+        self._write_trust_bundles(self.holders())
         if expiry((self._current / CERTIFICATE).read_bytes()) > now:
             self.rotate(now)  # a new certificate shows that its process has received the new ca.crt
 
@@ -257,7 +257,7 @@ class PkiDirectory:
                 f"the previous CA signed the certificates of {', '.join(left)}; run the step 'switch' to renew them",
             )
         (self._former / KEY).unlink(missing_ok=True)  # the directory is removed last, so that a retry works
-        self._spread_trust(self.holders())
+        self._write_trust_bundles(self.holders())
         self.rotate(now)
         shutil.rmtree(self._former)
 
@@ -268,31 +268,31 @@ class PkiDirectory:
         _write(draft, {KEY: made.key, CERTIFICATE: made.certificate})
         draft.rename(place)  # atomic, so that an interrupted attempt leaves no partial authority
 
-    def _newest(self) -> Path:
+    def _newest_authority(self) -> Path:
         return self._next if self._next.exists() else self._current
 
-    def _read_authority(self, now: datetime, place: Path) -> Issued:
+    def _read_authority(self, now: datetime, place: Path) -> IssuedCert:
         try:
-            found = Issued((place / CERTIFICATE).read_bytes(), (place / KEY).read_bytes())
+            found = IssuedCert((place / CERTIFICATE).read_bytes(), (place / KEY).read_bytes())
         except FileNotFoundError:
             raise NoAuthority(self.path) from None
         if (end := expiry(found.certificate)) <= now:
             raise AuthorityExpired(f"{end:%Y-%m-%d}")
         return found
 
-    def _trusted(self) -> bytes:
+    def _trust_bundle(self) -> bytes:
         present = (self._current, self._next, self._former)
         return b"".join((each / CERTIFICATE).read_bytes() for each in present if (each / KEY).exists())
 
-    def _spread_trust(self, principals: Iterable[Principal]) -> None:
+    def _write_trust_bundles(self, principals: Iterable[Principal]) -> None:
         """Write all trusted authorities to each principal's ``ca.crt``, unless it is up to date."""
-        trusted = self._trusted()
+        trusted = self._trust_bundle()
         for principal in principals:
-            file = self.of(principal) / AUTHORITIES
+            file = self.of(principal) / CA_FILE
             if not file.exists() or file.read_bytes() != trusted:
-                _write(self.of(principal), {AUTHORITIES: trusted})
+                _write(self.of(principal), {CA_FILE: trusted})
 
-    def _spread_secrets_key(self) -> None:
+    def _copy_secrets_key(self) -> None:
         """Copy the key for secrets to its holders. A new key is made only if no copy is left.
 
         Raises:
@@ -306,16 +306,16 @@ class PkiDirectory:
                 _write(file.parent, {SECRETS_KEY: content})
                 sync_files([file])  # unlike a certificate, it cannot be made again
 
-    def _note(self, principal: Principal, serial: int) -> None:
+    def _record_serial(self, principal: Principal, serial: int) -> None:
         """Record a certificate's serial number before its use, so that it can always be revoked."""
         with open(os.open(self._issued, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), "a") as file:
             file.write(f"{serial:x} {principal}\n")
 
     def _revoke(self, serials: Iterable[int], servers: Iterable[Role], now: datetime) -> None:
-        lists = (self.of(Principal(role)) / REVOKED for role in _CRL_SERVERS)
+        lists = (self.of(Principal(role)) / CRL_FILE for role in _CRL_SERVERS)
         revoked = set(serials).union(*(read_revoked(each.read_bytes()) for each in lists if each.exists()))
         for role in servers:
-            _write(self.of(Principal(role)), {REVOKED: revoke(self._read_authority(now, self._current), revoked, now)})
+            _write(self.of(Principal(role)), {CRL_FILE: revoke(self._read_authority(now, self._current), revoked, now)})
 
     def _write_permissions(self) -> None:
         if self._check_format() != FORMAT_VERSION:
@@ -332,7 +332,7 @@ def nats_config(credentials: Path, subjects: Subjects, generations: Mapping[Prin
     tls = {
         "cert_file": str(credentials / CERTIFICATE),
         "key_file": str(credentials / KEY),
-        "ca_file": str(credentials / AUTHORITIES),
+        "ca_file": str(credentials / CA_FILE),
         "verify_and_map": True,
         "handshake_first": True,
         "timeout": HANDSHAKE_SECONDS,
@@ -361,12 +361,12 @@ def read_principals(names: Iterable[str]) -> list[Principal]:
     return found
 
 
-def _read_holders(directory: Path) -> dict[Principal, Holder]:
-    found = [_read_holder(file) for file in sorted(directory.glob(f"*/{CERTIFICATE}"))]
+def _read_certs(directory: Path) -> dict[Principal, CertInfo]:
+    found = [_read_cert(file) for file in sorted(directory.glob(f"*/{CERTIFICATE}"))]
     return {holder.principal: holder for holder in found}
 
 
-def _read_holder(file: Path) -> Holder:
+def _read_cert(file: Path) -> CertInfo:
     try:
         return read_certificate(file.read_bytes())
     except ValueError as error:

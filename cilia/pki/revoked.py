@@ -8,28 +8,28 @@ from pathlib import Path
 from typing import Final
 
 from cilia.pki.authority import read_revoked
-from cilia.pki.directory import REVOKED
+from cilia.pki.directory import CRL_FILE
 
 log = logging.getLogger(__name__)
 
-FRESH_SECONDS: Final = 1.0
+RELOAD_SECONDS: Final = 1.0
 
 
-class Revoked:
+class RevokedSerials:
     """The revoked serial numbers, reloaded from a credentials directory at most once a second.
 
     A serial number stays revoked even if it later disappears from the file.
     """
 
     def __init__(self, directory: Path, clock: Callable[[], float] = time.monotonic) -> None:
-        self._list = directory / REVOKED
+        self._list = directory / CRL_FILE
         self._clock = clock
         self._revoked: set[int] = set()
         self._expires = 0.0
 
     def __contains__(self, serial: object) -> bool:
         if self._clock() >= self._expires:
-            self._expires = self._clock() + FRESH_SECONDS
+            self._expires = self._clock() + RELOAD_SECONDS
             try:
                 with suppress(FileNotFoundError):
                     self._revoked |= read_revoked(self._list.read_bytes())

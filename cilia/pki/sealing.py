@@ -23,7 +23,7 @@ KEY_HOLDERS: Final = (Role.POLICY, Role.MESH)
 KEY_BYTES, NONCE_BYTES = 32, 12
 
 
-class Locked(Exception):
+class CannotDecrypt(Exception):
     """A sealed value cannot be decrypted. The message says why."""
 
 
@@ -61,9 +61,9 @@ def read_keys(file: Path) -> dict[str, bytes]:
     return {hashlib.sha256(key).hexdigest()[:16]: key for key in keys}
 
 
-def sealed_with(value: bytes) -> str:
+def sealing_key_id(value: bytes) -> str:
     """Return the ID of the key that a stored value needs; empty if it is not sealed."""
-    return sealed.key if (sealed := _read(value)) else ""
+    return sealed.key if (sealed := _read_sealed(value)) else ""
 
 
 def seal(keys: Mapping[str, bytes], name: str, plain: bytes, public: Mapping[str, object]) -> bytes:
@@ -81,20 +81,20 @@ def unseal(keys: Mapping[str, bytes], name: str, value: bytes) -> bytes:
     Raises:
         Locked: The key is missing, or the value was altered.
     """
-    if (sealed := _read(value)) is None:
+    if (sealed := _read_sealed(value)) is None:
         return value
     if sealed.key not in keys:
-        raise Locked(f"{SECRETS_KEY} lacks the key {sealed.key}")
+        raise CannotDecrypt(f"{SECRETS_KEY} lacks the key {sealed.key}")
     from cryptography.exceptions import InvalidTag
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
     try:
         return AESGCM(keys[sealed.key]).decrypt(sealed.nonce, sealed.data, name.encode())
     except (InvalidTag, ValueError):
-        raise Locked("the stored value is damaged") from None
+        raise CannotDecrypt("the stored value is damaged") from None
 
 
-def _read(value: bytes) -> _Sealed | None:
+def _read_sealed(value: bytes) -> _Sealed | None:
     try:
         return msgspec.json.decode(value, type=_Value).sealed
     except (msgspec.DecodeError, UnicodeDecodeError):

@@ -14,22 +14,22 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Final
 
-from cilia.pki.authority import Issued, make_authority
+from cilia.pki.authority import IssuedCert, make_authority
 from cilia.pki.errors import WrongPhase
 
-NAMES: Final = ("cluster", "peers")
+AUTHORITY_NAMES: Final = ("cluster", "peers")
 PENDING: Final = "pending"
 
 
-def also_trusted(keys: Mapping[str, bytes], name: str) -> bytes:
+def extra_authority(keys: Mapping[str, bytes], name: str) -> bytes:
     """Return the certificate that is trusted in addition to the signing one, if there is any."""
     return keys.get(f"{name}-next.crt", b"") + keys.get(f"{name}-former.crt", b"")
 
 
-def newest_authority(keys: Mapping[str, bytes]) -> Issued:
+def newest_authority(keys: Mapping[str, bytes]) -> IssuedCert:
     """Return the cluster's prepared authority, or else the signing one."""
     name = "cluster-next" if "cluster-next.crt" in keys else "cluster"
-    return Issued(keys[f"{name}.crt"], keys[f"{name}.key"])
+    return IssuedCert(keys[f"{name}.crt"], keys[f"{name}.key"])
 
 
 def begin_step(keys: Mapping[str, bytes], step: str, now: datetime) -> dict[str, bytes]:
@@ -48,7 +48,7 @@ def begin_step(keys: Mapping[str, bytes], step: str, now: datetime) -> dict[str,
     due = "switch" if "cluster-next.crt" in keys else "retire" if "cluster-former.crt" in keys else "prepare"
     if step != due:
         raise WrongPhase(step, f"the CA rotation must run in order, and the next step is {due!r}")
-    for name in NAMES:
+    for name in AUTHORITY_NAMES:
         if step == "prepare":
             made = make_authority(f"cilia {name} {now:%Y-%m-%dT%H:%M:%SZ}", now)
             changed |= {f"{name}-next.crt": made.certificate, f"{name}-next.key": made.key}

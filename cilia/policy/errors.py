@@ -39,7 +39,9 @@ class BadPolicy(PolicyError):
         self.line, self.column = place
         self.others: list[BadPolicy] = []
         where = f"{source}:{self.line}:{self.column}" if self.line else source
-        is_telling = path and value is not None and not isinstance(value, dict | list) and not _has(reason, self.value)
+        is_telling = (
+            path and value is not None and not isinstance(value, dict | list) and not _quotes(reason, self.value)
+        )
         self.without_place = ": ".join(filter(None, (path, self.value if is_telling else "", reason)))
         text = ": ".join(filter(None, (where, self.without_place)))
         super().__init__(f"{text} (in {name})" if name else text)
@@ -54,7 +56,7 @@ def without_anchor(reason: str) -> str:
     return re.sub(r"^the anchor '.*'", "the anchor", reason)
 
 
-def _has(reason: str, value: str) -> bool:
+def _quotes(reason: str, value: str) -> bool:
     """Return True if a reason already quotes a value. A part of a longer number does not count."""
     return re.search(rf"(?<!\d){re.escape(value)}(?!\d)", reason) is not None
 

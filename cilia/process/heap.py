@@ -14,11 +14,11 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Final
 
-SLOW_SECONDS: Final = 0.015
+SLOW_GC_SECONDS: Final = 0.015
 """CPU time of a full collection above which its survivors are frozen."""
 SETTLE_SECONDS: Final = 1800.0
 """Time after startup, and after each unfreezing, in which heap growth does not count as a leak."""
-OLDEST: Final = 2
+OLDEST_GENERATION: Final = 2
 
 
 class Freezer:
@@ -34,11 +34,11 @@ class Freezer:
 
     def __call__(self, phase: str, info: Mapping[str, int]) -> None:
         """Handle the start or the end of a collection."""
-        if info["generation"] != OLDEST:
+        if info["generation"] != OLDEST_GENERATION:
             return
         if phase == "start":
             self._began = self._cpu_clock()
-        elif self._cpu_clock() - self._began > SLOW_SECONDS:
+        elif self._cpu_clock() - self._began > SLOW_GC_SECONDS:
             self._freeze()
 
     def _freeze(self) -> None:
@@ -52,7 +52,7 @@ class Freezer:
             gc.freeze()
 
 
-def bound_collector_pauses() -> None:
+def limit_gc_stalls() -> None:
     """Configure the collector of this process. Call it after the imports."""
     gc.freeze()
     young, middle, _ = gc.get_threshold()

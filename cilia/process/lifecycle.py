@@ -16,12 +16,12 @@ from typing import NoReturn, Protocol, TypeVar
 
 import uvloop
 
-from cilia.concurrency.cancellation import CLEANUP_SECONDS, end
+from cilia.concurrency.cancellation import CLEANUP_SECONDS, cancel_all
 from cilia.configuration.config import load, old_settings_of, settings_of
 from cilia.configuration.variables import SETTINGS, describe_unknown_variables
 from cilia.diagnostics.logs import LogConfig, open_logs
 from cilia.errors import Failure
-from cilia.process.heap import bound_collector_pauses
+from cilia.process.heap import limit_gc_stalls
 
 log = logging.getLogger(__name__)
 
@@ -55,19 +55,19 @@ async def supervise(loops: Mapping[str, Loop], *, stop: asyncio.Event) -> None:
     failures: list[LoopFailed] = []
     try:
         await asyncio.wait([*tasks, stopping], return_when=asyncio.FIRST_COMPLETED)
-        failures += [_failure(task, name) for task, name in tasks.items() if task.done()]
+        failures += [_loop_failure(task, name) for task, name in tasks.items() if task.done()]
     finally:
         stopping.cancel()
-        failures += await _cancel(tasks)
+        failures += await _cancel_loops(tasks)
     if failures:
         for other in failures[1:]:
             log.error("%s", other)
         raise failures[0]
 
 
-async def _cancel(tasks: Mapping["asyncio.Task[None]", str]) -> list[LoopFailed]:
+async def _cancel_loops(tasks: Mapping["asyncio.Task[None]", str]) -> list[LoopFailed]:
     running = {task: name for task, name in reversed(list(tasks.items())) if not task.done()}
-    await end(*running, again_seconds=CLEANUP_SECONDS)
+    await cancel_all(*running, again_seconds=CLEANUP_SECONDS)
     return [
         LoopFailed(name, task.exception())
         for task, name in running.items()
@@ -75,7 +75,7 @@ async def _cancel(tasks: Mapping["asyncio.Task[None]", str]) -> list[LoopFailed]
     ]
 
 
-def _failure(task: "asyncio.Task[None]", name: str) -> LoopFailed:
+def _loop_failure(task: "asyncio.Task[None]", name: str) -> LoopFailed:
     if task.cancelled():
         return LoopFailed(name, asyncio.CancelledError("cancelled unexpectedly"))
     return LoopFailed(name, task.exception())
@@ -145,10 +145,10 @@ def run_blocking_service(
         for text in describe_unknown_variables(os.environ):
             log.warning("%s", text)
         _log_foreign_variables(service, config_type)
-        bound_collector_pauses()
+        limit_gc_stalls()
         run(config)
     except Failure as failure:
-        if any(not isinstance(cause, Failure) for cause in _causes(failure)):
+        if any(not isinstance(cause, Failure) for cause in _failure_causes(failure)):
             log.error("%s", failure, exc_info=failure)
         print(f"cilia-{service}: {failure}", file=sys.stderr, flush=True)
         sys.exit(failure.exit_code)
@@ -170,7 +170,7 @@ async def _await(awaitable: Awaitable[None]) -> None:
     await awaitable
 
 
-def _causes(error: BaseException) -> Iterable[BaseException]:
+def _failure_causes(error: BaseException) -> Iterable[BaseException]:
     """Yield the exceptions that ended supervised loops, outermost first.
 
     The cause of any other Failure is not followed, because it was expected, such as an OSError.

@@ -73,7 +73,7 @@ class Connection(NamedTuple):
     """Identity of the local pod whose rules apply."""
 
 
-class Head(NamedTuple):
+class RequestHead(NamedTuple):
     """The fields that similar requests of one connection have in common."""
 
     connection: Connection
@@ -93,7 +93,7 @@ class Head(NamedTuple):
 class LoggedRequest(NamedTuple):
     """A request or a TLS connection. Bytes other than printable ASCII are percent-encoded."""
 
-    head: Head
+    head: RequestHead
     start_ns: int
     """Unix time in ns."""
     latency_us: int
@@ -191,27 +191,27 @@ def _file_log(directory: Path, *fields: str) -> dict[str, Any]:
     return {"name": "envoy.access_loggers.file", "typed_config": config}
 
 
-def parse_head(head: bytes) -> Head:
+def parse_head(head: bytes) -> RequestHead:
     """Decode the first field of a line.
 
     Raises:
         ValueError: It is malformed.
     """
     number, client, server, direction, subject, scheme, stage, route, protocol, status, method = head.split(b" ", 10)
-    connection = Connection(int(number), *_end(client), *_end(server), direction == b"e", _number(subject, 32))
+    connection = Connection(int(number), *_end(client), *_end(server), direction == b"e", _parse_number(subject, 32))
     if client.startswith(b"[") != server.startswith(b"["):
         raise ValueError("the client and server in a line of Envoy's access log have different IP families")
     action, cookie, *_ = route.decode().split(":") if route else (Action.INVALID, "0")
     is_open = stage in _OPEN_STAGES
-    return Head(
+    return RequestHead(
         connection,
-        _text(scheme),
+        _decode_text(scheme),
         is_open,
         Action(action),
-        _number(cookie, 32),
-        _text(protocol),
-        0 if route.endswith(b":") else _number(status or "0", 16),
-        _text(method),
+        _parse_number(cookie, 32),
+        _decode_text(protocol),
+        0 if route.endswith(b":") else _parse_number(status or "0", 16),
+        _decode_text(method),
     )
 
 
@@ -233,15 +233,15 @@ def parse_line(line: bytes, hidden: Set[str] | None = frozenset()) -> LoggedRequ
     # A truncated host may have lost the "@" after its user info.
     if len(host) >= MAX_HOST or "host" in hidden or ":authority" in hidden:
         host = b""
-    text = _text(target.partition(b"#")[0]) if target.startswith((b"/", b"*")) else ""
+    text = _decode_text(target.partition(b"#")[0]) if target.startswith((b"/", b"*")) else ""
     path, _, query = text[:MAX_PATH].partition("?")
-    pairs = (_text(each).partition(":") for each in headers)
+    pairs = (_decode_text(each).partition(":") for each in headers)
     return LoggedRequest(
         head,
         int(start) * 1000,
         int(latency or 0),
-        _text(server_name)[:MAX_HOST].lower(),
-        _text(host.rpartition(b"@")[2])[:MAX_HOST],
+        _decode_text(server_name)[:MAX_HOST].lower(),
+        _decode_text(host.rpartition(b"@")[2])[:MAX_HOST],
         path,
         query,
         tuple((name, value[:MAX_HEADER_VALUE]) for name, _, value in pairs if value and name not in hidden),
@@ -256,14 +256,14 @@ def _end(text: bytes) -> tuple[str, int]:
         inet_pton(AF_INET6 if ":" in name else AF_INET, name)
     except OSError:
         raise ValueError(f"{name!r} is not an IP address") from None
-    return name, _number(port, 16)
+    return name, _parse_number(port, 16)
 
 
-def _number(text: bytes | str, bits: int) -> int:
+def _parse_number(text: bytes | str, bits: int) -> int:
     if (number := int(text)) >> bits:
         raise ValueError(f"the number {number} in Envoy's access log does not fit into {bits} bits")
     return number
 
 
-def _text(data: bytes) -> str:
+def _decode_text(data: bytes) -> str:
     return quote_from_bytes(data, _PRINTABLE) if data.translate(None, _PRINTABLE) else data.decode()

@@ -43,7 +43,7 @@ def header_value(header: HeaderMatch, secrets: Secrets) -> str:
     """Return the value that a header must have; empty means any. Raises BadSecret."""
     if header.secret is None or (header.value and str(header.secret) not in secrets):
         return header.value
-    items = _items(header.secret, secrets)
+    items = _secret_items(header.secret, secrets)
     if len(items) != 1:
         raise BadSecret(header.secret, f"has {len(items)} items, but a secret for an HTTP header needs exactly one")
     (raw,) = items.values()
@@ -63,37 +63,37 @@ def terminating_credentials(context: TlsContext, secrets: Secrets) -> Credential
     Clients need a certificate only if ``trustedCA`` is given, because tools such as cert-manager
     add ``ca.crt`` to every secret.
     """
-    return _read(context, secrets, presents=True, verifies=bool(context.trusted_ca))
+    return _read_credentials(context, secrets, presents=True, verifies=bool(context.trusted_ca))
 
 
 def originating_credentials(context: TlsContext, secrets: Secrets) -> Credentials:
     """Return Envoy's credentials as a client. It always verifies the server. Raises BadSecret."""
-    presents = bool(context.certificate or context.private_key or _items(context.secret, secrets).get("tls.key"))
-    return _read(context, secrets, presents=presents, verifies=True)
+    presents = bool(context.certificate or context.private_key or _secret_items(context.secret, secrets).get("tls.key"))
+    return _read_credentials(context, secrets, presents=presents, verifies=True)
 
 
-def _items(secret: SecretRef, secrets: Secrets) -> dict[str, bytes]:
+def _secret_items(secret: SecretRef, secrets: Secrets) -> dict[str, bytes]:
     if not secrets.get(str(secret)):
         raise BadSecret(secret, "is missing")
     return secrets[str(secret)]
 
 
-def _read(context: TlsContext, secrets: Secrets, *, presents: bool, verifies: bool) -> Credentials:
+def _read_credentials(context: TlsContext, secrets: Secrets, *, presents: bool, verifies: bool) -> Credentials:
     def item(name: str) -> bytes:
-        if value := _items(context.secret, secrets).get(name):
+        if value := _secret_items(context.secret, secrets).get(name):
             return value
         raise BadSecret(context.secret, f"has no item {name}")
 
-    authorities = _certificates(context.secret, item(context.trusted_ca or "ca.crt")) if verifies else ""
+    authorities = _read_certificates(context.secret, item(context.trusted_ca or "ca.crt")) if verifies else ""
     if not presents:
         return Credentials(authorities=authorities)
-    chain = _certificates(context.secret, item(context.certificate or "tls.crt"))
+    chain = _read_certificates(context.secret, item(context.certificate or "tls.crt"))
     key, expires = _key_and_expiry(context.secret, chain, item(context.private_key or "tls.key"))
     return Credentials(chain, key, expires, authorities)
 
 
 @lru_cache(maxsize=256)
-def _certificates(secret: SecretRef, text: bytes) -> str:
+def _read_certificates(secret: SecretRef, text: bytes) -> str:
     from cryptography import x509
     from cryptography.hazmat.primitives.serialization import Encoding
 

@@ -11,13 +11,13 @@ from typing import Final
 
 from cilia.contracts.flow_events import HTTP, TLS, HttpDetails
 
-SUBJECTS: Final = ("http-status", "http-method", "http-path", "http-url", "http-header")
+FILTER_NAMES: Final = ("http-status", "http-method", "http-path", "http-url", "http-header")
 MAX_EXPRESSION_LENGTH: Final = 1024
 """Maximum number of characters in a flow filter's regular expression."""
 MAX_EXPRESSION_BYTES: Final = 128 << 10
 """Memory for one compiled expression."""
-_STATUS: Final = re.compile(r"[1-5]([0-9]{2}|[0-9]?\+)")
-_TOKEN: Final = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
+_STATUS_RE: Final = re.compile(r"[1-5]([0-9]{2}|[0-9]?\+)")
+_TOKEN_RE: Final = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
 
 
 def condition(subject: str, value: str) -> str:
@@ -37,11 +37,11 @@ def compile_condition(text: str) -> Callable[[HttpDetails], bool]:
     subject, _, value = text.partition("=")
     match subject:
         case "http-status":
-            if not _STATUS.fullmatch(value):
+            if not _STATUS_RE.fullmatch(value):
                 raise ValueError(f"{value!r} is not a status code such as 404, or a prefix such as 5+")
             return lambda http: str(http.status).startswith(value.removesuffix("+"))
         case "http-method":
-            if not _TOKEN.fullmatch(value):
+            if not _TOKEN_RE.fullmatch(value):
                 raise ValueError(f"{value!r} is not a method such as GET")
             return lambda http: http.method.upper() == value.upper()
         case "http-path" | "http-url":
@@ -49,10 +49,10 @@ def compile_condition(text: str) -> Callable[[HttpDetails], bool]:
             return lambda http: http.layer == HTTP and search(getattr(http, field)) is not None
         case "http-header":
             name, colon, wanted = value.partition(":")
-            if not (colon and _TOKEN.fullmatch(name)):
+            if not (colon and _TOKEN_RE.fullmatch(name)):
                 raise ValueError(f"{value!r} is not a header such as user-agent:curl")
             return lambda http: (name.lower(), wanted.strip()) in http.headers
-    raise ValueError(f"{subject!r} is not one of {', '.join(SUBJECTS)}")
+    raise ValueError(f"{subject!r} is not one of {', '.join(FILTER_NAMES)}")
 
 
 def _compile_search(expression: str) -> Callable[[str], object]:

@@ -13,7 +13,7 @@ from cilia.proxy.files import Secrets
 from cilia.proxy.limits import compile_expression, rule_problem
 from cilia.proxy.paths import normalise_path, path_problem
 from cilia.proxy.precedence import (
-    CHANGES,
+    HEADER_ACTIONS,
     allows_tunnel,
     can_allow,
     connection_order,
@@ -101,7 +101,7 @@ def forwarded_path(policy: Layer7, path: str) -> str:
 def _match_connection(policy: Layer7, first: Layer7Rule, request: Request, secrets: Secrets | None) -> Match:
     if first.terminating and secrets is not None:
         terminating_credentials(first.terminating, secrets)
-    first = next((form for names, form in protected_forms(policy, first) if _covers(names, request)), first)
+    first = next((form for names, form in protected_forms(policy, first) if _covers_sni(names, request)), first)
     if not first.http:
         _check_origination(first.originating, secrets)
         return Match(first, terminating=first.terminating, originating=first.originating)
@@ -115,23 +115,23 @@ def _match_connection(policy: Layer7, first: Layer7Rule, request: Request, secre
 
 
 def _match_http(policy: Layer7, terminating: TlsContext | None, request: Request, secrets: Secrets | None) -> Match:
-    headers = _headers(request, untrusted_headers(policy), scheme="https" if terminating else "http")
+    headers = _request_headers(request, untrusted_headers(policy), scheme="https" if terminating else "http")
     matching = [
         (rule, http)
         for rule, http in request_order(policy)
-        if _covers(rule.server_names, request) and _http_matches(http, headers, secrets)
+        if _covers_sni(rule.server_names, request) and _http_matches(http, headers, secrets)
     ]
     allowing = (Match(rule, http if rule.http else None) for rule, http in matching if can_allow(rule, terminating))
     match = next(allowing, Match(reason=f"no HTTP rule matches {request.method} {headers[':path']}"))
     choices = originations(policy, match.rule or Layer7Rule())
-    originating = next(context for names, context in choices if _covers(names, request))
+    originating = next(context for names, context in choices if _covers_sni(names, request))
     _check_origination(originating, secrets)
     listed = [header for rule, http in matching if inspects(rule, terminating) for header in http.headers]
-    actions = tuple(header for kind in CHANGES for header in listed if header.mismatch == kind)
+    actions = tuple(header for kind in HEADER_ACTIONS for header in listed if header.mismatch == kind)
     return replace(match, terminating=terminating, originating=originating, is_inspected=True, actions=actions)
 
 
-def _covers(server_names: Sequence[str], request: Request) -> bool:
+def _covers_sni(server_names: Sequence[str], request: Request) -> bool:
     return not server_names or any(_name_matches(each, request) for each in server_names)
 
 
@@ -144,7 +144,7 @@ def _name_matches(pattern: str, request: Request) -> bool:
     return bool(request.server_name) and patterns.matches(pattern, patterns.normalize_name(request.server_name))
 
 
-def _headers(request: Request, removed: Sequence[str], *, scheme: str) -> dict[str, str]:
+def _request_headers(request: Request, removed: Sequence[str], *, scheme: str) -> dict[str, str]:
     joined: dict[str, str] = {}
     for name, value in request.headers.items() if isinstance(request.headers, Mapping) else request.headers:
         name, value = name.lower(), value.strip(" \t")

@@ -14,9 +14,9 @@ _DOT_PARAMETERS: Final = re.compile(r"(/\.\.?);[^/]*")
 _NESTED_ESCAPE: Final = re.compile(r"%(?![0-9a-f]{2})(?=(?:[0-9a-f]|%3[0-9]|%[46][1-6]){2})", re.IGNORECASE)
 _UNRESERVED: Final = string.ascii_letters + string.digits + "-._~"
 _UNESCAPED: Final = "!$%&'()*+,/:;=@[]"
-_ESCAPE: Final = re.compile(r"%([0-9a-fA-F]{2})")
+_ESCAPE_RE: Final = re.compile(r"%([0-9a-fA-F]{2})")
 _ESCAPED_SLASH: Final = re.compile(r"%2f|%5c", re.IGNORECASE)
-_INVALID: Final = re.compile(r"[^!-~]|#")
+_INVALID_RE: Final = re.compile(r"[^!-~]|#")
 
 
 def normalise_path(target: str) -> str:
@@ -24,7 +24,7 @@ def normalise_path(target: str) -> str:
     path, mark, query = target.partition("?")
     path = _DOT_PARAMETERS.sub(r"\1", _ESCAPED_SLASH.sub("/", path)).replace("\\", "/")
     path = _NESTED_ESCAPE.sub("%25", path)
-    path = _ESCAPE.sub(_decode_unreserved, quote(path, safe=_UNESCAPED, errors="replace"))
+    path = _ESCAPE_RE.sub(_decode_unreserved, quote(path, safe=_UNESCAPED, errors="replace"))
     segments = path.removeprefix("/").split("/")
     kept: list[str] = []
     for segment in segments:
@@ -40,7 +40,7 @@ def normalise_path(target: str) -> str:
 
 def path_problem(target: str, *, normalises: bool = True) -> str:
     """Return why Envoy rejects or redirects a path before it evaluates rules; else empty."""
-    if not target.startswith("/") or _INVALID.search(target):
+    if not target.startswith("/") or _INVALID_RE.search(target):
         return "the path is not valid"
     if not normalises:
         return ""

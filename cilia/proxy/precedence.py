@@ -18,7 +18,7 @@ MAX_CONDITIONAL_HEADERS: Final = 6
 """Maximum number of ``ADD`` and ``DELETE`` header actions in one HTTP rule. Nodes of earlier
 releases enforce no more.
 """
-CHANGES: Final = (HeaderMismatch.DELETE, HeaderMismatch.REPLACE, HeaderMismatch.ADD)
+HEADER_ACTIONS: Final = (HeaderMismatch.DELETE, HeaderMismatch.REPLACE, HeaderMismatch.ADD)
 """The actions that change a header, in the order in which they apply."""
 _PROXY_HEADERS: Final = (
     "x-forwarded-client-cert",
@@ -56,7 +56,7 @@ def protected_forms(policy: Layer7, rule: Layer7Rule) -> list[tuple[Sequence[str
     """
     if rule.http or not rule.terminating:
         return []
-    inspecting = (each for each in _overlapping(policy, rule) if each.http and inspects(each, rule.terminating))
+    inspecting = (each for each in _overlapping_rules(policy, rule) if each.http and inspects(each, rule.terminating))
     return [
         *((each.server_names, replace(rule, http=(HttpRule(),))) for each in inspecting),
         *(
@@ -75,14 +75,14 @@ def originations(policy: Layer7, rule: Layer7Rule) -> list[tuple[Sequence[str], 
     if rule.originating:
         return [((), rule.originating)]
     found: dict[Sequence[str], TlsContext | None] = {}
-    for other in _overlapping(policy, rule):
+    for other in _overlapping_rules(policy, rule):
         if other.originating:
             found.setdefault(other.server_names, other.originating)
     found.setdefault((), None)
     return sorted(found.items(), key=lambda each: (not each[0], "*" in "".join(each[0])))
 
 
-def _overlapping(policy: Layer7, rule: Layer7Rule) -> Iterable[Layer7Rule]:
+def _overlapping_rules(policy: Layer7, rule: Layer7Rule) -> Iterable[Layer7Rule]:
     """Yield the rules with HTTP or origination that may share a server name with a rule."""
     for other in (each for each in policy.rules if each.http or each.originating):
         pairs = product(rule.server_names or ("*",), other.server_names or ("*",))

@@ -17,7 +17,7 @@ ENVOY_USER: Final = 65530
 MIN_VERSION: Final = (1, 37)
 TIMEOUT_SECONDS: Final = 10.0
 RETRY_SECONDS: Final = 30.0
-_VERSION: Final = re.compile(r"version: \w*/((\d+)\.(\d+)[\w.-]*)/")
+_VERSION_RE: Final = re.compile(r"version: \w*/((\d+)\.(\d+)[\w.-]*)/")
 
 
 class EnvoyProgram:
@@ -34,47 +34,47 @@ class EnvoyProgram:
 
     async def check(self, name: str) -> str:
         """Return why a program is unusable, or the empty string. ``name`` may be in PATH."""
-        is_known = _identify(name) == self._file and (not self.exists or time.monotonic() < self._retry_at)
+        is_known = _fingerprint(name) == self._file and (not self.exists or time.monotonic() < self._retry_at)
         return self._problem if is_known else await asyncio.to_thread(self.check_now, name)
 
     def check_now(self, name: str) -> str:
         """Start a program, and return why it is unusable, or the empty string. It blocks."""
-        self._file, path = _identify(name), _find(name)
+        self._file, path = _fingerprint(name), _find_program(name)
         self.exists = bool(path)
-        problem = _try(path) if path else "no such program"
+        problem = _check_version(path) if path else "no such program"
         self._problem = problem and f"proxy.envoy = '{name}': {problem}"
         self._retry_at = time.monotonic() + RETRY_SECONDS if problem else float("inf")
         return self._problem
 
 
-def _find(name: str) -> str:
+def _find_program(name: str) -> str:
     return shutil.which(name) or shutil.which(name, os.F_OK) or ""
 
 
-def _identify(name: str) -> tuple[object, ...]:
+def _fingerprint(name: str) -> tuple[object, ...]:
     with suppress(OSError):
-        file = os.stat(_find(name))
+        file = os.stat(_find_program(name))
         return name, file.st_ino, file.st_size, file.st_mode, file.st_ctime_ns
     return (name,)
 
 
-def _try(path: str) -> str:
+def _check_version(path: str) -> str:
     try:
-        done = _run(path)
+        done = _run_version(path)
     except OSError as error:
         return f"user {ENVOY_USER} cannot run it ({error.strerror}); it must be a program that all users may execute"
     except subprocess.TimeoutExpired:
         return f"it did not print its version within {TIMEOUT_SECONDS:.0f} s"
     if done.returncode:
         return f"it exited with code {done.returncode} when asked for its version: {done.stderr.strip()[-200:]!r}"
-    if not (found := _VERSION.search(done.stdout)):
+    if not (found := _VERSION_RE.search(done.stdout)):
         return f"it is not Envoy, because --version printed {done.stdout.strip()[:80]!r}"
     if (int(found[2]), int(found[3])) < MIN_VERSION:
         return f"it is Envoy {found[1]}; install {MIN_VERSION[0]}.{MIN_VERSION[1]} or later"
     return ""
 
 
-def _run(path: str) -> subprocess.CompletedProcess[str]:
+def _run_version(path: str) -> subprocess.CompletedProcess[str]:
     program = os.open(path, os.O_PATH)
     run = partial(
         subprocess.run,

@@ -16,14 +16,14 @@ from cilia.contracts.http_requests import UNKNOWN, RequestSummary
 from cilia.dns.patterns import EVERY_NAME, normalize_name
 from cilia.proxy.path_patterns import ANY_REST, ANY_SEGMENT, escape, with_any_ids
 
-IDS: Final = 4
+MAX_IDS: Final = 4
 """Maximum number of recorded paths that differ only in numbers, UUIDs or hex IDs."""
-SIBLINGS: Final = 64
+MAX_SIBLINGS: Final = 64
 """Maximum number of recorded paths in one directory."""
 PATHS: Final = 256
 """Maximum number of exact HTTP paths that are recorded for one edge."""
-PATTERNS: Final = 64
-PREFIXES: Final = 16
+MAX_PATTERNS: Final = 64
+MAX_PREFIXES: Final = 16
 """Maximum number of patterns that have only a path's first segment, or a name's parent domain."""
 SERVER_NAMES: Final = 64
 """Maximum number of TLS server names that are recorded for one edge."""
@@ -66,17 +66,17 @@ class RequestQuota:
             return request
         path, pattern, kind = request.path, request.path_pattern, (request.method, request.server_name)
         if not pattern:
-            pattern, max_paths = with_any_ids(path), IDS
+            pattern, max_paths = with_any_ids(path), MAX_IDS
             if pattern == escape(path):
-                pattern, max_paths = f"{escape(path.rpartition('/')[0])}/{ANY_SEGMENT}", SIBLINGS
+                pattern, max_paths = f"{escape(path.rpartition('/')[0])}/{ANY_SEGMENT}", MAX_SIBLINGS
             if self._fits((edge, "paths"), request, PATHS) and self._admit((edge, kind, pattern), path, max_paths):
                 self._admit((edge, "paths"), request, PATHS)
                 return request
         prefix = with_any_ids(path[: path.find("/", 1) + 1] or "/") + ANY_REST
         if pattern != ANY_REST:
-            if pattern != prefix and self._admit((edge, "patterns"), (kind, pattern), PATTERNS):
+            if pattern != prefix and self._admit((edge, "patterns"), (kind, pattern), MAX_PATTERNS):
                 return replace(request, path_pattern=pattern)
-            if self._admit((edge, "prefixes"), (kind, prefix), PREFIXES):
+            if self._admit((edge, "prefixes"), (kind, prefix), MAX_PREFIXES):
                 return replace(request, path_pattern=prefix)
         return replace(request, method=request.method if request.method in _METHODS else UNKNOWN, path_pattern=ANY_REST)
 
@@ -84,7 +84,7 @@ class RequestQuota:
         if "*" not in name and self._admit((edge, "names"), name, SERVER_NAMES):
             return name
         parent = name.partition(".")[2]
-        return f"*.{parent}" if "." in parent and self._admit((edge, "domains"), parent, PREFIXES) else EVERY_NAME
+        return f"*.{parent}" if "." in parent and self._admit((edge, "domains"), parent, MAX_PREFIXES) else EVERY_NAME
 
     def _fits(self, group: Hashable, value: Hashable, limit: int) -> bool:
         values = self._groups.get(group, ())

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final, NamedTuple
 
-from cilia.reach.patience import patience
 from cilia.reach.sockets import Client
+from cilia.reach.timeouts import sliced_timeout
 
 
 class Outcome(NamedTuple):
@@ -26,7 +26,7 @@ class Outcome(NamedTuple):
 
 async def try_tcp(client: Client, address: str, port: int, *, seconds: float, size: int = 16) -> Outcome:
     """Connect to a TCP echo server, send ``size`` bytes, and verify the echo."""
-    return await _try_exchange(client, socket.SOCK_STREAM, (address, port), partial(_echo, size), seconds)
+    return await _try_exchange(client, socket.SOCK_STREAM, (address, port), partial(_check_echo, size), seconds)
 
 
 async def try_tcp_request(client: Client, address: str, port: int, *, seconds: float) -> Outcome:
@@ -34,12 +34,12 @@ async def try_tcp_request(client: Client, address: str, port: int, *, seconds: f
 
     Either shows that packets pass after the handshake, also if the server speaks TLS or SSH.
     """
-    return await _try_exchange(client, socket.SOCK_STREAM, (address, port), _request, seconds)
+    return await _try_exchange(client, socket.SOCK_STREAM, (address, port), _send_request, seconds)
 
 
 async def try_udp(client: Client, address: str, port: int, *, seconds: float, size: int = 16) -> Outcome:
     """Send ``size`` bytes to a UDP echo server, and verify the echo. Large datagrams fragment."""
-    return await _try_exchange(client, socket.SOCK_DGRAM, (address, port), partial(_echo, size), seconds)
+    return await _try_exchange(client, socket.SOCK_DGRAM, (address, port), partial(_check_echo, size), seconds)
 
 
 async def try_icmp(client: Client, address: str, *, seconds: float, identifier: int = 0) -> Outcome:
@@ -50,14 +50,14 @@ async def try_icmp(client: Client, address: str, *, seconds: float, identifier: 
         loop = asyncio.get_running_loop()
         try:
             opened.connect((address, 0))
-            async with patience(seconds):
+            async with sliced_timeout(seconds):
                 await loop.sock_sendall(opened, echo.request(identifier))
                 while True:
                     answer = (await loop.sock_recv(opened, 1500))[echo.header_bytes :]
                     if answer[0] == echo.answer and int.from_bytes(answer[4:6]) == identifier:
                         return Outcome(True)
         except (TimeoutError, OSError) as error:
-            return Outcome(False, _reason(error, seconds))
+            return Outcome(False, _failure_reason(error, seconds))
 
 
 async def _try_exchange(
@@ -70,21 +70,21 @@ async def _try_exchange(
     with closing(client.open_socket(kind, to=address[0])) as opened:
         problem = ""
         try:
-            async with patience(seconds):
+            async with sliced_timeout(seconds):
                 await asyncio.get_running_loop().sock_connect(opened, address)
                 await exchange(opened)
         except (TimeoutError, OSError) as error:
-            problem = _reason(error, seconds)
+            problem = _failure_reason(error, seconds)
         return Outcome(not problem, problem, opened.getsockname()[1])
 
 
-async def _request(opened: socket.socket) -> None:
+async def _send_request(opened: socket.socket) -> None:
     loop = asyncio.get_running_loop()
     await loop.sock_sendall(opened, b"HEAD / HTTP/1.0\r\n\r\n")
     await loop.sock_recv(opened, 1)
 
 
-async def _echo(size: int, opened: socket.socket) -> None:
+async def _check_echo(size: int, opened: socket.socket) -> None:
     loop, message = asyncio.get_running_loop(), os.urandom(size)
     await loop.sock_sendall(opened, message)
     received = b""
@@ -97,7 +97,7 @@ async def _echo(size: int, opened: socket.socket) -> None:
         raise ConnectionError("the echoed data differs from the data sent")
 
 
-def _reason(error: OSError | TimeoutError, seconds: float) -> str:
+def _failure_reason(error: OSError | TimeoutError, seconds: float) -> str:
     if isinstance(error, TimeoutError) and not error.errno:
         return f"no answer within {seconds:g} s"
     return os.strerror(error.errno) if error.errno else str(error)

@@ -48,7 +48,7 @@ class UdpEcho:
             opened.setsockopt(socket.SOL_SOCKET, buffer, BUFFER_BYTES)
         if opened.family == socket.AF_INET6:
             opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
-        asyncio.get_running_loop().add_reader(opened, self._answer)
+        asyncio.get_running_loop().add_reader(opened, self._echo_batch)
 
     def close(self) -> None:
         """Stop the server, and close its socket."""
@@ -56,7 +56,7 @@ class UdpEcho:
             asyncio.get_running_loop().remove_reader(self._socket)
             self._socket.close()
 
-    def _answer(self) -> None:
+    def _echo_batch(self) -> None:
         """Echo a batch of datagrams. One per callback would be too slow on a busy event loop."""
         for _ in range(MAX_CONCURRENT):
             try:

@@ -34,7 +34,7 @@ Differences = dict[K, tuple[V | None, V | None]]
 
 RETRYING: Final = float("inf")
 """Value of ``retry_at`` while the retry is in progress."""
-SLICE: Final = 4096
+SLICE_SIZE: Final = 4096
 """Number of objects that table-wide work processes in one step."""
 
 
@@ -150,7 +150,7 @@ class Plan(Generic[K, V]):
     def touch(self, keys: Iterable[K]) -> None:
         """Mark objects whose desired state may have changed. This cancels their retry backoff."""
         for key in keys:
-            self._add(key)
+            self._mark_pending(key)
             self._refused.pop(key, None)
 
     def complete(self) -> Iterator[int]:
@@ -159,7 +159,7 @@ class Plan(Generic[K, V]):
         Yield the number of queued deletions after each slice of the table.
         """
         self.is_complete = True
-        for keys in _slices(list(self.applied)):
+        for keys in _split_slices(list(self.applied)):
             stale = [key for key in keys if key in self.applied and key not in self._desired]
             self.touch(stale)
             yield len(stale)
@@ -183,7 +183,7 @@ class Plan(Generic[K, V]):
             wanted = self._desired.get(key)
             if key in self._writing or (removals_only and wanted is not None):
                 continue
-            if len(batch) >= limit or len(idle) >= SLICE:
+            if len(batch) >= limit or len(idle) >= SLICE_SIZE:
                 self.has_more = True
                 break
             if self._is_same(self.applied.get(key), wanted):
@@ -213,9 +213,9 @@ class Plan(Generic[K, V]):
         removed = False
         for key, value in batch.items():
             if key in result.refused:
-                self._refuse(key, result.refused[key], now)
+                self._record_refusal(key, result.refused[key], now)
             elif key in result.left:
-                self._add(key)
+                self._mark_pending(key)
             elif value is None:
                 removed = self.applied.pop(key, None) is not None or removed
                 self._refused.pop(key, None)
@@ -239,22 +239,22 @@ class Plan(Generic[K, V]):
         times += [at for at, _, _ in self._retries[:1]]
         return min(times, default=None)
 
-    def begin_look(self) -> None:
+    def begin_check(self) -> None:
         """Start a drift check, before reading the table. Objects written during it are skipped."""
         self._touched = set(self._writing)
 
     def compare(self, found: Mapping[K, V]) -> Iterator[Differences[K, V]]:
         """Record the table's actual contents, and queue the objects that need repair.
 
-        Objects written since :meth:`begin_look` are left to the next check. Until the desired state
-        is complete, undesired objects of a previous process are left as they were found.
+        Objects written since :meth:`begin_check` are left to the next check. Until the desired
+        state is complete, undesired objects of a previous process are left as they were found.
 
         Yields:
             For each slice, object -> (found, applied) where the two differ. None means missing.
         """
-        for keys in _slices(list(self.applied)):
+        for keys in _split_slices(list(self.applied)):
             yield self._compare(found, keys)
-        for keys in _slices(found):
+        for keys in _split_slices(found):
             yield self._compare(found, [key for key in keys if key not in self.applied])
         self._touched = None
 
@@ -276,7 +276,7 @@ class Plan(Generic[K, V]):
         )
         return differences
 
-    def _add(self, key: K) -> None:
+    def _mark_pending(self, key: K) -> None:
         """Mark an object as pending."""
         self._pending[key] = None
         if key in self._desired:
@@ -290,13 +290,13 @@ class Plan(Generic[K, V]):
             retry = heappop(self._retries)
             if self._is_due(*retry):
                 self._refused[retry[2]].retry_at = RETRYING
-                self._add(retry[2])
+                self._mark_pending(retry[2])
 
     def _is_due(self, at: float, _number: int, key: K) -> bool:
         """Return True if a heap entry belongs to its object's latest rejection."""
         return key in self._refused and self._refused[key].retry_at == at
 
-    def _refuse(self, key: K, reason: str, now: float) -> None:
+    def _record_refusal(self, key: K, reason: str, now: float) -> None:
         refusal = self._refused.pop(key, None) or _Refusal(reason, self._new_backoff(), now)
         refusal.reason, refusal.retry_at = reason, now + refusal.backoff.next_seconds()
         self._refused[key] = refusal
@@ -308,8 +308,8 @@ class Plan(Generic[K, V]):
         return self._matches(present, wanted)
 
 
-def _slices(keys: Iterable[K]) -> Iterator[list[K]]:
+def _split_slices(keys: Iterable[K]) -> Iterator[list[K]]:
     """Yield the keys in lists of at most SLICE."""
     rest = iter(keys)
-    while some := list(islice(rest, SLICE)):
+    while some := list(islice(rest, SLICE_SIZE)):
         yield some

@@ -20,7 +20,7 @@ log = logging.getLogger(__name__)
 
 V_contra = TypeVar("V_contra", contravariant=True)
 
-LINGER_SECONDS: Final = 1.0
+PRUNE_DELAY_SECONDS: Final = 1.0
 """Delay between receiving the complete tables and pruning, in which their watchers catch up."""
 
 
@@ -120,9 +120,9 @@ class Reconciler(Generic[K, V]):
         self.take_changes()
         batch = self.plan.take(self._clock(), self._batch)
         if batch and self._in_thread is not None:
-            self._finish(batch, await self._in_thread(self._target.write, batch))
+            self._finish_batch(batch, await self._in_thread(self._target.write, batch))
         elif batch:
-            self._finish(batch, self._target.write(batch))
+            self._finish_batch(batch, self._target.write(batch))
         self.written.notify()
         return bool(batch) or self.plan.has_more
 
@@ -139,7 +139,7 @@ class Reconciler(Generic[K, V]):
         if not batch:
             return self.plan.has_more
         result = self._target.write(batch)
-        self._finish(batch, result)
+        self._finish_batch(batch, result)
         return not result.full
 
     async def write_all(self) -> None:
@@ -152,7 +152,7 @@ class Reconciler(Generic[K, V]):
     async def prune(self) -> None:
         """Wait for the complete desired state, delete all other objects, and then idle."""
         await self._wait_complete()
-        await asyncio.sleep(LINGER_SECONDS)
+        await asyncio.sleep(PRUNE_DELAY_SECONDS)
         self.take_changes()
         pruned = 0
         for stale in self.plan.complete():
@@ -175,7 +175,7 @@ class Reconciler(Generic[K, V]):
             self.wake()
         return differences
 
-    def _finish(self, batch: Mapping[K, V | None], result: WriteResult[K]) -> None:
+    def _finish_batch(self, batch: Mapping[K, V | None], result: WriteResult[K]) -> None:
         was_healthy = not self.last_error
         self.plan.finish(batch, result, self._clock())
         if self.last_error and (was_healthy or result.refused):

@@ -25,8 +25,8 @@ from cilia.errors import NoResponders, Refused, Unavailable
 from cilia.relay.live import Backlog
 from cilia.relay.recovery import observe_with_recovery
 
-ANSWER_SECONDS: Final = 3.0
-STALE_ANSWER_SECONDS: Final = 0.5
+REPLY_SECONDS: Final = 3.0
+STALE_REPLY_SECONDS: Final = 0.5
 """Timeout for a stale node. The node still gets the request, because it may have recovered."""
 MAX_CONCURRENT_REQUESTS: Final = 512
 """Maximum number of concurrent requests. Thousands would time out before their replies are read."""
@@ -36,7 +36,7 @@ HISTORY_SECONDS: Final = (10.0, 30.0)
 """Timeouts of the attempts to get a page. NATS drops a hung replica during the first attempt."""
 RECONNECT_SECONDS: Final = 3.0
 """Time for the relay and the agents to reconnect before a request is repeated."""
-WAITING_BATCHES: Final = 5000
+MAX_QUEUED_BATCHES: Final = 5000
 """Maximum number of queued event batches. A policy change causes one batch from each node."""
 
 
@@ -56,7 +56,7 @@ class Agents(Protocol):
         """Return the nodes that are stale or unreachable."""
         ...
 
-    async def ask(self, node: NodeName, call: Call[Q, R], request: Q) -> R | None:
+    async def call(self, node: NodeName, call: Call[Q, R], request: Q) -> R | None:
         """Send a request to an agent. Return its response, or None if the request fails."""
         ...
 
@@ -73,7 +73,7 @@ class Agents(Protocol):
         ...
 
 
-async def ask_all(
+async def call_all(
     agents: Agents, call: Call[Q, R], request: Q, nodes: Collection[NodeName] = ()
 ) -> dict[NodeName, R | None]:
     """Send a request to the given nodes, or to all. Return each response, or None on failure."""
@@ -84,7 +84,7 @@ async def ask_all(
         for _ in range(worker // STARTS_PER_ITERATION):
             await asyncio.sleep(0)
         for node in waiting:
-            answers[node] = await agents.ask(node, call, request)
+            answers[node] = await agents.call(node, call, request)
 
     await asyncio.gather(*(ask_next(worker) for worker in range(min(len(nodes), MAX_CONCURRENT_REQUESTS))))
     return answers
@@ -102,10 +102,10 @@ class ClusterAgents:
         """Return the stale nodes, or all nodes while NATS is disconnected."""
         return self.stale() if self.bus.connected else self.nodes()
 
-    async def ask(self, node: NodeName, call: Call[Q, R], request: Q) -> R | None:
+    async def call(self, node: NodeName, call: Call[Q, R], request: Q) -> R | None:
         """Send a request to an agent. Return its response, or None if the request fails."""
-        timeout = STALE_ANSWER_SECONDS if node in self.silent() else ANSWER_SECONDS
-        before = self._connection()
+        timeout = STALE_REPLY_SECONDS if node in self.silent() else REPLY_SECONDS
+        before = self._connection_state()
         with suppress(Refused, Unavailable):
             return await self.bus.call_node(node, call, request, timeout=timeout)
         if await self._has_reconnected(before):
@@ -113,7 +113,7 @@ class ClusterAgents:
                 return await self.bus.call_node(node, call, request, timeout=timeout)
         return None
 
-    def _connection(self) -> tuple[bool, int]:
+    def _connection_state(self) -> tuple[bool, int]:
         return self.bus.connected, self.bus.counters.reconnects
 
     async def _has_reconnected(self, before: tuple[bool, int]) -> bool:
@@ -121,7 +121,7 @@ class ClusterAgents:
 
         NATS disconnects a command that blocks on its output, for example behind a pager.
         """
-        if self._connection() == before:
+        if self._connection_state() == before:
             return False
         await asyncio.sleep(RECONNECT_SECONDS)
         return self.bus.connected
@@ -159,7 +159,7 @@ class ClusterAgents:
         Raises:
             Unavailable: NATS is unreachable.
         """
-        waiting, lost = asyncio.Queue[AgentEvents](WAITING_BATCHES), Counter[NodeName]()
+        waiting, lost = asyncio.Queue[AgentEvents](MAX_QUEUED_BATCHES), Counter[NodeName]()
 
         async def deliver(message: Msg) -> None:
             with suppress(msgspec.DecodeError):

@@ -59,16 +59,16 @@ class Cursors:
         cursor, position = self._cursors.get(batch.node), batch.position
         self._cursors[batch.node] = _Cursor(batch.offset + len(batch.flows), position, outages)
         if cursor is None:
-            return batch, _before_first(batch, age_ns)
+            return batch, _gap_before_first(batch, age_ns)
         count, previous = batch.offset - cursor.offset, cursor.position
         if position is None:
             return replace(batch, lost=batch.lost + max(count, 0)), None
         if previous is None or previous.run != position.run:
             # If the agent restarted during an outage, 1 stands for the flows that it did not send.
             batch = replace(batch, lost=batch.lost + (outages > cursor.outages))
-            return _in_new_stream(batch, position, 0)
+            return _start_new_stream(batch, position, 0)
         if previous.since_ns != position.since_ns or count < 0:
-            return self._without_repeats(*_in_new_stream(batch, position, previous.through), previous.through)
+            return self._without_repeats(*_start_new_stream(batch, position, previous.through), previous.through)
         if not count and position.totals == previous.totals:
             return self._without_repeats(batch, None, previous.through)
         lost, limited, skipped = (max(new - old, 0) for new, old in zip(position.totals, previous.totals, strict=True))
@@ -86,7 +86,7 @@ class Cursors:
         return replace(batch, flows=flows, position=position), None
 
 
-def _before_first(batch: FlowBatch, age_ns: int) -> Missed | None:
+def _gap_before_first(batch: FlowBatch, age_ns: int) -> Missed | None:
     """Return the range before a first batch, unless nothing was sent since the observer's start."""
     position = batch.position
     if position and position.after and max(position.sent_ns, position.since_ns - LATENCY_NS) > position.now_ns - age_ns:
@@ -94,7 +94,7 @@ def _before_first(batch: FlowBatch, age_ns: int) -> Missed | None:
     return None
 
 
-def _in_new_stream(batch: FlowBatch, position: StreamPosition, seen: int) -> tuple[FlowBatch, Missed | None]:
+def _start_new_stream(batch: FlowBatch, position: StreamPosition, seen: int) -> tuple[FlowBatch, Missed | None]:
     if position.after <= seen:
         return batch, None
     count = min(batch.offset, position.after - seen)

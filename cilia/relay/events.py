@@ -7,16 +7,16 @@ from typing import Final
 
 from cilia.contracts.agent_events import AGENT_EVENTS, AgentEvent, AgentEvents, RecallEvents
 from cilia.contracts.ids import NodeName
-from cilia.relay.agents import Agents, ask_all
-from cilia.relay.notices import Horizon, Listening, Loss, LossCause, NodeNotice, NodeState, Notice
-from cilia.relay.past import CHUNK
+from cilia.relay.agents import Agents, call_all
+from cilia.relay.notifications import HistoryLimit, LiveStart, Loss, LossCause, NodeChange, NodeState, Notification
+from cilia.relay.past import CHUNK_SIZE
 from cilia.relay.query import FlowQuery
 
-MAX_RECALLED: Final = 100_000
+MAX_PAST_EVENTS: Final = 100_000
 """Maximum number of past events to request, summed over all nodes."""
 
 
-async def agent_events(agents: Agents, query: FlowQuery) -> AsyncGenerator[list[AgentEvent] | Notice, None]:
+async def agent_events(agents: Agents, query: FlowQuery) -> AsyncGenerator[list[AgentEvent] | Notification, None]:
     """Yield agent events, oldest first. Only the node filter of ``query.wanted`` applies.
 
     Raises:
@@ -25,15 +25,15 @@ async def agent_events(agents: Agents, query: FlowQuery) -> AsyncGenerator[list[
     nodes = query.wanted.nodes
     async with AsyncExitStack() as stack:
         coming = await stack.enter_async_context(agents.events()) if query.follow else None
-        limit = MAX_RECALLED // max(1, len(nodes or agents.nodes()))
+        limit = MAX_PAST_EVENTS // max(1, len(nodes or agents.nodes()))
         last = min(limit, query.number) if query.is_backwards and not query.until_ns else limit
         request = RecallEvents(last, query.since_ns)
-        answers = await ask_all(agents, AGENT_EVENTS, request, nodes) if query.looks_back else {}
-        for item in _past(answers, query, limit):
+        answers = await call_all(agents, AGENT_EVENTS, request, nodes) if query.includes_past else {}
+        for item in _past_events(answers, query, limit):
             yield item
         if coming is None:
             return
-        yield Listening()
+        yield LiveStart()
         known = {event for answer in answers.values() if answer for event in answer.events}
         while True:
             batch = await coming.get()
@@ -45,17 +45,17 @@ async def agent_events(agents: Agents, query: FlowQuery) -> AsyncGenerator[list[
             yield [event for event in batch.events[told:] if event.node == batch.node and query.spans(event.time_ns)]
 
 
-def _past(
+def _past_events(
     answers: Mapping[NodeName, AgentEvents | None], query: FlowQuery, limit: int
-) -> Iterator[list[AgentEvent] | Notice]:
+) -> Iterator[list[AgentEvent] | Notification]:
     told = {node: answer.events for node, answer in answers.items() if answer}
     if silent := tuple(node for node in answers if node not in told):
-        yield NodeNotice(NodeState.UNAVAILABLE, silent)
+        yield NodeChange(NodeState.UNAVAILABLE, silent)
     if cut := {node: events[0].time_ns for node, events in told.items() if len(events) == limit != query.number}:
-        yield Horizon(max(cut.values()), tuple(cut), 0)
+        yield HistoryLimit(max(cut.values()), tuple(cut), 0)
     own = (
         [each for each in events if each.node == node and query.spans(each.time_ns)] for node, events in told.items()
     )
     events = [*merge(*own, key=lambda event: event.time_ns)]
     events = events[-query.number :] if query.is_backwards else events[: query.number or None]
-    yield from (events[at : at + CHUNK] for at in range(0, len(events), CHUNK))
+    yield from (events[at : at + CHUNK_SIZE] for at in range(0, len(events), CHUNK_SIZE))

@@ -16,7 +16,7 @@ def overlapping(gaps: Iterable[HistoryGap], since_ns: int, until_ns: int) -> lis
     return [gap for gap in gaps if since_ns < gap.until_ns and gap.since_ns < (until_ns or FOREVER)]
 
 
-def bounded(gaps: Iterable[HistoryGap]) -> tuple[HistoryGap, ...]:
+def limit_gaps(gaps: Iterable[HistoryGap]) -> tuple[HistoryGap, ...]:
     """Return at most MAX_GAPS sorted gaps. The oldest are joined into one gap of all nodes."""
     ordered = sorted(set(gaps))
     if len(ordered) <= MAX_GAPS:
@@ -25,9 +25,9 @@ def bounded(gaps: Iterable[HistoryGap]) -> tuple[HistoryGap, ...]:
     return HistoryGap(oldest[0].since_ns, max(gap.until_ns for gap in oldest)), *latest
 
 
-def common(ours: Iterable[HistoryGap], theirs: Collection[HistoryGap]) -> tuple[HistoryGap, ...]:
+def common_gaps(ours: Iterable[HistoryGap], theirs: Collection[HistoryGap]) -> tuple[HistoryGap, ...]:
     """Return the periods that two histories both lack."""
-    return bounded(
+    return limit_gaps(
         HistoryGap(max(one.since_ns, other.since_ns), min(one.until_ns, other.until_ns), one.node or other.node)
         for one in ours
         for other in overlapping(theirs, one.since_ns, one.until_ns)
@@ -35,7 +35,7 @@ def common(ours: Iterable[HistoryGap], theirs: Collection[HistoryGap]) -> tuple[
     )
 
 
-def describe(gaps: Collection[HistoryGap]) -> str:
+def describe_gaps(gaps: Collection[HistoryGap]) -> str:
     """Return a warning that names the latest gap, or an empty text if there are no gaps."""
     if not gaps:
         return ""

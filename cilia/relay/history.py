@@ -9,7 +9,7 @@ from cilia.contracts.flow_events import Flow, HistoryGap, RecalledFlows, RecallF
 from cilia.contracts.ids import NodeName
 from cilia.errors import Unavailable
 from cilia.relay.agents import Agents
-from cilia.relay.gaps import bounded, overlapping
+from cilia.relay.gaps import limit_gaps, overlapping
 
 MAX_SHIFT_NS: Final = 1_000_000
 """Maximum difference between a flow's timestamp and its cursor position in the history."""
@@ -48,7 +48,7 @@ class HistoryReader:
         # Replicas may store one flow at different places, and so on both sides of a cursor.
         border: dict[Hashable, int] = {}
         while (page := await self._agents.history(request)) is not None:
-            self._note(page)
+            self._record_gaps(page)
             for flow in page.flows:
                 if abs(flow.time_ns - request.before) > MAX_SHIFT_NS or flow_key(flow) not in border:
                     yield flow
@@ -67,11 +67,11 @@ class HistoryReader:
         has_gaps = any(gap.node in ("", node) for gap in overlapping(self.gaps, since_ns, until_ns))
         return self._knows_gaps and reaches_back and not has_gaps
 
-    def _note(self, page: RecalledFlows) -> None:
+    def _record_gaps(self, page: RecalledFlows) -> None:
         self.since_ns = max(self.since_ns, page.since_ns)
         self.whole_nodes.update(page.whole_nodes)
         if page.gaps is None:
             self._knows_gaps = False
             self.caveats += filter(None, [page.caveat])
         else:
-            self.gaps = bounded((*self.gaps, *page.gaps))
+            self.gaps = limit_gaps((*self.gaps, *page.gaps))

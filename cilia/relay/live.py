@@ -14,7 +14,7 @@ from nats.aio.msg import Msg
 from cilia.bus import Bus
 from cilia.concurrency.notify import Wakeup
 from cilia.contracts.flow_events import FlowBatch, ObserveFlows
-from cilia.flows.observation import announce, decode_batch
+from cilia.flows.observation import announce_filters, decode_batch
 from cilia.relay.cursors import Cursors, Missed
 
 log = logging.getLogger(__name__)
@@ -24,7 +24,7 @@ FLOWS_PER_SECOND: Final = 50_000
 BACKLOG_BYTES: Final = 1 << 20
 """Maximum size of one reader's queued messages. This is about 30,000 encoded flows."""
 
-Received = tuple[FlowBatch, Missed | None]
+ReceivedBatch = tuple[FlowBatch, Missed | None]
 """A batch, and the flows that were missed just before it."""
 
 
@@ -42,7 +42,7 @@ class Backlog:
         self._began = self._clock() - past_seconds
         self._waiting: deque[tuple[str, bytes, int, int]] = deque()
         self._size = 0
-        self._dropped: dict[str, Received] = {}
+        self._dropped: dict[str, ReceivedBatch] = {}
         self._cursors = Cursors()
         self._arrived = Wakeup()
 
@@ -51,14 +51,14 @@ class Backlog:
         self._waiting.append((node, payload, self._age_ns(), outages))
         self._size += len(payload)
         while self._size > BACKLOG_BYTES and len(self._waiting) > 1:
-            if received := self._pop():
-                self._drop(*received)
+            if received := self._pop_batch():
+                self._drop_batch(*received)
         self._arrived.set()
 
     async def get(self, timeout_seconds: float | None = None) -> FlowBatch | None:
         """Return the next batch, or None if there is none yet."""
         await (asyncio.sleep(0) if self._has_batches else self._arrived.wait(timeout_seconds))
-        received = self._take()
+        received = self._take_batch()
         return received[0] if received else None
 
     @property
@@ -68,19 +68,19 @@ class Backlog:
     def _age_ns(self) -> int:
         return int((self._clock() - self._began) * 1e9)
 
-    def _take(self) -> Received | None:
-        if self._waiting and (received := self._pop()):
+    def _take_batch(self) -> ReceivedBatch | None:
+        if self._waiting and (received := self._pop_batch()):
             return self._with_dropped(*received)
         return self._dropped.popitem()[1] if self._dropped else None
 
-    def _drop(self, batch: FlowBatch, missed: Missed | None) -> None:
+    def _drop_batch(self, batch: FlowBatch, missed: Missed | None) -> None:
         if batch.flows and (position := batch.position):
             own = Missed(position.run, position.after, position.through, len(batch.flows), is_exact=True)
             missed = missed.extend(own) if missed else own
         counts = replace(batch, flows=(), lost=batch.lost + len(batch.flows))
         self._dropped[batch.node] = self._with_dropped(counts, missed)
 
-    def _with_dropped(self, batch: FlowBatch, missed: Missed | None) -> Received:
+    def _with_dropped(self, batch: FlowBatch, missed: Missed | None) -> ReceivedBatch:
         if batch.node not in self._dropped:
             return batch, missed
         counts, earlier = self._dropped.pop(batch.node)
@@ -88,7 +88,7 @@ class Backlog:
         batch = replace(batch, lost=lost, limited=limited, skipped=counts.skipped + batch.skipped)
         return batch, earlier.extend(missed) if earlier else missed
 
-    def _pop(self) -> Received | None:
+    def _pop_batch(self) -> ReceivedBatch | None:
         node, payload, age_ns, outages = self._waiting.popleft()
         self._size -= len(payload)
         try:
@@ -102,7 +102,7 @@ class Backlog:
 
 
 @asynccontextmanager
-async def meanwhile(loop: Coroutine[None, None, None]) -> AsyncIterator[None]:
+async def in_background(loop: Coroutine[None, None, None]) -> AsyncIterator[None]:
     """Run a coroutine in the background of a context. It starts before the context's body."""
     running = asyncio.create_task(loop)
     try:
@@ -130,7 +130,7 @@ async def observe(bus: Bus, wanted: ObserveFlows, into: Backlog | None = None) -
 
     subscription = await bus.subscribe(bus.subjects.flow(wanted.stream), deliver)
     try:
-        async with meanwhile(announce(bus, announcement)):
+        async with in_background(announce_filters(bus, announcement)):
             yield backlog
     finally:
         await bus.unsubscribe(subscription)

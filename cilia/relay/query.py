@@ -25,7 +25,7 @@ class FlowQuery:
     """An additional filter in the relay, for conditions that agents do not evaluate."""
 
     @property
-    def looks_back(self) -> bool:
+    def includes_past(self) -> bool:
         """Whether the query includes past flows. A query with only ``follow`` starts now."""
         return bool(self.number or self.since_ns or self.oldest_first) or not self.follow
 

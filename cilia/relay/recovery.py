@@ -14,13 +14,13 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.bus import Bus
-from cilia.concurrency.cancellation import end
+from cilia.concurrency.cancellation import cancel_all
 from cilia.contracts import flow_events
 from cilia.contracts.flow_events import Flow, FlowBatch, ObserveFlows, RecalledFlows, RecallFlows, RingState
 from cilia.contracts.ids import NodeName
 from cilia.errors import Refused, Unavailable
 from cilia.relay.cursors import Missed
-from cilia.relay.live import Backlog, Received, observe
+from cilia.relay.live import Backlog, ReceivedBatch, observe
 
 log = logging.getLogger(__name__)
 
@@ -30,7 +30,7 @@ MAX_FLOWS: Final = 16_384
 """Limit of the flows fetched for one gap, and of the live flows that wait behind all gaps."""
 MAX_PAGES: Final = 128
 BATCH_FLOWS: Final = 512
-ANSWER_SECONDS: Final = 3.0
+REPLY_SECONDS: Final = 3.0
 CLOCK_ERROR_NS: Final = 10_000_000
 """Tolerance when the start of a stream is compared with the start of its observer."""
 
@@ -43,15 +43,15 @@ class RecoveringBacklog(Backlog):
         self._bus = bus
         self._wanted = wanted
         self._fetches: dict[NodeName, asyncio.Task[FlowBatch]] = {}
-        self._held: dict[NodeName, list[Received]] = {}
+        self._held: dict[NodeName, list[ReceivedBatch]] = {}
         self._held_size = 0
-        self._released = deque[Received]()
+        self._released = deque[ReceivedBatch]()
 
     async def get(self, timeout_seconds: float | None = None) -> FlowBatch | None:
         """Return the next batch, or None if there is none yet."""
-        self._release()
+        self._release_fetched()
         await (asyncio.sleep(0) if self._released or self._may_read else self._arrived.wait(timeout_seconds))
-        received = self._released.popleft() if self._released else self._take() if self._may_read else None
+        received = self._released.popleft() if self._released else self._take_batch() if self._may_read else None
         if received is None:
             return None
         batch, missed = received
@@ -60,7 +60,7 @@ class RecoveringBacklog(Backlog):
             self._held_size += 1 + len(batch.flows)
         elif missed:
             self._held[batch.node] = []
-            self._fetches[batch.node] = asyncio.create_task(self._complete(batch, missed))
+            self._fetches[batch.node] = asyncio.create_task(self._fill_gap(batch, missed))
             self._fetches[batch.node].add_done_callback(lambda _: self._arrived.set())
         else:
             return batch
@@ -68,13 +68,13 @@ class RecoveringBacklog(Backlog):
 
     async def close(self) -> None:
         """Cancel the requests in progress."""
-        await end(*self._fetches.values())
+        await cancel_all(*self._fetches.values())
 
     @property
     def _may_read(self) -> bool:
         return self._has_batches and len(self._fetches) < MAX_NODES and self._held_size < MAX_FLOWS
 
-    def _release(self) -> None:
+    def _release_fetched(self) -> None:
         """Queue the result of a finished fetch and the batches behind it, if the queue is empty."""
         node = next((node for node, fetch in self._fetches.items() if fetch.done()), None)
         if node is None or self._released:
@@ -86,9 +86,9 @@ class RecoveringBacklog(Backlog):
         self._released += held
         self._held_size -= sum(1 + len(each.flows) for each, _ in held)
 
-    async def _complete(self, batch: FlowBatch, missed: Missed) -> FlowBatch:
+    async def _fill_gap(self, batch: FlowBatch, missed: Missed) -> FlowBatch:
         """Return a batch with the missed flows in front. Those not found count as lost."""
-        flows, is_whole, since_ns = await self._fetch(batch.node, missed)
+        flows, is_whole, since_ns = await self._fetch_range(batch.node, missed)
         expected = missed.reported
         if missed.first and missed.first.position and missed.first.position.since_ns >= since_ns - CLOCK_ERROR_NS:
             expected += missed.first.offset
@@ -97,7 +97,7 @@ class RecoveringBacklog(Backlog):
             lost = max(lost, 1)  # The number is unknown.
         return replace(batch, flows=(*reversed(flows), *batch.flows), lost=lost)
 
-    async def _fetch(self, node: NodeName, missed: Missed) -> tuple[list[Flow], bool, int]:
+    async def _fetch_range(self, node: NodeName, missed: Missed) -> tuple[list[Flow], bool, int]:
         """Read a range of a node's ring.
 
         Returns:
@@ -109,7 +109,7 @@ class RecoveringBacklog(Backlog):
         flows, before, since_ns = list[Flow](), missed.through, first.now_ns - self._age_ns() if first else 0
         for _ in range(MAX_PAGES):
             request = RecallFlows(self._wanted, limit - len(flows), since_ns, before=before)
-            page = await self._ask(node, request) if request.last > 0 else None
+            page = await self._request_page(node, request) if request.last > 0 else None
             if page is None or page.ring.run != missed.run:
                 break
             if first:  # The batch may have been delayed, so this response tells the time better.
@@ -117,22 +117,22 @@ class RecoveringBacklog(Backlog):
             wanted = (flow for flow in page.flows if missed.after < flow.sequence <= before)
             flows += (flow for flow in wanted if flow.time_ns >= since_ns and flow.node == node)
             if (before := page.next) <= missed.after:
-                return flows, _reaches_back(page.ring, missed.after, since_ns), since_ns
+                return flows, _ring_covers(page.ring, missed.after, since_ns), since_ns
         return flows, False, since_ns
 
-    async def _ask(self, node: NodeName, request: RecallFlows) -> RecalledFlows | None:
+    async def _request_page(self, node: NodeName, request: RecallFlows) -> RecalledFlows | None:
         """Request a page. Try twice, because the bus may fail again just after it has returned."""
-        for pause_seconds in (0, ANSWER_SECONDS):
+        for pause_seconds in (0, REPLY_SECONDS):
             await asyncio.sleep(pause_seconds)
             await self._bus.wait_connected()
             try:
-                return await self._bus.call_node(node, flow_events.AGENT_FLOWS, request, timeout=ANSWER_SECONDS)
+                return await self._bus.call_node(node, flow_events.AGENT_FLOWS, request, timeout=REPLY_SECONDS)
             except (Refused, Unavailable) as error:
                 log.debug("failed to fetch missed flows from node %s: %s", node, error)
         return None
 
 
-def _reaches_back(ring: RingState, after: int, since_ns: int) -> bool:
+def _ring_covers(ring: RingState, after: int, since_ns: int) -> bool:
     return ring.capacity > 0 and (ring.overwritten <= after or ring.oldest_ns <= since_ns)
 
 

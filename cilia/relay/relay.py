@@ -11,16 +11,16 @@ from contextlib import AsyncExitStack, aclosing
 from dataclasses import dataclass
 from typing import Final
 
-from cilia.concurrency.pace import Pace
+from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.flow_events import Flow
 from cilia.contracts.ids import NodeName
 from cilia.diagnostics.metrics import Metrics, counter
 from cilia.relay.agents import Agents
 from cilia.relay.live import Backlog
-from cilia.relay.notices import Item, Listening, Loss
-from cilia.relay.past import Past
+from cilia.relay.notifications import Item, LiveStart, Loss
+from cilia.relay.past import PastReader
 from cilia.relay.query import FlowQuery
-from cilia.relay.reports import Reports
+from cilia.relay.reports import LossTracker
 from cilia.relay.sort_buffer import CAPACITY, HOLD_NS, SortBuffer
 
 SORT_SECONDS: Final = 0.05
@@ -52,7 +52,7 @@ class Relay:
         self.queries = 0
         self.counters = RelayCounters()
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register the relay's metrics."""
         metrics.count("relay", self.counters)
         metrics.gauge("relay_queries", "flow queries in progress", lambda: self.queries)
@@ -63,35 +63,35 @@ class Relay:
         Raises:
             Unavailable: NATS is unreachable at the start, or the history stopped responding.
         """
-        past = Past(self.agents, query)
-        parts = [past.items()] if query.looks_back else []
+        past = PastReader(self.agents, query)
+        parts = [past.items()] if query.includes_past else []
         self.queries += 1
         try:
             async with AsyncExitStack() as stack:
                 if query.follow:  # subscribe before reading past flows, to leave no gap
                     backlog = await stack.enter_async_context(self.agents.observe(query.wanted))
-                    parts.append(self._follow(query, backlog, past))
+                    parts.append(self._follow_live(query, backlog, past))
                 for part in parts:
                     async for item in await stack.enter_async_context(aclosing(part)):
-                        self._count(item)
+                        self._count_item(item)
                         yield item
         finally:
             self.queries -= 1
 
-    async def _follow(self, query: FlowQuery, backlog: Backlog, past: Past) -> AsyncGenerator[Item, None]:
-        waiting, reports = SortBuffer(), Reports(self._nodes(query), past.silent)
+    async def _follow_live(self, query: FlowQuery, backlog: Backlog, past: PastReader) -> AsyncGenerator[Item, None]:
+        waiting, reports = SortBuffer(), LossTracker(self._queried_nodes(query), past.silent)
         clock = asyncio.get_running_loop().time
         sort_at = nodes_at = losses_at = clock()
-        yield Listening(tuple(sorted({*self._nodes(query)}.difference(past.silent, self.agents.silent()))))
+        yield LiveStart(tuple(sorted({*self._queried_nodes(query)}.difference(past.silent, self.agents.silent()))))
         while waiting or not 0 < query.until_ns < self._unix_ns() - HOLD_NS:
             batch = await backlog.get(SORT_SECONDS if waiting else max(SORT_SECONDS, nodes_at - clock()))
             if batch is not None:
-                reports.hear(batch)
-                flows = await _keep(query, [flow for flow in batch.flows if not past.covers(flow)])
+                reports.record_batch(batch)
+                flows = await _filter_live(query, [flow for flow in batch.flows if not past.covers(flow)])
                 waiting.add(batch.node, flows, int(clock() * 1e9), self._unix_ns())
             if clock() >= nodes_at:
                 nodes_at = clock() + REPORT_SECONDS
-                for notice in reports.changes(self._nodes(query), self.agents.silent()):
+                for notice in reports.changes(self._queried_nodes(query), self.agents.silent()):
                     yield notice
             for loss in reports.losses() if clock() >= losses_at else ():
                 losses_at = clock() + REPORT_SECONDS
@@ -101,11 +101,11 @@ class Relay:
                 if flows := waiting.take(int(clock() * 1e9)):
                     yield flows
 
-    def _nodes(self, query: FlowQuery) -> Collection[NodeName]:
+    def _queried_nodes(self, query: FlowQuery) -> Collection[NodeName]:
         nodes = self.agents.nodes().keys()
         return nodes & query.wanted.nodes if query.wanted.nodes else nodes
 
-    def _count(self, item: Item) -> None:
+    def _count_item(self, item: Item) -> None:
         if isinstance(item, list):
             self.counters.flows += len(item)
         elif isinstance(item, Loss):
@@ -113,15 +113,15 @@ class Relay:
             setattr(self.counters, field, getattr(self.counters, field) + item.count)
 
 
-async def _keep(query: FlowQuery, flows: list[Flow]) -> list[Flow]:
+async def _filter_live(query: FlowQuery, flows: list[Flow]) -> list[Flow]:
     """Apply the filters that agents do not apply to live flows: the time range and ``keeps``."""
     if query.since_ns or query.until_ns:
         flows = [flow for flow in flows if query.spans(flow.time_ns)]
     if query.keeps is None:
         return flows
-    kept, pace = list[Flow](), Pace()
+    kept, pace = list[Flow](), TimeSlice()
     for flow in flows:
         if query.keeps(flow):
             kept.append(flow)
-        await pace.keep()
+        await pace.maybe_yield()
     return kept

@@ -9,13 +9,13 @@ from typing import Final
 
 from cilia.contracts.flow_events import FlowBatch
 from cilia.contracts.ids import NodeName
-from cilia.relay.notices import Loss, LossCause, NodeNotice, NodeState
+from cilia.relay.notifications import Loss, LossCause, NodeChange, NodeState
 
 BUSY_REPORTS: Final = 3
 """Number of reports for which a node stays busy after a refusal. Agents repeat it every second."""
 
 
-class Reports:
+class LossTracker:
     """Tracks the losses and node states of one live stream.
 
     Args:
@@ -30,14 +30,14 @@ class Reports:
         self._busy: dict[NodeName, int] = {}
         self._losses = Counter[tuple[NodeName, LossCause]]()
 
-    def hear(self, batch: FlowBatch) -> None:
+    def record_batch(self, batch: FlowBatch) -> None:
         """Record a batch's loss counts, and whether its agent refused the observer."""
         self._missed.discard(batch.node)
         self._busy[batch.node] = BUSY_REPORTS * batch.is_refused
         counts = {LossCause.LOST: batch.lost, LossCause.LIMITED: batch.limited, LossCause.SKIPPED: batch.skipped}
         self._losses.update({(batch.node, cause): count for cause, count in counts.items() if count > 0})
 
-    def changes(self, nodes: Collection[NodeName], silent: Collection[NodeName]) -> Iterator[NodeNotice]:
+    def changes(self, nodes: Collection[NodeName], silent: Collection[NodeName]) -> Iterator[NodeChange]:
         """Yield the changes of node states since the previous call."""
         self._missed.difference_update(silent)
         self._busy = {node: left - 1 for node, left in self._busy.items() if left}
@@ -50,7 +50,7 @@ class Reports:
             self._reported = states
             for state in NodeState:
                 if named := sorted(node for node, each in news if each is state):
-                    yield NodeNotice(state, tuple(named))
+                    yield NodeChange(state, tuple(named))
 
     def losses(self) -> list[Loss]:
         """Return the losses since the previous call."""

@@ -7,7 +7,7 @@ from typing import Final
 
 from cilia.contracts.flow_events import Flow, RecalledFlows, RecallFlows, RingState
 
-DISORDER_NS: Final = 50_000_000
+MAX_REORDER_NS: Final = 50_000_000
 """Time by which a flow may be older than the flow before it, because CPUs report in parallel."""
 BLOCK_BITS: Final = 1024
 
@@ -36,7 +36,7 @@ class RingProgress:
     def follows(self, flow: Flow) -> bool:
         """Return True if a flow is older than the ring, or a connection record."""
         state = self.state
-        return flow.sequence <= state.overwritten or flow.time_ns < state.oldest_ns - DISORDER_NS
+        return flow.sequence <= state.overwritten or flow.time_ns < state.oldest_ns - MAX_REORDER_NS
 
     def claim(self, flow: Flow) -> bool:
         """Mark a flow as read. Return False if it was read before, or is newer than the query."""
@@ -47,7 +47,7 @@ class RingProgress:
         self._read[block] = bits | 1 << bit
         return True
 
-    def note_page(self, request: RecallFlows, page: RecalledFlows) -> bool:
+    def record_page(self, request: RecallFlows, page: RecalledFlows) -> bool:
         """Note the flows overwritten before a later page. Return True if there are any."""
         if request.oldest_first:
             gone = range(request.before, min(page.ring.overwritten, self.state.seen) + 1)

@@ -15,7 +15,7 @@ from nats.aio.msg import Msg
 
 from cilia.bus import Bus
 from cilia.bus.payload import patience_of
-from cilia.concurrency.deadline import until
+from cilia.concurrency.deadline import use_deadline
 from cilia.contracts.identity_service import IDENTITY_PUBLISH
 from cilia.contracts.ids import NodeName
 from cilia.contracts.ipam import IPAM_GROW, IPAM_HEARTBEAT, IPAM_REGISTER
@@ -23,20 +23,20 @@ from cilia.contracts.messages import Message, NodeMessage, Problem, ProblemCode,
 from cilia.contracts.permissions import is_inbox
 from cilia.diagnostics.telemetry import TRACEPARENT, span, traceparent
 from cilia.errors import Refused, TooLarge, Unavailable
-from cilia.rpc.pauses import Pauses
+from cilia.rpc.stalls import StallDetector
 
 log = logging.getLogger(__name__)
 
-Answer = Callable[[Any], Awaitable[Any]]
+Handler = Callable[[Any], Awaitable[Any]]
 Admit = Callable[[str, Msg], Awaitable[None]]
 """Checks a call's name and request before it is handled. May raise Unavailable."""
 _Decode = Callable[[Msg], Any]
-Calls = Mapping[str, tuple[type[Any], Answer]]
+Calls = Mapping[str, tuple[type[Any], Handler]]
 """Entries from ``Call.handled_by``: name -> request type and handler, which may raise Refused."""
 
-LATE_SECONDS: Final = 0.1
+MIN_REMAINING_SECONDS: Final = 0.1
 """A request is dropped if less than this time remains until its caller's timeout."""
-WAITING: Final = 8192
+MAX_QUEUED: Final = 8192
 """Maximum number of queued requests, at about 3 KB each. It is large enough to absorb a burst."""
 _ALWAYS_SIGNED: Final = {IPAM_REGISTER.name, IPAM_HEARTBEAT.name, IPAM_GROW.name, IDENTITY_PUBLISH.name}
 """Calls without an unsigned form, because that form needs a lease, which nodes do not have."""
@@ -49,8 +49,8 @@ async def serve(
     calls: Calls,
     *,
     concurrency: int = 64,
-    waiting: int = WAITING,
-    pauses: Pauses | None = None,
+    waiting: int = MAX_QUEUED,
+    pauses: StallDetector | None = None,
     admit: Admit | None = None,
 ) -> None:
     """Serve a component's calls, as one replica in its queue group, until cancelled.
@@ -61,18 +61,18 @@ async def serve(
     Args:
         pauses: A stall detector that is already running. If None, this function runs one.
     """
-    subjects = _by_subject(bus, service, calls)
+    subjects = _calls_by_subject(bus, service, calls)
     await _serve(bus, subjects, queue=service, concurrency=concurrency, waiting=waiting, pauses=pauses, admit=admit)
 
 
 async def serve_alone(
-    bus: Bus, service: str, calls: Calls, *, concurrency: int = 64, pauses: Pauses | None = None
+    bus: Bus, service: str, calls: Calls, *, concurrency: int = 64, pauses: StallDetector | None = None
 ) -> None:
     """Serve the calls that only a component's leader handles, until cancelled.
 
     There is no queue group, so that a previous leader that hangs cannot take requests away.
     """
-    subjects = _by_subject(bus, service, calls)
+    subjects = _calls_by_subject(bus, service, calls)
     await _serve(bus, subjects, queue="", concurrency=concurrency, pauses=pauses)
 
 
@@ -93,7 +93,7 @@ def subjects_of_call(call: str, kind: type[Any], *, has_tls: bool) -> tuple[str,
     return (f"{call}.*",) if has_tls or call in _ALWAYS_SIGNED else (f"{call}.*", call)
 
 
-def _by_subject(bus: Bus, service: str, calls: Calls) -> dict[str, tuple[str, type[Any], Answer]]:
+def _calls_by_subject(bus: Bus, service: str, calls: Calls) -> dict[str, tuple[str, type[Any], Handler]]:
     return {
         bus.subjects.request(service, tokens): (call, kind, answer)
         for call, (kind, answer) in calls.items()
@@ -103,52 +103,52 @@ def _by_subject(bus: Bus, service: str, calls: Calls) -> dict[str, tuple[str, ty
 
 async def _serve(
     bus: Bus,
-    subjects: Mapping[str, tuple[str, type[Any], Answer]],
+    subjects: Mapping[str, tuple[str, type[Any], Handler]],
     *,
     queue: str,
     concurrency: int,
-    waiting: int = WAITING,
-    pauses: Pauses | None = None,
+    waiting: int = MAX_QUEUED,
+    pauses: StallDetector | None = None,
     admit: Admit | None = None,
 ) -> None:
     accepted: set[asyncio.Task[None]] = set()
-    turns = Turns(concurrency)
+    turns = LifoSemaphore(concurrency)
     subscriptions = []
     clock = asyncio.get_running_loop().time
-    detector = pauses or Pauses.of(bus, clock)
+    detector = pauses or StallDetector.of(bus, clock)
     async with asyncio.TaskGroup() as group:
 
-        def start(call: str, decode: _Decode, answer: Answer) -> Callable[[Msg], Awaitable[None]]:
+        def start(call: str, decode: _Decode, answer: Handler) -> Callable[[Msg], Awaitable[None]]:
             async def deliver(message: Msg) -> None:
-                timeout_seconds = patience_of(message.headers) - detector.longest_wait()
-                if timeout_seconds <= LATE_SECONDS:
+                timeout_seconds = patience_of(message.headers) - detector.max_delay()
+                if timeout_seconds <= MIN_REMAINING_SECONDS:
                     log.warning("dropped request %r: it timed out before it was received", call)
                     return
                 if len(accepted) >= concurrency + waiting:
                     await _reply(bus, message, Reply(problem=BUSY), call)
                     return
-                with until(clock() + timeout_seconds):
-                    task = group.create_task(handle_in_turn(message, timeout_seconds - LATE_SECONDS))
+                with use_deadline(clock() + timeout_seconds):
+                    task = group.create_task(handle_in_turn(message, timeout_seconds - MIN_REMAINING_SECONDS))
                 accepted.add(task)
                 task.add_done_callback(accepted.discard)
 
             async def handle_in_turn(message: Msg, timeout_seconds: float) -> None:
                 try:
                     async with asyncio.timeout(None if timeout_seconds == inf else timeout_seconds):
-                        await turns.take()
+                        await turns.acquire()
                 except TimeoutError:
                     log.debug("dropped request %r: it timed out in the queue", call)
                     return
                 try:
                     await _handle(bus, message, call, decode, answer, admit)
                 finally:
-                    turns.give_back()
+                    turns.release()
 
             return deliver
 
         try:
             for subject, (call, kind, answer) in subjects.items():
-                deliver = start(call, _decoder(kind, is_signed=subject.endswith(".*")), answer)
+                deliver = start(call, _make_decoder(kind, is_signed=subject.endswith(".*")), answer)
                 subscriptions.append(await bus.subscribe(subject, deliver, queue=queue))
             await (detector.run() if pauses is None else asyncio.Event().wait())
         finally:
@@ -156,7 +156,7 @@ async def _serve(
                 await bus.unsubscribe(subscription)
 
 
-class Turns:
+class LifoSemaphore:
     """A semaphore for requests that wakes the newest waiter first (LIFO).
 
     The newest request has the most time left. In FIFO order, an overloaded component would respond
@@ -167,7 +167,7 @@ class Turns:
         self._free = count
         self._waiting: dict[asyncio.Future[None], None] = {}
 
-    async def take(self) -> None:
+    async def acquire(self) -> None:
         """Wait for a free slot, and acquire it."""
         if self._free:
             self._free -= 1
@@ -179,10 +179,10 @@ class Turns:
         except asyncio.CancelledError:
             self._waiting.pop(turn, None)
             if not turn.cancelled():  # the slot was granted just before the cancellation
-                self.give_back()
+                self.release()
             raise
 
-    def give_back(self) -> None:
+    def release(self) -> None:
         """Release a slot."""
         while self._waiting:
             turn, _ = self._waiting.popitem()
@@ -192,27 +192,27 @@ class Turns:
         self._free += 1
 
 
-def _decoder(kind: type[Any], *, is_signed: bool) -> _Decode:
+def _make_decoder(kind: type[Any], *, is_signed: bool) -> _Decode:
     """Return the function that reads the requests of one subscription and checks their signer."""
     decoder = msgspec.json.Decoder(kind)
 
     def decode(message: Msg) -> Any:
         request = decoder.decode(message.data)
         if is_signed:
-            check_asker(message.subject, request)
+            check_caller(message.subject, request)
         return request
 
     return decode
 
 
-async def _handle(bus: Bus, message: Msg, call: str, decode: _Decode, answer: Answer, admit: Admit | None) -> None:
+async def _handle(bus: Bus, message: Msg, call: str, decode: _Decode, answer: Handler, admit: Admit | None) -> None:
     with span(call, parent=(message.headers or {}).get(TRACEPARENT, "")):
         try:
             if admit:
                 await admit(call, message)
             reply: Reply[Message] = Reply(ok=await answer(decode(message)))
         except msgspec.DecodeError as error:
-            reply = Reply(problem=invalid(error))
+            reply = Reply(problem=decode_problem(error))
         except Refused as refused:
             reply = Reply(problem=refused.problem)
         except Unavailable as error:
@@ -242,7 +242,7 @@ def _encode(bus: Bus, reply: Reply[Any], call: str) -> bytes:
     return payload
 
 
-def check_asker(subject: str, request: Message) -> None:
+def check_caller(subject: str, request: Message) -> None:
     """Check that a request's signer is the name in its subject, which NATS has authorised.
 
     Raises:
@@ -255,7 +255,7 @@ def check_asker(subject: str, request: Message) -> None:
         raise Refused(Problem(ProblemCode.FORBIDDEN, text, field, request.signer))
 
 
-def invalid(error: msgspec.DecodeError) -> Problem:
+def decode_problem(error: msgspec.DecodeError) -> Problem:
     """Describe a message that could not be decoded; ``field`` is its path, such as ``ipv4`` or
     ``endpoint.id``.
     """

@@ -13,7 +13,7 @@ from cilia.bus import Bus
 from cilia.bus.payload import read_reply, with_patience
 from cilia.concurrency.deadline import seconds_left
 from cilia.concurrency.notify import finishes_within
-from cilia.concurrency.pace import Pace
+from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.calls import Call, Q, R
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
@@ -34,7 +34,7 @@ class Fanout(Generic[Q, R]):
     call: Call[Q, R]
     request: Q
 
-    async def ask(self, nodes: Iterable[NodeName], timeout: float) -> dict[NodeName, R | Failure]:
+    async def gather(self, nodes: Iterable[NodeName], timeout: float) -> dict[NodeName, R | Failure]:
         """Return the outcome for each node, in the order of ``nodes``."""
         names, outcomes = dict.fromkeys(nodes), dict[NodeName, R | Failure]()
         await self.stream(names, timeout, outcomes.__setitem__)
@@ -70,7 +70,7 @@ class Fanout(Generic[Q, R]):
         The reply subject identifies the sender, because an agent may publish only to inboxes that
         name its node (:func:`cilia.contracts.permissions.answers_of`).
         """
-        bus, done, pace = self.bus, asyncio.Event(), Pace()
+        bus, done, pace = self.bus, asyncio.Event(), TimeSlice()
 
         async def deliver(message: Msg) -> None:
             if (node := NodeName(message.subject.split(".")[-2])) in pending:
@@ -78,7 +78,7 @@ class Fanout(Generic[Q, R]):
                 report(node, self._decode(node, message.data))
             if not pending:
                 done.set()
-            await pace.keep()
+            await pace.maybe_yield()
 
         if not bus.connected:
             raise Unavailable("bus", "the connection to NATS is down")
@@ -92,7 +92,7 @@ class Fanout(Generic[Q, R]):
                     await bus.publish(subject, payload, headers=headers, reply=f"{prefix}.{node}.{token}")
                     if node == nodes[0]:  # a call that is not permitted fails here, only once
                         await bus.flush(timeout)
-                    await pace.keep()
+                    await pace.maybe_yield()
                 await finishes_within(timeout, done.wait())
         finally:
             await bus.unsubscribe(subscription)
@@ -107,14 +107,14 @@ class Fanout(Generic[Q, R]):
 
 
 @dataclass(frozen=True)
-class Census(Generic[R]):
+class NodeResponses(Generic[R]):
     """The response or error of each node. ``summarized`` counts those taken from heartbeats."""
 
     outcomes: dict[NodeName, R | Failure]
     summarized: int = 0
 
 
-async def take_census(bus: Bus, nodes: Iterable[NodeName], *, call: Call[Empty, R], timeout: float) -> Census[R]:
+async def query_nodes(bus: Bus, nodes: Iterable[NodeName], *, call: Call[Empty, R], timeout: float) -> NodeResponses[R]:
     """Return the nodes' summaries by name, and ask the agents that have no current summary.
 
     All agents are asked if ipam is old or down, or if the caller may not read summaries.
@@ -144,4 +144,4 @@ async def take_census(bus: Bus, nodes: Iterable[NodeName], *, call: Call[Empty, 
         fanout.stream(overdue, OVERDUE_SECONDS, found.__setitem__),
         fanout.stream(names - overdue - found.keys(), timeout, found.__setitem__),
     )
-    return Census({node: found[node] for node in sorted(names)}, summarized)
+    return NodeResponses({node: found[node] for node in sorted(names)}, summarized)

@@ -21,7 +21,7 @@ from cilia.rpc.settings import RunningSettings
 
 BUILD: Final = Build(__version__, find_commit(), max(kind.edition for kind in KINDS.values()))
 """The build of this process, read when it starts."""
-_URL: Final = re.compile(r"(\w+://)(?:[^/\s,]*@)?([^/?\s,]*)[^\s,]*")
+_URL_RE: Final = re.compile(r"(\w+://)(?:[^/\s,]*@)?([^/?\s,]*)[^\s,]*")
 """Matches a URL. Only its scheme and host are reported, because the rest may contain a secret."""
 MAX_LOG_LENGTH: Final = 256 << 10
 """Maximum number of log characters in a report, which must fit into one message."""
@@ -38,15 +38,15 @@ def report_calls(name: str, settings: RunningSettings[Any], metrics: Metrics) ->
             version=BUILD.version,
             python=platform.python_version(),
             kernel=platform.release(),
-            settings={each.name: redact(_URL.sub(r"\1\2", each.value)) for each in settings.show()},
+            settings={each.name: redact(_URL_RE.sub(r"\1\2", each.value)) for each in settings.show()},
             metrics=b"".join(metrics.prometheus()[:MAX_METRICS].rpartition(b"\n")[:2]).decode(),
-            log=tuple(_newest(map(redact, latest_lines()))),
+            log=tuple(_newest_lines(map(redact, latest_lines()))),
         )
 
     return PROCESS_REPORT.handled_by(answer)
 
 
-def _newest(lines: Iterator[str]) -> list[str]:
+def _newest_lines(lines: Iterator[str]) -> list[str]:
     """Return the latest lines that fit into MAX_LOG_LENGTH."""
     found: list[str] = []
     size = 0

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 from zlib import crc32
 
-from cilia.configuration.config import Secret, Sources, change, settings_of
+from cilia.configuration.config import Secret, Sources, settings_of, with_changes
 from cilia.contracts.messages import Empty, Problem, ProblemCode
 from cilia.contracts.settings import PROCESS_SETTINGS_GET, PROCESS_SETTINGS_SET, ChangeSettings, Setting, Settings
 from cilia.diagnostics.logs import set_level
@@ -23,15 +23,15 @@ log = logging.getLogger(__name__)
 
 C = TypeVar("C")
 
-CHANGED: Final = "changed while it runs"
+RUNTIME_SOURCE: Final = "changed while it runs"
 """The source that is shown for a value that was set at run time, and is lost on restart."""
-_USER: Final = re.compile(r"(?<=://)[^/@\s]+@")
+_URL_USER: Final = re.compile(r"(?<=://)[^/@\s]+@")
 """User and password of a URL."""
-_QUERY: Final = re.compile(r"(://[^?\s,]*\?)[^\s,]+")
+_URL_QUERY: Final = re.compile(r"(://[^?\s,]*\?)[^\s,]+")
 """URL's query, which may hold a token."""
 
 
-class Live(NamedTuple, Generic[C]):
+class LiveGroup(NamedTuple, Generic[C]):
     """A group of settings that can be changed while the process runs."""
 
     names: Collection[str]
@@ -49,10 +49,10 @@ class RunningSettings(Generic[C]):
         own: Settings that may differ between processes of this kind.
     """
 
-    def __init__(self, process: str, config: C, live: Iterable[Live[C]] = (), own: Collection[str] = ()) -> None:
+    def __init__(self, process: str, config: C, live: Iterable[LiveGroup[C]] = (), own: Collection[str] = ()) -> None:
         self._process = process
         self._config: Any = config
-        self._live = (*live, Live(("log.level",), self._set_log_level))
+        self._live = (*live, LiveGroup(("log.level",), self._set_log_level))
         self._own = own
         self._lock = asyncio.Lock()
         self.digest = self._digest()
@@ -73,7 +73,7 @@ class RunningSettings(Generic[C]):
         return tuple(
             Setting(
                 name=each.name,
-                value=text_of(each.read(self._config), is_secret=each.type is Secret),
+                value=format_value(each.read(self._config), is_secret=each.type is Secret),
                 source=sources.by_setting.get(each.name, ""),
                 is_live=each.name in live,
                 is_own=each.name in self._own,
@@ -88,7 +88,7 @@ class RunningSettings(Generic[C]):
         live = {name for each in self._live for name in each.names}
         async with self._lock:
             try:
-                config = change(self._config, request.changes, CHANGED)
+                config = with_changes(self._config, request.changes, RUNTIME_SOURCE)
             except BadConfig as error:
                 raise Refused(Problem(ProblemCode.INVALID, error.reason, error.field, str(error.value))) from error
             for name, text in request.changes.items():
@@ -109,7 +109,7 @@ class RunningSettings(Generic[C]):
         set_level(config.log)
 
 
-def text_of(value: object, *, is_secret: bool = False) -> str:
+def format_value(value: object, *, is_secret: bool = False) -> str:
     """Return a value in the syntax of a command-line flag, with secrets hidden."""
     match value:
         case None | "":
@@ -119,6 +119,6 @@ def text_of(value: object, *, is_secret: bool = False) -> str:
         case bool():
             return str(value).lower()
         case tuple() | list() | frozenset():
-            return format_list([*map(text_of, value)])
+            return format_list([*map(format_value, value)])
         case _:
-            return _QUERY.sub(r"\1(secret)", _USER.sub("(secret)@", str(value)))
+            return _URL_QUERY.sub(r"\1(secret)", _URL_USER.sub("(secret)@", str(value)))

@@ -14,7 +14,7 @@ from typing import Final, Generic, TypeVar
 
 from msgspec import Struct, field
 
-from cilia.concurrency.pace import at_once
+from cilia.concurrency.time_slice import run_sync
 from cilia.contracts.distribution import Beacon, Delta
 from cilia.contracts.tables import Table
 from cilia.table.heads import Heads
@@ -138,7 +138,7 @@ class Changelog(Generic[K, V]):
             return
         reload = rows if isinstance(rows, Reload) else Reload(self.table)
         if not isinstance(rows, Reload):
-            at_once(reload.prepare(rows, self._rows))
+            run_sync(reload.prepare(rows, self._rows))
         if epoch != self.epoch or self._computed is not None:
             self._begin_log(sequence, epoch)
         elif sequence == self.sequence:
@@ -184,19 +184,19 @@ class Changelog(Generic[K, V]):
         changed: Rows[K, V] = [*zip(removes, repeat(None)), *upserts.items()]
         shards = map(self.table.shard, (key for key, _ in changed))
         for shard, rows in groupby(zip(shards, changed, strict=True), itemgetter(0)):
-            self._change(shard, [row for _, row in rows], traceparent)
+            self._record_change(shard, [row for _, row in rows], traceparent)
         if packed and len(packed) >= MANY_SHARDS:
             self._change_unlogged(packed, traceparent)
             return
         for shard, some in (packed or {}).items():
-            self._change(shard, some, traceparent)
+            self._record_change(shard, some, traceparent)
         while self._logged > self._log_limit:
             self._forget_oldest()
 
-    def _change(self, shard: str, rows: Rows[K, V], traceparent: str) -> None:
+    def _record_change(self, shard: str, rows: Rows[K, V], traceparent: str) -> None:
         self._versions[shard] = self.sequence
         if self._computed is None:
-            self._store(shard, rows)
+            self._store_rows(shard, rows)
         log = self._log.get(shard)
         if log is None:
             log = self._log[shard] = deque()
@@ -223,7 +223,7 @@ class Changelog(Generic[K, V]):
             elif self.leading:
                 self._pending[shard] = _Pending(before, {}, traceparent, rows)
 
-    def _store(self, shard: str, changes: Iterable[tuple[K, V | None]]) -> None:
+    def _store_rows(self, shard: str, changes: Iterable[tuple[K, V | None]]) -> None:
         if shard in self._lent:
             self._lent.remove(shard)
             self._rows[shard] = self._rows[shard].copy()

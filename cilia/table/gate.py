@@ -1,4 +1,4 @@
-"""The interface through which a replica keeps a table from agents (:mod:`cilia.owner.barrier`)."""
+"""The interface by which a replica keeps a table from agents (:mod:`cilia.replica.barrier`)."""
 
 from typing import Protocol
 

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from cilia.bus import Bus
 from cilia.concurrency.notify import Broadcast, Wakeup
-from cilia.concurrency.pace import Pace
+from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.distribution import Beacon
 from cilia.contracts.tables import Table
 from cilia.diagnostics.telemetry import TRACEPARENT
@@ -80,8 +80,8 @@ class TablePublisher(Generic[K, V]):
         self._sending = False
         self._sent = 0  # every delta up to it has been published
         self._snapshots = SnapshotServer(bus, self.changelog, self._advanced, self.counters, turn=turn or nullcontext())
-        self._snapshots.on_request = self._note_activity  # a beacon may spare other subscribers their requests
-        bus.on_reconnect(self._announce)
+        self._snapshots.on_request = self._record_activity  # a beacon may spare other subscribers their requests
+        bus.on_reconnect(self._schedule_beacon)
 
     def reset(self, rows: Mapping[K, V] | Reload[K, V], sequence: int, epoch: int) -> None:
         """Replace the table with its state at ``sequence``; see :meth:`Changelog.reset`."""
@@ -90,7 +90,7 @@ class TablePublisher(Generic[K, V]):
         if (self.changelog.epoch, self.changelog.heads.start) != before:
             self._beacons.vouch_from(self.changelog.sequence)
         self._notify()
-        self._announce()
+        self._schedule_beacon()
 
     def commit(
         self,
@@ -112,15 +112,15 @@ class TablePublisher(Generic[K, V]):
         self.changelog.commit(sequence, upserts, removes, packed=packed, traceparent=traceparent, together=together)
         self._notify()
         if is_new:
-            self._note_activity()
+            self._record_activity()
         if announce and not self.changelog.has_pending:
             self._beacon_due.set()
 
-    def _note_activity(self) -> None:
+    def _record_activity(self) -> None:
         if self._beacons.note_activity() and not self.changelog.has_pending:  # else a beacon follows the batch
             self._beacon_due.set()
 
-    def _announce(self) -> None:
+    def _schedule_beacon(self) -> None:
         self._beacons.note_activity()
         self._beacon_due.set()
 
@@ -132,9 +132,9 @@ class TablePublisher(Generic[K, V]):
     def lead(self) -> None:
         """Start publishing, and resend recent changes in case the previous leader did not."""
         if not self.changelog.leading:
-            self._beacons.vouch_from(self.changelog.lead(self._window()))
+            self._beacons.vouch_from(self.changelog.lead(self._beacon_window()))
             self._notify()
-            self._announce()
+            self._schedule_beacon()
 
     def follow(self) -> None:
         """Leave publishing to another replica."""
@@ -175,7 +175,7 @@ class TablePublisher(Generic[K, V]):
             except Unavailable as error:  # subscribers detect the loss from the beacon
                 self.counters.failures += 1
                 self._beacons.vouch_from(self.changelog.sequence)
-                self._announce()
+                self._schedule_beacon()
                 log.warning(
                     "failed to publish updates of table %s, subscribers will resync: %s", self._table.name, error
                 )
@@ -184,20 +184,20 @@ class TablePublisher(Generic[K, V]):
 
     async def _publish_batch(self) -> None:
         sequence = self.changelog.sequence
-        pace, outgoing = Pace(), self.changelog.take_pending()
+        pace, outgoing = TimeSlice(), self.changelog.take_pending()
         packed = pack(outgoing, self._subscribers_of) if self._subscribers_of else Packed((), outgoing)
         for batch in packed.batches:
             subject = self._bus.subjects.delta_batch(self._table, batch.subscriber)
-            await self._bus.publish(subject, batch.payload, headers=_trace(batch.traceparent))
-            await pace.keep()
+            await self._bus.publish(subject, batch.payload, headers=_trace_headers(batch.traceparent))
+            await pace.maybe_yield()
         for each in packed.deltas:
             subject = self._bus.subjects.delta(self._table, each.shard)
             for payload in each.encode():
-                await self._bus.publish(subject, payload, headers=_trace(each.traceparent))
-            await pace.keep()
+                await self._bus.publish(subject, payload, headers=_trace_headers(each.traceparent))
+            await pace.maybe_yield()
         self._sent = sequence
         if any(each.delta.together for each in packed.deltas):
-            await self._send_beacon(self._window())
+            await self._send_beacon(self._beacon_window())
         if outgoing:
             await self._bus.flush()
             self.counters.deltas += len(outgoing)
@@ -255,9 +255,9 @@ class TablePublisher(Generic[K, V]):
         schedule.note(self._sent, 0)
         return Beacon(changelog.epoch, before, schedule.last, None)
 
-    def _window(self) -> int:
+    def _beacon_window(self) -> int:
         return self._beacons.window(self.changelog.heads.start)
 
 
-def _trace(traceparent: str) -> dict[str, str] | None:
+def _trace_headers(traceparent: str) -> dict[str, str] | None:
     return {TRACEPARENT: traceparent} if traceparent else None

@@ -8,7 +8,7 @@ the new records quickly. The module does no I/O.
 from collections.abc import Mapping
 from typing import Final, Generic, TypeVar
 
-from cilia.concurrency.pace import Steps
+from cilia.concurrency.time_slice import Steps
 from cilia.contracts.tables import Table
 
 K = TypeVar("K")

@@ -65,7 +65,7 @@ class ResyncSchedule:
         for shard, request in self._requests.items():
             if request.deadline is not None and request.deadline <= now:
                 self.fail(shard, now)
-        free = self._free()
+        free = self._free_slots()
         chosen = [shard for shard, each in self._requests.items() if each.deadline is None and each.due <= now][:free]
         for shard in chosen:
             self._requests[shard].deadline = now + CHUNK_SECONDS
@@ -76,11 +76,11 @@ class ResyncSchedule:
         if not self._requests:
             return None
         times = [request.deadline for request in self._requests.values() if request.deadline is not None]
-        if self._free():
+        if self._free_slots():
             times += [request.due for request in self._requests.values() if request.deadline is None]
         return min(times, default=None)
 
-    def _free(self) -> int:
+    def _free_slots(self) -> int:
         return MAX_IN_FLIGHT - sum(request.deadline is not None for request in self._requests.values())
 
     def progress(self, shard: str, now: float) -> None:

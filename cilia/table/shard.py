@@ -129,12 +129,12 @@ class SubscribedShard(Generic[K, V]):
             self._newest_seen = max(self._newest_seen, (delta.epoch, delta.sequence))
             upserts = dict(delta.upserts)
             return [self._apply(delta.sequence, upserts, delta.removes, traceparent=traceparent)]
-        whole = self._assemble(delta)
-        self._note_position(delta.epoch, delta.sequence)
+        whole = self._assemble_delta(delta)
+        self._record_position(delta.epoch, delta.sequence)
         if whole is None or whole.epoch < self._newest_seen[0]:
             return []
-        self._keep(whole, traceparent)
-        return self._apply_kept()
+        self._buffer_delta(whole, traceparent)
+        return self._apply_buffered()
 
     def feed_beacon(self, beacon: Beacon) -> None:
         """Apply a beacon: advance if the shard is unchanged, and otherwise mark it as behind.
@@ -146,20 +146,20 @@ class SubscribedShard(Generic[K, V]):
         self.suspect = self.suspect or self._beacons_behind >= BEACONS_BEHIND
         if beacon.epoch < self._newest_seen[0] or self._beacons_behind:
             return
-        self._note_position(beacon.epoch, 0)
+        self._record_position(beacon.epoch, 0)
         if not self.complete or self.epoch != beacon.epoch:
             return
         if beacon.heads is None:
             if self.reached < beacon.since:
-                self._note_position(beacon.epoch, beacon.since)
+                self._record_position(beacon.epoch, beacon.since)
             elif not (self.suspect or self.behind):
                 self._assumed = beacon.sequence
             return
         head = beacon.heads.get(self.shard)
         if head is not None and head > self.sequence:
-            self._note_position(beacon.epoch, head)
+            self._record_position(beacon.epoch, head)
         elif head is None and self.reached < beacon.since:
-            self._note_position(beacon.epoch, beacon.since)
+            self._record_position(beacon.epoch, beacon.since)
         elif head is None and self.sequence < beacon.since:
             self._assumed = self._assumed if self.suspect else beacon.sequence
         else:
@@ -203,19 +203,19 @@ class SubscribedShard(Generic[K, V]):
             return []
         if snapshot.since and not (self.complete and self.epoch == snapshot.epoch and snapshot.since <= self.sequence):
             return []
-        self._note_position(snapshot.epoch, 0)
+        self._record_position(snapshot.epoch, 0)
         if snapshot.epoch != self.epoch:
             self._assumed = 0
         self.epoch, self.complete, self.suspect = snapshot.epoch, True, False
         removes = snapshot.removes if snapshot.since else tuple(key for key in self.rows if key not in snapshot.upserts)
         change = self._apply(snapshot.sequence, snapshot.upserts, removes, full=not snapshot.since)
-        return [change, *self._apply_kept()]
+        return [change, *self._apply_buffered()]
 
     def forget(self) -> Change[K, V]:
         """Return the change that removes every row, for when the subscription ends."""
         return Change(self.shard, self.sequence, {}, frozenset(self.rows), full=True)
 
-    def _note_position(self, epoch: int, sequence: int) -> None:
+    def _record_position(self, epoch: int, sequence: int) -> None:
         if epoch > self._newest_seen[0]:
             self._kept.clear()
             self._parts.clear()
@@ -227,7 +227,7 @@ class SubscribedShard(Generic[K, V]):
         is_current_epoch = delta.epoch == self.epoch == self._newest_seen[0]
         return is_plain and is_current_epoch and self.complete and delta.previous <= self.sequence
 
-    def _assemble(self, delta: Delta[K, V]) -> Delta[K, V] | None:
+    def _assemble_delta(self, delta: Delta[K, V]) -> Delta[K, V] | None:
         if delta.parts == 1:
             return delta
         if delta.part == 0:
@@ -242,7 +242,7 @@ class SubscribedShard(Generic[K, V]):
         removes = tuple(key for part in parts for key in part.removes)
         return Delta(delta.epoch, delta.previous, delta.sequence, upserts, removes)
 
-    def _keep(self, delta: Delta[K, V], traceparent: str) -> None:
+    def _buffer_delta(self, delta: Delta[K, V], traceparent: str) -> None:
         other = self._kept.get(delta.sequence)
         if other is None or delta.previous < other.previous:
             self._kept[delta.sequence] = delta
@@ -251,7 +251,7 @@ class SubscribedShard(Generic[K, V]):
         if len(self._kept) > KEPT_DELTAS:
             del self._kept[min(self._kept)]
 
-    def _apply_kept(self) -> list[Change[K, V]]:
+    def _apply_buffered(self) -> list[Change[K, V]]:
         changes = []
         for sequence in sorted(self._kept):
             delta = self._kept[sequence]

@@ -77,7 +77,7 @@ class SubscribedShards(Generic[K, V]):
 
     def add(self, shard: str) -> None:
         """Start tracking a shard."""
-        self._classify(self.shards.setdefault(shard, self._new_shard(shard)))
+        self._update_staleness(self.shards.setdefault(shard, self._new_shard(shard)))
 
     def drop(self, shard: str) -> Change[K, V] | None:
         """Stop tracking a shard, and return the change that removes its rows."""
@@ -88,7 +88,7 @@ class SubscribedShards(Generic[K, V]):
     @property
     def complete(self) -> bool:
         """Whether every subscribed shard has been loaded. A loaded shard may still be behind."""
-        return all(each.complete for each in chain(self._stale.values(), self._rests()))
+        return all(each.complete for each in chain(self._stale.values(), self._unseen_shards()))
 
     def sequence(self, shard: str) -> int:
         """Return the sequence that a shard has reached; 0 if it is not loaded or not subscribed."""
@@ -97,33 +97,33 @@ class SubscribedShards(Generic[K, V]):
 
     def feed_delta(self, shard: str, delta: Delta[K, V], traceparent: str = "") -> list[Change[K, V]]:
         """Apply a shard's delta, and return the resulting changes."""
-        known = self._named(shard)
+        known = self._get_shard(shard)
         if known is None:
             return []
         changes = known.feed_delta(delta, traceparent)
-        self._classify(known)
+        self._update_staleness(known)
         return changes
 
     def feed_beacon(self, beacon: Beacon) -> None:
         """Apply the table's beacon to all shards."""
         if self.every:
             for shard in beacon.heads or ():
-                self._named(shard)
+                self._get_shard(shard)
             self._rest.feed_beacon(beacon)
         self._may_be_unproven |= beacon.heads is None
         for known in SubscribedShard.advance_unchanged(self.shards, beacon, self._stale):
             known.feed_beacon(beacon)
-            self._classify(known)
+            self._update_staleness(known)
 
     def feed_snapshot(self, shard: str, snapshot: Snapshot[K, V]) -> list[Change[K, V]]:
         """Apply a snapshot of ``shard``. EVERY_SHARD means all shards, or those last requested."""
         if shard != EVERY_SHARD:
             known = self.shards.get(shard)
             return self._feed_snapshot(known, snapshot) if known is not None else []
-        parts = self._by_shard(snapshot)
+        parts = self._split_by_shard(snapshot)
         changes: list[Change[K, V]] = []
         for name in dict.fromkeys((*self.shards, *parts.upserts)) if self.every else self._asked:
-            known = self._named(name)
+            known = self._get_shard(name)
             if known is None:
                 continue  # dropped meanwhile
             upserts, removes = parts.upserts.get(name, {}), tuple(parts.removes.get(name, ()))
@@ -134,17 +134,17 @@ class SubscribedShards(Generic[K, V]):
 
     def suspect_loss(self) -> None:
         """Record that messages may have been lost, for example while the bus was disconnected."""
-        for known in self._all():
+        for known in self._all_shards():
             known.suspect = True
         self._stale = dict(self.shards)
 
     def stale(self) -> dict[str, ResyncReason]:
         """Return the shards that need a snapshot, with the reason. EVERY_SHARD replaces many."""
-        candidates = chain(self._stale.values(), self._rests())
-        stale = {known.shard: _reason(known) for known in candidates if known.behind or known.suspect}
+        candidates = chain(self._stale.values(), self._unseen_shards())
+        stale = {known.shard: _resync_reason(known) for known in candidates if known.behind or known.suspect}
         if EVERY_SHARD in stale or len(stale) > REQUEST_EVERY:
             return {EVERY_SHARD: min(stale.values(), key=lambda reason: reason.value)}
-        self._may_be_unproven = self._may_be_unproven and any(known.unproven for known in self._all())
+        self._may_be_unproven = self._may_be_unproven and any(known.unproven for known in self._all_shards())
         if self._may_be_unproven:
             # A subscriber of a single shard may lack the permission to request other shards.
             name = next(iter(self.shards)) if len(self.shards) == 1 and not self.every else EVERY_SHARD
@@ -153,7 +153,7 @@ class SubscribedShards(Generic[K, V]):
 
     def request(self, shard: str) -> SnapshotRequest:
         """Return the snapshot request for a shard, or for all stale shards if it is EVERY_SHARD."""
-        known = [self.shards[shard]] if shard != EVERY_SHARD else list(self._all())
+        known = [self.shards[shard]] if shard != EVERY_SHARD else list(self._all_shards())
         names: tuple[str, ...] = ()
         if shard == EVERY_SHARD and not self.every:
             known = self._most_urgent()
@@ -172,34 +172,34 @@ class SubscribedShards(Generic[K, V]):
             return ([each for each in stale if not each.complete] or stale)[:MAX_REQUESTED]
         return [each for each in known if each.unproven][:MAX_REQUESTED]
 
-    def _all(self) -> Iterable[SubscribedShard[K, V]]:
-        return chain(self.shards.values(), self._rests())
+    def _all_shards(self) -> Iterable[SubscribedShard[K, V]]:
+        return chain(self.shards.values(), self._unseen_shards())
 
-    def _rests(self) -> tuple[SubscribedShard[K, V], ...]:
+    def _unseen_shards(self) -> tuple[SubscribedShard[K, V], ...]:
         """Return the placeholder for unseen shards, unless there cannot be any."""
         return (self._rest,) if self.every and len(self.shards) != self._count else ()
 
     def _feed_snapshot(self, known: SubscribedShard[K, V], snapshot: Snapshot[K, V]) -> list[Change[K, V]]:
         changes = known.feed_snapshot(snapshot)
-        self._classify(known)
+        self._update_staleness(known)
         return changes
 
-    def _classify(self, known: SubscribedShard[K, V]) -> None:
+    def _update_staleness(self, known: SubscribedShard[K, V]) -> None:
         if known.behind or known.suspect:
             self._stale[known.shard] = known
         else:
             self._stale.pop(known.shard, None)
 
-    def _named(self, shard: str) -> SubscribedShard[K, V] | None:
+    def _get_shard(self, shard: str) -> SubscribedShard[K, V] | None:
         known = self.shards.get(shard)
         if known is None and self.every:
             known = self.shards[shard] = self._new_shard(shard)
             if self._rest.complete:
                 known.start(self._rest)
-            self._classify(known)
+            self._update_staleness(known)
         return known
 
-    def _by_shard(self, snapshot: Snapshot[K, V]) -> _RowsByShard[K, V]:
+    def _split_by_shard(self, snapshot: Snapshot[K, V]) -> _RowsByShard[K, V]:
         parts: _RowsByShard[K, V] = _RowsByShard({}, {})
         for key, row in snapshot.upserts.items():
             parts.upserts.setdefault(self.table.shard(key), {})[key] = row
@@ -208,7 +208,7 @@ class SubscribedShards(Generic[K, V]):
         return parts
 
 
-def _reason(known: SubscribedShard[K, V]) -> ResyncReason:
+def _resync_reason(known: SubscribedShard[K, V]) -> ResyncReason:
     if not known.complete:
         return ResyncReason.NEW
     return ResyncReason.GAP if known.behind else ResyncReason.SUSPECT

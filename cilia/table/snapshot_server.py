@@ -16,7 +16,7 @@ from nats.aio.msg import Msg
 from cilia.bus import Bus
 from cilia.concurrency.mailbox import Inbox
 from cilia.concurrency.notify import Broadcast, Wakeup, finishes_within
-from cilia.concurrency.pace import collect, in_steps
+from cilia.concurrency.time_slice import collect, run_sliced
 from cilia.contracts.distribution import SnapshotRequest
 from cilia.contracts.permissions import is_inbox
 from cilia.contracts.tables import ENDPOINTS
@@ -91,11 +91,11 @@ class SnapshotServer(Generic[K, V]):
                 if self.gate:
                     group.create_task(self._resume_withheld(self.gate))
                 for _ in range(CONCURRENCY):
-                    group.create_task(self._answer_requests())
+                    group.create_task(self._serve_requests())
         finally:
             await self._bus.unsubscribe(subscription)
 
-    async def _answer_requests(self) -> None:
+    async def _serve_requests(self) -> None:
         decoder = msgspec.msgpack.Decoder(SnapshotRequest)
         clock = asyncio.get_running_loop().time
         while True:
@@ -104,9 +104,9 @@ class SnapshotServer(Generic[K, V]):
                 continue
             try:
                 request = decoder.decode(message.data)
-                await self._verify(message)
-                await self._wait_for(request.at_least)
-                await self._answer(message, request)
+                await self._verify_request(message)
+                await self._wait_for_sequence(request.at_least)
+                await self._send_snapshot(message, request)
             except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
                 log.warning(
                     "ignoring an invalid request for a table snapshot on NATS subject %s: %s", message.subject, error
@@ -115,7 +115,7 @@ class SnapshotServer(Generic[K, V]):
                 self._counters.failures += 1
                 log.debug("failed to send a table snapshot to a subscriber: %s", error)
 
-    async def _verify(self, message: Msg) -> None:
+    async def _verify_request(self, message: Msg) -> None:
         try:
             if self.gate:
                 await self.gate.verify(message)
@@ -130,7 +130,7 @@ class SnapshotServer(Generic[K, V]):
             while self._withheld:
                 self._requests.offer((asyncio.get_running_loop().time(), self._withheld.popitem()[1]))
 
-    async def _answer(self, message: Msg, request: SnapshotRequest) -> None:
+    async def _send_snapshot(self, message: Msg, request: SnapshotRequest) -> None:
         async with self._lock:
             # Agents need the endpoints during a recovery, to find the pods that etcd lacks.
             if self.gate and self.gate.withholds(message) and self._changelog.table.name != ENDPOINTS.name:
@@ -140,14 +140,14 @@ class SnapshotServer(Generic[K, V]):
                 return
             chunks = self._snapshots.stream(message.subject.rpartition(".")[2], request)
             if self._changelog.is_computed:
-                chunks = iter(await in_steps(collect(chunks)))
+                chunks = iter(await run_sliced(collect(chunks)))
         for chunk in chunks:
             await self._bus.publish(message.reply, chunk)
             self._counters.answer_bytes += len(chunk)
             await asyncio.sleep(0)  # a Pace would give a full time slice to each of the workers
         self._counters.answers += 1
 
-    async def _wait_for(self, sequence: int) -> None:
+    async def _wait_for_sequence(self, sequence: int) -> None:
         changelog = self._changelog
         if not await finishes_within(
             AT_LEAST_SECONDS, self._advanced.wait_until(lambda: changelog.sequence >= sequence)

@@ -31,7 +31,7 @@ COMPRESSION: Final = 1
 
 
 @dataclass(slots=True)
-class _Kept:
+class _CachedShard:
     """The cached encoding of a shard's rows. It is compressed on the second request."""
 
     version: tuple[int, int]
@@ -52,7 +52,7 @@ class Snapshots(Generic[K, V]):
 
     def __init__(self, changelog: Changelog[K, V]) -> None:
         self._changelog = changelog
-        self._kept: OrderedDict[str, _Kept] = OrderedDict()
+        self._kept: OrderedDict[str, _CachedShard] = OrderedDict()
         self._size = 0
 
     def answer(self, shard: str, request: SnapshotRequest) -> list[bytes]:
@@ -70,20 +70,20 @@ class Snapshots(Generic[K, V]):
         head = changelog.epoch, changelog.sequence
         names: Sequence[str] = request.shards if shard == EVERY_SHARD else (shard,)
         if request.since and request.epoch == changelog.epoch:
-            changes = self._changes(names, request.since)
+            changes = self._changes_since(names, request.since)
             if changes is not None:
                 upserts = pack((key, row) for key, row in changes.items() if row is not None)
                 removes = pack(key for key, row in changes.items() if row is None)
                 pairs = zip_longest(upserts, removes, fillvalue=EMPTY)
-                return _chunks((*head, request.since), ((*pair, b"") for pair in pairs))
+                return _encode_chunks((*head, request.since), ((*pair, b"") for pair in pairs))
         versions = {each: changelog.version(each) for each in names or changelog.rows}
         if len(names) == 1 and (kept := self._find(names[0], versions[names[0]])) and kept.size >= COMPRESSED_BYTES:
-            return _chunks((*head, 0), ((EMPTY, EMPTY, each) for each in kept.compressed()))
+            return _encode_chunks((*head, 0), ((EMPTY, EMPTY, each) for each in kept.compressed()))
         rows = changelog.lend(versions)
-        blocks = merge(block for each, version in versions.items() for block in self._blocks(each, version, rows))
-        return _chunks((*head, 0), ((block, EMPTY, b"") for block in blocks))
+        blocks = merge(block for each, version in versions.items() for block in self._pack_blocks(each, version, rows))
+        return _encode_chunks((*head, 0), ((block, EMPTY, b"") for block in blocks))
 
-    def _changes(self, shards: Sequence[str], since: int) -> dict[K, V | None] | None:
+    def _changes_since(self, shards: Sequence[str], since: int) -> dict[K, V | None] | None:
         changelog = self._changelog
         if not shards and since < changelog.heads.start:
             return None
@@ -95,14 +95,14 @@ class Snapshots(Generic[K, V]):
             together |= changes
         return together
 
-    def _find(self, shard: str, version: tuple[int, int]) -> _Kept | None:
+    def _find(self, shard: str, version: tuple[int, int]) -> _CachedShard | None:
         kept = self._kept.get(shard)
         if kept is None or kept.version != version:
             return None
         self._kept.move_to_end(shard)
         return kept
 
-    def _blocks(self, shard: str, version: tuple[int, int], rows: Mapping[str, Mapping[K, V]]) -> Iterator[Block]:
+    def _pack_blocks(self, shard: str, version: tuple[int, int], rows: Mapping[str, Mapping[K, V]]) -> Iterator[Block]:
         if kept := self._find(shard, version):
             yield from kept.blocks
             return
@@ -112,13 +112,13 @@ class Snapshots(Generic[K, V]):
             yield block
         if previous := self._kept.pop(shard, None):
             self._size -= previous.size
-        kept = self._kept[shard] = _Kept(version, blocks, sum(len(block.items) for block in blocks))
+        kept = self._kept[shard] = _CachedShard(version, blocks, sum(len(block.items) for block in blocks))
         self._size += kept.size
         while self._size > KEPT_BYTES and len(self._kept) > 1:
             self._size -= self._kept.popitem(last=False)[1].size
 
 
-def _chunks(head: tuple[int, int, int], parts: Iterator[tuple[Block, Block, bytes]]) -> Iterator[bytes]:
+def _encode_chunks(head: tuple[int, int, int], parts: Iterator[tuple[Block, Block, bytes]]) -> Iterator[bytes]:
     """Yield at least one :class:`~cilia.contracts.distribution.SnapshotChunk`, encoded."""
     following: tuple[Block, Block, bytes] | None = next(parts, (EMPTY, EMPTY, b""))
     number = 0

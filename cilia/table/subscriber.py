@@ -203,8 +203,8 @@ class TableSubscriber(Generic[K, V]):
             while True:
                 if self._interest_changed:
                     self._interest_changed = False
-                    await self._follow_interest()
-                self._take_events()
+                    await self._sync_subscriptions()
+                self._process_events()
                 await self._request_snapshots(inbox)
                 if self._wake.is_set:
                     await asyncio.sleep(0)  # a busy table must not starve other tasks
@@ -228,7 +228,7 @@ class TableSubscriber(Generic[K, V]):
         self._shards.suspect_loss()
         self._wake.set()
 
-    async def _follow_interest(self) -> None:
+    async def _sync_subscriptions(self) -> None:
         deliver = self._deliver(self._on_delta)
         for shard in self._interest - self._subscriptions.keys():
             subject = self._bus.subjects.delta(self._table, shard)
@@ -240,7 +240,7 @@ class TableSubscriber(Generic[K, V]):
             gone = self._shards.drop(shard)
             self._changes.put([gone] if gone is not None else [])
 
-    def _take_events(self) -> None:
+    def _process_events(self) -> None:
         size = 0
         for _ in range(min(len(self._events), EVENTS_AT_ONCE)):
             take, message = self._events.popleft()
@@ -300,11 +300,11 @@ class TableSubscriber(Generic[K, V]):
                 self._requests.note_useless(shard, now)
 
     @property
-    def _may_ask(self) -> bool:
+    def _may_request(self) -> bool:
         return self._bus.connected and not self._awaits_beacon
 
     async def _request_snapshots(self, inbox: str) -> None:
-        if not self._may_ask:
+        if not self._may_request:
             return
         for name, shard in self._requests.begin(self._shards.stale(), self._clock()):
             subject = self._bus.subjects.snapshot(self._table, shard)
@@ -315,7 +315,7 @@ class TableSubscriber(Generic[K, V]):
                 log.debug("failed to request %s, will retry: %s", subject, error)
 
     def _seconds_to_next_request(self) -> float | None:
-        at = self._requests.next_time() if self._may_ask else None
+        at = self._requests.next_time() if self._may_request else None
         return None if at is None else max(0.001, at - self._clock())
 
 

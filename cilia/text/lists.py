@@ -11,8 +11,8 @@ from typing import Final
 
 import msgspec
 
-_ARRAY: Final = re.compile(r'\s*\[\s*("|\]\s*$)')
-_ITEM: Final = re.compile(r"(?:\\.|\{[^{}]*\}|\[[^\[\]]*\]|\([^()]*\)|[^,])+")
+_ARRAY_RE: Final = re.compile(r'\s*\[\s*("|\]\s*$)')
+_ITEM_RE: Final = re.compile(r"(?:\\.|\{[^{}]*\}|\[[^\[\]]*\]|\([^()]*\)|[^,])+")
 
 
 def split_at_commas(text: str) -> list[str]:
@@ -20,7 +20,7 @@ def split_at_commas(text: str) -> list[str]:
 
     A comma in brackets or after a backslash is part of its item, as in the expression ``a{1,3}``.
     """
-    return [item for part in _ITEM.findall(text) if (item := part.strip())]
+    return [item for part in _ITEM_RE.findall(text) if (item := part.strip())]
 
 
 def parse_list(text: str) -> list[str]:
@@ -29,11 +29,11 @@ def parse_list(text: str) -> list[str]:
     Raises:
         msgspec.DecodeError: The text starts like a JSON array of strings, but is not one.
     """
-    return msgspec.json.decode(text, type=list[str]) if _ARRAY.match(text) else split_at_commas(text)
+    return msgspec.json.decode(text, type=list[str]) if _ARRAY_RE.match(text) else split_at_commas(text)
 
 
 def format_list(items: Sequence[str]) -> str:
     """Return text that :func:`parse_list` reads as these items; with commas if that is possible."""
     text = ",".join(items)
-    is_exact = not _ARRAY.match(text) and split_at_commas(text) == list(items)
+    is_exact = not _ARRAY_RE.match(text) and split_at_commas(text) == list(items)
     return text if is_exact else json.dumps(items, ensure_ascii=False)

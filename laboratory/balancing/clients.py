@@ -37,7 +37,7 @@ class Target(NamedTuple):
         return ":" in self.address
 
 
-class Way(NamedTuple):
+class ClientPath(NamedTuple):
     """A client and its destination."""
 
     client: Machine
@@ -112,7 +112,7 @@ class Flow:
         self.socket.close()
 
 
-def distinct_flow(way: Way, *, seconds: float = ANSWER_SECONDS) -> Flow:
+def distinct_flow(way: ClientPath, *, seconds: float = ANSWER_SECONDS) -> Flow:
     """Open a flow from a source port that no other flow has used recently.
 
     With UDP, a reused port would match the earlier flow's conntrack entry. With DSR, one source

@@ -7,7 +7,7 @@ from contextlib import closing, contextmanager
 from itertools import cycle
 from threading import Event
 
-from laboratory.balancing.clients import Flow, Way, distinct_flow
+from laboratory.balancing.clients import ClientPath, Flow, distinct_flow
 from laboratory.wait import block_until
 
 
@@ -32,7 +32,7 @@ def repeating(act: Callable[[], object], pause_seconds: float) -> Iterator[Futur
 class Load:
     """Opens flows over the given paths, round-robin. A retransmitted SYN counts as a failure."""
 
-    def __init__(self, ways: Sequence[Way]) -> None:
+    def __init__(self, ways: Sequence[ClientPath]) -> None:
         self.made = 0
         self.answered = Counter[str]()
         """Number of flows that each backend received."""
@@ -59,7 +59,7 @@ class Load:
 
 
 @contextmanager
-def under_load(ways: Sequence[Way], pause_seconds: float = 0.002) -> Iterator[Load]:
+def under_load(ways: Sequence[ClientPath], pause_seconds: float = 0.002) -> Iterator[Load]:
     """Make flows during the block, and assert that none failed."""
     load = Load(ways)
     with repeating(load.make_flow, pause_seconds):

@@ -49,7 +49,7 @@ class Segment:
         """Return the nodes in the order in which they win the election for an address."""
         cluster, packed = self._site.cluster.layout.name, parse_packed(address)
         each = {node: Candidate(candidate_id(cluster, node, "eth0")) for node in self._nodes.values()}
-        return sorted(each, key=lambda node: sum(other.beats(each[node], packed) for other in each.values()))
+        return sorted(each, key=lambda node: sum(other.outranks(each[node], packed) for other in each.values()))
 
     def believed(self, address: str) -> str:
         """Return the node in the router's neighbour cache for an address, or an empty string."""

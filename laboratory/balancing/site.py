@@ -13,7 +13,7 @@ from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.namespaces import ip
 from cilia.localcluster.pod import Pod
 from laboratory.balancing.backends import Backends
-from laboratory.balancing.clients import Target, Way
+from laboratory.balancing.clients import ClientPath, Target
 from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import NAMESPACE, PUBLIC_NETWORKS, address_pool, service
 from services.agent.lb.balancer.frontends import Kind
@@ -62,11 +62,11 @@ class Site:
         """Return a service's frontends of some kinds, in each family and at each port."""
         return [target for kind in kinds for target in self._targets(row, kind, node)]
 
-    def ways(self, row: Service) -> list[Way]:
+    def ways(self, row: Service) -> list[ClientPath]:
         """Return each kind of client with each of a LoadBalancer's frontends that serves it."""
         public = self.targets(row, Kind.NODE_PORT, Kind.LOAD_BALANCER)
         inner = product((self.client, self.node), self.targets(row, Kind.CLUSTER_IP) + public)
-        return [*starmap(Way, inner), *(Way(self.world, target) for target in public)]
+        return [*starmap(ClientPath, inner), *(ClientPath(self.world, target) for target in public)]
 
     def close(self) -> None:
         """Stop the servers. The pods are left for the cluster to delete."""

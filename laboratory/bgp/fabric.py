@@ -48,7 +48,7 @@ class Fabric:
         command = ["birdc", "-s", str(self.directory(node) / CONTROL_SOCKET), "graceful", "restart"]
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
         block_until(lambda: not is_running(self.speakers[node]))
-        processes.end([self.speakers[node]])
+        processes.terminate([self.speakers[node]])
         self.start_speaker(node)
 
     def advertisers(self, prefix: str) -> set[str]:
@@ -67,5 +67,5 @@ class Fabric:
 
     def close(self) -> None:
         """Stop the speakers and the router."""
-        processes.end(self.speakers.values())
+        processes.terminate(self.speakers.values())
         self.router.close()

@@ -24,7 +24,7 @@ from cilia.abi.structs import Device, Event
 from cilia.contracts.services import Balancing
 from cilia.datapath.features import BPFFS, ensure_bpffs
 from cilia.datapath.links import AttachType, Link
-from cilia.datapath.objects import OBJECTS, LoadOptions, load
+from cilia.datapath.objects import OBJECTS_DIR, LoadOptions, load
 from laboratory.datapath import rig
 from laboratory.datapath.rig import A6, NODE, NODE6, OTHER_NODE, OTHER_NODE6, WORLD, A, Node
 from laboratory.datapath.talk import PORTS, ROUTERS, End, Talk
@@ -50,7 +50,7 @@ def framed(packet: bytes, to: bytes = OWN_MAC, source: bytes = ROUTER_MAC) -> by
 class Edge:
     """Each ``from_`` sends a packet and returns its fate: who gets what, or why it is dropped."""
 
-    def __init__(self, here: Node, pins: Path, stack: ExitStack, objects: Path = OBJECTS) -> None:
+    def __init__(self, here: Node, pins: Path, stack: ExitStack, objects: Path = OBJECTS_DIR) -> None:
         self.here, self.has_overlay = here, bool(here.variables["overlay_ifindex"])
         self.mtu = 1450 if self.has_overlay else 1500
         self.flows = stack.enter_context(here.objects.map(maps.EXTERNAL))
@@ -201,7 +201,7 @@ def wire_up(here: Node) -> None:
 
 
 @contextmanager
-def wired(*, has_overlay: bool, objects: Path = OBJECTS, **settings: int) -> Iterator[Edge]:
+def wired(*, has_overlay: bool, objects: Path = OBJECTS_DIR, **settings: int) -> Iterator[Edge]:
     """Make a node with an overlay, or a native one, which masquerades."""
     ensure_bpffs()
     pins = BPFFS / f"cilia-test-{os.getpid()}-{secrets.token_hex(4)}"

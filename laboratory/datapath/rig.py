@@ -47,7 +47,7 @@ from cilia.abi.structs import (
 )
 from cilia.datapath.array_memory import ArrayMemory
 from cilia.datapath.maps import Map
-from cilia.datapath.objects import OBJECTS, LoadedObject, LoadOptions, load
+from cilia.datapath.objects import OBJECTS_DIR, LoadedObject, LoadOptions, load
 from cilia.datapath.per_cpu_map import PerCpuMap
 from cilia.datapath.programs import RunResult, skb_context
 from cilia.datapath.ring import RingBuffer
@@ -320,7 +320,7 @@ def version_word(
 
 @contextmanager
 def node(
-    file: Path = OBJECTS / "cilia.o",
+    file: Path = OBJECTS_DIR / "cilia.o",
     *,
     ipv4: str = NODE,
     gateway: str = GATEWAY,

@@ -27,8 +27,8 @@ from cilia.datapath.ring import RingBuffer
 from laboratory.datapath import rig
 from laboratory.datapath.packets import sent, tcp
 from laboratory.datapath.rig import TC_ACT_SHOT, WORLD, Node, Pod
-from services.agent.base.address import number as address_number
-from services.agent.datapath.conntrack.gc import Conntrack
+from services.agent.base.address import ip_to_int as address_number
+from services.agent.datapath.conntrack.gc import ConntrackGc
 from services.agent.datapath.conntrack.quota import FlowQuota
 from services.agent.datapath.conntrack.settings import TimeoutConfig
 from services.agent.security.dns.listing import FqdnSubsystem
@@ -36,7 +36,7 @@ from services.agent.security.dns.subsystem import DnsSubsystem
 from services.agent.security.policy.automaton_maps import AutomatonMaps, automaton_id, entry_for, pack_automaton
 from services.agent.security.policy.instructions import AwaitGracePeriod
 from services.agent.security.policy.maps import PolicyMaps
-from services.agent.security.policy.plan import Change, plan
+from services.agent.security.policy.plan import SlotChange, plan
 
 Rule = dict[PolicyKey, Any]
 """Each value is a PolicyEntry, or the name patterns from which an entry is compiled."""
@@ -104,9 +104,9 @@ class Scene:
                 names = tuple((pattern, COOKIE) for pattern in sorted(entries[key]))
                 automata.write(automaton_id(names), pack_automaton(names))
                 entries[key] = entry_for(automaton_id(names))
-            change = Change(pod.slot, Identity(pod.identity), policy.read()[pod.slot].realised, entries)
+            change = SlotChange(pod.slot, Identity(pod.identity), policy.read()[pod.slot].realised, entries)
             steps = plan([change], policy_epoch=0, free=1024)
-            policy.perform([each for each in steps.visible + steps.cleanup if each != AwaitGracePeriod()])
+            policy.execute([each for each in steps.visible + steps.cleanup if each != AwaitGracePeriod()])
 
     def run(self, frame: bytes, sender: Pod) -> bytes | None:
         """Return the frame that leaves the programs, or None."""
@@ -168,14 +168,14 @@ class Scene:
         return SimpleNamespace(id=1, namespace="shop", full_name="shop/web", ifindex=ifindex, numbers=numbers)
 
     @contextmanager
-    def agent(self, pods: Any = None) -> Iterator[tuple[DnsSubsystem, Conntrack]]:
+    def agent(self, pods: Any = None) -> Iterator[tuple[DnsSubsystem, ConntrackGc]]:
         """Yield the agent's DNS subsystem and conntrack collector."""
         objects = self.node.objects
         kernel: Any = SimpleNamespace(objects=objects, readers=SimpleNamespace(run=asyncio.to_thread))
         with (
             closing(FlowQuota(objects, share=1, sweep_seconds=30)) as quota,
             closing(
-                Conntrack(objects, quota, TimeoutConfig(), 30, CoarseClock(objects.program("read_clock")).now)
+                ConntrackGc(objects, quota, TimeoutConfig(), 30, CoarseClock(objects.program("read_clock")).now)
             ) as gc,
             closing(DnsSubsystem(kernel, pods or [self.endpoint()], gc)) as subsystem,
         ):

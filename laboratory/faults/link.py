@@ -12,7 +12,7 @@ from enum import Flag, auto
 from laboratory.programs.servers import Server
 
 
-class Way(Flag):
+class LinkDirection(Flag):
     """Directions of a link."""
 
     TO_SERVER = auto()
@@ -25,7 +25,7 @@ class Link:
 
     def __init__(self, server: Server) -> None:
         self._server = server
-        self._open = {way: asyncio.Event() for way in Way}
+        self._open = {way: asyncio.Event() for way in LinkDirection}
         self._writers: set[asyncio.StreamWriter] = set()
         self._bytes_left: int | None = None
         self.port = 0
@@ -36,7 +36,7 @@ class Link:
         """The ``host:port`` to which clients connect."""
         return f"127.0.0.1:{self.port}"
 
-    def cut(self, ways: Way = Way.BOTH) -> None:
+    def cut(self, ways: LinkDirection = LinkDirection.BOTH) -> None:
         """Stop forwarding in these directions."""
         for way in ways:
             self._open[way].clear()
@@ -60,8 +60,8 @@ class Link:
         """Serve one connection."""
         far_reader, far_writer = await asyncio.open_connection("127.0.0.1", self._server.port)
         pipes = (
-            asyncio.create_task(self._pipe(reader, far_writer, Way.TO_SERVER)),
-            asyncio.create_task(self._pipe(far_reader, writer, Way.FROM_SERVER)),
+            asyncio.create_task(self._pipe(reader, far_writer, LinkDirection.TO_SERVER)),
+            asyncio.create_task(self._pipe(far_reader, writer, LinkDirection.FROM_SERVER)),
         )
         self._writers.add(writer)
         try:
@@ -73,10 +73,10 @@ class Link:
             writer.close()
             far_writer.close()
 
-    async def _pipe(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, way: Way) -> None:
+    async def _pipe(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, way: LinkDirection) -> None:
         with suppress(OSError):
             while data := await reader.read(65_536):
-                if way is Way.FROM_SERVER and self._bytes_left is not None:
+                if way is LinkDirection.FROM_SERVER and self._bytes_left is not None:
                     writer.write(data[: self._bytes_left])
                     data, self._bytes_left = data[self._bytes_left :], max(0, self._bytes_left - len(data))
                     if data:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from cilia.errors import Failure
-from cilia.localcluster.external_host import create_external_host, route_by_hub
+from cilia.localcluster.external_host import add_default_routes, create_external_host
 from cilia.localcluster.layout import Layout, node_addresses, node_names
 from cilia.localcluster.namespaces import delete_namespace, ip, namespaces_of
 from cilia.localcluster.state import UnderlayNode
@@ -147,5 +147,5 @@ class KubernetesCluster(Clients):
     def power_on(self, node: Node) -> None:
         """Boot a node from its disk."""
         plug_node(self.layout, node.underlay)
-        route_by_hub(self.layout, node.underlay)
+        add_default_routes(self.layout, node.underlay)
         node.boot()

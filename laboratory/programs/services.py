@@ -45,7 +45,7 @@ class Service:
 
 
 @dataclass(frozen=True, slots=True)
-class Stage:
+class Harness:
     """A fixture with etcd and NATS, which starts components against them."""
 
     cluster: str

@@ -23,7 +23,7 @@ from cilia.kvstore import EtcdConfig
 from cilia.kvstore.schema import message
 from cilia.process.lifecycle import stop_on_signals
 from laboratory.simulation.directory import WATCHER, Directory
-from laboratory.simulation.kernel.node import MemoryNode, NoNotices
+from laboratory.simulation.kernel.node import MemoryNode, NoNotifications
 from laboratory.simulation.kernel.wireguard import MemoryWireguard, wireguard_in_memory
 from laboratory.simulation.machine.chance import WALL_SECONDS, taken_over, without_collections
 from laboratory.simulation.machine.loop import OWNER, SimulatedLoop
@@ -110,7 +110,7 @@ class Cluster:
         with (
             taken_over(self),
             patch.object(grpc.aio, "insecure_channel", self._channel),
-            patch("services.agent.security.encryption.subsystem.Notices", NoNotices),
+            patch("services.agent.security.encryption.subsystem.Monitor", NoNotifications),
             wireguard_in_memory(self._wireguard),
         ):
             yield
@@ -234,4 +234,4 @@ class Cluster:
 async def run_agent(node: MemoryNode, config: AgentConfig) -> None:
     """Run an agent over a kernel in memory, until it is stopped."""
     async with stop_on_signals(SIGTERM) as stop:
-        await agent.run_over(node.open_kernel(config.state_directory), config, stop)
+        await agent.run_subsystems(node.open_kernel(config.state_directory), config, stop)

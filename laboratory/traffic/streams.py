@@ -5,19 +5,19 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from cilia.localcluster.machine import Machine
-from cilia.localcluster.traffic import Tally
+from cilia.localcluster.traffic import PacketCounts
 from laboratory.traffic.attempts import reaches_tcp
 
 
 @asynccontextmanager
 async def steady_connections(
     client: Machine, address: str, port: int, *, per_second: int = 100
-) -> AsyncIterator[Tally]:
+) -> AsyncIterator[PacketCounts]:
     """Open one new TCP connection after the other, each with an echo; a failed one counts as lost.
 
     A SYN that is dropped would be sent again after a second, so an attempt gets less than that.
     """
-    tally = Tally()
+    tally = PacketCounts()
 
     async def attempt() -> None:
         while True:

@@ -39,11 +39,11 @@ from services.agent.network.ipcache.maps import read_ipcache
 from services.agent.network.ipcache.subsystem import IpcacheSubsystem
 from services.agent.network.mesh.subsystem import MeshSubsystem
 from services.agent.network.nat.subsystem import NatSubsystem
-from services.agent.network.node.memory import MemorySubsystem
+from services.agent.network.node.recovery import RecoverySubsystem
 from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.network.routes.entry_nodes import EntryNodeSubsystem
 from services.agent.network.routes.subsystem import RouteSubsystem
-from services.agent.pods.cni.deletions import Deletions
+from services.agent.pods.cni.deletions import SavedDeletions
 from services.agent.pods.cni.subsystem import CniSubsystem
 from services.agent.pods.endpoint.rejoining import RejoiningSubsystem
 from services.agent.pods.endpoint.subsystem import EndpointSubsystem, PodStore
@@ -58,7 +58,7 @@ from services.agent.security.policy.subsystem import PolicySubsystem
 from services.agent.security.proxy.subsystem import ProxySubsystem
 from services.agent.state.lock import lock_node
 from services.agent.state.owner import has_state
-from services.agent.subsystem import Subsystem, join_loops
+from services.agent.subsystem import Subsystem, merge_loops
 
 R = TypeVar("R", bound=Subsystem)
 
@@ -72,10 +72,10 @@ async def run(config: Config) -> None:
     with lock_node(config):
         async with stop_on_signals(SIGTERM, SIGINT) as stop, open_kernel(config) as kernel:
             kernel.is_first_run = is_first_run
-            await run_over(kernel, config, stop)
+            await run_subsystems(kernel, config, stop)
 
 
-async def run_over(kernel: Kernel, config: Config, stop: asyncio.Event) -> None:
+async def run_subsystems(kernel: Kernel, config: Config, stop: asyncio.Event) -> None:
     """Run all subsystems on a loaded data plane until ``stop`` is set."""
     metrics = Metrics()
     async with (
@@ -84,7 +84,7 @@ async def run_over(kernel: Kernel, config: Config, stop: asyncio.Event) -> None:
     ):
         subsystems = await open_subsystems(config, kernel, bus, metrics, stack)
         stack.enter_context(open_telemetry(config.telemetry, "agent", metrics, config.node))
-        await supervise(join_loops(subsystems), stop=stop)
+        await supervise(merge_loops(subsystems), stop=stop)
 
 
 async def open_subsystems(
@@ -97,19 +97,19 @@ async def open_subsystems(
         added.append(stack.enter_context(closing(subsystem)))
         return subsystem
 
-    store, deletions = PodStore(config), Deletions(Path(config.cni_deletions))
+    store, deletions = PodStore(config), SavedDeletions(Path(config.cni_deletions))
     pods = store.endpoints
     events = add(EventSubsystem(bus, config.node))
     drift = add(DriftSubsystem(config, bus, kernel.drift_checks))
     node = add(NodeSubsystem(config, kernel, bus))
     policy = add(PolicySubsystem(config, kernel, node, store.count))
     record_events(events.log, pods, policy, drift.reporter)
-    deletions.mark(pods)  # before the endpoints are restored
+    deletions.mark_disconnecting(pods)  # before the endpoints are restored
     conntrack = add(ConntrackSubsystem(config, kernel))
     inherited = await kernel.readers.run(read_ipcache, kernel.objects)
     ipcache = add(IpcacheSubsystem(config, kernel, node, policy, conntrack.gc, inherited))
     host = add(await HostSubsystem.open(kernel, node, ipcache))
-    routes = add(await RouteSubsystem.open(config, kernel, node, stack, ipcache.revisions.renew_all))
+    routes = add(await RouteSubsystem.open(config, kernel, node, stack, ipcache.revisions.invalidate_all_flows))
     nat = add(NatSubsystem(config, kernel, node))
     lb = add(await BalancerSubsystem.open(config, kernel, node, lambda: len(pods)))
     endpoints = add(await EndpointSubsystem.open(config, kernel, store, node, policy.reconciler, ipcache, conntrack.gc))
@@ -139,7 +139,7 @@ async def open_subsystems(
     datapath = Datapath(config, kernel, ipcache, routes.reconciler, mesh.follower, pods)
     encryption = add(EncryptionSubsystem(config, kernel, node, datapath))
     published = {"pods": endpoints.is_published, "addresses": host.is_published, "keys": encryption.is_published}
-    add(MemorySubsystem(Path(config.state_directory), node, pods, published))
+    add(RecoverySubsystem(Path(config.state_directory), node, pods, published))
     # Loops start, and the status lists them, in this order. All other features follow as added.
     core = [node, host, ipcache, routes, nat, policy, conntrack, drift, endpoints, flows, cni, lb, mesh, sockets]
     ordered = [*dict.fromkeys([kernel, *core, probes, *added])]

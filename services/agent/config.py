@@ -20,7 +20,7 @@ from cilia.contracts.labels import node as node_labels
 from cilia.contracts.names import LABEL_IN_WORDS, is_label, is_subdomain, node_name
 from cilia.diagnostics.logs import LogConfig
 from cilia.diagnostics.telemetry import TelemetryConfig
-from services.agent.base.validation import LARGEST_MAP, MAX_PAUSE_SECONDS, check_address, check_range, refuse
+from services.agent.base.validation import MAX_INTERVAL_SECONDS, MAX_MAP_ENTRIES, check_address, check_range, refuse
 from services.agent.datapath.conntrack.settings import TimeoutConfig
 from services.agent.datapath.loader.settings import MapSizes
 from services.agent.lb.balancer.settings import BalancerConfig, Dispatch
@@ -262,10 +262,10 @@ class Config(Struct, frozen=True, kw_only=True):
             check_address("masquerade_exclude", cidr, ip_network)
         for address in self.barred:
             check_address("barred", address, ip_address)
-        check_range("trace_seconds", self.trace_seconds, 0, MAX_PAUSE_SECONDS, "seconds")
+        check_range("trace_seconds", self.trace_seconds, 0, MAX_INTERVAL_SECONDS, "seconds")
         for name in ("conntrack_sweep_seconds", "drift_seconds", "routes_refresh_seconds"):
-            if not 0 < getattr(self, name) <= MAX_PAUSE_SECONDS:
-                refuse(name, getattr(self, name), f"must be above 0 and up to {MAX_PAUSE_SECONDS} seconds")
+            if not 0 < getattr(self, name) <= MAX_INTERVAL_SECONDS:
+                refuse(name, getattr(self, name), f"must be above 0 and up to {MAX_INTERVAL_SECONDS} seconds")
         if not 0 < self.event_share <= 1:
             refuse("event_share", self.event_share, "must be a fraction of a CPU core, above 0 and up to 1")
         for name in ("event_limit", "node_event_limit"):
@@ -275,7 +275,7 @@ class Config(Struct, frozen=True, kw_only=True):
         except BadLabel as error:
             refuse("labels", ",".join(self.labels), str(error))
         for name in ("nat_quota", "recent_flows"):
-            check_range(name, getattr(self, name), 0, LARGEST_MAP, "flows")
+            check_range(name, getattr(self, name), 0, MAX_MAP_ENTRIES, "flows")
         if self.mesh_nodes < 0:
             refuse("mesh_nodes", self.mesh_nodes, "must be 0 or more nodes")
         if not self.versions:

@@ -6,25 +6,25 @@
     +-- PoolExhausted          no free pod address on this node
     +-- UnknownBlock           an address lies in none of this node's blocks
     +-- AddressTaken           the requested address is not available
-    +-- NodeDrains             the node takes no new pods
+    +-- NodeDraining             the node takes no new pods
     +-- NoEndpointId           all 65,535 endpoint IDs are in use
     +-- UnknownEndpoint        no local endpoint has that ID or name
-    +-- ExistsOtherwise        the endpoint exists with other labels or addresses
+    +-- EndpointConflict        the endpoint exists with other labels or addresses
     +-- NameTaken              the pod's name belongs to another network namespace
     +-- BadField               a field of a request has an impossible value
     +-- InterfaceTaken         the pod already has a device with the requested name
     +-- LinkFailed             the kernel refused a link, an address or a route
     |   +-- DefaultRouteTaken  the pod is on another network, which has its default route
-    +-- NotRecorded            a new endpoint's record cannot be written to disk
-    +-- NoSlot                 the node already has 4,095 local identities
+    +-- RecordWriteFailed            a new endpoint's record cannot be written to disk
+    +-- NoPolicySlot                 the node already has 4,095 local identities
     +-- PatternsDoNotFit       an identity's DNS name patterns exceed their maps
     +-- PolicyDoesNotFit       an identity's entries exceed what is free in cilia_policy
     +-- RulesNotInEnvoy        Envoy has not confirmed an identity's HTTP or TLS rules
-    +-- TooSlow                a step of a call took longer than its caller would wait
+    +-- CallTimedOut                a step of a call took longer than its caller would wait
 
     CannotStart                (a Failure) the node's devices or programs cannot be set up
-    AgentRuns                  (a Failure) the node has an agent already
-    ForeignState               (a Failure) the state directory is another node's
+    AgentAlreadyRunning                  (a Failure) the node has an agent already
+    StateOwnerMismatch               (a Failure) the state directory is another node's
 """
 
 from pathlib import Path
@@ -40,7 +40,7 @@ class CannotStart(Failure):
         super().__init__(f"failed to set up the node's data plane: {reason}")
 
 
-class AgentRuns(Failure):
+class AgentAlreadyRunning(Failure):
     """Another agent holds a resource that must not be shared. ``pid`` is 0 if unknown."""
 
     def __init__(self, held: str, pid: int) -> None:
@@ -50,7 +50,7 @@ class AgentRuns(Failure):
         self.pid = pid
 
 
-class ForeignState(Failure):
+class StateOwnerMismatch(Failure):
     """The state directory belongs to another node or cluster, whose pods must not be adopted."""
 
     def __init__(self, directory: str, owner: str, own: str) -> None:
@@ -93,7 +93,7 @@ class AddressTaken(AgentError):
         self.address = address
 
 
-class NodeDrains(AgentError):
+class NodeDraining(AgentError):
     """An administrator has drained the node, so it accepts no new pods."""
 
     def __init__(self, node: NodeName) -> None:
@@ -127,7 +127,7 @@ class NameTaken(AgentError):
         self.netns = netns
 
 
-class ExistsOtherwise(AgentError):
+class EndpointConflict(AgentError):
     """The endpoint already exists, with a different value in one field."""
 
     def __init__(self, name: str, field: str, value: str) -> None:
@@ -174,7 +174,7 @@ class DefaultRouteTaken(LinkFailed):
         )
 
 
-class NotRecorded(AgentError):
+class RecordWriteFailed(AgentError):
     """A new endpoint's record cannot be written. Without it, a restart would leak the endpoint."""
 
     def __init__(self, directory: Path, error: OSError) -> None:
@@ -184,7 +184,7 @@ class NotRecorded(AgentError):
         self.directory = directory
 
 
-class NoSlot(AgentError):
+class NoPolicySlot(AgentError):
     """The node has more local identities than cilia_policy_slots can hold."""
 
     def __init__(self, identity: Identity, limit: int) -> None:
@@ -222,7 +222,7 @@ class RulesNotInEnvoy(AgentError):
         super().__init__(f"Envoy has not loaded the HTTP or TLS rules of identity {identity}; see 'cilia status'")
 
 
-class TooSlow(AgentError):
+class CallTimedOut(AgentError):
     """A call timed out and was rolled back."""
 
     def __init__(self, step: str, seconds: float) -> None:

@@ -14,11 +14,11 @@ from cilia.contracts.agent import LoopStatus
 from cilia.diagnostics.metrics import Metrics
 from cilia.process.lifecycle import Loop
 from cilia.rpc.calls import Calls
-from cilia.rpc.settings import Live
+from cilia.rpc.settings import LiveGroup
 from services.agent.config import Config
 
 R = TypeVar("R", bound="Closable")
-Entries = Mapping[str, Callable[[], int]]
+MapEntryCounters = Mapping[str, Callable[[], int]]
 """Map name -> its number of entries, where a subsystem knows that without counting."""
 
 
@@ -37,7 +37,7 @@ class Subsystem:
         """Return the loops to supervise, by name."""
         return {}
 
-    def delays(self) -> Mapping[str, asyncio.Event]:
+    def loop_start_events(self) -> Mapping[str, asyncio.Event]:
         """Return the loops of other subsystems that must not start before an event, by name."""
         return {}
 
@@ -61,14 +61,14 @@ class Subsystem:
         """Return problems that do not make the agent unready; empty texts are ignored."""
         return ()
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register the subsystem's metrics."""
 
-    def map_entries(self) -> Entries:
+    def map_entries(self) -> MapEntryCounters:
         """Return how full its maps are."""
         return {}
 
-    def live(self) -> Iterable[Live[Config]]:
+    def live_settings(self) -> Iterable[LiveGroup[Config]]:
         """Return the settings that can be changed at run time."""
         return ()
 
@@ -83,7 +83,7 @@ class Subsystem:
             resource.close()
 
 
-def join_loops(subsystems: Iterable[Subsystem]) -> dict[str, Loop]:
+def merge_loops(subsystems: Iterable[Subsystem]) -> dict[str, Loop]:
     """Return the loops of all subsystems by their names.
 
     Raises:
@@ -92,7 +92,7 @@ def join_loops(subsystems: Iterable[Subsystem]) -> dict[str, Loop]:
     joined: dict[str, Loop] = {}
     delays: dict[str, asyncio.Event] = {}
     for subsystem in subsystems:
-        delays |= subsystem.delays()
+        delays |= subsystem.loop_start_events()
         loops = subsystem.loops()
         if same := joined.keys() & loops.keys():
             raise ValueError(

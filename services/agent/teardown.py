@@ -19,8 +19,8 @@ from cilia.bus import connect_bus
 from cilia.contracts import encryption
 from cilia.contracts.ids import Incarnation
 from cilia.contracts.ipam import IPAM_UNREGISTER, UnregisterNode
-from cilia.datapath.migration import OURS, SWITCHING
-from cilia.datapath.objects import NEXT
+from cilia.datapath.migration import COMMIT_MARKER, MAP_PREFIX
+from cilia.datapath.objects import NEXT_PINS_DIR
 from cilia.dns.files import PROXY_DEVICE, dns_directory
 from cilia.errors import Refused, Unavailable
 from cilia.netlink.tc import TrafficControl
@@ -35,7 +35,7 @@ from services.agent.datapath.loader.socket_hooks import OWN_MAPS
 from services.agent.datapath.netlink.worker import open_worker
 from services.agent.lb.bgp.speaker import remove_bgp
 from services.agent.monitoring.node_health.link import HEALTH_DEVICE
-from services.agent.network.node.memory import CHECKPOINT_FILE, SOURCES_FILE
+from services.agent.network.node.recovery import CHECKPOINT_FILE, SOURCES_FILE
 from services.agent.network.node.registration import MEMBERSHIP_FILE, read_membership
 from services.agent.network.node.releases import RELEASES_FILE
 from services.agent.network.routes.table import RouteTable
@@ -55,7 +55,7 @@ from services.agent.state.pin_format import FORMAT_LINK
 log = logging.getLogger(__name__)
 
 DEVICES: Final = (HOST, VXLAN)
-LEAVE_SECONDS: Final = 5.0
+UNREGISTER_SECONDS: Final = 5.0
 """Timeout for connecting to the bus, and again for ipam's response."""
 
 
@@ -67,20 +67,20 @@ async def run(config: Config) -> None:
     async with open_worker("links") as worker:
         await worker.run(tear_down, config)
     if kept.incarnation:
-        await leave(config, kept.incarnation)
+        await unregister_node(config, kept.incarnation)
     for file in (membership, membership.with_name(MACHINE_FILE), owner_file(config)):
         file.unlink(missing_ok=True)
 
 
-async def leave(config: Config, incarnation: Incarnation) -> None:
+async def unregister_node(config: Config, incarnation: Incarnation) -> None:
     """Unregister the node from ipam. On failure, log the command that does so manually."""
     request, nats = (
         UnregisterNode(config.node, incarnation),
-        structs.replace(config.nats, connect_seconds=LEAVE_SECONDS),
+        structs.replace(config.nats, connect_seconds=UNREGISTER_SECONDS),
     )
     try:
         async with connect_bus(nats, cluster=config.cluster, name=f"agent.{config.node}") as bus:
-            await bus.call(IPAM_UNREGISTER, request, timeout=LEAVE_SECONDS)
+            await bus.call(IPAM_UNREGISTER, request, timeout=UNREGISTER_SECONDS)
     except (Refused, Unavailable) as error:
         log.warning("failed to unregister this node (%s); run: cilia node delete %s", error, config.node)
 
@@ -142,9 +142,9 @@ def _remove_pins(directory: Path) -> None:
     """Remove the pins. Subdirectories are kept, because other agents on this machine may use
     them.
     """
-    for unfinished in (NEXT, SWITCHING):
+    for unfinished in (NEXT_PINS_DIR, COMMIT_MARKER):
         shutil.rmtree(directory / unfinished, ignore_errors=True)
-    for pin in (*directory.glob(f"{OURS}*"), *directory.glob(f"{OWN_MAPS}*"), *directory.glob("inspect_dns*")):
+    for pin in (*directory.glob(f"{MAP_PREFIX}*"), *directory.glob(f"{OWN_MAPS}*"), *directory.glob("inspect_dns*")):
         pin.unlink()
     for name in (FORMAT_LINK, LOOKUP_PIN):
         (directory / name).unlink(missing_ok=True)

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from cilia.diagnostics.metrics import Family, Metrics, measure_process
+from cilia.diagnostics.metrics import Family, Metrics, add_process_metrics
 from services.control_plane.runner import Runner
 
 
@@ -17,7 +17,7 @@ class CombinedMetrics(Metrics):
     def __init__(self, runners: Sequence[Runner]) -> None:
         super().__init__()
         self._runners = runners
-        measure_process(self)
+        add_process_metrics(self)
         self.gauges(
             "cilia_component_up",
             "1 while the component runs in this process",

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from importlib import import_module
 from typing import Any, Final
 
-from cilia.configuration.config import Secret, Setting, Value, Values, combine, load, old_settings_of, settings_of
+from cilia.configuration.config import Secret, Setting, Value, Values, load, merge_layers, old_settings_of, settings_of
 from cilia.contracts.names import suggest
 from cilia.errors import BadConfig, BadInput
 from services.control_plane.config import COMPONENTS, Config
@@ -30,7 +30,7 @@ class Component:
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class ProcessPlan:
     """The configured components, and the settings that remain for the process."""
 
     components: tuple[Component, ...]
@@ -39,7 +39,7 @@ class Plan:
     """Names of the variables that only components read."""
 
 
-def read_plan(argv: Sequence[str], environment: Mapping[str, str]) -> Plan:
+def read_plan(argv: Sequence[str], environment: Mapping[str, str]) -> ProcessPlan:
     """Import the selected components and read their settings. Print help and exit if asked to.
 
     Raises:
@@ -56,7 +56,7 @@ def read_plan(argv: Sequence[str], environment: Mapping[str, str]) -> Plan:
         if flag not in known:
             raise BadInput(flag, _explain_unknown(flag, config.components, known))
     _check_listeners(config, components)
-    return Plan(components, own_flags, frozenset(known.intersection(environment).difference(own_variables)))
+    return ProcessPlan(components, own_flags, frozenset(known.intersection(environment).difference(own_variables)))
 
 
 def _import(name: str) -> Any:
@@ -91,19 +91,19 @@ class _Reader:
         module = _import(name)
         layers: list[Values] = [{} for _ in self._sources]
         for setting in (_FILE, *settings_of(module.Config), *old_settings_of(module.Config)):
-            for layer, (kind, given), key in zip(layers, self._sources, _spell(setting, name), strict=True):
+            for layer, (kind, given), key in zip(layers, self._sources, _setting_names(setting, name), strict=True):
                 self.known.add(key)
                 if key in given:
                     text = given[key] if setting.type is Secret else given[key].replace(PLACEHOLDER, name)
                     layer[setting.path] = Value(text, f"{kind} {key}")
         files = [str(layer.pop(_FILE.path).raw) for layer in layers if _FILE.path in layer]
         try:
-            return Component(name, module.run, combine(module.Config, files[-1] if files else None, layers))
+            return Component(name, module.run, merge_layers(module.Config, files[-1] if files else None, layers))
         except BadConfig as error:
             raise BadInput(name, str(error)) from error
 
 
-def _spell(setting: Setting, component: str) -> tuple[str, str, str, str]:
+def _setting_names(setting: Setting, component: str) -> tuple[str, str, str, str]:
     """Return the variables and flags that set a component's setting, by rising priority."""
     variable = setting.variable.replace("_", f"_{component.upper()}__", 1)
     flag = setting.flag.replace("--", f"--{component}.", 1)

@@ -15,7 +15,7 @@ from typing import Final
 from cilia.errors import Failure
 from services.dns.control import Control
 from services.dns.role import Role
-from services.dns.worker import BEAT_SECONDS, Worker
+from services.dns.worker import HEARTBEAT_SECONDS, Worker
 
 log = logging.getLogger(__name__)
 
@@ -61,16 +61,16 @@ class _Supervisor:
                 if path.exists() and not self._control.is_stopping:
                     if path not in self._jobs:
                         self._jobs[path] = _Job(role(path))
-                    self._maintain(self._jobs[path])
+                    self._ensure_worker(self._jobs[path])
                 elif path in self._jobs:
-                    self._retire(self._jobs[path])
+                    self._stop_worker(self._jobs[path])
                     if not self._retired:
                         self._jobs.pop(path).role.remove()
             if not self._jobs:
                 return
-            self._control.wait(BEAT_SECONDS, [job.problem for job in self._jobs.values() if job.problem])
+            self._control.wait(HEARTBEAT_SECONDS, [job.problem for job in self._jobs.values() if job.problem])
 
-    def _maintain(self, job: _Job) -> None:
+    def _ensure_worker(self, job: _Job) -> None:
         name, now = job.role.path.stem, time.monotonic()
         if job.worker and (code := job.worker.poll()) is not None:
             log.warning("a DNS worker process exited, and will be replaced", extra={"role": name, "code": code})
@@ -80,7 +80,7 @@ class _Supervisor:
         problem = f"{name}: the worker failed; see the log" if now - job.failed_at < FAILURE_SECONDS else ""
         try:
             if job.role.prepare():
-                self._retire(job)
+                self._stop_worker(job)
             job.is_prepared = True
         except (Failure, OSError) as error:
             problem = f"{name}: {error}"
@@ -94,7 +94,7 @@ class _Supervisor:
             log.error("%s; will retry", problem)
         job.problem = problem
 
-    def _retire(self, job: _Job) -> None:
+    def _stop_worker(self, job: _Job) -> None:
         if job.worker:
             job.worker.stop()
             self._retired.append(job.worker)

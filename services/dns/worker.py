@@ -19,7 +19,7 @@ from services.dns.role import Role
 
 log = logging.getLogger(__name__)
 
-BEAT_SECONDS: Final = 1.0
+HEARTBEAT_SECONDS: Final = 1.0
 MAX_MISSED_BEATS: Final = 5
 
 
@@ -51,7 +51,7 @@ class Worker:
         if self._missed[0] > MAX_MISSED_BEATS:
             log.error("killing a DNS worker process that does not respond", extra={"pid": self.pid})
             os.kill(self.pid, signal.SIGKILL)
-        elif time.monotonic() - self._checked >= BEAT_SECONDS:
+        elif time.monotonic() - self._checked >= HEARTBEAT_SECONDS:
             self._checked = time.monotonic()
             self._missed[0] += 1
         return None
@@ -78,9 +78,9 @@ class Worker:
 
     async def _serve(self, role: Role) -> None:
         async with stop_on_signals(signal.SIGTERM) as stop:
-            await supervise({role.path.stem: role.serve, "heartbeat": self._beat}, stop=stop)
+            await supervise({role.path.stem: role.serve, "heartbeat": self._send_heartbeats}, stop=stop)
 
-    async def _beat(self) -> None:
+    async def _send_heartbeats(self) -> None:
         while True:
             self._missed[0] = 0
-            await asyncio.sleep(BEAT_SECONDS)
+            await asyncio.sleep(HEARTBEAT_SECONDS)

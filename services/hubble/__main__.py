@@ -13,7 +13,7 @@ from cilia.contracts.messages import Empty, OwnCertificate
 from cilia.contracts.replicas import PROCESS_CERTIFICATE, REPLICA_STATUS, ReplicaStatus
 from cilia.contracts.tables import NODES, ONE_SHARD, STALE_NODES
 from cilia.diagnostics.health import serve_health
-from cilia.diagnostics.metrics import Metrics, measure_process
+from cilia.diagnostics.metrics import Metrics, add_process_metrics
 from cilia.diagnostics.telemetry import open_telemetry
 from cilia.hubble.api import hubble_api
 from cilia.net.tls import own_certificate
@@ -27,7 +27,7 @@ from cilia.rpc.settings import RunningSettings
 from cilia.table.subscriber import TableSubscriber
 from services.hubble.api import api_loops
 from services.hubble.config import Config
-from services.hubble.history.part import open_history
+from services.hubble.history.subsystem import open_history
 from services.hubble.otlp.export import FlowExport
 from services.hubble.web.server import page_loops
 
@@ -40,11 +40,11 @@ async def run(config: Config) -> None:
         connect_bus(config.nats, cluster=config.cluster, name=f"hubble.{config.replica}") as bus,
         open_history(bus, config.history, metrics, cluster=config.cluster) as history,
     ):
-        measure_process(metrics)
+        add_process_metrics(metrics)
         otlp = FlowExport(config.otlp, config.cluster, metrics)
         nodes, stale = TableSubscriber(bus, NODES, [ONE_SHARD]), TableSubscriber(bus, STALE_NODES, [ONE_SHARD])
         relay = Relay(ClusterAgents(bus, lambda: nodes.rows(ONE_SHARD), lambda: stale.rows(ONE_SHARD)))
-        relay.measure(metrics)
+        relay.register_metrics(metrics)
 
         def ailment() -> str:
             if not bus.connected:
@@ -59,7 +59,7 @@ async def run(config: Config) -> None:
             "otlp": lambda: otlp.run(bus),
             **history.loops,
             "requests": lambda: serve(bus, "hubble", history.calls),
-            "own calls": lambda: serve_alone(bus, "hubble", _own_calls(config, metrics, ailment)),
+            "own calls": lambda: serve_alone(bus, "hubble", _replica_calls(config, metrics, ailment)),
             "health": lambda: serve_health(config.telemetry.listen, metrics, ailment),
         }
         loops |= page_loops(config.web, Session(bus, config.cluster), relay, config.nats)
@@ -68,7 +68,7 @@ async def run(config: Config) -> None:
             await supervise(loops, stop=stop)
 
 
-def _own_calls(config: Config, metrics: Metrics, ailment: Callable[[], str]) -> Calls:
+def _replica_calls(config: Config, metrics: Metrics, ailment: Callable[[], str]) -> Calls:
     """Return the calls that every replica handles itself: status, settings and diagnostics."""
 
     async def status(_: Empty) -> ReplicaStatus:

@@ -55,7 +55,7 @@ class ApiConfig(Struct, frozen=True, kw_only=True):
 
 def api_loops(config: ApiConfig, services: Services, metrics: Metrics) -> dict[str, Loop]:
     """Return the loop that serves the API, or no loop if the API is off."""
-    refusal = Clients(config.tls).refusal if config.tls and not config.anonymous else lambda _: ""
+    refusal = Clients(config.tls).why_refused if config.tls and not config.anonymous else lambda _: ""
     server = GrpcServer(services, refusal, config.keepalive_seconds)
     metrics.gauge("api_calls", "Hubble API calls in progress", lambda: server.calls)
 

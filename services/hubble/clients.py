@@ -12,16 +12,16 @@ from typing import Any
 
 from cilia.contracts.principals import PEOPLE, read_principal
 from cilia.net.tls import common_name
-from cilia.pki.revoked import Revoked
+from cilia.pki.revoked import RevokedSerials
 
 
 class Clients:
     """Checks the role and revocation of client certificates that the TLS handshake has verified."""
 
     def __init__(self, directory: Path, clock: Callable[[], float] = time.monotonic) -> None:
-        self._revoked = Revoked(directory, clock)
+        self._revoked = RevokedSerials(directory, clock)
 
-    def refusal(self, certificate: Mapping[str, Any] | None) -> str:
+    def why_refused(self, certificate: Mapping[str, Any] | None) -> str:
         """Return the reason for refusing a client, or an empty string if it is admitted."""
         if not certificate:
             return "a client certificate is required"

@@ -15,11 +15,11 @@ from cilia.contracts.pod_names import POD_NAMES
 from cilia.contracts.tables import ADDRESSES, ENDPOINTS, IDENTITIES, PREFIXES
 from cilia.diagnostics.metrics import Metrics
 from cilia.label_filter import read_label_filter
-from cilia.owner.informer import Informer
-from cilia.owner.optional_tables import OptionalTables
-from cilia.owner.resources import open_resources
-from cilia.owner.service import Owner
 from cilia.process.lifecycle import run_service
+from cilia.replica.informer import Informer
+from cilia.replica.optional_tables import OptionalTables
+from cilia.replica.resources import open_resources
+from cilia.replica.service import Replica
 from cilia.table.churn import SparseBeaconPublisher
 from cilia.table.publisher import TablePublisher
 from services.identity.address_writer import AddressWriter
@@ -29,17 +29,17 @@ from services.identity.backfill import Backfill
 from services.identity.cache import IdentityCache
 from services.identity.config import Config
 from services.identity.gc import GCCounters, IdentityGC
-from services.identity.numbering import settle_numbering
-from services.identity.numbers import number_range
-from services.identity.recovery import settle_identities
+from services.identity.numbering import store_numbering
+from services.identity.numbers import identity_range
+from services.identity.recovery import report_identities_ready
 from services.identity.renumbering import Renumbering
 from services.identity.requests import Requests
-from services.identity.survivors import survivors_of
+from services.identity.restore_rows import rows_to_restore
 
 
 async def run(config: Config) -> None:
     """Run the component until it is stopped."""
-    numbers = number_range(config.numbering, config.identities)
+    numbers = identity_range(config.numbering, config.identities)
     label_filter = read_label_filter(config.labels)
     keys, metrics, collected = Keys(config.cluster), Metrics(), GCCounters()
     cache = IdentityCache(keys, config.numbering, cidrs_match_nodes="nodes" in config.policy_cidr_match_mode)
@@ -50,12 +50,12 @@ async def run(config: Config) -> None:
     metrics.gauge("stray_identities", text, lambda: len(cache.strays))
     async with open_resources("identity", config) as resources:
         bus, etcd, election = resources.bus, resources.etcd, resources.election
-        await settle_numbering(etcd, keys, config.numbering, config.former_numbering)
+        await store_numbering(etcd, keys, config.numbering, config.previous_numbering)
         of_pods = (SparseBeaconPublisher(bus, ENDPOINTS), SparseBeaconPublisher(bus, ADDRESSES))
         tables = (TablePublisher(bus, IDENTITIES), *of_pods, TablePublisher(bus, PREFIXES))
         names = TablePublisher(bus, POD_NAMES)
         names.guard(barrier := resources.mirror.barrier)
-        informer = Informer(resources.mirror, cache.prefixes, cache, (*tables, names), survivors_of(keys, cache))
+        informer = Informer(resources.mirror, cache.prefixes, cache, (*tables, names), rows_to_restore(keys, cache))
         pods, cidrs, nodes, hosts = (
             Allocator(etcd, keys, cache, each, Random())
             for each in (numbers, prefix_range(), node_range(), host_range())
@@ -69,14 +69,14 @@ async def run(config: Config) -> None:
             etcd,
             keys,
             cache,
-            elected=lambda: election.leading and not barrier.is_held,
+            elected=lambda: election.leading and not barrier.is_recovering,
             round_seconds=config.gc_seconds,
             steps_per_second=config.gc_per_second,
             counters=collected,
         )
         renumbering = Renumbering(bus, pods, gc, lambda: election.leading, config.renumber_seconds)
-        settle = partial(settle_identities, barrier, addresses.is_settled)
-        owner = Owner(
+        settle = partial(report_identities_ready, barrier, addresses.is_settled)
+        owner = Replica(
             resources=resources,
             unreadable=informer.unreadable,
             publishers=tables,

@@ -24,7 +24,7 @@ MAX_CHANGED: Final = 64
 """Maximum number of other addresses in one announcement. Cached names of the rest expire by age."""
 
 
-class _Ended(NamedTuple):
+class _PastAssignment(NamedTuple):
     row: Endpoint
     began: float | None
     ended: float
@@ -48,8 +48,8 @@ class AddressHistory:
     def reset(self) -> None:
         """Forget the history. Rows noted before the next :meth:`take` have an unknown age."""
         self.began = SplitDict[str, float]()
-        self._previous: dict[str, list[_Ended]] = {}
-        self._expiry: deque[tuple[str, _Ended]] = deque()
+        self._previous: dict[str, list[_PastAssignment]] = {}
+        self._expiry: deque[tuple[str, _PastAssignment]] = deque()
         self._is_loading = True
         self.invalidate_all()
 
@@ -59,7 +59,7 @@ class AddressHistory:
         self.pending.set()
         self.urgent.set()
 
-    def note(self, address: str, before: Endpoint | None, after: Endpoint | None) -> None:
+    def record_change(self, address: str, before: Endpoint | None, after: Endpoint | None) -> None:
         """Record a change of the row that has an address."""
         if before == after or (self._is_loading and before is None and address not in self._previous):
             return
@@ -69,9 +69,9 @@ class AddressHistory:
         if before and after and before.generation == after.generation:
             return
         if before:
-            self._end(address, before)
+            self._end_assignment(address, before)
         if after:
-            self._begin(address)
+            self._begin_assignment(address)
 
     def take(self) -> PodsChanged | None:
         """Return the changes since the previous call, if there are any."""
@@ -91,7 +91,7 @@ class AddressHistory:
     def _age(self, moment: float | None) -> float | None:
         return None if moment is None else self._clock() - moment
 
-    def _begin(self, address: str) -> None:
+    def _begin_assignment(self, address: str) -> None:
         now = self.began[address] = self._clock()
         if (previous := self._previous.get(address)) and now - previous[-1].ended < 2 * LOCATED_SECONDS:
             if len(self._reused) < MAX_REUSED:
@@ -101,8 +101,8 @@ class AddressHistory:
             self.pending.set()
             self.urgent.set()
 
-    def _end(self, address: str, row: Endpoint) -> None:
-        ended = _Ended(row, self.began.take(address), self._clock())
+    def _end_assignment(self, address: str, row: Endpoint) -> None:
+        ended = _PastAssignment(row, self.began.take(address), self._clock())
         self._previous[address] = [*self._previous.get(address, ()), ended][-MAX_PER_ADDRESS:]
         self._expiry.append((address, ended))
         while len(self._expiry) > MAX_ENDED or ended.ended - self._expiry[0][1].ended > KEEP_SECONDS:

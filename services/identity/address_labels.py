@@ -48,7 +48,7 @@ def has_reserved(labels: str, reserved: Reserved) -> bool:
     return f";{reserved.label}=;" in f";{labels}"
 
 
-def is_of_node(labels: str) -> bool:
+def is_remote_node_labels(labels: str) -> bool:
     """Return True if canonical labels are those of another node."""
     return has_reserved(labels, Reserved.REMOTE_NODE)
 

@@ -23,13 +23,13 @@ from cilia.policy.engine.node_criteria import SERVER_KINDS
 from services.identity.allocator import Allocator
 from services.identity.cache import IdentityCache
 from services.identity.errors import BadField
-from services.identity.holds import Expiry, held_key, read_criterion
+from services.identity.holds import CriteriaExpiry, held_key, read_criterion
 
 log = logging.getLogger(__name__)
 
 ROUND_SECONDS: Final = 2.0
-KEYS_AT_ONCE: Final = 100
-COMPARISONS_AT_ONCE: Final = 256
+KEYS_PER_TXN: Final = 100
+COMPARISONS_PER_STEP: Final = 256
 RESERVE_SECONDS: Final = 2.0
 """Maximum time that a policy change waits for the leader to store new labels."""
 
@@ -56,7 +56,7 @@ class AddressWriter:
         Raises:
             Unavailable: etcd does not respond.
         """
-        expiry = Expiry(self.linger_seconds)
+        expiry = CriteriaExpiry(self.linger_seconds)
         while True:
             seen = self.cache.address_changes
             try:
@@ -70,13 +70,13 @@ class AddressWriter:
     async def is_settled(self) -> bool:
         """Return True if all API servers, nodes and prefixes have their labels and identities."""
         cache = self.cache
-        if await _compare(cache) or cache.missing():
+        if await _compare_labels(cache) or cache.missing_label_sets():
             return False
-        return self.configured | cache.listed_servers() <= cache.addresses.held.keys()
+        return self.configured | cache.api_server_addresses() <= cache.addresses.held.keys()
 
-    async def _write_holds(self, expiry: Expiry) -> None:
-        held, servers = self.cache.addresses.held, self.configured | self.cache.listed_servers()
-        await _hold(self.etcd, self.keys, [*servers.difference(held)])
+    async def _write_holds(self, expiry: CriteriaExpiry) -> None:
+        held, servers = self.cache.addresses.held, self.configured | self.cache.api_server_addresses()
+        await _store_criteria(self.etcd, self.keys, [*servers.difference(held)])
         for criterion, revision in expiry.expired(held, servers, asyncio.get_running_loop().time()):
             key = held_key(self.keys, criterion)
             outcome = await self.etcd.txn(Txn((unchanged(key, revision),), (delete(key),)))
@@ -88,9 +88,9 @@ class AddressWriter:
 
     async def _write_labels(self) -> None:
         """Write one batch. Its events start the next round."""
-        await _compare(self.cache)
+        await _compare_labels(self.cache)
         conditions, changes, needed = [], [], set[str]()
-        for address, labels in islice(self.cache.addresses.pending.items(), KEYS_AT_ONCE):
+        for address, labels in islice(self.cache.addresses.pending.items(), KEYS_PER_TXN):
             key, stored = address_keys(self.keys) + address, self.cache.addresses.stored.get(address)
             conditions.append(unchanged(key, stored.revision) if stored else absent(key))
             changes.append(put(key, msgspec.json.encode(labels)) if labels else delete(key))
@@ -109,14 +109,14 @@ async def reserve_criteria(etcd: Etcd, keys: Keys, cache: IdentityCache, criteri
     Raises:
         BadField: A criterion is invalid.
     """
-    relevant = cache.addresses.relevant(map(_check, criteria))
+    relevant = cache.addresses.relevant_criteria(map(_check_criterion, criteria))
     if not relevant:
         return Revision(0)
-    await _hold(etcd, keys, sorted(relevant))
+    await _store_criteria(etcd, keys, sorted(relevant))
     try:
         async with asyncio.timeout(RESERVE_SECONDS):
             await cache.addresses_changed.wait_until(lambda: relevant <= cache.addresses.held.keys())
-            while await _compare(cache):
+            while await _compare_labels(cache):
                 await cache.addresses_changed.wait()
     except TimeoutError:
         log.warning(
@@ -127,7 +127,7 @@ async def reserve_criteria(etcd: Etcd, keys: Keys, cache: IdentityCache, criteri
     return cache.addresses.revision
 
 
-def _check(criterion: Criterion) -> Criterion:
+def _check_criterion(criterion: Criterion) -> Criterion:
     if criterion.kind in SERVER_KINDS:
         raise BadField("node_criteria", criterion.kind, "a policy cannot declare an address to be an API server")
     try:
@@ -136,14 +136,14 @@ def _check(criterion: Criterion) -> Criterion:
         raise BadField("node_criteria", criterion.value, str(error)) from error
 
 
-async def _hold(etcd: Etcd, keys: Keys, criteria: Sequence[Criterion]) -> None:
-    for first in range(0, len(criteria), KEYS_AT_ONCE):
-        await etcd.txn(Txn((), [put(held_key(keys, each), b"") for each in criteria[first : first + KEYS_AT_ONCE]]))
+async def _store_criteria(etcd: Etcd, keys: Keys, criteria: Sequence[Criterion]) -> None:
+    for first in range(0, len(criteria), KEYS_PER_TXN):
+        await etcd.txn(Txn((), [put(held_key(keys, each), b"") for each in criteria[first : first + KEYS_PER_TXN]]))
 
 
-async def _compare(cache: IdentityCache) -> bool:
+async def _compare_labels(cache: IdentityCache) -> bool:
     """Compare all marked addresses, and let other tasks run; return True if any labels differ."""
     while True:
-        if cache.addresses.compare(COMPARISONS_AT_ONCE):
+        if cache.addresses.compare(COMPARISONS_PER_STEP):
             return bool(cache.addresses.pending)
         await asyncio.sleep(0)

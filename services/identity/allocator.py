@@ -12,7 +12,7 @@ from random import Random
 from typing import Final
 
 from cilia.concurrency.backoff import Backoff
-from cilia.concurrency.deadline import TooLate
+from cilia.concurrency.deadline import DeadlineExceeded
 from cilia.contracts.identities import PREFIX_SCOPE
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.keys import Keys
@@ -21,11 +21,11 @@ from cilia.kvstore import Etcd, Op, Txn, absent, delete, get, put, unchanged, va
 from services.identity.cache import IdentityCache
 from services.identity.errors import IdentitiesExhausted
 from services.identity.member import Member
-from services.identity.numbers import pick_number
+from services.identity.numbers import pick_free_identity
 
 ATTEMPTS: Final = 12
-FIRST_PAUSE_SECONDS: Final = 0.002
-MAX_PAUSE_SECONDS: Final = 0.1
+FIRST_BACKOFF_SECONDS: Final = 0.002
+MAX_BACKOFF_SECONDS: Final = 0.1
 MAX_RECENT: Final = 4096
 """Maximum number of recent allocations that are remembered while the cache catches up."""
 
@@ -34,7 +34,7 @@ Use = Callable[[Identity], Op]
 
 
 @dataclass(frozen=True, slots=True)
-class _AnyOf(Container[Identity]):
+class _IdentityUnion(Container[Identity]):
     known: Container[Identity]
     lost: Container[Identity]
 
@@ -99,9 +99,9 @@ class Allocator:
             TooContended: Every attempt conflicted with another writer.
             Unavailable: etcd does not respond.
         """
-        while self._number_of(canonical) is None:
+        while self._identity_of(canonical) is None:
             if canonical not in self._making:
-                return await self._make(canonical, use, member)
+                return await self._create(canonical, use, member)
             await asyncio.shield(self._making[canonical])
         return await self._attempt_until_done(canonical, use, member)
 
@@ -114,18 +114,18 @@ class Allocator:
         Returns:
             The other labels that have the identity in etcd; empty if there are none.
         """
-        if number in self.numbers and not self.cache.is_stray(number) and number not in self.cache.identities:
+        if number in self.numbers and not self.cache.is_out_of_range(number) and number not in self.cache.identities:
             master, value = self.keys.identity(number), self.keys.identity_value(canonical)
             await self.etcd.txn(Txn((absent(master),), (put(master, canonical.encode()), put(value, b"%d" % number))))
         stored = self.cache.labels_of(number)
         return "" if stored == canonical else stored
 
-    async def _make(self, canonical: str, use: Use | None, member: Member | None) -> tuple[Identity, Revision]:
+    async def _create(self, canonical: str, use: Use | None, member: Member | None) -> tuple[Identity, Revision]:
         """Create an identity for all waiting requests. If etcd is down, they all fail together."""
         made = self._making[canonical] = asyncio.get_running_loop().create_future()
         try:
             return await self._attempt_until_done(canonical, use, member)
-        except TooLate:  # only this request has timed out, not the waiting ones
+        except DeadlineExceeded:  # only this request has timed out, not the waiting ones
             raise
         except Unavailable as error:
             made.set_exception(error)
@@ -136,8 +136,8 @@ class Allocator:
             if not made.done():
                 made.set_result(None)
 
-    def _number_of(self, canonical: str) -> Identity | None:
-        known = self.cache.number_of(canonical)
+    def _identity_of(self, canonical: str) -> Identity | None:
+        known = self.cache.identity_of(canonical)
         return self._recent.get(canonical) if known is None else known
 
     def _remember(self, canonical: str, number: Identity) -> None:
@@ -149,23 +149,23 @@ class Allocator:
     async def _attempt_until_done(
         self, canonical: str, use: Use | None, member: Member | None
     ) -> tuple[Identity, Revision]:
-        known = self._number_of(canonical)
+        known = self._identity_of(canonical)
         lost: set[Identity] = set()
-        backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS, self.random.uniform)
+        backoff = Backoff(FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS, self.random.uniform)
         for _ in range(ATTEMPTS):
-            number = self._free_number(lost) if known is None or self.cache.is_stray(known) else known
+            number = self._pick_free_identity(lost) if known is None or self.cache.is_out_of_range(known) else known
             outcome = await self.etcd.txn(self._transaction(number, canonical, use, member, known=known))
             if outcome.succeeded:
-                if self.cache.number_of(canonical) != number:
+                if self.cache.identity_of(canonical) != number:
                     self._remember(canonical, number)
                 return number, Revision(outcome.revision)
-            if member is not None and member.learn(outcome):
+            if member is not None and member.update_blocks(outcome):
                 continue
             value = outcome.value(self.keys.identity_value(canonical))
             found = None if value is None else Identity(int(value))
             if found == known:  # the labels' key is unchanged, so the ID is taken or now out of range
                 lost.add(number)
-                await backoff.pause()
+                await backoff.sleep()
             known = found
         raise TooContended(f"allocate an identity for {canonical}", ATTEMPTS)
 
@@ -186,10 +186,10 @@ class Allocator:
         make = (put(master, canonical.encode()), put(value, str(number).encode()))
         return Txn((as_known, absent(master), in_range, *conditions), make + begin_use, reads)
 
-    def _free_number(self, lost: set[Identity]) -> Identity:
-        is_outdated = self.cache.is_stray(self.numbers[0]) or self.cache.is_stray(self.numbers[-1])
+    def _pick_free_identity(self, lost: set[Identity]) -> Identity:
+        is_outdated = self.cache.is_out_of_range(self.numbers[0]) or self.cache.is_out_of_range(self.numbers[-1])
         numbers = self.cache.numbering.numbers if is_outdated else self.numbers
-        number = pick_number(numbers, _AnyOf(self.cache.identities, lost), self.random)
+        number = pick_free_identity(numbers, _IdentityUnion(self.cache.identities, lost), self.random)
         if number is None:
             raise IdentitiesExhausted(numbers)
         return number

@@ -14,7 +14,7 @@ from typing import Final
 from cilia.concurrency.notify import finishes_within
 from cilia.contracts.identities import Reserved
 from cilia.errors import Refused, Unavailable
-from services.identity.address_labels import has_reserved, is_of_node
+from services.identity.address_labels import has_reserved, is_remote_node_labels
 from services.identity.allocator import Allocator
 from services.identity.cache import IdentityCache
 
@@ -47,10 +47,10 @@ class Backfill:
         """Return the allocator for the canonical labels of a prefix or a node."""
         if has_reserved(labels, Reserved.HOST):
             return self.hosts
-        return self.nodes if is_of_node(labels) else self.prefixes
+        return self.nodes if is_remote_node_labels(labels) else self.prefixes
 
     async def _backfill(self) -> None:
-        for labels in self.cache.missing():
+        for labels in self.cache.missing_label_sets():
             try:
                 identity, _ = await self.allocator_of(labels).reserve(labels)
             except (Refused, Unavailable) as error:

@@ -32,24 +32,24 @@ from cilia.contracts.tables import (
     PolicyObject,
     PrefixRow,
 )
-from cilia.owner.cache import RowChange
 from cilia.policy.engine.service_index import ServiceIndex
 from cilia.policy.engine.service_peers import listed_prefixes
 from cilia.policy.stored.policies import node_criteria_of, services_of, stored_prefixes
+from cilia.replica.cache import RowChange
 from services.identity.address_history import AddressHistory
 from services.identity.address_labels import has_reserved, node_labels, node_prefixes, prefix_labels, prefix_of
 from services.identity.endpoints import EndpointIndex
 from services.identity.holds import read_criterion
 from services.identity.member import Blocks
-from services.identity.node_addresses import NodeAddresses, Stored
-from services.identity.numbering import NUMBERING
+from services.identity.node_addresses import NodeAddresses, StoredLabels
+from services.identity.numbering import NUMBERING_DECODER
 from services.identity.remote_identities import RemoteIdentities
 
-_ENDPOINT: Final = msgspec.json.Decoder(Endpoint)
-_NODE: Final = msgspec.json.Decoder(Node)
+_ENDPOINT_DECODER: Final = msgspec.json.Decoder(Endpoint)
+_NODE_DECODER: Final = msgspec.json.Decoder(Node)
 _NODE_LABELS: Final = msgspec.json.Decoder(NodeLabels)
-_ADDRESS_LABELS: Final = msgspec.json.Decoder(AddressLabels)
-_POLICY: Final = msgspec.json.Decoder(PolicyObject)
+_ADDRESS_LABELS_DECODER: Final = msgspec.json.Decoder(AddressLabels)
+_POLICY_DECODER: Final = msgspec.json.Decoder(PolicyObject)
 
 
 Change = RowChange[Any, Any]
@@ -137,7 +137,7 @@ class IdentityCache:
         self._notify_addresses()
         return freeing
 
-    def number_of(self, canonical: str) -> Identity | None:
+    def identity_of(self, canonical: str) -> Identity | None:
         """Return the identity of a label set, or None if it has none."""
         return self._numbers.get(canonical)
 
@@ -145,11 +145,11 @@ class IdentityCache:
         """Return the canonical labels of a local or remote-cluster identity; empty if unknown."""
         return self.identities.get(identity) or self._remote.labels_of(identity)
 
-    def is_stray(self, identity: int) -> bool:
+    def is_out_of_range(self, identity: int) -> bool:
         """Return True for a pod identity outside the cluster's current ID range."""
         return FIRST_ALLOCATED <= identity < PREFIX_SCOPE and identity not in self.numbering.numbers
 
-    def users(self, identity: Identity) -> int:
+    def count_users(self, identity: Identity) -> int:
         """Count the endpoints and references that use an identity."""
         return self._users[identity] + self.endpoints.users[identity]
 
@@ -167,13 +167,13 @@ class IdentityCache:
             and self.identities[identity] not in self._required
         }
 
-    def missing(self) -> tuple[str, ...]:
+    def missing_label_sets(self) -> tuple[str, ...]:
         """Return the required prefix and node label sets whose identity is absent or marked
         unused.
         """
-        return tuple(labels for labels in self._required if self._lasting(labels) is None)
+        return tuple(labels for labels in self._required if self._unmarked_identity(labels) is None)
 
-    def listed_servers(self) -> set[Criterion]:
+    def api_server_addresses(self) -> set[Criterion]:
         """Return the addresses that Kubernetes lists for its API servers."""
         parts = [part for part in self._services.parts_of(API_SERVICE) if part.is_imported]
         return {Criterion(CriterionKind.LISTED_SERVER, str(each)) for each in listed_prefixes(parts)}
@@ -182,7 +182,7 @@ class IdentityCache:
         """Return the canonical labels that a node's row gives its address; empty if none."""
         return self._node_of_address.get(address, ("", ""))[1]
 
-    def _lasting(self, labels: str) -> Identity | None:
+    def _unmarked_identity(self, labels: str) -> Identity | None:
         """Return the identity of canonical labels, unless it is marked for garbage collection."""
         identity = self._numbers.get(labels)
         return None if identity in self.marks else identity
@@ -191,32 +191,32 @@ class IdentityCache:
         """Apply a write of an etcd key, and return the resulting row changes."""
         keys = self._keys
         if key.startswith(keys.endpoints):
-            return self.endpoints.put(_ENDPOINT.decode(value), revision)
+            return self.endpoints.put(_ENDPOINT_DECODER.decode(value), revision)
         if key.startswith(keys.identities):
             return self._put_identity(Identity(int(key.removeprefix(keys.identities))), value.decode(), revision)
         if key.startswith(keys.identity_refs):
-            self._begin_use(key, Identity(int(key.removeprefix(keys.identity_refs).partition("/")[0])))
+            self._add_reference(key, Identity(int(key.removeprefix(keys.identity_refs).partition("/")[0])))
         elif key.startswith(keys.identities_unused):
             identity = Identity(int(key.removeprefix(keys.identities_unused)))
             self.marks[identity] = revision
             return self._prefix_changes(identity)
         elif key.startswith(keys.policy_prefixes):
-            policy = _POLICY.decode(value)
-            self._require(key, tuple(map(prefix_labels, stored_prefixes(policy))))
+            policy = _POLICY_DECODER.decode(value)
+            self._require_identities(key, tuple(map(prefix_labels, stored_prefixes(policy))))
             self._put_criteria(key, node_criteria_of(policy))
-            self._require_listed(self._services.refer(key, services_of(policy)))
+            self._require_backend_identities(self._services.set_references(key, services_of(policy)))
         elif key.startswith(keys.services):
-            self._require_listed(self._services.put(key, read_part(value)))
+            self._require_backend_identities(self._services.put(key, read_part(value)))
         elif key.startswith(keys.nodes):
-            row = _NODE.decode(value)
+            row = _NODE_DECODER.decode(value)
             self.blocks[row.name] = Blocks(revision, row.pod_cidrs)
             labels = node_labels(row.labels)
             self.addresses.put_node(key.removeprefix(keys.nodes), row)
             return self._put_node(key, labels, node_prefixes(row))
         elif key.startswith(self._about_addresses):
-            return self._fold_address_key(key, value, revision)
+            return self._apply_address_key(key, value, revision)
         elif key == keys.numbering:
-            self._put_numbering(NUMBERING.decode(value), revision)
+            self._put_numbering(NUMBERING_DECODER.decode(value), revision)
         else:
             return self._put_remote(key, value, revision)
         return ()
@@ -229,35 +229,35 @@ class IdentityCache:
         if key.startswith(keys.identities):
             return self._delete_identity(Identity(int(key.removeprefix(keys.identities))))
         if key.startswith(keys.identity_refs):
-            self._end_use(key)
+            self._remove_reference(key)
         elif key.startswith(keys.identities_unused):
             identity = Identity(int(key.removeprefix(keys.identities_unused)))
             self.marks.pop(identity, None)
             return self._prefix_changes(identity)
         elif key.startswith(keys.policy_prefixes):
-            self._require(key, ())
+            self._require_identities(key, ())
             self._put_criteria(key, ())
-            self._require_listed(self._services.refer(key, frozenset()))
+            self._require_backend_identities(self._services.set_references(key, frozenset()))
         elif key.startswith(keys.services):
-            self._require_listed(self._services.put(key, None))
+            self._require_backend_identities(self._services.put(key, None))
         elif key.startswith(keys.nodes):
             self.blocks.pop(NodeName(key.removeprefix(keys.nodes)), None)
             self.addresses.put_node(key.removeprefix(keys.nodes), None)
             return self._put_node(key, "", ())
         elif key.startswith(self._about_addresses):
-            return self._fold_address_key(key, None, Revision(0))
+            return self._apply_address_key(key, None, Revision(0))
         elif key == keys.numbering:
             self.numbering_revision = Revision(0)
         else:
             return self._delete_remote(key)
         return ()
 
-    def _fold_address_key(self, key: str, value: bytes | None, revision: Revision) -> tuple[Change, ...]:
+    def _apply_address_key(self, key: str, value: bytes | None, revision: Revision) -> tuple[Change, ...]:
         """Apply a key with the labels of a Node or an address, or with a held criterion."""
         of_nodes, of_addresses, held = self._about_addresses
         self._notify_addresses()
         if key.startswith(of_addresses):
-            stored = None if value is None else Stored(_read_address_labels(value), revision)
+            stored = None if value is None else StoredLabels(_read_address_labels(value), revision)
             return (self._put_address(key, key.removeprefix(of_addresses), stored),)
         if key.startswith(of_nodes):
             self.addresses.put_labels(key.removeprefix(of_nodes), None if value is None else _NODE_LABELS.decode(value))
@@ -269,7 +269,7 @@ class IdentityCache:
         self._put_criteria(key, () if value is None else (criterion,))
         return ()
 
-    def _put_address(self, key: str, address: str, stored: Stored | None) -> Change:
+    def _put_address(self, key: str, address: str, stored: StoredLabels | None) -> Change:
         prefix_labels(address)  # raises for an unreadable key, before any state changes
         needed = tuple({stored.labels.labels, stored.labels.host} - {""}) if stored else ()
         for labels in self._required_by.get(key, ()):
@@ -278,9 +278,9 @@ class IdentityCache:
                 del self._addresses_with[labels]
         for labels in needed:
             self._addresses_with.setdefault(labels, set()).add(address)
-        self._require(key, needed)
+        self._require_identities(key, needed)
         self.addresses.put_stored(address, stored)
-        return self._change_at(address)
+        return self._prefix_row_change(address)
 
     def _put_criteria(self, source: str, criteria: Iterable[Criterion]) -> None:
         self.addresses.put_criteria(source, criteria)
@@ -297,7 +297,7 @@ class IdentityCache:
             ValueError: An endpoint does not match its key, so it could impersonate a local pod.
         """
         if key.startswith(self._keys.remote_endpoints):
-            row, named = _ENDPOINT.decode(value), _endpoint_key(key.removeprefix(self._keys.remote_endpoints))
+            row, named = _ENDPOINT_DECODER.decode(value), _endpoint_key(key.removeprefix(self._keys.remote_endpoints))
             if EndpointKey(row.node, row.id) != named or not cluster_of(row.node):
                 raise ValueError(
                     f"endpoint {row.node}/{row.id} is stored under an etcd key that does not match its cluster, node or ID"
@@ -318,7 +318,7 @@ class IdentityCache:
 
     def _put_numbering(self, numbering: Numbering, revision: Revision) -> None:
         self.numbering, self.numbering_revision = numbering, revision
-        self.strays = set(filter(self.is_stray, self.identities))
+        self.strays = set(filter(self.is_out_of_range, self.identities))
         self._numbers |= {labels: number for number, labels in self.identities.items() if number not in self.strays}
 
     def _identity_change(self, identity: Identity) -> Change:
@@ -328,7 +328,7 @@ class IdentityCache:
     def _put_identity(self, identity: Identity, canonical: str, revision: Revision) -> tuple[Change, ...]:
         row = identity_row(canonical)
         self.identities[identity] = canonical
-        if self.is_stray(identity):
+        if self.is_out_of_range(identity):
             self.strays.add(identity)
             self._numbers.setdefault(canonical, identity)  # its replacement takes precedence
         else:
@@ -343,22 +343,22 @@ class IdentityCache:
         self.strays.discard(identity)
         if canonical is not None and self._numbers.get(canonical) == identity:
             del self._numbers[canonical]
-        return (self._identity_change(identity), *map(self._change_at, prefixes))
+        return (self._identity_change(identity), *map(self._prefix_row_change, prefixes))
 
     def _prefix_changes(self, identity: Identity) -> tuple[Change, ...]:
-        return tuple(map(self._change_at, self._prefixes_of(identity)))
+        return tuple(map(self._prefix_row_change, self._prefixes_of(identity)))
 
-    def _change_at(self, prefix: str) -> Change:
+    def _prefix_row_change(self, prefix: str) -> Change:
         """Return a prefix's current row. A node's identity takes precedence over a CIDR
         identity.
         """
         stored = self.addresses.stored.get(prefix)
         # Stored labels keep their identities, so a late mark of garbage collection does not count.
-        if stored and (identity := self.number_of(stored.labels.labels)):
-            host = self.number_of(stored.labels.host) or Identity(0)
+        if stored and (identity := self.identity_of(stored.labels.labels)):
+            host = self.identity_of(stored.labels.host) or Identity(0)
             is_api_server = has_reserved(stored.labels.labels, Reserved.KUBE_APISERVER)
             return RowChange(PREFIXES, prefix, PrefixRow(identity, host, is_api_server))
-        identity = self._lasting(self.default_labels(prefix) or prefix_labels(prefix))
+        identity = self._unmarked_identity(self.default_labels(prefix) or prefix_labels(prefix))
         return RowChange(PREFIXES, prefix, None if identity is None else PrefixRow(identity))
 
     def _prefixes_of(self, identity: Identity) -> tuple[str, ...]:
@@ -384,21 +384,21 @@ class IdentityCache:
             if self._node_of_address.get(prefix, ("", ""))[0] == key:
                 del self._node_of_address[prefix]
         self._node_of_address.update(dict.fromkeys(node[1], (key, labels)))
-        self._require(key, (labels,) if labels else ())
-        return tuple(map(self._change_at, {*before, *node[1]}))
+        self._require_identities(key, (labels,) if labels else ())
+        return tuple(map(self._prefix_row_change, {*before, *node[1]}))
 
-    def _require_listed(self, services: Iterable[str]) -> None:
+    def _require_backend_identities(self, services: Iterable[str]) -> None:
         """Require identities for the listed backends of the given Services that policies name."""
         for service in services:
             listed = listed_prefixes(self._services.parts_of(service)) if self._services.is_named(service) else []
-            self._require(service, tuple(prefix_labels(str(prefix)) for prefix in listed))
+            self._require_identities(service, tuple(prefix_labels(str(prefix)) for prefix in listed))
             self.addresses.put_criteria(service, (Criterion(CriterionKind.CIDR, str(prefix)) for prefix in listed))
             if listed or service == API_SERVICE:
                 self._notify_addresses()
             if listed:
                 self.on_listed()
 
-    def _require(self, key: str, labels: tuple[str, ...]) -> None:
+    def _require_identities(self, key: str, labels: tuple[str, ...]) -> None:
         """Record the label sets for which a policy, a Service or a node needs identities."""
         for each in self._required_by.pop(key, ()):
             self._required[each] -= 1
@@ -408,12 +408,12 @@ class IdentityCache:
             self._required_by[key] = labels
             self._required.update(labels)
 
-    def _begin_use(self, key: str, identity: Identity) -> None:
-        self._end_use(key)
+    def _add_reference(self, key: str, identity: Identity) -> None:
+        self._remove_reference(key)
         self.uses[key] = identity
         self._users[identity] += 1
 
-    def _end_use(self, key: str) -> None:
+    def _remove_reference(self, key: str) -> None:
         identity = self.uses.pop(key, None)
         if identity is None:
             return
@@ -425,7 +425,7 @@ class IdentityCache:
 def _read_address_labels(value: bytes) -> AddressLabels:
     """Decode stored labels. Unreadable ones become empty, so that the leader replaces them."""
     try:
-        return _ADDRESS_LABELS.decode(value)
+        return _ADDRESS_LABELS_DECODER.decode(value)
     except (msgspec.DecodeError, UnicodeDecodeError):
         return AddressLabels("")
 

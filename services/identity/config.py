@@ -6,11 +6,11 @@ from ipaddress import ip_address, ip_network
 from cilia.contracts.identities import Numbering
 from cilia.contracts.node_addresses import Criterion, CriterionKind
 from cilia.errors import BadConfig
-from cilia.owner.config import OwnerConfig
 from cilia.policy.explain.prohibited import is_martian
+from cilia.replica.config import ReplicaConfig
 
 
-class Config(OwnerConfig, frozen=True, kw_only=True):
+class Config(ReplicaConfig, frozen=True, kw_only=True):
     """The identity component allocates security identities and publishes the cluster's
     endpoints.
     """
@@ -57,7 +57,7 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
     concurrency: int = 512
 
     def __post_init__(self) -> None:
-        OwnerConfig.__post_init__(self)
+        ReplicaConfig.__post_init__(self)
         self.require_positive("gc_seconds", "gc_per_second", "renumber_seconds", "kube_apiserver_linger_seconds")
         for mode in self.policy_cidr_match_mode:
             if mode != "nodes":
@@ -76,7 +76,7 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
         return Numbering(self.cluster_id, self.cluster_id_bits)
 
     @property
-    def former_numbering(self) -> Numbering:
+    def previous_numbering(self) -> Numbering:
         """The previous cluster ID and width, which the configured values may replace."""
         return Numbering(self.former_cluster_id, self.former_cluster_id_bits)
 

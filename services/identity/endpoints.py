@@ -10,8 +10,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from cilia.concurrency.pace import Steps, drain
 from cilia.concurrency.split_dict import SplitDict
+from cilia.concurrency.time_slice import Steps, drain
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.mesh import cluster_of
 from cilia.contracts.pod_names import POD_NAMES, PodNames
@@ -25,7 +25,7 @@ from cilia.contracts.tables import (
     PodKey,
     owner_number,
 )
-from cilia.owner.cache import RowChange
+from cilia.replica.cache import RowChange
 from services.identity.address_history import AddressHistory
 
 Change = RowChange[Any, Any]
@@ -63,11 +63,11 @@ class EndpointIndex:
         yield from drain(self._by_namespace)
         yield from drain(self._by_node)
 
-    def at(self, addresses: Iterable[str]) -> Iterator[Endpoint]:
+    def by_addresses(self, addresses: Iterable[str]) -> Iterator[Endpoint]:
         """Yield the endpoints that have some addresses, each once."""
         yield from {id(row): row for address in addresses if (row := self._owner(address)) is not None}.values()
 
-    def other_owners(self, owners: Iterable[tuple[str, int]]) -> Iterator[tuple[str, int]]:
+    def changed_owners(self, owners: Iterable[tuple[str, int]]) -> Iterator[tuple[str, int]]:
         """Yield each address whose owner differs from the given owner, with the actual owner's
         ID.
         """
@@ -88,14 +88,14 @@ class EndpointIndex:
         self.count += 1
         for address in filter(None, (row.ipv4, row.ipv6)):
             (self._remote_at if is_remote else self._at)[address] = row
-        self._note_owners(owners)
+        self._record_owners(owners)
         if not is_remote:
             self.users[row.identity] += 1
             addresses = RowChange(ADDRESSES, _pod_key(row), PodAddresses(row.ipv4, row.ipv6, revision))
         else:
             self._remote_since[key] = revision
             addresses = self._remote_addresses(row)
-        moved = () if previous is None or previous.identity == row.identity else (_left(previous),)
+        moved = () if previous is None or previous.identity == row.identity else (_removal_change(previous),)
         names = _name_changes(key, previous, row)
         return RowChange(ENDPOINTS, key, row), addresses, *moved, *names, *self._rivals(previous), *self._rivals(row)
 
@@ -103,8 +103,8 @@ class EndpointIndex:
         """Remove an endpoint, and return the resulting row changes."""
         owners = self._owners_before(key, None)
         previous = self._remove(key)
-        self._note_owners(owners)
-        left = () if previous is None else (_left(previous),)
+        self._record_owners(owners)
+        left = () if previous is None else (_removal_change(previous),)
         return RowChange(ENDPOINTS, key, None), *left, *_name_changes(key, previous, None), *self._rivals(previous)
 
     def _owners_before(self, key: EndpointKey, row: Endpoint | None) -> dict[str, Endpoint | None]:
@@ -112,9 +112,9 @@ class EndpointIndex:
         rows = filter(None, (self._by_node.get(key.node, {}).get(key), row))
         return {address: self._owner(address) for each in rows for address in (each.ipv4, each.ipv6) if address}
 
-    def _note_owners(self, before: dict[str, Endpoint | None]) -> None:
+    def _record_owners(self, before: dict[str, Endpoint | None]) -> None:
         for address, owner in before.items():
-            self.history.note(address, owner, self._owner(address))
+            self.history.record_change(address, owner, self._owner(address))
 
     def _owner(self, address: str) -> Endpoint | None:
         return self._at.get(address) or self._remote_at.get(address)
@@ -158,14 +158,14 @@ class EndpointIndex:
 
 
 @lru_cache(maxsize=1 << 17)
-def _shared(value: Any) -> Any:
+def _intern(value: Any) -> Any:
     return value
 
 
 def _compact(row: Endpoint) -> Endpoint:
     """Return an equal row that shares its repetitive values with other rows."""
-    identity, namespace, ports, owner = _shared((row.identity, row.namespace, row.named_ports, row.owner))
-    return replace(row, node=_shared(row.node), identity=identity, namespace=namespace, named_ports=ports, owner=owner)
+    identity, namespace, ports, owner = _intern((row.identity, row.namespace, row.named_ports, row.owner))
+    return replace(row, node=_intern(row.node), identity=identity, namespace=namespace, named_ports=ports, owner=owner)
 
 
 def _name_changes(key: EndpointKey, previous: Endpoint | None, row: Endpoint | None) -> tuple[Change, ...]:
@@ -180,6 +180,6 @@ def _pod_key(row: Endpoint) -> PodKey:
     return PodKey(row.identity, row.node, row.id)
 
 
-def _left(row: Endpoint) -> Change:
+def _removal_change(row: Endpoint) -> Change:
     """Return the change that removes a pod from the addresses of its identity."""
     return RowChange(ADDRESSES, _pod_key(row), None)

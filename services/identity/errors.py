@@ -4,7 +4,7 @@
 
     Refused                     (cilia.errors)
     +-- IdentitiesExhausted     every identity in the cluster's range is in use
-    +-- ForeignAddress          an endpoint's address is outside its node's blocks
+    +-- AddressOutsideBlocks          an endpoint's address is outside its node's blocks
     +-- BadField                a field of the request is invalid
 """
 
@@ -26,7 +26,7 @@ class IdentitiesExhausted(Refused):
         super().__init__(Problem(ProblemCode.EXHAUSTED, text, field="labels"))
 
 
-class ForeignAddress(Refused):
+class AddressOutsideBlocks(Refused):
     """A node tried to publish an endpoint with an address outside its blocks."""
 
     def __init__(self, node: NodeName, address: str, blocks: Sequence[str]) -> None:

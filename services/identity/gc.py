@@ -68,13 +68,13 @@ class IdentityGC:
         steps = plan_round(unused=unused, marks=marks, marks_before=marks_before, known=self.cache.identities)
         steps = [step for step in steps if step.identity not in spared]
         try:
-            await self._carry_out([step for step in steps if among is None or step.identity in among])
+            await self._execute_steps([step for step in steps if among is None or step.identity in among])
         except Unavailable as error:  # the next round plans the remaining steps
             self.counters.failed_rounds += 1
             log.warning("failed to garbage-collect identities, will retry: %s", error)
         return marks
 
-    async def _carry_out(self, steps: list[Step]) -> None:
+    async def _execute_steps(self, steps: list[Step]) -> None:
         for step in steps:
             if not self.elected():
                 return

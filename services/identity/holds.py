@@ -37,7 +37,7 @@ def read_criterion(kind: str, value: str) -> Criterion:
     return Criterion(CriterionKind(kind), value)
 
 
-class Expiry:
+class CriteriaExpiry:
     """Timers of the held criteria. A new leader starts all of them again."""
 
     def __init__(self, linger_seconds: float) -> None:

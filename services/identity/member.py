@@ -16,9 +16,9 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Node
 from cilia.errors import NotRegistered
 from cilia.kvstore import Compare, Op, TxnResult, created_at, get, unchanged
-from services.identity.errors import ForeignAddress
+from services.identity.errors import AddressOutsideBlocks
 
-_NODE: Final = msgspec.json.Decoder(Node)
+_NODE_DECODER: Final = msgspec.json.Decoder(Node)
 _parse_block: Final = lru_cache(maxsize=65_536)(ip_network)
 
 
@@ -28,7 +28,7 @@ class Blocks(NamedTuple):
     revision: Revision = Revision(0)
     cidrs: Sequence[str] = ()
 
-    def foreign(self, addresses: Sequence[str]) -> str:
+    def first_outside(self, addresses: Sequence[str]) -> str:
         """Return the first address that is outside all blocks, or an empty string."""
         blocks = [_parse_block(cidr) for cidr in self.cidrs]
         outside = (each for each in addresses if not any(ip_address(each) in block for block in blocks))
@@ -54,7 +54,7 @@ class Member:
     def __post_init__(self) -> None:
         if self.incarnation <= 0:  # in etcd, revision 0 would match a missing node
             raise NotRegistered(self.node, self.incarnation)
-        if self.known.foreign(self.addresses):
+        if self.known.first_outside(self.addresses):
             self.known = Blocks()
 
     @property
@@ -65,22 +65,23 @@ class Member:
 
     @property
     def read(self) -> Op:
-        """Read the node's row, for :meth:`learn`."""
+        """Read the node's row, for :meth:`update_blocks`."""
         return get(self.keys.node(self.node))
 
-    def learn(self, refused: TxnResult) -> bool:
+    def update_blocks(self, refused: TxnResult) -> bool:
         """Update the blocks from a failed transaction; return True if the node's row has changed.
 
         Raises:
             NotRegistered: The node was removed or has re-registered, so a retry cannot succeed.
-            ForeignAddress: An address is outside the node's blocks, so a retry cannot succeed.
+            AddressOutsideBlocks: An address is outside the node's blocks, so a retry cannot
+                succeed.
         """
         row = next((record for record in refused.records if record.key == self.keys.node(self.node)), None)
         if row is None or row.create_revision != self.incarnation:
             raise NotRegistered(self.node, self.incarnation)
         before = self.known.revision
-        self.known = Blocks(Revision(row.mod_revision), _NODE.decode(row.value).pod_cidrs)
-        foreign = self.known.foreign(self.addresses)
+        self.known = Blocks(Revision(row.mod_revision), _NODE_DECODER.decode(row.value).pod_cidrs)
+        foreign = self.known.first_outside(self.addresses)
         if foreign:
-            raise ForeignAddress(self.node, foreign, self.known.cidrs)
+            raise AddressOutsideBlocks(self.node, foreign, self.known.cidrs)
         return self.known.revision != before

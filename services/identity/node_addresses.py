@@ -23,7 +23,7 @@ from services.identity.address_labels import node_labels, node_prefixes
 _canonical: Final = lru_cache(maxsize=4096)(canonical)
 
 
-class Stored(NamedTuple):
+class StoredLabels(NamedTuple):
     """The labels of an address in etcd, and the revision that wrote them."""
 
     labels: AddressLabels
@@ -31,7 +31,7 @@ class Stored(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class _Member:
+class _NodeEntry:
     row: Node
     registered: tuple[str, ...]
     """Underlay addresses and gateways, which take precedence over other nodes' device addresses."""
@@ -42,13 +42,13 @@ class NodeAddresses:
     """Nodes, criteria and stored labels."""
 
     def __init__(self, *, cidrs_match_nodes: bool) -> None:
-        self.stored: dict[str, Stored] = {}
+        self.stored: dict[str, StoredLabels] = {}
         self.revision = Revision(0)
         """The latest revision that stored labels."""
         self.held: dict[Criterion, Revision] = {}
         """Criteria that have a key in etcd -> the revision that wrote it."""
         self._criteria = NodeCriteria(cidrs_match_nodes=cidrs_match_nodes)
-        self._members: dict[str, _Member] = {}
+        self._members: dict[str, _NodeEntry] = {}
         self._labels: dict[str, NodeLabels] = {}
         self._claims: dict[str, set[str]] = {}
         """Address -> names of the nodes that have it."""
@@ -61,7 +61,7 @@ class NodeAddresses:
 
     def put_node(self, name: str, row: Node | None) -> None:
         """Apply a node's row, or its removal."""
-        old, new = self._members.get(name), None if row is None else _member(row)
+        old, new = self._members.get(name), None if row is None else _node_entry(row)
         affected = {address for each in (old, new) if each for address in each.addresses}
         if new:
             self._members[name] = new
@@ -69,11 +69,11 @@ class NodeAddresses:
             del self._members[name]
         for address in affected:
             if address not in self._claims:
-                insort(self._sorted, address, key=_position)
+                insort(self._sorted, address, key=_sort_key)
             _set_claim(self._claims, address, name, new is not None and address in new.addresses)
             _set_claim(self._registered, address, name, new is not None and address in new.registered)
             if address not in self._claims:
-                del self._sorted[bisect_left(self._sorted, _position(address), key=_position)]
+                del self._sorted[bisect_left(self._sorted, _sort_key(address), key=_sort_key)]
             if address in self._servers:
                 self._mark_nodes_at(address)
         self._dirty |= affected
@@ -93,12 +93,12 @@ class NodeAddresses:
             self._dirty.update(self._claims)
         for kind, value in changed:
             if kind is CriterionKind.BLOCK:
-                self._dirty.update(self._within(value))
+                self._dirty.update(self._addresses_within(value))
             elif kind in SERVER_KINDS:
                 (self._servers.add if self._criteria.is_api_server(value) else self._servers.discard)(value)
                 self._mark_nodes_at(value)
 
-    def put_stored(self, address: str, stored: Stored | None) -> None:
+    def put_stored(self, address: str, stored: StoredLabels | None) -> None:
         """Apply the stored labels of an address, or their removal."""
         self.stored.pop(address, None)
         if stored is not None:
@@ -106,23 +106,23 @@ class NodeAddresses:
             self.revision = max(self.revision, stored.revision)
         self._dirty.add(address)
 
-    def relevant(self, criteria: Iterable[Criterion]) -> set[Criterion]:
+    def relevant_criteria(self, criteria: Iterable[Criterion]) -> set[Criterion]:
         """Return the criteria of a policy that can change the labels of a current node."""
         found = self._criteria.normalise(criteria)
-        return {each for each in found if each.kind is CriterionKind.LABEL or self._within(each.value)}
+        return {each for each in found if each.kind is CriterionKind.LABEL or self._addresses_within(each.value)}
 
     def compare(self, count: int) -> bool:
         """Compare up to ``count`` marked addresses; return True if none is left."""
         for _ in range(min(count, len(self._dirty))):
             address = self._dirty.pop()
-            desired, stored = self._desired(address), self.stored.get(address)
+            desired, stored = self._desired_labels(address), self.stored.get(address)
             if desired == (stored and stored.labels):
                 self.pending.pop(address, None)
             else:
                 self.pending[address] = desired
         return not self._dirty
 
-    def _desired(self, address: str) -> AddressLabels | None:
+    def _desired_labels(self, address: str) -> AddressLabels | None:
         prefix, owner, is_server = parse_prefix(address), self._owner(address), address in self._servers
         if address not in self._claims:
             return AddressLabels(canonical(labels_of_prefix(prefix) | {API_SERVER})) if is_server else None
@@ -137,7 +137,7 @@ class NodeAddresses:
         remote, host = map(_canonical, self._criteria.labels_of(prefix, labels, is_api_server=is_server))
         return None if remote == by_row else AddressLabels(remote, host)
 
-    def _owner(self, address: str) -> _Member | None:
+    def _owner(self, address: str) -> _NodeEntry | None:
         """Return the one node that has an address; None if several do, as with Docker's bridge."""
         names = self._registered.get(address) or self._claims.get(address) or set()
         return self._members[next(iter(names))] if len(names) == 1 else None
@@ -147,19 +147,19 @@ class NodeAddresses:
         for name in self._claims.get(address, ()):
             self._dirty |= self._members[name].addresses
 
-    def _within(self, cidr: str) -> list[str]:
+    def _addresses_within(self, cidr: str) -> list[str]:
         prefix = parse_prefix(cidr)
-        first = bisect_left(self._sorted, _position(cidr), key=_position)
-        return self._sorted[first : bisect_right(self._sorted, (int(prefix.version), int(prefix[-1])), key=_position)]
+        first = bisect_left(self._sorted, _sort_key(cidr), key=_sort_key)
+        return self._sorted[first : bisect_right(self._sorted, (int(prefix.version), int(prefix[-1])), key=_sort_key)]
 
 
-def _member(row: Node) -> _Member:
+def _node_entry(row: Node) -> _NodeEntry:
     registered = node_prefixes(row)
-    return _Member(row, registered, frozenset((*registered, *(str(parse_prefix(each)) for each in row.addresses))))
+    return _NodeEntry(row, registered, frozenset((*registered, *(str(parse_prefix(each)) for each in row.addresses))))
 
 
 @lru_cache(maxsize=65_536)
-def _position(cidr: str) -> tuple[int, int]:
+def _sort_key(cidr: str) -> tuple[int, int]:
     prefix = parse_prefix(cidr)
     return prefix.version, int(prefix.network_address)
 

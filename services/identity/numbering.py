@@ -18,7 +18,7 @@ from cilia.kvstore import Etcd, Txn, absent, absent_prefix, put, unchanged
 
 log = logging.getLogger(__name__)
 
-NUMBERING: Final = msgspec.json.Decoder(Numbering)
+NUMBERING_DECODER: Final = msgspec.json.Decoder(Numbering)
 
 
 def check_change(stored: Numbering, wanted: Numbering, previous: Numbering, remotes: list[str]) -> None:
@@ -48,7 +48,7 @@ async def store_if_absent(etcd: Etcd, keys: Keys, numbering: Numbering) -> None:
     await etcd.txn(Txn((absent(keys.numbering),), (put(keys.numbering, msgspec.json.encode(numbering)),)))
 
 
-async def settle_numbering(etcd: Etcd, keys: Keys, wanted: Numbering, previous: Numbering) -> None:
+async def store_numbering(etcd: Etcd, keys: Keys, wanted: Numbering, previous: Numbering) -> None:
     """Store the numbering ``wanted``. A cluster that has always used the default stores nothing.
 
     Raises:
@@ -57,7 +57,7 @@ async def settle_numbering(etcd: Etcd, keys: Keys, wanted: Numbering, previous: 
     """
     while True:
         records, _ = await etcd.range(keys.numbering)
-        stored = NUMBERING.decode(records[0].value) if records else Numbering()
+        stored = NUMBERING_DECODER.decode(records[0].value) if records else Numbering()
         if stored == wanted:
             return
         conditions = [absent(keys.numbering)]

@@ -10,7 +10,7 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.labels import Labels
 from cilia.errors import BadConfig
 
-PROBES: Final = 16
+RANDOM_ATTEMPTS: Final = 16
 """Number of random tries before a linear search. If half the range is in use, all of them fail in
 one of 65,536 allocations.
 """
@@ -18,13 +18,13 @@ one of 65,536 allocations.
 RESERVED_BY_LABEL: Final[Mapping[str, Identity]] = {each.label: Identity(each) for each in Reserved}
 
 
-def pick_number(numbers: range, taken: Container[int], random: Random) -> Identity | None:
+def pick_free_identity(numbers: range, taken: Container[int], random: Random) -> Identity | None:
     """Pick a free identity at random, or return None if all are taken.
 
     A random choice makes collisions between replicas rare. It also makes it unlikely that a
     recently freed identity is reused while a node still associates it with the old labels.
     """
-    for _ in range(PROBES):
+    for _ in range(RANDOM_ATTEMPTS):
         number = numbers[random.randrange(len(numbers))]
         if number not in taken:
             return Identity(number)
@@ -43,7 +43,7 @@ def reserved_identity(labels: Labels) -> Identity | None:
     return RESERVED_BY_LABEL.get(str(next(iter(labels))))
 
 
-def number_range(numbering: Numbering, limits: str) -> range:
+def identity_range(numbering: Numbering, limits: str) -> range:
     """Return the range of identities that this cluster may allocate.
 
     Args:

@@ -7,19 +7,19 @@ from typing import Final
 from cilia.concurrency.notify import finishes_within
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.errors import Refused
-from cilia.owner.barrier import Barrier, Recovering
-from cilia.owner.marks import Step
+from cilia.replica.barrier import Barrier, Recovering
+from cilia.replica.marks import Step
 
 POLL_SECONDS: Final = 0.05
 NEW_POD_SECONDS: Final = 1.0
 """Time for which a new pod's request waits for the end of a recovery, before it is refused."""
 
 
-async def settle_identities(barrier: Barrier, is_settled: Callable[[], Awaitable[bool]]) -> None:
+async def report_identities_ready(barrier: Barrier, is_settled: Callable[[], Awaitable[bool]]) -> None:
     """In each recovery, record when the imported objects have all identities, on the leader."""
     while True:
         marks = barrier.marks
-        if not (marks.has(Step.IMPORTED) and marks.awaits(Step.SETTLED)):
+        if not (marks.has(Step.IMPORTED) and marks.is_before(Step.SETTLED)):
             await barrier.changed.wait()
             continue
         if await is_settled():
@@ -27,7 +27,7 @@ async def settle_identities(barrier: Barrier, is_settled: Callable[[], Awaitable
         await asyncio.sleep(POLL_SECONDS)
 
 
-async def admit_new_labels(barrier: Barrier) -> None:
+async def delay_during_recovery(barrier: Barrier) -> None:
     """Delay a new or relabelled pod during a recovery, because other nodes would not learn of it.
 
     Raises:

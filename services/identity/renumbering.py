@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from cilia.bus import Bus
-from cilia.concurrency.pace import Pace
+from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.agent import AGENT_ENDPOINT_REPUBLISH, EndpointReference
 from cilia.contracts.identities import Numbering
 from cilia.contracts.ids import Identity, NodeName, Revision
@@ -35,9 +35,9 @@ from services.identity.numbering import store_if_absent
 
 log = logging.getLogger(__name__)
 
-AT_ONCE: Final = 32
+MAX_CONCURRENT: Final = 32
 """Maximum number of pods that are renumbered concurrently."""
-ANSWER_SECONDS: Final = 5.0
+RESPONSE_SECONDS: Final = 5.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,9 +75,9 @@ class Renumbering:
         """
         cache, absent = self.allocator.cache, set[NodeName]()
         pods = defaultdict[Identity, list[Endpoint]](list)
-        pace = Pace()
+        pace = TimeSlice()
         for row in cache.endpoints.rows:
-            await pace.keep()
+            await pace.maybe_yield()
             if row.identity in cache.strays:
                 pods[row.identity].append(row)
         for stray, rows in pods.items():
@@ -89,7 +89,7 @@ class Renumbering:
             request = WaitKnown(replacement, revision)
             known = await self.bus.call(POLICY_KNOWN, request)
             if known.complete:
-                await self._move(rows, absent)
+                await self._republish_pods(rows, absent)
             else:
                 log.warning(
                     "pods keep their old identity %d until its replacement for the new cluster ID is applied by %s",
@@ -97,7 +97,7 @@ class Renumbering:
                     ", ".join(known.stragglers) or "the policy component",
                 )
 
-    async def _move(self, rows: Sequence[Endpoint], absent: set[NodeName]) -> None:
+    async def _republish_pods(self, rows: Sequence[Endpoint], absent: set[NodeName]) -> None:
         """Make the agents republish these pods. A node that fails joins ``absent`` and is
         skipped.
         """
@@ -105,7 +105,7 @@ class Renumbering:
         async def ask(row: Endpoint) -> None:
             try:
                 await self.bus.call_node(
-                    row.node, AGENT_ENDPOINT_REPUBLISH, EndpointReference(row.id), timeout=ANSWER_SECONDS
+                    row.node, AGENT_ENDPOINT_REPUBLISH, EndpointReference(row.id), timeout=RESPONSE_SECONDS
                 )
             except (Refused, Unavailable) as error:
                 log.warning(
@@ -115,5 +115,5 @@ class Renumbering:
                 )
                 absent.add(row.node)
 
-        for first in range(0, len(rows), AT_ONCE):
-            await asyncio.gather(*(ask(row) for row in rows[first : first + AT_ONCE] if row.node not in absent))
+        for first in range(0, len(rows), MAX_CONCURRENT):
+            await asyncio.gather(*(ask(row) for row in rows[first : first + MAX_CONCURRENT] if row.node not in absent))

@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from cilia.concurrency.pace import in_steps
+from cilia.concurrency.time_slice import run_sliced
 from cilia.contracts import identity_service
 from cilia.contracts.flow_events import labels_in_flows
 from cilia.contracts.identities import Reserved
@@ -58,7 +58,7 @@ from cilia.contracts.tables import Endpoint
 from cilia.errors import Unavailable
 from cilia.kvstore import Etcd, Op, Txn, put
 from cilia.label_filter import LabelFilter
-from cilia.owner.barrier import Barrier
+from cilia.replica.barrier import Barrier
 from cilia.rpc.calls import Calls
 from services.identity.address_labels import prefix_labels
 from services.identity.address_writer import reserve_criteria
@@ -67,7 +67,7 @@ from services.identity.cache import IdentityCache
 from services.identity.errors import BadField
 from services.identity.member import Blocks, Member
 from services.identity.numbers import reserved_identity
-from services.identity.recovery import admit_new_labels
+from services.identity.recovery import delay_during_recovery
 from services.identity.search import search_endpoints
 
 WORKLOAD_SOURCES: Final = frozenset({DEFAULT_SOURCE, "container"})
@@ -111,7 +111,7 @@ class Requests:
         """Return the identity of a label set. The holder references it until it calls
         ``release``.
         """
-        labels = labels_that_count(self.label_filter, request.labels)
+        labels = identity_relevant_labels(self.label_filter, request.labels)
         check_holder(request.holder)
 
         def refer(identity: Identity) -> Op:
@@ -127,11 +127,11 @@ class Requests:
 
         The endpoint's node must be registered, and must own the endpoint's addresses.
         """
-        row, labels = request.endpoint, labels_that_count(self.label_filter, request.labels)
+        row, labels = request.endpoint, identity_relevant_labels(self.label_filter, request.labels)
         check_endpoint(row)
-        check_vouched(labels, row)
-        if self.barrier and self.barrier.is_held and not row.identity:
-            await admit_new_labels(self.barrier)
+        reject_spoofed_labels(labels, row)
+        if self.barrier and self.barrier.is_recovering and not row.identity:
+            await delay_during_recovery(self.barrier)
         addresses = [address for address in (row.ipv4, row.ipv6) if address]
         blocks = self.allocator.cache.blocks.get(row.node, Blocks())
         member = Member(self.keys, row.node, request.incarnation, addresses, blocks)
@@ -148,7 +148,7 @@ class Requests:
             revision = await self._write(write(identity), member)
         else:
             named = canonical(labels | named_port_labels(row.named_ports))
-            if self.barrier and self.barrier.is_held:
+            if self.barrier and self.barrier.is_recovering:
                 other = await self.allocator.reinstate(named, row.identity)
             identity, revision = await self.allocator.allocate(named, write, member)
         displaced_by = tuple(sorted(map(str, from_canonical(other)))) if other else ()
@@ -163,8 +163,8 @@ class Requests:
                     request.addresses[0],
                     "a request can look up pods by address or search by name, but not both",
                 )
-            return await in_steps(search_endpoints(self.cache.endpoints, request.search))
-        pods, history = tuple(self.cache.endpoints.at(request.addresses)), self.cache.history
+            return await run_sliced(search_endpoints(self.cache.endpoints, request.search))
+        pods, history = tuple(self.cache.endpoints.by_addresses(request.addresses)), self.cache.history
         ages = {address: round(age, 4) for address in request.addresses if (age := history.age(address)) is not None}
         previous = tuple(pod for address in set(request.addresses) for pod in history.previous(address))
         identities = {pod.identity for pod in pods} | {pod.endpoint.identity for pod in previous}
@@ -178,7 +178,7 @@ class Requests:
         """
         if self.sequence() < request.at_least:
             raise Unavailable("identity", f"this replica has not reached etcd revision {request.at_least} yet")
-        return OwnersChanged(tuple(self.cache.endpoints.other_owners(request.owners)))
+        return OwnersChanged(tuple(self.cache.endpoints.changed_owners(request.owners)))
 
     async def prefixes(self, request: AllocatePrefixes) -> Revised:
         """Allocate identities for the prefixes and nodes of a policy that is about to be stored."""
@@ -202,7 +202,7 @@ class Requests:
             outcome = await self.etcd.txn(Txn(member.conditions, (row,), (member.read,)))
             if outcome.succeeded:
                 return Revision(outcome.revision)
-            member.learn(outcome)
+            member.update_blocks(outcome)
 
     async def _remove(self, key: str) -> Revised:
         return Revised(Revision(await self.etcd.delete(key)))
@@ -214,7 +214,7 @@ def _shown(labels: str) -> tuple[str, ...]:
 
 
 @lru_cache(maxsize=4096)
-def labels_that_count(label_filter: LabelFilter, texts: tuple[str, ...]) -> Labels:
+def identity_relevant_labels(label_filter: LabelFilter, texts: tuple[str, ...]) -> Labels:
     """Parse a request's labels, and return those that are identity-relevant.
 
     The result is cached, because all pods of a Deployment have the same labels.
@@ -251,7 +251,7 @@ def read_labels(texts: Iterable[str]) -> Labels:
     return labels
 
 
-def check_vouched(labels: Labels, row: Endpoint) -> None:
+def reject_spoofed_labels(labels: Labels, row: Endpoint) -> None:
     """Reject labels with which an endpoint could impersonate another namespace or a non-workload.
 
     Raises:

@@ -5,7 +5,7 @@ from typing import Final
 
 import msgspec
 
-from cilia.concurrency.pace import Steps
+from cilia.concurrency.time_slice import Steps
 from cilia.contracts.identity_service import EndpointSearch, PodsLocated
 from cilia.contracts.tables import Endpoint
 from services.identity.endpoints import EndpointIndex
@@ -14,7 +14,7 @@ PAGE_BYTES: Final = 400_000
 MAX_MATCHES: Final = 20_000
 """Number of matches above which the caller reads the table, because each page searches again."""
 ROWS_PER_STEP: Final = 1000
-_POSITION: Final = attrgetter("node", "id")
+_SORT_KEY: Final = attrgetter("node", "id")
 
 
 def search_endpoints(index: EndpointIndex, search: EndpointSearch) -> Steps[PodsLocated]:
@@ -25,7 +25,7 @@ def search_endpoints(index: EndpointIndex, search: EndpointSearch) -> Steps[Pods
         if len(found) > MAX_MATCHES:
             return PodsLocated(())
         yield
-    found.sort(key=_POSITION)
+    found.sort(key=_SORT_KEY)
     size = 0
     for count, row in enumerate(found):
         if size > PAGE_BYTES:

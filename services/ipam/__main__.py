@@ -13,28 +13,28 @@ from cilia.contracts.ipam import IPAM_GROW
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import NODES, POOLS, STALE_NODES
 from cilia.diagnostics.metrics import Metrics
-from cilia.owner.informer import Informer
-from cilia.owner.leadership import leader_fence
-from cilia.owner.resources import open_resources
-from cilia.owner.service import Owner
 from cilia.process.lifecycle import run_service
+from cilia.replica.informer import Informer
+from cilia.replica.leadership import leader_fence
+from cilia.replica.resources import open_resources
+from cilia.replica.service import Replica
 from cilia.table.publisher import TablePublisher
 from services.ipam.cache import IpamCache
-from services.ipam.collection import Collection
 from services.ipam.config import Config
 from services.ipam.encryption.leader import EncryptionLeader
 from services.ipam.encryption.recovery import Recovery
 from services.ipam.encryption.requests import EncryptionRequests
 from services.ipam.encryption.settings import Settings
 from services.ipam.encryption.store import PlanStore
-from services.ipam.grants import Grants
+from services.ipam.grant_gc import LastGrantGc
+from services.ipam.grants import BlockAllocator
 from services.ipam.heartbeats import Heartbeats
-from services.ipam.orphans import Orphans
-from services.ipam.pool_objects import PoolObjects
-from services.ipam.pool_store import keep_pools, store_pools
-from services.ipam.pools import keep_back, parse_pools
+from services.ipam.orphans import OrphanCollector
+from services.ipam.pool_objects import PoolObjectSync
+from services.ipam.pool_store import restore_pools, store_pools
+from services.ipam.pools import parse_pools, with_reservations
 from services.ipam.recovery import Coordinator
-from services.ipam.removal import Removal
+from services.ipam.removal import NodeRemover
 from services.ipam.requests import Requests
 
 
@@ -42,10 +42,10 @@ async def run(config: Config) -> None:
     """Run the component until it is stopped."""
     configured = parse_pools(config.pools) if config.pools else {}
     if configured:  # report bad settings even if etcd is down
-        keep_back(configured, reserved=config.reserved, excluded=config.excluded)
-    keys, metrics, settings = Keys(config.cluster), Metrics(), Settings.of(config)
+        with_reservations(configured, reserved=config.reserved, excluded=config.excluded)
+    keys, metrics, settings = Keys(config.cluster), Metrics(), Settings.from_config(config)
     cache = IpamCache(keys)
-    _measure(metrics, cache)
+    _register_metrics(metrics, cache)
     async with open_resources("ipam", config) as resources:
         bus, etcd, pauses = resources.bus, resources.etcd, resources.vitals.bus
         await store_pools(etcd, keys, configured, reserved=config.reserved, excluded=config.excluded)
@@ -55,11 +55,11 @@ async def run(config: Config) -> None:
         encryption = EncryptionLeader(
             bus=bus, store=plans, cache=cache, settings=settings, leader_fence=fence, recovery=recovery
         )
-        encryption.measure(metrics)
+        encryption.register_metrics(metrics)
         tables = tuple(TablePublisher(bus, table) for table in (NODES, STALE_NODES, POOLS))
         informer = Informer(resources.mirror, cache.prefixes, cache, tables, cache.survivors)
-        removal = Removal(etcd, keys, cache, Random())
-        requests = Requests(Grants(etcd, keys, cache, Random()), removal, config.stale_seconds, recovery)
+        removal = NodeRemover(etcd, keys, cache, Random())
+        requests = Requests(BlockAllocator(etcd, keys, cache, Random()), removal, config.stale_seconds, recovery)
         heartbeats = Heartbeats(
             bus=bus,
             etcd=etcd,
@@ -70,22 +70,22 @@ async def run(config: Config) -> None:
             stale_seconds=config.stale_seconds,
             dead_seconds=config.dead_seconds,
         )
-        collection = Collection(etcd, keys, cache)
-        orphans = Orphans(etcd, keys, cache, removal, config.dead_seconds)
+        collection = LastGrantGc(etcd, keys, cache)
+        orphans = OrphanCollector(etcd, keys, cache, removal, config.dead_seconds)
         metrics.count("liveness", heartbeats.counters)
         coordinator = Coordinator(bus, resources.mirror.barrier, removal, config.dead_seconds)
         of_encryption = EncryptionRequests(plans, requests.grants, settings, recovery)
-        owner = Owner(
+        owner = Replica(
             resources=resources,
             unreadable=informer.unreadable,
             publishers=tables,
-            calls={**coordinator.guard(requests.calls), **of_encryption.calls},
+            calls={**coordinator.guard_calls(requests.calls), **of_encryption.calls},
             loops={"informer": informer.run},
             leader_loops={
                 "heartbeats": heartbeats.run,
                 "collection": collection.run,
-                "pools": lambda: keep_pools(etcd, keys, cache),
-                "pool objects": PoolObjects(etcd, keys, cache).run,
+                "pools": lambda: restore_pools(etcd, keys, cache),
+                "pool objects": PoolObjectSync(etcd, keys, cache).run,
                 "recovery": partial(coordinator.run, pauses),
                 "orphans": orphans.run,
                 "encryption": encryption.run,
@@ -99,7 +99,7 @@ async def run(config: Config) -> None:
         await owner.run()
 
 
-def _measure(metrics: Metrics, cache: IpamCache) -> None:
+def _register_metrics(metrics: Metrics, cache: IpamCache) -> None:
     metrics.gauges("cilium_nodes_all_num", "nodes registered", lambda: [({}, len(cache.nodes))])
     metrics.gauge("nodes_stale", "nodes whose agents have stopped sending heartbeats", lambda: len(cache.stale))
 

@@ -19,19 +19,19 @@ from cilia.contracts.node_labels import NodeLabels
 from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.service_objects import ServiceObject
 from cilia.contracts.tables import NODES, POOLS, STALE_NODES, Node, Pool, Staleness
-from cilia.owner.cache import RowChange
-from cilia.owner.pod_pools import check_stored
-from cilia.owner.survivors import Survivors
+from cilia.replica.cache import RowChange
+from cilia.replica.live_rows import LiveRows
+from cilia.replica.pod_pools import check_stored
 from services.ipam.encryption.cache import EncryptionCache
 from services.ipam.errors import NoSuchPool
 from services.ipam.pools import AddressPool
 
-_NODE: Final = msgspec.json.Decoder(Node)
-_NODE_LABELS: Final = msgspec.json.Decoder(NodeLabels)
-_POOL: Final = msgspec.json.Decoder(Pool)
-_BLOCK: Final = msgspec.json.Decoder(Block)
-_STALENESS: Final = msgspec.json.Decoder(Staleness)
-_FORMER_GRANT: Final = msgspec.json.Decoder(FormerGrant)
+_NODE_DECODER: Final = msgspec.json.Decoder(Node)
+_NODE_LABELS_DECODER: Final = msgspec.json.Decoder(NodeLabels)
+_POOL_DECODER: Final = msgspec.json.Decoder(Pool)
+_BLOCK_DECODER: Final = msgspec.json.Decoder(Block)
+_STALENESS_DECODER: Final = msgspec.json.Decoder(Staleness)
+_PREVIOUS_GRANT: Final = msgspec.json.Decoder(FormerGrant)
 
 
 Change = RowChange[Any, Any]
@@ -43,7 +43,7 @@ def read_node(value: bytes) -> Node:
     Raises:
         ValueError, msgspec.DecodeError: The value is not a node, or has an invalid address.
     """
-    row = _NODE.decode(value)
+    row = _NODE_DECODER.decode(value)
     for address in (row.ipv4, row.ipv6, *row.gateways, *row.addresses):
         ip_address(address or row.ipv4)
     return row
@@ -59,14 +59,14 @@ def _read_pool_object(name: str, value: bytes) -> PodPoolSpec:
     return spec
 
 
-class Mark(NamedTuple):
+class StaleMark(NamedTuple):
     """Mark of a stale node, and the revision that wrote it."""
 
     row: Staleness
     revision: Revision
 
 
-class Memory(NamedTuple):
+class LastGrant(NamedTuple):
     """The record of a node's most recent blocks, and the revision that wrote it."""
 
     row: FormerGrant
@@ -99,9 +99,9 @@ class IpamCache:
         """Each pool as etcd stores it, so that a grant can require that it has not changed."""
         self._blocks: dict[str, Block] = {}
         self._taken: dict[str, set[str]] = {}
-        self.former_grants: dict[NodeName, Memory] = {}
+        self.former_grants: dict[NodeName, LastGrant] = {}
         """The most recent blocks of each node, including removed nodes."""
-        self.stale: dict[NodeName, Mark] = {}
+        self.stale: dict[NodeName, StaleMark] = {}
         """Nodes whose agents have stopped sending heartbeats."""
         self.node_labels: dict[NodeName, NodeLabels] = {}
         """Labels of the Kubernetes Nodes."""
@@ -126,13 +126,13 @@ class IpamCache:
         return ()
 
     @property
-    def survivors(self) -> Survivors:
+    def survivors(self) -> LiveRows:
         """Nodes, labels, blocks, pools and the encryption plan, which a restore must not undo."""
         keys = self._keys
         prefixes = (keys.nodes, keys.pools, keys.blocks, keys.former_grants, keys.node_labels, keys.encryption)
-        return Survivors(prefixes, self._surviving_rows)
+        return LiveRows(prefixes, self._rows_to_restore)
 
-    def _surviving_rows(self) -> dict[str, bytes]:
+    def _rows_to_restore(self) -> dict[str, bytes]:
         rows = {
             **{self._keys.node(name): node for name, node in self.nodes.items()},
             **{self._keys.pool(name): pool.row for name, pool in self.pools.items()},
@@ -157,7 +157,7 @@ class IpamCache:
         """The granted blocks."""
         return self._blocks.values()
 
-    def taken(self, pool: str) -> frozenset[str]:
+    def granted_blocks(self, pool: str) -> frozenset[str]:
         """Return the granted blocks of a pool."""
         return frozenset(self._taken.get(pool, ()))
 
@@ -175,11 +175,11 @@ class IpamCache:
         """Return the etcd key of a block of any pool."""
         return self._keys.block(self.require_pool_of(cidr), cidr)
 
-    def is_for_pods(self, address: str) -> bool:
+    def is_pod_address(self, address: str) -> bool:
         """Return True if an address is in a pod pool and is not excluded."""
         return any(pool.block_of(address) and not pool.excludes(address) for pool in self.pools.values())
 
-    def regainable(self, node: NodeName, claimed: Iterable[str] = ()) -> tuple[str, ...]:
+    def reclaimable_blocks(self, node: NodeName, claimed: Iterable[str] = ()) -> tuple[str, ...]:
         """Return the blocks that a returning node can get back.
 
         These are its previous blocks in their original order, and then the ``claimed`` blocks,
@@ -188,9 +188,9 @@ class IpamCache:
         """
         memory = self.former_grants.get(node)
         previous = dict.fromkeys((*(memory.row.cidrs if memory else ()), *claimed))
-        return tuple(cidr for cidr in previous if self.holder(cidr) in (None, node))
+        return tuple(cidr for cidr in previous if self.block_owner(cidr) in (None, node))
 
-    def holder(self, cidr: str) -> NodeName | None:
+    def block_owner(self, cidr: str) -> NodeName | None:
         """Return a block's node; None if the block is free, and an empty name if it is in no
         pool.
         """
@@ -200,7 +200,7 @@ class IpamCache:
         block = self._blocks.get(self._keys.block(pool, cidr))
         return block.node if block else None
 
-    def remembered(self, node: NodeName) -> set[str]:
+    def blocks_of_absent_nodes(self, node: NodeName) -> set[str]:
         """Return the blocks that absent nodes other than ``node`` had."""
         absent = (each.row for other, each in self.former_grants.items() if other not in self.nodes and other != node)
         return {cidr for row in absent for cidr in row.cidrs}
@@ -215,24 +215,24 @@ class IpamCache:
             self.nodes[node.name] = node
             return (RowChange(NODES, node.name, node),)
         if key.startswith(keys.pools):
-            name, row = key.removeprefix(keys.pools), _POOL.decode(value)
+            name, row = key.removeprefix(keys.pools), _POOL_DECODER.decode(value)
             self.pools[name] = self._known_pools[name] = AddressPool.from_row(name, row)
             self.pool_values[name] = value
             self.pools_changed.set()
             return (RowChange(POOLS, name, row),)
         if key.startswith(keys.stale):
-            silent, mark = NodeName(key.removeprefix(keys.stale)), _STALENESS.decode(value)
-            self.stale[silent] = Mark(mark, revision)
+            silent, mark = NodeName(key.removeprefix(keys.stale)), _STALENESS_DECODER.decode(value)
+            self.stale[silent] = StaleMark(mark, revision)
             return (RowChange(STALE_NODES, silent, mark),)
         if key.startswith(keys.blocks):
-            block = _BLOCK.decode(value)
+            block = _BLOCK_DECODER.decode(value)
             self._blocks[key] = block
             self._taken.setdefault(block.pool, set()).add(block.cidr)
         elif key.startswith(keys.former_grants):
             name = NodeName(key.removeprefix(keys.former_grants))
-            self.former_grants[name] = Memory(_FORMER_GRANT.decode(value), revision)
+            self.former_grants[name] = LastGrant(_PREVIOUS_GRANT.decode(value), revision)
         elif key.startswith(keys.node_labels):
-            self.node_labels[NodeName(key.removeprefix(keys.node_labels))] = _NODE_LABELS.decode(value)
+            self.node_labels[NodeName(key.removeprefix(keys.node_labels))] = _NODE_LABELS_DECODER.decode(value)
         elif key.startswith(keys.remotes):
             self.remotes[key] = msgspec.json.decode(value, type=Remote).membership
             self.encryption.changed.set()

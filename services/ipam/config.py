@@ -4,10 +4,10 @@ from typing import ClassVar, Literal
 
 from cilia.contracts.encryption import DEFAULT_PORT
 from cilia.errors import BadConfig
-from cilia.owner.config import OwnerConfig
+from cilia.replica.config import ReplicaConfig
 
 
-class Config(OwnerConfig, frozen=True, kw_only=True):
+class Config(ReplicaConfig, frozen=True, kw_only=True):
     """The ipam component registers nodes and grants them blocks of pod addresses."""
 
     OLD_NAMES: ClassVar[dict[str, str]] = {"lease_seconds": "stale_seconds"}
@@ -47,7 +47,7 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
     """
 
     def __post_init__(self) -> None:
-        OwnerConfig.__post_init__(self)
+        ReplicaConfig.__post_init__(self)
         self.require_positive("stale_seconds")
         if not 0 < self.wireguard_port < 0xFFFF:
             raise BadConfig("wireguard_port", self.wireguard_port, reason="must be 1 to 65534")

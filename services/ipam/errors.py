@@ -4,13 +4,13 @@
 
     Refused                 (cilia.errors)
     +-- PoolExhausted       no free block
-    +-- ShareExhausted      the node has reached its quota of the pool
+    +-- BlockQuotaExceeded      the node has reached its quota of the pool
     +-- NoSuchPool
     +-- WrongFamily         the pool has the wrong address family
     +-- NodeConflict        the name belongs to another machine
     +-- NoSuchNode
-    +-- NodeLives           the node to be removed still sends heartbeats
-    +-- BlockNotHeld        the node returns a block that it does not own
+    +-- NodeStillAlive           the node to be removed still sends heartbeats
+    +-- BlockNotOwned        the node returns a block that it does not own
     +-- BlockInUse          the node returns a block that a pod still uses
     +-- BlockTaken          the block that Kubernetes assigned still belongs to another node
     +-- AddressNotFree      the address is not allocatable, or is in another node's block
@@ -37,7 +37,7 @@ class PoolExhausted(Refused):
         super().__init__(Problem(ProblemCode.EXHAUSTED, text, field="pool", value=pool))
 
 
-class ShareExhausted(Refused):
+class BlockQuotaExceeded(Refused):
     """A node has reached the per-node limit of blocks from a pool."""
 
     def __init__(self, *, node: NodeName, pool: str, share: int) -> None:
@@ -88,7 +88,7 @@ class NoSuchNode(Refused):
         super().__init__(Problem(ProblemCode.NOT_FOUND, f"there is no node {node!r}", field="node", value=node))
 
 
-class NodeLives(Refused):
+class NodeStillAlive(Refused):
     """A node that is to be removed is not stale."""
 
     def __init__(self, node: NodeName) -> None:
@@ -96,7 +96,7 @@ class NodeLives(Refused):
         super().__init__(Problem(ProblemCode.CONFLICT, text, field="node", value=node))
 
 
-class BlockNotHeld(Refused):
+class BlockNotOwned(Refused):
     """A node tried to release a block that it does not own."""
 
     def __init__(self, node: NodeName, cidr: str) -> None:

@@ -30,25 +30,25 @@ from services.ipam.errors import (
     AddressNotFree,
     BadField,
     BlockInUse,
-    BlockNotHeld,
+    BlockNotOwned,
+    BlockQuotaExceeded,
     BlockTaken,
     NodeConflict,
     NoSuchNode,
     NoSuchPool,
     PodsNotHeld,
     PoolExhausted,
-    ShareExhausted,
     WrongFamily,
 )
 from services.ipam.pools import AddressPool, check_assigned, choose_block
 
 T = TypeVar("T")
 ATTEMPTS: Final = 20
-FIRST_PAUSE_SECONDS: Final = 0.002
-MAX_PAUSE_SECONDS: Final = 0.1
+FIRST_BACKOFF_SECONDS: Final = 0.002
+MAX_BACKOFF_SECONDS: Final = 0.1
 
 _NODE: Final = msgspec.json.Decoder(Node)
-_ENDPOINT: Final = msgspec.json.Decoder(Endpoint)
+_ENDPOINT_DECODER: Final = msgspec.json.Decoder(Endpoint)
 
 
 class Registration(NamedTuple):
@@ -60,7 +60,7 @@ class Registration(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Grants:
+class BlockAllocator:
     """Carries out registrations and grants."""
 
     etcd: Etcd
@@ -82,7 +82,7 @@ class Grants:
             TooContended, Unavailable: The caller should retry.
         """
         for field, address in (("ipv4", request.ipv4), ("ipv6", request.ipv6)):
-            if address and self.cache.is_for_pods(address):
+            if address and self.cache.is_pod_address(address):
                 raise BadField(field, address, "a node address must not be inside a pod address pool")
         if request.assigned:
             check_assigned(request.assigned, self._pools_of(request))
@@ -90,10 +90,10 @@ class Grants:
 
         async def attempt(found: Registration | None) -> Registration | None:
             if found is None:
-                return await self._enter(request, lost)
+                return await self._register_new(request, lost)
             if found.row.ipv4 != request.ipv4 and found.incarnation != request.incarnation:
                 raise NodeConflict(request.name, held_by=found.row.ipv4, claimed_by=request.ipv4)
-            return await self._return(found, request, lost)
+            return await self._register_again(found, request, lost)
 
         return await self._retry(request.name, attempt, f"register node {request.name}")
 
@@ -104,13 +104,13 @@ class Grants:
             return None
         return Registration(_NODE.decode(found.value), Incarnation(found.create_revision), Revision(found.mod_revision))
 
-    async def grow(self, request: GrowBlocks) -> Granted:
+    async def grant_block(self, request: GrowBlocks) -> Granted:
         """Grant a node another block, or repeat an earlier grant that the node has not received.
 
         Raises:
             NotRegistered: The incarnation is outdated.
             AddressNotFree: The requested address cannot be allocated to this node.
-            ShareExhausted: The node has reached its limit of blocks.
+            BlockQuotaExceeded: The node has reached its limit of blocks.
             NoSuchPool, PoolExhausted, TooContended, Unavailable: See :meth:`register`.
         """
         node, incarnation = request.node, request.incarnation
@@ -119,20 +119,20 @@ class Grants:
         async def attempt(found: Registration | None) -> Granted | None:
             if found is None or found.incarnation != incarnation:
                 raise NotRegistered(node, incarnation)
-            unreported = self._unreported(found.row, request)
+            unreported = self._unreported_block(found.row, request)
             if unreported:
                 return Granted(unreported, found.revision)
-            cidr = self._block_with(request.address, lost) or self._choose(request.pool, node, lost)
-            if not self._within_share(found.row.pod_cidrs, (cidr,)):
+            cidr = self._block_containing(request.address, lost) or self._choose_block(request.pool, node, lost)
+            if not self._within_quota(found.row.pod_cidrs, (cidr,)):
                 pool = self._pool(self.cache.require_pool_of(cidr))
-                raise ShareExhausted(node=node, pool=pool.name, share=pool.share)
+                raise BlockQuotaExceeded(node=node, pool=pool.name, share=pool.block_quota)
             row = msgspec.structs.replace(found.row, pod_cidrs=(*found.row.pod_cidrs, cidr))
             revision = await self._write(row, modified=found.revision, granted=(cidr,), lost=lost)
             return None if revision is None else Granted(cidr, revision)
 
         return await self._retry(node, attempt, f"allocate another block to node {node}")
 
-    async def tell_addresses(self, node: NodeName, incarnation: Incarnation, addresses: tuple[str, ...]) -> Revision:
+    async def store_addresses(self, node: NodeName, incarnation: Incarnation, addresses: tuple[str, ...]) -> Revision:
         """Store the addresses of a node's devices. An unchanged row is not written.
 
         Addresses in pod pools are ignored, because the node could use them to capture pod traffic.
@@ -141,7 +141,7 @@ class Grants:
             NotRegistered: The incarnation is outdated.
             TooContended, Unavailable: The caller should retry.
         """
-        own = tuple(address for address in addresses if not self.cache.is_for_pods(address))
+        own = tuple(address for address in addresses if not self.cache.is_pod_address(address))
         return await self.update(node, incarnation, lambda row: msgspec.structs.replace(row, addresses=own))
 
     async def update(self, node: NodeName, incarnation: Incarnation, change: Callable[[Node], Node]) -> Revision:
@@ -176,11 +176,11 @@ class Grants:
 
         return await self._retry(node, attempt, f"update the drain state of node {node}")
 
-    async def shrink(self, node: NodeName, cidr: str) -> Revision:
+    async def release_block(self, node: NodeName, cidr: str) -> Revision:
         """Release one of a node's blocks, provided that no endpoint has an address in it.
 
         Raises:
-            BlockNotHeld: The node does not own the block.
+            BlockNotOwned: The node does not own the block.
             BlockInUse: A pod has an address in the block.
             TooContended, Unavailable: The caller should retry.
         """
@@ -188,26 +188,26 @@ class Grants:
 
         async def attempt(found: Registration | None) -> Revision | None:
             if found is None or cidr not in found.row.pod_cidrs:
-                raise BlockNotHeld(node, cidr)
+                raise BlockNotOwned(node, cidr)
             records, at = await self.etcd.range(endpoints)
-            _check_unused(cidr, (_ENDPOINT.decode(record.value) for record in records))
+            _check_unused(cidr, (_ENDPOINT_DECODER.decode(record.value) for record in records))
             row = msgspec.structs.replace(found.row, pod_cidrs=tuple(c for c in found.row.pod_cidrs if c != cidr))
             no_new_pod = unchanged_prefix(endpoints, at)
             return await self._write(row, modified=found.revision, returned=(cidr,), conditions=(no_new_pod,))
 
         return await self._retry(node, attempt, f"release block {cidr} of node {node}")
 
-    async def _enter(self, request: RegisterNode, lost: set[str]) -> Registration | None:
+    async def _register_new(self, request: RegisterNode, lost: set[str]) -> Registration | None:
         """Register a node that has no row; None if another registration or grant came first."""
         if request.has_unheld_pods:
             raise PodsNotHeld(request.name)
-        cidrs = self._further(request, (), lost)
+        cidrs = self._additional_blocks(request, (), lost)
         row = Node(request.name, request.ipv4, request.ipv6, request.labels, cidrs, has_envoy=request.has_envoy)
         row = msgspec.structs.replace(row, in_kubernetes=request.in_kubernetes, routing=request.routing)
         revision = await self._write(row, modified=None, granted=cidrs, lost=lost)
         return None if revision is None else Registration(row, Incarnation(revision), revision)
 
-    async def _return(self, found: Registration, request: RegisterNode, lost: set[str]) -> Registration | None:
+    async def _register_again(self, found: Registration, request: RegisterNode, lost: set[str]) -> Registration | None:
         """Update a node that registers again, keeping its incarnation. None means: try again."""
         previous = found.row.pod_cidrs
         if request.assigned and (returned := [cidr for cidr in previous if cidr not in request.assigned]):
@@ -215,7 +215,7 @@ class Grants:
             row = msgspec.structs.replace(found.row, pod_cidrs=tuple(c for c in previous if c not in returned))
             await self._write(row, modified=found.revision, returned=returned)
             return None
-        granted = self._further(request, previous, lost)
+        granted = self._additional_blocks(request, previous, lost)
         cidrs = (*previous, *granted)
         row = msgspec.structs.replace(
             found.row,
@@ -274,14 +274,14 @@ class Grants:
             lost.update(cidr for cidr, key in blocks.items() if outcome.value(key) is not None)
         return None
 
-    def _further(self, request: RegisterNode, held: Sequence[str], lost: set[str]) -> tuple[str, ...]:
+    def _additional_blocks(self, request: RegisterNode, held: Sequence[str], lost: set[str]) -> tuple[str, ...]:
         """Return the blocks that a registration grants in addition to ``held``."""
         if not request.assigned:
-            regained = self._regainable(request, held, lost)
+            regained = self._reclaimable_blocks(request, held, lost)
             return (*regained, *self._choose_missing(request, (*held, *regained), lost))
         wanted = tuple(cidr for cidr in request.assigned if cidr not in held)
         for cidr in lost.intersection(wanted):
-            raise BlockTaken(cidr, self.cache.holder(cidr) or "")
+            raise BlockTaken(cidr, self.cache.block_owner(cidr) or "")
         return wanted
 
     def _pools_of(self, request: RegisterNode) -> tuple[AddressPool, ...]:
@@ -292,12 +292,12 @@ class Grants:
                 raise WrongFamily(field, name, version)
         return tuple(self._pool(name) for name, _ in wanted.values() if name)
 
-    def _regainable(self, request: RegisterNode, held: Sequence[str], lost: set[str]) -> tuple[str, ...]:
+    def _reclaimable_blocks(self, request: RegisterNode, held: Sequence[str], lost: set[str]) -> tuple[str, ...]:
         """Return a node's recorded or claimed previous blocks that are free and not in ``held``."""
-        known = self.cache.regainable(request.name, request.blocks)
-        return self._within_share(held, (cidr for cidr in known if cidr not in lost and cidr not in held))
+        known = self.cache.reclaimable_blocks(request.name, request.blocks)
+        return self._within_quota(held, (cidr for cidr in known if cidr not in lost and cidr not in held))
 
-    def _within_share(self, held: Sequence[str], wanted: Iterable[str]) -> tuple[str, ...]:
+    def _within_quota(self, held: Sequence[str], wanted: Iterable[str]) -> tuple[str, ...]:
         """Return the ``wanted`` blocks that fit within the per-node limit, in addition to
         ``held``.
         """
@@ -305,7 +305,7 @@ class Grants:
         for cidr in wanted:
             name = self.cache.require_pool_of(cidr)
             had[name] += 1
-            if had[name] <= self._pool(name).share:
+            if had[name] <= self._pool(name).block_quota:
                 found.append(cidr)
         return tuple(found)
 
@@ -314,13 +314,13 @@ class Grants:
         present = {self.cache.pool_of(cidr) for cidr in cidrs}
         missing = [pool.name for pool in self._pools_of(request) if pool.name not in present]
         try:
-            return tuple(self._choose(name, request.name, lost) for name in missing)
+            return tuple(self._choose_block(name, request.name, lost) for name in missing)
         except PoolExhausted:
             if not request.blocks:
                 raise
             return ()  # register without a block, so that the node learns that it lost its old blocks
 
-    def _unreported(self, row: Node, request: GrowBlocks) -> str | None:
+    def _unreported_block(self, row: Node, request: GrowBlocks) -> str | None:
         """Return a suitable block that the node already owns, but does not list in its request."""
         if request.blocks is None:
             return None
@@ -329,7 +329,7 @@ class Grants:
             return next((cidr for cidr in others if ip_address(request.address) in ip_network(cidr)), None)
         return next((cidr for cidr in others if self.cache.pool_of(cidr) == request.pool), None)
 
-    def _block_with(self, address: str, lost: set[str]) -> str | None:
+    def _block_containing(self, address: str, lost: set[str]) -> str | None:
         """Return the block that contains a requested address; None if no address is requested.
 
         Raises:
@@ -350,10 +350,10 @@ class Grants:
             )
         return cidr
 
-    def _choose(self, name: str, node: NodeName, lost: set[str]) -> str:
+    def _choose_block(self, name: str, node: NodeName, lost: set[str]) -> str:
         pool = self._pool(name)
-        taken = self.cache.taken(name) | lost
-        return choose_block(pool, node, taken=taken, remembered=self.cache.remembered(node))
+        taken = self.cache.granted_blocks(name) | lost
+        return choose_block(pool, node, taken=taken, remembered=self.cache.blocks_of_absent_nodes(node))
 
     def _pool(self, name: str, field: str = "pool") -> AddressPool:
         pool = self.cache.pools.get(name)
@@ -368,11 +368,11 @@ class Grants:
         self, node: NodeName, attempt: Callable[[Registration | None], Awaitable[T | None]], what: str
     ) -> T:
         """Call ``attempt`` with the node's current row. It returns None after a write conflict."""
-        backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS, self.random.uniform)
+        backoff = Backoff(FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS, self.random.uniform)
         for _ in range(ATTEMPTS):
             if (result := await attempt(await self.find(node))) is not None:
                 return result
-            await backoff.pause()
+            await backoff.sleep()
         raise TooContended(what, ATTEMPTS)
 
 

@@ -25,15 +25,15 @@ from cilia.errors import NotRegistered, Refused, Unavailable
 from cilia.kvstore import Compare, Etcd, Txn, absent, delete, present, put, unchanged
 from cilia.rpc.calls import Calls, serve_alone
 from services.ipam.cache import IpamCache
-from services.ipam.liveness import Dead, Fresh, Liveness, Stale
-from services.ipam.removal import Removal
+from services.ipam.liveness import ClearStale, Liveness, MarkStale, RemoveDead
+from services.ipam.removal import NodeRemover
 from services.ipam.summaries import Summaries
 
 log = logging.getLogger(__name__)
 
 CONCURRENCY: Final = 4096
 """Maximum number of concurrent heartbeats. After a bus outage, all agents send one at once."""
-MARKS_AT_ONCE: Final = 128
+MARKS_PER_BATCH: Final = 128
 """Number of stale marks that are written or deleted per batch. Thousands would block the loop."""
 
 
@@ -59,7 +59,7 @@ class Heartbeats:
     etcd: Etcd
     keys: Keys
     cache: IpamCache
-    removal: Removal
+    removal: NodeRemover
     leader_fence: Compare
     stale_seconds: float
     dead_seconds: float
@@ -82,11 +82,14 @@ class Heartbeats:
         self._members = {}
         self._builds = {}
         async with asyncio.TaskGroup() as group:
-            calls: Calls = {**IPAM_HEARTBEAT.handled_by(self.hear), **IPAM_SUMMARIES.handled_by(self._list_summaries)}
+            calls: Calls = {
+                **IPAM_HEARTBEAT.handled_by(self.receive),
+                **IPAM_SUMMARIES.handled_by(self._list_summaries),
+            }
             group.create_task(serve_alone(self.bus, "ipam", calls, concurrency=CONCURRENCY))
             group.create_task(self._watch())
 
-    async def hear(self, request: Heartbeat) -> Empty:
+    async def receive(self, request: Heartbeat) -> Empty:
         """Record a heartbeat.
 
         Raises:
@@ -95,8 +98,8 @@ class Heartbeats:
         name = request.node
         known = self._members.get(name) == request.incarnation and history_of(request.incarnation) == self.etcd.history
         if name not in self.cache.nodes or not known:
-            await self._verify(name, request.incarnation)
-        self._liveness.hear(name)
+            await self._verify_registration(name, request.incarnation)
+        self._liveness.record_heartbeat(name)
         self._builds[name] = request.build
         self._summaries.store(name, request.summaries, self.clock())
         return Empty()
@@ -108,7 +111,7 @@ class Heartbeats:
         """Group the registered nodes by the build in their latest heartbeat."""
         return group_by_build({name: self._builds.get(name, Build()) for name in self.cache.nodes})
 
-    async def _verify(self, name: NodeName, incarnation: Incarnation) -> None:
+    async def _verify_registration(self, name: NodeName, incarnation: Incarnation) -> None:
         """Check a registration in etcd, because the cache may not have it yet."""
         found = await self.etcd.get(self.keys.node(name))
         if found is None or found.create_revision != incarnation:
@@ -119,18 +122,18 @@ class Heartbeats:
         before = self.clock()
         while True:
             await asyncio.sleep(self._liveness.sweep_seconds)
-            answers = await self._bus_answers()
+            answers = await self._is_bus_reachable()
             now = self.clock()
             stale = self.cache.stale.keys()
             steps = self._liveness.sweep(tuple(self.cache.nodes), stale, now - before, bus_answers=answers)
             before = now
             self._forget_removed()
-            marks = [step for step in steps if not isinstance(step, Dead)]
+            marks = [step for step in steps if not isinstance(step, RemoveDead)]
             try:
-                for first in range(0, len(marks), MARKS_AT_ONCE):
-                    await self._write_marks(marks[first : first + MARKS_AT_ONCE])
+                for first in range(0, len(marks), MARKS_PER_BATCH):
+                    await self._write_marks(marks[first : first + MARKS_PER_BATCH])
                 for step in steps:
-                    if isinstance(step, Dead):
+                    if isinstance(step, RemoveDead):
                         await self._declare_dead(step)
             except (Unavailable, Refused) as error:  # the next sweep repeats these steps
                 log.warning("failed to record which nodes have stopped sending heartbeats, will retry: %s", error)
@@ -143,42 +146,42 @@ class Heartbeats:
             self._summaries.forget(name)
         self._missing = missing - self._missing
 
-    async def _bus_answers(self) -> bool:
+    async def _is_bus_reachable(self) -> bool:
         try:
             await self.bus.flush(timeout=self._liveness.sweep_seconds)
         except Unavailable:
             return False
         return True
 
-    async def _write_marks(self, steps: Sequence[Stale | Fresh]) -> None:
+    async def _write_marks(self, steps: Sequence[MarkStale | ClearStale]) -> None:
         """Write and delete stale marks concurrently, so that they are batched in few
         transactions.
         """
-        outcomes = await asyncio.gather(*(self.etcd.txn(self._mark(step)) for step in steps))
+        outcomes = await asyncio.gather(*(self.etcd.txn(self._write_stale_mark(step)) for step in steps))
         for step in (step for step, outcome in zip(steps, outcomes, strict=True) if outcome.succeeded):
             match step:
-                case Stale(node, seconds):
+                case MarkStale(node, seconds):
                     self.counters.fell_silent += 1
                     log.warning(
                         "node %s is stale: no heartbeat for %.0f s; keeping its blocks and endpoints", node, seconds
                     )
-                case Fresh(node):
+                case ClearStale(node):
                     self.counters.returned += 1
                     log.warning("node %s is sending heartbeats again", node)
 
-    def _mark(self, step: Stale | Fresh) -> Txn:
+    def _write_stale_mark(self, step: MarkStale | ClearStale) -> Txn:
         key = self.keys.stale_node(step.node)
         match step:
-            case Stale(node, seconds):
+            case MarkStale(node, seconds):
                 since_ns = self.wall_ns() - int(seconds * 1e9)
                 mark = put(key, msgspec.json.encode(Staleness(since_ns, self.dead_seconds)))
                 return Txn((self.leader_fence, present(self.keys.node(node)), absent(key)), (mark,))
-            case Fresh():
+            case ClearStale():
                 return Txn((self.leader_fence, present(key)), (delete(key),))
             case _:
                 assert_never(step)
 
-    async def _declare_dead(self, dead: Dead) -> None:
+    async def _declare_dead(self, dead: RemoveDead) -> None:
         mark = self.cache.stale.get(dead.node)
         if mark is None:
             return

@@ -14,16 +14,16 @@ from typing import Final
 
 from cilia.contracts.ids import NodeName
 
-SWEEPS: Final = 10
+SWEEPS_PER_TIMEOUT: Final = 10
 """Number of sweeps per ``stale_seconds``."""
-PAUSE: Final = 1 / 3
+STALL_FRACTION: Final = 1 / 3
 """Fraction of ``stale_seconds`` by which a sweep may be late before it counts as a process
 stall.
 """
 
 
 @dataclass(frozen=True, slots=True)
-class Stale:
+class MarkStale:
     """Instruction to mark a node as stale."""
 
     node: NodeName
@@ -31,25 +31,25 @@ class Stale:
 
 
 @dataclass(frozen=True, slots=True)
-class Fresh:
+class ClearStale:
     """Instruction to clear a node's stale mark, because its heartbeats have resumed."""
 
     node: NodeName
 
 
 @dataclass(frozen=True, slots=True)
-class Dead:
+class RemoveDead:
     """Instruction to remove a node."""
 
     node: NodeName
     silent_seconds: float
 
 
-Step = Stale | Fresh | Dead
+Step = MarkStale | ClearStale | RemoveDead
 
 
 @dataclass(slots=True)
-class Silence:
+class HeartbeatAge:
     """The time since a node's last heartbeat."""
 
     seconds: float = 0.0
@@ -65,21 +65,22 @@ class Liveness:
 
     Attributes:
         stale_seconds: Time without a heartbeat after which a node is stale.
-        dead_seconds: Value of ``Silence.counted_seconds`` at which a node is dead; 0 means never.
+        dead_seconds: Value of ``HeartbeatAge.counted_seconds`` at which a node is dead; 0 means
+            never.
     """
 
     stale_seconds: float
     dead_seconds: float
-    _silences: dict[NodeName, Silence] = field(default_factory=dict)
+    _silences: dict[NodeName, HeartbeatAge] = field(default_factory=dict)
 
     @property
     def sweep_seconds(self) -> float:
         """Time between two sweeps."""
-        return self.stale_seconds / SWEEPS
+        return self.stale_seconds / SWEEPS_PER_TIMEOUT
 
-    def hear(self, node: NodeName) -> None:
+    def record_heartbeat(self, node: NodeName) -> None:
         """Record a heartbeat."""
-        self._silences[node] = Silence(was_heard=True)
+        self._silences[node] = HeartbeatAge(was_heard=True)
 
     def sweep(
         self, nodes: Collection[NodeName], stale: Set[NodeName], seconds: float, *, bus_answers: bool
@@ -92,21 +93,21 @@ class Liveness:
             seconds: Time since the last sweep.
             bus_answers: Whether the bus was working during that time.
         """
-        if not bus_answers or seconds > self.sweep_seconds + self.stale_seconds * PAUSE:
-            self._silences = {name: Silence(was_heard=each.was_heard) for name, each in self._silences.items()}
+        if not bus_answers or seconds > self.sweep_seconds + self.stale_seconds * STALL_FRACTION:
+            self._silences = {name: HeartbeatAge(was_heard=each.was_heard) for name, each in self._silences.items()}
             seconds = 0.0
-        self._silences = {name: self._silences.get(name) or Silence() for name in nodes}
+        self._silences = {name: self._silences.get(name) or HeartbeatAge() for name in nodes}
         heard = sum(each.seconds < self.stale_seconds for each in self._silences.values())
         for each in self._silences.values():
             each.seconds += seconds
             each.counted_seconds += seconds if 2 * heard >= len(nodes) else 0.0
         return [step for name, each in self._silences.items() if (step := self._step(name, each, stale)) is not None]
 
-    def _step(self, name: NodeName, silence: Silence, stale: Set[NodeName]) -> Step | None:
+    def _step(self, name: NodeName, silence: HeartbeatAge, stale: Set[NodeName]) -> Step | None:
         if silence.seconds < self.stale_seconds:
-            return Fresh(name) if name in stale and silence.was_heard else None
+            return ClearStale(name) if name in stale and silence.was_heard else None
         if name not in stale:
-            return Stale(name, silence.seconds)
+            return MarkStale(name, silence.seconds)
         if self.dead_seconds and silence.counted_seconds >= self.dead_seconds:
-            return Dead(name, silence.seconds)
+            return RemoveDead(name, silence.seconds)
         return None

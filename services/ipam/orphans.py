@@ -19,8 +19,8 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Staleness
 from cilia.errors import Refused, Unavailable
 from cilia.kvstore import Etcd, Txn, absent, delete, put, unchanged
-from services.ipam.cache import IpamCache, Mark
-from services.ipam.removal import Removal
+from services.ipam.cache import IpamCache, StaleMark
+from services.ipam.removal import NodeRemover
 
 log = logging.getLogger(__name__)
 
@@ -33,7 +33,7 @@ ROUND_SECONDS: Final = 600.0
 
 
 @dataclass(slots=True)
-class Orphans:
+class OrphanCollector:
     """Reports and removes orphans. The leader runs it; two overlapping leaders are harmless.
 
     Attributes:
@@ -43,7 +43,7 @@ class Orphans:
     etcd: Etcd
     keys: Keys
     cache: IpamCache
-    removal: Removal
+    removal: NodeRemover
     dead_seconds: float
     wall_ns: Callable[[], int] = time.time_ns
     _rounds: dict[NodeName, int] = field(default_factory=dict)
@@ -72,7 +72,7 @@ class Orphans:
         for name, rounds in self._rounds.items():
             mark = self.cache.stale.get(name)
             if mark is None:
-                await self._announce(name)
+                await self._mark_orphan(name)
             elif self.dead_seconds and rounds > ROUNDS:
                 await self._remove(name, mark)
         for name, mark in list(self.cache.stale.items()):
@@ -80,13 +80,13 @@ class Orphans:
                 key = self.keys.stale_node(name)
                 await self.etcd.txn(Txn((absent(self.keys.node(name)), unchanged(key, mark.revision)), (delete(key),)))
 
-    async def _announce(self, name: NodeName) -> None:
+    async def _mark_orphan(self, name: NodeName) -> None:
         key = self.keys.stale_node(name)
         mark = put(key, msgspec.json.encode(Staleness(self.wall_ns(), self.dead_seconds)))
         if (await self.etcd.txn(Txn((absent(self.keys.node(name)), absent(key)), (mark,)))).succeeded:
             log.warning("found endpoints or address blocks of node %s, which is not registered", name)
 
-    async def _remove(self, name: NodeName, mark: Mark) -> None:
+    async def _remove(self, name: NodeName, mark: StaleMark) -> None:
         conditions = (absent(self.keys.node(name)), unchanged(self.keys.stale_node(name), mark.revision))
         if await self.removal.remove(name, conditions=conditions) is not None:
             log.warning("removed the endpoints and address blocks of node %s, which is not registered", name)

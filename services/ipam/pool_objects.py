@@ -15,7 +15,7 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Pool
 from cilia.kvstore import Etcd, Txn, absent, delete, put, unchanged_prefix
 from cilia.net.spans import Span
-from cilia.owner.pod_pools import AddressSpace, PoolConflict
+from cilia.replica.pod_pools import AddressSpace, PoolConflict
 from services.ipam.cache import IpamCache
 
 log = logging.getLogger(__name__)
@@ -25,7 +25,7 @@ RECHECK_SECONDS: Final = 10.0
 """Interval of the checks while a change waits for nodes to return blocks or addresses."""
 
 
-class PoolObjects:
+class PoolObjectSync:
     """Writer of the pools that objects define."""
 
     def __init__(self, etcd: Etcd, keys: Keys, state: IpamCache) -> None:
@@ -40,7 +40,7 @@ class PoolObjects:
     async def step(self) -> float | None:
         """Write the pools of one object; return the seconds after which another step is due."""
         rows, objects = {name: pool.row for name, pool in self._cache.pools.items()}, self._cache.pool_objects
-        space = AddressSpace(rows, cache(lambda: list(self._of_nodes())), self._cache.remotes.values())
+        space = AddressSpace(rows, cache(lambda: list(self._node_ranges())), self._cache.remotes.values())
         bindings = [row.binding for row in rows.values() if row.binding]
         conflicts = {}
         for name in sorted({*objects, *(each.name for each in bindings)}):
@@ -71,7 +71,7 @@ class PoolObjects:
         ]
         await self._etcd.txn(Txn(conditions, writes))
 
-    def _of_nodes(self) -> Iterator[tuple[str, Span]]:
+    def _node_ranges(self) -> Iterator[tuple[str, Span]]:
         yield from ((block.node, Span.of(block.cidr)) for block in self._cache.blocks)
         for node in self._cache.nodes.values():
             yield from ((node.name, Span.of(each)) for each in (node.ipv4, node.ipv6, *node.addresses) if each)

@@ -9,15 +9,15 @@ from typing import Final
 
 import msgspec
 
-from cilia.concurrency.tempo import wait_for_beat
+from cilia.concurrency.lease_timing import wait_for_tick
 from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import Remote
 from cilia.contracts.tables import Pool
 from cilia.errors import BadConfig, Unavailable
 from cilia.kvstore import Etcd, Txn, absent, put, unchanged_prefix
-from cilia.owner.unreadable import Unreadable
+from cilia.replica.unreadable import Unreadable
 from services.ipam.cache import IpamCache
-from services.ipam.pools import AddressPool, keep_back, parse_pools, refuse_overlaps
+from services.ipam.pools import AddressPool, parse_pools, refuse_overlaps, with_reservations
 from services.ipam.replacement import Replacement, release_blocks
 
 log = logging.getLogger(__name__)
@@ -26,7 +26,7 @@ DEFAULT_NAME: Final = "default"
 DEFAULT_POOL: Final = "default=10.244.0.0/16/24"
 OLD_DEFAULT_POOL: Final = "default=10.0.0.0/8/24"
 """The default of the releases 12a859c and 36902125."""
-LOOK_SECONDS: Final = 1.0
+POLL_SECONDS: Final = 1.0
 ATTEMPTS: Final = 10
 """Maximum number of attempts. An attempt only fails if another replica writes at the same time."""
 
@@ -59,14 +59,14 @@ async def store_pools(
         wanted = {
             name: _keep_binding(pool, stored.get(name)) for name, pool in wanted.items() if pool.row.is_configured
         }
-        wanted = keep_back(wanted, reserved=reserved, excluded=excluded)
+        wanted = with_reservations(wanted, reserved=reserved, excluded=excluded)
         changed = [pool for pool in wanted.values() if stored.get(pool.name) != pool]
         pools = stored | dict(wanted)
         refuse_overlaps(pools.values())
         if not changed:
             return
-        await _refuse_blocks_of_others(etcd, keys, pools)
-        await _refuse_networks_of_remotes(etcd, keys, changed, unreadable)
+        await _check_block_overlap(etcd, keys, pools)
+        await _check_remote_overlap(etcd, keys, changed, unreadable)
         replaced = [Replacement(old, new) for new in changed if (old := stored.get(new.name)) and not new.covers(old)]
         advice = "; stop the other ipam replicas while a pool is replaced" if replaced else ""
         if (release := await release_blocks(etcd, keys, replaced)) is None:
@@ -111,7 +111,7 @@ async def _implicit_pools(etcd: Etcd, keys: Keys, stored: Mapping[str, AddressPo
     raise BadConfig("pools", "", reason=reason)
 
 
-async def keep_pools(etcd: Etcd, keys: Keys, cache: IpamCache) -> None:
+async def restore_pools(etcd: Etcd, keys: Keys, cache: IpamCache) -> None:
     """Restore pools whose etcd keys were deleted, because nodes still own blocks in them.
 
     It runs until cancelled.
@@ -120,14 +120,14 @@ async def keep_pools(etcd: Etcd, keys: Keys, cache: IpamCache) -> None:
         Unavailable: etcd does not respond. The caller should restart this loop.
     """
     while True:
-        await wait_for_beat(LOOK_SECONDS)
+        await wait_for_tick(POLL_SECONDS)
         for name, pool in cache.lost_pools.items():
             key = keys.pool(name)
             if (await etcd.txn(Txn((absent(key),), (put(key, msgspec.json.encode(pool.row)),)))).succeeded:
                 log.warning("restored the missing etcd key of pool %s", pool)
 
 
-async def _refuse_blocks_of_others(etcd: Etcd, keys: Keys, pools: Mapping[str, AddressPool]) -> None:
+async def _check_block_overlap(etcd: Etcd, keys: Keys, pools: Mapping[str, AddressPool]) -> None:
     """Check that no pool overlaps the granted blocks of a pool whose etcd key was deleted.
 
     Raises:
@@ -146,9 +146,7 @@ async def _refuse_blocks_of_others(etcd: Etcd, keys: Keys, pools: Mapping[str, A
             raise BadConfig("pools", str(other), reason=reason)
 
 
-async def _refuse_networks_of_remotes(
-    etcd: Etcd, keys: Keys, pools: Collection[AddressPool], unreadable: Unreadable
-) -> None:
+async def _check_remote_overlap(etcd: Etcd, keys: Keys, pools: Collection[AddressPool], unreadable: Unreadable) -> None:
     """Check that no pool overlaps the pod or node networks of a remote cluster.
 
     Raises:

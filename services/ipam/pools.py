@@ -13,7 +13,7 @@ from cilia.contracts.names import is_label
 from cilia.contracts.tables import Pool, PoolBinding
 from cilia.errors import BadConfig
 from services.ipam.errors import BadField, PoolExhausted
-from services.ipam.ranges import BlockRange, Network, lies_in
+from services.ipam.ranges import BlockRange, Network, is_subnet_of
 
 SMALLEST_BLOCK_BITS: Final = 2
 """A block has at least four addresses: the network address, the gateway, and some for pods."""
@@ -21,7 +21,7 @@ MAX_NODE_ADDRESSES: Final = 4096
 """Maximum number of addresses that one node gets from a pool. This is more than its pods need, but
 keeps a compromised agent from taking the entire pool.
 """
-MIN_SHARE: Final = 16
+MIN_BLOCK_QUOTA: Final = 16
 """Number of blocks that a node may always get from a pool, regardless of their size."""
 
 
@@ -79,13 +79,13 @@ class AddressPool:
         return sum(each.blocks for each in self.ranges)
 
     @property
-    def share(self) -> int:
+    def block_quota(self) -> int:
         """The maximum number of blocks per node."""
-        return max(MIN_SHARE, MAX_NODE_ADDRESSES >> (self.networks[0].max_prefixlen - self.block_prefix))
+        return max(MIN_BLOCK_QUOTA, MAX_NODE_ADDRESSES >> (self.networks[0].max_prefixlen - self.block_prefix))
 
-    def offers(self, cidr: str) -> bool:
+    def is_allocatable(self, cidr: str) -> bool:
         """Return True if a block of this pool is eligible for automatic allocation."""
-        return any(each.offers(cidr) for each in self.ranges)
+        return any(each.is_allocatable(cidr) for each in self.ranges)
 
     def block_of(self, address: str) -> str | None:
         """Return the block that contains an address, or None if it is outside this pool."""
@@ -106,7 +106,7 @@ class AddressPool:
 
     def covers(self, other: "AddressPool") -> bool:
         """Return True if every block of ``other`` is also a block of this pool."""
-        is_inside = all(any(lies_in(each, own) for own in self.networks) for each in other.networks)
+        is_inside = all(any(is_subnet_of(each, own) for own in self.networks) for each in other.networks)
         return is_inside and self.block_prefix == other.block_prefix
 
     def __str__(self) -> str:
@@ -160,7 +160,7 @@ def check_assigned(cidrs: Sequence[str], pools: Sequence[AddressPool]) -> None:
         block = blocks[pool.version]
         if str(block) not in cidrs:
             raise BadField("podCIDRs", ",".join(cidrs), f"is not in canonical form; write it as {block}")
-        if not any(lies_in(block, network) for network in pool.networks):
+        if not any(is_subnet_of(block, network) for network in pool.networks):
             reason = f"is outside the pod address pool {pool}; the pool's network must match Kubernetes' --cluster-cidr"
             raise BadField("podCIDR", str(block), reason)
         if block.prefixlen != pool.block_prefix:
@@ -189,7 +189,7 @@ def parse_pools(texts: Sequence[str], *, field: str = "pools") -> Mapping[str, A
     return pools
 
 
-def keep_back(
+def with_reservations(
     pools: Mapping[str, AddressPool], *, reserved: Sequence[str], excluded: Sequence[str]
 ) -> Mapping[str, AddressPool]:
     """Return the pools with the given reserved and excluded networks (see :class:`Pool`).
@@ -213,7 +213,7 @@ def _by_pool(pools: Mapping[str, AddressPool], field: str, texts: Sequence[str])
         except ValueError as error:
             raise BadConfig(field, text, reason=str(error)) from error
         name = next(
-            (name for name, pool in pools.items() if any(lies_in(network, each) for each in pool.networks)), None
+            (name for name, pool in pools.items() if any(is_subnet_of(network, each) for each in pool.networks)), None
         )
         if name is None:
             reason = f"is not in any of {', '.join(str(each) for pool in pools.values() for each in pool.networks)}"

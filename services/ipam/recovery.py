@@ -19,14 +19,14 @@ from cilia.contracts.names import is_label
 from cilia.contracts.recovery import APPLIED, CLUSTER, DIRECTORY, KUBERNETES, NODE, ListSources, SkipSources, Sources
 from cilia.errors import Refused, Unavailable
 from cilia.kvstore import OutOfSpace
-from cilia.owner.barrier import Barrier, Recovering
-from cilia.owner.marks import Marks, Step
-from cilia.owner.mirror import OWNERS
+from cilia.replica.barrier import Barrier, Recovering
+from cilia.replica.marks import Marks, Step
+from cilia.replica.mirror import RESTORING_ROLES
 from cilia.rpc.calls import Calls, serve_alone
 from cilia.rpc.fanout import Fanout
-from cilia.rpc.pauses import Pauses
-from services.ipam.removal import Removal
-from services.ipam.roll_call import ANSWER_SECONDS, RollCall
+from cilia.rpc.stalls import StallDetector
+from services.ipam.recovery_poll import RESPONSE_SECONDS, RecoveryPoller
+from services.ipam.removal import NodeRemover
 
 log = logging.getLogger(__name__)
 
@@ -49,21 +49,21 @@ class Coordinator:
         dead_seconds: Time after which nodes are no longer awaited; 0 means never.
     """
 
-    def __init__(self, bus: Bus, barrier: Barrier, removal: Removal, dead_seconds: float) -> None:
+    def __init__(self, bus: Bus, barrier: Barrier, removal: NodeRemover, dead_seconds: float) -> None:
         self._bus, self._barrier, self._dead_seconds = bus, barrier, dead_seconds
         self._removal, self._cache = removal, removal.cache
         self._nodes: dict[str, str] = {}
         self._callers: set[NodeName] = set()
         """Nodes whose registration has to wait."""
 
-    def guard(self, calls: Calls) -> Calls:
+    def guard_calls(self, calls: Calls) -> Calls:
         """Return ipam's calls with those of the recovery, and with a guard on registrations."""
         register: Callable[[RegisterNode], Awaitable[Registered]] = calls[IPAM_REGISTER.name][1]
 
         async def register_in_turn(request: RegisterNode) -> Registered:
             self._check_registration(request)
-            is_held = self._barrier.is_held
-            if self._barrier.awaits(Step.REGISTERED):  # etcd may have lost the row, so the roll call decides
+            is_held = self._barrier.is_recovering
+            if self._barrier.is_before(Step.REGISTERED):  # etcd may have lost the row, so the roll call decides
                 request = replace(request, has_unheld_pods=False)
             return replace(await register(request), is_recovering=is_held)
 
@@ -71,15 +71,15 @@ class Coordinator:
 
     def awaited(self) -> dict[str, str]:
         """Return the first few sources that the recovery waits for, each with the reason."""
-        return dict([*self._awaited().items()][:MAX_SHOWN])
+        return dict([*self._awaited_sources().items()][:MAX_SHOWN])
 
-    async def run(self, pauses: Pauses) -> None:
+    async def run(self, pauses: StallDetector) -> None:
         """Lead each recovery. In between, tell the agents the sources whenever those change."""
         barrier, told = self._barrier, None
         async with asyncio.TaskGroup() as group:
             group.create_task(serve_alone(self._bus, "ipam", recovery.IPAM_SKIP.handled_by(self._skip), pauses=pauses))
             while True:
-                if barrier.marks.awaits(Step.RELEASED):
+                if barrier.marks.is_before(Step.RELEASED):
                     await self._recover(barrier.marks.history)
                     told = None
                 elif told != barrier.marks.sources:
@@ -89,15 +89,15 @@ class Coordinator:
                     fanout = Fanout(
                         self._bus, recovery.AGENT_RECOVERY_SOURCES, Sources(told, barrier.start_before(sys.maxsize))
                     )
-                    await fanout.ask(tuple(self._cache.nodes), ANSWER_SECONDS)
+                    await fanout.gather(tuple(self._cache.nodes), RESPONSE_SECONDS)
                 else:
                     await barrier.changed.wait()
 
     async def _recover(self, history: int) -> None:
-        barrier, clock, roll_call = self._barrier, asyncio.get_running_loop().time, RollCall(self._bus, history)
+        barrier, clock, roll_call = self._barrier, asyncio.get_running_loop().time, RecoveryPoller(self._bus, history)
         began, self._nodes = clock(), {}
         log.warning("etcd has lost data; nodes keep their maps until all sources have been read again")
-        while (marks := barrier.marks).history == history and marks.awaits(Step.RELEASED):
+        while (marks := barrier.marks).history == history and marks.is_before(Step.RELEASED):
             try:
                 if marks.has(Step.REGISTERED):
                     await self._advance(marks)
@@ -112,34 +112,34 @@ class Coordinator:
             )
         self._callers.clear()
 
-    async def _has_all_nodes(self, marks: Marks, roll_call: RollCall) -> bool:
+    async def _has_all_nodes(self, marks: Marks, roll_call: RecoveryPoller) -> bool:
         pending: dict[str, str] = {}
-        if not all(marks.has(Step.REWRITTEN, each) for each in OWNERS):
+        if not all(marks.has(Step.REWRITTEN, each) for each in RESTORING_ROLES):
             known = {*self._cache.nodes, *self._callers}
             pending = {NODE + node: reason for node, reason in (await roll_call.poll(known)).items()}
             pending |= {} if known else {ANY_NODE: "no agent has registered"}
         self._nodes = {name: reason for name, reason in pending.items() if not marks.has(Step.RETIRED, name)}
-        await self._expect(roll_call.sources)
+        await self._expect_sources(roll_call.sources)
         if any(each.in_kubernetes for each in self._cache.nodes.values()):  # an older importer leaves no mark
-            await self._expect([KUBERNETES])
+            await self._expect_sources([KUBERNETES])
         return not self._nodes
 
-    async def _remove_absent(self, marks: Marks, roll_call: RollCall) -> None:
+    async def _remove_absent(self, marks: Marks, roll_call: RecoveryPoller) -> None:
         """Remove the nodes that are gone, because the backup may lack pods that still run there."""
         nodes = tuple(self._cache.nodes)
         skipped = [each for each in nodes if marks.has(Step.RETIRED, NODE + each) or NODE + each in self._nodes]
-        for node in await roll_call.conclude(nodes, skipped):
+        for node in await roll_call.rejoin_nodes(nodes, skipped):
             log.warning("removing node %s: it is in the restored etcd, but its agent does not respond", node)
             await self._removal.remove(node)
 
-    async def _expect(self, sources: Iterable[str]) -> None:
+    async def _expect_sources(self, sources: Iterable[str]) -> None:
         marks = self._barrier.marks
         for name in sorted(set(sources).difference(marks.sources)):
             if not marks.has(Step.RETIRED, name):
                 await self._barrier.mark(marks.history, Step.AWAITED, name)
 
     async def _advance(self, marks: Marks) -> None:
-        unread = _unread(marks)
+        unread = _unread_sources(marks)
         if not marks.has(Step.IMPORTED):
             if all(name.startswith(CLUSTER) for name in unread):
                 await self._barrier.mark(marks.history, Step.IMPORTED)
@@ -147,13 +147,13 @@ class Coordinator:
             await self._barrier.mark(marks.history, Step.RELEASED)
             log.info("all sources have been read again; nodes receive updates")
 
-    def _awaited(self) -> dict[str, str]:
+    def _awaited_sources(self) -> dict[str, str]:
         marks = self._barrier.marks
-        return _unread(marks) | (self._nodes if marks.awaits(Step.REGISTERED) else {})
+        return _unread_sources(marks) | (self._nodes if marks.is_before(Step.REGISTERED) else {})
 
     def _check_registration(self, request: RegisterNode) -> None:
         """Keep a node from losing a block, or taking that of a node that has yet to register."""
-        if not self._barrier.awaits(Step.REGISTERED):
+        if not self._barrier.is_before(Step.REGISTERED):
             return
         if is_label(request.name):
             self._callers.add(request.name)
@@ -164,14 +164,14 @@ class Coordinator:
                 raise Unavailable(f"the pool of block {cidr}", "etcd has lost it; apply its CiliumPodIPPool again")
 
     async def _list(self, _: ListSources) -> Sources:
-        if not (self._barrier.is_held or self._barrier.marks.was_used):
+        if not (self._barrier.is_recovering or self._barrier.marks.was_used):
             with suppress(OutOfSpace):
                 await self._barrier.mark(self._barrier.marks.history, Step.USED)
-        return Sources(None if self._barrier.is_held else self._barrier.marks.sources)
+        return Sources(None if self._barrier.is_recovering else self._barrier.marks.sources)
 
     async def _skip(self, request: SkipSources) -> Empty:
         marks = self._barrier.marks
-        known = self._awaited() | dict.fromkeys(marks.sources)
+        known = self._awaited_sources() | dict.fromkeys(marks.sources)
         for name in request.names:
             if name not in known:
                 text = f"no source {name!r}; the sources are: {', '.join([*known][:MAX_SHOWN]) or 'none'}"
@@ -182,8 +182,8 @@ class Coordinator:
         return Empty()
 
 
-def _unread(marks: Marks) -> dict[str, str]:
+def _unread_sources(marks: Marks) -> dict[str, str]:
     names = (
-        name for name in marks.sources if marks.awaits(Step.READ, name) and not (name == APPLIED and marks.was_used)
+        name for name in marks.sources if marks.is_before(Step.READ, name) and not (name == APPLIED and marks.was_used)
     )
     return {name: _REASONS.get("".join(name.partition("/")[:2]), "it has not been read") for name in names}

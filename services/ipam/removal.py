@@ -17,21 +17,21 @@ from cilia.contracts.tables import Node
 from cilia.errors import TooContended
 from cilia.kvstore import Compare, Etcd, Record, Txn, absent, delete, delete_prefix, get, put, unchanged, value_is
 from services.ipam.cache import IpamCache
-from services.ipam.errors import NodeLives
+from services.ipam.errors import NodeStillAlive
 
 ATTEMPTS: Final = 20
-FIRST_PAUSE_SECONDS: Final = 0.002
-MAX_PAUSE_SECONDS: Final = 0.1
-BLOCKS_AT_ONCE: Final = 64
+FIRST_BACKOFF_SECONDS: Final = 0.002
+MAX_BACKOFF_SECONDS: Final = 0.1
+BLOCKS_PER_TXN: Final = 64
 """Maximum number of blocks that one transaction frees. A node with more needs several."""
 
-ANY: Final = Incarnation(0)
+ANY_INCARNATION: Final = Incarnation(0)
 
-_NODE: Final = msgspec.json.Decoder(Node)
+_NODE_DECODER: Final = msgspec.json.Decoder(Node)
 
 
 @dataclass(frozen=True, slots=True)
-class Removal:
+class NodeRemover:
     """Carries out removals."""
 
     etcd: Etcd
@@ -46,22 +46,22 @@ class Removal:
             incarnation: The registration to remove; 0 matches any.
 
         Raises:
-            NodeLives: ``only_stale`` is set, and the node is not stale.
+            NodeStillAlive: ``only_stale`` is set, and the node is not stale.
             TooContended, Unavailable: The caller should retry.
         """
         conditions: tuple[Compare, ...] = ()
         if only_stale:
             mark = await self.etcd.get(self.keys.stale_node(node))
             if mark is None and await self.etcd.get(self.keys.node(node)) is not None:
-                raise NodeLives(node)
+                raise NodeStillAlive(node)
             conditions = (unchanged(self.keys.stale_node(node), mark.mod_revision),) if mark is not None else ()
         removed = await self.remove(node, incarnation, conditions=conditions)
         if removed is None:
-            raise NodeLives(node)
+            raise NodeStillAlive(node)
         return Revision(await self.etcd.delete(self.keys.former_grant(node)))
 
     async def remove(
-        self, node: NodeName, incarnation: Incarnation = ANY, *, conditions: Sequence[Compare] = ()
+        self, node: NodeName, incarnation: Incarnation = ANY_INCARNATION, *, conditions: Sequence[Compare] = ()
     ) -> Revision | None:
         """Remove a node, or the orphaned data of a missing node (:mod:`services.ipam.orphans`).
 
@@ -73,25 +73,25 @@ class Removal:
         Raises:
             TooContended, Unavailable: The caller should retry.
         """
-        backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS, self.random.uniform)
+        backoff = Backoff(FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS, self.random.uniform)
         for _ in range(ATTEMPTS):
             found = await self.etcd.get(self.keys.node(node))
             if found is None:
                 return await self._remove_orphans(node, conditions)
-            if incarnation not in (ANY, found.create_revision):
+            if incarnation not in (ANY_INCARNATION, found.create_revision):
                 return Revision(found.create_revision)
             outcome = await self.etcd.txn(self._transaction(node, found, conditions))
             if not outcome.succeeded and outcome.value(self.keys.node(node)) == found.value:
                 return None
-            if outcome.succeeded and len(_NODE.decode(found.value).pod_cidrs) <= BLOCKS_AT_ONCE:
+            if outcome.succeeded and len(_NODE_DECODER.decode(found.value).pod_cidrs) <= BLOCKS_PER_TXN:
                 return Revision(outcome.revision)
             if not outcome.succeeded:
-                await backoff.pause()
+                await backoff.sleep()
         raise TooContended(f"remove node {node}", ATTEMPTS)
 
     def _transaction(self, node: NodeName, found: Record, conditions: Sequence[Compare]) -> Txn:
-        key, row = self.keys.node(node), _NODE.decode(found.value)
-        kept, freed = row.pod_cidrs[:-BLOCKS_AT_ONCE], row.pod_cidrs[-BLOCKS_AT_ONCE:]
+        key, row = self.keys.node(node), _NODE_DECODER.decode(found.value)
+        kept, freed = row.pod_cidrs[:-BLOCKS_PER_TXN], row.pod_cidrs[-BLOCKS_PER_TXN:]
         rest = msgspec.structs.replace(row, pod_cidrs=kept)
         own_keys = (key, self.keys.stale_node(node), self.keys.node_labels + node)
         ops = [

@@ -15,7 +15,7 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Endpoint, Node
 from cilia.errors import BadConfig
 from cilia.kvstore import Compare, Etcd, Op, Record, Txn, delete, delete_prefix, put, unchanged, unchanged_prefix
-from cilia.owner.unreadable import Unreadable
+from cilia.replica.unreadable import Unreadable
 from services.ipam.pools import AddressPool
 
 T = TypeVar("T")
@@ -31,7 +31,7 @@ class Replacement(NamedTuple):
     new: AddressPool
 
 
-class _Release(NamedTuple):
+class _BlockRelease(NamedTuple):
     """The writes that take one node's blocks, and the conditions under which they are safe."""
 
     conditions: tuple[Compare, ...]
@@ -57,7 +57,7 @@ async def release_blocks(etcd: Etcd, keys: Keys, replacements: Sequence[Replacem
     nodes = _decode(records, Node)
     endpoints = _decode((await etcd.range(keys.endpoints))[0], Endpoint)
     for each in replacements:
-        _refuse_pods(each, (endpoint for _, endpoint in endpoints), (node for _, node in nodes))
+        _check_no_pods(each, (endpoint for _, endpoint in endpoints), (node for _, node in nodes))
         _refuse_node_addresses(each.new, (node for _, node in nodes))
     releases = []
     for record, node in nodes:
@@ -66,7 +66,7 @@ async def release_blocks(etcd: Etcd, keys: Keys, replacements: Sequence[Replacem
             no_new_pod = unchanged_prefix(keys.endpoints_of(node.name), revision)
             conditions = (unchanged(record.key, record.mod_revision), no_new_pod)
             blocks = tuple(delete(keys.block(pool, cidr)) for cidr, pool in lost.items())
-            releases.append(_Release(conditions, put(record.key, msgspec.json.encode(row)), blocks))
+            releases.append(_BlockRelease(conditions, put(record.key, msgspec.json.encode(row)), blocks))
     atomic, early = releases[:MAX_ATOMIC_NODES], releases[MAX_ATOMIC_NODES:]
     for first in range(0, len(early), MAX_ATOMIC_NODES):
         batch = (Txn(each.conditions, (each.row, *each.blocks)) for each in early[first : first + MAX_ATOMIC_NODES])
@@ -92,7 +92,7 @@ def _decode(records: Iterable[Record], kind: type[T]) -> list[tuple[Record, T]]:
     return rows
 
 
-def _refuse_pods(replacement: Replacement, endpoints: Iterable[Endpoint], nodes: Iterable[Node]) -> None:
+def _check_no_pods(replacement: Replacement, endpoints: Iterable[Endpoint], nodes: Iterable[Node]) -> None:
     """Refuse the replacement if a pod has its address or its gateway in the old pool."""
     old, new = replacement
     with_gateway = {node.name for node in nodes if any(map(old.block_of, node.gateways))}

@@ -28,10 +28,10 @@ from cilia.rpc.calls import Calls
 from services.ipam.encryption.recovery import Recovery
 from services.ipam.encryption.store import PlanStore
 from services.ipam.errors import BadField
-from services.ipam.grants import Grants
+from services.ipam.grants import BlockAllocator
 from services.ipam.labels import store_labels
-from services.ipam.removal import Removal
-from services.ipam.usage import usages
+from services.ipam.removal import NodeRemover
+from services.ipam.usage import pool_usages
 
 _ROUTING: Final = re.compile(r"(native|vxlan:[0-9]{1,5})?")
 
@@ -40,8 +40,8 @@ _ROUTING: Final = re.compile(r"(native|vxlan:[0-9]{1,5})?")
 class Requests:
     """The request handlers that every replica serves. Only the leader handles heartbeats."""
 
-    grants: Grants
-    removal: Removal
+    grants: BlockAllocator
+    removal: NodeRemover
     stale_seconds: float
     recovery: Recovery | None = None
 
@@ -50,9 +50,9 @@ class Requests:
         """The request handlers by name, for :func:`cilia.rpc.calls.serve`."""
         return {
             **ipam.IPAM_REGISTER.handled_by(self.register),
-            **ipam.IPAM_GROW.handled_by(self.grow),
-            **ipam.IPAM_ADDRESSES.handled_by(self.tell_addresses),
-            **ipam.IPAM_SHRINK.handled_by(self.shrink),
+            **ipam.IPAM_GROW.handled_by(self.grant_block),
+            **ipam.IPAM_ADDRESSES.handled_by(self.store_addresses),
+            **ipam.IPAM_SHRINK.handled_by(self.release_block),
             **ipam.IPAM_UNREGISTER.handled_by(self.unregister),
             **ipam.IPAM_DRAIN.handled_by(self.drain),
             **ipam.IPAM_LABEL.handled_by(self.label),
@@ -82,14 +82,14 @@ class Requests:
         plan, _ = await PlanStore(self.grants.etcd, self.grants.keys).read()
         return Registered(registration.incarnation, self.stale_seconds, registration.row, registration.revision, plan)
 
-    async def grow(self, request: GrowBlocks) -> Granted:
+    async def grant_block(self, request: GrowBlocks) -> Granted:
         """Grant one more block."""
         _check_name("node", request.node)
         if request.address:
             _check_address("address", request.address)
-        return await self.grants.grow(request)
+        return await self.grants.grant_block(request)
 
-    async def tell_addresses(self, request: TellAddresses) -> Revised:
+    async def store_addresses(self, request: TellAddresses) -> Revised:
         """Store the addresses of a node's devices."""
         _check_name("node", request.node)
         if len(request.addresses) > MAX_NODE_ADDRESSES:
@@ -98,13 +98,13 @@ class Requests:
             )
         for address in request.addresses:
             _check_address("addresses", address)
-        return Revised(await self.grants.tell_addresses(request.node, request.incarnation, request.addresses))
+        return Revised(await self.grants.store_addresses(request.node, request.incarnation, request.addresses))
 
-    async def shrink(self, request: ShrinkBlocks) -> Revised:
+    async def release_block(self, request: ShrinkBlocks) -> Revised:
         """Release one of a node's blocks."""
         _check_name("node", request.node)
         _check_block("cidr", request.cidr)
-        return Revised(await self.grants.shrink(request.node, str(ip_network(request.cidr))))
+        return Revised(await self.grants.release_block(request.node, str(ip_network(request.cidr))))
 
     async def unregister(self, request: UnregisterNode) -> Revised:
         """Remove a node from the cluster."""
@@ -126,7 +126,7 @@ class Requests:
 
     async def usage(self, _: Empty) -> PoolUsages:
         """Return each pool's usage, and a forecast of when it will be exhausted."""
-        return PoolUsages(usages(self.grants.cache, time.time_ns()))
+        return PoolUsages(pool_usages(self.grants.cache, time.time_ns()))
 
 
 def _check_name(field: str, name: str) -> None:

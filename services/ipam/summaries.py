@@ -11,7 +11,7 @@ from msgspec import Raw
 from cilia.contracts.ids import NodeName
 from cilia.contracts.summaries import MAX_SUMMARY_BYTES, ListSummaries, SummarizedCall, SummaryPage
 
-OVERDUE_SHARE: Final = 0.4
+OVERDUE_FRACTION: Final = 0.4
 """Share of ``stale_seconds`` after which a heartbeat is overdue. Agents send one every third."""
 PAGE_BYTES: Final = 512 << 10
 """Half of the default ``max_payload`` of NATS."""
@@ -21,7 +21,7 @@ class Summaries:
     """The latest summaries of each node. Times are seconds of a monotonic clock."""
 
     def __init__(self, stale_seconds: float, now: float) -> None:
-        self._overdue_seconds = stale_seconds * OVERDUE_SHARE
+        self._overdue_seconds = stale_seconds * OVERDUE_FRACTION
         self._started = now
         self._heard: dict[NodeName, float] = {}
         self._by_call = {call: dict[NodeName, Raw]() for call in SummarizedCall}

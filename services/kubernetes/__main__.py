@@ -12,17 +12,17 @@ from typing import NoReturn
 from cilia.contracts.bgp import KUBERNETES_BGP_PASSWORDS
 from cilia.contracts.keys import Keys
 from cilia.diagnostics.metrics import Metrics
-from cilia.owner.resources import Resources, open_resources
-from cilia.owner.service import Owner
 from cilia.process.lifecycle import Loop, run_service
+from cilia.replica.resources import Resources, open_resources
+from cilia.replica.service import Replica
 from services.kubernetes.api.client import connect_api
 from services.kubernetes.api.resources import NODES
 from services.kubernetes.bgp_passwords import BgpPasswords
 from services.kubernetes.config import Config
 from services.kubernetes.definitions.subsystem import keep_registered
+from services.kubernetes.eligibility import LeaderEligibility
 from services.kubernetes.exports.flow_events import FlowEvents
 from services.kubernetes.exports.subsystem import Exports
-from services.kubernetes.fitness import Fitness
 from services.kubernetes.ignored import IgnoredObjects
 from services.kubernetes.imports.subsystem import Imports
 from services.kubernetes.node import read_node
@@ -30,7 +30,7 @@ from services.kubernetes.nodes.labels import wait_for_labels
 from services.kubernetes.nodes.subsystem import Nodes
 from services.kubernetes.policy_secrets import PolicySecrets
 from services.kubernetes.recovery import report_import
-from services.kubernetes.term import Work, while_leading
+from services.kubernetes.term import LeaderTask, while_leading
 from services.kubernetes.watches import Watches
 from services.kubernetes.workloads.subsystem import Workloads
 
@@ -40,11 +40,11 @@ async def run(config: Config) -> None:
     metrics, ready = Metrics(), asyncio.Event()
     async with connect_api(config.api) as client:
         watches = Watches(client, metrics)
-        fitness = Fitness(watches.ailment)
-        async with open_resources("kubernetes", config, unfit=fitness.unfit) as resources:
+        fitness = LeaderEligibility(watches.degraded_reason)
+        async with open_resources("kubernetes", config, unfit=fitness.why_ineligible) as resources:
             secrets = PolicySecrets(resources.bus, client, config.policy_secrets)
             imports = Imports(config, watches, metrics)
-            following, elected = _subsystems(config, resources, watches, secrets, metrics, imports=imports)
+            following, elected = _build_subsystems(config, resources, watches, secrets, metrics, imports=imports)
             ignored = IgnoredObjects(client, watches.kinds())
             elected["ignored objects"] = lambda _: ignored.run()
             elected["policy secrets"] = lambda _: secrets.run()
@@ -57,20 +57,20 @@ async def run(config: Config) -> None:
                 "etcd": lambda: _follow_etcd(resources, ready),
                 **{name: while_leading(resources, client, work) for name, work in elected.items()},
             }
-            owner = Owner(
+            owner = Replica(
                 resources=resources,
                 publishers=(),
                 calls=KUBERNETES_BGP_PASSWORDS.handled_by(passwords.get),
                 loops=loops,
                 ready=ready,
                 metrics=metrics,
-                ailment=watches.ailment,
+                ailment=watches.degraded_reason,
                 warnings=lambda: ignored.warnings + secrets.warnings + imports.warnings,
             )
             await owner.run()
 
 
-def _subsystems(
+def _build_subsystems(
     config: Config,
     resources: Resources,
     watches: Watches,
@@ -78,25 +78,25 @@ def _subsystems(
     metrics: Metrics,
     *,
     imports: Imports,
-) -> tuple[dict[str, Loop], dict[str, Work]]:
+) -> tuple[dict[str, Loop], dict[str, LeaderTask]]:
     """Build the subsystems. Return the loops that every replica runs, and the leader's work."""
     bus, keys, nodes = resources.bus, Keys(config.cluster), watches.watch(NODES, read_node)
     workloads = Workloads(bus, watches, nodes, metrics)
     members = Nodes(bus, nodes, retaint=config.retaint)
-    passes = imports.wait_for_pass, partial(wait_for_labels, keys, nodes), partial(secrets.wait_for_pass, keys)
-    following: dict[str, Loop] = {"rows": workloads.derive, **members.loops()}
-    elected: dict[str, Work] = {
+    passes = imports.wait_for_sync, partial(wait_for_labels, keys, nodes), partial(secrets.wait_for_sync, keys)
+    following: dict[str, Loop] = {"rows": workloads.sync_rows, **members.loops()}
+    elected: dict[str, LeaderTask] = {
         "definitions": keep_registered,
         "imports": imports.run,
-        "workloads": imports.behind_policies(workloads.publish),
-        "nodes": members.keep,
+        "workloads": imports.after_policy_import(workloads.publish),
+        "nodes": members.reconcile,
         "node labels": partial(members.send_labels, keys),
-        "recovery": partial(report_import, resources.mirror.barrier, watches.ailment, passes),
+        "recovery": partial(report_import, resources.mirror.barrier, watches.degraded_reason, passes),
     }
     if config.exports:
         exports = Exports(bus, watches, config, pods=workloads.pods, nodes=nodes, members=members.members)
         following |= exports.loops()
-        elected["exports"] = exports.keep
+        elected["exports"] = exports.reconcile
     if config.flow_events:
         elected["flow events"] = FlowEvents(workloads.pods.objects).run
     return following, elected

@@ -3,11 +3,11 @@
 from cilia.contracts.names import LABEL_IN_WORDS, is_label, is_subdomain
 from cilia.contracts.services import Algorithm, Forwarding
 from cilia.errors import BadConfig
-from cilia.owner.config import OwnerConfig
+from cilia.replica.config import ReplicaConfig
 from services.kubernetes.api.config import ApiConfig
 
 
-class Config(OwnerConfig, frozen=True, kw_only=True):
+class Config(ReplicaConfig, frozen=True, kw_only=True):
     """The kubernetes component imports objects from the API server and writes their status back."""
 
     api: ApiConfig = ApiConfig()
@@ -31,7 +31,7 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
     """Secrets that are imported if a policy names them: ``namespace/name`` or ``namespace/*``."""
 
     def __post_init__(self) -> None:
-        OwnerConfig.__post_init__(self)
+        ReplicaConfig.__post_init__(self)
         self.require_positive("exports_per_second")
         if not is_label(namespace := self.bgp_secrets_namespace):
             reason = f"is not a valid namespace: {LABEL_IN_WORDS}"

@@ -9,7 +9,7 @@ from typing import Final
 
 from cilia.concurrency.notify import Wakeup
 from cilia.errors import Unavailable
-from services.kubernetes.api.errors import Away, Conflict
+from services.kubernetes.api.errors import ApiUnreachable, Conflict
 from services.kubernetes.api.objects import Metadata
 from services.kubernetes.api.resources import EVENTS, Resource
 from services.kubernetes.api.writer import Writer
@@ -20,7 +20,7 @@ MAX_WAITING: Final = 1024
 MAX_MESSAGE_LENGTH: Final = 1024
 MAX_NAME_LENGTH: Final = 200
 """Maximum length of the object's name within an Event's name, which is limited to 253."""
-AWAY_SECONDS: Final = 2.0
+OUTAGE_RETRY_SECONDS: Final = 2.0
 
 
 class Events:
@@ -74,8 +74,8 @@ class Events:
             try:
                 with suppress(Conflict):
                     await self._api.create(EVENTS, body, key[0])
-            except Away:
-                await asyncio.sleep(AWAY_SECONDS)
+            except ApiUnreachable:
+                await asyncio.sleep(OUTAGE_RETRY_SECONDS)
                 self._waiting[key] = self._waiting.pop(key)
                 continue
             except Unavailable as error:  # such as a namespace that is being deleted

@@ -30,16 +30,16 @@ class _Group(Part, frozen=True):
     versions: tuple[_Version, ...] = ()
 
 
-class _Served(Part, frozen=True):
+class _ApiResource(Part, frozen=True):
     name: str
     kind: str
 
 
 class _Resources(Part, frozen=True):
-    resources: tuple[_Served, ...] = ()
+    resources: tuple[_ApiResource, ...] = ()
 
 
-class _Names(Part, frozen=True):
+class _ObjectList(Part, frozen=True):
     metadata: ListMetadata
     items: tuple[Object, ...] | None = None
 
@@ -78,7 +78,7 @@ class IgnoredObjects:
     async def _describe(self, resource: Resource) -> str:
         request = Request("GET", resource.path(), {"limit": MAX_NAMES}, accept=METADATA_ONLY % "List")
         try:
-            page = await self._client.call(request, _Names)
+            page = await self._client.call(request, _ObjectList)
         except NotFound:
             return ""
         except Rejected as error:

@@ -51,11 +51,11 @@ class _Annotated(Part, frozen=True):
     metadata: _Annotations
 
 
-_NODE: Final = msgspec.json.Decoder(Node)
-_ANNOTATED: Final = msgspec.json.Decoder(_Annotated)
+_NODE_DECODER: Final = msgspec.json.Decoder(Node)
+_ANNOTATED_DECODER: Final = msgspec.json.Decoder(_Annotated)
 
 
 def read_node(text: msgspec.Raw) -> Node:
     """Read a node. Its annotations are not kept, because they change often and have no effect."""
-    warn_of_annotations("Node", _ANNOTATED.decode(text).metadata.annotations)
-    return _NODE.decode(text)
+    warn_of_annotations("Node", _ANNOTATED_DECODER.decode(text).metadata.annotations)
+    return _NODE_DECODER.decode(text)

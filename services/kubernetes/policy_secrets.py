@@ -71,7 +71,7 @@ class PolicySecrets:
             self._beacon, self._watches, self._problems, self._invalid = None, {}, {}, {}
             await self._bus.unsubscribe(subscription)
 
-    async def wait_for_pass(self, keys: Keys, term: Term) -> None:
+    async def wait_for_sync(self, keys: Keys, term: Term) -> None:
         """Wait until the Secrets of the policies that etcd has now are imported."""
         records, _ = await term.etcd.range(keys.policies)
         if not any(b"secret" in each.value for each in records):  # older NATS permissions deny the list
@@ -105,7 +105,7 @@ class PolicySecrets:
         is_complete = all(each.complete.is_set() for each, _ in self._watches.values())
         for each in managed:
             try:
-                problems[each.name] = await self._copy(each)
+                problems[each.name] = await self._copy_secret(each)
             except (Refused, Unavailable) as error:
                 problems[each.name], is_complete = str(error), False
         if is_complete:
@@ -119,13 +119,13 @@ class PolicySecrets:
             self._invalid.pop(name, None)
         for name in names - self._watches.keys():
             reflector = self._secrets.reflector(name)
-            self._watches[name] = reflector, group.create_task(self._follow(reflector))
+            self._watches[name] = reflector, group.create_task(self._watch_secret(reflector))
 
-    async def _follow(self, reflector: Reflector[ApiSecret]) -> None:
+    async def _watch_secret(self, reflector: Reflector[ApiSecret]) -> None:
         with reflector.subscribe(lambda _: self._wakeup.set()):
             await reflector.run()
 
-    async def _copy(self, stored: SecretSummary) -> str:
+    async def _copy_secret(self, stored: SecretSummary) -> str:
         """Update or delete the copy of one Secret. Return why it is not imported, if it is not."""
         name = stored.name
         if name not in self._watches:

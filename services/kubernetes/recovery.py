@@ -6,8 +6,8 @@ from typing import Final
 
 from cilia.contracts.ids import history_of
 from cilia.contracts.recovery import KUBERNETES
-from cilia.owner.barrier import Barrier
-from cilia.owner.marks import Step
+from cilia.replica.barrier import Barrier
+from cilia.replica.marks import Step
 from services.kubernetes.term import Term
 
 POLL_SECONDS: Final = 0.1
@@ -25,7 +25,7 @@ async def report_import(
         passes: Each waits until one kind of state in etcd matches the watches.
     """
     await barrier.wait_for(Step.REGISTERED)  # labels and some rules are accepted only for known nodes
-    if barrier.is_held:
+    if barrier.is_recovering:
         while behind():  # noqa: ASYNC110 - the health of the watches has no event
             await asyncio.sleep(POLL_SECONDS)
         for wait_for_pass in passes:

@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterable
 from typing import Generic, TypeVar
 
 from cilia.bus import Bus
-from cilia.concurrency.pace import Pace
 from cilia.concurrency.split_dict import SplitDict
+from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.tables import Table
 from cilia.table.shard import Change
 from cilia.table.subscriber import ALL, TableSubscriber
@@ -45,20 +45,20 @@ class TableStore(Store[V], Generic[K, V]):
         async with asyncio.TaskGroup() as group:
             group.create_task(self._subscriber.run())
             await self._subscriber.wait_complete()
-            await self.take(self._subscriber.take_changes())
+            await self.apply_changes(self._subscriber.take_changes())
             self.complete.set()
             async for changes in self._subscriber.changes():
-                await self.take(changes)
+                await self.apply_changes(changes)
 
-    async def take(self, changes: Iterable[Change[K, V]]) -> None:
+    async def apply_changes(self, changes: Iterable[Change[K, V]]) -> None:
         """Apply changes of the table."""
-        pace = Pace()
+        pace = TimeSlice()
         for change in changes:
             for own, row in (*change.upserts.items(), *((each, None) for each in change.removes)):
-                self._take_row(own, row)
-                await pace.keep()
+                self._apply_row(own, row)
+                await pace.maybe_yield()
 
-    def _take_row(self, own: K, row: V | None) -> None:
+    def _apply_row(self, own: K, row: V | None) -> None:
         before, after = self._keys.take(own) or "", "" if row is None else self._key_of(own, row)
         for key in {before, after} - {""}:
             rows = tuple(each for each in self._rows.take(key) or () if each[0] != own)

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from cilia.bus import Bus
 from cilia.contracts.ids import Revision
 from cilia.kvstore import Etcd
-from cilia.owner.leadership import run_while_elected
-from cilia.owner.resources import Resources
 from cilia.process.lifecycle import Loop
+from cilia.replica.leadership import run_while_elected
+from cilia.replica.resources import Resources
 from services.kubernetes.api.client import Client
 from services.kubernetes.api.writer import Writer
 
@@ -31,11 +31,11 @@ class Term:
     api: Writer
 
 
-Work = Callable[[Term], Awaitable[None]]
+LeaderTask = Callable[[Term], Awaitable[None]]
 """The work of a subsystem. It runs until it is cancelled, and restarts after Unavailable."""
 
 
-def while_leading(resources: Resources, client: Client, work: Work) -> Loop:
+def while_leading(resources: Resources, client: Client, work: LeaderTask) -> Loop:
     """Return the loop that does a subsystem's work in each of this replica's terms."""
     election = resources.election
 

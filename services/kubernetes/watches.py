@@ -53,7 +53,7 @@ class Watches:
         """Return the loops to supervise."""
         return {f"watch of {name}": each.run for name, each in self._reflectors.items()}
 
-    def ailment(self) -> str:
+    def degraded_reason(self) -> str:
         """Return which kinds are behind the API server and why, or an empty text."""
         behind = [each for each in self._reflectors.values() if each.problem]
         if not behind:

@@ -12,7 +12,7 @@ from services.kubernetes.api.errors import Conflict
 
 log = logging.getLogger(__name__)
 
-FIRST_PAUSE_SECONDS: Final = 0.2
+FIRST_BACKOFF_SECONDS: Final = 0.2
 QUIET_SECONDS: Final = 10.0
 """Minimum interval between warnings, because all keys fail while a server is down."""
 
@@ -59,7 +59,7 @@ class WorkQueue:
             key = await self._queue.get()
             del self._waiting[key]
             self._taken.add(key)
-            self._note(key, is_done=await self._attempt(key))
+            self._record_result(key, is_done=await self._attempt(key))
             self._taken.remove(key)
             if key in self._waiting:
                 self._queue.put_nowait(key)
@@ -76,10 +76,10 @@ class WorkQueue:
                 log.warning("failed to update %s %s, will retry: %s", self._name, key, error)
         return False
 
-    def _note(self, key: str, *, is_done: bool) -> None:
+    def _record_result(self, key: str, *, is_done: bool) -> None:
         backoff, timer = self._retries.pop(key, (None, None))
         if timer is not None:
             timer.cancel()
         if not is_done:
-            backoff = backoff or Backoff(FIRST_PAUSE_SECONDS, self._max_delay_seconds)
+            backoff = backoff or Backoff(FIRST_BACKOFF_SECONDS, self._max_delay_seconds)
             self._retries[key] = backoff, self._loop.call_later(backoff.next_seconds(), self.add, key)

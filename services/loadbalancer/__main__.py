@@ -13,31 +13,31 @@ from cilia.contracts.history import LOADBALANCER_HISTORY
 from cilia.contracts.names import display_key
 from cilia.contracts.realisation import LOADBALANCER_WAIT
 from cilia.diagnostics.metrics import Metrics
-from cilia.owner.history import History
-from cilia.owner.resources import open_resources
-from cilia.owner.service import Owner
 from cilia.process.lifecycle import run_service
+from cilia.replica.history import History
+from cilia.replica.resources import open_resources
+from cilia.replica.service import Replica
 from services.loadbalancer.advertising.publication import NOT_PERMITTED
 from services.loadbalancer.changes.store import Store
 from services.loadbalancer.changes.warnings import MAX_WARNINGS
 from services.loadbalancer.config import Config
 from services.loadbalancer.informer import Informer
+from services.loadbalancer.maintenance import Maintenance
 from services.loadbalancer.requests import Requests
-from services.loadbalancer.state.records import OwnKeys
+from services.loadbalancer.state.records import LoadBalancerKeys
 from services.loadbalancer.tables.cache import Cache
-from services.loadbalancer.tables.demand import MAPS
-from services.loadbalancer.upkeep import Upkeep
+from services.loadbalancer.tables.entry_counts import MAPS
 from services.loadbalancer.waiter import Waiter
 
 
 async def run(config: Config) -> None:
     """Run the component until it is stopped."""
-    keys = OwnKeys(config.cluster)
+    keys = LoadBalancerKeys(config.cluster)
     async with open_resources("loadbalancer", config) as resources:
         informer = Informer(resources.bus, resources.etcd, keys, resources.mirror)
         store, waiter = Store(informer), Waiter(resources.bus, informer)
         history = History(resources.etcd, keys.service_revisions)
-        owner = Owner(
+        owner = Replica(
             resources=resources,
             unreadable=informer.cache.unreadable,
             publishers=informer.publishers,
@@ -52,11 +52,11 @@ async def run(config: Config) -> None:
                     resources.election, lambda: bool(informer.cache.advertising.specs)
                 ),
                 "waiter": waiter.run,
-                "history": lambda: history.prune_while(lambda: resources.election.leading),
+                "history": lambda: history.prune_while_leader(lambda: resources.election.leading),
             },
-            leader_loops={"upkeep": Upkeep(config, informer, store).run},
+            leader_loops={"upkeep": Maintenance(config, informer, store).run},
             ready=informer.ready,
-            metrics=_measure(informer.cache),
+            metrics=_register_metrics(informer.cache),
             warnings=lambda: tuple(islice(_warnings(informer), MAX_WARNINGS)),
         )
         await owner.run()
@@ -69,7 +69,7 @@ def _warnings(informer: Informer) -> Iterator[str]:
         yield from (f"{display_key(key)}: {each.message}" for each in conditions if each.is_problem)
 
 
-def _measure(cache: Cache) -> Metrics:
+def _register_metrics(cache: Cache) -> Metrics:
     metrics = Metrics()
     metrics.gauge("services", "Services in the cluster", lambda: len(cache.tables.services))
     metrics.gauge("services_pending", "Services that lack a LoadBalancer address", lambda: len(cache.catalog.pending))
@@ -84,7 +84,7 @@ def _measure(cache: Cache) -> Metrics:
         "upper estimate of the fill ratio of a node's fullest Service map",
         lambda: max(
             (own + remote) / each.max_entries
-            for each, own, remote in zip(MAPS, cache.tables.demand, cache.tables.quota.demand, strict=True)
+            for each, own, remote in zip(MAPS, cache.tables.demand, cache.tables.quota.required_entries, strict=True)
         ),
     )
     return metrics

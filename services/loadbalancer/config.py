@@ -3,10 +3,10 @@
 from ipaddress import ip_network
 
 from cilia.errors import check_setting
-from cilia.owner.config import OwnerConfig
+from cilia.replica.config import ReplicaConfig
 
 
-class Config(OwnerConfig, frozen=True, kw_only=True):
+class Config(ReplicaConfig, frozen=True, kw_only=True):
     """The loadbalancer component stores Services, allocates their addresses and publishes their
     backends.
     """

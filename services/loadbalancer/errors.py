@@ -25,13 +25,13 @@ class BadObject(Refused):
         super().__init__(Problem(self.code, text, field, str(value)))
 
 
-class Taken(BadObject):
+class ValueTaken(BadObject):
     """Another object already has the requested value."""
 
     code = ProblemCode.CONFLICT
 
 
-class Missing(BadObject):
+class ObjectMissing(BadObject):
     """The object, or an object that it refers to, does not exist."""
 
     code = ProblemCode.NOT_FOUND

@@ -12,18 +12,18 @@ from typing import Any, Final
 
 from cilia.bus import Bus
 from cilia.concurrency.notify import finishes_within
-from cilia.concurrency.pace import in_steps
+from cilia.concurrency.time_slice import run_sliced
 from cilia.contracts.ids import Revision
 from cilia.contracts.principals import Role
 from cilia.contracts.services import BACKENDS, SERVICES
 from cilia.kvstore import Changes, Etcd, Reset
-from cilia.owner.informer import BaseInformer, commit_step, install
-from cilia.owner.mirror import Mirror
+from cilia.replica.informer import BaseInformer, commit_step, install_tables
+from cilia.replica.mirror import Mirror
 from cilia.table.churn import ChurnPublisher
 from cilia.table.publisher import TablePublisher
 from cilia.table.reload import Reload
-from services.loadbalancer.advertising.publication import Publication
-from services.loadbalancer.state.records import OwnKeys
+from services.loadbalancer.advertising.publication import AnnouncementPublisher
+from services.loadbalancer.state.records import LoadBalancerKeys
 from services.loadbalancer.tables.cache import Cache
 
 WATCH_SECONDS: Final = 0.01
@@ -39,7 +39,7 @@ class Informer(BaseInformer):
 
     subject = Role.LOADBALANCER
 
-    def __init__(self, bus: Bus, etcd: Etcd, keys: OwnKeys, mirror: Mirror) -> None:
+    def __init__(self, bus: Bus, etcd: Etcd, keys: LoadBalancerKeys, mirror: Mirror) -> None:
         super().__init__()
         self.bus, self.etcd, self.keys, self._mirror = bus, etcd, keys, mirror
         self.cache = Cache(keys)
@@ -47,7 +47,7 @@ class Informer(BaseInformer):
             TablePublisher(bus, SERVICES),
             ChurnPublisher(bus, BACKENDS),
         )
-        self.publication = Publication(bus)
+        self.publication = AnnouncementPublisher(bus)
         self.barrier = mirror.barrier
         self.publication.guard(self.barrier)
         self.turn = asyncio.Lock()
@@ -74,17 +74,17 @@ class Informer(BaseInformer):
 
     async def _apply(self, step: Reset | Changes) -> None:
         async with self.turn:
-            await self._take(step)
+            await self._apply_step(step)
 
-    async def _take(self, step: Reset | Changes) -> None:
+    async def _apply_step(self, step: Reset | Changes) -> None:
         if isinstance(step, Reset):
-            await in_steps(self.cache.pods.drain())
-            await in_steps(self.cache.tables.drain())
+            await run_sliced(self.cache.pods.drain())
+            await run_sliced(self.cache.tables.drain())
             self.cache.clear()
         else:
             self.cache.heard_ns = time.time_ns()
-        difference = await in_steps(self.cache.fold(step.events))
-        advertised = await in_steps(self.cache.advertising.settle(difference.services))
+        difference = await run_sliced(self.cache.apply_events(step.events))
+        advertised = await run_sliced(self.cache.advertising.recompute(difference.services))
         advertised.conditions.update(self.cache.tables.conditions.take_changes())
         self.publication.commit(advertised, step, self._mirror.epoch)
         tables: tuple[dict[Any, Any], ...] = difference
@@ -94,5 +94,5 @@ class Informer(BaseInformer):
             return
         reloads = [Reload(publisher.changelog.table) for publisher in self.publishers]
         for publisher, reload, rows in zip(self.publishers, reloads, tables, strict=True):
-            await in_steps(reload.prepare(rows, publisher.changelog.rows))
-        await in_steps(install(self.publishers, reloads, step.revision, self._mirror.epoch))
+            await run_sliced(reload.prepare(rows, publisher.changelog.rows))
+        await run_sliced(install_tables(self.publishers, reloads, step.revision, self._mirror.epoch))

@@ -12,7 +12,7 @@ from msgspec.json import encode
 from msgspec.structs import replace
 
 from cilia.balancing.parse import KINDS, parse_objects
-from cilia.concurrency.pace import Steps, in_steps
+from cilia.concurrency.time_slice import Steps, run_sliced
 from cilia.contracts import loadbalancer
 from cilia.contracts.announcement_objects import ANNOUNCEMENT_KINDS
 from cilia.contracts.history import PolicyRevision
@@ -33,17 +33,17 @@ from cilia.contracts.services import BackendState
 from cilia.contracts.sharing import Sharing
 from cilia.errors import Refused
 from cilia.kvstore import OutOfSpace
-from cilia.owner.editions import require_known_kinds
-from cilia.owner.history import check_text
 from cilia.policy.errors import BadPolicy
+from cilia.replica.editions import require_known_kinds
+from cilia.replica.history import check_text
 from cilia.rpc.calls import Calls
 from services.loadbalancer.advertising.publication import NOT_PERMITTED
-from services.loadbalancer.changes.marks import is_stand_in, judge_health, plan_mark, plan_quarantines
+from services.loadbalancer.changes.marks import evaluate_health, plan_override, plan_quarantines, targets_stale_node
 from services.loadbalancer.changes.plan import OVERHEAD, plan_objects
 from services.loadbalancer.changes.store import Store
 from services.loadbalancer.changes.warnings import MAX_WARNINGS
 from services.loadbalancer.config import Config
-from services.loadbalancer.errors import Missing
+from services.loadbalancer.errors import ObjectMissing
 from services.loadbalancer.informer import Informer
 from services.loadbalancer.state.catalog import Catalog, key_of, pool_with
 from services.loadbalancer.state.readers import to_row
@@ -72,16 +72,16 @@ class Requests:
         return {
             **loadbalancer.LOADBALANCER_APPLY.handled_by(self.apply),
             **loadbalancer.LOADBALANCER_DELETE.handled_by(self.delete),
-            **loadbalancer.LOADBALANCER_MARK.handled_by(self.mark),
+            **loadbalancer.LOADBALANCER_MARK.handled_by(self.override_backend),
             **loadbalancer.LOADBALANCER_GET.handled_by(self.get),
-            **loadbalancer.LOADBALANCER_HEALTH.handled_by(self.health),
+            **loadbalancer.LOADBALANCER_HEALTH.handled_by(self.report_health),
         }
 
     async def apply(self, request: ApplyServices) -> ServicesChanged:
         """Parse the objects in the request, and store them atomically."""
-        cause = _cause("apply", request.author, request.message)
+        cause = _build_cause("apply", request.author, request.message)
         warnings: list[str] = []
-        read = partial(_read, request, cause.applied_ns, warnings.append)
+        read = partial(_parse_request, request, cause.applied_ns, warnings.append)
         objects = read() if len(request.text) <= SHORT_TEXT else await asyncio.to_thread(read)
         informer = self.informer
         await require_known_kinds(informer.bus, informer.barrier, informer.cache.catalog.objects, objects)
@@ -94,16 +94,16 @@ class Requests:
 
     async def delete(self, request: DeleteServices) -> ServicesChanged:
         """Delete objects atomically."""
-        cause = _cause("delete", request.author, request.message)
+        cause = _build_cause("delete", request.author, request.message)
         planner = partial(plan_objects, self.config, dict.fromkeys(request.keys), author=request.author)
         return await self.store.change(planner, cause, dry_run=request.dry_run, fence=request.fence)
 
-    async def mark(self, request: MarkBackend) -> ServicesChanged:
+    async def override_backend(self, request: MarkBackend) -> ServicesChanged:
         """Set a backend's state or weight."""
         check_text("backend", request.backend)
         words = ("mark", request.backend, request.state, "" if request.weight is None else f"weight {request.weight}")
-        cause = _cause(" ".join(filter(None, words)), request.author, "")
-        return await self.store.change(partial(plan_mark, self.informer.keys, request), cause)
+        cause = _build_cause(" ".join(filter(None, words)), request.author, "")
+        return await self.store.change(partial(plan_override, self.informer.keys, request), cause)
 
     async def get(self, request: GetObjects) -> ObjectsGot:
         """Return a Service with its slices, all pools, or a page of objects or of summaries."""
@@ -112,41 +112,41 @@ class Requests:
         async with self.informer.turn:
             catalog = self.informer.cache.catalog
             if request.sharing:
-                return await in_steps(_sharing(self.informer.cache, request))
+                return await run_sliced(_list_sharing(self.informer.cache, request))
             if request.kinds:
-                return await in_steps(_page(catalog, request))
+                return await run_sliced(_list_page(catalog, request))
             if not request.service:
-                return replace(await in_steps(_pools(catalog)), conditions=self.informer.cache.conditions)
+                return replace(await run_sliced(_list_pools(catalog)), conditions=self.informer.cache.conditions)
             if redirect := catalog.address_redirects.get(request.service):
                 return ObjectsGot((catalog.objects[redirect.key],))
             keys = (key_of(request.service), *sorted(catalog.slices[request.service]))
             if found := tuple(catalog.objects[key] for key in keys if key in catalog.objects):
                 return ObjectsGot(found)
-        raise Missing("", "service", request.service, "is not a known Service")
+        raise ObjectMissing("", "service", request.service, "is not a known Service")
 
-    async def health(self, report: ReportHealth) -> Empty:
+    async def report_health(self, report: ReportHealth) -> Empty:
         """Start and end quarantines. A checker repeats its report until the table reflects it."""
         informer = self.informer
         async with informer.turn:
-            begun, ended = await in_steps(judge_health(informer.keys, report, informer.cache))
+            begun, ended = await run_sliced(evaluate_health(informer.keys, report, informer.cache))
         if ended:
             await informer.etcd.delete_many(ended)
-        if begun and is_stand_in(report, informer.cache):
+        if begun and targets_stale_node(report, informer.cache):
             # Serialise these, or two reports could each rely on the backend that the other fails.
             planner = partial(plan_quarantines, informer.keys, report, informer.etcd.limits.group.operations - OVERHEAD)
-            await self.store.change(planner, _cause("", "", ""))
+            await self.store.change(planner, _build_cause("", "", ""))
         elif begun:
             await informer.etcd.put_many((key, QUARANTINE) for key in begun)
         return Empty()
 
 
-def _cause(call: str, author: str, message: str) -> PolicyRevision:
+def _build_cause(call: str, author: str, message: str) -> PolicyRevision:
     check_text("author", author)
     check_text("message", message)
     return PolicyRevision(author, time.time_ns(), call, (), message)
 
 
-def _read(request: ApplyServices, now_ns: int, warn: Callable[[str], None]) -> Mapping[str, ServiceObject]:
+def _parse_request(request: ApplyServices, now_ns: int, warn: Callable[[str], None]) -> Mapping[str, ServiceObject]:
     check_text("source", request.source)
     try:
         objects = parse_objects(
@@ -159,7 +159,7 @@ def _read(request: ApplyServices, now_ns: int, warn: Callable[[str], None]) -> M
     return {each.spec.key: replace(each, author=request.author, applied_ns=now_ns) for each in objects}
 
 
-def _pools(catalog: Catalog) -> Steps[ObjectsGot]:
+def _list_pools(catalog: Catalog) -> Steps[ObjectsGot]:
     used = dict.fromkeys(sorted(catalog.pools), 0)
     services = (held.service for held in catalog.public.values())
     for address in {address for each in services for address in each.balancer_ips + each.external_ips}:
@@ -169,7 +169,7 @@ def _pools(catalog: Catalog) -> Steps[ObjectsGot]:
     return ObjectsGot(tuple(catalog.objects[catalog.pools[name].spec.key] for name in used), used)
 
 
-def _sharing(cache: Cache, request: GetObjects) -> Steps[ObjectsGot]:
+def _list_sharing(cache: Cache, request: GetObjects) -> Steps[ObjectsGot]:
     rosters, page, size = cache.tables.rosters, dict[str, Sharing](), 0
     for name in (request.service,) if request.service else sorted(rosters):
         if name > request.after and name in rosters:
@@ -182,10 +182,10 @@ def _sharing(cache: Cache, request: GetObjects) -> Steps[ObjectsGot]:
     return ObjectsGot((), has_more=False, sharing=page)
 
 
-def _page(catalog: Catalog, request: GetObjects) -> Steps[ObjectsGot]:
+def _list_page(catalog: Catalog, request: GetObjects) -> Steps[ObjectsGot]:
     for kind in request.kinds:
         if kind not in KINDS:
-            raise Missing("", "kinds", kind, f"is not one of {', '.join(KINDS)}")
+            raise ObjectMissing("", "kinds", kind, f"is not one of {', '.join(KINDS)}")
     prefixes, page, size = tuple(f"{kind}/" for kind in request.kinds), dict[str, ServiceObject](), 0
     keys = sorted(key for key in catalog.objects if key > request.after and key.startswith(prefixes))
     for key in keys:

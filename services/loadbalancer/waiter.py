@@ -25,8 +25,8 @@ from services.loadbalancer.informer import Informer
 log = logging.getLogger(__name__)
 
 MAX_SECONDS: Final = 60.0
-ASK_SECONDS: Final = 1.0
-PAUSE_SECONDS: Final = 0.25
+REQUEST_SECONDS: Final = 1.0
+POLL_SECONDS: Final = 0.25
 
 
 class Waiter:
@@ -45,9 +45,9 @@ class Waiter:
         with ExitStack() as stack:
             try:
                 async with asyncio.timeout(min(max(request.timeout_seconds, 0.0), MAX_SECONDS)):
-                    revision = await self._reach(revision)
+                    revision = await self._wait_revision(revision)
                     await self._informer.barrier.wait_for()  # the list of nodes may be incomplete
-                    stack.enter_context(self._wanting(revision))
+                    stack.enter_context(self._track_revision(revision))
                     await self._wait_for_nodes(revision)
             except TimeoutError:
                 return self._progress(revision or self._informer.revision, asked_ns, is_complete=False)
@@ -57,17 +57,17 @@ class Waiter:
         """Poll the nodes that clients are waiting for, until cancelled."""
         async with asyncio.TaskGroup() as group:
             while True:
-                await self._wakeup.wait(PAUSE_SECONDS if self._wanted else None)
+                await self._wakeup.wait(POLL_SECONDS if self._wanted else None)
                 async with self._informer.turn:
                     topology = self._informer.cache.topology
                     self._answers = {node: each for node, each in self._answers.items() if topology.is_live(node)}
-                    late = filter(topology.is_live, self._late(max(self._wanted))) if self._wanted else ()
+                    late = filter(topology.is_live, self._lagging_nodes(max(self._wanted))) if self._wanted else ()
                     if nodes := [NodeName(node) for node in late if node not in self._asked]:
                         self._asked.update(nodes)
-                        group.create_task(self._ask(nodes, max(self._wanted)))
+                        group.create_task(self._poll_nodes(nodes, max(self._wanted)))
                 self._answered.notify()  # a node may have been removed
 
-    async def _reach(self, revision: Revision) -> Revision:
+    async def _wait_revision(self, revision: Revision) -> Revision:
         while True:
             try:
                 if (now := await self._informer.catch_up()) >= revision:
@@ -76,10 +76,10 @@ class Waiter:
                 log.info(
                     "failed to catch up with etcd while a client waits for a Service change, will retry: %s", error
                 )
-            await asyncio.sleep(PAUSE_SECONDS)
+            await asyncio.sleep(POLL_SECONDS)
 
     @contextmanager
-    def _wanting(self, revision: Revision) -> Iterator[None]:
+    def _track_revision(self, revision: Revision) -> Iterator[None]:
         if not self._wanted:
             self._answers.clear()  # a node may have booted since
         self._wanted.append(revision)
@@ -92,20 +92,20 @@ class Waiter:
     async def _wait_for_nodes(self, revision: Revision) -> None:
         while True:
             async with self._informer.turn:
-                late = self._late(revision)
+                late = self._lagging_nodes(revision)
             if not late:
                 return
             for node in late:
-                while node in self._informer.cache.topology.sites and not self._has(node, revision):
+                while node in self._informer.cache.topology.sites and not self._has_revision(node, revision):
                     await self._answered.wait()
 
-    def _has(self, node: str, revision: Revision) -> bool:
+    def _has_revision(self, node: str, revision: Revision) -> bool:
         return node in self._answers and self._answers[node][0] >= revision
 
-    def _late(self, revision: Revision) -> list[str]:
-        return [node for node in self._informer.cache.topology.sites if not self._has(node, revision)]
+    def _lagging_nodes(self, revision: Revision) -> list[str]:
+        return [node for node in self._informer.cache.topology.sites if not self._has_revision(node, revision)]
 
-    async def _ask(self, nodes: list[NodeName], revision: Revision) -> None:
+    async def _poll_nodes(self, nodes: list[NodeName], revision: Revision) -> None:
         def record(node: NodeName, answer: ServicesInForce | Failure) -> None:
             self._asked.discard(node)
             if isinstance(answer, Failure):
@@ -116,9 +116,9 @@ class Waiter:
                 if max(self._wanted, default=revision) > revision:
                     self._wakeup.set()
 
-        services, backends = (_sequences(each.changelog.heads, revision) for each in self._informer.publishers)
-        request = AwaitServices(services, backends, ASK_SECONDS)
-        await Fanout(self._bus, AGENT_SERVICES_AWAIT, request).stream(nodes, 2 * ASK_SECONDS, record)
+        services, backends = (_required_sequences(each.changelog.heads, revision) for each in self._informer.publishers)
+        request = AwaitServices(services, backends, REQUEST_SECONDS)
+        await Fanout(self._bus, AGENT_SERVICES_AWAIT, request).stream(nodes, 2 * REQUEST_SECONDS, record)
 
     def _progress(self, revision: Revision, asked_ns: int, *, is_complete: bool) -> Realised:
         since_ns, heard_ns = self._informer.cache.recent.get(revision, (asked_ns, 0))
@@ -127,11 +127,11 @@ class Waiter:
             for node, (at, answer) in sorted(self._answers.items())
             if at >= revision
         )
-        stragglers = tuple(map(NodeName, sorted(self._late(revision))))
+        stragglers = tuple(map(NodeName, sorted(self._lagging_nodes(revision))))
         return Realised(revision, is_complete, nodes, stragglers, max(heard_ns - since_ns, 0) / 1e6)
 
 
-def _sequences(heads: Heads, revision: Revision) -> dict[str, Revision]:
+def _required_sequences(heads: Heads, revision: Revision) -> dict[str, Revision]:
     """Return the sequence that each shard must reach to contain all changes up to ``revision``.
 
     It is no later than the shard's last change, so that an agent need not wait for a beacon.

@@ -9,20 +9,20 @@ from typing import NoReturn
 from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES
 from cilia.diagnostics.metrics import Metrics
-from cilia.owner.informer import Informer
-from cilia.owner.leadership import leader_fence
-from cilia.owner.marks import Step
-from cilia.owner.resources import open_resources
-from cilia.owner.service import Owner
-from cilia.owner.vault import Vault
 from cilia.process.lifecycle import run_service
+from cilia.replica.informer import Informer
+from cilia.replica.leadership import leader_fence
+from cilia.replica.marks import Step
+from cilia.replica.resources import open_resources
+from cilia.replica.service import Replica
+from cilia.replica.vault import Vault
 from cilia.table.publisher import TablePublisher
 from services.mesh.cache import MeshCache
 from services.mesh.config import Config
 from services.mesh.connections import Connections
 from services.mesh.exports.exporter import Exporter
 from services.mesh.exports.services import ServiceTables
-from services.mesh.exports.shares import Shares
+from services.mesh.exports.shared_backends import SharedBackends
 from services.mesh.gateway.subsystem import run_gateway
 from services.mesh.imports.subsystem import Imports
 from services.mesh.recovery import report_clusters
@@ -33,7 +33,7 @@ async def run(config: Config) -> None:
     """Run the component until it is stopped."""
     keys, metrics = Keys(config.cluster), Metrics()
     cache = MeshCache(keys, config)
-    shares = Shares(cache.choice)
+    shares = SharedBackends(cache.choice)
     async with open_resources("mesh", config) as resources:
         bus, etcd, leads = resources.bus, resources.etcd, leader_fence(keys, "mesh", config.replica)
         tables = (TablePublisher(bus, CLUSTERS), TablePublisher(bus, REMOTE_NODES))
@@ -48,15 +48,15 @@ async def run(config: Config) -> None:
             shares=shares,
             revision=lambda: tables[0].changelog.sequence,
             is_numbered=lambda: cache.membership.numbering.cluster_id > 0,
-            is_current=lambda: not resources.vitals.ailment() and not barrier.awaits(Step.IMPORTED),
+            is_current=lambda: not resources.vitals.degraded_reason() and not barrier.is_before(Step.IMPORTED),
         )
         vault = Vault(resources, keys.secrets)
         imports = Imports(etcd=etcd, keys=keys, config=config, cache=cache, leader_fence=leads, vault=vault)
         reporter = Reporter(bus, config, cache, imports.reports)
-        imports.measure(metrics)
-        exporter.measure(metrics)
-        reporter.measure(metrics)
-        owner = Owner(
+        imports.register_metrics(metrics)
+        exporter.register_metrics(metrics)
+        reporter.register_metrics(metrics)
+        owner = Replica(
             resources=resources,
             unreadable=informer.unreadable,
             publishers=tables,
@@ -69,7 +69,7 @@ async def run(config: Config) -> None:
             leader_loops={
                 "exports": exporter.run,
                 "imports": imports.run,
-                "recovery": lambda: report_clusters(barrier, cache, imports.is_read),
+                "recovery": lambda: report_clusters(barrier, cache, imports.is_synced),
                 "reports": reporter.run,
                 "vault": vault.run,
             },

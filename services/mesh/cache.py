@@ -18,11 +18,11 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import Remote, cluster_of
 from cilia.contracts.tables import Node, Pool
 from cilia.mesh.conflicts import clash
-from cilia.owner.survivors import Survivors
+from cilia.replica.live_rows import LiveRows
 from services.mesh.clusters import Change, ClusterRows
 from services.mesh.config import Config
-from services.mesh.exports.choice import Choice
-from services.mesh.membership import OwnMembership
+from services.mesh.exports.selection import ExportSelection
+from services.mesh.membership import LocalMembership
 from services.mesh.removal import imported_prefixes
 
 T = TypeVar("T")
@@ -41,31 +41,31 @@ class MeshCache:
     def __init__(self, keys: Keys, config: Config) -> None:
         self._keys = keys
         self._config = config
-        self._own = OwnMembership(config.cluster, config.node_networks)
+        self._own = LocalMembership(config.cluster, config.node_networks)
         self._tables = ClusterRows()
         self._folds: dict[str, Callable[[str, bytes | None], Iterable[Change]]] = {
-            keys.endpoints: self._fold_endpoint,
-            keys.identities: self._fold_identity,
-            keys.nodes: self._fold_node,
-            keys.pools: self._fold_pool,
-            keys.numbering: self._fold_numbering,
-            keys.encryption: self._fold_plan,
-            keys.remotes: self._fold_remote,
-            keys.remote_nodes: self._fold_remote_node,
+            keys.endpoints: self._apply_endpoint,
+            keys.identities: self._apply_identity,
+            keys.nodes: self._apply_node,
+            keys.pools: self._apply_pool,
+            keys.numbering: self._apply_numbering,
+            keys.encryption: self._apply_plan,
+            keys.remotes: self._apply_remote,
+            keys.remote_nodes: self._apply_remote_node,
         }
         self._imported = (*imported_prefixes(keys), keys.standings)
         self._revision = Revision(0)
         self.prefixes: Sequence[str] = tuple(dict.fromkeys((*self._folds, *self._imported)))
         """The etcd key prefixes that this cache needs."""
-        self.choice = Choice(keys.export, config)
+        self.choice = ExportSelection(keys.export, config)
         self.remotes: dict[str, Connection] = {}
         self.imported = SplitDict[str, bytes]()
         """The imported rows and status records of all remote clusters, by etcd key."""
-        self.survivors = Survivors(self._imported, lambda: self.imported)
+        self.survivors = LiveRows(self._imported, lambda: self.imported)
         """Imported rows survive a local etcd restore, because the remote clusters are
         unaffected.
         """
-        self.membership = self._own.claims()
+        self.membership = self._own.build_membership()
         """The name, ID, networks and routing mode that the local cluster announces."""
         self.claimed_at = Revision(0)
         """The latest revision of the pools and the numbering from which ``membership`` is
@@ -79,14 +79,14 @@ class MeshCache:
         """The nodes of the local cluster."""
         return self._own.nodes
 
-    def unfit(self) -> str:
+    def why_ineligible(self) -> str:
         """Return why the local cluster cannot join a mesh, with advice; empty if it can."""
-        return self._own.unfit(self.choice.identities)
+        return self._own.why_ineligible(self.choice.identities)
 
-    def trouble(self) -> str:
-        """Return :meth:`unfit`, or else a conflict with a remote cluster after a local change."""
+    def find_problem(self) -> str:
+        """Return :meth:`why_ineligible`, or a conflict with a remote cluster after a local edit."""
         clashes = (clash(each.remote.membership, self.membership) for each in self.remotes.values())
-        return self.unfit() or next((each.text for each in clashes if each), "")
+        return self.why_ineligible() or next((each.text for each in clashes if each), "")
 
     def clear(self) -> None:
         """Discard all state before a full reload from etcd."""
@@ -94,7 +94,7 @@ class MeshCache:
             part.clear()
         self._tables = ClusterRows()
         self.claimed_at = Revision(0)
-        self._claim()
+        self._update_membership()
 
     def blank(self) -> Self:
         """Return an empty cache with the same settings."""
@@ -114,69 +114,69 @@ class MeshCache:
         self._revision = revision
         if key.startswith(self._imported):
             self.imported[key] = value
-        return self._fold(key, value)
+        return self._apply_event(key, value)
 
     def delete(self, key: str) -> Iterable[Change]:
         """Apply the deletion of an etcd key, and return the resulting row changes."""
         self.imported.pop(key, None)
-        return self._fold(key, None)
+        return self._apply_event(key, None)
 
-    def _fold(self, key: str, value: bytes | None) -> list[Change]:
+    def _apply_event(self, key: str, value: bytes | None) -> list[Change]:
         for prefix, fold in self._folds.items():
             if key.startswith(prefix):
                 return list(fold(key.removeprefix(prefix), value))
         return []
 
-    def _fold_endpoint(self, name: str, value: bytes | None) -> Iterable[Change]:
+    def _apply_endpoint(self, name: str, value: bytes | None) -> Iterable[Change]:
         self.choice.set_endpoint(name, value)
         return ()
 
-    def _fold_identity(self, number: str, value: bytes | None) -> Iterable[Change]:
+    def _apply_identity(self, number: str, value: bytes | None) -> Iterable[Change]:
         self.choice.set_identity(Identity(int(number)), value)
         return ()
 
-    def _fold_node(self, name: str, value: bytes | None) -> Iterable[Change]:
+    def _apply_node(self, name: str, value: bytes | None) -> Iterable[Change]:
         node = _decode(value, Node)
         self._own.set_node(name, node)
         self.choice.set_node(name, node)
-        return self._claim()
+        return self._update_membership()
 
-    def _fold_pool(self, name: str, value: bytes | None) -> Iterable[Change]:
+    def _apply_pool(self, name: str, value: bytes | None) -> Iterable[Change]:
         if (pool := _decode(value, Pool)) is None:
             self._own.pools.pop(name, None)
         else:
             self._own.pools[name] = pool
         self.claimed_at = max(self.claimed_at, self._revision)
-        return self._claim()
+        return self._update_membership()
 
-    def _fold_numbering(self, _: str, value: bytes | None) -> Iterable[Change]:
+    def _apply_numbering(self, _: str, value: bytes | None) -> Iterable[Change]:
         self._own.numbering = _decode(value, Numbering) or Numbering()
         self.claimed_at = max(self.claimed_at, self._revision)
-        return self._claim()
+        return self._update_membership()
 
-    def _fold_plan(self, _: str, value: bytes | None) -> Iterable[Change]:
+    def _apply_plan(self, _: str, value: bytes | None) -> Iterable[Change]:
         self.choice.set_encryption(Progress.of(_decode(value, Plan) or Plan()))
         return ()
 
-    def _fold_remote(self, name: str, value: bytes | None) -> Iterable[Change]:
+    def _apply_remote(self, name: str, value: bytes | None) -> Iterable[Change]:
         if (remote := _decode(value, Remote)) is None:
             self.remotes.pop(name, None)
         else:
             self.remotes[name] = Connection(remote, self._revision)
         self.changed.notify()
-        return *self._own_row(), *self._remote_row(name)
+        return *self._local_cluster_row(), *self._remote_row(name)
 
-    def _fold_remote_node(self, name: str, value: bytes | None) -> Iterable[Change]:
+    def _apply_remote_node(self, name: str, value: bytes | None) -> Iterable[Change]:
         return self._tables.set_node(NodeName(name), _decode(value, Node)), *self._remote_row(cluster_of(name))
 
-    def _claim(self) -> list[Change]:
-        claims = self._own.claims()
+    def _update_membership(self) -> list[Change]:
+        claims = self._own.build_membership()
         self.choice.set_membership(claims)
         self.membership = claims
         self.changed.notify()
-        return list(self._own_row())
+        return list(self._local_cluster_row())
 
-    def _own_row(self) -> Iterator[Change]:
+    def _local_cluster_row(self) -> Iterator[Change]:
         claims = self.membership if self.remotes else None
         return self._tables.set_cluster(self.membership.name, claims, len(self._own.nodes), is_local=True)
 

@@ -5,11 +5,11 @@ from ipaddress import ip_network
 from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.names import LABEL_IN_WORDS, is_label
 from cilia.errors import BadConfig, check_setting
-from cilia.owner.config import OwnerConfig
+from cilia.replica.config import ReplicaConfig
 from services.mesh.validation import is_endpoint
 
 
-class Config(OwnerConfig, frozen=True, kw_only=True):
+class Config(ReplicaConfig, frozen=True, kw_only=True):
     """The mesh component exports this cluster's state and imports that of remote clusters."""
 
     listen: str = "0.0.0.0:2378"
@@ -62,7 +62,7 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
     """
 
     def __post_init__(self) -> None:
-        OwnerConfig.__post_init__(self)
+        ReplicaConfig.__post_init__(self)
         self.require_positive("pulse_seconds", "restore_seconds", "silent_seconds")
         self.require_positive(*(field for field in self.__struct_fields__ if field.startswith("most_")))
         for namespace in self.export_namespaces:

@@ -22,9 +22,9 @@ from cilia.contracts.names import suggest
 from cilia.contracts.principals import Role
 from cilia.errors import Refused, Unavailable
 from cilia.kvstore import Etcd, Record, Txn, delete, put, unchanged, unchanged_prefix
-from cilia.mesh.conflicts import conflict, overlap
-from cilia.owner.vault import Vault
-from cilia.pki.sealing import Locked
+from cilia.mesh.conflicts import find_conflict, find_overlap
+from cilia.pki.sealing import CannotDecrypt
+from cilia.replica.vault import Vault
 from cilia.rpc.calls import Calls
 from services.mesh.cache import MeshCache
 from services.mesh.removal import remove_remote
@@ -34,7 +34,7 @@ log = logging.getLogger(__name__)
 
 ATTEMPTS: Final = 20
 """Maximum number of attempts. An attempt only fails because of a concurrent change."""
-PAUSE_SECONDS: Final = 0.02
+RETRY_SECONDS: Final = 0.02
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +75,7 @@ class Connections:
                 self._check_conflicts(remote.membership, [each.membership for each in remotes.values()])
                 conditions += [unchanged_prefix(prefix, claimed_at) for prefix in (keys.pools, keys.numbering)]
             stored = await self.etcd.get(keys.secrets + name)
-            if request.dry_run or (previous == remote and (stored and self._open(stored)) == secret):
+            if request.dry_run or (previous == remote and (stored and self._decrypt(stored)) == secret):
                 return Empty()
             conditions += [
                 unchanged(each.key, each.mod_revision) for each in records if each.key == keys.remotes + name
@@ -86,7 +86,7 @@ class Connections:
             if (await self.etcd.txn(Txn(conditions, writes))).succeeded:
                 log.info("connected cluster %s at %s", name, ", ".join(remote.endpoints))
                 return Empty()
-            await asyncio.sleep(PAUSE_SECONDS)
+            await asyncio.sleep(RETRY_SECONDS)
         raise Unavailable(Role.MESH, f"failed to connect cluster {name} because of repeated write conflicts")
 
     async def disconnect(self, request: Disconnect) -> Empty:
@@ -114,20 +114,20 @@ class Connections:
                 return Empty()
         raise Unavailable(Role.MESH, f"failed to disconnect cluster {name} because of repeated write conflicts")
 
-    def _open(self, stored: Record) -> bytes:
+    def _decrypt(self, stored: Record) -> bytes:
         try:
             return self.vault.open(stored.key, stored.value) if self.vault else stored.value
-        except Locked:  # new credentials replace them
+        except CannotDecrypt:  # new credentials replace them
             return stored.value
 
     def _check_conflicts(self, claims: Membership, others: Iterable[Membership]) -> None:
         ours = self.cache.membership
-        if unfit := self.cache.unfit():
+        if unfit := self.cache.why_ineligible():
             raise Refused(Problem(ProblemCode.CONFLICT, unfit))
-        if found := conflict(claims, ours, others):
+        if found := find_conflict(claims, ours, others):
             code = ProblemCode.CONFLICT if found.other else ProblemCode.INVALID
             raise Refused(Problem(code, found.text, found.field, found.value))
-        if pair := overlap(claims.pod_networks, self.cluster_ips()):
+        if pair := find_overlap(claims.pod_networks, self.cluster_ips()):
             text = f"pod network {pair[0]} of cluster {claims.name} overlaps ClusterIP {pair[1]} of cluster {ours.name}"
             raise Refused(Problem(ProblemCode.CONFLICT, text, "pod_networks", pair[0]))
 

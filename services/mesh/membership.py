@@ -9,13 +9,13 @@ from cilia.contracts.identities import FIRST_ALLOCATED, PREFIX_SCOPE, Numbering
 from cilia.contracts.ids import Identity
 from cilia.contracts.mesh import Membership
 from cilia.contracts.tables import Node, Pool
-from cilia.mesh.claims import flaw, network_flaw
+from cilia.mesh.claims import find_invalid_claim, network_problem
 
-AROUND: Final = {4: 16, 6: 48}
+NODE_PREFIX_LENGTHS: Final = {4: 16, 6: 48}
 """For each IP family, the assumed prefix length of the network around a node's address."""
 
 
-class OwnMembership:
+class LocalMembership:
     """The numbering, pools and nodes from which the local membership is derived.
 
     Args:
@@ -37,16 +37,16 @@ class OwnMembership:
 
     def set_node(self, name: str, node: Node | None) -> None:
         """Store or delete (None) a node."""
-        networks = _around(node) if node is not None else Counter()
+        networks = _enclosing_networks(node) if node is not None else Counter()
         if (previous := self.nodes.pop(name, None)) is not None:
-            self._networks -= _around(previous)
+            self._networks -= _enclosing_networks(previous)
             self._routings -= Counter((previous.routing,))
         if node is not None:
             self.nodes[name] = node
             self._networks += networks
             self._routings.update(filter(None, (node.routing,)))
 
-    def claims(self) -> Membership:
+    def build_membership(self) -> Membership:
         """Return the membership. It has the majority's routing mode, so an outlier has no
         effect.
         """
@@ -58,18 +58,18 @@ class OwnMembership:
             routing=max(sorted(self._routings), key=self._routings.__getitem__, default=""),
         )
 
-    def unfit(self, identities: Iterable[Identity]) -> str:
+    def why_ineligible(self, identities: Iterable[Identity]) -> str:
         """Return why the cluster cannot join a mesh, with advice; empty if it can.
 
         Args:
             identities: All identities of the local cluster.
         """
-        claims = self.claims()
-        if found := flaw(claims):
+        claims = self.build_membership()
+        if found := find_invalid_claim(claims):
             return found.text
         numbers = self.numbering.numbers
         if outside := [each for each in identities if FIRST_ALLOCATED <= each < PREFIX_SCOPE and each not in numbers]:
-            return _describe_outside(claims, outside)
+            return _describe_out_of_range(claims, outside)
         if stray := next((node for node in self.nodes.values() if node.routing not in ("", claims.routing)), None):
             problem = (
                 f"node {stray.name} of cluster {claims.name} uses routing {stray.routing}, others use {claims.routing}"
@@ -78,7 +78,7 @@ class OwnMembership:
         return ""
 
 
-def _describe_outside(claims: Membership, outside: Collection[Identity]) -> str:
+def _describe_out_of_range(claims: Membership, outside: Collection[Identity]) -> str:
     numbers = claims.numbering.numbers
     return (
         f"cluster {claims.name} has identities outside of {numbers[0]} to {numbers[-1]}, the range of its ID "
@@ -87,8 +87,8 @@ def _describe_outside(claims: Membership, outside: Collection[Identity]) -> str:
     )
 
 
-def _around(node: Node) -> Counter[str]:
+def _enclosing_networks(node: Node) -> Counter[str]:
     """Return the networks around a node's addresses, as far as other clusters could reach them."""
     addresses = map(ip_network, filter(None, (node.ipv4, node.ipv6, *node.addresses)))
-    networks = {str(each.supernet(new_prefix=AROUND[each.version])) for each in addresses}
-    return Counter(each for each in networks if not network_flaw(each))
+    networks = {str(each.supernet(new_prefix=NODE_PREFIX_LENGTHS[each.version])) for each in addresses}
+    return Counter(each for each in networks if not network_problem(each))

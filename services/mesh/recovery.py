@@ -6,8 +6,8 @@ from typing import Final
 
 from cilia.contracts.principals import Role
 from cilia.contracts.recovery import CLUSTER
-from cilia.owner.barrier import Barrier
-from cilia.owner.marks import Step
+from cilia.replica.barrier import Barrier
+from cilia.replica.marks import Step
 from services.mesh.cache import MeshCache
 
 POLL_SECONDS: Final = 0.5
@@ -23,7 +23,7 @@ async def report_clusters(barrier: Barrier, cache: MeshCache, is_read: Callable[
         is_read: Returns True if a cluster's complete export was stored in a history.
     """
     while True:
-        marks, is_held = barrier.marks, barrier.is_held
+        marks, is_held = barrier.marks, barrier.is_recovering
         rewritten_at = marks.revision_of(Step.REWRITTEN, Role.MESH)
         connected = {CLUSTER + name for name in cache.remotes}
         for name, connection in list(cache.remotes.items()):

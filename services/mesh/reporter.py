@@ -11,7 +11,7 @@ from cilia.diagnostics.metrics import Metrics
 from cilia.rpc.calls import serve_alone
 from services.mesh.cache import MeshCache
 from services.mesh.config import Config
-from services.mesh.gateway.subsystem import advertised
+from services.mesh.gateway.subsystem import advertised_endpoints
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,12 +23,12 @@ class Reporter:
     cache: MeshCache
     remotes: Callable[[], tuple[RemoteReport, ...]]
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register the metric that signals an incompatible mesh configuration."""
         metrics.gauge(
             "mesh_unfit",
             "1 while this cluster's configuration is incompatible with its remote clusters; see 'cilia mesh status'",
-            lambda: bool(self.cache.remotes and self.cache.trouble()),
+            lambda: bool(self.cache.remotes and self.cache.find_problem()),
         )
 
     async def run(self) -> None:
@@ -39,10 +39,10 @@ class Reporter:
         """Return the report."""
         return MeshReport(
             membership=self.cache.membership,
-            endpoints=advertised(self.config),
+            endpoints=advertised_endpoints(self.config),
             exported=self.cache.choice.backlog.counts,
             remotes=self.remotes(),
-            unfit=self.cache.trouble(),
+            unfit=self.cache.find_problem(),
             export_namespaces=self.config.export_namespaces,
             export_selector=self.config.export_selector,
         )

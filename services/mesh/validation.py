@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from cilia.contracts.mesh_service import Connect, PeerCredentials
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.errors import Refused
-from cilia.mesh.claims import SHOWN
+from cilia.mesh.claims import MAX_SHOWN_CHARS
 
 MAX_ENDPOINTS: Final = 16
 MAX_SECONDS: Final = 366 * 86_400
@@ -47,7 +47,7 @@ def check_connect(request: Connect) -> None:
         raise _invalid("endpoints", str(len(remote.endpoints)), f"must list 1 to {MAX_ENDPOINTS} etcd members")
     for endpoint in remote.endpoints:
         if not is_endpoint(endpoint):
-            raise _invalid("endpoints", endpoint.rpartition("@")[2][:SHOWN], "must each be host:port")
+            raise _invalid("endpoints", endpoint.rpartition("@")[2][:MAX_SHOWN_CHARS], "must each be host:port")
     check_seconds("drain_seconds", remote.drain_seconds)
     check_seconds("forget_seconds", remote.forget_seconds)
     if request.credentials is not None:

@@ -11,17 +11,17 @@ from typing import NoReturn
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import FINDINGS
 from cilia.diagnostics.metrics import Metrics
-from cilia.owner.informer import Informer
-from cilia.owner.leadership import leader_fence
-from cilia.owner.resources import open_resources
-from cilia.owner.service import Owner
 from cilia.process.lifecycle import run_service
+from cilia.replica.informer import Informer
+from cilia.replica.leadership import leader_fence
+from cilia.replica.resources import open_resources
+from cilia.replica.service import Replica
 from cilia.table.publisher import TablePublisher
 from services.operator.cache import OperatorCache
 from services.operator.certificates import Certificates
+from services.operator.checker import ClusterChecker
 from services.operator.compaction import CompactionMonitor
 from services.operator.config import Config
-from services.operator.rounds import Rounds
 
 
 async def run(config: Config) -> None:
@@ -33,7 +33,7 @@ async def run(config: Config) -> None:
         publisher = TablePublisher(bus, FINDINGS)
         informer = Informer(resources.mirror, cache.prefixes, cache, (publisher,))
         certificates = Certificates(bus, config, asyncio.get_running_loop().time)
-        rounds = Rounds(
+        rounds = ClusterChecker(
             bus=bus,
             etcd=etcd,
             keys=keys,
@@ -51,7 +51,7 @@ async def run(config: Config) -> None:
             "seconds until the earliest certificate expiry known to the leading operator; +Inf if none is known",
             lambda: certificates.seconds_left,
         )
-        owner = Owner(
+        owner = Replica(
             resources=resources,
             unreadable=informer.unreadable,
             publishers=(publisher,),

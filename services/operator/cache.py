@@ -11,7 +11,7 @@ import msgspec
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import FINDINGS, Finding, Node, PolicyObject, Pool
-from cilia.owner.cache import RowChange
+from cilia.replica.cache import RowChange
 
 _DECODERS: Final = {kind: msgspec.json.Decoder(kind) for kind in (Finding, Node, Pool, PolicyObject)}
 
@@ -42,13 +42,13 @@ class OperatorCache:
 
     def put(self, key: str, value: bytes, revision: Revision) -> Iterable[RowChange[Any, Any]]:
         """Apply a write of an etcd key, and return the resulting row changes."""
-        return self._fold(key, value)
+        return self._apply_event(key, value)
 
     def delete(self, key: str) -> Iterable[RowChange[Any, Any]]:
         """Apply the deletion of an etcd key, and return the resulting row changes."""
-        return self._fold(key, None)
+        return self._apply_event(key, None)
 
-    def _fold(self, key: str, value: bytes | None) -> Iterable[RowChange[Any, Any]]:
+    def _apply_event(self, key: str, value: bytes | None) -> Iterable[RowChange[Any, Any]]:
         for prefix, (kind, rows) in self._rows.items():
             if key.startswith(prefix):
                 name = key.removeprefix(prefix)

@@ -12,22 +12,22 @@ from urllib.parse import urlsplit
 
 from cilia.bus import Bus
 from cilia.concurrency.backoff import Backoff
-from cilia.concurrency.pace import Pace
+from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
 from cilia.contracts.principals import OPTIONAL, SERVICES, Principal, Role
 from cilia.contracts.replicas import PROCESS_CERTIFICATE
 from cilia.errors import Failure, NoResponders, Refused, Unavailable
 from cilia.net.tls import Credentials
-from cilia.owner.config import OwnerConfig
 from cilia.pki.authority import expiry
+from cilia.replica.config import ReplicaConfig
 from cilia.rpc.fanout import Fanout
 
 log = logging.getLogger(__name__)
 
-ASK_SECONDS: Final = 600.0
+POLL_SECONDS: Final = 600.0
 """Interval at which each certificate is fetched again."""
-ANSWER_SECONDS: Final = 3.0
+RESPONSE_SECONDS: Final = 3.0
 AGENTS_PER_ROUND: Final = 1000
 """Maximum number of agents that one round polls concurrently. The most overdue go first."""
 
@@ -36,21 +36,21 @@ Fetcher = Callable[[], Awaitable[str]]
 
 
 @dataclass(slots=True)
-class _Poll:
+class _PollSchedule:
     """When to poll a principal next. A failure is retried soon, because it may be starting up."""
 
     due: float
-    backoff: Backoff = field(default_factory=lambda: Backoff(1.0, ASK_SECONDS))
+    backoff: Backoff = field(default_factory=lambda: Backoff(1.0, POLL_SECONDS))
 
 
 class Certificates:
     """The certificate expiry of each principal. An unresponsive principal keeps its last value."""
 
-    def __init__(self, bus: Bus, config: OwnerConfig, clock: Callable[[], float]) -> None:
+    def __init__(self, bus: Bus, config: ReplicaConfig, clock: Callable[[], float]) -> None:
         self._bus = bus
         self._config = config
         self._clock = clock
-        self._polls: dict[str, _Poll] = {}
+        self._polls: dict[str, _PollSchedule] = {}
         self._ends: dict[str, datetime] = {}
         self._absent: set[str] = set()
         """Optional components whose absence has been logged."""
@@ -60,54 +60,54 @@ class Certificates:
         """Seconds until the earliest expiry; infinite if none is known."""
         return min(((end - datetime.now(UTC)).total_seconds() for end in self._ends.values()), default=float("inf"))
 
-    async def ends(self, nodes: Iterable[str]) -> Mapping[str, datetime]:
+    async def poll_expiries(self, nodes: Iterable[str]) -> Mapping[str, datetime]:
         """Poll the principals that are due, and return all expiry times. Empty without TLS."""
         if self._config.nats.credentials is None:
             return {}
         fetchers, agents = self._fetchers(), {str(Principal(Role.AGENT, node)): NodeName(node) for node in nodes}
         now = self._clock()
-        self._polls = {name: self._polls.get(name) or _Poll(now) for name in (*fetchers, *agents)}
+        self._polls = {name: self._polls.get(name) or _PollSchedule(now) for name in (*fetchers, *agents)}
         self._ends = {name: end for name, end in self._ends.items() if name in self._polls}
         due = {name: poll.due for name, poll in self._polls.items() if poll.due <= now}
         first = sorted(due.keys() & agents.keys(), key=due.__getitem__)[:AGENTS_PER_ROUND]
         await asyncio.gather(
-            self._ask_agents({agents[name]: name for name in first}),
-            *(self._learn(name, fetcher) for name, fetcher in fetchers.items() if name in due),
+            self._poll_agents({agents[name]: name for name in first}),
+            *(self._fetch_expiry(name, fetcher) for name, fetcher in fetchers.items() if name in due),
         )
         return self._ends
 
     def _fetchers(self) -> Mapping[str, Fetcher]:
         """Return the function that fetches the certificate of each component and server."""
         return {
-            **{str(role): partial(self._ask, role) for role in (*SERVICES, *OPTIONAL)},
-            Role.NATS: partial(self._shake_hands, self._config.nats.urls[0]),
-            Role.ETCD: partial(self._shake_hands, f"//{self._config.etcd.endpoints[0]}"),
+            **{str(role): partial(self._request_certificate, role) for role in (*SERVICES, *OPTIONAL)},
+            Role.NATS: partial(self._fetch_tls_certificate, self._config.nats.urls[0]),
+            Role.ETCD: partial(self._fetch_tls_certificate, f"//{self._config.etcd.endpoints[0]}"),
         }
 
-    async def _ask_agents(self, principals: Mapping[NodeName, str]) -> None:
-        answers = await Fanout(self._bus, PROCESS_CERTIFICATE, Empty()).ask(principals, ANSWER_SECONDS)
-        pace = Pace()
+    async def _poll_agents(self, principals: Mapping[NodeName, str]) -> None:
+        answers = await Fanout(self._bus, PROCESS_CERTIFICATE, Empty()).gather(principals, RESPONSE_SECONDS)
+        pace = TimeSlice()
         for node, answer in answers.items():
             if isinstance(answer, Failure):
                 self._retry(principals[node], answer)
             else:
-                self._record(principals[node], answer.pem)
-            await pace.keep()
+                self._record_expiry(principals[node], answer.pem)
+            await pace.maybe_yield()
 
-    async def _learn(self, name: str, fetcher: Fetcher) -> None:
+    async def _fetch_expiry(self, name: str, fetcher: Fetcher) -> None:
         try:
-            self._record(name, await fetcher())
+            self._record_expiry(name, await fetcher())
         except (Refused, Unavailable, OSError, ValueError) as error:  # a timeout is an OSError
             self._retry(name, error)
 
-    def _record(self, name: str, pem: str) -> None:
+    def _record_expiry(self, name: str, pem: str) -> None:
         try:
             if pem:
                 self._ends[name] = expiry(pem.encode())
         except ValueError as error:
             self._retry(name, error)
         else:
-            self._polls[name] = _Poll(self._clock() + ASK_SECONDS)
+            self._polls[name] = _PollSchedule(self._clock() + POLL_SECONDS)
 
     def _retry(self, name: str, error: Exception) -> None:
         self._log_failure(name, error)
@@ -122,14 +122,14 @@ class Certificates:
             self._absent.add(name)
             log.info("the optional component %s is not running; its certificate is checked once it runs", name)
 
-    async def _ask(self, role: Role) -> str:
-        return (await self._bus.call(PROCESS_CERTIFICATE.of(role), Empty(), timeout=ANSWER_SECONDS)).pem
+    async def _request_certificate(self, role: Role) -> str:
+        return (await self._bus.call(PROCESS_CERTIFICATE.of(role), Empty(), timeout=RESPONSE_SECONDS)).pem
 
-    async def _shake_hands(self, url: str) -> str:
+    async def _fetch_tls_certificate(self, url: str) -> str:
         """Return the certificate that a server presents in a TLS handshake."""
         assert self._config.nats.credentials is not None
         server, context = urlsplit(url), Credentials(self._config.nats.credentials).context()
-        async with asyncio.timeout(ANSWER_SECONDS):
+        async with asyncio.timeout(RESPONSE_SECONDS):
             _, writer = await asyncio.open_connection(server.hostname, server.port, ssl=context)
             writer.close()
             return ssl.DER_cert_to_PEM_cert(writer.get_extra_info("ssl_object").getpeercert(binary_form=True))

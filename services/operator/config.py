@@ -1,10 +1,10 @@
 """Settings of the operator component: how often it checks the cluster, and when it warns."""
 
 from cilia.errors import BadConfig
-from cilia.owner.config import OwnerConfig
+from cilia.replica.config import ReplicaConfig
 
 
-class Config(OwnerConfig, frozen=True, kw_only=True):
+class Config(ReplicaConfig, frozen=True, kw_only=True):
     """The operator checks the cluster periodically and reports warnings in ``cilia status``."""
 
     round_seconds: float = 30.0
@@ -19,7 +19,7 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
     """Warn if etcd has not been compacted for this long."""
 
     def __post_init__(self) -> None:
-        OwnerConfig.__post_init__(self)
+        ReplicaConfig.__post_init__(self)
         self.require_positive("round_seconds", "certificate_days", "compaction_hours")
         if not 0 < self.pool_share <= 1:
             raise BadConfig("pool_share", self.pool_share, reason="must be a fraction above 0 and at most 1")

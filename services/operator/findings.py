@@ -11,7 +11,7 @@ from enum import StrEnum
 from cilia.consistency import check_blocks
 from cilia.contracts.ipam import PoolUsage
 from cilia.contracts.tables import Finding, Node, PolicyObject, Pool
-from cilia.policy.language.left_out import LEFT_OUT, ORIGINAL_NAME, read_mark
+from cilia.policy.language.left_out import LEFT_OUT, ORIGINAL_NAME, read_annotation
 from cilia.policy.stored.recovery import load_policy
 
 DAY_SECONDS = 86_400
@@ -31,7 +31,7 @@ Found = Mapping[str, str]
 """The text of each warning, by the name of the affected object."""
 
 
-def of_pools(usages: Iterable[PoolUsage], share: float) -> Found:
+def pool_warnings(usages: Iterable[PoolUsage], share: float) -> Found:
     """Return warnings for pools that are over ``share`` allocated, or will be full within a day."""
     found = {}
     for usage in usages:
@@ -51,19 +51,19 @@ def of_pools(usages: Iterable[PoolUsage], share: float) -> Found:
     return found
 
 
-def of_blocks(pools: Mapping[str, Pool], nodes: Iterable[Node]) -> Found:
+def block_warnings(pools: Mapping[str, Pool], nodes: Iterable[Node]) -> Found:
     """Return warnings for blocks on which the nodes and pools tables are inconsistent."""
     return {each.subject.replace("/", "-"): f"{each.subject}: {each.text}" for each in check_blocks(pools, nodes)}
 
 
-def of_policies(policies: Mapping[str, PolicyObject]) -> Found:
+def policy_warnings(policies: Mapping[str, PolicyObject]) -> Found:
     """Return the stored policies that are unreadable or replace a refused one, with the cause."""
     problems = {key: load_policy(row).problem for key, row in policies.items()}
     advice = "apply a corrected version or delete it"
-    marks = {key: read_mark(row.document, LEFT_OUT) for key, row in policies.items()}
+    marks = {key: read_annotation(row.document, LEFT_OUT) for key, row in policies.items()}
     reduced = {key: f"is partly enforced: {text}" for key, text in marks.items() if text}
     for key, row in policies.items():
-        if name := read_mark(row.document, ORIGINAL_NAME):
+        if name := read_annotation(row.document, ORIGINAL_NAME):
             conflict = f"has this name because another source or file also defines {name}; rename or delete one of them"
             reduced[key] = f"{conflict}; it {reduced[key]}" if key in reduced else conflict
     return reduced | {
@@ -71,7 +71,7 @@ def of_policies(policies: Mapping[str, PolicyObject]) -> Found:
     }
 
 
-def of_certificates(ends: Mapping[str, datetime], now: datetime, days: float) -> Found:
+def certificate_warnings(ends: Mapping[str, datetime], now: datetime, days: float) -> Found:
     """Return warnings for certificates that have expired, or expire within ``days``."""
     soon = {name: end for name, end in ends.items() if end - now < timedelta(days=days)}
     return {
@@ -81,7 +81,7 @@ def of_certificates(ends: Mapping[str, datetime], now: datetime, days: float) ->
     }
 
 
-def of_compaction(hours: float) -> Found:
+def compaction_warnings(hours: float) -> Found:
     """Return the finding about an etcd that has not compacted its history for ``hours``."""
     advice = "start it with --auto-compaction-mode=periodic --auto-compaction-retention=10m"
     return {"etcd": f"has not compacted its history for over {hours:g} h and will fill up; {advice}"}

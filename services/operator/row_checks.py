@@ -8,7 +8,7 @@ import asyncio
 from cilia.contracts.kinds import KINDS, kinds_of
 from cilia.contracts.tables import Node, PolicyObject, Pool
 from services.operator.cache import OperatorCache
-from services.operator.findings import Found, of_blocks, of_policies
+from services.operator.findings import Found, block_warnings, policy_warnings
 
 
 class RowChecks:
@@ -25,7 +25,7 @@ class RowChecks:
         """Return the findings about address blocks."""
         if (cache.pools, cache.nodes) != (self._pools, self._nodes):
             pools, nodes = dict(cache.pools), dict(cache.nodes)
-            self._of_blocks = await asyncio.to_thread(of_blocks, pools, nodes.values())
+            self._of_blocks = await asyncio.to_thread(block_warnings, pools, nodes.values())
             self._pools, self._nodes = pools, nodes
         return self._of_blocks
 
@@ -36,7 +36,7 @@ class RowChecks:
         if rows != self._policies:
             changed = {key: row for key, row in rows.items() if self._policies.get(key) != row}
             kept = {key: text for key, text in self._of_policies.items() if key in rows and key not in changed}
-            self._of_policies = {**kept, **await asyncio.to_thread(of_policies, changed)}
+            self._of_policies = {**kept, **await asyncio.to_thread(policy_warnings, changed)}
             self._policies = rows
         unknown = {row.kind for row in cache.objects.values()} - KINDS.keys()
         text = "is a kind of a later release; its stored objects have no effect until you upgrade again"

@@ -4,10 +4,10 @@ from ipaddress import ip_address
 
 from cilia.contracts.names import LABEL_IN_WORDS, is_label
 from cilia.errors import BadConfig, check_setting
-from cilia.owner.config import OwnerConfig
+from cilia.replica.config import ReplicaConfig
 
 
-class Config(OwnerConfig, frozen=True, kw_only=True):
+class Config(ReplicaConfig, frozen=True, kw_only=True):
     """The policy component stores network policies and resolves them for the agents."""
 
     barred: tuple[str, ...] = ()

@@ -24,18 +24,18 @@ from cilia.contracts.policies import (
 from cilia.contracts.realisation import POLICY_WAIT
 from cilia.contracts.tables import PolicyObject, policy_cookie
 from cilia.errors import Refused
-from cilia.owner.history import History, check_text
 from cilia.policy.engine.rules import Policy
 from cilia.policy.language.parse import decode_object
+from cilia.replica.history import History, check_text
 from cilia.rpc.calls import Calls
 from services.policy.changes.authentication import check_encryption
 from services.policy.changes.plan import object_key
-from services.policy.changes.reading import ReadPolicies
+from services.policy.changes.reading import ParsedPolicies
 from services.policy.changes.store import Store
 from services.policy.history.blame import blame
 from services.policy.realisation.waiter import RevisionWaiter
 
-Parse = Callable[[ApplyPolicies, Sequence[PolicyObject]], ReadPolicies]
+Parse = Callable[[ApplyPolicies, Sequence[PolicyObject]], ParsedPolicies]
 """Parses a request's policies. Raises Refused, with field and value, for the first invalid one."""
 
 Explain = Callable[[ExplainFlow], Awaitable[Explained]]
@@ -59,7 +59,7 @@ class Requests:
     stored: Collection[str]
     """Keys of all policies, a live view."""
     check_together: CheckTogether | None = None
-    admit_layer7: Callable[[ReadPolicies, bool], Awaitable[Mapping[str, tuple[str, ...]]]] | None = None
+    admit_layer7: Callable[[ParsedPolicies, bool], Awaitable[Mapping[str, tuple[str, ...]]]] | None = None
     """See :func:`services.policy.changes.layer7.admit_layer7`."""
     check_secrets: Callable[[Sequence[Policy]], Awaitable[Mapping[str, tuple[str, ...]]]] | None = None
     """Returns the warnings about missing secrets, by policy key."""
@@ -124,7 +124,7 @@ class Requests:
         found = await self.check_together(policies, changed, is_dry_run) if self.check_together else {}
         return with_warnings(changed, {key: (text,) for key, text in found.items()})
 
-    async def _read(self, request: ApplyPolicies) -> ReadPolicies:
+    async def _read(self, request: ApplyPolicies) -> ParsedPolicies:
         """Parse and check policies. Parsing uses a thread, because 1 MB of YAML takes seconds."""
         edited = [self.store.known[key].row for key in request.based_on if key in self.store.known]
         read = await asyncio.to_thread(self.parse, request, edited)

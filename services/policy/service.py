@@ -20,10 +20,10 @@ from cilia.contracts.service_parts import POLICY_SERVICES
 from cilia.contracts.shared_sets import is_shared_set
 from cilia.contracts.tables import ONE_SHARD, POLICIES, RESOLVED, PolicyEntry, SubjectKey
 from cilia.diagnostics.metrics import Metrics
-from cilia.owner.editions import require_known_kinds
-from cilia.owner.history import History
-from cilia.owner.resources import open_resources
-from cilia.owner.service import Owner
+from cilia.replica.editions import require_known_kinds
+from cilia.replica.history import History
+from cilia.replica.resources import open_resources
+from cilia.replica.service import Replica
 from cilia.table.publisher import TablePublisher
 from services.policy.changes.applied import report_applied
 from services.policy.changes.broken_files import BrokenFiles
@@ -38,16 +38,16 @@ from services.policy.history.restores import RestoreLog
 from services.policy.inspection.inspector import Inspector
 from services.policy.realisation.acknowledgements import receive_acknowledgements
 from services.policy.realisation.ledger import RealisationLedger
-from services.policy.realisation.metrics import NewestRevision, Propagation, measure
+from services.policy.realisation.metrics import NewestRevision, PropagationHistogram, register_metrics
 from services.policy.realisation.waiter import RevisionWaiter
 from services.policy.requests import Parse, Requests
 from services.policy.resolution.confirming_nodes import ConfirmingNodeFinder
+from services.policy.resolution.engine_lock import EngineLock
 from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.informer import PolicyInformer
 from services.policy.resolution.layout import record_layout
 from services.policy.resolution.resolver import EngineResolver
 from services.policy.resolution.services import ResolvedServices
-from services.policy.resolution.turns import Turns
 from services.policy.secrets.requests import SecretRequests
 from services.policy.secrets.store import make_vault
 
@@ -55,7 +55,7 @@ from services.policy.secrets.store import make_vault
 async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
     """Run the component until it receives a stop signal."""
     keys, metrics, nodes = Keys(config.cluster), Metrics(), IdentityNodes()
-    ledger, progressed, turns = RealisationLedger(nodes), Broadcast(), Turns()
+    ledger, progressed, turns = RealisationLedger(nodes), Broadcast(), EngineLock()
     async with open_resources("policy", config) as resources:
         bus, etcd, mirror = resources.bus, resources.etcd, resources.mirror
         informer = PolicyInformer(
@@ -73,11 +73,11 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
         history, capacities = History(etcd, keys.policy_revisions), MapCapacities(bus)
         confirm = mirror.confirm_complete
         waiter = RevisionWaiter(bus, ledger, reach=informer.reach, confirm=confirm, progressed=progressed)
-        propagation = Propagation(ledger.traceparent, lambda: resources.election.leading)
-        newest = NewestRevision(lambda: ledger.newest, waiter.progress, progressed, propagation.note)
+        propagation = PropagationHistogram(ledger.traceparent, lambda: resources.election.leading)
+        newest = NewestRevision(lambda: ledger.newest, waiter.progress, progressed, propagation.record_samples)
         services, secrets = ResolvedServices(informer), SecretRequests(bus, informer, make_vault(resources))
-        _measure(metrics, informer)
-        measure(metrics, lambda: newest.progress, propagation)
+        _register_metrics(metrics, informer)
+        register_metrics(metrics, lambda: newest.progress, propagation)
         store = _make_store(bus, informer, capacities, services)
         checks = partial(check_dns_rules, informer), partial(admit_layer7, informer), secrets.check_policies
         requests = Requests(store, parse, history, waiter, informer.explain, informer.stored.keys(), *checks)
@@ -85,8 +85,8 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
         files = BrokenFiles(etcd, keys, partial(sync_source, mirror.barrier, requests.sync), inspector.summary)
         calls = {**requests.calls, **secrets.calls, **inspector.calls, **files.calls}
         calls |= POLICY_SERVICES.handled_by(services.list_parts) | POLICY_EDITS.handled_by(informer.edits)
-        calls |= POLICY_KNOWN.handled_by(ConfirmingNodeFinder(informer, waiter.known, waiter.stragglers).known)
-        owner = Owner(
+        calls |= POLICY_KNOWN.handled_by(ConfirmingNodeFinder(informer, waiter.known, waiter.stragglers).list_or_wait)
+        owner = Replica(
             resources=resources,
             unreadable=informer.unreadable,
             publishers=(informer.policies, informer.resolved),
@@ -95,8 +95,8 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
                 "informer": informer.run,
                 "acknowledgements": lambda: receive_acknowledgements(bus, ledger, capacities.learn, progressed),
                 "inspection": inspector.read_ahead,
-                "newest revision": newest.follow,
-                "history": lambda: history.prune_while(lambda: resources.election.leading),
+                "newest revision": newest.track_progress,
+                "history": lambda: history.prune_while_leader(lambda: resources.election.leading),
             },
             leader_loops={
                 "secrets": secrets.announce,
@@ -116,9 +116,9 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
 def _make_store(bus: Bus, informer: PolicyInformer, capacities: MapCapacities, services: ResolvedServices) -> Store:
     etcd, keys = informer.etcd, informer.keys
     prefixes = PrefixReservation(
-        bus, informer.nodes, informer.named_prefixes, informer.reach, lambda: informer.mirror.barrier.is_held
+        bus, informer.nodes, informer.named_prefixes, informer.reach, lambda: informer.mirror.barrier.is_recovering
     )
-    admission = Admission(informer.resolver, informer.turns, informer.nodes, capacities.of)
+    admission = Admission(informer.resolver, informer.turns, informer.nodes, capacities.for_nodes)
     kinds = partial(require_known_kinds, bus, informer.mirror.barrier, informer.stored)
     return Store(
         etcd,
@@ -127,13 +127,13 @@ def _make_store(bus: Bus, informer: PolicyInformer, capacities: MapCapacities, s
         prefixes.reserve,
         informer.stored,
         services.prefixes_of,
-        prefixes.distinguish_nodes,
+        prefixes.reserve_node_identities,
         kinds,
     )
 
 
 def _publisher_of_resolved(
-    bus: Bus, resolver: EngineResolver, turns: Turns, nodes: IdentityNodes
+    bus: Bus, resolver: EngineResolver, turns: EngineLock, nodes: IdentityNodes
 ) -> TablePublisher[SubjectKey, PolicyEntry]:
     def subscribers_of(shard: str) -> Iterable[str] | None:
         subject = Identity(int(shard))
@@ -142,7 +142,7 @@ def _publisher_of_resolved(
     return TablePublisher(bus, RESOLVED, computed=resolver.rows, turn=turns.lock, subscribers_of=subscribers_of)
 
 
-def _measure(metrics: Metrics, informer: PolicyInformer) -> None:
+def _register_metrics(metrics: Metrics, informer: PolicyInformer) -> None:
     policies, resolved = informer.policies, informer.resolved
     metrics.gauges("cilium_policy", "policies stored", lambda: [({}, len(policies.changelog.rows.get(ONE_SHARD, {})))])
     metrics.gauge(

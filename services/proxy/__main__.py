@@ -25,7 +25,7 @@ async def run(config: Config) -> None:
             directory = _lock(config.directory)
             supervisor = Supervisor(directory, stop)
             await supervisor.open()
-            control = await asyncio.start_unix_server(partial(_answer, supervisor), directory / CONTROL_SOCKET)
+            control = await asyncio.start_unix_server(partial(_send_status, supervisor), directory / CONTROL_SOCKET)
         except BlockingIOError:
             raise Failure(f"directory = '{config.directory}': another cilia-proxy already uses it") from None
         except OSError as error:
@@ -52,7 +52,7 @@ def _lock(directory: str) -> Path:
     return Path(f"/proc/self/fd/{descriptor}")
 
 
-async def _answer(supervisor: Supervisor, _reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _send_status(supervisor: Supervisor, _reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     # Python 3.11 logs a handler that is cancelled at exit as a failure.
     with closing(writer), suppress(asyncio.CancelledError):
         status = await supervisor.sync()

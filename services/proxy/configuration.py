@@ -19,8 +19,8 @@ from cilia.net.proxy_link import FAMILIES
 from cilia.proxy.files import Listener, ProxySettings, ProxyState, Secrets
 from cilia.proxy.processes import EnvoyRecord
 from services.proxy.command import WORKING_DIRECTORY
-from services.proxy.move_table import describe_ends, home_of, move_key
-from services.proxy.permissions import EVERYTHING, NOTHING, Permissions
+from services.proxy.move_table import base_listener_id, describe_ends, move_key
+from services.proxy.permissions import ALLOW_ALL, DENY_ALL, Permissions
 from services.proxy.resources import Message, Resources, pack, resources_for, shared_resources
 from services.proxy.resources.moved_routes import with_moved
 from services.proxy.resources.stream_reports import Stream
@@ -48,7 +48,7 @@ class _Group:
     resources: dict[Key, Resource] = field(default_factory=dict)
     problems: tuple[str, ...] = ()
     error: str = ""
-    permissions: Permissions = NOTHING
+    permissions: Permissions = DENY_ALL
     routes: Message = field(default_factory=dict)
 
 
@@ -88,14 +88,14 @@ class Configuration:
             # Listeners depend on the number of workers, which only a new Envoy can change.
             settings = msgspec.structs.replace(state.settings, workers=self._workers)
             self._groups = {each.id: self._translate(each, settings, state.secrets) for each in state.listeners}
-            self._collect()
+            self._collect_resources()
             self._add_moves(previous)
             self._record_grants()
         return self.desired
 
     def permissions(self, number: int) -> Permissions:
         """Return what a listener allows."""
-        return self._groups[number].permissions if number in self._groups and number not in self.closed else NOTHING
+        return self._groups[number].permissions if number in self._groups and number not in self.closed else DENY_ALL
 
     def allows(self, stream: Stream) -> bool:
         """Return False if its listener forbids a stream. A moved connection has other rules."""
@@ -103,22 +103,22 @@ class Configuration:
         is_moved = move_key(stream.listener, *stream.sockets[0]) in self.moves
         return stream.chain in permissions.chains if is_moved else permissions.allows(stream)
 
-    def home(self, home: int) -> tuple[Permissions, frozenset[str]]:
+    def original_permissions(self, home: int) -> tuple[Permissions, frozenset[str]]:
         """Return the permissions of a move's home, and the grants of all its versions."""
         numbers = self._homes.get(home, [0])
         return self.permissions(numbers[0]), frozenset[str]().union(*(self._grants.get(each, ()) for each in numbers))
 
-    def target(self, home: int, listener: int) -> Permissions:
+    def target_permissions(self, home: int, listener: int) -> Permissions:
         """Return what a connection may do after a move."""
         number = self._resolve(home, listener)
-        return NOTHING if number is None else self.permissions(number) if number else EVERYTHING
+        return DENY_ALL if number is None else self.permissions(number) if number else ALLOW_ALL
 
     def _resolve(self, home: int, listener: int) -> int | None:
         """Return the listener with a moved connection's rules; 0 for no rules, None to deny."""
         number = listener if listener in self._groups else listener & ~ProxyRule.AUDITED
         if not number:
             return 0
-        if home not in self._homes or self.permissions(number) is NOTHING:
+        if home not in self._homes or self.permissions(number) is DENY_ALL:
             return None
         was_egress, is_egress = (self._groups[each].source[0].egress for each in (self._homes[home][0], number))
         # The server's ingress rules apply to the connection that an egress listener opens.
@@ -127,7 +127,7 @@ class Configuration:
     def _add_moves(self, previous: Mapping[Key, Resource]) -> None:
         self._homes = {}
         for number in sorted(self._groups.keys() - self.closed) if self.moves else ():
-            self._homes.setdefault(home_of(number), []).append(number)
+            self._homes.setdefault(base_listener_id(number), []).append(number)
         moved: dict[int, dict[int | None, list[tuple[str, str]]]] = {}
         for key, move in self.moves.items():
             if move.state != MoveState.OBSOLETE:
@@ -148,7 +148,7 @@ class Configuration:
             return {"name": "denied", "virtual_hosts": _DENY_ALL}
         if target:
             return self._groups[target].routes
-        listener = msgspec.structs.replace(home.source[0], id=0, policy=EVERYTHING.policy)
+        listener = msgspec.structs.replace(home.source[0], id=0, policy=ALLOW_ALL.policy)
         made, _ = resources_for(listener, port=0, settings=home.source[1], secrets={}, directory=WORKING_DIRECTORY)
         return next(iter(made[ROUTES].values()))
 
@@ -199,7 +199,7 @@ class Configuration:
         except ParseError as error:
             return _Group(source, _denying_routes(list(made[ROUTES])), problems, str(error))
 
-    def _collect(self) -> None:
+    def _collect_resources(self) -> None:
         self.desired, self.sockets, self.closed = dict(self._shared), {}, set()
         closings, problems = [], set[str]()
         for number, group in self._groups.items():

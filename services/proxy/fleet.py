@@ -21,7 +21,7 @@ from cilia.proxy.files import ProxySettings, ProxyState
 from cilia.proxy.processes import MAX_ENVOYS
 from cilia.proxy.program import EnvoyProgram
 from services.proxy.command import envoy_command, fingerprint
-from services.proxy.instance import Instance
+from services.proxy.instance import EnvoyInstance
 from services.proxy.library import lacks_library
 from services.proxy.namespace import Namespace
 from services.proxy.process import EnvoyProcess
@@ -33,7 +33,7 @@ REPORT_SECONDS: Final = 10.0
 """Time for which the status shows that the serving Envoy ended."""
 
 
-class Fleet:
+class EnvoyFleet:
     """The processes and their network namespace.
 
     Attributes:
@@ -50,7 +50,7 @@ class Fleet:
         self.is_adopted = bool(found)
         netns = os.open(f"/proc/{found[0].record.pid}/ns/net", os.O_RDONLY) if found else new_netns()
         self.namespace = Namespace(netns)
-        self.instances = [Instance(process, self.namespace.path, changed) for process in found]
+        self.instances = [EnvoyInstance(process, self.namespace.path, changed) for process in found]
         self.serving = max(self.active, key=lambda each: each.record.turn, default=None)
         self.updates = 0
         self._wanted = ""
@@ -59,12 +59,12 @@ class Fleet:
         self._retry_at = self._retry_seconds = self._report_until = 0.0
 
     @property
-    def active(self) -> list[Instance]:
+    def active(self) -> list[EnvoyInstance]:
         """The instances that may have connections."""
         return [each for each in self.instances if each.record.turn]
 
     @property
-    def candidate(self) -> Instance | None:
+    def candidate(self) -> EnvoyInstance | None:
         """The instance that is starting."""
         return next((each for each in self.instances if not each.record.turn), None)
 
@@ -125,7 +125,7 @@ class Fleet:
                 new.fail(f"rejected rules that the previous Envoy accepts ({new.configuration.problems[0]})")
         elif lacks_library(new.record.pid):
             new.fail("did not load Cilia's library, which needs a build that is linked dynamically with glibc")
-        elif new.listens():
+        elif new.is_listening():
             new.record.turn = 1 + max(each.record.turn for each in self.instances)
             self.serving, self._start_problem, self._retry_seconds = new, "", 0.0
             new.process.save()
@@ -151,7 +151,7 @@ class Fleet:
             process = EnvoyProcess.start(
                 self._directory, slot, command=command, fingerprint=self._wanted, workers=settings.workers
             )
-        instance = Instance(process, self.namespace.path, self._changed)
+        instance = EnvoyInstance(process, self.namespace.path, self._changed)
         await instance.open()
         self.instances.append(instance)
         log.info("started Envoy", extra={"pid": process.record.pid, "program": command[0]})

@@ -35,7 +35,7 @@ _ALLOCATED: Final = re.compile(rb'"allocated": *"(\d+)"')
 _VERSION: Final = re.compile(rb'"version": *"\w*/([\w.-]+)/')
 
 
-class Instance:
+class EnvoyInstance:
     """One Envoy.
 
     Attributes:
@@ -59,7 +59,7 @@ class Instance:
         self.streams = OpenStreams(
             process.stream_pipe,
             workers=self.record.workers,
-            ask=self._ask,
+            ask=self._admin_request,
             connect=lambda: self._connect(marker_socket(process.slot)),
         )
         self._start_checks = self._drain_checks = self._idle_checks = 0
@@ -99,7 +99,7 @@ class Instance:
             self.problem = ""
         await self.streams.stop_reports()
 
-    def listens(self) -> bool:
+    def is_listening(self) -> bool:
         """Return True if all listeners are open. Raises OSError."""
         found = {address for opened in self.process.tcp_sockets() for address in listens_on(opened)}
         return all((port, family) in found for (_, family), port in self.configuration.sockets.items())
@@ -120,7 +120,7 @@ class Instance:
     async def check(self, *, is_draining: bool) -> None:
         """Kill Envoy if it is frozen, fails to start, or is drained. Call about once a second."""
         # After /healthcheck/fail, Envoy ends each HTTP connection gracefully with a response.
-        answer = await self._ask("POST /healthcheck/fail" if is_draining else "GET /memory")
+        answer = await self._admin_request("POST /healthcheck/fail" if is_draining else "GET /memory")
         self.heap_bytes = int(found[1]) if (found := _ALLOCATED.search(answer)) else 0
         self.misses = 0 if answer else self.misses + 1
         if answer and not self.version:
@@ -139,12 +139,12 @@ class Instance:
 
     async def count_reset_streams(self) -> int:
         """Return how many HTTP/2 streams Envoy has reset to free memory."""
-        found = re.search(rb"count: (\d+)", await self._ask(f"GET /stats?filter={RESET_STREAMS}"))
+        found = re.search(rb"count: (\d+)", await self._admin_request(f"GET /stats?filter={RESET_STREAMS}"))
         return int(found[1]) if found else 0
 
     async def read_version(self) -> None:
         """Ask Envoy for its version."""
-        if answer := await self._ask("GET /server_info"):
+        if answer := await self._admin_request("GET /server_info"):
             self.version = found[1].decode() if (found := _VERSION.search(answer)) else "unknown"
 
     def _on_message(self) -> None:
@@ -158,7 +158,7 @@ class Instance:
         except OSError:
             return True
 
-    async def _ask(self, request: str) -> bytes:
+    async def _admin_request(self, request: str) -> bytes:
         """Return the admin interface's raw response, or nothing."""
         loop, answer = asyncio.get_running_loop(), b""
         with suppress(OSError), self._connect(admin_socket(self.process.slot)) as client:

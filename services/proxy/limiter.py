@@ -16,18 +16,18 @@ from cilia.datapath.errors import DatapathError
 from cilia.datapath.maps import Map
 from cilia.datapath.system_calls import reset_connection
 from cilia.proxy.files import ProxySettings, ProxyState, ProxyUsage
-from services.proxy.instance import Instance
-from services.proxy.move_table import packed
+from services.proxy.instance import EnvoyInstance
+from services.proxy.move_table import pack_address
+from services.proxy.quotas import PRESSURE_FRACTION, PRESSURE_HEAP, SHEDDING_HEAP, STREAM_RESET_HEAP, find_over_quota
 from services.proxy.revocation import ends_of, listener_of
-from services.proxy.shares import CROWDED, CROWDED_HEAP, SHEDDING_HEAP, STREAM_RESET_HEAP, find_excessive
 
-SAMPLE: Final = 2048
+SAMPLE_SIZE: Final = 2048
 """Descriptors that one check inspects at most. Large users show in a sample."""
 HOLD_NS: Final = 5 * 10**9
 """A limit ends by itself, in case the supervisor dies."""
 REPORT_SECONDS: Final = 60.0
 _SHED_ONE_IN: Final = 3
-_NAMED: Final = 3
+_MAX_LISTED: Final = 3
 
 
 class Limiter:
@@ -39,26 +39,26 @@ class Limiter:
         self._report_until = 0.0
         self._reset_streams = 0
 
-    async def check(self, envoy: Instance, state: ProxyState) -> None:
+    async def check(self, envoy: EnvoyInstance, state: ProxyState) -> None:
         """Update the limits, and reset connections if memory is about to run out."""
         try:
             problem = self._check(envoy, state)
             if _peak_mib(envoy.record.pid) >= STREAM_RESET_HEAP * state.settings.max_memory_mib:
                 before, self._reset_streams = self._reset_streams, await envoy.count_reset_streams()
                 if self._reset_streams > before and not problem:
-                    problem = f"{_short_of_memory(state.settings)}, and has reset {self._reset_streams} HTTP/2 streams"
+                    problem = f"{_low_memory_text(state.settings)}, and has reset {self._reset_streams} HTTP/2 streams"
         except (DatapathError, OSError) as error:
             problem = "" if envoy.process.has_ended else f"failed to limit the use of Envoy, will retry: {error}"
         if problem or time.monotonic() >= self._report_until:
             self.problem, self._report_until = problem, time.monotonic() + REPORT_SECONDS
 
-    def _check(self, envoy: Instance, state: ProxyState) -> str:
+    def _check(self, envoy: EnvoyInstance, state: ProxyState) -> str:
         capacity, heap = _capacity(state.settings), envoy.heap_bytes / (state.settings.max_memory_mib << 20)
-        pressure, sample, connections = heap if heap >= CROWDED_HEAP else 0.0, [], 0.0
-        if pressure or _count_sockets(envoy.record.pid) >= CROWDED * capacity:
+        pressure, sample, connections = heap if heap >= PRESSURE_HEAP else 0.0, [], 0.0
+        if pressure or _count_sockets(envoy.record.pid) >= PRESSURE_FRACTION * capacity:
             sample = [users for users, _ in _sample(envoy, state)]
-            connections = len(sample) * max(envoy.process.max_descriptors / SAMPLE, 1) / capacity
-        limited = find_excessive(sample, max(pressure, connections)) if sample else []
+            connections = len(sample) * max(envoy.process.max_descriptors / SAMPLE_SIZE, 1) / capacity
+        limited = find_over_quota(sample, max(pressure, connections)) if sample else []
         if limited or self.usage.limited:
             _write_limits(Path(state.settings.pin_directory), limited)
         self.usage = ProxyUsage(heap_bytes=envoy.heap_bytes, limited=len(limited))
@@ -69,16 +69,16 @@ class Limiter:
             for each in islice(theirs, 0, None, _SHED_ONE_IN):
                 reset_connection(each.fileno())
         if pressure > connections:
-            cause = f"{_short_of_memory(state.settings)}, and resets its largest users"
+            cause = f"{_low_memory_text(state.settings)}, and resets its largest users"
         elif limited or connections >= SHEDDING_HEAP:
             cause = f"Envoy is short of connections (it has room for {capacity}; see proxy.max_connections)"
         else:
             return ""
-        names = ", ".join(sorted(map(_describe, limited[:_NAMED])))
+        names = ", ".join(sorted(map(_describe, limited[:_MAX_LISTED])))
         return cause + (names and f"; new connections {names} are dropped (proxy-limit)")
 
 
-def _short_of_memory(settings: ProxySettings) -> str:
+def _low_memory_text(settings: ProxySettings) -> str:
     return f"Envoy is short of memory (proxy.max_memory_mib = {settings.max_memory_mib})"
 
 
@@ -99,11 +99,11 @@ def _count_sockets(pid: int) -> int:
     return sum(map(int, re.findall(r"TCP6?: inuse (\d+)", text)))
 
 
-def _sample(envoy: Instance, state: ProxyState) -> Iterator[tuple[tuple[bytes, bytes], socket.socket]]:
+def _sample(envoy: EnvoyInstance, state: ProxyState) -> Iterator[tuple[tuple[bytes, bytes], socket.socket]]:
     is_egress: dict[int | None, bool] = {each.id: each.egress for each in state.listeners}
-    for opened in envoy.process.tcp_sockets(sample=SAMPLE):
+    for opened in envoy.process.tcp_sockets(sample=SAMPLE_SIZE):
         if (listener := listener_of(opened)) in is_egress and (ends := ends_of(opened)):
-            yield (packed(ends[1]), b"" if is_egress[listener] else packed(ends[0])), opened
+            yield (pack_address(ends[1]), b"" if is_egress[listener] else pack_address(ends[0])), opened
 
 
 def _write_limits(pins: Path, limited: Sequence[ProxyUser]) -> None:

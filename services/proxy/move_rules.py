@@ -10,12 +10,12 @@ from cilia.contracts.layer7 import Layer7, Unmatched
 from cilia.dns.patterns import EVERY_NAME, matches
 from cilia.proxy.matching import Request, match_request
 from cilia.proxy.precedence import allows_other_protocols, may_overlap, refuses_clear_text
-from services.proxy.permissions import EVERYTHING, Permissions
+from services.proxy.permissions import ALLOW_ALL, Permissions
 from services.proxy.resources.stream_reports import Stream
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class RuleChange:
     """What other rules mean for a connection."""
 
     home: Permissions
@@ -32,11 +32,11 @@ class Change:
         lost, policy = grants - target.grants, target.policy
         is_free = home.is_only_http and target.is_only_http and allows_other_protocols(policy)
         may_forbid = (
-            bool(lost) and target is not EVERYTHING and (not is_free or any(rule.secrets for rule in policy.rules))
+            bool(lost) and target is not ALLOW_ALL and (not is_free or any(rule.secrets for rule in policy.rules))
         )
         is_impossible = not (home.policy.rules and policy.rules and _keeps_termination(home.policy, policy))
-        has_other_chains = not home.is_only_http and _handling(home.policy) != _handling(policy)
-        is_impossible |= target.has_lost_authority(lost)
+        has_other_chains = not home.is_only_http and _describe_processing(home.policy) != _describe_processing(policy)
+        is_impossible |= target.has_lost_ca(lost)
         return cls(home, target, is_impossible, may_forbid, may_forbid or has_other_chains)
 
     def allows(self, stream: Stream) -> bool:
@@ -54,7 +54,7 @@ class Change:
         return bool(new.rule) or self.target.policy.unmatched is not Unmatched.DENY
 
 
-def _handling(policy: Layer7) -> set[object]:
+def _describe_processing(policy: Layer7) -> set[object]:
     """Describe the rules that do more with a connection than to forward its bytes."""
     rules = (each for each in policy.rules if each.http or each.terminating or each.originating)
     return {(each.server_names, each.terminating, each.originating, bool(each.http)) for each in rules}

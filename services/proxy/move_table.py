@@ -13,22 +13,22 @@ from cilia.abi.structs import Move, MoveKey
 from cilia.datapath.map_info import open_map_info
 from cilia.datapath.maps import Map
 from cilia.datapath.ring import RingBuffer
-from services.proxy.resources.stream_reports import End
+from services.proxy.resources.stream_reports import AddressPort
 
 _RING_RECORDS: Final = 4096
 
 
-def home_of(listener: int) -> int:
+def base_listener_id(listener: int) -> int:
     """Return the part of an ID that a listener shares with its versions and its auditing copy."""
     return listener & ~(ProxyRule.VERSION | ProxyRule.AUDITED)
 
 
-def move_key(listener: int, server: End, client: End) -> MoveKey:
+def move_key(listener: int, server: AddressPort, client: AddressPort) -> MoveKey:
     """Return the key of a connection that a listener has accepted."""
-    return MoveKey(packed(client), packed(server), client[1], server[1], home_of(listener))
+    return MoveKey(pack_address(client), pack_address(server), client[1], server[1], base_listener_id(listener))
 
 
-def packed(end: End) -> bytes:
+def pack_address(end: AddressPort) -> bytes:
     """Return an end's address as the data plane stores it."""
     return end[0].packed if end[0].version == 6 else bytes(10) + b"\xff\xff" + end[0].packed
 
@@ -80,7 +80,7 @@ class MoveTable:
         if self._map is not None and self._is_stale:
             self.entries, self._is_stale = dict(self._map.items()), False
 
-    def answer(self, keys: Collection[MoveKey], state: MoveState) -> None:
+    def set_states(self, keys: Collection[MoveKey], state: MoveState) -> None:
         """Set the state of some entries."""
         changes = {key: self.entries[key]._replace(state=state) for key in keys if self.entries[key].state != state}
         if self._map is not None and changes:

@@ -19,9 +19,9 @@ from cilia.abi.structs import MoveKey
 from cilia.datapath.errors import DatapathError
 from cilia.datapath.system_calls import reset_connection
 from services.proxy.configuration import Configuration
-from services.proxy.fleet import Fleet
+from services.proxy.fleet import EnvoyFleet
 from services.proxy.instance import REVOCATION_SECONDS
-from services.proxy.move_rules import Change
+from services.proxy.move_rules import RuleChange
 from services.proxy.move_table import MoveTable, move_key
 from services.proxy.resources.stream_reports import Stream
 from services.proxy.revocation import ends_of, listener_of
@@ -36,16 +36,16 @@ _UNKNOWN: Final = frozenset({"unknown"})
 _BYTES_RECEIVED: Final = struct.Struct("=128xQ")  # in struct tcp_info
 
 
-class Moves:
+class ConnectionMoves:
     """The moved connections of all Envoys. Methods other than ``check`` do no I/O."""
 
-    def __init__(self, fleet: Fleet, changed: Callable[[], None]) -> None:
+    def __init__(self, fleet: EnvoyFleet, changed: Callable[[], None]) -> None:
         self.table = MoveTable(changed)
         self.problem = ""
         self._fleet, self._changed = fleet, changed
         self._started_ns = time.monotonic_ns()
-        self._checked: dict[MoveKey, Change] = {}
-        self._unchecked: dict[MoveKey, Change] = {}
+        self._checked: dict[MoveKey, RuleChange] = {}
+        self._unchecked: dict[MoveKey, RuleChange] = {}
         self._grants: dict[MoveKey, frozenset[str]] = {}
         self._reviewed: object = None
         self._next_scan = 0.0
@@ -55,18 +55,18 @@ class Moves:
         """Whether every connection whose packets pass has been checked against its rules."""
         return all(self.table.entries[key].state != MoveState.CONFIRMED for key in self._unchecked)
 
-    def review(self, configuration: Configuration) -> None:
+    def find_unchecked(self, configuration: Configuration) -> None:
         """Find the connections to check, after each update of the configuration."""
         if configuration.desired is self._reviewed:
             return
-        self._reviewed, compare = configuration.desired, cache(Change.of)
-        find_home = cache(configuration.home)
+        self._reviewed, compare = configuration.desired, cache(RuleChange.of)
+        find_home = cache(configuration.original_permissions)
         unite = cache(frozenset[str].union)
         checked, grants, self._checked, self._grants, self._unchecked = self._checked, self._grants, {}, {}, {}
         for key, move in self.table.entries.items():
             if move.state >= MoveState.REFUSED:
                 continue
-            (home, of_home), target = find_home(key.home), configuration.target(key.home, move.listener)
+            (home, of_home), target = find_home(key.home), configuration.target_permissions(key.home, move.listener)
             last = checked.get(key)
             if last and (last.home, last.target, move.state) == (home, target, MoveState.CONFIRMED):
                 self._checked[key], self._grants[key] = last, target.grants
@@ -106,11 +106,11 @@ class Moves:
         self.table.delete(obsolete)
         slow = {key: each for key, each in changes.items() if each.needs_streams and not each.is_impossible}
         impossible = {key for key, each in changes.items() if each.is_impossible}
-        self._finish({key: changes[key] for key in changes.keys() - slow.keys()}, impossible)
+        self._record_results({key: changes[key] for key in changes.keys() - slow.keys()}, impossible)
         if slow:
-            self._finish(slow, await self._find_forbidden(slow))
+            self._record_results(slow, await self._find_forbidden(slow))
 
-    async def _find_forbidden(self, changes: Mapping[MoveKey, Change]) -> set[MoveKey]:
+    async def _find_forbidden(self, changes: Mapping[MoveKey, RuleChange]) -> set[MoveKey]:
         # Before its TLS handshake, a connection could still get any chain of its home.
         listeners, forbidden = set(), {key for key, each in changes.items() if not each.home.is_only_http}
         for key, listener, opened in self._sockets(changes):
@@ -128,18 +128,18 @@ class Moves:
                 forbidden.add(key)
             elif stream.protocol != "HTTP/2":
                 doubtful.discard(key)
-        empty = {key for key, _, opened in self._sockets(doubtful) if not _queued(opened, termios.TIOCOUTQ)}
+        empty = {key for key, _, opened in self._sockets(doubtful) if not _queued_bytes(opened, termios.TIOCOUTQ)}
         return forbidden | (doubtful - empty)  # a socket that Envoy has closed may have data too
 
     def _is_waiting(self, key: MoveKey) -> bool:
         return key in self.table.entries and self.table.entries[key].state == MoveState.PENDING
 
-    def _finish(self, changes: Mapping[MoveKey, Change], forbidden: set[MoveKey]) -> None:
+    def _record_results(self, changes: Mapping[MoveKey, RuleChange], forbidden: set[MoveKey]) -> None:
         """Record the results, except for connections whose rules have changed meanwhile."""
         current = {key for key, each in changes.items() if self._unchecked.get(key) == each}
-        self.table.answer(current - forbidden, MoveState.CONFIRMED)
+        self.table.set_states(current - forbidden, MoveState.CONFIRMED)
         if ended := current & forbidden:
-            self.table.answer(ended, MoveState.REFUSED)
+            self.table.set_states(ended, MoveState.REFUSED)
             self._reset(ended)
             log.info("reset %d connections, because their HTTP or TLS rules have changed", len(ended))
         for key in current:
@@ -149,7 +149,7 @@ class Moves:
         if time.monotonic() >= self._next_scan:
             self._next_scan, limit = time.monotonic() + SCAN_SECONDS, time.monotonic_ns() - HANDSHAKE_NS
             old = {key for key, each in self.table.entries.items() if each.since_ns < limit}
-            self.table.answer(old - {key for key, _, _ in self._sockets(old)}, MoveState.OBSOLETE)
+            self.table.set_states(old - {key for key, _, _ in self._sockets(old)}, MoveState.OBSOLETE)
 
     def _reset(self, keys: Collection[MoveKey]) -> None:
         for _, _, opened in self._sockets(keys):
@@ -163,11 +163,11 @@ class Moves:
                     yield key, listener, opened
 
 
-def _queued(opened: socket.socket, request: int) -> int:
+def _queued_bytes(opened: socket.socket, request: int) -> int:
     return int(struct.unpack("i", fcntl.ioctl(opened, request, bytes(4)))[0])
 
 
 def _has_been_read(opened: socket.socket) -> bool:
     """Return True if Envoy has chosen a filter chain. Until then it only peeks."""
     (received,) = _BYTES_RECEIVED.unpack(opened.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BYTES_RECEIVED.size))
-    return bool(received > _queued(opened, termios.FIONREAD) + 1)  # a FIN counts as a byte
+    return bool(received > _queued_bytes(opened, termios.FIONREAD) + 1)  # a FIN counts as a byte

@@ -40,7 +40,7 @@ class Permissions:
             names = [(each,) for each in rule.server_names] if is_split else [rule.server_names]
             scopes = (digest(each, rule.terminating, rule.originating, missing) for each in names)
             found.update(digest(scope, each) for scope in scopes for each in rule.http or (None,))
-        if self.policy.rules and not self._normalises:
+        if self.policy.rules and not self._normalises_paths:
             found.add("raw paths")
         if self.policy.rules and allows_other_protocols(self.policy):
             found.add("other protocols")
@@ -52,7 +52,7 @@ class Permissions:
         rules = self.policy.rules
         return bool(rules) and all(rule.http and not rule.terminating for rule in rules)
 
-    def has_lost_authority(self, withdrawn: Set[str]) -> bool:
+    def has_lost_ca(self, withdrawn: Set[str]) -> bool:
         """Return True if the withdrawn grants include a CA of a TLS context that is still used."""
         contexts = {each.partition("/")[0] for each in self._authorities}
         return any(each.partition("/")[0] in contexts for each in withdrawn)
@@ -68,15 +68,15 @@ class Permissions:
         if stream.upgrade.lower() not in ("", "websocket") and not allows_other_protocols(self.policy):
             return False
         # The server may have got the path as the client sent it, and may read it in either way.
-        paths = {stream.path, normalise_path(stream.path)} if self._normalises else {stream.path}
+        paths = {stream.path, normalise_path(stream.path)} if self._normalises_paths else {stream.path}
         return all(self._allows_request(stream, each) for each in paths)
 
     @cached_property
-    def _normalises(self) -> bool:
+    def _normalises_paths(self) -> bool:
         return normalises_paths(self.policy)
 
     def _allows_request(self, stream: Stream, path: str) -> bool:
-        if self._normalises and HIDDEN_PARENT in path.partition("?")[0]:
+        if self._normalises_paths and HIDDEN_PARENT in path.partition("?")[0]:
             return False
         headers = stream.known_headers(self._header_values()) if stream.headers else {}
         is_tls = bool(stream.tls_version)
@@ -104,7 +104,7 @@ class Permissions:
                 yield header_value(header, self.secrets)
 
 
-NOTHING: Final = Permissions(Layer7(()), {}, frozenset())
+DENY_ALL: Final = Permissions(Layer7(()), {}, frozenset())
 """The permissions of a closed or removed listener."""
-EVERYTHING: Final = Permissions(Layer7((Layer7Rule(),), Unmatched.ALLOW), {}, frozenset())
+ALLOW_ALL: Final = Permissions(Layer7((Layer7Rule(),), Unmatched.ALLOW), {}, frozenset())
 """The permissions of a connection whose HTTP and TLS rules have been removed."""

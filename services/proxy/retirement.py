@@ -5,7 +5,7 @@ from typing import Final
 
 from cilia.abi.enums import ProxyRule
 from cilia.abi.structs import Move, MoveKey
-from services.proxy.move_table import home_of
+from services.proxy.move_table import base_listener_id
 from services.proxy.process import EnvoyProcess
 from services.proxy.revocation import listener_of
 
@@ -13,7 +13,7 @@ SCAN_SECONDS: Final = 30.0
 """Minimum time between two scans for a listener, because a scan copies every socket of Envoy."""
 
 
-class Retirement:
+class IdleListenerScanner:
     """Scans Envoy's sockets, but only while a listener is retiring."""
 
     def __init__(self) -> None:
@@ -31,6 +31,6 @@ class Retirement:
             marks = {listener_of(each) for process in processes for each in process.tcp_sockets()}
         except OSError:
             return frozenset()
-        homes = {home_of(each) for each in marks if each}
+        homes = {base_listener_id(each) for each in marks if each}
         marks |= {move.listener for key, move in moves.items() if key.home in homes}
         return frozenset(retiring) - {each & ~ProxyRule.AUDITED for each in marks if each}

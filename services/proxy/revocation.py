@@ -14,7 +14,7 @@ from ipaddress import ip_address
 from cilia.datapath.system_calls import reset_connection
 from services.proxy.configuration import Configuration
 from services.proxy.process import EnvoyProcess
-from services.proxy.resources.stream_reports import End
+from services.proxy.resources.stream_reports import AddressPort
 from services.proxy.streams import OpenStreams
 
 log = logging.getLogger(__name__)
@@ -25,7 +25,7 @@ async def revoke_streams(process: EnvoyProcess, configuration: Configuration, st
     withdrawn = configuration.withdrawn
     checked = {number: configuration.permissions(number) for number in withdrawn}
     # Envoy does not tell which CA verified a connection, so all of them end.
-    closing = {number for number, each in checked.items() if each.has_lost_authority(withdrawn[number])}
+    closing = {number for number, each in checked.items() if each.has_lost_ca(withdrawn[number])}
     try:
         are_only_http = all(each.is_only_http for each in checked.values())
         # Envoy counts its open requests, which is cheaper than a scan of a busy Envoy's sockets.
@@ -41,7 +41,7 @@ async def revoke_streams(process: EnvoyProcess, configuration: Configuration, st
     configuration.confirm(checked)
 
 
-def _reset(process: EnvoyProcess, wanted: Set[tuple[End, End]], listeners: Collection[int]) -> int:
+def _reset(process: EnvoyProcess, wanted: Set[tuple[AddressPort, AddressPort]], listeners: Collection[int]) -> int:
     """Reset some connections, and all connections of some listeners. Return their number."""
     count = 0
     for each in process.tcp_sockets() if wanted or listeners else ():
@@ -58,7 +58,7 @@ def listener_of(opened: socket.socket) -> int | None:
     return opened.getsockopt(socket.SOL_SOCKET, socket.SO_MARK) & 0xFFFF_FFFF
 
 
-def ends_of(opened: socket.socket) -> tuple[End, ...]:
+def ends_of(opened: socket.socket) -> tuple[AddressPort, ...]:
     """Return the local and the remote end of a connection."""
     with suppress(OSError):  # it is not connected
         return tuple((ip_address(each[0]), each[1]) for each in (opened.getsockname(), opened.getpeername()))

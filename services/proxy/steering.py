@@ -15,7 +15,7 @@ from cilia.abi import maps
 from cilia.datapath.errors import DatapathError
 from cilia.datapath.links import AttachType, Link
 from cilia.datapath.map_info import open_map_info
-from cilia.datapath.objects import OBJECTS, LoadOptions, load
+from cilia.datapath.objects import OBJECTS_DIR, LoadOptions, load
 from cilia.datapath.raw_map import RawMap
 from cilia.net.netns import inside
 from cilia.net.proxy_link import INNER_DEVICE
@@ -41,7 +41,7 @@ class Steering:
             max_entries={maps.HANDSHAKES.name: self._handshakes.max_entries},
             private_maps=PRIVATE_MAPS | {maps.HTTP_PROXY.name},
         )
-        self._object = load(OBJECTS / "proxy.o", options)
+        self._object = load(OBJECTS_DIR / "proxy.o", options)
         self._sockets = RawMap(self._object.map_fd(_MAP), _MAP)
         self._directions = RawMap(self._object.map_fd("directions"), "directions")
         self._probed: set[tuple[int, bool]] = set()
@@ -75,7 +75,7 @@ class Steering:
                     )
                 self._probing_ifindex = ifindex
 
-    def probe_for(self, listeners: Iterable[Listener]) -> None:
+    def set_probed_listeners(self, listeners: Iterable[Listener]) -> None:
         """Set the listeners that accept a connection only if its server would."""
         wanted = {(each.id, not each.egress) for each in listeners}
         for gone in self._probed - wanted:

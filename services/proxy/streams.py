@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from cilia.proxy.access_log import PERIOD_SECONDS
-from services.proxy.resources.stream_reports import OPEN_REQUESTS, SWITCH, Stream, parse_stream
+from services.proxy.resources.stream_reports import OPEN_REQUESTS, RUNTIME_KEY, Stream, parse_stream
 
 _TIMER_SLACK_SECONDS: Final = 0.02
 _POLL_SECONDS: Final = 0.01
@@ -71,7 +71,7 @@ class OpenStreams:
 
     async def stop_reports(self) -> None:
         """Turn the log off, unless it is known to be off."""
-        if self._is_reporting and await self._ask(f"POST /runtime_modify?{SWITCH}=0"):
+        if self._is_reporting and await self._ask(f"POST /runtime_modify?{RUNTIME_KEY}=0"):
             self._is_reporting = False
 
     async def _idle_listeners(self) -> set[int]:
@@ -82,7 +82,7 @@ class OpenStreams:
         start, end = (f"{name}-{time.monotonic_ns()}" for name in ("start", "end"))
         await _request(workers[0], start)
         self._is_reporting = True
-        if not (await self._ask(f"POST /runtime_modify?{SWITCH}=100")).startswith(b"HTTP/1.1 200"):
+        if not (await self._ask(f"POST /runtime_modify?{RUNTIME_KEY}=100")).startswith(b"HTTP/1.1 200"):
             raise TimeoutError("Envoy's admin interface did not respond")
         await _catch_up(workers)
         await asyncio.sleep(PERIOD_SECONDS + _TIMER_SLACK_SECONDS)

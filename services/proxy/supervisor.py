@@ -14,10 +14,10 @@ from cilia.datapath.errors import DatapathError
 from cilia.proxy.files import SYNC_SECONDS, ProxySettings, ProxyState, ProxyStatus
 from cilia.proxy.processes import LOOKUP_PIN
 from services.proxy.access_pipe import AccessPipe
-from services.proxy.fleet import Fleet
+from services.proxy.fleet import EnvoyFleet
 from services.proxy.limiter import Limiter
-from services.proxy.moves import Moves
-from services.proxy.retirement import Retirement
+from services.proxy.moves import ConnectionMoves
+from services.proxy.retirement import IdleListenerScanner
 from services.proxy.state import StateFile
 from services.proxy.steering import Steering
 
@@ -42,10 +42,10 @@ class Supervisor:
         self._wakeup, self._progress = Wakeup(), Broadcast()
         self._configured = Wakeup()
         self._file = StateFile(directory)
-        self._fleet = Fleet(directory, self._wakeup.set)
-        self._moves = Moves(self._fleet, self._wakeup.set)
+        self._fleet = EnvoyFleet(directory, self._wakeup.set)
+        self._moves = ConnectionMoves(self._fleet, self._wakeup.set)
         self._limiter = Limiter()
-        self._retirement = Retirement()
+        self._retirement = IdleListenerScanner()
         self._steering: Steering | None = None
         self._is_attached = False
         self._has_program = self._fleet.is_adopted
@@ -171,11 +171,11 @@ class Supervisor:
             if not (serving := self._fleet.serving):
                 self._enforced = None
             else:
-                self._moves.review(serving.configuration)
+                self._moves.find_unchecked(serving.configuration)
             if not (serving and serving.is_settled and self._steering):
                 return False
             served = {number for number, _ in serving.configuration.sockets}
-            self._steering.probe_for(each for each in state.listeners if each.id in served)
+            self._steering.set_probed_listeners(each for each in state.listeners if each.id in served)
             is_listening = self._steering.steer(serving.process, serving.configuration.sockets)
             if not self._is_attached:
                 self._steering.attach(self._fleet.namespace.descriptor)

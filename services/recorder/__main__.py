@@ -12,9 +12,9 @@ from typing import NoReturn
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import IDENTITIES, ONE_SHARD, POLICIES
 from cilia.diagnostics.metrics import Metrics
-from cilia.owner.resources import open_resources
-from cilia.owner.service import Owner
 from cilia.process.lifecycle import run_service
+from cilia.replica.resources import open_resources
+from cilia.replica.service import Replica
 from cilia.table.subscriber import ALL, TableSubscriber
 from services.recorder.config import Config
 from services.recorder.flow_store import FlowStore
@@ -45,13 +45,13 @@ async def run(config: Config) -> None:
 
         async def follow_etcd() -> None:
             async for step in resources.mirror.follow((keys.leaders, keys.services)):
-                await shadows.take_services(step, keys.services)
+                await shadows.apply_service_changes(step, keys.services)
 
         async def record() -> None:
             await ready.wait()
             await recorder.run()
 
-        owner = Owner(
+        owner = Replica(
             resources=resources,
             publishers=(),
             calls={},

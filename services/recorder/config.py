@@ -1,9 +1,9 @@
 """Settings of the recorder component, which stores a summary of the cluster's flows."""
 
-from cilia.owner.config import OwnerConfig
+from cilia.replica.config import ReplicaConfig
 
 
-class Config(OwnerConfig, frozen=True, kw_only=True):
+class Config(ReplicaConfig, frozen=True, kw_only=True):
     """The recorder stores the cluster's distinct flows, against which policy changes can
     be tested.
     """
@@ -19,5 +19,5 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
     """
 
     def __post_init__(self) -> None:
-        OwnerConfig.__post_init__(self)
+        ReplicaConfig.__post_init__(self)
         self.require_positive("distinct_flows", "counts_seconds")

@@ -14,24 +14,24 @@ from typing import Final
 
 import msgspec
 
-from cilia.concurrency.pace import Pace, in_steps
+from cilia.concurrency.time_slice import TimeSlice, run_sliced
 from cilia.contracts.flows import RecordedFlow
 from cilia.contracts.keys import Keys, RecordSummary
 from cilia.kvstore import Etcd, TransactionTooLarge
-from cilia.owner.unreadable import Unreadable
+from cilia.replica.unreadable import Unreadable
 from services.recorder.flow_table import FlowTable
 
-PIECE: Final = 2000
+CHUNK_FLOWS: Final = 2000
 """Maximum number of flows in one chunk. A chunk that exceeds etcd's size limit is split."""
-SPARE_PIECES: Final = 64
+SPARE_CHUNKS: Final = 64
 """Number of surplus chunks that may accumulate before all chunks are merged."""
 _QUERIES: Final = "-dns"
 """Key suffix of chunks with DNS queries. It makes older recorders skip them."""
 _REQUESTS: Final = "-http"
 """Key suffix of chunks with HTTP requests, which older recorders also skip."""
-_PIECE_KEY: Final = re.compile(r"\d{20}-[0-9a-f]{8}" f"({_QUERIES}|{_REQUESTS})?")
-_FLOWS: Final = msgspec.json.Decoder(tuple[RecordedFlow, ...])
-_SUMMARY: Final = msgspec.json.Decoder(RecordSummary)
+_CHUNK_KEY: Final = re.compile(r"\d{20}-[0-9a-f]{8}" f"({_QUERIES}|{_REQUESTS})?")
+_FLOWS_DECODER: Final = msgspec.json.Decoder(tuple[RecordedFlow, ...])
+_SUMMARY_DECODER: Final = msgspec.json.Decoder(RecordSummary)
 
 
 def read_flows(piece: bytes) -> tuple[RecordedFlow, ...]:
@@ -40,7 +40,7 @@ def read_flows(piece: bytes) -> tuple[RecordedFlow, ...]:
     Raises:
         zlib.error, msgspec.DecodeError: The chunk is corrupt.
     """
-    return _FLOWS.decode(zlib.decompress(piece))
+    return _FLOWS_DECODER.decode(zlib.decompress(piece))
 
 
 class FlowStore:
@@ -68,15 +68,15 @@ class FlowStore:
             Unavailable: etcd does not respond.
         """
         records, _ = await self._etcd.range(self._keys.flows)
-        pieces = [record for record in records if _PIECE_KEY.fullmatch(record.key.removeprefix(self._keys.flows))]
+        pieces = [record for record in records if _CHUNK_KEY.fullmatch(record.key.removeprefix(self._keys.flows))]
         summary, unreadable = RecordSummary(since_ns=self._clock_ns()), Unreadable()
         for each in records:
             if each.key == self._keys.flow_summary:
-                summary = unreadable.guard(each.key, partial(_SUMMARY.decode, each.value), summary)
+                summary = unreadable.guard(each.key, partial(_SUMMARY_DECODER.decode, each.value), summary)
         table = FlowTable(limit, since_ns=summary.since_ns)
         table.evicted = summary.evicted
         decoded = (unreadable.guard(each.key, partial(read_flows, each.value), None) for each in pieces)
-        await in_steps(step for flows in decoded for step in table.restore(flows or ()))
+        await run_sliced(step for flows in decoded for step in table.restore(flows or ()))
         self._pieces = [record.key for record in pieces]
         times = (int(key.removeprefix(self._keys.flows).partition("-")[0]) for key in self._pieces)
         self._newest_ns = max(times, default=0)
@@ -88,25 +88,25 @@ class FlowStore:
         Raises:
             Unavailable: etcd does not respond. Unwritten flows stay marked in the table.
         """
-        new, pace, written = set(table.new), Pace(), dict[str, RecordedFlow]()
+        new, pace, written = set(table.new), TimeSlice(), dict[str, RecordedFlow]()
         for key in (*new, *(table.grown if counts else ())):
             if flow := table.rows.get(key):
                 written[key] = flow
-            await pace.keep()
+            await pace.maybe_yield()
         await self._put(list(written.values()))
         for key, flow in written.items():
             table.new.discard(key)
             if table.rows.get(key) is flow:  # otherwise it has grown meanwhile
                 table.grown.discard(key)
-            await pace.keep()
+            await pace.maybe_yield()
         summary = msgspec.json.encode(RecordSummary(table.since_ns, table.evicted))
         if summary != self._summary and (new or counts):
             await self._etcd.put(self._keys.flow_summary, summary)
             self._summary = summary
-        if len(self._pieces) > SPARE_PIECES + max(len(table.rows) // PIECE, self._joined - 1):
-            await self._join(table)
+        if len(self._pieces) > SPARE_CHUNKS + max(len(table.rows) // CHUNK_FLOWS, self._joined - 1):
+            await self._merge_chunks(table)
 
-    async def _join(self, table: FlowTable) -> None:
+    async def _merge_chunks(self, table: FlowTable) -> None:
         old, self._pieces = self._pieces, []
         try:
             await self._put(list(table.rows.values()))
@@ -117,11 +117,11 @@ class FlowStore:
         self._joined = len(self._pieces)
 
     async def _put(self, flows: Sequence[RecordedFlow]) -> None:
-        await self._put_pieces([flow for flow in flows if not flow.query and not flow.request], "")
-        await self._put_pieces([flow for flow in flows if flow.request], _REQUESTS)
-        await self._put_pieces([flow for flow in flows if flow.query], _QUERIES)
+        await self._put_chunks([flow for flow in flows if not flow.query and not flow.request], "")
+        await self._put_chunks([flow for flow in flows if flow.request], _REQUESTS)
+        await self._put_chunks([flow for flow in flows if flow.query], _QUERIES)
 
-    async def _put_pieces(self, flows: Sequence[RecordedFlow], suffix: str, max_flows: int = PIECE) -> None:
+    async def _put_chunks(self, flows: Sequence[RecordedFlow], suffix: str, max_flows: int = CHUNK_FLOWS) -> None:
         for at in range(0, len(flows), max_flows):
             some = flows[at : at + max_flows]
             self._newest_ns = max(self._clock_ns(), self._newest_ns + 1)
@@ -131,6 +131,6 @@ class FlowStore:
             except TransactionTooLarge:
                 if len(some) == 1:
                     raise
-                await self._put_pieces(some, suffix, (len(some) + 1) // 2)
+                await self._put_chunks(some, suffix, (len(some) + 1) // 2)
             else:
                 self._pieces.append(key)

@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 from msgspec import structs
 
-from cilia.concurrency.pace import Steps
+from cilia.concurrency.time_slice import Steps
 from cilia.contracts.flow_events import labels_in_flows
 from cilia.contracts.flows import DistinctFlow, FlowPage, FlowPeer, ListFlows, RecordedFlow, RecordedPeer
 from cilia.contracts.identities import Reserved, is_own_node, is_remote_node, is_reserved
@@ -59,26 +59,26 @@ class FlowTable:
     def restore(self, flows: Iterable[RecordedFlow]) -> Steps[None]:
         """Load stored flows. They must be passed in the order in which they were written."""
         for flow in flows:
-            self._charge(flow)
+            self._apply_quota(flow)
             if (key := key_of(flow)) not in self.rows:
                 insort(self._order, key)
-            self.rows[key] = self._shared(flow)
+            self.rows[key] = self._intern_ends(flow)
             yield
         yield from self.evict()
 
     def add(self, flow: RecordedFlow) -> None:
         """Add a flow, or merge it into its existing entry. Call :meth:`evict` afterwards."""
-        flow = self._charge(flow)
+        flow = self._apply_quota(flow)
         key = key_of(flow)
         known = self.rows.get(key)
         if known is None:
-            self.rows[key] = self._shared(flow)
+            self.rows[key] = self._intern_ends(flow)
             self.new.add(key)
             insort(self._order, key)
             return
         if flow.destination.has_more_addresses:
             flow = structs.replace(flow, destination=known.destination)  # one example is enough
-        newest = self._shared(flow)
+        newest = self._intern_ends(flow)
         destination = newest.destination if newest.destination.ports else known.destination
         self.rows[key] = structs.replace(
             known,
@@ -130,10 +130,10 @@ class FlowTable:
         self._quota = NameQuota()
         for flow in self.rows.values():
             if flow.query or flow.request or flow.destination.names:
-                self._charge(flow)
+                self._apply_quota(flow)
                 yield
 
-    def _charge(self, flow: RecordedFlow) -> RecordedFlow:
+    def _apply_quota(self, flow: RecordedFlow) -> RecordedFlow:
         """Count a flow against the quota of its source, and return it as it is recorded."""
         source = flow.source.labels, flow.source.workload
         if flow.query and (query := self._quota.limit_query(source, flow.query)) != flow.query:
@@ -145,7 +145,7 @@ class FlowTable:
             return structs.replace(flow, request=self._request_quota.limit(edge, flow.request))
         return flow
 
-    def _shared(self, flow: RecordedFlow) -> RecordedFlow:
+    def _intern_ends(self, flow: RecordedFlow) -> RecordedFlow:
         """Return an equal flow that shares its source and destination objects, to save memory."""
         ends = (self._ends.setdefault(end, end) for end in (flow.source, flow.destination))
         source, destination = ends
@@ -183,7 +183,7 @@ def key_of(flow: RecordedFlow) -> str:
     return blake2b(msgspec.msgpack.encode(parts), digest_size=12).hexdigest()
 
 
-def recorded(seen: DistinctFlow, labels_of: LabelsOf) -> RecordedFlow | None:
+def to_recorded_flow(seen: DistinctFlow, labels_of: LabelsOf) -> RecordedFlow | None:
     """Add identity labels to a flow from an agent; None if an identity is not known yet."""
     source, destination = _end(seen.source, labels_of), _end(seen.destination, labels_of, seen.ports)
     if source is None or destination is None:

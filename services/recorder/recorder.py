@@ -17,7 +17,7 @@ import msgspec
 
 from cilia.bus import Bus
 from cilia.concurrency.notify import Broadcast, Wakeup, finishes_within
-from cilia.concurrency.pace import Pace, in_steps
+from cilia.concurrency.time_slice import TimeSlice, run_sliced
 from cilia.contracts.flows import (
     RECORDER_FLOWS,
     RECORDER_RECORD,
@@ -39,7 +39,7 @@ from cilia.rpc.calls import Calls, serve
 from cilia.table.subscriber import TableSubscriber
 from services.recorder.config import Config
 from services.recorder.flow_store import FlowStore
-from services.recorder.flow_table import FlowTable, recorded
+from services.recorder.flow_table import FlowTable, to_recorded_flow
 from services.recorder.shadow_policies import ShadowPolicies
 
 log = logging.getLogger(__name__)
@@ -86,7 +86,7 @@ class Recorder:
         self._clock = clock
         self._table = FlowTable(config.distinct_flows, since_ns=0)
         self._last_batch: dict[str, str] = {}
-        self._lock, self._pace = asyncio.Lock(), Pace()
+        self._lock, self._pace = asyncio.Lock(), TimeSlice()
         """Serialises reports, because a thousand of them at once would block the event loop."""
         self._write_wanted = Wakeup()
         self._written = Broadcast()
@@ -117,7 +117,7 @@ class Recorder:
 
     async def list(self, query: ListFlows) -> FlowPage:
         """Handle ``recorder.flows``: return a page of recorded flows."""
-        return await in_steps(self._table.page(query))
+        return await run_sliced(self._table.page(query))
 
     async def record(self, report: RecordFlows) -> Empty:
         """Handle ``recorder.record``: add an agent's flows, and wait until new ones are stored.
@@ -126,12 +126,12 @@ class Recorder:
             Unavailable: The flows were not stored in time. The agent resends the report.
         """
         self._counters.reports += 1
-        await self._take(report)
-        if not await finishes_within(STORED_SECONDS, self._stored()):
+        await self._add_report(report)
+        if not await finishes_within(STORED_SECONDS, self._wait_stored()):
             raise Unavailable("recorder", "timed out waiting for the flow report to be stored")
         return Empty()
 
-    async def _take(self, report: RecordFlows) -> None:
+    async def _add_report(self, report: RecordFlows) -> None:
         flows = await self._label_all(report)
         try:
             async with self._lock:
@@ -145,9 +145,9 @@ class Recorder:
                         self._counters.unknown += 1
                     else:
                         self._table.add(flow)
-                await self._pace.keep()
-                await in_steps(self._table.evict())
-                verdicts = await self._shadows.judge_all([flow for flow in flows if flow and not flow.query])
+                await self._pace.maybe_yield()
+                await run_sliced(self._table.evict())
+                verdicts = await self._shadows.evaluate_flows([flow for flow in flows if flow and not flow.query])
         except BadFlows as error:
             raise Refused(Problem(ProblemCode.INVALID, str(error), "flows")) from error
         if verdicts:
@@ -157,27 +157,27 @@ class Recorder:
 
     async def _label_all(self, report: RecordFlows) -> Sequence[RecordedFlow | None]:
         async with self._lock:
-            await self._pace.keep()
+            await self._pace.maybe_yield()
         deadline = asyncio.get_running_loop().time() + IDENTITY_SECONDS
-        return [await self._label(seen, deadline) for seen in (*report.flows, *report.queries, *report.requests)]
+        return [await self._label_flow(seen, deadline) for seen in (*report.flows, *report.queries, *report.requests)]
 
-    async def _label(self, seen: DistinctFlow, deadline: float) -> RecordedFlow | None:
+    async def _label_flow(self, seen: DistinctFlow, deadline: float) -> RecordedFlow | None:
         """Return a flow with labels; None if an identity is still unknown at the deadline."""
-        flow = recorded(seen, self._labels_of)
+        flow = to_recorded_flow(seen, self._labels_of)
         if flow is not None:
             return flow
         try:
             async with asyncio.timeout_at(deadline):
-                await self._identities.wait_until(lambda: recorded(seen, self._labels_of) is not None)
+                await self._identities.wait_until(lambda: to_recorded_flow(seen, self._labels_of) is not None)
         except TimeoutError:
             return None
-        return recorded(seen, self._labels_of)
+        return to_recorded_flow(seen, self._labels_of)
 
     def _labels_of(self, identity: Identity) -> tuple[str, ...] | None:
         row = self._identities.rows(IDENTITIES.shard(identity)).get(identity)
         return row.labels if row is not None else None
 
-    async def _stored(self) -> None:
+    async def _wait_stored(self) -> None:
         if not self._table.new:
             return
         awaited = self._begun + 1

@@ -8,17 +8,17 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from cilia.concurrency.pace import Pace, collect, in_steps
+from cilia.concurrency.time_slice import TimeSlice, collect, run_sliced
 from cilia.contracts.flows import RecordedFlow, ShadowVerdict
 from cilia.contracts.service_parts import read_part, unreadable_part
 from cilia.contracts.tables import PolicyObject
 from cilia.kvstore import Changes, Reset
-from cilia.owner.unreadable import Unreadable
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.service_index import ServiceIndex
 from cilia.policy.language.parse import ParsedPolicy, enforcement_among
-from cilia.policy.observed.shadow import Shadows
+from cilia.policy.observed.shadow import ShadowEvaluator
 from cilia.policy.stored.recovery import load_policy
+from cilia.replica.unreadable import Unreadable
 from cilia.table.subscriber import TableSubscriber
 
 MANY_POLICIES: Final = 100
@@ -35,7 +35,7 @@ class ShadowPolicies:
         self._policies: dict[str, ParsedPolicy] = {}
         self._services = ServiceIndex()
         self._unreadable = Unreadable()
-        self._shadows: asyncio.Future[Shadows] | Shadows | None = None
+        self._shadows: asyncio.Future[ShadowEvaluator] | ShadowEvaluator | None = None
         """The compiled policies, or None if they must be recompiled."""
 
     @property
@@ -43,7 +43,7 @@ class ShadowPolicies:
         """The number of shadow policies."""
         return sum(each.policy.shadow for each in self._policies.values())
 
-    async def judge_all(self, flows: Sequence[RecordedFlow]) -> tuple[ShadowVerdict, ...]:
+    async def evaluate_flows(self, flows: Sequence[RecordedFlow]) -> tuple[ShadowVerdict, ...]:
         """Return the verdicts for the flows that a shadow policy affects.
 
         Raises:
@@ -51,52 +51,52 @@ class ShadowPolicies:
         """
         if self._shadows is None:
             if not self.count:
-                self._shadows = Shadows({})
+                self._shadows = ShadowEvaluator({})
             elif len(self._policies) <= MANY_POLICIES:
                 self._shadows = self._prepare()()
             else:
                 self._shadows = asyncio.get_running_loop().run_in_executor(None, self._prepare())
-        shadows = self._shadows if isinstance(self._shadows, Shadows) else await asyncio.shield(self._shadows)
-        return tuple(filter(None, await in_steps(collect(map(shadows.judge, flows))))) if shadows else ()
+        shadows = self._shadows if isinstance(self._shadows, ShadowEvaluator) else await asyncio.shield(self._shadows)
+        return tuple(filter(None, await run_sliced(collect(map(shadows.evaluate, flows))))) if shadows else ()
 
     async def watch(self) -> None:
         """Read policies as they change, until cancelled."""
         async for changes in self._table.changes():
             for change in changes:
-                parsed = await in_steps(collect(self._parse(*each) for each in change.upserts.items()))
+                parsed = await run_sliced(collect(self._parse(*each) for each in change.upserts.items()))
                 for key in change.removes:
                     self._policies.pop(key, None)
-                    self._services.refer(key, frozenset())
+                    self._services.set_references(key, frozenset())
                 self._policies.update(parsed)
                 self._shadows = None
 
-    async def take_services(self, step: Reset | Changes, prefix: str) -> None:
+    async def apply_service_changes(self, step: Reset | Changes, prefix: str) -> None:
         """Apply etcd's changes to the Service objects under ``prefix``."""
-        values, pace = dict[str, bytes | None](), Pace()
+        values, pace = dict[str, bytes | None](), TimeSlice()
         if isinstance(step, Reset):
             values = dict.fromkeys(self._services.parts)
-            values.update(await in_steps(collect((each.key, each.value) for each in step.below(prefix))))
+            values.update(await run_sliced(collect((each.key, each.value) for each in step.below(prefix))))
         else:
             values = {each.key: None if each.removed else each.record.value for each in step.events}
         for key, value in values.items():
             if key.startswith(prefix):
                 fallback = unreadable_part(key.removeprefix(prefix))
                 part = None if value is None else self._unreadable.guard(key, partial(read_part, value), fallback)
-                if self._services.concerned_by(key, part):
+                if self._services.affected_policies(key, part):
                     self._shadows = None
                 self._services.put(key, part)
-                await pace.keep()
+                await pace.maybe_yield()
 
-    def _prepare(self) -> Callable[[], Shadows]:
+    def _prepare(self) -> Callable[[], ShadowEvaluator]:
         """Return a function that compiles a copy of the current state."""
         policies = {key: each.policy for key, each in self._policies.items()}
         options = enforcement_among(self._policies.values()).unaudited(self._options)
         named = self._services.find(each for policy in policies.values() for each in policy.services)
         parts = self._services.parts.items()
         services = {key: part for key, part in parts if part.service in named or part.is_unreadable}
-        return partial(Shadows, policies, options, remember=self._remember, services=services)
+        return partial(ShadowEvaluator, policies, options, remember=self._remember, services=services)
 
     def _parse(self, key: str, row: PolicyObject) -> tuple[str, ParsedPolicy]:
         parsed = load_policy(row)
-        self._services.refer(key, parsed.policy.services)
+        self._services.set_references(key, parsed.policy.services)
         return key, parsed

@@ -8,7 +8,7 @@ import pytest
 from bench.nftables import Order, nftables, rule_set
 from bench.ours import ports
 from bench.plain import plain_routing, plain_vxlan
-from bench.traffic import PORT, Generator, TrafficFailed, Way, compiled_generator
+from bench.traffic import PORT, Generator, TrafficFailed, TrafficPath, compiled_generator
 from cilia.localcluster.layout import Layout
 from cilia.localcluster.namespaces import namespaces_of
 
@@ -28,7 +28,7 @@ def layout() -> Iterator[Layout]:
     assert not namespaces_of(layout)
 
 
-def works(generator: Generator, way: Way) -> None:
+def works(generator: Generator, way: TrafficPath) -> None:
     """Check that all kinds of traffic arrive, and that figures cover the time asked for."""
     for mode in ("rr", "apart", "crr", "flows"):
         sample = generator.run(mode, way, SECONDS)
@@ -54,7 +54,7 @@ def test_nftables_baseline_allows_only_benchmark_port(generator: Generator, layo
     with nftables(layout, 10, order) as way:
         assert generator.run("crr", way, SECONDS).count > 100
         with pytest.raises(TrafficFailed):
-            generator.run("crr", Way(way.client, way.server, way.address, PORT + 1), SECONDS)
+            generator.run("crr", TrafficPath(way.client, way.server, way.address, PORT + 1), SECONDS)
 
 
 def test_nftables_baseline_puts_benchmark_port_rule_in_middle_of_chain() -> None:

@@ -12,7 +12,7 @@ from typing import Final
 
 from cilia.localcluster import processes
 from cilia.localcluster.processes import SERVICES
-from cilia.localcluster.traffic import Tally, steady_udp
+from cilia.localcluster.traffic import PacketCounts, steady_udp
 from laboratory.cluster import LocalCluster
 from laboratory.encryption import encrypt
 from laboratory.faults.disks import Disk
@@ -211,7 +211,7 @@ def _hush_connections() -> None:
     asyncio.get_running_loop().set_exception_handler(lambda *_: None)
 
 
-def _check_streams(tallies: dict[str, Tally], started: float) -> None:
+def _check_streams(tallies: dict[str, PacketCounts], started: float) -> None:
     """Refuse losses of streams that nothing parted."""
     lost = [
         f"{name} lost {len(tally.missing)} of {tally.sent}, the first some {tally.missing[0] / PER_SECOND:.1f} s "

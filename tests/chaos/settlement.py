@@ -14,7 +14,7 @@ from cilia.contracts.recovery import APPLIED
 from cilia.contracts.tables import Endpoint, PolicyObject
 from cilia.kvstore import Record
 from cilia.localcluster.cluster import LocalCluster
-from cilia.owner.marks import Marks, Step
+from cilia.replica.marks import Marks, Step
 from laboratory.policies import Policies
 from laboratory.traffic.attempts import reaches_tcp
 from laboratory.wait import wait_until, wait_while
@@ -62,9 +62,9 @@ class Settlement:
         """Give up the applied policies that an empty etcd has lost, and check that nodes go on."""
         keys = Keys(self.cluster.layout.name)
         marks = Marks(keys, (each for each in await read_etcd(self.cluster) if each.key.startswith(keys.histories)))
-        if APPLIED in marks.sources and marks.awaits(Step.READ, APPLIED) and not marks.was_used:
+        if APPLIED in marks.sources and marks.is_before(Step.READ, APPLIED) and not marks.was_used:
             await asyncio.to_thread(Policies(self.cluster).cilia, "recovery", "skip", APPLIED)
-        return not marks.awaits(Step.RELEASED)
+        return not marks.is_before(Step.RELEASED)
 
     async def _is_imported(self) -> bool:
         return WATCHED.items() <= (await self._stored_rules()).items()

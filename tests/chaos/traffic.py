@@ -16,7 +16,7 @@ from typing import Final
 
 from cilia.localcluster.pod import Pod
 from cilia.net.netns import NoNetworkNamespace
-from cilia.reach.patience import patience
+from cilia.reach.timeouts import sliced_timeout
 from laboratory.traffic.attempts import reaches_tcp
 from laboratory.traffic.capture import MARKER
 from tests.chaos.journal import Violation
@@ -145,7 +145,7 @@ async def _is_echoed(opened: socket.socket, number: int, seconds: float) -> bool
     """Send a number and wait for it; answers to those before may still be under way."""
     loop, message = asyncio.get_running_loop(), number.to_bytes(8, "big") + MARKER
     try:
-        async with patience(seconds):
+        async with sliced_timeout(seconds):
             await loop.sock_sendall(opened, message)
             while await loop.sock_recv(opened, 64) != message:
                 pass

@@ -21,10 +21,10 @@ from cilia.errors import Failure, Unavailable
 from cilia.kvstore import Record
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import netns_path
-from cilia.net.tls import AUTHORITIES, CERTIFICATE, KEY
+from cilia.net.tls import CA_FILE, CERTIFICATE, KEY
 from cilia.policy.engine.options import Options
 from services.agent.network.ipcache.closed_blocks import CLOSED
-from services.agent.security.policy.peers import peers_told_apart
+from services.agent.security.policy.peers import distinguished_peers
 from services.policy.resolution.events import read_event
 from services.policy.resolution.parse_cache import ParseCache
 from services.policy.resolution.resolver import EngineResolver
@@ -46,7 +46,7 @@ def etcdctl(cluster: LocalCluster) -> tuple[str, ...]:
     """Return the command that speaks to a cluster's etcd as its root."""
     credentials, flags = cluster.layout.credentials / "keeper", tuple[str, ...]()
     if cluster.state.credentials:
-        files = {"cacert": AUTHORITIES, "cert": CERTIFICATE, "key": KEY}
+        files = {"cacert": CA_FILE, "cert": CERTIFICATE, "key": KEY}
         flags = tuple(f"--{flag}={credentials / name}" for flag, name in files.items())
     entered = ("nsenter", f"--net={netns_path(cluster.layout.hub)}", "env", "ETCDCTL_API=3")
     return (*entered, "etcdctl", f"--endpoints={cluster.layout.etcd}", *flags)
@@ -140,7 +140,7 @@ def _ipcache(
     """
     homes = {each.name: "0.0.0.0" if each.name == node.name else each.ipv4 for each in nodes}
     here = {each.identity for each in endpoints if each.node == node.name}
-    known = {peer for subject in here for peer in peers_told_apart(resolved.get(subject, {}).items())}
+    known = {peer for subject in here for peer in distinguished_peers(resolved.get(subject, {}).items())}
     wanted: dict[str, tuple[int, str]] = {
         address: (each.identity, homes[each.node])
         for each in endpoints

@@ -15,9 +15,9 @@ from dataclasses import replace
 import pytest
 
 from cilia.commands.connectivity import check as running
-from cilia.commands.connectivity.check import Check, NotInForce, Result, open_check
+from cilia.commands.connectivity.check import ConnectivityTest, PolicyNotEnforced, Result, open_check
+from cilia.commands.connectivity.paths import ProbePath, Role
 from cilia.commands.connectivity.steps import STEPS, Step
-from cilia.commands.connectivity.ways import Role, Way
 from cilia.commands.session import open_session
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.external_host import ADDRESS, IPV6
@@ -67,7 +67,7 @@ def test_connectivity_failure_shows_path_policy_and_explain_command(policies: Po
 
 
 def check(
-    cluster: LocalCluster, alter: Callable[[Check], object] = lambda _: None, steps: tuple[Step, ...] = STEPS
+    cluster: LocalCluster, alter: Callable[[ConnectivityTest], object] = lambda _: None, steps: tuple[Step, ...] = STEPS
 ) -> dict[str, list[Result]]:
     """Run the test with something wrong in it; return the failures of each step."""
 
@@ -81,8 +81,8 @@ def check(
         return thread.submit(asyncio.run, run()).result()
 
 
-def to_servers(change: Callable[[Way], Way]) -> Callable[[Check], None]:
-    def alter(made: Check) -> None:
+def to_servers(change: Callable[[ProbePath], ProbePath]) -> Callable[[ConnectivityTest], None]:
+    def alter(made: ConnectivityTest) -> None:
         made.ways = tuple(change(way) for way in made.ways if way.destination.role is Role.SERVER and way.port == 8080)
 
     return alter
@@ -100,7 +100,7 @@ def test_connectivity_check_fails_when_enforcement_is_off(cluster: LocalCluster)
     ids=["server stopped", "wrong address"],
 )
 def test_connectivity_check_does_not_count_unrelated_loss_as_denial(
-    cluster: LocalCluster, change: Callable[[Way], Way]
+    cluster: LocalCluster, change: Callable[[ProbePath], ProbePath]
 ) -> None:
     first, second, _ = check(cluster, to_servers(change)).values()
     assert len(first) == len(second) > 0
@@ -112,17 +112,17 @@ def test_connectivity_check_fails_when_policy_is_enforced_late(
 ) -> None:
     monkeypatch.setattr(running, "REALISATION_SECONDS", 1.0)
 
-    enforce = Check._enforce
+    enforce = ConnectivityTest._enforce_policy
 
-    async def enforce_without_an_agent(made: Check, step: Step) -> None:
+    async def enforce_without_an_agent(made: ConnectivityTest, step: Step) -> None:
         cluster.freeze("agent/node2")
         try:
             await enforce(made, step)
         finally:
             cluster.thaw("agent/node2")
 
-    monkeypatch.setattr(Check, "_enforce", enforce_without_an_agent)
-    with pytest.raises(NotInForce, match="node2"):
+    monkeypatch.setattr(ConnectivityTest, "_enforce_policy", enforce_without_an_agent)
+    with pytest.raises(PolicyNotEnforced, match="node2"):
         check(cluster)
 
 
@@ -145,7 +145,7 @@ def test_connectivity_check_cleanup_finishes_despite_interrupt(
 ) -> None:
     clean_up = running.clean_up
 
-    def interrupt_at_the_end(_: Check) -> None:
+    def interrupt_at_the_end(_: ConnectivityTest) -> None:
         command = asyncio.current_task()
         assert command is not None
         monkeypatch.setattr(running, "clean_up", lambda *arguments: command.cancel() and clean_up(*arguments))

@@ -12,7 +12,7 @@ from pkgutil import iter_modules
 import pytest
 
 from cilia import contracts
-from cilia.localcluster.terminal import shell_environment, type_in
+from cilia.localcluster.terminal import run_in_pty, shell_environment
 from tools.tree import ROOT
 
 pytestmark = pytest.mark.cluster
@@ -30,7 +30,7 @@ def blocks(page: str, language: str = "") -> list[str]:
 def paste(*lines: str) -> str:
     """Return what a terminal of 80 columns shows of lines that all succeed."""
     script = shlex.quote("\n".join((FRESH, *lines)))
-    code, shown = type_in(f"{APART} {script}", 80, shell_environment(NO_COLOR="1", PYTHONUNBUFFERED="1"))
+    code, shown = run_in_pty(f"{APART} {script}", 80, shell_environment(NO_COLOR="1", PYTHONUNBUFFERED="1"))
     assert code == 0, shown
     return shown
 

@@ -11,7 +11,7 @@ import pytest
 
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.pod import Pod
-from cilia.localcluster.traffic import Tally, steady_udp
+from cilia.localcluster.traffic import PacketCounts, steady_udp
 from laboratory.policies import Policies
 from laboratory.traffic.attempts import reaches_tcp
 from laboratory.traffic.echo_servers import echoing
@@ -64,7 +64,7 @@ def enforce(policies: Policies, *arguments: str) -> None:
     assert run.returncode == 0, run.stderr
 
 
-async def flows_again(tally: Tally) -> bool:
+async def flows_again(tally: PacketCounts) -> bool:
     """Tell whether packets of a stream come through now."""
     before = tally.received
     await tally.wait_for_more(150)

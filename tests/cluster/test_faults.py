@@ -15,7 +15,7 @@ from cilia.abi.enums import DropReason, Hook
 from cilia.contracts.agent import MapContents, MapQuery
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.pod import Pod
-from cilia.localcluster.traffic import Tally, steady_udp
+from cilia.localcluster.traffic import PacketCounts, steady_udp
 from laboratory.policies import Policies
 from laboratory.traffic.attempts import reaches_tcp
 from laboratory.traffic.echo_servers import serve_tcp, serve_udp
@@ -54,7 +54,7 @@ class Watched:
 
     cluster: LocalCluster
     drops_before: dict[str, int]
-    allowed: dict[str, Tally]
+    allowed: dict[str, PacketCounts]
     leaked: int = 0
     denied: int = 0
 

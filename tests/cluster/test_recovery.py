@@ -13,7 +13,7 @@ import yaml
 
 from cilia.localcluster.cluster import LocalCluster
 from laboratory.faults.etcd_backups import data_directory, restore_snapshot, save_snapshot
-from laboratory.kubernetes.double.server import start_double
+from laboratory.kubernetes.fake_api.server import start_double
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
 from laboratory.programs.services import start_service

@@ -18,7 +18,7 @@ from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.processes import AGENT_METRICS_PORT
 from cilia.localcluster.state import load_state
-from cilia.localcluster.traffic import Tally, steady_udp
+from cilia.localcluster.traffic import PacketCounts, steady_udp
 from cilia.net.tls import CERTIFICATE
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
@@ -51,7 +51,7 @@ def violations(cluster: LocalCluster) -> list[str]:
 
 
 @asynccontextmanager
-async def traffic(cluster: LocalCluster, policies: Policies) -> AsyncIterator[list[Tally]]:
+async def traffic(cluster: LocalCluster, policies: Policies) -> AsyncIterator[list[PacketCounts]]:
     """Have a flow and new connections between nodes for the block."""
     web = cluster.pod("node1", "shop", "web", {"app": "web"})
     client = cluster.pod("node2", "shop", "client", {"app": "client"})

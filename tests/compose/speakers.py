@@ -1,6 +1,6 @@
 """Steps for the profile ``bgp``. Two nodes peer with each other, so no router is needed."""
 
-from cilia.bird.config import SPARE_PORT
+from cilia.bird.config import DEFAULT_LISTEN_PORT
 from laboratory.balancing.control import text_of
 from laboratory.bgp.manifests import NODE_ASN, POD_NETWORKS, advertisement, cluster_config, peer, peer_config
 from laboratory.wait import block_until
@@ -18,7 +18,7 @@ def objects(cluster):
         )
         for node, other in (("node1", "node2"), ("node2", "node1"))
     )
-    return text_of(*configs, peer_config(transport={"peerPort": SPARE_PORT}), advertisement(POD_NETWORKS))
+    return text_of(*configs, peer_config(transport={"peerPort": DEFAULT_LISTEN_PORT}), advertisement(POD_NETWORKS))
 
 
 def start_speakers(cluster):

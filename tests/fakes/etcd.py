@@ -9,7 +9,7 @@ from dataclasses import replace
 from itertools import count
 from typing import Any
 
-from cilia.concurrency.deadline import require_time
+from cilia.concurrency.deadline import check_deadline
 from cilia.concurrency.notify import Broadcast
 from cilia.errors import Failure, Unavailable
 from cilia.kvstore import (
@@ -27,7 +27,7 @@ from cilia.kvstore import (
     delete_prefix,
     put,
 )
-from cilia.kvstore.watch import SILENCE_SECONDS
+from cilia.kvstore.watch import IDLE_SECONDS
 
 _VALUE = 3  # Compare.CompareTarget
 _NOTHING = Record("", b"", 0, 0)
@@ -136,7 +136,7 @@ class FakeEtcd(Etcd):
         if revision and revision - self._base < self._compacted:
             raise Compacted(revision, self._compacted)
         record = (self._past[revision - self._base] if revision else self.records).get(key)
-        return None if record is None else record.told(self._base)
+        return None if record is None else record.with_offset(self._base)
 
     async def range(
         self, prefix: str, *, revision: int = 0, page: int = 0, keys_only: bool = False
@@ -146,7 +146,7 @@ class FakeEtcd(Etcd):
         if at < self._compacted:
             raise Compacted(at, self._compacted)
         records = self._past[at]
-        found = [records[key].told(self._base) for key in sorted(records) if key.startswith(prefix)]
+        found = [records[key].with_offset(self._base) for key in sorted(records) if key.startswith(prefix)]
         return [replace(each, value=b"") if keys_only else each for each in found], at + self._base
 
     async def pages(
@@ -166,7 +166,7 @@ class FakeEtcd(Etcd):
             self.before_txn.pop(0)()
         if self.failures and (failure := self.failures.pop(0)) is not None:
             raise failure
-        return self.apply(txn.asked(self._base)).told(self._base)
+        return self.apply(txn.without_offset(self._base)).with_offset(self._base)
 
     async def put(self, key: str, value: bytes, lease: int = 0) -> int:
         return (await self.txn(Txn((), (put(key, value, lease),)))).revision
@@ -211,27 +211,27 @@ class FakeEtcd(Etcd):
         while True:
             if restores != self._restores:
                 restores = self._restores
-                yield Batch(start - 1, (), resumed=True).told(base)
+                yield Batch(start - 1, (), resumed=True).with_offset(base)
             if start <= self._compacted:
                 raise Compacted(start, self._compacted)
             events = tuple(each for each in self._events if each.revision >= start and each.key.startswith(prefix))
             if events:
                 first = tuple(each for each in events if each.revision == events[0].revision)
                 start = first[0].revision + 1
-                yield Batch(first[0].revision, first).told(base)
+                yield Batch(first[0].revision, first).with_offset(base)
                 continue
             try:
-                async with asyncio.timeout(SILENCE_SECONDS):
+                async with asyncio.timeout(IDLE_SECONDS):
                     await self._advanced.wait()
             except TimeoutError:
                 self._end_leases()
                 if not self.away:
-                    yield Batch(start - 1, ()).told(base)
+                    yield Batch(start - 1, ()).with_offset(base)
 
     # its state
 
     def _answer(self) -> None:
-        require_time()
+        check_deadline()
         if self.away:
             raise Unavailable("etcd", "it is away")
         self._end_leases()

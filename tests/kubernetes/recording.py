@@ -16,8 +16,8 @@ from typing import Final
 from urllib.parse import quote
 
 from laboratory.kubernetes.apiserver import start_apiserver
-from laboratory.kubernetes.double.objects import namespace, pod
-from laboratory.kubernetes.double.patches import merge
+from laboratory.kubernetes.fake_api.objects import namespace, pod
+from laboratory.kubernetes.fake_api.patches import merge
 
 RECORDED: Final = Path(__file__).parents[1] / "unit" / "kubernetes" / "api" / "recorded"
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from laboratory.kubernetes.apiserver import ApiServer
-from laboratory.kubernetes.double.objects import namespace, node
-from laboratory.kubernetes.double.server import start_double
+from laboratory.kubernetes.fake_api.objects import namespace, node
+from laboratory.kubernetes.fake_api.server import start_double
 from laboratory.wait import wait_until
 from services.kubernetes.api.client import Request
 from services.kubernetes.api.errors import Conflict, NotFound

@@ -9,9 +9,9 @@ import pytest
 
 from cilia.contracts.keys import Keys
 from laboratory.kubernetes.apiserver import ApiServer
-from laboratory.kubernetes.double.objects import namespace
-from laboratory.kubernetes.double.storage import Json
-from laboratory.programs.services import Stage
+from laboratory.kubernetes.fake_api.objects import namespace
+from laboratory.kubernetes.fake_api.storage import Json
+from laboratory.programs.services import Harness
 from laboratory.wait import wait_until, wait_while
 from services.kubernetes.api.client import connect_api
 from services.kubernetes.api.config import ApiConfig
@@ -63,7 +63,7 @@ POLICIES: dict[str, Json] = {
 
 
 @pytest.fixture
-async def running(apiserver: ApiServer, stage: Stage) -> AsyncIterator[Stage]:  # noqa: F811
+async def running(apiserver: ApiServer, stage: Harness) -> AsyncIterator[Harness]:  # noqa: F811
     async with connect_api(ApiConfig(kubeconfig=str(apiserver.kubeconfig))) as client:
         for definition in DEFINITIONS:
             await register(Writer(client, lambda: True), definition)
@@ -78,7 +78,7 @@ async def running(apiserver: ApiServer, stage: Stage) -> AsyncIterator[Stage]:  
 
 
 async def test_applied_kubernetes_objects_are_imported_with_one_status_write(
-    apiserver: ApiServer, running: Stage
+    apiserver: ApiServer, running: Harness
 ) -> None:
     kubectl, keys = partial(asyncio.to_thread, apiserver.kubectl, "-n", "shop"), Keys(running.cluster)
     wait = partial(kubectl, "wait", "--timeout=60s")

@@ -11,8 +11,8 @@ from cilia.contracts.flow_events import FlowBatch
 from cilia.flows.observation import encode_batch
 from laboratory.kubernetes.agents import STALE, agent
 from laboratory.kubernetes.apiserver import ApiServer
-from laboratory.kubernetes.double.objects import namespace, node, pod
-from laboratory.programs.services import Stage
+from laboratory.kubernetes.fake_api.objects import namespace, node, pod
+from laboratory.programs.services import Harness
 from laboratory.wait import wait_until
 from services.kubernetes.exports import flow_events
 from services.kubernetes.nodes.marks import TAINT
@@ -27,7 +27,7 @@ async def shown(apiserver: ApiServer, *arguments: str) -> list[list[str]]:
     return [line.split() for line in done.stdout.splitlines()]
 
 
-async def test_node_taint_and_condition_track_agent_readiness(apiserver: ApiServer, stage: Stage) -> None:  # noqa: F811
+async def test_node_taint_and_condition_track_agent_readiness(apiserver: ApiServer, stage: Harness) -> None:  # noqa: F811
     other = {"key": "example.org/other", "effect": "NoExecute", "timeAdded": "2026-01-01T00:00:00Z"}
     ready = {"type": "Ready", "status": "True"}
     marks = {"spec": {"taints": [{"key": TAINT, "effect": "NoExecute"}, other]}, "status": {"conditions": [ready]}}
@@ -56,7 +56,7 @@ async def test_node_taint_and_condition_track_agent_readiness(apiserver: ApiServ
 
 async def test_kubernetes_objects_exported_by_cilia_are_written_once_and_show_in_kubectl(
     apiserver: ApiServer,
-    stage: Stage,  # noqa: F811
+    stage: Harness,  # noqa: F811
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The API server stores our objects unchanged, so a new leader has nothing to rewrite."""
@@ -66,7 +66,7 @@ async def test_kubernetes_objects_exported_by_cilia_are_written_once_and_show_in
     denied = encode_batch(FlowBatch(DENIED.node, (replace(DENIED, source_endpoint="bank/vault"),)))
 
     async def events() -> list[list[str]]:
-        await stage.bus.publish(stage.bus.subjects.flow(flow_events.WANTED.stream, "node1"), denied)
+        await stage.bus.publish(stage.bus.subjects.flow(flow_events.DENIED_FLOWS.stream, "node1"), denied)
         return await shown(apiserver, "events", "-n", "shop", "--field-selector=reason=PolicyDenied")
 
     async with stage.inside("ipam"), stage.inside("identity"), agent(stage.bus, "node1") as one:

@@ -7,7 +7,7 @@ from playwright.sync_api import Browser, Error, Page, expect
 
 from cilia.contracts.flow_events import HttpDetails
 from laboratory.page.browser import with_query
-from services.hubble.web.choice import read_filter
+from services.hubble.web.selection import read_filter
 from services.hubble.web.view import View
 from tests.page.conftest import button, violations
 from tests.unit.hubble.web.samples import DENIED
@@ -38,7 +38,7 @@ def test_web_ui_cross_origin_request_is_blocked_even_with_token(browser: Browser
 def test_web_ui_escapes_markup_and_blocks_inline_scripts(page: Page, link: str, tolerated: list[str]) -> None:
     """No pod gets such a name, so the flow is one that a node in foreign hands might send."""
     view = View(read_filter(""), 0.0, counts_past=True)
-    view.hear([replace(DENIED, source_endpoint=f"a/{MARKUP}", source_labels=(MARKUP,), node=MARKUP, reason=MARKUP)])
+    view.receive([replace(DENIED, source_endpoint=f"a/{MARKUP}", source_labels=(MARKUP,), node=MARKUP, reason=MARKUP)])
     update = msgspec.json.encode(view.take(0.0)) + b"\n"
     page.route("**/api/flows?*", lambda route: route.fulfill(body=update))
     page.goto(with_query(link, at=MARKUP, filter=MARKUP, focus=f"a/{MARKUP}"))
@@ -53,7 +53,7 @@ def test_web_ui_escapes_markup_and_blocks_inline_scripts(page: Page, link: str, 
 
 def test_web_ui_http_request_row_shows_url_as_escaped_text(page: Page, link: str) -> None:
     view = View(read_filter("--protocol http"), 0.0, counts_past=True)
-    view.hear([replace(DENIED, http=HttpDetails("http", "GET", "db", f"/{MARKUP}", protocol="HTTP/1.1"))])
+    view.receive([replace(DENIED, http=HttpDetails("http", "GET", "db", f"/{MARKUP}", protocol="HTTP/1.1"))])
     update = msgspec.json.encode(view.take(0.0)) + b"\n"
     page.route("**/api/flows?*", lambda route: route.fulfill(body=update))
     page.goto(link)

@@ -35,7 +35,7 @@ from cilia.policy.engine.rules import (
     Spec,
     cidr_label,
     parse_prefix,
-    split_names,
+    split_named_ports,
 )
 from cilia.policy.engine.selectors import ContainerPort
 from cilia.policy.engine.verdict import StateLookup
@@ -103,7 +103,7 @@ class Author:
         return Policy(f"CiliumNetworkPolicy/x/{self.pick('pqrst')}", specs)
 
     def spec(self) -> Spec:
-        rules = [part for _ in self.some(3) for part in split_names(self.rule())]
+        rules = [part for _ in self.some(3) for part in split_named_ports(self.rule())]
         return Spec(self.by_label(), tuple(rules), self.chance(0.5), self.chance(0.5), self.chance(0.1))
 
     def rule(self) -> Rule:

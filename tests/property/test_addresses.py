@@ -26,15 +26,15 @@ from cilia.contracts.subjects import Subjects
 from cilia.contracts.tables import Endpoint, Node, Pool
 from cilia.errors import NotRegistered, Refused, Unavailable
 from cilia.kvstore import Reset, Txn, put
-from cilia.owner.informer import fold
-from cilia.owner.unreadable import Unreadable
+from cilia.replica.informer import apply_events
+from cilia.replica.unreadable import Unreadable
 from services.agent.errors import AgentError, UnknownBlock
-from services.agent.network.node.pool import SPARE_SECONDS, Addresses, AddressPool, Wish
+from services.agent.network.node.pool import SPARE_SECONDS, Addresses, AddressPool, AddressRequest
 from services.agent.network.node.registration import Registration
 from services.identity.member import Member
 from services.ipam.cache import IpamCache
-from services.ipam.grants import Grants
-from services.ipam.removal import Removal
+from services.ipam.grants import BlockAllocator
+from services.ipam.removal import NodeRemover
 from services.ipam.requests import Requests
 from tests.fakes.clock import end, in_fake_time, now
 from tests.fakes.etcd import FakeEtcd
@@ -53,12 +53,12 @@ class Replica:
 
     def __init__(self, etcd: FakeEtcd, chance: Random) -> None:
         self.etcd, self.cache = etcd, IpamCache(KEYS)
-        removal = Removal(etcd, KEYS, self.cache, chance)
-        self.calls = Requests(Grants(etcd, KEYS, self.cache, chance), removal, 30.0).calls
+        removal = NodeRemover(etcd, KEYS, self.cache, chance)
+        self.calls = Requests(BlockAllocator(etcd, KEYS, self.cache, chance), removal, 30.0).calls
         self.catch_up()
 
     def catch_up(self) -> None:
-        fold(self.cache, Reset(self.etcd.revision, tuple(self.etcd.records.values())), Unreadable())
+        apply_events(self.cache, Reset(self.etcd.revision, tuple(self.etcd.records.values())), Unreadable())
 
 
 class Line:
@@ -126,7 +126,7 @@ class Agent:
         await end(*self.tasks)
         self.start()
 
-    async def create(self, wish: Wish) -> None:
+    async def create(self, wish: AddressRequest) -> None:
         """Connect a pod, as the agent does: an address, then its row."""
         async with asyncio.timeout(5):
             addresses = await self.registration.addresses(wish)
@@ -158,7 +158,7 @@ class Agent:
                 outcome = await self.line.etcd.txn(Txn(member.conditions, (written,), (member.read,)))
                 if outcome.succeeded:
                     return
-                member.learn(outcome)
+                member.update_blocks(outcome)
         except Refused:
             await self.delete(endpoint)
 
@@ -180,15 +180,15 @@ def check(etcd: FakeEtcd) -> int:
     return len(endpoints)
 
 
-def any_wish(chance: Random) -> Wish:
+def any_wish(chance: Random) -> AddressRequest:
     """Return a wish for any address, one of a pool, or a certain one, which may be impossible."""
     match chance.randrange(6):
         case 0:
-            return Wish(fixed={4: f"10.1.0.{chance.randrange(256)}"})
+            return AddressRequest(fixed={4: f"10.1.0.{chance.randrange(256)}"})
         case 1:
-            return Wish(pools={4: "blue"})
+            return AddressRequest(pools={4: "blue"})
         case _:
-            return Wish()
+            return AddressRequest()
 
 
 async def act(agent: Agent, line: Line, chance: Random) -> None:

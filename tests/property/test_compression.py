@@ -64,7 +64,7 @@ def rows(peer: Identity, entries: Entries) -> dict[PolicyKey, PolicyEntry]:
 
 @pytest.fixture(params=[1, 8], ids=["always", "from 8 on"])
 def join_from(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(mapstate, "JOIN_FROM", request.param)
+    monkeypatch.setattr(mapstate, "MIN_ENTRIES_TO_JOIN", request.param)
 
 
 @settings(max_examples=examples(80), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])

@@ -43,9 +43,9 @@ class Mesh:
     def lead(self, cluster: int) -> None:
         stored = self.plans[cluster]
         remotes = {str(b): view for (a, b), view in self.views.items() if a == cluster}
-        plan = steps.reverse_if_unwanted(lockstep.follow(stored, remotes, STAMP), STAMP)
+        plan = steps.reverse_if_unwanted(lockstep.sync_with_remotes(stored, remotes, STAMP), STAMP)
         if plan == stored and plan.is_syncing:
-            plan = steps.acknowledged(plan)
+            plan = steps.mark_acknowledged(plan)
         elif plan == stored and not plan.is_settled:
             step = steps.next_step(plan, lockstep.leading_key_step(remotes))
             plan = plan if lockstep.stragglers(plan, step, remotes) else steps.begin(plan, step, STAMP)

@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 from cilia.contracts.ids import Identity
 from cilia.policy.engine.events import Event, PolicyPut, PolicyRemoved
 from cilia.policy.engine.verdict import StateLookup
+from cilia.policy.explain.evaluation import Evaluator
 from cilia.policy.explain.explanation import explain_side
-from cilia.policy.explain.judgement import Judge
+from cilia.policy.explain.flow_ends import end_of_identity
 from cilia.policy.explain.packet import Packet
-from cilia.policy.explain.parties import party_of_identity
 from cilia.policy.language.parse import parse_policies
 from tests.property.examples import examples
 from tests.property.test_policy import NUMBERING, UNKNOWN_PODS, edges, histories, look_up, play, protocols
@@ -26,8 +26,8 @@ def test_policy_explanation_matches_policy_map_verdict(
     history: list[list[Event]], probes: list[tuple[int, int]]
 ) -> None:
     engine, world, _ = play(history)
-    ends = {Identity(number): party_of_identity(engine, Identity(number), "x") for number in world.model().workloads}
-    judge = Judge(engine)
+    ends = {Identity(number): end_of_identity(engine, Identity(number), "x") for number in world.model().workloads}
+    judge = Evaluator(engine)
     for subject in engine.subjects:
         state = look_up(engine, subject)
         for peer, end in ends.items():
@@ -44,7 +44,7 @@ def test_policy_explanation_matches_policy_map_verdict(
 def test_suggested_policy_allows_flow_and_revokes_nothing(history: list[list[Event]], probe: tuple[int, int]) -> None:
     engine, world, _ = play(history)
     packet = Packet(*probe)
-    ends = {Identity(number): party_of_identity(engine, Identity(number), "x") for number in world.model().workloads}
+    ends = {Identity(number): end_of_identity(engine, Identity(number), "x") for number in world.model().workloads}
     states = {subject: engine.map_state(subject) for subject in engine.subjects}
 
     @cache
@@ -56,7 +56,7 @@ def test_suggested_policy_allows_flow_and_revokes_nothing(history: list[list[Eve
             if before.decide(each, egress=way, protocol=protocol, port=port).allowed
         ]
 
-    judge = Judge(engine)
+    judge = Evaluator(engine)
     for subject, peer, egress in product(states, ends, (False, True)):
         side = explain_side(judge, ends[subject], ends[peer], packet, egress=egress)
         if not side.suggestion:

@@ -111,7 +111,7 @@ def test_global_service_merged_backends_match_reference_model(seed: int, monkeyp
         act(mesh, random)
         news: list[Event] = mesh.events[seen:]
         seen += len(news)
-        finish(alone.fold(each for each in news if not each.key.startswith(KEYS.mesh)))
+        finish(alone.apply_events(each for each in news if not each.key.startswith(KEYS.mesh)))
         rows = {key: row for key, row in mesh.tables.backends.items() if row}
         assert {key: row for key, row in rows.items() if not row.cluster} == alone.tables.backends
         assert {key: (row.cluster, row.state) for key, row in rows.items() if row.cluster} == expected(mesh, alone)
@@ -119,11 +119,15 @@ def test_global_service_merged_backends_match_reference_model(seed: int, monkeyp
         assert all(is_whole(mesh.row(name), mesh.backends(name[5:]).values()) for name in alone.tables.services)
         levels.add(mesh.cache.tables.quota.level)
         if random.random() < 0.15:
-            finish(lagging.fold(mesh.events[heard:]))
+            finish(lagging.apply_events(mesh.events[heard:]))
             heard = seen
             for other in (lagging, mesh.restarted()):
                 check_same(mesh, other)
                 assert other.tables.left_out == mesh.cache.tables.left_out
     assert len(levels) > 2
     mesh.delete(*mesh.cache.catalog.objects)
-    assert (mesh.tables, mesh.cache.tables.left_out, any(mesh.cache.tables.quota.demand)) == (({}, {}), {}, False)
+    assert (mesh.tables, mesh.cache.tables.left_out, any(mesh.cache.tables.quota.required_entries)) == (
+        ({}, {}),
+        {},
+        False,
+    )

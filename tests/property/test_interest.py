@@ -8,7 +8,7 @@ from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import Identity
 from cilia.policy.engine.events import Event, IdentityPut, IdentityRemoved
 from cilia.policy.engine.verdict import StateLookup
-from services.agent.security.policy.peers import peers_told_apart
+from services.agent.security.policy.peers import distinguished_peers
 from tests.property.examples import examples
 from tests.property.test_policy import NUMBERING, PODS, REMOTE_PODS, UNKNOWN_PODS, histories, look_up, play
 
@@ -28,7 +28,7 @@ def test_pods_not_selected_by_policy_get_same_verdict_as_unknown_pod(history: li
     ]
     for subject in engine.subjects:
         state = engine.map_state(subject)
-        known, lookup = peers_told_apart(state.items()), look_up(engine, subject)
+        known, lookup = distinguished_peers(state.items()), look_up(engine, subject)
         assert known.isdisjoint(UNKNOWN_PODS)
         for peer in pods:
             taken_for = peer if peer in known else NUMBERING.unknown_pod_of(peer) or Identity(Reserved.POD)

@@ -113,7 +113,7 @@ def test_incremental_load_balancer_state_equals_full_recomputation(seed: int) ->
             damaged = world.records[random.choice(list(world.records))]
             check_same(world, world.restarted())
             world.write({damaged.key: b"\xff"})
-            finish(lagging.fold(world.events[heard:]))
+            finish(lagging.apply_events(world.events[heard:]))
             heard = len(world.events)
             check_same(world, lagging)
             world.write({damaged.key: damaged.value})

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from cilia.contracts.services import MAGLEV_SIZES
 from cilia.datapath.maglev import client_hash, maglev_table
 from services.agent.base.address import parse_packed
-from services.agent.lb.balancer.alias import DRAWS, alias_columns
+from services.agent.lb.balancer.alias import RANDOM_RANGE, alias_columns
 
 WEIGHTS = st.lists(st.integers(1, 0xFFFF), min_size=1, max_size=40)
 
@@ -59,9 +59,11 @@ def test_maglev_spreads_adjacent_clients_evenly(form: str) -> None:
 
 @given(WEIGHTS)
 def test_alias_method_selection_table_matches_backend_weights(weights: list[int]) -> None:
-    draws = [DRAWS] * len(weights)
+    draws = [RANDOM_RANGE] * len(weights)
     for index, (yields, alias) in enumerate(alias_columns(weights)):
-        assert 0 <= yields < DRAWS
+        assert 0 <= yields < RANDOM_RANGE
         draws[index] -= yields
         draws[alias] += yields
-    assert draws == pytest.approx([DRAWS * len(weights) * each / sum(weights) for each in weights], abs=len(weights))
+    assert draws == pytest.approx(
+        [RANDOM_RANGE * len(weights) * each / sum(weights) for each in weights], abs=len(weights)
+    )

@@ -21,7 +21,7 @@ from cilia.policy.engine.events import (
     PolicyPut,
     PolicyRemoved,
 )
-from cilia.policy.engine.mapstate import Match, broader
+from cilia.policy.engine.mapstate import Match, broader_matches
 from cilia.policy.engine.options import Mode, Options
 from cilia.policy.engine.reserved import reserved_labels
 from cilia.policy.engine.rules import (
@@ -39,7 +39,7 @@ from cilia.policy.engine.rules import (
     Spec,
     cidr_label,
     parse_prefix,
-    split_names,
+    split_named_ports,
 )
 from cilia.policy.engine.selectors import ContainerPort
 from cilia.policy.engine.verdict import StateLookup
@@ -124,7 +124,7 @@ ports = st.one_of(
 rules = st.builds(Rule, st.booleans(), st.sampled_from([False, False, True]), peers, ports)
 specs = st.builds(
     lambda subject, items, ingress, egress, audit: Spec(
-        subject, tuple(part for rule in items for part in split_names(rule)), ingress, egress, audit
+        subject, tuple(part for rule in items for part in split_named_ports(rule)), ingress, egress, audit
     ),
     label_selectors,
     st.lists(rules, max_size=3),
@@ -322,7 +322,7 @@ def test_policy_map_has_no_redundant_or_shadowed_entries(history: list[list[Even
         state = engine.map_state(subject)
         for key, entry in state.items():
             own = Match(key.egress, key.protocol, key.port, key.port_bits)
-            for match in broader(own):
+            for match in broader_matches(own):
                 above = state.get(type(key)(match.egress, key.identity, match.protocol, match.port, match.bits))
                 assert above is None or above.precedence < entry.precedence
 

@@ -13,11 +13,11 @@ from services.agent.security.policy.instructions import (
     UNREALISED,
     RealisedPolicy,
     Version,
-    every_pod_of,
-    named_only_of,
+    all_pods_directions,
+    no_wildcard_directions,
     shapes_of,
 )
-from services.agent.security.policy.plan import Change, Plan, is_churn, plan, plan_release
+from services.agent.security.policy.plan import Plan, SlotChange, can_update_in_place, plan, plan_release
 from tests.property.examples import examples
 from tests.unit.agent.security.policy.policy_model import Kernel, Packet
 
@@ -71,14 +71,16 @@ def held_and_desired(draw: st.DrawFn) -> tuple[RealisedPolicy, Mapping[PolicyKey
         draw(st.integers(1, 5)),
         draw(st.integers(0, 1)),
         shapes_of(old),
-        named_only=draw(st.integers(0, 3)) & named_only_of(old),
-        every_pod=every_pod_of(old),
+        named_only=draw(st.integers(0, 3)) & no_wildcard_directions(old),
+        every_pod=all_pods_directions(old),
     )
     return RealisedPolicy(version, old, leftover), new
 
 
-def changes_of(pairs: list[tuple[RealisedPolicy, Mapping[PolicyKey, PolicyEntry]]]) -> list[Change]:
-    return [Change(slot, Identity(1000 + slot), realised, new) for slot, (realised, new) in enumerate(pairs, start=1)]
+def changes_of(pairs: list[tuple[RealisedPolicy, Mapping[PolicyKey, PolicyEntry]]]) -> list[SlotChange]:
+    return [
+        SlotChange(slot, Identity(1000 + slot), realised, new) for slot, (realised, new) in enumerate(pairs, start=1)
+    ]
 
 
 def verdicts(kernel: Kernel, slot: int) -> list[str]:
@@ -117,7 +119,9 @@ def test_policy_switch_is_atomic_across_identities(
     switching = {
         c.slot
         for c in changes
-        if c.realised.version.shapes and c.realised.entries != c.desired and not is_churn(c.realised.entries, c.desired)
+        if c.realised.version.shapes
+        and c.realised.entries != c.desired
+        and not can_update_in_place(c.realised.entries, c.desired)
     }
     steps = plan(changes, policy_epoch=4, free=10_000)
     kernel = Kernel.holding({change.slot: change.realised for change in changes}, 4)

@@ -89,7 +89,7 @@ class Run:
         self.bench.kernel.held.pop(key, None)
 
     def do_look(self) -> None:
-        self.bench.plan.begin_look()
+        self.bench.plan.begin_check()
         self.found = self.bench.kernel.read()
 
     def do_compare(self) -> None:

@@ -11,8 +11,8 @@ from aiohttp import web
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from laboratory.kubernetes.double.objects import namespace
-from laboratory.kubernetes.double.server import Call, Double, line, start_double
+from laboratory.kubernetes.fake_api.objects import namespace
+from laboratory.kubernetes.fake_api.server import Call, FakeApiServer, line, start_double
 from laboratory.wait import wait_until
 from services.kubernetes.api import reflector
 from tests.unit.kubernetes.api.following import follow
@@ -22,7 +22,7 @@ ACTS = st.tuples(st.sampled_from(("put",) * 6 + ("delete",) * 3 + FAULTS), st.in
 """Act, the object or amount that it concerns, and whether the reflector gets time after it."""
 
 
-def stumble(api: Double, back: int, cut_bytes: int) -> None:
+def stumble(api: FakeApiServer, back: int, cut_bytes: int) -> None:
     """Have the next watch tell again what was told, and end, maybe within a line."""
 
     async def fault(call: Call, _: web.BaseRequest) -> web.StreamResponse | None:

@@ -84,5 +84,5 @@ def test_image_scan_fails_if_vulnerability_source_is_unavailable(
 
 
 def test_vulnerability_scan_does_not_report_skipped_package_as_clean() -> None:
-    with pytest.raises(scan.CannotAsk):
+    with pytest.raises(scan.LookupFailed):
         scan.audit([scan.Package("pyyaml", "no version", "pkg:pypi/pyyaml")], "http://127.0.0.1:9/v1/query")

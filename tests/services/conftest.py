@@ -10,7 +10,7 @@ import pytest
 from cilia.bus import BusConfig, connect_bus
 from cilia.kvstore import EtcdConfig, connect_kvstore
 from laboratory.programs.servers import Server, start_etcd, start_nats
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 
 
 @pytest.fixture(scope="session")
@@ -21,7 +21,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Server, 
 
 
 @pytest.fixture
-async def stage(servers: tuple[Server, Server], tmp_path: Path) -> AsyncIterator[Stage]:
+async def stage(servers: tuple[Server, Server], tmp_path: Path) -> AsyncIterator[Harness]:
     """A cluster of this test alone; services are started by the test."""
     cluster = f"t{os.getpid()}{secrets.token_hex(4)}"
     etcd, nats = servers
@@ -32,4 +32,4 @@ async def stage(servers: tuple[Server, Server], tmp_path: Path) -> AsyncIterator
         connect_bus(BusConfig(urls=(nats.url,)), cluster=cluster, name="test") as bus,
         connect_kvstore(EtcdConfig(endpoints=(etcd.address,))) as kvstore,
     ):
-        yield Stage(cluster, etcd, nats, tmp_path, bus, kvstore)
+        yield Harness(cluster, etcd, nats, tmp_path, bus, kvstore)

@@ -8,11 +8,11 @@ from cilia.contracts.builds import Build, BuildGroup
 from cilia.contracts.ipam import Heartbeat
 from cilia.contracts.messages import Empty
 from cilia.rpc.reports import BUILD
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 from laboratory.requests import ask, register
 
 
-async def test_ipam_reports_build_versions_of_itself_and_all_agents(stage: Stage) -> None:
+async def test_ipam_reports_build_versions_of_itself_and_all_agents(stage: Harness) -> None:
     new = Build("0.2.0", "1234abcd")
     async with stage.inside("ipam", "a"):
         for name, builds in (("n1", (Build(), new)), ("n2", (new, Build()))):

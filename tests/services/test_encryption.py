@@ -18,7 +18,7 @@ from cilia.contracts.messages import Empty
 from cilia.contracts.tables import NODES, ONE_SHARD
 from cilia.errors import Refused
 from cilia.table.subscriber import TableSubscriber
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 from laboratory.requests import ask, register
 from laboratory.wait import wait_until
 from tests.fakes.clock import end
@@ -27,7 +27,7 @@ from tests.unit.agent.loops import running
 
 
 @asynccontextmanager
-async def agent_of(stage: Stage, name: str, ipv4: str) -> AsyncIterator[EncryptingAgent]:
+async def agent_of(stage: Harness, name: str, ipv4: str) -> AsyncIterator[EncryptingAgent]:
     agent = EncryptingAgent(stage.bus, await register(stage.bus, name, ipv4))
     task = asyncio.create_task(agent.run())
     try:
@@ -36,11 +36,11 @@ async def agent_of(stage: Stage, name: str, ipv4: str) -> AsyncIterator[Encrypti
         await end(task)
 
 
-async def change(stage: Stage, phase: Phase | None = None, *, rotate: bool = False) -> Plan:
+async def change(stage: Harness, phase: Phase | None = None, *, rotate: bool = False) -> Plan:
     return await ask(stage.bus, "ipam", "encryption-change", ChangeEncryption(phase, rotate), Plan)
 
 
-async def until(stage: Stage, holds: Callable[[EncryptionStatus], object]) -> EncryptionStatus:
+async def until(stage: Harness, holds: Callable[[EncryptionStatus], object]) -> EncryptionStatus:
     async with asyncio.timeout(60):
         while True:
             if holds(status := await ask(stage.bus, "ipam", "encryption-status", Empty(), EncryptionStatus)):
@@ -48,11 +48,11 @@ async def until(stage: Stage, holds: Callable[[EncryptionStatus], object]) -> En
             await asyncio.sleep(0.05)
 
 
-async def settled(stage: Stage, step: Step) -> None:
+async def settled(stage: Harness, step: Step) -> None:
     await until(stage, lambda status: status.plan.is_settled and status.plan.step == step)
 
 
-async def test_new_ipam_leader_finishes_encryption_change_delayed_by_frozen_agent(stage: Stage) -> None:
+async def test_new_ipam_leader_finishes_encryption_change_delayed_by_frozen_agent(stage: Harness) -> None:
     async with (
         stage.service("ipam", "a") as first,
         agent_of(stage, "n1", "192.0.2.1") as quick,
@@ -71,7 +71,7 @@ async def test_new_ipam_leader_finishes_encryption_change_delayed_by_frozen_agen
             assert [plan.step.phase for plan in agent.plans] == list(Phase)[: Phase.STRICT.rank + 1]
 
 
-async def test_ipam_encryption_setting_cannot_be_overridden_at_runtime(stage: Stage) -> None:
+async def test_ipam_encryption_setting_cannot_be_overridden_at_runtime(stage: Harness) -> None:
     async with stage.inside("ipam", encryption="pods", wireguard_port="6000", encryption_exempt_ports="22"):
         plan = (await register(stage.bus, "n1")).encryption
         assert plan is not None
@@ -83,7 +83,7 @@ async def test_ipam_encryption_setting_cannot_be_overridden_at_runtime(stage: St
 
 
 @asynccontextmanager
-async def cluster_of_mesh(servers: Stage, number: int) -> AsyncIterator[tuple[Stage, EncryptingAgent]]:
+async def cluster_of_mesh(servers: Harness, number: int) -> AsyncIterator[tuple[Harness, EncryptingAgent]]:
     name = f"{servers.cluster}-{number}"
     await servers.kvstore.put(Keys(name).numbering, msgspec.json.encode(Numbering(number)))
     async with connect_bus(BusConfig(urls=(servers.nats.url,)), cluster=name, name="test") as bus:
@@ -96,7 +96,7 @@ async def cluster_of_mesh(servers: Stage, number: int) -> AsyncIterator[tuple[St
             yield stage, agent
 
 
-async def test_two_clusters_enable_rotate_and_disable_encryption_together(stage: Stage) -> None:
+async def test_two_clusters_enable_rotate_and_disable_encryption_together(stage: Harness) -> None:
     async with cluster_of_mesh(stage, 1) as (east, own), cluster_of_mesh(stage, 2) as (west, remote):
         for here, there in ((east, west), (west, east)):
             claims = (await ask(there.bus, "mesh", "survey", Empty(), MeshReport)).membership

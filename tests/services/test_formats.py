@@ -5,14 +5,14 @@ import pytest
 from cilia.contracts.keys import Keys
 from cilia.files.formats import FORMAT_VERSION, UnsupportedFormat
 from cilia.localcluster.processes import SERVICES
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 from laboratory.wait import wait_until
 
 NEWER = FORMAT_VERSION + 1
 
 
 @pytest.mark.parametrize("name", SERVICES)
-async def test_component_refuses_to_start_on_newer_etcd_data_format(stage: Stage, name: str) -> None:
+async def test_component_refuses_to_start_on_newer_etcd_data_format(stage: Harness, name: str) -> None:
     keys = Keys(stage.cluster)
     await stage.kvstore.put(keys.format_version("policy"), b"%d" % NEWER)
     before, _ = await stage.kvstore.range(keys.root)
@@ -22,7 +22,7 @@ async def test_component_refuses_to_start_on_newer_etcd_data_format(stage: Stage
 
 
 @pytest.mark.parametrize("name", ["ipam", "policy"])
-async def test_running_component_exits_on_newer_etcd_data_format(stage: Stage, name: str) -> None:
+async def test_running_component_exits_on_newer_etcd_data_format(stage: Harness, name: str) -> None:
     keys = Keys(stage.cluster)
     key = keys.format_version("identity")
     async with stage.service(name) as service:

@@ -23,7 +23,7 @@ from cilia.errors import Refused
 from cilia.kvstore import EtcdConfig, OutOfSpace, connect_kvstore
 from cilia.table.subscriber import TableSubscriber
 from laboratory.programs.servers import start_etcd, start_nats
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 from laboratory.requests import ask, publish, register
 
 N1 = NodeName("n1")
@@ -37,7 +37,7 @@ spec: {endpointSelector: {}, ingress: [{}]}
 
 
 @pytest.fixture
-async def stage(tmp_path: Path) -> AsyncIterator[Stage]:
+async def stage(tmp_path: Path) -> AsyncIterator[Harness]:
     """A cluster whose etcd has room for a few megabytes."""
     cluster = f"t{os.getpid()}{secrets.token_hex(4)}"
     with start_etcd(tmp_path, ("--quota-backend-bytes=4000000",)) as etcd, start_nats(tmp_path) as nats:
@@ -45,21 +45,21 @@ async def stage(tmp_path: Path) -> AsyncIterator[Stage]:
             connect_bus(BusConfig(urls=(nats.url,)), cluster=cluster, name="test") as bus,
             connect_kvstore(EtcdConfig(endpoints=(etcd.address,))) as kvstore,
         ):
-            yield Stage(cluster, etcd, nats, tmp_path, bus, kvstore)
+            yield Harness(cluster, etcd, nats, tmp_path, bus, kvstore)
 
 
-async def put_each(stage: Stage, records: Sequence[tuple[str, bytes]]) -> None:
+async def put_each(stage: Harness, records: Sequence[tuple[str, bytes]]) -> None:
     for key, value in records:
         await stage.kvstore.put(key, value)
 
 
-async def fill(stage: Stage) -> None:
+async def fill(stage: Harness) -> None:
     written = [("ballast", bytes(500_000))] * 100
     with pytest.raises(OutOfSpace, match="database is full"):
         await put_each(stage, written)
 
 
-async def make_room(stage: Stage) -> None:
+async def make_room(stage: Harness) -> None:
     """Do what the error says."""
     revision = await stage.kvstore.delete("ballast")
     await stage.kvstore.compact(revision)
@@ -68,12 +68,12 @@ async def make_room(stage: Stage) -> None:
         await asyncio.to_thread(subprocess.run, command, check=True, capture_output=True)
 
 
-async def apply(stage: Stage) -> PoliciesChanged:
+async def apply(stage: Harness) -> PoliciesChanged:
     subject = stage.bus.subjects.request("policy", "apply")
     return await stage.bus.request(subject, ApplyPolicies(POLICY), PoliciesChanged, timeout=30)
 
 
-async def test_components_resume_writes_when_full_etcd_has_space_again(stage: Stage) -> None:
+async def test_components_resume_writes_when_full_etcd_has_space_again(stage: Harness) -> None:
     keys = Keys(stage.cluster)
     running = [asyncio.create_task(stage.run_inside(name, election_seconds="2")) for name in SERVICES]
     node = await register(stage.bus, N1)

@@ -8,11 +8,11 @@ from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.ipam import UnregisterNode
 from cilia.contracts.messages import Revised
 from cilia.errors import BadConfig, Refused
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 from laboratory.requests import allocate, ask, publish, register
 
 
-async def test_two_replicas_allocate_one_unique_identity_per_label_set(stage: Stage) -> None:
+async def test_two_replicas_allocate_one_unique_identity_per_label_set(stage: Harness) -> None:
     async with stage.inside("ipam"), stage.service("identity", "a"), stage.inside("identity", "b"):
         wanted = [f"app=a{number % 40}" for number in range(600)]
         random.Random(7).shuffle(wanted)
@@ -24,7 +24,7 @@ async def test_two_replicas_allocate_one_unique_identity_per_label_set(stage: St
         assert len(set().union(*by_label.values())) == 40
 
 
-async def test_identity_allocations_survive_replica_kill(stage: Stage) -> None:
+async def test_identity_allocations_survive_replica_kill(stage: Harness) -> None:
     async with stage.inside("ipam"), stage.service("identity", "a") as victim, stage.inside("identity", "b"):
         await allocate(stage.bus, "first", "app=first")
         under_way = [
@@ -39,7 +39,7 @@ async def test_identity_allocations_survive_replica_kill(stage: Stage) -> None:
         assert len(set(again)) == 50
 
 
-async def test_identity_component_survives_etcd_and_nats_restarts(stage: Stage) -> None:
+async def test_identity_component_survives_etcd_and_nats_restarts(stage: Harness) -> None:
     async with stage.inside("ipam"), stage.service("identity") as service:
         before = await allocate(stage.bus, "n1", "app=web")
         await stage.etcd.restart(after_seconds=0.3)
@@ -50,7 +50,7 @@ async def test_identity_component_survives_etcd_and_nats_restarts(stage: Stage) 
         assert service.process.returncode is None
 
 
-async def test_labels_of_a_reserved_identity_need_no_allocation(stage: Stage) -> None:
+async def test_labels_of_a_reserved_identity_need_no_allocation(stage: Harness) -> None:
     async with stage.inside("ipam"), stage.inside("identity"):
         incarnation = (await register(stage.bus, "n1")).incarnation
         assert await allocate(stage.bus, "n1", "reserved:init") == 5
@@ -68,7 +68,7 @@ async def test_labels_of_a_reserved_identity_need_no_allocation(stage: Stage) ->
         ("io.cilium.k8s.namespace.labels.kubernetes.io/metadata.name=bank", "the endpoint's namespace is"),
     ],
 )
-async def test_endpoint_cannot_claim_false_identity(stage: Stage, label: str, reason: str) -> None:
+async def test_endpoint_cannot_claim_false_identity(stage: Harness, label: str, reason: str) -> None:
     async with stage.inside("ipam"), stage.inside("identity"):
         incarnation = (await register(stage.bus, "n1")).incarnation
         with pytest.raises(Refused, match=reason):
@@ -78,7 +78,7 @@ async def test_endpoint_cannot_claim_false_identity(stage: Stage, label: str, re
         assert await stage.identities() == set()
 
 
-async def test_pods_with_different_named_ports_get_different_identities(stage: Stage) -> None:
+async def test_pods_with_different_named_ports_get_different_identities(stage: Harness) -> None:
     async with stage.inside("ipam"), stage.inside("identity"):
         incarnation = (await register(stage.bus, "n1")).incarnation
 
@@ -92,7 +92,7 @@ async def test_pods_with_different_named_ports_get_different_identities(stage: S
         assert plain.endpoint.identity not in (old, new)
 
 
-async def test_exhausted_identity_range_rejects_only_new_label_sets(stage: Stage) -> None:
+async def test_exhausted_identity_range_rejects_only_new_label_sets(stage: Harness) -> None:
     async with stage.inside("ipam"), stage.inside("identity", identities="256-265"):
         numbers = await asyncio.gather(*(allocate(stage.bus, "n1", f"app=a{index}") for index in range(10)))
         assert sorted(numbers) == list(range(256, 266))
@@ -101,13 +101,13 @@ async def test_exhausted_identity_range_rejects_only_new_label_sets(stage: Stage
         assert await allocate(stage.bus, "other", "app=a3") == numbers[3]
 
 
-async def until_there_are(stage: Stage, identities: set[Identity]) -> None:
+async def until_there_are(stage: Harness, identities: set[Identity]) -> None:
     async with asyncio.timeout(60):
         while await stage.identities() != identities:  # noqa: ASYNC110 - rounds of another process
             await asyncio.sleep(0.02)
 
 
-async def test_identity_gc_deletes_only_unused_identities(stage: Stage) -> None:
+async def test_identity_gc_deletes_only_unused_identities(stage: Harness) -> None:
     async with stage.inside("ipam"), stage.inside("identity", gc_seconds="0.1"):
         incarnation = (await register(stage.bus, "n1")).incarnation
         kept = await allocate(stage.bus, "n1", "app=kept")
@@ -121,7 +121,7 @@ async def test_identity_gc_deletes_only_unused_identities(stage: Stage) -> None:
         assert await stage.identities() == {kept}, "the used one stays over more rounds"
 
 
-async def test_identity_reused_during_gc_is_not_deleted(stage: Stage) -> None:
+async def test_identity_reused_during_gc_is_not_deleted(stage: Harness) -> None:
     """Endpoints come and go faster than rounds; whenever one is there, so must be its identity."""
     async with (
         stage.inside("ipam"),
@@ -144,7 +144,7 @@ async def test_identity_reused_during_gc_is_not_deleted(stage: Stage) -> None:
         await asyncio.gather(*(churn(number) for number in range(1, 9)))
 
 
-async def test_identity_request_from_unregistered_node_gets_not_found(stage: Stage) -> None:
+async def test_identity_request_from_unregistered_node_gets_not_found(stage: Harness) -> None:
     async with stage.inside("ipam"), stage.inside("identity"):
         registered = await register(stage.bus, "n1")
         await ask(stage.bus, "ipam", "unregister", UnregisterNode(registered.node.name), Revised)
@@ -159,14 +159,14 @@ async def test_identity_request_from_unregistered_node_gets_not_found(stage: Sta
 
 
 @pytest.mark.parametrize("labels", [(), ("a;b",), ("=x",), ("app=1", "app=2")])
-async def test_invalid_identity_labels_error_names_the_field(stage: Stage, labels: tuple[str, ...]) -> None:
+async def test_invalid_identity_labels_error_names_the_field(stage: Harness, labels: tuple[str, ...]) -> None:
     async with stage.inside("identity"):
         with pytest.raises(Refused) as caught:
             await allocate(stage.bus, "n1", *labels)
         assert (caught.value.problem.code, caught.value.problem.field) == ("invalid", "labels")
 
 
-async def test_identity_component_exits_with_error_naming_invalid_setting(stage: Stage) -> None:
+async def test_identity_component_exits_with_error_naming_invalid_setting(stage: Harness) -> None:
     async with stage.service("identity", cluster_id="256") as service:
         assert await service.wait() == 2
         assert "cluster_id" in service.log.read_text()
@@ -174,13 +174,13 @@ async def test_identity_component_exits_with_error_naming_invalid_setting(stage:
 
 
 @pytest.mark.parametrize(("setting", "value"), [("cluster_id", "256"), ("identities", "1-5"), ("gc_seconds", "0")])
-async def test_invalid_identity_setting_error_names_setting_and_value(stage: Stage, setting: str, value: str) -> None:
+async def test_invalid_identity_setting_error_names_setting_and_value(stage: Harness, setting: str, value: str) -> None:
     with pytest.raises(BadConfig, match=f"{setting}.*{value}") as caught:
         await stage.run_inside("identity", **{setting: value})
     assert caught.value.exit_code == 2
 
 
-async def test_per_pod_labels_do_not_create_new_identities(stage: Stage) -> None:
+async def test_per_pod_labels_do_not_create_new_identities(stage: Harness) -> None:
     async with stage.inside("ipam"), stage.inside("identity"):
         plain = await allocate(stage.bus, "h0", "app=web")
         hashed = [f"pod-template-hash={number}" for number in range(3)]

@@ -23,7 +23,7 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty, Revised
 from cilia.contracts.tables import Endpoint
 from cilia.errors import BadConfig, Refused
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 from laboratory.requests import ask, publish, register
 
 SMALL = {"pools": "default=10.244.0.0/24/26"}
@@ -32,7 +32,7 @@ DYING = {"stale_seconds": "0.5", "dead_seconds": "1"}
 N1 = NodeName("n1")
 
 
-async def unregister(stage: Stage, name: str) -> None:
+async def unregister(stage: Harness, name: str) -> None:
     await ask(stage.bus, "ipam", "unregister", UnregisterNode(NodeName(name)), Revised)
 
 
@@ -49,15 +49,15 @@ async def until(
             await asyncio.sleep(0.05)
 
 
-async def beat(stage: Stage, node: Registered) -> None:
+async def beat(stage: Harness, node: Registered) -> None:
     await ask(stage.bus, "ipam", "heartbeat", Heartbeat(node.node.name, node.incarnation), Empty)
 
 
-async def grow(stage: Stage, node: Registered) -> str:
+async def grow(stage: Harness, node: Registered) -> str:
     return (await ask(stage.bus, "ipam", "grow", GrowBlocks(node.node.name, node.incarnation), Granted)).cidr
 
 
-async def test_nodes_registering_concurrently_with_two_ipam_replicas_get_disjoint_cidrs(stage: Stage) -> None:
+async def test_nodes_registering_concurrently_with_two_ipam_replicas_get_disjoint_cidrs(stage: Harness) -> None:
     async with stage.service("ipam", "a"), stage.inside("ipam", "b"):
         nodes = await asyncio.gather(*(register(stage.bus, f"n{i}", f"192.0.2.{i}") for i in range(1, 61)))
         blocks = [ip_network(cidr) for node in nodes for cidr in node.node.pod_cidrs]
@@ -65,7 +65,7 @@ async def test_nodes_registering_concurrently_with_two_ipam_replicas_get_disjoin
         assert all(block.subnet_of(ip_network("10.244.0.0/16")) for block in blocks)  # type: ignore[arg-type]
 
 
-async def test_reregistered_node_keeps_its_registration_id_and_pod_cidrs(stage: Stage) -> None:
+async def test_reregistered_node_keeps_its_registration_id_and_pod_cidrs(stage: Harness) -> None:
     async with stage.inside("ipam", "a"), stage.inside("ipam", "b"):
         first = await register(stage.bus, "n1")
         again = await asyncio.gather(*(register(stage.bus, "n1") for _ in range(10)))
@@ -76,7 +76,7 @@ async def test_reregistered_node_keeps_its_registration_id_and_pod_cidrs(stage: 
         assert labelled.node.labels == ("zone=a",)
 
 
-async def test_extending_ipam_pool_gives_existing_nodes_pod_cidrs_from_new_range(stage: Stage) -> None:
+async def test_extending_ipam_pool_gives_existing_nodes_pod_cidrs_from_new_range(stage: Harness) -> None:
     async with stage.inside("ipam", "a", pools="default=10.1.0.0/25/26"):
         node = await register(stage.bus, "n1")
         await grow(stage, node)
@@ -92,12 +92,12 @@ async def test_extending_ipam_pool_gives_existing_nodes_pod_cidrs_from_new_range
                 await grow(stage, node)
 
 
-async def tell(stage: Stage, node: Registered, *addresses: str) -> Revised:
+async def tell(stage: Harness, node: Registered, *addresses: str) -> Revised:
     request = TellAddresses(node.node.name, node.incarnation, addresses)
     return await ask(stage.bus, "ipam", "addresses", request, Revised)
 
 
-async def test_node_addresses_are_stored_and_survive_reregistration(stage: Stage) -> None:
+async def test_node_addresses_are_stored_and_survive_reregistration(stage: Harness) -> None:
     async with stage.inside("ipam", "a"), stage.inside("ipam", "b"):
         first = await register(stage.bus, "n1")
         told = await tell(stage, first, "192.0.2.1", "2001:db8::1")
@@ -109,7 +109,7 @@ async def test_node_addresses_are_stored_and_survive_reregistration(stage: Stage
         assert (await register(stage.bus, "n1")).node.addresses == ()
 
 
-async def test_invalid_node_addresses_are_rejected(stage: Stage) -> None:
+async def test_invalid_node_addresses_are_rejected(stage: Harness) -> None:
     async with stage.inside("ipam"):
         node = await register(stage.bus, "n1")
         with pytest.raises(Refused, match=r"addresses: '192\.0\.2'"):
@@ -120,14 +120,14 @@ async def test_invalid_node_addresses_are_rejected(stage: Stage) -> None:
             await tell(stage, structs.replace(node, incarnation=Incarnation(1)), "192.0.2.1")
 
 
-async def test_duplicate_node_name_error_lists_both_machines(stage: Stage) -> None:
+async def test_duplicate_node_name_error_lists_both_machines(stage: Harness) -> None:
     async with stage.inside("ipam"):
         await register(stage.bus, "n1", "192.0.2.1")
         with pytest.raises(Refused, match=r"conflict: .*'n1'.*192\.0\.2\.1.*192\.0\.2\.9"):
             await register(stage.bus, "n1", "192.0.2.9")
 
 
-async def test_node_with_its_registration_id_can_reregister_with_new_address(stage: Stage) -> None:
+async def test_node_with_its_registration_id_can_reregister_with_new_address(stage: Harness) -> None:
     async with stage.inside("ipam"):
         first = await register(stage.bus, "n1", "192.0.2.1")
         request = RegisterNode(N1, "192.0.2.9", incarnation=first.incarnation)
@@ -136,7 +136,7 @@ async def test_node_with_its_registration_id_can_reregister_with_new_address(sta
         assert moved.node.pod_cidrs == first.node.pod_cidrs
 
 
-async def test_ipam_pool_exhaustion_error_includes_name_and_size(stage: Stage) -> None:
+async def test_ipam_pool_exhaustion_error_includes_name_and_size(stage: Harness) -> None:
     async with stage.inside("ipam", **SMALL):
         node = await register(stage.bus, "n1")
         granted = {*node.node.pod_cidrs, *[await grow(stage, node) for _ in range(3)]}
@@ -148,7 +148,7 @@ async def test_ipam_pool_exhaustion_error_includes_name_and_size(stage: Stage) -
             await register(stage.bus, "n2", "192.0.2.2")
 
 
-async def test_released_pod_cidr_is_available_to_other_nodes(stage: Stage) -> None:
+async def test_released_pod_cidr_is_available_to_other_nodes(stage: Harness) -> None:
     async with stage.inside("ipam", **SMALL):
         node = await register(stage.bus, "n1")
         blocks = [await grow(stage, node) for _ in range(3)]
@@ -158,7 +158,7 @@ async def test_released_pod_cidr_is_available_to_other_nodes(stage: Stage) -> No
         assert (await register(stage.bus, "n2", "192.0.2.2")).node.pod_cidrs == (blocks[1],)
 
 
-async def test_node_without_heartbeats_keeps_its_resources_when_marked_stale(stage: Stage) -> None:
+async def test_node_without_heartbeats_keeps_its_resources_when_marked_stale(stage: Harness) -> None:
     async with stage.inside("ipam", stale_seconds="1", **SMALL), stage.inside("identity"):
         silent = await register(stage.bus, "n1")
         await publish(stage.bus, "n1", 7, silent.incarnation, "app=web")
@@ -169,7 +169,7 @@ async def test_node_without_heartbeats_keeps_its_resources_when_marked_stale(sta
         assert await stage.nodes() == {"n1"}
 
 
-async def test_node_is_removed_after_long_time_without_heartbeats(stage: Stage) -> None:
+async def test_node_is_removed_after_long_time_without_heartbeats(stage: Harness) -> None:
     async with stage.inside("ipam", **DYING, **SMALL), stage.inside("identity"):
         kept, dead = await register(stage.bus, "n1"), await register(stage.bus, "n2", "192.0.2.2")
         await publish(stage.bus, "n2", 7, dead.incarnation, "app=web")
@@ -180,7 +180,7 @@ async def test_node_is_removed_after_long_time_without_heartbeats(stage: Stage) 
         assert (caught.value.problem.code, caught.value.problem.field) == ("not_found", "incarnation")
 
 
-async def test_orphaned_endpoints_are_reported_and_then_removed(stage: Stage) -> None:
+async def test_orphaned_endpoints_are_reported_and_then_removed(stage: Harness) -> None:
     keys = Keys(stage.cluster)
     async with stage.inside("ipam", stale_seconds="0.5", dead_seconds="3", **SMALL), stage.inside("identity"):
         living = await register(stage.bus, "n1")
@@ -194,7 +194,7 @@ async def test_orphaned_endpoints_are_reported_and_then_removed(stage: Stage) ->
         assert (await stage.nodes(), await stage.stale()) == ({"n1"}, set())
 
 
-async def test_returning_node_regains_its_ipv4_and_ipv6_pod_cidrs(stage: Stage) -> None:
+async def test_returning_node_regains_its_ipv4_and_ipv6_pod_cidrs(stage: Harness) -> None:
     async with stage.inside("ipam", **DYING, **DUAL):
         other, first = await register(stage.bus, "n2", "192.0.2.2"), await register(stage.bus, "n1", pool6="six")
         await grow(stage, first)
@@ -205,7 +205,7 @@ async def test_returning_node_regains_its_ipv4_and_ipv6_pod_cidrs(stage: Stage) 
         assert back.node.pod_cidrs == blocks
 
 
-async def test_pod_cidrs_of_removed_node_are_reassigned_only_as_last_resort(stage: Stage) -> None:
+async def test_pod_cidrs_of_removed_node_are_reassigned_only_as_last_resort(stage: Harness) -> None:
     async with stage.inside("ipam", **DYING, pools="default=10.244.0.0/25/26"):
         other, absent = await register(stage.bus, "n2", "192.0.2.2"), await register(stage.bus, "n1")
         await until(stage.nodes, {"n2"}, meanwhile=lambda: beat(stage, other))
@@ -214,7 +214,7 @@ async def test_pod_cidrs_of_removed_node_are_reassigned_only_as_last_resort(stag
             await register(stage.bus, "n1")
 
 
-async def test_manual_node_deletion_is_rejected_while_node_is_alive(stage: Stage) -> None:
+async def test_manual_node_deletion_is_rejected_while_node_is_alive(stage: Harness) -> None:
     async with stage.inside("ipam", stale_seconds="1", **SMALL):
         node = await register(stage.bus, "n1")
         await beat(stage, node)
@@ -226,7 +226,7 @@ async def test_manual_node_deletion_is_rejected_while_node_is_alive(stage: Stage
         assert (await stage.nodes(), await stage.stale()) == (set(), set())
 
 
-async def test_unregistering_node_deletes_all_its_ipam_state(stage: Stage) -> None:
+async def test_unregistering_node_deletes_all_its_ipam_state(stage: Harness) -> None:
     async with stage.inside("ipam", **SMALL):
         for name in ("n1", "n2", "n3", "n4", "n5", "n6"):
             await register(stage.bus, name)
@@ -242,7 +242,7 @@ def families(node: Registered) -> list[int]:
     return [ip_network(cidr).version for cidr in node.node.pod_cidrs]
 
 
-async def test_node_gets_pod_cidrs_of_requested_ip_families(stage: Stage) -> None:
+async def test_node_gets_pod_cidrs_of_requested_ip_families(stage: Harness) -> None:
     async with stage.inside("ipam", **DUAL):
         both = await register(stage.bus, "n1", pool6="six")
         only = await register(stage.bus, "n2", "192.0.2.2", pool="", pool6="six")
@@ -255,7 +255,7 @@ async def test_node_gets_pod_cidrs_of_requested_ip_families(stage: Stage) -> Non
         assert await stage.pools() == {"default", "six"}
 
 
-async def test_node_adding_ipv6_keeps_its_ipv4_pod_cidrs(stage: Stage) -> None:
+async def test_node_adding_ipv6_keeps_its_ipv4_pod_cidrs(stage: Harness) -> None:
     async with stage.inside("ipam", **DUAL):
         before = await register(stage.bus, "n1")
         after, again = await register(stage.bus, "n1", pool6="six"), await register(stage.bus, "n1", pool6="six")
@@ -279,7 +279,7 @@ async def test_node_adding_ipv6_keeps_its_ipv4_pod_cidrs(stage: Stage) -> None:
     ],
 )
 async def test_invalid_node_registration_error_names_the_field(
-    stage: Stage, request_: RegisterNode, field: str
+    stage: Harness, request_: RegisterNode, field: str
 ) -> None:
     async with stage.inside("ipam", **DUAL):
         with pytest.raises(Refused) as caught:
@@ -287,7 +287,7 @@ async def test_invalid_node_registration_error_names_the_field(
         assert caught.value.problem.field == field
 
 
-async def test_ipam_exits_on_invalid_pools_setting(stage: Stage) -> None:
+async def test_ipam_exits_on_invalid_pools_setting(stage: Harness) -> None:
     async with stage.service("ipam", pools="nonsense") as service:
         assert await service.wait() == 2
         assert "pools" in service.log.read_text()
@@ -295,13 +295,13 @@ async def test_ipam_exits_on_invalid_pools_setting(stage: Stage) -> None:
 
 
 @pytest.mark.parametrize("pools", ["default=10.0.0.0/33/34", "default=10.0.0.0/24/16", "nonsense"])
-async def test_invalid_ipam_pools_error_names_setting_and_value(stage: Stage, pools: str) -> None:
+async def test_invalid_ipam_pools_error_names_setting_and_value(stage: Harness, pools: str) -> None:
     with pytest.raises(BadConfig, match=f"pools.*{re.escape(pools)}") as caught:
         await stage.run_inside("ipam", pools=pools)
     assert caught.value.exit_code == 2
 
 
-async def test_ipam_pool_in_use_can_grow_but_not_move_or_be_overlapped(stage: Stage) -> None:
+async def test_ipam_pool_in_use_can_grow_but_not_move_or_be_overlapped(stage: Harness) -> None:
     async with stage.inside("ipam", pools="default=10.244.0.0/24/26"):
         await register(stage.bus, "n1")
     async with stage.inside("ipam", pools="default=10.244.0.0/16/26"):
@@ -314,7 +314,7 @@ async def test_ipam_pool_in_use_can_grow_but_not_move_or_be_overlapped(stage: St
         assert caught.value.exit_code == 2
 
 
-async def test_ipam_keeps_serving_when_one_of_two_replicas_is_killed(stage: Stage) -> None:
+async def test_ipam_keeps_serving_when_one_of_two_replicas_is_killed(stage: Harness) -> None:
     async with stage.service("ipam", "a") as victim, stage.inside("ipam", "b"):
         first = await register(stage.bus, "n1")
         await victim.kill()
@@ -323,7 +323,7 @@ async def test_ipam_keeps_serving_when_one_of_two_replicas_is_killed(stage: Stag
         assert len(await grow(stage, again)) > 0
 
 
-async def test_unused_ipam_pool_is_replaced_even_if_it_takes_several_etcd_transactions(stage: Stage) -> None:
+async def test_unused_ipam_pool_is_replaced_even_if_it_takes_several_etcd_transactions(stage: Harness) -> None:
     async def register_all() -> list[Registered]:
         return await asyncio.gather(*(register(stage.bus, f"n{i}", f"192.0.2.{i}") for i in range(1, 141)))
 

@@ -11,7 +11,7 @@ from cilia.bus import BusConfig, connect_bus
 from cilia.kvstore import EtcdConfig, OutOfSpace, connect_kvstore
 from laboratory.command_line import cilia
 from laboratory.programs.servers import Server, free_port, start_nats
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 from laboratory.wait import block_until
 
 QUOTA_BYTES = 4_000_000
@@ -37,7 +37,7 @@ def members(tmp_path: Path) -> Iterator[list[Server]]:
         yield servers
 
 
-async def says(stage: Stage, text: str) -> None:
+async def says(stage: Harness, text: str) -> None:
     def is_said() -> bool:
         shown = cilia("status", "--nats", stage.nats.url, "--cluster", stage.cluster).stdout
         print(shown)
@@ -53,7 +53,7 @@ async def test_cilia_status_reports_etcd_quorum_and_disk_space(members: list[Ser
             connect_bus(BusConfig(urls=(nats.url,)), cluster="three", name="test") as bus,
             connect_kvstore(EtcdConfig(endpoints=addresses, timeout_seconds=20)) as kvstore,
         ):
-            stage = Stage("three", members[0], nats, tmp_path, bus, kvstore)
+            stage = Harness("three", members[0], nats, tmp_path, bus, kvstore)
             async with stage.service("ipam", etcd_endpoints=",".join(addresses), etcd_quota_bytes=str(QUOTA_BYTES)):
                 await says(stage, "etcd OK 3 of 3 members, quorum")
                 with suppress(OutOfSpace):

@@ -20,7 +20,7 @@ from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.contracts.tables import Endpoint, PolicyObject
 from cilia.errors import Unavailable
 from cilia.rpc.calls import serve
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 from laboratory.requests import address_of, ask, publish, register
 
 N1 = NodeName("n1")
@@ -42,14 +42,14 @@ def frozen(pid: int) -> Iterator[None]:
         os.kill(pid, signal.SIGCONT)
 
 
-async def try_publishing(stage: Stage, incarnation: Incarnation) -> None:
+async def try_publishing(stage: Harness, incarnation: Incarnation) -> None:
     row = Endpoint(N1, EndpointId(7), Number(0), address_of("n1", 7))
     request = PublishEndpoint(row, ("app=late",), incarnation)
     with pytest.raises(Unavailable):
         await stage.bus.request(stage.bus.subjects.request("identity", "publish"), request, Published, timeout=1.0)
 
 
-async def test_timed_out_request_is_not_executed_when_replica_resumes(stage: Stage) -> None:
+async def test_timed_out_request_is_not_executed_when_replica_resumes(stage: Harness) -> None:
     async with stage.inside("ipam"), stage.service("identity") as identity:
         incarnation = (await register(stage.bus, "n1")).incarnation
         await publish(stage.bus, "n1", 1, incarnation, "app=web")
@@ -61,7 +61,7 @@ async def test_timed_out_request_is_not_executed_when_replica_resumes(stage: Sta
         assert await stage.endpoints() == {"n1/1", "n1/2"}
 
 
-async def test_timed_out_allow_policy_request_does_not_overwrite_later_deny_policy(stage: Stage) -> None:
+async def test_timed_out_allow_policy_request_does_not_overwrite_later_deny_policy(stage: Harness) -> None:
     """The replica hangs after it has read what is stored, and before it writes: while it asks for
     the identities of a prefix.
     """

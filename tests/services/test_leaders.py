@@ -13,9 +13,9 @@ from urllib.request import urlopen
 import pytest
 
 from cilia.contracts.keys import Keys
-from laboratory.faults.link import Link, Way, linked
+from laboratory.faults.link import Link, LinkDirection, linked
 from laboratory.programs.servers import free_port
-from laboratory.programs.services import Service, Stage
+from laboratory.programs.services import Harness, Service
 from laboratory.wait import wait_until
 
 pytestmark = pytest.mark.chaos
@@ -52,11 +52,11 @@ def health(port: int) -> str:
         ("ipam", lambda leader: leader.end(signal.SIGKILL), ""),
         ("ipam", lambda leader: leader.end(signal.SIGSTOP), ""),
         ("ipam", lambda leader: leader.bus.cut(), "the bus has not answered"),
-        ("ipam", lambda leader: leader.bus.cut(Way.TO_SERVER), "the bus has not answered"),
-        ("ipam", lambda leader: leader.bus.cut(Way.FROM_SERVER), "the bus has not answered"),
+        ("ipam", lambda leader: leader.bus.cut(LinkDirection.TO_SERVER), "the bus has not answered"),
+        ("ipam", lambda leader: leader.bus.cut(LinkDirection.FROM_SERVER), "the bus has not answered"),
         ("ipam", lambda leader: leader.etcd.cut(), "etcd has been silent"),
-        ("ipam", lambda leader: leader.etcd.cut(Way.TO_SERVER), "etcd has been silent"),
-        ("ipam", lambda leader: leader.etcd.cut(Way.FROM_SERVER), "etcd has been silent"),
+        ("ipam", lambda leader: leader.etcd.cut(LinkDirection.TO_SERVER), "etcd has been silent"),
+        ("ipam", lambda leader: leader.etcd.cut(LinkDirection.FROM_SERVER), "etcd has been silent"),
     ],
     ids=[
         *("operator killed", "operator stopped", "killed", "stopped", "bus", "to the bus", "from the bus"),
@@ -64,7 +64,7 @@ def health(port: int) -> str:
     ],
 )
 async def test_partitioned_leader_steps_down_with_reason_and_is_replaced(
-    stage: Stage, name: str, fault: Callable[[Leader], None], reason: str
+    stage: Harness, name: str, fault: Callable[[Leader], None], reason: str
 ) -> None:
     async def leads(replica: str) -> bool:
         record = await stage.kvstore.get(Keys(stage.cluster).leader(name))

@@ -6,13 +6,13 @@ from cilia.contracts.loadbalancer import ApplyServices, ServicesChanged
 from cilia.contracts.services import SERVICES, shard_of
 from cilia.table.subscriber import ALL, TableSubscriber
 from laboratory.balancing.manifests import Manifest
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 from laboratory.requests import ask
 from tests.fakes.clock import end
 from tests.unit.loadbalancer.world import balancer, pool, text_of
 
 
-async def test_racing_lb_replicas_never_allocate_same_service_id_ip_or_port(stage: Stage) -> None:
+async def test_racing_lb_replicas_never_allocate_same_service_id_ip_or_port(stage: Harness) -> None:
 
     async def apply(document: Manifest) -> int:
         request = ApplyServices(text_of(document))

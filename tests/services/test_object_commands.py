@@ -9,7 +9,7 @@ import pytest
 from cilia.contracts.inspection import InspectPolicies, PolicyStates
 from cilia.contracts.loadbalancer import GetObjects, ObjectsGot
 from laboratory import command_line
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 from laboratory.requests import ask
 from tests.unit.commands.test_objects import KEYS, MIXED
 
@@ -17,7 +17,7 @@ Cilia = Callable[..., Awaitable[str]]
 
 
 @pytest.fixture
-async def cilia(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Cilia]:
+async def cilia(stage: Harness, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Cilia]:
     """Run the command line; return stdout, or stderr if it is expected to fail."""
 
     async def run(words: str, text: str = "", code: int = 0) -> str:

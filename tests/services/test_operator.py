@@ -10,7 +10,7 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.tables import FINDINGS, ONE_SHARD, PolicyObject
 from cilia.table.subscriber import TableSubscriber
 from laboratory.command_line import cilia
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 from laboratory.requests import register
 from laboratory.wait import wait_until
 from tests.unit.agent.loops import running
@@ -18,7 +18,7 @@ from tests.unit.agent.loops import running
 UNREADABLE = PolicyObject("CiliumNetworkPolicy", "shop", "web", '{"kind": "of a later version"}')
 
 
-async def test_operator_reports_cluster_problem_until_it_is_resolved(stage: Stage) -> None:
+async def test_operator_reports_cluster_problem_until_it_is_resolved(stage: Harness) -> None:
     keys, table = Keys(stage.cluster), TableSubscriber(stage.bus, FINDINGS, [ONE_SHARD])
     async with (
         stage.inside("ipam", pools="default=10.1.0.0/27/28"),
@@ -38,7 +38,7 @@ async def test_operator_reports_cluster_problem_until_it_is_resolved(stage: Stag
         await wait_until(lambda: told() == {"pool/default"})
 
 
-async def test_cilia_status_warns_about_an_etcd_that_does_not_compact_until_it_does(stage: Stage) -> None:
+async def test_cilia_status_warns_about_an_etcd_that_does_not_compact_until_it_does(stage: Harness) -> None:
     table = TableSubscriber(stage.bus, FINDINGS, [ONE_SHARD])
 
     async def write() -> None:

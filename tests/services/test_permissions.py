@@ -23,7 +23,7 @@ from nats.aio.msg import Msg
 
 from cilia import docker
 from cilia.bus import Bus, connect_bus
-from cilia.commands.admin.pki_servers import compare_holders
+from cilia.commands.admin.pki_servers import compare_certificates
 from cilia.contracts.agent import AGENT_ENDPOINT_DELETE, AGENT_STATUS
 from cilia.contracts.distribution import SnapshotRequest
 from cilia.contracts.flows import FlowPage, ListFlows, RecordFlows
@@ -65,16 +65,16 @@ from cilia.kvstore import Record, connect_kvstore
 from cilia.kvstore.users import enforce_permissions
 from cilia.localcluster.credentials import make_credentials
 from cilia.pki.directory import NATS_CONFIG, PkiDirectory
-from cilia.relay.live import meanwhile
+from cilia.relay.live import in_background
 from cilia.rpc.calls import Calls, serve_node
-from cilia.rpc.fanout import Fanout, take_census
+from cilia.rpc.fanout import Fanout, query_nodes
 from cilia.table.subscriber import ALL, TableSubscriber
 from cilia.table.wire import encode
 from laboratory.balancing import manifests
 from laboratory.command_line import cilia
 from laboratory.programs.secured import as_client_of, as_client_of_etcd, start_secure_etcd, start_secure_nats
 from laboratory.programs.servers import free_port
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 from laboratory.requests import address_of, ask, register
 
 N1, N2 = NodeName("n1"), NodeName("n2")
@@ -92,7 +92,7 @@ spec: {endpointSelector: {matchLabels: {app: web}}, ingress: [{}]}
 class Secure:
     """A cluster's servers and services, each with its own credentials."""
 
-    stage: Stage
+    stage: Harness
     pki: PkiDirectory
 
     @asynccontextmanager
@@ -125,7 +125,7 @@ async def secure(tmp_path: Path) -> AsyncIterator[Secure]:
             connect_kvstore(as_client_of_etcd(etcd, pki, "keeper")) as kvstore,
             AsyncExitStack() as running,
         ):
-            stage = Stage("test", etcd, nats, tmp_path, bus, kvstore)
+            stage = Harness("test", etcd, nats, tmp_path, bus, kvstore)
             for service in SERVICES:
                 credentials = str(pki.path / service)
                 await running.enter_async_context(stage.inside(service, nats_tls=credentials, etcd_tls=credentials))
@@ -379,7 +379,7 @@ async def test_new_ca_signs_only_after_all_components_trust_it(secure: Secure) -
     kept = PkiDirectory(shutil.copytree(secure.pki.path, secure.pki.path.parent / "kept"), "test")
 
     async def compared() -> dict[str, bool | None]:
-        return {str(each): newest for each, newest in (await compare_holders(kept, secure.stage.nats.url)).items()}
+        return {str(each): newest for each, newest in (await compare_certificates(kept, secure.stage.nats.url)).items()}
 
     absent = dict.fromkeys(("agent.n1", "agent.n2"))
     async with asyncio.timeout(60):
@@ -444,13 +444,13 @@ async def test_observer_role_can_broadcast_only_permitted_requests_to_agents(sec
     calls: Calls = {"status": (Empty, lambda _: asyncio.sleep(0, Empty()))}
     async with (
         secure.connected("agent.n1") as agent,
-        meanwhile(serve_node(agent, N1, calls)),
+        in_background(serve_node(agent, N1, calls)),
         secure.connected("observer.eve") as eve,
     ):
         await agent.flush()
-        census = await take_census(eve, names, call=AGENT_STATUS.decoded_as(Empty), timeout=10)
+        census = await query_nodes(eve, names, call=AGENT_STATUS.decoded_as(Empty), timeout=10)
         assert (census.outcomes[N1], type(census.outcomes[N2]), secure.violations()) == (Empty(), NoResponders, [])
-        refused = await Fanout(eve, PROCESS_REPORT, Empty()).ask(names, 10)
+        refused = await Fanout(eve, PROCESS_REPORT, Empty()).gather(names, 10)
         assert {*map(type, refused.values())} == {Refused}
 
 
@@ -459,12 +459,12 @@ async def test_a_docker_driver_manages_only_the_endpoints_of_its_node(secure: Se
         return Empty()
 
     source = "".join(file.read_text() for file in Path(docker.__file__).parent.glob("*.py"))
-    constants = re.findall(r"ask_nodes?\([^,]+,\s+(?:\w+\.)?AGENT_(\w+)", source)
+    constants = re.findall(r"call_nodes?\([^,]+,\s+(?:\w+\.)?AGENT_(\w+)", source)
     used = [name.lower().replace("_", "-") for name in constants]
     assert "endpoint-create" in used
     async with (
         secure.connected("agent.n1") as agent,
-        meanwhile(serve_node(agent, N1, dict.fromkeys(used, (Empty, respond)))),
+        in_background(serve_node(agent, N1, dict.fromkeys(used, (Empty, respond)))),
         secure.connected("docker.n1") as driver,
         secure.connected("docker") as shared,
     ):
@@ -473,7 +473,7 @@ async def test_a_docker_driver_manages_only_the_endpoints_of_its_node(secure: Se
         for bus in (driver, shared):
             for call in used:
                 assert await bus.request(subjects.node(N1, call), Empty(), Empty) == Empty()
-            assert await Fanout(bus, AGENT_ENDPOINT_DELETE, Empty()).ask([N1], 30) == {N1: Empty()}
+            assert await Fanout(bus, AGENT_ENDPOINT_DELETE, Empty()).gather([N1], 30) == {N1: Empty()}
         assert not secure.violations()
         denied = (
             *(subjects.node(N1, call) for call in ("endpoint-audit", "settings-set", "flows")),

@@ -17,7 +17,7 @@ from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.contracts.tables import Endpoint, Node
 from cilia.errors import Refused
 from cilia.kvstore import EtcdConfig
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 from laboratory.requests import ask
 from services.policy.__main__ import run
 from services.policy.config import Config
@@ -40,7 +40,7 @@ CIDR_AND_ZONE = """
 
 
 @asynccontextmanager
-async def policy_service(stage: Stage) -> AsyncIterator[None]:
+async def policy_service(stage: Harness) -> AsyncIterator[None]:
     config = Config(
         cluster=stage.cluster,
         nats=BusConfig(urls=(stage.nats.url,)),
@@ -54,24 +54,24 @@ async def policy_service(stage: Stage) -> AsyncIterator[None]:
         await asyncio.gather(running, return_exceptions=True)
 
 
-async def place(stage: Stage, number: int, name: str, *ports: tuple[str, str, int]) -> None:
+async def place(stage: Harness, number: int, name: str, *ports: tuple[str, str, int]) -> None:
     keys, identity = Keys(stage.cluster), Identity(255 + number)
     row = Endpoint(N1, EndpointId(number), identity, f"10.0.0.{number}", "", "shop", name, ports)
     await stage.kvstore.put(keys.identity(identity), canonical(workload("shop", {"app": name})).encode())
     await stage.kvstore.put(keys.endpoint(N1, EndpointId(number)), msgspec.json.encode(row))
 
 
-async def explain(stage: Stage, source: str, port: str, at_least: int = 0) -> Explained:
+async def explain(stage: Harness, source: str, port: str, at_least: int = 0) -> Explained:
     request = ExplainFlow(PeerSelector(source), PeerSelector("shop/db"), port, Revision(at_least))
     return await ask(stage.bus, "policy", "explain", request, Explained)
 
 
-async def place_node(stage: Stage, name: str, ipv4: str, *labels: str) -> None:
+async def place_node(stage: Harness, name: str, ipv4: str, *labels: str) -> None:
     row = Node(NodeName(name), ipv4, labels=labels, pod_cidrs=(f"10.{ipv4[-1]}.0.0/24",))
     await stage.kvstore.put(Keys(stage.cluster).node(NodeName(name)), msgspec.json.encode(row))
 
 
-async def test_policy_explain_resolves_ip_to_its_pod_or_node(stage: Stage) -> None:
+async def test_policy_explain_resolves_ip_to_its_pod_or_node(stage: Harness) -> None:
     """Nodes aren't the world, whichever prefix a policy names: the kernel knows them as nodes."""
     await place(stage, 1, "db", ("sql", "TCP", 5432))
     await place(stage, 2, "web")
@@ -97,7 +97,7 @@ async def test_policy_explain_resolves_ip_to_its_pod_or_node(stage: Stage) -> No
         }
 
 
-async def test_policy_component_explains_flows_between_running_pods(stage: Stage) -> None:
+async def test_policy_component_explains_flows_between_running_pods(stage: Harness) -> None:
     await place(stage, 1, "db", ("sql", "TCP", 5432))
     await place(stage, 2, "web")
     await place(stage, 3, "bench")

@@ -17,9 +17,9 @@ from cilia.contracts.policies import ApplyPolicies, DeletePolicies, PoliciesChan
 from cilia.contracts.tables import PolicyObject
 from cilia.errors import Refused
 from cilia.kvstore import Etcd, EtcdConfig, connect_kvstore
-from cilia.owner.history import History
+from cilia.replica.history import History
 from laboratory.programs.servers import start_etcd
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 from laboratory.requests import ask
 from services.policy.resolution.stored import StoredPolicy
 from tests.services.test_policy_explain import POLICY, place, policy_service
@@ -138,7 +138,7 @@ async def test_rollback_to_pruned_policy_revision_fails(tmp_path: Path) -> None:
             assert await contents(etcd) == {key("a"): '{"step": 130}'}
 
 
-async def test_policy_blame_returns_author_of_deciding_rules(stage: Stage) -> None:
+async def test_policy_blame_returns_author_of_deciding_rules(stage: Harness) -> None:
     await place(stage, 1, "db", ("sql", "TCP", 5432))
     await place(stage, 2, "web")
     widened = POLICY + "  - fromEntities: [host]\n"

@@ -26,14 +26,14 @@ from cilia.policy.engine.names import NameLists
 from cilia.policy.stored.directory import RemoteRows
 from cilia.process.lifecycle import supervise
 from cilia.rpc.calls import Calls, serve_node
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 from laboratory.requests import ask
-from services.policy.changes.reading import ReadPolicies
+from services.policy.changes.reading import ParsedPolicies
 from services.policy.config import Config
+from services.policy.resolution.dry_run import DesiredPolicies, EntryCounts
 from services.policy.resolution.events import Event, IdentityEvent, PolicyEvent
 from services.policy.resolution.resolver import ResolverCounters
 from services.policy.resolution.subject_changes import ResolvedChanges
-from services.policy.resolution.trial import DesiredPolicies, Sizes
 from services.policy.service import run
 
 ANY = PolicyKey(False, Identity(0), 0, 0, 0)
@@ -59,9 +59,9 @@ class OneRule:
         self._entries: dict[SubjectKey, PolicyEntry] = {}
 
     def load(self, events: Sequence[Event]) -> None:
-        self.take(events)
+        self.apply_events(events)
 
-    def take(self, events: Sequence[Event]) -> ResolvedChanges:
+    def apply_events(self, events: Sequence[Event]) -> ResolvedChanges:
         for event in events:
             match event:
                 case PolicyEvent(key, row):
@@ -83,16 +83,16 @@ class OneRule:
     def size(self, subject: Identity) -> int:
         return len(self.rows.get(str(subject), {}))
 
-    def names_of(self, subject: Identity) -> NameLists:
+    def patterns_of(self, subject: Identity) -> NameLists:
         return frozenset()
 
-    def try_sizes(self, desired: DesiredPolicies) -> Sizes:
-        return Sizes({}, {})
+    def dry_run_sizes(self, desired: DesiredPolicies) -> EntryCounts:
+        return EntryCounts({}, {})
 
-    def try_cookies(self, desired: DesiredPolicies, subject: Identity) -> Counter[int]:
+    def dry_run_cookies(self, desired: DesiredPolicies, subject: Identity) -> Counter[int]:
         return Counter()
 
-    def drop_trial(self, desired: DesiredPolicies) -> None:
+    def drop_dry_run(self, desired: DesiredPolicies) -> None:
         pass
 
     def explain(self, request: ExplainFlow, nodes: Sequence[Node], remote: RemoteRows) -> Explained:
@@ -100,10 +100,10 @@ class OneRule:
 
 
 @asynccontextmanager
-async def policy_service(stage: Stage) -> AsyncIterator[None]:
-    def parse(request: ApplyPolicies, _edited: object) -> ReadPolicies:
+async def policy_service(stage: Harness) -> AsyncIterator[None]:
+    def parse(request: ApplyPolicies, _edited: object) -> ParsedPolicies:
         row = PolicyObject("CiliumNetworkPolicy", "default", "web", request.text, applied_ns=time.time_ns())
-        return ReadPolicies([row], {})
+        return ParsedPolicies([row], {})
 
     config = Config(
         cluster=stage.cluster,
@@ -118,17 +118,17 @@ async def policy_service(stage: Stage) -> AsyncIterator[None]:
         await asyncio.gather(running, return_exceptions=True)
 
 
-async def place_web(stage: Stage) -> None:
+async def place_web(stage: Harness) -> None:
     keys, row = Keys(stage.cluster), Endpoint(N1, EndpointId(7), WEB, "10.0.0.7")
     await stage.kvstore.put(keys.identity(WEB), b"k8s:app=web;")
     await stage.kvstore.put(keys.endpoint(N1, EndpointId(7)), msgspec.json.encode(row))
 
 
-async def apply(stage: Stage, text: str) -> PoliciesChanged:
+async def apply(stage: Harness, text: str) -> PoliciesChanged:
     return await ask(stage.bus, "policy", "apply", ApplyPolicies(text), PoliciesChanged)
 
 
-async def wait(stage: Stage, revision: int, seconds: float) -> Realised:
+async def wait(stage: Harness, revision: int, seconds: float) -> Realised:
     return await ask(stage.bus, "policy", "wait", WaitRealised(Revision(revision), seconds), Realised)
 
 
@@ -156,7 +156,7 @@ async def agent(bus: Bus, *lacking: int) -> AsyncIterator[None]:
         await running
 
 
-async def test_wait_for_policy_rollout_ends_when_last_affected_node_acknowledges(stage: Stage) -> None:
+async def test_wait_for_policy_rollout_ends_when_last_affected_node_acknowledges(stage: Harness) -> None:
     async with policy_service(stage):
         await place_web(stage)
         async with agent(stage.bus):
@@ -174,7 +174,7 @@ async def test_wait_for_policy_rollout_ends_when_last_affected_node_acknowledges
         assert (await wait(stage, 0, 1)).revision == applied.revision
 
 
-async def test_lost_policy_acknowledgement_is_recovered_by_polling_node(stage: Stage) -> None:
+async def test_lost_policy_acknowledgement_is_recovered_by_polling_node(stage: Harness) -> None:
     async with policy_service(stage):
         await place_web(stage)
         applied = await apply(stage, "k8s:app=web")
@@ -182,7 +182,7 @@ async def test_lost_policy_acknowledgement_is_recovered_by_polling_node(stage: S
             assert (await wait(stage, applied.revision, 5)).complete
 
 
-async def test_restarted_policy_component_polls_nodes_for_enforced_revision(stage: Stage) -> None:
+async def test_restarted_policy_component_polls_nodes_for_enforced_revision(stage: Harness) -> None:
     async with policy_service(stage):
         await place_web(stage)
         applied = await apply(stage, "k8s:app=web")
@@ -194,7 +194,7 @@ async def test_restarted_policy_component_polls_nodes_for_enforced_revision(stag
             assert (await wait(stage, 0, 5)).revision == applied.revision
 
 
-async def test_rollout_of_policy_revision_affecting_no_node_completes_immediately(stage: Stage) -> None:
+async def test_rollout_of_policy_revision_affecting_no_node_completes_immediately(stage: Harness) -> None:
     async with policy_service(stage), agent(stage.bus):
         await place_web(stage)
         applied = await apply(stage, "k8s:app=nobody")

@@ -10,13 +10,13 @@ from cilia.contracts.mesh import Membership, Remote
 from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.contracts.realisation import Realised, WaitRealised
 from cilia.contracts.tables import Endpoint, Node
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 from laboratory.requests import ask
 from tests.services.test_policy_explain import explain, place, policy_service
 from tests.unit.policy.mesh import B_WEB, OF_B, PODS, B, all_of, app, document, rule
 
 
-async def import_b(stage: Stage) -> None:
+async def import_b(stage: Harness) -> None:
     keys, node = Keys(stage.cluster), NodeName("b/n1")
     rows = {
         f"{keys.remotes}b": Remote(Membership("b", B, ("10.2.0.0/16",), ("192.0.2.0/24",), "native"), ()),
@@ -29,7 +29,7 @@ async def import_b(stage: Stage) -> None:
         await stage.kvstore.put(f"{keys.remote_identities}b/{each.identity}", canonical(each.labels).encode())
 
 
-async def test_policy_rollout_does_not_wait_for_nodes_of_remote_clusters(stage: Stage) -> None:
+async def test_policy_rollout_does_not_wait_for_nodes_of_remote_clusters(stage: Harness) -> None:
     await place(stage, 1, "db")
     await place(stage, 2, "web")
     await import_b(stage)

@@ -15,7 +15,7 @@ from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.contracts.realisation import Acknowledgement, Realised, WaitRealised
 from cilia.errors import Refused
 from laboratory.programs.servers import free_port
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 from laboratory.requests import ask, publish, register
 
 POLICY = """
@@ -31,22 +31,22 @@ def policy(name: str, *prefixes: str) -> str:
     return POLICY % (name, ", ".join(prefixes))
 
 
-async def apply(stage: Stage, text: str) -> PoliciesChanged:
+async def apply(stage: Harness, text: str) -> PoliciesChanged:
     return await ask(stage.bus, "policy", "apply", ApplyPolicies(text), PoliciesChanged)
 
 
-async def resolve(stage: Stage, changed: PoliciesChanged) -> None:
+async def resolve(stage: Harness, changed: PoliciesChanged) -> None:
     """Wait until the service has resolved a change; nobody is there to acknowledge it."""
     await ask(stage.bus, "policy", "wait", WaitRealised(changed.revision, 0.01), Realised)
 
 
-async def tell_room(stage: Stage, entries: int) -> None:
+async def tell_room(stage: Harness, entries: int) -> None:
     """Tell how much the policy map of n1 holds, as its agent does."""
     message = Acknowledgement(NodeName("n1"), {}, 0, 0, entries)
     await stage.bus.publish(stage.bus.subjects.ack(message.node), msgspec.json.encode(message))
 
 
-async def prefixes_of(stage: Stage) -> set[Identity]:
+async def prefixes_of(stage: Harness) -> set[Identity]:
     return {number for number in await stage.identities() if number >= PREFIX_SCOPE}
 
 
@@ -63,7 +63,7 @@ class Counters:
         return found["resolutions"], found["trials_adopted"]
 
 
-async def test_policy_changes_with_new_cidrs_are_resolved_once_even_if_concurrent(stage: Stage) -> None:
+async def test_policy_changes_with_new_cidrs_are_resolved_once_even_if_concurrent(stage: Harness) -> None:
     port = free_port()
     async with (
         stage.inside("ipam"),
@@ -85,7 +85,7 @@ async def test_policy_changes_with_new_cidrs_are_resolved_once_even_if_concurren
         assert await counters.read() == (7, 7)
 
 
-async def test_cidr_identities_of_rejected_policy_change_are_garbage_collected(stage: Stage) -> None:
+async def test_cidr_identities_of_rejected_policy_change_are_garbage_collected(stage: Harness) -> None:
     async with (
         stage.inside("ipam"),
         stage.inside("identity", gc_seconds="0.5", gc_per_second="2000"),

@@ -6,7 +6,7 @@ import json
 from cilia.contracts.inspection import InspectPolicies, SelectorUses
 from cilia.contracts.keys import Keys
 from cilia.contracts.service_parts import ListServiceParts, ServiceParts
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 from laboratory.requests import ask
 from tests.services.test_policy_prefixes import apply, prefixes_of
 from tests.unit.policy.services import (
@@ -20,7 +20,7 @@ from tests.unit.policy.services import (
 )
 
 
-async def test_toservices_rule_gets_cidr_identities_for_existing_and_new_backends(stage: Stage) -> None:
+async def test_toservices_rule_gets_cidr_identities_for_existing_and_new_backends(stage: Harness) -> None:
     keys = Keys(stage.cluster)
     async with stage.inside("identity"), stage.inside("policy"):
         for spec in (service("192.0.2.9", name="unnamed"), service("192.0.2.1")):

@@ -23,10 +23,10 @@ from cilia.contracts.policies import ApplyPolicies, PoliciesChanged, PolicyFile,
 from cilia.contracts.tables import PolicyObject
 from cilia.errors import Refused
 from cilia.localcluster.processes import MAX_PAYLOAD_BYTES
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 from laboratory.requests import ask
 from laboratory.wait import wait_until
-from services.operator.findings import of_policies
+from services.operator.findings import policy_warnings
 from tests.services.test_policy_explain import policy_service
 
 POLICY = """
@@ -42,31 +42,31 @@ def key(name: str) -> str:
     return f"CiliumNetworkPolicy/shop/{name}"
 
 
-async def held(stage: Stage) -> dict[str, PolicyObject]:
+async def held(stage: Harness) -> dict[str, PolicyObject]:
     """Return the policies in etcd by name."""
     records, _ = await stage.kvstore.range(Keys(stage.cluster).policies)
     rows = [msgspec.json.decode(record.value, type=PolicyObject) for record in records]
     return {row.name: row for row in rows}
 
 
-async def until(stage: Stage, wanted: set[str]) -> None:
+async def until(stage: Harness, wanted: set[str]) -> None:
     async with asyncio.timeout(60):
         while set(await held(stage)) != wanted:  # noqa: ASYNC110
             await asyncio.sleep(0.05)
 
 
-async def sync(stage: Stage, **fields: object) -> PoliciesChanged:
+async def sync(stage: Harness, **fields: object) -> PoliciesChanged:
     return await ask(stage.bus, "policy", "sync", SyncPolicies("me", **fields), PoliciesChanged)  # type: ignore[arg-type]
 
 
-def watch(stage: Stage, directory: Path, *arguments: str) -> "subprocess.Popen[str]":
+def watch(stage: Harness, directory: Path, *arguments: str) -> "subprocess.Popen[str]":
     words = ("--nats", stage.nats.url, "--cluster", stage.cluster, "policy", "watch", str(directory), *arguments)
     command = [sys.executable, "-m", "cilia.commands.cli", *words]
     return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
 
 @asynccontextmanager
-async def watching(stage: Stage, directory: Path) -> AsyncIterator[Callable[[str], Awaitable[None]]]:
+async def watching(stage: Harness, directory: Path) -> AsyncIterator[Callable[[str], Awaitable[None]]]:
     """Watch for the block; yields what waits until the watcher has said something."""
     process = watch(stage, directory, "--debounce", "0.2")
     assert process.stderr is not None
@@ -84,7 +84,7 @@ async def watching(stage: Stage, directory: Path) -> AsyncIterator[Callable[[str
         await asyncio.to_thread(process.communicate)
 
 
-async def test_policies_follow_file_changes_and_deletions_in_watched_directory(stage: Stage, tmp_path: Path) -> None:
+async def test_policies_follow_file_changes_and_deletions_in_watched_directory(stage: Harness, tmp_path: Path) -> None:
     directory = tmp_path / "policies"
     directory.mkdir()
     (directory / "web.yaml").write_text(POLICY % ("web", "web"))
@@ -103,7 +103,7 @@ async def test_policies_follow_file_changes_and_deletions_in_watched_directory(s
         assert history.rows[0].change.cause == f"watch {directory}"
 
 
-async def test_policies_of_broken_watched_file_survive_watcher_restart(stage: Stage, tmp_path: Path) -> None:
+async def test_policies_of_broken_watched_file_survive_watcher_restart(stage: Harness, tmp_path: Path) -> None:
     directory = tmp_path / "policies"
     directory.mkdir()
     for name in ("web", "db"):
@@ -128,7 +128,7 @@ async def test_policies_of_broken_watched_file_survive_watcher_restart(stage: St
         assert "mended" in (await held(stage))["web"].document
 
 
-async def test_missing_watched_policy_directory_deletes_no_policies(stage: Stage, tmp_path: Path) -> None:
+async def test_missing_watched_policy_directory_deletes_no_policies(stage: Harness, tmp_path: Path) -> None:
     directory = tmp_path / "policies"
     directory.mkdir()
     (directory / "web.yaml").write_text(POLICY % ("web", "web"))
@@ -140,7 +140,7 @@ async def test_missing_watched_policy_directory_deletes_no_policies(stage: Stage
 
 
 async def test_policy_watch_with_once_flag_applies_valid_files_despite_invalid_ones(
-    stage: Stage, tmp_path: Path
+    stage: Harness, tmp_path: Path
 ) -> None:
     (tmp_path / "web.yaml").write_text(POLICY % ("web", "web"))
     (tmp_path / "db.json").write_text("{")
@@ -152,7 +152,7 @@ async def test_policy_watch_with_once_flag_applies_valid_files_despite_invalid_o
         assert set(await held(stage)) == {"web"}
 
 
-async def test_policy_sync_needs_adopt_flag_to_take_over_manually_applied_policy(stage: Stage) -> None:
+async def test_policy_sync_needs_adopt_flag_to_take_over_manually_applied_policy(stage: Harness) -> None:
     async with policy_service(stage):
         await ask(
             stage.bus, "policy", "apply", ApplyPolicies(POLICY % ("web", "theirs"), author="eve"), PoliciesChanged
@@ -175,14 +175,16 @@ async def test_policy_sync_needs_adopt_flag_to_take_over_manually_applied_policy
         assert await held(stage) == {}
 
 
-async def test_duplicate_policy_error_names_both_files(stage: Stage) -> None:
+async def test_duplicate_policy_error_names_both_files(stage: Harness) -> None:
     async with policy_service(stage):
         text = POLICY % ("web", "web")
         with pytest.raises(Refused, match=r"b.yaml: .* is also defined in a.yaml"):
             await sync(stage, files=(PolicyFile("a.yaml", text), PolicyFile("b.yaml", text)))
 
 
-async def test_invalid_watched_policy_is_stored_without_invalid_parts_until_fixed(stage: Stage, tmp_path: Path) -> None:
+async def test_invalid_watched_policy_is_stored_without_invalid_parts_until_fixed(
+    stage: Harness, tmp_path: Path
+) -> None:
     async def once() -> tuple[int, str]:
         process = watch(stage, tmp_path, "--once")
         _, errors = await asyncio.to_thread(process.communicate)
@@ -205,14 +207,14 @@ async def test_invalid_watched_policy_is_stored_without_invalid_parts_until_fixe
         assert "left-out" not in (await held(stage))["web"].document
 
 
-async def sync_once(stage: Stage, directory: Path) -> tuple[int, str]:
+async def sync_once(stage: Harness, directory: Path) -> tuple[int, str]:
     process = watch(stage, directory, "--once", "--owner", "me")
     _, errors = await asyncio.to_thread(process.communicate)
     return process.returncode, errors
 
 
 async def test_synced_policy_with_conflicting_name_is_applied_under_alternate_name(
-    stage: Stage, tmp_path: Path
+    stage: Harness, tmp_path: Path
 ) -> None:
     for file, name in (("a", "web"), ("b", "web"), ("c", "db")):
         (tmp_path / f"{file}.yaml").write_text(POLICY % (name, file))
@@ -228,7 +230,7 @@ async def test_synced_policy_with_conflicting_name_is_applied_under_alternate_na
             for name, row in rows.items()
         }
         assert (apps["web"], apps["db"], sorted(apps.values())) == ("b", "theirs", [*"abcddd", "theirs"])
-        assert sum("another source or file also defines" in each for each in of_policies(rows).values()) == 4
+        assert sum("another source or file also defines" in each for each in policy_warnings(rows).values()) == 4
         for file in "bcd":
             (tmp_path / f"{file}.yaml").unlink()
         assert (await sync_once(stage, tmp_path))[0] == 0
@@ -236,7 +238,7 @@ async def test_synced_policy_with_conflicting_name_is_applied_under_alternate_na
 
 
 async def test_synced_cidr_group_with_conflicting_name_is_stored_under_alternate_name(
-    stage: Stage, tmp_path: Path
+    stage: Harness, tmp_path: Path
 ) -> None:
     group = "apiVersion: cilium.io/v2\nkind: CiliumCIDRGroup\nmetadata: {name: bad}\nspec: {externalCIDRs: []}\n"
     (tmp_path / "a.yaml").write_text(group)
@@ -246,7 +248,7 @@ async def test_synced_cidr_group_with_conflicting_name_is_stored_under_alternate
         assert {row.file for row in (await held(stage)).values()} == {"a.yaml", "b.yaml"}
 
 
-async def test_policy_change_over_etcd_transaction_limit_is_stored_in_parts(stage: Stage, tmp_path: Path) -> None:
+async def test_policy_change_over_etcd_transaction_limit_is_stored_in_parts(stage: Harness, tmp_path: Path) -> None:
     def write(prefix: str) -> set[str]:
         names = {f"{prefix}{number}" for number in range(130)}
         (tmp_path / "many.yaml").write_text("---".join(POLICY % (name, name) for name in names))
@@ -268,7 +270,7 @@ async def test_policy_change_over_etcd_transaction_limit_is_stored_in_parts(stag
         assert not any(step.after for step in history.rows[0].change.steps), "deletions come last"
 
 
-async def test_policy_directory_over_message_size_limit_is_stored_in_parts(stage: Stage, tmp_path: Path) -> None:
+async def test_policy_directory_over_message_size_limit_is_stored_in_parts(stage: Harness, tmp_path: Path) -> None:
     (tmp_path / "web.yaml").write_text(POLICY % ("web", "web") + "#" * MAX_PAYLOAD_BYTES)
     async with policy_service(stage):
         await sync(stage, files=(PolicyFile("old.yaml", POLICY % ("old", "old")),))
@@ -277,7 +279,7 @@ async def test_policy_directory_over_message_size_limit_is_stored_in_parts(stage
 
 
 async def test_watched_directory_is_exempt_from_policy_count_limit(
-    stage: Stage, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    stage: Harness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("services.policy.changes.store.MAX_POLICIES", 1)
     for name in "abc":
@@ -290,7 +292,7 @@ async def test_watched_directory_is_exempt_from_policy_count_limit(
             await ask(stage.bus, "policy", "apply", ApplyPolicies(POLICY % ("d", "d")), PoliciesChanged)
 
 
-async def test_cilia_status_lists_unenforceable_policy_files_until_removed(stage: Stage, tmp_path: Path) -> None:
+async def test_cilia_status_lists_unenforceable_policy_files_until_removed(stage: Harness, tmp_path: Path) -> None:
     async def warnings() -> list[str]:
         summary = await ask(stage.bus, "policy", "summary", Empty(), PolicySummary)
         return [str(each) for each in check_policies(summary) if each.level is not Level.OK]

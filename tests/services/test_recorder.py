@@ -26,9 +26,9 @@ from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.errors import Unavailable
 from cilia.kvstore import EtcdConfig, connect_kvstore
 from laboratory.programs.servers import start_etcd
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 from laboratory.requests import ask
-from services.recorder.flow_store import PIECE, SPARE_PIECES, FlowStore
+from services.recorder.flow_store import CHUNK_FLOWS, SPARE_CHUNKS, FlowStore
 from services.recorder.flow_table import FlowTable, key_of
 from tests.unit.recorder.reports import CLOSED, report
 from tests.unit.recorder.test_flow_table import seen
@@ -37,7 +37,7 @@ KEYS = Keys("test")
 
 
 @asynccontextmanager
-async def recorder(stage: Stage, *replicas: str, **settings: str) -> AsyncIterator[None]:
+async def recorder(stage: Harness, *replicas: str, **settings: str) -> AsyncIterator[None]:
     """Run recorders with the services that they hear."""
     for identity, app in ((300, "web"), (301, "db")):
         labels = f"k8s:app={app};k8s:io.kubernetes.pod.namespace=shop;"
@@ -50,18 +50,18 @@ async def recorder(stage: Stage, *replicas: str, **settings: str) -> AsyncIterat
         yield
 
 
-async def tell(stage: Stage, message: RecordFlows) -> None:
+async def tell(stage: Harness, message: RecordFlows) -> None:
     """Report, again and again until it is answered, as an agent does."""
     await ask(stage.bus, "recorder", "record", message, Empty)
 
 
-async def flows(stage: Stage) -> dict[int, int]:
+async def flows(stage: Harness) -> dict[int, int]:
     """Return the counts by port."""
     page = await ask(stage.bus, "recorder", "flows", ListFlows(), FlowPage)
     return {flow.port: flow.count for flow in page.flows}
 
 
-async def test_acknowledged_flows_survive_recorder_failover(stage: Stage) -> None:
+async def test_acknowledged_flows_survive_recorder_failover(stage: Harness) -> None:
     async with recorder(stage), stage.service("recorder", "a", election_seconds="1") as first:
         await tell(stage, report(80, 81))
         async with stage.inside("recorder", "b"):
@@ -71,7 +71,7 @@ async def test_acknowledged_flows_survive_recorder_failover(stage: Stage) -> Non
             assert await flows(stage) == {80: 1, 81: 2, 82: 1}
 
 
-async def test_duplicate_flow_report_is_counted_once(stage: Stage) -> None:
+async def test_duplicate_flow_report_is_counted_once(stage: Harness) -> None:
     async with recorder(stage, "a"):
         for _ in range(3):
             await tell(stage, report(80, count=5))
@@ -80,7 +80,7 @@ async def test_duplicate_flow_report_is_counted_once(stage: Stage) -> None:
         assert await flows(stage) == {80: 7}
 
 
-async def test_only_one_flow_recorder_replica_handles_flow_reports(stage: Stage) -> None:
+async def test_only_one_flow_recorder_replica_handles_flow_reports(stage: Harness) -> None:
     async with recorder(stage, "a", "b", "c", expected_replicas="3"):
         for first in range(0, 30, 10):
             ports = range(first, first + 10)
@@ -88,7 +88,7 @@ async def test_only_one_flow_recorder_replica_handles_flow_reports(stage: Stage)
         assert await flows(stage) == dict.fromkeys(range(30), 1)
 
 
-async def test_dry_run_policy_reports_verdicts_without_enforcing(stage: Stage) -> None:
+async def test_dry_run_policy_reports_verdicts_without_enforcing(stage: Harness) -> None:
     async with recorder(stage, "a"):
         await tell(stage, report(80))
         heard: asyncio.Queue[ShadowVerdicts] = asyncio.Queue()
@@ -113,7 +113,7 @@ async def test_dry_run_policy_reports_verdicts_without_enforcing(stage: Stage) -
         assert found.verdicts[0].policies == ("CiliumNetworkPolicy/shop/closed",)
 
 
-async def test_flow_with_unknown_identity_is_not_recorded(stage: Stage) -> None:
+async def test_flow_with_unknown_identity_is_not_recorded(stage: Harness) -> None:
     async with recorder(stage, "a"):
         stranger = DistinctFlow(FlowPeer(999), FlowPeer(301), 6, 99, PolicyVerdict.ALLOWED, False)
         known = report(80)
@@ -123,7 +123,7 @@ async def test_flow_with_unknown_identity_is_not_recorded(stage: Stage) -> None:
 
 @pytest.fixture
 def many() -> list[RecordedFlow]:
-    return [seen(port) for port in range(PIECE + 500)]
+    return [seen(port) for port in range(CHUNK_FLOWS + 500)]
 
 
 async def test_flow_recorder_reloads_all_flows_from_compacted_storage(tmp_path: Path, many: list[RecordedFlow]) -> None:
@@ -134,12 +134,12 @@ async def test_flow_recorder_reloads_all_flows_from_compacted_storage(tmp_path: 
             for flow in many:
                 table.add(flow)
             await store.write(table, counts=False)
-            for turn in range(2 * SPARE_PIECES):
+            for turn in range(2 * SPARE_CHUNKS):
                 table.add(msgspec.structs.replace(many[turn], count=5))
                 await store.write(table, counts=turn % 2 == 1)
                 assert not table.new
             records, _ = await etcd.range(KEYS.flows)
-            assert len(records) < SPARE_PIECES + 5
+            assert len(records) < SPARE_CHUNKS + 5
             again = await FlowStore(etcd, KEYS).load(100_000)
             assert again.rows == table.rows
             assert again.since_ns == table.since_ns

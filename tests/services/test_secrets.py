@@ -76,7 +76,7 @@ async def cache(secure):
         (change,) = (await ask(ann, "policy", "apply", request, PoliciesChanged)).changes
         assert "secret shop/a is missing" in str(change.warnings)
         cache = SecretCache(agent, "n1", {}, lambda: None)
-        cache.want(SecretRef("shop", name) for name in "ab")
+        cache.set_wanted(SecretRef("shop", name) for name in "ab")
         task = asyncio.create_task(cache.run())
         yield cache
         await end(task)

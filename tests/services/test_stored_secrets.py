@@ -6,7 +6,7 @@ from msgspec.json import decode, encode
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty, OwnCertificate
 from cilia.contracts.secrets import ApplySecret, Secret, SecretChanged
-from cilia.pki.sealing import SECRETS_KEY, make_key, read_keys, seal, sealed_with
+from cilia.pki.sealing import SECRETS_KEY, make_key, read_keys, seal, sealing_key_id
 from cilia.rpc.calls import serve
 from laboratory.requests import ask
 from laboratory.wait import wait_until
@@ -22,7 +22,7 @@ NAME = KEYS.policy_secrets + SECRET.name
 
 @pytest.fixture(autouse=True)
 def frequent_checks(monkeypatch):
-    monkeypatch.setattr("cilia.owner.vault.CHECK_SECONDS", 0.1)
+    monkeypatch.setattr("cilia.replica.vault.CHECK_SECONDS", 0.1)
 
 
 async def stored(secure):
@@ -31,7 +31,7 @@ async def stored(secure):
 
 async def wait_for_key(secure, key):
     async def is_used():
-        return sealed_with(await stored(secure)) == key
+        return sealing_key_id(await stored(secure)) == key
 
     await wait_until(is_used)
 
@@ -63,7 +63,7 @@ async def test_secrets_in_etcd_stay_readable_by_older_release_during_upgrade_and
         await ask(ann, "policy", "secret-apply", ApplySecret(Secret("shop/b", {"x": MARKER}), "ann"), SecretChanged)
     latest = await secure.stage.kvstore.get(KEYS.policy_secrets + "shop/b")
     first = await secure.stage.kvstore.get(latest.key, revision=latest.create_revision)
-    assert sealed_with(first.value) == key, "a new secret is never written in clear text"
+    assert sealing_key_id(first.value) == key, "a new secret is never written in clear text"
     assert not secure.violations()
 
 

@@ -11,14 +11,14 @@ from cilia.contracts.messages import Revised
 from cilia.contracts.tables import ENDPOINTS, IDENTITIES, NODES, POOLS, EndpointKey, Pool, Table
 from cilia.process.lifecycle import supervise
 from cilia.table.subscriber import ALL, TableSubscriber
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 from laboratory.requests import ask, publish, register
 
 Subscriber = TableSubscriber[Any, Any]
 
 
 @asynccontextmanager
-async def subscribed(stage: Stage, *tables: Table[Any, Any]) -> AsyncIterator[tuple[Subscriber, ...]]:
+async def subscribed(stage: Harness, *tables: Table[Any, Any]) -> AsyncIterator[tuple[Subscriber, ...]]:
     subscribers = tuple(TableSubscriber(stage.bus, table, ALL) for table in tables)
     stop = asyncio.Event()
     loops = {table.name: subscriber.run for table, subscriber in zip(tables, subscribers, strict=True)}
@@ -40,7 +40,7 @@ async def until(holds: Callable[[], bool], seconds: float = 60) -> None:
             await asyncio.sleep(0.02)
 
 
-async def test_state_subscribers_see_records_of_a_node_until_it_is_removed(stage: Stage) -> None:
+async def test_state_subscribers_see_records_of_a_node_until_it_is_removed(stage: Harness) -> None:
     async with (
         stage.inside("ipam", pools="default=10.244.0.0/16/26"),
         stage.inside("identity"),
@@ -59,7 +59,7 @@ async def test_state_subscribers_see_records_of_a_node_until_it_is_removed(stage
         await until(lambda: not rows(nodes) and not rows(endpoints))
 
 
-async def test_state_subscribers_keep_getting_updates_after_leader_is_killed(stage: Stage) -> None:
+async def test_state_subscribers_keep_getting_updates_after_leader_is_killed(stage: Harness) -> None:
     async with (
         stage.inside("ipam"),
         stage.service("identity", "a", election_seconds="1") as a,

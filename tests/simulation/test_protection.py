@@ -106,7 +106,7 @@ def test_pod_with_reused_identity_inherits_no_labels_from_etcd_backup(monkeypatc
 
     module, config = SERVICES["identity"]
     monkeypatch.setitem(SERVICES, "identity", (module, partial(config, gc_seconds=1.0)))
-    monkeypatch.setattr(allocator, "pick_number", lowest)
+    monkeypatch.setattr(allocator, "pick_free_identity", lowest)
     check(
         "1 apply p1 a<b", "1 apply p2 d<c", "3 backup", "4 gone w2", "10 pod node2 w3 d", f"12 {fault}", "20 within 20"
     )

@@ -13,7 +13,7 @@ import yaml
 from cilia.abi.enums import DropReason
 from cilia.balancing.parse import KINDS, parse_objects
 from cilia.commands.cli import build_parser
-from cilia.commands.grammar import arrange
+from cilia.commands.grammar import reorder_arguments
 from cilia.policy.language.parse import parse_policies
 from services.agent.monitoring.flows.naming import reason_name
 from tools.papers import PAPERS
@@ -90,7 +90,7 @@ def test_every_command_in_docs_code_blocks_parses() -> None:
     assert len(commands) > 100
     for page, line in commands:
         try:
-            parser.parse_args(arrange(shlex.split(line, comments=True)).words)
+            parser.parse_args(reorder_arguments(shlex.split(line, comments=True)).words)
         except SystemExit:
             pytest.fail(f"{page}: cilia {line}")
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from cilia.commands.cli import build_parser
-from cilia.commands.parser import GLOBALS
+from cilia.commands.parser import GLOBAL_OPTIONS
 from tools.reference.markdown import escape, links, sentence, table
 
 _INTRODUCTION: Final = """\
@@ -18,7 +18,9 @@ _INTRODUCTION: Final = """\
 def render() -> Iterator[str]:
     """Yield the blocks of the page."""
     yield _INTRODUCTION
-    yield table(("option", "description"), [(f"`{flag} {value}`", escape(text)) for flag, value, text in GLOBALS])
+    yield table(
+        ("option", "description"), [(f"`{flag} {value}`", escape(text)) for flag, value, text in GLOBAL_OPTIONS]
+    )
     commands = [*_subcommands(build_parser())]
     yield table(("command", "purpose"), [(links([parser.prog]), escape(text)) for parser, text in commands])
     for parser, summary in commands:
@@ -35,7 +37,7 @@ def _command(parser: argparse.ArgumentParser, summary: str) -> Iterator[str]:
     yield f"{'##' if parser.prog.count(' ') == 1 else '###'} {parser.prog}"
     yield escape(sentence(parser.description or summary))
     formatter, rows = parser._get_formatter(), []
-    everywhere = {"--help", *(flag for flag, _, _ in GLOBALS)}
+    everywhere = {"--help", *(flag for flag, _, _ in GLOBAL_OPTIONS)}
     for action in sorted(parser._actions, key=lambda each: bool(each.option_strings)):
         if action.help == argparse.SUPPRESS or action.nargs == argparse.PARSER or everywhere & {*action.option_strings}:
             continue

@@ -18,7 +18,7 @@ MAX_ENTRIES: Final = 256
 MAX_COMMUNITIES: Final = 64
 """Maximum number of BGP communities of one type in an advertisement's entry."""
 ADDRESS_TYPES: Final = ("LoadBalancerIP", "ExternalIP", "ClusterIP")
-WELL_KNOWN: Final = {
+NAMED_COMMUNITIES: Final = {
     "internet": (0, 0),
     "planned-shut": (65535, 0),
     "accept-own": (65535, 1),
@@ -34,7 +34,7 @@ WELL_KNOWN: Final = {
     "no-export-subconfed": (65535, 65283),
     "no-peer": (65535, 65284),
 }
-_SELECTING: Final = (AdvertisementType.SERVICE, AdvertisementType.POD_POOL)
+_SELECTOR_TYPES: Final = (AdvertisementType.SERVICE, AdvertisementType.POD_POOL)
 
 
 def read_advertisement(body: Mapping, name: str, _namespace: str) -> AdvertisementSpec:
@@ -46,13 +46,13 @@ def read_advertisement(body: Mapping, name: str, _namespace: str) -> Advertiseme
     return AdvertisementSpec(name=name, labels=labels, entries=spec.each("advertisements", _read_entry))
 
 
-def describe_idle_entries(spec: AdvertisementSpec) -> Iterator[str]:
+def describe_unused_entries(spec: AdvertisementSpec) -> Iterator[str]:
     """Yield a warning for each part of an advertisement that has no effect."""
     for index, entry in enumerate(spec.entries):
         path = f"spec.advertisements[{index}]"
-        if entry.type in _SELECTING and entry.selector is None:
+        if entry.type in _SELECTOR_TYPES and entry.selector is None:
             yield f"{path} has no selector, so it advertises nothing; 'selector: {{}}' selects all"
-        if entry.type not in _SELECTING and entry.selector is not None:
+        if entry.type not in _SELECTOR_TYPES and entry.selector is not None:
             yield f"{path}.selector has no effect for the type {entry.type}"
         if "ClusterIP" in entry.addresses:
             yield f"{path}.service.addresses: ClusterIPs are not advertised, because they work only inside the cluster"
@@ -87,9 +87,9 @@ def _read_attributes(body: Mapping) -> Attributes:
     for key, _ in listed:
         limit(listed, key, MAX_COMMUNITIES)
     communities = {
-        *listed.each("standard", _read_standard),
-        *listed.each("wellKnown", lambda at: WELL_KNOWN[at.one_of(tuple(WELL_KNOWN))]),
-        *listed.each("large", _read_large),
+        *listed.each("standard", _read_standard_community),
+        *listed.each("wellKnown", lambda at: NAMED_COMMUNITIES[at.one_of(tuple(NAMED_COMMUNITIES))]),
+        *listed.each("large", _read_large_community),
     }
     preference = body.read("localPreference", lambda at: at.integer(0, ALL_32_BITS), -1)
     return Attributes(tuple(sorted(communities)), preference)
@@ -100,7 +100,7 @@ def _read_numbers(at: Field) -> tuple[int, ...]:
     return tuple(map(int, at.text().split(":"))) if is_valid else ()
 
 
-def _read_standard(at: Field) -> tuple[int, ...]:
+def _read_standard_community(at: Field) -> tuple[int, ...]:
     numbers = _read_numbers(at)
     if len(numbers) == 1:
         numbers = divmod(numbers[0], 1 << 16)
@@ -109,7 +109,7 @@ def _read_standard(at: Field) -> tuple[int, ...]:
     return numbers
 
 
-def _read_large(at: Field) -> tuple[int, ...]:
+def _read_large_community(at: Field) -> tuple[int, ...]:
     numbers = _read_numbers(at)
     if len(numbers) != 3 or max(numbers) > ALL_32_BITS:
         at.refuse('must be three 32-bit numbers, such as "65000:1:100"')
@@ -126,7 +126,7 @@ _ENTRY: Final = open_object(
     ),
     interface=named(),
     attributes=open_object(
-        communities=open_object(standard=items(TEXT), wellKnown=items(choice(*WELL_KNOWN)), large=items(TEXT)),
+        communities=open_object(standard=items(TEXT), wellKnown=items(choice(*NAMED_COMMUNITIES)), large=items(TEXT)),
         localPreference=UINT32,
     ),
 )

@@ -6,7 +6,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.balancing.bgp.values import ALL_32_BITS, FAMILIES, read_asn, read_family, read_name, read_session_address
-from cilia.balancing.fields import limit, read_port, read_selector_text, read_spec, read_subdomain, refuse_twice
+from cilia.balancing.fields import limit, read_port, read_selector_text, read_spec, read_subdomain, refuse_repeats
 from cilia.contracts.announcement_objects import ClusterConfigSpec, InstanceOverride, OverrideSpec, PeerConfigSpec
 from cilia.contracts.announcements import Peering
 from cilia.policy.language.documents import Field, Mapping
@@ -36,13 +36,13 @@ def read_override(body: Mapping, name: str, _namespace: str) -> OverrideSpec:
     """Read a CiliumBGPNodeConfigOverride."""
     spec = read_spec(body, "bgpInstances")
     names = _read_names(spec, "bgpInstances", MAX_INSTANCES)
-    return OverrideSpec(name=name, instances=dict(zip(names, spec.each("bgpInstances", _read_own), strict=True)))
+    return OverrideSpec(name=name, instances=dict(zip(names, spec.each("bgpInstances", _read_override), strict=True)))
 
 
 def _read_names(body: Mapping, key: str, max_count: int) -> tuple[str, ...]:
     limit(body, key, max_count)
     names = body.each(key, lambda at: read_name(at.mapping().require("name")))
-    refuse_twice(body, key, "name", names)
+    refuse_repeats(body, key, "name", names)
     return names
 
 
@@ -52,7 +52,7 @@ def _read_instance(at: Field) -> tuple[Peering, ...]:
     asn, port = body.read("localASN", read_asn, 0), body.read("localPort", read_port, 0)
     common = Peering(body.require("name").text(), "", asn, 0, local_port=port)
     peers = body.each("peers", lambda peer: _read_peer(peer, common))
-    refuse_twice(body, "peers", "peerAddress", (each.address or each.gateway_family for each in peers))
+    refuse_repeats(body, "peers", "peerAddress", (each.address or each.gateway_family for each in peers))
     return peers
 
 
@@ -83,17 +83,17 @@ def _read_reference(at: Field) -> str:
     return read_subdomain(body.require("name"))
 
 
-def _read_own(at: Field) -> InstanceOverride:
+def _read_override(at: Field) -> InstanceOverride:
     body = at.mapping().only("name", "routerID", "localASN", "localPort", "peers")
     return InstanceOverride(
         body.read("routerID", _read_router_id, ""),
         body.read("localASN", read_asn, 0),
         body.read("localPort", read_port, 0),
-        dict(zip(_read_names(body, "peers", MAX_PEERS), body.each("peers", _read_own_peer), strict=True)),
+        dict(zip(_read_names(body, "peers", MAX_PEERS), body.each("peers", _read_peer_override), strict=True)),
     )
 
 
-def _read_own_peer(at: Field) -> tuple[str, int]:
+def _read_peer_override(at: Field) -> tuple[str, int]:
     body = at.mapping().only("name", "localAddress", "localPort")
     return body.read("localAddress", read_session_address, ""), body.read("localPort", read_port, 0)
 

@@ -4,7 +4,7 @@ import re
 from typing import Final
 
 from cilia.balancing.bgp.values import FAMILIES, read_family, read_interface
-from cilia.balancing.fields import read_port, read_selector_text, read_spec, read_subdomain, refuse_twice
+from cilia.balancing.fields import read_port, read_selector_text, read_spec, read_subdomain, refuse_repeats
 from cilia.contracts.announcement_objects import PeerConfigSpec
 from cilia.contracts.announcements import Bfd, PeerOptions
 from cilia.policy.language.documents import Field, Mapping
@@ -22,36 +22,36 @@ from cilia.policy.language.schemas.blocks import (
 )
 from cilia.policy.language.schemas.selectors import SELECTOR
 
-BFD: Final = "cilia.io/bfd"
+BFD_ANNOTATION: Final = "cilia.io/bfd"
 """Annotation that turns BFD on. It is not a field, because Cilium would reject an unknown field."""
 _FIELDS: Final = ("transport", "timers", "authSecretRef", "gracefulRestart", "ebgpMultihop", "families")
-_DEFAULT: Final = PeerOptions()
+_DEFAULTS: Final = PeerOptions()
 
 
 def read_peer_config(body: Mapping, name: str, _namespace: str) -> PeerConfigSpec:
     """Read a CiliumBGPPeerConfig."""
-    spec = read_spec(body, *_FIELDS, annotations=(BFD,))
+    spec = read_spec(body, *_FIELDS, annotations=(BFD_ANNOTATION,))
     transport = spec.inner("transport").only("peerPort", "localPort", "sourceInterface")
     if port := transport.get("localPort"):  # v2alpha1
         port.warn("has no effect; the kernel chooses the source port")
     timers = spec.inner("timers").only("connectRetryTimeSeconds", "holdTimeSeconds", "keepAliveTimeSeconds")
-    hold = _read_number(timers, "holdTimeSeconds", range(3, 1 << 16), _DEFAULT.hold_seconds)
-    keepalive = min(hold // 3, _DEFAULT.keepalive_seconds)
+    hold = _read_number(timers, "holdTimeSeconds", range(3, 1 << 16), _DEFAULTS.hold_seconds)
+    keepalive = min(hold // 3, _DEFAULTS.keepalive_seconds)
     families = spec.each("families", _read_family)
-    refuse_twice(spec, "families", "afi", (family for family, _ in families))
+    refuse_repeats(spec, "families", "afi", (family for family, _ in families))
     options = PeerOptions(
-        families=tuple(sorted(family for family, _ in families)) or _DEFAULT.families,
-        port=transport.read("peerPort", read_port, _DEFAULT.port),
+        families=tuple(sorted(family for family, _ in families)) or _DEFAULTS.families,
+        port=transport.read("peerPort", read_port, _DEFAULTS.port),
         source_interface=transport.read("sourceInterface", read_interface, ""),
         hold_seconds=hold,
         keepalive_seconds=_read_number(timers, "keepAliveTimeSeconds", range(1, hold + 1), keepalive),
         connect_retry_seconds=_read_number(
-            timers, "connectRetryTimeSeconds", range(1, 1 << 31), _DEFAULT.connect_retry_seconds
+            timers, "connectRetryTimeSeconds", range(1, 1 << 31), _DEFAULTS.connect_retry_seconds
         ),
         multihop=_read_number(spec, "ebgpMultihop", range(1, 256), 1),
         restart_seconds=spec.read("gracefulRestart", _read_restart, 0),
         secret=spec.read("authSecretRef", read_subdomain, ""),
-        bfd=body.inner("metadata").inner("annotations").read(BFD, _read_bfd, None),
+        bfd=body.inner("metadata").inner("annotations").read(BFD_ANNOTATION, _read_bfd, None),
     )
     selectors = tuple((family, selector) for family, selector in families if selector is not None)
     return PeerConfigSpec(name=name, options=options, advertisements=selectors)
@@ -90,4 +90,4 @@ _SCHEMA: Final = closed_spec(
     ebgpMultihop=integer(1, 255),
     families=items(open_object(afi=choice(*FAMILIES), safi=choice("unicast"), advertisements=SELECTOR)),
 )
-FORMAT: Final = Format(read_peer_config, _SCHEMA, category="ciliumbgp", annotations=(BFD,))
+FORMAT: Final = Format(read_peer_config, _SCHEMA, category="ciliumbgp", annotations=(BFD_ANNOTATION,))

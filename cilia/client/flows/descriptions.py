@@ -10,18 +10,18 @@ from cilia.contracts.names import in_cluster
 from cilia.contracts.protocols import ICMP_ANSWERS, TRANSPORTS, protocol_number
 from cilia.contracts.tables import policy_name
 from cilia.dns.message import Rcode
-from cilia.flows.selection import End, ends_of
+from cilia.flows.selection import FlowEnd, ends_of
 from cilia.flows.traffic import entity_of
 from cilia.hubble.events import events_of
 from cilia.hubble.http import http_summary
 
-BY_DEFAULT: Final = "policy-denied"
-BY_RULE: Final = "denied-by-rule"
+DEFAULT_DENY: Final = "policy-denied"
+RULE_DENY: Final = "denied-by-rule"
 AUTH_REQUIRED: Final = "auth-required"
 SHOWN_ADDRESSES: Final = 4
 _HOPS: Final = {"proxy": " (to the proxy)", "reset": " (connection reset)"}
 _RCODES: Final = {each.value: each.name for each in Rcode}
-_ICMP: Final = {
+_ICMP_NAMES: Final = {
     4: {0: "echo reply", 3: "unreachable", 8: "echo", 11: "time exceeded", 12: "parameter problem"},
     6: {1: "unreachable", 2: "too big", 3: "time exceeded", 4: "parameter problem", 128: "echo", 129: "echo reply"},
 }
@@ -34,7 +34,7 @@ def format_clock(flow: Flow | KernelDrop) -> str:
 
 def describe_flow(flow: Flow) -> str:
     """Return a flow as one line. The client comes first, so the arrow of a reply points left."""
-    first, second = (describe_end(flow, end) for end in by_role(flow))
+    first, second = (describe_peer(flow, end) for end in by_role(flow))
     if flow.frontend:
         second += f" via {describe_service(flow)}"
     seen = f"{format_clock(flow)} {flow.node}".strip()
@@ -42,9 +42,9 @@ def describe_flow(flow: Flow) -> str:
     return f"{line} {describe_verdict(flow)}{_HOPS.get(flow.next_hop, '')}{' (encrypted)' if flow.encrypted else ''}"
 
 
-def describe_end(flow: Flow, end: End) -> str:
+def describe_peer(flow: Flow, end: FlowEnd) -> str:
     """Return a source or destination with its port. An address is followed by its entity."""
-    name, entity = name_end(end), entity_of(end.labels)
+    name, entity = peer_name(end), entity_of(end.labels)
     if end.names:
         name, entity = ",".join(end.names), end.address
     if flow.protocol.upper() in TRANSPORTS:
@@ -58,7 +58,7 @@ def describe_service(flow: Flow) -> str:
     return f"{flow.service} ({frontend})" if flow.service else frontend
 
 
-def name_end(end: End) -> str:
+def peer_name(end: FlowEnd) -> str:
     """Return a source or destination in the form that ``cilia policy explain`` accepts."""
     return in_cluster(end.cluster, end.pod) or end.address or entity_of(end.labels) or str(end.identity or "unknown")
 
@@ -70,7 +70,7 @@ def with_port(name: str, port: int) -> str:
     return f"[{name}]:{port}" if ":" in name else f"{name}:{port}"
 
 
-def by_role(flow: Flow) -> tuple[End, End]:
+def by_role(flow: Flow) -> tuple[FlowEnd, FlowEnd]:
     """Return the client and the server of a flow."""
     source, destination = ends_of(flow)
     return (destination, source) if flow.is_reply else (source, destination)
@@ -82,7 +82,7 @@ def describe_packet(flow: Flow) -> str:
         return http_summary(flow.http, is_response=flow.is_reply)
     if flow.dns:
         return _describe_dns(flow.dns, is_answer=flow.is_reply)
-    protocol, types = flow.protocol.upper(), _ICMP[flow.family]
+    protocol, types = flow.protocol.upper(), _ICMP_NAMES[flow.family]
     if flow.icmp_error:
         return f"ICMP error '{types.get(flow.icmp_error, flow.icmp_error)}' about {protocol}"
     if protocol.startswith("ICMP"):
@@ -130,7 +130,7 @@ def describe_verdict(flow: Flow) -> str:
     if flow.direction is None or (flow.http and flow.is_reply):
         verdict = "RELATED" if flow.icmp_error and not flow.reason else flow.verdict.upper()
         return f"{verdict}: {flow.reason}" if flow.reason else verdict
-    subject = name_end(by_role(flow)[flow.direction is Direction.INGRESS])
+    subject = peer_name(by_role(flow)[flow.direction is Direction.INGRESS])
     return f"{flow.verdict.upper()} at {flow.direction} of {subject}: {describe_cause(flow)}"
 
 
@@ -147,26 +147,26 @@ def describe_cause(flow: Flow) -> str:
         return f"allowed by {policy_name(flow.policy)}, but a header with 'mismatch: LOG' differs"
     if flow.verdict is FlowVerdict.AUDIT:
         return "audited: would be denied" + _describe_expiry(flow)
-    if flow.reason == BY_DEFAULT:
+    if flow.reason == DEFAULT_DENY:
         policies = f" ({', '.join(map(policy_name, flow.isolated_by))})" if flow.isolated_by else ""
         if flow.http:
             return f"no rule allows the {'server name' if flow.http.layer == TLS else 'request'}{policies}"
         return f"{'no DNS rule allows the name' if flow.dns else 'denied by default'}{policies}{_describe_expiry(flow)}"
     if flow.reason == AUTH_REQUIRED and flow.policy:
         return f"{AUTH_REQUIRED} by {policy_name(flow.policy)}"
-    if flow.reason not in ("", BY_RULE):
+    if flow.reason not in ("", RULE_DENY):
         return flow.reason
     return f"{'denied' if flow.reason else 'allowed'} by {policy_name(flow.policy) or 'default'}"
 
 
 def explain_arguments(flow: Flow) -> list[str]:
     """Return the options of ``cilia policy explain`` for a policy denial; empty for other flows."""
-    if flow.icmp_error or not (flow.reason in (BY_DEFAULT, BY_RULE) or flow.verdict is FlowVerdict.AUDIT):
+    if flow.icmp_error or not (flow.reason in (DEFAULT_DENY, RULE_DENY) or flow.verdict is FlowVerdict.AUDIT):
         return []
     initiator, responder = by_role(flow)
     query = (f"--query={flow.dns.query}",) if flow.dns else ()  # a name can start with a dash
     request = (f"--{field.replace('_', '-')}={value}" for field, value in request_of(flow).items())
-    return ["--from", name_end(initiator), "--to", name_end(responder), "--port", name_port(flow), *query, *request]
+    return ["--from", peer_name(initiator), "--to", peer_name(responder), "--port", name_port(flow), *query, *request]
 
 
 def request_of(flow: Flow) -> dict[str, str]:

@@ -43,7 +43,7 @@ L7_OPTIONS: Final = (
     ("http-url", "REGEX", "HTTP flows whose URL matches a regular expression"),
     ("http-header", "HEADER", "HTTP requests with a logged header, as name:value"),
 )
-FLAGS: Final = {name.lower(): 1 << bit for bit, name in enumerate(TCP_FLAGS)}
+TCP_FLAG_BITS: Final = {name.lower(): 1 << bit for bit, name in enumerate(TCP_FLAGS)}
 FAMILIES: Final = {"4": 4, "v4": 4, "6": 6, "v6": 6}
 REASONS: Final = {
     name.lower().replace("_", "-"): ours
@@ -53,12 +53,12 @@ REASONS: Final = {
 """Drop reason in Cilia's or Hubble's spelling -> Cilia's spelling."""
 ENTITIES: Final = ("world", "host", "remote-node", "kube-apiserver", "unassigned")
 RECORDS_SECONDS: Final = 1.0
-NAMED: Final = ("pod", "workload", "endpoint")
+NAME_FILTERS: Final = ("pod", "workload", "endpoint")
 """Filters whose values may be ``cluster/namespace/name``."""
 THIS_CLUSTER: Final = "."
-OURS: Final = f"!k8s:{CLUSTER}"
+LOCAL_SELECTOR: Final = f"!k8s:{CLUSTER}"
 """Label selector for peers that do not belong to a remote cluster."""
-SIDES: Final = {"either": "--", "source": "--from-", "destination": "--to-"}
+SIDE_PREFIXES: Final = {"either": "--", "source": "--from-", "destination": "--to-"}
 
 
 class Term(NamedTuple):
@@ -77,7 +77,7 @@ class Term(NamedTuple):
     @property
     def option(self) -> str:
         """The option's name on the command line."""
-        return SIDES.get(self.side, "--") + self.subject
+        return SIDE_PREFIXES.get(self.side, "--") + self.subject
 
 
 def _choose(choices: Mapping[str, T], text: str) -> T:
@@ -86,13 +86,13 @@ def _choose(choices: Mapping[str, T], text: str) -> T:
     return choices[text.lower()]
 
 
-def _number(text: str, maximum: int) -> int:
+def _parse_number(text: str, maximum: int) -> int:
     if not text.isdecimal() or int(text) > maximum:
         raise ValueError(f"{text!r} is not a number from 0 to {maximum}")
     return int(text)
 
 
-def _protocol(text: str) -> int:
+def _parse_protocol(text: str) -> int:
     return protocol_number("icmp" if text.lower() == "icmpv4" else text)
 
 
@@ -102,7 +102,7 @@ def read_peers(term: Term, namespaces: Sequence[str]) -> list[PeerFilter]:
     A name without a namespace matches in each of ``namespaces``.
     """
     text = term.text
-    if term.subject in NAMED and text.count("/") == 2:
+    if term.subject in NAME_FILTERS and text.count("/") == 2:
         cluster, _, own = text.partition("/")
         return [replace(peer, labels=_of_cluster(cluster)) for peer in read_peers(term._replace(text=own), namespaces)]
     names = (text,) if "/" in text else tuple(f"{namespace}/{text}" for namespace in namespaces)
@@ -120,41 +120,43 @@ def read_peers(term: Term, namespaces: Sequence[str]) -> list[PeerFilter]:
             parse_selector(text)
             return [PeerFilter(labels=(text,))]
         case "cluster":
-            return [PeerFilter(labels=_of_cluster(text) if text != THIS_CLUSTER else (f"k8s:{NAMESPACE},{OURS}",))]
+            return [
+                PeerFilter(labels=_of_cluster(text) if text != THIS_CLUSTER else (f"k8s:{NAMESPACE},{LOCAL_SELECTOR}",))
+            ]
         case "fqdn":
             return [PeerFilter(names=(name_pattern(text),))]
         case "ip":
             return [PeerFilter(prefixes=(str(ip_network(text, strict=False)),))]
         case "port":
-            return [PeerFilter(ports=(_number(text.partition("/")[0], 65_535),))]
+            return [PeerFilter(ports=(_parse_number(text.partition("/")[0], 65_535),))]
         case "identity" if text.isdecimal():
             return [PeerFilter(identities=(int(text),))]
     if term.subject == "identity" or text in ENTITIES:
         return [PeerFilter(labels=(_choose({each: f"reserved:{each}" for each in ENTITIES}, text),))]
     with suppress(ValueError):
         return read_peers(term._replace(subject="ip"), namespaces)
-    return [PeerFilter(pods=names, labels=(OURS,)), PeerFilter(workloads=names, labels=(OURS,))]
+    return [PeerFilter(pods=names, labels=(LOCAL_SELECTOR,)), PeerFilter(workloads=names, labels=(LOCAL_SELECTOR,))]
 
 
 def _of_cluster(name: str) -> tuple[str]:
     if name == THIS_CLUSTER:
-        return (OURS,)
+        return (LOCAL_SELECTOR,)
     if not is_label(name):
         raise ValueError(f"{name!r}: a cluster name must be {LABEL_IN_WORDS}")
     return (cluster_label(name),)
 
 
-def at_home(term: Term, cluster: str) -> Term:
+def localize_term(term: Term, cluster: str) -> Term:
     """Replace the local cluster's name in a term by :data:`THIS_CLUSTER`.
 
     This is needed because flows name only remote clusters.
     """
     first, slash, rest = term.text.partition("/")
-    names_cluster = term.subject == "cluster" or (term.subject in NAMED and "/" in rest)
+    names_cluster = term.subject == "cluster" or (term.subject in NAME_FILTERS and "/" in rest)
     return term._replace(text=THIS_CLUSTER + slash + rest) if names_cluster and first == cluster else term
 
 
-def at_side(side: str, peer: PeerFilter, protocols: tuple[int, ...] = ()) -> FlowFilter:
+def side_filter(side: str, peer: PeerFilter, protocols: tuple[int, ...] = ()) -> FlowFilter:
     """Return the filter for flows whose source, destination or either end matches ``peer``."""
     return replace(FlowFilter(protocols=protocols), **{side: peer})
 
@@ -175,7 +177,7 @@ def read_term(term: Term, namespaces: Sequence[str] = ("default",)) -> list[Flow
             judged = [FlowFilter(direction=each) for each in Direction if has_denials]
             return [FlowFilter(kinds=kinds)] * bool(kinds) + judged + [L7_FLOWS] * (len(kinds) < len(values))
         case "protocol":
-            numbers = tuple(_protocol(each) for each in values if each.lower() not in LAYERS)
+            numbers = tuple(_parse_protocol(each) for each in values if each.lower() not in LAYERS)
             layers = tuple(each for each in map(str.lower, values) if each in LAYERS)
             return [FlowFilter(protocols=numbers)] * bool(numbers) + [FlowFilter(headers=layers)] * bool(layers)
         case "http-status" | "http-method":
@@ -189,15 +191,15 @@ def read_term(term: Term, namespaces: Sequence[str] = ("default",)) -> list[Flow
         case "node":
             return [FlowFilter(nodes=(term.text,))]
         case "tcp-flags":
-            return [FlowFilter(tcp_flags=(sum({_choose(FLAGS, each) for each in values}),))]
+            return [FlowFilter(tcp_flags=(sum({_choose(TCP_FLAG_BITS, each) for each in values}),))]
         case "drop-reason-desc":
             return [FlowFilter(reasons=tuple(_choose(REASONS, each.replace("_", "-")) for each in values))]
         case "ip-version":
             return [FlowFilter(families=(_choose(FAMILIES, term.text),))]
         case "reply":
             return [FlowFilter(is_reply=True)]
-    protocols = tuple(map(_protocol, term.text.split("/")[1:])) if term.subject == "port" else ()
-    return [at_side(term.side, peer, protocols) for peer in read_peers(term, namespaces)]
+    protocols = tuple(map(_parse_protocol, term.text.split("/")[1:])) if term.subject == "port" else ()
+    return [side_filter(term.side, peer, protocols) for peer in read_peers(term, namespaces)]
 
 
 class _AddTerm(argparse.Action):
@@ -212,7 +214,7 @@ class _AddTerm(argparse.Action):
         namespace.terms, namespace.negates = [*namespace.terms, term], False
 
 
-def add_terms(parser: argparse.ArgumentParser) -> None:
+def add_filter_options(parser: argparse.ArgumentParser) -> None:
     """Add the options that filter flows."""
     group = parser.add_argument_group(
         "filters", "A flow must match all filters. A repeated filter matches any of its values."
@@ -268,14 +270,14 @@ def _add_packet_filters(add: Callable[..., object]) -> None:
     add("--node", "--node-name", const=Term("node", "", ""), metavar="NAME", help="flows that this node reported")
 
 
-def values_of(terms: Iterable[Term], subject: str) -> list[str]:
+def term_values(terms: Iterable[Term], subject: str) -> list[str]:
     """Return the values of all terms with a subject, such as ``node``, that are not negated."""
     return [term.text for term in terms if term.subject == subject and not term.is_negated]
 
 
 def namespaces_of(terms: Iterable[Term]) -> list[str]:
     """Return the namespaces in which to match names that have no namespace."""
-    return values_of(terms, "namespace") or ["default"]
+    return term_values(terms, "namespace") or ["default"]
 
 
 def wanted_flows(
@@ -296,10 +298,10 @@ def wanted_flows(
     if arguments.until and (arguments.follow or arguments.until < arguments.since):
         raise BadInput("--until", "cannot be combined with --follow" if arguments.follow else "is before --since")
     groups, excluded = defaultdict[str, list[FlowFilter]](list), list[FlowFilter]()
-    for term in (at_home(each, cluster) for each in arguments.terms):
+    for term in (localize_term(each, cluster) for each in arguments.terms):
         (excluded if term.is_negated else groups[term.option]).extend(read(term, namespaces_of(arguments.terms)))
     first, *others = [*map(tuple, groups.values())] or [(FlowFilter(),)]
-    nodes = tuple(map(NodeName, values_of(arguments.terms, "node")))
-    types = ",".join(values_of(arguments.terms, "type")).lower().split(",")
+    nodes = tuple(map(NodeName, term_values(arguments.terms, "node")))
+    types = ",".join(term_values(arguments.terms, "type")).lower().split(",")
     period = RECORDS_SECONDS if FlowKind.RECORD in types else 0.0
     return ObserveFlows(first, nodes, required=tuple(others), excluded=tuple(excluded), records_seconds=period)

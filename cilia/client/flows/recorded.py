@@ -3,7 +3,7 @@
 Recorded flows can then be filtered and displayed like live flows.
 """
 
-from cilia.client.flows.descriptions import BY_DEFAULT, BY_RULE
+from cilia.client.flows.descriptions import DEFAULT_DENY, RULE_DENY
 from cilia.client.flows.filters import VERDICTS
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import HTTP, TLS, DnsDetails, Flow, FlowKind, HttpDetails
@@ -29,30 +29,30 @@ def as_event(flow: RecordedFlow) -> Flow:
         source_endpoint=source.workload,
         destination_endpoint=destination.workload,
         direction=Direction.of(flow.egress),
-        reason=(BY_RULE if flow.policy else BY_DEFAULT) if is_denied else "",
+        reason=(RULE_DENY if flow.policy else DEFAULT_DENY) if is_denied else "",
         policy=flow.policy,
-        source_labels=_labels(source),
-        destination_labels=_labels(destination),
+        source_labels=_peer_labels(source),
+        destination_labels=_peer_labels(destination),
         isolated_by=flow.isolated_by,
         destination_names=destination.names,
-        source_owner=_owner(source),
-        destination_owner=_owner(destination),
+        source_owner=_owner_name(source),
+        destination_owner=_owner_name(destination),
         dns=DnsDetails(flow.query, "") if flow.query else None,
-        http=_details(flow.request) if flow.request else None,
+        http=_http_details(flow.request) if flow.request else None,
     )
 
 
-def _details(request: RequestSummary) -> HttpDetails:
+def _http_details(request: RequestSummary) -> HttpDetails:
     scheme = TLS if not request.method else "https" if request.is_tls else HTTP
     return HttpDetails(scheme, request.method, path=request.path, server_name=request.server_name)
 
 
-def _owner(peer: RecordedPeer) -> str:
+def _owner_name(peer: RecordedPeer) -> str:
     """Return an owner without a kind, so that filters do not shorten the workload's name."""
     return peer.workload and f"/{peer.workload.rpartition('/')[2]}"
 
 
-def _labels(peer: RecordedPeer) -> tuple[str, ...]:
+def _peer_labels(peer: RecordedPeer) -> tuple[str, ...]:
     """Return a peer's labels. Events use ``reserved:world`` for both IP families, so it is
     added.
     """

@@ -2,16 +2,16 @@
 
 from collections.abc import Iterator
 
-from cilia.client.formatting import count, format_age, name_some
+from cilia.client.formatting import count, format_age, join_few
 from cilia.client.status.report import Check, Level
-from cilia.client.status.survey import Survey
+from cilia.client.status.responses import StatusResponses
 from cilia.contracts.agent import AgentState, AgentStatus, LoopName, LoopStatus
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import Staleness
 from cilia.errors import Failure, Refused
 
 
-def check_agents(survey: Survey, now_ns: int) -> Iterator[Check]:
+def check_agents(survey: StatusResponses, now_ns: int) -> Iterator[Check]:
     """Yield the checks of the agents, with errors before warnings."""
     answers = {node: each for node, each in survey.agents.items() if isinstance(each, AgentStatus)}
     unready = [node for node in survey.agents if node not in answers or answers[node].state is not AgentState.READY]
@@ -25,7 +25,7 @@ def check_agents(survey: Survey, now_ns: int) -> Iterator[Check]:
     elif not survey.agents:
         yield Check("agents", Level.ERROR, "no node has joined the cluster")
     elif unready:
-        yield Check("agents", Level.ERROR, f"{ready}, not ready: {name_some(unready)}")
+        yield Check("agents", Level.ERROR, f"{ready}, not ready: {join_few(unready)}")
     else:
         yield Check("agents", Level.OK, ready)
     if survey.summarized:
@@ -38,7 +38,7 @@ def check_agents(survey: Survey, now_ns: int) -> Iterator[Check]:
     for node, answer in answers.items():
         if node in survey.stale:
             yield Check(node, Level.WARNING, describe_staleness(node, survey.stale[node], now_ns))
-        yield from (Check(node, Level.WARNING, remark) for remark in _remarks(answer))
+        yield from (Check(node, Level.WARNING, remark) for remark in _agent_warnings(answer))
 
 
 def _describe_problem(node: NodeName, answer: AgentStatus | Failure, staleness: Staleness | None, now_ns: int) -> str:
@@ -66,9 +66,9 @@ def describe_staleness(name: NodeName, staleness: Staleness, now_ns: int) -> str
     )
 
 
-def _remarks(agent: AgentStatus) -> Iterator[str]:
+def _agent_warnings(agent: AgentStatus) -> Iterator[str]:
     for loop in agent.loops:
-        yield from _remarks_on(loop)
+        yield from _loop_warnings(loop)
     if agent.endpoints_ready < agent.endpoints:
         yield f"{count(agent.endpoints - agent.endpoints_ready, 'endpoint')} not ready"
     if agent.endpoints_audited:
@@ -81,7 +81,7 @@ def _remarks(agent: AgentStatus) -> Iterator[str]:
     yield from agent.warnings
 
 
-def _remarks_on(loop: LoopStatus) -> Iterator[str]:
+def _loop_warnings(loop: LoopStatus) -> Iterator[str]:
     match loop.name:
         case LoopName.DRIFT if loop.failures:
             yield (

@@ -4,14 +4,14 @@ import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from cilia.client.formatting import count, format_bytes, name_some
+from cilia.client.formatting import count, format_bytes, join_few
 from cilia.client.status.report import Check, Level
-from cilia.client.status.survey import Survey
+from cilia.client.status.responses import StatusResponses
 from cilia.contracts.inspection import Condition, PolicySummary
 from cilia.contracts.replicas import KvstoreMember, ReplicaStatus
 
 NEARLY_FULL: Final = 0.8
-WITHOUT: Final = {
+OUTAGE_EFFECTS: Final = {
     "ipam": "nodes cannot join or get more addresses",
     "identity": "new pods cannot be connected",
     "policy": "policies cannot be changed",
@@ -22,10 +22,12 @@ WITHOUT: Final = {
 """Component -> the effect of its outage."""
 
 
-def check_control_plane(survey: Survey) -> Iterator[Check]:
+def check_control_plane(survey: StatusResponses) -> Iterator[Check]:
     """Yield the checks of the control plane, with dependencies such as etcd first."""
     yield check_kvstore(member for some in survey.replicas.values() for each in some for member in each.kvstore)
-    yield from (check_service(service, replicas) for service, replicas in survey.replicas.items() if service in WITHOUT)
+    yield from (
+        check_service(service, replicas) for service, replicas in survey.replicas.items() if service in OUTAGE_EFFECTS
+    )
     if watchers := survey.replicas.get("kubernetes"):  # optional; agents report it if they miss it
         yield check_service("kubernetes", watchers)
     for service, replicas in survey.replicas.items():
@@ -53,7 +55,7 @@ def check_kvstore(seen: Iterable[KvstoreMember]) -> Check:
     if not members:
         return Check("etcd", Level.WARNING, "state unknown: no component responds, so none can report etcd's health")
     if not answering:
-        return Check("etcd", Level.ERROR, f"no member responds; tried {name_some(members)}")
+        return Check("etcd", Level.ERROR, f"no member responds; tried {join_few(members)}")
     fullest = max(answering, key=lambda each: each.size_bytes / max(each.quota_bytes, 1))
     quorum = f"{len(answering)} of {count(len(members), 'member')}"
     space = f"{format_bytes(fullest.size_bytes)} of {format_bytes(fullest.quota_bytes)}"
@@ -62,9 +64,9 @@ def check_kvstore(seen: Iterable[KvstoreMember]) -> Check:
     if not any(each.has_leader for each in answering):
         return Check("etcd", Level.ERROR, f"no quorum; {quorum}")
     alarms = sorted({alarm for each in answering for alarm in each.alarms})
-    faults = [f"alarm {name_some(alarms)}: etcd rejects writes; see docs/operations/running.md"] if alarms else []
+    faults = [f"alarm {join_few(alarms)}: etcd rejects writes; see docs/operations/running.md"] if alarms else []
     if apart := [each.endpoint for each in members.values() if not each.has_leader]:
-        faults.append(f"members outside the quorum: {name_some(apart)}")
+        faults.append(f"members outside the quorum: {join_few(apart)}")
     if faults:
         return Check("etcd", Level.ERROR, f"{'; '.join(faults)}; {quorum}, {space}")
     if fullest.size_bytes > NEARLY_FULL * fullest.quota_bytes:
@@ -75,11 +77,11 @@ def check_kvstore(seen: Iterable[KvstoreMember]) -> Check:
 def check_service(service: str, replicas: Sequence[ReplicaStatus]) -> Check:
     """Check a component from the status of the replicas that responded."""
     if not replicas:
-        return Check(service, Level.ERROR, f"no replica responds; {WITHOUT[service]}")
+        return Check(service, Level.ERROR, f"no replica responds; {OUTAGE_EFFECTS[service]}")
     expected = max(len(replicas), *(each.expected_replicas for each in replicas))
     leaders = [each.replica for each in replicas if each.leading]
     problems = sorted(f"{each.replica}: {each.ailment}" for each in replicas if each.ailment)
-    state = f"{len(replicas)} of {count(expected, 'replica')}, {name_some(leaders) or 'none'} is leading"
+    state = f"{len(replicas)} of {count(expected, 'replica')}, {join_few(leaders) or 'none'} is leading"
     is_healthy = leaders and not problems and len(replicas) == expected
     return Check(service, Level.OK if is_healthy else Level.ERROR, "; ".join((*problems, state)))
 
@@ -100,7 +102,7 @@ def check_stored_values(replicas: Iterable[ReplicaStatus]) -> Iterator[Check]:
     """Yield an error if a replica has found values in etcd that it cannot read."""
     if keys := sorted({key for each in replicas for key in each.unreadable}):
         yield Check(
-            "stored values", Level.ERROR, f"cannot read {name_some(keys)} in etcd; see docs/operations/running.md"
+            "stored values", Level.ERROR, f"cannot read {join_few(keys)} in etcd; see docs/operations/running.md"
         )
 
 
@@ -120,7 +122,7 @@ def check_policies(summary: PolicySummary | None) -> Iterator[Check]:
     counts = {each: summary.conditions[each] for each in Condition if each in summary.conditions}
     stored = ", ".join((f"{summary.policies} stored", *(f"{number} {each}" for each, number in counts.items())))
     if summary.stragglers:
-        late = f"revision {summary.revision} is not enforced on {name_some(summary.stragglers)}"
+        late = f"revision {summary.revision} is not enforced on {join_few(summary.stragglers)}"
         yield Check("policies", Level.ERROR, f"{late}; {stored}")
     elif Condition.UNREADABLE in counts:
         yield Check("policies", Level.ERROR, stored)

@@ -7,16 +7,16 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from cilia.client.formatting import count, name_some
+from cilia.client.formatting import count, join_few
 from cilia.client.status.report import Check, Level
 from cilia.contracts.agent import AgentStatus
 from cilia.contracts.ids import NodeName
 from cilia.contracts.node_health import WHOLE_ROW, PeerHealth, Reachability
 
-_MARKS: Final = {Reachability.PENDING: "?", Reachability.IMPAIRED: "SOME", Reachability.UNREACHABLE: "NONE"}
+_STATE_SYMBOLS: Final = {Reachability.PENDING: "?", Reachability.IMPAIRED: "SOME", Reachability.UNREACHABLE: "NONE"}
 
 
-class Fault(NamedTuple):
+class ProbeFailure(NamedTuple):
     """A probe failure towards ``node``, which the nodes in ``observers`` report."""
 
     node: NodeName
@@ -25,7 +25,7 @@ class Fault(NamedTuple):
     detail: str
 
 
-def find_faults(agents: Sequence[AgentStatus]) -> list[Fault]:
+def find_faults(agents: Sequence[AgentStatus]) -> list[ProbeFailure]:
     """Return the probe failures: unreachable nodes first, and then by the number of observers."""
     found = defaultdict[tuple[NodeName, Reachability, str], list[NodeName]](list)
     for agent in agents:
@@ -33,7 +33,7 @@ def find_faults(agents: Sequence[AgentStatus]) -> list[Fault]:
             if peer.failing:
                 found[peer.node, peer.state, peer.detail].append(agent.node)
     ranked = sorted(found, key=lambda key: (Reachability.UNREACHABLE is not key[1], -len(found[key]), key))
-    return [Fault(node, state, name_some(found[node, state, detail]), detail) for node, state, detail in ranked]
+    return [ProbeFailure(node, state, join_few(found[node, state, detail]), detail) for node, state, detail in ranked]
 
 
 def check_connectivity(agents: Sequence[AgentStatus]) -> Iterator[Check]:
@@ -44,9 +44,9 @@ def check_connectivity(agents: Sequence[AgentStatus]) -> Iterator[Check]:
     probed = f"{counts.total() - counts[Reachability.PENDING]:,} of {count(counts.total(), 'path')} probed"
     tally = f"{probed}, {counts[Reachability.UNREACHABLE] + counts[Reachability.IMPAIRED]:,} failing"
     match find_faults(agents):
-        case [Fault(node, Reachability.UNREACHABLE, observers, detail), *_]:
+        case [ProbeFailure(node, Reachability.UNREACHABLE, observers, detail), *_]:
             yield Check("connectivity", Level.ERROR, f"{observers} can't reach {node}: {detail}; {tally}")
-        case [Fault(node, _, observers, detail), *_]:
+        case [ProbeFailure(node, _, observers, detail), *_]:
             yield Check(
                 "connectivity", Level.WARNING, f"the path from {observers} to {node} is impaired: {detail}; {tally}"
             )
@@ -59,7 +59,7 @@ def draw_matrix(agents: Sequence[AgentStatus], width: int | None) -> list[str]:
     rows = {agent.node: agent.health for agent in agents if agent.health}
     if any(sum(row.counts.values()) > WHOLE_ROW for row in rows.values()):
         return []
-    cells = {(node, peer.node): _cell(peer) for node, row in rows.items() for peer in row.peers}
+    cells = {(node, peer.node): _format_cell(peer) for node, row in rows.items() for peer in row.peers}
     nodes = sorted({node for pair in cells for node in pair})
     if not 0 < len(nodes) <= WHOLE_ROW + 1:
         return []
@@ -73,5 +73,5 @@ def draw_matrix(agents: Sequence[AgentStatus], width: int | None) -> list[str]:
     return lines if width is None or max(map(len, lines)) <= width else []
 
 
-def _cell(peer: PeerHealth) -> str:
-    return _MARKS.get(peer.state) or f"{peer.round_trip_ms:.{int(peer.round_trip_ms < 100)}f}"
+def _format_cell(peer: PeerHealth) -> str:
+    return _STATE_SYMBOLS.get(peer.state) or f"{peer.round_trip_ms:.{int(peer.round_trip_ms < 100)}f}"

@@ -3,8 +3,8 @@
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from cilia.client.encryption import describe_plan, name_step, name_stragglers
-from cilia.client.formatting import name_some
+from cilia.client.encryption import describe_plan, format_step, list_stragglers
+from cilia.client.formatting import join_few
 from cilia.client.status.report import Check, Level
 from cilia.contracts.agent import AgentStatus
 from cilia.contracts.encryption import EncryptionStatus, NodeEncryption, Phase, Step
@@ -21,30 +21,30 @@ def check_encryption(status: EncryptionStatus | None, agents: Sequence[AgentStat
     """
     nodes = {each.node: each.encryption or NodeEncryption() for each in agents}
     in_user_space = [name for name, each in nodes.items() if each.implementation == "wireguard-go"]
-    remark = f"; wireguard-go on {name_some(in_user_space)}, which is not for production" if in_user_space else ""
+    remark = f"; wireguard-go on {join_few(in_user_space)}, which is not for production" if in_user_space else ""
     if status is None:
         if any(each.step.phase is not Phase.OFF for each in nodes.values()):
-            steps = sorted({name_step(each.step) for each in nodes.values()})
+            steps = sorted({format_step(each.step) for each in nodes.values()})
             level = Level.WARNING if len(steps) > 1 else Level.OK
             yield Check(
                 PART,
                 level,
-                f"nodes report the state {name_some(steps)}; "
+                f"nodes report the state {join_few(steps)}; "
                 f"failed to get the desired state from the ipam component{remark}",
             )
     elif status.plan.is_settled:
         yield Check(PART, Level.OK, describe_plan(status.plan) + remark)
         step = status.plan.step
-        if apart := [f"{name} at {name_step(each.step)}" for name, each in nodes.items() if _differ(each.step, step)]:
-            text = f"the cluster is at encryption step {name_step(step)}, but some nodes are not: {name_some(apart)}"
+        if apart := [f"{name} at {format_step(each.step)}" for name, each in nodes.items() if _differ(each.step, step)]:
+            text = f"the cluster is at encryption step {format_step(step)}, but some nodes are not: {join_few(apart)}"
             yield Check(PART, Level.ERROR, f"{text}; pods on those nodes may be unreachable")
     else:
         is_stuck = status.stragglers and 0 < status.plan.changed_ns < now_ns - STUCK_NS
-        waiting = f"; waiting for {name_stragglers(status)}" if status.stragglers else ""
+        waiting = f"; waiting for {list_stragglers(status)}" if status.stragglers else ""
         yield Check(PART, Level.ERROR if is_stuck else Level.WARNING, describe_plan(status.plan) + waiting + remark)
     failing = [f"{name} ({each.waiting})" for name, each in nodes.items() if each.waiting]
     if failing and (status is None or not status.stragglers):
-        yield Check(PART, Level.WARNING, f"the encryption settings are not applied on {name_some(failing)}")
+        yield Check(PART, Level.WARNING, f"the encryption settings are not applied on {join_few(failing)}")
     for text in status.warnings if status else ():
         yield Check(PART, Level.WARNING, text)
 

@@ -11,12 +11,12 @@ from cilia.client.status.checks import check_control_plane
 from cilia.client.status.connectivity import check_connectivity
 from cilia.client.status.encryption import check_encryption
 from cilia.client.status.mesh import check_mesh
-from cilia.client.status.report import Check, Level, StatusReport, conclude
-from cilia.client.status.survey import Survey
+from cilia.client.status.report import Check, Level, StatusReport, build_report
+from cilia.client.status.responses import StatusResponses
 from cilia.contracts.agent import AgentStatus
 
 
-def report_on(survey: Survey, cluster: str, local: Sequence[Check] = ()) -> StatusReport:
+def evaluate_status(survey: StatusResponses, cluster: str, local: Sequence[Check] = ()) -> StatusReport:
     """Run all checks on the collected status. ``local`` adds the caller's own checks."""
     # Use the name of the queried node, so that an agent cannot report as another node.
     agents = [replace(each, node=node) for node, each in survey.agents.items() if isinstance(each, AgentStatus)]
@@ -29,4 +29,4 @@ def report_on(survey: Survey, cluster: str, local: Sequence[Check] = ()) -> Stat
         *check_connectivity(agents),
         *local,
     ]
-    return conclude([Check("bus", Level.OK, "connected"), *found], agents, f"cluster {cluster}, {', '.join(sizes)}")
+    return build_report([Check("bus", Level.OK, "connected"), *found], agents, f"cluster {cluster}, {', '.join(sizes)}")

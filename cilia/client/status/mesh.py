@@ -8,19 +8,19 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.client.formatting import count, format_age, format_time, name_some
+from cilia.client.formatting import count, format_age, format_time, join_few
 from cilia.client.mesh import remotes_of
 from cilia.client.status.checks import check_service
 from cilia.client.status.report import Check, Level
-from cilia.client.status.survey import Survey
+from cilia.client.status.responses import StatusResponses
 from cilia.contracts.agent import AgentStatus, LoopName
 from cilia.contracts.mesh import Reach
 from cilia.contracts.mesh_service import MeshReport, RemoteReport
 
-SOON_NS: Final = 30 * 86_400 * 10**9
+EXPIRY_WARNING_NS: Final = 30 * 86_400 * 10**9
 
 
-def check_mesh(survey: Survey, now_ns: int) -> Iterator[Check]:
+def check_mesh(survey: StatusResponses, now_ns: int) -> Iterator[Check]:
     """Yield the checks of the mesh component and of the remote clusters.
 
     A missing mesh component is an error only if an agent reports that it uses the mesh.
@@ -38,7 +38,7 @@ def check_mesh(survey: Survey, now_ns: int) -> Iterator[Check]:
         faults = [each for each in check_cluster(survey.mesh, now_ns) if each.level is not Level.OK]
         yield from (replace(each, level=Level.WARNING) for each in faults)
         if not faults:
-            yield Check("clusters", Level.OK, f"{count(len(remotes), 'remote')}: {name_some(remotes)}")
+            yield Check("clusters", Level.OK, f"{count(len(remotes), 'remote')}: {join_few(remotes)}")
 
 
 def check_cluster(report: MeshReport, now_ns: int) -> Iterator[Check]:
@@ -47,11 +47,11 @@ def check_cluster(report: MeshReport, now_ns: int) -> Iterator[Check]:
     if report.unfit:
         yield Check(ours, Level.ERROR, report.unfit)
     for name, remote in remotes_of(report).items():
-        for level, text in _judge(remote, f"'cilia --cluster {ours} mesh rotate {name}'", now_ns):
+        for level, text in _check_remote(remote, f"'cilia --cluster {ours} mesh rotate {name}'", now_ns):
             yield Check(f"{ours} <- {name}", level, text)
 
 
-def _judge(remote: RemoteReport, renewal: str, now_ns: int) -> Iterator[tuple[Level, str]]:
+def _check_remote(remote: RemoteReport, renewal: str, now_ns: int) -> Iterator[tuple[Level, str]]:
     standing, left_ns = remote.standing, remote.expires_ns - now_ns
     if remote.remote.leave_seconds:
         yield Level.OK, "leaving"
@@ -65,7 +65,7 @@ def _judge(remote: RemoteReport, renewal: str, now_ns: int) -> Iterator[tuple[Le
         )
         yield Level.ERROR, f"{standing.reach}{age}; {reason}"
     if remote.refused:
-        yield Level.WARNING, f"{count(remote.refused, 'imported row')} refused; {name_some(remote.refusals)}"
-    if remote.expires_ns and left_ns < SOON_NS:
+        yield Level.WARNING, f"{count(remote.refused, 'imported row')} refused; {join_few(remote.refusals)}"
+    if remote.expires_ns and left_ns < EXPIRY_WARNING_NS:
         level, verb = (Level.WARNING, "expires") if left_ns > 0 else (Level.ERROR, "expired")
         yield level, f"its certificate {verb} on {format_time(remote.expires_ns).split()[0]}; {renewal} renews it"

@@ -58,7 +58,7 @@ def merge_similar(checks: Sequence[Check]) -> list[Check]:
     ]
 
 
-def conclude(checks: Sequence[Check], agents: Sequence[AgentStatus], if_well: str) -> StatusReport:
+def build_report(checks: Sequence[Check], agents: Sequence[AgentStatus], if_well: str) -> StatusReport:
     """Build the report. Its summary is the first of the worst checks, because causes come first."""
     for level, verdict in ((Level.ERROR, Verdict.DEGRADED), (Level.WARNING, Verdict.WARNING)):
         if found := [check for check in checks if check.level is level]:

@@ -8,12 +8,12 @@ import time
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 
-from cilia.commands.admin.protections import describe_needs, read_state
-from cilia.commands.arguments import Nouns, sole_command
+from cilia.commands.admin.protections import describe_needed_keys, read_state
+from cilia.commands.arguments import Parsers, leaf_command
 from cilia.commands.kubernetes.backup import download_snapshot
 from cilia.commands.kubernetes.choice import cluster_named, cluster_options, is_kubernetes
 from cilia.commands.kubernetes.programs import programs_for
-from cilia.commands.output import note, note_if_slow
+from cilia.commands.output import hint_if_slow, inform
 from cilia.contracts.principals import Role
 from cilia.errors import BadInput, Failure
 from cilia.kvstore import EtcdConfig
@@ -22,16 +22,16 @@ from cilia.localcluster.discovery import credentials_directory, find_cluster
 from cilia.net.netns import inside
 
 
-class NotWritten(Failure):
+class BackupWriteFailed(Failure):
     """The backup file cannot be written."""
 
     def __init__(self, path: Path, error: OSError) -> None:
         super().__init__(f"failed to save the backup to {path}: {error.strerror}; nothing was written")
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
-    parser = sole_command(
+    parser = leaf_command(
         nouns,
         "backup",
         back_up,
@@ -55,11 +55,11 @@ def back_up(arguments: argparse.Namespace) -> None:
     try:
         size = save(arguments, path)
     except OSError as error:
-        raise NotWritten(path, error) from error
-    for text in describe_needs(read_state(path)):
-        note(text)
+        raise BackupWriteFailed(path, error) from error
+    for text in describe_needed_keys(read_state(path)):
+        inform(text)
     options = cluster_options(arguments) if is_kubernetes(arguments) else []
-    note(f"{path}: {size:,} bytes; restore it with '{shlex.join(['cilia', *options, 'restore'])}'")
+    inform(f"{path}: {size:,} bytes; restore it with '{shlex.join(['cilia', *options, 'restore'])}'")
 
 
 def _save_through_kubectl(arguments: argparse.Namespace, path: Path) -> int:
@@ -68,7 +68,7 @@ def _save_through_kubectl(arguments: argparse.Namespace, path: Path) -> int:
             f"--directory {arguments.directory}",
             "not supported on Kubernetes, where the backup uses an etcd certificate stored in the cluster",
         )
-    with note_if_slow("reading a snapshot through kubectl"):
+    with hint_if_slow("reading a snapshot through kubectl"):
         return download_snapshot(programs_for(cluster_named(arguments)), path)
 
 
@@ -88,5 +88,5 @@ def _save_directly(arguments: argparse.Namespace, path: Path) -> int:
         etcd, place = local.etcd, inside(local.hub_path)
         credentials = credentials or (credentials_directory(local.name) if local.credentials else None)
     config = EtcdConfig(endpoints=(etcd,), tls=credentials and credentials / Role.KEEPER, timeout_seconds=30.0)
-    with place, note_if_slow(f"reading a snapshot from {etcd}"):
+    with place, hint_if_slow(f"reading a snapshot from {etcd}"):
         return asyncio.run(save_snapshot(config, path))

@@ -8,15 +8,15 @@ import tomllib
 from pathlib import Path
 from typing import Final
 
-from cilia.commands.arguments import Nouns, sole_command
+from cilia.commands.arguments import Parsers, leaf_command
 from cilia.commands.kubernetes.choice import cluster_named
-from cilia.commands.output import note
+from cilia.commands.output import inform
 from cilia.errors import BadInput, Failure
 from cilia.files.encoding import BadEncoding, decode_text
 from cilia.localcluster.discovery import require_root
 
 CONFIG: Final = Path("/etc/cilia/agent.toml")
-_TEARDOWN: Final = "services.agent.teardown"
+_TEARDOWN_MODULE: Final = "services.agent.teardown"
 """The agent's teardown module. It runs as a subprocess, because the CLI must not import a
 component.
 """
@@ -31,19 +31,19 @@ class NotConfirmed(Failure):
         super().__init__("nothing was removed: answer 'yes', or pass --yes")
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
-    parser = sole_command(
+    parser = leaf_command(
         nouns,
         "cleanup",
-        clean,
+        clean_host,
         "  cilia cleanup\n  cilia cleanup --config node.toml --yes\n",
     )
     parser.add_argument("--config", type=Path, default=CONFIG, help="agent configuration file (default %(default)s)")
     parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
 
 
-def clean(arguments: argparse.Namespace) -> int:
+def clean_host(arguments: argparse.Namespace) -> int:
     """Run the agent's teardown program, which refuses to work while an agent is running."""
     require_root("cleanup")
     if not arguments.config.is_file():
@@ -51,10 +51,12 @@ def clean(arguments: argparse.Namespace) -> int:
         raise BadInput(f"--config {arguments.config}", reason)
     _refuse_other_cluster(arguments)
     if not arguments.yes:
-        note("Pods that still run on this node will lose their network, and the node will be removed from the cluster.")
+        inform(
+            "Pods that still run on this node will lose their network, and the node will be removed from the cluster."
+        )
         if not sys.stdin.isatty() or input("Remove everything that the agent created? ") != "yes":
             raise NotConfirmed
-    removal = (sys.executable, "-m", _TEARDOWN, "--config", str(arguments.config))
+    removal = (sys.executable, "-m", _TEARDOWN_MODULE, "--config", str(arguments.config))
     cluster = ("--cluster", arguments.cluster) if arguments.cluster else ()
     return subprocess.run((*removal, *cluster), stdin=subprocess.DEVNULL, check=False).returncode
 

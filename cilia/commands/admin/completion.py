@@ -8,27 +8,27 @@ from typing import Any
 
 import shtab
 
-from cilia.commands.arguments import Nouns, sole_command
+from cilia.commands.arguments import Parsers, leaf_command
 from cilia.commands.cli import build_parser
-from cilia.commands.grammar import MEANINGS, NOUNS, OBJECT_KINDS, VERBS_FIRST
+from cilia.commands.grammar import ALIASES, COMMANDS, KUBECTL_VERBS, OBJECT_KINDS
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
     examples = (
         "  cilia completion bash > /etc/bash_completion.d/cilia\n"
         "  cilia completion zsh > /usr/local/share/zsh/site-functions/_cilia\n"
         "  cilia completion fish > ~/.config/fish/completions/cilia.fish\n"
     )
-    parser = sole_command(nouns, "completion", show, examples)
+    parser = leaf_command(nouns, "completion", show_script, examples)
     parser.add_argument("shell", choices=("bash", "zsh", "fish"), help="shell to generate the script for")
 
 
-def show(arguments: argparse.Namespace) -> None:
+def show_script(arguments: argparse.Namespace) -> None:
     """Print the completion script for a shell."""
     parser = build_parser()
     _describe_values(parser)
-    _add_verbs_first(_commands_of(parser))
+    _add_kubectl_order(_commands_of(parser))
     print(shtab.complete(parser, arguments.shell))
 
 
@@ -36,19 +36,21 @@ def _commands_of(parser: argparse.ArgumentParser) -> Any:
     return next((action for action in parser._actions if isinstance(action.choices, dict)), None)
 
 
-def _add_verbs_first(nouns: Nouns) -> None:
+def _add_kubectl_order(nouns: Parsers) -> None:
     """Add completions for kubectl's word order (``get endpoints``).
 
     The parser lacks these forms, because the CLI reorders them before it parses.
     """
-    verbs = {alias: inner.choices for alias, noun in MEANINGS.items() if (inner := _commands_of(nouns.choices[noun]))}
-    for verb, implied in VERBS_FIRST.items():
+    verbs = {alias: inner.choices for alias, noun in ALIASES.items() if (inner := _commands_of(nouns.choices[noun]))}
+    for verb, implied in KUBECTL_VERBS.items():
         if implied:
             nouns.choices[verb] = verbs[implied][verb]
         elif verb not in ("apply", "validate"):
             choices = {alias: own[verb] for alias, own in verbs.items() if verb in own}
             general = nouns.choices.pop(verb, None)
-            parser = nouns.add_parser(verb, help=NOUNS[verb].summary if general else f"same as 'cilia COMMAND {verb}'")
+            parser = nouns.add_parser(
+                verb, help=COMMANDS[verb].summary if general else f"same as 'cilia COMMAND {verb}'"
+            )
             if general:
                 choices = dict.fromkeys((*OBJECT_KINDS, *(["all"] if verb == "get" else [])), general) | choices
                 for action in general._actions:

@@ -6,10 +6,10 @@ from collections.abc import Iterable
 
 from msgspec import Struct
 
-from cilia.client.formatting import name_some
+from cilia.client.formatting import join_few
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_output, command, noun, parse_pair
-from cilia.commands.output import note
+from cilia.commands.arguments import Parsers, add_group, add_output, command, parse_pair
+from cilia.commands.output import inform
 from cilia.commands.session import with_session
 from cilia.contracts.calls import Call, Q
 from cilia.contracts.messages import Empty
@@ -17,16 +17,16 @@ from cilia.contracts.principals import ELECTED, Role
 from cilia.contracts.settings import PROCESS_SETTINGS_GET, PROCESS_SETTINGS_SET, ChangeSettings, Setting, Settings
 from cilia.errors import Failure
 
-ANSWER_SECONDS = 15.0
+REPLY_SECONDS = 15.0
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
-    verbs = noun(nouns, "config")
+    verbs = add_group(nouns, "config")
     view = command(
         verbs,
         "view",
-        with_session(show),
+        with_session(show_settings),
         "show settings, their values and their sources",
         "  cilia config view --node node1\n  cilia config view --service policy\n",
         aliases=("list", "get"),
@@ -74,7 +74,7 @@ class Row(Struct, frozen=True):
     processes: tuple[str, ...]
 
 
-def merge(answers: Iterable[Settings]) -> list[list[Row]]:
+def merge_settings(answers: Iterable[Settings]) -> list[list[Row]]:
     """Return, for each setting, one row per distinct value among the processes."""
     shown = {each.process: {setting.name: setting for setting in each.settings} for each in answers}
     names = dict.fromkeys(name for settings in shown.values() for name in settings)
@@ -88,26 +88,26 @@ def merge(answers: Iterable[Settings]) -> list[list[Row]]:
     return merged
 
 
-def differing(answers: Iterable[Settings]) -> list[list[Row]]:
+def differing_settings(answers: Iterable[Settings]) -> list[list[Row]]:
     """Return the settings that differ between processes, except per-process settings such as the
     node name.
     """
-    return [rows for rows in merge(answers) if len(rows) > 1 and not any(row.setting.is_own for row in rows)]
+    return [rows for rows in merge_settings(answers) if len(rows) > 1 and not any(row.setting.is_own for row in rows)]
 
 
-async def show(arguments: argparse.Namespace, session: Session) -> int:
+async def show_settings(arguments: argparse.Namespace, session: Session) -> int:
     """Print the settings. With several processes, omit per-process settings such as the node
     name.
     """
-    answers, code = await _ask(arguments, session, PROCESS_SETTINGS_GET, Empty())
+    answers, code = await _call_processes(arguments, session, PROCESS_SETTINGS_GET, Empty())
     if arguments.output.is_data:
         arguments.output.data(answers)
         return code
     is_one = len(answers) == 1
     rows = [
-        (row.setting.name, row.setting.value, row.setting.source or "default", _effect(row.setting))
-        + (() if is_one else (name_some(row.processes) if len(values) > 1 else "all",))
-        for values in merge(answers)
+        (row.setting.name, row.setting.value, row.setting.source or "default", _describe_effect(row.setting))
+        + (() if is_one else (join_few(row.processes) if len(values) > 1 else "all",))
+        for values in merge_settings(answers)
         for row in values
         if is_one or not row.setting.is_own
     ]
@@ -118,17 +118,16 @@ async def show(arguments: argparse.Namespace, session: Session) -> int:
     return code
 
 
-def _effect(setting: Setting) -> str:
+def _describe_effect(setting: Setting) -> str:
     return "immediately" if setting.is_live else "on restart"
 
 
 async def show_differences(arguments: argparse.Namespace, session: Session) -> int:
     """Print the settings in which processes differ."""
-    answers, code = await _ask(arguments, session, PROCESS_SETTINGS_GET, Empty())
-    found = [row for rows in differing(answers) for row in rows]
+    answers, code = await _call_processes(arguments, session, PROCESS_SETTINGS_GET, Empty())
+    found = [row for rows in differing_settings(answers) for row in rows]
     table = (
-        (row.setting.name, row.setting.value, row.setting.source or "default", name_some(row.processes))
-        for row in found
+        (row.setting.name, row.setting.value, row.setting.source or "default", join_few(row.processes)) for row in found
     )
     arguments.output.listing(found, ("setting", "value", "from", "on"), table, empty="no differences")
     return 1 if found else code
@@ -137,18 +136,18 @@ async def show_differences(arguments: argparse.Namespace, session: Session) -> i
 async def change_settings(arguments: argparse.Namespace, session: Session) -> int:
     """Change settings at run time, and print where they changed and how to make them permanent."""
     changes = dict(arguments.changes)
-    answers, code = await _ask(arguments, session, PROCESS_SETTINGS_SET, ChangeSettings(changes))
+    answers, code = await _call_processes(arguments, session, PROCESS_SETTINGS_SET, ChangeSettings(changes))
     if answers:
-        where = name_some(sorted(answer.process for answer in answers))
+        where = join_few(sorted(answer.process for answer in answers))
         variables = ", ".join("CILIA_" + name.replace(".", "_").upper() for name in changes)
-        note(
+        inform(
             f"changed on {where} until the next restart; to make it permanent, "
             f"set {variables} or edit the configuration file"
         )
     return code
 
 
-async def _ask(
+async def _call_processes(
     arguments: argparse.Namespace, session: Session, call: Call[Q, Settings], message: Q
 ) -> tuple[list[Settings], int]:
     """Send a request to the selected processes, and return their responses and the exit code.
@@ -156,14 +155,14 @@ async def _ask(
     When all agents are selected, each agent's failure is printed and the exit code is 1.
     """
     if arguments.service:
-        return await session.ask_replicas(call.of(arguments.service), message), 0
+        return await session.call_replicas(call.of(arguments.service), message), 0
     node = getattr(arguments, "node", None)
     if node:
-        return [await session.ask_named_node(node, call, message)], 0
+        return [await session.call_named_node(node, call, message)], 0
     names = [node.name for node in await session.nodes()]
-    answers = await session.ask_nodes(names, call, message, ANSWER_SECONDS)
+    answers = await session.call_nodes(names, call, message, REPLY_SECONDS)
     for name, answer in answers.items():
         if isinstance(answer, Failure):
-            note(f"{name}: {answer}")
+            inform(f"{name}: {answer}")
     found = [each for each in answers.values() if isinstance(each, Settings)]
     return found, int(len(found) < len(answers))

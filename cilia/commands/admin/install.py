@@ -7,7 +7,7 @@ must reach them before the pod network works.
 import argparse
 import json
 
-from cilia.commands.arguments import Nouns, sole_command
+from cilia.commands.arguments import Parsers, leaf_command
 from cilia.commands.kubernetes.choice import cluster_named
 from cilia.commands.kubernetes.objects import Items, Node, choose_control_plane
 from cilia.commands.kubernetes.programs import programs_for
@@ -18,7 +18,7 @@ from cilia.commands.kubernetes.release import (
     installed_values,
     roll_out,
 )
-from cilia.commands.output import note
+from cilia.commands.output import inform
 from cilia.errors import Failure
 
 
@@ -29,13 +29,13 @@ class AlreadyInstalled(Failure):
         super().__init__(f"Cilia is already installed in namespace {namespace}; use 'cilia upgrade' to change it")
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
     examples = (
         "  cilia install --wait\n  cilia install --control-plane node1,node2 --set ipam.mode=kubernetes\n"
         "  cilia install --set encryption.enabled=true\n"
     )
-    parser = sole_command(nouns, "install", install, examples)
+    parser = leaf_command(nouns, "install", install, examples)
     parser.add_argument(
         "--control-plane",
         default="",
@@ -56,7 +56,7 @@ def install(arguments: argparse.Namespace) -> None:
     named = [name for name in arguments.control_plane.split(",") if name]
     chosen = choose_control_plane(programs.get(Items[Node], "nodes").items, named)
     if len(chosen) == 1:
-        note(
+        inform(
             f"the control plane is not redundant: each component gets one replica, on {chosen[0]['name']}; "
             "use --control-plane to add nodes"
         )

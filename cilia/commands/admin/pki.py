@@ -10,12 +10,12 @@ from typing import Final
 
 from msgspec import Struct
 
-from cilia.commands.admin.pki_servers import BEHIND, brought_into_force, compare_holders, nats_has_newest
-from cilia.commands.arguments import Nouns, add_output, command, noun
+from cilia.commands.admin.pki_servers import OUTDATED, compare_certificates, nats_has_newest, reloading_servers
+from cilia.commands.arguments import Parsers, add_group, add_output, command
 from cilia.commands.kubernetes.authority import rotate_authority
 from cilia.commands.kubernetes.choice import cluster_named, is_kubernetes
 from cilia.commands.kubernetes.programs import programs_for
-from cilia.commands.output import note, note_if_slow
+from cilia.commands.output import hint_if_slow, inform
 from cilia.commands.session import from_environment
 from cilia.contracts.principals import Principal, Role
 from cilia.errors import Unavailable
@@ -25,8 +25,8 @@ from cilia.localcluster.discovery import cluster_names, credentials_directory, f
 from cilia.pki.directory import PkiDirectory, read_principals
 from cilia.pki.errors import WrongPhase
 
-SOON: Final = timedelta(days=30)
-_DUE: Final = {
+EXPIRY_WARNING: Final = timedelta(days=30)
+_DUE_ACTIONS: Final = {
     "authority (next)": "trusted; 'cilia pki rotate --authority switch' starts signing with it",
     "authority (former)": "still trusted; 'cilia pki rotate --authority retire' removes it",
 }
@@ -40,14 +40,14 @@ class CertificateView(Struct, frozen=True):
     state: str
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
-    verbs = noun(nouns, "pki")
-    _add_issuing(verbs)
-    _add_maintenance(verbs)
+    verbs = add_group(nouns, "pki")
+    _add_issue_commands(verbs)
+    _add_maintenance_commands(verbs)
 
 
-def _add_issuing(verbs: Nouns) -> None:
+def _add_issue_commands(verbs: Parsers) -> None:
     init = _command(
         verbs,
         "init",
@@ -77,7 +77,7 @@ def _add_issuing(verbs: Nouns) -> None:
         )
 
 
-def _add_maintenance(verbs: Nouns) -> None:
+def _add_maintenance_commands(verbs: Parsers) -> None:
     rotate = _command(
         verbs,
         "rotate",
@@ -120,7 +120,7 @@ def _add_maintenance(verbs: Nouns) -> None:
 
 
 def _command(
-    verbs: Nouns, name: str, text: str, examples: str, run: Callable[[argparse.Namespace], int | None]
+    verbs: Parsers, name: str, text: str, examples: str, run: Callable[[argparse.Namespace], int | None]
 ) -> argparse.ArgumentParser:
     parser = command(verbs, name, run, text, examples)
     parser.add_argument(
@@ -131,7 +131,7 @@ def _command(
     return parser
 
 
-def _open(arguments: argparse.Namespace) -> PkiDirectory:
+def _open_directory(arguments: argparse.Namespace) -> PkiDirectory:
     directory = find_directory(arguments, cluster_named(arguments) or "local")
     is_chosen = cluster_named(arguments) or arguments.nats or arguments.directory or os.environ.get("CILIA_PKI")
     if is_chosen or arguments.verb == "init" or directory.path.exists() or not cluster_names():
@@ -148,26 +148,26 @@ def find_directory(arguments: argparse.Namespace, cluster: str) -> PkiDirectory:
     return PkiDirectory(Path(named or (of_local_cluster if of_local_cluster.exists() else "pki")), cluster)
 
 
-def _hosts(arguments: argparse.Namespace) -> list[str]:
+def _parse_hosts(arguments: argparse.Namespace) -> list[str]:
     return [host for host in arguments.hosts.split(",") if host]
 
 
 def run_init(arguments: argparse.Namespace) -> None:
     """Create the certificate authority and the certificates that do not exist yet."""
     wanted = read_principals(arguments.principals)
-    directory = _open(arguments)
-    with brought_into_force(directory, arguments.nats):
-        made = directory.complete(wanted, _hosts(arguments) or ["127.0.0.1"], datetime.now(UTC))
-    note(f"{directory.path}: {_issued(made) if made else 'no certificate was missing'}")
+    directory = _open_directory(arguments)
+    with reloading_servers(directory, arguments.nats):
+        made = directory.complete(wanted, _parse_hosts(arguments) or ["127.0.0.1"], datetime.now(UTC))
+    inform(f"{directory.path}: {_describe_issued(made) if made else 'no certificate was missing'}")
 
 
 def run_issue(arguments: argparse.Namespace) -> None:
     """Issue certificates."""
     wanted = read_principals(arguments.principals)
-    directory = _open(arguments)
-    with brought_into_force(directory, arguments.nats):
-        directory.issue(wanted, _hosts(arguments), datetime.now(UTC))
-    note(f"{directory.path}: {_issued(wanted)}")
+    directory = _open_directory(arguments)
+    with reloading_servers(directory, arguments.nats):
+        directory.issue(wanted, _parse_hosts(arguments), datetime.now(UTC))
+    inform(f"{directory.path}: {_describe_issued(wanted)}")
 
 
 def run_rotate(arguments: argparse.Namespace) -> None:
@@ -178,10 +178,10 @@ def run_rotate(arguments: argparse.Namespace) -> None:
     if is_kubernetes(arguments) and not arguments.directory:
         rotate_authority(programs_for(cluster_named(arguments)), arguments.authority)
         return
-    directory = _open(arguments)
-    if arguments.authority in ("switch", "retire") and (behind := _behind(directory, arguments.nats)):
+    directory = _open_directory(arguments)
+    if arguments.authority in ("switch", "retire") and (behind := _outdated_advice(directory, arguments.nats)):
         raise WrongPhase(arguments.authority, "; ".join(f"{name}: {due}" for name, due in behind.items()))
-    with brought_into_force(directory, arguments.nats):
+    with reloading_servers(directory, arguments.nats):
         match arguments.authority:
             case "prepare":
                 directory.prepare_authority(datetime.now(UTC))
@@ -191,26 +191,26 @@ def run_rotate(arguments: argparse.Namespace) -> None:
                 )
             case "switch":
                 done = (
-                    f"{_issued(directory.switch_authority(datetime.now(UTC)))}, signed by the new authority; "
+                    f"{_describe_issued(directory.switch_authority(datetime.now(UTC)))}, signed by the new authority; "
                     "the 'retire' step removes the old one"
                 )
             case "retire":
                 directory.retire_authority(datetime.now(UTC))
                 done = "the old authority is no longer trusted"
             case _:
-                done = _issued(directory.rotate(datetime.now(UTC)))
-    note(done)
+                done = _describe_issued(directory.rotate(datetime.now(UTC)))
+    inform(done)
 
 
 def run_revoke(arguments: argparse.Namespace) -> None:
     """Revoke certificates."""
     wanted = read_principals(arguments.principals)
-    directory = _open(arguments)
-    with brought_into_force(directory, arguments.nats):
+    directory = _open_directory(arguments)
+    with reloading_servers(directory, arguments.nats):
         directory.revoke(wanted, datetime.now(UTC))
-    note(f"revoked all previous certificates of {', '.join(map(str, wanted))}")
+    inform(f"revoked all previous certificates of {', '.join(map(str, wanted))}")
     if renewed := [principal for principal in wanted if principal in directory.holders()]:
-        note(_issued(renewed))
+        inform(_describe_issued(renewed))
 
 
 def run_status(arguments: argparse.Namespace) -> int:
@@ -218,48 +218,48 @@ def run_status(arguments: argparse.Namespace) -> int:
 
     The exit code is 1 if a certificate expires within 30 days, or a process uses an outdated one.
     """
-    directory, now = _open(arguments), datetime.now(UTC)
+    directory, now = _open_directory(arguments), datetime.now(UTC)
     ends = {f"authority ({phase})": end for phase, end in directory.authorities().items()}
     ends |= {str(principal): holder.expires for principal, holder in (directory.holders() | directory.peers()).items()}
-    states = {name: _life(name, end - now) for name, end in ends.items()}
-    behind = _behind(directory, arguments.nats) if ends else {}
+    states = {name: _expiry_advice(name, end - now) for name, end in ends.items()}
+    behind = _outdated_advice(directory, arguments.nats) if ends else {}
     states |= behind
     views = [CertificateView(name, int(end.timestamp()) * 10**9, states[name]) for name, end in ends.items()]
     rows = ((name, f"{end:%Y-%m-%d}", states[name] or "valid") for name, end in ends.items())
     columns = ("name", "expires", "state")
     arguments.output.listing(views, columns, rows, empty="no certificates; 'cilia pki init' creates them")
-    return int(bool(behind) or any(end - now < SOON for end in ends.values()))
+    return int(bool(behind) or any(end - now < EXPIRY_WARNING for end in ends.values()))
 
 
-def _behind(directory: PkiDirectory, nats: str | None) -> dict[str, str]:
+def _outdated_advice(directory: PkiDirectory, nats: str | None) -> dict[str, str]:
     """Return advice for each principal that still uses an outdated certificate."""
-    found = {str(Role.NATS): BEHIND} if nats_has_newest(directory, nats) is False else {}
+    found = {str(Role.NATS): OUTDATED} if nats_has_newest(directory, nats) is False else {}
     found |= {
-        str(each): f"does not have the newest certificate authority: {_renewal(str(each))}"
-        for each in directory.peers_behind()
+        str(each): f"does not have the newest certificate authority: {_renewal_hint(str(each))}"
+        for each in directory.outdated_peers()
     }
     try:
-        with note_if_slow("checking which certificates the components use"):
-            holders = asyncio.run(compare_holders(directory, nats))
+        with hint_if_slow("checking which certificates the components use"):
+            holders = asyncio.run(compare_certificates(directory, nats))
     except Unavailable as reason:
-        note(f"failed to check which certificates the components use: {reason}")
+        inform(f"failed to check which certificates the components use: {reason}")
         return found
     if silent := [str(principal) for principal, newest in holders.items() if newest is None]:
-        note(f"these components did not respond, so their certificates were not checked: {', '.join(silent)}")
+        inform(f"these components did not respond, so their certificates were not checked: {', '.join(silent)}")
     outdated = [principal for principal, newest in holders.items() if newest is False]
     return found | {
         str(each): f"uses an outdated certificate: copy {directory.of(each)} to its machine" for each in outdated
     }
 
 
-def _life(name: str, left: timedelta) -> str:
+def _expiry_advice(name: str, left: timedelta) -> str:
     """Return the action that is due for a certificate with this remaining lifetime, if any."""
-    if left < SOON:
-        return f"{'expired' if left < timedelta() else f'expires in {left.days} days'}; {_renewal(name)}"
-    return _DUE.get(name, "")
+    if left < EXPIRY_WARNING:
+        return f"{'expired' if left < timedelta() else f'expires in {left.days} days'}; {_renewal_hint(name)}"
+    return _DUE_ACTIONS.get(name, "")
 
 
-def _renewal(name: str) -> str:
+def _renewal_hint(name: str) -> str:
     role, _, cluster = name.partition(".")
     rotation = "pki rotate --authority prepare" if name == "authority (current)" else "pki rotate"
     return f"'cilia {f'mesh rotate {cluster}' if role == Role.PEER else rotation}' renews it"
@@ -267,11 +267,11 @@ def _renewal(name: str) -> str:
 
 def run_authorize(arguments: argparse.Namespace) -> None:
     """Create etcd's users and permissions, and enable its authentication."""
-    directory = _open(arguments)
+    directory = _open_directory(arguments)
     credentials = directory.of(Principal(Role.KEEPER))
     asyncio.run(enforce_permissions(EtcdConfig(endpoints=(arguments.etcd,), tls=credentials), directory.cluster))
-    note(f"etcd at {arguments.etcd} now requires a client certificate and enforces each client's permissions")
+    inform(f"etcd at {arguments.etcd} now requires a client certificate and enforces each client's permissions")
 
 
-def _issued(principals: Sequence[Principal]) -> str:
+def _describe_issued(principals: Sequence[Principal]) -> str:
     return f"new certificates for {', '.join(map(str, principals))}"

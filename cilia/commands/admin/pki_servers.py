@@ -13,8 +13,8 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from cilia.bus import BusConfig, connect_bus
-from cilia.commands.local.cluster import take_credentials
-from cilia.commands.output import note, note_if_slow
+from cilia.commands.local.cluster import reload_credentials
+from cilia.commands.output import hint_if_slow, inform
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty, OwnCertificate
 from cilia.contracts.principals import OPTIONAL, SERVICES, Principal, Role
@@ -22,22 +22,22 @@ from cilia.contracts.replicas import PROCESS_CERTIFICATE
 from cilia.errors import Refused, Unavailable
 from cilia.localcluster.discovery import credentials_directory, find_cluster
 from cilia.net.netns import enter, inside
-from cilia.net.tls import AUTHORITIES, CERTIFICATE
-from cilia.pki.directory import REVOKED, PkiDirectory
+from cilia.net.tls import CA_FILE, CERTIFICATE
+from cilia.pki.directory import CRL_FILE, PkiDirectory
 from cilia.rpc.fanout import Fanout
 
 HANDSHAKE_SECONDS: Final = 3.0
 NATS_PORT: Final = 4222
 RELOAD_SECONDS: Final = 15.0
-PAUSE_SECONDS: Final = 0.1
-NOT_REACHED: Final = (
+DELAY_SECONDS: Final = 0.1
+UNREACHABLE_TEXT: Final = (
     "nats-server was not reached (see --nats): the change takes effect when it reloads its certificates"
 )
-BEHIND: Final = "nats-server has not loaded the newest certificates: copy them to its machine, and reload it (SIGHUP)"
+OUTDATED: Final = "nats-server has not loaded the newest certificates: copy them to its machine, and reload it (SIGHUP)"
 
 
 @contextmanager
-def brought_into_force(directory: PkiDirectory, nats: str | None) -> Iterator[None]:
+def reloading_servers(directory: PkiDirectory, nats: str | None) -> Iterator[None]:
     """After the block has changed credentials, wait until NATS has loaded them.
 
     The servers of a local cluster are reloaded here. A note is printed if NATS is unreachable, or
@@ -46,16 +46,16 @@ def brought_into_force(directory: PkiDirectory, nats: str | None) -> Iterator[No
     Args:
         nats: NATS URLs. If None, the local cluster that the directory belongs to is used, if any.
     """
-    before = _read_at_start(directory)
+    before = _etcd_startup_files(directory)
     yield
-    with note_if_slow("waiting for the servers to reload their certificates"):
+    with hint_if_slow("waiting for the servers to reload their certificates"):
         if _is_of_local_cluster(directory):
-            take_credentials(directory.cluster, restart_etcd=_read_at_start(directory) != before)
+            reload_credentials(directory.cluster, restart_etcd=_etcd_startup_files(directory) != before)
         deadline = time.monotonic() + RELOAD_SECONDS
         while (newest := nats_has_newest(directory, nats)) is False and time.monotonic() < deadline:
-            time.sleep(PAUSE_SECONDS)
+            time.sleep(DELAY_SECONDS)
     if not newest:
-        note(NOT_REACHED if newest is None else BEHIND)
+        inform(UNREACHABLE_TEXT if newest is None else OUTDATED)
 
 
 def nats_has_newest(directory: PkiDirectory, nats: str | None) -> bool | None:
@@ -68,15 +68,15 @@ def nats_has_newest(directory: PkiDirectory, nats: str | None) -> bool | None:
     if nats is None and _is_of_local_cluster(directory):
         local = find_cluster(directory.cluster)
         with inside(local.hub_path):
-            shown = [_shown_by(local.nats)]
+            shown = [_fetch_certificate(local.nats)]
     else:
-        shown = [_shown_by(url) for url in (nats or "").split(",") if url]
+        shown = [_fetch_certificate(url) for url in (nats or "").split(",") if url]
     if any(certificate not in ([], newest) for certificate in shown):
         return False
     return True if shown and all(shown) else None
 
 
-async def compare_holders(directory: PkiDirectory, nats: str | None) -> Mapping[Principal, bool | None]:
+async def compare_certificates(directory: PkiDirectory, nats: str | None) -> Mapping[Principal, bool | None]:
     """Return whether each agent and component uses the certificate that is in the directory.
 
     The value is None for a process that did not respond.
@@ -95,7 +95,7 @@ async def compare_holders(directory: PkiDirectory, nats: str | None) -> Mapping[
     async with connect_bus(config, cluster=directory.cluster, name=f"{caller}.pki") as bus:
         asked = [each for each in directory.holders() if each.role in (Role.AGENT, *SERVICES, *OPTIONAL)]
         nodes = [NodeName(each.name) for each in asked if each.role is Role.AGENT]
-        of_agents = await Fanout(bus, PROCESS_CERTIFICATE, Empty()).ask(nodes, HANDSHAKE_SECONDS)
+        of_agents = await Fanout(bus, PROCESS_CERTIFICATE, Empty()).gather(nodes, HANDSHAKE_SECONDS)
 
         async def has_newest(principal: Principal) -> bool | None:
             if principal.role is Role.AGENT:
@@ -113,7 +113,7 @@ async def compare_holders(directory: PkiDirectory, nats: str | None) -> Mapping[
         return {each: has for each, has in answers if has is not None or each.role not in OPTIONAL}
 
 
-def _shown_by(url: str) -> list[str]:
+def _fetch_certificate(url: str) -> list[str]:
     """Return the lines of a server's PEM certificate, or an empty list if it is unreachable."""
     server = urlsplit(url)
     try:
@@ -127,10 +127,10 @@ def _is_of_local_cluster(directory: PkiDirectory) -> bool:
     return directory.path == credentials_directory(directory.cluster)
 
 
-def _read_at_start(directory: PkiDirectory) -> list[bytes]:
+def _etcd_startup_files(directory: PkiDirectory) -> list[bytes]:
     """Return etcd's trusted authorities and its revocation list.
 
     If they change, etcd must restart, because only a restart closes its existing connections.
     """
-    files = (directory.of(Principal(Role.ETCD)) / name for name in (AUTHORITIES, REVOKED))
+    files = (directory.of(Principal(Role.ETCD)) / name for name in (CA_FILE, CRL_FILE))
     return [file.read_bytes() for file in files if file.exists()]

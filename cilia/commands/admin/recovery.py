@@ -3,25 +3,25 @@
 import argparse
 
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, command, noun
-from cilia.commands.output import note
+from cilia.commands.arguments import Parsers, add_group, command
+from cilia.commands.output import inform
 from cilia.commands.session import with_session
 from cilia.contracts.recovery import IPAM_SKIP, SkipSources
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
     parser = command(
-        noun(nouns, "recovery"),
+        add_group(nouns, "recovery"),
         "skip",
-        with_session(skip),
+        with_session(skip_sources),
         "stop waiting for a source that is gone; nodes then drop what etcd lacks of it",
         "  cilia recovery skip node/node3\n  cilia recovery skip directory//etc/cilia/policies\n",
     )
     parser.add_argument("sources", nargs="+", metavar="SOURCE", help="a source, as 'cilia status' names it")
 
 
-async def skip(arguments: argparse.Namespace, session: Session) -> None:
+async def skip_sources(arguments: argparse.Namespace, session: Session) -> None:
     """Declare that sources are gone."""
     await session.call(IPAM_SKIP, SkipSources(tuple(arguments.sources)))
-    note(f"no longer waiting for {', '.join(arguments.sources)}")
+    inform(f"no longer waiting for {', '.join(arguments.sources)}")

@@ -17,35 +17,35 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from cilia.commands.admin.protections import State, describe_needs, describe_weakening, read_state
-from cilia.commands.arguments import Nouns, add_dry_run, add_seconds, sole_command
+from cilia.commands.admin.protections import ProtectionState, describe_needed_keys, describe_weakening, read_state
+from cilia.commands.arguments import Parsers, add_dry_run, add_seconds, leaf_command
 from cilia.commands.kubernetes.backup import download_snapshot
 from cilia.commands.kubernetes.choice import cluster_named, is_kubernetes
 from cilia.commands.kubernetes.members import read_control_plane
 from cilia.commands.kubernetes.programs import Deadline, Programs, programs_for
 from cilia.commands.kubernetes.restore import restore_snapshot
-from cilia.commands.output import note, note_if_slow, warn
+from cilia.commands.output import hint_if_slow, inform, warn
 from cilia.errors import BadInput, Failure
 from cilia.kvstore.snapshot import BadSnapshot, check_snapshot, check_snapshot_format, read_checksum
 
-PROGRAMS: Final = ("etcdutl", "etcdctl")
+RESTORE_PROGRAMS: Final = ("etcdutl", "etcdctl")
 """Programs that can restore a snapshot, in order of preference. etcdutl comes with etcd 3.5."""
 TIMEOUT_SECONDS: Final = 600.0
-MEMBER: Final = "member"
+MEMBER_DIR: Final = "member"
 """The only entry that etcd creates in its data directory."""
-DATABASE: Final = Path(MEMBER, "snap", "db")
+DATABASE: Final = Path(MEMBER_DIR, "snap", "db")
 
 
-class NoRestore(Failure):
+class RestoreFailed(Failure):
     """The restore failed, and the data directory is unchanged."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(f"{reason}; nothing was changed")
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
-    parser = sole_command(
+    parser = leaf_command(
         nouns,
         "restore",
         restore,
@@ -91,7 +91,7 @@ def restore(arguments: argparse.Namespace) -> None:
         _check_file(arguments.compare_with)
     if arguments.dry_run != "none" and arguments.compare_with:
         _check_file(arguments.file)
-        _report(arguments, lambda: read_state(arguments.compare_with))
+        _print_risks(arguments, lambda: read_state(arguments.compare_with))
     elif arguments.data_dir:
         for option, value in (("--control-plane", arguments.control_plane), ("--timeout", arguments.timeout)):
             if value is not None:
@@ -113,12 +113,12 @@ def _check_file(path: Path) -> None:
         raise BadSnapshot(path, error.strerror or str(error)) from error
 
 
-def _report(arguments: argparse.Namespace, read_current: Callable[[], State]) -> None:
+def _print_risks(arguments: argparse.Namespace, read_current: Callable[[], ProtectionState]) -> None:
     """Print what the restore needs and may weaken. A failure to compare does not prevent it."""
     try:
         backup = read_state(arguments.file)
-        for text in describe_needs(backup):
-            note(text)
+        for text in describe_needed_keys(backup):
+            inform(text)
         current = read_state(arguments.compare_with) if arguments.compare_with else read_current()
         if not current.values:
             raise Failure("etcd has no nodes, policies or Services")
@@ -129,14 +129,14 @@ def _report(arguments: argparse.Namespace, read_current: Callable[[], State]) ->
         )
     else:
         changes = list(describe_weakening(current, backup))
-        note("the restore may weaken these protections:" if changes else "the restore weakens no stored protection")
+        inform("the restore may weaken these protections:" if changes else "the restore weakens no stored protection")
         for text in changes:
-            note(f"  {text}")
-    note("a restore does not end encryption between nodes, and revoked certificates stay revoked")
+            inform(f"  {text}")
+    inform("a restore does not end encryption between nodes, and revoked certificates stay revoked")
 
 
-def _download_state(programs: Programs) -> State:
-    with TemporaryDirectory() as directory, note_if_slow("reading the current state, to compare it with the backup"):
+def _download_state(programs: Programs) -> ProtectionState:
+    with TemporaryDirectory() as directory, hint_if_slow("reading the current state, to compare it with the backup"):
         download_snapshot(programs, path := Path(directory, "current.db"))
         return read_state(path)
 
@@ -150,14 +150,14 @@ def _restore_installation(arguments: argparse.Namespace) -> None:
     _check_file(arguments.file)
     programs = programs_for(cluster_named(arguments))
     nodes = None if arguments.control_plane is None else read_control_plane(programs, arguments.control_plane)
-    _report(arguments, lambda: _download_state(programs))
-    note("Changes since the backup will be lost, except changes to Kubernetes objects, which are imported again.")
+    _print_risks(arguments, lambda: _download_state(programs))
+    inform("Changes since the backup will be lost, except changes to Kubernetes objects, which are imported again.")
     if arguments.dry_run != "none":
         return
     if not arguments.yes and (not sys.stdin.isatty() or input("Restore etcd? ") != "yes"):
         raise BadInput("nothing was restored", "answer 'yes', or pass --yes")
     restore_snapshot(programs, arguments.file, nodes=nodes, deadline=Deadline(arguments.timeout or TIMEOUT_SECONDS))
-    note("restored etcd from the backup; each member keeps its previous data under a new name")
+    inform("restored etcd from the backup; each member keeps its previous data under a new name")
 
 
 def _restore_directory(arguments: argparse.Namespace) -> None:
@@ -166,13 +166,13 @@ def _restore_directory(arguments: argparse.Namespace) -> None:
     peers = arguments.peers or f"{arguments.name}=http://localhost:2380"
     own = dict(peer.partition("=")[::2] for peer in peers.split(",")).get(arguments.name)
     if not own:
-        raise NoRestore(f"--peers {peers!r} does not include this member, {arguments.name!r} (see --name)")
-    program = next(filter(None, map(shutil.which, PROGRAMS)), None)
+        raise RestoreFailed(f"--peers {peers!r} does not include this member, {arguments.name!r} (see --name)")
+    program = next(filter(None, map(shutil.which, RESTORE_PROGRAMS)), None)
     if program is None:
-        raise NoRestore(f"neither {' nor '.join(PROGRAMS)} is installed")
+        raise RestoreFailed(f"neither {' nor '.join(RESTORE_PROGRAMS)} is installed")
     _check_file(arguments.file)
     _require_stopped(data)
-    _report(arguments, lambda: read_state(data / DATABASE))
+    _print_risks(arguments, lambda: read_state(data / DATABASE))
     if arguments.dry_run != "none":
         return
     mounted = data.is_mount()  # a mount point cannot be renamed, but its contents can
@@ -182,30 +182,30 @@ def _restore_directory(arguments: argparse.Namespace) -> None:
     token = f"--initial-cluster-token={read_checksum(arguments.file)}"
     command = (program, "snapshot", "restore", str(arguments.file), f"--data-dir={fresh}", token, *member)
     try:
-        with note_if_slow(f"unpacking {arguments.file}"):
-            _run(command)
-        previous = _replace(data / MEMBER, fresh / MEMBER) if mounted else _replace(data, fresh)
+        with hint_if_slow(f"unpacking {arguments.file}"):
+            _run_program(command)
+        previous = _replace(data / MEMBER_DIR, fresh / MEMBER_DIR) if mounted else _replace(data, fresh)
     except OSError as error:
-        raise NoRestore(f"{data}: {error.strerror}") from error
+        raise RestoreFailed(f"{data}: {error.strerror}") from error
     finally:
         shutil.rmtree(fresh, ignore_errors=True)
-    note(f"restored {data} from the backup{f'; the previous data is in {previous}' if previous else ''}. Start etcd")
+    inform(f"restored {data} from the backup{f'; the previous data is in {previous}' if previous else ''}. Start etcd")
 
 
-def _run(command: Sequence[str]) -> None:
+def _run_program(command: Sequence[str]) -> None:
     environment = os.environ | {"ETCDCTL_API": "3"}
     done = subprocess.run(
         command, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
     )
     if done.returncode:
-        raise NoRestore(f"{command[0]}: {done.stderr.strip()}")
+        raise RestoreFailed(f"{command[0]}: {done.stderr.strip()}")
 
 
 def _require_stopped(data: Path) -> None:
     """Check that no etcd has the data open. A running etcd would keep using the renamed files.
 
     Raises:
-        NoRestore: etcd is running, or the data cannot be opened.
+        RestoreFailed: etcd is running, or the data cannot be opened.
     """
     try:
         with (data / DATABASE).open("rb") as database:
@@ -213,9 +213,9 @@ def _require_stopped(data: Path) -> None:
     except FileNotFoundError:
         return
     except BlockingIOError:
-        raise NoRestore(f"etcd is running on {data}: stop it first, on every member") from None
+        raise RestoreFailed(f"etcd is running on {data}: stop it first, on every member") from None
     except OSError as error:
-        raise NoRestore(f"--data-dir {data}: {error.strerror}") from error
+        raise RestoreFailed(f"--data-dir {data}: {error.strerror}") from error
 
 
 def _replace(data: Path, fresh: Path) -> Path | None:

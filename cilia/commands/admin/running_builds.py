@@ -74,7 +74,7 @@ async def request_builds(session: Session) -> RunningBuilds:
 
     async def request(name: str) -> tuple[str, list[ReplicaStatus]]:
         try:
-            return name, await session.ask_replicas(REPLICA_STATUS.of(name), Empty(), timeout=RESPONSE_SECONDS)
+            return name, await session.call_replicas(REPLICA_STATUS.of(name), Empty(), timeout=RESPONSE_SECONDS)
         except (Unavailable, Refused) as error:
             if name in SERVICES or not isinstance(error, NoResponders):
                 problems.append(f"the version of {name} is unknown: {error}")

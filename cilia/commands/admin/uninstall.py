@@ -10,16 +10,16 @@ import sys
 from typing import Final
 
 from cilia.commands.admin.cleanup import NotConfirmed
-from cilia.commands.arguments import Nouns, add_seconds, sole_command
+from cilia.commands.arguments import Parsers, add_seconds, leaf_command
 from cilia.commands.kubernetes.choice import cluster_named
 from cilia.commands.kubernetes.objects import Items, Node, without_condition, without_taint
 from cilia.commands.kubernetes.programs import ProgramFailed, Programs, programs_for
 from cilia.commands.kubernetes.release import RELEASE, Values, installed_values, put_release
-from cilia.commands.output import note
+from cilia.commands.output import inform
 from cilia.contracts.installation import SECRET_LABELS
 from cilia.errors import Failure
 
-ATTEMPTS: Final = 5
+MAX_ATTEMPTS: Final = 5
 
 
 class NodesNotClean(Failure):
@@ -32,9 +32,9 @@ class NodesNotClean(Failure):
         )
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
-    parser = sole_command(nouns, "uninstall", uninstall, "  cilia uninstall\n  cilia uninstall --yes --force\n")
+    parser = leaf_command(nouns, "uninstall", uninstall, "  cilia uninstall\n  cilia uninstall --yes --force\n")
     parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     parser.add_argument("--force", action="store_true", help="continue even if a node is not cleaned up in time")
     add_seconds(parser, "--timeout", 300.0, "time to wait for node cleanup (default %(default)s)")
@@ -45,7 +45,7 @@ def uninstall(arguments: argparse.Namespace) -> None:
     programs = programs_for(cluster_named(arguments))
     values = installed_values(programs)
     if not arguments.yes:
-        note("All pods in the cluster will lose their network.")
+        inform("All pods in the cluster will lose their network.")
         if not sys.stdin.isatty() or input("Remove Cilia? ") != "yes":
             raise NotConfirmed
     if values is not None:
@@ -54,12 +54,12 @@ def uninstall(arguments: argparse.Namespace) -> None:
     selector = ",".join(f"{key}={value}" for key, value in SECRET_LABELS.items())
     programs.kubectl("delete", "secrets", f"--selector={selector}")
     _release_nodes(programs)
-    note("Cilia was removed; its CRDs and custom resources were kept")
+    inform("Cilia was removed; its CRDs and custom resources were kept")
 
 
 def _clean_nodes(programs: Programs, values: Values, arguments: argparse.Namespace) -> None:
     put_release(programs, {**values, "cleanup": True})
-    note("waiting for the nodes to be cleaned up")
+    inform("waiting for the nodes to be cleaned up")
     try:
         programs.kubectl("rollout", "status", "daemonset/cilia-cleanup", f"--timeout={max(1, arguments.timeout):.0f}s")
     except ProgramFailed as error:
@@ -69,7 +69,7 @@ def _clean_nodes(programs: Programs, values: Values, arguments: argparse.Namespa
 
 def _release_nodes(programs: Programs) -> None:
     """Remove Cilia's taints and conditions from the Nodes. Retry after a concurrent change."""
-    for _ in range(ATTEMPTS):
+    for _ in range(MAX_ATTEMPTS):
         failure = None
         for node in programs.get(Items[Node], "nodes").items:
             for patch, options in ((without_taint(node), ()), (without_condition(node), ("--subresource=status",))):

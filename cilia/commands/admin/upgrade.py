@@ -2,17 +2,17 @@
 
 import argparse
 
-from cilia.commands.arguments import Nouns, sole_command
+from cilia.commands.arguments import Parsers, leaf_command
 from cilia.commands.kubernetes.choice import cluster_named
 from cilia.commands.kubernetes.members import read_control_plane, require_quorum
 from cilia.commands.kubernetes.programs import programs_for
 from cilia.commands.kubernetes.release import NotInstalled, add_options, installed_values, roll_out
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
     examples = "  cilia upgrade --wait\n  cilia upgrade --set services.hubble.enabled=true\n"
-    parser = sole_command(nouns, "upgrade", upgrade, f"{examples}  cilia upgrade --control-plane node1,node2,node4\n")
+    parser = leaf_command(nouns, "upgrade", upgrade, f"{examples}  cilia upgrade --control-plane node1,node2,node4\n")
     parser.add_argument(
         "--control-plane",
         metavar="NODE,...",

@@ -7,8 +7,8 @@ from typing import Final
 from msgspec import Struct
 
 from cilia import __version__, find_commit
-from cilia.commands.arguments import Nouns, add_output, sole_command
-from cilia.commands.output import note, warn
+from cilia.commands.arguments import Parsers, add_output, leaf_command
+from cilia.commands.output import inform, warn
 from cilia.contracts.builds import BuildGroup
 
 UNKNOWN: Final = "unknown"
@@ -31,14 +31,14 @@ class VersionView(Struct, frozen=True):
     """Reasons why the cluster, or a part of it, is missing from ``components``."""
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
-    parser = sole_command(nouns, "version", show, _EXAMPLES)
+    parser = leaf_command(nouns, "version", show_versions, _EXAMPLES)
     parser.add_argument("--client", action="store_true", help="do not contact a cluster")
     add_output(parser, VersionView)
 
 
-def show(arguments: argparse.Namespace) -> None:
+def show_versions(arguments: argparse.Namespace) -> None:
     """Print the command line's version immediately, then the versions in the cluster."""
     view = VersionView(__version__, find_commit(), {}, ())
     if not arguments.output.is_data:
@@ -51,13 +51,13 @@ def show(arguments: argparse.Namespace) -> None:
     if arguments.output.is_data:
         arguments.output.data(view)
     elif view.components:
-        rows = [(component, *_cells(group)) for component, groups in view.components.items() for group in groups]
+        rows = [(component, *_format_cells(group)) for component, groups in view.components.items() for group in groups]
         print()
         arguments.output.table(("COMPONENT", "VERSION", "COMMIT", "COUNT", "NAMES"), rows, empty="", extra=("NAMES",))
     for problem in view.problems:
-        (warn if view.components else note)(problem)
+        (warn if view.components else inform)(problem)
 
 
-def _cells(group: BuildGroup) -> tuple[object, ...]:
+def _format_cells(group: BuildGroup) -> tuple[object, ...]:
     names = ",".join(group.names) + (",..." if group.count > len(group.names) else "")
     return group.build.version or UNKNOWN, group.build.commit or UNKNOWN, group.count, names

@@ -8,13 +8,13 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
-from cilia.client.formatting import name_some
+from cilia.client.formatting import join_few
 from cilia.client.session import Session
-from cilia.commands.connectivity.judgement import find_drop, find_problem
+from cilia.commands.connectivity.evaluation import find_drop, find_problem
+from cilia.commands.connectivity.paths import Peer, ProbePath, ProbeService, Role, find_paths, find_service_paths
 from cilia.commands.connectivity.services import NODE_LABEL, create_services, delete_services
 from cilia.commands.connectivity.steps import STEPS, Step
-from cilia.commands.connectivity.ways import Exposure, Party, Role, Way, find_service_ways, find_ways
-from cilia.commands.output import note
+from cilia.commands.output import inform
 from cilia.commands.policy.changes import await_realised
 from cilia.concurrency.notify import Broadcast, finishes_within
 from cilia.contracts import probes
@@ -26,25 +26,25 @@ from cilia.contracts.probes import Attempt, Attempted, CloseProbes, OpenProbe, P
 from cilia.contracts.services import SERVICES
 from cilia.contracts.tables import POLICIES, Node
 from cilia.errors import Failure, Refused, Unavailable
-from cilia.relay.live import meanwhile
+from cilia.relay.live import in_background
 
 T = TypeVar("T")
 
 NAMESPACE: Final = "cilia-test-"
 """Prefix of the namespaces that the test creates."""
-PODS: Final = (Role.CLIENT, Role.STRANGER, Role.SERVER)
-AT_ONCE: Final = 32
+POD_ROLES: Final = (Role.CLIENT, Role.STRANGER, Role.SERVER)
+MAX_CONCURRENT: Final = 32
 """Maximum number of concurrent attempts per node, so that its agent can serve other requests."""
 PASS_SECONDS, DENIAL_SECONDS, REPORT_SECONDS = 2.0, 0.5, 1.0
 """Timeouts for a reply on an allowed path, for a reply on a denied path, and for a drop report."""
-TRIES: Final = 3
+MAX_ATTEMPTS: Final = 3
 """Number of attempts if neither a reply nor a drop report arrives, because packets can get lost."""
 REALISATION_SECONDS: Final = 15.0
-REPORTS: Final = 10_000
+MAX_REPORTS: Final = 10_000
 _NOT_TRIED: Final = Attempted(False)
 
 
-class NotInForce(Failure):
+class PolicyNotEnforced(Failure):
     """The nodes did not enforce a test policy in time, so the test cannot continue."""
 
     exit_code = 3
@@ -59,7 +59,7 @@ class Result:
     """The result of one path in one step. ``problem`` is empty if the path behaved as expected."""
 
     step: str
-    way: Way
+    way: ProbePath
     passes: bool
     """Whether the path is expected to pass."""
     problem: str = ""
@@ -67,71 +67,71 @@ class Result:
     outcome: Attempted = _NOT_TRIED
 
 
-class Check:
+class ConnectivityTest:
     """A running connectivity test."""
 
     def __init__(
         self,
         session: Session,
         namespace: str,
-        parties: Sequence[Party],
-        drops: "Drops",
-        exposures: Sequence[Exposure] = (),
+        parties: Sequence[Peer],
+        drops: "DropCollector",
+        exposures: Sequence[ProbeService] = (),
     ) -> None:
         self.namespace = namespace
-        self.ways = (*find_ways(parties), *find_service_ways(parties, exposures))
+        self.ways = (*find_paths(parties), *find_service_paths(parties, exposures))
         self._session = session
         self._drops = drops
-        self._semaphores = {party.node: asyncio.Semaphore(AT_ONCE) for party in parties}
-        self._reached: set[Way] = set()
+        self._semaphores = {party.node: asyncio.Semaphore(MAX_CONCURRENT) for party in parties}
+        self._reached: set[ProbePath] = set()
 
     async def run(self, steps: Sequence[Step] = STEPS) -> AsyncIterator[tuple[Step, list[Result]]]:
         """Run the steps, and yield each step with its results.
 
         Raises:
-            NotInForce: The nodes did not enforce a step's policy in time.
+            PolicyNotEnforced: The nodes did not enforce a step's policy in time.
         """
         for step in steps:
-            await self._enforce(step)
+            await self._enforce_policy(step)
             self._drops.clear()
-            attempts = [self._attempt(step, way) for way in self.ways]
+            attempts = [self._test_path(step, way) for way in self.ways]
             results = await asyncio.gather(*attempts)
             self._reached = {result.way for result in results if result.outcome.reached}
             yield step, results
 
-    async def _enforce(self, step: Step) -> None:
+    async def _enforce_policy(self, step: Step) -> None:
         if not step.policy:
             return
         request = ApplyPolicies(step.policy, "the connectivity test", self.namespace, author=self._session.person)
-        changed = await _finish(self._session.change(POLICY_APPLY, request))
+        changed = await _await_shielded(self._session.change(POLICY_APPLY, request))
         realised = await await_realised(self._session, changed.revision, REALISATION_SECONDS)
         if not realised.complete:
-            raise NotInForce(step.name, realised.stragglers)
+            raise PolicyNotEnforced(step.name, realised.stragglers)
 
-    async def _attempt(self, step: Step, way: Way) -> Result:
+    async def _test_path(self, step: Step, way: ProbePath) -> Result:
         passes = step.passes(way)
         async with self._semaphores[way.source.node]:
-            for _ in range(TRIES):
-                outcome = await self._try(way, PASS_SECONDS if passes else DENIAL_SECONDS)
+            for _ in range(MAX_ATTEMPTS):
+                outcome = await self._send_probe(way, PASS_SECONDS if passes else DENIAL_SECONDS)
                 drop = None if outcome.reached else await self._drops.find(way, outcome)
                 if outcome.reached or drop:
                     break
         problem = find_problem(passes=passes, passed_before=way in self._reached, outcome=outcome, drop=drop)
-        explained = await self._explain(way) if problem else None
+        explained = await self._explain_path(way) if problem else None
         return Result(step.name, way, passes, problem, explained, outcome)
 
-    async def _try(self, way: Way, seconds: float) -> Attempted:
+    async def _send_probe(self, way: ProbePath, seconds: float) -> Attempted:
         request = Attempt(
             way.protocol, way.address, way.port, way.source.pod, seconds, way.destination.role is Role.WORLD
         )
         try:
-            return await self._session.ask_node(
+            return await self._session.call_node(
                 way.source.node, probes.AGENT_PROBE_ATTEMPT, request, timeout=seconds + 10
             )
         except (Refused, Unavailable) as error:
             return Attempted(False, f"its node failed to run the probe ({error})")
 
-    async def _explain(self, way: Way) -> Explained | None:
+    async def _explain_path(self, way: ProbePath) -> Explained | None:
         """Request the policy explanation of a path, which is possible only while the test pods
         exist.
         """
@@ -142,29 +142,29 @@ class Check:
             return None
 
 
-def source_name(way: Way) -> str:
+def source_name(way: ProbePath) -> str:
     """Return a path's source in the form that ``cilia policy explain`` accepts."""
     same_family = (own for own in way.source.addresses if (":" in own) == (":" in way.address))
     return way.source.pod or next(same_family)
 
 
-def destination_name(way: Way) -> str:
+def destination_name(way: ProbePath) -> str:
     """Return a path's destination in the form that ``cilia policy explain`` accepts."""
     return way.destination.pod or way.address
 
 
-class Drops:
+class DropCollector:
     """Collects the drop events that the nodes report during the test."""
 
     def __init__(self) -> None:
-        self._flows: deque[Flow] = deque(maxlen=REPORTS)
+        self._flows: deque[Flow] = deque(maxlen=MAX_REPORTS)
         self._news = Broadcast()
 
     def clear(self) -> None:
         """Discard the collected events."""
         self._flows.clear()
 
-    async def find(self, way: Way, outcome: Attempted) -> Flow | None:
+    async def find(self, way: ProbePath, outcome: Attempted) -> Flow | None:
         """Return the drop event of an attempt, or None if none arrives in time."""
         await finishes_within(
             REPORT_SECONDS, self._news.wait_until(lambda: find_drop(way, outcome, self._flows) is not None)
@@ -185,8 +185,8 @@ class Drops:
 
 @asynccontextmanager
 async def open_check(
-    session: Session, nodes: Sequence[Node], world: Sequence[Party] = (), *, keep: bool = False
-) -> AsyncIterator[Check]:
+    session: Session, nodes: Sequence[Node], world: Sequence[Peer] = (), *, keep: bool = False
+) -> AsyncIterator[ConnectivityTest]:
     """Create test pods on the nodes, and remove them and their policies after the block.
 
     Args:
@@ -198,28 +198,28 @@ async def open_check(
     """
     namespace = f"{NAMESPACE}{secrets.token_hex(3)}"
     try:
-        opened = await asyncio.gather(*(_open(session, namespace, node, role) for node in nodes for role in PODS))
+        opened = await asyncio.gather(*(_open(session, namespace, node, role) for node in nodes for role in POD_ROLES))
         pods = [pod for pod, _ in opened]
         ports = {pod.node: probe.node_echo_port for pod, probe in opened if probe.node_echo_port}
-        hosts = [_host(node, ports.get(node.name, 0)) for node in nodes]
+        hosts = [_host_peer(node, ports.get(node.name, 0)) for node in nodes]
         if len(nodes) > 1 and (closed := [host.node for host in hosts if not host.tcp_port]):
-            note(
-                f"TCP to {name_some(closed)} is not tested: "
+            inform(
+                f"TCP to {join_few(closed)} is not tested: "
                 "the node's health check port is already in use, or the agent is too old"
             )
-        exposures: Sequence[Exposure] = ()
-        with _noting("Services are not tested"):
-            exposures = await _finish(create_services(session, namespace, pods))
-        drops, listening = Drops(), asyncio.Event()
-        async with meanwhile(drops.collect(session, namespace, listening)):
+        exposures: Sequence[ProbeService] = ()
+        with _warn_on_failure("Services are not tested"):
+            exposures = await _await_shielded(create_services(session, namespace, pods))
+        drops, listening = DropCollector(), asyncio.Event()
+        async with in_background(drops.collect(session, namespace, listening)):
             await listening.wait()
-            yield Check(session, namespace, (*pods, *hosts, *world), drops, exposures)
+            yield ConnectivityTest(session, namespace, (*pods, *hosts, *world), drops, exposures)
     finally:
         if not keep:
-            await _finish(clean_up(session, namespace, [node.name for node in nodes]))
+            await _await_shielded(clean_up(session, namespace, [node.name for node in nodes]))
 
 
-async def _finish(work: Awaitable[T]) -> T:
+async def _await_shielded(work: Awaitable[T]) -> T:
     """Await work that would leave objects behind if interrupted. A first cancellation waits for
     it.
     """
@@ -231,27 +231,27 @@ async def _finish(work: Awaitable[T]) -> T:
         raise
 
 
-async def _open(session: Session, namespace: str, node: Node, role: Role) -> tuple[Party, Probe]:
+async def _open(session: Session, namespace: str, node: Node, role: Role) -> tuple[Peer, Probe]:
     is_server = role is Role.SERVER
     labels = {"role": role.value} | ({NODE_LABEL: node.name} if is_server else {})
     request = OpenProbe(namespace, f"{role}-{node.name}", labels, node_listens=is_server)
-    probe = await session.ask_node(node.name, probes.AGENT_PROBE_OPEN, request)
+    probe = await session.call_node(node.name, probes.AGENT_PROBE_OPEN, request)
     addresses = tuple(filter(None, (probe.ipv4, probe.ipv6)))
-    return Party(role, addresses, node.name, f"{request.namespace}/{request.name}"), probe
+    return Peer(role, addresses, node.name, f"{request.namespace}/{request.name}"), probe
 
 
-def _host(node: Node, tcp_port: int) -> Party:
-    return Party(Role.NODE, tuple(filter(None, (node.ipv4, node.ipv6))), node.name, tcp_port=tcp_port)
+def _host_peer(node: Node, tcp_port: int) -> Peer:
+    return Peer(Role.NODE, tuple(filter(None, (node.ipv4, node.ipv6))), node.name, tcp_port=tcp_port)
 
 
 async def clean_up(session: Session, namespace: str, nodes: Sequence[NodeName]) -> None:
     """Remove the test pods, policies and Services of a namespace, and print any failures."""
     for node in nodes:
-        with _noting(f"failed to remove the test pods on {node}, which expire in two minutes"):
-            await session.ask_node(node, probes.AGENT_PROBE_CLOSE, CloseProbes(namespace))
-    with _noting(f"failed to delete the policies in namespace {namespace}"):
+        with _warn_on_failure(f"failed to remove the test pods on {node}, which expire in two minutes"):
+            await session.call_node(node, probes.AGENT_PROBE_CLOSE, CloseProbes(namespace))
+    with _warn_on_failure(f"failed to delete the policies in namespace {namespace}"):
         await delete_policies(session, {namespace})
-    with _noting(f"failed to delete the Services in namespace {namespace}"):
+    with _warn_on_failure(f"failed to delete the Services in namespace {namespace}"):
         await delete_services(
             session, [name for name in await session.read(SERVICES) if name.startswith(f"{namespace}/")]
         )
@@ -264,7 +264,7 @@ async def delete_policies(session: Session, namespaces: set[str]) -> None:
         await session.change(POLICY_DELETE, DeletePolicies(keys, author=session.person))
 
 
-async def remove_remains(session: Session) -> None:
+async def remove_leftovers(session: Session) -> None:
     """Remove the policies and Services of killed tests, which are recognised by having no pods."""
 
     async def abandoned(namespaces: set[str]) -> set[str]:
@@ -281,8 +281,8 @@ async def remove_remains(session: Session) -> None:
 
 
 @contextmanager
-def _noting(consequence: str) -> Iterator[None]:
+def _warn_on_failure(consequence: str) -> Iterator[None]:
     try:
         yield
     except (Refused, Unavailable) as error:
-        note(f"{consequence}: {error}")
+        inform(f"{consequence}: {error}")

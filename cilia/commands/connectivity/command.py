@@ -13,17 +13,17 @@ from typing import Final, TypedDict
 from cilia.client.explanations import describe_explanation
 from cilia.client.formatting import count
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_output, add_repeatable, command, noun, parse_count
-from cilia.commands.connectivity.check import Result, destination_name, open_check, remove_remains, source_name
+from cilia.commands.arguments import Parsers, add_group, add_output, add_repeatable, command, parse_count
+from cilia.commands.connectivity.check import Result, destination_name, open_check, remove_leftovers, source_name
 from cilia.commands.connectivity.encryption import watch_encryption
+from cilia.commands.connectivity.paths import Peer, Role
 from cilia.commands.connectivity.steps import Step
-from cilia.commands.connectivity.ways import Party, Role
-from cilia.commands.output import note, note_if_slow, say
+from cilia.commands.output import hint_if_slow, inform, say
 from cilia.commands.session import with_session
 from cilia.contracts.tables import Node
 from cilia.errors import Failure
 
-SHOWN: Final = 10
+MAX_FAILURES_SHOWN: Final = 10
 """Maximum number of failures printed per step. One broken link fails dozens of paths."""
 
 
@@ -53,19 +53,19 @@ class NoNodes(Failure):
         super().__init__(f"{what}; live nodes: {', '.join(alive) or 'none'}")
 
 
-def parse_world(text: str) -> Party:
+def parse_world_address(text: str) -> Peer:
     """Read ``ADDRESS``, ``IPV4:PORT`` or ``[IPV6]:PORT``."""
     with_port = re.fullmatch(r"(?:\[(.*)\]|([^:]*)):([0-9]{1,5})", text)
     address, port = (with_port[1] or with_port[2] or "", int(with_port[3])) if with_port else (text, 0)
     with suppress(ValueError):
         if not with_port or 0 < port <= 65_535:
-            return Party(Role.WORLD, (str(ip_address(address)),), tcp_port=port)
+            return Peer(Role.WORLD, (str(ip_address(address)),), tcp_port=port)
     raise argparse.ArgumentTypeError(f"{text!r} is not an IP address, IPV4:PORT or [IPV6]:PORT")
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
-    verbs = noun(nouns, "connectivity")
+    verbs = add_group(nouns, "connectivity")
     parser = command(
         verbs,
         "test",
@@ -80,7 +80,7 @@ def add_parser(nouns: Nouns) -> None:
     add_repeatable(
         parser,
         "--world",
-        type=parse_world,
+        type=parse_world_address,
         metavar="ADDRESS[:PORT]",
         help="external server to test: ADDRESS is pinged; ADDRESS:PORT must speak HTTP, TLS or SSH; repeatable",
     )
@@ -102,24 +102,24 @@ async def test(arguments: argparse.Namespace, session: Session) -> int:
 
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, terminate)
     try:
-        with note_if_slow("testing; this takes a few seconds"):
-            return await _test(arguments, session)
+        with hint_if_slow("testing; this takes a few seconds"):
+            return await _run_test(arguments, session)
     except asyncio.CancelledError:
         if terminated.is_set():
             return 128 + signal.SIGTERM
         raise
 
 
-async def _test(arguments: argparse.Namespace, session: Session) -> int:
+async def _run_test(arguments: argparse.Namespace, session: Session) -> int:
     began = time.monotonic()
-    await remove_remains(session)
-    nodes = await _choose(arguments, session)
+    await remove_leftovers(session)
+    nodes = await _choose_nodes(arguments, session)
     results: list[Result] = []
     async with (
         open_check(session, nodes, arguments.world, keep=arguments.keep) as check,
         watch_encryption(session, check.namespace, nodes) as encryption,
     ):
-        note(
+        inform(
             f"testing {len(check.ways)} network paths on {', '.join(node.name for node in nodes)}, "
             f"using temporary pods in namespace {check.namespace}"
         )
@@ -127,7 +127,7 @@ async def _test(arguments: argparse.Namespace, session: Session) -> int:
             results += found
             lines = [*describe_step(step, found)]
             if encryption and not step.policy:  # all paths are open in this step
-                judged = await encryption.judge(found)
+                judged = await encryption.evaluate(found)
                 results += judged
                 lines += describe_encryption(judged)
             if not arguments.output.is_data:
@@ -138,17 +138,17 @@ async def _test(arguments: argparse.Namespace, session: Session) -> int:
     else:
         print(f"{failures or 'none'} of {len(results)} failed, in {time.monotonic() - began:.0f} s")
         if not arguments.world:
-            note("skipped the external paths: specify a server with --world ADDRESS:PORT")
+            inform("skipped the external paths: specify a server with --world ADDRESS:PORT")
         if failures and not arguments.keep:
-            note("the commands above need the test's pods: run the test again with --keep")
+            inform("the commands above need the test's pods: run the test again with --keep")
     return 1 if failures else 0
 
 
-async def _choose(arguments: argparse.Namespace, session: Session) -> list[Node]:
+async def _choose_nodes(arguments: argparse.Namespace, session: Session) -> list[Node]:
     stale = await session.stale_nodes()
     alive = [node for node in await session.nodes() if node.name not in stale]
     if stale:
-        note(f"not tested, because these nodes are stale (no recent heartbeat): {', '.join(sorted(stale))}")
+        inform(f"not tested, because these nodes are stale (no recent heartbeat): {', '.join(sorted(stale))}")
     wanted = [node for node in alive if node.name in arguments.nodes] if arguments.nodes else alive[: arguments.most]
     missing = set(arguments.nodes) - {node.name for node in wanted}
     if missing or not wanted:
@@ -162,10 +162,10 @@ def describe_step(step: Step, results: Sequence[Result]) -> Iterator[str]:
     passing = sum(result.passes for result in results)
     state = f"{len(failed)} FAILED" if failed else "ok"
     yield f"{step.name}: {passing} to pass, {len(results) - passing} to be denied: {state}"
-    for result in failed[:SHOWN]:
+    for result in failed[:MAX_FAILURES_SHOWN]:
         yield from describe_failure(result)
-    if len(failed) > SHOWN:
-        yield f"  and {len(failed) - SHOWN} more; -o json shows all"
+    if len(failed) > MAX_FAILURES_SHOWN:
+        yield f"  and {len(failed) - MAX_FAILURES_SHOWN} more; -o json shows all"
 
 
 def describe_encryption(results: Sequence[Result]) -> Iterator[str]:
@@ -173,11 +173,11 @@ def describe_encryption(results: Sequence[Result]) -> Iterator[str]:
     failed = [result for result in results if result.problem]
     state = f"{len(failed)} FAILED" if failed else "ok" if results else "not tested"
     yield f"encryption: {count(len(results), 'path')} between pods of different nodes: {state}"
-    for result in failed[:SHOWN]:
+    for result in failed[:MAX_FAILURES_SHOWN]:
         yield f"  {result.way}"
         yield f"    {result.problem}"
-    if len(failed) > SHOWN:
-        yield f"  and {len(failed) - SHOWN} more; -o json shows all"
+    if len(failed) > MAX_FAILURES_SHOWN:
+        yield f"  and {len(failed) - MAX_FAILURES_SHOWN} more; -o json shows all"
 
 
 def describe_failure(result: Result) -> Iterator[str]:

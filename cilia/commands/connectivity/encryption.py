@@ -16,10 +16,10 @@ from cilia.client.encryption import find_status
 from cilia.client.formatting import count
 from cilia.client.session import READ_SECONDS, Session
 from cilia.commands.connectivity.check import REPORT_SECONDS, Result
-from cilia.commands.connectivity.judgement import is_flow_of
-from cilia.commands.connectivity.ways import Way
+from cilia.commands.connectivity.evaluation import is_flow_of
+from cilia.commands.connectivity.paths import ProbePath
 from cilia.commands.encrypt.leader import fetch_status
-from cilia.commands.output import note
+from cilia.commands.output import inform
 from cilia.contracts.agent import AGENT_STATUS, AgentStatus
 from cilia.contracts.encryption import Phase
 from cilia.contracts.flow_events import Flow, FlowFilter, FlowVerdict, ObserveFlows, PeerFilter
@@ -29,7 +29,7 @@ from cilia.contracts.tables import Node
 from cilia.errors import Failure
 from cilia.relay.live import Backlog, observe
 
-STEP: Final = "encryption"
+STEP_NAME: Final = "encryption"
 Statuses = Mapping[NodeName, AgentStatus | Failure]
 
 
@@ -41,14 +41,14 @@ class EncryptionCheck:
     before: Statuses
     backlog: Backlog
 
-    async def judge(self, results: Sequence[Result]) -> list[Result]:
+    async def evaluate(self, results: Sequence[Result]) -> list[Result]:
         """Return a result for each successful connection between pods of different nodes."""
         crossed = [each for each in results if each.outcome.reached and _crosses_nodes(each.way)]
         flows = await self._read_flows()
-        after = await _ask_agents(self.session, [*self.before])
+        after = await _query_agents(self.session, [*self.before])
         paths = Counter(end.node for each in crossed for end in (each.way.source, each.way.destination))
         faults = {
-            node: _judge_counters(node, self.before[node], after[node], minimum) for node, minimum in paths.items()
+            node: _check_counters(node, self.before[node], after[node], minimum) for node, minimum in paths.items()
         }
         judged, unseen = list[Result](), 0
         for result in crossed:
@@ -57,9 +57,9 @@ class EncryptionCheck:
             unseen += not own
             clear = next((f"{flow.node} reports the flow as not encrypted" for flow in own if not flow.encrypted), "")
             problem = clear or faults[way.source.node] or faults[way.destination.node]
-            judged.append(replace(result, step=STEP, problem=problem))
+            judged.append(replace(result, step=STEP_NAME, problem=problem))
         if unseen:
-            note(f"{count(unseen, 'path')} had no flow event, so only the WireGuard counters were checked for them")
+            inform(f"{count(unseen, 'path')} had no flow event, so only the WireGuard counters were checked for them")
         return judged
 
     async def _read_flows(self) -> dict[str, list[Flow]]:
@@ -85,7 +85,7 @@ async def watch_encryption(
     ours = FlowFilter(either=PeerFilter(pods=(f"{namespace}/*",)), verdicts=(FlowVerdict.FORWARDED,), is_reply=False)
     async with observe(session.bus, ObserveFlows((ours,), names)) as backlog:
         await session.bus.flush()
-        yield EncryptionCheck(session, await _ask_agents(session, names), backlog)
+        yield EncryptionCheck(session, await _query_agents(session, names), backlog)
 
 
 async def _must_encrypt(session: Session, nodes: Sequence[Node]) -> bool:
@@ -93,21 +93,21 @@ async def _must_encrypt(session: Session, nodes: Sequence[Node]) -> bool:
     if status is None or (status.plan.is_settled and status.plan.step.phase is Phase.OFF):
         return False
     if not status.plan.is_settled:
-        note("encryption is not tested, because an encryption change is in progress; see 'cilia encrypt status'")
+        inform("encryption is not tested, because an encryption change is in progress; see 'cilia encrypt status'")
     elif len(nodes) < 2:
-        note("encryption is not tested, because that needs two nodes")
+        inform("encryption is not tested, because that needs two nodes")
     return status.plan.is_settled and len(nodes) > 1
 
 
-async def _ask_agents(session: Session, nodes: Sequence[NodeName]) -> Statuses:
-    return await session.ask_nodes(nodes, AGENT_STATUS, Empty(), READ_SECONDS)
+async def _query_agents(session: Session, nodes: Sequence[NodeName]) -> Statuses:
+    return await session.call_nodes(nodes, AGENT_STATUS, Empty(), READ_SECONDS)
 
 
-def _crosses_nodes(way: Way) -> bool:
+def _crosses_nodes(way: ProbePath) -> bool:
     return bool(way.source.pod and way.destination.pod) and way.source.node != way.destination.node and not way.via
 
 
-def _judge_counters(node: NodeName, before: AgentStatus | Failure, after: AgentStatus | Failure, paths: int) -> str:
+def _check_counters(node: NodeName, before: AgentStatus | Failure, after: AgentStatus | Failure, paths: int) -> str:
     """Return the problem with a node's counters, if any. Each path needs a packet each way."""
     if isinstance(before, Failure) or isinstance(after, Failure):
         return f"failed to read the WireGuard counters of {node}: {before if isinstance(before, Failure) else after}"

@@ -5,7 +5,7 @@ from collections.abc import Collection, Sequence
 from typing import Final
 
 from cilia.client.session import Session
-from cilia.commands.connectivity.ways import WEB, Exposure, Party, Role
+from cilia.commands.connectivity.paths import WEB_PORT, Peer, ProbeService, Role
 from cilia.commands.policy.changes import await_realised
 from cilia.commands.policy.files import join_documents
 from cilia.contracts.loadbalancer import LOADBALANCER_APPLY, LOADBALANCER_DELETE, ApplyServices, DeleteServices
@@ -18,7 +18,7 @@ NODE_LABEL: Final = "test-node"
 WAIT_SECONDS: Final = 15.0
 
 
-async def create_services(session: Session, namespace: str, pods: Sequence[Party]) -> list[Exposure]:
+async def create_services(session: Session, namespace: str, pods: Sequence[Peer]) -> list[ProbeService]:
     """Give each server a NodePort Service of its own, and wait until the nodes have them.
 
     A node that does not have them in time is no error here: its connections fail in the test.
@@ -27,7 +27,7 @@ async def create_services(session: Session, namespace: str, pods: Sequence[Party
         Refused, Unavailable: The loadbalancer service refused them, or does not respond.
     """
     servers = {f"server-{number}": pod for number, pod in enumerate(pods) if pod.role is Role.SERVER}
-    text = join_documents(_manifest(name, server) for name, server in servers.items())
+    text = join_documents(_build_manifest(name, server) for name, server in servers.items())
     request = ApplyServices(text, "the connectivity test", namespace, author=session.person)
     changed = await session.change(LOADBALANCER_APPLY, request)
     await await_realised(session, changed.revision, WAIT_SECONDS, owner="loadbalancer")
@@ -37,7 +37,7 @@ async def create_services(session: Session, namespace: str, pods: Sequence[Party
             "loadbalancer", f"the test's Services were not published to the nodes within {WAIT_SECONDS:g} s"
         )
     found = ((server, rows[f"{namespace}/{name}"]) for name, server in servers.items())
-    return [Exposure(server, row.cluster_ips, row.ports[0].node_port) for server, row in found]
+    return [ProbeService(server, row.cluster_ips, row.ports[0].node_port) for server, row in found]
 
 
 async def delete_services(session: Session, names: Collection[str]) -> None:
@@ -51,11 +51,11 @@ async def delete_services(session: Session, names: Collection[str]) -> None:
         await session.change(LOADBALANCER_DELETE, request)
 
 
-def _manifest(name: str, server: Party) -> str:
+def _build_manifest(name: str, server: Peer) -> str:
     spec = {
         "type": "NodePort",
         "ipFamilyPolicy": "PreferDualStack",
         "selector": {"role": Role.SERVER, NODE_LABEL: server.node},
-        "ports": [{"port": WEB[1]}],
+        "ports": [{"port": WEB_PORT[1]}],
     }
     return json.dumps({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec})

@@ -9,9 +9,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from cilia.commands.connectivity.ways import WEB, Role, Way
+from cilia.commands.connectivity.paths import WEB_PORT, ProbePath, Role
 
-_FIRST: Final = """
+_FIRST_POLICY: Final = """
 apiVersion: cilium.io/v2
 kind: CiliumNetworkPolicy
 metadata: {name: server}
@@ -29,7 +29,7 @@ spec:
   egress:
   - toEndpoints: [{}]
 """
-_CHANGED: Final = """
+_CHANGED_POLICY: Final = """
 apiVersion: cilium.io/v2
 kind: CiliumNetworkPolicy
 metadata: {name: server}
@@ -60,13 +60,13 @@ class Step:
     name: str
     policy: str
     """YAML documents without a namespace; empty for the step without policy."""
-    passes: Callable[[Way], bool]
+    passes: Callable[[ProbePath], bool]
 
 
-def _passes_first(way: Way) -> bool:
+def _first_policy_allows(way: ProbePath) -> bool:
     match way.source.role, way.destination.role:
         case Role.CLIENT, Role.SERVER:
-            return bool(way.via) or (way.protocol, way.port) == WEB
+            return bool(way.via) or (way.protocol, way.port) == WEB_PORT
         case Role.NODE, Role.SERVER:
             return way.source.node == way.destination.node
         case Role.NODE, Role.WORLD:
@@ -75,12 +75,12 @@ def _passes_first(way: Way) -> bool:
             return False
 
 
-def _passes_changed(way: Way) -> bool:
-    return way.source.role is Role.NODE or not _passes_first(way)
+def _changed_policy_allows(way: ProbePath) -> bool:
+    return way.source.role is Role.NODE or not _first_policy_allows(way)
 
 
 STEPS: Final = (
     Step("without policy", "", lambda _: True),
-    Step("under policy", _FIRST, _passes_first),
-    Step("after a change of policy", _CHANGED, _passes_changed),
+    Step("under policy", _FIRST_POLICY, _first_policy_allows),
+    Step("after a change of policy", _CHANGED_POLICY, _changed_policy_allows),
 )

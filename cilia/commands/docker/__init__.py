@@ -5,8 +5,8 @@ import socket
 from pathlib import Path
 
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, command, noun
-from cilia.commands.output import disable_slow_notes
+from cilia.commands.arguments import Parsers, add_group, command
+from cilia.commands.output import disable_slow_hints
 from cilia.commands.session import from_environment, with_session
 from cilia.contracts.ids import NodeName
 from cilia.contracts.names import LABEL_IN_WORDS, is_label
@@ -16,11 +16,11 @@ from cilia.localcluster.discovery import require_root
 from cilia.net.identify import identify
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
     summary = "serve the Docker network driver 'cilia' and the containers' published ports"
     example = "  cilia --nats nats://10.0.0.1:4222 docker serve --nodes node1\n"
-    parser = command(noun(nouns, "docker"), "serve", run, summary, example)
+    parser = command(add_group(nouns, "docker"), "serve", run, summary, example)
     parser.add_argument(
         "--nodes",
         type=_parse_nodes,
@@ -69,5 +69,5 @@ def run(arguments: argparse.Namespace) -> int:
 async def _serve(arguments: argparse.Namespace, session: Session) -> None:
     from cilia.docker.server import serve  # needs the full package
 
-    disable_slow_notes()
+    disable_slow_hints()
     await serve(session, arguments.nodes, arguments.socket, unfiltered_ports=arguments.unfiltered_ports)

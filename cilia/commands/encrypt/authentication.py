@@ -6,15 +6,15 @@ Without encryption, rules that require authentication allow no traffic between n
 from collections.abc import Sequence
 from typing import Final
 
-from cilia.client.formatting import name_some
+from cilia.client.formatting import join_few
 from cilia.client.session import Session
 from cilia.commands.output import warn
-from cilia.commands.session import if_known
+from cilia.commands.session import try_lookup
 from cilia.contracts.tables import POLICIES, PolicyObject, policy_name
 from cilia.errors import Failure, Unavailable
 from cilia.policy.stored.recovery import load_policy
 
-_EFFECT: Final = "without encryption, their rules with authentication allow no traffic between nodes"
+_DISABLE_WARNING: Final = "without encryption, their rules with authentication allow no traffic between nodes"
 _MAX_NAMES: Final = 20
 
 
@@ -25,7 +25,7 @@ class AuthenticationRequired(Failure):
         more = f" and {len(names) - _MAX_NAMES:,} more" if len(names) > _MAX_NAMES else ""
         super().__init__(
             f"encryption stays on, because policies require authentication: {', '.join(names[:_MAX_NAMES])}{more}; "
-            f"{_EFFECT}. Change these policies, or use --force"
+            f"{_DISABLE_WARNING}. Change these policies, or use --force"
         )
 
 
@@ -37,14 +37,14 @@ async def check_policies(session: Session, *, force: bool) -> None:
     """
     reading = session.read(POLICIES)
     try:
-        rows = (await if_known("the policies", reading) or {}) if force else await reading
+        rows = (await try_lookup("the policies", reading) or {}) if force else await reading
     except Unavailable as error:
         reason = f"failed to check whether policies require authentication ({error.reason}); --force skips the check"
         raise Unavailable(error.who, reason) from error
     if names := sorted(policy_name(key) for key, row in rows.items() if _requires_authentication(row)):
         if not force:
             raise AuthenticationRequired(names)
-        warn(f"policies require authentication: {name_some(names)}; {_EFFECT}")
+        warn(f"policies require authentication: {join_few(names)}; {_DISABLE_WARNING}")
 
 
 def _requires_authentication(row: PolicyObject) -> bool:

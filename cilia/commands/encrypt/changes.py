@@ -3,17 +3,17 @@
 import argparse
 
 from cilia.client.encryption import describe_plan
-from cilia.client.formatting import name_some
+from cilia.client.formatting import join_few
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_output, add_seconds, command
-from cilia.commands.encrypt.leader import fetch_status, wait_for
+from cilia.commands.arguments import Parsers, add_output, add_seconds, command
+from cilia.commands.encrypt.leader import fetch_status, wait_for_plan
 from cilia.commands.output import say, warn
 from cilia.commands.session import with_session
 from cilia.contracts.encryption import IPAM_ENCRYPTION_CHANGE, ChangeEncryption, Phase, Plan
 from cilia.errors import Refused
 
 
-def add_verbs(verbs: Nouns) -> None:
+def add_verbs(verbs: Parsers) -> None:
     """Add the subcommands."""
     examples = "  cilia encrypt enable\n  cilia encrypt enable --nodes --timeout 20m\n"
     enabling = command(verbs, "enable", with_session(enable), "encrypt pod traffic between nodes", examples)
@@ -30,7 +30,7 @@ def add_verbs(verbs: Nouns) -> None:
     summary = "replace the keys of all nodes"
     rotating = command(verbs, "rotate", with_session(rotate), summary, "  cilia encrypt rotate\n")
     summary = "continue an encryption change without waiting for some nodes; they lose connectivity until they apply it"
-    skipping = command(verbs, "skip", with_session(skip), summary, "  cilia encrypt skip node3\n")
+    skipping = command(verbs, "skip", with_session(skip_stragglers), summary, "  cilia encrypt skip node3\n")
     skipping.add_argument("names", nargs="+", metavar="NAME", help="node to skip, or a remote cluster as CLUSTER/")
     for parser in (enabling, disabling, rotating, skipping):
         parser.add_argument(
@@ -56,7 +56,7 @@ async def enable(arguments: argparse.Namespace, session: Session) -> None:
     )
     if before is Phase.NODES_STRICT and not arguments.nodes:
         warn("this turns node-to-node encryption off; 'cilia encrypt enable --nodes' turns it on again")
-    await _finish(arguments, session, plan)
+    await _print_result(arguments, session, plan)
 
 
 async def disable(arguments: argparse.Namespace, session: Session) -> None:
@@ -66,24 +66,24 @@ async def disable(arguments: argparse.Namespace, session: Session) -> None:
     if await _current_target(session) is not Phase.OFF:
         await check_policies(session, force=arguments.force)
     plan = await session.call(IPAM_ENCRYPTION_CHANGE, ChangeEncryption(Phase.OFF))
-    await _finish(arguments, session, plan)
+    await _print_result(arguments, session, plan)
 
 
 async def rotate(arguments: argparse.Namespace, session: Session) -> None:
     """Replace all keys."""
     await _current_target(session)
     plan = await session.call(IPAM_ENCRYPTION_CHANGE, ChangeEncryption(rotate=True))
-    await _finish(arguments, session, plan, "keys rotated; ")
+    await _print_result(arguments, session, plan, "keys rotated; ")
 
 
-async def skip(arguments: argparse.Namespace, session: Session) -> None:
+async def skip_stragglers(arguments: argparse.Namespace, session: Session) -> None:
     """Stop waiting for some nodes or remote clusters."""
     await _current_target(session)
     plan = await session.call(IPAM_ENCRYPTION_CHANGE, ChangeEncryption(skip=tuple(arguments.names)))
     warn(
-        f"skipping {name_some(arguments.names)}: skipped nodes lose connectivity until they apply the encryption change"
+        f"skipping {join_few(arguments.names)}: skipped nodes lose connectivity until they apply the encryption change"
     )
-    await _finish(arguments, session, plan)
+    await _print_result(arguments, session, plan)
 
 
 async def _current_target(session: Session) -> Phase | None:
@@ -94,9 +94,9 @@ async def _current_target(session: Session) -> Phase | None:
         return None
 
 
-async def _finish(arguments: argparse.Namespace, session: Session, plan: Plan, outcome: str = "") -> None:
+async def _print_result(arguments: argparse.Namespace, session: Session, plan: Plan, outcome: str = "") -> None:
     if arguments.wait and not plan.is_settled:
-        status = await wait_for(session, plan.target, arguments.timeout)
+        status = await wait_for_plan(session, plan.target, arguments.timeout)
         plan = status.plan
         for text in status.warnings:
             warn(text)

@@ -6,9 +6,9 @@ The status comes from the leader of the ipam component, which coordinates these 
 import asyncio
 from typing import Final
 
-from cilia.client.encryption import describe_plan, name_stragglers, poll_status
+from cilia.client.encryption import describe_plan, list_stragglers, poll_status
 from cilia.client.session import Session
-from cilia.commands.output import disable_slow_notes, note, note_if_slow
+from cilia.commands.output import disable_slow_hints, hint_if_slow, inform
 from cilia.contracts.encryption import EncryptionStatus, Phase, Plan, Step
 from cilia.contracts.messages import Empty
 from cilia.contracts.replicas import REPLICA_STATUS
@@ -30,7 +30,7 @@ class OldIpam(Failure):
         )
 
 
-class Superseded(Failure):
+class PlanSuperseded(Failure):
     """The plan got a different target during the wait."""
 
     def __init__(self, plan: Plan) -> None:
@@ -40,7 +40,7 @@ class Superseded(Failure):
         )
 
 
-class Unfinished(Failure):
+class ChangeTimedOut(Failure):
     """The change did not finish within the timeout."""
 
     exit_code = 3
@@ -52,7 +52,7 @@ class Unfinished(Failure):
         ]
         if status.stragglers:
             lines += (
-                f"Waiting for {name_stragglers(status)}.",
+                f"Waiting for {list_stragglers(status)}.",
                 "Fix the cause, remove a lost node with 'cilia node delete NAME', or run 'cilia encrypt skip NAME'. "
                 "A skipped node loses connectivity until it catches up.",
             )
@@ -68,13 +68,13 @@ async def fetch_status(session: Session) -> EncryptionStatus:
     """
     clock = asyncio.get_running_loop().time
     deadline = clock() + ELECTION_SECONDS
-    with note_if_slow("waiting for the ipam component's leader"):
+    with hint_if_slow("waiting for the ipam component's leader"):
         while isinstance(answer := await poll_status(session), Failure):
             if clock() >= deadline:
                 break
             await asyncio.sleep(POLL_SECONDS)
     if isinstance(answer, NoResponders):
-        replicas = await session.ask_replicas(REPLICA_STATUS.of("ipam"), Empty())
+        replicas = await session.call_replicas(REPLICA_STATUS.of("ipam"), Empty())
         if not any(each.leading for each in replicas):
             raise Unavailable("ipam", "the component has no leader; see 'cilia status'")
         if isinstance(answer := await poll_status(session), NoResponders):  # the election may just have ended
@@ -84,14 +84,14 @@ async def fetch_status(session: Session) -> EncryptionStatus:
     return answer
 
 
-async def wait_for(session: Session, target: Step, seconds: float) -> EncryptionStatus:
+async def wait_for_plan(session: Session, target: Step, seconds: float) -> EncryptionStatus:
     """Print the plan's steps until the nodes have acknowledged ``target``.
 
     Raises:
         Unfinished, Unavailable: The time is up.
         Superseded: The plan has a different target.
     """
-    disable_slow_notes()
+    disable_slow_hints()
     clock = asyncio.get_running_loop().time
     started = reported = clock()
     shown_step = shown_stragglers = ""
@@ -99,29 +99,29 @@ async def wait_for(session: Session, target: Step, seconds: float) -> Encryption
         answer = await poll_status(session)
         if isinstance(answer, Failure):
             step, stragglers = "waiting for the ipam component's leader", ""
-        elif not _includes(answer.plan.target, target):
-            raise Superseded(answer.plan)
+        elif not _is_target_reached(answer.plan.target, target):
+            raise PlanSuperseded(answer.plan)
         elif answer.plan.is_settled:
             return answer
         elif shown_step and answer.plan.step == answer.plan.previous and not answer.stragglers:
             step, stragglers = shown_step, ""  # the next step is about to begin
         else:
-            step, stragglers = describe_plan(answer.plan), name_stragglers(answer)
+            step, stragglers = describe_plan(answer.plan), list_stragglers(answer)
         if step != shown_step:
-            note(step)
+            inform(step)
             shown_step, shown_stragglers, reported = step, "", clock()
         elif stragglers not in ("", shown_stragglers) and clock() - reported >= REPORT_SECONDS:
-            note(f"  waiting for {stragglers}")
+            inform(f"  waiting for {stragglers}")
             shown_stragglers, reported = stragglers, clock()
         if clock() - started >= seconds:
             if isinstance(answer, Failure):
                 raise Unavailable(
                     "ipam", "no leader responds; the encryption change is stored, and the next leader continues it"
                 )
-            raise Unfinished(answer, seconds)
+            raise ChangeTimedOut(answer, seconds)
         await asyncio.sleep(POLL_SECONDS)
 
 
-def _includes(actual: Step, wanted: Step) -> bool:
+def _is_target_reached(actual: Step, wanted: Step) -> bool:
     """Return True if ``actual`` is the wanted target, possibly after further rotations."""
     return actual.phase is wanted.phase and (wanted.phase is Phase.OFF or actual.key_step >= wanted.key_step)

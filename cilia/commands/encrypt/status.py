@@ -7,12 +7,12 @@ from typing import Final
 
 from msgspec.structs import asdict
 
-from cilia.client.encryption import ANSWER_SECONDS, describe_plan, name_step
-from cilia.client.formatting import format_age, format_volume, name_some
+from cilia.client.encryption import REPLY_SECONDS, describe_plan, format_step
+from cilia.client.formatting import format_age, format_volume, join_few
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_output, command
+from cilia.commands.arguments import Parsers, add_output, command
 from cilia.commands.encrypt.leader import fetch_status
-from cilia.commands.output import Output, note, say, warn
+from cilia.commands.output import Output, inform, say, warn
 from cilia.commands.session import with_session
 from cilia.contracts.agent import AGENT_STATUS
 from cilia.contracts.encryption import EncryptionStatus, NodeEncryption, Phase
@@ -42,7 +42,7 @@ class EncryptionReport(EncryptionStatus, frozen=True, kw_only=True):
     agents: tuple[NodeEncryptionView, ...]
 
 
-def add_verbs(verbs: Nouns) -> None:
+def add_verbs(verbs: Parsers) -> None:
     """Add the subcommand."""
     summary = "show the state of encryption, and each node's public key and counters"
     examples = "  cilia encrypt status\n  cilia encrypt status node1 -o yaml\n"
@@ -59,7 +59,7 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
             raise Unknown("node", name, known)
     late = {each.name for each in status.stragglers}
     names = sorted(set(arguments.names or known), key=lambda name: (name not in late, name))
-    agents = await _ask_agents(session, names[:MAX_ROWS] if output.form == "table" else names)
+    agents = await _query_agents(session, names[:MAX_ROWS] if output.form == "table" else names)
     summary = describe_plan(status.plan)
     report = EncryptionReport(**asdict(status), summary=summary, settled=status.plan.is_settled, agents=agents)
     if output.is_data:
@@ -70,7 +70,7 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
         say()
         output.table(_COLUMNS, [row for each in agents for row in _rows(each)], empty="no nodes", extra=_COLUMNS[-3:])
         if len(agents) < len(names):
-            note(f"showing {len(agents)} of {len(names):,} nodes; name a node, or use -o wide to show all")
+            inform(f"showing {len(agents)} of {len(names):,} nodes; name a node, or use -o wide to show all")
     for agent in agents:
         if (problem := agent.error or agent.waiting) and agent.node not in late:
             warn(f"{agent.node}: {problem}")
@@ -78,9 +78,9 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
         warn(text)
 
 
-async def _ask_agents(session: Session, names: Sequence[NodeName]) -> tuple[NodeEncryptionView, ...]:
+async def _query_agents(session: Session, names: Sequence[NodeName]) -> tuple[NodeEncryptionView, ...]:
     views = list[NodeEncryptionView]()
-    for node, answer in (await session.ask_nodes(names, AGENT_STATUS, Empty(), ANSWER_SECONDS)).items():
+    for node, answer in (await session.call_nodes(names, AGENT_STATUS, Empty(), REPLY_SECONDS)).items():
         if isinstance(answer, Failure):
             views.append(NodeEncryptionView(node=node, error=str(answer)))
         else:
@@ -93,14 +93,14 @@ def _print_plan(output: Output, report: EncryptionReport) -> None:
     say(f"Encryption: {report.summary}")
     if not report.settled:
         age = f" for {format_age(now - plan.changed_ns / 1e9)}" if plan.changed_ns else ""
-        say(f"Step:       {name_step(plan.step)}{age}; the target is {name_step(plan.target)}")
+        say(f"Step:       {format_step(plan.step)}{age}; the target is {format_step(plan.target)}")
     if plan.step.phase is not Phase.OFF:
         say(f"Key age:    {format_age(now - plan.keys_ns / 1e9) if plan.keys_ns else 'unknown'}")
         say(f"UDP ports:  {plan.port}, {plan.port + 1}")
     if plan.step.phase.includes(Phase.NODES_READY) and plan.exempt_ports:
         say(f"Exempt:     TCP {', '.join(map(str, plan.exempt_ports))} between nodes")
     if plan.skipped:
-        say(f"Skipped:    {name_some(plan.skipped)}")
+        say(f"Skipped:    {join_few(plan.skipped)}")
     if shown := report.stragglers[: None if output.form == "wide" else MAX_ROWS]:
         say()
         output.table(("waiting for", "reason"), [(each.name, each.reason) for each in shown], empty="")
@@ -110,7 +110,7 @@ def _print_plan(output: Output, report: EncryptionReport) -> None:
 
 def _rows(agent: NodeEncryptionView) -> Iterator[tuple[object, ...]]:
     """Yield a row for each device. A node has two devices during a rotation."""
-    start = (agent.node, "unknown" if agent.error else name_step(agent.step), agent.implementation or "-")
+    start = (agent.node, "unknown" if agent.error else format_step(agent.step), agent.implementation or "-")
     if not agent.devices:
         yield *start, *["-"] * (len(_COLUMNS) - len(start))
     for each in agent.devices:

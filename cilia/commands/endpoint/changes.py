@@ -7,7 +7,7 @@ from typing import Final
 
 from cilia.client.session import Session
 from cilia.commands.arguments import (
-    Nouns,
+    Parsers,
     add_names,
     add_namespace,
     add_node,
@@ -19,22 +19,22 @@ from cilia.commands.arguments import (
     parse_pair,
     qualify,
 )
-from cilia.commands.endpoint.views import NAME, print_endpoint, select_endpoints
-from cilia.commands.output import note
+from cilia.commands.endpoint.views import NAME_HELP, print_endpoint, select_endpoints
+from cilia.commands.output import inform
 from cilia.commands.session import with_session
 from cilia.contracts import agent
 from cilia.contracts.agent import AuditEndpoint, CreateEndpoint, EndpointReference, LabelEndpoint, LocalEndpoint
 from cilia.contracts.tables import Endpoint
-from cilia.docker.containers import CLUSTER, NODE, join_containers
+from cilia.docker.containers import CLUSTER, NODE_LABEL, join_containers
 from cilia.docker.engine import find_container
 from cilia.errors import BadInput, Failure
 
 JOIN_CONNECT_SECONDS: Final = 86_400.0
 """Time for which ``join`` waits for NATS. It runs as a daemon, which may start before NATS."""
-_LABEL: Final = re.compile(r"[\w./-]+=[\w.-]*", re.ASCII)
+_LABEL_RE: Final = re.compile(r"[\w./-]+=[\w.-]*", re.ASCII)
 
 
-class LivesElsewhere(Failure):
+class ExistsOnOtherNode(Failure):
     """An endpoint with this name already exists on another node."""
 
     def __init__(self, other: Endpoint) -> None:
@@ -46,7 +46,7 @@ def parse_labels(text: str) -> list[tuple[str, str]]:
     """Parse ``key=value,...``. Only characters that a policy selector can match are allowed."""
     pairs = [parse_pair(each) for each in text.split(",")]
     for each in text.split(","):
-        if not _LABEL.fullmatch(each):
+        if not _LABEL_RE.fullmatch(each):
             raise argparse.ArgumentTypeError(
                 f"{each!r} is not a valid label: use letters, digits, '-', '_', '.', and in keys also '/'"
             )
@@ -58,10 +58,10 @@ def parse_patch(text: str) -> list[tuple[str, str | None]]:
     return [(each[:-1], None) if re.fullmatch(r"[^=]+-", each) else parse_labels(each)[0] for each in text.split(",")]
 
 
-def add_verbs(verbs: Nouns) -> None:
+def add_verbs(verbs: Parsers) -> None:
     """Add the subcommands."""
     _add_create(verbs)
-    summary = f"connect all running and future containers that have the label {NODE}"
+    summary = f"connect all running and future containers that have the label {NODE_LABEL}"
     join = command(verbs, "join", with_session(_join), summary, "  cilia endpoint join\n")
     join.add_argument(
         "--only-named", action="store_true", help=f"connect only containers whose label {CLUSTER} names this cluster"
@@ -82,7 +82,7 @@ def add_verbs(verbs: Nouns) -> None:
         "  cilia endpoint audit shop/web on\n  cilia monitor --audited\n",
     )
     for parser in (relabel, audit):
-        parser.add_argument("name", metavar="NAME", help=NAME)
+        parser.add_argument("name", metavar="NAME", help=NAME_HELP)
         add_namespace(parser)
         add_output(parser, LocalEndpoint, "name")
     relabel.add_argument(
@@ -101,13 +101,13 @@ def add_verbs(verbs: Nouns) -> None:
     audit.add_argument("state", choices=("on", "off"), help="turn audit mode on or off")
     examples = "  cilia endpoint delete shop/web\n  cilia delete ep -n shop -l app=web\n"
     delete = command(verbs, "delete", with_session(delete_endpoints), "disconnect endpoints", examples)
-    add_names(delete, NAME)
+    add_names(delete, NAME_HELP)
     add_namespace(delete)
     add_selector(delete)
     delete.set_defaults(node=None)
 
 
-def _add_create(verbs: Nouns) -> None:
+def _add_create(verbs: Parsers) -> None:
     create = command(
         verbs,
         "create",
@@ -150,12 +150,12 @@ async def create_endpoint(arguments: argparse.Namespace, session: Session) -> No
         netns = arguments.netns or f"/proc/{arguments.pid}/ns/net"
     for other in await session.endpoints(namespace=namespace, prefix=name):
         if (other.namespace, other.name) == (namespace, name) and other.node != arguments.node:
-            raise LivesElsewhere(other)
+            raise ExistsOnOtherNode(other)
     labels = (dict(arguments.label), dict(arguments.namespace_label))
     request = CreateEndpoint(
         namespace, name, netns, *labels, addresses=tuple(arguments.addresses), owner=arguments.owner
     )
-    created = await session.ask_named_node(arguments.node, agent.AGENT_ENDPOINT_CREATE, request)
+    created = await session.call_named_node(arguments.node, agent.AGENT_ENDPOINT_CREATE, request)
     print_endpoint(arguments.output, created)
 
 
@@ -166,14 +166,14 @@ async def relabel_endpoint(arguments: argparse.Namespace, session: Session) -> N
         raise BadInput("endpoint relabel", "specify key=value to set a label, or key- to remove one")
     node, reference = await session.find_endpoint(qualify(arguments, arguments.name))
     request = LabelEndpoint(reference, labels, dict(arguments.namespace_label), arguments.replace)
-    print_endpoint(arguments.output, await session.ask_node(node, agent.AGENT_ENDPOINT_LABEL, request))
+    print_endpoint(arguments.output, await session.call_node(node, agent.AGENT_ENDPOINT_LABEL, request))
 
 
 async def audit_endpoint(arguments: argparse.Namespace, session: Session) -> None:
     """Turn an endpoint's audit mode on or off."""
     node, reference = await session.find_endpoint(qualify(arguments, arguments.name))
     request = AuditEndpoint(reference, arguments.state == "on")
-    print_endpoint(arguments.output, await session.ask_node(node, agent.AGENT_ENDPOINT_AUDIT, request))
+    print_endpoint(arguments.output, await session.call_node(node, agent.AGENT_ENDPOINT_AUDIT, request))
 
 
 async def delete_endpoints(arguments: argparse.Namespace, session: Session) -> None:
@@ -186,8 +186,8 @@ async def delete_endpoints(arguments: argparse.Namespace, session: Session) -> N
     if not found:
         raise BadInput("endpoint delete", f"no endpoint was named, or matched by -l in namespace {arguments.namespace}")
     for each in found:
-        await session.ask_node(each.node, agent.AGENT_ENDPOINT_DELETE, EndpointReference(id=each.id))
-        note(f"endpoint {each.namespace}/{each.name} deleted")
+        await session.call_node(each.node, agent.AGENT_ENDPOINT_DELETE, EndpointReference(id=each.id))
+        inform(f"endpoint {each.namespace}/{each.name} deleted")
 
 
 async def _join(arguments: argparse.Namespace, session: Session) -> None:

@@ -11,12 +11,12 @@ from typing import Final
 
 from msgspec.structs import asdict
 
-from cilia.client.formatting import name_some
-from cilia.client.session import GLANCE_SECONDS, Session
-from cilia.commands.arguments import Nouns, add_names, add_output, add_scope, add_selector, command, qualify
+from cilia.client.formatting import join_few
+from cilia.client.session import LOOKUP_SECONDS, Session
+from cilia.commands.arguments import Parsers, add_names, add_output, add_scope, add_selector, command, qualify
 from cilia.commands.clusters import Clusters, add_clusters
 from cilia.commands.output import Output, say, warn
-from cilia.commands.session import if_known, with_session
+from cilia.commands.session import try_lookup, with_session
 from cilia.contracts.agent import AGENT_ENDPOINT_GET, AGENT_ENDPOINT_LIST, EndpointState, LocalEndpoint, LocalEndpoints
 from cilia.contracts.ids import Identity
 from cilia.contracts.inspection import POLICY_ISOLATION, FindIsolation, Isolations
@@ -27,10 +27,10 @@ from cilia.contracts.tables import IDENTITIES, Endpoint
 from cilia.errors import Failure
 
 UNKNOWN: Final = "unknown"
-REMOTE: Final = "remote"
+REMOTE_STATE: Final = "remote"
 """State of a remote cluster's pod."""
-NAME: Final = "namespace/name, a name in the -n namespace, or node/id"
-AT_ONCE: Final = 1000
+NAME_HELP: Final = "namespace/name, a name in the -n namespace, or node/id"
+BATCH_SIZE: Final = 1000
 """Maximum number of identities in one request."""
 
 
@@ -47,16 +47,16 @@ class EndpointView(Endpoint, frozen=True):
     """
 
 
-def add_verbs(verbs: Nouns) -> None:
+def add_verbs(verbs: Parsers) -> None:
     """Add the subcommands."""
     examples = "  cilia endpoint list -n shop -l app=web\n  cilia get ep -o jsonpath='{.items[*].ipv4}'\n"
     listing = command(
-        verbs, "list", with_session(show), "list endpoints with their labels and policy enforcement", examples
+        verbs, "list", with_session(show_endpoints), "list endpoints with their labels and policy enforcement", examples
     )
     summary = "show the details of one endpoint, or list several"
-    get = command(verbs, "get", with_session(show_one), summary, "  cilia endpoint get shop/web\n")
+    get = command(verbs, "get", with_session(show_endpoint), summary, "  cilia endpoint get shop/web\n")
     for parser, result in ((listing, list[EndpointView]), (get, LocalEndpoint | list[EndpointView])):
-        add_names(parser, NAME)
+        add_names(parser, NAME_HELP)
         parser.add_argument("--node", metavar="NAME", help="only endpoints on this node")
         add_scope(parser)
         add_selector(parser)
@@ -64,7 +64,7 @@ def add_verbs(verbs: Nouns) -> None:
         add_output(parser, result, "name")
 
 
-async def show(arguments: argparse.Namespace, session: Session) -> None:
+async def show_endpoints(arguments: argparse.Namespace, session: Session) -> None:
     """Print the table of endpoints."""
     views = await select_endpoints(arguments, session, arguments.clusters)
     if arguments.output.is_data:
@@ -74,17 +74,17 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
     extra = ["identity", "ipv6" if any(each.ipv4 for each in views) else "ipv4", "id"]
     if all(each.state == EndpointState.READY for each in views):
         extra.append("state")
-    arguments.output.table(columns, [*map(_row, views)], empty="no endpoints", extra=extra)
+    arguments.output.table(columns, [*map(_format_row, views)], empty="no endpoints", extra=extra)
 
 
-def _row(view: EndpointView) -> tuple[object, ...]:
+def _format_row(view: EndpointView) -> tuple[object, ...]:
     audit = UNKNOWN if view.audit is None else "on" if view.audit else "off"
     where = (view.ipv4 or "-", view.ipv6 or "-", view.identity, view.node, view.id)
-    labels = _pairs(split_workload(view.labels)[0])
+    labels = _format_labels(split_workload(view.labels)[0])
     return endpoint_name(view), *where, view.state, view.enforcement, audit, labels
 
 
-def _pairs(labels: dict[str, str]) -> str:
+def _format_labels(labels: dict[str, str]) -> str:
     return ",".join(map("=".join, labels.items())) or "-"
 
 
@@ -108,11 +108,11 @@ async def select_endpoints(
         await session.require_nodes([arguments.node])
     ours = [row for row in rows if not cluster_of(row.node)]
     answers, isolations = await asyncio.gather(
-        session.ask_nodes({row.node for row in ours}, AGENT_ENDPOINT_LIST, Empty(), GLANCE_SECONDS),
-        if_known("enforcement", _find_isolations(session, [*{row.identity for row in ours}])),
+        session.call_nodes({row.node for row in ours}, AGENT_ENDPOINT_LIST, Empty(), LOOKUP_SECONDS),
+        try_lookup("enforcement", _find_isolations(session, [*{row.identity for row in ours}])),
     )
     if silent := sorted(node for node, answer in answers.items() if isinstance(answer, Failure)):
-        warn(f"no response from {name_some(silent)}")
+        warn(f"no response from {join_few(silent)}")
     local = {
         (node, each.id): each
         for node, some in answers.items()
@@ -121,25 +121,25 @@ async def select_endpoints(
     }
     identities = await session.read(IDENTITIES) if any((row.node, row.id) not in local for row in rows) else {}
     labels = {identity: row.labels for identity, row in identities.items()}
-    views = (_view(row, local.get((row.node, row.id)), labels.get(row.identity, ()), isolations) for row in rows)
+    views = (_build_view(row, local.get((row.node, row.id)), labels.get(row.identity, ()), isolations) for row in rows)
     return [view for view in views if arguments.selector.selects(view.labels)]
 
 
 async def _find_isolations(session: Session, identities: Sequence[Identity]) -> Isolations:
     found = Isolations({}, {})
-    for first in range(0, len(identities), AT_ONCE):
-        request = FindIsolation(tuple(identities[first : first + AT_ONCE]))
+    for first in range(0, len(identities), BATCH_SIZE):
+        request = FindIsolation(tuple(identities[first : first + BATCH_SIZE]))
         some = await session.call(POLICY_ISOLATION, request)
         found.ingress.update(some.ingress)
         found.egress.update(some.egress)
     return found
 
 
-def _view(
+def _build_view(
     row: Endpoint, local: LocalEndpoint | None, labels: tuple[str, ...], policy: Isolations | None
 ) -> EndpointView:
     if cluster_of(row.node):
-        return EndpointView(**asdict(row), state=REMOTE, labels=labels)
+        return EndpointView(**asdict(row), state=REMOTE_STATE, labels=labels)
     sides = {"ingress": policy.ingress, "egress": policy.egress} if policy else {}
     isolated = {side: subjects[row.identity] for side, subjects in sides.items() if row.identity in subjects}
     is_audited = bool(local and local.audit) or any(each.audited for each in isolated.values())
@@ -153,15 +153,15 @@ def _view(
     )
 
 
-async def show_one(arguments: argparse.Namespace, session: Session) -> None:
+async def show_endpoint(arguments: argparse.Namespace, session: Session) -> None:
     """Print one local endpoint as its agent reports it. Print a table for several or remote
     ones.
     """
     if len(arguments.names) != 1 or arguments.output.form == "wide" or arguments.names[0].count("/") > 1:
-        await show(arguments, session)
+        await show_endpoints(arguments, session)
         return
     node, reference = await session.find_endpoint(qualify(arguments, arguments.names[0]))
-    print_endpoint(arguments.output, await session.ask_node(node, AGENT_ENDPOINT_GET, reference))
+    print_endpoint(arguments.output, await session.call_node(node, AGENT_ENDPOINT_GET, reference))
 
 
 def print_endpoint(output: Output, endpoint: LocalEndpoint) -> None:
@@ -172,8 +172,8 @@ def print_endpoint(output: Output, endpoint: LocalEndpoint) -> None:
         "endpoint": f"{name} ({endpoint.node}/{endpoint.id})",
         "state": endpoint.state + (", in audit mode" if endpoint.audit else ""),
         "identity": endpoint.identity,
-        "labels": _pairs(own),
-        "namespace labels": of_namespace and _pairs(of_namespace),
+        "labels": _format_labels(own),
+        "namespace labels": of_namespace and _format_labels(of_namespace),
         "ipv4": endpoint.ipv4 and f"{endpoint.ipv4} via {endpoint.gateway}",
         "ipv6": endpoint.ipv6 and f"{endpoint.ipv6} via {endpoint.gateway_ipv6}",
         "interface": f"{endpoint.interface} ({endpoint.mac}), host side {endpoint.host_interface}",
@@ -189,6 +189,6 @@ def print_endpoint(output: Output, endpoint: LocalEndpoint) -> None:
         say("\n".join(f"{field + ':':18}{value}" for field, value in fields.items() if value))
     if not endpoint.known_everywhere:
         warn(
-            f"{name_some(endpoint.unaware_nodes) or 'some nodes'} may not know the endpoint's identity yet, "
+            f"{join_few(endpoint.unaware_nodes) or 'some nodes'} may not know the endpoint's identity yet, "
             "and may drop its first packets"
         )

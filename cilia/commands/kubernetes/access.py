@@ -9,7 +9,7 @@ from cilia.commands.kubernetes.objects import Secret
 from cilia.commands.kubernetes.programs import ProgramFailed, programs_for
 from cilia.contracts.installation import ADMIN_SECRET, CLUSTER_KEY, URLS_KEY
 from cilia.errors import Unavailable
-from cilia.net.tls import AUTHORITIES, CERTIFICATE, KEY
+from cilia.net.tls import CA_FILE, CERTIFICATE, KEY
 
 
 @contextmanager
@@ -24,6 +24,6 @@ def open_access(cluster: str) -> Iterator[tuple[str, tuple[str, ...], Path]]:
     except ProgramFailed as error:
         raise Unavailable("Cilia in Kubernetes", str(error)) from error
     with TemporaryDirectory(prefix="cilia-") as directory:
-        for name in (AUTHORITIES, CERTIFICATE, KEY):
+        for name in (CA_FILE, CERTIFICATE, KEY):
             Path(directory, name).write_bytes(files[name])
         yield files[CLUSTER_KEY].decode(), tuple(files[URLS_KEY].decode().split(",")), Path(directory)

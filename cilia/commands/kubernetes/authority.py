@@ -14,17 +14,17 @@ from typing import Final
 import msgspec
 
 from cilia.commands.kubernetes.objects import Secret
-from cilia.commands.kubernetes.pods import ALL_COMPONENTS, shared_pods
+from cilia.commands.kubernetes.pods import ALL_COMPONENTS, control_plane_pods
 from cilia.commands.kubernetes.programs import Deadline, ProgramFailed, Programs
-from cilia.commands.output import note, warn
+from cilia.commands.output import inform, warn
 from cilia.contracts.installation import AUTHORITY_SECRET, TRUST_SECRET
 from cilia.errors import BadInput
-from cilia.net.tls import AUTHORITIES
+from cilia.net.tls import CA_FILE
 from cilia.pki.errors import WrongPhase
-from cilia.pki.secret import PENDING, also_trusted, begin_step
+from cilia.pki.secret import PENDING, begin_step, extra_authority
 
 ROLLOUT_SECONDS: Final = 600.0
-_DONE: Final = {
+_DONE_TEXTS: Final = {
     "prepare": "a new authority is trusted; the next step is 'switch'",
     "switch": "the new authority has signed all certificates; the next step is 'retire'",
     "retire": "the old authority is no longer trusted",
@@ -45,24 +45,24 @@ def rotate_authority(programs: Programs, step: str | None) -> None:
             "so only the certificate authority can be rotated",
         )
     secret = programs.get(Secret, "secret", AUTHORITY_SECRET)
-    secret = _replace(programs, secret, begin_step(secret.data, step, datetime.now(UTC)))
-    trusted = secret.data["cluster.crt"] + also_trusted(secret.data, "cluster")
+    secret = _replace_secret(programs, secret, begin_step(secret.data, step, datetime.now(UTC)))
+    trusted = secret.data["cluster.crt"] + extra_authority(secret.data, "cluster")
     components = programs.kubectl("get", "deployments", ALL_COMPONENTS, "--output=name").split()
     try:
         # The issuers are in NATS's pods, and update all other Secrets before they become ready.
-        _roll(programs, ["daemonset/cilia-nats"], trusted)
-        if programs.get(Secret, "secret", TRUST_SECRET).data[AUTHORITIES] != trusted:
+        _restart_pods(programs, ["daemonset/cilia-nats"], trusted)
+        if programs.get(Secret, "secret", TRUST_SECRET).data[CA_FILE] != trusted:
             raise WrongPhase(
                 step,
                 "the certificate issuers in the cilia-nats pods are too old for this step; "
                 "upgrade their image, and run the command again",
             )
         for workloads in (["daemonset/cilia-etcd"], components, ["daemonset/cilia-agent"]):
-            _roll(programs, workloads, trusted)
+            _restart_pods(programs, workloads, trusted)
     except ProgramFailed as error:
         raise WrongPhase(step, f"{error}; run the command again to continue") from error
-    _replace(programs, secret, {key: value for key, value in secret.data.items() if key != PENDING})
-    note(_DONE[step])
+    _replace_secret(programs, secret, {key: value for key, value in secret.data.items() if key != PENDING})
+    inform(_DONE_TEXTS[step])
     if step == "prepare" and _runs_mesh(programs, components):
         warn(
             "before the 'switch' step, run 'cilia mesh rotate CLUSTER --wait' for each remote cluster; "
@@ -72,20 +72,20 @@ def rotate_authority(programs: Programs, step: str | None) -> None:
 
 def _runs_mesh(programs: Programs, deployments: list[str]) -> bool:
     if "deployment.apps/cilia-control-plane" in deployments:
-        return bool(shared_pods(programs, "mesh"))
+        return bool(control_plane_pods(programs, "mesh"))
     return "deployment.apps/cilia-mesh" in deployments
 
 
-def _replace(programs: Programs, secret: Secret, data: Mapping[str, bytes]) -> Secret:
+def _replace_secret(programs: Programs, secret: Secret, data: Mapping[str, bytes]) -> Secret:
     """Write a Secret's data. The API server refuses if the Secret has changed since it was read."""
     body = msgspec.json.encode({"apiVersion": "v1", "kind": "Secret", "metadata": secret.metadata, "data": data})
     written = programs.kubectl("replace", "--filename=-", "--output=json", text=body.decode())
     return msgspec.json.decode(written, type=Secret)
 
 
-def _roll(programs: Programs, workloads: list[str], trusted: bytes) -> None:
+def _restart_pods(programs: Programs, workloads: list[str], trusted: bytes) -> None:
     """Replace the pods that started with other authorities, and wait for their successors."""
-    note(f"restarting {', '.join(each.partition('/')[2] for each in workloads)}")
+    inform(f"restarting {', '.join(each.partition('/')[2] for each in workloads)}")
     annotations = {"cilia.io/authorities": hashlib.sha256(trusted).hexdigest()}
     patch = json.dumps({"spec": {"template": {"metadata": {"annotations": annotations}}}})
     programs.kubectl("patch", *workloads, f"--patch={patch}")

@@ -10,7 +10,7 @@ from cilia.errors import BadInput, Unknown
 T = TypeVar("T")
 
 CONTROL_PLANE: Final = "node-role.kubernetes.io/control-plane"
-MAX_CHOSEN: Final = 3
+MAX_CONTROL_NODES: Final = 3
 TAINT: Final = "node.cilium.io/agent-not-ready"
 CONDITION: Final = "NetworkUnavailable"
 
@@ -30,7 +30,7 @@ class _Metadata(ApiStruct, frozen=True):
     labels: dict[str, str] = {}
 
 
-class _Entry(ApiStruct, frozen=True):
+class _NodeEntry(ApiStruct, frozen=True):
     """A taint, an address or a condition."""
 
     key: str = ""
@@ -39,12 +39,12 @@ class _Entry(ApiStruct, frozen=True):
 
 
 class _NodeSpec(ApiStruct, frozen=True):
-    taints: tuple[_Entry, ...] = ()
+    taints: tuple[_NodeEntry, ...] = ()
 
 
 class _NodeStatus(ApiStruct, frozen=True):
-    addresses: tuple[_Entry, ...] = ()
-    conditions: tuple[_Entry, ...] = ()
+    addresses: tuple[_NodeEntry, ...] = ()
+    conditions: tuple[_NodeEntry, ...] = ()
 
 
 class Node(ApiStruct, frozen=True):
@@ -109,14 +109,14 @@ def choose_control_plane(nodes: Sequence[Node], named: Sequence[str]) -> list[di
     """
     by_name = {node.metadata.name: node for node in nodes}
     own = [name for name, node in by_name.items() if CONTROL_PLANE in node.metadata.labels]
-    chosen = dict.fromkeys(named or sorted(own or by_name)[:MAX_CHOSEN])
+    chosen = dict.fromkeys(named or sorted(own or by_name)[:MAX_CONTROL_NODES])
     for name in chosen:
         if name not in by_name:
             raise Unknown("node", name, by_name)
-    return [{"name": name, "address": _address(by_name[name])} for name in chosen]
+    return [{"name": name, "address": _node_address(by_name[name])} for name in chosen]
 
 
-def _address(node: Node) -> str:
+def _node_address(node: Node) -> str:
     """Return the address that the node's pods see as ``hostIP``."""
     found = next((each.address for each in node.status.addresses if each.type == "InternalIP"), "")
     if not found or ":" in found:
@@ -130,30 +130,30 @@ def api_servers(service: Service, slices: Sequence[EndpointSlice]) -> list[str]:
     The Service's URL works only while Cilia does, but stays valid when the servers are replaced.
     """
     found = {
-        _url(address, port)
+        _server_url(address, port)
         for each in slices
         for endpoint in each.endpoints or ()
         for address in endpoint.addresses
         for port in each.ports or ()
     }
-    return [*sorted(found), _url(service.spec.address, service.spec.ports[0])] if found else []
+    return [*sorted(found), _server_url(service.spec.address, service.spec.ports[0])] if found else []
 
 
-def _url(address: str, port: _Port) -> str:
+def _server_url(address: str, port: _Port) -> str:
     return f"https://[{address}]:{port.port}" if ":" in address else f"https://{address}:{port.port}"
 
 
 def without_taint(node: Node) -> list[dict[str, str]]:
     """Return the JSON patch that removes Cilia's taints."""
-    return _removal("/spec/taints", "key", TAINT, [taint.key for taint in node.spec.taints])
+    return _removal_patch("/spec/taints", "key", TAINT, [taint.key for taint in node.spec.taints])
 
 
 def without_condition(node: Node) -> list[dict[str, str]]:
     """Return the JSON patch that removes the ``NetworkUnavailable`` condition, which Cilia set."""
-    return _removal("/status/conditions", "type", CONDITION, [each.type for each in node.status.conditions])
+    return _removal_patch("/status/conditions", "type", CONDITION, [each.type for each in node.status.conditions])
 
 
-def _removal(path: str, field: str, ours: str, found: Sequence[str]) -> list[dict[str, str]]:
+def _removal_patch(path: str, field: str, ours: str, found: Sequence[str]) -> list[dict[str, str]]:
     """Return a patch that removes entries by index, last first. It fails if an entry has moved."""
     places = [f"{path}/{index}" for index, value in enumerate(found) if value == ours]
     return [

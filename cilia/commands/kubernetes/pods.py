@@ -13,13 +13,13 @@ class _Metadata(ApiStruct, frozen=True):
     deletion_timestamp: str = ""
 
 
-class _Variable(ApiStruct, frozen=True):
+class _EnvVar(ApiStruct, frozen=True):
     name: str
     value: str = ""
 
 
 class _Container(ApiStruct, frozen=True):
-    env: tuple[_Variable, ...] = ()
+    env: tuple[_EnvVar, ...] = ()
 
 
 class _Spec(ApiStruct, frozen=True):
@@ -70,7 +70,7 @@ def find_pods(programs: Programs, component: str) -> tuple[Pod, ...]:
     return programs.get(Items[Pod], "pods", selector_of(component)).items
 
 
-def shared_pods(programs: Programs, component: str) -> list[Pod]:
+def control_plane_pods(programs: Programs, component: str) -> list[Pod]:
     """Return the pods of ``cilia-control-plane`` that run a component."""
     pods = find_pods(programs, "control-plane")
     return [pod for pod in pods if component in pod.environment.get("CILIA_COMPONENTS", "").split(",")]

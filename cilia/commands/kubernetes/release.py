@@ -12,13 +12,13 @@ from cilia.commands.arguments import add_repeatable, add_seconds
 from cilia.commands.grammar import DRY_RUNS
 from cilia.commands.kubernetes.objects import EndpointSlice, Items, Service, ServiceCidr, api_servers
 from cilia.commands.kubernetes.programs import Deadline, ProgramFailed, Programs
-from cilia.commands.output import note
+from cilia.commands.output import inform
 from cilia.errors import Failure
 
 RELEASE: Final = "cilia"
 POLICY_KIND: Final = "crd/ciliumclusterwidenetworkpolicies.cilium.io"
 POLICY: Final = "ciliumclusterwidenetworkpolicies.cilium.io/cilia-control-plane"
-NAMED: Final = "--for=jsonpath={.status.acceptedNames.kind}=CiliumClusterwideNetworkPolicy"
+CRD_WAIT_OPTION: Final = "--for=jsonpath={.status.acceptedNames.kind}=CiliumClusterwideNetworkPolicy"
 """Waits until the CRD has conditions. Before that, ``kubectl wait --for=condition`` fails."""
 
 Values = Mapping[str, Any]
@@ -83,10 +83,10 @@ def find_service_networks(programs: Programs) -> list[str]:
 
 def put_release(programs: Programs, values: Values, *options: str) -> str:
     """Install or upgrade the release; values in ``options`` win over ``values``."""
-    return programs.helm("upgrade", "--install", RELEASE, chart(), "--values=-", *options, text=_for_helm(values))
+    return programs.helm("upgrade", "--install", RELEASE, chart(), "--values=-", *options, text=_encode_values(values))
 
 
-def _for_helm(values: Values) -> str:
+def _encode_values(values: Values) -> str:
     """Return JSON that is also YAML, which has no surrogate pairs and no raw control characters."""
     text = json.dumps(values, ensure_ascii=False)
     return re.sub(r"[\x7f-\uffff]", lambda found: f"\\u{ord(found[0]):04x}", text)
@@ -114,9 +114,9 @@ def roll_out(programs: Programs, values: Values, arguments: argparse.Namespace) 
         programs.kubectl(*words, deadline.option())
 
     put_release(programs, values, *options)
-    note(f"waiting for the control plane; 'kubectl -n {programs.namespace} get pods' shows the progress")
+    inform(f"waiting for the control plane; 'kubectl -n {programs.namespace} get pods' shows the progress")
     wait("wait", "--for=create", POLICY_KIND)
-    wait("wait", NAMED, POLICY_KIND)
+    wait("wait", CRD_WAIT_OPTION, POLICY_KIND)
     wait("wait", "--for=condition=Established", POLICY_KIND)
     if not programs.kubectl("get", POLICY, "--ignore-not-found", "--output=name"):
         put_release(programs, installed_values(programs) or {})  # the CRD exists now, so the chart adds its policy
@@ -125,8 +125,8 @@ def roll_out(programs: Programs, values: Values, arguments: argparse.Namespace) 
         "rollout", "status", "deployments,daemonsets", f"{ours},app.kubernetes.io/component notin (agent,bgp,dns,proxy)"
     )
     if arguments.wait:
-        note("waiting for the agents")
+        inform("waiting for the agents")
         wait("rollout", "status", "daemonset/cilia-agent")
         wait("rollout", "status", "daemonsets", f"{ours},app.kubernetes.io/component in (dns,proxy)")
     context = f":{programs.context}" if programs.context else ""
-    note(f"done; check it with 'cilia --cluster k8s{context} status'")
+    inform(f"done; check it with 'cilia --cluster k8s{context} status'")

@@ -18,22 +18,22 @@ from cilia.commands.kubernetes.members import ControlPlane, etcd_members
 from cilia.commands.kubernetes.pods import ALL_COMPONENTS, find_pods, selector_of
 from cilia.commands.kubernetes.programs import Deadline, Programs
 from cilia.commands.kubernetes.release import NotInstalled, installed_values, put_release
-from cilia.commands.output import note
+from cilia.commands.output import inform
 from cilia.contracts.keys import Keys
 from cilia.errors import BadInput
 from cilia.kvstore.snapshot import BadSnapshot
 
-ETCD: Final = "daemonset/cilia-etcd"
-RESTORED: Final = "cilia.io/restored-members"
+ETCD_DAEMONSET: Final = "daemonset/cilia-etcd"
+RESTORED_ANNOTATION: Final = "cilia.io/restored-members"
 """Annotation with the members that have a restored snapshot. The chart accepts a change to them."""
-UNPACK: Final = """
+UNPACK_SCRIPT: Final = """
 cd /etcd/data
 rm -rf unpacked
 trap 'rm -f upload' EXIT
 cat >upload
 etcdutl snapshot restore upload --data-dir=unpacked "$@"
 """
-COMMIT: Final = "cd /etcd/data; rm -rf restored; mv unpacked/member restored; rmdir unpacked"
+COMMIT_SCRIPT: Final = "cd /etcd/data; rm -rf restored; mv unpacked/member restored; rmdir unpacked"
 
 
 def restore_snapshot(programs: Programs, path: Path, *, nodes: ControlPlane | None, deadline: Deadline) -> None:
@@ -46,10 +46,10 @@ def restore_snapshot(programs: Programs, path: Path, *, nodes: ControlPlane | No
         BadInput, BadSnapshot: The chart is too old, or the snapshot belongs to another cluster.
         ProgramFailed: A step failed or timed out. The restore can be repeated.
     """
-    etcd = programs.get(dict[str, Any], ETCD)
+    etcd = programs.get(dict[str, Any], ETCD_DAEMONSET)
     annotations = etcd["metadata"]["annotations"]
     if "cilia.io/cluster" not in annotations:
-        raise BadInput(ETCD, "the installed chart cannot restore a backup; run 'cilia upgrade' first")
+        raise BadInput(ETCD_DAEMONSET, "the installed chart cannot restore a backup; run 'cilia upgrade' first")
     _require_cluster(path, annotations["cilia.io/cluster"])
     peers, values = annotations["cilia.io/members"], None
     if nodes:
@@ -60,20 +60,20 @@ def restore_snapshot(programs: Programs, path: Path, *, nodes: ControlPlane | No
     urls = dict(peer.split("=") for peer in peers.split(","))
     # A new cluster ID keeps the restored members apart from old ones that still run.
     cluster = (f"--initial-cluster={peers}", f"--initial-cluster-token={secrets.token_hex(8)}")
-    note(f"unpacking {path} on {', '.join(urls)}")
-    with _running(programs, [_pod_for(etcd["spec"]["template"]["spec"], node) for node in urls], deadline):
+    inform(f"unpacking {path} on {', '.join(urls)}")
+    with _temporary_pods(programs, [_restore_pod(etcd["spec"]["template"]["spec"], node) for node in urls], deadline):
         for node, url in urls.items():
             member = (f"--name={node}", f"--initial-advertise-peer-urls={url}")
             with path.open("rb") as snapshot:
-                programs.transfer(*_shell_on(node, UNPACK), *member, *cluster, stdin=snapshot)
-        note("restarting etcd; if the command fails from here on, run it again")
+                programs.transfer(*_exec_arguments(node, UNPACK_SCRIPT), *member, *cluster, stdin=snapshot)
+        inform("restarting etcd; if the command fails from here on, run it again")
         for node in urls:
-            programs.kubectl(*_shell_on(node, COMMIT))
+            programs.kubectl(*_exec_arguments(node, COMMIT_SCRIPT))
         old = [pod.metadata.name for pod in find_pods(programs, "etcd") if pod.spec.node_name in urls]
         if values is not None:
-            programs.kubectl("annotate", "--overwrite", ETCD, f"{RESTORED}={peers}")
+            programs.kubectl("annotate", "--overwrite", ETCD_DAEMONSET, f"{RESTORED_ANNOTATION}={peers}")
             put_release(programs, {**values, "controlPlane": nodes})
-            programs.kubectl("annotate", ETCD, f"{RESTORED}-")
+            programs.kubectl("annotate", ETCD_DAEMONSET, f"{RESTORED_ANNOTATION}-")
         if old:
             programs.kubectl("delete", "pods", *old, "--ignore-not-found", deadline.option())
     control_plane = f"{ALL_COMPONENTS},app.kubernetes.io/component notin (agent,bgp,dns)"
@@ -86,11 +86,11 @@ def _require_cluster(path: Path, cluster: str) -> None:
             raise BadSnapshot(path, f"the backup contains no data of the cluster {cluster!r}")
 
 
-def _shell_on(node: str, script: str) -> tuple[str, ...]:
+def _exec_arguments(node: str, script: str) -> tuple[str, ...]:
     return ("exec", "--stdin", f"cilia-restore-{node}", "--container=restore", "--", "sh", "-ec", script, "sh")
 
 
-def _pod_for(etcd: Mapping[str, Any], node: str) -> Mapping[str, Any]:
+def _restore_pod(etcd: Mapping[str, Any], node: str) -> Mapping[str, Any]:
     """Return an idle pod with the image, the user and the data volume of etcd's pod spec."""
     container = {key: etcd["containers"][0][key] for key in ("image", "imagePullPolicy", "securityContext")}
     mounts = [{"name": "data", "mountPath": "/etcd"}]
@@ -109,7 +109,7 @@ def _pod_for(etcd: Mapping[str, Any], node: str) -> Mapping[str, Any]:
 
 
 @contextmanager
-def _running(programs: Programs, pods: list[Mapping[str, Any]], deadline: Deadline) -> Iterator[None]:
+def _temporary_pods(programs: Programs, pods: list[Mapping[str, Any]], deadline: Deadline) -> Iterator[None]:
     """Run the temporary pods for the block. Their removal is forced, because a node may be down."""
     remove = ("delete", "pods", selector_of("restore"), "--force")
     programs.kubectl(*remove)

@@ -5,11 +5,11 @@ import subprocess
 from collections.abc import Callable
 from typing import Final
 
-from cilia.commands.kubernetes.pods import ready_pods, shared_pods
+from cilia.commands.kubernetes.pods import control_plane_pods, ready_pods
 from cilia.commands.kubernetes.programs import ProgramFailed, Programs
 from cilia.errors import Unavailable
 
-_FORWARDING: Final = re.compile(r"Forwarding from (\S+) ->")
+_FORWARDING_RE: Final = re.compile(r"Forwarding from (\S+) ->")
 _READ_TOKEN: Final = 'cat "${CILIA_WEB_TOKEN_FILE:-${1:-$(ls -t /tmp/hubble-*/token | head -n 1)}}"'
 """By default, each hubble process writes its token into a new temporary directory."""
 
@@ -21,7 +21,7 @@ def forward_page(programs: Programs, port: int, show_link: Callable[[str], None]
         Unavailable: No pod serves the page.
         ProgramFailed: The port is in use, or the connection to the pod was lost.
     """
-    pods = ready_pods(programs, "hubble") or [pod for pod in shared_pods(programs, "hubble") if pod.is_ready]
+    pods = ready_pods(programs, "hubble") or [pod for pod in control_plane_pods(programs, "hubble") if pod.is_ready]
     if not pods:
         advice = "'cilia upgrade --set services.hubble.enabled=true' starts hubble"
         raise Unavailable("the web UI", f"no hubble pod is ready in namespace {programs.namespace}; {advice}")
@@ -41,7 +41,7 @@ def forward_page(programs: Programs, port: int, show_link: Callable[[str], None]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as kubectl:
         try:
             for last in kubectl.stdout or ():
-                if found := _FORWARDING.match(last):
+                if found := _FORWARDING_RE.match(last):
                     show_link(f"{scheme}://{found[1]}/#token={token}")
         finally:
             kubectl.kill()

@@ -6,16 +6,16 @@ from collections.abc import Collection, Sequence
 from msgspec import Struct
 from msgspec.structs import astuple
 
-from cilia.client.formatting import count, name_some
-from cilia.commands.arguments import Nouns, add_output, command, noun, parse_count
+from cilia.client.formatting import count, join_few
+from cilia.commands.arguments import Parsers, add_group, add_output, command, parse_count
 from cilia.commands.kubernetes.choice import KUBERNETES, cluster_named
-from cilia.commands.output import note, note_if_slow, warn
+from cilia.commands.output import hint_if_slow, inform, warn
 from cilia.contracts.ids import NodeName
 from cilia.contracts.names import suggest
 from cilia.errors import BadInput
 from cilia.localcluster.discovery import DamagedStateFile, NoSuchCluster, cluster_names, find_cluster, require_root
 
-PROCESS = "process name, such as agent/node1 or node1, service/policy-1 or policy, nats, etcd"
+PROCESS_HELP = "process name, such as agent/node1 or node1, service/policy-1 or policy, nats, etcd"
 
 
 class ProcessView(Struct, frozen=True):
@@ -27,9 +27,9 @@ class ProcessView(Struct, frozen=True):
     state: str
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
-    verbs = noun(nouns, "cluster")
+    verbs = add_group(nouns, "cluster")
     examples = ("--nodes 3", "--name two --replicas 2", "--name east --mesh local")
     start = command(
         verbs, "up", up, "start a local cluster", "".join(f"  cilia cluster up {each}\n" for each in examples)
@@ -82,19 +82,19 @@ def add_parser(nouns: Nouns) -> None:
         help="cluster to show (default: the value of --cluster or $CILIA_CLUSTER; if neither is set, all clusters)",
     )
     add_output(state, list[ProcessView])
-    _add_verbs_of_processes(verbs)
+    _add_process_commands(verbs)
     stop = command(verbs, "down", down, "stop a cluster and delete all its state", "  cilia cluster down --name two\n")
     stop.add_argument("--name", help="cluster name (default: --cluster, $CILIA_CLUSTER, or local)")
     stop.add_argument("--all", action="store_true", help="stop every cluster on this machine")
 
 
-def _add_verbs_of_processes(verbs: Nouns) -> None:
+def _add_process_commands(verbs: Parsers) -> None:
     again = command(
         verbs, "restart", restart, "restart processes, whether running or not", "  cilia cluster restart agent/node1\n"
     )
-    again.add_argument("processes", nargs="+", metavar="PROCESS", help=PROCESS)
+    again.add_argument("processes", nargs="+", metavar="PROCESS", help=PROCESS_HELP)
     logs = command(verbs, "logs", show_logs, "print process logs", "  cilia cluster logs policy node1 --tail 20 -f\n")
-    logs.add_argument("processes", nargs="*", default=[], metavar="PROCESS", help=f"{PROCESS} (default: all)")
+    logs.add_argument("processes", nargs="*", default=[], metavar="PROCESS", help=f"{PROCESS_HELP} (default: all)")
     logs.add_argument("-f", "--follow", action="store_true", help="keep printing new lines")
     logs.add_argument("--tail", type=parse_count, metavar="N", help="print only the last N lines of each log")
     for parser in (again, logs):
@@ -103,7 +103,7 @@ def _add_verbs_of_processes(verbs: Nouns) -> None:
         )
 
 
-def _named(arguments: argparse.Namespace) -> str:
+def _cluster_name(arguments: argparse.Namespace) -> str:
     """Return the cluster that --name, --cluster or $CILIA_CLUSTER selects, or an empty string."""
     name: str = arguments.name or cluster_named(arguments)
     if not arguments.name and name.partition(":")[0] == KUBERNETES:
@@ -119,7 +119,7 @@ def up(arguments: argparse.Namespace) -> None:
     from cilia.localcluster.mesh import join, routing_of
 
     require_root()
-    name = _named(arguments) or "local"
+    name = _cluster_name(arguments) or "local"
     other = LocalCluster.open(arguments.mesh) if arguments.mesh else None
     routing = routing_of(other) if other else arguments.routing or "overlay"
     if other and not other.state.mesh_commands:
@@ -152,12 +152,12 @@ def up(arguments: argparse.Namespace) -> None:
         agent_settings={"routing": routing},
         can_mesh=True,
         beside=other,
-        progress=lambda name: note(f"  {name}"),
+        progress=lambda name: inform(f"  {name}"),
     )
     if other:
-        join(cluster, lambda name: note(f"  {name}"))
+        join(cluster, lambda name: inform(f"  {name}"))
     nodes = count(len(cluster.state.nodes), "node")
-    note(f"cluster {name!r} is up, with {nodes}; check it with 'cilia --cluster {name} status'")
+    inform(f"cluster {name!r} is up, with {nodes}; check it with 'cilia --cluster {name} status'")
 
 
 def status(arguments: argparse.Namespace) -> int:
@@ -165,8 +165,8 @@ def status(arguments: argparse.Namespace) -> int:
     from cilia.localcluster.cluster import LocalCluster
 
     require_root()
-    named = _named(arguments)
-    with note_if_slow("waiting for unresponsive processes"):
+    named = _cluster_name(arguments)
+    with hint_if_slow("waiting for unresponsive processes"):
         views = [
             ProcessView(cluster.state.name, process, cluster.process(process).pid, problem or "healthy")
             for cluster in map(LocalCluster.open, (named,) if named else cluster_names())
@@ -182,10 +182,10 @@ def restart(arguments: argparse.Namespace) -> None:
     from cilia.localcluster.cluster import LocalCluster
 
     require_root()
-    cluster = LocalCluster.open(find_cluster(_named(arguments)).name)
+    cluster = LocalCluster.open(find_cluster(_cluster_name(arguments)).name)
     names = choose_processes(cluster.state.processes, arguments.processes)
-    with note_if_slow(f"restarting {name_some(names)}"):
-        cluster.restart_gently(names, lambda name: note(f"{name} restarted"))
+    with hint_if_slow(f"restarting {join_few(names)}"):
+        cluster.restart_gently(names, lambda name: inform(f"{name} restarted"))
 
 
 def show_logs(arguments: argparse.Namespace) -> None:
@@ -195,7 +195,7 @@ def show_logs(arguments: argparse.Namespace) -> None:
     from cilia.localcluster.state import load_state
 
     require_root()
-    state = load_state(find_cluster(_named(arguments)).name)
+    state = load_state(find_cluster(_cluster_name(arguments)).name)
     names = choose_processes(state.processes, arguments.processes) or [*state.processes]
     logs = {name: Layout(state.name).log(name) for name in names}
     for name, line in read_logs(logs, tail=arguments.tail, follow=arguments.follow):
@@ -208,13 +208,13 @@ def choose_processes(known: Collection[str], wanted: Sequence[str]) -> list[str]
     Raises:
         BadInput: A name matches no process.
     """
-    from cilia.localcluster.single_process import CONTROL_PLANE, MERGED
+    from cilia.localcluster.single_process import CONTROL_PLANE, MERGED_COMPONENTS
 
     called = {name: {name, *name.split("/")} for name in known}
     for names in called.values():
         names.update([name.rsplit("-", 1)[0] for name in names])  # a component's name selects all replicas
         if CONTROL_PLANE in names:
-            names.update(MERGED)
+            names.update(MERGED_COMPONENTS)
     words = set().union(*called.values())
     for word in wanted:
         if word not in words:
@@ -224,7 +224,7 @@ def choose_processes(known: Collection[str], wanted: Sequence[str]) -> list[str]
     return [name for name in known if not called[name].isdisjoint(wanted)]
 
 
-def look_at_machine(name: str | None) -> tuple[Sequence[NodeName], Sequence[str]]:
+def inspect_local_cluster(name: str | None) -> tuple[Sequence[NodeName], Sequence[str]]:
     """Return the nodes of a local cluster, and the names of its processes that have exited."""
     from cilia.localcluster.procfs import is_running
     from cilia.localcluster.state import load_state
@@ -243,7 +243,7 @@ def down(arguments: argparse.Namespace) -> None:
     from cilia.localcluster.state import names_on_disk
 
     require_root()
-    names = names_on_disk() if arguments.all else (_named(arguments) or "local",)
+    names = names_on_disk() if arguments.all else (_cluster_name(arguments) or "local",)
     for name in names:
         try:
             cluster = LocalCluster.open(name)
@@ -252,14 +252,14 @@ def down(arguments: argparse.Namespace) -> None:
                 raise
             remove(Layout(name))  # its state file is missing or damaged
         else:
-            with note_if_slow(f"stopping cluster {name!r}"):
+            with hint_if_slow(f"stopping cluster {name!r}"):
                 for problem in () if arguments.all else leave(cluster):
                     warn(problem)
                 cluster.down()
-        note(f"cluster {name!r} removed")
+        inform(f"cluster {name!r} removed")
 
 
-def take_credentials(name: str, *, restart_etcd: bool) -> None:
+def reload_credentials(name: str, *, restart_etcd: bool) -> None:
     """Make the NATS and etcd servers of a local cluster reload their credentials."""
     from cilia.localcluster.cluster import LocalCluster
 

@@ -4,16 +4,16 @@ import argparse
 import shutil
 from pathlib import Path
 
-from cilia.commands.arguments import Nouns, sole_command
-from cilia.commands.output import note
+from cilia.commands.arguments import Parsers, leaf_command
+from cilia.commands.output import inform
 from cilia.errors import BadInput
 from cilia.files.resources import EXAMPLES
 from cilia.localcluster.discovery import require_root
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
-    parser = sole_command(nouns, "demo", run, "  cilia demo --keep\n  cilia demo --copy-examples examples\n")
+    parser = leaf_command(nouns, "demo", run, "  cilia demo --keep\n  cilia demo --copy-examples examples\n")
     choice = parser.add_mutually_exclusive_group()
     choice.add_argument("--keep", action="store_true", help="leave the cluster 'demo' running afterwards")
     choice.add_argument(
@@ -28,7 +28,7 @@ def run(arguments: argparse.Namespace) -> int:
             shutil.copytree(EXAMPLES, directory)
         except OSError as error:
             raise BadInput("--copy-examples", f"cannot create {directory}: {error.strerror or error}") from error
-        note(f"copied the examples to {directory}")
+        inform(f"copied the examples to {directory}")
         return 0
     from cilia.localcluster.demo.shop import NAME
     from cilia.localcluster.demo.tour import run_demo

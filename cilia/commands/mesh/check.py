@@ -7,12 +7,12 @@ from collections.abc import Container
 from typing import NamedTuple
 
 from cilia.client.encryption import find_status
-from cilia.client.mesh import staying, survey
+from cilia.client.mesh import active_remotes, fetch_report
 from cilia.client.session import Session
 from cilia.client.status.mesh import check_cluster
 from cilia.client.status.report import Check, Level
-from cilia.commands.arguments import Nouns, add_output, command
-from cilia.commands.contexts import NoContext, open_other
+from cilia.commands.arguments import Parsers, add_output, command
+from cilia.commands.contexts import NoContext, open_cluster
 from cilia.commands.mesh.encryption import compare_encryption, is_enabled
 from cilia.commands.mesh.findings import compare_clusters, compare_services
 from cilia.commands.session import with_session
@@ -24,7 +24,7 @@ from cilia.errors import Failure
 from cilia.localcluster.discovery import cluster_names
 
 
-class _Answer(NamedTuple):
+class _ClusterReply(NamedTuple):
     """A cluster's mesh report, and its Services or the reason why they are unknown."""
 
     report: MeshReport
@@ -32,7 +32,7 @@ class _Answer(NamedTuple):
     encryption: EncryptionStatus | None
 
 
-def add_verbs(verbs: Nouns) -> None:
+def add_verbs(verbs: Parsers) -> None:
     """Add the subcommand."""
     examples = "  cilia mesh check\n  cilia mesh check north\n\nexit code: 1 if anything is not OK\n"
     parser = command(verbs, "check", with_session(check), "diagnose mesh problems and suggest fixes", examples)
@@ -48,11 +48,11 @@ def add_verbs(verbs: Nouns) -> None:
 
 async def check(arguments: argparse.Namespace, session: Session) -> int:
     """Print the findings, the worst first."""
-    ours, now_ns = await _read(session), time.time_ns()
-    names, local = dict.fromkeys((*staying(ours.report), *arguments.others)), cluster_names()
-    answers = await asyncio.gather(*(_ask(name, arguments.others) for name in names if name not in local))
-    answers += [await _ask(name, ()) for name in names if name in local]  # serially: each enters a netns
-    reached = {each.report.membership.name: each for each in (ours, *answers) if isinstance(each, _Answer)}
+    ours, now_ns = await _read_cluster(session), time.time_ns()
+    names, local = dict.fromkeys((*active_remotes(ours.report), *arguments.others)), cluster_names()
+    answers = await asyncio.gather(*(_query_cluster(name, arguments.others) for name in names if name not in local))
+    answers += [await _query_cluster(name, ()) for name in names if name in local]  # serially: each enters a netns
+    reached = {each.report.membership.name: each for each in (ours, *answers) if isinstance(each, _ClusterReply)}
     reports = {name: each.report for name, each in reached.items()}
     checks = [found for report in reports.values() for found in check_cluster(report, now_ns)]
     checks += [*compare_clusters(reports), *(each for each in answers if isinstance(each, Check))]
@@ -68,21 +68,21 @@ async def check(arguments: argparse.Namespace, session: Session) -> int:
     return int(any(each.level is not Level.OK for each in checks))
 
 
-async def _read(session: Session) -> _Answer:
-    report, encryption = await survey(session), await find_status(session)
+async def _read_cluster(session: Session) -> _ClusterReply:
+    report, encryption = await fetch_report(session), await find_status(session)
     try:
         if (services := await read_sharing(session)) is not None:
-            return _Answer(report, ClusterView(services, report), encryption)
+            return _ClusterReply(report, ClusterView(services, report), encryption)
         reason = "the loadbalancer component is too old"
     except Failure as failure:
         reason = str(failure)
-    return _Answer(report, Check(session.cluster, Level.OK, f"Services not checked: {reason}"), encryption)
+    return _ClusterReply(report, Check(session.cluster, Level.OK, f"Services not checked: {reason}"), encryption)
 
 
-async def _ask(name: str, named: Container[str]) -> _Answer | Check:
+async def _query_cluster(name: str, named: Container[str]) -> _ClusterReply | Check:
     try:
-        async with open_other(name) as other:
-            return await _read(other)
+        async with open_cluster(name) as other:
+            return await _read_cluster(other)
     except NoContext:
         if name in named:
             raise

@@ -11,22 +11,22 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from cilia.client.encryption import find_status
-from cilia.client.mesh import call_mesh, remotes_of, survey
+from cilia.client.mesh import call_mesh, fetch_report, remotes_of
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_dry_run, add_seconds, command, parse_seconds
-from cilia.commands.contexts import arguments_for, open_other
-from cilia.commands.mesh.credentials import add_directory, hand_over
+from cilia.commands.arguments import Parsers, add_dry_run, add_seconds, command, parse_seconds
+from cilia.commands.contexts import arguments_for, open_cluster
+from cilia.commands.mesh.credentials import add_directory, issue_for_peer
 from cilia.commands.mesh.encryption import compare_encryption, is_enabled
-from cilia.commands.mesh.invitations import Invitation, check_invitation, fit_report, read_invitation
-from cilia.commands.mesh.words import describe_claims, describe_difference
-from cilia.commands.output import note, note_if_slow, say, warn
+from cilia.commands.mesh.formatting import describe_claims, describe_difference
+from cilia.commands.mesh.invitations import Invitation, check_invitation, eligible_report, read_invitation
+from cilia.commands.output import hint_if_slow, inform, say, warn
 from cilia.commands.session import with_session
 from cilia.contracts.mesh import Reach, Remote
 from cilia.contracts.mesh_service import MESH_CONNECT, Connect, MeshReport
 from cilia.errors import BadInput, Failure, Unavailable
 
 POLL_SECONDS: Final = 0.2
-TIMERS: Final = {
+TIMER_OPTIONS: Final = {
     "drain_seconds": (
         "--drain-after",
         "time without contact before a remote cluster's backends are used only as a last resort",
@@ -38,7 +38,7 @@ TIMERS: Final = {
 }
 
 
-class _Way(NamedTuple):
+class _Direction(NamedTuple):
     """One direction of a connection: the importing cluster, its mesh report, and its invitation."""
 
     session: Session
@@ -46,7 +46,7 @@ class _Way(NamedTuple):
     invitation: Invitation
 
 
-def add_verbs(verbs: Nouns) -> None:
+def add_verbs(verbs: Parsers) -> None:
     """Add the subcommands."""
     examples = (
         "  cilia mesh connect west --wait\n  cilia mesh connect west --drain-after 30s\n"
@@ -57,11 +57,11 @@ def add_verbs(verbs: Nouns) -> None:
     )
     first = command(verbs, "connect", with_session(connect), summary, examples)
     first.set_defaults(keeps_claims=False)
-    for field, (option, text) in TIMERS.items():
+    for field, (option, text) in TIMER_OPTIONS.items():
         first.add_argument(option, dest=field, type=_parse_timer, metavar="SECONDS", help=f"{text}, or never")
     summary = "renew the certificates of a mesh connection without changing its configuration"
     again = command(verbs, "rotate", with_session(connect), summary, "  cilia mesh rotate west --wait\n")
-    again.set_defaults(keeps_claims=True, **dict.fromkeys(TIMERS))
+    again.set_defaults(keeps_claims=True, **dict.fromkeys(TIMER_OPTIONS))
     for parser in (first, again):
         parser.add_argument(
             "other",
@@ -90,26 +90,26 @@ async def connect(arguments: argparse.Namespace, session: Session) -> None:
     if not (arguments.other or arguments.file):
         raise BadInput(f"mesh {arguments.verb}", "specify the other cluster, or an invitation file with --from")
     if arguments.file:
-        invitation, report = read_invitation(arguments.file), await fit_report(session)
+        invitation, report = read_invitation(arguments.file), await eligible_report(session)
         check_invitation(invitation, report, arguments.other)
         if session.credentials is not None and invitation.credentials is None:
             warn(f"the connection to {invitation.membership.name} does not use TLS")
-        await _establish(arguments, [_Way(session, report, invitation)])
+        await _store_directions(arguments, [_Direction(session, report, invitation)])
         return
-    ours = await fit_report(session)
-    async with open_other(arguments.other) as other:
+    ours = await eligible_report(session)
+    async with open_cluster(arguments.other) as other:
         if other.cluster == session.cluster:
             raise BadInput(arguments.other, f"both clusters are named {other.cluster}; names must be unique in a mesh")
-        theirs = await fit_report(other)
+        theirs = await eligible_report(other)
         ways = [
-            _Way(session, ours, Invitation(session.cluster, theirs.membership, theirs.endpoints, None)),
-            _Way(other, theirs, Invitation(other.cluster, ours.membership, ours.endpoints, None)),
+            _Direction(session, ours, Invitation(session.cluster, theirs.membership, theirs.endpoints, None)),
+            _Direction(other, theirs, Invitation(other.cluster, ours.membership, ours.endpoints, None)),
         ]
-        await _establish(arguments, ways, [(arguments_for(arguments.other), other), (arguments, session)])
+        await _store_directions(arguments, ways, [(arguments_for(arguments.other), other), (arguments, session)])
 
 
-async def _establish(
-    arguments: argparse.Namespace, ways: list[_Way], hosts: list[tuple[argparse.Namespace, Session]] | None = None
+async def _store_directions(
+    arguments: argparse.Namespace, ways: list[_Direction], hosts: list[tuple[argparse.Namespace, Session]] | None = None
 ) -> None:
     """Check all directions with a dry run, and then store them.
 
@@ -117,17 +117,17 @@ async def _establish(
         hosts: The cluster that issues each direction's credentials; None if the invitations contain
             them.
     """
-    requests = [_request(arguments, way) for way in ways]
+    requests = [_build_request(arguments, way) for way in ways]
     if not arguments.keeps_claims:
         await _warn_about_encryption(ways)
     for way, request in zip(ways, requests, strict=True):
         await call_mesh(way.session, MESH_CONNECT, replace(request, dry_run=True))
     if arguments.dry_run != "none":
-        note("dry run: nothing was stored")
+        inform("dry run: nothing was stored")
         return
     with ExitStack() as issued:
         for index, host in enumerate(hosts or ()):
-            credentials = issued.enter_context(hand_over(*host, ways[index].session.cluster))
+            credentials = issued.enter_context(issue_for_peer(*host, ways[index].session.cluster))
             requests[index] = replace(requests[index], credentials=credentials)
         for way, request in zip(ways, requests, strict=True):
             try:
@@ -139,21 +139,21 @@ async def _establish(
                         "or undo it with 'cilia mesh disconnect'"
                     )
                 raise
-            note(f"{way.session.cluster} now imports from {way.invitation.membership.name}")
+            inform(f"{way.session.cluster} now imports from {way.invitation.membership.name}")
     if arguments.wait:
         since = asyncio.get_running_loop().time()
         for way in ways:
             await _await_ready(way, since, arguments.timeout)
 
 
-async def _warn_about_encryption(ways: list[_Way]) -> None:
+async def _warn_about_encryption(ways: list[_Direction]) -> None:
     states = {way.invitation.membership.name: way.invitation.encrypts for way in ways}
     states |= {way.session.cluster: is_enabled(await find_status(way.session)) for way in ways}
     for finding in compare_encryption(states):
         warn(finding.detail)
 
 
-def _request(arguments: argparse.Namespace, way: _Way) -> Connect:
+def _build_request(arguments: argparse.Namespace, way: _Direction) -> Connect:
     """Return the request for one direction, and print the remote cluster's ID and networks.
 
     The timers keep their stored values unless an option sets them.
@@ -168,21 +168,21 @@ def _request(arguments: argparse.Namespace, way: _Way) -> Connect:
     say(f"cluster {claims.name}: {describe_claims(claims)}; other clusters read its state from {endpoints}")
     if previous and (changed := describe_difference(previous.remote.membership, claims)):
         warn(f"the configuration has changed: {claims.name} now has {changed}")
-    timers = {field: getattr(previous.remote, field) for field in TIMERS} if previous else {}
-    timers |= {field: seconds for field in TIMERS if (seconds := getattr(arguments, field)) is not None}
+    timers = {field: getattr(previous.remote, field) for field in TIMER_OPTIONS} if previous else {}
+    timers |= {field: seconds for field in TIMER_OPTIONS if (seconds := getattr(arguments, field)) is not None}
     return Connect(Remote(claims, way.invitation.endpoints, **timers), way.invitation.credentials)
 
 
-async def _await_ready(way: _Way, since: float, timeout_seconds: float) -> None:
+async def _await_ready(way: _Direction, since: float, timeout_seconds: float) -> None:
     """Wait until a cluster has received data after ``since``, and thus with its new credentials."""
     clock, name = asyncio.get_running_loop().time, way.invitation.membership.name
-    with note_if_slow(f"waiting for {way.session.cluster} to sync with {name}"):
+    with hint_if_slow(f"waiting for {way.session.cluster} to sync with {name}"):
         while True:
             waited = clock() - since
-            found = remotes_of(await survey(way.session)).get(name)
+            found = remotes_of(await fetch_report(way.session)).get(name)
             age = found.age_seconds if found and found.standing.reach is Reach.READY else None
             if age is not None and age <= waited:
-                note(f"{way.session.cluster} has synced with {name}")
+                inform(f"{way.session.cluster} has synced with {name}")
                 return
             if waited >= timeout_seconds:
                 reason = f": {found.standing.reason}" if found and found.standing.reason else ""

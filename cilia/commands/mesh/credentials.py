@@ -11,14 +11,14 @@ from cilia.commands.admin.pki import find_directory
 from cilia.commands.kubernetes.choice import cluster_named, is_kubernetes
 from cilia.commands.kubernetes.objects import Secret
 from cilia.commands.kubernetes.programs import programs_for
-from cilia.commands.output import note, warn
+from cilia.commands.output import inform, warn
 from cilia.contracts.mesh_service import PeerCredentials
 from cilia.contracts.principals import Principal, Role
 from cilia.errors import BadInput
 from cilia.pki.authority import issue
-from cilia.pki.directory import REVOKED, PkiDirectory, read_principals
+from cilia.pki.directory import CRL_FILE, PkiDirectory, read_principals
 from cilia.pki.errors import NotRevocable
-from cilia.pki.secret import also_trusted, newest_authority
+from cilia.pki.secret import extra_authority, newest_authority
 
 
 def add_directory(parser: argparse.ArgumentParser) -> None:
@@ -28,7 +28,7 @@ def add_directory(parser: argparse.ArgumentParser) -> None:
 
 
 @contextmanager
-def hand_over(arguments: argparse.Namespace, session: Session, name: str) -> Iterator[PeerCredentials | None]:
+def issue_for_peer(arguments: argparse.Namespace, session: Session, name: str) -> Iterator[PeerCredentials | None]:
     """Yield the credentials with which cluster ``name`` reads the session's cluster.
 
     Yield None if the session's cluster does not use TLS.
@@ -42,10 +42,10 @@ def hand_over(arguments: argparse.Namespace, session: Session, name: str) -> Ite
     elif is_kubernetes(arguments):
         files = programs_for(cluster_named(arguments)).get(Secret, "secret", "cilia-authority").data
         issued = issue(newest_authority(files), principal, (), now)
-        trusted = files["cluster.crt"] + also_trusted(files, "cluster")
+        trusted = files["cluster.crt"] + extra_authority(files, "cluster")
         yield PeerCredentials(trusted.decode(), issued.certificate.decode(), issued.key.decode())
     else:
-        with _directory(arguments, session).hand_to_peer(name, now) as credentials:
+        with _pki_directory(arguments, session).issue_to_peer(name, now) as credentials:
             yield credentials
 
 
@@ -55,20 +55,20 @@ def revoke(arguments: argparse.Namespace, session: Session, name: str) -> None:
         return
     principal = Principal(Role.PEER, name)
     try:
-        directory = _directory(arguments, session)
+        directory = _pki_directory(arguments, session)
         directory.revoke([principal], datetime.now(UTC))
     except BadInput as error:
         warn(f"failed to revoke {principal}: {error}; run 'cilia pki revoke {principal}'")
     except NotRevocable:
         return
     else:
-        note(
+        inform(
             f"the certificate of {principal} is revoked"
-            + (f", in {directory.of(Principal(Role.MESH)) / REVOKED}" if arguments.nats else "")
+            + (f", in {directory.of(Principal(Role.MESH)) / CRL_FILE}" if arguments.nats else "")
         )
 
 
-def _directory(arguments: argparse.Namespace, session: Session) -> PkiDirectory:
+def _pki_directory(arguments: argparse.Namespace, session: Session) -> PkiDirectory:
     assert session.credentials is not None
     directory = find_directory(arguments, session.cluster)
     if not directory.is_trusted_by(session.credentials):

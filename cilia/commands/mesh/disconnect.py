@@ -6,19 +6,19 @@ If the remote cluster is unreachable, only the local cluster removes its side of
 import argparse
 
 from cilia.client.formatting import format_age
-from cilia.client.mesh import call_mesh, remotes_of, survey
+from cilia.client.mesh import call_mesh, fetch_report, remotes_of
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_seconds, command
-from cilia.commands.contexts import arguments_for, open_other
+from cilia.commands.arguments import Parsers, add_seconds, command
+from cilia.commands.contexts import arguments_for, open_cluster
 from cilia.commands.mesh.credentials import add_directory, revoke
-from cilia.commands.output import note, warn
+from cilia.commands.output import inform, warn
 from cilia.commands.session import with_session
 from cilia.contracts.mesh_service import MESH_DISCONNECT, Disconnect
 from cilia.contracts.names import suggest
 from cilia.errors import Failure
 
 
-def add_verbs(verbs: Nouns) -> None:
+def add_verbs(verbs: Parsers) -> None:
     """Add the subcommand."""
     examples = "  cilia mesh disconnect west\n  cilia mesh disconnect west --now\n"
     summary = (
@@ -37,15 +37,15 @@ def add_verbs(verbs: Nouns) -> None:
 async def disconnect(arguments: argparse.Namespace, session: Session) -> None:
     """Remove both directions of a connection."""
     if ":" in arguments.other:  # k8s:CONTEXT does not contain the cluster's name
-        async with open_other(arguments.other) as other:
+        async with open_cluster(arguments.other) as other:
             name = other.cluster
     else:
         name = arguments.other
-    if not await _leave(arguments, session, name, arguments.grace):
+    if not await _remove_remote(arguments, session, name, arguments.grace):
         return
     try:
-        async with open_other(arguments.other) as other:
-            await _leave(arguments_for(arguments.other), other, session.cluster, arguments.grace)
+        async with open_cluster(arguments.other) as other:
+            await _remove_remote(arguments_for(arguments.other), other, session.cluster, arguments.grace)
     except Failure as failure:
         warn(
             f"failed to disconnect on the side of {name}; "
@@ -53,9 +53,9 @@ async def disconnect(arguments: argparse.Namespace, session: Session) -> None:
         )
 
 
-async def _leave(arguments: argparse.Namespace, session: Session, name: str, grace_seconds: float) -> bool:
+async def _remove_remote(arguments: argparse.Namespace, session: Session, name: str, grace_seconds: float) -> bool:
     """Remove one direction of a connection. Return True if it existed."""
-    remotes = remotes_of(await survey(session))
+    remotes = remotes_of(await fetch_report(session))
     if name in remotes:
         await call_mesh(session, MESH_DISCONNECT, Disconnect(name, grace_seconds))
         done = (
@@ -63,7 +63,7 @@ async def _leave(arguments: argparse.Namespace, session: Session, name: str, gra
             if grace_seconds
             else f"has disconnected from {name}"
         )
-        note(f"{session.cluster} {done}")
+        inform(f"{session.cluster} {done}")
     else:
         warn(f"{session.cluster} is not connected to {name!r}{suggest(name, remotes)}")
     revoke(arguments, session, name)  # even without a connection, an invitation may have been issued

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Mapping
 
-from cilia.client.formatting import name_some
+from cilia.client.formatting import join_few
 from cilia.client.status.report import Check, Level
 from cilia.contracts.encryption import EncryptionStatus, Phase
 
@@ -19,7 +19,7 @@ def compare_encryption(states: Mapping[str, bool | None]) -> Iterator[Check]:
         states: The result of :func:`is_enabled`, by cluster.
     """
     encrypting = [name for name, encrypts in states.items() if encrypts]
-    rule = f"encryption is enabled in {name_some(encrypting)}, and all clusters of a mesh must encrypt"
+    rule = f"encryption is enabled in {join_few(encrypting)}, and all clusters of a mesh must encrypt"
     for name, encrypts in states.items():
         if encrypting and encrypts is None:
             yield Check(

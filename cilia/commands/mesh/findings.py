@@ -3,15 +3,15 @@
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from cilia.client.mesh import remotes_of, staying
+from cilia.client.mesh import active_remotes, remotes_of
 from cilia.client.status.report import Check, Level
-from cilia.commands.mesh.words import describe_difference
+from cilia.commands.mesh.formatting import describe_difference
 from cilia.commands.sharing.causes import Cause, ClusterView, find_causes, has_remote_backends
 from cilia.contracts.mesh_service import MeshReport, RemoteReport
-from cilia.mesh.claims import flaw
+from cilia.mesh.claims import find_invalid_claim
 from cilia.mesh.conflicts import clash
 
-MISTAKES: Final = (Cause.PORT_MISMATCH, Cause.FAMILY_MISMATCH, Cause.LEFT_OUT, Cause.REFUSED)
+ERROR_CAUSES: Final = (Cause.PORT_MISMATCH, Cause.FAMILY_MISMATCH, Cause.LEFT_OUT, Cause.REFUSED)
 """Causes of missing remote backends that are never intended."""
 IDLE: Final = (Cause.NO_SERVICE, Cause.NO_BACKENDS, Cause.NOT_RECEIVED)
 """Causes that a correct Service has when it is scaled to zero."""
@@ -19,8 +19,8 @@ IDLE: Final = (Cause.NO_SERVICE, Cause.NO_BACKENDS, Cause.NOT_RECEIVED)
 
 def compare_clusters(reports: Mapping[str, MeshReport]) -> Iterator[Check]:
     """Yield the problems between clusters: conflicts, and outdated or missing connections."""
-    members = {name: {name, *staying(report)} for name, report in reports.items()}
-    sound = {name for name, report in reports.items() if not flaw(report.membership)}
+    members = {name: {name, *active_remotes(report)} for name, report in reports.items()}
+    sound = {name for name, report in reports.items() if not find_invalid_claim(report.membership)}
     all_clusters = set[str]().union(*members.values())
     for ours, report in reports.items():
         for name in sorted(all_clusters - {ours}):
@@ -35,7 +35,7 @@ def compare_clusters(reports: Mapping[str, MeshReport]) -> Iterator[Check]:
                 yield Check(f"{ours}, {name}", Level.ERROR, found.text)
             if name in members[ours]:
                 assert known is not None
-                if theirs and (changed := _changes(known, theirs)):
+                if theirs and (changed := _describe_changes(known, theirs)):
                     yield Check(
                         part,
                         Level.ERROR,
@@ -65,13 +65,13 @@ def compare_services(views: Mapping[str, ClusterView]) -> Iterator[Check]:
         for name, sharing in view.services.items():
             is_alone = not has_remote_backends(sharing)
             for each in find_causes(name, view, views):
-                is_fault = each.cause in MISTAKES or (is_alone and not sharing.serving and each.cause not in IDLE)
+                is_fault = each.cause in ERROR_CAUSES or (is_alone and not sharing.serving and each.cause not in IDLE)
                 if is_fault or is_alone:
                     part = f"{ours} <- {each.cluster}" if each.cluster else ours
                     yield Check(part, Level.WARNING if is_fault else Level.OK, f"Service {name}: {each.detail}")
 
 
-def _changes(known: RemoteReport, theirs: MeshReport) -> str:
+def _describe_changes(known: RemoteReport, theirs: MeshReport) -> str:
     moved = set(known.remote.endpoints) != set(theirs.endpoints)
     changes = (
         describe_difference(known.remote.membership, theirs.membership),

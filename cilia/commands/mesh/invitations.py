@@ -12,12 +12,12 @@ import msgspec
 from msgspec import Struct
 
 from cilia.client.encryption import find_status
-from cilia.client.mesh import remotes_of, survey
+from cilia.client.mesh import fetch_report, remotes_of
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, command
-from cilia.commands.mesh.credentials import add_directory, hand_over
+from cilia.commands.arguments import Parsers, command
+from cilia.commands.mesh.credentials import add_directory, issue_for_peer
 from cilia.commands.mesh.encryption import is_enabled
-from cilia.commands.output import note
+from cilia.commands.output import inform
 from cilia.commands.session import with_session
 from cilia.contracts.mesh import Membership
 from cilia.contracts.mesh_service import MeshReport, PeerCredentials
@@ -36,7 +36,7 @@ class Invitation(Struct, frozen=True):
     """Whether the inviting cluster had encryption enabled; None if unknown."""
 
 
-def add_verbs(verbs: Nouns) -> None:
+def add_verbs(verbs: Parsers) -> None:
     """Add the subcommand."""
     summary = "print an invitation file, with which another cluster can connect to this one; it contains a private key"
     parser = command(verbs, "invite", with_session(invite), summary, "  cilia mesh invite west > east.json\n")
@@ -46,19 +46,19 @@ def add_verbs(verbs: Nouns) -> None:
 
 async def invite(arguments: argparse.Namespace, session: Session) -> None:
     """Print an invitation."""
-    report, encrypts = await fit_report(session), is_enabled(await find_status(session))
-    with hand_over(arguments, session, arguments.other) as credentials:
+    report, encrypts = await eligible_report(session), is_enabled(await find_status(session))
+    with issue_for_peer(arguments, session, arguments.other) as credentials:
         invitation = Invitation(arguments.other, report.membership, report.endpoints, credentials, encrypts)
         print(msgspec.json.format(msgspec.json.encode(invitation)).decode(), flush=True)
-    note(
+    inform(
         f"use this invitation with 'cilia mesh connect --from FILE' in {arguments.other}; send it securely, "
         "and ask for an invitation in return"
     )
 
 
-async def fit_report(session: Session) -> MeshReport:
+async def eligible_report(session: Session) -> MeshReport:
     """Return a cluster's mesh report. Fail if it has no remote cluster and may not join a mesh."""
-    report = await survey(session)
+    report = await fetch_report(session)
     if report.unfit and not report.remotes:  # in a mesh, a conflict must not block certificate renewal
         raise Failure(f"{session.cluster} can't be part of a mesh: {report.unfit}")
     return report

@@ -3,9 +3,9 @@
 import argparse
 
 from cilia.client.formatting import format_age, format_time
-from cilia.client.mesh import survey
+from cilia.client.mesh import fetch_report
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_output, command
+from cilia.commands.arguments import Parsers, add_output, command
 from cilia.commands.output import say, warn
 from cilia.commands.session import with_session
 from cilia.contracts.mesh import Membership
@@ -27,7 +27,7 @@ COLUMNS = (
 )
 
 
-def add_verbs(verbs: Nouns) -> None:
+def add_verbs(verbs: Parsers) -> None:
     """Add the subcommand."""
     summary = "show the clusters of the mesh and their sync state"
     parser = command(verbs, "status", with_session(show), summary, "  cilia mesh status\n", aliases=("list", "get"))
@@ -36,15 +36,15 @@ def add_verbs(verbs: Nouns) -> None:
 
 async def show(arguments: argparse.Namespace, session: Session) -> None:
     """Print the local cluster with its export counts, the remote clusters, and their problems."""
-    report = await survey(session)
+    report = await fetch_report(session)
     if arguments.output.is_data:
         arguments.output.data(report)
         return
-    rows = [_row(report.membership, ("local", "-"), report.exported, ("-", "-"), report.endpoints)]
+    rows = [_format_row(report.membership, ("local", "-"), report.exported, ("-", "-"), report.endpoints)]
     for each in report.remotes:
         state = (state_of(each), "-" if each.age_seconds is None else format_age(each.age_seconds))
         remarks = (each.refused, format_time(each.expires_ns).split()[0])
-        rows.append(_row(each.remote.membership, state, each.counts, remarks, each.remote.endpoints))
+        rows.append(_format_row(each.remote.membership, state, each.counts, remarks, each.remote.endpoints))
     arguments.output.table(COLUMNS, rows, empty="", extra=COLUMNS[-3:])
     if report.unfit:
         warn(report.unfit)
@@ -60,7 +60,7 @@ def state_of(remote: RemoteReport) -> str:
     return f"{remote.standing.reach},draining" if remote.standing.is_draining else remote.standing.reach
 
 
-def _row(
+def _format_row(
     claims: Membership, state: tuple[str, str], counts: Counts, remarks: tuple[object, str], endpoints: tuple[str, ...]
 ) -> tuple[object, ...]:
     numbers = (counts.nodes, counts.identities, counts.endpoints, counts.backends)

@@ -6,13 +6,13 @@ from collections import Counter
 from pathlib import Path
 from typing import Final
 
-from cilia.commands.arguments import Nouns, add_output, add_repeatable, command, parse_pair
+from cilia.commands.arguments import Parsers, add_output, add_repeatable, command, parse_pair
 from cilia.commands.kubernetes.choice import cluster_named
 from cilia.commands.kubernetes.programs import programs_for
 from cilia.commands.migrate import cluster
 from cilia.commands.migrate.files import read_text, read_texts
 from cilia.commands.network.node_check import parse_network
-from cilia.commands.output import note, note_if_slow, say, warn
+from cilia.commands.output import hint_if_slow, inform, say, warn
 from cilia.contracts.migration import MigrationReport, Support
 from cilia.errors import BadInput
 from cilia.migration.fields import text_at
@@ -38,7 +38,7 @@ _HEADINGS: Final = {
 }
 
 
-def add_verb(verbs: Nouns) -> None:
+def add_verb(verbs: Parsers) -> None:
     """Add the subcommand."""
     parser = command(
         verbs, "check", check, "report how Cilium's objects and Helm values would work in Cilia", _EXAMPLES
@@ -60,12 +60,12 @@ def add_verb(verbs: Nouns) -> None:
 
 def check(arguments: argparse.Namespace) -> int:
     """Print the report, and write the values."""
-    with note_if_slow("reading the objects"):
+    with hint_if_slow("reading the objects"):
         report = _check_files(arguments) if arguments.filename or arguments.values else _check_cluster(arguments)
     if arguments.output.is_data:
         arguments.output.data(report)
     else:
-        _print(report, shows_all=arguments.output.form == "wide")
+        _print_report(report, shows_all=arguments.output.form == "wide")
     if arguments.write_values:
         _write_values(report, arguments.write_values)
     elif not report.values:
@@ -112,7 +112,7 @@ def _read_values(paths: list[str], variables: dict[str, str]) -> Installation:
     return found
 
 
-def _print(report: MigrationReport, *, shows_all: bool) -> None:
+def _print_report(report: MigrationReport, *, shows_all: bool) -> None:
     counts = Counter(each.support for each in report.findings)
     for support in counts:
         if shows_all or support is not Support.UNCHANGED:
@@ -123,7 +123,7 @@ def _print(report: MigrationReport, *, shows_all: bool) -> None:
             say()
     say(", ".join(f"{counts[support]} {support}" for support in Support))
     if counts[Support.UNCHANGED] and not shows_all:
-        note("-o wide also lists the objects and settings that work as they do in Cilium")
+        inform("-o wide also lists the objects and settings that work as they do in Cilium")
 
 
 def _write_values(report: MigrationReport, path: Path) -> None:
@@ -138,6 +138,6 @@ def _write_values(report: MigrationReport, path: Path) -> None:
             file.write(f"# Converted from Cilium's values, for 'cilia install -f'.\n{texts.pop()}")
     except OSError as error:
         raise BadInput(f"--write-values {path}", error.strerror or str(error)) from None
-    note(f"wrote {path}")
+    inform(f"wrote {path}")
     if any(each.support is Support.UNKNOWN and each.subject.startswith("value") for each in report.findings):
         warn(f"{path} is incomplete: it lacks the Helm values that the report lists as unknown")

@@ -9,13 +9,13 @@ import msgspec
 
 import cilia
 from cilia.commands.admin.cleanup import NotConfirmed
-from cilia.commands.arguments import Nouns, add_output, add_repeatable, add_seconds, command
+from cilia.commands.arguments import Parsers, add_output, add_repeatable, add_seconds, command
 from cilia.commands.full_package import require_agent
 from cilia.commands.grammar import DRY_RUNS
 from cilia.commands.kubernetes.choice import cluster_named
-from cilia.commands.migrate.nodes import PROGRAM, clean_nodes
+from cilia.commands.migrate.nodes import CLEANUP_PROGRAM, clean_nodes
 from cilia.commands.network.node_check import parse_network
-from cilia.commands.output import note
+from cilia.commands.output import inform
 from cilia.contracts.migration import CleanupItem, CleanupRequest, Outcome
 from cilia.errors import BadInput, Failure
 from cilia.localcluster.discovery import require_root
@@ -26,7 +26,7 @@ _EXAMPLES: Final = """\
 """
 
 
-def add_verb(verbs: Nouns) -> None:
+def add_verb(verbs: Parsers) -> None:
     """Add the subcommand."""
     parser = command(
         verbs, "cleanup", clean, "remove the BPF programs, devices and rules that Cilium left behind", _EXAMPLES
@@ -79,7 +79,7 @@ def clean(arguments: argparse.Namespace) -> int:
     )
     if not (request.is_dry_run or arguments.yes):
         where = "this host" if is_local else ", ".join(arguments.node) or "all nodes"
-        note(f"Cilium's pods on {where} will lose their network. Type 'yes' to continue.")
+        inform(f"Cilium's pods on {where} will lose their network. Type 'yes' to continue.")
         if not sys.stdin.isatty() or sys.stdin.readline().strip() != "yes":
             raise NotConfirmed
     items = _clean_host(request) if is_local else clean_nodes(arguments, request)
@@ -91,7 +91,7 @@ def clean(arguments: argparse.Namespace) -> int:
 
 
 def _clean_host(request: CleanupRequest) -> list[CleanupItem]:
-    program = [sys.executable, "-m", PROGRAM, msgspec.json.encode(request).decode()]
+    program = [sys.executable, "-m", CLEANUP_PROGRAM, msgspec.json.encode(request).decode()]
     done = subprocess.run(program, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
     if done.returncode:
         raise Failure(done.stderr.strip() or f"the cleanup ended with code {done.returncode}")

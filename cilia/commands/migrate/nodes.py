@@ -13,31 +13,31 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from cilia.client.formatting import count, name_some
+from cilia.client.formatting import count, join_few
 from cilia.commands.kubernetes.choice import cluster_named
 from cilia.commands.kubernetes.programs import ProgramFailed, Programs, programs_for
-from cilia.commands.migrate.cluster import AGENTS, list_objects
-from cilia.commands.output import note
+from cilia.commands.migrate.cluster import AGENT_SELECTOR, list_objects
+from cilia.commands.output import inform
 from cilia.contracts.migration import CleanupItem, CleanupRequest, Outcome
 from cilia.errors import BadInput, Failure
 from cilia.migration.fields import list_at, text_at
 from cilia.policy.language.documents import Field
 
-PROGRAM: Final = "services.agent.cilium_cleanup"
+CLEANUP_PROGRAM: Final = "services.agent.cilium_cleanup"
 NAMESPACE: Final = "kube-system"
 """It exists before Cilia is installed, and admits privileged pods."""
 _RUN_LABEL: Final = "cilia.io/cilium-cleanup"
 _POLL_SECONDS: Final = 1.0
 _CONCURRENT_LOGS: Final = 8
-_FINISHED: Final = ("Succeeded", "Failed")
+_FINISHED_PHASES: Final = ("Succeeded", "Failed")
 
 
-class CiliumRuns(Failure):
+class CiliumStillRunning(Failure):
     """A node still has a pod of Cilium's agent."""
 
     def __init__(self, nodes: list[str]) -> None:
         super().__init__(
-            f"Cilium's agent still has a pod on {name_some(nodes)}; uninstall Cilium first. Nothing was removed."
+            f"Cilium's agent still has a pod on {join_few(nodes)}; uninstall Cilium first. Nothing was removed."
         )
 
 
@@ -46,26 +46,26 @@ def clean_nodes(arguments: argparse.Namespace, request: CleanupRequest) -> list[
 
     Raises:
         BadInput: A node does not exist.
-        CiliumRuns: Cilium runs on one of the nodes, and this is not a dry run.
+        CiliumStillRunning: Cilium runs on one of the nodes, and this is not a dry run.
     """
     programs = Programs(programs_for(cluster_named(arguments)).context, NAMESPACE)
     listed = programs.kubectl("get", "nodes", "--selector=kubernetes.io/os!=windows", "--output=name")
     known = {each.partition("/")[2] for each in listed.split()}
     nodes = set(arguments.node) or known
     if unknown := sorted(nodes - known):
-        raise BadInput(f"--node {name_some(unknown)}", "the cluster has no such Linux node")
-    running = nodes & {text_at(at, "spec", "nodeName") for at in list_objects(programs, "pods", AGENTS)}
+        raise BadInput(f"--node {join_few(unknown)}", "the cluster has no such Linux node")
+    running = nodes & {text_at(at, "spec", "nodeName") for at in list_objects(programs, "pods", AGENT_SELECTOR)}
     if running and not request.is_dry_run:
-        raise CiliumRuns(sorted(running))
+        raise CiliumStillRunning(sorted(running))
     request = replace(request, pod_networks=request.pod_networks or _find_pod_networks(programs))
     run = secrets.token_hex(4)
     selector, spec = f"--selector={_RUN_LABEL}={run}", _pod_spec(arguments, request)
     metadata = {"generateName": "cilia-cilium-cleanup-", "labels": {_RUN_LABEL: run}}
     pods = [{"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec | {"nodeName": at}} for at in nodes]
-    note(f"starting a cleanup pod in {NAMESPACE} on {count(len(nodes), 'node')}")
+    inform(f"starting a cleanup pod in {NAMESPACE} on {count(len(nodes), 'node')}")
     try:
         programs.kubectl("create", "--filename=-", text=json.dumps({"apiVersion": "v1", "kind": "List", "items": pods}))
-        found = _wait(programs, selector, arguments.timeout)
+        found = _wait_for_pods(programs, selector, arguments.timeout)
         with ThreadPoolExecutor(_CONCURRENT_LOGS) as pool:
             results = pool.map(lambda node: _read_result(programs, node, found.get(node)), sorted(nodes))
             return [item for items in results for item in items]
@@ -108,7 +108,7 @@ def _pod_spec(arguments: argparse.Namespace, request: CleanupRequest) -> dict[st
     container = {
         "name": "cleanup",
         "image": arguments.image,
-        "command": ["python3", "-m", PROGRAM, msgspec.json.encode(inside).decode()],
+        "command": ["python3", "-m", CLEANUP_PROGRAM, msgspec.json.encode(inside).decode()],
         "securityContext": {"privileged": True, "runAsUser": 0, "readOnlyRootFilesystem": True},
         "volumeMounts": [{"name": name, "mountPath": path} for name, (_, path, _) in mounts.items()],
     }
@@ -125,9 +125,9 @@ def _pod_spec(arguments: argparse.Namespace, request: CleanupRequest) -> dict[st
     }
 
 
-def _wait(programs: Programs, selector: str, seconds: float) -> dict[str, Field]:
+def _wait_for_pods(programs: Programs, selector: str, seconds: float) -> dict[str, Field]:
     """Return the pods by node, when all have finished or the time is over."""
-    deadline, unfinished = time.monotonic() + seconds, ",".join(f"status.phase!={each}" for each in _FINISHED)
+    deadline, unfinished = time.monotonic() + seconds, ",".join(f"status.phase!={each}" for each in _FINISHED_PHASES)
     query = ("get", "pods", selector, f"--field-selector={unfinished}", "--output=name")
     while programs.kubectl(*query) and time.monotonic() < deadline:
         time.sleep(_POLL_SECONDS)
@@ -138,7 +138,7 @@ def _read_result(programs: Programs, node: str, pod: Field | None) -> list[Clean
     failure = partial(CleanupItem, Outcome.FAILED, "node", node, node=node)
     if pod is None:
         return [failure("the cleanup pod was deleted")]
-    if (phase := text_at(pod, "status", "phase")) not in _FINISHED:
+    if (phase := text_at(pod, "status", "phase")) not in _FINISHED_PHASES:
         waiting = "".join(
             text_at(at, "state", "waiting", "reason") for at in list_at(pod, "status", "containerStatuses")
         )

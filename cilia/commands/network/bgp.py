@@ -5,11 +5,11 @@ import time
 from ipaddress import get_mixed_type_key, ip_network
 from pathlib import Path
 
-from cilia.bird.speaker import DEFAULT_DIRECTORY, become_speaker
+from cilia.bird.speaker import DEFAULT_DIRECTORY, exec_bird
 from cilia.client.formatting import format_age
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_output, add_repeatable, command, noun
-from cilia.commands.output import note
+from cilia.commands.arguments import Parsers, add_group, add_output, add_repeatable, command
+from cilia.commands.output import inform
 from cilia.commands.session import with_session
 from cilia.contracts import bgp
 from cilia.contracts.bgp import ESTABLISHED, BgpPeer, BgpPeers, BgpRoute, BgpRoutes, ListBgpRoutes
@@ -18,9 +18,9 @@ from cilia.contracts.messages import Empty
 from cilia.errors import BadInput
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
-    verbs = noun(nouns, "bgp")
+    verbs = add_group(nouns, "bgp")
     peers = command(
         verbs, "peers", with_session(show_peers), "list the BGP sessions of the nodes", "  cilia bgp peers\n"
     )
@@ -31,7 +31,7 @@ def add_parser(nouns: Nouns) -> None:
         parser.add_argument("--peer", default="", help="only the peer with this name or address")
         add_output(parser, result)
     summary = "run this node's BGP speaker (BIRD 2) in the foreground"
-    speaker = command(verbs, "speaker", lambda given: become_speaker(given.directory), summary, "  cilia bgp speaker\n")
+    speaker = command(verbs, "speaker", lambda given: exec_bird(given.directory), summary, "  cilia bgp speaker\n")
     speaker.add_argument(
         "--directory",
         type=Path,
@@ -50,7 +50,7 @@ async def show_peers(arguments: argparse.Namespace, session: Session) -> int:
     arguments.output.table(columns, [*map(_peer_row, peers)], empty="no BGP peers", extra=("local as", "peer as"))
     for each in peers:
         if each.error:
-            note(f"{each.node}: {each.name}: {each.error}")
+            inform(f"{each.node}: {each.name}: {each.error}")
     return code
 
 
@@ -62,7 +62,7 @@ async def show_routes(arguments: argparse.Namespace, session: Session) -> int:
         if peer.state == ESTABLISHED:
             routes += await _read_routes(session, peer)
         else:
-            note(f"{peer.node}: the session with {peer.name} is {peer.state}; see 'cilia bgp peers'")
+            inform(f"{peer.node}: the session with {peer.name} is {peer.state}; see 'cilia bgp peers'")
     columns = ("node", "peer", "prefix", "communities", "local pref")
     arguments.output.listing(routes, columns, map(_route_row, routes), empty="no advertised routes")
     return code
@@ -72,11 +72,11 @@ async def _read_peers(arguments: argparse.Namespace, session: Session) -> tuple[
     await session.require_nodes(arguments.node)
     nodes = arguments.node or [node.name for node in await session.nodes()]
     peers, code = list[BgpPeer](), 0
-    for node, answer in (await session.ask_nodes(nodes, bgp.AGENT_BGP_PEERS, Empty(), 10.0)).items():
+    for node, answer in (await session.call_nodes(nodes, bgp.AGENT_BGP_PEERS, Empty(), 10.0)).items():
         if isinstance(answer, BgpPeers):
             peers += (each for each in answer.peers if arguments.peer in ("", each.name, each.address))
         else:
-            note(f"failed to get the BGP sessions of {node}: {answer}")
+            inform(f"failed to get the BGP sessions of {node}: {answer}")
             code = 3
     if arguments.peer and not peers and not code:
         raise BadInput(f"--peer {arguments.peer!r}", "no peer has this name or address; 'cilia bgp peers' lists all")
@@ -87,7 +87,7 @@ async def _read_routes(session: Session, peer: BgpPeer) -> list[BgpRoute]:
     routes, page = list[BgpRoute](), BgpRoutes(has_more=True)
     while page.has_more:
         request = ListBgpRoutes(peer.instance, peer.name, routes[-1].prefix if routes else "")
-        page = await session.ask_node(NodeName(peer.node), bgp.AGENT_BGP_ROUTES, request)
+        page = await session.call_node(NodeName(peer.node), bgp.AGENT_BGP_ROUTES, request)
         routes += page.routes
     return sorted(routes, key=lambda each: get_mixed_type_key(ip_network(each.prefix)))
 

@@ -11,8 +11,17 @@ from msgspec.structs import replace
 
 from cilia.client.formatting import format_age, format_time
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_output, add_repeatable, add_scope, command, noun, parse_count, qualify
-from cilia.commands.output import note, warn
+from cilia.commands.arguments import (
+    Parsers,
+    add_group,
+    add_output,
+    add_repeatable,
+    add_scope,
+    command,
+    parse_count,
+    qualify,
+)
+from cilia.commands.output import inform, warn
 from cilia.commands.session import with_session
 from cilia.contracts.fqdn import AGENT_FQDN_LIST, FqdnPage, FqdnRecord, ListFqdns
 from cilia.contracts.ids import NodeName
@@ -22,12 +31,12 @@ MAX_CONCURRENT_NODES: Final = 16
 _PATTERN: Final = re.compile(r"[-_a-zA-Z0-9.*]{1,255}")
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
     parser = command(
-        noun(nouns, "fqdn"),
+        add_group(nouns, "fqdn"),
         "list",
-        with_session(show),
+        with_session(show_records),
         "list the DNS names that pods have looked up, and their addresses",
         "  cilia fqdn list --pod shop/web\n  cilia fqdn list -p '**.example.com' --expired\n"
         "  cilia fqdn cache list --node node1 -o json\n",
@@ -48,7 +57,7 @@ def add_parser(nouns: Nouns) -> None:
     add_output(parser, list[FqdnRecord], "name")
 
 
-async def show(arguments: argparse.Namespace, session: Session) -> int:
+async def show_records(arguments: argparse.Namespace, session: Session) -> int:
     """Print the records. The exit code is 3 if an agent does not respond."""
     if arguments.pattern is not None and not _PATTERN.fullmatch(arguments.pattern):
         raise BadInput(f"--pattern {arguments.pattern!r}", "is not a DNS name, or a pattern such as '*.example.com'")
@@ -65,9 +74,9 @@ async def show(arguments: argparse.Namespace, session: Session) -> int:
     shown = sorted(records, key=lambda each: (each.pod, each.name, each.address))[: arguments.limit]
     columns = ("name", "address", "pod", "node", "ttl", "expires", "for policy")
     empty = "no names" if arguments.expired else "no names; --expired includes expired addresses"
-    arguments.output.listing(shown, columns, map(_row, shown), empty=empty, extra=("ttl", "node"))
+    arguments.output.listing(shown, columns, map(_format_row, shown), empty=empty, extra=("ttl", "node"))
     if len(records) > len(shown):
-        note(f"showing only {len(shown):,} addresses; add a filter or raise --limit to see others")
+        inform(f"showing only {len(shown):,} addresses; add a filter or raise --limit to see others")
     return 3 if failed else 0
 
 
@@ -82,7 +91,7 @@ async def read_records(
             page = FqdnPage(next=request.start)
             try:
                 while page.next and len(records) <= limit:
-                    page = await session.ask_node(node, AGENT_FQDN_LIST, replace(request, start=page.next))
+                    page = await session.call_node(node, AGENT_FQDN_LIST, replace(request, start=page.next))
                     records.extend(page.records)
                 for each in page.evictions:
                     warn(
@@ -97,7 +106,7 @@ async def read_records(
     return records, failed
 
 
-def _row(record: FqdnRecord) -> tuple[str, ...]:
+def _format_row(record: FqdnRecord) -> tuple[str, ...]:
     age = format_age(abs(record.expires_ns / 1e9 - time.time()))
     expires = f"{age} ago" if record.is_expired else "in use" if record.is_in_use else f"in {age}"
     counts = "yes" if record.counts_for_policy else "no: expired" if record.is_expired else "no: no DNS rule"

@@ -5,7 +5,7 @@ import argparse
 from msgspec import Struct
 
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_listing, add_scope, add_selector, noun, one_or_all
+from cilia.commands.arguments import Parsers, add_group, add_listing, add_scope, add_selector, one_or_all
 from cilia.commands.session import with_session
 from cilia.contracts.identities import Reserved, is_reserved
 from cilia.contracts.ids import Identity
@@ -40,10 +40,12 @@ class IdentityView(Struct, frozen=True):
         return ",".join(each.removeprefix("k8s:") for each in self.labels if not each.startswith(implied))
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
     examples = "  cilia identity list -n shop -l app=web\n  cilia identity get 4711\n"
-    for parser in add_listing(noun(nouns, "identity"), with_session(show), IdentityView, "list identities", examples):
+    for parser in add_listing(
+        add_group(nouns, "identity"), with_session(show_identities), IdentityView, "list identities", examples
+    ):
         add_scope(parser)
         add_selector(parser)
 
@@ -55,7 +57,7 @@ async def read_identities(session: Session) -> dict[str, IdentityView]:
     return {str(number): IdentityView(number, labels[number], is_reserved(number)) for number in sorted(labels)}
 
 
-async def show(arguments: argparse.Namespace, session: Session) -> None:
+async def show_identities(arguments: argparse.Namespace, session: Session) -> None:
     """Print the table of identities."""
     known = await read_identities(session)
     for name in arguments.names:

@@ -7,8 +7,8 @@ from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from msgspec import Struct
 from msgspec.structs import astuple
 
-from cilia.client.session import GLANCE_SECONDS, Session
-from cilia.commands.arguments import Nouns, add_listing, add_scope, noun, one_or_all
+from cilia.client.session import LOOKUP_SECONDS, Session
+from cilia.commands.arguments import Parsers, add_group, add_listing, add_scope, one_or_all
 from cilia.commands.clusters import add_clusters
 from cilia.commands.session import with_session
 from cilia.contracts.identities import Reserved
@@ -34,28 +34,30 @@ class AddressView(Struct, frozen=True):
     node: str = ""
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
     examples = "  cilia ip list -n shop\n  cilia ip get 10.244.0.7\n"
-    for parser in add_listing(noun(nouns, "ip"), with_session(show), AddressView, "list IP addresses in use", examples):
+    for parser in add_listing(
+        add_group(nouns, "ip"), with_session(show_addresses), AddressView, "list IP addresses in use", examples
+    ):
         add_scope(parser)
         add_clusters(parser)
 
 
-async def show(arguments: argparse.Namespace, session: Session) -> None:
+async def show_addresses(arguments: argparse.Namespace, session: Session) -> None:
     """Print the owners of the given addresses, or list the addresses of all nodes and endpoints."""
-    addresses = [*map(_parse, arguments.names)]
+    addresses = [*map(_parse_address, arguments.names)]
     nodes = await session.nodes()
     remotes = await _read_remotes(session) if addresses or arguments.clusters.names else []
     if remotes:
         nodes += sorted((await session.read(REMOTE_NODES)).values(), key=lambda node: node.name)
     if addresses:
         pods = await session.call(IDENTITY_LOCATE, LocatePods(tuple(map(str, addresses))))
-        owned = {view.address: view for view in _in_use(nodes, pods.endpoints)}
-        views = [owned.get(str(each)) or await _unowned(session, each, nodes, remotes) for each in addresses]
+        owned = {view.address: view for view in _used_addresses(nodes, pods.endpoints)}
+        views = [owned.get(str(each)) or await _unassigned_view(session, each, nodes, remotes) for each in addresses]
     else:
         endpoints = await session.endpoints(of_mesh=True, namespace=arguments.namespace)
-        listed = _in_use(() if arguments.namespace else nodes, endpoints)
+        listed = _used_addresses(() if arguments.namespace else nodes, endpoints)
         views = [view for view in listed if arguments.clusters.has(cluster_of(view.node), session.cluster)]
     rows = ([cell or "-" for cell in astuple(view)] for view in views)
     result, columns = one_or_all(arguments, views), AddressView.__struct_fields__
@@ -65,20 +67,20 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
 async def _read_remotes(session: Session) -> list[Cluster]:
     """Return the remote clusters. Return early if no mesh component is running."""
     try:
-        await session.call(REPLICA_STATUS.of("mesh"), Empty(), timeout=GLANCE_SECONDS)
+        await session.call(REPLICA_STATUS.of("mesh"), Empty(), timeout=LOOKUP_SECONDS)
     except Unavailable:
         return []
     return [cluster for cluster in (await session.read(CLUSTERS)).values() if not cluster.is_local]
 
 
-def _parse(text: str) -> IPv4Address | IPv6Address:
+def _parse_address(text: str) -> IPv4Address | IPv6Address:
     try:
         return ip_address(text)
     except ValueError:
         raise BadInput(text, "not an IPv4 or IPv6 address") from None
 
 
-def _in_use(nodes: Iterable[Node], endpoints: Iterable[Endpoint]) -> Iterator[AddressView]:
+def _used_addresses(nodes: Iterable[Node], endpoints: Iterable[Endpoint]) -> Iterator[AddressView]:
     for node in nodes:
         kinds = dict.fromkeys((node.ipv4, node.ipv6, *node.addresses), "node") | dict.fromkeys(node.gateways, "gateway")
         yield from (AddressView(address, node.name, kind, 0, node.name) for address, kind in kinds.items() if address)
@@ -87,7 +89,7 @@ def _in_use(nodes: Iterable[Node], endpoints: Iterable[Endpoint]) -> Iterator[Ad
             yield AddressView(address, endpoint_name(pod), "endpoint", pod.identity, pod.node)
 
 
-async def _unowned(
+async def _unassigned_view(
     session: Session, address: IPv4Address | IPv6Address, nodes: Sequence[Node], remotes: Iterable[Cluster]
 ) -> AddressView:
     def around(cidrs: Iterable[str]) -> list[str]:

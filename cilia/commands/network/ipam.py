@@ -8,8 +8,8 @@ from msgspec import Struct
 
 from cilia.client.formatting import format_age
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_output, command, noun
-from cilia.commands.output import note
+from cilia.commands.arguments import Parsers, add_group, add_output, command
+from cilia.commands.output import inform
 from cilia.commands.session import with_session
 from cilia.consistency import check_blocks, check_endpoints
 from cilia.contracts.ipam import IPAM_USAGE, PoolUsage
@@ -31,11 +31,11 @@ class ContradictionView(Struct, frozen=True):
     text: str
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
-    verbs = noun(nouns, "ipam")
+    verbs = add_group(nouns, "ipam")
     summary = "show the usage of each pool, and when it will be full"
-    listing = command(verbs, "show", with_session(show), summary, "  cilia ipam show\n", aliases=("list", "get"))
+    listing = command(verbs, "show", with_session(show_pools), summary, "  cilia ipam show\n", aliases=("list", "get"))
     add_output(listing, list[PoolView], "name")
     check = command(
         verbs,
@@ -47,7 +47,7 @@ def add_parser(nouns: Nouns) -> None:
     add_output(check, list[ContradictionView])
 
 
-async def show(arguments: argparse.Namespace, session: Session) -> None:
+async def show_pools(arguments: argparse.Namespace, session: Session) -> None:
     """Print the pools and their usage."""
     usages = (await session.call(IPAM_USAGE, Empty())).pools
     pods = count_addresses(usages, await session.endpoints())
@@ -57,7 +57,7 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
             ",".join(usage.pool.cidrs),
             f"{usage.granted}/{usage.blocks} of /{usage.pool.block_prefix}",
             pods[usage.name],
-            describe_outlook(usage),
+            forecast_exhaustion(usage),
             ",".join(usage.pool.reserved) or "-",
             ",".join(usage.pool.excluded) or "-",
         )
@@ -79,7 +79,7 @@ def count_addresses(usages: Iterable[PoolUsage], endpoints: Iterable[Endpoint]) 
     return counts
 
 
-def describe_outlook(usage: PoolUsage) -> str:
+def forecast_exhaustion(usage: PoolUsage) -> str:
     """Describe when all blocks of a pool will be granted, at the rate of the last day."""
     if usage.granted >= usage.blocks:
         return "now"
@@ -95,7 +95,7 @@ async def check_tables(arguments: argparse.Namespace, session: Session) -> int:
     elif found:
         arguments.output.table(("address", "problem"), found, empty="")
     else:
-        note(
+        inform(
             f"{len(endpoints)} endpoints and {len(nodes)} nodes: no address is duplicated or outside its node's blocks"
         )
     return 1 if found else 0

@@ -7,17 +7,17 @@ from msgspec import Struct
 
 from cilia.client.formatting import format_bytes
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_node, add_output, command, noun, parse_count
+from cilia.commands.arguments import Parsers, add_group, add_node, add_output, command, parse_count
 from cilia.commands.network.identity import read_identities
-from cilia.commands.network.map_entries import Fields, Legend
-from cilia.commands.output import note
-from cilia.commands.session import if_known, with_session
+from cilia.commands.network.map_entries import Fields, NameLookup
+from cilia.commands.output import inform
+from cilia.commands.session import try_lookup, with_session
 from cilia.contracts.agent import AGENT_MAP_GET, AGENT_MAP_LIST, MapContents, MapQuery, MapSummary
 from cilia.contracts.messages import Empty
 from cilia.contracts.services import SERVICES
 from cilia.contracts.tables import POLICIES, policy_cookie, policy_name
 
-ESSENTIAL = 5
+ESSENTIAL_FIELDS = 5
 """Number of leading fields of an entry that are shown even on a narrow terminal."""
 
 
@@ -29,15 +29,15 @@ class MapEntry(Struct, frozen=True):
     decoded: Fields
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
-    verbs = noun(nouns, "map")
+    verbs = add_group(nouns, "map")
     summary = "list the BPF maps of a node and their usage"
-    listing = command(verbs, "list", with_session(show), summary, "  cilia map list --node node1\n")
+    listing = command(verbs, "list", with_session(show_maps), summary, "  cilia map list --node node1\n")
     add_node(listing, "node name")
     add_output(listing, list[MapSummary], "name")
     summary = "show the entries of a map, or list the maps if no name is given"
-    get = command(verbs, "get", with_session(show_one), summary, "  cilia map get --node node1 cilia_ipcache\n")
+    get = command(verbs, "get", with_session(show_entries), summary, "  cilia map get --node node1 cilia_ipcache\n")
     add_node(get, "node name")
     get.add_argument("name", nargs="?", metavar="NAME", help="map name, such as cilia_ipcache or ipcache")
     get.add_argument(
@@ -46,27 +46,27 @@ def add_parser(nouns: Nouns) -> None:
     add_output(get, list[MapEntry] | list[MapSummary], "name")
 
 
-async def show(arguments: argparse.Namespace, session: Session) -> None:
+async def show_maps(arguments: argparse.Namespace, session: Session) -> None:
     """Print a node's maps."""
-    maps = (await session.ask_named_node(arguments.node, AGENT_MAP_LIST, Empty())).maps
-    rows = ((each.name, each.kind, *_use(each), format_bytes(each.memory_bytes)) for each in maps)
+    maps = (await session.call_named_node(arguments.node, AGENT_MAP_LIST, Empty())).maps
+    rows = ((each.name, each.kind, *_usage_cells(each), format_bytes(each.memory_bytes)) for each in maps)
     arguments.output.listing(maps, ("map", "kind", "entries", "max", "full", "memory"), rows, empty="no maps")
 
 
-def _use(summary: MapSummary) -> tuple[object, ...]:
+def _usage_cells(summary: MapSummary) -> tuple[object, ...]:
     if summary.entries < 0:
         return "-", "-", "-"
     can_fill = not summary.kind.endswith("array") or summary.name == "cilia_policy_slots"  # others never run out
     return summary.entries, summary.max_entries, f"{summary.entries / summary.max_entries:.1%}" if can_fill else "fixed"
 
 
-async def show_one(arguments: argparse.Namespace, session: Session) -> None:
+async def show_entries(arguments: argparse.Namespace, session: Session) -> None:
     """Print a map's entries."""
     if not arguments.name:
-        await show(arguments, session)
+        await show_maps(arguments, session)
         return
     query = MapQuery(f"cilia_{arguments.name.removeprefix('cilia_')}", arguments.limit)
-    contents = await session.ask_named_node(arguments.node, AGENT_MAP_GET, query)
+    contents = await session.call_named_node(arguments.node, AGENT_MAP_GET, query)
     legend = await _read_legend(session, contents)
     entries = [MapEntry(key, value, legend.decode(query.name, key, value)) for key, value in contents.entries]
     if arguments.output.is_data:
@@ -74,18 +74,18 @@ async def show_one(arguments: argparse.Namespace, session: Session) -> None:
     else:
         columns = [*entries[0].decoded] if entries else []
         rows = [[*entry.decoded.values()] for entry in entries]
-        extra = [column for column in columns[ESSENTIAL:] if column not in ("protocol", "deny", "audit")]
+        extra = [column for column in columns[ESSENTIAL_FIELDS:] if column not in ("protocol", "deny", "audit")]
         arguments.output.table(columns, rows, empty=f"{query.name} is empty", extra=extra)
     if contents.truncated:
-        note(f"showing only the first {len(entries)} entries; raise --limit to see more")
+        inform(f"showing only the first {len(entries)} entries; raise --limit to see more")
 
 
-async def _read_legend(session: Session, contents: MapContents) -> Legend:
+async def _read_legend(session: Session, contents: MapContents) -> NameLookup:
     has_services = any(key.get("service") or value.get("service") for key, value in contents.entries)
-    services = await if_known("Service names", session.read(SERVICES)) if has_services else None
+    services = await try_lookup("Service names", session.read(SERVICES)) if has_services else None
     identities, policies = await asyncio.gather(
-        if_known("identity labels", read_identities(session)),
-        if_known("policy names", session.read(POLICIES)),
+        try_lookup("identity labels", read_identities(session)),
+        try_lookup("policy names", session.read(POLICIES)),
     )
     names = {
         int(each.identity): " ".join(
@@ -94,4 +94,4 @@ async def _read_legend(session: Session, contents: MapContents) -> Legend:
         for each in (identities or {}).values()
     }
     cookies = {policy_cookie(key): policy_name(key) for key in policies or ()}
-    return Legend(names, cookies, {each.id: name for name, each in (services or {}).items()})
+    return NameLookup(names, cookies, {each.id: name for name, each in (services or {}).items()})

@@ -15,7 +15,7 @@ MAPPED_BITS: Final = 96
 """Bits before an IPv4 address in a map."""
 RANGE_BITS: Final = 96
 """Bits before the address in the key of a source range."""
-SHOWN_PLACES: Final = 12
+SHOWN_SLOTS: Final = 12
 _RECORD_BYTES: Final = {
     "cilia_dns_addresses": structs.DNS_ADDRESS.size,
     "cilia_dns_names": structs.DNS_NAME.size,
@@ -24,7 +24,7 @@ _RECORD_BYTES: Final = {
     "cilia_dns_uses": structs.DNS_USE.size,
 }
 """Maps whose values are pages of records. ``cilia fqdn list`` shows the names and addresses."""
-_CHOICES: Final[Mapping[str, type[IntEnum]]] = {
+_ENUM_FIELDS: Final[Mapping[str, type[IntEnum]]] = {
     "direction": enums.PolicyDirection,
     "reason": enums.DropReason,
     "way": enums.Way,
@@ -36,7 +36,7 @@ _CHOICES: Final[Mapping[str, type[IntEnum]]] = {
     "cilia_dns_metrics.index": enums.DnsOutcome,
     "cilia_gateways.index": enums.GatewayFamily,
 }
-_FLAGS: Final[Mapping[str, type[IntEnum]]] = {
+_FLAG_FIELDS: Final[Mapping[str, type[IntEnum]]] = {
     "tcp_flags": enums.TcpFlag,
     "state": enums.CtState,
     "role": enums.CtRole,
@@ -49,7 +49,7 @@ _FLAGS: Final[Mapping[str, type[IntEnum]]] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Legend:
+class NameLookup:
     """Names of identities and Services by ID, and of policies by cookie."""
 
     identities: Mapping[int, str]
@@ -58,10 +58,10 @@ class Legend:
 
     def decode(self, name: str, key: Fields, value: Fields) -> Fields:
         """Return the readable fields of a map entry, with the fields of the key first."""
-        fields = _key(name, key)
+        fields = _format_key(name, key)
         fields = fields | {f"value.{field}" if field in fields else field: each for field, each in value.items()}
         if name == "cilia_maglev":
-            fields["slots"] = _first_places(str(fields.pop("value")))
+            fields["slots"] = _first_slots(str(fields.pop("value")))
         if name in _RECORD_BYTES:
             fields["records"] = _count_records(bytes.fromhex(str(fields.pop("value"))), _RECORD_BYTES[name])
         return {
@@ -70,10 +70,10 @@ class Legend:
 
     def _number(self, name: str, field: str, number: int) -> int | str:
         kind = field.rpartition(".")[2].rstrip("01")
-        if choices := _CHOICES.get(kind) or _CHOICES.get(f"{name}.{kind}"):
-            return _word(number, choices)
-        if flags := _FLAGS.get(f"{name}.{kind}") or _FLAGS.get(kind):
-            return ",".join(_word(bit, flags) for bit in flags if bit.bit_count() == 1 and number & bit) or "-"
+        if choices := _ENUM_FIELDS.get(kind) or _ENUM_FIELDS.get(f"{name}.{kind}"):
+            return _enum_name(number, choices)
+        if flags := _FLAG_FIELDS.get(f"{name}.{kind}") or _FLAG_FIELDS.get(kind):
+            return ",".join(_enum_name(bit, flags) for bit in flags if bit.bit_count() == 1 and number & bit) or "-"
         match kind:
             case "identity" if number in self.identities and (number or name != "cilia_policy"):
                 return f"{number} ({self.identities[number]})"
@@ -109,11 +109,14 @@ def describe_peer(number: int) -> str:
     return f"set {number - FIRST_PEER_SET:x}" if number >= FIRST_PEER_SET else str(number or "any")
 
 
-def _key(name: str, key: Fields) -> Fields:
+def _format_key(name: str, key: Fields) -> Fields:
     match key:
         case {"value": int(index)} if name == "cilia_metrics":
             outcome, hook = divmod(index, enums.Hook.HOOKS)
-            return {"outcome": _word(outcome, enums.Outcome, enums.DropReason), "hook": _word(hook, enums.Hook)}
+            return {
+                "outcome": _enum_name(outcome, enums.Outcome, enums.DropReason),
+                "hook": _enum_name(hook, enums.Hook),
+            }
         case {"value": index}:
             return {"index": index}
         case {"prefixlen": int(bits), "address": str(address), **others}:
@@ -122,15 +125,15 @@ def _key(name: str, key: Fields) -> Fields:
     return key
 
 
-def _first_places(page: str) -> str:
+def _first_slots(page: str) -> str:
     """Return the first slots of a page of a Maglev table. The page is given in hexadecimal."""
-    return " ".join(map(str, memoryview(bytes.fromhex(page)).cast("H")[:SHOWN_PLACES])) + " ..."
+    return " ".join(map(str, memoryview(bytes.fromhex(page)).cast("H")[:SHOWN_SLOTS])) + " ..."
 
 
 def _count_records(page: bytes, size: int) -> str:
     return f"{sum(any(page[at : at + size]) for at in range(0, len(page), size))} of {len(page) // size}"
 
 
-def _word(number: int, *kinds: type[IntEnum]) -> str:
+def _enum_name(number: int, *kinds: type[IntEnum]) -> str:
     names = (each.name for kind in kinds for each in kind if each == number)
     return next(names, str(number or "-")).lower().replace("_", "-")

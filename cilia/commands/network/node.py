@@ -7,9 +7,9 @@ from msgspec.structs import asdict
 
 from cilia.client.formatting import count, format_age, join_addresses
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_listing, add_selector, command, noun, one_or_all
+from cilia.commands.arguments import Parsers, add_group, add_listing, add_selector, command, one_or_all
 from cilia.commands.network.node_check import add_verb as add_check
-from cilia.commands.output import note
+from cilia.commands.output import inform
 from cilia.commands.session import with_session
 from cilia.contracts.ids import NodeName
 from cilia.contracts.ipam import IPAM_DRAIN, IPAM_UNREGISTER, DrainNode, UnregisterNode
@@ -22,10 +22,10 @@ class NodeView(Node, frozen=True):
     stale_since_ns: int = 0
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
-    verbs = noun(nouns, "node")
-    for parser in add_listing(verbs, with_session(show), NodeView, "list nodes", "  cilia node list -l zone=a\n"):
+    verbs = add_group(nouns, "node")
+    for parser in add_listing(verbs, with_session(show_nodes), NodeView, "list nodes", "  cilia node list -l zone=a\n"):
         add_selector(parser)
     delete = command(
         verbs,
@@ -48,7 +48,7 @@ def add_parser(nouns: Nouns) -> None:
     add_check(verbs)
 
 
-async def show(arguments: argparse.Namespace, session: Session) -> None:
+async def show_nodes(arguments: argparse.Namespace, session: Session) -> None:
     """Print the table of nodes, with the state of their heartbeats."""
     nodes, stale = await session.nodes(), await session.stale_nodes()
     if arguments.names:
@@ -60,7 +60,7 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
     rows = (
         (
             node.name,
-            describe(stale.get(node.name), time.time_ns()) + (", drained" if node.draining else ""),
+            describe_state(stale.get(node.name), time.time_ns()) + (", drained" if node.draining else ""),
             join_addresses(node.ipv4, node.ipv6),
             ",".join(node.pod_cidrs),
             ",".join(node.labels) or "-",
@@ -71,7 +71,7 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
     arguments.output.listing(one_or_all(arguments, views), columns, rows, empty="no nodes", extra=("labels",))
 
 
-def describe(staleness: Staleness | None, now_ns: int) -> str:
+def describe_state(staleness: Staleness | None, now_ns: int) -> str:
     """Return ``ok``, or for how long the node has been stale."""
     return "ok" if staleness is None else f"stale for {format_age((now_ns - staleness.since_ns) / 1e9)}"
 
@@ -80,7 +80,7 @@ async def remove(arguments: argparse.Namespace, session: Session) -> None:
     """Remove a node."""
     request = UnregisterNode(NodeName(arguments.name), only_stale=not arguments.force)
     await session.call(IPAM_UNREGISTER, request)
-    note(f"node {arguments.name} removed")
+    inform(f"node {arguments.name} removed")
 
 
 async def drain(arguments: argparse.Namespace, session: Session) -> None:
@@ -88,7 +88,7 @@ async def drain(arguments: argparse.Namespace, session: Session) -> None:
     name, draining = NodeName(arguments.name), arguments.draining
     await session.call(IPAM_DRAIN, DrainNode(name, draining))
     if not draining:
-        note(f"node {name} accepts new pods")
+        inform(f"node {name} accepts new pods")
         return
     left = len(await session.endpoints(node=name))
     rest = (
@@ -96,4 +96,4 @@ async def drain(arguments: argparse.Namespace, session: Session) -> None:
         if left
         else "it has no pods left; to remove it, run cilia-agent-teardown on the node"
     )
-    note(f"node {name} accepts no new pods; {rest}")
+    inform(f"node {name} accepts no new pods; {rest}")

@@ -13,15 +13,15 @@ import msgspec
 
 from cilia.client.formatting import count
 from cilia.commands.admin.cleanup import CONFIG
-from cilia.commands.arguments import Nouns, add_output, add_repeatable, command
-from cilia.commands.output import note, note_if_slow, say
+from cilia.commands.arguments import Parsers, add_output, add_repeatable, command
+from cilia.commands.output import hint_if_slow, inform, say
 from cilia.contracts.host_checks import HostFinding, HostVerdict
 from cilia.contracts.principals import Role
 from cilia.errors import Failure
 from cilia.kvstore import EtcdConfig, NotAuthorised, connect_kvstore
 from cilia.localcluster.discovery import require_root
 
-_CHECKS: Final = "services.agent.preflight"
+_CHECKS_MODULE: Final = "services.agent.preflight"
 """The agent's module for the checks. It runs as a subprocess, because the CLI must not import a
 component.
 """
@@ -36,7 +36,7 @@ def parse_network(text: str) -> str:
         raise argparse.ArgumentTypeError(str(error)) from None
 
 
-def add_verb(verbs: Nouns) -> None:
+def add_verb(verbs: Parsers) -> None:
     """Add the subcommand."""
     parser = command(
         verbs,
@@ -66,8 +66,8 @@ def check(arguments: argparse.Namespace) -> int:
     config = arguments.config or os.environ.get("CILIA_CONFIG") or (CONFIG.exists() and CONFIG)
     given = {"config": config, "nats-urls": arguments.nats, "nats-tls": arguments.tls, "cluster": arguments.cluster}
     flags = [f"--{name}={value}" for name, value in given.items() if value]
-    with note_if_slow("checking this host"):
-        program = [sys.executable, "-m", _CHECKS, ",".join(arguments.networks), *flags]
+    with hint_if_slow("checking this host"):
+        program = [sys.executable, "-m", _CHECKS_MODULE, ",".join(arguments.networks), *flags]
         done = subprocess.run(program, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, check=False)
         if done.returncode:
             return max(done.returncode, 1)
@@ -81,7 +81,7 @@ def check(arguments: argparse.Namespace) -> int:
             say(f"{finding.verdict:<8} {finding.check}: {finding.found}")
             if finding.advice:
                 say(f"{'':<8} -> {finding.advice}")
-        note(f"{count(problems, 'problem')}, {count(warnings, 'warning')}")
+        inform(f"{count(problems, 'problem')}, {count(warnings, 'warning')}")
     return int(problems > 0)
 
 

@@ -4,7 +4,7 @@ import argparse
 from functools import partial
 
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, sole_command
+from cilia.commands.arguments import Parsers, leaf_command
 from cilia.commands.kubernetes.choice import is_kubernetes
 from cilia.commands.objects.change import ObjectsReport, change_objects, refuse_policy_options
 from cilia.commands.objects.files import Objects, read_objects
@@ -17,10 +17,10 @@ from cilia.contracts.names import display_key
 from cilia.contracts.service_objects import ServiceSpec
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
     examples = "  cilia apply -f shop.yaml --wait\n  cilia apply -f manifests/ -R --dry-run=server\n"
-    parser = sole_command(nouns, "apply", apply, examples)
+    parser = leaf_command(nouns, "apply", apply, examples)
     add_apply_options(parser, "Cilia objects")
     parser.set_defaults(result=parser.get_default("result") | ObjectsReport)
 
@@ -40,9 +40,9 @@ def apply(arguments: argparse.Namespace) -> int:
             "Kubernetes and its DNS do not see Services that 'cilia apply' creates; "
             "to make them visible there, apply them with kubectl"
         )
-    return run_traced("apply", partial(_store, objects), arguments)
+    return run_traced("apply", partial(_store_objects, objects), arguments)
 
 
-async def _store(objects: Objects, arguments: argparse.Namespace, session: Session) -> int:
+async def _store_objects(objects: Objects, arguments: argparse.Namespace, session: Session) -> int:
     changes = {owner: STORES[owner].apply(arguments, session, found.values()) for owner, found in objects.items()}
     return await change_objects(arguments, session, changes)

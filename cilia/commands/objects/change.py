@@ -13,7 +13,7 @@ from msgspec import Struct
 from cilia.client.problems import describe_problem
 from cilia.client.session import Session
 from cilia.commands.objects.stores import STORES, Send
-from cilia.commands.policy.changes import ChangeReport, is_dry, note_realisation
+from cilia.commands.policy.changes import ChangeReport, is_dry_run, print_rollout
 from cilia.commands.service.changes import ServicesReport
 from cilia.contracts.kinds import OWNERS
 from cilia.contracts.policies import PolicyChange
@@ -52,7 +52,7 @@ def refuse_policy_options(arguments: argparse.Namespace, example: str) -> None:
 
 async def change_objects(arguments: argparse.Namespace, session: Session, changes: Mapping[str, Send[Any]]) -> int:
     """Send each owner its change, and report the results. Returns the exit code."""
-    results = await _store(arguments, changes)
+    results = await _store_objects(arguments, changes)
     parts: dict[str, Any] = {}
     for owner, store in STORES.items():
         parts[store.field] = await store.follow(arguments, session, results[owner]) if owner in results else None
@@ -61,17 +61,17 @@ async def change_objects(arguments: argparse.Namespace, session: Session, change
     if arguments.output.is_data:
         steps = tuple(change for each in reports for change in each.changes)
         warnings = tuple(text for each in reports for text in each.warnings)
-        arguments.output.data(ObjectsReport(steps, warnings, is_dry(arguments), **parts))
+        arguments.output.data(ObjectsReport(steps, warnings, is_dry_run(arguments), **parts))
     else:
         for each in realisations:
-            await note_realisation(session, each)
+            await print_rollout(session, each)
     return 0 if all(each.complete for each in realisations) else 3
 
 
-async def _store(arguments: argparse.Namespace, changes: Mapping[str, Send[Any]]) -> dict[str, Any]:
+async def _store_objects(arguments: argparse.Namespace, changes: Mapping[str, Send[Any]]) -> dict[str, Any]:
     is_deletion = arguments.noun == "delete"
     owners = sorted(changes, key=OWNERS.index, reverse=is_deletion)
-    if is_dry(arguments):
+    if is_dry_run(arguments):
         return {owner: await changes[owner](True) for owner in owners}
     for owner in owners if len(owners) > 1 and not is_deletion else ():  # preparing a deletion has checked it
         await changes[owner](True)

@@ -5,25 +5,25 @@ from collections.abc import Mapping
 from functools import partial
 
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, sole_command
+from cilia.commands.arguments import Parsers, leaf_command
 from cilia.commands.objects.change import ObjectsReport, change_objects, refuse_policy_options
 from cilia.commands.objects.files import read_objects
 from cilia.commands.objects.stored import key_of
 from cilia.commands.objects.stores import STORES
-from cilia.commands.output import note
+from cilia.commands.output import inform
 from cilia.commands.policy.apply import add_delete_options, delete_named, run_traced
 from cilia.contracts.kinds import KINDS, kind_of, kinds_of
 from cilia.contracts.names import display_key
 from cilia.errors import BadInput
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
     examples = (
         "  cilia delete -f shop.yaml --ignore-not-found\n  cilia delete cnp shop/allow-web\n"
         "  cilia delete ippool public\n\nA name without a kind is the name of a policy.\n"
     )
-    parser = sole_command(nouns, "delete", delete, examples)
+    parser = leaf_command(nouns, "delete", delete, examples)
     add_delete_options(parser, "Cilia objects")
     parser.set_defaults(result=parser.get_default("result") | ObjectsReport)
 
@@ -58,5 +58,5 @@ async def _delete(names: Mapping[str, list[str]], arguments: argparse.Namespace,
         if send := await STORES[owner].delete(_narrow(arguments, owner, own), session):
             changes[owner] = send
     if not changes:
-        note("nothing to change")
+        inform("nothing to change")
     return await change_objects(arguments, session, changes)

@@ -7,32 +7,32 @@ from functools import partial
 
 from cilia.client.formatting import format_age
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_names, add_output, add_scope, add_selector, sole_command
-from cilia.commands.grammar import KINDS, MEANINGS, OBJECT_KINDS
+from cilia.commands.arguments import Parsers, add_names, add_output, add_scope, add_selector, leaf_command
+from cilia.commands.grammar import ALIASES, KINDS, OBJECT_KINDS
 from cilia.commands.objects.files import read_objects
 from cilia.commands.objects.stored import Row, StoredObject, key_of, select_objects
 from cilia.commands.objects.stores import STORES
 from cilia.commands.policy.changes import as_yaml
-from cilia.commands.policy.files import add_files
+from cilia.commands.policy.files import add_file_options
 from cilia.commands.session import with_session
 from cilia.contracts.kinds import kind_of, kinds_of
 from cilia.contracts.names import display_key, suggest
 from cilia.errors import BadInput
 
-_KINDS = "all, policies, cnp, ccnp, netpol, ccg, services, endpointslices, ippools, or a kind's name"
+_KINDS_HELP = "all, policies, cnp, ccnp, netpol, ccg, services, endpointslices, ippools, or a kind's name"
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
     examples = (
         "  cilia get all\n  cilia get cnp,svc -n shop -o yaml\n  cilia get ippool public\n"
         "  cilia get -f shop.yaml\n  cilia get pods -n shop -o wide\n\n"
         "'cilia get COMMAND' is 'cilia COMMAND get', so it also lists nodes, endpoints and identities.\n"
     )
-    parser = sole_command(nouns, "get", get, examples)
-    parser.add_argument("kinds", nargs="?", default="", metavar="KINDS", help=f"{_KINDS}; comma-separated")
+    parser = leaf_command(nouns, "get", get, examples)
+    parser.add_argument("kinds", nargs="?", default="", metavar="KINDS", help=f"{_KINDS_HELP}; comma-separated")
     add_names(parser, "name, or namespace/name")
-    add_files(parser, required=False, things="Cilia objects")
+    add_file_options(parser, required=False, things="Cilia objects")
     add_scope(parser)
     add_selector(parser)
     parser.add_argument("--ignore-not-found", action="store_true", help="ignore objects that do not exist")
@@ -42,14 +42,14 @@ def add_parser(nouns: Nouns) -> None:
 def get(arguments: argparse.Namespace) -> int:
     """Print the objects that the command line or the files name."""
     if bool(arguments.kinds) == bool(arguments.files):
-        raise BadInput("get", f"specify either files with -f, or a kind: nodes, endpoints, identities, {_KINDS}")
+        raise BadInput("get", f"specify either files with -f, or a kind: nodes, endpoints, identities, {_KINDS_HELP}")
     kinds = {kind for word in arguments.kinds.split(",") for kind in _kinds_of(word)} if arguments.kinds else set()
     if arguments.names and len(kinds) > 1:
         raise BadInput(arguments.names[0], f"to get an object by name, specify a single kind, not {arguments.kinds!r}")
     objects = read_objects(arguments)
     named = (key_of(name, kind, arguments.namespace) for kind in kinds for name in arguments.names)
     keys = [*named, *(key for found in objects.values() for key in found)]
-    return with_session(partial(_show, {*map(kind_of, keys)} or kinds, keys))(arguments)
+    return with_session(partial(_show_objects, {*map(kind_of, keys)} or kinds, keys))(arguments)
 
 
 def _kinds_of(word: str) -> set[str]:
@@ -58,14 +58,14 @@ def _kinds_of(word: str) -> set[str]:
         return {OBJECT_KINDS[alias]}
     if alias == "all":
         return {*OBJECT_KINDS.values()}
-    if MEANINGS.get(alias) == "policy":
+    if ALIASES.get(alias) == "policy":
         return {*KINDS.values()}
-    if alias in MEANINGS:
+    if alias in ALIASES:
         raise BadInput(f"kind {word!r}", f"must be the only kind, directly after 'get'; use: cilia get {alias}")
-    raise BadInput(f"kind {word!r}", f"unknown{suggest(word, [*OBJECT_KINDS, *MEANINGS]) or f'; use {_KINDS}'}")
+    raise BadInput(f"kind {word!r}", f"unknown{suggest(word, [*OBJECT_KINDS, *ALIASES]) or f'; use {_KINDS_HELP}'}")
 
 
-async def _show(kinds: Set[str], keys: Sequence[str], arguments: argparse.Namespace, session: Session) -> None:
+async def _show_objects(kinds: Set[str], keys: Sequence[str], arguments: argparse.Namespace, session: Session) -> None:
     stored: dict[str, Row] = {}
     for owner, store in STORES.items():
         if own := kinds & kinds_of(owner).keys():  # the other components may be down
@@ -79,10 +79,10 @@ async def _show(kinds: Set[str], keys: Sequence[str], arguments: argparse.Namesp
     elif is_one and output.form == "table":
         print(as_yaml(found[0].document), end="")
     else:
-        rows = [(each.key,) if output.form == "name" else _row(each) for each in found]
+        rows = [(each.key,) if output.form == "name" else _format_row(each) for each in found]
         output.table(("object", "author", "age"), rows, empty="no objects")
 
 
-def _row(stored: StoredObject) -> tuple[str, ...]:
+def _format_row(stored: StoredObject) -> tuple[str, ...]:
     age = format_age(time.time() - stored.applied_ns / 1e9) if stored.applied_ns else "-"
     return display_key(stored.key), stored.author or "-", age

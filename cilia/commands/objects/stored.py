@@ -45,7 +45,7 @@ def select_objects(arguments: argparse.Namespace, rows: Mapping[str, Row], keys:
     Raises:
         BadInput: A key does not exist, and ``--ignore-not-found`` is not given.
     """
-    stored = {key: _stored(key, rows[key]) for key in sorted(rows)}
+    stored = {key: _stored_object(key, rows[key]) for key in sorted(rows)}
     for key in keys:
         if key not in stored and not arguments.ignore_not_found:
             name = display_key(key)
@@ -60,6 +60,6 @@ def select_objects(arguments: argparse.Namespace, rows: Mapping[str, Row], keys:
     return [each for each in found if is_selected(arguments, each.document)]
 
 
-def _stored(key: str, row: Row) -> StoredObject:
+def _stored_object(key: str, row: Row) -> StoredObject:
     namespace, _, name = key.partition("/")[2].partition("/")
     return StoredObject(key, kind_of(key), namespace, name, row.author, row.applied_ns, row.document)

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from cilia.balancing.manifests import ServiceManifests
 from cilia.client.session import Session
 from cilia.commands.objects.stored import Row, key_of, select_objects
-from cilia.commands.policy.apply import ValidObject, check_policies, try_to_delete
+from cilia.commands.policy.apply import ValidObject, check_policies, dry_run_delete
 from cilia.commands.policy.changes import ChangeReport, follow_change, request_to_store
 from cilia.commands.service.changes import (
     ServicesReport,
@@ -71,7 +71,7 @@ def _apply_policies(
 
 
 async def _delete_policies(arguments: argparse.Namespace, session: Session) -> Send[PoliciesChanged]:
-    planned, request = await try_to_delete(arguments, session)
+    planned, request = await dry_run_delete(arguments, session)
 
     async def send(is_dry: bool) -> PoliciesChanged:
         if is_dry or not isinstance(request, DeletePolicies):

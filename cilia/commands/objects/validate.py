@@ -2,18 +2,18 @@
 
 import argparse
 
-from cilia.commands.arguments import Nouns, add_allow_unenforced, add_namespace, add_output, sole_command
+from cilia.commands.arguments import Parsers, add_allow_unenforced, add_namespace, add_output, leaf_command
 from cilia.commands.objects.files import Objects, read_objects
 from cilia.commands.objects.stores import STORES
 from cilia.commands.policy.apply import ValidObject, print_valid
-from cilia.commands.policy.files import add_files
+from cilia.commands.policy.files import add_file_options
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
     examples = "  cilia validate -f shop.yaml\n  cilia validate -f manifests/ -R --strict\n"
-    parser = sole_command(nouns, "validate", validate, examples)
-    add_files(parser, required=True, things="Cilia objects")
+    parser = leaf_command(nouns, "validate", validate, examples)
+    add_file_options(parser, required=True, things="Cilia objects")
     add_namespace(parser)
     add_allow_unenforced(parser)
     add_output(parser, list[ValidObject], "name")

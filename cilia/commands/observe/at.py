@@ -6,13 +6,13 @@ from typing import Final, TypeVar
 
 from cilia.client.formatting import format_time
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_names, add_output, add_scope, add_selector, command, parse_since
+from cilia.commands.arguments import Parsers, add_names, add_output, add_scope, add_selector, command, parse_since
 from cilia.commands.clusters import add_clusters
-from cilia.commands.grammar import NOUNS
+from cilia.commands.grammar import COMMANDS
 from cilia.commands.network.identity import IdentityView, print_identities
 from cilia.commands.policy.changes import as_yaml
-from cilia.commands.policy.explain import add_flow, add_report, flow_request, report
-from cilia.commands.policy.names import NAME, find_named
+from cilia.commands.policy.explain import add_flow_options, add_report_options, flow_request, print_explanation
+from cilia.commands.policy.names import NAME_HELP, find_named
 from cilia.commands.session import with_session
 from cilia.contracts import timeline
 from cilia.contracts.calls import Call, Q, R
@@ -25,13 +25,13 @@ from cilia.errors import BadInput, Unavailable, Unknown
 
 T = TypeVar("T")
 
-ANSWER_SECONDS: Final = 60.0
+REPLY_SECONDS: Final = 60.0
 """Timeout for hubble, which loads the cluster's entire past state to compute a verdict."""
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command. Its subcommands follow the time argument."""
-    summary = NOUNS["at"].summary
+    summary = COMMANDS["at"].summary
     parser = nouns.add_parser("at", help=summary, description=f"{summary.capitalize()}.")
     parser.add_argument(
         "time", type=_parse_time, metavar="TIME", help="an age such as 2h, a time such as 2026-01-31T12:00, or now"
@@ -41,7 +41,7 @@ def add_parser(nouns: Nouns) -> None:
     examples = "  cilia at 2h policy\n  cilia at 2h policy shop/web | cilia policy diff -f -\n"
     summary = "list the policies at that time, or print the named ones as YAML"
     policy = command(verbs, "policy", with_session(show_policies), summary, examples)
-    add_names(policy, NAME)
+    add_names(policy, NAME_HELP)
     examples = "  cilia at 2026-01-31T12:00 identities -l app=web\n"
     identities = command(
         verbs, "identities", with_session(show_identities), "list the identities at that time", examples
@@ -60,8 +60,8 @@ def add_parser(nouns: Nouns) -> None:
     verdict = command(
         verbs, "verdict", with_session(show_verdict), "explain why a flow was allowed or denied at that time", examples
     )
-    add_flow(verdict)
-    add_report(verdict)
+    add_flow_options(verdict)
+    add_report_options(verdict)
 
 
 def _parse_time(text: str) -> int:
@@ -70,7 +70,7 @@ def _parse_time(text: str) -> int:
 
 async def show_policies(arguments: argparse.Namespace, session: Session) -> None:
     """Print the table of policies, or the named policies as YAML."""
-    listed = await _list(session, timeline.HUBBLE_POLICIES_AT, arguments.time)
+    listed = await _fetch_pages(session, timeline.HUBBLE_POLICIES_AT, arguments.time)
     known = {policy_object_key(each.kind, each.namespace, each.name): each for each in listed}
     keys = [_find_policy(arguments, known, name) for name in arguments.names] or [
         key for key in sorted(known, key=policy_name) if arguments.namespace in (None, known[key].namespace)
@@ -97,14 +97,14 @@ def _policy_row(key: str, policy: PastPolicy) -> tuple[str, ...]:
 
 async def show_identities(arguments: argparse.Namespace, session: Session) -> None:
     """Print the table of allocated identities."""
-    labels = await _labels(session, arguments.time)
+    labels = await _fetch_labels(session, arguments.time)
     print_identities(arguments, [IdentityView(number, labels[number], reserved=False) for number in sorted(labels)])
 
 
 async def show_endpoints(arguments: argparse.Namespace, session: Session) -> None:
     """Print the table of endpoints."""
-    labels = await _labels(session, arguments.time) if arguments.selector.terms else {}
-    listed = await _list(session, timeline.HUBBLE_ENDPOINTS_AT, arguments.time)
+    labels = await _fetch_labels(session, arguments.time) if arguments.selector.terms else {}
+    listed = await _fetch_pages(session, timeline.HUBBLE_ENDPOINTS_AT, arguments.time)
     found = [
         each
         for each in sorted(listed, key=lambda each: (cluster_of(each.node), each.namespace, each.name))
@@ -122,23 +122,23 @@ async def show_endpoints(arguments: argparse.Namespace, session: Session) -> Non
 async def show_verdict(arguments: argparse.Namespace, session: Session) -> int:
     """Print the explanation of a flow."""
     request = ExplainAt(arguments.time, flow_request(arguments))
-    return report(arguments, await _ask(session, timeline.HUBBLE_VERDICT_AT, request))
+    return print_explanation(arguments, await _request(session, timeline.HUBBLE_VERDICT_AT, request))
 
 
-async def _labels(session: Session, time_ns: int) -> dict[Identity, tuple[str, ...]]:
-    return {each.identity: each.labels for each in await _list(session, timeline.HUBBLE_IDENTITIES_AT, time_ns)}
+async def _fetch_labels(session: Session, time_ns: int) -> dict[Identity, tuple[str, ...]]:
+    return {each.identity: each.labels for each in await _fetch_pages(session, timeline.HUBBLE_IDENTITIES_AT, time_ns)}
 
 
-async def _list(session: Session, call: Call[ListAt, Page[T]], time_ns: int) -> list[T]:
-    pages = [await _ask(session, call, ListAt(time_ns))]
+async def _fetch_pages(session: Session, call: Call[ListAt, Page[T]], time_ns: int) -> list[T]:
+    pages = [await _request(session, call, ListAt(time_ns))]
     while pages[-1].next:
-        pages.append(await _ask(session, call, ListAt(time_ns, pages[-1].next)))
+        pages.append(await _request(session, call, ListAt(time_ns, pages[-1].next)))
     return [item for page in pages for item in page.items]
 
 
-async def _ask(session: Session, call: Call[Q, R], request: Q) -> R:
+async def _request(session: Session, call: Call[Q, R], request: Q) -> R:
     try:
-        return await session.call(call, request, timeout=ANSWER_SECONDS)
+        return await session.call(call, request, timeout=REPLY_SECONDS)
     except Unavailable as error:
         raise Unavailable(
             error.who,

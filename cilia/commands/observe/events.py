@@ -5,9 +5,9 @@ from functools import partial
 
 from cilia.client.formatting import format_time
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_output, add_repeatable, parse_count, parse_since, sole_command
+from cilia.commands.arguments import Parsers, add_output, add_repeatable, leaf_command, parse_count, parse_since
 from cilia.commands.observe.stream import find_agents, print_stream
-from cilia.commands.output import Output, note, say
+from cilia.commands.output import Output, inform, say
 from cilia.commands.session import with_session
 from cilia.contracts.agent_events import AgentEvent
 from cilia.contracts.flow_events import ObserveFlows
@@ -15,10 +15,10 @@ from cilia.relay.events import agent_events
 from cilia.relay.query import FlowQuery
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
     examples = "  cilia events --since 10m\n  cilia events --node node1 --last 5 -f -o json\n"
-    parser = sole_command(nouns, "events", with_session(show), examples)
+    parser = leaf_command(nouns, "events", with_session(show), examples)
     add_repeatable(parser, "--node", metavar="NAME", help="only events of this node; repeatable")
     parser.add_argument("--last", type=parse_count, default=0, metavar="N", help="show only the last N events")
     parser.add_argument(
@@ -34,12 +34,12 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
     query = FlowQuery(wanted, arguments.last, not arguments.last, arguments.since, follow=arguments.follow)
     agents = await find_agents(session, query)
     if not await print_stream(
-        session, agents, agent_events(agents, query), "events", partial(_print, arguments.output)
+        session, agents, agent_events(agents, query), "events", partial(_print_event, arguments.output)
     ):
-        note("no events")
+        inform("no events")
 
 
-def _print(output: Output, event: AgentEvent) -> None:
+def _print_event(output: Output, event: AgentEvent) -> None:
     if output.is_data:
         output.item(event)
         return

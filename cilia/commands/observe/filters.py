@@ -2,7 +2,7 @@
 
 import argparse
 
-from cilia.client.flows.filters import add_terms
+from cilia.client.flows.filters import add_filter_options
 from cilia.commands.arguments import add_seconds, add_since, parse_count, parse_since
 
 
@@ -16,4 +16,4 @@ def add_filters(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("-f", "--follow", action="store_true", help="keep printing new flows")
     parser.add_argument("--count", type=parse_count, metavar="N", help="exit after N flows")
     add_seconds(parser, "--timeout", None, "exit after this time; exit code 3 if --count is not reached")
-    add_terms(parser)
+    add_filter_options(parser)

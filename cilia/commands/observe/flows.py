@@ -8,33 +8,33 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.client.flows.descriptions import describe_cause, name_end
+from cilia.client.flows.descriptions import describe_cause, peer_name
 from cilia.client.flows.filters import (
     Term,
-    at_home,
-    at_side,
+    localize_term,
     namespaces_of,
     read_peers,
     read_term,
-    values_of,
+    side_filter,
+    term_values,
     wanted_flows,
 )
 from cilia.client.flows.recorded import as_event
 from cilia.client.formatting import format_time
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_output, sole_command
+from cilia.commands.arguments import Parsers, add_output, leaf_command
 from cilia.commands.observe.filters import add_filters
 from cilia.commands.observe.pods import find_pods, read_candidates, require_pods, workloads_of
 from cilia.commands.observe.printer import FlowPrinter
 from cilia.commands.observe.record import add_addresses, fetch_flows
-from cilia.commands.output import note
+from cilia.commands.output import inform
 from cilia.commands.session import with_session
 from cilia.contracts.flow_events import FlowFilter
 from cilia.contracts.flows import ListFlows, RecordedFlow
 from cilia.errors import BadInput
 from cilia.flows.selection import Selection, ends_of
 
-NOT_RECORDED: Final = (
+UNSUPPORTED_OPTIONS: Final = (
     "--node",
     "--from-port",
     "--tcp-flags",
@@ -43,16 +43,16 @@ NOT_RECORDED: Final = (
     "--http-url",
     "--http-header",
 )
-BY_POD: Final = ("pod", "ip", "endpoint")
+POD_FILTERS: Final = ("pod", "ip", "endpoint")
 """Filters that can name single pods. The recorder stores only the pods' workloads."""
 POLL_SECONDS: Final = 1.0
-LATE_NS: Final = 120 * 10**9
+REPORT_DELAY_NS: Final = 120 * 10**9
 """Maximum delay between a flow and its node's report to the recorder."""
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
-    parser = sole_command(
+    parser = leaf_command(
         nouns,
         "flows",
         with_session(show),
@@ -67,8 +67,8 @@ def add_parser(nouns: Nouns) -> None:
 
 async def show(arguments: argparse.Namespace, session: Session) -> int:
     """Print the recorded flows, the latest last."""
-    is_wanted, output, printer = await _choice(arguments, session), arguments.output, FlowPrinter(arguments, session)
-    namespaces = set(values_of(arguments.terms, "namespace"))
+    is_wanted, output, printer = await _predicate(arguments, session), arguments.output, FlowPrinter(arguments, session)
+    namespaces = set(term_values(arguments.terms, "namespace"))
     query = ListFlows(namespace=namespaces.pop() if len(namespaces) == 1 else "", since_ns=arguments.since)
     wanted = wanted_flows(arguments, session.cluster)
     query = replace(
@@ -85,7 +85,7 @@ async def show(arguments: argparse.Namespace, session: Session) -> int:
         seen = set(recorded)
         while arguments.follow:
             await asyncio.sleep(POLL_SECONDS)
-            recent = replace(query, since_ns=max(query.since_ns, time.time_ns() - LATE_NS))
+            recent = replace(query, since_ns=max(query.since_ns, time.time_ns() - REPORT_DELAY_NS))
             before, seen = seen, set(filter(is_wanted, await fetch_flows(session, recent, quietly=True)))
             for flow in sorted(seen - before, key=lambda flow: flow.last_ns):
                 printer.print(as_event(flow), flow)
@@ -96,44 +96,44 @@ async def show(arguments: argparse.Namespace, session: Session) -> int:
         output.data(await add_addresses(session, flows))
         return 0
     columns = ("source", "destination", "port", "side", "verdict", "count", "first seen", "last seen")
-    output.table(columns, [*map(_cells, flows)], empty="no flows", extra=("count", "last seen", "first seen"))
+    output.table(columns, [*map(_format_cells, flows)], empty="no flows", extra=("count", "last seen", "first seen"))
     if command := next(filter(None, (printer.explain_command(as_event(flow)) for flow in reversed(flows))), ""):
-        note(f"to explain the latest denial, run\n  {command}")
+        inform(f"to explain the latest denial, run\n  {command}")
     return 0
 
 
-async def _choice(arguments: argparse.Namespace, session: Session) -> Callable[[RecordedFlow], bool]:
+async def _predicate(arguments: argparse.Namespace, session: Session) -> Callable[[RecordedFlow], bool]:
     """Return a predicate that applies the command line's filters to a recorded flow.
 
     Raises:
         BadInput: A filter needs a field that the recorder does not store.
     """
     for term in arguments.terms:
-        if term.option in NOT_RECORDED or term.subject == "service":
+        if term.option in UNSUPPORTED_OPTIONS or term.subject == "service":
             raise BadInput(
                 term.option, "recorded flows lack the field that this filter needs; use 'cilia monitor --last N'"
             )
         if not term.is_negated and (term.subject == "reply" or (term.subject, term.text) == ("type", "trace")):
-            note(
+            inform(
                 "recorded flows contain only verdicts, not replies or packet traces; "
                 "use 'cilia monitor --last N' to see those"
             )
-    terms = [at_home(term, session.cluster) for term in arguments.terms if term.subject in BY_POD]
+    terms = [localize_term(term, session.cluster) for term in arguments.terms if term.subject in POD_FILTERS]
     peers = [peer for term in terms for peer in read_peers(term, namespaces_of(arguments.terms))]
     endpoints = await read_candidates(session, peers)
 
     def read(term: Term, namespaces: Sequence[str]) -> list[FlowFilter]:
-        pods = find_pods(endpoints, read_peers(term, namespaces)) if term.subject in BY_POD else ()
-        return read_term(term, namespaces) + [at_side(term.side, peer) for peer in workloads_of(pods)]
+        pods = find_pods(endpoints, read_peers(term, namespaces)) if term.subject in POD_FILTERS else ()
+        return read_term(term, namespaces) + [side_filter(term.side, peer) for peer in workloads_of(pods)]
 
     selection = Selection(wanted_flows(arguments, session.cluster, read).with_layer7())
     return lambda flow: flow.first_ns <= (arguments.until or flow.first_ns) and selection.matches(as_event(flow))
 
 
-def _cells(flow: RecordedFlow) -> tuple[object, ...]:
+def _format_cells(flow: RecordedFlow) -> tuple[object, ...]:
     event = as_event(flow)
     judged = (f"{flow.port}/{flow.protocol}", event.direction, describe_cause(event))
-    source, destination = map(name_end, ends_of(event))
+    source, destination = map(peer_name, ends_of(event))
     if flow.destination.names:
         more = " and others" if flow.destination.has_more_addresses else ""
         destination = f"{','.join(flow.destination.names)} ({destination}{more})"

@@ -8,23 +8,23 @@ import argparse
 
 from cilia.client.flows.filters import wanted_flows
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_output, parse_count, sole_command
+from cilia.commands.arguments import Parsers, add_output, leaf_command, parse_count
 from cilia.commands.observe.filters import add_filters
 from cilia.commands.observe.pods import require_pods
 from cilia.commands.observe.printer import FlowPrinter
 from cilia.commands.observe.stream import find_agents, print_stream
-from cilia.commands.output import note
+from cilia.commands.output import inform
 from cilia.commands.session import with_session
 from cilia.contracts.flow_events import Flow
 from cilia.errors import BadInput
-from cilia.flows.selection import too_costly
+from cilia.flows.selection import size_problem
 from cilia.relay.query import FlowQuery
 from cilia.relay.relay import Relay
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
-    parser = sole_command(
+    parser = leaf_command(
         nouns,
         "monitor",
         with_session(show),
@@ -54,7 +54,7 @@ async def show(arguments: argparse.Namespace, session: Session) -> int:
     code = await printer.run(print_stream(session, agents, Relay(agents).flows(query), "flows", printer.print))
     if not (printer.printed or query.follow):
         await require_pods(session, arguments.terms)  # checked late, because a deleted pod may have flows
-        note("no flows")
+        inform("no flows")
     return code
 
 
@@ -74,7 +74,7 @@ def read_query(arguments: argparse.Namespace, cluster: str = "") -> FlowQuery:
     shows_all = not arguments.output.is_data or arguments.output.form == "jsonpb"
     wanted = wanted.with_http() if arguments.http or shows_all else wanted
     wanted = wanted.with_dns() if arguments.dns or shows_all else wanted
-    if reason := too_costly(wanted):
+    if reason := size_problem(wanted):
         raise BadInput("filters", reason)
     if wanted.records_seconds and arguments.output.form == "jsonpb":
         raise BadInput("--type record", "not supported by -o jsonpb; use -o json")

@@ -12,7 +12,7 @@ from cilia.client.flows import descriptions
 from cilia.client.session import Session
 from cilia.commands.kubernetes.choice import cluster_options
 from cilia.commands.output import say
-from cilia.commands.screen.tables import GAP, format_row
+from cilia.commands.screen.tables import COLUMN_GAP, format_row
 from cilia.commands.screen.terminal import show, width_of
 from cilia.contracts.flow_events import Flow
 from cilia.errors import Unavailable
@@ -23,14 +23,14 @@ COLUMNS: Final = {"TIME": 12, "NODE": 10, "SOURCE": 30, "DESTINATION": 30, "PACK
 remaining width.
 """
 NARROW_COLUMNS: Final = {"TIME": 12, "SOURCE": 21, "DESTINATION": 21, "VERDICT": 0}
-NARROW: Final = 140
+NARROW_WIDTH: Final = 140
 """Width below which a terminal gets fewer columns."""
-MIN_REST: Final = 12
-REMEMBERED: Final = 64
+MIN_LAST_WIDTH: Final = 12
+MAX_RECENT_HINTS: Final = 64
 """Number of recent ``cilia policy explain`` hints that are remembered, to avoid repeating them."""
 
 
-class Enough(Exception):
+class CountReached(Exception):
     """Stops the stream after ``--count`` flows have been printed."""
 
 
@@ -40,7 +40,7 @@ class FlowPrinter:
     def __init__(self, arguments: argparse.Namespace, session: Session) -> None:
         self._arguments = arguments
         self._session = session
-        self._explained: deque[str] = deque(maxlen=REMEMBERED)
+        self._explained: deque[str] = deque(maxlen=MAX_RECENT_HINTS)
         self.printed = 0
 
     async def run(self, printing: Awaitable[object]) -> int:
@@ -52,7 +52,7 @@ class FlowPrinter:
         try:
             async with asyncio.timeout(self._arguments.timeout):
                 await printing
-        except Enough:
+        except CountReached:
             pass
         except TimeoutError:
             if not self._session.bus.connected:
@@ -79,14 +79,14 @@ class FlowPrinter:
                 self._explained.append(command)
                 say(f"    {command}")
         elif output.form == "dict":
-            for column, text in zip(COLUMNS, _cells(flow), strict=True):
+            for column, text in zip(COLUMNS, _format_cells(flow), strict=True):
                 say(f"{column:>11}: {text}")
             say("-" * 12)
         else:
             self._print_row(flow, None if output.form == "wide" else width_of(sys.stdout))
         self.printed += 1
         if self.printed == self._arguments.count:
-            raise Enough
+            raise CountReached
 
     def explain_command(self, flow: Flow) -> str:
         """Return the command that explains a denial, safe to paste; empty for other flows."""
@@ -94,14 +94,14 @@ class FlowPrinter:
         return shlex.join(("cilia", "policy", "explain", *asked, *cluster_options(self._arguments))) if asked else ""
 
     def _print_row(self, flow: Flow, width: int | None) -> None:
-        columns = NARROW_COLUMNS if width and width < NARROW else COLUMNS
-        texts = _cells(flow)
+        columns = NARROW_COLUMNS if width and width < NARROW_WIDTH else COLUMNS
+        texts = _format_cells(flow)
         cells = [text for column, text in zip(COLUMNS, texts, strict=True) if column in columns]
         if "PACKET" not in columns:
             cells[-1] = " ".join(texts[-2:])
         widths = [*columns.values()]
         if width:
-            widths[-1] = max(width - sum(widths) - len(GAP) * (len(widths) - 1), MIN_REST)
+            widths[-1] = max(width - sum(widths) - len(COLUMN_GAP) * (len(widths) - 1), MIN_LAST_WIDTH)
         else:
             widths = [max(minimum, len(cell)) for minimum, cell in zip(widths, cells, strict=True)]
         if not self.printed:
@@ -109,8 +109,8 @@ class FlowPrinter:
         show(format_row(cells, widths), sys.stdout)
 
 
-def _cells(flow: Flow) -> tuple[str, ...]:
-    ends = (descriptions.describe_end(flow, end) for end in ends_of(flow))
+def _format_cells(flow: Flow) -> tuple[str, ...]:
+    ends = (descriptions.describe_peer(flow, end) for end in ends_of(flow))
     verdict = descriptions.describe_verdict(flow) + (
         f"; via {descriptions.describe_service(flow)}" if flow.frontend else ""
     )

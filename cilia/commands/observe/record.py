@@ -9,31 +9,31 @@ from msgspec import structs
 
 from cilia.client.formatting import count, format_time
 from cilia.client.session import Session
-from cilia.commands.output import note, note_if_slow
+from cilia.commands.output import hint_if_slow, inform
 from cilia.contracts.flows import RECORDER_FLOWS, FlowPage, ListFlows, RecordedFlow, RecordedPeer
 from cilia.contracts.labels import DEFAULT_SOURCE, NAMESPACE
 from cilia.contracts.tables import ENDPOINTS, IDENTITIES, Endpoint
 from cilia.errors import Unavailable
-from cilia.policy.observed.proposal import collapse
+from cilia.policy.observed.proposal import collapse_prefixes
 
-PAGE: Final = 1000
+PAGE_SIZE: Final = 1000
 MAX_SEARCHES: Final = 200
-TAKE_OVER_SECONDS: Final = 10.0
+FAILOVER_SECONDS: Final = 10.0
 
 
 async def fetch_flows(session: Session, query: ListFlows, *, quietly: bool = False) -> list[RecordedFlow]:
     """Return all recorded flows that match a query. Print how many the recorder has evicted."""
     found: list[RecordedFlow] = []
-    query = structs.replace(query, limit=PAGE)
+    query = structs.replace(query, limit=PAGE_SIZE)
     while True:
-        page = await _ask(session, query)
+        page = await _fetch_page(session, query)
         found += page.flows
         if not page.next:
             break
         query = structs.replace(query, after=page.next)
     missed = f"; {page.evicted} are missing because the recorder was full" if page.evicted else ""
     if not quietly:
-        note(f"{count(len(found), 'distinct flow')}, recorded since {format_time(page.since_ns)}{missed}")
+        inform(f"{count(len(found), 'distinct flow')}, recorded since {format_time(page.since_ns)}{missed}")
     return found
 
 
@@ -45,7 +45,7 @@ async def add_addresses(session: Session, flows: list[RecordedFlow]) -> list[Rec
     for row in await _read_candidates(session, labels.values()):
         if row.identity in labels:
             addresses[labels[row.identity]].update(filter(None, (row.ipv4, row.ipv6)))
-    prefixes = {key: tuple(map(str, collapse(some))) for key, some in addresses.items() if key}
+    prefixes = {key: tuple(map(str, collapse_prefixes(some))) for key, some in addresses.items() if key}
 
     def completed(peer: RecordedPeer) -> RecordedPeer:
         return structs.replace(peer, prefixes=prefixes[peer.labels]) if peer.labels in prefixes else peer
@@ -64,11 +64,11 @@ async def _read_candidates(session: Session, peers: Iterable[tuple[str, ...]]) -
     return await session.endpoints_in(namespaces)
 
 
-async def _ask(session: Session, query: ListFlows) -> FlowPage:
+async def _fetch_page(session: Session, query: ListFlows) -> FlowPage:
     """Request a page of flows. Retry for as long as a failover of the recorder may take."""
     loop = asyncio.get_running_loop()
-    deadline = loop.time() + TAKE_OVER_SECONDS
-    with note_if_slow("waiting for the recorder"):
+    deadline = loop.time() + FAILOVER_SECONDS
+    with hint_if_slow("waiting for the recorder"):
         while True:
             try:
                 return await session.call(RECORDER_FLOWS, query)

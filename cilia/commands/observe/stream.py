@@ -4,17 +4,17 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from typing import TypeVar
 
-from cilia.client.formatting import format_time, name_some
+from cilia.client.formatting import format_time, join_few
 from cilia.client.session import Session
-from cilia.commands.output import note, warn
-from cilia.commands.session import if_known
+from cilia.commands.output import inform, warn
+from cilia.commands.session import try_lookup
 from cilia.contracts.ids import NodeName
 from cilia.contracts.names import is_label
 from cilia.contracts.tables import NODES, Node
 from cilia.errors import Unavailable, Unknown
 from cilia.relay.agents import ClusterAgents
-from cilia.relay.live import meanwhile
-from cilia.relay.notices import Caveat, Horizon, Listening, Loss, NodeNotice, NodeState, Notice
+from cilia.relay.live import in_background
+from cilia.relay.notifications import Caveat, HistoryLimit, LiveStart, Loss, NodeChange, NodeState, Notification
 from cilia.relay.query import FlowQuery
 
 T = TypeVar("T")
@@ -32,8 +32,8 @@ async def find_agents(session: Session, query: FlowQuery) -> ClusterAgents:
         await session.require_nodes(named)
     if impossible := [name for name in named if not is_label(name)]:
         raise Unknown("node", impossible[0])
-    stale = await if_known("stale nodes", session.stale_nodes()) or {}
-    needs_all = query.looks_back and not named
+    stale = await try_lookup("stale nodes", session.stale_nodes()) or {}
+    needs_all = query.includes_past and not named
     nodes = await session.read(NODES) if needs_all else {name: Node(name, "") for name in named or stale}
     return ClusterAgents(session.bus, lambda: nodes, lambda: stale)
 
@@ -41,7 +41,7 @@ async def find_agents(session: Session, query: FlowQuery) -> ClusterAgents:
 async def print_stream(
     session: Session,
     agents: ClusterAgents,
-    items: AsyncGenerator[list[T] | Notice, None],
+    items: AsyncGenerator[list[T] | Notification, None],
     noun: str,
     show: Callable[[T], None],
 ) -> int:
@@ -52,35 +52,35 @@ async def print_stream(
     """
     is_live, missing, count = False, set[NodeName](), 0
     watching = session.watch_bus("fetching any missed flows") if noun == "flows" else session.watch_bus()
-    async with aclosing(items), meanwhile(watching):
+    async with aclosing(items), in_background(watching):
         async for item in items:
             match item:
                 case list():
                     count += len(item)
                     for each in item:
                         show(each)
-                case Listening():
+                case LiveStart():
                     is_live = True
                     session.reporter.listening()
-                case NodeNotice(nodes=nodes) if not is_live:
+                case NodeChange(nodes=nodes) if not is_live:
                     missing.update(nodes)
-                    warn(f"no response from {name_some(nodes)}: their {noun} are missing")
-                case _ if session.bus.connected or not isinstance(item, NodeNotice):
-                    _print_notice(item, noun)
+                    warn(f"no response from {join_few(nodes)}: their {noun} are missing")
+                case _ if session.bus.connected or not isinstance(item, NodeChange):
+                    _print_notification(item, noun)
     if missing and not count and missing >= agents.nodes().keys():
-        raise Unavailable(name_some(missing), f"no agent returned its {noun}")
+        raise Unavailable(join_few(missing), f"no agent returned its {noun}")
     return count
 
 
-def _print_notice(notice: Notice, noun: str) -> None:
+def _print_notification(notice: Notification, noun: str) -> None:
     match notice:
         case Loss(node, cause, count):
-            note(f"{node}: {count} {cause}")
+            inform(f"{node}: {count} {cause}")
         case Caveat(text):
             warn(text)
-        case Horizon(since_ns, nodes):
-            warn(f"{noun} of {name_some(nodes)} are available only since {format_time(since_ns)}")
-        case NodeNotice(NodeState.UNAVAILABLE, nodes):
-            warn(f"no {noun} from {name_some(nodes)}: the agent is not responding")
-        case NodeNotice(NodeState.BUSY, nodes):
-            warn(f"no {noun} from {name_some(nodes)} yet: too many clients are already watching the agent")
+        case HistoryLimit(since_ns, nodes):
+            warn(f"{noun} of {join_few(nodes)} are available only since {format_time(since_ns)}")
+        case NodeChange(NodeState.UNAVAILABLE, nodes):
+            warn(f"no {noun} from {join_few(nodes)}: the agent is not responding")
+        case NodeChange(NodeState.BUSY, nodes):
+            warn(f"no {noun} from {join_few(nodes)} yet: too many clients are already watching the agent")

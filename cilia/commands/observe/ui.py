@@ -6,11 +6,11 @@ import socket
 from contextlib import closing, suppress
 from typing import Final
 
-from cilia.commands.arguments import Nouns, sole_command
+from cilia.commands.arguments import Parsers, leaf_command
 from cilia.commands.kubernetes.choice import cluster_named, is_kubernetes
 from cilia.commands.kubernetes.programs import programs_for
 from cilia.commands.kubernetes.web import forward_page
-from cilia.commands.output import note
+from cilia.commands.output import inform
 from cilia.errors import BadInput, Unavailable
 from cilia.localcluster.discovery import find_cluster, token_file
 from cilia.net.netns import enter
@@ -19,9 +19,9 @@ LOOPBACK: Final = "127.0.0.1"
 PORT: Final = 12000
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
-    parser = sole_command(nouns, "ui", run, "  cilia ui\n  cilia ui --port 8080\n  cilia --cluster k8s ui\n")
+    parser = leaf_command(nouns, "ui", run, "  cilia ui\n  cilia ui --port 8080\n  cilia --cluster k8s ui\n")
     parser.add_argument(
         "--port", type=int, default=PORT, help="local port to listen on; 0 picks a free port (default %(default)s)"
     )
@@ -55,21 +55,21 @@ def run(arguments: argparse.Namespace) -> None:
 
 def _show_link(link: str) -> None:
     print(link, flush=True)
-    note("open this link in a browser; press Ctrl-C to stop")
+    inform("open this link in a browser; press Ctrl-C to stop")
 
 
 async def _serve(listening: socket.socket) -> None:
-    await (await asyncio.start_server(_forward, sock=listening)).serve_forever()
+    await (await asyncio.start_server(_forward_connection, sock=listening)).serve_forever()
 
 
-async def _forward(from_browser: asyncio.StreamReader, to_browser: asyncio.StreamWriter) -> None:
+async def _forward_connection(from_browser: asyncio.StreamReader, to_browser: asyncio.StreamWriter) -> None:
     # Without this, asyncio prints a traceback for each connection that Ctrl-C cancels.
     with closing(to_browser), suppress(OSError, asyncio.CancelledError):
         from_hubble, to_hubble = await asyncio.open_connection(LOOPBACK, PORT)
-        await asyncio.gather(_copy(from_browser, to_hubble), _copy(from_hubble, to_browser))
+        await asyncio.gather(_copy_stream(from_browser, to_hubble), _copy_stream(from_hubble, to_browser))
 
 
-async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _copy_stream(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     with closing(writer), suppress(OSError):
         while data := await reader.read(1 << 16):
             writer.write(data)

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from cilia.client.formatting import count
 from cilia.client.session import Session
 from cilia.commands.arguments import (
-    Nouns,
+    Parsers,
     add_allow_unenforced,
     add_names,
     add_namespace,
@@ -26,14 +26,14 @@ from cilia.commands.policy.changes import (
     ChangeReport,
     add_change,
     describe_unenforced,
-    is_dry,
+    is_dry_run,
     report_change,
     request_to_store,
     store,
 )
-from cilia.commands.policy.clusters import ClusterChange, Trial, add_clusters, change_clusters
-from cilia.commands.policy.files import add_files, read_given
-from cilia.commands.policy.names import NAME, find_named, select_keys
+from cilia.commands.policy.clusters import ClusterChange, DryRun, add_clusters, change_clusters
+from cilia.commands.policy.files import add_file_options, read_policies
+from cilia.commands.policy.names import NAME_HELP, find_named, select_keys
 from cilia.commands.session import with_session
 from cilia.contracts.ids import Revision
 from cilia.contracts.names import display_key
@@ -63,7 +63,7 @@ class ValidObject(Struct, frozen=True):
     unenforced: tuple[str, ...]
 
 
-def add_verbs(verbs: Nouns) -> None:
+def add_verbs(verbs: Parsers) -> None:
     """Add the subcommands."""
     apply = command(
         verbs,
@@ -78,7 +78,7 @@ def add_verbs(verbs: Nouns) -> None:
     summary = "check policy files for errors; needs no cluster"
     check = command(verbs, "validate", validate, summary, "  cilia policy validate -f examples/shop -R\n")
     add_apply_options(apply, "policies")
-    add_files(check, required=True)
+    add_file_options(check, required=True)
     add_namespace(check)
     add_allow_unenforced(check)
     add_output(check, list[ValidObject], "name")
@@ -88,7 +88,7 @@ def add_verbs(verbs: Nouns) -> None:
 
 def add_apply_options(parser: argparse.ArgumentParser, things: str) -> None:
     """Add the options that ``policy apply`` and ``apply`` share."""
-    add_files(parser, required=True, things=things)
+    add_file_options(parser, required=True, things=things)
     add_namespace(parser)
     add_allow_unenforced(parser)
     summary = "apply in shadow mode: report the verdicts that the policies would give, without enforcing them"
@@ -98,8 +98,8 @@ def add_apply_options(parser: argparse.ArgumentParser, things: str) -> None:
 
 def add_delete_options(parser: argparse.ArgumentParser, things: str) -> None:
     """Add the options that ``policy delete`` and ``delete`` share."""
-    add_names(parser, NAME)
-    add_files(parser, required=False, things=things)
+    add_names(parser, NAME_HELP)
+    add_file_options(parser, required=False, things=things)
     add_namespace(parser)
     add_selector(parser)
     summary = "delete all policies, or all objects of the given kind, in the namespace"
@@ -117,7 +117,7 @@ def _add_change_options(parser: argparse.ArgumentParser, result: object) -> None
 
 def validate(arguments: argparse.Namespace) -> int:
     """Validate the policy files, and list their policies if all are valid."""
-    policies = read_given(arguments, allow_unenforced=arguments.allow_unenforced).values()
+    policies = read_policies(arguments, allow_unenforced=arguments.allow_unenforced).values()
     return print_valid(arguments, check_policies(policies))
 
 
@@ -148,7 +148,7 @@ def apply_policies(arguments: argparse.Namespace) -> int:
     """Validate the policy files before connecting to the cluster, and then store the policies."""
     if arguments.dry_run == "client":
         return validate(arguments)
-    return store_policies(arguments, read_given(arguments, allow_unenforced=arguments.allow_unenforced).values())
+    return store_policies(arguments, read_policies(arguments, allow_unenforced=arguments.allow_unenforced).values())
 
 
 def store_policies(arguments: argparse.Namespace, policies: Collection[ParsedPolicy]) -> int:
@@ -156,7 +156,7 @@ def store_policies(arguments: argparse.Namespace, policies: Collection[ParsedPol
     documents = [(put_in_shadow(each, True) if arguments.shadow else each).document for each in policies]
     cause = "apply in shadow" if arguments.shadow else "apply"
     if arguments.clusters:
-        return asyncio.run(change_clusters(arguments, partial(try_to_store, arguments, documents, cause)))
+        return asyncio.run(change_clusters(arguments, partial(dry_run_store, arguments, documents, cause)))
     return run_traced("policy apply", partial(store, documents=documents, cause=cause), arguments)
 
 
@@ -164,14 +164,14 @@ def delete_policies(arguments: argparse.Namespace) -> int:
     """Remove policies."""
     if not (arguments.names or arguments.files or arguments.selector.terms or arguments.all):
         raise BadInput("policy delete", "specify policy names, files with -f, or labels with -l")
-    arguments.names = [*arguments.names, *(read_given(arguments) if arguments.files else ())]
+    arguments.names = [*arguments.names, *(read_policies(arguments) if arguments.files else ())]
     return delete_named(arguments)
 
 
 def delete_named(arguments: argparse.Namespace) -> int:
     """Delete the policies that the names, ``-l`` or ``--all`` select. Returns the exit code."""
     if arguments.clusters:
-        return asyncio.run(change_clusters(arguments, partial(try_to_delete, arguments)))
+        return asyncio.run(change_clusters(arguments, partial(dry_run_delete, arguments)))
     return run_traced("policy delete", _delete, arguments)
 
 
@@ -189,20 +189,22 @@ def run_traced(
     return with_session(traced)(arguments)
 
 
-async def try_to_store(arguments: argparse.Namespace, documents: Sequence[str], cause: str, session: Session) -> Trial:
+async def dry_run_store(
+    arguments: argparse.Namespace, documents: Sequence[str], cause: str, session: Session
+) -> DryRun:
     """Check with a dry run that the policies can be stored."""
     request = request_to_store(arguments, session, documents=documents, cause=cause)
-    return Trial(await session.change(POLICY_APPLY, replace(request, dry_run=True)), request)
+    return DryRun(await session.change(POLICY_APPLY, replace(request, dry_run=True)), request)
 
 
 async def _delete(arguments: argparse.Namespace, session: Session) -> int:
-    changed, request = await try_to_delete(arguments, session)
-    if isinstance(request, DeletePolicies) and not is_dry(arguments):
+    changed, request = await dry_run_delete(arguments, session)
+    if isinstance(request, DeletePolicies) and not is_dry_run(arguments):
         changed = await session.change(POLICY_DELETE, request)
     return await report_change(arguments, session, changed)
 
 
-async def try_to_delete(arguments: argparse.Namespace, session: Session) -> Trial:
+async def dry_run_delete(arguments: argparse.Namespace, session: Session) -> DryRun:
     """Check that the selected policies can be deleted."""
     known, arguments = await session.read(POLICIES), copy(arguments)
     keys = _keys_to_delete(arguments, known)
@@ -213,7 +215,7 @@ async def try_to_delete(arguments: argparse.Namespace, session: Session) -> Tria
         keys = [key for key in keys if key not in imported]
     plan = (PolicyChange(key, ChangeAction.DELETED, known[key].document, owner=known[key].owner) for key in keys)
     request = DeletePolicies(tuple(keys), session.person, message=arguments.message) if keys else None
-    return Trial(PoliciesChanged(Revision(0), tuple(plan)), request)
+    return DryRun(PoliciesChanged(Revision(0), tuple(plan)), request)
 
 
 def _keys_to_delete(arguments: argparse.Namespace, known: Mapping[str, PolicyObject]) -> list[str]:

@@ -5,8 +5,8 @@ import argparse
 from msgspec import Struct
 
 from cilia.client.explanations import describe_explanation
-from cilia.commands.arguments import Nouns, add_output, command
-from cilia.commands.output import note, note_if_slow, say
+from cilia.commands.arguments import Parsers, add_output, command
+from cilia.commands.output import hint_if_slow, inform, say
 from cilia.commands.policy.verdicts import add_policies, read_cluster
 from cilia.contracts.explanations import RulePath
 from cilia.contracts.names import display_key
@@ -24,7 +24,7 @@ class CasesReport(Struct, frozen=True):
     notes: tuple[str, ...] = ()
 
 
-def add_verbs(verbs: Nouns) -> None:
+def add_verbs(verbs: Parsers) -> None:
     """Add the subcommand."""
     parser = command(
         verbs,
@@ -54,33 +54,33 @@ def run(arguments: argparse.Namespace) -> int:
     cluster = read_cluster(arguments)
     if not cluster.description.cases:
         raise BadInput(arguments.file, "the file has no cases; list the expected verdicts under 'cases'")
-    with note_if_slow("evaluating the cases"):
+    with hint_if_slow("evaluating the cases"):
         results = run_cases(cluster)
     if arguments.output.is_data:
         arguments.output.data(
             CasesReport(results.flows, results.coverage_percent, tuple(results.missed), results.broken, results.notes)
         )
     else:
-        _print(results)
+        _print_results(results)
     return 1 if results.broken or results.coverage_percent < arguments.coverage else 0
 
 
-def _print(results: Results) -> None:
+def _print_results(results: Results) -> None:
     for broken in results.broken:
         say(f"BROKEN {broken.case}: expected {broken.expected}")
-        say("\n".join(f"  {line}" for line in _explain(broken)))
+        say("\n".join(f"  {line}" for line in _explain_failure(broken)))
     for path in results.missed:
         print(f"not covered: {display_key(path.policy)}  {path.rule}")
     for each in results.notes:
-        note(each)
+        inform(each)
     hit = len(results.rules) - len(results.missed)
-    note(
+    inform(
         f"{results.flows} flows, {len(results.broken)} broken; "
         f"{hit} of {len(results.rules)} rules covered ({results.coverage_percent:.0f} %)"
     )
 
 
-def _explain(broken: Broken) -> list[str]:
+def _explain_failure(broken: Broken) -> list[str]:
     if broken.explained is None:
         return [f"{broken.source} -> {broken.destination}: the destination has no port {broken.port}"]
     return list(describe_explanation(broken.explained))

@@ -9,12 +9,12 @@ from types import MappingProxyType
 from msgspec.structs import force_setattr, replace
 
 from cilia.client.data import dump_yaml
-from cilia.client.formatting import count, format_time, name_some
+from cilia.client.formatting import count, format_time, join_few
 from cilia.client.session import Session
 from cilia.commands.arguments import add_dry_run, add_output, add_seconds
-from cilia.commands.output import note, warn
+from cilia.commands.output import inform, warn
 from cilia.commands.policy.files import join_documents
-from cilia.commands.session import if_known
+from cilia.commands.session import try_lookup
 from cilia.contracts import policies
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.inspection import POLICY_IDLE, Condition, InspectPolicies
@@ -29,7 +29,7 @@ from cilia.policy.language.documents import describe_enforced_part
 from cilia.policy.stored.recovery import decode_document
 
 SHOWN_NODES = 5
-SHOWN_IDLE = 10
+MAX_IDLE_WARNINGS = 10
 PROGRESS_SECONDS = 1.0
 """Interval at which ``--wait`` prints the nodes that it is waiting for."""
 
@@ -70,7 +70,7 @@ def add_wait(parser: argparse.ArgumentParser, result: object) -> None:
     add_output(parser, result, "name")
 
 
-def is_dry(arguments: argparse.Namespace) -> bool:
+def is_dry_run(arguments: argparse.Namespace) -> bool:
     """Return True if ``--dry-run`` is given."""
     return bool(arguments.dry_run != "none")
 
@@ -101,7 +101,7 @@ def request_to_store(
         join_documents(documents),
         cause,
         author=session.person,
-        dry_run=is_dry(arguments),
+        dry_run=is_dry_run(arguments),
         allow_unenforced=arguments.allow_unenforced,
         cause=cause,
         message=arguments.message,
@@ -116,7 +116,7 @@ async def report_change(arguments: argparse.Namespace, session: Session, changed
 
 async def follow_change(arguments: argparse.Namespace, session: Session, changed: PoliciesChanged) -> ChangeReport:
     """Print a policy change as text, wait for it with ``--wait``, and return its report."""
-    output, dry, realised = arguments.output, is_dry(arguments), None
+    output, dry, realised = arguments.output, is_dry_run(arguments), None
     if not output.is_data:
         print_changes(arguments, changed, describe_forecast(changed.forecast))
     if arguments.wait and not dry:
@@ -134,7 +134,7 @@ async def conclude(arguments: argparse.Namespace, session: Session, report: obje
     if arguments.output.is_data:
         arguments.output.data(report)
     elif realised is not None:
-        await note_realisation(session, realised)
+        await print_rollout(session, realised)
     return 0 if realised is None or realised.complete else 3
 
 
@@ -146,11 +146,11 @@ def print_changes(
         lines = (f"{change.action:10}{display_key(change.key)}\n", *diff(change.key, change.before, change.after))
         print(f"{change.key}\n" if arguments.output.form == "name" else "".join(lines), end="", flush=True)
     for line in forecast:
-        note(line)
-    if is_dry(arguments):
-        note("dry run: nothing was stored")
+        inform(line)
+    if is_dry_run(arguments):
+        inform("dry run: nothing was stored")
     else:
-        note(f"revision {changed.revision}" if changed.changes else "nothing to change")
+        inform(f"revision {changed.revision}" if changed.changes else "nothing to change")
 
 
 def describe_unenforced(key: str, paths: Iterable[str]) -> list[str]:
@@ -160,7 +160,7 @@ def describe_unenforced(key: str, paths: Iterable[str]) -> list[str]:
 
 async def find_warnings(session: Session, changed: PoliciesChanged, *, dry: bool) -> tuple[str, ...]:
     """Return warnings about the parts of a change that have less effect than expected."""
-    return (*_warnings(changed.changes), *await _without_effect(session, changed, dry=dry))
+    return (*_warnings(changed.changes), *await _find_idle_policies(session, changed, dry=dry))
 
 
 def _warnings(changes: Iterable[PolicyChange]) -> Iterator[str]:
@@ -174,12 +174,12 @@ def _warnings(changes: Iterable[PolicyChange]) -> Iterator[str]:
             )
 
 
-async def _without_effect(session: Session, changed: PoliciesChanged, *, dry: bool) -> list[str]:
+async def _find_idle_policies(session: Session, changed: PoliciesChanged, *, dry: bool) -> list[str]:
     """Return the reasons why the policies have no effect; none if the component responds late."""
     kept = {each.key: each.after for each in changed.changes if each.action is not ChangeAction.DELETED}
     request = InspectPolicies((), proposed=kept) if dry else InspectPolicies(tuple(kept), changed.revision)
     idle = (
-        await if_known("the endpoints that the policies select", session.call(POLICY_IDLE, request)) if kept else None
+        await try_lookup("the endpoints that the policies select", session.call(POLICY_IDLE, request)) if kept else None
     )
     if idle is None:
         return []
@@ -187,8 +187,8 @@ async def _without_effect(session: Session, changed: PoliciesChanged, *, dry: bo
         f"{policy_name(key)} selects no endpoint" + (f": did you mean {hint}?" if hint else "")
         for key, hint in idle.hints.items()
     ]
-    if len(found) > SHOWN_IDLE:
-        found[SHOWN_IDLE:] = [f"{len(found) - SHOWN_IDLE} more policies select no endpoint"]
+    if len(found) > MAX_IDLE_WARNINGS:
+        found[MAX_IDLE_WARNINGS:] = [f"{len(found) - MAX_IDLE_WARNINGS} more policies select no endpoint"]
     if idle.lacks_api_server:
         found.append(
             "the entity kube-apiserver matches no address; "
@@ -201,13 +201,13 @@ async def _without_effect(session: Session, changed: PoliciesChanged, *, dry: bo
     return found
 
 
-async def note_realisation(session: Session, realised: Realised) -> None:
+async def print_rollout(session: Session, realised: Realised) -> None:
     """Print the state of a revision's rollout to the nodes."""
     try:
         stale = {} if realised.complete else await session.stale_nodes()
     except Unavailable:  # the stragglers are still listed, without the reason
         stale = {}
-    note(describe_realisation(realised, stale))
+    inform(describe_realisation(realised, stale))
 
 
 async def await_realised(
@@ -227,8 +227,8 @@ async def await_realised(
         realised = await session.bus.call(POLICY_WAIT.of(owner), request, timeout=seconds + 5)
         if realised.complete or loop.time() >= deadline:
             return realised
-        late = name_some(name_prefix + node for node in realised.stragglers)
-        note(f"waiting for {late or f'the {name_prefix}{owner} component to see the revision'}")
+        late = join_few(name_prefix + node for node in realised.stragglers)
+        inform(f"waiting for {late or f'the {name_prefix}{owner} component to see the revision'}")
 
 
 def describe_realisation(realised: Realised, stale: Mapping[NodeName, Staleness] = MappingProxyType({})) -> str:

@@ -16,19 +16,19 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cilia.client.formatting import count
-from cilia.client.mesh import staying, survey
+from cilia.client.mesh import active_remotes, fetch_report
 from cilia.client.problems import describe_problem
 from cilia.client.session import Session
-from cilia.commands.contexts import NoContext, open_other
+from cilia.commands.contexts import NoContext, open_cluster
 from cilia.commands.kubernetes.choice import cluster_named
-from cilia.commands.output import note, say, warn
+from cilia.commands.output import inform, say, warn
 from cilia.commands.policy.changes import (
     ChangeReport,
     await_realised,
     describe_forecast,
     describe_realisation,
     find_warnings,
-    is_dry,
+    is_dry_run,
     print_changes,
 )
 from cilia.commands.session import open_session
@@ -42,11 +42,11 @@ from cilia.errors import BadInput, Failure, Refused
 
 R = TypeVar("R")
 ALL: Final = "all"
-LOOKED_AT: Final = 200
+MAX_REVISIONS: Final = 200
 """Number of recent revisions to search for a change whose response was lost."""
 
 
-class Trial(NamedTuple):
+class DryRun(NamedTuple):
     """The result of a dry run, and the request that makes the change; None if nothing changes."""
 
     planned: PoliciesChanged
@@ -69,43 +69,43 @@ def add_clusters(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--clusters", type=lambda text: text.split(","), metavar="NAMES", help=summary)
 
 
-async def change_clusters(arguments: argparse.Namespace, attempt: Callable[[Session], Awaitable[Trial]]) -> int:
+async def change_clusters(arguments: argparse.Namespace, attempt: Callable[[Session], Awaitable[DryRun]]) -> int:
     """Make a change in all clusters or in none, and report it. Returns the exit code."""
     if arguments.otlp:
         raise BadInput("--otlp", "cannot be combined with --clusters: tracing covers only one cluster")
     async with AsyncExitStack() as stack:
-        sessions = await _open(arguments, stack)
+        sessions = await _open_sessions(arguments, stack)
         tried = await asyncio.gather(*(_outcome(attempt(each)) for each in sessions))
-        trials = [each for each in tried if isinstance(each, Trial)]
-        if failures := _failures(sessions, tried):
-            note("nothing was stored in any cluster")
+        trials = [each for each in tried if isinstance(each, DryRun)]
+        if failures := _report_failures(sessions, tried):
+            inform("nothing was stored in any cluster")
             raise failures[0]
-        changed = [each.planned for each in trials] if is_dry(arguments) else await _make(sessions, trials)
+        changed = [each.planned for each in trials] if is_dry_run(arguments) else await _apply_changes(sessions, trials)
         results = await asyncio.gather(*(_follow(arguments, *each) for each in zip(sessions, changed, strict=True)))
     if arguments.output.is_data:
         arguments.output.data(results)
     for result in results:
-        _print(arguments, result)
+        _print_result(arguments, result)
     return 0 if all(each.report.realisation is None or each.report.realisation.complete for each in results) else 3
 
 
-async def _open(arguments: argparse.Namespace, stack: AsyncExitStack) -> list[Session]:
+async def _open_sessions(arguments: argparse.Namespace, stack: AsyncExitStack) -> list[Session]:
     """Connect to the clusters one at a time, because each local one has its own network
     namespace.
     """
     sessions, names = [], arguments.clusters
     if names == [ALL]:
         sessions.append(await stack.enter_async_context(open_session(arguments)))
-        names = staying(await survey(sessions[0]))
+        names = active_remotes(await fetch_report(sessions[0]))
     for name in names:
         try:
-            sessions.append(await stack.enter_async_context(open_other(name)))
+            sessions.append(await stack.enter_async_context(open_cluster(name)))
         except NoContext:
             if name != (cluster_named(arguments) or "local"):
                 raise
             sessions.append(await stack.enter_async_context(open_session(arguments)))
         except Failure:
-            note(f"failed to connect to {name}; nothing was stored in any cluster")
+            inform(f"failed to connect to {name}; nothing was stored in any cluster")
             raise
     if len({each.cluster for each in sessions}) < len(sessions):
         raise BadInput(f"--clusters {','.join(arguments.clusters)}", "two of these clusters have the same name")
@@ -119,18 +119,18 @@ async def _outcome(asking: Awaitable[R]) -> R | Failure:
         return failure
 
 
-def _failures(sessions: Sequence[Session], outcomes: Sequence[object]) -> list[Failure]:
+def _report_failures(sessions: Sequence[Session], outcomes: Sequence[object]) -> list[Failure]:
     """Return the failures among the outcomes, and print each with its cluster."""
     found = {each.cluster: one for each, one in zip(sessions, outcomes, strict=True) if isinstance(one, Failure)}
     for cluster, failure in found.items():
-        note(f"{cluster}: {describe_problem(failure.problem) if isinstance(failure, Refused) else failure}")
+        inform(f"{cluster}: {describe_problem(failure.problem) if isinstance(failure, Refused) else failure}")
     return [*found.values()]
 
 
-async def _make(sessions: Sequence[Session], trials: Sequence[Trial]) -> list[PoliciesChanged]:
+async def _apply_changes(sessions: Sequence[Session], trials: Sequence[DryRun]) -> list[PoliciesChanged]:
     mark = f"in {count(len(sessions), 'cluster')} ({secrets.token_hex(3)})"
 
-    async def make(session: Session, trial: Trial) -> PoliciesChanged:
+    async def make(session: Session, trial: DryRun) -> PoliciesChanged:
         if trial.request is None:
             return trial.planned
         call: Call[Any, PoliciesChanged] = (
@@ -143,13 +143,13 @@ async def _make(sessions: Sequence[Session], trials: Sequence[Trial]) -> list[Po
     except asyncio.CancelledError:
         warn(f"some clusters may have the change: look for {mark!r} in their 'cilia policy history'")
         raise
-    if failures := _failures(sessions, made):
-        await asyncio.gather(*(_revert(*each, mark) for each in zip(sessions, made, strict=True)))
+    if failures := _report_failures(sessions, made):
+        await asyncio.gather(*(_revert_change(*each, mark) for each in zip(sessions, made, strict=True)))
         raise failures[0]
     return [each for each in made if isinstance(each, PoliciesChanged)]
 
 
-async def _revert(session: Session, made: PoliciesChanged | Failure, mark: str) -> None:
+async def _revert_change(session: Session, made: PoliciesChanged | Failure, mark: str) -> None:
     """Revert a change, even if its response was lost, and print the cluster's resulting state."""
     if isinstance(made, PoliciesChanged):
         is_changed = any(each.action is not ChangeAction.UNCHANGED for each in made.changes)
@@ -160,23 +160,23 @@ async def _revert(session: Session, made: PoliciesChanged | Failure, mark: str) 
     else:
         revision = found
     if revision is None:
-        note(f"{session.cluster}: nothing was stored")
+        inform(f"{session.cluster}: nothing was stored")
         return
     reverted = await _outcome(session.change(POLICY_REVERT, RevertPolicies(revision, session.person)))
     if isinstance(reverted, Failure):
         warn(f"{session.cluster} may still have the change, revision {revision}: {reverted}")
     else:
-        note(f"{session.cluster}: revision {revision} was reverted by revision {reverted.revision}")
+        inform(f"{session.cluster}: revision {revision} was reverted by revision {reverted.revision}")
 
 
 async def _find_revision(session: Session, mark: str) -> Revision | None:
-    history = await session.call(POLICY_HISTORY, HistoryQuery(limit=LOOKED_AT, brief=True))
+    history = await session.call(POLICY_HISTORY, HistoryQuery(limit=MAX_REVISIONS, brief=True))
     return next((row.revision for row in history.rows if row.change.cause.endswith(mark)), None)
 
 
 async def _follow(arguments: argparse.Namespace, session: Session, changed: PoliciesChanged) -> ClusterChange:
     """Wait for a change with ``--wait``, and return its report. Stragglers get a cluster prefix."""
-    dry, realised, name_prefix = is_dry(arguments), None, f"{session.cluster}/"
+    dry, realised, name_prefix = is_dry_run(arguments), None, f"{session.cluster}/"
     warnings = await find_warnings(session, changed, dry=dry)
     if arguments.wait and not dry:
         found = await _outcome(await_realised(session, changed.revision, arguments.timeout, name_prefix=name_prefix))
@@ -188,12 +188,12 @@ async def _follow(arguments: argparse.Namespace, session: Session, changed: Poli
     return ClusterChange(session.cluster, report)
 
 
-def _print(arguments: argparse.Namespace, result: ClusterChange) -> None:
+def _print_result(arguments: argparse.Namespace, result: ClusterChange) -> None:
     report = result.report
     if not arguments.output.is_data:
-        (note if arguments.output.form == "name" else say)(f"cluster {result.cluster}")
+        (inform if arguments.output.form == "name" else say)(f"cluster {result.cluster}")
         print_changes(arguments, report, describe_forecast(report.forecast))
         if report.realisation is not None:
-            note(f"{result.cluster}: {describe_realisation(report.realisation)}")
+            inform(f"{result.cluster}: {describe_realisation(report.realisation)}")
     for text in report.warnings:
         warn(f"{result.cluster}: {text}")

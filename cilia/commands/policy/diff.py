@@ -9,19 +9,19 @@ from dataclasses import replace
 from enum import StrEnum
 from typing import assert_never
 
-from cilia.client.formatting import count, format_time, name_some
-from cilia.commands.arguments import Nouns, add_namespace, add_output, add_repeatable, command
-from cilia.commands.output import Output, note
-from cilia.commands.policy.files import add_files, read_given
+from cilia.client.formatting import count, format_time, join_few
+from cilia.commands.arguments import Parsers, add_namespace, add_output, add_repeatable, command
+from cilia.commands.output import Output, inform
+from cilia.commands.policy.files import add_file_options, read_policies
 from cilia.commands.policy.names import find_named
-from cilia.commands.policy.recorded import Recorded, add_recorded, with_recorded
+from cilia.commands.policy.recorded import RecordedInput, add_flow_options, with_recorded
 from cilia.contracts.tables import policy_name
 from cilia.errors import BadInput
 from cilia.policy.language.enforcement import KEY as ENFORCEMENT_KEY
 from cilia.policy.language.parse import enforcement_among
 from cilia.policy.observed.comparison import FlowChange, PolicyDiff, change_policies, compare
 from cilia.policy.observed.flows import with_names
-from cilia.policy.observed.usage import RuleUse, use_rules
+from cilia.policy.observed.usage import RuleUse, count_rule_usage
 
 
 class FailOn(StrEnum):
@@ -47,7 +47,7 @@ class FailOn(StrEnum):
                 assert_never(self)
 
 
-def add_verbs(verbs: Nouns) -> None:
+def add_verbs(verbs: Parsers) -> None:
     """Add the subcommands."""
     diff = command(
         verbs,
@@ -59,7 +59,7 @@ def add_verbs(verbs: Nouns) -> None:
         "  # without a cluster:\n  cilia policy diff --flows flows.json --policies now/ -f new.yaml\n\n"
         "exit codes: 0 no verdict change matches --fail-on, 1 at least one does, 2 invalid input\n",
     )
-    add_files(diff, required=False)
+    add_file_options(diff, required=False)
     add_namespace(diff)
     add_repeatable(diff, "--delete", metavar="NAME", help="simulate the deletion of this policy; repeatable")
     diff.add_argument(
@@ -75,7 +75,7 @@ def add_verbs(verbs: Nouns) -> None:
         action="store_true",
         help="also exit with code 1 if HTTP or TLS rules make a verdict uncertain",
     )
-    add_recorded(diff)
+    add_flow_options(diff)
     add_output(diff, PolicyDiff)
     unused = command(
         verbs,
@@ -86,24 +86,24 @@ def add_verbs(verbs: Nouns) -> None:
         "  # without a cluster:\n  cilia policy unused --flows flows.json --policies now/\n",
     )
     unused.add_argument("--fail", action="store_true", help="exit with code 1 if a rule is unused")
-    add_recorded(unused)
+    add_flow_options(unused)
     add_output(unused, list[RuleUse])
 
 
-def run_diff(arguments: argparse.Namespace, recorded: Recorded) -> int:
+def run_diff(arguments: argparse.Namespace, recorded: RecordedInput) -> int:
     """Evaluate the recorded flows before and after the change, and print the differences."""
     if not arguments.files and not arguments.delete:
         raise BadInput("policy diff", "specify new policies with -f, or policies to remove with --delete")
     if recorded.policies is None and arguments.delete:
         raise BadInput("--delete", "with --flows, specify the current policies with --policies")
-    puts = read_given(arguments) if arguments.files else {}
+    puts = read_policies(arguments) if arguments.files else {}
     removes = [find_named(arguments, recorded.policies or {}, name) for name in arguments.delete]
-    before = None if recorded.policies is None else recorded.judge(recorded.in_force.values())
-    policies = change_policies(recorded.in_force, (replace(put.policy, shadow=False) for put in puts.values()), removes)
+    before = None if recorded.policies is None else recorded.evaluator(recorded.enforced.values())
+    policies = change_policies(recorded.enforced, (replace(put.policy, shadow=False) for put in puts.values()), removes)
     options = recorded.options
     if ENFORCEMENT_KEY in (*puts, *removes):
         options = enforcement_among(puts.values()).unaudited(options)
-    after = replace(recorded, options=options).judge(policies)
+    after = replace(recorded, options=options).evaluator(policies)
     found = compare(recorded.observed, before, after)
     if arguments.output.is_data:
         arguments.output.data(found)
@@ -115,26 +115,26 @@ def run_diff(arguments: argparse.Namespace, recorded: Recorded) -> int:
 def print_diff(output: Output, found: PolicyDiff) -> None:
     """Print the changed verdicts as a table, with a summary."""
     columns = ("verdict", "source", "destination", "port", "count", "first seen", "last seen", "because of")
-    rows = [("newly denied", *_cells(change)) for change in found.newly_denied]
-    rows += [("newly allowed", *_cells(change)) for change in found.newly_allowed]
-    rows += [("uncertain", *_cells(change)) for change in found.uncertain]
+    rows = [("newly denied", *_format_cells(change)) for change in found.newly_denied]
+    rows += [("newly allowed", *_format_cells(change)) for change in found.newly_allowed]
+    rows += [("uncertain", *_format_cells(change)) for change in found.uncertain]
     output.table(
         columns, rows, empty="no recorded flow changes its verdict", extra=("count", "last seen", "first seen")
     )
-    note(
+    inform(
         f"{count(len(found.newly_denied), 'flow')} newly denied, {len(found.newly_allowed)} newly allowed; unchanged: "
         f"{found.still_allowed.flows} allowed ({count(found.still_allowed.count, 'time')}), "
         f"{found.still_denied.flows} denied ({count(found.still_denied.count, 'time')})"
     )
     if found.uncertain:
-        note(
+        inform(
             f"{count(len(found.uncertain), 'flow')} uncertain: "
             "the verdict depends on HTTP requests, which are recorded only while a port is proxied, "
             "and without host, headers and query (docs/guides/http-tools.md)"
         )
 
 
-def _cells(change: FlowChange) -> tuple[object, ...]:
+def _format_cells(change: FlowChange) -> tuple[object, ...]:
     because = [f"{policy_name(path.policy)} {path.rule}" for path in change.rules] or [
         f"{policy_name(key)} (default deny)" for key in change.isolated_by
     ]
@@ -145,31 +145,31 @@ def _cells(change: FlowChange) -> tuple[object, ...]:
         change.count,
         format_time(change.first_ns),
         format_time(change.last_ns),
-        change.uncertainty or name_some(because, shown=1) or "no longer isolated by any policy",
+        change.uncertainty or join_few(because, shown=1) or "no longer isolated by any policy",
     )
 
 
-def run_unused(arguments: argparse.Namespace, recorded: Recorded) -> int:
+def run_unused(arguments: argparse.Namespace, recorded: RecordedInput) -> int:
     """Print each rule with its last hit. With ``--fail``, return 1 if a rule is unused."""
     if recorded.policies is None:
         raise BadInput("--flows", "specify the current policies with --policies")
-    uses = use_rules(recorded.judge(recorded.in_force.values()), recorded.observed)
+    uses = count_rule_usage(recorded.evaluator(recorded.enforced.values()), recorded.observed)
     unused = [use for use in uses if not use.flows]
     ordered = sorted(uses, key=lambda use: (use.last_ns, use.policy, use.rule))
     if arguments.output.is_data:
         arguments.output.data(ordered)
     else:
-        rows = [_use_cells(use) for use in ordered]
+        rows = [_usage_cells(use) for use in ordered]
         arguments.output.table(("policy", "rule", "flows", "count", "last hit"), rows, empty="no rules")
-        note(f"{len(unused)} of {len(uses)} rules unused")
+        inform(f"{len(unused)} of {len(uses)} rules unused")
         if any(use.is_uncertain for use in uses):
-            note(
+            inform(
                 "'uncertain' means that the rule depends on HTTP or TLS requests, or on parts of them, "
                 "that are not recorded"
             )
     return int(arguments.fail and bool(unused))
 
 
-def _use_cells(use: RuleUse) -> tuple[object, ...]:
+def _usage_cells(use: RuleUse) -> tuple[object, ...]:
     last = "uncertain" if use.is_uncertain else format_time(use.last_ns)
     return policy_name(use.policy), f"{use.rule} {use.allows}".strip(), use.flows, use.count, last

@@ -12,11 +12,11 @@ import tempfile
 from functools import partial
 from pathlib import Path
 
-from cilia.commands.arguments import Nouns, add_allow_unenforced, add_namespace, command
-from cilia.commands.output import note
+from cilia.commands.arguments import Parsers, add_allow_unenforced, add_namespace, command
+from cilia.commands.output import inform
 from cilia.commands.policy.changes import add_change, as_yaml, store
 from cilia.commands.policy.files import read_manifests
-from cilia.commands.policy.names import NAME, find_named
+from cilia.commands.policy.names import NAME_HELP, find_named
 from cilia.commands.session import open_session, with_session
 from cilia.contracts.tables import POLICIES, PolicyObject
 from cilia.errors import BadInput
@@ -26,11 +26,11 @@ from cilia.policy.language.parse import find_oversized
 EDITORS = ("KUBE_EDITOR", "VISUAL", "EDITOR")
 
 
-def add_verbs(verbs: Nouns) -> None:
+def add_verbs(verbs: Parsers) -> None:
     """Add the subcommand."""
     summary = "edit a policy in $EDITOR; fails if the policy is changed in the meantime"
     parser = command(verbs, "edit", edit, summary, "  cilia policy edit shop/web --wait -m 'port 8080, too'\n")
-    parser.add_argument("name", metavar="NAME", help=NAME)
+    parser.add_argument("name", metavar="NAME", help=NAME_HELP)
     add_namespace(parser)
     add_allow_unenforced(parser)
     add_change(parser)
@@ -38,7 +38,7 @@ def add_verbs(verbs: Nouns) -> None:
 
 def edit(arguments: argparse.Namespace) -> int:
     """Open a policy in the user's editor, and store the result."""
-    key, row = asyncio.run(_fetch(arguments))
+    key, row = asyncio.run(_fetch_policy(arguments))
     with tempfile.NamedTemporaryFile("w", encoding="utf-8", prefix="cilia-edit-", suffix=".yaml", delete=False) as file:
         file.write(as_yaml(row.document))
     try:
@@ -51,13 +51,13 @@ def edit(arguments: argparse.Namespace) -> int:
         change = partial(store, documents=[edited[key].document], cause="edit", based_on={key: row})
         code = with_session(change)(arguments)
     except BaseException:
-        note(f"your edits are saved in {file.name}")
+        inform(f"your edits are saved in {file.name}")
         raise
     Path(file.name).unlink()
     return code
 
 
-async def _fetch(arguments: argparse.Namespace) -> tuple[str, PolicyObject]:
+async def _fetch_policy(arguments: argparse.Namespace) -> tuple[str, PolicyObject]:
     async with open_session(arguments) as session:
         known = await session.read(POLICIES)
     key = find_named(arguments, known, arguments.name)

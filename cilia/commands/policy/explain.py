@@ -5,8 +5,8 @@ import re
 
 from cilia.client.explanations import describe_explanation
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_namespace, add_output, add_repeatable, command
-from cilia.commands.output import note, say
+from cilia.commands.arguments import Parsers, add_namespace, add_output, add_repeatable, command
+from cilia.commands.output import inform, say
 from cilia.commands.policy.frontends import explain_in_cluster
 from cilia.commands.policy.verdicts import add_description, read_cluster
 from cilia.commands.session import with_session
@@ -17,7 +17,7 @@ from cilia.errors import BadInput, Failure
 from cilia.policy.explain.explanation import explain_flow
 from cilia.policy.explain.request_input import read_header, read_request
 
-END = "a pod or workload as [cluster/]namespace/name, a node, an address, an entity such as world, or an identity"
+PEER_HELP = "a pod or workload as [cluster/]namespace/name, a node, an address, an entity such as world, or an identity"
 _WITH_PORT = re.compile(r"(?:\[(?P<ipv6>[^\]]+)\]|(?P<name>[^:]+)):(?P<port>\d+(?:/\w+)?)")
 """A source or destination with its port, as ``cilia monitor`` prints it."""
 
@@ -42,7 +42,7 @@ class RequestIgnored(Failure):
         )
 
 
-def add_verbs(verbs: Nouns) -> None:
+def add_verbs(verbs: Parsers) -> None:
     """Add the subcommand."""
     parser = command(
         verbs,
@@ -61,13 +61,13 @@ def add_verbs(verbs: Nouns) -> None:
         "  cilia policy explain --from-labels app=web --from-namespace lab --to shop/db --port 5432/TCP\n"
         "  # without a cluster:\n  cilia policy explain -f cluster.yaml --from host --to shop/db --port 8/ICMP\n",
     )
-    add_flow(parser)
-    add_report(parser)
+    add_flow_options(parser)
+    add_report_options(parser)
     add_description(parser, required=False)
 
 
-def add_report(parser: argparse.ArgumentParser) -> None:
-    """Add the arguments of :func:`report`."""
+def add_report_options(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments of :func:`print_explanation`."""
     parser.add_argument(
         "--expect", choices=("allowed", "denied"), help="exit with code 1 unless the flow has this verdict"
     )
@@ -75,7 +75,7 @@ def add_report(parser: argparse.ArgumentParser) -> None:
     add_output(parser, Explained)
 
 
-def add_flow(parser: argparse.ArgumentParser) -> None:
+def add_flow_options(parser: argparse.ArgumentParser) -> None:
     """Add the arguments from which :func:`flow_request` builds a flow."""
     parser.add_argument(
         "words",
@@ -86,7 +86,7 @@ def add_flow(parser: argparse.ArgumentParser) -> None:
     )
     for side in ("from", "to"):
         peer = parser.add_mutually_exclusive_group()
-        peer.add_argument(f"--{side}", metavar="NAME", help=END if side == "from" else f"a DNS name, {END}")
+        peer.add_argument(f"--{side}", metavar="NAME", help=PEER_HELP if side == "from" else f"a DNS name, {PEER_HELP}")
         peer.add_argument(f"--{side}-labels", metavar="KEY=VALUE,...", help="a hypothetical pod with these labels")
         parser.add_argument(
             f"--{side}-namespace", metavar="NAME", help=f"namespace for --{side}-labels (default: the value of -n)"
@@ -135,7 +135,7 @@ def flow_request(arguments: argparse.Namespace) -> ExplainFlow:
         labels = tuple(filter(None, (values[f"{side}_labels"] or "").split(",")))
         name = "" if labels else values[side] or next(words, "")
         if not name and not labels:
-            raise BadInput(f"--{side}", f"is missing: specify {END}")
+            raise BadInput(f"--{side}", f"is missing: specify {PEER_HELP}")
         name, port = name.removeprefix("reserved:").removeprefix("identity "), ""
         if found := _WITH_PORT.fullmatch(name):
             name, port = found["ipv6"] or found["name"], found["port"]
@@ -159,17 +159,17 @@ def run(arguments: argparse.Namespace) -> int:
     request = flow_request(arguments)
     if arguments.file:
         cluster = read_cluster(arguments)
-        return report(arguments, explain_flow(cluster.engine, request, cluster))
+        return print_explanation(arguments, explain_flow(cluster.engine, request, cluster))
     if arguments.policies:
         raise BadInput("--policies", "requires a file that describes the cluster; specify one with -f")
 
     async def ask(arguments: argparse.Namespace, session: Session) -> int:
-        return report(arguments, await explain_in_cluster(session, request))
+        return print_explanation(arguments, await explain_in_cluster(session, request))
 
     return with_session(ask)(arguments)
 
 
-def report(arguments: argparse.Namespace, explained: Explained) -> int:
+def print_explanation(arguments: argparse.Namespace, explained: Explained) -> int:
     """Print an explanation; returns the exit code."""
     check_evaluated(arguments, explained)
     if arguments.yaml:
@@ -178,7 +178,7 @@ def report(arguments: argparse.Namespace, explained: Explained) -> int:
             raise NoSuggestion(explained)
         print("---\n".join(suggestions), end="")
         for each in explained.egress.notes:
-            note(each)
+            inform(each)
     elif arguments.output.is_data:
         arguments.output.data(explained)
     else:

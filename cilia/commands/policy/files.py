@@ -9,7 +9,7 @@ from typing import TypeVar
 from cilia.client.formatting import count
 from cilia.commands.arguments import add_repeatable
 from cilia.commands.grammar import OBJECT_KINDS
-from cilia.commands.output import note, note_if_slow, warn
+from cilia.commands.output import hint_if_slow, inform, warn
 from cilia.errors import BadInput, Failure
 from cilia.files.encoding import BadEncoding, decode_text
 from cilia.policy.language.manifests import Manifests, PolicyManifests
@@ -19,7 +19,7 @@ T = TypeVar("T")
 SUFFIXES = (".yaml", ".yml", ".json")
 
 
-class WrongFiles(Failure):
+class InvalidFiles(Failure):
     """The files contain errors, which have already been printed."""
 
     exit_code = 2
@@ -28,7 +28,7 @@ class WrongFiles(Failure):
         super().__init__(f"{count(errors, 'error')}; nothing was changed")
 
 
-def add_files(parser: argparse.ArgumentParser, *, required: bool, things: str = "policies") -> None:
+def add_file_options(parser: argparse.ArgumentParser, *, required: bool, things: str = "policies") -> None:
     """Add ``-f``, ``--recursive`` and ``--strict``."""
     add_repeatable(
         parser,
@@ -46,7 +46,7 @@ def add_files(parser: argparse.ArgumentParser, *, required: bool, things: str = 
     )
 
 
-def read_given(arguments: argparse.Namespace, *, allow_unenforced: bool = True) -> dict[str, ParsedPolicy]:
+def read_policies(arguments: argparse.Namespace, *, allow_unenforced: bool = True) -> dict[str, ParsedPolicy]:
     """Read the policies of ``-f``."""
     return read_files(arguments, PolicyManifests(arguments.namespace, allow_unenforced, arguments.strict))
 
@@ -55,7 +55,7 @@ def read_files(arguments: argparse.Namespace, manifests: Manifests[T]) -> dict[s
     """Read the objects of ``-f`` like :func:`read_manifests`, and fail if there are none."""
     found = read_manifests(arguments.files, manifests, recursive=arguments.recursive)
     if not found:
-        raise BadInput(", ".join(map(_source, arguments.files)), f"contains no {manifests.noun}")
+        raise BadInput(", ".join(map(_source_name, arguments.files)), f"contains no {manifests.noun}")
     return found
 
 
@@ -64,15 +64,15 @@ def read_manifests(paths: Sequence[str], manifests: Manifests[T], *, recursive: 
 
     Raises:
         BadInput: A path is a URL, or a directory without manifests.
-        WrongFiles: The files have errors, which are printed.
+        InvalidFiles: The files have errors, which are printed.
     """
     texts, unreadable = {}, []
-    for file in dict.fromkeys(file for path in paths for file in _files(path, recursive=recursive)):
+    for file in dict.fromkeys(file for path in paths for file in _list_files(path, recursive=recursive)):
         try:
-            texts[_source(file)] = read_file(file)
+            texts[_source_name(file)] = read_file(file)
         except BadInput as error:
             unreadable.append(error)
-    with note_if_slow(f"reading {count(len(texts), 'file')}"):
+    with hint_if_slow(f"reading {count(len(texts), 'file')}"):
         for source, text in texts.items():
             manifests.read(source, text)
     for skipped in manifests.skipped:
@@ -83,8 +83,8 @@ def read_manifests(paths: Sequence[str], manifests: Manifests[T], *, recursive: 
     for text in manifests.warnings:
         warn(text)
     if errors := [*unreadable, *manifests.errors]:
-        note("\n".join(map(str, errors)))
-        raise WrongFiles(len(errors))
+        inform("\n".join(map(str, errors)))
+        raise InvalidFiles(len(errors))
     return manifests.objects
 
 
@@ -93,11 +93,11 @@ def join_documents(documents: Iterable[str]) -> str:
     return f'{{"kind":"List","items":[{",".join(documents)}]}}'
 
 
-def _source(path: str) -> str:
+def _source_name(path: str) -> str:
     return "<stdin>" if path == "-" else path
 
 
-def _files(path: str, *, recursive: bool) -> Iterator[str]:
+def _list_files(path: str, *, recursive: bool) -> Iterator[str]:
     if "://" in path:
         raise BadInput(path, "URLs are not supported; use a pipe: curl -fsS URL | cilia apply -f -")
     if path == "-" or not Path(path).is_dir():
@@ -124,4 +124,4 @@ def read_file(path: str) -> str:
     except OSError as error:
         raise BadInput(path, error.strerror or str(error)) from error
     except BadEncoding as error:
-        raise BadInput(_source(path), f"not a text file: {error}") from error
+        raise BadInput(_source_name(path), f"not a text file: {error}") from error

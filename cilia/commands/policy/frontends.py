@@ -11,10 +11,10 @@ from msgspec.structs import replace
 
 from cilia.client.session import Session
 from cilia.commands.output import warn
-from cilia.commands.policy.learnt import explain_with_cache
+from cilia.commands.policy.dns_cache import explain_with_cache
 from cilia.commands.policy.node_drops import NodeDrops
 from cilia.commands.service_names import as_address, find_services
-from cilia.commands.session import if_known
+from cilia.commands.session import try_lookup
 from cilia.contracts import explanations
 from cilia.contracts.direction import Direction
 from cilia.contracts.explanations import BackendVerdict, Explained, ExplainFlow, PeerSelector, Side, VerdictReason
@@ -41,7 +41,7 @@ class Frontend(NamedTuple):
     address: str = ""
     node: str = ""
 
-    def leads_to(self, key: BackendKey, backend: Backend) -> bool:
+    def has_backend(self, key: BackendKey, backend: Backend) -> bool:
         """Return True if a backend belongs to this frontend, regardless of its state."""
         return (
             (key.service, backend.generation) == (self.name, self.service.generation)
@@ -68,12 +68,12 @@ async def explain_in_cluster(session: Session, request: ExplainFlow) -> Explaine
 
 
 async def _explain(session: Session, drops: NodeDrops, request: ExplainFlow) -> Explained:
-    frontend = await _find(session, request)
+    frontend = await _find_frontend(session, request)
     if frontend is None:
         return await session.call(explanations.POLICY_EXPLAIN, request)
     rows = await session.read(BACKENDS, shards={shard_of(frontend.name)})
     backends = sorted(
-        (key.address, key.ports[frontend.place], row.pod) for key, row in rows.items() if frontend.leads_to(key, row)
+        (key.address, key.ports[frontend.place], row.pod) for key, row in rows.items() if frontend.has_backend(key, row)
     )
     if not backends:
         raise NoBackend(frontend.name, request.port)
@@ -81,14 +81,14 @@ async def _explain(session: Session, drops: NodeDrops, request: ExplainFlow) -> 
         warn(f"only the first {MAX_EVALUATED} of {len(backends)} backends are evaluated")
     protocol = protocol_name(frontend.service.ports[frontend.place].protocol)
     judged = [
-        await drops.add_to(await _judge(session, request, address, f"{port}/{protocol}"))
+        await drops.add_to(await _evaluate_backend(session, request, address, f"{port}/{protocol}"))
         for address, port, _ in backends[:MAX_EVALUATED]
     ]
     verdicts = tuple(BackendVerdict(*backend, each.allowed) for backend, each in zip(backends, judged, strict=False))
     return replace(min(judged, key=lambda each: each.leniency), service=frontend.name, backends=verdicts)
 
 
-async def _judge(session: Session, request: ExplainFlow, address: str, port: str) -> Explained:
+async def _evaluate_backend(session: Session, request: ExplainFlow, address: str, port: str) -> Explained:
     request = replace(request, destination=PeerSelector(address), port=port, names=())
     explained = await session.call(explanations.POLICY_EXPLAIN, request)
     if explained.egress.needs_names:
@@ -103,7 +103,7 @@ async def _judge(session: Session, request: ExplainFlow, address: str, port: str
     return replace(explained, allowed=True, egress=egress, ingress=ingress)
 
 
-async def _find(session: Session, request: ExplainFlow) -> Frontend | None:
+async def _find_frontend(session: Session, request: ExplainFlow) -> Frontend | None:
     kind, _, name = request.destination.name.partition("/")
     if kind == "service" and "/" in name:
         service, (port, protocol) = (await find_services(session, [name]))[name], read_port(request.port)
@@ -114,11 +114,11 @@ async def _find(session: Session, request: ExplainFlow) -> Frontend | None:
         raise BadInput(f"--port {request.port}", f"not a port of {name}, which has {ports or 'none'}")
     if not (address := as_address(request.destination.name)):
         return None
-    services = await if_known(f"whether {address} is a Service address", session.read(SERVICES))
-    return await _find_at(session, services or {}, address, *read_port(request.port))
+    services = await try_lookup(f"whether {address} is a Service address", session.read(SERVICES))
+    return await _find_by_address(session, services or {}, address, *read_port(request.port))
 
 
-async def _find_at(
+async def _find_by_address(
     session: Session, services: Mapping[str, Service], address: str, port: str, protocol: int
 ) -> Frontend | None:
     ports = [

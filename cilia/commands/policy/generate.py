@@ -4,9 +4,9 @@ import argparse
 from dataclasses import replace
 
 from cilia.client.formatting import count
-from cilia.commands.arguments import Nouns, add_output, command, parse_count
-from cilia.commands.output import note
-from cilia.commands.policy.recorded import Recorded, add_recorded, with_recorded
+from cilia.commands.arguments import Parsers, add_output, command, parse_count
+from cilia.commands.output import inform
+from cilia.commands.policy.recorded import RecordedInput, add_flow_options, with_recorded
 from cilia.contracts.labels import BadLabel, parse_labels
 from cilia.errors import BadInput
 from cilia.policy.observed.flows import with_names
@@ -16,7 +16,7 @@ from cilia.policy.observed.proposal import WorkloadFilter
 from cilia.text.yaml_writer import write_yaml
 
 
-def add_verbs(verbs: Nouns) -> None:
+def add_verbs(verbs: Parsers) -> None:
     """Add the subcommand."""
     parser = command(
         verbs,
@@ -61,11 +61,11 @@ def add_verbs(verbs: Nouns) -> None:
         help="'recorded' allows only the recorded HTTP requests and TLS server names; "
         "'none' generates port rules only (default %(default)s)",
     )
-    add_recorded(parser, policies=False)
+    add_flow_options(parser, policies=False)
     add_output(parser, Proposal)
 
 
-def run(arguments: argparse.Namespace, recorded: Recorded) -> int:
+def run(arguments: argparse.Namespace, recorded: RecordedInput) -> int:
     """Generate policies, verify them against the recorded flows, and print both."""
     try:
         labels = parse_labels(filter(None, arguments.labels.split(",")))
@@ -87,11 +87,11 @@ def run(arguments: argparse.Namespace, recorded: Recorded) -> int:
         arguments.output.data(proposal)
     else:
         print(write_yaml(*proposal.policies), end="")
-    _note(proposal.proof)
+    _print_proof(proposal.proof)
     for each in proposal.notes:
-        note(each)
+        inform(each)
     if any("toFQDNs" in rule for policy in proposal.policies for rule in policy["spec"]["egress"]):
-        note(
+        inform(
             "apply these policies in audit mode first. "
             "Their toFQDNs rules allow only addresses from DNS lookups that a DNS rule has inspected. "
             "A pod that had no DNS rule before loses its connections until it repeats its lookups"
@@ -99,14 +99,14 @@ def run(arguments: argparse.Namespace, recorded: Recorded) -> int:
     return int(not proposal.proof.is_exact)
 
 
-def _note(proof: Proof) -> None:
-    note(
+def _print_proof(proof: Proof) -> None:
+    inform(
         f"verified by the policy engine: the policies still allow {count(proof.kept, 'recorded flow')} "
         f"(ingress and egress count separately), and deny {count(proof.refused, 'other tested flow')}"
     )
     for title, flows in (("NOT KEPT", proof.lost), ("OPENED", proof.opened)):
         for flow in flows:
             destination = with_names(flow.destination, flow.destination_names, flow.query, flow.request)
-            note(f"{title}: {flow.source} -> {destination} {flow.port} ({flow.side})")
+            inform(f"{title}: {flow.source} -> {destination} {flow.port} ({flow.side})")
     if proof.opened_count > len(proof.opened):
-        note(f"and {proof.opened_count - len(proof.opened)} more flows that the policies would also allow")
+        inform(f"and {proof.opened_count - len(proof.opened)} more flows that the policies would also allow")

@@ -7,14 +7,14 @@ from functools import partial
 from msgspec.structs import replace
 
 from cilia.client.explanations import describe_explanation
-from cilia.client.formatting import format_time, name_some
+from cilia.client.formatting import format_time, join_few
 from cilia.client.session import CHANGE_SECONDS, Session
-from cilia.commands.arguments import Nouns, add_namespace, add_output, add_seconds, command, parse_count, qualify
+from cilia.commands.arguments import Parsers, add_namespace, add_output, add_seconds, command, parse_count, qualify
 from cilia.commands.output import say
-from cilia.commands.policy.changes import add_change, await_realised, conclude, diff, is_dry, report_change
-from cilia.commands.policy.explain import add_flow, check_evaluated, flow_request
-from cilia.commands.policy.learnt import explain_with_cache
-from cilia.commands.policy.names import NAME, find_named
+from cilia.commands.policy.changes import add_change, await_realised, conclude, diff, is_dry_run, report_change
+from cilia.commands.policy.dns_cache import explain_with_cache
+from cilia.commands.policy.explain import add_flow_options, check_evaluated, flow_request
+from cilia.commands.policy.names import NAME_HELP, find_named
 from cilia.commands.session import with_session
 from cilia.contracts.explanations import Explained, ExplainFlow
 from cilia.contracts.history import (
@@ -40,7 +40,7 @@ HISTORY_CALLS = {"policy": POLICY_HISTORY, "service": LOADBALANCER_HISTORY}
 """Command -> the call that lists its revisions."""
 
 
-def add_verbs(verbs: Nouns) -> None:
+def add_verbs(verbs: Parsers) -> None:
     """Add the subcommands."""
     history = command(
         verbs,
@@ -49,7 +49,7 @@ def add_verbs(verbs: Nouns) -> None:
         "list policy revisions, newest first, or show the diff of one",
         "  cilia policy history\n  cilia policy history 4711\n  cilia policy history --policy shop/web\n",
     )
-    add_history(history, "--policy", NAME)
+    add_history(history, "--policy", NAME_HELP)
     summary = "wait until a revision is enforced"
     wait = command(verbs, "wait", with_session(wait_realised), summary, "  cilia policy wait 4711\n")
     wait.add_argument(
@@ -80,7 +80,7 @@ def add_verbs(verbs: Nouns) -> None:
     blame = command(
         verbs, "blame", with_session(show_blame), summary, "  cilia policy blame shop/web shop/db 5432/TCP\n"
     )
-    add_flow(blame)
+    add_flow_options(blame)
     add_output(blame, Blamed)
 
 
@@ -97,7 +97,7 @@ def add_history(parser: argparse.ArgumentParser, option: str, name: str) -> None
     add_output(parser, list[HistoryRow], "name")
 
 
-async def ask_history(session: Session, query: HistoryQuery, noun: str = "policy") -> PolicyHistory:
+async def fetch_history(session: Session, query: HistoryQuery, noun: str = "policy") -> PolicyHistory:
     """Request revisions from the history.
 
     Raises:
@@ -119,10 +119,10 @@ async def show_history(arguments: argparse.Namespace, session: Session) -> None:
     name = arguments.policy
     wanted = qualify(arguments, name) if name and arguments.namespace != "default" else name
     query = history_query(arguments, wanted)
-    rows = (await ask_history(session, query)).rows
+    rows = (await fetch_history(session, query)).rows
     if name and not rows:
         key = find_named(arguments, await session.read(POLICIES), name)
-        rows = (await ask_history(session, replace(query, key=key))).rows
+        rows = (await fetch_history(session, replace(query, key=key))).rows
     print_history(arguments, rows, "policies")
 
 
@@ -145,36 +145,36 @@ def print_history(arguments: argparse.Namespace, rows: Sequence[HistoryRow], thi
             for step in row.change.steps:
                 print("".join(diff(step.key, step.before, step.after)), end="")
     else:
-        output.table((*COLUMNS, things), [(*_cells(row), _changed(row)) for row in rows], empty="no revisions")
+        output.table((*COLUMNS, things), [(*_cells(row), _changed_names(row)) for row in rows], empty="no revisions")
 
 
 async def wait_realised(arguments: argparse.Namespace, session: Session) -> int:
     """Wait for a revision."""
     if arguments.revision:
-        await ask_history(session, HistoryQuery(revision=arguments.revision, brief=True))
+        await fetch_history(session, HistoryQuery(revision=arguments.revision, brief=True))
     realised = await await_realised(session, arguments.revision, arguments.timeout)
     return await conclude(arguments, session, realised, realised)
 
 
 async def roll_back(arguments: argparse.Namespace, session: Session) -> int:
     """Restore all policies to their state at a revision."""
-    kept = await ask_history(session, HistoryQuery(revision=arguments.revision, limit=1, brief=True))
+    kept = await fetch_history(session, HistoryQuery(revision=arguments.revision, limit=1, brief=True))
     if arguments.revision or not kept.rows:
-        return await _return_to(arguments, session, arguments.revision, f"rollback to {arguments.revision}")
-    return await _return_to(arguments, session, kept.oldest - 1, f"rollback to before {kept.oldest}")
+        return await _roll_back_to(arguments, session, arguments.revision, f"rollback to {arguments.revision}")
+    return await _roll_back_to(arguments, session, kept.oldest - 1, f"rollback to before {kept.oldest}")
 
 
 async def undo(arguments: argparse.Namespace, session: Session) -> int:
     """Restore all policies to their state before the newest revision."""
-    rows = (await ask_history(session, HistoryQuery(limit=1, brief=True))).rows
+    rows = (await fetch_history(session, HistoryQuery(limit=1, brief=True))).rows
     if not rows:
         raise BadInput("policy undo", "there is no revision to undo yet")
-    return await _return_to(arguments, session, rows[0].revision - 1, f"undo {rows[0].revision}")
+    return await _roll_back_to(arguments, session, rows[0].revision - 1, f"undo {rows[0].revision}")
 
 
-async def _return_to(arguments: argparse.Namespace, session: Session, revision: int, cause: str) -> int:
+async def _roll_back_to(arguments: argparse.Namespace, session: Session, revision: int, cause: str) -> int:
     request = RollbackPolicies(
-        Revision(revision), session.person, is_dry(arguments), cause=cause, message=arguments.message
+        Revision(revision), session.person, is_dry_run(arguments), cause=cause, message=arguments.message
     )
     return await report_change(arguments, session, await session.change(POLICY_ROLLBACK, request))
 
@@ -208,5 +208,5 @@ def _cells(row: HistoryRow) -> tuple[object, ...]:
     return row.revision, format_time(change.applied_ns), change.author or "-", cause
 
 
-def _changed(row: HistoryRow) -> str:
-    return name_some((policy_name(step.key) for step in row.change.steps), shown=1) or "-"
+def _changed_names(row: HistoryRow) -> str:
+    return join_few((policy_name(step.key) for step in row.change.steps), shown=1) or "-"

@@ -7,9 +7,9 @@ from dataclasses import replace
 from msgspec import Struct
 
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_names, add_namespace, command
+from cilia.commands.arguments import Parsers, add_names, add_namespace, command
 from cilia.commands.policy.changes import ChangeReport, add_change, store
-from cilia.commands.policy.names import NAME, find_named
+from cilia.commands.policy.names import NAME_HELP, find_named
 from cilia.commands.session import with_session
 from cilia.contracts.tables import POLICIES, PolicyObject
 from cilia.errors import BadInput
@@ -25,7 +25,7 @@ class EnforcementView(Struct, frozen=True):
     audit: bool
 
 
-def add_verbs(verbs: Nouns) -> None:
+def add_verbs(verbs: Parsers) -> None:
     """Add the subcommands."""
     mode = command(
         verbs,
@@ -49,7 +49,7 @@ def add_verbs(verbs: Nouns) -> None:
         "  cilia policy audit on --wait\n  cilia policy audit on shop/web shop/db\n  cilia policy audit off shop/web\n",
     )
     audit.add_argument("state", choices=("on", "off"), help="turn audit mode on or off")
-    add_names(audit, f"policy to change: {NAME} (default: the whole cluster)")
+    add_names(audit, f"policy to change: {NAME_HELP} (default: the whole cluster)")
     add_namespace(audit)
     add_change(mode, ChangeReport | EnforcementView)
     add_change(audit)
@@ -77,7 +77,7 @@ async def set_audit(arguments: argparse.Namespace, session: Session) -> int:
         raise BadInput("policy audit", "specify policy names; without a name, the command applies to the whole cluster")
     known, audit = await session.read(POLICIES), arguments.state == "on"
     keys = [find_named(arguments, known, name) for name in arguments.names]
-    documents = {key: annotated(known[key].document, audit=audit) for key in keys}
+    documents = {key: with_audit(known[key].document, audit=audit) for key in keys}
     documents = documents or {KEY: replace(enforcement_in(known), audit=audit).document}
     based_on, cause = {key: known.get(key) for key in documents}, f"audit {arguments.state}"
     return await store(arguments, session, documents=documents.values(), cause=cause, based_on=based_on)
@@ -89,7 +89,7 @@ def enforcement_in(known: dict[str, PolicyObject]) -> Enforcement:
     return (load_policy(row).enforcement if row is not None else None) or Enforcement()
 
 
-def annotated(document: str, *, audit: bool) -> str:
+def with_audit(document: str, *, audit: bool) -> str:
     """Return a policy's document with its audit annotation set."""
     body = lenient_mapping(decode_document(document))
     annotations = lenient_mapping(body, "metadata", "annotations") | {AUDIT: "true" if audit else "false"}

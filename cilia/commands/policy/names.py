@@ -8,7 +8,7 @@ from cilia.contracts.tables import PolicyObject, is_policy_called, policy_name
 from cilia.errors import BadInput, Unknown
 from cilia.policy.stored.recovery import decode_document, lenient_mapping
 
-NAME = "[kind/]namespace/name, or a name in the -n namespace"
+NAME_HELP = "[kind/]namespace/name, or a name in the -n namespace"
 
 
 def find_key(known: Collection[str], name: str, namespace: str | None = None, kind: str = "") -> str:

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from cilia.client.session import Session
 from cilia.commands.output import warn
-from cilia.commands.policy.learnt import MAX_PODS, find_pods
-from cilia.commands.session import if_known
+from cilia.commands.policy.dns_cache import MAX_PODS, find_pods
+from cilia.commands.session import try_lookup
 from cilia.contracts.agent import AGENT_ENDPOINT_LIST, EndpointState, LocalEndpoint
 from cilia.contracts.explanations import Explained, Side, VerdictReason
 from cilia.contracts.ids import NodeName
@@ -28,29 +28,29 @@ class NodeDrops:
 
     async def add_to(self, explained: Explained) -> Explained:
         """Return an explanation that is denied if a node drops the flow for any of its pods."""
-        sources, destinations = await self._find(explained.egress), await self._find(explained.ingress)
+        sources, destinations = await self._find_pods(explained.egress), await self._find_pods(explained.ingress)
         nodes = {row.node for row in (*sources[:MAX_PODS], *destinations[:MAX_PODS])}
-        await asyncio.gather(*map(self._ask, sorted(nodes - self._reports.keys())))
-        egress = self._correct(explained.egress, sources, destinations)
-        ingress = self._correct(explained.ingress, destinations, sources)
+        await asyncio.gather(*map(self._query_node, sorted(nodes - self._reports.keys())))
+        egress = self._apply_drops(explained.egress, sources, destinations)
+        ingress = self._apply_drops(explained.ingress, destinations, sources)
         is_allowed = explained.allowed and not (egress.blocked_by or ingress.blocked_by)
         return replace(explained, allowed=is_allowed, egress=egress, ingress=ingress)
 
-    async def _find(self, side: Side) -> list[Endpoint]:
+    async def _find_pods(self, side: Side) -> list[Endpoint]:
         name = side.subject
         if name.count("/") == 1 and "{" not in name and name not in self._pods and self._can_find_pods:
-            pods = await if_known(f"the node of {name}", find_pods(self.session, name))
+            pods = await try_lookup(f"the node of {name}", find_pods(self.session, name))
             self._pods[name], self._can_find_pods = pods or [], pods is not None
             if pods and len(pods) > MAX_PODS:
                 warn(f"{name} has {len(pods)} pods; the nodes of only {MAX_PODS} of them are checked for drops")
         return self._pods.get(name, [])
 
-    async def _ask(self, node: NodeName) -> None:
-        asking = self.session.ask_node(node, AGENT_ENDPOINT_LIST, Empty())
-        report = await if_known(f"whether {node} drops the flow regardless of the rules", asking)
+    async def _query_node(self, node: NodeName) -> None:
+        asking = self.session.call_node(node, AGENT_ENDPOINT_LIST, Empty())
+        report = await try_lookup(f"whether {node} drops the flow regardless of the rules", asking)
         self._reports[node] = report.endpoints if report else ()
 
-    def _correct(self, side: Side, rows: Sequence[Endpoint], peers: Sequence[Endpoint]) -> Side:
+    def _apply_drops(self, side: Side, rows: Sequence[Endpoint], peers: Sequence[Endpoint]) -> Side:
         pods = [pod for row in rows[:MAX_PODS] for pod in self._reports[row.node] if pod.id == row.id]
         found = [each for pod in pods for each in _find_drops(pod, peers, side)]
         cause = next((cause for cause, _ in found if cause), "")

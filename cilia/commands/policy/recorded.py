@@ -10,7 +10,7 @@ from cilia.client.formatting import count
 from cilia.commands.arguments import add_repeatable, add_since
 from cilia.commands.kubernetes.choice import cluster_named
 from cilia.commands.observe.record import add_addresses, fetch_flows
-from cilia.commands.output import note, note_if_slow, warn
+from cilia.commands.output import hint_if_slow, inform, warn
 from cilia.commands.policy.files import read_file, read_manifests
 from cilia.commands.session import open_session
 from cilia.contracts.flows import ListFlows, RecordedFlow
@@ -21,14 +21,14 @@ from cilia.policy.engine.options import Options
 from cilia.policy.engine.rules import Policy
 from cilia.policy.language.manifests import PolicyManifests
 from cilia.policy.language.parse import enforcement_among
-from cilia.policy.observed.flows import ObservedFlow, gather
-from cilia.policy.observed.judge import FlowJudge
+from cilia.policy.observed.evaluator import FlowEvaluator
+from cilia.policy.observed.flows import ObservedFlow, merge_flows
 from cilia.policy.observed.record import read_flows
 from cilia.policy.stored.recovery import load_policy
 
 
 @dataclass(frozen=True, slots=True)
-class Recorded:
+class RecordedInput:
     """Recorded flows, and the policies against which they are evaluated.
 
     Attributes:
@@ -42,12 +42,12 @@ class Recorded:
     options: Options = field(default_factory=Options)
     services: Callable[[], Mapping[str, ServicePart]] = dict
 
-    def judge(self, policies: Collection[Policy]) -> FlowJudge:
+    def evaluator(self, policies: Collection[Policy]) -> FlowEvaluator:
         """Return an evaluator of flows for the given policies."""
-        return FlowJudge(policies, self.options, self.services() if any(each.services for each in policies) else {})
+        return FlowEvaluator(policies, self.options, self.services() if any(each.services for each in policies) else {})
 
     @property
-    def in_force(self) -> dict[str, Policy]:
+    def enforced(self) -> dict[str, Policy]:
         """The enforced policies: those that are not in shadow mode."""
         return {key: policy for key, policy in (self.policies or {}).items() if not policy.shadow}
 
@@ -60,10 +60,10 @@ class Recorded:
     @property
     def observed(self) -> list[ObservedFlow]:
         """The flows, merged by source, destination and port."""
-        return gather(self.flows)
+        return merge_flows(self.flows)
 
 
-def add_recorded(parser: argparse.ArgumentParser, *, policies: bool = True) -> None:
+def add_flow_options(parser: argparse.ArgumentParser, *, policies: bool = True) -> None:
     """Add the options that select the recorded flows and the current policies."""
     parser.add_argument(
         "--flows",
@@ -81,34 +81,34 @@ def add_recorded(parser: argparse.ArgumentParser, *, policies: bool = True) -> N
 
 
 def with_recorded(
-    run: Callable[[argparse.Namespace, Recorded], int | None],
+    run: Callable[[argparse.Namespace, RecordedInput], int | None],
 ) -> Callable[[argparse.Namespace], int | None]:
     """Wrap a command so that it gets the recorded flows, from ``--flows`` or from the cluster."""
 
     def command(arguments: argparse.Namespace) -> int | None:
-        recorded = _from_files(arguments) if arguments.flows else asyncio.run(_from_cluster(arguments))
-        with note_if_slow(f"evaluating {count(len(recorded.flows), 'flow')}"):
+        recorded = _read_from_files(arguments) if arguments.flows else asyncio.run(_read_from_cluster(arguments))
+        with hint_if_slow(f"evaluating {count(len(recorded.flows), 'flow')}"):
             return run(arguments, recorded)
 
     return command
 
 
-def _from_files(arguments: argparse.Namespace) -> Recorded:
+def _read_from_files(arguments: argparse.Namespace) -> RecordedInput:
     recorded = read_flows(read_file(arguments.flows), arguments.flows)
     flows = [flow for flow in recorded if flow.last_ns >= arguments.since]
     files = getattr(arguments, "policies", [])
     parsed = read_manifests(files, PolicyManifests(allow_unenforced=True))
     policies = {key: each.policy for key, each in parsed.items()}
     options = enforcement_among(parsed.values()).unaudited(Options(cluster=cluster_named(arguments)))
-    return Recorded(flows, policies if files else None, options, cache(_no_services))
+    return RecordedInput(flows, policies if files else None, options, cache(_no_services))
 
 
 def _no_services() -> dict[str, ServicePart]:
-    note("the --flows file does not describe Services, so toServices rules match nothing")
+    inform("the --flows file does not describe Services, so toServices rules match nothing")
     return {}
 
 
-async def _from_cluster(arguments: argparse.Namespace) -> Recorded:
+async def _read_from_cluster(arguments: argparse.Namespace) -> RecordedInput:
     async with open_session(arguments) as session:
         rows = await session.read(POLICIES)
         wanted = ListFlows(since_ns=arguments.since, with_queries=True, with_requests=True)
@@ -122,7 +122,7 @@ async def _from_cluster(arguments: argparse.Namespace) -> Recorded:
                 )
         options = enforcement_among(parsed.values()).unaudited(Options(cluster=session.cluster))
         services = cache(lambda: asyncio.run(_fetch_services(arguments)))
-        return Recorded(flows, {key: each.policy for key, each in parsed.items()}, options, services)
+        return RecordedInput(flows, {key: each.policy for key, each in parsed.items()}, options, services)
 
 
 async def _fetch_services(arguments: argparse.Namespace) -> dict[str, ServicePart]:

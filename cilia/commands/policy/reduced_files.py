@@ -15,7 +15,7 @@ from cilia.contracts.tables import POLICIES, PolicyObject
 from cilia.errors import Refused, Unavailable
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language.documents import Value
-from cilia.policy.language.left_out import LEFT_OUT, ORIGINAL_NAME, read_mark
+from cilia.policy.language.left_out import LEFT_OUT, ORIGINAL_NAME, read_annotation
 from cilia.policy.language.objects import list_objects
 from cilia.policy.language.parse import KINDS
 from cilia.policy.language.texts import read_documents
@@ -58,9 +58,9 @@ class ReducedFile:
             self.notes.append(f"{key} is left unchanged" if key else "an object that is not a named policy is skipped")
             return
         self.documents.append(document)
-        if name := read_mark(document, ORIGINAL_NAME):
+        if name := read_annotation(document, ORIGINAL_NAME):
             self.notes.append(f"the name {name} is taken, so the policy is stored as {key}")
-        if left_out := read_mark(document, LEFT_OUT):
+        if left_out := read_annotation(document, LEFT_OUT):
             self.notes.append(f"a stricter version of {key} is stored, in which {left_out}")
 
 
@@ -90,7 +90,7 @@ class DirectoryReduction:
         others = {
             key: canonical(each, self.namespace) for name in objects.keys() - refused for key, each in objects[name]
         }
-        problem = await self._add([each for key, each in others.items() if each != stored.get(key)])
+        problem = await self._add_documents([each for key, each in others.items() if each != stored.get(key)])
         fit_together = problem is not ProblemCode.EXHAUSTED  # the sync reports other problems
         names = [name for name in sorted(objects, key=refused.__contains__) if name in refused or not fit_together]
         return {name: await self._reduce_file(name, objects[name], rows, taken) for name in names}
@@ -131,14 +131,14 @@ class DirectoryReduction:
     async def choose(self, key: str, source: Value, stored: str) -> str:
         """Return the document to store for an object; empty if there is none."""
         whole = canonical(source, self.namespace)
-        if whole and (whole == stored or not await self._add([whole])):
+        if whole and (whole == stored or not await self._add_documents([whole])):
             return whole
         document = next(iter((await find_fit(key, source, stored, self._dry_run)).documents), "")
         if document not in ("", stored):
             self._changed.append(document)
         return document
 
-    async def _add(self, documents: Sequence[str]) -> ProblemCode | None:
+    async def _add_documents(self, documents: Sequence[str]) -> ProblemCode | None:
         """Add documents to the change, or return why they cannot be added."""
         try:
             if documents and any(each.peak > each.capacity for each in await self._dry_run(*documents)):

@@ -9,12 +9,12 @@ from msgspec import Struct
 
 from cilia.client.formatting import count
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_allow_unenforced, add_namespace, add_output, command, parse_count
-from cilia.commands.output import note, say
+from cilia.commands.arguments import Parsers, add_allow_unenforced, add_namespace, add_output, command, parse_count
+from cilia.commands.output import inform, say
 from cilia.commands.policy.changes import add_change, store
 from cilia.commands.policy.diff import print_diff
-from cilia.commands.policy.names import NAME, find_named
-from cilia.commands.policy.recorded import Recorded, add_recorded, with_recorded
+from cilia.commands.policy.names import NAME_HELP, find_named
+from cilia.commands.policy.recorded import RecordedInput, add_flow_options, with_recorded
 from cilia.commands.session import with_session
 from cilia.contracts.flows import ShadowVerdict, ShadowVerdicts
 from cilia.contracts.tables import POLICIES, PolicyObject, policy_name
@@ -39,7 +39,7 @@ class NotInShadow(BadInput):
         super().__init__(policy_name(key), "is not in shadow mode; use 'cilia policy apply --shadow' first")
 
 
-def add_verbs(verbs: Nouns) -> None:
+def add_verbs(verbs: Parsers) -> None:
     """Add the subcommands."""
     shadow = command(
         verbs,
@@ -52,13 +52,13 @@ def add_verbs(verbs: Nouns) -> None:
     shadow.add_argument(
         "name",
         nargs="?",
-        help=f"name of a shadow policy, to list the flows that it would affect if enforced (format: {NAME})",
+        help=f"name of a shadow policy, to list the flows that it would affect if enforced (format: {NAME_HELP})",
     )
     shadow.add_argument(
         "--follow", action="store_true", help="keep printing the verdicts that shadow policies would give to live flows"
     )
     shadow.add_argument("--count", type=parse_count, help="with --follow: exit after this many verdicts")
-    add_recorded(shadow)
+    add_flow_options(shadow)
     add_namespace(shadow)
     add_output(shadow, list[ShadowView] | ShadowVerdict)
     promote = command(
@@ -68,7 +68,7 @@ def add_verbs(verbs: Nouns) -> None:
         "start enforcing a shadow policy",
         "  cilia policy promote shop/new --wait\n",
     )
-    promote.add_argument("name", help=NAME)
+    promote.add_argument("name", help=NAME_HELP)
     add_namespace(promote)
     add_allow_unenforced(promote)
     add_change(promote)
@@ -85,13 +85,13 @@ async def _find_in_shadow(arguments: argparse.Namespace, session: Session) -> tu
 def run_shadow(arguments: argparse.Namespace) -> int | None:
     """Show the verdicts of recorded flows, or follow new ones."""
     if not arguments.follow:
-        return with_recorded(show)(arguments)
+        return with_recorded(show_verdicts)(arguments)
     if arguments.flows:
         raise BadInput("--follow", "needs a running cluster; cannot be combined with --flows")
-    return with_session(follow)(arguments)
+    return with_session(follow_verdicts)(arguments)
 
 
-def show(arguments: argparse.Namespace, recorded: Recorded) -> None:
+def show_verdicts(arguments: argparse.Namespace, recorded: RecordedInput) -> None:
     """Evaluate the recorded flows once for each shadow policy, as if that policy were enforced."""
     shadows = recorded.shadows
     if arguments.name:
@@ -99,9 +99,9 @@ def show(arguments: argparse.Namespace, recorded: Recorded) -> None:
         if key not in shadows:
             raise NotInShadow(key)
         shadows = {key: shadows[key]}
-    before, observed = recorded.judge(recorded.in_force.values()), recorded.observed
+    before, observed = recorded.evaluator(recorded.enforced.values()), recorded.observed
     found = {
-        key: compare(observed, before, recorded.judge(change_policies(recorded.in_force, [policy], ())))
+        key: compare(observed, before, recorded.evaluator(change_policies(recorded.enforced, [policy], ())))
         for key, policy in sorted(shadows.items())
     }
     if arguments.output.is_data:
@@ -116,7 +116,7 @@ def show(arguments: argparse.Namespace, recorded: Recorded) -> None:
         arguments.output.table(columns, rows, empty="no shadow policies")
         for key, each in found.items():
             if each.uncertain:
-                note(
+                inform(
                     f"{count(len(each.uncertain), 'flow')} with an uncertain verdict; "
                     f"see 'cilia policy shadow {policy_name(key)}'"
                 )
@@ -126,7 +126,7 @@ def _totals(changes: tuple[FlowChange, ...]) -> tuple[int, int]:
     return len(changes), sum(change.count for change in changes)
 
 
-async def follow(arguments: argparse.Namespace, session: Session) -> None:
+async def follow_verdicts(arguments: argparse.Namespace, session: Session) -> None:
     """Print the verdicts of shadow policies as the recorder publishes them."""
     key = (await _find_in_shadow(arguments, session))[0] if arguments.name else ""
     shown = 0

@@ -69,7 +69,7 @@ class SplitSync:
             for each in wanted
             if not each.stored or (each.stored, rows[each.key].file) != (each.document, each.file)
         ]
-        await self._store(
+        await self._store_part(
             empty, sorted(changed, key=lambda each: ('gressDeny"' not in each.document, bool(each.stored)))
         )
         broken = self._unstored.union(request.keep)
@@ -83,15 +83,15 @@ class SplitSync:
     async def _read_history(self, empty: SyncPolicies) -> int:
         return history_of((await self.send(replace(empty, dry_run=True))).revision)
 
-    async def _store(self, empty: SyncPolicies, part: Sequence[_Change]) -> None:
+    async def _store_part(self, empty: SyncPolicies, part: Sequence[_Change]) -> None:
         try:
             await self._send_part(empty, part)
         except Refused as refused:
             if len(part) == 1:
                 await self._store_reduced(empty, part[0], str(refused))
                 return
-            await self._store(empty, part[: len(part) // 2])
-            await self._store(empty, part[len(part) // 2 :])
+            await self._store_part(empty, part[: len(part) // 2])
+            await self._store_part(empty, part[len(part) // 2 :])
 
     async def _store_reduced(self, empty: SyncPolicies, change: _Change, cause: str) -> None:
         reduction = DirectoryReduction(self.session, empty.namespace, (empty.owner,))

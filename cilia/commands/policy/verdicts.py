@@ -4,14 +4,14 @@ import argparse
 
 from msgspec import Struct
 
-from cilia.commands.arguments import Nouns, add_output, add_repeatable, command
-from cilia.commands.output import note_if_slow
+from cilia.commands.arguments import Parsers, add_output, add_repeatable, command
+from cilia.commands.output import hint_if_slow
 from cilia.commands.policy.files import read_file, read_manifests
 from cilia.errors import BadInput
 from cilia.policy.language.manifests import PolicyManifests
 from cilia.policy.simulate.cluster import DescribedCluster, build_cluster
 from cilia.policy.simulate.description import read_description
-from cilia.policy.simulate.verdicts import SideOutcome, VerdictRow, judge_all
+from cilia.policy.simulate.verdicts import SideOutcome, VerdictRow, evaluate_all
 
 
 class Verdicts(Struct, frozen=True):
@@ -20,7 +20,7 @@ class Verdicts(Struct, frozen=True):
     verdicts: list[VerdictRow]
 
 
-def add_verbs(verbs: Nouns) -> None:
+def add_verbs(verbs: Parsers) -> None:
     """Add the subcommand."""
     judge = command(
         verbs,
@@ -67,13 +67,13 @@ def print_verdicts(arguments: argparse.Namespace) -> None:
     probes = tuple(arguments.ports) or cluster.description.probes
     if not probes:
         raise BadInput(arguments.file, "no ports to evaluate: list ports in the file, or pass --port 80/TCP")
-    with note_if_slow("evaluating all flows"):
-        found = [*judge_all(cluster, probes)]
-    rows = ((each.source, each.destination, f"{each.port}/{each.protocol}", _describe(each)) for each in found)
+    with hint_if_slow("evaluating all flows"):
+        found = [*evaluate_all(cluster, probes)]
+    rows = ((each.source, each.destination, f"{each.port}/{each.protocol}", _describe_verdict(each)) for each in found)
     arguments.output.listing(Verdicts(found), ("source", "destination", "port", "verdict"), rows, empty="no flows")
 
 
-def _describe(row: VerdictRow) -> str:
+def _describe_verdict(row: VerdictRow) -> str:
     if row.allowed and any(side and side.verdict is SideOutcome.PROXIED for side in (row.egress, row.ingress)):
         return "PROXIED"
     return {True: "ALLOWED", False: "DENIED", None: "no such port"}[row.allowed]

@@ -9,12 +9,12 @@ import msgspec
 
 from cilia.client.formatting import format_age
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_names, add_output, add_scope, add_selector, command, qualify
+from cilia.commands.arguments import Parsers, add_names, add_output, add_scope, add_selector, command, qualify
 from cilia.commands.network.map_entries import describe_peer, describe_protocol
 from cilia.commands.origins import with_origins
-from cilia.commands.output import note, warn
+from cilia.commands.output import inform, warn
 from cilia.commands.policy.changes import as_yaml
-from cilia.commands.policy.names import NAME, find_named, select_keys
+from cilia.commands.policy.names import NAME_HELP, find_named, select_keys
 from cilia.commands.session import with_session
 from cilia.contracts import inspection
 from cilia.contracts.agent import AGENT_POLICY_GET, EndpointPolicy, PolicyRule
@@ -28,10 +28,10 @@ from cilia.contracts.tables import POLICIES, PolicyEntry, PolicyKey, PolicyObjec
 from cilia.errors import BadInput, Refused, Unavailable
 from cilia.policy.engine.mapstate import NEEDS_AUTH
 from cilia.policy.explain.clauses import describe_clause, split_rule
-from cilia.policy.language.left_out import LEFT_OUT, read_mark
+from cilia.policy.language.left_out import LEFT_OUT, read_annotation
 from cilia.policy.stored.recovery import decode_document
 
-AT_ONCE: dict[object, int] = {inspection.POLICY_STATES: 2000, inspection.POLICY_SELECTORS: 100}
+BATCH_SIZES: dict[object, int] = {inspection.POLICY_STATES: 2000, inspection.POLICY_SELECTORS: 100}
 """Call -> maximum number of policies per request, so that the response fits in a NATS message."""
 
 
@@ -54,14 +54,14 @@ class PolicyView(PolicyState, frozen=True, kw_only=True):
     """How the policy differs from the refused one that it replaces."""
 
 
-def add_verbs(verbs: Nouns) -> None:
+def add_verbs(verbs: Parsers) -> None:
     """Add the subcommands."""
     summary = "list policies, their state and how many endpoints each selects"
     listing = command(verbs, "list", with_session(show), summary, "  cilia policy list -n shop\n  cilia get cnp -A\n")
     get = command(
         verbs,
         "get",
-        with_session(show_one),
+        with_session(show_policy),
         "print one policy as YAML, show an endpoint's policy map, or list several policies",
         "  cilia policy get shop/allow-web\n  cilia policy get --endpoint shop/web\n",
     )
@@ -71,7 +71,7 @@ def add_verbs(verbs: Nouns) -> None:
         verbs, "selectors", with_session(show_selectors), summary, "  cilia policy selectors shop/web\n"
     )
     for parser in (listing, get, selectors):
-        add_names(parser, NAME)
+        add_names(parser, NAME_HELP)
         add_scope(parser)
         add_selector(parser)
     add_output(listing, list[PolicyView], "name")
@@ -79,9 +79,9 @@ def add_verbs(verbs: Nouns) -> None:
     add_output(selectors, list[SelectorUse])
 
 
-async def _inspect(session: Session, call: Call[InspectPolicies, R], keys: Sequence[str]) -> AsyncIterator[R]:
-    for first in range(0, len(keys), AT_ONCE[call]):
-        yield await session.call(call, InspectPolicies(tuple(keys[first : first + AT_ONCE[call]])))
+async def _query_batches(session: Session, call: Call[InspectPolicies, R], keys: Sequence[str]) -> AsyncIterator[R]:
+    for first in range(0, len(keys), BATCH_SIZES[call]):
+        yield await session.call(call, InspectPolicies(tuple(keys[first : first + BATCH_SIZES[call]])))
 
 
 async def show(arguments: argparse.Namespace, session: Session) -> None:
@@ -92,34 +92,34 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
         output.table(("policy",), [(key,) for key in keys], empty="no policies")
         return
     try:
-        async for some in _inspect(session, inspection.POLICY_STATES, keys):
+        async for some in _query_batches(session, inspection.POLICY_STATES, keys):
             states |= some.states
     except (Unavailable, Refused) as error:
         warn(f"failed to look up the state of the policies: {error}")
-    views = [_view(known[key], states.get(key)) for key in keys]
+    views = [_build_view(known[key], states.get(key)) for key in keys]
     if output.is_data:
         output.data(views)
     else:
         columns = ("policy", "kind", "selects", "state", "author", "age", "watcher")
-        rows = [(_row(key, view), is_imported(view.author)) for key, view in zip(keys, views, strict=True)]
+        rows = [(_format_row(key, view), is_imported(view.author)) for key, view in zip(keys, views, strict=True)]
         output.table(*with_origins(columns, rows), empty="no policies", extra=columns[4:])
         for key, view in zip(keys, views, strict=True):
             if view.left_out:
                 warn(f"{policy_name(key)} is partly enforced: {view.left_out}")
 
 
-def _view(row: PolicyObject, state: PolicyState | None) -> PolicyView:
+def _build_view(row: PolicyObject, state: PolicyState | None) -> PolicyView:
     fields = msgspec.structs.asdict(row) | msgspec.structs.asdict(state or PolicyState())
-    fields["left_out"] = read_mark(row.document, LEFT_OUT)
-    return msgspec.convert(fields | {"state": _describe(state) if state else "unknown"}, PolicyView)
+    fields["left_out"] = read_annotation(row.document, LEFT_OUT)
+    return msgspec.convert(fields | {"state": _describe_state(state) if state else "unknown"}, PolicyView)
 
 
-def _describe(state: PolicyState) -> str:
+def _describe_state(state: PolicyState) -> str:
     words = {Condition.PENDING: f"pending on {','.join(state.stragglers)}", Condition.OFF: "off (mode never)"}
     return ", ".join(words.get(each, each) for each in state.conditions) or "in force"
 
 
-def _row(key: str, view: PolicyView) -> tuple[object, ...]:
+def _format_row(key: str, view: PolicyView) -> tuple[object, ...]:
     selects = "-" if view.selects is None else view.selects
     age = format_age(time.time() - view.applied_ns / 1e9) if view.applied_ns else "-"
     return policy_name(key), view.kind, selects, view.state, view.author or "-", age, view.owner or "-"
@@ -128,12 +128,12 @@ def _row(key: str, view: PolicyView) -> tuple[object, ...]:
 async def show_selectors(arguments: argparse.Namespace, session: Session) -> None:
     """Print the selectors of policies."""
     keys = select_keys(arguments, await session.read(POLICIES))
-    uses = [use async for some in _inspect(session, inspection.POLICY_SELECTORS, keys) for use in some.selectors]
+    uses = [use async for some in _query_batches(session, inspection.POLICY_SELECTORS, keys) for use in some.selectors]
     rows = ((policy_name(use.policy), use.field, use.selector, use.identities, use.endpoints) for use in uses)
     arguments.output.listing(uses, SelectorUse.__struct_fields__, rows, empty="no selectors", extra=("identities",))
 
 
-async def show_one(arguments: argparse.Namespace, session: Session) -> None:
+async def show_policy(arguments: argparse.Namespace, session: Session) -> None:
     """Print one policy's document, an endpoint's policy map, or else the table of policies."""
     if arguments.endpoint and arguments.names:
         raise BadInput("policy get", "specify either a policy name or --endpoint, not both")
@@ -152,7 +152,7 @@ async def show_one(arguments: argparse.Namespace, session: Session) -> None:
 
 async def _show_entries(arguments: argparse.Namespace, session: Session) -> None:
     node, reference = await session.find_endpoint(qualify(arguments, arguments.endpoint))
-    policy = await session.ask_node(node, AGENT_POLICY_GET, reference)
+    policy = await session.call_node(node, AGENT_POLICY_GET, reference)
     if arguments.output.is_data:
         arguments.output.data(policy)
         return
@@ -160,7 +160,7 @@ async def _show_entries(arguments: argparse.Namespace, session: Session) -> None
     rows = [
         (
             Direction.of(rule.key.egress),
-            _verdict(rule.key, rule.entry),
+            _format_verdict(rule.key, rule.entry),
             describe_peer(rule.key.identity),
             describe_protocol(rule.key.protocol),
             {0: "any", 16: rule.key.port}.get(rule.key.port_bits, f"{rule.key.port}/{rule.key.port_bits}"),
@@ -168,18 +168,18 @@ async def _show_entries(arguments: argparse.Namespace, session: Session) -> None
             pattern,
         )
         for rule in sorted(policy.rules, key=lambda rule: str(rule.key))
-        for pattern, cookie in _patterns(rule)
+        for pattern, cookie in _pattern_cells(rule)
     ]
     columns = ["direction", "verdict", "peer", "protocol", "port", "policy"]
     if any(rule.key.is_proxied for rule in policy.rules):
         columns.append("allows")
     elif any(rule.key.is_about_names for rule in policy.rules):
         columns.append("name")
-    note(f"endpoint {arguments.endpoint}, identity {policy.identity}, revision {policy.revision}")
+    inform(f"endpoint {arguments.endpoint}, identity {policy.identity}, revision {policy.revision}")
     arguments.output.table(columns, [row[: len(columns)] for row in rows], empty="no entries: everything is denied")
 
 
-def _patterns(rule: PolicyRule) -> Sequence[tuple[str, int]]:
+def _pattern_cells(rule: PolicyRule) -> Sequence[tuple[str, int]]:
     """Return the last cell and the policy's cookie for each table row of an entry."""
     if layer7 := rule.entry.layer7:
         return [
@@ -202,7 +202,7 @@ def _proxy_verdict(entry: PolicyEntry) -> str:
     return verdict if unmatched is Unmatched.DENY else f"{verdict} ({unmatched} others)"
 
 
-def _verdict(key: PolicyKey, entry: PolicyEntry) -> str:
+def _format_verdict(key: PolicyKey, entry: PolicyEntry) -> str:
     if key.is_proxied:
         return _proxy_verdict(entry)
     if key.identity == SHARED_SET:

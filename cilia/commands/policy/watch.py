@@ -18,8 +18,8 @@ from nats.aio.msg import Msg
 
 from cilia.client.problems import describe_problem
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_allow_unenforced, add_namespace, add_output, add_seconds, command
-from cilia.commands.output import note, warn
+from cilia.commands.arguments import Parsers, add_allow_unenforced, add_namespace, add_output, add_seconds, command
+from cilia.commands.output import inform, warn
 from cilia.commands.policy.files import SUFFIXES, join_documents, read_file
 from cilia.commands.policy.reduced_files import DirectoryReduction, is_too_large
 from cilia.commands.policy.split_sync import SplitSync
@@ -34,7 +34,7 @@ from cilia.errors import BadInput, Refused, Unavailable
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language.parse import parse_policies
 
-LOOK_SECONDS: Final = 0.2
+POLL_SECONDS: Final = 0.2
 RESYNC_SECONDS: Final = 60.0
 """Interval of a full sync, which undoes other users' changes to the directory's policies."""
 
@@ -53,7 +53,7 @@ class Synced(Message, frozen=True):
     """
 
 
-def add_verbs(verbs: Nouns) -> None:
+def add_verbs(verbs: Parsers) -> None:
     """Add the subcommand."""
     watch = command(
         verbs,
@@ -104,7 +104,7 @@ async def watch_directory(arguments: argparse.Namespace, session: Session) -> in
 
     await session.bus.subscribe(session.bus.subjects.beacon(POLICIES), note_epoch)
     synced_epoch = 1
-    note(f"watching {directory}; press Ctrl-C to stop")
+    inform(f"watching {directory}; press Ctrl-C to stop")
     while True:
         now = read_fingerprints(directory)
         if now is not None and (now != applied or epoch != synced_epoch or loop.time() - synced > RESYNC_SECONDS):
@@ -114,10 +114,10 @@ async def watch_directory(arguments: argparse.Namespace, session: Session) -> in
                 if applied is not None:
                     await watcher.sync()
             except Unavailable as error:
-                note(f"failed to sync the policies, will retry: {error}")
+                inform(f"failed to sync the policies, will retry: {error}")
                 applied = None
             synced = loop.time()
-        await asyncio.sleep(LOOK_SECONDS)
+        await asyncio.sleep(POLL_SECONDS)
 
 
 def read_fingerprints(directory: Path) -> Fingerprints | None:
@@ -166,17 +166,17 @@ class Watcher:
         Raises:
             Unavailable: The policy component does not respond; nothing was changed.
         """
-        files, broken = self._read()
+        files, broken = self._read_files()
         self.reduced = set()
         try:
-            synced = Synced(await self._send(self._request(files, broken)), broken)
+            synced = Synced(await self._send_sync(self._request(files, broken)), broken)
         except Refused as first:
             broken |= await self._find_broken(files)
             try:
                 synced = await self._sync_reduced(files, broken, describe_problem(first.problem))
             except Refused as refused:
                 synced = Synced(None, {**broken, "": str(refused)})
-        self._report(synced)
+        self._print_outcome(synced)
         return synced
 
     async def _sync_reduced(self, files: tuple[PolicyFile, ...], broken: dict[str, str], cause: str) -> Synced:
@@ -199,17 +199,17 @@ class Watcher:
     async def _send_or_split(self, request: SyncPolicies) -> tuple[PoliciesChanged, dict[str, str]]:
         """Sync in one revision, or else in several. Also return the errors of single files."""
         try:
-            return await self._send(request), {}
+            return await self._send_sync(request), {}
         except Refused as refused:
             if not is_too_large(refused) and refused.problem.code is not ProblemCode.EXHAUSTED:
                 raise
-        split = SplitSync(self.session, request, self._send)
+        split = SplitSync(self.session, request, self._send_sync)
         changed = await split.run()
         if changed.changes:
-            note("the directory does not fit into one request, so it was stored in parts")
+            inform("the directory does not fit into one request, so it was stored in parts")
         return changed, split.errors
 
-    def _read(self) -> tuple[tuple[PolicyFile, ...], dict[str, str]]:
+    def _read_files(self) -> tuple[tuple[PolicyFile, ...], dict[str, str]]:
         files, broken = [], {}
         for name in sorted(read_fingerprints(self.directory) or ()):
             try:
@@ -233,7 +233,7 @@ class Watcher:
             allow_overflow=is_checked,
         )
 
-    async def _send(self, request: SyncPolicies) -> PoliciesChanged:
+    async def _send_sync(self, request: SyncPolicies) -> PoliciesChanged:
         try:
             return await self.session.change(policies.POLICY_SYNC, request)
         except Refused as refused:
@@ -271,7 +271,7 @@ class Watcher:
             return str(error)
         return "" if found else f"{file.name} contains no policy"
 
-    def _report(self, synced: Synced) -> None:
+    def _print_outcome(self, synced: Synced) -> None:
         changes = (
             [each for each in synced.changed.changes if each.action is not ChangeAction.UNCHANGED]
             if synced.changed
@@ -286,9 +286,9 @@ class Watcher:
                 for text in change.warnings:
                     warn(f"{display_key(change.key)}: {text}")
             if changes and synced.changed is not None:
-                note(f"revision {synced.changed.revision}")
+                inform(f"revision {synced.changed.revision}")
             for name, reason in synced.broken.items():
                 if self.reported.get(name) != reason:
                     effect = "" if name in self.reduced else "; this file's policies are left unchanged"
-                    note(f"{'' if name in reason else name + ': '}{reason}{effect}")
+                    inform(f"{'' if name in reason else name + ': '}{reason}{effect}")
         self.reported = dict(synced.broken)

@@ -15,7 +15,7 @@ from jsonpath_ng.ext import parse
 from cilia.errors import BadInput
 
 Template = Callable[[Any], str]
-_PIECE: Final = re.compile(r"""\{(?:"(?:\\.|[^"\\])*"|'[^']*'|[^{}"'])*\}|[^{]+|\{""")
+_TOKEN: Final = re.compile(r"""\{(?:"(?:\\.|[^"\\])*"|'[^']*'|[^{}"'])*\}|[^{]+|\{""")
 _DOTTED_KEY: Final = re.compile(r"\.([\w/-]+(?:\\\.[\w/-]+)+)")
 
 
@@ -25,35 +25,35 @@ def parse_template(text: str) -> Template:
     Raises:
         ValueError: The template is invalid.
     """
-    return _sequence(iter(_PIECE.findall(text)), in_range=False)
+    return _compile_sequence(iter(_TOKEN.findall(text)), in_range=False)
 
 
-def _sequence(pieces: Iterator[str], *, in_range: bool) -> Template:
+def _compile_sequence(pieces: Iterator[str], *, in_range: bool) -> Template:
     parts, has_end = [], False
     for piece in pieces:
         if has_end := piece.replace(" ", "") == "{end}":
             break
-        parts.append(_part(piece, pieces))
+        parts.append(_compile_part(piece, pieces))
     if has_end != in_range:
         raise ValueError("each {range} needs one {end}")
     return lambda data: "".join(part(data) for part in parts)
 
 
-def _part(piece: str, rest: Iterator[str]) -> Template:
+def _compile_part(piece: str, rest: Iterator[str]) -> Template:
     if piece == "{":
         raise ValueError("a brace is not closed in the JSONPath template")
     inner = piece[1:-1].strip()
     if not piece.startswith("{") or inner.startswith(('"', "'")):
         literal: str = json.loads(f'"{inner[1:-1]}"') if piece.startswith("{") else piece
         return lambda _: literal
-    find = _path(inner.removeprefix("range ").strip())
+    find = _compile_path(inner.removeprefix("range ").strip())
     if inner.startswith("range "):
-        body = _sequence(rest, in_range=True)
+        body = _compile_sequence(rest, in_range=True)
         return lambda data: "".join(map(body, find(data)))
-    return lambda data: " ".join(map(_text, find(data)))
+    return lambda data: " ".join(map(_to_text, find(data)))
 
 
-def _path(text: str) -> Callable[[Any], list[Any]]:
+def _compile_path(text: str) -> Callable[[Any], list[Any]]:
     """Return a function that finds the values at a path. As in kubectl, a list has ``.items``."""
     steps = _DOTTED_KEY.sub(lambda key: "['" + key[1].replace("\\", "") + "']", text.lstrip("$@").rstrip("."))
     try:
@@ -73,5 +73,5 @@ def _path(text: str) -> Callable[[Any], list[Any]]:
     return find
 
 
-def _text(value: Any) -> str:
+def _to_text(value: Any) -> str:
     return value if isinstance(value, str) else json.dumps(value, separators=(",", ":"), ensure_ascii=False)

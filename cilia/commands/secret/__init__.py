@@ -5,7 +5,7 @@ import time
 
 from cilia.client.formatting import format_age
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_listing, add_scope, noun, one_or_all, qualify
+from cilia.commands.arguments import Parsers, add_group, add_listing, add_scope, one_or_all, qualify
 from cilia.commands.secret import changes, encryption
 from cilia.commands.session import with_session
 from cilia.contracts.secrets import POLICY_SECRET_LIST, ListSecrets, SecretSummary
@@ -13,18 +13,18 @@ from cilia.contracts.tables import policy_name
 from cilia.errors import Unknown
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
-    verbs = noun(nouns, "secret")
+    verbs = add_group(nouns, "secret")
     summary = "list secrets, without their values"
     examples = "  cilia secret list\n  cilia secret get shop/web-tls -o json\n"
-    for parser in add_listing(verbs, with_session(show), SecretSummary, summary, examples):
+    for parser in add_listing(verbs, with_session(show_secrets), SecretSummary, summary, examples):
         add_scope(parser)
     changes.add_verbs(verbs)
     encryption.add_verbs(verbs)
 
 
-async def show(arguments: argparse.Namespace, session: Session) -> None:
+async def show_secrets(arguments: argparse.Namespace, session: Session) -> None:
     """Print the stored secrets, and the missing ones that policies name."""
     listed = await session.call(POLICY_SECRET_LIST, ListSecrets())
     known = {each.name: each for each in listed.secrets}
@@ -36,11 +36,11 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
     shown = [known[name] for name in names]
     columns = ("name", "items", "expires", "used by", "author")
     arguments.output.listing(
-        one_or_all(arguments, shown), columns, map(_row, shown), empty="no secrets", extra=("author",)
+        one_or_all(arguments, shown), columns, map(_format_row, shown), empty="no secrets", extra=("author",)
     )
 
 
-def _row(secret: SecretSummary) -> tuple[str, ...]:
+def _format_row(secret: SecretSummary) -> tuple[str, ...]:
     expires = "-"
     if secret.expires_seconds is not None:
         left = secret.expires_seconds - time.time()

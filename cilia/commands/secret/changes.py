@@ -7,9 +7,9 @@ from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_namespace, add_output, add_repeatable, add_seconds, command, qualify
+from cilia.commands.arguments import Parsers, add_namespace, add_output, add_repeatable, add_seconds, command, qualify
 from cilia.commands.output import Output, say, warn
-from cilia.commands.policy.files import add_files, read_files
+from cilia.commands.policy.files import add_file_options, read_files
 from cilia.commands.secret.manifests import SecretManifests
 from cilia.commands.session import with_session
 from cilia.contracts.agent import AGENT_SECRETS_WAIT, AwaitSecrets
@@ -30,11 +30,11 @@ from cilia.errors import BadInput, Failure, Unavailable, Unknown
 from cilia.pki.policy_secrets import CERTIFICATE, PRIVATE_KEY, InvalidSecret, check_secret
 
 
-def add_verbs(verbs: Nouns) -> None:
+def add_verbs(verbs: Parsers) -> None:
     """Add the subcommands."""
     examples = "  cilia secret apply -f secrets.yaml\n"
     parser = command(verbs, "apply", apply, "create or replace secrets from Kubernetes Secret manifests", examples)
-    add_files(parser, required=True, things="Secrets")
+    add_file_options(parser, required=True, things="Secrets")
     _add_common_options(parser)
 
     examples = (
@@ -69,7 +69,7 @@ def _add_common_options(parser: argparse.ArgumentParser) -> None:
 def apply(arguments: argparse.Namespace) -> int:
     """Validate all manifests, and then store their secrets one by one."""
     secrets = read_files(arguments, SecretManifests(arguments.namespace, strict=arguments.strict))
-    return _store(arguments, secrets.values(), must_be_new=False)
+    return _store_secrets(arguments, secrets.values(), must_be_new=False)
 
 
 def create(arguments: argparse.Namespace) -> int:
@@ -85,7 +85,7 @@ def create(arguments: argparse.Namespace) -> int:
         check_secret(secret)
     except InvalidSecret as error:
         raise BadInput(f"secret {name}", str(error)) from None
-    return _store(arguments, (secret,), must_be_new=not arguments.replace)
+    return _store_secrets(arguments, (secret,), must_be_new=not arguments.replace)
 
 
 async def delete(arguments: argparse.Namespace, session: Session) -> None:
@@ -96,8 +96,8 @@ async def delete(arguments: argparse.Namespace, session: Session) -> None:
     if names - stored and not arguments.ignore_not_found:
         raise Unknown("secret", min(names - stored), stored)
     requests = (DeleteSecret(name, session.person) for name in sorted(names & stored))
-    await _send(session, POLICY_SECRET_DELETE, requests, arguments.output)
-    await _wait(arguments, session, names)
+    await _send_requests(session, POLICY_SECRET_DELETE, requests, arguments.output)
+    await _wait_for_agents(arguments, session, names)
 
 
 def _given_items(arguments: argparse.Namespace) -> Iterator[tuple[str, bytes]]:
@@ -127,11 +127,11 @@ def _read_bytes(path: str) -> bytes:
     return data
 
 
-def _store(arguments: argparse.Namespace, secrets: Collection[Secret], *, must_be_new: bool) -> int:
+def _store_secrets(arguments: argparse.Namespace, secrets: Collection[Secret], *, must_be_new: bool) -> int:
     async def send(_: argparse.Namespace, session: Session) -> None:
         requests = (ApplySecret(secret, session.person, must_be_new) for secret in secrets)
-        await _send(session, POLICY_SECRET_APPLY, requests, arguments.output)
-        await _wait(arguments, session, (secret.name for secret in secrets))
+        await _send_requests(session, POLICY_SECRET_APPLY, requests, arguments.output)
+        await _wait_for_agents(arguments, session, (secret.name for secret in secrets))
 
     for secret in secrets:
         value, *others = secret.items.values()
@@ -142,7 +142,7 @@ def _store(arguments: argparse.Namespace, secrets: Collection[Secret], *, must_b
     return with_session(send)(arguments)
 
 
-async def _send(session: Session, call: Call[Q, SecretChanged], requests: Iterable[Q], output: Output) -> None:
+async def _send_requests(session: Session, call: Call[Q, SecretChanged], requests: Iterable[Q], output: Output) -> None:
     results = []
     for request in requests:
         results.append(changed := await session.call(call, request))
@@ -154,12 +154,12 @@ async def _send(session: Session, call: Call[Q, SecretChanged], requests: Iterab
         output.data(results)
 
 
-async def _wait(arguments: argparse.Namespace, session: Session, names: Iterable[str]) -> None:
+async def _wait_for_agents(arguments: argparse.Namespace, session: Session, names: Iterable[str]) -> None:
     """With ``--wait``, ask every agent, because only the agents know which secrets they hold."""
     if not arguments.wait:
         return
     nodes, request = sorted(await session.read(NODES)), AwaitSecrets(tuple(names), arguments.timeout)
-    answers = await session.ask_nodes(nodes, AGENT_SECRETS_WAIT, request, arguments.timeout + 1)
+    answers = await session.call_nodes(nodes, AGENT_SECRETS_WAIT, request, arguments.timeout + 1)
     if late := [f"{node}: {answer}" for node, answer in answers.items() if isinstance(answer, Failure)]:
         raise Unavailable(
             "a node",

@@ -3,8 +3,8 @@
 import argparse
 
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_output, command
-from cilia.commands.output import note, say
+from cilia.commands.arguments import Parsers, add_output, command
+from cilia.commands.output import inform, say
 from cilia.commands.session import with_session
 from cilia.contracts.principals import Role
 from cilia.contracts.secrets import POLICY_SECRET_ENCRYPTION, SecretsEncryption, SetSecretsEncryption
@@ -18,18 +18,18 @@ class StoredSecretsView(SecretsEncryption, frozen=True, kw_only=True):
     component: str
 
 
-def add_verbs(verbs: Nouns) -> None:
+def add_verbs(verbs: Parsers) -> None:
     """Add the subcommands."""
     for name, summary in (
         ("decrypt", "store secrets unencrypted in etcd, to prepare a rollback to an older release"),
         ("encrypt", "store secrets encrypted again, which is the default on a cluster with TLS"),
     ):
-        parser = command(verbs, name, with_session(convert), summary, f"  cilia secret {name}\n")
+        parser = command(verbs, name, with_session(convert_secrets), summary, f"  cilia secret {name}\n")
         parser.set_defaults(encrypts=name == "encrypt")
         add_output(parser, list[StoredSecretsView])
 
 
-async def convert(arguments: argparse.Namespace, session: Session) -> None:
+async def convert_secrets(arguments: argparse.Namespace, session: Session) -> None:
     """Convert the secrets of each component that stores any, and fail if some are left."""
     request, views, problems = SetSecretsEncryption(arguments.encrypts), [], []
     for component in KEY_HOLDERS:
@@ -38,7 +38,7 @@ async def convert(arguments: argparse.Namespace, session: Session) -> None:
         except NoResponders:
             if component is not Role.MESH:
                 raise
-            note("mesh: not running, or of an older release; skipped")
+            inform("mesh: not running, or of an older release; skipped")
             continue
         views.append(StoredSecretsView(result.encrypted, result.clear, result.warning, component=component))
         if request.is_enabled and result.clear:

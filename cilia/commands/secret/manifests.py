@@ -29,7 +29,7 @@ class SecretManifests(Manifests[Secret]):
         """Read one more file."""
         first = len(self.errors)
         Manifests.read(self, source, text)
-        self.errors[first:] = map(_without_input, self.errors[first:])
+        self.errors[first:] = map(_redact_error, self.errors[first:])
 
     def parse(self, at: Field) -> tuple[str, Secret]:
         """Read and validate a Secret. As in Kubernetes, ``stringData`` overrides ``data``."""
@@ -68,7 +68,7 @@ def _read_items(fields: Mapping, *, is_base64: bool) -> dict[str, bytes]:
     return items
 
 
-def _without_input(error: BadPolicy) -> BadPolicy:
+def _redact_error(error: BadPolicy) -> BadPolicy:
     """Remove the value and unknown keys: with a wrong indentation, either can be a secret."""
     known = _KNOWN_PATH.match(error.path)
     path, place = known[0] if known else "", (error.line, error.column)

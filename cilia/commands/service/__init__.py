@@ -3,12 +3,12 @@
 Manifest files and the revision history work as in ``cilia policy``.
 """
 
-from cilia.commands.arguments import Nouns, noun
+from cilia.commands.arguments import Parsers, add_group
 from cilia.commands.service import changes, history, pools, trace, views
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
-    verbs = noun(nouns, "service")
+    verbs = add_group(nouns, "service")
     for module in (changes, views, trace, pools, history):
         module.add_verbs(verbs)

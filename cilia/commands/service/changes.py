@@ -13,12 +13,12 @@ from cilia.balancing.manifests import ServiceManifests
 from cilia.balancing.warnings import object_warnings
 from cilia.client.formatting import count
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_names, add_namespace, add_repeatable, command, parse_number, qualify
+from cilia.commands.arguments import Parsers, add_names, add_namespace, add_repeatable, command, parse_number, qualify
 from cilia.commands.output import warn
 from cilia.commands.policy.apply import ValidObject, print_valid
-from cilia.commands.policy.changes import add_change, add_wait, await_realised, conclude, is_dry, print_changes
-from cilia.commands.policy.files import add_files, join_documents, read_files
-from cilia.commands.service_names import NAME, find_services
+from cilia.commands.policy.changes import add_change, add_wait, await_realised, conclude, is_dry_run, print_changes
+from cilia.commands.policy.files import add_file_options, join_documents, read_files
+from cilia.commands.service_names import NAME_HELP, find_services
 from cilia.commands.session import with_session
 from cilia.contracts import loadbalancer
 from cilia.contracts.calls import Call, Q
@@ -30,7 +30,7 @@ from cilia.contracts.services import BackendState
 from cilia.errors import BadInput, Refused
 
 _POOL_KEY = re.compile(f"{PoolSpec.kind}/+")
-MARKS = ("active", "terminating", "maintenance", "quarantined")
+BACKEND_STATES = ("active", "terminating", "maintenance", "quarantined")
 
 
 class ServicesReport(ServicesChanged, frozen=True):
@@ -41,7 +41,7 @@ class ServicesReport(ServicesChanged, frozen=True):
     """Outcome of ``--wait``."""
 
 
-def add_verbs(verbs: Nouns) -> None:
+def add_verbs(verbs: Parsers) -> None:
     """Add the subcommands."""
     examples = (
         "  cilia service apply -f examples/services --wait\n"
@@ -49,14 +49,14 @@ def add_verbs(verbs: Nouns) -> None:
         "  # without a cluster:\n  cilia service apply -f examples/services --dry-run=client\n"
     )
     apply = command(verbs, "apply", apply_objects, "create or update Services and related objects atomically", examples)
-    add_files(apply, required=True, things="services")
+    add_file_options(apply, required=True, things="services")
     add_change(apply, ServicesReport | list[ValidObject])
     examples = "  cilia service delete shop/catalog --wait\n  cilia service delete -f examples/services\n"
     delete = command(verbs, "delete", delete_objects, "delete Services and related objects atomically", examples)
-    add_names(delete, NAME)
+    add_names(delete, NAME_HELP)
     for thing in ("slice", "pool"):
         add_repeatable(delete, f"--{thing}", metavar="NAME", help=f"name of a {thing} to delete; repeatable")
-    add_files(delete, required=False, things="services")
+    add_file_options(delete, required=False, things="services")
     add_change(delete, ServicesReport)
     examples = (
         "  cilia service mark shop/catalog catalog-1 --state maintenance --wait\n"
@@ -65,13 +65,13 @@ def add_verbs(verbs: Nouns) -> None:
     mark = command(
         verbs, "mark", mark_backend, "override a backend's state or weight until it leaves the Service", examples
     )
-    mark.add_argument("name", metavar="SERVICE", help=NAME)
+    mark.add_argument("name", metavar="SERVICE", help=NAME_HELP)
     mark.add_argument("backend", metavar="BACKEND", help="backend address, pod name, or CLUSTER/POD")
     mark.add_argument(
         "--state",
-        choices=MARKS,
+        choices=BACKEND_STATES,
         metavar="STATE",
-        help=f"new state: {', '.join(MARKS)}; 'active' removes a state that was set with this command",
+        help=f"new state: {', '.join(BACKEND_STATES)}; 'active' removes a state that was set with this command",
     )
     mark.add_argument(
         "--weight",
@@ -84,13 +84,13 @@ def add_verbs(verbs: Nouns) -> None:
         add_namespace(parser)
 
 
-def _read_given(arguments: argparse.Namespace) -> dict[str, ServiceObject]:
+def _read_objects(arguments: argparse.Namespace) -> dict[str, ServiceObject]:
     return read_files(arguments, ServiceManifests(arguments.namespace, strict=arguments.strict))
 
 
 def apply_objects(arguments: argparse.Namespace) -> int:
     """Validate the files before connecting to the cluster, and then store their objects."""
-    objects = _read_given(arguments)
+    objects = _read_objects(arguments)
     if arguments.dry_run == "client":
         return print_valid(arguments, check_services(objects.values()))
 
@@ -114,7 +114,7 @@ def request_to_apply(
 ) -> ApplyServices:
     """Return the request that stores the objects with the command line's options."""
     text = join_documents(each.document for each in objects)
-    return ApplyServices(text, author=session.person, message=arguments.message, dry_run=is_dry(arguments))
+    return ApplyServices(text, author=session.person, message=arguments.message, dry_run=is_dry_run(arguments))
 
 
 def delete_objects(arguments: argparse.Namespace) -> int:
@@ -126,14 +126,14 @@ def delete_objects(arguments: argparse.Namespace) -> int:
         *(f"{ServiceSpec.kind}/{name}" for name in services),
         *(f"{SliceSpec.kind}/{qualify(arguments, name)}" for name in arguments.slice),
         *(f"{PoolSpec.kind}//{name}" for name in arguments.pool),
-        *(_read_given(arguments) if arguments.files else ()),
+        *(_read_objects(arguments) if arguments.files else ()),
     )
     if not keys:
         raise BadInput("service delete", "specify Service names, --slice, --pool, or files with -f")
 
     async def remove(arguments: argparse.Namespace, session: Session) -> int:
         await find_services(session, services)
-        request = DeleteServices(tuple(dict.fromkeys(keys)), session.person, arguments.message, is_dry(arguments))
+        request = DeleteServices(tuple(dict.fromkeys(keys)), session.person, arguments.message, is_dry_run(arguments))
         return await _change(arguments, session, loadbalancer.LOADBALANCER_DELETE, request)
 
     return with_session(remove)(arguments)
@@ -172,7 +172,7 @@ async def send_change(session: Session, call: Call[Q, ServicesChanged], request:
 
 async def follow_services(arguments: argparse.Namespace, session: Session, changed: ServicesChanged) -> ServicesReport:
     """Print a change of Services as text, wait for it with ``--wait``, and return its report."""
-    dry, realised = is_dry(arguments), None
+    dry, realised = is_dry_run(arguments), None
     if not arguments.output.is_data:
         notable = (each for each in changed.forecast if each.entries > (0 if dry else each.capacity / 2))
         print_changes(arguments, changed, map(_describe_forecast, notable))

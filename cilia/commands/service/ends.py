@@ -15,7 +15,7 @@ from cilia.contracts.services import Service, ServicePort
 from cilia.contracts.tables import Endpoint, Node
 from cilia.errors import BadInput, Unknown
 
-_DESTINATION = re.compile(r"(?:\[([^\]]+)\]|([^:\[\]]+))(?::([-a-z0-9]{1,63})(?:/(tcp|udp))?)?", re.I | re.A)
+_DESTINATION_RE = re.compile(r"(?:\[([^\]]+)\]|([^:\[\]]+))(?::([-a-z0-9]{1,63})(?:/(tcp|udp))?)?", re.I | re.A)
 
 
 class Destination(NamedTuple):
@@ -28,7 +28,7 @@ class Destination(NamedTuple):
     @classmethod
     def parse(cls, text: str) -> "Destination":
         """Parse ``HOST[:PORT[/PROTOCOL]]``. An IP address requires a numeric port."""
-        found = _DESTINATION.fullmatch(text)
+        found = _DESTINATION_RE.fullmatch(text)
         if found is None:
             raise BadInput(
                 f"--to {text}", "expected a value such as shop/web:http, 10.96.0.10:53/UDP or [fd00:96::1]:80"

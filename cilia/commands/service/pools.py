@@ -6,15 +6,15 @@ from ipaddress import ip_address, summarize_address_range
 from msgspec import Struct
 
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_output, command
+from cilia.commands.arguments import Parsers, add_output, command
 from cilia.commands.origins import with_origins
-from cilia.commands.output import note
+from cilia.commands.output import inform
 from cilia.commands.session import with_session
 from cilia.contracts.announcements import Condition
 from cilia.contracts.loadbalancer import LOADBALANCER_GET, GetObjects
 from cilia.contracts.service_objects import PoolSpec
 
-PLENTY = 1 << 32
+MAX_SHOWN_COUNT = 1 << 32
 
 
 class BalancerPool(Struct, frozen=True):
@@ -33,7 +33,7 @@ class BalancerPool(Struct, frozen=True):
     conditions: tuple[Condition, ...] = ()
 
 
-def add_verbs(verbs: Nouns) -> None:
+def add_verbs(verbs: Parsers) -> None:
     """Add the subcommand."""
     summary = "list LoadBalancer address pools"
     add_output(
@@ -45,7 +45,7 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
     """Print the table of pools."""
     got = await session.call(LOADBALANCER_GET, GetObjects())
     pools = [
-        _view(each.spec, each.document, got.used.get(each.spec.name, 0), got.conditions.get(each.spec.key, ()))
+        _build_view(each.spec, each.document, got.used.get(each.spec.name, 0), got.conditions.get(each.spec.key, ()))
         for each in sorted(got.objects, key=lambda each: each.spec.name)
         if isinstance(each.spec, PoolSpec)
     ]
@@ -53,19 +53,19 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
         arguments.output.data(pools)
     else:
         columns = ("pool", "blocks", "used", "free", "announced", "services")
-        shown = with_origins(columns, [(_row(each), each.is_imported) for each in pools])
+        shown = with_origins(columns, [(_format_row(each), each.is_imported) for each in pools])
         arguments.output.table(*shown, empty="no pools", extra=columns[4:])
         for text in (f"pool {pool.name}: {each.message}" for pool in pools for each in pool.conditions if each.message):
-            note(text)
+            inform(text)
 
 
-def _view(spec: PoolSpec, document: str, used: int, conditions: tuple[Condition, ...]) -> BalancerPool:
+def _build_view(spec: PoolSpec, document: str, used: int, conditions: tuple[Condition, ...]) -> BalancerPool:
     blocks, size = [], 0
     for first, last in spec.ranges:
         networks = [*summarize_address_range(ip_address(first), ip_address(last))]
         blocks.append(f"{first}-{last}" if networks[1:] else str(networks[0]))
         size += sum(each.num_addresses for each in networks)
-    free = min(size - used, PLENTY)
+    free = min(size - used, MAX_SHOWN_COUNT)
     return BalancerPool(
         spec.name,
         tuple(blocks),
@@ -80,8 +80,8 @@ def _view(spec: PoolSpec, document: str, used: int, conditions: tuple[Condition,
     )
 
 
-def _row(pool: BalancerPool) -> tuple[object, ...]:
-    free = "disabled" if pool.is_disabled else "plenty" if pool.free == PLENTY else pool.free
+def _format_row(pool: BalancerPool) -> tuple[object, ...]:
+    free = "disabled" if pool.is_disabled else "plenty" if pool.free == MAX_SHOWN_COUNT else pool.free
     is_announced = pool.announces or any(each.status for each in pool.conditions)
     announced = "yes" if is_announced else "no"
     return pool.name, ",".join(pool.blocks), pool.used, free, announced, pool.selector or "all"

@@ -9,12 +9,12 @@ from msgspec.structs import asdict, replace
 
 from cilia.client.explanations import describe_explanation
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_namespace, add_output, command, parse_number, qualify
-from cilia.commands.output import Output, note, say
+from cilia.commands.arguments import Parsers, add_namespace, add_output, command, parse_number, qualify
+from cilia.commands.output import Output, inform, say
 from cilia.commands.service.ends import Client, Destination, find_client, find_node, flow_to_address, flow_to_service
-from cilia.commands.service.words import with_clusters
+from cilia.commands.service.formatting import with_clusters
 from cilia.commands.service_names import as_address, find_services, with_port
-from cilia.commands.session import if_known, with_session
+from cilia.commands.session import try_lookup, with_session
 from cilia.commands.sharing.causes import MissingBackends
 from cilia.commands.sharing.queries import explain_service, print_causes
 from cilia.contracts.explanations import POLICY_EXPLAIN, Explained, ExplainFlow, PeerSelector
@@ -50,7 +50,7 @@ class ServiceTrace(Struct, frozen=True):
     missing_remote: tuple[MissingBackends, ...] = ()
 
 
-def add_verbs(verbs: Nouns) -> None:
+def add_verbs(verbs: Parsers) -> None:
     """Add the subcommand."""
     examples = (
         "  cilia service trace --from shop/frontend-1 --to shop/catalog:80\n"
@@ -78,9 +78,9 @@ def add_verbs(verbs: Nouns) -> None:
 async def trace(arguments: argparse.Namespace, session: Session) -> None:
     """Query the client's agent, and then the policy component. No packet is sent to a backend."""
     client, flow = await _find_flow(arguments, session)
-    traced = await session.ask_node(client.node.name, AGENT_SERVICES_TRACE, flow)
-    backends = await _judge(session, flow, sorted(traced.backends, key=lambda each: -each.chance))
-    missing = await explain_service(session, traced.service, partial(_narrow, flow))
+    traced = await session.call_node(client.node.name, AGENT_SERVICES_TRACE, flow)
+    backends = await _evaluate_backends(session, flow, sorted(traced.backends, key=lambda each: -each.chance))
+    missing = await explain_service(session, traced.service, partial(_narrow_service, flow))
     result = ServiceTrace(
         client.name, client.node.name, flow, traced.service, traced.frontend, traced.why, backends, missing
     )
@@ -113,7 +113,7 @@ async def _find_flow(arguments: argparse.Namespace, session: Session) -> tuple[C
     return client, replace(flow, source_port=arguments.source_port)
 
 
-def _narrow(flow: TraceService, sharing: Sharing) -> Sharing:
+def _narrow_service(flow: TraceService, sharing: Sharing) -> Sharing:
     """Reduce a Service to the flow's port and family. The agent explains traffic policies."""
     service = sharing.service
     numbered = (each for each in service.ports if flow.port in (each.port, each.node_port, each.host_port))
@@ -129,14 +129,16 @@ def _narrow(flow: TraceService, sharing: Sharing) -> Sharing:
     return replace(sharing, service=service, offers=offers)
 
 
-async def _judge(session: Session, flow: TraceService, backends: Sequence[TracedBackend]) -> list[JudgedBackend]:
+async def _evaluate_backends(
+    session: Session, flow: TraceService, backends: Sequence[TracedBackend]
+) -> list[JudgedBackend]:
     judged = [JudgedBackend(**asdict(each), is_hairpin=each.address == flow.source) for each in backends]
     for index, each in enumerate(judged[:MAX_EVALUATED]):
         if each.is_hairpin:
             continue
         port = f"{each.port}/{protocol_name(flow.protocol)}"
         request = ExplainFlow(PeerSelector(flow.source), PeerSelector(each.address), port)
-        explained = await if_known("the policy verdict", session.call(POLICY_EXPLAIN, request))
+        explained = await try_lookup("the policy verdict", session.call(POLICY_EXPLAIN, request))
         if explained is None:
             break
         judged[index] = replace(each, policy=explained)
@@ -148,19 +150,21 @@ def _print_trace(output: Output, result: ServiceTrace) -> None:
     say(f"{result.client} -> {with_port(flow.address, flow.port)}/{protocol_name(flow.protocol)}")
     say(f"frontend: {result.frontend} of {result.service}, on {result.node}\nchoice: {result.why}\n")
     columns = ("backend", "pod", "node", "state", "weight", "flows", "chance", "policy")
-    table = with_clusters(columns, [(_row(each), each.cluster) for each in backends])
+    table = with_clusters(columns, [(_format_row(each), each.cluster) for each in backends])
     output.table(*table, empty="no backends", extra=("node", "flows"))
     for each in backends:
         if each.why_not not in ("", each.state):
             say(f"skipped backend {each.pod or each.address}{each.cluster and f' of {each.cluster}'}: {each.why_not}")
     print_causes(result.missing_remote)
     if len(backends) > MAX_EVALUATED:
-        note(f"policy was evaluated for the first {MAX_EVALUATED} backends; use 'cilia policy explain' for the others")
+        inform(
+            f"policy was evaluated for the first {MAX_EVALUATED} backends; use 'cilia policy explain' for the others"
+        )
     if verdicts := [each.policy for each in backends if each.chance and each.policy]:
         say("\n".join(("", *describe_explanation(min(verdicts, key=lambda each: each.leniency)))))
 
 
-def _row(each: JudgedBackend) -> tuple[object, ...]:
+def _format_row(each: JudgedBackend) -> tuple[object, ...]:
     verdict = "-" if each.policy is None else "ALLOWED" if each.policy.allowed else "DENIED"
     if each.policy and each.policy.allowed and each.policy.is_proxied:
         verdict = "PROXIED"

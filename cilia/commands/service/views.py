@@ -9,10 +9,16 @@ from msgspec.structs import asdict
 
 from cilia.client.formatting import format_time
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_listing, add_scope, qualify
+from cilia.commands.arguments import Parsers, add_listing, add_scope, qualify
 from cilia.commands.origins import with_origins
 from cilia.commands.output import Output, say
-from cilia.commands.service.words import describe_choices, describe_port, describe_reach, list_frontends, with_clusters
+from cilia.commands.service.formatting import (
+    describe_options,
+    describe_port,
+    list_clusters,
+    list_frontends,
+    with_clusters,
+)
 from cilia.commands.service_names import find_services, with_port
 from cilia.commands.session import with_session
 from cilia.commands.sharing.causes import MissingBackends
@@ -54,17 +60,17 @@ class ServiceDetails(ServiceView, frozen=True, kw_only=True):
     missing_remote: tuple[MissingBackends, ...] = ()
 
 
-def add_verbs(verbs: Nouns) -> None:
+def add_verbs(verbs: Parsers) -> None:
     """Add the subcommands."""
     summary = "list Services, their addresses and the number of active backends"
     examples = "  cilia service list -n shop\n  cilia get svc shop/catalog -o 'jsonpath={.cluster_ips[0]}'\n"
-    listing, get = add_listing(verbs, with_session(show), ServiceView, summary, examples)
+    listing, get = add_listing(verbs, with_session(show_services), ServiceView, summary, examples)
     get.set_defaults(result=ServiceDetails | list[ServiceView])
     add_scope(listing)
     add_scope(get)
 
 
-async def show(arguments: argparse.Namespace, session: Session) -> None:
+async def show_services(arguments: argparse.Namespace, session: Session) -> None:
     """Print the table of Services, or the details of one Service."""
     views, output = await _read_views(arguments, session), arguments.output
     if arguments.is_get and len(arguments.names) == 1 and output.form != "name":
@@ -72,9 +78,9 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
     elif output.is_data:
         output.data(views)
     else:
-        columns, rows = with_origins(COLUMNS, [(_row(each), each.is_imported) for each in views])
+        columns, rows = with_origins(COLUMNS, [(_format_row(each), each.is_imported) for each in views])
         if any(each.balancing.is_global for each in views):
-            reaches = (describe_reach(each.balancing, {one.cluster for one in each.backends}) for each in views)
+            reaches = (list_clusters(each.balancing, {one.cluster for one in each.backends}) for each in views)
             columns, rows = (*columns, "clusters"), [(*row, reach) for row, reach in zip(rows, reaches, strict=True)]
         output.table(columns, rows, empty="no services", extra=("type", "algorithm"))
 
@@ -109,7 +115,7 @@ def _describe_redirects(view: ServiceView) -> Iterator[str]:
             yield f"policy {policy.name} redirects {frontend} to port {port.target} of {pods}"
 
 
-def _row(view: ServiceView) -> tuple[object, ...]:
+def _format_row(view: ServiceView) -> tuple[object, ...]:
     name, algorithm = f"{view.namespace}/{view.name}", view.balancing.algorithm
     if policy := _address_redirect(view):
         ports = ",".join(describe_port(ServicePort(each.name, each.protocol, each.port)) for each in policy.ports)
@@ -156,7 +162,7 @@ def _print_details(output: Output, one: ServiceDetails) -> None:
     if kind == LOCAL_REDIRECT:
         return
     sources = {"selector": [*map("=".join, one.selector.items())], "slices": one.slices}
-    for line in (*(f"{word}: {', '.join(some)}" for word, some in sources.items() if some), *describe_choices(one)):
+    for line in (*(f"{word}: {', '.join(some)}" for word, some in sources.items() if some), *describe_options(one)):
         say(f"  {line}")
     say()
     output.table(("frontend", "kind", "port", "target"), [*list_frontends(one)], empty="headless: no frontends")

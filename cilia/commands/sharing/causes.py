@@ -11,7 +11,7 @@ from typing import NamedTuple
 from msgspec import Struct
 
 from cilia.balancing.annotations import CLUSTERS, GLOBAL, SHARED
-from cilia.client.formatting import count, name_some
+from cilia.client.formatting import count, join_few
 from cilia.client.mesh import remotes_of
 from cilia.contracts.mesh import Reach
 from cilia.contracts.mesh_service import MeshReport, RemoteReport
@@ -68,7 +68,7 @@ def find_causes(name: str, ours: ClusterView, others: Mapping[str, ClusterView])
     """Yield the reasons for one local Service. ``others`` has the clusters that were queried."""
     sharing, remotes = ours.services[name], remotes_of(ours.mesh) if ours.mesh else {}
     choices = sharing.service.balancing
-    for reason in _of_service(sharing, ours.mesh):
+    for reason in _check_service(sharing, ours.mesh):
         yield MissingBackends("", *reason)
     if not choices.is_global:
         return
@@ -79,15 +79,18 @@ def find_causes(name: str, ours: ClusterView, others: Mapping[str, ClusterView])
             reasons = [
                 (Cause.NOT_ALLOWED, f"the annotation {CLUSTERS} omits {cluster}; add that cluster to use its backends")
             ]
-        elif ours.mesh and (broken := _of_connection(cluster, remote, offer)):
+        elif ours.mesh and (broken := _check_connection(cluster, remote, offer)):
             reasons = [broken]
         else:
-            reasons = [*_of_refusals(name, cluster, remote)]
+            reasons = [*_check_refusals(name, cluster, remote)]
             if offer:
-                reasons += [*_of_ports(sharing.service, cluster, offer), *_of_families(sharing.service, cluster, offer)]
-                reasons += _of_states(name, cluster, offer, is_explained=bool(reasons))
+                reasons += [
+                    *_check_ports(sharing.service, cluster, offer),
+                    *_check_families(sharing.service, cluster, offer),
+                ]
+                reasons += _check_states(name, cluster, offer, is_explained=bool(reasons))
             elif not reasons:
-                reasons = [_of_exporter(name, cluster, others.get(cluster))]
+                reasons = [_check_exporter(name, cluster, others.get(cluster))]
         yield from (MissingBackends(cluster, *reason) for reason in reasons)
 
 
@@ -96,10 +99,10 @@ def has_remote_backends(sharing: Sharing) -> bool:
     return any(offer.serving for offer in sharing.offers.values())
 
 
-def _of_service(sharing: Sharing, mesh: MeshReport | None) -> Iterator[Reason]:
+def _check_service(sharing: Sharing, mesh: MeshReport | None) -> Iterator[Reason]:
     choices = sharing.service.balancing
     if not choices.is_global:
-        if names := name_some(sorted(sharing.offers)):
+        if names := join_few(sorted(sharing.offers)):
             yield Cause.NOT_GLOBAL, f"the Service is not global; set {GLOBAL}: 'true' to use the backends of {names}"
         return
     if mesh is None:
@@ -116,7 +119,7 @@ def _of_service(sharing: Sharing, mesh: MeshReport | None) -> Iterator[Reason]:
             )
 
 
-def _of_connection(cluster: str, remote: RemoteReport | None, offer: Offer | None) -> Reason | None:
+def _check_connection(cluster: str, remote: RemoteReport | None, offer: Offer | None) -> Reason | None:
     connect = f"'cilia mesh connect {cluster}'"
     if remote is None:
         return Cause.NOT_CONNECTED, f"{cluster} is not connected; run {connect}, or correct {CLUSTERS}"
@@ -129,37 +132,37 @@ def _of_connection(cluster: str, remote: RemoteReport | None, offer: Offer | Non
     return Cause.UNREACHABLE, f"{cluster} is {state}; {standing.reason or 'see cilia mesh status'}"
 
 
-def _of_refusals(name: str, cluster: str, remote: RemoteReport | None) -> Iterator[Reason]:
+def _check_refusals(name: str, cluster: str, remote: RemoteReport | None) -> Iterator[Reason]:
     prefix = f"backends/{name}/"
     if remote and (rows := [each.removeprefix(prefix) for each in remote.refusals if each.startswith(prefix)]):
         yield Cause.REFUSED, f"backends of {cluster} were refused, such as {rows[0]}; see 'cilia mesh status'"
 
 
-def _of_ports(service: Service, cluster: str, offer: Offer) -> Iterator[Reason]:
+def _check_ports(service: Service, cluster: str, offer: Offer) -> Iterator[Reason]:
     ports = [(port.name, port.protocol) for port in service.ports]
     missing, spare = [each for each in ports if each not in offer.ports], set(offer.ports).difference(ports)
     if not missing or not service.cluster_ips:  # a headless Service lists all backends
         return
-    text = f"{cluster} has no backend for port {_name_ports(missing)}"
+    text = f"{cluster} has no backend for port {_format_ports(missing)}"
     if spare:
         advice = "give the port the same name and protocol in both clusters"
-        yield Cause.PORT_MISMATCH, f"{text}, only for {_name_ports(sorted(spare))}; {advice}"
+        yield Cause.PORT_MISMATCH, f"{text}, only for {_format_ports(sorted(spare))}; {advice}"
     else:
         yield Cause.PORT_MISSING, f"{text}; add the port to the Service in {cluster}, or check its targetPort there"
 
 
-def _name_ports(ports: Iterable[tuple[str, int]]) -> str:
-    return name_some(f"{repr(name) if name else '(unnamed)'}/{protocol_name(protocol)}" for name, protocol in ports)
+def _format_ports(ports: Iterable[tuple[str, int]]) -> str:
+    return join_few(f"{repr(name) if name else '(unnamed)'}/{protocol_name(protocol)}" for name, protocol in ports)
 
 
-def _of_families(service: Service, cluster: str, offer: Offer) -> Iterator[Reason]:
+def _check_families(service: Service, cluster: str, offer: Offer) -> Iterator[Reason]:
     families = set(map(family_of, service.cluster_ips))
     cause = Cause.FAMILY_MISMATCH if families.isdisjoint(offer.families) else Cause.FAMILY_MISSING
     for family in families.difference(offer.families):
         yield cause, f"{cluster} has no IPv{family} backend; give the Service the same ipFamilies in both clusters"
 
 
-def _of_states(name: str, cluster: str, offer: Offer, *, is_explained: bool) -> Iterator[Reason]:
+def _check_states(name: str, cluster: str, offer: Offer, *, is_explained: bool) -> Iterator[Reason]:
     if offer.left_out:
         text = f"the nodes' BPF maps have no space for {count(offer.left_out, 'backend')} of {cluster}"
         yield Cause.LEFT_OUT, f"{text}; use fewer remote backends, for example with {CLUSTERS}"
@@ -177,7 +180,7 @@ def _of_states(name: str, cluster: str, offer: Offer, *, is_explained: bool) -> 
         yield Cause.LEFT_OUT, f"{text}; remove those addresses from the local Service and its EndpointSlices"
 
 
-def _of_exporter(name: str, cluster: str, theirs: ClusterView | None) -> Reason:
+def _check_exporter(name: str, cluster: str, theirs: ClusterView | None) -> Reason:
     if theirs is None:
         advice = "check there that the Service exists, is global, shared and exported, and has backends"
         return Cause.NOT_RECEIVED, f"{cluster} shares no backend; {advice}"
@@ -192,10 +195,10 @@ def _of_exporter(name: str, cluster: str, theirs: ClusterView | None) -> Reason:
             Cause.NO_BACKENDS,
             f"{cluster} has no backend of its own; if it should, check the selector and pods there",
         )
-    return _of_export(name.partition("/")[0], cluster, theirs.mesh)
+    return _check_export(name.partition("/")[0], cluster, theirs.mesh)
 
 
-def _of_export(namespace: str, cluster: str, mesh: MeshReport | None) -> Reason:
+def _check_export(namespace: str, cluster: str, mesh: MeshReport | None) -> Reason:
     if mesh and mesh.export_namespaces and namespace not in mesh.export_namespaces:
         advice = "add it to the mesh setting export_namespaces there"
         return Cause.NOT_EXPORTED, f"{cluster} does not export the namespace {namespace}; {advice}"

@@ -3,10 +3,10 @@
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from cilia.client.session import GLANCE_SECONDS, Session
-from cilia.commands.contexts import NoContext, open_other
+from cilia.client.session import LOOKUP_SECONDS, Session
+from cilia.commands.contexts import NoContext, open_cluster
 from cilia.commands.output import say, warn
-from cilia.commands.session import if_known
+from cilia.commands.session import try_lookup
 from cilia.commands.sharing.causes import Cause, ClusterView, MissingBackends, find_causes, has_remote_backends
 from cilia.contracts.loadbalancer import LOADBALANCER_GET, GetObjects
 from cilia.contracts.mesh_service import MESH_SURVEY, MeshReport
@@ -42,7 +42,7 @@ async def explain_service(
     Args:
         narrow: Reduces the Service to the ports and families of interest.
     """
-    services = await if_known("the backends of remote clusters", read_sharing(session, name))
+    services = await try_lookup("the backends of remote clusters", read_sharing(session, name))
     if not services:
         return ()
     sharing = narrow(services[name])
@@ -51,7 +51,7 @@ async def explain_service(
     if not has_remote_backends(sharing):
         unexplained = [each.cluster for each in find_causes(name, ours, {}) if each.cause is Cause.NOT_RECEIVED]
         for cluster in unexplained[:MAX_QUERIED]:
-            if view := await _read_other(cluster, name):
+            if view := await _read_remote(cluster, name):
                 others[cluster] = view
     return tuple(find_causes(name, ours, others))
 
@@ -64,15 +64,15 @@ def print_causes(causes: Sequence[MissingBackends]) -> None:
 
 async def _read_mesh(session: Session) -> MeshReport | None:
     try:
-        return await session.call(MESH_SURVEY, Empty(), timeout=GLANCE_SECONDS)
+        return await session.call(MESH_SURVEY, Empty(), timeout=LOOKUP_SECONDS)
     except (Refused, Unavailable):
         return None
 
 
-async def _read_other(cluster: str, name: str) -> ClusterView | None:
+async def _read_remote(cluster: str, name: str) -> ClusterView | None:
     try:
-        async with open_other(cluster) as other:
-            services = await if_known(f"{name} in {cluster}", read_sharing(other, name))
+        async with open_cluster(cluster) as other:
+            services = await try_lookup(f"{name} in {cluster}", read_sharing(other, name))
             return None if services is None else ClusterView(services, await _read_mesh(other))
     except NoContext:
         return None

@@ -7,32 +7,32 @@ from typing import Final
 
 from cilia.client.formatting import format_age, format_bytes, join_addresses
 from cilia.client.status.connectivity import draw_matrix, find_faults
-from cilia.client.status.evaluation import report_on
+from cilia.client.status.evaluation import evaluate_status
 from cilia.client.status.report import Check, Level, StatusReport, Verdict, merge_similar
-from cilia.client.status.survey import take_survey
-from cilia.commands.arguments import Nouns, add_output, add_seconds, sole_command
+from cilia.client.status.responses import collect_status
+from cilia.commands.arguments import Parsers, add_output, add_seconds, leaf_command
 from cilia.commands.kubernetes.choice import KUBERNETES, is_kubernetes, is_only_kubernetes
-from cilia.commands.local.cluster import look_at_machine
-from cilia.commands.output import Output, note, note_if_slow, say
+from cilia.commands.local.cluster import inspect_local_cluster
+from cilia.commands.output import Output, hint_if_slow, inform, say
 from cilia.commands.screen import terminal
 from cilia.commands.session import open_session
 from cilia.contracts.agent import AgentState, AgentStatus
 from cilia.contracts.summaries import SMALL_CLUSTER_NODES
 from cilia.errors import Unavailable
 
-PAUSE_SECONDS: Final = 1.0
+DELAY_SECONDS: Final = 1.0
 MAX_ROWS: Final = 30
 """Maximum number of rows in each table, except with ``-o wide``."""
 LARGE_CLUSTER_ROWS: Final = 10
 """Rows of the node table in a large cluster, where healthy nodes are only a sample."""
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
     examples = (
         "  cilia status\n  cilia status --wait --brief\n\nexit codes: 0 OK or WARNING, 1 DEGRADED, 3 UNREACHABLE\n"
     )
-    parser = sole_command(nouns, "status", lambda arguments: asyncio.run(show(arguments)), examples)
+    parser = leaf_command(nouns, "status", lambda arguments: asyncio.run(show(arguments)), examples)
     parser.add_argument("--brief", action="store_true", help="print only the summary line")
     parser.add_argument("--strict", action="store_true", help="also exit with code 1 for warnings")
     parser.add_argument("--wait", action="store_true", help="keep checking until the cluster is healthy")
@@ -52,38 +52,38 @@ async def show(arguments: argparse.Namespace) -> int:
         arguments.cluster = KUBERNETES
     clock, reported = asyncio.get_running_loop().time, ""
     deadline = clock() + arguments.timeout
-    with note_if_slow("waiting for unresponsive components"):
-        while codes[(report := await _examine(arguments)).verdict] and arguments.wait and clock() < deadline:
+    with hint_if_slow("waiting for unresponsive components"):
+        while codes[(report := await _collect_report(arguments)).verdict] and arguments.wait and clock() < deadline:
             if report.summary != reported:
                 reported = report.summary
-                note(f"waiting: {reported}")
-            await asyncio.sleep(PAUSE_SECONDS)
+                inform(f"waiting: {reported}")
+            await asyncio.sleep(DELAY_SECONDS)
     if arguments.output.is_data:
         arguments.output.data(report)
     else:
         say(f"{report.verdict.upper()}: {report.summary}")
         if not arguments.brief:
-            _print(arguments.output, report)
+            _print_report(arguments.output, report)
     return codes[report.verdict]
 
 
-async def _examine(arguments: argparse.Namespace) -> StatusReport:
-    nodes, ended = ((), ()) if arguments.nats or is_kubernetes(arguments) else look_at_machine(arguments.cluster)
+async def _collect_report(arguments: argparse.Namespace) -> StatusReport:
+    nodes, ended = ((), ()) if arguments.nats or is_kubernetes(arguments) else inspect_local_cluster(arguments.cluster)
     local = [
         Check("process", Level.WARNING, f"{name} has exited; run 'cilia cluster restart {name}'") for name in ended
     ]
     try:
         async with open_session(arguments) as session:
-            survey = await take_survey(
+            survey = await collect_status(
                 session, nodes, fresh=arguments.fresh or arguments.wait or arguments.output.is_data
             )
     except Unavailable as error:
         checks = (Check("bus", Level.ERROR, error.reason), *local)
         return StatusReport(Verdict.UNREACHABLE, "cannot connect to the bus, so nothing else was checked", checks)
-    return report_on(survey, session.cluster, local)
+    return evaluate_status(survey, session.cluster, local)
 
 
-def _print(output: Output, report: StatusReport) -> None:
+def _print_report(output: Output, report: StatusReport) -> None:
     max_rows = None if output.form == "wide" else MAX_ROWS
     checks = merge_similar(report.checks) if max_rows and len(report.checks) > max_rows else report.checks
     agents = report.agents
@@ -96,7 +96,7 @@ def _print(output: Output, report: StatusReport) -> None:
     if report.agents:
         say()
         columns = ("node", "state", "endpoints", "tables", "memory", "up", "address", "pod cidrs")
-        output.table(columns, [*map(_row, agents)], empty="", extra=columns[-2:])
+        output.table(columns, [*map(_format_row, agents)], empty="", extra=columns[-2:])
     if matrix := draw_matrix(report.agents, None if max_rows is None else terminal.width_of(sys.stdout)):
         say()
         terminal.show(matrix[0], sys.stdout, bold=True)
@@ -105,7 +105,7 @@ def _print(output: Output, report: StatusReport) -> None:
         say()
         output.table(("node", "is", "from", "probes"), faults[:max_rows], empty="")
     if max_rows and max(len(report.checks), len(report.agents), len(faults)) > max_rows:
-        note("long tables are shortened; -o wide shows all rows")
+        inform("long tables are shortened; -o wide shows all rows")
 
 
 def _describe_tables(agent: AgentStatus) -> str:
@@ -115,7 +115,7 @@ def _describe_tables(agent: AgentStatus) -> str:
     return f"{len(agent.tables)} missing" if agent.tables else "all"
 
 
-def _row(agent: AgentStatus) -> tuple[object, ...]:
+def _format_row(agent: AgentStatus) -> tuple[object, ...]:
     return (
         agent.node,
         agent.state,

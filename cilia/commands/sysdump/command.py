@@ -10,9 +10,9 @@ from typing import Final
 from msgspec import Struct
 
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_output, add_repeatable, add_seconds, sole_command
+from cilia.commands.arguments import Parsers, add_output, add_repeatable, add_seconds, leaf_command
 from cilia.commands.kubernetes.choice import KUBERNETES, cluster_named, is_kubernetes
-from cilia.commands.output import note, note_if_slow
+from cilia.commands.output import hint_if_slow, inform
 from cilia.commands.session import open_session
 from cilia.commands.sysdump.collection import Collection
 from cilia.commands.sysdump.sources import collect_cluster, collect_machine, collect_node
@@ -30,7 +30,7 @@ class Archive(Struct, frozen=True):
     missing: dict[str, str]
 
 
-class NotWritten(Failure):
+class ArchiveWriteFailed(Failure):
     """The archive cannot be written."""
 
     def __init__(self, path: Path, error: OSError) -> None:
@@ -39,7 +39,7 @@ class NotWritten(Failure):
         )
 
 
-class OnTerminal(Failure):
+class OutputIsTerminal(Failure):
     """The archive would be written to a terminal."""
 
     def __init__(self) -> None:
@@ -48,9 +48,9 @@ class OnTerminal(Failure):
         )
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
-    parser = sole_command(
+    parser = leaf_command(
         nouns,
         "sysdump",
         dump,
@@ -70,10 +70,10 @@ def add_parser(nouns: Nouns) -> None:
 def dump(arguments: argparse.Namespace) -> None:
     """Write the archive."""
     if arguments.file == STDOUT and sys.stdout.isatty():
-        raise OnTerminal
+        raise OutputIsTerminal
     collection = Collection(arguments.timeout)
-    with note_if_slow("collecting diagnostics"):
-        cluster = asyncio.run(_collect(arguments, collection))
+    with hint_if_slow("collecting diagnostics"):
+        cluster = asyncio.run(_collect_files(arguments, collection))
     name = f"cilia-sysdump-{cluster}-{time.strftime('%Y%m%dT%H%M%S')}"
     path = arguments.file or Path(f"{name}.tar.gz")
     try:
@@ -82,17 +82,17 @@ def dump(arguments: argparse.Namespace) -> None:
         else:
             collection.write(path)
     except OSError as error:
-        raise NotWritten(path, error) from error
+        raise ArchiveWriteFailed(path, error) from error
     if arguments.output.is_data and path != STDOUT:
         arguments.output.data(Archive(str(path), collection.failures))
         return
     for part, reason in sorted(collection.failures.items()):
-        note(f"missing: {part}: {reason}")
+        inform(f"missing: {part}: {reason}")
     if path != STDOUT:
         print(path)
 
 
-async def _collect(arguments: argparse.Namespace, collection: Collection) -> str:
+async def _collect_files(arguments: argparse.Namespace, collection: Collection) -> str:
     """Collect the files, and return the cluster's name. Without NATS, only local files are read."""
     if is_kubernetes(arguments):
         cluster = KUBERNETES
@@ -115,5 +115,5 @@ async def _all_nodes(session: Session) -> list[NodeName]:
     try:
         return [node.name for node in await session.nodes()]
     except (Refused, Unavailable) as error:
-        note(f"failed to list the nodes: {error}; specify them with --node")
+        inform(f"failed to list the nodes: {error}; specify them with --node")
         return []

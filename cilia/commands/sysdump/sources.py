@@ -32,10 +32,10 @@ from cilia.errors import NoResponders, Refused, Unavailable
 from cilia.localcluster.discovery import cluster_names, state_directory
 from cilia.policy.stored.recovery import decode_document, lenient_mapping
 
-SHOWN: Final = (NODES, STALE_NODES, FINDINGS, POOLS, IDENTITIES, PREFIXES, ENDPOINTS)
-KEYED: Final = (services.SERVICES, services.BACKENDS)
+DUMPED_TABLES: Final = (NODES, STALE_NODES, FINDINGS, POOLS, IDENTITIES, PREFIXES, ENDPOINTS)
+KEYED_TABLES: Final = (services.SERVICES, services.BACKENDS)
 """Tables whose rows don't repeat their keys."""
-ENTRIES: Final = 2000
+MAX_MAP_ENTRIES: Final = 2000
 """Maximum number of entries per BPF map. Most maps fit completely."""
 PACKED_MAPS: Final = (
     "cilia_dns_names",
@@ -45,28 +45,28 @@ PACKED_MAPS: Final = (
     "cilia_dns_uses",
 )
 """Maps whose values are kilobytes of packed records. ``fqdn.json`` has a readable sample."""
-HISTORY: Final = 100
+MAX_REVISIONS: Final = 100
 """Number of policy revisions to list, without their documents."""
 LOG_BYTES: Final = 2 << 20
 """Number of bytes to take from the end of each log."""
-_JOURNAL: Final = ("journalctl", "--unit=cilia-*", "--lines=20000", "--no-pager", "--output=short-iso")
-_ROUTING: Final = {"rules": ("rule", "show"), "routes": ("route", "show", "table", "all")}
+_JOURNAL_COMMAND: Final = ("journalctl", "--unit=cilia-*", "--lines=20000", "--no-pager", "--output=short-iso")
+_ROUTING_COMMANDS: Final = {"rules": ("rule", "show"), "routes": ("route", "show", "table", "all")}
 
 
 async def collect_cluster(session: Session, collection: Collection) -> None:
     """Add the tables, the policies, and the components' diagnostics."""
-    parts = [collection.add(f"tables/{table.name}.json", _rows(session, table)) for table in SHOWN]
-    parts += [collection.add(f"tables/{table.name}.json", _keyed_rows(session, table)) for table in KEYED]
-    parts.append(collection.add("tables/policies.json", _policies(session)))
-    history = session.call(POLICY_HISTORY, HistoryQuery(limit=HISTORY, brief=True))
+    parts = [collection.add(f"tables/{table.name}.json", _read_rows(session, table)) for table in DUMPED_TABLES]
+    parts += [collection.add(f"tables/{table.name}.json", _keyed_rows(session, table)) for table in KEYED_TABLES]
+    parts.append(collection.add("tables/policies.json", _read_policies(session)))
+    history = session.call(POLICY_HISTORY, HistoryQuery(limit=MAX_REVISIONS, brief=True))
     parts.append(collection.add("policy-history.json", history))
-    parts.append(collection.add("encryption.json", _encryption(session)))
+    parts.append(collection.add("encryption.json", _read_encryption(session)))
     parts.append(_collect_mesh(session, collection))
     parts += [_collect_optional(session, collection, service) for service in OPTIONAL]
     await asyncio.gather(*parts, *(_collect_service(session, collection, service) for service in SERVICES))
 
 
-async def _rows(session: Session, table: Table[Any, Any]) -> list[Any]:
+async def _read_rows(session: Session, table: Table[Any, Any]) -> list[Any]:
     return list((await session.read(table)).values())
 
 
@@ -74,7 +74,7 @@ async def _keyed_rows(session: Session, table: Table[Any, Any]) -> list[Any]:
     return [{"key": as_data(key), **as_data(row)} for key, row in (await session.read(table)).items()]
 
 
-async def _policies(session: Session) -> list[dict[str, Any]]:
+async def _read_policies(session: Session) -> list[dict[str, Any]]:
     """Return the policies without their metadata, because annotations may contain secrets."""
     found = []
     for key, policy in (await session.read(POLICIES)).items():
@@ -84,7 +84,7 @@ async def _policies(session: Session) -> list[dict[str, Any]]:
     return found
 
 
-async def _encryption(session: Session) -> EncryptionStatus | None:
+async def _read_encryption(session: Session) -> EncryptionStatus | None:
     try:
         return await session.call(IPAM_ENCRYPTION_STATUS, Empty())
     except NoResponders:  # an older ipam lacks the call
@@ -92,21 +92,21 @@ async def _encryption(session: Session) -> EncryptionStatus | None:
 
 
 async def _collect_service(session: Session, collection: Collection, service: str) -> None:
-    asking = session.ask_replicas(PROCESS_REPORT.of(service), Empty())
+    asking = session.call_replicas(PROCESS_REPORT.of(service), Empty())
     for report in await collection.read(f"services/{service}", asking) or ():
         _put_report(collection, f"services/{service}/{report.name}", report)
 
 
 async def _collect_optional(session: Session, collection: Collection, service: str) -> None:
     with suppress(Refused, Unavailable):  # the component is optional
-        for report in await session.ask_replicas(PROCESS_REPORT.of(service), Empty()):
+        for report in await session.call_replicas(PROCESS_REPORT.of(service), Empty()):
             _put_report(collection, f"services/{service}/{report.name}", report)
 
 
 async def _collect_mesh(session: Session, collection: Collection) -> None:
     with suppress(Refused, Unavailable):  # the mesh component is optional
         collection.put("mesh.json", await session.call(MESH_SURVEY, Empty()))
-        await collection.add(f"tables/{REMOTE_NODES.name}.json", _rows(session, REMOTE_NODES))
+        await collection.add(f"tables/{REMOTE_NODES.name}.json", _read_rows(session, REMOTE_NODES))
 
 
 def _put_report(collection: Collection, folder: str, report: Report) -> None:
@@ -122,7 +122,7 @@ async def collect_node(session: Session, collection: Collection, node: NodeName)
     folder = f"nodes/{node}"
 
     def ask(call: Call[Q, R], message: Q) -> Awaitable[R]:
-        return session.ask_node(node, call, message, timeout=collection.seconds)
+        return session.call_node(node, call, message, timeout=collection.seconds)
 
     status = await collection.read(folder, ask(AGENT_STATUS, Empty()))
     if status is None:
@@ -139,7 +139,7 @@ async def collect_node(session: Session, collection: Collection, node: NodeName)
         await collection.add(f"{folder}/fqdn.json", ask(AGENT_FQDN_LIST, ListFqdns(expired=True)))
     for each in maps.maps:
         if each.entries >= 0 and each.name not in PACKED_MAPS:  # some maps, such as rings, cannot be listed
-            asking = ask(AGENT_MAP_GET, MapQuery(each.name, ENTRIES))
+            asking = ask(AGENT_MAP_GET, MapQuery(each.name, MAX_MAP_ENTRIES))
             await collection.add(f"{folder}/maps/{each.name}.json", asking)
 
 
@@ -149,23 +149,23 @@ async def collect_machine(cluster: str, collection: Collection) -> None:
     """
     if cluster in cluster_names():
         for log in sorted((state_directory(cluster) / "logs").glob("*.log")):
-            await collection.add(f"machine/{log.name}", asyncio.to_thread(_end_of, log))
+            await collection.add(f"machine/{log.name}", asyncio.to_thread(_read_tail, log))
         return
     if shutil.which("journalctl"):
-        await collection.add("machine/journal.txt", _run(*_JOURNAL))
+        await collection.add("machine/journal.txt", _run_command(*_JOURNAL_COMMAND))
     if shutil.which("ip") and any(name == "cilia_host" for _, name in socket.if_nameindex()):
-        for name, words in _ROUTING.items():
+        for name, words in _ROUTING_COMMANDS.items():
             for family in ("4", "6"):
-                await collection.add(f"machine/{name}-ipv{family}.txt", _run("ip", f"-{family}", *words))
+                await collection.add(f"machine/{name}-ipv{family}.txt", _run_command("ip", f"-{family}", *words))
 
 
-def _end_of(log: Path) -> str:
+def _read_tail(log: Path) -> str:
     with log.open("rb") as opened:
         opened.seek(max(0, log.stat().st_size - LOG_BYTES))
         return opened.read().decode(errors="replace")
 
 
-async def _run(*command: str) -> str:
+async def _run_command(*command: str) -> str:
     process = await asyncio.create_subprocess_exec(
         *command, stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
     )

@@ -9,41 +9,41 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.client.flows.filters import RECORDS_SECONDS, add_terms, wanted_flows
-from cilia.client.formatting import name_some
+from cilia.client.flows.filters import RECORDS_SECONDS, add_filter_options, wanted_flows
+from cilia.client.formatting import join_few
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_output, parse_count, sole_command
+from cilia.commands.arguments import Parsers, add_output, leaf_command, parse_count
 from cilia.commands.observe.pods import require_pods
 from cilia.commands.output import warn
 from cilia.commands.screen.terminal import clear_screen, show
-from cilia.commands.session import if_known, with_session
-from cilia.commands.top.frames import GROUPS, ORDERS, TrafficFrame, lay_out_frame, rates_of
+from cilia.commands.session import try_lookup, with_session
+from cilia.commands.top.frames import GROUPINGS, SORT_ORDERS, TrafficFrame, lay_out_frame, rates_of
 from cilia.contracts.flow_events import FlowFilter, FlowKind
-from cilia.flows.traffic import Tally
+from cilia.flows.traffic import TrafficCounter
 from cilia.relay.live import Backlog, observe
 
-RATE: Final = 10_000
+MAX_FLOW_RATE: Final = 10_000
 """Maximum number of flows per second from each node."""
 LAG_SECONDS: Final = 0.75
 """Offset after the full second at which an interval ends. Agents send records on the second."""
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
-    parser = sole_command(
+    parser = leaf_command(
         nouns,
         "top",
         with_session(top),
         "  cilia top\n  cilia top --by pair --sort drops -n shop\n  cilia top --interval 10 --count 1 -o json\n",
     )
-    parser.add_argument("--by", choices=[*GROUPS], default="workload", help="how to group rows (default workload)")
-    parser.add_argument("--sort", choices=ORDERS, default="bytes", help="sort order (default bytes)")
+    parser.add_argument("--by", choices=[*GROUPINGS], default="workload", help="how to group rows (default workload)")
+    parser.add_argument("--sort", choices=SORT_ORDERS, default="bytes", help="sort order (default bytes)")
     parser.add_argument(
         "--interval", type=parse_count, default=2, metavar="SECONDS", help="refresh interval (default 2)"
     )
     parser.add_argument("--count", type=parse_count, metavar="N", help="exit after N refreshes")
     parser.set_defaults(until=0)
-    add_terms(parser)
+    add_filter_options(parser)
     add_output(parser, TrafficFrame)
 
 
@@ -53,26 +53,28 @@ async def top(arguments: argparse.Namespace, session: Session) -> None:
     if wanted.nodes:
         await session.require_nodes(wanted.nodes)
     await require_pods(session, arguments.terms)
-    stale = await if_known("stale nodes", session.stale_nodes())
-    silent = name_some(node for node in stale or () if not wanted.nodes or node in wanted.nodes)
+    stale = await try_lookup("stale nodes", session.stale_nodes())
+    silent = join_few(node for node in stale or () if not wanted.nodes or node in wanted.nodes)
     directions = {term.text for term in arguments.terms if term.subject == "traffic-direction"}
-    tally = Tally(is_one_sided=1 in (len(set(wanted.nodes)), len(directions)))
+    tally = TrafficCounter(is_one_sided=1 in (len(set(wanted.nodes)), len(directions)))
     excluded = (*wanted.excluded, FlowFilter(kinds=(FlowKind.TRACE,)))
-    wanted = replace(wanted, excluded=excluded, records_seconds=RECORDS_SECONDS, rate=RATE)
+    wanted = replace(wanted, excluded=excluded, records_seconds=RECORDS_SECONDS, rate=MAX_FLOW_RATE)
     async with observe(session.bus, wanted) as backlog:
-        await _collect(backlog, Tally(), 1 + LAG_SECONDS - time.time() % 1)  # discards the first partial second
+        await _collect_traffic(
+            backlog, TrafficCounter(), 1 + LAG_SECONDS - time.time() % 1
+        )  # discards the first partial second
         session.reporter.listening()
         began = time.monotonic()
         for _ in itertools.islice(itertools.count(), arguments.count):
             late = (time.time() - LAG_SECONDS + 0.5) % 1 - 0.5
-            missed, busy = await _collect(backlog, tally, arguments.interval - late)
+            missed, busy = await _collect_traffic(backlog, tally, arguments.interval - late)
             seconds, began = max(round(time.monotonic() - began), 1), time.monotonic()
             rates = rates_of(tally.take(), seconds, by=arguments.by, order=arguments.sort)
-            _print(arguments, TrafficFrame(time.time_ns(), seconds, missed, *rates))
+            _print_frame(arguments, TrafficFrame(time.time_ns(), seconds, missed, *rates))
             if not session.bus.connected:
                 warn("lost the connection to the bus (NATS): the rates shown are not valid")
             elif busy:
-                warn(f"no flows from {name_some(sorted(busy))}: too many clients are already watching the agent")
+                warn(f"no flows from {join_few(sorted(busy))}: too many clients are already watching the agent")
             elif silent:
                 warn(
                     "traffic may be missing from nodes that were not sending heartbeats when this "
@@ -80,7 +82,7 @@ async def top(arguments: argparse.Namespace, session: Session) -> None:
                 )
 
 
-async def _collect(backlog: Backlog, tally: Tally, seconds: float) -> tuple[int, set[str]]:
+async def _collect_traffic(backlog: Backlog, tally: TrafficCounter, seconds: float) -> tuple[int, set[str]]:
     """Count flows for ``seconds``. Return the number missed, and the nodes that refused the
     stream.
     """
@@ -94,7 +96,7 @@ async def _collect(backlog: Backlog, tally: Tally, seconds: float) -> tuple[int,
     return missed, busy
 
 
-def _print(arguments: argparse.Namespace, frame: TrafficFrame) -> None:
+def _print_frame(arguments: argparse.Namespace, frame: TrafficFrame) -> None:
     if arguments.output.is_data:
         arguments.output.item(frame)
         return

@@ -7,16 +7,16 @@ from typing import Final
 from msgspec import Struct
 
 from cilia.client.formatting import count, format_time, format_volume
-from cilia.commands.screen.tables import GAP
+from cilia.commands.screen.tables import COLUMN_GAP
 from cilia.flows.traffic import Pair, Traffic
 
-GROUPS: Final[Mapping[str, Callable[[Pair], set[Pair]]]] = {
+GROUPINGS: Final[Mapping[str, Callable[[Pair], set[Pair]]]] = {
     "workload": lambda pair: {(end, "") for end in pair},
     "namespace": lambda pair: {(end.partition("/")[0] if "/" in end else f"({end})", "") for end in pair},
     "pair": lambda pair: {pair},
 }
 """Value of ``--by`` -> function that returns the rows to which a pair's traffic is added."""
-ORDERS: Final = ("bytes", "flows", "drops", "name")
+SORT_ORDERS: Final = ("bytes", "flows", "drops", "name")
 NUMBER_WIDTH: Final = 8
 
 
@@ -53,7 +53,7 @@ def rates_of(
     total, groups = Traffic(), defaultdict[Pair, Traffic](Traffic)
     for pair, traffic in pairs.items():
         total.add(traffic)
-        for group in GROUPS[by](pair):
+        for group in GROUPINGS[by](pair):
             groups[group].add(traffic)
     rows = [rate(names, groups[names]) for names in sorted(groups)]
     if order != "name":
@@ -63,30 +63,30 @@ def rates_of(
 
 def lay_out_frame(frame: TrafficFrame, by: str, size: tuple[int, int] | None) -> tuple[str, str, list[str]]:
     """Return the summary, the heading and the other lines. ``size`` is (columns, lines) to fit."""
-    summary = "{}  {} flows/s  {} drops/s  {}/s".format(format_time(frame.time_ns), *_numbers(frame.total))
+    summary = "{}  {} flows/s  {} drops/s  {}/s".format(format_time(frame.time_ns), *_format_rates(frame.total))
     notes = [f"warning: rates are understated, {count(frame.missed, 'event')} missed"] if frame.missed else []
     rows = frame.rows
     if size and len(rows) > (max_rows := max(size[1] - 3 - len(notes), 1)):  # the cursor has a line too
         rows, notes = rows[: max_rows - 1], [f"and {len(rows) - max_rows + 1:,} more", *notes]
     titles = ("SOURCE", "DESTINATION") if by == "pair" else (by.upper(),)
     names = [titles, *((row.name, row.peer)[: len(titles)] for row in rows)]
-    numbers = [("FLOWS/S", "DROPS/S", "BYTES/S"), *map(_numbers, rows)]
+    numbers = [("FLOWS/S", "DROPS/S", "BYTES/S"), *map(_format_rates, rows)]
     widths = [max(map(len, column)) for column in zip(*names, strict=True)]
-    while size and sum(widths) + len(GAP) * (len(widths) + 2) + 3 * NUMBER_WIDTH > size[0] and max(widths) > 1:
+    while size and sum(widths) + len(COLUMN_GAP) * (len(widths) + 2) + 3 * NUMBER_WIDTH > size[0] and max(widths) > 1:
         widths[widths.index(max(widths))] -= 1
     heading, *lines = (
-        GAP.join((*map(_fit, left, widths), *(number.rjust(NUMBER_WIDTH) for number in right)))
+        COLUMN_GAP.join((*map(_fit_width, left, widths), *(number.rjust(NUMBER_WIDTH) for number in right)))
         for left, right in zip(names, numbers, strict=True)
     )
     cut = slice(size[0] if size else None)
     return summary[cut], heading[cut], [line[cut] for line in (*(lines if frame.rows else ["no traffic"]), *notes)]
 
 
-def _numbers(rate: TrafficRate) -> tuple[str, str, str]:
+def _format_rates(rate: TrafficRate) -> tuple[str, str, str]:
     return f"{rate.flows:.1f}", f"{rate.drops:.1f}", format_volume(rate.bytes)
 
 
-def _fit(name: str, width: int) -> str:
+def _fit_width(name: str, width: int) -> str:
     """Pad a name to a width, or shorten it in the middle."""
     if len(name) <= width:
         return name.ljust(width)

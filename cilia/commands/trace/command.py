@@ -9,21 +9,21 @@ from typing import Final
 from cilia.client.flows.descriptions import format_clock, with_port
 from cilia.client.formatting import count
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_namespace, add_output, add_seconds, parse_count, qualify, sole_command
-from cilia.commands.output import note, note_if_slow, say
+from cilia.commands.arguments import Parsers, add_namespace, add_output, add_seconds, leaf_command, parse_count, qualify
+from cilia.commands.output import hint_if_slow, inform, say
 from cilia.commands.session import with_session
 from cilia.commands.trace.tracer import trace_drops
 from cilia.contracts.kernel_drops import AGENT_ENDPOINT_PLACE, EndpointPlace, KernelDrop
 from cilia.errors import BadInput, Failure
 from cilia.net.netns import boot_id
 
-BY_PROGRAMS: Final = ("TC_INGRESS", "TC_EGRESS")
+BPF_DROP_REASONS: Final = ("TC_INGRESS", "TC_EGRESS")
 """The kernel's drop reasons for packets that Cilia's data plane drops."""
 
 
-def add_parser(nouns: Nouns) -> None:
+def add_parser(nouns: Parsers) -> None:
     """Add the command."""
-    parser = sole_command(
+    parser = leaf_command(
         nouns,
         "trace",
         with_session(trace),
@@ -41,8 +41,8 @@ async def trace(arguments: argparse.Namespace, session: Session) -> int:
     """Print drops until interrupted, or until ``--count`` or ``--timeout`` is reached."""
     pod = qualify(arguments, arguments.name)
     printed, has_hinted = 0, False
-    async with aclosing(trace_drops(await _locate(session, pod))) as looks:
-        with note_if_slow("compiling the probe"):
+    async with aclosing(trace_drops(await _locate_pod(session, pod))) as looks:
+        with hint_if_slow("compiling the probe"):
             await anext(looks)
         session.reporter.listening()
         try:
@@ -52,8 +52,8 @@ async def trace(arguments: argparse.Namespace, session: Session) -> int:
                         arguments.output.item(drop)
                     else:
                         say(describe_drop(drop))
-                    if drop.reason in BY_PROGRAMS and not (drop.is_in_pod or has_hinted):
-                        note(
+                    if drop.reason in BPF_DROP_REASONS and not (drop.is_in_pod or has_hinted):
+                        inform(
                             f"{drop.reason} means that Cilia's data plane dropped the packet; to see why, "
                             f"run:\n    cilia monitor --drops --pod {pod}"
                         )
@@ -65,14 +65,14 @@ async def trace(arguments: argparse.Namespace, session: Session) -> int:
     return 0
 
 
-async def _locate(session: Session, pod: str) -> EndpointPlace:
+async def _locate_pod(session: Session, pod: str) -> EndpointPlace:
     """Return the network namespaces, link and addresses of a pod on this machine.
 
     Raises:
         Failure: The pod is on another machine, or the user is not root.
     """
     node, reference = await session.find_endpoint(pod)
-    place = await session.ask_node(node, AGENT_ENDPOINT_PLACE, reference)
+    place = await session.call_node(node, AGENT_ENDPOINT_PLACE, reference)
     if place.boot_id != boot_id():
         raise BadInput(pod, f"is on {node}, which is another machine; run 'cilia trace' there")
     if os.geteuid():

@@ -11,7 +11,7 @@ from cilia.datapath.btf import Btf, Kind, Record
 from cilia.errors import Unavailable
 
 VMLINUX: Final = Path("/sys/kernel/btf/vmlinux")
-_MEMBERS: Final = {
+_STRUCT_MEMBERS: Final = {
     "sk_buff": ("dev", "sk", "head", "protocol", "network_header"),
     "net_device": ("ifindex", "nd_net"),
     "sock_common": ("skc_net",),
@@ -36,8 +36,8 @@ def read_facts(btf: Btf) -> KernelFacts:
     try:
         prototype = btf.records[btf.records[named["btf_trace_kfree_skb"].size].size]
         macros = {"TRACEPOINT_ARGUMENTS": len(prototype.rest) - 1}  # the first argument is the probe's data
-        for name, members in _MEMBERS.items():
-            offsets = dict(_offsets(btf, named[name]))
+        for name, members in _STRUCT_MEMBERS.items():
+            offsets = dict(_member_offsets(btf, named[name]))
             macros |= {f"{name}_{member}".upper(): offsets[member] for member in members}
         subsystems = (each for name, each in named.items() if each.kind is Kind.ENUM and name.endswith("_drop_reason"))
         values = [value for each in (*subsystems, named["skb_drop_reason"]) for value in btf.enum(each).values]
@@ -46,11 +46,11 @@ def read_facts(btf: Btf) -> KernelFacts:
     return KernelFacts(macros, {number: name.removeprefix("SKB_DROP_REASON_") for name, number in values})
 
 
-def _offsets(btf: Btf, record: Record, base: int = 0) -> Iterator[tuple[str, int]]:
+def _member_offsets(btf: Btf, record: Record, base: int = 0) -> Iterator[tuple[str, int]]:
     """Yield members with their offsets in bytes, also those of anonymous structs and unions."""
     for name, number, bits in record.rest:
         offset = base + (bits & 0xFF_FFFF) // 8
         if name:
             yield btf.text(name), offset
         elif btf.records[number].kind in (Kind.STRUCT, Kind.UNION):
-            yield from _offsets(btf, btf.records[number], offset)
+            yield from _member_offsets(btf, btf.records[number], offset)

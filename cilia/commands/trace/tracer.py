@@ -54,7 +54,7 @@ async def trace_drops(place: EndpointPlace) -> AsyncGenerator[list[KernelDrop], 
         assert process.stdout is not None
         try:
             while (line := await process.stdout.readline()).endswith(b"\n"):
-                yield [drop_of(row, facts.reasons) for row in msgspec.json.decode(line, type=list[_Row])]
+                yield [decode_drop(row, facts.reasons) for row in msgspec.json.decode(line, type=list[_Row])]
             code = await process.wait()
         finally:
             with suppress(ProcessLookupError):
@@ -63,7 +63,7 @@ async def trace_drops(place: EndpointPlace) -> AsyncGenerator[list[KernelDrop], 
         errors.seek(0)
         said = [line for line in errors if line.strip()]
     why = next((line for line in said if "error:" in line), "".join(said[-1:])).strip()
-    raise missing if code == child.NO_BCC else Unavailable("tracing", why or f"bcc exited with code {code}")
+    raise missing if code == child.EXIT_NO_BCC else Unavailable("tracing", why or f"bcc exited with code {code}")
 
 
 def _macros_of(place: EndpointPlace) -> dict[str, object]:
@@ -79,7 +79,7 @@ def _macros_of(place: EndpointPlace) -> dict[str, object]:
     }
 
 
-def drop_of(row: _Row, reasons: Mapping[int, str]) -> KernelDrop:
+def decode_drop(row: _Row, reasons: Mapping[int, str]) -> KernelDrop:
     """Decode the subprocess's row for a group of identical drops."""
     function, reason, is_in_pod, headers, packets = row
     drop = KernelDrop(time.time_ns(), packets, reasons.get(reason, str(reason)), function, is_in_pod)

@@ -15,11 +15,11 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
-NO_BCC: Final = 69
+EXIT_NO_BCC: Final = 69
 """Exit code without bcc (EX_UNAVAILABLE)."""
 POLL_SECONDS: Final = 0.5
-_SITE: Final = struct.Struct("=QII")
-_TYPES: Final = """\
+_DROP_SITE: Final = struct.Struct("=QII")
+_TYPES_HEADER: Final = """\
 #define CONFIG_BPF_SYSCALL 1
 #define LINUX_VERSION_CODE 0
 #define KERNEL_VERSION(...) 0
@@ -33,7 +33,7 @@ typedef unsigned __wsum;
     f"typedef __INT{bits}_TYPE__ s{bits}, __s{bits}; typedef __UINT{bits}_TYPE__ u{bits}, __u{bits}, __be{bits};\n"
     for bits in (8, 16, 32, 64)
 )
-_INCLUDED: Final = (
+_STUB_HEADERS: Final = (
     *(f"linux/{name}" for name in ("bpf_common", "log2", "types", "version")),
     *(f"uapi/linux/{name}" for name in ("bpf", "if_packet")),
     "asm/page",
@@ -44,19 +44,19 @@ def make_headers(directory: Path) -> None:
     """Write stubs for the kernel headers that bcc includes, so that the real ones are not
     needed.
     """
-    for name, text in {"linux/kconfig": _TYPES, **dict.fromkeys(_INCLUDED, "")}.items():
+    for name, text in {"linux/kconfig": _TYPES_HEADER, **dict.fromkeys(_STUB_HEADERS, "")}.items():
         path = directory / "include" / f"{name}.h"
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text)
 
 
-def _poll(probe: Any, reported: Counter[bytes]) -> Iterator[tuple[str, int, bool, str, int]]:
+def _poll_drops(probe: Any, reported: Counter[bytes]) -> Iterator[tuple[str, int, bool, str, int]]:
     """Yield (function, reason, is_in_pod, headers, count) for the drops since the last poll."""
     counted = Counter({bytes(site): count.value for site, count in probe["overflow"].items()}) - reported
     reported += counted
     for drop, count in (Counter(map(bytes, probe["drops"].values())) + counted).items():
-        location, reason, is_in_pod = _SITE.unpack_from(drop)
-        yield probe.ksym(location).decode(), reason, bool(is_in_pod), drop[_SITE.size :].hex(), count
+        location, reason, is_in_pod = _DROP_SITE.unpack_from(drop)
+        yield probe.ksym(location).decode(), reason, bool(is_in_pod), drop[_DROP_SITE.size :].hex(), count
 
 
 def main() -> int:
@@ -64,7 +64,7 @@ def main() -> int:
     try:
         from bcc import BPF
     except ImportError:
-        return NO_BCC
+        return EXIT_NO_BCC
     with tempfile.TemporaryDirectory() as headers:
         make_headers(Path(headers))
         os.environ["BCC_KERNEL_SOURCE"] = headers
@@ -72,7 +72,7 @@ def main() -> int:
     print("[]", flush=True)
     reported = Counter[bytes]()
     while not select.select([sys.stdin], [], [], POLL_SECONDS)[0]:
-        print(json.dumps([*_poll(probe, reported)]), flush=True)
+        print(json.dumps([*_poll_drops(probe, reported)]), flush=True)
     return 0
 
 

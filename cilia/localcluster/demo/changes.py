@@ -8,10 +8,10 @@ import time
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.demo.commands import show_command, wait_for_output
 from cilia.localcluster.demo.requests import try_requests
-from cilia.localcluster.demo.screen import Figures, Style, print_title, say, styled
+from cilia.localcluster.demo.screen import Results, Style, print_title, say, styled
 from cilia.localcluster.demo.shop import ALLOWED, HTTP, SCRAPE
 from cilia.localcluster.pod import Pod
-from cilia.localcluster.traffic import Tally, steady_udp
+from cilia.localcluster.traffic import PacketCounts, steady_udp
 from cilia.reach.echo import UdpEcho
 
 
@@ -22,7 +22,7 @@ def apply_policies(directory: str) -> tuple[int, str]:
     return int(revision), slowest
 
 
-async def change_live(pods: dict[str, Pod], figures: Figures, before: int) -> list[str]:
+async def change_live_policy(pods: dict[str, Pod], figures: Results, before: int) -> list[str]:
     """Preview, apply and roll back a policy that allows monitoring. Return unexpected results."""
     print_title("Preview a policy that lets monitoring scrape the shop, then apply it")
     wait_for_output(f"cilia flows --drops --from {SCRAPE[0]} 2>/dev/null")
@@ -35,7 +35,7 @@ async def change_live(pods: dict[str, Pod], figures: Figures, before: int) -> li
     return surprises + await try_requests(pods, "Monitoring is denied again", allowed=ALLOWED, requests=[SCRAPE])
 
 
-async def kill_agent(cluster: LocalCluster, pods: dict[str, Pod], figures: Figures) -> list[str]:
+async def kill_agent(cluster: LocalCluster, pods: dict[str, Pod], figures: Results) -> list[str]:
     """Kill and restart an agent during same-node and cross-node traffic. Report any packet loss."""
     print_title("Kill an agent under traffic, and restart it")
     server = pods["shop/frontend-1"]
@@ -53,13 +53,13 @@ async def kill_agent(cluster: LocalCluster, pods: dict[str, Pod], figures: Figur
             await asyncio.sleep(0.5)
     finally:
         echo.close()
-    _print_tally("on one node, IPv4", same_node)
-    _print_tally("across nodes, IPv6", across)
+    _print_loss("on one node, IPv4", same_node)
+    _print_loss("across nodes, IPv6", across)
     figures["packets lost during the restart"] = f"{same_node.lost + across.lost} of {same_node.sent + across.sent}"
     say()
     return [f"{tally.lost} packets lost" for tally in (same_node, across) if tally.lost or not tally.received]
 
 
-def _print_tally(where: str, tally: Tally) -> None:
+def _print_loss(where: str, tally: PacketCounts) -> None:
     lost = styled(Style.RED if tally.lost else Style.GREEN, f"{tally.lost} lost")
     say(f"{where}: {tally.sent} packets sent, {lost}")

@@ -8,7 +8,7 @@ import time
 from cilia.errors import Failure
 from cilia.localcluster.demo.screen import Style, say, styled
 from cilia.localcluster.demo.shop import NAME
-from cilia.localcluster.terminal import shell_environment, type_in
+from cilia.localcluster.terminal import run_in_pty, shell_environment
 
 
 class DemoFailed(Failure):
@@ -26,7 +26,7 @@ def run_command(line: str) -> str:
     """
     # A shell function, because another installation's cilia may be first on PATH.
     script = f'cilia() {{ {shlex.quote(sys.executable)} -P -m cilia.commands.cli "$@"; }}; {line}'
-    code, shown = type_in(
+    code, shown = run_in_pty(
         script, shutil.get_terminal_size().columns, shell_environment(CILIA_CLUSTER=NAME, NO_COLOR="1")
     )
     if code:

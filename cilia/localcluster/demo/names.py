@@ -11,7 +11,7 @@ from cilia.localcluster.demo.dns import look_up, serve_names
 from cilia.localcluster.demo.screen import Style, align, print_title, say, styled
 from cilia.localcluster.machine import Machine
 from cilia.localcluster.traffic import ATTEMPT_SECONDS
-from cilia.reach.patience import patience
+from cilia.reach.timeouts import sliced_timeout
 
 ALLOWED_NAME: Final = "pay.example.test"
 OTHER_NAME: Final = "ads.example.test"
@@ -39,7 +39,7 @@ async def connect(client: Machine, address: str) -> str:
     """Open a TCP connection to the HTTPS port, and return ``connected`` or ``dropped``."""
     with closing(client.open_socket(socket.SOCK_STREAM, to=address)) as opened:
         try:
-            async with patience(ATTEMPT_SECONDS):
+            async with sliced_timeout(ATTEMPT_SECONDS):
                 await asyncio.get_running_loop().sock_connect(opened, (address, HTTPS))
         except TimeoutError:
             return "dropped"

@@ -9,7 +9,7 @@ from cilia.localcluster.demo.commands import run_command
 from cilia.localcluster.demo.screen import Style, align, print_title, say, styled
 from cilia.localcluster.demo.shop import HTTP, REQUESTS
 from cilia.localcluster.pod import Pod
-from cilia.localcluster.traffic import get
+from cilia.localcluster.traffic import http_get
 
 Request = tuple[str, str]
 """Names of a client and a server."""
@@ -21,7 +21,7 @@ async def try_requests(
     """Send requests over IPv4 and IPv6. Return the results that contradict ``allowed``."""
     print_title(title)
     began = datetime.now(UTC)
-    outcomes = await asyncio.gather(*(_passes(pods[client], pods[server]) for client, server in requests))
+    outcomes = await asyncio.gather(*(_probe_server(pods[client], pods[server]) for client, server in requests))
     drops, surprises = _drops_since(began), []
     rows = [[styled(Style.BOLD, column) for column in ("client", "server", "IPv4", "IPv6", "dropped at")]]
     for request, passed in zip(requests, outcomes, strict=True):
@@ -33,8 +33,8 @@ async def try_requests(
     return surprises
 
 
-async def _passes(client: Pod, server: Pod) -> list[bool]:
-    answers = await asyncio.gather(*(get(client, address, HTTP) for address in server.addresses))
+async def _probe_server(client: Pod, server: Pod) -> list[bool]:
+    answers = await asyncio.gather(*(http_get(client, address, HTTP) for address in server.addresses))
     return [answer == server.name for answer in answers]
 
 

@@ -7,10 +7,10 @@ from collections.abc import Iterable, Sequence
 from enum import StrEnum
 from itertools import zip_longest
 
-Figures = dict[str, str]
+Results = dict[str, str]
 """Description of a measurement -> its result, as text with a unit."""
 
-_CODES = re.compile(r"\x1b\[[0-9;]*m")
+_ANSI_CODES = re.compile(r"\x1b\[[0-9;]*m")
 
 
 class Style(StrEnum):
@@ -33,17 +33,17 @@ def styled(style: Style, text: str) -> str:
 def align(rows: Iterable[Sequence[str]]) -> str:
     """Format rows as aligned columns. ANSI codes do not count towards the width."""
     table = [list(row) for row in rows]
-    widths = [max(map(_width, column)) for column in zip_longest(*table, fillvalue="")]
+    widths = [max(map(_visible_width, column)) for column in zip_longest(*table, fillvalue="")]
     lines = ("  ".join(_pad(text, width) for text, width in zip(row, widths, strict=False)) for row in table)
     return "\n".join(line.rstrip() for line in lines)
 
 
-def _width(text: str) -> int:
-    return len(_CODES.sub("", text))
+def _visible_width(text: str) -> int:
+    return len(_ANSI_CODES.sub("", text))
 
 
 def _pad(text: str, width: int) -> str:
-    return text + " " * (width - _width(text))
+    return text + " " * (width - _visible_width(text))
 
 
 def say(text: str = "") -> None:
@@ -56,7 +56,7 @@ def print_title(text: str) -> None:
     say(styled(Style.TITLE, text))
 
 
-def print_figures(figures: Figures) -> None:
+def print_results(figures: Results) -> None:
     """Print the summary of measurements."""
     print_title("Measured in this run")
     say(align((name, styled(Style.BOLD, figure)) for name, figure in figures.items()) + "\n")

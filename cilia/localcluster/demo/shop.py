@@ -4,7 +4,7 @@ from typing import Final
 
 NAME: Final = "demo"
 HTTP: Final = 80
-BACKEND: Final = {"tier": "backend"}
+BACKEND_LABELS: Final = {"tier": "backend"}
 PODS: Final = (
     ("node1", "edge", "gateway-1", {"app": "gateway"}),
     ("node2", "edge", "gateway-2", {"app": "gateway"}),
@@ -12,10 +12,10 @@ PODS: Final = (
     ("node1", "shop", "frontend-1", {"app": "frontend"}),
     ("node2", "shop", "frontend-2", {"app": "frontend"}),
     ("node3", "shop", "frontend-3", {"app": "frontend"}),
-    ("node1", "shop", "catalog-1", {"app": "catalog"} | BACKEND),
-    ("node3", "shop", "catalog-2", {"app": "catalog"} | BACKEND),
-    ("node2", "shop", "cart-1", {"app": "cart"} | BACKEND),
-    ("node3", "shop", "cart-2", {"app": "cart"} | BACKEND),
+    ("node1", "shop", "catalog-1", {"app": "catalog"} | BACKEND_LABELS),
+    ("node3", "shop", "catalog-2", {"app": "catalog"} | BACKEND_LABELS),
+    ("node2", "shop", "cart-1", {"app": "cart"} | BACKEND_LABELS),
+    ("node3", "shop", "cart-2", {"app": "cart"} | BACKEND_LABELS),
     ("node2", "shop", "db", {"app": "db"}),
     ("node1", "shop", "batch", {"app": "batch"}),
 )

@@ -7,12 +7,12 @@ import time
 from pathlib import Path
 
 from cilia.localcluster.cluster import LocalCluster, hubble_with_history
-from cilia.localcluster.demo.balancing import balance
-from cilia.localcluster.demo.changes import apply_policies, change_live, kill_agent
+from cilia.localcluster.demo.balancing import show_balancing
+from cilia.localcluster.demo.changes import apply_policies, change_live_policy, kill_agent
 from cilia.localcluster.demo.commands import show_command
 from cilia.localcluster.demo.names import allow_by_name
 from cilia.localcluster.demo.requests import try_requests
-from cilia.localcluster.demo.screen import Figures, Style, align, print_figures, print_title, say, styled
+from cilia.localcluster.demo.screen import Results, Style, align, print_results, print_title, say, styled
 from cilia.localcluster.demo.shop import ALLOWED, HTTP, NAME, PODS, REQUESTS
 from cilia.localcluster.pod import Pod
 
@@ -20,22 +20,22 @@ from cilia.localcluster.pod import Pod
 def run_demo(*, keep: bool) -> int:
     """Run the demo, and return 0 if every request had the expected result."""
     started = time.monotonic()
-    figures: Figures = {}
-    cluster = _start(figures)
+    figures: Results = {}
+    cluster = _start_cluster(figures)
     try:
-        surprises = asyncio.run(_show(cluster, figures))
+        surprises = asyncio.run(_run_steps(cluster, figures))
     except BaseException:
         cluster.down()
         raise
     if keep:
-        _explain_what_is_kept()
+        _print_keep_hints()
     else:
         cluster.down()
-    _conclude(surprises, figures, time.monotonic() - started)
+    _print_summary(surprises, figures, time.monotonic() - started)
     return 1 if surprises else 0
 
 
-def _start(figures: Figures) -> LocalCluster:
+def _start_cluster(figures: Results) -> LocalCluster:
     print_title("Start a cluster of three nodes on this machine")
     started = time.monotonic()
     cluster = LocalCluster.up(
@@ -48,8 +48,8 @@ def _start(figures: Figures) -> LocalCluster:
     return cluster
 
 
-async def _show(cluster: LocalCluster, figures: Figures) -> list[str]:
-    pods = await _connect(cluster, figures)
+async def _run_steps(cluster: LocalCluster, figures: Results) -> list[str]:
+    pods = await _create_pods(cluster, figures)
     surprises = await try_requests(pods, "Without a policy, all requests succeed", allowed=set(REQUESTS))
     print_title("Apply policies: the shop denies everything that no rule allows")
     revision, figures["enforce four policies on three nodes"] = apply_policies("examples/shop")
@@ -57,13 +57,13 @@ async def _show(cluster: LocalCluster, figures: Figures) -> list[str]:
     print_title("Explain a dropped request and an allowed one")
     show_command("cilia monitor --drops --from edge/monitoring --last 1")
     show_command("cilia policy explain --from shop/cart --to shop/db --port 80/TCP")
-    surprises += await change_live(pods, figures, revision)
-    surprises += await balance(pods)
+    surprises += await change_live_policy(pods, figures, revision)
+    surprises += await show_balancing(pods)
     surprises += await allow_by_name(pods["shop/cart-1"], cluster.external_host())
     return surprises + await kill_agent(cluster, pods, figures)
 
 
-async def _connect(cluster: LocalCluster, figures: Figures) -> dict[str, Pod]:
+async def _create_pods(cluster: LocalCluster, figures: Results) -> dict[str, Pod]:
     print_title("Connect a dozen pods in two namespaces, each with a small HTTP server")
     started = time.monotonic()
     pods = [cluster.pod(*each) for each in PODS]
@@ -78,7 +78,7 @@ async def _connect(cluster: LocalCluster, figures: Figures) -> dict[str, Pod]:
     return {pod.name: pod for pod in pods}
 
 
-def _explain_what_is_kept() -> None:
+def _print_keep_hints() -> None:
     print_title("The cluster keeps running. Try these commands")
     directory = "" if shutil.which("cilia") else f"{Path(sys.argv[0]).parent}/"
     for line in (
@@ -95,8 +95,8 @@ def _explain_what_is_kept() -> None:
     say()
 
 
-def _conclude(surprises: list[str], figures: Figures, seconds: float) -> None:
-    print_figures(figures)
+def _print_summary(surprises: list[str], figures: Results, seconds: float) -> None:
+    print_results(figures)
     if surprises:
         say(styled(Style.RED, "Unexpected results:") + "\n  " + "\n  ".join(surprises))
     else:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from cilia.contracts.migration import MigrationFinding, Support
-from cilia.migration.values.given import Given, Installation
+from cilia.migration.values.given import HelmValue, Installation
 from cilia.migration.values.readers import is_unset
 from cilia.migration.variables import describe_unresolved
 from cilia.policy.language.documents import Value
@@ -53,5 +53,5 @@ class Conversion:
 
     def report(self, key: str, support: Support, detail: str) -> None:
         """Record a finding for a key, even if it is not set. Only a key's first finding is kept."""
-        given = self.installation.given.get(key, Given(key, None, self.installation.source))
+        given = self.installation.given.get(key, HelmValue(key, None, self.installation.source))
         self.findings.setdefault(key, MigrationFinding(support, f"value {given.name}", detail, given.source))

@@ -8,42 +8,42 @@ from cilia.contracts.migration import Support
 from cilia.migration.values.addresses import convert_addresses
 from cilia.migration.values.conversion import Conversion
 from cilia.migration.values.dns import convert_dns
-from cilia.migration.values.encryption import SWITCH, convert_encryption
+from cilia.migration.values.encryption import ENABLED_KEY, convert_encryption
 from cilia.migration.values.explain import explain
 from cilia.migration.values.flow_export import convert_flow_export
 from cilia.migration.values.flow_metrics import convert_flow_metrics
 from cilia.migration.values.given import Installation
 from cilia.migration.values.implied import adopt_default_pool, convert_redirects
-from cilia.migration.values.readers import boolean, label_rules, matching, number, one_of, words
+from cilia.migration.values.readers import boolean, label_rules, matching, number, one_of, read_list
 from cilia.policy.language.documents import Field, Value
 
-_PATH: Final = matching(r"/.+", "an absolute path")
-_CLUSTER: Final = matching(r"[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?", "a DNS label of at most 32 characters")
-_NAMESPACE: Final = matching(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?", "a DNS label")
-_DEVICE: Final = matching(r"[\w.@-]{1,15}\+?", "device names, each with an optional final +")
-_URL: Final = matching(r"https://[^,\s]+", "https URLs")
-_RATIO: Final = matching(r"0(\.([0-4]\d*|50*))?", "0 to 0.5")
+_PATH_READER: Final = matching(r"/.+", "an absolute path")
+_CLUSTER_READER: Final = matching(r"[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?", "a DNS label of at most 32 characters")
+_NAMESPACE_READER: Final = matching(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?", "a DNS label")
+_DEVICE_READER: Final = matching(r"[\w.@-]{1,15}\+?", "device names, each with an optional final +")
+_URL_READER: Final = matching(r"https://[^,\s]+", "https URLs")
+_RATIO_READER: Final = matching(r"0(\.([0-4]\d*|50*))?", "0 to 0.5")
 _ACCELERATION: Final = one_of("disabled", "native", "best-effort")
-_COUNTERPARTS: Final[dict[str, tuple[str, Callable[[Value], object]]]] = {
+_KEY_MAPPING: Final[dict[str, tuple[str, Callable[[Value], object]]]] = {
     "MTU": ("agent.settings.mtu", number(576, 65535, or_zero=True)),
     "bgpControlPlane.enabled": ("bgp.enabled", boolean),
     "bpf.autoMount.enabled": ("agent.mountBpffs", boolean),
     "bpf.hostLegacyRouting": ("agent.settings.host_routing", lambda value: "stack" if boolean(value) else "auto"),
-    "bpf.mapDynamicSizeRatio": ("agent.settings.maps.memory_share", lambda value: float(_RATIO(value))),
-    "bpf.root": ("agent.paths.bpffs", _PATH),
+    "bpf.mapDynamicSizeRatio": ("agent.settings.maps.memory_share", lambda value: float(_RATIO_READER(value))),
+    "bpf.root": ("agent.paths.bpffs", _PATH_READER),
     "cluster.id": ("services.identity.settings.cluster_id", number(0, 255)),
-    "cni.binPath": ("agent.paths.cniPrograms", _PATH),
-    "cni.confPath": ("agent.paths.cniConfiguration", _PATH),
+    "cni.binPath": ("agent.paths.cniPrograms", _PATH_READER),
+    "cni.confPath": ("agent.paths.cniConfiguration", _PATH_READER),
     "envoy.httpNormalizePath": ("envoy.httpNormalizePath", boolean),
     "debug.enabled": ("settings.log.level", lambda value: "debug" if boolean(value) else "info"),
-    "devices": ("agent.settings.uplinks", lambda value: [*map(_DEVICE, words(value))]),
+    "devices": ("agent.settings.uplinks", lambda value: [*map(_DEVICE_READER, read_list(value))]),
     "endpointHealthChecking.enabled": ("agent.settings.health.endpoint", boolean),
     "endpointLockdownOnMapOverflow": ("endpointLockdownOnMapOverflow", boolean),
     "hubble.dropEventEmitter.enabled": ("services.kubernetes.settings.flow_events", boolean),
     "labels": ("services.identity.settings.labels", label_rules),
     "loadBalancer.acceleration": ("agent.settings.balancer.xdp", lambda value: _ACCELERATION(value) != "disabled"),
     "operator.replicas": ("replicas", number(1, 100)),
-    "policyCIDRMatchMode": ("policyCIDRMatchMode", lambda value: [*map(one_of("nodes"), words(value))]),
+    "policyCIDRMatchMode": ("policyCIDRMatchMode", lambda value: [*map(one_of("nodes"), read_list(value))]),
     "prometheus.port": ("agent.port", number(1024, 65535)),
     "tunnelPort": ("agent.settings.vxlan_port", lambda value: number(0, 65535)(value) or 8472),
     "updateStrategy.rollingUpdate.maxUnavailable": (
@@ -57,22 +57,22 @@ _COUNTERPARTS: Final[dict[str, tuple[str, Callable[[Value], object]]]] = {
 def convert(installation: Installation, objects: Sequence[Field] = (), pod_networks: Sequence[str] = ()) -> Conversion:
     """Return Cilia's values, and a finding for each of Cilium's."""
     to = Conversion(installation)
-    to.write("cluster", to.read("cluster.name", _CLUSTER, "default"), "cluster.name")  # policies may name it
+    to.write("cluster", to.read("cluster.name", _CLUSTER_READER, "default"), "cluster.name")  # policies may name it
     adopt_default_pool(to, objects)
     convert_addresses(to, pod_networks)
     convert_redirects(to, objects)
     convert_encryption(to)
-    for key, (target, reader) in _COUNTERPARTS.items():
+    for key, (target, reader) in _KEY_MAPPING.items():
         if (value := to.read(key, reader, None)) is not None:
             to.write(target, value, key)
     if to.read("bgpControlPlane.enabled", boolean, False):
         key = "bgpControlPlane.secretsNamespace.name"
-        to.write("bgp.secretsNamespace", to.read(key, _NAMESPACE, "kube-system"), key)
+        to.write("bgp.secretsNamespace", to.read(key, _NAMESPACE_READER, "kube-system"), key)
     for step in (_convert_routing, _convert_balancing, _convert_api_servers, _convert_hubble, convert_dns):
         step(to)
     for key in installation.given:
         if key not in to.findings:
-            to.report(key, *explain(key, installation.given, (*_COUNTERPARTS, SWITCH)))
+            to.report(key, *explain(key, installation.given, (*_KEY_MAPPING, ENABLED_KEY)))
     return to
 
 
@@ -118,7 +118,7 @@ def _convert_balancing(to: Conversion) -> None:
 
 def _convert_api_servers(to: Conversion) -> None:
     keys = ("k8s.apiServerURLs", "k8sServiceHost", "k8sServicePort")
-    urls = to.read(keys[0], lambda value: [*map(_URL, words(value))], list[str]())
+    urls = to.read(keys[0], lambda value: [*map(_URL_READER, read_list(value))], list[str]())
     host = to.read(keys[1], matching(r"[\w.:-]+", "a host name or an address"), "auto")
     port = to.read(keys[2], number(1, 65535), 443)
     if not urls and host != "auto":

@@ -12,7 +12,7 @@ from cilia.policy.language.documents import Value
 DEFAULT_GRACE_SECONDS: Final = 60
 MAX_GRACE_SECONDS: Final = 604_800
 _UNITS: Final = {"h": 3600, "ms": 0.001, "m": 60, "s": 1}
-_PART: Final = r"(\d{1,9}(?:\.\d+)?)(h|ms|m|s)"
+_DURATION_PART: Final = r"(\d{1,9}(?:\.\d+)?)(h|ms|m|s)"
 
 
 def convert_dns(to: Conversion) -> None:
@@ -32,5 +32,5 @@ def convert_dns(to: Conversion) -> None:
 
 
 def _read_seconds(value: Value) -> int:
-    text = matching(rf"0|({_PART})+", "a duration, such as 1m30s")(value)
-    return ceil(sum(float(amount) * _UNITS[unit] for amount, unit in re.findall(_PART, text)))
+    text = matching(rf"0|({_DURATION_PART})+", "a duration, such as 1m30s")(value)
+    return ceil(sum(float(amount) * _UNITS[unit] for amount, unit in re.findall(_DURATION_PART, text)))

@@ -5,13 +5,13 @@ from fnmatch import fnmatchcase
 
 from cilia.contracts.migration import Support
 from cilia.contracts.names import suggest
-from cilia.migration.values.given import Given
+from cilia.migration.values.given import HelmValue
 from cilia.migration.values.notes import NOTES, Note
 from cilia.migration.values.readers import is_unset
 from cilia.migration.variables import describe_unresolved
 
 
-def explain(key: str, given: Mapping[str, Given], converted: Iterable[str]) -> tuple[Support, str]:
+def explain(key: str, given: Mapping[str, HelmValue], converted: Iterable[str]) -> tuple[Support, str]:
     """Return the support of a value, and the reason.
 
     Args:

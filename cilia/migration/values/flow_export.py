@@ -7,10 +7,10 @@ from typing import Final
 from cilia.contracts.migration import Support
 from cilia.errors import BadInput
 from cilia.migration.values.conversion import Conversion
-from cilia.migration.values.readers import boolean, matching, number, words
+from cilia.migration.values.readers import boolean, matching, number, read_list
 from cilia.policy.language.documents import Value
 
-STATIC: Final = "hubble.export.static"
+STATIC_KEY: Final = "hubble.export.static"
 DEFAULT_PATH: Final = "/var/run/cilium/hubble/events.log"
 _PATH: Final = matching(r"stdout|(/[\w@-][\w.@-]*){3,}", "stdout, or an absolute path below two or more directories")
 _CONFIG_MAP_PATH: Final = "hubble-export-file-path"
@@ -19,7 +19,7 @@ _CONFIG_MAP_PATH: Final = "hubble-export-file-path"
 
 def convert_flow_export(to: Conversion) -> None:
     """Convert the exporter. An invalid value keeps it off, so that it cannot export too much."""
-    switch = f"{STATIC}.enabled"
+    switch = f"{STATIC_KEY}.enabled"
     if not (to.read(switch, boolean, False) or to.read(_CONFIG_MAP_PATH, str, "")):
         return
     readers: dict[str, Callable[[Value], object]] = {
@@ -34,7 +34,7 @@ def convert_flow_export(to: Conversion) -> None:
     sources = {
         f"hubble.export.{name}": name for name in ("fileMaxSizeMb", "fileMaxBackups", "fileCompress")
     }  # older charts
-    sources |= {f"{STATIC}.{name}": name for name in readers} | {_CONFIG_MAP_PATH: "filePath"}
+    sources |= {f"{STATIC_KEY}.{name}": name for name in readers} | {_CONFIG_MAP_PATH: "filePath"}
     to.write("hubbleExport.filePath", DEFAULT_PATH)
     invalid = []
     for key, name in sources.items():
@@ -59,7 +59,7 @@ def _read_filters(value: Value) -> list[str]:
 def _read_mask(value: Value) -> list[str]:
     from cilia.hubble.masks import read_mask
 
-    paths = words(value)
+    paths = read_list(value)
     try:
         read_mask(paths)
     except BadInput as error:

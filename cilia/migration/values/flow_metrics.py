@@ -6,9 +6,9 @@ from typing import Final
 from cilia.contracts.migration import Support
 from cilia.hubble.metric_options import CONTEXT_LABELS, IDENTIFIERS, OPTIONS
 from cilia.migration.values.conversion import Conversion
-from cilia.migration.values.readers import words
+from cilia.migration.values.readers import read_list
 
-KEY: Final = "hubble.metrics.enabled"
+HELM_KEY: Final = "hubble.metrics.enabled"
 METRICS: Final = (
     "dns",
     "drop",
@@ -21,14 +21,14 @@ METRICS: Final = (
     "port-distribution",
     "tcp",
 )
-_IMPLIED: Final = {"flow": "flow:l7", "http": "http:v1", "policy": "policy:match"}
+_IMPLIED_OPTIONS: Final = {"flow": "flow:l7", "http": "http:v1", "policy": "policy:match"}
 """Cilia's options for what these metrics always do in Cilium."""
 _CONTEXTS: Final = {"sourcecontext": "source_context", "destinationcontext": "destination_context"}
 
 
 def convert_flow_metrics(to: Conversion) -> None:
     """Convert entries such as ``drop:sourceContext=pod|ip``, and name each part that is lost."""
-    entries = to.read(KEY, lambda value: words(value or [], r"\s+"), list[str]())
+    entries = to.read(HELM_KEY, lambda value: read_list(value or [], r"\s+"), list[str]())
     settings, lacking, lost = _read_entries(entries)
     for name, values in settings.items():
         if values:
@@ -39,7 +39,7 @@ def convert_flow_metrics(to: Conversion) -> None:
     if lacking:
         details.insert(0, f"these flow metrics are not exported: {', '.join(lacking)}")
     if entries:
-        to.report(KEY, Support.UNSUPPORTED if lacking else Support.DIFFERENT, "; ".join(details))
+        to.report(HELM_KEY, Support.UNSUPPORTED if lacking else Support.DIFFERENT, "; ".join(details))
 
 
 def _read_entries(entries: Sequence[str]) -> tuple[dict[str, list[str]], list[str], list[str]]:
@@ -51,11 +51,11 @@ def _read_entries(entries: Sequence[str]) -> tuple[dict[str, list[str]], list[st
         if metric not in METRICS:
             lacking.add(metric)
             continue
-        if metric in _IMPLIED:
-            options.add(_IMPLIED[metric])
+        if metric in _IMPLIED_OPTIONS:
+            options.add(_IMPLIED_OPTIONS[metric])
         for option in filter(None, given.split(";")):
             name, _, text = option.lower().partition("=")
-            values = words(text, r"[,|]")
+            values = read_list(text, r"[,|]")
             if name == "labelscontext":
                 labels.update(each for each in values if each in CONTEXT_LABELS)
                 lost += (f"{metric}:labelsContext={each}" for each in values if each not in CONTEXT_LABELS)

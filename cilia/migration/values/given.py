@@ -60,7 +60,7 @@ _HELM_KEYS: Final = {
 """Key in ``cilium-config`` -> Helm value, for the values that are converted."""
 
 
-class Given(NamedTuple):
+class HelmValue(NamedTuple):
     """A value, with the name and the source under which the user knows it."""
 
     name: str
@@ -73,7 +73,7 @@ class Installation:
     """The merged values of one installation."""
 
     source: str
-    given: dict[str, Given] = field(default_factory=dict)
+    given: dict[str, HelmValue] = field(default_factory=dict)
     missing: list[MigrationFinding] = field(default_factory=list)
     """Findings about layers of values that could not be read."""
 
@@ -87,12 +87,12 @@ class Installation:
             key = name if name == prefix else _HELM_KEYS.get(name, name)
             if at.value is None:  # Helm removes the whole subtree
                 self.given = {old: each for old, each in self.given.items() if not old.startswith(f"{key}.")}
-            if name != key or self.given.get(key, Given(key, None, "")).name == key:  # extraConfig wins
-                self.given[key] = Given(name, at.value, source_of(at))
+            if name != key or self.given.get(key, HelmValue(key, None, "")).name == key:  # extraConfig wins
+                self.given[key] = HelmValue(name, at.value, source_of(at))
         elif at.value:
-            self.miss(at, "they are not a mapping")
+            self.mark_unreadable(at, "they are not a mapping")
 
-    def miss(self, at: Field, reason: str) -> None:
+    def mark_unreadable(self, at: Field, reason: str) -> None:
         """Record that a layer of values could not be read."""
         detail = f"some values are not checked: {reason}; pass all values with --values"
         self.missing.append(MigrationFinding(Support.UNKNOWN, "values", detail, source_of(at)))

@@ -31,11 +31,11 @@ def _same(keys: str, detail: str) -> Note:
 
 
 def _options(parent: str, names: str) -> Note:
-    return _same(" ".join(f"{parent}.{name}" for name in names.split()), _OPTION)
+    return _same(" ".join(f"{parent}.{name}" for name in names.split()), _OPTION_TEXT)
 
 
-_OPTION: Final = "it is an option of a Cilium component; the finding about that component applies"
-_LACKING: Final = (
+_OPTION_TEXT: Final = "it is an option of a Cilium component; the finding about that component applies"
+_UNSUPPORTED_NOTES: Final = (
     _lacking(
         "encryption.wireguard.userspaceFallback enable-wireguard-userspace-fallback",
         "nodes need the kernel's WireGuard",
@@ -100,7 +100,7 @@ _LACKING: Final = (
         "node.cilium.io/agent-not-ready",
     ),
 )
-_DIFFERENT: Final = (
+_DIFFERENT_NOTES: Final = (
     _different(
         "encryption.strictMode enable-encryption-strict-mode* encryption-strict-*",
         "encryption is always strict, in both directions and for all pod pools",
@@ -228,7 +228,7 @@ _NOT_NEEDED: Final = (
         "gateway-api-* enable-gateway-api-* ingressController ingress-* enable-ingress-* loadBalancer.l7 proxy proxy-* "
         "http-* policy-secrets-* enable-policy-secrets-sync hubble-* enable-metrics vtep vtep-* "
         "controller-group-metrics metrics-sampling-interval enable-hubble-open-metrics",
-        _OPTION,
+        _OPTION_TEXT,
     ),
     _same(
         "dnsProxy dnsproxy-* tofqdns-* standaloneDnsProxy *standalone-dns-proxy*",
@@ -248,4 +248,4 @@ _NOT_NEEDED: Final = (
         "setNode* skip* tolerations topologySpreadConstraints unmanagedPodWatcher updateStrategy",
     ),
 )
-NOTES: Final = (*_LACKING, *_DIFFERENT, *_NOT_NEEDED)
+NOTES: Final = (*_UNSUPPORTED_NOTES, *_DIFFERENT_NOTES, *_NOT_NEEDED)

@@ -57,7 +57,7 @@ def number(low: int, high: int, *, or_zero: bool = False) -> Callable[[Value], i
     return read
 
 
-def words(value: Value, separators: str = r"[\s,{}]+") -> list[str]:
+def read_list(value: Value, separators: str = r"[\s,{}]+") -> list[str]:
     """Read a list, or a string with spaces or commas, as in ``--set 'devices={eth0,eth1}'``."""
     parts = value if isinstance(value, list) else re.split(separators, value) if isinstance(value, str) else [value]
     if not all(isinstance(each, str) for each in parts):
@@ -67,7 +67,7 @@ def words(value: Value, separators: str = r"[\s,{}]+") -> list[str]:
 
 def label_rules(value: Value) -> list[str]:
     """Read the rules of a label filter. Only spaces separate them, because they are expressions."""
-    rules = [rule for each in words(value, r"\s+") for rule in each.split()]
+    rules = [rule for each in read_list(value, r"\s+") for rule in each.split()]
     try:
         read_label_filter(rules)
     except BadConfig as error:
@@ -79,7 +79,7 @@ def networks(version: int) -> Callable[[Value], list[str]]:
     """Return a reader of the networks of one address family."""
 
     def read(value: Value) -> list[str]:
-        found = [ip_network(each, strict=False) for each in words(value)]
+        found = [ip_network(each, strict=False) for each in read_list(value)]
         if any(each.version != version for each in found):
             raise ValueError(f"must be IPv{version} networks")
         return [*map(str, found)]
@@ -89,4 +89,4 @@ def networks(version: int) -> Callable[[Value], list[str]]:
 
 def any_networks(value: Value) -> list[str]:
     """Read networks of both address families."""
-    return [str(ip_network(each, strict=False)) for each in words(value)]
+    return [str(ip_network(each, strict=False)) for each in read_list(value)]

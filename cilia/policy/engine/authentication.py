@@ -10,8 +10,8 @@ from dataclasses import replace
 from typing import Final
 
 from cilia.contracts.identities import is_own_node
-from cilia.policy.engine.rules import ANYBODY, NAMESPACED, RESERVED, Operator, Requirement, Rule, Selector
-from cilia.policy.engine.selectors import Peer, asks_only_cluster
+from cilia.policy.engine.rules import ALL_PEERS, NAMESPACED, RESERVED, Operator, Requirement, Rule, Selector
+from cilia.policy.engine.selectors import Peer, tests_only_cluster
 
 _KNOWN_POD: Final = (NAMESPACED, Requirement(RESERVED, "host", Operator.ABSENT))
 """Requirements that every known pod meets. The label test excludes a cluster's unknown pods."""
@@ -20,7 +20,7 @@ _KNOWN_POD: Final = (NAMESPACED, Requirement(RESERVED, "host", Operator.ABSENT))
 def select_listed_pods(rule: Rule) -> Iterator[Selector]:
     """Yield selectors for the pods that need their own entries only in order to authenticate."""
     if rule.requires_authentication:
-        for selector in filter(asks_only_cluster, (ANYBODY,) if rule.peers is None else rule.peers):
+        for selector in filter(tests_only_cluster, (ALL_PEERS,) if rule.peers is None else rule.peers):
             yield replace(selector, requirements=(*selector.requirements, *_KNOWN_POD))
 
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from cilia.contracts.ids import Identity
 from cilia.policy.engine.authentication import select_listed_pods
 from cilia.policy.engine.rules import Policy, Rule, Spec
-from cilia.policy.engine.selectors import Selection, SelectorIndex, asks_only_cluster
+from cilia.policy.engine.selectors import Selection, SelectorIndex, tests_only_cluster
 from cilia.policy.engine.unknown_pods import presume_denial
 
 
@@ -44,7 +44,7 @@ class BoundSpec:
             each
             for rule, peers in self.peers
             for each in peers or ()
-            if (rule.egress and rule.is_named) or not asks_only_cluster(each.selector)
+            if (rule.egress and rule.is_named) or not tests_only_cluster(each.selector)
         }
 
 
@@ -84,9 +84,9 @@ class BoundSpecs:
         concerned: set[Identity] = set()
         kept: list[BoundSpec] = []
         for spec in () if policy.shadow else policy.specs:
-            bound = _take_out(outgoing, policy.key, spec)
+            bound = _pop_spec(outgoing, policy.key, spec)
             if bound is None:
-                bound = _take_out(self._idle, policy.key, spec) or self._bind(policy, spec)
+                bound = _pop_spec(self._idle, policy.key, spec) or self._bind(policy, spec)
                 self._of_subject[bound.subject].append(bound)
                 for selection in bound.distinguishing:
                     self._of_peer[selection].add(bound)
@@ -103,7 +103,7 @@ class BoundSpecs:
         """Unbind the specs that were unused at the previous call and are still unused."""
         for bound in self._idle:
             for selection in bound.selections:
-                self._index.disuse(selection)
+                self._index.release(selection)
         self._idle, self._retiring = self._retiring, []
 
     def _bind(self, policy: Policy, spec: Spec) -> BoundSpec:
@@ -127,7 +127,7 @@ class BoundSpecs:
         self._retiring.append(bound)
 
 
-def _take_out(bounds: list[BoundSpec], policy: str, spec: Spec) -> BoundSpec | None:
+def _pop_spec(bounds: list[BoundSpec], policy: str, spec: Spec) -> BoundSpec | None:
     found = next((bound for bound in bounds if bound.policy == policy and bound.spec == spec), None)
     if found is not None:
         bounds.remove(found)

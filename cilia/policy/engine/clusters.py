@@ -17,7 +17,7 @@ _NON_POD_SOURCES: Final = (RESERVED, CIDR, CIDR_GROUP, NODE, NODE_CIDR)
 """Label sources that a pod cannot have."""
 
 
-class Home(NamedTuple):
+class LocalScope(NamedTuple):
     """The local cluster's name, and the clusters that a selector covers by default."""
 
     name: str = ""
@@ -36,7 +36,7 @@ class Home(NamedTuple):
         return max((name for name in named if name != self.name), default="")
 
 
-NAMELESS: Final = Home()
+UNNAMED: Final = LocalScope()
 
 
 def cluster_label(name: str) -> Label:
@@ -44,13 +44,13 @@ def cluster_label(name: str) -> Label:
     return Label("k8s", CLUSTER, name)
 
 
-def of_cluster(labels: Labels, name: str) -> Labels:
+def remote_labels(labels: Labels, name: str) -> Labels:
     """Drop the labels that a remote cluster's pod cannot have, and add that cluster's label."""
     trusted = (label for label in labels if label.source not in _NON_POD_SOURCES and label.key != CLUSTER)
     return frozenset((*trusted, cluster_label(name)))
 
 
-def asks_cluster(requirement: Requirement) -> bool:
+def tests_cluster(requirement: Requirement) -> bool:
     """Return True if a requirement tests the cluster label."""
     return requirement.key == CLUSTER and requirement.source in ("k8s", ANY_SOURCE)
 
@@ -63,7 +63,7 @@ def clusters_of(selector: Selector) -> Clusters | None:
     """
     if selector.is_by_address:
         return Clusters.LOCAL
-    return Clusters.ALL if any(map(asks_cluster, selector.requirements)) else selector.clusters
+    return Clusters.ALL if any(map(tests_cluster, selector.requirements)) else selector.clusters
 
 
 def ports_named_by(labels: Labels) -> Iterator[tuple[str, int, int]]:

@@ -13,9 +13,9 @@ from cilia.policy.engine.groups import Group, GroupKey
 from cilia.policy.engine.mapstate import ANY_PEER, NO_ENTRIES, Entries
 from cilia.policy.engine.peer_classes import Criteria, PeerClass, PeerClasses, Remainder
 from cilia.policy.engine.peersets import Layout
-from cilia.policy.engine.selectors import Seen, SelectorIndex
+from cilia.policy.engine.selectors import PeerInfo, SelectorIndex
 
-Moves = Mapping[Identity, tuple[Seen | None, Seen | None]]
+PeerChanges = Mapping[Identity, tuple[PeerInfo | None, PeerInfo | None]]
 """The old and new state of each changed peer. None means that the peer does not exist."""
 
 MAX_CACHED_CRITERIA: Final = 512
@@ -32,12 +32,12 @@ class Comparison:
     """
 
     index: SelectorIndex
-    moves: Moves
+    moves: PeerChanges
     present_before: Mapping[PeerClasses, tuple[PeerClass, ...]]
     _members: dict[tuple[Criteria, bool], Mapping[PeerClass, Collection[Identity]]] = field(default_factory=dict)
 
     @cached_property
-    def _moved(self) -> frozenset[Identity]:
+    def _moved_peers(self) -> frozenset[Identity]:
         return frozenset(self.moves)
 
     def compare(self, old: Group | None, new: Group | None) -> Difference:
@@ -68,7 +68,7 @@ class Comparison:
                     _rows_of(layout, group.criteria.restrict(peers)) for group, layout in ((old, before), (new, now))
                 )
                 if members and was is not is_now and was != is_now:
-                    changes.append(PeersChanged(_lasting(members), was, is_now))
+                    changes.append(PeersChanged(_stable_members(members), was, is_now))
         return Difference(tuple(changes))
 
     def _find_members(self, criteria: Criteria, *, with_moved: bool) -> Mapping[PeerClass, Collection[Identity]]:
@@ -81,7 +81,7 @@ class Comparison:
         if found is None:
             if len(self._members) >= MAX_CACHED_CRITERIA:
                 self._members.clear()
-            left_out = frozenset[Identity]() if with_moved else self._moved
+            left_out = frozenset[Identity]() if with_moved else self._moved_peers
             found = self._members[criteria, with_moved] = {
                 peers: members if isinstance(members, Remainder) else tuple(members)
                 for peers, members in criteria.find_members(self.index, left_out).items()
@@ -89,7 +89,7 @@ class Comparison:
         return found
 
 
-def _lasting(members: Collection[Identity]) -> Collection[Identity]:
+def _stable_members(members: Collection[Identity]) -> Collection[Identity]:
     return members.listed if isinstance(members, Remainder) else members
 
 

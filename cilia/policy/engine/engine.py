@@ -14,8 +14,8 @@ from cilia.contracts.labels import NAMESPACE, NAMESPACE_LABELS, Label, Labels
 from cilia.contracts.shared_sets import is_shared_set
 from cilia.contracts.tables import PolicyEntry, PolicyKey
 from cilia.policy.engine.bound_specs import BoundSpec, BoundSpecs
-from cilia.policy.engine.clusters import Home
-from cilia.policy.engine.comparison import Comparison, Moves
+from cilia.policy.engine.clusters import LocalScope
+from cilia.policy.engine.comparison import Comparison, PeerChanges
 from cilia.policy.engine.differences import Difference
 from cilia.policy.engine.events import (
     EndpointsChanged,
@@ -27,7 +27,7 @@ from cilia.policy.engine.events import (
     PolicyRemoved,
     ServiceChanged,
 )
-from cilia.policy.engine.groups import Group, GroupKey, Merges
+from cilia.policy.engine.groups import Group, GroupKey, MergeCache
 from cilia.policy.engine.layer7 import Listeners
 from cilia.policy.engine.names import NameLists
 from cilia.policy.engine.options import Mode, Options
@@ -37,7 +37,7 @@ from cilia.policy.engine.raw_paths import with_raw_paths
 from cilia.policy.engine.reserved import reserved_labels
 from cilia.policy.engine.rules import CIDR, CIDR_GROUP, RESERVED, LabelView, Policy, Prefix, PrefixGroup, Selector, Spec
 from cilia.policy.engine.secret_scope import without_foreign_secrets
-from cilia.policy.engine.selectors import ANY_POD, ContainerPort, Peer, Seen, Selection, SelectorIndex, view_peer
+from cilia.policy.engine.selectors import ANY_POD, ContainerPort, Peer, PeerInfo, Selection, SelectorIndex, make_peer
 from cilia.policy.engine.service_index import ServiceIndex
 from cilia.policy.engine.service_peers import with_peers
 from cilia.policy.engine.shared_sets import SharedSets
@@ -64,7 +64,7 @@ class Engine:
         self._ports: dict[Identity, frozenset[ContainerPort]] = {}
         self._specs = BoundSpecs(self._index)
         self.shared_sets = SharedSets(self._index)
-        self._merges: Merges = {}
+        self._merges: MergeCache = {}
         self._idle_groups: set[Group] = set()
         self._groups: dict[GroupKey, Group] = {}
         self._classes: dict[Criteria, PeerClasses] = {}
@@ -82,11 +82,11 @@ class Engine:
         self.services = ServiceIndex()
         self._stale_policies: set[str] = set()
         self._stale_subjects: set[Identity] = set()
-        self._seen_before: dict[Identity, Seen | None] = {}
+        self._seen_before: dict[Identity, PeerInfo | None] = {}
         """The previous state of the peers that the current batch has changed."""
         for identity, labels in reserved_labels(self._options.dual_stack).items():
             self._put_identity(identity, labels)
-        self._index.put(view_peer(ANY_POD, frozenset(), home=self._home))
+        self._index.put(make_peer(ANY_POD, frozenset(), home=self._home))
 
     @property
     def subjects(self) -> Set[Identity]:
@@ -111,7 +111,7 @@ class Engine:
         return self._audit
 
     @property
-    def home(self) -> Home:
+    def home(self) -> LocalScope:
         """The local cluster's name, and the current default cluster scope of selectors."""
         return self._home
 
@@ -198,7 +198,7 @@ class Engine:
         group = self._group_of.get(subject)
         return group.listeners if group is not None else frozenset()
 
-    def is_concerned_by(self, event: EndpointsChanged) -> bool:
+    def is_affected_by(self, event: EndpointsChanged) -> bool:
         """Return True if a change of pods alters an identity's named ports or matching
         selectors.
         """
@@ -224,8 +224,8 @@ class Engine:
         run reverts its change, and the same change may then be committed.
         """
         groups_before, comparison = self._update(events)
-        differences = self._compare(groups_before, comparison) | self._update_sets(groups_before, comparison)
-        self._forget_idle(groups_before)
+        differences = self._compare_groups(groups_before, comparison) | self._update_sets(groups_before, comparison)
+        self._drop_unused(groups_before)
         return differences
 
     def load(self, events: Iterable[Event]) -> None:
@@ -234,7 +234,7 @@ class Engine:
         for group in self._groups.values():  # otherwise the first change would have to do it
             group.lay_out(group.classes.present)
         self._update_sets(groups_before, comparison)
-        self._forget_idle(groups_before)
+        self._drop_unused(groups_before)
 
     def _update_sets(self, before: Mapping[Identity, Group | None], batch: Comparison) -> dict[Identity, Difference]:
         regrouped = {*before.values(), *map(self._group_of.get, before)}
@@ -243,7 +243,7 @@ class Engine:
     def _update(self, events: Iterable[Event]) -> tuple[dict[Identity, Group | None], Comparison]:
         """Apply events; return the previous groups of regrouped subjects, and a comparison."""
         for event in events:
-            self._take(event)
+            self._apply_event(event)
         while self._stale_policies:
             self._put_policy(self.policy(self._stale_policies.pop()))
         moves = {
@@ -262,17 +262,17 @@ class Engine:
                 while isinstance(held, dict | set) and held:
                     (held.popitem if isinstance(held, dict) else held.pop)()
 
-    def _forget_idle(self, groups_before: Mapping[Identity, Group | None]) -> None:
+    def _drop_unused(self, groups_before: Mapping[Identity, Group | None]) -> None:
         """Drop the groups and specs that stayed unused in this batch; remember the newly unused."""
         emptied = {group for group in groups_before.values() if group is not None and not group.subjects}
         while self._idle_groups:  # freeing thousands at once would keep other threads from running
             group = self._idle_groups.pop()
             if not group.subjects and group not in emptied:
-                self._drop(group)
+                self._drop_group(group)
         self._specs.release()
         self._idle_groups = emptied
 
-    def _take(self, event: Event) -> None:
+    def _apply_event(self, event: Event) -> None:
         match event:
             case PolicyPut(policy):
                 self._put_policy(policy)
@@ -285,21 +285,21 @@ class Engine:
             case EndpointsChanged():
                 self._put_endpoints(event)
             case ServiceChanged(key, part):
-                self._stale_policies |= self.services.concerned_by(key, part)
+                self._stale_policies |= self.services.affected_policies(key, part)
                 self.services.put(key, part)
             case ModeSet(mode, audit, peer_clusters):
-                self._put_home(self._home._replace(peers=peer_clusters))
+                self._set_local_scope(self._home._replace(peers=peer_clusters))
                 if (mode, audit) != (self._mode, self._audit):
                     self._mode, self._audit = mode, audit
                     self._stale_subjects.update(self._group_of)
             case _:
                 assert_never(event)
 
-    def _put_home(self, home: Home) -> None:
+    def _set_local_scope(self, home: LocalScope) -> None:
         if home != self._home:
             self._home = home
             for identity in set[Identity]().union(*self._index.remote.values()):
-                self._replace_peer(identity, self._view(identity))
+                self._replace_peer(identity, self._build_peer(identity))
 
     def _put_group(self, key: str, group: PrefixGroup | None) -> None:
         """Store or remove (None) a CIDR group, and recompute the labels of CIDR identities."""
@@ -328,7 +328,7 @@ class Engine:
         if policy.has_layer7 and not self._options.http_normalize_path:
             policy = with_raw_paths(policy)
         self._put_group(policy.key, policy.group)
-        self.services.refer(policy.key, frozenset() if policy.shadow else policy.services)
+        self.services.set_references(policy.key, frozenset() if policy.shadow else policy.services)
         policy = with_fallbacks(with_peers(policy, self.services), self._unreadable_groups)
         self._stale_subjects |= self._specs.put(policy)
         if policy.has_layer7 and not policy.shadow:
@@ -345,10 +345,10 @@ class Engine:
             self._workloads.add(identity)
         else:
             self._workloads.discard(identity)
-        self._replace_peer(identity, self._view(identity))
+        self._replace_peer(identity, self._build_peer(identity))
 
-    def _view(self, identity: Identity) -> Peer:
-        return view_peer(
+    def _build_peer(self, identity: Identity) -> Peer:
+        return make_peer(
             identity,
             self._labels[identity],
             addresses=self._addresses.setdefault(identity, PodAddresses()),
@@ -370,7 +370,7 @@ class Engine:
         outermost = addresses.outermost
         addresses.exchange(event.added, event.removed)
         if is_known:
-            self._note_peer(identity)
+            self._save_old_peer(identity)
             if self._index.readdress(identity, outermost=addresses.outermost != outermost):
                 self._stale_subjects.add(identity)
         elif not addresses:
@@ -381,13 +381,13 @@ class Engine:
         if is_known and had != event.ports:
             self._put_identity(identity, self._labels[identity])
 
-    def _note_peer(self, identity: Identity) -> None:
+    def _save_old_peer(self, identity: Identity) -> None:
         """Save a peer's state before the current batch first changes it."""
         if identity not in self._seen_before:
             self._seen_before[identity] = self._index.seen(identity)
 
     def _replace_peer(self, identity: Identity, peer: Peer | None) -> None:
-        self._note_peer(identity)
+        self._save_old_peer(identity)
         if peer is None:
             self._index.remove(identity)
         else:
@@ -407,7 +407,7 @@ class Engine:
         alike: dict[frozenset[Selection], Group] = {}
         for subject in self._stale_subjects:
             old = self._group_of.get(subject)
-            new = self._group_among(alike, subject) if subject in self._workloads else None
+            new = self._subject_group(alike, subject) if subject in self._workloads else None
             if old is new:
                 continue
             before[subject] = old
@@ -420,7 +420,7 @@ class Engine:
         self._stale_subjects.clear()
         return before
 
-    def _group_among(self, alike: dict[frozenset[Selection], Group], subject: Identity) -> Group:
+    def _subject_group(self, alike: dict[frozenset[Selection], Group], subject: Identity) -> Group:
         """Return a subject's group.
 
         Args:
@@ -429,7 +429,7 @@ class Engine:
         selections = frozenset(self._index.selecting(subject))
         group = alike.get(selections) if subject != INIT else None
         if group is None:
-            key = self._key_of(subject)
+            key = self._group_key(subject)
             group = self._group_for(key)
             if subject != INIT and not _has_named_ingress(key.specs):
                 alike[selections] = group
@@ -456,15 +456,15 @@ class Engine:
                 self._using[selection].add(classes)
         return classes
 
-    def _key_of(self, subject: Identity) -> GroupKey:
+    def _group_key(self, subject: Identity) -> GroupKey:
         if self._mode is Mode.NEVER:
             return GroupKey(frozenset(), open_ingress=True, open_egress=True, admits_host=False)
         specs = self._specs.of_subject(self._index.selecting(subject))
         closed = self._mode is Mode.ALWAYS or subject == INIT
         return GroupKey(
             specs,
-            open_ingress=not closed and not any(_closes(bound.spec, egress=False) for bound in specs),
-            open_egress=not closed and not any(_closes(bound.spec, egress=True) for bound in specs),
+            open_ingress=not closed and not any(_isolates(bound.spec, egress=False) for bound in specs),
+            open_egress=not closed and not any(_isolates(bound.spec, egress=True) for bound in specs),
             admits_host=self._options.admit_host and (subject != INIT or _has_ingress(specs)),
             own_ports=self._own_ports(subject, specs),
             audited=self._audit,
@@ -474,7 +474,7 @@ class Engine:
     def _own_ports(self, subject: Identity, specs: frozenset[BoundSpec]) -> frozenset[ContainerPort]:
         return self._ports.get(subject, NO_PORTS) if _has_named_ingress(specs) else frozenset()
 
-    def _drop(self, group: Group) -> None:
+    def _drop_group(self, group: Group) -> None:
         if self._groups.get(group.key) is group:
             del self._groups[group.key]
         sharing = self._sharing[group.classes]
@@ -487,15 +487,15 @@ class Engine:
             if not self._using[selection]:
                 del self._using[selection]
 
-    def _move_peers(self, moves: Moves) -> dict[PeerClasses, tuple[PeerClass, ...]]:
+    def _move_peers(self, moves: PeerChanges) -> dict[PeerClasses, tuple[PeerClass, ...]]:
         """Update the class sizes for changed peers. Return the previously non-empty classes."""
         present: dict[PeerClasses, tuple[PeerClass, ...]] = {}
         for identity, (before, now) in moves.items():
-            concerned = _concerned(before, now)
-            users, seen = self._users_of(concerned), before or now
+            concerned = _affected_selectors(before, now)
+            users, seen = self._classes_using(concerned), before or now
             if seen and not (before and now) and not seen.remoteness and is_any_pod(identity):
                 # Thousands of groups may allow all pods. For most of them, only a count changes.
-                for classes in users - self._users_of(concerned - self._index.selecting(ANY_POD)):
+                for classes in users - self._classes_using(concerned - self._index.selecting(ANY_POD)):
                     if classes.ordinary:
                         classes.sizes[classes.ordinary] += 1 if now else -1
                         users.remove(classes)
@@ -504,10 +504,10 @@ class Engine:
                 classes.move(classes.criteria.classify(identity, before), classes.criteria.classify(identity, now))
         return present
 
-    def _users_of(self, selections: Iterable[Selection]) -> set[PeerClasses]:
+    def _classes_using(self, selections: Iterable[Selection]) -> set[PeerClasses]:
         return set[PeerClasses]().union(*(self._using.get(each, ()) for each in selections))
 
-    def _compare(
+    def _compare_groups(
         self, groups_before: Mapping[Identity, Group | None], comparison: Comparison
     ) -> dict[Identity, Difference]:
         known: dict[tuple[Group | None, Group | None], Difference] = {}
@@ -529,14 +529,14 @@ class Engine:
         return differences
 
 
-def _concerned(before: Seen | None, now: Seen | None) -> Set[Selection]:
+def _affected_selectors(before: PeerInfo | None, now: PeerInfo | None) -> Set[Selection]:
     """Return the selectors whose groups are affected by a peer's change."""
     if before is None or now is None or (before.ports, before.remoteness) != (now.ports, now.remoteness):
         return frozenset[Selection]().union(*(seen.selecting for seen in (before, now) if seen is not None))
     return before.selecting ^ now.selecting
 
 
-def _closes(spec: Spec, *, egress: bool) -> bool:
+def _isolates(spec: Spec, *, egress: bool) -> bool:
     return spec.isolates(egress) and not spec.audit
 
 

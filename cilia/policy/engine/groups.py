@@ -39,13 +39,13 @@ from cilia.policy.engine.peer_classes import NO_PORTS, Criteria, PeerClass, Peer
 from cilia.policy.engine.peer_hash import hash_selectors
 from cilia.policy.engine.peersets import Layout, PeerEntries, in_direction, lay_out, split_by_direction
 from cilia.policy.engine.rules import Authentication, NamedPort, Rule
-from cilia.policy.engine.selectors import ANY_POD, ContainerPort, Selection, SelectorIndex, asks_only_cluster
+from cilia.policy.engine.selectors import ANY_POD, ContainerPort, Selection, SelectorIndex, tests_only_cluster
 from cilia.policy.engine.unknown_pods import limit_to_allowed
 
 FROM_HOST: Entries = {Match(False, 0, 0, 0): PolicyEntry(deny=False, precedence=DENY)}
 """Entry that allows all ingress. It has the precedence of a denial, which ends the lookup."""
-MAX_MERGES = 1024
-BY_DEFAULT = "\U0010ffff"
+MERGE_CACHE_SIZE = 1024
+DEFAULT_POLICY_KEY = "\U0010ffff"
 """Policy key of default entries. It sorts last, so that a real policy's entry wins a tie."""
 
 
@@ -69,10 +69,10 @@ class GroupKey:
         """Return the entry for flows that no rule matches; None if they are dropped."""
         everything = Match(egress, 0, 0, 0)
         if not (self.open_egress if egress else self.open_ingress):
-            return RuleEntry(everything, AUDITED_DEFAULT, BY_DEFAULT, 0) if self.audited else None
+            return RuleEntry(everything, AUDITED_DEFAULT, DEFAULT_POLICY_KEY, 0) if self.audited else None
         if isolating := [(bound.policy, bound.cookie) for bound in self.specs if bound.spec.isolates(egress)]:
             return RuleEntry(everything, AUDITED_DEFAULT, *min(isolating))
-        return RuleEntry(everything, ALLOW, BY_DEFAULT, 0)
+        return RuleEntry(everything, ALLOW, DEFAULT_POLICY_KEY, 0)
 
     def unmatched(self, egress: bool) -> Unmatched:
         """Return what happens to requests that no HTTP or TLS rule matches."""
@@ -89,7 +89,7 @@ class SharedSet(NamedTuple):
     excluded: frozenset[Selection]
 
 
-Merges = dict[Hashable, PeerEntries]
+MergeCache = dict[Hashable, PeerEntries]
 """Entries of peer classes by all their inputs. A cluster-wide rule repeats them in many groups."""
 
 
@@ -114,7 +114,7 @@ class Group:
         classes: The sizes of the peer classes, which the engine keeps up to date.
     """
 
-    def __init__(self, key: GroupKey, merges: Merges | None = None) -> None:
+    def __init__(self, key: GroupKey, merges: MergeCache | None = None) -> None:
         self._merges = {} if merges is None else merges
         self.key = key
         self.subjects: set[Identity] = set()
@@ -131,8 +131,8 @@ class Group:
         self._has_audit = any(bound.spec.audit for bound in key.specs)
         self._for_any, fqdns = list(self._expand_all()), list(self._expand_fqdns())
         self._for_external = self._for_any + [each for each in fqdns if each.layer7]
-        self._ordinary_for_any = self._ordinary(self._for_any, ())
-        self._below = self._merge_ordinary(self._ordinary_for_any, (), NO_ENTRIES)
+        self._ordinary_for_any = self._l4_entries(self._for_any, ())
+        self._below = self._merge_l4_entries(self._ordinary_for_any, (), NO_ENTRIES)
         self.any_peer = self._below | merge_names(self._for_any)
         if proxied:
             layer7 = merge_layer7(self._for_external, (), self._unmatched, audited=key.audited)
@@ -179,7 +179,7 @@ class Group:
     def lay_out(self, present: tuple[PeerClass, ...]) -> Layout[PeerClass]:
         """Return the layout of the policy map for these non-empty peer classes."""
         if self._layout[0] is not present:
-            self._layout = present, lay_out({each: self._merge(each) for each in present}, self._of_every_pod)
+            self._layout = present, lay_out({each: self._merge_class(each) for each in present}, self._of_every_pod)
         return self._layout[1]
 
     def _expand_all(self) -> Iterator[RuleEntry]:
@@ -193,7 +193,7 @@ class Group:
                     own = lookup_in(self.key.own_ports)
                     yield from expand_rule(rule, bound.policy, bound.cookie, own, audit=bound.spec.audit)
                 else:
-                    self._file(rule, bound, selections)
+                    self._index_rule(rule, bound, selections)
 
     def _proxied_defaults(self) -> Entries:
         """Return the default entries of the directions with HTTP or TLS rules.
@@ -208,14 +208,14 @@ class Group:
             entries[default.match] = PolicyEntry(deny, precedence, default.cookie, audit=deny)
         return entries
 
-    def _ordinary(self, own: Sequence[RuleEntry], any_peer: Sequence[RuleEntry]) -> list[RuleEntry]:
+    def _l4_entries(self, own: Sequence[RuleEntry], any_peer: Sequence[RuleEntry]) -> list[RuleEntry]:
         """Return a peer's rule entries for real protocols."""
         found = [each for each in own if not (each.names or each.layer7)]
         if self._unmatched and self._has_auth:
             found += authenticate_plain_allows(own, any_peer)
         return found
 
-    def _merge_ordinary(self, own: Sequence[RuleEntry], any_peer: Sequence[RuleEntry], below: Entries) -> Entries:
+    def _merge_l4_entries(self, own: Sequence[RuleEntry], any_peer: Sequence[RuleEntry], below: Entries) -> Entries:
         if self._has_audit:
             # Where an audited denial meets no plain allow, it counts as a default, so that the flow
             # keeps its HTTP and TLS restrictions.
@@ -234,7 +234,7 @@ class Group:
                 if rule.fqdns:
                     yield from expand_rule(rule, bound.policy, bound.cookie, lookup_in(NO_PORTS))
 
-    def _file(self, rule: Rule, bound: BoundSpec, selections: tuple[Selection, ...]) -> None:
+    def _index_rule(self, rule: Rule, bound: BoundSpec, selections: tuple[Selection, ...]) -> None:
         by_peer = rule.egress and rule.is_named
         own = lookup_in(self.key.own_ports)
         rule_entries = (
@@ -275,9 +275,9 @@ class Group:
 
     def has_rows(self, peers: PeerClass) -> bool:
         """Return True if each peer of a class needs entries of its own."""
-        return bool(self._merge(peers).parts)
+        return bool(self._merge_class(peers).parts)
 
-    def _merge(self, peers: PeerClass) -> PeerEntries:
+    def _merge_class(self, peers: PeerClass) -> PeerEntries:
         if (known := self._merged.get(peers)) is not None:
             return known
         listed = {egress for egress, selection in self._listed if selection in peers.selections}
@@ -306,7 +306,7 @@ class Group:
             listed.update(
                 each for each in excluded if in_direction(entries, egress=each) == in_direction(fallback, egress=each)
             )
-            if len(self._merges) >= MAX_MERGES:
+            if len(self._merges) >= MERGE_CACHE_SIZE:
                 self._merges.clear()
             known = self._merges[inputs] = split_by_direction(entries, fallback, peers.remoteness, listed=listed)
         self._merged[peers] = known
@@ -316,12 +316,12 @@ class Group:
         """Return the entries that apply to a peer of this class if it has no entries of its own."""
         if peers.remoteness != REMOTE_POD:
             return self._of_every_pod if peers.is_pod else NO_ENTRIES
-        of_their_cluster = frozenset(each for each in peers.selections if asks_only_cluster(each.selector))
+        of_their_cluster = frozenset(each for each in peers.selections if tests_only_cluster(each.selector))
         return self._merge_entries(PeerClass(of_their_cluster, frozenset(), remoteness=UNKNOWN_PODS))
 
     def _merge_entries(self, peers: PeerClass) -> Entries:
         expanded = list(self._rule_entries_of(peers))
-        entries = self._merge_ordinary(self._ordinary(expanded, self._for_any), self._ordinary_for_any, self._below)
+        entries = self._merge_l4_entries(self._l4_entries(expanded, self._for_any), self._ordinary_for_any, self._below)
         entries |= merge_names(expanded)
         if self._unmatched:
             if peers.is_host and self.key.admits_host:  # its ingress is never proxied
@@ -348,13 +348,13 @@ class Group:
         )
         directions = (False, key.open_ingress), (True, key.open_egress)
         defaults = (
-            RuleEntry(Match(egress, 0, 0, 0), ALLOW, BY_DEFAULT, 0) for egress, is_open in directions if is_open
+            RuleEntry(Match(egress, 0, 0, 0), ALLOW, DEFAULT_POLICY_KEY, 0) for egress, is_open in directions if is_open
         )
         return limit_to_allowed(denials, (*self._selected_entries_of(peers), *self._for_any, *defaults))
 
     def _selected_entries_of(self, peers: PeerClass) -> Iterator[RuleEntry]:
         if peers.is_host and self.key.admits_host:
-            yield RuleEntry(Match(False, 0, 0, 0), ALLOW, BY_DEFAULT, 0)
+            yield RuleEntry(Match(False, 0, 0, 0), ALLOW, DEFAULT_POLICY_KEY, 0)
         lookup = lookup_in(peers.ports)
         for selection in peers.selections:
             yield from self._rule_entries[selection]

@@ -23,7 +23,7 @@ from cilia.policy.engine.mapstate import (
     Entries,
     Match,
     RuleEntry,
-    broader,
+    broader_matches,
     expand_rule,
     intersect,
 )
@@ -37,7 +37,7 @@ MAX_LISTENERS: Final = 512
 """Maximum number of combinations of port and rules for one pod; a port range counts up to 30 times.
 See :data:`Listeners`.
 """
-OVERFLOW: Final = (
+OVERFLOW_TEXT: Final = (
     f"the HTTP and TLS rules of one peer and port take more than {MAX_RULE_BYTES:,} bytes, or have more than "
     f"{MAX_NAMED_PEERS} different toFQDNs lists; use fewer rules"
 )
@@ -59,7 +59,7 @@ def fit_into_entry(rules: tuple[Layer7Rule, ...]) -> bool:
 def capacity_problem(before: Listeners, after: Listeners) -> str:
     """Return why a subject's change does not fit, or the empty string. An overflow may stay."""
     if any(not layer7.rules for _, layer7 in after - before):
-        return OVERFLOW
+        return OVERFLOW_TEXT
     if len(after) > max(MAX_LISTENERS, len(before)):
         return (
             f"a pod would have {len(after):,} combinations of port and HTTP or TLS rules; at most {MAX_LISTENERS} "
@@ -68,7 +68,7 @@ def capacity_problem(before: Listeners, after: Listeners) -> str:
     return ""
 
 
-def merge_alone(policy: Policy, spec: Spec) -> Entries:
+def standalone_entries(policy: Policy, spec: Spec) -> Entries:
     """Return the entries that a spec's rules for any peer and for names need by themselves."""
     rules = (rule for rule in spec.rules if rule.layer7 and (rule.peers is None or rule.fqdns))
     found = (each for rule in rules for each in expand_rule(rule, policy.key, policy.cookie, lambda _: ()))
@@ -86,18 +86,18 @@ def merge_layer7(
         unmatched: By direction, with True for egress.
         audited: The cluster is in audit mode.
     """
-    of_peer, entries = _by_match(own), Entries()
-    of_any = _by_match(any_peer) if of_peer else {}
+    of_peer, entries = _index_by_match(own), Entries()
+    of_any = _index_by_match(any_peer) if of_peer else {}
     for match in of_peer | of_any:
-        covering = (match, *broader(match))
+        covering = (match, *broader_matches(match))
         if not of_peer.keys().isdisjoint(covering):
             found = [each for some in (of_peer, of_any) for outer in covering for each in some.get(outer, ())]
             if any(each.layer7 for each in found):
-                entries[match] = _entry(found, unmatched[match.egress], audited=audited)
+                entries[match] = _build_entry(found, unmatched[match.egress], audited=audited)
     return entries
 
 
-def _by_match(rule_entries: Iterable[RuleEntry]) -> dict[Match, list[RuleEntry]]:
+def _index_by_match(rule_entries: Iterable[RuleEntry]) -> dict[Match, list[RuleEntry]]:
     """Index the HTTP and TLS rules, and the audited denials that may overlap them."""
     found: dict[Match, list[RuleEntry]] = {}
     for each in rule_entries:
@@ -106,7 +106,7 @@ def _by_match(rule_entries: Iterable[RuleEntry]) -> dict[Match, list[RuleEntry]]
     return found
 
 
-def _entry(found: Collection[RuleEntry], unmatched: Unmatched, *, audited: bool) -> PolicyEntry:
+def _build_entry(found: Collection[RuleEntry], unmatched: Unmatched, *, audited: bool) -> PolicyEntry:
     """Build an entry with the flags and the cookie of the strictest rule."""
     order = (AUDITED_DENY, AUTH, AUDITED_AUTH, ALLOW) if audited else (AUTH, AUDITED_DENY, AUDITED_AUTH, ALLOW)
     first = min(found, key=lambda each: (order.index(each.precedence), each.policy))
@@ -115,12 +115,12 @@ def _entry(found: Collection[RuleEntry], unmatched: Unmatched, *, audited: bool)
         precedence=ALLOW,
         cookie=first.cookie,
         audit=audited if first.precedence == AUTH else first.precedence != ALLOW,
-        layer7=_unite(frozenset((each.policy, each.layer7) for each in found if each.layer7), unmatched),
+        layer7=_merge_rules(frozenset((each.policy, each.layer7) for each in found if each.layer7), unmatched),
     )
 
 
 @lru_cache(maxsize=256)
-def _unite(sources: frozenset[tuple[str, Layer7Rule]], unmatched: Unmatched) -> Layer7:
+def _merge_rules(sources: frozenset[tuple[str, Layer7Rule]], unmatched: Unmatched) -> Layer7:
     """Order rules by their policies' keys. If they do not fit, the result has no rules.
 
     Admission refuses such a result, so only a pod that appears after its policies can have it.

@@ -80,7 +80,7 @@ Entries = dict[Match, PolicyEntry]
 NameLookup = Callable[[NamedPort], Collection[int]]
 """Returns the numbers of a named port. There can be several if pods define it differently."""
 
-JOIN_FROM: Final = 8
+MIN_ENTRIES_TO_JOIN: Final = 8
 """Minimum number of entries for which adjacent ports are joined."""
 
 NO_ENTRIES: Final[Entries] = {}
@@ -102,15 +102,15 @@ def expand_rule(
         for each in rule.ports or ():
             peers = hash_peers(rule, each.name if isinstance(each, NamedPort) else "")
             layer7 = structs.replace(rule.layer7, cookie=cookie, peers=peers, fqdns=tuple(sorted(rule.fqdns)))
-            for _, port, bits in _expand((each,), lookup, deny=False):
+            for _, port, bits in _expand_ports((each,), lookup, deny=False):
                 yield RuleEntry(Match(rule.egress, PROXY_PROTOCOL, port, bits), precedence, policy, cookie, (), layer7)
         return
-    for protocol, port, bits in _expand(rule.ports, lookup, deny=rule.deny):
+    for protocol, port, bits in _expand_ports(rule.ports, lookup, deny=rule.deny):
         match = Match(rule.egress, DNS_PROTOCOLS[protocol] if rule.dns else protocol, port, bits)
         yield RuleEntry(match, precedence, policy, cookie, rule.dns or rule.fqdns)
 
 
-def _expand(ports: Ports | None, lookup: NameLookup, *, deny: bool) -> Iterator[tuple[int, int, int]]:
+def _expand_ports(ports: Ports | None, lookup: NameLookup, *, deny: bool) -> Iterator[tuple[int, int, int]]:
     if ports is None:
         yield 0, 0, 0
         return
@@ -180,11 +180,11 @@ def merge_rule_entries(
             best[rule_entry.match] = rule_entry
     shapes = {(match.protocol, match.bits) for state in (best, below) for match in state}
     entries = {
-        match: _entry(rule_entry, audited=audited)
+        match: _map_entry(rule_entry, audited=audited)
         for match, rule_entry in best.items()
         if not _is_covered(rule_entry, best, below, shapes)
     }
-    return join_ports(entries) if len(entries) >= JOIN_FROM else entries
+    return join_ports(entries) if len(entries) >= MIN_ENTRIES_TO_JOIN else entries
 
 
 def join_ports(entries: Entries) -> Entries:
@@ -205,7 +205,7 @@ def join_ports(entries: Entries) -> Entries:
     return joined if 2 * len(joined) <= len(entries) else entries
 
 
-def _entry(rule_entry: RuleEntry, *, audited: bool) -> PolicyEntry:
+def _map_entry(rule_entry: RuleEntry, *, audited: bool) -> PolicyEntry:
     is_audited = rule_entry.precedence in _AUDITED
     deny = rule_entry.precedence != ALLOW
     return PolicyEntry(deny, rule_entry.precedence, rule_entry.cookie, is_audited or (audited and deny))
@@ -222,7 +222,7 @@ def _is_covered(
         return True
     if len(shapes) == 1:  # the common case: no match is broader than another
         return False
-    for match in broader(rule_entry.match, shapes):
+    for match in broader_matches(rule_entry.match, shapes):
         above: RuleEntry | PolicyEntry | None
         for above in (own.get(match), below.get(match)):
             if above is not None and above.precedence >= rule_entry.precedence:
@@ -230,7 +230,7 @@ def _is_covered(
     return False
 
 
-def broader(match: Match, shapes: Collection[tuple[int, int]] | None = None) -> Iterator[Match]:
+def broader_matches(match: Match, shapes: Collection[tuple[int, int]] | None = None) -> Iterator[Match]:
     """Yield the strictly broader matches, from narrow to broad; at most 17.
 
     Args:

@@ -13,7 +13,7 @@ from typing import Final
 from cilia.contracts.layer7 import Layer7
 from cilia.contracts.tables import NamePatterns, PolicyEntry
 from cilia.dns.patterns import count_bytes
-from cilia.policy.engine.layer7 import merge_alone
+from cilia.policy.engine.layer7 import standalone_entries
 from cilia.policy.engine.mapstate import ALLOW, Entries, Match, RuleEntry, expand_rule
 from cilia.policy.engine.rules import Policy
 
@@ -35,7 +35,7 @@ def merge_names(rule_entries: Iterable[RuleEntry]) -> Entries:
     for each in rule_entries:
         if each.names:
             sources.setdefault(each.match, set()).add((each.policy, each.cookie, each.names))
-    return {match: _unite(frozenset(found)) for match, found in sources.items()}
+    return {match: _merge_patterns(frozenset(found)) for match, found in sources.items()}
 
 
 def names_in(entries: Iterable[Entries]) -> NameLists:
@@ -53,14 +53,14 @@ def names_by_spec(policy: Policy) -> set[NameLists]:
     key, cookie, found = policy.key, policy.cookie, set[NameLists]()
     for spec in policy.specs:
         fqdns = (each for rule in spec.rules if rule.fqdns for each in expand_rule(rule, key, cookie, lambda _: ()))
-        dns = {_unite(frozenset({(key, cookie, rule.dns)})).names for rule in spec.rules if rule.dns}
-        if lists := names_in([merge_names(fqdns), merge_alone(policy, spec)]) | dns:
+        dns = {_merge_patterns(frozenset({(key, cookie, rule.dns)})).names for rule in spec.rules if rule.dns}
+        if lists := names_in([merge_names(fqdns), standalone_entries(policy, spec)]) | dns:
             found.add(lists)
     return found
 
 
 @lru_cache(maxsize=256)
-def _unite(sources: frozenset[_Source]) -> PolicyEntry:
+def _merge_patterns(sources: frozenset[_Source]) -> PolicyEntry:
     """Build an entry that ports and groups share. The smallest policy key owns each pattern."""
     ordered, cookies, bytes_left = sorted(sources), dict[str, int](), MAX_RESOLVED_BYTES
     for _, cookie, patterns in ordered:

@@ -63,10 +63,10 @@ class NodeCriteria:
             del self._uses[each]
         for each in (*removed, *added):
             if each.kind is CriterionKind.BLOCK:
-                self._index(parse_prefix(each.value), is_named=each in self._uses)
+                self._index_prefix(parse_prefix(each.value), is_named=each in self._uses)
         return added + removed
 
-    def _index(self, prefix: Prefix, *, is_named: bool) -> None:
+    def _index_prefix(self, prefix: Prefix, *, is_named: bool) -> None:
         bits, label = prefix.max_prefixlen - prefix.prefixlen, cidr_label(prefix)
         networks, number = self._prefixes.setdefault((prefix.version, bits), {}), int(prefix.network_address) >> bits
         if is_named:

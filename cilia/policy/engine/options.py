@@ -5,7 +5,7 @@ from enum import Enum
 
 from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import Identity
-from cilia.policy.engine.clusters import Home
+from cilia.policy.engine.clusters import LocalScope
 from cilia.policy.engine.rules import Clusters, Prefix
 
 
@@ -49,6 +49,6 @@ class Options:
     http_normalize_path: bool = True
 
     @property
-    def home(self) -> Home:
+    def home(self) -> LocalScope:
         """The local cluster's name, and the initial default cluster scope of selectors."""
-        return Home(self.cluster, self.peer_clusters)
+        return LocalScope(self.cluster, self.peer_clusters)

@@ -12,11 +12,11 @@ from typing import Final, NamedTuple
 
 from cilia.contracts.identities import Reserved, is_any_pod
 from cilia.contracts.ids import Identity
-from cilia.policy.engine.selectors import ANY_POD, ContainerPort, Seen, Selection, SelectorIndex
+from cilia.policy.engine.selectors import ANY_POD, ContainerPort, PeerInfo, Selection, SelectorIndex
 
 HOST: Final = Identity(Reserved.HOST)
 NO_PORTS: Final = frozenset[ContainerPort]()
-MANY_MEMBERS: Final = 256
+MAX_COPIED_MEMBERS: Final = 256
 """Size from which a selection's members are not copied to be classified."""
 
 
@@ -67,7 +67,7 @@ class Criteria(NamedTuple):
         """Return the union of two sets of criteria."""
         return Criteria(self.selections | other.selections, self.by_ports or other.by_ports)
 
-    def classify(self, identity: Identity, seen: Seen | None) -> PeerClass | None:
+    def classify(self, identity: Identity, seen: PeerInfo | None) -> PeerClass | None:
         """Return a peer's class, or None if the peer does not exist or no rule applies to it."""
         if seen is None:
             return None
@@ -90,7 +90,7 @@ class Criteria(NamedTuple):
         Thousands of groups may each allow all pods. The pods that no narrower selector selects are
         therefore listed only on demand.
         """
-        wide = {each for each in self.selections if len(each.members) >= MANY_MEMBERS and ANY_POD in each.members}
+        wide = {each for each in self.selections if len(each.members) >= MAX_COPIED_MEMBERS and ANY_POD in each.members}
         if not wide or self.by_ports:
             return self._classify_all({each: each.members for each in self.selections}, index, without)
         narrow = (each.members & index.others if each in wide else each.members for each in self.selections)

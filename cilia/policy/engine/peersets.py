@@ -47,7 +47,7 @@ class PeerEntries:
     rows: Entries
 
 
-NOTHING: Final = PeerEntries((), NO_ENTRIES)
+NO_PEER_ENTRIES: Final = PeerEntries((), NO_ENTRIES)
 
 
 def split_by_direction(
@@ -64,9 +64,9 @@ def split_by_direction(
     parts = tuple(
         part
         for egress in (False, True)
-        for part in _one_direction(entries, of_every_pod, egress, remoteness, is_listed=egress in listed)
+        for part in _direction_entries(entries, of_every_pod, egress, remoteness, is_listed=egress in listed)
     )
-    return PeerEntries(parts, _rows(parts, {})) if parts else NOTHING
+    return PeerEntries(parts, _rows(parts, {})) if parts else NO_PEER_ENTRIES
 
 
 def in_direction(entries: Entries, *, egress: bool) -> Entries:
@@ -74,7 +74,7 @@ def in_direction(entries: Entries, *, egress: bool) -> Entries:
     return {match: entry for match, entry in entries.items() if match.egress is egress}
 
 
-def _one_direction(
+def _direction_entries(
     entries: Entries, of_every_pod: Entries, egress: bool, remoteness: int, *, is_listed: bool
 ) -> Iterator[DirectionEntries]:
     own, others = in_direction(entries, egress=egress), in_direction(of_every_pod, egress=egress)
@@ -140,7 +140,7 @@ def lay_out(classes: Mapping[C, PeerEntries], of_every_pod: Entries = NO_ENTRIES
         for _, number, content, entries, _ in peer.parts:
             if number:
                 hashed.setdefault(number, {})[content] = entries
-    moved = _renumber(hashed)
+    moved = _renumber_sets(hashed)
     sets = {
         Identity(moved.get(content, number)): entries
         for number, found in hashed.items()
@@ -152,7 +152,7 @@ def lay_out(classes: Mapping[C, PeerEntries], of_every_pod: Entries = NO_ENTRIES
     return Layout(rows, sets)
 
 
-def _renumber(hashed: Mapping[int, Collection[bytes]]) -> Mapping[bytes, int]:
+def _renumber_sets(hashed: Mapping[int, Collection[bytes]]) -> Mapping[bytes, int]:
     """Return a free ID for each set whose hash another set uses, by the set's content."""
     colliding = sorted((number, sorted(found)) for number, found in hashed.items() if len(found) > 1)
     free = (number for number in count(FIRST_PEER_SET) if number not in hashed)

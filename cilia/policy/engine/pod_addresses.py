@@ -39,23 +39,23 @@ class PodAddresses(Collection[Prefix]):
     def _find(self, text: str) -> tuple[MutableSequence[int], int]:
         return self._ipv6 if ":" in text else self._ipv4, parse_address(text)
 
-    def lie_in(self, block: Block) -> bool:
+    def are_within(self, block: Block) -> bool:
         """Return True if there are addresses of a block's family, and the block contains them
         all.
         """
         held = self._of_family(block.cidr)
-        first, last = _span(block.cidr)
+        first, last = _prefix_span(block.cidr)
         if not held or held[0] < first or held[-1] > last:
             return False
-        return not any(self._touch(hole) for hole in block.excepts if hole.version == block.cidr.version)
+        return not any(self._overlaps(hole) for hole in block.excepts if hole.version == block.cidr.version)
 
     def count_among(self, version: int, listed: frozenset[int]) -> tuple[int, int]:
         """Return how many addresses of a family are listed, and how many there are."""
         held = self._ipv4 if version == 4 else self._ipv6
         return len(listed.intersection(held)), len(held)
 
-    def _touch(self, prefix: Prefix) -> bool:
-        held, (first, last) = self._of_family(prefix), _span(prefix)
+    def _overlaps(self, prefix: Prefix) -> bool:
+        held, (first, last) = self._of_family(prefix), _prefix_span(prefix)
         place = bisect_left(held, first)
         return place < len(held) and held[place] <= last
 
@@ -94,11 +94,11 @@ def are_listed(addresses: Collection[Prefix], listed: AddressList) -> bool:
 def _count_among(addresses: Collection[Prefix], version: int, listed: frozenset[int]) -> tuple[int, int]:
     if isinstance(addresses, PodAddresses):
         return addresses.count_among(version, listed)
-    spans = [_span(prefix) for prefix in addresses if prefix.version == version]
+    spans = [_prefix_span(prefix) for prefix in addresses if prefix.version == version]
     found = sum(first <= address <= last for first, last in spans for address in listed)
     return found, sum(last - first + 1 for first, last in spans)
 
 
-def _span(prefix: Prefix) -> tuple[int, int]:
+def _prefix_span(prefix: Prefix) -> tuple[int, int]:
     first = int(prefix.network_address)
     return first, first + (1 << (prefix.max_prefixlen - prefix.prefixlen)) - 1

@@ -16,7 +16,7 @@ def reserved_labels(dual_stack: bool) -> dict[Identity, Labels]:
     return {identity: frozenset(texts) for identity, texts in labels.items()}
 
 
-def world_of(prefix: Prefix, *, dual_stack: bool = True) -> Identity:
+def world_identity(prefix: Prefix, *, dual_stack: bool = True) -> Identity:
     """Return the identity of the addresses outside of the cluster that no policy names."""
     if not dual_stack:
         return Identity(Reserved.WORLD)
@@ -25,5 +25,5 @@ def world_of(prefix: Prefix, *, dual_stack: bool = True) -> Identity:
 
 def labels_of_prefix(prefix: Prefix, *, dual_stack: bool = True) -> Labels:
     """Return the labels of the identity that stands for a prefix outside of the cluster."""
-    world = Reserved(world_of(prefix, dual_stack=dual_stack))
+    world = Reserved(world_identity(prefix, dual_stack=dual_stack))
     return frozenset({cidr_label(prefix), Label.parse(world.label)})

@@ -123,7 +123,7 @@ class Selector:
 
 
 EVERYTHING: Final = Selector()
-ANYBODY: Final = Selector(clusters=Clusters.ALL)
+ALL_PEERS: Final = Selector(clusters=Clusters.ALL)
 """Matches every peer in every cluster, like a rule without peers."""
 
 
@@ -203,7 +203,7 @@ class Rule:
     @property
     def prefixes(self) -> frozenset[Prefix]:
         """Prefixes that its peers name, exceptions included."""
-        return frozenset(prefix for peer in self.peers or () for prefix in _prefixes(peer))
+        return frozenset(prefix for peer in self.peers or () for prefix in _selector_prefixes(peer))
 
     @property
     def is_named(self) -> bool:
@@ -211,7 +211,7 @@ class Rule:
         return any(isinstance(port, NamedPort) for port in self.ports or ())
 
 
-def split_names(rule: Rule) -> tuple[Rule, ...]:
+def split_named_ports(rule: Rule) -> tuple[Rule, ...]:
     """Move the named ports of an egress rule for any peer into a rule with an explicit selector.
 
     A port name is resolved at each peer, so it cannot be part of a wildcard-peer entry.
@@ -221,7 +221,7 @@ def split_names(rule: Rule) -> tuple[Rule, ...]:
     ports = rule.ports or ()
     named = tuple(port for port in ports if isinstance(port, NamedPort))
     numbered = tuple(port for port in ports if isinstance(port, PortRange))
-    by_name = replace(rule, peers=(ANYBODY,), ports=named)
+    by_name = replace(rule, peers=(ALL_PEERS,), ports=named)
     return (by_name, replace(rule, ports=numbered)) if numbered else (by_name,)
 
 
@@ -303,7 +303,7 @@ class Policy:
         return any(rule.layer7 for spec in self.specs for rule in spec.rules)
 
     @property
-    def names_blocks(self) -> bool:
+    def has_ip_blocks(self) -> bool:
         """Whether any peer selector depends on pod addresses."""
         return any(peer.is_by_address for spec in self.specs for rule in spec.rules for peer in rule.peers or ())
 
@@ -314,7 +314,7 @@ class Policy:
         return named | self.group.prefixes if self.group is not None else named
 
 
-def _prefixes(selector: Selector) -> list[Prefix]:
+def _selector_prefixes(selector: Selector) -> list[Prefix]:
     found = [parse_prefix(item.key) for item in selector.requirements if item.source == CIDR]
     if selector.block is not None:
         found += [selector.block.cidr, *selector.block.excepts]

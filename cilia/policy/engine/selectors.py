@@ -16,7 +16,7 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.labels import CLUSTER, NAMED_PORT, NAMESPACE, Labels
 from cilia.contracts.node_addresses import NODE_CIDR
 from cilia.contracts.tables import REMOTE_POD, UNKNOWN_PODS
-from cilia.policy.engine.clusters import NAMELESS, Home, asks_cluster, clusters_of, of_cluster, ports_named_by
+from cilia.policy.engine.clusters import UNNAMED, LocalScope, clusters_of, ports_named_by, remote_labels, tests_cluster
 from cilia.policy.engine.pod_addresses import PodAddresses, are_listed
 from cilia.policy.engine.rules import (
     ANY_SOURCE,
@@ -79,17 +79,17 @@ ANY_POD: Final = Identity(Reserved.POD)
 """The identity of any pod of the local cluster that a node does not need to distinguish."""
 _NAMESPACED: Final[LabelView] = {("k8s", NAMESPACE): "", (ANY_SOURCE, NAMESPACE): ""}
 _CLUSTER_KEYS: Final = (("k8s", CLUSTER), (ANY_SOURCE, CLUSTER))
-NOTHING_NAMED: Final[Mapping[Prefix, LabelView]] = {}
+NO_GROUP_LABELS: Final[Mapping[Prefix, LabelView]] = {}
 
 
-def view_peer(
+def make_peer(
     identity: Identity,
     labels: Labels,
     *,
     addresses: Collection[Prefix] = (),
     ports: frozenset[ContainerPort] = frozenset(),
-    named: Mapping[Prefix, LabelView] = NOTHING_NAMED,
-    home: Home = NAMELESS,
+    named: Mapping[Prefix, LabelView] = NO_GROUP_LABELS,
+    home: LocalScope = UNNAMED,
 ) -> Peer:
     """Prepare an identity for matching. A remote identity has only labels, which encode its ports.
 
@@ -99,7 +99,7 @@ def view_peer(
     """
     cluster = home.remote_of(labels)
     if cluster:
-        labels, addresses = of_cluster(labels, cluster), ()
+        labels, addresses = remote_labels(labels, cluster), ()
         ports = frozenset(starmap(ContainerPort, ports_named_by(labels)))
     view: LabelView = {}
     prefixes = addresses
@@ -112,7 +112,7 @@ def view_peer(
         if label.source == CIDR:
             prefix = parse_prefix(label.key)
             prefixes = (*prefixes, prefix)
-            view.update(_covering(prefix, named))
+            view.update(_covering_labels(prefix, named))
         elif label.source == NODE_CIDR:
             prefixes = (*prefixes, parse_prefix(label.key))
     # A label filter may drop the namespace label, and a hypothetical pod has no identity ID.
@@ -129,7 +129,7 @@ def _view_keys(source: str, key: str) -> tuple[tuple[str, str], tuple[str, str]]
     return (source, key), (ANY_SOURCE, key)
 
 
-def _covering(prefix: Prefix, named: Mapping[Prefix, LabelView]) -> LabelView:
+def _covering_labels(prefix: Prefix, named: Mapping[Prefix, LabelView]) -> LabelView:
     view: LabelView = {}
     for length in range(prefix.prefixlen + 1):
         outer = prefix.supernet(new_prefix=length)
@@ -146,17 +146,17 @@ def selects(selector: Selector, peer: Peer) -> bool:
     """
     if selector.is_remote_only and not peer.cluster:
         return False
-    if (peer.cluster and not reaches(selector, peer)) or (peer.is_unknown and not asks_only_cluster(selector)):
+    if (peer.cluster and not covers_cluster(selector, peer)) or (peer.is_unknown and not tests_only_cluster(selector)):
         return False
     block = selector.block
-    if block is not None and not _holds_all(block, peer.prefixes):
+    if block is not None and not _contains_all(block, peer.prefixes):
         return False
     if selector.listed is not None and not are_listed(peer.prefixes, selector.listed):
         return False
     return all(requirement.admits(peer.labels) for requirement in selector.requirements)
 
 
-def reaches(selector: Selector, peer: Peer) -> bool:
+def covers_cluster(selector: Selector, peer: Peer) -> bool:
     """Return True if a selector covers the peer's cluster."""
     clusters = clusters_of(selector)
     return not peer.cluster or (not peer.must_be_named if clusters is None else clusters is Clusters.ALL)
@@ -165,7 +165,7 @@ def reaches(selector: Selector, peer: Peer) -> bool:
 def _may_select_pods(selector: Selector, cluster: LabelView) -> bool:
     """Return False only if a selector certainly cannot match any pod of a cluster."""
     return not excludes_pods(selector) and all(
-        item.admits(cluster) for item in filter(asks_cluster, selector.requirements)
+        item.admits(cluster) for item in filter(tests_cluster, selector.requirements)
     )
 
 
@@ -177,18 +177,18 @@ def excludes_pods(selector: Selector) -> bool:
     )
 
 
-def asks_only_cluster(selector: Selector) -> bool:
+def tests_only_cluster(selector: Selector) -> bool:
     """Return True if a selector tests only a pod's cluster, or that the pod has a namespace."""
     return not selector.is_by_address and all(
-        asks_cluster(item) or (item.operator is Operator.EXISTS and (item.source, item.key) in _NAMESPACED)
+        tests_cluster(item) or (item.operator is Operator.EXISTS and (item.source, item.key) in _NAMESPACED)
         for item in selector.requirements
     )
 
 
-def _holds_all(block: Block, prefixes: Collection[Prefix]) -> bool:
+def _contains_all(block: Block, prefixes: Collection[Prefix]) -> bool:
     """Return True if there are prefixes of a block's family, and the block contains them all."""
     if isinstance(prefixes, PodAddresses):
-        return prefixes.lie_in(block)
+        return prefixes.are_within(block)
     concerned = [prefix for prefix in prefixes if prefix.version == block.cidr.version]
     return bool(concerned) and all(map(block.holds, concerned))
 
@@ -199,12 +199,12 @@ def _anchor_choices(selector: Selector) -> list[tuple[Anchor, ...]]:
         ((item.source, item.key),)
         if item.operator is Operator.EXISTS or item.source == CIDR_GROUP  # groups give a key several values
         else tuple((item.source, item.key, value) for value in item.values)
-        for item in sorted(selector.requirements, key=_breadth)
+        for item in sorted(selector.requirements, key=_selectivity_key)
         if item.operator in (Operator.IN, Operator.EXISTS)
     ]
 
 
-def _breadth(item: Requirement) -> tuple[bool, bool, int]:
+def _selectivity_key(item: Requirement) -> tuple[bool, bool, int]:
     return (item.operator is Operator.EXISTS and item.source != CIDR, item.key in COMMON_KEYS, len(item.values))
 
 
@@ -224,7 +224,7 @@ class Selection:
 NO_SELECTIONS: Final[frozenset[Selection]] = frozenset()
 
 
-class Seen(NamedTuple):
+class PeerInfo(NamedTuple):
     """The state of a peer that determines its entries: matching selectors and named ports."""
 
     selecting: frozenset[Selection]
@@ -269,10 +269,10 @@ class SelectorIndex:
         """Return the identities of this cluster's pods, with ``reserved:pod``, as a new set."""
         return self._peers.keys() - self.others
 
-    def seen(self, identity: Identity) -> Seen | None:
+    def seen(self, identity: Identity) -> PeerInfo | None:
         """Return an identity's matching selectors and named ports, or None if it is unknown."""
         peer = self._peers.get(identity)
-        return Seen(frozenset(self._selecting[identity]), peer.ports, peer.remoteness) if peer is not None else None
+        return PeerInfo(frozenset(self._selecting[identity]), peer.ports, peer.remoteness) if peer is not None else None
 
     def use(self, selector: Selector) -> Selection:
         """Take a reference to a selector. The first reference adds it to the index."""
@@ -280,8 +280,8 @@ class SelectorIndex:
         if selection is None:
             selection = Selection(selector, set(), may_select_our_pods=_may_select_pods(selector, self._local_cluster))
             self._selections[selector] = selection
-            self._file(selection)
-            selection.members.update(self._find(selector))
+            self._index_selection(selection)
+            selection.members.update(self._find_matches(selector))
             for identity in selection.members:
                 self._selecting[identity].add(selection)
         selection.users += 1
@@ -290,9 +290,9 @@ class SelectorIndex:
     def select(self, selector: Selector) -> Iterable[Identity]:
         """Return the identities that a selector matches. The selector need not be in use."""
         selection = self._selections.get(selector)
-        return self._find(selector) if selection is None else selection.members
+        return self._find_matches(selector) if selection is None else selection.members
 
-    def _find(self, selector: Selector) -> Iterable[Identity]:
+    def _find_matches(self, selector: Selector) -> Iterable[Identity]:
         files = (self._by_label, self._named_by_label) if clusters_of(selector) is Clusters.ALL else (self._by_label,)
         choices = (
             [file[anchor] for file in files for anchor in anchors if anchor in file]
@@ -301,10 +301,10 @@ class SelectorIndex:
         candidates = set[Identity]().union(*min(choices, key=lambda filed: sum(map(len, filed))))
         return (identity for identity in candidates if selects(selector, self._peers[identity]))
 
-    def _file_of(self, peer: Peer) -> defaultdict[Anchor, set[Identity]]:
+    def _index_for(self, peer: Peer) -> defaultdict[Anchor, set[Identity]]:
         return self._named_by_label if peer.must_be_named else self._by_label
 
-    def _file(self, selection: Selection) -> None:
+    def _index_selection(self, selection: Selection) -> None:
         if selection.selector.is_by_address:
             self._of_blocks.add(selection)
             if selection.selector.block is None or selection.selector.block.excepts:
@@ -320,7 +320,7 @@ class SelectorIndex:
         for anchor in selection.anchors:
             self._by_anchor[anchor].add(selection)
 
-    def disuse(self, selection: Selection) -> None:
+    def release(self, selection: Selection) -> None:
         """Release a reference. The last release removes the selector, but keeps its ``members``."""
         selection.users -= 1
         if selection.users:
@@ -342,8 +342,8 @@ class SelectorIndex:
             self.others.add(peer.identity)
         if peer.cluster:
             self.remote[peer.remoteness].add(peer.identity)
-        file = self._file_of(peer)
-        for label in _filed_under(peer.labels):
+        file = self._index_for(peer)
+        for label in _index_keys(peer.labels):
             file[label].add(peer.identity)
         selecting = self._selecting[peer.identity] = self.match(peer)
         for selection in selecting:
@@ -351,7 +351,7 @@ class SelectorIndex:
 
     def match(self, peer: Peer) -> set[Selection]:
         """Return the selectors in use that select a peer, which need not be in the index."""
-        anchored = filter(None, map(self._by_anchor.get, _filed_under(peer.labels)))
+        anchored = filter(None, map(self._by_anchor.get, _index_keys(peer.labels)))
         return {selection for selection in self._unanchored.union(*anchored) if selects(selection.selector, peer)}
 
     def readdress(self, identity: Identity, *, outermost: bool) -> Set[Selection]:
@@ -386,8 +386,8 @@ class SelectorIndex:
             self.remote[peer.remoteness].discard(identity)
         for selection in self._selecting.pop(identity):
             selection.members.discard(identity)
-        for label in _filed_under(peer.labels):
-            _discard(self._file_of(peer), label, identity)
+        for label in _index_keys(peer.labels):
+            _discard(self._index_for(peer), label, identity)
 
 
 def _discard(index: dict[Anchor, set[T]], anchor: Anchor, item: T) -> None:
@@ -396,5 +396,5 @@ def _discard(index: dict[Anchor, set[T]], anchor: Anchor, item: T) -> None:
         del index[anchor]
 
 
-def _filed_under(view: LabelView) -> list[Anchor]:
+def _index_keys(view: LabelView) -> list[Anchor]:
     return [(), *(anchor for (source, key), value in view.items() for anchor in ((source, key), (source, key, value)))]

@@ -13,7 +13,7 @@ from cilia.policy.engine.rules import ANY_SOURCE, ServiceReference
 
 
 @dataclass(slots=True)
-class _Use:
+class _ReferenceUse:
     services: set[str]
     policies: set[str] = field(default_factory=set)
 
@@ -27,7 +27,7 @@ class ServiceIndex:
         self._slices: dict[str, dict[str, ServicePart]] = {}
         self._unreadable: dict[str, ServicePart] = {}
         self._references: dict[str, Set[ServiceReference]] = {}
-        self._uses: dict[tuple[str, str], dict[ServiceReference, _Use]] = {}
+        self._uses: dict[tuple[str, str], dict[ServiceReference, _ReferenceUse]] = {}
 
     @property
     def parts(self) -> Mapping[str, ServicePart]:
@@ -55,7 +55,7 @@ class ServiceIndex:
             for namespace, _, name in places
         )
 
-    def concerned_by(self, key: str, part: ServicePart | None) -> set[str]:
+    def affected_policies(self, key: str, part: ServicePart | None) -> set[str]:
         """Return the policies whose peers may change if :meth:`put` gets these arguments."""
         before = self._parts.get(key)
         changed = () if before == part else tuple(filter(None, (before, part)))
@@ -73,7 +73,7 @@ class ServiceIndex:
             self._add(key, part)
         return {each.service for each in (before, part) if each is not None}
 
-    def refer(self, policy: str, references: Set[ServiceReference]) -> set[str]:
+    def set_references(self, policy: str, references: Set[ServiceReference]) -> set[str]:
         """Replace a policy's references. Return the Services of the added and removed
         references.
         """
@@ -82,7 +82,7 @@ class ServiceIndex:
             self._references[policy] = references
         for reference in before ^ references:
             uses = self._uses.setdefault((reference.namespace, reference.name), {})
-            use = uses.setdefault(reference, _Use({*self._find(reference)}))
+            use = uses.setdefault(reference, _ReferenceUse({*self._find(reference)}))
             use.policies ^= {policy}
             services |= use.services
             if not use.policies:
@@ -120,12 +120,12 @@ class ServiceIndex:
             return use.services
         if all(place):
             return self._services.keys() & {"/".join(place)}
-        return (name for name, each in self._services.items() if place in _places(name) and _admits(reference, each))
+        return (name for name, each in self._services.items() if place in _places(name) and _matches(reference, each))
 
-    def _uses_of(self, service: ServicePart | None) -> Iterator[_Use]:
+    def _uses_of(self, service: ServicePart | None) -> Iterator[_ReferenceUse]:
         if service is not None:
             for place in _places(service.service):
-                yield from (use for each, use in self._uses.get(place, {}).items() if _admits(each, service))
+                yield from (use for each, use in self._uses.get(place, {}).items() if _matches(each, service))
 
 
 def _places(service: str) -> Iterator[tuple[str, str]]:
@@ -133,6 +133,6 @@ def _places(service: str) -> Iterator[tuple[str, str]]:
     return product((namespace, ""), (name, ""))
 
 
-def _admits(reference: ServiceReference, service: ServicePart) -> bool:
+def _matches(reference: ServiceReference, service: ServicePart) -> bool:
     labels = {(source, key): value for key, value in service.labels.items() for source in ("k8s", ANY_SOURCE)}
     return all(each.admits(labels) for each in reference.labels.requirements)

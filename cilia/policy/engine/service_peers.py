@@ -16,7 +16,7 @@ from dataclasses import replace
 from cilia.contracts.labels import NAMESPACE
 from cilia.contracts.service_parts import ServicePart
 from cilia.policy.engine.rules import (
-    ANYBODY,
+    ALL_PEERS,
     CIDR,
     NAMESPACED,
     AddressList,
@@ -38,7 +38,7 @@ def with_peers(policy: Policy, services: ServiceIndex) -> Policy:
 
     def filled(rule: Rule) -> Rule:
         if rule.deny and any(map(services.may_be_unreadable, rule.services)):
-            return replace(rule, peers=(ANYBODY,))  # the backends are unknown, so any peer may be one
+            return replace(rule, peers=(ALL_PEERS,))  # the backends are unknown, so any peer may be one
         parts = map(services.parts_of, sorted(services.find(rule.services)))
         peers = dict.fromkeys(peer for each in parts for peer in peers_of(each, deny=rule.deny))
         return replace(rule, peers=tuple(peers)) if rule.services else rule

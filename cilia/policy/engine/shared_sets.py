@@ -17,7 +17,7 @@ from cilia.policy.engine.groups import Group, SharedSet
 from cilia.policy.engine.mapstate import NO_ENTRIES, Entries, Match
 from cilia.policy.engine.selectors import SelectorIndex
 
-_EVERYTHING: Final = Match(False, 0, 0, 0)
+_MATCH_ALL: Final = Match(False, 0, 0, 0)
 
 
 @dataclass(slots=True)
@@ -63,7 +63,7 @@ class SharedSets:
         for number in tuple(self._sets if peers else redefined):
             members = self._sets[number]
             words = self._all_words(members) if number in redefined else self._words_of(members, peers)
-            if difference := _store(members.words, words):
+            if difference := _update_bitmap(members.words, words):
                 differences[number] = difference
             if not members.users:
                 del self._sets[number]
@@ -98,16 +98,16 @@ class SharedSets:
         return words
 
 
-def _store(bitmap: dict[int, int], words: Mapping[int, int]) -> Difference:
+def _update_bitmap(bitmap: dict[int, int], words: Mapping[int, int]) -> Difference:
     changes = []
     for index, bits in words.items():
         before = bitmap.pop(index, 0)
         if bits:
             bitmap[index] = bits
         if bits != before:
-            changes.append(PeersChanged((word_key(index).identity,), _entries(before), _entries(bits)))
+            changes.append(PeersChanged((word_key(index).identity,), _bitmap_entries(before), _bitmap_entries(bits)))
     return Difference(tuple(changes))
 
 
-def _entries(bits: int) -> Entries:
-    return {_EVERYTHING: word_entry(bits)} if bits else NO_ENTRIES
+def _bitmap_entries(bits: int) -> Entries:
+    return {_MATCH_ALL: word_entry(bits)} if bits else NO_ENTRIES

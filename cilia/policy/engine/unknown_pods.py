@@ -11,10 +11,10 @@ from typing import Final
 
 from cilia.contracts.protocols import IpProtocol
 from cilia.contracts.tables import DNS_PROTOCOLS, PROXY_PROTOCOL
-from cilia.policy.engine.clusters import asks_cluster, clusters_of
-from cilia.policy.engine.mapstate import ALLOW, NEEDS_AUTH, Match, RuleEntry, broader
+from cilia.policy.engine.clusters import clusters_of, tests_cluster
+from cilia.policy.engine.mapstate import ALLOW, NEEDS_AUTH, Match, RuleEntry, broader_matches
 from cilia.policy.engine.rules import NAMESPACED, Clusters, NamedPort, PortRange, Rule, Selector
-from cilia.policy.engine.selectors import asks_only_cluster, excludes_pods
+from cilia.policy.engine.selectors import excludes_pods, tests_only_cluster
 
 _REAL_PROTOCOLS: Final[dict[int, int]] = {pseudo: real for real, pseudo in DNS_PROTOCOLS.items()}
 _REAL_PROTOCOLS[PROXY_PROTOCOL] = IpProtocol.TCP.value
@@ -30,11 +30,11 @@ def presume_denial(rule: Rule) -> Rule | None:
         return None
     by_port_name = rule.egress and rule.is_named
     scopes = dict.fromkeys(
-        Selector((NAMESPACED, *filter(asks_cluster, each.requirements)), clusters=each.clusters, is_remote_only=True)
+        Selector((NAMESPACED, *filter(tests_cluster, each.requirements)), clusters=each.clusters, is_remote_only=True)
         for each in rule.peers or ()
         if clusters_of(each) is not Clusters.LOCAL
         and not excludes_pods(each)
-        and (by_port_name or not asks_only_cluster(each))
+        and (by_port_name or not tests_only_cluster(each))
     )
     ports = rule.ports
     if by_port_name:
@@ -44,13 +44,13 @@ def presume_denial(rule: Rule) -> Rule | None:
 
 def limit_to_allowed(denials: Iterable[RuleEntry], others: Iterable[RuleEntry]) -> Iterator[RuleEntry]:
     """Yield the parts of some denials that overlap an allow among the peer's other entries."""
-    allowed = {_real(each.match) for each in others if each.precedence in (ALLOW, *NEEDS_AUTH)}
+    allowed = {_with_real_protocol(each.match) for each in others if each.precedence in (ALLOW, *NEEDS_AUTH)}
     for denial in denials:
-        if denial.match in allowed or not allowed.isdisjoint(broader(denial.match)):
+        if denial.match in allowed or not allowed.isdisjoint(broader_matches(denial.match)):
             yield denial
         else:
-            yield from (denial._replace(match=match) for match in allowed if denial.match in broader(match))
+            yield from (denial._replace(match=match) for match in allowed if denial.match in broader_matches(match))
 
 
-def _real(match: Match) -> Match:
+def _with_real_protocol(match: Match) -> Match:
     return match._replace(protocol=_REAL_PROTOCOLS.get(match.protocol, match.protocol))

@@ -35,12 +35,12 @@ def _rules(rules: tuple[Rule, ...], unreadable: Collection[PrefixGroup]) -> Iter
         if rule.is_fallback:
             continue
         yield rule
-        peers = (each for peer in rule.peers or () for group in unreadable for each in _select(peer, group))
+        peers = (each for peer in rule.peers or () for group in unreadable for each in _select_group(peer, group))
         if rule.deny and (found := tuple(dict.fromkeys(peers))):
             yield replace(rule, peers=found, is_fallback=True)
 
 
-def _select(peer: Selector, group: PrefixGroup) -> Iterator[Selector]:
+def _select_group(peer: Selector, group: PrefixGroup) -> Iterator[Selector]:
     """Yield selectors of a group's prefixes, unless the peer cannot mean the group.
 
     Only the name of an unreadable group is trusted, so every selector by labels may mean it.

@@ -21,7 +21,7 @@ from cilia.policy.engine.mapstate import (
     DENY,
     NEEDS_AUTH,
     Match,
-    broader,
+    broader_matches,
 )
 from cilia.policy.engine.port_ranges import PORT_BITS
 
@@ -66,7 +66,7 @@ class Verdict:
         return self.entry.cookie if self.entry else 0
 
 
-Found = tuple[PolicyKey, PolicyEntry]
+MatchedEntry = tuple[PolicyKey, PolicyEntry]
 DEFAULT_DENY = Verdict(False)
 
 
@@ -92,8 +92,8 @@ class StateLookup:
         references = filter(state.__contains__, REFERENCE_KEYS)
         self._shared = {key.egress: rows_of_set(Identity(state[key].cookie)) for key in references if rows_of_set}
         self._unknown_pod_of = unknown_pod_of
-        self._entries: defaultdict[tuple[bool, int], dict[tuple[int, int, int], Found]] = defaultdict(dict)
-        self._names: dict[tuple[int, int, int, int], Found] = {}
+        self._entries: defaultdict[tuple[bool, int], dict[tuple[int, int, int], MatchedEntry]] = defaultdict(dict)
+        self._names: dict[tuple[int, int, int, int], MatchedEntry] = {}
         for key, entry in state.items():
             found = self._entries[key.egress, key.identity]
             if key.is_about_names:
@@ -126,17 +126,17 @@ class StateLookup:
             return verdict
         if not verdict.is_default_deny and (is_from_host or not verdict.allowed):
             return verdict
-        proxied = self._proxy(peer, egress, port, names if is_external(peer) else ())
+        proxied = self._proxy_verdict(peer, egress, port, names if is_external(peer) else ())
         if proxied is None:
             return verdict
-        combined = _combine(verdict, proxied)
+        combined = _combine_verdicts(verdict, proxied)
         # The DNS proxy takes a connection under a DNS rule.
         return replace(combined, layer7=None) if egress and self._dns_rules(peer, protocol, port) else combined
 
-    def _proxy(self, peer: Identity, egress: bool, port: int, names: Collection[str]) -> Verdict | None:
+    def _proxy_verdict(self, peer: Identity, egress: bool, port: int, names: Collection[str]) -> Verdict | None:
         """Return the verdict of the HTTP and TLS rules on a connection; None if no rule applies."""
         for identity in (self._set_of(peer, egress), ANY_PEER):
-            found = self._longest(identity, egress, PROXY_PROTOCOL, port)
+            found = self._longest_match(identity, egress, PROXY_PROTOCOL, port)
             if found is not None and (layer7 := found[1].layer7) is not None:
                 break
         else:
@@ -169,7 +169,7 @@ class StateLookup:
         """Return True if the subject learns addresses from the answers to its allowed queries."""
         return bool(self._dns_rules(server, protocol, port))
 
-    def _dns_rules(self, server: Identity, protocol: int, port: int) -> list[Found]:
+    def _dns_rules(self, server: Identity, protocol: int, port: int) -> list[MatchedEntry]:
         if protocol not in DNS_PROTOCOLS:
             return []
         keys = ((each, DNS_PROTOCOLS[protocol], port, PORT_BITS) for each in (self._set_of(server, True), ANY_PEER))
@@ -181,15 +181,15 @@ class StateLookup:
         if not names or not is_external(peer):
             return None
         exact = Match(True, protocol, port, PORT_BITS) if protocol else Match(True, 0, 0, 0)
-        keys = ((BY_NAME, each.protocol, each.port, each.bits) for each in (exact, *broader(exact)))
+        keys = ((BY_NAME, each.protocol, each.port, each.bits) for each in (exact, *broader_matches(exact)))
         return _match_names((self._names[key] for key in keys if key in self._names), names)
 
     def _look_up(self, peer: Identity, egress: bool, protocol: int, port: int) -> Verdict:
-        own = self._longest(self._set_of(peer, egress), egress, protocol, port)
+        own = self._longest_match(self._set_of(peer, egress), egress, protocol, port)
         if own is not None and own[1].precedence == DENY:  # nothing overrules it, so the search ends
             return Verdict(not own[1].deny or own[1].audit, *own)
-        other = self._longest(ANY_PEER, egress, protocol, port)
-        if own is None or (other is not None and _rank(other) > _rank(own)):
+        other = self._longest_match(ANY_PEER, egress, protocol, port)
+        if own is None or (other is not None and _entry_rank(other) > _entry_rank(own)):
             own = other
         if own is None:
             return DEFAULT_DENY
@@ -197,7 +197,7 @@ class StateLookup:
             return Verdict(True, *own, is_authenticated=True)
         return Verdict(not own[1].deny or own[1].audit, *own)
 
-    def _longest(self, identity: Identity, egress: bool, protocol: int, port: int) -> Found | None:
+    def _longest_match(self, identity: Identity, egress: bool, protocol: int, port: int) -> MatchedEntry | None:
         entries = self._entries.get((egress, identity))
         if entries is None:
             return None
@@ -210,9 +210,9 @@ class StateLookup:
 
     def _set_of(self, peer: Identity, egress: bool) -> Identity:
         """Return the ID of a peer's set, or the peer's own identity if it is in no set."""
-        unknown, found = self._unknown_pod_of(peer), self._for_everything(peer, egress)
+        unknown, found = self._unknown_pod_of(peer), self._wildcard_entry(peer, egress)
         if found is None and unknown is not None:
-            found = self._for_everything(unknown, egress)
+            found = self._wildcard_entry(unknown, egress)
         if found is not None:
             return Identity(found[1].peer_set or peer)
         if egress in self._shared and not is_member(self._shared[egress], peer):
@@ -220,7 +220,7 @@ class StateLookup:
         is_local_pod = unknown is None and is_any_pod(peer)
         return Identity(EVERY_POD) if is_local_pod and (egress, EVERY_POD) in self._entries else peer
 
-    def _for_everything(self, peer: Identity, egress: bool) -> Found | None:
+    def _wildcard_entry(self, peer: Identity, egress: bool) -> MatchedEntry | None:
         return self._entries.get((egress, peer), {}).get((0, 0, 0))
 
 
@@ -238,7 +238,7 @@ def is_external(identity: Identity) -> bool:
     )
 
 
-def _combine(plain: Verdict, proxied: Verdict) -> Verdict:
+def _combine_verdicts(plain: Verdict, proxied: Verdict) -> Verdict:
     """Return the verdict on a flow under HTTP or TLS rules that no other entry drops."""
     if plain.is_default_deny or not plain.cookie or not proxied.layer7:
         return proxied
@@ -247,7 +247,7 @@ def _combine(plain: Verdict, proxied: Verdict) -> Verdict:
     return replace(proxied if lacks_authentication and not plain.audited else plain, layer7=layer7)
 
 
-def _match_names(entries: Iterable[Found], names: Collection[str]) -> Verdict | None:
+def _match_names(entries: Iterable[MatchedEntry], names: Collection[str]) -> Verdict | None:
     """Return the verdict of the first entry that has one of the names."""
     for key, entry in entries:
         cookies = {pattern: cookie for pattern, cookie in entry.names for name in names if matches(pattern, name)}
@@ -257,6 +257,6 @@ def _match_names(entries: Iterable[Found], names: Collection[str]) -> Verdict | 
     return None
 
 
-def _rank(found: Found) -> tuple[int, int, int, bool]:
+def _entry_rank(found: MatchedEntry) -> tuple[int, int, int, bool]:
     key, entry = found
     return entry.precedence, min(key.protocol, 1), key.port_bits, key.identity != ANY_PEER

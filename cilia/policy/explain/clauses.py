@@ -46,10 +46,10 @@ def clauses_of(rules: Iterable[tuple[RulePath, Layer7Rule]]) -> tuple[Clause, ..
 
 def describe_clause(rule: Layer7Rule) -> str:
     """Return in words what a result of :func:`split_rule` allows."""
-    return ", ".join(_conditions(rule))
+    return ", ".join(_describe_conditions(rule))
 
 
-def _conditions(rule: Layer7Rule) -> Iterator[str]:
+def _describe_conditions(rule: Layer7Rule) -> Iterator[str]:
     for http in rule.http:
         if http == HttpRule():
             yield "any request"

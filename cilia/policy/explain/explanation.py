@@ -31,24 +31,24 @@ from cilia.policy.engine.rules import Authentication, Rule, Spec
 from cilia.policy.engine.selectors import selects
 from cilia.policy.engine.service_peers import peers_of
 from cilia.policy.explain.clauses import ProxyRules, clauses_of, describe_clause
-from cilia.policy.explain.judgement import Judge
-from cilia.policy.explain.mismatch import differ_from_lookup, differ_from_peers, differ_from_ports, differ_from_selector
+from cilia.policy.explain.evaluation import Evaluator
+from cilia.policy.explain.flow_ends import Directory, FlowEnd, UnknownPeer, resolve_ends
+from cilia.policy.explain.mismatch import dns_mismatches, peer_mismatches, port_mismatches, selector_mismatches
 from cilia.policy.explain.name_advice import advise_on_names
 from cilia.policy.explain.names import read_name
 from cilia.policy.explain.packet import Packet, read_port, read_query
-from cilia.policy.explain.parties import Directory, Party, UnknownParty, find_parties
-from cilia.policy.explain.request_advice import differ_from_request, request_notes, suggest_rule
+from cilia.policy.explain.request_advice import request_mismatches, request_notes, suggest_rule
 from cilia.policy.explain.request_input import read_request
 from cilia.policy.explain.requests import uses_tls
 from cilia.policy.explain.suggestion import allow_policy
 
-MAX_NEAR: Final = 3
+MAX_NEAR_RULES: Final = 3
 MAX_CLAUSES: Final = 20
 SUBJECT_WEIGHT: Final = 2
 """Ranks near misses: a policy for other pods is less likely to be the intended one than a rule for
 another peer or port.
 """
-NOBODY_WEIGHT: Final = 1_000
+NO_PEER_WEIGHT: Final = 1_000
 """Ranks a rule without any peer last, because its purpose is to isolate, not to allow."""
 
 
@@ -56,25 +56,25 @@ def explain_flow(engine: Engine, request: ExplainFlow, directory: Directory) -> 
     """Explain the flow that a request describes.
 
     Raises:
-        UnknownParty, BadPort, BadName, BadRequest: A part of the flow is invalid.
+        UnknownPeer, BadPort, BadName, BadRequest: A part of the flow is invalid.
     """
-    source, destination = find_parties(engine, request.source, request.destination, directory)
+    source, destination = resolve_ends(engine, request.source, request.destination, directory)
     port, protocol = read_port(request.port)
     number = destination.number(port, protocol)
     if number is None:
-        raise UnknownParty(port, f"is not a named port of {destination.name}, or maps to several port numbers")
+        raise UnknownPeer(port, f"is not a named port of {destination.name}, or maps to several port numbers")
     names = {*destination.names, *(read_name("fqdn", each) for each in request.names)}
     http = read_request(request.request, protocol, request.query)
     packet = Packet(protocol, number, read_query(request.query, protocol), http)
-    return explain(Judge(engine), source, replace(destination, names=tuple(sorted(names))), packet)
+    return explain(Evaluator(engine), source, replace(destination, names=tuple(sorted(names))), packet)
 
 
-def explain(judge: Judge, source: Party, destination: Party, packet: Packet) -> Explained:
+def explain(judge: Evaluator, source: FlowEnd, destination: FlowEnd, packet: Packet) -> Explained:
     """Explain a flow on both sides."""
     egress = explain_side(judge, source, destination, packet, egress=True)
     forwarded, layer7 = packet, None
     if packet.request:
-        judged = judge.judge_side(source, destination, packet, egress=True)
+        judged = judge.evaluate_side(source, destination, packet, egress=True)
         forwarded, layer7 = judged.forwarded(packet), suggest_rule(judged.proxied, packet)
     ingress = explain_side(judge, destination, source, forwarded, egress=False)
     return Explained(
@@ -91,9 +91,9 @@ def explain(judge: Judge, source: Party, destination: Party, packet: Packet) -> 
     )
 
 
-def explain_side(judge: Judge, subject: Party, peer: Party, packet: Packet, *, egress: bool) -> Side:
+def explain_side(judge: Evaluator, subject: FlowEnd, peer: FlowEnd, packet: Packet, *, egress: bool) -> Side:
     """Explain the verdict of the source's egress policies or the destination's ingress policies."""
-    judged = judge.judge_side(subject, peer, packet, egress=egress)
+    judged = judge.evaluate_side(subject, peer, packet, egress=egress)
     clauses = judged.request.clauses if judged.request else clauses_of(judged.proxied)
     more = [f"{len(clauses) - MAX_CLAUSES} more HTTP or TLS rules are not shown"] if len(clauses) > MAX_CLAUSES else []
     if peer.peer.cluster and peer.peer.is_unknown and not judged.allowed and judged.rules:
@@ -107,8 +107,8 @@ def explain_side(judge: Judge, subject: Party, peer: Party, packet: Packet, *, e
         judged.rules,
         judged.isolated_by,
         audited=judged.audited,
-        services=_services(judge, subject, peer, judged.rules),
-        authentication=_authentication(judge, subject, authenticating),
+        services=_find_services(judge, subject, peer, judged.rules),
+        authentication=_auth_mode(judge, subject, authenticating),
         notes=(*more, *request_notes(judged, packet)),
         is_proxied=bool(judged.proxied),
         clauses=tuple(each.describe() for each in clauses[:MAX_CLAUSES]),
@@ -126,9 +126,9 @@ def explain_side(judge: Judge, subject: Party, peer: Party, packet: Packet, *, e
     )
 
 
-def _authentication(judge: Judge, subject: Party, deciding: Sequence[RulePath]) -> str:
+def _auth_mode(judge: Evaluator, subject: FlowEnd, deciding: Sequence[RulePath]) -> str:
     """Return the strictest mode of the deciding rules; empty if a plain deny rule is among them."""
-    modes = {(rule.deny, rule.authentication) for path, rule in judge.applying(subject).rules if path in deciding}
+    modes = {(rule.deny, rule.authentication) for path, rule in judge.rules_for(subject).rules if path in deciding}
     if (True, Authentication.DISABLED) in modes:
         return ""
     if (True, Authentication.ALWAYS_FAIL) in modes:
@@ -136,12 +136,12 @@ def _authentication(judge: Judge, subject: Party, deciding: Sequence[RulePath]) 
     return Authentication.REQUIRED.value if (False, Authentication.REQUIRED) in modes else ""
 
 
-def _services(judge: Judge, subject: Party, peer: Party, deciding: Sequence[RulePath]) -> tuple[str, ...]:
+def _find_services(judge: Evaluator, subject: FlowEnd, peer: FlowEnd, deciding: Sequence[RulePath]) -> tuple[str, ...]:
     """Return the Services through which the deciding rules match a peer."""
     index = judge.engine.services
     found = {
         service
-        for path, rule in judge.applying(subject).rules
+        for path, rule in judge.rules_for(subject).rules
         if path in deciding
         for service in index.find(rule.services)
         if any(selects(each, peer.peer) for each in peers_of(index.parts_of(service), deny=rule.deny))
@@ -149,34 +149,34 @@ def _services(judge: Judge, subject: Party, peer: Party, deciding: Sequence[Rule
     return tuple(sorted(found))
 
 
-def _specs(engine: Engine) -> Iterator[tuple[str, Spec]]:
+def _all_specs(engine: Engine) -> Iterator[tuple[str, Spec]]:
     for key, policy in sorted(engine.policies.items()):
         for spec in policy.specs:
             yield key, spec
 
 
-def _lookup(rule: Rule, subject: Party, peer: Party) -> NameLookup:
+def _port_lookup(rule: Rule, subject: FlowEnd, peer: FlowEnd) -> NameLookup:
     """Return the lookup for a rule's named ports, which are resolved at the destination."""
     return lookup_in((peer if rule.egress else subject).peer.ports)
 
 
-def _nearest(judge: Judge, subject: Party, peer: Party, packet: Packet, *, egress: bool) -> list[NearRule]:
+def _nearest(judge: Evaluator, subject: FlowEnd, peer: FlowEnd, packet: Packet, *, egress: bool) -> list[NearRule]:
     """Return the allow rules that come nearest to matching, the nearest first."""
     found: list[tuple[int, str, str, NearRule]] = []
-    unlearnt = [name for name in peer.names if not judge.can_learn(subject, name)]
-    for key, spec in _specs(judge.engine):
-        of_subject = differ_from_selector(spec.subject, subject, Criterion.SUBJECT)
+    unlearnt = [name for name in peer.names if not judge.can_resolve(subject, name)]
+    for key, spec in _all_specs(judge.engine):
+        of_subject = selector_mismatches(spec.subject, subject, Criterion.SUBJECT)
         for rule in spec.rules:
             if rule.deny or rule.egress != egress:
                 continue
-            of_flow = (*_differ(rule, subject, peer, packet), *differ_from_lookup(rule, packet, unlearnt))
+            of_flow = (*_mismatches(rule, subject, peer, packet), *dns_mismatches(rule, packet, unlearnt))
             names_nobody = rule.peers == () and not rule.services and not rule.fqdns
-            weight = SUBJECT_WEIGHT * len(of_subject) + len(of_flow) + (NOBODY_WEIGHT if names_nobody else 0)
+            weight = SUBJECT_WEIGHT * len(of_subject) + len(of_flow) + (NO_PEER_WEIGHT if names_nobody else 0)
             clauses = _nearest_clauses(((RulePath(key, rule.path), rule.layer7),), packet) if rule.layer7 else []
             near = clauses[0] if clauses else NearRule(key, rule.path, ())
             mismatches = (*of_subject, *of_flow, *near.mismatches)
             found.append((weight + len(near.mismatches), key, rule.path, structs.replace(near, mismatches=mismatches)))
-    return [near for *_, near in sorted(found, key=lambda item: item[:3])[:MAX_NEAR]]
+    return [near for *_, near in sorted(found, key=lambda item: item[:3])[:MAX_NEAR_RULES]]
 
 
 def _nearest_clauses(rules: ProxyRules, packet: Packet) -> list[NearRule]:
@@ -185,12 +185,12 @@ def _nearest_clauses(rules: ProxyRules, packet: Packet) -> list[NearRule]:
         return []
     tls, found = uses_tls(rules, request), list[NearRule]()
     for each in clauses_of(rules):
-        mismatches = tuple(differ_from_request(each, request, tls=tls))
+        mismatches = tuple(request_mismatches(each, request, tls=tls))
         found.append(NearRule(each.path.policy, each.path.rule, mismatches, describe_clause(each.rule)))
     found.sort(key=lambda near: (any(each.kind is MismatchKind.PATH for each in near.mismatches), len(near.mismatches)))
-    return found[:MAX_NEAR]
+    return found[:MAX_NEAR_RULES]
 
 
-def _differ(rule: Rule, subject: Party, peer: Party, packet: Packet) -> tuple[Mismatch, ...]:
-    ports = differ_from_ports(rule, packet, _lookup(rule, subject, peer))
-    return (*differ_from_peers(rule, peer), *ports)
+def _mismatches(rule: Rule, subject: FlowEnd, peer: FlowEnd, packet: Packet) -> tuple[Mismatch, ...]:
+    ports = port_mismatches(rule, packet, _port_lookup(rule, subject, peer))
+    return (*peer_mismatches(rule, peer), *ports)

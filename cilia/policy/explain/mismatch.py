@@ -20,33 +20,33 @@ from cilia.policy.engine.rules import (
     ServiceReference,
     within,
 )
-from cilia.policy.engine.selectors import asks_only_cluster, reaches, selects
+from cilia.policy.engine.selectors import covers_cluster, selects, tests_only_cluster
+from cilia.policy.explain.flow_ends import FlowEnd
 from cilia.policy.explain.names import matches_any
 from cilia.policy.explain.packet import Packet
-from cilia.policy.explain.parties import Party
 
 MAX_NAMES: Final = 3
 _LOCAL_SCOPE: Final = {False: "a pod of this cluster", True: "an address in this cluster or outside the mesh"}
 """The text for what a selector of only the local cluster requires, by ``is_by_address``."""
 
 
-def differ_from_selector(selector: Selector, end: Party, criterion: Criterion) -> tuple[Mismatch, ...]:
+def selector_mismatches(selector: Selector, end: FlowEnd, criterion: Criterion) -> tuple[Mismatch, ...]:
     """Return the reasons why a rule's subject or peer selector does not match a party."""
-    found = [_unmet(item, end, criterion) for item in selector.requirements if not item.admits(end.peer.labels)]
+    found = [_unmet_label(item, end, criterion) for item in selector.requirements if not item.admits(end.peer.labels)]
     # A local pod would not match an entity such as world either, so the cluster is not the reason.
-    if not reaches(selector, end.peer) and not any(each.kind is MismatchKind.ENTITY for each in found):
+    if not covers_cluster(selector, end.peer) and not any(each.kind is MismatchKind.ENTITY for each in found):
         return (
             Mismatch(
                 criterion, MismatchKind.CLUSTER, _LOCAL_SCOPE[selector.is_by_address], f"cluster={end.peer.cluster}"
             ),
             *found,
         )
-    if not found and end.peer.is_unknown and not selector.is_by_address and not asks_only_cluster(selector):
-        return (Mismatch(criterion, MismatchKind.LABEL, "a pod whose labels are known", _kind(end)),)
-    return (*found, *_outside(selector.block, end, criterion))
+    if not found and end.peer.is_unknown and not selector.is_by_address and not tests_only_cluster(selector):
+        return (Mismatch(criterion, MismatchKind.LABEL, "a pod whose labels are known", _peer_kind(end)),)
+    return (*found, *_cidr_mismatches(selector.block, end, criterion))
 
 
-def _unmet(item: Requirement, end: Party, criterion: Criterion) -> Mismatch:
+def _unmet_label(item: Requirement, end: FlowEnd, criterion: Criterion) -> Mismatch:
     key = item.key if item.source in ("any", "k8s") else f"{item.source}:{item.key}"
     value = end.peer.labels.get((item.source, item.key))
     if item.source == RESERVED:
@@ -54,12 +54,12 @@ def _unmet(item: Requirement, end: Party, criterion: Criterion) -> Mismatch:
             criterion,
             MismatchKind.ENTITY,
             f"{'not ' if item.operator is Operator.ABSENT else ''}{item.key}",
-            _kind(end),
+            _peer_kind(end),
         )
     if item.source == CIDR:
         if item.operator is Operator.ABSENT:
-            return Mismatch(criterion, MismatchKind.EXCEPT, f"an address outside of {item.key}", _addresses(end))
-        return Mismatch(criterion, MismatchKind.CIDR, item.key, _addresses(end))
+            return Mismatch(criterion, MismatchKind.EXCEPT, f"an address outside of {item.key}", _peer_addresses(end))
+        return Mismatch(criterion, MismatchKind.CIDR, item.key, _peer_addresses(end))
     kind = MismatchKind.LABEL
     if item.key in (NAMESPACE, CLUSTER):
         kind = MismatchKind.NAMESPACE if item.key == NAMESPACE else MismatchKind.CLUSTER
@@ -68,13 +68,13 @@ def _unmet(item: Requirement, end: Party, criterion: Criterion) -> Mismatch:
         kind, key = MismatchKind.NAMESPACE, f"namespace's label {item.key.removeprefix(NAMESPACE_LABELS)}"
     found = f"no {key}" if value is None else f"{key}={value}"
     if kind is MismatchKind.NAMESPACE and value is None and not end.namespace:
-        found = _kind(end)
+        found = _peer_kind(end)
     return Mismatch(criterion, kind, _describe_requirement(item, key), found)
 
 
 def describe_selector(selector: Selector) -> str:
     """Return a selector in words."""
-    parts = [_describe(item) for item in selector.requirements]
+    parts = [_describe_label(item) for item in selector.requirements]
     if selector.block is not None:
         parts += [str(selector.block.cidr), *(f"not {hole}" for hole in selector.block.excepts)]
     return ", ".join(parts) or "anything"
@@ -86,7 +86,7 @@ def describe_service(reference: ServiceReference) -> str:
     return f"{name} with {describe_selector(reference.labels)}" if reference.labels.requirements else name
 
 
-def _describe(item: Requirement) -> str:
+def _describe_label(item: Requirement) -> str:
     if item.source in (RESERVED, CIDR):
         return f"not {item.key}" if item.operator is Operator.ABSENT else item.key
     key = {NAMESPACE: "namespace", CLUSTER: "cluster"}.get(item.key, item.key.replace(NAMESPACE_LABELS, "namespace's "))
@@ -105,7 +105,7 @@ def _describe_requirement(item: Requirement, key: str) -> str:
             return f"no {key}"
 
 
-def _outside(block: Block | None, end: Party, criterion: Criterion) -> Iterator[Mismatch]:
+def _cidr_mismatches(block: Block | None, end: FlowEnd, criterion: Criterion) -> Iterator[Mismatch]:
     if block is None:
         return
     concerned = [prefix for prefix in end.peer.prefixes if prefix.version == block.cidr.version]
@@ -113,36 +113,36 @@ def _outside(block: Block | None, end: Party, criterion: Criterion) -> Iterator[
         return
     if concerned and all(within(prefix, block.cidr) for prefix in concerned):
         holes = ", ".join(map(str, block.excepts))
-        yield Mismatch(criterion, MismatchKind.EXCEPT, f"an address outside of {holes}", _addresses(end))
+        yield Mismatch(criterion, MismatchKind.EXCEPT, f"an address outside of {holes}", _peer_addresses(end))
     else:
-        yield Mismatch(criterion, MismatchKind.CIDR, str(block.cidr), _addresses(end))
+        yield Mismatch(criterion, MismatchKind.CIDR, str(block.cidr), _peer_addresses(end))
 
 
-def _kind(end: Party) -> str:
+def _peer_kind(end: FlowEnd) -> str:
     if end.peer.is_unknown:
         return f"an unknown pod of {f'cluster {end.peer.cluster}' if end.peer.cluster else 'this cluster'}"
     entities = [key for source, key in end.peer.labels if source == RESERVED]
     return ", ".join(entities) if entities else f"a workload of namespace {end.namespace}"
 
 
-def _addresses(end: Party) -> str:
+def _peer_addresses(end: FlowEnd) -> str:
     if end.address is not None:
         return str(end.address.network_address)
     if (RESERVED, "host") in end.peer.labels or (RESERVED, "remote-node") in end.peer.labels:
-        return " in ".join((_kind(end), *map(str, end.peer.prefixes)))
+        return " in ".join((_peer_kind(end), *map(str, end.peer.prefixes)))
     if end.namespace and not end.peer.prefixes:
         return f"a workload of {f'cluster {end.peer.cluster}' if end.peer.cluster else 'the cluster'}"
-    return ", ".join(map(str, end.peer.prefixes)) or _kind(end)
+    return ", ".join(map(str, end.peer.prefixes)) or _peer_kind(end)
 
 
-def differ_from_peers(rule: Rule, peer: Party) -> tuple[Mismatch, ...]:
+def peer_mismatches(rule: Rule, peer: FlowEnd) -> tuple[Mismatch, ...]:
     """Return the reasons why the closest of a rule's peer selectors does not match a peer."""
     if rule.fqdns:
         if not peer.is_external:
-            return (_other_name(f"an external address of {_some(rule.fqdns)}", _kind(peer)),)
+            return (_name_mismatch(f"an external address of {_join_names(rule.fqdns)}", _peer_kind(peer)),)
         if any(matches_any(rule.fqdns, name) for name in peer.names):
             return ()
-        return (_other_name(_some(rule.fqdns), _some(peer.names) or "no name"),)
+        return (_name_mismatch(_join_names(rule.fqdns), _join_names(peer.names) or "no name"),)
     if rule.peers is None:
         return ()
     if rule.services:
@@ -156,31 +156,31 @@ def differ_from_peers(rule: Rule, peer: Party) -> tuple[Mismatch, ...]:
         )
     if not rule.peers:
         return (Mismatch(Criterion.PEER, MismatchKind.NOBODY, "no peer at all", peer.name),)
-    return min((differ_from_selector(selector, peer, Criterion.PEER) for selector in rule.peers), key=len)
+    return min((selector_mismatches(selector, peer, Criterion.PEER) for selector in rule.peers), key=len)
 
 
-def differ_from_lookup(rule: Rule, packet: Packet, unlearnt: Sequence[str]) -> Iterator[Mismatch]:
+def dns_mismatches(rule: Rule, packet: Packet, unlearnt: Sequence[str]) -> Iterator[Mismatch]:
     """Yield how a DNS lookup differs from what a rule requires.
 
     Args:
         unlearnt: Names of the peer that the subject cannot look up under a DNS rule.
     """
     if rule.dns and packet.query and not matches_any(rule.dns, packet.query):
-        yield _other_name(f"a query for {_some(rule.dns)}", packet.query)
+        yield _name_mismatch(f"a query for {_join_names(rule.dns)}", packet.query)
     if names := [name for name in unlearnt if matches_any(rule.fqdns, name)]:
-        yield _other_name(f"a DNS rule that allows {_some(names)}", "none")
+        yield _name_mismatch(f"a DNS rule that allows {_join_names(names)}", "none")
 
 
-def _other_name(wanted: str, found: str) -> Mismatch:
+def _name_mismatch(wanted: str, found: str) -> Mismatch:
     return Mismatch(Criterion.PEER, MismatchKind.ENTITY, wanted, found, is_about_names=True)
 
 
-def _some(names: Sequence[str]) -> str:
+def _join_names(names: Sequence[str]) -> str:
     more = [f"{len(names) - MAX_NAMES} more"] if len(names) > MAX_NAMES else []
     return " or ".join([*names[:MAX_NAMES], *more])
 
 
-def differ_from_ports(rule: Rule, packet: Packet, lookup: NameLookup) -> tuple[Mismatch, ...]:
+def port_mismatches(rule: Rule, packet: Packet, lookup: NameLookup) -> tuple[Mismatch, ...]:
     """Return the reason why the closest of a rule's ports does not match a packet."""
     if rule.ports is None:
         return ()

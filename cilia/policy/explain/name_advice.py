@@ -14,10 +14,10 @@ from cilia.contracts.names import display_key
 from cilia.contracts.protocols import IpProtocol
 from cilia.dns.resolv_conf import DNS_PORT
 from cilia.policy.engine.rules import Operator, PortRange, Requirement, Rule, Selector
-from cilia.policy.explain.judgement import Judge
+from cilia.policy.explain.evaluation import Evaluator
+from cilia.policy.explain.flow_ends import FlowEnd, end_of_identity
 from cilia.policy.explain.names import matches_any, without_search_suffix
 from cilia.policy.explain.packet import Packet
-from cilia.policy.explain.parties import Party, party_of_identity
 from cilia.policy.explain.suggestion import DnsServer, allow_policy
 
 MAX_SERVERS: Final = 4
@@ -30,24 +30,24 @@ KUBE_DNS: Final = Selector(
 
 
 def advise_on_names(
-    judge: Judge, side: Side, subject: Party, peer: Party, packet: Packet, *, layer7: Layer7Rule | None = None
+    judge: Evaluator, side: Side, subject: FlowEnd, peer: FlowEnd, packet: Packet, *, layer7: Layer7Rule | None = None
 ) -> Side:
     """Return the explanation of a flow's egress side, with what concerns names.
 
     Args:
         layer7: The HTTP or TLS rule of a suggested policy.
     """
-    rules = [rule for _, rule in judge.applying(subject).rules if rule.egress] if subject.is_subject else []
+    rules = [rule for _, rule in judge.rules_for(subject).rules if rule.egress] if subject.is_subject else []
     notes = [*side.notes, *_assumptions(judge, side, subject, peer, packet)] if rules else []
     if side.because not in (VerdictReason.DEFAULT_DENY, VerdictReason.CLOSED) or packet.query:
         return structs.replace(side, notes=tuple(notes))
     patterns = [each for rule in rules for each in rule.fqdns]
     if patterns:
-        notes += _unmatched(patterns, peer)
+        notes += _explain_fqdn_miss(patterns, peer)
     if peer.is_external and (names := [each for each in peer.names if "?" not in each]):
         name = max(names, key=lambda each: matches_any(patterns, each))
         servers: list[DnsServer] = []
-        if not judge.can_learn(subject, name):
+        if not judge.can_resolve(subject, name):
             servers = _find_servers(judge, rules)
             lack = f"no DNS rule that allows {name}" if any(rule.dns for rule in rules) else "no DNS rule (rules.dns)"
             notes.append(f"{subject.name} has {lack}; toFQDNs allows only addresses resolved through a DNS rule")
@@ -65,9 +65,9 @@ def advise_on_names(
     return structs.replace(side, notes=tuple(notes), needs_names=needs_names)
 
 
-def _assumptions(judge: Judge, side: Side, subject: Party, peer: Party, packet: Packet) -> Iterator[str]:
+def _assumptions(judge: Evaluator, side: Side, subject: FlowEnd, peer: FlowEnd, packet: Packet) -> Iterator[str]:
     """Yield the limits of a verdict that is given without the address or without the query."""
-    rules = judge.applying(subject).rules
+    rules = judge.rules_for(subject).rules
     if peer.names and peer.is_external and peer.address is None:
         by_address = (
             path for path, rule in rules if rule.egress and rule.prefixes and judge.has_port(rule, peer, packet)
@@ -84,7 +84,7 @@ def _assumptions(judge: Judge, side: Side, subject: Party, peer: Party, packet: 
         yield "no DNS rule covers this server and port, so toFQDNs does not allow the addresses in the answer"
 
 
-def _unmatched(patterns: Sequence[str], peer: Party) -> Iterator[str]:
+def _explain_fqdn_miss(patterns: Sequence[str], peer: FlowEnd) -> Iterator[str]:
     """Yield the usual reasons why ``toFQDNs`` misses a destination that it seems to name."""
     if peer.names and not peer.is_external:
         yield f"toFQDNs applies only to external addresses, and {peer.name} is not one"
@@ -98,7 +98,7 @@ def _unmatched(patterns: Sequence[str], peer: Party) -> Iterator[str]:
             yield "toFQDNs must match the name that the pod queries; a rule for the target of a CNAME allows nothing"
 
 
-def _find_servers(judge: Judge, rules: Sequence[Rule]) -> list[DnsServer]:
+def _find_servers(judge: Evaluator, rules: Sequence[Rule]) -> list[DnsServer]:
     """Guess the subject's DNS servers: the peers of its rules for DNS, or else kube-dns."""
     engine = judge.engine
     found = {
@@ -111,5 +111,5 @@ def _find_servers(judge: Judge, rules: Sequence[Rule]) -> list[DnsServer]:
     }
     if not 0 < len(found) <= MAX_SERVERS:
         found = {(identity, DNS_PORT) for identity in engine.select(KUBE_DNS)}
-    servers = [DnsServer(party_of_identity(engine, identity, "DNS"), port) for identity, port in sorted(found)]
+    servers = [DnsServer(end_of_identity(engine, identity, "DNS"), port) for identity, port in sorted(found)]
     return servers or [DnsServer(None, DNS_PORT)]

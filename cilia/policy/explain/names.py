@@ -9,7 +9,7 @@ from cilia.policy.errors import PolicyError
 
 ROOT: Final = "."
 MAX_NAME_CHARACTERS: Final = 253
-_NAME: Final = re.compile(r"[-_?a-z0-9]{1,63}(\.[-_?a-z0-9]{1,63})*")
+_NAME_RE: Final = re.compile(r"[-_?a-z0-9]{1,63}(\.[-_?a-z0-9]{1,63})*")
 """Flows show any other byte as a question mark."""
 _SEARCH_SUFFIX: Final = re.compile(r"\.[^.]+\.svc(\..*)?$")
 
@@ -23,7 +23,7 @@ class BadName(PolicyError):
 
 def is_name(text: str) -> bool:
     """Return True for a normalized name other than the root."""
-    return len(text) <= MAX_NAME_CHARACTERS and bool(_NAME.fullmatch(text))
+    return len(text) <= MAX_NAME_CHARACTERS and bool(_NAME_RE.fullmatch(text))
 
 
 def read_name(field: str, text: str) -> str:

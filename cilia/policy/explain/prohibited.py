@@ -9,9 +9,9 @@ from cilia.contracts.protocols import IpProtocol
 from cilia.policy.engine.rules import Prefix
 from cilia.policy.explain.packet import Packet
 
-WRAPPING: Final = (IpProtocol.IPIP, IpProtocol.IPV6, IpProtocol.GRE)
+ENCAP_PROTOCOLS: Final = (IpProtocol.IPIP, IpProtocol.IPV6, IpProtocol.GRE)
 """Encapsulation protocols. A node with such a tunnel would unwrap and trust the inner packet."""
-TUNNEL: Final = Packet(IpProtocol.UDP, TUNNEL_PORT)
+TUNNEL_PACKET: Final = Packet(IpProtocol.UDP, TUNNEL_PORT)
 """Overlay packets, which only nodes may send. A cluster may be configured with another port."""
 
 
@@ -26,7 +26,7 @@ def is_prohibited(peer: Identity, address: Prefix | None, packet: Packet, *, egr
     if not egress:
         return False
     is_node = is_own_node(peer) or is_remote_node(peer)
-    return packet == TUNNEL or (is_node and packet.protocol in WRAPPING)
+    return packet == TUNNEL_PACKET or (is_node and packet.protocol in ENCAP_PROTOCOLS)
 
 
 def is_martian(address: Prefix) -> bool:

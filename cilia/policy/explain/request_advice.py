@@ -10,44 +10,44 @@ from cilia.contracts.http_requests import HttpRequest
 from cilia.contracts.layer7 import HeaderMismatch, HttpRule, Layer7Rule
 from cilia.contracts.names import display_key
 from cilia.policy.explain.clauses import Clause, ProxyRules, describe_header
-from cilia.policy.explain.judgement import SideVerdict
+from cilia.policy.explain.evaluation import SideVerdict
 from cilia.policy.explain.names import matches_any
 from cilia.policy.explain.packet import Packet
-from cilia.policy.explain.requests import allows, as_sent, header_value, uses_tls, with_any_request
+from cilia.policy.explain.requests import allows, header_value, proxy_request, uses_tls, with_any_request
 from cilia.policy.explain.summaries import matches
 from cilia.proxy.matching import Request, normalise_path
 from cilia.proxy.path_patterns import ANY_QUERY, escape
 from cilia.proxy.precedence import allows_tunnel, expects_tls
 
 
-def differ_from_request(clause: Clause, request: HttpRequest, *, tls: bool) -> Iterator[Mismatch]:
+def request_mismatches(clause: Clause, request: HttpRequest, *, tls: bool) -> Iterator[Mismatch]:
     """Yield each field in which a request differs from a clause."""
     rule, http, name = clause.rule, clause.http, request.server_name
     if rule.server_names and not (name and matches_any(rule.server_names, name)):
-        yield _other(MismatchKind.SERVER_NAME, " or ".join(rule.server_names), name or "none")
+        yield _mismatch(MismatchKind.SERVER_NAME, " or ".join(rule.server_names), name or "none")
     elif expects_tls(rule) != tls and (rule.http or not tls):
-        yield _other(MismatchKind.PROTOCOL, *(("plain HTTP", "TLS") if tls else ("TLS", "plain HTTP")))
+        yield _mismatch(MismatchKind.PROTOCOL, *(("plain HTTP", "TLS") if tls else ("TLS", "plain HTTP")))
     if not request.method or not rule.http:
         return
     if request.method == "CONNECT" and not allows_tunnel(http):
-        yield _other(
+        yield _mismatch(
             MismatchKind.METHOD, "another method (CONNECT needs the empty rule, or one for only that method)", "CONNECT"
         )
     elif not matches(http.method, request.method):
-        yield _other(MismatchKind.METHOD, http.method, request.method)
+        yield _mismatch(MismatchKind.METHOD, http.method, request.method)
     if not matches(http.path, path := request.path if rule.raw_paths else normalise_path(request.path)):
         hint = " (the query is a part of the path)" if matches(http.path, path.partition("?")[0]) else ""
-        yield _other(MismatchKind.PATH, http.path, path + hint)
+        yield _mismatch(MismatchKind.PATH, http.path, path + hint)
     if not matches(http.host, request.host):
-        yield _other(MismatchKind.HOST, http.host, request.host or "none")
-    plain = replace(as_sent(request, tls=False), method="GET", path="/")
+        yield _mismatch(MismatchKind.HOST, http.host, request.host or "none")
+    plain = replace(proxy_request(request, tls=False), method="GET", path="/")
     for header in http.headers:
         if not allows(Layer7Rule(http=(HttpRule(headers=(header,)),)), plain):
             found = "none" if header_value(request, header.name) is None else "another value"
-            yield _other(MismatchKind.HEADER, describe_header(header), found)
+            yield _mismatch(MismatchKind.HEADER, describe_header(header), found)
 
 
-def _other(kind: MismatchKind, wanted: str, found: str) -> Mismatch:
+def _mismatch(kind: MismatchKind, wanted: str, found: str) -> Mismatch:
     return Mismatch(Criterion.REQUEST, kind, wanted, found)
 
 

@@ -12,8 +12,8 @@ from cilia.policy.explain.names import ROOT, BadName, read_name
 
 TOKEN: Final = re.compile(r"[-!#$%&'*+.^_`|~0-9A-Za-z]+")
 """A method or a header name (RFC 9110, section 5.6.2)."""
-_METHOD: Final = re.compile(r"[-_0-9A-Z]+")
-_HOST: Final = re.compile(r"[-._~%:\[\]0-9A-Za-z]*")
+_METHOD_RE: Final = re.compile(r"[-_0-9A-Z]+")
+_HOST_RE: Final = re.compile(r"[-._~%:\[\]0-9A-Za-z]*")
 
 
 class BadRequest(PolicyError):
@@ -57,16 +57,16 @@ def read_request(request: HttpRequest | None, protocol: int, query: str) -> Http
         raise BadRequest("host", ", ".join(sorted(hosts)), "an HTTP request has only one host")
     method, path = request.method or "GET", request.path or "/"
     request = replace(request, method=method, path=path, host="".join(hosts), server_name=name)
-    _check(request)
+    _check_request(request)
     return request
 
 
-def _check(request: HttpRequest) -> None:
-    if not _METHOD.fullmatch(request.method):
+def _check_request(request: HttpRequest) -> None:
+    if not _METHOD_RE.fullmatch(request.method):
         raise BadRequest("method", request.method, "must be one HTTP method in upper case, such as GET")
     if not request.path.startswith("/") or not request.path.isprintable() or " " in request.path:
         raise BadRequest("path", request.path, "must begin with / and have no spaces, such as /v1/items?page=2")
-    if not _HOST.fullmatch(request.host):
+    if not _HOST_RE.fullmatch(request.host):
         raise BadRequest("host", request.host, "must be a name or an address, with an optional port")
     for name, value in request.headers:
         if not TOKEN.fullmatch(name):

@@ -19,8 +19,8 @@ from cilia.policy.explain.summaries import match_summary
 from cilia.proxy.matching import Match, Request, forwarded_path, match_request
 from cilia.proxy.precedence import action_key, can_allow, expects_tls, untrusted_headers
 
-_ANY: Final = HttpRule()
-_NONE: Final = HttpRule(method=r"[^\s\S]")
+_MATCH_ALL: Final = HttpRule()
+_MATCH_NONE: Final = HttpRule(method=r"[^\s\S]")
 
 
 class RequestVerdict(NamedTuple):
@@ -45,7 +45,7 @@ def uses_tls(rules: ProxyRules, request: HttpRequest | RequestSummary) -> bool:
     return bool(request.server_name) or (bool(rules) and all(expects_tls(rule) for _, rule in rules))
 
 
-def as_sent(request: HttpRequest, *, tls: bool) -> Request:
+def proxy_request(request: HttpRequest, *, tls: bool) -> Request:
     """Return a request for :func:`match_request`."""
     return Request(request.method, request.path or "/", request.host, request.headers, request.server_name, tls)
 
@@ -57,7 +57,7 @@ def allows(rule: Layer7Rule, request: Request) -> bool:
 
 def with_any_request(rule: Layer7Rule) -> Layer7Rule:
     """Return a rule with only its conditions on the connection."""
-    return structs.replace(rule, http=(_ANY,)) if rule.http else rule
+    return structs.replace(rule, http=(_MATCH_ALL,)) if rule.http else rule
 
 
 @lru_cache(maxsize=64)
@@ -66,7 +66,9 @@ def _clauses(rules: ProxyRules) -> tuple[Clause, ...]:
 
 
 @lru_cache(maxsize=1024)
-def judge_request(rules: ProxyRules, request: HttpRequest | RequestSummary, *, is_open: bool = False) -> RequestVerdict:
+def evaluate_request(
+    rules: ProxyRules, request: HttpRequest | RequestSummary, *, is_open: bool = False
+) -> RequestVerdict:
     """Evaluate a request under all the rules of its connection.
 
     Args:
@@ -75,7 +77,7 @@ def judge_request(rules: ProxyRules, request: HttpRequest | RequestSummary, *, i
     clauses, tls = _clauses(rules), uses_tls(rules, request)
     policy = Layer7(tuple(rule for _, rule in rules), Unmatched.ALLOW if is_open else Unmatched.DENY)
     if isinstance(request, HttpRequest) and request.method:
-        sent = as_sent(request, tls=tls)
+        sent = proxy_request(request, tls=tls)
         match = match_request(policy, sent)
         if match.is_inspected and request.path and request.method != "CONNECT":
             request = structs.replace(request, path=forwarded_path(policy, request.path))
@@ -83,7 +85,7 @@ def judge_request(rules: ProxyRules, request: HttpRequest | RequestSummary, *, i
         found = {each: " and ".join(_secret_claims(each.http, request)) for each in clauses if allows(each.rule, sent)}
     else:
         found, match = _match_partly(clauses, request, tls=tls)
-    forwarded = _forward(request, match, untrusted_headers(policy), tls=tls)
+    forwarded = _forwarded_request(request, match, untrusted_headers(policy), tls=tls)
     if match.rule is None:
         return RequestVerdict((), forwarded, reason=match.reason, is_refused=match.is_refused)
     found = {each: claim for each, claim in found.items() if can_allow(each.rule, match.terminating)}
@@ -100,7 +102,7 @@ def _match_partly(
     reduced: dict[Layer7Rule, None] = {}
     for clause in clauses:
         claim = match_summary(clause, request) if isinstance(request, RequestSummary) else ""
-        rule = structs.replace(clause.rule, http=(_NONE,)) if claim is None else with_any_request(clause.rule)
+        rule = structs.replace(clause.rule, http=(_MATCH_NONE,)) if claim is None else with_any_request(clause.rule)
         reduced[rule] = None
         if claim is not None and allows(rule, sent):
             found[clause] = claim
@@ -119,7 +121,7 @@ def header_value(request: HttpRequest, name: str) -> str | None:
     return ",".join(values) if values else None
 
 
-def _forward(
+def _forwarded_request(
     request: HttpRequest | RequestSummary, match: Match, removed: Sequence[str], *, tls: bool
 ) -> HttpRequest | RequestSummary:
     """Apply Envoy's changes of TLS and of headers."""

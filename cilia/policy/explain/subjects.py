@@ -44,11 +44,11 @@ def guess_label(engine: Engine, selector: Selector, living: Container[Identity])
             rest = replace(selector, requirements=tuple(each for each in selector.requirements if each != wanted))
             others = (identity for identity in engine.select(rest) if identity in living)
             for identity in islice(others, MAX_COMPARED):
-                guesses += _alike(engine, wanted, identity)
+                guesses += _similar_labels(engine, wanted, identity)
     return min(guesses)[1] if guesses else ""
 
 
-def _alike(engine: Engine, wanted: Requirement, identity: Identity) -> Iterator[tuple[int, str]]:
+def _similar_labels(engine: Engine, wanted: Requirement, identity: Identity) -> Iterator[tuple[int, str]]:
     """Yield the identity's labels that a requirement may misspell, with the number of typos."""
     for _, key, value in engine.labels[identity]:
         if key == wanted.key:

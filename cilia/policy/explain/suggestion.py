@@ -14,30 +14,30 @@ from cilia.contracts.labels import CLUSTER, NAMESPACE, NAMESPACE_LABELS, NODE
 from cilia.contracts.layer7 import Layer7Rule, TlsContext
 from cilia.contracts.node_addresses import OTHER_VALUE
 from cilia.contracts.protocols import PORTLESS, TRANSPORTS, IpProtocol, protocol_name
-from cilia.policy.engine.clusters import NAMELESS, Home
+from cilia.policy.engine.clusters import UNNAMED, LocalScope
 from cilia.policy.engine.rules import ANY_SOURCE, CIDR, RESERVED
+from cilia.policy.explain.flow_ends import NOT_ALLOCATED, FlowEnd
 from cilia.policy.explain.names import name_selector
 from cilia.policy.explain.packet import Packet
-from cilia.policy.explain.parties import NOT_ALLOCATED, Party
 from cilia.text.yaml_writer import write_yaml
 
-_UNNAMED: Final = re.compile(r"[^a-z0-9]+")
+_INVALID_NAME_CHARS: Final = re.compile(r"[^a-z0-9]+")
 
 
 class DnsServer(NamedTuple):
     """Peer and port of a suggested DNS rule. Without a party, the rule is for every server."""
 
-    party: Party | None
+    party: FlowEnd | None
     port: int
 
 
 def allow_policy(
-    subject: Party,
-    peer: Party,
+    subject: FlowEnd,
+    peer: FlowEnd,
     packet: Packet,
     *,
     egress: bool,
-    home: Home = NAMELESS,
+    home: LocalScope = UNNAMED,
     name: str = "",
     servers: Sequence[DnsServer] = (),
     layer7: Layer7Rule | None = None,
@@ -50,8 +50,8 @@ def allow_policy(
         layer7: Allow only what this rule allows on the port.
     """
     direction, peers_field = ("egress", "to") if egress else ("ingress", "from")
-    peers = ("FQDNs", [name_selector(name)]) if name else _peers(subject, peer, home)
-    ports = _dns_ports(packet.port, packet.query) if packet.query and egress else _ports(packet)
+    peers = ("FQDNs", [name_selector(name)]) if name else _peer_field(subject, peer, home)
+    ports = _dns_ports(packet.port, packet.query) if packet.query and egress else _port_fields(packet)
     if peers is None or ports is None or (egress and "?" in packet.query):
         return ""
     if layer7:
@@ -61,15 +61,15 @@ def allow_policy(
     for server in servers:
         if server.party is None:
             rules.append(_dns_ports(server.port, name))
-        elif found := _peers(subject, server.party, home):
+        elif found := _peer_field(subject, server.party, home):
             rules.append({f"to{found[0]}": found[1], **_dns_ports(server.port, name)})
     spec = {
-        "endpointSelector": _select(subject),
+        "endpointSelector": _selector_for(subject),
         "enableDefaultDeny": {direction: False},
         direction: rules,
     }
     # The checksum keeps this policy from overwriting the suggestion for another flow.
-    metadata = {"name": f"{_name(direction, peer, packet)}-{zlib.crc32(repr(spec).encode()):08x}"}
+    metadata = {"name": f"{_policy_name(direction, peer, packet)}-{zlib.crc32(repr(spec).encode()):08x}"}
     if subject.namespace:
         metadata["namespace"] = subject.namespace
     document = {
@@ -83,17 +83,17 @@ def allow_policy(
 
 def layer7_fields(rule: Layer7Rule) -> dict[str, Any]:
     """Return the fields of a ``toPorts`` element for a rule that has no headers."""
-    http = [_present(method=each.method, path=each.path, host=each.host) for each in rule.http]
-    return _present(
+    http = [_non_empty(method=each.method, path=each.path, host=each.host) for each in rule.http]
+    return _non_empty(
         serverNames=list(rule.server_names),
         terminatingTLS=rule.terminating and _tls_fields(rule.terminating),
         originatingTLS=rule.originating and _tls_fields(rule.originating),
-        rules=_present(http=http),
+        rules=_non_empty(http=http),
     )
 
 
 def _tls_fields(context: TlsContext) -> dict[str, Any]:
-    return _present(
+    return _non_empty(
         secret={"namespace": context.secret.namespace, "name": context.secret.name},
         certificate=context.certificate,
         privateKey=context.private_key,
@@ -101,11 +101,11 @@ def _tls_fields(context: TlsContext) -> dict[str, Any]:
     )
 
 
-def _present(**fields: object) -> dict[str, Any]:
+def _non_empty(**fields: object) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value}
 
 
-def _peers(subject: Party, peer: Party, home: Home) -> tuple[str, list[Any]] | None:
+def _peer_field(subject: FlowEnd, peer: FlowEnd, home: LocalScope) -> tuple[str, list[Any]] | None:
     """Return the kind of field for a peer, and its value."""
     if (RESERVED, "kube-apiserver") in peer.peer.labels:
         return "Entities", ["kube-apiserver"]
@@ -121,7 +121,7 @@ def _peers(subject: Party, peer: Party, home: Home) -> tuple[str, list[Any]] | N
         return "CIDR", [str(next(iter(peer.peer.prefixes)))]
     if not peer.namespace:  # includes unknown pods: a rule for them would allow their entire cluster
         return None
-    selector = _select(peer)
+    selector = _selector_for(peer)
     if peer.namespace != subject.namespace:
         selector.setdefault("matchLabels", {})[f"k8s:{NAMESPACE}"] = peer.namespace
     if cluster := peer.peer.cluster or home.needed_name:
@@ -129,7 +129,7 @@ def _peers(subject: Party, peer: Party, home: Home) -> tuple[str, list[Any]] | N
     return "Endpoints", [selector]
 
 
-def _select(end: Party) -> dict[str, dict[str, str]]:
+def _selector_for(end: FlowEnd) -> dict[str, dict[str, str]]:
     labels = {}
     for (source, key), value in sorted(end.peer.labels.items()):
         if source == ANY_SOURCE or key in (NAMESPACE, CLUSTER) or key.startswith(NAMESPACE_LABELS):
@@ -143,7 +143,7 @@ def _dns_ports(port: int, name: str) -> dict[str, Any]:
     return {"toPorts": [{"ports": [{"port": str(port), "protocol": "ANY"}], "rules": {"dns": [name_selector(name)]}}]}
 
 
-def _ports(packet: Packet) -> dict[str, Any] | None:
+def _port_fields(packet: Packet) -> dict[str, Any] | None:
     name = protocol_name(packet.protocol)
     if name in TRANSPORTS:
         return {"toPorts": [{"ports": [{"port": str(packet.port), "protocol": name}]}]} if packet.port else None
@@ -154,6 +154,6 @@ def _ports(packet: Packet) -> dict[str, Any] | None:
     return {"toPorts": [{"ports": [{"port": "0", "protocol": portless}]}]} if portless else None
 
 
-def _name(direction: str, peer: Party, packet: Packet) -> str:
+def _policy_name(direction: str, peer: FlowEnd, packet: Packet) -> str:
     parts = ("allow", peer.name.rpartition("/")[2].lower(), direction, str(packet).lower())
-    return "-".join(filter(None, (_UNNAMED.sub("-", part).strip("-") for part in parts)))[:200].rstrip("-")
+    return "-".join(filter(None, (_INVALID_NAME_CHARS.sub("-", part).strip("-") for part in parts)))[:200].rstrip("-")

@@ -12,7 +12,7 @@ from cilia.proxy.paths import normalise_path
 from cilia.proxy.precedence import allows_tunnel
 
 _QUERY_MARK: Final = re.compile(r"\\\?|\[\?\]")
-_ODD_QUERY: Final = "?a=1&B=/%20.-_+?"
+_PROBE_QUERY: Final = "?a=1&B=/%20.-_+?"
 """An expression that matches with this query is taken to allow every query."""
 
 
@@ -46,9 +46,9 @@ def _match_path(http: HttpRule, request: RequestSummary) -> str | None:
         return "http_normalize_path is off" if matches(http.path, request.path) else None
     if not matches(http.path, request.path):
         return "the query matches" if _may_match_with_query(http.path, request.path) else None
-    if request.path_pattern and not _covers(http.path, request.path_pattern):
+    if request.path_pattern and not _covers_pattern(http.path, request.path_pattern):
         return f"all these paths match, as {request.path} does"
-    return "" if matches(http.path, request.path + _ODD_QUERY) else "there is no query, or it matches"
+    return "" if matches(http.path, request.path + _PROBE_QUERY) else "there is no query, or it matches"
 
 
 def _may_match_with_query(expression: str, path: str) -> bool:
@@ -59,7 +59,7 @@ def _may_match_with_query(expression: str, path: str) -> bool:
     return "|" in after[0] or compile_expression(before) is None or matches(before, path)
 
 
-def _covers(expression: str, pattern: str) -> bool:
+def _covers_pattern(expression: str, pattern: str) -> bool:
     """Return True if an expression evidently matches all the paths of a recorded pattern."""
     if expression.endswith(ANY_REST) and pattern.startswith(expression.removesuffix(ANY_REST)):
         return True

@@ -25,7 +25,7 @@ from cilia.policy.language.documents import Field
 from cilia.policy.language.left_out import DENY_ONLY
 from cilia.policy.language.selectors import read_selector
 
-_LENGTH: Final = re.compile(r"[0-9]{1,3}")
+_PREFIX_LENGTH: Final = re.compile(r"[0-9]{1,3}")
 
 
 def read_prefix(at: Field, *, bare: bool = True) -> Prefix:
@@ -38,7 +38,7 @@ def read_prefix(at: Field, *, bare: bool = True) -> Prefix:
     address, slash, length = text.partition("/")
     if "%" in text:
         at.refuse("must not have an IPv6 zone (%)")
-    if (slash and not _LENGTH.fullmatch(length)) or not (slash or bare):
+    if (slash and not _PREFIX_LENGTH.fullmatch(length)) or not (slash or bare):
         at.refuse("must be a CIDR, such as 10.0.0.0/8")
     try:
         ip_address(address)
@@ -63,10 +63,10 @@ def read_cidr_set(at: Field) -> Selector:
         excepts = tuple(read_prefix(item, bare=False) for item in body.listed("except"))
         return _select_group(kinds[0], by_name="cidrGroupRef" in body, holes=excepts)
     cidr = read_prefix(body.require("cidr"), bare=False)
-    return select_prefix(cidr, _excepts(body.get("except"), cidr))
+    return select_prefix(cidr, _read_excepts(body.get("except"), cidr))
 
 
-GROUP: Final = "io.cilium.policy.cidrgroup"
+GROUP_LABEL: Final = "io.cilium.policy.cidrgroup"
 """The label key that the prefixes of every CIDR group have."""
 
 
@@ -79,7 +79,7 @@ def _select_group(at: Field, *, by_name: bool, holes: tuple[Prefix, ...]) -> Sel
     else:
         group = read_selector(at, _group_key)
     absent = (Requirement(CIDR, str(hole), Operator.ABSENT) for hole in holes)
-    return Selector((Requirement(CIDR_GROUP, GROUP, Operator.EXISTS), *group.requirements, *absent))
+    return Selector((Requirement(CIDR_GROUP, GROUP_LABEL, Operator.EXISTS), *group.requirements, *absent))
 
 
 def _group_key(_: Field, key: str) -> tuple[str, str]:
@@ -94,10 +94,10 @@ def read_prefix_group(spec: Field, name: str, labels: Field | None, *, is_reduce
     items = spec.mapping().only("externalCIDRs").require("externalCIDRs").items()
     own = tuple((key, item.text()) for key, item in labels.mapping().labels()) if labels is not None else ()
     own += tuple((group_value_key(key, value), value) for key, value in own)
-    return PrefixGroup(frozenset(map(read_prefix, items)), ((GROUP, ""), (GROUP_NAME + name, ""), *own))
+    return PrefixGroup(frozenset(map(read_prefix, items)), ((GROUP_LABEL, ""), (GROUP_NAME + name, ""), *own))
 
 
-def _excepts(at: Field | None, cidr: Prefix) -> tuple[Prefix, ...]:
+def _read_excepts(at: Field | None, cidr: Prefix) -> tuple[Prefix, ...]:
     holes = []
     for item in at.items() if at is not None else ():
         hole = read_prefix(item, bare=False)
@@ -111,7 +111,7 @@ def read_ip_block(at: Field) -> Selector:
     """Read ``ipBlock``, which also matches pods and nodes. An exception must not cover it all."""
     body = at.mapping().only("cidr", "except")
     cidr = read_prefix(body.require("cidr"), bare=False)
-    excepts = _excepts(body.get("except"), cidr)
+    excepts = _read_excepts(body.get("except"), cidr)
     if cidr in excepts:
         body.require("except").refuse(f"excludes all of {cidr}")
     return Selector(block=Block(cidr, excepts))

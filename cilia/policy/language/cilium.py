@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from cilia.contracts.layer7 import Layer7Rule
 from cilia.contracts.protocols import IpProtocol
-from cilia.policy.engine.rules import Ports, Rule, Selector, Spec, split_names
+from cilia.policy.engine.rules import Ports, Rule, Selector, Spec, split_named_ports
 from cilia.policy.engine.unprotected import deny_unprotected
 from cilia.policy.language import layer7
 from cilia.policy.language.addresses import read_cidr_set, read_prefix, select_prefix
@@ -27,12 +27,12 @@ MAX_RULES: Final = 5000
 """Maximum number of rules in one policy."""
 _PEER_KINDS: Final = ("Endpoints", "CIDR", "CIDRSet", "Entities", "Groups", "Nodes", "Services", "FQDNs")
 _EGRESS_ONLY: Final = ("Services", "FQDNs")
-_PROTECTION: Final = re.compile(
+_PROTECTION_PATTERN: Final = re.compile(
     r'"authentication":(?!null|\{"mode":"disabled"\})|"originatingTLS":(?!null)|"trustedCA":"[^"]|"mismatch":"(?!LOG")'
 )
 
 
-class _Part(NamedTuple):
+class _PortGroup(NamedTuple):
     """Ports of a rule that have the same DNS, HTTP or TLS rules. No ports means all."""
 
     ports: Ports
@@ -56,10 +56,10 @@ def read_spec(at: Field, namespace: str) -> tuple[Spec, ...]:
     )
     _check_texts(body)
     present = {name: items for name in SECTIONS if (items := body.listed(name))}
-    subject, rules = read_both(lambda: _subject(body, namespace), lambda: _rules(present, namespace))
+    subject, rules = read_both(lambda: _read_subject(body, namespace), lambda: _read_rules(present, namespace))
     if not present:
         at.refuse(f"needs at least one rule in {', '.join(SECTIONS)}")
-    ingress, egress = _isolation(body)
+    ingress, egress = _read_isolation(body)
     if subject is None:
         return ()
     return (
@@ -72,10 +72,10 @@ def read_spec(at: Field, namespace: str) -> tuple[Spec, ...]:
     )
 
 
-def _rules(sections: dict[str, list[Field]], namespace: str) -> tuple[Rule, ...]:
+def _read_rules(sections: dict[str, list[Field]], namespace: str) -> tuple[Rule, ...]:
     listed = ((item, name) for name, items in sections.items() for item in items)
     read = read_each(listed, lambda each: read_rule(*each, namespace))
-    return tuple(part for rules in read for rule in rules for part in split_names(rule))
+    return tuple(part for rules in read for rule in rules for part in split_named_ports(rule))
 
 
 def _check_texts(body: Mapping) -> None:
@@ -86,7 +86,7 @@ def _check_texts(body: Mapping) -> None:
         label.require("key").text()
 
 
-def _subject(body: Mapping, namespace: str) -> Selector | None:
+def _read_subject(body: Mapping, namespace: str) -> Selector | None:
     """Return the subject selector, or None for a ``nodeSelector``, which is not enforced yet."""
     endpoints, nodes = body.get("endpointSelector"), body.get("nodeSelector")
     if nodes is None:
@@ -100,7 +100,7 @@ def _subject(body: Mapping, namespace: str) -> Selector | None:
     return None
 
 
-def _isolation(body: Mapping) -> tuple[bool, bool]:
+def _read_isolation(body: Mapping) -> tuple[bool, bool]:
     option = body.inner("enableDefaultDeny").only("ingress", "egress")
     return option.read("ingress", Field.boolean, True), option.read("egress", Field.boolean, True)
 
@@ -124,7 +124,7 @@ def read_rule(at: Field, section: str, namespace: str) -> list[Rule]:
     marked = len(at.document.unenforced)
     present = [item for kind in kinds if (item := body.get(prefix + kind)) is not None]
     peers, parts = read_both(
-        lambda: _peers(present, prefix, namespace), lambda: _ports(body, namespace, egress=egress, deny=deny)
+        lambda: _read_peers(present, prefix, namespace), lambda: _read_ports(body, namespace, egress=egress, deny=deny)
     )
     has_names = bool(body.listed("toFQDNs")) or any(part.dns for part in parts)
     rule = read_authentication(body, Rule(egress, deny, peers, None, path_in_object(at)), has_names=has_names)
@@ -153,17 +153,17 @@ def protects_traffic(rule: Value) -> bool:
 
     These also apply to traffic that other rules allow, so dropping the rule would not fail closed.
     """
-    return _PROTECTION.search(write_json(rule)) is not None
+    return _PROTECTION_PATTERN.search(write_json(rule)) is not None
 
 
-def _peers(present: list[Field], prefix: str, namespace: str) -> tuple[Selector, ...] | None:
+def _read_peers(present: list[Field], prefix: str, namespace: str) -> tuple[Selector, ...] | None:
     filled = [item for item in present if item.items()]
     if len(filled) > 1:
         first, second = (item.path.rpartition(".")[2] for item in filled[:2])
         filled[1].refuse(f"cannot be combined with {first} in one rule; move {second} to a separate rule")
     found: list[Selector] = []
     for item in filled:
-        selectors = _READERS[item.path.rpartition(f".{prefix}")[2]](item, namespace)
+        selectors = _PEER_READERS[item.path.rpartition(f".{prefix}")[2]](item, namespace)
         if selectors is None:
             return () if len(filled) < len(present) else None
         found += selectors
@@ -172,41 +172,41 @@ def _peers(present: list[Field], prefix: str, namespace: str) -> tuple[Selector,
     return () if len(filled) < len(present) else tuple(dict.fromkeys(found))
 
 
-def _endpoints(at: Field, namespace: str) -> list[Selector]:
+def _read_endpoints(at: Field, namespace: str) -> list[Selector]:
     return [
         scope_peer(each, namespace=namespace)
         for each in read_each(at.items(), lambda item: read_selector(item, cilium_key))
     ]
 
 
-def _entities(at: Field, _: str) -> list[Selector] | None:
+def _read_entities(at: Field, _: str) -> list[Selector] | None:
     selectors = read_entities(at)
     return None if selectors is None else list(selectors)
 
 
-def _cidrs(at: Field, _: str) -> list[Selector]:
+def _read_cidrs(at: Field, _: str) -> list[Selector]:
     return [select_prefix(prefix) for prefix in read_each(at.items(), read_prefix)]
 
 
-def _cidr_sets(at: Field, _: str) -> list[Selector]:
+def _read_cidr_sets(at: Field, _: str) -> list[Selector]:
     return read_each(at.items(), read_cidr_set)
 
 
-def _nodes(at: Field, _: str) -> list[Selector]:
+def _read_nodes(at: Field, _: str) -> list[Selector]:
     return read_each(at.items(), select_nodes)
 
 
-def _services(at: Field, _: str) -> list[Selector]:
+def _read_services(at: Field, _: str) -> list[Selector]:
     read_each(at.items(), read_service)
     return []  # the engine expands Services into peers
 
 
-def _fqdns(at: Field, _: str) -> list[Selector]:
+def _read_fqdns(at: Field, _: str) -> list[Selector]:
     read_patterns(at)
     return []  # names have no identity
 
 
-def _groups(at: Field, _: str) -> list[Selector]:
+def _read_groups(at: Field, _: str) -> list[Selector]:
     for item in at.items():
         layer7.check_group(item)
     at.mark_unenforced()
@@ -214,36 +214,38 @@ def _groups(at: Field, _: str) -> list[Selector]:
 
 
 PeerReader = Callable[[Field, str], list[Selector] | None]
-_READERS: Final[dict[str, PeerReader]] = {
-    "Endpoints": _endpoints,
-    "Entities": _entities,
-    "CIDR": _cidrs,
-    "CIDRSet": _cidr_sets,
-    "Nodes": _nodes,
-    "Services": _services,
-    "FQDNs": _fqdns,
-    "Groups": _groups,
+_PEER_READERS: Final[dict[str, PeerReader]] = {
+    "Endpoints": _read_endpoints,
+    "Entities": _read_entities,
+    "CIDR": _read_cidrs,
+    "CIDRSet": _read_cidr_sets,
+    "Nodes": _read_nodes,
+    "Services": _read_services,
+    "FQDNs": _read_fqdns,
+    "Groups": _read_groups,
 }
 
 
-def _ports(body: Mapping, namespace: str, *, egress: bool, deny: bool) -> list[_Part]:
+def _read_ports(body: Mapping, namespace: str, *, egress: bool, deny: bool) -> list[_PortGroup]:
     if body.listed("icmps") and body.listed("toPorts"):
         body.require("icmps").refuse("cannot be combined with toPorts; move icmps to a separate rule")
-    read = partial(_port_rule, namespace=namespace, egress=egress, deny=deny, has_fqdns=bool(body.listed("toFQDNs")))
+    read = partial(
+        _read_port_rule, namespace=namespace, egress=egress, deny=deny, has_fqdns=bool(body.listed("toFQDNs"))
+    )
     found = read_each(body.listed("toPorts"), read)
     for item in body.listed("icmps"):
-        found.append(_Part(item.mapping().only("fields").read("fields", icmp_types, ())))
+        found.append(_PortGroup(item.mapping().only("fields").read("fields", icmp_types, ())))
     plain = tuple(dict.fromkeys(port for ports, dns, proxied in found if not (dns or proxied) for port in ports))
     limited = [part for part in found if part.dns or part.proxied]
-    return [_Part(plain), *limited] if plain or not limited else limited
+    return [_PortGroup(plain), *limited] if plain or not limited else limited
 
 
-def _port_rule(at: Field, *, namespace: str, egress: bool, deny: bool, has_fqdns: bool) -> _Part:
+def _read_port_rule(at: Field, *, namespace: str, egress: bool, deny: bool, has_fqdns: bool) -> _PortGroup:
     body = at.mapping().only("ports", *(() if deny else layer7.FIELDS))
     numbers: Ports = body.read("ports", cilium_ports, ())
     if not any(name in body for name in layer7.FIELDS):
-        return _Part(numbers)
+        return _PortGroup(numbers)
     layer7.check_port_rule(body, egress=egress)
     if proxied := read_layer7(body, namespace):
-        return _Part(tuple(port for port in numbers if port.protocol == IpProtocol.TCP), proxied=proxied)
-    return _Part(*read_dns_rule(body, numbers, has_fqdns=has_fqdns))
+        return _PortGroup(tuple(port for port in numbers if port.protocol == IpProtocol.TCP), proxied=proxied)
+    return _PortGroup(*read_dns_rule(body, numbers, has_fqdns=has_fqdns))

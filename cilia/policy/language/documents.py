@@ -12,14 +12,14 @@ from cilia.policy.errors import BadPolicy, NotEnforced
 
 _PLAIN_KEY: Final = re.compile(r"[A-Za-z][A-Za-z0-9]*")
 
-_RULE: Final = re.compile(r".*?\b(ingress|egress)(?P<deny>Deny)?\[\d+\]")
-_LAST_STEP: Final = re.compile(r"\[[^\[]*$|\.?[^.\[]*$")
+_RULE_RE: Final = re.compile(r".*?\b(ingress|egress)(?P<deny>Deny)?\[\d+\]")
+_LAST_SEGMENT: Final = re.compile(r"\[[^\[]*$|\.?[^.\[]*$")
 MAX_ERRORS: Final = 50
 """Validation of an object stops after this many errors."""
 
 T = TypeVar("T")
 U = TypeVar("U")
-Places = dict[str, tuple[int, int]]
+Positions = dict[str, tuple[int, int]]
 """Path of a field -> line and column, from 1."""
 Value = None | bool | int | float | str | list["Value"] | dict[str, "Value"]
 
@@ -30,8 +30,8 @@ class Document:
 
     source: str
     name: str = ""
-    places: Places = field(default_factory=dict)
-    find_places: Callable[[], Places] = dict
+    places: Positions = field(default_factory=dict)
+    find_places: Callable[[], Positions] = dict
     """Computes ``places`` for an error message, if the parser did not record them."""
     allow_unenforced: bool = False
     is_imported: bool = False
@@ -47,7 +47,7 @@ class Document:
         """Return a field's line and column. For a missing field, return those of its parent."""
         self.places = self.places or self.find_places() or {"": (0, 0)}
         while path and path not in self.places:
-            path = _LAST_STEP.sub("", path, count=1)
+            path = _LAST_SEGMENT.sub("", path, count=1)
         return self.places.get(path, (0, 0))
 
 
@@ -64,11 +64,11 @@ class Field(Struct, frozen=True):
         Raises:
             BadPolicy: Always.
         """
-        raise self._error(BadPolicy, reason)
+        raise self._make_error(BadPolicy, reason)
 
     def warn(self, reason: str) -> None:
         """Record a warning about the value, with its place in the text."""
-        self.document.warnings.append(str(self._error(BadPolicy, reason)))
+        self.document.warnings.append(str(self._make_error(BadPolicy, reason)))
 
     def mark_unenforced(self, reason: str = "not enforced yet") -> None:
         """Record that a valid value has no effect yet. The caller must ensure that it allows no
@@ -79,10 +79,10 @@ class Field(Struct, frozen=True):
         """
         if not self.document.allow_unenforced:
             advice = f"--allow-unenforced stores it, and then {describe_enforced_part(self.path)}"
-            raise self._error(NotEnforced, f"{reason}; {advice}")
+            raise self._make_error(NotEnforced, f"{reason}; {advice}")
         self.document.unenforced.append(self.path)
 
-    def _error(self, kind: type[BadPolicy], reason: str) -> BadPolicy:
+    def _make_error(self, kind: type[BadPolicy], reason: str) -> BadPolicy:
         source, place, name = self.document.source or "policy", self.document.place(self.path), self.document.name
         return kind(source=source, path=self.path, value=self.value, reason=reason, place=place, name=name)
 
@@ -154,7 +154,7 @@ def read_both(one: Callable[[], T], other: Callable[[], U]) -> tuple[T, U]:
 
 def describe_enforced_part(path: str) -> str:
     """Return the effect that a rule has without its field that is not enforced yet."""
-    rule = _RULE.match(path)
+    rule = _RULE_RE.match(path)
     if rule is None:
         return "its spec selects nothing" if path.endswith("nodeSelector") else "no pod has a label from this source"
     return f"{rule[0]} denies all peers on its ports" if rule["deny"] else f"{rule[0]} allows no traffic"
@@ -173,7 +173,7 @@ class Mapping:
         self._values = value
 
     def __iter__(self) -> Iterator[tuple[str, Field]]:
-        return ((key, self._field(key, item)) for key, item in self._values.items() if item is not None)
+        return ((key, self._make_field(key, item)) for key, item in self._values.items() if item is not None)
 
     def __contains__(self, key: str) -> bool:
         return self._values.get(key) is not None
@@ -190,7 +190,7 @@ class Mapping:
         An unset template variable leaves such a label. Skipping it would widen a selector.
         """
         for key, item in self._values.items():
-            found = self._field(key, item)
+            found = self._make_field(key, item)
             if item is None:
                 found.refuse('the label has no value (null); give it one, or write "" for an empty value')
             yield key, found
@@ -198,12 +198,12 @@ class Mapping:
     def get(self, key: str) -> Field | None:
         """Return a field that may be absent."""
         item = self._values.get(key)
-        return None if item is None else self._field(key, item)
+        return None if item is None else self._make_field(key, item)
 
     def read(self, key: str, read: Callable[[Field], T], default: T) -> T:
         """Read a field that has a default."""
         item = self._values.get(key)
-        return default if item is None else read(self._field(key, item))
+        return default if item is None else read(self._make_field(key, item))
 
     def listed(self, key: str) -> list[Field]:
         """Return the items of a list, which is empty if the field is absent."""
@@ -216,21 +216,21 @@ class Mapping:
 
     def inner(self, key: str) -> "Mapping":
         """Return a nested mapping, or an empty mapping if the field is absent."""
-        found = self._field(key, self._values.get(key))
+        found = self._make_field(key, self._values.get(key))
         return Mapping(found, {}) if found.value is None else found.mapping()
 
     def require(self, key: str) -> Field:
         """Return a field that must be there."""
-        found = self._field(key, self._values.get(key))
+        found = self._make_field(key, self._values.get(key))
         if found.value is None:
             found.refuse("is required")
         return found
 
-    def _field(self, key: str, item: Value) -> Field:
-        return Field(self.at.document, join(self.at.path, key), item)
+    def _make_field(self, key: str, item: Value) -> Field:
+        return Field(self.at.document, join_path(self.at.path, key), item)
 
 
-def join(path: str, key: str) -> str:
+def join_path(path: str, key: str) -> str:
     """Return the path of a key of the mapping at ``path``."""
     if not (key.isalpha() and key.isascii()) and not _PLAIN_KEY.fullmatch(key):
         return f"{path}[{key}]"

@@ -32,7 +32,7 @@ AUDIT: Final = "cilia.io/audit"
 reported.
 """
 _MODES: Final = tuple(mode.value for mode in Mode)
-_CLUSTERS: Final = tuple(each.value for each in Clusters)
+_CLUSTER_SCOPES: Final = tuple(each.value for each in Clusters)
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +77,7 @@ def read_enforcement(body: Mapping) -> Enforcement:
     return Enforcement(
         Mode(mode.one_of(_MODES)) if mode is not None else Mode.DEFAULT,
         audit is not None and audit.boolean(),
-        Clusters(clusters.one_of(_CLUSTERS)) if clusters is not None else Clusters.LOCAL,
+        Clusters(clusters.one_of(_CLUSTER_SCOPES)) if clusters is not None else Clusters.LOCAL,
     )
 
 

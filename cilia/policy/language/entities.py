@@ -6,18 +6,18 @@ from cilia.policy.engine.rules import NAMESPACED, RESERVED, Clusters, Operator, 
 from cilia.policy.language.documents import Field
 
 _ALL: Final = "all"
-_NODES: Final = ("host", "remote-node", "init", "ingress", "health", "unmanaged", "kube-apiserver")
-_MEMBERS: Final[dict[str, tuple[str, ...]]] = {
+_NODE_ENTITIES: Final = ("host", "remote-node", "init", "ingress", "health", "unmanaged", "kube-apiserver")
+_ENTITY_MEMBERS: Final[dict[str, tuple[str, ...]]] = {
     "none": (),
     "world": ("world", "world-ipv4", "world-ipv6"),
     "world-ipv4": ("world-ipv4",),
     "world-ipv6": ("world-ipv6",),
-    "cluster": _NODES,
-    "cluster-mesh": _NODES,
-    **{name: (name,) for name in _NODES},
+    "cluster": _NODE_ENTITIES,
+    "cluster-mesh": _NODE_ENTITIES,
+    **{name: (name,) for name in _NODE_ENTITIES},
 }
-ENTITIES: Final = (_ALL, *_MEMBERS)
-_OUR_PODS: Final = Selector((NAMESPACED,), clusters=Clusters.LOCAL)
+ENTITIES: Final = (_ALL, *_ENTITY_MEMBERS)
+_LOCAL_PODS: Final = Selector((NAMESPACED,), clusters=Clusters.LOCAL)
 
 
 def read_entities(at: Field) -> tuple[Selector, ...] | None:
@@ -25,17 +25,17 @@ def read_entities(at: Field) -> tuple[Selector, ...] | None:
     names = [item.one_of(ENTITIES) for item in at.items()]
     if _ALL in names:
         return None
-    selectors = [_reserved(member) for name in names for member in _MEMBERS[name]]
+    selectors = [_select_reserved(member) for name in names for member in _ENTITY_MEMBERS[name]]
     if "cluster" in names:
-        selectors.append(_OUR_PODS)
+        selectors.append(_LOCAL_PODS)
     if "cluster-mesh" in names:
         selectors.append(Selector((NAMESPACED,), clusters=Clusters.ALL))
     return tuple(dict.fromkeys(selectors))
 
 
-def _reserved(name: str) -> Selector:
+def _select_reserved(name: str) -> Selector:
     return Selector((Requirement(RESERVED, name, Operator.EXISTS),))
 
 
-WORLD: Final = tuple(map(_reserved, _MEMBERS["world"]))
+WORLD: Final = tuple(map(_select_reserved, _ENTITY_MEMBERS["world"]))
 """Selectors of the entity ``world``."""

@@ -21,10 +21,10 @@ from cilia.proxy.credentials import MAX_VALUE_BYTES
 from cilia.proxy.limits import rule_problem
 
 _HEADER_NAME: Final = re.compile(r"[-!#$%&'*+.^_`|~0-9A-Za-z]{1,256}")
-_NOT_IN_VALUE: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f\ud800-\udfff]")
+_BAD_VALUE_CHARS: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f\ud800-\udfff]")
 _FIXED_HEADERS: Final = ("host", "content-length", "transfer-encoding")
 _SERVER_NAME: Final = re.compile(r"[-_a-zA-Z0-9*]+(\.[-_a-zA-Z0-9*]+)*\.?")
-_ITEM: Final = re.compile(r"[-._a-zA-Z0-9]{0,253}")
+_SECRET_ITEM: Final = re.compile(r"[-._a-zA-Z0-9]{0,253}")
 
 
 def read_layer7(body: Mapping, namespace: str) -> Layer7Rule | None:
@@ -85,7 +85,7 @@ def _read_header(at: Field) -> HeaderMatch:
     name, space, value = at.text().partition(" ")
     if not value and (space or ":" in name[1:]):
         at.refuse("must be 'Name: value' with a space, or 'Name' for any value")
-    return HeaderMatch(_header_name(at, name.rstrip(":")), _header_value(at, value))
+    return HeaderMatch(_read_header_name(at, name.rstrip(":")), _read_header_value(at, value))
 
 
 def _read_header_match(at: Field, namespace: str) -> HeaderMatch:
@@ -94,14 +94,14 @@ def _read_header_match(at: Field, namespace: str) -> HeaderMatch:
     if mismatch not in (HeaderMismatch.FAIL, HeaderMismatch.LOG) and name.text().lower() in _FIXED_HEADERS:
         name.refuse(f"this header cannot be changed, so mismatch cannot be {mismatch}")
     return HeaderMatch(
-        _header_name(name, name.text()),
-        body.read("value", lambda value: _header_value(value, value.text()), ""),
+        _read_header_name(name, name.text()),
+        body.read("value", lambda value: _read_header_value(value, value.text()), ""),
         body.read("secret", partial(_read_secret, namespace=namespace), None),
         mismatch,
     )
 
 
-def _header_name(at: Field, name: str) -> str:
+def _read_header_name(at: Field, name: str) -> str:
     if name.startswith(":"):
         at.refuse("is a pseudo-header; use the field method, path or host")
     if not _HEADER_NAME.fullmatch(name):
@@ -109,8 +109,8 @@ def _header_name(at: Field, name: str) -> str:
     return name
 
 
-def _header_value(at: Field, value: str) -> str:
-    if _NOT_IN_VALUE.search(value) or value != value.strip(" \t"):
+def _read_header_value(at: Field, value: str) -> str:
+    if _BAD_VALUE_CHARS.search(value) or value != value.strip(" \t"):
         at.refuse("a header value cannot contain control characters, or begin or end with white space")
     if len(value.encode()) > MAX_VALUE_BYTES:
         at.refuse(f"a header value has at most {MAX_VALUE_BYTES:,} bytes")
@@ -130,7 +130,7 @@ def _read_tls(at: Field, namespace: str) -> TlsContext:
 
 
 def _read_item(at: Field) -> str:
-    if not _ITEM.fullmatch(at.text()):
+    if not _SECRET_ITEM.fullmatch(at.text()):
         # The value is left out of the message, because it may be a pasted private key.
         Field(at.document, at.path, None).refuse("must be the name of an item of the secret, such as tls.crt")
     return at.text()

@@ -28,12 +28,12 @@ from cilia.policy.engine.rules import (
 from cilia.policy.language.entities import WORLD
 from cilia.proxy.precedence import expects_tls
 
-_COMPARED_SUBJECTS: Final = 32
-_COMPARED_PAIRS: Final = 10_000
-_COMPARED_ITEMS: Final = 1000
+_MAX_SUBJECTS: Final = 32
+_MAX_PAIRS: Final = 10_000
+_MAX_ITEMS: Final = 1000
 """Limits of the search for overlaps, because the search blocks the engine."""
-_WARNINGS: Final = 5
-_Placed = tuple[str, Rule]
+_MAX_WARNINGS: Final = 5
+_KeyedRule = tuple[str, Rule]
 """A rule and its policy's key."""
 
 
@@ -50,53 +50,53 @@ def overlap_warnings(policies: Iterable[Policy], engine: Engine | None = None) -
             for spec in policy.specs:
                 by_subject.setdefault(spec.subject, []).append((key, spec))
 
-    def pairs(key: str) -> Iterator[tuple[_Placed, _Placed]]:
+    def pairs(key: str) -> Iterator[tuple[_KeyedRule, _KeyedRule]]:
         for spec in given[key].specs:
-            own = _allows([(key, spec)])
-            others = _allows((*by_subject.get(spec.subject, ()), *_stored_beside(spec, engine, given)))
+            own = _allow_rules([(key, spec)])
+            others = _allow_rules((*by_subject.get(spec.subject, ()), *_overlapping_specs(spec, engine, given)))
             yield from product((each for each in own if each[1].layer7), others)
             yield from product((each for each in others if each[1].layer7), own)
 
-    found = {key: {_describe(key, *pair) for pair in islice(pairs(key), _COMPARED_PAIRS)} - {""} for key in given}
-    return {key: tuple(sorted(texts)[:_WARNINGS]) for key, texts in found.items() if texts}
+    found = {key: {_describe_overlap(key, *pair) for pair in islice(pairs(key), _MAX_PAIRS)} - {""} for key in given}
+    return {key: tuple(sorted(texts)[:_MAX_WARNINGS]) for key, texts in found.items() if texts}
 
 
-def _stored_beside(spec: Spec, engine: Engine | None, given: Mapping[str, Policy]) -> Iterable[tuple[str, Spec]]:
+def _overlapping_specs(spec: Spec, engine: Engine | None, given: Mapping[str, Policy]) -> Iterable[tuple[str, Spec]]:
     if engine is None:
         return ()
-    subjects = islice((each for each in engine.select(spec.subject) if each in engine.subjects), _COMPARED_SUBJECTS)
+    subjects = islice((each for each in engine.select(spec.subject) if each in engine.subjects), _MAX_SUBJECTS)
     return {
         id(each): (key, each) for pod in subjects for key, each in engine.specs_of(pod) if key not in given
     }.values()
 
 
-def _allows(specs: Iterable[tuple[str, Spec]]) -> list[_Placed]:
+def _allow_rules(specs: Iterable[tuple[str, Spec]]) -> list[_KeyedRule]:
     rules = ((key, rule) for key, spec in specs for rule in spec.rules if not (rule.deny or rule.dns))
-    return list(islice(rules, _COMPARED_ITEMS))
+    return list(islice(rules, _MAX_ITEMS))
 
 
-def _describe(key: str, limited: _Placed, beside: _Placed) -> str:
+def _describe_overlap(key: str, limited: _KeyedRule, beside: _KeyedRule) -> str:
     rule, other = limited[1], beside[1]
     if rule.layer7 is None or rule is other or rule.egress != other.egress:
         return ""
-    conflict = _conflict(rule.layer7, other.layer7) if other.layer7 else ""
+    conflict = _find_conflict(rule.layer7, other.layer7) if other.layer7 else ""
     if (other.layer7 and not conflict) or not _share_ports(rule, other):
         return ""
     names = [each.path if of == key else f"{each.path} of {policy_name(of)}" for of, each in (limited, beside)]
     if conflict and (_includes_peers(rule, other) or _includes_peers(other, rule)):
         return f"{min(names)} and {max(names)} have a peer and port in common, but {conflict}"
-    if _restricts(rule.layer7) and not conflict and _includes_peers(other, rule):
+    if _restricts_requests(rule.layer7) and not conflict and _includes_peers(other, rule):
         return f"the HTTP or TLS rules of {names[0]} restrict nothing where {names[1]} allows the same peer and port"
     return ""
 
 
-def _restricts(rule: Layer7Rule) -> bool:
+def _restricts_requests(rule: Layer7Rule) -> bool:
     """Return False if a rule only observes, encrypts or changes headers."""
     limited = [each.method or each.path or each.host or not all(h.mismatch for h in each.headers) for each in rule.http]
     return expects_tls(rule) or (bool(limited) and all(limited))
 
 
-def _conflict(one: Layer7Rule, other: Layer7Rule) -> str:
+def _find_conflict(one: Layer7Rule, other: Layer7Rule) -> str:
     if expects_tls(one) != expects_tls(other):
         return "only one of them requires TLS, so clients can also connect without it"
     if one.server_names and other.server_names:
@@ -115,9 +115,7 @@ def _conflict(one: Layer7Rule, other: Layer7Rule) -> str:
 
 
 def _includes_name(patterns: Iterable[str], others: Iterable[str]) -> bool:
-    return any(
-        matches(one, other.replace("*", "a")) for one, other in islice(product(patterns, others), _COMPARED_ITEMS)
-    )
+    return any(matches(one, other.replace("*", "a")) for one, other in islice(product(patterns, others), _MAX_ITEMS))
 
 
 def _includes_peers(wide: Rule, narrow: Rule) -> bool:
@@ -128,10 +126,10 @@ def _includes_peers(wide: Rule, narrow: Rule) -> bool:
         return True
     if narrow.fqdns:
         return not set(wide.peers).isdisjoint(WORLD)
-    return any(_includes(*pair) for pair in islice(product(wide.peers, narrow.peers or ()), _COMPARED_ITEMS))
+    return any(_includes_selector(*pair) for pair in islice(product(wide.peers, narrow.peers or ()), _MAX_ITEMS))
 
 
-def _includes(wide: Selector, narrow: Selector) -> bool:
+def _includes_selector(wide: Selector, narrow: Selector) -> bool:
     if inner := _block_of(narrow):
         outer = _block_of(wide)
         return outer.holds(inner.cidr) if outer else wide in WORLD
@@ -147,10 +145,10 @@ def _block_of(selector: Selector) -> Block | None:
 
 
 def _share_ports(one: Rule, other: Rule) -> bool:
-    return other.ports is None or any(_overlap(*pair) for pair in product(one.ports or (), other.ports))
+    return other.ports is None or any(_ports_overlap(*pair) for pair in product(one.ports or (), other.ports))
 
 
-def _overlap(one: PortRange | NamedPort, other: PortRange | NamedPort) -> bool:
+def _ports_overlap(one: PortRange | NamedPort, other: PortRange | NamedPort) -> bool:
     if isinstance(one, PortRange) and isinstance(other, PortRange):
         return one.protocol == other.protocol and one.first <= other.last and other.first <= one.last
     return other in (one, PortRange(one.protocol))

@@ -5,7 +5,7 @@ Where Cilium deviates from the Kubernetes specification, Cilia follows the speci
 
 from typing import Final
 
-from cilia.policy.engine.rules import EVERYTHING, NAMESPACED, Rule, Selector, Spec, split_names
+from cilia.policy.engine.rules import EVERYTHING, NAMESPACED, Rule, Selector, Spec, split_named_ports
 from cilia.policy.language.addresses import read_ip_block
 from cilia.policy.language.documents import Field, Mapping, path_in_object, read_both, read_each
 from cilia.policy.language.enforcement import AUDIT, SHADOW
@@ -15,9 +15,9 @@ from cilia.policy.language.selectors import (
     in_namespace,
     kubernetes_key,
     namespace_key,
+    narrow,
     read_selector,
     read_subject,
-    require,
 )
 
 
@@ -26,19 +26,19 @@ def read_spec(at: Field, namespace: str) -> Spec:
     body = at.mapping().only("podSelector", "policyTypes", "ingress", "egress")
     listed = ((item, name == "egress") for name in ("ingress", "egress") for item in body.listed(name))
     subject, rules = read_both(
-        lambda: _subject(body, namespace),
+        lambda: _read_subject(body, namespace),
         lambda: read_each(listed, lambda each: read_rule(each[0], namespace, egress=each[1])),
     )
     ingress, egress = read_types(body)
     return Spec(
         subject,
-        tuple(part for rule in rules if (egress if rule.egress else ingress) for part in split_names(rule)),
+        tuple(part for rule in rules if (egress if rule.egress else ingress) for part in split_named_ports(rule)),
         isolates_ingress=ingress,
         isolates_egress=egress,
     )
 
 
-def _subject(body: Mapping, namespace: str) -> Selector:
+def _read_subject(body: Mapping, namespace: str) -> Selector:
     at = body.get("podSelector")
     return read_subject(at, kubernetes_key, namespace) if at is not None else Selector((in_namespace(namespace),))
 
@@ -60,13 +60,13 @@ def read_rule(at: Field, namespace: str, *, egress: bool) -> Rule:
     body = at.mapping().only(peers_name, "ports")
     listed, peers = read_both(
         lambda: read_each(body.listed("ports"), kubernetes_port),
-        lambda: read_each(body.listed(peers_name), lambda item: _peer(item, namespace)),
+        lambda: read_each(body.listed(peers_name), lambda item: _read_peer(item, namespace)),
     )
     ports = tuple(port for some in listed for port in some) or None
     return Rule(egress, False, tuple(dict.fromkeys(peers)) or None, ports, path=path_in_object(at))
 
 
-def _peer(at: Field, namespace: str) -> Selector:
+def _read_peer(at: Field, namespace: str) -> Selector:
     body = at.mapping().only("podSelector", "namespaceSelector", "ipBlock")
     pods, namespaces, block = body.get("podSelector"), body.get("namespaceSelector"), body.get("ipBlock")
     if block is not None:
@@ -77,8 +77,8 @@ def _peer(at: Field, namespace: str) -> Selector:
         at.refuse("needs one of podSelector, namespaceSelector and ipBlock")
     selector = read_selector(pods, kubernetes_key) if pods is not None else EVERYTHING
     if namespaces is None:
-        return require(selector, in_namespace(namespace))
-    return require(selector, NAMESPACED, *read_selector(namespaces, namespace_key).requirements)
+        return narrow(selector, in_namespace(namespace))
+    return narrow(selector, NAMESPACED, *read_selector(namespaces, namespace_key).requirements)
 
 
 FORMAT: Final = Format(

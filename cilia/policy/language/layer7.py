@@ -10,7 +10,7 @@ from cilia.policy.language.expressions import check_syntax
 from cilia.policy.language.ports import port_text
 
 FIELDS: Final = ("rules", "terminatingTLS", "originatingTLS", "serverNames", "listener")
-_MISMATCHES: Final = ("LOG", "ADD", "DELETE", "REPLACE")
+_MISMATCH_ACTIONS: Final = ("LOG", "ADD", "DELETE", "REPLACE")
 
 
 def check_group(at: Field) -> None:
@@ -74,7 +74,7 @@ def _check_http(at: Field) -> None:
         fields = item.mapping().only("name", "value", "secret", "mismatch")
         fields.require("name").text()
         if (mismatch := fields.get("mismatch")) is not None:
-            mismatch.one_of(_MISMATCHES)
+            mismatch.one_of(_MISMATCH_ACTIONS)
 
 
 def _check_listener(at: Field, *, has_rules: bool) -> None:

@@ -15,7 +15,7 @@ find the group unreadable, which has the same effect.
 """
 
 
-def read_mark(document: str, annotation: str) -> str:
+def read_annotation(document: str, annotation: str) -> str:
     """Return one of these annotations of a stored document, or the empty string."""
     try:
         return str(json.loads(document)["metadata"]["annotations"][annotation]) if annotation in document else ""

@@ -54,12 +54,12 @@ class Manifests(ABC, Generic[T]):
 
     def read(self, source: str, text: str) -> None:
         """Read one more file."""
-        with self._noting_errors():
+        with self._collect_errors():
             for document in read_documents(text, source):
                 document.document.allow_unenforced = self.allow_unenforced
-                with self._noting_errors():
+                with self._collect_errors():
                     for at in self._objects_in(document):
-                        with self._noting_errors():
+                        with self._collect_errors():
                             self._read_object(at)
                 self.warnings += document.document.warnings
 
@@ -83,7 +83,7 @@ class Manifests(ABC, Generic[T]):
         self.objects[key], self._sources[key] = parsed, source
 
     @contextmanager
-    def _noting_errors(self) -> Iterator[None]:
+    def _collect_errors(self) -> Iterator[None]:
         try:
             yield
         except BadPolicy as error:

@@ -8,14 +8,14 @@ from cilia.contracts.ids import Identity
 from cilia.dns.patterns import SUBDOMAINS, normalize_pattern
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.rules import ANY_SOURCE, Operator, Policy, Selector, Spec
-from cilia.policy.language.documents import Value, join
+from cilia.policy.language.documents import Value, join_path
 
 DNS_RULE: Final = (
     "{toEndpoints: [{matchLabels: {io.kubernetes.pod.namespace: kube-system, k8s-app: kube-dns}}], "
     'toPorts: [{ports: [{port: "53", protocol: ANY}], rules: {dns: [{matchPattern: "*"}]}}]}'
 )
 """An egress rule that lets pods learn all names from Kubernetes' DNS server."""
-ONLY_TCP: Final = "opens only TCP, because TLS rules cannot be enforced on other protocols"
+ONLY_TCP_WARNING: Final = "opens only TCP, because TLS rules cannot be enforced on other protocols"
 _TLS_FIELDS: Final = ("serverNames", "terminatingTLS", "originatingTLS")
 _LABEL_LENGTH: Final = 63
 _NAME_LENGTH: Final = 253
@@ -105,9 +105,9 @@ def describe_idle_names(path: str, value: Value) -> Iterator[str]:
             yield from describe_idle_names(f"{path}[{index}]", item)
     elif isinstance(value, dict):
         for key, item in value.items():
-            inner = join(path, key)
+            inner = join_path(path, key)
             if key in ("matchName", "matchPattern") and path.endswith("]") and isinstance(item, str):
-                if reason := _why_idle(normalize_pattern(item), is_peer=".toFQDNs[" in path):
+                if reason := _why_unmatchable(normalize_pattern(item), is_peer=".toFQDNs[" in path):
                     yield f"{inner}: {item!r} never matches, because {reason}"
             elif (key, item) in (("dns", []), ("rules", {})):
                 yield f"{inner} is empty, so it restricts nothing and does not count as a DNS rule"
@@ -115,7 +115,7 @@ def describe_idle_names(path: str, value: Value) -> Iterator[str]:
                 yield f"{inner} is empty, so it restricts nothing"
             elif key == "ports" and isinstance(item, list) and any(map(value.get, _TLS_FIELDS)):
                 if any(isinstance(port, dict) and str(port.get("protocol")).upper() != "TCP" for port in item):
-                    yield f"{inner} {ONLY_TCP}"
+                    yield f"{inner} {ONLY_TCP_WARNING}"
             elif key == "toPorts" and isinstance(item, list) and value.get("toFQDNs"):
                 for port in _named_ports(item):
                     yield f"{inner}: the port name {port!r} never matches under toFQDNs; use its number"
@@ -130,7 +130,7 @@ def _named_ports(value: Value) -> Iterator[str]:
         yield from (port,) if isinstance(port, str) and port.strip("0123456789") else _named_ports(value.get("ports"))
 
 
-def _why_idle(pattern: str, *, is_peer: bool) -> str:
+def _why_unmatchable(pattern: str, *, is_peer: bool) -> str:
     labels = pattern.split(".")
     shortest = [label.replace("*", "") or "a" for label in labels]
     if pattern and not all(labels):

@@ -9,7 +9,7 @@ from cilia.policy.engine.rules import Ports
 from cilia.policy.language.documents import Field, Mapping, read_each
 from cilia.policy.language.ports import protocol_name
 
-_NAME: Final = re.compile(r"[-_a-zA-Z0-9.]{1,255}")
+_NAME_RE: Final = re.compile(r"[-_a-zA-Z0-9.]{1,255}")
 _PATTERN: Final = re.compile(r"[-_a-zA-Z0-9.*]{1,255}")
 
 
@@ -23,7 +23,7 @@ def _read_pattern(at: Field) -> str:
     name, pattern = body.get("matchName"), body.get("matchPattern")
     if (name is None) == (pattern is None):
         at.refuse("needs exactly one of matchName and matchPattern")
-    if name is not None and not _NAME.fullmatch(name.text()):
+    if name is not None and not _NAME_RE.fullmatch(name.text()):
         name.refuse("is not a valid DNS name" + ("; use matchPattern for wildcards" if "*" in name.text() else ""))
     if pattern is not None and not _PATTERN.fullmatch(pattern.text()):
         pattern.refuse("is not a valid DNS name pattern")

@@ -11,7 +11,7 @@ from cilia.policy.language.documents import Field, Mapping, Value
 
 MAX_CHARACTERS: Final = 1 << 19
 """Maximum number of characters of one object as JSON. It is stored and published in that form."""
-_SURROGATE: Final = re.compile(r"[\ud800-\udfff]")
+_SURROGATE_RE: Final = re.compile(r"[\ud800-\udfff]")
 _METADATA: Final = (
     "name",
     "namespace",
@@ -101,7 +101,7 @@ def write_object(at: Field, namespace: str, *, keeps_status: bool = False) -> st
     text = write_json(body | {"metadata": kept})
     if len(text) > MAX_CHARACTERS and not at.document.is_stored:
         name_field(at).refuse(f"the object has {len(text):,} characters; at most {MAX_CHARACTERS:,} are allowed")
-    if not text.isascii() and _SURROGATE.search(text):
+    if not text.isascii() and _SURROGATE_RE.search(text):
         name_field(at).refuse("the object contains invalid Unicode (a lone surrogate)")
     return text
 

@@ -175,7 +175,7 @@ def parse_object(at: Field, default_namespace: str) -> ParsedPolicy:
         namespace,
         name,
         text,
-        Policy(key, specs, shadow, _prefix_group(body, name) if kind == CIDR_GROUP else None),
+        Policy(key, specs, shadow, _read_prefix_group(body, name) if kind == CIDR_GROUP else None),
         tuple(dict.fromkeys(at.document.unenforced[marked:])),
         read_enforcement(body) if kind == ENFORCEMENT else None,
         warnings=tuple(at.document.warnings[warned:]),
@@ -202,7 +202,7 @@ def is_shadow(body: Mapping) -> bool:
     return value is not None and value.one_of(("true", "false")) == "true"
 
 
-def _prefix_group(body: Mapping, name: str) -> PrefixGroup:
+def _read_prefix_group(body: Mapping, name: str) -> PrefixGroup:
     metadata = body.require("metadata").mapping()
     annotations = metadata.inner("annotations")
     original = annotations.read(ORIGINAL_NAME, Field.text, "")

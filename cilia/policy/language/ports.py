@@ -14,9 +14,9 @@ _ANY_TRANSPORT: Final = tuple(TRANSPORTS.values())
 MAX_PORTS: Final = 40
 """Maximum number of ports or ICMP types in one list of a Cilium policy."""
 LAST_PORT: Final = 65_535
-_NUMBER: Final = re.compile(r"0|[1-9][0-9]*")
-_NUMBERLIKE: Final = re.compile(r"0[0-9]+|0[xX][0-9A-Fa-f]+|0[oO][0-7]+|0[bB][01]+")
-_NAME: Final = re.compile(r"(?=.*[a-z])[a-z0-9]([a-z0-9]|-(?!-)){0,13}[a-z0-9]|[a-z]")
+_NUMBER_RE: Final = re.compile(r"0|[1-9][0-9]*")
+_NUMBERLIKE_RE: Final = re.compile(r"0[0-9]+|0[xX][0-9A-Fa-f]+|0[oO][0-7]+|0[bB][01]+")
+_NAME_RE: Final = re.compile(r"(?=.*[a-z])[a-z0-9]([a-z0-9]|-(?!-)){0,13}[a-z0-9]|[a-z]")
 
 ICMP_TYPES: Final = {
     "EchoReply": 0,
@@ -70,10 +70,10 @@ def cilium_ports(at: Field) -> Ports:
     items = at.items()
     if len(items) > MAX_PORTS and not at.document.is_stored:
         at.refuse(f"has {len(items)} ports; at most {MAX_PORTS} are allowed")
-    return tuple(port for some in read_each(items, _cilium_port) for port in some)
+    return tuple(port for some in read_each(items, _read_cilium_port) for port in some)
 
 
-def _cilium_port(at: Field) -> Ports:
+def _read_cilium_port(at: Field) -> Ports:
     body = at.mapping().only("port", "endPort", "protocol")
     protocol = body.get("protocol")
     name = protocol.text().upper() if protocol is not None else "ANY"
@@ -86,7 +86,7 @@ def _cilium_port(at: Field) -> Ports:
         return (PortRange(PORTLESS[name]),)
     port = body.require("port")
     protocols = _ANY_TRANSPORT if name == "ANY" else (TRANSPORTS[name],)
-    return _numbered_or_named(port, port_text(port), end, protocols)
+    return _parse_port(port, port_text(port), end, protocols)
 
 
 def protocol_name(port: Field) -> str:
@@ -99,25 +99,25 @@ def port_text(at: Field) -> str:
     return str(at.integer(0, LAST_PORT)) if type(at.value) is int else at.text()
 
 
-def _numbered_or_named(port: Field, text: str, end: Field | None, protocols: Sequence[int]) -> Ports:
+def _parse_port(port: Field, text: str, end: Field | None, protocols: Sequence[int]) -> Ports:
     if not text:
         port.refuse('must be a number or a name; "0" means all ports')
-    if _NUMBER.fullmatch(text):
+    if _NUMBER_RE.fullmatch(text):
         number = int(text)
         if number > LAST_PORT:
             port.refuse(f"must be 0 to {LAST_PORT}")
-        first, last = _range(number, end)
+        first, last = _read_range(number, end)
         return tuple([PortRange(protocol, first, last) for protocol in protocols])
-    if _NUMBERLIKE.fullmatch(text):
+    if _NUMBERLIKE_RE.fullmatch(text):
         port.refuse("is not a decimal number; Cilium would take it as hexadecimal, octal or a name")
-    if not _NAME.fullmatch(text.lower()):
+    if not _NAME_RE.fullmatch(text.lower()):
         port.refuse("is neither a number nor a port name (at most 15 letters, digits and single dashes)")
     if end is not None and end.integer(0, LAST_PORT):
         end.refuse("cannot be used with a named port")
     return tuple(NamedPort(protocol, text.lower()) for protocol in protocols)
 
 
-def _range(first: int, end: Field | None) -> tuple[int, int]:
+def _read_range(first: int, end: Field | None) -> tuple[int, int]:
     last = end.integer(0, LAST_PORT) if end is not None else 0
     if end is not None and last and last < first:
         end.refuse(f"must not be less than port {first}")
@@ -137,7 +137,7 @@ def kubernetes_port(at: Field) -> Ports:
             end.refuse("needs a port")
         return (PortRange(number),)
     if isinstance(port.value, str):
-        return _kubernetes_name(port, end, number)
+        return _read_named_port(port, end, number)
     first = port.integer(1, LAST_PORT)
     last = end.integer(1, LAST_PORT) if end is not None else first
     if end is not None and last < first:
@@ -148,12 +148,12 @@ def kubernetes_port(at: Field) -> Ports:
 def read_port_name(port: Field) -> str:
     """Read the name of a pod's port."""
     text = port.text()
-    if not _NAME.fullmatch(text):
+    if not _NAME_RE.fullmatch(text):
         port.refuse("is not a valid port name (at most 15 lowercase letters, digits and single dashes)")
     return text
 
 
-def _kubernetes_name(port: Field, end: Field | None, protocol: int) -> Ports:
+def _read_named_port(port: Field, end: Field | None, protocol: int) -> Ports:
     text = read_port_name(port)
     if end is not None:
         end.refuse("cannot be used with a named port")
@@ -165,16 +165,16 @@ def icmp_types(at: Field) -> Ports:
     items = at.items()
     if len(items) > MAX_PORTS and not at.document.is_stored:
         at.refuse(f"has {len(items)} types; at most {MAX_PORTS} are allowed")
-    return tuple(_icmp_type(item) for item in items)
+    return tuple(_read_icmp_type(item) for item in items)
 
 
-def _icmp_type(at: Field) -> PortRange:
+def _read_icmp_type(at: Field) -> PortRange:
     body = at.mapping().only("family", "type")
     family = body.get("family")
     is_ipv6 = family is not None and family.one_of(("IPv4", "IPv6")) == "IPv6"
     kind = body.require("type")
     names = ICMPV6_TYPES if is_ipv6 else ICMP_TYPES
-    if isinstance(kind.value, str) and not _NUMBER.fullmatch(kind.value):
+    if isinstance(kind.value, str) and not _NUMBER_RE.fullmatch(kind.value):
         if kind.value not in names:
             kind.refuse(f"is not a known ICMP type for {'IPv6' if is_ipv6 else 'IPv4'}")
         number = names[kind.value]

@@ -36,8 +36,8 @@ SOURCES: Final = (
     "cni",
     "generated",
 )
-_NAME: Final = re.compile(r"[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?")
-_DNS: Final = re.compile(r"(?=.{1,253}$)[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*")
+_NAME_RE: Final = re.compile(r"[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?")
+_DNS_SUBDOMAIN: Final = re.compile(r"(?=.{1,253}$)[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*")
 KeyReader = Callable[[Field, str], tuple[str, str]]
 
 
@@ -54,7 +54,7 @@ def read_selector(at: Field, read_key: KeyReader, *, without: tuple[str, str] | 
         value = read_label_value(item)
         if (source, key) != without:
             found.append(Requirement(source, key, Operator.IN, (value,)))
-    found += [_expression(item, read_key) for item in body.listed("matchExpressions")]
+    found += [_read_expression(item, read_key) for item in body.listed("matchExpressions")]
     return _normalise(Selector(tuple(found)))
 
 
@@ -66,7 +66,7 @@ def _normalise(selector: Selector) -> Selector:
     return replace(selector, requirements=tuple(ordered))
 
 
-def _expression(at: Field, read_key: KeyReader) -> Requirement:
+def _read_expression(at: Field, read_key: KeyReader) -> Requirement:
     body = at.mapping().only("key", "operator", "values")
     name = body.require("key")
     source, key = read_key(name, name.text())
@@ -83,14 +83,14 @@ def _expression(at: Field, read_key: KeyReader) -> Requirement:
 def read_label_value(at: Field) -> str:
     """Read the value of a label."""
     text = at.text()
-    if text and not _NAME.fullmatch(text):
+    if text and not _NAME_RE.fullmatch(text):
         at.refuse("is not a valid label value: at most 63 letters, digits, '-', '_' and '.', alphanumeric at both ends")
     return text
 
 
 def _check_key(at: Field, key: str) -> None:
     prefix, slash, name = key.rpartition("/")
-    if not _NAME.fullmatch(name) or (slash and not _DNS.fullmatch(prefix)):
+    if not _NAME_RE.fullmatch(name) or (slash and not _DNS_SUBDOMAIN.fullmatch(prefix)):
         at.refuse(f"{key!r} is not a valid label key: use [DNS name/]name, with a name of at most 63 characters")
 
 
@@ -121,7 +121,7 @@ def node_key(at: Field, text: str) -> tuple[str, str]:
 
 def select_nodes(at: Field) -> Selector:
     """Read a node selector. It matches only remote nodes, because a pod's own node is ``host``."""
-    return require(read_selector(at, node_key), Requirement(RESERVED, "remote-node", Operator.EXISTS))
+    return narrow(read_selector(at, node_key), Requirement(RESERVED, "remote-node", Operator.EXISTS))
 
 
 def kubernetes_key(at: Field, text: str) -> tuple[str, str]:
@@ -136,7 +136,7 @@ def namespace_key(at: Field, text: str) -> tuple[str, str]:
     return "k8s", NAMESPACE_LABELS + text
 
 
-def require(selector: Selector, *requirements: Requirement) -> Selector:
+def narrow(selector: Selector, *requirements: Requirement) -> Selector:
     """Return a narrower selector."""
     return _normalise(replace(selector, requirements=selector.requirements + requirements))
 
@@ -152,7 +152,7 @@ def read_subject(at: Field, read_key: KeyReader, namespace: str) -> Selector:
     """
     if not namespace:
         return read_selector(at, read_key)
-    return require(read_selector(at, read_key, without=("k8s", NAMESPACE)), in_namespace(namespace))
+    return narrow(read_selector(at, read_key, without=("k8s", NAMESPACE)), in_namespace(namespace))
 
 
 def scope_peer(selector: Selector, *, namespace: str) -> Selector:
@@ -171,6 +171,6 @@ def scope_peer(selector: Selector, *, namespace: str) -> Selector:
         if item.source in ("k8s", ANY_SOURCE) and (item.key == NAMESPACE or item.key.startswith(NAMESPACE_LABELS))
     ]
     if namespace and not places:
-        return require(selector, in_namespace(namespace))
+        return narrow(selector, in_namespace(namespace))
     is_of_workloads = namespace and (Operator.IN in places or Operator.EXISTS in places)
-    return selector if is_of_workloads else require(selector, NAMESPACED)
+    return selector if is_of_workloads else narrow(selector, NAMESPACED)

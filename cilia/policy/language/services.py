@@ -14,23 +14,23 @@ def read_service(at: Field) -> ServiceReference:
         at.refuse("needs exactly one of k8sService and k8sServiceSelector")
     if by_name is not None:
         fields = by_name.mapping().only("serviceName", "namespace")
-        return ServiceReference(_namespace(fields), _name(fields.require("serviceName")))
+        return ServiceReference(_read_namespace(fields), _read_name(fields.require("serviceName")))
     fields = body.require("k8sServiceSelector").mapping().only("selector", "namespace")
-    return ServiceReference(_namespace(fields), labels=read_selector(fields.require("selector"), _key))
+    return ServiceReference(_read_namespace(fields), labels=read_selector(fields.require("selector"), _read_key))
 
 
-def _namespace(fields: Mapping) -> str:
+def _read_namespace(fields: Mapping) -> str:
     at = fields.get("namespace")
-    return _name(at) if at is not None and at.text() else ""
+    return _read_name(at) if at is not None and at.text() else ""
 
 
-def _name(at: Field) -> str:
+def _read_name(at: Field) -> str:
     if not is_label(at.text()):
         at.refuse(f"is not a valid name: {LABEL_IN_WORDS}")
     return at.text()
 
 
-def _key(at: Field, text: str) -> tuple[str, str]:
+def _read_key(at: Field, text: str) -> tuple[str, str]:
     source, key = cilium_key(at, text)
     if source not in ("k8s", ANY_SOURCE):
         at.refuse(f"Services have no labels from the source {source!r}")

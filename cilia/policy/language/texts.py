@@ -15,7 +15,7 @@ from typing import Any, Final, NoReturn
 import yaml
 
 from cilia.policy.errors import BadPolicy
-from cilia.policy.language.documents import Document, Field, Places, Value, join
+from cilia.policy.language.documents import Document, Field, Positions, Value, join_path
 
 MAX_DOCUMENTS: Final = 5000
 """Maximum number of YAML documents in one file."""
@@ -25,9 +25,9 @@ MAX_PATH_LENGTH: Final = 1024
 """Maximum number of characters in the path of a YAML field."""
 MAX_DEPTH: Final = 64
 """Maximum nesting depth of a document."""
-_DECIMAL: Final = re.compile(r"[-+]?(0|[1-9][0-9]{0,18})")
-_NESTING: Final = (dict, list)
-_TRUE: Final = frozenset({"true", "yes", "on"})
+_DECIMAL_RE: Final = re.compile(r"[-+]?(0|[1-9][0-9]{0,18})")
+_CONTAINER_TYPES: Final = (dict, list)
+_TRUE_VALUES: Final = frozenset({"true", "yes", "on"})
 
 
 def read_documents(text: str, source: str, *, is_stored: bool = False) -> list[Field]:
@@ -48,7 +48,7 @@ def read_documents(text: str, source: str, *, is_stored: bool = False) -> list[F
     return list(_read_yaml(text, source))
 
 
-def _places_in_json(text: str) -> Places:
+def _json_positions(text: str) -> Positions:
     """Return the positions of fields in JSON, by parsing it again with the slower YAML parser."""
     try:
         return next(_read_yaml(text, "")).document.places
@@ -56,12 +56,12 @@ def _places_in_json(text: str) -> Places:
         return {"": (error.line, error.column)}
 
 
-def _place(mark: Any) -> tuple[int, int]:
+def _position(mark: Any) -> tuple[int, int]:
     return (mark.line + 1, mark.column + 1) if mark else (0, 0)
 
 
 def _read_json(text: str, source: str, *, is_stored: bool) -> Field:
-    document = Document(source, find_places=lambda: _places_in_json(text))
+    document = Document(source, find_places=lambda: _json_positions(text))
 
     def pairs(items: list[tuple[str, Value]]) -> dict[str, Value]:
         result = dict(items)
@@ -71,7 +71,7 @@ def _read_json(text: str, source: str, *, is_stored: bool) -> Field:
         return result
 
     def whole(digits: str) -> Value:
-        return int(digits) if _DECIMAL.fullmatch(digits) else digits
+        return int(digits) if _DECIMAL_RE.fullmatch(digits) else digits
 
     try:
         value: Value = json.loads(text, object_pairs_hook=pairs, parse_int=whole)
@@ -82,11 +82,11 @@ def _read_json(text: str, source: str, *, is_stored: bool) -> Field:
         depth += 1
         if depth > MAX_DEPTH + 1:
             _refuse_depth(document, "")
-        level = [item for each in level if isinstance(each, _NESTING) for item in _items(each)]
+        level = [item for each in level if isinstance(each, _CONTAINER_TYPES) for item in _children(each)]
     return Field(document, "", value)
 
 
-def _items(value: dict[str, Value] | list[Value]) -> Iterator[Value]:
+def _children(value: dict[str, Value] | list[Value]) -> Iterator[Value]:
     return iter(value.values() if isinstance(value, dict) else value)
 
 
@@ -110,14 +110,14 @@ def _read_yaml(text: str, source: str) -> Iterator[Field]:
             if value is not None:
                 yield Field(document, "", value)
     except yaml.YAMLError as error:
-        place = _place(getattr(error, "problem_mark", None))
+        place = _position(getattr(error, "problem_mark", None))
         reason = f"is not valid YAML: {getattr(error, 'problem', None) or error}"
         raise BadPolicy(source=source or "policy", path="", value=None, reason=reason, place=place) from error
     finally:
         loader.dispose()
 
 
-def _merge(at: Field) -> dict[str, Value]:
+def _merged_fields(at: Field) -> dict[str, Value]:
     """Return the fields that a merge key (``<<``) adds. Of several mappings, the first wins."""
     merged: dict[str, Value] = {}
     for each in reversed(at.items()) if isinstance(at.value, list) else (at,):
@@ -141,7 +141,7 @@ class _Builder:
     def build(self, path: str, depth: int) -> tuple[Value, int]:
         """Return the next value, with its expanded length in characters."""
         event: Any = self.loader.get_event()
-        self.document.places.setdefault(path, _place(event.start_mark))
+        self.document.places.setdefault(path, _position(event.start_mark))
         if depth > MAX_DEPTH:
             _refuse_depth(self.document, path)
         if len(path) > MAX_PATH_LENGTH:
@@ -149,42 +149,42 @@ class _Builder:
         if isinstance(event, yaml.AliasEvent):
             if event.anchor not in self.anchors:
                 self._refuse(path, f"the anchor {event.anchor!r} is not defined before this alias")
-            return self._unfold(path, *self.anchors[event.anchor])
+            return self._expand_alias(path, *self.anchors[event.anchor])
         if isinstance(event, yaml.MappingStartEvent):
-            built = self._mapping(path, depth)
+            built = self._read_mapping(path, depth)
         elif isinstance(event, yaml.SequenceStartEvent):
-            built = self._sequence(path, depth)
+            built = self._read_sequence(path, depth)
         else:
-            built = self._scalar(event, path), len(event.value) + 1
+            built = self._read_scalar(event, path), len(event.value) + 1
         if event.anchor:
             self.anchors[event.anchor] = built
         return built
 
-    def _mapping(self, path: str, depth: int) -> tuple[Value, int]:
+    def _read_mapping(self, path: str, depth: int) -> tuple[Value, int]:
         result: dict[str, Value] = {}
         merged: dict[str, Value] | None = None
         size = 1
         while not self.loader.check_event(yaml.MappingEndEvent):
-            event = self._key(path)
-            inner = join(path, event.value)
-            self.document.places[inner] = _place(event.start_mark)
+            event = self._read_key(path)
+            inner = join_path(path, event.value)
+            self.document.places[inner] = _position(event.start_mark)
             value, characters = self.build(inner, depth + 1)
-            is_merge = event.value == "<<" and self._kind(event) == "merge"
+            is_merge = event.value == "<<" and self._tag_name(event) == "merge"
             if (merged is not None) if is_merge else (event.value in result):
                 Field(self.document, inner, value).refuse("the key is given twice")
             if is_merge:
-                merged = _merge(Field(self.document, inner, value))
+                merged = _merged_fields(Field(self.document, inner, value))
             else:
                 result[event.value] = value
             size += characters + len(event.value) + 1
         self.loader.get_event()
         return (merged | result if merged else result), size
 
-    def _key(self, path: str) -> Any:
+    def _read_key(self, path: str) -> Any:
         """Return the next key as a scalar event. A key may have an anchor, or be an alias."""
         event: Any = self.loader.get_event()
         if isinstance(event, yaml.AliasEvent) and event.anchor in self.anchors:
-            value, _ = self._unfold(path, *self.anchors[event.anchor])
+            value, _ = self._expand_alias(path, *self.anchors[event.anchor])
             if isinstance(value, str):
                 return yaml.ScalarEvent(None, None, (False, True), value, event.start_mark)
         if not isinstance(event, yaml.ScalarEvent):
@@ -193,7 +193,7 @@ class _Builder:
             self.anchors[event.anchor] = event.value, len(event.value) + 1
         return event
 
-    def _sequence(self, path: str, depth: int) -> tuple[Value, int]:
+    def _read_sequence(self, path: str, depth: int) -> tuple[Value, int]:
         result: list[Value] = []
         size = 1
         while not self.loader.check_event(yaml.SequenceEndEvent):
@@ -203,27 +203,27 @@ class _Builder:
         self.loader.get_event()
         return result, size
 
-    def _unfold(self, path: str, value: Value, characters: int) -> tuple[Value, int]:
+    def _expand_alias(self, path: str, value: Value, characters: int) -> tuple[Value, int]:
         self.unfolded += characters
         if self.unfolded > MAX_EXPANDED_LENGTH:
             self._refuse(path, f"is too big: aliases expand to more than {MAX_EXPANDED_LENGTH:,} characters")
         return value, characters
 
-    def _kind(self, event: Any) -> str:
+    def _tag_name(self, event: Any) -> str:
         """Return the last word of a scalar's tag, such as ``int`` or ``merge``."""
         tag: str = event.tag or self.loader.resolve(yaml.ScalarNode, event.value, event.implicit)
         return tag.rpartition(":")[2]
 
-    def _scalar(self, event: Any, path: str) -> Value:
+    def _read_scalar(self, event: Any, path: str) -> Value:
         text: str = event.value
-        kind = self._kind(event)
+        kind = self._tag_name(event)
         if kind == "binary":
             Field(self.document, path, text).refuse("has a YAML type that Kubernetes does not support")
         if kind == "null":
             return None
         if kind == "bool":
-            return text.lower() in _TRUE
-        return int(text) if kind == "int" and _DECIMAL.fullmatch(text) else text
+            return text.lower() in _TRUE_VALUES
+        return int(text) if kind == "int" and _DECIMAL_RE.fullmatch(text) else text
 
     def _refuse(self, path: str, reason: str) -> NoReturn:
         Field(self.document, path, None).refuse(reason)

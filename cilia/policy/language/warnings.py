@@ -6,14 +6,14 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Final
 
-from cilia.policy.language.documents import Value, join
+from cilia.policy.language.documents import Value, join_path
 from cilia.policy.language.left_out import LEFT_OUT, ORIGINAL_NAME, REDUCED_FROM
 from cilia.policy.language.name_warnings import describe_idle_names
 from cilia.policy.language.parse import FORMATS
 
 MAX_WARNINGS: Final = 10
 """Maximum number of warnings about one object."""
-NO_EXEMPTION: Final = "is disabled, which does not exempt a flow from another rule that requires authentication"
+NO_EXEMPTION_TEXT: Final = "is disabled, which does not exempt a flow from another rule that requires authentication"
 _CILIUM_PREFIX: Final = re.compile(r"([^/]+\.)?cili(um|a)\.io/|io\.cilium[./]")
 _MAY_WARN: Final = ("null", '"annotations"', '"namespace":""', '"cidrGroupRef":""', '"key":""', '"disabled"')
 """A canonical document without these strings needs no closer look."""
@@ -41,7 +41,7 @@ def policy_annotations(kind: str) -> tuple[str, ...]:
 
 def policy_warnings(kind: str, document: str) -> tuple[str, ...]:
     """Return the warnings about the canonical document of a policy."""
-    return _first([*document_warnings(document, lambda _: policy_annotations(kind)), *name_warnings(document)])
+    return _limit_warnings([*document_warnings(document, lambda _: policy_annotations(kind)), *name_warnings(document)])
 
 
 def name_warnings(document: str) -> tuple[str, ...]:
@@ -49,7 +49,7 @@ def name_warnings(document: str) -> tuple[str, ...]:
     if not any(text in document for text in ('"toFQDNs"', '"rules"', '"serverNames"', 'TLS"')):
         return ()
     specs = {key: value for key, value in json.loads(document).items() if key in ("spec", "specs")}
-    return _first([*islice(describe_idle_names("", specs), MAX_WARNINGS + 1)])
+    return _limit_warnings([*islice(describe_idle_names("", specs), MAX_WARNINGS + 1)])
 
 
 def document_warnings(document: str, used: Callable[[Mapping[str, str]], Container[str]]) -> tuple[str, ...]:
@@ -65,10 +65,10 @@ def document_warnings(document: str, used: Callable[[Mapping[str, str]], Contain
     annotations = {key: value for key, value in body["metadata"].get("annotations", {}).items() if value is not None}
     found = [*describe_unused_annotations(annotations, used(annotations))]
     found += islice(_describe_blanks("", body), MAX_WARNINGS + 1)
-    return _first(found)
+    return _limit_warnings(found)
 
 
-def _first(found: list[str]) -> tuple[str, ...]:
+def _limit_warnings(found: list[str]) -> tuple[str, ...]:
     return (*found[:MAX_WARNINGS], "further warnings are omitted") if len(found) > MAX_WARNINGS else tuple(found)
 
 
@@ -79,10 +79,10 @@ def _describe_blanks(path: str, value: Value) -> Iterator[str]:
     elif isinstance(value, dict):
         for key, item in value.items():
             if item is None:
-                yield f"{join(path, key)} has no value (null) and counts as absent, so it restricts nothing"
+                yield f"{join_path(path, key)} has no value (null) and counts as absent, so it restricts nothing"
             elif item == "" and key in _EMPTY_STRINGS and path.endswith(("]", "k8sService", "k8sServiceSelector")):
-                yield f"{join(path, key)} {_EMPTY_STRINGS[key]}"
+                yield f"{join_path(path, key)} {_EMPTY_STRINGS[key]}"
             elif key == "authentication" and item == {"mode": "disabled"}:
-                yield f"{join(path, key)} {NO_EXEMPTION}"
+                yield f"{join_path(path, key)} {NO_EXEMPTION_TEXT}"
             elif isinstance(item, dict | list):
-                yield from _describe_blanks(join(path, key), item)
+                yield from _describe_blanks(join_path(path, key), item)

@@ -8,9 +8,9 @@ from cilia.contracts.explanations import RulePath
 from cilia.contracts.messages import Message
 from cilia.contracts.protocols import protocol_name
 from cilia.policy.engine.rules import Policy
-from cilia.policy.explain.judgement import Judgement
+from cilia.policy.explain.evaluation import Evaluation
+from cilia.policy.observed.evaluator import FlowEvaluator
 from cilia.policy.observed.flows import ObservedFlow, name_of
-from cilia.policy.observed.judge import FlowJudge
 from cilia.policy.observed.uncertainty import find_uncertainty, may_allow_more
 
 
@@ -63,7 +63,7 @@ class PolicyDiff(Message, frozen=True):
     """Flows whose verdict may change, depending on something that is not recorded."""
 
 
-def compare(flows: Sequence[ObservedFlow], before: FlowJudge | None, after: FlowJudge) -> PolicyDiff:
+def compare(flows: Sequence[ObservedFlow], before: FlowEvaluator | None, after: FlowEvaluator) -> PolicyDiff:
     """Evaluate recorded flows before and after a policy change.
 
     Args:
@@ -77,18 +77,18 @@ def compare(flows: Sequence[ObservedFlow], before: FlowJudge | None, after: Flow
     uncertain: list[FlowChange] = []
     same: dict[bool, list[ObservedFlow]] = {True: [], False: []}
     for flow in flows:
-        old, judged = before.judge_recorded(flow) if before else None, after.judge_recorded(flow)
-        passed, uncertainty = _baseline(flow, old, judged)
+        old, judged = before.evaluate_recorded(flow) if before else None, after.evaluate_recorded(flow)
+        passed, uncertainty = _baseline_verdict(flow, old, judged)
         if uncertainty and (passed or flow.request):
-            uncertain.append(structs.replace(_change(flow, judged), uncertainty=uncertainty))
+            uncertain.append(structs.replace(_flow_change(flow, judged), uncertainty=uncertainty))
         elif judged.allowed == passed or (judged.is_assumed and not uncertainty):
             same[passed].append(flow)
         else:
-            (allowed if judged.allowed else denied).append(_change(flow, judged))
-    return PolicyDiff(tuple(denied), tuple(allowed), _tally(same[True]), _tally(same[False]), tuple(uncertain))
+            (allowed if judged.allowed else denied).append(_flow_change(flow, judged))
+    return PolicyDiff(tuple(denied), tuple(allowed), _sum_flows(same[True]), _sum_flows(same[False]), tuple(uncertain))
 
 
-def _baseline(flow: ObservedFlow, before: Judgement | None, after: Judgement) -> tuple[bool, str]:
+def _baseline_verdict(flow: ObservedFlow, before: Evaluation | None, after: Evaluation) -> tuple[bool, str]:
     """Return whether a flow passes before a change, and why its verdict after it is uncertain."""
     if before is None or before.is_assumed:
         # Only the record shows whether the assumption holds. If it held for some, those change.
@@ -108,7 +108,7 @@ def change_policies(base: Mapping[str, Policy], puts: Iterable[Policy], removes:
     return list((changed | {policy.key: policy for policy in puts}).values())
 
 
-def _change(flow: ObservedFlow, judged: Judgement) -> FlowChange:
+def _flow_change(flow: ObservedFlow, judged: Evaluation) -> FlowChange:
     sides = judged.deciding
     deciding = [side for side in sides if side.allowed == judged.allowed]
     return FlowChange(
@@ -130,5 +130,5 @@ def _change(flow: ObservedFlow, judged: Judgement) -> FlowChange:
     )
 
 
-def _tally(flows: Sequence[ObservedFlow]) -> Tally:
+def _sum_flows(flows: Sequence[ObservedFlow]) -> Tally:
     return Tally(len(flows), sum(flow.count for flow in flows))

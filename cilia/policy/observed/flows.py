@@ -78,7 +78,7 @@ def with_names(destination: str, names: Sequence[str], query: str = "", request:
     return f"{destination} ({details})" if details else destination
 
 
-def gather(flows: Iterable[RecordedFlow]) -> list[ObservedFlow]:
+def merge_flows(flows: Iterable[RecordedFlow]) -> list[ObservedFlow]:
     """Join what is recorded about the same ends and port, the most frequent first.
 
     Queries for search-list expansions that do not exist are left out, because a denial gives the
@@ -89,13 +89,13 @@ def gather(flows: Iterable[RecordedFlow]) -> list[ObservedFlow]:
     together: dict[tuple[object, ...], list[RecordedFlow]] = {}
     for flow in flows:
         request = flow.request and without_example(flow.request)
-        key = (_key(flow.source), _key(flow.destination), flow.protocol, flow.port, flow.query, request)
+        key = (_peer_key(flow.source), _peer_key(flow.destination), flow.protocol, flow.port, flow.query, request)
         together.setdefault(key, []).append(flow)
         if flow.query:
             asked.setdefault(flow.source.labels, set()).add(flow.query)
             server = structs.replace(flow.destination, names=()), Packet(protocol_number(flow.protocol), flow.port)
             resolvers.setdefault(flow.source.labels, {})[server] = None
-    joined = [_join(group) for group in together.values() if not _is_search_miss(group, asked)]
+    joined = [_merge_group(group) for group in together.values() if not _is_search_miss(group, asked)]
     joined = [
         replace(flow, resolvers=tuple(resolvers.get(flow.source.labels, ()))) if flow.destination.names else flow
         for flow in joined
@@ -114,16 +114,16 @@ def _is_search_miss(group: list[RecordedFlow], asked: dict[tuple[str, ...], set[
     return answered.is_nxdomain and not asked[answered.source.labels].isdisjoint(shorter)
 
 
-def _key(end: RecordedPeer) -> tuple[object, ...]:
+def _peer_key(end: RecordedPeer) -> tuple[object, ...]:
     return end.labels, end.workload, end.address, end.names, end.has_more_addresses
 
 
-def _join(group: list[RecordedFlow]) -> ObservedFlow:
+def _merge_group(group: list[RecordedFlow]) -> ObservedFlow:
     newest = max(group, key=lambda flow: flow.last_ns)
     first = min(flow.first_ns for flow in group)
     packet = Packet(protocol_number(newest.protocol), newest.port, newest.query, newest.request)
     joined = ObservedFlow(
-        newest.source, newest.destination, packet, _verdict(group), _count(group), first, newest.last_ns
+        newest.source, newest.destination, packet, _newest_verdict(group), _count_flows(group), first, newest.last_ns
     )
     if not newest.request:
         return joined
@@ -132,7 +132,7 @@ def _join(group: list[RecordedFlow]) -> ObservedFlow:
     return replace(joined, proxied_at=sides, is_mixed=len(outcomes) > len(sides))
 
 
-def _verdict(group: list[RecordedFlow]) -> PolicyVerdict:
+def _newest_verdict(group: list[RecordedFlow]) -> PolicyVerdict:
     """Return the newest verdict. Egress is evaluated first, so a later ingress verdict implies that
     egress allowed the flow.
     """
@@ -145,7 +145,7 @@ def _verdict(group: list[RecordedFlow]) -> PolicyVerdict:
     return ingress.verdict
 
 
-def _count(group: list[RecordedFlow]) -> int:
+def _count_flows(group: list[RecordedFlow]) -> int:
     """Count each flow once, although both its source node and its destination node may report
     it.
     """

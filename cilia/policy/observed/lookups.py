@@ -46,36 +46,36 @@ def plan_lookups(flows: Sequence[ObservedFlow], wanted: WorkloadFilter, rules: D
         if rules is not DnsRules.NONE and wanted.admits(flow.source):
             by_source.setdefault(selection_of(flow.source, every_label=False), []).append(flow)
         elif not flow.packet.query:
-            planned.append(_named(flow, ()))
-    return planned + [flow for group in by_source.values() for flow in _plan(group, rules)]
+            planned.append(_with_dns_names(flow, ()))
+    return planned + [flow for group in by_source.values() for flow in _plan_group(group, rules)]
 
 
-def _plan(flows: Sequence[ObservedFlow], rules: DnsRules) -> Iterator[ObservedFlow]:
+def _plan_group(flows: Sequence[ObservedFlow], rules: DnsRules) -> Iterator[ObservedFlow]:
     """Yield the flows of sources that share a policy."""
     queries = [flow for flow in flows if flow.packet.query]
     connections = [flow for flow in flows if not flow.packet.query]
-    verdicts = {(flow.source.labels, _server(flow), flow.packet.protocol): flow.verdict for flow in connections}
+    verdicts = {(flow.source.labels, _server_key(flow), flow.packet.protocol): flow.verdict for flow in connections}
     servers = {
-        (flow.source.labels, _server(flow)): _named(flow, ())
+        (flow.source.labels, _server_key(flow)): _with_dns_names(flow, ())
         for flow in flows
         if flow.packet.protocol in DNS_PROTOCOLS
         and (flow.packet.query or flow.packet.port == DNS_PORT)
-        and verdicts.get((flow.source.labels, _server(flow), flow.packet.protocol), flow.verdict)
+        and verdicts.get((flow.source.labels, _server_key(flow), flow.packet.protocol), flow.verdict)
         is PolicyVerdict.ALLOWED
     }
     denied = {(name, flow.packet) for flow in connections if not flow.passed for name in flow.destination.names}
     clients, names = {labels for labels, _ in servers}, set[str]()
     for flow in connections:
         if flow.verdict is PolicyVerdict.ALLOWED:
-            by_name = flow.source.labels in clients and (flow.source.labels, _server(flow)) not in servers
+            by_name = flow.source.labels in clients and (flow.source.labels, _server_key(flow)) not in servers
             usable = _usable_names(flow, denied) if by_name else ()
             names.update(usable)
-            yield _named(flow, usable)
+            yield _with_dns_names(flow, usable)
         else:
             yield flow
     refused = [flow for flow in queries if not flow.passed and rules is DnsRules.RECORDED]
     yield from refused
-    patterns = _patterns(queries, names) if queries and rules is DnsRules.RECORDED else [EVERY_NAME]
+    patterns = _dns_patterns(queries, names) if queries and rules is DnsRules.RECORDED else [EVERY_NAME]
     for key, flow in servers.items() if names or refused else ():
         for protocol in DNS_PROTOCOLS:  # a resolver repeats a query over TCP if the answer is large
             allowed = replace(flow, packet=Packet(protocol, flow.packet.port), verdict=PolicyVerdict.ALLOWED)
@@ -85,7 +85,7 @@ def _plan(flows: Sequence[ObservedFlow], rules: DnsRules) -> Iterator[ObservedFl
                 yield from (replace(allowed, packet=replace(allowed.packet, query=each)) for each in patterns)
 
 
-def _patterns(queries: Sequence[ObservedFlow], names: set[str]) -> list[str]:
+def _dns_patterns(queries: Sequence[ObservedFlow], names: set[str]) -> list[str]:
     """Return the names for a DNS rule. All servers get them, because a resolver may ask any."""
     found = names | {flow.packet.query for flow in queries if flow.verdict is PolicyVerdict.ALLOWED}
     wildcards = [each for each in found if "*" in each]
@@ -102,11 +102,11 @@ def _usable_names(flow: ObservedFlow, denied: set[tuple[str, Packet]]) -> tuple[
     return tuple(each for each in names if (each, flow.packet) not in denied) or names
 
 
-def _server(flow: ObservedFlow) -> ServerKey:
+def _server_key(flow: ObservedFlow) -> ServerKey:
     return flow.destination.labels, flow.destination.address, flow.packet.port
 
 
-def _named(flow: ObservedFlow, names: tuple[str, ...]) -> ObservedFlow:
+def _with_dns_names(flow: ObservedFlow, names: tuple[str, ...]) -> ObservedFlow:
     if names == flow.destination.names:
         return flow
     return replace(flow, destination=structs.replace(flow.destination, names=names))

@@ -14,14 +14,14 @@ from msgspec import structs
 from cilia.contracts.flows import PolicyVerdict, RecordedPeer
 from cilia.contracts.http_requests import RequestSummary
 from cilia.contracts.messages import Message
-from cilia.policy.engine.clusters import NAMELESS, Home
+from cilia.policy.engine.clusters import UNNAMED, LocalScope
 from cilia.policy.engine.options import Options
 from cilia.policy.explain.packet import Packet
 from cilia.policy.language.parse import parse_policies
+from cilia.policy.observed.evaluator import FlowEvaluator
 from cilia.policy.observed.flows import ObservedFlow, name_of
-from cilia.policy.observed.judge import FlowJudge
 from cilia.policy.observed.lookups import DnsRules, plan_lookups
-from cilia.policy.observed.proposal import WorkloadFilter, can_express, propose
+from cilia.policy.observed.proposal import WorkloadFilter, can_express, make_policies
 from cilia.policy.observed.request_rules import describe_limits, is_overflow, plan_requests
 
 MAX_PROBES: Final = 200_000
@@ -88,7 +88,7 @@ def generate(
     wanted: WorkloadFilter,
     *,
     max_prefixes: int,
-    home: Home = NAMELESS,
+    home: LocalScope = UNNAMED,
     dns: DnsRules = DnsRules.RECORDED,
 ) -> Proposal:
     """Generate policies from recorded flows, and verify them.
@@ -101,66 +101,68 @@ def generate(
     """
     flows = plan_lookups(plan_requests(flows), wanted, dns)
     by_meaningful_labels, by_all_labels = (
-        propose(flows, wanted, max_prefixes=max_prefixes, every_label=every, home=home) for every in (False, True)
+        make_policies(flows, wanted, max_prefixes=max_prefixes, every_label=every, home=home) for every in (False, True)
     )
-    proposals = [_prove(by_meaningful_labels, flows, wanted, home)]
+    proposals = [_verify_policies(by_meaningful_labels, flows, wanted, home)]
     if not proposals[0].proof.is_exact and by_all_labels != by_meaningful_labels:
-        proposals.append(_prove(by_all_labels, flows, wanted, home))
+        proposals.append(_verify_policies(by_all_labels, flows, wanted, home))
     best = min(proposals, key=lambda each: (len(each.proof.lost), each.proof.opened_count))
-    requests = [flow for flow in flows if flow.request and any(_sides([flow], wanted))]
+    requests = [flow for flow in flows if flow.request and any(_flow_sides([flow], wanted))]
     return structs.replace(best, notes=tuple(describe_limits(requests)))
 
 
-def _prove(
-    policies: Sequence[dict[str, Any]], flows: Sequence[ObservedFlow], wanted: WorkloadFilter, home: Home
+def _verify_policies(
+    policies: Sequence[dict[str, Any]], flows: Sequence[ObservedFlow], wanted: WorkloadFilter, home: LocalScope
 ) -> Proposal:
     parsed = parse_policies("\n---\n".join(map(json.dumps, policies)), source="proposal")
-    judge = FlowJudge([each.policy for each in parsed], Options(cluster=home.name, peer_clusters=home.peers))
+    judge = FlowEvaluator([each.policy for each in parsed], Options(cluster=home.name, peer_clusters=home.peers))
     kept, refused = 0, 0
     lost: list[ProbedFlow] = []
     opened: list[ProbedFlow] = []
     allowed = set[object]()
     recorded = (flow for flow in flows if flow.verdict is PolicyVerdict.ALLOWED)
-    for source, destination, packet, egress in _sides(recorded, wanted):
-        peers = destination.names or [_party_key(destination)]
-        allowed.update((_party_key(source), peer, packet, egress) for peer in peers)
-        if _passes(judge, source, destination, packet, egress):
+    for source, destination, packet, egress in _flow_sides(recorded, wanted):
+        peers = destination.names or [_peer_key(destination)]
+        allowed.update((_peer_key(source), peer, packet, egress) for peer in peers)
+        if _is_allowed(judge, source, destination, packet, egress):
             kept += 1
             if isinstance(packet.request, RequestSummary) and is_overflow(packet.request):
-                opened.append(_describe(source, destination, packet, egress))
+                opened.append(_describe_probe(source, destination, packet, egress))
         else:
-            lost.append(_describe(source, destination, packet, egress))
-    for source, destination, packet, egress in _probes(flows, wanted):
+            lost.append(_describe_probe(source, destination, packet, egress))
+    for source, destination, packet, egress in _generate_probes(flows, wanted):
         if any(
-            (_party_key(source), peer, packet, egress) in allowed
-            for peer in (_party_key(destination), *destination.names)
+            (_peer_key(source), peer, packet, egress) in allowed
+            for peer in (_peer_key(destination), *destination.names)
         ):
             continue
-        if _passes(judge, source, destination, packet, egress):
-            opened.append(_describe(source, destination, packet, egress))
+        if _is_allowed(judge, source, destination, packet, egress):
+            opened.append(_describe_probe(source, destination, packet, egress))
         else:
             refused += 1
     return Proposal(tuple(policies), Proof(kept, tuple(lost), refused, tuple(opened[:MAX_OPENED_LISTED]), len(opened)))
 
 
-def _passes(judge: FlowJudge, source: RecordedPeer, destination: RecordedPeer, packet: Packet, egress: bool) -> bool:
-    judged = judge.judge(source, destination, packet)
+def _is_allowed(
+    judge: FlowEvaluator, source: RecordedPeer, destination: RecordedPeer, packet: Packet, egress: bool
+) -> bool:
+    judged = judge.evaluate(source, destination, packet)
     return (judged.egress if egress else judged.ingress).allowed
 
 
-def _sides(flows: Iterable[ObservedFlow], wanted: WorkloadFilter) -> Iterator[Side]:
+def _flow_sides(flows: Iterable[ObservedFlow], wanted: WorkloadFilter) -> Iterator[Side]:
     for flow in flows:
         for end, egress in ((flow.source, True), (flow.destination, False)):
             if wanted.admits(end) and flow.concerns(egress=egress):
                 yield flow.source, flow.destination, flow.packet, egress
 
 
-def _probes(flows: Sequence[ObservedFlow], wanted: WorkloadFilter) -> Iterator[Side]:
+def _generate_probes(flows: Sequence[ObservedFlow], wanted: WorkloadFilter) -> Iterator[Side]:
     """Yield the sides of all denied flows, and then other combinations; each only once."""
     denied = (flow for flow in flows if not flow.passed and (flow.packet.query or can_express(flow.packet)))
     tried = set[object]()
-    for source, destination, packet, egress in chain(_sides(denied, wanted), _combinations(flows, wanted)):
-        key = _party_key(source), _party_key(destination), destination.names, packet, egress
+    for source, destination, packet, egress in chain(_flow_sides(denied, wanted), _combinations(flows, wanted)):
+        key = _peer_key(source), _peer_key(destination), destination.names, packet, egress
         if key not in tried and key[0] != key[1] and (egress or "reserved:host" not in source.labels):
             tried.add(key)
             yield source, destination, packet, egress
@@ -168,7 +170,7 @@ def _probes(flows: Sequence[ObservedFlow], wanted: WorkloadFilter) -> Iterator[S
 
 def _combinations(flows: Sequence[ObservedFlow], wanted: WorkloadFilter) -> Iterator[Side]:
     """Yield flows between the workloads and all peers, at each recorded port and the next."""
-    peers = _peers(flows, wanted)
+    peers = _sample_peers(flows, wanted)
     subjects = [end for end in peers if wanted.admits(end)]
     seen = {flow.packet.connection for flow in flows if not flow.packet.query}
     seen |= {Packet(packet.protocol, packet.port + 1) for packet in seen if packet.port < 65_535}
@@ -180,16 +182,16 @@ def _combinations(flows: Sequence[ObservedFlow], wanted: WorkloadFilter) -> Iter
         yield peers[peer], subjects[subject], packets[packet], False
 
 
-def _peers(flows: Sequence[ObservedFlow], wanted: WorkloadFilter) -> list[RecordedPeer]:
+def _sample_peers(flows: Sequence[ObservedFlow], wanted: WorkloadFilter) -> list[RecordedPeer]:
     """Return all recorded ends in the cluster, and two samples of the external ones.
 
     The first has one address for each kind of traffic with the workloads, so that it includes rare
     kinds. The second is taken from all addresses.
     """
-    ends = {(_party_key(end), end.names): end for flow in flows for end in (flow.source, flow.destination)}.values()
+    ends = {(_peer_key(end), end.names): end for flow in flows for end in (flow.source, flow.destination)}.values()
     traffic: dict[str, set[object]] = {}
     allowed = (flow for flow in flows if flow.verdict is PolicyVerdict.ALLOWED)
-    for source, destination, packet, egress in _sides(allowed, wanted):
+    for source, destination, packet, egress in _flow_sides(allowed, wanted):
         subject, peer = (source, destination) if egress else (destination, source)
         traffic.setdefault(peer.address, set()).add((subject.labels, packet, egress))
     external = [end for end in ends if end.address]
@@ -203,12 +205,12 @@ def _sample(items: Sequence[T], limit: int) -> Sequence[T]:
     return items if len(items) <= limit else Random(0).sample(items, limit)
 
 
-def _party_key(end: RecordedPeer) -> tuple[tuple[str, ...], str]:
+def _peer_key(end: RecordedPeer) -> tuple[tuple[str, ...], str]:
     """Return the properties by which policies distinguish a source or destination."""
     return end.labels, end.address
 
 
-def _describe(source: RecordedPeer, destination: RecordedPeer, packet: Packet, egress: bool) -> ProbedFlow:
+def _describe_probe(source: RecordedPeer, destination: RecordedPeer, packet: Packet, egress: bool) -> ProbedFlow:
     side = "egress" if egress else "ingress"
     return ProbedFlow(
         name_of(source),

@@ -16,15 +16,15 @@ from cilia.contracts.http_requests import RequestSummary
 from cilia.contracts.identities import Reserved
 from cilia.contracts.labels import CLUSTER, NAMED_PORT, NAMESPACE, NAMESPACE_LABELS, Label, parse_labels
 from cilia.contracts.protocols import PORTLESS, TRANSPORTS, IpProtocol, protocol_name
-from cilia.policy.engine.clusters import NAMELESS, Home
+from cilia.policy.engine.clusters import UNNAMED, LocalScope
 from cilia.policy.engine.rules import RESERVED, Prefix
 from cilia.policy.explain.names import name_selector
 from cilia.policy.explain.packet import Packet
 from cilia.policy.explain.suggestion import layer7_fields
 from cilia.policy.observed.flows import ObservedFlow
-from cilia.policy.observed.request_rules import can_name, rules_for
+from cilia.policy.observed.request_rules import is_expressible, rules_for
 
-COPY_LABELS: Final = frozenset(
+REPLICA_LABELS: Final = frozenset(
     {
         "pod-template-hash",
         "pod-template-generation",
@@ -81,16 +81,16 @@ class WorkloadTraffic:
 
 def is_workload(end: RecordedPeer) -> bool:
     """Return True if a source or destination is a namespaced pod of the local cluster."""
-    return not end.address and bool(_namespace(end)) and not _reserved(end) and not _remote(end)
+    return not end.address and bool(_namespace(end)) and not _reserved_name(end) and not _remote_cluster(end)
 
 
-def propose(
+def make_policies(
     flows: Iterable[ObservedFlow],
     wanted: WorkloadFilter,
     *,
     max_prefixes: int,
     every_label: bool = False,
-    home: Home = NAMELESS,
+    home: LocalScope = UNNAMED,
 ) -> list[Json]:
     """Return policies that allow the workloads' recorded allowed flows.
 
@@ -104,7 +104,7 @@ def propose(
     def record(end: RecordedPeer, peer: RecordedPeer, packet: Packet, egress: bool) -> None:
         traffic = traffic_of.setdefault(selection_of(end, every_label), WorkloadTraffic())
         traffic.names.add(end.workload.rpartition("/")[2])
-        to_node = not egress and _reserved(peer) == "host"  # a node always reaches its pods
+        to_node = not egress and _reserved_name(peer) == "host"  # a node always reaches its pods
         if not to_node and can_express(packet):
             peers = traffic.egress if egress else traffic.ingress
             by_name = [("FQDNs", name) for name in peer.names] if egress else []
@@ -128,7 +128,7 @@ def can_express(packet: Packet) -> bool:
 
     In a rule, port 0 and ICMP type 0 are wildcards, and only some IP protocols have a name.
     """
-    if isinstance(packet.request, RequestSummary) and not can_name(packet.request):
+    if isinstance(packet.request, RequestSummary) and not is_expressible(packet.request):
         return False
     name = protocol_name(packet.protocol)
     if name in TRANSPORTS or packet.protocol in (IpProtocol.ICMP, IpProtocol.ICMPV6):
@@ -144,13 +144,13 @@ def _policy(selection: Selection, traffic: WorkloadTraffic, name: str, max_prefi
         "metadata": {"name": name, "namespace": namespace},
         "spec": {
             "endpointSelector": {"matchLabels": dict(labels)} if labels else {},
-            "ingress": list(_rules(traffic.ingress, "from", namespace, max_prefixes)) or [{}],
-            "egress": list(_rules(traffic.egress, "to", namespace, max_prefixes)) or [{}],
+            "ingress": list(_build_rules(traffic.ingress, "from", namespace, max_prefixes)) or [{}],
+            "egress": list(_build_rules(traffic.egress, "to", namespace, max_prefixes)) or [{}],
         },
     }
 
 
-def _rules(peers: Mapping[PeerKey, set[Packet]], field: str, namespace: str, max_prefixes: int) -> Iterator[Json]:
+def _build_rules(peers: Mapping[PeerKey, set[Packet]], field: str, namespace: str, max_prefixes: int) -> Iterator[Json]:
     """Yield rules. Peers of the same kind with the same ports share a rule."""
     peers_by_packets: dict[tuple[str, tuple[Packet, ...]], list[Any]] = {}
     for (kind, peer), seen in _share_requests(peers, max_prefixes).items():
@@ -158,8 +158,8 @@ def _rules(peers: Mapping[PeerKey, set[Packet]], field: str, namespace: str, max
     for (kind, packets), members in sorted(
         peers_by_packets.items(), key=lambda item: (item[0][0] != "Endpoints", str(item))
     ):
-        named = _name_peers(kind, members, namespace, max_prefixes)
-        for ports in _ports(packets):
+        named = _peer_fields(kind, members, namespace, max_prefixes)
+        for ports in _build_ports(packets):
             yield {field + kind_: values for kind_, values in named.items()} | ports
 
 
@@ -174,20 +174,20 @@ def _share_requests(peers: Mapping[PeerKey, set[Packet]], max_prefixes: int) -> 
     return {**peers, **{peer: seen.union(*(shared.get(each, ()) for each in seen)) for peer, seen in external.items()}}
 
 
-def _name_peers(kind: str, members: list[Any], namespace: str, max_prefixes: int) -> dict[str, list[Any]]:
+def _peer_fields(kind: str, members: list[Any], namespace: str, max_prefixes: int) -> dict[str, list[Any]]:
     match kind:
         case "Endpoints":
             return {kind: [_endpoint_selector(selection, namespace) for selection in sorted(members)]}
         case "FQDNs":
             return {kind: [*map(name_selector, sorted(members))]}
         case "CIDR":
-            prefixes = collapse(members)
+            prefixes = collapse_prefixes(members)
             return {"Entities": ["world"]} if len(prefixes) > max_prefixes else {kind: list(map(str, prefixes))}
         case _:
             return {kind: sorted(members)}
 
 
-def collapse(addresses: Iterable[str]) -> list[Prefix]:
+def collapse_prefixes(addresses: Iterable[str]) -> list[Prefix]:
     """Return the fewest prefixes that hold exactly these addresses."""
     prefixes = [ip_network(address) for address in addresses]
     found: list[Prefix] = []
@@ -206,7 +206,7 @@ def _endpoint_selector(selection: Selection, namespace: str) -> Json:
     return {"matchLabels": wanted}
 
 
-def _ports(packets: Sequence[Packet]) -> Iterator[Json]:
+def _build_ports(packets: Sequence[Packet]) -> Iterator[Json]:
     """Yield the ports of a peer. DNS, HTTP, other ports and ICMP each get their own rule."""
     queries: dict[Packet, list[str]] = {}
     requests: dict[Packet, list[RequestSummary]] = {}
@@ -255,18 +255,18 @@ def _sort_key(packet: Packet) -> tuple[int, int, str]:
     return packet.protocol, packet.port, packet.query or str(packet.request or "")
 
 
-def _peer_key(end: RecordedPeer, every_label: bool, home: Home) -> PeerKey:
-    if is_workload(end) or _remote(end):
+def _peer_key(end: RecordedPeer, every_label: bool, home: LocalScope) -> PeerKey:
+    if is_workload(end) or _remote_cluster(end):
         namespace, labels = selection_of(end, every_label)
-        cluster = _remote(end) or home.needed_name
+        cluster = _remote_cluster(end) or home.needed_name
         return "Endpoints", (namespace, (*labels, (f"k8s:{CLUSTER}", cluster)) if cluster else labels)
     if Reserved.KUBE_APISERVER.label in end.labels:
         return "Entities", "kube-apiserver"
     if end.has_more_addresses:
         return "Entities", "world"
-    if end.address and _reserved(end) in ("", *WORLD_ENTITIES):
+    if end.address and _reserved_name(end) in ("", *WORLD_ENTITIES):
         return "CIDR", str(ip_network(end.address))
-    return "Entities", _reserved(end)
+    return "Entities", _reserved_name(end)
 
 
 def selection_of(end: RecordedPeer, every_label: bool) -> Selection:
@@ -277,24 +277,24 @@ def selection_of(end: RecordedPeer, every_label: bool) -> Selection:
         if label.source != NAMED_PORT
         and label.key not in (NAMESPACE, CLUSTER)
         and not label.key.startswith(NAMESPACE_LABELS)
-        and (every_label or label.key not in COPY_LABELS)
+        and (every_label or label.key not in REPLICA_LABELS)
     }
     return _namespace(end), tuple(sorted(labels.items()))
 
 
 def _namespace(end: RecordedPeer) -> str:
-    return _behind(f"k8s:{NAMESPACE}=", end)
+    return _label_value(f"k8s:{NAMESPACE}=", end)
 
 
-def _remote(end: RecordedPeer) -> str:
-    return _behind(f"k8s:{CLUSTER}=", end)
+def _remote_cluster(end: RecordedPeer) -> str:
+    return _label_value(f"k8s:{CLUSTER}=", end)
 
 
-def _reserved(end: RecordedPeer) -> str:
-    return _behind(f"{RESERVED}:", end)
+def _reserved_name(end: RecordedPeer) -> str:
+    return _label_value(f"{RESERVED}:", end)
 
 
-def _behind(prefix: str, end: RecordedPeer) -> str:
+def _label_value(prefix: str, end: RecordedPeer) -> str:
     """Return the rest of the first label that starts with a prefix, or an empty string."""
     return next((label.removeprefix(prefix) for label in end.labels if label.startswith(prefix)), "")
 

@@ -17,10 +17,10 @@ from cilia.policy.explain.request_input import TOKEN
 from cilia.proxy.limits import compile_expression
 
 _BAD_VERDICT: Final = re.compile(r"Invalid enum value (?P<value>.*) - at `\$\[(?P<flow>\d+)\]\.verdict`")
-_FLOWS: Final = msgspec.json.Decoder(list[RecordedFlow])
+_FLOWS_DECODER: Final = msgspec.json.Decoder(list[RecordedFlow])
 
 
-class _Times(msgspec.Struct):
+class _Timestamps(msgspec.Struct):
     """A flow's timestamps as the CLI prints them. Messages on the bus have them as integers."""
 
     first: str | None = None
@@ -41,12 +41,12 @@ def read_flows(text: str, source: str) -> list[RecordedFlow]:
         BadFlows: The format or a value is invalid. The message names the flow and the field.
     """
     try:
-        flows, times = _FLOWS.decode(text), msgspec.json.decode(text, type=list[_Times])
+        flows, times = _FLOWS_DECODER.decode(text), msgspec.json.decode(text, type=list[_Timestamps])
     except msgspec.DecodeError as error:
-        raise BadFlows(source, _describe(error)) from error
+        raise BadFlows(source, _describe_error(error)) from error
     for number, flow in enumerate(flows):
         try:
-            _check(flow)
+            _check_flow(flow)
             seen = msgspec.structs.asdict(times[number]).items()
             flows[number] = msgspec.structs.replace(
                 flow, **{f"{at}_ns": parse_rfc3339(time) for at, time in seen if time}
@@ -56,7 +56,7 @@ def read_flows(text: str, source: str) -> list[RecordedFlow]:
     return flows
 
 
-def _describe(error: msgspec.DecodeError) -> str:
+def _describe_error(error: msgspec.DecodeError) -> str:
     """Describe a decoding error. An unknown verdict is reported like the other invalid fields."""
     verdict = _BAD_VERDICT.fullmatch(str(error))
     if verdict is None:
@@ -64,7 +64,7 @@ def _describe(error: msgspec.DecodeError) -> str:
     return f"flow {verdict['flow']}: verdict: {verdict['value']} is not one of {', '.join(PolicyVerdict)}"
 
 
-def _check(flow: RecordedFlow) -> None:
+def _check_flow(flow: RecordedFlow) -> None:
     if not 0 <= flow.port <= 65_535:
         raise ValueError(f"port: {flow.port} is not in 0..65535")
     protocol_number(flow.protocol)

@@ -15,7 +15,7 @@ from cilia.proxy.path_patterns import ANY_REST, ANY_SEGMENT, escape, with_any_id
 from cilia.proxy.paths import normalise_path
 
 
-def can_name(request: RequestSummary) -> bool:
+def is_expressible(request: RequestSummary) -> bool:
     """Return True if a rule can allow a request without a secret."""
     return (request.server_name if request.is_tls else request.method) not in ("", UNKNOWN)
 
@@ -48,7 +48,7 @@ def _plan(flows: Sequence[ObservedFlow]) -> Iterator[ObservedFlow]:
     allowed = [(flow, flow.request) for flow in flows if flow.request and flow.verdict is PolicyVerdict.ALLOWED]
     others = [(flow, flow.request) for flow in flows if flow.request and flow.verdict is not PolicyVerdict.ALLOWED]
     yield from (flow for flow, _ in others)
-    if first := next((flow for flow, request in allowed if can_name(request)), None):
+    if first := next((flow for flow, request in allowed if is_expressible(request)), None):
         yield from connections or [replace(first, packet=first.packet.connection)]
     distinct = {request for _, request in allowed}
     alike = Counter((request.method, with_any_ids(request.path)) for request in distinct)

@@ -13,15 +13,15 @@ from cilia.contracts.protocols import protocol_number
 from cilia.contracts.service_parts import ServicePart
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.rules import Policy
-from cilia.policy.explain.judgement import Judgement
+from cilia.policy.explain.evaluation import Evaluation
 from cilia.policy.explain.packet import Packet
-from cilia.policy.observed.judge import FlowJudge
+from cilia.policy.observed.evaluator import FlowEvaluator
 from cilia.policy.observed.uncertainty import find_uncertainty
 
-Known = tuple[bool, bool, tuple[str, ...], str]
+CachedVerdict = tuple[bool, bool, tuple[str, ...], str]
 
 
-class Shadows:
+class ShadowEvaluator:
     """Evaluates flows with and without the shadow policies, and caches up to ``remember``
     results.
     """
@@ -36,15 +36,15 @@ class Shadows:
     ) -> None:
         self._keys = frozenset(key for key, policy in policies.items() if policy.shadow)
         in_force = [policy for policy in policies.values() if not policy.shadow]
-        self._now = FlowJudge(in_force, options, services)
-        self._then = FlowJudge((replace(policy, shadow=False) for policy in policies.values()), options, services)
-        self._known: dict[object, Known] = {}
+        self._now = FlowEvaluator(in_force, options, services)
+        self._then = FlowEvaluator((replace(policy, shadow=False) for policy in policies.values()), options, services)
+        self._known: dict[object, CachedVerdict] = {}
         self._remember = remember
 
     def __bool__(self) -> bool:
         return bool(self._keys)
 
-    def judge(self, flow: RecordedFlow) -> ShadowVerdict | None:
+    def evaluate(self, flow: RecordedFlow) -> ShadowVerdict | None:
         """Return a flow's verdict under the shadow policies, or None if none of them decides it.
 
         Raises:
@@ -57,14 +57,14 @@ class Shadows:
         known = self._known.get(key)
         if known is None:
             packet = Packet(protocol_number(flow.protocol), flow.port, request=flow.request)
-            now, then = (judge.judge(source, destination, packet) for judge in (self._now, self._then))
+            now, then = (judge.evaluate(source, destination, packet) for judge in (self._now, self._then))
             was_proxied = not flow.request and any(side.proxied for side in now)  # its requests get verdicts
             is_denied = now.is_assumed and flow.verdict is PolicyVerdict.DENIED
             uncertainty = "" if was_proxied else find_uncertainty(None if is_denied else now, then, packet)
             known = (
                 now.allowed and not is_denied,
                 then.allowed,
-                tuple(sorted(self._keys & _deciding(then))),
+                tuple(sorted(self._keys & _deciding_policies(then))),
                 uncertainty,
             )
             if len(self._known) < self._remember:
@@ -72,13 +72,13 @@ class Shadows:
         allowed, would_be, policies, uncertainty = known
         return ShadowVerdict(flow, allowed, would_be, policies, uncertainty) if policies else None
 
-    def judge_all(self, flows: Iterable[RecordedFlow]) -> tuple[ShadowVerdict, ...]:
+    def evaluate_all(self, flows: Iterable[RecordedFlow]) -> tuple[ShadowVerdict, ...]:
         """Return the verdicts on the flows that a shadow policy decides."""
-        found = (self.judge(flow) for flow in flows)
+        found = (self.evaluate(flow) for flow in flows)
         return tuple(verdict for verdict in found if verdict is not None)
 
 
-def _deciding(judged: Judgement) -> frozenset[str]:
+def _deciding_policies(judged: Evaluation) -> frozenset[str]:
     sides = [side for side in judged.deciding if side.allowed == judged.allowed]
     rules = (place.policy for side in sides for place in side.rules)
     return frozenset(rules) | {key for side in sides for key in side.isolated_by}

@@ -7,7 +7,7 @@ from typing import Final
 from cilia.contracts.http_requests import RequestSummary
 from cilia.contracts.layer7 import Layer7Rule
 from cilia.policy.explain.clauses import Clause, clauses_of
-from cilia.policy.explain.judgement import Judgement, SideVerdict
+from cilia.policy.explain.evaluation import Evaluation, SideVerdict
 from cilia.policy.explain.packet import Packet
 from cilia.policy.explain.summaries import matches
 from cilia.proxy.path_patterns import ANY_QUERY
@@ -16,7 +16,7 @@ NOT_RECORDED: Final = "HTTP or TLS rules apply, but its requests are not recorde
 TOO_MANY_NAMES: Final = "the flow had too many TLS server names to record them all"
 
 
-def find_uncertainty(before: Judgement | None, after: Judgement, packet: Packet) -> str:
+def find_uncertainty(before: Evaluation | None, after: Evaluation, packet: Packet) -> str:
     """Return why the verdict ``after`` may be wrong for a flow, or the empty string.
 
     A side that keeps all the clauses that could have allowed the flow denies nothing new.
@@ -36,7 +36,7 @@ def find_uncertainty(before: Judgement | None, after: Judgement, packet: Packet)
     return ""
 
 
-def may_allow_more(before: Judgement, after: Judgement) -> bool:
+def may_allow_more(before: Evaluation, after: Evaluation) -> bool:
     """Return True if a request that failed an unrecorded condition has other conditions now."""
     return any(old.assumption and not _keeps_clauses(new, old) for old, new in zip(before, after, strict=True))
 

@@ -6,9 +6,9 @@ from cilia.contracts.explanations import RulePath
 from cilia.contracts.flows import PolicyVerdict
 from cilia.contracts.messages import Message
 from cilia.policy.explain.clauses import Clause, clauses_of, describe_clause
-from cilia.policy.explain.judgement import SideVerdict
+from cilia.policy.explain.evaluation import SideVerdict
+from cilia.policy.observed.evaluator import FlowEvaluator
 from cilia.policy.observed.flows import ObservedFlow
-from cilia.policy.observed.judge import FlowJudge
 from cilia.policy.observed.uncertainty import may_hide_use
 
 
@@ -32,7 +32,7 @@ class RuleUse(Message, frozen=True):
     is_uncertain: bool = False
 
 
-def use_rules(judge: FlowJudge, flows: Iterable[ObservedFlow]) -> list[RuleUse]:
+def count_rule_usage(judge: FlowEvaluator, flows: Iterable[ObservedFlow]) -> list[RuleUse]:
     """Return the use of every rule, by policy and path.
 
     A flow does not count for an allow rule that a deny rule overrules. It does not count for an
@@ -45,36 +45,36 @@ def use_rules(judge: FlowJudge, flows: Iterable[ObservedFlow]) -> list[RuleUse]:
     hits |= {clause: [] for clause in judge.clauses if clause.path in hits}
     certain: set[RulePath | Clause] = set()
     for flow in flows:
-        for side in judge.judge_recorded(flow).deciding:
-            for used, is_certain in _used(flow, side):
+        for side in judge.evaluate_recorded(flow).deciding:
+            for used, is_certain in _used_rules(flow, side):
                 hits[used].append(flow)
                 if is_certain:
                     certain.add(used)
-    return [_use(used, deciding, is_certain=used in certain) for used, deciding in hits.items()]
+    return [_summarise_use(used, deciding, is_certain=used in certain) for used, deciding in hits.items()]
 
 
-def _used(flow: ObservedFlow, side: SideVerdict) -> Iterator[tuple[RulePath | Clause, bool]]:
+def _used_rules(flow: ObservedFlow, side: SideVerdict) -> Iterator[tuple[RulePath | Clause, bool]]:
     """Yield the rules and clauses that a flow uses on one side, and whether that is certain."""
     if side.request:
         clauses = side.request.clauses
         is_certain = not side.request.assumption or (len(clauses) == 1 and flow.verdict is PolicyVerdict.ALLOWED)
-        yield from _each(side.rules, clauses, is_certain=is_certain)
+        yield from _with_certainty(side.rules, clauses, is_certain=is_certain)
         if (request := flow.request) and (request.path_pattern or "*" in request.server_name):
             hidden = {each for each in clauses_of(side.proxied) if may_hide_use(request, each)} - {*clauses}
             paths = {each.path for each in hidden} - {*side.rules}
-            yield from _each(paths, hidden, is_certain=False)
+            yield from _with_certainty(paths, hidden, is_certain=False)
     elif not side.proxied:
         yield from ((each, True) for each in side.rules)
     elif not flow.has_requests:
-        yield from _each(side.lifted_by, is_certain=True)
-        yield from _each({*side.rules} - {*side.lifted_by}, clauses_of(side.proxied), is_certain=False)
+        yield from _with_certainty(side.lifted_by, is_certain=True)
+        yield from _with_certainty({*side.rules} - {*side.lifted_by}, clauses_of(side.proxied), is_certain=False)
 
 
-def _each(*groups: Iterable[RulePath | Clause], is_certain: bool) -> Iterator[tuple[RulePath | Clause, bool]]:
+def _with_certainty(*groups: Iterable[RulePath | Clause], is_certain: bool) -> Iterator[tuple[RulePath | Clause, bool]]:
     return ((each, is_certain) for group in groups for each in group)
 
 
-def _use(used: RulePath | Clause, flows: list[ObservedFlow], *, is_certain: bool) -> RuleUse:
+def _summarise_use(used: RulePath | Clause, flows: list[ObservedFlow], *, is_certain: bool) -> RuleUse:
     rule, allows = (used.path, describe_clause(used.rule)) if isinstance(used, Clause) else (used, "")
     last, count = max((flow.last_ns for flow in flows), default=0), sum(flow.count for flow in flows)
     return RuleUse(rule.policy, rule.rule, len(flows), count, last, allows, bool(flows) and not is_certain)

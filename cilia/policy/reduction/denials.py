@@ -14,11 +14,11 @@ from cilia.policy.language.selectors import cilium_key
 from cilia.policy.reduction.selectors import widen_selector
 from cilia.policy.reduction.values import Body, elements_of, errors_of, fields_of
 
-_EXTERNAL: Final = ("CIDR", "CIDRSet", "FQDNs")
-_KINDS: Final = (*_EXTERNAL, "Endpoints", "Entities", "Nodes", "Services", "Groups")
+_EXTERNAL_KINDS: Final = ("CIDR", "CIDRSet", "FQDNs")
+_KINDS: Final = (*_EXTERNAL_KINDS, "Endpoints", "Entities", "Nodes", "Services", "Groups")
 _ALL_ADDRESSES: Final = ("0.0.0.0/0", "::/0")
 _ANY_POD: Final[list[Value]] = [{"key": f"k8s:{key}", "operator": "Exists"} for key in (NAMESPACE, CLUSTER)]
-_OPPOSITES: Final = {"In": "NotIn", "NotIn": "In", "Exists": "DoesNotExist", "DoesNotExist": "Exists"}
+_NEGATED_OPERATORS: Final = {"In": "NotIn", "NotIn": "In", "Exists": "DoesNotExist", "DoesNotExist": "Exists"}
 _ICMP_REQUESTS: Final[list[Value]] = [
     {"family": "IPv4" if protocol == IpProtocol.ICMP else "IPv6", "type": request}
     for protocol, answers in ICMP_ANSWERS.items()
@@ -36,7 +36,7 @@ def cover_prefixes(prefixes: Sequence[Value], bits: int) -> list[Value]:
     return [*sorted(set(map(str, shorter)))]
 
 
-class Denials:
+class DenyRuleWriter:
     """Writes rules for ``ingressDeny`` or ``egressDeny``."""
 
     def __init__(self, direction: str) -> None:
@@ -53,8 +53,8 @@ class Denials:
         """
         body = fields_of(rule)
         listed = {kind: elements_of(body.get(self._prefix + kind)) for kind in _KINDS}
-        peers = [self._peers(kind, items, bits) for kind, items in listed.items() if items]
-        ports = [*self._ports(body)] or [{}]
+        peers = [self._widen_peers(kind, items, bits) for kind, items in listed.items() if items]
+        ports = [*self._widen_ports(body)] or [{}]
         return [some | each for some in peers or [self.everything] for each in ports]
 
     def unmet_requirements(self, rule: Value) -> list[Value]:
@@ -65,17 +65,17 @@ class Denials:
             if not self._is_valid({f"{self._prefix}Endpoints": [each]}):
                 selectors.append({"matchExpressions": _ANY_POD})
             for term in map(fields_of, required.expressions):
-                opposite: Body = {**term, "operator": _OPPOSITES[str(term["operator"])]}
+                opposite: Body = {**term, "operator": _NEGATED_OPERATORS[str(term["operator"])]}
                 selectors.append({"matchExpressions": [opposite, *_ANY_POD]})
         return [{f"{self._prefix}Endpoints": selectors}] if selectors else []
 
     def _is_valid(self, rule: Body) -> bool:
         return not errors_of(self._read, rule)
 
-    def _peers(self, kind: str, items: list[Value], bits: int | None) -> Body:
+    def _widen_peers(self, kind: str, items: list[Value], bits: int | None) -> Body:
         name = self._prefix + kind
         forms: list[Body] = []
-        if kind in _EXTERNAL:
+        if kind in _EXTERNAL_KINDS:
             prefixes = [fields_of(each).get("cidr", each) for each in items]
             forms += [{name: items}] if bits is None else []
             forms.append({f"{self._prefix}CIDR": cover_prefixes(prefixes, 64 if bits is None else bits)})
@@ -89,15 +89,15 @@ class Denials:
                 forms.append({name: [{"matchExpressions": _ANY_POD}]})
         return next(filter(self._is_valid, forms), self.everything)
 
-    def _ports(self, body: Body) -> Iterator[Body]:
+    def _widen_ports(self, body: Body) -> Iterator[Body]:
         """Yield the ports and the ICMP types of a rule. An empty mapping means all traffic."""
         if listed := [elements_of(fields_of(each).get("ports")) for each in elements_of(body.get("toPorts"))]:
-            ports = [self._port(port) for some in listed for port in some]
+            ports = [self._widen_port(port) for some in listed for port in some]
             yield {"toPorts": ports} if all(listed) and all(ports) else {}
         if icmps := body.get("icmps"):
             yield {"icmps": icmps if self._is_valid({"icmps": icmps}) else [{"fields": _ICMP_REQUESTS}]}
 
-    def _port(self, port: Value) -> Value:
+    def _widen_port(self, port: Value) -> Value:
         """Return an element of ``toPorts`` for a port, else for its whole protocol, else None."""
         whole: Body = {"port": "0", "protocol": fields_of(port).get("protocol", "ANY")}
         forms: list[Value] = [{"ports": [port]}, {"ports": [whole]}]

@@ -7,15 +7,15 @@ from functools import partial
 from typing import Final
 
 from cilia.policy.language import cilium, kubernetes
-from cilia.policy.language.documents import Field, Value, join
-from cilia.policy.reduction.denials import Denials
+from cilia.policy.language.documents import Field, Value, join_path
+from cilia.policy.reduction.denials import DenyRuleWriter
 from cilia.policy.reduction.values import elements_of, errors_of, fields_of
 
-FORMS: Final = 4
+FORM_COUNT: Final = 4
 """The number of forms of every rule. Some may be equal."""
-_ALTERNATIVE: Final = re.compile(r"spec\.\w+\[\d+\](\.(ports|fields|rules\.http|rules\.dns)\[\d+\])?")
+_ALTERNATIVE_RE: Final = re.compile(r"spec\.\w+\[\d+\](\.(ports|fields|rules\.http|rules\.dns)\[\d+\])?")
 """Path of a list element that only adds to what its rule allows."""
-_PASSES: Final = 8
+_MAX_PASSES: Final = 8
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,16 +40,16 @@ def cilium_forms(rule: Value, path: str, section: str, *, may_allow: bool) -> li
     """
     read, denials = (
         partial(cilium.read_rule, section=section, namespace="default"),
-        Denials(section.removesuffix("Deny")),
+        DenyRuleWriter(section.removesuffix("Deny")),
     )
     is_deny, unmet = section.endswith("Deny"), denials.unmet_requirements(rule)
     smallest = Form(denies=[denials.everything], note=f"{path} denies all traffic")
     if rule == {}:
-        return [Form()] * FORMS
+        return [Form()] * FORM_COUNT
     if not is_deny and not cilium.protects_traffic(rule):
         if unmet:
             return [Form(denies=unmet, note=f"{path} only denies the pods that fail its requirements")] * 3 + [smallest]
-        return _allow_forms(read, rule, path) if may_allow else [Form()] * FORMS
+        return _allow_forms(read, rule, path) if may_allow else [Form()] * FORM_COUNT
     effect = "denies more than it names" if is_deny else "denies its traffic, which must not pass unprotected"
     best = Form(denies=[rule]) if is_deny else Form([rule])
     if (errors := errors_of(read, rule, path)) or not (is_deny or may_allow):
@@ -68,13 +68,13 @@ def _allow_forms(read: Callable[[Field], object], rule: Value, path: str) -> lis
         rest = _valid_part(read, rule)
         effect = "allows only its valid entries" if rest else "allows nothing"
         best = Form([rest] if rest else [], note=f"{path} {effect} ({errors[0].without_place})")
-    return [best, *[Form(note=f"{path} allows nothing")] * (FORMS - 1)]
+    return [best, *[Form(note=f"{path} allows nothing")] * (FORM_COUNT - 1)]
 
 
 def _valid_part(read: Callable[[Field], object], rule: Value) -> Value:
     """Return an allow rule without its invalid peers, ports and requests; None if none is left."""
-    for _ in range(_PASSES):  # the parser does not report all errors at once
-        found = [_ALTERNATIVE.match(each.path) for each in errors_of(read, rule)]
+    for _ in range(_MAX_PASSES):  # the parser does not report all errors at once
+        found = [_ALTERNATIVE_RE.match(each.path) for each in errors_of(read, rule)]
         if not found:
             # An element without ports means all ports once its neighbours are gone.
             body, lists = fields_of(rule), (("toPorts", "ports"), ("icmps", "fields"))
@@ -84,18 +84,18 @@ def _valid_part(read: Callable[[Field], object], rule: Value) -> Value:
             return rule if has_ports else None
         if not all(found):
             break
-        rule = _without(rule, "spec", {each[0] for each in found if each})
+        rule = _without_elements(rule, "spec", {each[0] for each in found if each})
     return None
 
 
-def _without(value: Value, path: str, removed: Set[str]) -> Value:
+def _without_elements(value: Value, path: str, removed: Set[str]) -> Value:
     """Remove list elements. An emptied list would mean "any", so its parent is removed too."""
     if path in removed:
         return None
     if not any(each.startswith((f"{path}.", f"{path}[")) for each in removed):
         return value
     if isinstance(value, list):
-        items = (_without(item, f"{path}[{index}]", removed) for index, item in enumerate(value))
+        items = (_without_elements(item, f"{path}[{index}]", removed) for index, item in enumerate(value))
         return [item for item in items if item is not None] or None
-    fields = {key: _without(item, join(path, key), removed) for key, item in fields_of(value).items()}
+    fields = {key: _without_elements(item, join_path(path, key), removed) for key, item in fields_of(value).items()}
     return None if None in fields.values() else fields

@@ -8,7 +8,7 @@ from cilia.policy.language.selectors import KeyReader, read_selector
 from cilia.policy.reduction.values import Body, elements_of, errors_of, fields_of
 
 
-class Widened(NamedTuple):
+class WidenedSelector(NamedTuple):
     """The expressions of a selector that selects at least the intended pods."""
 
     expressions: list[Value]
@@ -16,7 +16,7 @@ class Widened(NamedTuple):
     """No label key was lost. A lost key may have named other namespaces or clusters."""
 
 
-def widen_selector(selector: Value, read_key: KeyReader) -> Widened:
+def widen_selector(selector: Value, read_key: KeyReader) -> WidenedSelector:
     """Keep the valid requirements. A required label with an invalid value only has to exist."""
     body, read = fields_of(selector), partial(read_selector, read_key=read_key)
     labels = body.get("matchLabels", {})
@@ -29,6 +29,6 @@ def widen_selector(selector: Value, read_key: KeyReader) -> Widened:
         exists: Body = {"key": each.get("key"), "operator": "Exists"}
         forms = (each, exists) if each.get("operator") in ("In", "Exists") else (each,)
         kept += [form for form in forms if not errors_of(read, {"matchExpressions": [form]})][:1]
-    return Widened(
+    return WidenedSelector(
         kept, is_mapping and len(kept) == len(written) and body.keys() <= {"matchLabels", "matchExpressions"}
     )

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final
 
 from cilia.policy.language import cilium, kubernetes
-from cilia.policy.language.documents import Value, join
+from cilia.policy.language.documents import Value, join_path
 from cilia.policy.language.objects import write_json
 from cilia.policy.language.selectors import KeyReader, cilium_key, kubernetes_key, read_selector
 from cilia.policy.reduction.rules import Form, cilium_forms, kubernetes_forms
@@ -15,7 +15,7 @@ from cilia.policy.reduction.selectors import widen_selector
 from cilia.policy.reduction.values import Body, elements_of, errors_of
 
 _DIRECTIONS: Final = ("ingress", "egress")
-_HARMLESS: Final = (*cilium.SECTIONS, "enableDefaultDeny", "labels", "description", "log", "policyTypes")
+_HARMLESS_FIELDS: Final = (*cilium.SECTIONS, "enableDefaultDeny", "labels", "description", "log", "policyTypes")
 """Fields that cannot limit what an allow rule in another field allows."""
 _NUMBERED_RULES: Final = 100
 """Up to this many rules keep their index, through an empty rule for each that is left out."""
@@ -50,7 +50,7 @@ class SpecOutline:
     def select(self, name: str, selector: Value, read_key: KeyReader, path: str) -> None:
         """Set the selector. One that has to be widened must not allow anything."""
         self.frame[name] = selector
-        if errors := errors_of(partial(read_selector, read_key=read_key), selector, join(path, name)):
+        if errors := errors_of(partial(read_selector, read_key=read_key), selector, join_path(path, name)):
             expressions = widen_selector(selector, read_key).expressions
             self.frame[name] = {"matchExpressions": expressions}
             self.may_allow, self.knows_pods = False, bool(expressions)
@@ -60,7 +60,7 @@ class SpecOutline:
         """Return the likely name, path and value of unknown fields, given by their paths."""
         guessed = []
         for where, value in unknown.items():
-            names = get_close_matches(where.removeprefix(f"{path}."), _HARMLESS, 1, 0.75)
+            names = get_close_matches(where.removeprefix(f"{path}."), _HARMLESS_FIELDS, 1, 0.75)
             guessed += [(name, where, value) for name in names]
             self.may_allow &= bool(names)
             self.notes.append(f"{where if names else path} allows nothing ({where}: unknown field)")
@@ -69,9 +69,9 @@ class SpecOutline:
 
 def outline_cilium(body: Body, path: str, outside: Body) -> SpecOutline:
     """Reduce a spec of Cilium's kinds. ``outside`` has the unknown fields of its object."""
-    spec, known = SpecOutline(), ("endpointSelector", *_HARMLESS[:-1])
+    spec, known = SpecOutline(), ("endpointSelector", *_HARMLESS_FIELDS[:-1])
     spec.select("endpointSelector", body.get("endpointSelector"), cilium_key, path)
-    guessed = spec.guess_fields({join(path, key): body[key] for key in body if key not in known} | outside, path)
+    guessed = spec.guess_fields({join_path(path, key): body[key] for key in body if key not in known} | outside, path)
     for name in filter(body.__contains__, ("enableDefaultDeny", "labels", "description", "log")):
         alone: Body = {"endpointSelector": {}, "ingress": [{}], name: body[name]}
         if errors := errors_of(partial(cilium.read_spec, namespace=""), alone, path):
@@ -98,7 +98,7 @@ def outline_kubernetes(body: Body, path: str, outside: Body) -> SpecOutline:
     """Reduce a NetworkPolicy's spec. ``outside`` has the unknown fields of its object."""
     spec, known = SpecOutline(), ("podSelector", "policyTypes", *_DIRECTIONS)
     spec.select("podSelector", body.get("podSelector", {}), kubernetes_key, path)
-    guessed = spec.guess_fields({join(path, key): body[key] for key in body if key not in known} | outside, path)
+    guessed = spec.guess_fields({join_path(path, key): body[key] for key in body if key not in known} | outside, path)
     names = {name for name, _, _ in guessed}
     spec.may_allow &= not any(name.endswith("Deny") for name in names)  # this kind cannot deny
     types = body.get("policyTypes")

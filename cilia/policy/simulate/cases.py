@@ -9,13 +9,13 @@ from msgspec import Struct
 
 from cilia.contracts.explanations import Explained, RulePath
 from cilia.contracts.http_requests import HttpRequest
+from cilia.policy.explain.evaluation import Evaluator
 from cilia.policy.explain.explanation import explain
-from cilia.policy.explain.judgement import Judge
+from cilia.policy.explain.flow_ends import FlowEnd, end_of_address, end_of_identity, end_of_name
 from cilia.policy.explain.names import BadName, read_name
 from cilia.policy.explain.packet import Packet, read_port, read_query
-from cilia.policy.explain.parties import Party, party_of_address, party_of_identity, party_of_name
 from cilia.policy.explain.request_input import BadRequest, read_request
-from cilia.policy.simulate.cluster import DescribedCluster, DescribedParty
+from cilia.policy.simulate.cluster import DescribedCluster, DescribedEnd
 from cilia.policy.simulate.description import BadDescription, Expectation, Expected
 
 
@@ -67,7 +67,7 @@ def run_cases(cluster: DescribedCluster) -> Results:
     Raises:
         BadDescription, BadPort: A case has an unknown source or destination, or an invalid port.
     """
-    flows, judge = 0, Judge(cluster.engine)
+    flows, judge = 0, Evaluator(cluster.engine)
     broken: list[Broken] = []
     hit: set[RulePath] = set()
     notes: dict[str, None] = {}
@@ -75,7 +75,7 @@ def run_cases(cluster: DescribedCluster) -> Results:
         name = case.name or f"case {number}"
         names = tuple(read_name("fqdns", each) for each in case.fqdns)
         queries = [read_name("queries", each) for each in case.queries] or [""]
-        for (source, destination, port), query in product(_flows(cluster, case), queries):
+        for (source, destination, port), query in product(_case_flows(cluster, case), queries):
             flows += 1
             try:
                 request = read_request(case.request, read_port(port)[1], query)
@@ -93,7 +93,7 @@ def run_cases(cluster: DescribedCluster) -> Results:
     return Results(flows, tuple(broken), tuple(judge.rules), frozenset(hit), tuple(notes))
 
 
-def _flows(cluster: DescribedCluster, case: Expectation) -> Iterator[tuple[DescribedParty, DescribedParty, str]]:
+def _case_flows(cluster: DescribedCluster, case: Expectation) -> Iterator[tuple[DescribedEnd, DescribedEnd, str]]:
     destinations = [party for name in case.destinations for party in _find(cluster, name, cluster.find_destination)]
     for name in case.sources:
         for source in _find(cluster, name, cluster.find):
@@ -101,7 +101,7 @@ def _flows(cluster: DescribedCluster, case: Expectation) -> Iterator[tuple[Descr
                 yield from ((source, destination, port) for port in case.ports if source != destination)
 
 
-def _find(cluster: DescribedCluster, name: str, find_one: Callable[[str], DescribedParty]) -> list[DescribedParty]:
+def _find(cluster: DescribedCluster, name: str, find_one: Callable[[str], DescribedEnd]) -> list[DescribedEnd]:
     """Return the parties that a name matches. ``shop/*`` matches all pods of a local namespace, and
     ``*/*/*`` all pods of remote clusters.
     """
@@ -116,9 +116,9 @@ def _find(cluster: DescribedCluster, name: str, find_one: Callable[[str], Descri
 
 def _explain(
     cluster: DescribedCluster,
-    judge: Judge,
-    source: DescribedParty,
-    destination: DescribedParty,
+    judge: Evaluator,
+    source: DescribedEnd,
+    destination: DescribedEnd,
     port: str,
     *,
     names: tuple[str, ...],
@@ -129,13 +129,13 @@ def _explain(
     number = destination.number(name, protocol)
     if number is None:
         return None
-    peer, packet = _party(cluster, destination), Packet(protocol, number, read_query(query, protocol), request)
-    return explain(judge, _party(cluster, source), replace(peer, names=peer.names + names), packet)
+    peer, packet = _flow_end(cluster, destination), Packet(protocol, number, read_query(query, protocol), request)
+    return explain(judge, _flow_end(cluster, source), replace(peer, names=peer.names + names), packet)
 
 
-def _party(cluster: DescribedCluster, party: DescribedParty) -> Party:
+def _flow_end(cluster: DescribedCluster, party: DescribedEnd) -> FlowEnd:
     if party.is_fqdn:
-        return party_of_name(cluster.engine, party.name)
+        return end_of_name(cluster.engine, party.name)
     if party.address is not None:
-        return party_of_address(cluster.engine, party.address)
-    return party_of_identity(cluster.engine, party.identity, party.name)
+        return end_of_address(cluster.engine, party.address)
+    return end_of_identity(cluster.engine, party.identity, party.name)

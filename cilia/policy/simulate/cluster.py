@@ -16,15 +16,15 @@ from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.events import EndpointsChanged, IdentityPut, PolicyPut, ServiceChanged
 from cilia.policy.engine.node_criteria import API_SERVER, NodeCriteria, criteria_of
 from cilia.policy.engine.options import Options
-from cilia.policy.engine.reserved import labels_of_prefix, world_of
+from cilia.policy.engine.reserved import labels_of_prefix, world_identity
 from cilia.policy.engine.rules import Policy, Prefix, within
 from cilia.policy.engine.selectors import ContainerPort
 from cilia.policy.engine.service_peers import with_peers
 from cilia.policy.engine.verdict import StateLookup, Verdict
-from cilia.policy.explain.judgement import Judge
+from cilia.policy.explain.evaluation import Evaluator
+from cilia.policy.explain.flow_ends import ENTITIES, IpOwner, end_of_identity, end_of_name, find_unknown_pod
 from cilia.policy.explain.names import external_name, read_name
 from cilia.policy.explain.packet import Packet
-from cilia.policy.explain.parties import ENTITIES, Owner, find_unknown_pod, party_of_identity, party_of_name
 from cilia.policy.explain.prohibited import is_prohibited
 from cilia.policy.language.parse import ParsedPolicy, parse_policies
 from cilia.policy.simulate.description import (
@@ -37,7 +37,7 @@ from cilia.policy.simulate.description import (
 
 
 @dataclass(frozen=True, slots=True)
-class DescribedParty:
+class DescribedEnd:
     """A source or destination in a described cluster.
 
     Attributes:
@@ -83,42 +83,42 @@ class DescribedCluster:
         self.description = description
         options = Options(mode=description.mode, dual_stack=description.dual_stack, cluster=description.cluster)
         self.engine = Engine(options)
-        self.engine.apply(map(_service, description.services))
+        self.engine.apply(map(_service_event, description.services))
         self.policies = {item.key: with_peers(item.policy, self.engine.services) for item in policies}
         self._labels: dict[Labels, Identity] = {}
         self._numberings = {"": Numbering()}
         """The identity numbering of each cluster. The first remote cluster has the ID 2."""
         self._members: dict[Identity, tuple[set[str], set[ContainerPort]]] = {}
         self._servers = {*map(_read_server, description.kube_apiserver_addresses)}
-        named = _prefixes(self.policies.values()) | self._servers
-        self._prefixes = dict(zip(_sorted(named), prefix_range(), strict=False))
+        named = _policy_prefixes(self.policies.values()) | self._servers
+        self._prefixes = dict(zip(_sort_prefixes(named), prefix_range(), strict=False))
         self._criteria = NodeCriteria(cidrs_match_nodes=description.policy_cidr_match_mode == "nodes")
         for key, policy in self.policies.items():
             self._criteria.put(key, criteria_of(policy))
-        nodes = (self._node(item, *item.addresses[:1]) for item in description.nodes)
-        self.parties = {party.name: party for party in (*self._identities(), *self._pods(), *nodes)}
+        nodes = (self._node_peer(item, *item.addresses[:1]) for item in description.nodes)
+        self.parties = {party.name: party for party in (*self._load_identities(), *self._load_pods(), *nodes)}
         self._at = dict(self._addresses())
         self._unknown_pods = dict(self._find_unknown_pods())
         modes = [each.event for item in policies if (each := item.enforcement) is not None]
-        self.engine.apply([*map(PolicyPut, self.policies.values()), *modes, *self._facts()])
+        self.engine.apply([*map(PolicyPut, self.policies.values()), *modes, *self._engine_events()])
         self.pods = {name: party.identity for name, party in self.parties.items()}
         outside = (*description.addresses, *description.entities)
         self.parties |= {name: self.find(name) for name in outside}
-        self.fqdns = [self._fqdn(read_name("fqdns", name)) for name in description.fqdns]
-        self._judge = Judge(self.engine)
+        self.fqdns = [self._fqdn_peer(read_name("fqdns", name)) for name in description.fqdns]
+        self._judge = Evaluator(self.engine)
         self._states: dict[Identity, StateLookup] = {}
 
-    def pod(self, name: str) -> Owner | None:
+    def pod(self, name: str) -> IpOwner | None:
         """Return a pod by ``namespace/name``, or a node (:class:`.Directory` of explanations)."""
         if name.count("/") == 2:
             name = name.removeprefix(f"{self.description.cluster}/")
-        return _owner(self.parties[name]) if name in self.pods else None
+        return _address_owner(self.parties[name]) if name in self.pods else None
 
-    def at(self, address: str) -> Owner | None:
+    def at(self, address: str) -> IpOwner | None:
         """Return the pod, node or API server that has an address."""
-        return _owner(self._at[address]) if address in self._at else None
+        return _address_owner(self._at[address]) if address in self._at else None
 
-    def find(self, name: str) -> DescribedParty:
+    def find(self, name: str) -> DescribedEnd:
         """Return the party for a pod name, an identity ID, an entity or an address.
 
         Raises:
@@ -129,78 +129,78 @@ class DescribedCluster:
         if f"default/{name}" in self.parties:
             return self.parties[f"default/{name}"]
         if name.startswith(POD_OF):
-            return DescribedParty(name, find_unknown_pod(self.engine.labels, name.removeprefix(POD_OF)).identity)
+            return DescribedEnd(name, find_unknown_pod(self.engine.labels, name.removeprefix(POD_OF)).identity)
         if name in ENTITIES:
-            return DescribedParty(name, ENTITIES[name])
+            return DescribedEnd(name, ENTITIES[name])
         try:
             address = ip_network(ip_address(name))
         except ValueError:
             raise BadDescription(repr(name), "is not a pod, identity, entity or address of this cluster") from None
         known = self._at.get(str(address.network_address))
-        return known or DescribedParty(name, self.identity_of(address), address=address)
+        return known or DescribedEnd(name, self.identity_of(address), address=address)
 
-    def find_destination(self, text: str) -> DescribedParty:
+    def find_destination(self, text: str) -> DescribedEnd:
         """Return a party as :meth:`find` does, or else the external destination with a DNS name."""
         try:
             return self.find(text)
         except BadDescription:
             if name := external_name(text):
-                return self._fqdn(name)
+                return self._fqdn_peer(name)
             raise
 
-    def _fqdn(self, name: str) -> DescribedParty:
-        return DescribedParty(name, party_of_name(self.engine, name).peer.identity, is_fqdn=True)
+    def _fqdn_peer(self, name: str) -> DescribedEnd:
+        return DescribedEnd(name, end_of_name(self.engine, name).peer.identity, is_fqdn=True)
 
     def identity_of(self, address: Prefix) -> Identity:
         """Return an external address's identity: its longest prefix in any policy, or the world."""
         covering = [prefix for prefix in self._prefixes if within(address, prefix)]
         if covering:
             return Identity(self._prefixes[max(covering, key=lambda prefix: prefix.prefixlen)])
-        return world_of(address, dual_stack=self.description.dual_stack)
+        return world_identity(address, dual_stack=self.description.dual_stack)
 
-    def judge(self, source: DescribedParty, destination: DescribedParty, *, protocol: int, port: int) -> FlowVerdict:
+    def evaluate(self, source: DescribedEnd, destination: DescribedEnd, *, protocol: int, port: int) -> FlowVerdict:
         """Return the verdicts on a flow, from the policy map entries that the kernel would have."""
 
-        def side(subject: DescribedParty, peer: DescribedParty, egress: bool) -> Verdict | None:
-            state = self._state(subject.identity)
+        def side(subject: DescribedEnd, peer: DescribedEnd, egress: bool) -> Verdict | None:
+            state = self._map_state(subject.identity)
             if state is None:
                 return None
             if is_prohibited(peer.identity, peer.address, Packet(protocol, port), egress=egress):
                 return Verdict(False)
             identity = peer.host if peer.host and peer.node == subject.node else peer.identity
-            is_learnt = peer.is_fqdn and self._judge.can_learn(
-                party_of_identity(self.engine, subject.identity, subject.name), peer.name
+            is_learnt = peer.is_fqdn and self._judge.can_resolve(
+                end_of_identity(self.engine, subject.identity, subject.name), peer.name
             )
             names = (peer.name,) if is_learnt else ()
             return state.decide(identity, egress=egress, protocol=protocol, port=port, names=names)
 
         return FlowVerdict(side(source, destination, True), side(destination, source, False))
 
-    def _state(self, subject: Identity) -> StateLookup | None:
+    def _map_state(self, subject: Identity) -> StateLookup | None:
         if subject not in self.engine.subjects:
             return None
         if subject not in self._states:
             self._states[subject] = StateLookup(self.engine.map_state(subject), self._unknown_pods.get)
         return self._states[subject]
 
-    def _identities(self) -> Iterator[DescribedParty]:
+    def _load_identities(self) -> Iterator[DescribedEnd]:
         for item in self.description.identities:
-            identity, ports = Identity(item.id), _named(item.ports)
+            identity, ports = Identity(item.id), _named_ports(item.ports)
             self._labels[parse_labels(item.labels) | _port_labels(item.ports)] = identity
-            self._join(identity, item.addresses, ports)
-            yield DescribedParty(str(item.id), identity, ports)
+            self._add_endpoint(identity, item.addresses, ports)
+            yield DescribedEnd(str(item.id), identity, ports)
 
-    def _pods(self) -> Iterator[DescribedParty]:
+    def _load_pods(self) -> Iterator[DescribedEnd]:
         for pod in self.description.pods:
             labels = workload(pod.namespace, pod.labels, self.description.namespaces.get(pod.namespace))
             if cluster := pod.cluster or self.description.cluster:
                 labels |= {cluster_label(cluster)}
             labels |= _port_labels(pod.ports)
-            identity, ports = self._allocate(labels), _named(pod.ports)
-            self._join(identity, pod.addresses, ports)
-            yield DescribedParty(self.description.name_of(pod), identity, ports, node=pod.node)
+            identity, ports = self._allocate_identity(labels), _named_ports(pod.ports)
+            self._add_endpoint(identity, pod.addresses, ports)
+            yield DescribedEnd(self.description.name_of(pod), identity, ports, node=pod.node)
 
-    def _allocate(self, labels: Labels) -> Identity:
+    def _allocate_identity(self, labels: Labels) -> Identity:
         if labels not in self._labels:
             taken, numbers = set(self._labels.values()), self._numbering(self.engine.home.remote_of(labels)).numbers
             self._labels[labels] = next(Identity(number) for number in numbers if number not in taken)
@@ -218,15 +218,15 @@ class DescribedCluster:
                 )
                 yield from ((identity, unknown), (unknown, unknown))
 
-    def _addresses(self) -> Iterator[tuple[str, DescribedParty]]:
+    def _addresses(self) -> Iterator[tuple[str, DescribedEnd]]:
         for server in self._servers:
-            yield str(server[0]), DescribedParty(str(server[0]), self.identity_of(server), address=server)
+            yield str(server[0]), DescribedEnd(str(server[0]), self.identity_of(server), address=server)
         for pod in self.description.pods:
             yield from ((str(ip_address(each)), self.parties[self.description.name_of(pod)]) for each in pod.addresses)
         for item in self.description.nodes:
-            yield from ((str(ip_address(each)), self._node(item, each)) for each in item.addresses)
+            yield from ((str(ip_address(each)), self._node_peer(item, each)) for each in item.addresses)
 
-    def _node(self, item: DescribedNode, address: str = "") -> DescribedParty:
+    def _node_peer(self, item: DescribedNode, address: str = "") -> DescribedEnd:
         """Return a node as the peer at one of its addresses."""
         node(f"{key}={value}" for key, value in item.labels.items())  # refuses invalid labels
         labels = self._criteria.selected_labels({HOSTNAME_LABEL: item.name, OS_LABEL: "linux"}) | item.labels
@@ -234,19 +234,19 @@ class DescribedCluster:
         is_api_server = not self._servers.isdisjoint(prefixes.values())
         remote, host = self._criteria.labels_of(prefixes.get(address), labels, is_api_server=is_api_server)
         identity = self._number(remote, node_range(), Reserved.REMOTE_NODE)
-        return DescribedParty(item.name, identity, node=item.name, host=self._number(host, host_range(), Reserved.HOST))
+        return DescribedEnd(item.name, identity, node=item.name, host=self._number(host, host_range(), Reserved.HOST))
 
     def _number(self, labels: Labels, numbers: range, default: Reserved) -> Identity:
         if labels and labels not in self._labels:
             self._labels[labels] = Identity(numbers[sum(each in numbers for each in self._labels.values())])
         return self._labels[labels] if labels else Identity(default)
 
-    def _join(self, identity: Identity, addresses: Iterable[str], ports: frozenset[ContainerPort]) -> None:
+    def _add_endpoint(self, identity: Identity, addresses: Iterable[str], ports: frozenset[ContainerPort]) -> None:
         held, named = self._members.setdefault(identity, (set(), set()))
         held.update(addresses)
         named.update(ports)
 
-    def _facts(self) -> Iterator[IdentityPut | EndpointsChanged]:
+    def _engine_events(self) -> Iterator[IdentityPut | EndpointsChanged]:
         for labels, identity in self._labels.items():
             yield IdentityPut(identity, labels)
         for identity, (addresses, ports) in self._members.items():
@@ -292,11 +292,13 @@ def _read_server(text: str) -> Prefix:
         raise ValueError(f"kube_apiserver_addresses: {error}") from error
 
 
-def _owner(party: DescribedParty) -> Owner:
-    return Owner(party.name, party.identity, party.node, party.host is not None, party.host or Identity(Reserved.HOST))
+def _address_owner(party: DescribedEnd) -> IpOwner:
+    return IpOwner(
+        party.name, party.identity, party.node, party.host is not None, party.host or Identity(Reserved.HOST)
+    )
 
 
-def _service(item: DescribedService) -> ServiceChanged:
+def _service_event(item: DescribedService) -> ServiceChanged:
     name, addresses = f"{item.namespace}/{item.name}", tuple(str(ip_address(each)) for each in item.backends)
     return ServiceChanged(
         name,
@@ -308,13 +310,13 @@ def _port_labels(ports: Iterable[DescribedPort]) -> Labels:
     return named_port_labels((item.name, item.protocol, item.port) for item in ports)
 
 
-def _named(ports: Iterable[DescribedPort]) -> frozenset[ContainerPort]:
+def _named_ports(ports: Iterable[DescribedPort]) -> frozenset[ContainerPort]:
     return frozenset(ContainerPort(item.name, TRANSPORTS[item.protocol], item.port) for item in ports)
 
 
-def _prefixes(policies: Iterable[Policy]) -> set[Prefix]:
+def _policy_prefixes(policies: Iterable[Policy]) -> set[Prefix]:
     return {prefix for policy in policies for prefix in policy.prefixes if prefix.prefixlen}
 
 
-def _sorted(prefixes: Iterable[Prefix]) -> list[Prefix]:
+def _sort_prefixes(prefixes: Iterable[Prefix]) -> list[Prefix]:
     return sorted(prefixes, key=lambda prefix: (prefix.version, int(prefix.network_address), prefix.prefixlen))

@@ -27,11 +27,11 @@ class BadDescription(PolicyError):
         super().__init__(f"{source}: {reason}")
 
 
-class Described(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class DescriptionPart(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """Part of a description."""
 
 
-class DescribedPort(Described, frozen=True, kw_only=True):
+class DescribedPort(DescriptionPart, frozen=True, kw_only=True):
     """A port that a pod names."""
 
     name: str
@@ -39,7 +39,7 @@ class DescribedPort(Described, frozen=True, kw_only=True):
     protocol: Protocol = "TCP"
 
 
-class DescribedPod(Described, frozen=True, kw_only=True):
+class DescribedPod(DescriptionPart, frozen=True, kw_only=True):
     """A pod. As in a real cluster, pods with the same labels in one namespace share an identity."""
 
     name: str
@@ -53,7 +53,7 @@ class DescribedPod(Described, frozen=True, kw_only=True):
     """Name of the described node that it runs on; empty: none of them."""
 
 
-class DescribedIdentity(Described, frozen=True, kw_only=True):
+class DescribedIdentity(DescriptionPart, frozen=True, kw_only=True):
     """An identity with all its security labels (``k8s:app=web``). Test cases refer to it by ID."""
 
     id: int
@@ -62,7 +62,7 @@ class DescribedIdentity(Described, frozen=True, kw_only=True):
     ports: tuple[DescribedPort, ...] = ()
 
 
-class DescribedNode(Described, frozen=True, kw_only=True):
+class DescribedNode(DescriptionPart, frozen=True, kw_only=True):
     """A node. Its name stands for its first address."""
 
     name: str
@@ -70,7 +70,7 @@ class DescribedNode(Described, frozen=True, kw_only=True):
     addresses: tuple[str, ...] = ()
 
 
-class DescribedService(Described, frozen=True, kw_only=True):
+class DescribedService(DescriptionPart, frozen=True, kw_only=True):
     """The fields of a Service that ``toServices`` uses. ``backends`` are addresses."""
 
     name: str
@@ -88,7 +88,7 @@ class Expected(StrEnum):
     DENIED = "denied"
 
 
-class Expectation(Described, frozen=True, kw_only=True):
+class Expectation(DescriptionPart, frozen=True, kw_only=True):
     """The expected verdict for every combination of ``sources``, ``destinations`` and ``ports``.
 
     A source or destination is a pod's ``namespace/name``, a remote pod's
@@ -121,7 +121,7 @@ class Expectation(Described, frozen=True, kw_only=True):
         return HttpRequest(self.method, self.path, self.host, tuple(headers), self.server_name)
 
 
-class Description(Described, frozen=True, kw_only=True):
+class Description(DescriptionPart, frozen=True, kw_only=True):
     """A cluster, its policies, and the flows to evaluate.
 
     Attributes:

@@ -8,7 +8,7 @@ from msgspec import Struct
 from cilia.contracts.protocols import protocol_name
 from cilia.policy.engine.verdict import Verdict
 from cilia.policy.explain.packet import read_port
-from cilia.policy.simulate.cluster import DescribedCluster, DescribedParty
+from cilia.policy.simulate.cluster import DescribedCluster, DescribedEnd
 
 
 class SideOutcome(StrEnum):
@@ -44,7 +44,7 @@ class VerdictRow(Struct, frozen=True):
     ingress: SideVerdict | None = None
 
 
-def judge_all(cluster: DescribedCluster, probes: Sequence[str]) -> Iterator[VerdictRow]:
+def evaluate_all(cluster: DescribedCluster, probes: Sequence[str]) -> Iterator[VerdictRow]:
     """Yield the verdict for each probe and each pair of different parties in the description.
 
     Raises:
@@ -56,13 +56,13 @@ def judge_all(cluster: DescribedCluster, probes: Sequence[str]) -> Iterator[Verd
         for source in cluster.parties.values():
             for destination in (*cluster.parties.values(), *cluster.fqdns):
                 if source != destination:
-                    yield _judge(cluster, source, destination, port, protocol, keys)
+                    yield _evaluate_flow(cluster, source, destination, port, protocol, keys)
 
 
-def _judge(
+def _evaluate_flow(
     cluster: DescribedCluster,
-    source: DescribedParty,
-    destination: DescribedParty,
+    source: DescribedEnd,
+    destination: DescribedEnd,
     port: str,
     protocol: int,
     keys: Mapping[int, str],
@@ -70,12 +70,12 @@ def _judge(
     number, name = destination.number(port, protocol), protocol_name(protocol)
     if number is None:
         return VerdictRow(source.name, destination.name, name, port, None)
-    found = cluster.judge(source, destination, protocol=protocol, port=number)
-    sides = (_describe(side, keys) for side in (found.egress, found.ingress))
+    found = cluster.evaluate(source, destination, protocol=protocol, port=number)
+    sides = (_describe_side(side, keys) for side in (found.egress, found.ingress))
     return VerdictRow(source.name, destination.name, name, number, found.allowed, *sides)
 
 
-def _describe(side: Verdict | None, keys: Mapping[int, str]) -> SideVerdict:
+def _describe_side(side: Verdict | None, keys: Mapping[int, str]) -> SideVerdict:
     if side is None:
         return SideVerdict(SideOutcome.NOT_ENFORCED)
     verdict = SideOutcome.ALLOWED if side.allowed else SideOutcome.DENIED

@@ -15,7 +15,7 @@ from cilia.contracts.mesh import cluster_of
 from cilia.contracts.names import workload_of
 from cilia.contracts.node_addresses import AddressLabels
 from cilia.contracts.tables import Endpoint, Node
-from cilia.policy.explain.parties import Owner, UnknownParty, find_unknown_pod
+from cilia.policy.explain.flow_ends import IpOwner, UnknownPeer, find_unknown_pod
 
 
 class RemoteRows(NamedTuple):
@@ -36,7 +36,7 @@ def has_address(networks: Iterable[str], text: str) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class ClusterDirectory:
-    """Endpoints and nodes of one moment; a :class:`~cilia.policy.explain.parties.Directory`."""
+    """Endpoints and nodes of one moment; a :class:`~cilia.policy.explain.flow_ends.Directory`."""
 
     endpoints: Collection[Endpoint]
     nodes: Sequence[Node]
@@ -51,13 +51,13 @@ class ClusterDirectory:
     search: Callable[[str], Iterable[Endpoint]] | None = None
     """Finds further endpoints: at least those with a given node, namespace or address."""
 
-    def pod(self, name: str) -> Owner | None:
+    def pod(self, name: str) -> IpOwner | None:
         """Find a pod by ``namespace/name`` or ``node/id``, the pods of a workload, or a node.
 
         A name with two parts can be prefixed with ``cluster/``.
 
         Raises:
-            UnknownParty: The name matches pods with different identities.
+            UnknownPeer: The name matches pods with different identities.
         """
         place, slash, own = name.rpartition("/")
         cluster, _, scope = place.rpartition("/")
@@ -74,22 +74,22 @@ class ClusterDirectory:
         different = [*{row.identity: row for row in rows}.values()]
         if len(different) > 1:
             some = (f"{row.node}/{row.id}" if exact else f"{place}/{row.name}" for row in different[:3])
-            raise UnknownParty(name, f"matches pods with different labels; specify one of: {', '.join(some)}")
+            raise UnknownPeer(name, f"matches pods with different labels; specify one of: {', '.join(some)}")
         if len(rows) > 1:
-            return Owner(name, rows[0].identity)
-        return _pod(rows[0]) if rows else None
+            return IpOwner(name, rows[0].identity)
+        return _pod_owner(rows[0]) if rows else None
 
-    def at(self, address: str) -> Owner | None:
+    def at(self, address: str) -> IpOwner | None:
         """Return the pod, the node or the external API server that has an address."""
         for row in self._candidates(address):
             if address in (row.ipv4, row.ipv6):
-                return _pod(row)
+                return _pod_owner(row)
         for machine in self.nodes:
             if address in (machine.ipv4, machine.ipv6, *machine.gateways, *machine.addresses):
                 return self._node(machine, address)
         stored = self.addresses.get(str(ip_network(address)))
         if stored and (identity := self._find(from_canonical(stored.labels), Reserved.UNKNOWN)):
-            return Owner(address, identity)
+            return IpOwner(address, identity)
         holders = (name for name, networks in self.pod_networks.items() if has_address(networks, address))
         return next((find_unknown_pod(self.labels, name) for name in holders), None)
 
@@ -98,13 +98,13 @@ class ClusterDirectory:
             yield from self.search(text)
         yield from self.endpoints
 
-    def _node(self, machine: Node, address: str) -> Owner:
+    def _node(self, machine: Node, address: str) -> IpOwner:
         is_remote = bool(cluster_of(machine.name))
         labels, host = node(() if is_remote else machine.labels), node(())
         if not is_remote and (stored := self.addresses.get(str(ip_network(address)))):
             labels, host = from_canonical(stored.labels), from_canonical(stored.host)
         identity = self._find(labels, Reserved.REMOTE_NODE)
-        return Owner(machine.name, identity, machine.name, is_node=True, host=self._find(host, Reserved.HOST))
+        return IpOwner(machine.name, identity, machine.name, is_node=True, host=self._find(host, Reserved.HOST))
 
     def _find(self, labels: Labels, default: Reserved) -> Identity:
         # The reserved identity kube-apiserver has the same labels as a node with an API server.
@@ -112,6 +112,6 @@ class ClusterDirectory:
         return next(known, Identity(default))
 
 
-def _pod(row: Endpoint) -> Owner:
+def _pod_owner(row: Endpoint) -> IpOwner:
     cluster, name = cluster_of(row.node), f"{row.namespace}/{row.name}"
-    return Owner(f"{cluster}/{name}" if cluster else name, row.identity, row.node)
+    return IpOwner(f"{cluster}/{name}" if cluster else name, row.identity, row.node)

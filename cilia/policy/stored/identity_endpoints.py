@@ -32,7 +32,7 @@ class EndpointEvent(msgspec.Struct, frozen=True, gc=False):
 
 
 @dataclass(slots=True)
-class _Held:
+class _RefCounts:
     """Addresses and ports of one identity, each with how many of its endpoints have it."""
 
     endpoints: int = 0
@@ -88,8 +88,8 @@ class IdentityEndpoints:
         """All rows of a node in one object."""
         self._open_node, self._open = NodeName(""), dict[EndpointId, bytes]()
         """The rows of the node that changed last, because etcd lists endpoints node by node."""
-        self._held: defaultdict[Identity, _Held] = defaultdict(_Held)
-        self._changed: dict[Identity, _Held] = {}
+        self._held: defaultdict[Identity, _RefCounts] = defaultdict(_RefCounts)
+        self._changed: dict[Identity, _RefCounts] = {}
 
     def search(self, text: str) -> Iterator[Endpoint]:
         """Yield at least the endpoints with this node, namespace or address, without DNS names."""
@@ -109,12 +109,12 @@ class IdentityEndpoints:
         """Apply an endpoint's change. The next :meth:`take` reports it."""
         key, row = event.key, event.row
         if key.node != self._open_node:
-            self._switch_to(key.node)
+            self._load_node(key.node)
         if before := self._open.pop(key.id, None):
-            self._count(_decode(before), -1)
+            self._count_endpoint(_decode(before), -1)
         if row is not None:
             self._open[key.id] = _encode(replace(row, node="", dns_names=()))
-            self._count(row, 1)
+            self._count_endpoint(row, 1)
 
     def take(self, events: Iterable[EndpointEvent] = ()) -> Iterator[EndpointsChanged]:
         """Apply endpoints' changes, and yield all unreported changes by identity."""
@@ -126,12 +126,12 @@ class IdentityEndpoints:
                 del self._held[identity]
             yield held.report(identity)
 
-    def _switch_to(self, node: NodeName) -> None:
+    def _load_node(self, node: NodeName) -> None:
         if self._open:  # the copy has the exact size, whereas the encoder allocates spare bytes
             self._packed[self._open_node] = bytes(memoryview(_encode(self._open)))
         packed = self._packed.pop(node, None)
         self._open_node, self._open = node, _unpack(packed) if packed else {}
 
-    def _count(self, row: Endpoint, step: int) -> None:
+    def _count_endpoint(self, row: Endpoint, step: int) -> None:
         held = self._changed[row.identity] = self._held[row.identity]
         held.count(row, step)

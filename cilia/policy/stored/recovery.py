@@ -22,7 +22,7 @@ from cilia.policy.engine.rules import (
     Selector,
     Spec,
     parse_prefix,
-    split_names,
+    split_named_ports,
 )
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language import cilium, kubernetes
@@ -46,7 +46,7 @@ def load_policy(row: PolicyObject, read: Callable[[PolicyObject], ParsedPolicy] 
     try:
         return read(row)
     except BadPolicy as error:
-        return _recover(row, error.without_place)
+        return _recover_policy(row, error.without_place)
 
 
 def decode_document(document: str) -> Value:
@@ -65,7 +65,7 @@ def lenient_mapping(value: Value, *path: str) -> dict[str, Value]:
     return value if isinstance(value, dict) else {}
 
 
-def _recover(row: PolicyObject, problem: str) -> ParsedPolicy:
+def _recover_policy(row: PolicyObject, problem: str) -> ParsedPolicy:
     key = policy_object_key(row.kind, row.namespace, row.name)
     body = lenient_mapping(decode_document(row.document))
     policy, enforcement = Policy(key, ()), None
@@ -74,18 +74,18 @@ def _recover(row: PolicyObject, problem: str) -> ParsedPolicy:
     elif row.kind == CIDR_GROUP:
         policy = Policy(key, (), group=_recover_group(body, row.name))
     else:
-        fields = _field("", body).mapping()
-        audit = bool(_attempt(is_audited, fields))
+        fields = _make_field("", body).mapping()
+        audit = bool(_try_read(is_audited, fields))
         specs = tuple(replace(spec, audit=audit) for spec in _recover_specs(row, fields))
-        policy = Policy(key, specs, shadow=bool(_attempt(is_shadow, fields)))
+        policy = Policy(key, specs, shadow=bool(_try_read(is_shadow, fields)))
     return ParsedPolicy(row.kind, row.namespace, row.name, row.document, policy, (), enforcement, problem)
 
 
-def _field(path: str, value: Value) -> Field:
+def _make_field(path: str, value: Value) -> Field:
     return Field(Document("", allow_unenforced=True, is_stored=True), path, value)
 
 
-def _attempt(read: Callable[..., T], *arguments: object, **keywords: object) -> T | None:
+def _try_read(read: Callable[..., T], *arguments: object, **keywords: object) -> T | None:
     try:
         return read(*arguments, **keywords)
     except BadPolicy:
@@ -101,19 +101,19 @@ def _recover_enforcement(spec: Value) -> Enforcement:
 
 
 def _recover_group(body: dict[str, Value], name: str) -> PrefixGroup:
-    listed = _field("spec.externalCIDRs", lenient_mapping(body, "spec").get("externalCIDRs"))
-    prefixes = _attempt(lambda: frozenset(map(read_prefix, listed.items())))
+    listed = _make_field("spec.externalCIDRs", lenient_mapping(body, "spec").get("externalCIDRs"))
+    prefixes = _try_read(lambda: frozenset(map(read_prefix, listed.items())))
     return PrefixGroup(_ALL_ADDRESSES if prefixes is None else prefixes, ((GROUP_NAME + name, ""),), is_unreadable=True)
 
 
 def _recover_specs(row: PolicyObject, body: Mapping) -> Iterator[Spec]:
     # An unknown field outside of the specs may restrict all of their allow rules.
-    header = _attempt(read_header, body, row.namespace or "default")
+    header = _try_read(read_header, body, row.namespace or "default")
     may_allow = header == (row.kind, row.namespace, row.name)
     found = [at for at in (body.get("spec"),) if at is not None]
     if (specs := body.get("specs")) is not None:
-        found += _elements(specs)
-    for at in found or [_field("spec", None)]:
+        found += _list_elements(specs)
+    for at in found or [_make_field("spec", None)]:
         if not isinstance(at.value, dict) or row.kind not in (CNP, CCNP, NP):
             yield _deny_everything(row, at.path)
         elif row.kind == NP:
@@ -122,9 +122,9 @@ def _recover_specs(row: PolicyObject, body: Mapping) -> Iterator[Spec]:
             yield from _recover_cilium_spec(at.mapping(), row.namespace, may_allow=may_allow)
 
 
-def _elements(at: Field) -> list[Field]:
+def _list_elements(at: Field) -> list[Field]:
     """Return the elements of a list. Any other value counts as one unreadable element."""
-    return at.items() if isinstance(at.value, list) else [_field(at.path, None)]
+    return at.items() if isinstance(at.value, list) else [_make_field(at.path, None)]
 
 
 def _deny_everything(row: PolicyObject, path: str) -> Spec:
@@ -138,37 +138,37 @@ def _without_rules(spec: Mapping) -> Field:
     fields: dict[str, Value] = {
         key: [{}] if key in cilium.SECTIONS and at.value != [] else at.value for key, at in spec
     }
-    return _field(spec.at.path, fields)
+    return _make_field(spec.at.path, fields)
 
 
 def _rules_in(spec: Mapping, sections: tuple[str, ...]) -> Iterator[tuple[str, Field]]:
     for section in sections:
         if (found := spec.get(section)) is not None:
             # Each rule gets its own document, because the document collects unenforced fields.
-            yield from ((section, _field(at.path, at.value)) for at in _elements(found))
+            yield from ((section, _make_field(at.path, at.value)) for at in _list_elements(found))
 
 
 def _recover_kubernetes_spec(spec: Mapping, namespace: str, *, may_allow: bool) -> Spec:
-    frame = _attempt(kubernetes.read_spec, _without_rules(spec), namespace)
+    frame = _try_read(kubernetes.read_spec, _without_rules(spec), namespace)
     if frame is None:
         subject = _widen_subject(lenient_mapping(spec.at.value).get("podSelector"), kubernetes_key, namespace)
-        return Spec(subject, (), *(_attempt(kubernetes.read_types, spec) or (True, True)))
+        return Spec(subject, (), *(_try_read(kubernetes.read_types, spec) or (True, True)))
     rules = (
-        _attempt(kubernetes.read_rule, at, namespace, egress=section == "egress")
+        _try_read(kubernetes.read_rule, at, namespace, egress=section == "egress")
         for section, at in _rules_in(spec, _DIRECTIONS)
         if may_allow and frame.isolates(section == "egress")
     )
-    return replace(frame, rules=tuple(part for rule in rules if rule for part in split_names(rule)))
+    return replace(frame, rules=tuple(part for rule in rules if rule for part in split_named_ports(rule)))
 
 
 def _recover_cilium_spec(spec: Mapping, namespace: str, *, may_allow: bool) -> Iterator[Spec]:
-    frames = _attempt(cilium.read_spec, _without_rules(spec), namespace)
+    frames = _try_read(cilium.read_spec, _without_rules(spec), namespace)
     rules: list[Rule] = []
     for section, at in _rules_in(spec, cilium.SECTIONS):
         if section.endswith("Deny"):
-            rules += split_names(_recover_deny_rule(at, section, namespace))
-        elif may_allow and frames and (read := _attempt(cilium.read_rule, at, section, namespace)):
-            rules += (part for rule in read for part in split_names(rule))
+            rules += split_named_ports(_recover_deny_rule(at, section, namespace))
+        elif may_allow and frames and (read := _try_read(cilium.read_rule, at, section, namespace)):
+            rules += (part for rule in read for part in split_named_ports(rule))
     if frames is not None:
         yield from (replace(frame, rules=tuple(rules)) for frame in frames)
     elif "endpointSelector" in spec or "nodeSelector" not in spec:  # a policy for nodes selects no pod
@@ -186,11 +186,11 @@ def _isolated_directions(spec: Mapping) -> tuple[bool, bool]:
 
 def _recover_deny_rule(at: Field, section: str, namespace: str) -> Rule:
     """Return the rule as written, else one for all peers on its ports, else one for all traffic."""
-    if read := _attempt(cilium.read_rule, _field(at.path, _without_nulls(at.value)), section, namespace):
+    if read := _try_read(cilium.read_rule, _make_field(at.path, _without_nulls(at.value)), section, namespace):
         return read[0]  # only DNS rules split a rule
     fields = lenient_mapping(at.value).items()
     no_peers = {key: value for key, value in fields if key == "toPorts" or not key.startswith(("from", "to"))}
-    read = _attempt(cilium.read_rule, _field(at.path, no_peers), section, namespace)
+    read = _try_read(cilium.read_rule, _make_field(at.path, no_peers), section, namespace)
     return Rule(section.startswith("egress"), True, None, read[0].ports if read else None, at.path)
 
 
@@ -209,6 +209,6 @@ def _widen_subject(selector: Value, read_key: KeyReader, namespace: str) -> Sele
         parts += [{"matchExpressions": [each]} for each in expressions]
     requirements: list[Requirement] = []
     for part in (None, *parts):  # the empty selector still requires the namespace
-        if found := _attempt(read_subject, _field("", part or {}), read_key, namespace):
+        if found := _try_read(read_subject, _make_field("", part or {}), read_key, namespace):
             requirements += found.requirements
     return Selector(tuple(dict.fromkeys(requirements)))

@@ -13,7 +13,7 @@ from cilia.contracts.tables import Endpoint, EndpointKey, IdentityRow, Node, Pol
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.events import Event, IdentityPut, PolicyPut
 from cilia.policy.engine.options import Options
-from cilia.policy.engine.rules import ANYBODY, Policy
+from cilia.policy.engine.rules import ALL_PEERS, Policy
 from cilia.policy.errors import PolicyError
 from cilia.policy.explain.explanation import explain_flow
 from cilia.policy.language.parse import decode_object
@@ -49,7 +49,7 @@ class StoredState(NamedTuple):
                 Services.
         """
         engine = Engine(options)
-        engine.apply(self._events())
+        engine.apply(self._engine_events())
         addresses = {
             prefix: AddressLabels(*(canonical(engine.labels.get(each, ())) for each in (row.identity, row.host)))
             for prefix, row in self.prefixes.items()
@@ -59,22 +59,22 @@ class StoredState(NamedTuple):
             self.endpoints.values(), [*self.nodes.values()], engine.labels, options.cluster, addresses=addresses
         )
         explained = explain_flow(engine, request, directory)
-        passes = _passes(explained)
+        passes = _is_allowed(explained)
         if naming := [policy for policy in engine.policies.values() if policy.services]:
             engine.apply([PolicyPut(_with_any_backend(policy, deny=passes)) for policy in naming])
             otherwise = explain_flow(engine, request, directory)
-            if _passes(otherwise) != passes:
+            if _is_allowed(otherwise) != passes:
                 raise ServicesUnknown(otherwise.egress.rules[0])
         return explained
 
-    def _events(self) -> Iterator[Event]:
+    def _engine_events(self) -> Iterator[Event]:
         yield from (put_policy(key, row, decode_object) for key, row in self.policies.items())
         for identity, row in self.identities.items():
             yield IdentityPut(identity, frozenset(map(Label.parse, row.labels)))
         yield from IdentityEndpoints().take([EndpointEvent(*each) for each in self.endpoints.items()])
 
 
-def _passes(explained: Explained) -> bool:
+def _is_allowed(explained: Explained) -> bool:
     return explained.egress.allowed and not explained.egress.audited
 
 
@@ -83,5 +83,5 @@ def _with_any_backend(policy: Policy, *, deny: bool) -> Policy:
     rules.
     """
     return policy.with_rules(
-        lambda rule: replace(rule, peers=(ANYBODY,), services=()) if rule.services and rule.deny == deny else rule
+        lambda rule: replace(rule, peers=(ALL_PEERS,), services=()) if rule.services and rule.deny == deny else rule
     )

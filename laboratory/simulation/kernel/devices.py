@@ -16,7 +16,7 @@ from typing import Any, Final, ParamSpec, TypeVar
 from cilia.datapath.rcu import synchronize_rcu
 from cilia.reconcile.plan import WriteResult
 from laboratory.simulation.kernel.wireguard import MemoryWireguard
-from services.agent.datapath.loader.devices import NodeDevices, ensure_devices, keep_host_ready, set_gateways
+from services.agent.datapath.loader.devices import NodeDevices, ensure_devices, reapply_host_settings, set_gateways
 from services.agent.datapath.loader.encryption import DatapathEncryption
 from services.agent.datapath.netlink.addresses import DeviceAddress
 from services.agent.datapath.netlink.worker import Worker
@@ -25,7 +25,7 @@ from services.agent.network.routes.desired import Network, Route
 from services.agent.network.routes.table import RouteTable
 from services.agent.pods.endpoint.mtu import change_pod_mtus
 from services.agent.pods.endpoint.veth import PodLink, PodLinks
-from services.agent.security.encryption.reverse_path import address_tunnel, loosen_filters, restore_filters
+from services.agent.security.encryption.reverse_path import assign_tunnel_address, loosen_filters, restore_filters
 from services.agent.security.encryption.routing import remove_routing
 
 P = ParamSpec("P")
@@ -36,10 +36,10 @@ HOST, NET, VXLAN, UPLINK = 2, 3, 4, 5
 FIRST_POD: Final = 10
 WITHOUT_EFFECT: Final[tuple[Callable[..., Any], ...]] = (
     synchronize_rcu,
-    keep_host_ready,
+    reapply_host_settings,
     change_pod_mtus,
     remove_routing,
-    address_tunnel,
+    assign_tunnel_address,
     loosen_filters,
     restore_filters,
 )

@@ -15,7 +15,7 @@ from cilia.abi import maps
 from cilia.abi.codec import Codec, MapLayout, RingLayout
 from cilia.datapath.errors import MapError, MapFull
 from cilia.datapath.objects import LoadedObject
-from cilia.datapath.ring import Drained
+from cilia.datapath.ring import DrainResult
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -172,7 +172,7 @@ class MemoryArray:
             memory[at : at + 8] = (int.from_bytes(memory[at : at + 8], "little") | word).to_bytes(8, "little")
         return bytes(memory)
 
-    def written(self) -> list[int]:
+    def nonzero_indexes(self) -> list[int]:
         """Return the elements that aren't zero."""
         return sorted({index for (index, _), word in self._words.items() if word})
 
@@ -221,10 +221,10 @@ class MemoryRing:
         """Size of the records that wait."""
         return len(self.records) * self.record_size
 
-    def drain(self) -> Drained:
+    def drain(self) -> DrainResult:
         """Take records, at most the limit."""
         taken = [self.records.popleft() for _ in range(min(self._limit, len(self.records)))]
-        return Drained(memoryview(b"".join(taken)), len(taken), 0, 0, len(self.records))
+        return DrainResult(memoryview(b"".join(taken)), len(taken), 0, 0, len(self.records))
 
     def close(self) -> None:
         """Do nothing, because there is no resource to release."""

@@ -3,7 +3,7 @@
 ::
 
     node = MemoryNode("192.0.2.1")
-    await services.agent.__main__.run_over(node.open_kernel(), config, stop)
+    await services.agent.__main__.run_subsystems(node.open_kernel(), config, stop)
 """
 
 import asyncio
@@ -18,12 +18,12 @@ from cilia.process.lifecycle import Loop
 from laboratory.simulation.kernel.devices import MemoryDevices, MemoryWorker, no_pause
 from laboratory.simulation.kernel.maps import MemoryObjects
 from services.agent.config import Config
-from services.agent.datapath.change import settle_changes
+from services.agent.datapath.change import clear_in_progress_marks
 from services.agent.datapath.kernel import Kernel
 from services.agent.datapath.loader.devices import NodeDevices
 from services.agent.datapath.loader.encryption import DatapathEncryption, read_plan
 from services.agent.datapath.loader.programs import Programs
-from services.agent.datapath.netlink.notices import Notices, Subject
+from services.agent.datapath.netlink.notifications import Monitor, Subject
 
 FLOW_SHARES: Final = 64
 """Size of cilia_flow_shares. It is small because each sweep reads it all, and there are no
@@ -52,9 +52,9 @@ class MemoryNode:
 
     def open_kernel(self, state_directory: str = "") -> Kernel:
         """Open the kernel for an agent, as :func:`open_kernel` does."""
-        settle_changes(self.objects.loaded)
+        clear_in_progress_marks(self.objects.loaded)
         plan = read_plan(state_directory) if state_directory else Plan()
-        self.load(self.devices.configured(DatapathEncryption.of(plan)))
+        self.load(self.devices.configured(DatapathEncryption.from_plan(plan)))
         kernel = _MemoryKernel(self, MemoryWorker(self.devices, self._pause))
         kernel.saved_plan = plan
         return kernel
@@ -77,11 +77,11 @@ class _MemoryKernel(Kernel):
         """Return the loop that loads the programs again when encryption changes."""
         return {"host devices": self.host.run}
 
-    def notices(self, subject: Subject, kind: int = 0, ignores: Callable[[bytes], bool] = lambda _: False) -> Notices:
+    def monitor(self, subject: Subject, kind: int = 0, ignores: Callable[[bytes], bool] = lambda _: False) -> Monitor:
         """Return a source that never notifies. Periodic drift checks find changes instead."""
-        return NoNotices()
+        return NoNotifications()
 
-    async def hook_sockets(self) -> None:
+    async def attach_socket_hooks(self) -> None:
         """Do nothing: there are no sockets."""
 
     async def socket_peers(self) -> set[bytes]:
@@ -102,7 +102,7 @@ class _Programs:
         """Do nothing, because there is no resource to release."""
 
 
-class NoNotices(Notices):
+class NoNotifications(Monitor):
     """A source of netlink notifications that never has one."""
 
     def __init__(self, *_: object, **__: object) -> None:

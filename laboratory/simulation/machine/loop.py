@@ -23,7 +23,7 @@ MAX_WORK_SECONDS: Final = 0.02
 """Maximum virtual duration of a job in an executor thread."""
 
 
-class Turns(Protocol):
+class Schedulable(Protocol):
     """The interface that the loop needs from a simulated process."""
 
     ready: "deque[_Handle]"
@@ -49,7 +49,7 @@ class Turns(Protocol):
         ...
 
 
-OWNER: ContextVar[Turns] = ContextVar("OWNER")
+OWNER: ContextVar[Schedulable] = ContextVar("OWNER")
 """The process that owns the running code."""
 
 
@@ -103,14 +103,14 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         world: The owner of callbacks that belong to no other process.
     """
 
-    def __init__(self, chance: Random, world: Turns) -> None:
+    def __init__(self, chance: Random, world: Schedulable) -> None:
         super().__init__()
         self._chance = chance
         self._world = world
         self._now = START_SECONDS
         self._timers: list[tuple[float, int, _Handle]] = []
         self._numbers = count()
-        self._runnable: list[Turns] = []
+        self._runnable: list[Schedulable] = []
         self.steps = 0
         """Callbacks so far."""
         self.graves: list[asyncio.Task[Any]] = []
@@ -140,7 +140,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         """Have a callback run after a while."""
         return self.call_at(self._now + delay, callback, *args, context=context)
 
-    def resume(self, process: Turns) -> None:
+    def resume(self, process: Schedulable) -> None:
         """Make a process runnable if it has queued callbacks."""
         if process.ready:
             self._list(process)
@@ -151,7 +151,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         if not (process.is_listed or process.is_held):
             self._list(process)
 
-    def _list(self, process: Turns) -> None:
+    def _list(self, process: Schedulable) -> None:
         if not process.is_listed:
             process.is_listed = True
             self._runnable.append(process)

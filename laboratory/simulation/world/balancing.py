@@ -17,7 +17,7 @@ from cilia.contracts.tables import Endpoint
 from laboratory.simulation.cluster import CLUSTER, Cluster
 from laboratory.simulation.kernel.node import MemoryNode
 from laboratory.simulation.world.model import Exposure, Model
-from services.agent.base.address import text, unpacked
+from services.agent.base.address import ip_text, unpack_ip
 
 KEYS = Keys(CLUSTER)
 Served = tuple[int, list[str], list[str]]
@@ -78,8 +78,8 @@ def _wanted(name: str, service: Exposure, node: str, labels: Mapping[Endpoint, s
 
 def _held(node: MemoryNode) -> Iterator[Served]:
     """Yield the backends of each frontend. Orphaned map entries are yielded under port 0."""
-    slots = {key: text(unpacked(slot.address)) for key, slot in node.objects.map(maps.SLOTS).items()}
-    backends = {key: text(unpacked(key.address)) for key, _ in node.objects.map(maps.BACKENDS).items()}
+    slots = {key: ip_text(unpack_ip(slot.address)) for key, slot in node.objects.map(maps.SLOTS).items()}
+    backends = {key: ip_text(unpack_ip(key.address)) for key, _ in node.objects.map(maps.BACKENDS).items()}
     for key, to in _frontends(node):
         eligible = [slots.pop(SlotKey(to.service, index, to.set), "nothing") for index in range(to.count_)]
         kept = [backends.pop(each) for each in list(backends) if each.service == to.service]

@@ -15,7 +15,7 @@ from cilia.policy.engine.options import Options
 from laboratory.simulation.cluster import CLUSTER, Cluster
 from laboratory.simulation.world.balancing import service_differences
 from laboratory.simulation.world.model import Model
-from services.agent.base.address import text, unpacked
+from services.agent.base.address import ip_text, unpack_ip
 from services.agent.security.policy.maps import PolicyMaps
 from services.policy.resolution.events import read_event
 from services.policy.resolution.parse_cache import ParseCache
@@ -53,7 +53,7 @@ def differences(cluster: Cluster, model: Model) -> Iterator[str]:
         if any(node.objects.map(maps.HOLDS).items()) and not any(each.is_held for each in cluster.processes.values()):
             yield f"{name} holds back traffic"
         own = {row.ipv4: row for row in rows if row.node == name}
-        held = {text(unpacked(key.address)): entry for key, entry in node.objects.map(maps.ENDPOINTS).items()}
+        held = {ip_text(unpack_ip(key.address)): entry for key, entry in node.objects.map(maps.ENDPOINTS).items()}
         yield from (f"{name} has no {address} of etcd's" for address in own.keys() - held.keys())
         yield from (f"{name} has {address}, unknown to etcd" for address in held.keys() - own.keys())
         policy = PolicyMaps(node.objects.loaded)
@@ -84,7 +84,7 @@ def _shared_addresses(cluster: Cluster) -> Iterator[str]:
     found: dict[str, str] = {}
     for name, node in cluster.nodes.items():
         for key, _ in node.objects.map(maps.ENDPOINTS).items():
-            address = text(unpacked(key.address))
+            address = ip_text(unpack_ip(key.address))
             if address in found:
                 yield f"{address} is a pod's of {found[address]} and one's of {name}"
             found[address] = name

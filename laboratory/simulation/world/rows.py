@@ -15,8 +15,8 @@ from cilia.kvstore.operations import prefix_end
 from laboratory.simulation.cluster import CLUSTER, Cluster
 from laboratory.simulation.world.model import Model, Pod
 from services.ipam.cache import IpamCache
-from services.ipam.usage import usages
-from services.operator.findings import of_pools
+from services.ipam.usage import pool_usages
+from services.operator.findings import pool_warnings
 
 T = TypeVar("T")
 KEYS: Final = Keys(CLUSTER)
@@ -83,7 +83,7 @@ def contradictions(cluster: Cluster) -> Iterator[str]:
     cache = IpamCache(KEYS)
     for key, value in values.items():
         cache.put(key, value, Revision(1))
-    wanted = of_pools(usages(cache, int(cluster.wall() * 1e9)), POOL_SHARE)
+    wanted = pool_warnings(pool_usages(cache, int(cluster.wall() * 1e9)), POOL_SHARE)
     told = {name: row.text for name, row in _rows(values, KEYS.findings, Finding).items()}
     if told != {f"pool/{name}": text for name, text in wanted.items()}:
         yield f"the operator tells {told}, and not {wanted}"

@@ -18,7 +18,7 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.shared_sets import REFERENCE_KEYS
 from cilia.policy.engine.verdict import StateLookup
 from laboratory.simulation.kernel.node import MemoryNode
-from services.agent.base.address import Prefix, number, packed, unpacked
+from services.agent.base.address import Prefix, ip_to_int, pack_ip, unpack_ip
 from services.agent.pods.endpoint.hold_map import ENDPOINT_BITS, NODE_KEY
 from services.agent.security.policy.maps import PolicyMaps
 
@@ -50,7 +50,7 @@ class Verdicts:
     def endpoint(self, address: str) -> Endpoint | None:
         """Return the endpoint map's entry for a local pod."""
         if address not in self._local:
-            self._local[address] = self._endpoints.lookup(EndpointKey(packed(number(address))))
+            self._local[address] = self._endpoints.lookup(EndpointKey(pack_ip(ip_to_int(address))))
         return self._local[address]
 
     def delivers(self, source: str, there: "Verdicts", destination: str, port: int) -> bool:
@@ -67,9 +67,9 @@ class Verdicts:
     def _is_held(self, endpoint: Endpoint, address: str, identity: int) -> bool:
         """Return True if a local pod must wait for the node of a peer (bpf/lib/policy/hold.h)."""
         keys = (key for key, _ in self._holds.items() if key.endpoint == endpoint.id)
-        blocks = (Prefix(unpacked(key.address), key.prefixlen - ENDPOINT_BITS) for key in keys)
+        blocks = (Prefix(unpack_ip(key.address), key.prefixlen - ENDPOINT_BITS) for key in keys)
         is_listed = self._holds.lookup(NODE_KEY) is not None or any(
-            each.holds(Prefix(number(address))) for each in blocks
+            each.holds(Prefix(ip_to_int(address))) for each in blocks
         )
         return is_listed and is_any_pod(Identity(identity)) and not self.endpoint(address)
 
@@ -103,12 +103,12 @@ class Verdicts:
     def _find(self, address: str) -> IpcacheEntry | None:
         """Return the ipcache's longest match for an address."""
         if address not in self._found:
-            wanted = Prefix(number(address))
+            wanted = Prefix(ip_to_int(address))
             entries = self._ipcache.items()
             found = {
                 key.prefixlen: each
                 for key, each in entries
-                if Prefix(unpacked(key.address), key.prefixlen).holds(wanted)
+                if Prefix(unpack_ip(key.address), key.prefixlen).holds(wanted)
             }
             self._found[address] = found[max(found)] if found else None
         return self._found[address]

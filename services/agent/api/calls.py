@@ -30,9 +30,9 @@ from cilia.datapath.objects import LoadedObject
 from cilia.errors import Refused
 from cilia.net.netns import boot_id, own_netns_cookie
 from cilia.rpc.calls import Calls
-from services.agent.api.mapview import LAYOUTS, contents, summarise
-from services.agent.api.problems import refusing
-from services.agent.api.status import Status
+from services.agent.api.mapview import LAYOUTS, dump_map, summarise_maps
+from services.agent.api.problems import with_api_errors
+from services.agent.api.status import StatusCollector
 from services.agent.api.validation import check_endpoint
 from services.agent.datapath.netlink.worker import Worker
 from services.agent.errors import RulesNotInEnvoy
@@ -54,7 +54,7 @@ class Api:
         policy: PolicyReconciler,
         ipcache: IpcacheSubsystem,
         objects: LoadedObject,
-        status: Status,
+        status: StatusCollector,
         readers: Worker,
     ) -> None:
         """Create the handlers for a node.
@@ -78,56 +78,56 @@ class Api:
         """Return every call with the type of its arguments."""
         return {
             **agent.AGENT_STATUS.handled_by(self._status),
-            **PROCESS_CERTIFICATE.handled_by(self._certificate),
-            **agent.AGENT_ENDPOINT_CREATE.handled_by(refusing(self._create)),
-            **agent.AGENT_ENDPOINT_DELETE.handled_by(refusing(self._delete)),
-            **agent.AGENT_ENDPOINT_RELABEL.handled_by(refusing(self._relabel)),
-            **agent.AGENT_ENDPOINT_LABEL.handled_by(refusing(self._label)),
-            **agent.AGENT_ENDPOINT_AUDIT.handled_by(refusing(self._audit)),
-            **agent.AGENT_ENDPOINT_REPUBLISH.handled_by(refusing(self._republish)),
-            **agent.AGENT_ENDPOINT_LIST.handled_by(self._list),
-            **agent.AGENT_ENDPOINT_GET.handled_by(refusing(self._get)),
-            **AGENT_ENDPOINT_PLACE.handled_by(refusing(self._place)),
-            **agent.AGENT_POLICY_GET.handled_by(refusing(self._policy_of)),
-            **agent.AGENT_PREFIXES_WAIT.handled_by(refusing(self._await_prefixes)),
-            **AGENT_NODES_WAIT.handled_by(refusing(self._await_nodes)),
-            **agent.AGENT_ADDRESSES_WAIT.handled_by(refusing(self._await_addresses)),
-            **agent.AGENT_POLICY_WAIT.handled_by(refusing(self._await_policy)),
-            **agent.AGENT_MAP_LIST.handled_by(self._maps),
-            **agent.AGENT_MAP_GET.handled_by(refusing(self._map)),
+            **PROCESS_CERTIFICATE.handled_by(self._get_certificate),
+            **agent.AGENT_ENDPOINT_CREATE.handled_by(with_api_errors(self._create_endpoint)),
+            **agent.AGENT_ENDPOINT_DELETE.handled_by(with_api_errors(self._delete_endpoint)),
+            **agent.AGENT_ENDPOINT_RELABEL.handled_by(with_api_errors(self._relabel)),
+            **agent.AGENT_ENDPOINT_LABEL.handled_by(with_api_errors(self._patch_labels)),
+            **agent.AGENT_ENDPOINT_AUDIT.handled_by(with_api_errors(self._set_audit_mode)),
+            **agent.AGENT_ENDPOINT_REPUBLISH.handled_by(with_api_errors(self._republish)),
+            **agent.AGENT_ENDPOINT_LIST.handled_by(self._list_endpoints),
+            **agent.AGENT_ENDPOINT_GET.handled_by(with_api_errors(self._get_endpoint)),
+            **AGENT_ENDPOINT_PLACE.handled_by(with_api_errors(self._get_endpoint_netns)),
+            **agent.AGENT_POLICY_GET.handled_by(with_api_errors(self._policy_of)),
+            **agent.AGENT_PREFIXES_WAIT.handled_by(with_api_errors(self._await_prefixes)),
+            **AGENT_NODES_WAIT.handled_by(with_api_errors(self._await_nodes)),
+            **agent.AGENT_ADDRESSES_WAIT.handled_by(with_api_errors(self._await_addresses)),
+            **agent.AGENT_POLICY_WAIT.handled_by(with_api_errors(self._await_policy)),
+            **agent.AGENT_MAP_LIST.handled_by(self._list_maps),
+            **agent.AGENT_MAP_GET.handled_by(with_api_errors(self._dump_map)),
         }
 
-    async def _certificate(self, _: Empty) -> OwnCertificate:
+    async def _get_certificate(self, _: Empty) -> OwnCertificate:
         return self._collector.certificate()
 
-    async def _create(self, request: CreateEndpoint) -> LocalEndpoint:
+    async def _create_endpoint(self, request: CreateEndpoint) -> LocalEndpoint:
         check_endpoint(request)
-        return self._describe(await self._lifecycle.create(request))
+        return self._describe_endpoint(await self._lifecycle.create(request))
 
-    async def _delete(self, request: EndpointReference) -> Empty:
+    async def _delete_endpoint(self, request: EndpointReference) -> Empty:
         await self._lifecycle.delete(request)
         return Empty()
 
     async def _relabel(self, request: RelabelEndpoint) -> LocalEndpoint:
-        return self._describe(await self._lifecycle.relabel(request))
+        return self._describe_endpoint(await self._lifecycle.relabel(request))
 
-    async def _label(self, request: LabelEndpoint) -> LocalEndpoint:
-        return self._describe(await self._lifecycle.label(request))
+    async def _patch_labels(self, request: LabelEndpoint) -> LocalEndpoint:
+        return self._describe_endpoint(await self._lifecycle.update_labels(request))
 
-    async def _audit(self, request: AuditEndpoint) -> LocalEndpoint:
-        return self._describe(await self._lifecycle.audit(request))
+    async def _set_audit_mode(self, request: AuditEndpoint) -> LocalEndpoint:
+        return self._describe_endpoint(await self._lifecycle.set_audit_mode(request))
 
     async def _republish(self, request: EndpointReference) -> Empty:
         await self._lifecycle.republish(request.id)
         return Empty()
 
-    async def _list(self, _request: Empty) -> LocalEndpoints:
-        return LocalEndpoints(tuple(map(self._describe, self._endpoints)))
+    async def _list_endpoints(self, _request: Empty) -> LocalEndpoints:
+        return LocalEndpoints(tuple(map(self._describe_endpoint, self._endpoints)))
 
-    async def _get(self, request: EndpointReference) -> LocalEndpoint:
-        return self._describe(self._endpoints.find(request))
+    async def _get_endpoint(self, request: EndpointReference) -> LocalEndpoint:
+        return self._describe_endpoint(self._endpoints.find(request))
 
-    async def _place(self, request: EndpointReference) -> EndpointPlace:
+    async def _get_endpoint_netns(self, request: EndpointReference) -> EndpointPlace:
         pod = self._endpoints.find(request)
         return EndpointPlace(boot_id(), pod.netns_cookie, own_netns_cookie(), pod.ifindex, pod.ipv4, pod.ipv6)
 
@@ -157,41 +157,41 @@ class Api:
     async def _confirm_revision(self, revision: Revision) -> None:
         """Wait until all local pods are under the policy of a revision, or of a later one."""
         if revision > self._confirmed_revision:  # the wait compares all local policies with the kernel
-            await self._policy.wait_reached(revision)
+            await self._policy.wait_revision(revision)
             for refusal in self._policy.refused.values():
                 raise refusal
             self._confirmed_revision = max(self._confirmed_revision, revision)
 
     async def _await_policy(self, request: AwaitPolicy) -> Empty:
         async with asyncio.timeout(request.timeout_seconds):
-            await self._policy.wait_reached(request.revision)
+            await self._policy.wait_revision(request.revision)
         for refusal in self._policy.refused.values():
             raise refusal
         if self._policy.unconfirmed:
             raise RulesNotInEnvoy(min(self._policy.unconfirmed))
         return Empty()
 
-    async def _maps(self, _request: Empty) -> MapList:
-        return MapList(await self._readers.run(summarise, self._objects))
+    async def _list_maps(self, _request: Empty) -> MapList:
+        return MapList(await self._readers.run(summarise_maps, self._objects))
 
-    async def _map(self, request: MapQuery) -> MapContents:
+    async def _dump_map(self, request: MapQuery) -> MapContents:
         if request.name not in LAYOUTS:
             known = ", ".join(sorted(LAYOUTS))
             text = f"unknown map {request.name!r}; known maps: {known}"
             raise Refused(Problem(ProblemCode.NOT_FOUND, text, "name", request.name))
-        return await self._readers.run(contents, self._objects, request.name, request.limit)
+        return await self._readers.run(dump_map, self._objects, request.name, request.limit)
 
     async def _status(self, _request: Empty) -> AgentStatus:
         return self._collector.status()
 
-    def _describe(self, pod: Pod) -> LocalEndpoint:
-        unaware = self._holds.nodes_of(pod.id) or self._unaware(pod.identity)
+    def _describe_endpoint(self, pod: Pod) -> LocalEndpoint:
+        unaware = self._holds.awaited_nodes(pod.id) or self._unaware(pod.identity)
         return LocalEndpoint(
             id=pod.id,
             namespace=pod.namespace,
             name=pod.name,
             node=self._node,
-            state=state_of(pod, in_force=self._policy.in_force(pod.identity)),
+            state=state_of(pod, in_force=self._policy.is_enforced(pod.identity)),
             identity=pod.identity,
             labels=pod.labels,
             ipv4=pod.ipv4,
@@ -211,6 +211,6 @@ class Api:
             attachment=pod.attachment,
             is_blocked=pod.is_blocked,
             policy_problem=str(self._policy.refused.get(pod.identity, "")),
-            held_for=self._holds.nodes_of(pod.id),
+            held_for=self._holds.awaited_nodes(pod.id),
             is_held_for_all=self._holds.is_held_for_all(pod.id),
         )

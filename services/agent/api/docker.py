@@ -12,8 +12,8 @@ from cilia.contracts.docker import REPORT_SECONDS, DockerReport, FreeAddresses
 from cilia.contracts.messages import Empty
 from cilia.dns.resolv_conf import ResolvConf
 from cilia.rpc.calls import Calls
-from services.agent.api.problems import refusing
-from services.agent.api.status import MAX_NAMED
+from services.agent.api.problems import with_api_errors
+from services.agent.api.status import MAX_LISTED_NAMES
 from services.agent.errors import BadField
 from services.agent.lb.names.clients import resolver_of
 from services.agent.lb.names.settings import NamesConfig
@@ -21,7 +21,7 @@ from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.pods.endpoint.store import Endpoints
 from services.agent.subsystem import Subsystem
 
-SILENT_SECONDS: Final = 3 * REPORT_SECONDS
+REPORT_TIMEOUT_SECONDS: Final = 3 * REPORT_SECONDS
 
 
 class DockerSubsystem(Subsystem):
@@ -39,18 +39,18 @@ class DockerSubsystem(Subsystem):
 
     def calls(self) -> Calls:
         return {
-            **docker.AGENT_DOCKER_ADDRESSES.handled_by(refusing(self._addresses)),
-            **docker.AGENT_DOCKER_REPORT.handled_by(self._store),
-            **docker.AGENT_DOCKER_RESOLVER.handled_by(refusing(self._resolver)),
+            **docker.AGENT_DOCKER_ADDRESSES.handled_by(with_api_errors(self._get_free_addresses)),
+            **docker.AGENT_DOCKER_REPORT.handled_by(self._store_report),
+            **docker.AGENT_DOCKER_RESOLVER.handled_by(with_api_errors(self._get_resolver)),
         }
 
     def status_fields(self) -> dict[str, object]:
         """Return the driver's problems."""
-        return {"docker_problems": self.problems()[:MAX_NAMED]}
+        return {"docker_problems": self.problems()[:MAX_LISTED_NAMES]}
 
     def problems(self) -> tuple[str, ...]:
         """Return the reported problems. A silent driver is a problem only if it had containers."""
-        if self._clock() - self._reported_at <= SILENT_SECONDS:
+        if self._clock() - self._reported_at <= REPORT_TIMEOUT_SECONDS:
             return self._report.problems
         if self._report.containers:
             return (
@@ -58,16 +58,16 @@ class DockerSubsystem(Subsystem):
             )
         return ()
 
-    async def _addresses(self, _: Empty) -> FreeAddresses:
+    async def _get_free_addresses(self, _: Empty) -> FreeAddresses:
         addresses = await self._node.registration.addresses()
         self._node.pool.release(addresses)
         return FreeAddresses(*addresses)
 
-    async def _resolver(self, reference: EndpointReference) -> ResolvConf:
+    async def _get_resolver(self, reference: EndpointReference) -> ResolvConf:
         if not self._names.enabled:
             raise BadField("dns", "cilia", "the node runs no DNS resolver; turn on the agent's setting names.enabled")
         return resolver_of(self._endpoints.find(reference), self._names)
 
-    async def _store(self, report: DockerReport) -> Empty:
+    async def _store_report(self, report: DockerReport) -> Empty:
         self._report, self._reported_at = report, self._clock()
         return Empty()

@@ -9,7 +9,7 @@ import socket
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-Serve = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
+ClientHandler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
 
 class Listener:
@@ -20,14 +20,14 @@ class Listener:
         line_limit: Maximum length of a client's line, in bytes.
     """
 
-    def __init__(self, path: Path, serve: Serve, line_limit: int) -> None:
+    def __init__(self, path: Path, serve: ClientHandler, line_limit: int) -> None:
         self._path = path
         self._serve = serve
         self._line_limit = line_limit
         self._callers: set[asyncio.StreamWriter] = set()
 
     @property
-    def callers(self) -> int:
+    def client_count(self) -> int:
         """Number of connected clients."""
         return len(self._callers)
 

@@ -12,35 +12,35 @@ from services.agent.errors import (
     AddressTaken,
     AgentError,
     BadField,
+    CallTimedOut,
     DefaultRouteTaken,
-    ExistsOtherwise,
+    EndpointConflict,
     InterfaceTaken,
     NameTaken,
-    NodeDrains,
+    NodeDraining,
     NoEndpointId,
-    NoSlot,
-    NotRecorded,
+    NoPolicySlot,
     PatternsDoNotFit,
     PolicyDoesNotFit,
     PoolExhausted,
+    RecordWriteFailed,
     RulesNotInEnvoy,
-    TooSlow,
     UnknownEndpoint,
 )
 
 
-def problem_of(error: AgentError | NoNetworkNamespace | BadLabel | DatapathError | TimeoutError) -> Problem:
+def error_to_problem(error: AgentError | NoNetworkNamespace | BadLabel | DatapathError | TimeoutError) -> Problem:
     """Describe an error to a caller, with the field at fault."""
     match error:
         case UnknownEndpoint():
             return Problem(ProblemCode.NOT_FOUND, str(error), error.field, error.value)
         case NameTaken():
             return Problem(ProblemCode.CONFLICT, str(error), "name", error.name)
-        case ExistsOtherwise():
+        case EndpointConflict():
             return Problem(ProblemCode.CONFLICT, str(error), error.field, error.value)
         case AddressTaken():
             return Problem(ProblemCode.CONFLICT, str(error), "addresses", error.address)
-        case NodeDrains():
+        case NodeDraining():
             return Problem(ProblemCode.CONFLICT, str(error), "node", error.node)
         case BadField():
             return Problem(ProblemCode.INVALID, str(error), error.field, error.value)
@@ -51,8 +51,8 @@ def problem_of(error: AgentError | NoNetworkNamespace | BadLabel | DatapathError
         case (
             PoolExhausted()
             | NoEndpointId()
-            | NotRecorded()
-            | NoSlot()
+            | RecordWriteFailed()
+            | NoPolicySlot()
             | PolicyDoesNotFit()
             | PatternsDoNotFit()
             | MapFull()
@@ -62,7 +62,7 @@ def problem_of(error: AgentError | NoNetworkNamespace | BadLabel | DatapathError
             return Problem(ProblemCode.INVALID, str(error), "labels", error.text)
         case RulesNotInEnvoy():
             return Problem(ProblemCode.UNAVAILABLE, str(error))
-        case TooSlow():
+        case CallTimedOut():
             return Problem(ProblemCode.UNAVAILABLE, str(error), "timeout_seconds", f"{error.seconds:g}")
         case TimeoutError():
             return Problem(ProblemCode.UNAVAILABLE, "the request timed out", "timeout_seconds")
@@ -70,13 +70,13 @@ def problem_of(error: AgentError | NoNetworkNamespace | BadLabel | DatapathError
             return Problem(ProblemCode.INTERNAL, str(error))
 
 
-def refusing(answer: Callable[[Q], Awaitable[R]]) -> Callable[[Q], Awaitable[R]]:
+def with_api_errors(answer: Callable[[Q], Awaitable[R]]) -> Callable[[Q], Awaitable[R]]:
     """Wrap a handler so that the agent's exceptions are raised as Refused."""
 
     async def call(request: Q) -> R:
         try:
             return await answer(request)
         except (AgentError, NoNetworkNamespace, BadLabel, DatapathError, TimeoutError) as error:
-            raise Refused(problem_of(error)) from error
+            raise Refused(error_to_problem(error)) from error
 
     return call

@@ -11,7 +11,7 @@ from cilia.contracts.agent import Call, MonitorFilter
 from cilia.contracts.messages import Message, Problem, ProblemCode, Reply
 from cilia.diagnostics.telemetry import span
 from cilia.errors import Refused, Unavailable
-from cilia.rpc.calls import BUSY, Calls, invalid
+from cilia.rpc.calls import BUSY, Calls, decode_problem
 from services.agent.api.listener import Listener
 from services.agent.api.monitor import stream_flows
 from services.agent.monitoring.flows.reader import FlowSignal
@@ -19,10 +19,10 @@ from services.agent.monitoring.flows.reader import FlowSignal
 log = logging.getLogger(__name__)
 
 LINE_LIMIT: Final = 1 << 20
-CALLERS: Final = 128
+MAX_CLIENTS: Final = 128
 
 
-class Socket:
+class ApiSocket:
     """The API server on the unix socket. The supervisor runs ``run``.
 
     Args:
@@ -37,8 +37,8 @@ class Socket:
         self.run = self._listener.run
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        if self._listener.callers > CALLERS:
-            writer.write(_line(Reply(problem=BUSY)))
+        if self._listener.client_count > MAX_CLIENTS:
+            writer.write(_encode_line(Reply(problem=BUSY)))
             return
         try:
             while line := await reader.readline():
@@ -46,7 +46,7 @@ class Socket:
                 if isinstance(reply, MonitorFilter):
                     await stream_flows(self._sinks, reply, reader, writer)
                     return
-                writer.write(_line(reply))
+                writer.write(_encode_line(reply))
                 await writer.drain()
         except (OSError, ValueError) as error:  # ValueError: a line beyond the limit
             log.debug("failed to serve a client of the API socket: %s", error)
@@ -58,9 +58,9 @@ class Socket:
             if call.call == "monitor":
                 return msgspec.json.decode(call.arguments, type=MonitorFilter)
             with span(call.call, parent=call.traceparent):
-                return Reply(ok=await self._answer(call))
+                return Reply(ok=await self._dispatch_call(call))
         except msgspec.DecodeError as error:
-            return Reply(problem=invalid(error))
+            return Reply(problem=decode_problem(error))
         except Refused as refused:
             return Reply(problem=refused.problem)
         except Unavailable as error:
@@ -69,12 +69,12 @@ class Socket:
             log.exception("failed to handle an API request")
             return Reply(problem=Problem(ProblemCode.INTERNAL, f"{type(error).__name__}: {error}"))
 
-    async def _answer(self, call: Call) -> Any:
+    async def _dispatch_call(self, call: Call) -> Any:
         if call.call not in self._calls:
             raise Refused(Problem(ProblemCode.INVALID, f"unknown call {call.call!r}", "call", call.call))
         decoder, answer = self._calls[call.call]
         return await answer(decoder.decode(call.arguments))
 
 
-def _line(message: Any) -> bytes:
+def _encode_line(message: Any) -> bytes:
     return msgspec.json.encode(message) + b"\n"

@@ -10,16 +10,16 @@ from msgspec.structs import replace
 from cilia import __version__
 from cilia.contracts.agent import AgentState, AgentStatus, TableStatus
 from cilia.contracts.messages import OwnCertificate
-from cilia.diagnostics.metrics import Metrics, measure_process, rss_bytes
+from cilia.diagnostics.metrics import Metrics, add_process_metrics, rss_bytes
 from cilia.net.tls import own_certificate
 from cilia.rpc.settings import RunningSettings
 from services.agent.config import Config
-from services.agent.monitoring.metrics.version import measure_version
+from services.agent.monitoring.metrics.version import register_version_metric
 from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.pods.endpoint.subsystem import EndpointSubsystem
 from services.agent.subsystem import Subsystem
 
-MAX_NAMED: Final = 50
+MAX_LISTED_NAMES: Final = 50
 """Maximum length of each list of problems in the status. The metric of unprotected containers
 counts all of them.
 """
@@ -27,7 +27,7 @@ STARTING_SECONDS: Final = 10.0
 """Time after startup in which a problem is reported as "starting" instead of "degraded"."""
 
 
-class Status:
+class StatusCollector:
     """Collects the status of the subsystems without changing them."""
 
     def __init__(
@@ -52,7 +52,7 @@ class Status:
         """Return the agent's client certificate for NATS."""
         return own_certificate(self._config.nats.credentials)
 
-    def degraded(self) -> str:
+    def degraded_reason(self) -> str:
         """Return why the agent is degraded, or an empty string."""
         return "; ".join(error for subsystem in self._subsystems for error in subsystem.errors() if error)
 
@@ -62,36 +62,36 @@ class Status:
         tables = self._node.table_statuses()
         common = AgentStatus(
             node=self._config.node,
-            state=state_of(self.degraded(), uptime, tables),
+            state=agent_state(self.degraded_reason(), uptime, tables),
             version=__version__,
             pid=os.getpid(),
             uptime_seconds=round(uptime, 3),
             ipv4=self._config.ipv4,
             pod_cidrs=self._node.pool.blocks,
             endpoints=len(self._endpoints.endpoints),
-            endpoints_ready=self._endpoints.ready(),
+            endpoints_ready=self._endpoints.count_ready(),
             rss_bytes=rss_bytes(),
             bus_connected=self._node.bus.connected,
             tables=tables,
             loops=tuple(loop for subsystem in self._subsystems for loop in subsystem.statuses()),
             ipv6=self._config.ipv6,
             settings=self.settings.digest,
-            warnings=tuple(text for each in self._subsystems for text in each.warnings() if text)[:MAX_NAMED],
-            ailment=self.degraded(),
+            warnings=tuple(text for each in self._subsystems for text in each.warnings() if text)[:MAX_LISTED_NAMES],
+            ailment=self.degraded_reason(),
             endpoints_audited=sum(pod.audit for pod in self._endpoints.endpoints),
         )
         fields = {name: value for each in self._subsystems for name, value in each.status_fields().items()}
         return replace(common, **fields)
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register the metrics of all subsystems and of the process."""
         for subsystem in self._subsystems:
-            subsystem.measure(metrics)
-        measure_process(metrics)
-        measure_version(metrics)
+            subsystem.register_metrics(metrics)
+        add_process_metrics(metrics)
+        register_version_metric(metrics)
 
 
-def state_of(degraded: str, uptime_seconds: float, tables: Sequence[TableStatus]) -> AgentState:
+def agent_state(degraded: str, uptime_seconds: float, tables: Sequence[TableStatus]) -> AgentState:
     """Return whether the agent is starting, degraded or ready.
 
     Args:

@@ -14,13 +14,13 @@ from cilia.rpc.calls import serve_node
 from cilia.rpc.reports import report_calls
 from cilia.rpc.settings import RunningSettings
 from services.agent.api.calls import Api
-from services.agent.api.socket import Socket
-from services.agent.api.status import Status
+from services.agent.api.socket import ApiSocket
+from services.agent.api.status import StatusCollector
 from services.agent.api.summaries import summarize
 from services.agent.config import OWN_SETTINGS, Config
 from services.agent.datapath.kernel import Kernel
 from services.agent.monitoring.flows.reader import FlowSignal
-from services.agent.monitoring.metrics.pressure import Pressure
+from services.agent.monitoring.metrics.pressure import MapPressure
 from services.agent.network.ipcache.subsystem import IpcacheSubsystem
 from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.pods.endpoint.subsystem import EndpointSubsystem
@@ -45,12 +45,12 @@ class ApiSubsystem(Subsystem):
     ) -> None:
         """Collect the calls, live settings, statuses and metrics of all other ``subsystems``."""
         self._config, self._bus, self._metrics = config, node.bus, metrics
-        live = (setting for each in subsystems for setting in each.live())
+        live = (setting for each in subsystems for setting in each.live_settings())
         settings = RunningSettings(config.node, config, live, OWN_SETTINGS)
-        self._status = status = Status(config, node, endpoints, subsystems, settings)
-        status.measure(metrics)
+        self._status = status = StatusCollector(config, node, endpoints, subsystems, settings)
+        status.register_metrics(metrics)
         entries = {name: read for each in subsystems for name, read in each.map_entries().items()}
-        Pressure(kernel.objects, entries).measure(metrics)
+        MapPressure(kernel.objects, entries).register_metrics(metrics)
         others = {name: call for each in subsystems for name, call in each.calls().items()}
         api = Api(
             config.node,
@@ -63,7 +63,7 @@ class ApiSubsystem(Subsystem):
         )
         reports = report_calls(config.node, status.settings, metrics)
         self._calls = {**api.calls(), **reports, **status.settings.calls(), **others}
-        self._socket = Socket(Path(config.socket), self._calls, sinks)
+        self._socket = ApiSocket(Path(config.socket), self._calls, sinks)
         node.registration.summarize = partial(summarize, self._calls, lambda: len(node.tables.nodes.rows(ONE_SHARD)))
 
     def loops(self) -> dict[str, Loop]:
@@ -72,5 +72,5 @@ class ApiSubsystem(Subsystem):
         return {
             "socket": self._socket.run,
             "calls": lambda: serve_node(self._bus, self._config.node, self._calls),
-            "health": lambda: serve_health(listen, self._metrics, self._status.degraded),
+            "health": lambda: serve_health(listen, self._metrics, self._status.degraded_reason),
         }

@@ -9,7 +9,7 @@ from socket import AF_INET, AF_INET6, inet_pton
 from typing import Final, NamedTuple
 
 HOST_BITS: Final = 128
-MAPPED: Final = 0xFFFF << 32
+IPV4_MAPPED: Final = 0xFFFF << 32
 """The prefix ::ffff:0:0/96. Adding an IPv4 address to it gives the IPv4-mapped address."""
 MAPPED_BITS: Final = 96
 
@@ -26,19 +26,19 @@ class Prefix(NamedTuple):
         return self.length <= inner.length and self.address >> behind == inner.address >> behind
 
 
-def number(address: str) -> int:
+def ip_to_int(address: str) -> int:
     """Parse an IP address into a 128-bit integer in host byte order.
 
     Raises:
         ValueError: The text is not an IP address.
     """
     try:  # IPv4 is the common case, and ipaddress takes ten times as long
-        return int.from_bytes(inet_pton(AF_INET, address), "big") | MAPPED
+        return int.from_bytes(inet_pton(AF_INET, address), "big") | IPV4_MAPPED
     except OSError:
         return int(ip_address(address))
 
 
-def ipv4_number(address: str) -> int:
+def ipv4_to_int(address: str) -> int:
     """Parse an IPv4 address into a 32-bit integer in host byte order."""
     return int(IPv4Address(address))
 
@@ -48,12 +48,12 @@ def is_ipv4(number: int) -> bool:
     return number >> 32 == 0xFFFF
 
 
-def text(number: int) -> str:
-    """Format a 128-bit address as text. This is the inverse of :func:`number`."""
-    return str(IPv4Address(number ^ MAPPED) if is_ipv4(number) else IPv6Address(number))
+def ip_text(number: int) -> str:
+    """Format a 128-bit address as text. This is the inverse of :func:`ip_to_int`."""
+    return str(IPv4Address(number ^ IPV4_MAPPED) if is_ipv4(number) else IPv6Address(number))
 
 
-def packed(number: int) -> bytes:
+def pack_ip(number: int) -> bytes:
     """Return an address as ``struct address``."""
     return number.to_bytes(16, "big")
 
@@ -63,7 +63,7 @@ def parse_packed(address: str) -> bytes:
     return inet_pton(AF_INET6, address if ":" in address else "::ffff:" + address)
 
 
-def unpacked(address: bytes) -> int:
+def unpack_ip(address: bytes) -> int:
     """Return ``struct address`` as a number."""
     return int.from_bytes(address, "big")
 
@@ -76,10 +76,10 @@ def prefix(cidr: str) -> Prefix:
     """
     network = ip_network(cidr)
     length = network.prefixlen + (MAPPED_BITS if network.version == 4 else 0)
-    return Prefix(number(str(network.network_address)), length)
+    return Prefix(ip_to_int(str(network.network_address)), length)
 
 
 def cidr_of(prefix: Prefix) -> str:
     """Format a prefix as a CIDR. An IPv4-mapped prefix gets its IPv4 length, such as /24."""
     is_mapped = prefix.length >= MAPPED_BITS and is_ipv4(prefix.address)
-    return f"{text(prefix.address)}/{prefix.length - (MAPPED_BITS if is_mapped else 0)}"
+    return f"{ip_text(prefix.address)}/{prefix.length - (MAPPED_BITS if is_mapped else 0)}"

@@ -23,7 +23,7 @@ class DirectoryWatch:
         self._directory = directory.absolute()
         self._fd: int = _libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
         self._watch = -1
-        self._renew()
+        self._renew_watch()
 
     def __enter__(self) -> Self:
         return self
@@ -50,9 +50,9 @@ class DirectoryWatch:
         if self._fd >= 0:
             with suppress(BlockingIOError):
                 os.read(self._fd, 1 << 16)
-            self._renew()
+            self._renew_watch()
 
-    def _renew(self) -> None:
+    def _renew_watch(self) -> None:
         watched = None
         # The loop repeats if a directory was created or deleted before the watch existed.
         while watched != (nearest := next(filter(os.path.isdir, (self._directory, *self._directory.parents)))):

@@ -26,4 +26,4 @@ async def trim_heap() -> None:
     while True:
         if hasattr(_libc, "malloc_trim"):
             _libc.malloc_trim(ctypes.c_size_t(0))
-        await backoff.pause()
+        await backoff.sleep()

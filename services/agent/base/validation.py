@@ -5,11 +5,11 @@ from typing import NoReturn
 
 from cilia.errors import BadConfig
 
-LARGEST_MAP = 1 << 26
+MAX_MAP_ENTRIES = 1 << 26
 """Maximum number of entries in a BPF map, because the kernel stores a map's size in bytes in 32
 bits.
 """
-MAX_PAUSE_SECONDS = 86_400
+MAX_INTERVAL_SECONDS = 86_400
 """Maximum interval, because the data plane counts time in 32 bits, in ticks of at least 1 ms."""
 
 

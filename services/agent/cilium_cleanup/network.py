@@ -33,7 +33,7 @@ _MARKS: Final = {200: (0xD00, 0xE00), 201: (0xE00,), _TO_PROXY_TABLE: (0x200,), 
 _FAMILIES: Final = {socket.AF_INET: "IPv4", socket.AF_INET6: "IPv6"}
 
 
-def is_ciliums(link: Link) -> bool:
+def is_cilium_device(link: Link) -> bool:
     """Return True for a device that Cilium created."""
     return bool(
         _HOST_DEVICE.fullmatch(link.name) or (link.kind in ("veth", "netkit") and _POD_DEVICE.fullmatch(link.name))
@@ -42,7 +42,7 @@ def is_ciliums(link: Link) -> bool:
 
 def find_devices(netlink: RtNetlink) -> Iterator[Leftover]:
     """Yield the devices. Their addresses, routes and programs disappear with them."""
-    for link in filter(is_ciliums, read_links(netlink).values()):
+    for link in filter(is_cilium_device, read_links(netlink).values()):
         yield Leftover("device", link.name, partial(_delete_device, netlink, link.name))
 
 
@@ -56,7 +56,7 @@ def _delete_device(netlink: RtNetlink, name: str) -> None:
 
 def find_routing(netlink: RtNetlink, pod_networks: Sequence[str]) -> Iterator[Leftover]:
     """Yield the rules, and the routes that do not disappear with Cilium's devices."""
-    devices = {index for index, link in read_links(netlink).items() if is_ciliums(link)}
+    devices = {index for index, link in read_links(netlink).items() if is_cilium_device(link)}
     for family in _FAMILIES:
         yield from _find_rules(netlink, family)
         for payload in _dump(netlink, _RTM_GETROUTE, family):

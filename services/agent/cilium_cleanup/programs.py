@@ -18,7 +18,7 @@ from cilia.datapath.links import AttachType, Link
 from cilia.netlink import tc
 from cilia.netlink.rtnetlink import RtNetlink, attribute, attributes
 from services.agent.cilium_cleanup.leftover import Leftover
-from services.agent.cilium_cleanup.network import is_ciliums
+from services.agent.cilium_cleanup.network import is_cilium_device
 from services.agent.datapath.netlink.queries import read_links
 
 _PREFIX: Final = "cil_"
@@ -34,10 +34,10 @@ def find_programs(netlink: RtNetlink, bpffs: Path, cgroup: Path) -> Iterator[Lef
         if program := attachments.linked_program(pin):
             linked.add(program)
             yield Leftover("BPF link", str(pin.relative_to(bpffs)), partial(_detach_link, pin))
-    attached = [*_on_cgroup(cgroup)]
+    attached = [*_find_on_cgroup(cgroup)]
     for index, link in read_links(netlink).items():
-        if not is_ciliums(link):
-            attached += _on_device(index, link.name)
+        if not is_cilium_device(link):
+            attached += _find_on_device(index, link.name)
             yield from _find_filters(netlink, index, link.name)
     for program, found in attached:
         if program not in linked and (name := attachments.program_name(program)).startswith(_PREFIX):
@@ -60,7 +60,7 @@ def _detach_link(pin: Path) -> None:
 
 
 @contextmanager
-def _opened(directory: Path) -> Iterator[int]:
+def _open_directory(directory: Path) -> Iterator[int]:
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
         yield descriptor
@@ -68,18 +68,18 @@ def _opened(directory: Path) -> Iterator[int]:
         os.close(descriptor)
 
 
-def _on_cgroup(cgroup: Path) -> Iterator[tuple[int, Leftover]]:
+def _find_on_cgroup(cgroup: Path) -> Iterator[tuple[int, Leftover]]:
     def detach(program: int, hook: int) -> None:
-        with _opened(cgroup) as target:
+        with _open_directory(cgroup) as target:
             attachments.detach_program(program, target, hook)
 
-    with _opened(cgroup) as target:
+    with _open_directory(cgroup) as target:
         for hook in _CGROUP_HOOKS:
             for program in attachments.attached_programs(target, hook):
                 yield program, Leftover("cgroup program", "the root cgroup", partial(detach, program, hook))
 
 
-def _on_device(index: int, name: str) -> Iterator[tuple[int, Leftover]]:
+def _find_on_device(index: int, name: str) -> Iterator[tuple[int, Leftover]]:
     for mode in attachments.XDP_MODES:
         detach = partial(attachments.detach_xdp, index, mode)
         yield attachments.xdp_program(index, mode), Leftover("XDP program", name, detach)

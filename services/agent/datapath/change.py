@@ -13,7 +13,7 @@ from cilia.abi.enums import ChangePart
 from cilia.datapath.objects import LoadedObject
 
 
-class ChangeWord:
+class ChangeCounter:
     """One writer's handle on the change counter in cilia_change."""
 
     def __init__(self, objects: LoadedObject) -> None:
@@ -23,7 +23,7 @@ class ChangeWord:
         """Unmap the counter."""
         self._memory.close()
 
-    def note(self) -> None:
+    def invalidate(self) -> None:
         """Invalidate all cached results. Call this after a change."""
         self._memory.add_u32(0, ChangePart.DONE)
 
@@ -41,7 +41,7 @@ class ChangeWord:
             self._memory.add_u32(0, ChangePart.DONE - 1)
 
 
-def settle_changes(objects: LoadedObject) -> None:
+def clear_in_progress_marks(objects: LoadedObject) -> None:
     """Clear the in-progress marks that a previous agent left. Call this before any writer
     starts.
     """

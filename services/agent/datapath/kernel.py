@@ -12,20 +12,20 @@ from cilia.datapath.objects import LoadedObject
 from cilia.diagnostics.metrics import Metrics
 from cilia.netlink.tc import TcBlocks
 from cilia.process.lifecycle import Loop
-from cilia.rpc.settings import Live
+from cilia.rpc.settings import LiveGroup
 from services.agent.base.malloc import trim_heap
 from services.agent.config import Config
-from services.agent.datapath.change import settle_changes
+from services.agent.datapath.change import clear_in_progress_marks
 from services.agent.datapath.drift.subsystem import DriftChecks
-from services.agent.datapath.loader.attachments import drop_former_links
-from services.agent.datapath.loader.datapath import defences_off
+from services.agent.datapath.loader.attachments import drop_stale_links
+from services.agent.datapath.loader.datapath import disabled_protections
 from services.agent.datapath.loader.devices import NodeDevices, ensure_devices
 from services.agent.datapath.loader.drift import ProgramDrift
 from services.agent.datapath.loader.encryption import DatapathEncryption, read_plan
 from services.agent.datapath.loader.host_watch import HostWatch
 from services.agent.datapath.loader.program_watch import ProgramWatch
 from services.agent.datapath.loader.programs import Programs
-from services.agent.datapath.netlink.notices import Notices, Subject
+from services.agent.datapath.netlink.notifications import Monitor, Subject
 from services.agent.datapath.netlink.sock_diag import socket_peers
 from services.agent.datapath.netlink.worker import Worker, open_worker
 from services.agent.errors import AgentError, CannotStart
@@ -68,7 +68,7 @@ class Kernel(Subsystem):
         self._pod_devices: list[Callable[[], Mapping[int, str]]] = []
         self.drift_checks = DriftChecks()
         drift = ProgramDrift(programs, self._list_pod_devices, links.run)
-        self.drift_checks.add_loop("program", {"programs": drift.look}, self.program_watch.pause)
+        self.drift_checks.add_loop("program", {"programs": drift.check_drift}, self.program_watch.wait_for_change)
 
     @property
     def devices(self) -> NodeDevices:
@@ -98,9 +98,9 @@ class Kernel(Subsystem):
     def _list_pod_devices(self) -> dict[int, str]:
         return {index: name for devices in self._pod_devices for index, name in devices().items()}
 
-    async def hook_sockets(self) -> None:
+    async def attach_socket_hooks(self) -> None:
         """Enable socket-level load balancing. A failure is reported in the status."""
-        await self.links.run(self._programs.hook_sockets)
+        await self.links.run(self._programs.attach_socket_hooks)
 
     async def socket_peers(self) -> set[bytes]:
         """Return the addresses that the node's own sockets are connected to."""
@@ -110,24 +110,24 @@ class Kernel(Subsystem):
         """Return the status of the socket hooks and of XDP, if they are enabled."""
         return (each.status() for each in self._programs.companions if each.is_wanted)
 
-    def notices(self, subject: Subject, kind: int = 0, ignores: Callable[[bytes], bool] = lambda _: False) -> Notices:
+    def monitor(self, subject: Subject, kind: int = 0, ignores: Callable[[bytes], bool] = lambda _: False) -> Monitor:
         """Subscribe to netlink notifications. The caller must close the result."""
-        return Notices(subject, kind, ignores)
+        return Monitor(subject, kind, ignores)
 
     def status_fields(self) -> dict[str, tuple[str, ...]]:
         """Return the features that this kernel lacks, and the protections that are off."""
         return self.limitations
 
-    def live(self) -> Iterable[Live[Config]]:
+    def live_settings(self) -> Iterable[LiveGroup[Config]]:
         """Return the flow event settings, which can be changed at run time."""
-        yield Live(("event_limit", "node_event_limit", "trace_seconds"), self._reconfigure)
+        yield LiveGroup(("event_limit", "node_event_limit", "trace_seconds"), self._reconfigure)
 
     async def _reconfigure(self, config: Config) -> None:
         await self.links.run(self._programs.reconfigure, config)
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register the packet counters."""
-        self.packets.measure(metrics)
+        self.packets.register_metrics(metrics)
 
     def close(self) -> None:
         """Close the programs and maps. They stay attached and pinned."""
@@ -151,9 +151,9 @@ async def open_kernel(config: Config) -> AsyncIterator[Kernel]:
     blocks = TcBlocks(config.block, config.block + 1)
     async with open_worker("links") as links, open_worker("readers") as readers:
         try:
-            await links.run(drop_former_links, Path(config.pin_directory))
+            await links.run(drop_stale_links, Path(config.pin_directory))
             plan = await links.run(read_plan, config.state_directory)
-            devices = await links.run(ensure_devices, config, blocks, None, DatapathEncryption.of(plan))
+            devices = await links.run(ensure_devices, config, blocks, None, DatapathEncryption.from_plan(plan))
             programs = Programs(config, devices, blocks)
             objects = await links.run(programs.install)
         except (AgentError, DatapathError, OSError) as error:
@@ -161,8 +161,8 @@ async def open_kernel(config: Config) -> AsyncIterator[Kernel]:
         kernel = Kernel(config, devices, blocks, programs, objects, links, readers)
         kernel.saved_plan = plan
         kernel.limitations["missing_features"] = missing_features()
-        kernel.limitations["defences_off"] = defences_off(reads_offload=reads_kernel_context())
-        settle_changes(objects)
+        kernel.limitations["defences_off"] = disabled_protections(reads_offload=reads_kernel_context())
+        clear_in_progress_marks(objects)
         try:
             yield kernel
         finally:

@@ -26,7 +26,7 @@ class AnnouncementsSubsystem(Subsystem):
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops of the table."""
-        return {"table announcements": self._subscribe, "feed announcements": self._feed}
+        return {"table announcements": self._subscribe, "feed announcements": self._watch_table}
 
     def warnings(self) -> Iterable[str]:
         """Return why the row is not usable."""
@@ -51,7 +51,7 @@ class AnnouncementsSubsystem(Subsystem):
         finally:
             await self.bus.unsubscribe(subscription)
 
-    async def _feed(self) -> None:
+    async def _watch_table(self) -> None:
         await self._table.wait_complete()
         self._notify()
         async for _ in self._table.changes():

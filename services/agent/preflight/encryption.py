@@ -64,7 +64,7 @@ def _check_firewall(config: Config, tables: Iterable[Table], first: int) -> Iter
     """Check WireGuard's ports, and the tunnel's, which native routing needs only to encrypt."""
     ports = [first, first + 1, *([] if config.has_tunnel else [config.vxlan_port])]
     for table in tables:
-        if closed := [str(port) for port in ports if table.blocks("udp", port)]:
+        if closed := [str(port) for port in ports if table.blocks_port("udp", port)]:
             found = f"{table.name} drops input by default, and no rule names UDP port {' or '.join(closed)}"
             yield HostFinding.warning(
                 CHECK, found, "add a firewall rule that accepts these UDP ports from the other nodes"

@@ -32,7 +32,7 @@ class Table:
     accepted: list[tuple[str, range]] = field(default_factory=list)
     """Protocol and destination ports of accept rules. The protocol ``th`` stands for any."""
 
-    def blocks(self, protocol: str, port: int) -> bool:
+    def blocks_port(self, protocol: str, port: int) -> bool:
         """Return true if no rule seems to admit incoming packets to a port."""
         is_named = any(named in (protocol, "th") and port in ports for named, ports in self.accepted)
         return "input" in self.closed_hooks and not is_named
@@ -47,7 +47,7 @@ def check_firewall(config: Config) -> Iterator[HostFinding]:
             "if this is a container, run 'cilia node check' on the host itself",
         )
     else:
-        yield from [*judge(config, tables)] or [HostFinding.ok("firewall", "no rule was found that blocks Cilia")]
+        yield from [*find_blocks(config, tables)] or [HostFinding.ok("firewall", "no rule was found that blocks Cilia")]
 
 
 def read_tables() -> list[Table] | None:
@@ -62,7 +62,7 @@ def read_tables() -> list[Table] | None:
     return tables
 
 
-def judge(config: Config, tables: Iterable[Table]) -> Iterator[HostFinding]:
+def find_blocks(config: Config, tables: Iterable[Table]) -> Iterator[HostFinding]:
     """Yield a warning for each thing that a table seems to block."""
     needed = [("udp", config.vxlan_port, "the overlay")] * config.has_tunnel
     needed += [("tcp", config.health.port, "health probes")] * bool(config.health.period_seconds)
@@ -71,13 +71,13 @@ def judge(config: Config, tables: Iterable[Table]) -> Iterator[HostFinding]:
     )
     for table in tables:
         for protocol, port, purpose in needed:
-            if table.blocks(protocol, port):
+            if table.blocks_port(protocol, port):
                 found = f"{table.name} drops input by default, and no rule names {protocol.upper()} port {port}"
                 advice = (
                     f"accept this port from the other nodes, for {purpose}, unless a rule accepts all their traffic"
                 )
                 yield HostFinding.warning("firewall", found, advice)
-        if config.names.enabled and any(table.blocks(each, config.names.port) for each in ("udp", "tcp")):
+        if config.names.enabled and any(table.blocks_port(each, config.names.port) for each in ("udp", "tcp")):
             found = f"{table.name} drops input by default, and UDP or TCP port {config.names.port} has no rule"
             yield HostFinding.warning(
                 "firewall",
@@ -127,11 +127,11 @@ def _read_table(name: str, parts: Mapping[str, list[Any]]) -> Table:
         for match in (each["match"] for each in rule["expr"] if "match" in each and "accept" in statements):
             header = match["left"].get("payload", {}) if isinstance(match["left"], dict) else {}
             if header.get("field") == "dport" and match["op"] in ("==", "in"):
-                table.accepted += [(header["protocol"], ports) for ports in _ports(match["right"], sets)]
+                table.accepted += [(header["protocol"], ports) for ports in _parse_ports(match["right"], sets)]
     return table
 
 
-def _ports(value: object, sets: Mapping[str, object]) -> Iterator[range]:
+def _parse_ports(value: object, sets: Mapping[str, object]) -> Iterator[range]:
     match value:
         case int():
             yield range(value, value + 1)
@@ -139,6 +139,6 @@ def _ports(value: object, sets: Mapping[str, object]) -> Iterator[range]:
             yield range(first, last + 1)
         case {"set": list(members)}:
             for member in members:
-                yield from _ports(member, sets)
+                yield from _parse_ports(member, sets)
         case str():
-            yield from _ports(sets.get(value), sets)
+            yield from _parse_ports(sets.get(value), sets)

@@ -15,9 +15,9 @@ from cilia.netlink.requests import new_local_veth, new_vxlan
 from cilia.netlink.rtnetlink import RtNetlink
 from cilia.netlink.tc import TcBlocks, bind_to_blocks
 from services.agent.config import Config
-from services.agent.datapath.loader.datapath import OBJECT, defences_off, variables
+from services.agent.datapath.loader.datapath import BPF_OBJECT, config_variables, disabled_protections
 from services.agent.datapath.loader.devices import NodeDevices
-from services.agent.datapath.loader.nat_ports import local_ports
+from services.agent.datapath.loader.nat_ports import ephemeral_ports
 from services.agent.datapath.loader.socket_hooks import ROOT_CGROUP, top_cgroup
 from services.agent.datapath.loader.sysctls import NET
 from services.agent.datapath.netlink.queries import ifindex
@@ -31,11 +31,11 @@ def check_kernel(config: Config) -> Iterator[HostFinding]:
     release = os.uname().release
     devices = NodeDevices(host=0, net=0, vxlan=int(config.has_tunnel), uplinks=(), mtu_bytes=1500)
     reads_offload = reads_kernel_context()
-    values = variables(
+    values = config_variables(
         config, devices, kernel=kernel_version(), nat_entries=config.maps.least_entries, reads_offload=reads_offload
     )
     try:
-        load(Path(config.object_file or OBJECT), LoadOptions(variables=values)).close()
+        load(Path(config.object_file or BPF_OBJECT), LoadOptions(variables=values)).close()
     except DatapathError as error:
         reason = str(error).partition("\n")[0]
         advice = "use Linux 6.1 or later with BPF enabled; in a container, grant the capabilities BPF and PERFMON"
@@ -44,7 +44,7 @@ def check_kernel(config: Config) -> Iterator[HostFinding]:
         yield HostFinding.ok("kernel", f"Linux {release} loads the BPF programs")
     if kernel_version() < OLDEST_KERNEL:
         yield HostFinding.warning("kernel", f"Cilia is not tested on Linux {release}", "use Linux 6.1 or later")
-    for defence in defences_off(reads_offload=reads_offload):
+    for defence in disabled_protections(reads_offload=reads_offload):
         yield HostFinding.warning("kernel", defence, "use Linux 6.2 or later, built with CONFIG_DEBUG_INFO_BTF")
     yield from _check_modules(config)
 
@@ -104,7 +104,7 @@ def check_sysctls(config: Config) -> Iterator[HostFinding]:
             yield HostFinding.ok("sysctls", f"{name} is off; the agent turns it on")
         else:
             yield HostFinding.problem("sysctls", f"{name} is off and read-only", f"run on the host: sysctl {name}=1")
-    first, last = local_ports()
+    first, last = ephemeral_ports()
     if first <= NODE_PORTS[-1] and last >= NODE_PORTS[0] and not _reserves_node_ports():
         ports = f"{NODE_PORTS[0]}-{NODE_PORTS[-1]}"
         found = (

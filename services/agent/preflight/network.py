@@ -15,7 +15,7 @@ from services.agent.datapath.loader.uplinks import POD_DEVICE, carries_traffic, 
 from services.agent.datapath.netlink.addresses import read_addresses
 from services.agent.datapath.netlink.queries import Link, ifindex, read_links
 from services.agent.network.routes.desired import Network, Route
-from services.agent.network.routes.table import read_foreign_routes
+from services.agent.network.routes.table import read_third_party_routes
 
 _OTHER_NETWORKS: Final = {"flannel": "Flannel", "vxlan.calico": "Calico", "cilium_host": "Cilium", "weave": "Weave Net"}
 """Start of a device's name -> the container network that creates it."""
@@ -70,10 +70,10 @@ def check_networks(networks: Sequence[Network], *, is_routed: bool = False) -> I
     with RtNetlink() as netlink:
         links = read_links(netlink)
         used = {
-            ip_network((ip_address(each.address), each.prefix_bits), strict=False): _name(links, each.ifindex)
+            ip_network((ip_address(each.address), each.prefix_bits), strict=False): _device_name(links, each.ifindex)
             for each in read_addresses(netlink)
         }
-        routes = {} if is_routed else dict(read_foreign_routes(netlink))
+        routes = {} if is_routed else dict(read_third_party_routes(netlink))
     overlaps = [*_overlaps(networks, used, routes, links)]
     for overlap in overlaps:
         yield HostFinding.problem(
@@ -86,9 +86,9 @@ def check_networks(networks: Sequence[Network], *, is_routed: bool = False) -> I
 def _overlaps(
     networks: Sequence[Network], used: Mapping[Network, str], routes: Mapping[Network, Route], links: Mapping[int, Link]
 ) -> Iterator[str]:
-    theirs = [(each, f"the network {each} of {device}", True) for each, device in used.items() if not _is_ours(device)]
+    theirs = [(each, f"the network {each} of {device}", True) for each, device in used.items() if not _is_cilia(device)]
     for each, route in routes.items():
-        if each not in used and not _is_ours(_name(links, route.device)):
+        if each not in used and not _is_cilia(_device_name(links, route.device)):
             theirs.append((each, f"the route to {each}", False))
     for other, text, is_connected in theirs:
         candidates = (each for each in networks if is_connected or each.prefixlen <= other.prefixlen)
@@ -96,11 +96,11 @@ def _overlaps(
             yield f"{text} overlaps the cluster's {ours}"
 
 
-def _name(links: Mapping[int, Link], index: int) -> str:
+def _device_name(links: Mapping[int, Link], index: int) -> str:
     return links[index].name if index in links else ""
 
 
-def _is_ours(device: str) -> bool:
+def _is_cilia(device: str) -> bool:
     """Return true for Cilia's devices, and for kube-proxy's device with the ClusterIPs."""
     return device in (HOST, VXLAN, *DEVICES, "kube-ipvs0") or bool(POD_DEVICE.fullmatch(device))
 

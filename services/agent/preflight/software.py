@@ -7,7 +7,7 @@ from typing import Final
 
 from cilia.contracts.host_checks import HostFinding
 from services.agent.config import Config
-from services.agent.pods.cni.installation import is_ours
+from services.agent.pods.cni.installation import may_overwrite
 from services.agent.preflight.programs import output_of
 
 _NETWORKD_SETTINGS: Final = (
@@ -35,12 +35,12 @@ def check_networkd(root: Path = Path("/")) -> Iterator[HostFinding]:
 def check_runtimes() -> Iterator[HostFinding]:
     """Check the versions of the installed container runtimes."""
     outputs = {program: output_of(program, "--version") for program in ("containerd", "crio", "podman")}
-    findings = [judge_runtime(program, output) for program, output in outputs.items() if output is not None]
+    findings = [check_runtime_version(program, output) for program, output in outputs.items() if output is not None]
     advice = "install one of them, or use Docker (docs/getting-started/docker.md)"
     yield from findings or [HostFinding.skipped("runtime", "containerd, CRI-O and podman are not on the PATH", advice)]
 
 
-def judge_runtime(program: str, output: str) -> HostFinding:
+def check_runtime_version(program: str, output: str) -> HostFinding:
     """Return the finding for the output of a runtime's ``--version``."""
     found = _VERSION.search(output)
     if found is None:
@@ -63,7 +63,7 @@ def check_cni(config: Config) -> Iterator[HostFinding]:
     ours = Path(config.cni.configuration)
     others = (file for pattern in ("*.conf", "*.conflist", "*.json") for file in ours.parent.glob(pattern))
     first = min([ours, *others])
-    if not is_ours(ours):
+    if not may_overwrite(ours):
         advice = "remove the other plugin's file, or change cni.configuration"
         yield HostFinding.problem("cni", f"{ours} configures another CNI plugin", advice)
     elif "multus" in first.name:

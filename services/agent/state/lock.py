@@ -16,7 +16,7 @@ from typing import Final
 from cilia.datapath.errors import DatapathError
 from cilia.datapath.features import ensure_bpffs
 from services.agent.config import Config
-from services.agent.errors import AgentRuns, CannotStart
+from services.agent.errors import AgentAlreadyRunning, CannotStart
 from services.agent.state.owner import claim_state
 from services.agent.state.pin_format import check_pin_format, record_pin_format
 
@@ -29,7 +29,7 @@ def lock_node(config: Config) -> Iterator[None]:
     """Lock both the state directory and the pin directory, because another agent may share either.
 
     Raises:
-        AgentRuns: Another agent holds one of the locks, or listens on the API socket.
+        AgentAlreadyRunning: Another agent holds one of the locks, or listens on the API socket.
         ForeignState: The records belong to another node; nothing is changed.
         UnsupportedFormat: A newer release wrote one of the directories; nothing is changed.
         CannotStart: A directory cannot be created, opened or written.
@@ -41,8 +41,8 @@ def lock_node(config: Config) -> Iterator[None]:
                 locked.callback(os.close, _lock(Path(directory)))
         except (DatapathError, OSError) as error:
             raise CannotStart(str(error)) from error
-        if _is_answered(config.socket):
-            raise AgentRuns(config.socket, 0)
+        if _has_listener(config.socket):
+            raise AgentAlreadyRunning(config.socket, 0)
         check_pin_format(Path(config.pin_directory))
         claim_state(config)
         try:
@@ -58,16 +58,16 @@ def _lock(directory: Path) -> int:
     try:
         fcntl.flock(opened, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
-        holder = _holder(os.fstat(opened))
+        holder = _holder_pid(os.fstat(opened))
         os.close(opened)
-        raise AgentRuns(str(directory), holder) from None
+        raise AgentAlreadyRunning(str(directory), holder) from None
     except OSError:
         os.close(opened)
         raise
     return opened
 
 
-def _holder(locked: os.stat_result) -> int:
+def _holder_pid(locked: os.stat_result) -> int:
     """Return the PID that holds the lock on a file; 0 if /proc/locks does not show it."""
     wanted = (os.major(locked.st_dev), os.minor(locked.st_dev), locked.st_ino)
     for process, major, minor, inode in _LOCK.findall(_LOCKS.read_text()):
@@ -76,7 +76,7 @@ def _holder(locked: os.stat_result) -> int:
     return 0
 
 
-def _is_answered(path: str) -> bool:
+def _has_listener(path: str) -> bool:
     with socket.socket(socket.AF_UNIX) as probe:
         probe.setblocking(False)
         try:

@@ -16,7 +16,7 @@ from cilia.contracts.ids import NodeName
 from cilia.files.disk import read_or_set_aside, replace_file
 from cilia.files.formats import FORMAT_VERSION, UNVERSIONED, check_json_format
 from services.agent.config import Config
-from services.agent.errors import ForeignState
+from services.agent.errors import StateOwnerMismatch
 
 log = logging.getLogger(__name__)
 
@@ -51,7 +51,7 @@ def claim_state(config: Config) -> None:
     """Check that the state directory belongs to this node, and record this node as its owner.
 
     Raises:
-        ForeignState: It belongs to another node.
+        StateOwnerMismatch: It belongs to another node.
         UnsupportedFormat: A newer release wrote it.
     """
     path, own = owner_file(config), StateOwner(config.cluster, config.node, FORMAT_VERSION)
@@ -59,7 +59,7 @@ def claim_state(config: Config) -> None:
     if owner == own:
         return
     if owner is not None and (owner.cluster, owner.node) != (own.cluster, own.node):
-        raise ForeignState(config.state_directory, str(owner), str(own))
+        raise StateOwnerMismatch(config.state_directory, str(owner), str(own))
     try:
         replace_file(path, msgspec.json.encode(own))
         path.with_name(LEASE_FILE).unlink(missing_ok=True)

@@ -44,7 +44,7 @@ class NamesRole(Role):
         before = self._settings, set(self._sockets)
         problem = self._open({(address, settings.port, kind) for address in settings.addresses for kind in _KINDS})
         self._settings = settings
-        self._store.keep(self._sockets.values())
+        self._store.store(self._sockets.values())
         if before != (settings, set(self._sockets)):
             return True
         if problem:

@@ -39,11 +39,11 @@ MAX_CONNECTIONS, MAX_CLIENT_CONNECTIONS = 512, 64
 MAX_CACHED: Final = 32_768
 MAX_CACHED_QUERY_BYTES: Final = 160
 MAX_QUERY_BYTES: Final = 4096
-BATCH: Final = 256
+BATCH_SIZE: Final = 256
 """Datagrams that are read before other sockets get a turn."""
 
 
-class _Tasks:
+class _ClientTasks:
     """Running tasks, with a limit for each client and one for all."""
 
     def __init__(self, limit: int, client_limit: int) -> None:
@@ -87,8 +87,8 @@ class Resolver:
         self._cache: dict[bytes, bytes] = {}
         """UDP responses from the zone by their queries, both without the ID."""
         self._refresh_at = 0.0
-        self._forwards = _Tasks(MAX_FORWARDS, MAX_CLIENT_FORWARDS)
-        self._connections = _Tasks(MAX_CONNECTIONS, MAX_CLIENT_CONNECTIONS)
+        self._forwards = _ClientTasks(MAX_FORWARDS, MAX_CLIENT_FORWARDS)
+        self._connections = _ClientTasks(MAX_CONNECTIONS, MAX_CLIENT_CONNECTIONS)
 
     async def serve(self, sockets: Iterable[socket.socket]) -> None:
         """Serve until cancelled. The sockets must be non-blocking, and stay open."""
@@ -113,7 +113,7 @@ class Resolver:
                 self._cache.clear()
             self._refresh_at = time.monotonic() + REFRESH_SECONDS
 
-    def _decide(self, wire: bytes, *, is_tcp: bool) -> bytes | Message:
+    def _resolve_locally(self, wire: bytes, *, is_tcp: bool) -> bytes | Message:
         """Return the response, or the query to forward, or empty bytes if the input is not a
         query.
         """
@@ -124,18 +124,18 @@ class Resolver:
         except MalformedMessage:
             return wire[:2] + bytes((wire[2] & 0x79 | 0x80, Rcode.FORMERR)) + bytes(8)  # keeps the opcode and RD
         if query.flags & OPCODE:
-            return _error(query, Rcode.NOTIMP)
+            return _error_response(query, Rcode.NOTIMP)
         if query.edns_version:
-            return _error(query, Rcode.BADVERS)
+            return _error_response(query, Rcode.BADVERS)
         if query.question.type in (RecordType.AXFR, RecordType.IXFR):
-            return _error(query, Rcode.REFUSED)
+            return _error_response(query, Rcode.REFUSED)
         return self._zone.answer(query, MAX_MESSAGE_BYTES if is_tcp else min(query.udp_bytes, EDNS_UDP_BYTES)) or query
 
     async def _forward(self, wire: bytes, query: Message, client: str, *, is_tcp: bool) -> bytes:
         # The node's own DNS server may be our upstream, so forwarding its queries could loop.
         if client in self._own or not self._upstreams.servers():
-            return _error(query, Rcode.REFUSED)
-        return await self._upstreams.ask(wire, is_tcp=is_tcp) or _error(query, Rcode.SERVFAIL)
+            return _error_response(query, Rcode.REFUSED)
+        return await self._upstreams.forward(wire, is_tcp=is_tcp) or _error_response(query, Rcode.SERVFAIL)
 
     async def _serve_udp(self, listener: socket.socket) -> None:
         loop = asyncio.get_running_loop()
@@ -148,7 +148,7 @@ class Resolver:
     def _receive(self, listener: socket.socket) -> None:
         self._refresh()
         with suppress(OSError):  # the queue is empty, or a client is unreachable
-            for _ in range(BATCH):
+            for _ in range(BATCH_SIZE):
                 wire, peer = listener.recvfrom(MAX_QUERY_BYTES)
                 if not self._is_client(peer[0]):
                     continue
@@ -158,12 +158,12 @@ class Resolver:
                     self._respond(listener, wire, peer)
 
     def _respond(self, listener: socket.socket, wire: bytes, peer: tuple[str, int]) -> None:
-        result = self._decide(wire, is_tcp=False)
+        result = self._resolve_locally(wire, is_tcp=False)
         if isinstance(result, Message):
             if self._forwards.has_capacity(peer[0]):
                 self._forwards.start(peer[0], self._forward_udp(listener, wire, result, peer))
             else:
-                listener.sendto(_error(result, Rcode.SERVFAIL), peer)
+                listener.sendto(_error_response(result, Rcode.SERVFAIL), peer)
         elif result:
             if len(self._cache) >= MAX_CACHED:
                 self._cache.clear()
@@ -196,7 +196,7 @@ class Resolver:
                         await writer.drain()
                         wire = await read_framed(reader)
                     self._refresh()
-                    if isinstance(result := self._decide(wire, is_tcp=True), Message):
+                    if isinstance(result := self._resolve_locally(wire, is_tcp=True), Message):
                         result = await self._forward(wire, result, client, is_tcp=True)
                     if not result or writer.is_closing():
                         return
@@ -206,5 +206,5 @@ class Resolver:
                 writer.transport.abort()
 
 
-def _error(query: Message, rcode: Rcode) -> bytes:
+def _error_response(query: Message, rcode: Rcode) -> bytes:
     return build(make_response(query, rcode))

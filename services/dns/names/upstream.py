@@ -47,7 +47,7 @@ class Upstreams:
             self._read_file()
         return sorted(self._servers, key=lambda each: now < self._preferred_until and each != self._preferred)
 
-    async def ask(self, query: bytes, *, is_tcp: bool) -> bytes | None:
+    async def forward(self, query: bytes, *, is_tcp: bool) -> bytes | None:
         """Return the first answer. SERVFAIL and REFUSED count only if all servers fail."""
         waiting, failure = self.servers(), None
         attempts: dict[asyncio.Task[bytes | None], Server] = {}

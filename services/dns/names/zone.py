@@ -113,7 +113,7 @@ class Zone:
     def _add(self, records: Iterable[ZoneRecord]) -> None:
         for record in records:
             if record[0] not in self._records:
-                self._count(record[0], 1)
+                self._count_parent_names(record[0], 1)
             self._records.setdefault(record[0], []).append(record)
 
     def _remove(self, records: frozenset[ZoneRecord]) -> None:
@@ -123,9 +123,9 @@ class Zone:
             if kept := [each for each, count in copies.items() for _ in range(count - (each in records))]:
                 self._records[name] = kept
             else:
-                self._count(name, -1)
+                self._count_parent_names(name, -1)
 
-    def _count(self, name: bytes, step: int) -> None:
+    def _count_parent_names(self, name: bytes, step: int) -> None:
         if name.endswith((b"\x07in-addr\x04arpa\0", b"\x03ip6\x04arpa\0")):
             return
         for parent in _suffixes(name[name[0] + 1 :]):

@@ -61,7 +61,7 @@ class Relay:
 
     async def _relay_queries(self, tasks: asyncio.TaskGroup) -> None:
         while (query := await self._receive(self._client)) is not None:
-            if response := self._session.take_query(query):
+            if response := self._session.handle_query(query):
                 await self._respond(response)
                 continue
             if not self._server:
@@ -79,7 +79,7 @@ class Relay:
 
     async def _relay_answers(self, server: socket.socket) -> None:
         while (answer := await self._receive(server)) is not None:
-            if response := self._session.take_answer(answer):
+            if response := self._session.handle_answer(answer):
                 await self._respond(response)
                 self._answered.notify()
         raise EOFError

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from cilia.concurrency.cancellation import end
+from cilia.concurrency.cancellation import cancel_all
 from cilia.concurrency.notify import wait_readable
 from cilia.datapath.errors import DatapathError
 from services.dns.proxy.inspector import Inspector
@@ -35,7 +35,7 @@ class _Pod:
     connections: int = 0
     turn: asyncio.Lock = field(default_factory=asyncio.Lock)
 
-    async def take_turn(self) -> None:
+    async def yield_fairly(self) -> None:
         """Let one message of the pod pass in each round of the event loop."""
         async with self.turn:
             await asyncio.sleep(0)
@@ -60,7 +60,7 @@ class ProxyServer:
         finally:
             if self._connections:
                 await asyncio.wait(self._connections, timeout=DRAIN_SECONDS)
-            await end(*self._connections)
+            await cancel_all(*self._connections)
 
     async def _accept(self, listener: socket.socket) -> None:
         while True:
@@ -91,7 +91,7 @@ class ProxyServer:
     async def _relay(self, client: socket.socket, flow: Flow, pod: _Pod) -> None:
         session = Session(Inspector(self._inspect, flow), self._denial_rcode)
         try:
-            await Relay(client, session, connect=partial(self._connect, flow), take_turn=pod.take_turn).run()
+            await Relay(client, session, connect=partial(self._connect, flow), take_turn=pod.yield_fairly).run()
         except* OSError as errors:
             log.debug("closed a connection: %r", errors.exceptions[0], extra=flow._asdict())
         except* DatapathError as errors:

@@ -17,7 +17,7 @@ MAX_OPEN_QUERIES: Final = 128
 """With this many unanswered queries, the proxy stops reading from the connection."""
 _MAX_PARSED_BYTES: Final = 1024
 """A query is read only for its question and its OPT record."""
-_HEAD: Final = struct.Struct("!3H6x")  # ID, flags, number of questions
+_HEADER: Final = struct.Struct("!3H6x")  # ID, flags, number of questions
 
 
 class _OpenQuery(NamedTuple):
@@ -48,7 +48,7 @@ class Session:
         """True if the server may still send a message for the pod."""
         return bool(self._open or self._transfers)
 
-    def take_query(self, wire: bytes) -> bytes | None:
+    def handle_query(self, wire: bytes) -> bytes | None:
         """Return the proxy's own response to a query, or None if the query may go to the server."""
         try:
             query = codec.parse_partial(wire[:_MAX_PARSED_BYTES])
@@ -56,8 +56,8 @@ class Session:
             self._inspector.count_malformed()
             if len(wire) < HEADER_BYTES:
                 raise ConnectionAbortedError("the pod sent a message without a DNS header") from None
-            message_id, flags, _ = _HEAD.unpack_from(wire)
-            return _HEAD.pack(message_id, codec.RESPONSE | flags & codec.OPCODE | Rcode.FORMERR, 0)
+            message_id, flags, _ = _HEADER.unpack_from(wire)
+            return _HEADER.pack(message_id, codec.RESPONSE | flags & codec.OPCODE | Rcode.FORMERR, 0)
         outcome = _require_flow(self._inspector.check_query(wire))
         if outcome in (DnsOutcome.QUERY, DnsOutcome.AUDITED):
             edns = (query.edns._replace(data=b""),) if query.edns else ()
@@ -67,26 +67,26 @@ class Session:
         rcodes: dict[int, int] = {DnsOutcome.DENIED: self._denial_rcode, DnsOutcome.MALFORMED: Rcode.FORMERR}
         return codec.build(codec.make_response(query, rcodes.get(outcome, Rcode.SERVFAIL)))
 
-    def take_answer(self, wire: bytes) -> bytes | None:
+    def handle_answer(self, wire: bytes) -> bytes | None:
         """Learn from a server's message. Return the message for the pod, or None to drop it."""
         try:
-            message_id, flags, questions = _HEAD.unpack_from(wire)
+            message_id, flags, questions = _HEADER.unpack_from(wire)
             question = codec.parse_head(wire)[2] if questions else None
         except (MalformedMessage, struct.error):
             self._inspector.count_malformed()
             raise ConnectionAbortedError("the DNS server sent a malformed message") from None
         if flags & codec.RESPONSE:
             for index, query in enumerate(self._open):
-                if _answers(query.message, message_id, question):
-                    return self._learn(self._open.pop(index), wire, flags, has_question=bool(questions))
-            if transfer := next((each for each in self._transfers if _answers(each, message_id, question)), None):
+                if _matches_query(query.message, message_id, question):
+                    return self._learn_addresses(self._open.pop(index), wire, flags, has_question=bool(questions))
+            if transfer := next((each for each in self._transfers if _matches_query(each, message_id, question)), None):
                 if not self._inspector.is_still_allowed(codec.build(transfer)):
                     raise ConnectionAbortedError("the policy has stopped allowing this zone transfer")
                 return wire
         self._inspector.count_unsolicited()
         return None
 
-    def _learn(self, open_query: _OpenQuery, wire: bytes, flags: int, *, has_question: bool) -> bytes:
+    def _learn_addresses(self, open_query: _OpenQuery, wire: bytes, flags: int, *, has_question: bool) -> bytes:
         query, inspected = open_query.message, wire
         if is_transfer := query.question.type in (RecordType.AXFR, RecordType.IXFR):
             self._transfers.append(query)
@@ -99,7 +99,7 @@ class Session:
         return codec.build(codec.make_response(query, Rcode.SERVFAIL))
 
 
-def _answers(query: Message, message_id: int, question: Question | None) -> bool:
+def _matches_query(query: Message, message_id: int, question: Question | None) -> bool:
     """Return True if a response with this ID and question belongs to a query (RFC 7766, 7)."""
     if query.id != message_id:
         return False

@@ -22,10 +22,10 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from cilia.concurrency.deadline import require_time
+from cilia.concurrency.deadline import check_deadline
 from cilia.diagnostics.metrics import counter
 from cilia.errors import Unavailable
-from cilia.files.disk import set_aside
+from cilia.files.disk import rename_damaged
 from cilia.files.formats import FORMAT_VERSION, UnsupportedFormat, check_format
 
 log = logging.getLogger(__name__)
@@ -82,7 +82,7 @@ class Database:
         one.
         """
         async with self._readers:
-            require_time()
+            check_deadline()
             return await self.transact(work)
 
     async def close(self) -> None:
@@ -98,14 +98,14 @@ class Database:
                 result = work(sql)
             self.used_bytes = used_bytes(sql)
         except (OSError, sqlite3.DatabaseError, msgspec.DecodeError, UnsupportedFormat) as error:
-            self._fail(error)
+            self._record_failure(error)
             raise Unavailable("history", f"{self._path.name}: {error}") from error
         if self._last_error and sql.total_changes > changes:
             log.info("history database %s is writable again", self._path)
             self._last_error = ""
         return result
 
-    def _fail(self, error: Exception) -> None:
+    def _record_failure(self, error: Exception) -> None:
         self.counters.failures += 1
         if self._last_error != str(error):
             self._last_error = str(error)
@@ -113,7 +113,7 @@ class Database:
         if getattr(error, "sqlite_errorname", "").startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB")):
             self._disconnect()
             self.counters.resets += 1
-            set_aside(self._path, error)
+            rename_damaged(self._path, error)
 
     def _connect(self) -> Connection:
         if self._connection is not None and not (self._path.exists() and self._path.stat().st_ino == self._inode):

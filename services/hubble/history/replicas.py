@@ -37,7 +37,7 @@ ALONE_SECONDS: Final = 5.0
 """Announcement interval while no other replica is known. A new replica triggers an announcement."""
 VALID_SECONDS: Final = 10.0
 """Time for which an announcement is valid."""
-ANSWER_SECONDS: Final = 30.0
+REPLY_SECONDS: Final = 30.0
 
 
 class Replicas:
@@ -66,17 +66,17 @@ class Replicas:
     @property
     def calls(self) -> Calls:
         """The calls that clients make, answered from the files of all replicas."""
-        return {call: (kind, partial(self._answer, call)) for call, (kind, _) in self._own.items()}
+        return {call: (kind, partial(self._handle_query, call)) for call, (kind, _) in self._own.items()}
 
     async def _announce(self) -> None:
         subject = self._bus.subjects.request("history", "coverage")
-        async with self._bus.subscribed(subject, self._hear):
+        async with self._bus.subscribed(subject, self._on_announcement):
             while True:
                 with suppress(Unavailable):
                     await self._bus.publish(subject, msgspec.json.encode(await self._survey(self._name)))
                 await self._joined.wait(ANNOUNCE_SECONDS if self._valid().keys() - {self._name} else ALONE_SECONDS)
 
-    async def _hear(self, message: Msg) -> None:
+    async def _on_announcement(self, message: Msg) -> None:
         with suppress(msgspec.DecodeError):
             coverage, valid = msgspec.json.decode(message.data, type=Coverage), self._valid()
             if coverage.replica not in (self._name, *valid):
@@ -87,13 +87,13 @@ class Replicas:
     def _valid(self) -> dict[str, tuple[float, Coverage]]:
         return {name: heard for name, heard in self._heard.items() if heard[0] > time.monotonic()}
 
-    async def _answer(self, call: str, request: Message) -> Any:
+    async def _handle_query(self, call: str, request: Message) -> Any:
         if isinstance(request, RecallFlows):
             return await self._merge_flows(request)
-        for name in better_than(self._name, (coverage for _, coverage in self._valid().values()), request):
+        for name in replicas_covering_more(self._name, (coverage for _, coverage in self._valid().values()), request):
             subject = self._bus.subjects.request("history", f"{name}-{call}")
             try:
-                return await self._bus.request(subject, request, dict, timeout=min(seconds_left() / 2, ANSWER_SECONDS))
+                return await self._bus.request(subject, request, dict, timeout=min(seconds_left() / 2, REPLY_SECONDS))
             except (Refused, Unavailable) as error:
                 if isinstance(error, Refused) and error.problem.code is not ProblemCode.UNAVAILABLE:
                     raise
@@ -105,8 +105,8 @@ class Replicas:
     async def _merge_flows(self, request: RecallFlows) -> RecalledFlows:
         """Return a page with the flows of all replicas that respond."""
         others = [coverage for name, (_, coverage) in self._valid().items() if name != self._name]
-        timeout = min(seconds_left() / 2, ANSWER_SECONDS)
-        asked = (self._recall_from(coverage, request, timeout) for coverage in others)
+        timeout = min(seconds_left() / 2, REPLY_SECONDS)
+        asked = (self._query_replica(coverage, request, timeout) for coverage in others)
         own = asyncio.wait_for(self._own[HUBBLE_FLOWS.name][1](request), timeout if others else None)
         results = await asyncio.gather(own, *asked, return_exceptions=True)
         errors = [each for each in results if isinstance(each, BaseException)]
@@ -122,7 +122,7 @@ class Replicas:
             else errors[0]
         )
 
-    async def _recall_from(self, coverage: Coverage, request: RecallFlows, timeout: float) -> RecalledFlows:
+    async def _query_replica(self, coverage: Coverage, request: RecallFlows, timeout: float) -> RecalledFlows:
         subject = self._bus.subjects.request("history", f"{coverage.replica}-{HUBBLE_FLOWS.name}")
         try:
             page = await self._bus.request(subject, request, RecalledFlows, timeout=timeout)
@@ -132,7 +132,7 @@ class Replicas:
         return with_downtime(page, request, coverage.spans) if page.gaps is None else page
 
 
-def better_than(replica: str, coverages: Iterable[Coverage], request: Message) -> list[str]:
+def replicas_covering_more(replica: str, coverages: Iterable[Coverage], request: Message) -> list[str]:
     """Return the replicas that cover more of a request's time range than ``replica``, best
     first.
     """

@@ -9,7 +9,7 @@ from msgspec import Struct, json
 from cilia.configuration.config import Secret
 from cilia.contracts.flow_events import FlowFilter, ObserveFlows
 from cilia.errors import BadConfig
-from cilia.flows.selection import Selection, too_costly
+from cilia.flows.selection import Selection, size_problem
 
 
 class OtlpConfig(Struct, frozen=True, kw_only=True):
@@ -40,24 +40,24 @@ class OtlpConfig(Struct, frozen=True, kw_only=True):
 
     def __post_init__(self) -> None:
         if self.endpoint and not _is_url(self.endpoint):
-            raise _bad(
+            raise _bad_setting(
                 "endpoint", self.endpoint.rpartition("@")[2], "must be an http:// or https:// URL without a user name"
             )
         if not self.authorization.isprintable():
-            raise _bad("authorization", "(secret)", "must be one line of text")
+            raise _bad_setting("authorization", "(secret)", "must be one line of text")
         for name in ("rate", "timeout_seconds"):
             if not 0 < getattr(self, name) < math.inf:
-                raise _bad(name, getattr(self, name), "must be finite and above 0")
+                raise _bad_setting(name, getattr(self, name), "must be finite and above 0")
         for name in ("filter", "exclude"):
             try:
                 Selection(ObserveFlows((getattr(self, name),)))
             except ValueError as error:
-                raise _bad(name, json.encode(getattr(self, name)).decode(), str(error)) from error
-        if reason := too_costly(self.wanted):
-            raise _bad("filter", "(with otlp.exclude)", reason)
+                raise _bad_setting(name, json.encode(getattr(self, name)).decode(), str(error)) from error
+        if reason := size_problem(self.flow_request):
+            raise _bad_setting("filter", "(with otlp.exclude)", reason)
 
     @property
-    def wanted(self) -> ObserveFlows:
+    def flow_request(self) -> ObserveFlows:
         """The request that asks the agents for the flows to export."""
         excluded = () if self.exclude == FlowFilter() else (self.exclude,)
         wanted = ObserveFlows((self.filter,), rate=self.rate, excluded=excluded)
@@ -74,5 +74,5 @@ def _is_url(text: str) -> bool:
     return bool(host and port != 0 and re.fullmatch(r"https?://[^/@\s]+(/\S*)?", text))
 
 
-def _bad(field: str, value: object, reason: str) -> BadConfig:
+def _bad_setting(field: str, value: object, reason: str) -> BadConfig:
     return BadConfig(f"otlp.{field}", str(value), reason=reason)

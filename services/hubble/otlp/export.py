@@ -17,26 +17,26 @@ from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsSer
 
 from cilia.bus import Bus
 from cilia.concurrency.backoff import Backoff
-from cilia.concurrency.pace import Pace
+from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.flow_events import Flow
 from cilia.diagnostics.metrics import Metrics, counter
 from cilia.net.http_response import AbortingResponse
 from cilia.relay.live import Backlog
 from cilia.relay.recovery import observe_with_recovery
 from services.hubble.otlp.config import OtlpConfig
-from services.hubble.otlp.records import record_of, request_of
+from services.hubble.otlp.records import encode_request, to_log_record
 
 log = logging.getLogger(__name__)
 
-BATCH: Final = 256
+BATCH_SIZE: Final = 256
 """Maximum number of flows per request."""
-GATHER_SECONDS: Final = 0.5
+BATCH_WAIT_SECONDS: Final = 0.5
 """Maximum time to wait for a full batch."""
 ATTEMPTS: Final = 5
 RETRY_SECONDS: Final = 0.5
 RETRYABLE: Final = (429, 502, 503, 504)
 """HTTP statuses that OTLP defines as retryable."""
-ANSWER_BYTES: Final = 65536
+RESPONSE_BYTES: Final = 65536
 
 
 @dataclass(slots=True)
@@ -65,7 +65,7 @@ class FlowExport:
         """Export flows until cancelled. If no collector is configured, no flows are requested."""
         if not self._config.endpoint:
             await asyncio.Event().wait()
-        async with observe_with_recovery(bus, self._config.wanted) as backlog:
+        async with observe_with_recovery(bus, self._config.flow_request) as backlog:
             await self.drain(backlog)
 
     async def drain(self, backlog: Backlog) -> None:
@@ -76,15 +76,15 @@ class FlowExport:
         timeout = ClientTimeout(self._config.timeout_seconds)
         async with ClientSession(headers=headers, timeout=timeout, response_class=AbortingResponse) as session:
             while True:
-                flows = await self._gather(backlog)
-                for first in range(0, len(flows), BATCH):
-                    await self._export(session, flows[first : first + BATCH])
+                flows = await self._collect_batch(backlog)
+                for first in range(0, len(flows), BATCH_SIZE):
+                    await self._export(session, flows[first : first + BATCH_SIZE])
 
-    async def _gather(self, backlog: Backlog) -> list[Flow]:
+    async def _collect_batch(self, backlog: Backlog) -> list[Flow]:
         flows: list[Flow] = []
         with suppress(TimeoutError):
-            async with asyncio.timeout(GATHER_SECONDS):
-                while len(flows) < BATCH:
+            async with asyncio.timeout(BATCH_WAIT_SECONDS):
+                while len(flows) < BATCH_SIZE:
                     if (batch := await backlog.get()) is not None:
                         flows += batch.flows
                         self.counters.refusals += batch.is_refused
@@ -92,12 +92,12 @@ class FlowExport:
         return flows
 
     async def _export(self, session: ClientSession, flows: list[Flow]) -> None:
-        records, now_ns, pace = [], time.time_ns(), Pace()
+        records, now_ns, pace = [], time.time_ns(), TimeSlice()
         for flow in flows:
             with suppress(ValueError):  # counted as failed
-                records.append(record_of(flow, now_ns))
-            await pace.keep()
-        rejected = await self._post(session, request_of(records, self._cluster))
+                records.append(to_log_record(flow, now_ns))
+            await pace.maybe_yield()
+        rejected = await self._post(session, encode_request(records, self._cluster))
         taken = 0 if rejected is None else max(0, len(records) - rejected)
         self.counters.exported += taken
         self.counters.failed += len(flows) - taken
@@ -111,25 +111,25 @@ class FlowExport:
             try:
                 async with session.post(url, data=body, allow_redirects=False) as answer:
                     if answer.status // 100 == 2:
-                        self._note("")
-                        return await _rejected(answer)
-                    self._note(f"status {answer.status}")
+                        self._record_result("")
+                        return await _count_rejected(answer)
+                    self._record_result(f"status {answer.status}")
                     if answer.status not in RETRYABLE:
                         break
             except (ClientError, TimeoutError) as error:
-                self._note(type(error).__name__)
-            await backoff.pause()
+                self._record_result(type(error).__name__)
+            await backoff.sleep()
         return None
 
-    def _note(self, failure: str) -> None:
+    def _record_result(self, failure: str) -> None:
         if failure and failure != self._failure:
             log.warning("failed to export flows to the collector at otlp.endpoint: %s", failure)
         self._failure = failure
 
 
-async def _rejected(answer: ClientResponse) -> int:
+async def _count_rejected(answer: ClientResponse) -> int:
     try:
-        said = ExportLogsServiceResponse.FromString(await answer.content.read(ANSWER_BYTES))
+        said = ExportLogsServiceResponse.FromString(await answer.content.read(RESPONSE_BYTES))
     except (DecodeError, ClientError, TimeoutError):  # the 2xx status means that it accepted them
         return 0
     return max(0, said.partial_success.rejected_log_records)

@@ -16,21 +16,21 @@ from cilia.hubble.events import main_event
 from cilia.hubble.http import http_summary
 
 EVENT: Final = "cilia.flow"
-LARGEST_BYTES: Final = 24 << 10
+MAX_BYTES: Final = 24 << 10
 """Maximum JSON size of a flow, which no real flow reaches.
 
 Without it, one forged flow could make the collector refuse a request with other nodes' flows.
 """
 
 
-def record_of(flow: Flow, observed_ns: int) -> LogRecord:
+def to_log_record(flow: Flow, observed_ns: int) -> LogRecord:
     """Return a flow's log record. Dropped and audited flows have the severity WARN.
 
     Raises:
         ValueError: The flow is too large, or has a number that OTLP cannot represent.
     """
-    if len(json.encode(flow)) > LARGEST_BYTES:
-        raise ValueError(f"the flow is larger than {LARGEST_BYTES} bytes")
+    if len(json.encode(flow)) > MAX_BYTES:
+        raise ValueError(f"the flow is larger than {MAX_BYTES} bytes")
     severity = SEVERITY_NUMBER_INFO if flow.verdict is FlowVerdict.FORWARDED else SEVERITY_NUMBER_WARN
     record = LogRecord(
         time_unix_nano=flow.time_ns, observed_time_unix_nano=observed_ns, severity_number=severity, event_name=EVENT
@@ -57,7 +57,7 @@ def record_of(flow: Flow, observed_ns: int) -> LogRecord:
     return record
 
 
-def request_of(records: Iterable[LogRecord], cluster: str) -> bytes:
+def encode_request(records: Iterable[LogRecord], cluster: str) -> bytes:
     """Return the body of a request that exports records."""
     request = ExportLogsServiceRequest()
     logs = request.resource_logs.add()

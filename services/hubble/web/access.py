@@ -34,7 +34,7 @@ HEADERS: Final = {
     "Server": "cilia",
 }
 _TOKEN: Final = re.compile(r"[!-~]{16,512}")
-_TOKEN_IN_WORDS: Final = "a token must be 16 to 512 ASCII characters without spaces"
+_TOKEN_DESCRIPTION: Final = "a token must be 16 to 512 ASCII characters without spaces"
 
 
 def read_token(file: Path) -> str:
@@ -48,26 +48,26 @@ def read_token(file: Path) -> str:
             print(secrets.token_urlsafe(24), file=new)
         if found := _TOKEN.fullmatch(decode_text(file.read_bytes()).strip()):
             return found[0]
-        reason = _TOKEN_IN_WORDS
+        reason = _TOKEN_DESCRIPTION
     except OSError as error:
         reason = error.strerror or str(error)
     except BadEncoding:  # its message would show a byte of the token
-        reason = _TOKEN_IN_WORDS
+        reason = _TOKEN_DESCRIPTION
     raise BadConfig("web.token_file", str(file), source="file", reason=reason)
 
 
 @dataclass(frozen=True, slots=True, repr=False)
-class Gate:
+class AccessGuard:
     """Access checks for requests. A failed check raises a ``web.HTTPClientError``."""
 
     config: WebConfig
     token: str
     clients: Clients | None
 
-    def check_site(self, request: web.Request) -> None:
+    def check_origin(self, request: web.Request) -> None:
         """Refuse a request with an unknown ``Host``, or with the ``Origin`` of another site."""
         host = request.headers.get("Host", "")
-        if not self._is_ours(host):
+        if not self._is_allowed_host(host):
             raise web.HTTPForbidden(text=f"Host {host!a} is not listed in the setting web.hosts")
         if (origin := request.headers.get("Origin")) not in (None, f"{request.scheme}://{host}", f"https://{host}"):
             raise web.HTTPForbidden(text=f"Origin {origin!a} does not match this page")
@@ -77,17 +77,17 @@ class Gate:
         # An <img> request from another site carries the user's certificate, but no Origin.
         if request.headers.get("Sec-Fetch-Site", "none") not in ("none", "same-origin"):
             raise web.HTTPForbidden(text="cross-site requests are not allowed")
-        if not self.admits(request):
+        if not self.is_authenticated(request):
             raise web.HTTPUnauthorized(text="the token is missing or wrong", headers={"WWW-Authenticate": "Bearer"})
 
-    def admits(self, request: web.Request) -> bool:
+    def is_authenticated(self, request: web.Request) -> bool:
         """Return True if a request's token or certificate is currently valid."""
-        if self.clients and not self.clients.refusal(request.get_extra_info("peercert")):
+        if self.clients and not self.clients.why_refused(request.get_extra_info("peercert")):
             return True
         shown = request.headers.get("Authorization", "")
         return shown.isascii() and secrets.compare_digest(shown, f"Bearer {self.token}")
 
-    def _is_ours(self, host: str) -> bool:
+    def _is_allowed_host(self, host: str) -> bool:
         try:
             name = urlsplit(f"//{host}").hostname or ""
             return name in ("localhost", HUBBLE_HOST, *map(str.lower, self.config.hosts)) or bool(ip_address(name))

@@ -16,7 +16,7 @@ from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
 from cilia.contracts.identities import is_pod
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import cluster_in
-from cilia.flows.traffic import goes_on_to_a_pod
+from cilia.flows.traffic import continues_to_pod
 
 MAX_CONNECTIONS: Final = 4096
 WAIT_SECONDS: Final = 0.5
@@ -38,8 +38,8 @@ def comes_from_another_node(flow: Flow) -> bool:
     return is_arriving and is_pod(Identity(flow.source_identity)) and not cluster_in(flow.source_labels)
 
 
-def _has_other_half(flow: Flow) -> bool:
-    is_sent_on = goes_on_to_a_pod(flow) and flow.kind is FlowKind.VERDICT and not flow.destination_id
+def _spans_two_nodes(flow: Flow) -> bool:
+    is_sent_on = continues_to_pod(flow) and flow.kind is FlowKind.VERDICT and not flow.destination_id
     return is_attempt(flow) and (is_sent_on or comes_from_another_node(flow))
 
 
@@ -60,7 +60,7 @@ class Connection:
     @property
     def is_partial(self) -> bool:
         """Whether the flow of the other node is missing."""
-        return len(self.flows) == 1 and _has_other_half(self.flows[0])
+        return len(self.flows) == 1 and _spans_two_nodes(self.flows[0])
 
     @property
     def outcome(self) -> Flow:
@@ -75,10 +75,10 @@ class Connection:
         """
         if abs(flow.time_ns - max(each.time_ns for each in self.flows)) > RETRY_NS:
             return False
-        decisions, is_second = [*map(_decision, self.flows)], comes_from_another_node(flow)
-        if self.drops and _decision(flow) in decisions:
-            self.flows[decisions.index(_decision(flow))] = flow
-        elif self.is_partial and _has_other_half(flow) and is_second != comes_from_another_node(self.flows[0]):
+        decisions, is_second = [*map(_decision_key, self.flows)], comes_from_another_node(flow)
+        if self.drops and _decision_key(flow) in decisions:
+            self.flows[decisions.index(_decision_key(flow))] = flow
+        elif self.is_partial and _spans_two_nodes(flow) and is_second != comes_from_another_node(self.flows[0]):
             self.flows.insert(is_second, flow)
         else:
             return False
@@ -86,7 +86,7 @@ class Connection:
         return True
 
 
-def _decision(flow: Flow) -> tuple[object, ...]:
+def _decision_key(flow: Flow) -> tuple[object, ...]:
     return flow.node, flow.direction, flow.verdict, flow.reason, flow.service, flow.source_endpoint
 
 

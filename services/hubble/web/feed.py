@@ -12,20 +12,20 @@ from msgspec.structs import replace
 from cilia.client.flows.recorded import as_event
 from cilia.client.session import Session
 from cilia.concurrency.notify import Wakeup
-from cilia.concurrency.pace import Pace
+from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.flow_events import Flow, FlowFilter, ObserveFlows, PeerFilter
 from cilia.contracts.flows import RECORDER_FLOWS, ListFlows
 from cilia.contracts.names import is_label
 from cilia.errors import Refused, Unavailable
 from cilia.flows.selection import Selection
-from cilia.relay.census import read_namespaces
-from cilia.relay.notices import Item, Listening
+from cilia.relay.node_statuses import read_namespaces
+from cilia.relay.notifications import Item, LiveStart
 from cilia.relay.query import FlowQuery
 from cilia.relay.relay import Relay
-from services.hubble.web.choice import Choice
 from services.hubble.web.connections import RETRY_NS, WAIT_SECONDS, is_attempt
 from services.hubble.web.joined_view import JoinedView
 from services.hubble.web.messages import Row, Update
+from services.hubble.web.selection import FlowSelection
 from services.hubble.web.view import MAX_ROWS, RECORDS_SECONDS, View
 
 FLOWS_PER_SECOND: Final = 3000
@@ -42,13 +42,13 @@ LATEST_FLOWS: Final = 10
 
 
 @dataclass(frozen=True, slots=True)
-class Feed:
+class UpdateFeed:
     """Produces the updates for all viewers."""
 
     session: Session
     relay: Relay
 
-    async def follow(self, choice: Choice, send: Callable[[Update], Awaitable[None]]) -> None:
+    async def stream_updates(self, choice: FlowSelection, send: Callable[[Update], Awaitable[None]]) -> None:
         """Send updates until cancelled. Empty updates are sent too, to detect a dead connection.
 
         Raises:
@@ -61,32 +61,32 @@ class Feed:
             if choice.context:
                 group.create_task(self._read_context(choice, choice.context, view, news))
             if choice.is_recorded:
-                group.create_task(self._read_record(choice, view, news))
+                group.create_task(self._read_recorded_flows(choice, view, news))
             while True:
                 await news.wait(WAIT_SECONDS if view.is_waiting else RECORDS_SECONDS)
                 await send(replace(view.take(clock()), now_ms=time.time_ns() // 10**6))
                 await asyncio.sleep(UPDATE_SECONDS)
 
-    async def recall(self, choice: Choice, time_ns: int) -> Update:
+    async def query_past(self, choice: FlowSelection, time_ns: int) -> Update:
         """Return the map and the table for the five minutes before a time.
 
         Raises:
             Unavailable: The history stopped responding.
         """
         selection = Selection(choice.wanted)
-        view, found, pace = _open_view(choice, 0.0, is_live=False), 0, Pace()
+        view, found, pace = _open_view(choice, 0.0, is_live=False), 0, TimeSlice()
         wanted = replace(choice.wanted, records_seconds=RECORDS_SECONDS)  # for connections that began earlier
         query = FlowQuery(wanted, MAX_PAST, since_ns=max(1, time_ns - WINDOW_NS), until_ns=time_ns)
         async with aclosing(self._flows(choice, query)) as items:
             async for item in items:
-                view.hear(item)
+                view.receive(item)
                 found += len(selection.select(item)) if isinstance(item, list) else 0
-                await pace.keep()
+                await pace.maybe_yield()
         if found >= MAX_PAST:
             view.remarks.append(f"The map shows only the last {MAX_PAST:,} flows before that time.")
         return replace(view.take(0.0), now_ms=time_ns // 10**6)
 
-    async def latest(self, choice: Choice, time_ns: int) -> Row | None:
+    async def latest(self, choice: FlowSelection, time_ns: int) -> Row | None:
         """Return the latest row up to a time (0: now), or None if its flows are no longer kept."""
         view = _open_view(choice, 0.0, is_live=False)
         since_ns = max(1, time_ns - WINDOW_NS) if time_ns else 0
@@ -94,7 +94,7 @@ class Feed:
         query = FlowQuery(choice.wanted, number, since_ns=since_ns, until_ns=time_ns)
         async with aclosing(self._flows(choice, query)) as items:
             async for item in items:
-                view.hear(item)
+                view.receive(item)
         return max(view.take(0.0).rows, key=lambda row: (not row.is_partial, row.time_ms), default=None)
 
     async def namespaces(self) -> list[str]:
@@ -105,24 +105,24 @@ class Feed:
         nodes = len(wanted.nodes or self.relay.agents.nodes()) or 1
         return replace(wanted, rate=max(1, FLOWS_PER_SECOND // nodes))
 
-    async def _read_relay(self, choice: Choice, view: View, news: Wakeup) -> None:
+    async def _read_relay(self, choice: FlowSelection, view: View, news: Wakeup) -> None:
         wanted = replace(self._with_rate(choice.wanted), records_seconds=RECORDS_SECONDS)
         query = FlowQuery(wanted, MAX_ROWS if choice.is_recorded else 10 * MAX_ROWS, follow=True)
         async with aclosing(self._flows(choice, query)) as items:
             async for item in items:
-                view.hear(item)
+                view.receive(item)
                 news.set()
 
-    async def _read_context(self, choice: Choice, context: ObserveFlows, view: View, news: Wakeup) -> None:
+    async def _read_context(self, choice: FlowSelection, context: ObserveFlows, view: View, news: Wakeup) -> None:
         """Follow the context in its own stream, so that it cannot crowd out the wanted flows."""
-        query = FlowQuery(self._with_rate(context), follow=True, keeps=_only_context(choice))
+        query = FlowQuery(self._with_rate(context), follow=True, keeps=_context_only_filter(choice))
         async with aclosing(self.relay.flows(query)) as items:
             async for item in items:
                 if isinstance(item, list):  # a loss shows as a partial row
-                    view.hear(item)
+                    view.receive(item)
                     news.set()
 
-    async def _flows(self, choice: Choice, query: FlowQuery) -> AsyncGenerator[Item, None]:
+    async def _flows(self, choice: FlowSelection, query: FlowQuery) -> AsyncGenerator[Item, None]:
         """Yield the relay's items, with the context merged into the flows of the past."""
         async with aclosing(self.relay.flows(query)) as items:
             if choice.context:
@@ -132,16 +132,16 @@ class Feed:
                         past += item
                         continue
                     notices.append(item)
-                    if isinstance(item, Listening):
+                    if isinstance(item, LiveStart):
                         break
-                past += await self._recall_context(choice, choice.context, past)
+                past += await self._query_context(choice, choice.context, past)
                 past.sort(key=lambda flow: flow.time_ns)
                 for item in (*(past[at : at + MAX_ROWS] for at in range(0, len(past), MAX_ROWS)), *notices):
                     yield item
             async for item in items:
                 yield item
 
-    async def _recall_context(self, choice: Choice, context: ObserveFlows, past: list[Flow]) -> list[Flow]:
+    async def _query_context(self, choice: FlowSelection, context: ObserveFlows, past: list[Flow]) -> list[Flow]:
         if not (attempts := [*filter(is_attempt, past)]):
             return []
         ports, times = {flow.source_port for flow in attempts}, [flow.time_ns for flow in attempts]
@@ -149,11 +149,11 @@ class Feed:
             by_port = FlowFilter(source=PeerFilter(ports=tuple(sorted(ports))))
             context = replace(context, required=(*context.required, (by_port,)))
         since_ns, until_ns = max(1, min(times) - RETRY_NS), min(max(times), time.time_ns()) + 10**9
-        query = FlowQuery(context, MAX_PAST, since_ns=since_ns, until_ns=until_ns, keeps=_only_context(choice))
+        query = FlowQuery(context, MAX_PAST, since_ns=since_ns, until_ns=until_ns, keeps=_context_only_filter(choice))
         async with aclosing(self.relay.flows(query)) as items:
             return [flow async for item in items if isinstance(item, list) for flow in item]
 
-    async def _read_record(self, choice: Choice, view: View, news: Wakeup) -> None:
+    async def _read_recorded_flows(self, choice: FlowSelection, view: View, news: Wakeup) -> None:
         selection, query = Selection(choice.wanted), ListFlows(with_queries=True, with_requests=True)
         try:
             while not view.links.refused:
@@ -170,14 +170,14 @@ class Feed:
             news.set()
 
 
-def _open_view(choice: Choice, now: float, *, is_live: bool) -> View:
+def _open_view(choice: FlowSelection, now: float, *, is_live: bool) -> View:
     counts_past = not (is_live and choice.is_recorded)
     if choice.is_joined:
         return JoinedView(choice, now, counts_past=counts_past, is_live=is_live)
     return View(choice, now, counts_past=counts_past)
 
 
-def _only_context(choice: Choice) -> Callable[[Flow], bool]:
+def _context_only_filter(choice: FlowSelection) -> Callable[[Flow], bool]:
     """Return a test for flows that can complete a wanted flow and are not wanted themselves."""
     wanted = Selection(choice.wanted)
     return lambda flow: is_attempt(flow) and not wanted.matches(flow)

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from cilia.contracts.flow_events import Flow, FlowKind
 from cilia.flows.selection import Selection
-from services.hubble.web.choice import Choice
 from services.hubble.web.connections import (
     MAX_CONNECTIONS,
     WAIT_SECONDS,
@@ -21,6 +20,7 @@ from services.hubble.web.connections import (
 )
 from services.hubble.web.messages import Update
 from services.hubble.web.rows import row_of
+from services.hubble.web.selection import FlowSelection
 from services.hubble.web.view import MAX_ROWS, View
 
 
@@ -31,7 +31,7 @@ class JoinedView(View):
         is_live: More flows will arrive, so a row may wait for the other node.
     """
 
-    def __init__(self, choice: Choice, now: float, *, counts_past: bool, is_live: bool) -> None:
+    def __init__(self, choice: FlowSelection, now: float, *, counts_past: bool, is_live: bool) -> None:
         # With a filter by Service, the map gets each connection once, after it is joined.
         is_one_sided = choice.is_one_sided or choice.by_service
         super().__init__(choice._replace(is_one_sided=is_one_sided), now, counts_past=counts_past)

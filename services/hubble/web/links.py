@@ -11,9 +11,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
-from cilia.flows.traffic import Pair, goes_on_to_a_pod, named_pair_of, pair_of
+from cilia.flows.traffic import Pair, continues_to_pod, named_pair_of, pair_of
 from services.hubble.web.messages import Link, Question
-from services.hubble.web.rows import cause_of, kind_of, packet_of, port_of, question_of
+from services.hubble.web.rows import explain_request, owner_kind, packet_kind, port_of, verdict_cause
 
 MAX_LINKS: Final = 5000
 MAX_PORTS: Final = 16
@@ -34,7 +34,7 @@ def _request_in(question: Question | None) -> Question | None:
     return question and replace(question, source="", destination="", host="")
 
 
-class Links:
+class ServiceMapLinks:
     """The map's links, each with the verdict of its latest flow, regardless of arrival order.
 
     As in :mod:`cilia.flows.traffic`, a flow that is forwarded to a pod counts at the receiving
@@ -61,10 +61,10 @@ class Links:
         Args:
             is_live: The flow has just happened, even if its node's clock is behind.
         """
-        goes_on = not self._is_one_sided and goes_on_to_a_pod(flow)
+        goes_on = not self._is_one_sided and continues_to_pod(flow)
         if not self._is_on_map(flow, goes_on=goes_on):
             return
-        if (key := self._place(flow)) is None:
+        if (key := self._link_key(flow)) is None:
             self.refused += 1
             return
         latest_ns, link = self._links.get(key) or (-1, Link(*key, flow.verdict, "", 0, 0, None))
@@ -75,7 +75,7 @@ class Links:
         has_traffic = flow.kind is not FlowKind.RECORD or flow.bytes > 0
         active_ms = (self._unix_ns() if is_live else seen_ns) // 10**9 * 1000 if has_traffic else 0
         owners = (flow.source_owner, flow.destination_owner)
-        client_kind, server_kind = map(kind_of, reversed(owners) if flow.is_reply else owners)
+        client_kind, server_kind = map(owner_kind, reversed(owners) if flow.is_reply else owners)
         changed = replace(
             link,
             flows=link.flows + count * (is_verdict and not goes_on),
@@ -85,7 +85,7 @@ class Links:
             destination_kind=server_kind or link.destination_kind,
         )
         if time_ns > latest_ns:
-            changed = replace(changed, verdict=flow.verdict, cause=cause_of(flow), question=question_of(flow))
+            changed = replace(changed, verdict=flow.verdict, cause=verdict_cause(flow), question=explain_request(flow))
         self._links[key] = max(time_ns, latest_ns), changed
         if changed != link or latest_ns < 0:
             self._changed[key] = changed
@@ -102,17 +102,17 @@ class Links:
             return not (goes_on and is_forwarded)
         if not is_forwarded:
             return flow.direction is not None
-        _, link = self._links.get((*named_pair_of(flow), packet_of(flow) if flow.http else DNS_PORT), (0, None))
+        _, link = self._links.get((*named_pair_of(flow), packet_kind(flow) if flow.http else DNS_PORT), (0, None))
         if flow.dns is None:
-            return bool(link and link.question and _request_in(link.question) == _request_in(question_of(flow)))
+            return bool(link and link.question and _request_in(link.question) == _request_in(explain_request(flow)))
         return bool(link and link.question and link.question.query == flow.dns.query)
 
-    def _place(self, flow: Flow) -> Key | None:
+    def _link_key(self, flow: Flow) -> Key | None:
         pair, named = pair_of(flow), named_pair_of(flow)
         if named != pair and (named[1] in self._names or len(self._names) < MAX_NAMES):
             self._names.add(named[1])
             pair = named
-        key = (*pair, packet_of(flow) if flow.http else DNS_PORT if flow.dns else port_of(flow))
+        key = (*pair, packet_kind(flow) if flow.http else DNS_PORT if flow.dns else port_of(flow))
         if key not in self._links and self._ports[pair] >= MAX_PORTS:
             key = (*pair, OTHER_PORTS)
         if key not in self._links:

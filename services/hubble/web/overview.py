@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from typing import Final
 
 from cilia.client.session import Session
-from cilia.client.status.evaluation import report_on
+from cilia.client.status.evaluation import evaluate_status
 from cilia.client.status.report import Level, StatusReport
-from cilia.client.status.survey import ANSWER_SECONDS, take_survey
+from cilia.client.status.responses import REPLY_SECONDS, collect_status
 from cilia.concurrency.notify import Broadcast, Wakeup
 from cilia.contracts.agent import AgentState, AgentStatus
 from cilia.contracts.ids import NodeName, Revision
@@ -24,7 +24,7 @@ PROPAGATION_SECONDS: Final = 1.0
 """Time to wait for a node's acknowledgement before it is shown as a straggler."""
 
 
-class Surveyor:
+class OverviewCache:
     """Caches the latest overview. It queries the cluster only when a viewer requests an
     overview.
     """
@@ -44,17 +44,17 @@ class Surveyor:
     async def run(self) -> None:
         """Collect the status on demand, until cancelled."""
         while await self._wanted.wait():
-            survey = await take_survey(self._session)
-            propagation = await self._propagation(survey.policies.revision) if survey.policies else None
-            self._latest = summarize(report_on(survey, self._session.cluster), survey.agents, propagation)
+            survey = await collect_status(self._session)
+            propagation = await self._fetch_propagation(survey.policies.revision) if survey.policies else None
+            self._latest = summarize(evaluate_status(survey, self._session.cluster), survey.agents, propagation)
             self._taken.notify()
             await asyncio.sleep(max(1.0, len(survey.agents) / NODES_PER_SECOND))
             self._latest = None
 
-    async def _propagation(self, revision: Revision) -> Realised | None:
+    async def _fetch_propagation(self, revision: Revision) -> Realised | None:
         request = WaitRealised(revision, PROPAGATION_SECONDS)
         try:
-            return await self._session.call(POLICY_WAIT, request, timeout=ANSWER_SECONDS)
+            return await self._session.call(POLICY_WAIT, request, timeout=REPLY_SECONDS)
         except (Refused, Unavailable):
             return None
 
@@ -64,9 +64,9 @@ def summarize(
 ) -> Overview:
     """Reduce a status report to the overview that the page shows."""
     probed = [(agent.node, peer) for agent in report.agents if agent.health for peer in agent.health.peers[:WHOLE_ROW]]
-    paths = [_path(node, peer) for node, peer in probed if peer.state is not Reachability.PENDING]
+    paths = [_matrix_cell(node, peer) for node, peer in probed if peer.state is not Reachability.PENDING]
     failures = Counter(node for path in paths if not path.is_well for node in (path.source, path.destination))
-    rows = [_row(name, agent) for name, agent in agents.items()]
+    rows = [_node_row(name, agent) for name, agent in agents.items()]
     rows = sorted(rows, key=lambda row: (row.state == AgentState.READY, -failures[row.name], row.name))[:MAX_ROWS]
     shown = {row.name for row in rows}
     return Overview(
@@ -80,13 +80,13 @@ def summarize(
     )
 
 
-def _row(name: str, agent: AgentStatus | Failure) -> NodeRow:
+def _node_row(name: str, agent: AgentStatus | Failure) -> NodeRow:
     if isinstance(agent, Failure):
         return NodeRow(name)
     sizes = (agent.endpoints, agent.endpoints_ready, agent.rss_bytes, agent.uptime_seconds)
     return NodeRow(name, agent.state, agent.ipv4 or agent.ipv6, *sizes)
 
 
-def _path(node: str, peer: PeerHealth) -> Path:
+def _matrix_cell(node: str, peer: PeerHealth) -> Path:
     milliseconds = None if peer.state is Reachability.UNREACHABLE else peer.round_trip_ms
     return Path(node, peer.node, peer.state is Reachability.REACHABLE, milliseconds, peer.detail)

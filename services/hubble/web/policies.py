@@ -43,7 +43,7 @@ async def explain(session: Session, question: Question, time_ns: int) -> Explana
         explained = await session.call(HUBBLE_VERDICT_AT, ExplainAt(time_ns, flow))
     else:
         explained = await session.call(POLICY_EXPLAIN, flow)
-    sides = [ruling_of(explained.egress), ruling_of(explained.ingress)]
+    sides = [direction_verdict(explained.egress), direction_verdict(explained.ingress)]
     cited = [*dict.fromkeys(each.policy for side in sides for each in (*side.deciding, *side.nearest))]
     documents = await _read_documents(session, cited[:MAX_DOCUMENTS], time_ns) if cited else {}
     texts = {
@@ -52,7 +52,7 @@ async def explain(session: Session, question: Question, time_ns: int) -> Explana
     return Explanation(explained.allowed, sides, texts)
 
 
-def ruling_of(side: Side) -> Ruling:
+def direction_verdict(side: Side) -> Ruling:
     """Return one direction's verdict, worded as in ``cilia policy explain``."""
     reason = describe_reason(side).strip(": ")
     if side.rules:
@@ -67,11 +67,11 @@ def ruling_of(side: Side) -> Ruling:
             Citation(near.policy, near.rule, (*map(describe_mismatch, near.mismatches),)) for near in side.nearest
         ],
         suggestion=side.suggestion,
-        notes=(*_proxy_notes(side), *side.notes),
+        notes=(*_proxy_hints(side), *side.notes),
     )
 
 
-def _proxy_notes(side: Side) -> Iterator[str]:
+def _proxy_hints(side: Side) -> Iterator[str]:
     if side.is_proxied:
         allowed = "; ".join(each.allows for each in side.clauses)
         yield "proxied by Envoy" + (allowed and f", which allows: {allowed}")

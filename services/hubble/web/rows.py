@@ -4,22 +4,22 @@ from collections.abc import Sequence
 from typing import Final
 
 from cilia.client.flows.descriptions import (
-    BY_DEFAULT,
-    BY_RULE,
+    DEFAULT_DENY,
+    RULE_DENY,
     by_role,
     describe_cause,
     describe_packet,
     describe_service,
     describe_verdict,
-    name_end,
     name_port,
+    peer_name,
     request_of,
     with_port,
 )
 from cilia.contracts.flow_events import TLS, Flow, FlowKind, FlowVerdict
 from cilia.contracts.protocols import TRANSPORTS
 from cilia.contracts.tables import policy_name
-from cilia.flows.selection import End
+from cilia.flows.selection import FlowEnd
 from cilia.flows.traffic import named_pair_of
 from cilia.hubble.events import events_of
 from cilia.proxy.access_log import MAX_PATH
@@ -31,7 +31,7 @@ MAX_TEXT_LENGTH: Final = 400
 
 def row_of(number: int, flow: Flow, reports: Sequence[Flow] = ()) -> Row:
     """Return the row of a flow. ``reports`` are the flows that it was joined from, if any."""
-    source, destination = (_party(flow, *each) for each in zip(by_role(flow), named_pair_of(flow), strict=True))
+    source, destination = (_flow_end(flow, *each) for each in zip(by_role(flow), named_pair_of(flow), strict=True))
     return Row(
         number=number,
         time_ms=flow.time_ns // 10**6,
@@ -39,20 +39,20 @@ def row_of(number: int, flow: Flow, reports: Sequence[Flow] = ()) -> Row:
         source=source,
         destination=destination,
         port=port_of(flow),
-        packet=packet_of(flow),
+        packet=packet_kind(flow),
         verdict=flow.verdict,
         side=flow.direction or "",
-        cause=cause_of(flow),
-        question=question_of(flow),
-        service=_cut(flow.service),
-        frontend=_cut(with_port(flow.frontend, flow.frontend_port)),
+        cause=verdict_cause(flow),
+        question=explain_request(flow),
+        service=_clip(flow.service),
+        frontend=_clip(with_port(flow.frontend, flow.frontend_port)),
         decisions=tuple(each for report in reports or (flow,) for each in _decisions(report)),
         is_reply=flow.is_reply,
         drops=int(flow.kind is FlowKind.DROP),
     )
 
 
-def packet_of(flow: Flow) -> str:
+def packet_kind(flow: Flow) -> str:
     """Return the kind of a flow's packet or message."""
     if flow.http:
         return "TLS hello" if flow.http.layer == TLS else "HTTP response" if flow.is_reply else "HTTP request"
@@ -62,10 +62,10 @@ def packet_of(flow: Flow) -> str:
 def _decisions(flow: Flow) -> list[Decision]:
     """Return what a flow's node decided. It checks both sides if both pods are local."""
     if flow.http:
-        return [] if flow.is_reply else [Decision(flow.direction or "", flow.node, flow.verdict, cause_of(flow))]
+        return [] if flow.is_reply else [Decision(flow.direction or "", flow.node, flow.verdict, verdict_cause(flow))]
     is_local = bool(flow.source_id and flow.destination_id)
     if flow.verdict is FlowVerdict.AUDIT and is_local and not flow.next_hop:  # an older agent does not report the side
-        return [Decision("", flow.node, flow.verdict, cause_of(flow))]
+        return [Decision("", flow.node, flow.verdict, verdict_cause(flow))]
     sides: list[Flow] = [event for event in events_of(flow) if event.kind is FlowKind.VERDICT]
     if not sides and flow.kind is FlowKind.DROP:
         sides = [flow]
@@ -75,34 +75,34 @@ def _decisions(flow: Flow) -> list[Decision]:
 def _cause_at(side: Flow) -> str:
     policies = ", ".join(map(policy_name, side.isolated_by or (side.policy,)))
     if side.verdict is not FlowVerdict.AUDIT or not policies:
-        return cause_of(side)
+        return verdict_cause(side)
     by = f"default ({policies})" if side.isolated_by else policies
-    return _cut(f"would be denied by {by}" + (f"; {side.expired_name} has expired" if side.expired_name else ""))
+    return _clip(f"would be denied by {by}" + (f"; {side.expired_name} has expired" if side.expired_name else ""))
 
 
-def kind_of(owner: str) -> str:
+def owner_kind(owner: str) -> str:
     """Return the kind in an owner's ``Kind/name``."""
-    return _cut(owner.partition("/")[0])
+    return _clip(owner.partition("/")[0])
 
 
 def port_of(flow: Flow) -> str:
     """Return the server's port, or the protocol's name if it has no ports."""
-    return _cut(name_port(flow) if flow.protocol.upper() in TRANSPORTS else flow.protocol.upper())
+    return _clip(name_port(flow) if flow.protocol.upper() in TRANSPORTS else flow.protocol.upper())
 
 
-def cause_of(flow: Flow) -> str:
+def verdict_cause(flow: Flow) -> str:
     """Return the cause of a packet's verdict; empty for a later packet of an allowed connection."""
     if flow.totals:
-        return _cut(describe_verdict(flow))
+        return _clip(describe_verdict(flow))
     cause = describe_cause(flow) if flow.direction else flow.reason
     if flow.http:  # a long URL must not push out the cause
-        return ": ".join(filter(None, (_cut(describe_packet(flow)), _cut(cause))))
-    return _cut(": ".join(filter(None, (describe_packet(flow), cause))) if flow.dns else cause)
+        return ": ".join(filter(None, (_clip(describe_packet(flow)), _clip(cause))))
+    return _clip(": ".join(filter(None, (describe_packet(flow), cause))) if flow.dns else cause)
 
 
-def question_of(flow: Flow) -> Question | None:
+def explain_request(flow: Flow) -> Question | None:
     """Return the explanation request for a flow, or None if policy did not decide its verdict."""
-    if flow.icmp_error or flow.reason not in ("", BY_DEFAULT, BY_RULE):
+    if flow.icmp_error or flow.reason not in ("", DEFAULT_DENY, RULE_DENY):
         return None
     source, destination = by_role(flow)
     names = "" if flow.expired_name else ",".join(destination.names)
@@ -110,17 +110,17 @@ def question_of(flow: Flow) -> Question | None:
         names = names[:MAX_TEXT_LENGTH].rpartition(",")[0]
     query = flow.dns.query if flow.dns else ""
     request = {field: value[:MAX_PATH] for field, value in request_of(flow).items()}
-    return Question(*map(_cut, (name_end(source), name_end(destination), name_port(flow), names, query)), **request)
+    return Question(*map(_clip, (peer_name(source), peer_name(destination), name_port(flow), names, query)), **request)
 
 
-def _cut(text: str) -> str:
+def _clip(text: str) -> str:
     return text if len(text) <= MAX_TEXT_LENGTH else f"{text[:MAX_TEXT_LENGTH]}..."
 
 
-def _party(flow: Flow, end: End, workload: str) -> Party:
+def _flow_end(flow: Flow, end: FlowEnd, workload: str) -> Party:
     port = end.port if flow.protocol.upper() in TRANSPORTS else 0
     address = with_port(end.address, port)
     if end.service:
-        address += f" via {_cut(describe_service(flow))}"
-    name = _cut(", ".join(end.names)) or name_end(end)
-    return Party(name, workload, address, end.identity, end.labels, end.address, port, kind_of(end.owner))
+        address += f" via {_clip(describe_service(flow))}"
+    name = _clip(", ".join(end.names)) or peer_name(end)
+    return Party(name, workload, address, end.identity, end.labels, end.address, port, owner_kind(end.owner))

@@ -22,11 +22,11 @@ from cilia.net.tls import Credentials
 from cilia.process.lifecycle import Loop
 from cilia.relay.relay import Relay
 from services.hubble.clients import Clients
-from services.hubble.web.access import HEADERS, Gate, read_token
+from services.hubble.web.access import HEADERS, AccessGuard, read_token
 from services.hubble.web.api import Api
 from services.hubble.web.config import WebConfig
-from services.hubble.web.feed import Feed
-from services.hubble.web.overview import Surveyor
+from services.hubble.web.feed import UpdateFeed
+from services.hubble.web.overview import OverviewCache
 from services.hubble.web.what_if import diff_command
 
 log = logging.getLogger(__name__)
@@ -35,7 +35,7 @@ log.addFilter(lambda record: not (record.exc_info and isinstance(record.exc_info
 
 STATIC: Final = Path(__file__).with_name("static")
 MAX_BODY_BYTES: Final = 1 << 18
-MAX_STRANGERS: Final = 128
+MAX_UNAUTHENTICATED: Final = 128
 EVICTION_SECONDS: Final = 1.0
 
 Admitted = dict[web.RequestHandler, web.Request]
@@ -46,7 +46,7 @@ def page_loops(config: WebConfig, session: Session, relay: Relay, nats: BusConfi
     """Return the loops that serve the web page, or no loops if the page is off."""
     if not config.listen:
         return {}
-    api = Api(Feed(session, relay), Surveyor(session), diff_command(session.cluster, nats))
+    api = Api(UpdateFeed(session, relay), OverviewCache(session), diff_command(session.cluster, nats))
     return {"page": lambda: serve_page(config, api), "overview": api.surveyor.run}
 
 
@@ -59,7 +59,7 @@ async def serve_page(config: WebConfig, api: Api) -> None:
     host, _, port = config.listen.rpartition(":")
     async with AsyncExitStack() as stack:
         file = config.token_file or Path(stack.enter_context(TemporaryDirectory(prefix="hubble-"))) / "token"
-        gate, admitted = Gate(config, read_token(file), Clients(config.tls) if config.tls else None), Admitted()
+        gate, admitted = AccessGuard(config, read_token(file), Clients(config.tls) if config.tls else None), Admitted()
         application = _application(gate, api, admitted)
         runner = web.AppRunner(
             application,
@@ -84,28 +84,28 @@ async def serve_page(config: WebConfig, api: Api) -> None:
         async with asyncio.TaskGroup() as group:
             group.create_task(accept(listening, runner.server, tls))
             while True:
-                _evict(gate, runner.server.connections, admitted)
+                _evict_connections(gate, runner.server.connections, admitted)
                 await asyncio.sleep(EVICTION_SECONDS)
 
 
-def _evict(gate: Gate, connections: list[web.RequestHandler], admitted: Admitted) -> None:
+def _evict_connections(gate: AccessGuard, connections: list[web.RequestHandler], admitted: Admitted) -> None:
     """Close the connections of revoked users, and the oldest unauthenticated ones over the
     limit.
     """
     for gone in admitted.keys() - connections:
         del admitted[gone]
-    revoked = [each for each, request in admitted.items() if not gate.admits(request)]
-    for connection in revoked + [each for each in connections if each not in admitted][:-MAX_STRANGERS]:
+    revoked = [each for each, request in admitted.items() if not gate.is_authenticated(request)]
+    for connection in revoked + [each for each in connections if each not in admitted][:-MAX_UNAUTHENTICATED]:
         if connection.transport:
             connection.transport.abort()
 
 
-def _application(gate: Gate, api: Api, admitted: Admitted) -> web.Application:
+def _application(gate: AccessGuard, api: Api, admitted: Admitted) -> web.Application:
     files = {f"/{file.relative_to(STATIC)}": file for file in STATIC.rglob("*.*")} | {"/": STATIC / "index.html"}
 
     @web.middleware
     async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
-        gate.check_site(request)
+        gate.check_origin(request)
         if request.path in files:
             return web.FileResponse(files[request.path])
         gate.check_viewer(request)

@@ -10,18 +10,18 @@ from typing import Final
 
 from msgspec import json
 
-from cilia.client.formatting import name_some
+from cilia.client.formatting import join_few
 from cilia.contracts.flow_events import Flow, FlowKind
 from cilia.contracts.ids import NodeName
-from cilia.flows.traffic import Pair, Tally
-from cilia.relay.notices import Caveat, Horizon, Item, Listening, Loss, LossCause, NodeNotice, NodeState
-from services.hubble.web.choice import Choice
-from services.hubble.web.links import MAX_LINKS, Links
+from cilia.flows.traffic import Pair, TrafficCounter
+from cilia.relay.notifications import Caveat, HistoryLimit, Item, LiveStart, Loss, LossCause, NodeChange, NodeState
+from services.hubble.web.links import MAX_LINKS, ServiceMapLinks
 from services.hubble.web.messages import Update, Volume
 from services.hubble.web.rows import row_of
+from services.hubble.web.selection import FlowSelection
 
 MAX_ROWS: Final = 100
-LARGEST_FLOW_BYTES: Final = 32 << 10
+MAX_FLOW_BYTES: Final = 32 << 10
 """Maximum size of a shown flow. A node could send megabytes, and browsers keep thousands of
 rows.
 """
@@ -41,15 +41,15 @@ class View:
         counts_past: Count past flows too, because they are not loaded from the recorder.
     """
 
-    def __init__(self, choice: Choice, now: float, *, counts_past: bool) -> None:
-        self.links = Links(is_one_sided=choice.is_one_sided)
+    def __init__(self, choice: FlowSelection, now: float, *, counts_past: bool) -> None:
+        self.links = ServiceMapLinks(is_one_sided=choice.is_one_sided)
         self.remarks: list[str] = []
         self._counts = counts_past
         self._is_listening = False
         self._rows = deque[Flow](maxlen=MAX_ROWS)
         self._lists_records = bool(choice.wanted.records_seconds)
         self._numbers = itertools.count()
-        self._tally = Tally(MAX_LINKS, is_one_sided=choice.is_one_sided, by_name=True)
+        self._tally = TrafficCounter(MAX_LINKS, is_one_sided=choice.is_one_sided, by_name=True)
         self._periods = deque[tuple[float, dict[Pair, int]]](maxlen=PERIODS)
         self._period_began = now
         self._losses = Counter[LossCause]()
@@ -60,31 +60,31 @@ class View:
         """Whether rows are held back for a later update."""
         return False
 
-    def hear(self, item: Item) -> None:
+    def receive(self, item: Item) -> None:
         """Process a batch of flows or a notice from the relay."""
         match item:
             case list():
-                flows = [flow for flow in item if len(json.encode(flow)) <= LARGEST_FLOW_BYTES]
+                flows = [flow for flow in item if len(json.encode(flow)) <= MAX_FLOW_BYTES]
                 self._losses += Counter({LossCause.SKIPPED: len(item) - len(flows)})
                 self._add_to_map(flows)
                 self._add_to_table(flow for flow in flows if self._lists_records or flow.kind is not FlowKind.RECORD)
-            case Listening():
+            case LiveStart():
                 self._counts = self._is_listening = True
             case Loss(_, cause, count):
                 self._losses[cause] += count
-            case NodeNotice(state, nodes):
+            case NodeChange(state, nodes):
                 states = self._failing | dict.fromkeys(nodes, state)
                 self._failing = {node: each for node, each in states.items() if each in _PROBLEMS}
             case Caveat(text):
                 self.remarks.append(f"{text[:1].upper()}{text[1:]}.")
-            case Horizon(_, nodes):
-                self.remarks.append(f"Earlier flows from {name_some(nodes)} are not available.")
+            case HistoryLimit(_, nodes):
+                self.remarks.append(f"Earlier flows from {join_few(nodes)} are not available.")
 
     def take(self, now: float) -> Update:
         """Return the next update."""
         rows = [row_of(next(self._numbers), flow) for flow in self._rows]
         self._rows.clear()
-        return Update(self.links.take(), rows, self._volumes(now), self._notices())
+        return Update(self.links.take(), rows, self._traffic_volumes(now), self._notifications())
 
     def _add_to_table(self, flows: Iterable[Flow]) -> None:
         self._rows.extend(flows)
@@ -94,7 +94,7 @@ class View:
         for flow in flows:
             self.links.add(flow, int(self._counts), is_live=self._is_listening)
 
-    def _volumes(self, now: float) -> list[Volume] | None:
+    def _traffic_volumes(self, now: float) -> list[Volume] | None:
         if now - self._period_began < RECORDS_SECONDS:
             return None
         self._periods.append((self._period_began, {pair: each.bytes for pair, each in self._tally.take().items()}))
@@ -103,11 +103,11 @@ class View:
             total.update(sizes)
         return [Volume(*pair, round(size / (now - self._periods[0][0]))) for pair, size in total.items()]
 
-    def _notices(self) -> list[str]:
+    def _notifications(self) -> list[str]:
         notices = [*self.remarks]
         for state, problem in _PROBLEMS.items():
             if nodes := [node for node, each in self._failing.items() if each is state]:
-                notices.append(f"No flows are shown from {name_some(nodes)}: {problem}.")
+                notices.append(f"No flows are shown from {join_few(nodes)}: {problem}.")
         if self._losses:
             notices.append(f"Not shown: {', '.join(f'{count:,} {cause}' for cause, count in self._losses.items())}.")
         if self.links.refused:

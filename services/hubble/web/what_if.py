@@ -19,7 +19,7 @@ from cilia.bus import BusConfig
 from cilia.errors import BadInput, Unavailable
 from services.hubble.web.messages import Trial
 
-SECONDS: Final = 120.0
+TIMEOUT_SECONDS: Final = 120.0
 MEMORY_BYTES: Final = 2 << 30
 NICENESS: Final = 5
 _PROGRESS: Final = ("connecting", "waiting", "reading", "evaluating")
@@ -36,7 +36,7 @@ def diff_command(cluster: str, nats: BusConfig) -> tuple[str, ...]:
     return (*variables, sys.executable, "-m", "cilia.commands.cli", *diff, *bus)
 
 
-async def judge(command: Sequence[str], text: bytes) -> Trial:
+async def evaluate_policies(command: Sequence[str], text: bytes) -> Trial:
     """Evaluate pasted policies against the recorded flows.
 
     Raises:
@@ -49,10 +49,12 @@ async def judge(command: Sequence[str], text: bytes) -> Trial:
         with suppress(ProcessLookupError, PermissionError):  # it has exited, or already has stricter limits
             resource.prlimit(process.pid, resource.RLIMIT_DATA, (MEMORY_BYTES, MEMORY_BYTES))
             os.setpriority(os.PRIO_PROCESS, process.pid, NICENESS)
-        async with asyncio.timeout(SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             result, said = await process.communicate(text)
     except TimeoutError:
-        raise Unavailable("what-if", f"timed out after {SECONDS:g} s; 'cilia policy diff' has no time limit") from None
+        raise Unavailable(
+            "what-if", f"timed out after {TIMEOUT_SECONDS:g} s; 'cilia policy diff' has no time limit"
+        ) from None
     finally:
         if process.returncode is None:
             process.kill()

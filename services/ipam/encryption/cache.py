@@ -64,12 +64,12 @@ class EncryptionCache:
     def replace_node(self, old: Node | None, new: Node | None) -> None:
         """Apply a change of a node's row; None stands for no row."""
         if old is not None:
-            for claim in _claims(old):
+            for claim in _address_and_keys(old):
                 self.holders[claim].remove(old.name)
                 if not self.holders[claim]:
                     del self.holders[claim]
         if new is not None:
-            for claim in _claims(new):
+            for claim in _address_and_keys(new):
                 self.holders.setdefault(claim, set()).add(new.name)
         if self.plan is not None and (self.plan.skipped or not self.plan.is_settled):
             self.changed.set()
@@ -78,5 +78,5 @@ class EncryptionCache:
         return key.removeprefix(self._keys.remote_encryption).partition("/")[0]
 
 
-def _claims(node: Node) -> set[str]:
+def _address_and_keys(node: Node) -> set[str]:
     return {node.ipv4, *(key.public_key for key in node.wireguard)} if node.wireguard else set()

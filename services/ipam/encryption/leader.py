@@ -66,7 +66,7 @@ class EncryptionLeader:
         async with asyncio.TaskGroup() as group:
             self._poller = poller = Poller(self.bus, self.cache, group)
             group.create_task(serve_alone(self.bus, "ipam", IPAM_ENCRYPTION_STATUS.handled_by(self.status)))
-            group.create_task(self.recovery.consult_with_retry())
+            group.create_task(self.recovery.check_nodes_with_retry())
             try:
                 while True:
                     try:
@@ -87,7 +87,7 @@ class EncryptionLeader:
         shown = tuple(stragglers[:MAX_STRAGGLERS])
         return EncryptionStatus(plan, len(self.cache.nodes), len(stragglers), shown, warnings)
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Add the gauges, which have a value only on the leader."""
 
         def age_seconds(since_ns: int) -> float:
@@ -132,7 +132,7 @@ class EncryptionLeader:
             return False
         nodes = self.cache.nodes.keys()
         poller.poll(stored, nodes if stored.is_syncing else nodes & set(stored.skipped))
-        plan, self._blockers = await self._decide(stored, poller.lagging)
+        plan, self._blockers = await self._next_plan(stored, poller.lagging)
         if plan == stored:
             return bool(self._blockers)  # the cache does not watch the keys of remote nodes
         is_written = await self.store.write(plan, revision, self.leader_fence)
@@ -142,16 +142,16 @@ class EncryptionLeader:
             )
         return not is_written
 
-    async def _decide(self, stored: Plan, lagging: Mapping[NodeName, str]) -> tuple[Plan, list[Straggler]]:
+    async def _next_plan(self, stored: Plan, lagging: Mapping[NodeName, str]) -> tuple[Plan, list[Straggler]]:
         stamp = self.store.stamp()
-        plan = lockstep.follow(self.settings.apply(stored, stamp), self._remotes, stamp)
+        plan = lockstep.sync_with_remotes(self.settings.apply(stored, stamp), self._remotes, stamp)
         if not stored.version and self.settings.phase and self.cache.encryption.holders:
-            return steps.replacement(plan, stamp), []
+            return steps.replacement_plan(plan, stamp), []
         plan = steps.reverse_if_unwanted(plan, stamp)
         if plan != stored:
             return plan, []
         if plan.is_syncing:
-            return steps.acknowledged(plan) if lagging.keys() <= set(plan.skipped) else plan, []
+            return steps.mark_acknowledged(plan) if lagging.keys() <= set(plan.skipped) else plan, []
         if plan.is_settled:
             own = Progress.of(plan)
             behind = {name for name, remote in self._remotes.items() if remote != own}
@@ -169,7 +169,7 @@ class EncryptionLeader:
         if not steps.needs_keys(plan.step, step):
             return begun, []
         # A newly connected cluster may be so far ahead that it has no device in this slot.
-        remotes = lockstep.awaited(plan, self._remotes).items()
+        remotes = lockstep.awaited_clusters(plan, self._remotes).items()
         keys = await self.store.read_keys(plan, (name for name, each in remotes if step.slots[-1] in each.step.slots))
         return plan if keys.missing else replace(begun, revisions=keys.revisions), keys.missing
 

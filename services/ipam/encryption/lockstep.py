@@ -21,17 +21,17 @@ def leading_key_step(remotes: Remotes) -> int:
     return max((remote.key_step for remote in remotes.values()), default=0)
 
 
-def follow(plan: Plan, remotes: Remotes, stamp: Stamp) -> Plan:
+def sync_with_remotes(plan: Plan, remotes: Remotes, stamp: Stamp) -> Plan:
     """Join the rotations of remote clusters, and stop requiring the nodes of clusters that left."""
     followed = with_target(plan, plan.target.phase, key_step=leading_key_step(remotes))
     if followed != plan:
         plan = replace(followed, changed_ns=stamp.now_ns) if plan.is_settled else replace(plan, target=followed.target)
-    clusters = {"", *awaited(plan, remotes)}
+    clusters = {"", *awaited_clusters(plan, remotes)}
     revisions = tuple(each for each in plan.revisions if each[0] in clusters)
     return plan if revisions == plan.revisions else new_version(replace(plan, revisions=revisions), stamp)
 
 
-def awaited(plan: Plan, remotes: Remotes) -> Remotes:
+def awaited_clusters(plan: Plan, remotes: Remotes) -> Remotes:
     """Return the remote clusters that are not skipped."""
     return {name: remote for name, remote in remotes.items() if f"{name}/" not in plan.skipped}
 
@@ -39,9 +39,9 @@ def awaited(plan: Plan, remotes: Remotes) -> Remotes:
 def stragglers(plan: Plan, following: Step, remotes: Remotes) -> list[Straggler]:
     """Return the remote clusters that are not ready for this cluster's next step."""
     return [
-        Straggler(f"{name}/", _reason(plan, name, remote))
-        for name, remote in sorted(awaited(plan, remotes).items())
-        if not _allows(remote, plan.step, following)
+        Straggler(f"{name}/", _wait_reason(plan, name, remote))
+        for name, remote in sorted(awaited_clusters(plan, remotes).items())
+        if not _allows_step(remote, plan.step, following)
     ]
 
 
@@ -59,7 +59,7 @@ def warnings(plan: Plan, remotes: Remotes) -> Iterator[str]:
             yield f"cluster {name} is waiting for this cluster to disable encryption"
 
 
-def _allows(remote: Progress, step: Step, following: Step) -> bool:
+def _allows_step(remote: Progress, step: Step, following: Step) -> bool:
     if following.phase is step.phase:
         is_rotating = step.phase.includes(Phase.STRICT) and following.key_step == step.key_step + 1
         return not is_rotating or remote.highest is Phase.OFF or remote.key_step >= step.key_step
@@ -75,7 +75,7 @@ def _allows(remote: Progress, step: Step, following: Step) -> bool:
     return step.phase is Phase.KEYS or Phase.SENDING not in (remote.lowest, remote.highest)
 
 
-def _reason(plan: Plan, name: str, remote: Progress) -> str:
+def _wait_reason(plan: Plan, name: str, remote: Progress) -> str:
     is_enabled = plan.target.phase is not Phase.OFF
     if remote.is_enabled != is_enabled:
         return f"{'enable' if is_enabled else 'disable'} encryption in cluster {name}"

@@ -16,9 +16,9 @@ from services.ipam.cache import IpamCache
 CONCURRENCY: Final = 256
 """Maximum concurrent requests to responsive agents. Other agents have a separate, equal limit."""
 TIMEOUT_SECONDS: Final = 3.0
-FIRST_PAUSE_SECONDS: Final = 0.05
-MAX_PAUSE_SECONDS: Final = 2.0
-MAX_SKIPPED_PAUSE_SECONDS: Final = 10.0
+FIRST_BACKOFF_SECONDS: Final = 0.05
+MAX_BACKOFF_SECONDS: Final = 2.0
+MAX_SKIPPED_BACKOFF_SECONDS: Final = 10.0
 MAX_REASON_LENGTH: Final = 500
 PENDING: Final = "its agent has not applied the current encryption step yet"
 
@@ -50,12 +50,12 @@ class Poller:
 
     async def _sync(self, name: NodeName) -> None:
         is_slow = name in self._skipped or name in self._cache.stale
-        max_pause = MAX_SKIPPED_PAUSE_SECONDS if name in self._skipped else MAX_PAUSE_SECONDS
-        backoff = Backoff(FIRST_PAUSE_SECONDS, max_pause)
+        max_pause = MAX_SKIPPED_BACKOFF_SECONDS if name in self._skipped else MAX_BACKOFF_SECONDS
+        backoff = Backoff(FIRST_BACKOFF_SECONDS, max_pause)
         while True:
             async with self._slow_semaphore if is_slow else self._semaphore:
                 try:
-                    reason = await self._ask(name)
+                    reason = await self._poll_node(name)
                 except Unavailable as error:
                     reason, is_slow = f"its agent does not respond: {error.reason}", True
                 except (Refused, ValueError) as error:
@@ -63,11 +63,11 @@ class Poller:
             if not reason:
                 break
             self.lagging[name] = reason[:MAX_REASON_LENGTH]
-            await backoff.pause()
+            await backoff.sleep()
         del self.lagging[name]
         self._cache.encryption.changed.set()
 
-    async def _ask(self, name: NodeName) -> str:
+    async def _poll_node(self, name: NodeName) -> str:
         """Return why the leader must wait for a node; empty if it need not."""
         state = await self._request_sync(name)
         if state is None:

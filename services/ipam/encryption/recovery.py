@@ -30,17 +30,17 @@ from services.ipam.grants import ATTEMPTS
 
 log = logging.getLogger(__name__)
 
-MAX_ASKED: Final = 16
+MAX_POLLED_NODES: Final = 16
 """Number of nodes that are asked for their copies. The nodes are at most one step apart."""
-ANSWER_SECONDS: Final = 0.8
+RESPONSE_SECONDS: Final = 0.8
 JOIN_SECONDS: Final = 30.0
 """Time after a replica's start in which a new node must wait until an existing node responds. A
 cluster that has never encrypted must be able to replace all its nodes.
 """
-MAX_PAUSE_SECONDS: Final = 10.0
+MAX_BACKOFF_SECONDS: Final = 10.0
 
 
-def recovered(stored: Plan, copy: Plan, settings: Settings, stamp: steps.Stamp) -> Plan:
+def recover_plan(stored: Plan, copy: Plan, settings: Settings, stamp: steps.Stamp) -> Plan:
     """Return the stored plan, raised to the phase and the keys that a node must keep."""
     target = copy.target_after(stored)
     phase = weakest(copy.step.phase, target)
@@ -49,7 +49,7 @@ def recovered(stored: Plan, copy: Plan, settings: Settings, stamp: steps.Stamp) 
         return stored
     if settings.phase and not settings.phase.includes(target):  # the setting is a standing order
         ordered = steps.with_order(stored, settings.phase, max(stamp.now_ns, copy.ordered_ns + 1))
-        return recovered(steps.new_version(ordered, stamp), copy, settings, stamp)
+        return recover_plan(steps.new_version(ordered, stamp), copy, settings, stamp)
     target = strongest(target, stored.target.phase)
     step = Step(strongest(phase, stored.step.phase), max(copy.step.key_step, stored.step.key_step))
     plan = settings.apply(steps.with_target(stored, target, key_step=step.key_step), stamp)
@@ -76,10 +76,10 @@ class Recovery:
             BadField: No ipam component can have written the copy.
             TooContended, Unavailable: The caller should retry.
         """
-        _check(copy := copy or Plan())
+        _validate_plan(copy := copy or Plan())
         for _ in range(ATTEMPTS):
             stored, revision = await self._store.read()
-            plan = recovered(stored, copy, self._settings, self._store.stamp())
+            plan = recover_plan(stored, copy, self._settings, self._store.stamp())
             if plan == stored:
                 return plan
             if await self._store.write(plan, revision):
@@ -98,7 +98,7 @@ class Recovery:
             return
         if request.encryption.step.phase.includes(Phase.SENDING):
             await self.compare(request.name, request.encryption)
-        elif not await self.consult(besides=request.name):
+        elif not await self.check_nodes(besides=request.name):
             is_new = not request.incarnation and request.name not in self._cache.nodes
             if is_new and (self._clock() < self._started + JOIN_SECONDS or await self._was_switched_off()):
                 reason = (
@@ -111,24 +111,24 @@ class Recovery:
         plan, _ = await self._store.read()
         return not self._settings.phase and plan.target.phase is Phase.OFF and bool(plan.orders)
 
-    async def consult(self, *, besides: str = "") -> bool:
+    async def check_nodes(self, *, besides: str = "") -> bool:
         """Compare the plan with some nodes' copies, once. Return False if no node responds."""
         if not self._is_confirmed:
             names = [name for name in self._cache.nodes if name != besides]
-            asked = random.sample(names, min(len(names), MAX_ASKED))
+            asked = random.sample(names, min(len(names), MAX_POLLED_NODES))
             if not asked:
                 return True
-            if any(await asyncio.gather(*map(self._ask, asked))):
+            if any(await asyncio.gather(*map(self._check_node, asked))):
                 self._is_confirmed = True
         return self._is_confirmed
 
-    async def consult_with_retry(self) -> None:
+    async def check_nodes_with_retry(self) -> None:
         """Consult the nodes until one responds, because an agent may not notice a restore."""
-        backoff = Backoff(ANSWER_SECONDS, MAX_PAUSE_SECONDS)
-        while not await self.consult():
-            await backoff.pause()
+        backoff = Backoff(RESPONSE_SECONDS, MAX_BACKOFF_SECONDS)
+        while not await self.check_nodes():
+            await backoff.sleep()
 
-    async def _ask(self, node: NodeName) -> bool:
+    async def _check_node(self, node: NodeName) -> bool:
         with suppress(Refused, Unavailable, ValueError):
             await self.compare(node, await self._fetch_copy(node))
             return True
@@ -138,14 +138,14 @@ class Recovery:
         """Return a node's copy; None if its agent runs but is too old to send it."""
         bus = self._bus
         with suppress(NoResponders):
-            return await bus.call_node(node, AGENT_ENCRYPTION_PLAN, Empty(), timeout=ANSWER_SECONDS)
-        await bus.call_node(node, AGENT_STATUS.decoded_as(Empty), Empty(), timeout=ANSWER_SECONDS)
+            return await bus.call_node(node, AGENT_ENCRYPTION_PLAN, Empty(), timeout=RESPONSE_SECONDS)
+        await bus.call_node(node, AGENT_STATUS.decoded_as(Empty), Empty(), timeout=RESPONSE_SECONDS)
         with suppress(NoResponders):  # the agent may have started between the two requests
-            return await bus.call_node(node, AGENT_ENCRYPTION_PLAN, Empty(), timeout=ANSWER_SECONDS)
+            return await bus.call_node(node, AGENT_ENCRYPTION_PLAN, Empty(), timeout=RESPONSE_SECONDS)
         return None
 
 
-def _check(copy: Plan) -> None:
+def _validate_plan(copy: Plan) -> None:
     if copy.target.phase not in TARGETS:
         raise BadField("encryption.target.phase", copy.target.phase.value, "must be off, strict or nodes-strict")
     for field, value in (("step.key_step", copy.step.key_step), ("orders", copy.ordered_ns), ("keys_ns", copy.keys_ns)):

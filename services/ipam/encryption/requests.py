@@ -20,7 +20,7 @@ from services.ipam.encryption.recovery import Recovery
 from services.ipam.encryption.settings import Settings
 from services.ipam.encryption.store import PlanStore, UnreadablePlan
 from services.ipam.errors import BadField
-from services.ipam.grants import ATTEMPTS, Grants
+from services.ipam.grants import ATTEMPTS, BlockAllocator
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +28,7 @@ class EncryptionRequests:
     """Handlers of ``encryption-keys`` and ``encryption-change``."""
 
     store: PlanStore
-    grants: Grants
+    grants: BlockAllocator
     settings: Settings
     recovery: Recovery
 
@@ -51,7 +51,7 @@ class EncryptionRequests:
     async def change(self, request: ChangeEncryption) -> Plan:
         """Store a new target or further skipped names. The leader then takes the steps."""
         await self._check(request)
-        await self.recovery.consult()
+        await self.recovery.check_nodes()
         for _ in range(ATTEMPTS):
             if (plan := await self._try_change(request)) is not None:
                 return plan
@@ -109,10 +109,10 @@ class EncryptionRequests:
         except UnreadablePlan as error:
             if request.phase is None:
                 raise
-            return await self._replace_lost(request, stamp, error.revision)
+            return await self._replace_lost_plan(request, stamp, error.revision)
         if not revision and request.phase and self.grants.cache.encryption.holders:
-            return await self._replace_lost(request, stamp, revision)
-        plan = _changed(stored, request, stamp)
+            return await self._replace_lost_plan(request, stamp, revision)
+        plan = _changed_plan(stored, request, stamp)
         if plan == stored:
             return plan
         is_direct = plan.target.phase is not stored.target.phase and not self.grants.cache.nodes
@@ -120,12 +120,12 @@ class EncryptionRequests:
             return settled
         return plan if await self.store.write(plan, revision) else None
 
-    async def _replace_lost(self, request: ChangeEncryption, stamp: steps.Stamp, revision: int) -> Plan | None:
-        plan = steps.replacement(self.settings.apply(_changed(Plan(), request, stamp), stamp), stamp)
+    async def _replace_lost_plan(self, request: ChangeEncryption, stamp: steps.Stamp, revision: int) -> Plan | None:
+        plan = steps.replacement_plan(self.settings.apply(_changed_plan(Plan(), request, stamp), stamp), stamp)
         return plan if await self.store.write(plan, revision) else None
 
 
-def _changed(stored: Plan, request: ChangeEncryption, stamp: steps.Stamp) -> Plan:
+def _changed_plan(stored: Plan, request: ChangeEncryption, stamp: steps.Stamp) -> Plan:
     phase = request.phase or stored.target.phase
     if request.rotate and phase is Phase.OFF:
         raise _conflict("rotate", "true", "encryption is disabled, so there are no keys to rotate")

@@ -25,7 +25,7 @@ class Settings:
     exempt_ports: tuple[int, ...] = ()
 
     @classmethod
-    def of(cls, config: Config) -> Self:
+    def from_config(cls, config: Config) -> Self:
         """Read the settings, and add the ports of NATS and etcd to the exempt ports.
 
         Raises:

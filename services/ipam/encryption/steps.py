@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from cilia.contracts.encryption import DEVICES, Phase, Plan, Rotation, Step
 
-CYCLE: Final = len(Rotation) * len(DEVICES)
+KEY_CYCLE_STEPS: Final = len(Rotation) * len(DEVICES)
 """Key steps after which the same devices have the same roles again."""
 
 
@@ -50,7 +50,7 @@ def new_version(plan: Plan, stamp: Stamp) -> Plan:
     return replace(plan, version=stamp.version, is_syncing=True, changed_ns=changed_ns)
 
 
-def acknowledged(plan: Plan) -> Plan:
+def mark_acknowledged(plan: Plan) -> Plan:
     """Return the plan after all nodes have applied it."""
     return replace(plan, previous=plan.step, is_syncing=False)
 
@@ -79,8 +79,8 @@ def _next_for_keys(step: Step, target: Step, remote_key_step: int) -> Step | Non
     if lead > 0 and step.phase is Phase.KEYS:
         return Step(step.phase, remote_key_step)
     # One is added because this cluster may have led by a step before the remote cluster jumped.
-    if lead + 1 >= CYCLE:
-        return Step(step.phase, step.key_step + (lead + 1) // CYCLE * CYCLE)
+    if lead + 1 >= KEY_CYCLE_STEPS:
+        return Step(step.phase, step.key_step + (lead + 1) // KEY_CYCLE_STEPS * KEY_CYCLE_STEPS)
     if lead > 1 and not step.phase.includes(Phase.SENDING):
         return Step(Phase.KEYS, step.key_step)
     if step.phase.includes(Phase.STRICT) and step.key_step < target.key_step:
@@ -116,10 +116,10 @@ def reverse_if_unwanted(plan: Plan, stamp: Stamp) -> Plan:
 
 def at_target(plan: Plan, stamp: Stamp) -> Plan:
     """Return the plan settled at its target, without the steps in between."""
-    return acknowledged(begin(plan, plan.target, stamp))
+    return mark_acknowledged(begin(plan, plan.target, stamp))
 
 
-def replacement(plan: Plan, stamp: Stamp) -> Plan:
+def replacement_plan(plan: Plan, stamp: Stamp) -> Plan:
     """Return the plan that replaces a lost one, and sends the nodes straight to the target.
 
     The nodes may be strict, so going through the phases would make them send clear text.

@@ -43,7 +43,7 @@ class PublishedKeys(NamedTuple):
     missing: list[Straggler]
 
 
-def new_stamp() -> Stamp:
+def new_plan_version() -> Stamp:
     """Return a random version, because a counter would repeat after a restore of etcd."""
     return Stamp(secrets.randbits(52) + 1, time.time_ns())  # JSON tools keep 53 bits of a number
 
@@ -54,7 +54,7 @@ class PlanStore:
 
     etcd: Etcd
     keys: Keys
-    stamp: Callable[[], Stamp] = new_stamp
+    stamp: Callable[[], Stamp] = new_plan_version
 
     async def read(self) -> tuple[Plan, int]:
         """Return the current plan and the revision that wrote it, which is 0 if none is stored.

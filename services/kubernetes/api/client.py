@@ -14,7 +14,7 @@ from cilia.errors import BadConfig
 from cilia.net.http_response import AbortingResponse
 from services.kubernetes.api.config import ApiConfig
 from services.kubernetes.api.credentials import Credentials, read_credentials
-from services.kubernetes.api.errors import Away, Cut, Deposed, NotFound, error_of
+from services.kubernetes.api.errors import ApiUnreachable, LeadershipLost, NotFound, ResponseTruncated, error_of
 from services.kubernetes.api.objects import Status
 
 T = TypeVar("T")
@@ -77,7 +77,7 @@ class Client:
         try:
             return msgspec.json.decode(data, type=answer)
         except msgspec.DecodeError as error:
-            raise Away(f"{request}: failed to decode the response: {error}") from error
+            raise ApiUnreachable(f"{request}: failed to decode the response: {error}") from error
 
     async def find(self, request: Request, key: str, answer: type[T]) -> T | None:
         """Like :meth:`call`, but return None if the API server confirms that ``key`` is absent."""
@@ -96,15 +96,15 @@ class Client:
             async with response:
                 yield response.content
         except (aiohttp.ClientError, TimeoutError) as error:
-            self._pass_over(server)
-            raise Cut(f"{request}: {str(error) or 'timed out reading the response'}") from error
+            self._fail_over(server)
+            raise ResponseTruncated(f"{request}: {str(error) or 'timed out reading the response'}") from error
 
     async def _send(self, request: Request) -> tuple[int, aiohttp.ClientResponse]:
         """Send a request. Retry only if it is certain that no server has processed it."""
-        problem: Exception = Away(str(request))
+        problem: Exception = ApiUnreachable(str(request))
         for _ in range(len(self._credentials.servers) - 1 + ATTEMPTS):
             await asyncio.sleep(max(0.0, self._not_before - self._clock()))
-            await self._renew(older_than=self._clock() - CREDENTIALS_SECONDS)
+            await self._reload_credentials(older_than=self._clock() - CREDENTIALS_SECONDS)
             server, began = self._server, self._clock()
             try:
                 response = await self._attempt(request, server)
@@ -112,24 +112,24 @@ class Client:
                     return server, response
                 problem = error_of(str(request), await _status_of(response))
             except (aiohttp.ClientError, TimeoutError) as error:
-                self._pass_over(server)
-                problem = Away(f"{request}: {str(error) or 'timed out waiting for a response'}")
+                self._fail_over(server)
+                problem = ApiUnreachable(f"{request}: {str(error) or 'timed out waiting for a response'}")
                 if isinstance(error, aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError):
                     continue
                 raise problem from error
             if response.status == HTTPStatus.UNAUTHORIZED:
-                await self._renew(older_than=began)
+                await self._reload_credentials(older_than=began)
             elif response.status == HTTPStatus.TOO_MANY_REQUESTS:
                 self._not_before = self._clock() + _retry_after(response)
             else:
-                if isinstance(problem, Away):
-                    self._pass_over(server)
+                if isinstance(problem, ApiUnreachable):
+                    self._fail_over(server)
                 break
         raise problem
 
     async def _attempt(self, request: Request, server: int) -> aiohttp.ClientResponse:
         if not request.fence():
-            raise Deposed
+            raise LeadershipLost
         known, seconds = self._credentials, self.config.request_seconds
         self.requests += 1
         async with asyncio.timeout(seconds):
@@ -146,11 +146,11 @@ class Client:
                 timeout=aiohttp.ClientTimeout(total=seconds + request.lasts_seconds, connect=CONNECT_SECONDS),
             )
 
-    def _pass_over(self, server: int) -> None:
+    def _fail_over(self, server: int) -> None:
         """Move to the next server, unless another request has already done so."""
         self._server = max(self._server, server + 1)
 
-    async def _renew(self, *, older_than: float) -> None:
+    async def _reload_credentials(self, *, older_than: float) -> None:
         """Reload the credentials, unless they were loaded after ``older_than``."""
         async with self._reading:
             if self._read_at > older_than:
@@ -159,7 +159,7 @@ class Client:
                 async with asyncio.timeout(self.config.request_seconds):
                     self._credentials = await read_credentials(self.config)
             except (BadConfig, TimeoutError) as error:
-                raise Away(
+                raise ApiUnreachable(
                     f"failed to refresh credentials: {str(error) or 'the credential plugin timed out'}"
                 ) from error
             finally:

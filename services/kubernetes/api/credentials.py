@@ -46,7 +46,7 @@ async def read_credentials(config: ApiConfig) -> Credentials:
             await load_kube_config(config.kubeconfig, client_configuration=found, persist_config=False)
         else:
             load_incluster_config(found, try_refresh_token=False, environ=ANY_SERVER if config.servers else os.environ)
-        tls = _context(found)
+        tls = _tls_context(found)
     except (ConfigException, OSError, ValueError, TypeError, yaml.YAMLError) as error:
         reason = str(error) if config.kubeconfig else f"set a kubeconfig, or run in a pod: {error}"
         raise BadConfig("api.kubeconfig", config.kubeconfig, reason=reason) from error
@@ -60,7 +60,7 @@ async def read_credentials(config: ApiConfig) -> Credentials:
     )
 
 
-def _context(found: Configuration) -> ssl.SSLContext:
+def _tls_context(found: Configuration) -> ssl.SSLContext:
     if found.verify_ssl:
         context = ssl.create_default_context(cafile=found.ssl_ca_cert)
     else:

@@ -18,32 +18,32 @@ from typing import Final
 from cilia.errors import Unavailable
 from services.kubernetes.api.objects import Status
 
-WHO: Final = "the API server"
+SERVER_NAME: Final = "the API server"
 
 
-class Away(Unavailable):
+class ApiUnreachable(Unavailable):
     """No API server returned a usable response."""
 
     def __init__(self, reason: str) -> None:
-        super().__init__(WHO, reason)
+        super().__init__(SERVER_NAME, reason)
 
 
-class Cut(Away):
+class ResponseTruncated(ApiUnreachable):
     """A response was truncated, or did not end in time."""
 
 
-class Deposed(Unavailable):
+class LeadershipLost(Unavailable):
     """A write was not sent, because this replica's leadership term has ended."""
 
     def __init__(self) -> None:
-        super().__init__(WHO, "this replica is no longer the leader")
+        super().__init__(SERVER_NAME, "this replica is no longer the leader")
 
 
 class Rejected(Unavailable):
     """The API server rejected a request."""
 
     def __init__(self, request: str, status: Status) -> None:
-        super().__init__(WHO, f"{request}: {status.code} {status.reason}: {status.message}")
+        super().__init__(SERVER_NAME, f"{request}: {status.code} {status.reason}: {status.message}")
         self.status = status
 
 
@@ -69,5 +69,5 @@ _BY_CODE: Final[dict[int, type[Rejected]]] = {
 def error_of(request: str, status: Status) -> Unavailable:
     """Return the exception for an error status."""
     if status.code >= HTTPStatus.INTERNAL_SERVER_ERROR:
-        return Away(f"{request}: {status.code}: {status.message}")
+        return ApiUnreachable(f"{request}: {status.code}: {status.message}")
     return _BY_CODE.get(status.code, Rejected)(request, status)

@@ -50,7 +50,7 @@ class WatchEvent(Part, frozen=True):
     object: Raw
 
 
-class Details(Part, frozen=True):
+class StatusDetails(Part, frozen=True):
     """The object that an error response refers to."""
 
     name: str = ""
@@ -62,4 +62,4 @@ class Status(Part, frozen=True):
     code: int = 0
     reason: str = ""
     message: str = ""
-    details: Details = Details()
+    details: StatusDetails = StatusDetails()

@@ -21,11 +21,11 @@ import msgspec
 from msgspec import Raw
 
 from cilia.concurrency.backoff import Backoff
-from cilia.concurrency.pace import Pace
 from cilia.concurrency.split_dict import SplitDict
+from cilia.concurrency.time_slice import TimeSlice
 from cilia.errors import Unavailable
 from services.kubernetes.api.client import JSON, Client, Request
-from services.kubernetes.api.errors import Away, Cut, Expired, error_of
+from services.kubernetes.api.errors import ApiUnreachable, Expired, ResponseTruncated, error_of
 from services.kubernetes.api.objects import Metadata, Object, Page, Part, Status, WatchEvent
 from services.kubernetes.api.resources import Resource
 from services.kubernetes.api.store import Store
@@ -34,13 +34,13 @@ log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-FIRST_PAUSE_SECONDS: Final = 0.1
-MAX_PAUSE_SECONDS: Final = 5.0
+FIRST_BACKOFF_SECONDS: Final = 0.1
+MAX_BACKOFF_SECONDS: Final = 5.0
 STABLE_WATCH_SECONDS: Final = 1.0
 """If a watch has lasted this long, the next watch starts without backoff."""
 METADATA_ONLY: Final = f"{JSON};as=PartialObjectMetadata%s;g=meta.k8s.io;v=v1,{JSON}"
-_OBJECT: Final = msgspec.json.Decoder(Object)
-_EVENT: Final = msgspec.json.Decoder(WatchEvent)
+_OBJECT_DECODER: Final = msgspec.json.Decoder(Object)
+_EVENT_DECODER: Final = msgspec.json.Decoder(WatchEvent)
 
 
 class Reflector(Store[T]):
@@ -104,47 +104,47 @@ class Reflector(Store[T]):
 
     async def run(self) -> None:
         """List and watch until cancelled."""
-        backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
+        backoff = Backoff(FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
         while True:
             self._opened_at = math.inf
             try:
-                await (self._resume() if self._version and not self._missed_object else self._list())
+                await (self._check_resumable() if self._version and not self._missed_object else self._list())
                 await self._watch()
             except Unavailable as error:
                 if error.reason != self.problem:
                     log.warning("failed to list or watch %s, will retry: %s", self.resource.plural, error)
                 self.problem = error.reason
-                if isinstance(error, Expired | Away) and not isinstance(error, Cut):
+                if isinstance(error, Expired | ApiUnreachable) and not isinstance(error, ResponseTruncated):
                     self._version = ""
             if self._clock() - self._opened_at >= STABLE_WATCH_SECONDS:
                 backoff.reset()
             else:
-                await backoff.pause()
+                await backoff.sleep()
 
     async def _list(self) -> None:
         self._version, self._missed_object = "", False
-        missing, query, pace = SplitDict[str, None](), {"limit": str(self._client.config.page_objects)}, Pace()
+        missing, query, pace = SplitDict[str, None](), {"limit": str(self._client.config.page_objects)}, TimeSlice()
         for key in self.objects:
             missing[key] = None
-            await pace.keep()
+            await pace.maybe_yield()
         while True:
             page = await self._client.call(self._request(query, "List"), Page)
             for item in page.items or ():
                 key = _metadata(item).key
                 missing.take(key)
-                self._take(key, item)
-                await pace.keep()
+                self._store_object(key, item)
+                await pace.maybe_yield()
             if not page.metadata.rest:
                 break
             query = {**query, "continue": page.metadata.rest}
         for key in missing:
             self.put(key, None)
-            await pace.keep()
+            await pace.maybe_yield()
         self._version, self._confirmed_at = page.metadata.resource_version, self._clock()
         self.lists += 1
         self.complete.set()
 
-    async def _resume(self) -> None:
+    async def _check_resumable(self) -> None:
         """Check that the server's resource version has not gone back, as it does after a restore.
 
         Numeric versions may be compared (KEP-5504). ``NotOlderThan`` cannot check this, because it
@@ -159,20 +159,20 @@ class Reflector(Store[T]):
     async def _watch(self) -> None:
         seconds = math.ceil(self._client.config.watch_seconds * random.uniform(0.5, 1))
         query = {"watch": "1", "allowWatchBookmarks": "1", "resourceVersion": self._version}
-        request, pace = self._request(query | {"timeoutSeconds": str(seconds)}, "", seconds), Pace()
+        request, pace = self._request(query | {"timeoutSeconds": str(seconds)}, "", seconds), TimeSlice()
         async with self._client.open(request) as body:
             self._opened_at, config = self._clock(), self._client.config
             if self.age_seconds < config.watch_seconds + config.request_seconds:  # otherwise wait for an event
                 self.problem = ""
-            async for line in _lines(body):
-                self._take_event(request, line)
+            async for line in _read_lines(body):
+                self._apply_event(request, line)
                 self.problem, self._confirmed_at = "", self._clock()
-                await pace.keep()
+                await pace.maybe_yield()
         self.problem, self._confirmed_at = "", self._clock()
 
-    def _take_event(self, request: Request, line: bytes) -> None:
+    def _apply_event(self, request: Request, line: bytes) -> None:
         try:
-            event = _EVENT.decode(line)
+            event = _EVENT_DECODER.decode(line)
             if event.type == "ERROR":
                 raise error_of(str(request), msgspec.json.decode(event.object, type=Status))
         except msgspec.DecodeError as error:
@@ -181,10 +181,10 @@ class Reflector(Store[T]):
         if event.type == "DELETED":
             self.put(metadata.key, None)
         elif event.type != "BOOKMARK":
-            self._take(metadata.key, event.object)
+            self._store_object(metadata.key, event.object)
         self._version = metadata.resource_version
 
-    def _take(self, key: str, text: Raw) -> None:
+    def _store_object(self, key: str, text: Raw) -> None:
         try:
             found = self._read(text)
         except msgspec.DecodeError as error:
@@ -201,12 +201,12 @@ class Reflector(Store[T]):
 
 def _metadata(text: Raw) -> Metadata:
     try:
-        return _OBJECT.decode(text).metadata
+        return _OBJECT_DECODER.decode(text).metadata
     except msgspec.DecodeError as error:
         raise Expired("an object", Status(message=f"failed to decode its metadata: {error}")) from error
 
 
-async def _lines(body: aiohttp.StreamReader) -> AsyncIterator[bytes]:
+async def _read_lines(body: aiohttp.StreamReader) -> AsyncIterator[bytes]:
     """Yield complete lines of any length. An incomplete last line is dropped."""
     rest = b""
     async for data in body.iter_any():

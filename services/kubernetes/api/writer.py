@@ -37,11 +37,11 @@ class Writer:
 
     async def create(self, resource: Resource, body: dict[str, object], namespace: str = "") -> Metadata:
         """Create an object. Raises Conflict if it already exists."""
-        return await self._write("POST", resource.path(f"{namespace}/"), _typed(resource, body), JSON)
+        return await self._write("POST", resource.path(f"{namespace}/"), _with_type_meta(resource, body), JSON)
 
     async def replace(self, resource: Resource, key: str, body: dict[str, object]) -> Metadata:
         """Replace an object. Raises Conflict if the body's ``resourceVersion`` is outdated."""
-        return await self._write("PUT", resource.path(key), _typed(resource, body), JSON)
+        return await self._write("PUT", resource.path(key), _with_type_meta(resource, body), JSON)
 
     async def patch(
         self, resource: Resource, known: Metadata, body: dict[str, object], *, of: str = "", way: Patch = Patch.MERGE
@@ -64,5 +64,5 @@ class Writer:
         return (await self.client.call(request, Object)).metadata
 
 
-def _typed(resource: Resource, body: dict[str, object]) -> dict[str, object]:
+def _with_type_meta(resource: Resource, body: dict[str, object]) -> dict[str, object]:
     return {"apiVersion": resource.api_version, "kind": resource.kind, **body}

@@ -6,13 +6,13 @@ from typing import Any, Final
 
 from cilia.contracts.kinds import KINDS, Kind
 from cilia.policy.language.formats import load_format
-from cilia.policy.language.schemas.blocks import TEXT, Schema, choice, column, explained, items, lenient
+from cilia.policy.language.schemas.blocks import TEXT, Schema, choice, column, items, open_mapping, with_cel_rules
 
 EDITION: Final = 4
 """The version of these CRDs. Raise it with each change, so that installed CRDs are replaced."""
 EDITION_LABEL: Final = "cilia.io/schema-edition"
 
-_CONDITION: Final = lenient(
+_CONDITION: Final = open_mapping(
     {
         "type": TEXT | {"maxLength": 316},
         "status": choice("True", "False", "Unknown"),
@@ -23,22 +23,22 @@ _CONDITION: Final = lenient(
     },
     required=("type", "status"),  # Cilium's conditions have no reason
 )
-_STATUS: Final = lenient(
+_STATUS: Final = open_mapping(
     {"conditions": items(_CONDITION) | {"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["type"]}}
 )
-_HEAD: Final[dict[str, Schema]] = {"apiVersion": TEXT, "kind": TEXT, "metadata": {"type": "object"}}
+_COMMON_FIELDS: Final[dict[str, Schema]] = {"apiVersion": TEXT, "kind": TEXT, "metadata": {"type": "object"}}
 
 
-def _condition(name: str, field: str = "status") -> str:
+def _condition_path(name: str, field: str = "status") -> str:
     return f".status.conditions[?(@.type=='{name}')].{field}"
 
 
 _AGE: Final = column("Age", ".metadata.creationTimestamp", "date")
-_OF_POLICIES: Final = (
+_POLICY_COLUMNS: Final = (
     _AGE,
-    column("Valid", _condition("Valid")),
-    column("InForce", _condition("InForce")),
-    column("Nodes", _condition("InForce", "message"), wide=True),
+    column("Valid", _condition_path("Valid")),
+    column("InForce", _condition_path("InForce")),
+    column("Nodes", _condition_path("InForce", "message"), wide=True),
 )
 
 
@@ -92,14 +92,14 @@ class Definition:
 
 def _define(kind: Kind) -> Definition:
     found = load_format(kind)
-    schema = lenient({**_HEAD, **found.fields, "status": _STATUS}, () if found.rules else ("spec",))
-    conditions = (column(name, _condition(name)) for name in kind.status)
+    schema = open_mapping({**_COMMON_FIELDS, **found.fields, "status": _STATUS}, () if found.rules else ("spec",))
+    conditions = (column(name, _condition_path(name)) for name in kind.status)
     return Definition(
         kind.name,
         kind.plural,
         kind.short_names,
-        explained(schema, found.rules),
-        (*found.columns, *(_OF_POLICIES if kind.owner == "policy" else (*conditions, _AGE))),
+        with_cel_rules(schema, found.rules),
+        (*found.columns, *(_POLICY_COLUMNS if kind.owner == "policy" else (*conditions, _AGE))),
         is_namespaced=kind.is_namespaced,
         versions=[each.rpartition("/")[2] for each in kind.versions],
         categories=[*filter(None, ("cilium", found.category))],
@@ -107,7 +107,7 @@ def _define(kind: Kind) -> Definition:
     )
 
 
-_EXPORTED: Final = lenient(_HEAD)
+_EXPORTED: Final = open_mapping(_COMMON_FIELDS)
 """Schema of objects that only Cilia writes; Cilium's objects keep all their fields."""
 EXPORTED_DEFINITIONS: Final = (
     Definition(

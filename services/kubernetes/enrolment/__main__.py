@@ -3,18 +3,18 @@
 from signal import SIGINT, SIGTERM
 
 from cilia.diagnostics.health import serve_health
-from cilia.diagnostics.metrics import Metrics, measure_process
+from cilia.diagnostics.metrics import Metrics, add_process_metrics
 from cilia.process.lifecycle import run_service, stop_on_signals, supervise
 from services.kubernetes.api.client import connect_api
 from services.kubernetes.enrolment.config import Config
 from services.kubernetes.enrolment.issuer import Issuer
-from services.kubernetes.enrolment.requests import Enrolment
+from services.kubernetes.enrolment.requests import EnrolmentServer
 
 
 async def run(config: Config) -> None:
     """Run the issuer until it receives a stop signal."""
     metrics = Metrics()
-    measure_process(metrics)
+    add_process_metrics(metrics)
     async with stop_on_signals(SIGTERM, SIGINT) as stop, connect_api(config.api) as client:
         issuer = Issuer(client, config)
 
@@ -23,11 +23,11 @@ async def run(config: Config) -> None:
 
         loops = {
             "nodes": issuer.nodes.run,
-            "credentials": issuer.keep_credentials,
-            "nats": issuer.keep_nats_users,
-            "etcd": issuer.keep_etcd_users,
-            "etcd members": issuer.keep_etcd_members,
-            "requests": Enrolment(client, config, issuer).serve,
+            "credentials": issuer.sync_credentials,
+            "nats": issuer.sync_nats_users,
+            "etcd": issuer.sync_etcd_users,
+            "etcd members": issuer.sync_etcd_members,
+            "requests": EnrolmentServer(client, config, issuer).serve,
             "health": lambda: serve_health(config.health, metrics, ailment),
         }
         await supervise(loops, stop=stop)

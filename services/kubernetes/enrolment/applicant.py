@@ -24,13 +24,13 @@ from cilia.contracts.installation import ENROLMENT_PATH
 from cilia.diagnostics.logs import LogConfig
 from cilia.errors import Unavailable
 from cilia.files.disk import replace_file, sync_files
-from cilia.net.tls import AUTHORITIES, CERTIFICATE, KEY, Pair
+from cilia.net.tls import CA_FILE, CERTIFICATE, KEY, KeyPair
 from cilia.process.lifecycle import run_service, stop_on_signals, supervise
 
 log = logging.getLogger(__name__)
 
 REQUEST_SECONDS: Final = 5.0
-_FILES: Final = (AUTHORITIES, CERTIFICATE, KEY)
+_FILES: Final = (CA_FILE, CERTIFICATE, KEY)
 
 
 class Config(Struct, frozen=True, kw_only=True):
@@ -53,7 +53,7 @@ class Config(Struct, frozen=True, kw_only=True):
     log: LogConfig = LogConfig()
 
 
-def apply(config: Config, issuer: str) -> None:
+def request_certificate(config: Config, issuer: str) -> None:
     """Send the node's certificate to an issuer, and store any replacement. This call blocks.
 
     Raises:
@@ -61,7 +61,7 @@ def apply(config: Config, issuer: str) -> None:
     """
     try:
         headers = {"Authorization": f"Bearer {(config.proof / 'token').read_text().strip()}"}
-        trust = ssl.create_default_context(cafile=config.proof / AUTHORITIES)
+        trust = ssl.create_default_context(cafile=config.proof / CA_FILE)
         connection = HTTPSConnection(issuer, timeout=REQUEST_SECONDS, context=trust)
         try:
             connection.request("POST", ENROLMENT_PATH, _usable_certificate(config), headers)
@@ -70,7 +70,7 @@ def apply(config: Config, issuer: str) -> None:
         finally:
             connection.close()
         if answer.status == HTTPStatus.OK:
-            _keep(config.directory, msgspec.json.decode(body, type=dict[str, bytes]))
+            _save_files(config.directory, msgspec.json.decode(body, type=dict[str, bytes]))
         elif answer.status != HTTPStatus.NO_CONTENT:
             raise Unavailable(f"the certificate issuer at {issuer}", body.decode(errors="replace"))
     except (OSError, HTTPException) as error:
@@ -82,14 +82,14 @@ def _usable_certificate(config: Config) -> bytes:
     authorities than the cluster does, so that the issuer sends new files.
     """
     try:
-        pair = Pair(*((config.directory / name).read_bytes() for name in _FILES))
+        pair = KeyPair(*((config.directory / name).read_bytes() for name in _FILES))
         pair.context()
     except (OSError, ValueError):
         return b""
-    return pair.certificate if pair.authorities == (config.proof / AUTHORITIES).read_bytes() else b""
+    return pair.certificate if pair.authorities == (config.proof / CA_FILE).read_bytes() else b""
 
 
-def _keep(directory: Path, files: dict[str, bytes]) -> None:
+def _save_files(directory: Path, files: dict[str, bytes]) -> None:
     directory.mkdir(parents=True, exist_ok=True)
     for name in _FILES:
         replace_file(directory / name, files[name])
@@ -97,16 +97,16 @@ def _keep(directory: Path, files: dict[str, bytes]) -> None:
     log.info("received a new certificate for this node")
 
 
-async def keep_certificate(config: Config) -> None:
+async def keep_certificate_renewed(config: Config) -> None:
     """Poll an issuer until cancelled. After a failure, try the next issuer with backoff."""
     backoff, turn = Backoff(0.2, 10.0), random.randrange(len(config.issuers))
     while True:
         try:
-            await asyncio.to_thread(apply, config, config.issuers[turn % len(config.issuers)])
+            await asyncio.to_thread(request_certificate, config, config.issuers[turn % len(config.issuers)])
         except Unavailable as error:
             log.warning("failed to fetch or renew this node's certificate, will retry: %s", error)
             turn += 1
-            await backoff.pause()
+            await backoff.sleep()
         else:
             backoff.reset()
             await asyncio.sleep(config.period_seconds * random.uniform(0.5, 1))
@@ -116,7 +116,7 @@ async def run(config: Config) -> None:
     """Keep the certificate current until the process receives a stop signal."""
     os.umask(0o077)
     async with stop_on_signals(SIGTERM, SIGINT) as stop:
-        await supervise({"certificate": lambda: keep_certificate(config)}, stop=stop)
+        await supervise({"certificate": lambda: keep_certificate_renewed(config)}, stop=stop)
 
 
 if __name__ == "__main__":

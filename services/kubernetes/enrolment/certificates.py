@@ -8,14 +8,14 @@ from datetime import datetime
 from cryptography.x509 import ExtensionNotFound
 
 from cilia.contracts.principals import SERVERS, Principal
-from cilia.net.tls import AUTHORITIES, CERTIFICATE, KEY
-from cilia.pki.authority import LIFE, Holder, Issued, expiry, issue, key_id, read_certificate
+from cilia.net.tls import CA_FILE, CERTIFICATE, KEY
+from cilia.pki.authority import LIFETIME, CertInfo, IssuedCert, expiry, issue, key_id, read_certificate
 
 Files = Mapping[str, bytes]
 """Content of a Secret or a directory, by name."""
 
 
-def holder_of(certificate: bytes) -> Holder | None:
+def holder_of(certificate: bytes) -> CertInfo | None:
     """Parse a certificate. Return None if it is invalid or is not a Cilia certificate."""
     try:
         return read_certificate(certificate)
@@ -27,7 +27,7 @@ def holder_of(certificate: bytes) -> Holder | None:
 class Signer:
     """A certificate authority, and the addresses that it writes into server certificates."""
 
-    authority: Issued
+    authority: IssuedCert
     hosts: Sequence[str]
     is_of_peers: bool = False
     also_trusted: bytes = b""
@@ -38,7 +38,7 @@ class Signer:
         """Certificates of all trusted authorities."""
         return self.authority.certificate + self.also_trusted
 
-    def is_current(self, holder: Holder, now: datetime) -> bool:
+    def is_current(self, holder: CertInfo, now: datetime) -> bool:
         """Return True if a certificate needs no renewal.
 
         It must be signed by this authority and, for a server, have the current addresses. It must
@@ -46,14 +46,14 @@ class Signer:
         """
         return (
             holder.authority == key_id(self.authority.certificate)
-            and holder.expires >= min(now + LIFE / 2, expiry(self.authority.certificate))
+            and holder.expires >= min(now + LIFETIME / 2, expiry(self.authority.certificate))
             and (holder.principal.role not in SERVERS or set(holder.hosts) == set(self.hosts))
         )
 
     def issue(self, principal: Principal, generation: str, now: datetime) -> Files:
         """Return new credentials."""
         issued = issue(self.authority, principal, self.hosts, now, generation=generation, is_peer=self.is_of_peers)
-        return {AUTHORITIES: self.trusted, KEY: issued.key, CERTIFICATE: issued.certificate}
+        return {CA_FILE: self.trusted, KEY: issued.key, CERTIFICATE: issued.certificate}
 
     def renew(self, principal: Principal, files: Files, now: datetime) -> Files:
         """Return a principal's credentials, renewed if necessary.
@@ -65,5 +65,5 @@ class Signer:
         if holder is None or holder.principal != principal:
             return self.issue(principal, secrets.token_hex(4), now)
         if self.is_current(holder, now):
-            return {**files, AUTHORITIES: self.trusted}
+            return {**files, CA_FILE: self.trusted}
         return self.issue(principal, holder.generation, now)

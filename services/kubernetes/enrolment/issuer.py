@@ -28,8 +28,8 @@ from services.kubernetes.api.resources import NODES
 from services.kubernetes.enrolment.certificates import Files
 from services.kubernetes.enrolment.config import Config
 from services.kubernetes.enrolment.etcd.membership import connect_membership
-from services.kubernetes.enrolment.roster import Member, admit, read_member
-from services.kubernetes.enrolment.secrets import Keyring, keep_secrets, record_members
+from services.kubernetes.enrolment.members import Member, nodes_by_principal, read_member
+from services.kubernetes.enrolment.secrets import Keyring, ensure_secrets, record_members
 
 log = logging.getLogger(__name__)
 
@@ -57,12 +57,12 @@ class Issuer:
         self._files: dict[Role, Files] = {}
         self._changed = Wakeup()
 
-    async def keep_credentials(self) -> None:
+    async def sync_credentials(self) -> None:
         """Create and renew the Secrets and this pod's own certificates, until cancelled."""
 
         async def refresh() -> None:
             now = datetime.now(UTC)
-            keyring = await keep_secrets(self._client, self._config, now)
+            keyring = await ensure_secrets(self._client, self._config, now)
             for role in (Role.NATS, Role.KEEPER):
                 self._files[role] = keyring.signer.renew(Principal(role), self._files.get(role, {}), now)
                 _write(self._config.directory / role, self._files[role])
@@ -71,9 +71,9 @@ class Issuer:
                 self.keyring = keyring
                 self._changed.set()
 
-        await _repeat("renew the certificates", refresh, self._config.refresh_seconds)
+        await _run_periodically("renew the certificates", refresh, self._config.refresh_seconds)
 
-    async def keep_nats_users(self) -> None:
+    async def sync_nats_users(self) -> None:
         """Keep one NATS user for each principal in the Secrets and for each Node's agent."""
         await self.nodes.complete.wait()
         with self.nodes.subscribe(lambda _: self._changed.set()):
@@ -82,22 +82,22 @@ class Issuer:
                 self._members |= self.nodes.objects
                 await self._forget_deleted()
                 if self.keyring:
-                    self.admitted = admit(self._members.values())
+                    self.admitted = nodes_by_principal(self._members.values())
                     agents = {principal: member.generation for principal, member in self.admitted.items()}
                     await asyncio.to_thread(self._write_users, {**self.keyring.generations, **agents})
                     self.is_serving.set()
                     await asyncio.sleep(RELOAD_SECONDS * (1 + len(agents) // 1000))
 
-    async def keep_etcd_users(self) -> None:
+    async def sync_etcd_users(self) -> None:
         """Maintain the components' users and roles in etcd, also after etcd has lost its data."""
         await self.is_serving.wait()
-        await _repeat(
+        await _run_periodically(
             "update etcd's users",
             lambda: enforce_permissions(self._etcd, self._config.cluster),
             self._config.refresh_seconds,
         )
 
-    async def keep_etcd_members(self) -> None:
+    async def sync_etcd_members(self) -> None:
         """Record etcd's members, and promote learners (:mod:`.etcd`)."""
 
         async def check() -> None:
@@ -111,7 +111,7 @@ class Issuer:
 
         await self.is_serving.wait()
         async with connect_membership(self._etcd) as etcd:
-            await _repeat("update etcd's members", check, MEMBERS_SECONDS)
+            await _run_periodically("update etcd's members", check, MEMBERS_SECONDS)
 
     async def _forget_deleted(self) -> None:
         """Remove Nodes whose deletion the API server confirms, because a list may be incomplete."""
@@ -130,7 +130,7 @@ class Issuer:
         _write(directory, {NATS_CONFIG: msgspec.json.format(msgspec.json.encode(config), indent=1)})
 
 
-async def _repeat(description: str, act: Callable[[], Awaitable[None]], period_seconds: float) -> None:
+async def _run_periodically(description: str, act: Callable[[], Awaitable[None]], period_seconds: float) -> None:
     """Run an action periodically, and retry with backoff after a failure."""
     backoff = Backoff(0.2, 5.0)
     while True:
@@ -138,7 +138,7 @@ async def _repeat(description: str, act: Callable[[], Awaitable[None]], period_s
             await act()
         except (KvstoreError, Unavailable) as error:  # also a user that another issuer has just added
             log.warning("failed to %s, will retry: %s", description, error)
-            await backoff.pause()
+            await backoff.sleep()
         else:
             backoff.reset()
             await asyncio.sleep(period_seconds)

@@ -23,7 +23,7 @@ from services.kubernetes.api.resources import Resource
 from services.kubernetes.enrolment.certificates import holder_of
 from services.kubernetes.enrolment.config import Config
 from services.kubernetes.enrolment.issuer import Issuer
-from services.kubernetes.enrolment.roster import agent_of
+from services.kubernetes.enrolment.members import agent_principal
 
 log = logging.getLogger(__name__)
 
@@ -43,7 +43,7 @@ class User(Part, frozen=True):
     extra: dict[str, list[str]] | None = None
 
 
-class Verdict(Part, frozen=True):
+class TokenReviewStatus(Part, frozen=True):
     """Status of a TokenReview."""
 
     authenticated: bool = False
@@ -51,13 +51,13 @@ class Verdict(Part, frozen=True):
     user: User = User()
 
 
-class Review(Part, frozen=True):
+class TokenReviewResponse(Part, frozen=True):
     """The response to a TokenReview."""
 
-    status: Verdict = Verdict()
+    status: TokenReviewStatus = TokenReviewStatus()
 
 
-def node_of(verdict: Verdict, namespace: str) -> str:
+def node_of(verdict: TokenReviewStatus, namespace: str) -> str:
     """Return the name of the node whose agent pod owns a token.
 
     Raises:
@@ -75,7 +75,7 @@ def node_of(verdict: Verdict, namespace: str) -> str:
             raise web.HTTPForbidden(text="the token is not bound to a pod on a node")
 
 
-class Enrolment:
+class EnrolmentServer:
     """The HTTPS server for certificate requests from nodes."""
 
     def __init__(self, client: Client, config: Config, issuer: Issuer) -> None:
@@ -86,7 +86,7 @@ class Enrolment:
         """Serve until cancelled. Uses nats-server's certificate, which has the same addresses."""
         await self._issuer.is_serving.wait()
         application = web.Application(client_max_size=MAX_BYTES)
-        application.router.add_post(ENROLMENT_PATH, self._answer)
+        application.router.add_post(ENROLMENT_PATH, self._handle_request)
         runner = web.AppRunner(application, access_log=None, shutdown_timeout=1, keepalive_timeout=10)
         await runner.setup()
         host, _, port = self._config.listen.rpartition(":")
@@ -97,14 +97,14 @@ class Enrolment:
         finally:
             await runner.cleanup()
 
-    async def _answer(self, request: web.Request) -> web.Response:
+    async def _handle_request(self, request: web.Request) -> web.Response:
         shown, keyring, now = holder_of(await request.read()), self._issuer.keyring, datetime.now(UTC)
         assert keyring is not None
         member = self._issuer.admitted.get(shown.principal) if shown else None
         if shown and member and shown.generation == member.generation and keyring.signer.is_current(shown, now):
             return web.Response(status=web.HTTPNoContent.status_code)
-        node = await self._review(request.headers.get("Authorization", "").removeprefix("Bearer "))
-        member = self._issuer.admitted.get(agent_of(node))
+        node = await self._review_token(request.headers.get("Authorization", "").removeprefix("Bearer "))
+        member = self._issuer.admitted.get(agent_principal(node))
         if member is None:
             raise web.HTTPForbidden(text=f"there is no Node {node}")
         if member.name != node:
@@ -115,7 +115,7 @@ class Enrolment:
         files = keyring.signer.issue(member.principal, member.generation, now)
         return web.Response(body=msgspec.json.encode(files), content_type="application/json")
 
-    async def _review(self, token: str) -> str:
+    async def _review_token(self, token: str) -> str:
         if not token.isascii() or not token:
             raise web.HTTPForbidden(text="the service account token is missing")
         if self._reviews.locked():
@@ -124,7 +124,7 @@ class Enrolment:
         body = {"apiVersion": TOKEN_REVIEWS.api_version, "kind": TOKEN_REVIEWS.kind, "spec": spec}
         try:
             async with self._reviews:
-                review = await self._client.call(Request("POST", TOKEN_REVIEWS.path(), body=body), Review)
+                review = await self._client.call(Request("POST", TOKEN_REVIEWS.path(), body=body), TokenReviewResponse)
         except Unavailable as error:
             raise web.HTTPServiceUnavailable(text=str(error)) from error
         return node_of(review.status, self._config.namespace)

@@ -22,10 +22,10 @@ from cilia.contracts.installation import (
 )
 from cilia.contracts.principals import ELECTED, Principal, Role
 from cilia.errors import BadConfig
-from cilia.net.tls import AUTHORITIES, CERTIFICATE
-from cilia.pki.authority import Issued, make_authority, read_certificate
+from cilia.net.tls import CA_FILE, CERTIFICATE
+from cilia.pki.authority import IssuedCert, make_authority, read_certificate
 from cilia.pki.sealing import KEY_HOLDERS, SECRETS_KEY, make_key
-from cilia.pki.secret import NAMES, also_trusted
+from cilia.pki.secret import AUTHORITY_NAMES, extra_authority
 from services.kubernetes.api.client import Client, Request
 from services.kubernetes.api.errors import Conflict, NotFound
 from services.kubernetes.api.objects import Metadata, Part
@@ -56,27 +56,27 @@ class Keyring:
     generations: Mapping[Principal, str]
 
 
-async def keep_secrets(client: Client, config: Config, now: datetime) -> Keyring:
+async def ensure_secrets(client: Client, config: Config, now: datetime) -> Keyring:
     """Create or renew all Secrets, and return their contents.
 
     Raises:
         Unavailable: The API server does not respond, or rejects a request.
         BadConfig: The Secret of the certificate authorities lacks a key.
     """
-    keep = partial(_keep, client, config.namespace)
+    keep = partial(_update_secret, client, config.namespace)
     keys = await keep(
         AUTHORITY_SECRET, lambda files: {SECRETS_KEY: make_key(), **(files or _make_authorities(config.cluster, now))}
     )
     try:
-        of_cluster, of_peers = (Issued(keys[f"{name}.crt"], keys[f"{name}.key"]) for name in NAMES)
+        of_cluster, of_peers = (IssuedCert(keys[f"{name}.crt"], keys[f"{name}.key"]) for name in AUTHORITY_NAMES)
     except KeyError as error:
         raise BadConfig(
             "data", error.args[0], source="Secret cilia-authority", reason="the Secret lacks this entry"
         ) from None
-    signer = Signer(of_cluster, config.hosts, also_trusted=also_trusted(keys, "cluster"))
-    peer_signer = Signer(of_peers, config.hosts, is_of_peers=True, also_trusted=also_trusted(keys, "peers"))
+    signer = Signer(of_cluster, config.hosts, also_trusted=extra_authority(keys, "cluster"))
+    peer_signer = Signer(of_peers, config.hosts, is_of_peers=True, also_trusted=extra_authority(keys, "peers"))
     # This is a separate Secret, because a node can read all of a Secret if its pod mounts any part.
-    await keep(TRUST_SECRET, lambda _: {AUTHORITIES: signer.trusted})
+    await keep(TRUST_SECRET, lambda _: {CA_FILE: signer.trusted})
     peers = await keep("cilia-peers", partial(peer_signer.renew, Principal(Role.ETCD), now=now))
     place = {URLS_KEY: config.nats_urls.encode(), CLUSTER_KEY: config.cluster.encode()}
 
@@ -99,18 +99,18 @@ async def record_members(client: Client, namespace: str, peer_urls: Iterable[str
         Unavailable: The API server does not respond, or refuses.
     """
     files = {"members": "\n".join(sorted(peer_urls)).encode()}
-    await _keep(client, namespace, "cilia-etcd-members", lambda _: files)
+    await _update_secret(client, namespace, "cilia-etcd-members", lambda _: files)
 
 
 def _make_authorities(cluster: str, now: datetime) -> Files:
     files: dict[str, bytes] = {}
-    for name in NAMES:
+    for name in AUTHORITY_NAMES:
         made = make_authority(f"cilia {cluster} {name}", now)
         files |= {f"{name}.crt": made.certificate, f"{name}.key": made.key}
     return files
 
 
-async def _keep(client: Client, namespace: str, name: str, desire: Callable[[Files], Files]) -> Files:
+async def _update_secret(client: Client, namespace: str, name: str, desire: Callable[[Files], Files]) -> Files:
     """Update a Secret to ``desire(current data)``, retry on conflict, and return the new data."""
     path = SECRETS.path(f"{namespace}/{name}")
     while True:

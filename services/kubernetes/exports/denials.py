@@ -19,25 +19,25 @@ MAX_LISTED: Final = 3
 """Maximum number of distinct flows that an Event lists."""
 
 
-def judged_pod(flow: Flow) -> str:
+def denying_pod(flow: Flow) -> str:
     """Return ``namespace/name`` of the pod whose policy denied a flow."""
     return flow.source_endpoint if flow.direction is Direction.EGRESS else flow.destination_endpoint
 
 
 def describe(flow: Flow) -> str:
     """Describe a denied flow without revealing details of other namespaces."""
-    own = judged_pod(flow).partition("/")[0] + "/"
+    own = denying_pod(flow).partition("/")[0] + "/"
     if flow.direction is Direction.EGRESS:
-        way = f"egress to {_peer(own, flow.destination_endpoint, flow.destination_labels, flow.destination)}"
+        way = f"egress to {_describe_peer(own, flow.destination_endpoint, flow.destination_labels, flow.destination)}"
     else:
-        way = f"ingress from {_peer(own, flow.source_endpoint, flow.source_labels, flow.source)}"
+        way = f"ingress from {_describe_peer(own, flow.source_endpoint, flow.source_labels, flow.source)}"
     cause = "by a deny rule" if flow.policy else "no rule allows it"
     if (name := policy_name(flow.policy)).startswith(own):
         cause += f" of {name.removeprefix(own)}"
     return f"{way} on {flow.protocol}/{flow.destination_port}, {cause}"
 
 
-def _peer(own: str, pod: str, labels: tuple[str, ...], address: str) -> str:
+def _describe_peer(own: str, pod: str, labels: tuple[str, ...], address: str) -> str:
     if cluster_in(labels):
         return "a pod in another cluster"
     if pod.startswith(own):
@@ -55,7 +55,7 @@ class Denials:
 
     def add(self, flow: Flow) -> None:
         """Count a flow."""
-        self._by_pod[judged_pod(flow)][describe(flow)] += 1
+        self._by_pod[denying_pod(flow)][describe(flow)] += 1
 
     def messages(self) -> Iterator[tuple[str, str]]:
         """Yield each pod with its message, round-robin by namespace so that none starves

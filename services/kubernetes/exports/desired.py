@@ -19,10 +19,10 @@ Body = dict[str, Any]
 
 MANAGER: Final = "cilia.io/exported"
 """The label of exported objects. Objects without it, such as Cilium's, are never changed."""
-_CONTENT: Final = ("spec", "status", "security-labels")
+_CONTENT_FIELDS: Final = ("spec", "status", "security-labels")
 
 
-class Exported(Struct, frozen=True, gc=False):
+class ExportedObject(Struct, frozen=True, gc=False):
     """The cached state of an object in the API server.
 
     Attributes:
@@ -33,16 +33,16 @@ class Exported(Struct, frozen=True, gc=False):
     digest: bytes
 
 
-def read_exported(text: Raw) -> Exported:
+def read_exported(text: Raw) -> ExportedObject:
     """Extract the metadata and the digest from an object's JSON."""
     body = msgspec.json.decode(text, type=Body)
     is_exported = MANAGER in body["metadata"].get("labels", {})
-    return Exported(msgspec.convert(body["metadata"], Metadata), digest_of(body) if is_exported else b"")
+    return ExportedObject(msgspec.convert(body["metadata"], Metadata), digest_of(body) if is_exported else b"")
 
 
 def digest_of(body: Body) -> bytes:
     """Return a hash of the fields that Cilia writes, independent of their order."""
-    fields = [*map(body["metadata"].get, ("labels", "ownerReferences")), *map(body.get, _CONTENT)]
+    fields = [*map(body["metadata"].get, ("labels", "ownerReferences")), *map(body.get, _CONTENT_FIELDS)]
     return blake2b(msgspec.json.encode(fields, order="sorted"), digest_size=16).digest()
 
 

@@ -17,16 +17,16 @@ from cilia.relay.live import Backlog, observe
 from services.kubernetes.api.objects import Metadata
 from services.kubernetes.api.resources import PODS
 from services.kubernetes.events import Events
-from services.kubernetes.exports.denials import Denials, judged_pod
+from services.kubernetes.exports.denials import Denials, denying_pod
 from services.kubernetes.term import Term
 from services.kubernetes.workloads.pods import Pod
 
 REASON: Final = "PolicyDenied"
 ROUND_SECONDS: Final = 10.0
-FLOWS_OF_A_ROUND: Final = 2000
-EVENTS_OF_A_ROUND: Final = 20
+FLOWS_PER_ROUND: Final = 2000
+EVENTS_PER_ROUND: Final = 20
 PERIOD_SECONDS: Final = 600.0
-WANTED: Final = ObserveFlows(
+DENIED_FLOWS: Final = ObserveFlows(
     (FlowFilter(reasons=("policy-denied", "denied-by-rule"), is_reply=False),), seconds=2.5, rate=10
 )
 
@@ -52,28 +52,28 @@ class FlowEvents:
         async with asyncio.TaskGroup() as group:
             group.create_task(events.run())
             while True:
-                async with observe(term.bus, WANTED) as backlog:
-                    while await self._round(backlog, events):
+                async with observe(term.bus, DENIED_FLOWS) as backlog:
+                    while await self._sample_once(backlog, events):
                         pass
                 await asyncio.sleep(ROUND_SECONDS)
 
-    async def _round(self, backlog: Backlog, events: Events) -> bool:
+    async def _sample_once(self, backlog: Backlog, events: Events) -> bool:
         """Collect flows for one round and queue Events. Return False if the flow limit was
         reached.
         """
         clock = asyncio.get_running_loop().time
-        denials, flows_left, ends = Denials(), FLOWS_OF_A_ROUND, clock() + ROUND_SECONDS
+        denials, flows_left, ends = Denials(), FLOWS_PER_ROUND, clock() + ROUND_SECONDS
         if (period := int(self._unix_seconds() // PERIOD_SECONDS)) != self._period:
             self._period, self._reported = period, set()
         while flows_left > 0 and (left := ends - clock()) > 0:
             if (batch := await backlog.get(left)) is None:
                 continue
             for flow in batch.flows[:flows_left]:
-                pod = self._pods.get(judged_pod(flow))
+                pod = self._pods.get(denying_pod(flow))
                 if pod is not None and pod.node == batch.node and pod.uid not in self._reported:
                     denials.add(flow)
             flows_left -= max(1, len(batch.flows))
-        for key, message in islice(denials.messages(), EVENTS_OF_A_ROUND):
+        for key, message in islice(denials.messages(), EVENTS_PER_ROUND):
             if (pod := self._pods.get(key)) is not None:
                 namespace, _, name = key.partition("/")
                 events.warn(PODS, Metadata(name, namespace, pod.uid), REASON, message, occasion=period)

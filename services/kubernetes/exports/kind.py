@@ -11,10 +11,10 @@ from dataclasses import dataclass
 from services.kubernetes.api.errors import NotFound
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.writer import Writer
-from services.kubernetes.exports.desired import Body, Exported, digest_of
+from services.kubernetes.exports.desired import Body, ExportedObject, digest_of
 
 
-class Rate:
+class RateLimiter:
     """A rate limiter with even spacing and no burst."""
 
     def __init__(self, per_second: float) -> None:
@@ -29,22 +29,23 @@ class Rate:
         await asyncio.sleep(turn - now)
 
 
-class NotYet(Exception):
+class RowPending(Exception):
     """A table row that an exported object depends on has not arrived yet."""
 
 
 @dataclass(frozen=True, slots=True)
-class Export:
+class KindExporter:
     """The actual and the desired objects of one kind.
 
     Attributes:
-        desired: Returns the object for a key, or None if none should exist. It may raise NotYet.
+        desired: Returns the object for a key, or None if none should exist. It may raise
+            RowPending.
     """
 
-    present: Reflector[Exported]
+    present: Reflector[ExportedObject]
     desired: Callable[[str], Body | None]
 
-    async def look(self, api: Writer, rate: Rate, key: str) -> bool:
+    async def reconcile(self, api: Writer, rate: RateLimiter, key: str) -> bool:
         """Reconcile an object. Return False if its desired state is not known yet.
 
         Raises:
@@ -55,7 +56,7 @@ class Export:
                 await rate.wait()
                 if self._differs(key):  # check again: the pod may have been deleted during the wait
                     await self._write(api, key)
-        except NotYet:
+        except RowPending:
             return False
         return True
 

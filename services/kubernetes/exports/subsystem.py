@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, Final
 
 from cilia.bus import Bus
-from cilia.concurrency.pace import Pace
+from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts import tables
 from cilia.contracts.names import node_name
 from cilia.process.lifecycle import Loop
@@ -28,7 +28,7 @@ from services.kubernetes.exports.desired import (
     node_object,
     read_exported,
 )
-from services.kubernetes.exports.kind import Export, NotYet, Rate
+from services.kubernetes.exports.kind import KindExporter, RateLimiter, RowPending
 from services.kubernetes.node import Node
 from services.kubernetes.tables import TableStore
 from services.kubernetes.term import Term
@@ -38,7 +38,7 @@ from services.kubernetes.workqueue import WorkQueue
 
 WORKERS: Final = 4
 """Workers per kind. Equal numbers give each kind a fair share of the write rate."""
-MAX_PAUSE_SECONDS: Final = 30.0
+MAX_BACKOFF_SECONDS: Final = 30.0
 
 
 class Exports:
@@ -63,27 +63,27 @@ class Exports:
         self._endpoints = TableStore(bus, tables.ENDPOINTS, endpoint_key)
         self._identities = TableStore(bus, tables.IDENTITIES, identity_key)
         self._exports = (
-            Export(watches.watch(CILIUM_ENDPOINTS, read_exported), self._endpoint),
-            Export(watches.watch(CILIUM_IDENTITIES, read_exported), self._identity),
-            Export(watches.watch(CILIUM_NODES, read_exported), self._node),
+            KindExporter(watches.watch(CILIUM_ENDPOINTS, read_exported), self._desired_endpoint),
+            KindExporter(watches.watch(CILIUM_IDENTITIES, read_exported), self._desired_identity),
+            KindExporter(watches.watch(CILIUM_NODES, read_exported), self._desired_node),
         )
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops to supervise."""
         return {"exported endpoints": self._endpoints.run, "exported identities": self._identities.run}
 
-    async def keep(self, term: Term) -> None:
+    async def reconcile(self, term: Term) -> None:
         """Reconcile the exported objects until cancelled."""
         present = [each.present for each in self._exports]
         listed = (self._pods.complete, self._nodes.complete, *(each.complete for each in present))
         for complete in (*listed, self._members.complete, self._endpoints.complete, self._identities.complete):
             await complete.wait()
-        rate = Rate(self._per_second)
+        rate = RateLimiter(self._per_second)
         endpoints, identities, nodes = queues = [
             WorkQueue(
                 each.present.resource.kind,
-                partial(each.look, term.api, rate),
-                max_delay_seconds=MAX_PAUSE_SECONDS,
+                partial(each.reconcile, term.api, rate),
+                max_delay_seconds=MAX_BACKOFF_SECONDS,
             )
             for each in self._exports
         ]
@@ -93,20 +93,20 @@ class Exports:
             (self._endpoints, lambda key: endpoints.add(key.partition("/")[2])),
             (self._identities, identities.add),
             (self._nodes, nodes.add),
-            (self._members, partial(self._note_member, {}, nodes, endpoints)),
+            (self._members, partial(self._on_node_change, {}, nodes, endpoints)),
         )
         with ExitStack() as stack:
-            pace = Pace()  # queueing a million keys without yielding would let the lease expire
+            pace = TimeSlice()  # queueing a million keys without yielding would let the lease expire
             for store, changed in causes:
                 stack.enter_context(store.subscribe(changed, from_now=True))
                 for key in store.objects:
                     changed(key)
-                    await pace.keep()
+                    await pace.maybe_yield()
             async with asyncio.TaskGroup() as group:
                 for queue in queues:
                     group.create_task(queue.run(WORKERS))
 
-    def _note_member(self, known: dict[str, tables.Node], nodes: WorkQueue, endpoints: WorkQueue, name: str) -> None:
+    def _on_node_change(self, known: dict[str, tables.Node], nodes: WorkQueue, endpoints: WorkQueue, name: str) -> None:
         """Queue a node's CiliumNode, and its CiliumEndpoints if the node's address has changed."""
         before, after = known.pop(name, None), self._members.objects.get(name)
         for member in filter(None, (before, after)):
@@ -117,21 +117,21 @@ class Exports:
             for row in self._endpoints.rows_in(name):
                 endpoints.add(f"{row.namespace}/{row.name}")
 
-    def _endpoint(self, key: str) -> Body | None:
+    def _desired_endpoint(self, key: str) -> Body | None:
         pod = self._pods.objects.get(key)
         row = self._endpoints.objects.get(f"{pod.node}/{key}") if pod else None
         if pod is None or row is None:
             return None
         identity, member = self._identities.objects.get(str(row.identity)), self._members.objects.get(row.node)
         if identity is None or member is None:
-            raise NotYet
+            raise RowPending
         return endpoint_object(row, pod, identity, member)
 
-    def _identity(self, key: str) -> Body | None:
+    def _desired_identity(self, key: str) -> Body | None:
         row = self._identities.objects.get(key)
         return identity_object(row) if row else None
 
-    def _node(self, key: str) -> Body | None:
+    def _desired_node(self, key: str) -> Body | None:
         node, member = self._nodes.objects.get(key), self._members.objects.get(node_name(key))
         if node is None or member is None or member.in_kubernetes != key:
             return None

@@ -10,16 +10,16 @@ from cilia.contracts.inspection import PolicyState, Spread
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.policy.language.documents import describe_enforced_part
 from services.kubernetes.imports.inventory import Addresses
-from services.kubernetes.imports.objects import Condition, Imported
+from services.kubernetes.imports.objects import Condition, ImportedObject
 from services.kubernetes.imports.services import SATISFIED
 
 VALID: Final = "Valid"
-IN_FORCE: Final = "InForce"
+ENFORCED: Final = "InForce"
 TRUE, FALSE = "True", "False"
-MAX_NAMED: Final = 3
+MAX_LISTED_NAMES: Final = 3
 MAX_MESSAGE_LENGTH: Final = 2048
 
-Wanted = Mapping[str, Condition | None]
+DesiredConditions = Mapping[str, Condition | None]
 """The desired conditions by type, without generation and time. None removes a condition."""
 
 _REASONS: Final = {ProblemCode.CONFLICT: "Conflict", ProblemCode.EXHAUSTED: "NoRoom"}
@@ -35,12 +35,12 @@ _WITHOUT_EFFECT: Final = {
 ACCEPTED: Final = Condition(VALID, TRUE, "Accepted", "accepted")
 
 
-def refused(problem: Problem) -> Condition:
+def refused_condition(problem: Problem) -> Condition:
     """Return the condition of an object that is refused."""
     return Condition(VALID, FALSE, _REASONS.get(problem.code, "Invalid"), problem.message[:MAX_MESSAGE_LENGTH])
 
 
-def of_derived(derived: Sequence[announcements.Condition]) -> Wanted:
+def of_derived(derived: Sequence[announcements.Condition]) -> DesiredConditions:
     """Return the conditions that the loadbalancer component has computed for an object."""
     return {
         each.type: Condition(each.type, TRUE if each.status else FALSE, each.reason, each.message[:MAX_MESSAGE_LENGTH])
@@ -48,16 +48,16 @@ def of_derived(derived: Sequence[announcements.Condition]) -> Wanted:
     }
 
 
-def of_refused_policy(problem: Problem, *, has_previous: bool, stand_in: str = "") -> Wanted:
+def refused_policy_conditions(problem: Problem, *, has_previous: bool, stand_in: str = "") -> DesiredConditions:
     """Return the conditions of a policy that is refused."""
     text = "the last accepted version is still enforced" if has_previous else "no version of this policy is enforced"
     return {
-        VALID: refused(problem),
-        IN_FORCE: Condition(IN_FORCE, FALSE, "Refused", stand_in or text),
+        VALID: refused_condition(problem),
+        ENFORCED: Condition(ENFORCED, FALSE, "Refused", stand_in or text),
     }
 
 
-def describe_stand_in(key: str, stored_as: str, left_out: str) -> str:
+def describe_substitute(key: str, stored_as: str, left_out: str) -> str:
     """Describe the policy that is stored in place of a refused one; empty if there is none."""
     place = "" if stored_as in ("", key) else f" as {stored_as.rpartition('/')[2]}"
     if left_out:
@@ -65,35 +65,35 @@ def describe_stand_in(key: str, stored_as: str, left_out: str) -> str:
     return place and f"the policy is stored{place}, and applies beside the one that has its name"
 
 
-def of_policy(found: Imported, state: PolicyState, spread: Spread) -> Wanted:
+def policy_conditions(found: ImportedObject, state: PolicyState, spread: Spread) -> DesiredConditions:
     """Return the conditions of a policy that is stored."""
     partly = Condition(VALID, TRUE, "PartlyEnforced", describe_unenforced(state.unenforced))
     warned = Condition(VALID, TRUE, "Accepted", f"accepted, but {'; '.join(state.warnings)}"[:MAX_MESSAGE_LENGTH])
     accepted = warned if state.warnings else ACCEPTED
-    return {VALID: partly if state.unenforced else accepted, IN_FORCE: _in_force(found, state, spread)}
+    return {VALID: partly if state.unenforced else accepted, ENFORCED: _enforced_condition(found, state, spread)}
 
 
 def describe_unenforced(paths: Sequence[str]) -> str:
     """Describe the effect of the rules that have fields that Cilia does not enforce."""
-    listed = [f"{path} is not enforced, so {describe_enforced_part(path)}" for path in paths[:MAX_NAMED]]
-    others = [f"{len(paths) - MAX_NAMED} more fields are not enforced"] if len(paths) > MAX_NAMED else []
+    listed = [f"{path} is not enforced, so {describe_enforced_part(path)}" for path in paths[:MAX_LISTED_NAMES]]
+    others = [f"{len(paths) - MAX_LISTED_NAMES} more fields are not enforced"] if len(paths) > MAX_LISTED_NAMES else []
     return "; ".join(listed + others)[:MAX_MESSAGE_LENGTH]
 
 
-def _in_force(found: Imported, state: PolicyState, spread: Spread) -> Condition:
+def _enforced_condition(found: ImportedObject, state: PolicyState, spread: Spread) -> Condition:
     for condition, (reason, message) in _WITHOUT_EFFECT.items():
         if condition in state.conditions:
-            return Condition(IN_FORCE, FALSE, reason, message)
+            return Condition(ENFORCED, FALSE, reason, message)
     text = f"enforced on {spread.nodes - spread.late} of {spread.nodes} nodes"
     if not spread.late:
-        return Condition(IN_FORCE, TRUE, "Realised", text if spread.nodes else f"{text}: it selects no pod")
-    previous = found.status.condition(IN_FORCE)
+        return Condition(ENFORCED, TRUE, "Realised", text if spread.nodes else f"{text}: it selects no pod")
+    previous = found.status.condition(ENFORCED)
     if previous and (previous.status, previous.observed_generation) == (TRUE, found.metadata.generation):
         return previous  # a restarted policy replica has not received the earlier acknowledgements
-    return Condition(IN_FORCE, FALSE, "Pending", f"{text}; waiting for {', '.join(state.stragglers)}")
+    return Condition(ENFORCED, FALSE, "Pending", f"{text}; waiting for {', '.join(state.stragglers)}")
 
 
-def patch_conditions(found: Imported, wanted: Wanted, now: str) -> dict[str, object]:
+def patch_conditions(found: ImportedObject, wanted: DesiredConditions, now: str) -> dict[str, object]:
     """Return the status patch that sets the desired conditions; empty if nothing changes.
 
     Other conditions are kept. ``lastTransitionTime`` changes only with a condition's status.
@@ -112,7 +112,7 @@ def patch_conditions(found: Imported, wanted: Wanted, now: str) -> dict[str, obj
     return {} if is_same else {"conditions": [*conditions.values()]}
 
 
-def patch_service(found: Imported, held: Addresses, now: str) -> dict[str, object]:
+def patch_service(found: ImportedObject, held: Addresses, now: str) -> dict[str, object]:
     """Return the patch that writes a Service's addresses from LoadBalancer pools to its status."""
     condition = None
     if held.balancer_ips:

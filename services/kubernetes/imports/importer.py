@@ -13,33 +13,33 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from cilia.concurrency.backoff import Backoff
-from cilia.concurrency.pace import Pace
+from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.kinds import kind_of
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.recovery import KUBERNETES
 from cilia.contracts.service_objects import ServiceSpec
 from cilia.diagnostics.metrics import counter
 from cilia.errors import NoResponders, Refused, Unavailable
-from cilia.policy.language.left_out import LEFT_OUT, read_mark
+from cilia.policy.language.left_out import LEFT_OUT, read_annotation
 from cilia.policy.reduction.second_names import rename, second_key
+from services.kubernetes.imports.batch_queue import BatchQueue
 from services.kubernetes.imports.inventory import Inventory
 from services.kubernetes.imports.objects import Rank
-from services.kubernetes.imports.owners import POLICY, Client, TermOver
+from services.kubernetes.imports.owners import POLICY, Client, LeaderTermEnded
 from services.kubernetes.imports.reduction import store_reduced
-from services.kubernetes.imports.rounds import Rounds
-from services.kubernetes.imports.services import reduced, text_of
+from services.kubernetes.imports.services import reduce_service, request_text
 from services.kubernetes.imports.sources import Sources
 
 log = logging.getLogger(__name__)
 
-FIRST_PAUSE_SECONDS: Final = 0.05
-MAX_PAUSE_SECONDS: Final = 1.0
+FIRST_BACKOFF_SECONDS: Final = 0.05
+MAX_BACKOFF_SECONDS: Final = 1.0
 SHORT_TEXT: Final = 4096
 """Up to this many characters are parsed on the event loop, which is faster than using a thread."""
-CONFIRMED_AT_ONCE: Final = 16
+CONFIRM_BATCH_SIZE: Final = 16
 
 
-class Step(NamedTuple):
+class ObjectChange(NamedTuple):
     """A change of one object: its document and the text to send. Both are empty for a deletion."""
 
     rank: Rank
@@ -91,11 +91,11 @@ class Importer:
         self.refusals: dict[str, Refusal] = {}
         self._client, self._sources, self._inventory = client, sources, inventory
         self._refused, self._counters = refused, counters
-        self._rounds = Rounds(client.max_objects)
+        self._rounds = BatchQueue(client.max_objects)
         self._suspects: set[str] = set()
         """Keys in requests that got no response. Each is resent alone, as it may be the cause."""
 
-    def note(self, key: str) -> None:
+    def enqueue(self, key: str) -> None:
         """Queue an object for comparison, if this importer handles its kind."""
         if kind_of(key) in self._client.owner.kinds:
             self._rounds.add(key)
@@ -112,18 +112,18 @@ class Importer:
         """Send the differences between Kubernetes and etcd until cancelled.
 
         Raises:
-            TermOver: This replica is no longer the leader.
+            LeaderTermEnded: This replica is no longer the leader.
         """
-        backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
+        backoff = Backoff(FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
         await self._inventory.reach_in_time(1)
         while True:
             keys = await self._next_round()
             try:
-                await self._client.settle()
-                for batch in self._batches(await self._plan(keys)):
-                    await self._carry_out(batch)
+                await self._client.fence_and_sync()
+                for batch in self._split_batches(await self._plan(keys)):
+                    await self._import_batch(batch)
                 backoff.reset()
-            except TermOver:
+            except LeaderTermEnded:
                 raise
             except Unavailable as error:
                 log.log(
@@ -133,29 +133,29 @@ class Importer:
                 )
                 for key in keys:
                     (self._rounds.retry if key in self._suspects else self._rounds.add)(key)
-                await backoff.pause()
+                await backoff.sleep()
 
     async def _next_round(self) -> list[str]:
         first, known = await self._rounds.take(), []
         async with self._sources.turn:
-            pace = Pace()
+            pace = TimeSlice()
             for key in dict.fromkeys(first + self._rounds.take_now()):
-                if self._sources.is_known(key):
+                if self._sources.is_safe_to_sync(key):
                     known.append(key)
-                await pace.keep()
+                await pace.maybe_yield()
         return known
 
-    async def _plan(self, keys: Sequence[str]) -> list[Step]:
-        steps, pace = [], Pace()
+    async def _plan(self, keys: Sequence[str]) -> list[ObjectChange]:
+        steps, pace = [], TimeSlice()
         for key in keys:
-            if step := self._step(key):
+            if step := self._plan_change(key):
                 steps.append(step)
-            await pace.keep()
+            await pace.maybe_yield()
         return sorted(steps, key=lambda step: step.rank)
 
-    def _step(self, key: str) -> Step | None:
+    def _plan_change(self, key: str) -> ObjectChange | None:
         found, refusal = self._sources.get(key), self.refusals.get(key)
-        if not found and self._sources.get(self._inventory.stands_in_for(key)):
+        if not found and self._sources.get(self._inventory.original_key_of(key)):
             return None
         document = found.document if found else ""
         is_done = self._inventory.has(key, document)
@@ -166,12 +166,12 @@ class Importer:
         if is_done:
             return None
         if found and document:
-            return Step(found.rank, key, document, text_of(found))
-        return Step(Rank.RELEASE if kind_of(key) == ServiceSpec.kind else Rank.REMOVAL, key)
+            return ObjectChange(found.rank, key, document, request_text(found))
+        return ObjectChange(Rank.RELEASE if kind_of(key) == ServiceSpec.kind else Rank.REMOVAL, key)
 
-    def _batches(self, steps: Sequence[Step]) -> Iterator[list[Step]]:
+    def _split_batches(self, steps: Sequence[ObjectChange]) -> Iterator[list[ObjectChange]]:
         """Split the steps, in order, into batches that each fit into one request."""
-        batch, characters = list[Step](), 0
+        batch, characters = list[ObjectChange](), 0
         for step in steps:
             characters += len(step.text)
             is_full = len(batch) == self._client.max_objects or characters > self._client.max_characters
@@ -184,38 +184,38 @@ class Importer:
         if batch:
             yield batch
 
-    async def _carry_out(self, batch: list[Step]) -> None:
+    async def _import_batch(self, batch: list[ObjectChange]) -> None:
         invalid = await self._find_invalid(batch) if batch[0].text else {}
         await self._send(
-            [step for step in batch if step not in invalid] if batch[0].text else await self._confirmed(batch)
+            [step for step in batch if step not in invalid] if batch[0].text else await self._confirm_deletions(batch)
         )
         for step, fault in invalid.items():
-            await self._refuse(step, Problem(ProblemCode.INVALID, fault), is_final=True)
+            await self._record_rejection(step, Problem(ProblemCode.INVALID, fault), is_final=True)
         for step in batch:
             if step.text and step.key in self.refusals and kind_of(step.key) == ServiceSpec.kind:
-                await self._reduce(step)
+                await self._import_reduced_service(step)
 
-    async def _find_invalid(self, batch: list[Step]) -> dict[Step, str]:
+    async def _find_invalid(self, batch: list[ObjectChange]) -> dict[ObjectChange, str]:
         """Parse the objects, and return the fault of each invalid one."""
         known = {step.key: self.refusals[step.key] for step in batch if step.key in self.refusals}
         fresh = [step for step in batch if step.key not in known]
 
         def read() -> dict[str, str]:
-            return {step.key: self._client.owner.fault_of(step.text) for step in fresh}
+            return {step.key: self._client.owner.why_invalid(step.text) for step in fresh}
 
         is_short = sum(len(step.text) for step in fresh) <= SHORT_TEXT
         faults = read() if is_short else await asyncio.to_thread(read)
         faults |= {key: refusal.problem.message for key, refusal in known.items() if refusal.is_final}
         return {step: faults[step.key] for step in batch if faults.get(step.key)}
 
-    async def _confirmed(self, batch: list[Step]) -> list[Step]:
+    async def _confirm_deletions(self, batch: list[ObjectChange]) -> list[ObjectChange]:
         """Return the deletions that the API server confirms. The others are retried later."""
-        turns = asyncio.Semaphore(CONFIRMED_AT_ONCE)
+        turns = asyncio.Semaphore(CONFIRM_BATCH_SIZE)
 
         async def confirm(key: str) -> bool:
             try:
                 async with turns:
-                    if await self._sources.is_unwanted(self._inventory.stands_in_for(key) or key):
+                    if await self._sources.is_unwanted(self._inventory.original_key_of(key) or key):
                         return True
             except Unavailable as error:
                 log.info("failed to confirm with the API server that %s was deleted, will retry: %s", key, error)
@@ -225,7 +225,7 @@ class Importer:
         answers = await asyncio.gather(*(confirm(step.key) for step in batch))
         return [step for step, is_gone in zip(batch, answers, strict=True) if is_gone]
 
-    async def _send(self, batch: list[Step]) -> None:
+    async def _send(self, batch: list[ObjectChange]) -> None:
         """Send a batch. If it is rejected, resend it without the named object, or else in
         halves.
         """
@@ -240,9 +240,9 @@ class Importer:
             else:
                 parts += part[len(part) // 2 :], part[: len(part) // 2]
         for step, problem in rejected:  # last, so that a reduced policy takes only the remaining space
-            await self._refuse(step, problem, is_final=False)
+            await self._record_rejection(step, problem, is_final=False)
 
-    async def _request(self, steps: Sequence[Step]) -> Problem | None:
+    async def _request(self, steps: Sequence[ObjectChange]) -> Problem | None:
         try:
             if steps[0].text:
                 await self._client.apply([step.text for step in steps])
@@ -258,22 +258,22 @@ class Importer:
             raise
         return None
 
-    async def _reduce(self, step: Step) -> None:
+    async def _import_reduced_service(self, step: ObjectChange) -> None:
         """Import only the ClusterIPs and node ports of a rejected Service, if they have changed.
 
         Pods depend on them, and Kubernetes may give the previous values to another Service.
         """
-        document, stored = reduced(step.document), await self._inventory.read_document(step.key)
-        if document != step.document and document != (stored and reduced(stored)):
-            await self._request([Step(step.rank, step.key, document, document)])
+        document, stored = reduce_service(step.document), await self._inventory.read_document(step.key)
+        if document != step.document and document != (stored and reduce_service(stored)):
+            await self._request([ObjectChange(step.rank, step.key, document, document)])
 
-    async def _refuse(self, step: Step, problem: Problem, *, is_final: bool) -> None:
+    async def _record_rejection(self, step: ObjectChange, problem: Problem, *, is_final: bool) -> None:
         """Record a rejection. A policy is reduced first, because a rejection counts as imported."""
         key, document, may_improve = step.key, "", False
         if step.text and self._client.owner is POLICY:
             self._suspects.add(step.key)
             source, second = json.loads(step.document), second_key(key, KUBERNETES)
-            if second and not self._sources.get(second) and await self._inventory.is_taken(key):
+            if second and not self._sources.get(second) and await self._inventory.is_key_taken(key):
                 key, source = second, rename(source, second)
             document, may_improve = await store_reduced(self._client, self._inventory, key, source)
         self._suspects.discard(step.key)
@@ -281,7 +281,7 @@ class Importer:
             return
         if may_improve or not is_final:
             self._rounds.retry(step.key)
-        previous, left_out = self.refusals.get(step.key), read_mark(document, LEFT_OUT)
+        previous, left_out = self.refusals.get(step.key), read_annotation(document, LEFT_OUT)
         stored_as = key if document else ""
         known = previous and (previous.problem.code, previous.problem.field, previous.left_out, previous.stored_as)
         if known != (problem.code, problem.field, left_out, stored_as):

@@ -13,7 +13,7 @@ from typing import NamedTuple, TypeVar
 import msgspec
 from msgspec import Struct
 
-from cilia.concurrency.pace import Pace
+from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.kinds import KINDS, OWNERS, kind_of
@@ -24,10 +24,10 @@ from cilia.contracts.services import Service
 from cilia.contracts.tables import PolicyObject
 from cilia.errors import Unavailable
 from cilia.kvstore import Changes, Etcd, Event, Record, Reset, replicate
-from cilia.owner.informer import BaseInformer
 from cilia.policy.language.enforcement import KEY as ENFORCEMENT
-from cilia.policy.language.left_out import ORIGINAL_NAME, read_mark
+from cilia.policy.language.left_out import ORIGINAL_NAME, read_annotation
 from cilia.policy.reduction.second_names import second_key
+from cilia.replica.informer import BaseInformer
 
 log = logging.getLogger(__name__)
 
@@ -99,11 +99,11 @@ class Inventory(BaseInformer):
             return _decode(record.key, record.value, _Object)
         return _decode(record.key, record.value, PolicyObject)
 
-    async def is_taken(self, key: str) -> bool:
+    async def is_key_taken(self, key: str) -> bool:
         """Return True if a policy that does not come from Kubernetes has this key."""
         return key not in self.stored and await self._etcd.get(self._keys.policy(key)) is not None
 
-    def stands_in_for(self, key: str) -> str:
+    def original_key_of(self, key: str) -> str:
         """Return the key of the policy that is stored only under this second key, if any."""
         if key not in self.stored or not (name := self.stored[key].original_name):
             return ""
@@ -117,14 +117,14 @@ class Inventory(BaseInformer):
     async def _apply(self, step: Reset | Changes) -> None:
         if isinstance(step, Reset) and self.ready.is_set():
             raise Unavailable("etcd", "the watch of imported Kubernetes objects cannot resume from its last revision")
-        pace, found = Pace(), []
+        pace, found = TimeSlice(), []
         for event in step.events:
             if self.revision:
                 found.append((event, self._read(event)))
             else:  # importers wait for the first revision, so the initial list may pause
-                self._changed(self._fold(event, self._read(event)))
-            await pace.keep()
-        for key in [self._fold(*each) for each in found]:  # apply the revision atomically
+                self._changed(self._apply_event(event, self._read(event)))
+            await pace.maybe_yield()
+        for key in [self._apply_event(*each) for each in found]:  # apply the revision atomically
             self._changed(key)
 
     def _read(self, event: Event) -> Stored | Addresses | None:
@@ -137,9 +137,9 @@ class Inventory(BaseInformer):
         found = self._decode_object(event.record)
         if not found or not is_imported(found.author):
             return None
-        return Stored(hash(found.document), Revision(event.revision), read_mark(found.document, ORIGINAL_NAME))
+        return Stored(hash(found.document), Revision(event.revision), read_annotation(found.document, ORIGINAL_NAME))
 
-    def _fold(self, event: Event, value: Stored | Addresses | None) -> str:
+    def _apply_event(self, event: Event, value: Stored | Addresses | None) -> str:
         keys = self._keys
         if event.key.startswith(keys.allocations):
             key = f"{ServiceSpec.kind}/{event.key.removeprefix(keys.allocations)}"

@@ -82,12 +82,12 @@ class FullMetadata(Metadata, frozen=True):
     annotations: dict[str, str] = msgspec.field(default_factory=dict)
 
     @property
-    def brief(self) -> Metadata:
+    def without_labels(self) -> Metadata:
         """The metadata without labels and annotations."""
         return Metadata(self.name, self.namespace, self.uid, self.resource_version, self.generation)
 
 
-class Imported(Struct, frozen=True, gc=False):
+class ImportedObject(Struct, frozen=True, gc=False):
     """The cached form of a Kubernetes object of an imported kind."""
 
     metadata: Metadata
@@ -101,13 +101,13 @@ class Imported(Struct, frozen=True, gc=False):
     """Another controller assigns the Service's LoadBalancer addresses."""
 
 
-class _Specified(Part, frozen=True):
+class _GenericObject(Part, frozen=True):
     metadata: FullMetadata
     status: Status = Status()
 
 
-_SPECIFIED: Final = msgspec.json.Decoder(_Specified)
-_FIELDS: Final = msgspec.json.Decoder(dict[str, Raw])
+_GENERIC_DECODER: Final = msgspec.json.Decoder(_GenericObject)
+_FIELDS_DECODER: Final = msgspec.json.Decoder(dict[str, Raw])
 _FRAME: Final = ("apiVersion", "kind", "metadata", "status")
 
 
@@ -121,19 +121,19 @@ def write_document(
     return write_json({**head, "metadata": {name: value for name, value in metadata.items() if value}, **body})
 
 
-def read_specified(resource: Resource, text: Raw | bytes | str) -> Imported:
+def read_generic_object(resource: Resource, text: Raw | bytes | str) -> ImportedObject:
     """Read a NetworkPolicy or a custom resource.
 
     Unknown fields are passed on, because dropping a field could make a policy allow more.
     """
-    found = _SPECIFIED.decode(text)
+    found = _GENERIC_DECODER.decode(text)
     about = found.metadata
     is_pool = resource.kind == PoolSpec.kind
     annotations = (
         {} if is_pool else {key: value for key, value in about.annotations.items() if key.startswith(CILIA_PREFIX)}
     )
-    fields = {name: json.loads(bytes(raw)) for name, raw in _FIELDS.decode(text).items() if name not in _FRAME}
+    fields = {name: json.loads(bytes(raw)) for name, raw in _FIELDS_DECODER.decode(text).items() if name not in _FRAME}
     document = write_document(resource, about, about.labels, annotations, **fields)
     used = FORMATS[resource.kind].annotations if resource.kind in FORMATS else policy_annotations(resource.kind)
     unused = tuple(describe_unused_annotations(about.annotations, used))
-    return Imported(about.brief, document, found.status, Rank.POOL if is_pool else Rank.USUAL, unused)
+    return ImportedObject(about.without_labels, document, found.status, Rank.POOL if is_pool else Rank.USUAL, unused)

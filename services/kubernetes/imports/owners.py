@@ -27,14 +27,14 @@ from services.kubernetes.imports.inventory import Inventory
 from services.kubernetes.term import Term
 
 R = TypeVar("R", Revised, PoliciesChanged)
-ANSWER_SECONDS: Final = 5.0
+RESPONSE_SECONDS: Final = 5.0
 CHARACTERS_PER_SECOND: Final = 20_000
 """The assumed throughput of a busy component, by which a large request's timeout is extended."""
-_PASSING: Final = (ProblemCode.UNAVAILABLE, ProblemCode.BUSY, ProblemCode.FORBIDDEN)
+_TRANSIENT_CODES: Final = (ProblemCode.UNAVAILABLE, ProblemCode.BUSY, ProblemCode.FORBIDDEN)
 
 
 @dataclass(frozen=True)
-class Owner:
+class StoringComponent:
     """A component that stores imported objects: its kinds, its parser and its two calls."""
 
     role: Role
@@ -48,7 +48,7 @@ class Owner:
         """The kinds that it imports."""
         return [name for name, kind in kinds_of(self.role).items() if kind.is_imported]
 
-    def fault_of(self, text: str) -> str:
+    def why_invalid(self, text: str) -> str:
         """Return why an object is invalid, with field and value, or an empty string if it
         parses.
         """
@@ -59,14 +59,14 @@ class Owner:
         return ""
 
 
-POLICY: Final = Owner(
+POLICY: Final = StoringComponent(
     Role.POLICY,
     partial(policy.parse_policies, allow_unenforced=True),
     partial(ApplyPolicies, allow_unenforced=True),  # rejecting a new policy would leave its pods open
     POLICY_APPLY,
     POLICY_DELETE,
 )
-LOADBALANCER: Final = Owner(
+LOADBALANCER: Final = StoringComponent(
     Role.LOADBALANCER,
     partial(balancing.parse_objects, is_imported=True),
     ApplyServices,
@@ -76,7 +76,7 @@ LOADBALANCER: Final = Owner(
 STORES: Final = (POLICY, LOADBALANCER)
 
 
-class TermOver(Unavailable):
+class LeaderTermEnded(Unavailable):
     """The leader key in etcd no longer belongs to this replica's term."""
 
     def __init__(self, term: Revision) -> None:
@@ -88,7 +88,7 @@ class Client:
     change.
     """
 
-    def __init__(self, owner: Owner, term: Term, *, keys: Keys, inventory: Inventory) -> None:
+    def __init__(self, owner: StoringComponent, term: Term, *, keys: Keys, inventory: Inventory) -> None:
         self.owner = owner
         self.max_objects = term.etcd.limits.group.operations // 2 - 2
         """Maximum objects per request. A Service needs two keys, and a transaction has overhead."""
@@ -96,11 +96,11 @@ class Client:
         self._term, self._keys, self._inventory = term, keys, inventory
         self._fence: Fence | None = None
 
-    async def settle(self) -> None:
+    async def fence_and_sync(self) -> None:
         """Fence off requests that got no response, and wait until the inventory is up to date.
 
         Raises:
-            TermOver: Another replica leads, or etcd was restored.
+            LeaderTermEnded: Another replica leads, or etcd was restored.
             Unavailable: etcd does not respond.
         """
         if self._fence is not None:
@@ -109,7 +109,7 @@ class Client:
         leads = unchanged(keys.leader(Role.KUBERNETES), term.revision)
         outcome = await term.etcd.txn(Txn([leads], [put(keys.fence(self.owner.role), b"")]))
         if not outcome.succeeded:
-            raise TermOver(term.revision)
+            raise LeaderTermEnded(term.revision)
         await self._inventory.reach_in_time(outcome.revision)
         self._fence = Fence(term.revision, Revision(outcome.revision))
 
@@ -118,24 +118,27 @@ class Client:
 
         Raises:
             Refused: The objects were rejected, and none was stored.
-            Unavailable: The outcome is unknown. Call :meth:`settle` before the next request.
+            Unavailable: The outcome is unknown. Call :meth:`fence_and_sync` before the next
+                request.
         """
         text = _as_list(texts)
-        await self._ask(
-            self.owner.apply.decoded_as(Revised), partial(self.owner.build_apply, text, **options), _seconds_for(text)
+        await self._request(
+            self.owner.apply.decoded_as(Revised), partial(self.owner.build_apply, text, **options), _timeout_for(text)
         )
 
-    async def forecast_policy(self, text: str) -> Sequence[NodeForecast]:
+    async def dry_run_policy(self, text: str) -> Sequence[NodeForecast]:
         """Check a policy without storing it. Raises the same errors as :meth:`apply`."""
         request = partial(self.owner.build_apply, _as_list([text]), dry_run=True, allow_overflow=True)
-        return (await self._ask(POLICY_APPLY, request, _seconds_for(text))).forecast
+        return (await self._request(POLICY_APPLY, request, _timeout_for(text))).forecast
 
     async def delete(self, keys: Sequence[str]) -> None:
         """Delete objects atomically. Raises the same errors as :meth:`apply`."""
         call = self.owner.delete.decoded_as(Revised)
-        await self._ask(call, lambda **fields: call.request(tuple(keys), **fields), ANSWER_SECONDS + len(keys) / 10)
+        await self._request(
+            call, lambda **fields: call.request(tuple(keys), **fields), RESPONSE_SECONDS + len(keys) / 10
+        )
 
-    async def _ask(self, call: Call[Any, R], request: Callable[..., Message], seconds: float) -> R:
+    async def _request(self, call: Call[Any, R], request: Callable[..., Message], seconds: float) -> R:
         bus, role = self._term.bus, self.owner.role
         fence, self._fence = self._fence, None
         try:
@@ -145,7 +148,7 @@ class Client:
             self._fence = fence
             raise
         except Refused as refused:
-            if refused.problem.code in _PASSING:
+            if refused.problem.code in _TRANSIENT_CODES:
                 raise Unavailable(role, refused.problem.message) from refused
             self._fence = fence
             raise
@@ -159,5 +162,5 @@ def _as_list(texts: Sequence[str]) -> str:
     return f'{{"apiVersion":"v1","kind":"List","items":[{",".join(texts)}]}}'
 
 
-def _seconds_for(text: str) -> float:
-    return ANSWER_SECONDS + len(text) / CHARACTERS_PER_SECOND
+def _timeout_for(text: str) -> float:
+    return RESPONSE_SECONDS + len(text) / CHARACTERS_PER_SECOND

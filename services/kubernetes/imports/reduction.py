@@ -16,7 +16,7 @@ async def store_reduced(client: Client, inventory: Inventory, key: str, source: 
         Unavailable: etcd or the policy component does not respond.
     """
     stored = await inventory.read_document(key)
-    fit = await find_fit(key, source, stored, client.forecast_policy)
+    fit = await find_fit(key, source, stored, client.dry_run_policy)
     for document in fit.documents:
         with suppress(Refused):  # the cluster may have changed since the dry run
             if document != stored:

@@ -14,14 +14,14 @@ from msgspec.structs import replace
 
 from cilia.balancing import annotations as names
 from cilia.balancing.addresses import FAMILIES, family_of
-from cilia.balancing.services import OUR_CLASSES
+from cilia.balancing.services import CILIA_LB_CLASSES
 from cilia.contracts.announcements import DEFAULT_CLASS
 from cilia.contracts.services import Algorithm, Forwarding, ServiceType
 from cilia.policy.language.objects import write_json
 from cilia.policy.language.warnings import describe_unused_annotations
 from services.kubernetes.api.objects import Part
 from services.kubernetes.api.resources import SERVICES
-from services.kubernetes.imports.objects import Balancer, FullMetadata, Imported, Rank, Status, write_document
+from services.kubernetes.imports.objects import Balancer, FullMetadata, ImportedObject, Rank, Status, write_document
 
 HEADLESS: Final = "service.kubernetes.io/headless"
 """The label of a headless Service's slices. Like kube-proxy, Cilia balances no Service with it."""
@@ -30,8 +30,8 @@ OTHER_PROXY: Final = "service.kubernetes.io/service-proxy-name"
 SATISFIED: Final = "cilium.io/IPAMRequestSatisfied"
 """Condition of a service whose status has addresses from a pool; Cilium sets the same one."""
 WITHHELD_CLASS: Final = "cilia.io/withheld"
-"""The ``loadBalancerClass`` of a :func:`reduced` Service, so that it gets no address."""
-BALANCED: Final = ("TCP", "UDP")
+"""The ``loadBalancerClass`` of a :func:`reduce_service` Service, so that it gets no address."""
+LB_PROTOCOLS: Final = ("TCP", "UDP")
 
 
 class _Port(Part, frozen=True, omit_defaults=True):
@@ -76,37 +76,37 @@ class _Service(Part, frozen=True):
     status: Status = Status()
 
 
-_SERVICE: Final = msgspec.json.Decoder(_Service)
+_SERVICE_DECODER: Final = msgspec.json.Decoder(_Service)
 
 
-def read_service(text: Raw | bytes | str, defaults: Mapping[str, str] | None = None) -> Imported:
+def read_service(text: Raw | bytes | str, defaults: Mapping[str, str] | None = None) -> ImportedObject:
     """Read a Service.
 
     Args:
         defaults: Annotations that it gets if it is reachable from outside and lacks them.
     """
-    found = _SERVICE.decode(text)
+    found = _SERVICE_DECODER.decode(text)
     about, spec = found.metadata, found.spec
     is_headless, is_balancer = spec.cluster_ip == "None", spec.type == ServiceType.LOAD_BALANCER
     if spec.type == "ExternalName" or OTHER_PROXY in about.labels or (HEADLESS in about.labels and not is_headless):
-        return Imported(about.brief, "", found.status)
-    omissions = tuple(_omissions(found))
-    spec = replace(spec, ports=tuple(each for each in spec.ports if each.protocol in BALANCED))
+        return ImportedObject(about.without_labels, "", found.status)
+    omissions = tuple(_describe_unsupported(found))
+    spec = replace(spec, ports=tuple(each for each in spec.ports if each.protocol in LB_PROTOCOLS))
     if not spec.ports and not is_headless:
-        return Imported(about.brief, "", found.status, omissions=omissions)
-    spec = _with_external(spec, () if is_headless else tuple(filter(spec.has_family, spec.external_ips)))
+        return ImportedObject(about.without_labels, "", found.status, omissions=omissions)
+    spec = _with_external_ips(spec, () if is_headless else tuple(filter(spec.has_family, spec.external_ips)))
     ingress = tuple(each for each in found.status.load_balancer.ingress if each.ip and spec.has_family(each.ip))
-    foreign = _foreign_class(found) if is_balancer else None
+    foreign = _third_party_class(found) if is_balancer else None
     if foreign or not is_balancer:
         spec = replace(spec, load_balancer_class=foreign, load_balancer_ip=None)
-    heeded = _heeded(is_balancer=is_balancer, is_foreign=bool(foreign))
+    heeded = _effective_annotations(is_balancer=is_balancer, is_foreign=bool(foreign))
     annotations = {key: value for key, value in about.annotations.items() if key in heeded and value.strip()}
     if defaults and (spec.external_ips or spec.type != ServiceType.CLUSTER_IP):
         annotations = {**defaults, **annotations}
     status = {"loadBalancer": Balancer(ingress)} if foreign else None
     document = write_document(SERVICES, about, about.labels, annotations, spec=spec, status=status)
     rank = Rank.USUAL if foreign or not is_balancer else Rank.HOLDER if ingress else Rank.BALANCER
-    return Imported(about.brief, document, found.status, rank, omissions, is_foreign=bool(foreign))
+    return ImportedObject(about.without_labels, document, found.status, rank, omissions, is_foreign=bool(foreign))
 
 
 def default_annotations(forwarding: Forwarding, algorithm: Algorithm) -> dict[str, str]:
@@ -115,54 +115,52 @@ def default_annotations(forwarding: Forwarding, algorithm: Algorithm) -> dict[st
     return {key: value for key, value in chosen.items() if value not in (Forwarding.SNAT, Algorithm.RANDOM)}
 
 
-def text_of(found: Imported) -> str:
+def request_text(found: ImportedObject) -> str:
     """Return the text to send for an object: its document, plus any pool addresses in its
     status.
     """
     if found.rank is not Rank.HOLDER:
         return found.document
-    spec = _SERVICE.decode(found.document).spec
+    spec = _SERVICE_DECODER.decode(found.document).spec
     ingress = [{"ip": each.ip} for each in found.status.load_balancer.ingress if each.ip and spec.has_family(each.ip)]
     return write_json(json.loads(found.document) | {"status": {"loadBalancer": {"ingress": ingress}}})
 
 
-def reduced(document: str) -> str:
+def reduce_service(document: str) -> str:
     """Reduce a Service's document to the fields that Kubernetes has allocated and validated.
 
     The result has no annotations, external IPs or LoadBalancer addresses.
     """
-    found = _SERVICE.decode(document)
-    spec, status = _with_external(found.spec, ()), None
+    found = _SERVICE_DECODER.decode(document)
+    spec, status = _with_external_ips(found.spec, ()), None
     if spec.type == ServiceType.LOAD_BALANCER:
         spec = replace(spec, load_balancer_class=WITHHELD_CLASS, load_balancer_ip=None, load_balancer_source_ranges=())
         status = {"loadBalancer": Balancer()}
     return write_document(SERVICES, found.metadata, found.metadata.labels, {}, spec=spec, status=status)
 
 
-def _with_external(spec: _Spec, addresses: tuple[str, ...]) -> _Spec:
+def _with_external_ips(spec: _Spec, addresses: tuple[str, ...]) -> _Spec:
     is_reachable = addresses or spec.type != ServiceType.CLUSTER_IP
     policy = spec.external_traffic_policy if is_reachable else None
     return replace(spec, external_ips=tuple(dict.fromkeys(addresses)), external_traffic_policy=policy)
 
 
-def _foreign_class(found: _Service) -> str | None:
+def _third_party_class(found: _Service) -> str | None:
     if given := found.spec.load_balancer_class:
-        return None if given in OUR_CLASSES else given
+        return None if given in CILIA_LB_CLASSES else given
     return DEFAULT_CLASS if found.status.load_balancer.ingress and not found.status.condition(SATISFIED) else None
 
 
-def _heeded(*, is_balancer: bool, is_foreign: bool) -> Collection[str]:
+def _effective_annotations(*, is_balancer: bool, is_foreign: bool) -> Collection[str]:
     """Return the annotations that have an effect; charts put them on services of any type."""
-    known = {*names.OF_SERVICES, *([names.RANGES] if is_balancer else [])}
-    return (
-        known if is_balancer and not is_foreign else known.difference(names.OF_IPAM, names.FORMER_IPAM_NAMES.values())
-    )
+    known = {*names.SERVICE_KEYS, *([names.RANGES] if is_balancer else [])}
+    return known if is_balancer and not is_foreign else known.difference(names.IPAM_KEYS, names.OLD_IPAM_NAMES.values())
 
 
-def _omissions(found: _Service) -> Iterator[str]:
+def _describe_unsupported(found: _Service) -> Iterator[str]:
     for port in found.spec.ports:
-        if port.protocol not in BALANCED and found.spec.cluster_ip != "None":
+        if port.protocol not in LB_PROTOCOLS and found.spec.cluster_ip != "None":
             yield f"port {port.port}/{port.protocol} is not load-balanced, because only TCP and UDP are supported"
     given = found.metadata.annotations
-    uses_pools = found.spec.type == ServiceType.LOAD_BALANCER and not _foreign_class(found)
-    yield from describe_unused_annotations(given, names.used_by_service(given, uses_pools=uses_pools))
+    uses_pools = found.spec.type == ServiceType.LOAD_BALANCER and not _third_party_class(found)
+    yield from describe_unused_annotations(given, names.used_annotations(given, uses_pools=uses_pools))

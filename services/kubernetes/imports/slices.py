@@ -16,14 +16,14 @@ from cilia.contracts.names import is_label, is_subdomain, node_name
 from cilia.policy.language.warnings import describe_unused_annotations
 from services.kubernetes.api.objects import Part
 from services.kubernetes.api.resources import ENDPOINT_SLICES
-from services.kubernetes.imports.objects import FullMetadata, Imported, Rank, write_document
-from services.kubernetes.imports.services import BALANCED, HEADLESS, OTHER_PROXY
+from services.kubernetes.imports.objects import FullMetadata, ImportedObject, Rank, write_document
+from services.kubernetes.imports.services import HEADLESS, LB_PROTOCOLS, OTHER_PROXY
 
 MANAGED_BY: Final = "endpointslice.kubernetes.io/managed-by"
 BY_SELECTOR: Final = "endpointslice-controller.k8s.io"
 
 
-class _Named(Part, frozen=True, omit_defaults=True):
+class _NameRef(Part, frozen=True, omit_defaults=True):
     name: str = ""
     kind: str = ""
 
@@ -35,8 +35,8 @@ class _Conditions(Part, frozen=True, omit_defaults=True):
 
 
 class _Hints(Part, frozen=True, omit_defaults=True):
-    for_zones: tuple[_Named, ...] = ()
-    for_nodes: tuple[_Named, ...] = ()
+    for_zones: tuple[_NameRef, ...] = ()
+    for_nodes: tuple[_NameRef, ...] = ()
 
 
 class _Endpoint(Part, frozen=True, omit_defaults=True):
@@ -44,7 +44,7 @@ class _Endpoint(Part, frozen=True, omit_defaults=True):
     conditions: _Conditions | None = None
     node_name: str | None = None
     zone: str | None = None
-    target_ref: _Named | None = None
+    target_ref: _NameRef | None = None
     hints: _Hints | None = None
 
 
@@ -61,38 +61,38 @@ class _Slice(Part, frozen=True):
     ports: tuple[_Port, ...] | None = None
 
 
-_SLICE: Final = msgspec.json.Decoder(_Slice)
+_SLICE_DECODER: Final = msgspec.json.Decoder(_Slice)
 
 
-def read_slice(text: Raw | bytes | str) -> Imported:
+def read_slice(text: Raw | bytes | str) -> ImportedObject:
     """Read an EndpointSlice. Like kube-proxy, ignore FQDN slices and slices without a Service."""
-    found = _SLICE.decode(text)
+    found = _SLICE_DECODER.decode(text)
     about = found.metadata
     service = about.labels.get(SERVICE_NAME, "")
     if not is_label(service) or OTHER_PROXY in about.labels or found.address_type not in FAMILIES:
-        return Imported(about.brief, "")
+        return ImportedObject(about.without_labels, "")
     if HEADLESS in about.labels and about.labels.get(MANAGED_BY) == BY_SELECTOR:
-        return Imported(about.brief, "")  # nothing is balanced, and toServices has the selector
+        return ImportedObject(about.without_labels, "")  # nothing is balanced, and toServices has the selector
     document = write_document(
         ENDPOINT_SLICES,
         about,
         {SERVICE_NAME: service},
         {key: value for key, value in about.annotations.items() if key == WEIGHT},
         addressType=found.address_type,
-        endpoints=sorted(map(_trimmed, found.endpoints or ()), key=lambda each: each.addresses),
-        ports=[each for each in found.ports or () if each.port and each.protocol in BALANCED],
+        endpoints=sorted(map(_trim_endpoint, found.endpoints or ()), key=lambda each: each.addresses),
+        ports=[each for each in found.ports or () if each.port and each.protocol in LB_PROTOCOLS],
     )
     unused = tuple(describe_unused_annotations(about.annotations, (WEIGHT,)))
-    return Imported(about.brief, document, rank=Rank.SLICE, omissions=unused)
+    return ImportedObject(about.without_labels, document, rank=Rank.SLICE, omissions=unused)
 
 
-def _trimmed(endpoint: _Endpoint) -> _Endpoint:
+def _trim_endpoint(endpoint: _Endpoint) -> _Endpoint:
     conditions, target, hints = endpoint.conditions, endpoint.target_ref, endpoint.hints
     return _Endpoint(
         addresses=endpoint.addresses[:1],
         conditions=conditions if conditions and conditions.ready is False else None,
         node_name=node_name(endpoint.node_name) if endpoint.node_name else None,
         zone=endpoint.zone or None,
-        target_ref=_Named(target.name) if target and target.kind == "Pod" and is_subdomain(target.name) else None,
-        hints=hints and replace(hints, for_nodes=tuple(_Named(node_name(each.name)) for each in hints.for_nodes)),
+        target_ref=_NameRef(target.name) if target and target.kind == "Pod" and is_subdomain(target.name) else None,
+        hints=hints and replace(hints, for_nodes=tuple(_NameRef(node_name(each.name)) for each in hints.for_nodes)),
     )

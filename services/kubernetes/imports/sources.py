@@ -11,11 +11,11 @@ from itertools import chain
 
 from msgspec import Raw
 
-from cilia.concurrency.pace import Pace
+from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.kinds import kind_of
 from cilia.contracts.service_objects import PoolSpec
 from services.kubernetes.api import resources
-from services.kubernetes.imports.objects import Imported, Rank, read_specified
+from services.kubernetes.imports.objects import ImportedObject, Rank, read_generic_object
 from services.kubernetes.imports.services import read_service
 from services.kubernetes.imports.slices import read_slice
 from services.kubernetes.watches import Watches
@@ -37,8 +37,8 @@ class Sources:
     """
 
     def __init__(self, watches: Watches, service_defaults: Mapping[str, str]) -> None:
-        readers: dict[resources.Resource, Callable[[Raw], Imported | None]] = {
-            **{each: partial(read_specified, each) for each in resources.IMPORTED.values()},
+        readers: dict[resources.Resource, Callable[[Raw], ImportedObject | None]] = {
+            **{each: partial(read_generic_object, each) for each in resources.IMPORTED.values()},
             resources.SERVICES: partial(read_service, defaults=service_defaults),
             resources.ENDPOINT_SLICES: read_slice,
         }
@@ -47,17 +47,17 @@ class Sources:
         """Held while the keys of a kind are reported, and while an importer collects a round."""
         self._listed: set[str] = set()
 
-    def get(self, key: str) -> Imported | None:
+    def get(self, key: str) -> ImportedObject | None:
         """Return an object."""
         reflector = self.reflectors.get(kind_of(key))
         return reflector.objects.get(_name_of(key)) if reflector else None
 
-    async def listed(self, kind: str) -> list[str]:
+    async def wait_listed(self, kind: str) -> list[str]:
         """Wait for a kind's first complete list, and return its keys."""
         await self.reflectors[kind].complete.wait()
         return [_key_of(kind, name) for name in self.reflectors[kind].objects]
 
-    def is_known(self, key: str) -> bool:
+    def is_safe_to_sync(self, key: str) -> bool:
         """Return True if it is safe to import or delete an object.
 
         Its kind must be completely listed, and so must the pools if it needs a LoadBalancer
@@ -77,7 +77,7 @@ class Sources:
         found = self.get(key)
         return not found.document if found else await self.reflectors[kind_of(key)].is_gone(_name_of(key))
 
-    async def follow(self, changed: Callable[[str], None], stored: Collection[str]) -> None:
+    async def watch_changes(self, changed: Callable[[str], None], stored: Collection[str]) -> None:
         """Call ``changed`` with each key that needs to be reconciled, until cancelled.
 
         An importer sees a kind as listed only after all keys that waited for that list have been
@@ -86,7 +86,7 @@ class Sources:
         Args:
             stored: A live view of the imported keys, whose objects may have been deleted.
         """
-        pace = Pace()
+        pace = TimeSlice()
 
         def notify(kind: str, name: str) -> None:
             changed(_key_of(kind, name))
@@ -99,8 +99,8 @@ class Sources:
                 listed = (_key_of(each, name) for each in kinds for name in self.reflectors[each].objects)
                 for key in chain(listed, (key for key in list(stored) if kind_of(key) == kind)):
                     changed(key)
-                    await pace.keep()
-                await pace.keep()
+                    await pace.maybe_yield()
+                await pace.maybe_yield()
 
         with ExitStack() as stack:
             stack.callback(self._listed.clear)

@@ -19,15 +19,15 @@ from services.kubernetes.api.writer import Writer
 from services.kubernetes.events import Events
 from services.kubernetes.imports import conditions
 from services.kubernetes.imports.conditions import ACCEPTED, VALID, patch_conditions, patch_service
+from services.kubernetes.imports.enforcement import POLLED_KINDS, SETTLE_SECONDS, EnforcementStates
 from services.kubernetes.imports.importer import Refusal
 from services.kubernetes.imports.inventory import Addresses, Inventory
-from services.kubernetes.imports.objects import Imported
+from services.kubernetes.imports.objects import ImportedObject
 from services.kubernetes.imports.sources import Sources
-from services.kubernetes.imports.survey import SETTLE_SECONDS, SURVEYED, Survey
 from services.kubernetes.workqueue import WorkQueue
 
-MAX_PAUSE_SECONDS: Final = 30.0
-WRITTEN_AT_ONCE: Final = 8
+MAX_BACKOFF_SECONDS: Final = 30.0
+MAX_CONCURRENT_WRITES: Final = 8
 
 
 class StatusWriter:
@@ -44,11 +44,11 @@ class StatusWriter:
         *,
         sources: Sources,
         inventory: Inventory,
-        survey: Survey,
+        survey: EnforcementStates,
         refusals: Mapping[str, Refusal],
         derived: Mapping[str, tuple[Condition, ...]],
     ) -> None:
-        self.queue = WorkQueue("the status of", self._look, max_delay_seconds=MAX_PAUSE_SECONDS)
+        self.queue = WorkQueue("the status of", self._reconcile, max_delay_seconds=MAX_BACKOFF_SECONDS)
         self.events = Events(api)
         self._api, self._sources, self._inventory = api, sources, inventory
         self._survey, self._refusals, self._derived = survey, refusals, derived
@@ -61,18 +61,18 @@ class StatusWriter:
         """Reconcile the status of queued objects until cancelled."""
         await self._inventory.reach_in_time(1)
         try:
-            await self.queue.run(WRITTEN_AT_ONCE)
+            await self.queue.run(MAX_CONCURRENT_WRITES)
         finally:
             for warnings in self._warned.values():
-                _cancel(warnings)
+                _cancel_timers(warnings)
 
-    async def _look(self, key: str) -> bool:
+    async def _reconcile(self, key: str) -> bool:
         found, refusal = self._sources.get(key), self._refusals.get(key)
         if found and self._outdated.get(key) == found.metadata.resource_version:
             return True
         self._outdated.pop(key, None)
         if found is None:
-            _cancel(self._warned.pop(key, {}))
+            _cancel_timers(self._warned.pop(key, {}))
             return True
         if self._inventory.has(key, found.document):
             refusal = None
@@ -83,34 +83,34 @@ class StatusWriter:
             await self._write(key, found, patch)
         return True
 
-    def _patch(self, key: str, found: Imported, refusal: Refusal | None) -> dict[str, object]:
+    def _patch(self, key: str, found: ImportedObject, refusal: Refusal | None) -> dict[str, object]:
         kind, now = kind_of(key), datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
         if not KINDS[kind].status or found.is_foreign:
             return {}
         if kind == ServiceSpec.kind:
             return patch_service(found, self._addresses(key), now)
-        if kind not in SURVEYED:
-            valid = conditions.refused(refusal.problem) if refusal else ACCEPTED
+        if kind not in POLLED_KINDS:
+            valid = conditions.refused_condition(refusal.problem) if refusal else ACCEPTED
             return patch_conditions(found, {VALID: valid, **conditions.of_derived(self._derived.get(key) or ())}, now)
         if refusal:
-            stand_in = conditions.describe_stand_in(key, refusal.stored_as, refusal.left_out)
-            wanted = conditions.of_refused_policy(
+            stand_in = conditions.describe_substitute(key, refusal.stored_as, refusal.left_out)
+            wanted = conditions.refused_policy_conditions(
                 refusal.problem, has_previous=key in self._inventory.stored, stand_in=stand_in
             )
             return patch_conditions(found, wanted, now)
         finding = self._survey.findings.get(key)
-        return patch_conditions(found, conditions.of_policy(found, *finding), now) if finding else {}
+        return patch_conditions(found, conditions.policy_conditions(found, *finding), now) if finding else {}
 
     def _addresses(self, key: str) -> Addresses:
         return self._inventory.addresses.get(key, Addresses()) if key in self._inventory.stored else Addresses()
 
-    def _warn(self, key: str, found: Imported, refusal: Refusal | None) -> None:
+    def _warn(self, key: str, found: ImportedObject, refusal: Refusal | None) -> None:
         warnings = {"PartlyServed": "; ".join(found.omissions)}
         finding = self._survey.findings.get(key)
         if finding and not refusal:
             warnings["IneffectiveRule"] = "; ".join(finding.state.warnings)[: conditions.MAX_MESSAGE_LENGTH]
         if refusal:
-            stand_in = conditions.describe_stand_in(key, refusal.stored_as, refusal.left_out)
+            stand_in = conditions.describe_substitute(key, refusal.stored_as, refusal.left_out)
             warnings["Refused"] = "; ".join(filter(None, (refusal.problem.message, stand_in)))
         elif finding and finding.state.unenforced:
             warnings["PartlyEnforced"] = conditions.describe_unenforced(finding.state.unenforced)
@@ -132,9 +132,9 @@ class StatusWriter:
             else:
                 emit()
             self._warned.setdefault(key, {})[digest] = timer
-        _cancel(previous)
+        _cancel_timers(previous)
 
-    async def _write(self, key: str, found: Imported, patch: dict[str, object]) -> None:
+    async def _write(self, key: str, found: ImportedObject, patch: dict[str, object]) -> None:
         resource, version = self._sources.reflectors[kind_of(key)].resource, found.metadata.resource_version
         with suppress(Conflict):  # the watch will deliver the new version and queue it again
             written = await self._api.patch(resource, found.metadata, {"status": patch}, of="status")
@@ -143,6 +143,6 @@ class StatusWriter:
         self._outdated[key] = version
 
 
-def _cancel(warnings: Mapping[int, asyncio.TimerHandle | None]) -> None:
+def _cancel_timers(warnings: Mapping[int, asyncio.TimerHandle | None]) -> None:
     for timer in filter(None, warnings.values()):
         timer.cancel()

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 from cilia.concurrency.notify import finishes_within
-from cilia.concurrency.pace import Pace
+from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.announcements import CONDITIONS
 from cilia.contracts.keys import Keys
 from cilia.contracts.kinds import kind_of
@@ -17,15 +17,15 @@ from cilia.diagnostics.metrics import Metrics
 from cilia.errors import Unavailable
 from cilia.process.lifecycle import Loop, LoopFailed, supervise
 from services.kubernetes.config import Config
+from services.kubernetes.imports.enforcement import EnforcementStates
 from services.kubernetes.imports.importer import ImportCounters, Importer, Refusal
 from services.kubernetes.imports.inventory import Inventory
 from services.kubernetes.imports.owners import LOADBALANCER, POLICY, STORES, Client
 from services.kubernetes.imports.services import default_annotations
 from services.kubernetes.imports.sources import Sources
 from services.kubernetes.imports.status import StatusWriter
-from services.kubernetes.imports.survey import Survey
 from services.kubernetes.tables import TableStore
-from services.kubernetes.term import Term, Work
+from services.kubernetes.term import LeaderTask, Term
 from services.kubernetes.watches import Watches
 
 log = logging.getLogger(__name__)
@@ -46,7 +46,7 @@ class Imports:
     def __init__(self, config: Config, watches: Watches, metrics: Metrics) -> None:
         self._sources = Sources(watches, default_annotations(config.service_forwarding, config.service_algorithm))
         self._keys, self._counters = Keys(config.cluster), ImportCounters()
-        self._parts: _Parts | None = None
+        self._parts: _ImportLoops | None = None
         self._caught_up = asyncio.Event()
         metrics.count("imports", self._counters)
         metrics.gauge(
@@ -73,9 +73,9 @@ class Imports:
         Raises:
             Unavailable: The term is over, or etcd must be read again.
         """
-        parts = self._parts = _Parts(term, keys=self._keys, sources=self._sources, counters=self._counters)
+        parts = self._parts = _ImportLoops(term, keys=self._keys, sources=self._sources, counters=self._counters)
         try:
-            await supervise({**parts.loops(), "start": lambda: self._note_start(parts)}, stop=asyncio.Event())
+            await supervise({**parts.loops(), "start": lambda: self._signal_caught_up(parts)}, stop=asyncio.Event())
         except LoopFailed as failed:
             if isinstance(failed.__cause__, Unavailable):
                 raise failed.__cause__ from None
@@ -83,7 +83,7 @@ class Imports:
         finally:
             self._parts = None
 
-    def behind_policies(self, work: Work) -> Work:
+    def after_policy_import(self, work: LeaderTask) -> LeaderTask:
         """Wrap ``work`` so that it starts after the initially listed policies have been imported.
 
         Otherwise a new installation would connect pods before the policies that isolate them exist.
@@ -98,32 +98,32 @@ class Imports:
 
         return later
 
-    async def wait_for_pass(self, term: Term) -> None:
+    async def wait_for_sync(self, term: Term) -> None:
         """Wait until each object that differs between the API server and etcd has been handled."""
         for each in self._sources.reflectors.values():
             await each.complete.wait()
-        while not (self._parts and await self._parts.has_passed(term, lambda: self._parts)):  # noqa: ASYNC110
+        while not (self._parts and await self._parts.wait_all_handled(term, lambda: self._parts)):  # noqa: ASYNC110
             await asyncio.sleep(POLL_SECONDS)
 
-    async def _note_start(self, parts: "_Parts") -> None:
+    async def _signal_caught_up(self, parts: "_ImportLoops") -> None:
         await parts.wait_for_policies()
         self._caught_up.set()
         await asyncio.Event().wait()
 
 
-class _Parts:
+class _ImportLoops:
     """The import loops of one leadership term, and the callbacks that connect them."""
 
     def __init__(self, term: Term, *, keys: Keys, sources: Sources, counters: ImportCounters) -> None:
         self._sources = sources
-        inventory = self._inventory = Inventory(term.etcd, keys, self._stored)
-        self._survey = Survey(term.bus, inventory, self._report)
+        inventory = self._inventory = Inventory(term.etcd, keys, self._on_stored)
+        self._survey = EnforcementStates(term.bus, inventory, self._queue_status)
         self._importers = {
             owner.role: Importer(
                 Client(owner, term, keys=keys, inventory=inventory),
                 sources=sources,
                 inventory=inventory,
-                refused=self._report,
+                refused=self._queue_status,
                 counters=counters,
             )
             for owner in STORES
@@ -143,7 +143,7 @@ class _Parts:
         """Return the loops to supervise."""
         return {
             "inventory": self._inventory.run,
-            "sources": lambda: self._sources.follow(self._look_at, self._inventory.stored),
+            "sources": lambda: self._sources.watch_changes(self._enqueue, self._inventory.stored),
             **{f"imports of {role}": each.run for role, each in self._importers.items()},
             "survey": self._survey.run,
             "sweep": self._survey.sweep,
@@ -156,19 +156,19 @@ class _Parts:
         """Wait until every existing pod pool and policy is stored or rejected."""
         await self._inventory.reach_in_time(1)
         for kind in (PodPoolSpec.kind, *POLICY.kinds):
-            for key in await self._sources.listed(kind):
+            for key in await self._sources.wait_listed(kind):
                 while self._sources.get(key) and key not in self._inventory.stored and key not in self.refusals:  # noqa: ASYNC110
                     await asyncio.sleep(POLL_SECONDS)
 
-    async def has_passed(self, term: Term, running: Callable[[], object]) -> bool:
+    async def wait_all_handled(self, term: Term, running: Callable[[], object]) -> bool:
         """Wait until each object has been stored, deleted or rejected at least once.
 
         Return False if these loops have not read etcd yet, or are no longer the ``running`` ones.
         """
         if self._inventory.revision < term.revision:
             return False
-        stored, pace = self._inventory.stored, Pace()
-        listed = [key for kind in self._sources.reflectors for key in await self._sources.listed(kind)]
+        stored, pace = self._inventory.stored, TimeSlice()
+        listed = [key for kind in self._sources.reflectors for key in await self._sources.wait_listed(kind)]
         for key in (*listed, *stored):
             was_stored, was_listed = stored.get(key), self._sources.get(key)
             while key not in self.refusals and not self._is_current(key):
@@ -177,30 +177,30 @@ class _Parts:
                 await asyncio.sleep(POLL_SECONDS)
                 if running() is not self:
                     return False
-            await pace.keep()
+            await pace.maybe_yield()
         return True
 
     def _is_current(self, key: str) -> bool:
         found = self._sources.get(key)
-        if not found and self._sources.get(self._inventory.stands_in_for(key)):
+        if not found and self._sources.get(self._inventory.original_key_of(key)):
             return True
         return self._inventory.has(key, found.document if found else "")
 
     async def _follow_conditions(self) -> None:
-        with self._derived.subscribe(self._report):
+        with self._derived.subscribe(self._queue_status):
             await self._derived.run()
 
-    def _look_at(self, key: str) -> None:
+    def _enqueue(self, key: str) -> None:
         """Queue an object for import and for a status update."""
         for each in self._importers.values():
-            each.note(key)
-        self._report(key)
+            each.enqueue(key)
+        self._queue_status(key)
 
-    def _stored(self, key: str) -> None:
-        self._survey.note(key)
-        self._look_at(key)
+    def _on_stored(self, key: str) -> None:
+        self._survey.schedule_poll(key)
+        self._enqueue(key)
         if kind_of(key) == PoolSpec.kind:
             self._importers[LOADBALANCER.role].retry_now()
 
-    def _report(self, key: str) -> None:
+    def _queue_status(self, key: str) -> None:
         self._status.queue.add(key)

@@ -24,7 +24,7 @@ from services.kubernetes.workqueue import WorkQueue
 
 WORKERS: Final = 8
 POLL_SECONDS: Final = 0.5
-MAX_PAUSE_SECONDS: Final = 10.0
+MAX_BACKOFF_SECONDS: Final = 10.0
 
 
 async def wait_for_labels(keys: Keys, nodes: Reflector[Node], term: Term) -> None:
@@ -68,7 +68,7 @@ class LabelSender:
         Raises:
             Unavailable: etcd does not respond at first, or was restored.
         """
-        queue = WorkQueue("the labels of node", self._reconcile, max_delay_seconds=MAX_PAUSE_SECONDS)
+        queue = WorkQueue("the labels of node", self._reconcile, max_delay_seconds=MAX_BACKOFF_SECONDS)
         with (
             self._nodes.subscribe(lambda key: queue.add(node_name(key)), from_now=True),
             self._members.subscribe(queue.add),

@@ -40,8 +40,8 @@ from services.kubernetes.workqueue import WorkQueue
 log = logging.getLogger(__name__)
 
 WORKERS: Final = 16
-ANSWER_SECONDS: Final = 2.0
-MAX_PAUSE_SECONDS: Final = 3.0
+RESPONSE_SECONDS: Final = 2.0
+MAX_BACKOFF_SECONDS: Final = 3.0
 
 
 class Nodes:
@@ -58,11 +58,11 @@ class Nodes:
         """Return the loops to supervise."""
         return {"members": self.members.run, "stale members": self._stale.run}
 
-    async def keep(self, term: Term) -> None:
+    async def reconcile(self, term: Term) -> None:
         """Reconcile Kubernetes Nodes with the registered nodes until cancelled."""
         for each in (self._nodes, self.members, self._stale):
             await each.complete.wait()
-        queue = WorkQueue("node", partial(self._look, term), max_delay_seconds=MAX_PAUSE_SECONDS)
+        queue = WorkQueue("node", partial(self._reconcile_node, term), max_delay_seconds=MAX_BACKOFF_SECONDS)
         with (
             self._nodes.subscribe(lambda key: queue.add(node_name(key))),
             self.members.subscribe(queue.add),
@@ -76,12 +76,12 @@ class Nodes:
             await each.complete.wait()
         await LabelSender(term, keys, self._nodes, self.members).run()
 
-    async def _look(self, term: Term, name: str) -> bool:
+    async def _reconcile_node(self, term: Term, name: str) -> bool:
         if (member := self.members.objects.get(name)) is None:
             return True
         node = self._nodes.objects.get(key := member.in_kubernetes)
         if member.name not in self._stale.objects:
-            return node is None or await self._clear(term, node, member.name)
+            return node is None or await self._clear_taint(term, node, member.name)
         if node is None:
             return await self._unregister(term, key, member.name)
         if self._retaint and not is_tainted(node):
@@ -89,13 +89,13 @@ class Nodes:
             log.warning("tainted node %s because its agent has stopped sending heartbeats", key)
         return True
 
-    async def _clear(self, term: Term, node: Node, name: NodeName) -> bool:
+    async def _clear_taint(self, term: Term, node: Node, name: NodeName) -> bool:
         """Clear the taint and condition if the agent is ready, unless the Node changes
         meanwhile.
         """
         if has_network(node) and not is_tainted(node):
             return True
-        status = await term.bus.call_node(name, AGENT_STATUS, Empty(), timeout=ANSWER_SECONDS)
+        status = await term.bus.call_node(name, AGENT_STATUS, Empty(), timeout=RESPONSE_SECONDS)
         if status.state is not AgentState.READY:
             return False
         resource = self._nodes.resource

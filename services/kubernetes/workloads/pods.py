@@ -23,7 +23,7 @@ from services.kubernetes.workloads.owners import OwnerReference, owner_of
 
 T = TypeVar("T")
 
-ENDED: Final = ("Succeeded", "Failed")
+TERMINAL_PHASES: Final = ("Succeeded", "Failed")
 
 
 class Pod(Struct, frozen=True, gc=False):
@@ -98,8 +98,8 @@ class _Namespace(Part, frozen=True):
 
 _READY: Final = _Condition("Ready", "True")
 _MIRROR: Final = "kubernetes.io/config.mirror"
-_POD: Final = msgspec.json.Decoder(_Object)
-_NAMESPACE: Final = msgspec.json.Decoder(_Namespace)
+_POD_DECODER: Final = msgspec.json.Decoder(_Object)
+_NAMESPACE_DECODER: Final = msgspec.json.Decoder(_Namespace)
 
 
 def read_pod(text: Raw) -> Pod | None:
@@ -108,27 +108,27 @@ def read_pod(text: Raw) -> Pod | None:
     Labels with keys that are reserved for the platform are dropped, so that a pod cannot forge
     them.
     """
-    found = _POD.decode(text)
+    found = _POD_DECODER.decode(text)
     metadata, spec = found.metadata, found.spec
-    if not spec.node_name or spec.host_network or found.status.phase in ENDED:
+    if not spec.node_name or spec.host_network or found.status.phase in TERMINAL_PHASES:
         return None
     labels = sorted(pair for pair in (metadata.labels or {}).items() if not is_platform_key(pair[0]))
     return Pod(
         node=NodeName(sys.intern(node_name(spec.node_name))),
         uid=metadata.uid,
         sandbox_uid=(metadata.annotations or {}).get(_MIRROR) or metadata.uid,
-        labels=_shared(tuple(map(_shared, labels))),
+        labels=_intern(tuple(map(_intern, labels))),
         service_account=sys.intern(spec.service_account_name),
-        named_ports=_shared(_named_ports(spec)),
+        named_ports=_intern(_named_ports(spec)),
         pools=_read_pools("Pod", metadata),
         is_ready=_READY in (found.status.conditions or ()) and not metadata.deletion_timestamp,
-        owner=_shared(owner_of(metadata.name, metadata.owner_references or (), metadata.labels or {})),
+        owner=_intern(owner_of(metadata.name, metadata.owner_references or (), metadata.labels or {})),
     )
 
 
 def read_namespace(text: Raw) -> Namespace:
     """Extract a namespace's labels and address pools."""
-    metadata = _NAMESPACE.decode(text).metadata
+    metadata = _NAMESPACE_DECODER.decode(text).metadata
     return Namespace(tuple(sorted((metadata.labels or {}).items())), _read_pools("Namespace", metadata))
 
 
@@ -137,7 +137,7 @@ def _read_pools(kind: str, metadata: _Metadata) -> PoolChoice:
     if not metadata.annotations:
         return NO_CHOICE
     warn_of_annotations(kind, (key for key in metadata.annotations if key not in ANNOTATIONS))
-    return _shared(PoolChoice.read(metadata.annotations))
+    return _intern(PoolChoice.read(metadata.annotations))
 
 
 def _named_ports(spec: _Spec) -> tuple[NamedPort, ...]:
@@ -154,10 +154,10 @@ def _named_ports(spec: _Spec) -> tuple[NamedPort, ...]:
 
 
 @lru_cache(maxsize=1 << 16)
-def _first_seen(value: object) -> object:
+def _intern_cached(value: object) -> object:
     return value
 
 
-def _shared(value: T) -> T:
+def _intern(value: T) -> T:
     """Intern a value: return a recently seen equal object, to save memory."""
-    return _first_seen(value)  # type: ignore[return-value]
+    return _intern_cached(value)  # type: ignore[return-value]

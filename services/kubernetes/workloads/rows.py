@@ -21,13 +21,13 @@ class Rows:
         self._namespaces = namespaces
         self.by_node: dict[str, dict[WorkloadKey, Workload]] = {}
         self._members: dict[str, dict[str, WorkloadKey]] = {}
-        """Namespace -> name -> key of each pod that :meth:`derive` has seen."""
+        """Namespace -> name -> key of each pod that :meth:`update_pod` has seen."""
 
     def pods_of(self, namespace: str) -> Iterable[str]:
         """Return the keys of the pods that a change of a namespace concerns."""
         return (f"{namespace}/{name}" for name in list(self._members.get(namespace, ())))
 
-    def derive(self, pod: str) -> dict[WorkloadKey, Workload | None]:
+    def update_pod(self, pod: str) -> dict[WorkloadKey, Workload | None]:
         """Update a pod's row, and return the changed rows. A deleted row maps to None."""
         namespace, _, name = pod.partition("/")
         members, found = self._members.setdefault(namespace, {}), self._pods.get(pod)

@@ -27,7 +27,7 @@ from services.kubernetes.workloads.rows import Rows
 K = TypeVar("K")
 V = TypeVar("V")
 
-BATCH: Final = 500
+BATCH_SIZE: Final = 500
 """The number of pods or nodes that are processed before yielding to the event loop."""
 
 
@@ -49,7 +49,7 @@ class Workloads:
         for publisher in self._publishers:
             metrics.count("publisher", publisher.counters, table=publisher.name)
 
-    async def derive(self) -> None:
+    async def sync_rows(self) -> None:
         """Keep the rows in sync with the API server's objects until cancelled."""
         pods, namespaces, nodes = set[str](), set[str](), set[str]()
         for each in (self.pods, self._namespaces, self._nodes):
@@ -63,8 +63,8 @@ class Workloads:
             while True:
                 async with self._turn:
                     # A changed pod does not wait for the backlog, because its agent may need it.
-                    due = [*islice(_drain(pods), BATCH), *(older := list(islice(backlog, BATCH)))]
-                    _commit(self._of_nodes, self._derive_machines(islice(_drain(nodes), BATCH)))
+                    due = [*islice(_drain(pods), BATCH_SIZE), *(older := list(islice(backlog, BATCH_SIZE)))]
+                    _commit(self._of_nodes, self._derive_machines(islice(_drain(nodes), BATCH_SIZE)))
                     _commit(self._of_pods, self._derive_pods(due))
                 if not older:
                     backlog = (pod for each in _drain(namespaces) for pod in self._rows.pods_of(each))
@@ -95,7 +95,7 @@ class Workloads:
     def _derive_pods(self, pods: Iterable[str]) -> dict[WorkloadKey, Workload | None]:
         rows: dict[WorkloadKey, Workload | None] = {}
         for pod in pods:
-            rows |= self._rows.derive(pod)
+            rows |= self._rows.update_pod(pod)
         return rows
 
     def _derive_machines(self, nodes: Iterable[str]) -> dict[NodeName, Machine | None]:

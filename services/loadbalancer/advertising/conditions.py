@@ -4,12 +4,12 @@ from collections.abc import Collection, Iterator
 from heapq import nsmallest
 from typing import Final
 
-from cilia.balancing.warnings import describe_idle_parts
+from cilia.balancing.warnings import describe_unused_parts
 from cilia.contracts.announcements import Condition
 from services.loadbalancer.advertising.objects import Objects
 from services.loadbalancer.state.index import Index
 
-MAX_NAMED: Final = 3
+MAX_LISTED_NAMES: Final = 3
 NO_NODE: Final = "cilium.io/NoMatchingNode"
 IDLE: Final = "cilia.io/Ineffective"
 ANNOUNCED: Final = "cilia.io/Announced"
@@ -17,18 +17,18 @@ Nodes = Index[str, str, bool]
 """Key of an object -> names of nodes."""
 
 
-def of_objects(objects: Objects, matches: Nodes, conflicts: Nodes) -> Iterator[tuple[str, tuple[Condition, ...]]]:
+def object_statuses(objects: Objects, matches: Nodes, conflicts: Nodes) -> Iterator[tuple[str, tuple[Condition, ...]]]:
     """Yield the key and the conditions of each object."""
 
     def no_node(key: str, message: str = "spec.nodeSelector matches no node") -> Condition:
         return _problem(NO_NODE, "" if matches[key] else message)
 
     for policy in objects.l2_policies.values():
-        yield policy.key, (no_node(policy.key), _problem(IDLE, "; ".join(describe_idle_parts(policy))))
+        yield policy.key, (no_node(policy.key), _problem(IDLE, "; ".join(describe_unused_parts(policy))))
     for config in objects.cluster_configs.values():
-        missing = _name_some({each.peer_config for each in config.peerings} - {"", *objects.peer_configs})
+        missing = _join_names({each.peer_config for each in config.peerings} - {"", *objects.peer_configs})
         missing = missing and f"there is no CiliumBGPPeerConfig {missing}, so the peers that use it get no session"
-        lost = _name_some(conflicts[config.key])
+        lost = _join_names(conflicts[config.key])
         lost = (
             lost
             and f"it has no effect on {lost}, where another CiliumBGPClusterConfig wins because its name sorts first"
@@ -43,7 +43,7 @@ def of_objects(objects: Objects, matches: Nodes, conflicts: Nodes) -> Iterator[t
     used = {each.name for pairs in objects.selected.values() for _, each in pairs}
     for name, each in objects.advertisements.items():
         idle = (
-            "; ".join(describe_idle_parts(each))
+            "; ".join(describe_unused_parts(each))
             if name in used
             else "no CiliumBGPPeerConfig selects this advertisement's labels"
         )
@@ -59,7 +59,7 @@ def of_objects(objects: Objects, matches: Nodes, conflicts: Nodes) -> Iterator[t
         )
 
 
-def of_pool(silent: Collection[str], *, has_announcer: bool) -> Condition:
+def pool_condition(silent: Collection[str], *, has_announcer: bool) -> Condition:
     """Return whether a pool is announced. That is no error: a router may have a static route.
 
     Args:
@@ -69,7 +69,7 @@ def of_pool(silent: Collection[str], *, has_announcer: bool) -> Condition:
         advice = "add a CiliumL2AnnouncementPolicy or BGP objects, or route the pool to the nodes"
         return Condition(ANNOUNCED, False, "NothingAnnounces", f"no node announces this pool's addresses; {advice}")
     if silent:
-        return Condition(ANNOUNCED, False, "ServicesLeftOut", f"no node announces the address of {_name_some(silent)}")
+        return Condition(ANNOUNCED, False, "ServicesLeftOut", f"no node announces the address of {_join_names(silent)}")
     return Condition(ANNOUNCED, True, "Announced")
 
 
@@ -78,5 +78,5 @@ def _problem(kind: str, message: str) -> Condition:
     return Condition(kind, bool(message), reason, message, is_problem=bool(message))
 
 
-def _name_some(names: Collection[str]) -> str:
-    return ", ".join(nsmallest(MAX_NAMED, names)) + (" and others" if len(names) > MAX_NAMED else "")
+def _join_names(names: Collection[str]) -> str:
+    return ", ".join(nsmallest(MAX_LISTED_NAMES, names)) + (" and others" if len(names) > MAX_LISTED_NAMES else "")

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
-from cilia.concurrency.pace import Steps
+from cilia.concurrency.time_slice import Steps
 from cilia.contracts.announcement_objects import ANNOUNCEMENT_KINDS, AnnouncementSpec
 from cilia.contracts.announcements import Announcements, Condition, ServiceChoice
 from cilia.contracts.node_labels import NodeLabels, selectable_labels
@@ -20,20 +20,20 @@ from cilia.contracts.services import Service
 from cilia.contracts.tables import Node
 from cilia.net.spans import family_of
 from services.loadbalancer.advertising import conditions
-from services.loadbalancer.advertising.objects import LabelledPool, Objects, Resolution
+from services.loadbalancer.advertising.objects import LabelledPool, NodeAnnouncements, Objects
 from services.loadbalancer.state.catalog import Catalog, pool_with
 from services.loadbalancer.state.index import Index, assign
 from services.loadbalancer.state.readers import PodPool
 
 
-class Changed(NamedTuple):
+class ChangedRows(NamedTuple):
     """Rows that changed; None marks a removed row."""
 
     announcements: dict[str, Announcements | None]
     conditions: dict[str, tuple[Condition, ...] | None]
 
 
-class Advertising:
+class AnnouncementTables:
     """Both tables. The setters mark data as outdated, and ``settle`` recomputes it."""
 
     def __init__(self, catalog: Catalog, services: Mapping[str, Service]) -> None:
@@ -44,7 +44,7 @@ class Advertising:
         self._labels: dict[str, NodeLabels] = {}
         self._pod_pools: dict[str, LabelledPool] = {}
         self._objects = Objects({})
-        self._resolved: dict[str, Resolution] = {}
+        self._resolved: dict[str, NodeAnnouncements] = {}
         self._matches, self._conflicts = conditions.Nodes(), conditions.Nodes()
         self._choices = Counter[tuple[ServiceChoice, int]]()
         """Services and IP family -> number of rules on all nodes that announce them."""
@@ -70,7 +70,7 @@ class Advertising:
         self._has_new_objects |= new != self._pod_pools.get(name)
         assign(self._pod_pools, name, new)
 
-    def note_object(self, key: str) -> None:
+    def on_object_change(self, key: str) -> None:
         """Record that an object of the catalog has changed."""
         kind, found = key.partition("/")[0], self._catalog.objects.get(key)
         self._has_new_pools |= kind == PoolSpec.kind
@@ -78,9 +78,9 @@ class Advertising:
             assign(self.specs, key, found.spec if found and isinstance(found.spec, AnnouncementSpec) else None)
             self._has_new_objects = True
 
-    def settle(self, changed_services: Iterable[str]) -> Steps[Changed]:
+    def recompute(self, changed_services: Iterable[str]) -> Steps[ChangedRows]:
         """Bring both tables up to date."""
-        changed, choices = Changed({}, {}), set(self._choices)
+        changed, choices = ChangedRows({}, {}), set(self._choices)
         if self._has_new_objects:
             self._objects = Objects(self.specs, tuple(self._pod_pools.values()))
             self._outdated_nodes.update(self._nodes)
@@ -99,16 +99,16 @@ class Advertising:
         self._outdated_nodes, self._has_new_objects, self._has_new_pools = set(), False, False
         return changed
 
-    def _resolve(self, node: Node) -> Resolution:
+    def _resolve(self, node: Node) -> NodeAnnouncements:
         if damaged := min((key for key in self._catalog.damaged if key.startswith(ANNOUNCEMENT_KINDS)), default=""):
-            return Resolution(Announcements(unknown=f"{damaged} cannot be read; apply it again, or delete it"))
+            return NodeAnnouncements(Announcements(unknown=f"{damaged} cannot be read; apply it again, or delete it"))
         return self._objects.resolve(node, selectable_labels(node, self._labels.get(node.name)))
 
     def _derive_node(self, name: str, changed: dict[str, Announcements | None]) -> bool:
         """Recompute a node's row; return True if other objects apply to the node now."""
-        old = self._resolved.get(name, Resolution())
-        new = self._resolve(self._nodes[name]) if name in self._nodes else Resolution()
-        assign(self._resolved, name, None if new == Resolution() else new)
+        old = self._resolved.get(name, NodeAnnouncements())
+        new = self._resolve(self._nodes[name]) if name in self._nodes else NodeAnnouncements()
+        assign(self._resolved, name, None if new == NodeAnnouncements() else new)
         for each, value in ((old, None), (new, True)):
             for key in each.matches:
                 self._matches.set(key, name, value)
@@ -116,8 +116,8 @@ class Advertising:
                 self._conflicts.set(key, name, value)
         if old.row != new.row:
             changed[name] = None if new.row == Announcements() else new.row
-            self._choices.update(_choices_of(new.row))
-            self._choices -= Counter(_choices_of(old.row))
+            self._choices.update(_service_selectors(new.row))
+            self._choices -= Counter(_service_selectors(old.row))
         return (old.matches, old.conflicts) != (new.matches, new.conflicts)
 
     def _derive_service(self, name: str) -> bool:
@@ -133,14 +133,14 @@ class Advertising:
         return old != new
 
     def _derive_conditions(self, changed: dict[str, tuple[Condition, ...] | None]) -> None:
-        new = dict(conditions.of_objects(self._objects, self._matches, self._conflicts))
+        new = dict(conditions.object_statuses(self._objects, self._matches, self._conflicts))
         has_rule = any(choice.balancer_ips for choice, _ in self._choices)
         for name, (pool, *_) in self._catalog.pools.items():
-            new[pool.key] = (conditions.of_pool(self._silent[name], has_announcer=has_rule or pool.announces),)
+            new[pool.key] = (conditions.pool_condition(self._silent[name], has_announcer=has_rule or pool.announces),)
         changed.update((key, new.get(key)) for key in self.conditions | new if new.get(key) != self.conditions.get(key))
         self.conditions = new
 
 
-def _choices_of(row: Announcements) -> Iterator[tuple[ServiceChoice, int]]:
+def _service_selectors(row: Announcements) -> Iterator[tuple[ServiceChoice, int]]:
     yield from ((rule.services, family) for rule in row.l2 for family in (4, 6))
     yield from ((export.services, export.family) for export in row.exports if export.services)

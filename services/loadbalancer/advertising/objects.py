@@ -30,7 +30,7 @@ class LabelledPool(NamedTuple):
     spans: tuple[Span, ...]
 
 
-class Resolution(NamedTuple):
+class NodeAnnouncements(NamedTuple):
     """A node's row, with the keys of the objects that apply to the node."""
 
     row: Announcements = Announcements()
@@ -62,11 +62,11 @@ class Objects:
         }
         """Name of a peer config -> its advertisements, each with an IP family."""
 
-    def resolve(self, node: Node, labels: dict[str, str] | None) -> Resolution:
+    def resolve(self, node: Node, labels: dict[str, str] | None) -> NodeAnnouncements:
         """Return what a node announces. Of several cluster configs, the first by name applies."""
         selecting: list[L2PolicySpec | ClusterConfigSpec] = [*self.l2_policies.values(), *self.cluster_configs.values()]
         if labels is None and any(each.node_selector for each in selecting):
-            return Resolution(Announcements(unknown="the labels of the Kubernetes Node are not known yet"))
+            return NodeAnnouncements(Announcements(unknown="the labels of the Kubernetes Node are not known yet"))
         matches = [each for each in selecting if selects(each.node_selector, labels or {})]
         configs = [each for each in matches if isinstance(each, ClusterConfigSpec)]
         override = self.overrides.get(node.in_kubernetes or node.name)
@@ -80,9 +80,9 @@ class Objects:
         )
         rules = tuple(each.rule for each in matches if isinstance(each, L2PolicySpec))
         keys = tuple(each.key for each in matches)
-        return Resolution(
+        return NodeAnnouncements(
             Announcements(rules, peerings, tuple(exports), draining=node.draining and bool(peerings)),
-            (*keys, override.key) if override and _fits(override, peerings) else keys,
+            (*keys, override.key) if override and _override_applies(override, peerings) else keys,
             tuple(each.key for each in configs[1:]),
         )
 
@@ -125,7 +125,7 @@ class Objects:
         return entry.selector is not None and any(selects(entry.selector, pool.labels) for pool in pools)
 
 
-def _fits(override: OverrideSpec, peerings: tuple[Peering, ...]) -> bool:
+def _override_applies(override: OverrideSpec, peerings: tuple[Peering, ...]) -> bool:
     """Return True if the node has every instance and peer that the override names."""
     known = {(each.instance, name) for each in peerings for name in ("", each.name)}
     return all((name, peer) in known for name, own in override.instances.items() for peer in ("", *own.peers))

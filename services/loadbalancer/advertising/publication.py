@@ -9,15 +9,15 @@ from typing import Final
 from cilia.bus import Bus
 from cilia.contracts.announcements import ANNOUNCEMENTS, CONDITIONS
 from cilia.kvstore import Changes, Reset
-from cilia.owner.informer import commit_step
-from cilia.owner.optional_tables import OptionalTables
+from cilia.replica.informer import commit_step
+from cilia.replica.optional_tables import OptionalTables
 from cilia.table.publisher import TablePublisher
-from services.loadbalancer.advertising.derivation import Changed
+from services.loadbalancer.advertising.derivation import ChangedRows
 
 NOT_PERMITTED: Final = "L2 policies and BGP objects have no effect until 'cilia pki init' updates the NATS permissions"
 
 
-class Publication(OptionalTables):
+class AnnouncementPublisher(OptionalTables):
     """The publishers of both tables."""
 
     def __init__(self, bus: Bus) -> None:
@@ -25,7 +25,7 @@ class Publication(OptionalTables):
         self._conditions = TablePublisher(bus, CONDITIONS)
         super().__init__(bus, self._announcements, self._conditions)
 
-    def commit(self, changed: Changed, step: Reset | Changes, epoch: int) -> None:
+    def commit(self, changed: ChangedRows, step: Reset | Changes, epoch: int) -> None:
         """Commit the rows that one step of etcd changed."""
         commit_step(self._announcements, changed.announcements, step, epoch)
         commit_step(self._conditions, changed.conditions, step, epoch)

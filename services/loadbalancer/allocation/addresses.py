@@ -4,9 +4,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from cilia.contracts.service_objects import ServiceSpec, SliceSpec
-from cilia.net.spans import address_at, family_of, number_of
+from cilia.net.spans import family_of, int_to_ip, ip_to_int
 from services.loadbalancer.allocation.draft import Draft
-from services.loadbalancer.errors import BadObject, NoCapacity, Taken
+from services.loadbalancer.errors import BadObject, NoCapacity, ValueTaken
 from services.loadbalancer.state.catalog import pool_with
 from services.loadbalancer.state.records import Claim
 
@@ -63,7 +63,7 @@ def allocate_cluster_ip(draft: Draft, spec: ServiceSpec, family: int) -> str:
     number = draft.next_free(f"IPv{family}", span, draft.is_vacant, start=STATIC_BAND)
     if number is None:
         raise NoCapacity(spec.key, "spec.clusterIP", span, "has no free address (setting cluster_networks)")
-    return address_at(number)
+    return int_to_ip(number)
 
 
 def reserve_external_ips(draft: Draft, spec: ServiceSpec) -> None:
@@ -77,7 +77,7 @@ def reserve_external_ips(draft: Draft, spec: ServiceSpec) -> None:
         check_external(draft, spec, field, address)
         for other in draft.holders(Claim(address))[:1]:  # all holders use it in the same way
             if not (held := draft.allocation(other)) or address not in held.service.external_ips:
-                raise Taken(spec.key, field, address, f"is allocated to Service {other}")
+                raise ValueTaken(spec.key, field, address, f"is allocated to Service {other}")
         claim_frontends(draft, spec, address)
 
 
@@ -88,11 +88,11 @@ def check_external(draft: Draft, spec: ServiceSpec, field: str, address: str) ->
         BadObject: The address has another purpose, or is outside ``external_networks``.
     """
     if owner := draft.networks.owner_of(address):
-        raise Taken(spec.key, field, address, f"belongs to {owner}")
-    if not any(span.has(number_of(address)) for span in draft.networks.external):
+        raise ValueTaken(spec.key, field, address, f"belongs to {owner}")
+    if not any(span.has(ip_to_int(address)) for span in draft.networks.external):
         raise BadObject(spec.key, field, address, "is outside the networks in the setting external_networks")
     if (pool := pool_with(draft.pools.values(), address)) and (spec.balancer_class or not pool.selects(spec)):
-        raise Taken(spec.key, field, address, f"belongs to pool {pool.spec.name}, which this Service cannot use")
+        raise ValueTaken(spec.key, field, address, f"belongs to pool {pool.spec.name}, which this Service cannot use")
 
 
 def claim_frontends(draft: Draft, spec: ServiceSpec, address: str) -> None:
@@ -121,4 +121,4 @@ def check_backends(draft: Draft, spec: ServiceSpec | SliceSpec) -> None:
 
 def _is_cluster_ip(draft: Draft, address: str) -> bool:
     span = draft.networks.cluster.get(family_of(address))
-    return span is not None and span.has(number_of(address))
+    return span is not None and span.has(ip_to_int(address))

@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from cilia.concurrency.pace import Steps
+from cilia.concurrency.time_slice import Steps
 from cilia.contracts.redirects import ROW_SUFFIX, RedirectSpec
 from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceSpec, SliceSpec
 from cilia.contracts.services import RESOLVER_ID, Service, ServiceType
@@ -59,9 +59,9 @@ def allocate(draft: Draft, changed: Mapping[str, AnySpec | None], *, max_pending
         or draft.pools != draft.catalog.pools
         or any(name in draft.catalog.public for name in draft.allocations)
     ):
-        yield from _serve_pending(draft, max_pending)
+        yield from _allocate_pending(draft, max_pending)
     for spec, service, cluster_ips in reserved:
-        _complete(draft, spec, service, cluster_ips)
+        _allocate_remaining(draft, spec, service, cluster_ips)
         yield
     yield from check_redirects(draft, changed)
     for key, spec in changed.items():
@@ -94,7 +94,7 @@ def _reserve(draft: Draft, spec: ServiceSpec) -> tuple[Service, dict[int, str]]:
     cluster_ips = addresses.reserve_cluster_ips(draft, spec, previous.cluster_ips)
     own_ports, health_port = ports.reserve_ports(draft, spec, previous)
     addresses.reserve_external_ips(draft, spec)
-    had = previous.balancer_ips or pools.regained(draft, spec)
+    had = previous.balancer_ips or pools.reclaimable_addresses(draft, spec)
     kept = [address for address in had if family_of(address) in cluster_ips]
     service = Service(
         id=previous.id,
@@ -114,13 +114,13 @@ def _reserve(draft: Draft, spec: ServiceSpec) -> tuple[Service, dict[int, str]]:
     return service, cluster_ips
 
 
-def _complete(draft: Draft, spec: ServiceSpec, service: Service, cluster_ips: Mapping[int, str]) -> None:
+def _allocate_remaining(draft: Draft, spec: ServiceSpec, service: Service, cluster_ips: Mapping[int, str]) -> None:
     given = tuple(each or addresses.allocate_cluster_ip(draft, spec, family) for family, each in cluster_ips.items())
     service = ports.allocate_ports(draft, spec, replace(service, cluster_ips=given))
     draft.hold(service_of(spec), Allocation(pools.allocate_balancer_ips(draft, spec, service), sharing_of(spec)))
 
 
-def _serve_pending(draft: Draft, max_pending: int) -> Steps[None]:
+def _allocate_pending(draft: Draft, max_pending: int) -> Steps[None]:
     """Allocate LoadBalancer addresses to pending Services, oldest first."""
     for name, held in sorted(draft.catalog.pending.items(), key=lambda each: each[1].service.id):
         if max_pending > 0 and name not in draft.allocations and (spec := draft.catalog.specs.get(name)):
@@ -139,9 +139,9 @@ def _id_for(draft: Draft, spec: ServiceSpec) -> int:
     have ascending IDs, because the IDs are the order in which they are served.
     """
     if not spec.is_imported:
-        return _free_id(draft, IDS, ID_SPAN)
-    if spec.type is ServiceType.LOAD_BALANCER and not pools.regained(draft, spec):
-        return _free_id(draft, f"{IDS} queued", QUEUED_IDS, zlib.crc32(spec.key.encode()) >> 4)
+        return _next_free_id(draft, IDS, ID_SPAN)
+    if spec.type is ServiceType.LOAD_BALANCER and not pools.reclaimable_addresses(draft, spec):
+        return _next_free_id(draft, f"{IDS} queued", QUEUED_IDS, zlib.crc32(spec.key.encode()) >> 4)
     return _stable_id(draft, service_of(spec))
 
 
@@ -151,7 +151,7 @@ def _stable_id(draft: Draft, name: str) -> int:
     return next(number for number in count(first) if not draft.holders(Claim(IDS, number)))
 
 
-def _free_id(draft: Draft, cursor: str, span: Span, start: int = 0) -> int:
+def _next_free_id(draft: Draft, cursor: str, span: Span, start: int = 0) -> int:
     number = draft.next_free(cursor, span, lambda number: Claim(IDS, number) not in draft.catalog.holders, start=start)
     assert number is not None, "no Service ID is free, although the limit on Services should prevent that"
     return number

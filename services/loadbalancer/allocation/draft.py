@@ -7,9 +7,9 @@ from collections.abc import Callable, Mapping
 
 from cilia.contracts.protocols import protocol_name
 from cilia.contracts.service_objects import ServiceSpec
-from cilia.net.spans import Span, address_at
+from cilia.net.spans import Span, int_to_ip
 from services.loadbalancer.allocation.networks import Networks
-from services.loadbalancer.errors import Taken
+from services.loadbalancer.errors import ValueTaken
 from services.loadbalancer.state.catalog import Catalog, service_of
 from services.loadbalancer.state.records import Allocation, Claim
 
@@ -38,7 +38,7 @@ class Draft:
 
     def is_vacant(self, number: int) -> bool:
         """Return True if an address belongs to neither a Service nor a node."""
-        address = address_at(number)
+        address = int_to_ip(number)
         return not self.holders(Claim(address)) and not self.networks.topology.node_at(address)
 
     def release(self, name: str) -> None:
@@ -63,7 +63,7 @@ class Draft:
         """
         if holders := self.holders(claim):
             where = f"({protocol_name(claim.protocol)}) at {claim.place} " if claim.number else ""
-            raise Taken(spec.key, field, claim.number or claim.place, f"{where}is taken by Service {min(holders)}")
+            raise ValueTaken(spec.key, field, claim.number or claim.place, f"{where}is taken by Service {min(holders)}")
         self._holders[claim] = (service_of(spec),)
 
     def next_free(self, cursor: str, span: Span, is_free: Callable[[int], bool], *, start: int = 0) -> int | None:

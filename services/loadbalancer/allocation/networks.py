@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from cilia.net.spans import Span, number_of
+from cilia.net.spans import Span, ip_to_int
 from services.loadbalancer.config import Config
 from services.loadbalancer.state.readers import PodPool
 from services.loadbalancer.state.topology import Topology
@@ -24,7 +24,7 @@ class Networks:
         self.cluster: dict[int, Span] = {}
         families = {pool.spans[0].family for pool in pod_pools.values()} or {4, 6}
         for span in map(Span.of, config.cluster_networks):
-            if span.family in families and not self.user_of(span):
+            if span.family in families and not self.describe_overlap(span):
                 self.cluster.setdefault(span.family, Span(span.first + 1, span.last - 1))
 
     @property
@@ -32,7 +32,7 @@ class Networks:
         """The ClusterIP ranges of Cilia and of Kubernetes."""
         return (*self.cluster.values(), *self._of_kubernetes)
 
-    def user_of(self, span: Span) -> str:
+    def describe_overlap(self, span: Span) -> str:
         """Describe the ClusterIP range or pod pool that overlaps ``span``; empty if none does."""
         if any(map(span.overlaps, self.cluster.values())):
             return "the ClusterIP range"
@@ -44,5 +44,5 @@ class Networks:
         """Describe the range, pod pool or node that an address belongs to; empty if there is
         none.
         """
-        number, node = number_of(address), self.topology.node_at(address)
-        return self.user_of(Span(number, number)) or (node and f"node {node}")
+        number, node = ip_to_int(address), self.topology.node_at(address)
+        return self.describe_overlap(Span(number, number)) or (node and f"node {node}")

@@ -9,15 +9,15 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.concurrency.pace import Steps
+from cilia.concurrency.time_slice import Steps
 from cilia.contracts.names import suggest
 from cilia.contracts.service_objects import ServiceSpec
 from cilia.contracts.services import Service, ServiceType
-from cilia.net.spans import address_at, family_of
+from cilia.net.spans import family_of, int_to_ip
 from services.loadbalancer.allocation.addresses import check_external, claim_frontends
 from services.loadbalancer.allocation.draft import Draft
-from services.loadbalancer.allocation.sharing import shareable, why_not_shared
-from services.loadbalancer.errors import BadObject, Missing, Taken
+from services.loadbalancer.allocation.sharing import shareable_addresses, why_not_shared
+from services.loadbalancer.errors import BadObject, ObjectMissing, ValueTaken
 from services.loadbalancer.state.catalog import BalancerPool, pool_with
 
 ADDRESS_FIELD: Final = "spec.loadBalancerIP"
@@ -32,8 +32,8 @@ def check_pool(draft: Draft, pool: BalancerPool) -> Steps[None]:
     """
     for span in pool.spans:
         others = (each for each in draft.pools.values() if each is not pool and any(map(span.overlaps, each.spans)))
-        if user := next((f"pool {each.spec.name}" for each in others), draft.networks.user_of(span)):
-            raise Taken(pool.spec.key, "spec.blocks", span, f"overlaps {user}")
+        if user := next((f"pool {each.spec.name}" for each in others), draft.networks.describe_overlap(span)):
+            raise ValueTaken(pool.spec.key, "spec.blocks", span, f"overlaps {user}")
         yield
 
 
@@ -48,7 +48,7 @@ def check_pools_in_use(draft: Draft) -> Steps[None]:
         for address in held.service.balancer_ips if (held := draft.allocation(name)) else ():
             if (pool := pool_with(changed, address)) and not pool_with(draft.pools.values(), address):
                 reason = f"is in use by Service {name}; move or delete the Service, or disable the pool"
-                raise Taken(pool.spec.key, "spec.blocks", address, reason)
+                raise ValueTaken(pool.spec.key, "spec.blocks", address, reason)
         yield
 
 
@@ -66,7 +66,7 @@ def reserve_balancer_ips(draft: Draft, spec: ServiceSpec, previous: Sequence[str
             claim_frontends(draft, spec, address)
         return spec.balancer_ips
     if spec.pool and spec.pool not in draft.pools:
-        raise Missing(spec.key, POOL_FIELD, spec.pool, "is not a known pool" + suggest(spec.pool, draft.pools))
+        raise ObjectMissing(spec.key, POOL_FIELD, spec.pool, "is not a known pool" + suggest(spec.pool, draft.pools))
     for address in spec.balancer_ips:
         _check_request(draft, spec, address, is_new=address not in previous)
     addresses = list(spec.balancer_ips)
@@ -79,7 +79,7 @@ def reserve_balancer_ips(draft: Draft, spec: ServiceSpec, previous: Sequence[str
     return tuple(addresses)
 
 
-def regained(draft: Draft, spec: ServiceSpec) -> tuple[str, ...]:
+def reclaimable_addresses(draft: Draft, spec: ServiceSpec) -> tuple[str, ...]:
     """Return the addresses in a Service's status that belong to a pool which selects the
     Service.
     """
@@ -102,7 +102,7 @@ def allocate_balancer_ips(draft: Draft, spec: ServiceSpec, service: Service) -> 
         if family in map(family_of, addresses):
             continue
         pools = [pool for _, pool in sorted(draft.pools.items()) if any(span.family == family for span in pool.spans)]
-        if address := _free_address(draft, spec, family, [pool for pool in pools if not _why_closed(pool, spec)]):
+        if address := _find_free_address(draft, spec, family, [pool for pool in pools if not _why_closed(pool, spec)]):
             addresses += (address,)
         else:
             named = sorted(
@@ -122,9 +122,9 @@ def _check_request(draft: Draft, spec: ServiceSpec, address: str, *, is_new: boo
     if is_new and (reason := _why_closed(pool, spec)):
         raise BadObject(spec.key, ADDRESS_FIELD, address, f"is in pool {pool.spec.name}, which {reason}")
     if is_new and (owner := draft.networks.owner_of(address)):
-        raise Taken(spec.key, ADDRESS_FIELD, address, f"belongs to {owner}")
+        raise ValueTaken(spec.key, ADDRESS_FIELD, address, f"belongs to {owner}")
     if reason := why_not_shared(draft, spec, address):
-        raise Taken(spec.key, ADDRESS_FIELD, address, reason)
+        raise ValueTaken(spec.key, ADDRESS_FIELD, address, reason)
 
 
 def _why_closed(pool: BalancerPool, spec: ServiceSpec) -> str:
@@ -135,13 +135,13 @@ def _why_closed(pool: BalancerPool, spec: ServiceSpec) -> str:
     return "" if pool.selects(spec) else "does not select the Service"
 
 
-def _free_address(draft: Draft, spec: ServiceSpec, family: int, pools: Sequence[BalancerPool]) -> str:
-    for address in shareable(draft, spec):
+def _find_free_address(draft: Draft, spec: ServiceSpec, family: int, pools: Sequence[BalancerPool]) -> str:
+    for address in shareable_addresses(draft, spec):
         if family_of(address) == family and pool_with(pools, address):
             return address
     for pool in pools:
         for index, span in enumerate(pool.spans):
-            is_usable = span.family == family and not draft.networks.user_of(span)
+            is_usable = span.family == family and not draft.networks.describe_overlap(span)
             if is_usable and (number := draft.next_free(f"{pool.spec.key} {index}", span, draft.is_vacant)):
-                return address_at(number)
+                return int_to_ip(number)
     return ""

@@ -9,10 +9,10 @@ from cilia.contracts.service_objects import ServiceSpec
 from cilia.contracts.services import NODE_PORTS, Service, ServicePort, ServiceType
 from cilia.net.spans import Span
 from services.loadbalancer.allocation.draft import Draft
-from services.loadbalancer.errors import NoCapacity, Taken
+from services.loadbalancer.errors import NoCapacity, ValueTaken
 from services.loadbalancer.state.records import NODES, Claim
 
-SPAN: Final = Span(NODE_PORTS[0], NODE_PORTS[-1])
+NODE_PORT_RANGE: Final = Span(NODE_PORTS[0], NODE_PORTS[-1])
 HEALTH_FIELD: Final = "spec.healthCheckNodePort"
 
 
@@ -24,11 +24,11 @@ def reserve_ports(draft: Draft, spec: ServiceSpec, previous: Service) -> tuple[t
     """
     asked = {spec.health_port, *(number for port in spec.ports for number in (port.node_port, port.host_port))}
     spare = [port for port in previous.ports if port.node_port not in asked] if _has_node_ports(spec) else []
-    ports = _inherit(list(spec.ports), spare)
+    ports = _inherit_node_ports(list(spec.ports), spare)
     for index, port in enumerate(ports):
         if port.host_port in draft.networks.reserved_ports:
             reason = "is reserved for the nodes (setting reserved_ports)"
-            raise Taken(spec.key, f"spec.ports[{index}].hostPort", port.host_port, reason)
+            raise ValueTaken(spec.key, f"spec.ports[{index}].hostPort", port.host_port, reason)
         for field, number in (("nodePort", port.node_port), ("hostPort", port.host_port)):
             if number:
                 draft.claim(spec, f"spec.ports[{index}].{field}", Claim(NODES, number, port.protocol))
@@ -48,14 +48,14 @@ def allocate_ports(draft: Draft, spec: ServiceSpec, service: Service) -> Service
     for index, port in enumerate(ports):
         if not port.node_port and _has_node_ports(spec):
             field = f"spec.ports[{index}].nodePort"
-            given[port.port] = given.get(port.port) or _free_port(draft, spec, field)
+            given[port.port] = given.get(port.port) or _find_free_port(draft, spec, field)
             draft.claim(spec, field, Claim(NODES, given[port.port], port.protocol))
             ports[index] = replace(port, node_port=given[port.port])
-    health_port = service.health_port or (_free_port(draft, spec, HEALTH_FIELD) if _has_health_port(spec) else 0)
+    health_port = service.health_port or (_find_free_port(draft, spec, HEALTH_FIELD) if _has_health_port(spec) else 0)
     return replace(service, ports=tuple(ports), health_port=health_port)
 
 
-def _inherit(ports: list[ServicePort], spare: list[ServicePort]) -> tuple[ServicePort, ...]:
+def _inherit_node_ports(ports: list[ServicePort], spare: list[ServicePort]) -> tuple[ServicePort, ...]:
     """Copy node ports from the Service's previous ports, matched by name or else by port number."""
     for field in ("name", "port"):
         previous = {(getattr(port, field), port.protocol): port for port in spare}
@@ -74,11 +74,11 @@ def _has_health_port(spec: ServiceSpec) -> bool:
     return spec.type is ServiceType.LOAD_BALANCER and spec.balancing.external_local
 
 
-def _free_port(draft: Draft, spec: ServiceSpec, field: str) -> int:
+def _find_free_port(draft: Draft, spec: ServiceSpec, field: str) -> int:
     def is_free(number: int) -> bool:
         return not any(draft.holders(Claim(NODES, number, protocol)) for protocol in (IPPROTO_TCP, IPPROTO_UDP))
 
-    number = draft.next_free(NODES, SPAN, is_free, start=len(NODE_PORTS) // 2)
+    number = draft.next_free(NODES, NODE_PORT_RANGE, is_free, start=len(NODE_PORTS) // 2)
     if number is None:
-        raise NoCapacity(spec.key, field, f"{SPAN.first}-{SPAN.last}", "has no free port")
+        raise NoCapacity(spec.key, field, f"{NODE_PORT_RANGE.first}-{NODE_PORT_RANGE.last}", "has no free port")
     return number

@@ -7,12 +7,12 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import Final
 
-from cilia.concurrency.pace import Steps
+from cilia.concurrency.time_slice import Steps
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import AnySpec
-from cilia.net.spans import number_of
+from cilia.net.spans import ip_to_int
 from services.loadbalancer.allocation.draft import Draft
-from services.loadbalancer.errors import BadObject, Taken
+from services.loadbalancer.errors import BadObject, ValueTaken
 from services.loadbalancer.state.catalog import pool_with
 from services.loadbalancer.state.records import Claim
 
@@ -40,7 +40,7 @@ def check_redirects(draft: Draft, changed: Mapping[str, AnySpec | None]) -> Step
         frontend = spec.address or spec.row_name
         for other in by_frontend[frontend]:
             if _share_port(spec, other):
-                raise Taken(spec.key, "spec.redirectFrontend", frontend, f"is already redirected by {other.key}")
+                raise ValueTaken(spec.key, "spec.redirectFrontend", frontend, f"is already redirected by {other.key}")
         by_frontend[frontend].append(spec)
         yield
 
@@ -48,12 +48,12 @@ def check_redirects(draft: Draft, changed: Mapping[str, AnySpec | None]) -> Step
 def _check_address(draft: Draft, spec: RedirectSpec) -> None:
     address = spec.address
     if holders := draft.holders(Claim(address)):
-        raise Taken(spec.key, ADDRESS_FIELD, address, f"belongs to Service {min(holders)}; use a serviceMatcher")
+        raise ValueTaken(spec.key, ADDRESS_FIELD, address, f"belongs to Service {min(holders)}; use a serviceMatcher")
     if owner := draft.networks.owner_of(address):
-        raise Taken(spec.key, ADDRESS_FIELD, address, f"belongs to {owner}")
+        raise ValueTaken(spec.key, ADDRESS_FIELD, address, f"belongs to {owner}")
     if pool := pool_with(draft.pools.values(), address):
-        raise Taken(spec.key, ADDRESS_FIELD, address, f"belongs to LoadBalancer pool {pool.spec.name}")
-    if not any(span.has(number_of(address)) for span in draft.networks.redirectable):
+        raise ValueTaken(spec.key, ADDRESS_FIELD, address, f"belongs to LoadBalancer pool {pool.spec.name}")
+    if not any(span.has(ip_to_int(address)) for span in draft.networks.redirectable):
         reason = "is outside the networks in the loadbalancer's setting redirect_networks"
         raise BadObject(spec.key, ADDRESS_FIELD, address, reason)
 

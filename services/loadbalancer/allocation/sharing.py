@@ -5,15 +5,15 @@ from collections.abc import Iterator
 from cilia.contracts.service_objects import ServiceSpec
 from services.loadbalancer.allocation.draft import Draft
 from services.loadbalancer.state.catalog import service_of
-from services.loadbalancer.state.records import Claim, Sharing
+from services.loadbalancer.state.records import Claim, SharingTerms
 
 
-def sharing_of(spec: ServiceSpec) -> Sharing | None:
+def sharing_of(spec: ServiceSpec) -> SharingTerms | None:
     """Return the conditions under which a Service shares addresses; None without a sharing key."""
     if not spec.sharing_key:
         return None
     pods = f"{spec.namespace} {sorted(spec.selector.items()) or spec.name}" if spec.balancing.external_local else ""
-    return Sharing(spec.sharing_key, (spec.namespace, *spec.sharing_namespaces), pods)
+    return SharingTerms(spec.sharing_key, (spec.namespace, *spec.sharing_namespaces), pods)
 
 
 def why_not_shared(draft: Draft, spec: ServiceSpec, address: str) -> str:
@@ -24,14 +24,14 @@ def why_not_shared(draft: Draft, spec: ServiceSpec, address: str) -> str:
         theirs = held.sharing if held and address in held.service.balancer_ips else None
         if ours is None or theirs is None or ours.key != theirs.key:
             return f"{taken}, and they have no sharing key in common"
-        if not (_admits(ours, other) and _admits(theirs, service_of(spec))):
+        if not (_allows_namespace(ours, other) and _allows_namespace(theirs, service_of(spec))):
             return f"{taken}, and both must allow sharing with the other's namespace"
         if ours.local_pods != theirs.local_pods:
             return f"{taken}; if either has externalTrafficPolicy Local, both must have it and select the same pods"
     return ""
 
 
-def shareable(draft: Draft, spec: ServiceSpec) -> Iterator[str]:
+def shareable_addresses(draft: Draft, spec: ServiceSpec) -> Iterator[str]:
     """Yield the addresses of other Services that this Service may share."""
     ours = sharing_of(spec)
     others = filter(None, map(draft.allocation, draft.holders(ours.claim) if ours else ()))
@@ -41,5 +41,5 @@ def shareable(draft: Draft, spec: ServiceSpec) -> Iterator[str]:
             yield address
 
 
-def _admits(sharing: Sharing, service: str) -> bool:
+def _allows_namespace(sharing: SharingTerms, service: str) -> bool:
     return "*" in sharing.namespaces or service.partition("/")[0] in sharing.namespaces

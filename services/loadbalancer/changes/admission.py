@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Final
 
-from cilia.concurrency.pace import Steps
+from cilia.concurrency.time_slice import Steps
 from cilia.contracts.loadbalancer import MapForecast
 from cilia.contracts.service_objects import AnySpec, ServiceSpec, SliceSpec
 from cilia.contracts.services import MAX_BACKENDS
@@ -13,7 +13,7 @@ from services.loadbalancer.allocation.draft import Draft
 from services.loadbalancer.errors import NoCapacity
 from services.loadbalancer.state.catalog import Catalog, key_of, service_of
 from services.loadbalancer.tables.cache import Cache
-from services.loadbalancer.tables.demand import MAPS, NO_DEMAND, Demand, demand_of, exchange
+from services.loadbalancer.tables.entry_counts import MAPS, NO_ENTRIES, EntryCounts, adjust_total, required_entries
 from services.loadbalancer.tables.members import members_of
 
 HEADROOM: Final = 8
@@ -30,10 +30,10 @@ def admit(cache: Cache, draft: Draft, changed: Mapping[str, AnySpec | None]) -> 
         NoCapacity: A map would be too full, or a Service would have too many backends.
     """
     slices, total = _slices_after(cache.catalog, changed), cache.tables.demand
-    demands: dict[str, Demand] = {}
+    demands: dict[str, EntryCounts] = {}
     for name in {**draft.allocations, **slices}:
         spec, held = changed.get(key_of(name), cache.catalog.specs.get(name)), draft.allocation(name)
-        demands[name], before = NO_DEMAND, cache.tables.demands.get(name, NO_DEMAND)
+        demands[name], before = NO_ENTRIES, cache.tables.demands.get(name, NO_ENTRIES)
         if isinstance(spec, ServiceSpec) and held:
             parts = slices.get(name, cache.catalog.slices[name]).values()
             counts, targets = Counter[int](), 0
@@ -41,12 +41,12 @@ def admit(cache: Cache, draft: Draft, changed: Mapping[str, AnySpec | None]) -> 
                 counts[family_of(member.listed.address)] += 1
                 targets += member.targets
                 yield
-            demands[name] = demand_of(held.service, targets)
+            demands[name] = required_entries(held.service, targets)
             if (largest := max(counts.values(), default=0)) > MAX_BACKENDS and demands[name] > before:
                 raise NoCapacity(
                     spec.key, "spec", largest, f"backends in one IP family exceed the limit of {MAX_BACKENDS:,}"
                 )
-        total = exchange(total, before, demands[name])
+        total = adjust_total(total, before, demands[name])
         yield
     for index in range(len(MAPS)):
         if total[index] > cache.tables.demand[index]:
@@ -54,7 +54,9 @@ def admit(cache: Cache, draft: Draft, changed: Mapping[str, AnySpec | None]) -> 
     return tuple(MapForecast(each.name, entries, each.max_entries) for each, entries in zip(MAPS, total, strict=True))
 
 
-def _check_capacity(index: int, entries: int, changed: Mapping[str, Demand], known: Mapping[str, Demand]) -> None:
+def _check_capacity(
+    index: int, entries: int, changed: Mapping[str, EntryCounts], known: Mapping[str, EntryCounts]
+) -> None:
     layout = MAPS[index]
     if entries <= layout.max_entries // 2:
         return

@@ -6,14 +6,14 @@ from typing import Final
 
 from msgspec import Struct
 
-from cilia.concurrency.pace import Steps
+from cilia.concurrency.time_slice import Steps
 from cilia.contracts.kinds import edition_of
 from cilia.contracts.loadbalancer import MapForecast
 from cilia.contracts.origins import is_imported
 from cilia.contracts.policies import ChangeAction, PolicyChange
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import ServiceObject, ServiceSpec
-from cilia.owner.origins import OtherOrigin
+from cilia.replica.origins import OtherOrigin
 from services.loadbalancer.allocation.allocator import allocate
 from services.loadbalancer.allocation.draft import Draft
 from services.loadbalancer.allocation.networks import Networks
@@ -21,10 +21,10 @@ from services.loadbalancer.changes.admission import admit
 from services.loadbalancer.changes.pod_pools import admit_pod_pools
 from services.loadbalancer.changes.warnings import warnings_of
 from services.loadbalancer.config import Config
-from services.loadbalancer.errors import Missing, NoCapacity
+from services.loadbalancer.errors import NoCapacity, ObjectMissing
 from services.loadbalancer.state.catalog import Catalog, service_of
 from services.loadbalancer.state.readers import to_row
-from services.loadbalancer.state.records import OwnKeys
+from services.loadbalancer.state.records import LoadBalancerKeys
 from services.loadbalancer.tables.cache import Cache
 
 MAX_OBJECTS: Final = 131_072
@@ -60,7 +60,7 @@ def plan_objects(
         BadObject: An object cannot be applied or deleted in this cluster.
         OtherOrigin: A user tried to change a Kubernetes object, or the reverse.
     """
-    catalog, keys = cache.catalog, OwnKeys(config.cluster)
+    catalog, keys = cache.catalog, LoadBalancerKeys(config.cluster)
     changes = tuple(_change_of(catalog, key, new, author) for key, new in desired.items())
     created = sum(each.action is ChangeAction.CREATED for each in changes)
     if created and (count := len(catalog.objects) + created) > MAX_OBJECTS:
@@ -89,7 +89,7 @@ def _change_of(catalog: Catalog, key: str, new: ServiceObject | None, author: st
     before, is_there = old.document if old else "", old is not None or key in catalog.damaged
     if new is None:
         if not is_there:
-            raise Missing("", "keys", key, "is not stored; nothing was deleted")
+            raise ObjectMissing("", "keys", key, "is not stored; nothing was deleted")
         return PolicyChange(key, ChangeAction.DELETED, before)
     is_allocated = not isinstance(new.spec, ServiceSpec) or service_of(new.spec) in catalog.allocations
     if isinstance(new.spec, RedirectSpec) and new.spec.address:

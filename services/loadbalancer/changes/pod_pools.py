@@ -7,14 +7,14 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 
-from cilia.concurrency.pace import Steps
+from cilia.concurrency.time_slice import Steps
 from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.service_objects import AnySpec
 from cilia.contracts.tables import Pool
-from cilia.net.spans import Span, number_of
-from cilia.owner.pod_pools import PoolConflict
+from cilia.net.spans import Span, ip_to_int
+from cilia.replica.pod_pools import PoolConflict
 from services.loadbalancer.allocation.draft import Draft
-from services.loadbalancer.errors import Taken
+from services.loadbalancer.errors import ValueTaken
 from services.loadbalancer.state.index import assign
 from services.loadbalancer.tables.cache import Cache
 
@@ -41,7 +41,7 @@ def admit_pod_pools(cache: Cache, draft: Draft, changed: Mapping[str, AnySpec | 
         try:
             changes = space.changes_for(name, spec if isinstance(spec, PodPoolSpec) else None)
         except PoolConflict as conflict:
-            raise Taken(prefix + name, conflict.field, conflict.value, conflict.reason) from conflict
+            raise ValueTaken(prefix + name, conflict.field, conflict.value, conflict.reason) from conflict
         for key, row in changes.items():
             if row and row.binding and row.binding.is_retired:
                 warnings.append(f"pod pool {key} takes no new pods, and stays until the nodes have returned its blocks")
@@ -56,7 +56,7 @@ def _check_services(draft: Draft, key: str, row: Pool, old: Pool | None) -> Step
     for user, used in _service_addresses(draft) if added else ():
         for cidr, span in added.items():
             if span.overlaps(used):
-                raise Taken(key, f"spec.ipv{span.family}.cidrs", cidr, f"overlaps {user}")
+                raise ValueTaken(key, f"spec.ipv{span.family}.cidrs", cidr, f"overlaps {user}")
         yield
 
 
@@ -65,4 +65,4 @@ def _service_addresses(draft: Draft) -> Iterator[tuple[str, Span]]:
     yield from ((f"LoadBalancer pool {name}", span) for name, pool in draft.pools.items() for span in pool.spans)
     for name, held in (draft.catalog.allocations | draft.allocations).items():
         for address in held.service.cluster_ips + held.service.balancer_ips + held.service.external_ips if held else ():
-            yield f"the address {address} of Service {name}", Span(number_of(address), number_of(address))
+            yield f"the address {address} of Service {name}", Span(ip_to_int(address), ip_to_int(address))

@@ -16,32 +16,32 @@ PRECEDENCE_SECONDS: Final = 3.0
 """Time after which the replica that holds the key is assumed to be dead."""
 
 
-class Precedence:
+class PriorityLock:
     """One change's handle on the precedence key."""
 
     def __init__(self, informer: Informer) -> None:
         self._informer, self._key = informer, informer.keys.precedence
         self._own = 0
 
-    async def ask(self) -> None:
+    async def acquire(self) -> None:
         """Acquire the key, unless another change holds it."""
         outcome = await self._informer.etcd.txn(Txn([absent(self._key)], [put(self._key, b"")]))
         if outcome.succeeded:
             self._own = outcome.revision
 
-    async def give_way(self) -> None:
+    async def wait_for_holder(self) -> None:
         """Wait while another change holds the key. Delete the key if the wait times out."""
         cache = self._informer.cache
         if (theirs := cache.precedence) not in (0, self._own):
             released = self._informer.progressed.wait_until(lambda: cache.precedence != theirs)
             if not await finishes_within(PRECEDENCE_SECONDS, released):
-                await self._end(theirs)
+                await self._release(theirs)
 
     async def aclose(self) -> None:
         """Release the key if this change holds it."""
         if self._own:
-            await self._end(self._own)
+            await self._release(self._own)
 
-    async def _end(self, revision: int) -> None:
+    async def _release(self, revision: int) -> None:
         with suppress(Unavailable):  # the next waiting change deletes the key
             await self._informer.etcd.txn(Txn([unchanged(self._key, revision)], [delete(self._key)]))

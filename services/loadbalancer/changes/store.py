@@ -8,8 +8,8 @@ from typing import Final
 from msgspec.json import encode
 from msgspec.structs import replace
 
-from cilia.concurrency.deadline import require_time
-from cilia.concurrency.pace import Steps, in_steps
+from cilia.concurrency.deadline import check_deadline
+from cilia.concurrency.time_slice import Steps, run_sliced
 from cilia.contracts.history import PolicyRevision, PolicyStep
 from cilia.contracts.ids import Revision
 from cilia.contracts.loadbalancer import ServicesChanged
@@ -19,13 +19,13 @@ from cilia.contracts.policies import ChangeAction, PolicyChange
 from cilia.contracts.principals import Role
 from cilia.errors import Refused
 from cilia.kvstore import Compare, TransactionTooLarge, Txn, absent, delete, put, unchanged, value_is
-from cilia.owner.history import record_change
-from cilia.owner.origins import fence_conditions, require_fence
+from cilia.replica.history import record_change
+from cilia.replica.origins import fence_conditions, require_fence
 from services.loadbalancer.changes.plan import Plan
-from services.loadbalancer.changes.precedence import Precedence
+from services.loadbalancer.changes.precedence import PriorityLock
 from services.loadbalancer.errors import BadObject
 from services.loadbalancer.informer import Informer
-from services.loadbalancer.state.records import Head
+from services.loadbalancer.state.records import LatestChange
 from services.loadbalancer.tables.cache import Cache
 
 ATTEMPTS: Final = 100
@@ -59,19 +59,19 @@ class Store:
         """
         informer = self._informer
         fenced = fence_conditions(informer.keys, Role.LOADBALANCER, cause.author, fence)
-        async with self._queue, aclosing(Precedence(informer)) as precedence:
+        async with self._queue, aclosing(PriorityLock(informer)) as precedence:
             for _ in range(ATTEMPTS):
-                require_time()
+                check_deadline()
                 await informer.catch_up()
-                await precedence.give_way()
+                await precedence.wait_for_holder()
                 async with informer.turn:
-                    plan, revision = await in_steps(planner(informer.cache)), informer.revision
-                    txn = await in_steps(self._transaction(plan, cause, fenced))
+                    plan, revision = await run_sliced(planner(informer.cache)), informer.revision
+                    txn = await run_sliced(self._transaction(plan, cause, fenced))
                 if plan.writes and not dry_run:
                     outcome = await informer.etcd.txn(txn)
                     if not outcome.succeeded:
                         await require_fence(informer.etcd, fenced, fence)
-                        await precedence.ask()
+                        await precedence.acquire()
                         continue
                     revision = Revision(outcome.revision)
                 changes = (
@@ -82,7 +82,7 @@ class Store:
 
     def _transaction(self, plan: Plan, cause: PolicyRevision, fenced: list[Compare]) -> Steps[Txn]:
         keys, head = self._informer.keys, self._informer.cache.head_record
-        writes = [put(keys.head, encode(Head(cause.applied_ns, plan.cursors)))]
+        writes = [put(keys.head, encode(LatestChange(cause.applied_ns, plan.cursors)))]
         for key, value in plan.writes.items():
             writes.append(delete(key) if value is None else put(key, encode(value)))
             yield

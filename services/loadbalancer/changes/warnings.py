@@ -5,7 +5,7 @@ from typing import Final
 
 from cilia.balancing.annotations import GLOBAL
 from cilia.balancing.warnings import object_warnings
-from cilia.concurrency.pace import Steps
+from cilia.concurrency.time_slice import Steps
 from cilia.contracts.labels import DEFAULT_SOURCE, Label
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import ServiceObject, ServiceSpec, SliceSpec
@@ -32,7 +32,7 @@ def warnings_of(cache: Cache, draft: Draft, objects: Iterable[ServiceObject]) ->
         if not spec.is_imported:  # the importer reports these as Kubernetes Events
             found += object_warnings(each)
         if isinstance(spec, ServiceSpec | SliceSpec):
-            found += (f"{spec.key}: {text}" for text in _of_object(cache, draft, spec))
+            found += (f"{spec.key}: {text}" for text in _object_warnings(cache, draft, spec))
         if isinstance(spec, RedirectSpec) and spec.service:
             held = draft.allocation(spec.row_name)
             if unmatched := describe_unmatched(spec, held.service if held else None):
@@ -43,7 +43,7 @@ def warnings_of(cache: Cache, draft: Draft, objects: Iterable[ServiceObject]) ->
     return tuple(found)
 
 
-def _of_object(cache: Cache, draft: Draft, spec: ServiceSpec | SliceSpec) -> Iterator[str]:
+def _object_warnings(cache: Cache, draft: Draft, spec: ServiceSpec | SliceSpec) -> Iterator[str]:
     held = draft.allocation(service_of(spec))
     if held is None:
         yield f"there is no Service {service_of(spec)} yet"
@@ -66,10 +66,10 @@ def _of_object(cache: Cache, draft: Draft, spec: ServiceSpec | SliceSpec) -> Ite
         ):
             yield f"this change releases the address {address}"
     if spec.selector and not spec.is_imported:
-        yield from _of_selector(cache, spec, service)
+        yield from _selector_warnings(cache, spec, service)
 
 
-def _of_selector(cache: Cache, spec: ServiceSpec, service: Service) -> Iterator[str]:
+def _selector_warnings(cache: Cache, spec: ServiceSpec, service: Service) -> Iterator[str]:
     if any(cache.pods.selected_by(spec)):
         for port in spec.ports:
             if not any(target_of(port, pod) for pod, _ in cache.pods.selected_by(spec)):

@@ -9,7 +9,7 @@ from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import PoolSpec, ServiceObject, ServiceSpec, SliceSpec
-from cilia.net.spans import Span, number_of
+from cilia.net.spans import Span, ip_to_int
 from services.loadbalancer.state.index import Index, assign
 from services.loadbalancer.state.records import Allocation, Claim, Mark
 
@@ -34,12 +34,12 @@ class BalancerPool(NamedTuple):
     @classmethod
     def of(cls, spec: PoolSpec) -> "BalancerPool":
         """Read a pool's ranges and selector."""
-        spans = tuple(Span(number_of(first), number_of(last)) for first, last in spec.ranges)
+        spans = tuple(Span(ip_to_int(first), ip_to_int(last)) for first, last in spec.ranges)
         return cls(spec, spans, LabelSelector.parse(spec.selector) if spec.selector else LabelSelector())
 
     def has(self, address: str) -> bool:
         """Return True if the pool contains an address."""
-        number = number_of(address)
+        number = ip_to_int(address)
         return any(span.has(number) for span in self.spans)
 
     def selects(self, spec: ServiceSpec) -> bool:

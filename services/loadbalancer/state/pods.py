@@ -9,8 +9,8 @@ from typing import Final
 
 import msgspec
 
-from cilia.concurrency.pace import Steps, drain
 from cilia.concurrency.split_dict import SplitDict
+from cilia.concurrency.time_slice import Steps, drain
 from cilia.contracts.labels import DEFAULT_SOURCE, NAMESPACE, from_canonical
 from cilia.contracts.service_objects import ServiceSpec
 from cilia.contracts.tables import Endpoint
@@ -21,7 +21,7 @@ Terms = tuple[str, ...]
 Pod = tuple[Endpoint, int]
 """A pod, and the revision that wrote it."""
 
-_POD: Final = msgspec.msgpack.Decoder(Pod)
+_POD_DECODER: Final = msgspec.msgpack.Decoder(Pod)
 
 
 def read_terms(value: bytes) -> Terms:
@@ -55,7 +55,7 @@ class Pods:
         """Store or delete (None) a pod, and return its previous value."""
         old = None
         if (identity := self._identity.take(key)) is not None:
-            old = _POD.decode(self._pods[identity][key])
+            old = _POD_DECODER.decode(self._pods[identity][key])
             self._pods.set(identity, key, None)
         if new is not None:
             self._identity[key] = new[0].identity
@@ -92,4 +92,4 @@ class Pods:
         if not spec.is_imported and (wanted := _terms(spec.namespace, spec.selector)):
             for identity, terms in min((self._identities[term] for term in wanted), key=len).items():
                 if all(term in terms for term in wanted):
-                    yield from map(_POD.decode, self._pods[identity].values())
+                    yield from map(_POD_DECODER.decode, self._pods[identity].values())

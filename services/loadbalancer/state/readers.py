@@ -18,11 +18,11 @@ from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceObject, ServiceSpec, SliceSpec
 from cilia.contracts.tables import Endpoint, PolicyObject, Pool
-from cilia.net.spans import Span, number_of
-from cilia.owner.pod_pools import check_stored
+from cilia.net.spans import Span, ip_to_int
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language.documents import Document, Field
 from cilia.policy.stored.recovery import decode_document, lenient_mapping
+from cilia.replica.pod_pools import check_stored
 from services.loadbalancer.state.catalog import BalancerPool
 from services.loadbalancer.state.records import Allocation
 
@@ -133,4 +133,4 @@ def read_endpoint(value: bytes) -> Endpoint:
 
 def _check(*addresses: str) -> None:
     for address in addresses:
-        number_of(address)
+        ip_to_int(address)

@@ -17,7 +17,7 @@ NODES: Final = "the nodes"
 IDS: Final = "ids"
 
 
-class OwnKeys(Keys):
+class LoadBalancerKeys(Keys):
     """The cluster's etcd keys, extended by the loadbalancer's private keys."""
 
     def __init__(self, cluster: str) -> None:
@@ -31,7 +31,7 @@ class OwnKeys(Keys):
         return f"{self.marks}{service}/{tag}"
 
 
-class Head(Struct, frozen=True):
+class LatestChange(Struct, frozen=True):
     """The record of the latest change.
 
     A change commits only if it replaces the head on which it was planned. Nothing is therefore
@@ -60,7 +60,7 @@ class Claim(NamedTuple):
     protocol: int = 0
 
 
-class Sharing(Struct, frozen=True):
+class SharingTerms(Struct, frozen=True):
     """Terms on which a Service shares its LoadBalancer addresses."""
 
     key: str
@@ -78,7 +78,7 @@ class Allocation(Struct, frozen=True, omit_defaults=True):
     """A Service's row, without the fields that are derived from backends and pools."""
 
     service: Service
-    sharing: Sharing | None = None
+    sharing: SharingTerms | None = None
 
     def claims(self) -> Iterator[Claim]:
         """Yield the claims for the Service's ID, addresses, ports and sharing key."""

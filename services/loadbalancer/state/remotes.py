@@ -11,7 +11,7 @@ from msgspec.json import decode
 
 from cilia.contracts.mesh import SharedBackend, Standing
 from cilia.contracts.names import is_label, is_subdomain
-from cilia.net.spans import address_at, number_of
+from cilia.net.spans import int_to_ip, ip_to_int
 from services.loadbalancer.state.index import Index
 
 MAX_NAME_LENGTH: Final = 253
@@ -26,7 +26,7 @@ def read_shared(key: str, value: bytes) -> SharedBackend:
     found, (cluster, _, rest) = decode(value, type=SharedBackend), key.partition("/")
     if not is_label(cluster) or rest != f"{found.service}/{found.address}":
         raise ValueError(f"the etcd key does not match backend {found.address} of {found.service}")
-    if address_at(number_of(found.address)) != found.address:
+    if int_to_ip(ip_to_int(found.address)) != found.address:
         raise ValueError(f"{found.address} is not in canonical form")
     if not all(0 <= number <= 0xFFFF for number in (found.weight, *(port for _, _, port in found.ports))):
         raise ValueError("the remote backend's port or weight is not in the range 0 to 65535")
@@ -42,7 +42,7 @@ def read_draining(value: bytes) -> bool:
     return decode(value, type=Standing).is_draining
 
 
-class Remotes:
+class RemoteBackends:
     """The backends of all remote clusters, including those that no local Service uses.
 
     Attributes:

@@ -11,7 +11,7 @@ import msgspec
 
 from cilia.contracts.services import ZONE_LABEL
 from cilia.contracts.tables import Node
-from cilia.net.spans import Span, number_of
+from cilia.net.spans import Span, ip_to_int
 from services.loadbalancer.state.index import Index, assign
 
 HASHES: Final = 1 << 56
@@ -31,7 +31,7 @@ def node_point(node: str) -> int:
     return ring_point(node) + HASHES
 
 
-class Site(NamedTuple):
+class NodeLocation(NamedTuple):
     """A node's zone, and its addresses and blocks."""
 
     zone: str
@@ -39,7 +39,7 @@ class Site(NamedTuple):
     """True for a self-reported device address. Registered addresses and blocks take precedence."""
 
     @classmethod
-    def read(cls, value: bytes) -> "Site":
+    def read(cls, value: bytes) -> "NodeLocation":
         """Read a node's row."""
         node = msgspec.json.decode(value, type=Node)
         labels = dict(label.partition("=")[::2] for label in node.labels)
@@ -58,15 +58,15 @@ class Topology:
     """
 
     def __init__(self) -> None:
-        self.sites: dict[str, Site] = {}
+        self.sites: dict[str, NodeLocation] = {}
         self.stale: set[str] = set()
         self._owners = Index[tuple[int, int], str, bool]()
         self._masks: list[int] = []
         self._ring: list[tuple[int, str]] = []
 
-    def update(self, node: str, site: Site | None, *, is_stale: bool) -> list[Span]:
+    def update(self, node: str, site: NodeLocation | None, *, is_stale: bool) -> list[Span]:
         """Store or delete (None) a node; return the spans whose backends are affected."""
-        before, was_live = self._facts(node), self.is_live(node)
+        before, was_live = self._node_span_states(node), self.is_live(node)
         for span in self.sites[node].spans if node in self.sites else ():
             self._owners.set(span, node, None)
         for span, is_reported in site.spans.items() if site else ():
@@ -76,7 +76,7 @@ class Topology:
         assign(self.sites, node, site)
         (self.stale.add if is_stale else self.stale.discard)(node)
         arcs = self._update_ring(node) if was_live != self.is_live(node) else []
-        return [*{span for span, *_ in before ^ self._facts(node)}, *arcs]
+        return [*{span for span, *_ in before ^ self._node_span_states(node)}, *arcs]
 
     def is_live(self, node: str) -> bool:
         """Return True if a node is registered and not stale."""
@@ -88,7 +88,7 @@ class Topology:
 
     def node_at(self, address: str) -> str:
         """Return the node that owns an address or its block, or an empty string."""
-        number = number_of(address)
+        number = ip_to_int(address)
         for mask in self._masks:
             if owners := self._owners[number & ~mask, number | mask]:
                 return min((is_reported, node) for node, is_reported in owners.items())[1]
@@ -100,7 +100,7 @@ class Topology:
             return node
         return self._ring[bisect_left(self._ring, (ring_point(address), "")) % len(self._ring)][1]
 
-    def _facts(self, node: str) -> set[tuple[Span, bool, str, bool]]:
+    def _node_span_states(self, node: str) -> set[tuple[Span, bool, str, bool]]:
         site, point = self.sites.get(node), node_point(node)
         spans = {Span(point, point): False, **site.spans} if site else {}
         return {(*each, self.zone_of(node), self.is_live(node)) for each in spans.items()}

@@ -2,29 +2,29 @@
 
 from typing import Final
 
-from cilia.balancing.warnings import describe_idle_parts
+from cilia.balancing.warnings import describe_unused_parts
 from cilia.contracts.announcements import Condition
 from cilia.contracts.pod_pools import PodPoolSpec
-from cilia.owner.pod_pools import AddressSpace, PoolConflict
+from cilia.replica.pod_pools import AddressSpace, PoolConflict
 from services.loadbalancer.state.index import assign
 
 READY: Final = "Ready"
 
 
-def readiness(reason: str, problem: str, remark: str = "") -> Condition:
+def ready_condition(reason: str, problem: str, remark: str = "") -> Condition:
     """Return the condition ``Ready``, which is false for ``reason`` if there is a problem."""
     return (
         Condition(READY, False, reason, problem, is_problem=True) if problem else Condition(READY, True, READY, remark)
     )
 
 
-def of_pod_pool(spec: PodPoolSpec, space: AddressSpace) -> Condition:
+def pod_pool_condition(spec: PodPoolSpec, space: AddressSpace) -> Condition:
     """Return whether ipam has applied a pod pool."""
     try:
         pending = "the ipam component has not applied this pool yet" if space.changes_for(spec.name, spec) else ""
     except PoolConflict as conflict:
-        return readiness("Conflict", str(conflict))
-    return readiness("Pending", pending, "; ".join(describe_idle_parts(spec)))
+        return ready_condition("Conflict", str(conflict))
+    return ready_condition("Pending", pending, "; ".join(describe_unused_parts(spec)))
 
 
 class Conditions:

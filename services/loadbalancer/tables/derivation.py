@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from cilia.concurrency.pace import Steps, drain
+from cilia.concurrency.time_slice import Steps, drain
 from cilia.contracts.mesh import SharedBackend
 from cilia.contracts.node_addresses import API_SERVICE
 from cilia.contracts.services import Backend, BackendKey, Service, ServiceType
@@ -20,15 +20,15 @@ from services.loadbalancer.state.catalog import Catalog, key_of, pool_with
 from services.loadbalancer.state.index import Index, assign
 from services.loadbalancer.state.pods import Pod, Pods
 from services.loadbalancer.state.readers import balancer_class_of
-from services.loadbalancer.state.remotes import Remotes
+from services.loadbalancer.state.remotes import RemoteBackends
 from services.loadbalancer.state.topology import Topology
 from services.loadbalancer.tables.api_servers import lingering_slice
-from services.loadbalancer.tables.conditions import Conditions, readiness
-from services.loadbalancer.tables.demand import NO_DEMAND, Demand, demand_of, exchange
+from services.loadbalancer.tables.candidates import BackendCandidates
+from services.loadbalancer.tables.conditions import Conditions, ready_condition
+from services.loadbalancer.tables.entry_counts import NO_ENTRIES, EntryCounts, adjust_total, required_entries
 from services.loadbalancer.tables.members import Member, members_of, pod_members, remote_members
-from services.loadbalancer.tables.quota import Quota
+from services.loadbalancer.tables.quota import RemoteBackendQuota
 from services.loadbalancer.tables.redirects import describe_unmatched, resolve_redirect
-from services.loadbalancer.tables.roster import Roster
 
 FROZEN: Final = Service(
     id=0,
@@ -45,14 +45,14 @@ FROZEN: Final = Service(
 """The row of an unreadable Service. No backends match it, so nodes keep their previous state."""
 
 
-class Difference(NamedTuple):
+class ChangedRows(NamedTuple):
     """Rows that changed; None marks a removed row."""
 
     services: dict[str, Service | None]
     backends: dict[BackendKey, Backend | None]
 
 
-class Derivation:
+class ServiceTables:
     """The services and backends tables, and the map entries that they need on each node.
 
     Attributes:
@@ -64,14 +64,14 @@ class Derivation:
         suspended: For each suspended redirect policy's row, the new owner of its address.
     """
 
-    def __init__(self, catalog: Catalog, pods: Pods, topology: Topology, remotes: Remotes) -> None:
+    def __init__(self, catalog: Catalog, pods: Pods, topology: Topology, remotes: RemoteBackends) -> None:
         self._catalog, self._pods, self._topology, self._remotes = catalog, pods, topology, remotes
         self.services: dict[str, Service] = {}
         self.backends: dict[BackendKey, Backend] = {}
-        self.rosters: dict[str, Roster] = {}
-        self.demands: dict[str, Demand] = {}
-        self.demand = NO_DEMAND
-        self.quota = Quota()
+        self.rosters: dict[str, BackendCandidates] = {}
+        self.demands: dict[str, EntryCounts] = {}
+        self.demand = NO_ENTRIES
+        self.quota = RemoteBackendQuota()
         self.left_out: dict[str, int] = {}
         self.outdated: set[str] = set()
         self.api_servers: dict[str, str] = {}
@@ -89,7 +89,7 @@ class Derivation:
         for index in (self.rosters, self._derived.groups, self.backends):
             yield from drain(index)
 
-    def touch(self, service: str, addresses: Iterable[str] = ()) -> None:
+    def mark_dirty(self, service: str, addresses: Iterable[str] = ()) -> None:
         """Mark a Service's row, and its backends at ``addresses``, for recomputation."""
         self._touched.setdefault(service, set()).update(addresses)
 
@@ -98,34 +98,34 @@ class Derivation:
         for span in spans if self._dependents else ():
             start, end = (bisect_left(self._dependents, (point, "", "")) for point in (span.first, span.last + 1))
             for _, service, address in self._dependents[start:end]:
-                self.touch(service, (address,))
+                self.mark_dirty(service, (address,))
 
-    def move_pod(self, old: Pod | None, new: Pod | None) -> None:
+    def update_pod(self, old: Pod | None, new: Pod | None) -> None:
         """Apply a changed pod to the member lists of the Services that select it."""
-        for pod, move in ((old, Roster.remove), (new, Roster.add)):
+        for pod, move in ((old, BackendCandidates.remove), (new, BackendCandidates.add)):
             if pod is None or not self.rosters:
                 continue
             for name in self._pods.services_of(pod[0].identity):
                 if name not in self.outdated:
                     for member in pod_members(self.rosters[name].service, pod):
-                        self.touch(name, move(self.rosters[name], member))
+                        self.mark_dirty(name, move(self.rosters[name], member))
 
     def move_shared(self, name: str, cluster: str, old: SharedBackend | None, new: SharedBackend | None) -> None:
         """Apply a changed remote-cluster backend to its Service's member list."""
         if name in self.rosters and name not in self.outdated:
-            for shared, move in ((old, Roster.remove), (new, Roster.add)):
+            for shared, move in ((old, BackendCandidates.remove), (new, BackendCandidates.add)):
                 for member in remote_members(self.rosters[name].service, cluster, shared) if shared else ():
-                    self.touch(name, move(self.rosters[name], member))
+                    self.mark_dirty(name, move(self.rosters[name], member))
 
-    def touch_cluster(self, cluster: str) -> None:
+    def mark_cluster_dirty(self, cluster: str) -> None:
         """Mark the rows of a remote cluster's backends for recomputation."""
         for name in self.quota.ceilings:
             if (queues := self.rosters[name].queues) and (addresses := list(queues.addresses_of(cluster))):
-                self.touch(name, addresses)
+                self.mark_dirty(name, addresses)
 
-    def settle(self) -> Steps[Difference]:
+    def recompute(self) -> Steps[ChangedRows]:
         """Bring the tables up to date."""
-        difference = Difference({}, {})
+        difference = ChangedRows({}, {})
         for name in sorted(self.outdated):
             yield from self._rebuild_members(name)
         yield from self._update_quota()
@@ -142,9 +142,9 @@ class Derivation:
         spec, allocation = self._catalog.specs.get(name), self._catalog.allocations.get(name)
         self._pods.set_selector(name, spec if allocation else None)
         self.rosters.pop(name, None)
-        self.touch(name, self._derived[name])
+        self.mark_dirty(name, self._derived[name])
         if spec is not None and allocation is not None:
-            roster = self.rosters[name] = Roster(name, allocation.service)
+            roster = self.rosters[name] = BackendCandidates(name, allocation.service)
             slices = [*self._catalog.slices[name].values()]
             if name == API_SERVICE:
                 slices.append(lingering_slice(spec, slices, set(self.api_servers.values())))
@@ -155,15 +155,15 @@ class Derivation:
                 for member in remote_members(roster.service, cluster, shared):
                     roster.add(member)
                 yield
-            self.touch(name, roster.members)
+            self.mark_dirty(name, roster.members)
         yield
 
     def _update_quota(self) -> Steps[None]:
         """Update the map usage of changed Services, and give spare capacity to remote backends."""
         for name in self._touched:
             roster = self.rosters.get(name)
-            demand = demand_of(roster.service, roster.targets) if roster else None
-            self.demand = exchange(self.demand, self.demands.get(name, NO_DEMAND), demand or NO_DEMAND)
+            demand = required_entries(roster.service, roster.targets) if roster else None
+            self.demand = adjust_total(self.demand, self.demands.get(name, NO_ENTRIES), demand or NO_ENTRIES)
             assign(self.demands, name, demand)
             if roster and roster.queues:
                 self.quota.claim(name, roster.service, roster.queues, roster.own)
@@ -171,15 +171,15 @@ class Derivation:
                 self.quota.release(name)
                 self.left_out.pop(name, None)
             yield
-        is_new = self.quota.fit(self.demand)
+        is_new = self.quota.choose_limit(self.demand)
         for name in list(self.quota.ceilings if is_new else filter(self.quota.ceilings.__contains__, self._touched)):
             if queues := self.rosters[name].queues:
                 if addresses := queues.set_limit(self.quota.limit_of(name)):
-                    self.touch(name, addresses)
-                assign(self.left_out, name, queues.left_out or None)
+                    self.mark_dirty(name, addresses)
+                assign(self.left_out, name, queues.excluded_count or None)
             yield
 
-    def _row(self, roster: Roster, member: Member) -> Backend:
+    def _backend_row(self, roster: BackendCandidates, member: Member) -> Backend:
         marks = self._catalog.marks[roster.name]
         if member.cluster:
             return roster.remote_row(member, marks, self._remotes.draining)
@@ -187,8 +187,8 @@ class Derivation:
 
     def _derive_backends(self, name: str, address: str, changed: dict[BackendKey, Backend | None]) -> None:
         roster = self.rosters.get(name)
-        rows = {key: self._row(roster, each) for key, each in roster.at(address).items()} if roster else {}
-        points = roster.points(address) if roster else ()
+        rows = {key: self._backend_row(roster, each) for key, each in roster.at(address).items()} if roster else {}
+        points = roster.topology_points(address) if roster else ()
         old_keys, old_points = self._derived[name].get(address, ((), ()))
         for key in (*old_keys, *rows):
             if self.backends.get(key) != (row := rows.get(key)):
@@ -225,15 +225,15 @@ class Derivation:
         policies = [spec for _, spec in sorted(self._catalog.redirects[name].items())]
         for spec in policies:
             if spec.service:
-                condition = readiness("NoFrontend", describe_unmatched(spec, row))
+                condition = ready_condition("NoFrontend", describe_unmatched(spec, row))
             elif owner := self.suspended.get(name):
-                condition = readiness(
+                condition = ready_condition(
                     "Conflict", f"the redirect is suspended, because {spec.address} belongs to {owner}"
                 )
             else:
                 held = self._catalog.allocations.get(name)
                 row = replace(held.service, is_imported=spec.is_imported) if held else None
-                condition = readiness(
+                condition = ready_condition(
                     "Unreadable",
                     ""
                     if held

@@ -73,7 +73,7 @@ def members_of(spec: ServiceSpec, service: Service, slices: Iterable[SliceSpec],
     for origin, source, usual in lists:
         for each in origin.backends:
             ports = (each.port,) * len(usual) if each.port else usual
-            if _serves(service, each.address, ports):
+            if _is_usable(service, each.address, ports):
                 tag = f"{service.id},{each.address},{each.pod}"
                 yield Member(each, ports, tag, (source, -SEVERITY(each.state), origin.name))
 
@@ -83,7 +83,7 @@ def pod_members(service: Service, pod: Pod) -> Iterator[Member]:
     row, revision = pod
     ports, tag = tuple(target_of(port, row) for port in service.ports), f"{service.id},{row.node},{row.id},{row.name}"
     for address in filter(None, (row.ipv4, row.ipv6)):
-        if _serves(service, address, ports):
+        if _is_usable(service, address, ports):
             yield Member(ListedBackend(address, node=row.node, pod=row.name), ports, tag, (BY_SELECTOR, revision, tag))
 
 
@@ -91,13 +91,13 @@ def remote_members(service: Service, cluster: str, shared: SharedBackend) -> Ite
     """Yield a remote backend if the Service accepts its cluster and has a matching port."""
     choices, offered = service.balancing, {(name, protocol): port for name, protocol, port in shared.ports}
     ports = tuple(offered.get((port.name, port.protocol), 0) for port in service.ports)
-    if choices.is_global and cluster in (choices.clusters or (cluster,)) and _serves(service, shared.address, ports):
+    if choices.is_global and cluster in (choices.clusters or (cluster,)) and _is_usable(service, shared.address, ports):
         node = shared.node and remote_node(cluster, shared.node.rpartition("/")[2])
         listed = ListedBackend(shared.address, 0, shared.state, shared.weight, node, shared.zone, shared.pod)
         yield Member(listed, ports, f"{service.id},{shared.address},{shared.pod},{cluster}", (BY_MESH, 0, ""), cluster)
 
 
-def _serves(service: Service, address: str, ports: tuple[int, ...]) -> bool:
+def _is_usable(service: Service, address: str, ports: tuple[int, ...]) -> bool:
     """Return True if the Service can use a backend. A headless Service lists every backend."""
     return not service.cluster_ips or (any(ports) and family_of(address) in map(family_of, service.cluster_ips))
 

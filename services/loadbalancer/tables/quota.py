@@ -15,16 +15,16 @@ from typing import Final
 from cilia.contracts.services import MAX_BACKENDS, Service
 from cilia.net.spans import family_of
 from services.loadbalancer.state.index import assign
-from services.loadbalancer.tables.demand import MAPS, NO_DEMAND, Demand, demand_of, exchange
+from services.loadbalancer.tables.entry_counts import MAPS, NO_ENTRIES, EntryCounts, adjust_total, required_entries
 from services.loadbalancer.tables.members import SEVERITY, Member
 
 LIMITS: Final = (0, *(1 << bits for bits in range(17)))
-Demands = tuple[Demand, ...]
+EntriesByLimit = tuple[EntryCounts, ...]
 """Demand under each of LIMITS."""
-NO_DEMANDS: Final[Demands] = (NO_DEMAND,) * len(LIMITS)
+NO_ENTRIES_BY_LIMIT: Final[EntriesByLimit] = (NO_ENTRIES,) * len(LIMITS)
 
 
-class Queues:
+class RemoteBackendQueues:
     """A Service's remote members, in one queue per cluster and IP family, healthiest first.
 
     Attributes:
@@ -38,14 +38,14 @@ class Queues:
         self.counts = [0] * len(LIMITS)
 
     @property
-    def left_out(self) -> int:
+    def excluded_count(self) -> int:
         """Number of members beyond the limit."""
         return self._length - self.counts[LIMITS.index(self.limit)]
 
     def add(self, member: Member) -> list[str]:
         """Add a member; return the address that it may have pushed beyond the limit."""
         queue = self._queues.setdefault(_queue_of(member), [])
-        insort(queue, _place_of(member))
+        insort(queue, _sort_key(member))
         self._count(len(queue), 1)
         return [address for _, address in queue[self.limit : self.limit + 1]]
 
@@ -54,7 +54,7 @@ class Queues:
         queue = self._queues[_queue_of(member)]
         self._count(len(queue), -1)
         moved = [address for _, address in queue[self.limit : self.limit + 1]]
-        del queue[bisect_left(queue, _place_of(member))]
+        del queue[bisect_left(queue, _sort_key(member))]
         assign(self._queues, _queue_of(member), queue or None)
         return moved
 
@@ -64,9 +64,9 @@ class Queues:
         self.limit = limit
         return [address for queue in self._queues.values() for _, address in queue[low:high]] if low < high else []
 
-    def admits(self, member: Member) -> bool:
+    def is_within_limit(self, member: Member) -> bool:
         """Return True if a member is within the limit."""
-        return bisect_left(self._queues[_queue_of(member)], _place_of(member)) < self.limit
+        return bisect_left(self._queues[_queue_of(member)], _sort_key(member)) < self.limit
 
     def addresses_of(self, cluster: str) -> Iterator[str]:
         """Yield the addresses that a cluster has within the limit."""
@@ -83,11 +83,11 @@ def _queue_of(member: Member) -> tuple[str, int]:
     return member.cluster, family_of(member.listed.address)
 
 
-def _place_of(member: Member) -> tuple[int, str]:
+def _sort_key(member: Member) -> tuple[int, str]:
     return SEVERITY(member.listed.state), member.listed.address
 
 
-class Quota:
+class RemoteBackendQuota:
     """Tracks the map entries that the remote members of all Services need.
 
     Attributes:
@@ -98,11 +98,11 @@ class Quota:
     def __init__(self) -> None:
         self.level = len(LIMITS) - 1
         self.ceilings: dict[str, int] = {}
-        self._demands: dict[str, Demands] = {}
-        self._total = NO_DEMANDS
+        self._demands: dict[str, EntriesByLimit] = {}
+        self._total = NO_ENTRIES_BY_LIMIT
 
     @property
-    def demand(self) -> Demand:
+    def required_entries(self) -> EntryCounts:
         """An upper bound on the map entries that remote backends use."""
         return self._total[self.level]
 
@@ -110,28 +110,29 @@ class Quota:
         """Return the limit of a Service's queues."""
         return LIMITS[min(self.level, self.ceilings[name])]
 
-    def claim(self, name: str, service: Service, queues: Queues, own: int) -> None:
+    def claim(self, name: str, service: Service, queues: RemoteBackendQueues, own: int) -> None:
         """Record the demands of a Service that has ``own`` members in the local cluster."""
         ceiling = max(level for level, count in enumerate(queues.counts) if count <= max(MAX_BACKENDS - own, 0))
-        counts, bare = [min(count, queues.counts[ceiling]) for count in queues.counts], demand_of(service, 0)
+        counts, bare = [min(count, queues.counts[ceiling]) for count in queues.counts], required_entries(service, 0)
         demands = {
-            count: exchange(NO_DEMAND, bare, demand_of(service, count * len(service.ports))) for count in {*counts}
+            count: adjust_total(NO_ENTRIES, bare, required_entries(service, count * len(service.ports)))
+            for count in {*counts}
         }
         self.release(name)
         self.ceilings[name], self._demands[name] = ceiling, tuple(map(demands.__getitem__, counts))
-        self._total = tuple(map(exchange, self._total, NO_DEMANDS, self._demands[name]))
+        self._total = tuple(map(adjust_total, self._total, NO_ENTRIES_BY_LIMIT, self._demands[name]))
 
     def release(self, name: str) -> None:
         """Forget a Service's demands."""
         if self.ceilings.pop(name, None) is not None:
-            self._total = tuple(map(exchange, self._total, self._demands.pop(name), NO_DEMANDS))
+            self._total = tuple(map(adjust_total, self._total, self._demands.pop(name), NO_ENTRIES_BY_LIMIT))
 
-    def fit(self, own: Demand) -> bool:
+    def choose_limit(self, own: EntryCounts) -> bool:
         """Choose the largest limit that fits next to the local demand; return True if it
         changed.
         """
         spare = [max(layout.max_entries // 2 - entries, 0) for layout, entries in zip(MAPS, own, strict=True)]
         before, self.level = self.level, len(LIMITS) - 1
-        while any(entries > free for entries, free in zip(self.demand, spare, strict=True)):
+        while any(entries > free for entries, free in zip(self.required_entries, spare, strict=True)):
             self.level -= 1
         return self.level != before

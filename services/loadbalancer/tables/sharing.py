@@ -4,12 +4,12 @@ from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from typing import Final
 
-from cilia.concurrency.pace import Steps
+from cilia.concurrency.time_slice import Steps
 from cilia.contracts.services import BackendState, Service
 from cilia.contracts.sharing import Offer, Sharing
 from cilia.net.spans import family_of
 from services.loadbalancer.tables.cache import Cache
-from services.loadbalancer.tables.roster import UNMARKED, Roster
+from services.loadbalancer.tables.candidates import NO_OVERRIDE, BackendCandidates
 
 MAX_UNMATCHED_PORTS: Final = 8
 MAX_PORT_NAME_LENGTH: Final = 63
@@ -34,7 +34,7 @@ class _Tally:
         return Offer(ports, tuple(sorted(self.families)), dict(self.states), self.serving, self.marked, self.left_out)
 
 
-def summarise(cache: Cache, roster: Roster) -> Steps[Sharing]:
+def summarise(cache: Cache, roster: BackendCandidates) -> Steps[Sharing]:
     """Compare what remote clusters share for a Service with its rows in the backends table."""
     tallies, marks = defaultdict[str, _Tally](_Tally), cache.catalog.marks[roster.name]
     for (cluster, address), shared in cache.remotes.backends[roster.name].items():
@@ -43,11 +43,11 @@ def summarise(cache: Cache, roster: Roster) -> Steps[Sharing]:
         yield
     for address, members in roster.members.items():
         for member in members:
-            if member.cluster and roster.queues and not roster.queues.admits(member):
+            if member.cluster and roster.queues and not roster.queues.is_within_limit(member):
                 tallies[member.cluster].left_out += 1
         for key, member in roster.at(address).items():
             row, tally = cache.tables.backends[key], tallies[member.cluster]
-            mark, _ = marks.get(member.tag, (UNMARKED, 0))
+            mark, _ = marks.get(member.tag, (NO_OVERRIDE, 0))
             tally.states[row.state] += 1
             tally.serving += row.state is BackendState.ACTIVE and row.weight > 0
             tally.marked += mark.state is not BackendState.ACTIVE or mark.weight == 0

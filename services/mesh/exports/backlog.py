@@ -7,8 +7,8 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from itertools import chain
 
-from cilia.concurrency.pace import Steps
 from cilia.concurrency.split_dict import SplitDict
+from cilia.concurrency.time_slice import Steps
 from cilia.contracts.keys import ExportKeys
 from cilia.contracts.mesh_service import Counts
 

@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from cilia.concurrency.notify import Wakeup
-from cilia.concurrency.pace import collect, in_steps
+from cilia.concurrency.time_slice import collect, run_sliced
 from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import Pulse
 from cilia.contracts.principals import Role
@@ -26,16 +26,16 @@ from cilia.kvstore.client import LARGE_READ_RETRIES
 from cilia.kvstore.listing import Listing
 from services.mesh.config import Config
 from services.mesh.exports.backlog import Backlog, Write
-from services.mesh.exports.shares import Shares
+from services.mesh.exports.shared_backends import SharedBackends
 
 log = logging.getLogger(__name__)
 
 POLL_SECONDS: Final = 0.02
-FIRST_PULSES: Final = 3
+STARTUP_HEARTBEATS: Final = 3
 """Number of pulse intervals that a process skips at startup. If etcd was restored while all
 components were down, that is only detected once agents report the revisions that they have seen.
 """
-LEVEL_PULSES: Final = 10
+HEARTBEATS_PER_ROOT_WRITE: Final = 10
 """Number of pulses between two writes under the cluster's root prefix, while the export is idle."""
 
 
@@ -76,7 +76,7 @@ class Exporter:
     config: Config
     leader_fence: Compare
     backlog: Backlog
-    shares: Shares
+    shares: SharedBackends
     revision: Callable[[], int]
     is_numbered: Callable[[], bool]
     is_current: Callable[[], bool]
@@ -84,7 +84,7 @@ class Exporter:
     _started: float = field(default_factory=lambda: asyncio.get_running_loop().time())
     _fences: dict[str, Compare] = field(default_factory=dict)
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register the exporter's metrics."""
         metrics.count("mesh_export", self.counters)
         metrics.gauge(
@@ -105,9 +105,9 @@ class Exporter:
         wakeup, history, clock = Wakeup(), self.etcd.history, asyncio.get_running_loop().time
         self.backlog.on_change = wakeup.set
         try:
-            last = await self._begin()
+            last = await self._adopt_stored_export()
             pulse = Pulse(history + 1, last.count + 1, secrets.token_hex(8))
-            due = max(self._started + FIRST_PULSES * self.config.pulse_seconds, clock())
+            due = max(self._started + STARTUP_HEARTBEATS * self.config.pulse_seconds, clock())
             if last.epoch != pulse.epoch:
                 log.warning(
                     "etcd was restored: "
@@ -116,10 +116,10 @@ class Exporter:
                 )
                 due = max(due, clock() + self.config.restore_seconds)
             while self.etcd.history == history and self.is_numbered():
-                writes = self._take()
+                writes = self._take_writes()
                 self.counters.writes += len(writes)
                 if not self.backlog and not self.backlog.is_held and clock() >= due and self.is_current():
-                    if not writes and not pulse.count % LEVEL_PULSES:
+                    if not writes and not pulse.count % HEARTBEATS_PER_ROOT_WRITE:
                         writes.append((self.keys.progress(Role.MESH), b""))
                     writes.append((self.keys.export.pulse, msgspec.json.encode(pulse)))
                     pulse, due = replace(pulse, count=pulse.count + 1), clock() + self.config.pulse_seconds
@@ -128,7 +128,7 @@ class Exporter:
         finally:
             self.backlog.end()
 
-    async def _begin(self) -> Pulse:
+    async def _adopt_stored_export(self) -> Pulse:
         """Adopt the export that is stored in etcd, and return its last pulse."""
         export = self.keys.export
         while not self.is_numbered():  # noqa: ASYNC110 - the cluster may never get an ID
@@ -140,17 +140,17 @@ class Exporter:
         await self._write([(export.membership, self.backlog.wanted[export.membership])])
         stored = Listing()
         async for page, _ in self.etcd.pages(export.root, retries=LARGE_READ_RETRIES):
-            await in_steps(stored.extend(page))
+            await run_sliced(stored.extend(page))
         backends = ((each.key.removeprefix(export.backends), each.value) for each in stored.below(export.backends))
-        self.shares.inherit(dict(await in_steps(collect(backends))))
-        await in_steps(self.backlog.begin((each.key, each.value) for each in stored))
+        self.shares.keep_previous_exports(dict(await run_sliced(collect(backends))))
+        await run_sliced(self.backlog.begin((each.key, each.value) for each in stored))
         pulse = next((each.value for each in stored.below(export.pulse) if each.key == export.pulse), b"")
         try:
             return msgspec.json.decode(pulse, type=Pulse)
         except msgspec.DecodeError:
             return Pulse(1, 0)
 
-    def _take(self) -> list[Write]:
+    def _take_writes(self) -> list[Write]:
         """Return the writes of one transaction, leaving space for the pulse and for framing."""
         limits = self.etcd.limits.group
         return self.backlog.take(limits.operations - 1, limits.size_bytes // 2)

@@ -12,7 +12,7 @@ from cilia.bus import Bus
 from cilia.contracts.services import BACKENDS, SERVICES
 from cilia.process.lifecycle import Loop
 from cilia.table.subscriber import ALL, TableSubscriber
-from services.mesh.exports.shares import Shares
+from services.mesh.exports.shared_backends import SharedBackends
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -21,7 +21,7 @@ V = TypeVar("V")
 class ServiceTables:
     """Subscriptions to Services and backends, which feed ``shares``."""
 
-    def __init__(self, bus: Bus, shares: Shares) -> None:
+    def __init__(self, bus: Bus, shares: SharedBackends) -> None:
         self._services = TableSubscriber(bus, SERVICES, ALL)
         self._backends = TableSubscriber(bus, BACKENDS, ALL)
         self._shares = shares
@@ -36,7 +36,7 @@ class ServiceTables:
         for change in self._backends.take_changes():  # apply all shards before updating the export
             self._shares.feed_backends(change.upserts, change.removes)
             await asyncio.sleep(0)
-        self._take()
+        self._apply_pending()
         async with asyncio.TaskGroup() as group:
             group.create_task(self._follow(self._services, self._shares.feed_services))
             group.create_task(self._follow(self._backends, self._shares.feed_backends))
@@ -45,12 +45,12 @@ class ServiceTables:
         async for changes in table.changes():
             for change in changes:
                 feed(change.upserts, change.removes)
-            self._take()
+            self._apply_pending()
 
-    def _take(self) -> None:
+    def _apply_pending(self) -> None:
         """Apply the pending changes of both tables, and update the exported backends."""
         for services in self._services.take_changes():
             self._shares.feed_services(services.upserts, services.removes)
         for backends in self._backends.take_changes():
             self._shares.feed_backends(backends.upserts, backends.removes)
-        self._shares.decide()
+        self._shares.update_exports()

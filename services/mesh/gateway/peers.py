@@ -16,7 +16,7 @@ from services.mesh.gateway.requests import Denied
 _read_time = lru_cache(maxsize=1024)(ssl.cert_time_to_seconds)
 
 
-class Peers:
+class PeerAuthorizer:
     """Authorises client certificates that the TLS handshake has already verified.
 
     Args:
@@ -45,7 +45,7 @@ class Peers:
             raise Denied(f"this cluster is not connected to {name}")
         return name
 
-    def holder(self, certificate: Mapping[str, Any] | None) -> str:
+    def quota_owner(self, certificate: Mapping[str, Any] | None) -> str:
         """Return the cluster whose quota a connection uses. All denied clients share one quota."""
         try:
             return self.admit(certificate)

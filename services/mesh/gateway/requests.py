@@ -8,7 +8,7 @@ from typing import Any
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
-from cilia.kvstore.client import PAGE
+from cilia.kvstore.client import MAX_PAGE
 from cilia.kvstore.operations import prefix_end
 from cilia.kvstore.schema import message
 
@@ -26,7 +26,7 @@ def confine_range(request: Any, export: str) -> Any:
     Raises:
         Denied: The range extends outside the export.
     """
-    limit = request.limit if 0 < request.limit < PAGE else PAGE
+    limit = request.limit if 0 < request.limit < MAX_PAGE else MAX_PAGE
     return message("RangeRequest")(
         **_keys(request, export), limit=limit, revision=request.revision, keys_only=request.keys_only
     )

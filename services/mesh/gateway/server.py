@@ -19,20 +19,20 @@ from cilia.hubble.connections import Listener, bounded_requests
 from cilia.kvstore.channel import Channel
 from cilia.kvstore.errors import Compacted, KvstoreError, KvstoreRefused, NotAuthorised
 from cilia.kvstore.schema import message
-from services.mesh.gateway.peers import Peers
+from services.mesh.gateway.peers import PeerAuthorizer
 from services.mesh.gateway.requests import confine_range, confine_watch
 
 MAX_CALLS: Final = 16
 """Maximum number of concurrent calls per remote cluster."""
 KEEPALIVE_SECONDS: Final = 10.0
-QUESTION_SECONDS: Final = 0.1
+REQUEST_SECONDS: Final = 0.1
 """Delay after each forwarded progress request, which limits their rate."""
 
 
 class Gateway:
     """Gateway to the keys below ``export``."""
 
-    def __init__(self, channel: Channel, export: str, peers: Peers) -> None:
+    def __init__(self, channel: Channel, export: str, peers: PeerAuthorizer) -> None:
         self._channel = channel
         self._export = export
         self._peers = peers
@@ -51,7 +51,7 @@ class Gateway:
                 ("Watch", "Watch", Cardinality.STREAM_STREAM, self._watch),
             )
         }
-        await Listener(methods, KEEPALIVE_SECONDS, self._peers.holder).run(listening, tls)
+        await Listener(methods, KEEPALIVE_SECONDS, self._peers.quota_owner).run(listening, tls)
 
     async def _guard(self, answer: Callable[[Any, Any, Any], Awaitable[None]], stream: Any) -> None:
         certificate = stream.peer.cert()
@@ -102,7 +102,7 @@ class Gateway:
             await watch.write(request)
             async for progress in stream:
                 await watch.write(confine_watch(progress, self._export, is_first=False))
-                await asyncio.sleep(QUESTION_SECONDS)
+                await asyncio.sleep(REQUEST_SECONDS)
 
         async def tell() -> None:
             while (response := await watch.read()) is not grpc.aio.EOF:
@@ -114,7 +114,7 @@ class Gateway:
             for ended in (await asyncio.wait(ways, return_when=asyncio.FIRST_COMPLETED))[0]:
                 ended.result()
         except (grpc.aio.AioRpcError, asyncio.InvalidStateError) as error:
-            self._channel.leave_endpoint(endpoint)
+            self._channel.fail_over(endpoint)
             raise Unavailable("etcd", "the watch was interrupted") from error
         finally:
             for way in ways:

@@ -12,13 +12,13 @@ from cilia.errors import BadConfig
 from cilia.kvstore.channel import Channel
 from cilia.net.listener import listen
 from cilia.net.tls import Credentials
-from cilia.pki.revoked import Revoked
+from cilia.pki.revoked import RevokedSerials
 from services.mesh.config import Config
-from services.mesh.gateway.peers import Peers
+from services.mesh.gateway.peers import PeerAuthorizer
 from services.mesh.gateway.server import Gateway
 
 
-def advertised(config: Config) -> tuple[str, ...]:
+def advertised_endpoints(config: Config) -> tuple[str, ...]:
     """Return each ``host:port`` at which remote clusters can read the local export."""
     if config.advertise or config.etcd.tls is None:
         return config.advertise or config.etcd.endpoints
@@ -45,7 +45,7 @@ async def run_gateway(config: Config, is_remote: Callable[[str], bool], ready: a
     except (OSError, ValueError, OverflowError) as error:
         raise BadConfig("listen", config.listen, reason=str(error)) from error
     channel = Channel(config.etcd)
-    gateway = Gateway(channel, ExportKeys(config.cluster).root, Peers(is_remote, Revoked(credentials)))
+    gateway = Gateway(channel, ExportKeys(config.cluster).root, PeerAuthorizer(is_remote, RevokedSerials(credentials)))
     try:
         with listening:
             await gateway.serve(listening, Credentials(credentials).server_context("h2"))

@@ -11,12 +11,12 @@ from collections.abc import Hashable, Iterable, Mapping
 from itertools import islice
 from typing import TypeAlias
 
-from cilia.concurrency.pace import Steps
+from cilia.concurrency.time_slice import Steps
 from cilia.contracts.mesh_service import Counts
 from cilia.net.spans import Span
-from services.mesh.imports.bounds import Bounds, shown
+from services.mesh.imports.bounds import ImportBounds, sanitise
 from services.mesh.imports.node_addresses import NodeAddresses
-from services.mesh.imports.quota import COUNTED, Quota, weight
+from services.mesh.imports.quota import COUNTED_KINDS, Quota, memory_cost
 from services.mesh.imports.rows import Candidate, Kind, Refusal, kind_of, read_row, without_addresses
 
 Rows: TypeAlias = dict[str, bytes | None]
@@ -26,7 +26,7 @@ Rows: TypeAlias = dict[str, bytes | None]
 class Admission:
     """Rows of one cluster: each is admitted or refused."""
 
-    def __init__(self, bounds: Bounds, quota: Quota, addresses: NodeAddresses) -> None:
+    def __init__(self, bounds: ImportBounds, quota: Quota, addresses: NodeAddresses) -> None:
         self._bounds = bounds
         self._cluster = bounds.membership.name
         self._quota = quota
@@ -54,17 +54,17 @@ class Admission:
     @property
     def counts(self) -> Counts:
         """The number of admitted rows of each kind."""
-        return Counts(*(self._quota.used[kind] for kind in COUNTED))
+        return Counts(*(self._quota.used[kind] for kind in COUNTED_KINDS))
 
     def refusals(self, limit: int) -> tuple[str, ...]:
         """Describe up to ``limit`` refused rows, with their reasons."""
-        return tuple(f"{shown(key)}: {reason}" for key, reason in islice(self.refused.items(), limit))
+        return tuple(f"{sanitise(key)}: {reason}" for key, reason in islice(self.refused.items(), limit))
 
-    def suspect(self, address: int) -> bool:
+    def recheck_address(self, address: int) -> bool:
         """Mark the rows that depend on a node address for re-evaluation; return True if any
         does.
         """
-        self._suspect_dependents([address])
+        self._mark_dependents([address])
         return address in self._dependents
 
     def close(self) -> None:
@@ -72,36 +72,36 @@ class Admission:
         self._all_addresses.release(self._addresses.elements())
         self._addresses.clear()
 
-    def take(self, rows: Mapping[str, bytes | None]) -> Steps[Rows]:
+    def apply_changes(self, rows: Mapping[str, bytes | None]) -> Steps[Rows]:
         """Apply an export's changes up to one revision; return the changes of the admitted rows."""
         for key, value in rows.items():
             if (kind := kind_of(key)) is not None:
-                self._offer(kind, key, value)
+                self._receive_row(kind, key, value)
             yield
         before: Rows = {}
         while (kind := self._next_kind()) is not None:
-            yield from self._evaluate_suspects(kind, before)
+            yield from self._evaluate_marked(kind, before)
         after = {key: row.value if (row := self.admitted.get(key)) else None for key in before}
         return {key: value for key, value in after.items() if value != before[key]}
 
-    def _offer(self, kind: Kind, key: str, value: bytes | None) -> None:
+    def _receive_row(self, kind: Kind, key: str, value: bytes | None) -> None:
         self.held_bytes -= self._weights.pop(key, 0)
         row = None
         if value is not None:
-            self._weights[key] = weight(key, value)
+            self._weights[key] = memory_cost(key, value)
             self.held_bytes += self._weights[key]
             row = read_row(self._bounds, key, value)
         previous = self._candidates.get(key)
         if previous is not None and row == previous:
             return
         self.refused.pop(key, None)
-        for need in _needs(kind, self._candidates.pop(key)) if previous is not None else ():
+        for need in _dependencies(kind, self._candidates.pop(key)) if previous is not None else ():
             self._dependents[need].remove(key)
             if not self._dependents[need]:
                 del self._dependents[need]
         if isinstance(row, Candidate):
             self._candidates[key] = row
-            for need in _needs(kind, row):
+            for need in _dependencies(kind, row):
                 self._dependents.setdefault(need, set()).add(key)
         elif row is not None:
             self.refused[key] = row.reason
@@ -113,12 +113,12 @@ class Admission:
             return suspected
         for kind, waiting in self._over_quota.items():
             for key, row in islice(waiting.items(), 1):
-                if not self._quota.lack(kind, key, row):
+                if not self._quota.exceeded_limit(kind, key, row):
                     self._suspects[kind].add(key)
                     return kind
         return None
 
-    def _evaluate_suspects(self, kind: Kind, before: Rows) -> Steps[None]:
+    def _evaluate_marked(self, kind: Kind, before: Rows) -> Steps[None]:
         """Withdraw all marked rows of a kind, and then evaluate them again.
 
         They are withdrawn together because two rows may have swapped an address or a block.
@@ -143,9 +143,9 @@ class Admission:
         if kind in (Kind.NODES, Kind.IDENTITIES):
             changed = [key for key in keys if previous.get(key) != self.admitted.get(key)]
             rows = (row for key in changed for row in (previous.get(key), self.admitted.get(key)) if row is not None)
-            self._suspect_dependents({*changed, *(need for row in rows for need in _needs(kind, row))})
+            self._mark_dependents({*changed, *(need for row in rows for need in _dependencies(kind, row))})
 
-    def _suspect_dependents(self, needs: Iterable[Hashable]) -> None:
+    def _mark_dependents(self, needs: Iterable[Hashable]) -> None:
         for need in needs:
             for key in self._dependents.get(need, ()):
                 self._suspects[Kind(key.partition("/")[0])].add(key)
@@ -155,7 +155,7 @@ class Admission:
         row = self._verdict(kind, offered)
         if isinstance(row, Refusal):
             self.refused[key] = row.reason
-        elif lack := self._quota.lack(kind, key, row):
+        elif lack := self._quota.exceeded_limit(kind, key, row):
             self.refused[key] = lack
             self._over_quota[kind][key] = row
         else:
@@ -202,6 +202,6 @@ class Admission:
         return row
 
 
-def _needs(kind: Kind, row: Candidate) -> tuple[Hashable, ...]:
+def _dependencies(kind: Kind, row: Candidate) -> tuple[Hashable, ...]:
     """Return everything that a row's admission depends on, except for the quota."""
     return row.needs if kind is Kind.ENDPOINTS else (*row.addresses, *row.blocks)

@@ -20,7 +20,7 @@ MAX_SHOWN: Final = 120
 """Maximum number of characters of a remote cluster's text that a message quotes."""
 
 
-def shown(words: object) -> str:
+def sanitise(words: object) -> str:
     """Sanitise untrusted text for display: truncate it, and replace unprintable characters."""
     text = str(words)
     printable = "".join(each if each.isprintable() else "?" for each in text[:MAX_SHOWN])
@@ -28,7 +28,7 @@ def shown(words: object) -> str:
 
 
 @dataclass(frozen=True)
-class Bounds:
+class ImportBounds:
     """The limits against which each row is validated. If they change, all rows are revalidated."""
 
     membership: Membership
@@ -38,9 +38,9 @@ class Bounds:
     """Blocks of local nodes inside the remote networks. Only a misconfiguration causes any."""
 
     @classmethod
-    def of(cls, pinned: Membership, ours: Membership, our_blocks: Iterable[str]) -> "Bounds":
+    def of(cls, pinned: Membership, ours: Membership, our_blocks: Iterable[str]) -> "ImportBounds":
         """Return the bounds of a remote cluster; ``our_blocks`` are read only if pools collide."""
-        theirs = Networks.of((*pinned.pod_networks, *pinned.node_networks))
+        theirs = Networks.from_cidrs((*pinned.pod_networks, *pinned.node_networks))
         collide = any(theirs.overlaps(*Span.of(each)) for each in ours.pod_networks)
         taken = (span for span in map(Span.of, our_blocks if collide else ()) if theirs.overlaps(*span))
         return cls(pinned, pinned.routing or ours.routing, frozenset(taken))
@@ -48,19 +48,19 @@ class Bounds:
     @cached_property
     def pods(self) -> Networks:
         """Networks of its pods."""
-        return Networks.of(self.membership.pod_networks)
+        return Networks.from_cidrs(self.membership.pod_networks)
 
     @cached_property
     def nodes(self) -> Networks:
         """Networks of its nodes."""
-        return Networks.of(self.membership.node_networks)
+        return Networks.from_cidrs(self.membership.node_networks)
 
     @cached_property
-    def ours(self) -> Networks:
+    def local_networks(self) -> Networks:
         """Networks of ``taken``."""
         return Networks(self.taken)
 
-    def contradiction(self, exported: bytes) -> str:
+    def describe_mismatch(self, exported: bytes) -> str:
         """Describe how an exported membership differs from the one stored at connection time.
 
         The result is empty if they agree. Additional networks do not count as a difference, because
@@ -69,7 +69,7 @@ class Bounds:
         try:
             found = msgspec.json.decode(exported, type=Membership)
         except (ValueError, RecursionError) as error:
-            return f"failed to decode the record with the remote cluster's name, ID and networks ({shown(error)})"
+            return f"failed to decode the record with the remote cluster's name, ID and networks ({sanitise(error)})"
         pinned = self.membership
         for field, was, now in (
             ("version", pinned.version, found.version),
@@ -79,5 +79,5 @@ class Bounds:
             ("routing", self.routing or found.routing, found.routing or self.routing),
         ):
             if was != now:
-                return f"its {field} is {shown(now)}, not {was}; {ADVICE}"
+                return f"its {field} is {sanitise(now)}, not {was}; {ADVICE}"
         return ""

@@ -11,10 +11,10 @@ from cilia.contracts.mesh import Remote
 from cilia.contracts.mesh_service import PeerCredentials
 from cilia.contracts.principals import MESH_HOST
 from cilia.errors import BadInput
-from cilia.kvstore import Etcd, EtcdConfig, Stranger, connect_kvstore
-from cilia.net.tls import Pair
+from cilia.kvstore import Etcd, EtcdConfig, RemoteEtcd, connect_kvstore
+from cilia.net.tls import KeyPair
 from cilia.pki.authority import expiry
-from cilia.pki.sealing import Locked
+from cilia.pki.sealing import CannotDecrypt
 
 MAX_MESSAGE_BYTES: Final = 32 << 20
 """Maximum size of one response from a remote cluster, and of the changes of one revision."""
@@ -39,25 +39,25 @@ class Dialler:
         Raises:
             BadInput: The credentials are corrupt. There is no fallback to plain text.
         """
-        pair, endpoints = self._pair(), self.remote.endpoints
+        pair, endpoints = self._read_credentials(), self.remote.endpoints
         first = attempt % len(endpoints)
         config = EtcdConfig(endpoints=endpoints[first:] + endpoints[:first], server_name=MESH_HOST if pair else "")
-        return connect_kvstore(config, stranger=Stranger(pair, MAX_MESSAGE_BYTES))
+        return connect_kvstore(config, stranger=RemoteEtcd(pair, MAX_MESSAGE_BYTES))
 
     def expires_ns(self) -> int:
         """Return the client certificate's expiry as Unix time in ns; 0 if none can be read."""
         try:
-            pair = self._pair()
+            pair = self._read_credentials()
             return int(expiry(pair.certificate).timestamp()) * 10**9 if pair else 0
         except (BadInput, ValueError):
             return 0
 
-    def _pair(self) -> Pair | None:
+    def _read_credentials(self) -> KeyPair | None:
         if self.secret is None:
             return None
         try:
             found = msgspec.json.decode(self.decrypt(self.secret), type=PeerCredentials)
-        except Locked as error:
+        except CannotDecrypt as error:
             advice = "restore the key (docs/guides/secrets.md), or reconnect the cluster"
             raise BadInput("stored credentials", f"they cannot be decrypted: {error}; {advice}") from None
         except ValueError:
@@ -65,4 +65,4 @@ class Dialler:
                 "stored credentials",
                 "the certificate and key for the remote cluster are corrupt; reconnect the cluster",
             ) from None
-        return Pair(found.authorities.encode(), found.certificate.encode(), found.key.encode())
+        return KeyPair(found.authorities.encode(), found.certificate.encode(), found.key.encode())

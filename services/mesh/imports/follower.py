@@ -14,21 +14,21 @@ from itertools import count, groupby
 from typing import Final, TypeAlias
 
 from cilia.concurrency.backoff import Backoff
-from cilia.concurrency.pace import Steps
+from cilia.concurrency.time_slice import Steps
 from cilia.contracts.keys import ExportKeys
 from cilia.errors import Failure, Unavailable
 from cilia.kvstore import Batch, Compacted, Etcd, Event, KvstoreRefused, NotAuthorised, Record, Restored
-from services.mesh.imports.bounds import Bounds, shown
+from services.mesh.imports.bounds import ImportBounds, sanitise
 from services.mesh.imports.inbox import Inbox
 from services.mesh.imports.metrics import Counters
-from services.mesh.imports.proof import Overflow, Proof, Step
-from services.mesh.imports.quota import ROW_BYTES, Allowance, weight
-from services.mesh.imports.turns import Turns
+from services.mesh.imports.quota import ROW_BYTES, TokenBucket, memory_cost
+from services.mesh.imports.sync_buffer import ExportTooLarge, Step, SyncBuffer
+from services.mesh.imports.time_slicer import TimeSlicer
 
 log = logging.getLogger(__name__)
 
-FIRST_PAUSE_SECONDS: Final = 0.1
-MAX_PAUSE_SECONDS: Final = 10.0
+FIRST_BACKOFF_SECONDS: Final = 0.1
+MAX_BACKOFF_SECONDS: Final = 10.0
 STEADY_SECONDS: Final = 30.0
 """Time that a connection must last before the reconnection backoff is reset."""
 FIRST_PAGE: Final = 5000
@@ -36,14 +36,14 @@ MIN_PAGE: Final = 100
 QUICK_SECONDS: Final = 1.0
 """A cluster that takes longer than this for one page permanently moves to ``slow_lists``."""
 MAX_TIMEOUT_FACTOR: Final = 16
-NO_PULSE: Final = "the cluster is reachable, but its mesh component has not marked its exported state as complete"
+NO_HEARTBEAT: Final = "the cluster is reachable, but its mesh component has not marked its exported state as complete"
 Page: TypeAlias = tuple[list[Record], int]
 Dial: TypeAlias = Callable[[int], AbstractAsyncContextManager[Etcd]]
 """Connects to a remote cluster; the attempt's number chooses among its endpoints."""
 
 
 @dataclass(slots=True)
-class News:
+class WatchStatus:
     """The follower's observations, from which the timers derive the cluster's status."""
 
     has_pulsed: bool = False
@@ -60,13 +60,13 @@ class _Cursor:
 
     cluster_id: int
     revision: int
-    proof: Proof
+    proof: SyncBuffer
     pulse: Record | None = None
     newest: Event | None = None
 
 
 @dataclass(slots=True, kw_only=True)
-class Follower:
+class ExportWatcher:
     """Reads one remote cluster's export.
 
     Attributes:
@@ -76,16 +76,16 @@ class Follower:
         allowance: Limits the rate of reads, including rows that change nothing.
     """
 
-    bounds: Bounds
+    bounds: ImportBounds
     dial: Dial
     inbox: Inbox
-    news: News
+    news: WatchStatus
     lists: asyncio.Semaphore
     slow_lists: asyncio.Semaphore
-    turns: Turns
+    turns: TimeSlicer
     counters: Counters
     max_bytes: int
-    allowance: Allowance
+    allowance: TokenBucket
     _cursor: _Cursor | None = None
     _page: int = FIRST_PAGE
     _timeout_factor: int = 1
@@ -101,36 +101,36 @@ class Follower:
 
     async def run(self) -> None:
         """Watch the export until cancelled, and reconnect after any error."""
-        backoff, clock = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS), asyncio.get_running_loop().time
+        backoff, clock = Backoff(FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS), asyncio.get_running_loop().time
         for attempt in count():
             began = clock()
             try:
                 async with self.dial(attempt) as etcd:
-                    await self._follow(etcd)
+                    await self._list_and_watch(etcd)
             except Exception as error:  # untrusted responses must not crash the component
-                self._fail(error)
+                self._record_failure(error)
             if clock() - began > STEADY_SECONDS:
                 backoff.reset()
-            await backoff.pause()
+            await backoff.sleep()
 
-    def _fail(self, error: Exception) -> None:
+    def _record_failure(self, error: Exception) -> None:
         self.counters.failures += 1
         if isinstance(error, Restored) or not isinstance(error, Unavailable | NotAuthorised):
             self._cursor = None  # resuming at this position would fail again
-        if isinstance(error, Overflow):
+        if isinstance(error, ExportTooLarge):
             trouble = str(error)
         elif isinstance(error, NotAuthorised):
             trouble = "the remote cluster denies access; run 'cilia mesh connect' there to connect it to this cluster"
         else:
-            trouble = f"failed to read its exported state: {shown(getattr(error, 'reason', error))}"
+            trouble = f"failed to read its exported state: {sanitise(getattr(error, 'reason', error))}"
         if trouble != self.news.trouble:
             bug = None if isinstance(error, Failure) else error
             log.warning("cluster %s: %s", self.bounds.membership.name, trouble, exc_info=bug)
         self.news.trouble = trouble
 
-    async def _follow(self, etcd: Etcd) -> None:
+    async def _list_and_watch(self, etcd: Etcd) -> None:
         _, cluster_id = await etcd.status()
-        if self._cursor is not None and not await self._is_known(etcd, self._cursor, cluster_id):
+        if self._cursor is not None and not await self._has_same_history(etcd, self._cursor, cluster_id):
             self._cursor = None
         cursor = self._cursor = self._cursor or await self._list(etcd, cluster_id)
         timeout_factor = self._timeout_factor
@@ -138,17 +138,17 @@ class Follower:
             await anext(batches)
             # If this watch delivers nothing, the link may be slow, so the next one waits longer.
             self._timeout_factor = min(2 * timeout_factor, MAX_TIMEOUT_FACTOR)
-            if not await self._is_known(etcd, cursor, cluster_id):  # the server may have changed meanwhile
+            if not await self._has_same_history(etcd, cursor, cluster_id):  # the server may have changed meanwhile
                 raise Restored(cursor.revision, "a different etcd cluster responded")
-            self.news.trouble = NO_PULSE
+            self.news.trouble = NO_HEARTBEAT
             async for batch in batches:
                 self._timeout_factor = 1 if batch.events else self._timeout_factor
-                await self.turns.do(self._take_batch(cursor, batch))
+                await self.turns.run_job(self._apply_batch(cursor, batch))
                 await self._throttle(event.record for event in batch.events)
                 if self._cursor is not cursor:
                     return
 
-    async def _is_known(self, etcd: Etcd, cursor: _Cursor, cluster_id: int) -> bool:
+    async def _has_same_history(self, etcd: Etcd, cursor: _Cursor, cluster_id: int) -> bool:
         """Return True if the remote etcd still has the history that led to the cursor.
 
         The keys are read at the cursor's revision. Their current values would not reveal a restore,
@@ -165,12 +165,12 @@ class Follower:
 
     async def _list(self, etcd: Etcd, cluster_id: int) -> _Cursor:
         self.counters.lists += 1
-        cursor = _Cursor(cluster_id, 0, Proof(self.bounds, self.max_bytes))
+        cursor = _Cursor(cluster_id, 0, SyncBuffer(self.bounds, self.max_bytes))
         page, self._page = self._page, max(MIN_PAGE, self._page // 2)  # if it fails, the link may be slow
         async with aclosing(etcd.pages(self._keys.root, page=page)) as pages:
             while (found := await self._read_page(pages)) is not None:
                 records, cursor.revision = found
-                await self.turns.do(self._take_page(cursor, records))
+                await self.turns.run_job(self._apply_page(cursor, records))
                 await self._throttle(records)
         self._page, self.news.contradiction = page, cursor.proof.contradiction
         return cursor
@@ -185,15 +185,15 @@ class Follower:
                 if clock() - began > QUICK_SECONDS:
                     self.lists = self.slow_lists
 
-    def _take_page(self, cursor: _Cursor, records: Iterable[Record]) -> Steps[None]:
+    def _apply_page(self, cursor: _Cursor, records: Iterable[Record]) -> Steps[None]:
         for record in records:
-            self._note(cursor, Event(record, removed=False), is_listed=True)
+            self._record_event(cursor, Event(record, removed=False), is_listed=True)
             yield
 
-    def _take_batch(self, cursor: _Cursor, batch: Batch) -> Steps[None]:
+    def _apply_batch(self, cursor: _Cursor, batch: Batch) -> Steps[None]:
         for _, events in groupby(batch.events, key=lambda event: event.revision):
             for event in events:
-                self._note(cursor, event)
+                self._record_event(cursor, event)
                 yield
             if self._cursor is not cursor:
                 return
@@ -202,7 +202,7 @@ class Follower:
         self.news.contradiction = cursor.proof.contradiction
 
     async def _throttle(self, records: Iterable[Record]) -> None:
-        waited = await self.allowance.spend(ROW_BYTES + sum(weight(each.key, each.value) for each in records))
+        waited = await self.allowance.spend(ROW_BYTES + sum(memory_cost(each.key, each.value) for each in records))
         self.counters.throttled_seconds += waited
 
     def _enqueue(self, step: Step | None, has_pulsed: bool) -> None:
@@ -211,7 +211,7 @@ class Follower:
             self.news.wholes += step.is_whole
         self.news.has_pulsed |= has_pulsed
 
-    def _note(self, cursor: _Cursor, event: Event, *, is_listed: bool = False) -> None:
+    def _record_event(self, cursor: _Cursor, event: Event, *, is_listed: bool = False) -> None:
         if event.key == self._keys.pulse:
             cursor.pulse = None if event.removed else event.record
         if cursor.newest is None or cursor.newest.revision <= event.revision:

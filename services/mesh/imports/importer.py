@@ -18,33 +18,33 @@ from cilia.contracts.mesh_service import RemoteReport
 from cilia.process.lifecycle import supervise
 from services.mesh.config import Config
 from services.mesh.imports.admission import Admission, Rows
-from services.mesh.imports.bounds import Bounds
+from services.mesh.imports.bounds import ImportBounds
 from services.mesh.imports.dial import Dialler
-from services.mesh.imports.follower import Dial, Follower, News
+from services.mesh.imports.follower import Dial, ExportWatcher, WatchStatus
 from services.mesh.imports.inbox import Inbox
 from services.mesh.imports.metrics import Counters
 from services.mesh.imports.node_addresses import NodeAddresses
-from services.mesh.imports.proof import Step
-from services.mesh.imports.quota import READ, Allowance, Quota, max_held_bytes
-from services.mesh.imports.rows import Kind, as_exported, kind_of, unknown_pod
+from services.mesh.imports.quota import READ_RATE_FACTOR, Quota, TokenBucket, max_held_bytes
+from services.mesh.imports.rows import Kind, as_exported, kind_of, unknown_pod_identity
 from services.mesh.imports.store import Store
+from services.mesh.imports.sync_buffer import Step
+from services.mesh.imports.time_slicer import TimeSlicer
 from services.mesh.imports.timers import TICK_SECONDS, Timers
-from services.mesh.imports.turns import Turns
 
 log = logging.getLogger(__name__)
 
 MAX_CONCURRENT_LISTS: Final = 8
-MAX_RECALLS: Final = 2
+MAX_REVALIDATIONS: Final = 2
 MAX_REFUSALS: Final = 10
 """Maximum number of refused rows that a report lists."""
-JUDGEMENT_BYTES: Final = 20
+EVALUATION_COST_BYTES: Final = 20
 """Rate-limit cost of evaluating one row, in bytes. One change can trigger many evaluations."""
-UNREAD: Final = "the cluster's exported state has not been read yet"
-_FORGOTTEN: Final = (Kind.ENDPOINTS, Kind.BACKENDS)
+NOT_READ_MESSAGE: Final = "the cluster's exported state has not been read yet"
+_EXPIRING_KINDS: Final = (Kind.ENDPOINTS, Kind.BACKENDS)
 
 
 @dataclass(frozen=True, slots=True)
-class Commons:
+class SharedResources:
     """The resources that all importers share.
 
     Attributes:
@@ -59,14 +59,16 @@ class Commons:
     dial: Callable[[Dialler], Dial]
     lists: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(MAX_CONCURRENT_LISTS))
     slow_lists: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(MAX_CONCURRENT_LISTS))
-    recalls: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(MAX_RECALLS))
-    turns: Turns = field(default_factory=Turns)
+    recalls: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(MAX_REVALIDATIONS))
+    turns: TimeSlicer = field(default_factory=TimeSlicer)
 
 
 class Importer:
     """Import of one remote cluster, for as long as its connection and its bounds are the same."""
 
-    def __init__(self, remote: Remote, bounds: Bounds, *, store: Store, commons: Commons, counters: Counters) -> None:
+    def __init__(
+        self, remote: Remote, bounds: ImportBounds, *, store: Store, commons: SharedResources, counters: Counters
+    ) -> None:
         config = commons.config
         self.bounds = bounds
         self._remote = remote
@@ -74,17 +76,17 @@ class Importer:
         self._commons = commons
         self._counters = counters
         self._admission = Admission(bounds, Quota(config), commons.addresses)
-        self._allowance = Allowance(config.most_bytes_per_second, 2 * config.most_bytes)
+        self._allowance = TokenBucket(config.most_bytes_per_second, 2 * config.most_bytes)
         self._inbox = Inbox(max_held_bytes(config))
         self._timers = Timers(remote, Standing(), config.silent_seconds)
-        self._news = News()
+        self._news = WatchStatus()
         self._dialler = Dialler(remote, None)
         self._expires_ns = 0
         self._unwritten: Rows = {}
         self._wholes_written = 0
 
     @property
-    def is_read(self) -> bool:
+    def is_synced(self) -> bool:
         """Whether this importer has stored a complete export."""
         return self._wholes_written > 0
 
@@ -97,9 +99,9 @@ class Importer:
             self._remote, timers.standing, counts, timers.age_seconds, refused, refusals, self._expires_ns
         )
 
-    def suspect(self, address: int) -> None:
+    def recheck_address(self, address: int) -> None:
         """Schedule the re-evaluation of the rows that depend on a node address."""
-        if self._admission.suspect(address):
+        if self._admission.recheck_address(address):
             self._inbox.wakeup.set()
 
     def close(self) -> None:
@@ -118,8 +120,8 @@ class Importer:
         self._expires_ns = self._dialler.expires_ns()
         if standing.reach is Reach.REFUSED:
             self._news.contradiction = standing.reason
-        self._news.trouble = standing.reason or UNREAD
-        await self._recall([Kind.NODES])
+        self._news.trouble = standing.reason or NOT_READ_MESSAGE
+        await self._revalidate_stored([Kind.NODES])
 
     async def run(self) -> None:
         """Import until cancelled.
@@ -128,9 +130,9 @@ class Importer:
             Unavailable: The local etcd does not respond to the initial reads.
         """
         async with self._commons.recalls:
-            await self._recall([Kind.IDENTITIES, Kind.ENDPOINTS, Kind.BACKENDS, Kind.ENCRYPTION])
+            await self._revalidate_stored([Kind.IDENTITIES, Kind.ENDPOINTS, Kind.BACKENDS, Kind.ENCRYPTION])
         config = self._commons.config
-        follower = Follower(
+        follower = ExportWatcher(
             bounds=self.bounds,
             dial=self._commons.dial(self._dialler),
             inbox=self._inbox,
@@ -140,23 +142,23 @@ class Importer:
             turns=self._commons.turns,
             counters=self._counters,
             max_bytes=max_held_bytes(config),
-            allowance=Allowance(READ * config.most_bytes_per_second, 2 * max_held_bytes(config)),
+            allowance=TokenBucket(READ_RATE_FACTOR * config.most_bytes_per_second, 2 * max_held_bytes(config)),
         )
-        loops = {"rows": lambda: self._keep_rows(follower), "timers": self._keep_time, "follower": follower.run}
+        loops = {"rows": lambda: self._write_updates(follower), "timers": self._run_timers, "follower": follower.run}
         await supervise(loops, stop=asyncio.Event())
 
-    async def _recall(self, kinds: Iterable[Kind]) -> None:
+    async def _revalidate_stored(self, kinds: Iterable[Kind]) -> None:
         """Revalidate the stored rows, and queue writes for those that must change or be deleted."""
         stored, cluster = await self._store.read(kinds), self.bounds.membership.name
-        unknown, labels = unknown_pod(self.bounds)
+        unknown, labels = unknown_pod_identity(self.bounds)
         if Kind.IDENTITIES in kinds and stored.pop(unknown, None) != labels:
             self._unwritten[unknown] = labels
         offered = {key: as_exported(cluster, key, value) for key, value in stored.items()}
-        admitted = await self._commons.turns.do(self._admission.take(offered))
+        admitted = await self._commons.turns.run_job(self._admission.apply_changes(offered))
         wanted = dict.fromkeys(stored) | admitted
         self._unwritten |= {key: value for key, value in wanted.items() if value != stored.get(key, b"")}
 
-    async def _keep_rows(self, follower: Follower) -> None:
+    async def _write_updates(self, follower: ExportWatcher) -> None:
         """Write each update immediately. Updates that arrive during a write are batched."""
         await self._store.write(self._unwritten)
         self._unwritten, capacity, was_forgotten = {}, self._store.capacity, False
@@ -166,7 +168,7 @@ class Importer:
             is_forgotten = self._timers.is_forgotten and not self._news.has_pulsed
             if is_forgotten and not was_forgotten:
                 follower.start_over()
-                step = Step(rows={key: None for key in self._admission.offered if kind_of(key) in _FORGOTTEN})
+                step = Step(rows={key: None for key in self._admission.offered if kind_of(key) in _EXPIRING_KINDS})
             else:
                 step = self._inbox.take(capacity.operations, capacity.size_bytes)
             was_forgotten = is_forgotten
@@ -177,16 +179,16 @@ class Importer:
     async def _apply(self, step: Step) -> None:
         admission, wholes, judged = self._admission, self._news.wholes, self._admission.judged
         rows = dict.fromkeys(admission.offered) | step.rows if step.is_whole else step.rows
-        changes = await self._commons.turns.do(admission.take(rows))
+        changes = await self._commons.turns.run_job(admission.apply_changes(rows))
         await self._store.write(changes)
         self._counters.changes += len(changes)
         self._wholes_written = wholes
         cost = sum(len(key) + len(value or b"") for key, value in changes.items())
-        cost += (admission.judged - judged) * JUDGEMENT_BYTES
+        cost += (admission.judged - judged) * EVALUATION_COST_BYTES
         waited = await self._allowance.spend(cost)
         self._counters.throttled_seconds += waited
 
-    async def _keep_time(self) -> None:
+    async def _run_timers(self) -> None:
         clock, timers, news = asyncio.get_running_loop().time, self._timers, self._news
         then = clock()
         while True:
@@ -207,5 +209,5 @@ class Importer:
                 log.info("cluster %s is now %s", self.bounds.membership.name, timers.standing.reach)
             if timers.is_forgotten or was_forgotten:
                 self._inbox.wakeup.set()
-            await (self._store.remove() if timers.has_left else self._store.write_standing(timers.standing))
+            await (self._store.remove() if timers.has_left else self._store.write_status(timers.standing))
             await asyncio.sleep(TICK_SECONDS)

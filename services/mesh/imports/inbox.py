@@ -3,7 +3,7 @@
 from collections import deque
 
 from cilia.concurrency.notify import Wakeup
-from services.mesh.imports.proof import Overflow, Step
+from services.mesh.imports.sync_buffer import ExportTooLarge, Step
 
 
 class Inbox:
@@ -27,7 +27,7 @@ class Inbox:
         if step.is_whole:
             self.clear()
         if self._held_bytes + step.held_bytes > self._max_bytes:
-            raise Overflow(self._max_bytes)
+            raise ExportTooLarge(self._max_bytes)
         self._steps.append(step)
         self._held_bytes += step.held_bytes
         self.wakeup.set()

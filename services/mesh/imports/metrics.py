@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from cilia.contracts.mesh import Reach
 from cilia.contracts.mesh_service import RemoteReport
 from cilia.diagnostics.metrics import Metrics, Series
-from services.mesh.imports.quota import COUNTED
+from services.mesh.imports.quota import COUNTED_KINDS
 
 
 @dataclass(slots=True)
@@ -19,7 +19,7 @@ class Counters:
     throttled_seconds: float = 0.0
 
 
-def measure_imports(
+def register_import_metrics(
     metrics: Metrics, reports: Callable[[], Iterable[RemoteReport]], counters: Mapping[str, Counters]
 ) -> None:
     """Register the metrics of all remote clusters."""
@@ -34,7 +34,7 @@ def measure_imports(
         return [
             ({**_labels(each), "kind": kind.value}, getattr(each.counts, kind))
             for each in reports()
-            for kind in COUNTED
+            for kind in COUNTED_KINDS
         ]
 
     is_ready = reported(lambda each: each.standing.reach is Reach.READY)

@@ -8,19 +8,19 @@ from collections.abc import Iterable
 from socket import AF_INET, AF_INET6, inet_ntop, inet_pton
 from typing import Final
 
-from cilia.net.spans import IPV6, Span
+from cilia.net.spans import IPV6_BASE, Span
 
 _MAPPED: Final = Span.of("::ffff:0:0/96")
 """The range of IPv4-mapped IPv6 addresses."""
 
 
-def canonical_number_of(address: str) -> int:
+def parse_canonical_ip(address: str) -> int:
     """Convert a remote cluster's address to an integer. Only its canonical spelling is accepted.
 
     Raises:
         ValueError: The text is not an IP address, or is not in canonical form.
     """
-    family, base = (AF_INET6, IPV6) if ":" in address else (AF_INET, 0)
+    family, base = (AF_INET6, IPV6_BASE) if ":" in address else (AF_INET, 0)
     try:
         packed = inet_pton(family, address)
     except OSError:
@@ -45,7 +45,7 @@ class Networks:
                 self._lasts.append(last)
 
     @classmethod
-    def of(cls, networks: Iterable[str]) -> "Networks":
+    def from_cidrs(cls, networks: Iterable[str]) -> "Networks":
         """Read networks such as ``10.0.0.0/24``."""
         return cls(map(Span.of, networks))
 

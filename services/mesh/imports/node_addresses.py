@@ -22,7 +22,7 @@ class NodeAddresses:
         self._owners: dict[int, str] = {}
         self._claims: Counter[int] = Counter()
 
-    def set_ours(self, addresses: Set[int]) -> None:
+    def set_local(self, addresses: Set[int]) -> None:
         """Replace the addresses of the local nodes."""
         changed, self._ours = self._ours ^ addresses, addresses
         for address in changed:

@@ -21,8 +21,8 @@ from cilia.contracts.mesh import SharedBackend, remote_node
 from cilia.contracts.names import is_label, is_owner, is_subdomain
 from cilia.contracts.tables import Endpoint, Node
 from cilia.net.spans import Span
-from services.mesh.imports.bounds import ADVICE, Bounds, shown
-from services.mesh.imports.networks import canonical_number_of
+from services.mesh.imports.bounds import ADVICE, ImportBounds, sanitise
+from services.mesh.imports.networks import parse_canonical_ip
 
 MAX_VALUE_BYTES: Final = 32_768
 MAX_ADDRESSES: Final = 16
@@ -38,9 +38,9 @@ _NUMBER: Final = re.compile(r"[1-9][0-9]{0,9}")
 _PORT_LABEL: Final = re.compile(r"[-a-zA-Z0-9]{1,63}/[-A-Z0-9]{1,63}/([1-9][0-9]{0,4})")
 _ZONE: Final = re.compile(r"[-_.a-zA-Z0-9]{0,63}")
 _ROUTING: Final = re.compile(r"(native|vxlan:[0-9]{1,5})?")
-_NODE: Final = msgspec.json.Decoder(Node)
-_ENDPOINT: Final = msgspec.json.Decoder(Endpoint)
-_BACKEND: Final = msgspec.json.Decoder(SharedBackend)
+_NODE_DECODER: Final = msgspec.json.Decoder(Node)
+_ENDPOINT_DECODER: Final = msgspec.json.Decoder(Endpoint)
+_BACKEND_DECODER: Final = msgspec.json.Decoder(SharedBackend)
 
 
 class Kind(StrEnum):
@@ -81,27 +81,27 @@ class Refusal(NamedTuple):
     reason: str
 
 
-class _Bad(ValueError):
+class _InvalidField(ValueError):
     """Error of a field."""
 
     def __init__(self, field: str, value: object, reason: str) -> None:
-        super().__init__(f"{field} {shown(value)!r} {reason}")
+        super().__init__(f"{field} {sanitise(value)!r} {reason}")
 
 
-def read_row(bounds: Bounds, key: str, value: bytes) -> Candidate | Refusal:
+def read_row(bounds: ImportBounds, key: str, value: bytes) -> Candidate | Refusal:
     """Check a row of a known kind against its cluster's bounds."""
     kind, _, name = key.partition("/")
     if value == OVERSIZED or len(value) > MAX_VALUE_BYTES:
         return Refusal(f"the record is larger than {MAX_VALUE_BYTES:,} bytes")
     try:
         return _READERS[kind](bounds, name, value)
-    except _Bad as error:
+    except _InvalidField as error:
         return Refusal(str(error))
     except (ValueError, RecursionError) as error:
-        return Refusal(f"failed to decode the record ({shown(error)})")
+        return Refusal(f"failed to decode the record ({sanitise(error)})")
 
 
-def unknown_pod(bounds: Bounds) -> tuple[str, bytes]:
+def unknown_pod_identity(bounds: ImportBounds) -> tuple[str, bytes]:
     """Return key and value of the identity of a cluster's unknown pods."""
     key = f"{Kind.IDENTITIES}/{bounds.membership.numbering.unknown_pod}"
     return key, canonical([_cluster_label(bounds)]).encode()
@@ -119,50 +119,50 @@ def without_addresses(node: Candidate, contested: Callable[[int], bool]) -> Cand
     An example is a bridge address that all machines have. The node is refused if its primary IPv4
     or IPv6 address belongs to another cluster.
     """
-    row = _NODE.decode(node.value)
+    row = _NODE_DECODER.decode(node.value)
     for field, address in (("ipv4", row.ipv4), ("ipv6", row.ipv6)):
-        if address and contested(canonical_number_of(address)):
+        if address and contested(parse_canonical_ip(address)):
             return Refusal(f"{field} {address!r} is the address of a node of another cluster")
-    row = replace(row, addresses=tuple(each for each in row.addresses if not contested(canonical_number_of(each))))
+    row = replace(row, addresses=tuple(each for each in row.addresses if not contested(parse_canonical_ip(each))))
     addresses = tuple(each for each in node.addresses if not contested(each))
     return replace(node, value=msgspec.json.encode(row), addresses=addresses)
 
 
-def _node(bounds: Bounds, name: str, value: bytes) -> Candidate:
-    row = _NODE.decode(value)
+def _read_node(bounds: ImportBounds, name: str, value: bytes) -> Candidate:
+    row = _NODE_DECODER.decode(value)
     _require(row.name == name and is_label(name), "name", row.name, "is invalid or does not match its key")
     fits = _ROUTING.fullmatch(row.routing) and (row.routing in ("", bounds.routing) or not bounds.routing)
     _require(
         fits, "routing", row.routing, f"does not match the mesh's routing mode, {bounds.routing or 'native or vxlan'}"
     )
-    own = _pair(row.ipv4, row.ipv6)
+    own = _parse_addresses(row.ipv4, row.ipv6)
     _require(row.ipv4, "ipv4", "", "is missing")
     for field, address, number in own:
         _require(_is_for_nodes(bounds, number), field, address, f"is outside of its node networks; {ADVICE}")
-    further = {each: _number("addresses", each) for each in row.addresses}
+    further = {each: _parse_address("addresses", each) for each in row.addresses}
     kept = [each for each, number in further.items() if _is_for_nodes(bounds, number)][:MAX_ADDRESSES]
-    blocks = tuple(_block(bounds, each) for each in row.pod_cidrs)
+    blocks = tuple(_read_block(bounds, each) for each in row.pod_cidrs)
     _require(len(set(blocks)) == len(blocks), "pod_cidrs", row.pod_cidrs, "contain a duplicate block")
     if problem := key_problem(row.wireguard):
-        raise _Bad(*problem)
+        raise _InvalidField(*problem)
     ours = Node(_local_name(bounds, name), row.ipv4, row.ipv6, (), row.pod_cidrs, tuple(kept), routing=row.routing)
     ours = replace(ours, wireguard=row.wireguard)
     addresses = {*(number for _, _, number in own), *(further[each] for each in kept)}
     return Candidate(msgspec.json.encode(ours), (), tuple(sorted(addresses)), blocks)
 
 
-def _block(bounds: Bounds, block: str) -> Span:
+def _read_block(bounds: ImportBounds, block: str) -> Span:
     address, _, length = block.partition("/")
     _require(_NUMBER.fullmatch(length), "block", block, "has no prefix length")
-    _number("block", address)
+    _parse_address("block", address)
     span = Span.of(block)
     _require(span.last - span.first + 1 >= MIN_BLOCK, "block", block, "is too small for pods")
     _require(bounds.pods.holds(*span), "block", block, f"is outside of its pod networks; {ADVICE}")
-    _require(not bounds.ours.overlaps(*span), "block", block, "overlaps a block of a local node")
+    _require(not bounds.local_networks.overlaps(*span), "block", block, "overlaps a block of a local node")
     return span
 
 
-def _identity(bounds: Bounds, name: str, value: bytes) -> Candidate:
+def _read_identity(bounds: ImportBounds, name: str, value: bytes) -> Candidate:
     numbers = bounds.membership.numbering.numbers
     is_its = _NUMBER.fullmatch(name) and int(name) in numbers
     _require(is_its, "identity", name, f"is outside its cluster's range, {numbers.start} to {numbers[-1]}")
@@ -180,8 +180,8 @@ def _identity(bounds: Bounds, name: str, value: bytes) -> Candidate:
     return Candidate(stored)
 
 
-def _endpoint(bounds: Bounds, name: str, value: bytes) -> Candidate:
-    row = _ENDPOINT.decode(value)
+def _read_endpoint(bounds: ImportBounds, name: str, value: bytes) -> Candidate:
+    row = _ENDPOINT_DECODER.decode(value)
     _require(name == f"{row.node}/{row.id}", "node and id", f"{row.node}/{row.id}", "do not match its key")
     _require(is_label(row.node), "node", row.node, "is not a valid node name")
     _require(1 <= row.id <= 0xFFFF, "id", row.id, "must be 1 to 65535")
@@ -194,7 +194,7 @@ def _endpoint(bounds: Bounds, name: str, value: bytes) -> Candidate:
     _require(not row.namespace or is_label(row.namespace), "namespace", row.namespace, "is not a valid name")
     _require(not row.name or is_subdomain(row.name), "name", row.name, "is not a valid name")
     _require(not row.owner or is_owner(row.owner), "owner", row.owner, "is not Kind/name")
-    own = _pair(row.ipv4, row.ipv6)
+    own = _parse_addresses(row.ipv4, row.ipv6)
     _require(own, "ipv4", "", "is missing")
     for field, address, number in own:
         _require(bounds.pods.holds(number, number), field, address, f"is outside of its pod networks; {ADVICE}")
@@ -204,8 +204,8 @@ def _endpoint(bounds: Bounds, name: str, value: bytes) -> Candidate:
     return Candidate(msgspec.json.encode(ours), needs, tuple(number for _, _, number in own))
 
 
-def _backend(bounds: Bounds, name: str, value: bytes) -> Candidate:
-    row = _BACKEND.decode(value)
+def _read_backend(bounds: ImportBounds, name: str, value: bytes) -> Candidate:
+    row = _BACKEND_DECODER.decode(value)
     claimed = f"{row.service}/{row.address}"
     _require(name == claimed, "service and address", claimed, "do not match its key")
     namespace, _, service = row.service.partition("/")
@@ -220,15 +220,15 @@ def _backend(bounds: Bounds, name: str, value: bytes) -> Candidate:
     _require(not node or is_subdomain(node), "node", row.node, "is not a valid node name")
     _require(_ZONE.fullmatch(row.zone), "zone", row.zone, "is not a valid name")
     _require(not row.pod or is_subdomain(row.pod), "pod", row.pod, "is not a valid name")
-    number = _number("address", row.address)
+    number = _parse_address("address", row.address)
     is_pod = bounds.pods.holds(number, number)
     _require(is_pod or _is_for_nodes(bounds, number), "address", row.address, f"is outside of its networks; {ADVICE}")
-    _require(not bounds.ours.holds(number, number), "address", row.address, "is in a block of a local node")
+    _require(not bounds.local_networks.holds(number, number), "address", row.address, "is in a block of a local node")
     ours = replace(row, node=node and _local_name(bounds, node))
     return Candidate(msgspec.json.encode(ours), (), () if is_pod else (number,))
 
 
-def _encryption(_: Bounds, name: str, value: bytes) -> Candidate:
+def _read_encryption(_: ImportBounds, name: str, value: bytes) -> Candidate:
     _require(name == "progress", "name", name, "must be 'progress'")
     row = msgspec.json.decode(value, type=Progress)
     for step in (row.step, row.previous):
@@ -236,46 +236,46 @@ def _encryption(_: Bounds, name: str, value: bytes) -> Candidate:
     return Candidate(msgspec.json.encode(row))
 
 
-_READERS: Final[Mapping[str, Callable[[Bounds, str, bytes], Candidate]]] = {
-    Kind.NODES: _node,
-    Kind.IDENTITIES: _identity,
-    Kind.ENDPOINTS: _endpoint,
-    Kind.BACKENDS: _backend,
-    Kind.ENCRYPTION: _encryption,
+_READERS: Final[Mapping[str, Callable[[ImportBounds, str, bytes], Candidate]]] = {
+    Kind.NODES: _read_node,
+    Kind.IDENTITIES: _read_identity,
+    Kind.ENDPOINTS: _read_endpoint,
+    Kind.BACKENDS: _read_backend,
+    Kind.ENCRYPTION: _read_encryption,
 }
 
 
 def _require(holds: object, field: str, value: object, reason: str) -> None:
     if not holds:
-        raise _Bad(field, value, reason)
+        raise _InvalidField(field, value, reason)
 
 
-def _number(field: str, address: str) -> int:
+def _parse_address(field: str, address: str) -> int:
     try:
-        return canonical_number_of(address)
+        return parse_canonical_ip(address)
     except ValueError as error:
-        raise _Bad(field, address, shown(error)) from None
+        raise _InvalidField(field, address, sanitise(error)) from None
 
 
-def _pair(ipv4: str, ipv6: str) -> list[tuple[str, str, int]]:
+def _parse_addresses(ipv4: str, ipv6: str) -> list[tuple[str, str, int]]:
     """Return the field name, text and integer value of each address that is not empty."""
     given = [(field, address) for field, address in (("ipv4", ipv4), ("ipv6", ipv6)) if address]
     for field, address in given:
         _require((":" in address) == (field == "ipv6"), field, address, "has the wrong address family")
-    return [(field, address, _number(field, address)) for field, address in given]
+    return [(field, address, _parse_address(field, address)) for field, address in given]
 
 
-def _is_for_nodes(bounds: Bounds, number: int) -> bool:
-    return bounds.nodes.holds(number, number) and not bounds.ours.holds(number, number)
+def _is_for_nodes(bounds: ImportBounds, number: int) -> bool:
+    return bounds.nodes.holds(number, number) and not bounds.local_networks.holds(number, number)
 
 
 def _is_port(number: int) -> bool:
     return 1 <= number <= 0xFFFF
 
 
-def _local_name(bounds: Bounds, node: str) -> NodeName:
+def _local_name(bounds: ImportBounds, node: str) -> NodeName:
     return remote_node(bounds.membership.name, node)
 
 
-def _cluster_label(bounds: Bounds) -> Label:
+def _cluster_label(bounds: ImportBounds) -> Label:
     return Label(DEFAULT_SOURCE, CLUSTER, bounds.membership.name)

@@ -16,15 +16,15 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import Standing
 from cilia.errors import Unavailable
 from cilia.kvstore import Compare, Etcd, Limits, Op, OutOfSpace, Txn, delete, get, get_prefix, put, unchanged
-from cilia.owner.vault import Vault
+from cilia.replica.vault import Vault
 from services.mesh.imports.admission import Rows
 from services.mesh.imports.rows import KINDS, Kind
 from services.mesh.removal import imported_prefixes, remove_remote
 
 log = logging.getLogger(__name__)
 
-FIRST_PAUSE_SECONDS: Final = 0.05
-MAX_PAUSE_SECONDS: Final = 1.0
+FIRST_BACKOFF_SECONDS: Final = 0.05
+MAX_BACKOFF_SECONDS: Final = 1.0
 OPERATION_BYTES: Final = 256
 """Overhead of one operation in addition to its row: the local key prefix and protobuf framing."""
 RESERVED_BYTES: Final = 4096
@@ -32,7 +32,7 @@ RESERVED_BYTES: Final = 4096
 _ORDER: Final = (Kind.IDENTITIES, Kind.NODES, Kind.ENCRYPTION, Kind.ENDPOINTS, Kind.BACKENDS)
 
 
-def in_order(rows: Rows) -> list[tuple[str, bytes | None]]:
+def sort_by_dependency(rows: Rows) -> list[tuple[str, bytes | None]]:
     """Order changes so that no row refers to a missing row.
 
     Dependencies are written first, and deleted last.
@@ -108,10 +108,10 @@ class Store:
 
     async def write(self, rows: Rows) -> None:
         """Store changes in dependency order, in one transaction if they fit. Retry until stored."""
-        for operations in self._divide(in_order(rows)):
+        for operations in self._split_transactions(sort_by_dependency(rows)):
             await self._commit(operations)
 
-    async def write_standing(self, standing: Standing) -> None:
+    async def write_status(self, standing: Standing) -> None:
         """Store the cluster's status, if it has changed."""
         if standing != self._standing:
             self._standing = standing
@@ -124,7 +124,7 @@ class Store:
         except Unavailable as error:
             log.warning("failed to remove cluster %s, will retry: %s", self._name, error)
 
-    def _divide(self, changes: Iterable[tuple[str, bytes | None]]) -> Iterator[list[Op]]:
+    def _split_transactions(self, changes: Iterable[tuple[str, bytes | None]]) -> Iterator[list[Op]]:
         operations, size = list[Op](), 0
         for key, value in changes:
             cost = OPERATION_BYTES + len(key) + len(value or b"")
@@ -140,7 +140,7 @@ class Store:
 
     async def _commit(self, operations: Sequence[Op], *, with_standing: bool = False) -> None:
         """Commit operations. A replica that has lost leadership retries until it is cancelled."""
-        key, backoff = self._standing_key, Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
+        key, backoff = self._standing_key, Backoff(FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
         while True:
             fence = self._fence
             standing = [put(key, msgspec.json.encode(self._standing))] if with_standing else []
@@ -158,4 +158,4 @@ class Store:
                 self._fence = outcome.records[0].mod_revision if outcome.records else 0
                 if self._fence != fence:
                     continue
-            await backoff.pause()
+            await backoff.sleep()

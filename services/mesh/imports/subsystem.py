@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import Final
 
-from cilia.concurrency.cancellation import end
+from cilia.concurrency.cancellation import cancel_all
 from cilia.concurrency.notify import finishes_within
 from cilia.contracts.ids import history_of
 from cilia.contracts.keys import Keys
@@ -20,20 +20,20 @@ from cilia.contracts.mesh_service import RemoteReport
 from cilia.contracts.tables import Node
 from cilia.diagnostics.metrics import Metrics
 from cilia.kvstore import Compare, Etcd, Txn, absent, unchanged
-from cilia.owner.vault import Vault
+from cilia.replica.vault import Vault
 from services.mesh.cache import Connection, MeshCache
 from services.mesh.config import Config
-from services.mesh.imports.bounds import Bounds
+from services.mesh.imports.bounds import ImportBounds
 from services.mesh.imports.dial import Dialler
 from services.mesh.imports.follower import Dial
-from services.mesh.imports.importer import Commons, Importer
-from services.mesh.imports.metrics import Counters, measure_imports
-from services.mesh.imports.networks import canonical_number_of
+from services.mesh.imports.importer import Importer, SharedResources
+from services.mesh.imports.metrics import Counters, register_import_metrics
+from services.mesh.imports.networks import parse_canonical_ip
 from services.mesh.imports.node_addresses import NodeAddresses
 from services.mesh.imports.store import Store
 from services.mesh.removal import imported_prefixes, remove_remote
 
-LOOK_SECONDS: Final = 0.25
+POLL_SECONDS: Final = 0.25
 
 
 @dataclass(slots=True)
@@ -67,7 +67,7 @@ class Imports:
         self._keys = keys
         self._cache = cache
         self._leader_fence = leader_fence
-        self._commons = Commons(config, NodeAddresses(self._suspect), dial)
+        self._commons = SharedResources(config, NodeAddresses(self._recheck_address), dial)
         self._imports: dict[str, _Import] = {}
         self._counters: dict[str, Counters] = {}
 
@@ -75,14 +75,14 @@ class Imports:
         """Return the status of each remote cluster. Only the leader has any."""
         return tuple(each.importer.report() for _, each in sorted(self._imports.items()))
 
-    def is_read(self, name: str, history: int) -> bool:
+    def is_synced(self, name: str, history: int) -> bool:
         """Return True if a cluster's complete export was stored in a history of the local etcd."""
         found = self._imports.get(name)
-        return found is not None and history_of(found.connection.revision) == history and found.importer.is_read
+        return found is not None and history_of(found.connection.revision) == history and found.importer.is_synced
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register the metrics of all remote clusters."""
-        measure_imports(metrics, self.reports, self._counters)
+        register_import_metrics(metrics, self.reports, self._counters)
 
     async def run(self) -> None:
         """Import until cancelled.
@@ -97,7 +97,7 @@ class Imports:
                 state = (dict(cache.remotes), cache.membership, tuple(cache.nodes.values()), self._etcd.history)
                 if state != seen:
                     seen = state
-                    await self._arrange(state[0])
+                    await self._reconcile_importers(state[0])
                     owners = {self._etcd.history, *state[0]}
                     if pruned_for is None or pruned_for - owners:
                         await self._prune()
@@ -106,41 +106,41 @@ class Imports:
                 for each in self._imports.values():
                     if each.task is not None and each.task.done():
                         await each.task
-                await finishes_within(LOOK_SECONDS, cache.changed.wait())
+                await finishes_within(POLL_SECONDS, cache.changed.wait())
         finally:
             ended, self._imports = self._imports, {}
             self._counters.clear()
             try:
-                await end(*(each.task for each in ended.values() if each.task))
+                await cancel_all(*(each.task for each in ended.values() if each.task))
             finally:
                 for each in ended.values():
                     each.importer.close()
 
-    async def _arrange(self, connections: dict[str, Connection]) -> None:
+    async def _reconcile_importers(self, connections: dict[str, Connection]) -> None:
         """Run one importer per connection. New ones start after all have claimed their nodes."""
         nodes, ours = tuple(self._cache.nodes.values()), self._cache.membership
-        self._commons.addresses.set_ours(frozenset(_addresses(nodes)))
+        self._commons.addresses.set_local(frozenset(_addresses(nodes)))
         for name in sorted(self._imports.keys() - connections.keys()):
-            await self._replace(name, None)
+            await self._replace_importer(name, None)
         for name, connection in sorted(connections.items()):
             blocks = (block for node in nodes for block in node.pod_cidrs)
-            bounds, previous = Bounds.of(connection.remote.membership, ours, blocks), self._imports.get(name)
+            bounds, previous = ImportBounds.of(connection.remote.membership, ours, blocks), self._imports.get(name)
             if previous is None or (previous.connection, previous.importer.bounds) != (connection, bounds):
-                await self._replace(name, _Import(connection, self._importer(name, connection, bounds)))
+                await self._replace_importer(name, _Import(connection, self._create_importer(name, connection, bounds)))
         for name, each in self._imports.items():
             each.task = each.task or asyncio.create_task(each.importer.run(), name=f"import of {name}")
 
-    def _importer(self, name: str, connection: Connection, bounds: Bounds) -> Importer:
+    def _create_importer(self, name: str, connection: Connection, bounds: ImportBounds) -> Importer:
         conditions = self._leader_fence, unchanged(self._keys.remotes + name, connection.revision)
         store = Store(self._etcd, self._keys, name, conditions, self._vault)
         counters = self._counters.setdefault(name, Counters())
         return Importer(connection.remote, bounds, store=store, commons=self._commons, counters=counters)
 
-    async def _replace(self, name: str, successor: _Import | None) -> None:
+    async def _replace_importer(self, name: str, successor: _Import | None) -> None:
         """Stop an importer. Its successor claims the node addresses before they are released."""
         previous = self._imports.get(name)
         if previous is not None and previous.task is not None:
-            await end(previous.task)
+            await cancel_all(previous.task)
         if successor is None:
             del self._imports[name], self._counters[name]
         else:
@@ -165,13 +165,13 @@ class Imports:
         for name in sorted(names - self._imports.keys()):
             await self._etcd.txn(Txn((self._leader_fence, absent(keys.remotes + name)), remove_remote(keys, name)))
 
-    def _suspect(self, address: int) -> None:
+    def _recheck_address(self, address: int) -> None:
         for each in self._imports.values():
-            each.importer.suspect(address)
+            each.importer.recheck_address(address)
 
 
 def _addresses(nodes: Iterable[Node]) -> Iterator[int]:
     for node in nodes:
         for address in filter(None, (node.ipv4, node.ipv6, *node.addresses)):
             with suppress(ValueError):  # no accepted remote row can have such an address
-                yield canonical_number_of(str(ip_address(address)) if ":" in address else address)
+                yield parse_canonical_ip(str(ip_address(address)) if ":" in address else address)

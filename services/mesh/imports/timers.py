@@ -13,9 +13,9 @@ from cilia.contracts.mesh import Reach, Remote, Standing
 TICK_SECONDS: Final = 0.25
 MAX_TICK_SECONDS: Final = 1.0
 """Maximum time that one tick counts. A longer tick means that this process was stalled."""
-MIN_NOTE_SECONDS: Final = 2.0
-NOTE_PART: Final = 0.1
-"""A timer is stored again when it has grown by both MIN_NOTE_SECONDS and this fraction."""
+MIN_SAVE_SECONDS: Final = 2.0
+SAVE_FRACTION: Final = 0.1
+"""A timer is stored again when it has grown by both MIN_SAVE_SECONDS and this fraction."""
 
 
 class Timers:
@@ -41,7 +41,7 @@ class Timers:
     @property
     def is_forgotten(self) -> bool:
         """Whether ``forget_seconds`` has expired, so that its pods and backends must be removed."""
-        return self._is_over(self._remote.forget_seconds, self.standing.reach)
+        return self._has_timed_out(self._remote.forget_seconds, self.standing.reach)
 
     @property
     def has_left(self) -> bool:
@@ -61,14 +61,14 @@ class Timers:
         seconds, previous = min(seconds, MAX_TICK_SECONDS), self.standing
         self._silence = 0.0 if has_pulsed else self._silence + seconds
         self._left += seconds if self._remote.leave_seconds else 0.0
-        reach = Reach.REFUSED if contradiction else self._reach(has_pulsed)
+        reach = Reach.REFUSED if contradiction else self._reachability(has_pulsed)
         since_ns = now_ns - int(self._silence * 1e9) if reach is Reach.SILENT else now_ns
         standing = replace(
             previous,
             reach=reach,
             reason="" if reach is Reach.READY else contradiction or trouble,
             since_ns=previous.since_ns if reach is previous.reach and previous.since_ns else since_ns,
-            is_draining=bool(self._remote.leave_seconds) or self._is_over(self._remote.drain_seconds, reach),
+            is_draining=bool(self._remote.leave_seconds) or self._has_timed_out(self._remote.drain_seconds, reach),
             has_been_ready=previous.has_been_ready or has_pulsed,
         )
         silence = self._silence if reach is not Reach.READY else 0.0
@@ -79,14 +79,14 @@ class Timers:
         ):
             self.standing = replace(standing, silent_seconds=silence, left_seconds=self._left)
 
-    def _reach(self, has_pulsed: bool) -> Reach:
+    def _reachability(self, has_pulsed: bool) -> Reach:
         if has_pulsed or (self.standing.reach is Reach.READY and self._silence < self._silent_seconds):
             return Reach.READY
         return Reach.SILENT if self.standing.has_been_ready else Reach.CONNECTING
 
-    def _is_over(self, seconds: float, reach: Reach) -> bool:
+    def _has_timed_out(self, seconds: float, reach: Reach) -> bool:
         return reach is not Reach.READY and 0 < seconds <= self._silence
 
 
 def _is_stale(stored: float, counted: float) -> bool:
-    return counted < stored or counted - stored >= max(MIN_NOTE_SECONDS, stored * NOTE_PART)
+    return counted < stored or counted - stored >= max(MIN_SAVE_SECONDS, stored * SAVE_FRACTION)

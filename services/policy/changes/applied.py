@@ -14,12 +14,12 @@ from cilia.contracts.origins import is_imported
 from cilia.contracts.recovery import APPLIED, DIRECTORY
 from cilia.errors import Unavailable
 from cilia.kvstore.errors import KvstoreError
-from cilia.owner.marks import Step
+from cilia.replica.marks import Step
 from services.policy.resolution.informer import PolicyInformer
 
 log = logging.getLogger(__name__)
 
-PAUSE_SECONDS: Final = 0.25
+DELAY_SECONDS: Final = 0.25
 
 
 async def report_applied(informer: PolicyInformer) -> None:
@@ -27,11 +27,11 @@ async def report_applied(informer: PolicyInformer) -> None:
     await informer.ready.wait()
     barrier = informer.mirror.barrier
     async with asyncio.TaskGroup() as group:
-        group.create_task(_follow(informer, barrier.changed, lambda: barrier.marks))
-        group.create_task(_follow(informer, informer.progressed, lambda: informer.ledger.newest))
+        group.create_task(_keep_mark_current(informer, barrier.changed, lambda: barrier.marks))
+        group.create_task(_keep_mark_current(informer, informer.progressed, lambda: informer.ledger.newest))
 
 
-async def _follow(informer: PolicyInformer, changed: Broadcast, version: Callable[[], object]) -> None:
+async def _keep_mark_current(informer: PolicyInformer, changed: Broadcast, version: Callable[[], object]) -> None:
     while True:
         seen = version()
         try:
@@ -39,7 +39,7 @@ async def _follow(informer: PolicyInformer, changed: Broadcast, version: Callabl
         except (KvstoreError, Unavailable) as error:
             log.info("failed to record whether any policies were applied directly, will retry: %s", error)
             seen = None
-        await asyncio.sleep(PAUSE_SECONDS)
+        await asyncio.sleep(DELAY_SECONDS)
         while version() == seen:
             await changed.wait()
 
@@ -47,10 +47,10 @@ async def _follow(informer: PolicyInformer, changed: Broadcast, version: Callabl
 async def _update_mark(informer: PolicyInformer) -> None:
     barrier = informer.mirror.barrier
     marks = barrier.marks
-    if barrier.awaits(Step.REGISTERED):  # the watched directories are not all known yet
+    if barrier.is_before(Step.REGISTERED):  # the watched directories are not all known yet
         return
     rows = (each.row for each in informer.stored.values())
     if any(not is_imported(row.author) and DIRECTORY + row.owner not in marks.sources for row in rows):
         await barrier.mark_read(marks.history, APPLIED)
-    elif APPLIED in marks.sources and not barrier.is_held:
+    elif APPLIED in marks.sources and not barrier.is_recovering:
         await barrier.mark(marks.history, Step.RETIRED, APPLIED)

@@ -11,11 +11,11 @@ import msgspec
 from cilia.contracts.encryption import Phase, Plan
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.errors import Refused
-from services.policy.changes.reading import ReadPolicies
+from services.policy.changes.reading import ParsedPolicies
 from services.policy.changes.store import Store
 
 
-async def check_encryption(store: Store, read: ReadPolicies, *, is_forced: bool) -> Mapping[str, tuple[str, ...]]:
+async def check_encryption(store: Store, read: ParsedPolicies, *, is_forced: bool) -> Mapping[str, tuple[str, ...]]:
     """Return warnings, by key, about the policies that need encryption and do not have it.
 
     Args:

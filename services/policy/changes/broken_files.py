@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 EXPIRY_SECONDS: Final = 300
 """A watcher syncs every minute, which renews its record."""
 READ_SECONDS: Final = 1.0
-MAX_NAMED: Final = 5
+MAX_LISTED_NAMES: Final = 5
 
 
 def broken_files_of(request: SyncPolicies) -> tuple[str, ...]:
@@ -69,8 +69,8 @@ class BrokenFiles:
         if not files:
             await self.etcd.delete(key)
             return
-        more = f" and {len(files) - MAX_NAMED:,} more" if len(files) > MAX_NAMED else ""
-        text = f"{owner}: {', '.join(files[:MAX_NAMED])}{more}"
+        more = f" and {len(files) - MAX_LISTED_NAMES:,} more" if len(files) > MAX_LISTED_NAMES else ""
+        text = f"{owner}: {', '.join(files[:MAX_LISTED_NAMES])}{more}"
         await self.etcd.put(key, text.encode(), await self.etcd.grant(EXPIRY_SECONDS))
 
     async def _read(self) -> tuple[str, ...]:

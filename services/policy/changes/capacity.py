@@ -26,15 +26,15 @@ from cilia.contracts.tables import policy_cookie
 from cilia.errors import Failure
 from cilia.rpc.fanout import Fanout
 from services.policy.changes.errors import TooManyEntries, TooManyHttpRules
-from services.policy.changes.name_capacity import NameCapacity, NameUsage, NodeNames, names_by_node
+from services.policy.changes.name_capacity import NameCapacity, NameUsage, NodePatterns, names_by_node
+from services.policy.resolution.dry_run import DesiredPolicies, EntryCounts
+from services.policy.resolution.engine_lock import EngineLock
 from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.resolver import EngineResolver
-from services.policy.resolution.trial import DesiredPolicies, Sizes
-from services.policy.resolution.turns import Turns
 
 log = logging.getLogger(__name__)
 
-ASK_SECONDS: Final = 1.0
+REQUEST_SECONDS: Final = 1.0
 FEW_NODES: Final = 100
 """For more nodes than this, reading the sizes of all identities is faster than listing theirs."""
 POLICY_MAP: Final = "cilia_policy"
@@ -59,11 +59,11 @@ class EntriesNeeded:
         return self.peak <= capacity or self.afterwards <= capacity < self.before
 
 
-Tried = tuple[Sizes, Mapping[NodeName, EntriesNeeded], Mapping[NodeName, NodeNames]]
+DryRunResult = tuple[EntryCounts, Mapping[NodeName, EntriesNeeded], Mapping[NodeName, NodePatterns]]
 
 
-def needs_of(
-    identity_nodes: IdentityNodes, sizes: Sizes, size: Callable[[Identity], int]
+def entries_needed(
+    identity_nodes: IdentityNodes, sizes: EntryCounts, size: Callable[[Identity], int]
 ) -> dict[NodeName, EntriesNeeded]:
     """Return the entries needed on each node that has a changed subject.
 
@@ -75,7 +75,7 @@ def needs_of(
         nodes.update(identity_nodes.counts.get(subject, ()))
     counts = identity_nodes.counts
     present = counts.keys() if len(nodes) > FEW_NODES else set[Identity]().union(*map(identity_nodes.on, nodes))
-    totals = identity_nodes.weigh({each: size(each) for each in present})
+    totals = identity_nodes.sum_weights_by_node({each: size(each) for each in present})
     afterwards, old, new = {node: totals[node] for node in nodes}, dict.fromkeys(nodes, 0), dict.fromkeys(nodes, 0)
     holders = defaultdict[Identity, set[NodeName]](set)
     if sizes.sets_of:
@@ -109,12 +109,14 @@ class MapCapacities:
         if capacity:
             self.known[node] = capacity
 
-    async def of(self, nodes: set[NodeName]) -> dict[NodeName, int]:
+    async def for_nodes(self, nodes: set[NodeName]) -> dict[NodeName, int]:
         """Return the nodes' capacities. The default is assumed for a node that does not respond."""
-        await Fanout(self.bus, AGENT_MAP_LIST, Empty()).stream(nodes - self.known.keys(), ASK_SECONDS, self._note)
+        await Fanout(self.bus, AGENT_MAP_LIST, Empty()).stream(
+            nodes - self.known.keys(), REQUEST_SECONDS, self._record_response
+        )
         return {node: self.known.get(node, int(PolicyLimit.ENTRIES)) for node in nodes}
 
-    def _note(self, node: NodeName, answer: MapList | Failure) -> None:
+    def _record_response(self, node: NodeName, answer: MapList | Failure) -> None:
         if not isinstance(answer, MapList):
             log.debug("failed to get the map capacities of node %s: %s", node, answer)
             return
@@ -132,7 +134,7 @@ class Admission:
     """
 
     trials: EngineResolver
-    turns: Turns
+    turns: EngineLock
     nodes: IdentityNodes
     capacities: Callable[[set[NodeName]], Awaitable[Mapping[NodeName, int]]]
     names: NameCapacity = field(default_factory=NameCapacity)
@@ -153,7 +155,7 @@ class Admission:
             TooManyHttpRules: Its HTTP and TLS rules do not fit.
         """
         try:
-            return await self._compare(desired, *await self.turns.run(partial(self._try, desired)))
+            return await self._check_capacity(desired, *await self.turns.run(partial(self._dry_run, desired)))
         except BaseException:
             self.withdraw(desired)
             raise
@@ -165,39 +167,39 @@ class Admission:
             TooManyEntries, TooManyNames, TooManyHttpRules: The change does not fit.
         """
         try:
-            return await self._compare(desired, *await self.turns.run(partial(self._forecast, desired)))
+            return await self._check_capacity(desired, *await self.turns.run(partial(self._forecast, desired)))
         finally:
             self.withdraw(desired)  # building the error starts another trial
 
     def withdraw(self, desired: DesiredPolicies) -> None:
         """Schedule the rollback of an admitted change that will not be stored."""
-        self.turns.leave(partial(self.trials.drop_trial, desired))
+        self.turns.defer(partial(self.trials.drop_dry_run, desired))
 
-    def _try(self, desired: DesiredPolicies) -> Tried:
-        sizes = self.trials.try_sizes(desired)
+    def _dry_run(self, desired: DesiredPolicies) -> DryRunResult:
+        sizes = self.trials.dry_run_sizes(desired)
         return (
             sizes,
-            needs_of(self.nodes, sizes, self.trials.size),
-            names_by_node(self.nodes, sizes, self.trials.names_of),
+            entries_needed(self.nodes, sizes, self.trials.size),
+            names_by_node(self.nodes, sizes, self.trials.patterns_of),
         )
 
-    def _forecast(self, desired: DesiredPolicies) -> Tried:
-        tried = self._try(desired)
-        self.trials.drop_trial(desired)
+    def _forecast(self, desired: DesiredPolicies) -> DryRunResult:
+        tried = self._dry_run(desired)
+        self.trials.drop_dry_run(desired)
         return tried
 
-    async def _compare(
+    async def _check_capacity(
         self,
         desired: DesiredPolicies,
-        sizes: Sizes,
+        sizes: EntryCounts,
         needs: Mapping[NodeName, EntriesNeeded],
-        names: Mapping[NodeName, NodeNames],
+        names: Mapping[NodeName, NodePatterns],
     ) -> tuple[NodeForecast, ...]:
         if sizes.layer7_problem:
             raise TooManyHttpRules(*sizes.layer7_problem)
         usages: Mapping[NodeName, NameUsage] = {}
         if names or sizes.new_names:
-            usages = await self.turns.run_beside(partial(self.names.forecast, desired, sizes.new_names, names))
+            usages = await self.turns.run_unlocked(partial(self.names.forecast, desired, sizes.new_names, names))
         capacities = await self.capacities(set(needs))
         found = [
             NodeForecast(node, need.afterwards, need.peak, capacities[node], *usages.get(node, NameUsage()))
@@ -209,9 +211,9 @@ class Admission:
             raise await self.turns.run(partial(self._refuse, desired, sizes, full))
         return tuple(found)
 
-    def _refuse(self, desired: DesiredPolicies, sizes: Sizes, node: NodeForecast) -> TooManyEntries:
+    def _refuse(self, desired: DesiredPolicies, sizes: EntryCounts, node: NodeForecast) -> TooManyEntries:
         here = self.nodes.on(node.node) & sizes.after.keys()
         subject = max(here, key=lambda each: (sizes.after[each], each))
-        cookies = self.trials.try_cookies(desired, subject)
+        cookies = self.trials.dry_run_cookies(desired, subject)
         policy = max(sorted(desired), key=lambda key: cookies[policy_cookie(key)])
         return TooManyEntries(policy, subject, sizes.after[subject], node)

@@ -9,7 +9,7 @@ A rejected request changes nothing. All of these errors are subclasses of ``Refu
 - ``TooManyHttpRules``: the HTTP and TLS rules are too large, or need too many Envoy listeners.
 - ``NoSuchPolicies``: the request deletes a policy that does not exist.
 - ``OwnedByOthers``: a policy is managed by another owner, such as Kubernetes.
-- ``ChangedMeanwhile``: a policy has changed since the client read it.
+- ``ConcurrentChange``: a policy has changed since the client read it.
 - ``PoliciesContended``: concurrent requests kept changing the same policies.
 """
 
@@ -77,7 +77,7 @@ class OwnedByOthers(Refused):
         super().__init__(Problem(ProblemCode.CONFLICT, text, field="metadata.name", value=row.name))
 
 
-class ChangedMeanwhile(Refused):
+class ConcurrentChange(Refused):
     """A policy was changed or deleted after the client read it."""
 
     def __init__(self, key: str) -> None:

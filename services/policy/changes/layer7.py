@@ -17,21 +17,21 @@ from cilia.contracts.tables import Node
 from cilia.errors import Refused
 from cilia.kvstore import Txn, get
 from cilia.policy.engine.engine import Engine
-from cilia.policy.engine.layer7 import OVERFLOW
+from cilia.policy.engine.layer7 import OVERFLOW_TEXT
 from cilia.policy.engine.rules import Policy
 from cilia.policy.engine.secret_scope import find_foreign_secret
 from cilia.policy.language.http_warnings import overlap_warnings
-from services.policy.changes.reading import ReadPolicies
+from services.policy.changes.reading import ParsedPolicies
 from services.policy.resolution.informer import PolicyInformer
 
-_NODE: Final = msgspec.json.Decoder(Node)
-_READ_SINGLY: Final = 64
+_NODE_DECODER: Final = msgspec.json.Decoder(Node)
+_MAX_SINGLE_READS: Final = 64
 """Up to this many nodes are read by key, instead of with a range request."""
 _NAMED_NODES: Final = 3
 Warnings = Mapping[str, tuple[str, ...]]
 
 
-async def admit_layer7(informer: PolicyInformer, read: ReadPolicies, is_forced: bool) -> Warnings:
+async def admit_layer7(informer: PolicyInformer, read: ParsedPolicies, is_forced: bool) -> Warnings:
     """Return the warnings about the policies of a request, by key.
 
     Args:
@@ -43,7 +43,7 @@ async def admit_layer7(informer: PolicyInformer, read: ReadPolicies, is_forced: 
     current = informer.resolver.current
     if not read.policies or not (current().layer7_policies or any(each.has_layer7 for each in read.policies)):
         return {}
-    found = await informer.turns.run(lambda: _examine(informer, read.policies))
+    found = await informer.turns.run(lambda: _check_policies(informer, read.policies))
     await _check_nodes(informer, found.values())
     for policy, row in zip(read.policies, read.rows, strict=True):
         stored, problems = informer.stored.get(policy.key), found[policy.key].problems
@@ -60,12 +60,12 @@ async def stored_layer7_warnings(informer: PolicyInformer, keys: Collection[str]
     if not wanted:
         return {}
 
-    def examine() -> dict[str, _Findings]:
+    def examine() -> dict[str, _CheckResults]:
         engine = current()
-        found = {key: _examine(informer, [engine.policy(key)])[key] for key in wanted}
+        found = {key: _check_policies(informer, [engine.policy(key)])[key] for key in wanted}
         for each in found.values():
             if not all(rules.rules for some in set(map(engine.listeners_of, each.subjects)) for _, rules in some):
-                each.warnings += (f"a port of the selected pods allows no requests, because {OVERFLOW}",)
+                each.warnings += (f"a port of the selected pods allows no requests, because {OVERFLOW_TEXT}",)
         return found
 
     found = await informer.turns.run(examine)
@@ -74,7 +74,7 @@ async def stored_layer7_warnings(informer: PolicyInformer, keys: Collection[str]
 
 
 @dataclass(slots=True)
-class _Findings:
+class _CheckResults:
     """The results of the checks for one policy."""
 
     path: str
@@ -89,13 +89,13 @@ class _Findings:
         return (*(each.message for each in self.problems), *self.warnings)
 
 
-def _examine(informer: PolicyInformer, policies: Sequence[Policy]) -> dict[str, _Findings]:
+def _check_policies(informer: PolicyInformer, policies: Sequence[Policy]) -> dict[str, _CheckResults]:
     engine, found = informer.resolver.current(), {}
     warnings = overlap_warnings(policies, engine)
     for policy in policies:
         specs = [spec for spec in policy.specs if any(rule.layer7 for rule in spec.rules)]
         subjects = {each for spec in specs for each in engine.select(spec.subject) if each in engine.subjects}
-        found[policy.key] = _Findings(
+        found[policy.key] = _CheckResults(
             next((rule.path for spec in specs for rule in spec.rules if rule.layer7), ""),
             subjects,
             {node for each in subjects for node in informer.nodes.counts.get(each, ())},
@@ -119,7 +119,7 @@ def _check_secrets(engine: Engine, policy: Policy) -> Iterator[Problem]:
             return
 
 
-async def _check_nodes(informer: PolicyInformer, findings: Collection[_Findings]) -> None:
+async def _check_nodes(informer: PolicyInformer, findings: Collection[_CheckResults]) -> None:
     """Add a problem if a node of the subjects lacks Envoy or, without subjects, all nodes do."""
     proxied = [each for each in findings if each.path]
     if not proxied:
@@ -142,12 +142,12 @@ async def _check_nodes(informer: PolicyInformer, findings: Collection[_Findings]
 
 async def _read_nodes(informer: PolicyInformer, names: Collection[NodeName]) -> list[Node]:
     """Read at least these nodes, or all if none is named."""
-    if 0 < len(names) <= _READ_SINGLY:
+    if 0 < len(names) <= _MAX_SINGLE_READS:
         records = [*(await informer.etcd.txn(Txn((), [get(informer.keys.node(name)) for name in names]))).records]
     else:
         records = [*(await informer.etcd.range(informer.keys.nodes))[0]]
     nodes = []
     for record in records:
         with suppress(msgspec.DecodeError):  # ipam reports unreadable nodes
-            nodes.append(_NODE.decode(record.value))
+            nodes.append(_NODE_DECODER.decode(record.value))
     return nodes

@@ -22,18 +22,18 @@ from cilia.dns.automaton import TooManyStates, compile_patterns
 from cilia.dns.patterns import size_problem
 from cilia.policy.engine.names import NameLists
 from services.policy.changes.errors import TooManyNames
+from services.policy.resolution.dry_run import EntryCounts
 from services.policy.resolution.identity_nodes import IdentityNodes
-from services.policy.resolution.trial import Sizes
 
 PAGE_STATES: Final = int(AutomatonLimit.PAGE_STATES)
 MAX_NODE_STATES: Final = DNS_STATES.max_entries * PAGE_STATES
 """Maximum number of states on a node, with each automaton rounded up to a multiple of 11."""
 MAX_NODE_PATTERNS: Final = DNS_PATTERNS.max_entries
 """Maximum number of DNS name patterns on a node."""
-KEPT_SIZES: Final = 65_536
+MAX_CACHED_SIZES: Final = 65_536
 
 
-class NodeNames(NamedTuple):
+class NodePatterns(NamedTuple):
     """The pattern lists of a node's subjects, before and after a change."""
 
     before: frozenset[NameLists]
@@ -47,7 +47,7 @@ class NameUsage(NamedTuple):
     patterns: int = 0
 
     @property
-    def share(self) -> float:
+    def used_fraction(self) -> float:
         """The used fraction of a node's state map or pattern map, whichever is fuller."""
         return max(self.states / MAX_NODE_STATES, self.patterns / MAX_NODE_PATTERNS)
 
@@ -62,14 +62,14 @@ class _Automaton:
 
 
 def names_by_node(
-    identity_nodes: IdentityNodes, sizes: Sizes, names_of: Callable[[Identity], NameLists]
-) -> dict[NodeName, NodeNames]:
+    identity_nodes: IdentityNodes, sizes: EntryCounts, names_of: Callable[[Identity], NameLists]
+) -> dict[NodeName, NodePatterns]:
     """Collect the pattern lists of the nodes on which a change alters some."""
     found = {}
     for node in {node for subject in sizes.names_before for node in identity_nodes.counts.get(subject, ())}:
         after = {subject: names_of(subject) for subject in identity_nodes.on(node)}
         before = frozenset(sizes.names_before.get(subject, names) for subject, names in after.items())
-        found[node] = NodeNames(before, frozenset(after.values()))
+        found[node] = NodePatterns(before, frozenset(after.values()))
     return found
 
 
@@ -81,7 +81,7 @@ class NameCapacity:
         """Digest of some patterns -> their number of states; 0: too many."""
 
     def forecast(
-        self, policies: Collection[str], specs: Iterable[NameLists], nodes: Mapping[NodeName, NodeNames]
+        self, policies: Collection[str], specs: Iterable[NameLists], nodes: Mapping[NodeName, NodePatterns]
     ) -> dict[NodeName, NameUsage]:
         """Return the usage of each node after a change. An overflow may always be reduced.
 
@@ -93,7 +93,7 @@ class NameCapacity:
             TooManyNames: An automaton or a node would overflow.
         """
         keys = {policy_cookie(key): key for key in sorted(policies)}
-        measure = cache(self._measure)
+        measure = cache(self._size_automaton)
 
         @cache
         def automata_of(lists: NameLists) -> frozenset[_Automaton]:
@@ -103,8 +103,8 @@ class NameCapacity:
             found, usage = set[_Automaton](), NameUsage()
             for automaton in map(measure, sorted(lists)):
                 found.add(automaton)
-                usage = _add((usage, automaton.usage))
-                if automaton.problem or usage.share > 1:
+                usage = _sum_usage((usage, automaton.usage))
+                if automaton.problem or usage.used_fraction > 1:
                     break  # the rest need not be compiled
             _check("a node", keys, frozenset(), found)
         usages = {}
@@ -113,14 +113,14 @@ class NameCapacity:
             usages[node] = _check(node, keys, before, after)
         return usages
 
-    def _measure(self, names: NamePatterns) -> _Automaton:
+    def _size_automaton(self, names: NamePatterns) -> _Automaton:
         patterns, cookies = [pattern for pattern, _ in names], Counter(cookie for _, cookie in names)
         if problem := size_problem(patterns):
             return _Automaton(NameUsage(), cookies, problem)
         digest = blake2b(" ".join(patterns).encode(), digest_size=16).digest()
         states = self._states.get(digest)
         if states is None:
-            if len(self._states) >= KEPT_SIZES:
+            if len(self._states) >= MAX_CACHED_SIZES:
                 self._states.clear()
             states = self._states[digest] = _count_states(patterns)
         return _Automaton(NameUsage(states, len(names)), cookies, "" if states else str(TooManyStates()))
@@ -133,7 +133,7 @@ def _count_states(patterns: Iterable[str]) -> int:
         return 0
 
 
-def _add(usages: Iterable[NameUsage]) -> NameUsage:
+def _sum_usage(usages: Iterable[NameUsage]) -> NameUsage:
     return NameUsage(*map(sum, zip(*usages, strict=True)))
 
 
@@ -142,18 +142,18 @@ def _check(node: str, keys: Mapping[int, str], before: Set[_Automaton], after: S
     for each in added:
         if each.problem and not each.cookies.keys().isdisjoint(keys):
             others = " (other policies for the same pods and port count too)" if len(each.cookies) > 1 else ""
-            raise TooManyNames(_blame(keys, (each,)), each.problem + others, each.cookies.total())
-    old, new, peak = (_add(each.usage for each in some) for some in (before, after, before | after))
-    if peak.share > 1 and not (old.share > 1 and new.share <= old.share):
+            raise TooManyNames(_largest_policy(keys, (each,)), each.problem + others, each.cookies.total())
+    old, new, peak = (_sum_usage(each.usage for each in some) for some in (before, after, before | after))
+    if peak.used_fraction > 1 and not (old.used_fraction > 1 and new.used_fraction <= old.used_fraction):
         reason = (
             f"{node} would need {peak.patterns:,} name patterns and {peak.states:,} automaton states during the "
             f"update, but the limits are {MAX_NODE_PATTERNS:,} and {MAX_NODE_STATES:,}; use fewer patterns"
         )
-        raise TooManyNames(_blame(keys, added), reason, peak.patterns)
+        raise TooManyNames(_largest_policy(keys, added), reason, peak.patterns)
     return new
 
 
-def _blame(keys: Mapping[int, str], automata: Iterable[_Automaton]) -> str:
+def _largest_policy(keys: Mapping[int, str], automata: Iterable[_Automaton]) -> str:
     """Return the changed policy that has the most patterns in some automata."""
     cookies = sum((each.cookies for each in automata), Counter[int]())
     return keys[max(keys, key=cookies.__getitem__)]

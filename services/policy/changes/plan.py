@@ -11,12 +11,12 @@ from cilia.contracts.origins import Fence, is_imported
 from cilia.contracts.policies import ChangeAction, PolicyChange, SyncPolicies
 from cilia.contracts.tables import PolicyObject, policy_object_key
 from cilia.diagnostics.telemetry import traceparent
-from cilia.owner.origins import OtherOrigin
 from cilia.policy.stored.policies import prefixes_of
 from cilia.policy.stored.recovery import load_policy
-from services.policy.changes.errors import ChangedMeanwhile, NoSuchPolicies, OwnedByOthers
+from cilia.replica.origins import OtherOrigin
+from services.policy.changes.errors import ConcurrentChange, NoSuchPolicies, OwnedByOthers
+from services.policy.resolution.dry_run import DesiredPolicies
 from services.policy.resolution.stored import StoredPolicy
-from services.policy.resolution.trial import DesiredPolicies
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +60,7 @@ class ChangeRequest:
         """Whether the response depends on the stored policies, so that etcd must be read first."""
         return bool(self.dry_run or self.must_exist or self.owner or self.based_on or self.left)
 
-    def of_other_origin(self, stored: Mapping[str, StoredPolicy]) -> list[str]:
+    def keys_of_other_origin(self, stored: Mapping[str, StoredPolicy]) -> list[str]:
         """Return the keys that were stored from the other origin: Kubernetes or Cilia's own API."""
         own = is_imported(self.cause.author)
         return [key for key in self.desired if key in stored and is_imported(stored[key].row.author) != own]
@@ -69,17 +69,17 @@ class ChangeRequest:
         """Compare the request with the stored policies, and return the plan.
 
         Raises:
-            NoSuchPolicies, OwnedByOthers, ChangedMeanwhile, OtherOrigin: The change is not allowed.
+            NoSuchPolicies, OwnedByOthers, ConcurrentChange, OtherOrigin: The change is not allowed.
         """
-        others = self.of_other_origin(stored)
+        others = self.keys_of_other_origin(stored)
         if others and not self.spares_others:
             raise OtherOrigin(others[0], stored[others[0]].row.author)
         for key, applied_ns in self.based_on.items():
             if applied_ns != (stored[key].row.applied_ns if key in stored else 0):
-                raise ChangedMeanwhile(key)
+                raise ConcurrentChange(key)
         for key, document in self.left.items():
             if document != (stored[key].row.document if key in stored else ""):
-                raise ChangedMeanwhile(key)
+                raise ConcurrentChange(key)
         missing = [key for key in self.desired if key not in stored]
         if self.must_exist and missing:
             raise NoSuchPolicies(missing)
@@ -132,7 +132,7 @@ class ChangePlan:
         return before, row.document if row is not None else ""
 
     @property
-    def shown(self) -> tuple[PolicyChange, ...]:
+    def detailed_changes(self) -> tuple[PolicyChange, ...]:
         """Action for each policy, with its documents before and after."""
         return tuple(
             PolicyChange(each.key, each.action, *self.documents(each.key), owner=each.owner) for each in self.changes

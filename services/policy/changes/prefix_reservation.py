@@ -23,8 +23,8 @@ from cilia.contracts.messages import Empty
 from cilia.contracts.node_addresses import AGENT_NODES_WAIT, AwaitNodeAddresses, Criterion, CriterionKind
 from cilia.policy.stored.policies import has_unlisted_criteria, node_criteria_of
 from cilia.rpc.fanout import Fanout
+from services.policy.resolution.dry_run import DesiredPolicies
 from services.policy.resolution.identity_nodes import IdentityNodes
-from services.policy.resolution.trial import DesiredPolicies
 
 log = logging.getLogger(__name__)
 
@@ -63,9 +63,9 @@ class PrefixReservation:
         new = tuple(prefix for prefix in wanted if prefix not in named)
         made = await self.bus.call(IDENTITY_PREFIXES, AllocatePrefixes(wanted))
         if new:
-            await self._spread(new, made.revision)
+            await self._wait_propagated(new, made.revision)
 
-    async def distinguish_nodes(self, desired: DesiredPolicies, prefixes: Iterable[str]) -> None:
+    async def reserve_node_identities(self, desired: DesiredPolicies, prefixes: Iterable[str]) -> None:
         """Request the node identities that a change needs, and wait until the agents have them.
 
         Raises:
@@ -81,10 +81,10 @@ class PrefixReservation:
         made = await self.bus.call(IDENTITY_PREFIXES, AllocatePrefixes((), tuple(sorted(criteria))))
         if made.revision > self._nodes_confirmed:
             request = AwaitNodeAddresses(made.revision, WAIT_SECONDS)
-            await self._ask_all(AGENT_NODES_WAIT, request, request.timeout_seconds)
+            await self._call_all_nodes(AGENT_NODES_WAIT, request, request.timeout_seconds)
             self._nodes_confirmed = made.revision
 
-    async def _spread(self, prefixes: tuple[str, ...], revision: Revision) -> None:
+    async def _wait_propagated(self, prefixes: tuple[str, ...], revision: Revision) -> None:
         if not await finishes_within(WAIT_SECONDS, self.reach(revision)):
             log.warning(
                 "existing policies have not been updated with the new CIDR identities (revision %d) after %g s; "
@@ -93,12 +93,12 @@ class PrefixReservation:
                 WAIT_SECONDS,
             )
         request = AwaitPrefixes(prefixes, WAIT_SECONDS)
-        await self._ask_all(AGENT_PREFIXES_WAIT, request, request.timeout_seconds)
+        await self._call_all_nodes(AGENT_PREFIXES_WAIT, request, request.timeout_seconds)
 
-    async def _ask_all(self, call: Call[Q, Empty], request: Q, seconds: float) -> None:
+    async def _call_all_nodes(self, call: Call[Q, Empty], request: Q, seconds: float) -> None:
         if self.is_recovering():
             return
-        outcomes = await Fanout(self.bus, call, request).ask(self.nodes.nodes, seconds + 1)
+        outcomes = await Fanout(self.bus, call, request).gather(self.nodes.nodes, seconds + 1)
         failed = [(node, error) for node, error in outcomes.items() if not isinstance(error, Empty)]
         for node, error in failed[:MAX_LOGGED_NODES]:
             log.warning("failed to confirm that node %s has applied the new CIDR prefixes: %s", node, error)

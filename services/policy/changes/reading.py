@@ -9,12 +9,12 @@ from cilia.contracts.policies import ApplyPolicies, ChangeOfPolicies
 from cilia.contracts.tables import PolicyObject
 from cilia.diagnostics.telemetry import traceparent
 from cilia.errors import Refused
-from cilia.owner.history import check_text
 from cilia.policy.engine.rules import Policy
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language.parse import find_oversized, parse_policies, put_in_shadow
 from cilia.policy.language.warnings import policy_warnings
 from cilia.policy.stored.policies import prefixes_of
+from cilia.replica.history import check_text
 from services.policy.changes.plan import ChangeCause
 from services.policy.resolution.parse_cache import ParseCache
 
@@ -31,7 +31,7 @@ def read_cause(request: ChangeOfPolicies, call: str, author: str) -> ChangeCause
 
 
 @dataclass(frozen=True, slots=True)
-class ReadPolicies:
+class ParsedPolicies:
     """The policies of a request as rows to store, and the warnings about each policy by its key."""
 
     rows: list[PolicyObject]
@@ -47,7 +47,7 @@ class PolicyReader:
 
     cache: ParseCache
 
-    def read(self, request: ApplyPolicies, edited: Sequence[PolicyObject] = ()) -> ReadPolicies:
+    def read(self, request: ApplyPolicies, edited: Sequence[PolicyObject] = ()) -> ParsedPolicies:
         """Parse all policies of a request.
 
         Args:
@@ -88,4 +88,4 @@ class PolicyReader:
             self.cache.put(row, each)
             rows.append(row)
         warnings = {each.key: each.warnings + policy_warnings(each.kind, each.document) for each in parsed}
-        return ReadPolicies(rows, warnings, [each.policy for each in parsed])
+        return ParsedPolicies(rows, warnings, [each.policy for each in parsed])

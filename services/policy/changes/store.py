@@ -24,8 +24,8 @@ from cilia.contracts.policies import (
 )
 from cilia.contracts.tables import PolicyObject
 from cilia.kvstore import Etcd, TransactionTooLarge, Txn, TxnResult, get
-from cilia.owner.history import History
-from cilia.owner.origins import require_fence
+from cilia.replica.history import History
+from cilia.replica.origins import require_fence
 from services.policy.changes.errors import (
     ATTEMPTS,
     MAX_POLICIES,
@@ -38,16 +38,16 @@ from services.policy.changes.plan import ChangePlan, ChangeRequest, by_key, plan
 from services.policy.changes.reading import read_cause
 from services.policy.changes.transaction import OVERHEAD, fence_of, read_stored, write_change
 from services.policy.history.revisions import documents_at
+from services.policy.resolution.dry_run import DesiredPolicies
 from services.policy.resolution.stored import StoredPolicy
-from services.policy.resolution.trial import DesiredPolicies
 
-FIRST_PAUSE_SECONDS: Final = 0.005
-MAX_PAUSE_SECONDS: Final = 0.1
+FIRST_BACKOFF_SECONDS: Final = 0.005
+MAX_BACKOFF_SECONDS: Final = 0.1
 """The bounds of the backoff after a transaction has conflicted with another replica's."""
-PLAINLY: Final = ApplyPolicies("")
+DEFAULT_OPTIONS: Final = ApplyPolicies("")
 
 
-class Admits(Protocol):
+class AdmissionCheck(Protocol):
     """The interface of :class:`services.policy.changes.capacity.Admission`."""
 
     async def admit(self, desired: DesiredPolicies) -> tuple[NodeForecast, ...]:
@@ -60,7 +60,7 @@ class Admits(Protocol):
         """Forecast the map usage of a dry run. Raise Refused if the change does not fit."""
         ...
 
-    def allowing_overflow(self) -> "Admits":
+    def allowing_overflow(self) -> "AdmissionCheck":
         """Return an admission that lets policy maps overflow."""
         ...
 
@@ -87,7 +87,7 @@ class Store:
 
     etcd: Etcd
     keys: Keys
-    admission: Admits
+    admission: AdmissionCheck
     reserve: Reserve
     known: Mapping[str, StoredPolicy]
     listed: Callable[[DesiredPolicies], Awaitable[Iterable[str]]]
@@ -96,7 +96,7 @@ class Store:
     locks: KeyedLock = field(default_factory=KeyedLock)
     """Serialises changes of the same policies, because all but one would conflict and retry."""
 
-    async def apply(self, objects: Sequence[PolicyObject], request: ApplyPolicies = PLAINLY) -> PoliciesChanged:
+    async def apply(self, objects: Sequence[PolicyObject], request: ApplyPolicies = DEFAULT_OPTIONS) -> PoliciesChanged:
         """Store the policies of a request. Unchanged policies are not rewritten.
 
         Returns:
@@ -194,21 +194,21 @@ class Store:
         if self.check_kinds:
             await self.check_kinds(key for key, row in request.desired.items() if row)
         async with self.locks.hold(*request.desired) as waited:
-            return await self._change_alone(request, is_old=waited)
+            return await self._change_locked(request, is_old=waited)
 
-    async def _change_alone(self, request: ChangeRequest, *, is_old: bool) -> PoliciesChanged:
+    async def _change_locked(self, request: ChangeRequest, *, is_old: bool) -> PoliciesChanged:
         """Store a change and its history entry in one transaction.
 
         Args:
             is_old: The cached policies may be outdated, so etcd is read first.
         """
-        backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
+        backoff = Backoff(FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
         fence = fence_of(self.keys, request.cause)
         admission = self.admission.allowing_overflow() if request.may_overflow else self.admission
         for attempt in range(ATTEMPTS):
-            is_read = bool(attempt or is_old or request.needs_reading or request.of_other_origin(self.known))
+            is_read = bool(attempt or is_old or request.needs_reading or request.keys_of_other_origin(self.known))
             keys = tuple(request.desired)
-            stored, now = await self._read(keys) if is_read else (self._recall(keys), Revision(0))
+            stored, now = await self._read(keys) if is_read else (self._read_cached(keys), Revision(0))
             plan = request.plan(stored)
             if not plan.changed and not is_read:
                 continue
@@ -216,20 +216,20 @@ class Store:
                 return PoliciesChanged(max((found.revision for found in stored.values()), default=now), plan.changes)
             txn = self._transaction(plan, may_overflow=request.may_overflow)
             if request.dry_run:
-                shown = plan.changes if request.may_overflow else plan.shown
+                shown = plan.changes if request.may_overflow else plan.detailed_changes
                 return PoliciesChanged(now, shown, await admission.forecast(plan.changed))
             prefixes = (*plan.prefixes, *await self.listed(plan.changed))
             await self.reserve(prefixes)  # before the trial, so that its result can be reused
             if self.distinguish_nodes is not None:
                 await self.distinguish_nodes(plan.changed, prefixes)
-            outcome = await self._make(admission, plan.changed, txn)
+            outcome = await self._admit_and_commit(admission, plan.changed, txn)
             if outcome.succeeded:
                 return PoliciesChanged(Revision(outcome.revision), plan.changes)
             await require_fence(self.etcd, fence, request.cause.fence)
-            await backoff.pause()
+            await backoff.sleep()
         raise PoliciesContended
 
-    async def _make(self, admission: Admits, changed: DesiredPolicies, txn: Txn) -> TxnResult:
+    async def _admit_and_commit(self, admission: AdmissionCheck, changed: DesiredPolicies, txn: Txn) -> TxnResult:
         await admission.admit(changed)
         succeeded = False
         try:
@@ -257,7 +257,7 @@ class Store:
             raise ChangeTooLarge(len(plan.changed), error) from error
         return txn
 
-    def _recall(self, keys: Iterable[str]) -> dict[str, StoredPolicy]:
+    def _read_cached(self, keys: Iterable[str]) -> dict[str, StoredPolicy]:
         return {key: self.known[key] for key in keys if key in self.known}
 
     async def _read(self, keys: Iterable[str]) -> tuple[dict[str, StoredPolicy], Revision]:

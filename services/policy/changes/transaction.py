@@ -12,22 +12,22 @@ from cilia.contracts.principals import Role
 from cilia.contracts.tables import PolicyObject
 from cilia.diagnostics.telemetry import traceparent
 from cilia.kvstore import Compare, Op, Record, Txn, absent, delete, put, unchanged
-from cilia.owner.history import record_change
-from cilia.owner.origins import fence_conditions
 from cilia.policy.stored.policies import unreadable_row
+from cilia.replica.history import record_change
+from cilia.replica.origins import fence_conditions
 from services.policy.changes.plan import ChangeCause, ChangePlan
 from services.policy.resolution.stored import StoredPolicy
 
 OVERHEAD: Final = 2
 """The number of extra operations in each transaction: the change's cause and its history entry."""
 
-_OBJECT: Final = msgspec.json.Decoder(PolicyObject)
+_OBJECT_DECODER: Final = msgspec.json.Decoder(PolicyObject)
 
 
 def write_change(keys: Keys, plan: ChangePlan) -> Txn:
     """Return the transaction that stores a change if no policy has changed since it was read."""
     return Txn(
-        [*fence_of(keys, plan.cause), *(_as_read(keys, plan, key) for key in plan.rows)], _operations(keys, plan)
+        [*fence_of(keys, plan.cause), *(_if_unchanged(keys, plan, key) for key in plan.rows)], _operations(keys, plan)
     )
 
 
@@ -40,7 +40,7 @@ def fence_of(keys: Keys, cause: ChangeCause) -> list[Compare]:
     return fence_conditions(keys, Role.POLICY, cause.author, cause.fence)
 
 
-def _as_read(keys: Keys, plan: ChangePlan, key: str) -> Compare:
+def _if_unchanged(keys: Keys, plan: ChangePlan, key: str) -> Compare:
     if key in plan.stored:
         return unchanged(keys.policy(key), plan.stored[key].revision)
     return absent(keys.policy(key))
@@ -69,6 +69,6 @@ def _read(key: str, value: bytes) -> PolicyObject:
     deleted.
     """
     try:
-        return _OBJECT.decode(value)
+        return _OBJECT_DECODER.decode(value)
     except (msgspec.DecodeError, UnicodeDecodeError):
         return unreadable_row(key)

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 from cilia.contracts.ids import history_of
 from cilia.contracts.policies import PoliciesChanged, SyncPolicies
 from cilia.contracts.recovery import DIRECTORY
-from cilia.owner.barrier import Barrier, Recovering
+from cilia.replica.barrier import Barrier, Recovering
 from services.policy.changes.broken_files import broken_files_of
 
 
@@ -22,6 +22,6 @@ async def sync_source(
     if not request.dry_run and (request.is_watching or source in barrier.marks.sources):
         if history_of(changed.revision) != history:
             raise Recovering
-        if not (broken_files_of(request) and barrier.is_held):
+        if not (broken_files_of(request) and barrier.is_recovering):
             await barrier.mark_read(history, source)
     return changed

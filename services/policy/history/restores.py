@@ -10,13 +10,13 @@ from typing import Final
 
 import msgspec
 
-from cilia.concurrency.tempo import wait_for_beat
+from cilia.concurrency.lease_timing import wait_for_tick
 from cilia.contracts.history import PolicyRevision
 from cilia.contracts.keys import Keys
 from cilia.errors import Unavailable
 from cilia.kvstore import Etcd, Txn, put, unchanged
 from cilia.kvstore.errors import KvstoreError
-from cilia.owner.history import record_change
+from cilia.replica.history import record_change
 
 CHECK_SECONDS: Final = 2.0
 SAME_RESTORE_SECONDS: Final = 60.0
@@ -45,7 +45,7 @@ class RestoreLog:
             except KvstoreError as error:
                 raise Unavailable("the policy history", str(error)) from error
             while self._etcd.history == history:
-                await wait_for_beat(CHECK_SECONDS)
+                await wait_for_tick(CHECK_SECONDS)
 
     async def check(self) -> None:
         """Record etcd's ID and history number, and add an entry if they have changed."""

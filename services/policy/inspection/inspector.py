@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 
 from msgspec import structs
 
-from cilia.concurrency.pace import Pace
+from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts import inspection
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.inspection import (
@@ -52,9 +52,9 @@ from services.policy.resolution.informer import PolicyInformer
 T = TypeVar("T")
 R = TypeVar("R")
 
-AT_ONCE: Final = 64
+BATCH_SIZE: Final = 64
 """The number of policies or identities that are examined before the engine is released."""
-PROOF_SECONDS: Final = 0.8
+CONFIRM_SECONDS: Final = 0.8
 """Timeout for polling nodes that appear to lag, because an acknowledgement may have been lost."""
 READ_AHEAD_SECONDS: Final = 2.0
 """Delay after a change, so that reading ahead does not compete with enforcing it."""
@@ -77,9 +77,9 @@ class Inspector:
         return {
             **inspection.POLICY_STATES.handled_by(self.states),
             **inspection.POLICY_SUMMARY.handled_by(self.summary),
-            **inspection.POLICY_IDLE.handled_by(self.idle),
+            **inspection.POLICY_IDLE.handled_by(self.idle_policies),
             **inspection.POLICY_SELECTORS.handled_by(self.selectors),
-            **inspection.POLICY_ISOLATION.handled_by(self.isolation),
+            **inspection.POLICY_ISOLATION.handled_by(self.isolating_policies),
         }
 
     async def read_ahead(self) -> None:
@@ -88,28 +88,28 @@ class Inspector:
         await informer.ready.wait()
         while True:
             state = ledger.start_revision, ledger.newest
-            await self._read(InspectPolicies(tuple(informer.stored)))
+            await self._read_traits(InspectPolicies(tuple(informer.stored)))
             while state == (ledger.start_revision, ledger.newest):
                 await informer.progressed.wait()
             await asyncio.sleep(READ_AHEAD_SECONDS)
 
     async def states(self, request: InspectPolicies) -> PolicyStates:
         """Return the states of the requested policies."""
-        policies, late = await self._read(request), set(await self._waiter.stragglers(PROOF_SECONDS))
-        spreads = await self._spreads(policies, late) if request.counts_nodes else {}
+        policies, late = await self._read_traits(request), set(await self._waiter.stragglers(CONFIRM_SECONDS))
+        spreads = await self._rollout_progress(policies, late) if request.counts_nodes else {}
         states, current = await self._states(policies, late), self._informer.resolver.current
         layer7 = await stored_layer7_warnings(self._informer, spreads)
-        async for key, found in self._in_turns([*spreads], lambda key: stored_policy_warnings(current(), key)):
+        async for key, found in self._map_in_batches([*spreads], lambda key: stored_policy_warnings(current(), key)):
             states[key] = structs.replace(states[key], warnings=layer7.get(key, ()) + found + policies[key].warnings)
         return PolicyStates(states, spreads)
 
     async def summary(self, _: Empty) -> PolicySummary:
         """Return a summary of the state of all policies."""
-        policies = await self._read(InspectPolicies(tuple(self._informer.stored)))
+        policies = await self._read_traits(InspectPolicies(tuple(self._informer.stored)))
         if ENFORCEMENT_KEY in policies and Condition.UNREADABLE not in policies[ENFORCEMENT_KEY].conditions:
             del policies[ENFORCEMENT_KEY]
         late, conditions = await asyncio.gather(
-            self._waiter.stragglers(PROOF_SECONDS), self._count_conditions([*policies.values()])
+            self._waiter.stragglers(CONFIRM_SECONDS), self._count_conditions([*policies.values()])
         )
         cluster = self._enforcement()
         return PolicySummary(
@@ -122,11 +122,11 @@ class Inspector:
             tuple(self._informer.nodes.nodes),
         )
 
-    async def idle(self, request: InspectPolicies) -> IdlePolicies:
+    async def idle_policies(self, request: InspectPolicies) -> IdlePolicies:
         """Return the requested policies that select no endpoint, with label hints for the first
         few.
         """
-        policies = await self._read(request)
+        policies = await self._read_traits(request)
         states = await self._states(policies, late=set())
         hints = {key: "" for key, state in states.items() if Condition.IDLE in state.conditions}
 
@@ -134,7 +134,7 @@ class Inspector:
             engine, living = self._informer.resolver.current(), self._informer.nodes.counts
             return max((guess_label(engine, each, living) for each in policies[key].subjects or ()), default="")
 
-        hints |= {key: hint async for key, hint in self._in_turns([*hints][:MAX_HINTS], guess)}
+        hints |= {key: hint async for key, hint in self._map_in_batches([*hints][:MAX_HINTS], guess)}
         conditions = tuple({each for state in states.values() for each in state.conditions})
         is_named = any(_NAMES_API_SERVER.search(each.row.document) for each in policies.values())
         lacks_api_server = is_named and not await self._informer.turns.run(self._informer.resolver.has_api_server)
@@ -144,36 +144,38 @@ class Inspector:
         """Return how many identities and endpoints each selector of the requested policies
         matches.
         """
-        policies = (await self._read(request)).values()
+        policies = (await self._read_traits(request)).values()
         rows = [each.row for each in policies if each.subjects is not None]
         found = await asyncio.to_thread(lambda: [each for row in rows for each in _selectors_of(row)])
-        selected = self._in_turns(found, lambda each: self._select(self._peers(each[2])))
+        selected = self._map_in_batches(found, lambda each: self._select(self._peer_selectors(each[2])))
         uses = [
             SelectorUse(key, field, _describe(selector), len(identities), endpoints)
             async for (key, field, selector), (identities, endpoints) in selected
         ]
         return SelectorUses(tuple(uses))
 
-    async def isolation(self, request: FindIsolation) -> Isolations:
+    async def isolating_policies(self, request: FindIsolation) -> Isolations:
         """Return the policies that isolate each of the requested identities."""
         current = self._informer.resolver.current
 
         async def find(*, egress: bool) -> dict[Identity, Isolation]:
-            found = self._in_turns(request.identities, lambda each: find_isolation(current(), each, egress=egress))
+            found = self._map_in_batches(
+                request.identities, lambda each: find_isolation(current(), each, egress=egress)
+            )
             return {subject: isolation async for subject, isolation in found if isolation is not None}
 
         return Isolations(await find(egress=False), await find(egress=True))
 
     async def _states(self, policies: Mapping[str, Traits], late: Set[NodeName]) -> dict[str, PolicyState]:
-        cluster, states, pace = self._enforcement(), {}, Pace()
-        selected = self._in_turns([*policies], lambda key: self._select(policies[key].subjects or ()))
+        cluster, states, pace = self._enforcement(), {}, TimeSlice()
+        selected = self._map_in_batches([*policies], lambda key: self._select(policies[key].subjects or ()))
         async for key, (identities, endpoints) in selected:
             traits = policies[key]
             has_subjects = traits.subjects is not None
-            stragglers = await self._find_lacking(late, key, identities if has_subjects else None, pace)
+            stragglers = await self._find_lagging_nodes(late, key, identities if has_subjects else None, pace)
             conditions = find_conditions(traits, cluster, endpoints=endpoints, is_late=bool(stragglers))
             states[key] = PolicyState(conditions, endpoints if has_subjects else None, stragglers, traits.unenforced)
-            await pace.keep()
+            await pace.maybe_yield()
         return states
 
     async def _count_conditions(self, policies: Sequence[Traits]) -> Counter[str]:
@@ -184,22 +186,22 @@ class Inspector:
             has_endpoint = any(each in living for selector in traits.subjects or () for each in select(selector))
             return find_conditions(traits, cluster, endpoints=has_endpoint, is_late=False)
 
-        return Counter([each async for _, found in self._in_turns(policies, find) for each in found])
+        return Counter([each async for _, found in self._map_in_batches(policies, find) for each in found])
 
-    async def _spreads(self, policies: Mapping[str, Traits], late: Set[NodeName]) -> dict[str, Spread]:
-        counts, spreads, pace = self._informer.nodes.counts, {}, Pace()
-        is_proven = cache(self._informer.ledger.is_proven)  # many policies are of one revision
-        selected = self._in_turns([*policies], lambda key: self._select(policies[key].subjects or ()))
+    async def _rollout_progress(self, policies: Mapping[str, Traits], late: Set[NodeName]) -> dict[str, Spread]:
+        counts, spreads, pace = self._informer.nodes.counts, {}, TimeSlice()
+        is_proven = cache(self._informer.ledger.is_confirmed)  # many policies are of one revision
+        selected = self._map_in_batches([*policies], lambda key: self._select(policies[key].subjects or ()))
         async for key, (identities, _) in selected:
             nodes, revision, lacking = set[NodeName](), self._revision_of(key), 0
             for each in identities:
                 nodes.update(counts.get(each, ()))
-                await pace.keep()
+                await pace.maybe_yield()
             for node in nodes & late:
                 lacking += not is_proven(node, revision)
-                await pace.keep()
+                await pace.maybe_yield()
             spreads[key] = Spread(len(nodes), lacking)
-            await pace.keep()
+            await pace.maybe_yield()
         return spreads
 
     def _select(self, selectors: Iterable[Selector]) -> tuple[Set[Identity], int]:
@@ -210,7 +212,7 @@ class Inspector:
         identities = {identity for selector in selectors for identity in engine.select(selector)}
         return identities, sum(sum(counts[identity].values()) for identity in identities if identity in counts)
 
-    def _peers(self, named: Selector | ServiceReference) -> list[Selector]:
+    def _peer_selectors(self, named: Selector | ServiceReference) -> list[Selector]:
         """Return a selector unchanged, or the selectors of a ``toServices`` reference's
         backends.
         """
@@ -219,19 +221,19 @@ class Inspector:
         services = self._informer.resolver.current().services
         return [peer for each in services.find([named]) for peer in peers_of(services.parts_of(each), deny=True)]
 
-    async def _find_lacking(
-        self, late: Set[NodeName], key: str, subjects: Set[Identity] | None, pace: Pace
+    async def _find_lagging_nodes(
+        self, late: Set[NodeName], key: str, subjects: Set[Identity] | None, pace: TimeSlice
     ) -> tuple[NodeName, ...]:
         """Return the first late nodes that lack a policy, or the enforcement mode."""
         informer, revision, lacking = self._informer, self._revision_of(key), list[NodeName]()
         nodes = set(late if subjects is None else ())
         for subject in subjects if late and subjects else ():
             nodes |= informer.nodes.counts.get(subject, {}).keys() & late
-            await pace.keep()
+            await pace.maybe_yield()
         for node in sorted(nodes):
-            if len(lacking) < MAX_STRAGGLERS and not informer.ledger.is_proven(node, revision):
+            if len(lacking) < MAX_STRAGGLERS and not informer.ledger.is_confirmed(node, revision):
                 lacking.append(node)
-            await pace.keep()
+            await pace.maybe_yield()
         return tuple(lacking)
 
     def _revision_of(self, key: str) -> Revision:
@@ -242,7 +244,7 @@ class Inspector:
         stored = self._informer.stored.get(ENFORCEMENT_KEY)
         return (stored and read_traits(stored.row).enforcement) or Enforcement()
 
-    async def _read(self, request: InspectPolicies) -> dict[str, Traits]:
+    async def _read_traits(self, request: InspectPolicies) -> dict[str, Traits]:
         """Return the traits of the policies that a request names, by key."""
         await self._informer.reach_in_time(request.at_least)
         stored, known = self._informer.stored, self._traits
@@ -257,13 +259,15 @@ class Inspector:
             self._traits = {key: traits for key, traits in self._traits.items() if key in stored}
         return {key: found[key] for key in rows}
 
-    async def _in_turns(self, items: Sequence[T], look: Callable[[T], R]) -> AsyncIterator[tuple[T, R]]:
+    async def _map_in_batches(self, items: Sequence[T], look: Callable[[T], R]) -> AsyncIterator[tuple[T, R]]:
         """Yield each item with the result of ``look``, holding the engine for one batch at a
         time.
         """
         left = iter(items)
-        for _ in range(0, len(items), AT_ONCE):
-            for pair in await self._informer.turns.run(lambda: [(each, look(each)) for each in islice(left, AT_ONCE)]):
+        for _ in range(0, len(items), BATCH_SIZE):
+            for pair in await self._informer.turns.run(
+                lambda: [(each, look(each)) for each in islice(left, BATCH_SIZE)]
+            ):
                 yield pair
 
 

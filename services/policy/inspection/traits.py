@@ -7,7 +7,7 @@ from cilia.contracts.tables import PolicyObject
 from cilia.policy.engine.options import Mode
 from cilia.policy.engine.rules import Selector
 from cilia.policy.language.enforcement import Enforcement
-from cilia.policy.language.left_out import LEFT_OUT, read_mark
+from cilia.policy.language.left_out import LEFT_OUT, read_annotation
 from cilia.policy.language.warnings import MAX_WARNINGS, name_warnings
 from cilia.policy.stored.recovery import load_policy
 
@@ -34,7 +34,7 @@ def read_traits(row: PolicyObject) -> Traits:
         Condition.UNREADABLE: bool(parsed.problem),
         Condition.SHADOW: policy.shadow and parsed.enforcement is None,
         Condition.AUDITED: any(spec.audit for spec in policy.specs),
-        Condition.PARTIAL: bool(parsed.unenforced or read_mark(row.document, LEFT_OUT)),
+        Condition.PARTIAL: bool(parsed.unenforced or read_annotation(row.document, LEFT_OUT)),
     }
     has_subjects = policy.group is None and parsed.enforcement is None
     return Traits(

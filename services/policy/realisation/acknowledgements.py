@@ -12,7 +12,7 @@ from nats.aio.msg import Msg
 
 from cilia.bus import Bus
 from cilia.concurrency.notify import Broadcast
-from cilia.concurrency.pace import Pace
+from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.ids import NodeName
 from cilia.contracts.realisation import Acknowledgement
 from services.policy.realisation.ledger import RealisationLedger
@@ -24,7 +24,7 @@ async def receive_acknowledgements(
     bus: Bus, ledger: RealisationLedger, learn_capacity: Callable[[NodeName, int], None], progressed: Broadcast
 ) -> None:
     """Record the agents' enforced revisions and policy map capacities until cancelled."""
-    decoder, pace = msgspec.json.Decoder(Acknowledgement), Pace()
+    decoder, pace = msgspec.json.Decoder(Acknowledgement), TimeSlice()
 
     async def deliver(message: Msg) -> None:
         try:
@@ -42,7 +42,7 @@ async def receive_acknowledgements(
             return
         learn_capacity(acknowledgement.node, acknowledgement.capacity)
         progressed.notify()
-        await pace.keep()  # queued messages are delivered without a pause
+        await pace.maybe_yield()  # queued messages are delivered without a pause
 
     async with bus.subscribed(bus.subjects.ack(), deliver):
         await asyncio.Event().wait()

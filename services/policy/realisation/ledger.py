@@ -15,12 +15,12 @@ from dataclasses import dataclass
 from itertools import repeat
 from typing import Final, Protocol
 
-from cilia.concurrency.pace import Steps
+from cilia.concurrency.time_slice import Steps
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.realisation import Acknowledgement, NodeRealised, Realised
 from cilia.contracts.shared_sets import is_shared_set
 from services.policy.realisation.sequences import Sequences, Subjects
-from services.policy.realisation.shared_sets import SetHolders
+from services.policy.realisation.shared_sets import SharedSetVersions
 
 REMEMBERED_CHANGES: Final = 4096
 REMEMBERED_IDENTITIES: Final = 1024
@@ -35,10 +35,10 @@ ones.
 
 FEW_SUBJECTS: Final = 32
 """Up to this many subjects are looked up, instead of scanning all the endpoints of a node."""
-NOTHING: Final = Sequences()
+NO_SEQUENCES: Final = Sequences()
 
 
-class Places(Protocol):
+class IdentityPlacement(Protocol):
     """An index of the nodes on which each identity has endpoints."""
 
     @property
@@ -56,7 +56,7 @@ class Places(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Changed:
+class RevisionChange:
     """Change of resolved policy by one revision."""
 
     subjects: Subjects
@@ -69,17 +69,17 @@ class Changed:
     """The cause is a change of the addresses or ports of an identity that already existed."""
 
 
-UNCHANGED: Final = Revision(0), Changed(Subjects(), 0)
+UNCHANGED: Final = Revision(0), RevisionChange(Subjects(), 0)
 
 
 class RealisationLedger:
     """Ledger of changes of resolved policy, and of their acknowledgements."""
 
-    def __init__(self, places: Places) -> None:
+    def __init__(self, places: IdentityPlacement) -> None:
         self._places = places
-        self.set_holders = SetHolders()
-        self._changes: OrderedDict[Revision, Changed] = OrderedDict()
-        self._identities: OrderedDict[Identity, tuple[Revision, Changed]] = OrderedDict()
+        self.set_holders = SharedSetVersions()
+        self._changes: OrderedDict[Revision, RevisionChange] = OrderedDict()
+        self._identities: OrderedDict[Identity, tuple[Revision, RevisionChange]] = OrderedDict()
         self._unsettled: dict[Identity, list[Revision]] = {}
         """Each subject's changes, in order, that some of its nodes may not enforce yet."""
         self._unproven: set[NodeName] = set()
@@ -103,11 +103,11 @@ class RealisationLedger:
         """The nodes that have not confirmed that they enforce :attr:`start_revision`."""
         return frozenset(self._unproven)
 
-    def prove(self, node: NodeName, revision: Revision, realised_ns: int) -> None:
+    def record_confirmed(self, node: NodeName, revision: Revision, realised_ns: int) -> None:
         """Record that a node enforces all policy up to a revision."""
         here = dict.fromkeys(self._places.on(node) & self._unsettled.keys(), revision)
         self.acknowledge(Acknowledgement(node, here, 0, realised_ns))
-        self.set_holders.prove(node, revision)
+        self.set_holders.record_confirmed(node, revision)
         if revision >= self.start_revision:
             self._unproven.discard(node)
 
@@ -135,7 +135,7 @@ class RealisationLedger:
         self._unproven = set(nodes)
         self.set_holders.unknown = set(nodes)
 
-    def change(
+    def record_change(
         self,
         revision: Revision,
         subjects: Iterable[Identity],
@@ -144,7 +144,7 @@ class RealisationLedger:
         traceparent: str = "",
     ) -> None:
         """Record the subjects whose resolved policy ``revision`` changed."""
-        changed = self._changes[revision] = Changed(Subjects(subjects), accepted_ns, stored_ns, traceparent)
+        changed = self._changes[revision] = RevisionChange(Subjects(subjects), accepted_ns, stored_ns, traceparent)
         for subject in changed.subjects:
             unsettled = self._unsettled.setdefault(subject, [])
             unsettled.append(revision)
@@ -159,7 +159,7 @@ class RealisationLedger:
         """Return the trace context of the request behind a revision; empty if none is known."""
         return self._changes[revision].traceparent if revision in self._changes else ""
 
-    def change_identities(
+    def record_identity_change(
         self,
         revision: Revision,
         identities: Iterable[Identity],
@@ -169,7 +169,7 @@ class RealisationLedger:
         is_by_pods: bool = False,
     ) -> None:
         """Record the subjects whose resolved policy changed because these identities changed."""
-        changed = Changed(Subjects(subjects), stored_ns, stored_ns, is_by_pods=is_by_pods)
+        changed = RevisionChange(Subjects(subjects), stored_ns, stored_ns, is_by_pods=is_by_pods)
         for identity in identities:
             self._identities[identity] = (revision, changed)
             self._identities.move_to_end(identity)
@@ -219,8 +219,8 @@ class RealisationLedger:
 
         If the revision is no longer in the ledger, all nodes count as affected.
         """
-        late = yield from self.find_late(revision)
-        changed = self._changes.get(revision) or Changed(Subjects(self._places.counts), 0)
+        late = yield from self.find_lagging_nodes(revision)
+        changed = self._changes.get(revision) or RevisionChange(Subjects(self._places.counts), 0)
         return (yield from self._progress(revision, changed, late))
 
     def has_realised(self, node: NodeName, revision: Revision) -> bool:
@@ -228,7 +228,7 @@ class RealisationLedger:
         behind = self._behind(node, self._unsettled.keys(), revision).items()
         return all(sequence >= _newest_until(revision, self._unsettled[subject]) for subject, sequence in behind)
 
-    def is_proven(self, node: NodeName, revision: Revision) -> bool:
+    def is_confirmed(self, node: NodeName, revision: Revision) -> bool:
         """Return True if a node enforces all changes up to ``revision``, including those before
         this replica started.
         """
@@ -256,7 +256,7 @@ class RealisationLedger:
             return False
         return not any(subject in changed.subjects for subject in self._behind(node, self._places.on(node), revision))
 
-    def _progress(self, revision: Revision, changed: Changed, late: Set[NodeName]) -> Steps[Realised]:
+    def _progress(self, revision: Revision, changed: RevisionChange, late: Set[NodeName]) -> Steps[Realised]:
         subjects, since, nodes = frozenset(changed.subjects), changed.accepted_ns, []
         for node in sorted((yield from self._nodes_of(subjects)) - late):
             milliseconds = max(0, self._realised_ns(node, revision) - since) / 1e6 if since else 0.0
@@ -265,7 +265,7 @@ class RealisationLedger:
         storing = max(0, changed.stored_ns - since) / 1e6 if since else 0.0
         return Realised(revision, not late, tuple(nodes), tuple(sorted(late)), storing)
 
-    def find_late(self, revision: Revision) -> Steps[set[NodeName]]:
+    def find_lagging_nodes(self, revision: Revision) -> Steps[set[NodeName]]:
         """Return the nodes that lack a change up to ``revision``. Drop fully acknowledged
         changes.
         """
@@ -294,17 +294,17 @@ class RealisationLedger:
     def _behind(self, node: NodeName, subjects: Set[Identity], revision: Revision) -> dict[Identity, int]:
         """Return the given subjects that lag behind a revision on a node, with their sequences."""
         if len(subjects) <= FEW_SUBJECTS:
-            sequences, counts = self._nodes.get(node, NOTHING), self._places.counts
+            sequences, counts = self._nodes.get(node, NO_SEQUENCES), self._places.counts
             here = (each for each in subjects if node in counts.get(each, ()))
             return {each: sequence for each in here if (sequence := sequences.get(each)) < revision}
-        known = self._nodes.get(node, NOTHING).by_subject()
+        known = self._nodes.get(node, NO_SEQUENCES).by_subject()
         older = (each for each in self._places.on(node) if known.get(each, 0) < revision)
         return {each: known.get(each, 0) for each in older if each in subjects}
 
     def _realised_ns(self, node: NodeName, revision: Revision) -> int:
         """Return when a node had fully enforced a revision; 0 if that time is no longer kept."""
         times = self._times.get(revision)
-        return times.get(node, self._nodes.get(node, NOTHING).latest_ns) if times is not None else 0
+        return times.get(node, self._nodes.get(node, NO_SEQUENCES).latest_ns) if times is not None else 0
 
 
 def _newest_until(revision: Revision, changes: Sequence[Revision]) -> Revision:

@@ -10,7 +10,7 @@ from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.realisation import Realised
 from cilia.diagnostics.metrics import Histogram, Metrics
 
-PAUSE_SECONDS: Final = 1.0
+REFRESH_SECONDS: Final = 1.0
 MAX_TIME_FRACTION: Final = 0.05
 """Maximum fraction of the time that is spent on computing the nodes' progress."""
 
@@ -43,20 +43,20 @@ class NewestRevision:
         self._found = found
         self.progress = Realised(Revision(0), complete=True)
 
-    async def follow(self) -> None:
+    async def track_progress(self) -> None:
         """Keep ``progress`` up to date until cancelled."""
         while True:
             await self._progressed.wait_until(self._may_differ)
             started = time.monotonic()
             self.progress = await self._find(self._number())
             self._found(self.progress)
-            await asyncio.sleep(max(PAUSE_SECONDS, (time.monotonic() - started) / MAX_TIME_FRACTION))
+            await asyncio.sleep(max(REFRESH_SECONDS, (time.monotonic() - started) / MAX_TIME_FRACTION))
 
     def _may_differ(self) -> bool:
         return not self.progress.complete or self.progress.revision != self._number()
 
 
-class Propagation:
+class PropagationHistogram:
     """A histogram of the time from accepting a revision until a node enforces it.
 
     Args:
@@ -72,7 +72,7 @@ class Propagation:
         self._awaited: set[NodeName] = set()
         self.histogram = Histogram()
 
-    def note(self, progress: Realised) -> None:
+    def record_samples(self, progress: Realised) -> None:
         """Record one sample for each node that a revision initially affected. Skip unknown times
         (0).
         """
@@ -85,7 +85,7 @@ class Propagation:
             self._awaited.discard(each.node)
 
 
-def measure(metrics: Metrics, newest: Callable[[], Realised], propagation: Propagation) -> None:
+def register_metrics(metrics: Metrics, newest: Callable[[], Realised], propagation: PropagationHistogram) -> None:
     """Register the gauges of up-to-date and lagging nodes, and the propagation histogram."""
     text = "affected nodes that enforce the newest policy revision"
     metrics.gauge("policy_realised_nodes", text, lambda: len(newest().nodes))

@@ -13,7 +13,7 @@ from cilia.contracts.shared_sets import is_shared_set
 from services.policy.realisation.sequences import Subjects
 
 
-class SetHolders:
+class SharedSetVersions:
     """The sequences of the shared sets, by node."""
 
     def __init__(self) -> None:
@@ -39,7 +39,7 @@ class SetHolders:
             if held := {number: sequence for number, sequence in held.items() if sequence}:
                 self.nodes[node] = held
 
-    def prove(self, node: NodeName, revision: Revision) -> None:
+    def record_confirmed(self, node: NodeName, revision: Revision) -> None:
         """Record that all sets of a node have reached a revision."""
         self.acknowledge(node, {number: max(each, revision) for number, each in self.nodes.get(node, {}).items()})
 

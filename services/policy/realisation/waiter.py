@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from cilia.bus import Bus
 from cilia.concurrency.notify import Broadcast
-from cilia.concurrency.pace import Pace, in_steps
+from cilia.concurrency.time_slice import TimeSlice, run_sliced
 from cilia.contracts.agent import AGENT_POLICY_WAIT, AwaitPolicy
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.messages import Empty
@@ -30,12 +30,12 @@ from services.policy.realisation.ledger import RealisationLedger
 log = logging.getLogger(__name__)
 
 MAX_SECONDS: Final = 60.0
-ASK_AFTER_SECONDS: Final = 0.5
+POLL_AFTER_SECONDS: Final = 0.5
 """A node is polled if it has not acknowledged within this time."""
-ASK_TIMEOUT_SECONDS: Final = 2.0
+POLL_TIMEOUT_SECONDS: Final = 2.0
 MANY_NODES: Final = 64
 """If more nodes than this are late, they are polled only once acknowledgements stop arriving."""
-RESTORED_PAUSE_SECONDS: Final = 0.1
+RESTORE_POLL_SECONDS: Final = 0.1
 """Delay between two checks while this replica recovers from an etcd restore."""
 
 
@@ -62,8 +62,8 @@ class RevisionWaiter:
                 while not ((progress := await self.progress(revision)).complete and await self._is_current()):
                     late = list(progress.stragglers)
                     have_to_prove = not self.ledger.unproven.isdisjoint(late)
-                    if have_to_prove or not await self._some_progress(late, has_realised, ASK_AFTER_SECONDS):
-                        await self._ask(late, revision)
+                    if have_to_prove or not await self._wait_for_nodes(late, has_realised, POLL_AFTER_SECONDS):
+                        await self._poll_nodes(late, revision)
         except TimeoutError:
             progress = replace(await self.progress(revision), complete=False)
         return progress
@@ -71,13 +71,13 @@ class RevisionWaiter:
     async def stragglers(self, timeout_seconds: float) -> tuple[NodeName, ...]:
         """Return the nodes that lack the newest revision after a wait."""
         ledger, deadline = self.ledger, asyncio.get_running_loop().time() + timeout_seconds
-        revision, pace = ledger.newest, Pace()
-        late = sorted(await in_steps(ledger.find_late(revision)) | ledger.unproven)
-        is_proven = partial(ledger.is_proven, revision=revision)
+        revision, pace = ledger.newest, TimeSlice()
+        late = sorted(await run_sliced(ledger.find_lagging_nodes(revision)) | ledger.unproven)
+        is_proven = partial(ledger.is_confirmed, revision=revision)
         with suppress(TimeoutError):
             async with asyncio.timeout_at(deadline):
-                while not await self._some_progress(late, is_proven, 0 if ledger.unproven else ASK_AFTER_SECONDS):
-                    await self._ask(late, revision)
+                while not await self._wait_for_nodes(late, is_proven, 0 if ledger.unproven else POLL_AFTER_SECONDS):
+                    await self._poll_nodes(late, revision)
         await _remove_done(late, is_proven, pace)
         return tuple(late)
 
@@ -87,7 +87,7 @@ class RevisionWaiter:
             await self.confirm()
         except Restored as error:
             log.info("failed to check whether the nodes enforce a policy change, will retry: %s", error)
-            await asyncio.sleep(RESTORED_PAUSE_SECONDS)
+            await asyncio.sleep(RESTORE_POLL_SECONDS)
             return False
         return True
 
@@ -100,19 +100,19 @@ class RevisionWaiter:
         try:
             async with asyncio.timeout(min(max(request.timeout_seconds, 0.0), MAX_SECONDS)):
                 await self.reach(request.revision)
-                while not (progress := await in_steps(self.ledger.progress_of_identity(request.identity))).complete:
+                while not (progress := await run_sliced(self.ledger.progress_of_identity(request.identity))).complete:
                     late = list(progress.stragglers)
-                    await self._some_progress(late, knows_identity, ASK_AFTER_SECONDS)
+                    await self._wait_for_nodes(late, knows_identity, POLL_AFTER_SECONDS)
                     if holders := self.ledger.set_holders.candidates.intersection(late):
                         self.ledger.set_holders.unknown -= holders  # a silent node delays one wait, not all
-                        await self._ask(list(holders), progress.revision)
+                        await self._poll_nodes(list(holders), progress.revision)
         except TimeoutError:
-            progress = await in_steps(self.ledger.progress_of_identity(request.identity))
+            progress = await run_sliced(self.ledger.progress_of_identity(request.identity))
         return progress
 
     async def progress(self, revision: Revision) -> Realised:
         """Return the nodes' progress. A node is a straggler until it confirms its initial state."""
-        found = await in_steps(self.ledger.progress(revision))
+        found = await run_sliced(self.ledger.progress(revision))
         unproven = self.ledger.unproven
         if not unproven:
             return found
@@ -120,14 +120,14 @@ class RevisionWaiter:
         stragglers = tuple(sorted(unproven.union(found.stragglers)))
         return replace(found, complete=False, nodes=nodes, stragglers=stragglers)
 
-    async def _some_progress(
+    async def _wait_for_nodes(
         self, late: list[NodeName], is_done: Callable[[NodeName], bool], timeout_seconds: float | None = None
     ) -> bool:
         """Wait for nodes, and take those that are done off the list. Return True if all are done.
 
         Unrelated updates do not extend the timeout, because a large cluster always has some.
         """
-        pace = Pace()
+        pace = TimeSlice()
         while True:
             count = len(late)
             with suppress(TimeoutError):
@@ -135,30 +135,30 @@ class RevisionWaiter:
                     while late:
                         await self.progressed.wait_until(lambda: is_done(late[-1]))
                         late.pop()
-                        await pace.keep()
+                        await pace.maybe_yield()
             await _remove_done(late, is_done, pace)
             if not MANY_NODES < len(late) < count:
                 return not late
 
-    async def _ask(self, nodes: list[NodeName], revision: Revision) -> None:
+    async def _poll_nodes(self, nodes: list[NodeName], revision: Revision) -> None:
         """Ask nodes whether they enforce all policy up to a revision."""
         revision, pause_seconds = max(revision, self.ledger.start_revision), 0.05
 
         def report(node: NodeName, outcome: Empty | Failure) -> None:
-            nonlocal pause_seconds
+            nonlocal delay_seconds
             if isinstance(outcome, Empty):
-                self.ledger.prove(node, revision, time.time_ns())
+                self.ledger.record_confirmed(node, revision, time.time_ns())
             else:
                 log.debug("failed to confirm that node %s enforces policy revision %d: %s", node, revision, outcome)
-                pause_seconds = ASK_AFTER_SECONDS
+                pause_seconds = POLL_AFTER_SECONDS
 
-        request = AwaitPolicy(revision, ASK_TIMEOUT_SECONDS - ASK_AFTER_SECONDS)
-        await Fanout(self.bus, AGENT_POLICY_WAIT, request).stream(nodes, ASK_TIMEOUT_SECONDS, report)
+        request = AwaitPolicy(revision, POLL_TIMEOUT_SECONDS - POLL_AFTER_SECONDS)
+        await Fanout(self.bus, AGENT_POLICY_WAIT, request).stream(nodes, POLL_TIMEOUT_SECONDS, report)
         await asyncio.sleep(pause_seconds)
 
 
-async def _remove_done(late: list[NodeName], is_done: Callable[[NodeName], bool], pace: Pace) -> None:
+async def _remove_done(late: list[NodeName], is_done: Callable[[NodeName], bool], pace: TimeSlice) -> None:
     for place in reversed(range(len(late))):
         if is_done(late[place]):
             del late[place]
-        await pace.keep()
+        await pace.maybe_yield()

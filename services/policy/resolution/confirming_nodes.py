@@ -11,17 +11,17 @@ from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import Final
 
-from cilia.concurrency.pace import in_steps
+from cilia.concurrency.time_slice import run_sliced
 from cilia.contracts.ids import NodeName
 from cilia.contracts.labels import BadLabel, Labels, parse_labels
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.realisation import ConfirmingNodes, Realised, WaitKnown
 from cilia.contracts.tables import PolicyObject
 from cilia.errors import Refused
-from cilia.policy.engine.misjudging import would_misjudge
 from cilia.policy.engine.options import Mode
 from cilia.policy.engine.rules import Spec
-from cilia.policy.engine.selectors import view_peer
+from cilia.policy.engine.selectors import make_peer
+from cilia.policy.engine.wrong_verdicts import gives_wrong_verdict
 from cilia.policy.language.enforcement import KEY as ENFORCEMENT_KEY
 from cilia.policy.stored.recovery import load_policy
 from services.policy.resolution.informer import PolicyInformer
@@ -55,7 +55,7 @@ class ConfirmingNodeFinder:
         self._replaced = deque[Spec](maxlen=MAX_REPLACED_SPECS)
         """Specs that are gone from etcd, but perhaps not from every node."""
 
-    async def known(self, request: WaitKnown) -> Realised:
+    async def list_or_wait(self, request: WaitKnown) -> Realised:
         """Return the nodes that must confirm an identity, or wait until the nodes know it.
 
         Raises:
@@ -70,15 +70,15 @@ class ConfirmingNodeFinder:
             raise Refused(Problem(ProblemCode.INVALID, str(error), "previous_labels", error.text)) from error
         informer, ledger = self._informer, self._informer.ledger
         await informer.reach_in_time(request.revision)
-        unproven = await self._unproven() if ledger.newest else ()
+        unproven = await self._unconfirmed_nodes() if ledger.newest else ()
         nodes, if_lagging = await informer.turns.run(partial(self._find, request, previous))
         nodes.update(node for node in if_lagging - nodes if not ledger.has_realised(node, ledger.newest))
         nodes.update(unproven)
         if ledger.was_changed_by_pods(request.identity):
-            nodes.update((await in_steps(ledger.progress_of_identity(request.identity))).stragglers)
+            nodes.update((await run_sliced(ledger.progress_of_identity(request.identity))).stragglers)
         return ConfirmingNodes(ledger.revision_of(request.identity), not nodes, confirming=tuple(sorted(nodes)))
 
-    async def _unproven(self) -> frozenset[NodeName]:
+    async def _unconfirmed_nodes(self) -> frozenset[NodeName]:
         """Return the nodes that may enforce policies from before this replica started.
 
         Polling stops when it makes no progress, so that a dead node does not delay every pod.
@@ -97,14 +97,14 @@ class ConfirmingNodeFinder:
         informer, engine = self._informer, self._informer.resolver.current()
         self._read_replaced()
         # The engine includes dry runs, which may never be stored.
-        tried = {key for desired in informer.resolver.on_trial for key in desired}
+        tried = {key for desired in informer.resolver.pending_dry_runs for key in desired}
         pod = engine.peer(request.identity)
         if pod is None or ((engine.audit or engine.mode is Mode.NEVER) and ENFORCEMENT_KEY not in tried):
             return set(), set()
-        owners = [view_peer(request.identity, labels, home=engine.home) for labels in previous]
+        owners = [make_peer(request.identity, labels, home=engine.home) for labels in previous]
         stored = engine.specs_selecting((pod, *owners))
         stored += (spec for key in tried & informer.stored.keys() for spec in self._specs_of(informer.stored[key].row))
-        misjudges = partial(would_misjudge, pod=pod, previous=owners)
+        misjudges = partial(gives_wrong_verdict, pod=pod, previous=owners)
         has_overflowed = len(self._replaced) == MAX_REPLACED_SPECS
         if_lagging = set(informer.nodes.nodes) if has_overflowed else self._nodes_of(filter(misjudges, self._replaced))
         return self._nodes_of(filter(misjudges, stored)), if_lagging

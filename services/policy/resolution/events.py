@@ -14,17 +14,17 @@ from cilia.contracts.labels import Label, Labels
 from cilia.contracts.node_addresses import AddressLabels, address_keys
 from cilia.contracts.service_parts import read_part, unreadable_part
 from cilia.contracts.tables import Endpoint, EndpointKey, PolicyObject
-from cilia.policy.engine.clusters import of_cluster
+from cilia.policy.engine.clusters import remote_labels
 from cilia.policy.engine.events import ServiceChanged
 from cilia.policy.stored.identity_endpoints import EndpointEvent
 from cilia.policy.stored.policies import unreadable_row
 from services.policy.resolution.endpoint_slots import MAX_ID
 from services.policy.resolution.layout import layout_key, requires_reload
 
-_ENDPOINT: Final = msgspec.json.Decoder(Endpoint)
-_POLICY: Final = msgspec.json.Decoder(PolicyObject)
-_ADDRESS_LABELS: Final = msgspec.json.Decoder(AddressLabels)
-_CAUSE: Final = msgspec.json.Decoder(Cause)
+_ENDPOINT_DECODER: Final = msgspec.json.Decoder(Endpoint)
+_POLICY_DECODER: Final = msgspec.json.Decoder(PolicyObject)
+_ADDRESS_LABELS_DECODER: Final = msgspec.json.Decoder(AddressLabels)
+_CAUSE_DECODER: Final = msgspec.json.Decoder(Cause)
 _parse_label: Final = lru_cache(maxsize=8192)(Label.parse)
 
 
@@ -71,12 +71,12 @@ def read_event(keys: Keys, key: str, value: bytes | None) -> Event | None:
     """Decode a changed or deleted (None) key. Return None if policy does not depend on it."""
     if key.startswith(prefix := keys.endpoints):
         node, _, text = key.removeprefix(prefix).rpartition("/")
-        number, row = int(text), None if value is None else _ENDPOINT.decode(value)
+        number, row = int(text), None if value is None else _ENDPOINT_DECODER.decode(value)
         if not 0 <= number <= MAX_ID:
             raise ValueError(f"{text} is not a valid endpoint ID")
         return EndpointEvent(EndpointKey(NodeName(node), EndpointId(number)), row)
     if key.startswith(keys.policy_prefixes):
-        return PolicyEvent(keys.object_key(key), None if value is None else _POLICY.decode(value))
+        return PolicyEvent(keys.object_key(key), None if value is None else _POLICY_DECODER.decode(value))
     if key.startswith(keys.identities):
         identity = Identity(int(key.removeprefix(keys.identities)))
         return IdentityEvent(identity, None if value is None else _read_labels(value))
@@ -85,9 +85,9 @@ def read_event(keys: Keys, key: str, value: bytes | None) -> Event | None:
     if key.startswith(keys.services):
         return ServiceChanged(key.removeprefix(keys.services), None if value is None else read_part(value))
     if key.startswith(prefix := address_keys(keys)):
-        return AddressEvent(key.removeprefix(prefix), None if value is None else _ADDRESS_LABELS.decode(value))
+        return AddressEvent(key.removeprefix(prefix), None if value is None else _ADDRESS_LABELS_DECODER.decode(value))
     if key == keys.policy_cause:
-        return None if value is None else CauseEvent(_CAUSE.decode(value))
+        return None if value is None else CauseEvent(_CAUSE_DECODER.decode(value))
     return LayoutEvent() if key == layout_key(keys) and requires_reload(value) else None
 
 
@@ -112,7 +112,7 @@ def _read_remote_identity(name: str, value: bytes | None) -> IdentityEvent:
     cluster, number = name.split("/")
     if not cluster or not FIRST_ALLOCATED <= int(number) < PREFIX_SCOPE:
         raise ValueError(f"{name} is not a valid remote-cluster pod identity")
-    labels = None if value is None else of_cluster(_read_labels(value), cluster)
+    labels = None if value is None else remote_labels(_read_labels(value), cluster)
     return IdentityEvent(Identity(int(number)), labels)
 
 

@@ -40,7 +40,7 @@ class IdentityNodes:
         slots = self._on.get(node)
         return sum(map(identities.__contains__, slots.values)) if slots else 0
 
-    def weigh(self, weights: Mapping[Identity, int]) -> Mapping[NodeName, int]:
+    def sum_weights_by_node(self, weights: Mapping[Identity, int]) -> Mapping[NodeName, int]:
         """Set the weights of some identities, and return the sum over each node's identities.
 
         The sums are kept between calls, so only changed weights cost anything.
@@ -57,7 +57,7 @@ class IdentityNodes:
         self._shared, self._counts, self._on = other._shared, other._counts, other._on
         self._weights, self._totals = other._weights, other._totals
 
-    def take(self, event: EndpointEvent) -> bool:
+    def apply_event(self, event: EndpointEvent) -> bool:
         """Apply an endpoint's change. Return True if its node has no endpoints left."""
         node, identity = NodeName(sys.intern(event.key.node)), None
         if event.row is not None:
@@ -69,13 +69,13 @@ class IdentityNodes:
         slots = self._on[node]
         before = slots.exchange(event.key.id, identity)
         if before is not None:
-            self._leave(before, node)
+            self._remove_endpoint(before, node)
         if not slots.values:
             del self._on[node]
             self._totals.pop(node, None)
         return not slots.values
 
-    def _leave(self, identity: Identity, node: NodeName) -> None:
+    def _remove_endpoint(self, identity: Identity, node: NodeName) -> None:
         nodes = self._counts[identity]
         nodes[node] -= 1
         if not nodes[node]:

@@ -19,7 +19,7 @@ from typing import Final
 
 import msgspec
 
-from cilia.concurrency.pace import Pace
+from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.explanations import Explained, ExplainFlow
 from cilia.contracts.identities import PREFIX_SCOPE
 from cilia.contracts.ids import Revision
@@ -30,14 +30,15 @@ from cilia.contracts.principals import Role
 from cilia.contracts.shared_sets import is_shared_set
 from cilia.contracts.tables import ONE_SHARD, Node, PolicyEntry, PolicyObject, SubjectKey
 from cilia.kvstore import Changes, Etcd, Reset
-from cilia.owner.informer import BaseInformer
-from cilia.owner.marks import Step
-from cilia.owner.mirror import Mirror
-from cilia.owner.unreadable import Unreadable
-from cilia.policy.explain.parties import ENTITIES
+from cilia.policy.explain.flow_ends import ENTITIES
 from cilia.policy.stored.identity_endpoints import EndpointEvent
+from cilia.replica.informer import BaseInformer
+from cilia.replica.marks import Step
+from cilia.replica.mirror import Mirror
+from cilia.replica.unreadable import Unreadable
 from cilia.table.publisher import TablePublisher
 from services.policy.realisation.ledger import RealisationLedger
+from services.policy.resolution.engine_lock import EngineLock
 from services.policy.resolution.events import (
     AddressEvent,
     CauseEvent,
@@ -52,15 +53,14 @@ from services.policy.resolution.events import (
 from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.journal import Journal
 from services.policy.resolution.layout import layout_key
-from services.policy.resolution.left_out import with_left_out
+from services.policy.resolution.omissions import with_omissions
 from services.policy.resolution.remotes import RemoteReader
 from services.policy.resolution.resolver import EngineResolver
 from services.policy.resolution.stored import StoredPolicy
 from services.policy.resolution.subject_changes import ResolvedChanges
-from services.policy.resolution.turns import Turns
 
 MAX_REPLACED: Final = 256
-REVISIONS_AT_ONCE: Final = 256
+REVISIONS_PER_BATCH: Final = 256
 """Maximum number of revisions that are resolved before the engine is released for other work."""
 
 
@@ -74,7 +74,7 @@ class PolicyInformer(BaseInformer):
     keys: Keys
     mirror: Mirror
     resolver: EngineResolver
-    turns: Turns
+    turns: EngineLock
     """Gives exclusive access to ``resolver``, ``nodes`` and ``resolved``, which change together."""
     nodes: IdentityNodes
     ledger: RealisationLedger
@@ -103,9 +103,9 @@ class PolicyInformer(BaseInformer):
 
     async def _apply(self, step: Reset | Changes) -> None:
         if isinstance(step, Reset):
-            await self._restart(step)
+            await self._reload(step)
             return
-        await self._advance(step)
+        await self._apply_changes(step)
         released = f"{self.keys.history(Role.IPAM)}/{Step.RELEASED}"
         if any(event.key == released for event in step.events):  # no node has the recovered policy yet
             self.ledger.start(Revision(step.revision), newest=self.ledger.newest, nodes=self.nodes.nodes)
@@ -130,14 +130,14 @@ class PolicyInformer(BaseInformer):
             explained = self.resolver.explain(request, nodes, remote)
             return msgspec.structs.replace(explained, revision=Revision(self.resolved.changelog.sequence))
 
-        return with_left_out(await self.turns.run(explain), self.stored)
+        return with_omissions(await self.turns.run(explain), self.stored)
 
     async def edits(self, request: ListEdits) -> EditsListed:
         """Respond to ``policy.edits``."""
         await self.reach_in_time(Revision(request.at_least))
         return self.journal.page(request.after, self.resolved.changelog.sequence)
 
-    async def _restart(self, step: Reset) -> None:
+    async def _reload(self, step: Reset) -> None:
         self.unreadable.clear()
         nodes, stored = IdentityNodes(), dict[str, StoredPolicy]()
 
@@ -145,7 +145,7 @@ class PolicyInformer(BaseInformer):
             for record in step.records:
                 event = self._read(record.key, record.value)
                 if isinstance(event, EndpointEvent):
-                    nodes.take(event)
+                    nodes.apply_event(event)
                 elif isinstance(event, PolicyEvent) and event.row is not None:
                     stored[event.key] = StoredPolicy(event.row, Revision(record.mod_revision))
                 if event is not None:
@@ -154,41 +154,43 @@ class PolicyInformer(BaseInformer):
         def load() -> None:
             self.resolver.clear()
             self.resolver.load(read())
-            nodes.weigh({each: self.resolver.size(each) for each in nodes.counts})  # for the first forecast
+            nodes.sum_weights_by_node(
+                {each: self.resolver.size(each) for each in nodes.counts}
+            )  # for the first forecast
 
         async with self.turns.lock:
-            await self.turns.work(load)
-            pace = Pace()
+            await self.turns.run_in_thread(load)
+            pace = TimeSlice()
             self.nodes.replace(nodes)
-            await pace.keep()
+            await pace.maybe_yield()
             self.stored.clear()
             self.stored.update(stored)
             self.journal.reset(self.stored)
-            await pace.keep()
+            await pace.maybe_yield()
             self.policies.reset({key: each.row for key, each in stored.items()}, step.revision, self.mirror.epoch)
-            await pace.keep()
+            await pace.maybe_yield()
             self.resolved.reset({}, step.revision, self.mirror.epoch)
             newest = max((each.revision for each in stored.values()), default=Revision(0))
             self.ledger.start(Revision(step.revision), newest=newest, nodes=self.nodes.nodes)
 
-    async def _advance(self, step: Changes) -> None:
+    async def _apply_changes(self, step: Changes) -> None:
         revisions = groupby(step.events, key=lambda event: event.revision)
         read = (
             (revision, [self._read(event.key, None if event.removed else event.record.value) for event in some])
             for revision, some in revisions
         )
-        pace = Pace()
-        while some := list(islice(read, REVISIONS_AT_ONCE)):
+        pace = TimeSlice()
+        while some := list(islice(read, REVISIONS_PER_BATCH)):
             batch = [
                 (Revision(revision), [event for event in events if event is not None]) for revision, events in some
             ]
             stored_ns = time.time_ns()
             async with self.turns.lock:
-                resolved = await self.turns.work(partial(self._resolve, [events for _, events in batch]))
+                resolved = await self.turns.run_in_thread(partial(self._resolve, [events for _, events in batch]))
                 for (revision, events), changes in zip(batch, resolved, strict=True):
                     await self._commit(revision, events, changes, stored_ns)
                     self.revision = revision
-                    await pace.keep()
+                    await pace.maybe_yield()
             self.progressed.notify()
         self.policies.commit(step.revision, {})
         self.resolved.commit(step.revision, {})
@@ -198,12 +200,12 @@ class PolicyInformer(BaseInformer):
         return unreadable_event(self.keys, key) if event is None and key in self.unreadable else event
 
     def _resolve(self, batch: Sequence[Sequence[Event]]) -> list[ResolvedChanges]:
-        return [self.resolver.take(events) for events in batch]
+        return [self.resolver.apply_events(events) for events in batch]
 
     async def _commit(
         self, revision: Revision, events: Sequence[Event], resolved: ResolvedChanges, stored_ns: int
     ) -> None:
-        pace, policies = Pace(), self._note(events)
+        pace, policies = TimeSlice(), self._index_events(events)
         if policies:
             self.journal.record(revision, policies, self.stored, [*filterfalse(is_shared_set, resolved.subjects)])
         for key, row in policies.items():
@@ -217,16 +219,16 @@ class PolicyInformer(BaseInformer):
         traceparent = cause.traceparent if cause is not None else ""
         if policies:
             accepted_ns = cause.accepted_ns if cause is not None else stored_ns
-            self.ledger.change(revision, resolved.subjects, accepted_ns, stored_ns, traceparent)
+            self.ledger.record_change(revision, resolved.subjects, accepted_ns, stored_ns, traceparent)
         elif resolved.subjects:
             by_pods = not any(isinstance(event, IdentityEvent) for event in events)
-            self.ledger.change_identities(
+            self.ledger.record_identity_change(
                 revision, identities_of(events), resolved.subjects, stored_ns, is_by_pods=by_pods
             )
-        await pace.keep()
+        await pace.maybe_yield()
         if LayoutEvent() in events:
             self.resolved.reset({}, revision, self.mirror.epoch)
-        outside = any(map(_is_outside, events))
+        outside = any(map(_changes_prefixes, events))
         self.resolved.commit(
             revision,
             {key: row for key, row in resolved.rows.items() if row is not None},
@@ -239,7 +241,7 @@ class PolicyInformer(BaseInformer):
         upserts = {key: row for key, row in policies.items() if row is not None}
         self.policies.commit(revision, upserts, policies.keys() - upserts.keys(), traceparent=traceparent)
 
-    def _note(self, events: Iterable[Event]) -> dict[str, PolicyObject | None]:
+    def _index_events(self, events: Iterable[Event]) -> dict[str, PolicyObject | None]:
         """Update the index of endpoints by node, and return the changed policies."""
         policies: dict[str, PolicyObject | None] = {}
         for event in events:
@@ -247,7 +249,7 @@ class PolicyInformer(BaseInformer):
                 case PolicyEvent(key, row):
                     policies[key] = row
                 case EndpointEvent():
-                    if self.nodes.take(event):
+                    if self.nodes.apply_event(event):
                         self.ledger.forget_node(event.key.node)
         return policies
 
@@ -258,6 +260,6 @@ def _may_mean_node(request: ExplainFlow) -> bool:
     return any(name and "/" not in name and not name.isdigit() and name not in ENTITIES for name in names)
 
 
-def _is_outside(event: Event) -> bool:
+def _changes_prefixes(event: Event) -> bool:
     """Return True if the prefixes table changes. Agents then wait for that revision's policy."""
     return isinstance(event, AddressEvent) or (isinstance(event, IdentityEvent) and event.identity >= PREFIX_SCOPE)

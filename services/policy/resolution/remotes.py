@@ -11,8 +11,8 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import Remote
 from cilia.contracts.tables import Endpoint, Node
 from cilia.kvstore import Etcd
-from cilia.owner.unreadable import Unreadable
 from cilia.policy.stored.directory import RemoteRows, has_address
+from cilia.replica.unreadable import Unreadable
 
 T = TypeVar("T")
 
@@ -33,10 +33,10 @@ class RemoteReader:
                 cluster, scope, _ = name.split("/")
                 rows.endpoints.extend(await self.read(f"{self.keys.remote_endpoints}{cluster}/", Endpoint, scope))
             elif "/" not in name and ("." in name or ":" in name):
-                await self._read_around(name, rows)
+                await self._read_for_address(name, rows)
         return rows
 
-    async def _read_around(self, address: str, rows: RemoteRows) -> None:
+    async def _read_for_address(self, address: str, rows: RemoteRows) -> None:
         """Add the remote nodes that may have an address, and the pods of the node with its
         block.
         """

@@ -21,7 +21,7 @@ from cilia.diagnostics.metrics import counter
 from cilia.errors import Refused
 from cilia.policy.engine import events as engine
 from cilia.policy.engine.engine import Engine
-from cilia.policy.engine.layer7 import capacity_problem, listeners_in, merge_alone
+from cilia.policy.engine.layer7 import capacity_problem, listeners_in, standalone_entries
 from cilia.policy.engine.names import NameLists, names_by_spec, names_in
 from cilia.policy.engine.node_criteria import API_SERVER
 from cilia.policy.engine.options import Options
@@ -34,10 +34,10 @@ from cilia.policy.language.enforcement import KEY as ENFORCEMENT_KEY
 from cilia.policy.stored.directory import ClusterDirectory, RemoteRows
 from cilia.policy.stored.identity_endpoints import EndpointEvent, IdentityEndpoints
 from cilia.policy.stored.policies import put_policy, services_of
+from services.policy.resolution.dry_run import DesiredPolicies, EntryCounts
 from services.policy.resolution.events import AddressEvent, CauseEvent, Event, IdentityEvent, PolicyEvent
 from services.policy.resolution.parse_cache import ParseCache
 from services.policy.resolution.subject_changes import NO_CHANGES, Differences, ResolvedChanges, resolved_changes
-from services.policy.resolution.trial import DesiredPolicies, Sizes
 
 
 @dataclass(slots=True)
@@ -50,7 +50,7 @@ class ResolverCounters:
 
 
 @dataclass(frozen=True, slots=True)
-class Trial:
+class DryRun:
     """A change that has been applied to the engine, but is not stored yet.
 
     Attributes:
@@ -63,7 +63,7 @@ class Trial:
     desired: DesiredPolicies
     undo: Sequence[engine.Event]
     differences: Differences
-    sizes: Sizes
+    sizes: EntryCounts
     provisional: bool
 
 
@@ -76,7 +76,7 @@ class Rows(Mapping[str, Mapping[SubjectKey, PolicyEntry]]):
     """
 
     current: Callable[[], Engine]
-    trials: Callable[[], Sequence[Trial]]
+    trials: Callable[[], Sequence[DryRun]]
 
     def __getitem__(self, shard: str) -> Mapping[SubjectKey, PolicyEntry]:
         if not shard.isdecimal():
@@ -120,7 +120,7 @@ class EngineResolver:
         """Discard all state, before :meth:`load`."""
         old, self._engine = self._engine, Engine(self._options)
         old.discard()
-        self._trials: list[Trial] = []
+        self._trials: list[DryRun] = []
         self._endpoints.clear()
         self._addresses: dict[str, AddressLabels] = {}
 
@@ -141,7 +141,7 @@ class EngineResolver:
         """Return the engine for read-only use. It includes the changes of pending trials."""
         return self._engine
 
-    def take(self, events: Sequence[Event]) -> ResolvedChanges:
+    def apply_events(self, events: Sequence[Event]) -> ResolvedChanges:
         """Apply one revision's events, and return the changes to resolved policy."""
         facts = [event for event in events if not isinstance(event, CauseEvent)]
         return resolved_changes(self._resolve(facts)) if facts else NO_CHANGES
@@ -154,12 +154,12 @@ class EngineResolver:
             self.counters.trials_adopted += 1
             return trial.differences
         changes = list(self._translate(events))
-        if self._trials and any(map(self._may_decide, changes)):
-            self._settle()
+        if self._trials and any(map(self._may_affect_policy, changes)):
+            self._roll_back_all()
         self.counters.resolutions += bool(changed)
         return self._engine.apply(changes)
 
-    def _may_decide(self, change: engine.Event) -> bool:
+    def _may_affect_policy(self, change: engine.Event) -> bool:
         """Return True if an event may alter resolved policy, with or without the pending trials.
 
         Most changes of Services do not. Most pod churn does not either, because the pods'
@@ -167,15 +167,15 @@ class EngineResolver:
         """
         before = (event.policy for trial in self._trials for event in trial.undo if isinstance(event, engine.PolicyPut))
         if isinstance(change, engine.ServiceChanged):
-            return bool(self._engine.services.concerned_by(change.key, change.part)) or any(
+            return bool(self._engine.services.affected_policies(change.key, change.part)) or any(
                 each.services for each in before
             )
-        if not isinstance(change, engine.EndpointsChanged) or self._engine.is_concerned_by(change):
+        if not isinstance(change, engine.EndpointsChanged) or self._engine.is_affected_by(change):
             return True
-        return any(policy.names_blocks for policy in before)
+        return any(policy.has_ip_blocks for policy in before)
 
     @property
-    def on_trial(self) -> list[DesiredPolicies]:
+    def pending_dry_runs(self) -> list[DesiredPolicies]:
         """The changes of all pending trials, oldest first."""
         return [trial.desired for trial in self._trials]
 
@@ -183,32 +183,32 @@ class EngineResolver:
         """Return a subject's number of entries, including all pending trials."""
         return self._engine.size(subject)
 
-    def names_of(self, subject: Identity) -> NameLists:
+    def patterns_of(self, subject: Identity) -> NameLists:
         """Return a subject's lists of name patterns, including all pending trials."""
         return self._engine.names_of(subject)
 
-    def try_sizes(self, desired: DesiredPolicies) -> Sizes:
-        """Apply a change as a trial, which :meth:`take` can reuse. Return its effect on map
+    def dry_run_sizes(self, desired: DesiredPolicies) -> EntryCounts:
+        """Apply a change as a trial, which :meth:`apply_events` can reuse. Return its effect on map
         sizes.
         """
-        return self._try(desired).sizes
+        return self._dry_run(desired).sizes
 
-    def try_cookies(self, desired: DesiredPolicies, subject: Identity) -> Counter[int]:
+    def dry_run_cookies(self, desired: DesiredPolicies, subject: Identity) -> Counter[int]:
         """Return how many entries of a subject each policy would have, by cookie."""
-        self._try(desired)
+        self._dry_run(desired)
         return Counter(entry.cookie for entry in self._engine.map_state(subject).values())
 
-    def drop_trial(self, desired: DesiredPolicies) -> None:
+    def drop_dry_run(self, desired: DesiredPolicies) -> None:
         """Roll back a change's trial, if it has one, and all later trials."""
-        place = self._find_trial(desired)
+        place = self._find_dry_run(desired)
         if place is not None:
-            self._take_back(place)
+            self._roll_back_from(place)
 
-    def _find_trial(self, desired: DesiredPolicies) -> int | None:
+    def _find_dry_run(self, desired: DesiredPolicies) -> int | None:
         return next((place for place, trial in enumerate(self._trials) if trial.desired == desired), None)
 
-    def _try(self, desired: DesiredPolicies) -> Trial:
-        place = self._find_trial(desired)
+    def _dry_run(self, desired: DesiredPolicies) -> DryRun:
+        place = self._find_dry_run(desired)
         if place is not None:
             return self._trials[place]
         provisional = list(self._identities_missing(desired))
@@ -222,8 +222,8 @@ class EngineResolver:
         before = {subject: size - differences[subject].growth for subject, size in after.items()}
         new_names, problem = self._names_by_spec(desired) - old_names, self._layer7_problem(desired, differences)
         sets_of = self._engine.shared_sets_of if self._engine.shared_sets.numbers else None
-        sizes = Sizes(before, after, self._names_before(differences), new_names, problem, sets_of)
-        trial = Trial(dict(desired), undo, differences, sizes, bool(provisional))
+        sizes = EntryCounts(before, after, self._names_before(differences), new_names, problem, sets_of)
+        trial = DryRun(dict(desired), undo, differences, sizes, bool(provisional))
         self._trials.append(trial)
         return trial
 
@@ -234,7 +234,7 @@ class EngineResolver:
             return None
         for policy in map(self._engine.policy, sorted(changed)):
             for spec in policy.specs:
-                if problem := capacity_problem(frozenset(), listeners_in([merge_alone(policy, spec)])):
+                if problem := capacity_problem(frozenset(), listeners_in([standalone_entries(policy, spec)])):
                     return policy.key, problem
         for subject in {id(each): subject for subject, each in differences.items()}.values():
             changes, after = differences[subject].changes, self._engine.listeners_of(subject)
@@ -254,7 +254,7 @@ class EngineResolver:
             changes = differences[subject].changes
             old, new = names_in(each.before for each in changes), names_in(each.now for each in changes)
             if old != new:
-                shared[difference] = (self.names_of(subject) - new) | old
+                shared[difference] = (self.patterns_of(subject) - new) | old
         return {subject: shared[id(each)] for subject, each in differences.items() if id(each) in shared}
 
     def _identities_missing(self, desired: DesiredPolicies) -> Iterator[engine.IdentityPut]:
@@ -267,12 +267,12 @@ class EngineResolver:
             missing = (labels for labels in wanted if labels not in there)
             yield from map(engine.IdentityPut, map(Identity, count(PROVISIONAL_SCOPE)), missing)
 
-    def _settle(self) -> Engine:
+    def _roll_back_all(self) -> Engine:
         """Roll back all trials, and return the engine, which then matches etcd."""
-        self._take_back(0)
+        self._roll_back_from(0)
         return self._engine
 
-    def _take_back(self, first: int) -> None:
+    def _roll_back_from(self, first: int) -> None:
         """Roll back the trials from the newest down to the index ``first``."""
         while len(self._trials) > first:
             self._engine.apply(self._trials.pop().undo)
@@ -288,7 +288,7 @@ class EngineResolver:
         Raises:
             Refused: The source, the destination or the port is unknown.
         """
-        engine = self._settle()
+        engine = self._roll_back_all()
         pods, machines, networks = remote or RemoteRows([], [], {})
         directory = ClusterDirectory(
             pods,

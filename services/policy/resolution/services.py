@@ -14,8 +14,8 @@ from cilia.contracts.ids import Revision
 from cilia.contracts.service_parts import ListServiceParts, ServicePart, ServiceParts
 from cilia.policy.engine.service_peers import prefixes_behind
 from cilia.policy.stored.policies import may_name_services, services_of
+from services.policy.resolution.dry_run import DesiredPolicies
 from services.policy.resolution.informer import PolicyInformer
-from services.policy.resolution.trial import DesiredPolicies
 
 PAGE_BYTES: Final = 256 << 10
 

@@ -18,11 +18,11 @@ from cilia.policy.engine.mapstate import Match
 from cilia.table.changelog import MANY_SHARDS
 from cilia.table.wire import BLOCK_ROWS, EMPTY, Block, Packed, encode, merge
 
-ANYBODY: Final = Identity(0xF1E2D3C4B5A69788)
+PLACEHOLDER_PEER: Final = Identity(0xF1E2D3C4B5A69788)
 """The placeholder for the peer in a row's byte template. No other field can have this value."""
 
 
-MANY: Final = 16_384
+PACKING_THRESHOLD: Final = 16_384
 """If a revision changes at least this many rows, they are encoded from templates."""
 
 Differences = Mapping[Identity, Difference]
@@ -75,14 +75,14 @@ class SubjectChanges(Packed[tuple[SubjectKey, PolicyEntry | None]]):
 
 
 def _pack(subject: Identity, peers: Collection[Identity], match: Match, entry: PolicyEntry | None) -> Iterator[Block]:
-    key = SubjectKey(subject, key_of(ANYBODY, match))
-    before, _, after = encode(key if entry is None else (key, entry)).partition(encode(ANYBODY))
-    for some in _encode_numbers(tuple(peers)):
+    key = SubjectKey(subject, key_of(PLACEHOLDER_PEER, match))
+    before, _, after = encode(key if entry is None else (key, entry)).partition(encode(PLACEHOLDER_PEER))
+    for some in _encode_peers(tuple(peers)):
         yield Block(len(some), before + (after + before).join(some) + after)
 
 
 @lru_cache(maxsize=16)
-def _encode_numbers(peers: tuple[Identity, ...]) -> list[tuple[bytes, ...]]:
+def _encode_peers(peers: tuple[Identity, ...]) -> list[tuple[bytes, ...]]:
     """Encode peers, BLOCK_ROWS at a time; subjects share them."""
     return [tuple(map(encode, peers[at : at + BLOCK_ROWS])) for at in range(0, len(peers), BLOCK_ROWS)]
 
@@ -92,7 +92,7 @@ def resolved_changes(differences: Differences) -> ResolvedChanges:
     subjects = frozenset(differences)
     shared = {id(each): each for each in differences.values()}
     counts = {name: each.count for name, each in shared.items()}
-    if len(subjects) >= MANY_SHARDS or sum(counts[id(each)] for each in differences.values()) >= MANY:
+    if len(subjects) >= MANY_SHARDS or sum(counts[id(each)] for each in differences.values()) >= PACKING_THRESHOLD:
         packed = {str(subject): SubjectChanges(subject, each) for subject, each in differences.items()}
         return ResolvedChanges(subjects, packed=packed)
     rows = {name: each.rows for name, each in shared.items()}

@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from cilia.bus import Bus
-from cilia.concurrency.tempo import wait_for_beat
+from cilia.concurrency.lease_timing import wait_for_tick
 from cilia.contracts import secrets
 from cilia.contracts.ids import Revision
 from cilia.contracts.messages import Problem, ProblemCode
@@ -37,9 +37,9 @@ from cilia.contracts.secrets import (
     SecretSummary,
 )
 from cilia.errors import Refused, Unavailable
-from cilia.owner.history import check_text
-from cilia.owner.vault import Vault
 from cilia.policy.engine.rules import Policy
+from cilia.replica.history import check_text
+from cilia.replica.vault import Vault
 from cilia.rpc.calls import Calls
 from services.policy.resolution.informer import PolicyInformer
 from services.policy.secrets.store import SecretStore, Snapshot, StoredSecret
@@ -86,7 +86,7 @@ class SecretRequests:
                     self._warnings = describe_all(users, snapshot.rows, time.time())
                     if is_active := bool(users or snapshot.rows):
                         await self._send_beacon(snapshot.announced_version)
-                await wait_for_beat(BEACON_SECONDS)
+                await wait_for_tick(BEACON_SECONDS)
         finally:
             self._warnings = ()
 

@@ -22,9 +22,9 @@ from cilia.errors import Refused, Unavailable
 from cilia.kvstore import Etcd, Record
 from cilia.kvstore.errors import KvstoreError, NotAuthorised
 from cilia.kvstore.operations import Txn, delete, put, unchanged
-from cilia.owner.resources import Resources
-from cilia.owner.vault import Vault
-from cilia.pki.sealing import Locked
+from cilia.pki.sealing import CannotDecrypt
+from cilia.replica.resources import Resources
+from cilia.replica.vault import Vault
 
 log = logging.getLogger(__name__)
 
@@ -125,7 +125,7 @@ class SecretStore:
     def _decode(self, record: Record) -> StoredSecret | None:
         try:
             value, locked = self._vault.open(record.key, record.value) if self._vault else record.value, ""
-        except Locked as error:
+        except CannotDecrypt as error:
             value, locked = record.value, str(error)
         try:
             return msgspec.structs.replace(msgspec.json.decode(value, type=StoredSecret), locked=locked)

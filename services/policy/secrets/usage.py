@@ -33,7 +33,7 @@ class SecretUsage:
         state = informer.ledger.start_revision, informer.ledger.newest
         if state != self._scanned:
             rows = {key: each.row for key, each in informer.stored.items() if '"secret"' in each.row.document}
-            users = await informer.turns.run_beside(lambda: self._index(rows)) if rows else {}
+            users = await informer.turns.run_unlocked(lambda: self._index(rows)) if rows else {}
             if users.keys() != self._users.keys():
                 self.revision = state[1]
             self._scanned, self._users = state, users

@@ -6,7 +6,7 @@ from cilia.contracts.layer7 import Layer7Rule, TlsContext, Unmatched
 from cilia.proxy.access_log import Action, http_log_fields, route_name, tls_log_fields
 from cilia.proxy.precedence import refuses_clear_text, untrusted_headers
 from services.proxy.resources import clusters, header_actions, moved_routes, paths, protocols, reconnection, tls
-from services.proxy.resources.messages import CLUSTER, FROM_SUPERVISOR, NEVER, Message, digest, extension
+from services.proxy.resources.messages import CLUSTER, FROM_SUPERVISOR, NO_TIMEOUT, Message, digest, extension
 from services.proxy.resources.stream_reports import with_reports
 from services.proxy.resources.translation import Translation
 
@@ -23,7 +23,7 @@ _CONNECTION_MANAGER: Final[Message] = {
         reconnection.FORWARD_CLOSE,
         extension("filters.http.router.v3.Router", suppress_envoy_headers=True, dynamic_stats=False),
     ],
-    "delayed_close_timeout": NEVER,  # it would cut off a slow reader; see native/linger.c
+    "delayed_close_timeout": NO_TIMEOUT,  # it would cut off a slow reader; see native/linger.c
     "common_http_protocol_options": protocols.HTTP,
     "http_protocol_options": protocols.HTTP1
     | {
@@ -37,7 +37,7 @@ _CONNECTION_MANAGER: Final[Message] = {
     "upgrade_configs": [{"upgrade_type": "websocket"}, {"upgrade_type": "CONNECT"}],
     "max_request_headers_kb": protocols.MAX_HEADER_KIB,
     "request_headers_timeout": f"{protocols.HEADER_SECONDS}s",
-    "stream_idle_timeout": NEVER,
+    "stream_idle_timeout": NO_TIMEOUT,
     "server_header_transformation": "PASS_THROUGH",
     "generate_request_id": False,
     "proxy_100_continue": True,
@@ -56,7 +56,7 @@ def rule_chain(translation: Translation, rule: Layer7Rule) -> Message:
         chain["transport_socket"] = tls.terminate(translation, rule.terminating, is_http=False)
     if upstream:  # Without a name from the client, the certificate must have the server's address.
         address = _state(_VERIFIED_NAME, "%DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT%")
-        chain["filters"].insert(0, _state_filter([address, *_forward_name()]))
+        chain["filters"].insert(0, _state_filter([address, *_forward_sni()]))
     translation.add(CLUSTER, clusters.tcp_cluster(name, route_name(Action.ALLOW, rule.cookie), upstream))
     return chain
 
@@ -86,7 +86,7 @@ def http_chain(translation: Translation, terminating: TlsContext | None, *, chec
     chain: Message = {"name": translation.name("http", terminating, checks_name), "filters": [manager]}
     # Also without TLS rules, because a connection can get the routes of another listener.
     scope = _state(tls.CONNECTION_STATE, f"{digest(terminating)}/{_CLIENT_NAME}") | {"factory_key": "envoy.string"}
-    chain["filters"].insert(0, _state_filter([scope, *(_forward_name() if checks_name else ())]))
+    chain["filters"].insert(0, _state_filter([scope, *(_forward_sni() if checks_name else ())]))
     if terminating:
         chain["transport_socket"] = tls.terminate(translation, terminating, is_http=True)
     return chain
@@ -112,13 +112,13 @@ def _tcp_chain(translation: Translation, cluster: str, verdict: str) -> Message:
         "filters.network.tcp_proxy.v3.TcpProxy",
         stat_prefix="tcp",
         cluster=cluster,
-        idle_timeout=NEVER,
+        idle_timeout=NO_TIMEOUT,
         **with_reports(log, translation.stream_pipe),
     )
     return {"name": cluster, "filters": [proxy]}
 
 
-def _forward_name() -> list[Message]:
+def _forward_sni() -> list[Message]:
     return [_state(_SENT_NAME, _CLIENT_NAME), _state(_VERIFIED_NAME, _CLIENT_NAME)]
 
 

@@ -6,7 +6,7 @@ from typing import Final
 from services.proxy.resources import protocols
 from services.proxy.resources.messages import Message, typed
 
-PLAIN: Final = "http"
+PLAIN_HTTP: Final = "http"
 CLOSED: Final = "closed"
 """A cluster without hosts. A connection that is sent there is logged and closed."""
 VERDICT_FORMAT: Final = "%CLUSTER_METADATA(cilia:verdict)%"

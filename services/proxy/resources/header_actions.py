@@ -10,7 +10,7 @@ from typing import Final
 from cilia.contracts.layer7 import HeaderMismatch, HttpRule, Layer7Rule
 from cilia.proxy.credentials import BadSecret, header_value
 from cilia.proxy.limits import compile_expression, rule_problem
-from cilia.proxy.precedence import CHANGES, action_key, allows_tunnel, header_name, inspects, request_order
+from cilia.proxy.precedence import HEADER_ACTIONS, action_key, allows_tunnel, header_name, inspects, request_order
 from services.proxy.resources import tls
 from services.proxy.resources.messages import Message, extension, typed
 from services.proxy.resources.translation import Translation
@@ -87,11 +87,11 @@ def filter_settings(translation: Translation) -> Message:
                 continue  # the rule matches no request, and its routes report why
     if not rules:
         return {}
-    constants = {"RULES": rules, "KINDS": list(CHANGES), "MATCHED": _MATCHED, "CONNECTION": _CONNECTION}
-    script = "".join(f"local {name} = {_lua(value)}\n" for name, value in constants.items()) + _SCRIPT
+    constants = {"RULES": rules, "KINDS": list(HEADER_ACTIONS), "MATCHED": _MATCHED, "CONNECTION": _CONNECTION}
+    script = "".join(f"local {name} = {_lua_literal(value)}\n" for name, value in constants.items()) + _SCRIPT
     settings = {"actions": typed("filters.http.lua.v3.LuaPerRoute", source_code={"inline_string": script})}
     if expressions:
-        tests = [_test(header, expression, key) for (header, expression), key in expressions.items()]
+        tests = [_regex_test(header, expression, key) for (header, expression), key in expressions.items()]
         settings["expressions"] = typed(_EXPRESSIONS, request_rules=tests)
     if translation.has_tls:
         mutations = {"request_mutations": [{"append": _COPY_STATE}]}
@@ -101,7 +101,7 @@ def filter_settings(translation: Translation) -> Message:
 
 def _actions(translation: Translation, http: HttpRule) -> list[Message]:
     actions = []
-    for header in (each for each in http.headers if each.mismatch in CHANGES):
+    for header in (each for each in http.headers if each.mismatch in HEADER_ACTIONS):
         kind, name = header.mismatch, header_name(header)
         try:
             value = header_value(header, translation.secrets)
@@ -129,7 +129,7 @@ def _conditions(translation: Translation, rule: Layer7Rule, http: HttpRule, expr
     }
 
 
-def _test(header: str, expression: str, key: str) -> Message:
+def _regex_test(header: str, expression: str, key: str) -> Message:
     if compile_expression(f"(?:{expression})") is None:
         expression += r"\E"  # it ends within \Q, which would quote the parenthesis
     rewrite = {"pattern": {"regex": rf"\A(?:{expression})\z"}, "substitution": _MATCHED}
@@ -139,12 +139,12 @@ def _test(header: str, expression: str, key: str) -> Message:
     }
 
 
-def _lua(value: object) -> str:
+def _lua_literal(value: object) -> str:
     """Return a Lua literal. Every byte of a string is escaped, so that text cannot become code."""
     if isinstance(value, dict):
-        return "{" + ",".join(f"{name}={_lua(each)}" for name, each in value.items()) + "}"
+        return "{" + ",".join(f"{name}={_lua_literal(each)}" for name, each in value.items()) + "}"
     if isinstance(value, list):
-        return "{" + ",".join(map(_lua, value)) + "}"
+        return "{" + ",".join(map(_lua_literal, value)) + "}"
     if isinstance(value, str):
         return '"' + "".join(f"\\{byte}" for byte in value.encode()) + '"'
     return "true" if value else "false"

@@ -10,7 +10,7 @@ from cilia.proxy.credentials import BadSecret
 from cilia.proxy.files import TO_POD_MARK, Listener, ProxySettings, Secrets
 from cilia.proxy.precedence import connection_order, protected_forms
 from services.proxy.resources import chains, protocols, tls
-from services.proxy.resources.messages import LISTENER, NEVER, ROUTES, Message, Resources, extension
+from services.proxy.resources.messages import LISTENER, NO_TIMEOUT, ROUTES, Message, Resources, extension
 from services.proxy.resources.routes import route_configuration
 from services.proxy.resources.stream_reports import pipe_name
 from services.proxy.resources.translation import Translation
@@ -46,7 +46,7 @@ def resources_for(
         "per_connection_buffer_limit_bytes": protocols.BUFFER_BYTES,
         "socket_options": protocols.KEEPALIVE,
         "listener_filters": filters,
-        "listener_filters_timeout": NEVER,
+        "listener_filters_timeout": NO_TIMEOUT,
         **_filter_chains(translation),
     }
     if settings.workers > 1:  # With one socket, the first worker to wake would accept a whole burst.

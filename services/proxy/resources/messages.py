@@ -17,8 +17,8 @@ CLUSTER: Final = _PREFIX + "config.cluster.v3.Cluster"
 SECRET: Final = _PREFIX + "extensions.transport_sockets.tls.v3.Secret"
 LISTENER: Final = _PREFIX + "config.listener.v3.Listener"
 ROUTES: Final = _PREFIX + "config.route.v3.RouteConfiguration"
-NEVER: Final = "0s"
-FROM_SUPERVISOR: Final = {"ads": {}, "resource_api_version": "V3", "initial_fetch_timeout": NEVER}
+NO_TIMEOUT: Final = "0s"
+FROM_SUPERVISOR: Final = {"ads": {}, "resource_api_version": "V3", "initial_fetch_timeout": NO_TIMEOUT}
 """With a timeout, a listener could open without its rules."""
 
 

@@ -3,8 +3,8 @@
 from typing import Final
 
 from cilia.proxy.files import ProxySettings
+from services.proxy.quotas import PRESSURE_HEAP, STREAM_RESET_HEAP
 from services.proxy.resources.messages import Message, typed
-from services.proxy.shares import CROWDED_HEAP, STREAM_RESET_HEAP
 
 EXEMPT: Final = {"ignore_global_conn_limit": True, "bypass_overload_manager": True}
 """Fields of a listener that the supervisor needs."""
@@ -20,7 +20,7 @@ def overload_manager(settings: ProxySettings) -> Message:
         "resource_monitors.downstream_connections.v3.DownstreamConnectionsConfig",
         max_active_downstream_connections=settings.max_connections,
     )
-    scaled = {"scaling_threshold": STREAM_RESET_HEAP, "saturation_threshold": CROWDED_HEAP}
+    scaled = {"scaling_threshold": STREAM_RESET_HEAP, "saturation_threshold": PRESSURE_HEAP}
     when_full = [{"name": _HEAP, "threshold": {"value": 1.0}}]
     points = "tcp_listener_accept", "http1_server_abort_dispatch", "http_connection_manager_decode_headers"
     return {

@@ -3,7 +3,7 @@
 import socket
 from typing import Final
 
-from services.proxy.resources.messages import NEVER, Message, extension
+from services.proxy.resources.messages import NO_TIMEOUT, Message, extension
 
 MAX_HEADER_KIB: Final = 128
 """Maximum size in KiB of the headers of a request or a response. A Kerberos ticket can take 64."""
@@ -31,7 +31,7 @@ KEEPALIVE: Final = [
 ]
 """Without timeouts, only these probes end the connections of a deleted pod."""
 
-HTTP: Final[Message] = {"idle_timeout": NEVER, "max_headers_count": MAX_HEADERS}
+HTTP: Final[Message] = {"idle_timeout": NO_TIMEOUT, "max_headers_count": MAX_HEADERS}
 HTTP1: Final[Message] = {
     "enable_trailers": True,
     "header_key_format": {

@@ -44,12 +44,12 @@ function envoy_on_response(stream)
 end
 """
 _HEADER: Final = "type.googleapis.com/envoy.type.matcher.v3.HttpResponseHeaderMatchInput"
-_SAYS_CLOSE: Final = {
+_HAS_CLOSE_HEADER: Final = {
     "input": {"name": "connection", "typed_config": {"@type": _HEADER, "header_name": "connection"}},
     "value_match": {"contains": "close", "ignore_case": True},
 }
 _SKIP_OTHERS: Final = {
-    "predicate": {"not_matcher": {"single_predicate": _SAYS_CLOSE}},
+    "predicate": {"not_matcher": {"single_predicate": _HAS_CLOSE_HEADER}},
     "on_match": {"action": extension("filters.common.matcher.action.v3.SkipFilter")},
 }
 FORWARD_CLOSE: Final = extension(

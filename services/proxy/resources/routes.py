@@ -19,7 +19,7 @@ from cilia.proxy.precedence import (
     request_order,
 )
 from services.proxy.resources import clusters, header_actions, moved_routes, paths, protocols, tls
-from services.proxy.resources.messages import CLUSTER, NEVER, Message, digest
+from services.proxy.resources.messages import CLUSTER, NO_TIMEOUT, Message, digest
 from services.proxy.resources.stream_reports import route_metadata
 from services.proxy.resources.translation import Translation
 
@@ -43,13 +43,13 @@ def route_configuration(translation: Translation) -> Message:
         for scope, action in _actions(translation, rule):
             found = [route | action for route in _rule_routes(translation, http, scope=scope, cookie=rule.cookie)]
             logged += found[:-1]
-            allowed += _every_request(scope, found[0]) if http == HttpRule() else found[-1:]
+            allowed += _catch_all_routes(scope, found[0]) if http == HttpRule() else found[-1:]
     routes = [paths.ROUTE] if normalises_paths(policy) else []
     routes += [*_unusable_terminations(translation), *logged, *allowed]
     if policy.unmatched != Unmatched.DENY:
         for scope, action in _actions(translation, Layer7Rule()):
-            routes += _every_request(scope, {"name": route_name(Action(policy.unmatched))} | action)
-    routes += _every_request({}, _DENIAL)
+            routes += _catch_all_routes(scope, {"name": route_name(Action(policy.unmatched))} | action)
+    routes += _catch_all_routes({}, _DENIAL)
     if allows_other_protocols(policy):
         upgrades = {"upgrade_configs": [{"upgrade_type": each} for each in protocols.OTHER_UPGRADES]}
         routes = [each | {"route": each["route"] | upgrades} if "route" in each else each for each in routes]
@@ -62,12 +62,12 @@ def route_configuration(translation: Translation) -> Message:
     }
 
 
-def _every_request(scope: Message, action: Message) -> list[Message]:
+def _catch_all_routes(scope: Message, action: Message) -> list[Message]:
     return [action | {"match": kind | scope} for kind in (_ANY_PATH, _TUNNEL)]
 
 
-def _connections(contexts: Sequence[TlsContext | None], server_names: Sequence[str]) -> Message:
-    return {"key": tls.CONNECTION_STATE, **_regex(tls.connection_expression(contexts, server_names))}
+def _connection_matcher(contexts: Sequence[TlsContext | None], server_names: Sequence[str]) -> Message:
+    return {"key": tls.CONNECTION_STATE, **_regex_matcher(tls.connection_expression(contexts, server_names))}
 
 
 def _unusable_terminations(translation: Translation) -> Iterator[Message]:
@@ -77,20 +77,20 @@ def _unusable_terminations(translation: Translation) -> Iterator[Message]:
             terminating_credentials(context, translation.secrets)
         except BadSecret as error:
             translation.report(error)
-            yield from _every_request({"filter_state": [_connections([context], ())]}, _DENIAL)
+            yield from _catch_all_routes({"filter_state": [_connection_matcher([context], ())]}, _DENIAL)
 
 
 def _actions(translation: Translation, rule: Layer7Rule) -> Iterator[tuple[Message, Message]]:
     """Yield the conditions on a rule's connections, each with the fields that forward requests."""
-    own = _connections([rule.terminating] if rule.terminating or rule.http else [], rule.server_names)
+    own = _connection_matcher([rule.terminating] if rule.terminating or rule.http else [], rule.server_names)
     for names, originating in originations(translation.listener.policy, rule):
-        scope = {"filter_state": [own, _connections([], names)] if names else [own]}
+        scope = {"filter_state": [own, _connection_matcher([], names)] if names else [own]}
         yield scope if translation.has_tls else {}, _action(translation, originating)
 
 
 def _action(translation: Translation, originating: TlsContext | None) -> Message:
     """Return the fields that forward a request, or that deny it if a TLS secret is unusable."""
-    cluster = clusters.PLAIN
+    cluster = clusters.PLAIN_HTTP
     try:
         if originating:
             cluster = translation.name("https", originating)
@@ -101,7 +101,7 @@ def _action(translation: Translation, originating: TlsContext | None) -> Message
     except BadSecret as error:
         translation.report(error)
         return _DENIAL
-    return {"route": {"cluster": cluster, "timeout": NEVER}}
+    return {"route": {"cluster": cluster, "timeout": NO_TIMEOUT}}
 
 
 def _rule_routes(translation: Translation, http: HttpRule, *, scope: Message, cookie: int) -> Iterator[Message]:
@@ -115,25 +115,25 @@ def _rule_routes(translation: Translation, http: HttpRule, *, scope: Message, co
         translation.report(error)
         return
     fields = ((":method", http.method), (":path", http.path), (":authority", http.host))
-    required = [{"name": name, **_regex(expression)} for name, expression in fields if expression]
+    required = [{"name": name, **_regex_matcher(expression)} for name, expression in fields if expression]
     checked = [each for each in headers if each[0].mismatch == HeaderMismatch.FAIL]
-    required += map(_equals, checked)
+    required += map(_exact_matcher, checked)
     match = (_TUNNEL if allows_tunnel(http) else _ANY_PATH) | scope
     metadata = route_metadata((header_name(header), value) for header, value in checked)
     for each in headers:
         if each[0].mismatch == HeaderMismatch.LOG:
-            differs = _equals(each) | {"invert_match": True, "treat_missing_header_as_empty": bool(each[1])}
+            differs = _exact_matcher(each) | {"invert_match": True, "treat_missing_header_as_empty": bool(each[1])}
             conditions = {"headers": [*required, differs]}
             yield {"name": route_name(Action.AUDIT, cookie), "match": match | conditions, **metadata}
     yield {"name": route_name(Action.ALLOW, cookie), "match": match | {"headers": required}, **metadata}
 
 
-def _equals(header: _Header) -> Message:
+def _exact_matcher(header: _Header) -> Message:
     name, value = header_name(header[0]), header[1]
     return {"name": name, "string_match": {"exact": value}} if value else {"name": name, "present_match": True}
 
 
-def _regex(expression: str) -> Message:
+def _regex_matcher(expression: str) -> Message:
     if _LITERAL.fullmatch(expression):  # a comparison is faster than RE2
         return {"string_match": {"exact": expression}}
     return {"string_match": {"safe_regex": {"regex": expression}}}

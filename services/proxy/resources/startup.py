@@ -4,7 +4,7 @@ from pathlib import Path
 from typing import Final
 
 from services.proxy.resources import clusters
-from services.proxy.resources.messages import CLUSTER, FROM_SUPERVISOR, NEVER, Message, Resources, typed
+from services.proxy.resources.messages import CLUSTER, FROM_SUPERVISOR, NO_TIMEOUT, Message, Resources, typed
 from services.proxy.resources.overload import RESET_STREAMS
 from services.proxy.resources.stream_reports import OPEN_REQUESTS
 
@@ -20,7 +20,7 @@ _RUNTIME: Final = {
 def shared_resources() -> Resources:
     """Return the resources that every listener needs."""
     closed = {"name": clusters.CLOSED, "type": "STATIC"}
-    return {CLUSTER: {clusters.PLAIN: clusters.http_cluster(clusters.PLAIN), clusters.CLOSED: closed}}
+    return {CLUSTER: {clusters.PLAIN_HTTP: clusters.http_cluster(clusters.PLAIN_HTTP), clusters.CLOSED: closed}}
 
 
 def bootstrap(*, node_id: str, xds_socket: str | Path, admin_socket: str | Path | None = None) -> Message:
@@ -57,7 +57,9 @@ def bootstrap(*, node_id: str, xds_socket: str | Path, admin_socket: str | Path 
 def _supervisor_cluster(path: str) -> Message:
     kind = "upstreams.http.v3.HttpProtocolOptions"
     options = typed(
-        kind, explicit_http_config={"http2_protocol_options": {}}, common_http_protocol_options={"idle_timeout": NEVER}
+        kind,
+        explicit_http_config={"http2_protocol_options": {}},
+        common_http_protocol_options={"idle_timeout": NO_TIMEOUT},
     )
     endpoint = {"endpoint": {"address": {"pipe": {"path": path}}}}
     return {

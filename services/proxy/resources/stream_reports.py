@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from cilia.proxy.access_log import PERIOD_SECONDS
-from services.proxy.resources.messages import NEVER, Message, digest, extension
+from services.proxy.resources.messages import NO_TIMEOUT, Message, digest, extension
 
-SWITCH: Final = "cilia.report_streams"
+RUNTIME_KEY: Final = "cilia.report_streams"
 OPEN_REQUESTS: Final = "downstream_rq_active"
 """Suffix of the gauge ``http.<listener ID>.*`` that counts a listener's open requests."""
 _FORMAT: Final = (
@@ -32,7 +32,7 @@ _FORMAT: Final = (
     "%REQ(UPGRADE)%",
 )
 
-End = tuple[IPv4Address | IPv6Address, int]
+AddressPort = tuple[IPv4Address | IPv6Address, int]
 
 
 class Stream(NamedTuple):
@@ -62,14 +62,14 @@ class Stream(NamedTuple):
         return int(number) if number.isdecimal() else 0
 
     @property
-    def sockets(self) -> list[tuple[End, End]]:
+    def sockets(self) -> list[tuple[AddressPort, AddressPort]]:
         """The local and remote ends of Envoy's sockets that must close to end the stream.
 
         An HTTP/2 connection to the server is left out, because other clients may share it.
         """
-        found = [(_end(self.server), _end(self.client))]
+        found = [(_parse_address_port(self.server), _parse_address_port(self.client))]
         if self.upstream and self.protocol != "HTTP/2":
-            found.append((_end(self.upstream), _end(self.server)))
+            found.append((_parse_address_port(self.upstream), _parse_address_port(self.server)))
         return found
 
     def known_headers(self, values: Iterable[str]) -> dict[str, str]:
@@ -100,9 +100,9 @@ def with_reports(fields: Message, pipe: Path) -> Message:
     """Add this log to the access log fields of an HttpConnectionManager or a TcpProxy."""
     conditions = [
         {"log_type_filter": {"types": ["DownstreamPeriodic", "TcpPeriodic"]}},
-        {"runtime_filter": {"runtime_key": SWITCH, "use_independent_randomness": True}},
+        {"runtime_filter": {"runtime_key": RUNTIME_KEY, "use_independent_randomness": True}},
     ]
-    log = _log(pipe, "\r".join(_FORMAT)) | {"filter": {"and_filter": {"filters": conditions}}}
+    log = _access_log(pipe, "\r".join(_FORMAT)) | {"filter": {"and_filter": {"filters": conditions}}}
     period = {"access_log_flush_interval": f"{PERIOD_SECONDS}s"}
     return {
         "access_log": [*fields.get("access_log", ()), log],
@@ -117,8 +117,8 @@ def marker_listener(address: str, pipe: Path) -> Message:
         stat_prefix="markers",
         route_config={},
         http_filters=[extension("filters.http.router.v3.Router")],
-        common_http_protocol_options={"idle_timeout": NEVER},
-        access_log=[_log(pipe, "%REQ(MARKER)%") | {"filter": {"header_filter": {"header": {"name": "marker"}}}}],
+        common_http_protocol_options={"idle_timeout": NO_TIMEOUT},
+        access_log=[_access_log(pipe, "%REQ(MARKER)%") | {"filter": {"header_filter": {"header": {"name": "marker"}}}}],
     )
     return {
         "name": "markers",
@@ -129,11 +129,11 @@ def marker_listener(address: str, pipe: Path) -> Message:
     }
 
 
-def _log(pipe: Path, line: str) -> Message:
+def _access_log(pipe: Path, line: str) -> Message:
     log_format = {"text_format_source": {"inline_string": f"{line}\n"}, "omit_empty_values": True}
     return extension("access_loggers.file.v3.FileAccessLog", path=str(pipe), log_format=log_format)
 
 
-def _end(text: str) -> End:
+def _parse_address_port(text: str) -> AddressPort:
     address, _, port = text.rpartition(":")
     return ip_address(address.strip("[]")), int(port)

@@ -11,9 +11,9 @@ from bench.scale.rows import address_of, rows_of_pods
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Pool
 from cilia.kvstore import Record, Reset
-from cilia.mesh.conflicts import conflict
-from cilia.owner.informer import fold
-from cilia.owner.unreadable import Unreadable
+from cilia.mesh.conflicts import find_conflict
+from cilia.replica.informer import apply_events
+from cilia.replica.unreadable import Unreadable
 from services.mesh.cache import MeshCache
 from services.mesh.config import Config
 
@@ -28,13 +28,13 @@ def test_simulated_cluster_exports_same_mesh_data_as_real_cluster() -> None:
     rows |= rows_of_pods(keys, population.pods)
     cache = MeshCache(keys, Config(cluster=population.name))
     records = (Record(key, value, 1, 1) for key, value in sorted(rows.items()) if key.startswith(tuple(cache.prefixes)))
-    fold(cache, Reset(1, tuple(records)), Unreadable())
+    apply_events(cache, Reset(1, tuple(records)), Unreadable())
     assert cache.choice.backlog.wanted == dict(population.export())
 
 
 def test_simulated_mesh_benchmark_clusters_do_not_conflict() -> None:
     ours, *others = (Population(number, SIZE).membership for number in range(1, 52))
-    assert not any(conflict(each, ours, others[:at]) for at, each in enumerate(others))
+    assert not any(find_conflict(each, ours, others[:at]) for at, each in enumerate(others))
 
 
 def test_simulated_churn_really_changes_pods_nodes_and_identities() -> None:

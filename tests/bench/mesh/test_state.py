@@ -14,7 +14,7 @@ from laboratory.simulation.kernel.node import MemoryNode
 from services.agent.network.node.registration import MEMBERSHIP_FILE, read_membership
 from services.agent.pods.endpoint.publication import row_of
 from services.agent.pods.endpoint.records import PodRecords
-from services.agent.pods.endpoint.stages import Restoration, restoration
+from services.agent.pods.endpoint.stages import RestoreAction, choose_restore_action
 
 
 def test_benchmark_generated_agent_state_restores_expected_endpoints(tmp_path: Path) -> None:
@@ -28,7 +28,10 @@ def test_benchmark_generated_agent_state_restores_expected_endpoints(tmp_path: P
     for pod in pods:
         record = records[pod.id]
         assert row_of(node_name(3), record) == endpoint_row(pod)
-        assert restoration(record, kernel.devices.links.ifindex(record.host_interface), boot_id()) is Restoration.KEEP
+        assert (
+            choose_restore_action(record, kernel.devices.links.ifindex(record.host_interface), boot_id())
+            is RestoreAction.KEEP
+        )
     kept = read_membership(tmp_path / MEMBERSHIP_FILE)
     assert (kept.incarnation, kept.blocks) == (7, (block_of(3),))
 

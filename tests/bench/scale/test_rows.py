@@ -15,13 +15,13 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Pool
 from cilia.kvstore import Reset
 from cilia.label_filter import read_label_filter
-from cilia.owner.informer import fold
-from cilia.owner.unreadable import Unreadable
+from cilia.replica.informer import apply_events
+from cilia.replica.unreadable import Unreadable
 from services.identity.allocator import Allocator
 from services.identity.cache import IdentityCache
 from services.identity.requests import Requests
 from services.ipam.cache import IpamCache
-from services.ipam.grants import Grants
+from services.ipam.grants import BlockAllocator
 from tests.fakes.clock import in_fake_time
 from tests.fakes.etcd import FakeEtcd
 
@@ -34,10 +34,10 @@ async def test_benchmark_writes_same_node_and_pod_data_as_real_components() -> N
     etcd, ipam = FakeEtcd(), IpamCache(KEYS)
     pool = {KEYS.pool(POOL): msgspec.json.encode(Pool("10.0.0.0/8", 24))}
     await etcd.put_many(pool.items())
-    fold(ipam, Reset(etcd.revision, tuple(etcd.records.values())), Unreadable())
-    grants, row = Grants(etcd, KEYS, ipam, Random(1)), node_row(NODE)
+    apply_events(ipam, Reset(etcd.revision, tuple(etcd.records.values())), Unreadable())
+    grants, row = BlockAllocator(etcd, KEYS, ipam, Random(1)), node_row(NODE)
     entered = await grants.register(RegisterNode(row.name, row.ipv4, blocks=(block_of(NODE),)))
-    await grants.tell_addresses(row.name, entered.incarnation, (row.ipv4,))
+    await grants.store_addresses(row.name, entered.incarnation, (row.ipv4,))
 
     (pod,) = (each for each in pods_of(Growth(range(NODE + 1), range(NODE + 1), range(NODE + 1))) if each.node == NODE)
     cache = IdentityCache(KEYS)

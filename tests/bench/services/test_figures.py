@@ -11,11 +11,11 @@ from bench.services.traffic import figures_of
 from bench.traffic import Sample
 from cilia.abi import maps
 from laboratory.datapath.rig import SIZES, node
-from laboratory.turns import Turns
+from laboratory.rounds import Rounds
 
 
 def test_packet_benchmark_measures_each_service_datapath() -> None:
-    names = {figure.name for figure in measure_packets(Turns(lambda _: None), rounds=2, services=10)}
+    names = {figure.name for figure in measure_packets(Rounds(lambda _: None), rounds=2, services=10)}
     subjects = ("forward", "reply", "new", "nodeport.tc", "nodeport.xdp")
     assert names >= {f"services.{subject}.{unit}" for subject in subjects for unit in ("ns", "ratio")}
 

@@ -18,11 +18,11 @@ from cilia.contracts.protocols import ICMP_ANSWERS, TRANSPORTS
 from cilia.contracts.tables import policy_cookie
 from cilia.policy.engine.clusters import cluster_label
 from cilia.policy.engine.options import Options
+from cilia.policy.explain.evaluation import Evaluation, Evaluator
 from cilia.policy.explain.explanation import explain
-from cilia.policy.explain.judgement import Judge, Judgement
+from cilia.policy.explain.flow_ends import FlowEnd, end_of_address, end_of_identity
 from cilia.policy.explain.packet import Packet
-from cilia.policy.explain.parties import Party, party_of_address, party_of_identity
-from cilia.policy.observed.judge import FlowJudge
+from cilia.policy.observed.evaluator import FlowEvaluator
 from cilia.policy.simulate.cluster import DescribedCluster, build_cluster
 from laboratory.datapath.rig import NODE, OTHER_NODE, node
 from tests.bpf.agreement.draw import LOCAL_PODS, NOBODY, OUTSIDERS, PORTS, STRANGER, draw
@@ -46,7 +46,7 @@ class Participant(NamedTuple):
 
     name: str
     address: str
-    end: Party
+    end: FlowEnd
     flow_end: RecordedPeer
     is_local: bool
 
@@ -79,14 +79,14 @@ def run(kernel: Kernel, seed: int, flows: int) -> Counter[str]:
         number += 1
         world = build_cluster(draw(pick))
         kernel.realise(world)
-        trial = Trial(kernel, world, f"seed {seed}, cluster {number}")
+        trial = Comparison(kernel, world, f"seed {seed}, cluster {number}")
         for _ in range(min(flows, FLOWS_PER_WORLD)):
             outcomes[trial.compare_one(pick)] += 1
         flows -= FLOWS_PER_WORLD
     return outcomes
 
 
-class Trial:
+class Comparison:
     """One cluster, in the kernel and in the engine."""
 
     def __init__(self, kernel: Kernel, world: DescribedCluster, where: str) -> None:
@@ -94,34 +94,34 @@ class Trial:
         self._world = world
         self._where = where
         self._keys = {policy_cookie(key): key for key in world.policies}
-        self._judge = Judge(world.engine)
+        self._judge = Evaluator(world.engine)
         self._has_audits = any(spec.audit for policy in world.policies.values() for spec in policy.specs)
         home = world.engine.home
         options = Options(mode=world.engine.mode, cluster=home.name, peer_clusters=home.peers)
-        self._outlook = FlowJudge(world.policies.values(), options)
+        self._outlook = FlowEvaluator(world.policies.values(), options)
         self._parties = [*self._pods(), *map(self._outsider, (*OUTSIDERS, *NOBODY)), *self._nodes()]
 
     def _pods(self) -> Iterator[Participant]:
         for number, pod in enumerate(self._world.description.pods):
             name = self._world.description.name_of(pod)
-            end = party_of_identity(self._world.engine, self._world.pods[name], name)
+            end = end_of_identity(self._world.engine, self._world.pods[name], name)
             labels = sorted(map(str, self._world.engine.labels[end.peer.identity]))
             ports = tuple((port.name, {6: "TCP", 17: "UDP"}[port.protocol], port.port) for port in end.peer.ports)
             prefixes = tuple(map(str, end.peer.prefixes))
             flow_end = RecordedPeer(tuple(labels), name, ports=ports, prefixes=prefixes)
             yield Participant(name, pod.addresses[0], end, flow_end, number < LOCAL_PODS)
         if any(pod.cluster for pod in self._world.description.pods):
-            end = party_of_identity(self._world.engine, self._world.find("pod of b").identity, "pod of b")
+            end = end_of_identity(self._world.engine, self._world.find("pod of b").identity, "pod of b")
             yield Participant(end.name, STRANGER, end, RecordedPeer((str(cluster_label("b")),), end.name), False)
 
     def _outsider(self, address: str) -> Participant:
-        end = party_of_address(self._world.engine, ip_network(address))
+        end = end_of_address(self._world.engine, ip_network(address))
         return Participant(address, address, end, RecordedPeer(("reserved:world",), address=address), False)
 
     def _nodes(self) -> Iterator[Participant]:
         for name, address in (("host", NODE), (OTHER_NODE, OTHER_NODE)):
             identity = self._world.find(name).identity
-            end = party_of_identity(self._world.engine, identity, name)
+            end = end_of_identity(self._world.engine, identity, name)
             labels = tuple(sorted(map(str, self._world.engine.labels[identity])))
             yield Participant(name, address, end, RecordedPeer(labels), False)
 
@@ -139,9 +139,9 @@ class Trial:
         where = f"{self._where}: {source.name} -> {destination.name} {port}/{protocol}"
         event = self._kernel.send(source.address, destination.address, protocol, port)
         packet = Packet(protocol, port)
-        said = explain(Judge(self._world.engine), source.end, destination.end, packet)
+        said = explain(Evaluator(self._world.engine), source.end, destination.end, packet)
         self._compare_explained(event, said, source, destination, where)
-        judged = self._outlook.judge(source.flow_end, destination.flow_end, packet)
+        judged = self._outlook.evaluate(source.flow_end, destination.flow_end, packet)
         self._compare_what_if(judged, said, where)
         self._compare_entry(event, source, destination, packet, where)
         verdict = "dropped" if event.kind == EventKind.DROP else "audited" if event.audited else "forwarded"
@@ -181,7 +181,7 @@ class Trial:
         policies = {place.policy for place in side.rules} | (set(side.isolated_by) if side.audited else set())
         if cookie and self._keys[cookie] not in policies:
             raise Difference("policy", self._keys[cookie], side, where)
-        closed = self._judge.applying(subject.end).isolated_by[side.direction == "egress"]
+        closed = self._judge.rules_for(subject.end).isolated_by[side.direction == "egress"]
         from_node = side.direction is Direction.INGRESS and peer.name == "host"
         needless = side.allowed and (not closed or side.audited or from_node)
         if not cookie and side.because is VerdictReason.RULE and not needless and not self._has_audits:
@@ -192,13 +192,13 @@ class Trial:
     ) -> None:
         """Hold the event against what the map state's entries decide."""
         ends = self._world.find(source.name), self._world.find(destination.name)
-        found = self._world.judge(*ends, protocol=packet.protocol, port=packet.port)
+        found = self._world.evaluate(*ends, protocol=packet.protocol, port=packet.port)
         sides = [side for side, party in ((found.egress, source), (found.ingress, destination)) if party.is_local]
         deciding = next((side for side in sides if side and not side.allowed), sides[-1])
         if deciding is None or (event.kind != EventKind.DROP, event.cookie) != (deciding.allowed, deciding.cookie):
             raise Difference("entry", (event.kind, event.cookie), deciding, where)
 
-    def _compare_what_if(self, judged: Judgement, said: Explained, where: str) -> None:
+    def _compare_what_if(self, judged: Evaluation, said: Explained, where: str) -> None:
         for one, other in ((judged.egress, said.egress), (judged.ingress, said.ingress)):
             if (one.allowed, one.because, one.rules) != (other.allowed, other.because, other.rules):
                 raise Difference("what-if", one, other, where)

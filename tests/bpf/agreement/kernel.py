@@ -18,8 +18,8 @@ from services.agent.network.ipcache.maps import IpcacheMap
 from services.agent.network.ipcache.revisions import AddressRevisions
 from services.agent.security.policy.instructions import UNREALISED, AwaitGracePeriod, RealisedPolicy
 from services.agent.security.policy.maps import PolicyMaps
-from services.agent.security.policy.peers import peers_told_apart
-from services.agent.security.policy.plan import Change, plan, plan_release
+from services.agent.security.policy.peers import distinguished_peers
+from services.agent.security.policy.plan import SlotChange, plan, plan_release
 from tests.bpf.agreement.draw import LOCAL_PODS, STRANGER
 
 PODS = tuple(
@@ -74,7 +74,7 @@ class Kernel:
         empty(self.node.endpoints)
         empty(self.node.ipcache)
         slots = self._slots(world)
-        told_apart = {peer for each in slots for peer in peers_told_apart(world.engine.map_state(each).items())}
+        told_apart = {peer for each in slots for peer in distinguished_peers(world.engine.map_state(each).items())}
         self.ipcache.write(dict(self._locations(world, told_apart)))
         is_meshed = any(pod.cluster for pod in world.description.pods)
         self.node.objects.map(maps.NUMBERING).update(0, Numbering(1, 16) if is_meshed else Numbering(0, 0))
@@ -91,19 +91,19 @@ class Kernel:
 
     def _switch(self, world: DescribedCluster, slots: dict[Identity, int]) -> None:
         changes = [
-            Change(slot, identity, self.held.get(slot, UNREALISED), world.engine.map_state(identity))
+            SlotChange(slot, identity, self.held.get(slot, UNREALISED), world.engine.map_state(identity))
             for identity, slot in slots.items()
         ]
         planned = plan(changes, policy_epoch=self.policy_epoch, free=self.policy.capacity)
         assert not planned.refused
-        self.policy.perform(planned.visible)
-        self.policy.perform([step for step in planned.cleanup if not isinstance(step, AwaitGracePeriod)])
+        self.policy.execute(planned.visible)
+        self.policy.execute([step for step in planned.cleanup if not isinstance(step, AwaitGracePeriod)])
         self.held |= planned.after
         self.policy_epoch = planned.policy_epoch
         for slot in self.held.keys() - set(slots.values()):
             gone = plan_release(slot, self.held[slot])
             steps = (*gone.visible, *gone.cleanup)
-            self.policy.perform([step for step in steps if not isinstance(step, AwaitGracePeriod)])
+            self.policy.execute([step for step in steps if not isinstance(step, AwaitGracePeriod)])
             self.held |= gone.after
 
     def _locations(self, world: DescribedCluster, told_apart: set[Identity]) -> list[tuple[Prefix, Location]]:

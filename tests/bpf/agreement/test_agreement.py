@@ -2,7 +2,7 @@ from collections import Counter
 
 import pytest
 
-from cilia.policy.explain import judgement
+from cilia.policy.explain import evaluation
 from tests.bpf.agreement.campaign import Difference, laboratory, run
 
 
@@ -19,12 +19,12 @@ def test_policy_explain_and_dry_run_predictions_match_datapath_verdicts() -> Non
 def test_datapath_comparison_detects_policy_explanation_that_ignores_deny_rules(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    honest = judgement.Judge._judge_under
+    honest = evaluation.Evaluator._evaluate_rules
 
     def forgetful(self, applying, *arguments, **options):  # type: ignore[no-untyped-def]
         allows = tuple((place, rule) for place, rule in applying.rules if not rule.deny)
         return honest(self, applying._replace(rules=allows), *arguments, **options)
 
-    monkeypatch.setattr(judgement.Judge, "_judge_under", forgetful)
+    monkeypatch.setattr(evaluation.Evaluator, "_evaluate_rules", forgetful)
     with laboratory() as kernel, pytest.raises(Difference):
         run(kernel, seed=7, flows=4000)

@@ -10,8 +10,8 @@ from cilia.abi.enums import DropReason, Hook
 from cilia.contracts.identities import Reserved, is_any_pod
 from cilia.policy.simulate.cluster import build_cluster
 from laboratory.datapath.rig import OTHER_NODE, node
-from services.agent.base.address import ipv4_number
-from tests.bpf.agreement.campaign import Trial
+from services.agent.base.address import ipv4_to_int
+from tests.bpf.agreement.campaign import Comparison
 from tests.bpf.agreement.draw import STRANGER, draw
 from tests.bpf.agreement.kernel import PODS, SIZES, Kernel
 
@@ -23,11 +23,11 @@ class TunnelKernel(Kernel):
         ours = {world.pods[world.description.name_of(pod)] for pod in world.description.pods if not pod.cluster}
         for prefix, found in super()._locations(world, told_apart):
             identity = Reserved.POD if found.identity in ours - told_apart else found.identity
-            tunnel = ipv4_number(OTHER_NODE) if is_any_pod(identity) else 0
+            tunnel = ipv4_to_int(OTHER_NODE) if is_any_pod(identity) else 0
             yield prefix, found._replace(identity=identity, tunnel=tunnel)
 
 
-class TunnelTrial(Trial):
+class TunnelComparison(Comparison):
     def can_send(self, source, destination):
         """Leave out the unpublished pod, and packets that would arrive through the tunnel."""
         if source.is_local:
@@ -54,7 +54,7 @@ def test_policy_explanations_match_datapath_under_strict_encryption():
         for number in range(60):
             world = build_cluster(draw_with_modes(pick))
             kernel.realise(world)
-            trial = TunnelTrial(kernel, world, f"cluster {number}")
+            trial = TunnelComparison(kernel, world, f"cluster {number}")
             outcomes.update(trial.compare_one(pick) for _ in range(80))
         assert all(here.counted(DropReason.AUTH_REQUIRED, hook) for hook in (Hook.FROM_POD, Hook.TO_POD))
     assert outcomes["forwarded by a policy across clusters"]

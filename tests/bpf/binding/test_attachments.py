@@ -27,8 +27,8 @@ from services.agent.datapath.loader.attachments import (
     AttachPoint,
     attach_all,
     drop_filters,
-    drop_former_links,
     drop_links,
+    drop_stale_links,
 )
 
 SYS_BPF = 321 if os.uname().machine == "x86_64" else 280
@@ -132,7 +132,7 @@ def test_bpf_programs_attach_in_recreated_node_netns_while_old_devices_exist(
     attach(loaded, pins, both(device))
     with in_namespace() as successor:
         assert successor == device
-        drop_former_links(pins)
+        drop_stale_links(pins)
         attach(loaded, pins, both(successor))
         assert chains(successor, loaded) == ([OURS], [LEAVING])
 

@@ -11,7 +11,7 @@ import pytest
 
 from cilia.abi import maps
 from cilia.abi.structs import HandshakeKey
-from cilia.datapath.objects import OBJECTS, LoadOptions, load
+from cilia.datapath.objects import OBJECTS_DIR, LoadOptions, load
 from cilia.net.netns import inside, new_netns
 from cilia.netlink import requests
 from cilia.netlink.rtnetlink import RtNetlink
@@ -29,7 +29,7 @@ def test_tcp_connection_is_steered_to_proxy_only_if_listed_in_handshake_map(pins
         stack.callback(os.close, pidfd := os.pidfd_open(os.getpid()))
         stack.enter_context(inside(f"/proc/self/fd/{netns}"))
         stack.enter_context(RtNetlink()).call(*requests.set_up(requests.LOOPBACK))
-        loaded = stack.enter_context(load(OBJECTS / "proxy.o", LoadOptions(pin_directory=pins)))
+        loaded = stack.enter_context(load(OBJECTS_DIR / "proxy.o", LoadOptions(pin_directory=pins)))
         stack.enter_context(loaded.map(maps.HANDSHAKES)).update(HandshakeKey(packed, packed, 5000, 80), 3)
         listener = stack.enter_context(socket.create_server((address, 999), family=family))
         (tmp_path / ENVOY_DIRECTORY).mkdir()

@@ -17,13 +17,13 @@ from cilia.datapath.descriptor import Descriptor
 from cilia.datapath.features import kernel_version
 from cilia.datapath.links import Link
 from cilia.localcluster.namespaces import ip
-from cilia.localcluster.offloads import Offload, serve_xdp_peer, set_offload
+from cilia.localcluster.offloads import Offload, configure_xdp_peer, set_offload
 from cilia.net.netns import inside, new_netns
 from services.agent.config import Config
 from services.agent.datapath.loader import datapath
 from services.agent.datapath.loader.attachments import XDP_LINKS
 from services.agent.datapath.loader.devices import NodeDevices
-from services.agent.datapath.loader.xdp_hooks import XdpHooks, obstacle_at
+from services.agent.datapath.loader.xdp_hooks import XdpHooks, why_xdp_unsafe
 from services.agent.datapath.netlink.drivers import Driver, read_drivers
 from services.agent.lb.balancer.settings import BalancerConfig
 
@@ -38,7 +38,7 @@ def config(pins: Path) -> Iterator[Config]:
     with Descriptor(new_netns()) as netns, inside(f"/proc/self/fd/{netns.fileno()}"):
         made = [f"link add eth0 index {UPLINK} type veth peer name port", f"link add br0 index {BRIDGE} type bridge"]
         ip("", [*made, "link set port up", "link set eth0 up"])
-        serve_xdp_peer("port")
+        configure_xdp_peer("port")
         yield Config(
             node=NodeName("here"), ipv4="192.0.2.1", pin_directory=str(pins), balancer=BalancerConfig(xdp=True)
         )
@@ -86,7 +86,7 @@ def test_xdp_falls_back_to_tc_while_uplink_lacks_native_support(config: Config) 
         set_offload("port", Offload.GRO, is_on=False)
         assert "eth0: its veth peer needs GRO" in look()
         ip("", ["link set port mtu 9000", "link set eth0 mtu 9000"])
-        serve_xdp_peer("port")
+        configure_xdp_peer("port")
         assert "eth0: its MTU is too large" in look()
         ip("", ["link set port mtu 1500", "link set eth0 mtu 1500"])
         assert look() == ""
@@ -96,7 +96,7 @@ def test_old_xdp_program_is_detached_if_new_program_fails_to_load(
     config: Config, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     with started(config, UPLINK) as hooks:
-        monkeypatch.setattr(datapath, "OBJECTS", tmp_path)
+        monkeypatch.setattr(datapath, "OBJECTS_DIR", tmp_path)
         hooks.install(config)
         assert "load xdp.o: ENOENT" in hooks.status().last_error
         assert not program()
@@ -107,5 +107,5 @@ def test_uplink_with_vlans_uses_tc_instead_of_xdp() -> None:
     """The VLAN devices are faked, because not every kernel can create one."""
     drivers = read_drivers()
     assert drivers[UPLINK] == Driver("eth0", "veth", socket.if_nametoindex("port"))
-    assert obstacle_at(UPLINK, drivers | {99: Driver("br0.7", "vlan", BRIDGE)}) == ""
-    assert "carries eth0.7" in obstacle_at(UPLINK, drivers | {99: Driver("eth0.7", "vlan", UPLINK)})
+    assert why_xdp_unsafe(UPLINK, drivers | {99: Driver("br0.7", "vlan", BRIDGE)}) == ""
+    assert "carries eth0.7" in why_xdp_unsafe(UPLINK, drivers | {99: Driver("eth0.7", "vlan", UPLINK)})

@@ -20,8 +20,8 @@ from cilia.datapath.objects import LoadedObject, LoadOptions, load
 from cilia.datapath.rcu import synchronize_rcu
 from cilia.errors import Refused
 from laboratory.service_maps import HERE, WEB, service_view, set_services
-from services.agent.base.address import parse_packed, text, unpacked
-from services.agent.lb.balancer.desired import entries_of
+from services.agent.base.address import ip_text, parse_packed, unpack_ip
+from services.agent.lb.balancer.desired import build_entries
 from services.agent.lb.balancer.directory import ServiceView
 from services.agent.lb.balancer.lookup import FrontendLookup
 from services.agent.lb.balancer.maps import ServiceMaps
@@ -51,7 +51,7 @@ class Chooser:
         to = structs.FrontendKey(parse_packed(flow.address), flow.port, flow.protocol, flow.is_external)
         question = to.pack() + parse_packed(flow.source) + bytes(structs.BACKEND.size) + flow.source_port.to_bytes(2)
         result = self._program.test_run(bytes(14 + structs.FRONTEND.size) + question + bytes(2))
-        return result.retval or text(unpacked(result.packet[18:34]))
+        return result.retval or ip_text(unpack_ip(result.packet[18:34]))
 
     def chances(self, flow: TraceService = TO_VIP) -> dict[str, float] | None:
         with closing(FrontendLookup(self.objects, OTHER_NODE.__eq__)) as frontends:
@@ -208,7 +208,7 @@ def test_backend_selection_stays_correct_during_service_updates(node: Chooser, a
             for turn in range(300):
                 ours = service_view(PODS[turn % 10 :], balancing=balancing)
                 theirs = service_view([f"10.2.0.{turn % 7}"], "default/other", **other)
-                assert not kernel.write({1: entries_of(ours, HERE), 2: entries_of(theirs, HERE)}).refused
+                assert not kernel.write({1: build_entries(ours, HERE), 2: build_entries(theirs, HERE)}).refused
                 if turn % 37 == 0:
                     await kernel.sweep(lambda: asyncio.to_thread(synchronize_rcu))
 

@@ -39,8 +39,8 @@ from laboratory.datapath.rig import (
     node,
     populate,
 )
-from services.agent.base.address import packed
-from services.agent.network.mesh.claims import Claims
+from services.agent.base.address import pack_ip
+from services.agent.network.mesh.claims import PrefixClaims
 from services.agent.network.mesh.desired import location_of
 from tests.bpf.datapath.test_traffic import attach
 from tests.bpf.datapath.test_tunnel_senders import FALSE, FRESH, SECONDS, UNKNOWN, Sender, Tunnel, open_tunnel
@@ -59,12 +59,12 @@ def join(here: Node, ids: tuple[int, ...] = (1, 2, 3), bits: int = 8, *, tunnels
     """Make the node one of the first of three clusters."""
     with here.objects.map(maps.NUMBERING) as word:
         word.update(0, structs.Numbering(ids[0], Numbering(ids[0], bits).shift))
-    claims = Claims()
+    claims = PrefixClaims()
     b, c = Cluster("b", ids[1], bits, ("10.20.0.0/16", "fd00:20::/32")), Cluster("c", ids[2], bits, ("10.30.0.0/16",))
     claims.set_clusters([b, c])
     claims.feed_nodes({row.name: row for row in (NodeRow(NodeName("n2"), OTHER_NODE), B1, C1, LIAR)}, ())
     for prefix, claim in claims.holding.items():
-        key = structs.IpcacheKey(prefix.length, packed(prefix.address))
+        key = structs.IpcacheKey(prefix.length, pack_ip(prefix.address))
         here.ipcache.update(key, structs.IpcacheEntry(*location_of(claim, tunnels=tunnels)))
     here.note_change()
 

@@ -51,7 +51,7 @@ def full() -> Iterator[Node]:
 def hold_quotas(here: Node) -> None:
     """Have quotas hold that take the table to be empty."""
     with closing(FlowQuota(here.objects, share=1, sweep_seconds=300)) as quota:
-        quota.end(quota.begin(), CoarseClock(here.objects.program("read_clock")).now())
+        quota.end_sweep(quota.begin_sweep(), CoarseClock(here.objects.program("read_clock")).now())
 
 
 def ports(here: Node) -> set[int]:

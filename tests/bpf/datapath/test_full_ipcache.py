@@ -18,12 +18,12 @@ from laboratory.datapath.rig import (
     node,
     populate,
 )
-from services.agent.base.address import Prefix, ipv4_number, number
+from services.agent.base.address import Prefix, ip_to_int, ipv4_to_int
 from services.agent.network.ipcache.location import Location
 from services.agent.network.ipcache.maps import IpcacheMap
 from services.agent.network.ipcache.revisions import AddressRevisions
 
-FIRST, SECOND, THIRD = (Prefix(number(f"10.9.0.{last}")) for last in (1, 2, 3))
+FIRST, SECOND, THIRD = (Prefix(ip_to_int(f"10.9.0.{last}")) for last in (1, 2, 3))
 
 
 @pytest.fixture
@@ -55,7 +55,7 @@ def test_deletions_free_ipcache_space_for_additions_in_same_batch(maps: IpcacheM
 def test_partial_write_to_full_ipcache_applies_to_established_flows(here: Node, maps: IpcacheMap) -> None:
     here.allow(A, EGRESS, identity=R.identity)
     assert here.run("from_pod", tcp(A, R), "lxc1").retval == TC_ACT_REDIRECT
-    moved = {Prefix(number(R.address)): Location(R.identity + 1, ipv4_number(OTHER_NODE))}
+    moved = {Prefix(ip_to_int(R.address)): Location(R.identity + 1, ipv4_to_int(OTHER_NODE))}
     more = {FIRST: Location(1), SECOND: Location(2), THIRD: Location(3)}
     result = maps.write(moved | more)
     assert "full: 64 entries" in result.full

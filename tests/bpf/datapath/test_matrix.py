@@ -34,7 +34,7 @@ FAMILIES = {
 }
 
 
-class Way(NamedTuple):
+class PacketPath(NamedTuple):
     """A path of packets: sender, receiver, program, and the action for what may pass."""
 
     source: str
@@ -46,13 +46,13 @@ class Way(NamedTuple):
 
 
 WAYS = {
-    "to a pod here": Way("A", "B", "from_pod", "lxc1", TC_ACT_REDIRECT, delivered=True),
-    "to a pod elsewhere": Way("A", "remote", "from_pod", "lxc1", TC_ACT_REDIRECT),
-    "to the host": Way("A", "host", "from_pod", "lxc1", TC_ACT_OK),
-    "to the world": Way("A", "world", "from_pod", "lxc1", TC_ACT_OK),
-    "from the host": Way("host", "B", "to_pod", "lxc2", TC_ACT_OK),
-    "from the world by the stack": Way("world", "B", "to_pod", "lxc2", TC_ACT_OK),
-    "from the world by the uplink": Way("world", "B", "from_uplink", "uplink", TC_ACT_REDIRECT, delivered=True),
+    "to a pod here": PacketPath("A", "B", "from_pod", "lxc1", TC_ACT_REDIRECT, delivered=True),
+    "to a pod elsewhere": PacketPath("A", "remote", "from_pod", "lxc1", TC_ACT_REDIRECT),
+    "to the host": PacketPath("A", "host", "from_pod", "lxc1", TC_ACT_OK),
+    "to the world": PacketPath("A", "world", "from_pod", "lxc1", TC_ACT_OK),
+    "from the host": PacketPath("host", "B", "to_pod", "lxc2", TC_ACT_OK),
+    "from the world by the stack": PacketPath("world", "B", "to_pod", "lxc2", TC_ACT_OK),
+    "from the world by the uplink": PacketPath("world", "B", "from_uplink", "uplink", TC_ACT_REDIRECT, delivered=True),
 }
 PROTOCOLS = {"tcp": (tcp, 6, 80), "udp": (udp, 17, 53), "echo": (echo, 0, 0)}
 
@@ -78,7 +78,7 @@ VERDICTS = {
 }
 
 
-def rules(here: Node, way: Way, names: dict[str, Pod], protocol: int, port: int, verdict: Verdict) -> None:
+def rules(here: Node, way: PacketPath, names: dict[str, Pod], protocol: int, port: int, verdict: Verdict) -> None:
     """Write what each local end's policy says of the other, and put it in force."""
     source, target = names[way.source], names[way.target]
     for pod, peer, direction in ((source, target, EGRESS), (target, source, INGRESS)):
@@ -95,7 +95,7 @@ def rules(here: Node, way: Way, names: dict[str, Pod], protocol: int, port: int,
 @pytest.mark.parametrize("way", WAYS.values(), ids=WAYS)
 @pytest.mark.parametrize("family", FAMILIES)
 def test_first_packet_gets_expected_verdict_on_every_path_to_or_from_pod(
-    here: Node, family: str, way: Way, protocol: str, verdict: Verdict
+    here: Node, family: str, way: PacketPath, protocol: str, verdict: Verdict
 ) -> None:
     names = FAMILIES[family]
     make, number, port = PROTOCOLS[protocol]
@@ -125,7 +125,9 @@ def test_first_packet_gets_expected_verdict_on_every_path_to_or_from_pod(
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 @pytest.mark.parametrize("way", WAYS.values(), ids=WAYS)
 @pytest.mark.parametrize("family", FAMILIES)
-def test_established_flow_passes_without_events_until_denied(here: Node, family: str, way: Way, protocol: str) -> None:
+def test_established_flow_passes_without_events_until_denied(
+    here: Node, family: str, way: PacketPath, protocol: str
+) -> None:
     names = FAMILIES[family]
     make, number, port = PROTOCOLS[protocol]
     if make is echo:

@@ -15,8 +15,8 @@ from cilia.datapath.errors import CannotMigrate, MapFull, MapMismatch
 from cilia.datapath.format_1 import OLD_MAP_NAMES
 from cilia.datapath.map_info import open_map_info
 from cilia.datapath.maps import Map
-from cilia.datapath.migration import SWITCHING, Migration, recover
-from cilia.datapath.objects import NEXT, OBJECTS, LoadedObject, LoadOptions, load
+from cilia.datapath.migration import COMMIT_MARKER, Migration, recover
+from cilia.datapath.objects import NEXT_PINS_DIR, OBJECTS_DIR, LoadedObject, LoadOptions, load
 from cilia.datapath.programs import skb_context
 from cilia.datapath.table import open_raw, read_header
 from laboratory.datapath.packets import tcp
@@ -148,7 +148,7 @@ def test_bpf_map_migration_preserves_enforced_policy(here: Node, later: Path, pi
 def test_legacy_bpf_maps_with_old_pin_names_keep_enforcing_policy(here: Node, pins: Path) -> None:
     for new, old in OLD_MAP_NAMES.items():
         (pins / new).rename(pins / old)
-    with load_later(here, OBJECTS / "cilia.o", pins) as objects:
+    with load_later(here, OBJECTS_DIR / "cilia.o", pins) as objects:
         migrate(objects, pins)
         for port, verdict in ((80, TC_ACT_REDIRECT), (81, TC_ACT_SHOT)):
             assert run(here, objects, tcp(A, B, 45000, port), "lxc1") == verdict
@@ -168,7 +168,7 @@ def test_bpf_map_migration_replaces_old_map_pins(here: Node, later: Path, pins: 
 
 
 def test_resized_bpf_map_keeps_its_entries(here: Node, pins: Path) -> None:
-    with load_later(here, OBJECTS / "cilia.o", pins, cilia_ct4=8192, cilia_policy=512) as objects:
+    with load_later(here, OBJECTS_DIR / "cilia.o", pins, cilia_ct4=8192, cilia_policy=512) as objects:
         assert set(objects.remade) == {"cilia_ct4", "cilia_ct4_index", "cilia_policy"}
         migrate(objects, pins)
         assert run(here, objects, tcp(B, A, 80, 40000, flags="A"), "lxc2") == TC_ACT_REDIRECT
@@ -180,7 +180,7 @@ def test_shrunk_conntrack_table_keeps_as_many_flows_as_fit(here: Node, pins: Pat
     for port in range(1, 200):
         here.run("from_pod", tcp(A, B, port), "lxc1")
     before = entries(pins / "cilia_ct4")
-    with load_later(here, OBJECTS / "cilia.o", pins, cilia_ct4=8) as objects:
+    with load_later(here, OBJECTS_DIR / "cilia.o", pins, cilia_ct4=8) as objects:
         migrate(objects, pins)
     after = entries(pins / "cilia_ct4")
     assert len(after) == 8
@@ -195,7 +195,7 @@ def test_conntrack_entries_migrate_from_legacy_kernel_hash_map(here: Node, pins:
     with load(tmp_path / "minimal.o") as other, Map(other.map_fd("minimal_flows"), maps.CT4) as former:
         former.update(*here.flow())
         former.pin(pins / "cilia_ct4")
-    with load_later(here, OBJECTS / "cilia.o", pins) as objects:
+    with load_later(here, OBJECTS_DIR / "cilia.o", pins) as objects:
         migrate(objects, pins)
         assert run(here, objects, tcp(B, A, 80, 40000, flags="A"), "lxc2") == TC_ACT_REDIRECT
         assert here.events() == []
@@ -210,7 +210,7 @@ def test_older_format_conntrack_table_is_rehashed_on_resize(pins: Path, tmp_path
         here.allow(B, INGRESS, protocol=6, port=80)
         assert here.run("from_pod", tcp(A, B), "lxc1").retval == TC_ACT_REDIRECT
         for size, is_kept in ((SIZES["cilia_ct4"], True), (8192, False)):
-            with load_later(here, OBJECTS / "cilia.o", pins, cilia_ct4=size) as objects:
+            with load_later(here, OBJECTS_DIR / "cilia.o", pins, cilia_ct4=size) as objects:
                 assert ("cilia_ct4" not in objects.remade) is is_kept
                 migrate(objects, pins)
                 assert bool(read_header(pins / "cilia_ct4_index").step) is is_kept
@@ -223,7 +223,10 @@ def test_older_format_conntrack_table_is_rehashed_on_resize(pins: Path, tmp_path
 
 def test_migration_to_undersized_bpf_map_fails_and_changes_nothing(here: Node, pins: Path) -> None:
     ids = {pin.name: open_map_info(pin).id for pin in pins.iterdir()}
-    with load_later(here, OBJECTS / "cilia.o", pins, cilia_policy=1) as objects, pytest.raises(MapFull, match="policy"):
+    with (
+        load_later(here, OBJECTS_DIR / "cilia.o", pins, cilia_policy=1) as objects,
+        pytest.raises(MapFull, match="policy"),
+    ):
         Migration(objects, pins).copy()
     assert {pin.name: open_map_info(pin).id for pin in pins.iterdir()} == ids
 
@@ -234,7 +237,7 @@ def test_bpf_map_migration_aborts_if_value_does_not_fit_new_format(here: Node, p
     options = LoadOptions(max_entries={"cilia_policy": SIZES["cilia_policy"]}, pin_directory=pins, migrate=True)
     with load(narrow, options) as objects, pytest.raises(CannotMigrate, match="cilia_policy: cookie is 300"):
         Migration(objects, pins).copy()
-    assert not (pins / NEXT).exists()
+    assert not (pins / NEXT_PINS_DIR).exists()
 
 
 def test_bpf_map_migration_crash_before_commit_changes_nothing(here: Node, later: Path, pins: Path) -> None:
@@ -254,10 +257,10 @@ def test_bpf_map_migration_crash_after_commit_is_completed_on_recovery(
         migration.copy()
         migration.commit()
         here.run("from_pod", tcp(A, B, 41000), "lxc1")
-        for pin in sorted((pins / SWITCHING).iterdir())[:moved]:
+        for pin in sorted((pins / COMMIT_MARKER).iterdir())[:moved]:
             pin.rename(pins / pin.name)
     recover(pins)
-    assert not (pins / SWITCHING).exists()
+    assert not (pins / COMMIT_MARKER).exists()
     here.events()
     with load_later(here, later, pins) as objects:
         assert objects.remade == ()

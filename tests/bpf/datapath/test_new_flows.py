@@ -90,7 +90,7 @@ def test_each_policy_audit_mode_flow_is_counted_and_reported(here: Node) -> None
 def test_connection_reusing_closed_conntrack_entry_counts_once_against_quota() -> None:
     with node(programs=POD_PROGRAMS) as here, closing(FlowQuota(here.objects, share=0.5, sweep_seconds=300)) as quota:
         populate(here)
-        quota.end(quota.begin(), CoarseClock(here.objects.program("read_clock")).now())
+        quota.end_sweep(quota.begin_sweep(), CoarseClock(here.objects.program("read_clock")).now())
         open_all(here)
         assert reason_of(here, tcp(A, B)) == 0
         here.run("from_pod", tcp(B, A, 80, 40000, "R"), "lxc2")
@@ -98,7 +98,7 @@ def test_connection_reusing_closed_conntrack_entry_counts_once_against_quota() -
         assert reason_of(here, tcp(A, B)) == 0
         _, entry = here.flow()
         assert (entry.state, sorted(side.packets for side in entry.side)) == (0, [0, 1])
-        assert quota.held(A.id * 4 + 2) == 1
+        assert quota.flow_count(A.id * 4 + 2) == 1
 
 
 def test_reverse_connection_does_not_inherit_closed_conntrack_entry(here: Node) -> None:

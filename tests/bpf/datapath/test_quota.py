@@ -28,7 +28,7 @@ from laboratory.datapath.rig import (
     node,
     populate,
 )
-from services.agent.datapath.conntrack.gc import Conntrack
+from services.agent.datapath.conntrack.gc import ConntrackGc
 from services.agent.datapath.conntrack.quota import FlowQuota
 from services.agent.datapath.conntrack.settings import TimeoutConfig
 
@@ -50,7 +50,7 @@ class Agent:
         self.here = here
         self.clock = CoarseClock(here.objects.program("read_clock"))
         self.quota = FlowQuota(here.objects, share=SHARE, sweep_seconds=SWEEP_SECONDS)
-        self.gc = Conntrack(here.objects, self.quota, TimeoutConfig(), SWEEP_SECONDS, self.clock.now)
+        self.gc = ConntrackGc(here.objects, self.quota, TimeoutConfig(), SWEEP_SECONDS, self.clock.now)
 
     def close(self) -> None:
         self.gc.close()
@@ -63,7 +63,7 @@ class Agent:
             memory.store_u32(0, (self.clock.now() - 2 * lease) % 2**32, FlowAccountOffset.LAST_SWEPT)
 
     def held(self, pod: Pod, direction: int = OUT, family: int = 0) -> int:
-        return self.quota.held(pod.id * 4 + direction + family)
+        return self.quota.flow_count(pod.id * 4 + direction + family)
 
 
 @pytest.fixture
@@ -137,11 +137,11 @@ async def test_removed_flows_free_conntrack_quota(agent: Agent) -> None:
 
 async def test_flows_created_during_conntrack_gc_count_once_against_quota(agent: Agent) -> None:
     open_flows(agent.here, A, B, 50)
-    tally = agent.quota.begin()
+    tally = agent.quota.begin_sweep()
     open_flows(agent.here, A, B, 30, first=1000)
     for _, entry in agent.here.flows.items():
-        tally.note(A.id * 4 + OUT, entry, is_dead=False)
-    agent.quota.end(tally, agent.clock.now())
+        tally.count_flow(A.id * 4 + OUT, entry, is_dead=False)
+    agent.quota.end_sweep(tally, agent.clock.now())
     assert agent.held(A) == 80
 
 
@@ -233,15 +233,15 @@ async def test_closed_connections_free_conntrack_entries_without_gc(agent: Agent
 async def test_connections_closed_during_conntrack_gc_do_not_count_against_quota(agent: Agent) -> None:
     await agent.gc.sweep()
     open_flows(agent.here, A, B, HALF)
-    tally = agent.quota.begin()
+    tally = agent.quota.begin_sweep()
     found = agent.here.flows.items()
     for number in range(20):
         connect_and_close(agent.here, 2000 + number)
     for _, entry in found:
-        tally.note(A.id * 4 + OUT, entry, is_dead=False)
+        tally.count_flow(A.id * 4 + OUT, entry, is_dead=False)
     for number in range(20):
         connect_and_close(agent.here, 3000 + number)
-    agent.quota.end(tally, agent.clock.now())
+    agent.quota.end_sweep(tally, agent.clock.now())
     assert agent.held(A) == len(agent.here.flows.items()) == HALF
 
 

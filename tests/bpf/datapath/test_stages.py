@@ -210,7 +210,7 @@ def test_conntrack_quota_is_enforced_with_batched_counting_in_large_table():
     ):
         populate(here)
         allow_all(here)
-        quota.end(quota.begin(), CoarseClock(here.objects.program("read_clock")).now())
+        quota.end_sweep(quota.begin_sweep(), CoarseClock(here.objects.program("read_clock")).now())
         frame, totals = bytearray(udp(A, B)), []
         for port in range(1, flows):
             struct.pack_into("!H", frame, 34, port)
@@ -218,11 +218,11 @@ def test_conntrack_quota_is_enforced_with_batched_counting_in_large_table():
             if port <= 2 * batch:
                 totals.append(account.lookup(0).created[0])
         assert totals == [0, 0, 0, 4, 4, 4, 4, 8]
-        assert abs(quota.held(A.id * 4 + 2) - account.lookup(0).capacity[0] / 3) <= batch
+        assert abs(quota.flow_count(A.id * 4 + 2) - account.lookup(0).capacity[0] / 3) <= batch
 
         # A sweep finds no flow. Counts that are still in a batch must not lock the node out.
         empty(here.flows)
-        quota.end(quota.begin(), CoarseClock(here.objects.program("read_clock")).now())
+        quota.end_sweep(quota.begin_sweep(), CoarseClock(here.objects.program("read_clock")).now())
         with here.objects.array(maps.FLOW_ACCOUNT) as memory:
             memory.add_u32(0, 2**32 - batch)
         assert here.run("from_pod", udp(A, B), "lxc1").retval == TC_ACT_REDIRECT

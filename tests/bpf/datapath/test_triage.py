@@ -10,11 +10,11 @@ from cilia.abi.enums import CtRole, CtState, TcpFlag
 from cilia.abi.structs import CT_ENTRY, CtEntry, CtTwin
 from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
 from cilia.datapath.triage import FlowTriage
-from services.agent.base.address import number, packed
-from services.agent.datapath.conntrack.gc import Conntrack
+from services.agent.base.address import ip_to_int, pack_ip
+from services.agent.datapath.conntrack.gc import ConntrackGc
+from services.agent.datapath.conntrack.pairs import build_flow_key
 from services.agent.datapath.conntrack.quota import FlowQuota
 from services.agent.datapath.conntrack.settings import TimeoutConfig
-from services.agent.datapath.conntrack.twins import key_between
 
 EMPTY = CtEntry.unpack(bytes(CT_ENTRY.size))
 
@@ -36,29 +36,29 @@ def random_flows(first):
         )
 
     for port in range(1000, 1200):
-        addresses = map(packed, random.sample(range(first, first + 200), 3))
+        addresses = map(pack_ip, random.sample(range(first, first + 200), 3))
         (client, frontend, backend), protocol = zip(addresses, (port, 80, 53), strict=True), random.choice((6, 17))
         service = entry(role=CtRole.FRONT, initiator=client > frontend, twin=CtTwin(*backend, port))
-        yield key_between(client, frontend, protocol), service
+        yield build_flow_key(client, frontend, protocol), service
         role, twin = random.choice(((CtRole.BACK, CtTwin(*frontend, port)), (0, EMPTY.twin)))
-        yield key_between(client, backend, protocol), entry(role=role, initiator=client > backend, twin=twin)
+        yield build_flow_key(client, backend, protocol), entry(role=role, initiator=client > backend, twin=twin)
 
 
-@pytest.mark.parametrize(("layout", "first"), [(maps.CT4, number("10.9.0.0")), (maps.CT6, number("fd09::"))])
+@pytest.mark.parametrize(("layout", "first"), [(maps.CT4, ip_to_int("10.9.0.0")), (maps.CT6, ip_to_int("fd09::"))])
 async def test_conntrack_gc_removes_same_entries_with_and_without_c_prefilter(here, monkeypatch, layout, first):
     async def sweep():
         with (
             here.objects.map(layout) as table,
             closing(FlowQuota(here.objects, share=1, sweep_seconds=30)) as quota,
-            closing(Conntrack(here.objects, quota, TimeoutConfig(), 30, lambda: 0)) as gc,
+            closing(ConntrackGc(here.objects, quota, TimeoutConfig(), 30, lambda: 0)) as gc,
         ):
             table.update_many(random_flows(first))
             for address in range(first, first + 10):
                 gc.purge(address)
             await gc.sweep()
-            return dict(table.items()), gc.peers, gc.flows, [*map(quota.held, range(12))]
+            return dict(table.items()), gc.peers, gc.flows, [*map(quota.flow_count, range(12))]
 
     filtered = await sweep()
     assert 50 < len(filtered[0]) < 350
-    monkeypatch.setattr(FlowTriage, "doubtful", lambda _self, _table, batch, _now: batch)
+    monkeypatch.setattr(FlowTriage, "gc_candidates", lambda _self, _table, batch, _now: batch)
     assert await sweep() == filtered

@@ -9,7 +9,7 @@ from laboratory.datapath import rig
 from laboratory.datapath.packets import tcp
 from laboratory.datapath.rig import INGRESS, WORLD, Pod
 from laboratory.dns.scene import ALLOW, DENY, dns_rule, plain, record, response, to_fqdns
-from services.agent.network.node.pool import REST_SECONDS
+from services.agent.network.node.pool import REUSE_DELAY_SECONDS
 
 PREFIX, DB = 1 << 24 | 1, to_fqdns("db.test")
 
@@ -93,7 +93,7 @@ def test_earlier_answer_of_unidentified_dns_pod_is_trusted_only_if_pod_kept_its_
     assert scene.connects(1)
     scene.node.locate(scene.server.address, Identity.POD, owner=at_sweep)
     scene.run_agent(30)
-    scene.pass_time(int(REST_SECONDS) - 29)
+    scene.pass_time(int(REUSE_DELAY_SECONDS) - 29)
     scene.node.locate(scene.server.address, 1009, owner=at_policy)
     scene.enforce(dns_rule("*", server=1009), DB)
     assert scene.connects(1) == is_adopted

@@ -21,7 +21,7 @@ from laboratory.dns.scene import ALLOW, DENY, dns_rule, plain, to_fqdns
 from services.agent.security.policy.automaton_maps import AutomatonMaps
 from services.agent.security.proxy.listeners import ListenerTable
 from services.agent.security.proxy.names import find_combinations, name_lists
-from services.agent.security.proxy.overlaps import Twins
+from services.agent.security.proxy.overlaps import ListenerVariants
 
 MAC, LINK, OWN_NETNS = bytes.fromhex("02dd00000002"), "uplink", 0xFFFF_FFFF
 
@@ -38,7 +38,7 @@ class Envoy:
         policy = Layer7(rules)
         entries = {PolicyKey(egress, 0, PROXY_PROTOCOL, 80, 16): PolicyEntry(needs_authentication, 0, 7, layer7=policy)}
         lists = name_lists(policy)
-        twins = dict.fromkeys(entries, Twins.RESTRICTED | Twins.OPEN)
+        twins = dict.fromkeys(entries, ListenerVariants.RESTRICTED | ListenerVariants.OPEN)
         redirects = self.table.assign(1, entries, {lists: find_combinations(lists)}, twins, moves_peers=moves_peers)
         with closing(AutomatonMaps(self.scene.node.objects)) as automata:
             for each in redirects.automata.items():

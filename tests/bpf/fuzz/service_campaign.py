@@ -10,8 +10,8 @@ from cilia.abi.enums import Hook
 from cilia.contracts.services import Algorithm, Backend, BackendState, Balancing, ServicePort
 from laboratory.datapath.rig import NODE, NODE6, W6, Node, W, reset
 from laboratory.service_maps import HERE, service_view, set_services
-from services.agent.base.address import text
-from services.agent.lb.balancer.desired import entries_of
+from services.agent.base.address import ip_text
+from services.agent.lb.balancer.desired import build_entries
 from services.agent.lb.balancer.maps import ServiceMaps
 from tests.bpf.fuzz import frames
 from tests.bpf.fuzz.campaign import CHANGES, FRAMES_PER_WORLD, Difference, Shares, compare_frame, compare_one
@@ -61,14 +61,14 @@ class ServiceWorld(World):
         )
         states = (offer.terminating, BackendState.TERMINATING), (offer.active, BackendState.ACTIVE)
         view = service_view(
-            {text(each[0]): Backend(1, state) for each, state in states if each},
+            {ip_text(each[0]): Backend(1, state) for each, state in states if each},
             id=index + 1,
             cluster_ips=(address,),
             balancer_ips=(),
             ports=(ServicePort("tcp", TCP, port, 80), ServicePort("udp", UDP, port, 80)),
             balancing=Balancing(pick.choice(list(Algorithm)), 251, pick.randrange(2), rejects=offer.rejects),
         )
-        assert not self._maps.write({index + 1: entries_of(view, HERE)}).refused
+        assert not self._maps.write({index + 1: build_entries(view, HERE)}).refused
         self.model.offers[as_number(address), port] = offer
 
     def ends(self) -> tuple[L4Address, L4Address, int]:
@@ -87,7 +87,7 @@ def frame_between(
     pick: Random, sender: L4Address, receiver: L4Address, protocol: int
 ) -> tuple[bytes, tuple[Hook, str]]:
     """Return a packet of a flow, or an error about one, and where it comes by."""
-    source, destination = text(sender[0]), text(receiver[0])
+    source, destination = ip_text(sender[0]), ip_text(receiver[0])
     speech = speech_of(source)
     rest = frames.segment(pick, speech, protocol, is_reply=False)[4:]
     rest = rest[:2] + pick.choice((rest[2:4], b"ab")) + rest[4:] + bytes(4 * (protocol == UDP))

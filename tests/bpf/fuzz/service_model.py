@@ -12,8 +12,8 @@ from typing import Final, NamedTuple
 
 from cilia.abi.enums import CtRole, DropReason, Hook, Identity, IdentityScope
 from laboratory.datapath.rig import TC_ACT_REDIRECT
-from services.agent.base.address import packed
-from services.agent.datapath.conntrack.twins import key_between
+from services.agent.base.address import pack_ip
+from services.agent.datapath.conntrack.pairs import build_flow_key
 from tests.bpf.fuzz.model import ACK, FIN, IN, RST, SYN, Flow, FlowKey, L4Address, Model, account, flow_key_of
 from tests.bpf.fuzz.outcomes import End, Outcome, dropped, forwarded
 from tests.bpf.fuzz.parsing import TCP, UDP, Header
@@ -50,7 +50,7 @@ def begins(header: Header) -> bool:
 
 def spare_ports(client: L4Address, frontend: L4Address, protocol: int) -> Iterator[int]:
     """Yield the ports that bpf/lib/lb/backend_entry.h tries."""
-    key = key_between((packed(client[0]), client[1]), (packed(frontend[0]), frontend[1]), protocol).pack()
+    key = build_flow_key((pack_ip(client[0]), client[1]), (pack_ip(frontend[0]), frontend[1]), protocol).pack()
     factors = PRIMES[:2] if len(key) == 16 else (1, PRIMES[0], 1, *PRIMES[1:])
     tag = 0
     for (word,), factor in zip(struct.iter_unpack("=Q", key), factors, strict=True):

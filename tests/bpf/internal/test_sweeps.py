@@ -16,10 +16,10 @@ from cilia.contracts.services import Algorithm, ServicePort
 from laboratory.datapath.packets import sent
 from laboratory.datapath.rig import mapped
 from laboratory.service_maps import service_view, set_services
-from services.agent.api.mapview import contents
-from services.agent.base.address import number
+from services.agent.api.mapview import dump_map
+from services.agent.base.address import ip_to_int
 from services.agent.datapath.conntrack.gc import FlowTable
-from services.agent.monitoring.flows.records.meter import Meter, Reading
+from services.agent.monitoring.flows.records.meter import TrafficMeter, TrafficReading
 from services.agent.monitoring.flows.records.naming import name_records
 from tests.bpf.datapath.masquerading import idle
 from tests.bpf.datapath.test_quota import Agent
@@ -55,8 +55,8 @@ async def test_service_conntrack_entries_are_removed_with_client_or_backend_pod(
     tcp.serve(tcp.remote)
     tcp.reach("S")
     await agent.gc.sweep()
-    assert agent.gc.peers == {number(tcp.remote.address)}
-    agent.gc.purge(number(getattr(tcp, gone).address))
+    assert agent.gc.peers == {ip_to_int(tcp.remote.address)}
+    agent.gc.purge(ip_to_int(getattr(tcp, gone).address))
     await agent.gc.sweep()
     assert not tcp.flows.items()
 
@@ -107,9 +107,9 @@ async def test_conntrack_gc_recounts_connections_per_backend_across_all_flow_tab
 async def test_service_connection_is_reported_once_with_total_bytes_and_service_ip(
     udp: Scene, agent: Agent, place: str
 ) -> None:
-    meter, backend, named = Meter(agent.clock.now()), getattr(udp, place), list[Event]()
+    meter, backend, named = TrafficMeter(agent.clock.now()), getattr(udp, place), list[Event]()
 
-    def scan() -> list[Reading]:
+    def scan() -> list[TrafficReading]:
         return [each for batch in meter.scan(agent.gc.batches(), agent.clock.now()) for each in batch]
 
     async def name(events: Sequence[Event]) -> list[Flow]:
@@ -133,7 +133,7 @@ async def test_service_connection_is_reported_once_with_total_bytes_and_service_
 def test_conntrack_dump_shows_address_of_matching_pre_or_post_dnat_entry(udp: Scene) -> None:
     udp.serve(udp.local)
     udp.reach()
-    shown = {value["role"]: value["twin.address"] for _, value in contents(udp.node.objects, udp.flows.name, 9).entries}
+    shown = {value["role"]: value["twin.address"] for _, value in dump_map(udp.node.objects, udp.flows.name, 9).entries}
     assert shown == {CtRole.FRONT: udp.local.address, CtRole.BACK: udp.vip.address}
 
 

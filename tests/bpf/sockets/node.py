@@ -13,7 +13,7 @@ from cilia.abi import maps
 from cilia.abi.structs import SocketPod
 from cilia.contracts.ids import NodeName
 from cilia.contracts.services import Backend, Balancing
-from cilia.datapath.objects import OBJECTS, LoadOptions, load
+from cilia.datapath.objects import OBJECTS_DIR, LoadOptions, load
 from cilia.localcluster.namespaces import ip
 from cilia.net.netns import inside, netns_cookie, new_netns
 from cilia.reach.sockets import open_socket
@@ -92,7 +92,7 @@ class Node(Namespace):
         self.pins = pins
         pins.mkdir(exist_ok=True)
         only_maps = LoadOptions(pin_directory=pins, programs=frozenset())
-        self.objects = stack.enter_context(load(OBJECTS / "sockets.o", only_maps))
+        self.objects = stack.enter_context(load(OBJECTS_DIR / "sockets.o", only_maps))
         stack.callback(drop_all_links, pins)
         self.start()
 
@@ -107,7 +107,7 @@ class Node(Namespace):
     def serve(self, backends: Sequence[str] | Mapping[str, Backend], **balancing: Any) -> None:
         set_services(self.objects, service_view(backends, balancing=Balancing(**balancing)))
         with inside(self.path):
-            self.hooks.demand()
+            self.hooks.enable()
 
     def repair(self) -> list[str]:
         with inside(self.path):

@@ -13,7 +13,7 @@ from cilia.abi.structs import Backend
 from cilia.datapath.raw_map import RawMap
 from cilia.net.netns import inside
 from services.agent.base.address import parse_packed
-from services.agent.datapath.netlink.sock_diag import MAX_FILTERED, Connected, Peer, SockDiag
+from services.agent.datapath.netlink.sock_diag import MAX_FILTERED, ConnectedSocket, Peer, SockDiag
 from services.agent.lb.sockets.stale import CONNECTIONS, UDP_BACKENDS, destroy_stale
 from tests.bpf.sockets.node import KINDS, ONE, TWO, VIP4, VIPS, Node
 
@@ -93,7 +93,7 @@ def test_pod_socket_lb_falls_back_to_tc_when_map_of_open_udp_sockets_is_full(nod
 
 
 def test_tcp_sockets_are_destroyed_on_kernel_without_udp_diag(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    def only_tcp(diag: SockDiag, protocol: int, storage: int, peers: Collection[Peer]) -> Iterator[Connected]:
+    def only_tcp(diag: SockDiag, protocol: int, storage: int, peers: Collection[Peer]) -> Iterator[ConnectedSocket]:
         return real(diag, protocol if protocol == socket.IPPROTO_TCP else socket.IPPROTO_EGP, storage, peers)
 
     real, pod = SockDiag.connected, node.add_pod()

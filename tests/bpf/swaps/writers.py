@@ -16,7 +16,7 @@ from services.agent.security.policy.instructions import (
     shapes_of,
 )
 from services.agent.security.policy.maps import PolicyMaps
-from services.agent.security.policy.plan import Change, plan
+from services.agent.security.policy.plan import SlotChange, plan
 from tests.bpf.swaps.arena import States
 
 Writer = Callable[[PolicyMaps, dict[int, RealisedPolicy], States], None]
@@ -44,15 +44,17 @@ def rewrite_in_place(maps: PolicyMaps, held: dict[int, RealisedPolicy], states: 
             PutEntries(slot, version.set, entries),
             StoreVersion(slot, version),
         ]
-        maps.perform(steps)
+        maps.execute(steps)
         held[slot] = RealisedPolicy(version, entries)
     synchronize_rcu()  # as long as the agent takes, so that as many packets pass
 
 
 def _switch(maps: PolicyMaps, held: dict[int, RealisedPolicy], states: States) -> None:
-    changes = [Change(slot, Identity(slot), held.get(slot, UNREALISED), entries) for slot, entries in states.items()]
+    changes = [
+        SlotChange(slot, Identity(slot), held.get(slot, UNREALISED), entries) for slot, entries in states.items()
+    ]
     steps = plan(changes, policy_epoch=maps.policy_epoch, free=maps.capacity)
-    maps.perform(steps.visible)
+    maps.execute(steps.visible)
     held.update(steps.after)
     _clean_up(maps, steps.cleanup)
 
@@ -61,4 +63,4 @@ def _clean_up(maps: PolicyMaps, instructions: Sequence[Instruction]) -> None:
     for number, phase in enumerate(split_at_grace_periods(instructions)):
         if number:
             synchronize_rcu()
-        maps.perform(phase)
+        maps.execute(phase)

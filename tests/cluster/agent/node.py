@@ -17,12 +17,12 @@ import msgspec
 
 from cilia.bus import BusConfig, connect_bus
 from cilia.contracts.flow_events import FlowFilter, FlowKind, ObserveFlows
-from cilia.flows.observation import announce, decode_batch
+from cilia.flows.observation import announce_filters, decode_batch
 from cilia.net.netns import inside
 from laboratory.programs.forked import Forked, fork
 from laboratory.programs.servers import Server, start_nats
 from laboratory.wait import wait_until, wait_while
-from tests.cluster.agent.owners import Owners
+from tests.cluster.agent.fake_control_plane import FakeControlPlane
 
 ROOT = Path(__file__).parents[3]
 UNDERLAY = "192.0.2.1"
@@ -37,7 +37,7 @@ def command(text: str) -> None:
 class Node:
     """Node of a test, which runs inside the node's namespace itself."""
 
-    def __init__(self, tag: str, directory: Path, owners: Owners, nats: Server) -> None:
+    def __init__(self, tag: str, directory: Path, owners: FakeControlPlane, nats: Server) -> None:
         self.tag = tag
         self.directory = directory
         self.owners = owners
@@ -151,7 +151,7 @@ async def monitor(node: Node, kind: str) -> AsyncIterator[asyncio.StreamReader]:
 
     bus, wanted = node.owners.bus, ObserveFlows((FlowFilter(kinds=(FlowKind(kind),)),))
     subscription = await bus.subscribe(bus.subjects.flow(wanted.stream), deliver)
-    announcing = asyncio.create_task(announce(bus, lambda: wanted))
+    announcing = asyncio.create_task(announce_filters(bus, lambda: wanted))
     await asyncio.sleep(0)
     await bus.flush()
     try:
@@ -186,7 +186,7 @@ async def running_node(directory: Path) -> AsyncIterator[Node]:
     tag = f"cag{os.getpid()}"
     with node_namespace(tag), start_nats(directory) as nats:
         async with connect_bus(BusConfig(urls=(nats.url,)), cluster="test", name="owners") as bus:
-            owners = Owners(bus)
+            owners = FakeControlPlane(bus)
             answering = asyncio.create_task(owners.run())
             node = Node(tag, directory, owners, nats)
             try:

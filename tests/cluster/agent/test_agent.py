@@ -20,8 +20,8 @@ from cilia.datapath.descriptor import get_pinned
 from cilia.datapath.maps import Map
 from cilia.netlink.tc import TrafficControl
 from services.agent.config import Config
+from tests.cluster.agent.fake_control_plane import ALLOW_ALL
 from tests.cluster.agent.node import Node, monitor, until
-from tests.cluster.agent.owners import ALLOW_ALL
 
 pytestmark = pytest.mark.cluster
 

@@ -21,9 +21,9 @@ from cilia.datapath.descriptor import get_pinned
 from cilia.datapath.map_info import open_map_info
 from cilia.datapath.maps import Map
 from laboratory.wait import wait_until
-from services.agent.base.address import number, packed
+from services.agent.base.address import ip_to_int, pack_ip
+from tests.cluster.agent.fake_control_plane import ALLOW_ALL
 from tests.cluster.agent.node import Node, command, until
-from tests.cluster.agent.owners import ALLOW_ALL
 from tests.cluster.agent.test_agent import answered, ping
 
 pytestmark = pytest.mark.cluster
@@ -80,9 +80,9 @@ async def test_ipcache_drift_is_repaired(node: Node) -> None:
     async with told(node, "ipcache") as heard:
         with Map(get_pinned(node.pins / maps.IPCACHE.name), maps.IPCACHE) as ipcache:
             before = dict(ipcache.items())
-            own = IpcacheKey(128, packed(number(db["ipv4"])))
+            own = IpcacheKey(128, pack_ip(ip_to_int(db["ipv4"])))
             ipcache.update(own, IpcacheEntry(4242, 0, 0, 0))
-            ipcache.update(IpcacheKey(96 + 24, packed(number("198.51.100.0"))), IpcacheEntry(1, 0, 0, 0))
+            ipcache.update(IpcacheKey(96 + 24, pack_ip(ip_to_int("198.51.100.0"))), IpcacheEntry(1, 0, 0, 0))
     assert heard[0].count == 2
     assert {text.partition(" ")[0] for text in heard[0].found} == {f"{db['ipv4']}/32", "198.51.100.0/24"}
     assert any("4242" in text for text in heard[0].found)
@@ -104,7 +104,7 @@ async def test_externally_emptied_ipcache_is_refilled(node: Node) -> None:
 
 async def test_non_masquerade_cidr_map_drift_is_repaired(node: Node) -> None:
     await node.start(drift_seconds=0.5, masquerade_exclude="192.0.2.0/24")
-    office, foreign = (IpcacheKey(96 + 24, packed(number(network))) for network in ("192.0.2.0", "198.51.100.0"))
+    office, foreign = (IpcacheKey(96 + 24, pack_ip(ip_to_int(network))) for network in ("192.0.2.0", "198.51.100.0"))
     with Map(get_pinned(node.pins / maps.NON_MASQUERADE.name), maps.NON_MASQUERADE) as cidrs:
         async with told(node, "non-masquerade") as heard:
             cidrs.delete(office)
@@ -138,7 +138,7 @@ async def test_gateway_map_drift_is_repaired(node: Node) -> None:
     async with told(node, "gateways") as heard:
         with Map(get_pinned(node.pins / maps.GATEWAYS.name), maps.GATEWAYS) as gateways:
             before = dict(gateways.items())
-            gateways.update(GatewayFamily.IPV4, packed(number("198.51.100.1")))
+            gateways.update(GatewayFamily.IPV4, pack_ip(ip_to_int("198.51.100.1")))
     assert heard[0].found == (f"gateway was 198.51.100.1, not {web['gateway']}",)
     with Map(get_pinned(node.pins / maps.GATEWAYS.name), maps.GATEWAYS) as gateways:
         assert dict(gateways.items()) == before

@@ -9,8 +9,8 @@ import pytest
 
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import PolicyEntry, PolicyKey
+from tests.cluster.agent.fake_control_plane import ALLOW_ALL
 from tests.cluster.agent.node import Node, monitor, until
-from tests.cluster.agent.owners import ALLOW_ALL
 
 pytestmark = pytest.mark.cluster
 

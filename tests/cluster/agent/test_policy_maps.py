@@ -9,10 +9,10 @@ import pytest
 
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import PolicyEntry, PolicyKey
-from cilia.datapath.objects import OBJECTS, LoadedObject, LoadOptions, load
+from cilia.datapath.objects import OBJECTS_DIR, LoadedObject, LoadOptions, load
 from services.agent.security.policy.instructions import UNREALISED, AwaitGracePeriod, RealisedPolicy
 from services.agent.security.policy.maps import PolicyMaps
-from services.agent.security.policy.plan import Change, plan
+from services.agent.security.policy.plan import SlotChange, plan
 
 pytestmark = pytest.mark.cluster
 
@@ -34,7 +34,7 @@ NEW: dict[int, Mapping[PolicyKey, PolicyEntry]] = {
 def objects() -> Iterator[LoadedObject]:
     if os.geteuid() != 0:
         pytest.skip("needs root for eBPF")
-    with load(OBJECTS / "cilia.o", LoadOptions(max_entries={"cilia_ct4": 64, "cilia_ipcache": 64})) as objects:
+    with load(OBJECTS_DIR / "cilia.o", LoadOptions(max_entries={"cilia_ct4": 64, "cilia_ipcache": 64})) as objects:
         yield objects
 
 
@@ -49,15 +49,17 @@ def maps(objects: LoadedObject) -> Iterator[PolicyMaps]:
 
 def changes(
     desired: dict[int, Mapping[PolicyKey, PolicyEntry]], realised: Mapping[int, RealisedPolicy]
-) -> list[Change]:
-    return [Change(slot, Identity(slot), realised.get(slot, UNREALISED), entries) for slot, entries in desired.items()]
+) -> list[SlotChange]:
+    return [
+        SlotChange(slot, Identity(slot), realised.get(slot, UNREALISED), entries) for slot, entries in desired.items()
+    ]
 
 
 def realise(
     maps: PolicyMaps, desired: dict[int, Mapping[PolicyKey, PolicyEntry]], realised: Mapping[int, RealisedPolicy]
 ) -> Mapping[int, RealisedPolicy]:
     steps = plan(changes(desired, realised), policy_epoch=maps.policy_epoch, free=1000)
-    maps.perform([step for step in steps.visible + steps.cleanup if not isinstance(step, AwaitGracePeriod)])
+    maps.execute([step for step in steps.visible + steps.cleanup if not isinstance(step, AwaitGracePeriod)])
     return {**realised, **steps.after}
 
 
@@ -76,7 +78,7 @@ def test_policy_update_is_atomic_across_crash_and_completed_on_restart(maps: Pol
     realised = realise(maps, OLD, {slot: found.realised for slot, found in maps.read().items()})
     steps = plan(changes(NEW, realised), policy_epoch=maps.policy_epoch, free=1000)
     instructions = [step for step in steps.visible + steps.cleanup if not isinstance(step, AwaitGracePeriod)]
-    maps.perform(instructions[:survived])
+    maps.execute(instructions[:survived])
     assert in_force(maps) in (OLD, NEW)
     realise(maps, NEW, {slot: found.realised for slot, found in maps.read().items()})
     assert in_force(maps) == NEW

@@ -8,7 +8,7 @@ import pytest
 
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.pod import Pod
-from laboratory.faults.stranger import Stranger, stranger_on
+from laboratory.faults.untrusted_host import UntrustedHost, stranger_on
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
 from tests.cluster.attacks.datagrams import HONEST, HOST_ONLY, ONE_CLIENT, PORT, datagram, heard, only_honest
@@ -23,13 +23,13 @@ def server(cluster: LocalCluster) -> Pod:
 
 
 @pytest.fixture
-def stranger(cluster: LocalCluster) -> Iterator[Stranger]:
+def stranger(cluster: LocalCluster) -> Iterator[UntrustedHost]:
     with stranger_on(cluster) as made:
         yield made
 
 
 async def test_forged_vxlan_packet_cannot_impersonate_pod(
-    cluster: LocalCluster, policies: Policies, server: Pod, stranger: Stranger
+    cluster: LocalCluster, policies: Policies, server: Pod, stranger: UntrustedHost
 ) -> None:
     client = cluster.pod("node2", "shop", "client", {"app": "client"})
     policies.apply(ONE_CLIENT)
@@ -45,7 +45,7 @@ async def test_forged_vxlan_packet_cannot_impersonate_pod(
 
 
 async def test_forged_vxlan_packet_cannot_impersonate_node(
-    cluster: LocalCluster, policies: Policies, server: Pod, stranger: Stranger
+    cluster: LocalCluster, policies: Policies, server: Pod, stranger: UntrustedHost
 ) -> None:
     policies.apply(HOST_ONLY.replace("[host]", "[host, remote-node]"))
     listener = server.listen(PORT, socket.SOCK_DGRAM)
@@ -58,7 +58,7 @@ async def test_forged_vxlan_packet_cannot_impersonate_node(
 
 
 async def test_forged_vxlan_packet_cannot_redirect_local_pod_flow(
-    cluster: LocalCluster, policies: Policies, server: Pod, stranger: Stranger
+    cluster: LocalCluster, policies: Policies, server: Pod, stranger: UntrustedHost
 ) -> None:
     near = cluster.pod("node1", "shop", "near", {"app": "client"})
     listener = server.listen(PORT, socket.SOCK_DGRAM)

@@ -19,13 +19,13 @@ from cilia.localcluster.layout import netns_path
 from cilia.localcluster.machine import Machine
 from cilia.localcluster.pod import Pod
 from cilia.net.netns import inside
-from cilia.reach.patience import patience
+from cilia.reach.timeouts import sliced_timeout
 from laboratory.pool import Configuration
 from laboratory.traffic.echo_servers import echoing
 from laboratory.traffic.flood import flooding
 from laboratory.wait import wait_until
-from services.agent.base.address import number as address_number
-from services.agent.base.address import packed
+from services.agent.base.address import ip_to_int as address_number
+from services.agent.base.address import pack_ip
 from services.agent.datapath.loader.nat_ports import LOCAL_PORTS, masquerade_ports
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
@@ -99,7 +99,7 @@ async def port_seen_by(server: Machine, client: Machine, address: str) -> int:
         listening.bind((address, PEER))
         with closing(client.open_socket(socket.SOCK_DGRAM, to=address)) as opened:
             opened.sendto(b"which?", (address, PEER))
-            async with patience(ANSWER_SECONDS):
+            async with sliced_timeout(ANSWER_SECONDS):
                 _, peer = await asyncio.get_running_loop().sock_recvfrom(listening, 64)
     return int(peer[1])
 
@@ -125,7 +125,7 @@ async def is_answered_at(client: Machine, kind: socket.SocketKind, local_port: i
         opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         opened.bind(("", local_port))
         try:
-            async with patience(ANSWER_SECONDS):
+            async with sliced_timeout(ANSWER_SECONDS):
                 await loop.sock_connect(opened, (address, port))
                 await loop.sock_sendall(opened, said)
                 while await loop.sock_recv(opened, 64) != said:
@@ -178,7 +178,7 @@ async def is_answered(host: Machine, address: str, identifier: int) -> bool:
     with closing(host.open_socket(socket.SOCK_RAW, socket.IPPROTO_ICMP)) as raw:
         raw.connect((address, 0))
         try:
-            async with patience(ANSWER_SECONDS):
+            async with sliced_timeout(ANSWER_SECONDS):
                 await loop.sock_sendall(raw, echo_request(identifier))
                 while True:
                     answer = (await loop.sock_recv(raw, 1500))[20:]
@@ -195,7 +195,7 @@ async def unanswered(pod: Pod, address: str, queries: Iterable[int]) -> list[int
         with closing(pod.open_socket(socket.SOCK_DGRAM, to=address)) as opened:
             opened.connect((address, DNS))
             try:
-                async with patience(ANSWER_SECONDS):
+                async with sliced_timeout(ANSWER_SECONDS):
                     await loop.sock_sendall(opened, b"%d" % number)
                     await loop.sock_recv(opened, 64)
             except (TimeoutError, OSError):
@@ -205,7 +205,7 @@ async def unanswered(pod: Pod, address: str, queries: Iterable[int]) -> list[int
 
 async def wait_for_mappings(cluster: LocalCluster, pod: Pod, number: int) -> None:
     """Wait until a pod has at least so many masqueraded flows."""
-    own = [packed(address_number(address)) for address in pod.addresses]
+    own = [pack_ip(address_number(address)) for address in pod.addresses]
     with Map(get_pinned(cluster.layout.pins / "node1" / maps.NAT.name), maps.NAT) as table:
         await wait_until(lambda: sum(key.local in own for key, _ in table.items()) >= number)
 

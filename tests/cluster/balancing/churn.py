@@ -12,7 +12,7 @@ from random import Random
 from cilia.contracts.messages import ProblemCode
 from cilia.errors import Refused, Unavailable
 from cilia.localcluster.pod import Pod
-from laboratory.balancing.clients import Flow, Way, distinct_flow, reset_on_close
+from laboratory.balancing.clients import ClientPath, Flow, distinct_flow, reset_on_close
 from laboratory.balancing.control import Services
 from laboratory.balancing.load import Load
 from laboratory.balancing.manifests import endpoint_slices
@@ -47,10 +47,10 @@ class Churn:
         block_until(self._apply)
         _, terminating, gone = self.ring
         heard = self._site.backends.heard(gone)
-        reached = [Way(flow.client, flow.target) for flow in self._flows[gone.name] if _sends(flow)]
+        reached = [ClientPath(flow.client, flow.target) for flow in self._flows[gone.name] if _sends(flow)]
         for pod in (terminating, self.steady):
             for flow in self._flows[pod.name]:
-                assert _backend_of(flow) == pod.name, f"{Way(flow.client, flow.target)} lost {pod.name}"
+                assert _backend_of(flow) == pod.name, f"{ClientPath(flow.client, flow.target)} lost {pod.name}"
         load.wait_for_more(0)  # the flow that began before the change
         answered = load.answered[terminating.name]
         load.wait_for_more(len(self.ways))
@@ -77,7 +77,7 @@ class Churn:
                 raise
             return False
 
-    def _open_flows(self, pod: Pod, ways: Sequence[Way]) -> None:
+    def _open_flows(self, pod: Pod, ways: Sequence[ClientPath]) -> None:
         self._flows[pod.name].extend(_flow_to(pod, way) for way in ways)
 
     def _forget(self, pod: Pod) -> None:
@@ -87,7 +87,7 @@ class Churn:
         self._site.backends.serve(pod)
 
 
-def _flow_to(pod: Pod, way: Way) -> Flow:
+def _flow_to(pod: Pod, way: ClientPath) -> Flow:
     """Open flows until one gets a backend that is one of two."""
     for _ in range(64):
         with ExitStack() as stack:

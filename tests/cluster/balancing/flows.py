@@ -15,9 +15,9 @@ from laboratory.balancing.clients import (
     DISTINCT_PORTS,
     SILENCE_SECONDS,
     SILENT,
+    ClientPath,
     Flow,
     Target,
-    Way,
     distinct_flow,
     outcome,
 )
@@ -25,11 +25,11 @@ from laboratory.balancing.clients import (
 ETH_P_ALL = 3
 
 
-def ways_of(clients: Iterable[Machine], targets: list[Target]) -> list[Way]:
-    return [Way(*each) for each in product(clients, targets)]
+def ways_of(clients: Iterable[Machine], targets: list[Target]) -> list[ClientPath]:
+    return [ClientPath(*each) for each in product(clients, targets)]
 
 
-def expect(ways: list[Way], wanted: str) -> None:
+def expect(ways: list[ClientPath], wanted: str) -> None:
     """Assert that a new flow by each way has an outcome."""
     seconds = SILENCE_SECONDS if wanted == SILENT else ANSWER_SECONDS
     ports = [next(DISTINCT_PORTS) if wanted == SILENT else 0 for _ in ways]  # or a former flow answers
@@ -40,7 +40,7 @@ def expect(ways: list[Way], wanted: str) -> None:
 
 
 @contextmanager
-def open_flows(ways: list[Way]) -> Iterator[list[Flow]]:
+def open_flows(ways: list[ClientPath]) -> Iterator[list[Flow]]:
     with ExitStack() as stack:
         yield [stack.enter_context(closing(distinct_flow(way))) for way in ways]
 

@@ -88,7 +88,7 @@ def test_full_size_service_packet_is_delivered_or_gets_icmp_mtu_error(site: Site
 def test_path_mtu_discovery_works_for_service_download(site: Site, way: str) -> None:
     """Path MTU discovery works for service flows, because ICMP errors reach the backend."""
     hub = f"-n {site.cluster.layout.hub}"
-    ip(hub, [f"route add {address} dev {external_host.PORT} mtu lock 1300" for address in site.world.addresses])
+    ip(hub, [f"route add {address} dev {external_host.BRIDGE_PORT} mtu lock 1300" for address in site.world.addresses])
     try:
         for target in remote_targets(site, way)[::2]:
             with closing(Flow(site.world, target)) as flow:

@@ -19,9 +19,9 @@ from laboratory.balancing.clients import (
     DISTINCT_PORTS,
     SILENCE_SECONDS,
     Answer,
+    ClientPath,
     Flow,
     Target,
-    Way,
     ask,
     distinct_flow,
     outcome,
@@ -61,7 +61,7 @@ def ask_within_mtu(flow: Flow, size: int) -> Answer:
     return flow.ask(size)
 
 
-def flaws(ways: list[Way], backend: str, sources: tuple[str, ...]) -> Iterator[str]:
+def flaws(ways: list[ClientPath], backend: str, sources: tuple[str, ...]) -> Iterator[str]:
     """Yield the ways by which another than the backend answers, or it sees another source."""
     for way in ways:
         try:
@@ -74,7 +74,7 @@ def flaws(ways: list[Way], backend: str, sources: tuple[str, ...]) -> Iterator[s
             yield f"{way}: {answers}"
 
 
-def inner_ways(site: Site, row: Service, client: Machine) -> list[Way]:
+def inner_ways(site: Site, row: Service, client: Machine) -> list[ClientPath]:
     of_others = [target for node in ("node2", "node3") for target in site.targets(row, Kind.NODE_PORT, node=node)]
     return ways_of([client], site.targets(row, Kind.CLUSTER_IP, *PUBLIC) + of_others)
 

@@ -101,4 +101,4 @@ def test_two_bgp_instances_work_beside_host_routing_daemon(network):
         network.site.backends.serve(mailer)
         assert ask(network.site.world, Target(mailer.ipv4, TARGET_PORT)).backend == "mail/mailer"
     finally:
-        processes.end([daemon])
+        processes.terminate([daemon])

@@ -42,7 +42,7 @@ def test_agent_and_control_plane_kills_do_not_change_bgp_routes(network):
         for _ in range(ROUNDS):
             cluster.restart("agent/node1")
             wait_for_agent()
-        processes.end([cluster.process("agent/node1")])  # as in an upgrade, a map is replaced
+        processes.terminate([cluster.process("agent/node1")])  # as in an upgrade, a map is replaced
         cluster.start("agent/node1", settings={"maps-conntrack": "40000"})
         wait_for_agent()
         cluster.kill("service/loadbalancer-1")

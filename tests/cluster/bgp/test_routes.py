@@ -9,7 +9,7 @@ from cilia.bird.config import KERNEL_TABLE
 from cilia.contracts.services import BackendState
 from cilia.contracts.tables import NODES as NODE_TABLE
 from cilia.localcluster.namespaces import ip
-from laboratory.balancing.clients import SILENT, Target, Way, ask, distinct_flow, outcome
+from laboratory.balancing.clients import SILENT, ClientPath, Target, ask, distinct_flow, outcome
 from laboratory.balancing.manifests import EXTERNAL_IPS, PORT, TARGET_PORT
 from laboratory.bgp.manifests import ALL_SERVICES, POD_NETWORKS, advertisement
 from laboratory.wait import block_until
@@ -111,7 +111,7 @@ def test_draining_a_bgp_node_breaks_no_connection(network):
     addresses = network.site.expose("web", MAGLEV_DSR).balancer_ips
     network.wait_for(addresses)
     with ExitStack() as stack:
-        ways = [Way(network.site.world, Target(each, PORT)) for each in addresses] * 50
+        ways = [ClientPath(network.site.world, Target(each, PORT)) for each in addresses] * 50
         flows = [stack.enter_context(closing(distinct_flow(way))) for way in ways]
         backends, communities = [flow.ask().backend for flow in flows], set()
 

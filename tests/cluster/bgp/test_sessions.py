@@ -83,7 +83,7 @@ def test_multihop_bfd_session_works_beside_direct_peer_on_selected_nodes(network
 def test_stopped_bgp_speaker_is_reported_and_resyncs_after_restart(network):
     network.connect()
     network.wait_for(network.site.expose().balancer_ips)
-    processes.end([network.fabric.speakers["node1"]])
+    processes.terminate([network.fabric.speakers["node1"]])
     try:
         network.apply(advertisement(ALL_SERVICES | {"attributes": {"communities": {"standard": ["1:1"]}}}))
         addresses = network.site.expose("other").balancer_ips

@@ -21,7 +21,7 @@ def test_bgp_speaker_systemd_restart_keeps_routes_until_teardown(network, tmp_pa
     network.connect(gracefulRestart={"enabled": True})
     addresses = network.site.expose().balancer_ips
     network.wait_for(addresses)
-    processes.end([fabric.speakers["node1"]])
+    processes.terminate([fabric.speakers["node1"]])
     network.wait_for(addresses, NODES[1:])
     with boot(f"cilia-{os.getpid()}", layout.namespace("node1"), tmp_path / "systemd.log") as machine:
         machine.run(

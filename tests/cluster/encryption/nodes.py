@@ -6,7 +6,7 @@ import subprocess
 from contextlib import contextmanager
 
 from cilia.contracts.encryption import DEVICES
-from cilia.localcluster.external_host import route_by_hub
+from cilia.localcluster.external_host import add_default_routes
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.namespaces import delete_namespace, ip
 from cilia.localcluster.underlay import plug_node
@@ -124,7 +124,7 @@ def reboot(cluster, node):
     date_back(layout.node_state(node))
     plug_node(layout, record)
     ip(f"-n {host.network}", [f"link set eth0 address {mac}"])
-    route_by_hub(layout, record)
+    add_default_routes(layout, record)
     set_firewall(host.network, USUAL)
     for name in running:
         cluster.start(name)

@@ -6,7 +6,7 @@ import pytest
 
 from cilia.localcluster.namespaces import ip
 from laboratory.encryption import encrypt
-from laboratory.faults.stranger import stranger_on
+from laboratory.faults.untrusted_host import stranger_on
 from laboratory.pool import in_both_modes
 from laboratory.traffic.capture import MARKER, VXLAN_PORT
 from laboratory.wait import PATIENCE_SECONDS, block_until

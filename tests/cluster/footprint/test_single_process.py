@@ -15,7 +15,7 @@ import pytest
 from cilia.localcluster import processes
 from cilia.localcluster.cluster import STARTUP_SECONDS, LocalCluster, hubble_with_history
 from cilia.localcluster.health import wait_until_healthy
-from cilia.localcluster.single_process import FIRST_HEALTH_PORT, MERGED
+from cilia.localcluster.single_process import FIRST_HEALTH_PORT, MERGED_COMPONENTS
 from laboratory.policies import Policies
 from laboratory.wait import block_until
 from tests.cluster.test_faults import OTHER, assert_nothing_lost, watched_traffic
@@ -58,7 +58,7 @@ def resident_pages(process):
 def start_separately(cluster):
     """Start the first process's components as separate processes, with the same settings."""
     merged, started = cluster.process(FIRST), {}
-    for name in MERGED:
+    for name in MERGED_COMPONENTS:
         own = [(flag, value) for flag, value in pairwise(merged.command) if flag.startswith(f"--{name}.")]
         flags = (word for flag, value in own for word in (flag.replace(f"{name}.", ""), value))
         command = (*merged.command[:2], f"services.{name}", *flags)
@@ -69,7 +69,7 @@ def start_separately(cluster):
 
 def test_single_process_control_plane_shows_each_component_in_cli_and_metrics(cluster, tmp_path):
     assert cilia(cluster, "status --wait").count("2 of 2 replicas") == 6
-    assert set(MERGED) <= set(cilia(cluster, "version").split())
+    assert set(MERGED_COMPONENTS) <= set(cilia(cluster, "version").split())
     assert set(re.findall(r'cilia_leading{component="(\w+)"}', scrape(cluster))) == set(processes.SERVICES)
     assert "\ncilium_nodes_all_num 2" in scrape(cluster, processes.FIRST_HEALTH_PORT)
     cilia(cluster, "config set --service policy log.level=debug")
@@ -78,7 +78,7 @@ def test_single_process_control_plane_shows_each_component_in_cli_and_metrics(cl
     cilia(cluster, f"sysdump --file {tmp_path}/dump.tar.gz")
     with tarfile.open(tmp_path / "dump.tar.gz") as dump:
         logged = [each.name for each in dump if each.isfile() and b"settings changed" in dump.extractfile(each).read()]
-    assert {name for name in MERGED if any(name in path for path in logged)} == {"policy"}
+    assert {name for name in MERGED_COMPONENTS if any(name in path for path in logged)} == {"policy"}
 
 
 async def test_control_plane_failover_and_switch_to_single_process_lose_no_packet(cluster, policies):
@@ -91,10 +91,10 @@ async def test_control_plane_failover_and_switch_to_single_process_lose_no_packe
         change(1)
         separate = start_separately(cluster)
         cilia(cluster, "status --wait")  # both forms are replicas of each other
-        processes.end([cluster.process(SECOND)])
+        processes.terminate([cluster.process(SECOND)])
         change(2)
         separate_pages = sum(map(resident_pages, separate))
-        processes.end(separate)
+        processes.terminate(separate)
         cluster.start(FIRST)
         change(3)
         cluster.start(SECOND)
@@ -111,7 +111,7 @@ async def test_control_plane_failover_and_switch_to_single_process_lose_no_packe
 
 def test_single_process_control_plane_recovers_failed_component_in_isolation(cluster, policies):
     """hubble and ipam fail after they have started, because their metrics ports are in use."""
-    processes.end([cluster.process(FIRST), cluster.process(SECOND)])
+    processes.terminate([cluster.process(FIRST), cluster.process(SECOND)])
     ports = (processes.HUBBLE_METRICS_PORT, processes.FIRST_HEALTH_PORT)
     with cluster.entered():
         hubble, ipam = (socket.create_server((str(cluster.layout.hub_address), port)) for port in ports)

@@ -6,14 +6,14 @@ from contextlib import closing
 
 from cilia.contracts.agent import AgentStatus
 from cilia.contracts.messages import Empty
-from laboratory.balancing.clients import Target, Way, distinct_flow
+from laboratory.balancing.clients import ClientPath, Target, distinct_flow
 from laboratory.balancing.manifests import PROTOCOLS, TARGET_PORT
 from laboratory.policies import Policies
 from laboratory.wait import block_until
 
 
 def ways_to(client, *addresses):
-    return [Way(client, Target(each, TARGET_PORT, protocol)) for each in addresses for protocol in PROTOCOLS]
+    return [ClientPath(client, Target(each, TARGET_PORT, protocol)) for each in addresses for protocol in PROTOCOLS]
 
 
 def talk(way, seconds=5, *, datagram_bytes=4000, knows_mtu=False):

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from cilia.abi.enums import DeviceRole
-from cilia.localcluster.external_host import route_by_hub
+from cilia.localcluster.external_host import add_default_routes
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.namespaces import ip
 from cilia.localcluster.underlay import plug_device
 from cilia.net.netns import inside
-from laboratory.balancing.clients import Way, distinct_flow
+from laboratory.balancing.clients import ClientPath, distinct_flow
 from laboratory.wait import block_until
 from services.agent.lb.balancer.frontends import Kind
 from tests.cluster.hosts.checks import (
@@ -69,7 +69,7 @@ def node_ports(site, client):
     """Return the ways to NodePorts at the PUBLIC addresses, with a local and a remote backend."""
     rows = [site.expose(name, selector={"name": name}) for name in ("web1", "web2")]
     targets = [target for row in rows for target in site.targets(row, Kind.NODE_PORT)]
-    return [Way(client, target._replace(address=PUBLIC[target.is_ipv6])) for target in targets]
+    return [ClientPath(client, target._replace(address=PUBLIC[target.is_ipv6])) for target in targets]
 
 
 def sysctl(machine, name, value=None):
@@ -165,7 +165,7 @@ def test_connectivity_recovers_after_uplink_is_recreated(site):
             block_until(lambda: "no device has the node's address" in ailment(site))
         finally:
             plug_device(layout, node)
-            route_by_hub(layout, node)
+            add_default_routes(layout, node)
         for machine in (site.cluster.layout.hub, site.cluster.host("node2").network):
             ip(f"-n {machine}", ["neigh flush all"])  # the device has a new MAC address
         wait_until_working(ways)

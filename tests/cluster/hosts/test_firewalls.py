@@ -8,7 +8,7 @@ import pytest
 
 from cilia.abi.enums import DeviceRole
 from cilia.localcluster.mesh import routing_of
-from laboratory.balancing.clients import REFUSED, Target, Way, outcome
+from laboratory.balancing.clients import REFUSED, ClientPath, Target, outcome
 from laboratory.balancing.manifests import TARGET_PORT
 from laboratory.faults import firewalls
 from laboratory.policies import Policies
@@ -75,7 +75,7 @@ def test_fragments_from_larger_mtu_device_pass_kube_proxy_firewall_rule(site, fi
         add_addresses(machine, device, f"{address}/24")
     wait_for_role(site.cluster, site.node, "eth1", DeviceRole.UPLINK)
     (port,) = {each.node_port for each in site.expose(selector={"name": "web2"}).ports if each.name == "udp"}
-    assert failures([Way(client, Target("192.0.2.2", port, "udp"))]) == {}
+    assert failures([ClientPath(client, Target("192.0.2.2", port, "udp"))]) == {}
 
 
 def test_host_stack_routing_passes_both_directions_through_netfilter(site, firewall, undo):
@@ -101,7 +101,7 @@ def test_host_port_forwarding_rule_reaches_pod(site, firewall):
         meta l4proto {{ tcp, udp }} th dport 81 dnat ip6 to [{pod.ipv6}]:{TARGET_PORT}
     }}; }}\n"""
     firewall(firewalls.KUBE_PROXY + forward)
-    ways = [Way(site.world, Target(each, 81, kind)) for each in site.node.addresses for kind in ("tcp", "udp")]
+    ways = [ClientPath(site.world, Target(each, 81, kind)) for each in site.node.addresses for kind in ("tcp", "udp")]
     assert sources(ways) == set(site.world.addresses)
 
 
@@ -116,7 +116,7 @@ def test_client_masqueraded_by_host_has_world_identity(site, firewall, undo, bac
     }}; chain out {{ type nat hook postrouting priority srcnat; ct status dnat masquerade; }}; }}\n"""
     firewall(firewalls.KUBE_PROXY + forward)
     undo.callback(policies.delete_all)
-    ways = [Way(site.world, Target(each, 82, kind)) for each in site.node.addresses for kind in ("tcp", "udp")]
+    ways = [ClientPath(site.world, Target(each, 82, kind)) for each in site.node.addresses for kind in ("tcp", "udp")]
     assert failures(ways, datagram_bytes=1000) == {}
     policies.apply(FROM_ENTITIES % "world")
     assert failures(ways, datagram_bytes=1000) == {}
@@ -174,7 +174,7 @@ def container(site, undo):
 @pytest.mark.parametrize("backend", ["web1", "web2"])
 def test_a_container_on_the_hosts_bridge_reaches_services(site, container, backend):
     targets = site.targets(site.expose(selector={"name": backend}), Kind.NODE_PORT, Kind.LOAD_BALANCER)
-    assert failures([Way(container, target) for target in targets], datagram_bytes=1200) == {}
+    assert failures([ClientPath(container, target) for target in targets], datagram_bytes=1200) == {}
 
 
 def test_host_firewall_rules_still_apply_to_non_cilia_containers(site, container, firewall):

@@ -11,7 +11,7 @@ from cilia.contracts.messages import Empty
 from cilia.contracts.tables import NODES
 from cilia.localcluster import external_host
 from cilia.localcluster.namespaces import ip, set_sysctls
-from laboratory.balancing.clients import SILENCE_SECONDS, SILENT, Target, Way, distinct_flow, outcome
+from laboratory.balancing.clients import SILENCE_SECONDS, SILENT, ClientPath, Target, distinct_flow, outcome
 from laboratory.balancing.manifests import PUBLIC_NETWORKS
 from laboratory.balancing.site import Site
 from laboratory.faults.firewalls import set_firewall
@@ -103,7 +103,7 @@ def move_behind_router(cluster):
 
 def public_ways(site, forwarding, backend="web3"):
     row = site.expose(f"{forwarding}-{backend}", {"forwarding-mode": forwarding}, selector={"name": backend})
-    return [Way(site.world, target) for target in site.targets(row, Kind.LOAD_BALANCER)]
+    return [ClientPath(site.world, target) for target in site.targets(row, Kind.LOAD_BALANCER)]
 
 
 def healthy_peers(site, node):
@@ -193,7 +193,7 @@ def test_path_mtu_discovery_works_when_ecmp_sends_icmp_to_other_node(site, forwa
         router, rule = f"-{ip_network(network).version} -n {site.cluster.layout.hub}", "iif lo table 100"
         ip(router, [f"rule add {rule}"])
         undo.callback(ip, router, [f"rule del {rule}"])
-        on_router(site, f"route add {client} dev {external_host.PORT} mtu lock 1280")
+        on_router(site, f"route add {client} dev {external_host.BRIDGE_PORT} mtu lock 1280")
         undo.callback(on_router, site, f"route del {client}")
     for backend in site.web[1:]:
         for way in public_ways(site, forwarding, backend.name.removeprefix("shop/"))[::2] * 25:

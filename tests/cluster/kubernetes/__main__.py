@@ -14,7 +14,7 @@ import time
 import pytest
 
 from cilia.localcluster.cluster import LocalCluster
-from tests.cluster.kubernetes.conformance import Stage, probes
+from tests.cluster.kubernetes.conformance import ConformancePods, probes
 from tests.unit.policy.corpus import load
 
 
@@ -27,7 +27,7 @@ def main() -> int:
     started, tried, failed = time.monotonic(), 0, 0
     cluster = LocalCluster.up(f"k8s-{os.getpid()}", nodes=3)
     try:
-        stage = Stage(cluster)
+        stage = ConformancePods(cluster)
         for case in cases:
             for number, step in enumerate(case["steps"], 1):
                 stage.set(step)

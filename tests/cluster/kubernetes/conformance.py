@@ -34,7 +34,7 @@ class Probe(NamedTuple):
     port: int
 
 
-class Stage:
+class ConformancePods:
     """The pods of all cases, on a cluster of three nodes; kept from one step to the next."""
 
     def __init__(self, cluster: LocalCluster) -> None:

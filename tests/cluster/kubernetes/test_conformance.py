@@ -5,7 +5,7 @@ runs all.
 import pytest
 
 from cilia.localcluster.cluster import LocalCluster
-from tests.cluster.kubernetes.conformance import Stage
+from tests.cluster.kubernetes.conformance import ConformancePods
 from tests.unit.policy.corpus import load
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
@@ -15,7 +15,7 @@ EVERY = 23
 
 
 async def test_sampled_network_policy_conformance_cases_pass(cluster: LocalCluster) -> None:
-    stage = Stage(cluster)
+    stage = ConformancePods(cluster)
     for case in load("kubernetes-networkpolicy.json")["cases"][::EVERY]:
         for step in case["steps"]:
             stage.set(step)

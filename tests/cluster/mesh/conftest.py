@@ -5,20 +5,20 @@ from contextlib import closing
 
 import pytest
 
-from tests.cluster.mesh.stage import Stage
+from tests.cluster.mesh.stage import MeshFixture
 
 FAILED = pytest.StashKey[bool]()
 
 
-class SharedStage:
+class SharedMesh:
     """Stage that is made when it is asked for."""
 
     def __init__(self, routing: str) -> None:
         self._routing = routing
-        self._stage: Stage | None = None
+        self._stage: MeshFixture | None = None
 
-    def get(self) -> Stage:
-        self._stage = self._stage or Stage(self._routing)
+    def get(self) -> MeshFixture:
+        self._stage = self._stage or MeshFixture(self._routing)
         return self._stage
 
     def close(self) -> None:
@@ -35,13 +35,13 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 
 
 @pytest.fixture(scope="package", params=("overlay", "native"))
-def shared_stage(request: pytest.FixtureRequest) -> Iterator[SharedStage]:
-    with closing(SharedStage(request.param)) as shared:
+def shared_stage(request: pytest.FixtureRequest) -> Iterator[SharedMesh]:
+    with closing(SharedMesh(request.param)) as shared:
         yield shared
 
 
 @pytest.fixture
-def stage(shared_stage: SharedStage, request: pytest.FixtureRequest) -> Iterator[Stage]:
+def stage(shared_stage: SharedMesh, request: pytest.FixtureRequest) -> Iterator[MeshFixture]:
     stage, is_fit = shared_stage.get(), False
     yield stage
     try:

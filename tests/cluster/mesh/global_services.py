@@ -3,11 +3,11 @@
 from contextlib import closing
 
 from cilia.contracts.services import SERVICES
-from laboratory.balancing.clients import Way, distinct_flow
+from laboratory.balancing.clients import ClientPath, distinct_flow
 from laboratory.balancing.manifests import PORT, Manifest, service
 from laboratory.wait import block_until
 from tests.cluster.mesh.extent import COUNTS
-from tests.cluster.mesh.stage import Site, Stage
+from tests.cluster.mesh.stage import MeshFixture, Site
 from tests.cluster.mesh.traffic import ways
 
 SAMPLES = 60
@@ -18,18 +18,18 @@ def global_service(name: str = "web", app: str = "web", **annotations: str) -> M
     return service(name, {"global": "true", **annotations}, type="NodePort", selector={"app": app})
 
 
-def ways_to(site: Site, name: str = "web") -> list[Way]:
+def ways_to(site: Site, name: str = "web") -> list[ClientPath]:
     """Return the ways of a cluster's client to a service."""
     return ways(site.client, site.services.read(SERVICES)[f"shop/{name}"].cluster_ips, PORT)
 
 
-def wait_for_backends(by: list[Way], *sites: Site) -> None:
+def wait_for_backends(by: list[ClientPath], *sites: Site) -> None:
     """Wait until new flows get the webs of exactly these clusters, by each way."""
     wanted = {site.web.name for site in sites}
     for way in by:
         seen: set[str] = set()
 
-        def is_so(way: Way = way, seen: set[str] = seen) -> bool:
+        def is_so(way: ClientPath = way, seen: set[str] = seen) -> bool:
             seen.clear()
             seen.update(_sample(way))
             return seen == wanted
@@ -40,7 +40,7 @@ def wait_for_backends(by: list[Way], *sites: Site) -> None:
             raise AssertionError(f"{way} gets {seen}, not {wanted}") from None
 
 
-def _sample(way: Way) -> set[str]:
+def _sample(way: ClientPath) -> set[str]:
     seen = set()
     for _ in range(SAMPLES):
         COUNTS["flows to global services"] += 1
@@ -52,7 +52,7 @@ def _sample(way: Way) -> set[str]:
     return seen
 
 
-def offer_remote_services(stage: Stage) -> list[Way]:
+def offer_remote_services(stage: MeshFixture) -> list[ClientPath]:
     """Give each cluster a global service that only it has backends of; return the others' ways."""
     stage.everywhere(
         lambda site: site.services.apply(

@@ -11,7 +11,7 @@ from cilia.reach.attempts import try_icmp
 from laboratory.balancing.clients import ANSWER_SECONDS, Target, ask
 from laboratory.balancing.manifests import TARGET_PORT
 from tests.cluster.mesh.extent import COUNTS
-from tests.cluster.mesh.stage import Site, Stage
+from tests.cluster.mesh.stage import MeshFixture, Site
 
 SILENCE_SECONDS: Final = 0.5
 _identifiers = cycle(range(1, 1 << 16))
@@ -41,7 +41,7 @@ class Attempt(NamedTuple):
         return f"{self.source.pod.name} to {self.target.pod.name} {self.protocol}/IPv{4 + 2 * self.family}"
 
 
-def check(stage: Stage, is_allowed: Callable[[Attempt], bool]) -> None:
+def check(stage: MeshFixture, is_allowed: Callable[[Attempt], bool]) -> None:
     """Try each once: what is allowed is answered by the right pod, which sees the sender's own
     address, and the rest is not.
     """

@@ -94,7 +94,7 @@ class Site:
         return seen[0]
 
 
-class Stage:
+class MeshFixture:
     """The mesh; it is the caller's to close."""
 
     def __init__(self, routing: str) -> None:

@@ -30,7 +30,7 @@ from cilia.pki.sealing import SECRETS_KEY, read_keys, unseal
 from cilia.reach.sockets import listen
 from laboratory.balancing.clients import SILENCE_SECONDS, SILENT, outcome
 from laboratory.balancing.manifests import TARGET_PORT, service
-from laboratory.faults.stranger import stranger_on
+from laboratory.faults.untrusted_host import stranger_on
 from laboratory.wait import block_until
 from tests.cluster.attacks.datagrams import PORT, datagram
 from tests.cluster.convergence import converge, read_etcd
@@ -38,7 +38,7 @@ from tests.cluster.mesh.extent import in_one_mode
 from tests.cluster.mesh.forger import Forger, forging
 from tests.cluster.mesh.global_services import global_service, wait_for_backends, ways_to
 from tests.cluster.mesh.rules import in_shop, pods
-from tests.cluster.mesh.stage import Stage
+from tests.cluster.mesh.stage import MeshFixture
 from tests.cluster.mesh.traffic import between, guard, senders_heard, steady, ways
 from tests.cluster.mesh.union import imported
 
@@ -47,7 +47,7 @@ PORTS = (("tcp", socket.IPPROTO_TCP, TARGET_PORT), ("udp", socket.IPPROTO_UDP, T
 
 
 @pytest.fixture
-def secret(stage: Stage) -> Pod:
+def secret(stage: MeshFixture) -> Pod:
     a, b, _ = stage
     pod = a.add("node1", "secret", {"app": "secret"})
     allowed = [{"fromEndpoints": [pods("web"), pods("web", b.name)]}, {"fromEntities": ["host"]}]
@@ -57,7 +57,7 @@ def secret(stage: Stage) -> Pod:
 
 
 @contextmanager
-def attacked(stage: Stage, secret: Pod) -> Iterator[Forger]:
+def attacked(stage: MeshFixture, secret: Pod) -> Iterator[Forger]:
     """Have c forge during the block; then see that it is kept out, and a has b's rows as before."""
     a, b, c = stage
     with steady(stage, [*between(a, b), *ways(b.web, secret.addresses), *ways(a.web, secret.addresses)]):
@@ -70,12 +70,12 @@ def attacked(stage: Stage, secret: Pod) -> Iterator[Forger]:
         stage.converge()
 
 
-def wait_for_refusals(stage: Stage, count: int) -> None:
+def wait_for_refusals(stage: MeshFixture, count: int) -> None:
     block_until(lambda: stage.a.wait_for(stage.c, Reach.READY).refused >= count)
 
 
 @in_one_mode
-def test_compromised_cluster_cannot_claim_another_clusters_id_or_name(stage: Stage, secret: Pod) -> None:
+def test_compromised_cluster_cannot_claim_another_clusters_id_or_name(stage: MeshFixture, secret: Pod) -> None:
     a, b, c = stage
     theirs = a.wait_for(b, Reach.READY).remote.membership
     with attacked(stage, secret) as forger:
@@ -92,7 +92,7 @@ def test_compromised_cluster_cannot_claim_another_clusters_id_or_name(stage: Sta
 
 
 @in_one_mode
-def test_compromised_cluster_cannot_claim_another_clusters_identity_or_label(stage: Stage, secret: Pod) -> None:
+def test_compromised_cluster_cannot_claim_another_clusters_identity_or_label(stage: MeshFixture, secret: Pod) -> None:
     a, b, c = stage
     key, number = f"endpoints/node1/{c.web.endpoint.id}", c.web.endpoint.identity
     with attacked(stage, secret) as forger:
@@ -116,11 +116,11 @@ def test_compromised_cluster_cannot_claim_another_clusters_identity_or_label(sta
             assert outcome(*ways(c.web, secret.addresses)[1], seconds=SILENCE_SECONDS) == SILENT
 
 
-def others_numbers(stage: Stage) -> tuple[int, ...]:
+def others_numbers(stage: MeshFixture) -> tuple[int, ...]:
     return stage.b.web.endpoint.identity, stage.a.web.endpoint.identity, Reserved.HOST.value
 
 
-def test_compromised_cluster_cannot_claim_another_clusters_cidr_node_or_pod(stage: Stage, secret: Pod) -> None:
+def test_compromised_cluster_cannot_claim_another_clusters_cidr_node_or_pod(stage: MeshFixture, secret: Pod) -> None:
     a, b, c = stage
     with attacked(stage, secret) as forger:
         node = msgspec.json.decode(forger.honest["nodes/node1"], type=Node)
@@ -146,7 +146,7 @@ def test_compromised_cluster_cannot_claim_another_clusters_cidr_node_or_pod(stag
 
 
 @in_one_mode
-def test_compromised_cluster_cannot_attract_or_redirect_service_traffic(stage: Stage, secret: Pod) -> None:
+def test_compromised_cluster_cannot_attract_or_redirect_service_traffic(stage: MeshFixture, secret: Pod) -> None:
     a, b, c = stage
     only_b = {"service.cilia.io/clusters": b.name}
     a.services.apply(service("private", type="ClusterIP"), global_service("chosen", **only_b), global_service())
@@ -163,7 +163,7 @@ def test_compromised_cluster_cannot_attract_or_redirect_service_traffic(stage: S
             wait_for_backends(ways_to(a, name), a)
 
 
-def test_compromised_cluster_cannot_send_with_another_clusters_identity(stage: Stage, secret: Pod) -> None:
+def test_compromised_cluster_cannot_send_with_another_clusters_identity(stage: MeshFixture, secret: Pod) -> None:
     """With native routing no number travels, and the sender's address alone says who it is."""
     a, b, c = stage
     outer = c.cluster.host("node1").ipv4
@@ -190,7 +190,7 @@ def test_compromised_cluster_cannot_send_with_another_clusters_identity(stage: S
 
 
 @in_one_mode
-def test_cluster_mesh_certificate_can_only_read_exported_state(stage: Stage, tmp_path: Path) -> None:
+def test_cluster_mesh_certificate_can_only_read_exported_state(stage: MeshFixture, tmp_path: Path) -> None:
     a, b, c = stage
     (record,) = asyncio.run(read_etcd(c.cluster, Keys(c.name).secrets + a.name))
     assert b"PRIVATE KEY" not in record.value

@@ -8,7 +8,7 @@ from laboratory.balancing.clients import SILENCE_SECONDS, outcome
 from laboratory.wait import block_until
 from tests.cluster.mesh.extent import in_one_mode
 from tests.cluster.mesh.global_services import global_service, wait_for_backends, ways_to
-from tests.cluster.mesh.stage import Stage
+from tests.cluster.mesh.stage import MeshFixture
 from tests.cluster.mesh.traffic import between, guard, steady
 from tests.cluster.mesh.union import converge
 
@@ -16,7 +16,9 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 
 
 @pytest.mark.parametrize("grace_seconds", [0, 3])
-def test_disconnecting_and_reconnecting_two_clusters_does_not_affect_third(stage: Stage, grace_seconds: int) -> None:
+def test_disconnecting_and_reconnecting_two_clusters_does_not_affect_third(
+    stage: MeshFixture, grace_seconds: int
+) -> None:
     a, b, c = stage
     guard(stage)
     with steady(stage, [*between(a, c), *between(b, c)]):
@@ -30,7 +32,7 @@ def test_disconnecting_and_reconnecting_two_clusters_does_not_affect_third(stage
             pass
 
 
-def test_flows_survive_mesh_disconnect_if_reconnected_within_grace_period(stage: Stage) -> None:
+def test_flows_survive_mesh_disconnect_if_reconnected_within_grace_period(stage: MeshFixture) -> None:
     a, b, c = stage
     stage.everywhere(lambda site: site.services.apply(global_service()))
     guard(stage)
@@ -44,7 +46,7 @@ def test_flows_survive_mesh_disconnect_if_reconnected_within_grace_period(stage:
 
 
 @in_one_mode
-def test_cluster_mesh_credentials_rotate_without_packet_loss(stage: Stage) -> None:
+def test_cluster_mesh_credentials_rotate_without_packet_loss(stage: MeshFixture) -> None:
     a, b, _ = stage
     guard(stage)
     with steady(stage, between(*stage)):

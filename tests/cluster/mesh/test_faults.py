@@ -12,7 +12,7 @@ import pytest
 from cilia.contracts.mesh import Reach
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.mesh import connect
-from laboratory.balancing.clients import Way
+from laboratory.balancing.clients import ClientPath
 from laboratory.command_line import cilia
 from laboratory.faults.etcd_backups import copy_data, put_data_back, restore_snapshot, save_snapshot
 from laboratory.faults.stepped_clock import stepped_clock
@@ -21,7 +21,7 @@ from laboratory.partitions import Way as Direction
 from laboratory.wait import block_until
 from tests.cluster.mesh.extent import in_one_mode
 from tests.cluster.mesh.global_services import global_service, offer_remote_services, wait_for_backends, ways_to
-from tests.cluster.mesh.stage import MESH, SILENT_SECONDS, Site, Stage
+from tests.cluster.mesh.stage import MESH, SILENT_SECONDS, MeshFixture, Site
 from tests.cluster.mesh.traffic import between, guard, steady, ways
 from tests.cluster.mesh.union import imported
 
@@ -32,7 +32,7 @@ Act = Callable[[LocalCluster, Path], None]
 
 
 @pytest.fixture
-def allowed(stage: Stage) -> list[Way]:
+def allowed(stage: MeshFixture) -> list[ClientPath]:
     """Ways between all clusters: to pods, and to services that have only remote backends."""
     guard(stage)
     return [*between(*stage), *offer_remote_services(stage)]
@@ -60,7 +60,9 @@ def no_flap(site: Site, other: Site) -> Iterator[None]:
 
 @pytest.mark.parametrize("letter", "abc")
 @in_one_mode
-def test_mesh_traffic_survives_kill_and_freeze_of_each_process(stage: Stage, allowed: list[Way], letter: str) -> None:
+def test_mesh_traffic_survives_kill_and_freeze_of_each_process(
+    stage: MeshFixture, allowed: list[ClientPath], letter: str
+) -> None:
     site: Site = getattr(stage, letter)
     cluster = site.cluster
     with steady(stage, allowed) as traffic, no_flap(site.next, site), no_flap(site, site.next):
@@ -78,7 +80,7 @@ def test_mesh_traffic_survives_kill_and_freeze_of_each_process(stage: Stage, all
 @pytest.mark.parametrize("plane", [Plane.CONTROL, Plane.READING])
 @in_one_mode
 def test_remote_cluster_state_persists_in_partition_and_syncs_afterwards(
-    stage: Stage, allowed: list[Way], plane: Plane
+    stage: MeshFixture, allowed: list[ClientPath], plane: Plane
 ) -> None:
     """Rows deleted during a partition are removed afterwards, and no valid row is ever missing."""
     a, b, c = stage
@@ -101,7 +103,9 @@ def test_remote_cluster_state_persists_in_partition_and_syncs_afterwards(
         stage.converge()
 
 
-def test_cluster_restart_during_partition_keeps_remote_cluster_state(stage: Stage, allowed: list[Way]) -> None:
+def test_cluster_restart_during_partition_keeps_remote_cluster_state(
+    stage: MeshFixture, allowed: list[ClientPath]
+) -> None:
     """Restarted components keep remote backends, nodes and identities that they cannot refresh."""
     a, b, c = stage
     with steady(stage, allowed) as traffic, no_flap(a, b):
@@ -119,7 +123,7 @@ def test_cluster_restart_during_partition_keeps_remote_cluster_state(stage: Stag
 
 
 @pytest.mark.parametrize("plane", [Plane.CONTROL, Plane.ALL])
-def test_long_mesh_partition_drains_remote_backends_and_keeps_pod_identities(stage: Stage, plane: Plane) -> None:
+def test_long_mesh_partition_drains_remote_backends_and_keeps_pod_identities(stage: MeshFixture, plane: Plane) -> None:
     """The silent cluster's backends are drained, and its pods never get the world identity."""
     a, b, c = stage
     connect(a.cluster, b.cluster, *TIMERS)
@@ -141,7 +145,7 @@ def test_long_mesh_partition_drains_remote_backends_and_keeps_pod_identities(sta
             connect(a.cluster, b.cluster, *NO_TIMERS)
 
 
-def test_one_way_partition_between_two_mesh_clusters_does_not_affect_third(stage: Stage) -> None:
+def test_one_way_partition_between_two_mesh_clusters_does_not_affect_third(stage: MeshFixture) -> None:
     a, b, c = stage
     guard(stage)
     with steady(stage, [*between(a, c), *between(b, c)]):
@@ -157,7 +161,7 @@ def test_one_way_partition_between_two_mesh_clusters_does_not_affect_third(stage
 )
 @in_one_mode
 def test_etcd_restore_does_not_flap_mesh_state(
-    stage: Stage, allowed: list[Way], tmp_path: Path, back_up: Act, restore: Act
+    stage: MeshFixture, allowed: list[ClientPath], tmp_path: Path, back_up: Act, restore: Act
 ) -> None:
     """The etcd of cluster b is restored: a reads its export, and b keeps a's rows in it."""
     a, b, _ = stage
@@ -180,7 +184,7 @@ def test_etcd_restore_does_not_flap_mesh_state(
 
 @in_one_mode
 def test_etcd_restore_with_stopped_control_plane_loses_no_remote_cluster_pod(
-    stage: Stage, allowed: list[Way], tmp_path: Path
+    stage: MeshFixture, allowed: list[ClientPath], tmp_path: Path
 ) -> None:
     a, b, _ = stage
     save_snapshot(b.cluster, tmp_path / "backup")
@@ -206,7 +210,9 @@ def test_etcd_restore_with_stopped_control_plane_loses_no_remote_cluster_pod(
 
 
 @in_one_mode
-def test_clock_jump_marks_no_remote_cluster_as_unresponsive(stage: Stage, allowed: list[Way], tmp_path: Path) -> None:
+def test_clock_jump_marks_no_remote_cluster_as_unresponsive(
+    stage: MeshFixture, allowed: list[ClientPath], tmp_path: Path
+) -> None:
     a, b, _ = stage
     skewed, after_seconds = (MESH, "service/identity-1", "service/loadbalancer-1", "agent/node1"), 8
     connect(a.cluster, b.cluster, "--drain-after", "10m", "--forget-after", "20m")

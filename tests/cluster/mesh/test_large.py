@@ -8,7 +8,7 @@ from cilia.contracts.messages import Empty
 from cilia.localcluster.mesh import disconnect
 from laboratory.balancing.clients import SILENCE_SECONDS, outcome
 from laboratory.wait import block_until
-from tests.cluster.mesh.stage import Site, Stage
+from tests.cluster.mesh.stage import MeshFixture, Site
 from tests.cluster.mesh.traffic import ways
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
@@ -19,7 +19,7 @@ def remote_nodes_heard(site: Site) -> int:
     return sum(table.rows for table in status.tables if table.name == REMOTE_NODES.name)
 
 
-def test_agent_subscribes_to_remote_cluster_on_first_traffic(stage: Stage) -> None:
+def test_agent_subscribes_to_remote_cluster_on_first_traffic(stage: MeshFixture) -> None:
     """With native routing it hears all, whatever their number."""
     a, b, c = stage
     for other in a.others:

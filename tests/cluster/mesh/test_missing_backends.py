@@ -10,26 +10,26 @@ from laboratory.command_line import cilia
 from laboratory.wait import block_until
 from tests.cluster.mesh.extent import in_one_mode
 from tests.cluster.mesh.global_services import global_service, wait_for_backends, ways_to
-from tests.cluster.mesh.stage import Stage
+from tests.cluster.mesh.stage import MeshFixture
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600), in_one_mode]
 
 
-def run(stage: Stage, line: str, code: int = 0) -> str:
+def run(stage: MeshFixture, line: str, code: int = 0) -> str:
     result = cilia("--cluster", stage.a.name, *line.split())
     assert result.returncode == code, result.stdout + result.stderr
     print(result.stdout, result.stderr)
     return result.stdout
 
 
-def wait_for_causes(stage: Stage, *causes: str, name: str = "shop/web") -> None:
+def wait_for_causes(stage: MeshFixture, *causes: str, name: str = "shop/web") -> None:
     def current() -> tuple[str, ...]:
         return tuple(each["cause"] for each in json.loads(run(stage, f"service get {name} -o json"))["missing_remote"])
 
     block_until(lambda: current() == causes)
 
 
-def test_global_service_port_name_mismatch_between_clusters_is_reported_until_fixed(stage: Stage) -> None:
+def test_global_service_port_name_mismatch_between_clusters_is_reported_until_fixed(stage: MeshFixture) -> None:
     a, b, c = stage
     unnamed = global_service()
     unnamed["spec"]["ports"] = [{"port": 80, "targetPort": 8080}]
@@ -50,7 +50,7 @@ def test_global_service_port_name_mismatch_between_clusters_is_reported_until_fi
     run(stage, "mesh check")
 
 
-def test_cli_explains_why_global_service_has_no_remote_backends(stage: Stage) -> None:
+def test_cli_explains_why_global_service_has_no_remote_backends(stage: MeshFixture) -> None:
     a, b, c = stage
     hidden = global_service(app="client")
     hidden["metadata"]["namespace"] = "vault"

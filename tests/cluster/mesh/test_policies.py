@@ -13,7 +13,7 @@ from laboratory.balancing.manifests import TARGET_PORT, Manifest
 from laboratory.wait import block_until
 from tests.cluster.mesh.matrix import Attempt, check
 from tests.cluster.mesh.rules import ANY_CLUSTER, clusterwide, in_shop, pods
-from tests.cluster.mesh.stage import Site, Stage
+from tests.cluster.mesh.stage import MeshFixture, Site
 from tests.cluster.mesh.traffic import between, guard, steady, ways
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
@@ -101,13 +101,13 @@ CASES = {
 
 
 @pytest.mark.parametrize("case", CASES.values(), ids=CASES)
-def test_policy_is_enforced_mesh_wide_when_apply_returns(stage: Stage, case: Case) -> None:
+def test_policy_is_enforced_mesh_wide_when_apply_returns(stage: MeshFixture, case: Case) -> None:
     stage.everywhere(lambda site: site.apply(case.policy(site)))
     check(stage, case.passes)
     stage.converge()
 
 
-def test_policy_selector_without_cluster_matches_all_clusters_if_configured(stage: Stage) -> None:
+def test_policy_selector_without_cluster_matches_all_clusters_if_configured(stage: MeshFixture) -> None:
     stage.everywhere(lambda site: site.apply(NO_CLUSTER_NAMED.policy(site)))
     stage.a.apply(ALL_CLUSTERS)
     check(
@@ -117,7 +117,7 @@ def test_policy_selector_without_cluster_matches_all_clusters_if_configured(stag
     stage.converge()
 
 
-def test_mesh_verdicts_track_pod_creation_relabelling_and_deletion_under_traffic(stage: Stage) -> None:
+def test_mesh_verdicts_track_pod_creation_relabelling_and_deletion_under_traffic(stage: MeshFixture) -> None:
     def passes(attempt: Attempt, clients: set[str]) -> bool:
         source, target = attempt.source, attempt.target
         if source.role in clients:
@@ -138,7 +138,7 @@ def test_mesh_verdicts_track_pod_creation_relabelling_and_deletion_under_traffic
         stage.converge()
 
 
-def test_policy_denying_remote_cluster_stops_its_established_flows(stage: Stage) -> None:
+def test_policy_denying_remote_cluster_stops_its_established_flows(stage: MeshFixture) -> None:
     a, b, _ = stage
     flows = [Flow(*way) for pod in (b.client, b.hidden) for way in ways(pod, a.web.addresses)]
     try:
@@ -155,7 +155,7 @@ def test_policy_denying_remote_cluster_stops_its_established_flows(stage: Stage)
             flow.close()
 
 
-def test_hubble_flows_show_remote_pod_name_identity_and_cluster(stage: Stage) -> None:
+def test_hubble_flows_show_remote_pod_name_identity_and_cluster(stage: MeshFixture) -> None:
     a, b, _ = stage
     guard(stage)
 

@@ -4,18 +4,18 @@ import pytest
 
 from cilia.contracts.services import SERVICES
 from cilia.localcluster.machine import Machine
-from laboratory.balancing.clients import Target, Way, ask
+from laboratory.balancing.clients import ClientPath, Target, ask
 from laboratory.balancing.manifests import PORT, service
 from tests.cluster.mesh.extent import in_one_mode
 from tests.cluster.mesh.global_services import global_service, wait_for_backends, ways_to
-from tests.cluster.mesh.stage import Stage
+from tests.cluster.mesh.stage import MeshFixture
 from tests.cluster.mesh.traffic import ways
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 CHECKED = {"service.cilia.io/health-check": "tcp", "service.cilia.io/health-check-interval": "200ms"}
 
 
-def test_global_service_merges_only_shared_backends(stage: Stage) -> None:
+def test_global_service_merges_only_shared_backends(stage: MeshFixture) -> None:
     a, b, c = stage
     stage.everywhere(lambda site: site.services.apply(global_service()))
     for site in stage:
@@ -31,7 +31,7 @@ def test_global_service_merges_only_shared_backends(stage: Stage) -> None:
 
 
 @in_one_mode
-def test_global_service_affinity_applies_while_preferred_backends_are_healthy(stage: Stage) -> None:
+def test_global_service_affinity_applies_while_preferred_backends_are_healthy(stage: MeshFixture) -> None:
     a, b, c = stage
     for site, affinity in zip(stage, ("local", "remote", "none"), strict=True):
         site.services.apply(global_service(affinity=affinity, **CHECKED))
@@ -47,7 +47,7 @@ def test_global_service_affinity_applies_while_preferred_backends_are_healthy(st
             wait_for_backends(ways_to(site), *backends)
 
 
-def test_remote_cluster_backend_serves_pods_nodes_and_external_clients(stage: Stage) -> None:
+def test_remote_cluster_backend_serves_pods_nodes_and_external_clients(stage: MeshFixture) -> None:
     a, b, _ = stage
     a.services.apply(global_service(app="none"))
     b.services.apply(global_service())
@@ -58,4 +58,4 @@ def test_remote_cluster_backend_serves_pods_nodes_and_external_clients(stage: St
     ipv4, ipv6 = map(str, a.cluster.layout.hub_addresses)
     outside = Machine(name="hub", ipv4=ipv4, ipv6=ipv6, network=a.cluster.layout.hub)
     targets = [Target(address, port.node_port, port.name) for address in node.addresses for port in row.ports]
-    wait_for_backends([Way(outside, target) for target in targets], b)
+    wait_for_backends([ClientPath(outside, target) for target in targets], b)

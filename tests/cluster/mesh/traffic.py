@@ -11,18 +11,18 @@ from typing import Final
 from cilia.localcluster.machine import Machine
 from cilia.localcluster.pod import Pod
 from cilia.reach.sockets import listen
-from laboratory.balancing.clients import Flow, Target, Way, distinct_flow
+from laboratory.balancing.clients import ClientPath, Flow, Target, distinct_flow
 from laboratory.balancing.manifests import PROTOCOLS, TARGET_PORT
 from laboratory.wait import block_until
 from tests.cluster.mesh.extent import COUNTS
 from tests.cluster.mesh.rules import ANY_CLUSTER, clusterwide, in_shop, pods
-from tests.cluster.mesh.stage import Site, Stage
+from tests.cluster.mesh.stage import MeshFixture, Site
 
 PAUSE_SECONDS: Final = 0.01
 SINK_PORT: Final = 7000
 
 
-def guard(stage: Stage) -> None:
+def guard(stage: MeshFixture) -> None:
     """Put the policies in force that :func:`forbidden_pairs` runs against."""
     stage.everywhere(guard_site)
     stage.converge()
@@ -43,7 +43,7 @@ def guard_site(site: Site) -> None:
     )
 
 
-def forbidden_pairs(stage: Stage) -> Iterator[tuple[Pod, Pod]]:
+def forbidden_pairs(stage: MeshFixture) -> Iterator[tuple[Pod, Pod]]:
     """Yield senders and receivers that one rule alone keeps apart."""
     for site in stage:
         yield site.next.web, site.web  # no client
@@ -53,12 +53,12 @@ def forbidden_pairs(stage: Stage) -> Iterator[tuple[Pod, Pod]]:
         yield site.client, site.next.client  # not the world
 
 
-def ways(client: Machine, addresses: Iterable[str], port: int = TARGET_PORT) -> list[Way]:
+def ways(client: Machine, addresses: Iterable[str], port: int = TARGET_PORT) -> list[ClientPath]:
     """Return the ways to some addresses by both protocols."""
-    return [Way(client, Target(address, port, protocol)) for address in addresses for protocol in PROTOCOLS]
+    return [ClientPath(client, Target(address, port, protocol)) for address in addresses for protocol in PROTOCOLS]
 
 
-def between(*sites: Site) -> list[Way]:
+def between(*sites: Site) -> list[ClientPath]:
     """Return the ways from each cluster's client to each other's web."""
     return [
         way for one in sites for other in sites if one is not other for way in ways(one.client, other.web.addresses)
@@ -70,7 +70,7 @@ class Traffic:
     between each forbidden pair. TCP would hide a loss, so each way is taken by UDP too.
     """
 
-    def __init__(self, flows: Sequence[Flow], fresh: Sequence[Way], forbidden: Sequence[socket.socket]) -> None:
+    def __init__(self, flows: Sequence[Flow], fresh: Sequence[ClientPath], forbidden: Sequence[socket.socket]) -> None:
         self._flows, self._forbidden = {flow: flow.ask().backend for flow in flows}, forbidden
         self._fresh = cycle(way for way in fresh if way.target.protocol == "udp")
         self.rounds, self.lost, self.ended = 0, list[str](), Event()
@@ -79,7 +79,9 @@ class Traffic:
         while not self.ended.wait(PAUSE_SECONDS):
             for flow, backend in list(self._flows.items()):
                 if self._ask(flow, "questions on established flows") != backend:
-                    self.lost.append(f"{time.strftime('%T')} established, {Way(flow.client, flow.target)} at {backend}")
+                    self.lost.append(
+                        f"{time.strftime('%T')} established, {ClientPath(flow.client, flow.target)} at {backend}"
+                    )
                     del self._flows[flow]
             if way := next(self._fresh, None):
                 self._open(way)
@@ -94,7 +96,7 @@ class Traffic:
         enough = self.rounds + rounds
         block_until(lambda: self.rounds >= enough or self.lost)
 
-    def _open(self, way: Way) -> None:
+    def _open(self, way: ClientPath) -> None:
         with suppress(OSError), closing(distinct_flow(way)) as flow:
             if self._ask(flow, "new flows"):
                 return
@@ -109,7 +111,7 @@ class Traffic:
 
 
 @contextmanager
-def steady(stage: Stage, allowed: Sequence[Way], *, also_new: bool = True) -> Iterator[Traffic]:
+def steady(stage: MeshFixture, allowed: Sequence[ClientPath], *, also_new: bool = True) -> Iterator[Traffic]:
     """Have traffic during the block, under the policies of :func:`guard`, and judge it after."""
     with ExitStack() as stack:
         pairs = list(forbidden_pairs(stage))

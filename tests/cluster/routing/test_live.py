@@ -12,7 +12,7 @@ import pytest
 from cilia.contracts.agent import MapContents, MapQuery
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import netns_path
-from cilia.localcluster.traffic import Tally, steady_udp
+from cilia.localcluster.traffic import PacketCounts, steady_udp
 from cilia.net.netns import inside
 from laboratory.traffic.streams import steady_connections
 from laboratory.wait import wait_while
@@ -33,11 +33,11 @@ def ip(namespace: str, arguments: str) -> str:
 
 
 @asynccontextmanager
-async def flowing(peers: Peers) -> AsyncIterator[dict[str, Tally]]:
+async def flowing(peers: Peers) -> AsyncIterator[dict[str, PacketCounts]]:
     """Established and new flows from the client to all peers, and from its host across, for the
     block.
     """
-    tallies: dict[str, Tally] = {}
+    tallies: dict[str, PacketCounts] = {}
     async with AsyncExitStack() as stack:
         servers = peers.others()
         del servers["host"]
@@ -57,12 +57,12 @@ async def flowing(peers: Peers) -> AsyncIterator[dict[str, Tally]]:
         await flow_on(tallies)
 
 
-async def flow_on(tallies: dict[str, Tally]) -> None:
+async def flow_on(tallies: dict[str, PacketCounts]) -> None:
     """Wait until each flow has sent some more."""
     await asyncio.gather(*(tally.wait_for_more(MORE) for tally in tallies.values()))
 
 
-def lost(tallies: dict[str, Tally]) -> dict[str, int]:
+def lost(tallies: dict[str, PacketCounts]) -> dict[str, int]:
     assert all(tally.received > 10 for tally in tallies.values()), tallies
     return {name: tally.lost for name, tally in tallies.items() if tally.lost}
 

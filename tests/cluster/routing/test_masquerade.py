@@ -10,11 +10,11 @@ from contextlib import closing, contextmanager
 import pytest
 
 from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.external_host import PORT
+from cilia.localcluster.external_host import BRIDGE_PORT
 from cilia.localcluster.machine import Machine
 from laboratory.traffic.bulk_transfer import transfer
 from laboratory.wait import wait_until
-from services.agent.datapath.loader.nat_ports import local_ports, masquerade_ports
+from services.agent.datapath.loader.nat_ports import ephemeral_ports, masquerade_ports
 from tests.cluster.routing.peers import PORT as ECHO
 from tests.cluster.routing.peers import WAYS, Peers, answering, is_native, reached, unfragmented
 
@@ -57,7 +57,7 @@ def of(machine: Machine, family: str) -> str:
 
 @FAMILIES
 async def test_external_host_sees_node_ip_and_port_from_snat_range(peers: Peers, family: str) -> None:
-    first_port, last_port = masquerade_ports(*local_ports())
+    first_port, last_port = masquerade_ports(*ephemeral_ports())
     address, port = await peer_seen_by(peers.external_host, peers.client, of(peers.external_host, family))
     assert address == of(peers.host, family)
     assert port in range(first_port, last_port + 1)
@@ -114,12 +114,12 @@ async def error_of(opened: socket.socket) -> int:
 def narrow(cluster: LocalCluster) -> Iterator[None]:
     """Have the link behind the router carry less than the nodes' link for the block."""
     world, hub = cluster.layout.external_host, cluster.layout.hub
-    ip(hub, f"link set {PORT} mtu {NARROW_BYTES}")
+    ip(hub, f"link set {BRIDGE_PORT} mtu {NARROW_BYTES}")
     ip(world, f"link set eth0 mtu {NARROW_BYTES}")
     try:
         yield
     finally:
-        ip(hub, f"link set {PORT} mtu 1500")
+        ip(hub, f"link set {BRIDGE_PORT} mtu 1500")
         ip(world, "link set eth0 mtu 1500")
 
 

@@ -12,7 +12,7 @@ import pytest
 from cilia.localcluster.namespaces import create_namespace, delete_namespace
 from cilia.net.netns import inside
 from services.agent.network.routes.desired import NEXT_HOP, Network, Route
-from services.agent.network.routes.table import RouteTable, is_as_wanted
+from services.agent.network.routes.table import RouteTable, matches_desired
 
 NAMESPACE = f"cilia-routes-{os.getpid()}"
 
@@ -54,7 +54,7 @@ def test_ipv4_and_ipv6_kernel_routes_read_back_as_written(table: RouteTable) -> 
     assert table.write(overlay | native).refused == {}
     present = table.read()
     assert present.keys() == overlay.keys() | native.keys()
-    assert all(is_as_wanted(present[network], wanted) for network, wanted in (overlay | native).items())
+    assert all(matches_desired(present[network], wanted) for network, wanted in (overlay | native).items())
     assert "proto 193" in ip("-N route show 10.1.0.0/26")
 
 
@@ -62,7 +62,7 @@ def test_an_overlay_route_of_ipv6_needs_no_address_on_the_device(table: RouteTab
     network = ip_network("fd00:1::/120")
     wanted = Route(NEXT_HOP[6], device(), "2001:db8::1", onlink=True)
     assert table.write({network: wanted}).refused == {}
-    assert is_as_wanted(table.read()[network], wanted)
+    assert matches_desired(table.read()[network], wanted)
 
 
 def test_third_party_routes_are_neither_read_nor_removed(table: RouteTable) -> None:

@@ -12,7 +12,7 @@ import sys
 import time
 
 from cilia.localcluster.cluster import LocalCluster
-from tests.cluster.scenarios.stage import Stage, probes
+from tests.cluster.scenarios.stage import ClusterFixture, probes
 from tests.cluster.scenarios.table import SCENARIOS
 
 
@@ -23,7 +23,7 @@ def main() -> int:
     started, failed = time.monotonic(), 0
     cluster = LocalCluster.up(f"scenes-{os.getpid()}", nodes=2, external_host=True)
     try:
-        stage = Stage(cluster)
+        stage = ClusterFixture(cluster)
         for scenario in chosen:
             wrong = asyncio.run(stage.play(scenario))
             failed += bool(wrong)

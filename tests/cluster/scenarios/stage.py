@@ -25,7 +25,7 @@ class Probe(NamedTuple):
     what: str
 
 
-class Stage:
+class ClusterFixture:
     """Machines and policies of one cluster with a world."""
 
     def __init__(self, cluster: LocalCluster) -> None:

@@ -4,7 +4,7 @@ import pytest
 
 from cilia.localcluster.cluster import LocalCluster
 from laboratory.pool import Configuration
-from tests.cluster.scenarios.stage import Stage
+from tests.cluster.scenarios.stage import ClusterFixture
 from tests.cluster.scenarios.table import SCENARIOS, Scenario
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
@@ -14,10 +14,10 @@ CLUSTER_CONFIG = Configuration(nodes=2, external_host=True)
 
 
 @pytest.fixture(scope="module")
-def stage(shared_cluster: LocalCluster) -> Stage:
-    return Stage(shared_cluster)
+def stage(shared_cluster: LocalCluster) -> ClusterFixture:
+    return ClusterFixture(shared_cluster)
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS[::EVERY], ids=lambda scenario: scenario.name)
-async def test_policy_scenario_gives_expected_verdicts(stage: Stage, scenario: Scenario) -> None:
+async def test_policy_scenario_gives_expected_verdicts(stage: ClusterFixture, scenario: Scenario) -> None:
     assert await stage.play(scenario) == []

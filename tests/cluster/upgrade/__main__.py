@@ -111,7 +111,7 @@ class Upgrade:
         return problems
 
     async def _swap(self, name: str, tree: Path, settings: dict[str, str]) -> None:
-        end = self._random.choice((self._cluster.kill, lambda name: processes.end([self._cluster.process(name)])))
+        end = self._random.choice((self._cluster.kill, lambda name: processes.terminate([self._cluster.process(name)])))
         await asyncio.to_thread(end, name)
         environment = ("env", f"PYTHONPATH={tree}")
         if self._random.random() < 0.5:

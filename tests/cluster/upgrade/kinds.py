@@ -101,5 +101,5 @@ async def _apply(release: Release, app: str, *options: str) -> str:
 
 async def _replace(cluster: LocalCluster, tree: Path, *prefixes: str) -> None:
     for name in [name for prefix in prefixes for name in cluster.state.processes if name.startswith(prefix)]:
-        await asyncio.to_thread(processes.end, [cluster.process(name)])
+        await asyncio.to_thread(processes.terminate, [cluster.process(name)])
         await asyncio.to_thread(cluster.start, name, prefix=("env", f"PYTHONPATH={tree}"))

@@ -17,7 +17,7 @@ from cilia.datapath.map_info import open_map_info
 from cilia.datapath.table import Table
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.machine import Machine
-from cilia.localcluster.traffic import Tally, steady_udp
+from cilia.localcluster.traffic import PacketCounts, steady_udp
 from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import NAMESPACE, PORT, TARGET_PORT, service
 from laboratory.policies import Policies
@@ -44,9 +44,11 @@ specs:
 
 
 @asynccontextmanager
-async def new_flows(client: Machine, address: str, port: int, *, pause_seconds: float = 0.005) -> AsyncIterator[Tally]:
+async def new_flows(
+    client: Machine, address: str, port: int, *, pause_seconds: float = 0.005
+) -> AsyncIterator[PacketCounts]:
     """Send one datagram from each new socket, and wait for its echo, for the block."""
-    loop, tally, stop = asyncio.get_running_loop(), Tally(), asyncio.Event()
+    loop, tally, stop = asyncio.get_running_loop(), PacketCounts(), asyncio.Event()
 
     async def exchange() -> None:
         while not stop.is_set():

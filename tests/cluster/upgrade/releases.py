@@ -59,7 +59,7 @@ def upgrade_services(cluster: LocalCluster, old: Release) -> None:
         for name in names:
             cluster.restart_gently([name], lambda _: None)
         return
-    processes.end(map(cluster.process, names))
+    processes.terminate(map(cluster.process, names))
     wanted = processes.commands(cluster.layout, (), 1, "", {}, {}, None)
     for name, (namespace, command) in wanted.items():
         cluster.state.processes.setdefault(name, StartedProcess(command, namespace, 0, 0))  # a new service

@@ -25,7 +25,7 @@ from cilia.files.formats import FORMAT_VERSION
 from cilia.localcluster.cluster import STARTUP_SECONDS, LocalCluster, remove
 from cilia.localcluster.health import wait_until_healthy
 from cilia.localcluster.layout import Layout
-from cilia.localcluster.processes import authorize
+from cilia.localcluster.processes import authorize_etcd
 from laboratory.faults.etcd_backups import restore_snapshot
 from laboratory.programs.former_tree import ROOT
 from laboratory.wait import block_until
@@ -145,7 +145,7 @@ class Scenario:
             return []
         before = read_permissions(self.cluster)
         self.new.cilia("pki", "init")
-        authorize(self.cluster.layout)
+        authorize_etcd(self.cluster.layout)
         self.new.cilia("pki", "status")
         added = sorted(read_permissions(self.cluster) - before)
         return [f"needs 'cilia pki init': {each}" for each in added if not OPTIONAL_PERMISSION.search(each)]

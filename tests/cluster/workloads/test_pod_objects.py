@@ -13,7 +13,7 @@ from cilia.contracts.workloads import Workload
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.machine import Machine
 from laboratory.balancing.backends import Backends
-from laboratory.balancing.clients import Target, Way, ask, distinct_flow
+from laboratory.balancing.clients import ClientPath, Target, ask, distinct_flow
 from laboratory.balancing.control import Services, text_of
 from laboratory.balancing.load import under_load
 from laboratory.balancing.manifests import PORT, PROTOCOLS, TARGET_PORT, service
@@ -58,8 +58,8 @@ def targets(cluster: LocalCluster, backends: Backends) -> Iterator[list[Target]]
     services.delete_all()
 
 
-def ways(targets: Sequence[Target], *clients: Machine) -> list[Way]:
-    return list(starmap(Way, product(clients, targets)))
+def ways(targets: Sequence[Target], *clients: Machine) -> list[ClientPath]:
+    return list(starmap(ClientPath, product(clients, targets)))
 
 
 def servers(targets: Sequence[Target], *clients: Machine) -> set[str]:

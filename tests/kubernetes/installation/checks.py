@@ -16,7 +16,7 @@ from cilia.contracts.workloads import WORKLOADS, Workload, WorkloadKey
 from cilia.errors import Unavailable
 from laboratory.bgp.manifests import advertisement, cluster_config, l2_policy, peer_config
 from laboratory.kubernetes.agents import agent, register
-from laboratory.kubernetes.double.objects import pod
+from laboratory.kubernetes.fake_api.objects import pod
 from laboratory.wait import wait_until, wait_while
 from services.kubernetes.api import resources as kinds
 from services.kubernetes.api.resources import Resource
@@ -24,8 +24,8 @@ from services.kubernetes.definitions.resources import EDITION_LABEL
 from services.kubernetes.enrolment.secrets import SECRETS
 from services.kubernetes.nodes.marks import TAINT
 from tests.kubernetes.installation.chart import Json
+from tests.kubernetes.installation.check_run import CheckRun
 from tests.kubernetes.installation.tokens import token_of
-from tests.kubernetes.installation.trial import Trial
 from tests.services.kubernetes.issuers import running_issuer
 from tests.services.kubernetes.test_exports import ON, publish
 from tests.services.kubernetes.test_workloads import subscribed
@@ -66,7 +66,7 @@ IMPORTED: dict[Resource, tuple[str, Json]] = {
 OWNERS = ("policy", "loadbalancer", "identity", "ipam")
 
 
-async def an_object_comes_and_goes(kind: Resource, trial: Trial) -> None:
+async def an_object_comes_and_goes(kind: Resource, trial: CheckRun) -> None:
     place, body = IMPORTED[kind]
     await trial.watch(*OWNERS)
     await trial.create(kind, key := place + trial.name, body)
@@ -77,7 +77,7 @@ async def an_object_comes_and_goes(kind: Resource, trial: Trial) -> None:
     await wait_while(lambda: trial.is_stored(kind, key))
 
 
-async def a_load_balancer_shows_its_address(trial: Trial) -> None:
+async def a_load_balancer_shows_its_address(trial: CheckRun) -> None:
     await trial.watch(*OWNERS)
     await trial.create(
         kinds.IMPORTED["CiliumLoadBalancerIPPool"], trial.name, IMPORTED[kinds.IMPORTED["CiliumLoadBalancerIPPool"]][1]
@@ -88,7 +88,7 @@ async def a_load_balancer_shows_its_address(trial: Trial) -> None:
     await trial.until(kinds.SERVICES, key, lambda found: found["status"]["loadBalancer"].get("ingress"))
 
 
-async def a_policy_that_is_partly_enforced_has_an_event(trial: Trial) -> None:
+async def a_policy_that_is_partly_enforced_has_an_event(trial: CheckRun) -> None:
     rule = {"toGroups": [{"aws": {"region": "west"}}]}
     await trial.watch(*OWNERS)
     await trial.create(
@@ -99,7 +99,7 @@ async def a_policy_that_is_partly_enforced_has_an_event(trial: Trial) -> None:
     await trial.until(kinds.EVENTS, "default/", lambda found: trial.name in json.dumps(found))
 
 
-async def agents_hear_of_labels(trial: Trial) -> None:
+async def agents_hear_of_labels(trial: CheckRun) -> None:
     def labels() -> tuple[object, ...]:
         row = table.rows("node1").get(WorkloadKey(NodeName("node1"), "default", trial.name), Workload("", (), ()))
         return dict(row.labels).get("v"), dict(row.namespace_labels).get(trial.name)
@@ -113,7 +113,7 @@ async def agents_hear_of_labels(trial: Trial) -> None:
         await wait_until(lambda: labels() == (version, version))  # noqa: B023
 
 
-async def a_node_is_untainted_and_leaves_with_its_object(trial: Trial) -> None:
+async def a_node_is_untainted_and_leaves_with_its_object(trial: CheckRun) -> None:
     await trial.watch("ipam")
     await trial.create(kinds.NODES, trial.name, {"spec": {"taints": [{"key": TAINT, "effect": "NoSchedule"}]}})
     async with agent(trial.stage.bus, trial.name):
@@ -123,7 +123,7 @@ async def a_node_is_untainted_and_leaves_with_its_object(trial: Trial) -> None:
     await wait_while(trial.stage.nodes)
 
 
-async def definitions_are_made_and_upgraded(trial: Trial) -> None:
+async def definitions_are_made_and_upgraded(trial: CheckRun) -> None:
     """Check that the chart's service account can create and upgrade the CRDs."""
     missing, old = "ciliumnodes.cilium.io", "ciliumidentities.cilium.io"
     await trial.delete(kinds.DEFINITIONS, missing)
@@ -134,7 +134,7 @@ async def definitions_are_made_and_upgraded(trial: Trial) -> None:
     await trial.until(kinds.DEFINITIONS, old, lambda found: found["metadata"]["labels"][EDITION_LABEL] != "0")
 
 
-async def an_export_is_made_mended_and_pruned(kind: Resource, trial: Trial) -> None:
+async def an_export_is_made_mended_and_pruned(kind: Resource, trial: CheckRun) -> None:
     await trial.create(kinds.NODES, trial.name, {})
     await trial.create(kinds.PODS, of_pod := f"default/{trial.name}", pod(of_pod, trial.name))
     await trial.watch("ipam", "identity", **ON)
@@ -148,7 +148,7 @@ async def an_export_is_made_mended_and_pruned(kind: Resource, trial: Trial) -> N
     await trial.until(kind, stray, lambda now: not now)
 
 
-async def secrets_are_made_and_mended(trial: Trial) -> None:
+async def secrets_are_made_and_mended(trial: CheckRun) -> None:
     trust, damage = f"{NAMESPACE}/cilia-trust", {"ca.crt": base64.b64encode(b"damaged").decode()}
     await trial.delete(SECRETS, trust)
     await trial.stack.enter_async_context(running_issuer(trial.kubeconfig, trial.stage.directory / trial.name))
@@ -156,7 +156,7 @@ async def secrets_are_made_and_mended(trial: Trial) -> None:
     await trial.until(SECRETS, trust, lambda found: found["data"] != damage)
 
 
-async def a_node_is_enrolled_and_shut_out_with_its_object(trial: Trial) -> None:
+async def a_node_is_enrolled_and_shut_out_with_its_object(trial: CheckRun) -> None:
     async def is_enrolled() -> bool:
         with suppress(Unavailable):
             return bool(await issuer.enrol(directory / "node", token))
@@ -175,7 +175,7 @@ class Check(NamedTuple):
     """A check, and what it needs of an account: resource -> verbs."""
 
     account: str
-    run: Callable[[Trial], Awaitable[None]]
+    run: Callable[[CheckRun], Awaitable[None]]
     needs: dict[str, str]
 
 

@@ -70,7 +70,9 @@ def listens(address: str, port: int) -> bool:
 def enrol(host: Host, token: str, directory: Path) -> Path:
     (host.root / "proof/token").write_text(token)
     issuer = f"{host.address}:{PORTS['issuer']}"
-    applicant.apply(applicant.Config(issuers=(issuer,), proof=host.root / "proof", directory=directory), issuer)
+    applicant.request_certificate(
+        applicant.Config(issuers=(issuer,), proof=host.root / "proof", directory=directory), issuer
+    )
     return directory
 
 

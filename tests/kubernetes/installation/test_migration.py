@@ -6,7 +6,7 @@ from importlib import import_module
 import pytest
 
 from cilia.client.status.checks import check_control_plane
-from cilia.client.status.survey import Survey
+from cilia.client.status.responses import StatusResponses
 from cilia.commands.kubernetes.programs import NAMESPACE
 from cilia.configuration.config import load, settings_of
 from cilia.contracts.messages import Empty
@@ -14,7 +14,7 @@ from cilia.contracts.replicas import ReplicaStatus
 from cilia.errors import Unavailable
 from cilia.files.resources import EXAMPLES
 from laboratory.kubernetes.apiserver import ApiServer
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 from laboratory.wait import wait_until
 from services.ipam.pools import parse_pools
 from services.kubernetes.api.client import connect_api
@@ -92,7 +92,7 @@ def test_migrate_cleanup_requires_cilium_pods_gone_and_deletes_own_pods_on_timeo
 
 
 async def test_cilia_status_lists_ignored_cilium_objects_with_helm_chart_rbac(
-    apiserver: ApiServer, stage: Stage
+    apiserver: ApiServer, stage: Harness
 ) -> None:  # noqa: F811
     objects = render(apiserver, values())
     apiserver.apply(objects["ServiceAccount/cilia-kubernetes"])
@@ -111,7 +111,9 @@ async def test_cilia_status_lists_ignored_cilium_objects_with_helm_chart_rbac(
             status = await stage.bus.request(stage.bus.subjects.request("kubernetes", "status"), Empty(), ReplicaStatus)
         except Unavailable:
             return []
-        survey = Survey(replicas={"kubernetes": [status]}, policies=None, nodes={}, agents={}, stale={}, findings={})
+        survey = StatusResponses(
+            replicas={"kubernetes": [status]}, policies=None, nodes={}, agents={}, stale={}, findings={}
+        )
         return [each.detail for each in check_control_plane(survey) if "ignores" in each.detail]
 
     async with stage.inside("kubernetes", api_kubeconfig=kubeconfig):

@@ -11,7 +11,7 @@ import pytest
 
 from cilia.commands.kubernetes.programs import NAMESPACE
 from laboratory.kubernetes.apiserver import ApiServer
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 from laboratory.wait import wait_until
 from services.kubernetes.api import resources
 from services.kubernetes.api.client import Request, connect_api
@@ -19,8 +19,8 @@ from services.kubernetes.api.config import ApiConfig
 from services.kubernetes.definitions.resources import DEFINITIONS
 from tests.fakes.clock import end
 from tests.kubernetes.installation.chart import POLICY_KIND, Json, render, values
+from tests.kubernetes.installation.check_run import CheckRun
 from tests.kubernetes.installation.checks import CHECKS, EXPORTED, OWNERS
-from tests.kubernetes.installation.trial import Trial
 from tests.services.conftest import servers, stage  # noqa: F401
 
 WITH_EXPORTS = values(services={"kubernetes": {"settings": {"exports": True}}})
@@ -129,12 +129,14 @@ class Refusals:
 
 
 @asynccontextmanager
-async def open_trial(apiserver: ApiServer, where: Stage, account: str, *, as_process: bool) -> AsyncIterator[Trial]:
+async def open_trial(
+    apiserver: ApiServer, where: Harness, account: str, *, as_process: bool
+) -> AsyncIterator[CheckRun]:
     async with connect_api(ApiConfig(kubeconfig=str(apiserver.kubeconfig))) as admin, AsyncExitStack() as stack:
         path = f"/api/v1/namespaces/{NAMESPACE}/serviceaccounts/{account}/token"
         token = (await admin.call(Request("POST", path, body={"spec": {}}), Json))["status"]["token"]
         kubeconfig = apiserver.credentials.write_kubeconfig(account, apiserver.url, token)
-        yield Trial(where, apiserver, admin, kubeconfig, where.service if as_process else where.inside, stack)
+        yield CheckRun(where, apiserver, admin, kubeconfig, where.service if as_process else where.inside, stack)
 
 
 def test_helm_chart_grants_only_rbac_verbs_needed_by_enabled_features(
@@ -147,7 +149,9 @@ def test_helm_chart_grants_only_rbac_verbs_needed_by_enabled_features(
 
 @pytest.mark.usefixtures("objects")
 @pytest.mark.parametrize("name", CHECKS)
-async def test_helm_chart_service_account_passes_all_rbac_checks(apiserver: ApiServer, stage: Stage, name: str) -> None:  # noqa: F811
+async def test_helm_chart_service_account_passes_all_rbac_checks(
+    apiserver: ApiServer, stage: Harness, name: str
+) -> None:  # noqa: F811
     account = f"cilia-{CHECKS[name].account}"
     refusals = Refusals(apiserver, account)
     async with open_trial(apiserver, stage, account, as_process=True) as trial:
@@ -158,7 +162,7 @@ async def test_helm_chart_service_account_passes_all_rbac_checks(apiserver: ApiS
 
 
 @pytest.mark.usefixtures("objects")
-async def test_network_policy_in_helm_chart_is_valid_and_fully_enforced(apiserver: ApiServer, stage: Stage) -> None:  # noqa: F811
+async def test_network_policy_in_helm_chart_is_valid_and_fully_enforced(apiserver: ApiServer, stage: Harness) -> None:  # noqa: F811
     kind = resources.IMPORTED["CiliumClusterwideNetworkPolicy"]
     policy = render(apiserver, values(), POLICY_KIND)[f"{kind.kind}/cilia-control-plane"]
     async with open_trial(apiserver, stage, "cilia-kubernetes", as_process=False) as trial:
@@ -174,7 +178,7 @@ async def test_network_policy_in_helm_chart_is_valid_and_fully_enforced(apiserve
 )
 @pytest.mark.usefixtures("objects")
 async def test_every_rbac_verb_in_helm_chart_is_necessary(
-    apiserver: ApiServer, stage: Stage, grant: Grant, name: str
+    apiserver: ApiServer, stage: Harness, grant: Grant, name: str
 ) -> None:  # noqa: F811
     """The check gets more time than it took with the verb, counted from the refusal."""
     refusals = Refusals(apiserver, grant.account_without)

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from cilia.localcluster.machine import Machine
-from cilia.localcluster.traffic import get
+from cilia.localcluster.traffic import http_get
 from laboratory.kubernetes.cluster import KubernetesCluster
 from laboratory.kubernetes.control_plane import SERVICE_ADDRESS
 from laboratory.kubernetes.node import Node
@@ -27,7 +27,7 @@ SILENCE_SECONDS: Final = 1.5
 
 def fetch(client: Machine, address: str, port: int = PORT, *, seconds: float = ANSWER_SECONDS) -> str | None:
     """Return the name of the pod that answers; None if none does."""
-    return asyncio.run(get(client, address, port, seconds=seconds))
+    return asyncio.run(http_get(client, address, port, seconds=seconds))
 
 
 def connects(client: Machine, address: str, port: int = PORT, *, seconds: float = SILENCE_SECONDS) -> bool:

@@ -6,7 +6,7 @@ from collections import Counter
 from cilia.contracts.explanations import RulePath
 from cilia.contracts.http_requests import HttpRequest
 from cilia.contracts.layer7 import HeaderMatch, HeaderMismatch, HttpRule, Layer7, Layer7Rule, SecretRef, Unmatched
-from cilia.policy.explain.requests import header_value, judge_request
+from cilia.policy.explain.requests import evaluate_request, header_value
 from cilia.proxy.matching import Request, match_request, normalise_path
 from cilia.proxy.paths import path_problem
 from tests.proxy.resources.certificates import CA, context, serving
@@ -82,7 +82,7 @@ def test_python_l7_matcher_and_envoy_agree_on_header_changes(rig, port, server):
             sent = tuple((draw.choice("ab"), draw.choice("123")) for _ in range(draw.randint(0, 3)))
             assert status(rig, port, path, headers=sent) == 200
             placed = tuple((RulePath("", ""), each) for each in rules)
-            model = judge_request(placed, HttpRequest(method="GET", path=path, headers=sent)).forwarded
+            model = evaluate_request(placed, HttpRequest(method="GET", path=path, headers=sent)).forwarded
             for name in "ab":
                 assert ",".join(values(server.requests[-1], name)) == (header_value(model, name) or ""), (rules, sent)
             changed += model.headers != sent

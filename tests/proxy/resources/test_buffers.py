@@ -7,7 +7,7 @@ import pytest
 
 from cilia.contracts.layer7 import Layer7Rule
 from laboratory.wait import block_until
-from services.agent.monitoring.flows.http.connections import limit_of
+from services.agent.monitoring.flows.http.connections import exceeded_limit
 from tests.proxy.resources.peers import accept, read_until, request, status
 from tests.proxy.resources.rig import allow
 
@@ -37,4 +37,4 @@ def test_http_request_with_excessive_headers_is_logged_as_over_the_limit(rig, po
     rig.apply(port, allow())
     assert status(rig, port, headers=headers) == 431
     (logged,) = block_until(lambda: rig.logged(port))
-    assert limit_of(logged.head) == "its headers were too large"
+    assert exceeded_limit(logged.head) == "its headers were too large"

@@ -20,7 +20,7 @@ from cilia.abi.enums import ProxyRule
 from cilia.abi.structs import HandshakeKey
 from cilia.contracts.layer7 import HttpRule, Layer7, Layer7Rule, Unmatched
 from cilia.datapath.maps import Map
-from cilia.datapath.objects import OBJECTS, LoadOptions, load
+from cilia.datapath.objects import OBJECTS_DIR, LoadOptions, load
 from cilia.files.disk import replace_file
 from cilia.net.netns import inside, new_netns
 from cilia.net.proxy_link import FAMILIES
@@ -105,7 +105,7 @@ class Node:
         stack.callback(kill_envoys, directory)
 
     def pin_maps(self):
-        load(OBJECTS / "proxy.o", LoadOptions(pin_directory=self.pins, private_maps=PRIVATE_MAPS)).close()
+        load(OBJECTS_DIR / "proxy.o", LoadOptions(pin_directory=self.pins, private_maps=PRIVATE_MAPS)).close()
 
     def start(self, *prefix, program=("-m", "services.proxy")):
         self.run(*prefix, sys.executable, *program, "--directory", self.directory)

@@ -12,7 +12,7 @@ from cilia.abi import maps
 from cilia.abi.structs import ProxyUser
 from cilia.datapath.maps import Map
 from laboratory.wait import block_until
-from services.proxy.move_table import packed
+from services.proxy.move_table import pack_address
 from tests.proxy.resources.peers import ask
 from tests.proxy.supervisor.node import CLIENT, FIRST, get, listener
 from tests.proxy.supervisor.test_streams import PORT, streams
@@ -31,7 +31,7 @@ def test_l7_proxy_blocks_new_connections_while_client_is_over_quota(node):
     node.serve(listener("/a", egress=False))
     many, few = [node.connect() for _ in range(60)], node.connect(FIRST, 6)
     assert node.wait_for_problem(f"new connections from {CLIENT[4]} are dropped").usage.limited == 1
-    assert limited(node) == [ProxyUser(packed((ip_address(CLIENT[4]), 0)), False)]
+    assert limited(node) == [ProxyUser(pack_address((ip_address(CLIENT[4]), 0)), False)]
     for each in many[20:]:
         each.close()
     block_until(lambda: not limited(node))

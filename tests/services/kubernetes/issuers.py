@@ -40,7 +40,7 @@ class RunningIssuer:
         (node / "token").write_text(token)
         (node / "ca.crt").write_bytes((self.config.directory / "nats" / "ca.crt").read_bytes())
         settings = applicant.Config(issuers=(self.config.listen,), proof=node, directory=node / "tls")
-        await asyncio.to_thread(applicant.apply, settings, self.config.listen)
+        await asyncio.to_thread(applicant.request_certificate, settings, self.config.listen)
         return settings.directory
 
     async def lets_in(self, credentials: Path) -> bool:

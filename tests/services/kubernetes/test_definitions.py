@@ -1,14 +1,14 @@
 """Tests the registration of CRDs with a fake API server."""
 
-from laboratory.kubernetes.double.server import Double
-from laboratory.programs.services import Stage
+from laboratory.kubernetes.fake_api.server import FakeApiServer
+from laboratory.programs.services import Harness
 from laboratory.wait import wait_until
 from services.kubernetes.definitions.resources import DEFINITIONS, EDITION, EDITION_LABEL
 
 KIND, PLURAL = "CustomResourceDefinition", "customresourcedefinitions"
 
 
-async def test_only_missing_or_outdated_crds_are_written(stage: Stage, api: Double) -> None:
+async def test_only_missing_or_outdated_crds_are_written(stage: Harness, api: FakeApiServer) -> None:
     """Older CRDs are upgraded, and an older replica does not downgrade a newer CRD."""
     older, same, newer, *missing = DEFINITIONS
     for definition, edition in ((older, EDITION - 1), (same, EDITION), (newer, EDITION + 1)):

@@ -14,8 +14,8 @@ from aiohttp import web
 
 from cilia.errors import Unavailable
 from cilia.net.identify import identify
-from laboratory.kubernetes.double.objects import node
-from laboratory.kubernetes.double.server import Call, Double
+from laboratory.kubernetes.fake_api.objects import node
+from laboratory.kubernetes.fake_api.server import Call, FakeApiServer
 from laboratory.wait import wait_until
 from services.kubernetes.enrolment import applicant
 from services.kubernetes.enrolment.requests import NODE_NAME
@@ -38,14 +38,14 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-async def issuer(api: Double, tmp_path: Path) -> AsyncIterator[RunningIssuer]:
+async def issuer(api: FakeApiServer, tmp_path: Path) -> AsyncIterator[RunningIssuer]:
     api.faults.append(review_token)
     api.apply(node("node1"), node("node2"))
     async with running_issuer(api.kubeconfig, tmp_path / "issuer") as running:
         yield running
 
 
-def unpack(api: Double, name: str, directory: Path) -> Path:
+def unpack(api: FakeApiServer, name: str, directory: Path) -> Path:
     directory.mkdir()
     for file, data in api.get("Secret", f"{NAMESPACE}/{name}")["data"].items():
         (directory / file).write_bytes(base64.b64decode(data))
@@ -56,18 +56,18 @@ def certificate(credentials: Path) -> bytes:
     return (credentials / "tls.crt").read_bytes()
 
 
-def reviews(api: Double) -> int:
+def reviews(api: FakeApiServer) -> int:
     return sum(call.plural == "tokenreviews" for call in api.calls)
 
 
 async def test_new_node_gets_nats_credentials_despite_one_dead_certificate_issuer(
-    issuer: RunningIssuer, api: Double, tmp_path: Path
+    issuer: RunningIssuer, api: FakeApiServer, tmp_path: Path
 ) -> None:
     with pytest.raises(Unavailable, match=r"there is no Node new\.example"):
         await issuer.enrol(tmp_path / "new", "new.example")
     issuers = ("127.0.0.1:1", issuer.config.listen)
     config = applicant.Config(issuers=issuers, proof=tmp_path / "new", directory=tmp_path / "new/tls")
-    applying = asyncio.create_task(applicant.keep_certificate(config))
+    applying = asyncio.create_task(applicant.keep_certificate_renewed(config))
     try:
         api.apply(node("new.example"))
         await wait_until((config.directory / "tls.key").exists)
@@ -77,7 +77,9 @@ async def test_new_node_gets_nats_credentials_despite_one_dead_certificate_issue
     await wait_until(lambda: issuer.lets_in(config.directory))
 
 
-async def test_node_gets_certificate_only_for_its_own_name(issuer: RunningIssuer, api: Double, tmp_path: Path) -> None:
+async def test_node_gets_certificate_only_for_its_own_name(
+    issuer: RunningIssuer, api: FakeApiServer, tmp_path: Path
+) -> None:
     stolen = await issuer.enrol(tmp_path / "thief", "node2")
     api.delete("Node", "node2")
     api.apply(node("node2"), node("node.2"), node("node-2"))
@@ -91,7 +93,7 @@ async def test_node_gets_certificate_only_for_its_own_name(issuer: RunningIssuer
 
 
 async def test_deleted_node_certificate_stays_revoked_when_its_name_is_reused(
-    issuer: RunningIssuer, api: Double, tmp_path: Path
+    issuer: RunningIssuer, api: FakeApiServer, tmp_path: Path
 ) -> None:
     former = await issuer.enrol(tmp_path / "former", "node1")
     await wait_until(lambda: issuer.lets_in(former))
@@ -105,7 +107,7 @@ async def test_deleted_node_certificate_stays_revoked_when_its_name_is_reused(
 
 
 async def test_certificate_is_reissued_only_if_expiring_or_corrupt(
-    issuer: RunningIssuer, api: Double, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    issuer: RunningIssuer, api: FakeApiServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     own = tmp_path / "node1"
     first = certificate(await issuer.enrol(own, "node1"))
@@ -113,14 +115,14 @@ async def test_certificate_is_reissued_only_if_expiring_or_corrupt(
     (own / "tls/tls.key").write_text("half")
     second = certificate(await issuer.enrol(own, "node1"))
     with monkeypatch.context() as aged:
-        aged.setattr("services.kubernetes.enrolment.certificates.LIFE", timedelta(days=1000))
+        aged.setattr("services.kubernetes.enrolment.certificates.LIFETIME", timedelta(days=1000))
         third = certificate(await issuer.enrol(own, "node1"))
     assert len({first, second, third}) == 3
     await wait_until(lambda: issuer.lets_in(own / "tls"))
 
 
 async def test_node_with_issued_certificate_keeps_working_while_api_server_is_down(
-    issuer: RunningIssuer, api: Double, tmp_path: Path
+    issuer: RunningIssuer, api: FakeApiServer, tmp_path: Path
 ) -> None:
     credentials = await issuer.enrol(tmp_path / "node1", "node1")
     await api.stop()
@@ -133,7 +135,9 @@ async def test_node_with_issued_certificate_keeps_working_while_api_server_is_do
     await issuer.enrol(tmp_path / "node2", "node2")
 
 
-async def test_empty_kubernetes_node_list_revokes_no_node_certificate(issuer: RunningIssuer, api: Double) -> None:
+async def test_empty_kubernetes_node_list_revokes_no_node_certificate(
+    issuer: RunningIssuer, api: FakeApiServer
+) -> None:
     async def list_nothing(call: Call, _: web.BaseRequest) -> web.StreamResponse | None:
         empty = {"metadata": {"resourceVersion": str(api.storage.version)}, "items": []}
         return web.json_response(empty) if call[:2] == ("list", "nodes") else None
@@ -146,7 +150,7 @@ async def test_empty_kubernetes_node_list_revokes_no_node_certificate(issuer: Ru
 
 
 async def test_deleting_credentials_secret_revokes_old_credentials(
-    issuer: RunningIssuer, api: Double, tmp_path: Path
+    issuer: RunningIssuer, api: FakeApiServer, tmp_path: Path
 ) -> None:
     former, users = unpack(api, "cilia-admin", tmp_path / "former"), issuer.users
     await wait_until(lambda: issuer.lets_in(former))
@@ -158,7 +162,7 @@ async def test_deleting_credentials_secret_revokes_old_credentials(
 
 
 async def test_upgrade_gives_secret_encryption_key_only_to_policy_and_mesh_components(
-    api: Double, tmp_path: Path
+    api: FakeApiServer, tmp_path: Path
 ) -> None:
     async with running_issuer(api.kubeconfig, tmp_path / "old"):
         authority = api.get("Secret", f"{NAMESPACE}/cilia-authority")
@@ -175,7 +179,9 @@ async def test_upgrade_gives_secret_encryption_key_only_to_policy_and_mesh_compo
     assert found["cilia-authority"] == {**older, "secrets.key": key}
 
 
-async def test_concurrent_certificate_issuers_converge_without_further_writes(api: Double, tmp_path: Path) -> None:
+async def test_concurrent_certificate_issuers_converge_without_further_writes(
+    api: FakeApiServer, tmp_path: Path
+) -> None:
     api.faults.append(review_token)
     api.apply(node("node1"))
     async with AsyncExitStack() as stack:

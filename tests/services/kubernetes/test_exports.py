@@ -10,10 +10,10 @@ from cilia.contracts.messages import Revised
 from cilia.contracts.tables import Endpoint
 from cilia.errors import Refused, Unavailable
 from laboratory.kubernetes.agents import register
-from laboratory.kubernetes.double.objects import node, pod
-from laboratory.kubernetes.double.server import Double
-from laboratory.kubernetes.double.storage import Json
-from laboratory.programs.services import Stage
+from laboratory.kubernetes.fake_api.objects import node, pod
+from laboratory.kubernetes.fake_api.server import FakeApiServer
+from laboratory.kubernetes.fake_api.storage import Json
+from laboratory.programs.services import Harness
 from laboratory.wait import wait_until
 from services.kubernetes.definitions.resources import DEFINITIONS
 from services.kubernetes.exports.desired import MANAGER
@@ -22,7 +22,7 @@ ON = {"exports": "true", "exports_per_second": "200"}
 KINDS = ("ciliumendpoints", "ciliumidentities", "ciliumnodes")
 
 
-async def publish(stage: Stage, member: Registered, key: str, number: int, **labels: str) -> Endpoint:
+async def publish(stage: Harness, member: Registered, key: str, number: int, **labels: str) -> Endpoint:
     """Have a pod's row written, as its agent would."""
     namespace, _, name = key.partition("/")
     address = member.node.pod_cidrs[0].rpartition(".")[0] + f".{int(member.node.gateways[0].split('.')[3]) + number}"
@@ -45,15 +45,15 @@ def exported(kind: str, key: str, labels: dict[str, str]) -> Json:
     return {"apiVersion": "cilium.io/v2", "kind": kind, "metadata": metadata}
 
 
-def status(api: Double, key: str) -> Json:
+def status(api: FakeApiServer, key: str) -> Json:
     return dict(api.get("CiliumEndpoint", key).get("status", {}))
 
 
-def writes(api: Double) -> list[tuple[str, str]]:
+def writes(api: FakeApiServer) -> list[tuple[str, str]]:
     return [(call.verb, call.plural) for call in api.writes if call.plural in KINDS]
 
 
-async def test_objects_exported_to_kubernetes_stay_in_sync_with_cilia_state(stage: Stage, api: Double) -> None:
+async def test_objects_exported_to_kubernetes_stay_in_sync_with_cilia_state(stage: Harness, api: FakeApiServer) -> None:
     api.apply(node("one.lan"), node("two"), pod("shop/web-0", "one.lan", app="web"))
     async with (
         stage.inside("ipam"),
@@ -88,7 +88,7 @@ async def test_objects_exported_to_kubernetes_stay_in_sync_with_cilia_state(stag
         assert status(api, "shop/web-0")["id"] == 5
 
 
-async def test_new_leader_exports_only_changed_objects_to_kubernetes(stage: Stage, api: Double) -> None:
+async def test_new_leader_exports_only_changed_objects_to_kubernetes(stage: Harness, api: FakeApiServer) -> None:
     """The exporter writes nothing when idle, and does not react to its own writes."""
     api.apply(node("one"), pod("shop/web", "one"), pod("shop/db", "one"))
     async with stage.inside("ipam"), stage.inside("identity"):
@@ -107,7 +107,7 @@ async def test_new_leader_exports_only_changed_objects_to_kubernetes(stage: Stag
 
 
 async def test_exported_kubernetes_objects_are_not_pruned_while_source_state_is_missing(
-    stage: Stage, api: Double
+    stage: Harness, api: FakeApiServer
 ) -> None:
     api.apply(exported("CiliumIdentity", "4711", {MANAGER: "true"}))
     async with stage.inside("ipam"), stage.inside("kubernetes", api_kubeconfig=str(api.kubeconfig), **ON):

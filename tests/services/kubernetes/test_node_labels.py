@@ -10,19 +10,19 @@ from cilia.contracts.messages import Revised
 from cilia.contracts.node_labels import NodeLabels
 from cilia.errors import Refused
 from laboratory.kubernetes.agents import register
-from laboratory.kubernetes.double.objects import node
-from laboratory.kubernetes.double.server import Double
-from laboratory.programs.services import Stage
+from laboratory.kubernetes.fake_api.objects import node
+from laboratory.kubernetes.fake_api.server import FakeApiServer
+from laboratory.programs.services import Harness
 from laboratory.wait import wait_until
 
 ONE = NodeName("one")
 
 
-def label(api: Double, name: str, **labels: str) -> None:
+def label(api: FakeApiServer, name: str, **labels: str) -> None:
     api.apply(node(name) | {"metadata": {"name": name, "labels": labels}})
 
 
-async def wait_for(stage: Stage, name: str, labels: dict[str, str] | None) -> None:
+async def wait_for(stage: Harness, name: str, labels: dict[str, str] | None) -> None:
     async def is_stored() -> bool:
         record = await stage.kvstore.get(Keys(stage.cluster).node_labels + name)
         return (msgspec.json.decode(record.value, type=NodeLabels).labels if record else None) == labels
@@ -30,11 +30,13 @@ async def wait_for(stage: Stage, name: str, labels: dict[str, str] | None) -> No
     await wait_until(is_stored)
 
 
-async def call(stage: Stage, name: str, request: LabelNode | UnregisterNode) -> Revision:
+async def call(stage: Harness, name: str, request: LabelNode | UnregisterNode) -> Revision:
     return (await stage.bus.request(stage.bus.subjects.request("ipam", name), request, Revised)).revision
 
 
-async def test_kubernetes_node_labels_sync_to_etcd_without_rewrites_after_failover(stage: Stage, api: Double) -> None:
+async def test_kubernetes_node_labels_sync_to_etcd_without_rewrites_after_failover(
+    stage: Harness, api: FakeApiServer
+) -> None:
     label(api, "one", rack="a", disk="")
     label(api, "two.example.org")
     async with stage.inside("ipam"):
@@ -55,7 +57,7 @@ async def test_kubernetes_node_labels_sync_to_etcd_without_rewrites_after_failov
         assert await stage.kvstore.get(Keys(stage.cluster).node_labels + ONE) == before
 
 
-async def test_late_and_invalid_requests_change_no_node_labels(stage: Stage) -> None:
+async def test_late_and_invalid_requests_change_no_node_labels(stage: Harness) -> None:
     async with stage.inside("ipam"):
         await register(stage.bus, ONE)
         revision = await call(stage, "label", LabelNode(ONE, {"rack": "a"}))

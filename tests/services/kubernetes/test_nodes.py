@@ -8,10 +8,10 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.ipam import Registered, RegisterNode
 from cilia.errors import Refused
 from laboratory.kubernetes.agents import STALE, agent, register
-from laboratory.kubernetes.double.objects import node
-from laboratory.kubernetes.double.server import Call, Double
-from laboratory.kubernetes.double.storage import Json
-from laboratory.programs.services import Stage
+from laboratory.kubernetes.fake_api.objects import node
+from laboratory.kubernetes.fake_api.server import Call, FakeApiServer
+from laboratory.kubernetes.fake_api.storage import Json
+from laboratory.programs.services import Harness
 from laboratory.wait import wait_until
 from services.kubernetes.nodes.marks import TAINT
 
@@ -24,19 +24,21 @@ def tainted(name: str, *taints: Json) -> Json:
     return node(name) | {"spec": {"taints": list(taints)}}
 
 
-def taints(api: Double, name: str) -> list[Json]:
+def taints(api: FakeApiServer, name: str) -> list[Json]:
     return list(api.get("Node", name)["spec"].get("taints", ()))
 
 
-def conditions(api: Double, name: str) -> dict[str, str]:
+def conditions(api: FakeApiServer, name: str) -> dict[str, str]:
     return {each["type"]: each["status"] for each in api.get("Node", name).get("status", {}).get("conditions", ())}
 
 
-def patches(api: Double) -> list[tuple[str, str]]:
+def patches(api: FakeApiServer) -> list[tuple[str, str]]:
     return [(call.key, call.of) for call in api.writes if call.plural == "nodes"]
 
 
-async def test_node_taint_is_removed_when_agent_is_ready_even_if_added_again(stage: Stage, api: Double) -> None:
+async def test_node_taint_is_removed_when_agent_is_ready_even_if_added_again(
+    stage: Harness, api: FakeApiServer
+) -> None:
     """The taint stays until pods can be connected; if it is added again, it is removed again."""
     unavailable = {"conditions": [READY, {"type": "NetworkUnavailable", "status": "True"}]}
     api.apply(tainted("one.example.org", OTHERS, OURS) | {"status": unavailable}, tainted("alone", OURS))
@@ -58,7 +60,7 @@ async def test_node_taint_is_removed_when_agent_is_ready_even_if_added_again(sta
     assert taints(api, "alone") == [OURS]
 
 
-async def test_concurrently_added_third_party_taint_is_kept(stage: Stage, api: Double) -> None:
+async def test_concurrently_added_third_party_taint_is_kept(stage: Harness, api: FakeApiServer) -> None:
     """Taints of other controllers survive concurrent edits."""
 
     async def come_first(call: Call, _: web.BaseRequest) -> None:
@@ -79,7 +81,7 @@ async def test_concurrently_added_third_party_taint_is_kept(stage: Stage, api: D
     assert taints(api, "one") == [OTHERS]
 
 
-async def test_agent_of_untainted_node_is_not_polled(stage: Stage, api: Double) -> None:
+async def test_agent_of_untainted_node_is_not_polled(stage: Harness, api: FakeApiServer) -> None:
     well = {"status": {"conditions": [{"type": "NetworkUnavailable", "status": "False"}]}}
     api.apply(node("a-well") | well, tainted("new", OURS) | well)
     async with (
@@ -93,7 +95,7 @@ async def test_agent_of_untainted_node_is_not_polled(stage: Stage, api: Double) 
         assert (first.asked, patches(api)) == (0, [("new", "")])
 
 
-async def test_node_is_tainted_while_its_agent_is_unresponsive(stage: Stage, api: Double) -> None:
+async def test_node_is_tainted_while_its_agent_is_unresponsive(stage: Harness, api: FakeApiServer) -> None:
     """With ``retaint`` set, the taint returns while the agent is down."""
     api.apply(tainted("one", OTHERS, OURS))
     async with (
@@ -107,7 +109,9 @@ async def test_node_is_tainted_while_its_agent_is_unresponsive(stage: Stage, api
             await wait_until(lambda: taints(api, "one") == [OTHERS])
 
 
-async def test_node_is_removed_only_if_unresponsive_and_deleted_in_kubernetes(stage: Stage, api: Double) -> None:
+async def test_node_is_removed_only_if_unresponsive_and_deleted_in_kubernetes(
+    stage: Harness, api: FakeApiServer
+) -> None:
     async def hide(call: Call, _: web.BaseRequest) -> web.Response | None:
         if (call.verb, call.plural) != ("list", "nodes"):
             return None
@@ -130,7 +134,7 @@ async def test_node_is_removed_only_if_unresponsive_and_deleted_in_kubernetes(st
     assert patches(api) == []
 
 
-async def test_agent_cannot_register_as_another_kubernetes_node(stage: Stage) -> None:
+async def test_agent_cannot_register_as_another_kubernetes_node(stage: Harness) -> None:
     async with stage.inside("ipam"):
         await register(stage.bus, "one")
         forged = RegisterNode(NodeName("two"), "192.0.2.2", in_kubernetes="one")

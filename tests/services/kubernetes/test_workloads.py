@@ -13,9 +13,9 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Table
 from cilia.contracts.workloads import MACHINES, WORKLOADS, Machine, Workload, WorkloadKey
 from cilia.table.subscriber import TableSubscriber
-from laboratory.kubernetes.double.objects import namespace, node, pod
-from laboratory.kubernetes.double.server import Double, start_double
-from laboratory.programs.services import Stage
+from laboratory.kubernetes.fake_api.objects import namespace, node, pod
+from laboratory.kubernetes.fake_api.server import FakeApiServer, start_double
+from laboratory.programs.services import Harness
 from laboratory.wait import wait_until
 from tests.fakes.clock import end
 
@@ -26,7 +26,7 @@ WEB = WorkloadKey(NodeName("node1"), "shop", "web")
 
 
 @asynccontextmanager
-async def subscribed(stage: Stage, table: Table[K, V], shard: str = "node1") -> AsyncIterator[TableSubscriber[K, V]]:
+async def subscribed(stage: Harness, table: Table[K, V], shard: str = "node1") -> AsyncIterator[TableSubscriber[K, V]]:
     subscriber = TableSubscriber(stage.bus, table, (shard,))
     running = asyncio.create_task(subscriber.run())
     try:
@@ -39,12 +39,12 @@ async def wait_labels(table: TableSubscriber[WorkloadKey, Workload], **labels: s
     await wait_until(lambda: WEB in table.rows("node1") and dict(table.rows("node1")[WEB].labels) == labels)
 
 
-async def leader(stage: Stage) -> str:
+async def leader(stage: Harness) -> str:
     record = await stage.kvstore.get(Keys(stage.cluster).leader("kubernetes"))
     return record.value.decode() if record else ""
 
 
-async def test_agent_receives_updates_of_its_own_node_and_pods(stage: Stage, api: Double) -> None:
+async def test_agent_receives_updates_of_its_own_node_and_pods(stage: Harness, api: FakeApiServer) -> None:
     api.apply(namespace("shop", team="a"), pod("shop/web", app="web"), pod("shop/far", "node2"))
     api.apply(node("node1", "10.0.1.0/24", zone="a"), node("node2"))
     async with (
@@ -65,7 +65,7 @@ async def test_agent_receives_updates_of_its_own_node_and_pods(stage: Stage, api
         await wait_until(lambda: not workloads.rows("node1"))
 
 
-async def test_kubernetes_watcher_failover_needs_no_relist(stage: Stage, api: Double) -> None:
+async def test_kubernetes_watcher_failover_needs_no_relist(stage: Harness, api: FakeApiServer) -> None:
     """A deposed leader that resumes cannot overwrite the tables of its successor."""
     api.apply(namespace("shop"), pod("shop/web", v="1"))
     async with AsyncExitStack() as stack:
@@ -87,7 +87,7 @@ async def test_kubernetes_watcher_failover_needs_no_relist(stage: Stage, api: Do
 
 
 async def test_leader_without_apiserver_access_resigns_only_if_another_replica_has_access(
-    stage: Stage, api: Double
+    stage: Harness, api: FakeApiServer
 ) -> None:
     api.apply(namespace("shop"), pod("shop/web", v="1"))
     async with stage.inside("kubernetes", "a", api_kubeconfig=str(api.kubeconfig)):
@@ -102,7 +102,7 @@ async def test_leader_without_apiserver_access_resigns_only_if_another_replica_h
                 assert await leader(stage) == "b"
 
 
-async def test_new_pods_wait_until_existing_policies_are_imported(stage: Stage, api: Double) -> None:
+async def test_new_pods_wait_until_existing_policies_are_imported(stage: Harness, api: FakeApiServer) -> None:
     isolation = {"metadata": {"namespace": "shop", "name": "closed"}, "spec": {"podSelector": {}}}
     api.apply({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", **isolation})
     api.apply(namespace("shop"), pod("shop/web"))

@@ -16,7 +16,7 @@ from cilia.contracts.mesh import Reach
 from cilia.kvstore import EtcdConfig, connect_kvstore
 from laboratory.faults.link import Link, linked
 from laboratory.programs.servers import Server, start_etcd
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 from services.mesh.imports import dial, follower
 from tests.unit.mesh.imports.exports import SMALL, backend, endpoint, gone, identity, keys_of, membership, node
 from tests.unit.mesh.imports.rig import KEYS, Export, Home, open_home
@@ -87,8 +87,8 @@ class Pair:
 
 
 @pytest.fixture
-async def pair(stage: Stage, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Pair]:
-    monkeypatch.setattr(follower, "MAX_PAUSE_SECONDS", 0.1)
+async def pair(stage: Harness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Pair]:
+    monkeypatch.setattr(follower, "MAX_BACKOFF_SECONDS", 0.1)
     async with AsyncExitStack() as stack:
         stack.push_async_callback(stage.kvstore.delete_prefix, KEYS.root)
         server = stack.enter_context(start_etcd(tmp_path, LARGE))
@@ -229,7 +229,7 @@ async def test_clustermesh_import_rejects_huge_values_in_etcd_watch_and_list(
     assert home.metric("refused_rows") == 2
 
 
-async def test_frozen_remote_cluster_does_not_block_other_imports(pair: Pair, stage: Stage) -> None:
+async def test_frozen_remote_cluster_does_not_block_other_imports(pair: Pair, stage: Harness) -> None:
     """More remote clusters hang than the limit on concurrent lists allows."""
     home = pair.home
     await pair.stop_pulse()

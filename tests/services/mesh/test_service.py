@@ -13,7 +13,7 @@ from cilia.contracts.tables import ONE_SHARD
 from cilia.errors import Refused
 from cilia.table.publisher import TablePublisher
 from cilia.table.subscriber import TableSubscriber
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 from laboratory.requests import ask
 from laboratory.wait import wait_until
 from tests.unit.agent.loops import running
@@ -23,7 +23,7 @@ from tests.unit.mesh.offers import GLOBAL, backend
 HOME = {"membership", "pulse", "nodes/n1", "identities/65792", "identities/65793", "endpoints/n1/1", "endpoints/n1/2"}
 
 
-async def exports(stage: Stage, names: set[str]) -> None:
+async def exports(stage: Harness, names: set[str]) -> None:
     root = Keys(stage.cluster).export.root
 
     async def is_so() -> bool:
@@ -32,7 +32,7 @@ async def exports(stage: Stage, names: set[str]) -> None:
     await wait_until(is_so)
 
 
-async def test_clustermesh_export_follows_local_state_across_restarts(stage: Stage) -> None:
+async def test_clustermesh_export_follows_local_state_across_restarts(stage: Harness) -> None:
     keys = Keys(stage.cluster)
     await stage.kvstore.put_many(home(keys).items())
     services, backends = TablePublisher(stage.bus, SERVICES), TablePublisher(stage.bus, BACKENDS)
@@ -57,7 +57,7 @@ async def test_clustermesh_export_follows_local_state_across_restarts(stage: Sta
         await exports(stage, HOME - {"endpoints/n1/1"} | pods | {"backends/shop/web/10.1.1.3"})
 
 
-async def test_only_one_of_concurrent_clusters_with_same_id_joins_mesh(stage: Stage) -> None:
+async def test_only_one_of_concurrent_clusters_with_same_id_joins_mesh(stage: Harness) -> None:
     """Connecting a cluster whose ID is taken is refused, with the reason."""
     await stage.kvstore.put_many(home(Keys(stage.cluster)).items())
     table = TableSubscriber(stage.bus, CLUSTERS, [ONE_SHARD])

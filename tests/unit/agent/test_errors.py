@@ -30,14 +30,14 @@ from services.agent.errors import AgentError, CannotStart
         ),
         (errors.LinkFailed("removal", "lxc1", "", "busy"), "removal of lxc1 in the host failed: busy"),
         (
-            errors.NoSlot(Identity(300), 4095),
+            errors.NoPolicySlot(Identity(300), 4095),
             "cannot enforce policy for identity 300: this node has reached its limit of 4095 identities",
         ),
         (
             errors.PolicyDoesNotFit(Identity(300), 100, 10),
             "policy of identity 300 needs 100 entries, but map cilia_policy has 10 free",
         ),
-        (errors.TooSlow("its link", 2.5), "its link took longer than 2.5 s"),
+        (errors.CallTimedOut("its link", 2.5), "its link took longer than 2.5 s"),
         (CannotStart("no bpffs"), "failed to set up the node's data plane: no bpffs"),
     ],
 )

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 import pytest
 
 from cilia.process.lifecycle import Loop
-from services.agent.subsystem import Subsystem, join_loops
+from services.agent.subsystem import Subsystem, merge_loops
 
 
 class Named(Subsystem):
@@ -19,9 +19,9 @@ class Named(Subsystem):
 
 
 def test_agent_collects_background_loops_of_all_subsystems() -> None:
-    assert join_loops([Named("a", "b"), Subsystem(), Named("c")]).keys() == {"a", "b", "c"}
+    assert merge_loops([Named("a", "b"), Subsystem(), Named("c")]).keys() == {"a", "b", "c"}
 
 
 def test_duplicate_agent_background_loop_names_are_rejected() -> None:
     with pytest.raises(ValueError, match="Named reuses the loop names of another subsystem: b"):
-        join_loops([Named("a", "b"), Named("b", "c")])
+        merge_loops([Named("a", "b"), Named("b", "c")])

@@ -15,8 +15,8 @@ from cilia.contracts.ipam import UnregisterNode
 from cilia.contracts.messages import Revised
 from services.agent import teardown as module
 from services.agent.config import Config
-from services.agent.errors import AgentRuns
-from services.agent.network.node.registration import MEMBERSHIP_FILE, Kept, write_membership
+from services.agent.errors import AgentAlreadyRunning
+from services.agent.network.node.registration import MEMBERSHIP_FILE, SavedRegistration, write_membership
 from services.agent.network.node.releases import RELEASES_FILE, write_releases
 from services.agent.pods.endpoint.records import PodRecords
 from services.agent.state import lock
@@ -89,7 +89,7 @@ class Node:
         files = PodRecords(self.state / "endpoints")
         files.save(pod(7))
         files.save(pod(8, "db"))
-        write_membership(self.state / MEMBERSHIP_FILE, Kept(Incarnation(7), ("10.1.0.0/28",)))
+        write_membership(self.state / MEMBERSHIP_FILE, SavedRegistration(Incarnation(7), ("10.1.0.0/28",)))
         write_releases(self.state / RELEASES_FILE, {"10.1.0.5": 1.0})
         self.pins.mkdir()
         (self.pins / "cilia_ct4").touch()
@@ -136,7 +136,7 @@ def listening(path: str) -> Iterator[None]:
 
 def test_node_teardown_removes_nothing_while_agent_runs(node: Node) -> None:
     node.fill()
-    with listening(node.config.socket), pytest.raises(AgentRuns, match="stop it first"):
+    with listening(node.config.socket), pytest.raises(AgentAlreadyRunning, match="stop it first"):
         tear_down(node.config)
     assert node.dropped == []
     assert len(node.netlink.devices) == 5
@@ -173,7 +173,7 @@ def test_teardown_suggests_node_delete_command_if_cluster_is_unreachable(
 ) -> None:
     node.fill()
     nowhere = BusConfig(urls=("nats://127.0.0.1:1",))
-    monkeypatch.setattr(module, "LEAVE_SECONDS", 0.2)
+    monkeypatch.setattr(module, "UNREGISTER_SECONDS", 0.2)
     asyncio.run(run(msgspec.structs.replace(node.config, nats=nowhere)))
     assert "cilia node delete node1" in caplog.text
     assert list(node.state.iterdir()) == []

@@ -9,7 +9,7 @@ from cilia.balancing.parse import parse_objects
 from cilia.balancing.warnings import object_warnings
 from cilia.policy.errors import BadPolicy
 from services.kubernetes.api.resources import IMPORTED
-from services.kubernetes.imports.objects import read_specified
+from services.kubernetes.imports.objects import read_generic_object
 from services.kubernetes.imports.services import read_service
 from services.kubernetes.workloads.pods import read_pod
 from tests.unit.balancing.texts import balancer, read, service, sliced
@@ -69,7 +69,7 @@ def test_ignored_annotations_on_endpoint_slices_policies_and_pods_get_warning(ca
     )
     metadata = {"name": "p", "annotations": {"policy.cilium.io/of-a-test": "x", "cilia.io/audit": "true"}}
     text = json.dumps({"metadata": metadata, "spec": {"nodeName": "n1"}})
-    assert read_specified(IMPORTED["CiliumNetworkPolicy"], text).omissions == (
+    assert read_generic_object(IMPORTED["CiliumNetworkPolicy"], text).omissions == (
         "the annotation policy.cilium.io/of-a-test has no effect",
     )
     read_pod(text.encode())

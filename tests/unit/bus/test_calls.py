@@ -14,8 +14,8 @@ from cilia.contracts.ids import Incarnation, NodeName, Revision
 from cilia.contracts.ipam import Granted, GrowBlocks, RegisterNode
 from cilia.contracts.messages import Empty, Problem, ProblemCode
 from cilia.errors import Refused, Unavailable
-from cilia.rpc.calls import BUSY, Calls, Turns, invalid, serve, serve_node
-from cilia.rpc.pauses import Pauses
+from cilia.rpc.calls import BUSY, Calls, LifoSemaphore, decode_problem, serve, serve_node
+from cilia.rpc.stalls import StallDetector
 from tests.fakes.bus import Broker, FakeBus
 from tests.fakes.clock import end, in_fake_time, settle
 from tests.fakes.etcd import FakeEtcd
@@ -123,18 +123,18 @@ async def test_overloaded_rpc_server_keeps_serving_at_capacity() -> None:
 def test_cancelled_queued_rpc_request_passes_its_turn_to_next_request(comes_first: bool) -> None:
     @in_fake_time
     async def run() -> None:
-        turns = Turns(1)
-        await turns.take()
-        first, second = (asyncio.create_task(turns.take()) for _ in range(2))
+        turns = LifoSemaphore(1)
+        await turns.acquire()
+        first, second = (asyncio.create_task(turns.acquire()) for _ in range(2))
         await settle()
-        acts: list[Callable[[], object]] = [turns.give_back, second.cancel]
+        acts: list[Callable[[], object]] = [turns.release, second.cancel]
         for act in acts if comes_first else reversed(acts):
             act()
         await settle()
         assert first.done()
         assert second.cancelled()
-        turns.give_back()
-        await turns.take()
+        turns.release()
+        await turns.acquire()
 
     run()
 
@@ -184,14 +184,14 @@ async def test_nats_request_without_reply_subject_gets_no_response() -> None:
 def test_rpc_decode_error_includes_field_path() -> None:
     with pytest.raises(msgspec.DecodeError) as caught:
         msgspec.json.decode(b'{"name": "n1", "ipv4": 7}', type=RegisterNode)
-    assert invalid(caught.value) == Problem(ProblemCode.INVALID, "Expected `str`, got `int`", "ipv4")
+    assert decode_problem(caught.value) == Problem(ProblemCode.INVALID, "Expected `str`, got `int`", "ipv4")
 
 
 @pytest.mark.parametrize(("waited", "answered"), [(0.0, True), (1.5, True), (4.95, False), (30.0, False)])
 def test_rpc_request_that_timed_out_in_queue_is_not_executed(
     monkeypatch: pytest.MonkeyPatch, waited: float, answered: bool
 ) -> None:
-    monkeypatch.setattr(Pauses, "longest_wait", lambda _: waited)
+    monkeypatch.setattr(StallDetector, "max_delay", lambda _: waited)
 
     @in_fake_time
     async def run() -> None:

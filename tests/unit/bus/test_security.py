@@ -22,8 +22,8 @@ from cilia.contracts.principals import Principal, Role, read_principal
 from cilia.contracts.tables import NODES, ONE_SHARD, POOLS
 from cilia.errors import Refused, Unavailable
 from cilia.localcluster.credentials import make_credentials
-from cilia.net.tls import AUTHORITIES, CERTIFICATE, KEY
-from cilia.pki.authority import LIFE
+from cilia.net.tls import CA_FILE, CERTIFICATE, KEY
+from cilia.pki.authority import LIFETIME
 from cilia.pki.directory import NATS_CONFIG, PkiDirectory
 from cilia.rpc.calls import serve
 from laboratory.programs.secured import as_client_of, start_secure_nats
@@ -75,7 +75,7 @@ async def test_unauthorized_nats_clients_are_rejected_without_hanging(
     tmp_path: Path, server: Server, pki: PkiDirectory
 ) -> None:
     strangers = make_credentials(tmp_path / "others", "test", str(AGENT))
-    early = datetime.now(UTC) - LIFE - timedelta(days=1)
+    early = datetime.now(UTC) - LIFETIME - timedelta(days=1)
     pki.issue([read_principal("agent.node2")], (), early)
     refused = {
         "of another authority": as_client_of(server, strangers, "agent.node1", 1.0),
@@ -97,7 +97,7 @@ async def test_nats_client_tls_handshake_presents_newest_certificate(server: Ser
         connect_bus(config, cluster="test", name="agent.node1") as agent,
         connect_bus(as_client_of(server, pki, "ipam"), cluster="test", name="ipam.a") as ipam,
     ):
-        pki.issue([AGENT], (), datetime.now(UTC) - LIFE)
+        pki.issue([AGENT], (), datetime.now(UTC) - LIFETIME)
         pki.issue([Principal(Role.NATS)], (), datetime.now(UTC))
         assert await answered(agent, ipam)  # a connection outlives its certificate
         await server.restart()
@@ -116,7 +116,7 @@ async def test_nats_client_with_expired_certificate_reconnects_after_renewal(
     tmp_path: Path, server: Server, pki: PkiDirectory
 ) -> None:
     log = tmp_path / "nats-server.log"
-    pki.issue([AGENT], (), datetime.now(UTC) - LIFE)
+    pki.issue([AGENT], (), datetime.now(UTC) - LIFETIME)
     async with open_bus(as_client_of(server, pki, "agent.node1"), cluster="test", name="agent.node1") as agent:
         async with asyncio.timeout(60):
             while log.read_text().count("certificate has expired") < 3:  # noqa: ASYNC110
@@ -305,7 +305,7 @@ async def test_nats_ca_rotates_under_traffic_without_restart(server: Server, pki
             os.kill(server.pid, signal.SIGHUP)
             assert await answered(agent, ipam)
             await connections_pass()
-        shutil.copy(pki.of(AGENT) / AUTHORITIES, former)
+        shutil.copy(pki.of(AGENT) / CA_FILE, former)
         old = BusConfig(urls=(server.url,), tls=former, connect_seconds=0.5)
         async with asyncio.timeout(60):
             while await lets_in(old):  # SIGHUP takes a moment

@@ -23,7 +23,7 @@ from cilia.bus.refusals import Refusals
 from cilia.client.session import Session
 from cilia.commands.cli import main
 from cilia.commands.output import TerminalReporter
-from cilia.concurrency.pace import at_once
+from cilia.concurrency.time_slice import run_sync
 from cilia.contracts.calls import Call
 from cilia.contracts.flow_events import ObserveFlows
 from cilia.contracts.identity_service import LocatePods, PodsLocated
@@ -191,15 +191,15 @@ class FakeSession(Session):
             raise rows
         return {key: row for key, row in rows.items() if not shards or table.shard(key) in shards}
 
-    async def _locate(self, request: LocatePods) -> PodsLocated | None:
+    async def _locate_pods(self, request: LocatePods) -> PodsLocated | None:
         index = EndpointIndex()
         for row in (await self.read(ENDPOINTS)).values():
             index.put(row, Revision(1))
         if request.search:
-            return at_once(search_endpoints(index, request.search))
-        return PodsLocated(tuple(index.at(request.addresses)))
+            return run_sync(search_endpoints(index, request.search))
+        return PodsLocated(tuple(index.by_addresses(request.addresses)))
 
-    async def ask_replicas(self, call: Call[Any, Any], message: Message, **_: Any) -> list[Any]:
+    async def call_replicas(self, call: Call[Any, Any], message: Message, **_: Any) -> list[Any]:
         subject = self.bus.subjects.request(call.component, call.name)
         return [*await self.bus.request(subject, message, tuple[call.reply, ...], timeout=0)]  # type: ignore[valid-type]
 

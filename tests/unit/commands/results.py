@@ -6,7 +6,7 @@ from itertools import pairwise
 
 from jsonschema import Draft202012Validator
 
-from cilia.commands.grammar import arrange
+from cilia.commands.grammar import reorder_arguments
 from tools.schema import PATH
 
 SCHEMA = json.loads(PATH.read_text())
@@ -16,7 +16,7 @@ def check_result(words: Sequence[str], printed: str) -> None:
     """Assert that what a command line has printed is as docs/cli.schema.json says."""
     if ("-o", "json") not in pairwise(words) or not printed:
         return
-    noun, verb, *rest = arrange(words).words
+    noun, verb, *rest = reorder_arguments(words).words
     verb = rest[0] if noun == "at" else verb
     name = f"cilia.{noun}" if f"cilia.{noun}" in SCHEMA["$defs"] else f"cilia.{noun}.{verb}"
     validator = Draft202012Validator({**SCHEMA, "$ref": f"#/$defs/{name}"})

@@ -17,10 +17,10 @@ from pathlib import Path
 import pytest
 
 from cilia.commands.cli import build_parser, main
-from cilia.commands.grammar import arrange
-from cilia.commands.output import note
+from cilia.commands.grammar import reorder_arguments
+from cilia.commands.output import inform
 from cilia.errors import Failure, Unavailable
-from cilia.localcluster.terminal import shell_environment, type_in
+from cilia.localcluster.terminal import run_in_pty, shell_environment
 from tests.unit.commands.fake_cluster import Run
 from tools import schema
 
@@ -130,14 +130,14 @@ def test_example_commands_in_cli_help_parse() -> None:
         for line in (parser.epilog or "").splitlines():
             for part in line.strip().partition("   ")[0].partition(" > ")[0].split(" | "):
                 if part.startswith("cilia "):
-                    whole.parse_args(arrange(shlex.split(part)[1:]).words)
+                    whole.parse_args(reorder_arguments(shlex.split(part)[1:]).words)
 
 
 @pytest.mark.parametrize("page", ["reference/cli.md", "guides/services.md"])
 def test_cli_examples_in_docs_parse(page: str) -> None:
     whole = build_parser()
     for line in re.findall(r"^cilia ([^|\n]*)", (schema.PATH.parent / page).read_text(), re.MULTILINE):
-        whole.parse_args(arrange(shlex.split(line)).words)
+        whole.parse_args(reorder_arguments(shlex.split(line)).words)
 
 
 def test_example_files_mentioned_in_help_exist() -> None:
@@ -181,7 +181,7 @@ def test_cli_command_exception_maps_to_exit_code(
     def fail(_: argparse.Namespace) -> None:
         raise error
 
-    monkeypatch.setattr("cilia.commands.admin.version.show", fail)
+    monkeypatch.setattr("cilia.commands.admin.version.show_versions", fail)
     run = cilia("version")
     assert (run.code, run.out, run.err) == (code, "", said)
 
@@ -190,14 +190,14 @@ def test_unexpected_cli_exception_keeps_traceback(cilia: Cilia, monkeypatch: pyt
     def fail(_: argparse.Namespace) -> None:
         raise KeyError("bug")
 
-    monkeypatch.setattr("cilia.commands.admin.version.show", fail)
+    monkeypatch.setattr("cilia.commands.admin.version.show_versions", fail)
     with pytest.raises(KeyError):
         cilia("version")
 
 
 def test_cli_command_handler_may_return_none_or_exit_code(cilia: Cilia, monkeypatch: pytest.MonkeyPatch) -> None:
     for returned, code in ((None, 0), (0, 0), (1, 1), (3, 3)):
-        monkeypatch.setattr("cilia.commands.admin.version.show", lambda _, value=returned: value)
+        monkeypatch.setattr("cilia.commands.admin.version.show_versions", lambda _, value=returned: value)
         assert cilia("version").code == code
 
 
@@ -216,7 +216,7 @@ def test_cli_global_options_are_accepted_before_command(cilia: Cilia, words: tup
 
 
 def test_cli_result_goes_to_stdout_and_hint_to_stderr(capsys: pytest.CaptureFixture[str]) -> None:
-    note("beside it")
+    inform("beside it")
     print("result")
     printed = capsys.readouterr()
     assert (printed.out, printed.err) == ("result\n", "beside it\n")
@@ -324,5 +324,5 @@ def test_invalid_ip_argument_gives_clear_error(capsys: pytest.CaptureFixture[str
     ],
 )
 def test_unusual_command_lines_exit_without_traceback(line: str, code: int) -> None:
-    ended, shown = type_in(line, 80, shell_environment())
+    ended, shown = run_in_pty(line, 80, shell_environment())
     assert (ended, "Traceback" in shown) == (code, False), shown

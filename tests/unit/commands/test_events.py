@@ -52,7 +52,7 @@ def test_node_cannot_report_events_for_another_node(cluster: FakeCluster) -> Non
 
 
 def test_cilia_events_requests_fewer_events_per_node_in_large_cluster(cluster: FakeCluster) -> None:
-    cluster.monkeypatch.setattr("cilia.relay.events.MAX_RECALLED", 4)
+    cluster.monkeypatch.setattr("cilia.relay.events.MAX_PAST_EVENTS", 4)
     assert "events of node1, node2 are available only since" in cluster.run("events", "--since", "1h").err
     (request,) = cluster.messages("node.node1.events")
     assert (request.last, request.since_ns > 0) == (2, True)

@@ -10,7 +10,7 @@ from cilia.commands.cli import build_parser
 from cilia.errors import BadInput
 from cilia.localcluster import discovery as local_clusters
 from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.discovery import Ambiguous, BadClusterName, NoSuchCluster, cluster_names, find_cluster
+from cilia.localcluster.discovery import AmbiguousCluster, BadClusterName, NoSuchCluster, cluster_names, find_cluster
 
 
 @pytest.fixture
@@ -41,7 +41,7 @@ def test_cli_requires_cluster_name_when_several_local_clusters_exist(
 ) -> None:
     write(directory, "one")
     write(directory, "two")
-    with pytest.raises(Ambiguous, match="one, two"):
+    with pytest.raises(AmbiguousCluster, match="one, two"):
         find_cluster(None)
     monkeypatch.setenv("CILIA_CLUSTER", "two")
     assert find_cluster(None).name == "two"
@@ -89,8 +89,8 @@ def test_pki_command_defaults_to_the_only_local_cluster(directory, monkeypatch):
     write(directory, "one")
     (directory / "one/pki").mkdir()
     monkeypatch.chdir(directory)
-    assert pki._open(build_parser(["pki"]).parse_args(["pki", "status"])).path == directory / "one/pki"
-    assert pki._open(build_parser(["pki"]).parse_args(["pki", "init"])).path == directory / "pki"
+    assert pki._open_directory(build_parser(["pki"]).parse_args(["pki", "status"])).path == directory / "one/pki"
+    assert pki._open_directory(build_parser(["pki"]).parse_args(["pki", "init"])).path == directory / "pki"
 
 
 def test_backup_does_not_save_a_local_cluster_when_another_is_selected(directory):

@@ -7,7 +7,7 @@ import pytest
 from cilia.client.formatting import format_age, format_time
 from cilia.client.status.agents import describe_staleness
 from cilia.commands.arguments import BadNumber, BadPair, parse_count, parse_pair, parse_seconds
-from cilia.commands.output import Output, note_if_slow
+from cilia.commands.output import Output, hint_if_slow
 from cilia.commands.policy.changes import describe_realisation
 from cilia.commands.policy.names import find_key
 from cilia.contracts.ids import Identity, NodeName, Revision
@@ -47,12 +47,12 @@ def test_json_output_converts_integer_keys_to_strings(capfdbinary: pytest.Captur
 async def test_cli_waiting_message_appears_only_for_slow_operations(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with note_if_slow("quick"):
+    with hint_if_slow("quick"):
         pass
     monkeypatch.setattr("cilia.commands.output.SLOW_SECONDS", 0.01)
     said: list[str] = []
-    monkeypatch.setattr("cilia.commands.output.note", said.append)
-    with note_if_slow("slow"), note_if_slow("a part of it"):
+    monkeypatch.setattr("cilia.commands.output.inform", said.append)
+    with hint_if_slow("slow"), hint_if_slow("a part of it"):
         await wait_until(lambda: said)
     assert (said, capsys.readouterr().err) == (["slow"], "")
 

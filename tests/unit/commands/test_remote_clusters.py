@@ -13,7 +13,7 @@ from cilia.contracts.mesh import Cluster
 from cilia.contracts.replicas import ReplicaStatus
 from cilia.contracts.tables import Endpoint, EndpointKey, IdentityRow, Node
 from cilia.flows.selection import Selection
-from cilia.flows.traffic import Tally, Traffic
+from cilia.flows.traffic import Traffic, TrafficCounter
 from cilia.policy.observed.flows import name_of
 from tests.unit.commands.fake_cluster import FakeCluster
 from tests.unit.commands.samples import DROP, ENDPOINTS, IDENTITIES, NODE1, NODES
@@ -147,7 +147,7 @@ def test_invalid_cluster_name_is_rejected(cluster: FakeCluster) -> None:
 
 def test_remote_cluster_traffic_is_counted_separately_at_egress() -> None:
     leaving = replace(FROM_OURS, kind=FlowKind.VERDICT, verdict=FlowVerdict.FORWARDED, reason="", tcp_flags=2)
-    leaving, tally = replace(leaving, direction=Direction.EGRESS), Tally()
+    leaving, tally = replace(leaving, direction=Direction.EGRESS), TrafficCounter()
     tally.add((leaving, replace(leaving, destination_labels=THEIRS), FROM_OURS, FROM_THEIRS, FROM_UNKNOWN))
     assert tally.take() == {
         ("shop/web", "b/shop/db"): Traffic(flows=1),

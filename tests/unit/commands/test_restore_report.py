@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 from msgspec.json import encode
 
-from cilia.commands.admin.protections import State, describe_needs, describe_weakening
+from cilia.commands.admin.protections import ProtectionState, describe_needed_keys, describe_weakening
 from cilia.commands.cli import main
 from cilia.contracts.keys import Keys
 from cilia.contracts.service_objects import ServiceObject, ServiceSpec, ServiceType
@@ -15,9 +15,9 @@ from cilia.contracts.tables import PolicyObject
 from cilia.kvstore import EtcdConfig, connect_kvstore
 from cilia.kvstore.database import open_database
 from cilia.kvstore.snapshot import save_snapshot
-from cilia.owner.history import History
 from cilia.pki.sealing import seal
 from cilia.policy.language.enforcement import KEY, Enforcement
+from cilia.replica.history import History
 from laboratory.programs.servers import start_etcd
 from services.policy.history.restores import RestoreLog
 from tests.unit.commands.test_restore import restore, save
@@ -52,18 +52,18 @@ def service(*ranges):
     ],
 )
 def test_etcd_restore_reports_when_backup_weakens_security(key, now, then, text):
-    (found,) = describe_weakening(*(State({} if each is None else {key: each}) for each in (now, then)))
+    (found,) = describe_weakening(*(ProtectionState({} if each is None else {key: each}) for each in (now, then)))
     assert text in found
 
 
 def test_etcd_restore_does_not_report_changed_author_or_node_as_weaker_security():
-    now = State({POLICY: policy(author="ann"), KEYS.nodes + "n1": b"{}"})
-    assert not list(describe_weakening(now, State({POLICY: policy()})))
+    now = ProtectionState({POLICY: policy(author="ann"), KEYS.nodes + "n1": b"{}"})
+    assert not list(describe_weakening(now, ProtectionState({POLICY: policy()})))
 
 
 def test_backup_output_names_required_encryption_key_and_cleartext_secrets():
     values = {SECRET: seal({"0a1b": bytes(32)}, SECRET, b"", {}), KEYS.secrets + "west": b"{}", POLICY: policy()}
-    clear, sealed = describe_needs(State(values))
+    clear, sealed = describe_needed_keys(ProtectionState(values))
     assert ("1 secret in clear text" in clear, "1 secret encrypted with the key 0a1b" in sealed) == (True, True)
 
 

@@ -11,11 +11,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cilia.commands.screen.tables import lay_out
-from cilia.commands.screen.terminal import NARROWEST, Terminal, fold
-from cilia.localcluster.terminal import shell_environment, type_in
+from cilia.commands.screen.terminal import MIN_WIDTH, Terminal, wrap_text
+from cilia.localcluster.terminal import run_in_pty, shell_environment
 
 CELLS = st.text("ab/, ", max_size=70)
-WIDTHS = st.integers(NARROWEST, 200)
+WIDTHS = st.integers(MIN_WIDTH, 200)
 
 
 @given(st.lists(st.tuples(CELLS, CELLS, CELLS), max_size=4), WIDTHS)
@@ -32,7 +32,7 @@ def test_narrow_cli_table_drops_least_important_columns_first(width: int | None,
 
 @given(st.lists(st.text("a- ;$", max_size=12), max_size=20), WIDTHS)
 def test_line_wrapped_suggested_command_parses_identically_in_shell(words: list[str], width: int) -> None:
-    folded = fold(shlex.join(["cilia", *words]), width)
+    folded = wrap_text(shlex.join(["cilia", *words]), width)
     assert shlex.split(folded.replace("\\\n", "")) == ["cilia", *words]
 
 
@@ -42,7 +42,7 @@ def test_line_wrapped_suggested_command_parses_identically_in_shell(words: list[
 )
 def test_colour_is_used_only_when_terminal_allows_it(shape: str, is_coloured: bool) -> None:
     line = shape.format("cilia policy validate -f <(echo kind: Pod)")
-    _, shown = type_in(line, 80, shell_environment())
+    _, shown = run_in_pty(line, 80, shell_environment())
     assert ("\x1b[33mwarning\x1b[0m: " if is_coloured else "warning: ") in shown
     assert ("\x1b" in shown) is is_coloured
 

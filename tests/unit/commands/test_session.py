@@ -25,7 +25,7 @@ from cilia.contracts.tables import NODES as NODE_TABLE
 from cilia.contracts.tables import Table
 from cilia.errors import Refused, Unavailable, Unknown
 from cilia.localcluster import discovery as local_clusters
-from cilia.owner.config import OwnerConfig
+from cilia.replica.config import ReplicaConfig
 from cilia.rpc.calls import serve_alone
 from cilia.rpc.settings import RunningSettings
 from cilia.table.publisher import TablePublisher
@@ -247,7 +247,7 @@ async def test_cluster_flag_overrides_environment_variable(
 async def test_cli_raises_ambiguity_error_when_neither_of_two_local_clusters_is_selected(
     opened: list[tuple[Any, ...]],
 ) -> None:
-    with pytest.raises(local_clusters.Ambiguous, match=r"several local clusters \(one, two\)"):
+    with pytest.raises(local_clusters.AmbiguousCluster, match=r"several local clusters \(one, two\)"):
         await visit()
     assert opened == []
 
@@ -283,14 +283,14 @@ async def test_cli_queries_each_control_plane_replica_individually() -> None:
     broker = Broker()
     here = Session(broker.bus(), "test")
     with pytest.raises(Unavailable, match="settings-get"):
-        await here.ask_replicas(PROCESS_SETTINGS_GET.of("policy"), Empty())
-    replicas = {name: RunningSettings(name, OwnerConfig()) for name in ("a", "b", "c")}
+        await here.call_replicas(PROCESS_SETTINGS_GET.of("policy"), Empty())
+    replicas = {name: RunningSettings(name, ReplicaConfig()) for name in ("a", "b", "c")}
     serving = [asyncio.ensure_future(serve_alone(broker.bus(), "policy", each.calls())) for each in replicas.values()]
     await asyncio.sleep(0)
     try:
-        answers = await here.ask_replicas(PROCESS_SETTINGS_GET.of("policy"), Empty())
+        answers = await here.call_replicas(PROCESS_SETTINGS_GET.of("policy"), Empty())
         assert sorted(answer.process for answer in answers) == ["a", "b", "c"]
         with pytest.raises(Refused, match="no such setting"):
-            await here.ask_replicas(PROCESS_SETTINGS_SET.of("policy"), ChangeSettings({"x": "1"}))
+            await here.call_replicas(PROCESS_SETTINGS_SET.of("policy"), ChangeSettings({"x": "1"}))
     finally:
         await end(*serving)

@@ -124,7 +124,7 @@ def test_cilia_status_of_large_cluster_queries_only_agents_with_overdue_reports(
 
 
 def test_cilia_status_fresh_flag_queries_every_agent_of_large_cluster(well: FakeCluster) -> None:
-    well.monkeypatch.setattr("cilia.client.status.survey.SMALL_CLUSTER_NODES", 1)
+    well.monkeypatch.setattr("cilia.client.status.responses.SMALL_CLUSTER_NODES", 1)
     well.answers["request.ipam.summaries"] = SummaryPage(dict.fromkeys(NODES, Raw(json.encode(status(NODE1)))))
     del well.answers["node.node1.status"]
     assert (well.run("status").code, well.run("status", "--fresh").code) == (0, 1)

@@ -18,7 +18,7 @@ from cilia.contracts.flow_events import FlowBatch, ObserveFlows, Totals
 from cilia.flows.observation import encode_batch
 from cilia.flows.selection import Selection
 from cilia.flows.traffic import Traffic
-from cilia.relay.live import Backlog, meanwhile
+from cilia.relay.live import Backlog, in_background
 from tests.fakes.clock import now
 from tests.unit.commands.fake_cluster import FakeCluster
 from tests.unit.commands.samples import NODE1, NODE2, NODES
@@ -87,7 +87,7 @@ def busy(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
     @asynccontextmanager
     async def observe(_: object, wanted: ObserveFlows) -> AsyncIterator[Backlog]:
         assert wanted.records_seconds == 1
-        async with meanwhile(tell(backlog := Backlog(), wanted)):
+        async with in_background(tell(backlog := Backlog(), wanted)):
             yield backlog
 
     cluster.tables["nodes"] = NODES

@@ -32,5 +32,5 @@ def test_backoff_delay_never_exceeds_max(failures: int) -> None:
 
 async def test_backoff_sleep_increments_failure_count() -> None:
     backoff = Backoff(0.001, 0.001)
-    await backoff.pause()
+    await backoff.sleep()
     assert backoff.failures == 1

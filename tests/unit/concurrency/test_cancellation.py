@@ -7,7 +7,7 @@ import pytest
 from nats.aio.client import Client
 
 from cilia.bus import BusConfig, connect_bus, open_bus
-from cilia.concurrency.cancellation import end, heed
+from cilia.concurrency.cancellation import cancel_all, cancellable
 from cilia.errors import Unavailable
 
 
@@ -29,7 +29,7 @@ async def cancel_with_the_result(wait: Callable[[Awaitable[int]], Awaitable[int]
 
 async def test_task_cancellation_coinciding_with_result_is_not_swallowed() -> None:
     async def wait(result: Awaitable[int]) -> int:
-        return await heed(asyncio.wait_for(result, 5))
+        return await cancellable(asyncio.wait_for(result, 5))
 
     assert (await cancel_with_the_result(wait)).cancelled()
 
@@ -45,11 +45,11 @@ async def test_cancelled_task_can_still_await_call_during_cleanup() -> None:
         try:
             await asyncio.sleep(60)
         finally:
-            returned.append(await heed(tidy_up()))
+            returned.append(await cancellable(tidy_up()))
 
     task = asyncio.create_task(work())
     await asyncio.sleep(0)
-    await end(task)
+    await cancel_all(task)
     assert (task.cancelled(), returned) == (True, [7])
 
 

@@ -8,7 +8,7 @@ from cilia.concurrency import split_dict
 
 
 def test_partitioned_dict_behaves_like_builtin_dict_under_random_changes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(split_dict, "SPLIT_KEYS", 20)
+    monkeypatch.setattr(split_dict, "SPLIT_THRESHOLD", 20)
     split, model, random = split_dict.SplitDict[int, int](), dict[int, int](), Random(1)
     for value in range(300):
         added, removed = random.randrange(80), random.randrange(80)

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from msgspec import Struct
 
-from cilia.configuration.config import Sources, change, load
+from cilia.configuration.config import Sources, load, with_changes
 from cilia.errors import BadConfig
 from cilia.kvstore import EtcdConfig
 
@@ -155,7 +155,7 @@ def test_secret_of_wrong_type_is_not_shown_in_error(tmp_path: Path) -> None:
 
 def test_runtime_setting_change_keeps_other_settings() -> None:
     config = load(Known, ["--node", "a", "--bus-urls", "nats://x"], {})
-    changed = change(config, {"bus.connect_seconds": "7"}, "somebody")
+    changed = with_changes(config, {"bus.connect_seconds": "7"}, "somebody")
     assert changed.bus == Bus(urls=("nats://x",), connect_seconds=7.0)
     assert changed.sources.by_setting == {**config.sources.by_setting, "bus.connect_seconds": "somebody"}
     for name, value, reason in (
@@ -166,4 +166,4 @@ def test_runtime_setting_change_keeps_other_settings() -> None:
         ("node", "bad.name", "a node's name has no dots"),
     ):
         with pytest.raises(BadConfig, match=reason):
-            change(config, {name: value}, "somebody")
+            with_changes(config, {name: value}, "somebody")

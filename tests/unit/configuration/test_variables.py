@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from cilia.commands.cli import main
 from cilia.configuration.config import old_settings_of, settings_of
-from cilia.configuration.variables import KNOWN, SETTINGS, describe_unknown_variables
+from cilia.configuration.variables import KNOWN_VARIABLES, SETTINGS, describe_unknown_variables
 from cilia.diagnostics.logs import LogConfig
 from cilia.process.lifecycle import run_service
 
@@ -31,7 +31,9 @@ def test_known_environment_variable_list_matches_settings_of_all_components():
 
 def test_cli_and_docker_compose_environment_variables_are_recognised():
     files = (*(ROOT / "cilia" / "commands").rglob("*.py"), ROOT / "compose.yaml")
-    assert {name for path in files for name in re.findall(r"CILIA_[A-Z0-9_]*[A-Z0-9]\b", path.read_text())} <= KNOWN
+    assert {
+        name for path in files for name in re.findall(r"CILIA_[A-Z0-9_]*[A-Z0-9]\b", path.read_text())
+    } <= KNOWN_VARIABLES
 
 
 def test_unknown_environment_variable_warning_omits_the_value():
@@ -47,7 +49,7 @@ def test_component_starts_with_warning_about_unknown_environment_variable(monkey
 
     monkeypatch.setenv("CILIA_NATS_TSL", "/tls")
     monkeypatch.setattr("cilia.process.lifecycle.open_logs", lambda *_: None)
-    monkeypatch.setattr("cilia.process.lifecycle.bound_collector_pauses", lambda: None)
+    monkeypatch.setattr("cilia.process.lifecycle.limit_gc_stalls", lambda: None)
     with pytest.raises(SystemExit, match="0"):
         run_service("test", Config, run, [])
     assert "CILIA_NATS_TSL is unknown" in caplog.text
@@ -56,6 +58,6 @@ def test_component_starts_with_warning_about_unknown_environment_variable(monkey
 def test_cli_warns_of_unknown_environment_variable(monkeypatch, capsys):
     monkeypatch.setenv("CILIA_CLUSTR", "west")
     monkeypatch.setattr("cilia.commands.cli.signal.signal", lambda *_: None)
-    monkeypatch.setattr("cilia.commands.cli.guard_terminals", lambda: None)
+    monkeypatch.setattr("cilia.commands.cli.escape_terminal_output", lambda: None)
     assert main(["policy", "validate", "-R", "-f", str(ROOT / "examples" / "shop")]) == 0
     assert "CILIA_CLUSTR is unknown and has no effect; did you mean CILIA_CLUSTER?" in capsys.readouterr().err

@@ -2,7 +2,7 @@
 
 import pytest
 
-from cilia.commands.grammar import arrange
+from cilia.commands.grammar import reorder_arguments
 from cilia.commands.objects.stores import STORES
 from cilia.contracts.keys import Keys
 from cilia.contracts.kinds import KINDS, OWNERS, Kind
@@ -24,7 +24,7 @@ def test_cli_names_of_resource_kinds_are_unique():
 
 
 def test_cilia_get_accepts_alternative_short_name_of_policy_kind():
-    assert arrange(["get", "ciliumnp"]) == (["policy", "get"], "CiliumNetworkPolicy")
+    assert reorder_arguments(["get", "ciliumnp"]) == (["policy", "get"], "CiliumNetworkPolicy")
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ import logging
 import pytest
 
 from cilia.diagnostics import logs
-from cilia.diagnostics.metrics import Metrics, measure_process
+from cilia.diagnostics.metrics import Metrics, add_process_metrics
 from cilia.errors import BadConfig, BadInput
 from cilia.process.hosting import open_stop_event, report_started
 from laboratory.wait import wait_until
@@ -25,14 +25,14 @@ def output(monkeypatch):
     root, level = logging.getLogger(), logging.getLogger().level
     monkeypatch.setattr(logs, "_logs", {})
     monkeypatch.setattr(root, "handlers", [])
-    monkeypatch.setattr("services.control_plane.runner.FIRST_PAUSE_SECONDS", 0.001)
+    monkeypatch.setattr("services.control_plane.runner.FIRST_BACKOFF_SECONDS", 0.001)
     logs.open_logs(logs.LogConfig(), "control-plane", stream := io.StringIO())
     yield stream
     root.setLevel(level)
 
 
 async def serve(_):
-    measure_process(metrics := Metrics())
+    add_process_metrics(metrics := Metrics())
     metrics.gauge("leading", "leads", lambda: 1)
     async with open_stop_event() as stop:
         report_started(metrics, lambda: "")

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cilia.abi.kinds import MapKind
-from cilia.datapath.array_memory import PAGE, ArrayMemory
+from cilia.datapath.array_memory import PAGE_BYTES, ArrayMemory
 from cilia.datapath.errors import KernelError
 from cilia.datapath.maps import Map
 from tests.unit.datapath.layouts import MemoryMap
@@ -34,7 +34,7 @@ class MemoryArray(MemoryMap):
 
 @pytest.fixture
 def array() -> Iterator[MemoryArray]:
-    made = MemoryArray(-(-ELEMENTS * STRIDE // PAGE) * PAGE)
+    made = MemoryArray(-(-ELEMENTS * STRIDE // PAGE_BYTES) * PAGE_BYTES)
     yield made
     os.close(made.fd)
 
@@ -60,7 +60,7 @@ def test_bpf_array_u64_value_reads_as_two_u32_halves(memory: ArrayMemory) -> Non
 def test_nonzero_bpf_array_elements_are_listed(memory: ArrayMemory) -> None:
     for index, word in ((ELEMENTS - 1, 1), (7, 1), (0, 1), (9, 0)):
         memory.store_u32(index, word, offset=8)
-    assert list(memory.written()) == [0, 7, ELEMENTS - 1]
+    assert list(memory.nonzero_indexes()) == [0, 7, ELEMENTS - 1]
 
 
 def test_external_writes_are_visible_through_bpf_array_mmap(array: MemoryArray, memory: ArrayMemory) -> None:
@@ -110,7 +110,7 @@ def test_reading_closed_bpf_array_mmap_fails(array: MemoryArray) -> None:
 
 
 def test_mmap_failure_names_bpf_array() -> None:
-    array = MemoryArray(PAGE)
+    array = MemoryArray(PAGE_BYTES)
     os.close(array.fd)
     with pytest.raises(KernelError, match="mmap the BPF array slots: EBADF"):
         ArrayMemory(cast(Map[int, Any], array))
@@ -118,7 +118,7 @@ def test_mmap_failure_names_bpf_array() -> None:
 
 @given(st.dictionaries(st.tuples(st.integers(0, ELEMENTS - 1), st.sampled_from([0, 4, 8])), st.integers(0, 2**32 - 1)))
 def test_bpf_array_load_returns_last_stored_value_at_every_offset(words: dict[tuple[int, int], int]) -> None:
-    array = MemoryArray(-(-ELEMENTS * STRIDE // PAGE) * PAGE)
+    array = MemoryArray(-(-ELEMENTS * STRIDE // PAGE_BYTES) * PAGE_BYTES)
     try:
         with ArrayMemory(cast(Map[int, Any], array)) as memory:
             for (index, offset), value in words.items():

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cilia.datapath.conversion import DoesNotFit, conversion, fields_of, is_same
+from cilia.datapath.conversion import DoesNotFit, fields_of, is_same_layout, plan_conversion
 from cilia.datapath.layout import Array, Integer, Struct, Type
 from tests.unit.datapath.layouts import BE16, BE32, S16, S32, U8, U16, U32, struct
 
@@ -14,23 +14,23 @@ from tests.unit.datapath.layouts import BE16, BE32, S16, S32, U8, U16, U32, stru
 def test_map_migration_matches_moved_struct_field_by_name() -> None:
     old = struct(8, ("a", U32, 0), ("b", U32, 32))
     new = struct(12, ("b", U32, 0), ("fresh", U32, 32), ("a", U32, 64))
-    assert conversion(old, new)(b"aaaabbbb") == b"bbbb\0\0\0\0aaaa"
+    assert plan_conversion(old, new)(b"aaaabbbb") == b"bbbb\0\0\0\0aaaa"
 
 
 def test_map_migration_drops_removed_struct_field() -> None:
     old = struct(8, ("a", U32, 0), ("b", U32, 32))
-    assert conversion(old, struct(4, ("b", U32, 0)))(b"aaaabbbb") == b"bbbb"
+    assert plan_conversion(old, struct(4, ("b", U32, 0)))(b"aaaabbbb") == b"bbbb"
 
 
 def test_map_migration_copies_unchanged_struct_including_padding() -> None:
     kind = struct(8, ("a", U32, 0), ("b", U8, 32))
-    assert conversion(kind, kind).is_identity
-    assert conversion(kind, kind)(b"aaaab...") == b"aaaab..."
+    assert plan_conversion(kind, kind).is_identity
+    assert plan_conversion(kind, kind)(b"aaaab...") == b"aaaab..."
 
 
 def test_map_migration_treats_structs_with_different_field_names_as_different() -> None:
-    assert not is_same(struct(4, ("a", U16, 0), ("b", U16, 16)), struct(4, ("b", U16, 0), ("a", U16, 16)))
-    assert is_same(struct(4, ("a", U32, 0)), struct(4, ("a", Integer("unsigned int", 4), 0)))
+    assert not is_same_layout(struct(4, ("a", U16, 0), ("b", U16, 16)), struct(4, ("b", U16, 0), ("a", U16, 16)))
+    assert is_same_layout(struct(4, ("a", U32, 0)), struct(4, ("a", Integer("unsigned int", 4), 0)))
 
 
 @pytest.mark.parametrize(
@@ -44,19 +44,19 @@ def test_map_migration_treats_structs_with_different_field_names_as_different() 
     ],
 )
 def test_map_migration_keeps_value_of_resized_integer(old: Type, new: Type, before: bytes, after: bytes) -> None:
-    assert conversion(struct(old.size, ("n", old, 0)), struct(new.size, ("n", new, 0)))(before) == after
+    assert plan_conversion(struct(old.size, ("n", old, 0)), struct(new.size, ("n", new, 0)))(before) == after
 
 
 @pytest.mark.parametrize(("old", "new", "data"), [(U32, U16, b"\0\0\1\0"), (S16, U32, b"\xff\xff")])
 def test_map_migration_overflow_error_names_field(old: Type, new: Type, data: bytes) -> None:
     with pytest.raises(DoesNotFit, match="n is "):
-        conversion(struct(old.size, ("n", old, 0)), struct(new.size, ("n", new, 0)))(data)
+        plan_conversion(struct(old.size, ("n", old, 0)), struct(new.size, ("n", new, 0)))(data)
 
 
 def test_map_migration_keeps_bitfield_values() -> None:
     old = struct(4, ("low", U32, 0, 3), ("high", U32, 3, 18))
     new = struct(4, ("flag", U32, 0, 1), ("low", U32, 1, 3), ("high", U32, 12, 20))
-    word = int.from_bytes(conversion(old, new)((5 | 0x2FFFF << 3).to_bytes(4, "little")), "little")
+    word = int.from_bytes(plan_conversion(old, new)((5 | 0x2FFFF << 3).to_bytes(4, "little")), "little")
     assert (word & 1, word >> 1 & 7, word >> 12) == (0, 5, 0x2FFFF)
 
 
@@ -64,14 +64,14 @@ def test_map_migration_pads_grown_struct_array_with_zeros() -> None:
     side = struct(4, ("a", U16, 0), ("gone", U16, 16))
     wider = struct(4, ("a", U32, 0))
     old, new = struct(8, ("side", Array(side, 2), 0)), struct(12, ("side", Array(wider, 3), 0))
-    assert conversion(old, new)(b"\1\0xx\2\0xx") == b"\1\0\0\0\2\0\0\0\0\0\0\0"
+    assert plan_conversion(old, new)(b"\1\0xx\2\0xx") == b"\1\0\0\0\2\0\0\0\0\0\0\0"
 
 
 def test_map_migration_shrinks_array_only_if_removed_elements_are_zero() -> None:
     old, new = struct(4, ("n", Array(U8, 4), 0)), struct(4, ("n", Array(U8, 2), 0))
-    assert conversion(old, new)(b"\1\2\0\0") == b"\1\2\0\0"
+    assert plan_conversion(old, new)(b"\1\2\0\0") == b"\1\2\0\0"
     with pytest.raises(DoesNotFit, match=r"n\[3\] is 7"):
-        conversion(old, new)(b"\1\2\0\7")
+        plan_conversion(old, new)(b"\1\2\0\7")
 
 
 def test_nested_bpf_struct_fields_are_named_by_their_path() -> None:
@@ -104,7 +104,7 @@ def test_map_migration_keeps_values_of_common_fields_unless_they_overflow(
     before = bytearray(old.size)
     for field in fields_of(old):
         field.put(before, data.draw(st.integers(0, 127)))
-    after = conversion(old, new)(bytes(before))
+    after = plan_conversion(old, new)(bytes(before))
     sources = {field.path: field.get(bytes(before)) for field in fields_of(old)}
     assert len(after) == new.size
     for field in fields_of(new):
@@ -149,7 +149,7 @@ def test_writing_bitfield_keeps_other_bitfields_in_same_byte() -> None:
 
 def test_map_migration_truncated_array_error_names_first_lost_element() -> None:
     old, new = struct(4, ("a", Array(U8, 4), 0)), struct(2, ("a", Array(U8, 2), 0))
-    assert conversion(old, new)(b"\1\2\0\0") == b"\1\2"
+    assert plan_conversion(old, new)(b"\1\2\0\0") == b"\1\2"
     with pytest.raises(DoesNotFit) as refused:
-        conversion(old, new)(b"\1\2\0\3")
+        plan_conversion(old, new)(b"\1\2\0\3")
     assert (refused.value.field, refused.value.value) == ("a[3]", 3)

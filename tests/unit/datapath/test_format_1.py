@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from cilia.datapath.conversion import conversion
+from cilia.datapath.conversion import plan_conversion
 from cilia.datapath.format_1 import with_current_names
 from tests.unit.datapath.layouts import U16, U32, struct
 
@@ -14,7 +14,7 @@ from tests.unit.datapath.layouts import U16, U32, struct
 )
 def test_map_migration_from_format_v1_keeps_value_of_renamed_policy_field(name: str, member: str) -> None:
     old, new = replace(struct(2, ("subject", U16, 0)), name=name), struct(4, (member, U16, 16))
-    assert conversion(with_current_names(old), new)(b"\x07\x00") == b"\x00\x00\x07\x00"
+    assert plan_conversion(with_current_names(old), new)(b"\x07\x00") == b"\x00\x00\x07\x00"
 
 
 def test_map_migration_from_format_v1_renames_no_fields_of_unrelated_types() -> None:

@@ -228,4 +228,4 @@ def test_per_cpu_map_element_size_covers_all_cpus(
 
 @pytest.mark.parametrize(("size", "expected"), [(0, 0), (1, 8), (8, 8), (9, 16), (12, 16)])
 def test_bpf_map_elements_are_padded_to_8_bytes(size: int, expected: int) -> None:
-    assert map_info.padded(size) == expected
+    assert map_info.align8(size) == expected

@@ -10,12 +10,12 @@ from hypothesis import strategies as st
 
 from cilia.abi.kinds import MapKind
 from cilia.datapath import ring as ring_module
-from cilia.datapath.array_memory import PAGE
+from cilia.datapath.array_memory import PAGE_BYTES
 from cilia.datapath.errors import KernelError, MapMismatch
 from cilia.datapath.map_info import MapInfo
 from cilia.datapath.ring import HEADER_BYTES, RingBuffer
 
-SIZE = PAGE
+SIZE = PAGE_BYTES
 BUSY, DISCARDED = 1 << 31, 1 << 30
 RECORD_BYTES = 12
 FOOTPRINT = 24
@@ -28,7 +28,7 @@ class Producer:
     def __init__(self, size: int = SIZE) -> None:
         self.size = size
         self.fd = os.memfd_create("ring")
-        os.ftruncate(self.fd, 2 * PAGE + 2 * size)
+        os.ftruncate(self.fd, 2 * PAGE_BYTES + 2 * size)
         self.position = 0
 
     def reserve(self, data: bytes, flags: int = BUSY) -> int:
@@ -36,7 +36,7 @@ class Producer:
         at = self.position
         self._write(at, struct.pack("=II", len(data) | flags, 0) + data)
         self.position += (len(data) + HEADER_BYTES + 7) & ~7
-        os.pwrite(self.fd, struct.pack("=Q", self.position), PAGE)
+        os.pwrite(self.fd, struct.pack("=Q", self.position), PAGE_BYTES)
         return at
 
     def commit(self, at: int, length: int, *, discarded: bool = False) -> None:
@@ -54,10 +54,10 @@ class Producer:
     def _write(self, at: int, data: bytes) -> None:
         # The kernel maps its data twice in a row: what is written in one place shows in both.
         for start in (at % self.size, at % self.size + self.size):
-            os.pwrite(self.fd, data[: max(0, 2 * self.size - start)], 2 * PAGE + start)
+            os.pwrite(self.fd, data[: max(0, 2 * self.size - start)], 2 * PAGE_BYTES + start)
         over = at % self.size + len(data) - self.size
         if over > 0:
-            os.pwrite(self.fd, data[-over:], 2 * PAGE)
+            os.pwrite(self.fd, data[-over:], 2 * PAGE_BYTES)
 
 
 def record(number: int) -> bytes:

@@ -22,10 +22,10 @@ from cilia.datapath.errors import (
     NotPinned,
     UnknownName,
     VariableMismatch,
-    describe,
+    describe_errno,
 )
 from cilia.datapath.features import is_bpffs, kernel_version
-from cilia.datapath.per_cpu_map import added
+from cilia.datapath.per_cpu_map import sum_values
 from cilia.datapath.programs import skb_context
 
 OBJECT = Path("/somewhere/cilia.o")
@@ -62,9 +62,9 @@ def test_bpf_test_run_context_offsets_match_kernel_sk_buff() -> None:
 
 @given(st.lists(st.tuples(st.integers(0, 2**63), st.integers(0, 2**63)), min_size=1, max_size=8))
 def test_per_cpu_structs_are_summed_field_by_field(values: list[tuple[int, int]]) -> None:
-    total = added([Metric(*value) for value in values])
+    total = sum_values([Metric(*value) for value in values])
     assert total == Metric(sum(one for one, _ in values), sum(other for _, other in values))
-    assert added([one for one, _ in values]) == total.packets
+    assert sum_values([one for one, _ in values]) == total.packets
 
 
 @pytest.mark.parametrize(
@@ -106,7 +106,7 @@ def test_bpf_error_message_names_operation_object_and_cause(error: Exception, te
 
 
 def test_bpf_error_shows_unknown_errno_as_number() -> None:
-    assert describe(4095).startswith("4095: ")
+    assert describe_errno(4095).startswith("4095: ")
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ import promql_parser as promql
 import yaml
 
 from cilia.abi.enums import DropReason
-from services.agent.monitoring.metrics.reasons import WORDINGS
+from services.agent.monitoring.metrics.reasons import DROP_REASON_LABELS
 from tests.unit.deploy.monitoring import ALERTS, documented
 from tests.unit.deploy.test_monitoring import promtool
 from tools.interface.__main__ import read_releases
@@ -13,7 +13,7 @@ FILE = ALERTS.with_name("compatibility.yaml")
 RULES = yaml.safe_load(FILE.read_text())["groups"][0]["rules"]
 VALUES = {
     "map_group": ["cilia_policy"],
-    "reason": [*WORDINGS.values()],
+    "reason": [*DROP_REASON_LABELS.values()],
     "source": ["observer_events_queue", "perf_event_ring_buffer"],
     "usage": ["events"],
 }
@@ -46,7 +46,7 @@ def test_prometheus_recording_rules_give_legacy_metrics_their_legacy_labels(tmp_
     for name in names:
         old = released.get(f"labels {name}", ())
         matchers = ",".join(f'{label}!=""' if label in old else f'{label}=""' for label in every_label)
-        checks.append(count(f"{name}{{{matchers}}}", len(WORDINGS) if name == "cilia_dropped_packets" else 1))
+        checks.append(count(f"{name}{{{matchers}}}", len(DROP_REASON_LABELS) if name == "cilia_dropped_packets" else 1))
     inputs = [{"series": each, "values": "1+1x5"} for each in series()]
     test = {"interval": "1m", "input_series": inputs, "promql_expr_test": checks}
     (tmp_path / "tests.yaml").write_text(yaml.safe_dump({"rule_files": [str(FILE)], "tests": [test]}))
@@ -58,4 +58,4 @@ def test_prometheus_recording_rules_map_legacy_drop_reasons_to_current_names():
     assert len(rules) == 21
     for rule in rules:
         (matcher,) = promql.parse(rule["expr"]).expr.matchers.matchers
-        assert matcher.value == WORDINGS[DropReason[rule["labels"]["reason"].upper().replace("-", "_")]]
+        assert matcher.value == DROP_REASON_LABELS[DropReason[rule["labels"]["reason"].upper().replace("-", "_")]]

@@ -13,7 +13,7 @@ import pytest
 import yaml
 from promql_parser import parse
 
-from services.agent.monitoring.metrics.reasons import WORDINGS
+from services.agent.monitoring.metrics.reasons import DROP_REASON_LABELS
 from tests.unit.deploy.monitoring import ALERTS, DASHBOARDS, QUERIES, RULES, labels_of
 from tools.dashboards import TARGET, render
 
@@ -46,7 +46,7 @@ def test_alerts_use_existing_metrics_and_labels(name: str) -> None:
     rule = RULES[name]
     assert set(re.findall(r"\$labels\.(\w+)", str(rule["annotations"]))) <= labels_of(parse(rule["expr"]))
     for reasons in re.findall(r'reason=~"(.*?)"', rule["expr"]):
-        assert set(reasons.split("|")) <= set(WORDINGS.values())
+        assert set(reasons.split("|")) <= set(DROP_REASON_LABELS.values())
 
 
 @pytest.mark.parametrize(

@@ -107,7 +107,7 @@ async def test_openmetrics_is_served_when_client_prefers_it(header: bytes, is_op
 
 async def test_metric_scrapes_are_throttled_but_health_probes_are_not(monkeypatch: pytest.MonkeyPatch) -> None:
     Metrics().prometheus()  # its imports take their time
-    monkeypatch.setattr(health, "SCRAPE_SHARE", 1e-9)
+    monkeypatch.setattr(health, "MAX_SCRAPE_LOAD", 1e-9)
     monkeypatch.setattr(health, "REQUEST_SECONDS", 1.0)
     async with serving() as port:
         paths = (b"metrics",) * 20 + (b"healthz",)

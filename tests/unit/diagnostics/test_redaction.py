@@ -2,7 +2,7 @@
 
 import pytest
 
-from cilia.diagnostics.redaction import GONE, redact
+from cilia.diagnostics.redaction import PLACEHOLDER, redact
 
 CANARY = "c4n4rySecret"
 PEM = f"-----BEGIN EC PRIVATE KEY-----\nMHc{CANARY}\nQ==\n-----END EC PRIVATE KEY-----"
@@ -29,13 +29,13 @@ PEM = f"-----BEGIN EC PRIVATE KEY-----\nMHc{CANARY}\nQ==\n-----END EC PRIVATE KE
 def test_redaction_removes_secret_and_keeps_surrounding_text(text: str) -> None:
     redacted = redact(text)
     assert CANARY not in redacted
-    assert GONE in redacted
+    assert PLACEHOLDER in redacted
     assert redacted.split()[0].split("=")[0] == text.split()[0].split("=")[0] or text.startswith("{")
 
 
 def test_nats_nkey_seed_is_redacted_anywhere_in_text() -> None:
     seed = "SUAM" + "A7" * 27
-    assert redact(f"seed file has {seed}.") == f"seed file has {GONE}."
+    assert redact(f"seed file has {seed}.") == f"seed file has {PLACEHOLDER}."
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ import pytest
 
 from cilia.abi.enums import DnsLimit, DnsOutcome
 from cilia.abi.structs import DNS_REQUEST, DnsRequest
-from cilia.concurrency.cancellation import end
+from cilia.concurrency.cancellation import cancel_all
 from cilia.dns.message import Rcode
 from laboratory.dns.streams import Streams, answer, frame, id_and_rcode, query
 from services.dns.proxy import relay, server, session, sockets
@@ -74,7 +74,7 @@ async def site(monkeypatch):
     with site.front, site.back:
         yield site
         await site.aclose()
-        await end(site.task, again_seconds=10)
+        await cancel_all(site.task, again_seconds=10)
 
 
 async def test_dns_proxy_never_forwards_denied_query_between_two_allowed_ones(site):

@@ -88,7 +88,7 @@ class FakeSession:
         self.is_away = False
         self.created: asyncio.Queue[tuple[str, CreateEndpoint]] = asyncio.Queue()
 
-    async def ask_node(self, node: str, call: object, request: CreateEndpoint) -> None:
+    async def call_node(self, node: str, call: object, request: CreateEndpoint) -> None:
         assert call == AGENT_ENDPOINT_CREATE
         if self.is_away:
             self.is_away = False

@@ -12,7 +12,7 @@ from cilia.contracts.flow_events import Flow, FlowBatch, FlowKind, FlowVerdict
 from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import NodeName
 from cilia.flows.observation import decode_batch, encode_batch
-from cilia.flows.traffic import OTHERS, Pair, Tally, Traffic, pair_of
+from cilia.flows.traffic import OVERFLOW_PAIR, Pair, Traffic, TrafficCounter, pair_of
 
 PAIR = ("shop/web", "shop/db")
 ARRIVED = Flow(
@@ -45,7 +45,7 @@ def dropped(flow: Flow) -> Flow:
 
 
 def tallied(*flows: Flow, **options: Any) -> dict[Pair, Traffic]:
-    tally = Tally(**options)
+    tally = TrafficCounter(**options)
     tally.add(flows)
     pairs = tally.take()
     assert tally.take() == {}
@@ -100,7 +100,7 @@ def test_traffic_stats_count_reply_under_source_and_destination_of_request() -> 
 
 def test_traffic_stats_aggregate_workload_pairs_over_limit_into_others_bucket() -> None:
     strangers = [replace(ARRIVED, source_endpoint=f"n{number}/web") for number in range(50)]
-    assert tallied(ARRIVED, *strangers, ARRIVED, limit=1) == {PAIR: Traffic(2), OTHERS: Traffic(50)}
+    assert tallied(ARRIVED, *strangers, ARRIVED, limit=1) == {PAIR: Traffic(2), OVERFLOW_PAIR: Traffic(50)}
 
 
 @pytest.mark.parametrize("size", [-900, 10**400], ids=["hides those of others", "is no float"])

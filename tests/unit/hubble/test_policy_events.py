@@ -12,10 +12,10 @@ from cilia.contracts.policy_edits import EditsListed, ListEdits
 from cilia.contracts.subjects import Subjects
 from cilia.contracts.tables import PolicyObject
 from cilia.errors import NoResponders
-from cilia.hubble.notices import encode_event
+from cilia.hubble.notifications import encode_event
 from cilia.hubble.policy_events import PolicyEdits
 from services.agent.monitoring.events.log import EventLog
-from services.agent.monitoring.events.sources import note_policy
+from services.agent.monitoring.events.sources import record_policy_change
 from services.policy.resolution.journal import PAGE_EDITS, Journal
 from services.policy.resolution.stored import StoredPolicy
 
@@ -44,9 +44,11 @@ class Cluster:
         self.journal.record(revision, {f"{CNP}/shop/{name}": DB for name in names}, {}, subjects)
 
     async def realise(self, revision: int) -> list[Any]:
-        note_policy(self.log, {Identity(300): Revision(revision)})
+        record_policy_change(self.log, {Identity(300): Revision(revision)})
         event = self.log.after(0)[-1]
-        return [encode_event(event, "test", each).agent_event.policy_update for each in await self.edits.behind(event)]
+        return [
+            encode_event(event, "test", each).agent_event.policy_update for each in await self.edits.edits_for(event)
+        ]
 
 
 async def test_hubble_emits_one_event_per_policy_change_that_affects_the_node() -> None:

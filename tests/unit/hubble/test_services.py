@@ -13,7 +13,7 @@ from cilia.flows.selection import Selection
 from cilia.hubble.filters import read_filter
 from cilia.hubble.flows import as_hubble
 from cilia.hubble.schema import message_class
-from services.hubble.otlp.records import record_of
+from services.hubble.otlp.records import to_log_record
 from services.hubble.web.rows import row_of
 from tests.unit.hubble.api.samples import ALLOWED, DENIED, FLOWS
 
@@ -66,5 +66,5 @@ def test_flow_shows_backend_service_and_frontend_in_cli_web_ui_and_export() -> N
     assert f"<- default/db:80 {VIA} TCP" in describe_flow(ANSWER)
     assert "db:80 via 10.96.0.7:443 TCP" in describe_flow(replace(ASKED, service=""))
     assert row_of(1, ANSWER).destination.address == f"10.0.1.3:80 {VIA}"
-    texts = {each.key: each.value.string_value for each in record_of(ASKED, 1).attributes}
+    texts = {each.key: each.value.string_value for each in to_log_record(ASKED, 1).attributes}
     assert (texts["cilia.destination.service"], texts["cilia.flow.frontend.address"]) == ("default/store", "10.96.0.7")

@@ -12,8 +12,8 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Node
 from cilia.errors import NotRegistered, TooContended, Unavailable
 from cilia.kvstore import Changes, Event, Op, Record, Reset, Txn, TxnResult, put
-from cilia.owner.informer import fold
-from cilia.owner.unreadable import Unreadable
+from cilia.replica.informer import apply_events
+from cilia.replica.unreadable import Unreadable
 from services.identity.allocator import ATTEMPTS, Allocator
 from services.identity.cache import IdentityCache
 from services.identity.errors import IdentitiesExhausted
@@ -35,7 +35,7 @@ class Replica:
         self.allocator = Allocator(etcd, KEYS, self.cache, numbers, Random(seed))
 
     def catch_up(self) -> None:
-        fold(self.cache, Reset(self.etcd.revision, tuple(self.etcd.records.values())), Unreadable())
+        apply_events(self.cache, Reset(self.etcd.revision, tuple(self.etcd.records.values())), Unreadable())
 
     async def allocate(self, labels: str, holder: str = "h", member: Member | None = None) -> Identity:
         number, _ = await self.allocator.allocate(labels, refer(holder), member)
@@ -106,7 +106,7 @@ async def test_cached_but_deleted_identity_is_reallocated() -> None:
     replica.catch_up()
     for key in (KEYS.identity(old), KEYS.identity_value(WEB)):
         etcd.remove(key)
-    fold(
+    apply_events(
         replica.cache,
         Changes(etcd.revision, etcd.revision, (Event(Record(KEYS.identity(old), b"", 0, 9), True),)),
         Unreadable(),

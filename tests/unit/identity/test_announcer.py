@@ -38,12 +38,12 @@ async def announcing(*, is_permitted=True):
 @in_fake_time
 async def test_pod_ip_reuse_is_announced_immediately_while_deletions_are_batched():
     async with announcing() as (bus, history):
-        history.note("a", OLD, None)
+        history.record_change("a", OLD, None)
         assert await sent_within(bus, 0.1) == []
-        history.note("a", None, NEW)
+        history.record_change("a", None, NEW)
         assert await sent_within(bus, 0.001) == [PodsChanged(("a",))]
-        history.note("a", NEW, replace(NEW, owner="Job/a"))
-        history.note("unused", None, NEW)
+        history.record_change("a", NEW, replace(NEW, owner="Job/a"))
+        history.record_change("unused", None, NEW)
         assert await sent_within(bus, 600) == [PodsChanged(("a",))]
         assert len([*history.previous("a")]) == 1
 
@@ -53,14 +53,14 @@ async def test_mass_pod_changes_are_announced_in_one_bounded_message():
     async with announcing() as (bus, history):
         for before, after, expected in ((OLD, None, (MAX_CHANGED, False)), (None, NEW, (MAX_REUSED, True))):
             for address in range(2000):
-                history.note(str(address), before, after)
+                history.record_change(str(address), before, after)
             assert [(len(each.addresses), each.everything) for each in await sent_within(bus, 5)] == [expected]
 
 
 @in_fake_time
 async def test_pod_changes_are_not_announced_until_nats_permissions_allow_it():
     async with announcing(is_permitted=False) as (bus, history):
-        history.note("a", OLD, NEW)
+        history.record_change("a", OLD, NEW)
         assert await sent_within(bus, 600) == []
         bus.may_subscribe.return_value = True
         assert await sent_within(bus, PERMISSION_SECONDS) == [PodsChanged(("a",), everything=True)]

@@ -21,7 +21,7 @@ async def test_service_backend_identity_is_allocated_immediately_if_leader_exist
         missing.remove(labels)
         return 1, 1
 
-    parts: Any = SimpleNamespace(reserve=reserve, missing=missing.copy, leads=leads)
+    parts: Any = SimpleNamespace(reserve=reserve, missing_label_sets=missing.copy, leads=leads)
     running = asyncio.create_task(Backfill(parts, parts, parts, parts, lambda: parts.leads).run())
     await settle()
     parts.on_listed()

@@ -16,7 +16,7 @@ from cilia.contracts.tables import (
     PolicyObject,
     PrefixRow,
 )
-from cilia.owner.cache import RowChange
+from cilia.replica.cache import RowChange
 from services.identity.address_labels import prefix_labels
 from services.identity.cache import Change, IdentityCache
 from services.identity.errors import BadField
@@ -43,7 +43,7 @@ def test_identity_is_published_with_sorted_labels() -> None:
     change = put_identity(cache, 300, WEB, 5)
     labels = ("k8s:app=web", "k8s:io.kubernetes.pod.namespace=default")
     assert change == (RowChange(IDENTITIES, Identity(300), IdentityRow(labels)),)
-    assert cache.number_of(WEB) == 300
+    assert cache.identity_of(WEB) == 300
 
 
 def test_identity_counts_as_unused_without_endpoint_or_reference_key() -> None:
@@ -74,7 +74,7 @@ def test_duplicate_etcd_event_counts_identity_reference_once() -> None:
     for revision in (6, 7):
         cache.put(KEYS.identity_ref(Identity(300), "n1"), b"", Revision(revision))
         put_endpoint(cache, endpoint(300), revision)
-    assert cache.users(Identity(300)) == 2
+    assert cache.count_users(Identity(300)) == 2
 
 
 def test_identity_cache_publishes_endpoint_deletion_with_endpoint_key() -> None:
@@ -93,7 +93,7 @@ def name_prefix(cache: IdentityCache, *prefixes: str) -> None:
 def test_dns_server_cidr_in_policy_requires_cidr_identity() -> None:
     cache, stored = IdentityCache(KEYS), names.row({"toCIDR": [PREFIX], **names.ANY_LOOKUP})
     cache.put(KEYS.policy("CiliumNetworkPolicy/shop/p"), msgspec.json.encode(stored), Revision(9))
-    assert cache.missing() == (prefix_labels(PREFIX),)
+    assert cache.missing_label_sets() == (prefix_labels(PREFIX),)
 
 
 def test_cidr_is_published_until_its_identity_is_marked_for_gc() -> None:
@@ -113,12 +113,12 @@ def test_cidr_identity_is_in_use_while_policy_references_it() -> None:
     assert cache.unused() == {NUMBER: 5}
     name_prefix(cache, PREFIX, "fd00::/8")
     assert cache.unused() == {}
-    assert cache.missing() == (prefix_labels("fd00::/8"),)
+    assert cache.missing_label_sets() == (prefix_labels("fd00::/8"),)
     cache.put(KEYS.identity_unused(NUMBER), b"", Revision(6))
-    assert set(cache.missing()) == {prefix_labels(PREFIX), prefix_labels("fd00::/8")}
+    assert set(cache.missing_label_sets()) == {prefix_labels(PREFIX), prefix_labels("fd00::/8")}
     cache.delete(KEYS.policy("NetworkPolicy/shop/p"))
     assert cache.unused() == {NUMBER: 5}
-    assert cache.missing() == ()
+    assert cache.missing_label_sets() == ()
 
 
 OF_NODE = Identity((2 << 24) + 5)
@@ -133,7 +133,7 @@ def put_node(cache: IdentityCache, name: str, address: str, *labels: str) -> Seq
 def test_node_addresses_get_identity_derived_from_node_labels() -> None:
     cache = IdentityCache(KEYS)
     put_node(cache, "n1", "192.0.2.1", "zone=a")
-    assert cache.missing() == (LABELS,)
+    assert cache.missing_label_sets() == (LABELS,)
     changes = put_identity(cache, OF_NODE, LABELS, 5)
     addresses = ("192.0.2.1/32", "10.244.1.1/32", "fd00:244:0:1::1/128")
     assert changes[1:] == tuple(RowChange(PREFIXES, each, PrefixRow(OF_NODE)) for each in addresses)
@@ -146,7 +146,7 @@ def test_node_addresses_get_identity_derived_from_node_labels() -> None:
 def test_a_node_without_labels_has_no_identity_of_its_own() -> None:
     cache = IdentityCache(KEYS)
     assert put_node(cache, "n1", "192.0.2.1") == ()
-    assert cache.missing() == ()
+    assert cache.missing_label_sets() == ()
 
 
 def test_node_identity_overrides_cidr_identity_while_node_exists() -> None:
@@ -178,6 +178,6 @@ def test_reassigned_identity_id_no_longer_matches_old_labels() -> None:
     put_identity(cache, 300, WEB, 5)
     cache.delete(KEYS.identity(Identity(300)))
     put_identity(cache, 301, WEB, 9)
-    assert cache.number_of(WEB) == 301
+    assert cache.identity_of(WEB) == 301
     cache.delete(KEYS.identity(Identity(300)))
-    assert cache.number_of(WEB) == 301
+    assert cache.identity_of(WEB) == 301

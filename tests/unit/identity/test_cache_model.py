@@ -136,9 +136,9 @@ def test_identity_cache_and_its_published_changes_match_reference_model(steps: l
         assert cache.identities == model.identities()
         assert cache.marks == model.marks()
         assert cache.unused() == model.unused()
-        assert set(cache.missing()) == model.missing()
+        assert set(cache.missing_label_sets()) == model.missing()
         assert {
-            number: cache.users(Identity(number)) for number in PODS if cache.users(Identity(number))
+            number: cache.count_users(Identity(number)) for number in PODS if cache.count_users(Identity(number))
         } == model.users()
         assert tables["identities"] == {number: identity_row(labels) for number, labels in model.identities().items()}
         assert tables["endpoints"] == {
@@ -168,5 +168,5 @@ def test_bulk_loaded_identity_cache_equals_incrementally_built_cache(steps: list
     for key, (value, revision) in model.keys.items():
         at_once.put(key, value, Revision(revision))
     assert at_once.unused() == gradual.unused()
-    assert set(at_once.missing()) == set(gradual.missing())
+    assert set(at_once.missing_label_sets()) == set(gradual.missing_label_sets())
     assert at_once.marks == gradual.marks

@@ -14,8 +14,8 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Node, PolicyObject
 from cilia.errors import Unavailable
 from cilia.kvstore import Op, put, replicate
-from cilia.owner.informer import fold
-from cilia.owner.unreadable import Unreadable
+from cilia.replica.informer import apply_events
+from cilia.replica.unreadable import Unreadable
 from laboratory.wait import wait_until
 from services.identity.address_labels import prefix_labels
 from services.identity.allocator import Allocator
@@ -61,7 +61,7 @@ class Replica:
 
     async def follow(self) -> None:
         async for step in replicate(self.etcd, KEYS.root, self.cache.prefixes):
-            fold(self.cache, step, Unreadable())
+            apply_events(self.cache, step, Unreadable())
 
     async def allocate(self, labels: str, holder: str = "h") -> Identity:
         def use(identity: Identity) -> Op:
@@ -245,7 +245,7 @@ async def test_missing_cidr_and_node_identities_are_backfilled() -> None:
         await asyncio.sleep(ROUND_SECONDS + 0.1)
         numbers = sorted(int(key.rpartition("/")[2]) for key in identities(etcd))
         assert [numbers[0] in prefix_range(), numbers[1] in node_range()] == [True, True]
-        assert replica.cache.missing() == ()
+        assert replica.cache.missing_label_sets() == ()
         await asyncio.sleep(5 * ROUND)
         assert len(identities(etcd)) == 2
         etcd.remove(KEYS.policy("NetworkPolicy/shop/p"))

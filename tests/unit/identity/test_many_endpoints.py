@@ -6,13 +6,13 @@ import msgspec
 import pytest
 
 from cilia.client.session import Session
-from cilia.concurrency.pace import at_once
+from cilia.concurrency.time_slice import run_sync
 from cilia.contracts.identity_service import PodsLocated
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import ADDRESSES, ENDPOINTS, Endpoint
 from cilia.errors import NoResponders, Unknown
 from cilia.kvstore import Changes, Event, Record, Reset
-from cilia.owner.informer import Informer
+from cilia.replica.informer import Informer
 from cilia.table.publisher import TablePublisher
 from services.identity import search
 from services.identity.cache import IdentityCache
@@ -36,7 +36,7 @@ def loaded(pods: list[Endpoint]) -> tuple[IdentityCache, Informer]:
 def states_during(step: Reset | Changes, pods: list[Endpoint]) -> set[tuple[int, int, int]]:
     cache, informer = loaded(pods)
     table = informer.publishers[0].changelog
-    return {(table.sequence, len(table.rows["node1"]), cache.users(300)) for _ in informer._take(step)}
+    return {(table.sequence, len(table.rows["node1"]), cache.count_users(300)) for _ in informer._apply_step(step)}
 
 
 def test_identity_cache_reload_never_exposes_partial_state() -> None:
@@ -54,7 +54,7 @@ async def test_cli_finds_endpoints_by_paged_search_without_reading_all_endpoints
     monkeypatch.setattr(search, "PAGE_BYTES", 3000)
     monkeypatch.setattr("cilia.client.session.MAX_SUGGESTED", 10)
     index = loaded(PODS[::-1])[0].endpoints
-    request = AsyncMock(side_effect=lambda _, asked, *__, **___: at_once(search.search_endpoints(index, asked.search)))
+    request = AsyncMock(side_effect=lambda _, asked, *__, **___: run_sync(search.search_endpoints(index, asked.search)))
     session = Session(Mock(request=request), "test")
     monkeypatch.setattr(session, "read", AsyncMock(side_effect=AssertionError))
     assert await session.endpoints(namespace="shop") == PODS

@@ -19,17 +19,17 @@ from cilia.contracts.service_parts import ServicePart
 from cilia.contracts.tables import PREFIXES, Node, PolicyObject, PrefixRow
 from cilia.errors import BadConfig, Refused
 from cilia.kvstore import replicate
-from cilia.owner.informer import fold
-from cilia.owner.unreadable import Unreadable
 from cilia.policy.language.parse import parse_policies
 from cilia.policy.stored.policies import prefixes_of
+from cilia.replica.informer import apply_events
+from cilia.replica.unreadable import Unreadable
 from services.identity.address_writer import AddressWriter, reserve_criteria
 from services.identity.allocator import Allocator
 from services.identity.backfill import Backfill
 from services.identity.cache import API_SERVICE, IdentityCache
 from services.identity.config import Config
 from services.identity.gc import GCCounters, IdentityGC
-from services.identity.survivors import survivors_of
+from services.identity.restore_rows import rows_to_restore
 from tests.fakes.clock import end, in_fake_time
 from tests.fakes.etcd import FakeEtcd
 from tests.unit.policy.language.mistakes import cnp
@@ -89,7 +89,9 @@ class Cluster:
     async def _follow(self) -> None:
         rows = {}
         async for step in replicate(self.etcd, KEYS.root, self.cache.prefixes):
-            rows.update({each.key: each.row for each in fold(self.cache, step, Unreadable()) if each.table is PREFIXES})
+            rows.update(
+                {each.key: each.row for each in apply_events(self.cache, step, Unreadable()) if each.table is PREFIXES}
+            )
             self.tables.append({prefix: row for prefix, row in rows.items() if row})
 
     @asynccontextmanager
@@ -124,7 +126,7 @@ async def test_removed_api_server_ip_keeps_apiserver_label_for_grace_period() ->
         assert cluster.servers == {OUTSIDE}
         assert cluster.labels(OUTSIDE) == {SERVER, f"cidr:{OUTSIDE}/32", "reserved:world-ipv4"}
         stored = {key: cluster.etcd.value(key) for key in cluster.etcd.records if key.startswith(KEYS.all_identities)}
-        assert dict(survivors_of(KEYS, cluster.cache).rows()) == stored
+        assert dict(rows_to_restore(KEYS, cluster.cache).rows()) == stored
 
 
 @in_fake_time

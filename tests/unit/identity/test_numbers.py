@@ -6,18 +6,18 @@ from cilia.contracts.identities import Numbering, Reserved
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import parse_labels
 from cilia.errors import BadConfig
-from services.identity.numbers import number_range, pick_number, reserved_identity
+from services.identity.numbers import identity_range, pick_free_identity, reserved_identity
 
 
 def test_every_identity_id_is_allocated_before_range_is_exhausted() -> None:
     numbers, taken, random = range(256, 300), set[Identity](), Random(1)
     for _ in numbers:
-        number = pick_number(numbers, taken, random)
+        number = pick_free_identity(numbers, taken, random)
         assert number is not None
         assert number not in taken
         taken.add(number)
     assert taken == set(numbers)
-    assert pick_number(numbers, taken, random) is None
+    assert pick_free_identity(numbers, taken, random) is None
 
 
 @pytest.mark.parametrize("reserved", list(Reserved))
@@ -31,14 +31,14 @@ def test_label_set_other_than_single_reserved_label_has_no_reserved_identity(lab
 
 
 def test_cluster_allocates_identities_only_within_its_own_range() -> None:
-    assert number_range(Numbering(3), "") == range(0x30100, 0x40000)
-    assert number_range(Numbering(), "256-259") == range(256, 260)
+    assert identity_range(Numbering(3), "") == range(0x30100, 0x40000)
+    assert identity_range(Numbering(), "256-259") == range(256, 260)
 
 
 @pytest.mark.parametrize("limits", ["1-300", "300-256", "256", "256-70000", "a-b", "-"])
 def test_invalid_identity_range_is_rejected(limits: str) -> None:
     with pytest.raises(BadConfig, match="identities.*" + limits):
-        number_range(Numbering(), limits)
+        identity_range(Numbering(), limits)
 
 
 @pytest.mark.parametrize(
@@ -53,4 +53,4 @@ def test_invalid_identity_range_is_rejected(limits: str) -> None:
 )
 def test_invalid_cluster_id_settings_are_rejected(numbering: Numbering, said: str) -> None:
     with pytest.raises(BadConfig, match=said):
-        number_range(numbering, "")
+        identity_range(numbering, "")

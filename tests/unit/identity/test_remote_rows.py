@@ -15,7 +15,7 @@ from cilia.contracts.labels import CLUSTER
 from cilia.contracts.tables import Endpoint, EndpointKey, IdentityRow, PodAddresses, PodKey, owner_number
 from cilia.errors import Refused
 from services.identity.cache import IdentityCache
-from services.identity.survivors import survivors_of
+from services.identity.restore_rows import rows_to_restore
 from tests.fakes.clock import in_fake_time
 from tests.unit.identity.test_requests import KEYS, service
 
@@ -68,8 +68,8 @@ def test_remote_cluster_state_is_published_while_stored_in_etcd() -> None:
 def test_remote_identities_are_excluded_from_allocation_gc_and_restore() -> None:
     cache = with_remote().cache
     assert (cache.identities, cache.unused(), cache.uses, cache.strays) == ({}, {}, {}, set())
-    assert cache.number_of(LABELS) is None
-    assert dict(survivors_of(KEYS, cache).rows()) == {}
+    assert cache.identity_of(LABELS) is None
+    assert dict(rows_to_restore(KEYS, cache).rows()) == {}
 
 
 @in_fake_time
@@ -94,7 +94,9 @@ def test_local_pod_wins_address_conflict_with_remote_pod(history: list[tuple[End
             each.node: ("" if each is REMOTE and LOCAL in present else each.ipv4, each.ipv6, since)
             for each, since in present.items()
         }
-        assert [*tables.cache.endpoints.at([LOCAL.ipv4])] == [each for each in (LOCAL, REMOTE) if each in present][:1]
+        assert [*tables.cache.endpoints.by_addresses([LOCAL.ipv4])] == [
+            each for each in (LOCAL, REMOTE) if each in present
+        ][:1]
 
 
 def test_local_identity_wins_id_conflict_with_remote_identity() -> None:

@@ -15,10 +15,10 @@ from cilia.contracts.realisation import Realised, WaitKnown
 from cilia.contracts.tables import Endpoint
 from cilia.errors import BadConfig, Refused, Unavailable
 from cilia.kvstore import put
-from cilia.owner.survivors import write_survivors
-from services.identity.numbering import settle_numbering
+from cilia.replica.live_rows import restore_rows
+from services.identity.numbering import store_numbering
 from services.identity.renumbering import Renumbering
-from services.identity.survivors import survivors_of
+from services.identity.restore_rows import rows_to_restore
 from tests.fakes.clock import end, in_fake_time, settle
 from tests.fakes.etcd import FakeEtcd
 from tests.unit.agent.scripted_bus import ScriptedBus
@@ -38,11 +38,11 @@ def stored(etcd: FakeEtcd) -> Numbering | None:
 @in_fake_time
 async def test_first_cluster_id_is_assigned_without_confirmation() -> None:
     etcd = FakeEtcd()
-    await settle_numbering(etcd, KEYS, NONE, NONE)
+    await store_numbering(etcd, KEYS, NONE, NONE)
     assert etcd.keys() == []
-    await settle_numbering(etcd, KEYS, THREE, NONE)
+    await store_numbering(etcd, KEYS, THREE, NONE)
     revision = etcd.revision
-    await settle_numbering(etcd, KEYS, THREE, NONE)
+    await store_numbering(etcd, KEYS, THREE, NONE)
     assert (stored(etcd), etcd.revision) == (THREE, revision)
 
 
@@ -53,22 +53,22 @@ async def test_first_cluster_id_is_assigned_without_confirmation() -> None:
 async def test_changing_cluster_id_needs_confirmation_and_no_remote_clusters(wanted: Numbering, said: str) -> None:
     """A replica with different numbering is refused, and so is renumbering within a mesh."""
     etcd = FakeEtcd()
-    await settle_numbering(etcd, KEYS, THREE, NONE)
+    await store_numbering(etcd, KEYS, THREE, NONE)
     with pytest.raises(BadConfig, match=f"{said}.*former_cluster_id=3"):
-        await settle_numbering(etcd, KEYS, wanted, NONE)
+        await store_numbering(etcd, KEYS, wanted, NONE)
     etcd.set(KEYS.remotes + "paris", b"{}")
     with pytest.raises(BadConfig, match=f"{said}.*paris.*disconnect"):
-        await settle_numbering(etcd, KEYS, wanted, THREE)
+        await store_numbering(etcd, KEYS, wanted, THREE)
     assert stored(etcd) == THREE
     etcd.remove(KEYS.remotes + "paris")
-    await settle_numbering(etcd, KEYS, wanted, THREE)
+    await store_numbering(etcd, KEYS, wanted, THREE)
     assert stored(etcd) == wanted
 
 
 @in_fake_time
 async def test_one_of_two_replicas_with_conflicting_cluster_ids_is_rejected() -> None:
     etcd = FakeEtcd()
-    starts = (settle_numbering(etcd, KEYS, each, NONE) for each in (THREE, FOUR))
+    starts = (store_numbering(etcd, KEYS, each, NONE) for each in (THREE, FOUR))
     outcomes = await asyncio.gather(*starts, return_exceptions=True)
     assert [each for each, outcome in zip((THREE, FOUR), outcomes, strict=True) if outcome is None] == [stored(etcd)]
 
@@ -111,7 +111,7 @@ async def renumbered() -> AsyncIterator[tuple[Cluster, Identity]]:
     try:
         await settle()
         stray, _ = await cluster.publish(N1), await cluster.publish(N2)
-        await settle_numbering(cluster.etcd, KEYS, THREE, NONE)
+        await store_numbering(cluster.etcd, KEYS, THREE, NONE)
         await settle()
         yield cluster, stray
     finally:
@@ -169,7 +169,7 @@ async def test_cluster_id_change_survives_etcd_restore_and_key_deletion() -> Non
     async with renumbered() as (cluster, _):
         twin, restored = await cluster.publish(N1), FakeEtcd()
         await settle()
-        await write_survivors(restored, survivors_of(KEYS, cluster.cache))
+        await restore_rows(restored, rows_to_restore(KEYS, cluster.cache))
         assert (stored(restored), restored.value(KEYS.identity_value(WEB))) == (THREE, str(twin).encode())
         cluster.etcd.remove(KEYS.numbering)
         await asyncio.sleep(ROUNDS)

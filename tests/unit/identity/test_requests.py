@@ -19,14 +19,14 @@ from cilia.contracts.tables import Endpoint, Node
 from cilia.errors import Refused
 from cilia.kvstore import Reset
 from cilia.label_filter import read_label_filter
-from cilia.owner.informer import fold
-from cilia.owner.survivors import plan
-from cilia.owner.unreadable import Unreadable
-from services.identity.address_labels import is_of_node, node_labels, prefix_labels, prefix_of
+from cilia.replica.informer import apply_events
+from cilia.replica.live_rows import plan_writes
+from cilia.replica.unreadable import Unreadable
+from services.identity.address_labels import is_remote_node_labels, node_labels, prefix_labels, prefix_of
 from services.identity.allocator import Allocator
 from services.identity.cache import IdentityCache
 from services.identity.requests import Requests
-from services.identity.survivors import survivors_of
+from services.identity.restore_rows import rows_to_restore
 from tests.fakes.clock import in_fake_time
 from tests.fakes.etcd import FakeEtcd
 
@@ -70,11 +70,11 @@ async def test_all_written_identity_keys_are_republished_after_etcd_restore() ->
         await requests.publish(PublishEndpoint(endpoint, (f"app={number}",), incarnation))
     etcd.set(KEYS.identity_unused(Identity(256)), b"")
     cache = IdentityCache(KEYS)
-    survivors = survivors_of(KEYS, cache)
+    survivors = rows_to_restore(KEYS, cache)
     written = tuple(record for record in etcd.records.values() if record.key.startswith(survivors.prefixes))
-    fold(cache, Reset(etcd.revision, written), Unreadable())
+    apply_events(cache, Reset(etcd.revision, written), Unreadable())
     assert len(written) > 5
-    assert plan(dict(survivors.rows()), written) == []
+    assert plan_writes(dict(survivors.rows()), written) == []
 
 
 @in_fake_time
@@ -212,7 +212,10 @@ def test_unregistered_node_cannot_publish_endpoints(incarnation: int, labels: tu
 def test_cidr_labels_contain_prefix_and_world_ip_family() -> None:
     assert prefix_labels("10.0.0.0/8") == "cidr:10.0.0.0/8=;reserved:world-ipv4=;"
     assert "reserved:world-ipv6" in prefix_labels("fd00::/8")
-    assert (is_of_node(node_labels(("zone=a",))), is_of_node(prefix_labels("10.0.0.0/8"))) == (True, False)
+    assert (is_remote_node_labels(node_labels(("zone=a",))), is_remote_node_labels(prefix_labels("10.0.0.0/8"))) == (
+        True,
+        False,
+    )
     assert node_labels(()) == ""
     assert prefix_of(frozenset()) == ""
 

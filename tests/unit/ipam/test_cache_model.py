@@ -47,14 +47,14 @@ def check(cache: IpamCache, keys: dict[str, bytes]) -> None:
     assert set(cache.nodes) == nodes
     assert set(cache.pools) == pools
     for pool in POOL_ROWS:
-        assert cache.taken(pool) == {cidr for cidr in holders if CIDRS[cidr] == pool}
+        assert cache.granted_blocks(pool) == {cidr for cidr in holders if CIDRS[cidr] == pool}
     for cidr, pool in CIDRS.items():
         assert cache.pool_of(cidr) == (pool if pool in pools else None)
     for name in NAMES:
         absent = {other: cidrs for other, cidrs in former.items() if other not in nodes and other != name}
-        assert cache.remembered(name) == {cidr for cidrs in absent.values() for cidr in cidrs}
+        assert cache.blocks_of_absent_nodes(name) == {cidr for cidrs in absent.values() for cidr in cidrs}
         regainable = [cidr for cidr in former.get(name, ()) if CIDRS[cidr] in pools and holders.get(cidr, name) == name]
-        assert list(cache.regainable(name)) == regainable
+        assert list(cache.reclaimable_blocks(name)) == regainable
 
 
 @settings(max_examples=80, deadline=None)

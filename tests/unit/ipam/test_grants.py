@@ -16,24 +16,24 @@ from cilia.contracts.keys import Block, FormerGrant, Keys
 from cilia.contracts.tables import Endpoint, Node, Pool
 from cilia.errors import NotRegistered, Refused, TooContended, Unavailable
 from cilia.kvstore import Reset, Txn, delete
-from cilia.owner.informer import fold
-from cilia.owner.survivors import plan
-from cilia.owner.unreadable import Unreadable
+from cilia.replica.informer import apply_events
+from cilia.replica.live_rows import plan_writes
+from cilia.replica.unreadable import Unreadable
 from services.ipam.cache import IpamCache
 from services.ipam.errors import (
     AddressNotFree,
     BadField,
     BlockInUse,
-    BlockNotHeld,
+    BlockNotOwned,
+    BlockQuotaExceeded,
     NodeConflict,
     NoSuchNode,
     NoSuchPool,
     PoolExhausted,
-    ShareExhausted,
     WrongFamily,
 )
-from services.ipam.grants import ATTEMPTS, Grants, Registration
-from services.ipam.removal import Removal
+from services.ipam.grants import ATTEMPTS, BlockAllocator, Registration
+from services.ipam.removal import NodeRemover
 from tests.fakes.clock import in_fake_time, now
 from tests.fakes.etcd import FakeEtcd
 
@@ -49,12 +49,12 @@ class Replica:
     def __init__(self, etcd: FakeEtcd) -> None:
         self.etcd = etcd
         self.cache = IpamCache(KEYS)
-        self.grants = Grants(etcd, KEYS, self.cache, Random(1))
-        self.removal = Removal(etcd, KEYS, self.cache, Random(2))
+        self.grants = BlockAllocator(etcd, KEYS, self.cache, Random(1))
+        self.removal = NodeRemover(etcd, KEYS, self.cache, Random(2))
         self.catch_up()
 
     def catch_up(self) -> None:
-        fold(self.cache, Reset(self.etcd.revision, tuple(self.etcd.records.values())), Unreadable())
+        apply_events(self.cache, Reset(self.etcd.revision, tuple(self.etcd.records.values())), Unreadable())
 
 
 def cluster(**pools: str) -> FakeEtcd:
@@ -157,12 +157,12 @@ async def test_removed_node_must_register_again_with_new_registration_id() -> No
     await replica.removal.remove(N1)
     assert check(etcd) == {}
     with pytest.raises(NotRegistered, match="register again"):
-        await replica.grants.grow(GrowBlocks(N1, first.incarnation, "default"))
+        await replica.grants.grant_block(GrowBlocks(N1, first.incarnation, "default"))
     replica.catch_up()
     back = await replica.grants.register(request(incarnation=first.incarnation))
     assert (back.incarnation > first.incarnation, back.row.pod_cidrs) == (True, first.row.pod_cidrs)
     with pytest.raises(NotRegistered, match="register again"):
-        await replica.grants.grow(GrowBlocks(N1, first.incarnation, "default"))
+        await replica.grants.grant_block(GrowBlocks(N1, first.incarnation, "default"))
 
 
 @in_fake_time
@@ -185,7 +185,7 @@ async def test_returning_node_gets_previous_pod_cidrs_if_free() -> None:
     replica = Replica(etcd)
     first = await replica.grants.register(request())
     replica.catch_up()
-    second = (await replica.grants.grow(GrowBlocks(N1, first.incarnation, "default"))).cidr
+    second = (await replica.grants.grant_block(GrowBlocks(N1, first.incarnation, "default"))).cidr
     replica.catch_up()
     await replica.removal.remove(N1)
     replica.catch_up()
@@ -258,16 +258,16 @@ async def test_adding_and_releasing_pod_cidrs_updates_stored_node() -> None:
     cidrs = list(entered.row.pod_cidrs)
     for _ in range(3):
         replica.catch_up()
-        cidrs.append((await replica.grants.grow(GrowBlocks(N1, entered.incarnation, "default"))).cidr)
+        cidrs.append((await replica.grants.grant_block(GrowBlocks(N1, entered.incarnation, "default"))).cidr)
     assert sorted(check(etcd)) == sorted(cidrs)
     with pytest.raises(PoolExhausted):
-        await replica.grants.grow(GrowBlocks(N1, entered.incarnation, "default"))
-    await replica.grants.shrink(N1, cidrs[1])
+        await replica.grants.grant_block(GrowBlocks(N1, entered.incarnation, "default"))
+    await replica.grants.release_block(N1, cidrs[1])
     found = await replica.grants.find(N1)
     assert found is not None
     assert found.row.pod_cidrs == (cidrs[0], *cidrs[2:])
-    with pytest.raises(BlockNotHeld, match="does not own block"):
-        await replica.grants.shrink(N1, cidrs[1])
+    with pytest.raises(BlockNotOwned, match="does not own block"):
+        await replica.grants.release_block(N1, cidrs[1])
     assert len(check(etcd)) == 3
 
 
@@ -322,9 +322,9 @@ def test_invalid_ipam_pool_is_rejected_without_writes(fields: dict[str, str], ki
 Change = Callable[[Replica, Registration], Coroutine[Any, Any, object]]
 """Change of a registered node's row, by a replica."""
 CHANGES: Mapping[str, Change] = {
-    "tells": lambda replica, node: replica.grants.tell_addresses(N1, node.incarnation, ("198.51.100.1",)),
-    "grows": lambda replica, node: replica.grants.grow(GrowBlocks(N1, node.incarnation, "default")),
-    "shrinks": lambda replica, node: replica.grants.shrink(N1, node.row.pod_cidrs[0]),
+    "tells": lambda replica, node: replica.grants.store_addresses(N1, node.incarnation, ("198.51.100.1",)),
+    "grows": lambda replica, node: replica.grants.grant_block(GrowBlocks(N1, node.incarnation, "default")),
+    "shrinks": lambda replica, node: replica.grants.release_block(N1, node.row.pod_cidrs[0]),
     "returns": lambda replica, _: replica.grants.register(request(labels=("zone=b",))),
 }
 
@@ -396,11 +396,11 @@ def test_no_pod_cidr_is_granted_twice_under_random_operations(seed: int) -> None
                         incarnations[name] = (await replica.grants.register(mine)).incarnation
                     case 2:
                         known = incarnations.get(name, Incarnation(0))
-                        await replica.grants.grow(GrowBlocks(node, known, chance.choice(("default", "six"))))
+                        await replica.grants.grant_block(GrowBlocks(node, known, chance.choice(("default", "six"))))
                     case 3:
                         found = await replica.grants.find(node)
                         if found is not None and found.row.pod_cidrs:
-                            await replica.grants.shrink(node, chance.choice(found.row.pod_cidrs))
+                            await replica.grants.release_block(node, chance.choice(found.row.pod_cidrs))
                     case 4:
                         await replica.removal.unregister(node, Incarnation(0), only_stale=chance.random() < 0.3)
                     case 5:
@@ -426,7 +426,7 @@ async def test_all_written_ipam_keys_are_republished_after_etcd_restore() -> Non
     survivors = replica.cache.survivors
     written = [each for each in replica.etcd.records.values() if each.key.startswith(survivors.prefixes)]
     assert len(written) > 3
-    assert plan(survivors.rows(), written) == []
+    assert plan_writes(survivors.rows(), written) == []
 
 
 @in_fake_time
@@ -434,11 +434,11 @@ async def test_pod_cidr_request_retried_after_lost_response_returns_same_cidr() 
     replica = Replica(cluster())
     first = await replica.grants.register(request())
     ask = GrowBlocks(N1, first.incarnation, "default", first.row.pod_cidrs)
-    lost = await replica.grants.grow(ask)
+    lost = await replica.grants.grant_block(ask)
     replica.catch_up()
-    assert (await replica.grants.grow(ask)).cidr == lost.cidr
+    assert (await replica.grants.grant_block(ask)).cidr == lost.cidr
     known = msgspec.structs.replace(ask, blocks=(*first.row.pod_cidrs, lost.cidr))
-    assert (await replica.grants.grow(known)).cidr not in known.blocks  # type: ignore[operator]
+    assert (await replica.grants.grant_block(known)).cidr not in known.blocks  # type: ignore[operator]
     assert len(check(replica.etcd)) == 3
 
 
@@ -452,11 +452,11 @@ async def test_pod_cidr_for_requested_ip_is_granted_unless_another_node_owns_it(
     replica.catch_up()
     free = next(cidr for cidr in BLOCKS if cidr not in check(replica.etcd))
     wanted = str(ip_network(free)[9])
-    assert (await replica.grants.grow(GrowBlocks(N1, mine, "", (), wanted))).cidr == free
+    assert (await replica.grants.grant_block(GrowBlocks(N1, mine, "", (), wanted))).cidr == free
     replica.catch_up()
     for address, reason in ((wanted, "belongs to node n1"), ("10.9.0.1", "not in any pool")):
         with pytest.raises(AddressNotFree, match=reason):
-            await replica.grants.grow(GrowBlocks(N2, theirs, "", None, address))
+            await replica.grants.grant_block(GrowBlocks(N2, theirs, "", None, address))
 
 
 @in_fake_time
@@ -468,7 +468,7 @@ async def test_pod_cidr_in_use_by_pod_is_not_released_even_in_race() -> None:
     pod = Endpoint(N1, EndpointId(1), Identity(300), str(ip_network(cidr)[5]), "", "shop", "web")
     etcd.before_txn = [lambda: etcd.set(KEYS.endpoint(N1, pod.id), msgspec.json.encode(pod))]
     with pytest.raises(BlockInUse, match="shop/web"):
-        await replica.grants.shrink(N1, cidr)
+        await replica.grants.release_block(N1, cidr)
     assert check(etcd) == {cidr: N1}
 
 
@@ -479,10 +479,10 @@ async def test_pod_cidrs_per_node_are_capped() -> None:
     entered = await replica.grants.register(request(blocks=tuple(f"10.244.{at}.0/24" for at in range(256))))
     assert len(entered.row.pod_cidrs) == 16
     replica.catch_up()
-    with pytest.raises(ShareExhausted, match="'n1' has 16 blocks of pool 'default'"):
-        await replica.grants.grow(GrowBlocks(N1, entered.incarnation))
-    with pytest.raises(ShareExhausted):
-        await replica.grants.grow(GrowBlocks(N1, entered.incarnation, address="10.244.200.1"))
+    with pytest.raises(BlockQuotaExceeded, match="'n1' has 16 blocks of pool 'default'"):
+        await replica.grants.grant_block(GrowBlocks(N1, entered.incarnation))
+    with pytest.raises(BlockQuotaExceeded):
+        await replica.grants.grant_block(GrowBlocks(N1, entered.incarnation, address="10.244.200.1"))
     assert (await replica.grants.register(request(N2, "192.0.2.2"))).row.pod_cidrs
 
 
@@ -491,7 +491,7 @@ async def test_node_address_inside_pod_pool_is_rejected() -> None:
     etcd = cluster()
     grants = Replica(etcd).grants
     entered = await grants.register(request())
-    await grants.tell_addresses(N1, entered.incarnation, ("192.0.2.1", "10.244.0.200", "198.51.100.1"))
+    await grants.store_addresses(N1, entered.incarnation, ("192.0.2.1", "10.244.0.200", "198.51.100.1"))
     found = await grants.find(N1)
     assert found is not None
     assert found.row.addresses == ("192.0.2.1", "198.51.100.1")

@@ -16,13 +16,13 @@ from cilia.contracts.messages import Empty
 from cilia.contracts.tables import Pool, Staleness
 from cilia.errors import Refused, Unavailable
 from cilia.kvstore import Reset, replicate
-from cilia.owner.informer import fold
-from cilia.owner.leadership import leader_fence
-from cilia.owner.unreadable import Unreadable
+from cilia.replica.informer import apply_events
+from cilia.replica.leadership import leader_fence
+from cilia.replica.unreadable import Unreadable
 from services.ipam.cache import IpamCache
-from services.ipam.grants import Grants
+from services.ipam.grants import BlockAllocator
 from services.ipam.heartbeats import Heartbeats
-from services.ipam.removal import Removal
+from services.ipam.removal import NodeRemover
 from tests.fakes.bus import Broker, FakeBus
 from tests.fakes.clock import end, in_fake_time, now, settle
 from tests.fakes.etcd import FakeEtcd
@@ -48,9 +48,11 @@ class Cluster:
 
     async def register(self, *names: NodeName) -> None:
         cache = IpamCache(KEYS)
-        fold(cache, Reset(self.etcd.revision, tuple(self.etcd.records.values())), Unreadable())
+        apply_events(cache, Reset(self.etcd.revision, tuple(self.etcd.records.values())), Unreadable())
         for at, name in enumerate(names):
-            entered = await Grants(self.etcd, KEYS, cache, Random(1)).register(RegisterNode(name, f"192.0.2.{at}"))
+            entered = await BlockAllocator(self.etcd, KEYS, cache, Random(1)).register(
+                RegisterNode(name, f"192.0.2.{at}")
+            )
             self.members[name] = entered.incarnation
             self.etcd.set(KEYS.endpoint(name, 1), b"{}")  # type: ignore[arg-type]
 
@@ -91,7 +93,7 @@ class Leader:
             etcd=cluster.etcd,
             keys=KEYS,
             cache=self.cache,
-            removal=Removal(cluster.etcd, KEYS, self.cache, Random(1)),
+            removal=NodeRemover(cluster.etcd, KEYS, self.cache, Random(1)),
             leader_fence=leader_fence(KEYS, "ipam", replica),
             stale_seconds=STALE,
             dead_seconds=DEAD,
@@ -101,7 +103,7 @@ class Leader:
 
     async def follow(self) -> None:
         async for step in replicate(self._etcd, KEYS.root, self.cache.prefixes):
-            fold(self.cache, step, Unreadable())
+            apply_events(self.cache, step, Unreadable())
 
 
 @asynccontextmanager
@@ -234,7 +236,7 @@ async def test_heartbeat_from_old_node_registration_is_rejected() -> None:
     async with led(cluster, (N1,)) as leader:
         former = cluster.members[N1]
         await cluster.beat(N1)
-        await Removal(cluster.etcd, KEYS, leader.cache, Random(1)).remove(N1)
+        await NodeRemover(cluster.etcd, KEYS, leader.cache, Random(1)).remove(N1)
         await cluster.register(N1)
         await cluster.beat(N1)
         cluster.members[N1] = former

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cilia.contracts.ids import NodeName
-from services.ipam.liveness import Dead, Fresh, Liveness, Stale, Step
+from services.ipam.liveness import ClearStale, Liveness, MarkStale, RemoveDead, Step
 
 STALE, DEAD = 30.0, 600.0
 N1, N2, N3 = (NodeName(f"n{number}") for number in (1, 2, 3))
@@ -36,19 +36,19 @@ class Term:
         sweep_seconds = sweep_seconds or self.liveness.sweep_seconds
         for _ in range(round(seconds / sweep_seconds)):
             for node in filter(heard, sorted(self.nodes)):
-                self.liveness.hear(node)
+                self.liveness.record_heartbeat(node)
             for step in self.liveness.sweep(self.nodes, self.stale, sweep_seconds, bus_answers=bus_answers):
                 self.take(step)
 
     def take(self, step: Step) -> None:
         self.steps.append(step)
         match step:
-            case Stale(node):
+            case MarkStale(node):
                 assert node not in self.stale
                 self.stale.add(node)
-            case Fresh(node):
+            case ClearStale(node):
                 self.stale.remove(node)
-            case Dead(node):
+            case RemoveDead(node):
                 self.stale.remove(node)
                 self.nodes.remove(node)
 
@@ -66,10 +66,10 @@ def test_node_turns_stale_on_timeout_and_recovers_on_heartbeat() -> None:
     term.pass_time(STALE - 3, but(N1))
     assert term.steps == []
     term.pass_time(6, but(N1))
-    assert [type(step) for step in term.steps] == [Stale]
+    assert [type(step) for step in term.steps] == [MarkStale]
     assert term.stale == {N1}
     term.pass_time(3)
-    assert term.steps[1:] == [Fresh(N1)]
+    assert term.steps[1:] == [ClearStale(N1)]
 
 
 def test_node_is_declared_dead_once_after_dead_node_timeout() -> None:
@@ -78,7 +78,7 @@ def test_node_is_declared_dead_once_after_dead_node_timeout() -> None:
     assert term.nodes == set(NODES)
     term.pass_time(12, but(N1))
     assert term.nodes == {N2, N3}
-    assert [type(step) for step in term.steps] == [Stale, Dead]
+    assert [type(step) for step in term.steps] == [MarkStale, RemoveDead]
 
 
 def test_no_node_is_removed_when_dead_node_timeout_is_disabled() -> None:
@@ -127,7 +127,7 @@ def test_new_ipam_leader_keeps_nodes_marked_stale_until_their_next_heartbeat() -
     term = Term()
     term.stale = {N1, N2}
     term.pass_time(STALE - 3, but(N1))
-    assert term.steps == [Fresh(N2)]
+    assert term.steps == [ClearStale(N2)]
     term.pass_time(DEAD - 60, but(N1))
     assert term.nodes == set(NODES)
 

@@ -11,7 +11,7 @@ from cilia.contracts.ids import EndpointId, Incarnation, NodeName
 from cilia.contracts.keys import Block, Keys
 from cilia.contracts.tables import Staleness
 from cilia.errors import Refused
-from services.ipam.orphans import ROUNDS, Orphans
+from services.ipam.orphans import ROUNDS, OrphanCollector
 from tests.fakes.clock import in_fake_time
 from tests.unit.ipam.test_grants import BLOCKS, N1, N2, Replica, cluster, request
 
@@ -28,9 +28,9 @@ class Setting:
         self.etcd = self.replica.etcd
         self.orphans = self.new_leader(dead_seconds)
 
-    def new_leader(self, dead_seconds: float = DEAD_SECONDS) -> Orphans:
+    def new_leader(self, dead_seconds: float = DEAD_SECONDS) -> OrphanCollector:
         """Return the collector of a replica that was just elected."""
-        return Orphans(self.etcd, KEYS, self.replica.cache, self.replica.removal, dead_seconds)
+        return OrphanCollector(self.etcd, KEYS, self.replica.cache, self.replica.removal, dead_seconds)
 
     async def fill(self) -> Sequence[str]:
         """Return what isn't n2's."""

@@ -9,7 +9,7 @@ from cilia.contracts.ipam import GrowBlocks
 from cilia.contracts.tables import Pool, PoolBinding
 from cilia.kvstore import Txn, delete
 from laboratory.balancing.manifests import Manifest
-from services.ipam.pool_objects import RETRY_SECONDS, PoolObjects
+from services.ipam.pool_objects import RETRY_SECONDS, PoolObjectSync
 from services.ipam.pool_store import store_pools
 from services.ipam.pools import parse_pools
 from tests.fakes.clock import in_fake_time
@@ -22,7 +22,7 @@ OBJECTS = f"{KEYS.services}{POD_POOL}//"
 class Leader(Replica):
     async def settle(self) -> dict[str, Pool]:
         self.catch_up()
-        while await PoolObjects(self.etcd, KEYS, self.cache).step() == RETRY_SECONDS:
+        while await PoolObjectSync(self.etcd, KEYS, self.cache).step() == RETRY_SECONDS:
             self.catch_up()
         return {name: pool.row for name, pool in self.cache.pools.items()}
 
@@ -37,7 +37,7 @@ class Leader(Replica):
 
     async def grant(self) -> str:
         entered = await self.grants.register(request())
-        return (await self.grants.grow(GrowBlocks(N1, entered.incarnation, "blue"))).cidr
+        return (await self.grants.grant_block(GrowBlocks(N1, entered.incarnation, "blue"))).cidr
 
 
 @in_fake_time
@@ -46,10 +46,10 @@ async def test_deleted_ipam_pool_stays_until_last_cidr_is_released_despite_stale
     assert set(await leader.apply(pod_pool())) == {"default", "blue", "blue_v6"}
     await leader.delete("blue")
     block = await leader.grant()
-    await PoolObjects(leader.etcd, KEYS, leader.cache).step()
+    await PoolObjectSync(leader.etcd, KEYS, leader.cache).step()
     bindings = {name: row.binding for name, row in (await leader.settle()).items()}
     assert bindings == {"default": None, "blue": PoolBinding("blue", is_retired=True)}
-    await leader.grants.shrink(N1, block)
+    await leader.grants.release_block(N1, block)
     assert set(await leader.settle()) == {"default"}
     assert not leader.cache.lost_pools
 
@@ -59,7 +59,7 @@ async def test_ipam_pool_range_changes_only_after_its_pod_cidrs_are_released() -
     leader = Leader(cluster())
     before, block = await leader.apply(pod_pool()), await leader.grant()
     assert await leader.apply(pod_pool(ipv4=family("10.51.0.0/24"))) == before
-    await leader.grants.shrink(N1, block)
+    await leader.grants.release_block(N1, block)
     assert (await leader.settle())["blue"].cidr == "10.51.0.0/24"
 
 

@@ -9,7 +9,7 @@ import pytest
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Pool
 from cilia.errors import BadConfig, Unavailable
-from services.ipam.pool_store import ATTEMPTS, LOOK_SECONDS, keep_pools, store_pools
+from services.ipam.pool_store import ATTEMPTS, POLL_SECONDS, restore_pools, store_pools
 from services.ipam.pools import AddressPool, parse_pools
 from tests.fakes.clock import end, in_fake_time
 from tests.fakes.etcd import FakeEtcd
@@ -114,8 +114,8 @@ async def test_ipam_pool_key_deleted_from_etcd_is_rewritten() -> None:
         await store_pools(etcd, KEYS, parse_pools(["other=10.1.0.0/16/28"]))
     await store_pools(etcd, KEYS, parse_pools(["other=10.2.0.0/16/28"]))
     replica.catch_up()
-    keeping = asyncio.create_task(keep_pools(etcd, KEYS, replica.cache))
-    await asyncio.sleep(2 * LOOK_SECONDS)
+    keeping = asyncio.create_task(restore_pools(etcd, KEYS, replica.cache))
+    await asyncio.sleep(2 * POLL_SECONDS)
     assert etcd.value(key) == before
     await end(keeping)
 

@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 from cilia.contracts.ids import NodeName
 from cilia.errors import BadConfig
 from services.ipam.errors import PoolExhausted
-from services.ipam.pools import AddressPool, choose_block, keep_back, parse_pools
+from services.ipam.pools import AddressPool, choose_block, parse_pools, with_reservations
 
 N1 = NodeName("n1")
 
@@ -97,7 +97,7 @@ def test_overlapping_ipam_pools_error_names_the_pools() -> None:
 
 def test_pod_cidrs_entirely_inside_excluded_range_are_never_allocated() -> None:
     pools = parse_pools(["a=10.1.0.0/24/26", "six=fd00::/48/64"])
-    kept = keep_back(pools, reserved=["10.1.0.64/26", "10.1.0.5"], excluded=["fd00::/49"])
+    kept = with_reservations(pools, reserved=["10.1.0.64/26", "10.1.0.5"], excluded=["fd00::/49"])
     assert blocks(kept["a"]) == ["10.1.0.0/26", "10.1.0.128/26", "10.1.0.192/26"]
     assert kept["a"].row.reserved == ("10.1.0.64/26", "10.1.0.5/32")
     assert (kept["six"].blocks, kept["six"].ranges[0].block(0)) == (2**15, "fd00:0:0:8000::/64")
@@ -113,5 +113,5 @@ def test_pod_cidrs_entirely_inside_excluded_range_are_never_allocated() -> None:
 )
 def test_excluded_ip_range_must_lie_within_ipam_pool(text: str, reason: str) -> None:
     with pytest.raises(BadConfig, match=reason) as caught:
-        keep_back(parse_pools(["a=10.1.0.0/24/26"]), reserved=[], excluded=[text])
+        with_reservations(parse_pools(["a=10.1.0.0/24/26"]), reserved=[], excluded=[text])
     assert "excluded" in str(caught.value)

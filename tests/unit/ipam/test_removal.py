@@ -11,11 +11,11 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Node, Pool, Staleness
 from cilia.errors import Refused, TooContended, Unavailable
 from cilia.kvstore import Reset, absent, present
-from cilia.owner.informer import fold
-from cilia.owner.unreadable import Unreadable
+from cilia.replica.informer import apply_events
+from cilia.replica.unreadable import Unreadable
 from services.ipam.cache import IpamCache
-from services.ipam.grants import Grants
-from services.ipam.removal import ATTEMPTS, BLOCKS_AT_ONCE, Removal
+from services.ipam.grants import BlockAllocator
+from services.ipam.removal import ATTEMPTS, BLOCKS_PER_TXN, NodeRemover
 from tests.fakes.clock import in_fake_time, now
 from tests.fakes.etcd import FakeEtcd
 
@@ -30,12 +30,12 @@ class Setting:
         self.etcd, self.cache = FakeEtcd(now), IpamCache(KEYS)
         self.etcd.set(KEYS.pool("default"), msgspec.json.encode(Pool("10.0.0.0/8", 28)))
         self.catch_up()
-        self.grants = Grants(self.etcd, KEYS, self.cache, Random(1))
-        self.removal = Removal(self.etcd, KEYS, self.cache, Random(1))
+        self.grants = BlockAllocator(self.etcd, KEYS, self.cache, Random(1))
+        self.removal = NodeRemover(self.etcd, KEYS, self.cache, Random(1))
         self.incarnations: dict[NodeName, Incarnation] = {}
 
     def catch_up(self) -> None:
-        fold(self.cache, Reset(self.etcd.revision, tuple(self.etcd.records.values())), Unreadable())
+        apply_events(self.cache, Reset(self.etcd.revision, tuple(self.etcd.records.values())), Unreadable())
 
     async def fill(self) -> list[str]:
         """Return what is there without node n1."""
@@ -121,14 +121,14 @@ async def test_interrupted_batched_pod_cidr_removal_is_resumed() -> None:
     setting = Setting()
     others = await setting.fill()
     incarnation = setting.incarnations[N1]
-    for _ in range(2 * BLOCKS_AT_ONCE):
-        await setting.grants.grow(GrowBlocks(N1, incarnation, "default"))
+    for _ in range(2 * BLOCKS_PER_TXN):
+        await setting.grants.grant_block(GrowBlocks(N1, incarnation, "default"))
         setting.catch_up()
     setting.etcd.failures = [None, Unavailable("etcd", "gone")]
     with pytest.raises(Unavailable):
         await setting.removal.remove(N1)
     row = msgspec.json.decode(setting.etcd.value(KEYS.node(N1)) or b"", type=Node)
-    assert len(row.pod_cidrs) == BLOCKS_AT_ONCE + 1
+    assert len(row.pod_cidrs) == BLOCKS_PER_TXN + 1
     assert len(setting.etcd.keys(KEYS.blocks)) == len(row.pod_cidrs) + 1
     assert setting.etcd.keys(KEYS.endpoints_of(N1)) == []
     await setting.removal.remove(N1)

@@ -18,11 +18,11 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Pool
 from cilia.errors import Refused
 from cilia.kvstore import Reset
-from cilia.owner.informer import fold
-from cilia.owner.unreadable import Unreadable
+from cilia.replica.informer import apply_events
+from cilia.replica.unreadable import Unreadable
 from services.ipam.cache import IpamCache
-from services.ipam.grants import Grants
-from services.ipam.removal import Removal
+from services.ipam.grants import BlockAllocator
+from services.ipam.removal import NodeRemover
 from services.ipam.requests import Requests
 from tests.fakes.clock import in_fake_time
 from tests.fakes.etcd import FakeEtcd
@@ -35,8 +35,8 @@ GOOD = RegisterNode(N1, "192.0.2.1")
 def service() -> Requests:
     etcd, cache = FakeEtcd(), IpamCache(KEYS)
     etcd.set(KEYS.pool("default"), msgspec.json.encode(Pool("10.244.0.0/16", 26)))
-    fold(cache, Reset(etcd.revision, tuple(etcd.records.values())), Unreadable())
-    return Requests(Grants(etcd, KEYS, cache, Random(1)), Removal(etcd, KEYS, cache, Random(1)), 30.0)
+    apply_events(cache, Reset(etcd.revision, tuple(etcd.records.values())), Unreadable())
+    return Requests(BlockAllocator(etcd, KEYS, cache, Random(1)), NodeRemover(etcd, KEYS, cache, Random(1)), 30.0)
 
 
 @in_fake_time
@@ -44,12 +44,12 @@ async def test_ipam_serves_node_lifecycle_from_registration_to_leaving() -> None
     requests = service()
     registered = await requests.register(GOOD)
     assert registered.stale_seconds == 30
-    granted = await requests.grow(GrowBlocks(N1, registered.incarnation))
-    shrunk = await requests.shrink(ShrinkBlocks(N1, granted.cidr))
+    granted = await requests.grant_block(GrowBlocks(N1, registered.incarnation))
+    shrunk = await requests.release_block(ShrinkBlocks(N1, granted.cidr))
     assert registered.revision < granted.revision < shrunk.revision
     await requests.unregister(UnregisterNode(N1))
     with pytest.raises(Refused) as caught:
-        await requests.grow(GrowBlocks(N1, registered.incarnation))
+        await requests.grant_block(GrowBlocks(N1, registered.incarnation))
     assert (caught.value.problem.code, caught.value.problem.field) == ("not_found", "incarnation")
 
 
@@ -91,7 +91,7 @@ def test_invalid_pod_cidr_request_error_names_field(cidr: str) -> None:
         requests = service()
         await requests.register(GOOD)
         with pytest.raises(Refused) as caught:
-            await requests.shrink(ShrinkBlocks(N1, cidr))
+            await requests.release_block(ShrinkBlocks(N1, cidr))
         assert caught.value.problem.field == "cidr"
 
     run()
@@ -102,9 +102,9 @@ async def test_pod_cidr_changes_require_registered_node_that_owns_the_cidr() -> 
     requests = service()
     await requests.register(GOOD)
     with pytest.raises(Refused, match="register again"):
-        await requests.grow(GrowBlocks(N1, Incarnation(999)))
+        await requests.grant_block(GrowBlocks(N1, Incarnation(999)))
     with pytest.raises(Refused, match="does not own block"):
-        await requests.shrink(ShrinkBlocks(NodeName("n2"), "10.244.0.0/26"))
+        await requests.release_block(ShrinkBlocks(NodeName("n2"), "10.244.0.0/26"))
 
 
 @in_fake_time
@@ -112,7 +112,7 @@ async def test_node_address_update_writes_only_on_change() -> None:
     requests = service()
     registered = await requests.register(GOOD)
     told = [
-        await requests.tell_addresses(TellAddresses(N1, registered.incarnation, addresses))
+        await requests.store_addresses(TellAddresses(N1, registered.incarnation, addresses))
         for addresses in (("192.0.2.1", "fd00::1"), ("192.0.2.7",), ("192.0.2.7",))
     ]
     assert registered.revision < told[0].revision < told[1].revision == told[2].revision
@@ -136,9 +136,9 @@ def test_invalid_node_address_update_keeps_previous_addresses(addresses: tuple[s
         requests = service()
         incarnation = (await requests.register(GOOD)).incarnation
         most = tuple(f"192.0.2.{number}" for number in range(MAX_NODE_ADDRESSES))
-        await requests.tell_addresses(TellAddresses(N1, incarnation, most))
+        await requests.store_addresses(TellAddresses(N1, incarnation, most))
         with pytest.raises(Refused, match=message) as caught:
-            await requests.tell_addresses(TellAddresses(N1, incarnation, addresses))
+            await requests.store_addresses(TellAddresses(N1, incarnation, addresses))
         assert caught.value.problem.field == "addresses"
         found = await requests.grants.find(N1)
         assert found is not None

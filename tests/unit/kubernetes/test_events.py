@@ -2,7 +2,7 @@
 
 import asyncio
 
-from laboratory.kubernetes.double.server import Double
+from laboratory.kubernetes.fake_api.server import FakeApiServer
 from laboratory.wait import wait_until
 from services.kubernetes.api.client import connect_api
 from services.kubernetes.api.config import ApiConfig
@@ -15,7 +15,7 @@ from tests.fakes.clock import end
 WEB = Metadata("w" * 253, "shop", "uid")
 
 
-async def test_new_leader_does_not_repeat_kubernetes_events(api: Double) -> None:
+async def test_new_leader_does_not_repeat_kubernetes_events(api: FakeApiServer) -> None:
     api.refuse("create", "events", 403)
     async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig))) as client:
         for occasions, sent in (((0, 1, 1), 2), ((1, 2), 4)):
@@ -29,7 +29,7 @@ async def test_new_leader_does_not_repeat_kubernetes_events(api: Double) -> None
     assert all(len(each["metadata"]["name"]) <= 253 for each in api.all("Event").values())
 
 
-async def test_kubernetes_events_over_rate_limit_are_dropped_and_counted(api: Double) -> None:
+async def test_kubernetes_events_over_rate_limit_are_dropped_and_counted(api: FakeApiServer) -> None:
     async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig))) as client:
         events = Events(Writer(client, lambda: True))
         for occasion in range(MAX_WAITING + 7):

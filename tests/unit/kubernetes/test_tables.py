@@ -25,5 +25,5 @@ async def test_informer_style_cache_of_state_table_has_latest_value_of_each_key(
     for key, row in history:
         model.pop(key, None)
         model |= {key: row} if row else {}
-        await store.take([Change("all", 1, {key: row} if row else {}, frozenset(() if row else (key,)))])
+        await store.apply_changes([Change("all", 1, {key: row} if row else {}, frozenset(() if row else (key,)))])
         assert store.objects == {each[0]: each for each in model.values() if each[0]}

@@ -5,7 +5,7 @@ from itertools import pairwise
 
 import pytest
 
-from services.kubernetes.api.errors import Away
+from services.kubernetes.api.errors import ApiUnreachable
 from services.kubernetes.workqueue import WorkQueue
 from tests.fakes.clock import end, in_fake_time, now
 
@@ -37,7 +37,7 @@ def test_failing_work_queue_keys_back_off_without_blocking_others(caplog: pytest
     async def look(key: str) -> bool:
         looks[key].append(now())
         if key == "refused" and now() < 60:
-            raise Away("gone")
+            raise ApiUnreachable("gone")
         return key != "undone"
 
     @in_fake_time

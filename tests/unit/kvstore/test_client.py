@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from cilia.concurrency.deadline import TooLate, until
+from cilia.concurrency.deadline import DeadlineExceeded, use_deadline
 from cilia.errors import Unavailable
 from cilia.kvstore import (
     Compacted,
@@ -257,12 +257,12 @@ async def test_queued_write_is_dropped_after_deadline_when_etcd_hangs(server: Se
             await wait_until(lambda: is_stopped(server.pid))
             sent = asyncio.create_task(etcd.put("sent", b""))
             await asyncio.sleep(0.1)
-            with until(asyncio.get_running_loop().time() + 0.2):
+            with use_deadline(asyncio.get_running_loop().time() + 0.2):
                 late = asyncio.create_task(etcd.put("late", b""))
             await asyncio.sleep(0.5)
         finally:
             os.kill(server.pid, signal.SIGCONT)
-        with pytest.raises(TooLate):
+        with pytest.raises(DeadlineExceeded):
             await late
         await sent
         assert await etcd.get("late") is None

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from cilia.concurrency.deadline import TooLate, require_time, until
+from cilia.concurrency.deadline import DeadlineExceeded, check_deadline, use_deadline
 from cilia.errors import Unavailable
 from cilia.kvstore import (
     KvstoreError,
@@ -260,11 +260,11 @@ async def test_expired_etcd_transaction_is_dropped_from_batch() -> None:
     line = Line()
 
     async def send(request: Any) -> Any:
-        require_time()
+        check_deadline()
         return await line.send(request)
 
     async def commit_by(deadline: float, key: str) -> TxnResult:
-        with until(deadline):
+        with use_deadline(deadline):
             return await group.commit(puts(key))
 
     group = GroupCommit(send, LIMITS)
@@ -272,7 +272,7 @@ async def test_expired_etcd_transaction_is_dropped_from_batch() -> None:
     first = asyncio.create_task(group.commit(puts("a")))
     await asyncio.sleep(0.5)
     late, in_time = await asyncio.gather(commit_by(0.9, "late"), commit_by(1.1, "in time"), return_exceptions=True)
-    assert isinstance(late, TooLate)
+    assert isinstance(late, DeadlineExceeded)
     assert isinstance(in_time, TxnResult)
     await first
     assert line.groups == [[["a"]], [["in time"]]]

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from cilia.concurrency.pace import at_once
+from cilia.concurrency.time_slice import run_sync
 from cilia.errors import Unavailable
 from cilia.kvstore import Etcd, Record, listing, window
 from cilia.kvstore.schema import message
@@ -25,9 +25,9 @@ from cilia.kvstore.schema import message
 def test_paged_etcd_read_covers_each_key_once_in_linear_time(
     name: Callable[[int], str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(window, "CHEAP_KEYS", 500)
+    monkeypatch.setattr(window, "FULL_RANGE_KEYS", 500)
     keys, limit = sorted(f"e/{name(n)}".encode() for n in range(25_000)), 100
-    ranges, read, counts, goes_on = window.Window(b"e/", b"e0"), list[bytes](), [], True
+    ranges, read, counts, goes_on = window.RangeWindow(b"e/", b"e0"), list[bytes](), [], True
     while goes_on:
         assert b"e/" <= ranges.start < ranges.end <= b"e0"
         found = keys[bisect_left(keys, ranges.start) : bisect_left(keys, ranges.end)]
@@ -44,7 +44,7 @@ def test_compressed_etcd_range_result_returns_keys_in_order_and_by_prefix(monkey
     monkeypatch.setattr(listing, "PAGE_BYTES", 30)
     records = [Record(f"{kind}/{n}", b"\xff", 1, n, 7) for kind in "bca" for n in range(20)]
     held = listing.Listing()
-    at_once(held.extend(records))
+    run_sync(held.extend(records))
     assert (list(held), held.newest) == (records, records[19])
     for prefix in ("", "a/", "b/1", "c/19", "d"):
         assert list(held.below(prefix)) == [each for each in records if each.key.startswith(prefix)]

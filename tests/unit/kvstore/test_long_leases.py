@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from cilia.concurrency.tempo import STARVED_SECONDS, Tempo
+from cilia.concurrency.lease_timing import STARVED_SECONDS, LeaseTiming
 from cilia.kvstore import Election, Txn, put, value_is
 from cilia.kvstore.election import LONG_LEASE_SECONDS
 from tests.fakes.clock import end, in_fake_time, now
@@ -14,10 +14,10 @@ from tests.fakes.etcd import FakeEtcd
 @asynccontextmanager
 async def candidate(etcd: FakeEtcd, name: str, *, is_starved: bool = False) -> AsyncIterator[Election]:
     """Run a single replica, or one of several starved replicas."""
-    tempo = Tempo(now)
+    tempo = LeaseTiming(now)
     if is_starved:
-        tempo.note_stall()
-        tempo.note_stall()
+        tempo.record_stall()
+        tempo.record_stall()
     election = Election(etcd, "leader", name, prefers_long_lease=not is_starved, tempo=tempo, clock=now)
     task = asyncio.create_task(election.run())
     try:

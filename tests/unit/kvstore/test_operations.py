@@ -73,7 +73,7 @@ async def test_etcd_error_messages_map_to_exception_types(details: str, kind: ty
     refused = grpc.aio.AioRpcError(
         grpc.StatusCode.INVALID_ARGUMENT, grpc.aio.Metadata(), grpc.aio.Metadata(), details=details
     )
-    assert type(channel.translate(refused, "KV/Txn")) is kind
+    assert type(channel.translate_error(refused, "KV/Txn")) is kind
     await channel.close()
 
 
@@ -83,7 +83,7 @@ async def test_etcd_error_messages_map_to_exception_types(details: str, kind: ty
 async def test_etcd_connection_errors_map_to_unavailable_exception(code: grpc.StatusCode) -> None:
     channel = Channel(EtcdConfig(endpoints=("127.0.0.1:1", "127.0.0.1:2")))
     gone = grpc.aio.AioRpcError(code, grpc.aio.Metadata(), grpc.aio.Metadata(), details="lease not found")
-    found = channel.translate(gone, "KV/Txn")
+    found = channel.translate_error(gone, "KV/Txn")
     assert isinstance(found, Unavailable)
     assert "etcd at 127.0.0.1:1, 127.0.0.1:2" in str(found)
     await channel.close()
@@ -97,7 +97,7 @@ async def test_broken_grpc_stream_is_not_treated_as_etcd_rejection(details: str,
     channel = Channel(EtcdConfig())
     metadata = grpc.aio.Metadata()
     broken = grpc.aio.AioRpcError(grpc.StatusCode.INTERNAL, metadata, metadata, details=details)
-    assert type(channel.translate(broken, "Lease/LeaseKeepAlive")) is kind
+    assert type(channel.translate_error(broken, "Lease/LeaseKeepAlive")) is kind
     await channel.close()
 
 

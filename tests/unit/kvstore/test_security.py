@@ -23,8 +23,8 @@ from cilia.kvstore import EtcdConfig, NotAuthorised, OutOfSpace, connect_kvstore
 from cilia.kvstore.snapshot import save_snapshot
 from cilia.kvstore.users import enforce_permissions
 from cilia.localcluster.credentials import make_credentials
-from cilia.net.tls import AUTHORITIES, Credentials
-from cilia.pki.authority import LIFE
+from cilia.net.tls import CA_FILE, Credentials
+from cilia.pki.authority import LIFETIME
 from cilia.pki.directory import PkiDirectory
 from laboratory.programs.secured import as_client_of_etcd, start_secure_etcd
 from laboratory.programs.servers import Server, free_port, start_etcd
@@ -184,7 +184,7 @@ async def test_etcd_calls_watches_and_leases_survive_certificate_rotation(secure
         lease, first = await etcd.grant(300), await etcd.put("w/0", b"")
         async with aclosing(etcd.watch("w/", first)) as batches:
             assert (await anext(batches)).revision == first
-            pki.issue([ipam], (), datetime.now(UTC) - LIFE)
+            pki.issue([ipam], (), datetime.now(UTC) - LIFETIME)
             await secure.restart()  # all connections end, and the certificate has expired
             with pytest.raises(Unavailable):
                 async with connect_kvstore(replace(config, timeout_seconds=1)):
@@ -219,7 +219,7 @@ async def test_etcd_client_trusts_new_ca_without_restart(secure: Server, pki: Pk
             await etcd.put("w/1", b"")
             await secure.restart()
             await etcd.put("w/1", b"")
-    shutil.copy(pki.path / "ipam" / AUTHORITIES, former)
+    shutil.copy(pki.path / "ipam" / CA_FILE, former)
     with pytest.raises(Unavailable):
         async with connect_kvstore(EtcdConfig(endpoints=(secure.address,), tls=former, timeout_seconds=1)):
             pass

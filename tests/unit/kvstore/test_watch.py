@@ -7,7 +7,7 @@ import pytest
 
 from cilia.errors import Unavailable
 from cilia.kvstore import Batch, Etcd, Txn, put
-from cilia.kvstore.watch import QUESTIONS, _read
+from cilia.kvstore.watch import MAX_PROBES, _read_response
 from laboratory.programs.servers import Server
 from tests.fakes.clock import in_fake_time
 
@@ -51,7 +51,7 @@ async def test_idle_etcd_watch_stays_open_for_any_start_revision(etcd: Etcd, ahe
     """Newer etcd ignores progress requests until it has reached a watch's start revision."""
     start = await etcd.put("elsewhere", b"") + ahead
     async with aclosing(etcd.watch_once("i/", start)) as batches:
-        for _ in range(QUESTIONS + 2):
+        for _ in range(MAX_PROBES + 2):
             assert await anext(batches) == Batch(start - 1, ())
 
 
@@ -95,7 +95,7 @@ class _EndingStream:
 @in_fake_time
 async def test_etcd_watch_closed_during_progress_request_raises_unavailable() -> None:
     with pytest.raises(Unavailable, match="the watch ended"):
-        await _read(_EndingStream())
+        await _read_response(_EndingStream())
 
 
 class _SlowStream:
@@ -111,5 +111,5 @@ class _SlowStream:
 @in_fake_time
 async def test_slow_etcd_watch_response_fails_unless_timeout_is_extended() -> None:
     with pytest.raises(Unavailable, match="stopped responding"):
-        await _read(_SlowStream(), 3)
-    assert await _read(_SlowStream(), 4) == "answer"
+        await _read_response(_SlowStream(), 3)
+    assert await _read_response(_SlowStream(), 4) == "answer"

@@ -3,7 +3,7 @@
 import socket
 
 from cilia.localcluster.machine import Machine
-from cilia.localcluster.traffic import get
+from cilia.localcluster.traffic import http_get
 from laboratory.programs.servers import free_port
 from laboratory.traffic.attempts import reaches_tcp, reaches_udp
 from laboratory.traffic.echo_servers import echoing, serve_http
@@ -39,9 +39,9 @@ async def test_connection_probes_reach_only_listening_ports_over_ipv4_and_ipv6()
 async def test_probe_target_server_replies_with_its_name() -> None:
     client, server, port = machine("client"), machine("shop/web"), free_port()
     async with await serve_http(server, port):
-        assert await get(client, HERE[0], port, seconds=10) == "shop/web"
+        assert await http_get(client, HERE[0], port, seconds=10) == "shop/web"
     server.close()
-    assert await get(client, HERE[0], port, seconds=10) is None
+    assert await http_get(client, HERE[0], port, seconds=10) is None
 
 
 def test_single_stack_test_host_has_one_ip_address() -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from cilia.localcluster.mounts import detach_below
+from cilia.localcluster.mounts import unmount_below
 from laboratory.faults.disks import Disk
 
 
@@ -18,7 +18,7 @@ def data(tmp_path: Path) -> Iterator[Path]:
     try:
         yield directory
     finally:
-        detach_below(tmp_path)
+        unmount_below(tmp_path)
 
 
 def test_simulated_disk_keeps_files_and_rejects_writes_when_full(data: Path) -> None:
@@ -45,5 +45,5 @@ def test_simulated_hung_disk_blocks_writes_but_not_reads(data: Path) -> None:
 
 def test_simulated_hung_disk_is_cleaned_up(data: Path) -> None:
     Disk.attach(data, mebibytes=8).hanging().__enter__()
-    detach_below(data.parent)
+    unmount_below(data.parent)
     assert list(data.iterdir()) == []

@@ -9,8 +9,8 @@ import pytest
 
 from cilia.localcluster import traffic
 from cilia.localcluster.machine import Machine
-from cilia.localcluster.traffic import Tally, steady_udp
-from cilia.reach.patience import SLICES, patience
+from cilia.localcluster.traffic import PacketCounts, steady_udp
+from cilia.reach.timeouts import SLICES, sliced_timeout
 from laboratory.traffic.attempts import reaches_tcp, reaches_udp
 from laboratory.traffic.streams import steady_connections
 
@@ -63,14 +63,14 @@ async def test_traffic_generator_reports_no_loss_when_all_packets_get_replies() 
 
 
 async def test_traffic_generator_counts_unanswered_packets_as_lost(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(traffic, "LATE_SECONDS", 0.05)
+    monkeypatch.setattr(traffic, "LATE_REPLY_SECONDS", 0.05)
     async with echo(3, 4) as port, steady_udp(CLIENT, HERE, port, per_second=2000) as tally:
         await tally.wait_for_more(20)
     assert (tally.lost, tally.missing) == (2, (3, 4))
 
 
 async def test_reply_after_traffic_generator_stops_is_not_counted_as_lost() -> None:
-    tally = Tally(sent=5, received=3)
+    tally = PacketCounts(sent=5, received=3)
 
     async def come_late() -> None:
         for number in (3, 4):
@@ -84,10 +84,10 @@ async def test_reply_after_traffic_generator_stops_is_not_counted_as_lost() -> N
 
 
 async def test_traffic_generator_counts_reordered_reply_as_late_not_lost() -> None:
-    tally = Tally(sent=5, received=3)
+    tally = PacketCounts(sent=5, received=3)
 
     async def come_late() -> None:
-        await asyncio.sleep(2 * traffic.SILENT_SECONDS)
+        await asyncio.sleep(2 * traffic.NO_REPLY_SECONDS)
         tally.received = 5
 
     late = asyncio.create_task(come_late())
@@ -98,7 +98,7 @@ async def test_traffic_generator_counts_reordered_reply_as_late_not_lost() -> No
 
 async def test_traffic_generator_that_sent_nothing_finishes_without_waiting() -> None:
     async with asyncio.timeout(5):
-        await Tally().settle()
+        await PacketCounts().settle()
 
 
 async def test_stopping_traffic_generator_does_not_count_open_connection_as_lost() -> None:
@@ -134,7 +134,7 @@ async def test_one_process_stall_does_not_exhaust_traffic_generator_timeout(
 
     async def run_late() -> None:
         nonlocal now, rounds
-        async with patience(SLICES * 1.0):
+        async with sliced_timeout(SLICES * 1.0):
             while True:
                 now += 50.0  # every turn of the loop comes later than the whole patience
                 rounds += 1
@@ -146,6 +146,6 @@ async def test_one_process_stall_does_not_exhaust_traffic_generator_timeout(
 
 
 async def test_traffic_generator_timeout_does_not_fire_after_completion() -> None:
-    async with patience(traffic.ATTEMPT_SECONDS):
+    async with sliced_timeout(traffic.ATTEMPT_SECONDS):
         pass
     await asyncio.sleep(0)

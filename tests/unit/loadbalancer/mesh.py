@@ -9,7 +9,7 @@ import pytest
 
 from cilia.contracts.mesh import SharedBackend, Standing
 from services.loadbalancer.tables import quota
-from services.loadbalancer.tables.derivation import Difference
+from services.loadbalancer.tables.derivation import ChangedRows
 from tests.unit.loadbalancer.world import KEYS, World
 
 GLOBAL = {"service.cilium.io/global": "true"}
@@ -27,12 +27,12 @@ def shrink_maps(monkeypatch: pytest.MonkeyPatch, backends: int) -> None:
 
 
 class Mesh(World):
-    def share(self, cluster: str, *addresses: str, of: str = "shop/web", **fields: Any) -> Difference:
+    def share(self, cluster: str, *addresses: str, of: str = "shop/web", **fields: Any) -> ChangedRows:
         rows = (SharedBackend(of, address, **{"ports": PORTS} | fields) for address in addresses)
         return self.write({key_of(cluster, row.address, of): row for row in rows})
 
-    def withdraw(self, cluster: str, *addresses: str, of: str = "shop/web") -> Difference:
+    def withdraw(self, cluster: str, *addresses: str, of: str = "shop/web") -> ChangedRows:
         return self.write({key_of(cluster, address, of): None for address in addresses})
 
-    def stand(self, cluster: str, **fields: Any) -> Difference:
+    def stand(self, cluster: str, **fields: Any) -> ChangedRows:
         return self.write({KEYS.standings + cluster: Standing(**fields)})

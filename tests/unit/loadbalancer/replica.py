@@ -7,13 +7,13 @@ from typing import Any
 
 from cilia.contracts.loadbalancer import ApplyServices, ServicesChanged
 from cilia.contracts.services import Service
-from cilia.owner.mirror import Mirror
+from cilia.replica.mirror import Mirror
 from laboratory.balancing.manifests import Manifest
 from services.loadbalancer.changes.store import Store
 from services.loadbalancer.config import Config
 from services.loadbalancer.informer import Informer
+from services.loadbalancer.maintenance import Maintenance
 from services.loadbalancer.requests import Requests
-from services.loadbalancer.upkeep import Upkeep
 from services.loadbalancer.waiter import Waiter
 from tests.fakes.bus import Broker
 from tests.fakes.clock import end, now
@@ -29,7 +29,7 @@ class Replica:
         self.informer = Informer(self.bus, etcd, KEYS, Mirror(etcd, KEYS, "loadbalancer", clock=now))
         store, self.waiter = Store(self.informer), Waiter(self.bus, self.informer)
         self.requests = Requests(config, self.informer, store)
-        loops = self.informer.run, self.waiter.run, Upkeep(config, self.informer, store).run
+        loops = self.informer.run, self.waiter.run, Maintenance(config, self.informer, store).run
         self.tasks = [asyncio.create_task(loop()) for loop in loops]
 
     async def apply(self, *documents: Manifest, **fields: Any) -> ServicesChanged:

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 
 from laboratory.balancing import manifests
-from services.agent.lb.balancer.desired import entries_of
+from services.agent.lb.balancer.desired import build_entries
 from services.agent.lb.balancer.directory import ServiceView
 from services.agent.lb.balancer.eligibility import Place
-from services.agent.lb.balancer.entries import LAYOUTS, parts_of
+from services.agent.lb.balancer.entries import LAYOUTS, split_by_map
 from services.loadbalancer.changes import admission, plan
 from services.loadbalancer.errors import NoCapacity
-from services.loadbalancer.tables.demand import MAPS
+from services.loadbalancer.tables.entry_counts import MAPS
 from tests.unit.loadbalancer.world import World, endpoint_slice, service
 
 MAGLEV = {"lb-algorithm": "maglev", "service.cilia.io/maglev-table-size": "1021"}
@@ -44,8 +44,8 @@ def test_service_map_usage_estimate_covers_entries_that_agent_writes(world: Worl
     world.pod(3, 2)
     made = world.apply(manifests.address_pool(), manifests.service("web", MAGLEV, **spec))
     forecast = {each.map: each.entries for each in made.forecast}
-    entries = entries_of(ServiceView(world.row(), world.backends()), Place("n1"))
-    for layout, part in zip(LAYOUTS, parts_of(entries), strict=True):
+    entries = build_entries(ServiceView(world.row(), world.backends()), Place("n1"))
+    for layout, part in zip(LAYOUTS, split_by_map(entries), strict=True):
         written = len(part) // (layout.key.size + layout.value.size)
         assert written <= forecast[layout.name]
         assert written == forecast[layout.name] or layout.name in ("cilia_slots", "cilia_maglev")

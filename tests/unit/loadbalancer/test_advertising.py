@@ -22,11 +22,11 @@ class AdvertisingWorld(World):
 
     def write(self, values):
         difference = super().write(values)
-        self.changed = finish(self.cache.advertising.settle(difference.services))
+        self.changed = finish(self.cache.advertising.recompute(difference.services))
         self.rows = {key: row for key, row in (self.rows | self.changed.announcements).items() if row}
         self.conditions = {key: row for key, row in (self.conditions | self.changed.conditions).items() if row}
         fresh = self.restarted()
-        assert finish(fresh.advertising.settle(fresh.tables.services)) == (self.rows, self.conditions)
+        assert finish(fresh.advertising.recompute(fresh.tables.services)) == (self.rows, self.conditions)
         return difference
 
     def problems(self):

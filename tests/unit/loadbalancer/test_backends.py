@@ -9,7 +9,7 @@ import pytest
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.services import is_whole
 from cilia.contracts.tables import Node
-from services.loadbalancer.tables.roster import Roster
+from services.loadbalancer.tables.candidates import BackendCandidates
 from tests.unit.loadbalancer.world import KEYS, World, endpoint_slice, service
 
 
@@ -60,7 +60,7 @@ def test_service_update_without_port_change_republishes_no_backends(world: World
 def test_pod_or_pod_cidr_change_recomputes_only_affected_backends(world: World) -> None:
     world.apply(service(backends=[f"10.244.{block}.9" for block in range(100)]))
     world.pod(2)
-    with patch.object(Roster, "row", autospec=True, side_effect=Roster.row) as derived:
+    with patch.object(BackendCandidates, "row", autospec=True, side_effect=BackendCandidates.row) as derived:
         world.pod(3)
         world.node(1, "east", "10.244.50.0/24")
     assert [call.args[1].listed.address for call in derived.call_args_list] == ["10.244.1.3", "10.244.50.9"]

@@ -6,7 +6,7 @@ import pytest
 
 from cilia.contracts.mesh import Reach, SharedBackend
 from cilia.contracts.services import MAX_BACKENDS, Backend, BackendKey, BackendState
-from services.loadbalancer.errors import Missing
+from services.loadbalancer.errors import ObjectMissing
 from services.loadbalancer.tables import quota
 from tests.unit.loadbalancer.mesh import GLOBAL, PORTS, Mesh, key_of, shrink_maps
 from tests.unit.loadbalancer.world import CHECKED, service
@@ -119,7 +119,7 @@ def test_manual_state_of_remote_backend_applies_only_to_its_cluster(mesh: Mesh) 
     mesh.mark("b/p2", "maintenance", 2)
     assert mesh.column("weight") == {OWN: 1, IN_B: 2, IN_C: 100}
     assert (mesh.column("state")[IN_B], mesh.collect()) == (BackendState.MAINTENANCE, 2)
-    with pytest.raises(Missing):
+    with pytest.raises(ObjectMissing):
         mesh.mark("d/p2", "maintenance")
     mesh.withdraw("b", IN_B)
     assert mesh.collect() == 1

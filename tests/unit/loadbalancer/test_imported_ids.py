@@ -3,7 +3,7 @@
 import json
 
 from cilia.balancing.parse import parse_objects
-from cilia.concurrency.pace import at_once
+from cilia.concurrency.time_slice import run_sync
 from services.loadbalancer.changes.plan import plan_objects
 from tests.unit.kubernetes.imports.manifests import service
 from tests.unit.loadbalancer.world import KEYS, World
@@ -12,7 +12,7 @@ from tests.unit.loadbalancer.world import KEYS, World
 def ids_of(names: str) -> dict[str, int]:
     world, texts = World(), (json.dumps(service(name, f"10.111.0.{ord(name)}")) for name in names)
     objects = {each.spec.key: each for text in texts for each in parse_objects(text, is_imported=True)}
-    plan = at_once(plan_objects(world.config, objects, world.cache))
+    plan = run_sync(plan_objects(world.config, objects, world.cache))
     return {name: plan.writes[f"{KEYS.allocations}shop/{name}"].service.id for name in names}
 
 

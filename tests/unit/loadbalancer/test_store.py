@@ -6,14 +6,14 @@ from typing import Any
 
 import pytest
 
-from cilia.concurrency.deadline import TooLate, until
+from cilia.concurrency.deadline import DeadlineExceeded, use_deadline
 from cilia.contracts.history import HistoryQuery
 from cilia.contracts.ids import NodeName
 from cilia.contracts.loadbalancer import ApplyServices, DeleteServices, GetObjects, MarkBackend, ReportHealth
 from cilia.contracts.services import BackendKey, BackendState
 from cilia.errors import Refused, Unavailable
 from cilia.kvstore import Limits, Txn, TxnResult
-from cilia.owner.history import History
+from cilia.replica.history import History
 from laboratory.balancing.manifests import address_pool
 from services.loadbalancer.changes.precedence import PRECEDENCE_SECONDS
 from tests.fakes.clock import in_fake_time, now
@@ -77,7 +77,7 @@ async def test_load_balancer_dry_run_returns_objects_without_storing_them() -> N
 @in_fake_time
 async def test_service_change_is_not_stored_after_request_deadline() -> None:
     async with running(SlowEtcd()) as replica:
-        with until(now() + 0.1), pytest.raises(TooLate):
+        with use_deadline(now() + 0.1), pytest.raises(DeadlineExceeded):
             await replica.apply(service())
         assert await replica.rows() == {}
 
@@ -115,7 +115,7 @@ async def test_load_balancer_history_records_author_and_change() -> None:
     async with running() as replica:
         first = await replica.apply(service(), author="ann", message="launch")
         await replica.apply(service(), service("other"))
-        await replica.requests.mark(MarkBackend("shop/web", "p2", BackendState.MAINTENANCE, author="bob"))
+        await replica.requests.override_backend(MarkBackend("shop/web", "p2", BackendState.MAINTENANCE, author="bob"))
         await replica.requests.delete(DeleteServices(("Service/shop/web",), "cy"))
         rows = (await History(replica.etcd, KEYS.service_revisions).list(HistoryQuery("shop/web"))).rows
         told = [(row.change.author, row.change.cause) for row in rows]
@@ -141,7 +141,7 @@ async def test_backend_quarantine_stays_in_etcd_until_its_pod_is_deleted() -> No
     async with running() as first:
         await first.apply(service("web", CHECKED))
         await first.rows()
-        await first.requests.health(ReportHealth(NodeName("n1"), (key, BackendKey("x", "nonsense", ()))))
+        await first.requests.report_health(ReportHealth(NodeName("n1"), (key, BackendKey("x", "nonsense", ()))))
     async with running(first.etcd) as second:
         await asyncio.sleep(2)
         assert second.informer.cache.tables.backends[key].state is BackendState.QUARANTINED
@@ -184,7 +184,7 @@ async def test_concurrent_health_reports_from_fallback_nodes_keep_last_backend_a
         await asyncio.sleep(1)
         backends = one.informer.cache.tables.backends
         first, second = (ReportHealth(NodeName("n2"), (key,)) for key in backends)
-        await asyncio.gather(one.requests.health(first), other.requests.health(second))
+        await asyncio.gather(one.requests.report_health(first), other.requests.report_health(second))
         await one.rows()
         assert sorted(row.state for row in backends.values()) == [BackendState.ACTIVE, BackendState.QUARANTINED]
 

@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from cilia.balancing.parse import parse_objects
-from cilia.concurrency.pace import Steps
+from cilia.concurrency.time_slice import Steps
 from cilia.contracts.ids import EndpointId, Identity, NamedPort, NodeName
 from cilia.contracts.labels import canonical, workload
 from cilia.contracts.loadbalancer import MarkBackend, ReportHealth
@@ -16,18 +16,18 @@ from cilia.contracts.tables import Endpoint, Node, Pool, Staleness
 from cilia.kvstore import Event, Record
 from laboratory.balancing import manifests
 from laboratory.balancing.manifests import Manifest
-from services.loadbalancer.changes.marks import find_orphans, judge_health, plan_mark
+from services.loadbalancer.changes.marks import evaluate_health, find_orphans, plan_override
 from services.loadbalancer.changes.plan import Plan, plan_objects
 from services.loadbalancer.config import Config
 from services.loadbalancer.requests import QUARANTINE
 from services.loadbalancer.state.index import assign
-from services.loadbalancer.state.records import Head, OwnKeys
+from services.loadbalancer.state.records import LatestChange, LoadBalancerKeys
 from services.loadbalancer.tables.cache import Cache
-from services.loadbalancer.tables.derivation import Difference
+from services.loadbalancer.tables.derivation import ChangedRows
 
 T = TypeVar("T")
 
-KEYS = OwnKeys("test")
+KEYS = LoadBalancerKeys("test")
 CHECKED = {"service.cilia.io/health-check": "tcp"}
 SHARED = {"lbipam.cilium.io/sharing-key": "front"}
 POOL = "CiliumLoadBalancerIPPool//public"
@@ -77,20 +77,20 @@ class World:
         self.config, self.cache = Config(cluster="test", **settings), Cache(KEYS)
         self.records: dict[str, Record] = {}
         self.events: list[Event] = []
-        self.tables = Difference({}, {})
+        self.tables = ChangedRows({}, {})
         self._identities: dict[str, Identity] = {}
         self.write({KEYS.pool("default"): Pool("10.244.0.0/16", 24), KEYS.pool("six"): Pool("fd00:244::/48", 64)})
         self.node(1, "east")
         self.node(2, "west")
 
-    def write(self, values: Mapping[str, object]) -> Difference:
+    def write(self, values: Mapping[str, object]) -> ChangedRows:
         """Make one revision; None removes a key."""
         known = len(self.events)
         for key, value in values.items():
             record = Record(key, value if isinstance(value, bytes) else msgspec.json.encode(value), 1, known + 1)
             assign(self.records, key, None if value is None else record)
             self.events.append(Event(record, removed=value is None))
-        self.last = finish(self.cache.fold(self.events[known:]))
+        self.last = finish(self.cache.apply_events(self.events[known:]))
         for name, row in self.last.services.items():
             assign(self.tables.services, name, row)
         for backend, found in self.last.backends.items():
@@ -100,15 +100,15 @@ class World:
     def restarted(self) -> Cache:
         """Return the cache of a replica that starts now."""
         cache = Cache(KEYS)
-        finish(cache.fold(Event(record, removed=False) for _, record in sorted(self.records.items())))
+        finish(cache.apply_events(Event(record, removed=False) for _, record in sorted(self.records.items())))
         return cache
 
-    def node(self, number: int, zone: str = "", *blocks: str) -> Difference:
+    def node(self, number: int, zone: str = "", *blocks: str) -> ChangedRows:
         name, labels = NodeName(f"n{number}"), (f"{ZONE_LABEL}={zone}",)
         row = Node(name, f"192.0.2.{number}", labels=labels, pod_cidrs=(f"10.244.{number}.0/24", *blocks))
         return self.write({KEYS.node(name): row})
 
-    def silence(self, node: str, is_stale: bool = True) -> Difference:
+    def silence(self, node: str, is_stale: bool = True) -> ChangedRows:
         return self.write({KEYS.stale + node: Staleness(1) if is_stale else None})
 
     def pod(
@@ -120,7 +120,7 @@ class World:
         namespace: str = "shop",
         ports: tuple[NamedPort, ...] = (),
         **labels: str,
-    ) -> Difference:
+    ) -> ChangedRows:
         """Publish the pod ``p<number>``, whose addresses end with ``at`` or its number."""
         text, host = canonical(workload(namespace, labels or {"app": "web"})), at or number
         identity = self._identities.setdefault(text, Identity(256 + len(self._identities)))
@@ -129,7 +129,7 @@ class World:
         first = {} if KEYS.identity(identity) in self.records else {KEYS.identity(identity): text.encode()}
         return self.write({KEYS.endpoint(row.node, row.id): row, **first})
 
-    def remove_pod(self, number: int, node: int = 1) -> Difference:
+    def remove_pod(self, number: int, node: int = 1) -> ChangedRows:
         return self.write({f"{KEYS.endpoints}n{node}/{number}": None})
 
     def apply(self, *documents: Manifest) -> Plan:
@@ -142,12 +142,12 @@ class World:
 
     def mark(self, backend: str, state: str = "", weight: int | None = None, of: str = "web") -> Plan:
         request = MarkBackend(f"shop/{of}", backend, BackendState(state) if state else None, weight)
-        return self._store(plan_mark(KEYS, request, self.cache))
+        return self._store(plan_override(KEYS, request, self.cache))
 
-    def report(self, node: str, *addresses: str, passes: bool = False) -> Difference:
+    def report(self, node: str, *addresses: str, passes: bool = False) -> ChangedRows:
         keys = tuple(key for key in self.tables.backends if key.address in addresses)
         report = ReportHealth(NodeName(node), passing=keys) if passes else ReportHealth(NodeName(node), keys)
-        begun, ended = finish(judge_health(KEYS, report, self.cache))
+        begun, ended = finish(evaluate_health(KEYS, report, self.cache))
         return self.write({**dict.fromkeys(begun, QUARANTINE), **dict.fromkeys(ended)})
 
     def collect(self) -> int:
@@ -171,5 +171,5 @@ class World:
 
     def _store(self, planning: Steps[Plan]) -> Plan:
         plan = finish(planning)
-        self.write({**plan.writes, KEYS.head: Head(1, plan.cursors)})
+        self.write({**plan.writes, KEYS.head: LatestChange(1, plan.cursors)})
         return plan

@@ -11,8 +11,8 @@ from cilia.localcluster.discovery import BadClusterName
 from cilia.localcluster.layout import (
     HUB_ADDRESS,
     HUB_IPV6,
+    INDEXES,
     MAX_NODES,
-    SEATS,
     UNDERLAY_IPV6_PREFIX,
     UNDERLAY_PREFIX,
     BadNodeCount,
@@ -82,7 +82,7 @@ def test_local_cluster_nodes_have_unique_underlay_addresses() -> None:
 
 def test_local_clusters_have_disjoint_networks_containing_their_nodes() -> None:
     networks = []
-    for layout in (Layout("one", seat) for seat in SEATS):
+    for layout in (Layout("one", seat) for seat in INDEXES):
         own = [ip_network(each) for each in layout.node_networks]
         for addresses in (layout.hub_addresses, *(node_addresses(index, layout.seat) for index in (0, MAX_NODES - 1))):
             assert all(address in network for address, network in zip(addresses, own, strict=True))

@@ -10,7 +10,7 @@ import pytest
 
 from cilia.contracts.ids import NodeName
 from cilia.localcluster.layout import Layout
-from cilia.localcluster.processes import HEALTH_FLAG, SERVICES, commands, end, kill
+from cilia.localcluster.processes import HEALTH_FLAG, SERVICES, commands, kill, terminate
 from cilia.localcluster.procfs import is_running, start_time
 from cilia.localcluster.state import StartedProcess, UnderlayNode
 from cilia.pki.directory import PkiDirectory
@@ -72,7 +72,7 @@ STUBBORN = "import signal, time; signal.signal(15, signal.SIG_IGN); print(flush=
 @pytest.mark.parametrize(("code", "number"), [(OBEDIENT, -15), (STUBBORN, -9)], ids=["obeys", "is killed"])
 def test_local_cluster_process_gets_sigterm_before_sigkill(code: str, number: int) -> None:
     process, record = started(code)
-    end([record], grace_seconds=0.3 if number == -9 else 60)
+    terminate([record], grace_seconds=0.3 if number == -9 else 60)
     assert process.wait() == number
     process.stdout.close()  # type: ignore[union-attr]
 
@@ -80,7 +80,7 @@ def test_local_cluster_process_gets_sigterm_before_sigkill(code: str, number: in
 def test_process_with_reused_pid_is_not_killed() -> None:
     process, record = started(OBEDIENT)
     former = msgspec.structs.replace(record, started=record.started - 1)
-    end([former])
+    terminate([former])
     kill(former)
     assert is_running(record)
     kill(record)

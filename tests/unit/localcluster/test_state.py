@@ -14,7 +14,7 @@ from cilia.files.formats import FORMAT_VERSION, UnsupportedFormat
 from cilia.localcluster import discovery as local_clusters
 from cilia.localcluster import layout, procfs, state
 from cilia.localcluster.discovery import DamagedStateFile, NoSuchCluster, find_cluster
-from cilia.localcluster.procfs import cluster_mark, is_running, marked_pids, start_time
+from cilia.localcluster.procfs import cluster_env_marker, is_running, marked_pids, start_time
 from cilia.localcluster.state import ClusterState, StartedProcess, UnderlayNode, load_state, names_on_disk
 from laboratory.wait import block_until
 
@@ -130,7 +130,7 @@ def test_proc_stat_parsing_handles_unusual_process_name(tmp_path: Path) -> None:
 
 def test_local_cluster_processes_are_found_by_environment_variable() -> None:
     command = [sys.executable, "-c", "print(flush=True); input()"]
-    environment = os.environ | cluster_mark("marked-one")
+    environment = os.environ | cluster_env_marker("marked-one")
     marked = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
     try:
         assert marked.stdout is not None

@@ -12,15 +12,15 @@ import msgspec
 
 from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES, Pulse
-from cilia.owner.informer import Informer
-from cilia.owner.leadership import leader_fence, run_while_elected
-from cilia.owner.mirror import Mirror
+from cilia.replica.informer import Informer
+from cilia.replica.leadership import leader_fence, run_while_elected
+from cilia.replica.mirror import Mirror
 from cilia.table.publisher import TablePublisher
 from services.mesh.cache import MeshCache
 from services.mesh.config import Config
 from services.mesh.connections import Connections
 from services.mesh.exports.exporter import Exporter
-from services.mesh.exports.shares import Shares
+from services.mesh.exports.shared_backends import SharedBackends
 from tests.fakes.bus import Broker
 from tests.fakes.clock import now
 from tests.fakes.election import Candidate
@@ -47,7 +47,7 @@ class Replica:
         config, bus = Config(cluster="a", **settings), Broker().bus()
         self.belief = Belief()
         self.cache = MeshCache(KEYS, config)
-        self.shares = Shares(self.cache.choice)
+        self.shares = SharedBackends(self.cache.choice)
         self.connections = Connections(etcd, KEYS, self.cache, self.shares.cluster_ips)
         tables = (TablePublisher(bus, CLUSTERS), TablePublisher(bus, REMOTE_NODES))
         mirror = Mirror(etcd, KEYS, "mesh", clock=now)

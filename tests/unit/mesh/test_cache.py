@@ -15,7 +15,7 @@ from cilia.errors import BadConfig
 from services.mesh.cache import MeshCache
 from services.mesh.config import Config
 from tests.fakes.clock import in_fake_time
-from tests.unit.mesh.exports.test_choice import cache_of
+from tests.unit.mesh.exports.test_selection import cache_of
 from tests.unit.mesh.home import claims, encode, home, labels, node, remote
 from tests.unit.mesh.replica import KEYS, populated, replica
 
@@ -27,7 +27,7 @@ def told(cache: MeshCache, key: str, value: bytes | None, table: object = CLUSTE
 
 def test_networks_advertised_to_mesh_are_derived_from_ip_pools_and_nodes() -> None:
     cache = cache_of(home(KEYS))
-    assert (cache.membership, cache.unfit()) == (claims("a", 1), "")
+    assert (cache.membership, cache.why_ineligible()) == (claims("a", 1), "")
     told(cache, KEYS.pool("six"), encode(Pool("fd00:1::/48", 64, further=("fd00:2::/48",))))
     told(cache, KEYS.nodes + "n2", node("n2", 2, "", "2001:db8:1:2::1", "fe80::1"))
     assert cache.membership.pod_networks == ("10.1.0.0/16", "fd00:1::/48", "fd00:2::/48")
@@ -54,16 +54,16 @@ def test_networks_advertised_to_mesh_are_derived_from_ip_pools_and_nodes() -> No
 def test_cluster_ineligible_for_mesh_reports_how_to_fix(key: str, value: bytes | None, reason: str) -> None:
     """Identities outside the cluster's range are refused, not truncated."""
     cache = cache_of(home(KEYS) | {KEYS.identities + str(NODE_SCOPE + 1): b"node:zone=a;"})
-    assert cache.unfit() == ""
+    assert cache.why_ineligible() == ""
     told(cache, key, value)
-    assert reason in cache.unfit()
+    assert reason in cache.why_ineligible()
 
 
 def test_cidr_conflict_after_mesh_join_is_reported_without_removing_imports() -> None:
     cache = cache_of(home(KEYS) | {KEYS.remotes + "b": encode(remote("b", 2))})
-    assert cache.trouble() == ""
+    assert cache.find_problem() == ""
     assert told(cache, KEYS.pool("default"), encode(Pool("10.0.0.0/8", 24))).keys() == {"a"}
-    assert cache.trouble() == "the pod networks of clusters b and a overlap: 10.2.0.0/16 and 10.0.0.0/8"
+    assert cache.find_problem() == "the pod networks of clusters b and a overlap: 10.2.0.0/16 and 10.0.0.0/8"
 
 
 def test_mesh_cluster_list_includes_local_cluster_only_while_remotes_exist() -> None:

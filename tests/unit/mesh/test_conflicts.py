@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from cilia.contracts.identities import Numbering
-from cilia.mesh.conflicts import conflict
+from cilia.mesh.conflicts import find_conflict
 from tests.unit.mesh.home import claims
 
 OURS, OTHER, NEW = claims("a", 1), claims("b", 2, "10.2.0.0/16", "fd00:2::/48", nodes="172.16.0.0/16"), claims("c", 3)
@@ -31,7 +31,7 @@ OURS, OTHER, NEW = claims("a", 1), claims("b", 2, "10.2.0.0/16", "fd00:2::/48", 
 )
 def test_mesh_conflict_error_names_other_cluster(changes: dict[str, Any], field: str, other: str) -> None:
     """Covers IDs and names that are taken, a different ID width, and an ID that changed."""
-    found = conflict(replace(NEW, **changes), OURS, [OTHER])
+    found = find_conflict(replace(NEW, **changes), OURS, [OTHER])
     assert found is not None
     assert (found.field, found.other) == (field, other)
     assert f" {other}" in found.text
@@ -55,7 +55,7 @@ def test_mesh_conflict_error_names_other_cluster(changes: dict[str, Any], field:
     ids=lambda text: text[:24],
 )
 def test_invalid_mesh_network_is_rejected(field: str, network: str) -> None:
-    found = conflict(replace(NEW, **{field: (network,)}), OURS, [])
+    found = find_conflict(replace(NEW, **{field: (network,)}), OURS, [])
     assert found is not None
     assert (found.field, found.value, found.other) == (field, network[:80], "")
     assert len(found.text) < 250
@@ -75,7 +75,7 @@ def test_invalid_mesh_network_is_rejected(field: str, network: str) -> None:
     ],
 )
 def test_invalid_mesh_membership_field_is_rejected(changes: dict[str, Any], field: str) -> None:
-    found = conflict(replace(NEW, **changes), OURS, [])
+    found = find_conflict(replace(NEW, **changes), OURS, [])
     assert found is not None
     assert (found.field, found.other) == (field, "")
 
@@ -91,4 +91,4 @@ def test_invalid_mesh_membership_field_is_rejected(changes: dict[str, Any], fiel
     ],
 )
 def test_mesh_conflict_check_accepts_shared_node_cidrs_and_empty_or_grown_clusters(changes: dict[str, Any]) -> None:
-    assert conflict(replace(NEW, **changes), OURS, [OTHER]) is None
+    assert find_conflict(replace(NEW, **changes), OURS, [OTHER]) is None

@@ -10,7 +10,7 @@ import pytest
 from cilia.contracts.principals import Principal, Role
 from cilia.errors import Unavailable
 from cilia.localcluster.credentials import make_credentials
-from cilia.net.tls import AUTHORITIES, CERTIFICATE, KEY, Credentials
+from cilia.net.tls import CA_FILE, CERTIFICATE, KEY, Credentials
 
 
 @pytest.fixture
@@ -37,7 +37,7 @@ def test_tls_key_pair_is_reloaded_once_both_files_are_updated(directory: Path) -
     assert credentials.pair().key == new[KEY]
 
 
-@pytest.mark.parametrize("name", [AUTHORITIES, CERTIFICATE, KEY])
+@pytest.mark.parametrize("name", [CA_FILE, CERTIFICATE, KEY])
 def test_last_good_tls_credentials_are_kept_when_files_are_invalid(
     directory: Path, name: str, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -10,7 +10,7 @@ from cilia.bus.config import BusConfig
 from cilia.contracts.messages import OwnCertificate
 from cilia.errors import NoResponders, Unavailable
 from cilia.pki.authority import make_authority
-from services.operator.certificates import ASK_SECONDS, Certificates
+from services.operator.certificates import POLL_SECONDS, Certificates
 from services.operator.config import Config
 from tests.unit.agent.scripted_bus import ScriptedBus
 
@@ -44,7 +44,7 @@ class Cluster(ScriptedBus):
         """Let the operator make its rounds; return whose certificates it knows then."""
         end = self.now + seconds
         while self.now < end:
-            known = await self.certificates.ends(["node1"])
+            known = await self.certificates.poll_expiries(["node1"])
             self.now += ROUND_SECONDS
         return set(known)
 
@@ -59,18 +59,18 @@ async def test_operator_finds_late_starting_component_in_next_certificate_poll(t
 async def test_component_certificate_is_cached_between_polls(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     cluster.is_up = True
-    await cluster.known_after(ASK_SECONDS)
+    await cluster.known_after(POLL_SECONDS)
     assert cluster.questions == 1
     cluster.is_up = False
-    assert "agent.node1" in await cluster.known_after(ASK_SECONDS)
+    assert "agent.node1" in await cluster.known_after(POLL_SECONDS)
     assert cluster.questions > 1
 
 
 async def test_operator_polls_unresponsive_component_with_backoff(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
-    await cluster.known_after(3 * ASK_SECONDS)
+    await cluster.known_after(3 * POLL_SECONDS)
     cluster.questions = 0
-    await cluster.known_after(3 * ASK_SECONDS)
+    await cluster.known_after(3 * POLL_SECONDS)
     assert 2 <= cluster.questions <= 6
 
 
@@ -81,12 +81,12 @@ async def test_operator_reports_optional_component_unavailable_only_if_it_ran_be
     caplog.set_level("INFO")
     cluster, absent = Cluster(tmp_path), dict[str, Unavailable]({name: NoResponders(name, "certificate")})
     cluster.is_up, cluster.errors = True, absent
-    await cluster.known_after(2 * ASK_SECONDS)
+    await cluster.known_after(2 * POLL_SECONDS)
     assert caplog.text.count(f"{name} is") == caplog.text.count(f"{name} is not running") == 1
     cluster.errors = {}
-    assert name in await cluster.known_after(2 * ASK_SECONDS)
+    assert name in await cluster.known_after(2 * POLL_SECONDS)
     cluster.errors = absent
-    await cluster.known_after(2 * ASK_SECONDS)
+    await cluster.known_after(2 * POLL_SECONDS)
     assert f"{name} is unavailable" in caplog.text
 
 

@@ -7,7 +7,14 @@ import pytest
 from cilia.contracts.ids import NodeName
 from cilia.contracts.ipam import PoolUsage
 from cilia.contracts.tables import Finding, Node, PolicyObject, Pool
-from services.operator.findings import Kind, changes, of_blocks, of_certificates, of_policies, of_pools
+from services.operator.findings import (
+    Kind,
+    block_warnings,
+    certificate_warnings,
+    changes,
+    policy_warnings,
+    pool_warnings,
+)
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 POOL = Pool("10.1.0.0/24", 28)
@@ -18,27 +25,27 @@ POOL = Pool("10.1.0.0/24", 28)
     [(16, 0, "the pool is full"), (15, 0, "before it is full"), (8, 3600, "fills within a day"), (8, 10**6, "")],
 )
 def test_nearly_full_ip_pool_raises_warning(granted: int, full_in_seconds: float, told: str) -> None:
-    found = of_pools([PoolUsage("default", POOL, 16, granted, full_in_seconds)], 0.9)
+    found = pool_warnings([PoolUsage("default", POOL, 16, granted, full_in_seconds)], 0.9)
     assert (told in found["default"]) if told else not found
 
 
 def test_pod_cidr_assigned_to_two_nodes_raises_warning() -> None:
     nodes = [Node(NodeName(name), "192.0.2.1", pod_cidrs=("10.1.0.0/28",)) for name in ("n1", "n2")]
-    assert not of_blocks({"default": POOL}, nodes[:1])
-    assert "n1" in of_blocks({"default": POOL}, nodes)["10.1.0.0-28"]
+    assert not block_warnings({"default": POOL}, nodes[:1])
+    assert "n1" in block_warnings({"default": POOL}, nodes)["10.1.0.0-28"]
 
 
 def test_unreadable_stored_policy_raises_warning() -> None:
     document = '{"apiVersion": "cilium.io/v2", "kind": "CiliumNetworkPolicy", "metadata": {"name": "web"}, "spec": %s}'
     good = PolicyObject("CiliumNetworkPolicy", "shop", "web", document % '{"endpointSelector": {}, "ingress": [{}]}')
     newer = PolicyObject("CiliumNetworkPolicy", "shop", "new", document % '{"endpointSelector": {}, "later": 1}')
-    assert list(found := of_policies({"good": good, "newer": newer})) == ["newer"]
+    assert list(found := policy_warnings({"good": good, "newer": newer})) == ["newer"]
     assert "later" in found["newer"]
 
 
 def test_expiring_and_expired_certificates_raise_warnings() -> None:
     ends = {name: NOW + timedelta(days=days) for name, days in {"old": -1, "soon": 13, "new": 15}.items()}
-    found = of_certificates(ends, NOW, 14)
+    found = certificate_warnings(ends, NOW, 14)
     assert [(name, text.split()[2]) for name, text in found.items()] == [("old", "expired"), ("soon", "expires")]
 
 

@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 
 from cilia.contracts.principals import Principal, Role, read_principal
-from cilia.pki.authority import AUTHORITY_LIFE, LIFE, Issued, expiry, issue, make_authority, read_certificate
+from cilia.pki.authority import CA_LIFETIME, LIFETIME, IssuedCert, expiry, issue, make_authority, read_certificate
 
 NOW = datetime(2026, 5, 1, tzinfo=UTC)
 AUTHORITY = make_authority("test", NOW)
 
 
-def judged(directory: Path, authority: Issued, certificate: Issued, purpose: str) -> bool:
+def judged(directory: Path, authority: IssuedCert, certificate: IssuedCert, purpose: str) -> bool:
     """Ask OpenSSL, by the strict rules of RFC 5280."""
     files = [directory / "ca.pem", directory / "one.pem"]
     for file, issued in zip(files, (authority, certificate), strict=True):
@@ -35,8 +35,8 @@ def test_server_and_client_certificates_are_not_interchangeable(tmp_path: Path) 
 
 def test_issued_certificate_has_holder_name_and_expires_no_later_than_ca() -> None:
     holder = read_certificate(issue(AUTHORITY, Principal(Role.ETCD), ("::1", "etcd"), NOW).certificate)
-    assert (holder.principal, holder.hosts, holder.expires) == (Principal(Role.ETCD), ("::1", "etcd"), NOW + LIFE)
-    late = issue(AUTHORITY, Principal(Role.IPAM), (), NOW + AUTHORITY_LIFE - timedelta(days=3))
+    assert (holder.principal, holder.hosts, holder.expires) == (Principal(Role.ETCD), ("::1", "etcd"), NOW + LIFETIME)
+    late = issue(AUTHORITY, Principal(Role.IPAM), (), NOW + CA_LIFETIME - timedelta(days=3))
     assert expiry(late.certificate) == expiry(AUTHORITY.certificate)
 
 

@@ -12,10 +12,10 @@ from cilia.commands.cli import main
 from cilia.contracts.principals import Principal, Role, read_principal
 from cilia.files.formats import FORMAT_VERSION
 from cilia.net.tls import Credentials
-from cilia.pki.authority import AUTHORITY_LIFE, read_certificate, read_revoked
+from cilia.pki.authority import CA_LIFETIME, read_certificate, read_revoked
 from cilia.pki.directory import PkiDirectory
 from cilia.pki.errors import AuthorityExpired, DamagedCertificate, NoAuthority, NotRevocable, WrongPhase
-from cilia.pki.revoked import Revoked
+from cilia.pki.revoked import RevokedSerials
 
 NOW = datetime(2026, 5, 1, tzinfo=UTC)
 AGENT = read_principal("agent.n1")
@@ -131,7 +131,7 @@ def test_ca_rotation_steps_must_run_in_order(pki: PkiDirectory) -> None:
 
 
 def test_expired_ca_cannot_sign_until_replaced(pki: PkiDirectory) -> None:
-    later = NOW + AUTHORITY_LIFE + timedelta(days=1)
+    later = NOW + CA_LIFETIME + timedelta(days=1)
     with pytest.raises(AuthorityExpired, match="expired on 2036-04-28"):
         pki.issue([AGENT], (), later)
     pki.prepare_authority(later)
@@ -181,35 +181,35 @@ def test_pki_directory_from_before_mesh_support_is_upgraded_without_etcd_restart
     before = snapshot(pki, Role.ETCD)
     assert pki.complete((), (), NOW) == [mesh]
     assert snapshot(pki, Role.ETCD) == before
-    assert stolen in Revoked(pki.of(mesh))
+    assert stolen in RevokedSerials(pki.of(mesh))
 
 
 def test_changing_mesh_peer_credentials_leaves_nats_and_etcd_config_unchanged(pki: PkiDirectory) -> None:
     before, west, serials = snapshot(pki, Role.ETCD, Role.NATS), read_principal("peer.west"), []
     for _ in range(2):
-        with pki.hand_to_peer("west", NOW) as given:
+        with pki.issue_to_peer("west", NOW) as given:
             serials.append(read_certificate(given.certificate.encode()).serial)
     assert pki.peers()[west].serial == serials[-1]
     assert not [file for file in pki.path.rglob("*") if file.is_file() and given.key in file.read_text()]
     pki.revoke([west], NOW)
     assert (pki.peers(), snapshot(pki, Role.ETCD, Role.NATS)) == ({}, before)
     pki.revoke([AGENT], NOW)
-    assert all(serial in Revoked(pki.of(Principal(Role.MESH))) for serial in serials)
+    assert all(serial in RevokedSerials(pki.of(Principal(Role.MESH))) for serial in serials)
 
 
 def test_mesh_peer_is_behind_on_ca_rotation_until_it_gets_new_credentials(pki: PkiDirectory) -> None:
-    with pki.hand_to_peer("west", NOW):
+    with pki.issue_to_peer("west", NOW):
         pass
-    assert pki.peers_behind() == []
+    assert pki.outdated_peers() == []
     pki.prepare_authority(NOW)
-    with suppress(TimeoutError), pki.hand_to_peer("west", NOW):
+    with suppress(TimeoutError), pki.issue_to_peer("west", NOW):
         raise TimeoutError
-    assert pki.peers_behind() == [read_principal("peer.west")]
-    with pki.hand_to_peer("west", NOW):
+    assert pki.outdated_peers() == [read_principal("peer.west")]
+    with pki.issue_to_peer("west", NOW):
         pass
     for step in (pki.switch_authority, pki.retire_authority):
         step(NOW)
-        assert pki.peers_behind() == []
+        assert pki.outdated_peers() == []
 
 
 def test_unversioned_pki_directory_gets_format_version_on_next_change(pki: PkiDirectory) -> None:

@@ -14,9 +14,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from cilia.contracts.principals import read_principal
-from cilia.net.tls import AUTHORITIES, CERTIFICATE, KEY
+from cilia.net.tls import CA_FILE, CERTIFICATE, KEY
 from cilia.pki.authority import read_certificate
-from cilia.pki.directory import EVERYWHERE, PkiDirectory
+from cilia.pki.directory import BASE_PRINCIPALS, PkiDirectory
 
 NOW = datetime(2026, 5, 1, tzinfo=UTC)
 AGENT = read_principal("agent.n1")
@@ -64,11 +64,11 @@ def interrupt_everywhere(pki: PkiDirectory, step: Callable[[PkiDirectory], objec
 
 def require_whole(pki: PkiDirectory) -> None:
     """Check that every principal has its certificate's key, and trusts the current authority."""
-    assert pki.holders().keys() == {*EVERYWHERE, AGENT}
-    for place in map(pki.of, (*EVERYWHERE, AGENT)):
+    assert pki.holders().keys() == {*BASE_PRINCIPALS, AGENT}
+    for place in map(pki.of, (*BASE_PRINCIPALS, AGENT)):
         certificate = x509.load_pem_x509_certificate((place / CERTIFICATE).read_bytes())
         assert load_pem_private_key((place / KEY).read_bytes(), None).public_key() == certificate.public_key()
-        assert x509.load_pem_x509_certificates((place / AUTHORITIES).read_bytes())
+        assert x509.load_pem_x509_certificates((place / CA_FILE).read_bytes())
         assert pki.is_trusted_by(place)
 
 

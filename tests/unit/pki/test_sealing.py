@@ -7,7 +7,7 @@ import pytest
 from cilia.errors import BadInput
 from cilia.localcluster.credentials import make_credentials
 from cilia.pki.directory import read_principals
-from cilia.pki.sealing import SECRETS_KEY, Locked, make_key, read_keys, seal, unseal
+from cilia.pki.sealing import SECRETS_KEY, CannotDecrypt, make_key, read_keys, seal, unseal
 
 KEYS = {"a": bytes(32)}
 
@@ -19,9 +19,9 @@ def copies(path):
 def test_secret_decrypts_only_with_its_key_and_name():
     value = seal(KEYS, "shop/a", b"sesame", {})
     assert unseal({"newer": b"n" * 32, **KEYS}, "shop/a", value) == b"sesame"
-    with pytest.raises(Locked, match="damaged"):
+    with pytest.raises(CannotDecrypt, match="damaged"):
         unseal(KEYS, "shop/b", value)
-    with pytest.raises(Locked, match="lacks the key a"):
+    with pytest.raises(CannotDecrypt, match="lacks the key a"):
         unseal({}, "shop/a", value)
 
 

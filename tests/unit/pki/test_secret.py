@@ -6,7 +6,7 @@ from itertools import pairwise, permutations
 import pytest
 
 from cilia.pki.errors import WrongPhase
-from cilia.pki.secret import NAMES, PENDING, also_trusted, begin_step, newest_authority
+from cilia.pki.secret import AUTHORITY_NAMES, PENDING, begin_step, extra_authority, newest_authority
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
 STEPS = ("prepare", "switch", "retire")
@@ -15,18 +15,18 @@ STEPS = ("prepare", "switch", "retire")
 @pytest.fixture
 def states() -> list[dict[str, bytes]]:
     """The Secret at first, and after each finished step."""
-    found = [{f"{name}.{part}": f"old {name} {part}".encode() for name in NAMES for part in ("crt", "key")}]
+    found = [{f"{name}.{part}": f"old {name} {part}".encode() for name in AUTHORITY_NAMES for part in ("crt", "key")}]
     for step in STEPS:
         found.append(begin_step(found[-1], step, NOW))
         del found[-1][PENDING]
     return found
 
 
-@pytest.mark.parametrize("name", NAMES)
+@pytest.mark.parametrize("name", AUTHORITY_NAMES)
 def test_pods_one_ca_rotation_step_apart_trust_each_other(states: list[dict[str, bytes]], name: str) -> None:
     for neighbours in pairwise(states):
         for one, other in permutations(neighbours):
-            assert one[f"{name}.crt"] in other[f"{name}.crt"] + also_trusted(other, name)
+            assert one[f"{name}.crt"] in other[f"{name}.crt"] + extra_authority(other, name)
 
 
 def test_only_new_certificate_authorities_remain_after_ca_rotation(states: list[dict[str, bytes]]) -> None:

@@ -3,7 +3,7 @@
 import pytest
 
 from cilia.abi.structs import ProxyUser
-from services.proxy.shares import find_excessive
+from services.proxy.quotas import find_over_quota
 
 CAPACITY = 300
 
@@ -12,7 +12,7 @@ def fill(connections, next_connection):
     """Add connections until a user of the next one is limited, and return their number."""
     for count in range(CAPACITY):
         client, pod = next_connection(count)
-        limited = find_excessive(connections, len(connections) / CAPACITY) if connections else []
+        limited = find_over_quota(connections, len(connections) / CAPACITY) if connections else []
         if ProxyUser(client, False) in limited or ProxyUser(pod, True) in limited:
             return count
         connections.append((client, pod))

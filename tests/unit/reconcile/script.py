@@ -95,7 +95,7 @@ class Script:
         return [*refused, *full]
 
     def do_look(self) -> None:
-        self.bench.plan.begin_look()
+        self.bench.plan.begin_check()
         self.found = self.bench.kernel.read()
 
     def do_compare(self) -> list[str]:

@@ -4,10 +4,10 @@ from collections.abc import Callable
 
 import pytest
 
-from cilia.reconcile.plan import SLICE, Plan, WriteResult
+from cilia.reconcile.plan import SLICE_SIZE, Plan, WriteResult
 from tests.unit.reconcile.kernel import new_backoff
 
-MANY = 5 * SLICE
+MANY = 5 * SLICE_SIZE
 LIMIT = 10
 LOOKUPS = 12
 """Most lookups for one object of a step."""
@@ -70,17 +70,17 @@ def test_reconciler_skips_up_to_date_objects_in_bounded_batches(keys: list[Key])
     plan.touch(keys)
     steps = 0
     while plan.pending:
-        assert lookups(lambda: plan.take(0.0, LIMIT)) <= LOOKUPS * SLICE
+        assert lookups(lambda: plan.take(0.0, LIMIT)) <= LOOKUPS * SLICE_SIZE
         steps += 1
-    assert steps == MANY // SLICE
+    assert steps == MANY // SLICE_SIZE
     assert not plan.has_more
 
 
 def test_reconciler_splits_whole_map_operations_into_bounded_steps(keys: list[Key]) -> None:
     plan = plan_of({}, dict.fromkeys(keys, "held"))
     slices = plan.complete()
-    for _ in range(MANY // SLICE):
-        assert lookups(lambda: next(slices)) <= LOOKUPS * SLICE
+    for _ in range(MANY // SLICE_SIZE):
+        assert lookups(lambda: next(slices)) <= LOOKUPS * SLICE_SIZE
     assert next(slices, None) is None
     assert plan.pending == MANY
 
@@ -90,7 +90,7 @@ def test_reconciler_drift_check_finds_differences_in_bounded_steps(keys: list[Ke
     desired = dict.fromkeys(keys, "wanted")
     plan = plan_of(desired, dict(desired))
     assert sum(plan.complete()) == 0
-    plan.begin_look()
+    plan.begin_check()
     found = dict.fromkeys(keys[half:], "wanted") | {Key(MANY): "foreign", keys[-1]: "other"}
     slices, differences = plan.compare(found), 0
     for _ in range(2 * MANY):
@@ -98,7 +98,7 @@ def test_reconciler_drift_check_finds_differences_in_bounded_steps(keys: list[Ke
         some = next(slices, None)
         if some is None:
             break
-        assert Key.lookups <= LOOKUPS * SLICE
+        assert Key.lookups <= LOOKUPS * SLICE_SIZE
         differences += len(some)
     assert differences == half + 2
     assert plan.pending == half + 2
@@ -107,7 +107,7 @@ def test_reconciler_drift_check_finds_differences_in_bounded_steps(keys: list[Ke
 def test_write_during_drift_check_is_not_reported_as_drift(keys: list[Key]) -> None:
     desired = dict.fromkeys(keys, "wanted")
     plan = plan_of(desired, dict(desired))
-    plan.begin_look()
+    plan.begin_check()
     slices = plan.compare(dict(desired))
     assert next(slices) == {}
     desired[keys[-1]] = "changed"

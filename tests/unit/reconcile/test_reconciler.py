@@ -20,7 +20,7 @@ async def turns(count: int = 20) -> None:
 
 @pytest.fixture
 def no_linger(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "LINGER_SECONDS", 0.0)
+    monkeypatch.setattr(module, "PRUNE_DELAY_SECONDS", 0.0)
 
 
 async def running(bench: Bench, during: Callable[[], Any]) -> None:

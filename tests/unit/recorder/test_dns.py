@@ -3,9 +3,9 @@
 import msgspec
 from msgspec.structs import replace
 
-from cilia.concurrency.pace import at_once
+from cilia.concurrency.time_slice import run_sync
 from cilia.contracts.flows import ListFlows, RecordedFlow, RecordedPeer
-from cilia.dns.quota import ADDRESSES, NAMES
+from cilia.dns.quota import MAX_ADDRESSES, MAX_NAMES
 from services.recorder.flow_store import read_flows
 from services.recorder.flow_table import PAGE_BYTES, FlowTable
 from tests.fakes.clock import in_fake_time
@@ -27,24 +27,24 @@ def table_of(*flows: RecordedFlow) -> FlowTable:
 
 def test_recorded_addresses_per_dns_name_stay_bounded_after_failover() -> None:
     table = table_of()
-    at_once(table.restore(table_of(*(to_name("store.test", host) for host in range(3000))).rows.values()))
+    run_sync(table.restore(table_of(*(to_name("store.test", host) for host in range(3000))).rows.values()))
     table.add(to_name("store.test", 3000))
-    assert (len(table.rows), sum(flow.count for flow in table.rows.values())) == (ADDRESSES + 1, 3001)
+    assert (len(table.rows), sum(flow.count for flow in table.rows.values())) == (MAX_ADDRESSES + 1, 3001)
 
 
 def test_flow_recorder_limits_number_of_dns_names_per_source() -> None:
-    names = [f"n{number}.test" for number in range(2 * NAMES)]
+    names = [f"n{number}.test" for number in range(2 * MAX_NAMES)]
     other = replace(seen(53), source=RecordedPeer(workload="lab/other"), query="new.test")
     table = table_of(*map(to_name, names), *(replace(seen(53), query=name) for name in names), other)
-    assert len(table.rows) == 2 * (NAMES + 1) + 1
+    assert len(table.rows) == 2 * (MAX_NAMES + 1) + 1
     assert {"*", "new.test"} <= {flow.query for flow in table.rows.values()}
 
 
 def test_page_of_recorded_flows_with_long_dns_names_fits_one_nats_message() -> None:
     table = table_of(*(replace(to_name("n" * 900), port=port) for port in range(1000)))
-    first = at_once(table.page(ListFlows(limit=1000)))
+    first = run_sync(table.page(ListFlows(limit=1000)))
     assert len(msgspec.json.encode(first)) <= PAGE_BYTES
-    assert len({*first.flows, *at_once(table.page(ListFlows(first.next, 1000))).flows}) == 1000
+    assert len({*first.flows, *run_sync(table.page(ListFlows(first.next, 1000))).flows}) == 1000
 
 
 @in_fake_time
@@ -53,5 +53,5 @@ async def test_recorded_dns_queries_are_hidden_from_readers_of_older_releases() 
     await store(etcd).write(table_of(seen(53), query), counts=False)
     assert [read_flows(etcd.value(key)) for key in pieces(etcd) if not key.endswith("-dns")] == [(seen(53),)]
     table = await loaded(etcd)
-    assert at_once(table.page(ListFlows())).flows == (seen(53),)
-    assert {*at_once(table.page(ListFlows(with_queries=True))).flows} == {seen(53), query}
+    assert run_sync(table.page(ListFlows())).flows == (seen(53),)
+    assert {*run_sync(table.page(ListFlows(with_queries=True))).flows} == {seen(53), query}

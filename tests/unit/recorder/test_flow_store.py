@@ -8,11 +8,11 @@ from random import Random
 import msgspec
 import pytest
 
-from cilia.concurrency.pace import at_once
+from cilia.concurrency.time_slice import run_sync
 from cilia.contracts.flows import RecordedFlow, RecordedPeer
 from cilia.contracts.keys import Keys, RecordSummary
 from cilia.errors import Unavailable
-from services.recorder.flow_store import PIECE, SPARE_PIECES, FlowStore
+from services.recorder.flow_store import CHUNK_FLOWS, SPARE_CHUNKS, FlowStore
 from services.recorder.flow_table import FlowTable, key_of
 from tests.fakes.clock import in_fake_time
 from tests.fakes.etcd import FakeEtcd
@@ -108,7 +108,7 @@ async def test_unchanged_recorded_flows_cause_no_etcd_write() -> None:
 @in_fake_time
 async def test_flow_store_splits_many_flows_across_etcd_values() -> None:
     etcd, table = FakeEtcd(), FlowTable(100_000, since_ns=7)
-    at_once(table.restore([seen(port) for port in range(PIECE + 10)]))
+    run_sync(table.restore([seen(port) for port in range(CHUNK_FLOWS + 10)]))
     table.new.update(table.rows)
     await store(etcd).write(table, counts=False)
     assert len(pieces(etcd)) == 2
@@ -119,10 +119,10 @@ async def test_flow_store_splits_many_flows_across_etcd_values() -> None:
 async def test_flow_store_compacts_its_etcd_values_when_there_are_too_many() -> None:
     etcd, table = FakeEtcd(), FlowTable(100_000, since_ns=7)
     some = store(etcd)
-    for port in range(3 * SPARE_PIECES):
+    for port in range(3 * SPARE_CHUNKS):
         table.add(seen(port))
         await some.write(table, counts=False)
-        assert len(pieces(etcd)) <= SPARE_PIECES + 1
+        assert len(pieces(etcd)) <= SPARE_CHUNKS + 1
     assert (await loaded(etcd)).rows == table.rows
 
 
@@ -142,7 +142,7 @@ async def test_interrupted_flow_store_compaction_loses_no_flows() -> None:
     for failing in range(4):
         etcd, table = FakeEtcd(), FlowTable(100_000, since_ns=7)
         some = store(etcd)
-        for port in range(SPARE_PIECES):
+        for port in range(SPARE_CHUNKS):
             table.add(seen(port))
             await some.write(table, counts=False)
         table.add(seen(60_000))
@@ -151,11 +151,11 @@ async def test_interrupted_flow_store_compaction_loses_no_flows() -> None:
             await some.write(table, counts=False)
         etcd.failures = []
         await some.write(table, counts=False)
-        for port in range(100, 100 + 2 * SPARE_PIECES):
+        for port in range(100, 100 + 2 * SPARE_CHUNKS):
             table.add(seen(port))
             await some.write(table, counts=False)
         assert (await loaded(etcd)).rows == table.rows
-        assert len(pieces(etcd)) <= SPARE_PIECES + 3
+        assert len(pieces(etcd)) <= SPARE_CHUNKS + 3
 
 
 @in_fake_time
@@ -198,8 +198,8 @@ async def test_flow_store_skips_corrupt_etcd_value() -> None:
 
 @in_fake_time
 async def test_stored_flows_with_long_labels_fit_etcd_size_limit() -> None:
-    etcd, table, random = FakeEtcd(), FlowTable(PIECE, since_ns=7), Random(1)
-    for port in range(PIECE):
+    etcd, table, random = FakeEtcd(), FlowTable(CHUNK_FLOWS, since_ns=7), Random(1)
+    for port in range(CHUNK_FLOWS):
         source = RecordedPeer((f"k8s:a={b64encode(random.randbytes(1000)).decode()}",))
         table.add(msgspec.structs.replace(seen(port), source=source))
     await store(etcd).write(table, counts=False)

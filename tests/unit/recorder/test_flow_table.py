@@ -1,10 +1,10 @@
 """Tests the recorder's flow table: aggregation, pagination and eviction."""
 
-from cilia.concurrency.pace import at_once
+from cilia.concurrency.time_slice import run_sync
 from cilia.contracts.flow_events import LABEL_CHARACTERS
 from cilia.contracts.flows import DistinctFlow, FlowPeer, ListFlows, PolicyVerdict, RecordedFlow
 from cilia.contracts.ids import Identity
-from services.recorder.flow_table import FlowTable, recorded
+from services.recorder.flow_table import FlowTable, to_recorded_flow
 
 OF_B = "k8s:io.cilium.k8s.policy.cluster=b"
 LABELS = {
@@ -28,7 +28,7 @@ def seen(port: int = 80, *, source: FlowPeer | None = None, last_ns: int = 10, *
         last_ns=last_ns,
         **more,  # type: ignore[arg-type]
     )
-    found = recorded(flow, lambda identity: LABELS.get(int(identity)))
+    found = to_recorded_flow(flow, lambda identity: LABELS.get(int(identity)))
     assert found is not None
     return found
 
@@ -42,7 +42,7 @@ def test_recorded_flows_with_same_labels_merge_across_nodes_and_identities() -> 
     kept.add(seen(count=2, last_ns=20))
     kept.add(seen(source=FlowPeer(400, "shop/web"), count=3, last_ns=10))
     kept.add(seen(port=81))
-    first, other = sorted(at_once(kept.page(ListFlows())).flows, key=lambda flow: flow.port)
+    first, other = sorted(run_sync(kept.page(ListFlows())).flows, key=lambda flow: flow.port)
     assert (first.count, first.first_ns, first.last_ns) == (5, 5, 20)
     assert first.source.labels == LABELS[300]
     assert (first.protocol, other.port) == ("TCP", 81)
@@ -50,14 +50,14 @@ def test_recorded_flows_with_same_labels_merge_across_nodes_and_identities() -> 
 
 def test_flow_recorder_skips_unknown_identity_but_records_external_peer_as_world() -> None:
     unknown = DistinctFlow(FlowPeer(999), FlowPeer(301), 6, 80, PolicyVerdict.ALLOWED, False)
-    assert recorded(unknown, lambda identity: LABELS.get(int(identity))) is None
+    assert to_recorded_flow(unknown, lambda identity: LABELS.get(int(identity))) is None
     outside = seen(source=FlowPeer(1 << 24 | 7, "", "192.0.2.9"))
     assert (outside.source.labels, outside.source.address) == (("reserved:world",), "192.0.2.9")
     node = seen(source=FlowPeer(6))
     assert node.source.labels == ("reserved:remote-node",)
     assert Identity(node.source.identity) == 6
     labels = ("node:zone=a", "reserved:remote-node")
-    labelled = recorded(
+    labelled = to_recorded_flow(
         DistinctFlow(FlowPeer(2 << 24 | 1), FlowPeer(301), 6, 80, PolicyVerdict.ALLOWED, False), lambda _: labels
     )
     assert labelled is not None
@@ -70,7 +70,7 @@ def test_flow_recorder_pagination_returns_each_flow_once_during_inserts() -> Non
         kept.add(seen(port))
     found, after = [], ""
     for turn in range(100):
-        page = at_once(kept.page(ListFlows(after=after, limit=7)))
+        page = run_sync(kept.page(ListFlows(after=after, limit=7)))
         found += [flow.port for flow in page.flows]
         kept.add(seen(1000 + turn))
         after = page.next
@@ -83,11 +83,11 @@ def test_listing_recorded_flows_applies_filters() -> None:
     kept = table()
     kept.add(seen(80, last_ns=10))
     kept.add(seen(81, last_ns=20, source=FlowPeer(2, "", "192.0.2.9")))
-    assert [flow.port for flow in at_once(kept.page(ListFlows(since_ns=15))).flows] == [81]
-    assert [flow.port for flow in at_once(kept.page(ListFlows(workload="shop/web"))).flows] == [80]
-    assert len(at_once(kept.page(ListFlows(workload="shop/db", namespace="shop"))).flows) == 2
-    assert at_once(kept.page(ListFlows(namespace="lab"))).flows == ()
-    assert at_once(kept.page(ListFlows(verdict=PolicyVerdict.DENIED))).flows == ()
+    assert [flow.port for flow in run_sync(kept.page(ListFlows(since_ns=15))).flows] == [81]
+    assert [flow.port for flow in run_sync(kept.page(ListFlows(workload="shop/web"))).flows] == [80]
+    assert len(run_sync(kept.page(ListFlows(workload="shop/db", namespace="shop"))).flows) == 2
+    assert run_sync(kept.page(ListFlows(namespace="lab"))).flows == ()
+    assert run_sync(kept.page(ListFlows(verdict=PolicyVerdict.DENIED))).flows == ()
 
 
 def test_flow_recorder_evicts_oldest_external_flows_first() -> None:
@@ -96,27 +96,27 @@ def test_flow_recorder_evicts_oldest_external_flows_first() -> None:
         kept.add(seen(port, last_ns=port))
     for port in range(1000, 1100):
         kept.add(seen(port, last_ns=port, source=FlowPeer(2, "", "192.0.2.9")))
-    at_once(kept.evict())
+    run_sync(kept.evict())
     ports = {flow.port for flow in kept.rows.values()}
     assert set(range(60)) <= ports
     assert len(ports) <= 100
     assert 1099 in ports
     assert kept.evicted == 160 - len(ports)
     assert kept.new == set(kept.rows)
-    assert len(at_once(kept.page(ListFlows(limit=1000))).flows) == len(ports)
+    assert len(run_sync(kept.page(ListFlows(limit=1000))).flows) == len(ports)
 
 
 def test_flow_recorder_distinguishes_peers_by_mesh_cluster() -> None:
     kept = table()
     for source in (FlowPeer(300, "shop/web"), FlowPeer(0x20100, "shop/web"), FlowPeer(0x20101, cluster="b")):
         kept.add(seen(source=source))
-    assert {flow.source.labels for flow in at_once(kept.page(ListFlows())).flows} == {
+    assert {flow.source.labels for flow in run_sync(kept.page(ListFlows())).flows} == {
         LABELS[300],
         LABELS[0x20100],
         (OF_B,),
     }
     for workload, identity in (("shop/web", 300), ("b/shop/web", 0x20100)):
-        assert [flow.source.identity for flow in at_once(kept.page(ListFlows(workload=workload))).flows] == [identity]
+        assert [flow.source.identity for flow in run_sync(kept.page(ListFlows(workload=workload))).flows] == [identity]
 
 
 def test_labels_of_remote_cluster_pod_cannot_fill_page_of_recorded_flows() -> None:

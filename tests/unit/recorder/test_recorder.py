@@ -35,7 +35,7 @@ from tests.unit.recorder.test_flow_table import LABELS
 KEYS = Keys("test")
 
 
-class Stage:
+class RecorderFixture:
     """A recorder, the tables that it hears, and an agent that asks it."""
 
     def __init__(self, etcd: FakeEtcd | None = None, **settings: object) -> None:
@@ -66,8 +66,8 @@ class Stage:
 
 
 @asynccontextmanager
-async def recording(etcd: FakeEtcd | None = None, **settings: object) -> AsyncIterator[Stage]:
-    stage = Stage(etcd, **settings)
+async def recording(etcd: FakeEtcd | None = None, **settings: object) -> AsyncIterator[RecorderFixture]:
+    stage = RecorderFixture(etcd, **settings)
     tasks = [asyncio.ensure_future(loop()) for loop in stage.loops]
     await asyncio.sleep(0.5)
     try:
@@ -76,7 +76,7 @@ async def recording(etcd: FakeEtcd | None = None, **settings: object) -> AsyncIt
         await end(*tasks)
 
 
-async def tell(stage: Stage, message: RecordFlows) -> None:
+async def tell(stage: RecorderFixture, message: RecordFlows) -> None:
     """Report straight to the recorder, as its call does."""
     await stage.recorder.record(message)
 

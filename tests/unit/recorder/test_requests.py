@@ -5,16 +5,16 @@ import re
 import pytest
 from msgspec.structs import replace
 
-from cilia.concurrency.pace import at_once
+from cilia.concurrency.time_slice import run_sync
 from cilia.contracts.flow_events import HttpDetails
 from cilia.contracts.flows import ListFlows
 from cilia.contracts.http_requests import RequestSummary
 from cilia.datapath.clock import UnixClock
 from cilia.proxy import quota
 from services.agent.monitoring.flows.export import FlowExport
-from services.agent.monitoring.flows.naming import flow_of
+from services.agent.monitoring.flows.naming import event_to_flow
 from services.recorder.flow_store import read_flows
-from services.recorder.flow_table import recorded
+from services.recorder.flow_table import to_recorded_flow
 from tests.fakes.clock import in_fake_time
 from tests.fakes.etcd import FakeEtcd
 from tests.unit.agent.monitoring.flows.test_aggregation import distinct, take, told
@@ -23,8 +23,8 @@ from tests.unit.recorder.test_dns import table_of
 from tests.unit.recorder.test_flow_store import loaded, pieces, store
 from tests.unit.recorder.test_flow_table import seen
 
-FLOW = flow_of(event(), "node1", UnixClock(1000), NAMES)
-BEFORE_LAST = quota.PATHS + quota.PATTERNS + quota.PREFIXES
+FLOW = event_to_flow(event(), "node1", UnixClock(1000), NAMES)
+BEFORE_LAST = quota.PATHS + quota.MAX_PATTERNS + quota.MAX_PREFIXES
 
 
 def add(flows, **fields):
@@ -34,9 +34,9 @@ def add(flows, **fields):
 @pytest.mark.parametrize(
     ("field", "form", "rows", "last"),
     [
-        ("path", "/users/{}/cart", quota.IDS, "GET /users/[0-9]+/cart"),
-        ("path", "/css/f{}.css", quota.SIBLINGS, "GET /css/[^/?]*"),
-        ("path", "/users/u{}/cart", quota.PATHS + quota.PATTERNS, "GET /users/.*"),
+        ("path", "/users/{}/cart", quota.MAX_IDS, "GET /users/[0-9]+/cart"),
+        ("path", "/css/f{}.css", quota.MAX_SIBLINGS, "GET /css/[^/?]*"),
+        ("path", "/users/u{}/cart", quota.PATHS + quota.MAX_PATTERNS, "GET /users/.*"),
         ("path", "/d{}/x", BEFORE_LAST, "GET .*"),
         ("path", "/" + "a" * 200 + "{}", 0, "GET /" + "a" * 159 + ".*"),
         ("method", "M{}", BEFORE_LAST, "? .*"),
@@ -48,14 +48,14 @@ def test_flow_recorder_counts_http_requests_beyond_storage_limit_across_failover
     table = table_of()
     for first in (0, 400):
         flows, before, table = distinct(1000), table, table_of()
-        at_once(table.restore(before.rows.values()))
+        run_sync(table.restore(before.rows.values()))
         for number in range(first, first + 400):
             add(flows, **{field: form.format(number)})
         reported = told(flows)
         assert (len(reported), str(reported[-1].request)) == (rows + 1, last)
         for each in reported:
             assert re.fullmatch(each.request.path_pattern or ".*", each.request.path)
-            table.add(recorded(each, lambda _: ("k8s:app=a",)))
+            table.add(to_recorded_flow(each, lambda _: ("k8s:app=a",)))
     assert (len(table.rows), sum(each.count for each in table.rows.values())) == (rows + 1, 1600)
 
 
@@ -75,5 +75,5 @@ async def test_recorded_http_requests_are_hidden_from_readers_of_older_releases(
     await store(etcd).write(table_of(seen(80), request), counts=False)
     assert [read_flows(etcd.value(key)) for key in pieces(etcd) if not key.endswith("-http")] == [(seen(80),)]
     table = await loaded(etcd)
-    assert at_once(table.page(ListFlows(with_queries=True))).flows == (seen(80),)
-    assert {*at_once(table.page(ListFlows(with_requests=True))).flows} == {seen(80), request}
+    assert run_sync(table.page(ListFlows(with_queries=True))).flows == (seen(80),)
+    assert {*run_sync(table.page(ListFlows(with_requests=True))).flows} == {seen(80), request}

@@ -35,5 +35,5 @@ async def test_shadow_mode_policy_verdict_follows_service_changes() -> None:
             (Changes(2, 3, (Event(DB, False),)), True),
             (Reset(4, ()), False),
         ):
-            await stage.shadows.take_services(step, KEYS.services)
-            assert [each.would_be for each in await stage.shadows.judge_all([FLOW])] == [would_pass]
+            await stage.shadows.apply_service_changes(step, KEYS.services)
+            assert [each.would_be for each in await stage.shadows.evaluate_flows([FLOW])] == [would_pass]

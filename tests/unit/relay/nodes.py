@@ -9,15 +9,15 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from cilia.concurrency.pace import in_steps
+from cilia.concurrency.time_slice import run_sliced
 from cilia.contracts.flow_events import AgentRun, Flow, FlowStatus, ObserveFlows, RecalledFlows, RecallFlows
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import Node
 from cilia.flows.observation import encode_batch
 from cilia.relay.agents import ClusterAgents
-from cilia.relay.live import meanwhile
-from cilia.relay.notices import Item
+from cilia.relay.live import in_background
+from cilia.relay.notifications import Item
 from cilia.relay.query import FlowQuery
 from cilia.relay.relay import Relay
 from cilia.rpc.calls import Calls, serve, serve_node
@@ -83,13 +83,13 @@ class FakeNode:
         while True:
             await asyncio.sleep(self.pause_seconds)
             self.see(0)
-            for stream, batch in self.observers.batches():
+            for stream, batch in self.observers.take_batches():
                 if self.bus.connected and not self.hangs:
                     await self.bus.publish(self.bus.subjects.flow(stream, self.name), encode_batch(batch))
 
     async def _recall(self, request: RecallFlows) -> RecalledFlows:
         await asyncio.sleep(3600 if self.hangs else self.answer_seconds)
-        answer = await in_steps(self.recent.recall(request))
+        answer = await run_sliced(self.recent.query_flows(request))
         self.see(self.meanwhile)
         return replace(answer, ring=replace(answer.ring, now_ns=unix_ns() + self.skew_ns + answer.ring.seen))
 
@@ -123,7 +123,7 @@ class Nodes(list[FakeNode]):
                 async for item in items:
                     found.append(item)
 
-        async with meanwhile(collect()):
+        async with in_background(collect()):
             await settle()
             yield found
 
@@ -133,7 +133,7 @@ class Nodes(list[FakeNode]):
         async def recall(request: RecallFlows) -> RecalledFlows:
             archive = RecentFlows(10**6)
             archive.add(by_time(flow for node in self for flow in node.seen if flow.time_ns >= since_ns))
-            page = await in_steps(archive.recall(replace(request, last=7 + len(archive.flows) // 20)))
+            page = await run_sliced(archive.query_flows(replace(request, last=7 + len(archive.flows) // 20)))
             return replace(page, since_ns=since_ns, **{"gaps": (), **fields})
 
         await serve(self.broker.bus(), "hubble", {"flows": (RecallFlows, recall)})
@@ -144,7 +144,7 @@ async def running_nodes(capacity: int = 4096) -> AsyncIterator[Nodes]:
     nodes = Nodes(capacity)
     async with AsyncExitStack() as stack:
         for node in nodes:
-            await stack.enter_async_context(meanwhile(node.run()))
+            await stack.enter_async_context(in_background(node.run()))
         await settle()
         yield nodes
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from cilia.contracts.flow_events import FlowBatch
-from cilia.flows.observation import LARGEST_BYTES, encode_batch
+from cilia.flows.observation import MAX_BATCH_BYTES, encode_batch
 from cilia.relay.live import Backlog
 from cilia.relay.sort_buffer import CAPACITY, HOLD_NS, SKEW_NS, SortBuffer
 from tests.unit.commands.samples import DROP, NODE1, NODE2
@@ -62,7 +62,7 @@ async def test_flow_relay_skips_malformed_message(name: str) -> None:
 
 async def test_flow_relay_rejects_decompression_bomb() -> None:
     backlog = Backlog()
-    backlog.put(NODE1, zlib.compress(b" " * LARGEST_BYTES + encode_batch(FlowBatch(NODE1, ())), 1))
+    backlog.put(NODE1, zlib.compress(b" " * MAX_BATCH_BYTES + encode_batch(FlowBatch(NODE1, ())), 1))
     assert await backlog.get() is None
 
 

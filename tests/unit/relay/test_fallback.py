@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from cilia.contracts.flow_events import HistoryGap, RecalledFlows, RecallFlows
-from cilia.relay.live import meanwhile
-from cilia.relay.notices import Caveat, Horizon, Item, Loss, NodeNotice
+from cilia.relay.live import in_background
+from cilia.relay.notifications import Caveat, HistoryLimit, Item, Loss, NodeChange
 from cilia.relay.query import FlowQuery
 from cilia.rpc.calls import serve
 from tests.fakes.clock import in_fake_time
@@ -37,17 +37,17 @@ async def read_with_pause(nodes: Nodes, *, restart: bool = False, **query: Any) 
 async def test_paused_flow_reader_gets_flows_overwritten_in_ring_buffer_from_history(
     query: dict[str, Any], restart: bool
 ) -> None:
-    async with running_nodes(2000) as nodes, meanwhile(nodes.serve_history()):
+    async with running_nodes(2000) as nodes, in_background(nodes.serve_history()):
         flows = nodes[0].see(2000)
         items = await read_with_pause(nodes, restart=restart, **query)
     assert flows_of(items) == flows
-    assert [type(item) for item in items if not isinstance(item, list)] == [NodeNotice] * restart
+    assert [type(item) for item in items if not isinstance(item, list)] == [NodeChange] * restart
 
 
 @pytest.mark.parametrize("gaps", [None, (HistoryGap(START + 1500, START + 1600, NODE1),)], ids=["older hubble", "gap"])
 @in_fake_time
 async def test_flows_missing_from_ring_buffer_and_history_are_counted_as_lost(gaps: tuple[HistoryGap] | None) -> None:
-    async with running_nodes(2000) as nodes, meanwhile(nodes.serve_history(gaps=gaps)):
+    async with running_nodes(2000) as nodes, in_background(nodes.serve_history(gaps=gaps)):
         nodes[0].see(2000)
         del nodes[0].seen[1500:1600]
         items = await read_with_pause(nodes, since_ns=START)
@@ -68,17 +68,20 @@ async def test_flow_query_from_before_cluster_start_warns_only_of_real_losses(hi
             items = await nodes.ask(since_ns=HOUR_AGO)
         else:
             since_ns, whole = (START, (NODE1,)) if history == "whole" else (unix_ns(), ())
-            async with meanwhile(nodes.serve_history(since_ns, whole_nodes=whole)):
+            async with in_background(nodes.serve_history(since_ns, whole_nodes=whole)):
                 items = await nodes.ask(since_ns=HOUR_AGO)
     is_complete = event == "none" or history == "whole"
     assert (flows_of(items) == nodes[0].seen) is is_complete
-    assert [horizon.nodes for horizon in only(Horizon, items)] == ([] if is_complete else [(NODE1,)])
+    assert [horizon.nodes for horizon in only(HistoryLimit, items)] == ([] if is_complete else [(NODE1,)])
 
 
 @pytest.mark.parametrize("node", ["", NODE1])
 @in_fake_time
 async def test_flow_history_gap_is_reported_once_ring_buffer_no_longer_covers_it(node: Any) -> None:
-    async with running_nodes(4) as nodes, meanwhile(nodes.serve_history(gaps=(HistoryGap(START, START + 3, node),))):
+    async with (
+        running_nodes(4) as nodes,
+        in_background(nodes.serve_history(gaps=(HistoryGap(START, START + 3, node),))),
+    ):
         flows = nodes[0].see(4)
         assert await nodes.ask(since_ns=START) == [flows]
         nodes[0].see(20)
@@ -96,7 +99,7 @@ async def test_flow_history_page_request_is_retried_when_replica_hangs() -> None
 
     async with (
         running_nodes(1) as nodes,
-        meanwhile(serve(nodes.broker.bus(), "hubble", {"flows": (RecallFlows, recall)})),
+        in_background(serve(nodes.broker.bus(), "hubble", {"flows": (RecallFlows, recall)})),
     ):
         flows = nodes[0].see(3)
         assert await nodes.ask(since_ns=START) == [flows]

@@ -10,7 +10,7 @@ import pytest
 from cilia.contracts.flow_events import FlowFilter, ObserveFlows
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import Node
-from cilia.relay.notices import Listening, Loss, LossCause, NodeNotice
+from cilia.relay.notifications import LiveStart, Loss, LossCause, NodeChange
 from cilia.relay.query import FlowQuery
 from services.agent.monitoring.flows.observers import MAX_STREAMS
 from tests.fakes.clock import in_fake_time
@@ -25,7 +25,7 @@ async def test_live_flow_stream_starts_at_current_time() -> None:
             await asyncio.sleep(60)
             first = nodes[1].see()
             await asyncio.sleep(1)
-        assert items == [Listening(tuple(nodes.rows)), first]
+        assert items == [LiveStart(tuple(nodes.rows)), first]
         await asyncio.sleep(ALL.seconds + 1)
         assert (nodes.relay.queries, nodes[0].observers.streams()) == (0, {})
 
@@ -114,7 +114,7 @@ async def test_live_flow_stream_reports_each_node_state_change_once() -> None:
         await asyncio.sleep(30)
         nodes.bus.disconnect()
         await asyncio.sleep(30)
-    assert [" ".join((each.state, *each.nodes)) for each in only(NodeNotice, items)] == [
+    assert [" ".join((each.state, *each.nodes)) for each in only(NodeChange, items)] == [
         "unavailable node1 node2",
         "connected node1 node4",
         "gone node2",
@@ -126,12 +126,12 @@ async def test_live_flow_stream_reports_each_node_state_change_once() -> None:
 async def test_node_reports_busy_only_while_at_its_limit_of_flow_observers() -> None:
     async with running_nodes() as nodes:
         for number in range(MAX_STREAMS):
-            nodes[0].observers.hear(ObserveFlows((FlowFilter(protocols=(number,)),)))
+            nodes[0].observers.subscribe(ObserveFlows((FlowFilter(protocols=(number,)),)))
         async with nodes.following() as items:
             await asyncio.sleep(12)
             flows = nodes[0].see()
             await asyncio.sleep(1)
-    assert [each.state for each in only(NodeNotice, items)] == ["busy", "connected"]
+    assert [each.state for each in only(NodeChange, items)] == ["busy", "connected"]
     assert flows_of(items) == flows
 
 

@@ -17,9 +17,9 @@ from cilia.contracts.flow_events import (
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.errors import Refused
-from cilia.relay.agents import STALE_ANSWER_SECONDS
-from cilia.relay.live import meanwhile
-from cilia.relay.notices import Caveat, Horizon, Loss, NodeNotice, NodeState
+from cilia.relay.agents import STALE_REPLY_SECONDS
+from cilia.relay.live import in_background
+from cilia.relay.notifications import Caveat, HistoryLimit, Loss, NodeChange, NodeState
 from cilia.rpc.calls import serve
 from services.agent.monitoring.flows.recent import RecentFlows
 from tests.fakes.clock import in_fake_time, now
@@ -72,7 +72,7 @@ async def test_flow_query_during_ring_buffer_overwrite_returns_rest_with_loss_co
     assert places == sorted(set(places))
     assert len(places) > 500
     assert len(places) + sum(loss.count for loss in only(Loss, items)) == 3000
-    assert [horizon.overwritten for horizon in only(Horizon, items)] == [1000]
+    assert [horizon.overwritten for horizon in only(HistoryLimit, items)] == [1000]
 
 
 @in_fake_time
@@ -80,11 +80,11 @@ async def test_flow_query_reports_hung_node_once_until_it_recovers() -> None:
     async with running_nodes() as nodes:
         flows = await by_turns(nodes, 3)
         nodes[1].hangs = nodes[2].hangs = True
-        without = [NodeNotice(NodeState.UNAVAILABLE, (nodes[1].name, nodes[2].name)), flows[:1]]
+        without = [NodeChange(NodeState.UNAVAILABLE, (nodes[1].name, nodes[2].name)), flows[:1]]
         assert await nodes.ask() == without
         nodes.stale, began = {nodes[1].name, nodes[2].name}, now()
         assert await nodes.ask() == without
-        assert now() - began == pytest.approx(STALE_ANSWER_SECONDS, abs=0.01)
+        assert now() - began == pytest.approx(STALE_REPLY_SECONDS, abs=0.01)
         for node in nodes:
             node.pause_seconds = 600
         await asyncio.sleep(3600)
@@ -113,7 +113,7 @@ async def test_node_with_fast_clock_does_not_dominate_latest_flows() -> None:
 
 @in_fake_time
 async def test_flow_history_fills_in_overwritten_flows_without_duplicates() -> None:
-    async with running_nodes(4) as nodes, meanwhile(nodes.serve_history()):
+    async with running_nodes(4) as nodes, in_background(nodes.serve_history()):
         flows = await by_turns(nodes, 30)
         nodes[1].recent = RecentFlows(4)  # its agent starts anew
         flows += await by_turns(nodes, 6)
@@ -127,8 +127,8 @@ async def test_flow_history_fills_in_overwritten_flows_without_duplicates() -> N
 async def test_flow_query_before_history_start_reports_start_time() -> None:
     async with running_nodes(2) as nodes:
         flows = await by_turns(nodes, 30)
-        async with meanwhile(nodes.serve_history(flows[9].time_ns)):
-            assert await nodes.ask(since_ns=START) == [flows[9:], Horizon(flows[9].time_ns, tuple(nodes.rows), 0)]
+        async with in_background(nodes.serve_history(flows[9].time_ns)):
+            assert await nodes.ask(since_ns=START) == [flows[9:], HistoryLimit(flows[9].time_ns, tuple(nodes.rows), 0)]
 
 
 @in_fake_time
@@ -136,7 +136,7 @@ async def test_query_over_flow_limit_is_truncated_with_notice(monkeypatch: pytes
     monkeypatch.setattr("cilia.relay.past.MAX_LAST", 5)
     async with running_nodes() as nodes:
         flows = await by_turns(nodes, 9)
-        assert await nodes.ask(number=8) == [flows[4:], Horizon(flows[4].time_ns, tuple(nodes.rows), 0)]
+        assert await nodes.ask(number=8) == [flows[4:], HistoryLimit(flows[4].time_ns, tuple(nodes.rows), 0)]
 
 
 @in_fake_time
@@ -153,7 +153,7 @@ async def test_flow_history_error_is_reported_as_warning() -> None:
 
     async with (
         running_nodes() as nodes,
-        meanwhile(serve(nodes.broker.bus(), "hubble", {"flows": (RecallFlows, refuse)})),
+        in_background(serve(nodes.broker.bus(), "hubble", {"flows": (RecallFlows, refuse)})),
     ):
         flows = nodes[0].see()
         assert await nodes.ask(since_ns=START) == [
@@ -170,7 +170,7 @@ async def test_flow_query_marks_node_unavailable_if_its_pagination_never_ends(mo
 
     monkeypatch.setattr(FakeNode, "_recall", endless)
     async with running_nodes() as nodes, asyncio.timeout(60):
-        assert await nodes.ask() == [NodeNotice(NodeState.UNAVAILABLE, (node.name,)) for node in nodes]
+        assert await nodes.ask() == [NodeChange(NodeState.UNAVAILABLE, (node.name,)) for node in nodes]
 
 
 @in_fake_time

@@ -14,7 +14,7 @@ from cilia.contracts.flow_events import FlowBatch, FlowFilter, ObserveFlows, Pee
 from cilia.flows.observation import encode_batch
 from cilia.relay.agents import ClusterAgents
 from cilia.relay.live import Backlog, observe
-from cilia.relay.notices import Item, Loss, LossCause
+from cilia.relay.notifications import Item, Loss, LossCause
 from cilia.relay.query import FlowQuery
 from cilia.relay.recovery import observe_with_recovery
 from cilia.relay.relay import Relay

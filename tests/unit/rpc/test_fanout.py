@@ -24,8 +24,8 @@ from cilia.contracts.summaries import (
 from cilia.contracts.tables import Node
 from cilia.errors import NoResponders, Unavailable
 from cilia.relay.agents import ClusterAgents
-from cilia.relay.census import read_namespaces, read_statuses
-from cilia.relay.live import meanwhile
+from cilia.relay.live import in_background
+from cilia.relay.node_statuses import read_namespaces, read_statuses
 from cilia.rpc.calls import Calls, serve_alone
 from cilia.rpc.fanout import OVERDUE_SECONDS, Fanout
 from services.agent.api.summaries import summarize
@@ -55,7 +55,7 @@ async def cluster(summaries: Summaries | None = None) -> AsyncIterator[tuple[Clu
         return summaries.page(request, nodes=NAMES, stale=(), now=13)
 
     await bus.subscribe(bus.subjects.node(NodeName("*"), "flow-status"), answer)
-    async with meanwhile(serve_alone(bus, "ipam", {"summaries": (ListSummaries, page)} if summaries else {})):
+    async with in_background(serve_alone(bus, "ipam", {"summaries": (ListSummaries, page)} if summaries else {})):
         await settle()
         yield ClusterAgents(bus, lambda: {name: Node(name, "") for name in NAMES}, lambda: HUNG), asked
 
@@ -63,8 +63,8 @@ async def cluster(summaries: Summaries | None = None) -> AsyncIterator[tuple[Clu
 @in_fake_time
 async def test_request_to_all_agents_waits_only_one_timeout_for_all_hung_agents() -> None:
     async with cluster() as (agents, _):
-        hung = await Fanout(agents.bus, AGENT_FLOW_STATUS, Empty()).ask(NAMES, 3)
-        absent = await Fanout(agents.bus, Call("agent", "other", Empty, Empty), Empty()).ask(NAMES, 3)
+        hung = await Fanout(agents.bus, AGENT_FLOW_STATUS, Empty()).gather(NAMES, 3)
+        absent = await Fanout(agents.bus, Call("agent", "other", Empty, Empty), Empty()).gather(NAMES, 3)
     assert [*map(type, hung.values())] == [Unavailable] * len(HUNG) + [FlowStatus] * len(LIVE)
     assert {*map(type, absent.values())} == {NoResponders}
     assert now() == pytest.approx(3, abs=0.1)

@@ -11,13 +11,13 @@ from cilia.diagnostics.logs import LogConfig, open_logs
 from cilia.diagnostics.metrics import Metrics
 from cilia.diagnostics.telemetry import TelemetryConfig
 from cilia.kvstore import EtcdConfig
-from cilia.owner.config import OwnerConfig
+from cilia.replica.config import ReplicaConfig
 from cilia.rpc.reports import report_calls
 from cilia.rpc.settings import RunningSettings
 
 CANARY = "c4n4ry"
 URL = f"://ann:{CANARY}@10.0.0.1:4222/{CANARY}?token={CANARY}"
-CONFIG = OwnerConfig(
+CONFIG = ReplicaConfig(
     replica="policy-1",
     nats=BusConfig(urls=(f"nats{URL}", f"tls{URL}"), tls=Path("/etc/cilia/pki/policy")),
     etcd=EtcdConfig(user="ann", password=Secret(CANARY)),

@@ -13,7 +13,7 @@ from cilia.contracts.messages import Empty
 from cilia.contracts.settings import ChangeSettings, Setting, Settings
 from cilia.diagnostics.logs import LogConfig
 from cilia.errors import Refused
-from cilia.rpc.settings import CHANGED, Live, RunningSettings, text_of
+from cilia.rpc.settings import RUNTIME_SOURCE, LiveGroup, RunningSettings, format_value
 
 
 class Config(Struct, frozen=True, kw_only=True):
@@ -43,7 +43,7 @@ def running(config: Config, taken: list[Config], error: Exception | None = None)
             raise error
         taken.append(config)
 
-    return RunningSettings("a", config, [Live(("rate", "limit"), take)], own={"name"})
+    return RunningSettings("a", config, [LiveGroup(("rate", "limit"), take)], own={"name"})
 
 
 async def ask(settings: RunningSettings[Config], **changes: str) -> dict[str, Setting]:
@@ -69,7 +69,7 @@ async def test_related_settings_change_atomically_at_runtime() -> None:
     taken: list[Config] = []
     settings = running(Config(), taken)
     shown = await ask(settings, rate="20", limit="30")
-    assert shown["rate"] == Setting("rate", "20", CHANGED, is_live=True)
+    assert shown["rate"] == Setting("rate", "20", RUNTIME_SOURCE, is_live=True)
     assert [(config.rate, config.limit) for config in taken] == [(20, 30)]
     assert (await ask(settings))["limit"].value == "30"
     assert settings.digest == running(Config(rate=20, limit=30), []).digest
@@ -122,7 +122,7 @@ def test_settings_hash_ignores_per_process_settings() -> None:
     [(None, ""), ("", ""), (True, "true"), (0.5, "0.5"), (("a", "b"), "a,b"), (Path("/a"), "/a"), ((), "")],
 )
 def test_setting_values_are_displayed_in_command_line_flag_syntax(value: object, text: str) -> None:
-    assert text_of(value) == text
+    assert format_value(value) == text
 
 
 async def test_settings_listing_hides_token_in_url_query_string() -> None:

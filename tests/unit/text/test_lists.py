@@ -9,7 +9,7 @@ from cilia.configuration.config import load
 from cilia.contracts.labels import parse_labels
 from cilia.errors import BadConfig
 from cilia.label_filter import read_label_filter
-from cilia.rpc.settings import text_of
+from cilia.rpc.settings import format_value
 
 
 class Config(Struct, frozen=True):
@@ -44,7 +44,7 @@ def test_list_setting_rejects_malformed_json_array_instead_of_splitting_it(text:
 
 @given(st.lists(st.text('a,"[]{}()\\ \n', max_size=4), max_size=3))
 def test_list_setting_round_trips_through_formatting_and_parsing(items: list[str]) -> None:
-    assert read(text_of(items)) == tuple(items)
+    assert read(format_value(items)) == tuple(items)
 
 
 @pytest.mark.parametrize("text", ["k8s:!run-[0-9]{1,3}", '["k8s:!run-[0-9]{1,3}"]', '["k8s:app,k8s:tier"]'])

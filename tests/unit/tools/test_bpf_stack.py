@@ -37,7 +37,7 @@ def test_bpf_stack_check_rounds_up_each_frame_of_deepest_call_chain(tmp_path: Pa
 def test_bpf_stack_check_fails_on_call_chain_over_stack_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], frame_bytes: int, status: int
 ) -> None:
-    monkeypatch.setattr(bpf_stack, "OBJECTS", compiled(tmp_path, frame_bytes).parent)
+    monkeypatch.setattr(bpf_stack, "OBJECTS_DIR", compiled(tmp_path, frame_bytes).parent)
     assert bpf_stack.main() == status
     assert ("too deep" in capsys.readouterr().out) == bool(status)
 
@@ -52,6 +52,6 @@ def test_bpf_stack_check_fails_on_call_chain_with_too_many_frames(
         "\n".join(["volatile int v; __attribute__((noinline)) int f0(void) { return v; }", *calls])
     )
     compile_bpf(tmp_path / "long.c", tmp_path / "long.o")
-    monkeypatch.setattr(bpf_stack, "OBJECTS", tmp_path)
+    monkeypatch.setattr(bpf_stack, "OBJECTS_DIR", tmp_path)
     assert bpf_stack.main() == status
     assert ("too many" in capsys.readouterr().out) == bool(status)

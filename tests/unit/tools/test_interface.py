@@ -36,7 +36,7 @@ def test_released_public_api_has_no_removals_or_type_changes(today, release):
 def test_injected_breaking_changes_fail_api_compatibility_check(monkeypatch, capsys):
     monkeypatch.chdir(ROOT)
     monkeypatch.setattr("sys.argv", ["interface"])
-    monkeypatch.delitem(grammar.NOUNS, "top")
+    monkeypatch.delitem(grammar.COMMANDS, "top")
     monkeypatch.delitem(ALIASES["cilia.contracts.messages"], "Flow")
     monkeypatch.setattr("services.ipam.config.Config.OLD_NAMES", {})
     monkeypatch.setattr("cilia.contracts.messages.Revised", type("Revised", (Struct,), {}))

@@ -49,7 +49,7 @@ def having(**fields: Schema) -> Schema:
     return {"required": list(fields)} | ({"properties": properties} if properties else {})
 
 
-def never(*checks: Schema) -> Schema:
+def none_of(*checks: Schema) -> Schema:
     """Return a check that passes only if all the given checks fail."""
     return {"not": checks[0] if len(checks) == 1 else {"anyOf": list(checks)}}
 
@@ -59,9 +59,9 @@ def exactly_one(*names: str) -> Schema:
     return {"oneOf": [{"required": [name]} for name in names]}
 
 
-def lenient(fields: Mapping[str, Schema], required: Sequence[str] = ()) -> Schema:
+def open_mapping(fields: Mapping[str, Schema], required: Sequence[str] = ()) -> Schema:
     """Return the schema of a mapping that keeps unknown fields."""
-    return {"type": "object", PRESERVE: True, "properties": dict(fields)} | _requiring(required)
+    return {"type": "object", PRESERVE: True, "properties": dict(fields)} | _required_fields(required)
 
 
 def mapping(
@@ -79,18 +79,18 @@ def mapping(
     """
     optional = [name for name in fields if name not in (*required, *rare)]
     sets = (some for size in range(len(optional) + 1) for some in combinations(optional, size))
-    counts = [_requiring(some) | {"maxProperties": len(required) + len(some)} for some in sets]
-    words = _requiring([f"(no other fields than {', '.join(fields)})"])
-    alternatives = [words, *counts, *(_requiring([name]) for name in rare)]
-    return lenient(fields, required) | {"anyOf": alternatives} | ({"allOf": list(checks)} if checks else {})
+    counts = [_required_fields(some) | {"maxProperties": len(required) + len(some)} for some in sets]
+    words = _required_fields([f"(no other fields than {', '.join(fields)})"])
+    alternatives = [words, *counts, *(_required_fields([name]) for name in rare)]
+    return open_mapping(fields, required) | {"anyOf": alternatives} | ({"allOf": list(checks)} if checks else {})
 
 
-def _requiring(names: Sequence[str]) -> Schema:
+def _required_fields(names: Sequence[str]) -> Schema:
     return {"required": list(names)} if names else {}
 
 
-def explained(schema: Schema, rules: Mapping[str, str]) -> Schema:
-    """Add CEL rules to a :func:`lenient` schema, including one that rejects unknown fields.
+def with_cel_rules(schema: Schema, rules: Mapping[str, str]) -> Schema:
+    """Add CEL rules to a :func:`open_mapping` schema, including one that rejects unknown fields.
 
     CEL cannot read unknown fields, but it counts them in a mapping's size.
 
@@ -98,34 +98,34 @@ def explained(schema: Schema, rules: Mapping[str, str]) -> Schema:
         rules: Error message -> expression that must be true.
     """
     known = schema["properties"]
-    count = f"size(dyn(self)) <= {count_of(f'has(self.{name})' for name in known)}"
+    count = f"size(dyn(self)) <= {cel_count_true(f'has(self.{name})' for name in known)}"
     every = {f"has an unknown field; valid fields are {', '.join(known)}": count, **rules}
     return schema | {RULES: [{"rule": rule, "message": message} for message, rule in every.items()]}
 
 
-def count_of(conditions: Iterable[str]) -> str:
+def cel_count_true(conditions: Iterable[str]) -> str:
     """Return a CEL expression that counts the true conditions."""
     return " + ".join(f"({condition} ? 1 : 0)" for condition in conditions)
 
 
-def is_filled(name: str) -> str:
+def cel_not_empty(name: str) -> str:
     """Return a CEL condition that a list is present and not empty."""
     return f"(has(self.{name}) && size(self.{name}) > 0)"
 
 
 def open_object(**fields: Schema) -> Schema:
     """Return the schema of a mapping whose unknown fields only Cilia's parser rejects."""
-    return lenient(fields)
+    return open_mapping(fields)
 
 
 def named(**fields: Schema) -> Schema:
     """Return the schema of an :func:`open_object` that must have a ``name``."""
-    return lenient({"name": TEXT, **fields}, ("name",))
+    return open_mapping({"name": TEXT, **fields}, ("name",))
 
 
 def closed_spec(**fields: Schema) -> dict[str, Schema]:
     """Return the top-level fields of an object whose ``spec`` may have only the given fields."""
-    return {"spec": explained(lenient(fields), {})}
+    return {"spec": with_cel_rules(open_mapping(fields), {})}
 
 
 def column(name: str, path: str, kind: str = "string", *, wide: bool = False) -> Schema:

@@ -16,15 +16,15 @@ from cilia.policy.language.schemas.blocks import (
     BOOLEAN,
     TEXT,
     Schema,
+    cel_count_true,
+    cel_not_empty,
     choice,
-    count_of,
     exactly_one,
-    explained,
-    is_filled,
     items,
-    lenient,
     mapping,
     matching,
+    open_mapping,
+    with_cel_rules,
 )
 from cilia.policy.language.schemas.ports import FQDN, ICMP_RULE, port_rule
 from cilia.policy.language.schemas.selectors import CIDR, CIDR_OR_ADDRESS, SELECTOR
@@ -56,41 +56,41 @@ _AUTHENTICATION: Final = mapping({"mode": choice("disabled", "required", "test-a
 _LABEL: Final = mapping({"key": TEXT, "value": ANYTHING, "source": ANYTHING, "cidr": ANYTHING}, required=("key",))
 
 
-def _rule(section: str, *, with_cel: bool) -> Schema:
+def _rule_schema(section: str, *, with_cel: bool) -> Schema:
     egress, deny = section.startswith("egress"), section.endswith("Deny")
     prefix = "to" if egress else "from"
     kinds = _PEERS | ({"Services": _SERVICE} if egress else {}) | ({"FQDNs": FQDN} if egress and not deny else {})
     peers = {prefix + kind: items(schema) for kind, schema in kinds.items()}
-    rule = lenient(
+    rule = open_mapping(
         peers
         | {f"{prefix}Requires": items(TEXT, 0)}
         | {"toPorts": items(port_rule(egress=egress, deny=deny)), "icmps": items(ICMP_RULE)}
         | ({} if deny else {"authentication": _AUTHENTICATION})
     )
     rules = {
-        "has several kinds of peers; write a rule for each": f"{count_of(map(is_filled, peers))} <= 1",
+        "has several kinds of peers; write a rule for each": f"{cel_count_true(map(cel_not_empty, peers))} <= 1",
         "icmps cannot be combined with toPorts; move icmps to a separate rule": (
-            f"!({is_filled('icmps')} && {is_filled('toPorts')})"
+            f"!({cel_not_empty('icmps')} && {cel_not_empty('toPorts')})"
         ),
     }
-    return explained(rule, rules) if with_cel else rule
+    return with_cel_rules(rule, rules) if with_cel else rule
 
 
-def _spec(*, clusterwide: bool, rules_with_cel: bool) -> Schema:
+def _spec_schema(*, clusterwide: bool, rules_with_cel: bool) -> Schema:
     subjects = ("endpointSelector", "nodeSelector") if clusterwide else ("endpointSelector",)
     fields = {
         **dict.fromkeys(subjects, SELECTOR),
-        **{section: items(_rule(section, with_cel=rules_with_cel), MAX_RULES) for section in SECTIONS},
+        **{section: items(_rule_schema(section, with_cel=rules_with_cel), MAX_RULES) for section in SECTIONS},
         "enableDefaultDeny": mapping({"ingress": BOOLEAN, "egress": BOOLEAN}),
         "labels": items(_LABEL),
         "description": TEXT,
         "log": mapping({"value": TEXT}),
     }
     rules = {
-        f"needs {' or else '.join(subjects)}": f"{count_of(f'has(self.{name})' for name in subjects)} == 1",
-        f"needs at least one rule in {', '.join(SECTIONS)}": " || ".join(map(is_filled, SECTIONS)),
+        f"needs {' or else '.join(subjects)}": f"{cel_count_true(f'has(self.{name})' for name in subjects)} == 1",
+        f"needs at least one rule in {', '.join(SECTIONS)}": " || ".join(map(cel_not_empty, SECTIONS)),
     }
-    return explained(lenient(fields), rules)
+    return with_cel_rules(open_mapping(fields), rules)
 
 
 def _build_format(*, clusterwide: bool) -> Format[tuple[Spec, ...]]:
@@ -99,10 +99,10 @@ def _build_format(*, clusterwide: bool) -> Format[tuple[Spec, ...]]:
     The rules in ``specs`` have no CEL checks, because nested lists exceed the server's cost limit.
     """
     fields = {
-        "spec": _spec(clusterwide=clusterwide, rules_with_cel=True),
-        "specs": items(_spec(clusterwide=clusterwide, rules_with_cel=False), MAX_RULES),
+        "spec": _spec_schema(clusterwide=clusterwide, rules_with_cel=True),
+        "specs": items(_spec_schema(clusterwide=clusterwide, rules_with_cel=False), MAX_RULES),
     }
-    rules = {"the object has neither spec nor specs": f"has(self.spec) || {is_filled('specs')}"}
+    rules = {"the object has neither spec nor specs": f"has(self.spec) || {cel_not_empty('specs')}"}
     return Format(
         lambda body, _, namespace: read_specs(body, namespace),
         fields,

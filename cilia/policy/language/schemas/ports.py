@@ -20,11 +20,11 @@ from cilia.policy.language.schemas.blocks import (
     items,
     mapping,
     matching,
-    never,
+    none_of,
 )
 
 
-def _text_like(pattern: str) -> Schema:
+def _string_matching(pattern: str) -> Schema:
     """Return a check that a port is a matching string. A pattern alone would accept any number."""
     return {"pattern": pattern, "maximum": -1}
 
@@ -43,15 +43,15 @@ _PORT: Final = mapping(
         "port": NUMBER_OR_TEXT
         | {"minimum": 0, "maximum": LAST_PORT, "maxLength": 15, "pattern": f"^({_TO_65535})?$|[A-Za-z]"}
         | {"allOf": [{"pattern": "^([A-Za-z0-9]+(-[A-Za-z0-9]+)*)?$"}]}
-        | never(_text_like("^0([xX][0-9A-Fa-f]+|[oO][0-7]+|[bB][01]+)$")),
+        | none_of(_string_matching("^0([xX][0-9A-Fa-f]+|[oO][0-7]+|[bB][01]+)$")),
         "endPort": integer(0, LAST_PORT),
         "protocol": TEXT | _any_case("ANY", *TRANSPORTS, *PORTLESS),
     },
     {"anyOf": [having(port={"minLength": 1}), _IS_PORTLESS]},
-    {"anyOf": [{"properties": {"port": _EVERY_PORT}}, never(_IS_PORTLESS)]},
-    never(
-        having(port=_text_like("[A-Za-z]"), endPort=_RANGE),
-        having(port=_EVERY_PORT, endPort=_RANGE) | never(_IS_PORTLESS),
+    {"anyOf": [{"properties": {"port": _EVERY_PORT}}, none_of(_IS_PORTLESS)]},
+    none_of(
+        having(port=_string_matching("[A-Za-z]"), endPort=_RANGE),
+        having(port=_EVERY_PORT, endPort=_RANGE) | none_of(_IS_PORTLESS),
     ),
 )
 _PORTS: Final = items(_PORT, MAX_PORTS)
@@ -81,7 +81,7 @@ _LISTENER: Final = mapping(
 
 
 def _no_port(check: Schema) -> Schema:
-    return {"properties": {"ports": {"items": never(check)}}}
+    return {"properties": {"ports": {"items": none_of(check)}}}
 
 
 def _every_port(check: Schema) -> Schema:
@@ -105,15 +105,15 @@ def port_rule(*, egress: bool, deny: bool) -> Schema:
     is_dns = having(rules=having(dns={}))
     is_only_53 = having(port={"enum": [53, "53"]}, endPort={"enum": [53]})
     ports = [
-        _every_port(having(protocol=_any_case("TCP"))) | never(is_dns),
-        _no_port(having(endPort=_RANGE) | never(is_only_53)) | {"allOf": [is_dns]},
+        _every_port(having(protocol=_any_case("TCP"))) | none_of(is_dns),
+        _no_port(having(endPort=_RANGE) | none_of(is_only_53)) | {"allOf": [is_dns]},
     ]
     return mapping(
         fields,
-        {"anyOf": [_no_port(having(port=_EVERY_PORT)) | {"anyOf": ports}, never(has_rules)]},
-        never(
+        {"anyOf": [_no_port(having(port=_EVERY_PORT)) | {"anyOf": ports}, none_of(has_rules)]},
+        none_of(
             having(listener={}) | {"allOf": [has_rules]},
-            having(serverNames={"minItems": 1}) | {"allOf": [has_rules]} | never(having(terminatingTLS={})),
+            having(serverNames={"minItems": 1}) | {"allOf": [has_rules]} | none_of(having(terminatingTLS={})),
         ),
         rare=("terminatingTLS", "originatingTLS", "serverNames", "listener"),
     )
@@ -126,7 +126,7 @@ def _icmp_type(names: dict[str, int]) -> Schema:
 _IS_IPV6: Final = having(family={"enum": ["IPv6"]})
 _ICMP_FIELD: Final = mapping(
     {"family": choice("IPv4", "IPv6"), "type": NUMBER_OR_TEXT | {"minimum": 0, "maximum": 255}},
-    {"anyOf": [_icmp_type(ICMP_TYPES) | never(_IS_IPV6), _icmp_type(ICMPV6_TYPES) | {"allOf": [_IS_IPV6]}]},
+    {"anyOf": [_icmp_type(ICMP_TYPES) | none_of(_IS_IPV6), _icmp_type(ICMPV6_TYPES) | {"allOf": [_IS_IPV6]}]},
     required=("type",),
 )
 ICMP_RULE: Final = mapping({"fields": items(_ICMP_FIELD, MAX_PORTS)})

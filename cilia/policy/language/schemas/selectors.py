@@ -3,7 +3,7 @@
 from typing import Final
 
 from cilia.policy.engine.rules import Operator
-from cilia.policy.language.schemas.blocks import TEXT, Schema, choice, having, items, mapping, matching, never
+from cilia.policy.language.schemas.blocks import TEXT, Schema, choice, having, items, mapping, matching, none_of
 
 _NAME: Final = "[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?"
 _VALUE: Final = matching(f"({_NAME})?")
@@ -13,7 +13,7 @@ _EXPRESSION: Final = mapping(
         "oneOf": [
             having(operator={"enum": [Operator.IN.value, Operator.NOT_IN.value]}, values={"minItems": 1}),
             having(operator={"enum": [Operator.EXISTS.value, Operator.ABSENT.value]})
-            | never(having(values={"minItems": 1})),
+            | none_of(having(values={"minItems": 1})),
         ]
     },
     required=("key", "operator"),
@@ -23,11 +23,11 @@ SELECTOR: Final = mapping(
 )
 
 
-def _of_format(*names: str) -> Schema:
+def _address_schema(*names: str) -> Schema:
     """Return an address schema that also rejects leading zeros, such as 010.0.0.1."""
-    return TEXT | {"anyOf": [{"format": name} for name in names]} | never({"pattern": r"^0[0-9]+\.|\.0[0-9]"})
+    return TEXT | {"anyOf": [{"format": name} for name in names]} | none_of({"pattern": r"^0[0-9]+\.|\.0[0-9]"})
 
 
-ADDRESS: Final = _of_format("ipv4", "ipv6")
-CIDR: Final = _of_format("cidr")
-CIDR_OR_ADDRESS: Final = _of_format("cidr", "ipv4", "ipv6")
+ADDRESS: Final = _address_schema("ipv4", "ipv6")
+CIDR: Final = _address_schema("cidr")
+CIDR_OR_ADDRESS: Final = _address_schema("cidr", "ipv4", "ipv6")

@@ -17,8 +17,8 @@ from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
 from cilia.datapath.objects import LoadedObject
 from services.agent.datapath.conntrack.settings import TimeoutConfig
 
-STEP: Final = 64
-REST_SECONDS: Final = 0.001
+BATCH_SIZE: Final = 64
+SLEEP_SECONDS: Final = 0.001
 
 
 def lifetime_seconds(flow: ExternalFlow, timeouts: TimeoutConfig) -> int:
@@ -68,7 +68,7 @@ class ExternalFlows:
     async def sweep(self, timeouts: TimeoutConfig) -> None:
         """Remove expired flows and count the rest, in small steps. Raises MapError."""
         found, loads = Counter[str](), Counter[Backend]()
-        for _, values in self._flows.batches(STEP):
+        for _, values in self._flows.batches(BATCH_SIZE):
             now = self._clock_ticks()
             for flow in ExternalFlow.unpack_each(values):
                 idle = (now - flow.last_seen) % TICKS_WRAP
@@ -81,7 +81,7 @@ class ExternalFlows:
                 )
                 if flow.is_load:
                     loads[backend_of(flow)] += 1
-            await asyncio.sleep(REST_SECONDS)
+            await asyncio.sleep(SLEEP_SECONDS)
         self.found, self.loads = found, loads
 
     def _remove(self, flow: ExternalFlow) -> None:

@@ -28,28 +28,28 @@ from cilia.datapath.maps import Map
 from cilia.datapath.objects import LoadedObject
 from cilia.datapath.triage import FlowTriage, MinLifetimes, world_flows
 from cilia.diagnostics.metrics import counter
-from services.agent.base.address import MAPPED, packed, unpacked
+from services.agent.base.address import IPV4_MAPPED, pack_ip, unpack_ip
 from services.agent.datapath.conntrack.external import ExternalFlows
-from services.agent.datapath.conntrack.loads import Loads, backend_of
-from services.agent.datapath.conntrack.quota import FlowQuota, SweepTally, endpoint_of, share_of
+from services.agent.datapath.conntrack.loads import BackendLoads, backend_of
+from services.agent.datapath.conntrack.pairs import SERVICE_ENTRY, PairedEntries
+from services.agent.datapath.conntrack.quota import FlowQuota, SweepTally, endpoint_of, quota_index
 from services.agent.datapath.conntrack.settings import TimeoutConfig
-from services.agent.datapath.conntrack.twins import FRONT, Twins
 
 log = logging.getLogger(__name__)
 
-STEP: Final = 128
+BATCH_SIZE: Final = 128
 """Number of entries per batch. A batch takes about half a millisecond."""
-TURN_SECONDS: Final = 0.002
+TIME_SLICE_SECONDS: Final = 0.002
 """Time for which a sweep processes batches before it sleeps."""
-REST_SECONDS: Final = 0.001
+SLEEP_SECONDS: Final = 0.001
 """Length of a sweep's sleep. Yielding for one event loop iteration is not enough, because a policy
 change needs about a dozen iterations.
 """
-GATHER_SECONDS: Final = 1.0
+DEBOUNCE_SECONDS: Final = 1.0
 """Delay before a sweep, so that pods that are deleted together share it."""
-CROWDED_PAUSE_SECONDS: Final = 2.0
+AT_QUOTA_SWEEP_SECONDS: Final = 2.0
 """Maximum interval between sweeps while an endpoint is at its quota."""
-LOOK_SECONDS: Final = 10.0
+POLL_SECONDS: Final = 10.0
 """Interval at which quotas are checked while there are no flow events."""
 TCP, UDP, DNS_PORT = 6, 17, 53
 
@@ -64,7 +64,7 @@ class Space(Enum):
     """The flow's endpoint is at or near its quota."""
 
 
-def is_answered(protocol: int, entry: CtEntry) -> bool:
+def has_seen_reply(protocol: int, entry: CtEntry) -> bool:
     """Return True if both ends have sent a packet or, for TCP, an ACK."""
     one, other = entry.side
     return bool(one.tcp_flags & other.tcp_flags & TcpFlag.ACK if protocol == TCP else one.packets and other.packets)
@@ -75,7 +75,7 @@ def is_closed(state: int) -> bool:
     return bool(state and (state & CtState.RESET or state & CtState.ENDED == CtState.ENDED))
 
 
-def is_query(key: Ct4Key | Ct6Key) -> bool:
+def is_dns_query(key: Ct4Key | Ct6Key) -> bool:
     """Return True for DNS over UDP, where a flow is finished after the first reply."""
     return key.protocol == UDP and DNS_PORT in key.port
 
@@ -106,7 +106,7 @@ def lifetime_seconds(
         return timeouts.closing_seconds
     if entry.state & CtState.DENIED:
         return timeouts.tcp_seconds
-    is_open = is_answered(protocol, entry)
+    is_open = has_seen_reply(protocol, entry)
     if space is Space.CROWDED and (is_brief or not is_open):
         return timeouts.crowded_seconds
     if protocol != TCP:
@@ -184,7 +184,7 @@ class Sweep:
     loads: Counter[Backend] = field(default_factory=Counter)
 
 
-class Conntrack:
+class ConntrackGc:
     """Sweeps cilia_ct4 and cilia_ct6. The supervisor runs ``run``."""
 
     def __init__(
@@ -196,12 +196,12 @@ class Conntrack:
         clock_ticks: Callable[[], int],
     ) -> None:
         self._tables = (
-            FlowTable(objects.map(maps.CT4), Ct4Key.unpack_each, MAPPED.__or__, 0),
-            FlowTable(objects.map(maps.CT6), Ct6Key.unpack_each, unpacked, 1),
+            FlowTable(objects.map(maps.CT4), Ct4Key.unpack_each, IPV4_MAPPED.__or__, 0),
+            FlowTable(objects.map(maps.CT6), Ct6Key.unpack_each, unpack_ip, 1),
         )
         self._gateways = objects.map(maps.GATEWAYS)
-        self._twins = [Twins(table.map, partial(self._gateways.lookup, table.family)) for table in self._tables]
-        self.loads = Loads(objects, lambda: self.external.loads)
+        self._twins = [PairedEntries(table.map, partial(self._gateways.lookup, table.family)) for table in self._tables]
+        self.loads = BackendLoads(objects, lambda: self.external.loads)
         self.external = ExternalFlows(objects, clock_ticks)
         self._quota = quota
         self.timeouts = timeouts
@@ -235,9 +235,9 @@ class Conntrack:
         flow.
         """
         for table in self._tables:
-            yield from starmap(self._twins[table.family].fold, table.map.batches(STEP))
+            yield from starmap(self._twins[table.family].merge_pairs, table.map.batches(BATCH_SIZE))
 
-    async def ends(self) -> set[int]:
+    async def flow_addresses(self) -> set[int]:
         """Return the addresses of all flows, read in small steps.
 
         Raises:
@@ -246,9 +246,9 @@ class Conntrack:
         found: set[int] = set()
         tables: Iterable[FlowTable[Any]] = self._tables
         for table in tables:
-            for keys, _ in table.map.batches(STEP):
+            for keys, _ in table.map.batches(BATCH_SIZE):
                 found.update(table.address(each) for key in table.keys(keys) for each in key.address)
-                await asyncio.sleep(REST_SECONDS)
+                await asyncio.sleep(SLEEP_SECONDS)
         return found
 
     def purge(self, address: int) -> None:
@@ -273,16 +273,16 @@ class Conntrack:
                 await self.sweep()
             except MapError as error:
                 log.warning("failed to garbage-collect the conntrack table, will retry: %s", error)
-            if await self._pause():
-                await asyncio.sleep(GATHER_SECONDS if self._gone else GATHER_SECONDS / 2)
+            if await self._wait_until_due():
+                await asyncio.sleep(DEBOUNCE_SECONDS if self._gone else DEBOUNCE_SECONDS / 2)
                 await self._wakeup.wait(0.0)  # this sweep covers the pods deleted meanwhile
 
-    async def _pause(self) -> bool:
+    async def _wait_until_due(self) -> bool:
         """Wait until a sweep is due; return True if it was requested."""
         loop, is_crowded = asyncio.get_running_loop(), bool(self._quota.crowded)
-        due = loop.time() + (min(self.sweep_seconds, CROWDED_PAUSE_SECONDS) if is_crowded else self.sweep_seconds)
+        due = loop.time() + (min(self.sweep_seconds, AT_QUOTA_SWEEP_SECONDS) if is_crowded else self.sweep_seconds)
         while (left := due - loop.time()) > 0:
-            if await self._wakeup.wait(min(left, LOOK_SECONDS)):
+            if await self._wakeup.wait(min(left, POLL_SECONDS)):
                 return True
             if self._quota.take_pressure() and not is_crowded:
                 break
@@ -297,15 +297,15 @@ class Conntrack:
         gone, self._gone = self._gone, set()
         started = time.monotonic()
         try:
-            sweep = Sweep(gone, self._quota.begin())
+            sweep = Sweep(gone, self._quota.begin_sweep())
             for table in self._tables:
-                self.found[table.map.name] = await self._sweep_one(table, sweep)
+                self.found[table.map.name] = await self._sweep_table(table, sweep)
         except MapError:
             self._gone |= gone
             raise
         self.peers = sweep.peers
         before = self._quota.crowded
-        self._quota.end(sweep.tally, self._clock_ticks())
+        self._quota.end_sweep(sweep.tally, self._clock_ticks())
         for endpoint in sorted({endpoint_of(share) for share in self._quota.crowded - before}):
             log.warning("endpoint %d reached its conntrack quota: its new flows are dropped until others end", endpoint)
         await self.external.sweep(self.timeouts)
@@ -313,36 +313,36 @@ class Conntrack:
         await self.swept.emit(sweep.world, started)
         self.counters.sweeps += 1
 
-    async def _sweep_one(self, table: FlowTable[Any], sweep: Sweep) -> int:
+    async def _sweep_table(self, table: FlowTable[Any], sweep: Sweep) -> int:
         found, crowded, tally = 0, self._quota.crowded, sweep.tally
         is_ample = 2 * self.found[table.map.name] < table.map.info.max_entries
         usual = Space.AMPLE if is_ample else Space.SCARCE
 
         def is_over(key: Ct4Key | Ct6Key, entry: CtEntry, space: Space, now: int) -> bool:
             is_gone = bool(sweep.gone and not sweep.gone.isdisjoint(map(table.address, key.address)))
-            return is_gone or is_expired(key.protocol, entry, now, self.timeouts, space, is_brief=is_query(key))
+            return is_gone or is_expired(key.protocol, entry, now, self.timeouts, space, is_brief=is_dns_query(key))
 
-        triage, rested = self._triage(sweep), time.monotonic()
-        for batch in table.map.batches(STEP):
+        triage, rested = self._build_triage(sweep), time.monotonic()
+        for batch in table.map.batches(BATCH_SIZE):
             now = self._clock_ticks()
             sweep.world.update(world_flows(batch, table.map.layout.key.size))
-            keys, values = batch if tally.allowances else triage.doubtful(table.map, batch, now)
+            keys, values = batch if tally.allowances else triage.gc_candidates(table.map, batch, now)
             dead = {}
             for key, entry in zip(table.keys(keys), CtEntry.unpack_each(values), strict=True):
-                share = share_of(entry, table.family)
+                share = quota_index(entry, table.family)
                 space = Space.CROWDED if share in crowded else usual
-                if entry.role & FRONT:
-                    back = self._twins[table.family].back_of(key, entry)
+                if entry.role & SERVICE_ENTRY:
+                    back = self._twins[table.family].backend_entry_of(key, entry)
                     is_dead = not back or is_over(*back, space, now)
                 else:
                     is_dead = is_over(key, entry, space, now) or (
                         share in tally.allowances
-                        and tally.exceeds(share, not is_query(key) and is_answered(key.protocol, entry))
+                        and tally.should_evict(share, not is_dns_query(key) and has_seen_reply(key.protocol, entry))
                     )
-                tally.note(share, entry, is_dead=is_dead)
+                tally.count_flow(share, entry, is_dead=is_dead)
                 if is_dead:
                     dead[key] = entry
-                elif not entry.role & FRONT:
+                elif not entry.role & SERVICE_ENTRY:
                     for side in remote_pods(entry):
                         sweep.peers.add(table.address(key.address[side]))
                     if entry.role and entry.role & CtRole.LOADED and not is_closed(entry.state):
@@ -350,17 +350,17 @@ class Conntrack:
             found += len(batch[0]) // table.map.layout.key.size
             if dead:
                 self.counters.removed += table.remove(dead)
-            if dead or time.monotonic() - rested > TURN_SECONDS:
-                await asyncio.sleep(REST_SECONDS)
+            if dead or time.monotonic() - rested > TIME_SLICE_SECONDS:
+                await asyncio.sleep(SLEEP_SECONDS)
                 rested = time.monotonic()
-        sweep.peers.update(map(unpacked, triage.peers()))
+        sweep.peers.update(map(unpack_ip, triage.peers()))
         return found
 
-    def _triage(self, sweep: Sweep) -> FlowTriage:
+    def _build_triage(self, sweep: Sweep) -> FlowTriage:
         return FlowTriage(
             min_lifetimes(self.timeouts, is_any_crowded=bool(self._quota.crowded)),
             sweep=sweep.tally.number,
-            gone=[*map(packed, sweep.gone)],
+            gone=[*map(pack_ip, sweep.gone)],
             first_prefix_identity=PREFIX_SCOPE,
             found=sweep.tally.found,
         )

@@ -13,9 +13,9 @@ from typing import Final
 from cilia.abi import maps
 from cilia.abi.structs import Backend, CtEntry
 from cilia.datapath.objects import LoadedObject
-from services.agent.datapath.conntrack.twins import FlowKey, end_of
+from services.agent.datapath.conntrack.pairs import FlowKey, end_of
 
-STEP: Final = 256
+BATCH_SIZE: Final = 256
 
 
 def backend_of(key: FlowKey, back: CtEntry) -> Backend:
@@ -23,7 +23,7 @@ def backend_of(key: FlowKey, back: CtEntry) -> Backend:
     return Backend(back.service, *end_of(key, 1 - back.initiator), key.protocol)
 
 
-class Loads:
+class BackendLoads:
     """Maintains cilia_loads, the number of active flows per backend.
 
     Args:
@@ -43,7 +43,7 @@ class Loads:
         flows = Counter(found)
         flows.update(self._count_others())
         held = set[Backend]()
-        for keys, _ in self._map.batches(STEP):
+        for keys, _ in self._map.batches(BATCH_SIZE):
             backends = list(Backend.unpack_each(keys))
             self._map.delete_many([each for each in backends if not flows[each]])
             self._map.update_many([(each, flows[each]) for each in backends if flows[each]])

@@ -22,10 +22,10 @@ from cilia.datapath.objects import LoadedObject
 
 FAMILIES: Final[tuple[MapLayout[Any, CtEntry], ...]] = (maps.CT4, maps.CT6)
 WORD_BYTES: Final = 4
-WRAP: Final = 1 << 32
-WHOLE: Final = 256
+COUNTER_MODULUS: Final = 1 << 32
+FRACTION_DENOMINATOR: Final = 256
 """Denominator of the fraction of free entries that one quota may use."""
-HELD_BACK: Final = 2 * TableLimit.HELD_BACK
+RESERVED_PER_CPU: Final = 2 * TableLimit.HELD_BACK
 """Map slots left free per CPU. Each CPU caches some free slots, and needs one more to replace an
 entry.
 """
@@ -33,7 +33,7 @@ LEASE_SWEEPS: Final = 4
 """Number of missed sweeps after which the BPF programs assume that the agent is down."""
 
 
-def share_of(entry: CtEntry, family: int) -> int:
+def quota_index(entry: CtEntry, family: int) -> int:
     """Return the index of the quota that a flow counts against."""
     return entry.endpoint % FlowShareLimit.ENDPOINTS * 4 + entry.is_outgoing * 2 + family
 
@@ -53,13 +53,13 @@ def fair_share(held: Collection[int], capacity: int, part: int) -> int:
     """
     free, greedy = capacity, len(held)
     for flows in sorted(held):
-        if flows * (WHOLE + part * greedy) > part * free:
+        if flows * (FRACTION_DENOMINATOR + part * greedy) > part * free:
             break
         free, greedy = free - flows, greedy - 1
-    return part * free // (WHOLE + part * greedy)
+    return part * free // (FRACTION_DENOMINATOR + part * greedy)
 
 
-def answered_share(total: int, fair: int, capacity: int, part: int) -> int:
+def established_limit(total: int, fair: int, capacity: int, part: int) -> int:
     """Return how many established flows one quota may keep.
 
     Flows that were admitted while quotas were enforced are never evicted for later endpoints. They
@@ -76,7 +76,7 @@ def answered_share(total: int, fair: int, capacity: int, part: int) -> int:
 
 
 @dataclass(frozen=True, slots=True)
-class Allowance:
+class TrimLimits:
     """The limits to which a sweep trims a quota that exceeds its fair share.
 
     Attributes:
@@ -101,17 +101,17 @@ class SweepTally:
     number: int
     created: dict[int, int]
     totals: tuple[int, int]
-    allowances: Mapping[int, Allowance] = field(default_factory=dict)
+    allowances: Mapping[int, TrimLimits] = field(default_factory=dict)
     found: Counter[int] = field(default_factory=Counter)
     removed: Counter[int] = field(default_factory=Counter)
 
-    def exceeds(self, share: int, is_answered: bool) -> bool:
+    def should_evict(self, share: int, is_answered: bool) -> bool:
         """Return True if a flow must be evicted to make space for other endpoints."""
         allowance = self.allowances[share]
         kept = self.found[share] - self.removed[share]
         return kept >= (allowance.answered if is_answered else allowance.flows)
 
-    def note(self, share: int, entry: CtEntry, *, is_dead: bool) -> None:
+    def count_flow(self, share: int, entry: CtEntry, *, is_dead: bool) -> None:
         """Count a flow."""
         if entry.born != self.number:
             self.found[share] += 1
@@ -129,28 +129,28 @@ class FlowQuota:
             share: Fraction of the free entries that one endpoint may use, from 0 to 1.
         """
         self._account, self._shares = objects.array(maps.FLOW_ACCOUNT), objects.array(maps.FLOW_SHARES)
-        self._part = max(1, round(share * WHOLE))
+        self._part = max(1, round(share * FRACTION_DENOMINATOR))
         self._capacity = [0, 0]
         for family, layout in enumerate(FAMILIES):
             entries = objects.max_entries(layout.name)
-            self._capacity[family] = entries - min(HELD_BACK * (os.cpu_count() or 1), entries // 8)
+            self._capacity[family] = entries - min(RESERVED_PER_CPU * (os.cpu_count() or 1), entries // 8)
             self._store(FlowAccountOffset.CAPACITY, self._capacity[family], family)
         self._store(FlowAccountOffset.SHARE, self._part)
-        self.expect_sweeps(sweep_seconds)
+        self.set_sweep_interval(sweep_seconds)
         self.crowded: frozenset[int] = frozenset()
         """Quotas that were exhausted, or nearly so, when the latest sweep ended."""
-        self._allowances: dict[int, Allowance] = {}
+        self._allowances: dict[int, TrimLimits] = {}
 
     def close(self) -> None:
         """Close and unmap the maps."""
         self._account.close()
         self._shares.close()
 
-    def expect_sweeps(self, seconds: float) -> None:
+    def set_sweep_interval(self, seconds: float) -> None:
         """Set the sweep interval. Quotas lapse after LEASE_SWEEPS intervals without a sweep."""
         self._store(FlowAccountOffset.LEASE, int(LEASE_SWEEPS * (seconds + 1) * TICKS_PER_SECOND))
 
-    def begin(self) -> SweepTally:
+    def begin_sweep(self) -> SweepTally:
         """Begin a sweep.
 
         The creation counters are read before the BPF programs see the new sweep number. A flow that
@@ -159,27 +159,27 @@ class FlowQuota:
         """
         totals = self._load(FlowAccountOffset.CREATED), self._load(FlowAccountOffset.CREATED, 1)
         shares = memoryview(self._shares.copy())
-        number = (self._load(FlowAccountOffset.SWEEP) + 1) % WRAP
+        number = (self._load(FlowAccountOffset.SWEEP) + 1) % COUNTER_MODULUS
         self._store(FlowAccountOffset.SWEEP, number)
         words, used = shares.cast("I"), compress(count(), shares.cast("Q"))
         created = {share: words[2 * share] for share in used}
         return SweepTally(number, created, totals, self._allowances)
 
-    def end(self, tally: SweepTally, now_ticks: int) -> None:
+    def end_sweep(self, tally: SweepTally, now_ticks: int) -> None:
         """Set each quota's usage to the sweep's count plus the flows created since the sweep
         began.
         """
         for share in tally.created.keys() | tally.found.keys() | tally.removed.keys():
             removed = tally.created.get(share, 0) - tally.found[share] + tally.removed[share]
-            self._shares.store_u32(share, removed % WRAP, FlowShareOffset.REMOVED)
+            self._shares.store_u32(share, removed % COUNTER_MODULUS, FlowShareOffset.REMOVED)
         for family, created in enumerate(tally.totals):
             found, removed = (
                 sum(flows for share, flows in counts.items() if share % 2 == family)
                 for counts in (tally.found, tally.removed)
             )
-            self._store(FlowAccountOffset.REMOVED, (created - found + removed) % WRAP, family)
+            self._store(FlowAccountOffset.REMOVED, (created - found + removed) % COUNTER_MODULUS, family)
         self._store(FlowAccountOffset.LAST_SWEPT, now_ticks)
-        self._judge({share: self.held(share) for share in tally.found})
+        self._update_limits({share: self.flow_count(share) for share in tally.found})
 
     def take_pressure(self) -> bool:
         """Return True if an endpoint has come near its quota since the last call."""
@@ -188,12 +188,12 @@ class FlowQuota:
             self._store(FlowAccountOffset.IS_PRESSED, 0)
         return is_pressed
 
-    def held(self, share: int) -> int:
+    def flow_count(self, share: int) -> int:
         """Return the number of flows that count against a quota."""
         created = self._shares.load_u32(share, FlowShareOffset.CREATED)
-        return (created - self._shares.load_u32(share, FlowShareOffset.REMOVED)) % WRAP
+        return (created - self._shares.load_u32(share, FlowShareOffset.REMOVED)) % COUNTER_MODULUS
 
-    def _judge(self, held: Mapping[int, int]) -> None:
+    def _update_limits(self, held: Mapping[int, int]) -> None:
         """Find the nearly exhausted quotas, and set limits for those above their fair share.
 
         A quota can exceed its fair share if it filled while quotas were not enforced, or while
@@ -204,12 +204,12 @@ class FlowQuota:
         for family, capacity in enumerate(self._capacity):
             shares = {share: flows for share, flows in held.items() if share % 2 == family}
             fair = fair_share(shares.values(), capacity, self._part)
-            answered = answered_share(sum(shares.values()), fair, capacity, self._part)
+            answered = established_limit(sum(shares.values()), fair, capacity, self._part)
             for share, flows in shares.items():
                 if flows * 8 >= fair * 7:
                     crowded.add(share)
                 if flows > fair:
-                    allowances[share] = Allowance(fair, answered if share in self._allowances else capacity)
+                    allowances[share] = TrimLimits(fair, answered if share in self._allowances else capacity)
         self.crowded, self._allowances = frozenset(crowded), allowances
 
     def _load(self, member: FlowAccountOffset, family: int = 0) -> int:

@@ -7,13 +7,13 @@ from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.datapath.clock import CoarseClock
 from cilia.diagnostics.metrics import Metrics
 from cilia.process.lifecycle import Loop
-from cilia.rpc.settings import Live
+from cilia.rpc.settings import LiveGroup
 from services.agent.config import Config
-from services.agent.datapath.conntrack.gc import Conntrack
+from services.agent.datapath.conntrack.gc import ConntrackGc
 from services.agent.datapath.conntrack.quota import FlowQuota, endpoint_of
 from services.agent.datapath.conntrack.settings import TimeoutConfig
 from services.agent.datapath.kernel import Kernel
-from services.agent.subsystem import Entries, Subsystem
+from services.agent.subsystem import MapEntryCounters, Subsystem
 
 
 class ConntrackSubsystem(Subsystem):
@@ -23,24 +23,24 @@ class ConntrackSubsystem(Subsystem):
         self.clock = CoarseClock(kernel.objects.program("read_clock"))
         sweep_seconds = config.conntrack_sweep_seconds
         self.quota = self.own(FlowQuota(kernel.objects, share=config.maps.flow_share, sweep_seconds=sweep_seconds))
-        self.gc = self.own(Conntrack(kernel.objects, self.quota, config.timeouts, sweep_seconds, self.clock.now))
+        self.gc = self.own(ConntrackGc(kernel.objects, self.quota, config.timeouts, sweep_seconds, self.clock.now))
 
     def loops(self) -> dict[str, Loop]:
         """Return the garbage collection loop."""
         return {"conntrack sweep": self.gc.run}
 
-    def live(self) -> Iterable[Live[Config]]:
+    def live_settings(self) -> Iterable[LiveGroup[Config]]:
         """Return the settings that can change at runtime: the sweep interval and the idle
         timeouts.
         """
         timeouts = (f"timeouts.{name}" for name in TimeoutConfig.__struct_fields__)
-        yield Live(("conntrack_sweep_seconds", *timeouts), self._reconfigure)
+        yield LiveGroup(("conntrack_sweep_seconds", *timeouts), self._reconfigure)
 
     async def _reconfigure(self, config: Config) -> None:
-        self.quota.expect_sweeps(config.conntrack_sweep_seconds)
+        self.quota.set_sweep_interval(config.conntrack_sweep_seconds)
         self.gc.sweep_seconds, self.gc.timeouts = config.conntrack_sweep_seconds, config.timeouts
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register the sweep counters, and the gauges of flows and exhausted quotas."""
         metrics.count("conntrack", self.gc.counters)
         metrics.gauge(
@@ -59,7 +59,7 @@ class ConntrackSubsystem(Subsystem):
             LoopName.FLOW_QUOTA, self.gc.flows, len(endpoints), 0, ", ".join(f"endpoint {each}" for each in endpoints)
         )
 
-    def map_entries(self) -> Entries:
+    def map_entries(self) -> MapEntryCounters:
         """Return the number of entries per map at the latest sweep."""
         found = self.gc.found
         return {

@@ -22,13 +22,13 @@ R = TypeVar("R")
 ATTEMPTS: Final = 5
 RETRY_SECONDS: Final = 5.0
 """Longest interval after a check that failed or found drift."""
-REST: Final = 10
+MIN_INTERVAL_FACTOR: Final = 10
 """Minimum interval between rounds, as a multiple of the last round's duration.
 
 Reading 100,000 entries takes half a second.
 """
 
-Look = Callable[[], Awaitable[Iterable[Drift]]]
+DriftCheck = Callable[[], Awaitable[Iterable[Drift]]]
 """A drift check: reads some kernel state, repairs the differences, and returns them."""
 Sleep = Callable[[float], Awaitable[object]]
 """Sleeps for the given number of seconds."""
@@ -49,7 +49,7 @@ class DriftLoop:
 
     def __init__(
         self,
-        looks: Mapping[str, Look],
+        looks: Mapping[str, DriftCheck],
         reporter: DriftReporter,
         *,
         seconds: float,
@@ -71,12 +71,12 @@ class DriftLoop:
         while True:
             await self._sleep(seconds)
             began, found = self._clock(), self._reporter.counters.foreign
-            await self.look()
+            await self.check_drift()
             has_problem = bool(self._failed) or self._reporter.counters.foreign != found
             interval = check_interval(self._seconds, has_problem=has_problem)
-            seconds = max(interval, (self._clock() - began) * REST)
+            seconds = max(interval, (self._clock() - began) * MIN_INTERVAL_FACTOR)
 
-    async def look(self) -> None:
+    async def check_drift(self) -> None:
         """Run each check once. A check that fails does not stop the others."""
         for noun, look in self._looks.items():
             try:
@@ -93,7 +93,7 @@ class DriftLoop:
         self._reporter.counters.looks += 1
 
 
-async def read_undisturbed(read: Callable[[], Awaitable[R]], writes: Callable[[], int]) -> R | None:
+async def read_between_writes(read: Callable[[], Awaitable[R]], writes: Callable[[], int]) -> R | None:
     """Repeat a read until no write by the agent overlaps it; return None after ATTEMPTS tries.
 
     Args:

@@ -8,7 +8,7 @@ from typing import Any, Generic
 
 from cilia.reconcile.plan import K, V
 from cilia.reconcile.reconciler import Reconciler
-from services.agent.datapath.drift.reporter import Drift, some_of
+from services.agent.datapath.drift.reporter import Drift, summarise_drift
 
 
 class ReconciledDrift(Generic[K, V]):
@@ -39,15 +39,15 @@ class ReconciledDrift(Generic[K, V]):
         self._describe = describe
         self._state = state
 
-    async def look(self) -> list[Drift]:
+    async def check_drift(self) -> list[Drift]:
         """Check and repair the table once, and return the differences."""
-        self._reconciler.plan.begin_look()
+        self._reconciler.plan.begin_check()
         wrong = await self._reconciler.compare(await self._in_thread(self._read))
         described = (
-            f"{self._describe(key)} was {self._in_words(present)}, not {self._in_words(written)}"
+            f"{self._describe(key)} was {self._format_value(present)}, not {self._format_value(written)}"
             for key, (present, written) in wrong.items()
         )
-        return [some_of(self._part, described, len(wrong))]
+        return [summarise_drift(self._part, described, len(wrong))]
 
-    def _in_words(self, value: V | None) -> str:
+    def _format_value(self, value: V | None) -> str:
         return "missing" if value is None else self._state(value)

@@ -40,7 +40,7 @@ class Drift(NamedTuple):
         return len(self.differences) + self.untold
 
 
-def some_of(part: str, differences: Iterable[str], total: int) -> Drift:
+def summarise_drift(part: str, differences: Iterable[str], total: int) -> Drift:
     """Build a report of ``total`` differences, formatting only the first MAX_REPORTED."""
     told = tuple(islice(differences, MAX_REPORTED))
     return Drift(part, told, total - len(told))

@@ -11,15 +11,15 @@ from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.diagnostics.metrics import Metrics
 from cilia.process.lifecycle import Loop
 from services.agent.config import Config
-from services.agent.datapath.drift.loop import DriftLoop, Look, Sleep
+from services.agent.datapath.drift.loop import DriftCheck, DriftLoop, Sleep
 from services.agent.datapath.drift.reporter import DriftReporter
 from services.agent.subsystem import Subsystem
 
 
-class LookGroup(NamedTuple):
+class CheckGroup(NamedTuple):
     """Drift checks that run in sequence, keyed by the name of the state that each reads."""
 
-    looks: dict[str, Look]
+    looks: dict[str, DriftCheck]
     seconds: float = 0
     """Interval between two rounds of the group; 0 selects ``drift_seconds``."""
     sleep: Sleep = asyncio.sleep
@@ -30,15 +30,17 @@ class DriftChecks:
     """The drift checks that the subsystems register while they are opened."""
 
     def __init__(self) -> None:
-        self.groups = {"address": LookGroup({})}
+        self.groups = {"address": CheckGroup({})}
 
-    def add(self, name: str, check: Look) -> None:
+    def add(self, name: str, check: DriftCheck) -> None:
         """Add a check to the loop that most maps share."""
         self.groups["address"].looks[name] = check
 
-    def add_loop(self, name: str, checks: dict[str, Look], sleep: Sleep = asyncio.sleep, seconds: float = 0) -> None:
-        """Add checks that need a loop of their own. See :class:`LookGroup` for the arguments."""
-        self.groups[name] = LookGroup(checks, seconds, sleep)
+    def add_loop(
+        self, name: str, checks: dict[str, DriftCheck], sleep: Sleep = asyncio.sleep, seconds: float = 0
+    ) -> None:
+        """Add checks that need a loop of their own. See :class:`CheckGroup` for the arguments."""
+        self.groups[name] = CheckGroup(checks, seconds, sleep)
 
 
 class DriftSubsystem(Subsystem):
@@ -65,6 +67,6 @@ class DriftSubsystem(Subsystem):
         """Return the checks and repairs that keep failing."""
         return [error for loop in self._loops.values() for error in loop.errors.values()]
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register the drift counters."""
         metrics.count("drift", self.reporter.counters)

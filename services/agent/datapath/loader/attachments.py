@@ -85,7 +85,7 @@ def attach_all(objects: LoadedObject, pins: Path, points: Sequence[AttachPoint],
     Raises:
         KernelError, OSError: The kernel refuses to attach a program.
     """
-    _pin_inspector(objects, pins)
+    _pin_dns_inspector(objects, pins)
     with_filters = [point for point in points if not _attach_link(objects, pins, point)]
     for point in with_filters:
         try:
@@ -100,7 +100,7 @@ def attach_all(objects: LoadedObject, pins: Path, points: Sequence[AttachPoint],
         drop_filters(control, {(point.ifindex, point.side) for point in with_filters})
 
 
-def _pin_inspector(objects: LoadedObject, pins: Path) -> None:
+def _pin_dns_inspector(objects: LoadedObject, pins: Path) -> None:
     """Pin the program that the DNS proxy runs, atomically in place of its predecessor."""
     if INSPECT_DNS in objects.programs:  # the setting object_file may name an older object
         fresh = pins / f"{INSPECT_DNS}_next"
@@ -129,7 +129,7 @@ def drop_all_links(pins: Path) -> None:
         pin.unlink()
 
 
-def drop_former_links(pins: Path) -> None:
+def drop_stale_links(pins: Path) -> None:
     """Detach all programs if cilia_host is missing, as when a node's container was recreated.
 
     The kernel removes the old network namespace with a delay. Until then, the pinned links refer to

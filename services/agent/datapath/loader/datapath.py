@@ -16,14 +16,14 @@ from cilia.contracts.encryption import MAX_EXEMPT_PORTS
 from cilia.datapath.clock import TICKS_PER_SECOND
 from cilia.datapath.features import ensure_bpffs, kernel_version, reads_kernel_context
 from cilia.datapath.migration import Migration, recover
-from cilia.datapath.objects import OBJECTS, LoadedObject, LoadOptions, load, read_map_names, read_variables
+from cilia.datapath.objects import OBJECTS_DIR, LoadedObject, LoadOptions, load, read_map_names, read_variables
 from cilia.net.netns import own_netns_cookie
-from services.agent.base.address import ipv4_number, number, packed
+from services.agent.base.address import ip_to_int, ipv4_to_int, pack_ip
 from services.agent.config import Config, HostRouting, NativeFallback, RoutingMode
 from services.agent.datapath.loader.devices import NodeDevices
 from services.agent.datapath.loader.encryption import DatapathEncryption
 from services.agent.datapath.loader.format_1 import seed_host_addresses
-from services.agent.datapath.loader.nat_ports import NatPortsWord, local_ports, masquerade_ports
+from services.agent.datapath.loader.nat_ports import NatPortsMap, ephemeral_ports, masquerade_ports
 from services.agent.datapath.loader.sizes import dns_entries, dns_sets, max_entries, memory_bytes
 from services.agent.lb.balancer.settings import Dispatch
 from services.agent.security.dns.settings import DnsDenial
@@ -33,7 +33,7 @@ IPV6_CHECKSUM_KERNEL: Final = (6, 16)
 """The first kernel that knows this flag of bpf_l4_csum_replace."""
 ROUTE_SOURCE_KERNEL: Final = (6, 7)
 """The first kernel that knows BPF_FIB_LOOKUP_SRC."""
-OBJECT: Final = OBJECTS / "cilia.o"
+BPF_OBJECT: Final = OBJECTS_DIR / "cilia.o"
 DENIAL_RCODES: Final = {DnsDenial.NXDOMAIN: 3, DnsDenial.REFUSED: 5}
 PODS_SHARING_NAT: Final = 8
 """Minimum number of pods needed to fill the NAT map. It caps each pod's quota."""
@@ -59,8 +59,8 @@ def install_datapath(config: Config, devices: NodeDevices, attach: Callable[[Loa
     try:
         seed_host_addresses(objects, pins)
         migration.copy()
-        with closing(NatPortsWord(objects)) as ports:
-            ports.follow(*masquerade_ports(*local_ports()))
+        with closing(NatPortsMap(objects)) as ports:
+            ports.set_range(*masquerade_ports(*ephemeral_ports()))
         migration.commit()
         attach(objects)
         migration.finish()
@@ -78,16 +78,16 @@ def load_datapath(config: Config, devices: NodeDevices) -> LoadedObject:
     Raises:
         LoadFailed: The kernel refused a program.
     """
-    return load(Path(config.object_file) if config.object_file else OBJECT, _load_options(config, devices))
+    return load(Path(config.object_file) if config.object_file else BPF_OBJECT, _load_options(config, devices))
 
 
-def load_companion(config: Config, devices: NodeDevices, name: str) -> LoadedObject:
+def load_auxiliary(config: Config, devices: NodeDevices, name: str) -> LoadedObject:
     """Load another object over the maps that the data plane has pinned, and with its variables.
 
     Raises:
         LoadFailed, MapMismatch: The kernel refused a program, or a pinned map has another layout.
     """
-    file, common = OBJECTS / name, _load_options(config, devices)
+    file, common = OBJECTS_DIR / name, _load_options(config, devices)
     values = {**common.variables, "node_netns": own_netns_cookie()}
     options = LoadOptions(
         variables={each: values[each] for each in values.keys() & read_variables(file)},
@@ -102,7 +102,7 @@ def _load_options(config: Config, devices: NodeDevices) -> LoadOptions:
     pins.mkdir(parents=True, exist_ok=True)
     sizes = max_entries(config.maps, memory_bytes()) | dns_entries(config.dns)
     return LoadOptions(
-        variables=variables(
+        variables=config_variables(
             config,
             devices,
             kernel=kernel_version(),
@@ -115,7 +115,7 @@ def _load_options(config: Config, devices: NodeDevices) -> LoadOptions:
     )
 
 
-def variables(
+def config_variables(
     config: Config, devices: NodeDevices, *, kernel: tuple[int, int], nat_entries: int, reads_offload: bool
 ) -> dict[str, int | bool | bytes]:
     """Return the values of the programs' read-only variables (bpf/lib/base/config.h).
@@ -127,14 +127,14 @@ def variables(
     subnet = devices.subnets.get(4) if config.native_fallback is NativeFallback.TUNNEL else None
     name_sets, address_sets = dns_sets(config.dns)
     return {
-        "node_ipv4": ipv4_number(config.ipv4),
-        "node_ipv6": packed(number(config.ipv6) if config.ipv6 else 0),
+        "node_ipv4": ipv4_to_int(config.ipv4),
+        "node_ipv6": pack_ip(ip_to_int(config.ipv6) if config.ipv6 else 0),
         "overlay_ifindex": devices.vxlan,
         "overlay_mtu": devices.mtu_bytes if devices.vxlan else 0,
         "tunnel_port": config.vxlan_port,
         "is_native": config.routing is RoutingMode.NATIVE,
         "crosses_routers": config.native_fallback is NativeFallback.ROUTES,
-        "link_mask": ipv4_number(str(subnet.netmask)) if subnet else 0,
+        "link_mask": ipv4_to_int(str(subnet.netmask)) if subnet else 0,
         "relays_by_tunnel": config.balancer.dispatch is Dispatch.TUNNEL,
         "error_copy_rate": config.balancer.error_copies,
         "routes_in_bpf": config.host_routing is not HostRouting.STACK and not devices.has_ipsec,
@@ -184,7 +184,7 @@ def needs_reload(before: NodeDevices, after: NodeDevices) -> bool:
     return old != new or before.encryption != after.encryption or before.subnets.get(4) != after.subnets.get(4)
 
 
-def defences_off(*, reads_offload: bool) -> tuple[str, ...]:
+def disabled_protections(*, reads_offload: bool) -> tuple[str, ...]:
     """Describe each protection that is off because this kernel does not support it."""
     if reads_offload:
         return ()

@@ -29,12 +29,12 @@ from cilia.netlink.requests import (
     add_address,
     delete_address,
     delete_link,
+    disable_arp,
+    disable_link_local,
     new_local_veth,
     new_vxlan,
     set_mtu,
     set_up,
-    without_arp,
-    without_link_local,
 )
 from cilia.netlink.rtnetlink import RtNetlink
 from cilia.netlink.tc import TcBlocks, bind_to_blocks
@@ -101,12 +101,12 @@ def ensure_devices(
     """
     with RtNetlink() as netlink:
         try:
-            return _ensure(netlink, config, blocks, before, encryption)
+            return _ensure_devices(netlink, config, blocks, before, encryption)
         except OSError as error:
             raise LinkFailed("creation", "cilia_*", "", str(error)) from error
 
 
-def keep_host_ready(config: Config, devices: NodeDevices) -> bool:
+def reapply_host_settings(config: Config, devices: NodeDevices) -> bool:
     """Set the sysctls again; return true if ``devices`` is out of date, for IPsec or a sysctl."""
     return bool(_set_sysctls(config, devices.hooked_names)) or _has_ipsec(config) != devices.has_ipsec
 
@@ -128,7 +128,7 @@ def set_gateways(ifindex: int, gateways: Iterable[str]) -> None:
                 raise LinkFailed("address configuration", HOST, "", os.strerror(error))
 
 
-def _ensure(
+def _ensure_devices(
     netlink: RtNetlink, config: Config, blocks: TcBlocks, before: NodeDevices | None, encryption: DatapathEncryption
 ) -> NodeDevices:
     addresses, links = list(read_addresses(netlink)), read_links(netlink)
@@ -208,22 +208,22 @@ def _own_devices(
     if not ifindex(HOST):
         netlink.call(*new_local_veth(HOST, peer=NET, mtu_bytes=mtu, indexes=previous[:2]))
     port = config.vxlan_port if has_tunnel else None
-    host, net, vxlan = ifindex(HOST), ifindex(NET), _overlay(netlink, port, previous[2])
+    host, net, vxlan = ifindex(HOST), ifindex(NET), _ensure_vxlan(netlink, port, previous[2])
     with suppress(FileExistsError):
         netlink.call(*bind_to_blocks(net, blocks))
-    netlink.call(*without_arp(net))
+    netlink.call(*disable_arp(net))
     for name, index in ((HOST, host), (NET, net), (VXLAN, vxlan)):
         if index:
             netlink.call(*set_mtu(index, mtu))
             with suppress(OSError):  # without IPv6, or with an MTU that is too small for it
-                netlink.call(*without_link_local(index))
+                netlink.call(*disable_link_local(index))
             if config.pool6:
                 enable_ipv6(name)
             netlink.call(*set_up(index))
     return host, net, vxlan
 
 
-def _overlay(netlink: RtNetlink, vxlan_port: int | None, previous: int) -> int:
+def _ensure_vxlan(netlink: RtNetlink, vxlan_port: int | None, previous: int) -> int:
     """Create the VXLAN device and return its index. Without a port, delete it and return 0."""
     vxlan = ifindex(VXLAN)
     if vxlan_port is None:
@@ -233,7 +233,7 @@ def _overlay(netlink: RtNetlink, vxlan_port: int | None, previous: int) -> int:
     if not vxlan:
         netlink.call(*new_vxlan(VXLAN, vxlan_port, previous))
         vxlan = ifindex(VXLAN)
-    netlink.call(*without_arp(vxlan))
+    netlink.call(*disable_arp(vxlan))
     return vxlan
 
 

@@ -6,7 +6,7 @@ from typing import Any, Protocol
 from services.agent.datapath.drift.reporter import Drift
 
 
-class Placed(Protocol):
+class AttachedPrograms(Protocol):
     """Attached programs, such as :class:`~services.agent.datapath.loader.programs.Programs`."""
 
     def repair(self, pods: Mapping[int, str], /) -> list[str]:
@@ -23,12 +23,12 @@ class ProgramDrift:
     """
 
     def __init__(
-        self, placed: Placed, pods: Callable[[], Mapping[int, str]], in_thread: Callable[..., Awaitable[Any]]
+        self, placed: AttachedPrograms, pods: Callable[[], Mapping[int, str]], in_thread: Callable[..., Awaitable[Any]]
     ) -> None:
         self._placed = placed
         self._pods = pods
         self._in_thread = in_thread
 
-    async def look(self) -> list[Drift]:
+    async def check_drift(self) -> list[Drift]:
         """Check and repair the attachments once, and return the differences."""
         return [Drift("programs", tuple(await self._in_thread(self._placed.repair, self._pods())))]

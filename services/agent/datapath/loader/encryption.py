@@ -36,7 +36,7 @@ class DatapathEncryption(NamedTuple):
     exempt_ports: tuple[int, ...] = ()
 
     @classmethod
-    def of(cls, plan: Plan) -> Self:
+    def from_plan(cls, plan: Plan) -> Self:
         """Return the state for a plan's current step."""
         phase = plan.step.phase
         if phase is Phase.OFF:

@@ -13,7 +13,7 @@ from cilia.abi.structs import HostAddressKey
 from cilia.datapath.format_1 import OLD_MAP_NAMES
 from cilia.datapath.objects import LoadedObject
 from cilia.netlink.rtnetlink import RtNetlink
-from services.agent.base.address import number, packed
+from services.agent.base.address import ip_to_int, pack_ip
 from services.agent.datapath.netlink.addresses import read_addresses
 
 
@@ -27,5 +27,5 @@ def seed_host_addresses(objects: LoadedObject, pins: Path) -> None:
         return
     with RtNetlink() as netlink, objects.map(maps.HOST_ADDRESSES) as table:
         found = {ip_address(each.address) for each in read_addresses(netlink) if not each.is_duplicate}
-        own = (number(str(address)) for address in found if not address.is_loopback)
-        table.update_many((HostAddressKey(packed(address)), HostAddressKind.OWN) for address in own)
+        own = (ip_to_int(str(address)) for address in found if not address.is_loopback)
+        table.update_many((HostAddressKey(pack_ip(address)), HostAddressKind.OWN) for address in own)

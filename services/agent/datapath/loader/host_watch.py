@@ -15,18 +15,24 @@ from cilia.datapath.errors import DatapathError
 from cilia.netlink.tc import TcBlocks
 from services.agent.config import Config
 from services.agent.datapath.drift.loop import check_interval
-from services.agent.datapath.loader.devices import NodeDevices, ensure_devices, keep_host_ready, set_gateways
+from services.agent.datapath.loader.devices import NodeDevices, ensure_devices, reapply_host_settings, set_gateways
 from services.agent.datapath.loader.encryption import DatapathEncryption
 from services.agent.datapath.loader.programs import Programs
 from services.agent.datapath.loader.uplinks import POD_DEVICE
-from services.agent.datapath.netlink.notices import RTM_NEWNETCONF, Notices, Subject, link_name, turns_off_forwarding
+from services.agent.datapath.netlink.notifications import (
+    RTM_NEWNETCONF,
+    Monitor,
+    Subject,
+    link_name,
+    turns_off_forwarding,
+)
 from services.agent.datapath.netlink.worker import Worker
 from services.agent.datapath.netlink.xfrm import NETLINK_XFRM, XFRMGRP_POLICY
 from services.agent.errors import AgentError
 
 log = logging.getLogger(__name__)
 
-GATHER_SECONDS: Final = 0.05
+DEBOUNCE_SECONDS: Final = 0.05
 """Pause after an update, because a device that comes up causes several notices."""
 
 
@@ -65,7 +71,7 @@ class HostWatch:
         if is_current and self.devices.encryption == encryption and wireguard <= set(self.devices.wireguard):
             return
         begun = self._begun
-        self._note_change()
+        self._record_change()
         await self._updated.wait_until(lambda: self._finished > begun)
         if self._failure:
             raise OSError(self._failure)
@@ -76,27 +82,27 @@ class HostWatch:
 
     async def watch(self) -> None:
         """Note changes of addresses, and of devices other than those of pods, until cancelled."""
-        with Notices(
+        with Monitor(
             Subject.LINKS | Subject.ADDRESSES, ignores=lambda notice: bool(POD_DEVICE.fullmatch(link_name(notice)))
         ) as notices:
-            self._note_change()  # for changes since the agent's start
-            await notices.watch(self._note_change)
+            self._record_change()  # for changes since the agent's start
+            await notices.watch(self._record_change)
 
     async def watch_sysctls(self) -> None:
         """Note when forwarding is turned off, until cancelled."""
-        with Notices(Subject.NETCONF, RTM_NEWNETCONF, lambda notice: not turns_off_forwarding(notice)) as notices:
+        with Monitor(Subject.NETCONF, RTM_NEWNETCONF, lambda notice: not turns_off_forwarding(notice)) as notices:
             await notices.watch(self._wakeup.set)
 
     async def watch_ipsec(self) -> None:
         """Note changes of IPsec policies, until cancelled."""
         try:
-            with Notices(XFRMGRP_POLICY, protocol=NETLINK_XFRM) as notices:
+            with Monitor(XFRMGRP_POLICY, protocol=NETLINK_XFRM) as notices:
                 await notices.watch(self._wakeup.set)
         except OSError as error:
             log.info("failed to watch IPsec policies, will poll them instead (setting 'drift_seconds'): %s", error)
         await asyncio.Event().wait()
 
-    def _note_change(self) -> None:
+    def _record_change(self) -> None:
         self._has_changed = True
         self._wakeup.set()
 
@@ -106,7 +112,7 @@ class HostWatch:
             await self._wakeup.wait(check_interval(self._config.drift_seconds, has_problem=any(self.errors())))
             is_due, self._has_changed = self._has_changed or any(self.errors()), False
             try:
-                if is_due or await self._links.run(keep_host_ready, self._config, self.devices):
+                if is_due or await self._links.run(reapply_host_settings, self._config, self.devices):
                     await self._update()
                 self._failure = ""
             except (AgentError, DatapathError, OSError) as error:
@@ -116,7 +122,7 @@ class HostWatch:
                 self._failure = failure
             self._finished = self._begun
             self._updated.notify()
-            await asyncio.sleep(GATHER_SECONDS)
+            await asyncio.sleep(DEBOUNCE_SECONDS)
 
     async def _update(self) -> None:
         self._begun += 1

@@ -15,7 +15,7 @@ FIRST_PORT, LAST_SERVICE_PORT, LAST_PORT = 1024, NODE_PORTS.start - 1, 65_535
 LOCAL_PORTS: Final = Path("/proc/sys/net/ipv4/ip_local_port_range")
 
 
-def local_ports() -> tuple[int, int]:
+def ephemeral_ports() -> tuple[int, int]:
     """Return the first and last port of the host's ephemeral port range."""
     first, last = LOCAL_PORTS.read_text().split()
     return int(first), int(last)
@@ -33,7 +33,7 @@ def masquerade_ports(first_local: int, last_local: int) -> tuple[int, int]:
     return (first, last) if first <= last else (FIRST_PORT, LAST_SERVICE_PORT)
 
 
-class NatPortsWord:
+class NatPortsMap:
     """The port range in the map cilia_nat_ports, which is pinned and outlives the agent."""
 
     def __init__(self, objects: LoadedObject) -> None:
@@ -43,7 +43,7 @@ class NatPortsWord:
         """Unmap the port range."""
         self._memory.close()
 
-    def follow(self, first: int, last: int) -> bool:
+    def set_range(self, first: int, last: int) -> bool:
         """Set the port range for new NAT mappings, and return True if it changed.
 
         Existing mappings keep their ports, so the map also stores the bounds of all earlier ranges.

@@ -6,9 +6,9 @@ from typing import Final
 
 from cilia.concurrency.notify import Wakeup
 from services.agent.base.directory_watch import DirectoryWatch
-from services.agent.datapath.netlink.notices import TYPE, Notices, Subject
+from services.agent.datapath.netlink.notifications import TYPE, Monitor, Subject
 
-GATHER_SECONDS: Final = 1.0
+DEBOUNCE_SECONDS: Final = 1.0
 """Delay of the check, so that a series of changes causes only one."""
 RTM_DELQDISC, RTM_NEWTFILTER, RTM_DELTFILTER = 37, 44, 45
 
@@ -20,15 +20,15 @@ class ProgramWatch:
         self._pins = pins
         self._changed = Wakeup()
 
-    async def pause(self, seconds: float) -> None:
+    async def wait_for_change(self, seconds: float) -> None:
         """Wait for ``seconds``, or until shortly after a change."""
         if await self._changed.wait(seconds):
-            await asyncio.sleep(min(seconds, GATHER_SECONDS))
+            await asyncio.sleep(min(seconds, DEBOUNCE_SECONDS))
 
     async def watch_filters(self) -> None:
         """Note changes of filters, and deleted qdiscs, until cancelled."""
         kinds = RTM_DELQDISC, RTM_NEWTFILTER, RTM_DELTFILTER
-        with Notices(Subject.TC, ignores=lambda notice: TYPE.unpack_from(notice)[0] not in kinds) as notices:
+        with Monitor(Subject.TC, ignores=lambda notice: TYPE.unpack_from(notice)[0] not in kinds) as notices:
             await notices.watch(self._changed.set)
 
     async def watch_pins(self) -> None:

@@ -25,7 +25,7 @@ from services.agent.datapath.loader.attachments import (
     attached_program,
     drop_pod_links,
 )
-from services.agent.datapath.loader.companion import Companion
+from services.agent.datapath.loader.auxiliary import AuxiliaryBpfObject
 from services.agent.datapath.loader.datapath import install_datapath, load_datapath, needs_reload
 from services.agent.datapath.loader.device_map import updating_devices
 from services.agent.datapath.loader.devices import NodeDevices
@@ -52,7 +52,7 @@ class Programs:
         self._has_links = False
         """The kernel has TCX, so programs are held by pinned links."""
         self._sockets, self._xdp = SocketHooks(config, devices), XdpHooks(config, devices)
-        self.companions: Sequence[Companion] = (self._sockets, self._xdp)
+        self.companions: Sequence[AuxiliaryBpfObject] = (self._sockets, self._xdp)
 
     def install(self) -> LoadedObject:
         """Load the programs with the pinned maps, and attach them in place of the previous ones.
@@ -61,16 +61,16 @@ class Programs:
             DatapathError, OSError: The kernel refuses, or a pinned map can't be migrated.
         """
         drop_pod_links(self._pins)
-        objects = install_datapath(self._config, self._devices, self._switch)
+        objects = install_datapath(self._config, self._devices, self._switch_programs)
         self._maps = objects.maps
         for companion in self.companions:
             companion.install(self._config)
         return objects
 
-    def hook_sockets(self) -> None:
+    def attach_socket_hooks(self) -> None:
         """Enable socket-level load balancing. Called when the first Service exists."""
         self._pin_maps()
-        self._sockets.demand()
+        self._sockets.enable()
 
     def reconfigure(self, config: Config) -> None:
         """Reload the programs with new settings, keeping the maps.
@@ -116,9 +116,9 @@ class Programs:
             DatapathError, OSError: A repair failed.
         """
         with TrafficControl() as control:
-            unbound = list(self._bind(control, pods))
-            foreign = list(self._remove_foreign_filters(control))
-            filters = {program: control.block_filters(block) for block, program in self._block_programs()}
+            unbound = list(self._bind_tc_blocks(control, pods))
+            foreign = list(self._remove_third_party_filters(control))
+            filters = {program: control.block_filters(block) for block, program in self._tc_block_programs()}
         missing = [*self._missing_filters(filters), *self._missing_links()]
         unpinned = self._pin_maps()
         if missing:
@@ -126,7 +126,7 @@ class Programs:
         detached = [fault for companion in self.companions for fault in companion.repair()]
         return [*unbound, *foreign, *missing, *unpinned, *detached]
 
-    def _switch(self, objects: LoadedObject) -> None:
+    def _switch_programs(self, objects: LoadedObject) -> None:
         if objects.remade:
             self._xdp.detach()  # it would write flows to the old maps; TC does its work meanwhile
         self._attach(objects)
@@ -166,10 +166,10 @@ class Programs:
         names = {FROM_POD, TO_POD, *(point.program for point in self._points)}
         self._ids = {name: objects.program(name).id for name in names}
 
-    def _block_programs(self) -> tuple[tuple[int, str], ...]:
+    def _tc_block_programs(self) -> tuple[tuple[int, str], ...]:
         return (self._blocks.ingress, FROM_POD), (self._blocks.egress, TO_POD)
 
-    def _bind(self, control: TrafficControl, pods: Mapping[int, str]) -> Iterator[str]:
+    def _bind_tc_blocks(self, control: TrafficControl, pods: Mapping[int, str]) -> Iterator[str]:
         """Rebind pod devices that lost the shared tc blocks. Deleted devices are skipped."""
         bound = control.bound_blocks()
         for ifindex in unbound_devices(pods, bound, self._blocks):
@@ -184,14 +184,14 @@ class Programs:
             wanted = self._blocks.ingress, self._blocks.egress
             yield f"{pods[ifindex]} was bound to the tc blocks {bound.get(ifindex, 'none')}, not {wanted}"
 
-    def _remove_foreign_filters(self, control: TrafficControl) -> Iterator[str]:
-        for block, _ in self._block_programs():
-            for each in foreign_filters(control.block_filters(block)):
+    def _remove_third_party_filters(self, control: TrafficControl) -> Iterator[str]:
+        for block, _ in self._tc_block_programs():
+            for each in third_party_filters(control.block_filters(block)):
                 control.delete_block_filter(block, each)
                 yield f"tc block {block} had {each}, which Cilia did not install"
 
     def _missing_filters(self, filters: Mapping[str, Sequence[Filter]]) -> Iterator[str]:
-        for block, program in self._block_programs():
+        for block, program in self._tc_block_programs():
             found, wanted = [each.program_id for each in filters[program]], [self._ids[program]]
             if found != wanted:
                 yield f"tc block {block} had the programs {found}, not {wanted} ({program})"
@@ -209,9 +209,9 @@ def unbound_devices(pods: Iterable[int], bound: Mapping[int, tuple[int, int]], b
     return [ifindex for ifindex in pods if bound.get(ifindex) != (blocks.ingress, blocks.egress)]
 
 
-def foreign_filters(filters: Iterable[Filter]) -> list[Filter]:
+def third_party_filters(filters: Iterable[Filter]) -> list[Filter]:
     """Return the third-party filters among those of a Cilia tc block."""
-    return [each for each in filters if each.handle != HANDLE or not each.is_ours]
+    return [each for each in filters if each.handle != HANDLE or not each.is_cilia]
 
 
 def missing_links(found: Mapping[AttachPoint, int], wanted: Mapping[str, int]) -> Iterator[str]:

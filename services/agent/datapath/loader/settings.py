@@ -3,7 +3,7 @@
 from msgspec import Struct
 
 from cilia.abi.enums import TableLimit
-from services.agent.base.validation import LARGEST_MAP, check_range, refuse
+from services.agent.base.validation import MAX_MAP_ENTRIES, check_range, refuse
 
 
 class MapSizes(Struct, frozen=True, kw_only=True):
@@ -58,9 +58,9 @@ class MapSizes(Struct, frozen=True, kw_only=True):
         if not 0 < self.flow_share <= 1:
             refuse("maps.flow_share", self.flow_share, "must be a fraction of the free entries, above 0 and up to 1")
         for name in ("nat", "endpoints", "ipcache", "policy", "non_masquerade"):
-            check_range(f"maps.{name}", getattr(self, name), 0, LARGEST_MAP, "entries")
+            check_range(f"maps.{name}", getattr(self, name), 0, MAX_MAP_ENTRIES, "entries")
         for name in ("conntrack", "most_entries"):
             check_range(f"maps.{name}", getattr(self, name), 0, TableLimit.MAX_SLOTS, "entries")
-        check_range("maps.external", self.external, 1, LARGEST_MAP // 2, "flows")
+        check_range("maps.external", self.external, 1, MAX_MAP_ENTRIES // 2, "flows")
         if not 0 < self.least_entries <= self.most_entries:
             refuse("maps.least_entries", self.least_entries, f"must be 1 to most_entries ({self.most_entries})")

@@ -17,14 +17,14 @@ from cilia.abi.structs import TABLE_LINE
 from services.agent.datapath.loader.settings import MapSizes
 from services.agent.security.dns.settings import DnsConfig
 
-FLOWS: Final = (maps.CT4, maps.CT6)
+CONNTRACK_MAPS: Final = (maps.CT4, maps.CT6)
 ENTRY_OVERHEAD_BYTES: Final = 72
 """``struct htab_elem`` and a bucket (kernel/bpf/hashtab.c)."""
 INDEX_BYTES: Final = TABLE_LINE.size // TableLimit.SLOTS_PER_SET
 """Bytes of a table's index per slot."""
 HEALTH_ENTRIES: Final = 2
 """Entries of cilia_endpoints for the health endpoint, in addition to those of the setting."""
-STEP: Final = 1024
+SIZE_MULTIPLE: Final = 1024
 """Sizes are rounded down to a multiple of this, so that small changes in memory resize no map."""
 
 
@@ -42,15 +42,15 @@ def entry_bytes(layout: MapLayout[Any, Any]) -> int:
 def entries_from_memory(total_bytes: int, sizes: MapSizes, layouts: Iterable[MapLayout[Any, Any]]) -> int:
     """Return the entries per map if ``layouts`` together use ``memory_share`` of the memory."""
     budget = int(total_bytes * sizes.memory_share)
-    entries = budget // sum(map(entry_bytes, layouts)) // STEP * STEP
+    entries = budget // sum(map(entry_bytes, layouts)) // SIZE_MULTIPLE * SIZE_MULTIPLE
     return min(max(entries, sizes.least_entries), sizes.most_entries)
 
 
 def max_entries(sizes: MapSizes, total_bytes: int) -> dict[str, int]:
     """Return the map sizes that override the defaults compiled into the BPF object."""
-    shared = entries_from_memory(total_bytes, sizes, (*FLOWS, maps.NAT))
+    shared = entries_from_memory(total_bytes, sizes, (*CONNTRACK_MAPS, maps.NAT))
     wanted = {
-        **{layout.name: sizes.conntrack or shared for layout in FLOWS},
+        **{layout.name: sizes.conntrack or shared for layout in CONNTRACK_MAPS},
         maps.NAT.name: sizes.nat or shared,
         maps.NAT_TURNS.name: max((sizes.nat or shared) // 2, 1),
         maps.EXTERNAL.name: sizes.external,

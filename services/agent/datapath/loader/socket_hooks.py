@@ -20,8 +20,8 @@ from cilia.datapath.features import mount_points
 from cilia.datapath.links import AttachType, Link
 from cilia.datapath.objects import LoadedObject
 from services.agent.datapath.loader.attachments import LINK, SOCKET_LINKS, drop_links
-from services.agent.datapath.loader.companion import Companion
-from services.agent.datapath.loader.datapath import load_companion
+from services.agent.datapath.loader.auxiliary import AuxiliaryBpfObject
+from services.agent.datapath.loader.datapath import load_auxiliary
 from services.agent.lb.balancer.settings import SocketScope
 
 ROOT_CGROUP: Final = 1
@@ -41,7 +41,7 @@ HOOKS: Final = {
 """Program -> hook. Reverse translation is attached first, so that no client sees a backend."""
 
 
-class SocketHooks(Companion):
+class SocketHooks(AuxiliaryBpfObject):
     """The programs at the hooks of a cgroup."""
 
     NAME = LoopName.SOCKET_HOOKS
@@ -54,7 +54,7 @@ class SocketHooks(Companion):
         """Whether the hooks are enabled, and this agent or a previous one has seen a Service."""
         return self._config.balancer.sockets is not SocketScope.OFF and (self._is_demanded or self._pins.exists())
 
-    def demand(self) -> None:
+    def enable(self) -> None:
         """Attach the programs, because a Service exists."""
         self._is_demanded = True
         self.repair()
@@ -62,24 +62,24 @@ class SocketHooks(Companion):
     def _load(self) -> LoadedObject:
         while True:
             try:
-                return load_companion(self._config, self._devices, "sockets.o")
+                return load_auxiliary(self._config, self._devices, "sockets.o")
             except MapMismatch as mismatch:
                 if not mismatch.map.startswith(OWN_MAPS):
                     raise
                 (self._pins.parent / mismatch.map).unlink()
 
     def _attach(self, objects: LoadedObject) -> str:
-        held = {name: self._update(objects, name) for name in HOOKS}
+        held = {name: self._update_link(objects, name) for name in HOOKS}
         if named := self._config.balancer.cgroup:
             if not _is_cgroup(Path(named)):
                 return f"balancer.cgroup: {named} is not a cgroup v2 directory"
-            self._move(objects, held, Path(named))
+            self._attach_to_cgroup(objects, held, Path(named))
             return ""
         if {*held.values()} != {ROOT_CGROUP}:
             top = top_cgroup()
             if top is None:
                 return "cgroup v2 is not mounted"
-            if self._move(objects, held, top) != ROOT_CGROUP:
+            if self._attach_to_cgroup(objects, held, top) != ROOT_CGROUP:
                 return (
                     f"socket load balancing covers only {top}, which is not the host's root cgroup; "
                     "mount the root cgroup for the agent, or set balancer.cgroup to this one"
@@ -90,7 +90,7 @@ class SocketHooks(Companion):
             else "the BPF programs for socket load balancing are attached, but a test connection did not trigger them"
         )
 
-    def _update(self, objects: LoadedObject, name: str) -> int:
+    def _update_link(self, objects: LoadedObject, name: str) -> int:
         """Point a pinned link to the current program. Return its cgroup ID, or 0 if it has none."""
         pin, program = self._pins / f"{LINK}{name}", objects.program(name)
         if not pin.exists():
@@ -101,7 +101,7 @@ class SocketHooks(Companion):
                 link.update(program)
         return info.cgroup
 
-    def _move(self, objects: LoadedObject, held: dict[str, int], directory: Path) -> int:
+    def _attach_to_cgroup(self, objects: LoadedObject, held: dict[str, int], directory: Path) -> int:
         """Attach all programs to a cgroup, moving those attached elsewhere. Return its ID."""
         with Descriptor(os.open(directory, os.O_RDONLY | os.O_DIRECTORY)) as opened:
             cgroup = os.fstat(opened.fileno()).st_ino

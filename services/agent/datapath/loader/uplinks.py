@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from cilia.abi.enums import DeviceRole
 from cilia.abi.structs import Device
-from services.agent.base.address import number, packed
+from services.agent.base.address import ip_to_int, pack_ip
 from services.agent.datapath.netlink.addresses import DeviceAddress
 from services.agent.datapath.netlink.queries import ARPHRD_ETHER, ARPHRD_LOOPBACK, Link
 
@@ -25,7 +25,7 @@ _LOCAL_PEERS: Final = ("veth", "netkit", "tun")
 """Kinds of Ethernet devices that usually lead to a local container or virtual machine."""
 
 
-class Selection(NamedTuple):
+class UplinkSelection(NamedTuple):
     """The host's devices by index, as the data plane treats them."""
 
     devices: dict[int, Device]
@@ -37,7 +37,7 @@ class Selection(NamedTuple):
 
 def select_uplinks(
     links: Mapping[int, Link], addresses: Sequence[DeviceAddress], *, own: Sequence[str], names: Sequence[str]
-) -> Selection:
+) -> UplinkSelection:
     """Give each device its role and its addresses for masquerading.
 
     Args:
@@ -47,7 +47,7 @@ def select_uplinks(
     preferred = [ip_address(address).packed for address in own]
     underlay = underlay_of(addresses, own[0])
     links = {index: link for index, link in links.items() if not POD_DEVICE.fullmatch(link.name)}
-    main = _named(links, names) if names else [underlay] * (underlay in links)
+    main = _match_names(links, names) if names else [underlay] * (underlay in links)
     devices = {}
     for index, link in links.items():
         usable = [each for each in addresses if each.ifindex == index and each.is_global and not each.is_duplicate]
@@ -62,14 +62,14 @@ def select_uplinks(
         ipv4, ipv6 = (_main_address(usable, preferred, size) for size in (4, 16))
         devices[index] = Device(ipv4, ipv6, role, link.link_type in L3_TYPES)
     problems = [f"no device has the node's address {own[0]}"] * (not underlay)
-    problems += [f"no device matches {name!r} (setting 'uplinks')" for name in names if not _named(links, [name])]
+    problems += [f"no device matches {name!r} (setting 'uplinks')" for name in names if not _match_names(links, [name])]
     problems += [
         f"uplink {links[index].name} has the unsupported link type {links[index].link_type}, "
         "so masquerading and NodePorts do not work on it"
         for index in main
         if not is_supported(links[index])
     ]
-    return Selection(devices, tuple(index for index in main if is_supported(links[index])), tuple(problems))
+    return UplinkSelection(devices, tuple(index for index in main if is_supported(links[index])), tuple(problems))
 
 
 def underlay_of(addresses: Iterable[DeviceAddress], address: str) -> int:
@@ -88,7 +88,7 @@ def carries_traffic(link: Link) -> bool:
     return link.link_type != ARPHRD_LOOPBACK and link.kind not in _NEVER_UPLINKS
 
 
-def _named(links: Mapping[int, Link], names: Iterable[str]) -> list[int]:
+def _match_names(links: Mapping[int, Link], names: Iterable[str]) -> list[int]:
     """Return the devices with these names. A final ``+`` matches any rest of a name.
 
     Such a pattern skips Cilia's own devices and the ports of bonds and bridges.
@@ -126,4 +126,4 @@ def _leads_to_local_peer(link: Link) -> bool:
 def _main_address(addresses: Iterable[DeviceAddress], preferred: Sequence[bytes], size: int) -> bytes:
     """Return a device's address of one family: the node's own, or else the first."""
     found = sorted((each.address for each in addresses if len(each.address) == size), key=lambda a: a not in preferred)
-    return packed(number(str(ip_address(found[0]))) if found else 0)
+    return pack_ip(ip_to_int(str(ip_address(found[0]))) if found else 0)

@@ -12,13 +12,13 @@ from cilia.datapath.errors import DatapathError, KernelError
 from cilia.datapath.links import AttachType, ensure_attached
 from cilia.datapath.objects import LoadedObject
 from services.agent.datapath.loader.attachments import LINK, XDP_LINKS, drop_links
-from services.agent.datapath.loader.companion import Companion
-from services.agent.datapath.loader.datapath import load_companion
+from services.agent.datapath.loader.auxiliary import AuxiliaryBpfObject
+from services.agent.datapath.loader.datapath import load_auxiliary
 from services.agent.datapath.netlink.drivers import Driver, read_drivers, transmits_xdp
 
 PROGRAM: Final = "balance_xdp"
 XDP_FLAGS_DRV_MODE: Final = 1 << 2
-REFUSALS: Final = {
+ATTACH_ERRORS: Final = {
     errno.EOPNOTSUPP: "its driver does not support XDP in the current configuration",
     errno.ERANGE: "its MTU is too large for XDP",
     errno.EINVAL: "its driver rejected XDP, usually because of its MTU or queue count",
@@ -27,7 +27,7 @@ REFUSALS: Final = {
 }
 
 
-class XdpHooks(Companion):
+class XdpHooks(AuxiliaryBpfObject):
     """The program in the drivers of the uplinks."""
 
     NAME = LoopName.XDP
@@ -41,7 +41,7 @@ class XdpHooks(Companion):
 
     def _load(self) -> LoadedObject:
         try:
-            return load_companion(self._config, self._devices, "xdp.o")
+            return load_auxiliary(self._config, self._devices, "xdp.o")
         except DatapathError:
             self.detach()  # a previous agent's program may have other settings than the tc programs
             raise
@@ -49,7 +49,7 @@ class XdpHooks(Companion):
     def _attach(self, objects: LoadedObject) -> str:
         drivers = read_drivers()
         obstacles = {
-            uplink: self._lacks_ethernet(uplink) or obstacle_at(uplink, drivers) or self._attach_at(uplink, objects)
+            uplink: self._lacks_ethernet(uplink) or why_xdp_unsafe(uplink, drivers) or self._attach_at(uplink, objects)
             for uplink in self._devices.uplinks
             if uplink in drivers
         }
@@ -65,11 +65,11 @@ class XdpHooks(Companion):
         try:
             ensure_attached(pin, objects.program(PROGRAM), AttachType.XDP, uplink, XDP_FLAGS_DRV_MODE).close()
         except KernelError as error:
-            return REFUSALS.get(error.errno, str(error))
+            return ATTACH_ERRORS.get(error.errno, str(error))
         return ""
 
 
-def obstacle_at(uplink: int, drivers: dict[int, Driver]) -> str:
+def why_xdp_unsafe(uplink: int, drivers: dict[int, Driver]) -> str:
     """Return why a device would lose packets with XDP attached, or an empty string."""
     for each in drivers.values():
         if each.kind == "vlan" and each.lower == uplink:

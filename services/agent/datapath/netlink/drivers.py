@@ -45,13 +45,13 @@ def transmits_xdp(ifindex: int) -> bool:
     name = attribute(CTRL_ATTR_FAMILY_NAME, b"netdev\0")
     device = attribute(NETDEV_A_DEV_IFINDEX, struct.pack("=I", ifindex))
     try:
-        family = _ask_number(GENL_ID_CTRL, CTRL_CMD_GETFAMILY, name, CTRL_ATTR_FAMILY_ID)
+        family = _query_int(GENL_ID_CTRL, CTRL_CMD_GETFAMILY, name, CTRL_ATTR_FAMILY_ID)
     except FileNotFoundError:
         return False
-    return bool(_ask_number(family, NETDEV_CMD_DEV_GET, device, NETDEV_A_DEV_XDP_FEATURES) & NETDEV_XDP_ACT_NDO_XMIT)
+    return bool(_query_int(family, NETDEV_CMD_DEV_GET, device, NETDEV_A_DEV_XDP_FEATURES) & NETDEV_XDP_ACT_NDO_XMIT)
 
 
-def _ask_number(family: int, command: int, subject: bytes, wanted: int) -> int:
+def _query_int(family: int, command: int, subject: bytes, wanted: int) -> int:
     with RtNetlink(NETLINK_GENERIC) as netlink:
         answer = netlink.get(family, GENLMSGHDR.pack(command, 1) + subject)
     return int.from_bytes(attributes(answer[GENLMSGHDR.size :])[wanted], sys.byteorder)

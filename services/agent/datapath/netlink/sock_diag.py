@@ -16,15 +16,15 @@ NESTED: Final = 0x8000
 REQ_BYTECODE, REQ_STORAGES, REQ_MAP_FD = 1, 2 | NESTED, 1
 STORAGES, STORAGE, STORAGE_VALUE = 20 | NESTED, 1 | NESTED, 3
 BC_JMP, BC_D_COND = 1, 8
-CONNECTED: Final = sum(1 << state for state in (1, 2, 4, 5, 8, 9, 11))
+OPEN_STATES: Final = sum(1 << state for state in (1, 2, 4, 5, 8, 9, 11))
 """States ESTABLISHED, SYN_SENT, FIN_WAIT1 and 2, CLOSE_WAIT, LAST_ACK and CLOSING."""
 REQUEST: Final = struct.Struct("=BB2xI48s")
-ANSWER: Final = struct.Struct("=4x48s20x")
+RESPONSE: Final = struct.Struct("=4x48s20x")
 PEER: Final = struct.Struct("=24x16s")
 COOKIE: Final = struct.Struct("=40xII")
 OPERATION: Final = struct.Struct("=BBH")
 HOST_CONDITION: Final = struct.Struct("=BB2xi")
-MAPPED: Final = bytes(10) + b"\xff\xff"
+IPV4_MAPPED: Final = bytes(10) + b"\xff\xff"
 MAX_FILTERED: Final = 256
 """Maximum number of peers in a kernel-side filter. With more peers, all sockets are listed."""
 
@@ -32,7 +32,7 @@ Peer = tuple[bytes, int]
 """A 16-byte address (IPv4-mapped for IPv4) and a port."""
 
 
-class Connected(NamedTuple):
+class ConnectedSocket(NamedTuple):
     """A connected socket."""
 
     cookie: int
@@ -48,7 +48,7 @@ class SockDiag(RtNetlink):
     def __init__(self) -> None:
         super().__init__(NETLINK_SOCK_DIAG)
 
-    def connected(self, protocol: int, storage: int, peers: Collection[Peer]) -> Iterator[Connected]:
+    def connected(self, protocol: int, storage: int, peers: Collection[Peer]) -> Iterator[ConnectedSocket]:
         """Yield connected sockets of both families.
 
         Args:
@@ -57,24 +57,24 @@ class SockDiag(RtNetlink):
         """
         options = attribute(REQ_STORAGES, attribute(REQ_MAP_FD, struct.pack("=I", storage)))
         if 0 < len(peers) <= MAX_FILTERED:
-            options += attribute(REQ_BYTECODE, _any_of(peers))
+            options += attribute(REQ_BYTECODE, _build_peer_filter(peers))
         for family in (AF_INET, AF_INET6):
-            for answer in self.dump(SOCK_DIAG_BY_FAMILY, REQUEST.pack(family, protocol, CONNECTED, b"") + options):
-                (socket_id,) = ANSWER.unpack_from(answer)
+            for answer in self.dump(SOCK_DIAG_BY_FAMILY, REQUEST.pack(family, protocol, OPEN_STATES, b"") + options):
+                (socket_id,) = RESPONSE.unpack_from(answer)
                 low, high = COOKIE.unpack(socket_id)
-                stored = answer[ANSWER.size :]
+                stored = answer[RESPONSE.size :]
                 for kind in (STORAGES, STORAGE, STORAGE_VALUE):
                     stored = attributes(stored).get(kind, b"")
-                yield Connected(high << 32 | low, stored, REQUEST.pack(family, protocol, CONNECTED, socket_id))
+                yield ConnectedSocket(high << 32 | low, stored, REQUEST.pack(family, protocol, OPEN_STATES, socket_id))
 
     def peers(self) -> Iterator[bytes]:
         """Yield the 16-byte peer addresses of all connected TCP and UDP sockets."""
         for family, protocol in product((AF_INET, AF_INET6), (IPPROTO_TCP, IPPROTO_UDP)):
-            for answer in self.dump(SOCK_DIAG_BY_FAMILY, REQUEST.pack(family, protocol, CONNECTED, b"")):
+            for answer in self.dump(SOCK_DIAG_BY_FAMILY, REQUEST.pack(family, protocol, OPEN_STATES, b"")):
                 (address,) = PEER.unpack_from(answer)
-                yield address if family == AF_INET6 else MAPPED + address[:4]
+                yield address if family == AF_INET6 else IPV4_MAPPED + address[:4]
 
-    def destroy(self, sockets: Iterable[Connected]) -> int:
+    def destroy(self, sockets: Iterable[ConnectedSocket]) -> int:
         """Abort sockets with ECONNABORTED, and return how many still existed.
 
         Raises:
@@ -92,11 +92,11 @@ def socket_peers() -> set[bytes]:
         return set(sockets.peers())
 
 
-def _any_of(peers: Iterable[Peer]) -> bytes:
+def _build_peer_filter(peers: Iterable[Peer]) -> bytes:
     """Return a filter, built from its end: a jump to the end accepts, one beyond it rejects."""
     code = b""
     for mapped, port in peers:
-        address = mapped.removeprefix(MAPPED)
+        address = mapped.removeprefix(IPV4_MAPPED)
         condition = HOST_CONDITION.pack(AF_INET6 if address == mapped else AF_INET, 8 * len(address), port) + address
         size = OPERATION.size + len(condition)
         accept = OPERATION.pack(BC_JMP, OPERATION.size, OPERATION.size + len(code)) if code else b""

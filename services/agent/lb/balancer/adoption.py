@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from struct import iter_unpack
 from typing import Final
 
-from cilia.concurrency.pace import Steps
+from cilia.concurrency.time_slice import Steps
 from cilia.datapath.raw_map import RawMap
 from services.agent.lb.balancer.entries import (
     LAYOUTS,
@@ -19,12 +19,12 @@ from services.agent.lb.balancer.entries import (
     Entries,
     Pairs,
     pack_entries,
-    service_of,
+    service_id_of,
     split_pairs,
 )
 
 BUCKETS: Final = 251
-STEP: Final = 1024
+BATCH_SIZE: Final = 1024
 
 
 def read_services(maps: Sequence[RawMap], held: dict[int, Entries]) -> Steps[list[int]]:
@@ -33,17 +33,17 @@ def read_services(maps: Sequence[RawMap], held: dict[int, Entries]) -> Steps[lis
     counts, missing = [0 for _ in PARTS], dict.fromkeys(held)
     for part, layout in enumerate(LAYOUTS):
         # Linux before 5.19 cannot read a trie in batches.
-        batches = maps[part].pairs() if part == SOURCE_RANGES else maps[part].batches(STEP)
+        batches = maps[part].pairs() if part == SOURCE_RANGES else maps[part].batches(BATCH_SIZE)
         for keys, values in batches:
             columns = iter_unpack(f"{layout.key.size}s", keys), iter_unpack(f"{layout.value.size}s", values)
             for (key,), (value,) in zip(*columns, strict=True):
-                buckets[service_of(part, key, value) % BUCKETS][part] += key + value
+                buckets[service_id_of(part, key, value) % BUCKETS][part] += key + value
             yield
     while buckets:
         services = defaultdict[int, list[Pairs]](lambda: [{} for _ in PARTS])
         for part, joined in enumerate(buckets.popitem()[1]):
             for key, value in split_pairs(bytes(joined), part).items():
-                services[service_of(part, key, value)][part][key] = value
+                services[service_id_of(part, key, value)][part][key] = value
                 counts[part] += 1
         for service, parts in services.items():
             missing.pop(service, None)

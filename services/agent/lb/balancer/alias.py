@@ -6,7 +6,7 @@ The tables use the alias method (Vose, 1991), which needs two uniform random num
 from collections.abc import Sequence
 from typing import Final
 
-DRAWS: Final = 1 << 16
+RANDOM_RANGE: Final = 1 << 16
 
 
 def alias_columns(weights: Sequence[int]) -> list[tuple[int, int]]:
@@ -24,7 +24,7 @@ def alias_columns(weights: Sequence[int]) -> list[tuple[int, int]]:
     while short:
         index, alias = short.pop(), tall.pop()
         missing = total - heights[index]
-        columns[index] = (missing * DRAWS // total, alias)
+        columns[index] = (missing * RANDOM_RANGE // total, alias)
         heights[alias] -= missing
         if heights[alias] != total:
             (short if heights[alias] < total else tall).append(alias)

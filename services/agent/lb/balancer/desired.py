@@ -15,7 +15,7 @@ from cilia.abi.enums import BackendFlag, FrontendFlag, FrontendScope
 from cilia.contracts.redirects import Redirect
 from cilia.contracts.services import Algorithm, BackendState, Balancing, Forwarding, Service
 from cilia.datapath.maglev import maglev_table
-from services.agent.base.address import packed, parse_packed, prefix
+from services.agent.base.address import pack_ip, parse_packed, prefix
 from services.agent.lb.balancer.alias import alias_columns
 from services.agent.lb.balancer.directory import ServiceView
 from services.agent.lb.balancer.eligibility import Place, Targets, eligible_backends
@@ -40,9 +40,9 @@ KEEPS_FLOWS: Final = int(BackendFlag.KEEPS_FLOWS)
 IS_REMOTE: Final = int(BackendFlag.IS_REMOTE)
 
 
-def entries_of(view: ServiceView, here: Place) -> Entries:
+def build_entries(view: ServiceView, here: Place) -> Entries:
     """Return all map entries that a Service needs on a node."""
-    draft = _Draft(view.service)
+    draft = _EntryBuilder(view.service)
     for route in routes_of(view, here.node):
         draft.add_route(route, here)
     for policy, route in redirected_routes(view):
@@ -54,7 +54,7 @@ def entries_of(view: ServiceView, here: Place) -> Entries:
     return draft.finish()
 
 
-def maglev_of(eligible: Targets, size: int) -> "array[int]":
+def build_maglev_table(eligible: Targets, size: int) -> "array[int]":
     """Return the Maglev table for these backends. Each slot is an index into the sorted
     backends.
     """
@@ -62,7 +62,7 @@ def maglev_of(eligible: Targets, size: int) -> "array[int]":
     return maglev_table(named, size)
 
 
-class _Draft:
+class _EntryBuilder:
     """Builds the map entries of a Service. Ports with the same backends share one backend set."""
 
     def __init__(self, service: Service) -> None:
@@ -70,7 +70,7 @@ class _Draft:
         self._maglev = service.balancing.maglev_size if service.balancing.algorithm is Algorithm.MAGLEV else 0
         self._parts: list[Pairs] = [{} for _ in LAYOUTS]
         self._flags: dict[bytes, int] = {}
-        self._ranges = self._add_ranges() if service.balancing.source_ranges else 0
+        self._ranges = self._add_source_ranges() if service.balancing.source_ranges else 0
 
     def finish(self) -> Entries:
         self._parts[BACKENDS] = dict(zip(self._flags, map(U32.pack, self._flags.values()), strict=True))
@@ -84,7 +84,7 @@ class _Draft:
         }
         for is_local in {frontend.is_local for frontend in route.frontends}:
             eligible = eligible_backends(route.backends, here, self._balancing, is_local=is_local)
-            name = self._add_set(eligible, self._maglev) if eligible else 0
+            name = self._add_backend_set(eligible, self._maglev) if eligible else 0
             for target in eligible:
                 flags[target] |= IN_SET[is_local]
             for frontend in route.frontends:
@@ -110,7 +110,7 @@ class _Draft:
                 client = backend._replace(port=frontend.port).pack()
                 self._flags[client] = self._flags.get(client, 0) | BackendFlag.SKIPS_REDIRECT
         key = structs.FrontendKey(parse_packed(frontend.address), frontend.port, route.protocol, FrontendScope.INTERNAL)
-        value = structs.Frontend(self._id, 0, self._add_set(ready, 0) if ready else 0, 0, 0, len(ready), 0)
+        value = structs.Frontend(self._id, 0, self._add_backend_set(ready, 0) if ready else 0, 0, 0, len(ready), 0)
         if policy.address:
             frontends[key.pack()] = value._replace(flags=FrontendFlag.ONLY_REDIRECT).pack()
         elif ready and key.pack() in frontends:
@@ -132,37 +132,37 @@ class _Draft:
             self._id, self._maglev, name, ranges, self._balancing.affinity_seconds, count, flags
         )
 
-    def _add_set(self, eligible: Targets, maglev: int) -> int:
+    def _add_backend_set(self, eligible: Targets, maglev: int) -> int:
         targets = sorted(eligible)
         weights = [eligible[target].weight for target in targets]
         slots = [
             structs.SLOT_FORMAT.pack(address, htons(port), weight, yields, alias)
             for (address, port), weight, (yields, alias) in zip(targets, weights, alias_columns(weights), strict=True)
         ]
-        name = _name_of(b"".join(slots) + U32.pack(maglev))
+        name = _content_hash(b"".join(slots) + U32.pack(maglev))
         if structs.SLOT_KEY_FORMAT.pack(self._id, 0, name) in self._parts[SLOTS]:
             return name
-        self._add_numbered(SLOTS, name, slots)
+        self._add_indexed_entries(SLOTS, name, slots)
         if maglev:
-            table = maglev_of(eligible, maglev).tobytes()
+            table = build_maglev_table(eligible, maglev).tobytes()
             pages = [table[at : at + PAGE_BYTES].ljust(PAGE_BYTES, b"\0") for at in range(0, len(table), PAGE_BYTES)]
-            self._add_numbered(MAGLEV, name, pages)
+            self._add_indexed_entries(MAGLEV, name, pages)
         return name
 
-    def _add_numbered(self, part: int, name: int, values: list[bytes]) -> None:
+    def _add_indexed_entries(self, part: int, name: int, values: list[bytes]) -> None:
         pack_key = structs.SLOT_KEY_FORMAT.pack
         self._parts[part] |= {pack_key(self._id, index, name): each for index, each in enumerate(values)}
 
-    def _add_ranges(self) -> int:
-        name = _name_of(",".join(sorted(self._balancing.source_ranges)).encode())
+    def _add_source_ranges(self) -> int:
+        name = _content_hash(",".join(sorted(self._balancing.source_ranges)).encode())
         for cidr in self._balancing.source_ranges:
             address, length = prefix(cidr)
-            key = structs.SourceRangeKey(RANGES_BITS + length, self._id, name, packed(address))
+            key = structs.SourceRangeKey(RANGES_BITS + length, self._id, name, pack_ip(address))
             self._parts[SOURCE_RANGES][key.pack()] = U32.pack(6 if ":" in cidr else 4)
         return name
 
 
-def _name_of(content: bytes) -> int:
+def _content_hash(content: bytes) -> int:
     return int.from_bytes(blake2b(content, digest_size=8).digest()) or 1
 
 

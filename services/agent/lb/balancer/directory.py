@@ -84,7 +84,7 @@ class ServiceViews(Mapping[str, ServiceView]):
 
 
 @dataclass(slots=True)
-class _Rows:
+class _ServiceRows:
     """A Service's latest rows, and the view that the listeners know."""
 
     service: Service | None
@@ -96,7 +96,7 @@ class ServiceDirectory:
     """The latest consistent view of each Service and its backends.
 
     Attributes:
-        changed: Services with updates that :meth:`settle` has not processed yet.
+        changed: Services with updates that :meth:`flush_changes` has not processed yet.
         torn: Services whose row and backends do not match yet.
         find_redirects: Returns a Service's redirect policies with their local backends.
     """
@@ -108,7 +108,7 @@ class ServiceDirectory:
         self.changed: dict[str, None] = {}
         self.torn: set[str] = set()
         self.find_redirects: Callable[[Service], tuple[LocalRedirect, ...]] = lambda _: ()
-        self._open: dict[str, _Rows] = {}
+        self._open: dict[str, _ServiceRows] = {}
         """Decoded rows of changed Services."""
         self._unmatched: dict[str, bytes] = {}
         """Compressed rows, by Service name, that the Service's current view does not reflect."""
@@ -118,7 +118,7 @@ class ServiceDirectory:
         """Return all names that may have rows. Some are repeated."""
         return [*self.views, *self._unmatched, *self._open]
 
-    def feed_own(self, name: str, view: ServiceView | None) -> None:
+    def set_local_service(self, name: str, view: ServiceView | None) -> None:
         """Set a node-local Service, which is in no table. None removes it."""
         if view is None:
             self._own.pop(name, None)
@@ -129,44 +129,44 @@ class ServiceDirectory:
     def feed_services(self, upserts: Mapping[str, Service], removes: Iterable[str]) -> None:
         """Apply changes of the services table."""
         for name, service in (dict.fromkeys(removes) | dict(upserts)).items():
-            if (rows := self._read(name)).service != service:
-                self._edit(name, rows).service = service
+            if (rows := self._read_rows(name)).service != service:
+                self._edit_rows(name, rows).service = service
 
     def feed_backends(self, upserts: Mapping[BackendKey, Backend], removes: Iterable[BackendKey]) -> None:
         """Apply changes of the backends table."""
         for key in removes:
-            (self._open.get(key.service) or self._edit(key.service)).backends.pop(key, None)
+            (self._open.get(key.service) or self._edit_rows(key.service)).backends.pop(key, None)
         for key, backend in upserts.items():
-            (self._open.get(key.service) or self._edit(key.service)).backends[key] = backend
+            (self._open.get(key.service) or self._edit_rows(key.service)).backends[key] = backend
 
     def replace_backends(self, name: str, backends: dict[BackendKey, Backend]) -> None:
         """Replace all backends of a Service."""
-        if (rows := self._read(name)).backends != backends:
-            self._edit(name, rows).backends = backends
+        if (rows := self._read_rows(name)).backends != backends:
+            self._edit_rows(name, rows).backends = backends
 
-    def settle(self, limit: int) -> None:
+    def flush_changes(self, limit: int) -> None:
         """Notify the listeners of up to ``limit`` changed Services, oldest change first."""
         for name in list(islice(self.changed, limit)):
             del self.changed[name]
-            self._settle(name, self._open.pop(name) if name in self._open else self._read(name))
+            self._flush_service(name, self._open.pop(name) if name in self._open else self._read_rows(name))
         for each in (self.changed, self.torn, self._open, self._unmatched):
             if not each:
                 each.clear()  # frees the hash table, which removals never shrink
 
-    def _read(self, name: str) -> _Rows:
+    def _read_rows(self, name: str) -> _ServiceRows:
         if rows := self._open.get(name):
             return rows
         view = self.views[name] if name in self.views else None  # noqa: SIM401 (get() raises internally)
         if packed := self._unmatched.get(name):
-            return _Rows(*_decode(inflate(packed)), view)
-        return _Rows(view.service, dict(view.backends), view) if view else _Rows(None, {}, None)
+            return _ServiceRows(*_decode(inflate(packed)), view)
+        return _ServiceRows(view.service, dict(view.backends), view) if view else _ServiceRows(None, {}, None)
 
-    def _edit(self, name: str, rows: _Rows | None = None) -> _Rows:
-        rows = self._open[name] = rows or self._read(name)
+    def _edit_rows(self, name: str, rows: _ServiceRows | None = None) -> _ServiceRows:
+        rows = self._open[name] = rows or self._read_rows(name)
         self.changed[name] = None
         return rows
 
-    def _settle(self, name: str, rows: _Rows) -> None:
+    def _flush_service(self, name: str, rows: _ServiceRows) -> None:
         service, backends, before = rows.service, rows.backends, rows.view
         self.torn.discard(name)
         self._unmatched.pop(name, None)

@@ -11,23 +11,23 @@ from struct import iter_unpack
 from typing import Final
 
 from cilia.abi.structs import FrontendKey
-from cilia.concurrency.pace import Pace
-from services.agent.base.address import text, unpacked
-from services.agent.datapath.drift.rationed import ENTRIES_PER_LOOK
-from services.agent.datapath.drift.reporter import Drift, some_of
+from cilia.concurrency.time_slice import TimeSlice
+from services.agent.base.address import ip_text, unpack_ip
+from services.agent.datapath.drift.reporter import Drift, summarise_drift
+from services.agent.datapath.drift.throttle import ENTRIES_PER_CHECK
 from services.agent.lb.balancer.entries import (
     FRONTENDS,
     LAYOUTS,
     NO_ENTRIES,
     Entries,
-    parts_of,
-    service_of,
+    service_id_of,
+    split_by_map,
     split_pairs,
 )
 from services.agent.lb.balancer.maps import ServiceMaps
 from services.agent.lb.balancer.reconciler import ServiceReconciler
 
-STEP: Final = 256
+BATCH_SIZE: Final = 256
 
 
 class ServiceDrift:
@@ -37,35 +37,35 @@ class ServiceDrift:
         self._maps, self._reconciler = maps, reconciler
         self._round = self._compare_all()
 
-    async def look(self) -> list[Drift]:
+    async def check_drift(self) -> list[Drift]:
         """Check the next part of the maps. Any difference triggers a full read and a repair."""
-        steps, pace = list[str](), Pace()
-        for step in islice(self._round, ENTRIES_PER_LOOK):
+        steps, pace = list[str](), TimeSlice()
+        for step in islice(self._round, ENTRIES_PER_CHECK):
             if self._maps.is_stale:
                 return []
             steps.append(step)
-            if not len(steps) % STEP:
-                await pace.keep()
+            if not len(steps) % BATCH_SIZE:
+                await pace.maybe_yield()
         if wrong := list(filter(None, steps)):
             self._maps.is_stale = True
             self._reconciler.wake()
-        if wrong or len(steps) < ENTRIES_PER_LOOK:
+        if wrong or len(steps) < ENTRIES_PER_CHECK:
             self._round = self._compare_all()
-        return [some_of("services", wrong, len(wrong))]
+        return [summarise_drift("services", wrong, len(wrong))]
 
     def _compare_all(self) -> Iterator[str]:
         """Yield for each entry how it differs, or an empty string."""
         for service in list(self._maps.held):
             yield from self._compare_service(service)
-        for keys, _ in self._maps.maps[FRONTENDS].batches(STEP):
+        for keys, _ in self._maps.maps[FRONTENDS].batches(BATCH_SIZE):
             for (key,) in iter_unpack(f"{LAYOUTS[FRONTENDS].key.size}s", keys):
                 yield self._compare_frontend(key)
 
     def _compare_service(self, service: int) -> Iterator[str]:
         entries = self._maps.held.get(service, NO_ENTRIES)
-        for part, joined in enumerate(parts_of(entries)):
+        for part, joined in enumerate(split_by_map(entries)):
             for key, value in split_pairs(joined, part).items():
-                if self._maps.maps[part].lookup_bytes(key) == value or self._maps.is_contested(key):
+                if self._maps.maps[part].lookup_bytes(key) == value or self._maps.has_frontend_conflict(key):
                     yield ""
                 elif self._maps.held.get(service) != entries:
                     return  # the Service was updated between two checks
@@ -77,13 +77,13 @@ class ServiceDrift:
         value = self._maps.maps[FRONTENDS].lookup_bytes(key)
         if value is None:
             return ""
-        if key in _frontends_of(self._maps.held.get(service_of(FRONTENDS, key, value), NO_ENTRIES)):
+        if key in _frontends_of(self._maps.held.get(service_id_of(FRONTENDS, key, value), NO_ENTRIES)):
             return ""
         found = FrontendKey.unpack(key)
-        return f"port {found.port} of {text(unpacked(found.address))} was a frontend that belongs to no Service"
+        return f"port {found.port} of {ip_text(unpack_ip(found.address))} was a frontend that belongs to no Service"
 
 
 @lru_cache(maxsize=64)
 def _frontends_of(entries: Entries) -> bytes:
     """Return a Service's frontends. The cache serves large Services, which have many."""
-    return parts_of(entries)[FRONTENDS]
+    return split_by_map(entries)[FRONTENDS]

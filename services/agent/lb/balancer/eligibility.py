@@ -31,10 +31,10 @@ def eligible_backends(backends: Targets, here: Place, choices: Balancing, *, is_
     """
     if is_local:
         backends = {target: each for target, each in backends.items() if each.node == here.node}
-    active = _of_affinity(_in_state(backends, BackendState.ACTIVE), choices.cluster_affinity)
+    active = _filter_by_affinity(_filter_by_state(backends, BackendState.ACTIVE), choices.cluster_affinity)
     if not active:
-        return _of_affinity(_in_state(backends, BackendState.TERMINATING), choices.cluster_affinity)
-    return active if is_local else _hinted(active, here) or _preferred(active, here, choices.preference) or active
+        return _filter_by_affinity(_filter_by_state(backends, BackendState.TERMINATING), choices.cluster_affinity)
+    return active if is_local else _apply_hints(active, here) or _preferred(active, here, choices.preference) or active
 
 
 def why_not_eligible(backend: Backend, eligible: Targets, here: Place, choices: Balancing, *, is_local: bool) -> str:
@@ -44,28 +44,28 @@ def why_not_eligible(backend: Backend, eligible: Targets, here: Place, choices: 
     if not backend.weight:
         return "weight is 0"
     affinity, rivals = choices.cluster_affinity, (each for each in eligible.values() if each.state is backend.state)
-    if not _suits(backend, affinity) and any(_suits(each, affinity) for each in rivals):
+    if not _matches_affinity(backend, affinity) and any(_matches_affinity(each, affinity) for each in rivals):
         return f"the service's affinity is {affinity}"
     if backend.state is BackendState.TERMINATING:
         return "other backends are active"
     return "other backends are closer" if backend.state is BackendState.ACTIVE else backend.state.value
 
 
-def _in_state(backends: Targets, state: BackendState) -> Targets:
+def _filter_by_state(backends: Targets, state: BackendState) -> Targets:
     return {target: each for target, each in backends.items() if each.state is state and each.weight}
 
 
-def _suits(backend: Backend, affinity: Affinity) -> bool:
+def _matches_affinity(backend: Backend, affinity: Affinity) -> bool:
     return affinity is (Affinity.REMOTE if backend.cluster else Affinity.LOCAL)
 
 
-def _of_affinity(backends: Targets, affinity: Affinity) -> Targets:
+def _filter_by_affinity(backends: Targets, affinity: Affinity) -> Targets:
     if affinity is Affinity.NONE:
         return backends
-    return {target: each for target, each in backends.items() if _suits(each, affinity)} or backends
+    return {target: each for target, each in backends.items() if _matches_affinity(each, affinity)} or backends
 
 
-def _hinted(active: Targets, here: Place) -> Targets:
+def _apply_hints(active: Targets, here: Place) -> Targets:
     """Return the backends that topology hints assign to this node.
 
     Backends in other clusters have no hints. Those in this node's zone are included if zone hints

@@ -38,22 +38,22 @@ def pack_entries(parts: Sequence[Pairs]) -> Entries:
     return deflate(joined) if any(joined) else NO_ENTRIES
 
 
-def parts_of(entries: Entries) -> tuple[bytes, ...]:
+def split_by_map(entries: Entries) -> tuple[bytes, ...]:
     """Return the joined keys and values for each map."""
     return _decode(inflate(entries)) if entries else _NO_PARTS
 
 
 def split_pairs(joined: bytes, part: int) -> Pairs:
-    """Return the keys and values in one element of :func:`parts_of`."""
+    """Return the keys and values in one element of :func:`split_by_map`."""
     return dict(_PAIRS[part].iter_unpack(joined))
 
 
-def pairs_of(entries: Entries, part: int) -> Pairs:
+def map_pairs(entries: Entries, part: int) -> Pairs:
     """Return the keys and values of one map."""
-    return split_pairs(parts_of(entries)[part], part)
+    return split_pairs(split_by_map(entries)[part], part)
 
 
-def service_of(part: int, key: bytes, value: bytes) -> int:
+def service_id_of(part: int, key: bytes, value: bytes) -> int:
     """Return the ID of the Service that an entry belongs to."""
     holder = value if part == FRONTENDS else key[U32.size :] if part == SOURCE_RANGES else key
     return int.from_bytes(holder[: U32.size], sys.byteorder)

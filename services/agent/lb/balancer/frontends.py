@@ -63,12 +63,12 @@ def routes_of(view: ServiceView, node: str) -> Iterator[Route]:
     for cluster_ip in view.service.cluster_ips:
         is_ipv6 = ":" in cluster_ip
         for index, port in enumerate(view.service.ports):
-            backends = _targets(view, index, is_ipv6)
+            backends = _port_backends(view, index, is_ipv6)
             is_hosted = bool(port.host_port) and any(each.node == node for each in backends.values())
             yield Route(port.protocol, list(_frontends(view.service, port, cluster_ip, is_hosted)), backends)
     for index, address in enumerate(view.host_addresses):
         port = view.service.ports[index]
-        yield Route(port.protocol, list(_host_frontends(address, port)), _targets(view, index, ":" in address))
+        yield Route(port.protocol, list(_host_frontends(address, port)), _port_backends(view, index, ":" in address))
 
 
 def redirected_routes(view: ServiceView) -> Iterator[tuple[Redirect, Route]]:
@@ -84,7 +84,7 @@ def redirected_routes(view: ServiceView) -> Iterator[tuple[Redirect, Route]]:
                 yield policy, Route(port.protocol, [frontend], backends)
 
 
-def _targets(view: ServiceView, index: int, is_ipv6: bool) -> Targets:
+def _port_backends(view: ServiceView, index: int, is_ipv6: bool) -> Targets:
     return {
         (parse_packed(key.address), key.ports[index]): backend
         for key, backend in view.backends.items()

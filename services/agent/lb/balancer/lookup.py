@@ -7,7 +7,7 @@ from cilia.abi import maps
 from cilia.abi.enums import FrontendFlag, HostAddressKind
 from cilia.abi.structs import Frontend, FrontendKey, HostAddressKey
 from cilia.datapath.objects import LoadedObject
-from services.agent.base.address import is_ipv4, parse_packed, text, unpacked
+from services.agent.base.address import ip_text, is_ipv4, parse_packed, unpack_ip
 from services.agent.lb.balancer.frontends import ANY_NODE
 
 
@@ -30,14 +30,14 @@ class FrontendLookup:
 
     def match(self, to: FrontendKey) -> tuple[FrontendKey, Frontend] | None:
         """Return the entry for a destination that is known to be a frontend, and its key."""
-        for key in (to, to._replace(address=parse_packed(ANY_NODE[not is_ipv4(unpacked(to.address))]))):
+        for key in (to, to._replace(address=parse_packed(ANY_NODE[not is_ipv4(unpack_ip(to.address))]))):
             if (frontend := self._frontends.lookup(key)) is not None:
                 return key, frontend
         return None
 
     def find(self, to: FrontendKey) -> tuple[FrontendKey, Frontend] | None:
         """Return the key and entry for any destination, or None if it is not a frontend."""
-        found, address = self.match(to), text(unpacked(to.address))
+        found, address = self.match(to), ip_text(unpack_ip(to.address))
         if found is None or ip_address(address).is_loopback or ip_address(address).is_unspecified:
             return None
         key, frontend = found

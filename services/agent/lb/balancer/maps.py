@@ -12,12 +12,12 @@ from cilia.abi import structs
 from cilia.abi.codec import U32
 from cilia.abi.enums import BackendFlag
 from cilia.concurrency.notify import Signal
-from cilia.concurrency.pace import Steps
+from cilia.concurrency.time_slice import Steps
 from cilia.contracts.services import AGENT_IDS
 from cilia.datapath.errors import MapError
 from cilia.datapath.objects import LoadedObject
 from cilia.reconcile.plan import WriteResult
-from services.agent.datapath.change import ChangeWord
+from services.agent.datapath.change import ChangeCounter
 from services.agent.lb.balancer.adoption import read_services
 from services.agent.lb.balancer.entries import (
     BACKENDS,
@@ -28,8 +28,8 @@ from services.agent.lb.balancer.entries import (
     UNKNOWN_ENTRIES,
     Entries,
     Pairs,
-    parts_of,
-    service_of,
+    service_id_of,
+    split_by_map,
     split_pairs,
 )
 
@@ -53,7 +53,7 @@ class ServiceMaps:
         """Open the maps. Without ``adopts``, the caller runs :meth:`adopt` at its own pace."""
         self.maps = [objects.map(layout) for layout in LAYOUTS]
         self.backends_ended = Signal[list[structs.Backend]]()
-        self._change = ChangeWord(objects)
+        self._change = ChangeCounter(objects)
         self._retired: list[dict[bytes, int]] = [{} for _ in PARTS]
         """Key -> number of the sweep that removes it."""
         self._sweeps = 0
@@ -88,7 +88,7 @@ class ServiceMaps:
         """Number of Services in the maps, without the health endpoint's port."""
         return len(self.held) - sum(each in self.held for each in AGENT_IDS)
 
-    def is_contested(self, frontend: bytes) -> bool:
+    def has_frontend_conflict(self, frontend: bytes) -> bool:
         """Return True if several Services claim the same key of cilia_frontends."""
         return frontend in self._claims
 
@@ -99,16 +99,16 @@ class ServiceMaps:
         refused = {
             service: reason
             for service, entries in changes.items()
-            if (reason := self._plan(service, entries or NO_ENTRIES, updates, removals))
+            if (reason := self._plan_service(service, entries or NO_ENTRIES, updates, removals))
         }
         try:
-            self._store(updates, removals)
+            self._write_updates(updates, removals)
         except MapError as error:
             self.held.update(dict.fromkeys(changes, UNKNOWN_ENTRIES))
             self.is_stale = True
             return WriteResult(dict.fromkeys(changes, str(error)))
         finally:
-            self._change.note()
+            self._change.invalidate()
             ended = [key for key, flags in updates[BACKENDS].items() if flags in ENDED]
             if gone := list(map(structs.Backend.unpack, (*removals[BACKENDS], *ended))):
                 self.backends_ended.emit(gone)
@@ -120,7 +120,7 @@ class ServiceMaps:
         return any(self._retired)
 
     @property
-    def is_crowded(self) -> bool:
+    def is_over_half_full(self) -> bool:
         """Whether a map with retired entries is more than half full."""
         return any(self._retired[part] and 2 * self.counts[part] > self.maps[part].info.max_entries for part in PARTS)
 
@@ -135,9 +135,9 @@ class ServiceMaps:
             for key in due:
                 del retired[key]
 
-    def _plan(self, service: int, entries: Entries, updates: list[Pairs], removals: list[set[bytes]]) -> str:
+    def _plan_service(self, service: int, entries: Entries, updates: list[Pairs], removals: list[set[bytes]]) -> str:
         """Add a Service's changes to the updates and removals, or return why they do not fit."""
-        held, wanted = parts_of(self.held.get(service, NO_ENTRIES)), parts_of(entries)
+        held, wanted = split_by_map(self.held.get(service, NO_ENTRIES)), split_by_map(entries)
         steps = []
         for part in PARTS:
             if held[part] != wanted[part]:
@@ -165,7 +165,7 @@ class ServiceMaps:
         claims = self._claims.pop(key, {})
         present = None if claims or key in removals else updates.get(key) or self.maps[FRONTENDS].lookup_bytes(key)
         if present is not None:
-            claims[service_of(FRONTENDS, key, present)] = present
+            claims[service_id_of(FRONTENDS, key, present)] = present
         if value is None:
             claims.pop(service, None)
         else:
@@ -180,7 +180,7 @@ class ServiceMaps:
             updates.pop(key, None)
             removals.add(key)
 
-    def _store(self, updates: list[Pairs], removals: list[set[bytes]]) -> None:
+    def _write_updates(self, updates: list[Pairs], removals: list[set[bytes]]) -> None:
         for part, pairs in enumerate(updates):
             if pairs:
                 self.maps[part].update_packed(b"".join(pairs), b"".join(pairs.values()), len(pairs))

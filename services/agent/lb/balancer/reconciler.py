@@ -14,21 +14,21 @@ from typing import Final
 
 from cilia.abi.maps import BACKENDS as BACKENDS_MAP
 from cilia.concurrency.backoff import Backoff
-from cilia.concurrency.pace import in_steps
+from cilia.concurrency.time_slice import run_sliced
 from cilia.contracts.services import AGENT_IDS, shard_of
 from cilia.reconcile.plan import Plan, Status
 from cilia.reconcile.reconciler import Reconciler
-from services.agent.lb.balancer.desired import entries_of
+from services.agent.lb.balancer.desired import build_entries
 from services.agent.lb.balancer.directory import ServiceDirectory, ServiceView
 from services.agent.lb.balancer.eligibility import Place
 from services.agent.lb.balancer.entries import BACKENDS, NO_ENTRIES, Entries
-from services.agent.lb.balancer.intake import Intake
 from services.agent.lb.balancer.maps import ServiceMaps
+from services.agent.lb.balancer.update_queue import UpdateQueue
 
 log = logging.getLogger(__name__)
 
-BATCH: Final = 64
-LONG_BACKLOG: Final = 4 * BATCH
+BATCH_SIZE: Final = 64
+LONG_BACKLOG: Final = 4 * BATCH_SIZE
 FIRST_RETRY_SECONDS: Final = 0.1
 MAX_RETRY_SECONDS: Final = 5.0
 
@@ -49,7 +49,7 @@ class ServiceReconciler(Reconciler[int, Entries]):
         self, directory: ServiceDirectory, maps: ServiceMaps, here: Place, wait_tables: Callable[[], Awaitable[None]]
     ) -> None:
         self._directory, self._here, self._wait_tables = directory, here, wait_tables
-        self._maps, self.intake = maps, Intake(directory)
+        self._maps, self.intake = maps, UpdateQueue(directory)
         self._max_targets = max(BACKENDS_MAP.max_entries, maps.maps[BACKENDS].info.max_entries)
         self._wanted: dict[int, Entries] = {}
         self._inherited = dict.fromkeys(maps.held)
@@ -67,12 +67,12 @@ class ServiceReconciler(Reconciler[int, Entries]):
             "service",
             plan,
             maps,
-            self._settle,
-            batch=2 * BATCH,
-            wait_complete=self._wait_whole,
+            self._flush_changes,
+            batch=2 * BATCH_SIZE,
+            wait_complete=self._wait_consistent,
             describe=lambda service: self.names.get(service, str(service)),
         )
-        directory.service_changed.subscribe(self._follow)
+        directory.service_changed.subscribe(self._on_service_change)
 
     @property
     def services(self) -> int:
@@ -82,7 +82,7 @@ class ServiceReconciler(Reconciler[int, Entries]):
     async def step(self) -> bool:
         """Write one batch. Return True if more work may be pending."""
         if self._maps.is_stale:
-            await self._adopt()
+            await self._resync_maps()
         if await super().step():
             self.realised_ns = time.time_ns()
         return self.plan.has_more or self.intake.is_busy or self._maps.is_stale or bool(self._directory.changed)
@@ -101,9 +101,9 @@ class ServiceReconciler(Reconciler[int, Entries]):
         leftover entries are deleted.
         """
         await self.written.wait_until(lambda: self.plan.applied.keys().isdisjoint(self._inherited))
-        await self._wait_past(lambda: {name for name in self.unrealised() if not name or shard_of(name) in shards})
+        await self._wait_caught_up(lambda: {name for name in self.unrealised() if not name or shard_of(name) in shards})
 
-    def move(self, here: Place) -> None:
+    def set_location(self, here: Place) -> None:
         """Select every Service's backends again if the node's place in the topology has changed."""
         if here != self._here:
             self._here = here
@@ -115,7 +115,7 @@ class ServiceReconciler(Reconciler[int, Entries]):
 
         It stays out of the directory, so that other subsystems do not treat it as a user's Service.
         """
-        service, entries = view.service.id, entries_of(view, self._here)
+        service, entries = view.service.id, build_entries(view, self._here)
         self._inherited.pop(service, None)
         if self._wanted.get(service) != entries:
             self._wanted[service] = entries
@@ -125,21 +125,21 @@ class ServiceReconciler(Reconciler[int, Entries]):
             self.wake()
         return self.plan.applied.get(service) == entries
 
-    async def _adopt(self) -> None:
+    async def _resync_maps(self) -> None:
         """Read the maps again, and repair the Services that differ. Retries keep their backoff."""
-        await in_steps(self._maps.adopt())
+        await run_sliced(self._maps.adopt())
         applied = self.plan.applied
         wrong = {service for service, entries in self._wanted.items() if applied.get(service) != entries}
         if self.plan.is_complete:
             wrong.update(service for service in applied if service not in self._wanted)
         self.plan.touch(wrong - self.plan.unapplied())
 
-    async def _wait_whole(self) -> None:
+    async def _wait_consistent(self) -> None:
         await self._wait_tables()
-        await self._wait_past(lambda: {*self._directory.changed, *self._directory.torn})
+        await self._wait_caught_up(lambda: {*self._directory.changed, *self._directory.torn})
         self._inherited = dict.fromkeys(list(self._inherited))  # a smaller hash table
 
-    async def _wait_past(self, behind: Callable[[], set[str]]) -> None:
+    async def _wait_caught_up(self, behind: Callable[[], set[str]]) -> None:
         """Wait until each Service that is pending now has caught up at least once.
 
         Services that become pending later are ignored.
@@ -148,7 +148,7 @@ class ServiceReconciler(Reconciler[int, Entries]):
 
         def have_passed() -> bool:
             is_due = (
-                len(self._directory.changed) <= LONG_BACKLOG or not next(steps) % BATCH
+                len(self._directory.changed) <= LONG_BACKLOG or not next(steps) % BATCH_SIZE
             )  # a check reads the backlog
             if awaited and is_due:
                 awaited.add("")  # one of them may have lost its name, and still be in the kernel
@@ -157,15 +157,15 @@ class ServiceReconciler(Reconciler[int, Entries]):
 
         await self.written.wait_until(have_passed)
 
-    def _settle(self) -> Iterable[int]:
-        self.intake.advance(BATCH // 2 - len(self._directory.changed))
-        self._directory.settle(BATCH)
+    def _flush_changes(self) -> Iterable[int]:
+        self.intake.advance(BATCH_SIZE // 2 - len(self._directory.changed))
+        self._directory.flush_changes(BATCH_SIZE)
         for name, service in list(self._displaced.items()):
             if service not in self.names:
-                self._follow(name, None, self._directory.views[name])
+                self._on_service_change(name, None, self._directory.views[name])
         return ()
 
-    def _follow(self, name: str, before: ServiceView | None, after: ServiceView | None) -> None:
+    def _on_service_change(self, name: str, before: ServiceView | None, after: ServiceView | None) -> None:
         self.unreadable.pop(name, None)
         self._displaced.pop(name, None)
         service = after.service.id if after else None
@@ -175,9 +175,9 @@ class ServiceReconciler(Reconciler[int, Entries]):
                 self._wanted.pop(before.service.id, None)
             self.plan.touch([before.service.id])
         if after is not None:
-            self._want(name, after)
+            self._set_desired(name, after)
 
-    def _want(self, name: str, view: ServiceView) -> None:
+    def _set_desired(self, name: str, view: ServiceView) -> None:
         service = view.service.id
         if (other := self.names.setdefault(service, name)) != name:
             self._displaced[other], self.names[service] = service, name
@@ -192,7 +192,7 @@ class ServiceReconciler(Reconciler[int, Entries]):
     def _entries_of(self, name: str, view: ServiceView) -> Entries:
         try:
             self._check_size(view)
-            return entries_of(view, self._here)
+            return build_entries(view, self._here)
         except (ValueError, OSError, IndexError, OverflowError, struct.error) as error:
             log.error("failed to program Service %s: %s", name, error)
             self.unreadable[name] = str(error)

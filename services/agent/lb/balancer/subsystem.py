@@ -14,7 +14,7 @@ from typing import Any, Final, Self
 
 from cilia.abi.structs import FrontendKey
 from cilia.concurrency.notify import AsyncSignal
-from cilia.concurrency.pace import in_steps
+from cilia.concurrency.time_slice import run_sliced
 from cilia.contracts import loadbalancer
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.contracts.loadbalancer import AwaitServices, ServicesInForce, ServiceTraced, TraceService
@@ -37,12 +37,12 @@ from services.agent.lb.balancer.maps import ServiceMaps
 from services.agent.lb.balancer.reconciler import ServiceReconciler
 from services.agent.lb.balancer.tracer import Tracer
 from services.agent.network.node.subsystem import NodeSubsystem
-from services.agent.subsystem import Entries, Subsystem
+from services.agent.subsystem import MapEntryCounters, Subsystem
 
 MAX_WAIT_SECONDS: Final = 10.0
 SWEEP_SECONDS: Final = 1.0
 """Interval between sweeps of retired backend sets."""
-CROWDED_SWEEP_SECONDS: Final = 0.1
+PRESSURE_SWEEP_SECONDS: Final = 0.1
 """Sweep interval while updates may need the space of the retired sets."""
 
 
@@ -70,9 +70,9 @@ class BalancerSubsystem(Subsystem):
             self._services: self.reconciler.intake.put_services,
             self._backends: self.reconciler.intake.put_backends,
         }
-        self._frontends = self.own(FrontendLookup(kernel.objects, self._is_node))
+        self._frontends = self.own(FrontendLookup(kernel.objects, self._is_node_address))
         self._tracer = Tracer(kernel.objects, self._frontends, self.reconciler.names, self.directory.views, here)
-        kernel.drift_checks.add("services", ServiceDrift(self.maps, self.reconciler).look)
+        kernel.drift_checks.add("services", ServiceDrift(self.maps, self.reconciler).check_drift)
 
     @classmethod
     async def open(
@@ -80,17 +80,17 @@ class BalancerSubsystem(Subsystem):
     ) -> Self:
         """Adopt the previous agent's entries without blocking the event loop."""
         maps = ServiceMaps(kernel.objects, adopts=False)
-        await in_steps(maps.adopt())
+        await run_sliced(maps.adopt())
         return cls(config, kernel, node, count_endpoints, maps)
 
     def set_zone(self, zone: str) -> None:
         """Set the node's zone, which affects the selection of backends."""
         self._tracer = replace(self._tracer, here=self._tracer.here._replace(zone=zone))
-        self.reconciler.move(self._tracer.here)
+        self.reconciler.set_location(self._tracer.here)
 
-    def serve_own(self, name: str, view: ServiceView | None) -> None:
+    def set_local_service(self, name: str, view: ServiceView | None) -> None:
         """Program a node-local Service. None removes it."""
-        self.directory.feed_own(name, view)
+        self.directory.set_local_service(name, view)
         self.reconciler.wake()
 
     def service_at(self, address: bytes, port: int, protocol: int) -> str:
@@ -115,7 +115,7 @@ class BalancerSubsystem(Subsystem):
     def calls(self) -> Calls:
         """Return the handlers that wait for a revision and trace a flow."""
         return {
-            **loadbalancer.AGENT_SERVICES_AWAIT.handled_by(self._await),
+            **loadbalancer.AGENT_SERVICES_AWAIT.handled_by(self._await_services),
             **loadbalancer.AGENT_SERVICES_TRACE.handled_by(self._trace),
         }
 
@@ -131,11 +131,11 @@ class BalancerSubsystem(Subsystem):
         for name, reason in islice(self.reconciler.unreadable.items(), 1):
             yield f"failed to program Service {name}: {reason}"
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register the gauge of programmed Services."""
         metrics.gauge("services_in_force", "Services programmed into this node's BPF maps", lambda: self.maps.services)
 
-    def map_entries(self) -> Entries:
+    def map_entries(self) -> MapEntryCounters:
         """Return the number of entries in each Service map."""
         return {layout.name: partial(self._count_entries, part) for part, layout in enumerate(LAYOUTS)}
 
@@ -145,15 +145,15 @@ class BalancerSubsystem(Subsystem):
     def _count_entries(self, part: int) -> int:
         return self.maps.counts[part]
 
-    def _is_node(self, address: str) -> bool:
+    def _is_node_address(self, address: str) -> bool:
         nodes = self._nodes.rows(ONE_SHARD).values()
         return any(address in (node.ipv4, node.ipv6, *node.addresses) for node in nodes)
 
     async def _watch(self, table: TableStream[Any, Any]) -> None:
         async for changes in table.changes():
-            self._feed(table, changes)
+            self._apply_changes(table, changes)
 
-    def _feed(self, table: TableStream[Any, Any], changes: Iterable[Change[Any, Any]]) -> None:
+    def _apply_changes(self, table: TableStream[Any, Any], changes: Iterable[Change[Any, Any]]) -> None:
         for change in changes:
             self._feeds[table](change, table.decode)
         self.reconciler.wake()
@@ -162,17 +162,17 @@ class BalancerSubsystem(Subsystem):
         """Wait until the directory has received all rows of both tables."""
         for table in self._feeds:
             await table.wait_complete()
-            self._feed(table, table.take_changes())
+            self._apply_changes(table, table.take_changes())
         await self.reconciler.written.wait_until(lambda: not self.reconciler.intake.is_busy)
 
     async def _sweep(self) -> None:
         while True:
             await self.reconciler.written.wait_until(lambda: self.maps.has_retired)
-            pause = CROWDED_SWEEP_SECONDS if self.maps.is_crowded else SWEEP_SECONDS
+            pause = PRESSURE_SWEEP_SECONDS if self.maps.is_over_half_full else SWEEP_SECONDS
             await self.maps.sweep(lambda: self._kernel.readers.run(synchronize_rcu))
             await asyncio.sleep(pause)
 
-    async def _await(self, wanted: AwaitServices) -> ServicesInForce:
+    async def _await_services(self, wanted: AwaitServices) -> ServicesInForce:
         try:
             async with asyncio.timeout(min(wanted.timeout_seconds, MAX_WAIT_SECONDS)):
                 await self._wait_programmed(wanted)

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from cilia.contracts.loadbalancer import ServiceTraced, TracedBackend, TraceService
 from cilia.contracts.services import Algorithm, Balancing
 from cilia.datapath.maglev import client_hash
-from services.agent.base.address import parse_packed, text, unpacked
-from services.agent.lb.balancer.desired import maglev_of
+from services.agent.base.address import ip_text, parse_packed, unpack_ip
+from services.agent.lb.balancer.desired import build_maglev_table
 from services.agent.lb.balancer.directory import ServiceView
 from services.agent.lb.balancer.eligibility import Place, Target, Targets, eligible_backends, why_not_eligible
 from services.agent.lb.balancer.frontends import Frontend, redirected_routes
@@ -19,7 +19,7 @@ from services.agent.lb.balancer.frontends import Frontend, redirected_routes
 LOAD_SAMPLES: Final = 16
 
 
-class Situation(NamedTuple):
+class FrontendMatch(NamedTuple):
     """The frontend that a traced flow matches, and the related kernel state."""
 
     service: str
@@ -32,15 +32,15 @@ class Situation(NamedTuple):
     """Number of active flows per backend, if the algorithm counts them."""
 
 
-def trace_flow(flow: TraceService, met: Situation, here: Place) -> ServiceTraced:
+def trace_flow(flow: TraceService, met: FrontendMatch, here: Place) -> ServiceTraced:
     """Return each backend's chance of receiving the flow, with the reasons."""
     is_local = met.frontend.is_local
     eligible = eligible_backends(met.backends, here, met.balancing, is_local=is_local)
-    shares, why = _choose(flow, met, eligible)
+    shares, why = _choose_backends(flow, met, eligible)
     total = sum(shares.values()) or 1
     backends = (
         TracedBackend(
-            address=text(unpacked(target[0])),
+            address=ip_text(unpack_ip(target[0])),
             port=target[1],
             state=backend.state,
             weight=backend.weight,
@@ -65,7 +65,7 @@ def trace_redirect(flow: TraceService, name: str, view: ServiceView, here: Place
         (frontend,) = route.frontends
         if (parse_packed(frontend.address), frontend.port, route.protocol) != to:
             continue
-        traced = trace_flow(flow, Situation(name, Balancing(), frontend, route.backends, None, {}), here)
+        traced = trace_flow(flow, FrontendMatch(name, Balancing(), frontend, route.backends, None, {}), here)
         is_skipped = policy.skips_backends and any(address == client for address, _ in route.backends)
         if not is_skipped and any(each.chance for each in traced.backends):
             return replace(traced, why=f"at random, by the local redirect policy {policy.namespace}/{policy.name}")
@@ -75,9 +75,9 @@ def trace_redirect(flow: TraceService, name: str, view: ServiceView, here: Place
     return None
 
 
-def _choose(flow: TraceService, met: Situation, eligible: Targets) -> tuple[Mapping[Target, int], str]:
+def _choose_backends(flow: TraceService, met: FrontendMatch, eligible: Targets) -> tuple[Mapping[Target, int], str]:
     balancing = met.balancing
-    if met.frontend.checks_source and not _admits(balancing, flow.source):
+    if met.frontend.checks_source and not _allows_source(balancing, flow.source):
         return {}, f"dropped: {flow.source} is not in the allowed source ranges"
     if not eligible:
         return (
@@ -89,7 +89,7 @@ def _choose(flow: TraceService, met: Situation, eligible: Targets) -> tuple[Mapp
             met.affinity: 1
         }, f"session affinity: the client used this backend in the last {balancing.affinity_seconds} s"
     if balancing.algorithm is Algorithm.MAGLEV:
-        return _by_maglev(flow, balancing, eligible)
+        return _choose_by_maglev(flow, balancing, eligible)
     if balancing.algorithm is Algorithm.LEAST_LOADED:
         loads = {target: met.loads[target] / each.weight for target, each in eligible.items()}
         least = min(loads.values())
@@ -98,13 +98,13 @@ def _choose(flow: TraceService, met: Situation, eligible: Targets) -> tuple[Mapp
     return {target: each.weight for target, each in eligible.items()}, "at random, by weight"
 
 
-def _admits(balancing: Balancing, source: str) -> bool:
+def _allows_source(balancing: Balancing, source: str) -> bool:
     is_listed = any(ip_address(source) in ip_network(cidr) for cidr in balancing.source_ranges)
     return not balancing.source_ranges or is_listed is not balancing.denies_ranges
 
 
-def _by_maglev(flow: TraceService, balancing: Balancing, eligible: Targets) -> tuple[Mapping[Target, int], str]:
-    targets, table = sorted(eligible), maglev_of(eligible, balancing.maglev_size)
+def _choose_by_maglev(flow: TraceService, balancing: Balancing, eligible: Targets) -> tuple[Mapping[Target, int], str]:
+    targets, table = sorted(eligible), build_maglev_table(eligible, balancing.maglev_size)
     if not balancing.affinity_seconds and not flow.source_port:
         return Counter(targets[index] for index in table), "Maglev, by the client's address and source port"
     place = client_hash(parse_packed(flow.source), 0 if balancing.affinity_seconds else flow.source_port) % len(table)

@@ -18,7 +18,7 @@ from services.agent.lb.balancer.directory import ServiceView
 from services.agent.lb.balancer.eligibility import Place, Target
 from services.agent.lb.balancer.frontends import Route, routes_of
 from services.agent.lb.balancer.lookup import FrontendLookup
-from services.agent.lb.balancer.trace import Situation, trace_flow, trace_redirect
+from services.agent.lb.balancer.trace import FrontendMatch, trace_flow, trace_redirect
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,8 +37,8 @@ class Tracer:
         Raises:
             Refused: A field is invalid, or the destination is not a frontend.
         """
-        to = structs.FrontendKey(_address("address", flow.address), flow.port, flow.protocol, flow.is_external)
-        client = _address("source", flow.source)
+        to = structs.FrontendKey(_parse_address("address", flow.address), flow.port, flow.protocol, flow.is_external)
+        client = _parse_address("source", flow.source)
         for field, maximum in (("port", 0xFFFF), ("source_port", 0xFFFF), ("protocol", 0xFF)):
             if not 0 <= getattr(flow, field) <= maximum:
                 raise Refused(Problem(ProblemCode.INVALID, f"must be 0 to {maximum}", field, str(getattr(flow, field))))
@@ -50,14 +50,14 @@ class Tracer:
             for frontend in route.frontends:
                 if key == (parse_packed(frontend.address), frontend.port, route.protocol, frontend.is_external):
                     service = self.views[name].service
-                    memory = self._affinity(service, client, to), self._loads(service, route)
+                    memory = self._read_affinity(service, client, to), self._read_loads(service, route)
                     return trace_flow(
-                        flow, Situation(name, service.balancing, frontend, route.backends, *memory), self.here
+                        flow, FrontendMatch(name, service.balancing, frontend, route.backends, *memory), self.here
                     )
         message = f"{self.here.node} has no such Service frontend{' for external clients' if flow.is_external else ''}"
         raise Refused(Problem(ProblemCode.NOT_FOUND, message, "address", f"{flow.address} port {flow.port}"))
 
-    def _affinity(self, service: Service, client: bytes, to: structs.FrontendKey) -> Target | None:
+    def _read_affinity(self, service: Service, client: bytes, to: structs.FrontendKey) -> Target | None:
         with self.objects.map(maps.AFFINITY) as affinities:
             known = affinities.lookup(structs.AffinityKey(service.id, client, to.port, to.protocol))
         if known is None:
@@ -65,7 +65,7 @@ class Tracer:
         idle = (CoarseClock(self.objects.program("read_clock")).now() - known.used) % (1 << 32)
         return (known.address, known.port) if idle < service.balancing.affinity_seconds * TICKS_PER_SECOND else None
 
-    def _loads(self, service: Service, route: Route) -> dict[Target, int]:
+    def _read_loads(self, service: Service, route: Route) -> dict[Target, int]:
         if service.balancing.algorithm is not Algorithm.LEAST_LOADED:
             return {}
         with self.objects.map(maps.LOADS) as loads:
@@ -75,7 +75,7 @@ class Tracer:
         return {target: 0 if word >> 31 else word for target, word in words.items()}
 
 
-def _address(field: str, address: str) -> bytes:
+def _parse_address(field: str, address: str) -> bytes:
     try:
         return parse_packed(address)
     except (OSError, ValueError) as error:

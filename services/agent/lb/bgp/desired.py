@@ -16,7 +16,7 @@ GRACEFUL_SHUTDOWN: Final = (65535, 0)
 """The community of RFC 8326."""
 
 
-class Drain(Enum):
+class DrainState(Enum):
     """Progress of the node's drain."""
 
     NONE = auto()
@@ -24,7 +24,7 @@ class Drain(Enum):
     DONE = auto()
 
 
-class Wish(NamedTuple):
+class PrefixAdvert(NamedTuple):
     """One reason to advertise a prefix to the peers of one peer config."""
 
     prefix: str
@@ -34,30 +34,32 @@ class Wish(NamedTuple):
     is_leaving: bool = False
 
 
-def network_wishes(exports: Iterable[Export], interfaces: Mapping[str, tuple[str, ...]]) -> Iterator[Wish]:
+def network_adverts(exports: Iterable[Export], interfaces: Mapping[str, tuple[str, ...]]) -> Iterator[PrefixAdvert]:
     """Yield the pod networks, and the addresses of the advertised interfaces."""
     for export in exports:
         for network in (*export.networks, *interfaces.get(export.interface, ())):
             if family_of(network) == export.family:
-                yield Wish(str(ip_network(network)), export.peer_config, export.attributes)
+                yield PrefixAdvert(str(ip_network(network)), export.peer_config, export.attributes)
 
 
-def service_wishes(exports: Iterable[Export], name: str, view: ServiceView, node: str, drain: Drain) -> Iterator[Wish]:
+def service_adverts(
+    exports: Iterable[Export], name: str, view: ServiceView, node: str, drain: DrainState
+) -> Iterator[PrefixAdvert]:
     """Yield a Service's prefixes.
 
     A drained node keeps its ``Local`` routes as a last resort, because its pods keep running and
     may be the only backends.
     """
     is_local = view.service.balancing.external_local
-    for export in exports if is_local or drain is not Drain.DONE else ():
+    for export in exports if is_local or drain is not DrainState.DONE else ():
         for address in export.services.addresses_of(name, view.service) if export.services else ():
             if family_of(address) != export.family or (is_local and not _has_backend(view, node, export.family)):
                 continue
             network = ip_network(address)
             if export.aggregation is not None and not is_local:
                 network = network.supernet(new_prefix=export.aggregation)
-            is_aggregate, is_leaving = network.prefixlen < network.max_prefixlen, drain is not Drain.NONE
-            yield Wish(str(network), export.peer_config, export.attributes, is_aggregate, is_leaving)
+            is_aggregate, is_leaving = network.prefixlen < network.max_prefixlen, drain is not DrainState.NONE
+            yield PrefixAdvert(str(network), export.peer_config, export.attributes, is_aggregate, is_leaving)
 
 
 def _has_backend(view: ServiceView, node: str, family: int) -> bool:
@@ -71,10 +73,10 @@ class DesiredRoutes:
     """The wishes of all sources. A prefix is advertised while any source wants it."""
 
     def __init__(self) -> None:
-        self.prefixes: dict[str, Counter[Wish]] = {}
-        self._sources: dict[str, tuple[Wish, ...]] = {}
+        self.prefixes: dict[str, Counter[PrefixAdvert]] = {}
+        self._sources: dict[str, tuple[PrefixAdvert, ...]] = {}
 
-    def replace(self, source: str, wishes: Iterable[Wish]) -> set[str]:
+    def replace(self, source: str, wishes: Iterable[PrefixAdvert]) -> set[str]:
         """Replace the wishes of a source; return the prefixes that this affects."""
         old, new = set(self._sources.pop(source, ())), set(wishes)
         if new:
@@ -86,7 +88,7 @@ class DesiredRoutes:
                 self.prefixes[wish.prefix] = counts
         return {wish.prefix for wish in old ^ new}
 
-    def class_of(self, prefix: str) -> RouteClass:
+    def export_class_of(self, prefix: str) -> RouteClass:
         """Return the peer configs that receive a prefix, each with its path attributes."""
         wishes, merged = self.prefixes.get(prefix, ()), dict[str, Attributes]()
         for wish in wishes:

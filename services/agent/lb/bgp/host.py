@@ -52,8 +52,8 @@ def read_host(row: Announcements) -> Host:
             if each.is_global and not each.is_duplicate and (name := device_name(each.ifindex)):
                 interfaces[name] = (*interfaces.get(name, ()), ip_interface((each.address, each.prefix_bits)))
         families = {peering.gateway_family for peering in row.peerings if not peering.address}
-        gateways = {family: min(found)[1:] for family in families if (found := [*_gateways(netlink, family)])}
-    sources = {peer.address: _source_to(peer.address) for peer in row.peerings if peer.address}
+        gateways = {family: min(found)[1:] for family in families if (found := [*_read_gateways(netlink, family)])}
+    sources = {peer.address: _source_address_for(peer.address) for peer in row.peerings if peer.address}
     return Host(interfaces, gateways, sources, {name for name in interfaces if not _is_running(name)})
 
 
@@ -64,7 +64,7 @@ def _is_running(name: str) -> bool:
     return False
 
 
-def _gateways(netlink: RtNetlink, family: int) -> Iterator[tuple[int, str, str]]:
+def _read_gateways(netlink: RtNetlink, family: int) -> Iterator[tuple[int, str, str]]:
     for payload in netlink.dump(RTM_GETROUTE, RTMSG.pack(FAMILIES[family], 0, 0, 0, RT_TABLE_MAIN, 0, 0, 0, 0)):
         is_default = (payload[0], payload[1]) == (FAMILIES[family], 0)
         if is_default and RTA_GATEWAY in (given := attributes(payload[RTMSG.size :])):
@@ -73,7 +73,7 @@ def _gateways(netlink: RtNetlink, family: int) -> Iterator[tuple[int, str, str]]
                 yield metric, str(ip_address(given[RTA_GATEWAY])), name
 
 
-def _source_to(address: str) -> str:
+def _source_address_for(address: str) -> str:
     with suppress(OSError), socket.socket(FAMILIES[family_of(address)], socket.SOCK_DGRAM) as probe:
         probe.connect((address, 179))  # sends nothing
         return str(probe.getsockname()[0])

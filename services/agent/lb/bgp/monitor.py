@@ -75,22 +75,22 @@ class Monitor:
             elif each.bfd not in ("", "up"):
                 yield f"BFD with {each.name} is {each.bfd}; check that the peer has BFD turned on"
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register the gauges of the sessions."""
         metrics.gauges(
             "cilia_bgp_session_up",
             "1 while a BGP session is established",
-            lambda: [(_labels(each), int(each.state == ESTABLISHED)) for each in self._peers],
+            lambda: [(_metric_labels(each), int(each.state == ESTABLISHED)) for each in self._peers],
         )
         metrics.gauges(
             "cilia_bgp_routes_advertised",
             "routes advertised to a BGP peer",
-            lambda: [(_labels(each), each.advertised) for each in self._peers],
+            lambda: [(_metric_labels(each), each.advertised) for each in self._peers],
         )
         metrics.gauges(
             "cilia_bgp_bfd_up",
             "1 while the BFD session with a BGP peer is up",
-            lambda: [(_labels(each), int(each.bfd == "up")) for each in self._peers if each.bfd],
+            lambda: [(_metric_labels(each), int(each.bfd == "up")) for each in self._peers if each.bfd],
         )
 
     def _describe(self, peering: Peering, state: SessionState, bfd: Mapping[str, str]) -> BgpPeer:
@@ -109,5 +109,5 @@ class Monitor:
         )
 
 
-def _labels(peer: BgpPeer) -> dict[str, str]:
+def _metric_labels(peer: BgpPeer) -> dict[str, str]:
     return {"bgp_instance": peer.instance, "peer": peer.name}

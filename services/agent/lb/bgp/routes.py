@@ -10,15 +10,15 @@ from contextlib import suppress
 from typing import Any, Final
 
 from cilia.bird.config import Session
-from cilia.concurrency.pace import Pace
+from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.announcements import Export
 from services.agent.lb.balancer.directory import ServiceView
-from services.agent.lb.bgp.desired import DesiredRoutes, Drain, Wish, service_wishes
+from services.agent.lb.bgp.desired import DesiredRoutes, DrainState, PrefixAdvert, service_adverts
 from services.agent.lb.bgp.speaker import Speaker
 from services.agent.lb.bgp.table import Blackhole, loop_guard, read_routes, write_routes
 
-BATCH: Final = 64
-BATCH_PAUSE_SECONDS: Final = 0.005
+BATCH_SIZE: Final = 64
+BATCH_DELAY_SECONDS: Final = 0.005
 """Delay between batches. A burst would overflow BIRD's netlink socket."""
 _NETWORKS: Final = ""
 """Source of the prefixes that belong to no Service."""
@@ -56,22 +56,22 @@ class RouteReconciler:
         self._pending.update(prefix for prefix in changed if self.has_pruned or prefix in self._desired.prefixes)
         self.applied = found
 
-    def set_networks(self, wishes: Iterable[Wish]) -> None:
+    def set_networks(self, wishes: Iterable[PrefixAdvert]) -> None:
         """Replace the prefixes that belong to no Service."""
         self._pending |= self._desired.replace(_NETWORKS, wishes)
 
-    async def derive(self, exports: Sequence[Export], drain: Drain, *, is_complete: bool) -> None:
+    async def recompute_routes(self, exports: Sequence[Export], drain: DrainState, *, is_complete: bool) -> None:
         """Recompute the routes of the outdated Services."""
-        outdated, self.outdated, pace = self.outdated, {}, Pace()
+        outdated, self.outdated, pace = self.outdated, {}, TimeSlice()
         for name, view in outdated.items():
-            wishes: list[Wish] = []
+            wishes: list[PrefixAdvert] = []
             with suppress(ValueError):  # the balancer reports rows that cannot be read
-                wishes += service_wishes(exports, name, view, self._node, drain) if view else ()
+                wishes += service_adverts(exports, name, view, self._node, drain) if view else ()
             if view and wishes and not self._is_programmed(view):
                 wishes = [wish for wish in wishes if wish.prefix in self.applied]
                 self.outdated.setdefault(name, view)
             self._pending |= self._desired.replace(name, wishes)
-            await pace.keep()
+            await pace.maybe_yield()
         if is_complete and not self.has_pruned:
             self._pending.update(self.applied)
             self.has_pruned = True
@@ -82,10 +82,10 @@ class RouteReconciler:
         Raises:
             OSError, ValueError, CommandRefused: The next call tries again.
         """
-        classes = {prefix: self._desired.class_of(prefix) for prefix in self._pending}
+        classes = {prefix: self._desired.export_class_of(prefix) for prefix in self._pending}
         needed = set(classes.values()) - {()}
         try:
-            if not self._speaker.has(sessions, needed):
+            if not self._speaker.is_configured_with(sessions, needed):
                 used = {route.metric for routes in self.applied.values() for route in routes}
                 await self._speaker.configure(sessions, needed, used)
         finally:  # even with a full disk, routes are withdrawn and known classes are used
@@ -95,9 +95,9 @@ class RouteReconciler:
     async def _write_routes(self, changes: list[tuple[str, int]]) -> None:
         """Give each prefix its metric. 0 removes it, after any prefix that replaces it is there."""
         changes.sort(key=lambda change: not change[1])
-        for first in range(0, len(changes), BATCH):
-            await asyncio.sleep(BATCH_PAUSE_SECONDS if first else 0)
-            batch = {prefix: self._routes_of(prefix, metric) for prefix, metric in changes[first : first + BATCH]}
+        for first in range(0, len(changes), BATCH_SIZE):
+            await asyncio.sleep(BATCH_DELAY_SECONDS if first else 0)
+            batch = {prefix: self._routes_of(prefix, metric) for prefix, metric in changes[first : first + BATCH_SIZE]}
             new = {route for routes in batch.values() for route in routes}
             old = {route for prefix in batch for route in self.applied.get(prefix, ())}
             if new != old:

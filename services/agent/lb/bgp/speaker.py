@@ -15,7 +15,7 @@ from cilia.bird.config import RouteClass, Session, render_config
 from cilia.bird.control import CommandRefused, run_command
 from cilia.bird.speaker import BASE_CONFIG, CONFIG_FILE
 from cilia.errors import Unavailable
-from cilia.files.disk import replace_file, set_aside, sync_files
+from cilia.files.disk import rename_damaged, replace_file, sync_files
 from services.agent.lb.bgp.table import read_routes, write_routes
 
 DIRECTORY: Final = "bgp"
@@ -51,9 +51,9 @@ class Speaker:
             return
         except (OSError, ValueError, msgspec.DecodeError) as error:
             self.was_used = True
-            set_aside(path, error)
+            rename_damaged(path, error)
 
-    def has(self, sessions: Sequence[Session], classes: Iterable[RouteClass]) -> bool:
+    def is_configured_with(self, sessions: Sequence[Session], classes: Iterable[RouteClass]) -> bool:
         """Return True if the configuration has exactly these sessions, and these classes."""
         return sessions == self._sessions and all(each in self.metrics for each in classes)
 

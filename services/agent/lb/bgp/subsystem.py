@@ -23,7 +23,7 @@ from services.agent.datapath.kernel import Kernel
 from services.agent.lb.announced_addresses import AnnouncementsSubsystem
 from services.agent.lb.balancer.directory import ServiceView
 from services.agent.lb.balancer.subsystem import BalancerSubsystem
-from services.agent.lb.bgp.desired import Drain, network_wishes
+from services.agent.lb.bgp.desired import DrainState, network_adverts
 from services.agent.lb.bgp.host import Host, read_host
 from services.agent.lb.bgp.monitor import Monitor
 from services.agent.lb.bgp.passwords import fetch_passwords
@@ -60,7 +60,7 @@ class BgpSubsystem(Subsystem):
         self._poll_at = self._passwords_at = self._refresh_at = -math.inf
         self._drained_at = -math.inf  # an agent that starts on a drained node does not warn again
         self._error = ""
-        balancer.directory.service_changed.subscribe(self._follow_service)
+        balancer.directory.service_changed.subscribe(self._on_service_change)
         announced.changed.subscribe(self._follow_row)
 
     def _follow_row(self, row: Announcements) -> None:
@@ -87,11 +87,11 @@ class BgpSubsystem(Subsystem):
         """
         return self._error, *self._monitor.warnings()
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register the gauges of the sessions."""
-        self._monitor.measure(metrics)
+        self._monitor.register_metrics(metrics)
 
-    def _follow_service(self, name: str, before: ServiceView | None, after: ServiceView | None) -> None:
+    def _on_service_change(self, name: str, before: ServiceView | None, after: ServiceView | None) -> None:
         if self._row and any(
             each.service.balancer_ips or each.service.external_ips for each in (before, after) if each
         ):
@@ -128,13 +128,13 @@ class BgpSubsystem(Subsystem):
         if is_poll:
             self._poll_at = now + POLL_SECONDS - RETRY_SECONDS
             await self._poll(row, now)
-        drain = Drain.NONE
+        drain = DrainState.NONE
         if row.draining:
-            drain = Drain.DONE if now >= self._drained_at + DRAIN_SECONDS else Drain.WARNING
+            drain = DrainState.DONE if now >= self._drained_at + DRAIN_SECONDS else DrainState.WARNING
         if self._derived != (row.exports, drain):
             self._derived = (row.exports, drain)
             self._routes.outdated |= self._balancer.directory.views.select_public()
-        await self._routes.derive(row.exports, drain, is_complete=self._balancer.reconciler.plan.is_complete)
+        await self._routes.recompute_routes(row.exports, drain, is_complete=self._balancer.reconciler.plan.is_complete)
         await self._routes.write([each for each in self._monitor.sessions.values() if not isinstance(each, str)])
         if is_poll:
             await self._speaker.load()
@@ -149,12 +149,12 @@ class BgpSubsystem(Subsystem):
             self._passwords = await fetch_passwords(self._config, self._bus, secrets, self._passwords.found)
             self._passwords_at = now + PASSWORD_SECONDS
         host = await self._kernel.links.run(read_host, row)
-        self._routes.set_networks(network_wishes(row.exports, host.addresses()))
-        if (sessions := {each: self._resolve(each, host) for each in row.peerings}) != self._monitor.sessions:
+        self._routes.set_networks(network_adverts(row.exports, host.addresses()))
+        if (sessions := {each: self._resolve_session(each, host) for each in row.peerings}) != self._monitor.sessions:
             self._monitor.sessions = sessions
             self._sessions_changed.set()
 
-    def _resolve(self, peering: Peering, host: Host) -> Session | str:
+    def _resolve_session(self, peering: Peering, host: Host) -> Session | str:
         own = tuple(filter(None, (self._config.ipv4, self._config.ipv6)))
         try:
             return resolve_session(peering, host, self._passwords, own)

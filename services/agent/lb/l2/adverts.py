@@ -16,10 +16,10 @@ from math import inf
 from struct import Struct
 from typing import Final, NamedTuple, Self
 
-from services.agent.lb.l2.rank import Candidate, Standing
+from services.agent.lb.l2.rank import Candidate, ConnectionState
 
 MAGIC: Final = b"CIL1"
-HEAD: Final = Struct("!4s8sBHHB")
+HEADER: Final = Struct("!4s8sBHHB")
 ADDRESS_BYTES: Final = 16
 PAGE_ADDRESSES: Final = 75
 """Number of addresses per page, chosen so that a frame fits the minimum IPv6 MTU."""
@@ -40,25 +40,25 @@ class Advert(NamedTuple):
     @classmethod
     def parse(cls, payload: bytes) -> Self | None:
         """Parse a frame's payload. Return None if it is not a valid advertisement."""
-        if len(payload) < HEAD.size:
+        if len(payload) < HEADER.size:
             return None
-        magic, sender, standing, page, life_ms, number = HEAD.unpack_from(payload)
-        packed = payload[HEAD.size : HEAD.size + number * ADDRESS_BYTES]
-        if magic != MAGIC or standing > Standing.CUT_OFF or len(packed) != number * ADDRESS_BYTES:
+        magic, sender, standing, page, life_ms, number = HEADER.unpack_from(payload)
+        packed = payload[HEADER.size : HEADER.size + number * ADDRESS_BYTES]
+        if magic != MAGIC or standing > ConnectionState.CUT_OFF or len(packed) != number * ADDRESS_BYTES:
             return None
-        return cls(Candidate(sender, Standing(standing)), page, min(life_ms / 1000, MAX_LIFE_SECONDS), packed)
+        return cls(Candidate(sender, ConnectionState(standing)), page, min(life_ms / 1000, MAX_LIFE_SECONDS), packed)
 
     def pack(self) -> bytes:
         """Encode the advertisement as a frame's payload."""
         life_ms, number = round(self.life_seconds * 1000), len(self.packed) // ADDRESS_BYTES
-        return HEAD.pack(MAGIC, *self.sender, self.page, life_ms, number) + self.packed
+        return HEADER.pack(MAGIC, *self.sender, self.page, life_ms, number) + self.packed
 
     def addresses(self) -> set[bytes]:
         """Return the addresses that the sender claims on this page."""
         return {self.packed[at : at + ADDRESS_BYTES] for at in range(0, len(self.packed), ADDRESS_BYTES)}
 
 
-class Holdings:
+class AnnouncedAddresses:
     """The addresses that this node announces, grouped into pages.
 
     An address never moves to another page, so adding or removing it changes only one page.
@@ -86,7 +86,7 @@ class Holdings:
 PageKey = tuple[bytes, int]
 
 
-class Claims:
+class PeerClaims:
     """The unexpired advertisements of other nodes, limited by MAX_PAGES and MAX_CLAIMS.
 
     An unchanged advertisement costs only one comparison.
@@ -102,12 +102,12 @@ class Claims:
         """Return the other candidates that claim an address."""
         return self._by_address.get(address, {}).values()
 
-    def hear(self, advert: Advert, now: float) -> set[bytes]:
+    def store_advert(self, advert: Advert, now: float) -> set[bytes]:
         """Store a received page, and return the addresses whose claims may have changed."""
         key = (advert.sender.id, advert.page)
         changed: set[bytes] = set()
         if self._pages.get(key) != advert:
-            changed = self._forget(key) if key in self._pages else changed
+            changed = self._remove_page(key) if key in self._pages else changed
             if not advert.packed or len(self._pages) >= MAX_PAGES or self._bytes >= MAX_CLAIMS * ADDRESS_BYTES:
                 return changed
             self._pages[key] = advert
@@ -121,13 +121,13 @@ class Claims:
     def expire(self, now: float) -> set[bytes]:
         """Remove the expired pages, and return their addresses."""
         over = [key for key, end in self._ends.items() if end <= now]
-        return {address for key in over for address in self._forget(key)}
+        return {address for key in over for address in self._remove_page(key)}
 
-    def next_end(self) -> float:
+    def next_expiry(self) -> float:
         """Return the time at which the next page expires."""
         return min(self._ends.values(), default=inf)
 
-    def _forget(self, key: PageKey) -> set[bytes]:
+    def _remove_page(self, key: PageKey) -> set[bytes]:
         advert = self._pages.pop(key)
         del self._ends[key]
         self._bytes -= len(advert.packed)

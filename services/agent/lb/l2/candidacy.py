@@ -11,7 +11,7 @@ from cilia.contracts.services import BackendState
 from services.agent.base.address import parse_packed
 from services.agent.lb.balancer.directory import ServiceView
 
-SERVING: Final = (BackendState.ACTIVE, BackendState.TERMINATING)
+SERVING_STATES: Final = (BackendState.ACTIVE, BackendState.TERMINATING)
 
 
 def applies_to(rule: L2Rule, interface: str) -> bool:
@@ -21,7 +21,7 @@ def applies_to(rule: L2Rule, interface: str) -> bool:
     return False
 
 
-class Candidacy:
+class EligibleAddresses:
     """The addresses that this node may announce on one uplink.
 
     Services that share an address vote. The node needs one vote for it, and none against it.
@@ -33,21 +33,21 @@ class Candidacy:
         self._rules: tuple[L2Rule, ...] = ()
         self.addresses: set[bytes] = set()
 
-    def follow(self, before: ServiceView | None, after: ServiceView | None, name: str = "") -> set[bytes]:
+    def update_service(self, before: ServiceView | None, after: ServiceView | None, name: str = "") -> set[bytes]:
         """Apply a change of a Service, and return the addresses that were added or removed."""
         if not (self._rules or self._votes or (after and after.service.announced_ips)):
             return set()
-        return self._decide(self._count(name, before, -1) | self._count(name, after, 1))
+        return self._decide(self._count_service(name, before, -1) | self._count_service(name, after, 1))
 
-    def recount(self, rules: tuple[L2Rule, ...], views: Mapping[str, ServiceView]) -> set[bytes]:
+    def set_rules(self, rules: tuple[L2Rule, ...], views: Mapping[str, ServiceView]) -> set[bytes]:
         """Replace the uplink's L2 rules, and return the addresses that were added or removed."""
         self._rules = rules
         self._votes.clear()
-        return self._decide(self.addresses.union(*(self._count(name, view, 1) for name, view in views.items())))
+        return self._decide(self.addresses.union(*(self._count_service(name, view, 1) for name, view in views.items())))
 
-    def _count(self, name: str, view: ServiceView | None, step: int) -> set[bytes]:
+    def _count_service(self, name: str, view: ServiceView | None, step: int) -> set[bytes]:
         touched = set()
-        for vote in self._votes_of(name, view) if view else ():
+        for vote in self._eligibility_of(name, view) if view else ():
             touched.add(vote[0])
             self._votes[vote] += step
             if not self._votes[vote]:
@@ -60,7 +60,7 @@ class Candidacy:
         self.addresses ^= changed
         return changed
 
-    def _votes_of(self, name: str, view: ServiceView) -> Iterator[tuple[bytes, bool]]:
+    def _eligibility_of(self, name: str, view: ServiceView) -> Iterator[tuple[bytes, bool]]:
         """Yield each announced address of a Service, and whether this node can serve it.
 
         With ``externalTrafficPolicy: Local``, the Service abstains if no node has a backend.
@@ -77,6 +77,6 @@ def _serving_nodes(view: ServiceView, is_ipv6: bool) -> set[str]:
     return {
         backend.node
         for key, backend in view.backends.items()
-        if (":" in key.address) is is_ipv6 and backend.state in SERVING and backend.weight
+        if (":" in key.address) is is_ipv6 and backend.state in SERVING_STATES and backend.weight
         if backend.node and not backend.cluster
     }

@@ -10,15 +10,15 @@ from collections.abc import Iterable, Set
 from itertools import islice, takewhile
 from typing import Final, NamedTuple
 
-from services.agent.lb.l2.adverts import MAX_LIFE_SECONDS, Advert, Claims, Holdings
-from services.agent.lb.l2.rank import Candidate, Standing
+from services.agent.lb.l2.adverts import MAX_LIFE_SECONDS, Advert, AnnouncedAddresses, PeerClaims
+from services.agent.lb.l2.rank import Candidate, ConnectionState
 
-BEAT_SECONDS: Final = 0.3
-LIFE_SECONDS: Final = 4 * BEAT_SECONDS
-LISTEN_SECONDS: Final = 2.5 * BEAT_SECONDS
+HEARTBEAT_SECONDS: Final = 0.3
+ADVERT_TTL_SECONDS: Final = 4 * HEARTBEAT_SECONDS
+LISTEN_SECONDS: Final = 2.5 * HEARTBEAT_SECONDS
 """Time for which a node that has just joined the link listens before it claims addresses."""
 REPEAT_SECONDS: Final = 1.0
-FAREWELL_PAGES: Final = 0x8000
+SHUTDOWN_PAGES: Final = 0x8000
 """First page number of the advertisements that a stopping agent sends.
 
 They have their own numbers so that the next agent's incomplete pages do not replace them.
@@ -41,12 +41,13 @@ class Election:
     """The election state of one candidate, which is one uplink of this node.
 
     Args:
-        wanted: Addresses that the candidate may claim. Call :meth:`review` after changing them.
+        wanted: Addresses that the candidate may claim. Call :meth:`mark_changed` after changing
+            them.
     """
 
     def __init__(self, own: Candidate, wanted: Set[bytes], now: float) -> None:
         self._own, self._wanted = own, wanted
-        self._holdings, self._claims = Holdings(), Claims()
+        self._holdings, self._claims = AnnouncedAddresses(), PeerClaims()
         self.held = self._holdings.page_of.keys()
         self._listens_until = now + LISTEN_SECONDS
         self._beat_at = now
@@ -55,24 +56,24 @@ class Election:
         self._unannounced: dict[bytes, None] = {}
         self._repeat_at: dict[bytes, float] = {}
 
-    def review(self, addresses: Iterable[bytes]) -> None:
+    def mark_changed(self, addresses: Iterable[bytes]) -> None:
         """Mark addresses for re-evaluation in the next step."""
         self._doubted.update(addresses)
 
-    def stand(self, standing: Standing) -> None:
+    def set_connection_state(self, standing: ConnectionState) -> None:
         """Update the state of the node's bus connection, which affects its rank."""
         if standing is not self._own.standing:
             self._own = self._own._replace(standing=standing)
-            self.review(self._wanted)
+            self.mark_changed(self._wanted)
 
-    def hear(self, advert: Advert, now: float) -> None:
+    def receive_advert(self, advert: Advert, now: float) -> None:
         """Process a received advertisement.
 
         Contested addresses are announced again, because neighbours may have cached the rival's MAC.
         """
         if advert.sender.id != self._own.id:
-            changed = self._claims.hear(advert, now)
-            self.review(changed)
+            changed = self._claims.store_advert(advert, now)
+            self.mark_changed(changed)
             self.announce(changed)
 
     def announce(self, addresses: Iterable[bytes]) -> None:
@@ -82,40 +83,40 @@ class Election:
     def step(self, now: float) -> Step:
         """Release and claim addresses, and return the frames that are due."""
         doubted, self._doubted = self._doubted | self._claims.expire(now), set()
-        lost = [address for address in doubted if not self._contend(address, now) and address in self.held]
+        lost = [address for address in doubted if not self._update_claim(address, now) and address in self.held]
         # Send the old pages once more: after a partition, the winner may not know that it had a
         # rival.
-        adverts = self._adverts({self._holdings.page_of[address] for address in lost}, LIFE_SECONDS)
+        adverts = self._adverts({self._holdings.page_of[address] for address in lost}, ADVERT_TTL_SECONDS)
         gained = [address for address, at in self._claim_at.items() if at <= now]
         for address in gained:
             del self._claim_at[address]
         pages = {*map(self._holdings.remove, lost), *map(self._holdings.add, gained)}
         if now >= self._beat_at:
-            self._beat_at = now + BEAT_SECONDS
+            self._beat_at = now + HEARTBEAT_SECONDS
             pages.update(self._holdings.pages)
         self.announce(gained)
-        return Step(adverts + self._adverts(pages, LIFE_SECONDS), self._take_announcements(now), gained, lost)
+        return Step(adverts + self._adverts(pages, ADVERT_TTL_SECONDS), self._take_announcements(now), gained, lost)
 
-    def next_step(self) -> float:
+    def next_step_time(self) -> float:
         """Return when the next step is due, unless an advertisement arrives earlier."""
         if self._unannounced:
             return 0.0
         repeat = islice(self._repeat_at.values(), 1)
-        return min(self._beat_at, self._claims.next_end(), *self._claim_at.values(), *repeat)
+        return min(self._beat_at, self._claims.next_expiry(), *self._claim_at.values(), *repeat)
 
-    def farewell(self) -> list[Advert]:
+    def shutdown_adverts(self) -> list[Advert]:
         """Return a stopping agent's last advertisements, which live long enough for a restart."""
         adverts = self._adverts(self._holdings.pages, MAX_LIFE_SECONDS)
-        return [each._replace(page=FAREWELL_PAGES + each.page) for each in adverts]
+        return [each._replace(page=SHUTDOWN_PAGES + each.page) for each in adverts]
 
-    def _contend(self, address: bytes, now: float) -> bool:
+    def _update_claim(self, address: bytes, now: float) -> bool:
         """Schedule or cancel the claim of an address. Return True if this node should hold it."""
-        wins = Candidate.beats if address in self.held else Candidate.deters
+        wins = Candidate.outranks if address in self.held else Candidate.blocks_claim
         if address not in self._wanted or any(wins(each, self._own, address) for each in self._claims.rivals(address)):
             self._claim_at.pop(address, None)
             return False
         if address not in self.held:
-            self._claim_at.setdefault(address, max(now, self._listens_until) + self._own.skew_seconds(address))
+            self._claim_at.setdefault(address, max(now, self._listens_until) + self._own.claim_delay_seconds(address))
         return True
 
     def _adverts(self, pages: Iterable[int], life_seconds: float) -> list[Advert]:

@@ -22,33 +22,33 @@ SOLICITATION, ADVERTISEMENT = 135, 136
 SOLICITED, OVERRIDE = 0x40, 0x20
 TARGET_MAC_OPTION: Final = bytes((2, 1))
 ON_LINK_HOPS: Final = 255
-MAPPED: Final = parse_packed("0.0.0.0")[:12]
+IPV4_MAPPED: Final = parse_packed("0.0.0.0")[:12]
 BROADCAST: Final = b"\xff" * 6
 ALL_NODES: Final = (bytes.fromhex("333300000001"), parse_packed("ff02::1"))
 SOLICITED_NODES: Final = parse_packed("ff02::1:ff00:0")[:13]
 
 
-def announcement(address: bytes, mac: bytes) -> bytes:
+def build_announcement(address: bytes, mac: bytes) -> bytes:
     """Return a gratuitous ARP or an unsolicited neighbour advertisement for an address."""
-    if not address.startswith(MAPPED):
-        return _advertisement(address, mac, ALL_NODES, OVERRIDE)
+    if not address.startswith(IPV4_MAPPED):
+        return _build_advertisement(address, mac, ALL_NODES, OVERRIDE)
     arp = ARP.pack(IPV4_ON_ETHERNET, REQUEST, mac, address[12:], bytes(6), address[12:])
     return ETHERNET.pack(BROADCAST, mac, ETH_P_ARP) + arp
 
 
-def answer_arp(frame: bytes, held: Container[bytes], mac: bytes) -> bytes | None:
+def reply_to_arp(frame: bytes, held: Container[bytes], mac: bytes) -> bytes | None:
     """Return the reply to an ARP request for an address in ``held``. Gratuitous ARP is ignored."""
     if len(frame) < ETHERNET.size + ARP.size:
         return None
     kind, operation, sender_mac, sender, _, target = ARP.unpack_from(frame, ETHERNET.size)
-    if (kind, operation) != (IPV4_ON_ETHERNET, REQUEST) or MAPPED + target not in held:
+    if (kind, operation) != (IPV4_ON_ETHERNET, REQUEST) or IPV4_MAPPED + target not in held:
         return None
-    if sender == target or _is_group(sender_mac):
+    if sender == target or _is_multicast(sender_mac):
         return None
     return ETHERNET.pack(sender_mac, mac, ETH_P_ARP) + ARP.pack(kind, REPLY, mac, target, sender_mac, sender)
 
 
-def answer_solicitation(frame: bytes, held: Container[bytes], mac: bytes) -> bytes | None:
+def reply_to_solicitation(frame: bytes, held: Container[bytes], mac: bytes) -> bytes | None:
     """Return the reply to a valid neighbour solicitation for an address in ``held``.
 
     See RFC 4861, sections 7.1.1 and 7.2.4.
@@ -63,19 +63,19 @@ def answer_solicitation(frame: bytes, held: Container[bytes], mac: bytes) -> byt
         return None
     if not DISCOVERY.size <= length <= len(message) or length % 8 or _checksum(sender, destination, message[:length]):
         return None
-    if target.startswith(MAPPED) or _is_group(sender_mac):
+    if target.startswith(IPV4_MAPPED) or _is_multicast(sender_mac):
         return None
     if not any(sender):  # duplicate address detection by another host
-        return announcement(target, mac)
-    return _advertisement(target, mac, (sender_mac, sender), SOLICITED | OVERRIDE)
+        return build_announcement(target, mac)
+    return _build_advertisement(target, mac, (sender_mac, sender), SOLICITED | OVERRIDE)
 
 
 def solicited_group(address: bytes) -> bytes | None:
     """Return the solicited-node multicast group of an address, or None for IPv4."""
-    return None if address.startswith(MAPPED) else SOLICITED_NODES + address[13:]
+    return None if address.startswith(IPV4_MAPPED) else SOLICITED_NODES + address[13:]
 
 
-def _advertisement(address: bytes, mac: bytes, to: tuple[bytes, bytes], flags: int) -> bytes:
+def _build_advertisement(address: bytes, mac: bytes, to: tuple[bytes, bytes], flags: int) -> bytes:
     def message(check: int) -> bytes:
         return DISCOVERY.pack(ADVERTISEMENT, 0, check, flags, address) + TARGET_MAC_OPTION + mac
 
@@ -89,5 +89,5 @@ def _checksum(source: bytes, destination: bytes, message: bytes) -> int:
     return checksum(source + destination + len(message).to_bytes(4) + IPPROTO_ICMPV6.to_bytes(4) + message)
 
 
-def _is_group(mac: bytes) -> bool:
+def _is_multicast(mac: bytes) -> bool:
     return bool(mac[0] & 1)

@@ -10,14 +10,14 @@ from hashlib import blake2b
 from math import inf
 from typing import Final, NamedTuple
 
-GROUPS: Final = 32
+HASH_GROUPS: Final = 32
 """Number of groups in which addresses are assigned. It limits how many nodes advertise."""
 SKEW_STEPS: Final = 14
 STEP_SECONDS: Final = 0.025
 DOUBT_SECONDS: Final = 15.0
 
 
-class Standing(IntEnum):
+class ConnectionState(IntEnum):
     """The state of a node's connection to the bus.
 
     Only CONNECTED against CUT_OFF affects the ranking. Nodes notice a cluster-wide outage or
@@ -29,48 +29,48 @@ class Standing(IntEnum):
     CUT_OFF = 2
 
 
-class Contact:
-    """Tracks when the node's bus connection last changed, to derive its :class:`Standing`."""
+class ConnectionTracker:
+    """Tracks when the bus connection last changed, to derive the :class:`ConnectionState`."""
 
     def __init__(self) -> None:
         self._is_connected, self._since = True, -inf
 
-    def standing(self, now: float, *, is_connected: bool) -> Standing:
-        """Record the current connection state, and return the resulting :class:`Standing`."""
+    def update_state(self, now: float, *, is_connected: bool) -> ConnectionState:
+        """Record the current connectivity, and return the resulting :class:`ConnectionState`."""
         if is_connected != self._is_connected:
             self._is_connected, self._since = is_connected, now
         if now < self._since + DOUBT_SECONDS:
-            return Standing.IN_DOUBT
-        return Standing.CONNECTED if is_connected else Standing.CUT_OFF
+            return ConnectionState.IN_DOUBT
+        return ConnectionState.CONNECTED if is_connected else ConnectionState.CUT_OFF
 
 
 class Candidate(NamedTuple):
     """One uplink of one node."""
 
     id: bytes
-    standing: Standing = Standing.CONNECTED
+    standing: ConnectionState = ConnectionState.CONNECTED
 
-    def beats(self, other: "Candidate", address: bytes) -> bool:
+    def outranks(self, other: "Candidate", address: bytes) -> bool:
         """Return True if this candidate ranks above ``other`` for an address."""
         if abs(self.standing - other.standing) > 1:
             return self.standing < other.standing
-        return _rank(self.id, address[-1] % GROUPS) < _rank(other.id, address[-1] % GROUPS)
+        return _rank(self.id, address[-1] % HASH_GROUPS) < _rank(other.id, address[-1] % HASH_GROUPS)
 
-    def deters(self, other: "Candidate", address: bytes) -> bool:
+    def blocks_claim(self, other: "Candidate", address: bytes) -> bool:
         """Return True if this candidate's claim keeps ``other`` from claiming the address.
 
         A candidate that is cut off never takes an address from a candidate that is not. Otherwise,
         candidates in three different states could displace each other in a cycle.
         """
-        return self.standing < other.standing == Standing.CUT_OFF or self.beats(other, address)
+        return self.standing < other.standing == ConnectionState.CUT_OFF or self.outranks(other, address)
 
-    def skew_seconds(self, address: bytes) -> float:
+    def claim_delay_seconds(self, address: bytes) -> float:
         """Return how long this candidate waits before it claims an address.
 
         Each delay step has twice as many nodes as the previous step. A few nodes therefore claim
         first and silence the rest, whether the link has three nodes or thousands.
         """
-        return STEP_SECONDS * (1 + (_rank(self.id, address[-1] % GROUPS) >> 64 - SKEW_STEPS).bit_length())
+        return STEP_SECONDS * (1 + (_rank(self.id, address[-1] % HASH_GROUPS) >> 64 - SKEW_STEPS).bit_length())
 
 
 def candidate_id(*names: str) -> bytes:

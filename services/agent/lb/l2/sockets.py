@@ -70,7 +70,7 @@ class LinkSockets:
         with suppress(OSError):
             self.adverts.sendto(frame, (self.name, ETHERNET.unpack_from(frame)[2]))
 
-    def join(self, groups: Set[bytes]) -> None:
+    def join_groups(self, groups: Set[bytes]) -> None:
         """Join exactly these multicast groups. The kernel informs the device and the switches."""
         missing, device = set(groups), struct.pack("I", self._ifindex)
         for member, joined in self._members.items():
@@ -79,11 +79,11 @@ class LinkSockets:
                 joined.remove(group)
             missing -= joined
         for group in missing:
-            member = self._member_with_capacity()
+            member = self._socket_with_capacity()
             member.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, group + device)
             self._members[member].add(group)
 
-    def _member_with_capacity(self) -> socket.socket:
+    def _socket_with_capacity(self) -> socket.socket:
         for member, joined in self._members.items():
             if len(joined) < GROUPS_PER_SOCKET:
                 return member

@@ -10,8 +10,8 @@ from cilia.concurrency.notify import Wakeup
 from services.agent.datapath.netlink.queries import Carrier
 from services.agent.lb.l2.adverts import Advert
 from services.agent.lb.l2.election import Election
-from services.agent.lb.l2.neighbours import ETHERNET, announcement, answer_arp, answer_solicitation
-from services.agent.lb.l2.rank import Candidate, Standing
+from services.agent.lb.l2.neighbours import ETHERNET, build_announcement, reply_to_arp, reply_to_solicitation
+from services.agent.lb.l2.rank import Candidate, ConnectionState
 from services.agent.lb.l2.sockets import ADVERT_GROUP, ETH_P_ADVERT, LinkSockets, receive
 
 REST_SECONDS: Final = 0.02
@@ -26,7 +26,7 @@ class Speaker:
     """Announces addresses on one uplink, once :meth:`set_carrier` reports that the link is up.
 
     Args:
-        wanted: Addresses that the node may claim. Call :meth:`review` after changing them.
+        wanted: Addresses that the node may claim. Call :meth:`mark_changed` after changing them.
         standing: Returns the current state of the node's bus connection.
         tell: Called with the addresses that were gained and the addresses that were lost.
     """
@@ -36,7 +36,7 @@ class Speaker:
         sockets: LinkSockets,
         own: Candidate,
         wanted: Set[bytes],
-        standing: Callable[[], Standing],
+        standing: Callable[[], ConnectionState],
         tell: Callable[[Collection[bytes], Collection[bytes]], None],
     ) -> None:
         self._sockets, self._own, self._wanted, self._standing, self._tell = sockets, own, wanted, standing, tell
@@ -50,9 +50,9 @@ class Speaker:
         """The addresses for which this node answers ARP and NDP on the uplink."""
         return self._election.held
 
-    def review(self, addresses: Iterable[bytes]) -> None:
+    def mark_changed(self, addresses: Iterable[bytes]) -> None:
         """Re-evaluate addresses that were added to ``wanted`` or removed from it."""
-        self._election.review(addresses)
+        self._election.mark_changed(addresses)
         self._due.set()
 
     def set_carrier(self, carrier: Carrier) -> None:
@@ -74,14 +74,14 @@ class Speaker:
         try:
             while True:
                 began = self._loop.time()
-                self._speak(began)
+                self._run_round(began)
                 await asyncio.sleep(min(max(REST_SECONDS, (self._loop.time() - began) * REST_FACTOR), 5 * REST_SECONDS))
                 await self._wait()
         finally:
-            self._speak(self._loop.time())
-            self._advertise(self._election.farewell())
+            self._run_round(self._loop.time())
+            self._advertise(self._election.shutdown_adverts())
 
-    def _speak(self, now: float) -> None:
+    def _run_round(self, now: float) -> None:
         """Run one round of the election, and answer ARP and NDP.
 
         Advertisements are read first, because other nodes may have taken over during a stall.
@@ -89,13 +89,13 @@ class Speaker:
         sockets, election, mac = self._sockets, self._election, self._carrier.mac
         for frame in receive(sockets.adverts):
             if advert := Advert.parse(frame[ETHERNET.size :]):
-                election.hear(advert, now)
-        election.stand(self._standing())
+                election.receive_advert(advert, now)
+        election.set_connection_state(self._standing())
         step = election.step(now)
         self._advertise(step.adverts)
         for address in step.announced:
-            sockets.send(announcement(address, mac))
-        for opened, answer in ((sockets.arp, answer_arp), (sockets.solicitations, answer_solicitation)):
+            sockets.send(build_announcement(address, mac))
+        for opened, answer in ((sockets.arp, reply_to_arp), (sockets.solicitations, reply_to_solicitation)):
             for frame in receive(opened) if election.held else ():
                 if reply := answer(frame, election.held, mac):
                     sockets.send(reply)
@@ -112,7 +112,7 @@ class Speaker:
         for opened in heard:
             self._loop.add_reader(opened.fileno(), self._due.set)
         try:
-            await self._due.wait(self._election.next_step() - self._loop.time())
+            await self._due.wait(self._election.next_step_time() - self._loop.time())
         finally:
             for opened in heard:
                 self._loop.remove_reader(opened.fileno())

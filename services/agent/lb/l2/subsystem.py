@@ -13,16 +13,16 @@ from cilia.contracts.agent_events import AgentEventKind
 from cilia.contracts.announcements import Announcements, L2Rule
 from cilia.diagnostics.metrics import Metrics
 from cilia.process.lifecycle import Loop
-from services.agent.base.address import text, unpacked
+from services.agent.base.address import ip_text, unpack_ip
 from services.agent.base.keyed_loops import KeyedLoops
 from services.agent.datapath.kernel import Kernel
-from services.agent.datapath.netlink.notices import Subject
+from services.agent.datapath.netlink.notifications import Subject
 from services.agent.datapath.netlink.queries import device_name, read_carrier
 from services.agent.lb.announced_addresses import AnnouncementsSubsystem
 from services.agent.lb.balancer.directory import ServiceDirectory, ServiceView
-from services.agent.lb.l2.candidacy import Candidacy, applies_to
+from services.agent.lb.l2.candidacy import EligibleAddresses, applies_to
 from services.agent.lb.l2.neighbours import solicited_group
-from services.agent.lb.l2.rank import Candidate, Contact, Standing, candidate_id
+from services.agent.lb.l2.rank import Candidate, ConnectionState, ConnectionTracker, candidate_id
 from services.agent.lb.l2.sockets import LinkSockets
 from services.agent.lb.l2.speaker import Speaker
 from services.agent.monitoring.events.log import EventLog
@@ -31,9 +31,9 @@ from services.agent.subsystem import Subsystem
 T = TypeVar("T")
 
 RETRY_SECONDS: Final = 2.0
-REST_SECONDS: Final = 0.05
+MIN_CHECK_SECONDS: Final = 0.05
 """Minimum interval between checks of an uplink. Pod links also cause netlink notifications."""
-MAX_NOTED: Final = 64
+MAX_LOGGED: Final = 64
 """Maximum number of gained or lost addresses per change that are logged as events."""
 
 
@@ -49,16 +49,16 @@ class AnnouncerSubsystem(Subsystem):
         log: EventLog,
     ) -> None:
         self._cluster, self._kernel, self._bus, self._events = cluster, kernel, announced.bus, log
-        self._directory, self._contact = directory, Contact()
+        self._directory, self._contact = directory, ConnectionTracker()
         self._rules: tuple[L2Rule, ...] = ()
         self._applied: dict[int, tuple[str, tuple[L2Rule, ...]]] = {}
         """Each current uplink -> its name and its rules."""
-        self._candidacies: dict[int, Candidacy] = {}
-        self._uplinks = KeyedLoops(self._attend)
+        self._candidacies: dict[int, EligibleAddresses] = {}
+        self._uplinks = KeyedLoops(self._run_speaker)
         self._speakers: dict[int, Speaker] = {}
         self._errors: dict[int, str] = {}
         self._attended: tuple[int, ...] = ()
-        directory.service_changed.subscribe(self._follow_service)
+        directory.service_changed.subscribe(self._on_service_change)
         announced.changed.subscribe(self._follow_rules)
         kernel.host.updated.subscribe(self._apply_rules)
         self._apply_rules()
@@ -71,7 +71,7 @@ class AnnouncerSubsystem(Subsystem):
         """Return an error for each uplink on which announcing fails."""
         return [error for uplink, error in self._errors.items() if uplink in self._attended]
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register the gauge of announced addresses."""
         metrics.gauge(
             "addresses_announced",
@@ -101,19 +101,19 @@ class AnnouncerSubsystem(Subsystem):
             rules = tuple(rule for rule in self._rules if applies_to(rule, name))
             self._applied[uplink] = name, rules
             if previous.get(uplink) != (name, rules):
-                candidacy = self._candidacies.setdefault(uplink, Candidacy(self._events.node))
-                self._review(uplink, candidacy.recount(rules, self._directory.views.select_public()))
+                candidacy = self._candidacies.setdefault(uplink, EligibleAddresses(self._events.node))
+                self._notify_speaker(uplink, candidacy.set_rules(rules, self._directory.views.select_public()))
         self._choose_uplinks()
 
-    def _follow_service(self, name: str, before: ServiceView | None, after: ServiceView | None) -> None:
+    def _on_service_change(self, name: str, before: ServiceView | None, after: ServiceView | None) -> None:
         for uplink in self._applied:
-            if changed := self._candidacies[uplink].follow(before, after, name):
-                self._review(uplink, changed)
+            if changed := self._candidacies[uplink].update_service(before, after, name):
+                self._notify_speaker(uplink, changed)
                 self._choose_uplinks()
 
-    def _review(self, uplink: int, changed: set[bytes]) -> None:
+    def _notify_speaker(self, uplink: int, changed: set[bytes]) -> None:
         if uplink in self._speakers:
-            self._speakers[uplink].review(changed)
+            self._speakers[uplink].mark_changed(changed)
 
     def _choose_uplinks(self) -> None:
         wanted = tuple(uplink for uplink in self._applied if self._candidacies[uplink].addresses)
@@ -121,29 +121,29 @@ class AnnouncerSubsystem(Subsystem):
             self._uplinks.set(uplink, is_wanted=uplink in wanted)
         self._attended = wanted
 
-    async def _attend(self, uplink: int) -> None:
+    async def _run_speaker(self, uplink: int) -> None:
         sockets = await self._retry(uplink, partial(self._kernel.links.run, LinkSockets, uplink))
         own, changed = Candidate(candidate_id(self._cluster, self._events.node, sockets.name)), Wakeup()
-        tell = partial(self._note, sockets.name, changed)
+        tell = partial(self._record_address_events, sockets.name, changed)
         speaker = self._speakers[uplink] = Speaker(
-            sockets, own, self._candidacies[uplink].addresses, self._standing, tell
+            sockets, own, self._candidacies[uplink].addresses, self._connection_state, tell
         )
         try:
-            with self._kernel.notices(Subject.LINKS) as notices:
+            with self._kernel.monitor(Subject.LINKS) as notices:
                 async with asyncio.TaskGroup() as group:
                     group.create_task(speaker.run())
                     group.create_task(notices.watch(changed.set))
                     while True:
-                        await self._retry(uplink, partial(self._look, uplink, sockets, speaker))
-                        await asyncio.sleep(REST_SECONDS)
+                        await self._retry(uplink, partial(self._check_uplink, uplink, sockets, speaker))
+                        await asyncio.sleep(MIN_CHECK_SECONDS)
                         await changed.wait()
         finally:
             del self._speakers[uplink]
             await self._kernel.links.run(sockets.close)
 
-    async def _look(self, uplink: int, sockets: LinkSockets, speaker: Speaker) -> None:
+    async def _check_uplink(self, uplink: int, sockets: LinkSockets, speaker: Speaker) -> None:
         speaker.set_carrier(await self._kernel.links.run(read_carrier, uplink))
-        await self._kernel.links.run(sockets.join, set(filter(None, map(solicited_group, speaker.held))))
+        await self._kernel.links.run(sockets.join_groups, set(filter(None, map(solicited_group, speaker.held))))
 
     async def _retry(self, uplink: int, attempt: Callable[[], Awaitable[T]]) -> T:
         while True:
@@ -156,11 +156,13 @@ class AnnouncerSubsystem(Subsystem):
                 self._errors.pop(uplink, None)
                 return result
 
-    def _standing(self) -> Standing:
-        return self._contact.standing(asyncio.get_running_loop().time(), is_connected=self._bus.connected)
+    def _connection_state(self) -> ConnectionState:
+        return self._contact.update_state(asyncio.get_running_loop().time(), is_connected=self._bus.connected)
 
-    def _note(self, device: str, changed: Wakeup, gained: Collection[bytes], lost: Collection[bytes]) -> None:
+    def _record_address_events(
+        self, device: str, changed: Wakeup, gained: Collection[bytes], lost: Collection[bytes]
+    ) -> None:
         changed.set()
         for kind, addresses in ((AgentEventKind.ADDRESS_GAINED, gained), (AgentEventKind.ADDRESS_LOST, lost)):
-            for address in islice(addresses, MAX_NOTED):
-                self._events.add(kind, text(unpacked(address)), detail=f"on {device}")
+            for address in islice(addresses, MAX_LOGGED):
+                self._events.add(kind, ip_text(unpack_ip(address)), detail=f"on {device}")

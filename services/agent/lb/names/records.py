@@ -29,7 +29,7 @@ def service_records(key: str, view: ServiceView, *, domain: str, cluster: str) -
     for address in service.cluster_ips:
         ports = tuple(port.port for port in service.ports)
         yield from _target_records(service, local, target=local, address=address, ports=ports)
-        yield _pointer(address, local)
+        yield _ptr_record(address, local)
         if service.balancing.is_global:
             yield from _target_records(service, shared, target=shared, address=address, ports=ports)
     for at, backend in () if service.cluster_ips else view.backends.items():
@@ -40,38 +40,38 @@ def service_records(key: str, view: ServiceView, *, domain: str, cluster: str) -
         if service.balancing.is_global:
             targets[shared] = f"{host}.{backend.cluster or cluster}.{shared}"
         for owner, target in targets.items():
-            yield _address(owner, at.address)
+            yield _address_record(owner, at.address)
             if len(target) <= MAX_NAME_LENGTH:
                 yield from _target_records(service, owner, target=target, address=at.address, ports=at.ports)
                 if owner == local or backend.cluster:
-                    yield _pointer(at.address, target)
+                    yield _ptr_record(at.address, target)
 
 
 def pod_records(row: PodNames, domain: str) -> Iterator[ZoneRecord]:
     """Yield the records of a pod."""
     names = [f"{name}.{row.namespace}.pod.{domain}" for name in row.names]
     for address in row.addresses:
-        yield from (_address(name, address) for name in names)
-        yield from (_pointer(address, name) for name in names[:1])
+        yield from (_address_record(name, address) for name in names)
+        yield from (_ptr_record(address, name) for name in names[:1])
 
 
 def _target_records(
     service: Service, owner: str, *, target: str, address: str, ports: tuple[int, ...]
 ) -> Iterator[ZoneRecord]:
     """Yield a target's address record, and an SRV record for each named port."""
-    yield (record := _address(target, address))
+    yield (record := _address_record(target, address))
     for port, number in zip(service.ports, ports, strict=False):
         name = f"_{port.name}._{protocol_name(port.protocol).lower()}.{owner}"
         if number and 0 < len(port.name) < 63 and len(name) <= MAX_NAME_LENGTH:
             yield encode_name(name), RecordType.SRV, struct.pack("!3H", 0, 100, number) + record[0]
 
 
-def _address(name: str, address: str) -> ZoneRecord:
+def _address_record(name: str, address: str) -> ZoneRecord:
     kind, family = (RecordType.AAAA, AF_INET6) if ":" in address else (RecordType.A, AF_INET)
     return encode_name(name), kind, inet_pton(family, address)
 
 
-def _pointer(address: str, target: str) -> ZoneRecord:
+def _ptr_record(address: str, target: str) -> ZoneRecord:
     if ":" in address:
         name = b"\1" + "\1".join(inet_pton(AF_INET6, address).hex()[::-1]).encode() + b"\3ip6\4arpa\0"
     else:

@@ -56,11 +56,11 @@ class NamesSubsystem(Subsystem):
         self._addresses: tuple[str, ...] = ()
         self._clients: tuple[str, ...] = ()
         self._store_error = ""
-        balancer.directory.service_changed.subscribe(self._follow_service)
-        node.registered.subscribe(self._registered)
+        balancer.directory.service_changed.subscribe(self._on_service_change)
+        node.registered.subscribe(self._on_registered)
         with suppress(OSError, ValueError):  # the port's redirect must not wait for a registration
             previous = msgspec.json.decode((self._directory / NAMES_FILE).read_bytes(), type=ResolverSettings)
-            self._redirect(previous)
+            self._redirect_dns_port(previous)
 
     def loops(self) -> dict[str, Loop]:
         return {
@@ -80,17 +80,17 @@ class NamesSubsystem(Subsystem):
                 "check that the identity component and the NATS permissions are upgraded"
             )
 
-    def _registered(self, gateways: Addresses) -> None:
+    def _on_registered(self, gateways: Addresses) -> None:
         self._addresses = tuple(filter(None, gateways))
         self._configure()
 
     async def _follow_pools(self) -> None:
         while True:
-            await self._pools.wait_until(lambda: self._pools.complete and self._networks() != self._clients)
-            self._clients = self._networks()
+            await self._pools.wait_until(lambda: self._pools.complete and self._pod_networks() != self._clients)
+            self._clients = self._pod_networks()
             self._configure()
 
-    def _networks(self) -> tuple[str, ...]:
+    def _pod_networks(self) -> tuple[str, ...]:
         return tuple(sorted(cidr for pool in self._pools.rows(ONE_SHARD).values() for cidr in pool.cidrs))
 
     def _configure(self) -> None:
@@ -106,9 +106,9 @@ class NamesSubsystem(Subsystem):
             resolv_conf="" if names.upstreams else names.resolv_conf,
         )
         self._writer.configure(settings)
-        self._redirect(settings)
+        self._redirect_dns_port(settings)
 
-    def _redirect(self, settings: ResolverSettings) -> None:
+    def _redirect_dns_port(self, settings: ResolverSettings) -> None:
         """Translate port 53 to the resolver's port, if they differ, as a host port does."""
         addresses = () if settings.port == DNS_PORT else settings.addresses
         routes = [(address, protocol) for address in addresses for protocol in (IPPROTO_UDP, IPPROTO_TCP)]
@@ -118,7 +118,7 @@ class NamesSubsystem(Subsystem):
         backends = {BackendKey("dns.resolver", address, targets): backend for address in addresses}
         self._balancer.reconciler.keep_unlisted(ServiceView(service, backends, tuple(each for each, _ in routes)))
 
-    def _follow_service(self, name: str, before: ServiceView | None, after: ServiceView | None) -> None:
+    def _on_service_change(self, name: str, before: ServiceView | None, after: ServiceView | None) -> None:
         if before and after and after.service.cluster_ips and before.service == after.service:
             return  # only backends changed, and the records have the ClusterIP
         domain, cluster = self._config.names.domain, self._config.cluster

@@ -20,10 +20,10 @@ from cilia.files.disk import replace_file
 
 log = logging.getLogger(__name__)
 
-PAUSE_SECONDS: Final = 0.02
+DEBOUNCE_SECONDS: Final = 0.02
 RETRY_SECONDS: Final = 1.0
 REPAIR_SECONDS: Final = 10.0
-BATCH: Final = 256
+BATCH_SIZE: Final = 256
 """Records that are computed before the agent's other loops get a turn."""
 
 
@@ -67,13 +67,13 @@ class ZoneWriter:
             await self._wake.wait(RETRY_SECONDS if self.error else REPAIR_SECONDS)
             if (now := asyncio.get_running_loop().time()) >= repair_at:
                 repair_at = now + REPAIR_SECONDS
-                self._note_missing()
+                self._mark_missing_files()
             await self.flush()
-            await asyncio.sleep(PAUSE_SECONDS)
+            await asyncio.sleep(DEBOUNCE_SECONDS)
 
     async def flush(self) -> None:
         """Write all pending changes. Files that cannot be written stay pending."""
-        for number in await self._compute():
+        for number in await self._apply_pending():
             self._unwritten[self._paths[number]] = msgspec.msgpack.encode(self._shards[number])
         files, self._unwritten = self._unwritten, {}
         try:
@@ -84,7 +84,7 @@ class ZoneWriter:
             self._unwritten = files | self._unwritten
             self.error = f"failed to publish DNS names, so the resolver's answers may be outdated: {error}"
 
-    async def _compute(self) -> set[int]:
+    async def _apply_pending(self) -> set[int]:
         """Update the pending entries, and return the numbers of the shards that changed."""
         changed, computed = set(), 0
         for key in list(self._pending):
@@ -92,7 +92,7 @@ class ZoneWriter:
             try:
                 for record in self._pending.pop(key):
                     records.add(record)
-                    if not (computed := computed + 1) % BATCH:
+                    if not (computed := computed + 1) % BATCH_SIZE:
                         await asyncio.sleep(0)
             except (ValueError, OSError) as error:
                 log.error("failed to compute the DNS records of %s: %s", key, error)
@@ -103,7 +103,7 @@ class ZoneWriter:
                 shard[key] = entry
         return changed
 
-    def _note_missing(self) -> None:
+    def _mark_missing_files(self) -> None:
         for shard, path in zip(self._shards, self._paths, strict=True):
             if shard and not os.path.exists(path):
                 self._unwritten[path] = msgspec.msgpack.encode(shard)

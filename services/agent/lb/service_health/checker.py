@@ -21,7 +21,7 @@ from cilia.diagnostics.metrics import counter
 from cilia.errors import Refused, Unavailable
 from services.agent.base.keyed_loops import KeyedLoops
 from services.agent.lb.balancer.directory import ServiceView
-from services.agent.lb.service_health.findings import Finding, Target, targets_of
+from services.agent.lb.service_health.results import CheckResults, Target, targets_of
 
 log = logging.getLogger(__name__)
 
@@ -33,7 +33,7 @@ MAX_PER_NAMESPACE: Final = 128
 GAP_SECONDS: Final = 0.002
 """Minimum time between the starts of two checks. Beyond that rate, check intervals grow."""
 MAX_REPORTED: Final = 256
-FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS = 0.2, 2.0
+FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 0.2, 2.0
 
 
 @dataclass(slots=True)
@@ -63,17 +63,17 @@ class Checker:
         tell: Callable[[Target, str], None],
     ) -> None:
         self._node, self._probe, self._send, self._tell = node, probe, send, tell
-        self._findings: dict[Target, Finding] = {}
-        self._news: dict[Target, Finding] = {}
+        self._findings: dict[Target, CheckResults] = {}
+        self._news: dict[Target, CheckResults] = {}
         self._due = Wakeup()
         self._gap = asyncio.Lock()
         self._turns = asyncio.Semaphore(MAX_CONCURRENT)
         self._shares = WeakValueDictionary[str, asyncio.Semaphore]()
-        self.probes = KeyedLoops(self._watch)
+        self.probes = KeyedLoops(self._check_periodically)
         self.counters = CheckCounters()
         self.last_error = ""
 
-    def follow(self, _name: str, before: ServiceView | None, after: ServiceView | None) -> None:
+    def update_service(self, _name: str, before: ServiceView | None, after: ServiceView | None) -> None:
         """Start and stop checks after a Service has changed."""
         wanted = targets_of(after, self._node)
         for target in targets_of(before, self._node).keys() - wanted:
@@ -81,8 +81,8 @@ class Checker:
             self._news.pop(target, None)
             self.probes.set(target, is_wanted=False)
         for target, passes in wanted.items():
-            self._findings.setdefault(target, Finding(passes)).passes_in_table = passes
-            self._compare(target)
+            self._findings.setdefault(target, CheckResults(passes)).passes_in_table = passes
+            self._queue_if_changed(target)
             self.probes.set(target, is_wanted=True)
 
     async def report(self) -> None:
@@ -91,13 +91,13 @@ class Checker:
         """
         while True:
             await self._due.wait()
-            backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
+            backoff = Backoff(FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
             while self._news:
-                await self._report_some()
-                await backoff.pause()
+                await self._report_batch()
+                await backoff.sleep()
             self.last_error = ""
 
-    async def _report_some(self) -> None:
+    async def _report_batch(self) -> None:
         some = {target: self._news.pop(target) for target in list(islice(self._news, MAX_REPORTED))}
         self._news |= some  # move them to the end of the queue
         failing = tuple(target.backend for target, finding in some.items() if not finding.passes)
@@ -109,7 +109,7 @@ class Checker:
         else:
             self.last_error = ""
 
-    async def _watch(self, target: Target) -> None:
+    async def _check_periodically(self, target: Target) -> None:
         clock, interval = asyncio.get_running_loop().time, target.check.interval_seconds
         share = self._shares.setdefault(target.backend.service, asyncio.Semaphore(MAX_PER_SERVICE))
         namespace = target.backend.service.partition("/")[0]
@@ -121,23 +121,23 @@ class Checker:
                     await asyncio.sleep(GAP_SECONDS)
                 began = clock()
                 try:
-                    self._count(target, await self._probe(target))
+                    self._record_result(target, await self._probe(target))
                 except OSError as error:
                     log.debug("skipped the health check of backend %s: %s", target.backend.address, error)
                     self.counters.skipped += 1
             await asyncio.sleep(began + interval - clock())
 
-    def _count(self, target: Target, failure: str) -> None:
+    def _record_result(self, target: Target, failure: str) -> None:
         self.counters.passed += not failure
         self.counters.failed += bool(failure)
         if finding := self._findings.get(target):
-            finding.count(target.check, has_passed=not failure)
-            if finding.is_news and target not in self._news:
+            finding.record_result(target.check, has_passed=not failure)
+            if finding.needs_report and target not in self._news:
                 self._tell(target, failure)
-            self._compare(target)
+            self._queue_if_changed(target)
 
-    def _compare(self, target: Target) -> None:
-        if self._findings[target].is_news:
+    def _queue_if_changed(self, target: Target) -> None:
+        if self._findings[target].needs_report:
             self._news[target] = self._findings[target]
             self._due.set()
         else:

@@ -13,7 +13,7 @@ from cilia.diagnostics.health import REQUEST_SECONDS
 from cilia.net.listener import accept
 from services.agent.base.keyed_loops import KeyedLoops
 from services.agent.lb.balancer.directory import ServiceView
-from services.agent.lb.service_health.answer import answers_of
+from services.agent.lb.service_health.response import build_responses
 
 MAX_CONNECTIONS: Final = 256
 """Maximum connections over all ports. A further connection closes the oldest."""
@@ -41,7 +41,7 @@ class HealthPorts:
         self.listeners = KeyedLoops(self._serve)
         self.errors: dict[int, str] = {}
 
-    def follow(self, name: str, before: ServiceView | None, after: ServiceView | None) -> None:
+    def update_service(self, name: str, before: ServiceView | None, after: ServiceView | None) -> None:
         """Update the ports and their responses after a Service has changed."""
         previous, port = (view.service.health_port if view else 0 for view in (before, after))
         if previous and previous != port:
@@ -50,7 +50,7 @@ class HealthPorts:
                 del self._answers[previous]
                 self.listeners.set(previous, is_wanted=False)
         if after and port:
-            self._answers.setdefault(port, {})[name] = answers_of(name, after, self._node)
+            self._answers.setdefault(port, {})[name] = build_responses(name, after, self._node)
             self.listeners.set(port, is_wanted=True)
 
     def close(self) -> None:
@@ -64,7 +64,7 @@ class HealthPorts:
         finally:
             self.errors.pop(port, None)
         with listening:
-            await accept(listening, partial(_Exchange, partial(self._answer, port), self._connections), None)
+            await accept(listening, partial(_HttpResponder, partial(self._response_for, port), self._connections), None)
 
     async def _open(self, port: int) -> socket.socket:
         backoff = Backoff(FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS)
@@ -76,9 +76,9 @@ class HealthPorts:
                     self.errors[port] = f"failed to open healthCheckNodePort {port}: {os.strerror(error.errno or 0)}"
                     for name in self._answers.get(port, ()):
                         self._tell(name, self.errors[port])
-            await backoff.pause()
+            await backoff.sleep()
 
-    def _answer(self, port: int, is_ipv6: bool) -> bytes:
+    def _response_for(self, port: int, is_ipv6: bool) -> bytes:
         return next((each[is_ipv6] for each in reversed(self._answers.get(port, {}).values())), b"")
 
 
@@ -91,7 +91,7 @@ def _listen(port: int) -> socket.socket:
     )
 
 
-class _Exchange(asyncio.Protocol):
+class _HttpResponder(asyncio.Protocol):
     """Responds to one HTTP request, regardless of its path."""
 
     def __init__(self, answer: Callable[[bool], bytes], connections: dict[asyncio.Transport, None]) -> None:

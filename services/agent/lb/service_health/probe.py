@@ -9,14 +9,14 @@ from typing import Final
 from urllib.parse import quote
 
 from cilia.concurrency.backoff import Backoff
-from cilia.reach.patience import patience
-from services.agent.lb.service_health.findings import Target
+from cilia.reach.timeouts import sliced_timeout
+from services.agent.lb.service_health.results import Target
 
 MAX_BYTES: Final = 4096
-FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS = 0.01, 1.0
-STATUS: Final = re.compile(rb"(?:HTTP/1\.1 1\d\d(?:[^\r]*+\r\n)(?:[^\r]++\r\n)*+\r\n)*+HTTP/1\.[01] ([2-9]\d\d)\s")
+FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 0.01, 1.0
+STATUS_LINE: Final = re.compile(rb"(?:HTTP/1\.1 1\d\d(?:[^\r]*+\r\n)(?:[^\r]++\r\n)*+\r\n)*+HTTP/1\.[01] ([2-9]\d\d)\s")
 """Matches the final status of a response, after any interim responses (RFC 9110, 15.2)."""
-OWN_FAULTS: Final = frozenset((errno.EADDRNOTAVAIL, errno.ENOBUFS, errno.ENOMEM))
+LOCAL_ERRORS: Final = frozenset((errno.EADDRNOTAVAIL, errno.ENOBUFS, errno.ENOMEM))
 
 
 async def probe(target: Target, is_alive: Callable[[str], Awaitable[bool]]) -> str:
@@ -34,18 +34,18 @@ async def probe(target: Target, is_alive: Callable[[str], Awaitable[bool]]) -> s
     with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as opened:
         opened.setblocking(False)
         try:
-            async with patience(target.check.timeout_seconds):
+            async with sliced_timeout(target.check.timeout_seconds):
                 await loop.sock_connect(opened, (address, target.port))
                 if not target.check.path:
                     return ""
                 await loop.sock_sendall(opened, _request(target))
-                return await _judge_answer(opened)
+                return await _evaluate_response(opened)
         except TimeoutError:
             if target.absent_node and await is_alive(target.absent_node):
                 raise
             return f"no response within {target.check.timeout_seconds:g} s"
         except OSError as error:
-            if error.errno in OWN_FAULTS:
+            if error.errno in LOCAL_ERRORS:
                 raise
             return errno.errorcode.get(error.errno or 0, str(error))
 
@@ -57,11 +57,11 @@ def _request(target: Target) -> bytes:
     return head.encode()
 
 
-async def _judge_answer(opened: socket.socket) -> str:
-    answer, backoff = b"", Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
+async def _evaluate_response(opened: socket.socket) -> str:
+    answer, backoff = b"", Backoff(FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
     while len(answer) < MAX_BYTES and (more := await asyncio.get_running_loop().sock_recv(opened, MAX_BYTES)):
         answer += more
-        if status := STATUS.match(answer):
+        if status := STATUS_LINE.match(answer):
             return "" if status[1].startswith((b"2", b"3")) else f"status {status[1].decode()}"
-        await backoff.pause()  # a backend that sends byte by byte must not keep the agent busy
+        await backoff.sleep()  # a backend that sends byte by byte must not keep the agent busy
     return "no valid HTTP response"

@@ -13,9 +13,9 @@ from cilia.process.lifecycle import Loop
 from services.agent.config import Config
 from services.agent.lb.balancer.directory import ServiceDirectory
 from services.agent.lb.service_health.checker import Checker
-from services.agent.lb.service_health.findings import Target
 from services.agent.lb.service_health.ports import HealthPorts
 from services.agent.lb.service_health.probe import probe
+from services.agent.lb.service_health.results import Target
 from services.agent.monitoring.events.log import EventLog
 from services.agent.monitoring.node_health.paths import Probe
 from services.agent.monitoring.node_health.sockets import ProbeSockets
@@ -29,10 +29,10 @@ class CheckSubsystem(Subsystem):
     def __init__(self, config: Config, node: NodeSubsystem, directory: ServiceDirectory, events: EventLog) -> None:
         self._config, self._nodes, self._events = config, node.tables.nodes, events
         send = partial(node.bus.call, LOADBALANCER_HEALTH)
-        self._checker = Checker(events.node, partial(probe, is_alive=self._is_alive), send, self._note_finding)
-        self._ports = self.own(HealthPorts(events.node, self._note_port))
-        directory.service_changed.subscribe(self._checker.follow)
-        directory.service_changed.subscribe(self._ports.follow)
+        self._checker = Checker(events.node, partial(probe, is_alive=self._is_alive), send, self._record_health_change)
+        self._ports = self.own(HealthPorts(events.node, self._record_port_conflict))
+        directory.service_changed.subscribe(self._checker.update_service)
+        directory.service_changed.subscribe(self._ports.update_service)
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops that check, report and listen."""
@@ -46,7 +46,7 @@ class CheckSubsystem(Subsystem):
         """Return why results cannot be reported, or why a port is not open."""
         return self._checker.last_error, *islice(self._ports.errors.values(), 1)
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register the counters."""
         metrics.count("backend_checks", self._checker.counters)
 
@@ -56,10 +56,10 @@ class CheckSubsystem(Subsystem):
         asked = Probe("node", "tcp", "ipv4", self._config.ipv4, row.ipv4)
         return await ProbeSockets(self._config.health).send(asked) is not None
 
-    def _note_finding(self, target: Target, failure: str) -> None:
+    def _record_health_change(self, target: Target, failure: str) -> None:
         kind = AgentEventKind.BACKEND_FAILING if failure else AgentEventKind.BACKEND_PASSING
         detail = f"port {target.port} of {target.backend.address}: {failure or 'passes'}"
         self._events.add(kind, target.backend.service, detail=detail)
 
-    def _note_port(self, service: str, reason: str) -> None:
+    def _record_port_conflict(self, service: str, reason: str) -> None:
         self._events.add(AgentEventKind.PORT_TAKEN, service, detail=reason)

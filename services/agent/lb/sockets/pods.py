@@ -10,9 +10,9 @@ from cilia.abi import maps
 from cilia.abi.structs import SocketPod
 from cilia.datapath.errors import MapError
 from cilia.datapath.objects import LoadedObject
-from services.agent.base.address import packed, parse_packed
+from services.agent.base.address import pack_ip, parse_packed
 from services.agent.datapath.drift.loop import differences
-from services.agent.datapath.drift.reporter import Drift, some_of
+from services.agent.datapath.drift.reporter import Drift, summarise_drift
 from services.agent.pods.endpoint.store import Pod
 
 log = logging.getLogger(__name__)
@@ -30,11 +30,11 @@ class SocketPods:
         """Close the map."""
         self._map.close()
 
-    def follow(self, _before: Pod | None, pod: Pod) -> None:
+    def on_pod_change(self, _before: Pod | None, pod: Pod) -> None:
         """Write a pod that has changed."""
         self._write(pod.netns_cookie, _entry_of(pod))
 
-    async def look(self) -> list[Drift]:
+    async def check_drift(self) -> list[Drift]:
         """Repair the map, and return the changes that another program had made."""
         found = dict(self._map.items())
         wrong = [
@@ -42,7 +42,7 @@ class SocketPods:
         ]
         self._written = found
         self._write_all()
-        return [some_of("pods of sockets", wrong, len(wrong))]
+        return [summarise_drift("pods of sockets", wrong, len(wrong))]
 
     def _write_all(self) -> None:
         wanted = {pod.netns_cookie: entry for pod in self._pods if (entry := _entry_of(pod))}
@@ -64,4 +64,4 @@ class SocketPods:
 def _entry_of(pod: Pod) -> SocketPod | None:
     if pod.disconnecting or not pod.netns_cookie or not pod.ifindex:
         return None
-    return SocketPod(*(parse_packed(address) if address else packed(0) for address in pod.addresses))
+    return SocketPod(*(parse_packed(address) if address else pack_ip(0) for address in pod.addresses))

@@ -16,11 +16,11 @@ from cilia.datapath.descriptor import Descriptor, get_pinned
 from cilia.datapath.maps import Map
 from cilia.datapath.raw_map import RawMap
 from cilia.net.netns import NoNetworkNamespace, inside, own_netns_cookie
-from services.agent.datapath.netlink.sock_diag import Connected, SockDiag
+from services.agent.datapath.netlink.sock_diag import ConnectedSocket, SockDiag
 
 CONNECTIONS, UDP_BACKENDS = "socket_connections", "socket_udp_backends"
 """Maps that store each socket's backend (bpf/lib/socket/state.h)."""
-NODE: Final = "/proc/thread-self/ns/net"
+NODE_NETNS: Final = "/proc/thread-self/ns/net"
 UNSUPPORTED: Final = frozenset((errno.EOPNOTSUPP, errno.ENOENT, errno.EPROTONOSUPPORT))
 """Errors of a kernel without CONFIG_INET_DIAG_DESTROY, a protocol's module, or sock_diag."""
 
@@ -46,7 +46,7 @@ def destroy_stale(pins: Path, pods: Mapping[int, str], gone: Mapping[Backend, in
         RawMap(get_pinned(pins / UDP_BACKENDS), UDP_BACKENDS) as of_udp,
         Map.open_pinned(pins, maps.BACKENDS) as present,
     ):
-        for cookie, netns in {**pods, own_netns_cookie(): NODE}.items():
+        for cookie, netns in {**pods, own_netns_cookie(): NODE_NETNS}.items():
             bit = 1 << cookie % SocketConstant.NETNS_BITS
             backends = {backend for backend, bits in gone.items() if bits & bit}
             for protocol in {each.protocol for each in backends}:
@@ -62,7 +62,7 @@ def destroy_stale(pins: Path, pods: Mapping[int, str], gone: Mapping[Backend, in
     return destroyed
 
 
-def _is_stale(found: Connected, gone: set[Backend], of_udp: RawMap, present: Map[Backend, int]) -> bool:
+def _is_stale(found: ConnectedSocket, gone: set[Backend], of_udp: RawMap, present: Map[Backend, int]) -> bool:
     """Return True if a socket's backend is still gone: it may have come back during the search."""
     stored = found.stored or of_udp.lookup_bytes(U64.pack(found.cookie))
     if not stored:

@@ -15,7 +15,7 @@ from services.agent.lb.balancer.settings import SocketScope
 from services.agent.lb.balancer.subsystem import BalancerSubsystem
 from services.agent.lb.sockets.pods import SocketPods
 from services.agent.lb.sockets.stale import destroy_stale
-from services.agent.lb.sockets.termination import Termination
+from services.agent.lb.sockets.termination import SocketTerminator
 from services.agent.pods.endpoint.store import Endpoints
 from services.agent.subsystem import Subsystem
 
@@ -30,16 +30,16 @@ class SocketSubsystem(Subsystem):
         self._kernel, self._balancer, self._endpoints = kernel, balancer, endpoints
         self._pins = Path(config.pin_directory)
         self._hooked = asyncio.Event()
-        self._termination = self.own(Termination(kernel.objects, self._destroy))
+        self._termination = self.own(SocketTerminator(kernel.objects, self._destroy_stale))
         has_pods = config.balancer.sockets is SocketScope.PODS
         self._pods = self.own(SocketPods(kernel.objects, endpoints if has_pods else ()))
         if has_pods:
-            endpoints.changing.subscribe(self._pods.follow)
-        balancer.maps.backends_ended.subscribe(self._termination.note)
+            endpoints.changing.subscribe(self._pods.on_pod_change)
+        balancer.maps.backends_ended.subscribe(self._termination.queue_backends)
         if config.balancer.sockets is not SocketScope.OFF:
             balancer.before_acknowledgement.subscribe(self._wait_hooked)
             balancer.before_acknowledgement.subscribe(self._termination.wait_done)
-        kernel.drift_checks.add("pods of sockets", self._pods.look)
+        kernel.drift_checks.add("pods of sockets", self._pods.check_drift)
 
     def loops(self) -> dict[str, Loop]:
         """Return the loop that waits for the first Service, and those that end sockets."""
@@ -53,7 +53,7 @@ class SocketSubsystem(Subsystem):
 
     async def _hook(self) -> None:
         await self._balancer.reconciler.written.wait_until(lambda: self._balancer.maps.services > 0)
-        await self._kernel.hook_sockets()
+        await self._kernel.attach_socket_hooks()
         self._hooked.set()
         await asyncio.Event().wait()
 
@@ -61,6 +61,6 @@ class SocketSubsystem(Subsystem):
         if self._balancer.maps.services:
             await self._hooked.wait()
 
-    async def _destroy(self, gone: Mapping[Backend, int]) -> int:
+    async def _destroy_stale(self, gone: Mapping[Backend, int]) -> int:
         pods = {pod.netns_cookie: pod.netns for pod in self._endpoints}
         return await self._kernel.readers.run(destroy_stale, self._pins, pods, gone)

@@ -26,7 +26,7 @@ LINGER_SECONDS: Final = 0.5
 RETRY_SECONDS: Final = 0.5
 
 
-class Termination:
+class SocketTerminator:
     """Schedules the destruction of stale sockets. The supervisor runs ``run`` and ``recheck``.
 
     Args:
@@ -43,7 +43,7 @@ class Termination:
         self._changed = Broadcast()
         self.destroyed = self.failures = 0
         self.last_error = self._unsupported = ""
-        self.note(self._in_use(backend for backend, _ in self._connected.items()))
+        self.queue_backends(self._backends_with_sockets(backend for backend, _ in self._connected.items()))
 
     @property
     def pending(self) -> int:
@@ -55,10 +55,10 @@ class Termination:
         self._connected.close()
         self._backends.close()
 
-    def note(self, gone: Iterable[Backend]) -> None:
+    def queue_backends(self, gone: Iterable[Backend]) -> None:
         """Queue backends whose connections must end."""
         self._lingering.update(gone := list(gone))
-        if used := self._in_use(gone):
+        if used := self._backends_with_sockets(gone):
             self._due.update(used)
             self._noted += 1
         self._changed.notify()
@@ -73,7 +73,7 @@ class Termination:
         while True:
             await self._changed.wait_until(lambda: self._done < self._noted)
             noted, due, self._due = self._noted, self._due, set()
-            if await self._search(self._in_use(due)):
+            if await self._destroy_sockets(self._backends_with_sockets(due)):
                 self._done = noted
                 self._changed.notify()
             else:
@@ -88,12 +88,12 @@ class Termination:
             await self._changed.wait_until(lambda: bool(self._lingering))
             lingering, self._lingering = self._lingering, set()
             await asyncio.sleep(LINGER_SECONDS)
-            if await self._search(used := self._in_use(lingering)):
-                self._connected.delete_many(self._in_use(used).keys() - self._lingering)
+            if await self._destroy_sockets(used := self._backends_with_sockets(lingering)):
+                self._connected.delete_many(self._backends_with_sockets(used).keys() - self._lingering)
             else:
                 self._lingering.update(used)
 
-    def _in_use(self, backends: Iterable[Backend]) -> dict[Backend, int]:
+    def _backends_with_sockets(self, backends: Iterable[Backend]) -> dict[Backend, int]:
         """Return the namespace bit masks of the backends that had sockets and are still removed."""
         return {
             backend: bits
@@ -102,7 +102,7 @@ class Termination:
             and not (self._backends.lookup(backend) or 0) & BackendFlag.KEEPS_FLOWS
         }
 
-    async def _search(self, gone: Mapping[Backend, int]) -> bool:
+    async def _destroy_sockets(self, gone: Mapping[Backend, int]) -> bool:
         """Destroy the backends' sockets. Return False if that failed and a retry may help."""
         try:
             destroyed = await self._destroy(gone) if gone else 0

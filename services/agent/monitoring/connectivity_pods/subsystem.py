@@ -20,7 +20,7 @@ from cilia.process.lifecycle import Loop
 from cilia.reach.attempts import Outcome, try_icmp, try_tcp, try_tcp_request, try_udp
 from cilia.reach.sockets import Host
 from cilia.rpc.calls import Calls
-from services.agent.api.problems import refusing
+from services.agent.api.problems import with_api_errors
 from services.agent.api.validation import check_endpoint
 from services.agent.datapath.kernel import Kernel
 from services.agent.errors import BadField, UnknownEndpoint
@@ -32,14 +32,14 @@ from services.agent.subsystem import Subsystem
 MAX_PROBES: Final = 16
 """Maximum number of test pods on a node."""
 IDLE_SECONDS: Final = 120.0
-LOOK_SECONDS: Final = 10.0
+POLL_SECONDS: Final = 10.0
 MAX_ATTEMPT_SECONDS: Final = 10.0
 TCP_BYTES: Final = 20_000
 """Data of a TCP attempt. It fills packets at any usual MTU, so that a wrong MTU shows."""
 
 
 @dataclass(slots=True)
-class _Open:
+class _ProbeRecord:
     """A test pod's record. ``pod`` is None while it is being created."""
 
     reference: EndpointReference
@@ -59,20 +59,20 @@ class ProbeSubsystem(Subsystem):
         self._run_blocking = kernel.links.run
         self._lifecycle = endpoints.lifecycle
         self._make_netns = make_netns
-        self._probes: dict[str, _Open] = {}
+        self._probes: dict[str, _ProbeRecord] = {}
         self._opened = Wakeup()
 
     def calls(self) -> Calls:
         """Return the handlers that create, use and remove test pods."""
         return {
-            **probes.AGENT_PROBE_OPEN.handled_by(refusing(self._open)),
-            **probes.AGENT_PROBE_ATTEMPT.handled_by(refusing(self._attempt)),
-            **probes.AGENT_PROBE_CLOSE.handled_by(refusing(self._close)),
+            **probes.AGENT_PROBE_OPEN.handled_by(with_api_errors(self._open)),
+            **probes.AGENT_PROBE_ATTEMPT.handled_by(with_api_errors(self._attempt_connection)),
+            **probes.AGENT_PROBE_CLOSE.handled_by(with_api_errors(self._close)),
         }
 
     def loops(self) -> dict[str, Loop]:
         """Return the loop that removes abandoned test pods."""
-        return {"probes": self._forget}
+        return {"probes": self._remove_idle}
 
     def close(self) -> None:
         """Release the network namespaces, which also deletes their links."""
@@ -93,16 +93,16 @@ class ProbeSubsystem(Subsystem):
                 Problem(ProblemCode.EXHAUSTED, f"a node can have at most {MAX_PROBES} connectivity test pods")
             )
         reference = EndpointReference(namespace=request.namespace, name=request.name)
-        self._probes[name] = opened = _Open(reference, _now())
+        self._probes[name] = opened = _ProbeRecord(reference, _now())
         self._opened.set()
         try:
-            opened.pod, endpoint = await self._make(request, reference)
+            opened.pod, endpoint = await self._create_pod(request, reference)
         finally:
             is_wanted = self._probes.get(name) is opened
             if opened.pod is None and is_wanted:
                 del self._probes[name]
         if not is_wanted:
-            await self._take_down(opened)
+            await self._remove_pod(opened)
             raise Refused(
                 Problem(ProblemCode.CONFLICT, f"connectivity test pod {name} was deleted during its creation")
             )
@@ -110,7 +110,7 @@ class ProbeSubsystem(Subsystem):
         echo_port = await self._echo.open() if request.node_listens else 0
         return Probe(endpoint.ipv4, endpoint.ipv6, endpoint.identity, echo_port)
 
-    async def _make(self, request: OpenProbe, reference: EndpointReference) -> tuple[ProbePod, Pod]:
+    async def _create_pod(self, request: OpenProbe, reference: EndpointReference) -> tuple[ProbePod, Pod]:
         """Create a test pod with its echo servers. On failure, undo all steps."""
         pod = ProbePod(await self._run_blocking(self._make_netns))
         try:
@@ -127,7 +127,7 @@ class ProbeSubsystem(Subsystem):
             raise
         return pod, endpoint
 
-    async def _attempt(self, request: Attempt) -> Attempted:
+    async def _attempt_connection(self, request: Attempt) -> Attempted:
         if not 0 < request.seconds <= MAX_ATTEMPT_SECONDS:
             raise BadField("seconds", request.seconds, f"must be above 0 and up to {MAX_ATTEMPT_SECONDS:g}")
         client: Host | ProbePod = Host()
@@ -137,29 +137,29 @@ class ProbeSubsystem(Subsystem):
                 raise UnknownEndpoint("source", request.source)
             probe.used = _now() + request.seconds
             client = probe.pod
-        return Attempted(*await _try(client, request))
+        return Attempted(*await _try_protocol(client, request))
 
     async def _close(self, request: CloseProbes) -> Empty:
         await self._remove(lambda probe: probe.reference.namespace == request.namespace)
         return Empty()
 
-    async def _forget(self) -> None:
+    async def _remove_idle(self) -> None:
         """Remove test pods that have been unused for IDLE_SECONDS, until cancelled."""
         while True:
             await self._opened.wait()
             while self._probes:
-                await asyncio.sleep(LOOK_SECONDS)
+                await asyncio.sleep(POLL_SECONDS)
                 await self._remove(lambda probe: probe.used + IDLE_SECONDS < _now())
 
-    async def _remove(self, is_meant: Callable[[_Open], bool]) -> None:
+    async def _remove(self, is_meant: Callable[[_ProbeRecord], bool]) -> None:
         for name, probe in tuple(self._probes.items()):
             if self._probes.get(name) is probe and is_meant(probe):  # removals can overlap
                 del self._probes[name]
                 if not any(each.node_listens for each in self._probes.values()):
                     self._echo.close()
-                await self._take_down(probe)
+                await self._remove_pod(probe)
 
-    async def _take_down(self, probe: _Open) -> None:
+    async def _remove_pod(self, probe: _ProbeRecord) -> None:
         """Remove a test pod. If it is still being created, :meth:`_open` removes it afterwards."""
         if probe.pod is None:
             return
@@ -169,7 +169,7 @@ class ProbeSubsystem(Subsystem):
             probe.pod.close()
 
 
-async def _try(client: Host | ProbePod, request: Attempt) -> Outcome:
+async def _try_protocol(client: Host | ProbePod, request: Attempt) -> Outcome:
     match request.protocol:
         case ProbeProtocol.TCP if request.any_reply:
             return await try_tcp_request(client, request.address, request.port, seconds=request.seconds)

@@ -15,12 +15,12 @@ from services.agent.security.policy.subsystem import PolicySubsystem
 
 def record_events(log: EventLog, endpoints: Endpoints, policy: PolicySubsystem, drift: DriftReporter) -> None:
     """Subscribe the log to the changes of endpoints and policies, and to repairs."""
-    endpoints.changing.subscribe(partial(note_endpoint, log))
-    policy.acknowledgements.realised.subscribe(partial(note_policy, log))
-    drift.repaired.subscribe(partial(note_drift, log))
+    endpoints.changing.subscribe(partial(record_endpoint_change, log))
+    policy.acknowledgements.realised.subscribe(partial(record_policy_change, log))
+    drift.repaired.subscribe(partial(record_drift, log))
 
 
-def note_endpoint(log: EventLog, before: Pod | None, pod: Pod) -> None:
+def record_endpoint_change(log: EventLog, before: Pod | None, pod: Pod) -> None:
     """Log an endpoint's creation, relabelling or deletion.
 
     A pod counts as an endpoint from the time it gets an identity until it starts to disconnect.
@@ -39,7 +39,7 @@ def note_endpoint(log: EventLog, before: Pod | None, pod: Pod) -> None:
     log.add(kind, pod.full_name, number=pod.id, labels=pod.labels, detail=detail)
 
 
-def note_policy(log: EventLog, realised: Mapping[Identity, Revision]) -> None:
+def record_policy_change(log: EventLog, realised: Mapping[Identity, Revision]) -> None:
     """Log that a policy revision was programmed into the kernel."""
     revision = max(realised.values())
     subjects = f"identity {min(realised)}" if len(realised) == 1 else f"{len(realised)} identities"
@@ -53,13 +53,13 @@ def note_policy(log: EventLog, realised: Mapping[Identity, Revision]) -> None:
     )
 
 
-def note_drift(log: EventLog, drift: Drift) -> None:
+def record_drift(log: EventLog, drift: Drift) -> None:
     """Log the repair of changes that another program made."""
     more = f" (and {drift.total - 1} more)" if drift.total > 1 else ""
     log.add(AgentEventKind.DRIFT, drift.part, detail=drift.differences[0] + more)
 
 
-def note_peer(log: EventLog, peer: PeerHealth) -> None:
+def record_peer(log: EventLog, peer: PeerHealth) -> None:
     """Log that the set of failing probes to another node has changed."""
     kind = AgentEventKind.NODE_UNREACHABLE if peer.failing else AgentEventKind.NODE_REACHABLE
     log.add(kind, peer.node, detail=peer.detail)

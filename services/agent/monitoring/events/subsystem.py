@@ -41,17 +41,17 @@ class EventSubsystem(Subsystem):
 
     def calls(self) -> Calls:
         """Return the handler that lists recent events."""
-        return AGENT_EVENTS.handled_by(self._recall)
+        return AGENT_EVENTS.handled_by(self._list_events)
 
     def loops(self) -> dict[str, Loop]:
         """Return the loop that publishes."""
         return {"agent events": self._run}
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register the counters."""
         metrics.count("agent_events", self.counters)
 
-    async def _recall(self, request: RecallEvents) -> AgentEvents:
+    async def _list_events(self, request: RecallEvents) -> AgentEvents:
         events = tuple(event for event in self.log.after(0) if event.time_ns >= request.since_ns)
         return AgentEvents(self.log.node, events[-request.last :])
 

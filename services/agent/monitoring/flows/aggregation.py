@@ -32,7 +32,7 @@ from cilia.diagnostics.metrics import counter
 from cilia.dns.message import Rcode
 from cilia.dns.quota import NameQuota
 from cilia.proxy.quota import RequestQuota, summarise, without_example
-from services.agent.monitoring.flows.sides import sides_of
+from services.agent.monitoring.flows.sides import split_by_direction
 
 VERDICTS: Final[dict[tuple[int, int], PolicyVerdict]] = {
     (EventKind.VERDICT, False): PolicyVerdict.ALLOWED,
@@ -118,7 +118,7 @@ class DistinctFlows:
         return len(self._inside) + len(self._outside) + len(self._requests)
 
     @property
-    def has_fresh(self) -> bool:
+    def has_new_flows(self) -> bool:
         """Whether any flow has never been reported to the recorder."""
         return self._fresh > 0
 
@@ -126,17 +126,17 @@ class DistinctFlows:
         """Count an event, which is also given as a flow with names."""
         self.changed.set()
         if flow.dns and flow.is_reply:
-            self._note_answer(flow.destination_id, flow.dns)
+            self._record_dns_answer(flow.destination_id, flow.dns)
         elif flow.egress and flow.egress.is_audited:
             # Count both sides, as two nodes would, so that the audit is attributed to egress.
-            ingress, egress = sides_of(event)
+            ingress, egress = split_by_direction(event)
             audit = replace(
                 flow, direction=Direction.EGRESS, policy=flow.egress.policy, isolated_by=flow.egress.isolated_by
             )
-            self._count(egress, audit)
-            self._count(ingress, flow)
+            self._count_flow(egress, audit)
+            self._count_flow(ingress, flow)
         else:
-            self._count(event, flow)
+            self._count_flow(event, flow)
 
     def add_request(self, event: Event, flow: Flow, count: int) -> None:
         """Count an HTTP request or a TLS connection that stands for ``count`` similar ones."""
@@ -148,7 +148,7 @@ class DistinctFlows:
             return
         if self._request_quota.size > 4 * self._limit:  # most of its rows have been evicted
             self._request_quota = RequestQuota()
-        example, key = key[1].address, self._within_quota(key)
+        example, key = key[1].address, self._apply_name_quota(key)
         request = self._request_quota.limit(key[:6], summarise(flow.http))
         request_key = key, without_example(request)
         row = self._requests.get(request_key)
@@ -161,15 +161,15 @@ class DistinctFlows:
         row.last_ns, row.isolated_by = max(row.last_ns, flow.time_ns), flow.isolated_by
         self._requests.move_to_end(request_key)
 
-    def _count(self, event: Event, flow: Flow) -> None:
+    def _count_flow(self, event: Event, flow: Flow) -> None:
         key = key_of(event, flow, self._host_identity)
         if key is None:
             return
         example = key[1].address
         rows = self._outside if key[0].address or example or flow.dns else self._inside
         if flow.dns or key[1].names:
-            key = key if key in rows else self._within_quota(key)
-            self._note_query(flow, key)
+            key = key if key in rows else self._apply_name_quota(key)
+            self._record_query(flow, key)
         row = rows.get(key)
         if row is None:
             self._evict_if_full()
@@ -196,14 +196,14 @@ class DistinctFlows:
                 if len(taken) == limit or budget < 0:
                     break
                 if not row.is_known or (everything and row.pending):
-                    taken.append(_seen(key, row))
+                    taken.append(_to_distinct_flow(key, row))
                     budget -= len(str(row.request or ""))
                     self._fresh -= not row.is_known
                     row.pending, row.is_known = 0, True
         lost, self._lost = self._lost, 0
         return tuple(taken), lost
 
-    def _within_quota(self, key: Key) -> Key:
+    def _apply_name_quota(self, key: Key) -> Key:
         if self._quota.size > 2 * self._limit:  # most of its rows have been evicted
             self._quota = NameQuota()
         source, destination, query = key[0], self._quota.limit_destination(key[0], key[1]), key[7]
@@ -211,13 +211,13 @@ class DistinctFlows:
             destination = replace(destination, address="")
         return source, destination, *key[2:7], query and self._quota.limit_query(source, query)
 
-    def _note_query(self, flow: Flow, key: Key) -> None:
+    def _record_query(self, flow: Flow, key: Key) -> None:
         if flow.dns and flow.dns.query == key[7]:
             if len(self._asked) >= self._limit:
                 self._asked.clear()
             self._asked[flow.source_id, key[7]] = key
 
-    def _note_answer(self, endpoint: int, dns: DnsDetails) -> None:
+    def _record_dns_answer(self, endpoint: int, dns: DnsDetails) -> None:
         key, is_nxdomain = self._asked.get((endpoint, dns.query)), dns.rcode == Rcode.NXDOMAIN
         if key and (row := self._outside.get(key)) and row.is_nxdomain != is_nxdomain:
             self._fresh += row.is_known
@@ -277,7 +277,7 @@ def _end(identity: int, pod: str, address: str, labels: tuple[str, ...], owner: 
     return FlowPeer(identity, workload_of(pod, owner)) if pod else FlowPeer(identity, cluster=cluster_in(labels))
 
 
-def _seen(key: Key, row: Row) -> DistinctFlow:
+def _to_distinct_flow(key: Key, row: Row) -> DistinctFlow:
     source, destination, protocol, port, verdict, egress, policy, query = key
     if destination.has_more_addresses:
         destination = replace(destination, address=row.example)

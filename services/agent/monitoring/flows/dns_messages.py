@@ -24,7 +24,7 @@ class DnsMessage(NamedTuple):
     details: DnsDetails
     outcome: int
 
-    def complete(self, packet: Flow) -> Flow:
+    def to_flow(self, packet: Flow) -> Flow:
         """Return the DNS flow, given the flow that ``event`` was converted to."""
         if packet.kind is FlowKind.DROP:
             return replace(packet, dns=self.details, reason=_REASONS.get(self.outcome, packet.reason))
@@ -35,14 +35,14 @@ def read_messages(records: bytes) -> list[DnsMessage]:
     """Decode records of the ring buffer. A message without a readable question is about ``?``."""
     messages = []
     for record in DnsEvent.unpack_each(records):
-        details = _details(record.message[len(_ID) : record.bytes_], bool(record.event.is_reply))
+        details = _decode_details(record.message[len(_ID) : record.bytes_], bool(record.event.is_reply))
         if record.latency_us:
             details = replace(details, latency_us=record.latency_us)
-        messages.append(DnsMessage(_packet(record), details, record.outcome))
+        messages.append(DnsMessage(_packet_event(record), details, record.outcome))
     return messages
 
 
-def _packet(record: DnsEvent) -> Event:
+def _packet_event(record: DnsEvent) -> Event:
     """Return the event of the packet. A query under a DNS rule is a verdict of egress policy."""
     event, egress = record.event, PolicyDirection.EGRESS
     if record.outcome == DnsOutcome.DENIED:
@@ -54,7 +54,7 @@ def _packet(record: DnsEvent) -> Event:
 
 
 @lru_cache(maxsize=512)
-def _details(after_id: bytes, is_answer: bool) -> DnsDetails:
+def _decode_details(after_id: bytes, is_answer: bool) -> DnsDetails:
     """Decode a message without its ID, so that repeated lookups are decoded once."""
     try:
         message = parse_partial(_ID + after_id)

@@ -21,7 +21,7 @@ MAX_CHARACTERS: Final = 512
 """Total length of a flow's names, so that a batch of flows fits into a message."""
 _WORLD: Final = Reserved.WORLD.label
 
-Learnt = Callable[[int], Callable[[bytes], Sequence[LearntAddress]]]
+DnsCacheReader = Callable[[int], Callable[[bytes], Sequence[LearntAddress]]]
 """Given the ID of a local endpoint, returns a function that reads its records of an address."""
 
 
@@ -32,7 +32,7 @@ class DnsNames:
     misses the DNS lookup that preceded it.
     """
 
-    def __init__(self, learnt: Learnt) -> None:
+    def __init__(self, learnt: DnsCacheReader) -> None:
         reader_of = cache(learnt)
         self._records = cache(lambda endpoint, address: reader_of(endpoint)(address))
 

@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 
 FRESH_SECONDS: Final = 1.0
 REFRESH_SECONDS: Final = 10.0
-ANSWER_SECONDS: Final = 10.0
+RESPONSE_SECONDS: Final = 10.0
 RETRY_SECONDS: Final = 2.0
 MAX_RETRY_SECONDS: Final = 4.0
 BATCH_FLOWS: Final = 500
@@ -63,14 +63,14 @@ class FlowExport:
             if batch is None and is_refresh:  # the recorder has everything
                 await self._flows.changed.wait()
             while batch is not None and not await self.send(batch):
-                await self._backoff.pause()
+                await self._backoff.sleep()
             self._backoff.reset()
 
     def next_batch(self) -> RecordFlows | None:
         """Return the next batch for the recorder, or None if nothing is due."""
         now = self._clock()
         everything = now - self._refreshed >= REFRESH_SECONDS
-        if not everything and not self._flows.has_fresh:
+        if not everything and not self._flows.has_new_flows:
             return None
         flows, lost = self._flows.take_unreported(BATCH_FLOWS, everything=everything)
         if everything and len(flows) < BATCH_FLOWS:
@@ -86,7 +86,7 @@ class FlowExport:
     async def send(self, batch: RecordFlows) -> bool:
         """Send a batch. Return True if the recorder acknowledged it."""
         try:
-            await self._bus.call(RECORDER_RECORD, batch, timeout=ANSWER_SECONDS)
+            await self._bus.call(RECORDER_RECORD, batch, timeout=RESPONSE_SECONDS)
         except (Unavailable, Refused) as error:
             log.debug("failed to send aggregated flows to the recorder component, will retry: %s", error)
             return False

@@ -19,7 +19,7 @@ _Key = tuple[Literal["id", "device", "address"], int]
 
 
 @dataclass(slots=True, eq=False)
-class _Life:
+class _PodLifetime:
     pod: Pod
     keys: set[_Key]
     since: float
@@ -35,26 +35,26 @@ class LocalPods:
 
     def __init__(self, endpoints: Endpoints, clock: Callable[[], int] = ktime_ns) -> None:
         self._clock = clock
-        self._lives: dict[_Key, list[_Life]] = {}
-        self._ended: deque[_Life] = deque()
+        self._lives: dict[_Key, list[_PodLifetime]] = {}
+        self._ended: deque[_PodLifetime] = deque()
         self.version = 0
         for pod in endpoints:
-            self._update(_Life(pod, set(), -inf), pod)
-        endpoints.changing.subscribe(self._note)
+            self._update(_PodLifetime(pod, set(), -inf), pod)
+        endpoints.changing.subscribe(self._on_pod_change)
 
     def with_id(self, endpoint: int, time_ns: int) -> Pod | None:
         """Return the pod that an endpoint ID meant at a time."""
-        life = self._latest(("id", endpoint), time_ns)
+        life = self._find_lifetime(("id", endpoint), time_ns)
         return life.pod if life else None
 
-    def behind(self, ifindex: int, time_ns: int) -> Pod | None:
+    def by_device(self, ifindex: int, time_ns: int) -> Pod | None:
         """Return the pod that a device belonged to at a time."""
-        life = self._latest(("device", ifindex), time_ns)
+        life = self._find_lifetime(("device", ifindex), time_ns)
         return life.pod if life else None
 
     def at(self, address: int, time_ns: int) -> Pod | None:
         """Return the pod that had an address at a time."""
-        life = self._latest(("address", address), time_ns)
+        life = self._find_lifetime(("address", address), time_ns)
         return life.pod if life and time_ns <= life.until else None
 
     def changed_ns(self, address: int) -> float:
@@ -63,17 +63,17 @@ class LocalPods:
             return -inf
         return lives[-1].since if lives[-1].until == inf else lives[-1].until
 
-    def _latest(self, key: _Key, time_ns: int) -> _Life | None:
+    def _find_lifetime(self, key: _Key, time_ns: int) -> _PodLifetime | None:
         for life in reversed(self._lives.get(key, ())):
             if life.since <= time_ns:
                 return life
         return None
 
-    def _note(self, before: Pod | None, pod: Pod) -> None:
+    def _on_pod_change(self, before: Pod | None, pod: Pod) -> None:
         now = self._clock()
-        known = self._latest(("id", pod.id), now) if before else None
+        known = self._find_lifetime(("id", pod.id), now) if before else None
         if known or not pod.disconnecting:
-            self._update(known or _Life(pod, set(), now), pod)
+            self._update(known or _PodLifetime(pod, set(), now), pod)
         while self._ended and now - self._ended[0].until > KEEP_NS:
             life = self._ended.popleft()
             for key in life.keys:
@@ -81,8 +81,8 @@ class LocalPods:
                 if not self._lives[key]:
                     del self._lives[key]
 
-    def _update(self, life: _Life, pod: Pod) -> None:
-        keys: list[_Key] = [("id", pod.id), ("device", pod.ifindex), *(("address", each) for each in pod.numbers)]
+    def _update(self, life: _PodLifetime, pod: Pod) -> None:
+        keys: list[_Key] = [("id", pod.id), ("device", pod.ifindex), *(("address", each) for each in pod.address_ints)]
         for key in keys:
             if key[1] and key not in life.keys:
                 life.keys.add(key)

@@ -16,13 +16,13 @@ from cilia.contracts.labels import cluster_label
 from cilia.contracts.mesh import Cluster
 from cilia.contracts.tables import Pool, PrefixRow
 from cilia.datapath.clock import ktime_ns
-from services.agent.base.address import HOST_BITS, Prefix, cidr_of, is_ipv4, number, prefix, unpacked
+from services.agent.base.address import HOST_BITS, Prefix, cidr_of, ip_to_int, is_ipv4, prefix, unpack_ip
 from services.agent.monitoring.flows.aggregation import NamedPorts
 from services.agent.monitoring.flows.clusters import RemoteClusters
 from services.agent.monitoring.flows.local_pods import LocalPods
 from services.agent.monitoring.flows.naming import Peer
 from services.agent.monitoring.flows.prefix_labels import PrefixLabels
-from services.agent.network.node.directory import Directory, Subject
+from services.agent.network.node.directory import NameDirectory, Subject
 from services.agent.network.node.remote_pods import RemotePod
 from services.agent.pods.endpoint.store import Endpoints, Pod
 
@@ -43,13 +43,14 @@ _FIXED_LABELS: Final = {
 }
 _WORLDS: Final = Reserved.WORLD_IPV6.label, Reserved.WORLD_IPV4.label
 _verdict: Final = attrgetter("reason", "audited", "cookie", "direction", "identity", "is_reply")
-_number = lru_cache(maxsize=8192)(number)
+_parse_ip = lru_cache(maxsize=8192)(ip_to_int)
 _cidr = lru_cache(maxsize=8192)(cidr_of)
 _labels = lru_cache(maxsize=1024)(labels_in_flows)
 
 
-class Lookup:
-    """Implements :class:`~.naming.Names` from local state, and queries the directory for the rest.
+class NameLookup:
+    """Implements :class:`~.naming.NameResolver` from local state, and queries the directory for the
+    rest.
 
     Args:
         pools: Returns the pod address pools.
@@ -62,7 +63,7 @@ class Lookup:
     def __init__(
         self,
         local: Endpoints,
-        directory: Directory,
+        directory: NameDirectory,
         *,
         pools: Callable[[], Iterable[Pool]],
         clusters: Callable[[], Iterable[Cluster]],
@@ -79,12 +80,12 @@ class Lookup:
         self._remotes = RemoteClusters(())
         self._in_force = in_force
         self._service_at = lru_cache(maxsize=1024)(service_at)
-        self._device = lru_cache(maxsize=1024)(_device)
+        self._device = lru_cache(maxsize=1024)(_device_name)
         self._cidrs = PrefixLabels(prefixes)
         self._networks: list[range] = []
         self._is_dual_stack = False
 
-    async def settle(self, events: Sequence[Event]) -> int:
+    async def sync_pods(self, events: Sequence[Event]) -> int:
         """Wait for pod changes that preceded events; return a number that changes with any pod."""
         if events and self._remotes.unknown_pods:
             age = (ktime_ns() - max(event.time_ns for event in events)) / 1e9
@@ -94,12 +95,12 @@ class Lookup:
     def changed_ns(self, event: Event) -> float:
         """Return the time at which one of an event's addresses last changed its pod."""
         local, remote = self._local.changed_ns, self._directory.pods.changed_ns
-        source, destination = unpacked(event.source), unpacked(event.destination)
+        source, destination = unpack_ip(event.source), unpack_ip(event.destination)
         return max(local(source), local(destination), remote(source), remote(destination))
 
-    async def learn(self, events: Sequence[Event]) -> None:
+    async def fetch_names(self, events: Sequence[Event]) -> None:
         """Look up the remote pods and the policies that events refer to."""
-        self._networks = [_addresses(cidr) for pool in self._pools() for cidr in pool.cidrs]
+        self._networks = [_address_range(cidr) for pool in self._pools() for cidr in pool.cidrs]
         self._is_dual_stack = len({is_ipv4(network.start) for network in self._networks}) > 1
         self._remotes = self._index(tuple(self._clusters()))
         self._service_at.cache_clear()
@@ -107,23 +108,23 @@ class Lookup:
         self._cidrs.begin_batch()
         verdicts = dict(zip(map(_verdict, events), events, strict=True)).values()
         await asyncio.gather(
-            self._directory.pods.learn(dict(self._remote_ends(events))),
-            self._directory.policies.learn(event.cookie for event in verdicts if event.cookie),
-            self._directory.isolating.learn(filter(None, map(self._isolated, verdicts))),
+            self._directory.pods.fetch_missing(dict(self._remote_ends(events))),
+            self._directory.policies.fetch_missing(event.cookie for event in verdicts if event.cookie),
+            self._directory.isolating.fetch_missing(filter(None, map(self._isolated_subject, verdicts))),
         )
 
     def _remote_ends(self, events: Sequence[Event]) -> Iterator[tuple[int, int]]:
         ends = {(event.source, event.identity[0]): event.time_ns for event in events}
         ends |= {(event.destination, event.identity[1]): event.time_ns for event in events}
         for (packed, identity), time_ns in ends.items():
-            address = unpacked(packed)
+            address = unpack_ip(packed)
             if self._may_be_pod(identity, address) and self._local.at(address, time_ns) is None:
                 yield address, self._specific(identity)
 
     def peer(self, event: Event, end: int) -> Peer:
         """Return an event's source (0) or destination (1), as of the event's time."""
         identity, address, time_ns = event.identity[end], _address(event, end), event.time_ns
-        if not end and event.hook == Hook.FROM_POD and (pod := self._local.behind(event.ifindex, time_ns)):
+        if not end and event.hook == Hook.FROM_POD and (pod := self._local.by_device(event.ifindex, time_ns)):
             is_own = self._local.at(address, time_ns) is pod  # it is the sender, even of a forged packet
             return _local_peer(pod, identity if is_own else 0)
         if pod := self._local_pod(event, end):
@@ -133,7 +134,7 @@ class Lookup:
             return Peer(
                 self._specific(identity) or row.identity, f"{row.namespace}/{row.name}", remote.labels, 0, row.owner
             )
-        return Peer(identity, "", self._reserved(identity, address, time_ns))
+        return Peer(identity, "", self._reserved_labels(identity, address, time_ns))
 
     def _local_pod(self, event: Event, end: int) -> Pod | None:
         if event.endpoint[end]:
@@ -150,7 +151,7 @@ class Lookup:
         """Return 0 for an identity that stands for any pod, and otherwise the identity."""
         return 0 if identity == Reserved.POD or identity in self._remotes.unknown_pods else identity
 
-    def _reserved(self, identity: int, address: int, time_ns: int) -> tuple[str, ...]:
+    def _reserved_labels(self, identity: int, address: int, time_ns: int) -> tuple[str, ...]:
         """Return the labels of an end that is not a known pod. The first names its entity."""
         if cluster := self._remotes.find(identity, address):  # not unassigned: it may not be exported
             return cluster_label(cluster.name), Reserved.POD.label
@@ -164,7 +165,7 @@ class Lookup:
         if is_pod(Identity(identity)):
             is_unused = identity == Reserved.POD and self._directory.pods.is_absent(address, time_ns)
             return (UNASSIGNED if is_unused else Reserved.POD.label,)
-        if self._is_for_pods(address):
+        if self._is_in_pod_network(address):
             return (UNASSIGNED,)
         family = (_WORLDS[is_ipv4(address)],) if self._is_dual_stack else ()
         if identity < PREFIX_SCOPE:
@@ -179,15 +180,15 @@ class Lookup:
 
     def host_identity(self, address: str) -> int:
         """Return the identity under which policy knows an address of this node."""
-        row = self._prefixes().get(_cidr(Prefix(_number(address))))
+        row = self._prefixes().get(_cidr(Prefix(_parse_ip(address))))
         return row.host if row and row.host else Reserved.HOST.value
 
     def _may_be_pod(self, identity: int, address: int) -> bool:
         if identity:
             return is_pod(Identity(identity))
-        return self._is_for_pods(address) or self._remotes.find(identity, address) is not None
+        return self._is_in_pod_network(address) or self._remotes.find(identity, address) is not None
 
-    def _is_for_pods(self, address: int) -> bool:
+    def _is_in_pod_network(self, address: int) -> bool:
         return any(address in network for network in self._networks)
 
     def named_ports(self, event: Event, end: int) -> NamedPorts:
@@ -203,7 +204,7 @@ class Lookup:
 
     def isolating(self, event: Event) -> tuple[str, ...]:
         """Return the keys of the policies behind a default deny, whether enforced or audited."""
-        subject = self._isolated(event)
+        subject = self._isolated_subject(event)
         return (subject and self._directory.isolating.get(subject)) or ()
 
     def service(self, event: Event) -> str:
@@ -212,10 +213,10 @@ class Lookup:
 
     def device(self, index: int) -> str:
         """Return the name of a device of the node; empty if it is unknown."""
-        pod = self._local.behind(index, ktime_ns())
+        pod = self._local.by_device(index, ktime_ns())
         return self._device(index) or (pod.host_interface if pod else "")
 
-    def _isolated(self, event: Event) -> Subject | None:
+    def _isolated_subject(self, event: Event) -> Subject | None:
         if event.reason != DropReason.POLICY_DENIED and not (event.audited and not event.cookie):
             return None
         egress = event.direction == PolicyDirection.EGRESS
@@ -224,7 +225,7 @@ class Lookup:
 
 
 @lru_cache(maxsize=1024)
-def _addresses(cidr: str) -> range:
+def _address_range(cidr: str) -> range:
     first, length = prefix(cidr)
     return range(first, first + (1 << HOST_BITS - length))
 
@@ -233,7 +234,7 @@ def _local_peer(pod: Pod, identity: int) -> Peer:
     return Peer(identity or pod.identity, pod.full_name, _labels(pod.labels), pod.id, pod.owner)
 
 
-def _device(index: int) -> str:
+def _device_name(index: int) -> str:
     try:
         return socket.if_indextoname(index)
     except OSError:
@@ -241,4 +242,4 @@ def _device(index: int) -> str:
 
 
 def _address(event: Event, end: int) -> int:
-    return unpacked(event.destination if end else event.source)
+    return unpack_ip(event.destination if end else event.source)

@@ -25,7 +25,7 @@ class Peer(NamedTuple):
     address: str = ""
 
 
-def end_of(config: FlowMetricsConfig, side: str, peer: Peer) -> End:
+def context_labels(config: FlowMetricsConfig, side: str, peer: Peer) -> End:
     """Return the configured labels of a flow's ``source`` or ``destination``.
 
     A remote cluster's pod also gets the name of its cluster, so that it has its own series.

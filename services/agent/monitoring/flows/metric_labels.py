@@ -29,7 +29,7 @@ class Sample(NamedTuple):
     """A further label that takes its value from each flow: ``port``, ``query`` or ICMP ``type``."""
 
 
-class DnsTraits(NamedTuple):
+class DnsSeriesFields(NamedTuple):
     """The fields of a DNS flow that determine its series, except source and destination."""
 
     verdict: FlowVerdict
@@ -121,13 +121,13 @@ def _destination_series_of(flow: Traits, options: Collection[str]) -> Iterator[S
         yield Sample("world", (protocol, ("verdict", flow.verdict.upper())), detail)
 
 
-def dns_traits(flow: Flow, dns: DnsDetails) -> DnsTraits:
+def dns_series_fields(flow: Flow, dns: DnsDetails) -> DnsSeriesFields:
     """Return the traits of a DNS flow."""
     is_denied = flow.reason == "policy-denied"
-    return DnsTraits(flow.verdict, flow.is_reply, is_denied, dns.qtype, dns.rcode, len(dns.ips), dns.rrtypes)
+    return DnsSeriesFields(flow.verdict, flow.is_reply, is_denied, dns.qtype, dns.rcode, len(dns.ips), dns.rrtypes)
 
 
-def dns_series_of(flow: DnsTraits, options: Collection[str]) -> Iterator[Sample]:
+def dns_series_of(flow: DnsSeriesFields, options: Collection[str]) -> Iterator[Sample]:
     """Yield each series that a DNS flow counts in, under ``flow_metrics.options``."""
     if "flow:l7" in options:
         verdict = "verdict", flow.verdict.upper()

@@ -16,15 +16,15 @@ from cilia.contracts.identities import Reserved
 from cilia.diagnostics.metrics import Histogram, Labels, Metrics, Series
 from cilia.errors import Refused, Unavailable
 from cilia.flows.selection import ends_of
-from cilia.proxy.access_log import Head
+from cilia.proxy.access_log import RequestHead
 from services.agent.monitoring.flows.http.metric_labels import DURATION, http_series_of
-from services.agent.monitoring.flows.metric_context import Peer, end_of
+from services.agent.monitoring.flows.metric_context import Peer, context_labels
 from services.agent.monitoring.flows.metric_labels import (
-    DnsTraits,
+    DnsSeriesFields,
     Sample,
     Traits,
+    dns_series_fields,
     dns_series_of,
-    dns_traits,
     icmp_type_of,
     series_of,
 )
@@ -37,7 +37,7 @@ TALLIES: Final = 2048
 """Number of groups of similar flows above which their labels are computed."""
 MAX_PENDING: Final = 8192
 """Number of pending flows above which their labels are computed."""
-AT_ONCE: Final = 256
+LOOKUP_BATCH_SIZE: Final = 256
 """Maximum addresses per pod lookup. The response includes labels, and must fit into a message."""
 SIDES: Final = ("source", "destination")
 WORLD: Final = Reserved.WORLD.label
@@ -80,7 +80,7 @@ class FlowMetrics:
         self._table = SeriesTable(config.most_series)
         self._durations = defaultdict[Key, Histogram](Histogram)
         """Each histogram lives as long as the series of the table that has its key."""
-        self._end = lru_cache(TALLIES)(lambda side, fields: end_of(config, side, Peer(*fields)))
+        self._end = lru_cache(TALLIES)(lambda side, fields: context_labels(config, side, Peer(*fields)))
         self.has_context = bool(config.context or config.source_context or config.destination_context)
         self._has_ips = "ip" in (*config.source_context, *config.destination_context)
 
@@ -111,7 +111,7 @@ class FlowMetrics:
                     f.egress,
                 )
             else:
-                key, detail = dns_traits(f, f.dns), f.dns.query.removesuffix(".") + "."
+                key, detail = dns_series_fields(f, f.dns), f.dns.query.removesuffix(".") + "."
             if has_context:
                 sender = f.source if f.source_endpoint or has_ips else ""
                 receiver = f.destination if f.destination_endpoint or has_ips else ""
@@ -123,9 +123,9 @@ class FlowMetrics:
             tallies[key].append(detail)
         self._pending += len(flows)
         if len(tallies) > TALLIES or self._pending > MAX_PENDING:
-            self._label()
+            self._flush_tallies()
 
-    def add_requests(self, head: Head, flow: Flow | None, *, count: int, latencies_us: Sequence[int]) -> None:
+    def add_requests(self, head: RequestHead, flow: Flow | None, *, count: int, latencies_us: Sequence[int]) -> None:
         """Count similar finished requests. ``flow`` names their ends, if there is a context."""
         peers = [(end.pod, end.owner, end.labels, end.names, end.address) for end in ends_of(flow)] if flow else []
         for metric, labels, is_reply in http_series_of(head, self._config.options):
@@ -134,10 +134,10 @@ class FlowMetrics:
             if metric == DURATION:
                 self._durations[key].observe_all([each / 1e6 for each in latencies_us])
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register the flow metrics, and the metrics about their series limits."""
         for metric, (name, text) in METRICS.items():
-            metrics.counters(name, text, partial(self._read, metric))
+            metrics.counters(name, text, partial(self._read_metric, metric))
         text = "time from the start of an HTTP request to the start of its response"
         metrics.histograms("hubble_http_request_duration_seconds", text, self._read_durations)
         metrics.count("flow_series", self._table.counters)
@@ -153,18 +153,18 @@ class FlowMetrics:
         """Expire idle open series and those of deleted pods. If the lookup fails, all pods are
         kept.
         """
-        self._label()
+        self._flush_tallies()
         self._table.expire()
         self._prune_durations()
         if not self._table:
             return
         local = {self._end(side, pod).context for pod in self._local() for side in SIDES}
         try:
-            dead = await self._find_dead(self._table.doubted(local))
+            dead = await self._find_deleted_pods(self._table.idle_remote_pods(local))
         except (Refused, Unavailable) as error:
             log.info("failed to prune the metric series of deleted pods, will retry: %s", error)
             return
-        self._label()
+        self._flush_tallies()
         self._table.sweep(dead, local)
         self._prune_durations()
 
@@ -175,17 +175,17 @@ class FlowMetrics:
     def _read_durations(self) -> list[tuple[Labels, Histogram]]:
         return [(dict(sum(key[1:], ())), histogram) for key, histogram in self._durations.items()]
 
-    async def _find_dead(self, doubted: Mapping[str, str]) -> set[str]:
+    async def _find_deleted_pods(self, doubted: Mapping[str, str]) -> set[str]:
         dead, addresses = set(doubted), sorted(set(doubted.values()) - {""})
-        for first in range(0, len(addresses), AT_ONCE):
-            dead.difference_update(await self._locate(addresses[first : first + AT_ONCE]))
+        for first in range(0, len(addresses), LOOKUP_BATCH_SIZE):
+            dead.difference_update(await self._locate(addresses[first : first + LOOKUP_BATCH_SIZE]))
         return dead
 
-    def _read(self, metric: str) -> Series:
-        self._label()
+    def _read_metric(self, metric: str) -> Series:
+        self._flush_tallies()
         return self._table.read(metric)
 
-    def _label(self) -> None:
+    def _flush_tallies(self) -> None:
         for key, details in self._tallies.items():
             if self.has_context:
                 self._count(key[0], (self._end("source", key[1]), self._end("destination", key[2])), details)
@@ -207,6 +207,6 @@ class FlowMetrics:
 
 @lru_cache(512)
 def _series(traits: tuple[Any, ...], options: tuple[str, ...]) -> tuple[Sample, ...]:
-    if isinstance(traits, DnsTraits):
+    if isinstance(traits, DnsSeriesFields):
         return tuple(dns_series_of(traits, options))
     return tuple(series_of(Traits(*traits), options))

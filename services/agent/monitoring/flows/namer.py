@@ -17,8 +17,8 @@ from cilia.abi.structs import EVENT, Event
 from cilia.contracts.flow_events import Flow
 from cilia.contracts.ids import NodeName
 from cilia.datapath.clock import UnixClock
-from services.agent.monitoring.flows.naming import Names, Peer, context_of, flow_of, with_peers
-from services.agent.monitoring.flows.sides import sides_of
+from services.agent.monitoring.flows.naming import NameResolver, Peer, context_of, event_to_flow, with_peers
+from services.agent.monitoring.flows.sides import split_by_direction
 
 FRESH_SECONDS: Final = 0.2
 """Time for which events of one shape are given the same names."""
@@ -30,25 +30,25 @@ _NOT_CONTEXT: Final = ("time_ns", "port", "tcp_flags", "length", "source", "dest
 _context: Final = itemgetter(*(at for at, field in enumerate(Event._fields) if field not in _NOT_CONTEXT))
 
 
-class _Named(NamedTuple):
+class _CachedFlow(NamedTuple):
     event: Event
     flow: Flow
     since: float
     """Earlier events are named separately, because another pod had one of the addresses."""
 
 
-class Namer:
+class EventNamer:
     """Names events, and remembers their shapes briefly.
 
     Args:
         clock: Returns the time in seconds.
     """
 
-    def __init__(self, node: NodeName, names: Names, clock: Callable[[], float]) -> None:
+    def __init__(self, node: NodeName, names: NameResolver, clock: Callable[[], float]) -> None:
         self._node = node
         self._names = names
         self._clock = clock
-        self._named: dict[tuple[object, ...], _Named] = {}
+        self._named: dict[tuple[object, ...], _CachedFlow] = {}
         self._version = 0
         self._expires = 0.0
 
@@ -63,7 +63,7 @@ class Namer:
             events.append(own)
             flows.append(
                 replace(
-                    flow if own is event else flow_of(own, self._node, clock, self._names),
+                    flow if own is event else event_to_flow(own, self._node, clock, self._names),
                     time_ns=time_ns + offset_ns,
                     source_port=ports[0],
                     destination_port=ports[1],
@@ -74,25 +74,25 @@ class Namer:
             )
         return events, flows
 
-    async def _look_up(self, packed: bytes) -> list[_Named]:
+    async def _look_up(self, packed: bytes) -> list[_CachedFlow]:
         names = self._names
-        version = await names.settle([*Event.unpack_each(packed[-EVENT.size :])])
+        version = await names.sync_pods([*Event.unpack_each(packed[-EVENT.size :])])
         if self._clock() >= self._expires or version != self._version:
             self._named, self._expires, self._version = {}, self._clock() + FRESH_SECONDS, version
         named, shapes = self._named, [*_SHAPE.iter_unpack(packed)]
         if new := {shape: at * EVENT.size for at, shape in enumerate(shapes) if shape not in named}:
             events = [Event.unpack(packed[at : at + EVENT.size]) for at in new.values()]
-            await names.learn([side for event in events for side in sides_of(event)])
+            await names.fetch_names([side for event in events for side in split_by_direction(event)])
             named.update(zip(new, self._name_shapes(events), strict=True))
         return [*map(named.__getitem__, shapes)]
 
-    def _name_shapes(self, events: Iterable[Event]) -> Iterator[_Named]:
+    def _name_shapes(self, events: Iterable[Event]) -> Iterator[_CachedFlow]:
         """Name new shapes. Those of a pod with many peers differ only in one address."""
         names, clock = self._names, UnixClock.now()
         similar: dict[tuple[object, ...], tuple[Flow, Event, Peer, Peer]] = {}
         for event in events:
             if event.time_ns <= (changed_ns := names.changed_ns(event)):
-                yield _Named(event, flow_of(event, self._node, clock, names), inf)
+                yield _CachedFlow(event, event_to_flow(event, self._node, clock, names), inf)
                 continue
             if (known := similar.get(key := _context(event))) is None:
                 context = context_of(event, self._node, clock, names)
@@ -102,4 +102,4 @@ class Namer:
                 source = names.peer(event, 0)
             if event.destination != first.destination:
                 destination = names.peer(event, 1)
-            yield _Named(event, with_peers(context, event, source, destination), changed_ns)
+            yield _CachedFlow(event, with_peers(context, event, source, destination), changed_ns)

@@ -15,7 +15,7 @@ from cilia.contracts.flow_events import EgressVerdict, Flow, FlowKind, FlowVerdi
 from cilia.contracts.ids import NodeName
 from cilia.contracts.protocols import protocol_name
 from cilia.datapath.clock import UnixClock
-from services.agent.monitoring.flows.sides import match_of, sides_of
+from services.agent.monitoring.flows.sides import match_of, split_by_direction
 
 KINDS: Final[dict[int, FlowKind]] = {
     EventKind.VERDICT: FlowKind.VERDICT,
@@ -34,7 +34,7 @@ NEXT_HOPS: Final[dict[int, str]] = {
     NextHopKind.PROXY: "proxy",
     NextHopKind.RESET: "reset",
 }
-JUDGED: Final = (
+POLICY_DROP_REASONS: Final = (
     DropReason.POLICY_DENIED,
     DropReason.DENIED_BY_RULE,
     DropReason.POLICY_NOT_READY,
@@ -55,10 +55,10 @@ class Peer(NamedTuple):
     """A pod's workload as ``Kind/name``."""
 
 
-class Names(Protocol):
+class NameResolver(Protocol):
     """Resolves the numeric IDs and addresses in events to names."""
 
-    async def settle(self, events: Sequence[Event]) -> int:
+    async def sync_pods(self, events: Sequence[Event]) -> int:
         """Wait for pod changes that preceded events; return a number that changes with any pod."""
         ...
 
@@ -66,7 +66,7 @@ class Names(Protocol):
         """Return the time at which one of an event's addresses last changed its pod."""
         ...
 
-    async def learn(self, events: Sequence[Event]) -> None:
+    async def fetch_names(self, events: Sequence[Event]) -> None:
         """Fetch the names that these events need."""
         ...
 
@@ -91,7 +91,7 @@ class Names(Protocol):
         ...
 
 
-def flow_of(event: Event, node: NodeName, clock: UnixClock, names: Names) -> Flow:
+def event_to_flow(event: Event, node: NodeName, clock: UnixClock, names: NameResolver) -> Flow:
     """Return an event as a flow with all names."""
     return with_peers(context_of(event, node, clock, names), event, names.peer(event, 0), names.peer(event, 1))
 
@@ -100,8 +100,8 @@ def with_peers(context: Flow, event: Event, source: Peer, destination: Peer) -> 
     """Add an event's addresses and their names to its context."""
     return replace(
         context,
-        source=_address(event.source, event.family),
-        destination=_address(event.destination, event.family),
+        source=_format_address(event.source, event.family),
+        destination=_format_address(event.destination, event.family),
         source_identity=source.identity,
         destination_identity=destination.identity,
         source_endpoint=source.pod,
@@ -115,11 +115,11 @@ def with_peers(context: Flow, event: Event, source: Peer, destination: Peer) -> 
     )
 
 
-def context_of(event: Event, node: NodeName, clock: UnixClock, names: Names) -> Flow:
+def context_of(event: Event, node: NodeName, clock: UnixClock, names: NameResolver) -> Flow:
     """Return the part of an event's flow that does not depend on its addresses."""
     dropped = event.kind == EventKind.DROP
-    is_judged = event.kind == EventKind.VERDICT or event.reason in JUDGED
-    sides = sides_of(event)
+    is_judged = event.kind == EventKind.VERDICT or event.reason in POLICY_DROP_REASONS
+    sides = split_by_direction(event)
     return Flow(
         time_ns=clock.unix_ns(event.time_ns),
         node=node,
@@ -142,7 +142,7 @@ def context_of(event: Event, node: NodeName, clock: UnixClock, names: Names) -> 
         interface_name=names.device(event.ifindex),
         hook=HOOKS.get(event.hook, ""),
         service=names.service(event) if event.frontend_port else "",
-        frontend=_address(event.frontend, event.family) if event.frontend_port else "",
+        frontend=_format_address(event.frontend, event.family) if event.frontend_port else "",
         frontend_port=event.frontend_port,
         icmp_code=event.icmp_code,
         match=match_of(event) if is_judged else PolicyMatch.NONE,
@@ -152,7 +152,7 @@ def context_of(event: Event, node: NodeName, clock: UnixClock, names: Names) -> 
     )
 
 
-def _egress_verdict(names: Names, ingress: Event, egress: Event) -> EgressVerdict:
+def _egress_verdict(names: NameResolver, ingress: Event, egress: Event) -> EgressVerdict:
     policy = names.policy(egress.cookie) if egress.cookie else ""
     return EgressVerdict(policy, match_of(egress), names.isolating(egress), bool(egress.audited), bool(ingress.audited))
 
@@ -174,7 +174,7 @@ def reason_name(reason: int) -> str:
 
 
 @lru_cache(maxsize=4096)
-def _address(data: bytes, family: int) -> str:
+def _format_address(data: bytes, family: int) -> str:
     """Return an address as text, or an empty string if the packet is neither IPv4 nor IPv6."""
     match family:
         case 4:

@@ -16,17 +16,17 @@ from nats.aio.msg import Msg
 
 from cilia.bus import Bus
 from cilia.concurrency.notify import Wakeup
-from cilia.concurrency.pace import Steps
+from cilia.concurrency.time_slice import Steps
 from cilia.contracts.flow_events import AgentRun, Flow, FlowBatch, ObserveFlows
 from cilia.contracts.ids import NodeName
-from cilia.flows.selection import too_costly
+from cilia.flows.selection import size_problem
 from services.agent.monitoring.flows.stream import Stream
 
 log = logging.getLogger(__name__)
 
 MAX_STREAMS: Final = 32
 """Maximum concurrent streams. A further observer gets a refusal, and retries a second later."""
-LARGEST_BYTES: Final = 256 << 10
+MAX_BYTES: Final = 256 << 10
 """Maximum size of a subscription request. Larger filters would take too long to evaluate."""
 
 
@@ -73,9 +73,9 @@ class Observers:
 
         async def deliver(message: Msg) -> None:
             try:
-                if len(message.data) > LARGEST_BYTES:
+                if len(message.data) > MAX_BYTES:
                     raise ValueError(f"the request is too large ({len(message.data)} bytes)")
-                self.hear(decoder.decode(message.data))
+                self.subscribe(decoder.decode(message.data))
             except (msgspec.DecodeError, ValueError) as error:
                 log.warning("ignoring an invalid request to observe flows: %s", error)
 
@@ -87,7 +87,7 @@ class Observers:
         for stream in self._streams.values():
             stream.owes_position = True
 
-    def hear(self, wanted: ObserveFlows, local: str = "") -> None:
+    def subscribe(self, wanted: ObserveFlows, local: str = "") -> None:
         """Start or renew a subscription, from the bus or for the in-process stream named ``local``.
 
         Raises:
@@ -101,15 +101,15 @@ class Observers:
             if len(self._streams) == MAX_STREAMS:
                 self._refused.add(name)
                 return
-            stream = self._streams[name] = self._begin(name, wanted, now)
+            stream = self._streams[name] = self._start_stream(name, wanted, now)
             self.on_new_stream()
             if wanted.records_seconds:
                 self.wants_records.set()
         stream.renew(wanted, now)
 
-    def _begin(self, name: str, wanted: ObserveFlows, now: float) -> Stream:
+    def _start_stream(self, name: str, wanted: ObserveFlows, now: float) -> Stream:
         """Create a stream, or resume an expired stream whose observer kept listening."""
-        if reason := too_costly(wanted):
+        if reason := size_problem(wanted):
             raise ValueError(reason)
         previous, age = self._lapsed.pop(name, None), min(wanted.age_seconds, 1e9)
         unshown = self.unshown_with_layer7 if wanted.wants_layer7 else self._unshown
@@ -126,9 +126,9 @@ class Observers:
     def offer(self, flows: Sequence[Flow]) -> Steps[None]:
         """Offer the node's next flows to all streams."""
         for stream in [*self.streams().values()]:
-            yield from stream.follow(flows)
+            yield from stream.offer_in_steps(flows)
 
-    def forget(self, local: str) -> None:
+    def end_stream(self, local: str) -> None:
         """End a stream of this process."""
         del self.local[local]
         self._streams.pop(local, None)
@@ -142,7 +142,7 @@ class Observers:
             self._lapsed = dict([*self._lapsed.items(), *lapsed.items()][-MAX_STREAMS:])
         return self._streams
 
-    def batches(self) -> list[tuple[str, FlowBatch]]:
+    def take_batches(self) -> list[tuple[str, FlowBatch]]:
         """Remove and return the pending batches, each with its stream's name."""
         if not self._streams:
             return []

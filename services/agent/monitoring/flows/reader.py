@@ -27,24 +27,24 @@ from msgspec.structs import replace
 from cilia.abi.structs import EVENT, Event
 from cilia.bus import Bus
 from cilia.concurrency.notify import Broadcast, Signal, Wakeup, finishes_within
-from cilia.concurrency.pace import in_steps
+from cilia.concurrency.time_slice import run_sliced
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.contracts.flow_events import Flow, FlowBatch, FlowVerdict
 from cilia.contracts.ids import NodeName
 from cilia.datapath.clock import UnixClock
-from cilia.datapath.ring import Drained
+from cilia.datapath.ring import DrainResult
 from cilia.diagnostics.metrics import counter
 from cilia.errors import TooLarge, Unavailable
 from cilia.flows.observation import encode_batch
 from services.agent.monitoring.flows.dns_messages import read_messages
-from services.agent.monitoring.flows.dns_names import DnsNames, Learnt
-from services.agent.monitoring.flows.namer import Namer
-from services.agent.monitoring.flows.naming import Names
+from services.agent.monitoring.flows.dns_names import DnsCacheReader, DnsNames
+from services.agent.monitoring.flows.namer import EventNamer
+from services.agent.monitoring.flows.naming import NameResolver
 from services.agent.monitoring.flows.observers import Observers
 
 log = logging.getLogger(__name__)
 
-DRAIN: Final = 256
+DRAIN_BATCH: Final = 256
 """Maximum events read at a time. Other tasks run between reads."""
 QUEUE_EVENTS: Final = 32768
 """Maximum number of queued events, about 3.4 MB."""
@@ -58,10 +58,10 @@ IDLE_SECONDS: Final = 0.5
 """Polling interval while events are only counted."""
 ASLEEP_SECONDS: Final = 30.0
 """Longest wait for a first event, in case its wake-up was lost."""
-PILE_BYTES: Final = 1 << 15
+BACKLOG_BYTES: Final = 1 << 15
 """Backlog of a ring that is drained without waiting for the next poll."""
 _TIME: Final = Struct("=Q")
-_NOTHING: Final = Drained(memoryview(b""), 0, 0, 0, 0)
+_EMPTY_DRAIN: Final = DrainResult(memoryview(b""), 0, 0, 0, 0)
 
 FlowSignal = Signal[Sequence[Event], Sequence[Flow]]
 """Emits flows, each with its event. Similar flows share an event, so only the flow has the
@@ -88,7 +88,7 @@ class Ring(Protocol):
         """Return a descriptor that signals the first event, and each large backlog."""
         ...
 
-    def drain(self) -> Drained:
+    def drain(self) -> DrainResult:
         """Take records, at most DRAIN."""
         ...
 
@@ -106,7 +106,7 @@ class DnsSource(NamedTuple):
     """The ring of DNS events, and the pods' DNS caches."""
 
     ring: Ring
-    learnt: Learnt
+    learnt: DnsCacheReader
     unreported: Unreported
 
 
@@ -133,7 +133,7 @@ class EventReader:
         ring: Ring,
         bus: Bus,
         node: NodeName,
-        names: Names,
+        names: NameResolver,
         unreported: Unreported,
         *,
         share: float,
@@ -150,14 +150,14 @@ class EventReader:
         """Called for each batch of events, even if flows have no consumer."""
         self._bus = bus
         self._node = node
-        self._namer = Namer(node, names, clock)
+        self._namer = EventNamer(node, names, clock)
         self._sequences = itertools.count(1)
         self._unreported = unreported
         self._share = share
         self._publishes_all = publishes_all
         self._reported = (unreported.lost(), unreported.limited()) if publishes_all else (0, 0)
         self.sinks = FlowSignal()
-        self.observers = Observers(bus, node, self._unshown, clock)
+        self.observers = Observers(bus, node, self._count_omitted, clock)
         self.observers.on_new_stream = self._wakeup.set
         self._queue: deque[tuple[bytes, bytes]] = deque()
         """Packed events, each batch with the DNS events that were drained with it."""
@@ -173,7 +173,7 @@ class EventReader:
         self.wait_for_http: Callable[[], Awaitable[None]] | None = None
         """Waits until the latest requests have been added."""
         if dns:
-            self.observers.unshown_with_layer7 = partial(self._unshown_with_layer7, dns.unreported)
+            self.observers.unshown_with_layer7 = partial(self._count_omitted_with_l7, dns.unreported)
 
     async def run(self) -> None:
         """Read events and deliver flows until cancelled.
@@ -189,7 +189,7 @@ class EventReader:
             try:
                 while True:
                     events = self.counters.events
-                    await asyncio.sleep(PUBLISH_SECONDS if self.is_wanted else IDLE_SECONDS)
+                    await asyncio.sleep(PUBLISH_SECONDS if self.has_consumers else IDLE_SECONDS)
                     await self._poll()
                     if events == self.counters.events and not self.observers.streams():
                         await self._wakeup.wait(ASLEEP_SECONDS)
@@ -205,15 +205,15 @@ class EventReader:
             self._drain_backlog()
 
     def _drain_backlog(self) -> None:
-        has_drained = any(ring.pending_bytes >= PILE_BYTES for ring in self._rings) and self.drain()
+        has_drained = any(ring.pending_bytes >= BACKLOG_BYTES for ring in self._rings) and self.drain()
         self._next_drain = asyncio.get_running_loop().call_soon(self._drain_backlog) if has_drained else None
 
     async def _poll(self) -> None:
-        for _ in range(self._ring.size_bytes // (DRAIN * self._ring.record_size)):
-            if self.drain() < DRAIN:
+        for _ in range(self._ring.size_bytes // (DRAIN_BATCH * self._ring.record_size)):
+            if self.drain() < DRAIN_BATCH:
                 break
             await asyncio.sleep(0)
-        await self.hand_on()
+        await self.deliver_flows()
         self._handed_on.notify()
 
     async def catch_up(self) -> None:
@@ -225,20 +225,20 @@ class EventReader:
         await finishes_within(2 * PUBLISH_SECONDS, self._handed_on.wait_until(lambda: not (self._queue or self._http)))
 
     @property
-    def is_wanted(self) -> bool:
+    def has_consumers(self) -> bool:
         """Whether flows have any consumer."""
         return bool(self._publishes_all or self.sinks or self.observers.streams())
 
     def drain(self) -> int:
         """Take at most DRAIN events from each ring; return the larger of the two numbers."""
-        drained, dns = self._ring.drain(), self._dns.ring.drain() if self._dns else _NOTHING
+        drained, dns = self._ring.drain(), self._dns.ring.drain() if self._dns else _EMPTY_DRAIN
         self.counters.events += drained.taken + dns.taken
         if drained.taken:
             self.on_events()
-        count, waiting = max(drained.taken, dns.taken), len(self._queue) * DRAIN
-        if count and self.is_wanted:
+        count, waiting = max(drained.taken, dns.taken), len(self._queue) * DRAIN_BATCH
+        if count and self.has_consumers:
             if waiting >= DNS_QUEUE_EVENTS:
-                self.dropped_dns, dns = self.dropped_dns + dns.taken, _NOTHING
+                self.dropped_dns, dns = self.dropped_dns + dns.taken, _EMPTY_DRAIN
             if waiting >= QUEUE_EVENTS:
                 self.dropped += drained.taken
             elif drained.taken or dns.taken:
@@ -255,7 +255,7 @@ class EventReader:
             else:
                 self.dropped_http += 1
 
-    async def hand_on(self) -> None:
+    async def deliver_flows(self) -> None:
         """Convert the queued events into flows, and deliver them to sinks and observers."""
         dns_names, covered = None, 0
         while self._queue or self._http:
@@ -275,16 +275,16 @@ class EventReader:
             self.sinks.emit(events, flows)
             if self._publishes_all:
                 await self._publish_all([flow for flow in flows if not flow.is_layer7])
-            await in_steps(self.observers.offer(flows))
+            await run_sliced(self.observers.offer(flows))
             await self._send_batches()
             rest = (time.thread_time() - began) * (1 / self._share - 1)
             await asyncio.sleep(rest if self._queue or self._http else 0)
-        await in_steps(self.observers.offer(()))
+        await run_sliced(self.observers.offer(()))
         await self._send_batches()
 
     def _merge_http(self, events: list[Event], flows: list[Flow]) -> tuple[list[Event], list[Flow]]:
         """Add waiting HTTP flows to a batch, and number all flows in the order of their times."""
-        added = [self._http.popleft() for _ in range(min(DRAIN, len(self._http)))]
+        added = [self._http.popleft() for _ in range(min(DRAIN_BATCH, len(self._http)))]
         sequences = [*(flow.sequence for flow in flows), *itertools.islice(self._sequences, len(added))]
         merged = sorted((*zip(events, flows, strict=True), *added), key=lambda pair: pair[1].time_ns)
         numbered = zip(merged, sequences, strict=True)
@@ -307,13 +307,13 @@ class EventReader:
         merged.sort(key=lambda pair: _TIME.unpack_from(pair[0]))
         events, flows = await self._namer.name(b"".join(event for event, _ in merged), self._sequences, clock)
         named = zip(merged, flows, strict=True)
-        return events, [message.complete(flow) if message else flow for (_, message), flow in named]
+        return events, [message.to_flow(flow) if message else flow for (_, message), flow in named]
 
-    def _unshown(self) -> tuple[int, int]:
+    def _count_omitted(self) -> tuple[int, int]:
         return self.dropped + self._unreported.lost(), self._unreported.limited()
 
-    def _unshown_with_layer7(self, dns: Unreported) -> tuple[int, int]:
-        lost, limited = self._unshown()
+    def _count_omitted_with_l7(self, dns: Unreported) -> tuple[int, int]:
+        lost, limited = self._count_omitted()
         lost += self.dropped_dns + dns.lost() + self.dropped_http + self.unreported_http[0]
         return lost, limited + dns.limited() + self.unreported_http[1]
 
@@ -325,14 +325,14 @@ class EventReader:
             "lost in the agent's full queue": self.dropped,
         }
         why = ", ".join(f"{count} {reason}" for reason, count in counts.items() if count)
-        waiting = len(self._queue) * DRAIN
+        waiting = len(self._queue) * DRAIN_BATCH
         return LoopStatus(LoopName.FLOWS, desired=0, pending=waiting, failures=sum(counts.values()), last_error=why)
 
     async def _publish_all(self, flows: Sequence[Flow]) -> None:
         """Send flows as uncompressed JSON, with the events not shown since the last such batch."""
         if not flows or not self._bus.connected:
             return
-        lost, limited = unshown = self._unshown()
+        lost, limited = unshown = self._count_omitted()
         batch = FlowBatch(self._node, tuple(flows), lost - self._reported[0], limited - self._reported[1])
         payload = msgspec.json.encode(batch)
         try:
@@ -345,7 +345,7 @@ class EventReader:
         self.counters.published_bytes += len(payload)
 
     async def _send_batches(self) -> None:
-        for stream, batch in self.observers.batches():
+        for stream, batch in self.observers.take_batches():
             payload = encode_batch(batch)
             if (take := self.observers.local.get(stream)) is not None:
                 take(payload)

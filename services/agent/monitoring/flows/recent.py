@@ -10,14 +10,14 @@ from typing import Final
 
 import msgspec
 
-from cilia.concurrency.pace import Steps
+from cilia.concurrency.time_slice import Steps
 from cilia.contracts.flow_events import AgentRun, Flow, FlowStatus, RecalledFlows, RecallFlows, RingState
 from cilia.contracts.labels import cluster_in
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.errors import Refused
-from cilia.flows.selection import Selection, too_costly
+from cilia.flows.selection import Selection, size_problem
 
-ANSWER_BYTES: Final = 256 << 10
+RESPONSE_BYTES: Final = 256 << 10
 RATE_SECONDS: Final = 60
 NAMESPACE_SECONDS: Final = 3600
 MAX_NAMESPACES: Final = 4096
@@ -77,19 +77,19 @@ class RecentFlows:
         rate = (self._seen - before) / max(1, min(uptime, RATE_SECONDS))
         return FlowStatus(self.state(), version, int(uptime * 1e9), rate, namespaces)
 
-    def recall(self, request: RecallFlows) -> Steps[RecalledFlows]:
+    def query_flows(self, request: RecallFlows) -> Steps[RecalledFlows]:
         """Return the newest or oldest matching flows, as many as fit into one response.
 
         Raises:
             Refused: A filter is invalid or too expensive.
         """
         try:
-            if reason := too_costly(request.wanted):
+            if reason := size_problem(request.wanted):
                 raise ValueError(reason)
             selection = Selection(request.wanted)
         except ValueError as error:
             raise Refused(Problem(ProblemCode.INVALID, str(error), "wanted")) from error
-        flows, ring, found, free_bytes = [*self._flows], self.state(), list[Flow](), ANSWER_BYTES
+        flows, ring, found, free_bytes = [*self._flows], self.state(), list[Flow](), RESPONSE_BYTES
         first, since_ns = ring.overwritten + 1, ring.oldest_ns if ring.overwritten else 0
         forwards = range(max(first, request.before), ring.seen + 1)
         backwards = range(min(ring.seen, request.before or ring.seen), first - 1, -1)

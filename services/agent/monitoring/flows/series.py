@@ -39,7 +39,7 @@ class End(NamedTuple):
     address: str = ""
     is_open: bool = False
 
-    def closed(self) -> "End":
+    def with_other_label(self) -> "End":
         """Return this end with ``Other`` in place of an open value."""
         return End(((self.context[0][0], OTHER),)) if self.is_open else self
 
@@ -54,7 +54,7 @@ class SeriesCounters:
 
 
 @dataclass(slots=True)
-class _Life:
+class _ContextActivity:
     recent_pods: dict[str, str] = field(default_factory=dict)
     """Pod name -> address, with the most recently seen pod last."""
     is_recent: bool = True
@@ -102,7 +102,7 @@ class SeriesTable:
         self._named: dict[Key, int] = {}
         self._open_named = _OpenSeries(limit)
         self._open_plain = {label: _OpenSeries(MAX_OPEN_SERIES) for label in ("port", "query")}
-        self._lives: dict[Pairs, _Life] = {}
+        self._lives: dict[Pairs, _ContextActivity] = {}
         self._is_read = False
         self.counters = SeriesCounters()
 
@@ -120,7 +120,7 @@ class SeriesTable:
                 self._remember_pods(source, destination)
                 return key
             self.counters.folded += count
-            source, destination = source.closed(), destination.closed()
+            source, destination = source.with_other_label(), destination.with_other_label()
         if source.context or destination.context:
             key = metric, labels, source.context, destination.context
             if key in self._named or len(self._named) < self._limit:
@@ -165,7 +165,7 @@ class SeriesTable:
             self._forget_unused_contexts()
         self._is_read = False
 
-    def doubted(self, local: Set[Pairs]) -> dict[str, str]:
+    def idle_remote_pods(self, local: Set[Pairs]) -> dict[str, str]:
         """Return pod name -> address for the remote contexts without flows since the last sweep."""
         silent = (life for context, life in self._lives.items() if not life.is_recent and context not in local)
         return {pod: address for life in silent for pod, address in life.recent_pods.items()}
@@ -194,7 +194,7 @@ class SeriesTable:
         for end in ends:
             if not end.pod:
                 continue
-            life = self._lives.get(end.context) or self._lives.setdefault(end.context, _Life())
+            life = self._lives.get(end.context) or self._lives.setdefault(end.context, _ContextActivity())
             life.is_recent, life.is_read = True, False
             life.recent_pods.pop(end.pod, None)
             life.recent_pods[end.pod] = end.address

@@ -15,7 +15,7 @@ _MATCHES: Final[dict[int, tuple[PolicyMatch, PolicyMatch]]] = {
 _PORTS: Final = (PolicyMatch.L4_ONLY, PolicyMatch.L3_L4)
 
 
-def sides_of(event: Event) -> tuple[Event, ...]:
+def split_by_direction(event: Event) -> tuple[Event, ...]:
     """Return an event as it is, or as ingress and egress events if both sides were evaluated."""
     ingress, egress = event.match
     if not (ingress and egress):

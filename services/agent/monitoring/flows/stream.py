@@ -5,12 +5,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.concurrency.pace import Steps
+from cilia.concurrency.time_slice import Steps
 from cilia.contracts.flow_events import AgentRun, Flow, FlowBatch, ObserveFlows, StreamPosition
 from cilia.contracts.ids import NodeName
 from cilia.flows.selection import Selection
 
-STEP: Final = 32
+FLOWS_PER_STEP: Final = 32
 BATCH_FLOWS: Final = 512
 RATE_SECONDS: Final = 2.5
 """Time for which a requested rate overrides lower rates, because observers share streams."""
@@ -71,15 +71,15 @@ class Stream:
             self._offered = self._owed[0].sequence - 1 if self._owed else self._latest
             self._position = replace(self._position, through=self._offered)
 
-    def follow(self, flows: Sequence[Flow]) -> Steps[None]:
+    def offer_in_steps(self, flows: Sequence[Flow]) -> Steps[None]:
         """Offer the flows to replay and then the new flows, in steps because filters may be
         slow.
         """
         self._tokens += len(self._owed)
         due, self._owed = [*self._owed, *flows], []
         self._latest = flows[-1].sequence if flows else self._latest
-        for at in range(0, len(due), STEP):
-            self.offer(step := due[at : at + STEP])
+        for at in range(0, len(due), FLOWS_PER_STEP):
+            self.offer(step := due[at : at + FLOWS_PER_STEP])
             self._offered = step[-1].sequence
             yield
 
@@ -91,7 +91,7 @@ class Stream:
         self._tokens -= len(taken)
         self._skipped += len(wanted) - len(taken)
 
-    def skip(self, count: int) -> None:
+    def count_skipped(self, count: int) -> None:
         """Count flows that could not be produced because of a capacity limit."""
         self._skipped += count
 
@@ -107,9 +107,9 @@ class Stream:
         self._sent += len(batch.flows)
         self._flows, self._skipped, self._reported, self._reported_at = self._flows[BATCH_FLOWS:], 0, unshown, now
         self.owes_position = False
-        return replace(batch, position=self._advance(batch, unix_ns))
+        return replace(batch, position=self._advance_position(batch, unix_ns))
 
-    def _advance(self, batch: FlowBatch, unix_ns: int) -> StreamPosition:
+    def _advance_position(self, batch: FlowBatch, unix_ns: int) -> StreamPosition:
         """Return the position of the batch that was just taken."""
         after, (lost, limited, skipped) = self._position.through, self._position.totals
         through = max(flow.sequence for flow in batch.flows) if self._flows else self._offered

@@ -9,7 +9,7 @@ from cilia import __version__
 from cilia.abi.enums import DnsOutcome
 from cilia.abi.maps import DNS_EVENTS, DNS_METRICS, EVENTS
 from cilia.abi.structs import DNS_EVENT, EVENT, Event
-from cilia.concurrency.pace import in_steps
+from cilia.concurrency.time_slice import run_sliced
 from cilia.contracts import flow_events
 from cilia.contracts.agent import LoopStatus
 from cilia.contracts.flow_events import AgentRun, Flow, FlowStatus, RecalledFlows, RecallFlows
@@ -27,13 +27,13 @@ from services.agent.lb.balancer.subsystem import BalancerSubsystem
 from services.agent.monitoring.flows.aggregation import DistinctFlows
 from services.agent.monitoring.flows.export import FlowExport
 from services.agent.monitoring.flows.http.requests import Consumers
-from services.agent.monitoring.flows.lookups import Lookup
+from services.agent.monitoring.flows.lookups import NameLookup
 from services.agent.monitoring.flows.metric_context import Peer
 from services.agent.monitoring.flows.metrics import FlowMetrics
-from services.agent.monitoring.flows.reader import DRAIN, DnsSource, EventReader, RequestSink, Unreported
+from services.agent.monitoring.flows.reader import DRAIN_BATCH, DnsSource, EventReader, RequestSink, Unreported
 from services.agent.monitoring.flows.recent import RecentFlows
 from services.agent.monitoring.flows.records.exporter import RecordExporter
-from services.agent.monitoring.metrics.packets import measure_loss
+from services.agent.monitoring.metrics.packets import register_loss_metric
 from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.pods.endpoint.store import Endpoints
 from services.agent.security.policy.reconciler import PolicyReconciler
@@ -53,13 +53,13 @@ class FlowSubsystem(Subsystem):
         conntrack: ConntrackSubsystem,
         balancer: BalancerSubsystem,
     ) -> None:
-        self._ring = self.own(kernel.objects.ring(EVENTS, record_size=EVENT.size, limit=DRAIN))
-        self._dns_ring = self.own(kernel.objects.ring(DNS_EVENTS, record_size=DNS_EVENT.size, limit=DRAIN))
+        self._ring = self.own(kernel.objects.ring(EVENTS, record_size=EVENT.size, limit=DRAIN_BATCH))
+        self._dns_ring = self.own(kernel.objects.ring(DNS_EVENTS, record_size=DNS_EVENT.size, limit=DRAIN_BATCH))
         self._dns_caches = self.own(DnsCaches(kernel.objects))
         self._dns_counters = self.own(kernel.objects.per_cpu_map(DNS_METRICS))
         self._endpoints = endpoints
         self._node = node
-        lookup = Lookup(
+        lookup = NameLookup(
             endpoints,
             node.directory,
             pools=lambda: node.tables.pools.rows(ONE_SHARD).values(),
@@ -92,7 +92,7 @@ class FlowSubsystem(Subsystem):
             self._reader.observers, self._reader.name, batches=conntrack.gc.batches, clock_ticks=conntrack.clock.now
         )
         if config.distinct_flows or config.recent_flows:
-            self._reader.sinks.subscribe(self._keep)
+            self._reader.sinks.subscribe(self._store_flows)
         self._metrics = FlowMetrics(
             config.flow_metrics, lambda: (Peer(pod.full_name, pod.owner) for pod in endpoints), node.directory.pods_at
         )
@@ -112,13 +112,13 @@ class FlowSubsystem(Subsystem):
     def _dns_source(self) -> DnsSource:
         read = self._dns_counters.lookup
         unreported = Unreported(lambda: read(DnsOutcome.LOST_EVENT) or 0, lambda: read(DnsOutcome.LIMITED_EVENT) or 0)
-        return DnsSource(self._dns_ring, self._learnt, unreported)
+        return DnsSource(self._dns_ring, self._dns_cache_reader, unreported)
 
-    def _learnt(self, endpoint: int) -> Callable[[bytes], list[LearntAddress]]:
+    def _dns_cache_reader(self, endpoint: int) -> Callable[[bytes], list[LearntAddress]]:
         pod = self._endpoints.get(EndpointId(endpoint))
         return self._dns_caches.reader(pod.ifindex) if pod else lambda _: []
 
-    def _keep(self, events: Sequence[Event], flows: Sequence[Flow]) -> None:
+    def _store_flows(self, events: Sequence[Event], flows: Sequence[Flow]) -> None:
         self._recent.add(flows)
         if self._records:
             for event, flow in zip(events, flows, strict=True):
@@ -128,17 +128,17 @@ class FlowSubsystem(Subsystem):
     def calls(self) -> Calls:
         """Return the handlers for recent flows and flow statistics."""
         return {
-            **flow_events.AGENT_FLOWS.handled_by(self._recall),
+            **flow_events.AGENT_FLOWS.handled_by(self._query_recent),
             **flow_events.AGENT_FLOW_STATUS.handled_by(self._status),
         }
 
     async def _status(self, _: Empty) -> FlowStatus:
         return self._recent.status(__version__)
 
-    async def _recall(self, request: RecallFlows) -> RecalledFlows:
+    async def _query_recent(self, request: RecallFlows) -> RecalledFlows:
         if not request.before:
             await self._reader.catch_up()
-        return await in_steps(self._recent.recall(request))
+        return await run_sliced(self._recent.query_flows(request))
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops that read events, receive subscriptions and export flows."""
@@ -154,10 +154,10 @@ class FlowSubsystem(Subsystem):
         """Return how many events were not shown, and why."""
         return (self._reader.status(),)
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register the counters of events and of distinct flows."""
-        self._metrics.measure(metrics)
-        measure_loss(
+        self._metrics.register_metrics(metrics)
+        register_loss_metric(
             metrics,
             "observer_events_queue",
             lambda: self._reader.dropped + self._reader.dropped_dns + self._reader.dropped_http,

@@ -16,7 +16,7 @@ from cilia.contracts.flow_events import ObserveFlows, RecallFlows
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import Node
 from cilia.flows.observation import ANNOUNCE_SECONDS
-from cilia.relay.live import Backlog, meanwhile
+from cilia.relay.live import Backlog, in_background
 from cilia.rpc.calls import Calls
 from services.agent.monitoring.events.log import EventLog
 from services.agent.monitoring.flows.observers import Observers
@@ -42,7 +42,7 @@ class LocalAgent:
         """Return no unresponsive nodes, because the local agent always responds."""
         return ()
 
-    async def ask(self, node: NodeName, call: Call[Q, R], request: Q) -> R:
+    async def call(self, node: NodeName, call: Call[Q, R], request: Q) -> R:
         """Call the agent's request handler directly, without the bus."""
         return cast(R, await self._calls[call.name][1](request))
 
@@ -56,15 +56,15 @@ class LocalAgent:
 
         async def announce() -> None:
             while True:
-                self._observers.hear(wanted, stream)
+                self._observers.subscribe(wanted, stream)
                 await asyncio.sleep(ANNOUNCE_SECONDS)
 
         self._observers.local[stream] = partial(backlog.put, self._node.name)
         try:
-            async with meanwhile(announce()):
+            async with in_background(announce()):
                 yield backlog
         finally:
-            self._observers.forget(stream)
+            self._observers.end_stream(stream)
 
     @asynccontextmanager
     async def events(self) -> AsyncIterator["asyncio.Queue[AgentEvents]"]:
@@ -78,5 +78,5 @@ class LocalAgent:
                 if events:
                     await waiting.put(AgentEvents(self._node.name, events))
 
-        async with meanwhile(follow(self._log.sequence)):
+        async with in_background(follow(self._log.sequence)):
             yield waiting

@@ -12,14 +12,14 @@ from cilia.abi.kinds import MapKind
 from cilia.datapath.objects import LoadedObject
 from cilia.diagnostics.metrics import Metrics, Series
 
-HOLDING: Final = frozenset({MapKind.HASH, MapKind.LRU_HASH, MapKind.LPM_TRIE, MapKind.TABLE})
+FILLABLE_KINDS: Final = frozenset({MapKind.HASH, MapKind.LRU_HASH, MapKind.LPM_TRIE, MapKind.TABLE})
 """Map types that can fill up. An array always has all of its elements."""
 LAYOUTS: Final[tuple[MapLayout[Any, Any], ...]] = tuple(
-    layout for layout in vars(maps).values() if isinstance(layout, MapLayout) and layout.kind in HOLDING
+    layout for layout in vars(maps).values() if isinstance(layout, MapLayout) and layout.kind in FILLABLE_KINDS
 )
 
 
-class Pressure:
+class MapPressure:
     """Entries and capacity of each map that can fill."""
 
     def __init__(self, objects: LoadedObject, entries: Mapping[str, Callable[[], int]]) -> None:
@@ -29,11 +29,11 @@ class Pressure:
             entries: Map name -> function that returns its entry count, if a subsystem tracks it.
         """
         self._objects = objects
-        self._entries = {layout.name: entries.get(layout.name, self._counter(layout)) for layout in LAYOUTS}
+        self._entries = {layout.name: entries.get(layout.name, self._entry_counter(layout)) for layout in LAYOUTS}
         self._entries |= {name: read for name, read in entries.items() if name not in self._entries}
         self.capacities = {name: objects.max_entries(name) for name in self._entries}
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register each map's capacity and the fraction that is in use."""
         capacities = [({"map_group": name}, capacity) for name, capacity in self.capacities.items()]
         metrics.gauges("cilium_bpf_map_capacity", "maximum number of entries of a BPF map", lambda: capacities)
@@ -42,7 +42,7 @@ class Pressure:
     def _pressures(self) -> Series:
         return (({"map_name": name}, read() / self.capacities[name]) for name, read in self._entries.items())
 
-    def _counter(self, layout: MapLayout[Any, Any]) -> Callable[[], int]:
+    def _entry_counter(self, layout: MapLayout[Any, Any]) -> Callable[[], int]:
         def count() -> int:
             with self._objects.map(layout) as opened:
                 return sum(len(keys) // layout.key.size for keys, _ in opened.batches())

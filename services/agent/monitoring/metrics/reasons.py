@@ -4,7 +4,7 @@ from typing import Final
 
 from cilia.abi.enums import DropReason
 
-WORDINGS: Final = {reason: reason.name.replace("_", " ").capitalize() for reason in DropReason} | {
+DROP_REASON_LABELS: Final = {reason: reason.name.replace("_", " ").capitalize() for reason in DropReason} | {
     DropReason.INVALID_MAC: "Invalid source mac",
     DropReason.INVALID_SOURCE: "Invalid source ip",
     DropReason.CT_INVALID: "CT: Truncated or invalid header",

@@ -10,7 +10,7 @@ ARCHITECTURES: Final = {"x86_64": "amd64", "aarch64": "arm64"}
 """The kernel's name -> Go's name, which Cilium reports."""
 
 
-def measure_version(metrics: Metrics) -> None:
+def register_version_metric(metrics: Metrics) -> None:
     """Export metrics for Cilia's version and commit."""
     machine = os.uname().machine
     labels = {"version": BUILD.version, "revision": BUILD.commit, "arch": ARCHITECTURES.get(machine, machine)}

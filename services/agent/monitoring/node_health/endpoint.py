@@ -17,7 +17,7 @@ from cilia.reach.sockets import Client, Host, open_socket
 from services.agent.config import Config
 from services.agent.datapath.drift.loop import check_interval
 from services.agent.errors import AgentError
-from services.agent.monitoring.node_health.listeners import Echo, open_listener
+from services.agent.monitoring.node_health.listeners import EchoServer, open_listener
 from services.agent.monitoring.node_health.paths import endpoint_address
 from services.agent.network.node.pool import Addresses
 
@@ -65,7 +65,7 @@ class HealthEndpoint:
         self.addresses: tuple[str, ...] = ()
         self.error = ""
 
-    def registered(self, gateways: Addresses) -> None:
+    def on_registered(self, gateways: Addresses) -> None:
         """Set the pod gateways, which determine the endpoint's addresses."""
         self._gateways = tuple(filter(None, gateways))
         self._changed.set()
@@ -88,7 +88,7 @@ class HealthEndpoint:
         has_failed = False
         try:
             while True:
-                problem = await self._keep(self._gateways)
+                problem = await self._ensure_running(self._gateways)
                 error = f"other nodes cannot run pod-level health probes against this node: {problem}".partition("\n")[
                     0
                 ]
@@ -97,29 +97,29 @@ class HealthEndpoint:
                 self.error, has_failed = error if problem and has_failed else "", bool(problem)
                 await self._changed.wait(check_interval(self._config.drift_seconds, has_problem=has_failed))
         finally:
-            self._leave_service()
+            self._stop_serving()
             self._link.close()
 
-    async def _keep(self, gateways: Sequence[str]) -> str:
+    async def _ensure_running(self, gateways: Sequence[str]) -> str:
         """Put the endpoint into service, or keep it there; return the problem if that fails."""
         addresses = tuple(map(endpoint_address, gateways))
         try:
             if addresses == self.addresses:
                 await self._link.repair()
             else:
-                self._leave_service()
+                self._stop_serving()
                 self._netns = await self._link.connect(gateways)
                 self._listen(self._servers, self, addresses)
                 self.addresses = addresses
         except (AgentError, DatapathError, NoNetworkNamespace, OSError) as error:
-            self._leave_service()
+            self._stop_serving()
             return f"failed to set up the health endpoint: {error}"
         if problem := self._keep_port(addresses):
             self._close_beacon()
             return problem
-        return "" if self._is_announced else self._announce(gateways)
+        return "" if self._is_announced else self._open_beacon(gateways)
 
-    def _announce(self, gateways: Sequence[str]) -> str:
+    def _open_beacon(self, gateways: Sequence[str]) -> str:
         """Open the beacon; return the problem if that fails."""
         health = self._config.health
         try:
@@ -132,13 +132,13 @@ class HealthEndpoint:
 
     def _listen(self, servers: ExitStack, client: Client, addresses: Sequence[str]) -> None:
         for address in addresses:
-            servers.enter_context(closing(Echo(open_listener(client, address, self._config.health.port))))
+            servers.enter_context(closing(EchoServer(open_listener(client, address, self._config.health.port))))
 
     def _close_beacon(self) -> None:
         self._beacons.close()
         self._is_announced = False
 
-    def _leave_service(self) -> None:
+    def _stop_serving(self) -> None:
         self._close_beacon()
         self._servers.close()
         self.addresses = ()

@@ -14,7 +14,7 @@ from typing import Final
 from cilia.abi.structs import Endpoint as EndpointValue
 from cilia.contracts.identities import Reserved
 from cilia.net.netns import new_netns
-from services.agent.base.address import number
+from services.agent.base.address import ip_to_int
 from services.agent.datapath.kernel import Kernel
 from services.agent.monitoring.node_health.paths import endpoint_address
 from services.agent.pods.endpoint.maps import EndpointMap
@@ -50,7 +50,7 @@ class HealthLink:
         link = PodLink(str(netns), "eth0", random_mac(), addresses, HEALTH_DEVICE, mtu_bytes, is_silent=True)
         ifindex = await self._kernel.links.run(self._links.connect, link)
         self._connected = link, ifindex
-        self._addresses = [number(address) for address, _ in addresses]
+        self._addresses = [ip_to_int(address) for address, _ in addresses]
         entry = EndpointValue(ifindex, Reserved.HEALTH, 0, 0, bytes.fromhex(link.mac.replace(":", "")), 0)
         for address in self._addresses:
             self._table.put(address, entry)

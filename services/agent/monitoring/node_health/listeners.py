@@ -26,7 +26,7 @@ firewalls drop handshakes that offer 536 bytes or less.
 MESSAGE: Final = b"cilia health probe"
 BACKLOG: Final = 128
 DEFER_SECONDS: Final = 3
-PAUSE_SECONDS: Final = 0.002
+ACCEPT_DELAY_SECONDS: Final = 0.002
 """Delay after each connection, which bounds the time that a flood of them takes from the agent."""
 
 
@@ -53,7 +53,7 @@ def is_beacon(connected: socket.socket) -> bool:
     return connected.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG) <= BEACON_MSS_BYTES
 
 
-class Echo:
+class EchoServer:
     """Echoes the first data of each connection and closes it, so no connection stays open.
 
     Args:
@@ -72,10 +72,10 @@ class Echo:
         self._listener.close()
 
     def _resume(self) -> None:
-        self._loop.add_reader(self._listener.fileno(), self._answer)
+        self._loop.add_reader(self._listener.fileno(), self._accept_and_echo)
 
-    def _answer(self) -> None:
+    def _accept_and_echo(self) -> None:
         self._loop.remove_reader(self._listener.fileno())
-        self._resumption = self._loop.call_later(PAUSE_SECONDS, self._resume)
+        self._resumption = self._loop.call_later(ACCEPT_DELAY_SECONDS, self._resume)
         with suppress(OSError), self._listener.accept()[0] as connection:  # the client may have left
             connection.send(connection.recv(len(MESSAGE), socket.MSG_DONTWAIT), socket.MSG_DONTWAIT)

@@ -42,12 +42,12 @@ class HealthPort:
         families = {":" in address for address in addresses}
         frontends = tuple(each for each in (self._config.ipv4, self._config.ipv6) if each and (":" in each) in families)
         port = f"TCP port {self._port} (setting 'health.node_port')"
-        if user := self._other_user(frontends):
+        if user := self._find_port_conflict(frontends):
             self._serve(self._view((), ()))
             return f"{user} uses {port}"
         return "" if self._serve(self._view(frontends, addresses)) else f"failed to add {port} to the Service maps"
 
-    def _other_user(self, frontends: Sequence[str]) -> str:
+    def _find_port_conflict(self, frontends: Sequence[str]) -> str:
         for pod in self._pods:
             if any((each.protocol, each.port) == ("TCP", self._port) for each in pod.host_ports):
                 return f"pod {pod.full_name}"

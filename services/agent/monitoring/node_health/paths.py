@@ -16,7 +16,7 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.node_health import PeerHealth, Reachability
 from cilia.contracts.tables import Node
 
-_WORDS: Final = {
+_DESCRIPTIONS: Final = {
     "icmp": "by ICMP",
     "tcp": "by TCP",
     "ipv4": "over IPv4",
@@ -48,7 +48,7 @@ class Probe(NamedTuple):
         return f"{self.path}/{self.protocol}/{self.family}"
 
 
-Answers = Mapping[Probe, float | None]
+ProbeResults = Mapping[Probe, float | None]
 """Probe -> round-trip time in seconds, or None if there was no reply."""
 
 
@@ -99,7 +99,7 @@ def _addresses(node: Node) -> dict[tuple[str, str], str]:
     return {(path, "ipv6" if ":" in each else "ipv4"): each for path in paths for each in paths[path] if each}
 
 
-def judge(node: NodeName, answers: Answers, now_ns: int) -> PeerHealth:
+def evaluate(node: NodeName, answers: ProbeResults, now_ns: int) -> PeerHealth:
     """Derive a node's health from the probe results.
 
     A reply over either protocol proves that a path works. The other protocol may be blocked by a
@@ -116,7 +116,7 @@ def judge(node: NodeName, answers: Answers, now_ns: int) -> PeerHealth:
     fastest_ms = round(1000 * min((by_pods or answered).values(), default=0.0), 3)
     names = tuple(sorted(probe.name for probe in failing))
     endpoint_probed = any(probe.path in ENDPOINT_PATHS for probe in answers)
-    return PeerHealth(node, state, names, _describe(failing, answers), fastest_ms, now_ns, endpoint_probed)
+    return PeerHealth(node, state, names, _describe_failures(failing, answers), fastest_ms, now_ns, endpoint_probed)
 
 
 def _is_forwarding_broken(failing: Collection[Probe]) -> bool:
@@ -132,24 +132,24 @@ def _is_forwarding_broken(failing: Collection[Probe]) -> bool:
     return False
 
 
-def _describe(failing: set[Probe], probes: Collection[Probe]) -> str:
+def _describe_failures(failing: set[Probe], probes: Collection[Probe]) -> str:
     """Return the failing probes in words: those between the hosts, then each endpoint path."""
     parts = []
     of_hosts = {probe for probe in probes if probe.path not in ENDPOINT_PATHS}
     if failing & of_hosts:
-        parts.append(_set_apart(failing & of_hosts, of_hosts) or "at all")
+        parts.append(_describe_common_traits(failing & of_hosts, of_hosts) or "at all")
     for path, words in ENDPOINT_PATHS.items():
         of_path = {probe for probe in probes if probe.path == path}
         if failing & of_path:
-            traits = _set_apart(failing & of_path, of_path)
+            traits = _describe_common_traits(failing & of_path, of_path)
             parts.append(traits if path in traits else f"{words} {traits}".rstrip())
     return f"no answer {', nor '.join(parts)}" if parts else ""
 
 
-def _set_apart(failing: set[Probe], probes: Collection[Probe]) -> str:
+def _describe_common_traits(failing: set[Probe], probes: Collection[Probe]) -> str:
     """Describe the traits that distinguish the failing probes, or else list their names."""
-    having = {trait: {probe for probe in probes if trait in probe} for trait in _WORDS}
+    having = {trait: {probe for probe in probes if trait in probe} for trait in _DESCRIPTIONS}
     shared = {trait: some for trait, some in having.items() if failing <= some < set(probes)}
     if set(probes).intersection(*shared.values()) != failing:
         return f"to {', '.join(sorted(probe.name for probe in failing))}"
-    return " ".join(_WORDS[trait] for trait in shared)
+    return " ".join(_DESCRIPTIONS[trait] for trait in shared)

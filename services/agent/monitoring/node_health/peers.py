@@ -18,7 +18,7 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.node_health import MAX_UNHEALTHY_PEERS, WHOLE_ROW, NodeHealth, PeerHealth, Reachability
 from cilia.contracts.tables import Node
 
-VISITS_PER_ROUND: Final = 10
+PEERS_PER_ROUND: Final = 10
 NEIGHBOURS: Final = 3
 
 
@@ -46,7 +46,7 @@ class Peers:
         self._turns: deque[Member] = deque()
         self._ailing: dict[Member, None] = {}
         self._counts = Counter[Reachability]()
-        self._visits = self._plan_visits()
+        self._visits = self._plan_probe_order()
 
     def __len__(self) -> int:
         return len(self._turns)
@@ -60,12 +60,12 @@ class Peers:
         return self._members.get(self._node)
 
     @property
-    def rounds_for_all(self) -> float:
+    def rounds_per_cycle(self) -> float:
         """Number of rounds in which every peer is visited."""
-        return 1 if len(self) <= VISITS_PER_ROUND else len(self) / (VISITS_PER_ROUND - NEIGHBOURS)
+        return 1 if len(self) <= PEERS_PER_ROUND else len(self) / (PEERS_PER_ROUND - NEIGHBOURS)
 
     @property
-    def has_blank_cells(self) -> bool:
+    def has_unprobed_peers(self) -> bool:
         """The cluster is small enough for a matrix, and some peer has not been visited yet."""
         return len(self) <= WHOLE_ROW and self._counts[Reachability.PENDING] > 0
 
@@ -95,7 +95,7 @@ class Peers:
         else:
             self._ailing.pop(peer, None)
 
-    def take_turn(self) -> Member | None:
+    def next_peer(self) -> Member | None:
         """Return the next peer to visit, or None if there are no peers."""
         return next(self._visits)
 
@@ -105,11 +105,11 @@ class Peers:
             order = sorted(self._turns, key=lambda peer: hash((self._node, peer.row.name)))
             yield from filter(self.__contains__, order)
 
-    def _plan_visits(self) -> Iterator[Member | None]:
+    def _plan_probe_order(self) -> Iterator[Member | None]:
         while True:
-            if len(self) > VISITS_PER_ROUND:
+            if len(self) > PEERS_PER_ROUND:
                 yield from filter(self.__contains__, self._find_neighbours())
-            for _ in range(VISITS_PER_ROUND - NEIGHBOURS):
+            for _ in range(PEERS_PER_ROUND - NEIGHBOURS):
                 self._turns.rotate(-1)
                 yield self._turns[-1] if self._turns else None
 
@@ -118,7 +118,7 @@ class Peers:
         own = crc32(self._node.encode())
         return nsmallest(NEIGHBOURS, self._turns, key=lambda peer: (crc32(peer.row.name.encode()) - own) % 2**32)
 
-    def ailing(self) -> list[Member]:
+    def unhealthy(self) -> list[Member]:
         """Return the peers with at least one failing probe."""
         return [*self._ailing]
 

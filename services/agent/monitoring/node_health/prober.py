@@ -23,8 +23,8 @@ from cilia.concurrency.notify import Wakeup
 from cilia.contracts.node_health import PeerHealth
 from cilia.diagnostics.metrics import counter
 from services.agent.config import Config
-from services.agent.monitoring.node_health.paths import Answers, Probe, judge, plan_endpoint_probes, plan_probes
-from services.agent.monitoring.node_health.peers import VISITS_PER_ROUND, Member, Peers
+from services.agent.monitoring.node_health.paths import Probe, ProbeResults, evaluate, plan_endpoint_probes, plan_probes
+from services.agent.monitoring.node_health.peers import PEERS_PER_ROUND, Member, Peers
 
 log = logging.getLogger(__name__)
 
@@ -32,7 +32,7 @@ SHORT_PERIOD_SECONDS: Final = 10.0
 """Upper limit of the period for new and failing peers, whose results users wait for."""
 SCANS_PER_PERIOD: Final = 60
 MIN_SCAN_PERIOD_SECONDS: Final = 60.0
-SCANS_AT_ONCE: Final = 6
+SCAN_BATCH_SIZE: Final = 6
 """Peers that share one wake-up, which costs more than a probe."""
 ATTEMPTS: Final = 3
 """Number of consecutive equal results needed to mark a probe as failing or as recovered."""
@@ -90,27 +90,27 @@ class Prober:
         self.counters = ProbeCounters()
 
     @property
-    def all_peers_seconds(self) -> float:
+    def cycle_seconds(self) -> float:
         """Time in which each peer is visited once."""
-        return self._config.period_seconds * self._peers.rounds_for_all
+        return self._config.period_seconds * self._peers.rounds_per_cycle
 
     def peers_changed(self) -> None:
         """End a long pause if a node has joined a small cluster, or start the scans."""
-        if self._peers.has_blank_cells:
+        if self._peers.has_unprobed_peers:
             self._joined.set()
-        if len(self._peers) > VISITS_PER_ROUND:
+        if len(self._peers) > PEERS_PER_ROUND:
             self._grown.set()
 
     async def run_rounds(self) -> None:
         """Visit the healthy peers until cancelled. Jitter keeps agents from synchronising."""
         while True:
-            share = random.uniform(0.8, 1.2) / min(len(self._peers) or VISITS_PER_ROUND, VISITS_PER_ROUND)
-            if self._peers.has_blank_cells:
+            share = random.uniform(0.8, 1.2) / min(len(self._peers) or PEERS_PER_ROUND, PEERS_PER_ROUND)
+            if self._peers.has_unprobed_peers:
                 await asyncio.sleep(share * self._short_seconds)
             elif await self._joined.wait(share * self._config.period_seconds):
                 continue
-            if (peer := self._peers.take_turn()) and not peer.health.failing:
-                await self._visit(peer)
+            if (peer := self._peers.next_peer()) and not peer.health.failing:
+                await self._probe_peer(peer)
 
     async def run_scans(self) -> None:
         """Scan the peers while one round cannot visit them all, until cancelled."""
@@ -119,23 +119,23 @@ class Prober:
             await self._grown.wait()
             await asyncio.sleep(random.uniform(0.1, 0.2) * period)
             order = self._peers.cycle()
-            while len(self._peers) > VISITS_PER_ROUND:
-                due = clock() + period * SCANS_AT_ONCE / min(len(self._peers), SCANS_PER_PERIOD)
-                some = [peer for peer in islice(order, SCANS_AT_ONCE) if not peer.health.failing]
+            while len(self._peers) > PEERS_PER_ROUND:
+                due = clock() + period * SCAN_BATCH_SIZE / min(len(self._peers), SCANS_PER_PERIOD)
+                some = [peer for peer in islice(order, SCAN_BATCH_SIZE) if not peer.health.failing]
                 for peer, is_suspect in zip(some, await asyncio.gather(*map(self._scan, some)), strict=True):
                     if is_suspect:
-                        await self._visit(peer)
+                        await self._probe_peer(peer)
                 await asyncio.sleep(due - clock())
 
     async def run_rechecks(self) -> None:
         """Visit the unhealthy peers until cancelled."""
-        pause = self._short_seconds / VISITS_PER_ROUND
+        pause = self._short_seconds / PEERS_PER_ROUND
         while True:
-            if not self._peers.ailing():
+            if not self._peers.unhealthy():
                 await self._failed.wait()
-            await asyncio.sleep(min(pause * self._peers.rounds_for_all, MAX_RECHECK_SECONDS))
-            for peer in filter(self._peers.__contains__, self._peers.ailing()):
-                await self._visit(peer)
+            await asyncio.sleep(min(pause * self._peers.rounds_per_cycle, MAX_RECHECK_SECONDS))
+            for peer in filter(self._peers.__contains__, self._peers.unhealthy()):
+                await self._probe_peer(peer)
                 await asyncio.sleep(pause if peer.health.failing else RECOVERY_SECONDS)
 
     def _is_new(self, own: Member, peer: Member) -> bool:
@@ -154,23 +154,23 @@ class Prober:
                     return True
                 self.counters.answered += 1
             except OSError as error:
-                self._note_unsent(probe, error)
+                self._record_unsent(probe, error)
         return False
 
-    async def _visit(self, peer: Member) -> None:
+    async def _probe_peer(self, peer: Member) -> None:
         own, before = self._peers.own, peer.health
         if own is None or self._is_new(own, peer):
             return
         probes = plan_probes(own.row, peer.row)
-        answers = await self._ask(probes, before)
+        answers = await self._send_probes(probes, before)
         further = plan_endpoint_probes(own.row, peer.row, node_port_from=self._node_port_from)
         gateways = [each for each in probes if (each.path, each.protocol) == ("pods", "tcp")]
-        for some in await asyncio.gather(*(self._ask_endpoints(each, answers, further, before) for each in gateways)):
+        for some in await asyncio.gather(*(self._probe_endpoints(each, answers, further, before) for each in gateways)):
             answers |= some
         if peer.health.failing != before.failing:
             return  # another loop has visited the peer in the meantime
         if answers and peer in self._peers and own in self._peers:
-            after = judge(before.node, answers, time.time_ns())
+            after = evaluate(before.node, answers, time.time_ns())
             if after.failing != before.failing:
                 level = logging.WARNING if after.failing else logging.INFO
                 log.log(level, "node %s is %s: %s", after.node, after.state, after.detail or "all probes succeed")
@@ -181,7 +181,7 @@ class Prober:
             if after.failing and not before.failing:
                 self._failed.set()
 
-    async def _ask(
+    async def _send_probes(
         self, probes: Sequence[Probe], before: PeerHealth, gateways: Probe | None = None
     ) -> dict[Probe, float | None]:
         """Send probes concurrently. An unsent probe has a result only if it was already failing."""
@@ -190,20 +190,20 @@ class Prober:
         async def ask(probe: Probe) -> None:
             await asyncio.sleep(0 if gateways or probe is probes[0] else HEAD_START_SECONDS)
             try:
-                answers[probe] = await self._confirm(probe, gateways, was_failing=probe.name in before.failing)
+                answers[probe] = await self._confirm_result(probe, gateways, was_failing=probe.name in before.failing)
             except _EndpointGone:
                 pass
             except OSError as error:
-                self._note_unsent(probe, error)
+                self._record_unsent(probe, error)
                 if probe.name in before.failing:
                     answers[probe] = None
 
         await asyncio.gather(*map(ask, probes))
         return answers
 
-    async def _ask_endpoints(
-        self, gateways: Probe, answers: Answers, probes: Sequence[Probe], before: PeerHealth
-    ) -> Answers:
+    async def _probe_endpoints(
+        self, gateways: Probe, answers: ProbeResults, probes: Sequence[Probe], before: PeerHealth
+    ) -> ProbeResults:
         """Send the endpoint probes of one family, if its gateways and both endpoints answer."""
         probes = [probe for probe in probes if probe.family == gateways.family]
         if gateways in answers and answers[gateways] is None:
@@ -212,11 +212,11 @@ class Prober:
             if not await self._sender.have_endpoints(gateways, after_loss=False):
                 return {}
         except OSError as error:
-            self._note_unsent(gateways, error)
+            self._record_unsent(gateways, error)
             return {probe: None for probe in probes if probe.name in before.failing}
-        return await self._ask(probes, before, gateways)
+        return await self._send_probes(probes, before, gateways)
 
-    async def _confirm(self, probe: Probe, gateways: Probe | None, *, was_failing: bool) -> float | None:
+    async def _confirm_result(self, probe: Probe, gateways: Probe | None, *, was_failing: bool) -> float | None:
         """Repeat a probe until a result matches its previous state, and return the last result.
 
         Args:
@@ -239,7 +239,7 @@ class Prober:
                 await asyncio.sleep(started + self._config.timeout_seconds - clock())
         return seconds
 
-    def _note_unsent(self, probe: Probe, error: OSError) -> None:
+    def _record_unsent(self, probe: Probe, error: OSError) -> None:
         self.counters.unsent += 1
         if probe.name not in self._unsendable:
             self._unsendable.add(probe.name)

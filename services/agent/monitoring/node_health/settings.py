@@ -2,7 +2,7 @@
 
 from msgspec import Struct
 
-from services.agent.base.validation import MAX_PAUSE_SECONDS, check_range, refuse
+from services.agent.base.validation import MAX_INTERVAL_SECONDS, check_range, refuse
 
 
 class HealthConfig(Struct, frozen=True, kw_only=True):
@@ -28,7 +28,7 @@ class HealthConfig(Struct, frozen=True, kw_only=True):
     """
 
     def __post_init__(self) -> None:
-        check_range("health.period_seconds", self.period_seconds, 0.1, MAX_PAUSE_SECONDS, "seconds", or_zero=True)
+        check_range("health.period_seconds", self.period_seconds, 0.1, MAX_INTERVAL_SECONDS, "seconds", or_zero=True)
         check_range("health.timeout_seconds", self.timeout_seconds, 0.01, 60, "seconds")
         check_range("health.port", self.port, 1, 65_535)
         if not 0 <= self.node_port <= 65_535 or self.node_port == self.port:

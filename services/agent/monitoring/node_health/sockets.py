@@ -15,8 +15,8 @@ from termios import TIOCOUTQ
 from typing import Final, NamedTuple, Protocol
 
 from cilia.reach.attempts import try_icmp
-from cilia.reach.patience import patience
 from cilia.reach.sockets import Client, Host
+from cilia.reach.timeouts import sliced_timeout
 from services.agent.monitoring.node_health.listeners import MESSAGE, is_beacon
 from services.agent.monitoring.node_health.paths import NODE_PORT, POD_TO_POD, Probe, endpoint_address
 from services.agent.monitoring.node_health.settings import HealthConfig
@@ -84,7 +84,7 @@ class ProbeSockets:
             port = config.node_port if probe.path == NODE_PORT else config.port
             is_answered = await self._delivers_data(source, probe.destination, port)
         else:
-            is_answered = await self._knock(source, probe.destination, config.port) is not _Reply.NONE
+            is_answered = await self._send_syn(source, probe.destination, config.port) is not _Reply.NONE
         return time.perf_counter() - started if is_answered else None
 
     async def have_endpoints(self, gateways: Probe, *, after_loss: bool) -> bool:
@@ -95,28 +95,28 @@ class ProbeSockets:
         """
         own, other = endpoint_address(gateways.source), endpoint_address(gateways.destination)
         source = self._source(own)
-        if source.client is not self._endpoint or (after_loss and await self._is_clogged(source, other)):
+        if source.client is not self._endpoint or (after_loss and await self._is_dropping_syns(source, other)):
             return False
         for _ in range(BEACON_ATTEMPTS):
-            reply = await self._knock(self._source(gateways.source), gateways.destination, self._config.port)
+            reply = await self._send_syn(self._source(gateways.source), gateways.destination, self._config.port)
             if reply is not _Reply.NONE:
                 break
         return reply is _Reply.BEACON
 
-    async def _is_clogged(self, source: _Source, address: str) -> bool:
+    async def _is_dropping_syns(self, source: _Source, address: str) -> bool:
         """Return True if an endpoint ignores SYNs on its port, but resets those on a closed port.
 
         Its agent is frozen then, and the probes' connections have filled its accept queue.
         """
         ports = self._config.port, self._config.port % 0xFFFF + 1
-        served, closed = await asyncio.gather(*(self._knock(source, address, port) for port in ports))
+        served, closed = await asyncio.gather(*(self._send_syn(source, address, port) for port in ports))
         return served is _Reply.NONE and closed is _Reply.RESET
 
     def _source(self, address: str) -> _Source:
         endpoint = self._endpoint
         return _Source(endpoint if endpoint and address in endpoint.addresses else Host(), address)
 
-    async def _knock(self, source: _Source, address: str, port: int) -> _Reply:
+    async def _send_syn(self, source: _Source, address: str, port: int) -> _Reply:
         with _open_stream(source, address) as opened:
             try:
                 await self._connect(opened, address, port)
@@ -138,14 +138,14 @@ class ProbeSockets:
                 await self._connect(opened, address, port)
                 await loop.sock_sendall(opened, MESSAGE)
                 with suppress(TimeoutError):
-                    async with patience(self._config.timeout_seconds):
+                    async with sliced_timeout(self._config.timeout_seconds):
                         await loop.sock_recv(opened, len(MESSAGE))
             except OSError:
                 return False
             return not any(ioctl(opened, TIOCOUTQ, bytes(4)))  # bytes that are not acknowledged
 
     async def _connect(self, opened: socket.socket, address: str, port: int) -> None:
-        async with patience(self._config.timeout_seconds):
+        async with sliced_timeout(self._config.timeout_seconds):
             await asyncio.get_running_loop().sock_connect(opened, (address, port))
 
 

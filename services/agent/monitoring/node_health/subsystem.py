@@ -16,7 +16,7 @@ from services.agent.config import Config
 from services.agent.datapath.kernel import Kernel
 from services.agent.lb.balancer.subsystem import BalancerSubsystem
 from services.agent.monitoring.events.log import EventLog
-from services.agent.monitoring.events.sources import note_peer
+from services.agent.monitoring.events.sources import record_peer
 from services.agent.monitoring.node_health.endpoint import HealthEndpoint
 from services.agent.monitoring.node_health.link import HealthLink
 from services.agent.monitoring.node_health.node_port import HealthPort
@@ -54,7 +54,7 @@ class HealthSubsystem(Subsystem):
         """Return this node's probe results, or None if probes are disabled."""
         if not self._is_on:
             return None
-        return replace(self._peers.summarize(self._prober.all_peers_seconds), endpoint_error=self._endpoint.error)
+        return replace(self._peers.summarize(self._prober.cycle_seconds), endpoint_error=self._endpoint.error)
 
     def status_fields(self) -> dict[str, object]:
         """Return the probe results."""
@@ -68,7 +68,7 @@ class HealthSubsystem(Subsystem):
             loops["health endpoint"] = self._endpoint.run
         return loops if self._is_on else {}
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register the probe counters and the number of peers per state, without per-peer
         series.
         """
@@ -89,10 +89,10 @@ def open_node_health(
     """Return the subsystem with a real health endpoint, subscribed to the node's changes."""
     link = HealthLink(kernel, pods.links, pods.table)
     endpoint = HealthEndpoint(config, link, HealthPort(config, lb.reconciler.keep_unlisted, pods.endpoints).keep)
-    subsystem = HealthSubsystem(config, partial(note_peer, log), endpoint)
+    subsystem = HealthSubsystem(config, partial(record_peer, log), endpoint)
     kernel.check_programs_on(link.devices)
     kernel.host.updated.subscribe(endpoint.check_soon)
     pods.endpoints.changing.subscribe(lambda _, pod: endpoint.check_soon() if pod.host_ports else None)
-    node.registered.subscribe(endpoint.registered)
+    node.registered.subscribe(endpoint.on_registered)
     node.nodes_changed.subscribe(subsystem.feed)
     return subsystem

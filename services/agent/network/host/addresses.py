@@ -12,7 +12,7 @@ from typing import Final
 
 from cilia.abi.enums import HostAddressKind
 from cilia.contracts.ipam import MAX_NODE_ADDRESSES
-from services.agent.base.address import number
+from services.agent.base.address import ip_to_int
 from services.agent.datapath.netlink.addresses import DeviceAddress
 
 POINT_TO_POINT_BITS: Final = {4: 31, 6: 127}
@@ -63,16 +63,16 @@ def desired_entries(present: Iterable[DeviceAddress]) -> Mapping[int, HostAddres
     own: set[int] = set()
     for each in present:
         address = ip_address(each.address)
-        own.add(number(str(address)))
+        own.add(ip_to_int(str(address)))
         network = ip_network((each.address, each.prefix_bits), strict=False)
         if each.broadcast:
-            broadcast.add(number(str(IPv4Address(each.broadcast))))
+            broadcast.add(ip_to_int(str(IPv4Address(each.broadcast))))
         if each.prefix_bits >= POINT_TO_POINT_BITS[address.version]:
             continue
         if isinstance(network, IPv4Network):
-            broadcast.add(number(str(network.broadcast_address)))
+            broadcast.add(ip_to_int(str(network.broadcast_address)))
         elif isinstance(network, IPv6Network):
-            own.add(number(str(network.network_address)))
+            own.add(ip_to_int(str(network.network_address)))
     return {
         **dict.fromkeys(broadcast, HostAddressKind.BROADCAST),
         **dict.fromkeys(own, HostAddressKind.OWN),

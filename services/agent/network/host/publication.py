@@ -19,13 +19,13 @@ from cilia.errors import Refused, Unavailable
 
 log = logging.getLogger(__name__)
 
-FIRST_PAUSE_SECONDS: Final = 0.5
-MAX_PAUSE_SECONDS: Final = 10.0
-REST_SECONDS: Final = 1.0
+FIRST_BACKOFF_SECONDS: Final = 0.5
+MAX_BACKOFF_SECONDS: Final = 10.0
+MIN_INTERVAL_SECONDS: Final = 1.0
 """Minimum interval between publications, which limits the cost of a flapping address."""
 
 
-class AddressPublication:
+class AddressPublisher:
     """Sends the node's addresses to ipam. The supervisor runs ``run``.
 
     Args:
@@ -58,18 +58,18 @@ class AddressPublication:
 
     async def run(self) -> None:
         """Publish the addresses after each change, until cancelled."""
-        backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
+        backoff = Backoff(FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
         while True:
             await self._due.wait()
-            if await self._tell():
+            if await self._publish():
                 self.is_done = not self._due.is_set
                 backoff.reset()
-                await asyncio.sleep(REST_SECONDS)
+                await asyncio.sleep(MIN_INTERVAL_SECONDS)
             else:
                 self._due.set()
-                await backoff.pause()
+                await backoff.sleep()
 
-    async def _tell(self) -> bool:
+    async def _publish(self) -> bool:
         """Publish the addresses. Return False if a retry is needed."""
         request = TellAddresses(self._node, await self._incarnation(), self._addresses())
         if request == self._told:

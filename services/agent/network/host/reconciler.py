@@ -14,7 +14,7 @@ from cilia.abi.enums import HostAddressKind
 from cilia.concurrency.notify import Wakeup
 from cilia.reconcile.plan import Plan
 from cilia.reconcile.reconciler import Reconciler, Target
-from services.agent.base.address import text
+from services.agent.base.address import ip_text
 from services.agent.datapath.drift.reconciled import ReconciledDrift
 from services.agent.datapath.drift.reporter import Drift
 from services.agent.datapath.netlink.addresses import DeviceAddress
@@ -22,8 +22,8 @@ from services.agent.network.host.addresses import HostAddresses
 
 log = logging.getLogger(__name__)
 
-BATCH: Final = 4096
-GATHER_SECONDS: Final = 0.05
+BATCH_SIZE: Final = 4096
+DEBOUNCE_SECONDS: Final = 0.05
 """Delay after a read, to batch the addresses that a new device gets one by one."""
 
 
@@ -60,9 +60,9 @@ class HostAddressReconciler(Reconciler[int, HostAddressKind]):
             Plan(addresses.desired, table.read()),
             table,
             addresses.take_changes,
-            batch=BATCH,
-            wait_complete=_at_once,
-            describe=text,
+            batch=BATCH_SIZE,
+            wait_complete=_no_wait,
+            describe=ip_text,
             clock=clock,
         )
         self._addresses = addresses
@@ -71,14 +71,14 @@ class HostAddressReconciler(Reconciler[int, HostAddressKind]):
         self._changed = changed
         self._noticed = Wakeup()
         self._drift = ReconciledDrift(
-            "host addresses", self, table.read, in_thread, describe=text, state=lambda kind: kind.name.lower()
+            "host addresses", self, table.read, in_thread, describe=ip_text, state=lambda kind: kind.name.lower()
         )
 
-    def notice(self) -> None:
+    def schedule_read(self) -> None:
         """Schedule a read, because an address may have been added or removed."""
         self._noticed.set()
 
-    async def follow(self) -> None:
+    async def watch_addresses(self) -> None:
         """Read the addresses after each notification, retrying on errors, until cancelled."""
         while True:
             await self._noticed.wait()
@@ -86,8 +86,8 @@ class HostAddressReconciler(Reconciler[int, HostAddressKind]):
                 await self.read()
             except OSError as error:
                 log.warning("failed to read the host's addresses, will retry: %s", error)
-                self.notice()
-            await asyncio.sleep(GATHER_SECONDS)
+                self.schedule_read()
+            await asyncio.sleep(DEBOUNCE_SECONDS)
 
     async def read(self) -> None:
         """Read the addresses, and write what differs."""
@@ -102,11 +102,11 @@ class HostAddressReconciler(Reconciler[int, HostAddressKind]):
         if before != (self._addresses.own, self._addresses.published):
             self._changed()
 
-    async def look(self) -> list[Drift]:
+    async def check_drift(self) -> list[Drift]:
         """Read the devices' addresses again, and check the map for drift."""
         await self.read()
-        return await self._drift.look()
+        return await self._drift.check_drift()
 
 
-async def _at_once() -> None:
+async def _no_wait() -> None:
     return

@@ -11,21 +11,21 @@ from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.diagnostics.metrics import Metrics
 from cilia.netlink.rtnetlink import RtNetlink
 from cilia.process.lifecycle import Loop
-from services.agent.base.address import Prefix, packed, unpacked
+from services.agent.base.address import Prefix, pack_ip, unpack_ip
 from services.agent.datapath.kernel import Kernel
 from services.agent.datapath.loader.devices import HOST
 from services.agent.datapath.maptable import MapTable
 from services.agent.datapath.netlink.addresses import DeviceAddress, read_addresses
-from services.agent.datapath.netlink.notices import Subject
+from services.agent.datapath.netlink.notifications import Subject
 from services.agent.datapath.netlink.queries import ifindex
 from services.agent.network.host.addresses import HostAddresses
-from services.agent.network.host.publication import AddressPublication
+from services.agent.network.host.publication import AddressPublisher
 from services.agent.network.host.reconciler import HostAddressReconciler
 from services.agent.network.ipcache.subsystem import IpcacheSubsystem
 from services.agent.network.node.subsystem import NodeSubsystem
-from services.agent.subsystem import Entries, Subsystem
+from services.agent.subsystem import MapEntryCounters, Subsystem
 
-UNPUBLISHED: Final = (HOST, "docker0", "kube-ipvs0")
+UNPUBLISHED_DEVICES: Final = (HOST, "docker0", "kube-ipvs0")
 """Devices whose addresses are not published.
 
 Other nodes learn the pod gateways separately, and may have the other addresses themselves.
@@ -42,10 +42,10 @@ class HostSubsystem(Subsystem):
     def __init__(self, kernel: Kernel, node: NodeSubsystem, renew: Callable[[Prefix], None]) -> None:
         self.addresses = HostAddresses()
         self._changed = Signal[[]]()
-        self._notices = self.own(kernel.notices(Subject.ADDRESSES))
+        self._notices = self.own(kernel.monitor(Subject.ADDRESSES))
         self._table = self.own(host_address_table(kernel, renew))
         registration = node.registration
-        self.publication = AddressPublication(
+        self.publication = AddressPublisher(
             node.bus, registration.node, registration.incarnation, lambda: self.addresses.published
         )
         self.publication.renew()
@@ -54,7 +54,7 @@ class HostSubsystem(Subsystem):
         self.reconciler = HostAddressReconciler(
             self.addresses, self._table, read_devices, kernel.links.run, self._changed.emit
         )
-        kernel.drift_checks.add("host addresses", self.reconciler.look)
+        kernel.drift_checks.add("host addresses", self.reconciler.check_drift)
 
     @classmethod
     async def open(cls, kernel: Kernel, node: NodeSubsystem, ipcache: IpcacheSubsystem) -> Self:
@@ -76,8 +76,8 @@ class HostSubsystem(Subsystem):
     def loops(self) -> dict[str, Loop]:
         """Return the loops that watch, read, write and publish the addresses."""
         return {
-            "host address notices": lambda: self._notices.watch(self.reconciler.notice),
-            "host address reading": self.reconciler.follow,
+            "host address notices": lambda: self._notices.watch(self.reconciler.schedule_read),
+            "host address reading": self.reconciler.watch_addresses,
             "host addresses": self.reconciler.run,
             "host address publication": self.publication.run,
         }
@@ -91,11 +91,11 @@ class HostSubsystem(Subsystem):
         """Return why addresses could not be written to the map or published."""
         return self.reconciler.last_error, self.publication.last_error
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register the gauge of host addresses."""
         metrics.gauge("host_addresses", "entries in the map cilia_host_addresses", lambda: self.reconciler.desired)
 
-    def map_entries(self) -> Entries:
+    def map_entries(self) -> MapEntryCounters:
         """Return a function that counts the entries of cilia_host_addresses."""
         return {maps.HOST_ADDRESSES.name: lambda: self.reconciler.desired}
 
@@ -112,9 +112,9 @@ def host_address_table(
     return MapTable(
         kernel.objects,
         maps.HOST_ADDRESSES,
-        pack_key=lambda address: HostAddressKey(packed(address)),
+        pack_key=lambda address: HostAddressKey(pack_ip(address)),
         pack_value=int,
-        unpack=lambda key, kind: (unpacked(key.address), HostAddressKind(kind)),
+        unpack=lambda key, kind: (unpack_ip(key.address), HostAddressKind(kind)),
         written=renew_each,
     )
 
@@ -122,4 +122,4 @@ def host_address_table(
 def read_devices() -> tuple[list[DeviceAddress], frozenset[int]]:
     """Return the addresses of all devices, and the devices whose addresses aren't published."""
     with RtNetlink() as netlink:
-        return list(read_addresses(netlink)), frozenset(filter(None, map(ifindex, UNPUBLISHED)))
+        return list(read_addresses(netlink)), frozenset(filter(None, map(ifindex, UNPUBLISHED_DEVICES)))

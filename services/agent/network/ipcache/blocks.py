@@ -14,7 +14,7 @@ from services.agent.base.multimap import MultiMap
 from services.agent.network.node.blocks import blocks_of
 
 
-class Blocks:
+class BlockOwners:
     """The owner of each address block, updated incrementally from the rows of nodes."""
 
     def __init__(self) -> None:

@@ -32,21 +32,21 @@ class ClosedBlocks:
     def __contains__(self, block: Prefix) -> bool:
         return block in self._oldest_first
 
-    def cover(self, inner: Prefix) -> bool:
+    def contains(self, inner: Prefix) -> bool:
         """Return True if a prefix lies in a closed block."""
         return self._blocks.around(inner) is not None
 
     def close(self, block: Prefix) -> set[Prefix]:
         """Close a block that no node has."""
-        if self.cover(block) or not self._is_for_pods(block):
+        if self.contains(block) or not self._is_in_pod_network(block):
             return set()
         self._blocks.put(block, block)
         self._oldest_first[block] = None
-        return {block} | self._open([next(iter(self._oldest_first))] if len(self._blocks) > MAX_CLOSED else [])
+        return {block} | self._reopen([next(iter(self._oldest_first))] if len(self._blocks) > MAX_CLOSED else [])
 
-    def grant(self, block: Prefix) -> set[Prefix]:
+    def reopen_overlapping(self, block: Prefix) -> set[Prefix]:
         """Open the blocks that overlap a node's block."""
-        return self._open([*self._blocks.all_around(block), *self._blocks.within(block)]) if self._blocks else set()
+        return self._reopen([*self._blocks.all_matches(block), *self._blocks.within(block)]) if self._blocks else set()
 
     def set_pools(self, pools: Iterable[Pool]) -> set[Prefix]:
         """Open the blocks that hosts outside the cluster may use."""
@@ -54,13 +54,13 @@ class ClosedBlocks:
         for pool in pools:
             self._networks += map(prefix, pool.cidrs)
             self._excluded += map(prefix, pool.excluded)
-        return self._open([block for block in self._oldest_first if not self._is_for_pods(block)])
+        return self._reopen([block for block in self._oldest_first if not self._is_in_pod_network(block)])
 
-    def _is_for_pods(self, block: Prefix) -> bool:
+    def _is_in_pod_network(self, block: Prefix) -> bool:
         is_in_pool = self._networks is None or any(each.holds(block) for each in self._networks)
         return is_in_pool and not any(each.holds(block) for each in self._excluded)
 
-    def _open(self, blocks: list[Prefix]) -> set[Prefix]:
+    def _reopen(self, blocks: list[Prefix]) -> set[Prefix]:
         for block in blocks:
             self._blocks.put(block, None)
             self._oldest_first.pop(block, None)

@@ -5,7 +5,7 @@ A remote pod has its own entry only if local policy distinguishes it from other 
 address block, which has the generic identity ``Reserved.POD``. Local pods come from the agent
 itself, so they are known immediately and during a NATS outage. If two nodes claim an address, as
 when a virtual IP moves, the newer claim wins. The local cluster takes precedence over remote
-clusters (:mod:`~.foreign`).
+clusters (:mod:`~.remote_clusters`).
 """
 
 from bisect import bisect_left, bisect_right
@@ -20,22 +20,22 @@ from cilia.contracts.identities import NODE_SCOPE, Reserved, is_own_node, is_rem
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.mesh import cluster_of
 from cilia.contracts.tables import Node, PodAddresses, PodKey, Pool, PrefixRow, owner_number
-from services.agent.base.address import HOST_BITS, MAPPED_BITS, Prefix, ipv4_number, is_ipv4, number
+from services.agent.base.address import HOST_BITS, MAPPED_BITS, Prefix, ip_to_int, ipv4_to_int, is_ipv4
 from services.agent.base.address import prefix as parse_prefix
 from services.agent.base.multimap import MultiMap
-from services.agent.network.ipcache.blocks import Blocks
+from services.agent.network.ipcache.blocks import BlockOwners
 from services.agent.network.ipcache.closed_blocks import CLOSED, ClosedBlocks
-from services.agent.network.ipcache.foreign import ForeignEntries
 from services.agent.network.ipcache.location import Location
 from services.agent.network.ipcache.pods import RemotePods
+from services.agent.network.ipcache.remote_clusters import RemoteClusterEntries
 from services.agent.network.node.blocks import blocks_of
 
 WORLD_LOCATIONS: Final[Mapping[Prefix, Location]] = {
-    Prefix(number("0.0.0.0"), MAPPED_BITS): Location(Reserved.WORLD_IPV4),
-    Prefix(number("::"), 0): Location(Reserved.WORLD_IPV6),
+    Prefix(ip_to_int("0.0.0.0"), MAPPED_BITS): Location(Reserved.WORLD_IPV4),
+    Prefix(ip_to_int("::"), 0): Location(Reserved.WORLD_IPV6),
 }
 """The default entries, which apply if no longer prefix matches."""
-_tunnel_number = lru_cache(maxsize=8192)(ipv4_number)
+_tunnel_number = lru_cache(maxsize=8192)(ipv4_to_int)
 """Cached, so that all entries of one node share one integer object."""
 _shared_identity = lru_cache(maxsize=4096)(int)
 
@@ -52,10 +52,10 @@ class Ipcache:
         self._node = node
         self._tunnels = tunnels
         self._nodes: dict[NodeName, Node] = {}
-        self._blocks = Blocks()
+        self._blocks = BlockOwners()
         self._closed = ClosedBlocks()
         self._pods = RemotePods()
-        self._foreign = ForeignEntries()
+        self._foreign = RemoteClusterEntries()
         self._numbers: Mapping[int, int] = {}
         """Remote pod address -> its endpoint generation, for addresses in this node's flows."""
         self._local: dict[int, Identity] = {}
@@ -75,7 +75,7 @@ class Ipcache:
         for outside in WORLD_LOCATIONS:
             self._update(outside)
         for address in addresses:
-            self.set_host(number(address))
+            self.set_host(ip_to_int(address))
 
     def take_changes(self) -> dict[Prefix, Location | None]:
         """Return the entries that changed since the last call. None marks a removed entry."""
@@ -113,7 +113,7 @@ class Ipcache:
         previous, self._gateways = self._gateways, frozenset(addresses)
         self._update_all(previous ^ self._gateways)
 
-    def bar(self, address: int) -> None:
+    def block_address(self, address: int) -> None:
         """Block an address for all pods, even if a policy allows a prefix that contains it."""
         prefix = Prefix(address)
         self._own[prefix] = Location(Reserved.UNKNOWN, flags=IpcacheFlag.BARRED)
@@ -140,38 +140,38 @@ class Ipcache:
             old, new = self._nodes.pop(name, None), upserts.get(name)
             if new is not None:
                 self._nodes[name] = new
-            self._move_host(name, self._host_locations(old), self._host_locations(new))
+            self._update_node_addresses(name, self._host_locations(old), self._host_locations(new))
             if (old and old.ipv4) != (new and new.ipv4):
                 moved.add(name)
             blocks = set(self._blocks.feed(name, old, new))
             for block in tuple(blocks):
                 if self._blocks.around(block):
-                    blocks |= self._closed.grant(block)
+                    blocks |= self._closed.reopen_overlapping(block)
                 elif name != self._node:
                     blocks |= self._closed.close(block)
             self._update_blocks(blocks)
         if moved:
-            self._update_all(list(self._pods.on(moved)))
+            self._update_all(list(self._pods.addresses_on(moved)))
 
     def set_pools(self, pools: Iterable[Pool]) -> None:
         """Open the closed blocks that are in none of these pools."""
         self._update_blocks(self._closed.set_pools(pools))
 
-    def close_lost(self, entries: Mapping[Prefix, Location]) -> None:
+    def close_lost_blocks(self, entries: Mapping[Prefix, Location]) -> None:
         """Close the blocks among a previous agent's entries that the complete nodes table lacks."""
         blocks: set[Prefix] = set()
         left = (prefix for prefix, each in entries.items() if each.identity == Reserved.POD)
         for prefix in sorted(each for each in left if each.length < HOST_BITS and not self._blocks.around(each)):
             blocks |= self._closed.close(prefix)
         for block in self._blocks if blocks else ():
-            blocks |= self._closed.grant(block)
+            blocks |= self._closed.reopen_overlapping(block)
         self._update_blocks(blocks)
 
     def newly_closed(self) -> list[Prefix]:
         """Return the entries of closed blocks that :meth:`take_changes` has yet to return."""
         return [prefix for prefix in self._changed if self.desired.get(prefix) == CLOSED]
 
-    def set_foreign(self, places: Mapping[Prefix, Location | None], shift: int) -> None:
+    def set_remote_prefixes(self, places: Mapping[Prefix, Location | None], shift: int) -> None:
         """Apply changes to the networks, blocks and nodes of remote clusters. None removes one.
 
         Args:
@@ -186,10 +186,10 @@ class Ipcache:
         """Recompute the entries of blocks and of the more specific prefixes inside them."""
         for block in blocks:
             self._update(block)
-            for prefix in (*self._named_in(block), *self._foreign.within(block)):
+            for prefix in (*self._prefixes_in(block), *self._foreign.within(block)):
                 self._update(prefix)
 
-    def _named_in(self, block: Prefix) -> Sequence[Prefix]:
+    def _prefixes_in(self, block: Prefix) -> Sequence[Prefix]:
         """Return the policy prefixes and the addresses with a known generation inside a block.
 
         The block itself is excluded.
@@ -197,14 +197,14 @@ class Ipcache:
         last = Prefix(block.address + (1 << HOST_BITS - block.length) - 1)
         return self._sorted[bisect_right(self._sorted, block) : bisect_right(self._sorted, last)]
 
-    def _index(self, prefix: Prefix) -> None:
+    def _update_index(self, prefix: Prefix) -> None:
         """Add a prefix to the sorted list, or remove it if no row or owner names it any more."""
         at = bisect_left(self._sorted, prefix)
         is_listed = self._sorted[at : at + 1] == [prefix]
         is_named = prefix in self._outside or (prefix.length == HOST_BITS and prefix.address in self._numbers)
         self._sorted[at : at + is_listed] = [prefix] if is_named else []
 
-    def _move_host(self, name: NodeName, old: Mapping[int, Location], new: Mapping[int, Location]) -> None:
+    def _update_node_addresses(self, name: NodeName, old: Mapping[int, Location], new: Mapping[int, Location]) -> None:
         """Apply a change of a node's addresses."""
         for address in {*old, *new}:
             if old.get(address) == new.get(address):
@@ -228,7 +228,7 @@ class Ipcache:
                 self._outside[prefix] = Location(row.identity)
                 if row.host:
                     self._as_host[prefix] = row.host
-            self._index(prefix)
+            self._update_index(prefix)
             self._update(prefix)
 
     def has_prefix(self, cidr: str) -> bool:
@@ -240,7 +240,7 @@ class Ipcache:
         found = self.desired.get(prefix)
         return found is not None and found.identity == identity
 
-    def claim_of(self, address: int) -> PodKey | None:
+    def remote_pod_at(self, address: int) -> PodKey | None:
         """Return the pod of another node that has an address, if its row was received."""
         return self._pods.owner(address)
 
@@ -257,11 +257,11 @@ class Ipcache:
                 force_setattr(key, "identity", _shared_identity(key.identity))
                 self._update_all(self._pods.put(key, row))
 
-    def set_owners(self, numbers: Mapping[int, int]) -> None:
+    def set_generations(self, numbers: Mapping[int, int]) -> None:
         """Replace the endpoint generations of the remote addresses in this node's flows."""
         previous, self._numbers = self._numbers, dict(numbers)
         for address in previous.keys() ^ numbers.keys():
-            self._index(Prefix(address))
+            self._update_index(Prefix(address))
         self._update_all(
             address for address in previous.keys() | numbers.keys() if previous.get(address) != numbers.get(address)
         )
@@ -277,10 +277,10 @@ class Ipcache:
         if wanted is None and prefix.length == HOST_BITS and prefix.address in self._host_addresses:
             wanted = Location(Reserved.HOST)
         if wanted is None and prefix.length == HOST_BITS:
-            wanted = self._pod(prefix.address) or self._host(prefix)
-        wanted = wanted or self._block(prefix) or self._abroad(prefix) or self._outside.get(prefix)
+            wanted = self._pod_entry(prefix.address) or self._host_entry(prefix)
+        wanted = wanted or self._block_entry(prefix) or self._remote_cluster_entry(prefix) or self._outside.get(prefix)
         if wanted is not None and wanted.identity in (Reserved.HOST, Reserved.REMOTE_NODE):
-            wanted = self._with_labels(prefix, wanted)
+            wanted = self._with_label_identity(prefix, wanted)
         if wanted == self.desired.get(prefix):
             return
         if wanted is None:
@@ -289,14 +289,14 @@ class Ipcache:
             self.desired[prefix] = wanted
         self._changed.add(prefix)
 
-    def _with_labels(self, prefix: Prefix, node: Location) -> Location:
+    def _with_label_identity(self, prefix: Prefix, node: Location) -> Location:
         """Replace a node's reserved identity with a label-based identity, if it has one."""
         adopted = Identity(self._adopted.get(prefix, 0))
         if node.identity == Reserved.REMOTE_NODE:
             return node._replace(identity=adopted) if is_remote_node(adopted) else node
         return Location(adopted if is_own_node(adopted) else self._as_host.get(prefix, Reserved.HOST))
 
-    def _pod(self, address: int) -> Location | None:
+    def _pod_entry(self, address: int) -> Location | None:
         if address in self._local:
             return Location(self._local[address])
         key = self._pods.owner(address)
@@ -305,7 +305,7 @@ class Ipcache:
             return None
         return Location(key.identity, self._tunnel_to(home), owner=owner_number(key.node, key.id))
 
-    def _block(self, prefix: Prefix) -> Location | None:
+    def _block_entry(self, prefix: Prefix) -> Location | None:
         """Return the entry for a remote node's block, or for a prefix inside it that needs one.
 
         A policy's prefix needs one because CIDR rules must not match pods. An address with a known
@@ -315,25 +315,25 @@ class Ipcache:
         holder = self._blocks.holder(prefix)
         if holder is None and (number or prefix in self._outside):
             holder = self._blocks.around(prefix)
-        if holder is None and (prefix in self._closed or (prefix in self._outside and self._closed.cover(prefix))):
+        if holder is None and (prefix in self._closed or (prefix in self._outside and self._closed.contains(prefix))):
             return CLOSED
         if holder is None or holder == self._node:
             return None
         return Location(Reserved.POD, self._tunnel_to(self._nodes[holder]), owner=number)
 
-    def _abroad(self, prefix: Prefix) -> Location | None:
+    def _remote_cluster_entry(self, prefix: Prefix) -> Location | None:
         if not self._foreign.places or self._blocks.around(prefix):
             return None
         number = self._numbers.get(prefix.address, 0) if prefix.length == HOST_BITS else 0
         return self._foreign.locate(prefix, number=number, is_named=prefix in self._outside)
 
-    def _host(self, prefix: Prefix) -> Location | None:
-        host, labelled = self._claimed(prefix.address), self._outside.get(prefix)
+    def _host_entry(self, prefix: Prefix) -> Location | None:
+        host, labelled = self._node_address_entry(prefix.address), self._outside.get(prefix)
         if host is None or labelled is None or host.identity == Reserved.HOST:
             return host
         return host._replace(identity=labelled.identity) if is_remote_node(Identity(labelled.identity)) else host
 
-    def _claimed(self, address: int) -> Location | None:
+    def _node_address_entry(self, address: int) -> Location | None:
         """Return the entry for a node address. If several nodes claim it, the newest claim wins.
 
         A node that registered with the address takes precedence over nodes that only report it on a
@@ -348,7 +348,7 @@ class Ipcache:
         if row is None or row.name == self._node:
             return dict.fromkeys(_addresses(row), Location(Reserved.HOST))
         routed = IpcacheFlag.ROUTED if self._tunnels else 0
-        met_by = (*_underlay(row), *map(number, row.addresses))
+        met_by = (*_underlay_addresses(row), *map(ip_to_int, row.addresses))
         underlay = dict.fromkeys(met_by, Location(Reserved.REMOTE_NODE, self._tunnel_to(row), routed))
         behind = dict.fromkeys(_gateways(row), Location(Reserved.REMOTE_NODE, self._tunnel_to(row)))
         return {**underlay, **behind}
@@ -359,11 +359,11 @@ class Ipcache:
 
 def _addresses(row: Node | None) -> tuple[int, ...]:
     """Return a node's own addresses: on the underlay, and the gateways of its pods."""
-    return () if row is None else (*_underlay(row), *_gateways(row))
+    return () if row is None else (*_underlay_addresses(row), *_gateways(row))
 
 
-def _underlay(row: Node) -> tuple[int, ...]:
-    return tuple(number(address) for address in (row.ipv4, row.ipv6) if address)
+def _underlay_addresses(row: Node) -> tuple[int, ...]:
+    return tuple(ip_to_int(address) for address in (row.ipv4, row.ipv6) if address)
 
 
 def _gateways(row: Node) -> tuple[int, ...]:
@@ -371,7 +371,7 @@ def _gateways(row: Node) -> tuple[int, ...]:
     return tuple({is_ipv4(block.address): block.address + 1 for block in reversed(blocks_of(row))}.values())
 
 
-def covering(entries: Mapping[Prefix, Location], prefix: Prefix) -> Identity:
+def covering_identity(entries: Mapping[Prefix, Location], prefix: Prefix) -> Identity:
     """Return the identity of the longest entry that covers a prefix, or of the world."""
     for length in range(min(prefix.length, HOST_BITS - 1), -1, -1):
         behind = HOST_BITS - length

@@ -9,8 +9,8 @@ from typing import Any, Protocol
 
 from cilia.reconcile.plan import Differences
 from services.agent.base.address import HOST_BITS, Prefix, cidr_of
-from services.agent.datapath.drift.loop import read_undisturbed
-from services.agent.datapath.drift.reporter import Drift, some_of
+from services.agent.datapath.drift.loop import read_between_writes
+from services.agent.datapath.drift.reporter import Drift, summarise_drift
 from services.agent.network.ipcache.location import Location
 from services.agent.network.ipcache.reconciler import IpcacheReconciler
 
@@ -54,12 +54,12 @@ class IpcacheDrift:
         self._in_thread = in_thread
         self._renew_all = renew_all
 
-    async def look(self) -> list[Drift]:
+    async def check_drift(self) -> list[Drift]:
         """Check and repair the map once, and return the differences."""
-        digest = await read_undisturbed(lambda: self._in_thread(self._table.read_digest), self._writes)
+        digest = await read_between_writes(lambda: self._in_thread(self._table.read_digest), self._write_count)
         if digest in (None, self._table.digest):
             return []
-        found = await read_undisturbed(self._read, self._writes)
+        found = await read_between_writes(self._read, self._write_count)
         if found is None:
             return []
         differences: Differences[Prefix, Location] = {}
@@ -74,12 +74,12 @@ class IpcacheDrift:
             f"{cidr_of(prefix)} was {present or 'missing'}, not {written or 'missing'}"
             for prefix, (present, written) in differences.items()
         )
-        return [some_of("ipcache", described, len(differences))]
+        return [summarise_drift("ipcache", described, len(differences))]
 
     async def _read(self) -> dict[Prefix, Location]:
-        self._reconciler.plan.begin_look()
+        self._reconciler.plan.begin_check()
         found: dict[Prefix, Location] = await self._in_thread(self._table.read)
         return found
 
-    def _writes(self) -> int:
+    def _write_count(self) -> int:
         return self._table.writes

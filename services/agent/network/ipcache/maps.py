@@ -15,11 +15,11 @@ from cilia.datapath.errors import MapFull
 from cilia.datapath.objects import LoadedObject
 from cilia.datapath.raw_map import RawMap
 from cilia.reconcile.plan import Differences, WriteResult
-from services.agent.base.address import Prefix, packed, unpacked
+from services.agent.base.address import Prefix, pack_ip, unpack_ip
 from services.agent.network.ipcache.location import Location
 from services.agent.network.ipcache.revisions import AddressRevisions
 
-DIGESTS: Final = 1 << 64
+DIGEST_MODULUS: Final = 1 << 64
 
 
 class IpcacheMap:
@@ -66,11 +66,11 @@ class IpcacheMap:
             self._map.delete_many(map(_key, removes))
         written, reason = upserts, ""
         try:
-            self._map.update_many(map(_element, upserts.items()))
+            self._map.update_many(map(_to_map_entry, upserts.items()))
         except MapFull as full:
             written, reason = dict(islice(upserts.items(), full.done)), str(full)
         previous = {prefix: self.entries[prefix] for prefix in (*written, *removes) if prefix in self.entries}
-        self.digest = (self.digest + self._digest_of(written) - self._digest_of(previous)) % DIGESTS
+        self.digest = (self.digest + self._digest_of(written) - self._digest_of(previous)) % DIGEST_MODULUS
         self.writes += 1
         for prefix in changes:
             self._revisions.renew(prefix)
@@ -80,10 +80,10 @@ class IpcacheMap:
         """Update the digest to match the differing entries that were found in the kernel."""
         found = {prefix: present for prefix, (present, _) in differences.items() if present is not None}
         written = {prefix: previous for prefix, (_, previous) in differences.items() if previous is not None}
-        self.digest = (self.digest + self._digest_of(found) - self._digest_of(written)) % DIGESTS
+        self.digest = (self.digest + self._digest_of(found) - self._digest_of(written)) % DIGEST_MODULUS
 
     def _digest_of(self, entries: Mapping[Prefix, Location]) -> int:
-        return self._map.digest_of(map(_element, entries.items())) if entries else 0
+        return self._map.digest_of(map(_to_map_entry, entries.items())) if entries else 0
 
 
 def read_ipcache(objects: LoadedObject) -> dict[Prefix, Location]:
@@ -96,7 +96,7 @@ def _entries_in(ipcache: RawMap) -> dict[Prefix, Location]:
     pairs = ((IpcacheKey.unpack(key), IpcacheEntry.unpack(value)) for key, value in ipcache.pairs())
     shared = cache(int)  # many entries have the same identity or node
     return {
-        Prefix(unpacked(key.address), key.prefixlen): Location(
+        Prefix(unpack_ip(key.address), key.prefixlen): Location(
             shared(value.identity), shared(value.tunnel), value.flags, value.owner
         )
         for key, value in pairs
@@ -104,9 +104,9 @@ def _entries_in(ipcache: RawMap) -> dict[Prefix, Location]:
 
 
 def _key(prefix: Prefix) -> IpcacheKey:
-    return IpcacheKey(prefix.length, packed(prefix.address))
+    return IpcacheKey(prefix.length, pack_ip(prefix.address))
 
 
-def _element(entry: tuple[Prefix, Location]) -> tuple[IpcacheKey, IpcacheEntry]:
+def _to_map_entry(entry: tuple[Prefix, Location]) -> tuple[IpcacheKey, IpcacheEntry]:
     prefix, location = entry
     return _key(prefix), IpcacheEntry(*location)

@@ -23,7 +23,7 @@ from cilia.concurrency.notify import Signal, Wakeup, finishes_within
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import PodAddresses, PodKey
 from cilia.table.subscriber import TableSubscriber
-from services.agent.network.ipcache.interest import Interest
+from services.agent.network.ipcache.needed_peers import NeededPeers
 
 T = TypeVar("T")
 
@@ -36,7 +36,7 @@ UNUSED_SECONDS: Final = 10.0
 """How long the agent stays subscribed to an identity that no local policy needs."""
 
 
-class State(Enum):
+class SubscriptionState(Enum):
     """State of the subscription to an identity's addresses."""
 
     ASKED = auto()
@@ -59,7 +59,7 @@ class PodEntries(Protocol):
         """Wait until the nodes table of a revision has been applied."""
         ...
 
-    def claim_of(self, address: str) -> PodKey | None:
+    def remote_pod_at(self, address: str) -> PodKey | None:
         """Return the remote pod whose row decides an address's identity."""
         ...
 
@@ -76,7 +76,7 @@ class PodEntries(Protocol):
         ...
 
 
-class Later(Generic[T]):
+class DelayQueue(Generic[T]):
     """A queue that delivers its items after a delay. It supports one reader."""
 
     def __init__(self, seconds: float) -> None:
@@ -121,14 +121,14 @@ class PeerAddresses:
         self._table = table
         self._entries = entries
         self.became_known = became_known
-        self._interest = Interest()
-        self._states: dict[Identity, State] = {}
-        self._left = Later[PodKey](LEAVE_SECONDS)
+        self._interest = NeededPeers()
+        self._states: dict[Identity, SubscriptionState] = {}
+        self._left = DelayQueue[PodKey](LEAVE_SECONDS)
         self._left_at = 0
         """Sequence of the latest change that removed a pod."""
         self._is_applying = False
         self.has_nodes: Callable[[Identity], bool] = lambda _: True
-        self._unused = Later[Identity](UNUSED_SECONDS)
+        self._unused = DelayQueue[Identity](UNUSED_SECONDS)
         self.requested = Signal[Iterable[Identity]]()
 
     def __iter__(self) -> Iterator[Identity]:
@@ -143,25 +143,25 @@ class PeerAddresses:
         """Prepare the ipcache for the first policy after a start, or of a new history of etcd."""
         await self._entries.write_new_prefixes(history)
 
-    def announce(self, subject: Identity, peers: Set[Identity]) -> None:
+    def set_pending(self, subject: Identity, peers: Set[Identity]) -> None:
         """Subscribe to the peers that a subject's next policy selects."""
-        self._interest.announce(subject, peers)
-        self._follow_interest()
+        self._interest.set_pending(subject, peers)
+        self._sync_subscriptions()
 
-    def are_known(self, subject: Identity) -> bool:
+    def are_programmed(self, subject: Identity) -> bool:
         """Return True if the kernel has the addresses that a subject's next policy needs."""
-        peers = self._interest.next(subject)
-        return self.has_nodes(subject) and all(self._states.get(peer) is State.KNOWN for peer in peers)
+        peers = self._interest.pending_peers(subject)
+        return self.has_nodes(subject) and all(self._states.get(peer) is SubscriptionState.KNOWN for peer in peers)
 
-    def settle(self, subject: Identity) -> None:
+    def mark_enforced(self, subject: Identity) -> None:
         """Record that a subject's next policy is now enforced."""
-        self._interest.settle(subject)
-        self._follow_interest()
+        self._interest.mark_enforced(subject)
+        self._sync_subscriptions()
 
     def forget(self, subject: Identity) -> None:
         """Note that a subject has no policy any more."""
         self._interest.forget(subject)
-        self._follow_interest()
+        self._sync_subscriptions()
 
     async def wait(self, addresses: Iterable[str], identity: Identity) -> None:
         """Wait until the kernel maps the addresses to an identity, if local policy selects it.
@@ -179,7 +179,7 @@ class PeerAddresses:
         await self.wait(addresses, identity)
         for address in addresses:
             while self._entries.has_other_pod(address, identity):
-                key = self._entries.claim_of(address)
+                key = self._entries.remote_pod_at(address)
                 if key is not None and key not in self._table.rows(str(key.identity)):
                     self._entries.remove_pods([key])  # no row will follow, so the delay has no use
                 await asyncio.sleep(POLL_SECONDS)
@@ -193,20 +193,20 @@ class PeerAddresses:
             await asyncio.sleep(POLL_SECONDS)
             if not self._is_applying:
                 break
-        self._remove_left(self._left)
+        self._remove_departed(self._left)
 
-    def _remove_left(self, keys: Iterable[PodKey]) -> None:
+    def _remove_departed(self, keys: Iterable[PodKey]) -> None:
         self._entries.remove_pods([key for key in keys if key not in self._table.rows(str(key.identity))])
 
-    def _follow_interest(self) -> None:
+    def _sync_subscriptions(self) -> None:
         changed = self._interest.take_changes()
         for identity in changed:
             if identity in self._interest and identity not in self._states:
-                self._ask(identity)
+                self._subscribe(identity)
         self._unused.put(identity for identity in changed if identity not in self._interest)
 
-    def _ask(self, identity: Identity) -> None:
-        self._states[identity] = State.ASKED
+    def _subscribe(self, identity: Identity) -> None:
+        self._states[identity] = SubscriptionState.ASKED
         self._table.add_shard(str(identity))
         self.requested.emit([identity])
 
@@ -222,37 +222,37 @@ class PeerAddresses:
                     self._left.put(change.removes)
                     self._left_at = max(self._left_at, change.sequence)
                 identity = Identity(int(change.shard))
-                any_asked |= self._states.get(identity) is State.ASKED
-                self._advance(identity)
+                any_asked |= self._states.get(identity) is SubscriptionState.ASKED
+                self._advance_state(identity)
             self._is_applying = False
             if any_asked:  # once per batch, because it rechecks every waiting policy
                 self.became_known()
 
-    def _advance(self, identity: Identity) -> None:
+    def _advance_state(self, identity: Identity) -> None:
         match self._states.get(identity):
-            case State.ASKED:
-                self._states[identity] = State.KNOWN
+            case SubscriptionState.ASKED:
+                self._states[identity] = SubscriptionState.KNOWN
                 if identity not in self._interest:
                     self._unused.put([identity])
-            case State.LEAVING if not self._table.shard_complete(str(identity)):
+            case SubscriptionState.LEAVING if not self._table.shard_complete(str(identity)):
                 del self._states[identity]
                 if identity in self._interest:
-                    self._ask(identity)
+                    self._subscribe(identity)
             case _:
                 pass
 
-    async def forget_left(self) -> None:
+    async def forget_departed(self) -> None:
         """Forget the pods that left their identity, until cancelled."""
         while True:
             keys = await self._left.take()
             await finishes_within(NODES_SECONDS, self._entries.wait_nodes(self._left_at))
-            self._remove_left(keys)
+            self._remove_departed(keys)
 
     async def forget_unused(self) -> None:
         """Unsubscribe from identities that no local policy needs, until cancelled."""
         while True:
             for identity in await self._unused.take():
-                if identity in self._interest or self._states.get(identity) is not State.KNOWN:
+                if identity in self._interest or self._states.get(identity) is not SubscriptionState.KNOWN:
                     continue
-                self._states[identity] = State.LEAVING
+                self._states[identity] = SubscriptionState.LEAVING
                 self._table.drop_shard(str(identity))

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Set
 
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import PodAddresses, PodKey
-from services.agent.base.address import number
+from services.agent.base.address import ip_to_int
 from services.agent.base.multimap import MultiMap
 
 
@@ -27,7 +27,7 @@ class RemotePods:
         claims = (key for key in self._claims.values(address) if among is None or key.identity in among)
         return max(claims, key=lambda key: self._rows[key].since, default=None)
 
-    def on(self, nodes: Iterable[NodeName]) -> Iterator[int]:
+    def addresses_on(self, nodes: Iterable[NodeName]) -> Iterator[int]:
         """Yield the addresses of the pods on some nodes."""
         for node in nodes:
             for key in self._by_node.values(node):
@@ -55,4 +55,4 @@ class RemotePods:
 
 
 def _addresses(row: PodAddresses) -> frozenset[int]:
-    return frozenset(number(address) for address in (row.ipv4, row.ipv6) if address)
+    return frozenset(ip_to_int(address) for address in (row.ipv4, row.ipv6) if address)

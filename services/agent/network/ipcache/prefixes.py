@@ -40,9 +40,9 @@ class PrefixMap(Generic[V]):
 
     def around(self, inner: Prefix) -> V | None:
         """Return the value of the longest prefix that contains or equals ``inner``."""
-        return next(self.all_around(inner), None)
+        return next(self.all_matches(inner), None)
 
-    def all_around(self, inner: Prefix) -> Iterator[V]:
+    def all_matches(self, inner: Prefix) -> Iterator[V]:
         """Yield the values of all prefixes that contain or equal ``inner``, longest first."""
         for length in sorted(self._lengths, reverse=True):
             behind = HOST_BITS - length

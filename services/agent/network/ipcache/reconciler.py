@@ -21,13 +21,13 @@ from cilia.reconcile.reconciler import Reconciler, Target
 from cilia.table.subscriber import TableSubscriber
 from services.agent.base.address import Prefix, cidr_of
 from services.agent.base.address import prefix as parse_prefix
-from services.agent.network.ipcache.desired import Ipcache, covering
+from services.agent.network.ipcache.desired import Ipcache, covering_identity
 from services.agent.network.ipcache.location import Location
 from services.agent.network.node.feed import NodeFeed
 
 log = logging.getLogger(__name__)
 
-BATCH: Final = 512
+BATCH_SIZE: Final = 512
 PREFIXES_SECONDS: Final = 5.0
 """How long a restarted agent waits for the prefixes table before it activates newer policy."""
 
@@ -51,7 +51,7 @@ class IpcacheSources:
 
 
 @dataclass(frozen=True, slots=True)
-class PolicyInForce:
+class EnforcedPolicy:
     """The policy operations that the ipcache needs to order its writes."""
 
     wait_reached: Callable[[Revision], Awaitable[None]]
@@ -72,7 +72,7 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
         ipcache: Ipcache,
         table: IpcacheTable,
         sources: IpcacheSources,
-        policy: PolicyInForce,
+        policy: EnforcedPolicy,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         ipcache.adopt(table.entries)
@@ -82,7 +82,7 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
             plan,
             table,
             ipcache.take_changes,
-            batch=BATCH,
+            batch=BATCH_SIZE,
             wait_complete=self._wait_complete,
             describe=cidr_of,
             clock=clock,
@@ -107,7 +107,7 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
         self._ipcache.set_host_addresses(addresses)
         self.wake()
 
-    def set_hosts(self, addresses: Iterable[int]) -> None:
+    def set_pod_gateways(self, addresses: Iterable[int]) -> None:
         """Replace the pods' gateways, which are addresses of this node."""
         self._ipcache.set_gateways(addresses)
         self.wake()
@@ -135,17 +135,17 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
         await self.written.wait_until(lambda: self.plan.is_complete)
         await self.write_all()
 
-    def set_foreign(self, places: Mapping[Prefix, Location | None], shift: int) -> None:
-        """Apply changes to remote clusters' prefixes. See :meth:`Ipcache.set_foreign`."""
-        self._ipcache.set_foreign(places, shift)
+    def set_remote_prefixes(self, places: Mapping[Prefix, Location | None], shift: int) -> None:
+        """Apply changes to remote clusters' prefixes. See :meth:`Ipcache.set_remote_prefixes`."""
+        self._ipcache.set_remote_prefixes(places, shift)
         self.wake()
 
     async def put_pods(self, upserts: Mapping[PodKey, PodAddresses]) -> None:
         """Write remote pods, and return once they are in the map or the map is full."""
         await self._sources.node_feed.wait_idle()  # a pod has no entry before its node
         rows = list(upserts.items())
-        for first in range(0, len(rows) or 1, BATCH):
-            self._ipcache.feed_pods(dict(rows[first : first + BATCH]), ())
+        for first in range(0, len(rows) or 1, BATCH_SIZE):
+            self._ipcache.feed_pods(dict(rows[first : first + BATCH_SIZE]), ())
             await self.write_all()
             await asyncio.sleep(0)  # after a restart, write_all has no work and never yields
         self.written.notify()
@@ -157,18 +157,18 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
         self._ipcache.feed_pods({}, keys)
         self.wake()
 
-    def claim_of(self, address: str) -> PodKey | None:
+    def remote_pod_at(self, address: str) -> PodKey | None:
         """Return the remote pod whose row decides an address's identity."""
-        return self._ipcache.claim_of(parse_prefix(address).address)
+        return self._ipcache.remote_pod_at(parse_prefix(address).address)
 
     def has_other_pod(self, address: str, identity: Identity) -> bool:
         """Return True if the kernel maps an address to a pod identity other than ``identity``."""
         found = self.plan.applied.get(parse_prefix(address))
         return found is not None and found.identity not in (identity, Reserved.POD) and is_pod(Identity(found.identity))
 
-    def set_owners(self, numbers: Mapping[int, int]) -> None:
+    def set_generations(self, numbers: Mapping[int, int]) -> None:
         """Replace the endpoint generations of the remote addresses in this node's flows."""
-        self._ipcache.set_owners(numbers)
+        self._ipcache.set_generations(numbers)
         self.wake()
 
     async def write_new_prefixes(self, history: int = 0) -> None:
@@ -193,28 +193,28 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
             return
         await self._sources.node_feed.wait_idle()
         new = {cidr: row for cidr, row in prefixes.rows(ONE_SHARD).items() if not self._is_applied(cidr, row)}
-        heirs = {self._identity_here(cidr, row): self._former_identity(cidr, row) for cidr, row in new.items()}
+        heirs = {self._local_identity(cidr, row): self._previous_identity(cidr, row) for cidr, row in new.items()}
         in_use = {each.identity for each in self.plan.applied.values()}
         self._policy.inherit({heir: old for heir, old in heirs.items() if not (heir in in_use or is_reserved(heir))})
         self._ipcache.feed_prefixes(new, ())
         await self.write_all()
 
-    def _identity_here(self, cidr: str, row: PrefixRow) -> Identity:
+    def _local_identity(self, cidr: str, row: PrefixRow) -> Identity:
         """Return the identity that a row gives its prefix on this node."""
         found = self.plan.applied.get(parse_prefix(cidr))
         return Identity(row.host or Reserved.HOST) if found and is_own_node(found.identity) else row.identity
 
-    def _former_identity(self, cidr: str, row: PrefixRow) -> Identity:
+    def _previous_identity(self, cidr: str, row: PrefixRow) -> Identity:
         """Return the identity that the addresses of a prefix had until now."""
         if (found := self.plan.applied.get(parse_prefix(cidr))) is not None:
             return Identity(found.identity)
         if is_remote_node(row.identity):
             return Identity(Reserved.REMOTE_NODE)
-        return covering(self.plan.applied, parse_prefix(cidr))
+        return covering_identity(self.plan.applied, parse_prefix(cidr))
 
     def _is_applied(self, cidr: str, row: PrefixRow) -> bool:
         found = self.plan.applied.get(parse_prefix(cidr))
-        return found is not None and found.identity in (self._identity_here(cidr, row), Reserved.UNKNOWN)  # barred
+        return found is not None and found.identity in (self._local_identity(cidr, row), Reserved.UNKNOWN)  # barred
 
     async def watch_prefixes(self) -> None:
         """Apply changes of the prefixes table until cancelled.
@@ -266,7 +266,7 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
         sources = self._sources
         await sources.nodes.wait_complete()
         await sources.node_feed.wait_idle()
-        self._ipcache.close_lost(self.plan.applied)
+        self._ipcache.close_lost_blocks(self.plan.applied)
         self.wake()
         await sources.prefixes.wait_complete()
         await self._policy.wait_reached(Revision(sources.prefixes.sequence(ONE_SHARD)))

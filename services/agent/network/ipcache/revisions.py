@@ -8,7 +8,7 @@ from cilia.abi import maps
 from cilia.abi.enums import PolicyLimit
 from cilia.datapath.objects import LoadedObject
 from services.agent.base.address import HOST_BITS, Prefix
-from services.agent.datapath.change import ChangeWord
+from services.agent.datapath.change import ChangeCounter
 
 
 class AddressRevisions:
@@ -16,25 +16,25 @@ class AddressRevisions:
 
     def __init__(self, objects: LoadedObject) -> None:
         self._memory = objects.array(maps.ADDRESSES)
-        self._change = ChangeWord(objects)
+        self._change = ChangeCounter(objects)
 
     def close(self) -> None:
         """Unmap the counters."""
         self._memory.close()
         self._change.close()
 
-    def note_change(self) -> None:
+    def invalidate_verdicts(self) -> None:
         """Invalidate cached verdicts, such as denials. Call this after changing an address's
         entry.
         """
-        self._change.note()
+        self._change.invalidate()
 
     def renew(self, prefix: Prefix) -> None:
         """Make the data plane re-evaluate each flow of a prefix on its next packet."""
         with self._change.under_way():
             self._memory.add_each_u32(buckets_of(prefix))
 
-    def renew_all(self) -> None:
+    def invalidate_all_flows(self) -> None:
         """Make the data plane re-evaluate every flow on its next packet."""
         with self._change.under_way():
             self._memory.add_each_u32(range(PolicyLimit.ADDRESS_BUCKETS))

@@ -8,23 +8,23 @@ from cilia.contracts.ids import Revision
 from cilia.contracts.tables import ONE_SHARD
 from cilia.diagnostics.metrics import Metrics
 from cilia.process.lifecycle import Loop
-from services.agent.base.address import Prefix, number
+from services.agent.base.address import Prefix, ip_to_int
 from services.agent.config import Config
-from services.agent.datapath.conntrack.gc import Conntrack
-from services.agent.datapath.drift.rationed import ration
+from services.agent.datapath.conntrack.gc import ConntrackGc
+from services.agent.datapath.drift.throttle import throttle_check
 from services.agent.datapath.kernel import Kernel
 from services.agent.network.ipcache.desired import Ipcache
 from services.agent.network.ipcache.drift import IpcacheDrift
+from services.agent.network.ipcache.generations import GenerationPoller
 from services.agent.network.ipcache.location import Location
 from services.agent.network.ipcache.maps import IpcacheMap
-from services.agent.network.ipcache.owners import FlowOwners
 from services.agent.network.ipcache.peers import PeerAddresses
-from services.agent.network.ipcache.reconciler import IpcacheReconciler, IpcacheSources, PolicyInForce
+from services.agent.network.ipcache.reconciler import EnforcedPolicy, IpcacheReconciler, IpcacheSources
 from services.agent.network.ipcache.revisions import AddressRevisions
 from services.agent.network.node.pool import Addresses
 from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.security.policy.subsystem import PolicySubsystem
-from services.agent.subsystem import Entries, Subsystem
+from services.agent.subsystem import MapEntryCounters, Subsystem
 
 
 class IpcacheSubsystem(Subsystem):
@@ -36,7 +36,7 @@ class IpcacheSubsystem(Subsystem):
         kernel: Kernel,
         node: NodeSubsystem,
         policy: PolicySubsystem,
-        conntrack: Conntrack,
+        conntrack: ConntrackGc,
         inherited: dict[Prefix, Location],
     ) -> None:
         """Open the maps, in which the previous agent left the entries ``inherited``."""
@@ -44,23 +44,23 @@ class IpcacheSubsystem(Subsystem):
         own = filter(None, (config.ipv4, config.ipv6))
         self.desired = Ipcache(config.node, *own, tunnels=config.has_tunnel or bool(kernel.devices.encryption.port))
         for address in config.barred:
-            self.desired.bar(number(address))
+            self.desired.block_address(ip_to_int(address))
         self.revisions = self.own(AddressRevisions(kernel.objects))
         self._map = self.own(IpcacheMap(kernel.objects, self.revisions, inherited))
         self.reconciler = IpcacheReconciler(
             self.desired,
             self._map,
             IpcacheSources(tables.nodes, tables.prefixes, tables.node_feed),
-            PolicyInForce(policy.reconciler.wait_reached, policy.reconciler.inherit),
+            EnforcedPolicy(policy.reconciler.wait_revision, policy.reconciler.inherit_verdicts),
         )
-        self._drift = IpcacheDrift(self.reconciler, self._map, kernel.readers.run, self.revisions.renew_all)
-        self._owners = FlowOwners(
-            node.bus, lambda: conntrack.peers, self.reconciler.set_owners, lambda: tables.nodes.sequence(ONE_SHARD)
+        self._drift = IpcacheDrift(self.reconciler, self._map, kernel.readers.run, self.revisions.invalidate_all_flows)
+        self._owners = GenerationPoller(
+            node.bus, lambda: conntrack.peers, self.reconciler.set_generations, lambda: tables.nodes.sequence(ONE_SHARD)
         )
         self._owners.restore(self._map.entries)
         self.peers = policy.peers = PeerAddresses(tables.addresses, self.reconciler, policy.reconciler.peers_known)
         node.pools_changed.subscribe(self.reconciler.set_pools)
-        kernel.drift_checks.add("ipcache", ration(self._drift.look, lambda: self.reconciler.desired))
+        kernel.drift_checks.add("ipcache", throttle_check(self._drift.check_drift, lambda: self.reconciler.desired))
         node.nodes_changed.subscribe(self.reconciler.feed_nodes)
         node.registered.subscribe(self._set_gateways)
 
@@ -72,13 +72,13 @@ class IpcacheSubsystem(Subsystem):
 
     def _set_gateways(self, gateways: Addresses) -> None:
         """Add the pods' gateways to the ipcache as addresses of this node."""
-        self.reconciler.set_hosts(number(gateway) for gateway in gateways if gateway)
+        self.reconciler.set_pod_gateways(ip_to_int(gateway) for gateway in gateways if gateway)
 
     def loops(self) -> dict[str, Loop]:
         """Return all loops."""
         return {
             "addresses": self.peers.watch,
-            "former addresses": self.peers.forget_left,
+            "former addresses": self.peers.forget_departed,
             "unused addresses": self.peers.forget_unused,
             "owners of addresses": self._owners.run,
             "prefixes": self.reconciler.watch_prefixes,
@@ -95,7 +95,7 @@ class IpcacheSubsystem(Subsystem):
         """Return why entries are missing."""
         return (self.reconciler.last_error,)
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register the gauges of entries, pending entries and peer identities."""
         ipcache = self.reconciler
         metrics.gauge("ipcache_entries", "entries in the map cilia_ipcache", lambda: ipcache.desired)
@@ -103,6 +103,6 @@ class IpcacheSubsystem(Subsystem):
         metrics.gauge("peer_identities", text, lambda: len(self.peers))
         metrics.gauge("ipcache_pending", "entries not yet written to the map cilia_ipcache", lambda: ipcache.pending)
 
-    def map_entries(self) -> Entries:
+    def map_entries(self) -> MapEntryCounters:
         """Return a function that counts the entries of cilia_ipcache."""
         return {maps.IPCACHE.name: lambda: self.reconciler.desired}

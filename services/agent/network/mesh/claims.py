@@ -24,8 +24,8 @@ from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import NodeName
 from cilia.contracts.mesh import Cluster, cluster_of
 from cilia.contracts.tables import Node
-from services.agent.base.address import Prefix, number, prefix
-from services.agent.network.ipcache.blocks import Blocks
+from services.agent.base.address import Prefix, ip_to_int, prefix
+from services.agent.network.ipcache.blocks import BlockOwners
 from services.agent.network.ipcache.prefixes import PrefixMap
 
 log = logging.getLogger(__name__)
@@ -44,7 +44,7 @@ class Kind(IntEnum):
     NETWORK = auto()
 
 
-class Claim(NamedTuple):
+class PrefixClaim(NamedTuple):
     """A remote cluster's valid claim to a prefix."""
 
     kind: Kind
@@ -54,11 +54,11 @@ class Claim(NamedTuple):
     """The prefix is an entire pod network, which may consist of a single block."""
 
 
-class Claims:
+class PrefixClaims:
     """The valid claims by prefix (``holding``), updated incrementally."""
 
     def __init__(self) -> None:
-        self.holding: dict[Prefix, Claim] = {}
+        self.holding: dict[Prefix, PrefixClaim] = {}
         self._changed: set[Prefix] = set()
         self._clusters: dict[str, tuple[int, tuple[str, ...], bool]] = {}
         """Cluster -> identity of its unknown pods, its networks, and whether it waits for
@@ -69,10 +69,10 @@ class Claims:
         """Cluster -> its nodes. The local cluster has the empty name."""
         self._made: dict[NodeName, dict[Prefix, Kind]] = {}
         self._claimants = PrefixMap[set[NodeName]]()
-        self._local_blocks = Blocks()
+        self._local_blocks = BlockOwners()
         self._local_addresses = Counter[Prefix]()
 
-    def take_changes(self) -> dict[Prefix, Claim | None]:
+    def take_changes(self) -> dict[Prefix, PrefixClaim | None]:
         """Return the claims that changed since the last call. None means that no claim is valid."""
         changed, self._changed = self._changed, set()
         return {each: self.holding.get(each) for each in changed}
@@ -126,7 +126,7 @@ class Claims:
         return touched
 
     def _feed_remote(self, name: NodeName, row: Node | None) -> set[Prefix]:
-        before, after = self._made.pop(name, {}), _made_by(row)
+        before, after = self._made.pop(name, {}), _claims_of_node(row)
         if row is not None:
             self._made[name] = after
         for each in before.keys() ^ after.keys():
@@ -135,7 +135,7 @@ class Claims:
 
     def _update(self, prefixes: Iterable[Prefix]) -> None:
         for each in prefixes:
-            claim = self._judge(each)
+            claim = self._find_valid_claim(each)
             if claim == self.holding.get(each):
                 continue
             if claim is None:
@@ -144,7 +144,7 @@ class Claims:
                 self.holding[each] = claim
             self._changed.add(each)
 
-    def _judge(self, claimed: Prefix) -> Claim | None:
+    def _find_valid_claim(self, claimed: Prefix) -> PrefixClaim | None:
         if claimed in self._local_addresses or self._local_blocks.around(claimed):
             return None
         home = self._networks.around(claimed)
@@ -157,11 +157,11 @@ class Claims:
                 unknown_pod, _, waits = self._clusters[cluster]
                 if waits:
                     continue
-                return Claim(kind, unknown_pod, node, self._networks.get(claimed) is not None)
-            is_doubtful = kind is Kind.ADDRESS and self._is_contested(Prefix(number(node.ipv4)), cluster)
-            return Claim(Kind.DOUBTFUL_ADDRESS if is_doubtful else kind, Reserved.REMOTE_NODE, node)
+                return PrefixClaim(kind, unknown_pod, node, self._networks.get(claimed) is not None)
+            is_doubtful = kind is Kind.ADDRESS and self._is_contested(Prefix(ip_to_int(node.ipv4)), cluster)
+            return PrefixClaim(Kind.DOUBTFUL_ADDRESS if is_doubtful else kind, Reserved.REMOTE_NODE, node)
         owner = self._networks.get(claimed)
-        return None if owner is None else Claim(Kind.NETWORK, self._clusters[owner][0], is_network=True)
+        return None if owner is None else PrefixClaim(Kind.NETWORK, self._clusters[owner][0], is_network=True)
 
     def _is_contested(self, address: Prefix, cluster: str) -> bool:
         rivals = (name for name in self._claimants.get(address) or () if self._made[name][address] is Kind.TUNNEL)
@@ -169,19 +169,19 @@ class Claims:
 
 
 def _addresses(row: Node | None) -> set[Prefix]:
-    return {Prefix(number(each)) for each in (row.ipv4, row.ipv6, *row.addresses) if each} if row else set()
+    return {Prefix(ip_to_int(each)) for each in (row.ipv4, row.ipv6, *row.addresses) if each} if row else set()
 
 
-def _made_by(row: Node | None) -> dict[Prefix, Kind]:
+def _claims_of_node(row: Node | None) -> dict[Prefix, Kind]:
     """Return the claims of a remote node. A node with an invalid row has no claims."""
     if row is None:
         return {}
     try:
-        tunnel = Prefix(number(str(IPv4Address(row.ipv4))))
+        tunnel = Prefix(ip_to_int(str(IPv4Address(row.ipv4))))
         if row.ipv6 and IPv6Address(row.ipv6).scope_id:
             raise ValueError(f"the node's IPv6 address {row.ipv6!r} must not have a zone suffix such as %eth0")
         blocks = dict.fromkeys(map(prefix, row.pod_cidrs), Kind.BLOCK)
-        gateways = {Prefix(number(each)): Kind.GATEWAY for each in row.gateways}
+        gateways = {Prefix(ip_to_int(each)): Kind.GATEWAY for each in row.gateways}
         return dict.fromkeys(_addresses(row), Kind.ADDRESS) | blocks | gateways | {tunnel: Kind.TUNNEL}
     except (ValueError, IndexError) as error:
         log.warning("ignoring remote node %s: %s", row.name, error)

@@ -12,14 +12,14 @@ from cilia.abi.enums import IpcacheFlag
 from cilia.concurrency.notify import Wakeup
 from services.agent.base.address import Prefix
 from services.agent.network.ipcache.location import Location
-from services.agent.network.routes.desired import Abroad, Network, Route
+from services.agent.network.routes.desired import Network, RemotePrefix, Route
 from services.agent.network.routes.reconciler import RouteReconciler
 
-PAUSE_SECONDS: Final = 0.05
+POLL_SECONDS: Final = 0.05
 """Interval for checking whether the routes are gone."""
 
 
-class Departures:
+class DelayedRemovals:
     """Delays the removal of remote networks from the ipcache. The supervisor runs ``run``.
 
     Args:
@@ -38,7 +38,7 @@ class Departures:
         self._doomed: dict[Network, Route] = {}
         self._wakeup = Wakeup()
 
-    def hold_back(self, entries: dict[Prefix, Location | None], routes: Mapping[Network, Abroad | None]) -> None:
+    def hold_back(self, entries: dict[Prefix, Location | None], routes: Mapping[Network, RemotePrefix | None]) -> None:
         """Move network removals out of ``entries``, until the removals in ``routes`` are
         applied.
         """
@@ -57,7 +57,7 @@ class Departures:
     async def run(self) -> None:
         """Apply the delayed removals once the routes are gone, until cancelled."""
         while True:
-            await self._wakeup.wait(PAUSE_SECONDS if self._doomed else None)
+            await self._wakeup.wait(POLL_SECONDS if self._doomed else None)
             applied = self._routes.plan.applied
             self._doomed = {network: route for network, route in self._doomed.items() if applied.get(network) == route}
             if not self._doomed:

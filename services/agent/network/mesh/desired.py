@@ -9,15 +9,15 @@ from ipaddress import ip_network
 from typing import assert_never
 
 from cilia.abi.enums import IpcacheFlag
-from services.agent.base.address import Prefix, cidr_of, ipv4_number
+from services.agent.base.address import Prefix, cidr_of, ipv4_to_int
 from services.agent.network.ipcache.location import Location
-from services.agent.network.mesh.claims import Claim, Kind
-from services.agent.network.routes.desired import Abroad, Network
+from services.agent.network.mesh.claims import Kind, PrefixClaim
+from services.agent.network.routes.desired import Network, RemotePrefix
 
 
-def location_of(claim: Claim, *, tunnels: bool) -> Location:
+def location_of(claim: PrefixClaim, *, tunnels: bool) -> Location:
     """Return a claim's ipcache entry, which mirrors the entry of an equivalent local prefix."""
-    tunnel = ipv4_number(claim.node.ipv4) if claim.node and tunnels else 0
+    tunnel = ipv4_to_int(claim.node.ipv4) if claim.node and tunnels else 0
     routed = IpcacheFlag.FOREIGN | (IpcacheFlag.ROUTED if tunnels else 0)
     match claim.kind:
         case Kind.NETWORK:
@@ -32,12 +32,12 @@ def location_of(claim: Claim, *, tunnels: bool) -> Location:
             assert_never(claim.kind)
 
 
-def routes_of(changes: Mapping[Prefix, Claim | None], *, tunnels: bool) -> dict[Network, Abroad | None]:
+def routes_of(changes: Mapping[Prefix, PrefixClaim | None], *, tunnels: bool) -> dict[Network, RemotePrefix | None]:
     """Return the route changes. In overlay mode, a single route covers an entire pod network."""
-    abroad: dict[Network, Abroad | None] = {}
+    abroad: dict[Network, RemotePrefix | None] = {}
     for prefix, claim in changes.items():
         is_routed = claim is not None and (claim.is_network or (claim.kind is Kind.BLOCK and not tunnels))
-        abroad[network_of(prefix)] = Abroad(claim.node) if claim and is_routed else None
+        abroad[network_of(prefix)] = RemotePrefix(claim.node) if claim and is_routed else None
     return abroad
 
 
@@ -46,6 +46,6 @@ def network_of(prefix: Prefix) -> Network:
     return ip_network(cidr_of(prefix))
 
 
-def pinned_places(entries: Mapping[Prefix, Location]) -> dict[Prefix, Location]:
+def remote_cluster_entries(entries: Mapping[Prefix, Location]) -> dict[Prefix, Location]:
     """Return the ipcache entries that describe networks, blocks and nodes of remote clusters."""
     return {prefix: each for prefix, each in entries.items() if each.flags & IpcacheFlag.FOREIGN and not each.owner}

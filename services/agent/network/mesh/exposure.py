@@ -26,8 +26,8 @@ from cilia.contracts.tables import (
 from cilia.table.subscriber import TableSubscriber
 from services.agent.base.address import prefix
 from services.agent.network.ipcache.prefixes import PrefixMap
-from services.agent.network.mesh.follower import Follower
-from services.agent.network.mesh.hearing import Hearing
+from services.agent.network.mesh.follower import RemoteClusterSync
+from services.agent.network.mesh.subscriptions import ClusterSubscriptions
 
 if TYPE_CHECKING:
     from cilia.policy.engine.verdict import Verdict
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 _IP_PROTOCOLS: Final = {PROXY_PROTOCOL: IPPROTO_TCP} | {pseudo: real for real, pseudo in DNS_PROTOCOLS.items()}
 
 
-def wider_than_nodes(entries: Mapping[PolicyKey, PolicyEntry], peers: Set[Identity]) -> set[Identity]:
+def peers_allowed_more_than_nodes(entries: Mapping[PolicyKey, PolicyEntry], peers: Set[Identity]) -> set[Identity]:
     """Return the external peers to which a policy allows more than to ``remote-node``."""
     from cilia.policy.engine.verdict import StateLookup  # only the agents of a large mesh load it
 
@@ -66,7 +66,7 @@ def _allows_more(verdict: "Verdict", other: "Verdict") -> bool:
     return verdict.allowed and (not other.allowed or bool(other_rules and other_rules != rules))
 
 
-class Exposure:
+class PolicyExposure:
     """Compares local policy with remote clusters' node networks, once the mesh is large.
 
     The supervisor runs ``watch_prefixes``.
@@ -77,8 +77,8 @@ class Exposure:
 
     def __init__(
         self,
-        hearing: Hearing,
-        follower: Follower,
+        hearing: ClusterSubscriptions,
+        follower: RemoteClusterSync,
         resolved: TableSubscriber[SubjectKey, PolicyEntry],
         prefixes: TableSubscriber[str, PrefixRow],
         changed: Callable[[], None],
@@ -103,12 +103,12 @@ class Exposure:
         shard = str(subject)
         if not self._unknown or is_shared_set(subject) or (rows := self._resolved.rows(shard)) == self._safe.get(shard):
             return True
-        exposed = wider_than_nodes({key.key: entry for key, entry in rows.items()}, self._unknown)
+        exposed = peers_allowed_more_than_nodes({key.key: entry for key, entry in rows.items()}, self._unknown)
         if not exposed:
             self._safe = {each: self._safe[each] for each in self._resolved.shards if each in self._safe}
             self._safe[shard] = dict(rows)
         elif self._hearing.use_names(name for identity in exposed for name in self._clusters[identity]):
-            self._follower.follow_hearing()
+            self._follower.sync_subscriptions()
         return all(self._follower.has_nodes(self._clusters[identity]) for identity in exposed)
 
     async def watch_prefixes(self) -> None:

@@ -23,11 +23,11 @@ from cilia.contracts.tables import ONE_SHARD, Node
 from cilia.table.subscriber import TableSubscriber
 from services.agent.base.address import Prefix
 from services.agent.network.ipcache.reconciler import IpcacheReconciler
-from services.agent.network.mesh.claims import Claim, Claims
-from services.agent.network.mesh.departures import Departures
-from services.agent.network.mesh.desired import location_of, network_of, pinned_places, routes_of
-from services.agent.network.mesh.hearing import Hearing
-from services.agent.network.mesh.maps import NO_MESH, NumberingWord
+from services.agent.network.mesh.claims import PrefixClaim, PrefixClaims
+from services.agent.network.mesh.departures import DelayedRemovals
+from services.agent.network.mesh.desired import location_of, network_of, remote_cluster_entries, routes_of
+from services.agent.network.mesh.maps import NO_MESH, NumberingMap
+from services.agent.network.mesh.subscriptions import ClusterSubscriptions
 from services.agent.network.routes.reconciler import RouteReconciler
 
 LEAVE_SECONDS: Final = 1.0
@@ -43,7 +43,7 @@ class MeshTables:
     nodes: TableSubscriber[NodeName, Node]
 
 
-class Follower:
+class RemoteClusterSync:
     """Maintains the ipcache entries and routes of remote clusters. The supervisor runs its loops.
 
     Args:
@@ -58,8 +58,8 @@ class Follower:
     def __init__(
         self,
         tables: MeshTables,
-        hearing: Hearing,
-        word: NumberingWord,
+        hearing: ClusterSubscriptions,
+        word: NumberingMap,
         ipcache: IpcacheReconciler,
         routes: RouteReconciler,
         *,
@@ -71,7 +71,7 @@ class Follower:
         self._ipcache = ipcache
         self._routes = routes
         self._tunnels = tunnels
-        self._claims: Claims | None = None  # a cluster without a mesh pays for none
+        self._claims: PrefixClaims | None = None  # a cluster without a mesh pays for none
         self._shards: set[str] = set()
         self._fed: set[str] = set()
         """Shards whose snapshots have been applied to the claims."""
@@ -82,26 +82,26 @@ class Follower:
         self._left = Wakeup()
         self.clusters_changed = Signal[[]]()
         self.nodes_changed = Signal[[]]()
-        self.departures = Departures(
-            routes, ipcache.plan.applied.get, lambda gone: ipcache.set_foreign(gone, word.written.shift)
+        self.departures = DelayedRemovals(
+            routes, ipcache.plan.applied.get, lambda gone: ipcache.set_remote_prefixes(gone, word.written.shift)
         )
-        self.pinned = pinned_places(ipcache.plan.applied)
+        self.pinned = remote_cluster_entries(ipcache.plan.applied)
         if self.pinned:
-            ipcache.set_foreign(self.pinned, word.written.shift)
-            routes.keep(map(network_of, self.pinned))
+            ipcache.set_remote_prefixes(self.pinned, word.written.shift)
+            routes.preserve(map(network_of, self.pinned))
             placed = (each for each in self.pinned.values() if not each.flags & IpcacheFlag.UNPLACED)
             hearing.use_identities((each.identity for each in placed), word.written.shift)
 
     @property
-    def awaited(self) -> int:
+    def pending_count(self) -> int:
         """Number of remote clusters that still wait for their node list or for local policy."""
-        return len(self._shards - self._fed | {name for name, _ in self._newcomers()})
+        return len(self._shards - self._fed | {name for name, _ in self._new_clusters()})
 
     def has_nodes(self, clusters: Set[str]) -> bool:
         """Return True if the nodes of some clusters have been written to the ipcache."""
         return clusters <= self._fed
 
-    def _newcomers(self) -> set[tuple[str, int]]:
+    def _new_clusters(self) -> set[tuple[str, int]]:
         """Return the clusters that have nodes, but that local policy may not include yet.
 
         The identity of a cluster's unknown pods is stored before its first node.
@@ -112,7 +112,7 @@ class Follower:
         """Apply changes of local or remote nodes."""
         if self._claims is not None:
             self._claims.feed_nodes(upserts, removes)
-            self._hand_on()
+            self._write_changes()
 
     def cluster_at(self, address: int) -> str:
         """Return the remote cluster whose node or pod has an address, or an empty string."""
@@ -124,13 +124,13 @@ class Follower:
             return
         self._hearing.use_names(self._shards)  # open connections may need them
         self._hearing.needs_all = is_on
-        self.follow_hearing()
+        self.sync_subscriptions()
         if self._claims is not None and not self.pinned:
             self._write(self._claims.holding)
 
-    def follow_hearing(self) -> None:
+    def sync_subscriptions(self) -> None:
         """Subscribe to the nodes of the chosen clusters, and unsubscribe from all others."""
-        heard = self._hearing.heard
+        heard = self._hearing.subscribed
         for name in heard - self._shards:
             self._tables.remote_nodes.add_shard(name)
         for name in self._shards - heard:
@@ -149,19 +149,19 @@ class Follower:
             else:
                 self._word.write(Numbering(own.cluster_id, own.shift))
                 if self._claims is None:
-                    self._claims = Claims()
+                    self._claims = PrefixClaims()
                     self._claims.feed_nodes(self._tables.nodes.rows(ONE_SHARD), ())
             self._claim_clusters()
             self.clusters_changed.emit()
-            self.follow_hearing()
+            self.sync_subscriptions()
             self._has_clusters = True
             self._advanced.notify()
 
-    async def admit(self) -> None:
+    async def admit_clusters(self) -> None:
         """Activate each new cluster's blocks once local policy includes it, until cancelled."""
         while True:
-            await self._advanced.wait_until(lambda: bool(self._newcomers()))
-            newcomers = self._newcomers()
+            await self._advanced.wait_until(lambda: bool(self._new_clusters()))
+            newcomers = self._new_clusters()
             await self._ipcache.wait_policy(Revision(self._tables.clusters.sequence(ONE_SHARD)))
             self._admitted |= newcomers
             self._claim_clusters()
@@ -172,7 +172,7 @@ class Follower:
         self._admitted &= {(name, row.cluster_id) for name, row in remotes.items()}
         if self._claims is not None:
             self._claims.set_clusters(remotes.values(), remotes.keys() - {name for name, _ in self._admitted})
-            self._hand_on()
+            self._write_changes()
 
     async def watch_nodes(self) -> None:
         """Apply changes of the remote nodes table until cancelled."""
@@ -194,11 +194,11 @@ class Follower:
 
     async def prune(self) -> None:
         """Once the tables are complete, remove the previous agent's obsolete entries. Then idle."""
-        await self._advanced.wait_until(lambda: self._has_clusters and not self.awaited)
+        await self._advanced.wait_until(lambda: self._has_clusters and not self.pending_count)
         previous, self.pinned = self.pinned, {}
-        self._hand_on(previous)
+        self._write_changes(previous)
         self.nodes_changed.emit()
-        await self._routes.release()
+        await self._routes.stop_preserving()
         await asyncio.Event().wait()
 
     async def forget_numbering(self) -> None:
@@ -215,20 +215,20 @@ class Follower:
                     self._word.write(NO_MESH)
             await self._left.wait()
 
-    def _hand_on(self, previous: Iterable[Prefix] = ()) -> None:
+    def _write_changes(self, previous: Iterable[Prefix] = ()) -> None:
         """Write the changed claims, and remove the ``previous`` prefixes that have no claim."""
         if self.pinned:
             return
-        changes: dict[Prefix, Claim | None] = dict.fromkeys(previous)
+        changes: dict[Prefix, PrefixClaim | None] = dict.fromkeys(previous)
         if self._claims is not None:
             changes |= self._claims.take_changes()
         self._write(changes)
 
-    def _write(self, changes: Mapping[Prefix, Claim | None]) -> None:
+    def _write(self, changes: Mapping[Prefix, PrefixClaim | None]) -> None:
         tunnels = self._tunnels or self._hearing.needs_all
         entries = {prefix: claim and location_of(claim, tunnels=tunnels) for prefix, claim in changes.items()}
         routes = routes_of(changes, tunnels=self._tunnels)
         if not self._tunnels:  # a route into the overlay leads nowhere without an entry
             self.departures.hold_back(entries, routes)
-        self._ipcache.set_foreign(entries, self._word.written.shift)
-        self._routes.set_abroad(routes)
+        self._ipcache.set_remote_prefixes(entries, self._word.written.shift)
+        self._routes.set_remote_prefixes(routes)

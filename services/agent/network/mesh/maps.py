@@ -13,7 +13,7 @@ from services.agent.datapath.drift.reporter import Drift
 NO_MESH: Final = Numbering(0, 0)
 
 
-class NumberingWord:
+class NumberingMap:
     """The single value of cilia_numbering. The map is pinned, and outlives the agent.
 
     Args:
@@ -39,7 +39,7 @@ class NumberingWord:
             self._memory.store_u32(0, int.from_bytes(numbering.pack(), "little"))
             self._renew_all()
 
-    async def look(self) -> list[Drift]:
+    async def check_drift(self) -> list[Drift]:
         """Repair the value if another program has changed it, and return the drift."""
         found = self._read()
         self.write(self.written)

@@ -7,18 +7,18 @@ from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES
 from cilia.diagnostics.metrics import Metrics
 from cilia.process.lifecycle import Loop
-from services.agent.base.address import unpacked
+from services.agent.base.address import unpack_ip
 from services.agent.config import Config, RoutingMode
-from services.agent.datapath.conntrack.gc import Conntrack
+from services.agent.datapath.conntrack.gc import ConntrackGc
 from services.agent.datapath.kernel import Kernel
 from services.agent.lb.balancer.directory import ServiceDirectory
 from services.agent.monitoring.flows.reader import FlowSignal
 from services.agent.network.ipcache.subsystem import IpcacheSubsystem
-from services.agent.network.mesh.exposure import Exposure
-from services.agent.network.mesh.follower import Follower, MeshTables
-from services.agent.network.mesh.hearing import Hearing
-from services.agent.network.mesh.maps import NumberingWord
-from services.agent.network.mesh.uses import Users, Uses
+from services.agent.network.mesh.exposure import PolicyExposure
+from services.agent.network.mesh.follower import MeshTables, RemoteClusterSync
+from services.agent.network.mesh.maps import NumberingMap
+from services.agent.network.mesh.subscriptions import ClusterSubscriptions
+from services.agent.network.mesh.usage import UsageSources, UsageWatcher
 from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.network.routes.subsystem import RouteSubsystem
 from services.agent.subsystem import Subsystem
@@ -34,7 +34,7 @@ class MeshSubsystem(Subsystem):
         node: NodeSubsystem,
         ipcache: IpcacheSubsystem,
         routes: RouteSubsystem,
-        conntrack: Conntrack,
+        conntrack: ConntrackGc,
         services: ServiceDirectory,
         sinks: FlowSignal,
     ) -> None:
@@ -45,24 +45,24 @@ class MeshSubsystem(Subsystem):
         """
 
         async def ends() -> Set[int]:
-            return await conntrack.ends() | set(map(unpacked, await kernel.socket_peers()))
+            return await conntrack.flow_addresses() | set(map(unpack_ip, await kernel.socket_peers()))
 
         self._tables = MeshTables(node.clusters, node.remote_nodes, node.tables.nodes)
         tunnels = config.routing is RoutingMode.OVERLAY
         # Without tunnels, a node of an unsubscribed cluster is indistinguishable from the world.
-        self._hearing = Hearing(config.mesh_nodes if tunnels else math.inf)
-        self._word = self.own(NumberingWord(kernel.objects, ipcache.revisions.renew_all))
-        self.follower = Follower(
+        self._hearing = ClusterSubscriptions(config.mesh_nodes if tunnels else math.inf)
+        self._word = self.own(NumberingMap(kernel.objects, ipcache.revisions.invalidate_all_flows))
+        self.follower = RemoteClusterSync(
             self._tables, self._hearing, self._word, ipcache.reconciler, routes.reconciler, tunnels=tunnels
         )
         # Remote claims go first, because the ipcache writes a removed node's blocks at once.
         node.nodes_changed.subscribe(self.follower.feed_nodes, first=True)
-        self._uses = Uses(self._hearing, self.follower, Users(ipcache.peers, services, sinks, ends))
-        self._exposure = Exposure(
+        self._uses = UsageWatcher(self._hearing, self.follower, UsageSources(ipcache.peers, services, sinks, ends))
+        self._exposure = PolicyExposure(
             self._hearing, self.follower, node.tables.resolved, node.tables.prefixes, ipcache.peers.became_known
         )
         ipcache.peers.has_nodes = self._exposure.has_nodes
-        kernel.drift_checks.add("numbering", self._word.look)
+        kernel.drift_checks.add("numbering", self._word.check_drift)
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops of the tables, and those that follow them."""
@@ -70,7 +70,7 @@ class MeshSubsystem(Subsystem):
             "table clusters": self._tables.clusters.run,
             "table remote-nodes": self.follower.run_remote_nodes,
             "clusters": self.follower.watch_clusters,
-            "new clusters": self.follower.admit,
+            "new clusters": self.follower.admit_clusters,
             "remote nodes": self.follower.watch_nodes,
             "mesh prune": self.follower.prune,
             "departures": self.follower.departures.run,
@@ -90,14 +90,16 @@ class MeshSubsystem(Subsystem):
                 if kept
                 else ""
             )
-            yield LoopStatus(LoopName.MESH, len(self._hearing.heard), self.follower.awaited or int(bool(kept)), 0, why)
+            yield LoopStatus(
+                LoopName.MESH, len(self._hearing.subscribed), self.follower.pending_count or int(bool(kept)), 0, why
+            )
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register the gauge of subscribed clusters, and the counters of the tables."""
         metrics.gauge(
             "mesh_clusters_heard",
             "remote clusters whose nodes the agent subscribes to",
-            lambda: len(self._hearing.heard),
+            lambda: len(self._hearing.subscribed),
         )
         metrics.count("table", self._tables.clusters.counters, table=CLUSTERS.name)
         metrics.count("table", self._tables.remote_nodes.counters, table=REMOTE_NODES.name)

@@ -21,21 +21,21 @@ from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
 from cilia.datapath.errors import MapError
 from cilia.datapath.maps import Map
 from cilia.datapath.objects import LoadedObject
-from cilia.datapath.triage import doubtful_mappings
+from cilia.datapath.triage import nat_gc_candidates
 from cilia.diagnostics.metrics import counter
-from services.agent.datapath.conntrack.twins import key_between
+from services.agent.datapath.conntrack.pairs import build_flow_key
 
 log = logging.getLogger(__name__)
 
-STEP: Final = 256
+BATCH_SIZE: Final = 256
 OTHER_IDENTIFIER: Final = 0xFFFF
 NODE_ECHO_SECONDS: Final = 60
 """Idle time for which an ICMP echo identifier stays reserved for the node itself."""
 
 
-def flow_of(key: NatKey) -> Ct4Key | Ct6Key:
+def conntrack_key_of(key: NatKey) -> Ct4Key | Ct6Key:
     """Return the conntrack key for the NAT key of a pod's outgoing packets."""
-    return key_between((key.local, _flow_port(key)), (key.remote, key.remote_port), key.protocol)
+    return build_flow_key((key.local, _flow_port(key)), (key.remote, key.remote_port), key.protocol)
 
 
 def _flow_port(key: NatKey) -> int:
@@ -46,7 +46,7 @@ def _flow_port(key: NatKey) -> int:
     return OTHER_IDENTIFIER if key.protocol in ICMP_ANSWERS and key.local_port == key.remote_port else key.local_port
 
 
-def other_half(key: NatKey, entry: NatEntry) -> NatKey:
+def reverse_key(key: NatKey, entry: NatEntry) -> NatKey:
     """Return the key of the other entry of a mapping."""
     return key._replace(local=entry.address, local_port=entry.port, is_reply=1 - key.is_reply)
 
@@ -93,8 +93,8 @@ class NatGc:
     async def sweep(self) -> None:
         """Check every entry once, in small steps, and delete the unused entries."""
         found, charged, unused = 0, 0, set[NatKey]()
-        for batch in self._map.batches(STEP):
-            (keys, values), staying = doubtful_mappings(self._map, batch, ct4=self._flows4, ct6=self._flows6)
+        for batch in self._map.batches(BATCH_SIZE):
+            (keys, values), staying = nat_gc_candidates(self._map, batch, ct4=self._flows4, ct6=self._flows6)
             now = self._clock_ticks()
             entries = list(zip(NatKey.unpack_each(keys), NatEntry.unpack_each(values), strict=True))
             found += len(batch[0]) // maps.NAT.key.size
@@ -102,7 +102,7 @@ class NatGc:
             dead = {
                 gone: entry
                 for key, entry in entries
-                for gone in (self._dead_echo(key, entry, now) if entry.is_node else self._dead(key, entry, unused))
+                for gone in (self._dead_echo(key, entry, now) if entry.is_node else self._dead_keys(key, entry, unused))
             }
             if dead:
                 self._turns.delete_many(NatTurn(each.number, each.endpoint) for each in dead.values() if each.endpoint)
@@ -117,14 +117,14 @@ class NatGc:
         if NODE_ECHO_SECONDS * TICKS_PER_SECOND < idle <= TICKS_WRAP // 2:
             yield key
 
-    def _dead(self, key: NatKey, entry: NatEntry, unused: set[NatKey]) -> Iterator[NatKey]:
+    def _dead_keys(self, key: NatKey, entry: NatEntry, unused: set[NatKey]) -> Iterator[NatKey]:
         """Yield the keys to delete for an entry. A newly unused entry is only added to
         ``unused``.
         """
-        other = other_half(key, entry)
+        other = reverse_key(key, entry)
         beside = self._map.lookup(other)
         is_whole = beside is not None and (beside.address, beside.port) == (key.local, key.local_port)
-        if is_whole and (key.is_reply or self._is_known(key)):
+        if is_whole and (key.is_reply or self._has_conntrack_entry(key)):
             return
         if key not in self._unused:
             unused.add(key)
@@ -133,7 +133,7 @@ class NatGc:
         if is_whole:
             yield other
 
-    def _is_known(self, key: NatKey) -> bool:
-        flow = flow_of(key)
+    def _has_conntrack_entry(self, key: NatKey) -> bool:
+        flow = conntrack_key_of(key)
         found = self._flows4.lookup(flow) if isinstance(flow, Ct4Key) else self._flows6.lookup(flow)
         return found is not None

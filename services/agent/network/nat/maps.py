@@ -8,7 +8,7 @@ from cilia.datapath.errors import MapFull
 from cilia.datapath.maps import Map
 from cilia.datapath.objects import LoadedObject
 from cilia.reconcile.plan import WriteResult
-from services.agent.base.address import Prefix, packed, unpacked
+from services.agent.base.address import Prefix, pack_ip, unpack_ip
 
 
 class NonMasqueradeMap:
@@ -29,7 +29,7 @@ class NonMasqueradeMap:
 
     def read(self) -> dict[Prefix, int]:
         """Return all prefixes in the map."""
-        return {Prefix(unpacked(key.address), key.prefixlen): value for key, value in self._read_map.items()}
+        return {Prefix(unpack_ip(key.address), key.prefixlen): value for key, value in self._read_map.items()}
 
     def write(self, changes: Mapping[Prefix, int | None]) -> WriteResult[Prefix]:
         """Remove the prefixes whose value is None, and then add as many others as fit."""
@@ -43,4 +43,4 @@ class NonMasqueradeMap:
 
 
 def _key(each: Prefix) -> IpcacheKey:
-    return IpcacheKey(each.length, packed(each.address))
+    return IpcacheKey(each.length, pack_ip(each.address))

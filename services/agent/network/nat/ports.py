@@ -9,7 +9,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 
-from services.agent.datapath.loader.nat_ports import NatPortsWord, local_ports, masquerade_ports
+from services.agent.datapath.loader.nat_ports import NatPortsMap, ephemeral_ports, masquerade_ports
 
 log = logging.getLogger(__name__)
 
@@ -18,7 +18,7 @@ class NatPortRange:
     """Tracks net.ipv4.ip_local_port_range. The supervisor runs ``run``."""
 
     def __init__(
-        self, word: NatPortsWord, look_seconds: float, read: Callable[[], tuple[int, int]] = local_ports
+        self, word: NatPortsMap, look_seconds: float, read: Callable[[], tuple[int, int]] = ephemeral_ports
     ) -> None:
         self._word = word
         self._look_seconds = look_seconds
@@ -32,9 +32,9 @@ class NatPortRange:
         """Poll the sysctl until cancelled."""
         while True:
             await asyncio.sleep(self._look_seconds)
-            self.look()
+            self.update_range()
 
-    def look(self) -> None:
+    def update_range(self) -> None:
         """Update the masquerading port range from the host's current ephemeral range."""
         try:
             local = self._read()
@@ -42,5 +42,5 @@ class NatPortRange:
             log.warning("failed to read ip_local_port_range, keeping the previous range: %s", error)
             return
         first, last = masquerade_ports(*local)
-        if self._word.follow(first, last):
+        if self._word.set_range(first, last):
             log.info("the host's ephemeral ports are now %d to %d; masquerading uses %d to %d", *local, first, last)

@@ -14,7 +14,7 @@ from cilia.reconcile.reconciler import Reconciler, Target
 from services.agent.base.address import Prefix, cidr_of
 from services.agent.network.nat.desired import NonMasqueradeCidrs
 
-BATCH: Final = 4096
+BATCH_SIZE: Final = 4096
 
 
 class NonMasqueradeTable(Target[Prefix, int], Protocol):
@@ -40,7 +40,7 @@ class NonMasqueradeReconciler(Reconciler[Prefix, int]):
             plan,
             table,
             cidrs.take_changes,
-            batch=BATCH,
+            batch=BATCH_SIZE,
             wait_complete=wait_complete,
             describe=cidr_of,
         )

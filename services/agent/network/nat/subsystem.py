@@ -7,20 +7,20 @@ from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.datapath.clock import CoarseClock
 from cilia.diagnostics.metrics import Metrics
 from cilia.process.lifecycle import Loop
-from cilia.rpc.settings import Live
+from cilia.rpc.settings import LiveGroup
 from services.agent.base.address import cidr_of
 from services.agent.config import Config
-from services.agent.datapath.drift.rationed import DECODED_PER_LOOK, ration
 from services.agent.datapath.drift.reconciled import ReconciledDrift
+from services.agent.datapath.drift.throttle import DECODED_PER_CHECK, throttle_check
 from services.agent.datapath.kernel import Kernel
-from services.agent.datapath.loader.nat_ports import NatPortsWord
+from services.agent.datapath.loader.nat_ports import NatPortsMap
 from services.agent.network.nat.desired import NonMasqueradeCidrs
 from services.agent.network.nat.gc import NatGc
 from services.agent.network.nat.maps import NonMasqueradeMap
 from services.agent.network.nat.ports import NatPortRange
 from services.agent.network.nat.reconciler import NonMasqueradeReconciler
 from services.agent.network.node.subsystem import NodeSubsystem
-from services.agent.subsystem import Entries, Subsystem
+from services.agent.subsystem import MapEntryCounters, Subsystem
 
 
 class NatSubsystem(Subsystem):
@@ -29,7 +29,7 @@ class NatSubsystem(Subsystem):
     def __init__(self, config: Config, kernel: Kernel, node: NodeSubsystem) -> None:
         clock = CoarseClock(kernel.objects.program("read_clock"))
         self._gc = self.own(NatGc(kernel.objects, config.conntrack_sweep_seconds, clock.now))
-        self._ports = self.own(NatPortRange(NatPortsWord(kernel.objects), config.drift_seconds))
+        self._ports = self.own(NatPortRange(NatPortsMap(kernel.objects), config.drift_seconds))
         self._map = self.own(NonMasqueradeMap(kernel.objects))
         cidrs = NonMasqueradeCidrs(config.masquerade_exclude)
         self.reconciler = NonMasqueradeReconciler(cidrs, self._map, node.tables.node_feed.wait_complete)
@@ -41,7 +41,7 @@ class NatSubsystem(Subsystem):
             describe=cidr_of,
             state=lambda _: "present",
         )
-        check = ration(self._drift.look, lambda: self.reconciler.desired, DECODED_PER_LOOK)
+        check = throttle_check(self._drift.check_drift, lambda: self.reconciler.desired, DECODED_PER_CHECK)
         kernel.drift_checks.add("non-masquerade CIDRs", check)
         node.nodes_changed.subscribe(self.reconciler.feed)
 
@@ -54,9 +54,9 @@ class NatSubsystem(Subsystem):
             "nat ports": self._ports.run,
         }
 
-    def live(self) -> Iterable[Live[Config]]:
+    def live_settings(self) -> Iterable[LiveGroup[Config]]:
         """Return the setting that can change at runtime: the sweep interval."""
-        yield Live(("conntrack_sweep_seconds",), self._reconfigure)
+        yield LiveGroup(("conntrack_sweep_seconds",), self._reconfigure)
 
     async def _reconfigure(self, config: Config) -> None:
         self._gc.sweep_seconds = config.conntrack_sweep_seconds
@@ -70,7 +70,7 @@ class NatSubsystem(Subsystem):
         """Return why CIDRs are missing."""
         return (self.reconciler.last_error,)
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register the counters and entries of both maps."""
         gc, cidrs = self._gc, self.reconciler
         metrics.count("nat", gc.counters)
@@ -79,6 +79,6 @@ class NatSubsystem(Subsystem):
         )
         metrics.gauge("non_masquerade_entries", "entries in the map cilia_non_masquerade", lambda: cidrs.desired)
 
-    def map_entries(self) -> Entries:
+    def map_entries(self) -> MapEntryCounters:
         """Return the entries that the latest sweep found."""
         return {maps.NAT.name: lambda: self._gc.entries, maps.NAT_TURNS.name: lambda: self._gc.mappings}

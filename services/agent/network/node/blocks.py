@@ -6,7 +6,7 @@ from functools import lru_cache
 
 from cilia.contracts.tables import Node
 from services.agent.base.address import Prefix, prefix
-from services.agent.network.node.feed import SLICE
+from services.agent.network.node.feed import BATCH_SIZE
 
 
 def blocks_of(row: Node | None) -> tuple[Prefix, ...]:
@@ -14,6 +14,6 @@ def blocks_of(row: Node | None) -> tuple[Prefix, ...]:
     return _parse(row.pod_cidrs) if row else ()
 
 
-@lru_cache(maxsize=2 * SLICE)
+@lru_cache(maxsize=2 * BATCH_SIZE)
 def _parse(cidrs: tuple[str, ...]) -> tuple[Prefix, ...]:
     return tuple(map(prefix, cidrs))

@@ -28,7 +28,7 @@ class EnvoyPresence:
         """Return why an installed Envoy is unusable. A missing one is no problem by itself."""
         return [f"HTTP and TLS rules cannot be used: {self._problem}"] if self._problem and self._program.exists else []
 
-    def learn_row(self, row: Node) -> None:
+    def set_node_row(self, row: Node) -> None:
         """Record the node's own row in the nodes table."""
         self._in_row = row.has_envoy
 

@@ -12,7 +12,7 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import Node
 from cilia.table.shard import Change
 
-SLICE: Final = 32
+BATCH_SIZE: Final = 32
 FeedNodes = Callable[[Mapping[NodeName, Node], Iterable[NodeName]], None]
 """Receives changes of the nodes table: upserts and removals."""
 
@@ -32,10 +32,10 @@ class NodeFeed:
     async def deliver(self, change: Change[NodeName, Node], feed: FeedNodes) -> None:
         """Pass on a change. Removals come last, so that a block that moves keeps its route."""
         names, self._has_begun = [*change.upserts, *change.removes], True
-        for first in range(0, len(names), SLICE):
-            some = names[first : first + SLICE]
+        for first in range(0, len(names), BATCH_SIZE):
+            some = names[first : first + BATCH_SIZE]
             upserts = {name: change.upserts[name] for name in some if name in change.upserts}
-            self.has_more = first + SLICE < len(names)
+            self.has_more = first + BATCH_SIZE < len(names)
             feed(upserts, change.removes.intersection(some))
             if self.has_more:
                 await asyncio.sleep(0)

@@ -8,8 +8,8 @@ from typing import Any
 from cilia.abi import maps
 from cilia.abi.enums import GatewayFamily
 from cilia.datapath.objects import LoadedObject
-from services.agent.base.address import is_ipv4, packed, text, unpacked
-from services.agent.datapath.drift.loop import differences, read_undisturbed
+from services.agent.base.address import ip_text, is_ipv4, pack_ip, unpack_ip
+from services.agent.datapath.drift.loop import differences, read_between_writes
 from services.agent.datapath.drift.reporter import Drift
 
 
@@ -34,22 +34,22 @@ class GatewayMap:
         """Set the gateways for which the programs answer ARP and NDP, at most one per family."""
         for gateway in gateways:
             family = GatewayFamily.IPV4 if is_ipv4(gateway) else GatewayFamily.IPV6
-            self._map.update(family, packed(gateway))
+            self._map.update(family, pack_ip(gateway))
             self._entries[family] = gateway
         self._writes += 1
 
     def read(self) -> dict[GatewayFamily, int]:
         """Return the gateways in the kernel, for the families that the agent has written."""
         found = ((family, self._read_map.lookup(family)) for family in tuple(self._entries))
-        return {family: unpacked(value) for family, value in found if value is not None}
+        return {family: unpack_ip(value) for family, value in found if value is not None}
 
-    async def look(self, in_thread: Callable[..., Awaitable[Any]]) -> list[Drift]:
+    async def check_drift(self, in_thread: Callable[..., Awaitable[Any]]) -> list[Drift]:
         """Check and repair the map once, and return the differences."""
-        found = await read_undisturbed(lambda: in_thread(self.read), lambda: self._writes)
+        found = await read_between_writes(lambda: in_thread(self.read), lambda: self._writes)
         wrong = {} if found is None else differences(found, self._entries)
         if wrong:
             self.write([written for _, written in wrong.values() if written is not None])
         described = (
-            f"gateway was {text(present or 0)}, not {text(written or 0)}" for present, written in wrong.values()
+            f"gateway was {ip_text(present or 0)}, not {ip_text(written or 0)}" for present, written in wrong.values()
         )
         return [Drift("gateways", tuple(described))]

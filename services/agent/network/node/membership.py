@@ -27,11 +27,11 @@ from cilia.errors import Refused, Unavailable
 from cilia.rpc.reports import BUILD
 
 NOT_YET: Final = "not registered yet"
-FIRST_PAUSE_SECONDS: Final = 0.2
-MAX_PAUSE_SECONDS: Final = 10.0
-BEATS: Final = 3
+FIRST_BACKOFF_SECONDS: Final = 0.2
+MAX_BACKOFF_SECONDS: Final = 10.0
+HEARTBEATS_PER_TIMEOUT: Final = 3
 """Number of heartbeats per stale timeout."""
-MIN_ANSWER_SECONDS: Final = 1.0
+MIN_RESPONSE_SECONDS: Final = 1.0
 ATTEMPTS: Final = 3
 """Attempts per heartbeat, because the ipam replica that receives one may be failing over."""
 
@@ -59,7 +59,7 @@ class Membership:
         """The response to the current registration; None if the node is not registered."""
         self.last_error = NOT_YET
         self._uniform = uniform
-        self._backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS, uniform)
+        self._backoff = Backoff(FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS, uniform)
         self._has_failed = False
         self._is_due = False
         self._tries = 0
@@ -70,12 +70,12 @@ class Membership:
         return Heartbeat(self.own.name, self.own.incarnation, BUILD)
 
     @property
-    def answer_seconds(self) -> float:
+    def timeout_seconds(self) -> float:
         """Timeout of one heartbeat attempt."""
-        return max(MIN_ANSWER_SECONDS, self._beat_seconds / ATTEMPTS / 2)
+        return max(MIN_RESPONSE_SECONDS, self._heartbeat_seconds / ATTEMPTS / 2)
 
     def next_action(self, *, is_connected: bool) -> Action:
-        """Return what to do next, after :meth:`pause_seconds`.
+        """Return what to do next, after :meth:`delay_seconds`.
 
         Args:
             is_connected: Whether the agent is connected to the bus.
@@ -84,24 +84,24 @@ class Membership:
             return Action.HEARTBEAT
         return Action.AWAIT_BUS if self._has_failed and not is_connected else Action.REGISTER
 
-    def pause_seconds(self) -> float:
+    def delay_seconds(self) -> float:
         """Return how long to pause before a registration or a heartbeat."""
         if self.answer is not None:
             if self._is_due:
                 return 0.0
             share = ATTEMPTS if self._tries else 1
-            return self._beat_seconds / share * self._uniform(0.8, 1.0)
+            return self._heartbeat_seconds / share * self._uniform(0.8, 1.0)
         return self._backoff.next_seconds() if self._has_failed else 0.0
 
-    def spread_seconds(self) -> float:
+    def jitter_seconds(self) -> float:
         """Return a random delay that spreads the heartbeats of all nodes after a reconnect."""
-        return self._uniform(0.0, self._beat_seconds / ATTEMPTS) if self.answer is not None else 0.0
+        return self._uniform(0.0, self._heartbeat_seconds / ATTEMPTS) if self.answer is not None else 0.0
 
-    def bus_returned(self) -> None:
+    def on_reconnect(self) -> None:
         """Reset the backoff after the bus has reconnected."""
         self._backoff.reset()
 
-    def registered(self, answer: Registered) -> None:
+    def on_registered(self, answer: Registered) -> None:
         """Note that the node is a member."""
         self.answer = answer
         self.own = replace(self.own, incarnation=answer.incarnation)
@@ -110,7 +110,7 @@ class Membership:
         self._is_due = True
         self._backoff.reset()
 
-    def not_registered(self, error: Refused | Unavailable) -> bool:
+    def on_register_failed(self, error: Refused | Unavailable) -> bool:
         """Record a failed registration. Return True if the error differs from the previous one."""
         is_news = str(error) != self.last_error
         self.last_error = str(error)
@@ -122,27 +122,27 @@ class Membership:
         before, self.own = self.own, replace(self.own, labels=labels, assigned=assigned, in_kubernetes=in_kubernetes)
         return self.own != before
 
-    def beaten(self) -> None:
+    def on_heartbeat_ok(self) -> None:
         """Record a successful heartbeat."""
         self.last_error = ""
         self._is_due = False
         self._tries = 0
 
-    def not_beaten(self, error: Refused | Unavailable) -> bool:
+    def on_heartbeat_failed(self, error: Refused | Unavailable) -> bool:
         """Record a failed heartbeat. Return True if the node has been removed.
 
         Other errors are reported only after all attempts of a heartbeat have failed.
         """
         self._is_due = False
         if isinstance(error, Refused) and error.problem.code is ProblemCode.NOT_FOUND:
-            self.removed()
+            self.on_removed()
             return True
         self._tries = (self._tries + 1) % ATTEMPTS
         if not self._tries:
             self.last_error = str(error)
         return False
 
-    def removed(self) -> None:
+    def on_removed(self) -> None:
         """Record that the node is no longer registered."""
         self.answer = None
 
@@ -152,5 +152,5 @@ class Membership:
         return self.own.incarnation
 
     @property
-    def _beat_seconds(self) -> float:
-        return self.answer.stale_seconds / BEATS if self.answer is not None else 0.0
+    def _heartbeat_seconds(self) -> float:
+        return self.answer.stale_seconds / HEARTBEATS_PER_TIMEOUT if self.answer is not None else 0.0

@@ -2,12 +2,12 @@
 granted to this node.
 
 A freed address is reused last, and only after a delay in which all nodes learn that its pod is gone
-(services/agent/network/ipcache/owners.py). If no other address is free, the node requests another
-block. Recent release times are stored on disk (:mod:`~.releases`), so a restart does not shorten
-the delay.
+(services/agent/network/ipcache/generations.py). If no other address is free, the node requests
+another block. Recent release times are stored on disk (:mod:`~.releases`), so a restart does not
+shorten the delay.
 
 The node gives a block back only after the delay has passed for all its addresses
-(:meth:`AddressPool.spare`). Another node can then use the block immediately.
+(:meth:`AddressPool.find_spare_block`). Another node can then use the block immediately.
 
 The allocator is synchronous, does no I/O, and belongs to the loop that manages endpoints. It never
 lists all addresses of a block, because IPv6 blocks are too large.
@@ -27,20 +27,20 @@ from services.agent.errors import AddressTaken, BadField, PoolExhausted, Unknown
 
 LOW_WATER: Final = 8
 """Another block is requested when fewer free addresses than this are past the reuse delay."""
-REST_SECONDS: Final = 120.0
+REUSE_DELAY_SECONDS: Final = 120.0
 """Delay before a released address is reused."""
-RESTING: Final = 256
+MAX_IN_REUSE_DELAY: Final = 256
 """Maximum number of addresses in their reuse delay that the node replaces with new blocks.
 
 Beyond this number, addresses are reused early.
 """
-MAX_RELEASES: Final = 4 * RESTING
+MAX_RELEASES: Final = 4 * MAX_IN_REUSE_DELAY
 """Number of the latest releases that are remembered across restarts."""
 SPARE_SECONDS: Final = 600.0
 """How long a block must be unused before the node returns it."""
-SPARE: Final = 4 * LOW_WATER
+SPARE_ADDRESSES: Final = 4 * LOW_WATER
 """Free addresses that the node keeps when it gives back a block."""
-OWN: Final = ""
+NODE_POOL: Final = ""
 """Key of the node's default pool of a family, which serves pods that name no pool."""
 
 Network = IPv4Network | IPv6Network
@@ -53,7 +53,7 @@ class Addresses(NamedTuple):
     ipv6: str = ""
 
 
-class Wish(NamedTuple):
+class AddressRequest(NamedTuple):
     """A pod's address requirements, by IP version. The node chooses anything that is not set."""
 
     pools: Mapping[int, str] = {}
@@ -62,7 +62,7 @@ class Wish(NamedTuple):
     """Static addresses."""
 
 
-ANY: Final = Wish()
+ANY_ADDRESS: Final = AddressRequest()
 
 
 class BlockPool:
@@ -93,7 +93,7 @@ class BlockPool:
         self._returned: dict[str, float] = {}
         """Released addresses and their release times."""
 
-    def lay_out(self, blocks: Sequence[Network], kept: Sequence[Network], released: Mapping[str, float]) -> None:
+    def set_blocks(self, blocks: Sequence[Network], kept: Sequence[Network], released: Mapping[str, float]) -> None:
         """Replace the blocks, and exclude the networks in ``kept`` from allocation.
 
         Args:
@@ -104,19 +104,19 @@ class BlockPool:
         self._idle_since = {block: self._idle_since.get(block, self._clock()) for block in blocks}
         self._fresh = deque((block, range(1, block.num_addresses - 1)) for block in blocks)
         returned = sorted({**self._returned, **released}.items(), key=itemgetter(1))
-        self._returned = {address: since for address, since in returned if self._gives(address)}
-        self.free = sum(self._capacities.values()) - sum(map(self._gives, self._used))
+        self._returned = {address: since for address, since in returned if self._is_allocatable(address)}
+        self.free = sum(self._capacities.values()) - sum(map(self._is_allocatable, self._used))
 
     @property
-    def rested(self) -> int:
+    def reusable_count(self) -> int:
         """Number of free addresses, minus up to RESTING that are still in their reuse delay."""
-        since = self._clock() - REST_SECONDS
-        latest = islice(reversed(self._returned.values()), RESTING)
+        since = self._clock() - REUSE_DELAY_SECONDS
+        latest = islice(reversed(self._returned.values()), MAX_IN_REUSE_DELAY)
         return self.free - sum(1 for _ in takewhile(since.__lt__, latest))
 
     def allocate(self) -> str | None:
         """Take the address that has been free for longest; None if none is left."""
-        address = next(self._unused(), None)
+        address = next(self._pop_free_addresses(), None)
         if address is not None:
             self._used.add(address)
             self.free -= 1
@@ -125,18 +125,18 @@ class BlockPool:
     def claim(self, address: str) -> None:
         """Mark an address as used."""
         self._returned.pop(address, None)
-        self.free -= self._gives(address)
+        self.free -= self._is_allocatable(address)
 
     def release(self, address: str) -> None:
         """Mark an address as free."""
         for block in self.blocks:
             if _contains(block, address):
                 self._idle_since[block] = self._clock()
-        if self._gives(address):
+        if self._is_allocatable(address):
             self._returned[address] = self._clock()
             self.free += 1
 
-    def spare(self, gateway: str, *, is_own: bool) -> Network | None:
+    def find_spare_block(self, gateway: str, *, is_own: bool) -> Network | None:
         """Return a long-unused block, if enough free addresses remain without it.
 
         Args:
@@ -147,12 +147,12 @@ class BlockPool:
         needs_reserve = is_own or any(address in block for address in used for block in self.blocks)
         for block in reversed(self.blocks):
             is_idle = self._idle_since[block] <= self._clock() - SPARE_SECONDS
-            leaves_reserve = not needs_reserve or self.rested - self._capacities[block] >= SPARE
+            leaves_reserve = not needs_reserve or self.reusable_count - self._capacities[block] >= SPARE_ADDRESSES
             if is_idle and leaves_reserve and not _contains(block, gateway) and not any(each in block for each in used):
                 return block
         return None
 
-    def _unused(self) -> Iterator[str]:
+    def _pop_free_addresses(self) -> Iterator[str]:
         """Yield free addresses in allocation order, removing each from the queue."""
         while self._fresh:
             block, indexes = self._fresh.popleft()
@@ -168,7 +168,7 @@ class BlockPool:
             del self._returned[returned]
             yield returned
 
-    def _gives(self, text: str) -> bool:
+    def _is_allocatable(self, text: str) -> bool:
         """Return True if an address can be allocated automatically."""
         address = ip_address(text)
         block = next((block for block in self.blocks if address in block), None)
@@ -205,7 +205,7 @@ class AddressPool:
         self._kept: list[Network] = []
         self._excluded: list[Network] = []
         self._pools: dict[tuple[int, str], BlockPool] = {}
-        self._lay_out()
+        self._assign_blocks_to_pools()
 
     @property
     def blocks(self) -> tuple[str, ...]:
@@ -225,16 +225,16 @@ class AddressPool:
 
     def free(self, version: int) -> int:
         """Return how many addresses of IPv4 or IPv6 are left in the node's own pool."""
-        return self._pools[version, OWN].free
+        return self._pools[version, NODE_POOL].free
 
-    def lacking(self, wish: Wish = ANY) -> tuple[int, ...]:
+    def missing_families(self, wish: AddressRequest = ANY_ADDRESS) -> tuple[int, ...]:
         """Return the IP versions for which the node's blocks cannot satisfy a pod's request."""
-        return tuple(version for version in self.versions if not self._has(version, wish))
+        return tuple(version for version in self.versions if not self._can_satisfy(version, wish))
 
     @property
-    def low(self) -> tuple[int, ...]:
+    def low_families(self) -> tuple[int, ...]:
         """Families that need another block soon."""
-        return tuple(version for version in self.versions if self._pools[version, OWN].rested < LOW_WATER)
+        return tuple(version for version in self.versions if self._pools[version, NODE_POOL].reusable_count < LOW_WATER)
 
     def set_pools(self, rows: Mapping[str, Pool], own: Iterable[str]) -> None:
         """Update the cluster's pools, including their reserved and excluded ranges.
@@ -245,42 +245,45 @@ class AddressPool:
         self.rows, self._own = rows, frozenset(own)
         self._excluded = [ip_network(cidr) for row in rows.values() for cidr in row.excluded]
         self._kept = [*self._excluded, *(ip_network(cidr) for row in rows.values() for cidr in row.reserved)]
-        self._lay_out()
+        self._assign_blocks_to_pools()
 
     def knows(self, cidr: str) -> bool:
         """Return True if a block belongs to a known pool, or if no pools are known yet."""
-        return not self.rows or self._name_of(ip_network(cidr)) is not None
+        return not self.rows or self._pool_name_of(ip_network(cidr)) is not None
 
     def add_block(self, cidr: str) -> None:
         """Add a granted block; one that is known already changes nothing."""
-        self.hold((*self.blocks, cidr))
+        self.set_blocks((*self.blocks, cidr))
 
     def drop_block(self, cidr: str) -> None:
         """Stop allocating from a block."""
-        self.hold(block for block in self.blocks if block != cidr)
+        self.set_blocks(block for block in self.blocks if block != cidr)
 
-    def hold(self, cidrs: Iterable[str]) -> None:
+    def set_blocks(self, cidrs: Iterable[str]) -> None:
         """Replace the node's blocks. Addresses outside them stay marked as used, and count as
         lost.
         """
         blocks = list(dict.fromkeys(map(ip_network, cidrs)))
         if blocks != self._blocks:
             self._blocks = blocks
-            self._lay_out()
+            self._assign_blocks_to_pools()
 
-    def spare(self) -> str | None:
-        """Return a block that the node can do without, if any (:meth:`BlockPool.spare`)."""
+    def find_spare_block(self) -> str | None:
+        """Return a block that the node does not need (:meth:`BlockPool.find_spare_block`)."""
         gateways = dict(zip((4, 6), self.gateways, strict=True))
-        found = (pool.spare(gateways[version], is_own=name == OWN) for (version, name), pool in self._pools.items())
+        found = (
+            pool.find_spare_block(gateways[version], is_own=name == NODE_POOL)
+            for (version, name), pool in self._pools.items()
+        )
         return next((str(block) for block in found if block is not None), None)
 
     def is_lost(self, addresses: Addresses) -> bool:
         """Return True if one of a pod's addresses is outside the node's blocks, or is the
         gateway.
         """
-        return any(not self._is_ours(address) for address in addresses if address)
+        return any(not self._is_local_pod_address(address) for address in addresses if address)
 
-    def allocate(self, wish: Wish = ANY) -> Addresses:
+    def allocate(self, wish: AddressRequest = ANY_ADDRESS) -> Addresses:
         """Allocate one address of each enabled family. On failure, nothing is allocated.
 
         Raises:
@@ -288,7 +291,7 @@ class AddressPool:
             AddressTaken: A requested static address is not available.
         """
         self.check(wish)
-        if self.lacking(wish):
+        if self.missing_families(wish):
             raise PoolExhausted(self.blocks, self.used)
         taken = {}
         for version in self.versions:
@@ -309,7 +312,7 @@ class AddressPool:
         for address in filter(None, addresses):
             self._claim(address)
         for address in filter(None, addresses):
-            if not self._is_ours(address):
+            if not self._is_local_pod_address(address):
                 raise UnknownBlock(address, self.blocks)
 
     def release(self, addresses: Addresses) -> None:
@@ -339,7 +342,7 @@ class AddressPool:
             for pool in self._pools.values():
                 pool.claim(address)
 
-    def check(self, wish: Wish) -> None:
+    def check(self, wish: AddressRequest) -> None:
         """Validate a pod's pools and static addresses. The node need not own their blocks yet.
 
         Raises:
@@ -367,33 +370,33 @@ class AddressPool:
         if any(_contains(each, address) for each in self._excluded):
             raise AddressTaken(address, "the address pool excludes it")
 
-    def _has(self, version: int, wish: Wish) -> bool:
+    def _can_satisfy(self, version: int, wish: AddressRequest) -> bool:
         fixed = wish.fixed.get(version)
-        return self._is_ours(fixed) if fixed else self._pool(version, wish).free > 0
+        return self._is_local_pod_address(fixed) if fixed else self._pool(version, wish).free > 0
 
-    def _pool(self, version: int, wish: Wish) -> BlockPool:
-        name = wish.pools.get(version, OWN)
-        key = version, OWN if name in self._own else name
+    def _pool(self, version: int, wish: AddressRequest) -> BlockPool:
+        name = wish.pools.get(version, NODE_POOL)
+        key = version, NODE_POOL if name in self._own else name
         return self._pools.setdefault(key, BlockPool(self._clock, self._used))
 
-    def _is_ours(self, address: str) -> bool:
+    def _is_local_pod_address(self, address: str) -> bool:
         return address not in self.gateways and any(_contains(block, address) for block in self._blocks)
 
-    def _lay_out(self) -> None:
+    def _assign_blocks_to_pools(self) -> None:
         """Divide the blocks among their pools, after a change of either."""
         kept = [*self._kept, *(ip_network(gateway) for gateway in self.gateways if gateway)]
         blocks: dict[tuple[int, str], list[Network]] = defaultdict(list)
         for block in self._blocks:
             blocks[block.version, self._pool_of(block)].append(block)
-        for key in {(4, OWN), (6, OWN), *self._pools, *blocks}:
+        for key in {(4, NODE_POOL), (6, NODE_POOL), *self._pools, *blocks}:
             pool = self._pools.setdefault(key, BlockPool(self._clock, self._used))
-            pool.lay_out(blocks[key], [each for each in kept if each.version == key[0]], self._released)
+            pool.set_blocks(blocks[key], [each for each in kept if each.version == key[0]], self._released)
 
     def _pool_of(self, block: Network) -> str:
-        name = self._name_of(block) or OWN
-        return OWN if name in self._own else name
+        name = self._pool_name_of(block) or NODE_POOL
+        return NODE_POOL if name in self._own else name
 
-    def _name_of(self, block: Network) -> str | None:
+    def _pool_name_of(self, block: Network) -> str | None:
         return next(
             (name for name, row in self.rows.items() for cidr in row.cidrs if block[0] in ip_network(cidr)), None
         )

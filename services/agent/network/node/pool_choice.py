@@ -15,14 +15,14 @@ from cilia.contracts.pod_pools import FAMILY_POOLS, IP_POOL, REQUIRE_MATCH, Pool
 from cilia.contracts.tables import Pool, PoolBinding
 from cilia.net.spans import family_of
 from services.agent.errors import BadField
-from services.agent.network.node.pool import Wish
+from services.agent.network.node.pool import AddressRequest
 
 POD_NAME: Final = "io.kubernetes.pod.name"
 DEFAULT: Final = "default"
 """In an annotation this means the node's own pool, unless the family has a pool of that name."""
 
 
-def wish_of(request: CreateEndpoint, rows: Mapping[str, Pool], versions: Iterable[int]) -> Wish:
+def address_request(request: CreateEndpoint, rows: Mapping[str, Pool], versions: Iterable[int]) -> AddressRequest:
     """Return the pools and the fixed addresses of a new pod.
 
     Args:
@@ -42,7 +42,7 @@ def wish_of(request: CreateEndpoint, rows: Mapping[str, Pool], versions: Iterabl
             pools[version] = _find(family, version, name, ("labels", f"{label}={name}"))
         elif version in automatic and (key := _choose(request, family, version)):
             pools[version] = key
-    return Wish(pools, fixed)
+    return AddressRequest(pools, fixed)
 
 
 def _choose(request: CreateEndpoint, family: Mapping[str, Pool], version: int) -> str:

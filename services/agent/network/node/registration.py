@@ -26,20 +26,20 @@ from cilia.contracts.ipam import GrowBlocks, Registered, RegisterNode, ShrinkBlo
 from cilia.contracts.messages import ProblemCode
 from cilia.errors import Refused, Unavailable
 from cilia.files.disk import read_or_set_aside, replace_file, sync_files
-from services.agent.errors import AddressTaken, NodeDrains, PoolExhausted
-from services.agent.network.node.membership import MAX_PAUSE_SECONDS, NOT_YET, Action, Membership
-from services.agent.network.node.pool import ANY, Addresses, AddressPool, Wish
+from services.agent.errors import AddressTaken, NodeDraining, PoolExhausted
+from services.agent.network.node.membership import MAX_BACKOFF_SECONDS, NOT_YET, Action, Membership
+from services.agent.network.node.pool import ANY_ADDRESS, Addresses, AddressPool, AddressRequest
 
 log = logging.getLogger(__name__)
 
 REQUEST_TIMEOUT_SECONDS: Final = 2.0
 """Request timeout. It is short so that a retry can reach another replica if one hangs."""
-SPARE_LOOK_SECONDS: Final = 30.0
+SPARE_POLL_SECONDS: Final = 30.0
 """Interval between checks for an unused block to return."""
 MEMBERSHIP_FILE: Final = "membership.json"
 
 
-class Kept(Struct, frozen=True):
+class SavedRegistration(Struct, frozen=True):
     """The registration state that is saved across restarts."""
 
     incarnation: Incarnation = Incarnation(0)
@@ -79,7 +79,7 @@ class Registration:
         self._is_member = asyncio.Event()
         self._low = Wakeup()
         self._beat_due = Wakeup()
-        bus.on_reconnect(self._beat_soon)
+        bus.on_reconnect(self._schedule_heartbeat)
         self._growing = asyncio.Lock()
         """Held while a block is requested or returned."""
         self._leaving = ""
@@ -121,7 +121,7 @@ class Registration:
         """Why registration or heartbeats are failing; empty if they succeed."""
         return self._membership.last_error
 
-    def is_of_history(self, sequence: int) -> bool:
+    def matches_etcd_history(self, sequence: int) -> bool:
         """Return False if a table's sequence shows that etcd was restored since the
         registration.
         """
@@ -132,20 +132,20 @@ class Registration:
         await self._is_member.wait()
         return self._membership.incarnation
 
-    def _beat_soon(self) -> None:
+    def _schedule_heartbeat(self) -> None:
         """Schedule a heartbeat after a reconnect, with jitter so that nodes do not send
         together.
         """
-        asyncio.get_running_loop().call_later(self._membership.spread_seconds(), self._beat_due.set)
+        asyncio.get_running_loop().call_later(self._membership.jitter_seconds(), self._beat_due.set)
 
-    def row_went(self) -> None:
+    def reregister(self) -> None:
         """Register again, because the nodes table lacks this node or one of its blocks."""
         if self._is_member.is_set():
             log.warning("the control plane no longer lists this node or one of its address blocks; registering again")
-            self._leave()
+            self._mark_unregistered()
             self._beat_due.set()
 
-    def await_description(self, reason: str) -> None:
+    def require_node_info(self, reason: str) -> None:
         """Delay the first registration until :meth:`describe`. The status shows ``reason``."""
         self._is_described.clear()
         self._membership.last_error = reason
@@ -160,26 +160,26 @@ class Registration:
             self._is_described.set()
         if self._membership.describe(labels, assigned, in_kubernetes):
             self._changes += 1
-            self._leave()
+            self._mark_unregistered()
             self._beat_due.set()
 
     def report_envoy(self, *, has_envoy: bool) -> None:
         """Register again, to tell ipam whether Envoy is installed. Pods can still be created."""
         self._membership.own = replace(self._membership.own, has_envoy=has_envoy)
         self._changes += 1
-        self._membership.removed()
+        self._membership.on_removed()
         self._beat_due.set()
 
     def report_encryption(self, plan: Plan) -> None:
         """Send the node's encryption plan with later registrations, in case etcd has lost it."""
         self._membership.own = replace(self._membership.own, encryption=plan)
 
-    def learn_draining(self, *, draining: bool, sequence: int) -> None:
+    def record_draining(self, *, draining: bool, sequence: int) -> None:
         """Record whether the node is drained, unless a newer sequence is already known."""
         if sequence >= self._draining_at:
             self.draining, self._draining_at = draining, sequence
 
-    def learn_blocks(self, blocks: tuple[str, ...], sequence: int) -> None:
+    def record_blocks(self, blocks: tuple[str, ...], sequence: int) -> None:
         """Record the blocks in the node's row, which may change while the node registers."""
         self._listed = (sequence, blocks)
 
@@ -190,65 +190,65 @@ class Registration:
             match self._membership.next_action(is_connected=self._bus.connected):
                 case Action.AWAIT_BUS:
                     await self._bus.wait_connected()
-                    self._membership.bus_returned()
+                    self._membership.on_reconnect()
                 case Action.REGISTER:
-                    await asyncio.sleep(self._membership.pause_seconds())
+                    await asyncio.sleep(self._membership.delay_seconds())
                     await self._register()
                 case Action.HEARTBEAT:
-                    await self._beat_due.wait(self._membership.pause_seconds())
+                    await self._beat_due.wait(self._membership.delay_seconds())
                     if self._membership.answer is not None:
-                        await self._beat()
+                        await self._send_heartbeat()
 
-    async def addresses(self, wish: Wish = ANY) -> Addresses:
+    async def addresses(self, wish: AddressRequest = ANY_ADDRESS) -> Addresses:
         """Allocate an address of each family, requesting a new block if necessary.
 
         Raises:
-            NodeDrains: The node is drained.
+            NodeDraining: The node is drained.
             AddressTaken: A requested static address is not available.
             PoolExhausted: ipam has no block for this node, or did not respond.
         """
         if self.draining:
-            raise NodeDrains(self.node)
+            raise NodeDraining(self.node)
         self._pool.check(wish)
-        while self._pool.lacking(wish):
+        while self._pool.missing_families(wish):
             async with self._growing:
-                for version in self._pool.lacking(wish):
+                for version in self._pool.missing_families(wish):
                     await self._add_block(version, wish)
         addresses = self._pool.allocate(wish)
-        if self._pool.low and not self._membership.own.assigned:
+        if self._pool.low_families and not self._membership.own.assigned:
             self._low.set()
         return addresses
 
     async def request_blocks(self) -> None:
         """Ask for another block as soon as addresses run low, until cancelled."""
-        backoff = Backoff(MAX_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
+        backoff = Backoff(MAX_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
         while True:
             await self._low.wait()
             try:
                 async with self._growing:
-                    for version in self._pool.low:
+                    for version in self._pool.low_families:
                         await self._add_block(version)
             except PoolExhausted as error:
                 log.warning(
                     "pod addresses are running low, and the request for another address block failed: %s", error
                 )
-                await backoff.pause()
+                await backoff.sleep()
 
     async def return_blocks(self) -> None:
         """Return unused blocks to ipam, until cancelled."""
         while True:
-            await asyncio.sleep(SPARE_LOOK_SECONDS)
+            await asyncio.sleep(SPARE_POLL_SECONDS)
             if self._membership.own.assigned:
                 continue
             async with self._growing:
-                self._leaving = self._leaving or self._pool.spare() or ""
+                self._leaving = self._leaving or self._pool.find_spare_block() or ""
                 if self._leaving and self.is_registered:
                     await self._return_block(self._leaving)
 
     async def _return_block(self, cidr: str) -> None:
         """Return a block. If ipam does not respond, the block stays unused until a retry."""
         self._pool.drop_block(cidr)
-        await self._keep()
+        await self._save_membership()
         try:
             await self._bus.call(ipam.IPAM_SHRINK, ShrinkBlocks(self.node, cidr), timeout=REQUEST_TIMEOUT_SECONDS)
         except Unavailable as error:
@@ -261,7 +261,7 @@ class Registration:
         self._leaving = ""
         self._changes += 1
 
-    async def _add_block(self, version: int, wish: Wish = ANY) -> None:
+    async def _add_block(self, version: int, wish: AddressRequest = ANY_ADDRESS) -> None:
         own = self._membership.own
         if own.assigned:
             reason = "the node is limited to its podCIDRs"
@@ -288,7 +288,7 @@ class Registration:
         await self._wait_for_pool(granted.cidr)
         self._pool.add_block(granted.cidr)
         self._changes += 1
-        await self._keep()
+        await self._save_membership()
 
     async def _wait_for_pool(self, cidr: str) -> None:
         """Wait for the pool of a block and its reserved ranges, because the pool may have grown.
@@ -318,15 +318,15 @@ class Registration:
         try:
             answer = await self._request_registration()
         except (Refused, Unavailable) as error:
-            if self._membership.not_registered(error):
+            if self._membership.on_register_failed(error):
                 log.warning("failed to register the node, will retry: %s", error)
             return
         if self._changes != changes:
             return  # the response may list outdated blocks, so register again
-        self._membership.registered(answer)
-        self.learn_draining(draining=answer.node.draining, sequence=answer.revision)
-        self._pool.hold(cidr for cidr in answer.node.pod_cidrs if cidr != self._leaving)
-        await self._keep()
+        self._membership.on_registered(answer)
+        self.record_draining(draining=answer.node.draining, sequence=answer.revision)
+        self._pool.set_blocks(cidr for cidr in answer.node.pod_cidrs if cidr != self._leaving)
+        await self._save_membership()
         log.info(
             "registered the node with the ipam component",
             extra={"incarnation": answer.incarnation, "blocks": ",".join(answer.node.pod_cidrs)},
@@ -335,47 +335,47 @@ class Registration:
         await self.accepted.emit(answer)
         (sequence, listed), self._listed = self._listed, (0, ())
         if sequence > answer.revision and not set(self._pool.blocks) <= set(listed):
-            self._leave()  # ipam has taken a block back since it responded
+            self._mark_unregistered()  # ipam has taken a block back since it responded
         else:
             self._is_member.set()
 
-    def _leave(self) -> None:
-        self._membership.removed()
+    def _mark_unregistered(self) -> None:
+        self._membership.on_removed()
         self._is_member.clear()
 
-    async def _keep(self) -> None:
+    async def _save_membership(self) -> None:
         """Save the incarnation and blocks. A failed write is retried after a later heartbeat."""
         blocks = self._pool.blocks
         self._membership.own = replace(self._membership.own, blocks=blocks)
         try:
-            await self._in_thread(write_membership, self._file, Kept(self._membership.incarnation, blocks))
+            await self._in_thread(write_membership, self._file, SavedRegistration(self._membership.incarnation, blocks))
         except OSError as error:
             self.disk_error = f"failed to save the node's registration to {self._file}: {error.strerror}"
             log.error("%s", self.disk_error)
         else:
             self.disk_error = ""
 
-    async def _beat(self) -> None:
+    async def _send_heartbeat(self) -> None:
         membership = self._membership
         heartbeat = replace(membership.heartbeat, summaries=await self.summarize() if self.summarize else {})
         try:
-            await self._bus.call(ipam.IPAM_HEARTBEAT, heartbeat, timeout=membership.answer_seconds)
+            await self._bus.call(ipam.IPAM_HEARTBEAT, heartbeat, timeout=membership.timeout_seconds)
         except (Refused, Unavailable) as error:
-            if membership.not_beaten(error):
+            if membership.on_heartbeat_failed(error):
                 log.warning("this node was removed from the cluster; registering again")
-                self._leave()
+                self._mark_unregistered()
             return
-        membership.beaten()
+        membership.on_heartbeat_ok()
         if self.disk_error:
-            await self._keep()
+            await self._save_membership()
 
 
-def read_membership(path: Path) -> Kept:
+def read_membership(path: Path) -> SavedRegistration:
     """Return the saved registration, or an empty one if the file is missing or corrupt."""
-    return read_or_set_aside(path, msgspec.json.Decoder(Kept).decode) or Kept()
+    return read_or_set_aside(path, msgspec.json.Decoder(SavedRegistration).decode) or SavedRegistration()
 
 
-def write_membership(path: Path, kept: Kept) -> None:
+def write_membership(path: Path, kept: SavedRegistration) -> None:
     """Save the registration, and block until it is synced to disk.
 
     Raises:

@@ -23,7 +23,7 @@ log = logging.getLogger(__name__)
 RELEASES_FILE: Final = "releases.json"
 
 
-class Releases(Struct, frozen=True):
+class ReleaseTimes(Struct, frozen=True):
     """Contents of the file."""
 
     boot: str
@@ -38,7 +38,7 @@ def read_releases(path: Path) -> dict[str, float]:
     """
 
     def decode(data: bytes) -> dict[str, float]:
-        stored = msgspec.json.decode(data, type=Releases)
+        stored = msgspec.json.decode(data, type=ReleaseTimes)
         latest = time.monotonic() if stored.boot == boot_id() else 0.0
         return {str(ip_address(address)): min(at, latest) for address, at in stored.addresses.items()}
 
@@ -48,7 +48,7 @@ def read_releases(path: Path) -> dict[str, float]:
 def write_releases(path: Path, addresses: Mapping[str, float]) -> None:
     """Store the release times. A failure is only logged, so that pods can still be deleted."""
     try:
-        replace_file(path, msgspec.json.encode(Releases(boot_id(), dict(addresses))))
+        replace_file(path, msgspec.json.encode(ReleaseTimes(boot_id(), dict(addresses))))
     except OSError as error:
         log.warning(
             "failed to write %s, so a restarted agent may reuse the addresses of deleted pods too soon: %s", path, error

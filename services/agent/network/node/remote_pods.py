@@ -17,9 +17,9 @@ from cilia.contracts.mesh import cluster_of
 from cilia.contracts.tables import Endpoint
 from cilia.datapath.clock import ktime_ns
 from cilia.errors import Refused, Unavailable
-from services.agent.base.address import number
-from services.agent.network.node.asked import AT_ONCE, LIMIT, SILENCE_SECONDS
-from services.agent.network.node.pool import REST_SECONDS
+from services.agent.base.address import ip_to_int
+from services.agent.network.node.lookup_cache import BATCH_SIZE, MAX_ENTRIES, SILENCE_SECONDS
+from services.agent.network.node.pool import REUSE_DELAY_SECONDS
 
 log = logging.getLogger(__name__)
 
@@ -105,12 +105,12 @@ class RemotePods:
                 self._entries[address] = entry._replace(valid_until=entry.requested, is_stale=True)
                 self.version += 1
 
-    def suspect_loss(self) -> None:
+    def mark_all_stale(self) -> None:
         """Refresh every entry before its next use, because announcements may have been missed."""
         self._suspect_before, self._silent_until = self._clock(), 0
         self.version += 1
 
-    async def learn(self, identities: Mapping[int, int]) -> None:
+    async def fetch_missing(self, identities: Mapping[int, int]) -> None:
         """Request the pods that are unknown or out of date.
 
         Args:
@@ -119,17 +119,17 @@ class RemotePods:
         now = self._clock()
         if now < self._silent_until:
             return
-        wanted = [address for address, identity in identities.items() if self._is_due(address, identity, now)]
+        wanted = [address for address, identity in identities.items() if self._needs_refresh(address, identity, now)]
         try:
-            for first in range(0, len(wanted), AT_ONCE):
-                await self._refresh(wanted[first : first + AT_ONCE])
+            for first in range(0, len(wanted), BATCH_SIZE):
+                await self._refresh(wanted[first : first + BATCH_SIZE])
         except (Refused, Unavailable) as error:
             log.info("failed to look up names of other nodes' pods, will retry: %s", error)
             self._silent_until = self._clock() + SILENCE_SECONDS * SECOND
-        while len(self._entries) > LIMIT:
+        while len(self._entries) > MAX_ENTRIES:
             self._entries.popitem(last=False)
 
-    def _is_due(self, address: int, identity: int, now: int) -> bool:
+    def _needs_refresh(self, address: int, identity: int, now: int) -> bool:
         entry = self._entries.get(address)
         if entry is None or entry.is_stale or entry.requested <= self._suspect_before:
             return True
@@ -144,7 +144,7 @@ class RemotePods:
         finally:
             del self._in_flight[request]
         for address in addresses:
-            self._entries[address] = _Entry(pods.get(address, ()), sent, sent + REST_SECONDS * SECOND)
+            self._entries[address] = _Entry(pods.get(address, ()), sent, sent + REUSE_DELAY_SECONDS * SECOND)
             self._entries.move_to_end(address)
         self.invalidate(changed.intersection(addresses))
 
@@ -163,7 +163,7 @@ def _read(located: PodsLocated, sent: int, received: int) -> Mapping[int, Sequen
 
     def add(address: str, row: Endpoint, age: float | None, until: float) -> None:
         since = -inf if age is None else sent - age * SECOND
-        pods[number(address)].append(RemotePod(row, located.labels.get(row.identity, ()), since, until))
+        pods[ip_to_int(address)].append(RemotePod(row, located.labels.get(row.identity, ()), since, until))
 
     for each in located.previous:
         add(each.address, each.endpoint, each.began_seconds, received - each.ended_seconds * SECOND)

@@ -20,11 +20,11 @@ from cilia.diagnostics.metrics import Metrics
 from cilia.process.lifecycle import Loop
 from cilia.table.shard import Change
 from cilia.table.subscriber import TableSubscriber
-from services.agent.base.address import number
+from services.agent.base.address import ip_to_int
 from services.agent.config import Config, RoutingMode
 from services.agent.datapath.kernel import Kernel
 from services.agent.datapath.loader.devices import set_gateways
-from services.agent.network.node.directory import Directory
+from services.agent.network.node.directory import NameDirectory
 from services.agent.network.node.envoy_presence import EnvoyPresence
 from services.agent.network.node.gateways import GatewayMap
 from services.agent.network.node.pool import Addresses, AddressPool
@@ -59,7 +59,7 @@ class NodeSubsystem(Subsystem):
         self.tables = Tables.subscribe(bus, config.node)
         self.clusters = TableSubscriber(bus, CLUSTERS, [ONE_SHARD], is_optional=True)
         self.remote_nodes = TableSubscriber(bus, REMOTE_NODES, is_optional=True)
-        self.directory = Directory(bus)
+        self.directory = NameDirectory(bus)
         self.gateways = self.own(GatewayMap(kernel.objects))
         releases = Path(config.state_directory) / RELEASES_FILE
         self.pool = AddressPool(
@@ -83,21 +83,21 @@ class NodeSubsystem(Subsystem):
         )
         file = Path(config.state_directory) / MEMBERSHIP_FILE
         self.registration = Registration(bus, own, self.pool, file, self._on_registered)
-        kernel.drift_checks.add("gateways", lambda: self.gateways.look(kernel.readers.run))
+        kernel.drift_checks.add("gateways", lambda: self.gateways.check_drift(kernel.readers.run))
 
     async def _on_registered(self, revision: Revision) -> None:
         await self._await_pools()
         gateways = self.pool.gateways
         self._kernel.host.gateways = [*filter(None, gateways)]
         await self._kernel.links.run(set_gateways, self._kernel.devices.host, self._kernel.host.gateways)
-        self.gateways.write(number(gateway) for gateway in gateways if gateway)
+        self.gateways.write(ip_to_int(gateway) for gateway in gateways if gateway)
         self.registered.emit(gateways)
         self.comparison_due.emit(revision)
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops of the tables and of the registration."""
         return {
-            **{f"table {name}": table.run for name, table in self.tables.named().items()},
+            **{f"table {name}": table.run for name, table in self.tables.by_name().items()},
             "nodes": self._watch_nodes,
             "pools": self._watch_pools,
             "pod changes": self.directory.run,
@@ -116,7 +116,7 @@ class NodeSubsystem(Subsystem):
         try:
             async with asyncio.timeout(POOLS_SECONDS):
                 await self.tables.pools.wait_complete()
-                self._learn_pools()
+                self._apply_pools()
                 await self.registration.pools_heard.wait_until(lambda: all(map(self.pool.knows, self.pool.blocks)))
         except TimeoutError:
             log.warning(
@@ -125,10 +125,10 @@ class NodeSubsystem(Subsystem):
 
     async def _watch_pools(self) -> None:
         async for _ in self.tables.pools.changes():
-            self._learn_pools()
+            self._apply_pools()
             self.pools_changed.emit(self.tables.pools.rows(ONE_SHARD).values())
 
-    def _learn_pools(self) -> None:
+    def _apply_pools(self) -> None:
         self.pool.set_pools(self.tables.pools.rows(ONE_SHARD), self._own_pools)
         self.registration.pools_heard.notify()
 
@@ -143,16 +143,16 @@ class NodeSubsystem(Subsystem):
         own = self.registration.node
         row = change.upserts.get(own)
         if row is not None:
-            self._envoy.learn_row(row)
-            self.registration.learn_draining(draining=row.draining, sequence=change.sequence)
-            self.registration.learn_blocks(row.pod_cidrs, change.sequence)
+            self._envoy.set_node_row(row)
+            self.registration.record_draining(draining=row.draining, sequence=change.sequence)
+            self.registration.record_blocks(row.pod_cidrs, change.sequence)
         is_as_it_was = own not in change.removes and (row is None or set(self.pool.blocks) <= set(row.pod_cidrs))
-        if not is_as_it_was or not self.registration.is_of_history(change.sequence):
-            self.registration.row_went()
+        if not is_as_it_was or not self.registration.matches_etcd_history(change.sequence):
+            self.registration.reregister()
 
     def table_statuses(self) -> tuple[TableStatus, ...]:
         """Return the sync status of each table."""
-        tables = self.tables.named()
+        tables = self.tables.by_name()
         if self.clusters.rows(ONE_SHARD):
             tables |= {CLUSTERS.name: self.clusters, REMOTE_NODES.name: self.remote_nodes}
         return tuple(_table_status(name, table) for name, table in tables.items())
@@ -167,10 +167,10 @@ class NodeSubsystem(Subsystem):
         registration = self.registration
         return "" if self.bus.connected else "not connected to NATS", registration.last_error, registration.disk_error
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register the metrics of the bus, the tables and free pod addresses."""
         metrics.count("bus", self.bus.counters)
-        for name, table in self.tables.named().items():
+        for name, table in self.tables.by_name().items():
             metrics.count("table", table.counters, table=name)
         metrics.gauge("pod_addresses_free", "IPv4 addresses left for pods", lambda: self.pool.free(4))
         metrics.gauge("pod_addresses_ipv6_free", "IPv6 addresses left for pods", lambda: self.pool.free(6))

@@ -28,7 +28,7 @@ from cilia.contracts.tables import (
 from cilia.table.subscriber import TableSubscriber
 from services.agent.network.node.feed import NodeFeed
 
-GATHER_SECONDS: Final = 1.0
+SHARD_WAIT_SECONDS: Final = 1.0
 """Maximum wait for all shards of one policy revision, so that they are activated together.
 
 The wait normally ends at once. It must outlast a publisher that is descheduled between two deltas.
@@ -57,12 +57,12 @@ class Tables:
             nodes=TableSubscriber(bus, NODES, [ONE_SHARD]),
             endpoints=TableSubscriber(bus, ENDPOINTS, [node]),
             addresses=TableSubscriber(bus, ADDRESSES),
-            resolved=TableSubscriber(bus, RESOLVED, name=node, assembly_seconds=GATHER_SECONDS),
+            resolved=TableSubscriber(bus, RESOLVED, name=node, assembly_seconds=SHARD_WAIT_SECONDS),
             prefixes=TableSubscriber(bus, PREFIXES, [ONE_SHARD]),
             pools=TableSubscriber(bus, POOLS, [ONE_SHARD]),
         )
 
-    def named(self) -> dict[str, TableSubscriber[Any, Any]]:
+    def by_name(self) -> dict[str, TableSubscriber[Any, Any]]:
         """Return the mirrors by their tables' names."""
         return {
             "nodes": self.nodes,

@@ -50,18 +50,18 @@ class Route(NamedTuple):
 
 
 @lru_cache(maxsize=16)
-def share_route(route: Route) -> Route:
+def intern_route(route: Route) -> Route:
     """Return one object for equal routes. In an overlay, all blocks have the same route."""
     return route
 
 
-class Abroad(NamedTuple):
+class RemotePrefix(NamedTuple):
     """Marks a remote cluster's prefix: a node's block or, if ``node`` is None, a pod network."""
 
     node: Node | None
 
 
-class Way(Protocol):
+class RoutingStrategy(Protocol):
     """A routing mode, which chooses the route to the pods of other nodes."""
 
     def route_to(self, node: Node | None, block: Network) -> Route | None:
@@ -70,7 +70,7 @@ class Way(Protocol):
 
 
 @dataclass(slots=True)
-class NativeWay:
+class NativeMode:
     """Native routing: the next hop is the remote node, so the underlay needs no pod routes."""
 
     sources: Mapping[int, str] = field(default_factory=dict)
@@ -88,7 +88,7 @@ class NativeWay:
 
 
 @dataclass(slots=True)
-class OverlayWay:
+class VxlanMode:
     """Overlay routing: all routes lead into the VXLAN device."""
 
     device: int
@@ -102,13 +102,13 @@ class OverlayWay:
 
 
 @dataclass(slots=True)
-class FallbackWay:
+class FallbackRouting:
     """Direct routes to the nodes in this node's subnet, and a fallback for the other nodes."""
 
-    direct: NativeWay
+    direct: NativeMode
     subnets: Callable[[], Mapping[int, Network]]
     """Returns the subnets of this node's addresses by IP version."""
-    tunnel: OverlayWay | None = None
+    tunnel: VxlanMode | None = None
     """Fallback within the local cluster; None: the host's routes."""
 
     def route_to(self, node: Node | None, block: Network) -> Route | None:
@@ -136,15 +136,15 @@ class Routes:
             that they do not take the default route, or loop; 0: these blocks get no route.
     """
 
-    def __init__(self, node: NodeName, way: Way, dead_end: int = 0) -> None:
+    def __init__(self, node: NodeName, way: RoutingStrategy, dead_end: int = 0) -> None:
         self._dead_end = dead_end
         self._node = node
         self._way = way
-        self.encrypted_way: Way | None = None
+        self.encrypted_way: RoutingStrategy | None = None
         """Overrides the routing mode while the node encrypts. Call :meth:`renew` after a change."""
         self._nodes: dict[NodeName, Node] = {}
         self._holders = MultiMap[Network, NodeName]()
-        self._abroad: dict[Network, Abroad] = {}
+        self._abroad: dict[Network, RemotePrefix] = {}
         self._kept: Mapping[Network, Route] = {}
         self._changed: set[Network] = set()
         self.desired: dict[Network, Route] = {}
@@ -163,7 +163,7 @@ class Routes:
             for block in before | after:
                 self._update(block)
 
-    def set_abroad(self, changes: Mapping[Network, Abroad | None]) -> None:
+    def set_remote_prefixes(self, changes: Mapping[Network, RemotePrefix | None]) -> None:
         """Apply changes to remote clusters' networks and blocks. None removes a prefix."""
         for block, abroad in changes.items():
             if abroad is None:
@@ -172,7 +172,7 @@ class Routes:
                 self._abroad[block] = abroad
             self._update(block)
 
-    def keep(self, routes: Mapping[Network, Route]) -> None:
+    def preserve(self, routes: Mapping[Network, Route]) -> None:
         """Replace the set of existing routes that are preserved until a new route is known."""
         previous, self._kept = self._kept, routes
         for block in (*previous, *routes):
@@ -208,7 +208,7 @@ class Routes:
         if wanted is None:
             del self.desired[block]
         else:
-            self.desired[block] = share_route(wanted)
+            self.desired[block] = intern_route(wanted)
         self._changed.add(block)
 
 

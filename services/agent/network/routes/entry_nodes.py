@@ -101,8 +101,8 @@ class EntryNodeSubsystem(Subsystem):
         self._drift = ReconciledDrift(
             "entry nodes", self._reconciler, self._map.read, kernel.readers.run, describe="entry {}".format, state=_ipv4
         )
-        node.nodes_changed.subscribe(self._feed)
-        kernel.drift_checks.add("entry nodes", self._drift.look)
+        node.nodes_changed.subscribe(self._on_nodes_change)
+        kernel.drift_checks.add("entry nodes", self._drift.check_drift)
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops that write and prune."""
@@ -116,7 +116,7 @@ class EntryNodeSubsystem(Subsystem):
         """Hold back changes during a partial delivery, which would shorten the list on restart."""
         return () if self._progress.has_more else self._nodes.take_changes()
 
-    def _feed(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
+    def _on_nodes_change(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
         self._nodes.feed(upserts, removes)
         self._reconciler.wake()
 

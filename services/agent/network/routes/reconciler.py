@@ -18,10 +18,18 @@ from services.agent.config import Config, NativeFallback, RoutingMode
 from services.agent.datapath.drift.reconciled import ReconciledDrift
 from services.agent.datapath.loader.devices import NodeDevices
 from services.agent.datapath.netlink.worker import Worker
-from services.agent.network.routes.desired import Abroad, FallbackWay, NativeWay, Network, OverlayWay, Route, Routes
-from services.agent.network.routes.table import RouteTable, is_as_wanted, noticed_network
+from services.agent.network.routes.desired import (
+    FallbackRouting,
+    NativeMode,
+    Network,
+    RemotePrefix,
+    Route,
+    Routes,
+    VxlanMode,
+)
+from services.agent.network.routes.table import RouteTable, matches_desired, parse_route_notification
 
-BATCH: Final = 512
+BATCH_SIZE: Final = 512
 
 
 class Table(Target[Network, Route], Protocol):
@@ -53,13 +61,13 @@ class RouteReconciler(Reconciler[Network, Route]):
         *,
         nodes_complete: Callable[[], Awaitable[None]],
     ) -> None:
-        plan = Plan(routes.desired, applied, matches=is_as_wanted)
+        plan = Plan(routes.desired, applied, matches=matches_desired)
         super().__init__(
             "route",
             plan,
             table,
             routes.take_changes,
-            batch=BATCH,
+            batch=BATCH_SIZE,
             wait_complete=self._wait_complete_routes,
             describe="to {}".format,
             in_thread=in_thread,
@@ -69,7 +77,7 @@ class RouteReconciler(Reconciler[Network, Route]):
         self._sources = sources
         self._registered = asyncio.Event()
         self.drift = ReconciledDrift(
-            "routes", self, table.read, in_thread, describe="the route to {}".format, state=_in_words
+            "routes", self, table.read, in_thread, describe="the route to {}".format, state=_format_route
         )
 
     def feed(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
@@ -81,24 +89,24 @@ class RouteReconciler(Reconciler[Network, Route]):
         """Return the number of desired routes to other nodes' pods."""
         return self._routes.count_remote()
 
-    def is_harmless(self, notice: bytes) -> bool:
+    def is_unwanted(self, notice: bytes) -> bool:
         """Return True if a deleted route is not desired, such as that of a removed node or pod."""
-        return noticed_network(notice) not in self._routes.desired
+        return parse_route_notification(notice) not in self._routes.desired
 
-    def set_abroad(self, changes: Mapping[Network, Abroad | None]) -> None:
+    def set_remote_prefixes(self, changes: Mapping[Network, RemotePrefix | None]) -> None:
         """Apply changes to remote clusters' networks and blocks."""
-        self._routes.set_abroad(changes)
+        self._routes.set_remote_prefixes(changes)
         self.wake()
 
-    def keep(self, networks: Iterable[Network]) -> None:
-        """Preserve a previous agent's routes to these networks until :meth:`release`."""
+    def preserve(self, networks: Iterable[Network]) -> None:
+        """Preserve a previous agent's routes to these networks until :meth:`stop_preserving`."""
         applied = self.plan.applied
-        self._routes.keep({network: applied[network] for network in networks if network in applied})
+        self._routes.preserve({network: applied[network] for network in networks if network in applied})
 
-    async def release(self) -> None:
+    async def stop_preserving(self) -> None:
         """Stop preserving old routes, once the node is registered and can replace them."""
         await self._registered.wait()
-        self._routes.keep({})
+        self._routes.preserve({})
         self.wake()
 
     def register(self, sources: Mapping[int, str]) -> None:
@@ -111,7 +119,7 @@ class RouteReconciler(Reconciler[Network, Route]):
 
     def set_encrypted(self, vxlan: int) -> None:
         """Route all remote blocks into this VXLAN device; 0: follow the routing mode again."""
-        way = OverlayWay(vxlan, self._sources) if vxlan else None
+        way = VxlanMode(vxlan, self._sources) if vxlan else None
         if way != self._routes.encrypted_way:
             self._routes.encrypted_way = way
             self.renew()
@@ -147,17 +155,17 @@ async def open_routes(
 
 def routes_for(config: Config, devices: Callable[[], NodeDevices], gateways: dict[int, str]) -> Routes:
     """Return the desired routes of the configured routing mode, without any node yet."""
-    direct, tunnel = NativeWay({4: config.ipv4, 6: config.ipv6}, devices().net), OverlayWay(devices().vxlan, gateways)
+    direct, tunnel = NativeMode({4: config.ipv4, 6: config.ipv6}, devices().net), VxlanMode(devices().vxlan, gateways)
     if config.native_fallback is NativeFallback.ROUTES:
-        return Routes(config.node, FallbackWay(direct, lambda: devices().subnets), devices().net)
+        return Routes(config.node, FallbackRouting(direct, lambda: devices().subnets), devices().net)
     if config.native_fallback is NativeFallback.TUNNEL:
-        return Routes(config.node, FallbackWay(direct, lambda: devices().subnets, tunnel), devices().net)
+        return Routes(config.node, FallbackRouting(direct, lambda: devices().subnets, tunnel), devices().net)
     if config.routing is RoutingMode.NATIVE:
         return Routes(config.node, direct, devices().net)
     return Routes(config.node, tunnel)
 
 
-def _in_words(route: Route) -> str:
+def _format_route(route: Route) -> str:
     """Return a route as iproute2 writes it."""
     parts = {"via": route.gateway, "dev": route.device, "src": route.source}
     return " ".join(f"{word} {value}" for word, value in parts.items() if value)

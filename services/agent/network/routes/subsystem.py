@@ -12,17 +12,17 @@ from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.diagnostics.metrics import Metrics
 from cilia.process.lifecycle import Loop
 from services.agent.config import Config, RoutingMode
-from services.agent.datapath.drift.loop import Look
-from services.agent.datapath.drift.rationed import DECODED_PER_LOOK
+from services.agent.datapath.drift.loop import DriftCheck
+from services.agent.datapath.drift.throttle import DECODED_PER_CHECK
 from services.agent.datapath.kernel import Kernel
-from services.agent.datapath.netlink.notices import Notices, Subject
+from services.agent.datapath.netlink.notifications import Monitor, Subject
 from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.network.routes.desired import Network
 from services.agent.network.routes.reconciler import RouteReconciler, open_routes
 from services.agent.network.routes.table import RTM_DELROUTE
 from services.agent.subsystem import Subsystem
 
-GATHERING_SECONDS: Final = 0.5
+DEBOUNCE_SECONDS: Final = 0.5
 """Delay after a route is deleted, so that one check covers further deletions."""
 _OFF_LINK: Final = (os.strerror(errno.ENETUNREACH), os.strerror(errno.EHOSTUNREACH))
 """The kernel's refusals of an IPv4 and an IPv6 gateway that is on no link."""
@@ -31,7 +31,7 @@ _OFF_LINK: Final = (os.strerror(errno.ENETUNREACH), os.strerror(errno.EHOSTUNREA
 class RouteSubsystem(Subsystem):
     """Routes of the node to other nodes' pods."""
 
-    def __init__(self, reconciler: RouteReconciler, notices: Notices) -> None:
+    def __init__(self, reconciler: RouteReconciler, notices: Monitor) -> None:
         self.reconciler = reconciler
         self._notices = self.own(notices)
         self._gone = Wakeup()
@@ -51,20 +51,20 @@ class RouteSubsystem(Subsystem):
             config, lambda: kernel.devices, kernel.links, nodes_complete=node.tables.node_feed.wait_complete
         )
         reconciler = await stack.enter_async_context(routes)
-        subsystem = cls(reconciler, kernel.notices(Subject.ROUTES, RTM_DELROUTE, reconciler.is_harmless))
+        subsystem = cls(reconciler, kernel.monitor(Subject.ROUTES, RTM_DELROUTE, reconciler.is_unwanted))
         # The kernel sends no notice for the IPv4 routes of a device that goes down.
         kernel.host.updated.subscribe(subsystem._gone.set)
         if config.routing is RoutingMode.NATIVE and (config.has_tunnel or kernel.devices.subnets):
-            subsystem._follow_subnets(kernel, renew_flows)
-            kernel.host.updated.subscribe(lambda: subsystem._follow_subnets(kernel, renew_flows))
+            subsystem._on_subnets_change(kernel, renew_flows)
+            kernel.host.updated.subscribe(lambda: subsystem._on_subnets_change(kernel, renew_flows))
         node.nodes_changed.subscribe(reconciler.feed)
         # The pods' gateways are the source addresses of overlay routes.
         node.registered.subscribe(lambda gateways: reconciler.register({4: gateways.ipv4, 6: gateways.ipv6}))
-        checks: dict[str, Look] = {"routes": reconciler.drift.look}
-        kernel.drift_checks.add_loop("route", checks, subsystem.pause, config.routes_refresh_seconds)
+        checks: dict[str, DriftCheck] = {"routes": reconciler.drift.check_drift}
+        kernel.drift_checks.add_loop("route", checks, subsystem.wait_for_change, config.routes_refresh_seconds)
         return subsystem
 
-    def _follow_subnets(self, kernel: Kernel, renew_flows: Callable[[], None]) -> None:
+    def _on_subnets_change(self, kernel: Kernel, renew_flows: Callable[[], None]) -> None:
         """Choose the routes and the next hops of all flows again if the subnets have changed.
 
         The first call always does, because the previous agent may have had other settings.
@@ -74,13 +74,13 @@ class RouteSubsystem(Subsystem):
             self.reconciler.renew()
             renew_flows()
 
-    async def pause(self, seconds: float) -> None:
+    async def wait_for_change(self, seconds: float) -> None:
         """Wait for ``seconds``, or until routes are deleted, as by a restart of systemd-networkd.
 
         The interval grows with the number of routes, because a check reads all of them.
         """
-        if await self._gone.wait(seconds * max(1, self.reconciler.desired / DECODED_PER_LOOK)):
-            await asyncio.sleep(GATHERING_SECONDS)
+        if await self._gone.wait(seconds * max(1, self.reconciler.desired / DECODED_PER_CHECK)):
+            await asyncio.sleep(DEBOUNCE_SECONDS)
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops that write routes, prune them, and watch for deletions."""
@@ -102,7 +102,7 @@ class RouteSubsystem(Subsystem):
             error += " (if that node is behind a router, set native_fallback)"
         return (error,)
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register the gauges of desired and pending routes."""
         routes = self.reconciler
         metrics.gauge("routes", "routes to other nodes' pods", routes.count_remote)

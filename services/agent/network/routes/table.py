@@ -14,7 +14,7 @@ from typing import Final
 
 from cilia.netlink.rtnetlink import HEADER, NLM_F_CREATE, NLM_F_REPLACE, Request, RtNetlink, attribute, attributes
 from cilia.reconcile.plan import WriteResult
-from services.agent.network.routes.desired import Network, Route, share_route
+from services.agent.network.routes.desired import Network, Route, intern_route
 
 PROTOCOL: Final = 0xC1
 """Cilia's routing protocol number (rtm_protocol). iproute2 assigns it to no other protocol."""
@@ -47,7 +47,7 @@ class RouteTable:
             for payload in self._netlink.dump(RTM_GETROUTE, request):
                 if payload[5] == PROTOCOL:
                     network, route = _parse(payload)
-                    found[network] = share_route(route)
+                    found[network] = intern_route(route)
         return found
 
     def write(self, changes: Mapping[Network, Route | None]) -> WriteResult[Network]:
@@ -61,7 +61,7 @@ class RouteTable:
         return WriteResult(refused)
 
 
-def read_foreign_routes(netlink: RtNetlink) -> Iterator[tuple[Network, Route]]:
+def read_third_party_routes(netlink: RtNetlink) -> Iterator[tuple[Network, Route]]:
     """Yield the unicast routes that are not Cilia's, of all routing tables."""
     for family in FAMILIES.values():
         for payload in netlink.dump(RTM_GETROUTE, RTMSG.pack(family, 0, 0, 0, 0, 0, 0, 0, 0)):
@@ -70,13 +70,13 @@ def read_foreign_routes(netlink: RtNetlink) -> Iterator[tuple[Network, Route]]:
                 yield _parse(payload)
 
 
-def noticed_network(notice: bytes) -> Network | None:
+def parse_route_notification(notice: bytes) -> Network | None:
     """Return the destination in a notice about a route; None if the route is not Cilia's."""
     payload = notice[HEADER.size :]
     return _parse(payload)[0] if payload[5] == PROTOCOL else None
 
 
-def is_as_wanted(present: Route, wanted: Route) -> bool:
+def matches_desired(present: Route, wanted: Route) -> bool:
     """Return True if a kernel route equals the desired one, in which device 0 matches any
     device.
     """

@@ -23,8 +23,8 @@ LABEL: Final = "LABEL."
 """Prefix of the keys in ``CNI_ARGS`` that are labels, such as ``LABEL.app=web``."""
 LABELS: Final = "cilia.io/labels"
 """Annotation of a pod with its labels, such as ``app=web,tier=backend``."""
-OF_POD: Final = ("K8S_POD_NAMESPACE", "K8S_POD_NAME", "K8S_POD_UID")
-ANY: Final = {4: "0.0.0.0/0", 6: "::/0"}
+POD_ARGUMENTS: Final = ("K8S_POD_NAMESPACE", "K8S_POD_NAME", "K8S_POD_UID")
+DEFAULT_ROUTES: Final = {4: "0.0.0.0/0", 6: "::/0"}
 
 
 def endpoint_of(request: Request) -> CreateEndpoint:
@@ -34,7 +34,7 @@ def endpoint_of(request: Request) -> CreateEndpoint:
         CniError: The runtime requests an unsupported feature, or gives a label two values.
     """
     return replace(
-        _attached(request),
+        _base_request(request),
         labels=_labels(request),
         namespace_labels=request.network.namespace_labels,
         aliases=_aliases(request),
@@ -55,11 +55,11 @@ async def endpoint_of_pod(request: Request, pods: KubernetesPods) -> CreateEndpo
         CniError: The request does not identify the pod, or uses an unsupported feature.
         Unavailable: The agent did not receive the pod from Kubernetes in time.
     """
-    for key in OF_POD:
+    for key in POD_ARGUMENTS:
         if not request.arguments.get(key):
             raise CniError(Code.INVALID_ENVIRONMENT, f"CNI_ARGS lacks {key}: this node connects only Kubernetes pods")
     ports = tuple(map(_host_port, request.network.runtime_config.port_mappings or ()))
-    return await pods.describe(replace(_attached(request), uid=request.arguments["K8S_POD_UID"], host_ports=ports))
+    return await pods.describe(replace(_base_request(request), uid=request.arguments["K8S_POD_UID"], host_ports=ports))
 
 
 def _host_port(mapping: Mapping[str, int | str]) -> HostPort:
@@ -69,24 +69,24 @@ def _host_port(mapping: Mapping[str, int | str]) -> HostPort:
     raise CniError(Code.INVALID_CONFIGURATION, f"portMappings {mapping}: hostPort and containerPort must be integers")
 
 
-def _attached(request: Request) -> CreateEndpoint:
+def _base_request(request: Request) -> CreateEndpoint:
     """Build the endpoint request for a CNI request, without labels."""
     network, arguments = request.network, request.arguments
     _refuse_mac(request)
-    rates = _rates(network.runtime_config.bandwidth or network.bandwidth)
+    rates = _bandwidth_limits(network.runtime_config.bandwidth or network.bandwidth)
     return CreateEndpoint(
         namespace=arguments.get("K8S_POD_NAMESPACE") or network.namespace,
-        name=name_of(arguments.get("K8S_POD_NAME", ""), request.container),
+        name=to_pod_name(arguments.get("K8S_POD_NAME", ""), request.container),
         netns=request.netns,
         interface=request.interface,
         attachment=request.attachment,
-        addresses=_addresses(request),
+        addresses=_static_addresses(request),
         ingress_rate=rates["ingressrate"],
         egress_rate=rates["egressrate"],
     )
 
 
-def name_of(given: str, container: str) -> str:
+def to_pod_name(given: str, container: str) -> str:
     """Convert the runtime's name, or else the container ID, into a valid pod name."""
     if is_subdomain(given):
         return given
@@ -95,7 +95,7 @@ def name_of(given: str, container: str) -> str:
 
 def _labels(request: Request) -> dict[str, str]:
     """Return the network's labels merged with the container's own labels."""
-    return join_labels(request.network.labels, _given(request))
+    return join_labels(request.network.labels, _container_labels(request))
 
 
 def join_labels(known: Mapping[str, str], given: Iterable[tuple[str, str]]) -> dict[str, str]:
@@ -112,7 +112,7 @@ def join_labels(known: Mapping[str, str], given: Iterable[tuple[str, str]]) -> d
     return labels
 
 
-def _given(request: Request) -> Iterator[tuple[str, str]]:
+def _container_labels(request: Request) -> Iterator[tuple[str, str]]:
     """Yield the container's own labels, from ``args.cni``, ``CNI_ARGS`` and its annotations."""
     for label in request.network.args.cni.labels:
         yield label.key, label.value
@@ -129,14 +129,14 @@ def annotated_labels(annotations: Mapping[str, str]) -> Iterator[tuple[str, str]
         yield key, value
 
 
-def _addresses(request: Request) -> tuple[str, ...]:
+def _static_addresses(request: Request) -> tuple[str, ...]:
     """Return the requested static addresses without duplicates. Prefix lengths are ignored."""
     given, conventional = request.network.runtime_config, request.network.args.cni
     texts = (*request.arguments.get("IP", "").split(","), *(given.ips or ()), *conventional.ips)
     return tuple(dict.fromkeys(text.partition("/")[0] for text in texts if text))
 
 
-def _rates(bandwidth: Mapping[str, int]) -> dict[str, int]:
+def _bandwidth_limits(bandwidth: Mapping[str, int]) -> dict[str, int]:
     """Return a container's bandwidth limits, keyed by lowercase field name."""
     rates = dict.fromkeys(("ingressrate", "egressrate", "ingressburst", "egressburst"), 0)
     for name, rate in bandwidth.items():
@@ -157,7 +157,7 @@ def _refuse_mac(request: Request) -> None:
         )
 
 
-def result_of(pod: Pod, request: Request, resolver: ResolvConf | None = None) -> bytes:
+def encode_result(pod: Pod, request: Request, resolver: ResolvConf | None = None) -> bytes:
     """Encode the CNI result in the requested version, appended to the result of earlier plugins.
 
     ``resolver`` applies unless the network or an earlier plugin has DNS settings.
@@ -176,7 +176,7 @@ def result_of(pod: Pod, request: Request, resolver: ResolvConf | None = None) ->
         version_of_address = {"version": str(family)} if names_family else {}
         bits = 128 if family == 6 else 32
         ips.append({**version_of_address, "address": f"{address}/{bits}", "gateway": gateway, "interface": own})
-        routes.append({"dst": ANY[family], "gw": gateway})
+        routes.append({"dst": DEFAULT_ROUTES[family], "gw": gateway})
     dns = previous.dns if request.network.prev_result else request.network.dns
     result = {
         "cniVersion": version,

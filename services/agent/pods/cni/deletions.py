@@ -14,7 +14,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.files.disk import set_aside
+from cilia.files.disk import rename_damaged
 from services.agent.base.directory_watch import DirectoryWatch
 from services.agent.pods.cni.errors import CniError
 from services.agent.pods.cni.request import Command, Request, read_request
@@ -27,14 +27,14 @@ ABANDONED_SECONDS: Final = 60.0
 """Age after which a partial file, left by a killed plugin, is deleted."""
 
 
-class Deletions:
+class SavedDeletions:
     """The DEL requests that are saved in a directory. The supervisor runs ``run``."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._turn = asyncio.Lock()
 
-    def mark(self, endpoints: Endpoints) -> None:
+    def mark_disconnecting(self, endpoints: Endpoints) -> None:
         """Mark endpoints with a saved DEL as disconnecting, so that startup does not restore
         them.
         """
@@ -43,7 +43,7 @@ class Deletions:
                 if pod.attachment.endswith(f"/{request.container}/{request.interface}"):
                     endpoints.put(replace(pod, disconnecting=True))
 
-    async def carry_out(self, delete: Callable[[Request], Awaitable[None]]) -> None:
+    async def replay(self, delete: Callable[[Request], Awaitable[None]]) -> None:
         """Execute all saved requests and delete their files."""
         async with self._turn:
             for path, request in self._read():
@@ -55,7 +55,7 @@ class Deletions:
         """Execute saved requests as they appear, until cancelled."""
         with DirectoryWatch(self._directory) as watch:
             while True:
-                await self.carry_out(delete)
+                await self.replay(delete)
                 self._remove_abandoned()
                 await watch.wait(ABANDONED_SECONDS)
 
@@ -74,6 +74,6 @@ class Deletions:
             except FileNotFoundError:
                 continue
             except (OSError, ValueError, CniError) as error:
-                set_aside(path, error)
+                rename_damaged(path, error)
                 continue
             yield path, request

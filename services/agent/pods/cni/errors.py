@@ -10,7 +10,7 @@ from cilia.contracts.messages import Problem, ProblemCode
 from cilia.datapath.errors import DatapathError
 from cilia.errors import Refused, Unavailable
 from cilia.net.netns import NoNetworkNamespace
-from services.agent.api.problems import problem_of
+from services.agent.api.problems import error_to_problem
 from services.agent.errors import AgentError
 
 
@@ -33,7 +33,7 @@ class Code(IntEnum):
     INTERNAL = 999
 
 
-OF_PROBLEMS: Final = {
+CODE_BY_PROBLEM: Final = {
     ProblemCode.INVALID: Code.INVALID_CONFIGURATION,
     ProblemCode.NOT_FOUND: Code.UNKNOWN_CONTAINER,
     ProblemCode.CONFLICT: Code.CONFLICT,
@@ -43,7 +43,7 @@ OF_PROBLEMS: Final = {
     ProblemCode.UNAVAILABLE: Code.TRY_AGAIN_LATER,
     ProblemCode.INTERNAL: Code.INTERNAL,
 }
-ENVIRONMENT: Final = frozenset({"namespace", "name", "netns", "interface"})
+ENVIRONMENT_FIELDS: Final = frozenset({"namespace", "name", "netns", "interface"})
 """Fields of an endpoint request that come from the plugin's environment variables."""
 
 
@@ -56,16 +56,16 @@ class CniError(Exception):
         self.details = details
 
 
-def error_of(problem: Problem) -> CniError:
+def to_cni_error(problem: Problem) -> CniError:
     """Convert an API problem into a CNI error."""
-    code = OF_PROBLEMS[problem.code]
-    if problem.code is ProblemCode.INVALID and problem.field in ENVIRONMENT:
+    code = CODE_BY_PROBLEM[problem.code]
+    if problem.code is ProblemCode.INVALID and problem.field in ENVIRONMENT_FIELDS:
         code = Code.INVALID_ENVIRONMENT
     return CniError(code, problem.message, f"{problem.field}: {problem.value}" if problem.field else "")
 
 
 @contextmanager
-def told_to_runtimes() -> Iterator[None]:
+def as_cni_errors() -> Iterator[None]:
     """Convert the agent's exceptions in the block into CNI errors.
 
     Raises:
@@ -74,8 +74,8 @@ def told_to_runtimes() -> Iterator[None]:
     try:
         yield
     except Refused as refused:
-        raise error_of(refused.problem) from refused
+        raise to_cni_error(refused.problem) from refused
     except Unavailable as error:
-        raise error_of(Problem(ProblemCode.UNAVAILABLE, str(error))) from error
+        raise to_cni_error(Problem(ProblemCode.UNAVAILABLE, str(error))) from error
     except (AgentError, NoNetworkNamespace, BadLabel, DatapathError, TimeoutError) as error:
-        raise error_of(problem_of(error)) from error
+        raise to_cni_error(error_to_problem(error)) from error

@@ -21,7 +21,7 @@ from services.agent.api.validation import check_endpoint
 from services.agent.errors import InterfaceTaken
 from services.agent.lb.names.clients import resolver_of
 from services.agent.lb.names.settings import NamesConfig
-from services.agent.pods.cni.attachment import annotated_labels, join_labels, name_of
+from services.agent.pods.cni.attachment import annotated_labels, join_labels, to_pod_name
 from services.agent.pods.cni.errors import CniError, Code
 from services.agent.pods.cni.image import read_image_annotations
 from services.agent.pods.cni.request import without_nulls
@@ -32,19 +32,19 @@ from services.agent.pods.endpoint.store import Endpoints, Pod
 
 log = logging.getLogger(__name__)
 
-OURS: Final = "cilia.io/"
+ANNOTATION_PREFIX: Final = "cilia.io/"
 NAMESPACE: Final = "cilia.io/namespace"
 NAME: Final = "cilia.io/name"
 """Annotations that set a container's namespace and, if the runtime provides none, its name."""
 OWNER: Final = "cilia.io/owner"
 """Annotation with ``Kind/name`` of a container's workload, which podman itself does not pass on."""
 DEFAULT: Final = "default"
-SHORT_ID: Final = 12
+SHORT_ID_LENGTH: Final = 12
 NO_NETWORK: Final = "-"
 """Placeholder in the attachment of a container without a network. It is not a valid name."""
 
 
-class State(Struct, frozen=True):
+class OciState(Struct, frozen=True):
     """The OCI state of a container that is being created."""
 
     id: str
@@ -69,11 +69,11 @@ class Hook:
             AgentError, NoNetworkNamespace, BadLabel, Refused, Unavailable: See EndpointLifecycle.
         """
         try:
-            state = msgspec.json.decode(without_nulls(text), type=State)
+            state = msgspec.json.decode(without_nulls(text), type=OciState)
         except msgspec.DecodeError as error:
             raise CniError(Code.DECODING_FAILURE, "failed to decode the container's state", str(error)) from error
         try:
-            refuse_claims(state, read_image_annotations(state.id, Path(state.bundle)))
+            reject_image_annotations(state, read_image_annotations(state.id, Path(state.bundle)))
         except (OSError, msgspec.DecodeError) as error:
             raise CniError(
                 Code.IO_FAILURE, "failed to read the annotations of the container's image", str(error)
@@ -114,17 +114,17 @@ class Hook:
         labels = security_labels(namespace, join_labels(own, request.labels.items()), vouched)
         if labels == pod.labels and request.owner in ("", pod.owner):
             return pod
-        return await self._lifecycle.describe(pod.id, namespace, labels, owner=request.owner)
+        return await self._lifecycle.set_security_labels(pod.id, namespace, labels, owner=request.owner)
 
 
-def refuse_claims(state: State, of_image: Mapping[str, str]) -> None:
+def reject_image_annotations(state: OciState, of_image: Mapping[str, str]) -> None:
     """Reject a container that inherits a ``cilia.io/`` annotation unchanged from its image.
 
     Raises:
         CniError: The message names the annotation.
     """
     for key, value in of_image.items():
-        if key.startswith(OURS) and state.annotations.get(key) == value:
+        if key.startswith(ANNOTATION_PREFIX) and state.annotations.get(key) == value:
             message = (
                 f"annotation {key}={value} comes from the image, which may not set a container's identity: "
                 "override it when you start the container"
@@ -132,12 +132,12 @@ def refuse_claims(state: State, of_image: Mapping[str, str]) -> None:
             raise CniError(Code.INVALID_CONFIGURATION, message)
 
 
-def endpoint_of(state: State) -> CreateEndpoint:
+def endpoint_of(state: OciState) -> CreateEndpoint:
     """Return the endpoint that a container's annotations describe."""
     given = state.annotations
     return CreateEndpoint(
         namespace=given.get(NAMESPACE, DEFAULT),
-        name=name_of(given.get(NAME, ""), state.id[:SHORT_ID]),
+        name=to_pod_name(given.get(NAME, ""), state.id[:SHORT_ID_LENGTH]),
         netns=f"/proc/{state.pid}/ns/net",
         labels=join_labels({}, annotated_labels(given)),
         attachment=f"{NO_NETWORK}/{state.id}/eth0",

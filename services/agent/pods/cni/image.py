@@ -11,12 +11,12 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-OF_CONTAINERS: Final = "-containers"
-OF_IMAGES: Final = "-images"
+CONTAINERS_SUFFIX: Final = "-containers"
+IMAGES_SUFFIX: Final = "-images"
 """Suffixes of a storage driver's directories, as in ``overlay-containers``."""
 
 
-class Stored(Struct, frozen=True):
+class StoredContainer(Struct, frozen=True):
     """A container of the store."""
 
     id: str
@@ -42,9 +42,9 @@ def read_image_annotations(container: str, bundle: Path) -> Mapping[str, str]:
         OSError, msgspec.DecodeError: The store cannot be read.
     """
     containers = bundle.parents[1]
-    images = containers.with_name(containers.name.removesuffix(OF_CONTAINERS) + OF_IMAGES)
+    images = containers.with_name(containers.name.removesuffix(CONTAINERS_SUFFIX) + IMAGES_SUFFIX)
     try:
-        listed = msgspec.json.decode((containers / "containers.json").read_bytes(), type=list[Stored])
+        listed = msgspec.json.decode((containers / "containers.json").read_bytes(), type=list[StoredContainer])
         image = next((each.image for each in listed if each.id == container), "")
         if not image:
             return {}

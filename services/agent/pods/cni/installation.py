@@ -13,7 +13,7 @@ import msgspec
 from msgspec import Struct
 
 import cilia
-from cilia.files.disk import set_aside, sync_files
+from cilia.files.disk import rename_damaged, sync_files
 from services.agent.pods.cni.request import ANNOTATIONS, HOOK, PLUGIN, VERSIONS
 from services.agent.pods.cni.settings import CniConfig
 
@@ -23,32 +23,32 @@ PROGRAM: Final = Path(cilia.__file__).parent / "cni" / PLUGIN
 OLDEST_VERSION: Final = "0.4.0"
 """The CNI version that all known runtimes support, including those of Debian 11."""
 HOOK_FILE: Final = "cilia.json"
-CHAINED: Final[dict[str, dict[str, Any]]] = {
+CHAINED_PLUGINS: Final[dict[str, dict[str, Any]]] = {
     "portmap": {"capabilities": {"portMappings": True}},
 }
 """Extra configuration for plugins that are chained after Cilia's."""
 
 
-class Named(Struct, frozen=True):
+class PluginEntry(Struct, frozen=True):
     """A plugin of a configuration."""
 
     type: str = ""
 
 
-class Hooked(Struct, frozen=True):
+class HookProgram(Struct, frozen=True):
     """A program that is called as a hook."""
 
     path: str = ""
 
 
-class Listed(Struct, frozen=True):
+class InstalledConfig(Struct, frozen=True):
     """The fields of a CNI configuration or hook file that show whether Cilia wrote it."""
 
-    plugins: tuple[Named, ...] = ()
-    hook: Hooked = Hooked()
+    plugins: tuple[PluginEntry, ...] = ()
+    hook: HookProgram = HookProgram()
 
 
-def configuration(config: CniConfig, socket: Path, deletions: Path, *, for_kubernetes: bool) -> bytes:
+def render_conflist(config: CniConfig, socket: Path, deletions: Path, *, for_kubernetes: bool) -> bytes:
     """Return the contents of the CNI configuration list.
 
     On Kubernetes, Cilia implements host ports itself unless ``portmap`` is chained.
@@ -62,11 +62,11 @@ def configuration(config: CniConfig, socket: Path, deletions: Path, *, for_kuber
     network: dict[str, Any] = {"cniVersion": OLDEST_VERSION, "name": config.network}
     if not config.chained:  # chained plugins may not support all versions
         network["cniVersions"] = [each for each in VERSIONS if each >= OLDEST_VERSION]
-    network["plugins"] = [own, *({"type": name, **CHAINED.get(name, {})} for name in config.chained)]
+    network["plugins"] = [own, *({"type": name, **CHAINED_PLUGINS.get(name, {})} for name in config.chained)]
     return msgspec.json.format(msgspec.json.encode(network), indent=2) + b"\n"
 
 
-def hook(config: CniConfig, socket: Path) -> bytes:
+def render_oci_hook(config: CniConfig, socket: Path) -> bytes:
     """Return the OCI hook file that makes podman call Cilia for annotated containers.
 
     The hook matches only podman. Other runtimes that read hook files pass the permitted annotations
@@ -85,7 +85,7 @@ def hook(config: CniConfig, socket: Path) -> bytes:
     return msgspec.json.format(msgspec.json.encode(found), indent=2) + b"\n"
 
 
-def places(config: CniConfig) -> dict[str, Path]:
+def config_paths(config: CniConfig) -> dict[str, Path]:
     """Return the paths of the enabled CNI configuration and hook file, keyed by setting."""
     wanted = {"configuration": config.configuration, "hooks": config.hooks and f"{config.hooks}/{HOOK_FILE}"}
     return {setting: Path(path) for setting, path in wanted.items() if path}
@@ -96,11 +96,11 @@ def install(config: CniConfig, socket: Path, deletions: Path, *, for_kubernetes:
 
     Blocks until the files are synced to disk.
     """
-    listed = configuration(config, socket, deletions, for_kubernetes=for_kubernetes)
-    contents = {"configuration": listed, "hooks": hook(config, socket)}
+    listed = render_conflist(config, socket, deletions, for_kubernetes=for_kubernetes)
+    contents = {"configuration": listed, "hooks": render_oci_hook(config, socket)}
     try:
-        for setting, path in places(config).items():
-            if not is_ours(path):
+        for setting, path in config_paths(config).items():
+            if not may_overwrite(path):
                 return f"{path} was not written by Cilia: remove it, or set cni.{setting} to another path"
             _install(Path(config.programs) / PLUGIN, PROGRAM.read_bytes(), 0o755)
             _install(path, contents[setting], 0o644)
@@ -111,24 +111,24 @@ def install(config: CniConfig, socket: Path, deletions: Path, *, for_kubernetes:
 
 def uninstall(config: CniConfig) -> None:
     """Remove the files that Cilia installed. Runtimes then fall back to another network."""
-    for path in places(config).values():
-        if path.exists() and is_ours(path):
+    for path in config_paths(config).values():
+        if path.exists() and may_overwrite(path):
             path.unlink(missing_ok=True)
             (Path(config.programs) / PLUGIN).unlink(missing_ok=True)
             log.info("uninstalled the CNI plugin", extra={"removed": str(path)})
 
 
-def is_ours(path: Path) -> bool:
+def may_overwrite(path: Path) -> bool:
     """Return True if Cilia may write a configuration file: it is missing or calls Cilia's plugin.
 
     A file that cannot be decoded is set aside and counts as missing.
     """
     try:
-        listed = msgspec.json.decode(path.read_bytes(), type=Listed)
+        listed = msgspec.json.decode(path.read_bytes(), type=InstalledConfig)
     except FileNotFoundError:
         return True
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        set_aside(path, error)
+        rename_damaged(path, error)
         return True
     return Path(listed.hook.path).name == PLUGIN or any(plugin.type == PLUGIN for plugin in listed.plugins)
 

@@ -11,7 +11,7 @@ from services.agent.pods.cni.unprotected import oldest_processes
 from services.agent.pods.endpoint.store import Pod
 
 
-def problem_of_link(pod: Pod) -> str:
+def find_link_problem(pod: Pod) -> str:
     """Return what is wrong with a pod's link, or an empty text. Blocks, in the node's namespace."""
     if not pod.ifindex or ifindex(pod.host_interface) != pod.ifindex:
         return f"the host-side veth {pod.host_interface} is missing"

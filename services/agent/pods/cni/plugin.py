@@ -17,13 +17,13 @@ from cilia.contracts.agent import EndpointReference
 from services.agent.api.validation import check_endpoint
 from services.agent.lb.names.clients import resolver_of
 from services.agent.lb.names.settings import NamesConfig
-from services.agent.pods.cni.attachment import endpoint_of, endpoint_of_pod, result_of
-from services.agent.pods.cni.deletions import Deletions
-from services.agent.pods.cni.errors import CniError, Code, told_to_runtimes
+from services.agent.pods.cni.attachment import encode_result, endpoint_of, endpoint_of_pod
+from services.agent.pods.cni.deletions import SavedDeletions
+from services.agent.pods.cni.errors import CniError, Code, as_cni_errors
 from services.agent.pods.cni.hook import Hook
 from services.agent.pods.cni.request import HOOK, VERSIONS, Command, Request, read_request
 from services.agent.pods.endpoint.lifecycle import EndpointLifecycle
-from services.agent.pods.endpoint.removals import Removals
+from services.agent.pods.endpoint.removals import RemovalQueue
 from services.agent.pods.endpoint.store import Endpoints, Pod
 from services.agent.pods.workloads.pods import KubernetesPods
 
@@ -55,8 +55,8 @@ class Plugin:
         self,
         endpoints: Endpoints,
         lifecycle: EndpointLifecycle,
-        removals: Removals,
-        deletions: Deletions,
+        removals: RemovalQueue,
+        deletions: SavedDeletions,
         *,
         check_link: CheckLink,
         has_process: HasProcess,
@@ -74,65 +74,65 @@ class Plugin:
         self._locks = KeyedLock()
         self._hook = Hook(endpoints, lifecycle, names)
 
-    async def answer(self, environment: Mapping[str, str], configuration: bytes) -> tuple[int, bytes]:
+    async def handle_request(self, environment: Mapping[str, str], configuration: bytes) -> tuple[int, bytes]:
         """Return the plugin's exit status, and what it prints: a result, an error or nothing."""
         try:
             if environment.get("CNI_COMMAND") == HOOK and self._pods is None:
-                with told_to_runtimes():
+                with as_cni_errors():
                     await self._hook.connect(configuration)
                 return 0, b""
-            return 0, await self._carry_out(read_request(environment, configuration))
+            return 0, await self._run_command(read_request(environment, configuration))
         except CniError as error:
             log.info("rejected a CNI %s request: %s (%s)", environment.get("CNI_COMMAND"), error, error.details)
-            return 1, _document(error, configuration)
+            return 1, _encode_error(error, configuration)
         except Exception as error:  # the runtime needs a response even after a bug
             log.exception("failed to handle a CNI request")
-            return 1, _document(CniError(Code.INTERNAL, f"{type(error).__name__}: {error}"), configuration)
+            return 1, _encode_error(CniError(Code.INTERNAL, f"{type(error).__name__}: {error}"), configuration)
 
-    async def _carry_out(self, request: Request) -> bytes:
+    async def _run_command(self, request: Request) -> bytes:
         match request.command:
             case Command.STATUS:
                 pass  # only an older cilia-cni forwards it; cilia-cni.c says why it must succeed
             case Command.GC:
-                await self._collect(request)
+                await self._collect_garbage(request)
             case Command.DEL:
                 await self.delete(request)
             case Command.CHECK:
-                async with self._turn(request):
+                async with self._lock_attachment(request):
                     await self._check(request)
             case Command.ADD:
-                await self._deletions.carry_out(self.delete)
-                async with self._turn(request):
+                await self._deletions.replay(self.delete)
+                async with self._lock_attachment(request):
                     pod = await self._add(request)
-                    return result_of(pod, request, resolver_of(pod, self._names) if self._names else None)
+                    return encode_result(pod, request, resolver_of(pod, self._names) if self._names else None)
         return b""
 
-    def _turn(self, request: Request) -> AbstractAsyncContextManager[bool]:
+    def _lock_attachment(self, request: Request) -> AbstractAsyncContextManager[bool]:
         return self._locks.hold(f"{request.container}/{request.interface}")
 
     async def _add(self, request: Request) -> Pod:
-        with told_to_runtimes():
+        with as_cni_errors():
             endpoint = endpoint_of(request) if self._pods is None else await endpoint_of_pod(request, self._pods)
             check_endpoint(endpoint)
             for pod in self._endpoints:  # its device may have the requested name
                 if pod.disconnecting and pod.netns == request.netns:
-                    await self._lifecycle.finish(pod.id)
+                    await self._lifecycle.finish_removal(pod.id)
             return await self._lifecycle.create(endpoint)
 
     async def delete(self, request: Request) -> None:
         """Stop a container's traffic, if it exists. Its link and address are removed later."""
-        async with self._turn(request):
-            pod = self._find(request)
+        async with self._lock_attachment(request):
+            pod = self._find_endpoint(request)
             if pod is not None:
                 await self._remove(pod)
 
     async def _remove(self, pod: Pod) -> None:
-        endpoint = await self._lifecycle.cut_off(EndpointReference(pod.id))
+        endpoint = await self._lifecycle.stop_traffic(EndpointReference(pod.id))
         if endpoint is not None:
             self._removals.add(endpoint)
 
     async def _check(self, request: Request) -> None:
-        pod = self._find(request)
+        pod = self._find_endpoint(request)
         if pod is None or pod.disconnecting:
             raise CniError(
                 Code.UNKNOWN_CONTAINER, f"container {request.container} has no Cilia interface {request.interface}"
@@ -146,7 +146,7 @@ class Plugin:
         if wrong:
             raise CniError(Code.CHANGED, f"container {request.container}, {request.interface}: {wrong}")
 
-    async def _collect(self, request: Request) -> None:
+    async def _collect_garbage(self, request: Request) -> None:
         """Remove the attachments of a network that the runtime no longer lists (CNI GC).
 
         An attachment with a running process is kept, because it belongs to another runtime with the
@@ -164,14 +164,14 @@ class Plugin:
                 log.info("removing endpoint %s: the container runtime no longer lists it", pod.full_name)
                 await self._remove(pod)
 
-    def _find(self, request: Request) -> Pod | None:
+    def _find_endpoint(self, request: Request) -> Pod | None:
         """Return a container's endpoint; its network may have been renamed since."""
-        known = self._endpoints.keyed(request.attachment)
+        known = self._endpoints.by_key(request.attachment)
         suffix = f"/{request.container}/{request.interface}"
         return known or next((pod for pod in self._endpoints if pod.attachment.endswith(suffix)), None)
 
 
-def _document(error: CniError, configuration: bytes) -> bytes:
+def _encode_error(error: CniError, configuration: bytes) -> bytes:
     """Encode the error that the plugin prints on stdout."""
     try:
         version = msgspec.json.decode(configuration, type=Version).cni_version

@@ -27,7 +27,7 @@ _INTERFACE: Final = re.compile(r"[^/\s:]{1,15}")
 
 
 HOOK: Final = "HOOK"
-"""Value of CNI_COMMAND when the binary runs as an OCI hook (:mod:`~.hook`)."""
+"""Value of CNI_COMMAND when the binary runs as an OCI hook (:mod:`~.render_oci_hook`)."""
 
 
 class Command(StrEnum):
@@ -40,7 +40,7 @@ class Command(StrEnum):
     GC = "GC"
 
 
-OF_CONTAINER: Final = frozenset({Command.ADD, Command.DEL, Command.CHECK})
+CONTAINER_COMMANDS: Final = frozenset({Command.ADD, Command.DEL, Command.CHECK})
 """Commands about the attachment of one container."""
 
 
@@ -162,7 +162,7 @@ def read_request(environment: Mapping[str, str], configuration: bytes) -> Reques
     """
     command = _read_command(environment.get("CNI_COMMAND", ""))
     network = read_network(configuration)
-    if command not in OF_CONTAINER:
+    if command not in CONTAINER_COMMANDS:
         return Request(command, network)
     container, interface = environment.get("CNI_CONTAINERID", ""), environment.get("CNI_IFNAME", "")
     netns = environment.get("CNI_NETNS", "")

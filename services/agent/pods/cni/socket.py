@@ -12,10 +12,10 @@ log = logging.getLogger(__name__)
 
 MAX_BYTES: Final = 4 << 20
 LINE_LIMIT: Final = 1 << 16
-FINISHED_ALONE: Final = frozenset({"DEL", "GC"})
+UNCANCELLABLE_COMMANDS: Final = frozenset({"DEL", "GC"})
 """Commands that run to completion even if the client disconnects."""
 
-Answer = Callable[[Mapping[str, str], bytes], Awaitable[tuple[int, bytes]]]
+RequestHandler = Callable[[Mapping[str, str], bytes], Awaitable[tuple[int, bytes]]]
 
 
 class Message(NamedTuple):
@@ -25,12 +25,12 @@ class Message(NamedTuple):
     configuration: bytes
 
     @property
-    def is_finished_alone(self) -> bool:
+    def is_uncancellable(self) -> bool:
         """Whether the request runs to completion even if the client disconnects."""
-        return self.environment.get("CNI_COMMAND") in FINISHED_ALONE
+        return self.environment.get("CNI_COMMAND") in UNCANCELLABLE_COMMANDS
 
 
-def sizes_of(line: bytes) -> tuple[int, int]:
+def parse_sizes(line: bytes) -> tuple[int, int]:
     """Parse a request's first line: the sizes of the environment and configuration, in bytes.
 
     Raises:
@@ -51,15 +51,15 @@ def read_message(data: bytes) -> Message:
         ValueError: The data is malformed.
     """
     line, _, rest = data.partition(b"\n")
-    environment, configuration = sizes_of(line)
+    environment, configuration = parse_sizes(line)
     if len(rest) != environment + configuration:
         raise ValueError(
             f"the request has {len(rest):,} bytes, but its header specifies {environment + configuration:,}"
         )
-    return Message(_variables(rest[:environment]), rest[environment:])
+    return Message(_parse_environment(rest[:environment]), rest[environment:])
 
 
-def _variables(data: bytes) -> dict[str, str]:
+def _parse_environment(data: bytes) -> dict[str, str]:
     pairs = (each.partition("=") for each in data.decode(errors="replace").split("\0") if each)
     return {name: value for name, _, value in pairs}
 
@@ -67,22 +67,22 @@ def _variables(data: bytes) -> dict[str, str]:
 class PluginSocket:
     """The server that the CNI plugin connects to. The supervisor runs ``run``."""
 
-    def __init__(self, path: Path, answer: Answer) -> None:
+    def __init__(self, path: Path, answer: RequestHandler) -> None:
         self._answer = answer
         self.run = Listener(path, self._serve, LINE_LIMIT).run
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
-            environment, configuration = sizes_of(await reader.readline())
-            variables = _variables(await reader.readexactly(environment))
+            environment, configuration = parse_sizes(await reader.readline())
+            variables = _parse_environment(await reader.readexactly(environment))
             message = Message(variables, await reader.readexactly(configuration))
-            status, document = await self._answer_while_awaited(message, reader)
+            status, document = await self._handle_until_disconnect(message, reader)
             writer.write(b"%d\n%s" % (status, document))
             await writer.drain()
         except (OSError, ValueError, asyncio.IncompleteReadError) as error:
             log.info("failed to serve a client of the CNI socket: %s", error)
 
-    async def _answer_while_awaited(self, message: Message, reader: asyncio.StreamReader) -> tuple[int, bytes]:
+    async def _handle_until_disconnect(self, message: Message, reader: asyncio.StreamReader) -> tuple[int, bytes]:
         """Handle a request. Except for DEL and GC, cancel it if the client disconnects.
 
         Raises:
@@ -92,7 +92,7 @@ class PluginSocket:
         leaving = asyncio.ensure_future(reader.read(1))
         try:
             await asyncio.wait({answering, leaving}, return_when=asyncio.FIRST_COMPLETED)
-            if answering.done() or message.is_finished_alone:
+            if answering.done() or message.is_uncancellable:
                 return await answering
             raise ConnectionError(f"the client cancelled the CNI command {message.environment.get('CNI_COMMAND')}")
         finally:

@@ -7,14 +7,14 @@ from typing import Final
 
 from cilia.diagnostics.metrics import Metrics
 from cilia.process.lifecycle import Loop
-from services.agent.api.status import MAX_NAMED
+from services.agent.api.status import MAX_LISTED_NAMES
 from services.agent.config import Config
 from services.agent.datapath.kernel import Kernel
-from services.agent.datapath.netlink.notices import Subject
+from services.agent.datapath.netlink.notifications import Subject
 from services.agent.network.node.subsystem import NodeSubsystem
-from services.agent.pods.cni.deletions import Deletions
-from services.agent.pods.cni.installation import install, places
-from services.agent.pods.cni.link import has_process, problem_of_link
+from services.agent.pods.cni.deletions import SavedDeletions
+from services.agent.pods.cni.installation import config_paths, install
+from services.agent.pods.cni.link import find_link_problem, has_process
 from services.agent.pods.cni.plugin import Plugin
 from services.agent.pods.cni.socket import PluginSocket
 from services.agent.pods.cni.unprotected import UnprotectedContainers
@@ -36,7 +36,7 @@ class CniSubsystem(Subsystem):
         kernel: Kernel,
         node: NodeSubsystem,
         endpoints: EndpointSubsystem,
-        deletions: Deletions,
+        deletions: SavedDeletions,
         workloads: WorkloadSubsystem | None,
     ) -> None:
         self._config = config
@@ -44,7 +44,7 @@ class CniSubsystem(Subsystem):
         self._node = node
         self._deletions = deletions
         self._installation_error = ""
-        self._is_installed = not places(config.cni)
+        self._is_installed = not config_paths(config.cni)
         self._plugin = Plugin(
             endpoints.endpoints,
             endpoints.lifecycle,
@@ -55,19 +55,19 @@ class CniSubsystem(Subsystem):
             pods=workloads.pods if workloads else None,
             names=config.names if config.names.enabled else None,
         )
-        self._unprotected = UnprotectedContainers(kernel.notices(Subject.LINKS), kernel.readers, kernel.devices.uplinks)
+        self._unprotected = UnprotectedContainers(kernel.monitor(Subject.LINKS), kernel.readers, kernel.devices.uplinks)
         self.own(self._unprotected)
-        self._socket = PluginSocket(Path(config.cni_socket), self._plugin.answer)
+        self._socket = PluginSocket(Path(config.cni_socket), self._plugin.handle_request)
 
-    def missing(self) -> str:
+    def why_unavailable(self) -> str:
         """Return why a new pod cannot be connected now, or an empty string."""
-        if unready := self._unready():
+        if unready := self._why_not_ready():
             return unready
         if self._node.registration.draining:
             return "the node is drained"
-        return "no pod address is free" if self._node.pool.lacking() else ""
+        return "no pod address is free" if self._node.pool.missing_families() else ""
 
-    def _unready(self) -> str:
+    def _why_not_ready(self) -> str:
         """Return why the node is not ready to connect any pod, or an empty string."""
         registration, tables = self._node.registration, self._node.table_statuses()
         if not self._node.bus.connected:
@@ -87,7 +87,7 @@ class CniSubsystem(Subsystem):
             "cni deletions": lambda: self._deletions.run(self._plugin.delete),
             "cni installation": self._install,
         }
-        if places(self._config.cni):
+        if config_paths(self._config.cni):
             loops |= {
                 "unprotected containers": self._unprotected.run,
                 "unprotected containers notices": self._unprotected.watch,
@@ -96,9 +96,9 @@ class CniSubsystem(Subsystem):
 
     def status_fields(self) -> dict[str, object]:
         """Return the containers of this machine that have no policy, each with its link."""
-        return {"unprotected_containers": self._unprotected.descriptions()[:MAX_NAMED]}
+        return {"unprotected_containers": self._unprotected.descriptions()[:MAX_LISTED_NAMES]}
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register the gauge of containers without policy."""
         metrics.gauge(
             "unprotected_containers",
@@ -114,12 +114,12 @@ class CniSubsystem(Subsystem):
         """
         yield self._installation_error
         if self._config.kubernetes.enabled and not (self._installation_error or any(self._node.errors())):
-            yield self._unready() or ("" if self._is_installed else "the CNI plugin is not installed yet")
+            yield self._why_not_ready() or ("" if self._is_installed else "the CNI plugin is not installed yet")
 
     async def _install(self) -> None:
         """Install the plugin as soon as pods can be connected, and then wait until cancelled."""
         config = self._config
-        missing = self._unready if config.kubernetes.enabled else self.missing  # a full node is ready
+        missing = self._why_not_ready if config.kubernetes.enabled else self.why_unavailable  # a full node is ready
         while not self._is_installed:
             if missing():
                 await asyncio.sleep(POLL_SECONDS)
@@ -137,7 +137,7 @@ class CniSubsystem(Subsystem):
         await asyncio.Event().wait()
 
     async def _check_link(self, pod: Pod) -> str:
-        return await self._kernel.links.run(problem_of_link, pod)
+        return await self._kernel.links.run(find_link_problem, pod)
 
     async def _has_process(self, pod: Pod) -> bool:
         return await self._kernel.readers.run(has_process, pod)

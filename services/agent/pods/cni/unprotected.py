@@ -18,24 +18,24 @@ from typing import Final, NamedTuple
 from cilia.concurrency.notify import Wakeup
 from cilia.net.netns import NoNetworkNamespace, open_netns
 from cilia.netlink.rtnetlink import RtNetlink
-from services.agent.datapath.netlink.notices import Notices
+from services.agent.datapath.netlink.notifications import Monitor
 from services.agent.datapath.netlink.queries import netns_id, read_links
 from services.agent.datapath.netlink.worker import Worker
 
 log = logging.getLogger(__name__)
 
-PAUSE_SECONDS: Final = 1.0
+DEBOUNCE_SECONDS: Final = 1.0
 """Delay before a scan, so that several link changes are handled together."""
 RETRY_SECONDS: Final = 5.0
 MAX_RETRY_SECONDS: Final = 600.0
 """First and maximum delay before rescanning a link for which no process was found."""
-_OURS: Final = re.compile(r"lxc\d+")
+_POD_LINK_NAME: Final = re.compile(r"lxc\d+")
 _CONTAINER: Final = re.compile(r"[0-9a-f]{64}")
 """A container ID. All runtimes put it into the name of the container's cgroup."""
 _STARTING: Final = re.compile(r"runc:\[.*|crun")
 """Names of a container's first process before it executes the container's command."""
-SHORT_ID: Final = 12
-NOT_NUMBERED: Final = -1
+SHORT_ID_LENGTH: Final = 12
+NO_NETNS_ID: Final = -1
 
 
 class Container(NamedTuple):
@@ -59,7 +59,7 @@ class UnprotectedContainers:
         uplinks: Devices to ignore, because they lead to other nodes, possibly on this machine.
     """
 
-    def __init__(self, notices: Notices, worker: Worker, uplinks: Collection[int]) -> None:
+    def __init__(self, notices: Monitor, worker: Worker, uplinks: Collection[int]) -> None:
         self._notices = notices
         self._worker = worker
         self._uplinks = frozenset(uplinks)
@@ -82,12 +82,12 @@ class UnprotectedContainers:
         """Scan after each link change, until cancelled."""
         retry_seconds = RETRY_SECONDS
         while True:
-            is_complete = await self._look()
+            is_complete = await self._scan()
             has_changed = await self._changed.wait(None if is_complete else retry_seconds)
             retry_seconds = RETRY_SECONDS if has_changed else min(2 * retry_seconds, MAX_RETRY_SECONDS)
-            await asyncio.sleep(PAUSE_SECONDS)
+            await asyncio.sleep(DEBOUNCE_SECONDS)
 
-    async def _look(self) -> bool:
+    async def _scan(self) -> bool:
         """Scan once. Return True if a process was found for every link."""
         try:
             self._found = await self._worker.run(read_containers, self._uplinks, self._found)
@@ -107,10 +107,10 @@ def read_containers(uplinks: Collection[int], known: Containers) -> Containers:
         links = {
             index: link
             for index, link in read_links(netlink).items()
-            if link.other_netns is not None and index not in uplinks and not _OURS.fullmatch(link.name)
+            if link.other_netns is not None and index not in uplinks and not _POD_LINK_NAME.fullmatch(link.name)
         }
         found = {index: known[index] for index in links if index in known and known[index].process}
-        processes = _first_processes(netlink) if found.keys() != links.keys() else {}
+        processes = _processes_by_netns_id(netlink) if found.keys() != links.keys() else {}
     for index in links.keys() - found.keys():
         found[index] = Container(links[index].name, describe_process(processes.get(links[index].other_netns, 0)))
     return found
@@ -125,13 +125,13 @@ def oldest_processes() -> dict[int, int]:
     return oldest
 
 
-def _first_processes(netlink: RtNetlink) -> dict[int | None, int]:
+def _processes_by_netns_id(netlink: RtNetlink) -> dict[int | None, int]:
     """Return the oldest process of each network namespace, keyed by netlink namespace ID."""
     found: dict[int | None, int] = {}
     for pid in oldest_processes().values():
         with suppress(NoNetworkNamespace), open_netns(f"/proc/{pid}/ns/net") as netns:
             found[netns_id(netlink, netns)] = pid
-    found.pop(NOT_NUMBERED, None)
+    found.pop(NO_NETNS_ID, None)
     return found
 
 
@@ -149,4 +149,4 @@ def describe_process(pid: int) -> str:
     if _STARTING.fullmatch(given):
         return ""
     name = "".join(each if each.isascii() and each.isprintable() else "?" for each in given)
-    return f"container {container[0][:SHORT_ID]} ({name})" if container else f"process {pid} ({name})"
+    return f"container {container[0][:SHORT_ID_LENGTH]} ({name})" if container else f"process {pid} ({name})"

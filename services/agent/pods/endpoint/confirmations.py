@@ -45,5 +45,5 @@ async def request_confirmations(bus: Bus, pod: Pod, revision: Revision, nodes: C
     """
     addresses = tuple(filter(None, pod.addresses))
     request = AwaitAddresses(addresses, pod.identity, CONFIRM_SECONDS - RESPONSE_MARGIN_SECONDS, revision)
-    outcomes = await Fanout(bus, AGENT_ADDRESSES_WAIT, request).ask(sorted(nodes), CONFIRM_SECONDS)
+    outcomes = await Fanout(bus, AGENT_ADDRESSES_WAIT, request).gather(sorted(nodes), CONFIRM_SECONDS)
     return {node for node, outcome in outcomes.items() if isinstance(outcome, Empty)}

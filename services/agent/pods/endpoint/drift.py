@@ -8,8 +8,8 @@ from typing import Any, Protocol
 
 from cilia.abi.structs import Endpoint as EndpointValue
 from cilia.contracts.ids import EndpointId
-from services.agent.base.address import text
-from services.agent.datapath.drift.loop import differences, read_undisturbed
+from services.agent.base.address import ip_text
+from services.agent.datapath.drift.loop import differences, read_between_writes
 from services.agent.datapath.drift.reporter import Drift
 from services.agent.pods.endpoint.macs import with_learnt_mac
 from services.agent.pods.endpoint.store import Endpoints, Pod
@@ -56,11 +56,11 @@ class EndpointDrift:
         self._table = table
         self._in_thread = in_thread
 
-    async def look(self) -> list[Drift]:
+    async def check_drift(self) -> list[Drift]:
         """Check and repair the map once, and return the differences."""
         table = self._table
-        found = await read_undisturbed(lambda: self._in_thread(table.read), lambda: table.writes)
-        wrong = {} if found is None else differences(found, _expected(table.entries, found))
+        found = await read_between_writes(lambda: self._in_thread(table.read), lambda: table.writes)
+        wrong = {} if found is None else differences(found, _expected_entries(table.entries, found))
         for address, (_, written) in wrong.items():
             if written is None:
                 table.remove(address)
@@ -68,7 +68,7 @@ class EndpointDrift:
                 table.put(address, written)
             table.renew(address)
         described = (
-            f"{text(address)} was {present or 'missing'}, not {written or 'missing'}"
+            f"{ip_text(address)} was {present or 'missing'}, not {written or 'missing'}"
             for address, (present, written) in wrong.items()
         )
         return [Drift("endpoints", tuple(described))]
@@ -95,7 +95,7 @@ class LinkDrift:
         self._in_thread = in_thread
         self._devices = devices
 
-    async def look(self) -> list[Drift]:
+    async def check_drift(self) -> list[Drift]:
         """Compare once; return which links were missing."""
         present = set(await self._in_thread(self._devices))
         missing = [
@@ -109,7 +109,7 @@ class LinkDrift:
         return [Drift("links", tuple(told))]
 
 
-def _expected(written: dict[int, EndpointValue], found: dict[int, EndpointValue]) -> dict[int, EndpointValue]:
+def _expected_entries(written: dict[int, EndpointValue], found: dict[int, EndpointValue]) -> dict[int, EndpointValue]:
     return {address: with_learnt_mac(value, found.get(address)) for address, value in written.items()}
 
 

@@ -10,12 +10,12 @@ from cilia.abi import maps
 from cilia.abi.structs import HoldKey
 from cilia.contracts.ids import EndpointId, Revision
 from cilia.datapath.objects import LoadedObject
-from services.agent.base.address import Prefix, packed, unpacked
+from services.agent.base.address import Prefix, pack_ip, unpack_ip
 
 ENDPOINT_BITS: Final = 32
 HeldBlocks = Mapping[Prefix, Revision]
 """Address block -> the revision that its node must confirm."""
-NODE_KEY: Final = HoldKey(0, 0, packed(0))
+NODE_KEY: Final = HoldKey(0, 0, pack_ip(0))
 """The key that matches every endpoint and address."""
 
 
@@ -30,7 +30,7 @@ class HoldMap:
     def __init__(self, objects: LoadedObject) -> None:
         self._map = objects.map(maps.HOLDS)
         self.entries = self.read()
-        self.holds_node = self.read_node()
+        self.holds_node = self.is_node_held()
 
     def close(self) -> None:
         """Close the map's file descriptor."""
@@ -41,11 +41,11 @@ class HoldMap:
         found: dict[EndpointId, dict[Prefix, Revision]] = {}
         for key, revision in self._map.items():
             if key.prefixlen >= ENDPOINT_BITS:
-                block = Prefix(unpacked(key.address), key.prefixlen - ENDPOINT_BITS)
+                block = Prefix(unpack_ip(key.address), key.prefixlen - ENDPOINT_BITS)
                 found.setdefault(EndpointId(key.endpoint), {})[block] = Revision(revision)
         return found
 
-    def read_node(self) -> bool:
+    def is_node_held(self) -> bool:
         """Return True if the kernel holds all endpoints."""
         return self._map.lookup(NODE_KEY) is not None
 
@@ -84,4 +84,4 @@ class HoldMap:
 
 
 def _key(endpoint: EndpointId, block: Prefix) -> HoldKey:
-    return HoldKey(ENDPOINT_BITS + block.length, endpoint, packed(block.address))
+    return HoldKey(ENDPOINT_BITS + block.length, endpoint, pack_ip(block.address))

@@ -40,7 +40,7 @@ MAX_UNLISTED_NODES: Final = 64
 """Up to this cluster size, all nodes must confirm if the policy component does not respond."""
 MAX_REMEMBERED: Final = 8192
 """Number of identities whose revisions are remembered."""
-MAX_NAMED: Final = 3
+MAX_LISTED_NAMES: Final = 3
 
 
 @dataclass(eq=False, slots=True)
@@ -51,7 +51,7 @@ class _Hold:
     nodes: set[NodeName] = field(default_factory=set)
 
 
-class Holds:
+class TrafficHolds:
     """The holds of this node's pods. The supervisor runs ``run``.
 
     Args:
@@ -86,7 +86,7 @@ class Holds:
     def __len__(self) -> int:
         return len(self._holds) + len(self._inherited)
 
-    def nodes_of(self, endpoint: EndpointId) -> tuple[NodeName, ...]:
+    def awaited_nodes(self, endpoint: EndpointId) -> tuple[NodeName, ...]:
         """Return the nodes for which a pod is held."""
         return tuple(sorted(self._holds[endpoint].nodes)) if endpoint in self._holds else ()
 
@@ -99,7 +99,7 @@ class Holds:
         if pods := [pod.full_name for pod in self._endpoints if pod.id in self._holds or pod.id in self._inherited]:
             nodes = sorted({node for hold in self._holds.values() for node in hold.nodes})
             yield (
-                f"traffic between {_some(pods)} and the pods on {_some([*nodes]) or 'other nodes'} is dropped "
+                f"traffic between {_join_few(pods)} and the pods on {_join_few([*nodes]) or 'other nodes'} is dropped "
                 "(peer-not-ready) until the agents there confirm which policy rules apply; check those agents"
             )
 
@@ -125,7 +125,7 @@ class Holds:
             MapFull: There is no space for the hold.
         """
         await self._nodes.wait_complete()
-        owners = self._previous.of(pod.addresses)
+        owners = self._previous.for_addresses(pod.addresses)
         labels = {each.labels for each in (*owners, previous) if each is not None} - {pod.labels}
         # A pod that is only renumbered can wait for the policy component without any harm.
         may_ask_all = previous is None or previous.labels != pod.labels
@@ -152,16 +152,16 @@ class Holds:
             requests = sum(len(hold.nodes) for hold in self._holds.values())
             await asyncio.sleep(min(max(RETRY_SECONDS, requests / RETRIES_PER_SECOND), MAX_RETRY_SECONDS))
 
-    async def look(self) -> list[Drift]:
+    async def check_drift(self) -> list[Drift]:
         """Check and repair the map once, and return the differences."""
         written, self.table.entries = self.table.entries, self.table.read()
         wrong = differences(self.table.entries, {endpoint: each for endpoint, each in written.items() if each})
         for endpoint, (_, blocks) in wrong.items():
             self._write(endpoint, blocks or {})
         texts = [f"the entries of endpoint {endpoint} were changed" for endpoint in wrong]
-        if self.table.read_node() != self.table.holds_node:
+        if self.table.is_node_held() != self.table.holds_node:
             self.table.hold_node(is_held=self.table.holds_node)
-            for address in (address for pod in self._endpoints for address in pod.numbers):
+            for address in (address for pod in self._endpoints for address in pod.address_ints):
                 self._renew_flows(address)
             texts.append("the entry for all endpoints was changed")
         return [Drift("holds", tuple(texts))]
@@ -189,7 +189,7 @@ class Holds:
     def _nodes_in_map(self, endpoint: EndpointId) -> set[NodeName]:
         """Return the nodes whose blocks are among an endpoint's entries."""
         if endpoint not in self._inherited:
-            return set(self.nodes_of(endpoint))
+            return set(self.awaited_nodes(endpoint))
         blocks = self.table.entries.get(endpoint, {}).keys()
         if ALL_NODES in blocks:  # the pod's previous labels may be lost, so any node may still allow those
             return self._rows.keys() - {self._node}
@@ -205,11 +205,11 @@ class Holds:
                 if self._holds.get(endpoint) is hold:  # the pod may have been relabelled or deleted
                     self._store(endpoint, hold)
             elif endpoint in self._inherited and pod.identity:
-                await self._adopt(pod)
+                await self._adopt_hold(pod)
         except MapFull as error:
             log.error("failed to hold back the traffic of endpoint %d, will retry: %s", endpoint, error)
 
-    async def _adopt(self, pod: Pod) -> None:
+    async def _adopt_hold(self, pod: Pod) -> None:
         """Take over a hold that the previous agent left in the map."""
         blocks = self.table.entries[pod.id]
         hold = _Hold(max(blocks.values()), self._nodes_in_map(pod.id))
@@ -232,10 +232,10 @@ class Holds:
 
     def _write(self, endpoint: EndpointId, blocks: HeldBlocks) -> None:
         if self.table.replace(endpoint, blocks) and (pod := self._endpoints.get(endpoint)):
-            for address in pod.numbers:
+            for address in pod.address_ints:
                 self._renew_flows(address)
 
 
-def _some(names: list[str]) -> str:
-    more = f" (and {len(names) - MAX_NAMED} more)" if len(names) > MAX_NAMED else ""
-    return ", ".join(names[:MAX_NAMED]) + more
+def _join_few(names: list[str]) -> str:
+    more = f" (and {len(names) - MAX_LISTED_NAMES} more)" if len(names) > MAX_LISTED_NAMES else ""
+    return ", ".join(names[:MAX_LISTED_NAMES]) + more

@@ -21,13 +21,13 @@ from cilia.contracts.ids import EndpointId, Identity, Incarnation, Revision
 from cilia.datapath.errors import DatapathError
 from cilia.errors import Refused, Unavailable
 from cilia.net.netns import NoNetworkNamespace, boot_id, netns_cookie
-from services.agent.errors import AgentError, BadField, TooSlow, UnknownEndpoint
-from services.agent.network.node.pool_choice import wish_of
-from services.agent.pods.endpoint.parts import Parts
+from services.agent.errors import AgentError, BadField, CallTimedOut, UnknownEndpoint
+from services.agent.network.node.pool_choice import address_request
+from services.agent.pods.endpoint.parts import LifecycleDeps
 from services.agent.pods.endpoint.stages import (
-    check_repeated,
+    check_repeated_create,
+    desired_link,
     key_of,
-    link_of,
     new_pod,
     patch_labels,
     pending_step,
@@ -39,7 +39,7 @@ from services.agent.pods.endpoint.veth import random_mac
 log = logging.getLogger(__name__)
 
 RELABEL_SECONDS: Final = 5.0
-KNOWN_SECONDS: Final = 1.0
+PROPAGATION_SECONDS: Final = 1.0
 """Maximum wait for the nodes whose policy selects a pod's identity to apply that identity.
 
 After this time, the response lists the nodes that have not.
@@ -51,7 +51,7 @@ WITHDRAWAL_SECONDS: Final = 2.0
 class EndpointLifecycle:
     """Calls that create, relabel, audit and delete endpoints, and their steps."""
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: LifecycleDeps) -> None:
         self._parts = parts
         self._locks = KeyedLock()
         self._forgotten = Broadcast()
@@ -67,26 +67,26 @@ class EndpointLifecycle:
             MapFull: A BPF map has no space for another pod.
             BadLabel: A label is invalid.
             Refused, Unavailable: The identity component rejected the pod or did not respond.
-            TooSlow: ``request.timeout_seconds`` passed.
+            CallTimedOut: ``request.timeout_seconds`` passed.
         """
         labels = security_labels(request.namespace, request.labels, request.namespace_labels, request.service_account)
         async with self._locks.hold(key_of(request)):
             deadline = asyncio.get_running_loop().time() + request.timeout_seconds
-            known = self._parts.endpoints.keyed(key_of(request))
+            known = self._parts.endpoints.by_key(key_of(request))
             cookie = 0 if request.staging_netns else netns_cookie(request.netns)  # fails early if it is missing
-            if known is not None and not await self._is_replaced(known, request, cookie):
-                return await self._repeat(known, request, cookie)
+            if known is not None and not await self._remove_if_stale(known, request, cookie):
+                return await self._handle_repeated_create(known, request, cookie)
             incarnation = await self._incarnation(request.timeout_seconds)
-            pod = await self._record(request, labels, cookie)
+            pod = await self._create_record(request, labels, cookie)
             try:
                 async with asyncio.timeout_at(deadline):
                     return await self._connect(pod, incarnation, request.staging_netns)
             except TimeoutError as error:
                 step = pending_step(self._parts.endpoints.get(pod.id) or pod)
-                await asyncio.shield(self._undo(pod))
-                raise TooSlow(step, request.timeout_seconds) from error
+                await asyncio.shield(self._roll_back(pod))
+                raise CallTimedOut(step, request.timeout_seconds) from error
             except (AgentError, DatapathError, NoNetworkNamespace, Refused, Unavailable, asyncio.CancelledError):
-                await asyncio.shield(self._undo(pod))
+                await asyncio.shield(self._roll_back(pod))
                 raise
 
     async def delete(self, reference: EndpointReference) -> None:
@@ -99,13 +99,13 @@ class EndpointLifecycle:
         async with self._locks.hold(pod.key):
             current = self._parts.endpoints.get(pod.id)
             if current is not None:
-                await self._undo(current)
+                await self._roll_back(current)
 
-    async def cut_off(self, reference: EndpointReference) -> EndpointId | None:
+    async def stop_traffic(self, reference: EndpointReference) -> EndpointId | None:
         """Drop all further traffic of a pod. Return its ID, or None if it does not exist.
 
-        :meth:`finish` completes the removal. The record on disk is marked, so a restarted agent
-        completes it too.
+        :meth:`finish_removal` completes the removal. The record on disk is marked, so a restarted
+        agent completes it too.
         """
         try:
             pod = self._parts.endpoints.find(reference)
@@ -115,8 +115,8 @@ class EndpointLifecycle:
         async with self._locks.hold(pod.key):
             current = self._parts.endpoints.get(pod.id)
             if current is not None and not current.disconnecting:
-                self._cut(current)
-                for address in current.numbers:
+                self._remove_from_maps(current)
+                for address in current.address_ints:
                     self._parts.renew_flows(address)
         return pod.id
 
@@ -124,8 +124,9 @@ class EndpointLifecycle:
         if not pod.disconnecting:
             await self.before_deletion.emit(pod)
 
-    async def finish(self, endpoint: EndpointId) -> None:
-        """Complete a removal that :meth:`cut_off` began. The row and addresses are released later.
+    async def finish_removal(self, endpoint: EndpointId) -> None:
+        """Complete a removal that :meth:`stop_traffic` began. The row and addresses are released
+        later.
 
         Raises:
             AgentError: The pod's link could not be deleted.
@@ -146,13 +147,13 @@ class EndpointLifecycle:
         """
         pod = self._parts.endpoints.find(request.endpoint)
         labels = security_labels(pod.namespace, request.labels, request.namespace_labels)
-        return await self.describe(pod.id, pod.namespace, labels)
+        return await self.set_security_labels(pod.id, pod.namespace, labels)
 
-    async def label(self, request: LabelEndpoint) -> Pod:
+    async def update_labels(self, request: LabelEndpoint) -> Pod:
         """Patch a pod's labels and wait for its new policy. Concurrent patches are all applied."""
-        return await self._change(request.endpoint, lambda pod: replace(pod, labels=patch_labels(pod, request)))
+        return await self._change_labels(request.endpoint, lambda pod: replace(pod, labels=patch_labels(pod, request)))
 
-    async def describe(
+    async def set_security_labels(
         self, endpoint: EndpointId, namespace: str, labels: tuple[str, ...], uid: str = "", *, owner: str = ""
     ) -> Pod:
         """Set a pod's security labels, and return once its new policy is enforced.
@@ -167,17 +168,17 @@ class EndpointLifecycle:
         def change(pod: Pod) -> Pod:
             return replace(pod, namespace=namespace, labels=labels, owner=owner or pod.owner, is_blocked=False)
 
-        return await self._change(EndpointReference(endpoint), change, uid)
+        return await self._change_labels(EndpointReference(endpoint), change, uid)
 
     async def block(self, endpoint: EndpointId) -> None:
-        """Drop all packets of a pod until :meth:`describe` succeeds for it."""
+        """Drop all packets of a pod until :meth:`set_security_labels` succeeds for it."""
         reference = EndpointReference(endpoint)
         async with self._locks.hold(self._parts.endpoints.find(reference).key):
-            self.keep(pod := replace(self._parts.endpoints.find(reference), is_blocked=True))
+            self.save_record(pod := replace(self._parts.endpoints.find(reference), is_blocked=True))
             if pod.identity and not pod.disconnecting:
-                self.enter(pod)
+                self.add_to_maps(pod)
 
-    async def _change(self, reference: EndpointReference, change: Callable[[Pod], Pod], uid: str = "") -> Pod:
+    async def _change_labels(self, reference: EndpointReference, change: Callable[[Pod], Pod], uid: str = "") -> Pod:
         pod = self._parts.endpoints.find(reference)
         async with self._locks.hold(pod.key):
             known = self._parts.endpoints.find(EndpointReference(pod.id))
@@ -192,7 +193,7 @@ class EndpointLifecycle:
             published = await self._parts.publisher.publish(unnumbered, await self._incarnation(RELABEL_SECONDS))
             return await self._adopt_identity(known, pod, published)
 
-    async def audit(self, request: AuditEndpoint) -> Pod:
+    async def set_audit_mode(self, request: AuditEndpoint) -> Pod:
         """Turn audit mode on or off for a pod. Each flow is re-evaluated on its next packet.
 
         Raises:
@@ -201,10 +202,10 @@ class EndpointLifecycle:
         pod = self._parts.endpoints.find(request.endpoint)
         async with self._locks.hold(pod.key):
             pod = replace(self._parts.endpoints.find(EndpointReference(pod.id)), audit=request.audit)
-            self.keep(pod)
+            self.save_record(pod)
             if pod.identity and not pod.disconnecting:
-                self.enter(pod)
-                for address in pod.numbers:
+                self.add_to_maps(pod)
+                for address in pod.address_ints:
                     self._parts.renew_flows(address)
             return pod
 
@@ -227,12 +228,12 @@ class EndpointLifecycle:
                 log.warning("failed to publish endpoint %s to the cluster, will retry: %s", pod.full_name, error)
                 return False
             if published.displaced_by:
-                await self._leave_identity(pod, published)
+                await self._replace_stale_identity(pod, published)
             else:
                 await self._adopt_identity(pod, pod, published)
             return True
 
-    async def _leave_identity(self, pod: Pod, published: Published) -> None:
+    async def _replace_stale_identity(self, pod: Pod, published: Published) -> None:
         """Renumber a pod at once, because its identity has other labels in a restored etcd.
 
         Like a new pod, it has no traffic until its policy is enforced and it is confirmed.
@@ -240,9 +241,9 @@ class EndpointLifecycle:
         parts, renumbered = self._parts, replace(pod, identity=published.endpoint.identity)
         log.warning("endpoint %s waits for a new identity, because etcd uses %d otherwise", pod.full_name, pod.identity)
         parts.holds.begin(renumbered, published.revision)
-        self.keep(renumbered)
-        self.enter(renumbered)
-        self._release(pod.identity)
+        self.save_record(renumbered)
+        self.add_to_maps(renumbered)
+        self._release_identity(pod.identity)
         with suppress(AgentError):  # status reports a policy that does not fit
             await parts.policy.wait_realised(renumbered.identity, published.revision)
         await parts.holds.confirm(renumbered, published.revision, replace(pod, labels=published.displaced_by))
@@ -255,7 +256,7 @@ class EndpointLifecycle:
                 if now and now.identity == pod.identity != 0 and not now.disconnecting:
                     await self._parts.holds.confirm(now, revision)
 
-    async def drop_lost(self, endpoint: EndpointId) -> None:
+    async def drop_if_address_lost(self, endpoint: EndpointId) -> None:
         """Disconnect a pod if its address now belongs to another node or to this node's gateway.
 
         Traffic for that address no longer reaches the pod.
@@ -269,12 +270,12 @@ class EndpointLifecycle:
             log.error("disconnecting endpoint %s: its address %s %s", pod.full_name, addresses, reason)
             await self.disconnect(pod)
 
-    def keep(self, pod: Pod) -> None:
+    def save_record(self, pod: Pod) -> None:
         """Store a pod on disk and in memory."""
         self._parts.records.save(pod)
         self._parts.endpoints.put(pod)
 
-    async def link(self, pod: Pod, staging_netns: str = "") -> Pod:
+    async def create_link(self, pod: Pod, staging_netns: str = "") -> Pod:
         """Create a pod's link.
 
         Raises:
@@ -283,14 +284,14 @@ class EndpointLifecycle:
         """
         if not staging_netns and pod.netns_cookie not in (0, netns_cookie(pod.netns)):
             raise NoNetworkNamespace(pod.netns, "the path now refers to a different network namespace")
-        link = link_of(pod, self._parts.mtu_bytes(), staging_netns)
+        link = desired_link(pod, self._parts.mtu_bytes(), staging_netns)
         return replace(pod, ifindex=await self._parts.links.connect(link))
 
-    def enter(self, pod: Pod) -> None:
+    def add_to_maps(self, pod: Pod) -> None:
         """Allocate a pod's policy slot, and add the pod to cilia_endpoints and the ipcache."""
         slot = self._parts.policy.ensure(pod.identity)
         self._parts.table.put_pod(pod, 0 if pod.is_blocked else slot)
-        self._parts.ipcache.set_local(pod.numbers, pod.identity)
+        self._parts.ipcache.set_local(pod.address_ints, pod.identity)
 
     async def disconnect(self, pod: Pod) -> asyncio.Event:
         """Remove a pod's kernel state.
@@ -299,39 +300,39 @@ class EndpointLifecycle:
             An event that is set once its row, addresses and record have been released too.
         """
         parts = self._parts
-        pod = self._cut(pod)
+        pod = self._remove_from_maps(pod)
         await parts.links.disconnect(pod.host_interface)
-        for address in pod.numbers:
+        for address in pod.address_ints:
             parts.purge_flows(address)
         parts.holds.forget(pod)
-        self._release(pod.identity)
-        return parts.publisher.withdraw(pod.id, lambda: self._forget(pod))
+        self._release_identity(pod.identity)
+        return parts.publisher.withdraw(pod.id, lambda: self._forget_pod(pod))
 
-    def _cut(self, pod: Pod) -> Pod:
+    def _remove_from_maps(self, pod: Pod) -> Pod:
         """Mark a pod as disconnecting, and remove it from cilia_endpoints and the ipcache."""
         pod = replace(self._parts.endpoints.get(pod.id) or pod, disconnecting=True)
-        self.keep(pod)
-        for address in pod.numbers:
+        self.save_record(pod)
+        for address in pod.address_ints:
             self._parts.table.remove(address)
-        self._parts.ipcache.set_local(pod.numbers, None)
+        self._parts.ipcache.set_local(pod.address_ints, None)
         return pod
 
-    async def _repeat(self, pod: Pod, request: CreateEndpoint, cookie: int) -> Pod:
+    async def _handle_repeated_create(self, pod: Pod, request: CreateEndpoint, cookie: int) -> Pod:
         """Handle a repeated request to create an endpoint that already exists."""
-        check_repeated(pod, request)
+        check_repeated_create(pod, request)
         if cookie and not pod.netns_cookie:  # the namespace of a staged pod exists now
-            self.keep(pod := replace(pod, netns_cookie=cookie))
+            self.save_record(pod := replace(pod, netns_cookie=cookie))
         # Docker reveals aliases after the start, and an older agent stored no owner.
         renamed = replace(pod, aliases=request.aliases or pod.aliases, owner=request.owner or pod.owner)
         if renamed != pod:
             published = await self._parts.publisher.publish(renamed, await self._incarnation(RELABEL_SECONDS))
             pod = await self._adopt_identity(pod, renamed, published)
-        if not self._parts.policy.in_force(pod.identity):
+        if not self._parts.policy.is_enforced(pod.identity):
             async with asyncio.timeout(request.timeout_seconds):
                 await self._parts.policy.wait_realised(pod.identity, Revision(0))
         return pod
 
-    async def _is_replaced(self, known: Pod, request: CreateEndpoint, cookie: int) -> bool:
+    async def _remove_if_stale(self, known: Pod, request: CreateEndpoint, cookie: int) -> bool:
         """Remove an existing endpoint if it is disconnecting, or its namespace or link is gone.
 
         Returns:
@@ -345,7 +346,7 @@ class EndpointLifecycle:
         elif not known.ifindex or await self._has_link(known):
             return False
         log.warning("replacing endpoint %s: its network namespace or link is gone", known.full_name)
-        await self._undo(known, seconds=request.timeout_seconds)
+        await self._roll_back(known, seconds=request.timeout_seconds)
         if self._parts.endpoints.get(known.id) is not None:
             raise Unavailable("identity", f"the previous endpoint {known.full_name} is still being removed")
         return True
@@ -367,20 +368,20 @@ class EndpointLifecycle:
             if pod is None or pod.disconnecting or not pod.ifindex or await self._has_link(pod):
                 return False
             try:
-                pod = await self.link(pod)
+                pod = await self.create_link(pod)
             except (AgentError, NoNetworkNamespace) as error:
                 log.warning("failed to reconnect endpoint %s, removing it: %s", pod.full_name, error)
-                await self._undo(pod)
+                await self._roll_back(pod)
                 return True
-            self.keep(pod)
+            self.save_record(pod)
             if pod.identity:
-                self.enter(pod)
+                self.add_to_maps(pod)
             return True
 
-    async def _record(self, request: CreateEndpoint, labels: tuple[str, ...], cookie: int) -> Pod:
+    async def _create_record(self, request: CreateEndpoint, labels: tuple[str, ...], cookie: int) -> Pod:
         parts = self._parts
         await self._await_release(request)
-        addresses = await parts.registrar.addresses(wish_of(request, parts.pool.rows, parts.pool.versions))
+        addresses = await parts.registrar.addresses(address_request(request, parts.pool.rows, parts.pool.versions))
         try:
             endpoint, gateways = parts.endpoints.next_id(), parts.pool.gateways
             pod = new_pod(
@@ -393,7 +394,7 @@ class EndpointLifecycle:
                 netns_cookie=cookie,
                 boot=boot_id(),
             )
-            self.keep(pod)
+            self.save_record(pod)
         except AgentError:
             parts.pool.release(addresses)
             raise
@@ -403,7 +404,7 @@ class EndpointLifecycle:
         """Wait until no disconnecting pod still has one of the requested addresses.
 
         Raises:
-            TooSlow: The addresses were not released in time.
+            CallTimedOut: The addresses were not released in time.
         """
         wanted = set(request.addresses)
         try:
@@ -412,7 +413,7 @@ class EndpointLifecycle:
                     lambda: not any(pod.disconnecting and wanted & set(pod.addresses) for pod in self._parts.endpoints)
                 )
         except TimeoutError as error:
-            raise TooSlow(
+            raise CallTimedOut(
                 f"waiting for a deleted pod to release {', '.join(wanted)}", request.timeout_seconds
             ) from error
 
@@ -432,7 +433,7 @@ class EndpointLifecycle:
         """Create a pod's link and publish its row concurrently, then wait for its policy."""
         parts = self._parts
         linked, published = await asyncio.gather(
-            self.link(pod, staging_netns), parts.publisher.publish(pod, incarnation), return_exceptions=True
+            self.create_link(pod, staging_netns), parts.publisher.publish(pod, incarnation), return_exceptions=True
         )
         if isinstance(linked, BaseException):
             raise linked
@@ -440,8 +441,8 @@ class EndpointLifecycle:
             raise published
         pod = replace(linked, identity=published.endpoint.identity)
         parts.holds.begin(pod, published.revision)
-        self.keep(pod)
-        self.enter(pod)
+        self.save_record(pod)
+        self.add_to_maps(pod)
         await self._wait_realised(pod, published.revision)
         return pod
 
@@ -452,7 +453,7 @@ class EndpointLifecycle:
             await self._parts.policy.wait_realised(pod.identity, revision)
             await self._parts.holds.confirm(pod, revision, previous)
 
-        waits = enforce(), self._parts.publisher.wait_known(pod, revision, seconds=KNOWN_SECONDS)
+        waits = enforce(), self._parts.publisher.wait_propagated(pod, revision, seconds=PROPAGATION_SECONDS)
         for outcome in await asyncio.gather(*waits, return_exceptions=True):
             if outcome is not None:
                 raise outcome
@@ -463,22 +464,22 @@ class EndpointLifecycle:
         On failure or cancellation, the pod keeps its previous state and its row is republished.
         """
         pod = replace(pod, identity=published.endpoint.identity)
-        self.keep(pod)
+        self.save_record(pod)
         if pod.identity != known.identity:
             self._parts.policy.ensure(pod.identity)
             try:
                 await self._wait_realised(pod, published.revision, known)
             except BaseException:
-                self.keep(known)
-                self._release(pod.identity)
+                self.save_record(known)
+                self._release_identity(pod.identity)
                 raise
-            self.enter(pod)
-            self._release(known.identity)
+            self.add_to_maps(pod)
+            self._release_identity(known.identity)
         elif known.is_blocked:
-            self.enter(pod)
+            self.add_to_maps(pod)
         return pod
 
-    async def _undo(self, pod: Pod, *, seconds: float = WITHDRAWAL_SECONDS) -> None:
+    async def _roll_back(self, pod: Pod, *, seconds: float = WITHDRAWAL_SECONDS) -> None:
         """Disconnect a pod, and wait up to ``seconds`` for its removal to complete."""
         done = await self.disconnect(pod)
         try:
@@ -489,13 +490,13 @@ class EndpointLifecycle:
                 "endpoint is disconnected; its removal continues in the background", extra={"endpoint": pod.full_name}
             )
 
-    def _forget(self, pod: Pod) -> None:
+    def _forget_pod(self, pod: Pod) -> None:
         self._parts.endpoints.remove(pod.id)
         self._parts.pool.release(pod.addresses)  # stored before the record goes, in case of a crash
         self._parts.records.remove(pod.id)
         self._forgotten.notify()
 
-    def _release(self, identity: Identity) -> None:
+    def _release_identity(self, identity: Identity) -> None:
         if not any(not pod.disconnecting for pod in self._parts.endpoints.with_identity(identity)):
             self._parts.policy.release(identity)
-            self._parts.publisher.forget_known(identity)
+            self._parts.publisher.forget_propagation(identity)

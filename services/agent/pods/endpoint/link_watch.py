@@ -1,7 +1,7 @@
 """Detects deleted pod veth devices, from kernel notifications and by a periodic check."""
 
 from cilia.concurrency.notify import Wakeup
-from services.agent.datapath.netlink.notices import Notices
+from services.agent.datapath.netlink.notifications import Monitor
 
 
 class LinkWatch:
@@ -11,7 +11,7 @@ class LinkWatch:
         notices: Netlink notifications about deleted devices. :meth:`close` closes them.
     """
 
-    def __init__(self, notices: Notices) -> None:
+    def __init__(self, notices: Monitor) -> None:
         self._notices = notices
         self._gone = Wakeup()
 
@@ -19,7 +19,7 @@ class LinkWatch:
         """Close the netlink socket."""
         self._notices.close()
 
-    async def pause(self, seconds: float) -> None:
+    async def wait_for_change(self, seconds: float) -> None:
         """Wait for ``seconds``, or until a device is deleted."""
         await self._gone.wait(seconds)
 

@@ -11,7 +11,7 @@ from cilia.abi.enums import EndpointFlag
 from cilia.abi.structs import Endpoint as EndpointValue
 from cilia.abi.structs import EndpointKey
 from cilia.datapath.objects import LoadedObject
-from services.agent.base.address import Prefix, packed, unpacked
+from services.agent.base.address import Prefix, pack_ip, unpack_ip
 from services.agent.network.ipcache.revisions import AddressRevisions
 from services.agent.pods.endpoint.macs import with_learnt_mac
 from services.agent.pods.endpoint.store import Pod
@@ -35,7 +35,7 @@ class EndpointMap:
 
     def read(self) -> dict[int, EndpointValue]:
         """Return the entries in the kernel, by address."""
-        return {unpacked(key.address): value for key, value in self._read_map.items()}
+        return {unpack_ip(key.address): value for key, value in self._read_map.items()}
 
     def put_pod(self, pod: Pod, slot: int) -> None:
         """Write an entry for each address of a pod. With slot 0, all of its packets are dropped.
@@ -46,7 +46,7 @@ class EndpointMap:
         mac = bytes.fromhex(pod.mac.replace(":", ""))
         flags = (EndpointFlag.AUDIT if pod.audit else 0) | (EndpointFlag.QUEUED if pod.ingress_rate else 0)
         value = EndpointValue(pod.ifindex, pod.identity, pod.id, slot, mac, flags)
-        for address in pod.numbers:
+        for address in pod.address_ints:
             self.put(address, value)
 
     def put(self, address: int, value: EndpointValue) -> None:
@@ -58,19 +58,19 @@ class EndpointMap:
         Raises:
             MapFull: The map is full.
         """
-        previous, key = self.entries.get(address), EndpointKey(packed(address))
+        previous, key = self.entries.get(address), EndpointKey(pack_ip(address))
         value = with_learnt_mac(value, self._map.lookup(key))
         self._map.update(key, value)
-        self._revisions.note_change()
-        if previous is not None and _cached_in_flows(previous) != _cached_in_flows(value):
+        self._revisions.invalidate_verdicts()
+        if previous is not None and _flow_cached_fields(previous) != _flow_cached_fields(value):
             self._revisions.renew(Prefix(address))
         self.entries[address] = value
         self.writes += 1
 
     def remove(self, address: int) -> None:
         """Delete the entry of a pod address."""
-        self._map.delete(EndpointKey(packed(address)))
-        self._revisions.note_change()
+        self._map.delete(EndpointKey(pack_ip(address)))
+        self._revisions.invalidate_verdicts()
         self.entries.pop(address, None)
         self.writes += 1
 
@@ -79,5 +79,5 @@ class EndpointMap:
         self._revisions.renew(Prefix(address))
 
 
-def _cached_in_flows(value: EndpointValue) -> tuple[int, bytes, bool]:
+def _flow_cached_fields(value: EndpointValue) -> tuple[int, bytes, bool]:
     return value.ifindex, value.mac, bool(value.policy_slot)

@@ -11,7 +11,7 @@ from cilia.contracts.identity_service import Published
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, Revision
 from services.agent.datapath.netlink.worker import Worker
 from services.agent.errors import LinkFailed
-from services.agent.network.node.pool import ANY, Addresses, AddressPool, Wish
+from services.agent.network.node.pool import ANY_ADDRESS, Addresses, AddressPool, AddressRequest
 from services.agent.pods.endpoint.store import Endpoints, Pod
 from services.agent.pods.endpoint.veth import PodLink, PodLinks
 
@@ -61,7 +61,7 @@ class Policy(Protocol):
 
     def release(self, identity: Identity) -> None: ...
 
-    def in_force(self, identity: Identity) -> bool: ...
+    def is_enforced(self, identity: Identity) -> bool: ...
 
     async def wait_realised(self, identity: Identity, revision: Revision) -> None: ...
 
@@ -71,9 +71,9 @@ class Publisher(Protocol):
 
     async def publish(self, pod: Pod, incarnation: Incarnation) -> Published: ...
 
-    async def wait_known(self, pod: Pod, revision: Revision, *, seconds: float) -> None: ...
+    async def wait_propagated(self, pod: Pod, revision: Revision, *, seconds: float) -> None: ...
 
-    def forget_known(self, identity: Identity) -> None: ...
+    def forget_propagation(self, identity: Identity) -> None: ...
 
     def withdraw(self, endpoint: EndpointId, finished: Callable[[], None]) -> asyncio.Event: ...
 
@@ -98,11 +98,11 @@ class Registrar(Protocol):
 
     async def incarnation(self) -> Incarnation: ...
 
-    async def addresses(self, wish: Wish = ANY, /) -> Addresses: ...
+    async def addresses(self, wish: AddressRequest = ANY_ADDRESS, /) -> Addresses: ...
 
 
 @dataclass(frozen=True, slots=True)
-class Parts:
+class LifecycleDeps:
     """The dependencies of the endpoint lifecycle."""
 
     endpoints: Endpoints
@@ -138,9 +138,9 @@ class WorkerLinks:
     async def disconnect(self, host_interface: str) -> None:
         """Delete a pod's link. Concurrent deletions are batched, so the kernel waits only once."""
         self._leaving.append(host_interface)
-        await self._worker.run(self._disconnect_leaving, host_interface)
+        await self._worker.run(self._disconnect_queued, host_interface)
 
-    def _disconnect_leaving(self, host_interface: str) -> None:
+    def _disconnect_queued(self, host_interface: str) -> None:
         leaving = []
         while self._leaving:
             leaving.append(self._leaving.popleft())

@@ -27,7 +27,7 @@ class PreviousOwner(NamedTuple):
     unconfirmed: tuple[NodeName, ...]
 
 
-_LINE: Final = msgspec.json.Decoder(tuple[str, PreviousOwner | None])
+_LINE_DECODER: Final = msgspec.json.Decoder(tuple[str, PreviousOwner | None])
 
 
 class PreviousOwners:
@@ -45,23 +45,23 @@ class PreviousOwners:
         except OSError as error:
             log.warning("failed to read %s: %s", file, error)
 
-    def of(self, addresses: Iterable[str]) -> list[PreviousOwner]:
+    def for_addresses(self, addresses: Iterable[str]) -> list[PreviousOwner]:
         """Return the previous owners of some addresses."""
         return [self._owners[address] for address in addresses if address in self._owners]
 
     def add(self, addresses: Iterable[str], owner: PreviousOwner) -> None:
         """Record a deleted pod. If it was never confirmed, the owner before it stays."""
-        self._change([(address, owner) for address in addresses if address and address not in self._owners])
+        self._save_changes([(address, owner) for address in addresses if address and address not in self._owners])
 
     def remove(self, addresses: Iterable[str]) -> None:
         """Forget the previous owners of addresses whose new pod is confirmed or held."""
-        self._change([(address, None) for address in addresses if address in self._owners])
+        self._save_changes([(address, None) for address in addresses if address in self._owners])
 
     def _load(self, lines: Iterable[bytes]) -> None:
         shared: dict[PreviousOwner | None, PreviousOwner | None] = {}
         for line in lines:
             try:
-                address, owner = _LINE.decode(line)
+                address, owner = _LINE_DECODER.decode(line)
             except (msgspec.DecodeError, UnicodeDecodeError) as error:
                 log.warning("skipping a damaged line of %s: %s", self._file, error)
                 self._lines = 2 * MAX_ADDRESSES  # the next change rewrites the file
@@ -76,7 +76,7 @@ class PreviousOwners:
         if len(self._owners) > MAX_ADDRESSES:
             del self._owners[next(iter(self._owners))]
 
-    def _change(self, changes: list[tuple[str, PreviousOwner | None]]) -> None:
+    def _save_changes(self, changes: list[tuple[str, PreviousOwner | None]]) -> None:
         for address, owner in changes:
             self._apply(address, owner)
         try:

@@ -27,8 +27,8 @@ log = logging.getLogger(__name__)
 ATTEMPTS: Final = 5
 ATTEMPT_SECONDS: Final = 1.5
 """Timeout of one attempt. A hung replica stops receiving requests before the last attempt."""
-PAUSE_SECONDS: Final = 0.1
-MAX_PAUSE_SECONDS: Final = 0.5
+FIRST_BACKOFF_SECONDS: Final = 0.1
+MAX_BACKOFF_SECONDS: Final = 0.5
 """First and maximum delay between attempts, before jitter."""
 RESPONSE_MARGIN_SECONDS: Final = 0.2
 """Part of a timeout that is reserved for the response to arrive."""
@@ -41,7 +41,7 @@ RETRY_SECONDS: Final = 2.0
 MAX_RETRY_SECONDS: Final = 5.0
 
 
-class NotKnown(Exception):
+class IdentityNotPropagated(Exception):
     """Some nodes have not applied an identity yet."""
 
     def __init__(self, nodes: tuple[NodeName, ...]) -> None:
@@ -49,7 +49,7 @@ class NotKnown(Exception):
         self.nodes = nodes
 
 
-class Publication:
+class EndpointPublisher:
     """Publishes and withdraws the rows of local pods. The supervisor runs ``run``."""
 
     def __init__(self, bus: Bus, node: NodeName, *, with_names: bool = False) -> None:
@@ -76,7 +76,7 @@ class Publication:
         """
         row = row_of(self._node, pod, with_names=self._with_names)
         request = PublishEndpoint(row, pod.labels, incarnation)
-        backoff = Backoff(PAUSE_SECONDS, MAX_PAUSE_SECONDS)
+        backoff = Backoff(FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
         for attempt in range(1, ATTEMPTS):
             try:
                 return await self._bus.call(identity_service.IDENTITY_PUBLISH, request, timeout=ATTEMPT_SECONDS)
@@ -89,7 +89,7 @@ class Publication:
                     attempt,
                     error,
                 )
-            await backoff.pause()
+            await backoff.sleep()
         return await self._bus.call(identity_service.IDENTITY_PUBLISH, request, timeout=ATTEMPT_SECONDS)
 
     @property
@@ -100,7 +100,7 @@ class Publication:
         """
         return self._unaware
 
-    async def wait_known(self, pod: Pod, revision: Revision, *, seconds: float) -> None:
+    async def wait_propagated(self, pod: Pod, revision: Revision, *, seconds: float) -> None:
         """Wait up to ``seconds`` until all nodes that select a pod have its identity and addresses.
 
         Args:
@@ -114,7 +114,7 @@ class Publication:
                 if len(nodes) <= MAX_REQUESTED:
                     await asyncio.gather(*(self._wait_addresses(node, pod, seconds) for node in nodes))
             self._unaware.pop(pod.identity, None)
-        except NotKnown as error:
+        except IdentityNotPropagated as error:
             self._unaware[pod.identity] = error.nodes
         except (Refused, Unavailable, TimeoutError) as error:
             log.info("failed to check which nodes have updated their policies for identity %d: %s", pod.identity, error)
@@ -124,7 +124,7 @@ class Publication:
         request = WaitKnown(identity, revision, seconds - RESPONSE_MARGIN_SECONDS)
         answer = await self._bus.call(POLICY_KNOWN, request)
         if not answer.complete:
-            raise NotKnown(answer.stragglers)
+            raise IdentityNotPropagated(answer.stragglers)
         return tuple(each.node for each in answer.nodes if each.node != self._node)
 
     async def _wait_addresses(self, node: NodeName, pod: Pod, seconds: float) -> None:
@@ -132,9 +132,9 @@ class Publication:
         try:
             await self._bus.call_node(node, AGENT_ADDRESSES_WAIT, request)
         except (Refused, Unavailable) as error:
-            raise NotKnown((node,)) from error
+            raise IdentityNotPropagated((node,)) from error
 
-    def forget_known(self, identity: Identity) -> None:
+    def forget_propagation(self, identity: Identity) -> None:
         """Forget which nodes have applied an identity, after its last local pod is gone."""
         self._aware.pop(identity, None)
         self._unaware.pop(identity, None)
@@ -159,7 +159,7 @@ class Publication:
             if all(answered):
                 self._backoff.reset()
             else:
-                await self._backoff.pause()
+                await self._backoff.sleep()
                 self._wake.set()
 
     async def _withdraw(self, endpoint: EndpointId) -> bool:

@@ -19,14 +19,14 @@ import msgspec
 from cilia.concurrency.notify import Wakeup
 from cilia.contracts.ids import EndpointId
 from cilia.diagnostics.metrics import counter
-from cilia.files.disk import replace_file, set_aside, sync_files
-from services.agent.errors import NotRecorded
+from cilia.files.disk import rename_damaged, replace_file, sync_files
+from services.agent.errors import RecordWriteFailed
 from services.agent.pods.endpoint.store import Pod
 
 log = logging.getLogger(__name__)
 
 RETRY_SECONDS: Final = 5.0
-PROBE: Final = bytes(4096)
+TEST_WRITE_DATA: Final = bytes(4096)
 MAC_BYTES: Final = 6
 
 
@@ -69,17 +69,17 @@ class PodRecords:
         """Write a pod's record. For an existing pod, a failed write is retried in the background.
 
         Raises:
-            NotRecorded: The pod is new and the write failed. No file is left behind.
+            RecordWriteFailed: The pod is new and the write failed. No file is left behind.
         """
         is_known = any(path.exists() for path in self._paths(pod.id)) or pod.id in self._unwritten
         try:
             self._write(pod)
         except OSError as error:
-            self._note(error)
+            self._record_error(error)
             self._wake.set()
             if not is_known:
                 self.remove(pod.id)
-                raise NotRecorded(self._directory, error) from error
+                raise RecordWriteFailed(self._directory, error) from error
             self._unwritten[pod.id] = pod
         else:
             self._unwritten.pop(pod.id, None)
@@ -90,7 +90,7 @@ class PodRecords:
         try:
             self._unlink(endpoint)
         except OSError as error:
-            self._note(error)
+            self._record_error(error)
             self._wake.set()
             self._unwritten[endpoint] = None
 
@@ -100,17 +100,17 @@ class PodRecords:
             await self._wake.wait()
             paths, self._unsynced = self._unsynced, set()
             try:
-                self._write_again()
+                self._retry_writes()
                 await asyncio.to_thread(sync_files, paths)
             except OSError as error:
                 self._unsynced |= paths
-                self._note(error)
+                self._record_error(error)
                 await asyncio.sleep(RETRY_SECONDS)
                 self._wake.set()
             else:
                 self.last_error = self.last_error if self._unwritten else ""
 
-    def _write_again(self) -> None:
+    def _retry_writes(self) -> None:
         for endpoint, pod in list(self._unwritten.items()):
             if pod is None:
                 self._unlink(endpoint)
@@ -119,7 +119,7 @@ class PodRecords:
             del self._unwritten[endpoint]
         if self.last_error:  # new records were refused: check whether the disk is writable now
             probe = self._directory / "probe"
-            replace_file(probe, PROBE)
+            replace_file(probe, TEST_WRITE_DATA)
             probe.unlink()
             log.warning("endpoint state can be written to disk again, so new pods are accepted")
 
@@ -132,7 +132,7 @@ class PodRecords:
                 continue
             except (OSError, ValueError, msgspec.MsgspecError) as error:
                 self.counters.damaged += 1
-                set_aside(path, error)
+                rename_damaged(path, error)
                 continue
             if not self._paths(endpoint)[0].exists():
                 self._unwritten[endpoint] = pod
@@ -156,7 +156,7 @@ class PodRecords:
     def _paths(self, endpoint: EndpointId) -> tuple[Path, Path]:
         return self._directory / f"{endpoint}.json", self._directory / f"{endpoint}.copy"
 
-    def _note(self, error: OSError) -> None:
+    def _record_error(self, error: OSError) -> None:
         if not self.last_error:
             log.error("failed to write endpoint state, refusing new pods: %s", error)
         self.last_error = (
@@ -173,6 +173,6 @@ def read_pod(endpoint: EndpointId, data: bytes) -> Pod:
     pod = msgspec.json.decode(data, type=Pod)
     if pod.id != endpoint:
         raise ValueError(f"the state file of endpoint {endpoint} contains endpoint {pod.id} instead")
-    if not pod.numbers or len(bytes.fromhex(pod.mac.replace(":", ""))) != MAC_BYTES:
+    if not pod.address_ints or len(bytes.fromhex(pod.mac.replace(":", ""))) != MAC_BYTES:
         raise ValueError("the endpoint has no IP address or no valid MAC address")
     return pod

@@ -25,7 +25,7 @@ from services.agent.subsystem import Subsystem
 
 log = logging.getLogger(__name__)
 
-AT_ONCE: Final = 16
+MAX_CONCURRENT: Final = 16
 POLL_SECONDS: Final = 0.05
 RETRY_SECONDS: Final = 1.0
 
@@ -45,7 +45,7 @@ class RejoiningSubsystem(Subsystem):
         """Return the loop that ends each hold."""
         return {"rejoining": self._run}
 
-    def _pods(self) -> list[Pod]:
+    def _connected_pods(self) -> list[Pod]:
         return [pod for pod in self._endpoints.endpoints if pod.identity and not pod.disconnecting]
 
     def _before_registration(self, is_deleted: bool) -> bool:
@@ -53,14 +53,14 @@ class RejoiningSubsystem(Subsystem):
 
         An existing hold starts over, because the node may have been deleted again.
         """
-        has_pods = bool(self._pods())
+        has_pods = bool(self._connected_pods())
         if self._table.holds_node or (is_deleted and has_pods):
             try:
                 self._table.hold_node(is_held=True)
             except MapFull as error:
                 log.error("failed to hold back the traffic of this node's pods, will retry: %s", error)
                 return True
-            self._ipcache.revisions.renew_all()
+            self._ipcache.revisions.invalidate_all_flows()
             self._begun.set()
         return has_pods and not self._table.holds_node
 
@@ -79,7 +79,7 @@ class RejoiningSubsystem(Subsystem):
         while True:
             await table.wait_sequence(shard, await registration.incarnation())
             listed = {key.id: row.identity for key, row in table.rows(shard).items()}
-            if all(listed.get(pod.id) == pod.identity for pod in self._pods()):
+            if all(listed.get(pod.id) == pod.identity for pod in self._connected_pods()):
                 return Revision(table.sequence(shard))
             await asyncio.sleep(POLL_SECONDS)
 
@@ -88,9 +88,9 @@ class RejoiningSubsystem(Subsystem):
             await self._begun.wait()
             revision = await self._wait_published()
             await self._ipcache.catch_up(revision)
-            pods = [pod.id for pod in self._pods()]
-            for first in range(0, len(pods), AT_ONCE):
-                await asyncio.gather(*(self._confirm(each, revision) for each in pods[first : first + AT_ONCE]))
+            pods = [pod.id for pod in self._connected_pods()]
+            for first in range(0, len(pods), MAX_CONCURRENT):
+                await asyncio.gather(*(self._confirm(each, revision) for each in pods[first : first + MAX_CONCURRENT]))
             if not self._begun.is_set:
                 self._table.hold_node(is_held=False)
 

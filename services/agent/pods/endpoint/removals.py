@@ -16,7 +16,7 @@ RETRY_SECONDS: Final = 1.0
 MAX_RETRY_SECONDS: Final = 30.0
 
 
-class Removals:
+class RemovalQueue:
     """Queue of pods whose links must still be deleted. The supervisor runs ``run``.
 
     Args:
@@ -47,7 +47,7 @@ class Removals:
             if all(removed):
                 self._backoff.reset()
             else:
-                await self._backoff.pause()
+                await self._backoff.sleep()
                 self._wake.set()
 
     async def _remove(self, endpoint: EndpointId) -> bool:

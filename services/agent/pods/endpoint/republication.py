@@ -25,13 +25,13 @@ from cilia.concurrency.notify import Wakeup
 from cilia.contracts.ids import EndpointId, NodeName, Revision
 from cilia.contracts.tables import ENDPOINTS, Endpoint, EndpointKey
 from cilia.table.subscriber import TableSubscriber
-from services.agent.pods.endpoint.parts import Parts
+from services.agent.pods.endpoint.parts import LifecycleDeps
 from services.agent.pods.endpoint.publication import row_of
 from services.agent.pods.endpoint.store import Pod
 
 log = logging.getLogger(__name__)
 
-AT_ONCE: Final = 32
+MAX_CONCURRENT: Final = 32
 """Maximum number of rows that are published concurrently."""
 RETRY_SECONDS: Final = 1.0
 MAX_RETRY_SECONDS: Final = 5.0
@@ -49,11 +49,11 @@ Difference = tuple[EndpointId, Endpoint | None, Pod | None]
 class Rows(Protocol):
     """The published rows of this node's pods."""
 
-    async def at_least(self, revision: Revision) -> Mapping[EndpointId, Endpoint]:
+    async def wait_for_rows(self, revision: Revision) -> Mapping[EndpointId, Endpoint]:
         """Wait until the table has reached ``revision``, and return the rows."""
         ...
 
-    async def next(self, revision: Revision) -> Revision:
+    async def wait_newer(self, revision: Revision) -> Revision:
         """Wait until the table is newer than ``revision``, and return its revision."""
         ...
 
@@ -65,12 +65,12 @@ class OwnRows:
         self._table = table
         self._shard = ENDPOINTS.shard(EndpointKey(node, EndpointId(0)))
 
-    async def at_least(self, revision: Revision) -> Mapping[EndpointId, Endpoint]:
+    async def wait_for_rows(self, revision: Revision) -> Mapping[EndpointId, Endpoint]:
         """Wait until the table has reached ``revision``, and return the rows."""
         await self._table.wait_sequence(self._shard, revision)
         return {key.id: row for key, row in self._table.rows(self._shard).items()}
 
-    async def next(self, revision: Revision) -> Revision:
+    async def wait_newer(self, revision: Revision) -> Revision:
         """Wait until the table is newer than ``revision``, and return its revision."""
         await self._table.wait_sequence(self._shard, revision + 1)
         return Revision(self._table.sequence(self._shard))
@@ -81,14 +81,14 @@ class Lifecycle(Protocol):
 
     async def republish(self, endpoint: EndpointId) -> bool: ...
 
-    async def drop_lost(self, endpoint: EndpointId) -> None: ...
+    async def drop_if_address_lost(self, endpoint: EndpointId) -> None: ...
 
 
-class Republication:
+class Republisher:
     """Keeps the node's rows in sync with its pods. The supervisor runs ``run`` and ``watch``."""
 
     def __init__(
-        self, parts: Parts, lifecycle: Lifecycle, rows: Rows, node: NodeName, *, with_names: bool = False
+        self, parts: LifecycleDeps, lifecycle: Lifecycle, rows: Rows, node: NodeName, *, with_names: bool = False
     ) -> None:
         self._parts = parts
         self._lifecycle = lifecycle
@@ -145,13 +145,13 @@ class Republication:
             await self._wake.wait()
             if self._registered_at is not None:
                 await self._compare(self._registered_at)
-            some = sorted(self._unpublished, key=self._is_connected, reverse=True)[:AT_ONCE]
+            some = sorted(self._unpublished, key=self._is_connected, reverse=True)[:MAX_CONCURRENT]
             done = await asyncio.gather(*(self._republish(group, endpoint) for endpoint in some))
             self._unpublished.difference_update(endpoint for endpoint, ok in zip(some, done, strict=True) if ok)
             if all(done):
                 self._backoff.reset()
             else:
-                await self._backoff.pause()
+                await self._backoff.sleep()
             if self._unpublished:
                 self._wake.set()
 
@@ -163,8 +163,8 @@ class Republication:
             if not suspects:
                 with suppress(TimeoutError):
                     async with asyncio.timeout_at(owners_due if ownerless else None):
-                        revision = await self._rows.next(revision)
-            rows = await self._rows.at_least(revision)
+                        revision = await self._rows.wait_newer(revision)
+            rows = await self._rows.wait_for_rows(revision)
             found = frozenset(self._differences(rows))
             ownerless = frozenset(filter(self._lacks_only_owner, found))
             if clock() < owners_due:
@@ -195,8 +195,8 @@ class Republication:
 
     async def _compare(self, revision: Revision) -> None:
         for endpoint in list(self._unchecked):
-            await self._lifecycle.drop_lost(endpoint)
-        rows = await self._rows.at_least(revision)
+            await self._lifecycle.drop_if_address_lost(endpoint)
+        rows = await self._rows.wait_for_rows(revision)
         if self._registered_at != revision:  # the node re-registered, so the rows may be stale
             self._wake.set()
             return

@@ -3,17 +3,17 @@
 import logging
 
 from cilia.net.netns import NoNetworkNamespace, boot_id
-from services.agent.base.address import number
+from services.agent.base.address import ip_to_int
 from services.agent.errors import AgentError, UnknownBlock
 from services.agent.pods.endpoint.lifecycle import EndpointLifecycle
-from services.agent.pods.endpoint.parts import Parts
-from services.agent.pods.endpoint.stages import Restoration, host_interface, restoration
+from services.agent.pods.endpoint.parts import LifecycleDeps
+from services.agent.pods.endpoint.stages import RestoreAction, choose_restore_action, host_interface
 from services.agent.pods.endpoint.store import Pod
 
 log = logging.getLogger(__name__)
 
 
-async def restore(parts: Parts, lifecycle: EndpointLifecycle) -> None:
+async def restore(parts: LifecycleDeps, lifecycle: EndpointLifecycle) -> None:
     """Keep intact endpoints, and recreate missing links.
 
     Remove map entries that have no record, and endpoints from before a reboot.
@@ -27,38 +27,38 @@ async def restore(parts: Parts, lifecycle: EndpointLifecycle) -> None:
             parts.pool.claim(pod.addresses)
         except UnknownBlock as error:
             log.debug("%s", error)
-        connected = await _connected(pod, parts, lifecycle)
+        connected = await _ensure_connected(pod, parts, lifecycle)
         if connected is None:
             await lifecycle.disconnect(pod)
         elif connected.identity:
-            stale.difference_update(connected.numbers)
+            stale.difference_update(connected.address_ints)
             if _was_being_relabelled(connected, parts):
                 parts.holds.resume(connected)
-            lifecycle.enter(connected)
+            lifecycle.add_to_maps(connected)
     for address in stale:
         parts.table.remove(address)
     for released in parts.pool.recently_released():  # the previous agent may have ended before its sweep
-        parts.purge_flows(number(released))
+        parts.purge_flows(ip_to_int(released))
 
 
-def _was_being_relabelled(pod: Pod, parts: Parts) -> bool:
+def _was_being_relabelled(pod: Pod, parts: LifecycleDeps) -> bool:
     """Return True if the kernel has another identity for a pod than its record."""
-    entries = filter(None, map(parts.table.entries.get, pod.numbers))
+    entries = filter(None, map(parts.table.entries.get, pod.address_ints))
     return any(entry.identity != pod.identity for entry in entries)
 
 
-async def _connected(pod: Pod, parts: Parts, lifecycle: EndpointLifecycle) -> Pod | None:
+async def _ensure_connected(pod: Pod, parts: LifecycleDeps, lifecycle: EndpointLifecycle) -> Pod | None:
     """Return a recorded pod, recreating its link if needed; None if it must be removed."""
-    match restoration(pod, await parts.links.ifindex(pod.host_interface), boot_id()):
-        case Restoration.KEEP:
+    match choose_restore_action(pod, await parts.links.ifindex(pod.host_interface), boot_id()):
+        case RestoreAction.KEEP:
             return pod
-        case Restoration.DISCONNECT:
+        case RestoreAction.DISCONNECT:
             return None
-        case Restoration.CONNECT:
+        case RestoreAction.CONNECT:
             try:
-                pod = await lifecycle.link(pod)
+                pod = await lifecycle.create_link(pod)
             except (AgentError, NoNetworkNamespace) as error:
                 log.warning("failed to restore endpoint %s, removing it: %s", pod.full_name, error)
                 return None
-            lifecycle.keep(pod)
+            lifecycle.save_record(pod)
             return pod

@@ -19,13 +19,13 @@ from cilia.contracts.agent import CreateEndpoint, EndpointState, LabelEndpoint
 from cilia.contracts.ids import EndpointId
 from cilia.contracts.labels import DEFAULT_SOURCE, SERVICE_ACCOUNT, Label, parse_labels, split_workload, workload
 from cilia.errors import Unavailable
-from services.agent.errors import ExistsOtherwise, NameTaken
+from services.agent.errors import EndpointConflict, NameTaken
 from services.agent.network.node.pool import Addresses
 from services.agent.pods.endpoint.store import Pod
 from services.agent.pods.endpoint.veth import PodLink
 
 
-class Restoration(Enum):
+class RestoreAction(Enum):
     """Treatment of a recorded endpoint by a restarted agent."""
 
     KEEP = auto()
@@ -39,7 +39,7 @@ class Restoration(Enum):
     """
 
 
-def restoration(pod: Pod, ifindex: int, boot: str) -> Restoration:
+def choose_restore_action(pod: Pod, ifindex: int, boot: str) -> RestoreAction:
     """Decide how to restore a recorded endpoint.
 
     Args:
@@ -47,8 +47,8 @@ def restoration(pod: Pod, ifindex: int, boot: str) -> Restoration:
         boot: The machine's current boot ID.
     """
     if pod.disconnecting or pod.boot not in ("", boot):
-        return Restoration.DISCONNECT
-    return Restoration.KEEP if ifindex and ifindex == pod.ifindex else Restoration.CONNECT
+        return RestoreAction.DISCONNECT
+    return RestoreAction.KEEP if ifindex and ifindex == pod.ifindex else RestoreAction.CONNECT
 
 
 def state_of(pod: Pod, *, in_force: bool) -> EndpointState:
@@ -141,24 +141,24 @@ def key_of(request: CreateEndpoint) -> str:
     return request.attachment or f"{request.namespace}/{request.name}"
 
 
-def check_repeated(pod: Pod, request: CreateEndpoint) -> None:
+def check_repeated_create(pod: Pod, request: CreateEndpoint) -> None:
     """Check that a creation request matches the existing endpoint with the same key.
 
     Raises:
         Unavailable: The existing endpoint is still being removed.
         NameTaken: The existing endpoint belongs to another pod.
-        ExistsOtherwise: The pod is the same, but its addresses or labels differ.
+        EndpointConflict: The pod is the same, but its addresses or labels differ.
     """
     if pod.disconnecting:
         raise Unavailable("identity", f"the previous endpoint {pod.full_name} is still being removed")
     if pod.netns != request.netns or pod.interface != request.interface or pod.uid != request.uid:
         raise NameTaken(pod.key, pod.netns)
     if not set(request.addresses) <= set(pod.addresses):
-        raise ExistsOtherwise(pod.key, "addresses", ",".join(filter(None, pod.addresses)))
+        raise EndpointConflict(pod.key, "addresses", ",".join(filter(None, pod.addresses)))
     wanted = security_labels(request.namespace, request.labels, request.namespace_labels)
     if wanted != pod.labels and not pod.attachment:  # a container can get more labels after creation
         own, _ = split_workload(pod.labels)
-        raise ExistsOtherwise(pod.key, "labels", ",".join(map("=".join, own.items())))
+        raise EndpointConflict(pod.key, "labels", ",".join(map("=".join, own.items())))
 
 
 def pending_step(pod: Pod) -> str:
@@ -166,7 +166,7 @@ def pending_step(pod: Pod) -> str:
     return f"applying the policy of identity {pod.identity}" if pod.identity else "setting up the link and identity"
 
 
-def link_of(pod: Pod, mtu_bytes: int, staging_netns: str = "") -> PodLink:
+def desired_link(pod: Pod, mtu_bytes: int, staging_netns: str = "") -> PodLink:
     """Return the desired configuration of a pod's link."""
     return PodLink(
         netns=pod.netns,

@@ -15,7 +15,7 @@ from cilia.contracts.agent import EndpointReference, HostPort
 from cilia.contracts.ids import EndpointId, Identity
 from cilia.contracts.labels import split_workload
 from cilia.contracts.pod_names import select_dns_names
-from services.agent.base.address import number
+from services.agent.base.address import ip_to_int
 from services.agent.errors import NameTaken, NoEndpointId, UnknownEndpoint
 from services.agent.network.node.pool import Addresses
 
@@ -82,9 +82,9 @@ class Pod(Struct, frozen=True, kw_only=True):
         return tuple((address, gateway) for address, gateway in both if address)
 
     @property
-    def numbers(self) -> tuple[int, ...]:
+    def address_ints(self) -> tuple[int, ...]:
         """The pod's addresses as 128-bit integers, the form used for BPF maps."""
-        return tuple(number(address) for address in self.addresses if address)
+        return tuple(ip_to_int(address) for address in self.addresses if address)
 
     @property
     def full_name(self) -> str:
@@ -122,12 +122,12 @@ class Endpoints:
         """Return the pod with this id."""
         return self._pods.get(endpoint)
 
-    def keyed(self, key: str) -> Pod | None:
+    def by_key(self, key: str) -> Pod | None:
         """Return the pod with this key."""
         number = self._ids.get(key)
         return None if number is None else self._pods[number]
 
-    def named(self, full_name: str) -> Pod | None:
+    def by_name(self, full_name: str) -> Pod | None:
         """Return the pod with this name, preferring an endpoint that is not disconnecting."""
         found = [pod for pod in self if pod.full_name == full_name]
         return max(found, key=lambda pod: (not pod.disconnecting, not pod.attachment, pod.id), default=None)
@@ -141,10 +141,10 @@ class Endpoints:
         if reference.id:
             pod, field, value = self.get(reference.id), "id", str(reference.id)
         elif reference.attachment:
-            pod, field, value = self.keyed(reference.attachment), "attachment", reference.attachment
+            pod, field, value = self.by_key(reference.attachment), "attachment", reference.attachment
         else:
             value = f"{reference.namespace}/{reference.name}"
-            pod, field = self.keyed(value) or self.named(value), "name"
+            pod, field = self.by_key(value) or self.by_name(value), "name"
         if pod is None:
             raise UnknownEndpoint(field, value)
         return pod

@@ -13,25 +13,25 @@ from cilia.contracts.ids import Identity, NodeName
 from cilia.diagnostics.metrics import Metrics, Series
 from cilia.netlink.requests import RTM_DELLINK
 from cilia.process.lifecycle import Loop
-from services.agent.base.address import number
+from services.agent.base.address import ip_to_int
 from services.agent.config import Config
-from services.agent.datapath.conntrack.gc import Conntrack
+from services.agent.datapath.conntrack.gc import ConntrackGc
 from services.agent.datapath.kernel import Kernel
-from services.agent.datapath.netlink.notices import Subject
+from services.agent.datapath.netlink.notifications import Subject
 from services.agent.network.ipcache.subsystem import IpcacheSubsystem
 from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.pods.endpoint.drift import EndpointDrift, LinkDrift
 from services.agent.pods.endpoint.hold_map import HoldMap
-from services.agent.pods.endpoint.holds import Holds
+from services.agent.pods.endpoint.holds import TrafficHolds
 from services.agent.pods.endpoint.lifecycle import EndpointLifecycle
 from services.agent.pods.endpoint.link_watch import LinkWatch
 from services.agent.pods.endpoint.maps import EndpointMap
-from services.agent.pods.endpoint.parts import Parts, WorkerLinks
+from services.agent.pods.endpoint.parts import LifecycleDeps, WorkerLinks
 from services.agent.pods.endpoint.previous_owners import OWNERS_FILE, PreviousOwners
-from services.agent.pods.endpoint.publication import Publication
+from services.agent.pods.endpoint.publication import EndpointPublisher
 from services.agent.pods.endpoint.records import PodRecords
-from services.agent.pods.endpoint.removals import Removals
-from services.agent.pods.endpoint.republication import OwnRows, Republication
+from services.agent.pods.endpoint.removals import RemovalQueue
+from services.agent.pods.endpoint.republication import OwnRows, Republisher
 from services.agent.pods.endpoint.restore import restore
 from services.agent.pods.endpoint.store import LAST_ID, Endpoints
 from services.agent.pods.endpoint.veth import PodLinks
@@ -50,7 +50,7 @@ class PodStore:
 
     def gateways(self) -> set[int]:
         """Return the pods' gateway addresses as 128-bit integers."""
-        return {number(gateway) for pod in self.endpoints for _, gateway in pod.gateways}
+        return {ip_to_int(gateway) for pod in self.endpoints for _, gateway in pod.gateways}
 
     def count(self, identity: Identity) -> int:
         """Return how many pods have an identity."""
@@ -66,11 +66,11 @@ class EndpointSubsystem(Subsystem):
         policy: PolicyReconciler,
         lifecycle: EndpointLifecycle,
         links: PodLinks,
-        rows: Publication,
+        rows: EndpointPublisher,
         table: EndpointMap,
-        republication: Republication,
+        republication: Republisher,
         link_watch: LinkWatch,
-        holds: Holds,
+        holds: TrafficHolds,
     ) -> None:
         self.endpoints = store.endpoints
         self._records = store.records
@@ -79,7 +79,7 @@ class EndpointSubsystem(Subsystem):
         self.links = self.own(links)
         self._rows = rows
         self.lifecycle = lifecycle
-        self.removals = Removals(lifecycle.finish)
+        self.removals = RemovalQueue(lifecycle.finish_removal)
         self._republication = republication
         self.link_watch = self.own(link_watch)
         self.holds = self.own(holds)
@@ -93,7 +93,7 @@ class EndpointSubsystem(Subsystem):
         node: NodeSubsystem,
         policy: PolicyReconciler,
         ipcache: IpcacheSubsystem,
-        conntrack: Conntrack,
+        conntrack: ConntrackGc,
     ) -> Self:
         """Open the subsystem, and restore the recorded endpoints."""
         with ExitStack() as opened:
@@ -101,8 +101,8 @@ class EndpointSubsystem(Subsystem):
             opened.callback(links.close)
             table = EndpointMap(kernel.objects, ipcache.revisions)
             opened.callback(table.close)
-            rows = Publication(node.bus, config.node, with_names=config.names.enabled)
-            holds = Holds(
+            rows = EndpointPublisher(node.bus, config.node, with_names=config.names.enabled)
+            holds = TrafficHolds(
                 node.bus,
                 config.node,
                 table=HoldMap(kernel.objects),
@@ -112,7 +112,7 @@ class EndpointSubsystem(Subsystem):
                 renew_flows=table.renew,
             )
             opened.callback(holds.close)
-            parts = Parts(
+            parts = LifecycleDeps(
                 endpoints=store.endpoints,
                 records=store.records,
                 pool=node.pool,
@@ -129,12 +129,12 @@ class EndpointSubsystem(Subsystem):
             )
             lifecycle = EndpointLifecycle(parts)
             own_rows = OwnRows(node.tables.endpoints, config.node)
-            republication = Republication(parts, lifecycle, own_rows, config.node, with_names=config.names.enabled)
-            link_watch = LinkWatch(kernel.notices(Subject.LINKS, RTM_DELLINK))
+            republication = Republisher(parts, lifecycle, own_rows, config.node, with_names=config.names.enabled)
+            link_watch = LinkWatch(kernel.monitor(Subject.LINKS, RTM_DELLINK))
             opened.callback(link_watch.close)
             subsystem = cls(store, policy, lifecycle, links, rows, table, republication, link_watch, holds)
             node.gateways.write(gateways := store.gateways())
-            ipcache.reconciler.set_hosts(gateways)
+            ipcache.reconciler.set_pod_gateways(gateways)
             await restore(parts, lifecycle)
             opened.pop_all()
         subsystem._subscribe(kernel, node)
@@ -143,10 +143,10 @@ class EndpointSubsystem(Subsystem):
     def _subscribe(self, kernel: Kernel, node: NodeSubsystem) -> None:
         node.comparison_due.subscribe(self._republication.compare)
         kernel.check_programs_on(self.endpoints.devices)
-        kernel.drift_checks.add("endpoints", EndpointDrift(self.table, kernel.readers.run).look)
-        kernel.drift_checks.add("holds", self.holds.look)
+        kernel.drift_checks.add("endpoints", EndpointDrift(self.table, kernel.readers.run).check_drift)
+        kernel.drift_checks.add("holds", self.holds.check_drift)
         links = LinkDrift(self.endpoints, self.lifecycle.recover, kernel.readers.run)
-        kernel.drift_checks.add_loop("link", {"links of endpoints": links.look}, self.link_watch.pause)
+        kernel.drift_checks.add_loop("link", {"links of endpoints": links.check_drift}, self.link_watch.wait_for_change)
 
     def unaware(self, identity: Identity) -> tuple[NodeName, ...] | None:
         """Return the nodes that did not apply an identity in time; None if all did."""
@@ -156,9 +156,9 @@ class EndpointSubsystem(Subsystem):
         """Return True if the rows have been made to match the pods since the last registration."""
         return self._republication.is_done and not self._rows.pending
 
-    def ready(self) -> int:
+    def count_ready(self) -> int:
         """Return the number of endpoints whose policy is enforced."""
-        return sum(not pod.disconnecting and self._policy.in_force(pod.identity) for pod in self.endpoints)
+        return sum(not pod.disconnecting and self._policy.is_enforced(pod.identity) for pod in self.endpoints)
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops that maintain rows, links and records."""
@@ -189,15 +189,15 @@ class EndpointSubsystem(Subsystem):
         """Return which pods wait for other nodes."""
         return self.holds.warnings()
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register the metrics of endpoints and corrupt records."""
         metrics.count("records", self._records.counters)
         text = "local endpoints whose traffic with some nodes waits until those nodes confirm their identity"
         metrics.gauge("endpoints_held", text, lambda: len(self.holds))
         metrics.gauges("cilium_endpoint", "local endpoints", lambda: [({}, len(self.endpoints))])
-        metrics.gauges("cilium_endpoint_state", "local endpoints by state", self._states)
+        metrics.gauges("cilium_endpoint_state", "local endpoints by state", self._count_by_state)
 
-    def _states(self) -> Series:
-        counts = {"ready": self.ready(), "disconnecting": sum(pod.disconnecting for pod in self.endpoints)}
+    def _count_by_state(self) -> Series:
+        counts = {"ready": self.count_ready(), "disconnecting": sum(pod.disconnecting for pod in self.endpoints)}
         counts["waiting-to-regenerate"] = len(self.endpoints) - sum(counts.values())
         return (({"endpoint_state": state}, count) for state, count in counts.items())

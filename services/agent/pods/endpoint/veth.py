@@ -32,14 +32,14 @@ from cilia.netlink.requests import (
     add_default_route,
     delete_group,
     delete_link,
+    disable_arp,
+    disable_link_local,
     new_veth,
     set_group,
     set_host_route,
     set_neighbour,
     set_up,
     sync_link_state,
-    without_arp,
-    without_link_local,
 )
 from cilia.netlink.rtnetlink import Request, RtNetlink
 from cilia.netlink.tc import TcBlocks, bind_to_blocks
@@ -52,7 +52,7 @@ from services.agent.errors import DefaultRouteTaken, InterfaceTaken, LinkFailed
 GATEWAY_MAC: Final = defaults.GATEWAY_MAC.hex(":")
 """MAC address of the host's end of every pod link. Pods see it as their gateway's address."""
 LOOPBACK: Final = 1
-LEAVING: Final = 0xC111A
+DELETION_GROUP: Final = 0xC111A
 """Group of the links that are about to be removed."""
 
 
@@ -100,7 +100,7 @@ class PodLinks:
         """
         self.disconnect(link.host_interface)
         if link.staging_netns:
-            return self._stage(link)
+            return self._create_staged_pair(link)
         with open_netns(link.netns) as netns:
             with inside(link.netns):
                 if ifindex(HOST):
@@ -111,7 +111,7 @@ class PodLinks:
                 pod = RtNetlink()
             try:
                 if is_taken:
-                    _carry_out(pod, "removal", link.interface, link.netns, [delete_link(link.interface)])
+                    _send_batch(pod, "removal", link.interface, link.netns, [delete_link(link.interface)])
                 return self._connect(link, pod, netns)
             except LinkFailed:
                 self.disconnect(link.host_interface)
@@ -125,7 +125,7 @@ class PodLinks:
         Raises:
             LinkFailed: The kernel refused a step, for example because the link is gone.
         """
-        _carry_out(self._host, "configuration", link.host_interface, "", _requests_outside(link, ifindex))
+        _send_batch(self._host, "configuration", link.host_interface, "", _host_side_requests(link, ifindex))
 
     def disconnect(self, *host_interfaces: str) -> None:
         """Delete pod links, if they exist, together with their routes and qdiscs.
@@ -134,7 +134,7 @@ class PodLinks:
         """
         requests = [delete_link(name) for name in host_interfaces]
         if len(host_interfaces) > 1:
-            requests = [*(set_group(name, LEAVING) for name in host_interfaces), delete_group(LEAVING)]
+            requests = [*(set_group(name, DELETION_GROUP) for name in host_interfaces), delete_group(DELETION_GROUP)]
         for error in self._host.call_many(requests):
             if error not in (0, errno.ENODEV):
                 raise LinkFailed("removal", ", ".join(host_interfaces), "", os.strerror(error))
@@ -143,7 +143,7 @@ class PodLinks:
         """Return the index of a device of the node, 0 if there is none."""
         return ifindex(interface)
 
-    def _stage(self, link: PodLink) -> int:
+    def _create_staged_pair(self, link: PodLink) -> int:
         with open_netns(link.staging_netns) as netns:
             try:
                 return self._create_pair(link, staged_interface(link.mac), netns)
@@ -156,16 +156,16 @@ class PodLinks:
         pair = new_veth(
             link.host_interface, GATEWAY_MAC, peer=peer, peer_mac=link.mac, peer_netns=netns, mtu_bytes=link.mtu_bytes
         )
-        _carry_out(self._host, "creation", link.interface, link.netns, [pair])
+        _send_batch(self._host, "creation", link.interface, link.netns, [pair])
         host_index = self.ifindex(link.host_interface)
-        _carry_out(self._host, "configuration", link.host_interface, "", [without_link_local(host_index)])
+        _send_batch(self._host, "configuration", link.host_interface, "", [disable_link_local(host_index)])
         if any(":" in address for address, _ in link.gateways):
             try:
                 enable_ipv6(link.host_interface)
             except OSError as error:
                 raise LinkFailed("configuration", link.host_interface, "", str(error.strerror)) from error
-        _carry_out(self._host, "attachment", link.host_interface, "", [bind_to_blocks(host_index, self._blocks)])
-        _carry_out(self._host, "configuration", link.host_interface, "", _requests_outside(link, host_index))
+        _send_batch(self._host, "attachment", link.host_interface, "", [bind_to_blocks(host_index, self._blocks)])
+        _send_batch(self._host, "configuration", link.host_interface, "", _host_side_requests(link, host_index))
         return host_index
 
     def _connect(self, link: PodLink, pod: RtNetlink, netns: int) -> int:
@@ -173,13 +173,13 @@ class PodLinks:
         with inside(link.netns):
             pod_index = ifindex(link.interface)
             _prepare_ipv6(link)
-        _carry_out(pod, "configuration", link.interface, link.netns, _requests_inside(link, pod_index))
+        _send_batch(pod, "configuration", link.interface, link.netns, _pod_side_requests(link, pod_index))
         if errno.EEXIST in (errors := pod.call_many([add_default_route(pod_index, each) for _, each in link.gateways])):
             raise DefaultRouteTaken(link.interface, link.netns)
-        _raise_first(errors, "default route", link.interface, link.netns)
+        _raise_first_error(errors, "default route", link.interface, link.netns)
         with inside(link.netns):
             _announce_mac_changes(link)
-        _carry_out(self._host, "configuration", link.host_interface, "", [sync_link_state(host_index)])
+        _send_batch(self._host, "configuration", link.host_interface, "", [sync_link_state(host_index)])
         return host_index
 
 
@@ -189,10 +189,10 @@ def random_mac() -> str:
     return ":".join(f"{byte:02x}" for byte in (first & 0xFC | 0x02, *rest))
 
 
-def _requests_inside(link: PodLink, ifindex: int) -> list[Request]:
+def _pod_side_requests(link: PodLink, ifindex: int) -> list[Request]:
     """Return the netlink requests that configure the pod's end of the link."""
-    requests = [without_link_local(ifindex), set_up(LOOPBACK)]
-    requests += [without_arp(ifindex)] * link.is_silent
+    requests = [disable_link_local(ifindex), set_up(LOOPBACK)]
+    requests += [disable_arp(ifindex)] * link.is_silent
     requests += [add_address(ifindex, address) for address, _ in link.gateways]
     if link.egress_rate:
         requests.append(limit_rate(ifindex, link.egress_rate))
@@ -200,7 +200,7 @@ def _requests_inside(link: PodLink, ifindex: int) -> list[Request]:
     return requests + [set_neighbour(ifindex, gateway, GATEWAY_MAC) for _, gateway in link.gateways]
 
 
-def _requests_outside(link: PodLink, ifindex: int) -> list[Request]:
+def _host_side_requests(link: PodLink, ifindex: int) -> list[Request]:
     """Return the netlink requests that configure the host's end and the routes to the pod."""
     requests = [limit_rate(ifindex, link.ingress_rate)] if link.ingress_rate else []
     requests.append(set_up(ifindex))
@@ -234,15 +234,15 @@ def _announce_mac_changes(link: PodLink) -> None:
             Path("/proc/sys/net", family, "conf", link.interface, switch).write_text("1")
 
 
-def _carry_out(netlink: RtNetlink, step: str, interface: str, netns: str, requests: Sequence[Request]) -> None:
+def _send_batch(netlink: RtNetlink, step: str, interface: str, netns: str, requests: Sequence[Request]) -> None:
     """Send netlink requests in one batch.
 
     Raises:
         LinkFailed: The kernel refused a request.
     """
-    _raise_first(netlink.call_many(requests), step, interface, netns)
+    _raise_first_error(netlink.call_many(requests), step, interface, netns)
 
 
-def _raise_first(errors: Sequence[int], step: str, interface: str, netns: str) -> None:
+def _raise_first_error(errors: Sequence[int], step: str, interface: str, netns: str) -> None:
     for error in filter(None, errors):
         raise LinkFailed(step, interface, netns, os.strerror(error))

@@ -20,7 +20,7 @@ from services.agent.config import Config
 from services.agent.pods.endpoint.stages import security_labels
 
 
-class Description(NamedTuple):
+class NodeInfo(NamedTuple):
     """Labels, zone and assigned blocks of the node."""
 
     labels: tuple[str, ...]
@@ -28,15 +28,15 @@ class Description(NamedTuple):
     assigned: tuple[str, ...]
 
 
-def described(request: CreateEndpoint, row: Workload) -> CreateEndpoint:
+def with_pod_metadata(request: CreateEndpoint, row: Workload) -> CreateEndpoint:
     """Add a Kubernetes pod's labels, named ports, pools and owner to an endpoint request."""
     ports: dict[tuple[str, str], NamedPort] = {}
     for port in row.named_ports:  # two containers may use one name; Kubernetes uses the first
         ports.setdefault((port[0], port[1].upper()), port)
     return replace(
         request,
-        labels=_own(row),
-        namespace_labels=_of_namespace(row),
+        labels=_pod_labels(row),
+        namespace_labels=_namespace_labels(row),
         service_account=row.service_account,
         named_ports=tuple(ports.values()),
         pools=row.pools,
@@ -50,18 +50,18 @@ def labels_of(namespace: str, row: Workload) -> tuple[str, ...]:
     Raises:
         BadLabel: A label is invalid, or there are too many.
     """
-    return security_labels(namespace, _own(row), _of_namespace(row), row.service_account)
+    return security_labels(namespace, _pod_labels(row), _namespace_labels(row), row.service_account)
 
 
-def _own(row: Workload) -> dict[str, str]:
+def _pod_labels(row: Workload) -> dict[str, str]:
     return {key: value for key, value in row.labels if not is_platform_key(key)}
 
 
-def _of_namespace(row: Workload) -> dict[str, str]:
+def _namespace_labels(row: Workload) -> dict[str, str]:
     return {key: value for key, value in row.namespace_labels if key != NAME_OF_NAMESPACE}
 
 
-def description_of(machine: Machine, config: Config) -> Description:
+def node_info_of(machine: Machine, config: Config) -> NodeInfo:
     """Return the node's labels, zone and blocks. Configured labels override those of Kubernetes.
 
     Raises:
@@ -73,7 +73,7 @@ def description_of(machine: Machine, config: Config) -> Description:
     texts = tuple(f"{key}={value}" for key, value in sorted(labels.items()))
     node_labels(texts)
     assigned = _blocks(machine, config.versions) if config.kubernetes.pod_cidrs else ()
-    return Description(texts, labels.get(ZONE_LABEL, ""), assigned)
+    return NodeInfo(texts, labels.get(ZONE_LABEL, ""), assigned)
 
 
 def _blocks(machine: Machine, versions: tuple[int, ...]) -> tuple[str, ...]:

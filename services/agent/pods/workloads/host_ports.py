@@ -14,14 +14,14 @@ from cilia.contracts.agent import HostPort
 from cilia.contracts.ids import EndpointId, NodeName
 from cilia.contracts.protocols import TRANSPORTS
 from cilia.contracts.services import HOST_PORT_IDS, NODE_PORTS, Backend, BackendKey, Service, ServicePort, ServiceType
-from services.agent.base.address import number
+from services.agent.base.address import ip_to_int
 from services.agent.lb.balancer.directory import ServiceView
 from services.agent.lb.balancer.frontends import ANY_NODE
 from services.agent.pods.endpoint.store import Endpoints, Pod
 
 log = logging.getLogger(__name__)
 
-BALANCED: Final = ("TCP", "UDP")
+LB_PROTOCOLS: Final = ("TCP", "UDP")
 
 
 def service_name(pod: Pod) -> str:
@@ -32,16 +32,16 @@ def service_name(pod: Pod) -> str:
 def why_not_served(port: HostPort, own: Container[int]) -> str:
     """Return why a node with these addresses doesn't serve a port, or an empty text."""
     address = ip_address(port.address or "::")
-    if port.protocol not in BALANCED:
+    if port.protocol not in LB_PROTOCOLS:
         return f"{port.protocol} is not supported"
     if port.port in NODE_PORTS:
         return "the port is in the NodePort range"
     if address.is_loopback:
         return f"the loopback address {address} cannot be forwarded to a pod"
-    return "" if address.is_unspecified or number(port.address) in own else f"the node has no address {address}"
+    return "" if address.is_unspecified or ip_to_int(port.address) in own else f"the node has no address {address}"
 
 
-def view_of(pod: Pod, node: NodeName, own: Container[int]) -> ServiceView | None:
+def host_port_service(pod: Pod, node: NodeName, own: Container[int]) -> ServiceView | None:
     """Return the Service that implements a pod's host ports; None if none can be served."""
     if pod.disconnecting or not pod.identity:
         return None
@@ -76,19 +76,19 @@ class HostPorts:
         self._serve = serve
         self._own: frozenset[int] = frozenset()
         self._served: dict[EndpointId, ServiceView] = {}
-        endpoints.changing.subscribe(self._follow)
+        endpoints.changing.subscribe(self._on_pod_change)
 
     def set_addresses(self, own: frozenset[int]) -> None:
         """Set the node's addresses, as 128-bit integers, and update all host ports."""
         self._own = own
         for pod in self._endpoints:
-            self._follow(pod, pod)
+            self._on_pod_change(pod, pod)
 
-    def _follow(self, before: Pod | None, pod: Pod) -> None:
+    def _on_pod_change(self, before: Pod | None, pod: Pod) -> None:
         for port in pod.host_ports if before is None else ():
             if reason := why_not_served(port, self._own):
                 log.warning("hostPort %d of pod %s is not served: %s", port.port, pod.full_name, reason)
-        view = view_of(pod, self._node, self._own)
+        view = host_port_service(pod, self._node, self._own)
         if view != self._served.pop(pod.id, None):
             self._serve(service_name(pod), view)
         if view is not None:

@@ -17,14 +17,14 @@ from cilia.contracts.workloads import Machine
 from cilia.files.disk import read_or_set_aside, replace_file, sync_files
 from services.agent.config import Config
 from services.agent.network.node.registration import Registration
-from services.agent.pods.workloads.desired import description_of
+from services.agent.pods.workloads.desired import node_info_of
 
 log = logging.getLogger(__name__)
 
 MACHINE_FILE: Final = "machine.json"
 
 
-class OwnMachine:
+class LocalKubernetesNode:
     """Applies this node's row of the machines table.
 
     Args:
@@ -49,12 +49,12 @@ class OwnMachine:
         self._file = Path(config.state_directory) / MACHINE_FILE
         self._is_described = False
         self.last_error = ""
-        registration.await_description(f"cilia-kubernetes has not published Node {config.node!r} yet")
+        registration.require_node_info(f"cilia-kubernetes has not published Node {config.node!r} yet")
         self._kept = read_or_set_aside(self._file, msgspec.json.Decoder(Machine).decode)
         if self._kept is not None:
             self._apply(self._kept)
 
-    async def follow(self, machine: Machine) -> None:
+    async def apply_and_save(self, machine: Machine) -> None:
         """Apply a row and save it to disk. An invalid row changes nothing."""
         if self._apply(machine) and machine != self._kept:
             try:
@@ -70,14 +70,14 @@ class OwnMachine:
 
     def _apply(self, machine: Machine) -> bool:
         try:
-            description = description_of(machine, self._config)
+            description = node_info_of(machine, self._config)
         except ValueError as error:
             reason = f"Node {self._config.node!r}: {error}"
             log.warning("failed to apply the Kubernetes %s", reason)
             if self._is_described:
                 self.last_error = reason
             else:
-                self._registration.await_description(reason)
+                self._registration.require_node_info(reason)
             return False
         self._is_described, self.last_error = True, ""
         self._registration.describe(description.labels, description.assigned, machine.name)

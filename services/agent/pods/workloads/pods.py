@@ -12,7 +12,7 @@ from cilia.contracts.workloads import Workload, WorkloadKey
 from cilia.errors import Unavailable
 from cilia.table.subscriber import TableSubscriber
 from services.agent.pods.endpoint.store import Pod
-from services.agent.pods.workloads.desired import described
+from services.agent.pods.workloads.desired import with_pod_metadata
 
 
 class KubernetesPods:
@@ -25,7 +25,7 @@ class KubernetesPods:
 
     def row_of(self, pod: Pod | CreateEndpoint) -> Workload | None:
         """Return the row of an endpoint's pod; None if no row has its name and UID."""
-        row = self._named(pod)
+        row = self._find_by_name(pod)
         return row if row is not None and pod.uid and row.uid == pod.uid else None
 
     def is_ready(self, pod: Pod) -> bool | None:
@@ -48,14 +48,14 @@ class KubernetesPods:
             pod = f"pod {request.namespace}/{request.name} with UID {request.uid}"
             reason = f"{pod} is still unknown after {self._wait_seconds:g} s: {self._why_unknown(request)}"
             raise Unavailable("kubernetes", reason) from error
-        return described(request, row)
+        return with_pod_metadata(request, row)
 
-    def _named(self, pod: Pod | CreateEndpoint) -> Workload | None:
+    def _find_by_name(self, pod: Pod | CreateEndpoint) -> Workload | None:
         return self._table.rows(self._node).get(WorkloadKey(self._node, pod.namespace, pod.name))
 
     def _why_unknown(self, request: CreateEndpoint) -> str:
         if not self._table.complete:
             return "no data received from cilia-kubernetes"
-        if (other := self._named(request)) is not None:
+        if (other := self._find_by_name(request)) is not None:
             return f"the pod of this name has the UID {other.uid}"
         return f"cilia-kubernetes has published no such pod on node {self._node}"

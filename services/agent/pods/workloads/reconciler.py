@@ -25,7 +25,7 @@ from services.agent.pods.workloads.desired import labels_of
 
 log = logging.getLogger(__name__)
 
-AT_ONCE: Final = 32
+MAX_CONCURRENT: Final = 32
 """Maximum number of pods that are updated concurrently."""
 CHANGE_SECONDS: Final = 10.0
 """Timeout for a pod's new identity and policy. After it, the change is undone and retried."""
@@ -51,9 +51,9 @@ class LabelReconciler:
         self._blocked: dict[EndpointId, str] = {}
         """Why pods are blocked. Their rows count as applied, so that any other row is a change."""
         self._wakeup = Wakeup()
-        endpoints.changing.subscribe(lambda _, pod: self.look_at([pod]))
+        endpoints.changing.subscribe(lambda _, pod: self.update_desired([pod]))
 
-    def look_at(self, pods: Iterable[Pod]) -> None:
+    def update_desired(self, pods: Iterable[Pod]) -> None:
         """Update the desired state of pods that were added, removed or possibly changed."""
         for pod in pods:
             row = None if pod.disconnecting else self._row_of(pod)
@@ -76,15 +76,15 @@ class LabelReconciler:
         """Apply pending updates and retries until cancelled."""
         plan, clock = self._plan, asyncio.get_running_loop().time
         while True:
-            batch = plan.take(clock(), AT_ONCE)
-            reasons = await asyncio.gather(*(self._follow(*each) for each in batch.items()))
+            batch = plan.take(clock(), MAX_CONCURRENT)
+            reasons = await asyncio.gather(*(self._sync_labels(*each) for each in batch.items()))
             refused = {endpoint: reason for endpoint, reason in zip(batch, reasons, strict=True) if reason}
             plan.finish(batch, WriteResult(refused), clock())
             if not (batch or plan.has_more):
                 retry_at = plan.next_retry()
                 await self._wakeup.wait(None if retry_at is None else max(0.0, retry_at - clock()))
 
-    async def _follow(self, endpoint: EndpointId, row: Workload | None) -> str:
+    async def _sync_labels(self, endpoint: EndpointId, row: Workload | None) -> str:
         """Give a pod the labels of its row; return why that failed, or an empty text."""
         pod = self._endpoints.get(endpoint)
         if row is None or pod is None:
@@ -100,7 +100,7 @@ class LabelReconciler:
                     log.warning("%s", self._blocked[endpoint])
                     return ""
                 if labels != pod.labels or pod.is_blocked or row.owner not in ("", pod.owner):
-                    await self._lifecycle.describe(endpoint, pod.namespace, labels, row.uid, owner=row.owner)
+                    await self._lifecycle.set_security_labels(endpoint, pod.namespace, labels, row.uid, owner=row.owner)
         except (AgentError, DatapathError, Refused, Unavailable, TimeoutError) as error:
             why = str(error) or f"the policy for the new labels was not enforced within {CHANGE_SECONDS:g} s"
             reason = f"failed to update the labels of pod {pod.full_name}: {why}"

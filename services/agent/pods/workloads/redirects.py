@@ -14,7 +14,7 @@ from cilia.contracts.redirects import Redirect
 from cilia.contracts.services import Backend, BackendState, Service
 from services.agent.base.address import parse_packed
 from services.agent.lb.balancer.directory import LocalRedirect, ServiceView
-from services.agent.lb.balancer.entries import BACKENDS, NO_ENTRIES, pairs_of
+from services.agent.lb.balancer.entries import BACKENDS, NO_ENTRIES, map_pairs
 from services.agent.lb.balancer.subsystem import BalancerSubsystem
 from services.agent.pods.endpoint.store import Endpoints, Pod
 
@@ -34,10 +34,10 @@ class Redirects:
         self._pods: dict[EndpointId, Pod] = {}
         self._redirected: set[str] = set()
         self._directory.find_redirects = self._find
-        self._directory.service_changed.subscribe(self._note_service)
-        endpoints.changing.subscribe(self._note_pod)
+        self._directory.service_changed.subscribe(self._on_service_change)
+        endpoints.changing.subscribe(self._on_pod_change)
         for pod in endpoints:
-            self._note_pod(None, pod)
+            self._on_pod_change(None, pod)
 
     def refresh(self, namespace: str = "") -> None:
         """Reprogram the Services whose local backends changed, in one namespace or in all."""
@@ -47,10 +47,10 @@ class Redirects:
                 self._directory.changed[name] = None
                 self._wake()
 
-    def _note_service(self, name: str, _before: ServiceView | None, after: ServiceView | None) -> None:
+    def _on_service_change(self, name: str, _before: ServiceView | None, after: ServiceView | None) -> None:
         (self._redirected.add if after and after.service.redirects else self._redirected.discard)(name)
 
-    def _note_pod(self, before: Pod | None, pod: Pod) -> None:
+    def _on_pod_change(self, before: Pod | None, pod: Pod) -> None:
         if pod.identity and not pod.disconnecting:
             self._pods[pod.id] = pod
         else:
@@ -75,5 +75,5 @@ class Redirects:
         addresses = {parse_packed(address) for address in pod.addresses if address}
         return any(
             U32.unpack(flags) & BackendFlag.IN_REDIRECT_SET and BackendEntry.unpack(key).address in addresses
-            for key, flags in pairs_of(self._maps.held.get(service.id, NO_ENTRIES), BACKENDS).items()
+            for key, flags in map_pairs(self._maps.held.get(service.id, NO_ENTRIES), BACKENDS).items()
         )

@@ -20,7 +20,7 @@ from services.agent.network.host.subsystem import HostSubsystem
 from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.pods.endpoint.subsystem import EndpointSubsystem
 from services.agent.pods.workloads.host_ports import HostPorts
-from services.agent.pods.workloads.machine import OwnMachine
+from services.agent.pods.workloads.machine import LocalKubernetesNode
 from services.agent.pods.workloads.pods import KubernetesPods
 from services.agent.pods.workloads.reconciler import LabelReconciler
 from services.agent.pods.workloads.redirects import Redirects
@@ -46,10 +46,10 @@ class WorkloadSubsystem(Subsystem):
         self._policy = TableSubscriber(node.bus, RESOLVED, [str(Reserved.INIT.value)])
         self.pods = KubernetesPods(self._workloads, config.node, config.kubernetes.wait_seconds)
         self._labels = LabelReconciler(endpoints.endpoints, endpoints.lifecycle, self.pods.row_of)
-        self._machine = OwnMachine(config, node.registration, balancer.set_zone)
+        self._machine = LocalKubernetesNode(config, node.registration, balancer.set_zone)
         self._redirects = redirects
         self._redirects.is_ready = self.pods.is_ready
-        ports = HostPorts(config.node, endpoints.endpoints, balancer.serve_own)
+        ports = HostPorts(config.node, endpoints.endpoints, balancer.set_local_service)
         host.follow(ports.set_addresses)
 
     def loops(self) -> dict[str, Loop]:
@@ -88,10 +88,10 @@ class WorkloadSubsystem(Subsystem):
 
     async def _watch_workloads(self) -> None:
         async for _ in self._workloads.changes():
-            self._labels.look_at(self._endpoints)
+            self._labels.update_desired(self._endpoints)
             self._redirects.refresh()
 
     async def _watch_machines(self) -> None:
         async for _ in self._machines.changes():
             if (machine := self._machines.rows(self._node).get(self._node)) is not None:
-                await self._machine.follow(machine)
+                await self._machine.apply_and_save(machine)

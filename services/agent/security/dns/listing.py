@@ -9,7 +9,7 @@ import time
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from cilia.concurrency.pace import Pace
+from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.fqdn import AGENT_FQDN_LIST, FqdnEviction, FqdnPage, FqdnRecord, ListFqdns
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.datapath.dns_cache import DnsCaches, LearntAddress
@@ -17,7 +17,7 @@ from cilia.datapath.objects import LoadedObject
 from cilia.dns.patterns import EVERY_NAME, matches, normalize_pattern
 from cilia.errors import Refused
 from cilia.rpc.calls import Calls
-from services.agent.base.address import packed, parse_packed, text, unpacked
+from services.agent.base.address import ip_text, pack_ip, parse_packed, unpack_ip
 from services.agent.pods.endpoint.store import Endpoints, Pod
 from services.agent.subsystem import Subsystem
 
@@ -40,41 +40,41 @@ class FqdnSubsystem(Subsystem):
 
     async def read_page(self, request: ListFqdns) -> FqdnPage:
         """Return one page of the records that pass the request's filters."""
-        pattern, pace = normalize_pattern(request.pattern or EVERY_NAME), Pace()
+        pattern, pace = normalize_pattern(request.pattern or EVERY_NAME), TimeSlice()
         now_ns = time.monotonic_ns()
         boot_ns = time.time_ns() - now_ns
         found: list[FqdnRecord] = []
-        for sets_read, (pod, position, records) in enumerate(self._sets(request)):
+        for sets_read, (pod, position, records) in enumerate(self._cache_sets(request)):
             if len(found) >= PAGE_RECORDS or sets_read >= PAGE_SETS:
                 return FqdnPage(tuple(found), (pod.id, position))
             found += (
-                self._describe(pod, each, boot_ns, is_expired=each.expires_ns <= now_ns)
+                self._describe_record(pod, each, boot_ns, is_expired=each.expires_ns <= now_ns)
                 for each in records
                 if (request.expired or each.expires_ns > now_ns)
                 and each.name.startswith(request.prefix)
                 and matches(pattern, each.name)
             )
-            await pace.keep()
+            await pace.maybe_yield()
         evictions = (
             FqdnEviction(pod.full_name, each.setting, boot_ns + each.time_ns)
-            for pod in self._pods(request)
+            for pod in self._matching_pods(request)
             for each in self._caches.evictions(pod.ifindex)
         )
         return FqdnPage(tuple(found), evictions=tuple(evictions))
 
-    def _pods(self, request: ListFqdns) -> Iterator[Pod]:
+    def _matching_pods(self, request: ListFqdns) -> Iterator[Pod]:
         for pod in self._endpoints:
             if request.endpoint in (0, pod.id) and request.namespace in ("", pod.namespace):
                 yield pod
 
-    def _sets(self, request: ListFqdns) -> Iterator[tuple[Pod, int, Iterable[LearntAddress]]]:
+    def _cache_sets(self, request: ListFqdns) -> Iterator[tuple[Pod, int, Iterable[LearntAddress]]]:
         try:
             address = parse_packed(request.address) if request.address else b""
         except (OSError, ValueError):
             reason = f"address {request.address!r} is not an IP address"
             raise Refused(Problem(ProblemCode.INVALID, reason, "address", request.address)) from None
         first_pod, first_set = request.start
-        for pod in self._pods(request):
+        for pod in self._matching_pods(request):
             if pod.id < first_pod:
                 continue
             if address:
@@ -83,12 +83,12 @@ class FqdnSubsystem(Subsystem):
                 for position, records in self._caches.sets(pod.ifindex, first_set if pod.id == first_pod else 0):
                     yield pod, position, records
 
-    def _describe(self, pod: Pod, record: LearntAddress, boot_ns: int, *, is_expired: bool) -> FqdnRecord:
+    def _describe_record(self, pod: Pod, record: LearntAddress, boot_ns: int, *, is_expired: bool) -> FqdnRecord:
         return FqdnRecord(
             node=self._node,
             pod=pod.full_name,
             name=record.name or ".",
-            address=text(unpacked(record.address)),
+            address=ip_text(unpack_ip(record.address)),
             ttl_seconds=record.ttl_seconds,
             learnt_ns=boot_ns + record.learnt_ns,
             expires_ns=boot_ns + record.expires_ns,
@@ -98,4 +98,4 @@ class FqdnSubsystem(Subsystem):
         )
 
     def _is_adopted(self, pod: Pod, record: LearntAddress) -> bool:
-        return any(self._caches.is_adopted(packed(address), record) for address in pod.numbers[:1])
+        return any(self._caches.is_adopted(pack_ip(address), record) for address in pod.address_ints[:1])

@@ -15,11 +15,11 @@ from cilia.datapath.dns_cache import DnsCaches
 from cilia.datapath.errors import DatapathError
 from cilia.diagnostics.metrics import Metrics, Series
 from cilia.process.lifecycle import Loop
-from services.agent.base.address import packed
-from services.agent.datapath.conntrack.gc import REST_SECONDS, STEP, Conntrack
+from services.agent.base.address import pack_ip
+from services.agent.datapath.conntrack.gc import BATCH_SIZE, SLEEP_SECONDS, ConntrackGc
 from services.agent.datapath.kernel import Kernel
 from services.agent.pods.endpoint.store import Pod
-from services.agent.subsystem import Entries, Subsystem
+from services.agent.subsystem import MapEntryCounters, Subsystem
 
 log = logging.getLogger(__name__)
 
@@ -36,14 +36,14 @@ class DnsSubsystem(Subsystem):
         pods: The node's current pods.
     """
 
-    def __init__(self, kernel: Kernel, pods: Iterable[Pod], conntrack: Conntrack) -> None:
+    def __init__(self, kernel: Kernel, pods: Iterable[Pod], conntrack: ConntrackGc) -> None:
         conntrack.swept.subscribe(self._keep_names)
         self._caches = self.own(DnsCaches(kernel.objects))
         self._counters = self.own(kernel.objects.per_cpu_map(maps.DNS_METRICS))
         self._in_thread = kernel.readers.run
         self._pods = pods
         self._sets: dict[str, int] = {}
-        self._swept = self._activity()
+        self._swept = self._activity_counts()
         self._unstored = 0
         """Number of DNS messages that did not fit into the maps between the last two sweeps."""
 
@@ -59,7 +59,7 @@ class DnsSubsystem(Subsystem):
     async def sweep(self) -> None:
         """Delete the caches of deleted pods, and count the rest if there were lookups."""
         gone = self._caches.pods().difference(pod.ifindex for pod in self._pods)
-        before, self._swept = self._swept, self._activity()
+        before, self._swept = self._swept, self._activity_counts()
         self._unstored = self._swept[1] - before[1]
         if gone or before != self._swept or not self._sets:
             self._sets = await self._in_thread(self._caches.sweep, gone)
@@ -68,26 +68,26 @@ class DnsSubsystem(Subsystem):
         """Keep the names of the flows that a conntrack sweep has found, and release the others."""
         try:
             cached = self._caches.pods()
-            clients = {packed(address) for pod in self._pods if pod.ifindex in cached for address in pod.numbers}
+            clients = {pack_ip(address) for pod in self._pods if pod.ifindex in cached for address in pod.address_ints}
             for done, (pod, peer) in enumerate((each for each in flows if each[0] in clients), 1):
                 self._caches.keep(pod, peer)
-                if not done % STEP:
-                    await asyncio.sleep(REST_SECONDS)
+                if not done % BATCH_SIZE:
+                    await asyncio.sleep(SLEEP_SECONDS)
             self._caches.release_unused(started)
         except DatapathError as error:
             log.warning("failed to find the DNS names that are in use, will retry: %s", error)
 
-    def _count(self, outcome: DnsOutcome) -> int:
+    def _read_counter(self, outcome: DnsOutcome) -> int:
         return self._counters.lookup(outcome) or 0
 
-    def _activity(self) -> tuple[int, int]:
-        return self._count(DnsOutcome.QUERY), self._count(DnsOutcome.NO_ROOM)
+    def _activity_counts(self) -> tuple[int, int]:
+        return self._read_counter(DnsOutcome.QUERY), self._read_counter(DnsOutcome.NO_ROOM)
 
     def warnings(self) -> Iterable[str]:
         """Return warnings while DNS lookups do not fit into a pod's quota or into the maps."""
         recent_ns = time.monotonic_ns() - EVICTION_SECONDS * 10**9
         full: dict[str, list[str]] = {}
-        for pod in self._pods if self._count(DnsOutcome.EVICTED) else ():
+        for pod in self._pods if self._read_counter(DnsOutcome.EVICTED) else ():
             for each in self._caches.evictions(pod.ifindex):
                 if each.is_trusted and each.time_ns > recent_ns:
                     full.setdefault(each.setting, []).append(pod.full_name)
@@ -102,22 +102,22 @@ class DnsSubsystem(Subsystem):
                 "and failed if they were under a DNS rule; raise dns.pods or dns.pod_addresses"
             )
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Export the number of DNS messages by outcome, and the number of evictions."""
-        metrics.counters("cilia_dns_messages_total", "DNS messages of pods, by outcome", self._messages)
+        metrics.counters("cilia_dns_messages_total", "DNS messages of pods, by outcome", self._message_counts)
         metrics.counters(
             "cilia_dns_evictions_total",
             "valid names and addresses that were evicted from the full DNS caches of pods with DNS rules",
-            lambda: [({}, self._count(DnsOutcome.EVICTED))],
+            lambda: [({}, self._read_counter(DnsOutcome.EVICTED))],
         )
 
-    def _messages(self) -> Series:
-        return (({"outcome": outcome.name.lower()}, self._count(outcome)) for outcome in _OUTCOMES)
+    def _message_counts(self) -> Series:
+        return (({"outcome": outcome.name.lower()}, self._read_counter(outcome)) for outcome in _OUTCOMES)
 
-    def map_entries(self) -> Entries:
+    def map_entries(self) -> MapEntryCounters:
         """Return the numbers of sets as of the last sweep, because counting them is slow."""
         layouts = (maps.DNS_NAMES, maps.DNS_ADDRESSES, maps.DNS_QUERIES)
-        return {layout.name: partial(self._sets_in, layout.name) for layout in layouts}
+        return {layout.name: partial(self._count_sets, layout.name) for layout in layouts}
 
-    def _sets_in(self, name: str) -> int:
+    def _count_sets(self, name: str) -> int:
         return self._sets.get(name, 0)

@@ -18,7 +18,7 @@ from services.agent.base.address import prefix
 COVERAGE_FILE: Final = "encrypted-addresses.json"
 
 
-class Listing(NamedTuple):
+class TableSnapshot(NamedTuple):
     """The EncryptedKind of each address or CIDR in a complete table, and the table's sequence."""
 
     entries: Mapping[str, int]
@@ -39,7 +39,7 @@ class Coverage(msgspec.Struct, frozen=True):
         """All covered addresses."""
         return self.lost | self.listed
 
-    def following(self, listing: Listing | None, *, ordered_ns: int, now_ns: int) -> "Coverage":
+    def updated_from(self, listing: TableSnapshot | None, *, ordered_ns: int, now_ns: int) -> "Coverage":
         """Return the coverage for a table's current rows; None stands for an incomplete table."""
         listed, sequence = listing or (self.listed, self.sequence)
         is_restored = history_of(sequence) != history_of(self.sequence) or sequence < self.sequence

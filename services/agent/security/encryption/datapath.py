@@ -8,13 +8,13 @@ from collections.abc import Callable, Mapping, Set
 
 from cilia.abi import maps
 from cilia.abi.structs import IpcacheKey
-from services.agent.base.address import Prefix, packed
+from services.agent.base.address import Prefix, pack_ip
 from services.agent.config import Config, RoutingMode
 from services.agent.datapath.kernel import Kernel
 from services.agent.datapath.loader.devices import inner_mtu
 from services.agent.datapath.loader.encryption import UNENCRYPTED, DatapathEncryption
 from services.agent.network.ipcache.subsystem import IpcacheSubsystem
-from services.agent.network.mesh.follower import Follower
+from services.agent.network.mesh.follower import RemoteClusterSync
 from services.agent.network.routes.reconciler import RouteReconciler
 from services.agent.pods.endpoint.drift import is_linked
 from services.agent.pods.endpoint.mtu import change_pod_mtus
@@ -30,7 +30,7 @@ class Datapath:
         kernel: Kernel,
         ipcache: IpcacheSubsystem,
         routes: RouteReconciler,
-        mesh: Follower,
+        mesh: RemoteClusterSync,
         pods: Endpoints,
     ) -> None:
         self._config, self._kernel = config, kernel
@@ -57,7 +57,7 @@ class Datapath:
         underlay = self._kernel.devices.underlay_mtu_bytes
         low, high = (inner_mtu(self._config, underlay, each) for each in (DatapathEncryption(port=1), UNENCRYPTED))
         if not wanted.encrypts:
-            await self._route_into(0)
+            await self._route_into_tunnel(0)
         if wanted.port:
             await self._change_mtus(lambda mtu: min(mtu, low))
         else:
@@ -67,14 +67,14 @@ class Datapath:
             await self._set_tunnels(is_on=True)
         else:
             await self._change_mtus(lambda mtu: high if mtu == low else mtu)
-        self._ipcache.revisions.renew_all()
+        self._ipcache.revisions.invalidate_all_flows()
         if wanted.encrypts:
-            await self._route_into(self._kernel.devices.vxlan)
+            await self._route_into_tunnel(self._kernel.devices.vxlan)
         self._applied = wanted
 
     def write_prefixes(self, prefixes: Mapping[Prefix, int], *, prunes: bool) -> None:
         """Write cilia_encrypted. This reads the whole map, so it should run in a worker thread."""
-        wanted = {IpcacheKey(each.length, packed(each.address)): kind for each, kind in prefixes.items()}
+        wanted = {IpcacheKey(each.length, pack_ip(each.address)): kind for each, kind in prefixes.items()}
         with self._kernel.objects.map(maps.ENCRYPTED) as table:
             found = dict(table.items())
             missing = (each for each in wanted.items() if found.get(each[0]) != each[1])
@@ -88,7 +88,7 @@ class Datapath:
         await self._ipcache.reconciler.write_all()
         self._ipcache.reconciler.wake()
 
-    async def _route_into(self, vxlan: int) -> None:
+    async def _route_into_tunnel(self, vxlan: int) -> None:
         if self._is_native:
             routes = self._routes
             routes.set_encrypted(vxlan)

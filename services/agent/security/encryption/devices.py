@@ -16,7 +16,7 @@ from cilia.contracts.encryption import DEVICES, DeviceState, Phase, Plan, Rotati
 from cilia.contracts.ids import NodeName
 from cilia.contracts.mesh import cluster_of
 from cilia.contracts.tables import WireguardKey
-from cilia.netlink.requests import add_address, set_mtu, set_up, without_link_local
+from cilia.netlink.requests import add_address, disable_link_local, set_mtu, set_up
 from cilia.netlink.rtnetlink import RtNetlink
 from services.agent.datapath.loader.sysctls import enable_ipv6, loosen_rp_filter
 from services.agent.datapath.netlink.queries import ifindex, read_links
@@ -52,16 +52,16 @@ class WireguardDevices:
         return tuple(WireguardKey(slot, each.public_key, each.port) for slot, each in sorted(self.states.items()))
 
     @property
-    def has_greetings(self) -> bool:
+    def has_pending_handshakes(self) -> bool:
         """Whether :meth:`write_peers` has to be called again soon."""
-        return any(each.has_greetings for each in self._handshakes.values())
+        return any(each.has_pending_handshakes for each in self._handshakes.values())
 
     def ensure(self, slot: int, port: int, mtu_bytes: int, *, replaces_key: bool = False) -> None:
         """Create or repair a device, and read its peers."""
         name = DEVICES[slot]
         device = self.driver.read(name)
         if device is None:
-            self._forget(slot)
+            self._forget_device(slot)
             self.driver.create(name)
         needs_key = device is None or not device.public_key or replaces_key
         if needs_key:
@@ -79,7 +79,7 @@ class WireguardDevices:
         """Delete a device with its key."""
         if slot in self.states or ifindex(DEVICES[slot]):
             self.driver.delete(DEVICES[slot])
-        self._forget(slot)
+        self._forget_device(slot)
 
     def write_peers(self, slot: int, plan: Plan, members: Members) -> list[NodeName]:
         """Write the peers after :meth:`ensure`; return the nodes whose handshake is outstanding."""
@@ -96,10 +96,10 @@ class WireguardDevices:
         if handshakes is None or not is_known:
             handshakes = self._handshakes[slot] = Handshakes(device.public_key)
         if is_known and slot == plan.step.sending_slot:
-            handshakes.greet(wanted.keys() - device.peers.keys(), now)
+            handshakes.add_peers(wanted.keys() - device.peers.keys(), now)
         needed = (
             {key for key, each in wanted.items() if not _is_skipped(plan, each.node)}
-            if _shakes_hands(plan, slot)
+            if _needs_handshakes(plan, slot)
             else set()
         )
         expired = {key for key in needed if device.handshakes.get(key, 0) < time.time() - SESSION_SECONDS}
@@ -107,7 +107,7 @@ class WireguardDevices:
             self.driver.start_handshakes(name, due)
         return sorted(wanted[key].node for key in needed - device.handshakes.keys())
 
-    def counted(self) -> Iterator[DeviceState]:
+    def read_counters(self) -> Iterator[DeviceState]:
         """Yield the devices with their counters. This does not block, and may run in any thread."""
         lines = Path("/proc/thread-self/net/dev").read_text(errors="replace").splitlines()
         counters = {name.strip(): rest.split() for name, _, rest in (line.partition(":") for line in lines)}
@@ -117,7 +117,7 @@ class WireguardDevices:
                     each.name, each.public_key, each.port, each.peers, *(int(found[at]) for at in (9, 1, 8, 0))
                 )
 
-    def _forget(self, slot: int) -> None:
+    def _forget_device(self, slot: int) -> None:
         self.states = {other: each for other, each in self.states.items() if other != slot}
         self._handshakes.pop(slot, None)
 
@@ -133,7 +133,7 @@ class WireguardDevices:
                 return
             netlink.call(*set_mtu(index, mtu_bytes))
             with suppress(OSError):  # without IPv6, or with an MTU that is too small for it
-                netlink.call(*without_link_local(index))
+                netlink.call(*disable_link_local(index))
                 if self._has_ipv6:
                     enable_ipv6(name)
             try:
@@ -142,7 +142,7 @@ class WireguardDevices:
                 raise OSError(error.errno, f"failed to start {name} on UDP port {port}: {error.strerror}") from error
 
 
-def _shakes_hands(plan: Plan, slot: int) -> bool:
+def _needs_handshakes(plan: Plan, slot: int) -> bool:
     step = plan.step
     return slot == step.slots[-1] and (step.phase is Phase.HANDSHAKES or step.rotation is Rotation.HANDSHAKES)
 

@@ -14,7 +14,7 @@ from typing import Final
 RETRY_SECONDS: Final = 5.0
 YIELD_SECONDS: Final = 0.5
 """Time for which the end with the higher key waits for the other end's greeting."""
-BATCH: Final = 256
+BATCH_SIZE: Final = 256
 """Handshakes started at once. The kernel queues at most 4,096 responses."""
 
 
@@ -27,11 +27,11 @@ class Handshakes:
         self._retries: dict[str, float] = {}
 
     @property
-    def has_greetings(self) -> bool:
+    def has_pending_handshakes(self) -> bool:
         """Whether :meth:`take_due` has to be called again soon."""
         return bool(self._greetings)
 
-    def greet(self, peers: Iterable[str], now: float) -> None:
+    def add_peers(self, peers: Iterable[str], now: float) -> None:
         """Schedule one handshake with each of these new peers."""
         self._greetings |= {key: now + YIELD_SECONDS * (self.own_key > key) for key in peers}
 
@@ -39,7 +39,7 @@ class Handshakes:
         """Return the peers to contact now. ``needed`` are retried for as long as they are given."""
         self._retries = {key: self._retries.get(key, now) for key in needed if self.own_key < key}
         schedule = sorted((at, key) for key, at in (self._retries | self._greetings).items() if at <= now)
-        due = [key for _, key in islice(schedule, BATCH)]
+        due = [key for _, key in islice(schedule, BATCH_SIZE)]
         for key in due:
             self._greetings.pop(key, None)
             self._retries[key] = now + RETRY_SECONDS

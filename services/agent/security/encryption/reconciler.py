@@ -12,7 +12,7 @@ from typing import Final
 
 from cilia.abi.enums import EncryptedKind
 from cilia.contracts.encryption import DEVICES, Phase, Plan
-from services.agent.base.address import Prefix, number
+from services.agent.base.address import Prefix, ip_to_int
 from services.agent.config import Config, RoutingMode
 from services.agent.datapath.kernel import Kernel
 from services.agent.datapath.loader.devices import VXLAN
@@ -22,13 +22,13 @@ from services.agent.security.encryption.datapath import Datapath
 from services.agent.security.encryption.desired import Members
 from services.agent.security.encryption.devices import WireguardDevices
 from services.agent.security.encryption.reverse_path import (
-    address_tunnel,
+    assign_tunnel_address,
     is_asymmetric,
     loosen_filters,
     restore_filters,
 )
 from services.agent.security.encryption.routing import node_routing, remove_routing, tunnel_routing, write_routing
-from services.agent.security.encryption.sources import Sources
+from services.agent.security.encryption.sources import PeerSources
 from services.agent.security.wireguard.kernel import KernelDriver
 from services.agent.security.wireguard.userspace import UserspaceDriver
 
@@ -44,7 +44,7 @@ class EncryptionReconciler:
         has_peers: The devices have their peers, so their keys can be published.
     """
 
-    def __init__(self, config: Config, kernel: Kernel, sources: Sources, datapath: Datapath) -> None:
+    def __init__(self, config: Config, kernel: Kernel, sources: PeerSources, datapath: Datapath) -> None:
         self._config, self._kernel, self._sources, self._datapath = config, kernel, sources, datapath
         sockets = Path(config.state_directory) / "wireguard"
         driver = UserspaceDriver(config.wireguard_go, sockets) if config.wireguard_go else KernelDriver()
@@ -60,8 +60,8 @@ class EncryptionReconciler:
             DatapathError, OSError: The kernel refused a change.
         """
         step, run = plan.step, self._kernel.links.run
-        lagging, members = self._sources.lagging(plan), self._sources.members()
-        self._sources.cover(plan, members)
+        lagging, members = self._sources.describe_missing_keys(plan), self._sources.members()
+        self._sources.update_coverage(plan, members)
         prefixes = self._sources.prefixes()
         self.has_peers = False
         ready, failure = await self._ensure_devices(plan)
@@ -97,13 +97,13 @@ class EncryptionReconciler:
         is_loose = is_asymmetric(step.phase, is_native=self._config.routing is RoutingMode.NATIVE)
         try:
             if is_loose and (vxlan := self._kernel.devices.vxlan):
-                await run(address_tunnel, vxlan)
+                await run(assign_tunnel_address, vxlan)
                 await run(loosen_filters, directory, {VXLAN, *self._kernel.devices.hooked_names} - {*DEVICES})
             if step.sending_slot is not None:
                 row = self._sources.own_row
                 await run(self._write_routing, plan, members, row.addresses if row else ())
         finally:
-            await self._datapath.apply(DatapathEncryption.of(plan), wireguard)
+            await self._datapath.apply(DatapathEncryption.from_plan(plan), wireguard)
             self.enforced = step.phase if has_prefixes else self.enforced
         if step.sending_slot is None:
             await run(remove_routing)
@@ -127,7 +127,7 @@ class EncryptionReconciler:
     def _write_prefixes(self, phase: Phase, pods: Mapping[Prefix, int] | None, members: Members | None) -> None:
         wanted = dict(pods or {}) if phase is not Phase.OFF else {}
         if phase is Phase.NODES_STRICT and members:
-            wanted |= {Prefix(number(each)): EncryptedKind.NODE for each in self._sources.node_addresses()}
+            wanted |= {Prefix(ip_to_int(each)): EncryptedKind.NODE for each in self._sources.node_addresses()}
         self._datapath.write_prefixes(wanted, prunes=pods is not None and members is not None)
 
     def _write_routing(self, plan: Plan, members: Members | None, addresses: tuple[str, ...]) -> None:
@@ -135,7 +135,7 @@ class EncryptionReconciler:
         parts = [tunnel_routing(config.vxlan_port, device, config.ipv4)]
         if plan.step.phase.includes(Phase.NODES_SENDING):
             own = [*filter(None, (config.ipv4, config.ipv6))]
-            others = [each for each in addresses if number(each) not in map(number, own)]
+            others = [each for each in addresses if ip_to_int(each) not in map(ip_to_int, own)]
             nodes = self._sources.node_addresses() if members else set()
             parts.append(
                 node_routing(

@@ -27,7 +27,7 @@ def is_asymmetric(phase: Phase, *, is_native: bool) -> bool:
     return phase is Phase.NODES_SENDING or (is_native and phase in (Phase.PEERS, Phase.HANDSHAKES, Phase.SENDING))
 
 
-def address_tunnel(vxlan: int) -> None:
+def assign_tunnel_address(vxlan: int) -> None:
     """Give the VXLAN device an unused address. Without one, even a loose filter is strict.
 
     The address stays, because a device loses its routes with its last address.

@@ -95,7 +95,7 @@ def tunnel_routing(vxlan_port: int, device: int, ipv4: str) -> Routing:
     """Return the routing of the VXLAN tunnel through a device, which is 0 if it is missing."""
     routes = {RouteKey(TUNNEL_TABLE, metric=UNREACHABLE_METRIC): NextHop()}
     if device:
-        routes[RouteKey(TUNNEL_TABLE)] = NextHop(device, _packed(ipv4))
+        routes[RouteKey(TUNNEL_TABLE)] = NextHop(device, _pack_address(ipv4))
     return Routing({Rule(TUNNEL_PRIORITY, socket.AF_INET, socket.IPPROTO_UDP, destination_port=vxlan_port)}, routes)
 
 
@@ -115,8 +115,8 @@ def node_routing(
         port: The first WireGuard port.
         exempt_sources: The node's other addresses, which its peers would not accept.
     """
-    sources = {_family(each): each for each in map(_packed, own)}
-    rules = {Rule(EXEMPT_PRIORITY, _family(each), source=each) for each in map(_packed, exempt_sources)}
+    sources = {_family(each): each for each in map(_pack_address, own)}
+    rules = {Rule(EXEMPT_PRIORITY, _family(each), source=each) for each in map(_pack_address, exempt_sources)}
     for family in sources:
         tcp, udp = socket.IPPROTO_TCP, socket.IPPROTO_UDP
         icmp = socket.IPPROTO_ICMP if family == socket.AF_INET else socket.IPPROTO_ICMPV6
@@ -124,7 +124,7 @@ def node_routing(
         rules |= {Rule(EXEMPT_PRIORITY, family, tcp, *pair) for each in exempt_ports for pair in ((each, 0), (0, each))}
         rules |= {Rule(NODE_PRIORITY, family, protocol) for protocol in (tcp, udp, socket.IPPROTO_SCTP, icmp)}
         rules.add(Rule(END_PRIORITY, family))
-    reachable = (each for each in map(_packed, nodes) if device and _family(each) in sources)
+    reachable = (each for each in map(_pack_address, nodes) if device and _family(each) in sources)
     routes = {RouteKey(NODE_TABLE, each): NextHop(device, sources[_family(each)]) for each in reachable}
     return Routing({rule for rule in rules if rule.family in sources}, routes)
 
@@ -140,9 +140,9 @@ def write_routing(*parts: Routing, prunes: bool = True) -> None:
     with RtNetlink() as netlink:
         found = read_routing(netlink)
         requests = [_route_request(key, hop) for key, hop in routes.items() if found.routes.get(key) != hop]
-        requests += [_rule_request(RTM_NEWRULE, rule) for rule in sorted(rules - found.rules, key=_is_lookup)]
+        requests += [_rule_request(RTM_NEWRULE, rule) for rule in sorted(rules - found.rules, key=_is_lookup_rule)]
         if prunes:
-            unwanted = sorted(found.rules - rules, key=_is_lookup, reverse=True)
+            unwanted = sorted(found.rules - rules, key=_is_lookup_rule, reverse=True)
             requests += [_rule_request(RTM_DELRULE, rule) for rule in unwanted]
             requests += [_route_request(key, None) for key in found.routes.keys() - routes]
         for error in netlink.call_many(requests):
@@ -199,7 +199,7 @@ def _flush_ipv6_sockets(netlink: RtNetlink, routes: Mapping[RouteKey, NextHop]) 
         netlink.call(*delete_address(device, SCRATCH_ADDRESS))
 
 
-def _is_lookup(rule: Rule) -> bool:
+def _is_lookup_rule(rule: Rule) -> bool:
     """Return True for the rules that may exist only while all their exemptions do."""
     return rule.priority == NODE_PRIORITY
 
@@ -233,7 +233,7 @@ def _route_request(key: RouteKey, hop: NextHop | None) -> Request:
     return Request(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_REPLACE, body)
 
 
-def _packed(address: str) -> bytes:
+def _pack_address(address: str) -> bytes:
     return socket.inet_pton(socket.AF_INET6 if ":" in address else socket.AF_INET, address)
 
 

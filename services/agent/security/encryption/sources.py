@@ -9,25 +9,25 @@ from cilia.abi.enums import EncryptedKind, IpcacheFlag
 from cilia.contracts.encryption import Phase, Plan, Rotation
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import ONE_SHARD, Node
-from services.agent.base.address import HOST_BITS, Prefix, cidr_of, number, prefix, text
-from services.agent.network.mesh.follower import Follower
+from services.agent.base.address import HOST_BITS, Prefix, cidr_of, ip_text, ip_to_int, prefix
+from services.agent.network.mesh.follower import RemoteClusterSync
 from services.agent.network.node.subsystem import NodeSubsystem
-from services.agent.security.encryption.coverage import Coverage, Listing
+from services.agent.security.encryption.coverage import Coverage, TableSnapshot
 from services.agent.security.encryption.desired import Members, local_addresses, pod_prefixes
 
 
-class Sources:
+class PeerSources:
     """The tables of nodes, pools, clusters and remote nodes."""
 
     def __init__(
-        self, node: NodeSubsystem, mesh: Follower, changed: Callable[[], None], coverage: dict[str, Coverage]
+        self, node: NodeSubsystem, mesh: RemoteClusterSync, changed: Callable[[], None], coverage: dict[str, Coverage]
     ) -> None:
         self.coverage = coverage
-        """The addresses whose traffic is encrypted, by table, as of the latest :meth:`cover`."""
+        """The addresses with encrypted traffic, by table, as of :meth:`update_coverage`."""
         self._node, self._mesh, self._changed = node, mesh, changed
         self._name = node.registration.node
         self._seen: Mapping[NodeName, Node] = {}
-        node.nodes_changed.subscribe(self._feed)
+        node.nodes_changed.subscribe(self._on_nodes_change)
         mesh.clusters_changed.subscribe(changed)
         mesh.nodes_changed.subscribe(changed)
 
@@ -45,29 +45,29 @@ class Sources:
         nodes = [row for name, row in self._seen.items() if name != self._name]
         for cluster in remote.shards:
             nodes += [
-                row for row in remote.rows(cluster).values() if self._mesh.cluster_at(number(row.ipv4)) == cluster
+                row for row in remote.rows(cluster).values() if self._mesh.cluster_at(ip_to_int(row.ipv4)) == cluster
             ]
-        return Members(nodes, {text(each.address) for each in self._mesh.pinned if each.length == HOST_BITS})
+        return Members(nodes, {ip_text(each.address) for each in self._mesh.pinned if each.length == HOST_BITS})
 
     @property
-    def lost(self) -> list[str]:
+    def lost_addresses(self) -> list[str]:
         """The covered addresses that a restore of etcd has removed from their tables."""
         return sorted(name for each in self.coverage.values() for name in each.lost)
 
-    def cover(self, plan: Plan, members: Members | None) -> None:
+    def update_coverage(self, plan: Plan, members: Members | None) -> None:
         """Update the coverage from the tables whose addresses the plan's step encrypts."""
         nodes, pools, clusters = self._node.tables.nodes, self._node.tables.pools, self._node.clusters
-        listings: dict[str, Listing | None] = {}
+        listings: dict[str, TableSnapshot | None] = {}
         if plan.step.phase.includes(Phase.SENDING):
             local = {cidr_of(each): kind for each, kind in pod_prefixes(pools.rows(ONE_SHARD).values(), ()).items()}
             remote = dict.fromkeys(self._remote_networks(), EncryptedKind.PODS)
-            listings["pools"] = Listing(local, pools.sequence(ONE_SHARD)) if pools.complete else None
-            listings["clusters"] = Listing(remote, clusters.sequence(ONE_SHARD)) if clusters.complete else None
+            listings["pools"] = TableSnapshot(local, pools.sequence(ONE_SHARD)) if pools.complete else None
+            listings["clusters"] = TableSnapshot(remote, clusters.sequence(ONE_SHARD)) if clusters.complete else None
         if plan.step.phase.includes(Phase.NODES_SENDING):
             addresses = dict.fromkeys(local_addresses(members.nodes if members else ()), EncryptedKind.NODE)
-            listings["nodes"] = Listing(addresses, nodes.sequence(ONE_SHARD)) if members else None
+            listings["nodes"] = TableSnapshot(addresses, nodes.sequence(ONE_SHARD)) if members else None
         self.coverage = {
-            table: self.coverage.get(table, Coverage()).following(
+            table: self.coverage.get(table, Coverage()).updated_from(
                 each, ordered_ns=plan.ordered_ns, now_ns=time.time_ns()
             )
             for table, each in listings.items()
@@ -91,7 +91,7 @@ class Sources:
         clusters = self._node.clusters.rows(ONE_SHARD).values()
         return [cidr for each in clusters if not each.is_local for cidr in each.pod_networks]
 
-    def lagging(self, plan: Plan) -> str:
+    def describe_missing_keys(self, plan: Plan) -> str:
         """Return which keys have not arrived yet for a PEERS step; empty if all have."""
         is_rising = plan.step.phase is Phase.PEERS and plan.target.phase is not Phase.OFF
         remote = self._node.remote_nodes
@@ -115,7 +115,7 @@ class Sources:
         clusters = self._node.clusters
         return f"{cluster}/" not in plan.skipped and (not clusters.complete or cluster in clusters.rows(ONE_SHARD))
 
-    def _feed(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
+    def _on_nodes_change(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
         """Ignore changes of other nodes' labels and blocks, which are the most frequent."""
         differs = (_peer_fields(row) != _peer_fields(self._seen.get(name)) for name, row in upserts.items())
         if any(removes) or self._name in upserts or any(differs):

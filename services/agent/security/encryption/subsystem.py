@@ -27,22 +27,22 @@ from cilia.rpc.calls import Calls
 from services.agent.config import Config
 from services.agent.datapath.kernel import Kernel
 from services.agent.datapath.loader.encryption import LOST_PLAN, write_plan
-from services.agent.datapath.netlink.notices import Notices, Subject
+from services.agent.datapath.netlink.notifications import Monitor, Subject
 from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.network.routes.table import RT_TABLE_MAIN
 from services.agent.security.encryption.coverage import read_coverage, write_coverage
 from services.agent.security.encryption.datapath import Datapath
 from services.agent.security.encryption.desired import has_missed_a_key
 from services.agent.security.encryption.reconciler import MAX_NAMED, EncryptionReconciler
-from services.agent.security.encryption.sources import Sources
+from services.agent.security.encryption.sources import PeerSources
 from services.agent.subsystem import Subsystem
 
 log = logging.getLogger(__name__)
 
-ANSWER_SECONDS: Final = 2.0
+RESPONSE_SECONDS: Final = 2.0
 SYNC_SECONDS: Final = 0.8
 FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS = 0.1, 2.0
-REST_SECONDS_PER_PEER: Final = 0.0001
+DELAY_SECONDS_PER_PEER: Final = 0.0001
 """Delay after a pass. A pass reads all peers, so changes in a large cluster are batched."""
 NO_PLAN: Final = (
     "this node keeps encrypting, because the ipam component's encryption state is missing or older than the node's; "
@@ -57,7 +57,7 @@ class EncryptionSubsystem(Subsystem):
         self._config, self._kernel, self._node = config, kernel, node
         self._due, self._passed = Wakeup(), Broadcast()
         self._saved_coverage = read_coverage(config.state_directory)
-        self._sources = Sources(node, datapath.mesh, self._wake, self._saved_coverage)
+        self._sources = PeerSources(node, datapath.mesh, self._wake, self._saved_coverage)
         self._reconciler = EncryptionReconciler(config, kernel, self._sources, datapath)
         self._plan = self._saved = kernel.saved_plan
         self._applied = Plan()
@@ -73,7 +73,7 @@ class EncryptionSubsystem(Subsystem):
         self._may_forward = asyncio.Event()
         if kernel.devices.wireguard or not (kernel.is_first_run or self._is_active):
             self._may_forward.set()
-        node.registration.report_encryption(self._copy)
+        node.registration.report_encryption(self._compact_plan)
         node.registration.accepted.subscribe(self._on_registered)
         kernel.host.updated.subscribe(self._wake)
 
@@ -85,7 +85,7 @@ class EncryptionSubsystem(Subsystem):
             "encrypted routes": self._watch_routing,
         }
 
-    def delays(self) -> dict[str, asyncio.Event]:
+    def loop_start_events(self) -> dict[str, asyncio.Event]:
         """Keep a new or rebooted node from sending to remote pods before it knows the plan."""
         return dict.fromkeys(("table nodes", "table services"), self._may_forward)
 
@@ -104,7 +104,7 @@ class EncryptionSubsystem(Subsystem):
         """Return the problems that do not affect traffic."""
         return self._disagreement, "" if any(self.errors()) else self._failure, self._describe_lost()
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Export metrics for the phase, the peers and failures."""
         devices = self._reconciler.devices
         text = "phase of encryption: 0 is off, 5 is strict for pods, 8 is strict for nodes too"
@@ -125,15 +125,15 @@ class EncryptionSubsystem(Subsystem):
         return {"encryption": self._state() if self._is_active else None}
 
     @property
-    def _copy(self) -> Plan:
+    def _compact_plan(self) -> Plan:
         """The node's plan, without the parts that grow with the cluster."""
         return Plan() if self._plan is LOST_PLAN else replace(self._plan, revisions=(), skipped=())
 
     async def _get_plan(self, _: Empty) -> Plan:
-        return self._copy
+        return self._compact_plan
 
     def _describe_lost(self) -> str:
-        if not (lost := self._sources.lost):
+        if not (lost := self._sources.lost_addresses):
             return ""
         more = f" and {len(lost) - MAX_NAMED} more" if len(lost) > MAX_NAMED else ""
         return (
@@ -143,7 +143,7 @@ class EncryptionSubsystem(Subsystem):
 
     def _state(self) -> NodeEncryption:
         devices = self._reconciler.devices
-        counted = tuple(devices.counted()) if devices.states else ()
+        counted = tuple(devices.read_counters()) if devices.states else ()
         waiting = self._failure or self._disagreement or self._waiting
         return NodeEncryption(
             self._applied.version, self._applied.step, waiting, devices.driver.name if counted else "", counted
@@ -166,7 +166,7 @@ class EncryptionSubsystem(Subsystem):
         """
         plan = answer.encryption or Plan()
         if not self._is_confirmed:
-            self._take(plan)
+            self._adopt_plan(plan)
         elif plan.version != self._plan.version:
             self._needs_plan = True  # the loop may have fetched a newer plan than this one
         # A row without keys is new: the node was deleted, and its keys must not come back.
@@ -180,7 +180,7 @@ class EncryptionSubsystem(Subsystem):
             await self._passed.wait_until(lambda: self._reconciler.enforced.includes(Phase.SENDING))
         self._may_forward.set()
 
-    def _take(self, plan: Plan) -> None:
+    def _adopt_plan(self, plan: Plan) -> None:
         """Follow a plan, unless it comes from an outdated etcd and would weaken encryption."""
         self._is_confirmed = True
         is_lost = not (plan.version or plan.orders) if self._plan is LOST_PLAN else plan.weakens(self._plan)
@@ -188,22 +188,22 @@ class EncryptionSubsystem(Subsystem):
         if not is_lost:
             self._reconciler.revokes |= has_missed_a_key(self._plan, plan)
             self._plan = plan
-            self._node.registration.report_encryption(self._copy)
+            self._node.registration.report_encryption(self._compact_plan)
             self._is_active |= plan.step.phase is not Phase.OFF
 
     async def _run(self) -> None:
         backoff = Backoff(FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS)
         while True:
             version = self._plan.version
-            await self._pass()
+            await self._reconcile_once()
             self._passed.notify()
             devices = self._reconciler.devices
             if self._reconciler.has_peers:  # a starting agent applies its tables as soon as they arrive
-                await asyncio.sleep(REST_SECONDS_PER_PEER * sum(each.peers for each in devices.states.values()))
+                await asyncio.sleep(DELAY_SECONDS_PER_PEER * sum(each.peers for each in devices.states.values()))
             is_unfinished = self._waiting or self._failure or self._needs_plan
             if version != self._plan.version or not is_unfinished:
                 backoff.reset()
-            if is_unfinished or devices.has_greetings:
+            if is_unfinished or devices.has_pending_handshakes:
                 await self._due.wait(backoff.next_seconds())
             else:
                 await self._due.wait(self._config.routes_refresh_seconds if self._is_active else None)
@@ -212,12 +212,12 @@ class EncryptionSubsystem(Subsystem):
     def _is_order_due(self) -> bool:
         """Return True if it is time to check for a repeated order, which ipam does not announce."""
         now = asyncio.get_running_loop().time()
-        if now < self._next_order_check or not (self._disagreement or self._sources.lost):
+        if now < self._next_order_check or not (self._disagreement or self._sources.lost_addresses):
             return False
         self._next_order_check = now + self._config.routes_refresh_seconds
         return True
 
-    async def _pass(self) -> None:
+    async def _reconcile_once(self) -> None:
         unreachable = await self._fetch_plan() if self._needs_plan else ""
         plan = self._plan
         if plan is LOST_PLAN:
@@ -225,13 +225,13 @@ class EncryptionSubsystem(Subsystem):
                 unreachable or "the saved encryption state is lost, and the ipam component has not responded yet"
             )
             return
-        failure, waiting = await self._save(plan), ""
+        failure, waiting = await self._save_plan(plan), ""
         if self._is_active:
             try:
                 waiting = await self._reconciler.apply(plan)
             except (DatapathError, OSError) as error:
                 failure = f"failed to apply encryption: {getattr(error, 'strerror', None) or error}"
-            failure = failure or await self._save(plan)  # the pass may have covered further addresses
+            failure = failure or await self._save_plan(plan)  # the pass may have covered further addresses
             waiting = await self._publish_keys() or waiting
         if failure and failure != self._failure:
             log.error("%s", failure)
@@ -245,7 +245,7 @@ class EncryptionSubsystem(Subsystem):
             self._applied = plan
             self._is_active = plan.step.phase is not Phase.OFF or self._plan.step.phase is not Phase.OFF
 
-    async def _save(self, plan: Plan) -> str:
+    async def _save_plan(self, plan: Plan) -> str:
         try:
             if plan != self._saved:
                 await self._kernel.readers.run(write_plan, self._config.state_directory, plan)
@@ -258,33 +258,33 @@ class EncryptionSubsystem(Subsystem):
 
     async def _fetch_plan(self) -> str:
         self._needs_plan = False
-        problem = await self._ask_ipam(None)
+        problem = await self._sync_with_ipam(None)
         self._needs_plan |= bool(problem)
         return problem and f"failed to fetch the encryption state from the ipam component: {problem}"
 
     async def _publish_keys(self) -> str:
         row, keys = self._sources.own_row, self._reconciler.devices.keys
         if self._are_keys_due:
-            self._are_keys_due = bool(problem := await self._ask_ipam(keys))
+            self._are_keys_due = bool(problem := await self._sync_with_ipam(keys))
             return problem and f"failed to publish the node's WireGuard key: {problem}"
         if row and {replace(key, since_ns=0) for key in row.wireguard} == set(keys):
             return ""
         if not self._reconciler.has_peers or self._reconciler.revokes:
             return "the node's WireGuard key is not published yet"
         version = self._plan.version
-        problem = await self._ask_ipam(keys)
+        problem = await self._sync_with_ipam(keys)
         if self._plan.version != version:
             self._due.set()
         return problem and f"failed to publish the node's WireGuard key: {problem}"
 
-    async def _ask_ipam(self, keys: tuple[WireguardKey, ...] | None) -> str:
+    async def _sync_with_ipam(self, keys: tuple[WireguardKey, ...] | None) -> str:
         """Publish keys if given, and adopt ipam's plan. Return the problem or an empty string."""
         bus, registration = self._node.bus, self._node.registration
         if not registration.is_registered:
             return "the node is not registered"
-        request = PublishKeys(self._config.node, await registration.incarnation(), keys, self._copy)
+        request = PublishKeys(self._config.node, await registration.incarnation(), keys, self._compact_plan)
         try:
-            self._take(await bus.call(encryption.IPAM_ENCRYPTION_KEYS, request, timeout=ANSWER_SECONDS))
+            self._adopt_plan(await bus.call(encryption.IPAM_ENCRYPTION_KEYS, request, timeout=RESPONSE_SECONDS))
         except (Refused, Unavailable) as error:
             return str(error)
         return ""
@@ -292,7 +292,7 @@ class EncryptionSubsystem(Subsystem):
     async def _watch_routing(self) -> None:
         """Wake the loop when a rule changes, or a route outside the main and local tables."""
         await self._passed.wait_until(lambda: self._is_active)
-        with Notices(
+        with Monitor(
             Subject.ROUTES | Subject.RULES, ignores=lambda each: each[HEADER.size + 4] >= RT_TABLE_MAIN
         ) as notices:
             await notices.watch(self._wake)

@@ -46,15 +46,15 @@ class Automata:
         self._wanted.pop(identity, None)
         if distinct := {entry.names for entry in entries if entry.names}:
             self._wanted[identity] = {automaton_id(names): names for names in distinct}
-        self.review()
+        self.wake()
 
-    def want_packed(self, identity: Identity, automata: Mapping[int, PackedAutomaton]) -> None:
+    def add_compiled(self, identity: Identity, automata: Mapping[int, PackedAutomaton]) -> None:
         """Add compiled automata to those of an identity's newest policy."""
         if automata.keys() - self._wanted.get(identity, {}).keys():
             self._wanted.setdefault(identity, {}).update(automata)
-            self.review()
+            self.wake()
 
-    def review(self) -> None:
+    def wake(self) -> None:
         """Wake the loop that writes missing automata and deletes unused ones."""
         self._wakeup.set()
 
@@ -62,22 +62,22 @@ class Automata:
         """Return True if each automaton of an identity is written or has failed."""
         return all(map(self._is_settled, self._wanted.get(identity, ())))
 
-    def refusal(self, identity: Identity) -> PatternsDoNotFit | None:
+    def why_refused(self, identity: Identity) -> PatternsDoNotFit | None:
         """Return why an identity's newest policy cannot be activated."""
         failed = self._failures.keys() & self._wanted.get(identity, {}).keys()
         return PatternsDoNotFit(identity, self._failures[min(failed)]) if failed else None
 
-    def describe(self, identity: Identity, entry: PolicyEntry) -> PolicyEntry:
+    def with_patterns(self, identity: Identity, entry: PolicyEntry) -> PolicyEntry:
         """Add the name patterns, if known, to a name rule's entry that was read from the kernel."""
         names = _patterns_of(self._wanted.get(identity, {}).get(automaton_of(entry), ()))
         return replace(entry, precedence=PolicyPrecedence.ALLOW.value, cookie=names[0][1] if names else 0, names=names)
 
-    async def look(self) -> list[Drift]:
+    async def check_drift(self) -> list[Drift]:
         """Check the maps for external changes, and schedule their repair."""
         if not self._maps.ids() or not await asyncio.to_thread(self._maps.may_have_drifted):
             return []
         damaged = tuple(f"the DNS name matcher {number:x} was changed" for number in sorted(self._maps.find_damaged()))
-        self.review()
+        self.wake()
         return [Drift("name patterns", damaged)] if damaged else []
 
     async def run(self, enforced: Callable[[], Set[int]], changed: Callable[[], None]) -> None:
@@ -87,7 +87,7 @@ class Automata:
             enforced: Returns the automata that active policies refer to.
             changed: Called when a waiting policy may be ready.
         """
-        self.review()
+        self.wake()
         while True:
             await self._wakeup.wait()
             for number, names in sorted(self._all_wanted().items(), key=lambda each: len(_patterns_of(each[1]))):
@@ -122,7 +122,7 @@ class Automata:
             for number in candidates & unused():
                 self._maps.delete(number)
             self._failures.clear()  # they may fit now
-            self.review()
+            self.wake()
 
 
 def _patterns_of(source: _Source) -> NamePatterns:

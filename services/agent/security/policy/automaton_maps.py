@@ -80,7 +80,7 @@ def pack_results(
 
 
 @dataclass(slots=True)
-class _Stored:
+class _StoredAutomaton:
     pages: list[AutomatonKey]
     patterns: list[AutomatonKey]
     digest: int
@@ -111,7 +111,7 @@ class AutomatonMaps:
         """Return the number of entries in cilia_dns_states."""
         return sum(len(each.pages) for each in self._stored.values())
 
-    def patterns(self) -> int:
+    def count_patterns(self) -> int:
         """Return the number of entries in cilia_dns_patterns."""
         return sum(len(each.patterns) for each in self._stored.values())
 
@@ -151,7 +151,7 @@ class AutomatonMaps:
             stored.is_complete = number not in damaged and before[number].is_complete
         return damaged
 
-    def _read(self) -> dict[int, _Stored]:
+    def _read(self) -> dict[int, _StoredAutomaton]:
         found = defaultdict[int, PackedAutomaton](PackedAutomaton)
         for key, page in self._states.items():
             found[key.automaton].pages[key] = page
@@ -159,7 +159,7 @@ class AutomatonMaps:
             found[key.automaton].cookies[key] = cookie
         return {number: self._describe(number, packed) for number, packed in found.items()}
 
-    def _describe(self, automaton: int, packed: PackedAutomaton) -> _Stored:
+    def _describe(self, automaton: int, packed: PackedAutomaton) -> _StoredAutomaton:
         digest = self._states.digest_of(packed.pages.items()) + self._patterns.digest_of(packed.cookies.items())
         is_complete = bool(packed.pages) and AutomatonKey(automaton, ANY_PATTERN) in packed.cookies
-        return _Stored(list(packed.pages), list(packed.cookies), digest, is_complete)
+        return _StoredAutomaton(list(packed.pages), list(packed.cookies), digest, is_complete)

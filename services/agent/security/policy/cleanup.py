@@ -53,7 +53,7 @@ class Cleanups:
                 if index:
                     await self._synchronize_rcu()
                 for phase in group:
-                    self._maps.perform(phase)
+                    self._maps.execute(phase)
             for each in batch:
                 self.busy -= each.slots
                 self.entries -= each.entries

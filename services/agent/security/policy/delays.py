@@ -8,7 +8,7 @@ from cilia.diagnostics.metrics import Histogram
 from cilia.diagnostics.telemetry import traceparent
 
 
-class Delays:
+class PolicyDelays:
     """The arrival times of pending policy changes, and a histogram of their delays."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:

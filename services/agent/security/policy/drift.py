@@ -60,7 +60,7 @@ class PolicyDrift:
         self.error = ""
         """Why the latest check could not repair a slot; empty if it repaired all."""
 
-    async def look(self) -> list[Drift]:
+    async def check_drift(self) -> list[Drift]:
         """Check and repair the maps once, and return the differences of each slot."""
         reconciler = self._reconciler
         state = self._maps.writes, await self._in_thread(self._maps.read_digest)
@@ -73,7 +73,7 @@ class PolicyDrift:
         before, busy = reconciler.slot_policies(), set(reconciler.cleanups.busy)
         sets: Sets = await self._in_thread(self._maps.read_sets)
         after, busy = reconciler.slot_policies(), busy | reconciler.cleanups.busy
-        owners = reconciler.owners()
+        owners = reconciler.slot_identities()
         found, self.error = [], ""
         for slot in sorted((after.keys() | owners.keys() | {slot for slot, _ in sets}) - busy):
             realised = after.get(slot, UNREALISED)
@@ -94,7 +94,7 @@ class PolicyDrift:
 
     def _slots_are_intact(self) -> bool:
         """Return True if every slot has the version and identity that the agent wrote."""
-        policies, owners = self._reconciler.slot_policies(), self._reconciler.owners()
+        policies, owners = self._reconciler.slot_policies(), self._reconciler.slot_identities()
         for slot in policies.keys() | owners.keys():
             found, realised = self._maps.read_slot(slot), policies.get(slot, UNREALISED)
             if (found.current, found.identity) != (realised.version, owners.get(slot, 0)) or found.policy_epoch:
@@ -105,12 +105,12 @@ class PolicyDrift:
         if not repair.differences:
             return []
         try:
-            self._maps.perform(repair.instructions)
+            self._maps.execute(repair.instructions)
         except MapFull as full:  # external entries fill the map; repairing the other slots removes them
             log.error("failed to repair the BPF policy maps at index %d, will retry: %s", slot, full)
             self.error = f"failed to repair the BPF policy maps at index {slot}, will retry: {full}"
             return []
-        self._reconciler.repaired(slot, repair.realised)
+        self._reconciler.record_repair(slot, repair.realised)
         return [Drift(f"policy of slot {slot}", repair.differences)]
 
 
@@ -128,9 +128,9 @@ def plan_repair(slot: int, realised: RealisedPolicy, slot_words: PolicySlot, set
     wrong = {key: entry for key, entry in realised.entries.items() if found.get(key) != entry}
     foreign, stray = frozenset(found.keys() - realised.entries.keys()), frozenset(other.keys() - realised.leftover)
     differences = [
-        *(_described(key, found.get(key), entry) for key, entry in wrong.items()),
-        *(_described(key, found[key], None) for key in foreign),
-        *(_described(key, other[key], None) for key in stray),
+        *(_describe_difference(key, found.get(key), entry) for key, entry in wrong.items()),
+        *(_describe_difference(key, found[key], None) for key in foreign),
+        *(_describe_difference(key, other[key], None) for key in stray),
     ]
     if version != realised.version:
         differences.append(f"its version was {version}, not {realised.version}")
@@ -156,5 +156,5 @@ def plan_repair(slot: int, realised: RealisedPolicy, slot_words: PolicySlot, set
     return Repair(repaired, tuple(steps), tuple(differences))
 
 
-def _described(key: PolicyKey, found: PolicyEntry | None, wanted: PolicyEntry | None) -> str:
+def _describe_difference(key: PolicyKey, found: PolicyEntry | None, wanted: PolicyEntry | None) -> str:
     return f"{key} was {found or 'missing'}, not {wanted or 'missing'}"

@@ -132,22 +132,22 @@ def shapes_of(keys: Iterable[PolicyKey]) -> int:
     return bits
 
 
-def named_only_of(keys: Iterable[PolicyKey]) -> int:
+def no_wildcard_directions(keys: Iterable[PolicyKey]) -> int:
     """Return the bit set of the directions that have no wildcard-peer entry."""
     return 0b11 & ~_directions_of(keys, 0)
 
 
-def every_pod_of(keys: Iterable[PolicyKey]) -> int:
+def all_pods_directions(keys: Iterable[PolicyKey]) -> int:
     """Return the bit set of the directions with an entry for every pod."""
     return _directions_of(keys, EVERY_POD)
 
 
-def proxied_of(keys: Iterable[PolicyKey]) -> int:
+def proxied_directions(keys: Iterable[PolicyKey]) -> int:
     """Return the bit set of the directions with HTTP or TLS rules."""
     return sum({1 << key.egress for key in keys if key.protocol == PROXY_PROTOCOL})
 
 
-def unknown_pods_of(entries: Entries) -> int:
+def remote_pods_directions(entries: Entries) -> int:
     """Return the bit set of the directions with an entry for all pods of a remote cluster."""
     return sum(
         {1 << key.egress for key, entry in entries.items() if entry.peer_set and entry.precedence == UNKNOWN_PODS}
@@ -162,7 +162,7 @@ def _directions_of(keys: Iterable[PolicyKey], peer: int) -> int:
     return bits
 
 
-def name_entries(policies: Iterable[RealisedPolicy]) -> Iterator[tuple[PolicyKey, PolicyEntry]]:
+def name_rule_entries(policies: Iterable[RealisedPolicy]) -> Iterator[tuple[PolicyKey, PolicyEntry]]:
     """Yield the entries of some policies that may refer to an automaton."""
     for policy in policies:
         if policy.version.has_names or policy.version.proxied:

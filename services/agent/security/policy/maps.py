@@ -22,7 +22,7 @@ from cilia.abi.structs import PolicyVersion
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import PolicyEntry, PolicyKey
 from cilia.datapath.objects import LoadedObject
-from services.agent.datapath.change import ChangeWord
+from services.agent.datapath.change import ChangeCounter
 from services.agent.security.policy.instructions import (
     ClearNextVersion,
     DeleteEntries,
@@ -34,7 +34,7 @@ from services.agent.security.policy.instructions import (
     StorePolicyEpoch,
     StoreVersion,
     Version,
-    proxied_of,
+    proxied_directions,
 )
 
 CURRENT, NEXT = PolicySlotOffset.CURRENT, PolicySlotOffset.NEXT
@@ -46,7 +46,7 @@ Sets = Mapping[tuple[int, int], Mapping[PolicyKey, PolicyEntry]]
 
 
 @dataclass(frozen=True, slots=True)
-class FoundSlot:
+class RestoredSlot:
     """The policy that a previous agent left in a slot.
 
     With identity 0 the slot is free, but its revision must be continued.
@@ -74,7 +74,7 @@ class PolicyMaps:
         self._slot_words, self._policy_epoch = objects.array(maps.POLICY_SLOTS), objects.array(maps.POLICY_EPOCH)
         self.slots = objects.max_entries(maps.POLICY_SLOTS.name)
         self.capacity = self._entries.info.max_entries
-        self._change = ChangeWord(objects)
+        self._change = ChangeCounter(objects)
         self.writes = 0
         """Counter of the agent's own writes."""
 
@@ -91,7 +91,7 @@ class PolicyMaps:
         """Value of cilia_policy_epoch."""
         return self._policy_epoch.load_u32(0)
 
-    def read(self) -> dict[int, FoundSlot]:
+    def read(self) -> dict[int, RestoredSlot]:
         """Return the slots that a previous agent left, resolving any interrupted switch.
 
         If that agent died between a switch and its cleanup, ``next`` is active and becomes
@@ -100,20 +100,20 @@ class PolicyMaps:
         """
         sets = self.read_sets()
         slots = {}
-        used = {*self._slot_words.written(), *(slot for slot, _ in sets)}
+        used = {*self._slot_words.nonzero_indexes(), *(slot for slot, _ in sets)}
         for slot in sorted(used - {0}):  # slot 0 is never assigned
             identity = self._slot_words.load_u32(slot, IDENTITY)
             version = self._finish_switch(slot)
             entries = sets.get((slot, version.set), {})
             flagged = replace(
-                version, has_names=any(key.is_about_names for key in entries), proxied=proxied_of(entries)
+                version, has_names=any(key.is_about_names for key in entries), proxied=proxied_directions(entries)
             )
             if version.shapes and flagged != version:  # a rollback to format version 2 drops the bits
                 version = flagged
-                self.perform([StoreVersion(slot, version)])
+                self.execute([StoreVersion(slot, version)])
             leftover = frozenset(sets.get((slot, version.set ^ 1), {}))
             if identity or version.revision or entries or leftover:
-                slots[slot] = FoundSlot(Identity(identity), RealisedPolicy(version, entries, leftover))
+                slots[slot] = RestoredSlot(Identity(identity), RealisedPolicy(version, entries, leftover))
         return slots
 
     def read_sets(self) -> Sets:
@@ -139,7 +139,7 @@ class PolicyMaps:
     def read_slot(self, slot: int) -> PolicySlot:
         """Return a slot as it is in the kernel."""
         policy_epoch, identity = self._slot_words.load_u32(slot, EPOCH), self._slot_words.load_u32(slot, IDENTITY)
-        current, following = (_version(self._slot_words.load_u64(slot, offset)) for offset in (CURRENT, NEXT))
+        current, following = (_unpack_version(self._slot_words.load_u64(slot, offset)) for offset in (CURRENT, NEXT))
         return PolicySlot(current, following, policy_epoch, Identity(identity))
 
     def _finish_switch(self, slot: int) -> Version:
@@ -150,13 +150,13 @@ class PolicyMaps:
                 word = self._slot_words.load_u64(slot, NEXT)
                 self._slot_words.store_u64(slot, word, CURRENT)
             self._slot_words.store_u32(slot, 0, EPOCH)
-        return _version(word)
+        return _unpack_version(word)
 
     def store_identity(self, slot: int, identity: Identity) -> None:
         """Store the identity that owns a slot."""
         self._slot_words.store_u32(slot, identity, IDENTITY)
 
-    def perform(self, instructions: Sequence[Instruction]) -> None:
+    def execute(self, instructions: Sequence[Instruction]) -> None:
         """Execute instructions in order. They must not include AwaitGracePeriod.
 
         An empty sequence invalidates no cached verdict.
@@ -191,9 +191,9 @@ class PolicyMaps:
     def _store(self, instruction: Instruction) -> None:
         match instruction:
             case StoreVersion(slot, version):
-                self._slot_words.store_u64(slot, _word(version), CURRENT)
+                self._slot_words.store_u64(slot, _pack_version(version), CURRENT)
             case StoreNextVersion(slot, version, policy_epoch):
-                self._slot_words.store_u64(slot, _word(version), NEXT)
+                self._slot_words.store_u64(slot, _pack_version(version), NEXT)
                 self._slot_words.store_u32(slot, policy_epoch, EPOCH)
             case StorePolicyEpoch(policy_epoch):
                 self._policy_epoch.store_u32(0, policy_epoch)
@@ -218,7 +218,7 @@ class PolicyMaps:
         }
 
 
-def _word(version: Version) -> int:
+def _pack_version(version: Version) -> int:
     word = PolicyVersion(
         revision=version.revision,
         set=version.set,
@@ -232,7 +232,7 @@ def _word(version: Version) -> int:
     return int.from_bytes(word.pack(), "little")
 
 
-def _version(word: int) -> Version:
+def _unpack_version(word: int) -> Version:
     found = PolicyVersion.unpack(word.to_bytes(8, "little"))
     return Version(
         found.revision,

@@ -28,15 +28,15 @@ class PeerAddresses(Protocol):
         """Prepare the ipcache for the first policy after a start, or of a new history of etcd."""
         ...
 
-    def announce(self, subject: Identity, peers: Set[Identity], /) -> None:
+    def set_pending(self, subject: Identity, peers: Set[Identity], /) -> None:
         """Subscribe to the peers that a subject's next policy selects."""
         ...
 
-    def are_known(self, subject: Identity, /) -> bool:
+    def are_programmed(self, subject: Identity, /) -> bool:
         """Return True if the kernel has the addresses that a subject's next policy needs."""
         ...
 
-    def settle(self, subject: Identity, /) -> None:
+    def mark_enforced(self, subject: Identity, /) -> None:
         """Record that a subject's next policy is now enforced."""
         ...
 
@@ -45,7 +45,7 @@ class PeerAddresses(Protocol):
         ...
 
 
-def peers_told_apart(entries: Iterable[tuple[PolicyKey, PolicyEntry]]) -> frozenset[Identity]:
+def distinguished_peers(entries: Iterable[tuple[PolicyKey, PolicyEntry]]) -> frozenset[Identity]:
     """Return the pod identities that a subject's entries treat differently from other pods."""
     by_peer: dict[int, set[tuple[bool, int, int, int, PolicyEntry]]] = {Reserved.POD: set(), EVERY_POD: set()}
     by_peer.update((identity, set()) for identity in RESERVED_PODS)

@@ -35,7 +35,7 @@ class PendingGroups:
         if group:
             self._groups = [*apart, group]
 
-    def names_any(self, identities: Iterable[Identity]) -> bool:
+    def contains_any(self, identities: Iterable[Identity]) -> bool:
         """Return True if any of these identities is pending."""
         asked = set(identities)
         return not all(asked.isdisjoint(group) for group in self._groups)

@@ -40,18 +40,18 @@ from services.agent.security.policy.instructions import (
     StorePolicyEpoch,
     StoreVersion,
     Version,
-    every_pod_of,
-    named_only_of,
-    proxied_of,
+    all_pods_directions,
+    no_wildcard_directions,
+    proxied_directions,
+    remote_pods_directions,
     shapes_of,
-    unknown_pods_of,
 )
 
 CHURN_LIMIT: Final = 256
 """More changed entries than this are written as a whole new set."""
 
 
-class Change(Struct, frozen=True):
+class SlotChange(Struct, frozen=True):
     """A slot with its current policy and its desired entries."""
 
     slot: int
@@ -81,7 +81,7 @@ class Plan(Struct, frozen=True):
     refused: tuple[PolicyDoesNotFit, ...] = ()
 
 
-def inherit(entries: Entries, heirs: Mapping[Identity, Identity]) -> dict[PolicyKey, PolicyEntry]:
+def inherit_entries(entries: Entries, heirs: Mapping[Identity, Identity]) -> dict[PolicyKey, PolicyEntry]:
     """Return copies of entries for new identities that ``entries`` does not mention yet.
 
     Args:
@@ -95,7 +95,7 @@ def inherit(entries: Entries, heirs: Mapping[Identity, Identity]) -> dict[Policy
     return {replace(key, identity=heir): entry for key, entry in entries.items() for heir in of.get(key.identity, ())}
 
 
-def is_churn(old: Entries, new: Entries) -> bool:
+def can_update_in_place(old: Entries, new: Entries) -> bool:
     """Return True if ``old`` can be changed into ``new`` in place.
 
     Each changed entry must be a plain allow for an identity that is added to or removed from the
@@ -116,7 +116,7 @@ def is_churn(old: Entries, new: Entries) -> bool:
     after = {key.identity for key in new} & peers
     if peers & {0, EVERY_POD, SHARED_SET} or before & after:
         return False
-    every_pod = every_pod_of(old) | unknown_pods_of(old) | unknown_pods_of(new)
+    every_pod = all_pods_directions(old) | remote_pods_directions(old) | remote_pods_directions(new)
     if any(key.identity >= FIRST_PEER_SET and every_pod >> key.egress & 1 for key in changed):
         return False
     sets = {entry.peer_set for entry in (old.get(key) or new[key] for key in changed)} - {0} | peers | {0}
@@ -125,7 +125,7 @@ def is_churn(old: Entries, new: Entries) -> bool:
     )
 
 
-def plan(changes: Sequence[Change], *, policy_epoch: int, free: int, reserve: int = 0) -> Plan:
+def plan(changes: Sequence[SlotChange], *, policy_epoch: int, free: int, reserve: int = 0) -> Plan:
     """Plan the instructions that change the kernel's policies into the desired ones.
 
     Args:
@@ -139,17 +139,17 @@ def plan(changes: Sequence[Change], *, policy_epoch: int, free: int, reserve: in
     cleanup: list[Instruction] = []
     after: dict[int, RealisedPolicy] = {}
     refused: list[PolicyDoesNotFit] = []
-    switching: list[Change] = []
+    switching: list[SlotChange] = []
     for change in changes:
         realised = change.realised
         if realised.version.revision and realised.entries == change.desired and not change.is_stale:
             if realised.leftover:
-                cleanup += _sweep(change)
+                cleanup += _remove_leftovers(change)
                 after[change.slot] = RealisedPolicy(realised.version, realised.entries)
             continue
         is_set = is_shared_set(change.identity)
         may_churn = bool(realised.version.shapes) and not change.is_stale
-        churn = is_set or (may_churn and is_churn(realised.entries, change.desired))
+        churn = is_set or (may_churn and can_update_in_place(realised.entries, change.desired))
         added = len(change.desired.keys() - realised.entries.keys()) if churn else len(change.desired)
         if added > free:
             refused.append(PolicyDoesNotFit(change.identity, added, free))
@@ -160,13 +160,13 @@ def plan(changes: Sequence[Change], *, policy_epoch: int, free: int, reserve: in
             continue
         free -= added
         if churn:
-            steps, after[change.slot] = _update_shared_set(change) if is_set else _churn(change)
+            steps, after[change.slot] = _update_shared_set(change) if is_set else _update_in_place(change)
             visible += steps
-            cleanup += _sweep(change)
+            cleanup += _remove_leftovers(change)
         elif realised.version.shapes:
             switching.append(change)
         else:
-            steps, after[change.slot] = _first(change)
+            steps, after[change.slot] = _program_new_slot(change)
             visible += steps
     if switching:
         together = _switch_together if len(switching) > 1 else _switch_one
@@ -187,7 +187,7 @@ def plan_release(slot: int, realised: RealisedPolicy) -> Plan:
     return Plan((StoreVersion(slot, empty),), (AwaitGracePeriod(), *removes), {slot: RealisedPolicy(empty, {})}, 0)
 
 
-def _churn(change: Change) -> tuple[list[Instruction], RealisedPolicy]:
+def _update_in_place(change: SlotChange) -> tuple[list[Instruction], RealisedPolicy]:
     slot, realised = change.slot, change.realised
     version = realised.version
     added = {key: entry for key, entry in change.desired.items() if key not in realised.entries}
@@ -195,13 +195,13 @@ def _churn(change: Change) -> tuple[list[Instruction], RealisedPolicy]:
     steps: list[Instruction] = []
     if added:
         steps.append(PutEntries(slot, version.set, added))
-        shapes, named_only = version.shapes | shapes_of(added), version.named_only & named_only_of(added)
+        shapes, named_only = version.shapes | shapes_of(added), version.named_only & no_wildcard_directions(added)
         if (shapes, named_only) != (version.shapes, version.named_only):
             version = replace(version, shapes=shapes, named_only=named_only)
             steps.append(StoreVersion(slot, version))
     if removed:
         steps.append(DeleteEntries(slot, version.set, removed))
-    every_pod = version.every_pod | unknown_pods_of(realised.entries)
+    every_pod = version.every_pod | remote_pods_directions(realised.entries)
     # A new member's flows may now be under a DNS or HTTP rule.
     revisited = every_pod | version.has_names << 1 | version.proxied
     if removed or any(revisited >> key.egress & 1 for key in added):
@@ -210,7 +210,7 @@ def _churn(change: Change) -> tuple[list[Instruction], RealisedPolicy]:
     return steps, RealisedPolicy(version, change.desired)
 
 
-def _update_shared_set(change: Change) -> tuple[list[Instruction], RealisedPolicy]:
+def _update_shared_set(change: SlotChange) -> tuple[list[Instruction], RealisedPolicy]:
     slot, old, version = change.slot, change.realised.entries, change.realised.version
     version = Version(version.revision + 1, version.set, shapes=1)
     steps = _removes(slot, version.set, old.keys() - change.desired.keys())
@@ -219,21 +219,21 @@ def _update_shared_set(change: Change) -> tuple[list[Instruction], RealisedPolic
     return [*steps, StoreVersion(slot, version)], RealisedPolicy(version, change.desired)
 
 
-def _sweep(change: Change) -> list[Instruction]:
+def _remove_leftovers(change: SlotChange) -> list[Instruction]:
     """Remove what an agent left in the other set when it died between a switch and its cleanup."""
     removes = _removes(change.slot, change.realised.version.set ^ 1, change.realised.leftover)
     return [AwaitGracePeriod(), *removes] if removes else []
 
 
-def _first(change: Change) -> tuple[list[Instruction], RealisedPolicy]:
+def _program_new_slot(change: SlotChange) -> tuple[list[Instruction], RealisedPolicy]:
     """Program a slot that has denied everything, so no program can be reading its entries."""
     version = _next_version(change)
-    steps: list[Instruction] = [*_write_other(change, version), StoreVersion(change.slot, version)]
+    steps: list[Instruction] = [*_write_inactive_set(change, version), StoreVersion(change.slot, version)]
     return steps, RealisedPolicy(version, change.desired)
 
 
 def _switch_one(
-    changes: Sequence[Change],
+    changes: Sequence[SlotChange],
     policy_epoch: int,
     visible: list[Instruction],
     cleanup: list[Instruction],
@@ -241,14 +241,14 @@ def _switch_one(
 ) -> int:
     (change,) = changes
     version = _next_version(change)
-    visible += [*_write_other(change, version), StoreVersion(change.slot, version)]
+    visible += [*_write_inactive_set(change, version), StoreVersion(change.slot, version)]
     cleanup += [AwaitGracePeriod(), *_removes(change.slot, change.realised.version.set, change.realised.entries.keys())]
     after[change.slot] = RealisedPolicy(version, change.desired)
     return policy_epoch
 
 
 def _switch_together(
-    changes: Sequence[Change],
+    changes: Sequence[SlotChange],
     policy_epoch: int,
     visible: list[Instruction],
     cleanup: list[Instruction],
@@ -262,7 +262,7 @@ def _switch_together(
     policy_epoch += 1
     versions = {change.slot: _next_version(change) for change in changes}
     for change in changes:
-        visible += _write_other(change, versions[change.slot])
+        visible += _write_inactive_set(change, versions[change.slot])
         after[change.slot] = RealisedPolicy(versions[change.slot], change.desired)
     visible += [StoreNextVersion(slot, version, policy_epoch) for slot, version in versions.items()]
     visible.append(StorePolicyEpoch(policy_epoch))
@@ -275,21 +275,21 @@ def _switch_together(
     return policy_epoch
 
 
-def _next_version(change: Change) -> Version:
+def _next_version(change: SlotChange) -> Version:
     version = change.realised.version
     keys = change.desired.keys()
     return Version(
         version.revision + 1,
         version.set ^ 1,
         shapes_of(keys),
-        named_only=named_only_of(keys),
-        every_pod=every_pod_of(keys),
+        named_only=no_wildcard_directions(keys),
+        every_pod=all_pods_directions(keys),
         has_names=any(key.is_about_names for key in keys),
-        proxied=proxied_of(keys),
+        proxied=proxied_directions(keys),
     )
 
 
-def _write_other(change: Change, version: Version) -> list[Instruction]:
+def _write_inactive_set(change: SlotChange, version: Version) -> list[Instruction]:
     stale = change.realised.leftover - change.desired.keys()
     put: list[Instruction] = [PutEntries(change.slot, version.set, change.desired)] if change.desired else []
     return [*_removes(change.slot, version.set, stale), *put]

@@ -25,7 +25,7 @@ class Redirects:
 class ProxyRules(Protocol):
     """Gives Envoy the HTTP and TLS rules of the local subjects."""
 
-    def announce(self, subject: Identity, entries: Mapping[PolicyKey, PolicyEntry], /) -> None:
+    def set_pending(self, subject: Identity, entries: Mapping[PolicyKey, PolicyEntry], /) -> None:
         """Record the entries of a subject's next policy; none if it has no HTTP or TLS rules."""
 
     def redirects(self, subject: Identity, /) -> Redirects | None:
@@ -34,14 +34,14 @@ class ProxyRules(Protocol):
     def is_confirmed(self, subject: Identity, /) -> bool:
         """Return True if Envoy has confirmed the rules of a subject's next policy."""
 
-    def settle(self, subject: Identity, /) -> None:
+    def mark_enforced(self, subject: Identity, /) -> None:
         """Note that the kernel enforces a subject's next policy."""
 
 
 class NoProxy:
     """The rules of a reconciler without Envoy. Proxied entries allow nothing."""
 
-    def announce(self, _subject: Identity, _entries: Mapping[PolicyKey, PolicyEntry], /) -> None:
+    def set_pending(self, _subject: Identity, _entries: Mapping[PolicyKey, PolicyEntry], /) -> None:
         """Do nothing."""
 
     def redirects(self, _subject: Identity, /) -> Redirects:
@@ -52,5 +52,5 @@ class NoProxy:
         """Return True."""
         return True
 
-    def settle(self, _subject: Identity, /) -> None:
+    def mark_enforced(self, _subject: Identity, /) -> None:
         """Do nothing."""

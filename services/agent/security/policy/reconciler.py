@@ -33,22 +33,22 @@ from cilia.contracts.tables import DNS_PROTOCOLS, PolicyEntry, PolicyKey, Subjec
 from cilia.diagnostics.metrics import counter
 from cilia.diagnostics.telemetry import span
 from cilia.table.subscriber import TableSubscriber
-from services.agent.errors import NoSlot, PolicyDoesNotFit
+from services.agent.errors import NoPolicySlot, PolicyDoesNotFit
 from services.agent.security.policy.automata import Automata
 from services.agent.security.policy.automaton_maps import automaton_id, automaton_of, entry_for
 from services.agent.security.policy.cleanup import Cleanups
-from services.agent.security.policy.delays import Delays
-from services.agent.security.policy.instructions import UNREALISED, PutEntries, RealisedPolicy, name_entries
+from services.agent.security.policy.delays import PolicyDelays
+from services.agent.security.policy.instructions import UNREALISED, PutEntries, RealisedPolicy, name_rule_entries
 from services.agent.security.policy.maps import PolicyMaps
-from services.agent.security.policy.peers import PeerAddresses, peers_told_apart
+from services.agent.security.policy.peers import PeerAddresses, distinguished_peers
 from services.agent.security.policy.pending import PendingGroups
-from services.agent.security.policy.plan import Change, Plan, inherit, plan, plan_release
+from services.agent.security.policy.plan import Plan, SlotChange, inherit_entries, plan, plan_release
 from services.agent.security.policy.proxied import NoProxy, ProxyRules, Redirects
 from services.agent.security.policy.refusals import Refusal, Refusals
 from services.agent.security.policy.shared_sets import SharedSets
 from services.agent.security.policy.slots import Slots
 
-REACH_PAUSE_SECONDS: Final = 0.2
+SHARD_WAIT_SECONDS: Final = 0.2
 """How long to wait for a shard before checking that its identity is still needed."""
 RESERVE: Final = 1 / 8
 """Fraction of cilia_policy that identities of remote clusters must leave free."""
@@ -108,14 +108,14 @@ class PolicyReconciler:
         self._progress = Broadcast()
         self.realised: dict[Identity, Revision] = {}
         """The enforced sequence of each identity's shard."""
-        self.refused = Refusals(self.in_force, lambda: self.locks_down)
+        self.refused = Refusals(self.is_enforced, lambda: self.locks_down)
         self.locks_down = False
         """Deny all traffic of a refused identity, instead of keeping its older policy."""
         self.proxy: ProxyRules = NoProxy()
         self.unconfirmed: set[Identity] = set()
         """Identities whose policy is in the kernel, but not yet in Envoy."""
         self.counters = PolicyCounters()
-        self.delays = Delays()
+        self.delays = PolicyDelays()
         self.dns_rules_changed = Signal[[]]()
         """Emitted after a policy with rules about names has been activated or replaced."""
 
@@ -144,20 +144,20 @@ class PolicyReconciler:
     @property
     def locked_down(self) -> list[Identity]:
         """Identities whose traffic is all denied, because their policy does not fit."""
-        return [each for each in self.refused if not is_shared_set(each) and not self.in_force(each)]
+        return [each for each in self.refused if not is_shared_set(each) and not self.is_enforced(each)]
 
     def ensure(self, identity: Identity) -> int:
         """Return the identity's slot, and start maintaining its policy.
 
         Raises:
-            NoSlot: The node has too many identities.
+            NoPolicySlot: The node has too many identities.
         """
         slot = self._slots.assign(identity)
         if identity not in self._wanted:
             self._wanted.add(identity)
             self._maps.store_identity(slot, identity)
             self._resolved.add_shard(str(identity))
-            self._touch([identity])
+            self._enqueue([identity])
         return slot
 
     def release(self, identity: Identity) -> None:
@@ -165,13 +165,13 @@ class PolicyReconciler:
         if identity in self._wanted:
             self._wanted.discard(identity)
             self._resolved.drop_shard(str(identity))
-            self._touch([identity])
+            self._enqueue([identity])
 
     def slot(self, identity: Identity) -> int:
         """Return the identity's slot; 0 if it has none."""
         return self._slots.get(identity)
 
-    def in_force(self, identity: Identity) -> bool:
+    def is_enforced(self, identity: Identity) -> bool:
         """Return True if any revision of the identity's policy is enforced."""
         realised = self._slot_policies.get(self._slots.get(identity), UNREALISED)
         return realised.version.revision > 0 and (identity in self.realised or bool(realised.version.shapes))
@@ -183,14 +183,14 @@ class PolicyReconciler:
         rows = self._resolved.rows(str(identity)) if identity in self._wanted else {}
         for key, each in entries.items():
             if key.is_about_names:
-                entries[key] = self._automata.describe(identity, each)
+                entries[key] = self._automata.with_patterns(identity, each)
             elif key.is_proxied:
                 entries[key] = rows.get(SubjectKey(identity, key), each)
         return entries
 
     def dns_ports(self) -> frozenset[int]:
         """Return the TCP ports of the enforced DNS rules."""
-        entries = name_entries(self._slot_policies.values())
+        entries = name_rule_entries(self._slot_policies.values())
         return frozenset(key.port for key, _ in entries if key.protocol == DNS_PROTOCOLS[IPPROTO_TCP])
 
     async def wait_realised(self, identity: Identity, revision: Revision) -> None:
@@ -209,33 +209,33 @@ class PolicyReconciler:
                 await self._resolved.wait_sequence(shard, revision)
         sequence = self._resolved.sequence(shard)
         while self.realised.get(identity, 0) < sequence and identity not in self.refused:
-            self._touch([identity])
+            self._enqueue([identity])
             await self._progress.wait()
-        if identity in self.refused and not self.in_force(identity):
+        if identity in self.refused and not self.is_enforced(identity):
             raise self.refused[identity]
 
-    async def wait_reached(self, revision: Revision) -> None:
+    async def wait_revision(self, revision: Revision) -> None:
         """Wait until the policy of ``revision`` is enforced or refused for every local identity."""
         for identity in tuple(self._wanted):
             while identity in self._wanted and self._resolved.sequence(str(identity)) < revision:
                 # The identity may cease to be wanted meanwhile.
-                await finishes_within(REACH_PAUSE_SECONDS, self._resolved.wait_sequence(str(identity), revision))
+                await finishes_within(SHARD_WAIT_SECONDS, self._resolved.wait_sequence(str(identity), revision))
         waited = self._wanted.copy()
         for identity in waited:
-            self._touch([identity])
-        while self._pending.names_any(waited & self._wanted):
+            self._enqueue([identity])
+        while self._pending.contains_any(waited & self._wanted):
             await self._progress.wait()
 
-    def inherit(self, heirs: Mapping[Identity, Identity]) -> None:
+    def inherit_verdicts(self, heirs: Mapping[Identity, Identity]) -> None:
         """Copy verdicts to new identities in all slots, before any packet has those identities.
 
         Args:
             heirs: New identity -> the identity whose verdicts it inherits.
         """
         for slot, realised in self._slot_policies.items():
-            added = inherit(realised.entries, heirs)
+            added = inherit_entries(realised.entries, heirs)
             if added and len(added) <= self._maps.capacity - self._entries - self.cleanups.entries:
-                self._maps.perform([PutEntries(slot, realised.version.set, added)])
+                self._maps.execute([PutEntries(slot, realised.version.set, added)])
                 self._entries += len(added)
                 self._slot_policies[slot] = replace(realised, entries={**realised.entries, **added})
 
@@ -245,9 +245,9 @@ class PolicyReconciler:
 
     def proxy_changed(self) -> None:
         """Note that Envoy has rules that policy may wait for."""
-        self._touch(filter(self.proxy.is_confirmed, self.unconfirmed))
+        self._enqueue(filter(self.proxy.is_confirmed, self.unconfirmed))
 
-    def owners(self) -> dict[int, Identity]:
+    def slot_identities(self) -> dict[int, Identity]:
         """Return the identity of each slot in use."""
         return {slot: identity for identity, slot in self._slots.items()}
 
@@ -255,7 +255,7 @@ class PolicyReconciler:
         """Return the policy that each slot ought to hold in the kernel."""
         return dict(self._slot_policies)
 
-    def repaired(self, slot: int, realised: RealisedPolicy) -> None:
+    def record_repair(self, slot: int, realised: RealisedPolicy) -> None:
         """Record the policy of a slot after a repair, which does not change the entry count."""
         self._slot_policies[slot] = realised
 
@@ -268,7 +268,7 @@ class PolicyReconciler:
             for change in changes:
                 if (change.upserts or change.removes) and (identity := Identity(int(change.shard))) in self.realised:
                     self.delays.begin(identity)
-            self._touch(Identity(int(change.shard)) for change in changes)
+            self._enqueue(Identity(int(change.shard)) for change in changes)
 
     async def run(self, peers: PeerAddresses) -> None:
         """Program queued policy changes until cancelled.
@@ -286,22 +286,22 @@ class PolicyReconciler:
                 await peers.prepare(history)
                 self._prepared_history = history
             free = self._pending.take(self._is_ready)
-            with self._traced(free):
-                await self._hand_over(free & self._wanted)
+            with self._trace_span(free):
+                await self._activate_batch(free & self._wanted)
             if free:
                 self._progress.notify()
             for identity in free - self._wanted:
-                self._give_up(identity)
+                self._release_slot(identity)
             await self._release_sets()
 
     async def run_automata(self) -> None:
         """Keep the automata of the policies' name patterns in the kernel, until cancelled."""
         policies = self._slot_policies.values()
         await self._automata.run(
-            lambda: {automaton_of(entry) for _, entry in name_entries(policies)}, self._retry_refused
+            lambda: {automaton_of(entry) for _, entry in name_rule_entries(policies)}, self._retry_refused
         )
 
-    def _traced(self, identities: Iterable[Identity]) -> AbstractContextManager[None]:
+    def _trace_span(self, identities: Iterable[Identity]) -> AbstractContextManager[None]:
         """Return a tracing span whose parent is one of the changes that caused this batch."""
         causes = {self._causes.pop(identity, "") for identity in identities} - {""}
         return span("realise", parent=min(causes)) if causes else nullcontext()
@@ -319,24 +319,24 @@ class PolicyReconciler:
         sequence = self._resolved.sequence(shard)
         if sequence and self._announced.get(identity) != sequence:
             entries = ((key.key, entry) for key, entry in self._resolved.rows(shard).items())
-            self._peers.announce(identity, peers_told_apart(entries))
+            self._peers.set_pending(identity, distinguished_peers(entries))
             self._automata.want(identity, self._resolved.rows(shard).values())
             rows = self._resolved.rows(shard).items()
             is_proxied = any(entry.layer7 for _, entry in rows)
-            self.proxy.announce(identity, {key.key: entry for key, entry in rows} if is_proxied else {})
-            self._sets.announce(identity, self._resolved.rows(shard))
+            self.proxy.set_pending(identity, {key.key: entry for key, entry in rows} if is_proxied else {})
+            self._sets.set_pending(identity, self._resolved.rows(shard))
             self._announced[identity] = sequence
-        has_sets = self._ensure_sets(self._sets.of_next(identity))
+        has_sets = self._ensure_sets(self._sets.pending_sets(identity))
         if (redirects := self.proxy.redirects(identity)) is None:
             return False
-        self._automata.want_packed(identity, redirects.automata)
-        return has_sets and self._peers.are_known(identity) and self._automata.are_settled(identity)
+        self._automata.add_compiled(identity, redirects.automata)
+        return has_sets and self._peers.are_programmed(identity) and self._automata.are_settled(identity)
 
     def _ensure_sets(self, numbers: Iterable[Identity]) -> bool:
         """Subscribe to shared sets; returns True if each is written or does not fit."""
         are_settled = True
         for number in numbers:
-            with suppress(NoSlot):  # its subjects are refused
+            with suppress(NoPolicySlot):  # its subjects are refused
                 self.ensure(number)
                 are_settled &= number in self.refused or (number in self.realised and self._sets.is_written(number))
         return are_settled
@@ -349,37 +349,37 @@ class PolicyReconciler:
                 self.release(number)
             await self._acknowledge(dict.fromkeys(unused, Revision(0)))
 
-    def _touch(self, identities: Iterable[Identity]) -> None:
+    def _enqueue(self, identities: Iterable[Identity]) -> None:
         self._pending.add(identities)
         self._wakeup.set()
 
-    async def _hand_over(self, identities: Iterable[Identity]) -> None:
+    async def _activate_batch(self, identities: Iterable[Identity]) -> None:
         """Activate the policies of a batch of identities, if they are complete and fit."""
-        changes = [self._change(each) for each in sorted(identities) if self._resolved.shard_complete(str(each))]
+        changes = [self._build_change(each) for each in sorted(identities) if self._resolved.shard_complete(str(each))]
         if not changes:
             return
         sequences = {each.identity: Revision(self._resolved.sequence(str(each.identity))) for each in changes}
         free = self._maps.capacity - self._entries - self.cleanups.entries
-        refused: list[Refusal] = [found for each in sequences if (found := self._refusal(each))]
-        changes = [each for each in changes if not self._refusal(each.identity)]
+        refused: list[Refusal] = [found for each in sequences if (found := self._find_refusal(each))]
+        changes = [each for each in changes if not self._find_refusal(each.identity)]
         steps = plan(
             changes, policy_epoch=self._maps.policy_epoch, free=free, reserve=int(self._maps.capacity * RESERVE)
         )
-        self._maps.perform(steps.visible)
-        self._note(steps)
+        self._maps.execute(steps.visible)
+        self._record_applied(steps)
         refused += steps.refused
         if self.refused.record(sequences, refused):
             self._retry_refused()
         self.counters.refused += len(refused)
         for refusal in refused:
             del sequences[refusal.identity]
-        news = self._take_news(sequences)
+        news = self._take_acknowledgements(sequences)
         self._stale -= sequences.keys()
-        self._revisit_subjects_of(set(filter(is_shared_set, (each.identity for each in changes))), steps)
+        self._requeue_set_users(set(filter(is_shared_set, (each.identity for each in changes))), steps)
         self.realised.update(sequences)
         for identity in filterfalse(is_shared_set, sequences):
-            self._peers.settle(identity)
-            self.proxy.settle(identity)
+            self._peers.mark_enforced(identity)
+            self.proxy.mark_enforced(identity)
         self.counters.hand_overs += bool(steps.after)
         self.counters.identities += len(steps.after)
         self.delays.end(sequences)
@@ -396,25 +396,27 @@ class PolicyReconciler:
         """Empty a refused identity's slot. That needs no free entry, and denies open flows too."""
         slot = self._slots.get(identity)
         if is_shared_set(identity):
-            self._touch(each for each in self._wanted if identity in self._sets.of_next(each) and self.in_force(each))
+            self._enqueue(
+                each for each in self._wanted if identity in self._sets.pending_sets(each) and self.is_enforced(each)
+            )
             return
         steps = plan_release(slot, self._slot_policies[slot])
-        self._maps.perform(steps.visible)
-        self._note(steps)
+        self._maps.execute(steps.visible)
+        self._record_applied(steps)
         self.realised.pop(identity, None)
         self.cleanups.add([slot], steps.cleanup, self._retry_refused)
 
-    def _revisit_subjects_of(self, sets: set[Identity], steps: Plan) -> None:
+    def _requeue_set_users(self, sets: set[Identity], steps: Plan) -> None:
         """Queue the subjects that depend on some shared sets that have just been planned."""
         if sets:
             self._wakeup.set()
         if changed := {each for each in sets if self._slots.get(each) in steps.after}:
-            self._stale.update(self._sets.restricting(changed))
+            self._stale.update(self._sets.restricting_subjects(changed))
             for subject in self._stale:
-                self._touch([subject])
+                self._enqueue([subject])
             self._retry_refused()
 
-    def _take_news(self, sequences: Mapping[Identity, Revision]) -> dict[Identity, Revision]:
+    def _take_acknowledgements(self, sequences: Mapping[Identity, Revision]) -> dict[Identity, Revision]:
         """Return the sequences to acknowledge now, and remember those that Envoy lacks."""
         news = {}
         for identity, sequence in sequences.items():
@@ -428,17 +430,17 @@ class PolicyReconciler:
     def _redirects(self, identity: Identity) -> Redirects:
         return self.proxy.redirects(identity) or Redirects()
 
-    def _refusal(self, identity: Identity) -> Refusal | None:
-        for number in self._sets.of_next(identity):
+    def _find_refusal(self, identity: Identity) -> Refusal | None:
+        for number in self._sets.pending_sets(identity):
             if not self._slots.get(number):
-                return NoSlot(identity, self._maps.slots - 1)
+                return NoPolicySlot(identity, self._maps.slots - 1)
             if not self._sets.is_written(number):
                 return PolicyDoesNotFit(identity, len(self._resolved.rows(str(number))), self.capacity - self._entries)
             if outdated := self.refused.caused_by_set(identity, number):
                 return outdated
-        return self._redirects(identity).refusal or self._automata.refusal(identity)
+        return self._redirects(identity).refusal or self._automata.why_refused(identity)
 
-    def _change(self, identity: Identity) -> Change:
+    def _build_change(self, identity: Identity) -> SlotChange:
         slot = self._slots.get(identity)
         desired = {
             key.key: entry_for(automaton_id(row.names)) if row.names else row
@@ -449,10 +451,10 @@ class PolicyReconciler:
         desired |= self._sets.locate(desired)
         realised = self._slot_policies.get(slot, UNREALISED)
         if is_shared_set(identity) and not desired:  # deleted, but an enforced policy may still need it
-            return Change(slot, identity, realised, realised.entries)
-        return Change(slot, identity, realised, desired, identity in self._stale)
+            return SlotChange(slot, identity, realised, realised.entries)
+        return SlotChange(slot, identity, realised, desired, identity in self._stale)
 
-    def _note(self, steps: Plan) -> None:
+    def _record_applied(self, steps: Plan) -> None:
         has_names = False
         for slot, realised in steps.after.items():
             before = self._slot_policies.get(slot, UNREALISED)
@@ -460,26 +462,26 @@ class PolicyReconciler:
             self._slot_policies[slot] = realised
             has_names |= any(each.version.has_names or each.version.proxied for each in (before, realised))
         if has_names:
-            self._automata.review()
+            self._automata.wake()
             self.dns_rules_changed.emit()
 
-    def _give_up(self, identity: Identity) -> None:
+    def _release_slot(self, identity: Identity) -> None:
         """Empty an identity's slot. The slot is freed once its entries have been deleted."""
         slot = self._slots.get(identity)
         if not slot:
             self._forget_peers(identity)
             return
         steps = plan_release(slot, self._slot_policies.get(slot, UNREALISED))
-        self._maps.perform(steps.visible)
-        self._note(steps)
+        self._maps.execute(steps.visible)
+        self._record_applied(steps)
         self.realised.pop(identity, None)
         self.delays.forget(identity)
         self.refused.pop(identity, None)
-        self.cleanups.add([slot], steps.cleanup, lambda: self._given_up(identity, slot))
+        self.cleanups.add([slot], steps.cleanup, lambda: self._on_slot_emptied(identity, slot))
 
-    def _given_up(self, identity: Identity, slot: int) -> None:
+    def _on_slot_emptied(self, identity: Identity, slot: int) -> None:
         if identity in self._wanted:  # it has come back meanwhile
-            self._touch([identity])
+            self._enqueue([identity])
             self._retry_refused()
             return
         self._forget_peers(identity)
@@ -489,16 +491,16 @@ class PolicyReconciler:
 
     def _forget_peers(self, identity: Identity) -> None:
         self._announced.pop(identity, None)
-        self._sets.announce(identity, {})
+        self._sets.set_pending(identity, {})
         self._stale.discard(identity)
         self._automata.want(identity, ())
         self._peers.forget(identity)
         self.unconfirmed.discard(identity)
-        self.proxy.announce(identity, {})
-        self.proxy.settle(identity)
+        self.proxy.set_pending(identity, {})
+        self.proxy.mark_enforced(identity)
 
     def _retry_refused(self) -> None:
         """Retry the policies that did not fit, because other entries may have been freed."""
         for identity in self.refused:
-            self._touch([identity])
+            self._enqueue([identity])
         self._wakeup.set()

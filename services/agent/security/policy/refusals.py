@@ -5,11 +5,11 @@ from collections.abc import Callable, Iterable
 
 from cilia.contracts.ids import Identity
 from cilia.contracts.shared_sets import is_shared_set
-from services.agent.errors import NoSlot, PatternsDoNotFit, PolicyDoesNotFit
+from services.agent.errors import NoPolicySlot, PatternsDoNotFit, PolicyDoesNotFit
 
 log = logging.getLogger(__name__)
 
-Refusal = PolicyDoesNotFit | PatternsDoNotFit | NoSlot
+Refusal = PolicyDoesNotFit | PatternsDoNotFit | NoPolicySlot
 
 
 class Refusals(dict[Identity, Refusal]):

@@ -28,20 +28,20 @@ class SharedSets:
         self._policies = policies
         self._next: dict[Identity, set[Identity]] = {}
 
-    def announce(self, subject: Identity, rows: Mapping[SubjectKey, PolicyEntry]) -> None:
+    def set_pending(self, subject: Identity, rows: Mapping[SubjectKey, PolicyEntry]) -> None:
         """Record the sets of a subject's next policy."""
         references = filter(None, (rows.get(SubjectKey(subject, key)) for key in REFERENCE_KEYS))
         self._next.pop(subject, None)
         if numbers := {Identity(each.cookie) for each in references}:
             self._next[subject] = numbers
 
-    def of_next(self, subject: Identity) -> Set[Identity]:
+    def pending_sets(self, subject: Identity) -> Set[Identity]:
         """Return the sets of a subject's next policy."""
         return self._next.get(subject, frozenset())
 
     def needed(self) -> set[Identity]:
         """Return the sets that any enforced or next policy refers to."""
-        enforced = {number for each in self._policies.values() for number in _referenced(each.entries)}
+        enforced = {number for each in self._policies.values() for number in _referenced_sets(each.entries)}
         return enforced.union(*self._next.values())
 
     def is_written(self, number: Identity) -> bool:
@@ -57,11 +57,11 @@ class SharedSets:
             located[key] = replace(entries[key], precedence=place)
         return located
 
-    def restricting(self, numbers: Set[Identity]) -> Iterator[Identity]:
+    def restricting_subjects(self, numbers: Set[Identity]) -> Iterator[Identity]:
         """Yield the subjects that may deny or inspect an open flow of a new member of some sets."""
         for subject, _ in self._slots.items() if numbers else ():
             entries = self._policy_of(subject).entries
-            if not numbers.isdisjoint(_referenced(entries)) and any(
+            if not numbers.isdisjoint(_referenced_sets(entries)) and any(
                 entry.deny or key.is_about_names or key.is_proxied
                 for key, entry in entries.items()
                 if key.identity == EVERY_POD
@@ -72,5 +72,5 @@ class SharedSets:
         return self._policies.get(self._slots.get(identity), UNREALISED)
 
 
-def _referenced(entries: Entries) -> list[Identity]:
+def _referenced_sets(entries: Entries) -> list[Identity]:
     return [Identity(entries[key].cookie) for key in REFERENCE_KEYS if key in entries]

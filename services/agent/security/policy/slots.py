@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Mapping
 
 from cilia.contracts.ids import Identity
-from services.agent.errors import NoSlot
+from services.agent.errors import NoPolicySlot
 
 
 class Slots:
@@ -37,12 +37,12 @@ class Slots:
         """Return the slot of an identity, giving it one if it has none.
 
         Raises:
-            NoSlot: All are taken.
+            NoPolicySlot: All are taken.
         """
         slot = self._slots.get(identity)
         if slot is None:
             if not self._free:
-                raise NoSlot(identity, self._limit - 1)
+                raise NoPolicySlot(identity, self._limit - 1)
             slot = self._slots[identity] = self._free.popleft()
         return slot
 

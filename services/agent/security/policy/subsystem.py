@@ -19,7 +19,7 @@ from services.agent.security.policy.drift import PolicyDrift
 from services.agent.security.policy.maps import PolicyMaps
 from services.agent.security.policy.peers import PeerAddresses
 from services.agent.security.policy.reconciler import PolicyReconciler
-from services.agent.subsystem import Entries, Subsystem
+from services.agent.subsystem import MapEntryCounters, Subsystem
 
 
 class PolicySubsystem(Subsystem):
@@ -47,7 +47,9 @@ class PolicySubsystem(Subsystem):
         )
         self.reconciler.locks_down = config.endpoint_lockdown_on_policy_overflow
         self._drift = PolicyDrift(self._maps, self.reconciler, kernel.readers.run)
-        kernel.drift_checks.add_loop("policy", {"policy maps": self._drift.look, "name patterns": self._automata.look})
+        kernel.drift_checks.add_loop(
+            "policy", {"policy maps": self._drift.check_drift, "name patterns": self._automata.check_drift}
+        )
 
     def loops(self) -> dict[str, Loop]:
         """Return all loops."""
@@ -61,21 +63,21 @@ class PolicySubsystem(Subsystem):
     def statuses(self) -> Iterable[LoopStatus]:
         """Return the number of local identities whose policy does not fit into the policy map."""
         policy = self.reconciler
-        refused = next(iter(self._refusals()), "")
+        refused = next(iter(self._describe_refusals()), "")
         return (LoopStatus(LoopName.POLICY, policy.wanted, len(policy.refused), policy.counters.refused, refused),)
 
     def errors(self) -> Iterable[str]:
         """Return the errors of policies that do not fit or cannot be repaired."""
-        return *self._refusals(), self._drift.error
+        return *self._describe_refusals(), self._drift.error
 
-    def _refusals(self) -> list[str]:
+    def _describe_refusals(self) -> list[str]:
         locked = set(self.reconciler.locked_down)
         return [
             f"{refusal}; its pods are locked down, and all their traffic is dropped" if each in locked else str(refusal)
             for each, refusal in self.reconciler.refused.items()
         ]
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register the metrics of policy updates, delays, revisions and map entries."""
         policy = self.reconciler
         metrics.count("policy_reconciler", policy.counters)
@@ -96,12 +98,12 @@ class PolicySubsystem(Subsystem):
         text = "highest policy revision enforced for any local identity"
         metrics.gauges("cilium_policy_max_revision", text, lambda: [({}, max(policy.realised.values(), default=0))])
 
-    def map_entries(self) -> Entries:
+    def map_entries(self) -> MapEntryCounters:
         """Return functions that count the entries of the policy maps."""
         policy = self.reconciler
         return {
             maps.POLICY.name: lambda: policy.entries,
             maps.POLICY_SLOTS.name: lambda: policy.slots_in_use,
             maps.DNS_STATES.name: self._automaton_maps.pages,
-            maps.DNS_PATTERNS.name: self._automaton_maps.patterns,
+            maps.DNS_PATTERNS.name: self._automaton_maps.count_patterns,
         }

@@ -32,13 +32,13 @@ from services.agent.security.proxy.listener_ids import (
     used_versions,
     without_version,
 )
-from services.agent.security.proxy.names import Combinations, NameLists, name_lists, protecting_bits, rules_by_names
-from services.agent.security.proxy.overlaps import Twins
+from services.agent.security.proxy.names import FqdnCombinations, NameLists, name_lists, protecting_bits, rules_by_names
+from services.agent.security.proxy.overlaps import ListenerVariants
 
 LINGER_SECONDS: Final = 30.0
 """Time for which an unused listener stays, because short-lived pods come back."""
-_SUFFIXES: Final = {Twins.RESTRICTED: "", Twins.OPEN: "-open"}
-_FLIPS: Final = {Twins.RESTRICTED: 0, Twins.OPEN: int(ProxyRule.OPEN)}
+_SUFFIXES: Final = {ListenerVariants.RESTRICTED: "", ListenerVariants.OPEN: "-open"}
+_FLIPS: Final = {ListenerVariants.RESTRICTED: 0, ListenerVariants.OPEN: int(ProxyRule.OPEN)}
 
 
 def secrets_of(policies: Iterable[Layer7]) -> set[SecretRef]:
@@ -83,7 +83,7 @@ class ListenerTable:
 
     def is_up_to_date(self, subject: Identity) -> bool:
         """Return False while a superseded version must keep older rules until ``settle``."""
-        return not self._updates(subject)
+        return not self._outdated_versions(subject)
 
     def confirm(self, loaded: Iterable[Listener]) -> None:
         """Note the listeners that Envoy enforces."""
@@ -93,8 +93,8 @@ class ListenerTable:
         self,
         subject: Identity,
         entries: Mapping[PolicyKey, PolicyEntry],
-        names: Mapping[NameLists, Combinations],
-        twins: Mapping[PolicyKey, Twins] | None = None,
+        names: Mapping[NameLists, FqdnCombinations],
+        twins: Mapping[PolicyKey, ListenerVariants] | None = None,
         *,
         moves_peers: bool = False,
     ) -> Redirects:
@@ -104,9 +104,9 @@ class ListenerTable:
             moves_peers: That policy may send other peers to a listener than the kernel's policy.
         """
         policies = {key: rules_by_names(entry.layer7, names) for key, entry in entries.items() if entry.layer7}
-        held = self._in_use({subject}) if moves_peers else set()
+        held = self._ids_in_use({subject}) if moves_peers else set()
         ids = self._put_all(subject, policies, twins or {}, moves_peers=moves_peers)
-        for each in self._updates(subject):
+        for each in self._outdated_versions(subject):
             if without_version(each.id) not in held:
                 self._store(each)
         redirects = Redirects()
@@ -126,14 +126,14 @@ class ListenerTable:
                 redirects.entries[key] = PolicyEntry(entry.deny, ids[key, 0], entry.cookie, entry.audit)
         return redirects
 
-    def settle(self, subject: Identity, now: float) -> bool:
+    def mark_enforced(self, subject: Identity, now: float) -> bool:
         """Note that the kernel has a subject's newest policy. Return True if listeners changed."""
         if (wanted := self._wanted.get(subject)) is None:
             return False
         for name, listener in self._listeners.items():
             if listener.subject == subject and name not in wanted:
                 self._unused_since.setdefault(name, now)
-        for each in (updates := self._updates(subject)):
+        for each in (updates := self._outdated_versions(subject)):
             self._store(each)
         if not wanted:
             del self._wanted[subject]
@@ -141,24 +141,24 @@ class ListenerTable:
 
     def retiring(self, now: float) -> tuple[int, ...]:
         """Return the IDs of the listeners that stay only for their open connections."""
-        return tuple(each.id for each in self._overdue(now))
+        return tuple(each.id for each in self._expired_listeners(now))
 
     def expire(self, now: float, idle: Iterable[int] = ()) -> bool:
         """Remove the listeners that have lingered long enough. Return True if there were any."""
         busy = set(self.retiring(now)).difference(idle)
-        for name in (expired := [each.name for each in self._overdue(now) if each.id not in busy]):
+        for name in (expired := [each.name for each in self._expired_listeners(now) if each.id not in busy]):
             self._remove(name)
         return bool(expired)
 
-    def _overdue(self, now: float) -> list[Listener]:
+    def _expired_listeners(self, now: float) -> list[Listener]:
         return [self._listeners[name] for name, since in self._unused_since.items() if now - since >= LINGER_SECONDS]
 
-    def _in_use(self, subjects: Container[int]) -> set[int]:
+    def _ids_in_use(self, subjects: Container[int]) -> set[int]:
         """Return the IDs, without versions, of the listeners that the kernel may select."""
         theirs = (each for each in self._listeners.values() if each.subject in subjects)
         return {without_version(each.id) for each in theirs if each.name not in self._unused_since}
 
-    def _updates(self, subject: Identity) -> list[Listener]:
+    def _outdated_versions(self, subject: Identity) -> list[Listener]:
         """Return a subject's outdated versions, each with the rules of its newest version."""
         newest = {without_version(each): self._policies[each] for each in self.ids_of(subject)}
         return [
@@ -181,13 +181,13 @@ class ListenerTable:
         self,
         subject: Identity,
         policies: Mapping[PolicyKey, Mapping[int, Layer7]],
-        twins: Mapping[PolicyKey, Twins],
+        twins: Mapping[PolicyKey, ListenerVariants],
         *,
         moves_peers: bool,
     ) -> dict[tuple[PolicyKey, int], int]:
         """Return the ID of the restricted listener for each entry and combination of names."""
         drafts: dict[str, Listener] = {}
-        needed: dict[str, Twins] = {}
+        needed: dict[str, ListenerVariants] = {}
         names = {}
         for key, by_bits in policies.items():
             for bits, policy in by_bits.items():
@@ -195,13 +195,13 @@ class ListenerTable:
                 if name in drafts and drafts[name].policy != policy:
                     name = digest(name, policy).hex()  # equal hashes of selectors must not mix up rules
                 drafts[name] = Listener(id=0, name=name, egress=key.egress, subject=subject, policy=policy)
-                needed[name] = needed.get(name, Twins(0)) | twins.get(key, Twins.RESTRICTED)
+                needed[name] = needed.get(name, ListenerVariants(0)) | twins.get(key, ListenerVariants.RESTRICTED)
                 names[key, bits] = name
         self._wanted[subject] = {name + _SUFFIXES[twin] for name in drafts for twin in needed[name]}
         ids = {name: self._put(draft, needed[name], moves_peers=moves_peers) for name, draft in drafts.items()}
         return {each: ids[name] for each, name in names.items()}
 
-    def _put(self, draft: Listener, needed: Twins, *, moves_peers: bool) -> int:
+    def _put(self, draft: Listener, needed: ListenerVariants, *, moves_peers: bool) -> int:
         """Store the needed twins. Return the restricted twin's ID, even if it is not needed."""
         names = {twin: draft.name + suffix for twin, suffix in _SUFFIXES.items()}
         known = {twin: self._listeners[name].id for twin, name in names.items() if name in self._listeners}
@@ -210,7 +210,7 @@ class ListenerTable:
             number ^= ProxyRule.OPEN
         # Rules that exceed the limits are missing, and with them their TLS and header actions.
         opened = replace(draft.policy, unmatched=Unmatched.ALLOW) if draft.policy.rules else draft.policy
-        policies = {twin: opened if twin is Twins.OPEN else draft.policy for twin in needed}
+        policies = {twin: opened if twin is ListenerVariants.OPEN else draft.policy for twin in needed}
         if moves_peers and any(self._has_other_rules(number ^ _FLIPS[twin], each) for twin, each in policies.items()):
             number = next_version(number, self._policies) or new_id(draft.name, self._policies)
             for twin in known:

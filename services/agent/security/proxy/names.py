@@ -27,7 +27,7 @@ NameLists = tuple[tuple[str, ...], ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Combinations:
+class FqdnCombinations:
     """An automaton, the bits of each of its states, and all combinations that get a listener."""
 
     automaton: Automaton
@@ -58,7 +58,7 @@ def protecting_bits(policy: Layer7) -> int:
     return sum(1 << bit for bit, each in enumerate(name_lists(policy)) if each in protecting)
 
 
-def rules_by_names(policy: Layer7, names: Mapping[NameLists, Combinations]) -> dict[int, Layer7]:
+def rules_by_names(policy: Layer7, names: Mapping[NameLists, FqdnCombinations]) -> dict[int, Layer7]:
     """Return the rules for each combination of an entry's lists, and for ``ProxyRule.CLOSING``."""
     if not (lists := name_lists(policy)):
         return {0: policy}
@@ -73,7 +73,7 @@ def rules_by_names(policy: Layer7, names: Mapping[NameLists, Combinations]) -> d
 
 
 @lru_cache(maxsize=16)
-def find_combinations(lists: NameLists) -> Combinations:
+def find_combinations(lists: NameLists) -> FqdnCombinations:
     """Compile lists of patterns. A thousand patterns take about 0.2 s.
 
     Raises:
@@ -98,4 +98,4 @@ def find_combinations(lists: NameLists) -> Combinations:
         unions = sorted({known | other for other in single}.difference(listed))
         listed.extend(islice(unions, limit - len(listed)))
     is_truncated = (is_sampled or len(listed) == limit) and len(listed) < (1 << len(lists)) - 1
-    return Combinations(automaton, bits, listed, is_truncated, not (is_sampled and is_truncated))
+    return FqdnCombinations(automaton, bits, listed, is_truncated, not (is_sampled and is_truncated))

@@ -19,14 +19,14 @@ from services.agent.security.proxy.listener_ids import shape_of
 _NEVER_OPEN = (PolicyPrecedence.DENY, PolicyPrecedence.AUTH_FAILS, PolicyPrecedence.AUDITED_DEFAULT)
 
 
-class Twins(Flag):
+class ListenerVariants(Flag):
     """The listeners that the connections of an entry may need."""
 
     RESTRICTED = auto()
     OPEN = auto()
 
 
-def find_twins(entries: Mapping[PolicyKey, PolicyEntry]) -> dict[PolicyKey, Twins]:
+def find_listener_variants(entries: Mapping[PolicyKey, PolicyEntry]) -> dict[PolicyKey, ListenerVariants]:
     """Return the twins of each HTTP or TLS entry in a subject's policy; both if in doubt."""
     proxied = [key for key, entry in entries.items() if entry.layer7]
     by_peer: dict[int, list[PolicyKey]] = {}
@@ -37,7 +37,7 @@ def find_twins(entries: Mapping[PolicyKey, PolicyEntry]) -> dict[PolicyKey, Twin
     for key in proxied:
         peers = {0: by_peer.keys(), EVERY_POD: (0, EVERY_POD)}.get(key.identity, (0, key.identity, BY_NAME))
         others = [(each, entries[each]) for peer in peers for each in by_peer.get(peer, ()) if _overlap(key, each)]
-        found[key] = _twins_beside(key, others)
+        found[key] = _variants_for_overlaps(key, others)
     return found
 
 
@@ -65,10 +65,14 @@ def _overlap(one: PolicyKey, other: PolicyKey) -> bool:
     return one.egress == other.egress and not (one.port ^ other.port) >> 16 - min(one.port_bits, other.port_bits)
 
 
-def _twins_beside(key: PolicyKey, others: Sequence[tuple[PolicyKey, PolicyEntry]]) -> Twins:
+def _variants_for_overlaps(key: PolicyKey, others: Sequence[tuple[PolicyKey, PolicyEntry]]) -> ListenerVariants:
     if all(entry.precedence in _NEVER_OPEN for _, entry in others):
-        return Twins.RESTRICTED
+        return ListenerVariants.RESTRICTED
     others = [each for each in others if each[1].precedence != PolicyPrecedence.AUDITED_DEFAULT]
     is_covered = any(each.identity in (0, key.identity) and each.port_bits <= key.port_bits for each, _ in others)
     # In audit mode, a denied connection goes to the restricted listener.
-    return Twins.OPEN if is_covered and not any(entry.deny for _, entry in others) else Twins.RESTRICTED | Twins.OPEN
+    return (
+        ListenerVariants.OPEN
+        if is_covered and not any(entry.deny for _, entry in others)
+        else ListenerVariants.RESTRICTED | ListenerVariants.OPEN
+    )

@@ -60,7 +60,7 @@ class SecretCache:
         self._confirmed: dict[str, int] = {}  # name -> number of the last request that got its state
         self._backoff = Backoff(0.02, 5.0)
 
-    def want(self, refs: Iterable[SecretRef]) -> None:
+    def set_wanted(self, refs: Iterable[SecretRef]) -> None:
         """Replace the set of wanted secrets, and forget all others."""
         names = set(map(str, refs))
         if names != self._wanted.keys():
@@ -100,7 +100,7 @@ class SecretCache:
         """Return the secrets that have a value."""
         return dict(sorted(self._values.items()))
 
-    def unknown(self) -> Secrets:
+    def unfetched(self) -> Secrets:
         """Return the secrets that may exist but have not been fetched, without items.
 
         Their rules then allow nothing, whereas a missing secret may have an inline substitute.
@@ -116,9 +116,9 @@ class SecretCache:
         while True:
             await self._wakeup.wait()
             if self._wanted:
-                await self._follow()
+                await self._watch_secrets()
 
-    async def _follow(self) -> None:
+    async def _watch_secrets(self) -> None:
         subscription = None
         try:
             while self._wanted:
@@ -144,7 +144,7 @@ class SecretCache:
         doubtful = set(self._doubtful)
         self._requests += 1
         try:
-            self._take(reply := await self._bus.call(POLICY_SECRET_FETCH, request, timeout=REQUEST_SECONDS))
+            self._on_reply(reply := await self._bus.call(POLICY_SECRET_FETCH, request, timeout=REQUEST_SECONDS))
             self._doubtful -= doubtful.difference(reply.denied, reply.postponed)
             self._confirmed |= dict.fromkeys(request.known.keys() - {*reply.denied, *reply.postponed}, self._requests)
             self._fetched.notify()
@@ -159,7 +159,7 @@ class SecretCache:
             self._changed()
         return self._version is not None
 
-    def _take(self, reply: SecretsFetched) -> None:
+    def _on_reply(self, reply: SecretsFetched) -> None:
         for revision, secret in reply.changed:
             if secret.name in self._wanted:
                 self._values[secret.name], self._wanted[secret.name] = secret.items, revision

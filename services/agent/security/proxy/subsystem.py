@@ -34,7 +34,7 @@ from services.agent.security.policy.proxied import Redirects
 from services.agent.security.policy.reconciler import PolicyReconciler
 from services.agent.security.proxy.listeners import ListenerTable, secrets_of
 from services.agent.security.proxy.names import find_combinations, name_lists, protecting_bits
-from services.agent.security.proxy.overlaps import Twins, find_twins, hash_steering
+from services.agent.security.proxy.overlaps import ListenerVariants, find_listener_variants, hash_steering
 from services.agent.security.proxy.process import ProxyProcess
 from services.agent.security.proxy.secrets import SecretCache
 from services.agent.subsystem import Subsystem
@@ -47,11 +47,11 @@ _NO_REDIRECTS: Final = Redirects()
 
 
 @dataclass(slots=True)
-class _Subject:
+class _SubjectState:
     """The proxied entries of a subject's newest policy, and their progress."""
 
     entries: Mapping[PolicyKey, PolicyEntry]
-    twins: Mapping[PolicyKey, Twins]
+    twins: Mapping[PolicyKey, ListenerVariants]
     steering: int
     """See :func:`~.overlaps.hash_steering`."""
     redirects: Redirects | None = None
@@ -80,22 +80,22 @@ class ProxySubsystem(Subsystem):
         self._table = ListenerTable(known.listeners if known else ())
         named = secrets_of(each.policy for each in self._table.listeners())
         self._secrets = SecretCache(bus, config.node, known.secrets if known else {}, self._wakeup.set, named)
-        self._subjects: dict[Identity, _Subject] = {}
+        self._subjects: dict[Identity, _SubjectState] = {}
         self._steering: dict[Identity, int] = {}
         """The steering of each subject's policy in the kernel. It is unknown after a restart."""
         self._failing_since: float | None = None
         self._is_overdue = False
         self._enforced_secrets: Secrets | None = None
-        for subject in self._table.subjects().difference(policy.owners().values()):  # gone from the kernel
-            self.settle(subject)
-        self._want_secrets()
+        for subject in self._table.subjects().difference(policy.slot_identities().values()):  # gone from the kernel
+            self.mark_enforced(subject)
+        self._update_wanted_secrets()
         policy.proxy = self
         pods.endpoints.changing.subscribe(lambda _, pod: self._wakeup.set() if pod.audit else None)
         pods.lifecycle.before_deletion.subscribe(lambda pod: self.close_connections(pod.addresses))
 
-    def announce(self, subject: Identity, entries: Mapping[PolicyKey, PolicyEntry], /) -> None:
+    def set_pending(self, subject: Identity, entries: Mapping[PolicyKey, PolicyEntry], /) -> None:
         """Register the entries of a subject's next policy."""
-        twins, steering = find_twins(entries), hash_steering(entries)
+        twins, steering = find_listener_variants(entries), hash_steering(entries)
         entries = {key: entries[key] for key in twins}
         known = self._subjects.get(subject)
         if known and not entries:
@@ -108,7 +108,7 @@ class ProxySubsystem(Subsystem):
         ):
             known.steering = steering
         elif entries:
-            self._subjects[subject] = fresh = _Subject(entries, twins, steering)
+            self._subjects[subject] = fresh = _SubjectState(entries, twins, steering)
             self._secrets.renew(secrets_of(fresh.policies) - secrets_of(known.policies if known else ()))
             self._wakeup.set()
 
@@ -122,13 +122,13 @@ class ProxySubsystem(Subsystem):
         """Return True if Envoy has confirmed the rules of a subject's next policy."""
         return subject not in self._subjects or self._subjects[subject].is_confirmed
 
-    def settle(self, subject: Identity, /) -> None:
+    def mark_enforced(self, subject: Identity, /) -> None:
         """Note that the kernel enforces a subject's next policy."""
         if known := self._subjects.get(subject):
             self._steering[subject] = known.steering
         else:
             self._steering.pop(subject, None)
-        if self._table.settle(subject, time.monotonic()):
+        if self._table.mark_enforced(subject, time.monotonic()):
             self._wakeup.set()
 
     async def close_connections(self, addresses: Iterable[str]) -> None:
@@ -179,7 +179,7 @@ class ProxySubsystem(Subsystem):
                     "matches many lists are closed if they would miss TLS or header actions; use narrower patterns"
                 )
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Export the number of listeners, and whether Envoy works."""
         metrics.gauge("proxy_listeners", "Envoy listeners for HTTP and TLS rules", lambda: len(self._table.listeners()))
         metrics.gauge("proxy_heap_bytes", "memory that Envoy has allocated", lambda: self._process.usage.heap_bytes)
@@ -208,15 +208,15 @@ class ProxySubsystem(Subsystem):
         waiting = {subject: each for subject, each in self._subjects.items() if not each.is_confirmed}
         for subject, each in (fresh := [item for item in waiting.items() if item[1].redirects is None]):
             if secrets := secrets_of(each.policies):
-                self._want_secrets()
+                self._update_wanted_secrets()
             if self._secrets.are_settled(secrets):
-                await self._assign(subject, each)
+                await self._assign_listeners(subject, each)
         is_abandoned = self._is_overdue and not self._table.subjects()
         if self._table.expire(started, self._table.retiring(started) if is_abandoned else self._process.idle) or fresh:
-            self._want_secrets()
+            self._update_wanted_secrets()
         if fresh and self._is_overdue:
             self._changed()  # the kernel need not wait for another attempt
-        state, up_to_date = self._state(), set(filter(self._table.is_up_to_date, waiting))
+        state, up_to_date = self._desired_state(), set(filter(self._table.is_up_to_date, waiting))
         is_enforced = await self._process.sync(state)
         self._enforced_secrets = state.secrets if is_enforced else None
         self._leaving.difference_update(state.leaving)
@@ -235,7 +235,7 @@ class ProxySubsystem(Subsystem):
         if waiting:
             self._changed()
 
-    async def _assign(self, subject: Identity, known: _Subject) -> None:
+    async def _assign_listeners(self, subject: Identity, known: _SubjectState) -> None:
         try:
             lists = set(map(name_lists, known.policies)) - {()}
             names = {each: await asyncio.to_thread(find_combinations, each) for each in lists}
@@ -248,14 +248,14 @@ class ProxySubsystem(Subsystem):
             protecting = filter(protecting_bits, known.policies)
             known.closes_names = not all(names[name_lists(each)].covers_each_name for each in protecting)
 
-    def _want_secrets(self) -> None:
+    def _update_wanted_secrets(self) -> None:
         coming = (policy for each in self._subjects.values() if each.redirects is None for policy in each.policies)
-        self._secrets.want(secrets_of([*coming, *(each.policy for each in self._table.listeners())]))
+        self._secrets.set_wanted(secrets_of([*coming, *(each.policy for each in self._table.listeners())]))
 
     def _current_secrets(self) -> Secrets:
-        return self._secrets.unknown() | self._secrets.values()
+        return self._secrets.unfetched() | self._secrets.values()
 
-    def _state(self) -> ProxyState:
+    def _desired_state(self) -> ProxyState:
         config, proxy = self._config, self._config.proxy
         settings = ProxySettings(
             envoy=os.path.abspath(proxy.envoy) if os.sep in proxy.envoy else proxy.envoy,

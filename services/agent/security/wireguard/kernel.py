@@ -50,7 +50,7 @@ class KernelDriver:
     def generate_key(self, device: str) -> None:
         """Give a device a new private key. The kernel clamps the random bytes for Curve25519."""
         with explain_failure("set the key of", device):
-            _set(device, [attribute(messages.DEVICE_PRIVATE_KEY, os.urandom(32))])
+            _set_device(device, [attribute(messages.DEVICE_PRIVATE_KEY, os.urandom(32))])
 
     def set_port(self, device: str, port: int) -> None:
         """Set a device's UDP port."""
@@ -58,19 +58,19 @@ class KernelDriver:
             return
         with explain_failure("set the port of", device):
             require_free_port(port)
-            _set(device, [attribute(messages.DEVICE_LISTEN_PORT, messages.U16.pack(port))])
+            _set_device(device, [attribute(messages.DEVICE_LISTEN_PORT, messages.U16.pack(port))])
 
     def write_peers(self, device: str, changes: Mapping[str, Peer | None]) -> None:
         """Remove the peers with None, and then add or replace the others."""
         with explain_failure("write the peers of", device):
             entries = [messages.remove_peer(key) for key, peer in changes.items() if peer is None]
             entries += [entry for key, peer in changes.items() if peer for entry in messages.set_peer(key, peer)]
-            _set(device, messages.batch_peers(entries))
+            _set_device(device, messages.batch_peers(entries))
 
     def start_handshakes(self, device: str, peers: Iterable[str]) -> None:
         """Send one keepalive to each peer, which starts a handshake if one is needed."""
         with explain_failure("start handshakes on", device):
-            _set(device, messages.batch_peers(map(messages.send_keepalive, peers)))
+            _set_device(device, messages.batch_peers(map(messages.send_keepalive, peers)))
 
 
 def _require_family() -> int:
@@ -79,7 +79,7 @@ def _require_family() -> int:
     return family
 
 
-def _set(device: str, bodies: Iterable[bytes]) -> None:
+def _set_device(device: str, bodies: Iterable[bytes]) -> None:
     family = _require_family()
     with RtNetlink(NETLINK_GENERIC) as netlink:
         for body in bodies:

@@ -26,7 +26,7 @@ from services.agent.security.wireguard.host import (
 )
 
 TIMEOUT_SECONDS: Final = 20.0
-_LAUNCH: Final = 'mount -n -t tmpfs tmpfs /var/run && ln -s /proc/self/cwd /var/run/wireguard && exec "$@"'
+_LAUNCH_SCRIPT: Final = 'mount -n -t tmpfs tmpfs /var/run && ln -s /proc/self/cwd /var/run/wireguard && exec "$@"'
 """wireguard-go always puts its socket into /var/run/wireguard. In a mount namespace of its own,
 this script points that path to the working directory, so that nodes can use equal device names.
 """
@@ -88,10 +88,10 @@ class UserspaceDriver:
 
     def write_peers(self, device: str, changes: Mapping[str, Peer | None]) -> None:
         """Remove the peers with None, and then add or replace the others."""
-        lines = [f"{_select(key)}\nupdate_only=true\nremove=true" for key, peer in changes.items() if peer is None]
+        lines = [f"{_peer_line(key)}\nupdate_only=true\nremove=true" for key, peer in changes.items() if peer is None]
         for key, peer in changes.items():
             if peer:
-                lines += [_select(key), f"endpoint={peer.address}:{peer.port}", "replace_allowed_ips=true"]
+                lines += [_peer_line(key), f"endpoint={peer.address}:{peer.port}", "replace_allowed_ips=true"]
                 lines += [f"allowed_ip={each if '/' in each else each + _host_suffix(each)}" for each in peer.allowed]
         with explain_failure("write the peers of", device):
             self._call(device, "set=1", *lines)
@@ -99,7 +99,7 @@ class UserspaceDriver:
     def start_handshakes(self, device: str, peers: Iterable[str]) -> None:
         """Send one keepalive to each peer, by switching its persistent keepalive on and off."""
         lines = [
-            f"{_select(key)}\nupdate_only=true\npersistent_keepalive_interval={seconds}"
+            f"{_peer_line(key)}\nupdate_only=true\npersistent_keepalive_interval={seconds}"
             for key in peers
             for seconds in (25, 0)
         ]
@@ -115,7 +115,7 @@ class UserspaceDriver:
         environment = {name: value for name, value in os.environ.items() if not name.startswith(("WG_", "LOG_LEVEL"))}
         try:
             subprocess.run(
-                ("unshare", "--mount", "--propagation=slave", "sh", "-c", _LAUNCH, "sh", program, device),
+                ("unshare", "--mount", "--propagation=slave", "sh", "-c", _LAUNCH_SCRIPT, "sh", program, device),
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.STDOUT,
@@ -177,7 +177,7 @@ def _wait(condition: Callable[[], bool], problem: str) -> None:
         time.sleep(0.005)
 
 
-def _select(key: str) -> str:
+def _peer_line(key: str) -> str:
     return f"public_key={b64decode(key).hex()}"
 
 

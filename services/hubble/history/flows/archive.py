@@ -53,10 +53,10 @@ class FlowArchive:
 
     async def flush_if_filling(self) -> None:
         """Write early if flows arrive in a burst, as they do after an outage."""
-        if self._backlog.is_filling:
+        if self._backlog.is_nearly_full:
             await self.flush()
 
-    async def resume(self) -> float:
+    async def replay_seconds(self) -> float:
         """Return how many seconds of past flows to fetch from the agents' rings at a start."""
         end_ns = now_ns = self._clock()
         with suppress(Unavailable):
@@ -117,7 +117,7 @@ class FlowArchive:
         while self.counters.removed < enough and (removed := await self.database.transact(step)):
             self.counters.removed += removed
 
-    async def recall(self, request: RecallFlows) -> RecalledFlows:
+    async def query_flows(self, request: RecallFlows) -> RecalledFlows:
         """Return a page of past flows. Queued flows are written before the first page is read."""
         if not request.before:
             await self.flush()

@@ -14,7 +14,7 @@ from cilia.contracts.flow_events import Flow, FlowBatch, HistoryGap
 from cilia.contracts.ids import NodeName
 from cilia.diagnostics.metrics import counter
 from cilia.relay.history import MAX_SHIFT_NS
-from services.hubble.history.flows.writing import Placed
+from services.hubble.history.flows.writing import KeyedFlow
 
 BACKLOG_BYTES: Final = 16 << 20
 """Maximum JSON size of all queued flows, which is about 25,000 flows."""
@@ -46,7 +46,7 @@ class Backlog:
 
     def __init__(self, age_ns: int, counters: FlowCounters, limit_bytes: int = BACKLOG_BYTES) -> None:
         self._age_ns, self._counters, self._limit_bytes = age_ns, counters, limit_bytes
-        self._flows: list[Placed] = []
+        self._flows: list[KeyedFlow] = []
         self._free_bytes = limit_bytes
         self._held = Counter[str]()
         self._latest: dict[str, tuple[int, int]] = {}  # node -> time and place of its last flow
@@ -59,7 +59,7 @@ class Backlog:
         """For each node, the sort key of its very first flow, until that key is stored."""
 
     @property
-    def is_filling(self) -> bool:
+    def is_nearly_full(self) -> bool:
         """Whether a few more batches could exceed a node's quota."""
         return self._free_bytes < self._limit_bytes * 3 // 4
 
@@ -70,7 +70,7 @@ class Backlog:
         self._counters.missed += max(batch.lost + batch.limited + batch.skipped, 0)
         self._counters.refusals += batch.is_refused
         times = range(max(now_ns - self._age_ns, 1), now_ns + AHEAD_NS)
-        self._note_losses(batch, times, now_ns)
+        self._record_losses(batch, times, now_ns)
         for flow in batch.flows:
             size = len(msgspec.json.encode(flow))
             has_ends = _is_end(flow.source, flow.source_port) and _is_end(flow.destination, flow.destination_port)
@@ -81,7 +81,7 @@ class Backlog:
             else:
                 self._held[flow.node] += size
                 self._free_bytes -= size
-                self._flows.append((self._place(flow), flow))
+                self._flows.append((self._sort_key(flow), flow))
                 if flow.sequence == 1 and batch.position and batch.position.run.is_first:
                     self.first_flows[flow.node] = self._flows[-1][0]
 
@@ -95,7 +95,7 @@ class Backlog:
         known = self.gaps.get(gap.node, gap)
         self.gaps[gap.node] = HistoryGap(min(known.since_ns, gap.since_ns), max(known.until_ns, gap.until_ns), gap.node)
 
-    def _note_losses(self, batch: FlowBatch, times: range, now_ns: int) -> None:
+    def _record_losses(self, batch: FlowBatch, times: range, now_ns: int) -> None:
         """Record a gap if a batch reports losses. Events above a pod's rate limit are not
         losses.
         """
@@ -109,7 +109,7 @@ class Backlog:
         if batch.flows:
             self._last_flow_ns[batch.node] = last_ns
 
-    def take(self) -> list[Placed]:
+    def take(self) -> list[KeyedFlow]:
         """Remove and return all queued flows."""
         flows, self._flows, self._free_bytes = self._flows, [], self._limit_bytes
         if flows:
@@ -117,7 +117,7 @@ class Backlog:
         self._held.clear()
         return flows
 
-    def _place(self, flow: Flow) -> int:
+    def _sort_key(self, flow: Flow) -> int:
         """Return a flow's sort key, which differs even for flows of a node that have the same time.
 
         Connection records often have the same time, and a page can end only between two keys.

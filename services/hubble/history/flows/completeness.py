@@ -16,8 +16,8 @@ NODE_GAPS: Final = 16
 """Gaps that are kept for each node. Beyond this number, the two oldest are joined."""
 NEAR_NS: Final = 2 * 10**9
 """Distance below which two gaps of a node are stored as one."""
-MAX_WHOLE_NODES: Final = 5000
-_AMONG: Final = "(?1 = '[]' OR node IN (SELECT value FROM json_each(?1)))"
+MAX_FULL_NODES: Final = 5000
+_NODE_FILTER: Final = "(?1 = '[]' OR node IN (SELECT value FROM json_each(?1)))"
 
 
 def add_gaps(sql: Connection, gaps: Collection[HistoryGap]) -> None:
@@ -29,12 +29,12 @@ def add_gaps(sql: Connection, gaps: Collection[HistoryGap]) -> None:
     for node, since, until in select(sql, "node, since, until", theirs, nodes):
         periods[node].append((since, until))
     sql.execute(f"DELETE FROM {theirs}", (nodes,))
-    rows = [(node, *period) for node, each in periods.items() for period in _join(each)]
+    rows = [(node, *period) for node, each in periods.items() for period in _merge_periods(each)]
     columns = ", ".join(f"json_extract(value, '$[{index}]')" for index in range(3))
     sql.execute(f"INSERT INTO gaps SELECT {columns} FROM json_each(?)", (to_json(rows),))
 
 
-def _join(periods: list[tuple[int, int]]) -> list[tuple[int, int]]:
+def _merge_periods(periods: list[tuple[int, int]]) -> list[tuple[int, int]]:
     joined: list[tuple[int, int]] = []
     for since, until in sorted(periods):
         if joined and since <= joined[-1][1] + NEAR_NS:
@@ -48,7 +48,7 @@ def read_gaps(sql: Connection, nodes: Collection[NodeName], since_ns: int, until
     """Return the gaps that overlap a period. Empty ``nodes`` means all nodes."""
     period = (min(max(each, 0), FOREVER) for each in (since_ns, until_ns))
     rows = select(
-        sql, "since, until, node", f"gaps WHERE {_AMONG} AND until > ?2 AND since < ?3", to_json(nodes), *period
+        sql, "since, until, node", f"gaps WHERE {_NODE_FILTER} AND until > ?2 AND since < ?3", to_json(nodes), *period
     )
     return [HistoryGap(*row) for row in rows]
 
@@ -61,10 +61,12 @@ def add_first_flows(sql: Connection, places: Mapping[NodeName, int]) -> None:
         sql.execute("INSERT OR IGNORE INTO first_flows SELECT key, value FROM json_each(?)", (to_json(places),))
 
 
-def read_whole_nodes(sql: Connection, nodes: Collection[NodeName]) -> tuple[NodeName, ...]:
+def read_complete_nodes(sql: Connection, nodes: Collection[NodeName]) -> tuple[NodeName, ...]:
     """Return the nodes whose very first flow is still stored. Old flows are deleted first."""
     is_stored = "EXISTS (SELECT 1 FROM flows WHERE flows.place = first_flows.place)"
-    found = select(sql, "node", f"first_flows WHERE {_AMONG} AND {is_stored} LIMIT {MAX_WHOLE_NODES}", to_json(nodes))
+    found = select(
+        sql, "node", f"first_flows WHERE {_NODE_FILTER} AND {is_stored} LIMIT {MAX_FULL_NODES}", to_json(nodes)
+    )
     return tuple(node for (node,) in found)
 
 

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from cilia.contracts.flow_events import Flow, HistoryGap, RecalledFlows, RecallFlows
 from cilia.contracts.timeline import Span
-from cilia.relay.gaps import bounded, common, describe, overlapping
+from cilia.relay.gaps import common_gaps, describe_gaps, limit_gaps, overlapping
 from cilia.relay.history import MAX_SHIFT_NS, flow_key
 from services.hubble.history.database import FOREVER, PAGE_BYTES
 
@@ -34,9 +34,9 @@ def with_downtime(page: RecalledFlows, request: RecallFlows, spans: Sequence[Spa
 
 def _with_gaps(page: RecalledFlows, request: RecallFlows, gaps: Sequence[HistoryGap]) -> RecalledFlows:
     """Set a page's gaps. Older relays print every caveat, so only a gap's last page has one."""
-    gaps = bounded(overlapping(gaps, *period_of(request, page.next)))
+    gaps = limit_gaps(overlapping(gaps, *period_of(request, page.next)))
     return replace(
-        page, gaps=gaps, caveat=describe([gap for gap in gaps if not gap.since_ns < page.next < gap.until_ns])
+        page, gaps=gaps, caveat=describe_gaps([gap for gap in gaps if not gap.since_ns < page.next < gap.until_ns])
     )
 
 
@@ -48,7 +48,7 @@ def merge_pages(request: RecallFlows, pages: Sequence[RecalledFlows]) -> Recalle
     flows.sort(key=attrgetter("time_ns"), reverse=not request.oldest_first)
     since_ns = min(page.since_ns for page in pages)
     lacking = [(*(page.gaps or ()), HistoryGap(0, page.since_ns)) for page in pages]
-    gaps = [gap for gap in reduce(common, lacking) if gap.since_ns]
+    gaps = [gap for gap in reduce(common_gaps, lacking) if gap.since_ns]
     whole_nodes = tuple(sorted({node for page in pages for node in page.whole_nodes}))
     return _with_gaps(RecalledFlows(tuple(flows), following, since_ns, whole_nodes=whole_nodes), request, gaps)
 

@@ -12,7 +12,7 @@ from typing import Any, Final, TypeVar
 from msgspec.structs import replace
 
 from cilia.contracts.flow_events import ANY_PEER, FlowFilter, ObserveFlows, PeerFilter
-from cilia.flows.selection import End, PeerSelection, Selection
+from cilia.flows.selection import FlowEnd, PeerSelection, Selection
 
 F = TypeVar("F", FlowFilter, PeerFilter)
 Terms = Callable[[str], Mapping[int, Any]]
@@ -20,7 +20,7 @@ Terms = Callable[[str], Mapping[int, Any]]
 
 MAX_FILTERS: Final = 64
 """With more filters than this, none is translated to SQL."""
-_OF_CONTEXT: Final = (
+_CONTEXT_FIELDS: Final = (
     "verdicts",
     "kinds",
     "protocols",
@@ -33,7 +33,7 @@ _OF_CONTEXT: Final = (
     "headers",
     "queries",
 )
-_OF_PEER: Final = ("pods", "identities", "prefixes", "workloads", "labels")
+_PEER_FIELDS: Final = ("pods", "identities", "prefixes", "workloads", "labels")
 _ENDS: Final = ("source", "destination", "either")
 
 
@@ -54,59 +54,61 @@ class Pushdown:
 
     def condition(self, terms: Terms) -> str:
         """Return the SQL condition for some rows. It contains only numbers, and no client text."""
-        groups = (_any(self._filter(each, terms) for each in group) for group in self._groups)
-        return _all((*groups, *(f"NOT {self._filter(each, terms)}" for each in self._excluded)))
+        groups = (_sql_or(self._filter_sql(each, terms) for each in group) for group in self._groups)
+        return _sql_and((*groups, *(f"NOT {self._filter_sql(each, terms)}" for each in self._excluded)))
 
-    def _filter(self, wanted: FlowFilter, terms: Terms) -> str:
-        return _all(
+    def _filter_sql(self, wanted: FlowFilter, terms: Terms) -> str:
+        return _sql_and(
             (
-                self._term(_only(wanted, _OF_CONTEXT), "context", terms),
-                self._end(wanted.source, "source", terms),
-                self._end(wanted.destination, "destination", terms),
-                _any(self._end(wanted.either, end, terms) for end in ("source", "destination")),
+                self._term_sql(_keep_fields(wanted, _CONTEXT_FIELDS), "context", terms),
+                self._peer_sql(wanted.source, "source", terms),
+                self._peer_sql(wanted.destination, "destination", terms),
+                _sql_or(self._peer_sql(wanted.either, end, terms) for end in ("source", "destination")),
             )
         )
 
-    def _end(self, wanted: PeerFilter, column: str, terms: Terms) -> str:
-        ports = _among(f"{column}_port", wanted.ports) if wanted.ports else "1"
-        services = self._term(replace(FlowFilter(), **{column: _only(wanted, ("services", "names"))}), "context", terms)
-        return _all((ports, services, self._term(_only(wanted, _OF_PEER), column, terms)))
+    def _peer_sql(self, wanted: PeerFilter, column: str, terms: Terms) -> str:
+        ports = _sql_in(f"{column}_port", wanted.ports) if wanted.ports else "1"
+        services = self._term_sql(
+            replace(FlowFilter(), **{column: _keep_fields(wanted, ("services", "names"))}), "context", terms
+        )
+        return _sql_and((ports, services, self._term_sql(_keep_fields(wanted, _PEER_FIELDS), column, terms)))
 
-    def _term(self, wanted: FlowFilter | PeerFilter, column: str, terms: Terms) -> str:
+    def _term_sql(self, wanted: FlowFilter | PeerFilter, column: str, terms: Terms) -> str:
         if wanted in (ANY_PEER, FlowFilter()):
             return "1"
         known, present, matches = self._matches.setdefault(wanted, {}), terms(column), _matcher(wanted)
         for term in present.keys() - known.keys():
             self._check_time()
             known[term] = matches(present[term])
-        return _among(column, filter(known.get, present))
+        return _sql_in(column, filter(known.get, present))
 
 
 def _matcher(wanted: FlowFilter | PeerFilter) -> Callable[[Any], bool]:
     if isinstance(wanted, FlowFilter):
         return Selection(ObserveFlows((wanted,)).with_layer7()).matches
     selection = PeerSelection(wanted)
-    return lambda peer: selection.matches(End(port=0, **peer._asdict()))
+    return lambda peer: selection.matches(FlowEnd(port=0, **peer._asdict()))
 
 
 def _is_exact(wanted: FlowFilter) -> bool:
     """Return True if SQL can evaluate the entire filter. Only such a filter can be negated."""
     ends = [getattr(wanted, end) for end in _ENDS]
-    is_known = wanted == _only(wanted, (*_OF_CONTEXT, *_ENDS))
-    return is_known and all(end == _only(end, (*_OF_PEER, "ports", "services", "names")) for end in ends)
+    is_known = wanted == _keep_fields(wanted, (*_CONTEXT_FIELDS, *_ENDS))
+    return is_known and all(end == _keep_fields(end, (*_PEER_FIELDS, "ports", "services", "names")) for end in ends)
 
 
-def _only(wanted: F, fields: Iterable[str]) -> F:
+def _keep_fields(wanted: F, fields: Iterable[str]) -> F:
     return type(wanted)(**{field: getattr(wanted, field) for field in fields})
 
 
-def _among(column: str, numbers: Iterable[int]) -> str:
+def _sql_in(column: str, numbers: Iterable[int]) -> str:
     return f"{column} IN ({','.join(map(str, numbers))})"
 
 
-def _all(conditions: Iterable[str]) -> str:
+def _sql_and(conditions: Iterable[str]) -> str:
     return f"({' AND '.join(conditions) or 1})"
 
 
-def _any(conditions: Iterable[str]) -> str:
+def _sql_or(conditions: Iterable[str]) -> str:
     return f"({' OR '.join(conditions) or 0})"

@@ -16,15 +16,15 @@ import msgspec
 from cilia.contracts.flow_events import Flow, RecalledFlows, RecallFlows
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.errors import Refused
-from cilia.flows.selection import Selection, too_costly
-from cilia.relay.gaps import bounded
+from cilia.flows.selection import Selection, size_problem
+from cilia.relay.gaps import limit_gaps
 from cilia.relay.history import MAX_SHIFT_NS
 from services.hubble.history.database import FOREVER, PAGE_BYTES, scalar, select, to_json
-from services.hubble.history.flows.completeness import read_gaps, read_whole_nodes
+from services.hubble.history.flows.completeness import read_complete_nodes, read_gaps
 from services.hubble.history.flows.pages import period_of
 from services.hubble.history.flows.pushdown import Pushdown
 from services.hubble.history.flows.rows import CONTEXTS, IS_LAYER7, PEERS, Row, decode_flow, decode_term
-from services.hubble.history.flows.writing import Placed
+from services.hubble.history.flows.writing import KeyedFlow
 
 PAGE_SECONDS: Final = 1.0
 """Time after which a page ends even if it is empty, because writes and other queries are
@@ -33,11 +33,11 @@ waiting.
 MAX_SECONDS: Final = 4.0
 """Time after which a search that cannot end its page is refused."""
 FIRST_WINDOW: Final = 512
-LARGEST_WINDOW: Final = 32_768
+MAX_WINDOW: Final = 32_768
 """Maximum number of rows that one SQL query filters."""
 
 
-def read_beginning(sql: Connection) -> int:
+def read_start_time(sql: Connection) -> int:
     """Return the time before which the archive has no node's flows."""
     return scalar(sql, "SELECT since FROM archive") or time.time_ns()
 
@@ -50,14 +50,14 @@ class Search:
     """
 
     def __init__(self, sql: Connection, request: RecallFlows, clock: Callable[[], float] = time.monotonic) -> None:
-        if reason := too_costly(request.wanted):
+        if reason := size_problem(request.wanted):
             raise Refused(Problem(ProblemCode.INVALID, reason, "wanted"))
         try:
             self._selection = Selection(request.wanted)
         except ValueError as error:
             raise Refused(Problem(ProblemCode.INVALID, str(error), "wanted")) from error
         self._sql, self._request, self._clock = sql, request, clock
-        self._pushdown = Pushdown(request.wanted, self._check_time)
+        self._pushdown = Pushdown(request.wanted, self._check_deadline)
         self._began = clock()
         self._terms: dict[int, Any] = {}
         self._dictionaries: dict[str, dict[int, Any]] = {}
@@ -69,19 +69,19 @@ class Search:
         """Return the next flows. A page ends between sort keys, so that any replica can
         continue.
         """
-        found, free_bytes = list[Placed](), PAGE_BYTES
-        for place, flows in self._places():
+        found, free_bytes = list[KeyedFlow](), PAGE_BYTES
+        for place, flows in self._scan_windows():
             if found and len(found) + len(flows) > self._request.last:
-                return self._answer(found, place)
+                return self._build_page(found, place)
             for flow in flows[: max(self._request.last, 0)]:
                 if free_bytes > -PAGE_BYTES:  # only forged times put this much under one sort key
                     found.append((place, flow))
                     free_bytes -= len(msgspec.json.encode(flow))
             if free_bytes <= 0 or len(found) >= self._request.last or self._clock() > self._began + PAGE_SECONDS:
-                return self._answer(found, place + self._step)
-        return self._answer(found, 0)
+                return self._build_page(found, place + self._step)
+        return self._build_page(found, 0)
 
-    def _check_time(self) -> None:
+    def _check_deadline(self) -> None:
         if self._clock() > self._began + MAX_SECONDS:
             raise Refused(
                 Problem(
@@ -91,20 +91,20 @@ class Search:
                 )
             )
 
-    def _answer(self, found: list[Placed], following: int) -> RecalledFlows:
-        request, since_ns = self._request, max((read_beginning(self._sql), *self._nodes.values()))
+    def _build_page(self, found: list[KeyedFlow], following: int) -> RecalledFlows:
+        request, since_ns = self._request, max((read_start_time(self._sql), *self._nodes.values()))
         found.sort(key=lambda placed: placed[1].time_ns, reverse=not request.oldest_first)
         starts_earlier = request.since_ns < since_ns and not request.before
         return RecalledFlows(
             tuple(flow for _, flow in found),
             following,
             since_ns,
-            gaps=bounded(read_gaps(self._sql, request.wanted.nodes, *period_of(request, following))),
-            whole_nodes=read_whole_nodes(self._sql, request.wanted.nodes) if starts_earlier else (),
+            gaps=limit_gaps(read_gaps(self._sql, request.wanted.nodes, *period_of(request, following))),
+            whole_nodes=read_complete_nodes(self._sql, request.wanted.nodes) if starts_earlier else (),
             shifts=tuple(place - flow.time_ns for place, flow in found),
         )
 
-    def _places(self) -> Iterator[tuple[int, list[Flow]]]:
+    def _scan_windows(self) -> Iterator[tuple[int, list[Flow]]]:
         """Yield the sort keys up to which the search is complete, each with its matching flows."""
         request, size = self._request, FIRST_WINDOW
         limits = (request.since_ns, (request.until_ns or FOREVER) + MAX_SHIFT_NS)
@@ -115,7 +115,7 @@ class Search:
         while (end := scalar(self._sql, query, *(start, stop)[:: self._step], size)) is not None:
             yield from self._window(start, end, size)
             yield end, []
-            start, size = end + self._step, min(2 * size, LARGEST_WINDOW)
+            start, size = end + self._step, min(2 * size, MAX_WINDOW)
         yield from self._window(start, stop, size)
 
     def _window(self, start: int, end: int, size: int) -> Iterator[tuple[int, list[Flow]]]:
@@ -128,7 +128,7 @@ class Search:
             window += f" AND node IN ({','.join(map(str, self._nodes))})"
         condition = self._pushdown.condition(cache(partial(self._terms_in, window, size)))
         rows = [*map(Row._make, select(self._sql, ", ".join(Row._fields), f"{window} AND {condition}"))]
-        terms = self._load({term for row in rows for term in (row.context, row.source, row.destination)})
+        terms = self._load_terms({term for row in rows for term in (row.context, row.source, row.destination)})
         for place, alike in groupby(rows[:: self._step], attrgetter("place")):
             flows = (decode_flow(row, terms[row.context], terms[row.source], terms[row.destination]) for row in alike)
             yield place, [*filter(self._is_wanted, flows)]
@@ -144,13 +144,13 @@ class Search:
         """
         kind = CONTEXTS if column == "context" else PEERS
         if kind not in self._dictionaries and not scalar(self._sql, f"SELECT 1 FROM {kind} LIMIT 1 OFFSET ?", size):
-            self._dictionaries[kind] = self._load({term for (term,) in select(self._sql, "id", kind)})
+            self._dictionaries[kind] = self._load_terms({term for (term,) in select(self._sql, "id", kind)})
         if kind in self._dictionaries:
             return self._dictionaries[kind]
         listed = scalar(self._sql, f"SELECT json_group_array({column}) FROM {window}")
-        return self._load(msgspec.json.decode(listed, type=set[int]))  # faster than DISTINCT
+        return self._load_terms(msgspec.json.decode(listed, type=set[int]))  # faster than DISTINCT
 
-    def _load(self, terms: set[int]) -> dict[int, Any]:
+    def _load_terms(self, terms: set[int]) -> dict[int, Any]:
         missing = to_json(terms - self._terms.keys())
         found = select(self._sql, "id, json", "terms WHERE id IN (SELECT value FROM json_each(?))", missing)
         self._terms.update((term, decode_term(text)) for term, text in found)

@@ -12,29 +12,29 @@ from services.hubble.history.database import excess_bytes, find_cut, scalar, sel
 from services.hubble.history.flows.completeness import forget_before
 from services.hubble.history.flows.rows import IS_LAYER7, TERM_BYTES, encode_numbers, encode_terms
 
-ROWS: Final = 2000
+BATCH_ROWS: Final = 2000
 """Rows per SQL statement. SQLite accepts at most 32,766 values in one statement."""
 ROW_BYTES: Final = 40
-CROWD: Final = 256
+MAX_PER_SORT_KEY: Final = 256
 """Maximum number of a node's flows with one sort key. They are always read and deleted together."""
-_FREED: Final = f"""weight + (
+_FREED_BYTES_SQL: Final = f"""weight + (
     SELECT sum({TERM_BYTES.format("json")} / uses) FROM terms WHERE id IN (context, source, destination)
 )"""
 """SQL expression for the size of a flow, including its share of its peers and context."""
-Placed = tuple[int, Flow]
+KeyedFlow = tuple[int, Flow]
 
 
-def append(sql: Connection, flows: Sequence[Placed], since_ns: int) -> int:
+def append(sql: Connection, flows: Sequence[KeyedFlow], since_ns: int) -> int:
     """Store flows, and return how many were stored. A new archive begins at ``since_ns``."""
     if scalar(sql, "SELECT since FROM archive") is None:
         sql.execute("INSERT INTO archive VALUES (?, 0)", (since_ns,))
-    flows = _uncrowded(sql, flows)
-    for first in range(0, len(flows), ROWS):
-        _insert(sql, flows[first : first + ROWS])
+    flows = _limit_per_sort_key(sql, flows)
+    for first in range(0, len(flows), BATCH_ROWS):
+        _insert(sql, flows[first : first + BATCH_ROWS])
     return len(flows)
 
 
-def without_stored(sql: Connection, flows: Sequence[Placed], until_ns: int) -> Sequence[Placed]:
+def without_stored(sql: Connection, flows: Sequence[KeyedFlow], until_ns: int) -> Sequence[KeyedFlow]:
     """Return the flows that are not stored yet. After a restart, the rings repeat some flows.
 
     Args:
@@ -52,7 +52,7 @@ def without_stored(sql: Connection, flows: Sequence[Placed], until_ns: int) -> S
     return [(place, flow) for place, flow in flows if (flow.time_ns, flow.node, flow.sequence) not in stored]
 
 
-def _uncrowded(sql: Connection, flows: Sequence[Placed]) -> list[Placed]:
+def _limit_per_sort_key(sql: Connection, flows: Sequence[KeyedFlow]) -> list[KeyedFlow]:
     """Drop the flows beyond the limit per node and sort key. Only forged times reach that limit."""
     crowds = """(
         SELECT place, node, count() AS size FROM flows
@@ -62,12 +62,12 @@ def _uncrowded(sql: Connection, flows: Sequence[Placed]) -> list[Placed]:
     sizes, kept = Counter({(place, node): size for place, node, size in found}), []
     for place, flow in flows:
         sizes[place, flow.node] += 1
-        if sizes[place, flow.node] <= CROWD:
+        if sizes[place, flow.node] <= MAX_PER_SORT_KEY:
             kept.append((place, flow))
     return kept
 
 
-def _insert(sql: Connection, flows: Sequence[Placed]) -> None:
+def _insert(sql: Connection, flows: Sequence[KeyedFlow]) -> None:
     texts = [encode_terms(flow) for _, flow in flows]
     terms = _intern(sql, "terms", "json", {*chain.from_iterable(texts)})
     nodes = _intern(sql, "nodes", "name", {flow.node for _, flow in flows})
@@ -96,7 +96,7 @@ def _intern(sql: Connection, table: str, column: str, texts: Collection[str]) ->
 def trim(sql: Connection, retention: Retention, now_ns: int) -> int:
     """Delete one batch of flows beyond the age or size limit. Return their number; 0 when done."""
     horizon = now_ns - retention.age_ns
-    if expired := select(sql, "place", "flows WHERE place < ? ORDER BY place LIMIT ?", horizon, ROWS):
+    if expired := select(sql, "place", "flows WHERE place < ? ORDER BY place LIMIT ?", horizon, BATCH_ROWS):
         removed = sql.execute("DELETE FROM flows WHERE place <= ?", expired[-1]).rowcount
         sql.execute("UPDATE archive SET since = max(since, ? + 1)", expired[-1])
         sql.execute("DELETE FROM nodes WHERE weight = 0 AND since < ?", (horizon,))
@@ -113,7 +113,7 @@ def _evict(sql: Connection, size_bytes: int) -> int:
     heavy = select(sql, "since, id", "nodes WHERE 2 * weight > (SELECT max(weight) FROM nodes)")
     among = f"IN ({','.join(str(node) for _, node in heavy)})"
     theirs = f"flows WHERE node {among} AND place >= ?"
-    sizes = f"(SELECT place, {_FREED} AS size FROM {theirs} ORDER BY place LIMIT {ROWS})"
+    sizes = f"(SELECT place, {_FREED_BYTES_SQL} AS size FROM {theirs} ORDER BY place LIMIT {BATCH_ROWS})"
     for first in (*(since for since, _ in heavy[:1]), 0):  # from 0 only for flows that came late
         if oldest := select(sql, "place, size", sizes, first):
             last = find_cut(oldest, size_bytes)

@@ -18,13 +18,13 @@ from services.hubble.history.database import FOREVER, PAGE_BYTES, scalar, select
 K = TypeVar("K")
 V = TypeVar("V")
 
-LATEST: Final = 1000
-ROWS: Final = 2000
+MAX_LATEST: Final = 1000
+PAGE_ROWS: Final = 2000
 POLICY_ROWS: Final = 64
 """Number of rows to read for a page. It is lower for policies, because their documents are
 large.
 """
-_MOMENTS: Final = f"""(
+_POLICY_CHANGES_SQL: Final = f"""(
     WITH policies AS (
         SELECT key, since, until, json_extract(row, '$[{PolicyObject.__struct_fields__.index("author")}]') AS author,
             lag(until) OVER life AS former, lead(since) OVER life AS later
@@ -32,17 +32,17 @@ _MOMENTS: Final = f"""(
     )
     SELECT since AS time, key, iif(former = since, 'changed', 'created') AS change, author FROM policies
     UNION ALL SELECT until, key, 'deleted', '' FROM policies WHERE until < {FOREVER} AND later IS NOT until
-) WHERE time > (SELECT min(since) FROM spans) ORDER BY time DESC LIMIT {LATEST}"""
+) WHERE time > (SELECT min(since) FROM spans) ORDER BY time DESC LIMIT {MAX_LATEST}"""
 
 
 def read_spans(sql: Connection) -> tuple[Span, ...]:
     """Return the latest spans."""
-    return tuple(Span(*each) for each in select(sql, "since, until", "spans ORDER BY began DESC LIMIT ?", LATEST))
+    return tuple(Span(*each) for each in select(sql, "since, until", "spans ORDER BY began DESC LIMIT ?", MAX_LATEST))
 
 
 def read_timeline(sql: Connection) -> Timeline:
     """Return the latest spans and changes of policies."""
-    moments = select(sql, "time, key, change, author", _MOMENTS)
+    moments = select(sql, "time, key, change, author", _POLICY_CHANGES_SQL)
     return Timeline(
         read_spans(sql),
         tuple(PolicyMoment(time_ns, msgspec.json.decode(key), *rest) for time_ns, key, *rest in moments),
@@ -57,7 +57,7 @@ def read_page(sql: Connection, table: Table[K, V], request: ListAt) -> Page[tupl
     """
     _require_covered(sql, request.time_ns)
     held = "versions WHERE kind = ?1 AND key > ?2 AND since <= ?3 AND ?3 < until ORDER BY key LIMIT ?4"
-    max_rows = POLICY_ROWS if table.name == POLICIES.name else ROWS
+    max_rows = POLICY_ROWS if table.name == POLICIES.name else PAGE_ROWS
     found = select(sql, "key, row", held, table.name, request.after, request.time_ns, max_rows)
     items, size, last = list[Any](), 0, ""
     for key, row in found:

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from cilia.bus import Bus
+from cilia.concurrency.lease_timing import wait_for_tick
 from cilia.concurrency.notify import Broadcast, Wakeup, finishes_within
-from cilia.concurrency.tempo import wait_for_beat
 from cilia.contracts.tables import ENDPOINTS, IDENTITIES, NODES, POLICIES, PREFIXES, Table
 from cilia.errors import Unavailable
 from cilia.process.lifecycle import Loop
@@ -54,7 +54,7 @@ class TimelineRecorder:
         """Loops for the supervisor."""
         return {
             **{f"timeline-table-{name}": table.run for name, table in self._tables.items()},
-            **{f"timeline-changes-{name}": partial(self._follow, name) for name in self._tables},
+            **{f"timeline-changes-{name}": partial(self._watch_table, name) for name in self._tables},
             "timeline-confirm": self._confirm,
             "timeline-write": self._write,
         }
@@ -64,7 +64,7 @@ class TimelineRecorder:
         """Time by which the stored span ends early, because idle ticks were not written."""
         return max(self._skipped_ns - self.written_ns, 0)
 
-    async def reach(self, time_ns: int) -> None:
+    async def wait_written(self, time_ns: int) -> None:
         """Wait a few seconds at most until the timeline is written up to a recent time."""
         self._quiet_ticks = 0
         if time_ns < time.time_ns() + SILENCE_NS:
@@ -77,7 +77,7 @@ class TimelineRecorder:
                 state[name].update(table.rows(shard))
         return state
 
-    async def _follow(self, name: str) -> None:
+    async def _watch_table(self, name: str) -> None:
         async for changes in self._tables[name].changes():
             now_ns = time.time_ns()
             for change in changes:
@@ -95,7 +95,7 @@ class TimelineRecorder:
                     self._skipped_ns = now_ns
             elif self.deferred_ns:  # store the end of the span before the gap
                 self._confirmed.set()
-            await wait_for_beat(TICK_SECONDS)
+            await wait_for_tick(TICK_SECONDS)
 
     async def _write(self) -> None:
         is_recording = True

@@ -44,28 +44,28 @@ class TimelineRequests:
         """The calls, for :func:`cilia.rpc.calls.serve`."""
         return {
             **timeline.HUBBLE_TIMELINE.handled_by(lambda _: self._database.read(read_timeline)),
-            **timeline.HUBBLE_POLICIES_AT.handled_by(partial(self._list, POLICIES, _view_as(PastPolicy))),
+            **timeline.HUBBLE_POLICIES_AT.handled_by(partial(self._list, POLICIES, _converter_to(PastPolicy))),
             **timeline.HUBBLE_IDENTITIES_AT.handled_by(
                 partial(self._list, IDENTITIES, lambda key, row: PastIdentity(key, row.labels))
             ),
-            **timeline.HUBBLE_ENDPOINTS_AT.handled_by(partial(self._list, ENDPOINTS, _view_as(PastEndpoint))),
+            **timeline.HUBBLE_ENDPOINTS_AT.handled_by(partial(self._list, ENDPOINTS, _converter_to(PastEndpoint))),
             **timeline.HUBBLE_VERDICT_AT.handled_by(self._explain),
         }
 
     async def _list(self, table: Table[Any, Any], view: Callable[[Any, Any], V], request: ListAt) -> Page[V]:
         await self._reach(request.time_ns)
-        page = await self._page(table, request)
+        page = await self._read_page(table, request)
         return Page(tuple(view(*item) for item in page.items), page.next)
 
     async def _explain(self, request: ExplainAt) -> Explained:
         await self._reach(request.time_ns)
         async with self._judging:
             state = StoredState(
-                await self._rows(POLICIES, request.time_ns),
-                await self._rows(IDENTITIES, request.time_ns),
-                await self._rows(ENDPOINTS, request.time_ns),
-                await self._rows(NODES, request.time_ns),
-                await self._rows(PREFIXES, request.time_ns),
+                await self._read_all_rows(POLICIES, request.time_ns),
+                await self._read_all_rows(IDENTITIES, request.time_ns),
+                await self._read_all_rows(ENDPOINTS, request.time_ns),
+                await self._read_all_rows(NODES, request.time_ns),
+                await self._read_all_rows(PREFIXES, request.time_ns),
             )
             try:
                 return await asyncio.to_thread(state.explain, request.flow, self._options)
@@ -74,17 +74,17 @@ class TimelineRequests:
                     Problem(ProblemCode.NOT_FOUND, f"at {format_rfc3339(request.time_ns)}, {error}")
                 ) from error
 
-    async def _page(self, table: Table[K, V], request: ListAt) -> Page[tuple[K, V]]:
+    async def _read_page(self, table: Table[K, V], request: ListAt) -> Page[tuple[K, V]]:
         return await self._database.read(lambda sql: read_page(sql, table, request))
 
-    async def _rows(self, table: Table[K, V], time_ns: int) -> dict[K, V]:
-        page = await self._page(table, ListAt(time_ns))
+    async def _read_all_rows(self, table: Table[K, V], time_ns: int) -> dict[K, V]:
+        page = await self._read_page(table, ListAt(time_ns))
         rows = dict(page.items)
         while page.next:
-            page = await self._page(table, ListAt(time_ns, page.next))
+            page = await self._read_page(table, ListAt(time_ns, page.next))
             rows.update(page.items)
         return rows
 
 
-def _view_as(item: type[V]) -> Callable[[object, object], V]:
+def _converter_to(item: type[V]) -> Callable[[object, object], V]:
     return lambda _, row: msgspec.convert(row, item, from_attributes=True)

@@ -13,9 +13,9 @@ from services.hubble.history.config import Retention
 from services.hubble.history.database import FOREVER, excess_bytes, find_cut, scalar, select, to_json
 from services.hubble.history.timeline.journal import Entry, RowChange, State
 
-ROWS: Final = 2000
+BATCH_ROWS: Final = 2000
 """Rows per SQL statement."""
-_SIZES: Final = f"SELECT until, length(row) + 100 AS size FROM versions WHERE until < {FOREVER} ORDER BY until"
+_SIZES_SQL: Final = f"SELECT until, length(row) + 100 AS size FROM versions WHERE until < {FOREVER} ORDER BY until"
 SCHEMA: Final = f"""
 CREATE TABLE IF NOT EXISTS spans (began INTEGER PRIMARY KEY, since INTEGER, until INTEGER);
 CREATE TABLE IF NOT EXISTS versions (
@@ -59,7 +59,7 @@ def _checkpoint(sql: Connection, state: State, time_ns: int) -> None:
 def _apply(sql: Connection, changes: Iterable[RowChange]) -> None:
     rows = ((time_ns, table, to_json(key), to_json(row)) for time_ns, table, key, row in changes)
     columns = ", ".join(f"json_extract(value, '$[{column}]')" for column in range(4))
-    while some := [*islice(rows, ROWS)]:
+    while some := [*islice(rows, BATCH_ROWS)]:
         sql.execute(f"INSERT INTO changes SELECT {columns} FROM json_each(?)", (to_json(some),))
 
 
@@ -71,8 +71,8 @@ def trim(sql: Connection, retention: Retention, now_ns: int) -> int:
     horizon = now_ns - retention.age_ns
     ended = f"versions WHERE until < {FOREVER} AND until <= ?"
     if excess := excess_bytes(sql, retention.size_bytes):
-        horizon = max(horizon, find_cut(select(sql, "until, size", f"({_SIZES} LIMIT {ROWS})"), excess))
+        horizon = max(horizon, find_cut(select(sql, "until, size", f"({_SIZES_SQL} LIMIT {BATCH_ROWS})"), excess))
     sql.execute("DELETE FROM spans WHERE until < ?", (horizon,))
     sql.execute("UPDATE spans SET since = ?1 WHERE since < ?1", (horizon,))
     query = f"DELETE FROM versions WHERE rowid IN (SELECT rowid FROM {ended} LIMIT ?)"
-    return sql.execute(query, (horizon, ROWS)).rowcount
+    return sql.execute(query, (horizon, BATCH_ROWS)).rowcount

@@ -30,9 +30,9 @@ async def join(etcd: Membership, *, own_url: str, names: Mapping[str, str], data
         etcd's ``--initial-cluster``; empty if the node is a member already and has its data.
     """
     members = await etcd.members()
-    if _has_log(data) and any(member.peer_url == own_url for member in members):
+    if _has_wal(data) and any(member.peer_url == own_url for member in members):
         return ""
-    _set_aside(data)
+    _archive_data_dir(data)
     for member in members:
         if member.peer_url == own_url or member.peer_url not in names:
             await etcd.remove(member)
@@ -40,11 +40,11 @@ async def join(etcd: Membership, *, own_url: str, names: Mapping[str, str], data
     return ",".join(f"{names[each.peer_url]}={each.peer_url}" for each in await etcd.add_learner(own_url))
 
 
-def _has_log(data: Path) -> bool:
+def _has_wal(data: Path) -> bool:
     return (data / "wal").is_dir()
 
 
-def _set_aside(data: Path) -> None:
+def _archive_data_dir(data: Path) -> None:
     if data.exists():
         data.rename(data.with_name(f"{data.name}.{time.strftime('%Y%m%dT%H%M%S')}"))
 
@@ -62,7 +62,7 @@ async def _join_with_retry(arguments: argparse.Namespace) -> str:
                 f"failed to join etcd, will retry: {error}; if etcd has lost its quorum, run 'cilia restore'",
                 file=sys.stderr,
             )
-            await backoff.pause()
+            await backoff.sleep()
 
 
 if __name__ == "__main__":

@@ -18,9 +18,9 @@ from cilia.contracts.realisation import Acknowledgement
 from cilia.contracts.services import Backend, BackendKey, Service, shard_of
 from cilia.contracts.tables import Endpoint
 from cilia.table.subscriber import TableSubscriber
-from laboratory.kubernetes.double.server import Double
-from laboratory.kubernetes.double.storage import Json
-from laboratory.programs.services import Stage
+from laboratory.kubernetes.fake_api.server import FakeApiServer
+from laboratory.kubernetes.fake_api.storage import Json
+from laboratory.programs.services import Harness
 from laboratory.requests import ask
 from laboratory.wait import wait_until
 from tests.unit.kubernetes.imports.manifests import CNP, GROUP, manifest, pool
@@ -30,8 +30,8 @@ from tests.unit.kubernetes.imports.manifests import CNP, GROUP, manifest, pool
 class Rig:
     """Kubernetes' side and Cilia's; names are of the namespace shop."""
 
-    stage: Stage
-    api: Double
+    stage: Harness
+    api: FakeApiServer
     services: TableSubscriber[str, Service]
     backends: TableSubscriber[BackendKey, Backend]
 

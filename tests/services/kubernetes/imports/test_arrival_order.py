@@ -3,7 +3,7 @@
 import pytest
 
 from laboratory.wait import wait_until
-from services.kubernetes.imports import rounds
+from services.kubernetes.imports import batch_queue
 from tests.services.kubernetes.imports.rig import Rig
 from tests.unit.kubernetes.imports.manifests import balancer, cnp, pool
 
@@ -33,8 +33,8 @@ async def test_only_persistent_import_error_creates_kubernetes_event(rig: Rig) -
 async def test_new_lb_ip_pool_triggers_immediate_retry_of_rejected_service(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(rounds, "FIRST_PAUSE_SECONDS", 3600)
-    monkeypatch.setattr(rounds, "MAX_PAUSE_SECONDS", 3600)
+    monkeypatch.setattr(batch_queue, "FIRST_BACKOFF_SECONDS", 3600)
+    monkeypatch.setattr(batch_queue, "MAX_BACKOFF_SECONDS", 3600)
     rig.api.apply(balancer(loadBalancerIP="203.0.113.9"))
     async with rig.watcher():
         await rig.wait_row(balancer_ips=())

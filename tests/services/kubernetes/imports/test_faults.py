@@ -20,11 +20,11 @@ from cilia.contracts.origins import Fence
 from cilia.contracts.policies import ApplyPolicies
 from cilia.errors import Refused
 from cilia.kvstore import EtcdConfig, connect_kvstore
-from cilia.owner import mirror
-from laboratory.kubernetes.double.server import Call, Double
-from laboratory.kubernetes.double.storage import Json
+from cilia.replica import mirror
+from laboratory.kubernetes.fake_api.server import Call, FakeApiServer
+from laboratory.kubernetes.fake_api.storage import Json
 from laboratory.programs.servers import Server, start_etcd, start_nats
-from laboratory.programs.services import Stage
+from laboratory.programs.services import Harness
 from laboratory.requests import ask
 from laboratory.wait import wait_until
 from services.kubernetes.imports import owners
@@ -32,7 +32,7 @@ from tests.services.kubernetes.imports.rig import Rig
 from tests.unit.kubernetes.imports.manifests import CNP, cnp, service
 
 
-async def deliver(stage: Stage, heard: Json) -> ProblemCode | None:
+async def deliver(stage: Harness, heard: Json) -> ProblemCode | None:
     """Bring a request to its owner once more, with all the time that it had at first."""
     owner, kind = ("policy", ApplyPolicies) if CNP in heard["text"] else ("loadbalancer", ApplyServices)
     request = kind(heard["text"], author=heard["author"], fence=Fence(**heard["fence"]))
@@ -75,10 +75,10 @@ async def test_kubernetes_import_writes_from_former_leader_are_rejected(rig: Rig
 
 
 async def test_delayed_kubernetes_import_request_cannot_overwrite_later_request(
-    stage: Stage, api: Double, monkeypatch: pytest.MonkeyPatch
+    stage: Harness, api: FakeApiServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Within one leader's term, a delayed request must not recreate a policy deleted after it."""
-    monkeypatch.setattr(owners, "ANSWER_SECONDS", 0.3)
+    monkeypatch.setattr(owners, "RESPONSE_SECONDS", 0.3)
     held, bus = asyncio.Queue[Msg](), stage.bus
     hanging = await bus.subscribe(f"{bus.subjects.request('policy', 'apply')}.*", held.put)
     api.apply(cnp())
@@ -91,7 +91,7 @@ async def test_delayed_kubernetes_import_request_cannot_overwrite_later_request(
             assert await deliver(stage, late) is ProblemCode.FORBIDDEN
 
 
-async def test_oversized_kubernetes_import_batch_is_split_in_halves(stage: Stage, api: Double) -> None:
+async def test_oversized_kubernetes_import_batch_is_split_in_halves(stage: Harness, api: FakeApiServer) -> None:
     api.apply(*(cnp(f"p{number}") for number in range(40)))
     async with (
         stage.inside("policy", etcd_max_txn_ops="16"),
@@ -130,7 +130,7 @@ class TestWithAnEtcdOfItsOwn:
 
     async def test_changes_lost_by_etcd_restore_are_reimported(self, rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
         """The backup is of this very term, so that it has the leader's key and its lease."""
-        monkeypatch.setattr(mirror, "OWNERS_SECONDS", 0.0)  # ipam and identity don't run
+        monkeypatch.setattr(mirror, "RESTORE_SECONDS", 0.0)  # ipam and identity don't run
         etcd, data, backup = rig.stage.etcd, rig.stage.directory / "etcd", rig.stage.directory / "backup"
         rig.api.apply(cnp(port=1), cnp("gone"))
         async with rig.watcher():

@@ -2,7 +2,7 @@
 
 from cilia.contracts.pod_pools import FAMILY_POOLS, IP_POOL, PoolChoice
 from cilia.contracts.workloads import WORKLOADS
-from laboratory.kubernetes.double.objects import namespace, pod
+from laboratory.kubernetes.fake_api.objects import namespace, pod
 from laboratory.wait import wait_until
 from tests.services.kubernetes.imports.rig import Rig
 from tests.services.kubernetes.test_workloads import WEB, subscribed

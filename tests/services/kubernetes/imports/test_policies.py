@@ -13,10 +13,10 @@ from cilia.contracts.replicas import ReplicaStatus
 from cilia.policy.engine.options import Mode
 from cilia.policy.language.enforcement import Enforcement
 from cilia.policy.reduction.second_names import second_key
-from laboratory.kubernetes.double.server import Call
+from laboratory.kubernetes.fake_api.server import Call
 from laboratory.requests import ask
 from laboratory.wait import wait_until
-from services.kubernetes.imports import survey
+from services.kubernetes.imports import enforcement
 from tests.services.kubernetes.imports.rig import Rig
 from tests.unit.kubernetes.imports.manifests import CCNP, CNP, GROUP, cnp, manifest, marked, network_policy
 
@@ -204,8 +204,8 @@ async def test_policy_enforcement_condition_counts_acknowledging_nodes(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A hundred nodes cause no more status writes than one node."""
-    monkeypatch.setattr(survey, "GRACE_SECONDS", 0.0)
-    monkeypatch.setattr(survey, "SWEEP_SECONDS", 0.1)
+    monkeypatch.setattr(enforcement, "GRACE_SECONDS", 0.0)
+    monkeypatch.setattr(enforcement, "SWEEP_SECONDS", 0.1)
     nodes = [f"n{number:02}" for number in range(100)]
     async with rig.watcher():
         await rig.settle()

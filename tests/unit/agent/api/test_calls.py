@@ -28,8 +28,8 @@ class FakePolicy:
         self.realised: Mapping[Identity, Revision] = {WEB: Revision(12)}
         self.refused: dict[Identity, Exception] = {}
 
-    def in_force(self, identity: Identity) -> bool:
-        return self._node.kernel.in_force(identity)
+    def is_enforced(self, identity: Identity) -> bool:
+        return self._node.kernel.is_enforced(identity)
 
     def read(self, identity: Identity) -> dict[PolicyKey, PolicyEntry]:
         return {KEY: ENTRY} if identity == WEB else {}
@@ -165,6 +165,6 @@ async def test_endpoint_status_shows_traffic_block_and_nodes_yet_to_confirm_pod(
     made = await setting.call("endpoint-create", request("web"))
     assert (made.is_blocked, made.held_for, made.policy_problem) == (False, (), "")
     await setting.node.lifecycle.block(made.id)
-    monkeypatch.setattr(setting.node.holds, "nodes_of", lambda _: ("node2",))
+    monkeypatch.setattr(setting.node.holds, "awaited_nodes", lambda _: ("node2",))
     found = await setting.call("endpoint-get", named("web"))
     assert (found.is_blocked, found.held_for) == (True, ("node2",))

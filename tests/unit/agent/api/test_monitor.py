@@ -7,7 +7,7 @@ import pytest
 from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
 from cilia.contracts.ids import NodeName
 from services.agent.api.monitor import MAX_UNREAD_BYTES
-from services.agent.api.socket import Socket
+from services.agent.api.socket import ApiSocket
 from services.agent.monitoring.flows.reader import FlowSignal
 from tests.unit.agent.api.test_socket import caller
 from tests.unit.agent.loops import running, until
@@ -20,7 +20,7 @@ def flow(kind, endpoint):
 @pytest.fixture
 async def agent(tmp_path):
     path, sinks = tmp_path / "agent.sock", FlowSignal()
-    async with running(Socket(path, {}, sinks).run):
+    async with running(ApiSocket(path, {}, sinks).run):
         await until(path.exists)
         yield path, sinks
 

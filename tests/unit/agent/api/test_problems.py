@@ -12,11 +12,11 @@ from cilia.datapath.errors import DatapathError, MapFull
 from cilia.errors import Refused
 from cilia.net.netns import NoNetworkNamespace
 from services.agent import errors
-from services.agent.api.problems import problem_of, refusing
+from services.agent.api.problems import error_to_problem, with_api_errors
 
 CASES: tuple[tuple[Exception, ProblemCode, str, str], ...] = (
     (errors.UnknownEndpoint("name", "shop/web"), ProblemCode.NOT_FOUND, "name", "shop/web"),
-    (errors.ExistsOtherwise("shop/web", "labels", "app=web"), ProblemCode.CONFLICT, "labels", "app=web"),
+    (errors.EndpointConflict("shop/web", "labels", "app=web"), ProblemCode.CONFLICT, "labels", "app=web"),
     (errors.NameTaken("shop/web", "/run/netns/web"), ProblemCode.CONFLICT, "name", "shop/web"),
     (errors.BadField("interface", "lo", "no"), ProblemCode.INVALID, "interface", "lo"),
     (errors.InterfaceTaken("eth0", "/run/netns/web"), ProblemCode.CONFLICT, "interface", "eth0"),
@@ -24,16 +24,16 @@ CASES: tuple[tuple[Exception, ProblemCode, str, str], ...] = (
     (NoNetworkNamespace("/run/netns/web", "no"), ProblemCode.INVALID, "netns", "/run/netns/web"),
     (errors.PoolExhausted(("10.1.0.0/28",), 13), ProblemCode.EXHAUSTED, "", ""),
     (errors.AddressTaken("10.1.0.1", "it is the gateway"), ProblemCode.CONFLICT, "addresses", "10.1.0.1"),
-    (errors.NodeDrains(NodeName("node1")), ProblemCode.CONFLICT, "node", "node1"),
+    (errors.NodeDraining(NodeName("node1")), ProblemCode.CONFLICT, "node", "node1"),
     (errors.NoEndpointId(65_535), ProblemCode.EXHAUSTED, "", ""),
-    (errors.NotRecorded(Path("state"), OSError(28, "No space left on device")), ProblemCode.EXHAUSTED, "", ""),
-    (errors.NoSlot(Identity(300), 4095), ProblemCode.EXHAUSTED, "", ""),
+    (errors.RecordWriteFailed(Path("state"), OSError(28, "No space left on device")), ProblemCode.EXHAUSTED, "", ""),
+    (errors.NoPolicySlot(Identity(300), 4095), ProblemCode.EXHAUSTED, "", ""),
     (errors.PatternsDoNotFit(Identity(300), "the map is full"), ProblemCode.EXHAUSTED, "", ""),
     (errors.PolicyDoesNotFit(Identity(300), 100, 10), ProblemCode.EXHAUSTED, "", ""),
     (MapFull("cilia_endpoints", 16, 7, key=b"", done=0), ProblemCode.EXHAUSTED, "", ""),
     (BadLabel("web;db", "no"), ProblemCode.INVALID, "labels", "web;db"),
     (errors.RulesNotInEnvoy(Identity(300)), ProblemCode.UNAVAILABLE, "", ""),
-    (errors.TooSlow("its link", 2.5), ProblemCode.UNAVAILABLE, "timeout_seconds", "2.5"),
+    (errors.CallTimedOut("its link", 2.5), ProblemCode.UNAVAILABLE, "timeout_seconds", "2.5"),
     (TimeoutError(), ProblemCode.UNAVAILABLE, "timeout_seconds", ""),
     (errors.LinkFailed("creation", "eth0", "/run/netns/web", "no"), ProblemCode.INTERNAL, "", ""),
     (errors.UnknownBlock("10.9.0.1", ()), ProblemCode.INTERNAL, "", ""),
@@ -43,7 +43,7 @@ CASES: tuple[tuple[Exception, ProblemCode, str, str], ...] = (
 
 @pytest.mark.parametrize(("error", "code", "field", "value"), CASES, ids=lambda each: type(each).__name__)
 def test_agent_error_maps_to_api_code_and_field(error: Exception, code: ProblemCode, field: str, value: str) -> None:
-    problem = problem_of(error)  # type: ignore[arg-type]
+    problem = error_to_problem(error)  # type: ignore[arg-type]
     assert (problem.code, problem.field, problem.value) == (code, field, value)
     assert problem.message
     if str(error):
@@ -65,8 +65,8 @@ async def test_agent_error_is_converted_to_api_error(error: Exception) -> None:
         raise error
 
     with pytest.raises(Refused) as caught:
-        await refusing(answer)(Empty())
-    assert caught.value.problem == problem_of(error)  # type: ignore[arg-type]
+        await with_api_errors(answer)(Empty())
+    assert caught.value.problem == error_to_problem(error)  # type: ignore[arg-type]
     assert caught.value.__cause__ is error
 
 
@@ -79,7 +79,7 @@ async def test_agent_error_conversion_leaves_responses_and_other_exceptions_unch
             raise raised.pop(0)
         return Empty()
 
-    call = refusing(answer)
+    call = with_api_errors(answer)
     with pytest.raises(Refused) as caught:
         await call(Empty())
     assert caught.value is refusal

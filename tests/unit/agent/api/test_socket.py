@@ -12,7 +12,7 @@ from cilia.contracts.agent import EndpointReference, MapQuery
 from cilia.contracts.messages import Empty, Problem, ProblemCode
 from cilia.errors import Refused, Unavailable
 from services.agent.api import socket as module
-from services.agent.api.socket import LINE_LIMIT, Socket
+from services.agent.api.socket import LINE_LIMIT, ApiSocket
 from services.agent.monitoring.flows.reader import FlowSignal
 from tests.unit.agent.loops import running, until
 
@@ -53,7 +53,7 @@ class Service:
 async def served(directory: Path) -> AsyncIterator[Path]:
     """Serve the calls; give the socket's path."""
     path = directory / "run" / "agent.sock"
-    async with running(Socket(path, Service().calls(), FlowSignal()).run):
+    async with running(ApiSocket(path, Service().calls(), FlowSignal()).run):
         await until(path.exists)
         yield path
 
@@ -135,7 +135,7 @@ async def test_agent_api_client_disconnect_does_not_affect_other_clients(tmp_pat
 
 
 async def test_agent_api_client_over_connection_limit_gets_busy_error(tmp_path: Path, monkeypatch: Any) -> None:
-    monkeypatch.setattr(module, "CALLERS", 2)
+    monkeypatch.setattr(module, "MAX_CLIENTS", 2)
     async with served(tmp_path) as path, caller(path) as first, caller(path) as second:
         for reader, writer in (first, second):
             writer.write(call("echo") + b"\n")
@@ -152,7 +152,7 @@ async def test_agent_api_client_over_connection_limit_gets_busy_error(tmp_path: 
 async def test_agent_api_socket_is_root_only_and_replaces_stale_socket(tmp_path: Path) -> None:
     (tmp_path / "run").mkdir()
     (tmp_path / "run" / "agent.sock").write_text("left by a former agent")
-    async with running(Socket(tmp_path / "run" / "agent.sock", Service().calls(), FlowSignal()).run):
+    async with running(ApiSocket(tmp_path / "run" / "agent.sock", Service().calls(), FlowSignal()).run):
         path = tmp_path / "run" / "agent.sock"
         await until(path.is_socket)
         await until(lambda: stat.S_IMODE(path.stat().st_mode) == 0o600)

@@ -9,7 +9,7 @@ from cilia.contracts.agent import AgentState, LoopName, LoopStatus, TableStatus
 from cilia.contracts.ids import NodeName
 from cilia.diagnostics.metrics import Metrics, rss_bytes
 from cilia.rpc.settings import RunningSettings
-from services.agent.api.status import STARTING_SECONDS, Status, state_of
+from services.agent.api.status import STARTING_SECONDS, StatusCollector, agent_state
 from services.agent.config import Config
 from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.pods.endpoint.store import Endpoints
@@ -30,7 +30,7 @@ class FakeSubsystem(Subsystem):
     def errors(self) -> Iterable[str]:
         return self._errors
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         metrics.gauge(self._name, "of a fake", lambda: 5)
 
 
@@ -54,7 +54,7 @@ class FakeEndpoints(FakeSubsystem):
         super().__init__("rows")
         self.endpoints = Endpoints([pod(7), pod(8, "db")])
 
-    def ready(self) -> int:
+    def count_ready(self) -> int:
         return 1
 
 
@@ -62,11 +62,11 @@ def table(name: str, *, complete: bool = True) -> TableStatus:
     return TableStatus(name=name, complete=complete, shards=1, rows=3, sequence=9, resyncs=0)
 
 
-def status(*subsystems: Subsystem, age: float = 60.0, complete: bool = True) -> Status:
+def status(*subsystems: Subsystem, age: float = 60.0, complete: bool = True) -> StatusCollector:
     times = iter([0.0, age])
     node, endpoints = FakeNode(complete=complete), FakeEndpoints()
     config = Config(node=NodeName("node1"), ipv4="192.0.2.1", ipv6="2001:db8::1")
-    return Status(
+    return StatusCollector(
         config,
         cast(NodeSubsystem, node),
         cast(EndpointSubsystem, endpoints),
@@ -91,7 +91,7 @@ def status(*subsystems: Subsystem, age: float = 60.0, complete: bool = True) -> 
 def test_agent_health_derives_from_errors_uptime_and_initial_sync(
     degraded: str, uptime: float, complete: bool, state: AgentState
 ) -> None:
-    assert state_of(degraded, uptime, (table("nodes"), table("policies", complete=complete))) is state
+    assert agent_state(degraded, uptime, (table("nodes"), table("policies", complete=complete))) is state
 
 
 def test_agent_status_includes_every_subsystem() -> None:
@@ -109,14 +109,14 @@ def test_agent_subsystem_errors_are_joined_skipping_empty_strings() -> None:
     degraded = status(
         FakeSubsystem("routes", "", "no route"), FakeSubsystem("policy"), FakeSubsystem("ipcache", "full")
     )
-    assert degraded.degraded() == "no route; full"
+    assert degraded.degraded_reason() == "no route; full"
     assert degraded.status().state is AgentState.DEGRADED
-    assert status(FakeSubsystem("routes", "")).degraded() == ""
+    assert status(FakeSubsystem("routes", "")).degraded_reason() == ""
 
 
 def test_agent_metrics_cover_subsystems_and_process() -> None:
     metrics = Metrics()
-    status(FakeSubsystem("routes")).measure(metrics)
+    status(FakeSubsystem("routes")).register_metrics(metrics)
     text = metrics.prometheus().decode()
     for name in ("registration", "rows", "routes"):
         assert f"cilia_{name} 5.0" in text
@@ -128,5 +128,5 @@ def test_agent_subsystem_base_class_has_empty_defaults() -> None:
     subsystem = Subsystem()
     assert (dict(subsystem.loops()), tuple(subsystem.statuses()), tuple(subsystem.errors())) == ({}, (), ())
     assert dict(subsystem.map_entries()) == {}
-    subsystem.measure(Metrics())
+    subsystem.register_metrics(Metrics())
     subsystem.close()

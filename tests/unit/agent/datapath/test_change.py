@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from cilia.abi import maps
 from cilia.abi.enums import ChangePart
-from services.agent.datapath.change import ChangeWord, settle_changes
+from services.agent.datapath.change import ChangeCounter, clear_in_progress_marks
 from tests.unit.agent.maps import FakeObjects
 
 
@@ -17,7 +17,7 @@ class Setting:
         objects = FakeObjects()
         self.word = objects.array(maps.CHANGE)
         self.objects = objects.loaded
-        self.writers = ChangeWord(self.objects), ChangeWord(self.objects)
+        self.writers = ChangeCounter(self.objects), ChangeCounter(self.objects)
 
     @property
     def under_way(self) -> int:
@@ -55,7 +55,7 @@ def test_datapath_change_counter_never_repeats_earlier_value(steps: list[str]) -
                 changes[who].pop().__exit__(None, None, None)  # type: ignore[attr-defined]
                 assert here.word.load_u32(0) not in before
             case ["note"]:
-                here.writers[0].note()
+                here.writers[0].invalidate()
                 assert here.word.load_u32(0) not in before
         assert here.under_way == (len(changes["0"]) + len(changes["1"])) % ChangePart.DONE
         before.append(here.word.load_u32(0))
@@ -65,6 +65,6 @@ def test_datapath_change_counter_never_repeats_earlier_value(steps: list[str]) -
 def test_agent_restart_after_interrupted_map_update_invalidates_cached_verdicts(left: int) -> None:
     here = Setting()
     here.word.store_u32(0, left)
-    settle_changes(here.objects)
+    clear_in_progress_marks(here.objects)
     assert here.under_way == 0
     assert here.word.load_u32(0) not in (left, left & ~ChangePart.UNDER_WAY)

@@ -39,10 +39,10 @@ class Setting:
         self.repaired: list[dict[int, str]] = []
         self.settled: list[Any] = []
         self.companions = ()
-        monkeypatch.setattr(module, "drop_former_links", lambda _pins: None)
+        monkeypatch.setattr(module, "drop_stale_links", lambda _pins: None)
         monkeypatch.setattr(module, "ensure_devices", self._ensure_devices)
         monkeypatch.setattr(module, "Programs", lambda *_: self)
-        monkeypatch.setattr(module, "settle_changes", self.settled.append)
+        monkeypatch.setattr(module, "clear_in_progress_marks", self.settled.append)
 
     def close(self) -> None:
         pass

@@ -5,12 +5,12 @@ from collections.abc import Iterable
 from cilia.abi import maps
 from cilia.abi.enums import HostAddressKind
 from cilia.abi.structs import HostAddressKey
-from services.agent.base.address import number, packed, unpacked
+from services.agent.base.address import ip_to_int, pack_ip, unpack_ip
 from services.agent.datapath.maptable import MapTable
 from tests.unit.agent.maps import FakeObjects
 
 OWN, BROADCAST = HostAddressKind.OWN, HostAddressKind.BROADCAST
-FIRST, SECOND, SIXTH = number("192.0.2.1"), number("192.0.2.2"), number("2001:db8::1")
+FIRST, SECOND, SIXTH = ip_to_int("192.0.2.1"), ip_to_int("192.0.2.2"), ip_to_int("2001:db8::1")
 
 
 class Table:
@@ -20,9 +20,9 @@ class Table:
         self.table: MapTable[int, HostAddressKind, HostAddressKey, int] = MapTable(
             self.objects.loaded,
             maps.HOST_ADDRESSES,
-            pack_key=lambda address: HostAddressKey(packed(address)),
+            pack_key=lambda address: HostAddressKey(pack_ip(address)),
             pack_value=int,
-            unpack=lambda key, kind: (unpacked(key.address), HostAddressKind(kind)),
+            unpack=lambda key, kind: (unpack_ip(key.address), HostAddressKind(kind)),
             written=self.note,
         )
 

@@ -4,7 +4,7 @@ import pytest
 
 from services.agent.config import Config
 from services.agent.pods.cni.settings import CniConfig
-from services.agent.preflight.software import check_cni, check_networkd, judge_runtime
+from services.agent.preflight.software import check_cni, check_networkd, check_runtime_version
 
 
 def write(path, text=""):
@@ -25,7 +25,7 @@ def write(path, text=""):
     ],
 )
 def test_container_runtime_preflight_result_depends_on_runtime_version(program, output, verdict):
-    assert judge_runtime(program, output).verdict == verdict
+    assert check_runtime_version(program, output).verdict == verdict
 
 
 @pytest.mark.parametrize(

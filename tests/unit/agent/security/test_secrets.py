@@ -31,13 +31,13 @@ async def rig():
 
 async def test_agent_secret_cache_uses_nats_only_while_a_secret_is_needed(rig):
     cache, bus, _ = rig
-    cache.want(())
+    cache.set_wanted(())
     await asyncio.sleep(0)
     assert bus.mock_calls == []
     bus.call.return_value = FETCHED
-    cache.want([NEW])
+    cache.set_wanted([NEW])
     await wait_until(cache.values)
-    cache.want(())
+    cache.set_wanted(())
     await wait_until(lambda: bus.unsubscribe.called)
     assert (cache.values(), bus.call.call_count) == ({}, 1)
 
@@ -45,17 +45,17 @@ async def test_agent_secret_cache_uses_nats_only_while_a_secret_is_needed(rig):
 async def test_agent_keeps_cached_secrets_during_nats_outage(rig):
     cache, bus, changed = rig
     bus.connected, bus.call.side_effect = False, Unavailable("bus", "down")
-    cache.want([OLD, NEW])
+    cache.set_wanted([OLD, NEW])
     await wait_until(lambda: changed.called)
     assert cache.are_settled([OLD, NEW])
-    assert (cache.values(), cache.unknown()) == (KNOWN, {"a/new": {}})
+    assert (cache.values(), cache.unfetched()) == (KNOWN, {"a/new": {}})
     assert cache.problems() == ("secret a/new could not be fetched: bus is unavailable: down",)
 
 
 async def test_secret_denied_by_lagging_replica_is_requested_again(rig):
     cache, bus, changed = rig
     bus.call.side_effect = [SecretsFetched(5, denied=("a/new",)), FETCHED]
-    cache.want([NEW])
+    cache.set_wanted([NEW])
     await wait_until(lambda: cache.are_settled([NEW]))
     assert (cache.values(), changed.call_count) == ({"a/new": {"x": b"2"}}, 1)
 
@@ -63,7 +63,7 @@ async def test_secret_denied_by_lagging_replica_is_requested_again(rig):
 async def test_agent_refetches_secrets_only_when_announced_version_changes(rig):
     cache, bus, _ = rig
     bus.call.side_effect = [FETCHED, SecretsFetched(9, missing=("a/new",))]
-    cache.want([NEW])
+    cache.set_wanted([NEW])
     await wait_until(cache.values)
     for version, requests in ((5, 1), (9, 2)):
         await bus.subscribe.call_args.args[1](SimpleNamespace(data=encode(SecretsBeacon(version))))

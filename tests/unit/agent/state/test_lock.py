@@ -12,7 +12,7 @@ import pytest
 from cilia.contracts.ids import NodeName
 from cilia.files.formats import FORMAT_VERSION, UnsupportedFormat, check_json_format
 from services.agent.config import Config
-from services.agent.errors import AgentRuns, CannotStart
+from services.agent.errors import AgentAlreadyRunning, CannotStart
 from services.agent.state import lock as module
 from services.agent.state.lock import lock_node
 from services.agent.state.pin_format import FORMAT_LINK, check_pin_format
@@ -63,7 +63,7 @@ def test_second_agent_on_node_fails_with_error_naming_lock_holder(tmp_path: Path
     own = {name: tmp_path / f"other-{name}" for name in ("state", "pins")} | {shared: tmp_path / shared}
     with holder(tmp_path) as first:
         first.send_signal(signal.SIGSTOP)  # one that hangs has it, too: it may go on
-        with pytest.raises(AgentRuns, match=f"process {first.pid}.* is using .*{shared}") as refused:
+        with pytest.raises(AgentAlreadyRunning, match=f"process {first.pid}.* is using .*{shared}") as refused:
             lock_node(config(own["state"], own["pins"], tmp_path / "other.sock")).__enter__()
         assert refused.value.pid == first.pid
 
@@ -77,7 +77,7 @@ def test_agent_lock_is_released_when_process_is_killed(tmp_path: Path) -> None:
 
 
 def test_agent_that_fails_to_get_all_locks_releases_those_it_took(tmp_path: Path) -> None:
-    with holder(tmp_path), pytest.raises(AgentRuns):
+    with holder(tmp_path), pytest.raises(AgentAlreadyRunning):
         lock_node(config(tmp_path / "other", tmp_path / "pins", tmp_path / "agent.sock")).__enter__()
     for _ in range(2):
         with lock_node(config(tmp_path / "other", tmp_path / "pins", tmp_path / "agent.sock")):

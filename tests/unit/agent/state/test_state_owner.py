@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from cilia.contracts.ids import NodeName
 from cilia.files.formats import FORMAT_VERSION
 from services.agent.config import Config
-from services.agent.errors import ForeignState
+from services.agent.errors import StateOwnerMismatch
 from services.agent.state.owner import StateOwner, claim_state, owner_file, read_owner
 
 
@@ -23,7 +23,7 @@ def test_agent_rejects_state_directory_of_other_node_or_cluster(tmp_path: Path) 
         claim_state(own)
     for other in (replace(own, node=NodeName("node2")), replace(own, cluster="other")):
         with pytest.raises(
-            ForeignState, match="has the state of node 'node1' of cluster 'local', but this agent is node"
+            StateOwnerMismatch, match="has the state of node 'node1' of cluster 'local', but this agent is node"
         ):
             claim_state(other)
     assert read_owner(owner_file(own)) == StateOwner("local", NodeName("node1"), FORMAT_VERSION)

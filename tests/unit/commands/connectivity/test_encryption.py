@@ -8,17 +8,17 @@ from msgspec.structs import replace
 from cilia.commands.connectivity.check import Result
 from cilia.commands.connectivity.command import describe_encryption
 from cilia.commands.connectivity.encryption import watch_encryption
-from cilia.commands.connectivity.ways import WEB, Party, Role, Way
+from cilia.commands.connectivity.paths import WEB_PORT, Peer, ProbePath, Role
 from cilia.contracts.flow_events import Flow, FlowBatch, FlowKind, FlowVerdict
 from cilia.contracts.probes import Attempted
 from tests.unit.commands.fake_cluster import FakeBus, FakeSession
 from tests.unit.commands.samples import NODE1, NODE2, NODES, status
 from tests.unit.commands.test_encrypt import NODE, OFF, ON, STATUS, STUCK
 
-CLIENT = Party(Role.CLIENT, ("10.0.0.1",), NODE1, "test/client")
-SERVERS = (Party(Role.SERVER, ("10.0.0.2",), NODE1, "test/near"), Party(Role.SERVER, ("10.0.1.2",), NODE2, "test/far"))
+CLIENT = Peer(Role.CLIENT, ("10.0.0.1",), NODE1, "test/client")
+SERVERS = (Peer(Role.SERVER, ("10.0.0.2",), NODE1, "test/near"), Peer(Role.SERVER, ("10.0.1.2",), NODE2, "test/far"))
 REACHED = Attempted(True, source_port=999)
-RESULTS = [Result("", Way(CLIENT, each, each.addresses[0], *WEB), True, outcome=REACHED) for each in SERVERS]
+RESULTS = [Result("", ProbePath(CLIENT, each, each.addresses[0], *WEB_PORT), True, outcome=REACHED) for each in SERVERS]
 CLEAR = Flow(1, NODE2, FlowKind.TRACE, FlowVerdict.FORWARDED, "tcp", "10.0.0.1", "10.0.1.2", 999, 80)
 ENCRYPTED = replace(CLEAR, encrypted=True)
 
@@ -32,7 +32,7 @@ BUSY = with_device(sent_packets=50, received_packets=50)
 
 async def judge(cluster):
     async with watch_encryption(FakeSession(FakeBus(cluster), cluster), "test", [*NODES.values()]) as check:
-        return check and "\n".join(describe_encryption(await check.judge(RESULTS)))
+        return check and "\n".join(describe_encryption(await check.evaluate(RESULTS)))
 
 
 @pytest.mark.parametrize(

@@ -13,20 +13,20 @@ from cilia.contracts.mesh import Reach, Standing
 from cilia.contracts.messages import Empty, Problem, ProblemCode
 from cilia.contracts.principals import Principal, Role
 from cilia.errors import Refused
-from cilia.pki.authority import Holder, key_id, make_authority, read_certificate
-from cilia.pki.revoked import Revoked
+from cilia.pki.authority import CertInfo, key_id, make_authority, read_certificate
+from cilia.pki.revoked import RevokedSerials
 from tests.unit.commands.fake_cluster import UNAVAILABLE
 from tests.unit.commands.mesh.conftest import Member, Mesh
 
 
-def held(by: Member, host: str) -> Holder:
+def held(by: Member, host: str) -> CertInfo:
     credentials = by.credentials[host]
     assert credentials is not None
     return read_certificate(credentials.certificate.encode())
 
 
-def is_revoked(holder: Holder, host: Member) -> bool:
-    return holder.serial in Revoked(host.pki.of(Principal(Role.MESH)))
+def is_revoked(holder: CertInfo, host: Member) -> bool:
+    return holder.serial in RevokedSerials(host.pki.of(Principal(Role.MESH)))
 
 
 def test_mesh_connect_exchanges_cluster_configuration_and_certificates(mesh: Mesh) -> None:
@@ -162,7 +162,9 @@ def test_mesh_certificate_is_signed_with_ca_from_kubernetes_secret(mesh: Mesh) -
 
 
 def test_mesh_ca_switch_is_refused_until_every_peer_trusts_new_ca(full: Mesh) -> None:
-    full.east.cluster.monkeypatch.setattr("cilia.commands.admin.pki.compare_holders", lambda *_: asyncio.sleep(0, {}))
+    full.east.cluster.monkeypatch.setattr(
+        "cilia.commands.admin.pki.compare_certificates", lambda *_: asyncio.sleep(0, {})
+    )
     full.east.pki.prepare_authority(datetime.now(UTC))
     full.east.run("mesh", "connect", "north")
     run = full.east.cluster.run("--cluster", "east", "pki", "rotate", "--authority", "switch")

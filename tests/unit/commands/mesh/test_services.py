@@ -28,7 +28,7 @@ def balancer_of(member: Member) -> Balancer:
 
     def get(request: GetObjects) -> ObjectsGot:
         objects = ObjectsGot(tuple(world.cache.catalog.objects.values()))
-        return finish(requests._sharing(world.cache, request)) if request.sharing else objects
+        return finish(requests._list_sharing(world.cache, request)) if request.sharing else objects
 
     member.cluster.answers["request.loadbalancer.get"] = get
     member.cluster.tables |= world.tables._asdict()

@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from cilia.balancing.parse import parse_objects
-from cilia.commands.service.words import describe_choices
+from cilia.commands.service.formatting import describe_options
 from cilia.contracts.agent import MapContents
 from cilia.contracts.loadbalancer import ObjectsGot
 from cilia.contracts.services import Affinity, Backend, BackendKey, Balancing
@@ -81,7 +81,7 @@ def test_cli_shows_cluster_of_each_global_service_backend(cluster: FakeCluster) 
 
 def test_every_non_default_service_option_is_shown() -> None:
     service = replace(SERVICES["shop/late"], balancing=read(REFERENCE[0]).balancing, health_port=30999)
-    assert [*describe_choices(service)] == [
+    assert [*describe_options(service)] == [
         "pending: pool public is full",
         "algorithm: maglev",
         "Maglev table size: 1021",

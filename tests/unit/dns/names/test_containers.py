@@ -8,13 +8,13 @@ from msgspec.structs import replace
 from cilia.contracts.pod_names import POD_NAMES, PodNames
 from cilia.contracts.tables import Endpoint
 from cilia.dns.resolv_conf import ResolvConf, parse_resolv_conf
-from cilia.docker.containers import COMPOSE, aliases_of
+from cilia.docker.containers import COMPOSE_PREFIX, aliases_of
 from cilia.errors import BadConfig
 from services.agent.config import Config
 from services.agent.lb.names.settings import NamesConfig
 from services.agent.pods.cni.resolver import set_resolver
 from services.agent.pods.workloads.settings import KubernetesConfig
-from services.agent.preflight.firewall import Table, judge
+from services.agent.preflight.firewall import Table, find_blocks
 from services.identity.endpoints import EndpointIndex
 
 WANTED = ResolvConf(("10.1.0.1",), ("shop.svc.cluster.local",), ("ndots:5",))
@@ -49,14 +49,14 @@ def test_built_in_dns_resolver_cannot_be_enabled_under_kubernetes():
 
 @pytest.mark.parametrize(("protocol", "is_blocked"), [("udp", True), ("th", False)])
 def test_host_firewall_check_requires_dns_resolver_port_open_for_tcp_and_udp(protocol, is_blocked):
-    findings = judge(Config(**ENABLED), [Table("filter", {"input"}, [(protocol, range(53, 54))])])
+    findings = find_blocks(Config(**ENABLED), [Table("filter", {"input"}, [(protocol, range(53, 54))])])
     assert ("resolver" in str(list(findings))) == is_blocked
 
 
 def test_compose_service_dns_name_is_given_only_to_its_regular_containers():
-    labels = {f"{COMPOSE}service": "My_API", f"{COMPOSE}config-hash": "1"}
+    labels = {f"{COMPOSE_PREFIX}service": "My_API", f"{COMPOSE_PREFIX}config-hash": "1"}
     assert aliases_of("c", labels, {}) == ("c", "my_api")
-    assert aliases_of("c", labels | {f"{COMPOSE}oneoff": "True"}, {}) == ("c",)
+    assert aliases_of("c", labels | {f"{COMPOSE_PREFIX}oneoff": "True"}, {}) == ("c",)
     assert aliases_of("c", labels, image_labels=labels) == ("c",)
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from cilia.hubble.api import hubble_api
 from cilia.hubble.transport import GrpcServer, Services
-from cilia.relay.live import meanwhile
+from cilia.relay.live import in_background
 from laboratory.hubble_client import HubbleClient, open_client
 from laboratory.wait import wait_until
 from tests.unit.relay.nodes import Nodes, running_nodes
@@ -27,7 +27,7 @@ def api(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Services:
 @pytest.fixture
 async def target(api: Services, tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[str]:
     path, server = tmp_path_factory.mktemp("api") / "sock", GrpcServer(api)
-    async with meanwhile(server.serve_unix(path)):
+    async with in_background(server.serve_unix(path)):
         await wait_until(path.exists)
         yield f"unix:{path}"
         await wait_until(lambda: not server.calls)

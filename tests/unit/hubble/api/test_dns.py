@@ -15,10 +15,10 @@ from cilia.hubble.encoder import FlowEncoder
 from cilia.hubble.events import main_event
 from cilia.hubble.flows import response_of
 from services.hubble.otlp.config import OtlpConfig
-from services.hubble.otlp.records import record_of
-from services.hubble.web.choice import read_filter
-from services.hubble.web.links import MAX_NAMES, Links
-from services.hubble.web.rows import question_of
+from services.hubble.otlp.records import to_log_record
+from services.hubble.web.links import MAX_NAMES, ServiceMapLinks
+from services.hubble.web.rows import explain_request
+from services.hubble.web.selection import read_filter
 from tests.fakes.collector import attributes
 from tests.unit.hubble.api.samples import ALLOWED, DENIED, TRACED, selected
 from tests.unit.hubble.api.test_wire import read
@@ -155,14 +155,15 @@ def test_cli_flow_line_shows_dns_name(letter: str, text: str) -> None:
 
 
 def test_hubble_export_includes_dns_flows_when_configured() -> None:
-    assert [Selection(OtlpConfig(dns=each).wanted).matches(ANSWER) for each in (False, True)] == [False, True]
+    assert [Selection(OtlpConfig(dns=each).flow_request).matches(ANSWER) for each in (False, True)] == [False, True]
     assert (
-        attributes(record_of(ANSWER, 1).attributes).items() >= {"dns.question.name": NAME, "cilia.dns.ttl": 30}.items()
+        attributes(to_log_record(ANSWER, 1).attributes).items()
+        >= {"dns.question.name": NAME, "cilia.dns.ttl": 30}.items()
     )
 
 
 def test_hubble_service_map_has_edges_for_fqdns_and_denied_queries() -> None:
-    links = Links(is_one_sided=False)
+    links = ServiceMapLinks(is_one_sided=False)
     for letter in "qadc":
         links.add(FLOWS[letter], 1)
     assert [(link.destination, link.port) for link in links.take()] == [("default/db", "DNS query"), (NAME, "80/TCP")]
@@ -174,7 +175,7 @@ def test_hubble_service_map_has_edges_for_fqdns_and_denied_queries() -> None:
 
 
 def test_web_ui_verdict_explanation_uses_dns_query_and_unexpired_fqdns() -> None:
-    questions = [question_of(FLOWS[letter]) for letter in "dce"]
+    questions = [explain_request(FLOWS[letter]) for letter in "dce"]
     assert [(each.names, each.query) for each in questions] == [("", "bad.test"), (NAME, ""), ("", "")]
 
 

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from cilia.client.flows.descriptions import describe_flow
 from cilia.hubble.flows import as_hubble
-from services.hubble.otlp.records import record_of
+from services.hubble.otlp.records import to_log_record
 from tests.unit.hubble.api.samples import ALLOWED, FLOWS, selected
 
 
@@ -14,7 +14,7 @@ def test_flow_encryption_status_is_available_in_every_hubble_output_and_filter(e
     flow = replace(ALLOWED, encrypted=encrypted)
     assert as_hubble(flow, "east")["flow"]["IP"].get("encrypted", False) is encrypted
     assert describe_flow(flow).endswith(" (encrypted)") is encrypted
-    assert any(each.key == "cilia.flow.encrypted" for each in record_of(flow, 0).attributes) is encrypted
+    assert any(each.key == "cilia.flow.encrypted" for each in to_log_record(flow, 0).attributes) is encrypted
     for values in ([True], [False], [True, False]):
         assert bool(selected(flow, whitelist=[{"encrypted": values}])) is (encrypted in values)
         assert bool(selected(flow, blacklist=[{"encrypted": values}])) is (encrypted not in values)

@@ -15,9 +15,9 @@ from cilia.hubble.events import events_of, main_event
 from cilia.hubble.flows import response_of
 from cilia.hubble.json_lines import LineEncoder
 from services.hubble.otlp.config import OtlpConfig
-from services.hubble.otlp.records import record_of
-from services.hubble.web.choice import read_filter
-from services.hubble.web.links import Links
+from services.hubble.otlp.records import to_log_record
+from services.hubble.web.links import ServiceMapLinks
+from services.hubble.web.selection import read_filter
 from tests.fakes.collector import attributes
 from tests.unit.hubble.api.samples import ALLOWED, DENIED, TRACED, selected
 from tests.unit.hubble.api.test_wire import read
@@ -107,7 +107,7 @@ def test_flow_history_returns_complete_http_flows_for_cli_filters(options, lette
 
 
 def test_http_flow_support_stays_compatible_with_older_clients_and_agents():
-    for wanted in (ObserveFlows(), ObserveFlows().with_dns(), OtlpConfig().wanted):
+    for wanted in (ObserveFlows(), ObserveFlows().with_dns(), OtlpConfig().flow_request):
         assert Selection(wanted).select([*FLOWS.values()]) == [FLOWS["p"]]
     assert msgspec.json.encode(read_filter("--http-status 5+").wanted.filters) == b'[{"headers":["http-status=5+"]}]'
 
@@ -134,13 +134,13 @@ def test_suggested_policy_explain_command_includes_denied_http_request():
 def test_json_and_otlp_exports_include_http_response():
     (line,) = LineEncoder("east", lambda _: ()).encode(FLOWS["r"])
     assert json.loads(line)["flow"]["l7"]["http"]["code"] == 503
-    assert Selection(OtlpConfig(http=True).wanted).matches(FLOWS["r"])
+    assert Selection(OtlpConfig(http=True).flow_request).matches(FLOWS["r"])
     expected = {"url.full": URL, "http.response.status_code": 503, "cilia.http.latency_us": 2500}
-    assert attributes(record_of(FLOWS["r"], 1).attributes).items() >= expected.items()
+    assert attributes(to_log_record(FLOWS["r"], 1).attributes).items() >= expected.items()
 
 
 def test_denied_http_request_has_own_service_map_edge_until_allowed():
-    links, later = Links(is_one_sided=False, unix_ns=lambda: 1 << 62), DENIED.time_ns + 10**10
+    links, later = ServiceMapLinks(is_one_sided=False, unix_ns=lambda: 1 << 62), DENIED.time_ns + 10**10
     for flow in (FLOWS["q"], FLOWS["d"], replace(FLOWS["q"], time_ns=later)):
         links.add(flow, 1)
     assert [(link.port, link.verdict) for link in links.take()] == [("HTTP request", "dropped")]

@@ -20,7 +20,7 @@ from cilia.contracts.principals import read_principal
 from cilia.diagnostics.metrics import Metrics
 from cilia.hubble.transport import Services
 from cilia.localcluster.credentials import make_credentials
-from cilia.relay.live import Backlog, meanwhile
+from cilia.relay.live import Backlog, in_background
 from laboratory.hubble_client import HubbleClient, open_client
 from laboratory.wait import wait_until
 from services.hubble.api import ApiConfig, api_loops
@@ -42,7 +42,7 @@ async def listening(api: Services, **settings: Any) -> AsyncIterator[ApiConfig]:
         with socket.socket() as knock:
             return not knock.connect_ex(config.address)
 
-    async with meanwhile(serve()):
+    async with in_background(serve()):
         await wait_until(listens)
         yield config
 

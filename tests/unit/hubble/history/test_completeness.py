@@ -29,9 +29,9 @@ async def test_flow_history_records_gap_when_node_reports_lost_flows(
         archive.offer(replace(batch(()), **counts))
     async with opened(tmp_path, clock=clock) as archive:
         expected = (HistoryGap(NOW + since_ms * 10**6, clock.now_ns, NODE1),) if since_ms else ()
-        assert (await archive.recall(ALL)).gaps == expected
-        assert (await archive.recall(replace(ALL, since_ns=clock.now_ns))).gaps == ()
-        assert (await archive.recall(replace(ALL, wanted=ObserveFlows(nodes=(NODE2,))))).gaps == ()
+        assert (await archive.query_flows(ALL)).gaps == expected
+        assert (await archive.query_flows(replace(ALL, since_ns=clock.now_ns))).gaps == ()
+        assert (await archive.query_flows(replace(ALL, wanted=ObserveFlows(nodes=(NODE2,))))).gaps == ()
 
 
 async def test_flow_history_reports_failed_write_as_gap(tmp_path: Path) -> None:
@@ -39,9 +39,9 @@ async def test_flow_history_reports_failed_write_as_gap(tmp_path: Path) -> None:
         await archive.database.transact(lambda sql: sql.execute("PRAGMA query_only = 1").close())
         await write(archive, [flow(1), flow(2)])
         expected = (HistoryGap(flow(1).time_ns - 1, flow(2).time_ns + 1, NODE1),)
-        assert (await archive.recall(ALL)).gaps == expected
+        assert (await archive.query_flows(ALL)).gaps == expected
         await archive.database.transact(lambda sql: sql.execute("PRAGMA query_only = 0").close())
-        assert (await archive.recall(ALL)).gaps == expected
+        assert (await archive.query_flows(ALL)).gaps == expected
 
 
 def test_flow_history_merges_oldest_gaps_when_node_has_too_many() -> None:
@@ -59,9 +59,9 @@ async def test_flow_history_reports_node_as_complete_until_its_first_flow_expire
     position = StreamPosition(AgentRun(NOW, is_first), NOW, 0, 9000, 0, NOW, (0, 0, 0))
     async with opened(tmp_path, clock=(clock := Clock())) as archive:
         archive.offer(replace(batch([flow(sequence), flow(9000)]), position=position))
-        assert (await archive.recall(ALL)).whole_nodes == whole
+        assert (await archive.query_flows(ALL)).whole_nodes == whole
         clock.now_ns += HOUR + SECOND
-        assert (await archive.recall(ALL)).whole_nodes == ()
+        assert (await archive.query_flows(ALL)).whole_nodes == ()
 
 
 async def test_restarted_flow_archive_backfills_downtime_without_duplicates(tmp_path: Path) -> None:
@@ -69,6 +69,6 @@ async def test_restarted_flow_archive_backfills_downtime_without_duplicates(tmp_
         await write(archive, [flow(1), flow(1000)])
     clock.now_ns += 301 * SECOND
     async with opened(tmp_path, clock=clock) as archive:
-        assert await archive.resume() == 360
+        assert await archive.replay_seconds() == 360
         await write(archive, [flow(1), flow(2), flow(1000), flow(1001)])
         assert (await kept(archive), archive.counters.invalid) == ([1, 2, 1000, 1001], 0)

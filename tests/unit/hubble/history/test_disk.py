@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from cilia.errors import Unavailable
-from cilia.localcluster.mounts import detach_below
+from cilia.localcluster.mounts import unmount_below
 from laboratory.faults.disks import Disk
 from tests.unit.hubble.history.archives import ALL, Clock, batch, bulky, flow, kept, opened, write
 
@@ -27,7 +27,7 @@ def disk(data: Path) -> Iterator[Disk]:
     try:
         yield Disk.attach(data, mebibytes=24)
     finally:
-        detach_below(data.parent)
+        unmount_below(data.parent)
 
 
 async def test_flow_archive_drops_new_flows_while_disk_is_full(data: Path, disk: Disk) -> None:
@@ -35,7 +35,7 @@ async def test_flow_archive_drops_new_flows_while_disk_is_full(data: Path, disk:
         await write(archive, [flow(1)])
         with disk.full():
             await write(archive, bulky(range(2, 102)))
-            assert (await archive.recall(ALL)).flows == (flow(1),)
+            assert (await archive.query_flows(ALL)).flows == (flow(1),)
         await write(archive, [flow(200)])
         assert await kept(archive) == [1, 200]
         assert (archive.counters.written, archive.counters.dropped) == (2, 100)
@@ -44,7 +44,7 @@ async def test_flow_archive_drops_new_flows_while_disk_is_full(data: Path, disk:
 async def test_flow_archive_starts_on_full_disk(data: Path, disk: Disk) -> None:
     async with opened(data) as archive:
         with disk.full(), pytest.raises(Unavailable, match=FILE):
-            await archive.recall(ALL)
+            await archive.query_flows(ALL)
         await write(archive, [flow(1)])
         assert await kept(archive) == [1]
 
@@ -96,7 +96,7 @@ async def test_deleted_flow_archive_is_recreated_and_reports_new_start_time(
         await write(archive, [flow(1)])
         shutil.rmtree(data) if is_whole_directory else (data / FILE).unlink()
         archive.offer(batch([flow(3)]))
-        page = await archive.recall(ALL)
+        page = await archive.query_flows(ALL)
         assert (page.flows, page.since_ns, archive.database.counters.resets) == ((flow(3),), flow(2).time_ns, 1)
     assert (data / FILE).stat().st_mode & 0o777 == 0o600
 
@@ -119,5 +119,5 @@ async def test_flow_archive_files_are_locked_against_second_replica(data: Path) 
         async with opened(data) as first:
             await write(first, [flow(1)])
             with pytest.raises(Unavailable, match="locked"):
-                await second.recall(ALL)
+                await second.query_flows(ALL)
         assert await kept(second) == [1]

@@ -39,6 +39,6 @@ async def test_history_file_with_newer_format_is_rejected_without_modification(t
     async with opened(tmp_path) as archive:
         await write(archive, [flow(2)])
         with pytest.raises(Unavailable, match=f"{FILE}: the file has format version 99"):
-            await archive.recall(ALL)
+            await archive.query_flows(ALL)
         assert archive.counters.dropped == 1
     assert read_files(tmp_path) == before

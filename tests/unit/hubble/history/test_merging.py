@@ -14,9 +14,9 @@ from msgspec.structs import replace
 from cilia.contracts.flow_events import Flow, HistoryGap, RecalledFlows, RecallFlows
 from cilia.contracts.timeline import Coverage, Span
 from cilia.errors import Unavailable
-from cilia.relay.gaps import FOREVER, MAX_GAPS, bounded
+from cilia.relay.gaps import FOREVER, MAX_GAPS, limit_gaps
 from cilia.relay.history import HistoryReader
-from cilia.relay.live import meanwhile
+from cilia.relay.live import in_background
 from services.hubble.history.flows.pages import merge_pages
 from services.hubble.history.flows.search import Search
 from services.hubble.history.replicas import Replicas
@@ -66,7 +66,7 @@ def test_merged_flow_history_reports_only_gaps_common_to_all_replicas() -> None:
 
 
 def test_excess_flow_history_gaps_are_merged_instead_of_dropped() -> None:
-    gaps = bounded(HistoryGap(10 * at, 10 * at + 1, NODE1) for at in range(1, MAX_GAPS + 3))
+    gaps = limit_gaps(HistoryGap(10 * at, 10 * at + 1, NODE1) for at in range(1, MAX_GAPS + 3))
     assert (len(gaps), gaps[:2]) == (MAX_GAPS, (HistoryGap(10, 31), HistoryGap(40, 41, NODE1)))
 
 
@@ -94,7 +94,7 @@ async def test_flow_history_query_returns_results_of_other_replicas_when_one_fai
             calls.append(replica.calls["flows"][1])
             loop: Any
             for loop in replica.loops.values():
-                await stack.enter_async_context(meanwhile(loop()))
+                await stack.enter_async_context(in_background(loop()))
         for fault in ("hangs", "fails"):
             faults = {}
             await asyncio.sleep(2)

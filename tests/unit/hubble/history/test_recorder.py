@@ -25,7 +25,7 @@ from cilia.table.publisher import TablePublisher
 from laboratory.wait import wait_until
 from services.hubble.history.config import HistoryConfig
 from services.hubble.history.database import Database
-from services.hubble.history.part import open_history
+from services.hubble.history.subsystem import open_history
 from services.hubble.history.timeline.journal import Entry
 from services.hubble.history.timeline.recorder import TABLES
 from services.hubble.history.timeline.writing import SCHEMA, append

@@ -13,10 +13,10 @@ from cilia.contracts.flow_events import RecalledFlows
 from cilia.contracts.messages import Empty, Message
 from cilia.contracts.timeline import Coverage, ListAt, Page, Span
 from cilia.errors import Unavailable
-from cilia.relay.live import meanwhile
+from cilia.relay.live import in_background
 from services.hubble.history.database import FOREVER
 from services.hubble.history.flows.pages import with_downtime
-from services.hubble.history.replicas import Replicas, better_than
+from services.hubble.history.replicas import Replicas, replicas_covering_more
 from tests.fakes.bus import Broker
 from tests.unit.hubble.history.archives import ALL
 
@@ -39,7 +39,7 @@ EMPTIED = Coverage("emptied", (Span(10, FOREVER),), 90)
 def test_history_query_goes_to_hubble_replica_with_best_time_coverage(
     asked: str, question: Message, better: list[str]
 ) -> None:
-    assert better_than(asked, (OLD, NEW, EMPTIED), question) == better
+    assert replicas_covering_more(asked, (OLD, NEW, EMPTIED), question) == better
 
 
 @asynccontextmanager
@@ -56,7 +56,7 @@ async def replica(broker: Broker, coverage: Coverage) -> AsyncIterator[Any]:
     async with AsyncExitStack() as stack:
         loop: Any
         for loop in replicas.loops.values():
-            await stack.enter_async_context(meanwhile(loop()))
+            await stack.enter_async_context(in_background(loop()))
         await asyncio.sleep(0)
         yield replicas.calls["list"][1]
 

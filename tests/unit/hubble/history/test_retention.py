@@ -21,7 +21,7 @@ async def test_flow_archive_deletes_expired_flows_with_their_orphaned_data(tmp_p
     async with opened(tmp_path, clock=(clock := Clock())) as archive:
         await write(archive, [*bulky(range(9)), flow(9, source="10.0.0.2")])  # the last one to itself
         clock.now_ns = flow(7).time_ns + HOUR
-        assert flow(6).time_ns < (await archive.recall(ALL)).since_ns <= flow(7).time_ns
+        assert flow(6).time_ns < (await archive.query_flows(ALL)).since_ns <= flow(7).time_ns
         assert await kept(archive) == [7, 8, 9]
         clock.now_ns += HOUR
         await archive.flush()
@@ -38,8 +38,10 @@ async def test_node_flooding_flow_archive_evicts_only_its_own_oldest_flows(tmp_p
         quiet, *rest = await kept(archive)
         assert (quiet, rest) == (0, [*range(rest[0], 1001)])
         assert len(rest) > 200, "no more goes than must"
-        assert flow(rest[0] - 1).time_ns < (await archive.recall(ALL)).since_ns <= flow(rest[0]).time_ns
-        assert (await archive.recall(replace(ALL, wanted=ObserveFlows(nodes=(NodeName("quiet"),))))).since_ns == NOW
+        assert flow(rest[0] - 1).time_ns < (await archive.query_flows(ALL)).since_ns <= flow(rest[0]).time_ns
+        assert (
+            await archive.query_flows(replace(ALL, wanted=ObserveFlows(nodes=(NodeName("quiet"),))))
+        ).since_ns == NOW
     assert (tmp_path / "flows-v2.sqlite").stat().st_size <= 1 << 20
 
 
@@ -117,5 +119,5 @@ async def test_flow_archive_search_does_not_interleave_with_write(tmp_path: Path
     async with opened(tmp_path, clock=(clock := Clock())) as archive:
         await write(archive, map(flow, range(4100)))
         clock.now_ns += 2 * HOUR
-        _, page = await asyncio.gather(archive.flush(), archive.recall(replace(ALL, before=1, last=1)))
+        _, page = await asyncio.gather(archive.flush(), archive.query_flows(replace(ALL, before=1, last=1)))
         assert page.flows == ()

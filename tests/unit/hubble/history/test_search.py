@@ -86,8 +86,8 @@ def test_flow_archive_search_matches_in_memory_filter(
 ) -> None:
     monkeypatch.setattr(search, "FIRST_WINDOW", 2)
     if not is_all_pushed_down:  # as when somebody adds a filter
-        monkeypatch.setattr(pushdown, "_OF_CONTEXT", ("verdicts",))
-        monkeypatch.setattr(pushdown, "_OF_PEER", ("pods",))
+        monkeypatch.setattr(pushdown, "_CONTEXT_FIELDS", ("verdicts",))
+        monkeypatch.setattr(pushdown, "_PEER_FIELDS", ("pods",))
     random, sizes = Random(1), set()
     flows = [some_flow(random, number) for number in range(120)]
     with in_memory(random.sample(flows, len(flows))) as sql:

@@ -25,7 +25,7 @@ from tests.unit.hubble.otlp.test_records import DROP
 
 @pytest.fixture
 def collector(monkeypatch: pytest.MonkeyPatch) -> Iterator[Collector]:
-    monkeypatch.setattr(export, "GATHER_SECONDS", 0.02)
+    monkeypatch.setattr(export, "BATCH_WAIT_SECONDS", 0.02)
     monkeypatch.setattr(export, "RETRY_SECONDS", 0.001)
     with Collector() as opened:
         yield opened

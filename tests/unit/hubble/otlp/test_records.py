@@ -11,7 +11,7 @@ from cilia.contracts.ids import NodeName
 from cilia.errors import BadConfig
 from cilia.flows.selection import Selection
 from services.hubble.otlp.config import OtlpConfig
-from services.hubble.otlp.records import record_of
+from services.hubble.otlp.records import to_log_record
 from tests.fakes.collector import attributes
 
 DROP = Flow(
@@ -25,7 +25,7 @@ DROP = Flow(
 
 
 def test_dropped_flow_is_exported_as_otlp_warning_with_endpoints_and_reason() -> None:
-    record = record_of(DROP, 9)
+    record = to_log_record(DROP, 9)
     assert (record.time_unix_nano, record.observed_time_unix_nano, record.event_name) == (5, 9, "cilia.flow")
     assert record.severity_number == SEVERITY_NUMBER_WARN
     assert record.body.string_value == "192.0.2.1 -> shop/web-7d4b9c8f6d-x2x4k tcp dropped policy-denied"
@@ -53,7 +53,7 @@ def test_dropped_flow_is_exported_as_otlp_warning_with_endpoints_and_reason() ->
 
 
 def test_forwarded_ping_is_exported_as_otlp_info_log_without_port() -> None:
-    record = record_of(replace(DROP, verdict=FlowVerdict.FORWARDED, protocol="icmpv6", source="fd00::1"), 9)
+    record = to_log_record(replace(DROP, verdict=FlowVerdict.FORWARDED, protocol="icmpv6", source="fd00::1"), 9)
     assert record.severity_number == SEVERITY_NUMBER_INFO
     assert attributes(record.attributes)["network.type"] == "ipv6"
     assert "destination.port" not in attributes(record.attributes)
@@ -70,7 +70,7 @@ def test_forwarded_ping_is_exported_as_otlp_info_log_without_port() -> None:
     ],
 )
 def test_otlp_export_settings_filter_flows(flags: str, is_wanted: bool) -> None:
-    assert Selection(load(OtlpConfig, flags.split()).wanted).matches(DROP) == is_wanted
+    assert Selection(load(OtlpConfig, flags.split()).flow_request).matches(DROP) == is_wanted
 
 
 @pytest.mark.parametrize(
@@ -102,6 +102,6 @@ def test_otlp_flow_log_includes_workload_and_direction_of_audit_verdict() -> Non
         policy="in",
         egress=EgressVerdict("out", is_audited=True),
     )
-    found = {each.key: each.value.string_value for each in record_of(flow, 1).attributes}
+    found = {each.key: each.value.string_value for each in to_log_record(flow, 1).attributes}
     keys = ("source.workload", "source.workload_kind", "flow.direction", "flow.policy")
     assert [found[f"cilia.{key}"] for key in keys] == ["web-https", "Pod", "egress", "out"]

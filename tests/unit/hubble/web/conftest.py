@@ -12,14 +12,14 @@ from aiohttp import ClientSession
 
 from cilia.client.session import Session
 from cilia.errors import Unavailable
-from cilia.relay.live import meanwhile
-from cilia.relay.notices import Item
+from cilia.relay.live import in_background
+from cilia.relay.notifications import Item
 from cilia.relay.query import FlowQuery
 from laboratory.wait import wait_until
 from services.hubble.web.api import Api
 from services.hubble.web.config import WebConfig
-from services.hubble.web.feed import Feed
-from services.hubble.web.overview import Surveyor
+from services.hubble.web.feed import UpdateFeed
+from services.hubble.web.overview import OverviewCache
 from services.hubble.web.server import serve_page
 
 TOKEN = "sixteen-characters"
@@ -77,7 +77,7 @@ async def port(sources: Any, settings: dict[str, Any], tmp_path: Path, unused_tc
     config = WebConfig(
         listen=f"127.0.0.1:{unused_tcp_port}", token_file=file, hosts=("Hubble.example",), viewers=2, **settings
     )
-    async with meanwhile(serve_page(config, Api(Feed(sources, sources), Surveyor(sources), ["cat"]))):
+    async with in_background(serve_page(config, Api(UpdateFeed(sources, sources), OverviewCache(sources), ["cat"]))):
         await wait_until(listens)
         yield unused_tcp_port
 

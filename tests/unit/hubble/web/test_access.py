@@ -10,7 +10,7 @@ from aiohttp import ClientSession
 from yarl import URL
 
 from cilia.errors import BadConfig
-from cilia.relay.live import meanwhile
+from cilia.relay.live import in_background
 from laboratory.wait import wait_until
 from services.hubble.web import server
 from services.hubble.web.access import read_token
@@ -69,7 +69,7 @@ async def test_web_ui_serves_only_static_files_without_authentication(client: Cl
 async def test_web_ui_evicts_idle_unauthenticated_connections_before_authenticated_ones(
     client: ClientSession, port: int, sources: Sources, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(server, "MAX_STRANGERS", 1)
+    monkeypatch.setattr(server, "MAX_UNAUTHENTICATED", 1)
     sources.items.put_nowait([])
     async with client.get("/api/flows"):
         (old, first), (new, second) = [await asyncio.open_connection("127.0.0.1", port) for _ in range(2)]
@@ -81,7 +81,7 @@ async def test_web_ui_evicts_idle_unauthenticated_connections_before_authenticat
 
 async def test_web_ui_logs_only_file_path_of_generated_access_token(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO", server.log.name)
-    async with meanwhile(server.serve_page(WebConfig(listen="127.0.0.1:0"), API)):
+    async with in_background(server.serve_page(WebConfig(listen="127.0.0.1:0"), API)):
         (file,) = map(Path, await wait_until(lambda: re.findall(r"its token is in (\S+)", caplog.text)))
         assert file.stat().st_mode & 0o777 == 0o600
         assert read_token(file) == read_token(file) not in caplog.text

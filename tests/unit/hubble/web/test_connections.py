@@ -9,10 +9,10 @@ from msgspec.structs import replace
 from cilia.contracts.flow_events import EgressVerdict, Flow, FlowKind, FlowVerdict
 from cilia.contracts.ids import NodeName
 from cilia.flows.selection import Selection
-from services.hubble.web.choice import read_filter
 from services.hubble.web.connections import MAX_CONNECTIONS, RETRY_NS, WAIT_SECONDS
 from services.hubble.web.joined_view import JoinedView
 from services.hubble.web.rows import row_of
+from services.hubble.web.selection import read_filter
 from services.hubble.web.view import MAX_ROWS
 from tests.unit.hubble.web.conftest import Sources
 from tests.unit.hubble.web.samples import DENIED, LET_IN, LET_OUT
@@ -22,7 +22,7 @@ CALL = replace(LET_OUT, node=NodeName("node2"), service="shop/sql", frontend="10
 
 def view_of(*flows: Flow, terms: str = "") -> JoinedView:
     view = JoinedView(read_filter(terms, rows="connections"), 0.0, counts_past=True, is_live=True)
-    view.hear([*flows])
+    view.receive([*flows])
     return view
 
 
@@ -56,7 +56,7 @@ def test_web_ui_updates_connection_row_when_second_node_reports_drop_late(terms:
     assert (view.take(0.0).rows, view.is_waiting) == ([], True)
     (row,) = view.take(WAIT_SECONDS).rows
     assert row.is_partial
-    view.hear([DENIED])
+    view.receive([DENIED])
     update = view.take(1.0)
     assert [(each.number, each.verdict) for each in update.rows] == ([] if terms else [(row.number, "dropped")])
     assert update.withdrawn == ((row.number,) if terms else ())

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
-from services.hubble.web.links import MAX_PORTS, OTHER_PORTS, Links
+from services.hubble.web.links import MAX_PORTS, OTHER_PORTS, ServiceMapLinks
 from services.hubble.web.messages import Link, Question
 from services.hubble.web.rows import row_of
 from tests.unit.hubble.web.samples import DENIED, LET_IN, LET_OUT, RECORD
@@ -18,7 +18,7 @@ LATER_NS = 99 * 10**9
 
 
 def links_of(flows: Iterable[Flow], *, is_one_sided: bool = False) -> list[Link]:
-    links = Links(is_one_sided=is_one_sided)
+    links = ServiceMapLinks(is_one_sided=is_one_sided)
     for flow in flows:
         links.add(flow, 1)
     return links.take()
@@ -75,7 +75,7 @@ def test_unknown_ip_protocol_does_not_break_web_ui_flow_stream() -> None:
 
 
 def test_flow_with_future_timestamp_does_not_hide_later_drops_in_service_map() -> None:
-    links = Links(is_one_sided=False, unix_ns=iter([LET_IN.time_ns, DENIED.time_ns]).__next__)
+    links = ServiceMapLinks(is_one_sided=False, unix_ns=iter([LET_IN.time_ns, DENIED.time_ns]).__next__)
     links.add(replace(LET_IN, time_ns=LATER_NS), 1)
     links.add(DENIED, 1)
     assert links.take()[0].verdict == "dropped"
@@ -87,7 +87,7 @@ def test_connection_record_with_zero_bytes_does_not_keep_service_map_edge_active
 
 
 def test_service_map_shows_live_flow_as_active_despite_slow_node_clock() -> None:
-    links = Links(is_one_sided=False, unix_ns=lambda: LATER_NS)
+    links = ServiceMapLinks(is_one_sided=False, unix_ns=lambda: LATER_NS)
     links.add(LET_IN, 1, is_live=True)
     assert links.take()[0].active_ms == 99_000
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from cilia.contracts.flows import FlowPage
 from cilia.errors import Unavailable
-from cilia.relay.notices import Listening
+from cilia.relay.notifications import LiveStart
 from laboratory.wait import wait_until
 from services.hubble.web import api, feed
 from services.hubble.web.messages import Update
@@ -33,7 +33,7 @@ async def test_service_map_starts_from_recorded_flows_then_adds_live_flows(
         (link,) = (await first(stream, lambda update: update.links)).links
         assert (link.source, link.flows, link.verdict) == ("shop/web", 7, "forwarded")
         sources.items.put_nowait([LET_IN])
-        sources.items.put_nowait(Listening())
+        sources.items.put_nowait(LiveStart())
         sources.items.put_nowait([LET_IN, DENIED])
         (link,) = (await first(stream, lambda update: update.rows)).links
         assert (link.flows, link.drops, link.verdict) == (8, 1, "dropped")

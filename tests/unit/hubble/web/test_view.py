@@ -9,10 +9,10 @@ from msgspec.structs import replace
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import Flow, FlowKind, Totals
 from cilia.flows.selection import Selection
-from cilia.relay.notices import Loss, LossCause, NodeNotice, NodeState
-from services.hubble.web.choice import read_filter
+from cilia.relay.notifications import Loss, LossCause, NodeChange, NodeState
 from services.hubble.web.links import MAX_LINKS
 from services.hubble.web.messages import Update, Volume
+from services.hubble.web.selection import read_filter
 from services.hubble.web.view import MAX_ROWS, View
 from tests.unit.hubble.web.samples import DENIED, LET_IN, NODE, RECORD
 
@@ -23,7 +23,7 @@ def view() -> View:
 
 
 def test_web_ui_caps_flow_rows_and_service_map_edges_during_flow_flood(view: View) -> None:
-    view.hear([replace(DENIED, source_endpoint=f"shop/w{number}") for number in range(MAX_LINKS + 1)])
+    view.receive([replace(DENIED, source_endpoint=f"shop/w{number}") for number in range(MAX_LINKS + 1)])
     update = view.take(0.0)
     assert (len(update.links), len(update.rows)) == (MAX_LINKS, MAX_ROWS)
     assert update.rows[-1].source.name == f"shop/w{MAX_LINKS}"
@@ -32,7 +32,7 @@ def test_web_ui_caps_flow_rows_and_service_map_edges_during_flow_flood(view: Vie
 
 
 def test_web_ui_traffic_volume_is_counted_once_and_expires(view: View) -> None:
-    view.hear([RECORD, replace(RECORD, direction=Direction.EGRESS)])
+    view.receive([RECORD, replace(RECORD, direction=Direction.EGRESS)])
     assert view.take(1.0).rows == []
     assert view.take(2.0).volumes == [Volume("shop/web", "shop/db", 2000)]
     assert view.take(4.0).volumes == [Volume("shop/web", "shop/db", 1000)]
@@ -40,11 +40,11 @@ def test_web_ui_traffic_volume_is_counted_once_and_expires(view: View) -> None:
 
 
 def test_web_ui_clears_missing_flows_notice_when_node_recovers(view: View) -> None:
-    view.hear(NodeNotice(NodeState.UNAVAILABLE, (NODE,)))
+    view.receive(NodeChange(NodeState.UNAVAILABLE, (NODE,)))
     assert view.take(0.0).notices == ["No flows are shown from node1: the agent does not respond."]
-    view.hear(NodeNotice(NodeState.CONNECTED, (NODE,)))
-    view.hear(Loss(NODE, LossCause.LOST, 600))
-    view.hear(Loss(NODE, LossCause.LOST, 600))
+    view.receive(NodeChange(NodeState.CONNECTED, (NODE,)))
+    view.receive(Loss(NODE, LossCause.LOST, 600))
+    view.receive(Loss(NODE, LossCause.LOST, 600))
     assert view.take(0.0).notices == ["Not shown: 1,200 events lost."]
 
 
@@ -70,7 +70,7 @@ def test_web_ui_filter_determines_whether_recorded_flows_and_traces_are_used(
 @pytest.mark.parametrize("field", ["protocol", "source", "reason", "policy"])
 def test_web_ui_discards_oversized_strings_sent_by_node(view: View, field: str) -> None:
     texts: list[dict[str, Any]] = [{field: "x" * length} for length in (20_000, 100_000)]
-    view.hear([replace(LET_IN, source_endpoint="", **text) for text in texts])
+    view.receive([replace(LET_IN, source_endpoint="", **text) for text in texts])
     update = view.take(0.0)
     assert len(msgspec.json.encode(update.links)) < 2000
     assert (len(update.rows), update.notices) == (1, [f"Not shown: 1 {LossCause.SKIPPED}."])

@@ -14,9 +14,9 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import Pool
 from cilia.kvstore import Changes
-from cilia.owner.informer import fold
-from cilia.owner.leadership import leader_fence
-from cilia.owner.unreadable import Unreadable
+from cilia.replica.informer import apply_events
+from cilia.replica.leadership import leader_fence
+from cilia.replica.unreadable import Unreadable
 from cilia.rpc.calls import serve
 from services.ipam.cache import IpamCache
 from services.ipam.encryption.leader import EncryptionLeader
@@ -24,8 +24,8 @@ from services.ipam.encryption.recovery import Recovery
 from services.ipam.encryption.requests import EncryptionRequests
 from services.ipam.encryption.settings import Settings
 from services.ipam.encryption.store import PlanStore
-from services.ipam.grants import Grants
-from services.ipam.removal import Removal
+from services.ipam.grants import BlockAllocator
+from services.ipam.removal import NodeRemover
 from services.ipam.requests import Requests
 from tests.fakes.bus import Broker
 from tests.fakes.clock import end, settle
@@ -40,9 +40,9 @@ class Rig:
         self.etcd, self.broker, self.cache = FakeEtcd(), Broker(), IpamCache(KEYS)
         self.etcd.set(KEYS.pool("default"), msgspec.json.encode(Pool("10.244.0.0/16", 26)))
         self.etcd.set(KEYS.leader("ipam"), b"a")
-        grants, store = Grants(self.etcd, KEYS, self.cache, Random(1)), PlanStore(self.etcd, KEYS)
+        grants, store = BlockAllocator(self.etcd, KEYS, self.cache, Random(1)), PlanStore(self.etcd, KEYS)
         recovery = Recovery(self.broker.bus(), store, self.cache, Settings())
-        self.ipam = Requests(grants, Removal(self.etcd, KEYS, self.cache, Random(1)), 30.0, recovery)
+        self.ipam = Requests(grants, NodeRemover(self.etcd, KEYS, self.cache, Random(1)), 30.0, recovery)
         self.requests = EncryptionRequests(store, grants, Settings(), recovery)
         bus, fence = self.broker.bus(), leader_fence(KEYS, "ipam", "a")
         self.leader = EncryptionLeader(
@@ -74,7 +74,7 @@ class Rig:
 
     async def _inform(self) -> None:
         async for batch in self.etcd.watch(KEYS.root, 1):
-            fold(self.cache, Changes(previous=0, revision=batch.revision, events=batch.events), Unreadable())
+            apply_events(self.cache, Changes(previous=0, revision=batch.revision, events=batch.events), Unreadable())
 
 
 @asynccontextmanager

@@ -17,13 +17,13 @@ from cilia.contracts.mesh import Membership, Remote
 from cilia.contracts.tables import Node
 from cilia.diagnostics.metrics import Metrics
 from cilia.errors import Unavailable
-from cilia.owner.survivors import write_survivors
+from cilia.replica.live_rows import restore_rows
 from services.ipam.cache import IpamCache
 from services.ipam.encryption.leader import DRAIN_SECONDS
 from services.ipam.encryption.poller import CONCURRENCY, TIMEOUT_SECONDS, Poller
 from services.ipam.encryption.settings import Settings
 from services.ipam.encryption.steps import Stamp
-from services.ipam.encryption.store import PlanStore, new_stamp
+from services.ipam.encryption.store import PlanStore, new_plan_version
 from tests.fakes.bus import Broker
 from tests.fakes.clock import in_fake_time, now
 from tests.fakes.encrypting_agent import new_key
@@ -43,7 +43,7 @@ def connect(rig: Rig, step: Step) -> None:
 @in_fake_time
 async def test_encryption_rollout_waits_before_steps_that_could_drop_packets() -> None:
     async with running() as rig:
-        rig.leader.store = PlanStore(rig.etcd, KEYS, lambda: Stamp(new_stamp().version, int(now() * 1e9)))
+        rig.leader.store = PlanStore(rig.etcd, KEYS, lambda: Stamp(new_plan_version().version, int(now() * 1e9)))
         agent = await rig.agent(1)
         await rig.change(Phase.NODES_STRICT)
         await rig.change(rotate=True)
@@ -107,7 +107,7 @@ async def test_node_skipped_in_encryption_rollout_blocks_next_change_until_up_to
 @in_fake_time
 async def test_node_lagging_in_encryption_rollout_shows_in_metrics_until_deleted() -> None:
     async with running() as rig:
-        rig.leader.measure(metrics := Metrics())
+        rig.leader.register_metrics(metrics := Metrics())
         (await rig.agent(1)).thawed.clear()
         await rig.change(Phase.STRICT)
         assert b"cilia_encryption_stragglers 1.0\n" in metrics.prometheus()
@@ -141,7 +141,7 @@ async def test_encryption_state_and_wireguard_keys_are_rewritten_after_etcd_rest
     async with running() as rig:
         agent, restored = await rig.agent(1), FakeEtcd()
         plan = (await rig.change(Phase.STRICT)).plan
-        await write_survivors(restored, rig.cache.survivors)
+        await restore_rows(restored, rig.cache.survivors)
         assert (await PlanStore(restored, KEYS).read())[0] == plan
         assert agent.keys[0].public_key.encode() in (restored.value(KEYS.node(agent.name)) or b"")
 

@@ -12,10 +12,10 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.ipam import RegisterNode
 from cilia.errors import Refused, Unavailable
 from services.ipam.encryption.cache import read_plan
-from services.ipam.encryption.recovery import JOIN_SECONDS, recovered
+from services.ipam.encryption.recovery import JOIN_SECONDS, recover_plan
 from services.ipam.encryption.settings import Settings
 from services.ipam.encryption.steps import begin
-from services.ipam.encryption.store import new_stamp
+from services.ipam.encryption.store import new_plan_version
 from tests.fakes.clock import in_fake_time, settle
 from tests.unit.ipam.encryption.rig import KEYS, Rig, running
 
@@ -54,7 +54,7 @@ async def test_node_that_missed_encryption_rollout_steps_converges_with_cluster(
         await make_changes(rig)
         for copy, stored in combinations(agent.plans, 2):
             assert not stored.weakens(copy)
-            assert recovered(stored, copy, Settings(), new_stamp()) == stored
+            assert recover_plan(stored, copy, Settings(), new_plan_version()) == stored
 
 
 @in_fake_time
@@ -104,24 +104,24 @@ async def test_encryption_command_after_etcd_restore_applies_to_returning_node(o
 async def test_encryption_can_be_disabled_after_lost_enable_command_with_future_timestamp() -> None:
     async with running() as rig:
         agent = await rig.agent(1)
-        agent.plans.append(replace(COPY, orders=((Phase.STRICT, 2 * new_stamp().now_ns),)))
+        agent.plans.append(replace(COPY, orders=((Phase.STRICT, 2 * new_plan_version().now_ns),)))
         assert (await rig.change(Phase.OFF)).plan.step == agent.plans[-1].step == Step()
 
 
 def test_encryption_off_setting_overrides_earlier_commands() -> None:
-    plan = recovered(Plan(), COPY, Settings("off"), new_stamp())
+    plan = recover_plan(Plan(), COPY, Settings("off"), new_plan_version())
     assert (plan.step, plan.weakens(COPY)) == (Step(), False)
 
 
 def test_rollout_resumed_from_old_etcd_backup_may_not_weaken_encryption() -> None:
     stored = read_plan(msgspec.json.encode(Plan(3, STRICT, STRICT, Step(), changed_ns=50)))
-    assert begin(stored, Step(Phase.SENDING, 5), new_stamp()).weakens(COPY)
+    assert begin(stored, Step(Phase.SENDING, 5), new_plan_version()).weakens(COPY)
 
 
 def test_state_recovered_from_node_cannot_disable_encryption_or_add_exemptions() -> None:
-    assert recovered(COPY, Plan(8, orders=((Phase.OFF, 200),)), Settings(), new_stamp()) == COPY
+    assert recover_plan(COPY, Plan(8, orders=((Phase.OFF, 200),)), Settings(), new_plan_version()) == COPY
     copy = replace(COPY, port=53, exempt_ports=(80,), skipped=("n2",))
-    plan = recovered(Plan(), copy, Settings(exempt_ports=(22,)), new_stamp())
+    plan = recover_plan(Plan(), copy, Settings(exempt_ports=(22,)), new_plan_version())
     assert (plan.step, plan.port, plan.exempt_ports, plan.skipped) == (STRICT, DEFAULT_PORT, (22,), ())
 
 

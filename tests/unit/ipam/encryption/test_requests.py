@@ -118,4 +118,4 @@ async def test_unreadable_encryption_state_blocks_node_registration_until_replac
 )
 def test_invalid_encryption_setting_error_names_the_setting(name: str, value: str) -> None:
     with pytest.raises(BadConfig, match=f"setting '{name}'"):
-        Settings.of(load(Config, (), {f"CILIA_{name.upper()}": value}, program="cilia-ipam"))
+        Settings.from_config(load(Config, (), {f"CILIA_{name.upper()}": value}, program="cilia-ipam"))

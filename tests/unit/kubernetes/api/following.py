@@ -10,7 +10,7 @@ from typing import Any
 from msgspec import Raw
 
 from cilia.contracts.workloads import Pairs
-from laboratory.kubernetes.double.server import Double
+from laboratory.kubernetes.fake_api.server import FakeApiServer
 from laboratory.wait import wait_until
 from services.kubernetes.api.client import Client, connect_api
 from services.kubernetes.api.config import ApiConfig
@@ -28,7 +28,7 @@ class Follower:
     reflector: Reflector[Pairs]
     told: list[str]
 
-    async def wait_equal(self, api: Double) -> None:
+    async def wait_equal(self, api: FakeApiServer) -> None:
         """Wait until it has what a fresh list would give."""
         listed = {key: tuple(sorted(each["metadata"]["labels"].items())) for key, each in api.all("Namespace").items()}
         await wait_until(lambda: self.reflector.objects == listed and not self.reflector.problem)

@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 from cilia.errors import BadConfig
-from laboratory.kubernetes.double.objects import namespace
-from laboratory.kubernetes.double.server import Double
+from laboratory.kubernetes.fake_api.objects import namespace
+from laboratory.kubernetes.fake_api.server import FakeApiServer
 from laboratory.programs.servers import free_port
 from services.kubernetes.api.client import Request, connect_api
 from services.kubernetes.api.config import ApiConfig
-from services.kubernetes.api.errors import Away, Deposed, Rejected
+from services.kubernetes.api.errors import ApiUnreachable, LeadershipLost, Rejected
 from services.kubernetes.api.objects import Page
 from services.kubernetes.api.resources import NAMESPACES
 from services.kubernetes.api.writer import Writer
@@ -21,7 +21,7 @@ from services.kubernetes.api.writer import Writer
 LIST = Request("GET", NAMESPACES.path())
 
 
-async def test_kubernetes_client_reloads_expired_token(api: Double) -> None:
+async def test_kubernetes_client_reloads_expired_token(api: FakeApiServer) -> None:
     async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig))) as client:
         api.issue_token("second")
         await asyncio.gather(*(client.call(LIST, Page) for _ in range(5)))
@@ -30,7 +30,7 @@ async def test_kubernetes_client_reloads_expired_token(api: Double) -> None:
             await client.call(LIST, Page)
 
 
-async def test_kubeconfig_exec_plugin_is_rerun_when_token_expires(api: Double, tmp_path: Path) -> None:
+async def test_kubeconfig_exec_plugin_is_rerun_when_token_expires(api: FakeApiServer, tmp_path: Path) -> None:
     version, said = "client.authentication.k8s.io/v1", tmp_path / "said"
 
     def issue(token: str) -> None:
@@ -49,7 +49,7 @@ async def test_kubeconfig_exec_plugin_is_rerun_when_token_expires(api: Double, t
         assert client.requests == 3
 
 
-async def test_kubernetes_client_fails_over_without_retrying_dead_api_servers(api: Double) -> None:
+async def test_kubernetes_client_fails_over_without_retrying_dead_api_servers(api: FakeApiServer) -> None:
     """The client fails over to the next API server and does not keep trying the dead ones."""
     servers = (f"http://127.0.0.1:{free_port()}", f"http://127.0.0.1:{free_port()}", api.url)
     async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig), servers=servers)) as client:
@@ -57,11 +57,11 @@ async def test_kubernetes_client_fails_over_without_retrying_dead_api_servers(ap
         await client.call(LIST, Page)
         assert client.requests == 4
         await api.stop()
-        with pytest.raises(Away):
+        with pytest.raises(ApiUnreachable):
             await client.call(LIST, Page)
 
 
-async def test_kubernetes_client_honours_retry_after_on_429(api: Double) -> None:
+async def test_kubernetes_client_honours_retry_after_on_429(api: FakeApiServer) -> None:
     api.refuse("list", "namespaces", 429, retry_after=1)
     clock = asyncio.get_running_loop().time
     async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig))) as client:
@@ -71,19 +71,19 @@ async def test_kubernetes_client_honours_retry_after_on_429(api: Double) -> None
         assert len(api.calls) == 2
 
 
-async def test_kubernetes_client_does_not_retry_write_that_may_have_been_applied(api: Double) -> None:
+async def test_kubernetes_client_does_not_retry_write_that_may_have_been_applied(api: FakeApiServer) -> None:
     api.refuse("create", "namespaces", 504)
     async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig))) as client:
-        with pytest.raises(Away, match="504"):
+        with pytest.raises(ApiUnreachable, match="504"):
             await Writer(client, lambda: True).create(NAMESPACES, namespace("a"))
     assert len(api.writes) == 1
 
 
-async def test_queued_kubernetes_write_is_not_sent_after_leadership_loss(api: Double) -> None:
+async def test_queued_kubernetes_write_is_not_sent_after_leadership_loss(api: FakeApiServer) -> None:
     """A replica that has lost leadership sends no write, even one that was already queued."""
     api.refuse("create", "namespaces", 429)
     async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig))) as client:
-        with pytest.raises(Deposed):
+        with pytest.raises(LeadershipLost):
             await Writer(client, lambda: not api.calls).create(NAMESPACES, namespace("a"))
     assert not api.all("Namespace")
 

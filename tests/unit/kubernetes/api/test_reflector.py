@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from aiohttp import web
 
-from laboratory.kubernetes.double.objects import namespace
-from laboratory.kubernetes.double.server import Call, Double, line
-from laboratory.kubernetes.double.storage import Refusal
+from laboratory.kubernetes.fake_api.objects import namespace
+from laboratory.kubernetes.fake_api.server import Call, FakeApiServer, line
+from laboratory.kubernetes.fake_api.storage import Refusal
 from laboratory.wait import wait_until
 from services.kubernetes.api.client import connect_api
 from services.kubernetes.api.config import ApiConfig
@@ -25,11 +25,11 @@ from tests.unit.kubernetes.api.following import follow
 RECORDED = Path(__file__).parent / "recorded"
 
 
-def watches(api: Double) -> list[Call]:
+def watches(api: FakeApiServer) -> list[Call]:
     return [call for call in api.calls if call.verb == "watch"]
 
 
-def answer_once(api: Double, is_meant: Callable[[Call], bool], body: bytes, status: int = 200) -> None:
+def answer_once(api: FakeApiServer, is_meant: Callable[[Call], bool], body: bytes, status: int = 200) -> None:
     async def fault(call: Call, _: web.BaseRequest) -> web.StreamResponse | None:
         if not is_meant(call):
             return None
@@ -39,7 +39,7 @@ def answer_once(api: Double, is_meant: Callable[[Call], bool], body: bytes, stat
     api.faults.append(fault)
 
 
-async def test_kubernetes_watch_starts_at_list_resource_version_and_resumes_at_bookmark(api: Double) -> None:
+async def test_kubernetes_watch_starts_at_list_resource_version_and_resumes_at_bookmark(api: FakeApiServer) -> None:
     api.apply(namespace("c"), namespace("b"), namespace("a"), {"kind": "Node", "metadata": {"name": "other"}})
     async with follow(api.kubeconfig, page_objects=2) as follower:
         assert watches(api)[0].query["resourceVersion"] == str(api.storage.version)
@@ -74,7 +74,7 @@ ANSWERS = {
 
 @pytest.mark.parametrize(("body", "status"), ANSWERS.values(), ids=ANSWERS)
 async def test_relist_after_expired_kubernetes_watch_emits_only_differences(
-    api: Double, body: bytes, status: int
+    api: FakeApiServer, body: bytes, status: int
 ) -> None:
     """After a watch expires, only the differences between the new list and the cache are sent."""
     api.apply(namespace("same"), namespace("goes"), namespace("changes"))
@@ -91,7 +91,9 @@ async def test_relist_after_expired_kubernetes_watch_emits_only_differences(
 @pytest.mark.parametrize(
     ("body", "status"), [(b"{}", 410), (b"{}", 200), (b'{"metadata":{"resourceVersion":"9"},"items":[', 200)]
 )
-async def test_interrupted_kubernetes_list_deletes_no_cached_objects(api: Double, body: bytes, status: int) -> None:
+async def test_interrupted_kubernetes_list_deletes_no_cached_objects(
+    api: FakeApiServer, body: bytes, status: int
+) -> None:
     api.apply(*(namespace(name) for name in "abcde"))
     async with follow(api.kubeconfig, page_objects=2) as follower:
         answer_once(api, lambda call: "continue" in call.query, body, status)
@@ -102,7 +104,7 @@ async def test_interrupted_kubernetes_list_deletes_no_cached_objects(api: Double
         assert (follower.told, api.faults) == (["f"], [])
 
 
-async def test_reflector_does_not_treat_object_wrongly_omitted_from_list_as_deleted(api: Double) -> None:
+async def test_reflector_does_not_treat_object_wrongly_omitted_from_list_as_deleted(api: FakeApiServer) -> None:
     api.apply(namespace("there"))
     answer_once(api, lambda call: call.verb == "list", b'{"metadata":{"resourceVersion":"2"},"items":null}')
     async with follow(api.kubeconfig, watch_seconds=1) as follower:
@@ -115,7 +117,7 @@ async def test_reflector_does_not_treat_object_wrongly_omitted_from_list_as_dele
         await follower.wait_equal(api)
 
 
-async def test_stalled_kubernetes_watch_is_restarted(api: Double) -> None:
+async def test_stalled_kubernetes_watch_is_restarted(api: FakeApiServer) -> None:
     """The connection stays open but delivers no data."""
     async with follow(api.kubeconfig, watch_seconds=1, request_seconds=0.5) as follower:
         api.is_silent = True
@@ -130,7 +132,7 @@ async def test_stalled_kubernetes_watch_is_restarted(api: Double) -> None:
         await follower.wait_equal(api)
 
 
-async def test_parser_exception_terminates_reflector(api: Double) -> None:
+async def test_parser_exception_terminates_reflector(api: FakeApiServer) -> None:
     """A replica must not keep running after the watch of one resource kind has died."""
     api.apply({"kind": "Pod", "metadata": {"namespace": "a", "name": "b"}})
     async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig))) as client:
@@ -138,7 +140,7 @@ async def test_parser_exception_terminates_reflector(api: Double) -> None:
             await Reflector(client, PODS, lambda _: 1 / 0).run()
 
 
-async def test_reflector_relists_after_api_server_is_restored_from_backup(api: Double) -> None:
+async def test_reflector_relists_after_api_server_is_restored_from_backup(api: FakeApiServer) -> None:
     api.apply(namespace("old"))
     restore = api.storage.backup()
     async with follow(api.kubeconfig) as follower:
@@ -150,7 +152,7 @@ async def test_reflector_relists_after_api_server_is_restored_from_backup(api: D
         assert set(follower.reflector.objects) == {"old"}
 
 
-async def test_unparsable_kubernetes_object_keeps_old_value_without_blocking_others(api: Double) -> None:
+async def test_unparsable_kubernetes_object_keeps_old_value_without_blocking_others(api: FakeApiServer) -> None:
     api.apply(namespace("odd", v="1"))
     async with follow(api.kubeconfig) as follower:
         api.apply(
@@ -160,7 +162,7 @@ async def test_unparsable_kubernetes_object_keeps_old_value_without_blocking_oth
         assert (follower.told, follower.reflector.objects["odd"]) == (["next"], (("v", "1"),))
 
 
-async def test_reflector_parses_recorded_api_server_traffic_delivered_byte_by_byte(api: Double) -> None:
+async def test_reflector_parses_recorded_api_server_traffic_delivered_byte_by_byte(api: FakeApiServer) -> None:
     """tests/kubernetes/recording.py says what happened, and records it again."""
 
     async def replay(call: Call, request: web.BaseRequest) -> web.StreamResponse | None:

@@ -10,10 +10,10 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from cilia.contracts.principals import Principal, Role
 from cilia.net.tls import CERTIFICATE
-from cilia.pki.authority import AUTHORITY_LIFE, LIFE, make_authority, read_certificate
+from cilia.pki.authority import CA_LIFETIME, LIFETIME, make_authority, read_certificate
 from services.kubernetes.enrolment.certificates import Files, Signer
-from services.kubernetes.enrolment.requests import AUDIENCE, NODE_NAME, User, Verdict, node_of
-from services.kubernetes.enrolment.roster import Member, admit
+from services.kubernetes.enrolment.members import Member, nodes_by_principal
+from services.kubernetes.enrolment.requests import AUDIENCE, NODE_NAME, TokenReviewStatus, User, node_of
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
 DAY = timedelta(days=1)
@@ -28,13 +28,13 @@ def generation(files: Files) -> str:
 
 def test_certificate_is_renewed_after_half_its_lifetime() -> None:
     first = SIGNER.renew(POLICY, {}, NOW)
-    assert SIGNER.renew(POLICY, first, NOW + LIFE / 2 - DAY) == first
-    second = SIGNER.renew(POLICY, first, NOW + LIFE / 2 + DAY)
+    assert SIGNER.renew(POLICY, first, NOW + LIFETIME / 2 - DAY) == first
+    second = SIGNER.renew(POLICY, first, NOW + LIFETIME / 2 + DAY)
     assert (second != first, generation(second)) == (True, generation(first))
 
 
 def test_certificate_is_not_renewed_repeatedly_near_ca_expiry() -> None:
-    late = NOW + AUTHORITY_LIFE - 10 * DAY
+    late = NOW + CA_LIFETIME - 10 * DAY
     last = SIGNER.renew(POLICY, {}, late)
     assert SIGNER.renew(POLICY, last, late + DAY) == last
 
@@ -65,24 +65,24 @@ def test_server_certificate_allows_client_auth_only_if_issued_for_peer_connectio
 def test_older_node_gets_certificate_name_when_normalized_node_names_collide() -> None:
     older, younger = Member("a.b", "1", "2030-01-01T00:00:00Z"), Member("a-b", "2", "2030-01-02T00:00:00Z")
     for members in permutations((older, younger)):
-        assert admit(members) == {Principal(Role.AGENT, "a-b"): older}
+        assert nodes_by_principal(members) == {Principal(Role.AGENT, "a-b"): older}
 
 
 def test_agent_pod_token_identifies_its_node() -> None:
-    assert node_of(Verdict(True, (AUDIENCE,), User(AGENT, {NODE_NAME: ["node1"]})), "ours") == "node1"
+    assert node_of(TokenReviewStatus(True, (AUDIENCE,), User(AGENT, {NODE_NAME: ["node1"]})), "ours") == "node1"
 
 
 @pytest.mark.parametrize(
     "verdict",
     [
-        Verdict(False, (AUDIENCE,), User(AGENT, {NODE_NAME: ["node1"]})),
-        Verdict(True, ("https://kubernetes.default.svc",), User(AGENT, {NODE_NAME: ["node1"]})),
-        Verdict(True, (AUDIENCE,), User("system:serviceaccount:theirs:cilia-agent", {NODE_NAME: ["node1"]})),
-        Verdict(True, (AUDIENCE,), User("system:serviceaccount:ours:default", {NODE_NAME: ["node1"]})),
-        Verdict(True, (AUDIENCE,), User(AGENT)),
-        Verdict(True, (AUDIENCE,), User(AGENT, {NODE_NAME: ["node1", "node2"]})),
+        TokenReviewStatus(False, (AUDIENCE,), User(AGENT, {NODE_NAME: ["node1"]})),
+        TokenReviewStatus(True, ("https://kubernetes.default.svc",), User(AGENT, {NODE_NAME: ["node1"]})),
+        TokenReviewStatus(True, (AUDIENCE,), User("system:serviceaccount:theirs:cilia-agent", {NODE_NAME: ["node1"]})),
+        TokenReviewStatus(True, (AUDIENCE,), User("system:serviceaccount:ours:default", {NODE_NAME: ["node1"]})),
+        TokenReviewStatus(True, (AUDIENCE,), User(AGENT)),
+        TokenReviewStatus(True, (AUDIENCE,), User(AGENT, {NODE_NAME: ["node1", "node2"]})),
     ],
 )
-def test_node_certificate_request_with_non_agent_token_is_forbidden(verdict: Verdict) -> None:
+def test_node_certificate_request_with_non_agent_token_is_forbidden(verdict: TokenReviewStatus) -> None:
     with pytest.raises(web.HTTPForbidden):
         node_of(verdict, "ours")

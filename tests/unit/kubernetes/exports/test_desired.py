@@ -17,7 +17,7 @@ from services.kubernetes.exports.desired import (
     node_object,
     read_exported,
 )
-from services.kubernetes.exports.kind import Rate
+from services.kubernetes.exports.kind import RateLimiter
 from services.kubernetes.workloads.pods import Pod
 from tests.fakes.clock import in_fake_time, now
 
@@ -72,7 +72,7 @@ def test_kubernetes_object_digest_ignores_server_added_fields() -> None:
 
 @in_fake_time
 async def test_kubernetes_export_writes_are_evenly_paced_without_burst_after_idle() -> None:
-    rate = Rate(2)
+    rate = RateLimiter(2)
     await asyncio.sleep(100)
 
     async def turn() -> float:

@@ -13,7 +13,7 @@ from cilia.contracts.flow_events import Flow, FlowBatch
 from cilia.contracts.ids import NodeName, Revision
 from cilia.flows.observation import decode_batch, encode_batch
 from services.kubernetes.exports import flow_events
-from services.kubernetes.exports.flow_events import PERIOD_SECONDS, ROUND_SECONDS, WANTED, FlowEvents
+from services.kubernetes.exports.flow_events import DENIED_FLOWS, PERIOD_SECONDS, ROUND_SECONDS, FlowEvents
 from services.kubernetes.term import Term
 from services.kubernetes.workloads.pods import Pod
 from tests.fakes.bus import Broker
@@ -36,7 +36,7 @@ class Site:
     async def deny(self, number: int, *, reporter: int | None = None, times: int = 1) -> None:
         node, bus = NodeName(f"node{number if reporter is None else reporter}"), self.broker.bus()
         flow: Flow = replace(DENIED, node=node, destination_endpoint=f"shop/p{number}")
-        await bus.publish(bus.subjects.flow(WANTED.stream, node), encode_batch(FlowBatch(node, (flow,) * times)))
+        await bus.publish(bus.subjects.flow(DENIED_FLOWS.stream, node), encode_batch(FlowBatch(node, (flow,) * times)))
 
 
 @asynccontextmanager
@@ -90,5 +90,5 @@ def test_kubernetes_events_for_denied_flows_from_5000_nodes_are_rate_limited(mon
                     await asyncio.sleep(ROUND_SECONDS / 2 / len(PODS))
 
     flood()
-    assert len(read) <= 3 * flow_events.FLOWS_OF_A_ROUND / 10
-    assert flow_events.EVENTS_OF_A_ROUND < len(site.events) <= 3 * flow_events.EVENTS_OF_A_ROUND
+    assert len(read) <= 3 * flow_events.FLOWS_PER_ROUND / 10
+    assert flow_events.EVENTS_PER_ROUND < len(site.events) <= 3 * flow_events.EVENTS_PER_ROUND

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from laboratory.kubernetes.double.storage import Json
+from laboratory.kubernetes.fake_api.storage import Json
 
 CNP, CCNP, GROUP = "CiliumNetworkPolicy", "CiliumClusterwideNetworkPolicy", "CiliumCIDRGroup"
 POOL = "CiliumLoadBalancerIPPool"

@@ -7,11 +7,16 @@ import pytest
 
 from cilia.contracts.ids import NodeName
 from cilia.contracts.inspection import Condition, PolicyState, Spread
-from laboratory.kubernetes.double.storage import Json
+from laboratory.kubernetes.fake_api.storage import Json
 from services.kubernetes.api.resources import IMPORTED
-from services.kubernetes.imports.conditions import describe_unenforced, of_policy, patch_conditions, patch_service
+from services.kubernetes.imports.conditions import (
+    describe_unenforced,
+    patch_conditions,
+    patch_service,
+    policy_conditions,
+)
 from services.kubernetes.imports.inventory import Addresses
-from services.kubernetes.imports.objects import read_specified
+from services.kubernetes.imports.objects import read_generic_object
 from services.kubernetes.imports.services import read_service
 from tests.unit.kubernetes.imports.manifests import balancer, cnp, service, with_ingress
 
@@ -20,11 +25,11 @@ def judged(status: Json, now: str, late: int = 0, generation: int = 1, *conditio
     """Return the patch of a policy on three nodes."""
     body = cnp() | {"status": status, "metadata": {"name": "db", "generation": generation}}
     found, state = (
-        read_specified(IMPORTED["CiliumNetworkPolicy"], json.dumps(body)),
+        read_generic_object(IMPORTED["CiliumNetworkPolicy"], json.dumps(body)),
         PolicyState(conditions, 3, (NodeName("n1"),) * late),
     )
     patch: Json = msgspec.json.decode(
-        msgspec.json.encode(patch_conditions(found, of_policy(found, state, Spread(3, late)), now))
+        msgspec.json.encode(patch_conditions(found, policy_conditions(found, state, Spread(3, late)), now))
     )
     return patch
 

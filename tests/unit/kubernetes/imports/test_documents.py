@@ -13,13 +13,13 @@ from cilia.contracts.services import Affinity, BackendState, Balancing
 from cilia.policy.engine.service_index import ServiceIndex
 from cilia.policy.engine.service_peers import listed_prefixes
 from cilia.policy.language.parse import parse_policies
-from laboratory.kubernetes.double.storage import Json
+from laboratory.kubernetes.fake_api.storage import Json
 from services.kubernetes.api.resources import IMPORTED
-from services.kubernetes.imports.objects import Imported, read_specified
-from services.kubernetes.imports.services import HEADLESS, OTHER_PROXY, read_service, reduced, text_of
+from services.kubernetes.imports.objects import ImportedObject, read_generic_object
+from services.kubernetes.imports.services import HEADLESS, OTHER_PROXY, read_service, reduce_service, request_text
 from services.kubernetes.imports.slices import read_slice
 from services.loadbalancer.changes.plan import plan_objects
-from services.loadbalancer.errors import Taken
+from services.loadbalancer.errors import ValueTaken
 from tests.unit.kubernetes.imports.manifests import (
     balancer,
     cnp,
@@ -60,12 +60,12 @@ SERVICES = {
 }
 
 
-def read(body: Json) -> Imported:
+def read(body: Json) -> ImportedObject:
     return (read_service if body["kind"] == "Service" else read_slice)(json.dumps(body))
 
 
 def parsed(body: Json) -> ServiceObject:
-    (found,) = parse_objects(text_of(read(body)), is_imported=True)
+    (found,) = parse_objects(request_text(read(body)), is_imported=True)
     return ServiceObject(found.spec, found.document, "kubernetes")
 
 
@@ -86,11 +86,11 @@ def test_imported_service_is_stored_with_its_kubernetes_assigned_addresses(body:
 
 @pytest.mark.parametrize("body", SERVICES.values(), ids=SERVICES)
 def test_fallback_service_import_keeps_ports_but_drops_external_and_lb_ips(body: Json) -> None:
-    document, whole = reduced(read(body).document), parsed(body).spec
+    document, whole = reduce_service(read(body).document), parsed(body).spec
     (found,) = parse_objects(document, is_imported=True)
     assert isinstance(found.spec, ServiceSpec)
     assert isinstance(whole, ServiceSpec)
-    assert found.document == document == reduced(document)
+    assert found.document == document == reduce_service(document)
     assert (found.spec.ports, found.spec.cluster_ips) == (whole.ports, whole.cluster_ips)
     assert not found.spec.external_ips + found.spec.balancer_ips
 
@@ -140,7 +140,7 @@ def test_irrelevant_kubernetes_fields_do_not_change_imported_resource() -> None:
     noisy = marked(cnp(), annotations={"cilia.io/audit": "true", "example.com/a": "b"}) | {"status": {"conditions": []}}
     noisy["metadata"] |= {"managedFields": [{"manager": "kubectl"}], "resourceVersion": "7"}
     assert (
-        read_specified(IMPORTED["CiliumNetworkPolicy"], json.dumps(noisy)).document
+        read_generic_object(IMPORTED["CiliumNetworkPolicy"], json.dumps(noisy)).document
         == parse_policies(json.dumps(audited))[0].document
     )
 
@@ -200,6 +200,6 @@ def test_non_kubernetes_service_cannot_take_ip_from_kubernetes_service_cidr() ->
     world = World(kubernetes_networks=("10.96.0.0/12",))
     world.apply(local.service("own"))
     assert world.row("own").cluster_ips[0].startswith("172.30.")
-    with pytest.raises(Taken, match="belongs to the Kubernetes ClusterIP range"):
+    with pytest.raises(ValueTaken, match="belongs to the Kubernetes ClusterIP range"):
         store(world, service(externalIPs=["10.111.0.99"]))
     assert KEYS.services + "Service/shop/web" not in world.records

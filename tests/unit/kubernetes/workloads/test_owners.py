@@ -27,5 +27,5 @@ def test_pod_workload_is_derived_from_controller_owner_reference(kind, name, lab
     references = [{"kind": "ConfigMap", "name": "other"}, {"kind": kind, "name": name, "controller": True}]
     metadata = {"name": "web-https", "labels": labels, "ownerReferences": references if kind else None}
     pod = read_pod(msgspec.json.encode({"metadata": metadata, "spec": {"nodeName": "node1"}}))
-    (row,) = Rows({"shop/web-https": pod}, {"shop": Namespace(())}).derive("shop/web-https").values()
+    (row,) = Rows({"shop/web-https": pod}, {"shop": Namespace(())}).update_pod("shop/web-https").values()
     assert row.owner == expected

@@ -7,8 +7,8 @@ import pytest
 
 from cilia.contracts.names import is_label, node_name
 from cilia.contracts.principals import read_principal
-from laboratory.kubernetes.double.objects import pod
-from laboratory.kubernetes.double.patches import merge
+from laboratory.kubernetes.fake_api.objects import pod
+from laboratory.kubernetes.fake_api.patches import merge
 from services.kubernetes.workloads.pods import Pod, read_pod
 
 

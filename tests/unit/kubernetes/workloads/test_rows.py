@@ -34,7 +34,7 @@ def test_incremental_pod_and_namespace_updates_match_full_recomputation(
         elif value is not None:
             namespaces[key] = Namespace(value)
         for pod in [key] if "/" in key else list(rows.pods_of(key)):
-            changed = rows.derive(pod)
+            changed = rows.update_pod(pod)
             assert all(heard.get(each) != row for each, row in changed.items())
             heard |= changed
         whole = {

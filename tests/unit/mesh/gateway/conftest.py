@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from cilia.concurrency.cancellation import end
+from cilia.concurrency.cancellation import cancel_all
 from cilia.contracts.keys import Keys
 from cilia.contracts.principals import MESH_HOST
 from cilia.kvstore import Etcd, EtcdConfig, connect_kvstore
 from cilia.kvstore.users import enforce_permissions
 from cilia.localcluster.credentials import make_credentials
-from cilia.net.tls import AUTHORITIES, CERTIFICATE, KEY
+from cilia.net.tls import CA_FILE, CERTIFICATE, KEY
 from cilia.pki.directory import PkiDirectory
 from laboratory.programs.secured import as_client_of_etcd, start_secure_etcd
 from laboratory.programs.servers import Server, free_port
@@ -47,8 +47,8 @@ class East:
     def connect(self, name: str, place: Path, now: datetime | None = None) -> EtcdConfig:
         """Connect a remote cluster, which keeps its credentials at a place."""
         place.mkdir(exist_ok=True)
-        with self.pki.hand_to_peer(name, now or datetime.now(UTC)) as given:
-            for file, text in ((AUTHORITIES, given.authorities), (CERTIFICATE, given.certificate), (KEY, given.key)):
+        with self.pki.issue_to_peer(name, now or datetime.now(UTC)) as given:
+            for file, text in ((CA_FILE, given.authorities), (CERTIFICATE, given.certificate), (KEY, given.key)):
                 (place / file).write_text(text)
         self.remotes.add(name)
         return self.client(place)
@@ -65,7 +65,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[PkiDirec
 
 @pytest.fixture
 async def east(servers: tuple[PkiDirectory, Server], monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[East]:
-    monkeypatch.setattr("cilia.pki.revoked.FRESH_SECONDS", 0.0)
+    monkeypatch.setattr("cilia.pki.revoked.RELOAD_SECONDS", 0.0)
     (pki, server), address, remotes, ready = servers, f"127.0.0.1:{free_port()}", set[str](), asyncio.Event()
     ready.set()
     config = Config(cluster="east", listen=address, etcd=as_client_of_etcd(server, pki, "mesh"))
@@ -74,7 +74,7 @@ async def east(servers: tuple[PkiDirectory, Server], monkeypatch: pytest.MonkeyP
         await keeper.delete_prefix("cilia/")
         await keeper.put_many([(EXPORT + "a", b"1"), (EXPORT + "b", b"2"), (SECRET, b"key")])
         yield East(pki, server, keeper, address, remotes)
-    await end(serving)
+    await cancel_all(serving)
 
 
 @pytest.fixture

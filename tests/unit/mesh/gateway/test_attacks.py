@@ -14,15 +14,15 @@ from msgspec.structs import replace
 from cilia.bus import BusConfig, connect_bus
 from cilia.contracts.principals import MESH_HOST, read_principal
 from cilia.errors import Failure, Unavailable
-from cilia.hubble.connections import MAX_PER_HOLDER
+from cilia.hubble.connections import MAX_PER_CLIENT
 from cilia.kvstore import EtcdConfig, NotAuthorised, connect_kvstore
-from cilia.kvstore.client import PAGE
+from cilia.kvstore.client import MAX_PAGE
 from cilia.kvstore.operations import prefix_end
 from cilia.kvstore.schema import message
 from cilia.net.tls import Credentials
-from cilia.pki.authority import LIFE
+from cilia.pki.authority import LIFETIME
 from laboratory.programs.secured import start_secure_nats
-from services.mesh.gateway.peers import Peers
+from services.mesh.gateway.peers import PeerAuthorizer
 from services.mesh.gateway.requests import Denied, confine_range
 from services.mesh.gateway.server import MAX_CALLS
 from tests.unit.mesh.gateway.conftest import EXPORT, KEYS, SECRET, East
@@ -105,13 +105,13 @@ async def test_mesh_gateway_rejects_malformed_requests(west: EtcdConfig) -> None
         assert await outcome(channel, "KV/Range", future) == CODE.OUT_OF_RANGE
 
 
-@pytest.mark.parametrize("limit", [0, -1, PAGE + 1])
+@pytest.mark.parametrize("limit", [0, -1, MAX_PAGE + 1])
 def test_mesh_gateway_sanitizes_etcd_range_requests(limit: int) -> None:
     sort_order = bytes((5 << 3, 1))
     asked = message("RangeRequest").FromString(
         message("RangeRequest")(key=ROOT, limit=limit).SerializeToString() + sort_order
     )
-    assert confine_range(asked, EXPORT) == message("RangeRequest")(key=ROOT, limit=PAGE)
+    assert confine_range(asked, EXPORT) == message("RangeRequest")(key=ROOT, limit=MAX_PAGE)
 
 
 async def test_etcd_and_nats_reject_remote_cluster_certificate(east: East, west: EtcdConfig, tmp_path: Path) -> None:
@@ -137,8 +137,8 @@ async def test_mesh_gateway_accepts_only_remote_cluster_certificates(east: East)
 
 def test_mesh_gateway_denies_missing_or_expired_certificate() -> None:
     subject = ((("commonName", "peer.west"),),)
-    shown = {"subject": subject, "serialNumber": "0A", "notAfter": f"{datetime.now(UTC) + LIFE:%b %d %X %Y} GMT"}
-    peers = Peers("west".__eq__, ())
+    shown = {"subject": subject, "serialNumber": "0A", "notAfter": f"{datetime.now(UTC) + LIFETIME:%b %d %X %Y} GMT"}
+    peers = PeerAuthorizer("west".__eq__, ())
     assert peers.admit(shown) == "west"
     for refused in (None, {**shown, "notAfter": "Jan  5 09:34:43 2018 GMT"}):
         with pytest.raises(Denied):
@@ -173,7 +173,7 @@ async def test_one_remote_cluster_cannot_exhaust_mesh_gateway_calls_or_connectio
     async with AsyncExitStack() as stack:
         north = await stack.enter_async_context(connect_kvstore(east.connect("north", tmp_path / "north")))
         readers = []
-        for _ in range(MAX_PER_HOLDER + 1):
+        for _ in range(MAX_PER_CLIENT + 1):
             tls = Credentials(west.tls).context()
             reader, writer = await asyncio.open_connection(host, port, ssl=tls, server_hostname=MESH_HOST)
             stack.callback(writer.close)

@@ -13,7 +13,7 @@ from cilia.errors import BadConfig
 from cilia.kvstore import Compacted, EtcdConfig, connect_kvstore
 from cilia.kvstore.watch import Batch
 from services.mesh.config import Config
-from services.mesh.gateway.subsystem import advertised, run_gateway
+from services.mesh.gateway.subsystem import advertised_endpoints, run_gateway
 from tests.unit.mesh.gateway.conftest import EXPORT, SECRET, East
 
 
@@ -68,9 +68,9 @@ async def test_mesh_credentials_issued_during_ca_rotation_stay_valid_after_it(
 
 def test_default_mesh_address_is_nats_host_with_tls_and_etcd_address_without() -> None:
     bus, etcd = BusConfig(urls=("nats://a:4222", "nats://a:4223", "nats://[fd00::1]:4222")), EtcdConfig(tls=Path("tls"))
-    assert advertised(Config(nats=bus, etcd=etcd)) == ("a:2378", "[fd00::1]:2378")
-    assert advertised(Config(nats=bus, etcd=etcd, advertise=("b:1",))) == ("b:1",)
-    assert advertised(Config(nats=bus)) == ("127.0.0.1:2379",)
+    assert advertised_endpoints(Config(nats=bus, etcd=etcd)) == ("a:2378", "[fd00::1]:2378")
+    assert advertised_endpoints(Config(nats=bus, etcd=etcd, advertise=("b:1",))) == ("b:1",)
+    assert advertised_endpoints(Config(nats=bus)) == ("127.0.0.1:2379",)
 
 
 @pytest.mark.parametrize("address", ["192.0.2.1:2378", "nowhere"])

@@ -8,7 +8,7 @@ from cilia.contracts.identities import Numbering
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.mesh import Membership, SharedBackend
 from cilia.contracts.tables import Endpoint, Node
-from services.mesh.imports.bounds import Bounds
+from services.mesh.imports.bounds import ImportBounds
 
 Row = tuple[str, bytes]
 ROUTING = "vxlan:8472"
@@ -21,7 +21,7 @@ def membership(name: str = "b", **changes: Any) -> Membership:
     return msgspec.structs.replace(Membership(name, Numbering(number), pods, nodes, ROUTING), **changes)
 
 
-BOUNDS = Bounds(membership(), ROUTING)
+BOUNDS = ImportBounds(membership(), ROUTING)
 FIRST = membership().numbering.numbers.start
 UNKNOWN = f"identities/{membership().numbering.unknown_pod}"
 

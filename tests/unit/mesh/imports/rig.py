@@ -15,11 +15,11 @@ from cilia.contracts.mesh_service import RemoteReport
 from cilia.diagnostics.metrics import Metrics
 from cilia.errors import Unavailable
 from cilia.kvstore import Batch, Etcd, KvstoreRefused, Record, Txn, delete, put
-from cilia.kvstore.watch import QUESTIONS, SILENCE_SECONDS
-from cilia.owner.informer import fold
-from cilia.owner.leadership import leader_fence
-from cilia.owner.mirror import Mirror
-from cilia.owner.unreadable import Unreadable
+from cilia.kvstore.watch import IDLE_SECONDS, MAX_PROBES
+from cilia.replica.informer import apply_events
+from cilia.replica.leadership import leader_fence
+from cilia.replica.mirror import Mirror
+from cilia.replica.unreadable import Unreadable
 from services.mesh.cache import MeshCache
 from services.mesh.config import Config
 from services.mesh.imports.dial import Dialler
@@ -101,7 +101,7 @@ class FakeRemote(FakeEtcd):
             self._require_link()
             if batch.resumed:
                 raise Unavailable("etcd", "it was restored")
-            if batch.events and self.answer_seconds > patience * (QUESTIONS + 1) * SILENCE_SECONDS:
+            if batch.events and self.answer_seconds > patience * (MAX_PROBES + 1) * IDLE_SECONDS:
                 raise Unavailable("etcd", "the watch hangs")
             yield batch
 
@@ -123,7 +123,7 @@ class Home:
         self.imports = Imports(
             etcd=etcd, keys=KEYS, config=config, cache=self.cache, leader_fence=leads, dial=self._dial
         )
-        self.imports.measure(self.metrics)
+        self.imports.register_metrics(self.metrics)
         self.vanished: list[str] = []
         """Keys of the imported rows that were ever removed."""
         self.revisions: list[list[str]] = []
@@ -202,7 +202,7 @@ class Home:
         mirror = Mirror(self.etcd, KEYS, "mesh", clock=now)
         unreadable = Unreadable()
         async for step in mirror.follow(self.cache.prefixes, self.cache.survivors):
-            fold(self.cache, step, unreadable)
+            apply_events(self.cache, step, unreadable)
             ready.set()
             events = [each for each in getattr(step, "events", ()) if each.key.startswith(KEYS.mesh)]
             self.vanished += [each.key.removeprefix(KEYS.mesh) for each in events if each.removed]

@@ -10,8 +10,8 @@ from cilia.contracts.mesh_service import Counts
 from cilia.contracts.tables import Node
 from services.mesh.config import Config
 from services.mesh.imports.admission import Admission, Rows
-from services.mesh.imports.bounds import Bounds
-from services.mesh.imports.networks import canonical_number_of
+from services.mesh.imports.bounds import ImportBounds
+from services.mesh.imports.networks import parse_canonical_ip
 from services.mesh.imports.node_addresses import NodeAddresses
 from services.mesh.imports.quota import Quota
 from tests.unit.mesh.imports.exports import ROUTING, SMALL, backend, endpoint, gone, identity, keys_of, membership, node
@@ -23,15 +23,15 @@ class Mesh:
     def __init__(self, **settings: Any) -> None:
         self.addresses = NodeAddresses(self._suspect)
         config = Config(cluster="a", **settings)
-        self.b, self.c = (Admission(Bounds(membership(n), ROUTING), Quota(config), self.addresses) for n in "bc")
+        self.b, self.c = (Admission(ImportBounds(membership(n), ROUTING), Quota(config), self.addresses) for n in "bc")
 
     def _suspect(self, address: int) -> None:
-        self.b.suspect(address)
-        self.c.suspect(address)
+        self.b.recheck_address(address)
+        self.c.recheck_address(address)
 
 
 def take(admission: Admission, *rows: tuple[str, bytes | None]) -> Rows:
-    steps = admission.take(dict(rows))
+    steps = admission.apply_changes(dict(rows))
     while True:
         try:
             next(steps)
@@ -68,9 +68,9 @@ def test_local_node_wins_address_conflict_with_earlier_remote_cluster_node() -> 
     """A remote row never overrides the address of a local node."""
     mesh, rows = Mesh(), (*SMALL, backend("192.168.2.1"))
     take(mesh.b, *rows)
-    mesh.addresses.set_ours({canonical_number_of("192.168.2.1")})
+    mesh.addresses.set_local({parse_canonical_ip("192.168.2.1")})
     assert take(mesh.b) == dict(map(gone, (node(), endpoint(), backend("192.168.2.1"))))
-    mesh.addresses.set_ours(set())
+    mesh.addresses.set_local(set())
     take(mesh.b)
     assert mesh.b.admitted.keys() == keys_of(*rows)
 
@@ -80,7 +80,7 @@ def test_address_claimed_by_two_remote_clusters_stays_with_first() -> None:
     take(mesh.b, node())
     assert take(mesh.c, node(pod_cidrs=()), backend("192.168.2.1")) == {}
     assert "the address of a node of another cluster" in mesh.c.refused["nodes/n1"]
-    for _ in mesh.b.take(dict([node(pod_cidrs=())])):
+    for _ in mesh.b.apply_changes(dict([node(pod_cidrs=())])):
         assert take(mesh.c) == {}
     mesh.b.close()
     assert take(mesh.c).keys() == keys_of(node(), backend("192.168.2.1"))
@@ -88,7 +88,7 @@ def test_address_claimed_by_two_remote_clusters_stays_with_first() -> None:
 
 def test_remote_node_is_imported_without_its_conflicting_secondary_address() -> None:
     mesh = Mesh()
-    mesh.addresses.set_ours({canonical_number_of("192.168.122.1")})
+    mesh.addresses.set_local({parse_canonical_ip("192.168.122.1")})
     take(mesh.b, node(addresses=("192.168.122.1", "192.168.7.1")), backend("192.168.122.1"))
     assert msgspec.json.decode(mesh.b.admitted["nodes/n1"].value, type=Node).addresses == ("192.168.7.1",)
     assert mesh.b.refused.keys() == keys_of(backend("192.168.122.1"))

@@ -15,9 +15,9 @@ from cilia.contracts.labels import CLUSTER
 from cilia.contracts.mesh import SharedBackend
 from cilia.contracts.tables import Endpoint, Node, WireguardKey
 from cilia.net.spans import Span
-from services.mesh.imports.bounds import Bounds
-from services.mesh.imports.networks import Networks, canonical_number_of
-from services.mesh.imports.rows import Candidate, Refusal, as_exported, read_row, unknown_pod
+from services.mesh.imports.bounds import ImportBounds
+from services.mesh.imports.networks import Networks, parse_canonical_ip
+from services.mesh.imports.rows import Candidate, Refusal, as_exported, read_row, unknown_pod_identity
 from tests.unit.mesh.imports.exports import BOUNDS, FIRST, SMALL, Row, backend, endpoint, identity, membership, node
 
 OURS = f"k8s:{CLUSTER}=b;"
@@ -35,7 +35,7 @@ def test_mesh_import_adds_cluster_name_prefix_and_label_to_objects() -> None:
     assert stored(identity(0, "named-port:http/TCP/80=;k8s:app=web;")).decode() == (
         f"k8s:app=web;{OURS}named-port:http/TCP/80=;"
     )
-    assert unknown_pod(BOUNDS) == (f"identities/{2 << 16 | 255}", OURS.encode())
+    assert unknown_pod_identity(BOUNDS) == (f"identities/{2 << 16 | 255}", OURS.encode())
 
 
 def test_mesh_import_drops_named_ports_of_pod() -> None:
@@ -135,23 +135,23 @@ def test_mesh_import_never_accepts_out_of_range_address_from_fuzzed_input(
     fields[data.draw(st.sampled_from(list(fields) if isinstance(fields, dict) else range(len(fields))))] = other
     found = read_row(BOUNDS, row[0], json.dumps(fields).encode())
     if isinstance(found, Candidate):
-        its = Networks.of((*BOUNDS.membership.pod_networks, *BOUNDS.membership.node_networks))
+        its = Networks.from_cidrs((*BOUNDS.membership.pod_networks, *BOUNDS.membership.node_networks))
         assert all(its.holds(each, each) for each in found.addresses)
         assert all(BOUNDS.pods.holds(*each) for each in found.blocks)
         assert stored((row[0], as_exported("b", row[0], found.value))) == found.value
 
 
 def test_cidr_containment_and_overlap_checks_are_per_ip_family() -> None:
-    networks = Networks.of(["10.0.0.0/8", "10.1.0.0/16", "::/64"])
+    networks = Networks.from_cidrs(["10.0.0.0/8", "10.1.0.0/16", "::/64"])
     assert networks.holds(*Span.of("10.200.0.0/16"))
     assert not networks.holds(*Span.of("10.0.0.0/7"))
     assert networks.overlaps(*Span.of("8.0.0.0/6"))
-    assert not networks.overlaps(canonical_number_of("11.0.0.0"), canonical_number_of("255.255.255.255"))
+    assert not networks.overlaps(parse_canonical_ip("11.0.0.0"), parse_canonical_ip("255.255.255.255"))
 
 
 def test_mesh_import_rejects_overlapping_ips_only_in_pod_cidrs_of_local_nodes() -> None:
     ours = membership("a", pod_networks=("10.1.0.0/16", "10.2.0.0/17"))
-    bounds = Bounds.of(membership(), ours, ["10.1.0.0/24", "10.2.1.0/26"])
+    bounds = ImportBounds.of(membership(), ours, ["10.1.0.0/24", "10.2.1.0/26"])
     assert [isinstance(read_row(bounds, *row), Refusal) for row in (node(1), backend(), node(2))] == [True, True, False]
 
 
@@ -168,7 +168,7 @@ def test_mesh_import_rejects_overlapping_ips_only_in_pod_cidrs_of_local_nodes() 
 )
 def test_mesh_import_rejects_changed_cluster_id_or_id_width_with_reason(changes: dict[str, Any], words: str) -> None:
     """A changed cluster ID or ID width is refused, so old and new identities never mix."""
-    assert BOUNDS.contradiction(msgspec.json.encode(membership(**changes))).partition(";")[0] == words
+    assert BOUNDS.describe_mismatch(msgspec.json.encode(membership(**changes))).partition(";")[0] == words
 
 
 def test_mesh_import_accepts_backend_with_1000_ports() -> None:

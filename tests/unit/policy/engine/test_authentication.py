@@ -11,15 +11,15 @@ from cilia.contracts.ids import Identity
 from cilia.policy.engine.events import PolicyRemoved
 from cilia.policy.engine.verdict import StateLookup, decide
 from cilia.policy.errors import NotEnforced
+from cilia.policy.explain.evaluation import Evaluator
 from cilia.policy.explain.explanation import explain
-from cilia.policy.explain.judgement import Judge
+from cilia.policy.explain.flow_ends import end_of_identity
 from cilia.policy.explain.packet import Packet
-from cilia.policy.explain.parties import party_of_identity
 from cilia.policy.language import entities
 from cilia.policy.language.enforcement import AUDIT
 from cilia.policy.language.parse import CNP, parse_policies
 from cilia.policy.language.warnings import policy_warnings
-from services.agent.security.policy.peers import RESERVED_PODS, peers_told_apart
+from services.agent.security.policy.peers import RESERVED_PODS, distinguished_peers
 from tests.unit.policy.mesh import (
     A_STRANGER,
     B_JOB,
@@ -51,12 +51,12 @@ def verdict(engine, peer, port=80):
 
 def explained(engine, peer):
     return explain(
-        Judge(engine), party_of_identity(engine, peer, "x"), party_of_identity(engine, DB, "db"), Packet(6, 80)
+        Evaluator(engine), end_of_identity(engine, peer, "x"), end_of_identity(engine, DB, "db"), Packet(6, 80)
     )
 
 
 def subscribed(engine):
-    return peers_told_apart(engine.map_state(DB).items()) - set(RESERVED_PODS)
+    return distinguished_peers(engine.map_state(DB).items()) - set(RESERVED_PODS)
 
 
 @pytest.mark.parametrize("others", [[], [ALL], [rule(all_of("a"), 80)], [rule(app("web"), 81) | FAILS]])

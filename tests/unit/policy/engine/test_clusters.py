@@ -15,7 +15,7 @@ from cilia.policy.engine.verdict import decide
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language.enforcement import Enforcement
 from cilia.policy.language.parse import parse_policies
-from services.agent.security.policy.peers import peers_told_apart
+from services.agent.security.policy.peers import distinguished_peers
 from tests.unit.policy.mesh import (
     B_JOB,
     B_STRANGER,
@@ -110,20 +110,20 @@ def test_rules_for_whole_remote_cluster_and_for_one_of_its_pods_both_apply() -> 
     allows = [rule(all_of("b"), 80, 81), rule(app("web", "b"), 90)]
     engine = meshed(document(ingress=allows, ingressDeny=[rule(app("job", "b"), 81)]))
     assert [passing(engine, port) for port in (80, 81, 90)] == [OF_B, {B_WEB}, {B_WEB}]
-    assert peers_told_apart(engine.map_state(DB).items()) == {B_WEB}, "job has the same entries as an unknown pod"
+    assert distinguished_peers(engine.map_state(DB).items()) == {B_WEB}, "job has the same entries as an unknown pod"
 
 
 def test_selecting_all_pods_of_mesh_cluster_needs_one_policy_map_entry() -> None:
     engine = meshed(document(ingress=[rule(all_of("b"), 80)]))
     assert {key.identity for key in engine.map_state(DB)} & EVERYBODY == {B.unknown_pod}
-    assert peers_told_apart(engine.map_state(DB).items()) == NOBODY
+    assert distinguished_peers(engine.map_state(DB).items()) == NOBODY
     assert engine.apply([pod(B_STRANGER, "new", "b"), IdentityRemoved(B_JOB)]) == {}
 
 
 def test_remote_pod_ip_is_tracked_even_with_same_verdict_as_unknown_local_pod() -> None:
     allows = [rule(EVERY_POD, 80, 82), rule(app("web", "b"), 80, 82)]
     engine = meshed(document(ingress=allows, ingressDeny=[rule(app("web"), 80)]))
-    assert B_WEB in peers_told_apart(engine.map_state(DB).items())
+    assert B_WEB in distinguished_peers(engine.map_state(DB).items())
 
 
 @pytest.mark.parametrize("selector", [app("web"), EVERY_POD, {}])

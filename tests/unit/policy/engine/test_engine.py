@@ -18,11 +18,11 @@ from cilia.policy.engine.mapstate import ANY_PEER
 from cilia.policy.engine.options import Mode, Options
 from cilia.policy.engine.pod_addresses import PodAddresses
 from cilia.policy.engine.rules import Block, Policy, PrefixGroup, Selector, cidr_label, parse_prefix
-from cilia.policy.engine.selectors import ContainerPort, selects, view_peer
+from cilia.policy.engine.selectors import ContainerPort, make_peer, selects
 from cilia.policy.engine.verdict import decide
-from cilia.policy.explain.judgement import Judge
+from cilia.policy.explain.evaluation import Evaluator
+from cilia.policy.explain.flow_ends import end_of_identity
 from cilia.policy.explain.packet import Packet
-from cilia.policy.explain.parties import party_of_identity
 from cilia.policy.language.parse import decode_object, parse_policies
 
 WEB, DB, OTHER = Identity(256), Identity(257), Identity(258)
@@ -120,8 +120,8 @@ def test_health_probe_exemption_overrides_deny_only_for_local_host(denial: str, 
     engine = engine_with(denying, options=Options(mode, probes_pass=True))
     assert reach(engine) == {HOST}
     assert not allowed(engine, DB, HOST, egress=True)
-    subject, peer = (party_of_identity(engine, each, "") for each in (DB, HOST))
-    verdict = Judge(engine).judge_side(subject, peer, Packet(TCP, 80), egress=False)
+    subject, peer = (end_of_identity(engine, each, "") for each in (DB, HOST))
+    verdict = Evaluator(engine).evaluate_side(subject, peer, Packet(TCP, 80), egress=False)
     assert (verdict.allowed, verdict.because) == (True, VerdictReason.HOST)
 
 
@@ -336,9 +336,9 @@ def test_removed_cidr_group_can_be_restored_from_policy_engine_copy() -> None:
 
 def test_network_policy_ip_block_considers_only_addresses_of_its_family() -> None:
     selector = Selector(block=Block(ip_network("10.0.0.0/8")))
-    both = view_peer(Identity(300), frozenset(), addresses=PodAddresses(("10.0.0.1", "fd00::1")))
-    elsewhere = view_peer(Identity(301), frozenset(), addresses=PodAddresses(("192.0.2.1", "fd00::2")))
-    only_ipv6 = view_peer(Identity(302), frozenset(), addresses=PodAddresses(["fd00::3"]))
+    both = make_peer(Identity(300), frozenset(), addresses=PodAddresses(("10.0.0.1", "fd00::1")))
+    elsewhere = make_peer(Identity(301), frozenset(), addresses=PodAddresses(("192.0.2.1", "fd00::2")))
+    only_ipv6 = make_peer(Identity(302), frozenset(), addresses=PodAddresses(["fd00::3"]))
     assert [selects(selector, peer) for peer in (both, elsewhere, only_ipv6)] == [True, False, False]
 
 

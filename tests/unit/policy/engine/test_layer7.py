@@ -13,10 +13,10 @@ from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.events import EndpointsChanged, ModeSet, PolicyPut
 from cilia.policy.engine.options import Mode, Options
 from cilia.policy.engine.peer_hash import hash_peers
-from cilia.policy.engine.rules import Authentication, NamedPort, Policy, PortRange, Rule, Spec, split_names
-from cilia.policy.engine.selectors import ContainerPort, selects, view_peer
+from cilia.policy.engine.rules import Authentication, NamedPort, Policy, PortRange, Rule, Spec, split_named_ports
+from cilia.policy.engine.selectors import ContainerPort, make_peer, selects
 from cilia.policy.engine.verdict import StateLookup
-from services.agent.security.proxy.overlaps import Twins, find_twins
+from services.agent.security.proxy.overlaps import ListenerVariants, find_listener_variants
 from tests.unit.policy.http_rules import http
 from tests.unit.policy.mesh import A_STRANGER, B_JOB, B_WEB, C_WEB, DB, PODS, WEB, A, B, all_of, app, document, meshed
 from tests.unit.policy.names import policy
@@ -50,14 +50,14 @@ def random_rule(chance: Random, egress: bool) -> Rule:
 
 
 def random_spec(chance: Random, egress: bool) -> Spec:
-    rules = tuple(part for _ in range(chance.randint(1, 3)) for part in split_names(random_rule(chance, egress)))
+    rules = tuple(part for _ in range(chance.randint(1, 3)) for part in split_named_ports(random_rule(chance, egress)))
     isolates = chance.random() < 0.4
     return Spec(SAMPLE.subject, rules, isolates, isolates, audit=chance.random() < 0.35)
 
 
 def applies(rule, peer, names, port):
     if rule.deny and peer.is_unknown:  # it may be b's web pod, with any number for the named port
-        peer = replace(peer, labels=view_peer(B_WEB, PODS[2].labels).labels, is_unknown=False)
+        peer = replace(peer, labels=make_peer(B_WEB, PODS[2].labels).labels, is_unknown=False)
         rule = replace(rule, ports=None) if rule.egress and rule.is_named else rule
     named = NAMED.get(peer.identity if rule.egress else DB)
     if rule.ports and not any(
@@ -101,7 +101,7 @@ def check_case(seed: int, egress: bool) -> None:
     assert all(key.identity in (0, EVERY_POD) or key.identity >= FIRST_PEER_SET for key in state if key.is_proxied)
     lookup, listeners = StateLookup(state, A.unknown_pod_of), {}
     older = StateLookup({key: entry for key, entry in state.items() if not key.is_proxied}, A.unknown_pod_of)
-    twins = find_twins(state)
+    twins = find_listener_variants(state)
     is_closed = not audit and any(spec.isolates_egress and not spec.audit for spec in specs)
     for (peer, names), port in product(PARTIES, (80, 81, 82, 85, 100, 443)):
         found = [(spec, rule) for spec in specs for rule in spec.rules if applies(rule, engine.peer(peer), names, port)]
@@ -118,8 +118,8 @@ def check_case(seed: int, egress: bool) -> None:
             peers = frozenset(rule.peers for rule in verdict.layer7.rules)
             assert listeners.setdefault((port, peers), verdict.layer7.rules) == verdict.layer7.rules, seed
             is_open = plain.cookie and not (plain.is_default_deny or plain.is_final)
-            key = lookup._proxy(peer, egress, port, names).key
-            assert (Twins.OPEN if is_open else Twins.RESTRICTED) in twins[key], seed
+            key = lookup._proxy_verdict(peer, egress, port, names).key
+            assert (ListenerVariants.OPEN if is_open else ListenerVariants.RESTRICTED) in twins[key], seed
 
 
 @pytest.mark.parametrize("egress", [False, True])

@@ -12,7 +12,7 @@ from cilia.policy.engine.mapstate import (
     Entries,
     Match,
     RuleEntry,
-    broader,
+    broader_matches,
     expand_rule,
     merge_rule_entries,
 )
@@ -51,7 +51,7 @@ def test_port_range_prefixes_match_cilium() -> None:
 
 
 def test_policy_map_port_key_is_covered_by_port_prefix_protocol_and_wildcard_keys() -> None:
-    found = list(broader(TCP_80))
+    found = list(broader_matches(TCP_80))
     assert len(found) == 17
     assert found[0] == Match(False, 6, 80, 15)
     assert found[-2:] == [TCP, ALL]

@@ -7,10 +7,10 @@ from hypothesis import strategies as st
 
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import workload
-from cilia.policy.engine.peer_classes import MANY_MEMBERS, Criteria, PeerClass, PeerClasses, split_members
+from cilia.policy.engine.peer_classes import MAX_COPIED_MEMBERS, Criteria, PeerClass, PeerClasses, split_members
 from cilia.policy.engine.reserved import reserved_labels
 from cilia.policy.engine.rules import EVERYTHING, NAMESPACED, Operator, Requirement, Selector
-from cilia.policy.engine.selectors import ANY_POD, Selection, SelectorIndex, view_peer
+from cilia.policy.engine.selectors import ANY_POD, Selection, SelectorIndex, make_peer
 from tests.property.examples import examples
 
 ONE, OTHER = Selection(EVERYTHING, set()), Selection(EVERYTHING, set())
@@ -29,10 +29,10 @@ def test_policy_peers_are_grouped_by_matching_selectors(members: list[set[Identi
 
 def test_policy_peer_grouping_handles_selectors_that_match_everything() -> None:
     index, without = SelectorIndex(), {Identity(300), Identity(301)}
-    pods = {Identity(300 + each): workload("shop", {"app": str(each % 3)}) for each in range(MANY_MEMBERS)}
+    pods = {Identity(300 + each): workload("shop", {"app": str(each % 3)}) for each in range(MAX_COPIED_MEMBERS)}
     peers = {**reserved_labels(True), **pods, ANY_POD: frozenset()}
     for identity, labels in peers.items():
-        index.put(view_peer(identity, labels))
+        index.put(make_peer(identity, labels))
     selectors = EVERYTHING, Selector((NAMESPACED,)), Selector((Requirement("k8s", "app", Operator.IN, ("1",)),))
     criteria, expected = Criteria(frozenset(map(index.use, selectors)), False), defaultdict(list)
     for identity in sorted(peers.keys() - without):

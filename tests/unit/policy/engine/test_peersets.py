@@ -7,7 +7,7 @@ import pytest
 from cilia.contracts.tables import EVERY_POD, FIRST_PEER_SET, PolicyEntry
 from cilia.policy.engine import peersets
 from cilia.policy.engine.mapstate import ALLOW, DENY, Entries, Match
-from cilia.policy.engine.peersets import NOTHING, lay_out, split_by_direction
+from cilia.policy.engine.peersets import NO_PEER_ENTRIES, lay_out, split_by_direction
 
 EVERYTHING = Match(False, 0, 0, 0)
 
@@ -40,7 +40,7 @@ def test_policy_map_entries_are_grouped_separately_for_ingress_and_egress() -> N
 
 
 def test_peer_without_policy_map_entries_creates_no_entry_group() -> None:
-    assert split_by_direction({}) is NOTHING
+    assert split_by_direction({}) is NO_PEER_ENTRIES
 
 
 def test_policy_map_entry_group_id_is_independent_of_entry_order() -> None:
@@ -52,7 +52,7 @@ def test_policy_map_entry_group_id_is_independent_of_entry_order() -> None:
 
 def test_peers_with_identical_policy_map_entries_share_one_copy() -> None:
     peer = split_by_direction(entries(80, 443))
-    layout = lay_out({"web": peer, "job": split_by_direction(entries(443, 80)), "nobody": NOTHING})
+    layout = lay_out({"web": peer, "job": split_by_direction(entries(443, 80)), "nobody": NO_PEER_ENTRIES})
     assert layout.sets == {peer.parts[0].number: entries(80, 443)}
     assert layout.rows == {"web": peer.rows, "job": peer.rows}
     assert layout.shared == 2
@@ -76,7 +76,7 @@ def test_policy_map_entry_group_id_collision_is_resolved(one_number: None) -> No
 
 
 def test_peer_covered_by_all_pods_rules_needs_no_own_policy_map_entries() -> None:
-    assert split_by_direction(entries(80), entries(80)) is NOTHING
+    assert split_by_direction(entries(80), entries(80)) is NO_PEER_ENTRIES
     found = split_by_direction(entries(80) | entries(53, egress=True), entries(80))
     assert found.rows == entries(53, egress=True)
 
@@ -89,5 +89,5 @@ def test_peer_differing_from_all_pods_rules_gets_own_catch_all_policy_map_entry(
 
 
 def test_policy_map_entries_for_all_pods_are_grouped_separately() -> None:
-    layout = lay_out({"web": NOTHING}, entries(80))
+    layout = lay_out({"web": NO_PEER_ENTRIES}, entries(80))
     assert (layout.sets, layout.rows, layout.shared) == ({EVERY_POD: entries(80)}, {}, 1)

@@ -34,7 +34,7 @@ def test_cidr_matches_identity_only_if_it_contains_all_its_pod_ips(
     prefixes = {ip_network(each) for each in expected}
     assert (set(held), len(held)) == (prefixes, len(prefixes))
     concerned = [prefix for prefix in prefixes if prefix.version == block.cidr.version]
-    assert held.lie_in(block) == (bool(concerned) and all(map(block.holds, concerned)))
+    assert held.are_within(block) == (bool(concerned) and all(map(block.holds, concerned)))
 
 
 def test_adding_and_removing_pod_ips_of_identity_is_idempotent() -> None:

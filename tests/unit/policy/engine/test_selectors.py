@@ -10,7 +10,7 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.labels import parse_labels
 from cilia.policy.engine.pod_addresses import PodAddresses
 from cilia.policy.engine.rules import EVERYTHING, Block, Operator, Requirement, Selector, cidr_label, parse_prefix
-from cilia.policy.engine.selectors import ContainerPort, Peer, Selection, SelectorIndex, selects, view_peer
+from cilia.policy.engine.selectors import ContainerPort, Peer, Selection, SelectorIndex, make_peer, selects
 from tests.property.examples import examples
 from tests.property.test_policy import blocks, cidr_selectors, entities, label_selectors, labels
 
@@ -22,7 +22,7 @@ def wants(key: str, operator: Operator, *values: str, source: str = "k8s") -> Se
 
 
 def pod(number: int, *texts: str, addresses: tuple[str, ...] = ()) -> Peer:
-    return view_peer(Identity(number), parse_labels(texts), addresses=PodAddresses(addresses))
+    return make_peer(Identity(number), parse_labels(texts), addresses=PodAddresses(addresses))
 
 
 @pytest.mark.parametrize(
@@ -52,7 +52,7 @@ def test_label_selector_requirement_matches_expected_labels(
 
 
 def test_cidr_identity_has_labels_of_all_covering_cidrs() -> None:
-    peer = view_peer(Identity(300), frozenset({cidr_label(parse_prefix("10.1.2.0/24"))}))
+    peer = make_peer(Identity(300), frozenset({cidr_label(parse_prefix("10.1.2.0/24"))}))
     covered = ("0.0.0.0/0", "10.0.0.0/8", "10.1.0.0/16", "10.1.2.0/24")
     assert all(selects(wants(text, Operator.EXISTS, source="cidr"), peer) for text in covered)
     others = ("10.1.2.0/25", "10.2.0.0/16", "::/0")
@@ -62,7 +62,7 @@ def test_cidr_identity_has_labels_of_all_covering_cidrs() -> None:
 def test_prefix_inside_cidr_group_gets_group_label() -> None:
     named = {ip_network("10.0.0.0/8"): {("cidrgroup", "partner"): "yes"}}
     for text, value in (("10.1.2.0/24", "yes"), ("10.0.0.0/8", "yes"), ("192.0.2.0/24", None)):
-        peer = view_peer(Identity(300), frozenset({cidr_label(parse_prefix(text))}), named=named)
+        peer = make_peer(Identity(300), frozenset({cidr_label(parse_prefix(text))}), named=named)
         assert peer.labels.get(("cidrgroup", "partner")) == value
 
 
@@ -104,16 +104,16 @@ def test_label_selector_is_shared_and_reference_counted() -> None:
     index.put(pod(WEB, "k8s:app=web"))
     one, other = index.use(wants("app", Operator.EXISTS)), index.use(wants("app", Operator.EXISTS))
     assert one is other
-    index.disuse(one)
+    index.release(one)
     assert index.selecting(WEB) == {one}
-    index.disuse(one)
+    index.release(one)
     assert index.selecting(WEB) == set()
     assert index.use(wants("app", Operator.EXISTS)) is not one
 
 
 def test_policy_peer_built_for_selector_matching_keeps_named_ports() -> None:
     ports = frozenset({ContainerPort("http", 6, 8080)})
-    assert view_peer(WEB, frozenset(), ports=ports).ports == ports
+    assert make_peer(WEB, frozenset(), ports=ports).ports == ports
 
 
 addresses = st.lists(st.sampled_from(["10.1.2.3", "10.9.9.9", "192.0.2.7", "2001:db8::7"]), max_size=3).map(tuple)
@@ -127,7 +127,7 @@ peers = st.one_of(
         addresses,
     ),
     st.builds(
-        lambda number, text: view_peer(Identity(number), frozenset({cidr_label(parse_prefix(text))})),
+        lambda number, text: make_peer(Identity(number), frozenset({cidr_label(parse_prefix(text))})),
         st.integers(300, 302),
         outside,
     ),
@@ -164,7 +164,7 @@ def test_label_selector_index_matches_brute_force(history: list[tuple[str, objec
             case "use", Selector():
                 used.append(index.use(what))
             case "disuse", int() if used:
-                index.disuse(used.pop(what % len(used)))
+                index.release(used.pop(what % len(used)))
         for selection in used:
             assert selection.members == {each for each, peer in known.items() if selects(selection.selector, peer)}
         for identity in known:

@@ -32,7 +32,7 @@ def rule(name: str, app: str, *ports: int) -> PolicyPut:
     return PolicyPut(parsed.policy)
 
 
-class Heard:
+class SubscribedNode:
     """An engine, and a node that only hears its differences."""
 
     def __init__(self) -> None:
@@ -64,7 +64,7 @@ class Heard:
 
 
 def test_policy_map_entry_groups_with_colliding_ids_stay_distinct() -> None:
-    heard = Heard()
+    heard = SubscribedNode()
     heard.take(rule("one", "web", 80, 443))
     assert (heard.sets, heard.ports(WEB)) == (1, {80, 443})
     heard.take(rule("other", "job", 81, 444))
@@ -74,7 +74,7 @@ def test_policy_map_entry_groups_with_colliding_ids_stay_distinct() -> None:
 
 
 def test_identity_gets_its_own_policy_map_entries_despite_group_id_collision() -> None:
-    heard = Heard()
+    heard = SubscribedNode()
     heard.take(rule("one", "web", 80, 443), rule("other", "job", 81, 444))
     heard.take(heard.events[3])
     assert (heard.ports(EXTRA), heard.ports(JOB)) == ({80, 443}, {81, 444})
@@ -88,7 +88,7 @@ def test_identity_gets_its_own_policy_map_entries_despite_group_id_collision() -
 
 
 def test_colliding_policy_map_entry_groups_merge_when_they_become_equal() -> None:
-    heard = Heard()
+    heard = SubscribedNode()
     heard.take(rule("one", "web", 80, 443), rule("other", "job", 81, 444))
     heard.take(rule("other", "job", 80, 443))
     assert (heard.ports(WEB), heard.ports(JOB)) == ({80, 443}, {80, 443})

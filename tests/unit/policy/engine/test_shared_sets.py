@@ -7,7 +7,7 @@ from cilia.contracts.shared_sets import is_member
 from cilia.policy.engine import groups
 from cilia.policy.engine.events import IdentityPut, IdentityRemoved, PolicyRemoved
 from cilia.policy.engine.verdict import StateLookup
-from services.agent.security.policy.peers import RESERVED_PODS, peers_told_apart
+from services.agent.security.policy.peers import RESERVED_PODS, distinguished_peers
 from tests.unit.policy.engine.test_engine import DB, OTHER, WEB, app, engine_with, policy
 
 NEW = Identity(9000)
@@ -43,7 +43,7 @@ def test_policy_map_size_is_independent_of_cluster_identity_count(direction):
     assert engine.map_state(DB) == before
     assert engine.size(DB) == len(before) < 10
     assert engine.size(shared) == 50
-    assert peers_told_apart(before.items()) - set(RESERVED_PODS) == {OTHER}
+    assert distinguished_peers(before.items()) - set(RESERVED_PODS) == {OTHER}
     verdicts = [passes(engine, DB, each, egress=direction == "egress") for each in (WEB, 3999, OTHER, NEW)]
     assert verdicts == [True, True, False, False]
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from services.agent.security.policy.peers import peers_told_apart
+from services.agent.security.policy.peers import distinguished_peers
 from tests.unit.policy.mesh import B_JOB, B_WEB, DB, OF_B, OF_C, all_of, app, document, meshed, passing, rule
 
 NO_JOB = [rule(app("job", "b"), 80)]
@@ -20,7 +20,7 @@ def test_deny_by_label_blocks_remote_pods_with_unknown_labels_despite_broad_allo
     engine = meshed(document(**wide, ingressDeny=NO_JOB))
     assert passing(engine, 80) & (OF_B | OF_C) == {B_WEB} | OF_C
     assert passing(engine, 81) >= OF_B | OF_C
-    assert B_WEB in peers_told_apart(engine.map_state(DB).items())
+    assert B_WEB in distinguished_peers(engine.map_state(DB).items())
 
 
 def test_deny_rule_blocks_remote_pods_with_unknown_labels_despite_http_allow():
@@ -44,4 +44,4 @@ def test_deny_rule_that_cannot_select_remote_pods_does_not_block_unknown_ones(de
 
 def test_deny_on_port_that_is_not_allowed_sends_no_extra_remote_pod_ips_to_nodes():
     engine = meshed(document(ingress=[rule(all_of("b"), 443)], ingressDeny=NO_JOB))
-    assert peers_told_apart(engine.map_state(DB).items()) == {B_JOB}
+    assert distinguished_peers(engine.map_state(DB).items()) == {B_JOB}

@@ -10,12 +10,12 @@ from cilia.contracts.flows import RecordedPeer
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.labels import CLUSTER
 from cilia.contracts.tables import Endpoint
-from cilia.policy.engine.clusters import Home
+from cilia.policy.engine.clusters import LocalScope
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.events import PolicyPut
 from cilia.policy.engine.rules import Clusters
 from cilia.policy.explain.explanation import explain_flow
-from cilia.policy.explain.parties import UnknownParty
+from cilia.policy.explain.flow_ends import UnknownPeer
 from cilia.policy.language.enforcement import Enforcement
 from cilia.policy.language.parse import parse_policies
 from cilia.policy.observed.proof import generate
@@ -66,7 +66,7 @@ def test_policy_explain_distinguishes_same_named_pods_by_cluster(asked: str, nam
 
 @pytest.mark.parametrize("name", ["b/shop/db", "d/shop/web", "pod of d", "pod of a"])
 def test_policy_explain_rejects_unknown_remote_cluster_pod(name: str) -> None:
-    with pytest.raises(UnknownParty):
+    with pytest.raises(UnknownPeer):
         explain(meshed(document(ingress=[{}])), name)
 
 
@@ -98,7 +98,7 @@ def test_generated_policies_cover_local_pods_and_name_peer_clusters(default: Clu
     theirs = observed.pod("web", f"k8s:{CLUSTER}=b", workload="shop/web")
     unknown = RecordedPeer((f"k8s:{CLUSTER}=c",), "pod of c")
     flows = [observed.flow(ours, db, 80), observed.flow(theirs, db, 81), observed.flow(db, unknown, 82)]
-    proposal = generate(flows, WorkloadFilter(), max_prefixes=1, home=Home("a", default))
+    proposal = generate(flows, WorkloadFilter(), max_prefixes=1, home=LocalScope("a", default))
     assert [each["metadata"]["name"] for each in proposal.policies] == ["db", "web"]
     assert (proposal.proof.kept, proposal.proof.is_exact) == (4, True)
 

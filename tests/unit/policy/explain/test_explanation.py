@@ -12,10 +12,10 @@ from msgspec import convert
 
 from cilia.contracts.explanations import Explained, PeerSelector, Side
 from cilia.contracts.protocols import IpProtocol
+from cilia.policy.explain.evaluation import Evaluator
 from cilia.policy.explain.explanation import explain
-from cilia.policy.explain.judgement import Judge
+from cilia.policy.explain.flow_ends import UnknownPeer, resolve_end
 from cilia.policy.explain.packet import Packet
-from cilia.policy.explain.parties import UnknownParty, find_party
 from cilia.policy.simulate.cluster import DescribedCluster, build_cluster
 from cilia.policy.simulate.description import Description
 
@@ -126,9 +126,9 @@ def _ask(world: DescribedCluster, direction: str, other: str, port: str) -> Side
 def _explain(world: DescribedCluster, source: str, destination: str, port: str) -> Explained:
     number, protocol = port.split("/")
     packet = Packet(IpProtocol[protocol], int(number))
-    client, server = (find_party(world.engine, PeerSelector(name), world) for name in (source, destination))
-    explained = explain(Judge(world.engine), client, server, packet)
-    by_maps = world.judge(world.find(source), world.find(destination), protocol=packet.protocol, port=packet.port)
+    client, server = (resolve_end(world.engine, PeerSelector(name), world) for name in (source, destination))
+    explained = explain(Evaluator(world.engine), client, server, packet)
+    by_maps = world.evaluate(world.find(source), world.find(destination), protocol=packet.protocol, port=packet.port)
     assert explained.allowed == by_maps.allowed
     return explained
 
@@ -266,10 +266,10 @@ def test_policy_explain_gives_hypothetical_pod_its_namespace_labels() -> None:
     labels = {"k8s:io.cilium.k8s.namespace.labels.team": "red", "app": "new"}
     policy = _policy("team", {"app": "db"}, ingress=[{"fromEndpoints": [{"matchLabels": labels}]}])
     world = _build([policy], namespaces={"lab": {"team": "red"}})
-    target = find_party(world.engine, PeerSelector("shop/db"), world)
+    target = resolve_end(world.engine, PeerSelector("shop/db"), world)
     for namespace, allowed in (("lab", True), ("attic", False)):
-        imagined = find_party(world.engine, PeerSelector(labels=("app=new",), namespace=namespace), world)
-        assert explain(Judge(world.engine), imagined, target, Packet(6, 80)).allowed is allowed
+        imagined = resolve_end(world.engine, PeerSelector(labels=("app=new",), namespace=namespace), world)
+        assert explain(Evaluator(world.engine), imagined, target, Packet(6, 80)).allowed is allowed
 
 
 def test_suggested_policy_does_not_enable_default_deny() -> None:
@@ -283,5 +283,5 @@ def test_suggested_policy_does_not_enable_default_deny() -> None:
 
 def test_policy_explain_rejects_unknown_peer_name() -> None:
     world = _build([])
-    with pytest.raises(UnknownParty, match="'moon'"):
-        find_party(world.engine, PeerSelector("moon"), world)
+    with pytest.raises(UnknownPeer, match="'moon'"):
+        resolve_end(world.engine, PeerSelector("moon"), world)

@@ -24,28 +24,28 @@ from cilia.policy.engine.rules import (
     Selector,
     parse_prefix,
 )
-from cilia.policy.engine.selectors import selects, view_peer
-from cilia.policy.explain.mismatch import differ_from_peers, differ_from_ports, differ_from_selector
+from cilia.policy.engine.selectors import make_peer, selects
+from cilia.policy.explain.flow_ends import FlowEnd
+from cilia.policy.explain.mismatch import peer_mismatches, port_mismatches, selector_mismatches
 from cilia.policy.explain.packet import Packet
-from cilia.policy.explain.parties import Party
 
 TCP, UDP, ICMP = 6, 17, 1
-WEB = Party(
+WEB = FlowEnd(
     "shop/web",
-    view_peer(
+    make_peer(
         Identity(300),
         workload("shop", {"app": "web"}, {"team": "a"}),
         addresses=PodAddresses(("10.0.0.7", "fd00::7")),
     ),
     True,
 )
-WORLD = Party(
+WORLD = FlowEnd(
     "192.0.2.7",
-    view_peer(Identity(Reserved.WORLD_IPV4), parse_labels(["reserved:world-ipv4"])),
+    make_peer(Identity(Reserved.WORLD_IPV4), parse_labels(["reserved:world-ipv4"])),
     False,
     ip_network("192.0.2.7"),
 )
-NODE = Party("n1", view_peer(Identity(6), node(["zone=a"])), False)
+NODE = FlowEnd("n1", make_peer(Identity(6), node(["zone=a"])), False)
 
 
 def wants(key: str, operator: Operator, *values: str, source: str = "k8s") -> Selector:
@@ -108,10 +108,10 @@ def wants(key: str, operator: Operator, *values: str, source: str = "k8s") -> Se
     ],
 )
 def test_policy_explain_shows_expected_and_actual_values_for_selector_mismatch(
-    selector: Selector, party: Party, kind: MismatchKind, wanted: str, found: str
+    selector: Selector, party: FlowEnd, kind: MismatchKind, wanted: str, found: str
 ) -> None:
     assert not selects(selector, party.peer)
-    (each,) = differ_from_selector(selector, party, Criterion.PEER)
+    (each,) = selector_mismatches(selector, party, Criterion.PEER)
     assert (each.kind, each.wanted) == (kind, wanted)
     assert each.found.replace("/32", "").replace("/128", "") == found
 
@@ -119,12 +119,12 @@ def test_policy_explain_shows_expected_and_actual_values_for_selector_mismatch(
 def test_policy_explain_reports_no_mismatch_for_selected_dual_stack_pod() -> None:
     for selector in (wants("app", Operator.IN, "web"), Selector(block=Block(parse_prefix("10.0.0.0/8")))):
         assert selects(selector, WEB.peer)
-        assert differ_from_selector(selector, WEB, Criterion.PEER) == ()
+        assert selector_mismatches(selector, WEB, Criterion.PEER) == ()
 
 
 def test_policy_explain_reports_ip_in_cidr_except_range_as_distinct_mismatch() -> None:
     block = Block(parse_prefix("10.0.0.0/8"), (parse_prefix("10.0.0.0/24"),))
-    (found,) = differ_from_selector(Selector(block=block), WEB, Criterion.PEER)
+    (found,) = selector_mismatches(Selector(block=block), WEB, Criterion.PEER)
     assert (found.kind, found.wanted) == (MismatchKind.EXCEPT, "an address outside of 10.0.0.0/24")
 
 
@@ -135,9 +135,9 @@ def rule(*ports: PortRange | NamedPort, peers: tuple[Selector, ...] | None = Non
 def test_policy_explain_reports_closest_peer_or_empty_peer_list_of_unmatched_rule() -> None:
     both = Selector((*wants("app", Operator.IN, "db").requirements, *wants("tier", Operator.EXISTS).requirements))
     near = wants("app", Operator.IN, "db")
-    assert [each.wanted for each in differ_from_peers(rule(peers=(both, near)), WEB)] == ["app=db"]
-    assert differ_from_peers(rule(peers=None), WEB) == ()
-    (nobody,) = differ_from_peers(rule(peers=()), WEB)
+    assert [each.wanted for each in peer_mismatches(rule(peers=(both, near)), WEB)] == ["app=db"]
+    assert peer_mismatches(rule(peers=None), WEB) == ()
+    (nobody,) = peer_mismatches(rule(peers=()), WEB)
     assert (nobody.kind, nobody.found) == (MismatchKind.NOBODY, "shop/web")
 
 
@@ -159,7 +159,7 @@ def names(*numbers: int) -> NameLookup:
 def test_policy_explain_reports_closest_port_of_unmatched_rule(
     ports: tuple[PortRange | NamedPort, ...], packet: Packet, wanted: str
 ) -> None:
-    (found,) = differ_from_ports(rule(*ports), packet, names(8080))
+    (found,) = port_mismatches(rule(*ports), packet, names(8080))
     assert (found.wanted, found.criterion) == (wanted, Criterion.PORT)
 
 
@@ -167,11 +167,11 @@ def test_policy_explain_reports_closest_port_of_unmatched_rule(
 def test_policy_explain_reports_undefined_or_ambiguous_named_port_as_mismatch(
     numbers: tuple[int, ...], found: str
 ) -> None:
-    (mismatch,) = differ_from_ports(rule(NamedPort(TCP, "http")), Packet(TCP, 80), names(*numbers))
+    (mismatch,) = port_mismatches(rule(NamedPort(TCP, "http")), Packet(TCP, 80), names(*numbers))
     assert (mismatch.kind, mismatch.wanted, mismatch.found) == (MismatchKind.PORT_NAME, "http/TCP", found)
 
 
 def test_policy_explain_reports_no_port_mismatch_for_matching_or_portless_rule() -> None:
-    assert differ_from_ports(rule(), Packet(TCP, 1), names()) == ()
-    assert differ_from_ports(rule(PortRange(TCP, 80, 90)), Packet(TCP, 85), names()) == ()
-    assert differ_from_ports(rule(NamedPort(TCP, "http")), Packet(TCP, 80), names(80)) == ()
+    assert port_mismatches(rule(), Packet(TCP, 1), names()) == ()
+    assert port_mismatches(rule(PortRange(TCP, 80, 90)), Packet(TCP, 85), names()) == ()
+    assert port_mismatches(rule(NamedPort(TCP, "http")), Packet(TCP, 80), names(80)) == ()

@@ -13,7 +13,7 @@ from cilia.policy.explain.explanation import explain_flow
 from cilia.policy.simulate.cases import run_cases
 from cilia.policy.simulate.cluster import DescribedCluster, build_cluster
 from cilia.policy.simulate.description import Description
-from cilia.policy.simulate.verdicts import judge_all
+from cilia.policy.simulate.verdicts import evaluate_all
 from tests.unit.policy.observed.record import Json, policy
 
 API = "api.example.test"
@@ -123,4 +123,6 @@ def test_policy_test_cases_and_verdicts_support_fqdns_and_dns_queries() -> None:
     results = run_cases(cluster)
     assert [each.explained and each.explained.query for each in results.broken] == ["b.test"]
     assert (results.flows, len(results.rules), results.missed) == (4, 2, ())
-    assert [row.destination for row in judge_all(cluster, ["443"]) if row.source == "shop/web" and row.allowed] == [API]
+    assert [row.destination for row in evaluate_all(cluster, ["443"]) if row.source == "shop/web" and row.allowed] == [
+        API
+    ]

@@ -17,9 +17,9 @@ from cilia.policy.explain.explanation import explain_flow
 from cilia.policy.simulate.cases import run_cases
 from cilia.policy.simulate.cluster import build_cluster
 from cilia.policy.simulate.description import Description
-from cilia.policy.simulate.verdicts import judge_all
+from cilia.policy.simulate.verdicts import evaluate_all
 from cilia.proxy.matching import Request, match_request
-from services.hubble.web.policies import ruling_of
+from services.hubble.web.policies import direction_verdict
 from tests.unit.policy.explain.test_names import API, dns_rule, egress
 from tests.unit.policy.observed.record import ingress, policy, run, write
 
@@ -77,7 +77,7 @@ def test_policy_explain_agrees_with_policy_map_on_random_l7_rules(direction):
         cluster = cluster_with(*policies)
         cluster.engine.apply([ModeSet(Mode.DEFAULT, audit=seed % 5 == 0)])
         for ends in (("shop/web", "shop/db"), ("host", "shop/db"), ("world", "shop/db"), ("shop/web", API)):
-            verdict = getattr(cluster.judge(*map(cluster.find_destination, ends), protocol=6, port=80), direction)
+            verdict = getattr(cluster.evaluate(*map(cluster.find_destination, ends), protocol=6, port=80), direction)
             if verdict is None:
                 continue
             side, layer7 = getattr(ask(cluster, *ends), direction), verdict.layer7
@@ -93,8 +93,8 @@ def test_policy_explain_shows_connection_as_proxied_with_its_l7_rules():
     first, *lines = describe_explanation(ask(cluster))
     assert first.endswith("ALLOWED, subject to HTTP or TLS rules")
     assert clause in "".join(lines)
-    assert clause in "".join(ruling_of(ask(cluster).ingress).notes)
-    assert next(judge_all(cluster, ["80"])).ingress.verdict == "proxied"
+    assert clause in "".join(direction_verdict(ask(cluster).ingress).notes)
+    assert next(evaluate_all(cluster, ["80"])).ingress.verdict == "proxied"
 
 
 @pytest.mark.parametrize(

@@ -9,8 +9,8 @@ from msgspec import convert
 
 from cilia.contracts.explanations import PeerSelector
 from cilia.contracts.protocols import IpProtocol
+from cilia.policy.explain.flow_ends import resolve_end
 from cilia.policy.explain.packet import Packet
-from cilia.policy.explain.parties import find_party
 from cilia.policy.explain.suggestion import allow_policy
 from cilia.policy.simulate.cluster import DescribedCluster, build_cluster
 from cilia.policy.simulate.description import Description
@@ -58,7 +58,7 @@ def passing(cluster: DescribedCluster, *, egress: bool) -> set[tuple[str, Packet
     found = set()
     for name, packet in product(PEERS, PACKETS):
         ends = (subject, cluster.find(name)) if egress else (cluster.find(name), subject)
-        verdict = cluster.judge(*ends, protocol=packet.protocol, port=packet.port)
+        verdict = cluster.evaluate(*ends, protocol=packet.protocol, port=packet.port)
         side = verdict.egress if egress else verdict.ingress
         assert side is not None
         if side.allowed:
@@ -67,7 +67,7 @@ def passing(cluster: DescribedCluster, *, egress: bool) -> set[tuple[str, Packet
 
 
 def suggest(peer: str, packet: Packet, *, egress: bool) -> str:
-    own, other = (find_party(CLOSED.engine, PeerSelector(name), CLOSED) for name in (SUBJECT, peer))
+    own, other = (resolve_end(CLOSED.engine, PeerSelector(name), CLOSED) for name in (SUBJECT, peer))
     return allow_policy(own, other, packet, egress=egress)
 
 

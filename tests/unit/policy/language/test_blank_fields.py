@@ -9,7 +9,7 @@ import yaml
 from cilia.balancing.parse import parse_objects
 from cilia.balancing.warnings import object_warnings
 from cilia.policy.errors import BadPolicy
-from cilia.policy.language.documents import join
+from cilia.policy.language.documents import join_path
 from cilia.policy.language.parse import KINDS, parse_policies
 from cilia.policy.language.warnings import policy_warnings
 from tests.unit.balancing.texts import REFERENCE
@@ -86,7 +86,7 @@ def changed(body, steps, value):
 def path_of(steps):
     path = ""
     for step in steps:
-        path = f"{path}[{step}]" if isinstance(step, int) else join(path, step)
+        path = f"{path}[{step}]" if isinstance(step, int) else join_path(path, step)
     return path
 
 

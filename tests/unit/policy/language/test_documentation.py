@@ -7,7 +7,7 @@ from cilia.commands.cli import build_parser
 from cilia.policy.simulate.cases import run_cases
 from cilia.policy.simulate.cluster import build_cluster
 from cilia.policy.simulate.description import Description, read_description
-from cilia.policy.simulate.verdicts import judge_all
+from cilia.policy.simulate.verdicts import evaluate_all
 from laboratory.command_line import cilia
 
 PAGE = (Path(__file__).parents[4] / "docs/guides/policy.md").read_text()
@@ -18,7 +18,7 @@ def test_documented_policy_test_example_passes_with_full_rule_coverage() -> None
     world = build_cluster(read_description(EXAMPLE, "docs/guides/policy.md"))
     results = run_cases(world)
     assert (results.broken, results.coverage_percent) == ((), 100.0)
-    assert len(list(judge_all(world, world.description.probes))) == 3 * 2 * 3
+    assert len(list(evaluate_all(world, world.description.probes))) == 3 * 2 * 3
 
 
 def test_every_simulated_cluster_file_field_is_documented() -> None:

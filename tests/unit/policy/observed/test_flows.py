@@ -14,12 +14,12 @@ from cilia.policy.engine.events import PolicyPut
 from cilia.policy.explain.packet import Packet
 from cilia.policy.language.parse import parse_policies
 from cilia.policy.observed.comparison import change_policies, compare
-from cilia.policy.observed.flows import gather, name_of
-from cilia.policy.observed.judge import FlowJudge
-from cilia.policy.observed.parties import RecordedParties
+from cilia.policy.observed.evaluator import FlowEvaluator
+from cilia.policy.observed.flow_ends import RecordedEnds
+from cilia.policy.observed.flows import merge_flows, name_of
 from cilia.policy.observed.record import BadFlows, read_flows
-from cilia.policy.observed.shadow import Shadows
-from cilia.policy.observed.usage import use_rules
+from cilia.policy.observed.shadow import ShadowEvaluator
+from cilia.policy.observed.usage import count_rule_usage
 
 ALLOWED, DENIED, AUDITED = PolicyVerdict.ALLOWED, PolicyVerdict.DENIED, PolicyVerdict.AUDITED
 
@@ -52,8 +52,8 @@ def policy(name: str, app: str, peer: str, *, deny: bool = False, shadow: bool =
     )
 
 
-def judge(*texts: str) -> FlowJudge:
-    return FlowJudge(each.policy for text in texts for each in parse_policies(text))
+def judge(*texts: str) -> FlowEvaluator:
+    return FlowEvaluator(each.policy for text in texts for each in parse_policies(text))
 
 
 @pytest.mark.parametrize(
@@ -80,7 +80,7 @@ def judge(*texts: str) -> FlowJudge:
     ],
 )
 def test_records_of_same_flow_are_merged(seen: list[RecordedFlow], verdict: PolicyVerdict, count: int) -> None:
-    (found,) = gather(seen)
+    (found,) = merge_flows(seen)
     assert (found.verdict, found.count, found.packet) == (verdict, count, Packet(6, 80))
     assert found.first_ns == min(each.first_ns for each in seen)
     assert found.last_ns == max(each.last_ns for each in seen)
@@ -90,7 +90,7 @@ def test_records_of_same_flow_are_merged(seen: list[RecordedFlow], verdict: Poli
 def test_distinct_recorded_flows_are_listed_separately_by_count() -> None:
     other_port = replace(flow(count=3), port=81)
     other_labels = replace(flow(count=2), source=pod("web", version="2"))
-    found = gather([flow(), other_labels, other_port, replace(flow(count=4), protocol="UDP")])
+    found = merge_flows([flow(), other_labels, other_port, replace(flow(count=4), protocol="UDP")])
     assert [each.count for each in found] == [4, 3, 2, 1]
 
 
@@ -135,7 +135,7 @@ def test_recorded_flow_ip_resolves_to_matching_policy_cidr() -> None:
     world = json.loads(policy("db", "db", "web"))
     world["spec"]["ingress"] = [{"fromCIDR": ["192.0.2.0/24"]}]
     engine.apply([PolicyPut(each.policy) for each in parse_policies(json.dumps(world))])
-    parties = RecordedParties(engine)
+    parties = RecordedEnds(engine)
     assert parties.find(pod("web")) is parties.find(pod("web"))
     assert parties.find(pod("web")).is_subject
     host = parties.find(RecordedPeer(("reserved:host",)))
@@ -149,7 +149,7 @@ def test_recorded_flow_ip_resolves_to_matching_policy_cidr() -> None:
 
 
 def test_policy_diff_baseline_is_previous_policies_or_recorded_verdicts() -> None:
-    flows = gather([flow(count=5), replace(flow(DENIED, count=2), source=pod("lab"))])
+    flows = merge_flows([flow(count=5), replace(flow(DENIED, count=2), source=pod("lab"))])
     after = judge(policy("db", "db", "lab"))
     found = compare(flows, None, after)
     assert [(each.source, each.recorded) for each in found.newly_denied] == [("shop/web", "allowed")]
@@ -169,22 +169,24 @@ def test_recorded_flow_analysis_replaces_and_removes_policies_by_key() -> None:
 
 
 def test_policy_rule_usage_counts_flows_that_rule_decides() -> None:
-    flows = gather([flow(count=5, at=7), replace(flow(count=2, at=9), source=pod("lab"))])
-    uses = use_rules(judge(policy("db", "db", "web"), policy("lab", "db", "lab", deny=True)), flows)
+    flows = merge_flows([flow(count=5, at=7), replace(flow(count=2, at=9), source=pod("lab"))])
+    uses = count_rule_usage(judge(policy("db", "db", "web"), policy("lab", "db", "lab", deny=True)), flows)
     assert [(each.policy.rpartition("/")[2], each.flows, each.count, each.last_ns) for each in uses] == [
         ("db", 1, 5, 7),
         ("lab", 1, 2, 9),
     ]
-    (unused,) = use_rules(judge(policy("db", "db", "nobody")), flows)
+    (unused,) = count_rule_usage(judge(policy("db", "db", "nobody")), flows)
     assert (unused.flows, unused.count, unused.last_ns) == (0, 0, 0)
 
 
 def test_shadow_mode_policy_reports_verdicts_only_for_flows_it_decides() -> None:
     texts = (policy("open", "db", "web"), policy("shadow", "db", "web", deny=True, shadow=True))
-    shadows = Shadows({each.policy.key: each.policy for text in texts for each in parse_policies(text)}, remember=10)
+    shadows = ShadowEvaluator(
+        {each.policy.key: each.policy for text in texts for each in parse_policies(text)}, remember=10
+    )
     assert shadows
-    (found,) = shadows.judge_all([flow(), replace(flow(), destination=pod("other"))])
+    (found,) = shadows.evaluate_all([flow(), replace(flow(), destination=pod("other"))])
     assert (found.allowed, found.would_be, found.policies) == (True, False, ("CiliumNetworkPolicy/shop/shadow",))
-    assert shadows.judge(flow()) == found
-    none = Shadows({each.policy.key: each.policy for each in parse_policies(texts[0])})
-    assert (bool(none), none.judge(flow())) == (False, None)
+    assert shadows.evaluate(flow()) == found
+    none = ShadowEvaluator({each.policy.key: each.policy for each in parse_policies(texts[0])})
+    assert (bool(none), none.evaluate(flow())) == (False, None)

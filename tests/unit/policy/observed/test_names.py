@@ -6,13 +6,13 @@ import pytest
 
 from cilia.policy.language.parse import parse_policies
 from cilia.policy.observed.comparison import compare
-from cilia.policy.observed.flows import ObservedFlow, gather
-from cilia.policy.observed.judge import FlowJudge
+from cilia.policy.observed.evaluator import FlowEvaluator
+from cilia.policy.observed.flows import ObservedFlow, merge_flows
 from cilia.policy.observed.lookups import DnsRules
 from cilia.policy.observed.proof import Proposal, generate
 from cilia.policy.observed.proposal import WorkloadFilter
 from cilia.policy.observed.record import BadFlows, read_flows
-from cilia.policy.observed.usage import use_rules
+from cilia.policy.observed.usage import count_rule_usage
 from tests.unit.policy.explain.test_names import API, PLAIN_DNS, TO_API, TO_DB, dns_rule, egress
 from tests.unit.policy.observed.record import DB, DNS, WEB, Json, flow, outside
 
@@ -32,11 +32,11 @@ FLOWS = [*CONNECTIONS, query(API), query(f"{API}.shop.svc.cluster.local", is_nxd
 
 
 def observe(flows: list[Json]) -> list[ObservedFlow]:
-    return gather(read_flows(json.dumps(flows), "flows"))
+    return merge_flows(read_flows(json.dumps(flows), "flows"))
 
 
-def judge(*documents: Json) -> FlowJudge:
-    return FlowJudge(each.policy for each in parse_policies("\n---\n".join(map(json.dumps, documents))))
+def judge(*documents: Json) -> FlowEvaluator:
+    return FlowEvaluator(each.policy for each in parse_policies("\n---\n".join(map(json.dumps, documents))))
 
 
 def propose(flows: list[Json], dns: DnsRules = DnsRules.RECORDED) -> Proposal:
@@ -75,7 +75,7 @@ def test_recorded_fqdn_flow_is_allowed_only_with_dns_rule_for_clients_dns_server
 
 def test_fqdn_rules_count_as_used_without_recorded_dns_queries() -> None:
     policies = judge(egress(TO_API, dns_rule("*"), {"toFQDNs": [{"matchName": "b.test"}]}))
-    assert [use.flows for use in use_rules(policies, observe(CONNECTIONS))] == [2, 1, 0]
+    assert [use.flows for use in count_rule_usage(policies, observe(CONNECTIONS))] == [2, 1, 0]
 
 
 def test_generated_dns_rule_has_service_names_but_not_failed_search_domain_lookups() -> None:
@@ -86,7 +86,7 @@ def test_generated_dns_rule_has_service_names_but_not_failed_search_domain_looku
 
 def test_generated_policies_allow_dns_over_tcp_on_client_and_server() -> None:
     (over_tcp,) = observe([flow(WEB, DNS, "53/TCP")])
-    assert judge(*propose(FLOWS).policies).judge_recorded(over_tcp).allowed
+    assert judge(*propose(FLOWS).policies).evaluate_recorded(over_tcp).allowed
 
 
 def test_generated_dns_rule_is_wildcard_if_requested_or_queries_are_unknown() -> None:

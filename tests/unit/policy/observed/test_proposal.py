@@ -10,7 +10,7 @@ from cilia.contracts.flows import PolicyVerdict, RecordedPeer
 from cilia.contracts.labels import parse_labels
 from cilia.policy.explain.packet import Packet
 from cilia.policy.observed.flows import ObservedFlow
-from cilia.policy.observed.proposal import WorkloadFilter, can_express, collapse, is_workload, propose
+from cilia.policy.observed.proposal import WorkloadFilter, can_express, collapse_prefixes, is_workload, make_policies
 
 TCP, UDP, ICMP, ICMPV6, GRE = 6, 17, 1, 58, 47
 ALL = WorkloadFilter()
@@ -39,7 +39,7 @@ def flow(
 
 def specs(*flows: ObservedFlow, wanted: WorkloadFilter = ALL, **options: Any) -> dict[str, dict[str, Any]]:
     """Return the proposed specs by the name of their policy."""
-    found = propose(flows, wanted, **{"max_prefixes": 10, **options})
+    found = make_policies(flows, wanted, **{"max_prefixes": 10, **options})
     return {each["metadata"]["name"]: each["spec"] for each in found}
 
 
@@ -113,8 +113,11 @@ def test_generated_policy_aggregates_ips_into_cidrs_or_world_if_too_many() -> No
 
 
 def test_generated_policy_cidr_aggregation_is_exact_and_per_ip_family() -> None:
-    assert list(map(str, collapse(["10.0.0.1", "fd00::1", "10.0.0.0", "fd00::"]))) == ["10.0.0.0/31", "fd00::/127"]
-    assert collapse([]) == []
+    assert list(map(str, collapse_prefixes(["10.0.0.1", "fd00::1", "10.0.0.0", "fd00::"]))) == [
+        "10.0.0.0/31",
+        "fd00::/127",
+    ]
+    assert collapse_prefixes([]) == []
 
 
 def test_rule_is_generated_for_egress_to_host_but_not_ingress_from_host() -> None:
@@ -179,6 +182,6 @@ def test_policy_generation_treats_only_namespaced_pods_as_workloads() -> None:
 def test_generated_policies_get_unique_names_derived_from_workloads() -> None:
     one, two = pod("a", workload="shop/My_App"), pod("b", workload="shop/my.app")
     elsewhere, nameless = pod("c", namespace="x", workload="x/my-app"), pod("d", workload="shop/___")
-    found = propose([flow(one, two), flow(elsewhere, nameless)], ALL, max_prefixes=1)
+    found = make_policies([flow(one, two), flow(elsewhere, nameless)], ALL, max_prefixes=1)
     named = sorted((each["metadata"]["namespace"], each["metadata"]["name"]) for each in found)
     assert named == [("shop", "my-app"), ("shop", "my-app-2"), ("shop", "workload"), ("x", "my-app")]

@@ -7,8 +7,8 @@ import pytest
 from cilia.policy.language.parse import parse_policies
 from cilia.policy.observed.comparison import compare
 from cilia.policy.observed.record import BadFlows, read_flows
-from cilia.policy.observed.shadow import Shadows
-from cilia.policy.observed.usage import use_rules
+from cilia.policy.observed.shadow import ShadowEvaluator
+from cilia.policy.observed.usage import count_rule_usage
 from tests.unit.policy.explain.test_names import API
 from tests.unit.policy.explain.test_requests import SECRET, into_db, port
 from tests.unit.policy.observed.record import DB, WEB, flow, outside, run, write, write_flows
@@ -68,14 +68,14 @@ def test_policy_diff_can_exit_with_failure_on_flow_with_uncertain_verdict(tmp_pa
 def test_shadow_mode_policy_is_evaluated_for_each_recorded_http_request():
     document = into_db(port({"path": "/a.*"}))
     document["metadata"]["annotations"] = {"cilia.io/shadow": "true"}
-    shadows = Shadows({each.key: each.policy for each in parse_policies(json.dumps(document))}, remember=9)
-    found = shadows.judge_all(read_flows(json.dumps([CONNECTION, request("/a"), request("/b")]), "flows"))
+    shadows = ShadowEvaluator({each.key: each.policy for each in parse_policies(json.dumps(document))}, remember=9)
+    found = shadows.evaluate_all(read_flows(json.dumps([CONNECTION, request("/a"), request("/b")]), "flows"))
     assert [(each.would_be, bool(each.uncertainty)) for each in found] == [(True, True), (True, False), (False, False)]
 
 
 def test_policy_usage_report_classifies_http_rules_as_used_unused_or_uncertain():
     def states(*flows):
-        uses = use_rules(judge(into_db(port({"path": "/a"}, {"path": "/u/7"}))), observe([CONNECTION, *flows]))
+        uses = count_rule_usage(judge(into_db(port({"path": "/a"}, {"path": "/u/7"}))), observe([CONNECTION, *flows]))
         return ["uncertain" if use.is_uncertain else use.flows for use in uses]
 
     assert states(request("/a")) == [1, 1, 0]

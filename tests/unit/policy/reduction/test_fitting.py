@@ -4,8 +4,8 @@ import json
 
 from cilia.client.policy_fitting import find_fit
 from cilia.contracts.policies import ApplyPolicies
-from cilia.policy.language.left_out import LEFT_OUT, read_mark
-from services.operator.findings import of_policies
+from cilia.policy.language.left_out import LEFT_OUT, read_annotation
+from services.operator.findings import policy_warnings
 from services.policy.changes.reading import PolicyReader
 from services.policy.resolution.parse_cache import ParseCache
 from tests.unit.kubernetes.imports.manifests import CNP, manifest
@@ -32,7 +32,7 @@ async def fit(one, **spec):
     stored = one.informer.stored.get(KEY)
     document = (await find_fit(KEY, source, stored.row.document if stored else "", forecast)).documents[0]
     await one.informer.reach((await apply(document, dry_run=False)).revision)
-    return json.loads(document)["spec"], read_mark(document, LEFT_OUT)
+    return json.loads(document)["spec"], read_annotation(document, LEFT_OUT)
 
 
 async def test_only_rule_that_overflows_policy_map_is_omitted_until_space_is_free():
@@ -41,7 +41,7 @@ async def test_only_rule_that_overflows_policy_map_is_omitted_until_space_is_fre
         spec, left_out = await fit(one, ingress=rules)
         assert spec["ingress"] == [rules[0], {}, rules[2]]
         assert left_out.startswith("spec.ingress[1] allows nothing; the whole policy is refused: n1 would need")
-        assert of_policies({KEY: one.informer.stored[KEY].row}) == {KEY: f"is partly enforced: {left_out}"}
+        assert policy_warnings({KEY: one.informer.stored[KEY].row}) == {KEY: f"is partly enforced: {left_out}"}
         assert await fit(one, ingress=rules) == (spec, left_out)
     async with replica(etcd, capacity=200) as one:
         assert await fit(one, ingress=rules) == (spec | {"ingress": rules}, "")

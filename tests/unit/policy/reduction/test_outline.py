@@ -16,10 +16,10 @@ from cilia.policy.engine.events import IdentityPut, PolicyPut
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.reserved import labels_of_prefix
 from cilia.policy.engine.verdict import StateLookup
-from cilia.policy.language.left_out import LEFT_OUT, read_mark
+from cilia.policy.language.left_out import LEFT_OUT, read_annotation
 from cilia.policy.language.parse import parse_policies
 from cilia.policy.reduction.outline import key_of, outline_of
-from cilia.policy.reduction.rules import FORMS
+from cilia.policy.reduction.rules import FORM_COUNT
 from cilia.policy.stored.recovery import load_policy
 from tests.unit.kubernetes.imports.manifests import CCNP, GROUP, cnp, manifest, network_policy
 
@@ -106,7 +106,7 @@ def test_partly_invalid_policy_keeps_only_valid_parts_of_allow_rules(spec, allow
     ],
 )
 def test_partly_invalid_policy_keeps_denials_despite_allow_all_policy(spec, denied):
-    best, *smaller = (flows() - passing(reduced(written(spec), level), OPEN) for level in range(FORMS))
+    best, *smaller = (flows() - passing(reduced(written(spec), level), OPEN) for level in range(FORM_COUNT))
     assert best == denied
     assert all(denied <= each for each in smaller)
 
@@ -130,7 +130,7 @@ def test_invalid_selector_isolates_namespace_only_for_new_namespaced_policy():
     assert reduced(manifest("cilium.io/v2", CCNP, "all", spec=source["spec"])) is None
 
 
-@pytest.mark.parametrize("level", range(FORMS))
+@pytest.mark.parametrize("level", range(FORM_COUNT))
 def test_partly_invalid_cidr_group_still_denies_but_never_allows(level):
     group = reduced(manifest("cilium.io/v2", GROUP, "g", spec={"externalCIDRs": ["192.0.2.0/24"]}), level)
     rules = [{"fromCIDRSet": [{"cidrGroupRef": "g"}]}]
@@ -163,4 +163,4 @@ def test_malformed_policy_is_trimmed_to_valid_policy_with_list_of_dropped_parts(
     assert len(documents) > len(refused) > 40
     for document in documents:
         assert parse_policies(document)[0].document == document
-        assert read_mark(document, LEFT_OUT), document
+        assert read_annotation(document, LEFT_OUT), document

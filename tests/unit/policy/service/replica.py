@@ -12,17 +12,17 @@ from cilia.concurrency.notify import Broadcast
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import POLICIES, RESOLVED, PolicyEntry, SubjectKey
-from cilia.owner.mirror import Mirror
 from cilia.policy.stored.identity_endpoints import EndpointEvent
+from cilia.replica.mirror import Mirror
 from cilia.table.publisher import TablePublisher
 from services.policy.changes.capacity import Admission
 from services.policy.changes.store import Store
 from services.policy.realisation.ledger import RealisationLedger
+from services.policy.resolution.engine_lock import EngineLock
 from services.policy.resolution.events import IdentityEvent
 from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.informer import PolicyInformer
 from services.policy.resolution.resolver import EngineResolver
-from services.policy.resolution.turns import Turns
 from tests.fakes.bus import Broker
 from tests.fakes.clock import settle
 from tests.fakes.etcd import FakeEtcd
@@ -83,7 +83,7 @@ async def replica(etcd: FakeEtcd, *, capacity: int = 10_000) -> AsyncIterator[Re
     async def capacities(nodes: set[NodeName]) -> dict[NodeName, int]:
         return dict.fromkeys(nodes, capacity)
 
-    resolver, turns, nodes, bus = new_resolver(), Turns(execute_here), IdentityNodes(), Broker().bus()
+    resolver, turns, nodes, bus = new_resolver(), EngineLock(execute_here), IdentityNodes(), Broker().bus()
     informer = PolicyInformer(
         etcd=etcd,
         keys=KEYS,

@@ -9,8 +9,8 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.policies import NodeForecast
 from cilia.kvstore import Etcd
 from services.policy.changes.store import Store
+from services.policy.resolution.dry_run import DesiredPolicies
 from services.policy.resolution.stored import StoredPolicy
-from services.policy.resolution.trial import DesiredPolicies
 
 
 @dataclass(frozen=True, slots=True)

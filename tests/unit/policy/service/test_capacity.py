@@ -15,11 +15,11 @@ from cilia.policy.engine.options import Options
 from cilia.policy.stored.identity_endpoints import EndpointEvent
 from services.policy.changes.capacity import Admission
 from services.policy.changes.errors import TooManyEntries
+from services.policy.resolution.engine_lock import EngineLock
 from services.policy.resolution.events import IdentityEvent, PolicyEvent
 from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.parse_cache import ParseCache
 from services.policy.resolution.resolver import EngineResolver
-from services.policy.resolution.turns import Turns
 from tests.unit.policy.service.replica import execute_here
 
 WEB, DB = Identity(300), Identity(301)
@@ -69,7 +69,7 @@ def identity_nodes() -> IdentityNodes:
     for identity, nodes in NODES.items():
         for node in nodes:
             endpoint = EndpointKey(NodeName(node), EndpointId(next(numbers)))
-            found.take(EndpointEvent(endpoint, Endpoint(endpoint.node, endpoint.id, identity, "10.0.0.1")))
+            found.apply_event(EndpointEvent(endpoint, Endpoint(endpoint.node, endpoint.id, identity, "10.0.0.1")))
     return found
 
 
@@ -77,7 +77,7 @@ def admission(resolver: EngineResolver, identity_nodes: IdentityNodes, **capacit
     async def capacities(nodes: set[NodeName]) -> Mapping[NodeName, int]:
         return {node: capacity.get(node, 1000) for node in nodes}
 
-    return Admission(resolver, Turns(execute_here), identity_nodes, capacities)
+    return Admission(resolver, EngineLock(execute_here), identity_nodes, capacities)
 
 
 def states(resolver: EngineResolver) -> dict[str, object]:
@@ -99,7 +99,7 @@ async def test_policy_map_usage_estimate_matches_actual_entries(
 ) -> None:
     wanted = {key("web"): policy("web", "web"), key("db"): policy("db", "db", PORTS[:7])}
     found = await admission(resolver, identity_nodes).admit(wanted)
-    resolver.take([PolicyEvent(name, row) for name, row in wanted.items()])
+    resolver.apply_events([PolicyEvent(name, row) for name, row in wanted.items()])
     assert {each.node: each.entries for each in found} == {
         node: sum(len(resolver.rows[str(each)]) for each in identity_nodes.on(NodeName(node))) for node in ("n1", "n2")
     }
@@ -123,13 +123,13 @@ async def test_policy_map_overflow_error_names_policy_identity_node_and_counts(
 async def test_policy_change_is_rejected_if_peak_usage_overflows_map(
     resolver: EngineResolver, identity_nodes: IdentityNodes
 ) -> None:
-    resolver.take([PolicyEvent(key("web"), policy("web", "web"))])
+    resolver.apply_events([PolicyEvent(key("web"), policy("web", "web"))])
     with pytest.raises(TooManyEntries):
         await admission(resolver, identity_nodes, n1=400).admit({key("web"): policy("web", "web", PORTS[:-1])})
 
 
 async def test_policy_deletion_gets_map_usage_estimate(resolver: EngineResolver, identity_nodes: IdentityNodes) -> None:
-    resolver.take([PolicyEvent(key("db"), policy("db", "db"))])
+    resolver.apply_events([PolicyEvent(key("db"), policy("db", "db"))])
     (node,) = await admission(resolver, identity_nodes).admit({key("db"): None})
     assert node.entries == 4 * OPEN
 
@@ -137,14 +137,14 @@ async def test_policy_deletion_gets_map_usage_estimate(resolver: EngineResolver,
 async def test_policy_dry_run_leaves_resolver_state_unchanged(
     resolver: EngineResolver, identity_nodes: IdentityNodes
 ) -> None:
-    resolver.take([PolicyEvent(key("web"), policy("web", "web"))])
+    resolver.apply_events([PolicyEvent(key("web"), policy("web", "web"))])
     before = states(resolver)
     sizes = {shard: resolver.size(Identity(int(shard))) for shard in resolver.rows}
     wanted = {key("web"): policy("web", "db", (1,)), key("new"): policy("new", "web", (80, 443))}
     await admission(resolver, identity_nodes).admit(wanted)
     assert states(resolver) == before
     assert sizes == {shard: len(rows) for shard, rows in resolver.rows.items()}
-    difference = resolver.take([PolicyEvent(name, row) for name, row in wanted.items()])
+    difference = resolver.apply_events([PolicyEvent(name, row) for name, row in wanted.items()])
     mirror = {each: dict(rows) for each, rows in before.items()}  # type: ignore[call-overload]
     for each, entry in difference.rows.items():
         mirror[str(each.subject)].pop(each, None)

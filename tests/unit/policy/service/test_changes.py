@@ -17,12 +17,12 @@ from cilia.contracts.policies import ApplyPolicies, ChangeAction, DeletePolicies
 from cilia.contracts.tables import PolicyObject
 from cilia.errors import Refused, Unavailable
 from cilia.kvstore import Record, Txn, put
-from cilia.owner.history import History
+from cilia.replica.history import History
 from services.policy.changes.errors import ATTEMPTS
 from services.policy.changes.store import Store
 from services.policy.history.blame import blame
 from services.policy.history.revisions import documents_at, find_origin
-from services.policy.resolution.trial import DesiredPolicies
+from services.policy.resolution.dry_run import DesiredPolicies
 from tests.fakes.clock import in_fake_time
 from tests.fakes.etcd import FakeEtcd
 from tests.unit.policy.service.stores import Admitted, none_listed, reserve_nothing, store_in
@@ -213,7 +213,7 @@ async def test_policy_leader_prunes_oldest_revisions() -> None:
         await store.apply([row("a", str(number))])
     assert await history.prune(3) == 2
     assert [each.change.steps[0].after for each in await history.read()] == ["2", "3", "4"]
-    loop = asyncio.create_task(history.prune_while(lambda: leads[0]))
+    loop = asyncio.create_task(history.prune_while_leader(lambda: leads[0]))
     await asyncio.sleep(600)
     leads[0] = True
     await asyncio.sleep(600)

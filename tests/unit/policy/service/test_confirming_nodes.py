@@ -40,13 +40,15 @@ def finder_of(one):
     async def poll(_seconds):
         ledger = one.informer.ledger
         for node in ledger.unproven:
-            ledger.prove(node, ledger.start_revision, 0)
+            ledger.record_confirmed(node, ledger.start_revision, 0)
 
     return ConfirmingNodeFinder(one.informer, None, poll)
 
 
 async def confirming(finder, revision, previous=()):
-    return (await finder.known(WaitKnown(PEER, revision, list_confirming=True, previous_labels=previous))).confirming
+    return (
+        await finder.list_or_wait(WaitKnown(PEER, revision, list_confirming=True, previous_labels=previous))
+    ).confirming
 
 
 @pytest.mark.parametrize(
@@ -103,7 +105,7 @@ async def test_denied_pod_identity_still_needs_node_ack_during_dry_run_of_policy
     async with replica(small_cluster()) as one:
         revision = (await one.store.apply([policy(DENIAL)])).revision
         await one.informer.reach(revision)
-        one.resolver.try_sizes({key("web"): None})
+        one.resolver.dry_run_sizes({key("web"): None})
         assert await confirming(finder_of(one), revision) == ("n1",)
 
 

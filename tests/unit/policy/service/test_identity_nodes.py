@@ -14,10 +14,10 @@ def endpoint(node: NodeName, number: int, identity: int) -> EndpointEvent:
 def test_identity_to_node_index_follows_endpoint_changes() -> None:
     nodes = IdentityNodes()
     for event in (endpoint(N1, 1, 300), endpoint(N1, 2, 300), endpoint(N2, 1, 300), endpoint(N1, 1, 300)):
-        nodes.take(event)
+        nodes.apply_event(event)
     assert nodes.counts == {300: {"n1": 2, "n2": 1}}
-    nodes.take(endpoint(N1, 2, 301))
+    nodes.apply_event(endpoint(N1, 2, 301))
     assert nodes.counts == {300: {"n1": 1, "n2": 1}, 301: {"n1": 1}}
     for key in (EndpointKey(N1, EndpointId(1)), EndpointKey(N2, EndpointId(1)), EndpointKey(N2, EndpointId(9))):
-        nodes.take(EndpointEvent(key, None))
+        nodes.apply_event(EndpointEvent(key, None))
     assert nodes.counts == {301: {"n1": 1}}

@@ -39,7 +39,7 @@ async def test_unknown_policy_map_capacity_is_requested_from_agent_once() -> Non
     asking = Asking()
     await asking.serve(N1, maps(cilia_ipcache=7, **{POLICY_MAP: 1000}))
     for _ in range(2):
-        assert await asking.capacities.of({N1}) == {N1: 1000}
+        assert await asking.capacities.for_nodes({N1}) == {N1: 1000}
     assert asking.asked == [N1]
 
 
@@ -48,9 +48,9 @@ async def test_agent_ack_updates_policy_map_capacity_only_if_it_includes_one() -
     asking = Asking()
     asking.capacities.learn(N1, 500)
     asking.capacities.learn(N1, 0)
-    assert await asking.capacities.of({N1}) == {N1: 500}
+    assert await asking.capacities.for_nodes({N1}) == {N1: 500}
     asking.capacities.learn(N1, 600)
-    assert (await asking.capacities.of({N1}), asking.asked) == ({N1: 600}, [])
+    assert (await asking.capacities.for_nodes({N1}), asking.asked) == ({N1: 600}, [])
 
 
 @in_fake_time
@@ -60,7 +60,7 @@ async def test_default_policy_map_capacity_is_used_when_agent_reports_none() -> 
     await asking.serve(N2, maps(cilia_ipcache=7))
     absent = NodeName("absent")
     default = int(PolicyLimit.ENTRIES)
-    assert await asking.capacities.of({N1, N2, absent}) == {N1: default, N2: default, absent: default}
+    assert await asking.capacities.for_nodes({N1, N2, absent}) == {N1: default, N2: default, absent: default}
     assert sorted(asking.asked) == [N1, N2]
     assert now() <= 1
 
@@ -68,4 +68,4 @@ async def test_default_policy_map_capacity_is_used_when_agent_reports_none() -> 
 @in_fake_time
 async def test_empty_node_set_sends_no_policy_map_capacity_request() -> None:
     asking = Asking()
-    assert (await asking.capacities.of(set()), asking.asked) == ({}, [])
+    assert (await asking.capacities.for_nodes(set()), asking.asked) == ({}, [])

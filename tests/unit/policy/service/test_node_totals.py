@@ -10,6 +10,8 @@ def test_incremental_per_node_policy_map_entry_counts_match_recomputation():
     nodes, random = IdentityNodes(), Random(1)
     for _ in range(500):
         event = endpoint(random.choice("abc"), random.randint(1, 3), random.randint(300, 304))
-        nodes.take(event if random.random() < 0.5 else type(event)(event.key, None))
+        nodes.apply_event(event if random.random() < 0.5 else type(event)(event.key, None))
         weights = {each: random.randrange(3) for each in nodes.counts}
-        assert nodes.weigh(weights) == {node: sum(map(weights.get, nodes.on(node))) for node in nodes.nodes}
+        assert nodes.sum_weights_by_node(weights) == {
+            node: sum(map(weights.get, nodes.on(node))) for node in nodes.nodes
+        }

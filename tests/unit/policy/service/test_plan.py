@@ -16,8 +16,8 @@ from cilia.policy.stored.policies import prefixes_of
 from services.policy.changes.errors import NoSuchPolicies, OwnedByOthers
 from services.policy.changes.plan import ChangeCause, ChangePlan, ChangeRequest, plan_sync, restore
 from services.policy.changes.transaction import read_stored, write_change
+from services.policy.resolution.dry_run import DesiredPolicies
 from services.policy.resolution.stored import StoredPolicy
-from services.policy.resolution.trial import DesiredPolicies
 
 KEYS = Keys("test")
 CAUSE = ChangeCause("apply", "ann", 7)
@@ -58,8 +58,8 @@ def test_policy_change_plan_lists_action_for_each_policy() -> None:
         "never": ChangeAction.UNCHANGED,
     }
     assert list(plan.changed) == [key("new"), key("other"), key("gone")]
-    assert plan.shown[2] == PolicyChange(key("other"), ChangeAction.CHANGED, "{}", "[]")
-    assert plan.shown[3] == PolicyChange(key("gone"), ChangeAction.DELETED, "{}", "")
+    assert plan.detailed_changes[2] == PolicyChange(key("other"), ChangeAction.CHANGED, "{}", "[]")
+    assert plan.detailed_changes[3] == PolicyChange(key("gone"), ChangeAction.DELETED, "{}", "")
 
 
 def test_policy_delete_error_lists_all_missing_policies() -> None:

@@ -29,7 +29,7 @@ class Reserving:
         self.bus = Broker().bus()
         self.nodes = IdentityNodes()
         for node in (N1, N2):
-            self.nodes.take(endpoint(node, 1, 300))
+            self.nodes.apply_event(endpoint(node, 1, 300))
         self.allocated: list[tuple[str, ...]] = []
         self.awaited: list[tuple[str, tuple[str, ...]]] = []
         self.reached: list[int] = []

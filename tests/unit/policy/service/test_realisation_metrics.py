@@ -7,7 +7,7 @@ from cilia.concurrency.notify import Broadcast
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.realisation import NodeRealised, Realised
 from cilia.diagnostics.metrics import Metrics
-from services.policy.realisation.metrics import NewestRevision, Propagation, measure
+from services.policy.realisation.metrics import NewestRevision, PropagationHistogram, register_metrics
 from tests.fakes.clock import in_fake_time, settle
 
 
@@ -16,16 +16,16 @@ def progress(revision: int, *stragglers: str, **milliseconds: float) -> Realised
     return Realised(Revision(revision), not stragglers, nodes, tuple(map(NodeName, stragglers)))
 
 
-def after(*looks: Realised, is_leading: bool = True) -> Propagation:
-    propagation = Propagation(lambda revision: f"00-{revision:032x}-{1:016x}-01", lambda: is_leading)
+def after(*looks: Realised, is_leading: bool = True) -> PropagationHistogram:
+    propagation = PropagationHistogram(lambda revision: f"00-{revision:032x}-{1:016x}-01", lambda: is_leading)
     for look in looks:
-        propagation.note(look)
+        propagation.record_samples(look)
     return propagation
 
 
 def test_policy_rollout_gauges_describe_newest_revision() -> None:
     metrics, newest = Metrics(), progress(7, "x", a=250, b=500)
-    measure(metrics, lambda: newest, after(newest))
+    register_metrics(metrics, lambda: newest, after(newest))
     assert dict(re.findall(r"^cilia_policy_(\w+) (\S+)$", metrics.prometheus().decode(), re.MULTILINE)) == {
         "realised_nodes": "2.0",
         "stragglers": "1.0",
@@ -62,7 +62,7 @@ async def test_policy_rollout_progress_is_polled_until_complete() -> None:
 
     found = list[Realised]()
     newest = NewestRevision(lambda: revision, find, progressed, found.append)
-    following = asyncio.create_task(newest.follow())
+    following = asyncio.create_task(newest.track_progress())
     await settle()
     assert newest.progress.stragglers == ("n1",)
     late.clear()

@@ -10,7 +10,7 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.policies import ApplyPolicies, ChangeAction, DeletePolicies, NamePolicies, PolicyFile, SyncPolicies
 from cilia.contracts.tables import policy_cookie
 from cilia.errors import Refused
-from cilia.owner.history import History
+from cilia.replica.history import History
 from services.policy.changes.reading import PolicyReader
 from services.policy.requests import Requests
 from services.policy.resolution.parse_cache import ParseCache

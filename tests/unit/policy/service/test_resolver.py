@@ -15,10 +15,10 @@ from cilia.policy.engine.options import Mode
 from cilia.policy.language.enforcement import KEY as ENFORCEMENT
 from cilia.policy.language.enforcement import Enforcement
 from cilia.policy.stored.identity_endpoints import EndpointEvent
+from services.policy.resolution.dry_run import DesiredPolicies
 from services.policy.resolution.events import CauseEvent, IdentityEvent, PolicyEvent
 from services.policy.resolution.resolver import EngineResolver
 from services.policy.resolution.subject_changes import NO_CHANGES
-from services.policy.resolution.trial import DesiredPolicies
 from tests.unit.policy.service.changes_of import endpoint, identity, key, new_resolver, outside, outsiders, policy
 
 WEB, DB, PEER = Identity(300), Identity(301), Identity(302)
@@ -50,14 +50,14 @@ def resolved_alone(change: DesiredPolicies) -> EngineResolver:
     """Return a replica that took the change from etcd only."""
     other = new_resolver()
     other.load([identity(300, "k8s:app=web"), identity(301, "k8s:app=db"), identity(302, "k8s:role=peer")])
-    other.take(events_of(change))
+    other.apply_events(events_of(change))
     return other
 
 
 def test_committed_policy_change_reuses_dry_run_result(resolver: EngineResolver) -> None:
-    resolver.try_sizes(CHANGE)
+    resolver.dry_run_sizes(CHANGE)
     cause = CauseEvent(Cause("", 1))
-    difference = resolver.take([*events_of(CHANGE), cause])
+    difference = resolver.apply_events([*events_of(CHANGE), cause])
     assert counts(resolver) == (1, 1, 0)
     other = resolved_alone(CHANGE)
     assert rows(resolver) == rows(other)
@@ -67,21 +67,21 @@ def test_committed_policy_change_reuses_dry_run_result(resolver: EngineResolver)
 
 
 def test_replica_that_did_not_dry_run_policy_change_computes_it_once(resolver: EngineResolver) -> None:
-    resolver.take(events_of(CHANGE))
+    resolver.apply_events(events_of(CHANGE))
     assert counts(resolver) == (1, 0, 0)
 
 
 def test_dry_run_policy_map_sizes_match_committed_result(resolver: EngineResolver) -> None:
-    sizes = resolver.try_sizes(CHANGE)
+    sizes = resolver.dry_run_sizes(CHANGE)
     assert sizes.before == {DB: len(resolved_alone({}).rows[str(DB)])}
-    resolver.take(events_of(CHANGE))
+    resolver.apply_events(events_of(CHANGE))
     assert sizes.after == {DB: len(resolver.rows[str(DB)])} == {DB: resolver.size(DB)}
 
 
 def test_etcd_revisions_without_relevant_changes_keep_cached_policy_dry_run(resolver: EngineResolver) -> None:
-    resolver.try_sizes(CHANGE)
-    assert resolver.take([]) == resolver.take([CauseEvent(Cause("", 1))]) == NO_CHANGES
-    resolver.take(events_of(CHANGE))
+    resolver.dry_run_sizes(CHANGE)
+    assert resolver.apply_events([]) == resolver.apply_events([CauseEvent(Cause("", 1))]) == NO_CHANGES
+    resolver.apply_events(events_of(CHANGE))
     assert counts(resolver) == (1, 1, 0)
 
 
@@ -109,21 +109,21 @@ def test_etcd_revisions_without_relevant_changes_keep_cached_policy_dry_run(reso
 def test_intervening_policy_change_discards_dry_run_result(
     resolver: EngineResolver, first: list[PolicyEvent | IdentityEvent]
 ) -> None:
-    resolver.try_sizes(CHANGE)
+    resolver.dry_run_sizes(CHANGE)
     alone = resolved_alone({})
-    assert resolver.take(first) == alone.take(first)
+    assert resolver.apply_events(first) == alone.apply_events(first)
     assert resolver.counters.trials_dropped == 1
     assert rows(resolver) == rows(alone)
-    assert resolver.take(events_of(CHANGE)) == alone.take(events_of(CHANGE))
+    assert resolver.apply_events(events_of(CHANGE)) == alone.apply_events(events_of(CHANGE))
     assert rows(resolver) == rows(alone)
     assert resolver.counters.trials_adopted == 0
 
 
 def test_pod_churn_keeps_cached_policy_dry_run_result(resolver: EngineResolver) -> None:
-    resolver.try_sizes(CHANGE)
+    resolver.dry_run_sizes(CHANGE)
     came = endpoint("n1", 1, 301)
-    assert resolver.take([came]) == resolver.take([EndpointEvent(came.key, None)]) == NO_CHANGES
-    resolver.take(events_of(CHANGE))
+    assert resolver.apply_events([came]) == resolver.apply_events([EndpointEvent(came.key, None)]) == NO_CHANGES
+    resolver.apply_events(events_of(CHANGE))
     assert counts(resolver) == (1, 1, 0)
 
 
@@ -135,26 +135,26 @@ def test_change_of_pod_selected_by_ip_invalidates_cached_policy_dry_run(resolver
         "metadata": {"name": "n", "namespace": "x"},
     }
     row = PolicyObject("NetworkPolicy", "x", "n", json.dumps(document | {"spec": block}))
-    resolver.take([PolicyEvent("NetworkPolicy/x/n", row)])
+    resolver.apply_events([PolicyEvent("NetworkPolicy/x/n", row)])
     for trial in ({"NetworkPolicy/x/n": None}, CHANGE):
-        resolver.try_sizes(trial)
+        resolver.dry_run_sizes(trial)
         dropped = resolver.counters.trials_dropped
-        resolver.take([endpoint("n1", 1 + dropped, 301 + dropped)])
+        resolver.apply_events([endpoint("n1", 1 + dropped, 301 + dropped)])
         assert resolver.counters.trials_dropped == dropped + 1
 
 
 def test_rejected_change_leaves_policy_map_entries_unchanged(resolver: EngineResolver) -> None:
     before = rows(resolver)
-    resolver.try_sizes(CHANGE)
-    resolver.drop_trial(CHANGE)
+    resolver.dry_run_sizes(CHANGE)
+    resolver.drop_dry_run(CHANGE)
     assert rows(resolver) == before
     assert counts(resolver) == (1, 0, 1)
 
 
 def test_only_pending_policy_dry_run_can_be_discarded(resolver: EngineResolver) -> None:
-    resolver.try_sizes(CHANGE)
-    resolver.drop_trial({key("web"): None})
-    resolver.take(events_of(CHANGE))
+    resolver.dry_run_sizes(CHANGE)
+    resolver.drop_dry_run({key("web"): None})
+    resolver.apply_events(events_of(CHANGE))
     assert counts(resolver) == (1, 1, 0)
 
 
@@ -162,23 +162,23 @@ OTHER: DesiredPolicies = {key("more"): policy("more", "db", 80, 81, 82)}
 
 
 def test_concurrent_policy_changes_compute_map_entries_once_each(resolver: EngineResolver) -> None:
-    first = resolver.try_sizes(CHANGE)
-    second = resolver.try_sizes(OTHER)
+    first = resolver.dry_run_sizes(CHANGE)
+    second = resolver.dry_run_sizes(OTHER)
     assert second.before == first.after
     alone = resolved_alone({})
     for change in (CHANGE, OTHER):
-        assert resolver.take(events_of(change)) == alone.take(events_of(change))
+        assert resolver.apply_events(events_of(change)) == alone.apply_events(events_of(change))
     assert counts(resolver) == (2, 2, 0)
     assert second.after == {DB: resolver.size(DB)}
     assert rows(resolver) == rows(alone)
 
 
 def test_policy_changes_committed_out_of_order_are_recomputed(resolver: EngineResolver) -> None:
-    resolver.try_sizes(CHANGE)
-    resolver.try_sizes(OTHER)
+    resolver.dry_run_sizes(CHANGE)
+    resolver.dry_run_sizes(OTHER)
     alone = resolved_alone({})
     for change in (OTHER, CHANGE):
-        assert resolver.take(events_of(change)) == alone.take(events_of(change))
+        assert resolver.apply_events(events_of(change)) == alone.apply_events(events_of(change))
     assert counts(resolver) == (4, 0, 2)
     assert rows(resolver) == rows(alone)
 
@@ -186,12 +186,12 @@ def test_policy_changes_committed_out_of_order_are_recomputed(resolver: EngineRe
 def test_abandoned_policy_change_discards_dependent_dry_runs(resolver: EngineResolver) -> None:
     last: DesiredPolicies = {key("web"): policy("web", "web", 80)}
     for change in (CHANGE, OTHER, last):
-        resolver.try_sizes(change)
-    resolver.drop_trial(OTHER)
+        resolver.dry_run_sizes(change)
+    resolver.drop_dry_run(OTHER)
     assert counts(resolver) == (3, 0, 2)
     alone = resolved_alone({})
     for change in (CHANGE, last):
-        assert resolver.take(events_of(change)) == alone.take(events_of(change))
+        assert resolver.apply_events(events_of(change)) == alone.apply_events(events_of(change))
     assert counts(resolver) == (4, 1, 2)
     assert rows(resolver) == rows(alone)
 
@@ -201,61 +201,61 @@ OUTSIDE = (outside(1, "192.0.2.0/24"), outside(2, "198.51.100.0/25"))
 
 
 def test_policy_change_with_existing_cidr_identities_is_computed_once(resolver: EngineResolver) -> None:
-    resolver.take(OUTSIDE)
-    resolver.try_sizes(CIDRS)
-    resolver.take(events_of(CIDRS))
+    resolver.apply_events(OUTSIDE)
+    resolver.dry_run_sizes(CIDRS)
+    resolver.apply_events(events_of(CIDRS))
     assert counts(resolver) == (1, 1, 0)
     alone = resolved_alone({})
-    alone.take(OUTSIDE)
-    alone.take(events_of(CIDRS))
+    alone.apply_events(OUTSIDE)
+    alone.apply_events(events_of(CIDRS))
     assert rows(resolver) == rows(alone)
 
 
 def test_policy_dry_run_counts_new_cidrs_without_side_effects(resolver: EngineResolver) -> None:
     before = rows(resolver)
-    resolver.take(OUTSIDE[:1])
-    sizes = resolver.try_sizes(CIDRS)
-    resolver.drop_trial(CIDRS)
+    resolver.apply_events(OUTSIDE[:1])
+    sizes = resolver.dry_run_sizes(CIDRS)
+    resolver.drop_dry_run(CIDRS)
     assert rows(resolver) == before
-    resolver.take(OUTSIDE[1:])
-    resolver.take(events_of(CIDRS))
+    resolver.apply_events(OUTSIDE[1:])
+    resolver.apply_events(events_of(CIDRS))
     assert sizes.after == {DB: resolver.size(DB)}
 
 
 def test_temporary_identity_from_policy_dry_run_is_never_published(resolver: EngineResolver) -> None:
     alone = resolved_alone({})
-    resolver.try_sizes(CIDRS)
-    assert resolver.take(events_of(CIDRS)) == alone.take(events_of(CIDRS))
+    resolver.dry_run_sizes(CIDRS)
+    assert resolver.apply_events(events_of(CIDRS)) == alone.apply_events(events_of(CIDRS))
     assert counts(resolver) == (2, 0, 1)
-    assert resolver.take(OUTSIDE) == alone.take(OUTSIDE)
+    assert resolver.apply_events(OUTSIDE) == alone.apply_events(OUTSIDE)
     assert {name.key.identity for name in resolver.rows[str(DB)]} >= {each.identity for each in OUTSIDE}
     assert rows(resolver) == rows(alone)
 
 
 def test_repeated_policy_dry_run_is_cached(resolver: EngineResolver) -> None:
-    resolver.try_sizes(CHANGE)
-    assert resolver.try_sizes(dict(CHANGE)).after.keys() == {DB}
-    assert resolver.try_cookies(CHANGE, DB).total() == resolver.try_sizes(CHANGE).after[DB]
+    resolver.dry_run_sizes(CHANGE)
+    assert resolver.dry_run_sizes(dict(CHANGE)).after.keys() == {DB}
+    assert resolver.dry_run_cookies(CHANGE, DB).total() == resolver.dry_run_sizes(CHANGE).after[DB]
     assert counts(resolver) == (1, 0, 0)
 
 
 def test_readers_never_see_policy_dry_run_state(resolver: EngineResolver) -> None:
     before = rows(resolver)
-    resolver.try_sizes(CHANGE)
+    resolver.dry_run_sizes(CHANGE)
     assert set(resolver.rows) == set(before)
     assert rows(resolver) == before
-    resolver.try_sizes(CHANGE)
+    resolver.dry_run_sizes(CHANGE)
     explained = resolver.explain(ExplainFlow(PeerSelector(str(WEB)), PeerSelector(str(DB)), "80/TCP"))
     assert explained.allowed
     assert resolver.counters.trials_dropped == 1  # only by the explanation
 
 
 def test_dry_run_is_repeated_after_conflicting_policy_change(resolver: EngineResolver) -> None:
-    resolver.try_sizes(CHANGE)
+    resolver.dry_run_sizes(CHANGE)
     winner = {key("db"): policy("db", "db", 9000)}
-    resolver.take(events_of(winner))
-    resolver.try_sizes(CHANGE)
-    resolver.take(events_of(CHANGE))
+    resolver.apply_events(events_of(winner))
+    resolver.dry_run_sizes(CHANGE)
+    resolver.apply_events(events_of(CHANGE))
     assert resolver.counters.trials_adopted == 1
     assert rows(resolver) == rows(resolved_alone(CHANGE))
 
@@ -265,27 +265,27 @@ def test_policy_enforcement_mode_change_supports_dry_run_and_rollback(resolver: 
     change: DesiredPolicies = {ENFORCEMENT: PolicyObject("CiliaEnforcement", "", "cluster", document)}
     before = rows(resolver)
     before_web = resolver.size(WEB)
-    assert resolver.try_sizes(change).after[WEB] < before_web
-    resolver.drop_trial(change)
+    assert resolver.dry_run_sizes(change).after[WEB] < before_web
+    resolver.drop_dry_run(change)
     assert rows(resolver) == before
-    resolver.try_sizes(change)
-    resolver.take(events_of(change))
+    resolver.dry_run_sizes(change)
+    resolver.apply_events(events_of(change))
     assert resolver.counters.trials_adopted == 1
     assert rows(resolver) == rows(resolved_alone(change))
 
 
 def test_policy_engine_reload_discards_cached_dry_run(resolver: EngineResolver) -> None:
-    resolver.try_sizes(CHANGE)
+    resolver.dry_run_sizes(CHANGE)
     resolver.clear()
     resolver.load([identity(301, "k8s:app=db")])
     assert resolver.size(DB) == len(resolver.rows[str(DB)])
-    resolver.take(events_of(CHANGE))
+    resolver.apply_events(events_of(CHANGE))
     assert counts(resolver) == (2, 0, 0)
 
 
 def test_unparsable_stored_policy_allows_no_peers(resolver: EngineResolver) -> None:
-    resolver.take(events_of(CHANGE))
-    closed = resolver.take([PolicyEvent(key("db"), PolicyObject("CiliumNetworkPolicy", "x", "db", "{}"))])
+    resolver.apply_events(events_of(CHANGE))
+    closed = resolver.apply_events([PolicyEvent(key("db"), PolicyObject("CiliumNetworkPolicy", "x", "db", "{}"))])
     assert all(entry is None or not name.key.identity for name, entry in closed.rows.items())
 
 
@@ -297,7 +297,7 @@ def test_policy_explain_error_names_unknown_flow_peer(resolver: EngineResolver) 
 def test_policy_component_finds_pod_by_namespace_and_name(resolver: EngineResolver) -> None:
     event = endpoint("n1", 1, 301)
     assert event.row is not None
-    resolver.take([event])
+    resolver.apply_events([event])
     name = f"{event.row.namespace}/{event.row.name}"
     explained = resolver.explain(ExplainFlow(PeerSelector(str(WEB)), PeerSelector(name), "80/TCP"))
     assert explained.destination == name

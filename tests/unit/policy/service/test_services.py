@@ -68,10 +68,14 @@ def test_incremental_toservices_policy_updates_match_full_recomputation(seed: in
     told, seen = rows(resolver), set()
     for _ in range(150):
         if random.random() < 0.3:
-            resolver.try_sizes({KEY: some_policy(random).row})
+            resolver.dry_run_sizes({KEY: some_policy(random).row})
         changes = {each.key: each for each in (some_change(random) for _ in range(random.randint(1, 3)))}
         state.update(changes.items())
-        told = {key: row for key, row in {**told, **resolver.take([*changes.values()]).rows}.items() if row is not None}
+        told = {
+            key: row
+            for key, row in {**told, **resolver.apply_events([*changes.values()]).rows}.items()
+            if row is not None
+        }
         assert told == rows(loaded(*state.values()))
         seen.add(frozenset(told))
     assert len(seen) > 5
@@ -79,30 +83,30 @@ def test_incremental_toservices_policy_updates_match_full_recomputation(seed: in
 
 def test_service_that_no_policy_references_changes_no_policy_map_entries() -> None:
     resolver, row = loaded(written(DB)), row_of(by_name())
-    resolver.try_sizes({KEY: row})
-    assert not resolver.take([written(service("192.0.2.1", name="other")), written(DB)]).subjects
-    assert resolver.take([PolicyEvent(KEY, row)]).subjects == {CLIENT}
+    resolver.dry_run_sizes({KEY: row})
+    assert not resolver.apply_events([written(service("192.0.2.1", name="other")), written(DB)]).subjects
+    assert resolver.apply_events([PolicyEvent(KEY, row)]).subjects == {CLIENT}
     assert (resolver.counters.trials_adopted, resolver.counters.trials_dropped) == (1, 0)
 
 
 def test_toservices_rule_uses_endpoint_slice_only_while_service_exists() -> None:
     resolver = loaded(PolicyEvent(KEY, row_of(by_name())))
-    assert not resolver.take([written(slice_of("db", "192.0.2.1"))]).subjects
-    opened = resolver.take([written(service())]).rows
+    assert not resolver.apply_events([written(slice_of("db", "192.0.2.1"))]).subjects
+    opened = resolver.apply_events([written(service())]).rows
     assert [key.key.identity for key in opened] == [IDENTITIES[2].identity]
-    assert resolver.take([ServiceChanged(DB.key, None)]).rows == dict.fromkeys(opened)
+    assert resolver.apply_events([ServiceChanged(DB.key, None)]).rows == dict.fromkeys(opened)
 
 
 def test_toservices_deny_covers_endpoint_slice_pods_outside_service_selector() -> None:
     own = written(service(selector={"statefulset.kubernetes.io/pod-name": "db-0"}))  # no identity keeps that
     resolver = loaded(own, endpoint("n1", 1, 301), PolicyEvent(KEY, row_of(ANYBODY, by_name())))
-    closed = resolver.take([written(slice_of("db", "10.0.0.1", pod="db-0"))]).rows
+    closed = resolver.apply_events([written(slice_of("db", "10.0.0.1", pod="db-0"))]).rows
     assert [key.key.identity for key in closed] == [301]
 
 
 def test_policy_map_usage_estimate_counts_static_backends_without_identity() -> None:
     resolver = loaded(written(service("192.0.2.7", "192.0.2.8")), PolicyEvent(KEY, row_of([{}])))
-    sizes = resolver.try_sizes({KEY: row_of(by_name())})
+    sizes = resolver.dry_run_sizes({KEY: row_of(by_name())})
     assert sizes.after[CLIENT] - sizes.before[CLIENT] == 2
 
 

@@ -11,7 +11,7 @@ from cilia.contracts.policies import ApplyPolicies, ChangeAction, DeletePolicies
 from cilia.contracts.tables import PolicyObject
 from cilia.errors import Refused
 from cilia.kvstore import EtcdConfig, connect_kvstore
-from cilia.owner.history import History
+from cilia.replica.history import History
 from laboratory.programs.servers import start_etcd
 from services.policy.changes.plan import plan_apply
 from services.policy.changes.store import Store

@@ -41,7 +41,7 @@ def test_encoded_policy_updates_contain_all_changed_map_entries() -> None:
 
 def test_large_policy_update_is_encoded_without_per_entry_objects(monkeypatch: pytest.MonkeyPatch) -> None:
     few = resolved_changes({WEB: DIFFERENCE, ONE: DIFFERENCE})
-    monkeypatch.setattr(subject_changes, "MANY", 10**6)
+    monkeypatch.setattr(subject_changes, "PACKING_THRESHOLD", 10**6)
     made = resolved_changes({WEB: DIFFERENCE, ONE: DIFFERENCE})
     assert not made.packed
     assert made.subjects == {WEB, ONE}

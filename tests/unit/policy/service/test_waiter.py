@@ -31,7 +31,7 @@ class Waits:
         self.progressed = Broadcast()
         self.sequence = 10
         self.is_restored = False
-        self.ledger.change(Revision(10), [WEB], accepted_ns=0)
+        self.ledger.record_change(Revision(10), [WEB], accepted_ns=0)
         self.waiter = RevisionWaiter(
             self.bus,
             self.ledger,
@@ -131,7 +131,7 @@ async def test_node_that_rejects_poll_stays_pending_in_policy_rollout() -> None:
 async def test_nodes_are_polled_for_enforced_policy_revision_after_restart() -> None:
     waits = Waits(N1, N2)
     waits.ledger.start(Revision(10), newest=Revision(9), nodes={N1, N2})
-    waits.ledger.change(Revision(11), [], accepted_ns=0)
+    waits.ledger.record_change(Revision(11), [], accepted_ns=0)
     waits.sequence = 11
     asked: list[Revision] = []
 
@@ -169,7 +169,7 @@ async def test_agent_acknowledgement_reports_policy_map_capacity() -> None:
 @in_fake_time
 async def test_identity_rollout_wait_ends_when_affected_nodes_acknowledge() -> None:
     waits = Waits(N1, N2)
-    waits.ledger.change_identities(Revision(12), [Identity(301)], frozenset({WEB}), stored_ns=0)
+    waits.ledger.record_identity_change(Revision(12), [Identity(301)], frozenset({WEB}), stored_ns=0)
     waiting = asyncio.create_task(waits.waiter.known(WaitKnown(Identity(301), Revision(12))))
     await settle()
     waits.acknowledge(N1, 12)
@@ -184,7 +184,7 @@ async def test_identity_rollout_wait_ends_when_affected_nodes_acknowledge() -> N
 @in_fake_time
 async def test_identity_rollout_wait_timeout_names_lagging_nodes() -> None:
     waits = Waits(N1, N2)
-    waits.ledger.change_identities(Revision(10), [Identity(301)], frozenset({WEB}), stored_ns=0)
+    waits.ledger.record_identity_change(Revision(10), [Identity(301)], frozenset({WEB}), stored_ns=0)
     waits.acknowledge(N1)
     told = await waits.waiter.known(WaitKnown(Identity(301), Revision(10), 2))
     assert (told.complete, told.stragglers, now()) == (False, (N2,), 2)

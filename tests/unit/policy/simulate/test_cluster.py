@@ -9,7 +9,7 @@ from cilia.contracts.ids import Identity
 from cilia.policy.simulate.cases import run_cases
 from cilia.policy.simulate.cluster import DescribedCluster, build_cluster
 from cilia.policy.simulate.description import BadDescription, read_description
-from cilia.policy.simulate.verdicts import judge_all
+from cilia.policy.simulate.verdicts import evaluate_all
 
 POLICY = {
     "apiVersion": "cilium.io/v2",
@@ -68,18 +68,18 @@ def test_policy_simulator_gives_ip_identity_of_longest_matching_cidr() -> None:
 def test_policy_simulator_evaluates_flow_on_each_side_that_has_endpoint() -> None:
     found = cluster()
     inside, outside = found.find("shop/db-1"), found.find("192.0.2.1")
-    verdict = found.judge(outside, inside, protocol=6, port=80)
+    verdict = found.evaluate(outside, inside, protocol=6, port=80)
     assert (verdict.egress, verdict.allowed) == (None, True)
-    assert not found.judge(found.find("lone"), inside, protocol=6, port=80).allowed
+    assert not found.evaluate(found.find("lone"), inside, protocol=6, port=80).allowed
     near, other = found.find("near"), found.find("shop/db-2")
-    assert [found.judge(near, inside, protocol=6, port=port).allowed for port in (5432, 5433)] == [True, False]
-    assert [found.judge(near, other, protocol=6, port=port).allowed for port in (5432, 5433)] == [False, True]
+    assert [found.evaluate(near, inside, protocol=6, port=port).allowed for port in (5432, 5433)] == [True, False]
+    assert [found.evaluate(near, other, protocol=6, port=port).allowed for port in (5432, 5433)] == [False, True]
 
 
 @pytest.mark.parametrize("mode", ["always", "never"])
 def test_policy_simulator_applies_enforcement_mode_from_cluster_file(mode: str) -> None:
     found = cluster(mode=mode)
-    verdict = found.judge(found.find("lone"), found.find("shop/db-1"), protocol=6, port=80)
+    verdict = found.evaluate(found.find("lone"), found.find("shop/db-1"), protocol=6, port=80)
     assert verdict.allowed is (mode == "never")
 
 
@@ -123,7 +123,7 @@ def test_malformed_simulated_cluster_file_is_rejected(text: str, message: str) -
 
 def test_policy_simulator_evaluates_all_peer_pairs_on_every_port() -> None:
     found = cluster(entities=["host"], addresses=["192.0.2.1"])
-    rows = list(judge_all(found, ["80/TCP", "sql/TCP"]))
+    rows = list(evaluate_all(found, ["80/TCP", "sql/TCP"]))
     count = len(found.parties)
     assert len(rows) == 2 * count * (count - 1)
     assert all(row.source != row.destination for row in rows)

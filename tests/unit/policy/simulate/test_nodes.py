@@ -6,11 +6,11 @@ from cilia.contracts.explanations import ExplainFlow, PeerSelector
 from cilia.contracts.flows import RecordedPeer
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.tables import Endpoint, EndpointKey, IdentityRow, Node, PolicyObject, PrefixRow
-from cilia.policy.explain.judgement import Judge
+from cilia.policy.explain.evaluation import Evaluator
+from cilia.policy.explain.flow_ends import resolve_ends
 from cilia.policy.explain.packet import Packet
-from cilia.policy.explain.parties import find_parties
 from cilia.policy.language.parse import parse_policies
-from cilia.policy.observed.judge import FlowJudge
+from cilia.policy.observed.evaluator import FlowEvaluator
 from cilia.policy.simulate.cluster import DescribedCluster, build_cluster
 from cilia.policy.simulate.description import BadDescription, read_description
 from cilia.policy.stored.state import StoredState
@@ -39,11 +39,11 @@ def allowed(policy: str, settings: str = "", *, egress: bool = True) -> set[str]
     cluster, found = build_cluster(read_description(CLUSTER + settings, "test"), more_policies=policy), set()
     for peer in PEERS:
         one, other = ("default/client", peer) if egress else (peer, "default/client")
-        verdict = cluster.judge(cluster.find(one), cluster.find(other), protocol=6, port=443).allowed
-        parties = find_parties(cluster.engine, PeerSelector(name=one), PeerSelector(name=other), cluster)
-        assert Judge(cluster.engine).judge(*parties, Packet(6, 443)).allowed == verdict, peer
+        verdict = cluster.evaluate(cluster.find(one), cluster.find(other), protocol=6, port=443).allowed
+        parties = resolve_ends(cluster.engine, PeerSelector(name=one), PeerSelector(name=other), cluster)
+        assert Evaluator(cluster.engine).evaluate(*parties, Packet(6, 443)).allowed == verdict, peer
         ends = recorded(cluster, one), recorded(cluster, other)
-        assert FlowJudge(cluster.policies.values()).judge(*ends, Packet(6, 443)).allowed == verdict, peer
+        assert FlowEvaluator(cluster.policies.values()).evaluate(*ends, Packet(6, 443)).allowed == verdict, peer
         found |= {peer} if verdict else set()
     return found
 

@@ -52,7 +52,7 @@ def explain(cluster: DescribedCluster, peer: str, port: int = 80) -> Explained:
 def reached(policy: Json, port: int = 80) -> set[str]:
     cluster = cluster_with(policy)
     client = cluster.find("x/client")
-    found = {peer for peer in PEERS if cluster.judge(client, cluster.find(peer), protocol=6, port=port).allowed}
+    found = {peer for peer in PEERS if cluster.evaluate(client, cluster.find(peer), protocol=6, port=port).allowed}
     assert found == {peer for peer in PEERS if explain(cluster, peer, port).allowed}
     return found
 

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from cilia.policy.errors import BadPolicy
-from cilia.policy.explain.parties import ENTITIES
-from cilia.policy.simulate.cluster import DescribedCluster, DescribedParty, build_cluster
+from cilia.policy.explain.flow_ends import ENTITIES
+from cilia.policy.simulate.cluster import DescribedCluster, DescribedEnd, build_cluster
 from cilia.policy.simulate.description import read_description
 from laboratory.command_line import cilia
 from tests.unit.policy.corpus import PROTOCOLS, load
@@ -185,7 +185,7 @@ def test_policy_verdicts_for_simulated_clusters_match_cilium() -> None:
                     if (other := _party(world, cluster, peer)) is None:
                         continue
                     ends = (other, world.find(number)) if direction == "i" else (world.find(number), other)
-                    found = world.judge(*ends, protocol=PROTOCOLS[protocol], port=port)
+                    found = world.evaluate(*ends, protocol=PROTOCOLS[protocol], port=port)
                     side = found.ingress if direction == "i" else found.egress
                     assert side is not None
                     assert side.allowed == expected, (cluster["name"], number, direction, peer, protocol, port)
@@ -218,7 +218,7 @@ def _world_of(cluster: Json) -> DescribedCluster | None:
         return None
 
 
-def _party(world: DescribedCluster, cluster: Json, peer: int) -> DescribedParty | None:
+def _party(world: DescribedCluster, cluster: Json, peer: int) -> DescribedEnd | None:
     """Return a peer of the corpus by its number; a prefix goes by an address that the corpus gives
     to it alone.
     """

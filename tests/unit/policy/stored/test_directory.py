@@ -6,7 +6,7 @@ from cilia.contracts.identities import NODE_SCOPE
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.labels import Labels, node
 from cilia.contracts.tables import Endpoint, Node
-from cilia.policy.explain.parties import Owner, UnknownParty
+from cilia.policy.explain.flow_ends import IpOwner, UnknownPeer
 from cilia.policy.stored.directory import ClusterDirectory
 
 N1, N2, ZONED = NodeName("n1"), NodeName("n2"), Identity(NODE_SCOPE + 1)
@@ -29,31 +29,31 @@ DIRECTORY = ClusterDirectory(
 @pytest.mark.parametrize(
     ("name", "owner"),
     [
-        ("shop/web", Owner("shop/web", Identity(300), N1)),
-        ("lab/web", Owner("lab/web", Identity(302), N2)),
+        ("shop/web", IpOwner("shop/web", Identity(300), N1)),
+        ("lab/web", IpOwner("lab/web", Identity(302), N2)),
         ("web", None),
         ("shop/", None),
         ("shop/web/1", None),
     ],
 )
-def test_policy_peer_lookup_finds_pod_by_namespace_and_name(name: str, owner: Owner | None) -> None:
+def test_policy_peer_lookup_finds_pod_by_namespace_and_name(name: str, owner: IpOwner | None) -> None:
     assert DIRECTORY.pod(name) == owner
 
 
 @pytest.mark.parametrize(
     ("address", "owner"),
     [
-        ("10.0.0.7", Owner("shop/web", Identity(300), N1)),
-        ("fd00::7", Owner("shop/web", Identity(300), N1)),
-        ("192.0.2.1", Owner("n1", ZONED, "n1", is_node=True)),
-        ("2001:db8::1", Owner("n1", ZONED, "n1", is_node=True)),
-        ("10.0.0.1", Owner("n1", ZONED, "n1", is_node=True)),
-        ("fd00::1", Owner("n1", ZONED, "n1", is_node=True)),
-        ("192.0.2.2", Owner("n2", Identity(6), "n2", is_node=True)),
+        ("10.0.0.7", IpOwner("shop/web", Identity(300), N1)),
+        ("fd00::7", IpOwner("shop/web", Identity(300), N1)),
+        ("192.0.2.1", IpOwner("n1", ZONED, "n1", is_node=True)),
+        ("2001:db8::1", IpOwner("n1", ZONED, "n1", is_node=True)),
+        ("10.0.0.1", IpOwner("n1", ZONED, "n1", is_node=True)),
+        ("fd00::1", IpOwner("n1", ZONED, "n1", is_node=True)),
+        ("192.0.2.2", IpOwner("n2", Identity(6), "n2", is_node=True)),
         ("192.0.2.9", None),
     ],
 )
-def test_policy_peer_lookup_resolves_ip_to_its_pod_or_node(address: str, owner: Owner | None) -> None:
+def test_policy_peer_lookup_resolves_ip_to_its_pod_or_node(address: str, owner: IpOwner | None) -> None:
     assert DIRECTORY.at(address) == owner
 
 
@@ -73,6 +73,6 @@ def test_policy_peer_lookup_accepts_workload_name_unless_its_pods_differ() -> No
         Endpoint(N1, EndpointId(number), Identity(identity), "", "", "shop", f"web-{number}")
         for number, identity in enumerate((300, 300, 301))
     ]
-    assert ClusterDirectory(pods[:2], (), {}).pod("shop/web") == Owner("shop/web", Identity(300))
-    with pytest.raises(UnknownParty, match="specify one of: shop/web-1, shop/web-2"):
+    assert ClusterDirectory(pods[:2], (), {}).pod("shop/web") == IpOwner("shop/web", Identity(300))
+    with pytest.raises(UnknownPeer, match="specify one of: shop/web-1, shop/web-2"):
         ClusterDirectory(pods, (), {}).pod("shop/web")

@@ -4,7 +4,7 @@
 
 from typing import Final
 
-from cilia.proxy.access_log import Action, Head
+from cilia.proxy.access_log import Action, RequestHead
 
 BURST_SECONDS: Final = 4
 FLOWS_PER_REQUEST: Final = 2
@@ -33,7 +33,7 @@ class RequestBudget:
         self._pod_spent = {key: spent - pod for key, spent in self._pod_spent.items() if spent > pod}
         self._node_spent = {key: max(spent - node, 0) for key, spent in self._node_spent.items()}
 
-    def take(self, head: Head, wanted: int) -> int:
+    def take(self, head: RequestHead, wanted: int) -> int:
         """Return how many of some similar requests may become flows."""
         if not self._pod_rate:
             return wanted

@@ -9,17 +9,17 @@ from typing import Final
 
 from cilia.abi.enums import DropReason, EventKind, PolicyDirection
 from cilia.abi.structs import EVENT, CtEntry, Event
-from cilia.proxy.access_log import Action, Connection, Head
-from services.agent.base.address import number, packed
-from services.agent.datapath.conntrack.twins import FlowKey, client_of, end_of, key_between
+from cilia.proxy.access_log import Action, Connection, RequestHead
+from services.agent.base.address import ip_to_int, pack_ip
+from services.agent.datapath.conntrack.pairs import FlowKey, build_flow_key, client_of, end_of
 
-CACHED: Final = 2048
+CACHE_SIZE: Final = 2048
 _EMPTY: Final = Event.unpack(bytes(EVENT.size))
 _REASONS: Final = {Action.DENY: DropReason.POLICY_DENIED, Action.INVALID: DropReason.INVALID_PACKET}
 _LIMITS: Final = {408: "its headers took too long", 431: "its headers were too large", 503: "Envoy was out of memory"}
 
 
-def limit_of(head: Head) -> str:
+def exceeded_limit(head: RequestHead) -> str:
     """Return which of Envoy's limits ended a request, or the empty string."""
     return _LIMITS.get(head.status, "") if head.action is Action.INVALID else ""
 
@@ -29,11 +29,11 @@ class Connections:
 
     def __init__(self, lookup: Callable[[FlowKey], CtEntry | None]) -> None:
         self._lookup = lookup
-        self._event = lru_cache(CACHED)(self._read)
+        self._event = lru_cache(CACHE_SIZE)(self._read)
 
-    def event_of(self, head: Head, time_ns: int) -> Event:
+    def event_of(self, head: RequestHead, time_ns: int) -> Event:
         """Return a request as a verdict or a drop, at a time of the kernel's clock."""
-        reason = DropReason.PROXY_LIMIT if limit_of(head) else _REASONS.get(head.action, 0)
+        reason = DropReason.PROXY_LIMIT if exceeded_limit(head) else _REASONS.get(head.action, 0)
         return self._event(head.connection)._replace(
             time_ns=max(time_ns, 0),
             kind=EventKind.DROP if reason else EventKind.VERDICT,
@@ -44,7 +44,7 @@ class Connections:
 
     def _read(self, connection: Connection) -> Event:
         """Look up a connection. Without an entry, its pods are still named by their addresses."""
-        client, server = packed(number(connection.client)), packed(number(connection.server))
+        client, server = pack_ip(ip_to_int(connection.client)), pack_ip(ip_to_int(connection.server))
         event = _EMPTY._replace(
             family=6 if ":" in connection.client else 4,
             protocol=IPPROTO_TCP,
@@ -54,7 +54,7 @@ class Connections:
             source=client,
             destination=server,
         )
-        key = key_between((client, connection.client_port), (server, connection.server_port), IPPROTO_TCP)
+        key = build_flow_key((client, connection.client_port), (server, connection.server_port), IPPROTO_TCP)
         entry = self._lookup(key)
         if entry is None or end_of(key, entry.initiator) != (client, connection.client_port):
             return event

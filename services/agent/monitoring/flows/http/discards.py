@@ -14,15 +14,15 @@ from services.agent.base.helper_process import read_socket
 
 log = logging.getLogger(__name__)
 
-ASK_SECONDS: Final = 5.0
+POLL_SECONDS: Final = 5.0
 
 
-async def follow_discards(control_socket: Path, has_read: Wakeup, add: Callable[[int], None]) -> None:
+async def poll_discarded_lines(control_socket: Path, has_read: Wakeup, add: Callable[[int], None]) -> None:
     """Pass each increase of the number to ``add``, until cancelled. An idle log causes no work."""
     known = 0
     while True:
         await has_read.wait()
-        await asyncio.sleep(ASK_SECONDS)
+        await asyncio.sleep(POLL_SECONDS)
         try:
             answer = await read_socket(control_socket, 2 * SYNC_SECONDS)
             total = msgspec.json.decode(answer, type=ProxyStatus).discarded_flows

@@ -8,7 +8,7 @@ from contextlib import suppress
 from itertools import chain, islice
 from typing import Final, NamedTuple
 
-from cilia.proxy.access_log import SEPARATOR, Head, parse_head
+from cilia.proxy.access_log import SEPARATOR, RequestHead, parse_head
 
 _LINE: Final = re.compile(
     rb"^((\d+) ([\d.]+|\[[\da-f:.]+\]):\d+ ([^\r\n]+)\r(\d{0,15})\r\d{1,16}\r(.*)\r\2)$", re.MULTILINE
@@ -16,10 +16,10 @@ _LINE: Final = re.compile(
 """Captures the line, connection ID, client address, rest of the head, latency, and the target."""
 
 
-class Group(NamedTuple):
+class RequestGroup(NamedTuple):
     """Requests of one client to one server, with the same verdict, method and status."""
 
-    head: Head
+    head: RequestHead
     """Head of the first request. The others may belong to other connections."""
     rows: list[tuple[bytes, ...]]
 
@@ -43,7 +43,7 @@ class Group(NamedTuple):
         return [(rows[0][0], len(rows) - repeated[rows[0][5]]) for rows in equals] + [(row[0], 1) for row in repeats]
 
 
-def group_lines(lines: bytes) -> tuple[list[Group], int]:
+def group_lines(lines: bytes) -> tuple[list[RequestGroup], int]:
     """Return the groups of some lines, the smallest first, and the number of damaged lines."""
     similar = defaultdict[tuple[bytes, ...], list[tuple[bytes, ...]]](list)
     for row in _LINE.findall(lines):
@@ -51,5 +51,5 @@ def group_lines(lines: bytes) -> tuple[list[Group], int]:
     groups = []
     for rows in sorted(similar.values(), key=len):
         with suppress(ValueError):
-            groups.append(Group(parse_head(rows[0][0].partition(SEPARATOR)[0]), rows))
+            groups.append(RequestGroup(parse_head(rows[0][0].partition(SEPARATOR)[0]), rows))
     return groups, lines.count(b"\n") - sum(len(group.rows) for group in groups)

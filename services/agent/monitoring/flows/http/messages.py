@@ -12,11 +12,11 @@ from cilia.proxy.access_log import LoggedRequest
 
 MAX_OPEN: Final = 16384
 """Open requests that are remembered. A forgotten one is reported again when it ends."""
-_OF_AN_END: Final = ("", "_port", "_identity", "_endpoint", "_labels", "_id", "_names", "_owner")
-_OPPOSITE: Final = {
+_PER_END_FIELDS: Final = ("", "_port", "_identity", "_endpoint", "_labels", "_id", "_names", "_owner")
+_OPPOSITE_FIELDS: Final = {
     one + field: other + field
     for one, other in (("source", "destination"), ("destination", "source"))
-    for field in _OF_AN_END
+    for field in _PER_END_FIELDS
 }
 
 
@@ -26,7 +26,7 @@ class OpenRequests:
     def __init__(self) -> None:
         self._had_response = OrderedDict[tuple[int, int], bool]()
 
-    def news(self, request: LoggedRequest) -> tuple[bool, bool]:
+    def find_unreported(self, request: LoggedRequest) -> tuple[bool, bool]:
         """Return whether a line has an unreported request, and whether it has an unreported
         response.
         """
@@ -77,5 +77,5 @@ def response_of(event: Event, flow: Flow, request: LoggedRequest) -> tuple[Event
         isolated_by=(),
         is_reply=True,
         http=flow.http and replace(flow.http, status=request.head.status, latency_us=request.latency_us, headers=()),
-        **{field: getattr(flow, other) for field, other in _OPPOSITE.items()},
+        **{field: getattr(flow, other) for field, other in _OPPOSITE_FIELDS.items()},
     )

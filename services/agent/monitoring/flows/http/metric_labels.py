@@ -5,7 +5,7 @@ from http import HTTPMethod, HTTPStatus
 from typing import Final
 
 from cilia.contracts.flow_events import TLS
-from cilia.proxy.access_log import Action, Head
+from cilia.proxy.access_log import Action, RequestHead
 from services.agent.monitoring.flows.series import OTHER, Pairs
 
 DURATION: Final = "http duration"
@@ -16,7 +16,7 @@ STATUSES: Final = frozenset({0, *map(int, HTTPStatus)})
 _VERDICTS: Final = {Action.ALLOW: "FORWARDED", Action.AUDIT: "AUDIT"}
 
 
-def http_series_of(head: Head, options: Collection[str]) -> Iterator[tuple[str, Pairs, bool]]:
+def http_series_of(head: RequestHead, options: Collection[str]) -> Iterator[tuple[str, Pairs, bool]]:
     """Yield each metric of a finished request, its labels, and whether the server is its source."""
     if "flow:l7" in options:
         name = "TLS" if head.scheme == TLS else "HTTP"
@@ -30,7 +30,7 @@ def http_series_of(head: Head, options: Collection[str]) -> Iterator[tuple[str, 
     method = "method", head.method if head.method in METHODS else OTHER
     reporter = "reporter", "client" if head.connection.egress else "server"
     request = method, ("protocol", head.protocol if head.protocol in PROTOCOLS else OTHER), reporter
-    response = *request, ("status", str(head.status) if head.status in STATUSES else _class_of(head.status))
+    response = *request, ("status", str(head.status) if head.status in STATUSES else _status_class(head.status))
     yield "http request", request if is_v1 else response, False
     if head.status:
         yield DURATION, (method, reporter), is_v1
@@ -38,5 +38,5 @@ def http_series_of(head: Head, options: Collection[str]) -> Iterator[tuple[str, 
             yield "http response", response, True
 
 
-def _class_of(status: int) -> str:
+def _status_class(status: int) -> str:
     return f"{status // 100}xx" if 100 <= status < 600 else OTHER

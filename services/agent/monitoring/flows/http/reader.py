@@ -12,7 +12,7 @@ from cilia.concurrency.notify import Wakeup
 from cilia.proxy.access_log import FLUSH_MILLISECONDS
 from cilia.proxy.files import ACCESS_LOG, CONTROL_SOCKET, STATE_FILE
 from services.agent.base.directory_watch import DirectoryWatch
-from services.agent.monitoring.flows.http.discards import follow_discards
+from services.agent.monitoring.flows.http.discards import poll_discarded_lines
 from services.agent.monitoring.flows.http.pipe import LogPipe
 from services.agent.monitoring.flows.http.requests import RequestFlows
 from services.agent.monitoring.flows.http.secret_headers import SecretHeaders
@@ -60,7 +60,7 @@ class LogReader:
 
     async def count_discards(self) -> None:
         """Count the lines that never reached the agent, until cancelled."""
-        await follow_discards(self._directory / CONTROL_SOCKET, self._has_read, self._requests.add_discarded)
+        await poll_discarded_lines(self._directory / CONTROL_SOCKET, self._has_read, self._requests.add_discarded)
 
     async def catch_up(self) -> None:
         """Give a running Envoy the time to log the requests that have ended."""

@@ -11,8 +11,8 @@ from cilia.datapath.clock import UnixClock, ktime_ns
 from cilia.diagnostics.metrics import counter
 from cilia.proxy.access_log import Action, LoggedRequest, parse_line
 from services.agent.monitoring.flows.http.budget import FLOWS_PER_REQUEST, RequestBudget
-from services.agent.monitoring.flows.http.connections import Connections, limit_of
-from services.agent.monitoring.flows.http.groups import Group, group_lines
+from services.agent.monitoring.flows.http.connections import Connections, exceeded_limit
+from services.agent.monitoring.flows.http.groups import RequestGroup, group_lines
 from services.agent.monitoring.flows.http.messages import OpenRequests, request_flow, response_of
 from services.agent.monitoring.flows.metrics import FlowMetrics
 from services.agent.monitoring.flows.reader import EventReader, RequestSink
@@ -74,24 +74,24 @@ class RequestFlows:
         groups, damaged = group_lines(lines)
         self.counters.damaged += damaged
         await self._count([group for group in groups if not group.head.is_open])
-        if self._sinks or self._reader.is_wanted:
+        if self._sinks or self._reader.has_consumers:
             await self._report(self._sample(groups, hidden, is_busy=is_busy))
-        self._tell_observers()
+        self._report_losses()
 
     def add_discarded(self, lines: int) -> None:
         """Count lines that ``cilia-proxy`` took out of the full pipe."""
         self.counters.discarded += lines
-        self._tell_observers()
+        self._report_losses()
 
-    def _tell_observers(self) -> None:
+    def _report_losses(self) -> None:
         lost = self.counters.damaged + self.counters.discarded
         self._reader.unreported_http = lost * FLOWS_PER_REQUEST, self.counters.limited * FLOWS_PER_REQUEST
 
-    async def _count(self, groups: Sequence[Group]) -> None:
+    async def _count(self, groups: Sequence[RequestGroup]) -> None:
         self.counters.requests += sum(len(group.rows) for group in groups)
         self.counters.denied += sum(len(group.rows) for group in groups if group.head.action is Action.DENY)
         for group in groups:
-            if reason := limit_of(group.head):
+            if reason := exceeded_limit(group.head):
                 self.counters.over_limit += len(group.rows)
                 request = f"a request from {group.head.connection.client} to {group.head.connection.server}"
                 self._last_limit = f"Envoy refused {request}, because {reason} (proxy-limit)"
@@ -105,7 +105,7 @@ class RequestFlows:
             self._metrics.add_requests(group.head, flow, count=len(group.rows), latencies_us=group.latencies_us())
 
     def _sample(
-        self, groups: Sequence[Group], hidden: Set[str] | None, *, is_busy: bool
+        self, groups: Sequence[RequestGroup], hidden: Set[str] | None, *, is_busy: bool
     ) -> list[tuple[LoggedRequest, int]]:
         """Decode the lines within the budget. A request's first line comes before its last."""
         self._budget.refill(self._clock())
@@ -128,7 +128,7 @@ class RequestFlows:
         ]
         for (request, count), event, packet in zip(chosen, events, await self._reader.name(events), strict=True):
             flow = request_flow(packet, request)
-            is_new, is_answered = self._open.news(request)
+            is_new, is_answered = self._open.find_unreported(request)
             if is_new:
                 found.append((event, flow))
                 for sink in self._sinks:

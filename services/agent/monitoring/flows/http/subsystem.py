@@ -8,7 +8,7 @@ from cilia.diagnostics.metrics import Metrics
 from cilia.process.lifecycle import Loop
 from cilia.proxy.files import proxy_directory
 from services.agent.config import Config
-from services.agent.datapath.conntrack.twins import FlowKey
+from services.agent.datapath.conntrack.pairs import FlowKey
 from services.agent.datapath.kernel import Kernel
 from services.agent.monitoring.flows.http.budget import RequestBudget
 from services.agent.monitoring.flows.http.connections import Connections
@@ -42,6 +42,6 @@ class HttpFlowSubsystem(Subsystem):
         """Return why the log cannot be read, and which limit a request has exceeded."""
         return filter(None, [self._log.problem, self._requests.problem])
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Register the counters of the log."""
         metrics.count("access_log", self._requests.counters)

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import Final
 
-from services.agent.monitoring.flows.records.meter import Reading, has_moved, is_since
+from services.agent.monitoring.flows.records.meter import TrafficReading, has_moved, is_since
 
 MAX_SECONDS: Final = 60
 MAX_READINGS: Final = 4096
@@ -24,14 +24,14 @@ class Backlog:
         self.began = began
         self.due = 0.0
         self.is_new = True
-        self._readings: dict[tuple[bytes, int], Reading] = {}
+        self._readings: dict[tuple[bytes, int], TrafficReading] = {}
 
     @property
     def is_full(self) -> bool:
         """Whether the backlog must be sent before its period ends."""
         return len(self._readings) >= MAX_READINGS
 
-    def add(self, readings: Iterable[Reading]) -> None:
+    def add(self, readings: Iterable[TrafficReading]) -> None:
         """Add readings, excluding the bytes that were sent before the stream began."""
         for reading in readings:
             connection = (reading.key, reading.started)
@@ -43,7 +43,7 @@ class Backlog:
             else:
                 self._readings[connection] = reading
 
-    def take(self, *, everything: bool) -> list[Reading]:
+    def take(self, *, everything: bool) -> list[TrafficReading]:
         """Remove and return the readings of ended connections, or all readings.
 
         The largest come first, because the stream's rate limit may drop the rest.

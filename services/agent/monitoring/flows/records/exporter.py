@@ -15,16 +15,16 @@ from cilia.abi.codec import Buffer
 from cilia.abi.structs import CtEntry
 from cilia.datapath.clock import TICKS_PER_SECOND
 from cilia.datapath.errors import MapError
-from services.agent.datapath.conntrack.gc import STEP, is_health_probe
+from services.agent.datapath.conntrack.gc import BATCH_SIZE, is_health_probe
 from services.agent.monitoring.flows.observers import Observers
 from services.agent.monitoring.flows.records.backlog import Backlog
-from services.agent.monitoring.flows.records.meter import Meter, Reading
+from services.agent.monitoring.flows.records.meter import TrafficMeter, TrafficReading
 from services.agent.monitoring.flows.records.naming import NameEvents, name_records
 from services.agent.monitoring.flows.stream import Stream
 
 log = logging.getLogger(__name__)
 
-SHARE: Final = 0.1
+CPU_FRACTION: Final = 0.1
 """Maximum fraction of a CPU used for scans and records. Periods stretch to stay within it."""
 SCAN_SECONDS: Final = 5.0
 """Maximum interval between scans. A closed connection stays only ``timeouts.closing_seconds``."""
@@ -63,9 +63,9 @@ class RecordExporter:
 
     async def _export(self) -> None:
         loop, meter = asyncio.get_running_loop(), None
-        while backlogs := self._follow_streams():
+        while backlogs := self._sync_backlogs():
             if meter is None:
-                meter = Meter(backlogs[0].began)
+                meter = TrafficMeter(backlogs[0].began)
             self._rested, began, unix = time.thread_time(), loop.time(), time.time()
             await self._scan(meter)
             for stream, backlog in self._backlogs.items():
@@ -75,7 +75,7 @@ class RecordExporter:
             due = min(began + SCAN_SECONDS, *(backlog.due for backlog in backlogs))
             await self._observers.wants_records.wait(max(due - loop.time(), 0))
 
-    def _follow_streams(self) -> list[Backlog]:
+    def _sync_backlogs(self) -> list[Backlog]:
         """Keep a backlog for each stream that wants records; return them, the oldest first."""
         now, ticks = time.monotonic(), self._clock_ticks()
         self._backlogs = {
@@ -86,27 +86,27 @@ class RecordExporter:
         }
         return [*self._backlogs.values()]
 
-    async def _scan(self, meter: Meter) -> None:
+    async def _scan(self, meter: TrafficMeter) -> None:
         try:
             for scanned in meter.scan(self._batches(), self._clock_ticks()):
                 lost, meter.lost = meter.lost, 0
                 readings = [each for each in scanned if not is_health_probe(CtEntry.unpack(each.entry))]
                 for stream, backlog in self._backlogs.items():
-                    stream.skip(lost)
+                    stream.count_skipped(lost)
                     backlog.add(readings)
                     if backlog.is_full:
                         await self._send(stream, backlog.take(everything=True))
-                await self._rest()
+                await self._throttle_cpu()
         except MapError as error:
             log.warning("failed to scan the conntrack table for per-connection traffic counts: %s", error)
         for backlog in self._backlogs.values():
             backlog.is_new = False
 
-    async def _send(self, stream: Stream, readings: list[Reading]) -> None:
-        for first in range(0, len(readings), STEP):
-            stream.offer(await name_records(readings[first : first + STEP], self._name, self._clock_ticks()))
-            await self._rest()
+    async def _send(self, stream: Stream, readings: list[TrafficReading]) -> None:
+        for first in range(0, len(readings), BATCH_SIZE):
+            stream.offer(await name_records(readings[first : first + BATCH_SIZE], self._name, self._clock_ticks()))
+            await self._throttle_cpu()
 
-    async def _rest(self) -> None:
-        await asyncio.sleep((time.thread_time() - self._rested) * (1 / SHARE - 1))
+    async def _throttle_cpu(self) -> None:
+        await asyncio.sleep((time.thread_time() - self._rested) * (1 / CPU_FRACTION - 1))
         self._rested = time.thread_time()

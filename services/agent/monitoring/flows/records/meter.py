@@ -12,7 +12,7 @@ from cilia.abi.codec import Buffer
 from cilia.abi.offsets import CtEntryOffset
 from cilia.abi.structs import CT_ENTRY, CtEntry
 from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
-from services.agent.datapath.conntrack.gc import STEP, is_closed
+from services.agent.datapath.conntrack.gc import BATCH_SIZE, is_closed
 
 MAX_CONNECTIONS: Final = 65_536
 """Maximum tracked connections, about 20 MB. Idle connections may use only half, so that they cannot
@@ -23,7 +23,7 @@ SETTLE_TICKS: Final = TICKS_PER_SECOND // 10
 _LAST_SEEN: Final = slice(int(CtEntryOffset.LAST_SEEN), CtEntryOffset.LAST_SEEN + 4)
 
 
-class Reading(NamedTuple):
+class TrafficReading(NamedTuple):
     """A connection's packed conntrack key and entry, and its bytes since the previous reading."""
 
     key: bytes
@@ -43,7 +43,7 @@ def has_moved(entry: bytes, since: int) -> bool:
     return is_since(int.from_bytes(entry[_LAST_SEEN], sys.byteorder), since)
 
 
-class Meter:
+class TrafficMeter:
     """Measures the traffic of connections, starting at the coarse clock time ``since``.
 
     Attributes:
@@ -63,7 +63,7 @@ class Meter:
     def __len__(self) -> int:
         return len(self._seen) + len(self._unseen)
 
-    def scan(self, batches: Iterable[tuple[Buffer, Buffer]], now: int) -> Iterator[list[Reading]]:
+    def scan(self, batches: Iterable[tuple[Buffer, Buffer]], now: int) -> Iterator[list[TrafficReading]]:
         """Yield the readings of changed entries in batches. An interrupted scan loses no
         readings.
         """
@@ -72,11 +72,11 @@ class Meter:
         for keys, entries in batches:
             yield [*self._read_batch(bytes(keys), bytes(entries))]
         while self._unseen:
-            gone = [self._unseen.popitem() for _ in range(min(STEP, len(self._unseen)))]
-            yield [reading for key, entry in gone for reading in self._end(key, entry)]
+            gone = [self._unseen.popitem() for _ in range(min(BATCH_SIZE, len(self._unseen)))]
+            yield [reading for key, entry in gone for reading in self._final_reading(key, entry)]
         self._since, self._is_first = now, False
 
-    def _read_batch(self, keys: bytes, entries: bytes) -> Iterator[Reading]:
+    def _read_batch(self, keys: bytes, entries: bytes) -> Iterator[TrafficReading]:
         size = CT_ENTRY.size
         count = len(entries) // size
         key_size = count and len(keys) // count
@@ -98,7 +98,7 @@ class Meter:
             self._seen[key] = entry
             self._idle += 1
 
-    def _compare(self, key: bytes, packed: bytes, previous: bytes | None) -> Iterator[Reading]:
+    def _compare(self, key: bytes, packed: bytes, previous: bytes | None) -> Iterator[TrafficReading]:
         entry = CtEntry.unpack(packed)
         sent = _bytes_of(entry)
         if previous:
@@ -107,7 +107,7 @@ class Meter:
                 self._seen[key] = previous  # the paired Service entry with the latest counts is gone
                 return
             if before.started != entry.started or _bytes_of(before) > sent:  # its ports are used again
-                yield from self._end(key, previous)
+                yield from self._final_reading(key, previous)
             elif not (sent := sent - _bytes_of(before)) and key not in self._closing:
                 return
         elif not is_since(entry.started, self._since):
@@ -118,13 +118,13 @@ class Meter:
         if is_closed(entry.state) and not has_ended:
             self._closing.add(key)
         if sent or has_ended:
-            yield Reading(key, packed, entry.started, sent, has_ended)
+            yield TrafficReading(key, packed, entry.started, sent, has_ended)
 
-    def _end(self, key: bytes, entry: bytes) -> Iterator[Reading]:
+    def _final_reading(self, key: bytes, entry: bytes) -> Iterator[TrafficReading]:
         """Yield the final reading of a vanished connection, unless its end was already reported."""
         if key in self._closing or not _is_closed(entry):
             self._closing.discard(key)
-            yield Reading(key, entry, CtEntry.unpack(entry).started, 0, has_ended=True)
+            yield TrafficReading(key, entry, CtEntry.unpack(entry).started, 0, has_ended=True)
 
 
 def _is_closed(entry: bytes) -> bool:

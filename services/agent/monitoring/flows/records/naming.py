@@ -13,13 +13,13 @@ from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import Flow, FlowKind, Totals
 from cilia.contracts.protocols import ICMP_ANSWERS
 from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP, ktime_ns
-from services.agent.datapath.conntrack.twins import client_of, end_of
-from services.agent.monitoring.flows.records.meter import Reading
+from services.agent.datapath.conntrack.pairs import client_of, end_of
+from services.agent.monitoring.flows.records.meter import TrafficReading
 
 NameEvents = Callable[[Sequence[Event]], Awaitable[list[Flow]]]
 
 
-async def name_records(readings: Sequence[Reading], name: NameEvents, now_ticks: int) -> list[Flow]:
+async def name_records(readings: Sequence[TrafficReading], name: NameEvents, now_ticks: int) -> list[Flow]:
     """Return the records of readings, with the pods that had the addresses at the last packet."""
     entries = [CtEntry.unpack(reading.entry) for reading in readings]
     flows = await name(
@@ -61,7 +61,7 @@ def _event_of(packed_key: bytes, entry: CtEntry, now_ticks: int) -> Event:
     )
 
 
-def _record_of(flow: Flow, reading: Reading, entry: CtEntry) -> Flow:
+def _record_of(flow: Flow, reading: TrafficReading, entry: CtEntry) -> Flow:
     forth, back = entry.side[entry.initiator], entry.side[1 - entry.initiator]
     ticks = entry.started and (entry.last_seen - entry.started) % TICKS_WRAP
     duration_ms = ticks * 1000 // TICKS_PER_SECOND

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 FILE_MODE: Final = 0o640
-STAMP: Final = "%Y-%m-%dT%H-%M-%S.%f"
+TIME_FORMAT: Final = "%Y-%m-%dT%H-%M-%S.%f"
 """Time in the name of a backup, which is cut to milliseconds as in Cilium."""
 _FLAGS: Final = os.O_RDWR | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK
 
@@ -95,7 +95,7 @@ class RotatingFile:
         found = sorted(filter(None, map(self._backup.fullmatch, os.listdir(directory))), key=lambda match: match[0])
         if found:  # names must ascend even if the clock does not
             now = max(now, _time_after(found[-1][1], now))
-        newest = self._path.rename(directory / f"{self._path.stem}-{now.strftime(STAMP)[:-3]}{self._path.suffix}")
+        newest = self._path.rename(directory / f"{self._path.stem}-{now.strftime(TIME_FORMAT)[:-3]}{self._path.suffix}")
         backups = [*(directory / match[0] for match in found), newest]
         for old in backups[: -self._max_backups]:  # none if the limit is 0
             old.unlink(missing_ok=True)
@@ -120,7 +120,7 @@ class RotatingFile:
 
 def _time_after(stamp: str, default: datetime) -> datetime:
     try:
-        return datetime.strptime(stamp, STAMP).replace(tzinfo=UTC) + timedelta(milliseconds=1)
+        return datetime.strptime(stamp, TIME_FORMAT).replace(tzinfo=UTC) + timedelta(milliseconds=1)
     except (ValueError, OverflowError):
         return default
 

@@ -11,10 +11,10 @@ from cilia.diagnostics.metrics import Metrics
 from cilia.errors import BadConfig, BadInput
 from cilia.hubble.json_lines import LineEncoder, line_of, read_filters
 from cilia.hubble.masks import read_mask
-from cilia.hubble.notices import encode_notice
+from cilia.hubble.notifications import encode_notification
 from cilia.hubble.schema import Proto
 from cilia.process.lifecycle import Loop
-from cilia.relay.notices import Loss, LossCause
+from cilia.relay.notifications import Loss, LossCause
 from services.agent.config import Config
 from services.agent.monitoring.flows.subsystem import FlowSubsystem
 from services.agent.monitoring.hubble.export.files import RotatingFile, append_to_stdout
@@ -51,7 +51,7 @@ class ExportSubsystem(Subsystem):
         log.info("exporting flows to %s", name)
 
     def _encode_loss(self, cause: LossCause, count: int) -> bytes:
-        return line_of(encode_notice(Loss(self._config.node, cause, count), self._config.cluster, time.time_ns()))
+        return line_of(encode_notification(Loss(self._config.node, cause, count), self._config.cluster, time.time_ns()))
 
     def loops(self) -> dict[str, Loop]:
         """Return the loop that writes."""
@@ -61,7 +61,7 @@ class ExportSubsystem(Subsystem):
         """Return why events are missing from the export."""
         return (self._writer.warning(),)
 
-    def measure(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Export how many events were written and lost."""
         metrics.count("hubble_export", self._writer.counters)
 

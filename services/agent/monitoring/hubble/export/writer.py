@@ -17,13 +17,13 @@ from typing import Final
 
 from cilia.contracts.flow_events import Flow
 from cilia.diagnostics.metrics import counter
-from cilia.relay.notices import LossCause
+from cilia.relay.notifications import LossCause
 
 log = logging.getLogger(__name__)
 
 QUEUE_FLOWS: Final = 16_384
 """Maximum number of queued flows, about 8 MB."""
-TURN_SECONDS: Final = 0.01
+TIME_SLICE_SECONDS: Final = 0.01
 """CPU time for encoding one batch."""
 RETRY_SECONDS: Final = 5.0
 """Interval of attempts after a failure while there are no flows; a slower write counts as hung."""
@@ -77,7 +77,7 @@ class ExportWriter:
         self._warn_until = 0.0
         self._error = ""
         self.counters = ExportCounters()
-        self._reported = self._losses()
+        self._reported = self._count_lost_events()
 
     def add(self, _events: object, flows: Sequence[Flow]) -> None:
         """Queue flows, and count those that do not fit."""
@@ -111,8 +111,8 @@ class ExportWriter:
                     with suppress(TimeoutError):
                         async with asyncio.timeout(RETRY_SECONDS if self._error else None):
                             await self._has_flows.wait()
-                lines, seconds = self._take()
-                if lines or self._error or self._losses() != self._reported:
+                lines, seconds = self._encode_batch()
+                if lines or self._error or self._count_lost_events() != self._reported:
                     await self._write(lines)
                 await asyncio.sleep(seconds * (1 / self._share - 1))
         except asyncio.CancelledError:
@@ -125,24 +125,24 @@ class ExportWriter:
                 if self._writing:
                     await asyncio.wait([self._writing])
                 while self._queue:
-                    await self._write(self._take()[0])
+                    await self._write(self._encode_batch()[0])
         except TimeoutError:
             log.warning("failed to export the last %d flows to %s before stopping", len(self._queue), self._name)
 
-    def _take(self) -> tuple[list[bytes], float]:
+    def _encode_batch(self) -> tuple[list[bytes], float]:
         """Encode one batch of queued flows. Return their lines and the CPU time that this took."""
         began, lines = time.thread_time(), list[bytes]()
-        while self._queue and time.thread_time() - began < TURN_SECONDS:
+        while self._queue and time.thread_time() - began < TIME_SLICE_SECONDS:
             lines += self._encode(self._queue.popleft())
         return lines, time.thread_time() - began
 
-    def _losses(self) -> dict[LossCause, int]:
+    def _count_lost_events(self) -> dict[LossCause, int]:
         lost, limited = self._unshown()
         return {LossCause.LOST: lost + self.counters.failed + self.counters.dropped, LossCause.LIMITED: limited}
 
     async def _write(self, events: Sequence[bytes]) -> None:
         """Write a notice for each kind of new loss, followed by the events."""
-        losses = [(cause, total) for cause, total in self._losses().items() if total > self._reported[cause]]
+        losses = [(cause, total) for cause, total in self._count_lost_events().items() if total > self._reported[cause]]
         lines = deque([*(self._encode_loss(cause, total - self._reported[cause]) for cause, total in losses), *events])
 
         def account(write: asyncio.Future[None]) -> None:
@@ -152,13 +152,13 @@ class ExportWriter:
             self.counters.failed += failed
             if failed:
                 self._warn_until = self._clock() + WARNING_SECONDS
-            self._note_result(write.exception())
+            self._record_result(write.exception())
 
         self._writing, self._write_began = _in_daemon_thread(lambda: self._append(lines)), self._clock()
         self._writing.add_done_callback(account)  # it also runs if this task is cancelled
         await asyncio.wait([self._writing])
 
-    def _note_result(self, error: BaseException | None) -> None:
+    def _record_result(self, error: BaseException | None) -> None:
         text = f"failed to write, will retry: {getattr(error, 'strerror', '') or repr(error)}" if error else ""
         if text != self._error:
             log.log(logging.WARNING if text else logging.INFO, "flow export to %s: %s", self._name, text or "recovered")

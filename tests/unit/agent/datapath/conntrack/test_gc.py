@@ -10,9 +10,9 @@ from cilia.abi.enums import CtState, TcpFlag
 from cilia.abi.structs import Ct4Key, Ct6Key, CtEntry, CtSide, CtTwin
 from cilia.datapath.clock import TICKS_PER_SECOND
 from cilia.datapath.errors import MapError
-from services.agent.base.address import number, packed
+from services.agent.base.address import ip_to_int, pack_ip
 from services.agent.datapath.conntrack import gc as module
-from services.agent.datapath.conntrack.gc import Conntrack, Space, is_expired, lifetime_seconds
+from services.agent.datapath.conntrack.gc import ConntrackGc, Space, is_expired, lifetime_seconds
 from services.agent.datapath.conntrack.quota import FlowQuota, SweepTally
 from services.agent.datapath.conntrack.settings import TimeoutConfig
 from tests.unit.agent.loops import running, until
@@ -115,8 +115,8 @@ def test_conntrack_gc_keeps_entry_newer_than_its_start_time() -> None:
     assert not is_expired(*flow(17, last_seen=1001), 1000, TIMEOUTS)
 
 
-POD, OTHER, WORLD = (number(address) for address in ("10.1.0.5", "10.1.0.6", "198.51.100.7"))
-POD6, WORLD6 = number("fd00::5"), number("2001:db8::7")
+POD, OTHER, WORLD = (ip_to_int(address) for address in ("10.1.0.5", "10.1.0.6", "198.51.100.7"))
+POD6, WORLD6 = ip_to_int("fd00::5"), ip_to_int("2001:db8::7")
 UDP = 17
 
 
@@ -128,10 +128,10 @@ class Quota:
         self.is_pressed = False
         self.ended: list[SweepTally] = []
 
-    def begin(self) -> SweepTally:
+    def begin_sweep(self) -> SweepTally:
         return SweepTally(len(self.ended) + 1, {}, (0, 0))
 
-    def end(self, tally: SweepTally, now_ticks: int) -> None:
+    def end_sweep(self, tally: SweepTally, now_ticks: int) -> None:
         self.ended.append(tally)
 
     def take_pressure(self) -> bool:
@@ -146,7 +146,7 @@ class Table:
         self.now = 1000.0
         objects = FakeObjects()
         self.quota = Quota()
-        self.gc = Conntrack(
+        self.gc = ConntrackGc(
             objects.loaded, cast(FlowQuota, self.quota), TIMEOUTS, 30.0, lambda: int(self.now * TICKS_PER_SECOND)
         )
         self.ct4, self.ct6 = objects.map(maps.CT4), objects.map(maps.CT6)
@@ -169,7 +169,7 @@ class Table:
         if low >> 32 == 0xFFFF:
             self.ct4.held[Ct4Key((low & 0xFFFF_FFFF, high & 0xFFFF_FFFF), (other_port, port), UDP)] = entry
         else:
-            self.ct6.held[Ct6Key((packed(low), packed(high)), (other_port, port), UDP)] = entry
+            self.ct6.held[Ct6Key((pack_ip(low), pack_ip(high)), (other_port, port), UDP)] = entry
 
 
 @pytest.fixture
@@ -211,7 +211,7 @@ async def test_unanswered_flows_expire_early_for_endpoint_at_conntrack_quota(tab
 
 async def test_conntrack_entries_to_and_from_deleted_pod_are_purged(table: Table) -> None:
     table.enter(POD, WORLD)
-    table.enter(number("10.0.0.1"), POD)
+    table.enter(ip_to_int("10.0.0.1"), POD)
     table.enter(OTHER, WORLD)
     table.enter(POD6, WORLD6)
     table.gc.purge(POD)
@@ -234,9 +234,9 @@ async def test_answered_dns_query_expires_early_under_conntrack_pressure(
 
 
 async def test_conntrack_gc_lists_addresses_of_current_flows(table: Table) -> None:
-    assert await table.gc.ends() == set()
+    assert await table.gc.flow_addresses() == set()
     table.enter(POD, WORLD)
-    assert await table.gc.ends() == {POD, WORLD}
+    assert await table.gc.flow_addresses() == {POD, WORLD}
 
 
 async def test_conntrack_purge_of_pod_ip_applies_to_only_one_gc_run(table: Table) -> None:
@@ -250,7 +250,7 @@ async def test_conntrack_purge_of_pod_ip_applies_to_only_one_gc_run(table: Table
 async def test_conntrack_gc_runs_after_purge_request_despite_map_error(
     table: Table, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(module, "GATHER_SECONDS", 0.0)
+    monkeypatch.setattr(module, "DEBOUNCE_SECONDS", 0.0)
     table.ct4.refusals = 1
     async with running(table.gc.run):
         table.gc.purge(POD)
@@ -263,7 +263,7 @@ async def test_conntrack_gc_runs_after_purge_request_despite_map_error(
 async def test_conntrack_gc_runs_immediately_when_endpoint_nears_quota(
     table: Table, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "LOOK_SECONDS", 0.001)
+    monkeypatch.setattr(module, "POLL_SECONDS", 0.001)
     async with running(table.gc.run):
         await until(lambda: len(table.quota.ended) == 1)
         table.quota.is_pressed = True
@@ -283,7 +283,7 @@ async def test_conntrack_purge_is_retried_after_failed_gc_run(table: Table) -> N
 
 
 async def test_conntrack_gc_of_large_table_yields_to_event_loop(table: Table) -> None:
-    for port in range(3 * module.STEP):
+    for port in range(3 * module.BATCH_SIZE):
         table.enter(POD, WORLD, port=port)
     turns = [0]
 

@@ -15,7 +15,7 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.subjects import Subjects
 from cilia.datapath.errors import MapError
 from cilia.errors import Unavailable
-from services.agent.datapath.drift.loop import DriftLoop, differences, read_undisturbed
+from services.agent.datapath.drift.loop import DriftLoop, differences, read_between_writes
 from services.agent.datapath.drift.reporter import MAX_REPORTED, QUEUE_SIZE, Drift, DriftReporter
 from tests.unit.agent.loops import running, until
 
@@ -49,7 +49,7 @@ async def test_datapath_drift_is_reported_in_status_and_on_nats(caplog: pytest.L
     async def look() -> list[Drift]:
         return [Drift("ipcache", ("a was 1, not 2", "b was missing, not 3")), Drift("policy of slot 3", ())]
 
-    await DriftLoop({"ipcache": look}, reporter, seconds=5.0).look()
+    await DriftLoop({"ipcache": look}, reporter, seconds=5.0).check_drift()
     assert (reporter.counters.looks, reporter.counters.foreign) == (1, 2)
     assert reporter.last == "ipcache: a was 1, not 2"
     assert "repaired an external change to the ipcache: a was 1, not 2; b was missing, not 3" in caplog.text
@@ -109,7 +109,7 @@ async def test_repeatedly_failing_drift_check_is_error_until_it_succeeds() -> No
 
     loop, seen = DriftLoop({"programs": look}, reporter_on(ScriptedBus()), seconds=5.0), []
     while outcomes:
-        await loop.look()
+        await loop.check_drift()
         seen.append(list(loop.errors.values()))
     assert seen == [[], ["failed to check and repair the programs: [Errno 12] no memory"], []]
 
@@ -127,7 +127,7 @@ async def test_failed_drift_check_is_logged_and_other_checks_run(caplog: pytest.
         seen.append("fine")
         return []
 
-    await DriftLoop({"ipcache": refused, "programs": no_device, "endpoints": fine}, reporter, seconds=5.0).look()
+    await DriftLoop({"ipcache": refused, "programs": no_device, "endpoints": fine}, reporter, seconds=5.0).check_drift()
     assert seen == ["fine"]
     assert "failed to check the ipcache for external changes" in caplog.text
     assert "failed to check the programs for external changes" in caplog.text
@@ -173,7 +173,7 @@ async def test_drift_check_read_is_retried_until_no_concurrent_write_occurs() ->
         writes[0] += reads[0] < 3
         return reads[0]
 
-    assert await read_undisturbed(read, lambda: writes[0]) == 3
+    assert await read_between_writes(read, lambda: writes[0]) == 3
 
 
 async def test_drift_check_read_gives_up_under_continuous_writes() -> None:
@@ -183,7 +183,7 @@ async def test_drift_check_read_gives_up_under_continuous_writes() -> None:
         writes[0] += 1
         return "never mind"
 
-    assert await read_undisturbed(read, lambda: writes[0]) is None
+    assert await read_between_writes(read, lambda: writes[0]) is None
 
 
 def test_drift_report_includes_expected_and_actual_values() -> None:

@@ -66,7 +66,7 @@ async def test_drift_check_repairs_external_changes_to_reconciled_kernel_state()
     looker = Looker(a=1, b=2, c=3)
     looker.kernel.held = {"a": 1, "b": 20, "d": 4}
     async with running(looker.reconciler.run):
-        (drift,) = await looker.drift.look()
+        (drift,) = await looker.drift.check_drift()
         await until(lambda: looker.kernel.held == looker.desired)
     assert drift.part == "words"
     assert set(drift.differences) == {"B was 0x14, not 0x2", "C was missing, not 0x3", "D was 0x4, not missing"}
@@ -74,7 +74,7 @@ async def test_drift_check_repairs_external_changes_to_reconciled_kernel_state()
 
 async def test_unchanged_kernel_state_reports_no_drift() -> None:
     looker = Looker(a=1)
-    assert await looker.drift.look() == [Drift("words", ())]
+    assert await looker.drift.check_drift() == [Drift("words", ())]
 
 
 async def test_reconciler_write_during_drift_check_is_not_reported() -> None:
@@ -86,7 +86,7 @@ async def test_reconciler_write_during_drift_check_is_not_reported() -> None:
         looker.reconciler.write_now()
 
     looker.while_reading = change
-    assert await looker.drift.look() == [Drift("words", ())]
+    assert await looker.drift.check_drift() == [Drift("words", ())]
     assert looker.kernel.held == {"a": 1, "b": 2}
 
 
@@ -94,7 +94,7 @@ async def test_unrepairable_drift_is_reported_once() -> None:
     looker = Looker(a=1)
     looker.kernel.refused, looker.kernel.held = {"a"}, {}
     async with running(looker.reconciler.run):
-        (drift,) = await looker.drift.look()
+        (drift,) = await looker.drift.check_drift()
         await until(lambda: bool(looker.reconciler.last_error))
-        assert await looker.drift.look() == [Drift("words", ())]
+        assert await looker.drift.check_drift() == [Drift("words", ())]
     assert drift.differences == ("A was missing, not 0x1",)

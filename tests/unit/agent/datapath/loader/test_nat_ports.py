@@ -10,8 +10,8 @@ from services.agent.datapath.loader.nat_ports import (
     FIRST_PORT,
     LAST_PORT,
     LAST_SERVICE_PORT,
-    NatPortsWord,
-    local_ports,
+    NatPortsMap,
+    ephemeral_ports,
     masquerade_ports,
 )
 from tests.unit.agent.maps import FakeObjects
@@ -42,7 +42,7 @@ def test_snat_range_never_overlaps_host_ports(first: int, more: int) -> None:
 
 
 def test_ephemeral_port_range_is_read_from_host() -> None:
-    first, last = local_ports()
+    first, last = ephemeral_ports()
     assert 0 < first < last <= LAST_PORT
 
 
@@ -57,15 +57,15 @@ def stored(objects: FakeObjects) -> NatPorts:
 
 
 def test_datapath_still_checks_old_snat_port_range_after_range_change(objects: FakeObjects) -> None:
-    word = NatPortsWord(objects.loaded)
-    assert word.follow(1024, 29_999)
+    word = NatPortsMap(objects.loaded)
+    assert word.set_range(1024, 29_999)
     assert stored(objects) == NatPorts(1024, 29_999, 1024, 29_999)
-    assert not word.follow(1024, 29_999)
-    assert word.follow(40_000, 65_535)
+    assert not word.set_range(1024, 29_999)
+    assert word.set_range(40_000, 65_535)
     assert stored(objects) == NatPorts(40_000, 65_535, 1024, 65_535)
 
 
 def test_datapath_still_checks_old_snat_port_range_after_agent_restart(objects: FakeObjects) -> None:
-    NatPortsWord(objects.loaded).follow(50_000, 60_000)
-    NatPortsWord(objects.loaded).follow(1024, 29_999)
+    NatPortsMap(objects.loaded).set_range(50_000, 60_000)
+    NatPortsMap(objects.loaded).set_range(1024, 29_999)
     assert stored(objects) == NatPorts(1024, 29_999, 1024, 60_000)

@@ -16,7 +16,7 @@ from services.agent.config import Config
 from services.agent.datapath.loader import programs as module
 from services.agent.datapath.loader.attachments import AttachPoint, attach_points
 from services.agent.datapath.loader.devices import NodeDevices
-from services.agent.datapath.loader.programs import Programs, foreign_filters, missing_links, unbound_devices
+from services.agent.datapath.loader.programs import Programs, missing_links, third_party_filters, unbound_devices
 from services.agent.datapath.loader.xdp_hooks import XdpHooks
 
 BLOCKS = TcBlocks(0xC111A, 0xC111B)
@@ -94,7 +94,7 @@ class FakeControl:
         self.filters[block].remove(found)
 
     def replace_block_filter(self, block: int, program: int, _name: str) -> None:
-        others = [each for each in self.filters[block] if not each.is_ours]
+        others = [each for each in self.filters[block] if not each.is_cilia]
         self.filters[block] = [*others, ours(program)]
 
 
@@ -244,7 +244,7 @@ def test_device_needs_rebinding_unless_both_shared_tc_blocks_match() -> None:
 
 def test_third_party_tc_filters_are_detected_by_handle_kind_or_priority() -> None:
     others = [Filter("bpf", INFO, 1, 7), Filter("flower", INFO, HANDLE, 0), Filter("bpf", INFO + (1 << 16), HANDLE, 7)]
-    assert foreign_filters([ours(7), *others]) == others
+    assert third_party_filters([ours(7), *others]) == others
 
 
 def test_missing_bpf_link_report_names_program_and_device() -> None:

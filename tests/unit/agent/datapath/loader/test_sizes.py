@@ -8,10 +8,10 @@ import pytest
 from cilia.abi import maps
 from cilia.errors import BadConfig
 from services.agent.datapath.loader.settings import MapSizes
-from services.agent.datapath.loader.sizes import FLOWS, entry_bytes, max_entries
+from services.agent.datapath.loader.sizes import CONNTRACK_MAPS, entry_bytes, max_entries
 
 GIB = 1 << 30
-SHARED = (*FLOWS, maps.NAT)
+SHARED = (*CONNTRACK_MAPS, maps.NAT)
 
 
 def test_bpf_map_sizes_are_clamped_to_min_and_max() -> None:

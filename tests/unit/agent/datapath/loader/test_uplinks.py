@@ -5,7 +5,7 @@ from ipaddress import ip_address
 import pytest
 
 from cilia.abi.enums import DeviceRole
-from services.agent.base.address import text, unpacked
+from services.agent.base.address import ip_text, unpack_ip
 from services.agent.datapath.loader.uplinks import select_uplinks
 from services.agent.datapath.netlink.addresses import DeviceAddress
 from services.agent.datapath.netlink.queries import ARPHRD_LOOPBACK, Link
@@ -72,5 +72,5 @@ def test_unmatched_uplink_pattern_and_unsupported_link_type_are_reported():
 def test_masquerade_source_is_node_ip_or_first_device_address():
     addresses = [("192.0.2.9", "bond0"), ("192.0.2.1", "bond0"), ("198.51.100.2", "br0"), ("198.51.100.1", "br0")]
     devices = select(addresses=addresses).devices
-    assert [text(unpacked(devices[INDEX[name]].ipv4)) for name in ("bond0", "br0")] == ["192.0.2.1", "198.51.100.2"]
+    assert [ip_text(unpack_ip(devices[INDEX[name]].ipv4)) for name in ("bond0", "br0")] == ["192.0.2.1", "198.51.100.2"]
     assert devices[INDEX["br0"]].ipv6 == bytes(16)

@@ -59,7 +59,7 @@ def test_vxlan_netlink_request_sets_collect_metadata_and_disables_learning() -> 
 def test_netlink_link_requests_set_mtu_and_noarp() -> None:
     link = read(ifinfmsg, requests.set_mtu(7, 1450))
     assert (link["index"], link.get("mtu"), link["change"]) == (7, 1450, 0)
-    silent = read(ifinfmsg, requests.without_arp(7))
+    silent = read(ifinfmsg, requests.disable_arp(7))
     assert (silent["index"], silent["flags"], silent["change"]) == (7, 0x80, 0x80)
 
 
@@ -77,7 +77,7 @@ def test_netlink_link_state_is_requested_by_index() -> None:
 
 
 def test_netlink_link_request_disables_link_local_address_generation() -> None:
-    link = read(ifinfmsg, requests.without_link_local(7))
+    link = read(ifinfmsg, requests.disable_link_local(7))
     assert link["index"] == 7
     assert link.get("af_spec").get("AF_INET6").get("IFLA_INET6_ADDR_GEN_MODE") == 1
 

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from cilia.netlink.requests import RTM_GETLINK, RTM_NEWLINK, delete_link, sync_link_state
 from cilia.netlink.rtnetlink import (
-    BATCH,
+    BATCH_SIZE,
     DUMP_ATTEMPTS,
     HEADER,
     NLM_F_DUMP_INTR,
@@ -54,9 +54,9 @@ def test_each_netlink_request_of_a_batch_has_an_error_of_its_own() -> None:
 
 
 def test_netlink_requests_spanning_several_batches_are_answered_in_order() -> None:
-    odd = [sync_link_state(LOOPBACK if each % 2 else NOBODY) for each in range(2 * BATCH + 3)]
+    odd = [sync_link_state(LOOPBACK if each % 2 else NOBODY) for each in range(2 * BATCH_SIZE + 3)]
     with RtNetlink() as netlink:
-        assert netlink.call_many(odd) == [0 if each % 2 else errno.ENODEV for each in range(2 * BATCH + 3)]
+        assert netlink.call_many(odd) == [0 if each % 2 else errno.ENODEV for each in range(2 * BATCH_SIZE + 3)]
         assert netlink.call_many([]) == []
 
 

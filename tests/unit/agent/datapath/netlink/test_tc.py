@@ -128,7 +128,7 @@ def test_tc_block_filters_are_listed_with_their_bpf_programs(netlink: FakeNetlin
     ]
     found = TrafficControl().block_filters(0xC111A)
     assert found == [Filter("bpf", tc.INFO, tc.HANDLE, 42), Filter("matchall", 5 << 16, 1, 0)]
-    assert [each.is_ours for each in found] == [True, False]
+    assert [each.is_cilia for each in found] == [True, False]
     assert str(found[1]) == "a matchall filter of priority 5 with program 0"
 
 

@@ -7,7 +7,7 @@ from cilia.abi import maps, structs
 from cilia.contracts.services import BackendKey
 from laboratory.service_maps import HERE, WEB
 from laboratory.simulation.kernel.maps import MemoryObjects
-from services.agent.base.address import parse_packed, text, unpacked
+from services.agent.base.address import ip_text, parse_packed, unpack_ip
 from services.agent.lb.balancer.directory import ServiceDirectory, ServiceView
 from services.agent.lb.balancer.entries import LAYOUTS
 from services.agent.lb.balancer.maps import ServiceMaps
@@ -58,4 +58,4 @@ class Rig:
         found = self.objects.map(maps.FRONTENDS).lookup(
             structs.FrontendKey(parse_packed(WEB.cluster_ips[0]), port, 6, 0)
         )
-        return None if found is None else [text(unpacked(slot.address)) for slot in self.slots(found)]
+        return None if found is None else [ip_text(unpack_ip(slot.address)) for slot in self.slots(found)]

@@ -13,7 +13,7 @@ from cilia.reconcile import plan
 from laboratory.service_maps import HERE, WEB, service_view
 from laboratory.simulation.kernel.maps import MemoryObjects
 from services.agent.base.address import parse_packed
-from services.agent.lb.balancer.desired import entries_of
+from services.agent.lb.balancer.desired import build_entries
 from services.agent.lb.balancer.drift import ServiceDrift
 from services.agent.lb.balancer.eligibility import Place
 from services.agent.lb.balancer.entries import LAYOUTS
@@ -27,7 +27,7 @@ SHARD = [shard_of("default/web")]
 def test_maglev_table_is_independent_of_backend_order() -> None:
     """The Maglev table does not depend on the order in which a node received the backends."""
     one, other = (service_view(pods, balancing=Balancing(Algorithm.MAGLEV)) for pods in (PODS, PODS[::-1]))
-    assert entries_of(one, HERE) == entries_of(other, Place("there"))
+    assert build_entries(one, HERE) == build_entries(other, Place("there"))
 
 
 @in_fake_time
@@ -172,10 +172,10 @@ async def test_service_map_drift_is_detected_and_repaired(meddling: int | str) -
     else:
         foreign = structs.FrontendKey(parse_packed("192.0.2.9"), 443, 6, 0)
         rig.objects.map(maps.FRONTENDS).update(foreign, structs.Frontend(9, 0, 0, 0, 0, 0, 0))
-    assert [each.total for each in await drift.look()] == [1]
+    assert [each.total for each in await drift.check_drift()] == [1]
     await rig.reconciler.step()
     assert rig.contents() == before
-    assert [each.total for each in await drift.look()] == [0]
+    assert [each.total for each in await drift.check_drift()] == [0]
 
 
 @pytest.mark.parametrize("restarts", [False, True])
@@ -192,7 +192,7 @@ async def test_shared_public_ip_stays_programmed_until_last_service_is_removed(
     list(rig.reconciler.plan.complete())
     for each in order:
         assert rig.objects.map(maps.FRONTENDS).lookup(address)
-        assert not any(drift.total for drift in await ServiceDrift(rig.maps, rig.reconciler).look())
+        assert not any(drift.total for drift in await ServiceDrift(rig.maps, rig.reconciler).check_drift())
         await rig.apply(None, f"a/{each}")
     assert not any(rig.contents())
     assert not any(rig.maps.counts)
@@ -220,7 +220,7 @@ async def test_agent_does_not_acknowledge_failed_service_removal(monkeypatch: py
 
 @in_fake_time
 async def test_agent_acknowledges_services_only_after_pruning_stale_ones(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(plan, "SLICE", 1)
+    monkeypatch.setattr(plan, "SLICE_SIZE", 1)
     former = Rig()
     await former.apply(service_view(PODS))
     await former.apply(service_view([], id=2, cluster_ips=("10.96.9.9",)), "default/other")
@@ -277,7 +277,7 @@ async def test_a_node_that_learns_its_zone_prefers_the_backends_there() -> None:
     zoned = {key: replace(each, zone=key.address) for key, each in view.backends.items()}
     await rig.apply(view._replace(backends=zoned))
     assert rig.served() == PODS[:2]
-    rig.reconciler.move(Place(HERE.node, PODS[1]))
+    rig.reconciler.set_location(Place(HERE.node, PODS[1]))
     await rig.reconciler.step()
     assert rig.served() == PODS[1:2]
 

@@ -5,7 +5,7 @@ import pytest
 from cilia.contracts.announcements import BGP_CLASS, DEFAULT_CLASS, L2_CLASS, Attributes, Export, ServiceChoice
 from cilia.contracts.services import Backend, Balancing
 from laboratory.service_maps import service_view
-from services.agent.lb.bgp.desired import GRACEFUL_SHUTDOWN, Drain
+from services.agent.lb.bgp.desired import GRACEFUL_SHUTDOWN, DrainState
 from services.agent.lb.bgp.routes import RouteReconciler
 from services.agent.lb.bgp.speaker import Speaker
 from services.agent.lb.bgp.table import read_routes
@@ -38,9 +38,9 @@ class Node:
             self.kernel, self.writes = (self.kernel | added) - removed, self.writes + 1
         return self.kernel
 
-    async def step(self, export=PLAIN, drain=Drain.NONE, is_complete=True, **views):
+    async def step(self, export=PLAIN, drain=DrainState.NONE, is_complete=True, **views):
         self.routes.outdated |= views
-        await self.routes.derive([export], drain, is_complete=is_complete)
+        await self.routes.recompute_routes([export], drain, is_complete=is_complete)
         await self.routes.write([])
         return {each.prefix: self.speaker.state.classes[each.metric][0][1].communities for each in self.kernel}
 
@@ -91,9 +91,9 @@ async def test_bgp_routes_are_withdrawn_while_the_configuration_cannot_be_writte
 
 
 async def test_drained_node_keeps_bgp_routes_only_for_local_traffic_policy_services(node):
-    assert await node.step(drain=Drain.WARNING, web=WEB) == {PREFIX: (GRACEFUL_SHUTDOWN,)}
-    assert not await node.step(drain=Drain.DONE, web=WEB)
-    assert await node.step(drain=Drain.DONE, web=local("here")) == {PREFIX: (GRACEFUL_SHUTDOWN,)}
+    assert await node.step(drain=DrainState.WARNING, web=WEB) == {PREFIX: (GRACEFUL_SHUTDOWN,)}
+    assert not await node.step(drain=DrainState.DONE, web=WEB)
+    assert await node.step(drain=DrainState.DONE, web=local("here")) == {PREFIX: (GRACEFUL_SHUTDOWN,)}
 
 
 @pytest.mark.parametrize(

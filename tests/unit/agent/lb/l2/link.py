@@ -34,7 +34,7 @@ class Link:
     def toggle(self, name: str, address: bytes) -> None:
         self.wanted[name] ^= {address}
         if name in self.nodes:
-            self.nodes[name].review([address])
+            self.nodes[name].mark_changed([address])
 
     def run(self, seconds: float) -> None:
         """Let time pass; ``gains`` and ``frames`` are of this time."""
@@ -55,8 +55,8 @@ class Link:
     def _step(self, name: str, arrived: list[Advert]) -> None:
         node = self.nodes[name]
         for advert in arrived:
-            node.hear(advert, self.now)
-        if arrived or node.next_step() <= self.now:
+            node.receive_advert(advert, self.now)
+        if arrived or node.next_step_time() <= self.now:
             step = node.step(self.now)
             self.gains += [name] * len(step.gained)
             if name not in self.mute:

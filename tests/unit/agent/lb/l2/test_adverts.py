@@ -3,12 +3,12 @@
 import pytest
 
 from services.agent.lb.l2 import adverts
-from services.agent.lb.l2.adverts import MAX_LIFE_SECONDS, PAGE_ADDRESSES, Advert, Claims, Holdings
-from services.agent.lb.l2.rank import Candidate, Standing
+from services.agent.lb.l2.adverts import MAX_LIFE_SECONDS, PAGE_ADDRESSES, Advert, AnnouncedAddresses, PeerClaims
+from services.agent.lb.l2.rank import Candidate, ConnectionState
 from tests.unit.agent.lb.l2.link import addresses
 
 ONE, TWO, THREE = addresses(3)
-SENDER = Candidate(b"12345678", Standing.CUT_OFF)
+SENDER = Candidate(b"12345678", ConnectionState.CUT_OFF)
 ADVERT = Advert(SENDER, 7, 1.2, ONE + TWO)
 WIRE = b"CIL112345678\x02\x00\x07\x04\xb0\x02" + ONE + TWO
 
@@ -28,13 +28,13 @@ def test_lifetime_in_l2_election_message_is_capped() -> None:
 
 
 def test_l2_election_ip_claims_expire_unless_renewed() -> None:
-    claims = Claims()
-    assert claims.hear(ADVERT, 0) == {ONE, TWO}
-    assert not claims.hear(ADVERT, 1)
+    claims = PeerClaims()
+    assert claims.store_advert(ADVERT, 0) == {ONE, TWO}
+    assert not claims.store_advert(ADVERT, 1)
     assert not claims.expire(2)
-    assert claims.hear(ADVERT._replace(packed=THREE + THREE), 2) == {ONE, TWO, THREE}
+    assert claims.store_advert(ADVERT._replace(packed=THREE + THREE), 2) == {ONE, TWO, THREE}
     assert ([*claims.rivals(ONE)], [*claims.rivals(THREE)]) == ([], [SENDER])
-    assert claims.expire(claims.next_end()) == {THREE}
+    assert claims.expire(claims.next_expiry()) == {THREE}
     assert not claims.rivals(THREE)
 
 
@@ -43,18 +43,18 @@ def test_l2_election_message_flood_evicts_no_existing_ip_claim(
     bound: str, kept: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(adverts, bound, 10)
-    claims = Claims()
-    claims.hear(ADVERT, 0)
+    claims = PeerClaims()
+    claims.store_advert(ADVERT, 0)
     for page in range(100):
-        claims.hear(ADVERT._replace(sender=Candidate(bytes(8)), page=page), 0)
+        claims.store_advert(ADVERT._replace(sender=Candidate(bytes(8)), page=page), 0)
     assert len([*claims.rivals(ONE)]) == kept
-    claims.hear(ADVERT, 1)
+    claims.store_advert(ADVERT, 1)
     claims.expire(2)
     assert [*claims.rivals(ONE)] == [SENDER]
 
 
 def test_l2_election_ip_claims_are_split_into_frame_sized_messages() -> None:
-    holdings = Holdings()
+    holdings = AnnouncedAddresses()
     *first, last = addresses(PAGE_ADDRESSES + 2)
     assert [*map(holdings.add, first)] == [0] * PAGE_ADDRESSES + [1]
     assert len(ADVERT._replace(packed=b"".join(holdings.pages[0])).pack()) <= 1280

@@ -6,7 +6,7 @@ from cilia.contracts.services import Backend, BackendState, Balancing
 from laboratory.service_maps import service_view
 from services.agent.base.address import parse_packed
 from services.agent.lb.balancer.directory import ServiceView
-from services.agent.lb.l2.candidacy import Candidacy
+from services.agent.lb.l2.candidacy import EligibleAddresses
 
 ADDRESS = "203.0.113.80"
 ANYWHERE = service_view([], announced_ips=(ADDRESS,))
@@ -39,17 +39,17 @@ def local(*backends: Backend, prefix: str = "10.0.0.") -> ServiceView:
 def test_node_is_l2_announcement_candidate_only_if_it_can_serve_address(
     views: list[ServiceView], is_candidate: bool
 ) -> None:
-    candidacy = Candidacy("here")
+    candidacy = EligibleAddresses("here")
     for view in views:
-        candidacy.follow(None, view)
+        candidacy.update_service(None, view)
     assert bool(candidacy.addresses) == is_candidate
 
 
 def test_shared_ip_stays_eligible_for_l2_announcement_until_last_service_is_removed() -> None:
-    candidacy = Candidacy("here")
-    assert candidacy.follow(None, ANYWHERE) == {parse_packed(ADDRESS)}
-    assert not candidacy.follow(None, local(HERE))
-    assert not candidacy.follow(ANYWHERE, None)
-    assert not candidacy.follow(local(HERE), local(HERE, THERE))
-    assert candidacy.follow(local(HERE, THERE), None) == {parse_packed(ADDRESS)}
+    candidacy = EligibleAddresses("here")
+    assert candidacy.update_service(None, ANYWHERE) == {parse_packed(ADDRESS)}
+    assert not candidacy.update_service(None, local(HERE))
+    assert not candidacy.update_service(ANYWHERE, None)
+    assert not candidacy.update_service(local(HERE), local(HERE, THERE))
+    assert candidacy.update_service(local(HERE, THERE), None) == {parse_packed(ADDRESS)}
     assert not candidacy.addresses

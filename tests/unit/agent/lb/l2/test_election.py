@@ -7,11 +7,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from services.agent.lb.l2.adverts import MAX_LIFE_SECONDS
-from services.agent.lb.l2.election import BEAT_SECONDS, MAX_ANNOUNCED, Election
-from services.agent.lb.l2.rank import DOUBT_SECONDS, GROUPS, Candidate, Contact, Standing
+from services.agent.lb.l2.election import HEARTBEAT_SECONDS, MAX_ANNOUNCED, Election
+from services.agent.lb.l2.rank import DOUBT_SECONDS, HASH_GROUPS, Candidate, ConnectionState, ConnectionTracker
 from tests.unit.agent.lb.l2.link import STEP_SECONDS, Link, addresses
 
-ALL = addresses(GROUPS)
+ALL = addresses(HASH_GROUPS)
 
 
 @pytest.fixture
@@ -25,7 +25,7 @@ def test_l2_election_spreads_service_ips_over_nodes(link: Link) -> None:
     shares = Counter(link.holders().values())
     assert shares.total() == len(ALL)
     assert min(shares[name] for name in "abc") >= 6
-    link.run(10 * BEAT_SECONDS)
+    link.run(10 * HEARTBEAT_SECONDS)
     assert link.frames <= 30
     assert not link.gains
 
@@ -44,7 +44,7 @@ def test_l2_announcements_fail_over_only_for_ips_of_dead_node(link: Link) -> Non
 
 def test_two_lost_heartbeats_cause_no_l2_announcement_failover(link: Link) -> None:
     link.mute = {"a"}
-    link.run(2 * BEAT_SECONDS)
+    link.run(2 * HEARTBEAT_SECONDS)
     assert not link.gains
     link.mute = set()
     link.run(2)
@@ -52,7 +52,7 @@ def test_two_lost_heartbeats_cause_no_l2_announcement_failover(link: Link) -> No
 
 
 def test_agent_restart_with_incomplete_sync_causes_no_l2_announcement_failover(link: Link) -> None:
-    link.under_way += link.nodes.pop("a").farewell()
+    link.under_way += link.nodes.pop("a").shutdown_adverts()
     link.run(2)
     assert not link.gains
     link.wanted["a"] = set(ALL[:16])
@@ -66,7 +66,7 @@ def test_agent_restart_with_incomplete_sync_causes_no_l2_announcement_failover(l
 
 
 def test_l2_announcements_fail_over_if_stopped_agent_does_not_return(link: Link) -> None:
-    link.under_way += link.nodes.pop("a").farewell()
+    link.under_way += link.nodes.pop("a").shutdown_adverts()
     link.run(MAX_LIFE_SECONDS + 0.5)
     assert len(link.holders()) == len(ALL)
 
@@ -98,10 +98,12 @@ def test_l2_announcements_leave_node_that_lost_nats_unless_all_nodes_lost_it(
     link: Link, away: str, holders: str
 ) -> None:
     """The bus is down for a minute, and the nodes notice it five seconds apart."""
-    contacts, before, moves = {name: Contact() for name in away}, link.holders(), 0
+    contacts, before, moves = {name: ConnectionTracker() for name in away}, link.holders(), 0
     for second in range(75 + int(DOUBT_SECONDS)):
         for index, (name, contact) in enumerate(contacts.items()):
-            link.nodes[name].stand(contact.standing(link.now, is_connected=not 0 <= second - 5 * index < 60))
+            link.nodes[name].set_connection_state(
+                contact.update_state(link.now, is_connected=not 0 <= second - 5 * index < 60)
+            )
         link.run(1)
         moves += len(link.gains)
         assert len(link.holders()) == len(ALL)
@@ -119,7 +121,7 @@ def test_l2_election_among_1000_nodes_causes_few_competing_claims() -> None:
 
 def test_newly_won_service_ip_is_announced_twice_on_l2_in_bounded_bursts() -> None:
     many = set(addresses(3 * MAX_ANNOUNCED))
-    election = Election(Candidate(bytes(8), Standing.CONNECTED), many, 0)
+    election = Election(Candidate(bytes(8), ConnectionState.CONNECTED), many, 0)
     bursts = [election.step(float(second)).announced for second in range(0, 20, 2)]
     assert max(map(len, bursts)) == MAX_ANNOUNCED
     assert Counter(address for burst in bursts for address in burst) == dict.fromkeys(many, 2)
@@ -159,8 +161,8 @@ def test_l2_election_result_is_independent_of_event_history(acts: list[tuple[str
 
 
 def test_l2_election_is_stable_when_only_some_nodes_reach_nats(link: Link) -> None:
-    for node, standing in zip(link.nodes.values(), Standing, strict=True):
-        node.stand(standing)
+    for node, standing in zip(link.nodes.values(), ConnectionState, strict=True):
+        node.set_connection_state(standing)
     link.run(3)
     link.run(3)
     assert not link.gains

@@ -7,7 +7,7 @@ from scapy.layers.inet6 import ICMPv6ND_NA, ICMPv6ND_NS, ICMPv6NDOptDstLLAddr, I
 from scapy.layers.l2 import ARP, Ether
 
 from services.agent.base.address import parse_packed
-from services.agent.lb.l2.neighbours import announcement, answer_arp, answer_solicitation, solicited_group
+from services.agent.lb.l2.neighbours import build_announcement, reply_to_arp, reply_to_solicitation, solicited_group
 
 OWN, ASKER, ALL = "02:00:00:00:00:01", "02:00:00:00:00:02", "ff:ff:ff:ff:ff:ff"
 MAC = bytes.fromhex(OWN.replace(":", ""))
@@ -32,23 +32,25 @@ def advertisement(mac: str, address: str, *, solicited: int) -> bytes:
 @pytest.mark.parametrize("asker", ["203.0.113.1", "0.0.0.0"])
 def test_l2_announcer_replies_to_arp_requests_and_probes(asker: str) -> None:
     reply = Ether(src=OWN, dst=ASKER) / ARP(op=2, hwsrc=OWN, psrc=IPV4, hwdst=ASKER, pdst=asker)
-    assert answer_arp(request(psrc=asker) + bytes(18), HELD, MAC) == bytes(reply)
+    assert reply_to_arp(request(psrc=asker) + bytes(18), HELD, MAC) == bytes(reply)
 
 
 @pytest.mark.parametrize("to", [GROUP, IPV6])
 def test_l2_announcer_replies_to_neighbour_solicitations(to: str) -> None:
-    assert answer_solicitation(solicitation({"dst": to}), HELD, MAC) == advertisement(ASKER, "fe80::2", solicited=1)
+    assert reply_to_solicitation(solicitation({"dst": to}), HELD, MAC) == advertisement(ASKER, "fe80::2", solicited=1)
 
 
 def test_l2_announcements_and_dad_replies_are_sent_to_all_nodes() -> None:
-    assert announcement(HELD[0], MAC) == bytes(Ether(src=OWN, dst=ALL) / ARP(hwsrc=OWN, psrc=IPV4, pdst=IPV4))
+    assert build_announcement(HELD[0], MAC) == bytes(Ether(src=OWN, dst=ALL) / ARP(hwsrc=OWN, psrc=IPV4, pdst=IPV4))
     unsolicited = advertisement("33:33:00:00:00:01", "ff02::1", solicited=0)
-    assert announcement(HELD[1], MAC) == answer_solicitation(solicitation({"src": "::"}), HELD, MAC) == unsolicited
+    assert (
+        build_announcement(HELD[1], MAC) == reply_to_solicitation(solicitation({"src": "::"}), HELD, MAC) == unsolicited
+    )
 
 
 @pytest.mark.parametrize("fields", [{"pdst": "203.0.113.81"}, {"op": 2}, {"psrc": IPV4}, {"hwsrc": ALL}])
 def test_l2_announcer_ignores_unrelated_arp(fields: dict[str, Any]) -> None:
-    assert answer_arp(request(**fields), HELD, MAC) is None
+    assert reply_to_arp(request(**fields), HELD, MAC) is None
 
 
 @pytest.mark.parametrize(
@@ -65,11 +67,11 @@ def test_l2_announcer_ignores_unrelated_arp(fields: dict[str, Any]) -> None:
     ],
 )
 def test_l2_announcer_ignores_unrelated_neighbour_solicitations(head: dict[str, Any], fields: dict[str, Any]) -> None:
-    assert answer_solicitation(solicitation(head, **fields), HELD, MAC) is None
+    assert reply_to_solicitation(solicitation(head, **fields), HELD, MAC) is None
 
 
 def test_l2_announcer_ignores_truncated_frame() -> None:
-    for frame, answer in ((request(), answer_arp), (solicitation({}), answer_solicitation)):
+    for frame, answer in ((request(), reply_to_arp), (solicitation({}), reply_to_solicitation)):
         assert not any(answer(frame[:length], HELD, MAC) for length in range(len(frame)))
 
 

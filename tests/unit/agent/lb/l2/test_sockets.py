@@ -50,7 +50,7 @@ def test_l2_announcer_sockets_receive_only_arp_and_nd_requests_of_their_link(end
 def test_l2_announcer_multicast_membership_scales_past_per_socket_limit(ends: Ends) -> None:
     groups = [SOLICITED_NODES + number.to_bytes(3) for number in range(1, GROUPS_PER_SOCKET + 20)]
     for wanted in (groups[10:], groups[:20], []):
-        ends[0].join(set(wanted))
+        ends[0].join_groups(set(wanted))
         joined = Path("/proc/thread-self/net/igmp6").read_text()
         assert [group for group in groups if group.hex() in joined] == wanted
 

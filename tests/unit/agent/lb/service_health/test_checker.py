@@ -15,7 +15,7 @@ from cilia.errors import Unavailable
 from laboratory.service_maps import service_view
 from services.agent.lb.balancer.directory import ServiceView
 from services.agent.lb.service_health.checker import GAP_SECONDS, MAX_CONCURRENT, MAX_PER_SERVICE, MAX_REPORTED, Checker
-from services.agent.lb.service_health.findings import Target
+from services.agent.lb.service_health.results import Target
 from tests.fakes.clock import in_fake_time, now
 from tests.unit.agent.loops import running
 
@@ -36,7 +36,7 @@ class Rig:
     def put(self, name: str, state: BackendState = BackendState.ACTIVE, count: int = 1, checker: str = "here") -> None:
         backends = {f"fd00::{number}": Backend(1, state, checker=checker) for number in range(count)}
         before, self.views[name] = self.views.get(name), service_view(backends, name, balancing=CHECKED)
-        self.checker.follow(name, before, self.views[name])
+        self.checker.update_service(name, before, self.views[name])
 
     async def reported_in(self, seconds: float) -> set[str]:
         self.reports.clear()

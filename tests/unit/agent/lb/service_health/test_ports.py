@@ -16,8 +16,8 @@ from cilia.net.netns import inside
 from laboratory.service_maps import service_view
 from laboratory.wait import wait_until, wait_while
 from services.agent.lb.service_health import ports as module
-from services.agent.lb.service_health.answer import answers_of
 from services.agent.lb.service_health.ports import MAX_BYTES, HealthPorts
+from services.agent.lb.service_health.response import build_responses
 from tests.fakes.clock import settle
 from tests.unit.agent.loops import running
 
@@ -39,7 +39,7 @@ async def serving(namespace: str) -> AsyncIterator[tuple[HealthPorts, list[str]]
     told: list[str] = []
     with inside(netns_path(namespace)), closing(HealthPorts("here", lambda name, _: told.append(name))) as ports:
         async with running(ports.listeners.run):
-            ports.follow("shop/web", None, WEB)
+            ports.update_service("shop/web", None, WEB)
             await settle()
             yield ports, told
     await settle()
@@ -64,11 +64,11 @@ async def fetch(request: bytes = GET, address: str = "127.0.0.1", port: int = PO
     ],
 )
 def test_health_check_node_port_counts_only_active_local_backends(backend: Backend) -> None:
-    assert answers_of("shop/web", service_view({"10.0.0.1": backend}), "here")[False].startswith(b"HTTP/1.1 503")
+    assert build_responses("shop/web", service_view({"10.0.0.1": backend}), "here")[False].startswith(b"HTTP/1.1 503")
 
 
 def test_single_stack_service_reports_same_health_on_both_families() -> None:
-    answers = answers_of("shop/web", service_view(["fd00::1"], cluster_ips=("fd00:96::1",)), "here")
+    answers = build_responses("shop/web", service_view(["fd00::1"], cluster_ips=("fd00:96::1",)), "here")
     assert answers[False] == answers[True]
     assert b'"localEndpoints":1' in answers[False]
 
@@ -88,12 +88,12 @@ async def test_health_check_node_port_response_matches_kube_proxy(namespace: str
 
 async def test_health_check_node_port_follows_the_service_that_owns_it(namespace: str) -> None:
     async with serving(namespace) as (ports, told):
-        ports.follow("shop/next", None, WEB)
-        ports.follow("shop/web", WEB, WEB)
+        ports.update_service("shop/next", None, WEB)
+        ports.update_service("shop/web", WEB, WEB)
         assert b'"next"' in await fetch()
-        ports.follow("shop/web", WEB, None)
+        ports.update_service("shop/web", WEB, None)
         assert b'"next"' in await fetch()
-        ports.follow("shop/next", WEB, None)
+        ports.update_service("shop/next", WEB, None)
         await settle()
         listen("0.0.0.0", PORT).close()
     assert not told
@@ -102,7 +102,7 @@ async def test_health_check_node_port_follows_the_service_that_owns_it(namespace
 async def test_busy_health_check_node_port_is_reported_once_and_opened_when_free(namespace: str) -> None:
     async with serving(namespace) as (ports, told):
         with listen("127.0.0.1", PORT + 1):
-            ports.follow("shop/web", WEB, service_view([], health_port=PORT + 1))
+            ports.update_service("shop/web", WEB, service_view([], health_port=PORT + 1))
             await wait_until(lambda: ports.errors)
             await asyncio.sleep(0.11)
             assert ports.errors == {PORT + 1: "failed to open healthCheckNodePort 31000: Address already in use"}

@@ -10,8 +10,8 @@ import pytest
 
 from cilia.contracts.services import BackendKey, HealthCheck
 from cilia.net.listener import listen
-from services.agent.lb.service_health.findings import Target
-from services.agent.lb.service_health.probe import _judge_answer, probe
+from services.agent.lb.service_health.probe import _evaluate_response, probe
+from services.agent.lb.service_health.results import Target
 
 
 async def is_alive(node: str) -> bool:
@@ -97,5 +97,5 @@ async def test_health_probe_reads_slowly_arriving_response_with_backoff(monkeypa
         patch.setattr(asyncio, "sleep", trickle)
         client.setblocking(False)
         server.send(b"x")
-        assert await _judge_answer(client) == "no valid HTTP response"
+        assert await _evaluate_response(client) == "no valid HTTP response"
     assert len(pauses) < 15

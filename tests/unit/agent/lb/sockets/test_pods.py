@@ -33,7 +33,7 @@ def test_pod_is_in_socket_lb_map_from_veth_creation_until_disconnect() -> None:
     objects = MemoryObjects().loaded
     pods, found = SocketPods(objects, ()), []
     for stage in (replace(POD, ifindex=0), POD, replace(POD, disconnecting=True), replace(POD, netns_cookie=0)):
-        pods.follow(None, stage)
+        pods.on_pod_change(None, stage)
         found.append(objects.map(maps.SOCKET_PODS).items())
     assert found == [[], [(7, ENTRY)], [], []]
 
@@ -47,7 +47,7 @@ def test_agent_restart_prunes_stale_pods_from_socket_lb_map() -> None:
 
 def test_full_socket_lb_map_does_not_block_pod_creation() -> None:
     objects = MemoryObjects(cilia_socket_pods=1).loaded
-    SocketPods(objects, [POD]).follow(None, replace(POD, netns_cookie=8))
+    SocketPods(objects, [POD]).on_pod_change(None, replace(POD, netns_cookie=8))
     assert objects.map(maps.SOCKET_PODS).items() == [(7, ENTRY)]
 
 
@@ -56,6 +56,6 @@ async def test_socket_lb_map_drift_check_reports_external_change_but_not_vanishe
     pods, table = SocketPods(objects, present), objects.map(maps.SOCKET_PODS)
     table.delete(7)
     table.update(1, ENTRY)
-    assert ((await pods.look())[0].total, table.items()) == (2, [(7, ENTRY)])
+    assert ((await pods.check_drift())[0].total, table.items()) == (2, [(7, ENTRY)])
     present.clear()
-    assert ((await pods.look())[0].total, table.items()) == (0, [])
+    assert ((await pods.check_drift())[0].total, table.items()) == (0, [])

@@ -28,7 +28,7 @@ class Agent:
         self.kernel = SimpleNamespace(
             drift_checks=DriftChecks(),
             objects=MemoryObjects().loaded,
-            hook_sockets=self._work,
+            attach_socket_hooks=self._work,
             readers=SimpleNamespace(run=self._work),
         )
         self.balancer = SimpleNamespace(

@@ -16,7 +16,7 @@ from laboratory.simulation.kernel.maps import MemoryObjects
 from laboratory.wait import wait_until, wait_while
 from services.agent.base.address import parse_packed
 from services.agent.lb.sockets import termination as module
-from services.agent.lb.sockets.termination import Termination
+from services.agent.lb.sockets.termination import SocketTerminator
 
 ONE, TWO = (Backend(1, parse_packed(address), 8080, 6) for address in ("10.1.0.1", "10.1.0.2"))
 
@@ -43,8 +43,8 @@ class Node:
         return before - len(self.sockets)
 
     @asynccontextmanager
-    async def running(self) -> AsyncIterator[Termination]:
-        termination = Termination(self.objects, self.destroy)
+    async def running(self) -> AsyncIterator[SocketTerminator]:
+        termination = SocketTerminator(self.objects, self.destroy)
         async with asyncio.timeout(60), asyncio.TaskGroup() as group:
             tasks = [group.create_task(loop()) for loop in (termination.run, termination.recheck)]
             yield termination
@@ -63,7 +63,7 @@ async def test_backend_removal_waits_for_socket_termination(node: Node) -> None:
     async with node.running() as termination:
         node.connect(ONE)
         node.connect(TWO)
-        termination.note([ONE])
+        termination.queue_backends([ONE])
         await termination.wait_done()
         assert (node.sockets, termination.destroyed) == ([TWO], 1)
         await wait_until(lambda: node.connected.items() == [(TWO, 4)])
@@ -71,7 +71,7 @@ async def test_backend_removal_waits_for_socket_termination(node: Node) -> None:
 
 async def test_backend_without_connected_sockets_is_removed_immediately(node: Node) -> None:
     async with node.running() as termination:
-        termination.note([ONE])
+        termination.queue_backends([ONE])
         assert not termination.pending
         node.connect(ONE)
         await wait_while(lambda: node.sockets)
@@ -81,7 +81,7 @@ async def test_readded_service_backend_keeps_its_connected_sockets(node: Node) -
     async with node.running() as termination:
         node.connect(ONE)
         node.connect(TWO)
-        termination.note([ONE, TWO])
+        termination.queue_backends([ONE, TWO])
         node.backends.update(ONE, BackendFlag.KEEPS_FLOWS)
         await wait_while(lambda: node.connected.lookup(TWO))
         assert (node.sockets, node.connected.lookup(ONE)) == ([ONE], 4)
@@ -104,7 +104,7 @@ async def test_unsupported_socket_destroy_is_reported_without_blocking_backend_r
         assert termination.last_error.endswith("Operation not supported")
         node.error = None
         node.connect(TWO)
-        termination.note([TWO])
+        termination.queue_backends([TWO])
         await wait_while(lambda: termination.last_error)
 
 

@@ -127,7 +127,7 @@ async def test_pods_of_killed_connectivity_test_are_removed(monkeypatch: pytest.
     setting = Setting()
     await setting.call("probe-open", OpenProbe("t", "web"))
     monkeypatch.setattr(probes, "IDLE_SECONDS", 0.0)
-    monkeypatch.setattr(probes, "LOOK_SECONDS", 0.01)
+    monkeypatch.setattr(probes, "POLL_SECONDS", 0.01)
     forgetting = asyncio.create_task(setting.subsystem.loops()["probes"]())
     await wait_until(lambda: not setting.pods.netns)
     forgetting.cancel()

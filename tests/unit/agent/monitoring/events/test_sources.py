@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from cilia.contracts.ids import EndpointId, Identity, NodeName, Revision
 from services.agent.datapath.drift.reporter import Drift, DriftReporter
 from services.agent.monitoring.events.log import EventLog
-from services.agent.monitoring.events.sources import note_drift, note_endpoint, note_policy
+from services.agent.monitoring.events.sources import record_drift, record_endpoint_change, record_policy_change
 from services.agent.pods.endpoint.store import Endpoints, Pod
 from services.agent.security.policy.acknowledgements import Acknowledgements
 from tests.fakes.bus import Broker
@@ -36,7 +36,7 @@ def test_pod_state_changes_emit_agent_lifecycle_events(
     restored: tuple[Pod, ...], records: tuple[Pod, ...], kinds: list[str]
 ) -> None:
     log, endpoints = EventLog(NODE), Endpoints(restored)
-    endpoints.changing.subscribe(partial(note_endpoint, log))
+    endpoints.changing.subscribe(partial(record_endpoint_change, log))
     for pod in records:
         endpoints.put(pod)
     told = [(event.kind, event.subject, event.number) for event in log.after(0)]
@@ -47,14 +47,14 @@ async def test_policy_enforcement_emits_event_without_nats() -> None:
     log, bus = EventLog(NODE), Broker().bus()
     bus.disconnect()
     acknowledgements = Acknowledgements(bus, NODE, lambda _: 1, 0)
-    acknowledgements.realised.subscribe(partial(note_policy, log))
+    acknowledgements.realised.subscribe(partial(record_policy_change, log))
     await acknowledgements.publish({Identity(300): Revision(9), Identity(301): Revision(8)})
     assert [(event.number, event.detail) for event in log.after(0)] == [(9, "revision 9 for 2 identities")]
 
 
 def test_drift_check_emits_event_only_on_drift() -> None:
     log, reporter = EventLog(NODE), DriftReporter(Broker().bus(), NODE)
-    reporter.repaired.subscribe(partial(note_drift, log))
+    reporter.repaired.subscribe(partial(record_drift, log))
     reporter.report(Drift("gateways", ()))
     reporter.report(Drift("routes", ("one was gone", "another"), untold=3))
     assert [(event.subject, event.detail) for event in log.after(0)] == [("routes", "one was gone (and 4 more)")]

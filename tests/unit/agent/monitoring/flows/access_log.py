@@ -41,5 +41,5 @@ class Pipeline:
     async def see(self, *lines, hidden=frozenset()):
         self.flows = []
         await self.requests.add(b"".join(lines), hidden)
-        await self.reader.hand_on()
+        await self.reader.deliver_flows()
         return self.flows

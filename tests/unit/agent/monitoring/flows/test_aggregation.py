@@ -12,7 +12,7 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.names import workload_name
 from cilia.datapath.clock import UnixClock
 from services.agent.monitoring.flows.aggregation import DistinctFlows
-from services.agent.monitoring.flows.naming import flow_of
+from services.agent.monitoring.flows.naming import event_to_flow
 from tests.unit.agent.monitoring.flows.test_naming import NAMES, event
 
 PORTS = (("http", "TCP", 80),)
@@ -20,7 +20,7 @@ WORLD = 2
 
 
 def take(flows: DistinctFlows, which: Event) -> None:
-    flows.add(which, flow_of(which, NodeName("node1"), UnixClock(1000), NAMES))
+    flows.add(which, event_to_flow(which, NodeName("node1"), UnixClock(1000), NAMES))
 
 
 def distinct(limit: int = 100) -> DistinctFlows:
@@ -103,10 +103,10 @@ def test_aggregated_flows_keep_ip_of_world_and_cidr_peers_but_not_of_host() -> N
 def test_new_flows_are_reported_immediately_and_known_flows_periodically() -> None:
     flows = distinct()
     take(flows, event())
-    assert flows.has_fresh
+    assert flows.has_new_flows
     assert len(told(flows, everything=False)) == 1
     take(flows, event())
-    assert not flows.has_fresh
+    assert not flows.has_new_flows
     assert told(flows, everything=False) == ()
     assert [flow.count for flow in told(flows)] == [1]
     assert told(flows) == ()
@@ -119,7 +119,7 @@ def test_aggregated_flows_over_batch_limit_go_in_next_batch() -> None:
     first, _ = flows.take_unreported(6, everything=False)
     second, _ = flows.take_unreported(6, everything=False)
     assert sorted(flow.port for flow in (*first, *second)) == list(range(1, 11))
-    assert not flows.has_fresh
+    assert not flows.has_new_flows
 
 
 def test_external_port_scan_evicts_only_its_own_aggregated_flows() -> None:
@@ -133,7 +133,7 @@ def test_external_port_scan_evicts_only_its_own_aggregated_flows() -> None:
     assert [flow.port for flow in seen] == [*range(1, 9), 1098, 1099]
     assert (lost, flows.counters.lost, flows.counters.evicted) == (98, 98, 98)
     assert flows.take_unreported(500, everything=True) == ((), 0)
-    assert not flows.has_fresh
+    assert not flows.has_new_flows
 
 
 @pytest.mark.parametrize(
@@ -174,12 +174,12 @@ def test_every_flow_verdict_is_reported_once_or_counted_as_lost(
     assert reported <= seen
     assert (reported == seen) == (lost_flows + lost == 0)
     assert flows.counters.lost == lost_flows + lost
-    assert not flows.has_fresh
+    assert not flows.has_new_flows
 
 
 def test_flow_of_unknown_remote_pod_still_names_its_cluster() -> None:
     flows, seen = distinct(), event()._replace(identity=(300, 0x20100))
-    named = flow_of(seen, NodeName("node1"), UnixClock(1000), NAMES)
+    named = event_to_flow(seen, NodeName("node1"), UnixClock(1000), NAMES)
     flows.add(seen, replace(named, destination_endpoint="", destination_labels=("k8s:io.cilium.k8s.policy.cluster=b",)))
     assert [flow.destination for flow in told(flows)] == [FlowPeer(0x20100, cluster="b")]
 

@@ -20,16 +20,16 @@ from cilia.contracts.flows import DistinctFlow
 from cilia.contracts.ids import NodeName
 from cilia.datapath.dns_cache import LearntAddress
 from cilia.dns.message import type_text
-from cilia.dns.quota import ADDRESSES, SIBLINGS
+from cilia.dns.quota import MAX_ADDRESSES, MAX_SIBLINGS
 from cilia.flows.observation import decode_batch
-from services.agent.base.address import number, packed
+from services.agent.base.address import ip_to_int, pack_ip
 from services.agent.monitoring.flows.aggregation import DistinctFlows
 from services.agent.monitoring.flows.dns_messages import read_messages
 from services.agent.monitoring.flows.export import FlowExport
 from services.agent.monitoring.flows.naming import Peer
 from services.agent.monitoring.flows.reader import (
     DNS_QUEUE_EVENTS,
-    DRAIN,
+    DRAIN_BATCH,
     DnsSource,
     EventReader,
     FlowSignal,
@@ -79,7 +79,7 @@ def answer(addresses: int = 1) -> DnsEvent:
 
 
 def syn(host: int = 1, kind: int = EventKind.VERDICT, second: int = 1) -> Event:
-    address = packed(number(f"192.0.2.{host}"))
+    address = pack_ip(ip_to_int(f"192.0.2.{host}"))
     return event(kind, direction=1)._replace(identity=(300, 2), destination=address, time_ns=second * SECOND)
 
 
@@ -113,7 +113,7 @@ class Agent:
             self.rings[type(each)].events.append(each)
         while self.reader.drain():
             pass
-        await self.reader.hand_on()
+        await self.reader.deliver_flows()
         for pair in seen:
             self.distinct.add(*pair)
         return [flow for _, flow in seen]
@@ -166,8 +166,8 @@ def test_malformed_dns_message_yields_printable_flow(at: int, damage: bytes) -> 
 
 async def test_dns_flows_reach_only_subscribers_that_opt_in(agent: Agent) -> None:
     plain, asking = ObserveFlows(), ObserveFlows().with_dns()
-    agent.reader.observers.hear(plain)
-    agent.reader.observers.hear(asking)
+    agent.reader.observers.subscribe(plain)
+    agent.reader.observers.subscribe(asking)
     agent.limited = 5
     await agent.see(syn(), query())
     sent = {subject.rpartition(".")[2]: payload for subject, payload in agent.bus.published}
@@ -177,11 +177,11 @@ async def test_dns_flows_reach_only_subscribers_that_opt_in(agent: Agent) -> Non
 
 
 async def test_dns_event_flood_leaves_queue_capacity_for_other_flow_events(agent: Agent) -> None:
-    agent.rings[DnsEvent].events += [query()] * (DNS_QUEUE_EVENTS + DRAIN)
+    agent.rings[DnsEvent].events += [query()] * (DNS_QUEUE_EVENTS + DRAIN_BATCH)
     while agent.reader.drain():
         pass
     assert (await agent.see(syn()))[-1].dns is None
-    assert (agent.reader.dropped, agent.reader.dropped_dns) == (0, DRAIN)
+    assert (agent.reader.dropped, agent.reader.dropped_dns) == (0, DRAIN_BATCH)
 
 
 async def test_failed_ip_to_dns_name_lookup_is_not_cached_for_next_flow(agent: Agent) -> None:
@@ -203,16 +203,16 @@ async def test_many_addresses_of_one_dns_name_aggregate_into_one_flow(agent: Age
     agent.names = {NAME: 9}
     await agent.see(*map(syn, range(200)))
     *single, rest = agent.report()
-    assert (len(single), rest.count) == (ADDRESSES, 200 - ADDRESSES)
-    assert (rest.destination.address, rest.destination.has_more_addresses) == (f"192.0.2.{ADDRESSES}", True)
+    assert (len(single), rest.count) == (MAX_ADDRESSES, 200 - MAX_ADDRESSES)
+    assert (rest.destination.address, rest.destination.has_more_addresses) == (f"192.0.2.{MAX_ADDRESSES}", True)
 
 
 async def test_dns_queries_for_random_names_aggregate_into_wildcard_flow(agent: Agent) -> None:
     await agent.see(syn(), *(query(f"n{n}.random.test") for n in range(200)), query())
     batch = FlowExport(agent.bus.as_bus(), NodeName("node1"), agent.distinct).next_batch()
     assert [flow.port for flow in batch.flows] == [80]
-    assert [(each.query, each.count) for each in batch.queries[SIBLINGS:]] == [
-        ("*.random.test", 200 - SIBLINGS),
+    assert [(each.query, each.count) for each in batch.queries[MAX_SIBLINGS:]] == [
+        ("*.random.test", 200 - MAX_SIBLINGS),
         (NAME, 1),
     ]
 
@@ -226,7 +226,7 @@ async def test_nxdomain_response_does_not_count_already_reported_dns_query_again
     ):
         await agent.see(each)
         assert [(flow.count, flow.is_nxdomain) for flow in agent.report()] == expected
-        assert not agent.distinct.has_fresh
+        assert not agent.distinct.has_new_flows
 
 
 async def test_dns_flows_count_only_in_the_dns_metrics(agent: Agent) -> None:

@@ -12,7 +12,7 @@ from cilia.datapath.clock import UnixClock
 from cilia.errors import Refused, Unavailable
 from services.agent.monitoring.flows.aggregation import DistinctFlows
 from services.agent.monitoring.flows.export import BATCH_FLOWS, REFRESH_SECONDS, FlowExport
-from services.agent.monitoring.flows.naming import flow_of
+from services.agent.monitoring.flows.naming import event_to_flow
 from tests.fakes.clock import in_fake_time, now
 from tests.unit.agent.monitoring.flows.test_naming import NAMES, event
 from tests.unit.agent.scripted_bus import ScriptedBus
@@ -31,7 +31,7 @@ class Setting:
     def see(self, *ports: int) -> None:
         for port in ports:
             which = event()._replace(port=(40_000, port))
-            self.flows.add(which, flow_of(which, NodeName("node1"), UnixClock(0), NAMES))
+            self.flows.add(which, event_to_flow(which, NodeName("node1"), UnixClock(0), NAMES))
 
     def batches(self) -> list[RecordFlows]:
         return [message for _, message in self.bus.asked]

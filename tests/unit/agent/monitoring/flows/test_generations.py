@@ -15,11 +15,11 @@ from cilia.contracts.identity_service import LocatePods
 from cilia.contracts.tables import Endpoint, EndpointKey
 from cilia.datapath.clock import UnixClock, ktime_ns
 from cilia.errors import Unavailable
-from services.agent.base.address import number, text
+from services.agent.base.address import ip_text, ip_to_int
 from services.agent.monitoring.flows.local_pods import KEEP_NS, LocalPods
-from services.agent.monitoring.flows.lookups import Lookup
-from services.agent.monitoring.flows.namer import Namer
-from services.agent.network.node.directory import Directory
+from services.agent.monitoring.flows.lookups import NameLookup
+from services.agent.monitoring.flows.namer import EventNamer
+from services.agent.network.node.directory import NameDirectory
 from services.agent.network.node.remote_pods import SECOND, RemotePods
 from services.agent.pods.endpoint.store import Endpoints
 from services.identity.address_history import AddressHistory
@@ -44,7 +44,7 @@ class Cluster:
     async def locate(self, addresses):
         self.requests += 1
         cache = SimpleNamespace(endpoints=self.index, history=self.history, labels_of=lambda _: "")
-        response = await Requests.locate(SimpleNamespace(cache=cache), LocatePods(tuple(map(text, addresses))))
+        response = await Requests.locate(SimpleNamespace(cache=cache), LocatePods(tuple(map(ip_text, addresses))))
         self.in_transit()
         return response
 
@@ -62,12 +62,12 @@ class Cluster:
         if self.row:
             self.index.put(self.row, 1)
         if (changes := self.history.take()) and announce:
-            self.pods.invalidate(map(number, changes.addresses))
+            self.pods.invalidate(map(ip_to_int, changes.addresses))
         return self.wait()
 
     async def name(self, seconds, identity=300):
-        await self.pods.learn({number(ADDRESS): identity})
-        found = self.pods.at(number(ADDRESS), round(seconds * SECOND), identity)
+        await self.pods.fetch_missing({ip_to_int(ADDRESS): identity})
+        found = self.pods.at(ip_to_int(ADDRESS), round(seconds * SECOND), identity)
         return found and found.row.name
 
 
@@ -100,7 +100,7 @@ async def test_pod_name_cache_is_refreshed_if_change_notifications_may_be_lost()
     cluster = Cluster()
     await cluster.name(cluster.assign("c"))
     sent = cluster.assign("d", announce=False)
-    cluster.pods.suspect_loss()
+    cluster.pods.mark_all_stale()
     assert await cluster.name(sent) == "d"
 
 
@@ -152,9 +152,9 @@ def replace_local(endpoints, old, new):
 async def test_flows_of_pods_reusing_endpoint_id_and_ip_are_attributed_by_timestamp():
     old = replace(pod(7), ipv4="10.1.0.5", name="c", ifindex=9, owner="Job/c")
     endpoints = Endpoints([old])
-    directory = Directory(ScriptedBus().as_bus())
-    lookup = Lookup(endpoints, directory, pools=list, clusters=list, in_force=int, service_at=str)
-    namer, early = Namer("node1", lookup, lambda: 0.0), event()._replace(identity=(300, 2), time_ns=ktime_ns())
+    directory = NameDirectory(ScriptedBus().as_bus())
+    lookup = NameLookup(endpoints, directory, pools=list, clusters=list, in_force=int, service_at=str)
+    namer, early = EventNamer("node1", lookup, lambda: 0.0), event()._replace(identity=(300, 2), time_ns=ktime_ns())
     await namer.name(early.pack(), [0], UnixClock.now())
     replace_local(endpoints, old, replace(old, name="d", owner="Job/d"))
     late = early._replace(time_ns=ktime_ns())
@@ -164,7 +164,7 @@ async def test_flows_of_pods_reusing_endpoint_id_and_ip_are_attributed_by_timest
 
 def test_flow_enrichment_immediately_stops_mapping_ip_to_deleted_local_pod():
     endpoints, now = Endpoints([pod(7)]), [10]
-    local, address = LocalPods(endpoints, lambda: now[0]), pod(7).numbers[0]
+    local, address = LocalPods(endpoints, lambda: now[0]), pod(7).address_ints[0]
     replace_local(endpoints, pod(7), other := replace(pod(8), ipv4="10.1.0.99"))
     assert (local.at(address, 9).id, local.at(address, 11), local.with_id(7, 11).id) == (7, None, 7)
     now[0] += KEEP_NS + 1

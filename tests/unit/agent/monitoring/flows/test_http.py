@@ -14,10 +14,10 @@ from cilia.contracts.flow_events import HttpDetails
 from cilia.contracts.layer7 import HeaderMatch, HttpRule, Layer7, Layer7Rule, SecretRef
 from cilia.errors import BadConfig
 from cilia.proxy.files import ACCESS_LOG, Listener, ProxyStatus
-from cilia.relay.live import meanwhile
-from services.agent.base.address import number, packed
-from services.agent.datapath.conntrack.twins import key_between
-from services.agent.monitoring.flows.http.discards import follow_discards
+from cilia.relay.live import in_background
+from services.agent.base.address import ip_to_int, pack_ip
+from services.agent.datapath.conntrack.pairs import build_flow_key
+from services.agent.monitoring.flows.http.discards import poll_discarded_lines
 from services.agent.monitoring.flows.http.pipe import LogPipe
 from services.agent.monitoring.flows.http.reader import LogReader
 from services.agent.monitoring.flows.http.secret_headers import SecretHeaders
@@ -32,11 +32,11 @@ DENIED = line("/admin", route="deny:0", status=403)
 
 async def test_envoy_log_line_yields_request_and_response_flows_with_conntrack_metadata():
     pipeline = Pipeline()
-    client, server, frontend = (packed(number(each)) for each in ("10.0.0.9", "10.0.0.2", "10.96.0.1"))
+    client, server, frontend = (pack_ip(ip_to_int(each)) for each in ("10.0.0.9", "10.0.0.2", "10.96.0.1"))
     entry = CtEntry.unpack(bytes(CT_ENTRY.size))._replace(
         initiator=1, identity=(301, 300), twin=CtTwin(frontend, 81, 4000)
     )
-    pipeline.conntrack[key_between((client, 4000), (server, 80), 6)] = entry
+    pipeline.conntrack[build_flow_key((client, 4000), (server, 80), 6)] = entry
     request, response = await pipeline.see(line())
     assert request.http == HttpDetails("http", "GET", "web", "/a", protocol="HTTP/1.1")
     assert (request.policy, request.direction, request.time_ns) == ("policy 4", "ingress", START_US * 1000)
@@ -163,7 +163,7 @@ def test_http_flow_settings_reject_header_names_that_cannot_be_logged(names):
 
 
 async def test_discarded_access_log_lines_are_counted_across_envoy_supervisor_restart(tmp_path, monkeypatch):
-    monkeypatch.setattr("services.agent.monitoring.flows.http.discards.ASK_SECONDS", 0)
+    monkeypatch.setattr("services.agent.monitoring.flows.http.discards.POLL_SECONDS", 0)
     totals, added, has_read, path = [5, 8, 2], asyncio.Queue(), Wakeup(), tmp_path / "s"
 
     def answer(_, writer):
@@ -172,7 +172,7 @@ async def test_discarded_access_log_lines_are_counted_across_envoy_supervisor_re
 
     async with (
         await asyncio.start_unix_server(answer, path),
-        meanwhile(follow_discards(path, has_read, added.put_nowait)),
+        in_background(poll_discarded_lines(path, has_read, added.put_nowait)),
     ):
         for expected in (5, 3, 2):
             has_read.set()
@@ -198,7 +198,7 @@ async def test_envoy_log_reader_recovers_from_missing_invalid_or_recreated_pipe(
             if holds():
                 return
 
-    async with asyncio.timeout(20), meanwhile(reader.run()):
+    async with asyncio.timeout(20), in_background(reader.run()):
         path.parent.mkdir()
         path.touch()
         await until(lambda: "not a named pipe" in reader.problem)

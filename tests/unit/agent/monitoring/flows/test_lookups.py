@@ -11,9 +11,9 @@ from cilia.contracts.inspection import Isolation, Isolations
 from cilia.contracts.mesh import Cluster
 from cilia.contracts.policies import PoliciesNamed
 from cilia.contracts.tables import Endpoint, Pool, PrefixRow
-from services.agent.base.address import number, packed
-from services.agent.monitoring.flows.lookups import Lookup
-from services.agent.network.node.directory import Directory
+from services.agent.base.address import ip_to_int, pack_ip
+from services.agent.monitoring.flows.lookups import NameLookup
+from services.agent.network.node.directory import NameDirectory
 from services.agent.pods.endpoint.store import Endpoints
 from tests.unit.agent.monitoring.flows.test_naming import event
 from tests.unit.agent.pods.endpoint.test_store import pod
@@ -29,7 +29,7 @@ WEB = replace(pod(7), named_ports=(HTTP,), ifindex=17, identity=Identity(300))
 ISOLATED = Isolations({Identity(301): Isolation(("into db",))}, {Identity(300): Isolation(("out of web",))})
 
 
-async def lookup(*events: Event) -> Lookup:
+async def lookup(*events: Event) -> NameLookup:
     bus = ScriptedBus(
         identity_locate=lambda _: PodsLocated(
             (DB, THEIRS), {DB.identity: ("k8s:app=db",), THEIRS.identity: ("k8s:app=db", OF_B)}
@@ -39,16 +39,16 @@ async def lookup(*events: Event) -> Lookup:
     )
     services = iter(("shop/first", "shop/successor"))
     pools = [Pool("10.0.0.0/8", 24)]
-    lookup = Lookup(
+    lookup = NameLookup(
         Endpoints([WEB]),
-        Directory(bus.as_bus()),
+        NameDirectory(bus.as_bus()),
         pools=lambda: pools,
         clusters=lambda: CLUSTERS,
         in_force=lambda _: 1,
         service_at=lambda *_: next(services),
         prefixes=lambda: {"192.0.2.0/24": PrefixRow(Identity(1 << 24 | 6))},
     )
-    await lookup.learn(events or [event(cookie=0xAB)])
+    await lookup.fetch_names(events or [event(cookie=0xAB)])
     return lookup
 
 
@@ -81,12 +81,14 @@ async def lookup(*events: Event) -> Lookup:
     ],
 )
 async def test_flow_peer_is_resolved_by_address(address: str, seen_as: int, expected: object) -> None:
-    seen = event()._replace(destination=packed(number(address)), identity=(300, seen_as))
+    seen = event()._replace(destination=pack_ip(ip_to_int(address)), identity=(300, seen_as))
     assert (await lookup(seen)).peer(seen, 1)[:3] == expected
 
 
 async def test_spoofed_packet_is_attributed_to_real_sender() -> None:
-    forged = event(2)._replace(source=packed(number(DB.ipv4)), identity=(0, 0), endpoint=(0, 0), ifindex=WEB.ifindex)
+    forged = event(2)._replace(
+        source=pack_ip(ip_to_int(DB.ipv4)), identity=(0, 0), endpoint=(0, 0), ifindex=WEB.ifindex
+    )
     assert (await lookup(forged)).peer(forged, 0).pod == "default/web"
 
 
@@ -106,7 +108,7 @@ async def test_flow_port_names_come_from_local_pod_or_pod_owning_the_ip() -> Non
     names = await lookup()
     assert names.named_ports(event(), 0) == (HTTP,)
     assert names.named_ports(event(), 1) == (DNS,)
-    assert names.named_ports(event()._replace(destination=packed(number("198.51.100.1"))), 1) == ()
+    assert names.named_ports(event()._replace(destination=pack_ip(ip_to_int("198.51.100.1"))), 1) == ()
 
 
 async def test_flow_policy_name_is_resolved_from_datapath_cookie() -> None:
@@ -118,5 +120,5 @@ async def test_flow_policy_name_is_resolved_from_datapath_cookie() -> None:
 async def test_service_frontend_lookup_is_cached_per_flow_batch() -> None:
     names, balanced = await lookup(), event()._replace(frontend_port=443)
     assert names.service(balanced) == names.service(balanced._replace(source=bytes(16))) == "shop/first"
-    await names.learn([balanced])
+    await names.fetch_names([balanced])
     assert names.service(balanced) == "shop/successor"

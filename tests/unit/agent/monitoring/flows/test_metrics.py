@@ -19,7 +19,7 @@ from cilia.diagnostics.metrics import Metrics
 from cilia.errors import BadConfig, Unavailable
 from cilia.hubble.reasons import REASON_NUMBERS
 from services.agent.monitoring.flows.metric_context import Peer
-from services.agent.monitoring.flows.metrics import AT_ONCE, FlowMetrics
+from services.agent.monitoring.flows.metrics import LOOKUP_BATCH_SIZE, FlowMetrics
 from services.agent.monitoring.flows.settings import FlowMetricsConfig
 from tests.fakes.clock import end, in_fake_time
 
@@ -41,7 +41,7 @@ class Node:
             FlowMetricsConfig(context=context, **settings), lambda: map(Peer, self.local), self._locate
         )
         self.metrics = Metrics()
-        self.flows.measure(self.metrics)
+        self.flows.register_metrics(self.metrics)
 
     async def _locate(self, addresses: Sequence[str]) -> list[str]:
         if self.is_cut_off:
@@ -198,12 +198,12 @@ async def test_flows_over_metric_series_limit_are_counted_without_context_labels
 
 async def test_flow_metric_gc_checks_existence_of_idle_remote_pods_only() -> None:
     node = Node(*PODS)
-    for place in range(AT_ONCE + 2):
+    for place in range(LOOKUP_BATCH_SIZE + 2):
         node.talk(f"web{place}", place)
     await node.flows.sweep()
     node.talk("web0")
     await node.flows.sweep()
-    assert [len(each) for each in node.asked] == [AT_ONCE, 1]
+    assert [len(each) for each in node.asked] == [LOOKUP_BATCH_SIZE, 1]
 
 
 @in_fake_time

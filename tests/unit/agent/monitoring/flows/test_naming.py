@@ -8,21 +8,21 @@ from cilia.abi.structs import Event
 from cilia.contracts.flow_events import Flow
 from cilia.contracts.ids import NodeName
 from cilia.datapath.clock import UnixClock
-from services.agent.base.address import number, packed
-from services.agent.monitoring.flows.namer import Namer
-from services.agent.monitoring.flows.naming import Peer, flow_of, reason_name
+from services.agent.base.address import ip_to_int, pack_ip
+from services.agent.monitoring.flows.namer import EventNamer
+from services.agent.monitoring.flows.naming import Peer, event_to_flow, reason_name
 
-REMOTE = (packed(number("10.2.0.5")), packed(number("fd00:2::5")))
+REMOTE = (pack_ip(ip_to_int("10.2.0.5")), pack_ip(ip_to_int("fd00:2::5")))
 
 
 class PlainNames:
-    async def settle(self, events: Sequence[Event]) -> int:
+    async def sync_pods(self, events: Sequence[Event]) -> int:
         return 0
 
     def changed_ns(self, event: Event) -> float:
         return -1
 
-    async def learn(self, events: Sequence[Event]) -> None:
+    async def fetch_names(self, events: Sequence[Event]) -> None:
         """Stand in for questions to others."""
 
     def peer(self, event: Event, end: int) -> Peer:
@@ -62,8 +62,8 @@ def event(kind: int = 1, *, cookie: int = 0, audited: int = 0, direction: int = 
         endpoint=(7, 0),
         port=(40000, 80),
         cookie=cookie,
-        source=packed(number("10.1.0.5")),
-        destination=packed(number("10.2.0.5")),
+        source=pack_ip(ip_to_int("10.1.0.5")),
+        destination=pack_ip(ip_to_int("10.2.0.5")),
         is_reply=0,
         icmp_error=0,
         frontend_port=0,
@@ -76,7 +76,7 @@ def event(kind: int = 1, *, cookie: int = 0, audited: int = 0, direction: int = 
 
 
 def named(which: Event) -> Flow:
-    return flow_of(which, NodeName("node1"), UnixClock(1000), NAMES)
+    return event_to_flow(which, NodeName("node1"), UnixClock(1000), NAMES)
 
 
 def test_policy_verdict_flow_has_source_and_destination_pod_names() -> None:
@@ -101,7 +101,7 @@ def test_audit_mode_event_yields_flow_with_audit_verdict() -> None:
 
 
 def test_ipv6_flow_has_addresses_and_pod_names() -> None:
-    source, destination = packed(number("fd00:1::5")), packed(number("fd00:2::5"))
+    source, destination = pack_ip(ip_to_int("fd00:1::5")), pack_ip(ip_to_int("fd00:2::5"))
     flow = named(event()._replace(family=6, protocol=58, source=source, destination=destination))
     assert (flow.protocol, flow.source, flow.destination) == ("icmpv6", "fd00:1::5", "fd00:2::5")
     assert flow.destination_endpoint == "default/remote"
@@ -146,15 +146,15 @@ async def test_batch_flow_enrichment_equals_enriching_each_event_alone(monkeypat
     varied = first._replace(time_ns=9, port=(1, 2), tcp_flags=16, length=99)
     events = [first, varied, first._replace(identity=(5, 6)), varied._replace(icmp_error=3), event(2)]
     events += [first._replace(source=REMOTE[0]), first._replace(destination=bytes(16))]
-    namer = Namer(NodeName("node1"), NAMES, lambda: 0.0)
+    namer = EventNamer(NodeName("node1"), NAMES, lambda: 0.0)
     for offset in (1000, 600 * 10**9):  # the machine was suspended, or the wall clock has stepped
         monkeypatch.setattr(UnixClock, "now", partial(UnixClock, offset))
-        alone = [flow_of(each, NodeName("node1"), UnixClock(offset), NAMES) for each in events]
+        alone = [event_to_flow(each, NodeName("node1"), UnixClock(offset), NAMES) for each in events]
         assert (await namer.name(b"".join(map(Event.pack, events)), [0] * 7, UnixClock.now()))[1] == alone
 
 
 def test_flow_has_service_name_only_if_datapath_event_has_service_address() -> None:
-    flow = named(event()._replace(frontend=packed(number("10.96.0.7")), frontend_port=443))
+    flow = named(event()._replace(frontend=pack_ip(ip_to_int("10.96.0.7")), frontend_port=443))
     assert (flow.service, flow.frontend, flow.frontend_port) == ("shop/db", "10.96.0.7", 443)
     assert (flow.destination, flow.destination_port) == ("10.2.0.5", 80)
     assert (named(event()).service, named(event()).frontend) == ("", "")

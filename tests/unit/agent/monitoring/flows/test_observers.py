@@ -5,7 +5,7 @@ import asyncio
 from cilia.abi.structs import Event
 from cilia.contracts.flow_events import FlowBatch, FlowFilter, FlowVerdict, ObserveFlows
 from cilia.contracts.ids import NodeName
-from cilia.flows.observation import announce, decode_batch, encode_batch
+from cilia.flows.observation import announce_filters, decode_batch, encode_batch
 from services.agent.monitoring.flows.observers import MAX_STREAMS, Observers
 from tests.fakes.bus import Broker
 from tests.fakes.clock import end, in_fake_time, now, settle
@@ -26,13 +26,13 @@ class Setting:
         for each in events:
             for stream in self.observers.streams().values():
                 stream.offer([named(each)])
-        return dict(self.observers.batches())
+        return dict(self.observers.take_batches())
 
 
 def test_flow_subscribers_with_equal_filters_share_one_stream() -> None:
     setting = Setting()
     for wanted in (DROPS, ObserveFlows(), DROPS):
-        setting.observers.hear(wanted)
+        setting.observers.subscribe(wanted)
     batches = setting.see(event(), event(2))
     assert {stream: len(batch.flows) for stream, batch in batches.items()} == {
         DROPS.stream: 1,
@@ -43,11 +43,11 @@ def test_flow_subscribers_with_equal_filters_share_one_stream() -> None:
 
 def test_agent_ignores_flow_subscriptions_that_expired_or_target_other_nodes() -> None:
     setting = Setting()
-    setting.observers.hear(DROPS)
-    setting.observers.hear(ObserveFlows(nodes=(NodeName("node2"),)))
+    setting.observers.subscribe(DROPS)
+    setting.observers.subscribe(ObserveFlows(nodes=(NodeName("node2"),)))
     assert list(setting.observers.streams()) == [DROPS.stream]
     setting.now = 4.0
-    setting.observers.hear(DROPS)
+    setting.observers.subscribe(DROPS)
     setting.now = 8.0
     assert setting.see(event(2))
     setting.now = 10.0
@@ -56,7 +56,7 @@ def test_agent_ignores_flow_subscriptions_that_expired_or_target_other_nodes() -
 
 def test_flow_batch_reports_rate_limited_and_lost_flow_counts() -> None:
     setting = Setting()
-    setting.observers.hear(ObserveFlows(rate=2))
+    setting.observers.subscribe(ObserveFlows(rate=2))
     (batch,) = setting.see(*[event()] * 5).values()
     assert (len(batch.flows), batch.skipped, batch.lost, batch.limited) == (2, 3, 0, 0)
     setting.now, setting.unshown = 1.0, (103, 11)
@@ -69,14 +69,14 @@ def test_flow_batch_reports_rate_limited_and_lost_flow_counts() -> None:
 def test_agent_limits_number_of_concurrent_flow_streams() -> None:
     setting = Setting()
     for number in range(MAX_STREAMS + 3):
-        setting.observers.hear(ObserveFlows((FlowFilter(protocols=(number,)),)))
+        setting.observers.subscribe(ObserveFlows((FlowFilter(protocols=(number,)),)))
     assert len(setting.observers.streams()) == MAX_STREAMS
 
 
 @in_fake_time
 async def test_newly_started_agent_discovers_existing_flow_subscriber() -> None:
     broker = Broker()
-    announcing = asyncio.create_task(announce(broker.bus(), lambda: DROPS))
+    announcing = asyncio.create_task(announce_filters(broker.bus(), lambda: DROPS))
     await asyncio.sleep(10)
     observers = Observers(broker.bus(), NODE, lambda: (0, 0), now)
     running = asyncio.create_task(observers.run())

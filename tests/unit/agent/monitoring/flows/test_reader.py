@@ -13,12 +13,12 @@ import pytest
 from cilia.abi.structs import EVENT, Event
 from cilia.contracts.flow_events import Flow, FlowBatch, ObserveFlows
 from cilia.contracts.ids import NodeName
-from cilia.datapath.ring import Drained
+from cilia.datapath.ring import DrainResult
 from cilia.flows.observation import decode_batch
 from services.agent.monitoring.flows.reader import (
-    DRAIN,
+    BACKLOG_BYTES,
+    DRAIN_BATCH,
     IDLE_SECONDS,
-    PILE_BYTES,
     PUBLISH_SECONDS,
     QUEUE_EVENTS,
     EventReader,
@@ -36,7 +36,7 @@ class FakeRing:
     """A ring buffer in memory; its descriptor becomes readable on ``wake``."""
 
     record_size = EVENT.size
-    size_bytes = 16 * DRAIN * EVENT.size
+    size_bytes = 16 * DRAIN_BATCH * EVENT.size
 
     def __init__(self) -> None:
         self._read, self._write = os.pipe()
@@ -52,9 +52,9 @@ class FakeRing:
     def wake(self) -> None:
         os.write(self._write, b"x")
 
-    def drain(self) -> Drained:
-        taken = [self.events.popleft() for _ in range(min(DRAIN, len(self.events)))]
-        return Drained(memoryview(b"".join(each.pack() for each in taken)), len(taken), 0, 0, len(self.events))
+    def drain(self) -> DrainResult:
+        taken = [self.events.popleft() for _ in range(min(DRAIN_BATCH, len(self.events)))]
+        return DrainResult(memoryview(b"".join(each.pack() for each in taken)), len(taken), 0, 0, len(self.events))
 
     def close(self) -> None:
         os.close(self._read)
@@ -97,7 +97,7 @@ class Setting:
         if aggregate:
             reader.sinks.subscribe(sink)
         if observed:
-            reader.observers.hear(EVERYTHING)
+            reader.observers.subscribe(EVERYTHING)
         return reader
 
     def batches(self) -> list[FlowBatch]:
@@ -121,7 +121,7 @@ async def test_datapath_events_are_published_in_order_as_enriched_flows(setting:
     reader = setting.reader()
     setting.ring.events.extend(events(1, 2, 3))
     assert reader.drain() == 3
-    await reader.hand_on()
+    await reader.deliver_flows()
     (batch,) = setting.batches()
     assert [flow.source_port for flow in batch.flows] == [1, 2, 3]
     assert batch.flows[0].source_endpoint == "default/pod7"
@@ -131,24 +131,24 @@ async def test_datapath_events_are_published_in_order_as_enriched_flows(setting:
 @in_fake_time
 async def test_each_ring_buffer_read_is_published_as_one_flow_batch(setting: Setting) -> None:
     reader = setting.reader()
-    setting.ring.events.extend(events(*range(DRAIN + 5)))
-    assert [reader.drain(), reader.drain(), reader.drain()] == [DRAIN, 5, 0]
-    await reader.hand_on()
-    assert [len(batch.flows) for batch in setting.batches()] == [DRAIN, 5]
+    setting.ring.events.extend(events(*range(DRAIN_BATCH + 5)))
+    assert [reader.drain(), reader.drain(), reader.drain()] == [DRAIN_BATCH, 5, 0]
+    await reader.deliver_flows()
+    assert [len(batch.flows) for batch in setting.batches()] == [DRAIN_BATCH, 5]
 
 
 @in_fake_time
 async def test_flow_event_queue_overflow_is_counted_and_reported_in_next_batch(setting: Setting) -> None:
     reader = setting.reader()
-    setting.ring.events.extend(events(*range(QUEUE_EVENTS + 2 * DRAIN)))
+    setting.ring.events.extend(events(*range(QUEUE_EVENTS + 2 * DRAIN_BATCH)))
     while reader.drain():
         pass
-    assert reader.dropped == 2 * DRAIN
+    assert reader.dropped == 2 * DRAIN_BATCH
     setting.lost_in_kernel = 7
-    await reader.hand_on()
+    await reader.deliver_flows()
     batches = setting.batches()
     assert sum(len(batch.flows) for batch in batches) == QUEUE_EVENTS
-    assert [batch.lost for batch in batches[:2]] == [2 * DRAIN + 7, 0]
+    assert [batch.lost for batch in batches[:2]] == [2 * DRAIN_BATCH + 7, 0]
 
 
 @in_fake_time
@@ -171,14 +171,14 @@ async def test_busy_flow_reader_uses_at_most_a_tenth_of_event_loop_time(
     monkeypatch.setattr("time.thread_time", lambda: setting.now)
 
     def name_slowly(*_: object) -> None:
-        setting.now += 1 / DRAIN
+        setting.now += 1 / DRAIN_BATCH
 
     reader = setting.reader(aggregate=name_slowly)
-    setting.ring.events.extend(events(*range(4 * DRAIN)))
+    setting.ring.events.extend(events(*range(4 * DRAIN_BATCH)))
     while reader.drain():
         pass
     began = asyncio.get_running_loop().time()
-    await reader.hand_on()
+    await reader.deliver_flows()
     rested = asyncio.get_running_loop().time() - began
     assert rested == pytest.approx(3 * (1 / SHARE - 1))
 
@@ -199,7 +199,7 @@ async def test_flows_are_aggregated_while_nats_is_down(setting: Setting) -> None
     setting.bus.connected = False
     setting.ring.events.extend(events(1, 2))
     reader.drain()
-    await reader.hand_on()
+    await reader.deliver_flows()
     assert setting.batches() == []
     assert [flow.source_port for _, flow in setting.aggregated] == [1, 2]
 
@@ -210,7 +210,7 @@ async def test_failed_flow_batch_is_not_counted_as_published(setting: Setting) -
     setting.bus.refuses_publishing = True
     setting.ring.events.extend(events(1))
     reader.drain()
-    await reader.hand_on()
+    await reader.deliver_flows()
     assert reader.counters.published == 0
 
 
@@ -231,7 +231,7 @@ async def test_flows_without_subscriber_are_aggregated_but_not_streamed(setting:
     reader = setting.reader(observed=False, aggregate=lambda *pair: setting.aggregated.append(pair))
     setting.ring.events.extend(events(1, 2))
     reader.drain()
-    await reader.hand_on()
+    await reader.deliver_flows()
     assert len(setting.aggregated) == 2
     assert setting.batches() == []
 
@@ -244,11 +244,11 @@ async def test_flow_event_reader_polls_periodically_and_wakes_early_on_backlog(s
     setting.ring.events.extend(events(1))
     await asyncio.sleep(1.5 * PUBLISH_SECONDS)
     assert len(setting.batches()) == 1
-    setting.ring.events.extend(events(4 * DRAIN))
+    setting.ring.events.extend(events(4 * DRAIN_BATCH))
     setting.ring.wake()
     for _ in range(8):
         await asyncio.sleep(0)
-    assert setting.ring.pending_bytes < PILE_BYTES
+    assert setting.ring.pending_bytes < BACKLOG_BYTES
     running.cancel()
 
 
@@ -271,10 +271,10 @@ async def test_flow_ring_buffer_is_fully_drained_in_one_round(
 ) -> None:
     monkeypatch.setattr("time.thread_time", lambda: 0.0)  # else a collection of garbage earns a rest
     reader = setting.reader()
-    setting.ring.events.extend(events(*range(5 * DRAIN)))
+    setting.ring.events.extend(events(*range(5 * DRAIN_BATCH)))
     running = asyncio.create_task(reader.run())
     await asyncio.sleep(1.5 * PUBLISH_SECONDS)
-    assert reader.counters.published == 5 * DRAIN
+    assert reader.counters.published == 5 * DRAIN_BATCH
     running.cancel()
 
 
@@ -283,9 +283,9 @@ async def test_publish_all_flows_setting_sends_json_even_without_subscriber(sett
     setting.lost_in_kernel = 5
     reader = setting.reader(observed=False, publishes_all=True)
     setting.lost_in_kernel += 2
-    setting.ring.events.extend(events(*range(1, DRAIN + 2)))
+    setting.ring.events.extend(events(*range(1, DRAIN_BATCH + 2)))
     while reader.drain():
-        await reader.hand_on()
+        await reader.deliver_flows()
     assert {subject for subject, _ in setting.bus.published} == {"cilia.v1.test.flow.node1"}
     batches = [json.loads(payload) for _, payload in setting.bus.published]
-    assert [(len(batch["flows"]), batch["lost"]) for batch in batches] == [(DRAIN, 2), (1, 0)]
+    assert [(len(batch["flows"]), batch["lost"]) for batch in batches] == [(DRAIN_BATCH, 2), (1, 0)]

@@ -5,7 +5,7 @@ messages.
 import pytest
 from msgspec.structs import replace
 
-from cilia.concurrency.pace import in_steps
+from cilia.concurrency.time_slice import run_sliced
 from cilia.contracts.flow_events import FlowFilter, ObserveFlows, PeerFilter, RecallFlows
 from cilia.errors import Refused
 from services.agent.monitoring.flows.recent import RecentFlows
@@ -22,18 +22,18 @@ def ring(limit: int, seen: int) -> RecentFlows:
 
 
 async def test_recent_flows_query_returns_latest_flows_in_requested_range() -> None:
-    found = await in_steps(ring(6, 10).recall(RecallFlows(ALL, 2, until_ns=8)))
+    found = await run_sliced(ring(6, 10).query_flows(RecallFlows(ALL, 2, until_ns=8)))
     assert ([flow.time_ns for flow in found.flows], found.since_ns) == ([8, 7], 5)
-    found = await in_steps(ring(60, 10).recall(RecallFlows(ALL, 5, since_ns=9)))
+    found = await run_sliced(ring(60, 10).query_flows(RecallFlows(ALL, 5, since_ns=9)))
     assert ([flow.time_ns for flow in found.flows], found.next, found.since_ns) == ([10, 9], 0, 0)
 
 
 async def test_recent_flows_pagination_is_consistent_while_flows_arrive() -> None:
     recent = ring(4096, 3000)
-    pages = [await in_steps(recent.recall(RecallFlows(ALL, 9999)))]
+    pages = [await run_sliced(recent.query_flows(RecallFlows(ALL, 9999)))]
     while pages[-1].next:
         recent.add([DROP])
-        pages.append(await in_steps(recent.recall(RecallFlows(ALL, 9999, before=pages[-1].next))))
+        pages.append(await run_sliced(recent.query_flows(RecallFlows(ALL, 9999, before=pages[-1].next))))
     assert len(pages) > 1
     assert [flow.time_ns for page in pages for flow in page.flows] == [*range(3000, 0, -1)]
 
@@ -41,7 +41,7 @@ async def test_recent_flows_pagination_is_consistent_while_flows_arrive() -> Non
 async def test_invalid_flow_filter_is_rejected() -> None:
     wanted = ObserveFlows((FlowFilter(PeerFilter(labels=("=",))),))
     with pytest.raises(Refused, match="is not a valid selector"):
-        await in_steps(ring(1, 1).recall(RecallFlows(wanted, 1)))
+        await run_sliced(ring(1, 1).query_flows(RecallFlows(wanted, 1)))
 
 
 def test_flow_buffer_status_has_rate_of_last_minute_and_namespaces_of_last_hour() -> None:

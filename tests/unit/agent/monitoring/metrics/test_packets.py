@@ -8,7 +8,7 @@ from cilia.abi.structs import Metric
 from cilia.datapath.objects import LoadedObject
 from cilia.diagnostics.metrics import Metrics
 from services.agent.monitoring.metrics.packets import PacketCounters
-from services.agent.monitoring.metrics.reasons import WORDINGS
+from services.agent.monitoring.metrics.reasons import DROP_REASON_LABELS
 
 
 class FakeObjects:
@@ -45,7 +45,7 @@ class Setting:
 
     def shown(self) -> dict[str, float]:
         metrics = Metrics()
-        self.packets.measure(metrics)
+        self.packets.register_metrics(metrics)
         lines = [line for line in metrics.prometheus().decode().splitlines() if not line.startswith("#")]
         return {name: float(value) for name, _, value in (line.rpartition(" ") for line in lines)}
 
@@ -83,7 +83,7 @@ def test_rare_drop_reason_gets_metric_series_on_first_drop() -> None:
 
 
 def test_drop_reason_labels_are_unique() -> None:
-    assert len(set(WORDINGS.values())) == len(DropReason)
+    assert len(set(DROP_REASON_LABELS.values())) == len(DropReason)
 
 
 def test_lost_and_rate_limited_event_metrics_are_summed_over_bpf_hooks() -> None:

@@ -6,7 +6,7 @@ from cilia.abi import maps
 from cilia.abi.structs import Endpoint as EndpointValue
 from cilia.abi.structs import EndpointKey
 from cilia.diagnostics.metrics import Metrics
-from services.agent.monitoring.metrics.pressure import LAYOUTS, Pressure
+from services.agent.monitoring.metrics.pressure import LAYOUTS, MapPressure
 from tests.unit.agent.maps import FakeObjects
 
 
@@ -15,16 +15,16 @@ def objects() -> FakeObjects:
     return FakeObjects(cilia_ipcache=100, cilia_endpoints=8, cilia_policy_slots=8)
 
 
-def shown(pressure: Pressure) -> dict[str, float]:
+def shown(pressure: MapPressure) -> dict[str, float]:
     metrics = Metrics()
-    pressure.measure(metrics)
+    pressure.register_metrics(metrics)
     lines = [line for line in metrics.prometheus().decode().splitlines() if not line.startswith("#")]
     return {name: float(value) for name, _, value in (line.rpartition(" ") for line in lines)}
 
 
 def test_bpf_map_pressure_metric_uses_entry_count_tracked_by_agent(objects: FakeObjects) -> None:
     entries = [25]
-    pressure = Pressure(objects.loaded, {maps.IPCACHE.name: lambda: entries[0]})
+    pressure = MapPressure(objects.loaded, {maps.IPCACHE.name: lambda: entries[0]})
     assert shown(pressure)['cilium_bpf_map_pressure{map_name="cilia_ipcache"}'] == 0.25
     entries[0] = 100
     assert shown(pressure)['cilium_bpf_map_pressure{map_name="cilia_ipcache"}'] == 1
@@ -32,15 +32,15 @@ def test_bpf_map_pressure_metric_uses_entry_count_tracked_by_agent(objects: Fake
 
 
 def test_bpf_map_pressure_metric_counts_untracked_maps_on_demand(objects: FakeObjects) -> None:
-    pressure = Pressure(objects.loaded, {})
+    pressure = MapPressure(objects.loaded, {})
     assert shown(pressure)['cilium_bpf_map_pressure{map_name="cilia_endpoints"}'] == 0
     objects.map(maps.ENDPOINTS).update(EndpointKey(bytes(16)), EndpointValue(1, 2, 3, 4, bytes(6), 0))
     assert shown(pressure)['cilium_bpf_map_pressure{map_name="cilia_endpoints"}'] == 1 / 8
 
 
 def test_bpf_array_has_pressure_metric_only_if_agent_tracks_its_entry_count(objects: FakeObjects) -> None:
-    assert not any("policy_slots" in name for name in shown(Pressure(objects.loaded, {})))
-    pressure = Pressure(objects.loaded, {maps.POLICY_SLOTS.name: lambda: 4})
+    assert not any("policy_slots" in name for name in shown(MapPressure(objects.loaded, {})))
+    pressure = MapPressure(objects.loaded, {maps.POLICY_SLOTS.name: lambda: 4})
     assert shown(pressure)['cilium_bpf_map_pressure{map_name="cilia_policy_slots"}'] == 0.5
 
 
@@ -48,5 +48,5 @@ def test_every_bounded_bpf_map_has_pressure_metric(objects: FakeObjects) -> None
     names = {layout.name for layout in LAYOUTS}
     assert {maps.CT4.name, maps.CT6.name, maps.NAT.name, maps.POLICY.name, maps.IPCACHE.name} <= names
     entries = {layout.name: (lambda: 1) for layout in LAYOUTS}
-    found = shown(Pressure(objects.loaded, entries))
+    found = shown(MapPressure(objects.loaded, entries))
     assert {f'cilium_bpf_map_pressure{{map_name="{name}"}}' for name in names} <= found.keys()

@@ -51,7 +51,7 @@ def loopback() -> Iterator[None]:
 
 def endpoint_at(gateway: str, link: FakeLink) -> HealthEndpoint:
     endpoint = HealthEndpoint(CONFIG, link, lambda _: "")
-    endpoint.registered(Addresses(gateway))
+    endpoint.on_registered(Addresses(gateway))
     return endpoint
 
 

@@ -5,7 +5,7 @@ import re
 import pytest
 from msgspec.structs import replace
 
-from services.agent.monitoring.node_health.paths import judge, plan_endpoint_probes, plan_probes
+from services.agent.monitoring.node_health.paths import evaluate, plan_endpoint_probes, plan_probes
 from tests.unit.agent.monitoring.node_health.nodes import node
 
 PROBES = plan_probes(node(1), node(2))
@@ -43,7 +43,7 @@ def test_probe_failures_map_to_node_health_state_and_summary(
 ) -> None:
     seconds = {"node": 0.001, "pods": 0.002}
     answers = {probe: None if re.search(failing, probe.name) else seconds[probe.path] for probe in PROBES}
-    health = judge(node(2).name, answers, 7)
+    health = evaluate(node(2).name, answers, 7)
     assert (health.state, health.detail, health.round_trip_ms) == (state, detail, milliseconds)
 
 
@@ -76,5 +76,5 @@ def test_health_endpoint_probes_use_first_address_of_pod_cidr(client: str, sourc
 )
 def test_node_health_reports_failing_path_between_health_endpoints(failing: str, state: str, detail: str) -> None:
     probes = PROBES + plan_endpoint_probes(node(1), node(2), node_port_from="pods")
-    health = judge(node(2).name, {probe: None if re.match(failing, probe.name) else 0.001 for probe in probes}, 7)
+    health = evaluate(node(2).name, {probe: None if re.match(failing, probe.name) else 0.001 for probe in probes}, 7)
     assert (health.state, health.detail, health.endpoint_probed) == (state, f"no answer {detail}", True)

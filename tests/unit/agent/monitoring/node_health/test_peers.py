@@ -19,7 +19,7 @@ def peers_of(name: str, rows: dict[NodeName, Node]) -> Peers:
 
 
 def one_round(peers: Peers) -> list[Member]:
-    return [peer for _ in range(len(peers)) if (peer := peers.take_turn())]
+    return [peer for _ in range(len(peers)) if (peer := peers.next_peer())]
 
 
 def test_node_health_probe_round_includes_each_peer_once() -> None:
@@ -49,7 +49,7 @@ def test_node_health_neither_counts_nor_probes_removed_node() -> None:
     (peer,) = one_round(peers)
     peers.record(peer, PeerHealth(peer.row.name, Reachability.UNREACHABLE, ("pods/tcp/ipv4",)))
     peers.feed({}, (peer.row.name,), 1)
-    assert (peers.ailing(), {*peers.summarize(1).counts.values()}) == ([], {0})
+    assert (peers.unhealthy(), {*peers.summarize(1).counts.values()}) == ([], {0})
 
 
 def test_health_summary_of_1000_nodes_counts_all_and_lists_worst() -> None:

@@ -105,7 +105,7 @@ async def test_only_healthy_peers_use_long_health_probe_period() -> None:
 @in_fake_time
 async def test_node_health_failure_and_recovery_each_emit_one_event() -> None:
     async with cluster_of(3) as network:
-        network.subsystem.measure(metrics := Metrics())
+        network.subsystem.register_metrics(metrics := Metrics())
         network.loses = plan_probes(node(1), node(3)).__contains__
         await sleep(100)
         assert b'cilium_node_health_connectivity_status{status="unreachable",type="node"} 1.0' in metrics.prometheus()

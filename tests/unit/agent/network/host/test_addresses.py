@@ -6,7 +6,7 @@ import pytest
 
 from cilia.abi.enums import HostAddressKind
 from cilia.contracts.ipam import MAX_NODE_ADDRESSES
-from services.agent.base.address import number, text
+from services.agent.base.address import ip_text, ip_to_int
 from services.agent.datapath.netlink.addresses import DeviceAddress
 from services.agent.network.host.addresses import HostAddresses, published_addresses
 
@@ -25,7 +25,7 @@ def on(
 def entries(*found: DeviceAddress) -> dict[str, HostAddressKind]:
     addresses = HostAddresses()
     addresses.replace(found)
-    return {text(address): kind for address, kind in addresses.desired.items()}
+    return {ip_text(address): kind for address, kind in addresses.desired.items()}
 
 
 EXPECTED = {
@@ -68,10 +68,10 @@ def test_node_local_addresses_are_derived_from_device_addresses(
 def test_host_address_tracker_reports_only_changed_addresses() -> None:
     addresses = HostAddresses()
     addresses.replace([on("192.0.2.10/32"), on("192.0.2.11/32")])
-    assert addresses.take_changes() == {number("192.0.2.10"), number("192.0.2.11")}
+    assert addresses.take_changes() == {ip_to_int("192.0.2.10"), ip_to_int("192.0.2.11")}
     addresses.replace([on("192.0.2.11/32", 7), on("192.0.2.12/32")])
-    assert addresses.take_changes() == {number("192.0.2.10"), number("192.0.2.12")}
-    assert addresses.own == {number("192.0.2.11"), number("192.0.2.12")}
+    assert addresses.take_changes() == {ip_to_int("192.0.2.10"), ip_to_int("192.0.2.12")}
+    assert addresses.own == {ip_to_int("192.0.2.11"), ip_to_int("192.0.2.12")}
     addresses.replace([on("192.0.2.12/32"), on("192.0.2.11/32")])
     assert addresses.take_changes() == set()
 
@@ -83,14 +83,14 @@ def test_host_address_on_two_devices_stays_until_removed_from_both() -> None:
     addresses.replace([on("192.0.2.10/32", 3)])
     assert addresses.take_changes() == set()
     addresses.replace([])
-    assert addresses.take_changes() == {number("192.0.2.10")}
+    assert addresses.take_changes() == {ip_to_int("192.0.2.10")}
 
 
 def test_host_address_change_reverted_before_read_is_still_reported() -> None:
     addresses = HostAddresses()
     addresses.replace([on("192.0.2.10/32")])
     addresses.replace([])
-    assert addresses.take_changes() == {number("192.0.2.10")}
+    assert addresses.take_changes() == {ip_to_int("192.0.2.10")}
     assert addresses.desired == {}
 
 

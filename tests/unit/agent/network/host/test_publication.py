@@ -9,7 +9,7 @@ from cilia.contracts.ipam import TellAddresses
 from cilia.contracts.messages import Problem, ProblemCode, Revised
 from cilia.errors import Failure, Refused, Unavailable
 from services.agent.network.host import publication
-from services.agent.network.host.publication import AddressPublication
+from services.agent.network.host.publication import AddressPublisher
 from tests.unit.agent.loops import running, until
 from tests.unit.agent.scripted_bus import ScriptedBus
 from tests.unit.agent.tables import turns
@@ -19,11 +19,11 @@ ME = NodeName("node1")
 
 @pytest.fixture(autouse=True)
 def no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    for pause in ("FIRST_PAUSE_SECONDS", "MAX_PAUSE_SECONDS", "REST_SECONDS"):
-        monkeypatch.setattr(publication, pause, 0.0)
+    for name in ("FIRST_BACKOFF_SECONDS", "MAX_BACKOFF_SECONDS", "MIN_INTERVAL_SECONDS"):
+        monkeypatch.setattr(publication, name, 0.0)
 
 
-class Told:
+class FakeNode:
     """A node whose addresses and incarnation the tests set, and an ipam that fails as they say."""
 
     def __init__(self) -> None:
@@ -31,7 +31,7 @@ class Told:
         self.registered_as = Incarnation(7)
         self.failures: list[Failure] = []
         self.bus = ScriptedBus(ipam_addresses=self.answer)
-        self.publication = AddressPublication(self.bus.as_bus(), ME, self.incarnation, lambda: self.addresses)
+        self.publication = AddressPublisher(self.bus.as_bus(), ME, self.incarnation, lambda: self.addresses)
 
     async def incarnation(self) -> Incarnation:
         return self.registered_as
@@ -44,7 +44,7 @@ class Told:
 
 
 async def test_node_addresses_are_sent_to_ipam_only_on_change() -> None:
-    node = Told()
+    node = FakeNode()
     async with running(node.publication.run):
         node.publication.renew()
         await until(lambda: len(node.heard()) == 1)
@@ -57,7 +57,7 @@ async def test_node_addresses_are_sent_to_ipam_only_on_change() -> None:
 
 
 async def test_node_addresses_are_republished_after_node_rejoins() -> None:
-    node = Told()
+    node = FakeNode()
     node.failures = [Refused(Problem(ProblemCode.NOT_FOUND, "no such incarnation"))]
     async with running(node.publication.run):
         node.publication.renew()
@@ -71,7 +71,7 @@ async def test_node_addresses_are_republished_after_node_rejoins() -> None:
 
 
 async def test_node_address_update_retries_with_latest_addresses_until_ipam_accepts() -> None:
-    node = Told()
+    node = FakeNode()
     node.failures = [Unavailable("ipam", "nobody answers"), Refused(Problem(ProblemCode.CONFLICT, "contended"))]
     async with running(node.publication.run):
         node.publication.renew()

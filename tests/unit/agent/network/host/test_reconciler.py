@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from cilia.abi.enums import HostAddressKind
-from services.agent.base.address import number
+from services.agent.base.address import ip_to_int
 from services.agent.datapath.netlink.addresses import DeviceAddress
 from services.agent.network.host.addresses import HostAddresses
 from services.agent.network.host.reconciler import HostAddressReconciler
@@ -16,7 +16,7 @@ from tests.unit.agent.loops import running, until
 from tests.unit.agent.network.host.test_addresses import on
 
 OWN = HostAddressKind.OWN
-FIRST, SECOND, STALE = number("192.0.2.10"), number("192.0.2.11"), number("192.0.2.99")
+FIRST, SECOND, STALE = ip_to_int("192.0.2.10"), ip_to_int("192.0.2.11"), ip_to_int("192.0.2.99")
 
 
 class Host:
@@ -65,13 +65,13 @@ async def test_netlink_notification_writes_only_changed_host_addresses() -> None
     host = Host()
     host.has("192.0.2.10")
     await host.reconciler.read()
-    async with running(host.reconciler.run, host.reconciler.follow):
+    async with running(host.reconciler.run, host.reconciler.watch_addresses):
         host.kernel.written.clear()
         host.has("192.0.2.10", "192.0.2.11")
-        host.reconciler.notice()
+        host.reconciler.schedule_read()
         await until(lambda: held(host) == {FIRST, SECOND})
         host.has("192.0.2.11")
-        host.reconciler.notice()
+        host.reconciler.schedule_read()
         await until(lambda: held(host) == {SECOND})
         await until(lambda: host.told == 3)
     assert host.kernel.written == [SECOND, FIRST]
@@ -82,8 +82,8 @@ async def test_failed_netlink_address_dump_is_retried() -> None:
     await host.reconciler.read()
     host.has("192.0.2.10")
     host.refusals = 2
-    async with running(host.reconciler.run, host.reconciler.follow):
-        host.reconciler.notice()
+    async with running(host.reconciler.run, host.reconciler.watch_addresses):
+        host.reconciler.schedule_read()
         await until(lambda: held(host) == {FIRST})
 
 
@@ -99,7 +99,7 @@ async def test_lost_netlink_address_notification_is_recovered_by_next_drift_chec
     host = Host()
     await host.reconciler.read()
     host.has("192.0.2.10")
-    (drift,) = await host.reconciler.look()
+    (drift,) = await host.reconciler.check_drift()
     assert (drift.differences, held(host)) == ((), {FIRST})
 
 
@@ -108,7 +108,7 @@ async def test_host_address_map_drift_is_repaired_and_reported() -> None:
     host.has("192.0.2.10")
     await host.reconciler.read()
     host.kernel.table.write({FIRST: None, STALE: OWN})
-    (drift,) = await host.reconciler.look()
+    (drift,) = await host.reconciler.check_drift()
     async with running(host.reconciler.run):
         await until(lambda: held(host) == {FIRST})
     assert drift.differences == ("192.0.2.10 was missing, not own", "192.0.2.99 was own, not missing")

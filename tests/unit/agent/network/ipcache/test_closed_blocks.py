@@ -42,7 +42,7 @@ def test_cidr_rule_does_not_unblock_deleted_nodes_pod_cidr(ipcache):
 @pytest.mark.parametrize("cidr", [BLOCK, "10.0.2.64/26", "10.0.0.0/22"])
 def test_overlapping_allocation_unblocks_deleted_nodes_pod_cidr(ipcache, node, cidr):
     restarted = ipcache_with(**{node: cidr})
-    restarted.close_lost(ipcache.desired)
+    restarted.close_lost_blocks(ipcache.desired)
     grant(ipcache, **{node: cidr})
     assert closed(ipcache) == closed(restarted) == []
 
@@ -56,5 +56,5 @@ def test_deleted_nodes_pod_cidr_is_unblocked_if_outside_all_ipam_pools(ipcache, 
 def test_restarted_agent_blocks_pod_cidrs_of_deleted_nodes(ipcache):
     grant(ipcache, stays="10.0.3.0/24", goes="10.0.4.0/24")
     restarted = ipcache_with(stays="10.0.3.0/24")
-    restarted.close_lost(ipcache.desired)
+    restarted.close_lost_blocks(ipcache.desired)
     assert closed(restarted) == [BLOCK, "10.0.4.0/24"]

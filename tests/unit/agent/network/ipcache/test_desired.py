@@ -7,9 +7,9 @@ from cilia.abi.enums import IpcacheFlag
 from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import EndpointId, Identity, NodeName, Revision
 from cilia.contracts.tables import Node, PodAddresses, PodKey, PrefixRow, owner_number
-from services.agent.base.address import HOST_BITS, Prefix, ipv4_number, number, prefix
+from services.agent.base.address import HOST_BITS, Prefix, ip_to_int, ipv4_to_int, prefix
 from services.agent.network.ipcache.closed_blocks import CLOSED
-from services.agent.network.ipcache.desired import WORLD_LOCATIONS, Ipcache, covering
+from services.agent.network.ipcache.desired import WORLD_LOCATIONS, Ipcache, covering_identity
 from services.agent.network.ipcache.location import Location
 
 ROUTED = IpcacheFlag.ROUTED
@@ -33,28 +33,28 @@ def ipcache() -> Ipcache:
 
 
 def pod(identity: int, node_ipv4: str = "", number: int = 1) -> Location:
-    return Location(identity, ipv4_number(node_ipv4) if node_ipv4 else 0, owner=owner_number(PEER, EndpointId(number)))
+    return Location(identity, ipv4_to_int(node_ipv4) if node_ipv4 else 0, owner=owner_number(PEER, EndpointId(number)))
 
 
 def at(ipcache: Ipcache, address: str) -> Location | None:
-    return ipcache.desired.get(Prefix(number(address)))
+    return ipcache.desired.get(Prefix(ip_to_int(address)))
 
 
 def test_initial_ipcache_has_world_and_host_entries() -> None:
     changes = Ipcache(ME, "192.0.2.1").take_changes()
-    assert changes == {**WORLD_LOCATIONS, Prefix(number("192.0.2.1")): Location(1)}
+    assert changes == {**WORLD_LOCATIONS, Prefix(ip_to_int("192.0.2.1")): Location(1)}
     assert (WORLD_LOCATIONS[prefix("0.0.0.0/0")], WORLD_LOCATIONS[prefix("::/0")]) == (Location(9), Location(10))
 
 
 def test_policy_cidr_has_ipcache_entry_only_while_referenced(ipcache: Ipcache) -> None:
-    ipcache.set_local(number("10.1.0.5"), Identity(300))
+    ipcache.set_local(ip_to_int("10.1.0.5"), Identity(300))
     ipcache.feed_prefixes({"10.0.0.0/8": PrefixRow(Identity(77)), "10.1.0.5/32": PrefixRow(Identity(78))}, ())
     assert ipcache.desired[prefix("10.0.0.0/8")] == Location(77)
     assert at(ipcache, "10.1.0.5") == Location(300)
-    ipcache.set_local(number("10.1.0.5"), None)
+    ipcache.set_local(ip_to_int("10.1.0.5"), None)
     assert at(ipcache, "10.1.0.5") == Location(78)
     ipcache.feed_prefixes({}, ("10.0.0.0/8", "10.1.0.5/32"))
-    assert ipcache.desired.keys() == {*WORLD_LOCATIONS, Prefix(number("192.0.2.1"))}
+    assert ipcache.desired.keys() == {*WORLD_LOCATIONS, Prefix(ip_to_int("192.0.2.1"))}
 
 
 def test_remote_pod_ipcache_entry_has_its_node_as_tunnel_endpoint(ipcache: Ipcache) -> None:
@@ -72,26 +72,26 @@ def test_remote_pod_has_no_ipcache_entry_until_its_node_is_known(ipcache: Ipcach
 
 def test_ipcache_tunnels_to_remote_gateway_ip_but_not_to_remote_node_ip(ipcache: Ipcache) -> None:
     ipcache.feed_nodes({PEER: NODE2}, ())
-    assert at(ipcache, "192.0.2.2") == Location(6, ipv4_number("192.0.2.2"), ROUTED)
-    assert at(ipcache, "10.2.0.1") == Location(6, ipv4_number("192.0.2.2"))
+    assert at(ipcache, "192.0.2.2") == Location(6, ipv4_to_int("192.0.2.2"), ROUTED)
+    assert at(ipcache, "10.2.0.1") == Location(6, ipv4_to_int("192.0.2.2"))
 
 
 def test_node_labels_change_ipcache_identity_but_not_tunnel_endpoint(ipcache: Ipcache) -> None:
     labelled = PrefixRow(Identity((2 << 24) + 1))
     ipcache.feed_prefixes(dict.fromkeys(("192.0.2.2/32", "10.2.0.1/32", "192.0.2.1/32"), labelled), ())
     ipcache.feed_nodes({PEER: NODE2}, ())
-    assert at(ipcache, "192.0.2.2") == Location(labelled.identity, ipv4_number("192.0.2.2"), ROUTED)
-    assert at(ipcache, "10.2.0.1") == Location(labelled.identity, ipv4_number("192.0.2.2"))
+    assert at(ipcache, "192.0.2.2") == Location(labelled.identity, ipv4_to_int("192.0.2.2"), ROUTED)
+    assert at(ipcache, "10.2.0.1") == Location(labelled.identity, ipv4_to_int("192.0.2.2"))
     assert at(ipcache, "192.0.2.1") == Location(1), "this node is the host"
     ipcache.feed_prefixes({}, ("192.0.2.2/32", "10.2.0.1/32"))
-    assert at(ipcache, "192.0.2.2") == Location(6, ipv4_number("192.0.2.2"), ROUTED)
-    assert at(ipcache, "10.2.0.1") == Location(6, ipv4_number("192.0.2.2"))
+    assert at(ipcache, "192.0.2.2") == Location(6, ipv4_to_int("192.0.2.2"), ROUTED)
+    assert at(ipcache, "10.2.0.1") == Location(6, ipv4_to_int("192.0.2.2"))
 
 
 def test_policy_cidr_does_not_override_node_ipcache_entry(ipcache: Ipcache) -> None:
     ipcache.feed_nodes({PEER: NODE2}, ())
     ipcache.feed_prefixes({"192.0.2.2/32": PrefixRow(Identity(1 << 24 | 9))}, ())
-    assert at(ipcache, "192.0.2.2") == Location(6, ipv4_number("192.0.2.2"), ROUTED)
+    assert at(ipcache, "192.0.2.2") == Location(6, ipv4_to_int("192.0.2.2"), ROUTED)
 
 
 def test_pod_ipcache_entries_track_node_address_change(ipcache: Ipcache) -> None:
@@ -116,10 +116,10 @@ def test_ipcache_ignores_control_plane_records_of_local_pods(ipcache: Ipcache) -
 
 
 def test_local_pod_ipcache_entry_is_added_and_removed_immediately(ipcache: Ipcache) -> None:
-    ipcache.set_local(number("10.1.0.5"), Identity(300))
-    assert ipcache.take_changes() == {Prefix(number("10.1.0.5")): Location(300)}
-    ipcache.set_local(number("10.1.0.5"), None)
-    assert ipcache.take_changes() == {Prefix(number("10.1.0.5")): None}
+    ipcache.set_local(ip_to_int("10.1.0.5"), Identity(300))
+    assert ipcache.take_changes() == {Prefix(ip_to_int("10.1.0.5")): Location(300)}
+    ipcache.set_local(ip_to_int("10.1.0.5"), None)
+    assert ipcache.take_changes() == {Prefix(ip_to_int("10.1.0.5")): None}
 
 
 def test_remote_pod_has_one_identity_under_ipv4_and_ipv6_addresses(ipcache: Ipcache) -> None:
@@ -134,8 +134,8 @@ def test_remote_pod_has_one_identity_under_ipv4_and_ipv6_addresses(ipcache: Ipca
 
 def test_node_ipv6_addresses_get_ipcache_entries(ipcache: Ipcache) -> None:
     ipcache.feed_nodes({PEER: NODE2}, ())
-    assert at(ipcache, "2001:db8::2") == Location(6, ipv4_number("192.0.2.2"), ROUTED)
-    assert at(ipcache, "fd00:2::1") == Location(6, ipv4_number("192.0.2.2"))
+    assert at(ipcache, "2001:db8::2") == Location(6, ipv4_to_int("192.0.2.2"), ROUTED)
+    assert at(ipcache, "fd00:2::1") == Location(6, ipv4_to_int("192.0.2.2"))
     assert at(ipcache, "fd00:3::1") is None, "only the first block of a family has the gateway"
     ipcache.feed_nodes({}, [PEER])
     assert at(ipcache, "2001:db8::2") is at(ipcache, "fd00:2::1") is None
@@ -145,12 +145,12 @@ def test_ipcache_parent_of_prefix_is_longest_covering_entry() -> None:
     entries = {
         **WORLD_LOCATIONS,
         prefix("10.0.0.0/8"): Location(1 << 24 | 1),
-        Prefix(number("10.1.0.0")): Location(300),
+        Prefix(ip_to_int("10.1.0.0")): Location(300),
     }
-    assert covering(entries, prefix("10.1.0.0/16")) == 1 << 24 | 1
-    assert covering(entries, prefix("10.1.0.0/32")) == 1 << 24 | 1
-    assert covering(entries, prefix("192.0.2.0/24")) == 9
-    assert covering(entries, prefix("2001:db8::/32")) == 10
+    assert covering_identity(entries, prefix("10.1.0.0/16")) == 1 << 24 | 1
+    assert covering_identity(entries, prefix("10.1.0.0/32")) == 1 << 24 | 1
+    assert covering_identity(entries, prefix("192.0.2.0/24")) == 9
+    assert covering_identity(entries, prefix("2001:db8::/32")) == 10
 
 
 def prefixed(address: int, length: int) -> Prefix:
@@ -170,7 +170,7 @@ def test_ipcache_covering_entry_lookup_returns_longest_matching_cidr(
     entries, inner = {each: Location(identity) for each, identity in identities.items()}, prefixed(address, length)
     outer = [each for each in entries if each.length < HOST_BITS and each.holds(inner)]
     longest = max(outer, key=lambda each: each.length, default=None)
-    assert covering(entries, inner) == (Reserved.WORLD_IPV6 if longest is None else identities[longest])
+    assert covering_identity(entries, inner) == (Reserved.WORLD_IPV6 if longest is None else identities[longest])
 
 
 def test_native_routing_ipcache_entries_have_no_tunnel_endpoint() -> None:
@@ -181,15 +181,15 @@ def test_native_routing_ipcache_entries_have_no_tunnel_endpoint() -> None:
 
 
 def test_local_addresses_have_host_identity_until_removed(ipcache: Ipcache) -> None:
-    ipcache.set_host_addresses(map(number, ("192.0.2.50", "fe80::1")))
+    ipcache.set_host_addresses(map(ip_to_int, ("192.0.2.50", "fe80::1")))
     assert at(ipcache, "192.0.2.50") == at(ipcache, "fe80::1") == Location(1)
-    ipcache.set_host_addresses([number("192.0.2.50")])
+    ipcache.set_host_addresses([ip_to_int("192.0.2.50")])
     ipcache.take_changes()
     ipcache.feed_prefixes({"192.0.2.51/32": PrefixRow(Identity(78))}, ())
-    ipcache.set_host_addresses([number("192.0.2.51")])
+    ipcache.set_host_addresses([ip_to_int("192.0.2.51")])
     assert ipcache.take_changes() == {
-        Prefix(number("192.0.2.50")): None,
-        Prefix(number("192.0.2.51")): Location(1),
+        Prefix(ip_to_int("192.0.2.50")): None,
+        Prefix(ip_to_int("192.0.2.51")): Location(1),
     }
     ipcache.set_host_addresses(())
     assert at(ipcache, "192.0.2.51") == Location(78)
@@ -199,11 +199,11 @@ def test_local_addresses_have_host_identity_until_removed(ipcache: Ipcache) -> N
 def test_all_published_addresses_of_remote_node_get_ipcache_entries(ipcache: Ipcache) -> None:
     row = structs.replace(NODE2, addresses=("192.0.2.2", "198.51.100.2", "2001:db8:9::2"))
     ipcache.feed_nodes({PEER: row}, ())
-    here = Location(6, ipv4_number("192.0.2.2"), ROUTED)
+    here = Location(6, ipv4_to_int("192.0.2.2"), ROUTED)
     assert at(ipcache, "198.51.100.2") == at(ipcache, "2001:db8:9::2") == at(ipcache, "192.0.2.2") == here
     ipcache.take_changes()
     ipcache.feed_nodes({PEER: structs.replace(row, addresses=("198.51.100.2",))}, ())
-    assert ipcache.take_changes() == {Prefix(number("2001:db8:9::2")): None}, "the others stay as they are"
+    assert ipcache.take_changes() == {Prefix(ip_to_int("2001:db8:9::2")): None}, "the others stay as they are"
 
 
 def test_node_cannot_claim_primary_address_of_another_node(ipcache: Ipcache) -> None:
@@ -226,9 +226,9 @@ def test_ipcache_gives_ip_claimed_by_two_nodes_to_newer_node_until_its_removal(i
     third = NodeName("node3")
     ipcache.feed_nodes({PEER: NODE2}, ())
     ipcache.feed_nodes({third: Node(third, "192.0.2.3", "2001:db8::2")}, ())
-    assert at(ipcache, "2001:db8::2") == Location(6, ipv4_number("192.0.2.3"), ROUTED)
+    assert at(ipcache, "2001:db8::2") == Location(6, ipv4_to_int("192.0.2.3"), ROUTED)
     ipcache.feed_nodes({}, [third])
-    assert at(ipcache, "2001:db8::2") == Location(6, ipv4_number("192.0.2.2"), ROUTED)
+    assert at(ipcache, "2001:db8::2") == Location(6, ipv4_to_int("192.0.2.2"), ROUTED)
     ipcache.feed_nodes({}, [PEER])
     assert at(ipcache, "2001:db8::2") is None
 
@@ -246,14 +246,14 @@ def test_ipcache_distinguishes_new_pod_reusing_ip_with_same_identity(ipcache: Ip
 
 
 BLOCK, SIXTH = prefix("10.2.0.0/26"), prefix("fd00:2::/64")
-ANY_POD = Location(Reserved.POD, ipv4_number("192.0.2.2"))
+ANY_POD = Location(Reserved.POD, ipv4_to_int("192.0.2.2"))
 
 
 def test_pods_not_selected_by_policy_share_ipcache_entry_of_their_pod_cidr(ipcache: Ipcache) -> None:
     ipcache.feed_nodes({PEER: NODE2}, ())
     assert ipcache.desired[BLOCK] == ipcache.desired[SIXTH] == ANY_POD
     ipcache.feed_nodes({PEER: structs.replace(NODE2, ipv4="192.0.2.9")}, ())
-    assert ipcache.desired[BLOCK] == Location(Reserved.POD, ipv4_number("192.0.2.9"))
+    assert ipcache.desired[BLOCK] == Location(Reserved.POD, ipv4_to_int("192.0.2.9"))
     ipcache.feed_nodes({PEER: structs.replace(NODE2, pod_cidrs=("fd00:2::/64",))}, ())
     assert ipcache.desired[BLOCK] == CLOSED
 
@@ -262,9 +262,9 @@ def test_ipcache_gives_pod_cidr_claimed_by_two_nodes_to_newer_node(ipcache: Ipca
     third = NodeName("node3")
     ipcache.feed_nodes({PEER: NODE2}, ())
     ipcache.feed_nodes({third: Node(third, "192.0.2.3", pod_cidrs=("10.2.0.0/26",))}, ())
-    assert ipcache.desired[BLOCK].tunnel == ipv4_number("192.0.2.3")
+    assert ipcache.desired[BLOCK].tunnel == ipv4_to_int("192.0.2.3")
     ipcache.feed_nodes({}, [PEER])
-    assert ipcache.desired[BLOCK].tunnel == ipv4_number("192.0.2.3")
+    assert ipcache.desired[BLOCK].tunnel == ipv4_to_int("192.0.2.3")
     ipcache.feed_nodes({}, [third])
     assert ipcache.desired[BLOCK] == CLOSED
 
@@ -292,30 +292,30 @@ def test_policy_cidr_inside_pod_cidr_keeps_pod_identity(ipcache: Ipcache, nodes_
 
 def test_ipcache_tracks_owner_of_remote_pod_ip_only_while_it_has_flows(ipcache: Ipcache) -> None:
     ipcache.feed_nodes({PEER: NODE2}, ())
-    ipcache.set_owners({number("10.2.0.9"): 7, number("10.2.0.10"): 8, number("203.0.113.1"): 9})
+    ipcache.set_generations({ip_to_int("10.2.0.9"): 7, ip_to_int("10.2.0.10"): 8, ip_to_int("203.0.113.1"): 9})
     assert at(ipcache, "10.2.0.9") == ANY_POD._replace(owner=7)
     assert at(ipcache, "203.0.113.1") is None, "it is in no block"
     ipcache.feed_pods({key(1): row("10.2.0.10")}, ())
     assert at(ipcache, "10.2.0.10") == pod(300, "192.0.2.2"), "policy tells it apart"
     ipcache.take_changes()
-    ipcache.set_owners({number("10.2.0.9"): 8, number("10.2.0.10"): 8})
-    assert ipcache.take_changes() == {Prefix(number("10.2.0.9")): ANY_POD._replace(owner=8)}
-    ipcache.set_owners({})
+    ipcache.set_generations({ip_to_int("10.2.0.9"): 8, ip_to_int("10.2.0.10"): 8})
+    assert ipcache.take_changes() == {Prefix(ip_to_int("10.2.0.9")): ANY_POD._replace(owner=8)}
+    ipcache.set_generations({})
     assert at(ipcache, "10.2.0.9") is None
 
 
 def test_ipcache_ip_owner_entry_follows_update_and_removal_of_its_node(ipcache: Ipcache) -> None:
-    ipcache.set_owners({number("10.2.0.9"): 7})
+    ipcache.set_generations({ip_to_int("10.2.0.9"): 7})
     assert at(ipcache, "10.2.0.9") is None
     ipcache.feed_nodes({PEER: NODE2}, ())
     assert at(ipcache, "10.2.0.9") == ANY_POD._replace(owner=7)
     ipcache.feed_nodes({PEER: structs.replace(NODE2, ipv4="192.0.2.9")}, ())
-    assert at(ipcache, "10.2.0.9") == ANY_POD._replace(owner=7, tunnel=ipv4_number("192.0.2.9"))
+    assert at(ipcache, "10.2.0.9") == ANY_POD._replace(owner=7, tunnel=ipv4_to_int("192.0.2.9"))
     ipcache.feed_nodes({}, [PEER])
     assert at(ipcache, "10.2.0.9") is None
 
 
 def test_previous_gateway_ip_loses_the_host_identity(ipcache: Ipcache) -> None:
-    ipcache.set_gateways([number("10.0.0.1")])
-    ipcache.set_gateways([number("10.244.0.1")])
+    ipcache.set_gateways([ip_to_int("10.0.0.1")])
+    ipcache.set_gateways([ip_to_int("10.244.0.1")])
     assert (at(ipcache, "10.0.0.1"), at(ipcache, "10.244.0.1")) == (None, Location(1))

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 from cilia.contracts.ids import Identity
-from services.agent.base.address import Prefix, number, prefix
+from services.agent.base.address import Prefix, ip_to_int, prefix
 from services.agent.datapath.drift.reporter import Drift
 from services.agent.network.ipcache.desired import WORLD_LOCATIONS
 from services.agent.network.ipcache.drift import IpcacheDrift
@@ -38,17 +38,17 @@ class Looker:
 
 async def test_ipcache_drift_check_skips_reading_entries_if_digest_matches() -> None:
     looker = Looker()
-    assert await looker.drift.look() == []
+    assert await looker.drift.check_drift() == []
     assert looker.reads == ["read_digest"]
 
 
 async def test_changed_missing_and_extra_ipcache_entries_are_repaired_and_reported() -> None:
     looker = Looker()
-    table, other = looker.agent.table, Prefix(number("10.1.0.77"))
+    table, other = looker.agent.table, Prefix(ip_to_int("10.1.0.77"))
     before = dict(table.kernel)
     table.kernel |= {POD: Location(4242), other: Location(1)}
     del table.kernel[prefix("0.0.0.0/0")]
-    (drift,) = await looker.drift.look()
+    (drift,) = await looker.drift.check_drift()
     assert drift.part == "ipcache"
     assert set(drift.differences) == {
         f"10.1.0.9/32 was {Location(4242)}, not {Location(WEB)}",
@@ -56,16 +56,16 @@ async def test_changed_missing_and_extra_ipcache_entries_are_repaired_and_report
         f"0.0.0.0/0 was missing, not {before[prefix('0.0.0.0/0')]}",
     }
     assert table.kernel == before
-    assert await looker.drift.look() == []
+    assert await looker.drift.check_drift() == []
 
 
 async def test_ipcache_drift_reevaluates_all_flows_only_for_cidr_entries() -> None:
     looker = Looker()
     looker.agent.table.kernel[POD] = Location(4242)
-    await looker.drift.look()
+    await looker.drift.check_drift()
     assert looker.renewed == 0
     looker.agent.table.kernel[prefix("198.51.100.0/24")] = Location(1)
-    await looker.drift.look()
+    await looker.drift.check_drift()
     assert looker.renewed == 1
 
 
@@ -78,7 +78,7 @@ async def test_ipcache_drift_check_is_retried_after_concurrent_write() -> None:
             looker.agent.reconciler.set_local([POD.address], identity)
 
     looker.during = write
-    assert await looker.drift.look() == []
+    assert await looker.drift.check_drift() == []
     assert looker.reads == ["read_digest"] * 3
 
 
@@ -91,6 +91,6 @@ async def test_ipcache_drift_check_under_continuous_writes_reports_nothing() -> 
 
     looker.during = write
     looker.agent.table.kernel[prefix("198.51.100.0/24")] = Location(1)
-    assert await looker.drift.look() == []
+    assert await looker.drift.check_drift() == []
     looker.during = lambda: None
-    assert [type(each) for each in await looker.drift.look()] == [Drift]
+    assert [type(each) for each in await looker.drift.check_drift()] == [Drift]

@@ -10,13 +10,13 @@ from hypothesis import strategies as st
 from cilia.abi import maps
 from cilia.abi.enums import PolicyLimit
 from cilia.abi.structs import IpcacheEntry, IpcacheKey
-from services.agent.base.address import HOST_BITS, Prefix, number, packed, prefix
+from services.agent.base.address import HOST_BITS, Prefix, ip_to_int, pack_ip, prefix
 from services.agent.network.ipcache.location import Location
 from services.agent.network.ipcache.maps import IpcacheMap
 from services.agent.network.ipcache.revisions import AddressRevisions, buckets_of
 from tests.unit.agent.maps import FakeMap, FakeObjects
 
-FIRST, SECOND, THIRD = (Prefix(number(f"10.9.0.{last}")) for last in (1, 2, 3))
+FIRST, SECOND, THIRD = (Prefix(ip_to_int(f"10.9.0.{last}")) for last in (1, 2, 3))
 OFFICE = prefix("203.0.113.0/24")
 
 
@@ -33,7 +33,7 @@ class Table:
         objects = FakeObjects(cilia_ipcache=capacity)
         self.kernel: FakeMap[IpcacheKey, IpcacheEntry] = objects.map(maps.IPCACHE)
         self.kernel.held = {
-            IpcacheKey(HOST_BITS, packed(number(at))): IpcacheEntry(*where) for at, where in left.items()
+            IpcacheKey(HOST_BITS, pack_ip(ip_to_int(at))): IpcacheEntry(*where) for at, where in left.items()
         }
         self.revisions = Revisions()
         self.map = IpcacheMap(objects.loaded, cast(AddressRevisions, self.revisions))
@@ -101,7 +101,7 @@ def test_ipcache_digest_matches_kernel_after_adopting_kernel_entries() -> None:
 def test_ipcache_prefix_maps_to_flow_invalidation_counters_of_its_addresses(cidr: str, count: int) -> None:
     buckets = buckets_of(prefix(cidr))
     assert len(buckets) == count
-    assert number(cidr.split("/")[0]) % PolicyLimit.ADDRESS_BUCKETS in buckets
+    assert ip_to_int(cidr.split("/")[0]) % PolicyLimit.ADDRESS_BUCKETS in buckets
 
 
 @given(st.integers(0, 2**128 - 1))

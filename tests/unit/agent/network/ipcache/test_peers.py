@@ -42,7 +42,7 @@ class Setting:
         self.entries = Entries()
         self.told = 0
         self.peers = PeerAddresses(self.table.subscriber, self.entries, self.tell)
-        self.loops = (self.peers.watch, self.peers.forget_left, self.peers.forget_unused)
+        self.loops = (self.peers.watch, self.peers.forget_departed, self.peers.forget_unused)
 
     def tell(self) -> None:
         self.told += 1
@@ -56,51 +56,51 @@ class Setting:
 async def test_policy_peers_are_ready_once_their_ips_are_in_ipcache() -> None:
     setting = Setting()
     async with running(*setting.loops):
-        setting.peers.announce(WEB, {DB})
+        setting.peers.set_pending(WEB, {DB})
         assert setting.table.interest == {str(DB)}
         await turns()
-        assert not setting.peers.are_known(WEB)
+        assert not setting.peers.are_programmed(WEB)
         setting.rows(POD)
         await turns()
-        assert setting.peers.are_known(WEB)
+        assert setting.peers.are_programmed(WEB)
         assert setting.told == 1
         assert POD in setting.entries.pods
 
 
 @in_fake_time
 async def test_policy_without_peers_does_not_wait_for_ipcache() -> None:
-    assert Setting().peers.are_known(WEB)
+    assert Setting().peers.are_programmed(WEB)
 
 
 @in_fake_time
 async def test_agent_unsubscribes_from_ips_of_unneeded_identities_after_delay() -> None:
     setting = Setting()
     async with running(*setting.loops):
-        setting.peers.announce(WEB, {DB})
+        setting.peers.set_pending(WEB, {DB})
         setting.rows(POD)
         await turns()
-        setting.peers.settle(WEB)
+        setting.peers.mark_enforced(WEB)
         setting.peers.forget(WEB)
         await asyncio.sleep(UNUSED_SECONDS / 2)
         assert setting.table.interest == {str(DB)}
         await asyncio.sleep(UNUSED_SECONDS)
         assert setting.table.interest == set()
-        setting.peers.announce(WEB, {DB})
-        assert not setting.peers.are_known(WEB)
+        setting.peers.set_pending(WEB, {DB})
+        assert not setting.peers.are_programmed(WEB)
         assert setting.table.interest == set(), "the former rows are still about to go"
         setting.rows(removes=[POD])
         await turns()
         assert setting.table.interest == {str(DB)}
         setting.rows(POD, sequence=2)
         await turns()
-        assert setting.peers.are_known(WEB)
+        assert setting.peers.are_programmed(WEB)
 
 
 @in_fake_time
 async def test_removed_pod_ipcache_entry_lingers_briefly() -> None:
     setting = Setting()
     async with running(*setting.loops):
-        setting.peers.announce(WEB, {DB})
+        setting.peers.set_pending(WEB, {DB})
         setting.rows(POD)
         await turns()
         setting.rows(removes=[POD], sequence=2)
@@ -114,7 +114,7 @@ async def test_removed_pod_ipcache_entry_lingers_briefly() -> None:
 async def test_briefly_removed_pod_keeps_its_ipcache_entry() -> None:
     setting = Setting()
     async with running(*setting.loops):
-        setting.peers.announce(WEB, {DB})
+        setting.peers.set_pending(WEB, {DB})
         setting.rows(POD)
         setting.rows(removes=[POD], sequence=2)
         await turns()

@@ -11,18 +11,18 @@ from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import REVISIONS, EndpointId, Identity, NodeName, Revision
 from cilia.contracts.tables import Node, PodAddresses, PodKey, PrefixRow, owner_number
 from cilia.reconcile import reconciler as loop
-from services.agent.base.address import Prefix, ipv4_number, number, prefix
+from services.agent.base.address import Prefix, ip_to_int, ipv4_to_int, prefix
 from services.agent.network.ipcache import reconciler as module
 from services.agent.network.ipcache.desired import WORLD_LOCATIONS, Ipcache
 from services.agent.network.ipcache.location import Location
-from services.agent.network.ipcache.reconciler import IpcacheReconciler, IpcacheSources, PolicyInForce
+from services.agent.network.ipcache.reconciler import EnforcedPolicy, IpcacheReconciler, IpcacheSources
 from tests.unit.agent.loops import running, until
 from tests.unit.agent.network.ipcache.table import FakeIpcacheMap
 from tests.unit.agent.tables import MirroredTable, turns
 
 ME, A = NodeName("me"), NodeName("a")
-POD = Prefix(number("10.1.0.9"))
-REMOTE_POD = Prefix(number("10.2.0.9"))
+POD = Prefix(ip_to_int("10.1.0.9"))
+REMOTE_POD = Prefix(ip_to_int("10.2.0.9"))
 OFFICE = "203.0.113.0/24"
 WEB, DB, OFFICE_ID = Identity(300), Identity(301), Identity(16777217)
 NODE_A = Node(A, "192.0.2.2", pod_cidrs=("10.2.0.0/24",))
@@ -47,7 +47,7 @@ class Agent:
             self.ipcache,
             self.table,
             IpcacheSources(self.nodes.subscriber, self.prefixes.subscriber),
-            PolicyInForce(self.wait_reached, self.inherit),
+            EnforcedPolicy(self.wait_reached, self.inherit),
             clock=lambda: self.now,
         )
 
@@ -65,7 +65,7 @@ class Agent:
 
 @pytest.fixture(autouse=True)
 def no_linger(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(loop, "LINGER_SECONDS", 0.0)
+    monkeypatch.setattr(loop, "PRUNE_DELAY_SECONDS", 0.0)
 
 
 def test_local_pod_ipcache_entry_is_written_synchronously() -> None:
@@ -95,12 +95,12 @@ async def test_remote_pods_are_written_to_ipcache_once_their_node_is_known() -> 
         assert agent.identity(REMOTE_POD) is None
         agent.reconciler.feed_nodes({A: NODE_A}, ())
         await until(lambda: agent.identity(REMOTE_POD) == DB)
-    assert agent.table.kernel[REMOTE_POD] == Location(DB, ipv4_number("192.0.2.2"), owner=owner_number(A, KEY.id))
+    assert agent.table.kernel[REMOTE_POD] == Location(DB, ipv4_to_int("192.0.2.2"), owner=owner_number(A, KEY.id))
 
 
 async def test_existing_ipcache_entries_are_kept_until_initial_sync() -> None:
-    stale = Prefix(number("10.9.9.9"))
-    held = {**WORLD_LOCATIONS, POD: Location(WEB), stale: Location(DB), Prefix(number("192.0.2.1")): Location(1)}
+    stale = Prefix(ip_to_int("10.9.9.9"))
+    held = {**WORLD_LOCATIONS, POD: Location(WEB), stale: Location(DB), Prefix(ip_to_int("192.0.2.1")): Location(1)}
     agent = Agent(FakeIpcacheMap(held))
     reconciler = agent.reconciler
     async with running(reconciler.run, reconciler.prune, reconciler.watch_prefixes):
@@ -115,7 +115,7 @@ async def test_existing_ipcache_entries_are_kept_until_initial_sync() -> None:
 
 
 async def test_ipcache_is_not_pruned_while_policy_lags_behind_cidr_identities() -> None:
-    stale = Prefix(number("10.9.9.9"))
+    stale = Prefix(ip_to_int("10.9.9.9"))
     agent = Agent(FakeIpcacheMap({stale: Location(DB)}))
     agent.reached.clear()
     for table in (agent.nodes, agent.prefixes):
@@ -154,7 +154,7 @@ async def test_wait_for_cidrs_ends_when_they_are_in_ipcache_map() -> None:
 
 
 async def test_wait_for_cidrs_continues_while_ipcache_map_is_full() -> None:
-    agent = Agent(FakeIpcacheMap({**WORLD_LOCATIONS, Prefix(number("192.0.2.1")): Location(1)}, capacity=3))
+    agent = Agent(FakeIpcacheMap({**WORLD_LOCATIONS, Prefix(ip_to_int("192.0.2.1")): Location(1)}, capacity=3))
     waiting = asyncio.create_task(agent.reconciler.wait_prefixes([OFFICE]))
     async with running(agent.reconciler.run, agent.reconciler.watch_prefixes):
         agent.prefixes.commit({OFFICE: PrefixRow(OFFICE_ID)})
@@ -218,5 +218,5 @@ async def test_missing_cidr_identity_sync_delays_policy_only_until_timeout(
 async def test_pod_gateways_have_host_identity() -> None:
     agent = Agent()
     async with running(agent.reconciler.run):
-        agent.reconciler.set_hosts([number("10.1.0.1")])
-        await until(lambda: agent.identity(Prefix(number("10.1.0.1"))) == Reserved.HOST)
+        agent.reconciler.set_pod_gateways([ip_to_int("10.1.0.1")])
+        await until(lambda: agent.identity(Prefix(ip_to_int("10.1.0.1"))) == Reserved.HOST)

@@ -15,7 +15,7 @@ from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES, Cluster
 from cilia.contracts.tables import ADDRESSES, ONE_SHARD, Node, PolicyEntry, PrefixRow, SubjectKey
 from cilia.table.publisher import TablePublisher
 from cilia.table.subscriber import TableSubscriber
-from services.agent.base.address import Prefix, number, parse_packed, prefix
+from services.agent.base.address import Prefix, ip_to_int, parse_packed, prefix
 from services.agent.config import Config, RoutingMode
 from services.agent.datapath.drift.subsystem import DriftChecks
 from services.agent.lb.balancer.directory import ServiceDirectory
@@ -23,9 +23,9 @@ from services.agent.monitoring.flows.reader import FlowSignal
 from services.agent.network.ipcache.desired import Ipcache
 from services.agent.network.ipcache.location import Location
 from services.agent.network.ipcache.peers import PeerAddresses
-from services.agent.network.ipcache.reconciler import IpcacheReconciler, IpcacheSources, PolicyInForce
+from services.agent.network.ipcache.reconciler import EnforcedPolicy, IpcacheReconciler, IpcacheSources
 from services.agent.network.mesh.subsystem import MeshSubsystem
-from services.agent.network.routes.desired import NativeWay, OverlayWay, Routes
+from services.agent.network.routes.desired import NativeMode, Routes, VxlanMode
 from services.agent.network.routes.reconciler import RouteReconciler
 from tests.fakes.bus import Broker
 from tests.fakes.clock import now
@@ -66,7 +66,7 @@ class Machine:
             await asyncio.sleep(1)
 
     async def ends(self) -> set[int]:
-        return set(map(number, self.flows))
+        return set(map(ip_to_int, self.flows))
 
     async def socket_peers(self) -> set[bytes]:
         return set(map(parse_packed, self.sockets))
@@ -119,11 +119,11 @@ class Agent:
             Ipcache(ME.name, ME.ipv4, tunnels=tunnels),
             machine.ipcache,
             IpcacheSources(self.nodes.subscriber, self.prefixes.subscriber),
-            PolicyInForce(machine.wait_reached, lambda _: None),
+            EnforcedPolicy(machine.wait_reached, lambda _: None),
             now,
         )
         sources: dict[int, str] = {}
-        routes = Routes(ME.name, OverlayWay(VXLAN, sources) if tunnels else NativeWay(SOURCES, DEAD_END))
+        routes = Routes(ME.name, VxlanMode(VXLAN, sources) if tunnels else NativeMode(SOURCES, DEAD_END))
         self.routes = RouteReconciler(
             routes, sources, machine.routes, machine.routes.read(), _at_once, nodes_complete=self.nodes.wait_complete
         )
@@ -138,7 +138,7 @@ class Agent:
             tables=SimpleNamespace(nodes=self.nodes, resolved=self.resolved, prefixes=self.prefixes),
             nodes_changed=self.nodes_changed,
         )
-        revisions = SimpleNamespace(renew_all=lambda: self.renewals.append(None))
+        revisions = SimpleNamespace(invalidate_all_flows=lambda: self.renewals.append(None))
         self.subsystem = MeshSubsystem(
             Config(node=ME.name, ipv4=ME.ipv4, routing=machine.routing, mesh_nodes=mesh_nodes),
             cast(
@@ -150,7 +150,7 @@ class Agent:
             cast(Any, node),
             cast(Any, SimpleNamespace(reconciler=self.ipcache, peers=self.peers, revisions=revisions)),
             cast(Any, SimpleNamespace(reconciler=self.routes)),
-            conntrack=cast(Any, SimpleNamespace(ends=machine.ends)),
+            conntrack=cast(Any, SimpleNamespace(flow_addresses=machine.ends)),
             services=self.services,
             sinks=self.sinks,
         )

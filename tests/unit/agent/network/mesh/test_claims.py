@@ -14,17 +14,17 @@ from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import NodeName
 from cilia.contracts.mesh import Cluster
 from cilia.contracts.tables import Node
-from services.agent.base.address import Prefix, cidr_of, ipv4_number, prefix
+from services.agent.base.address import Prefix, cidr_of, ipv4_to_int, prefix
 from services.agent.network.ipcache.location import Location
-from services.agent.network.mesh.claims import Claim, Claims, Kind
+from services.agent.network.mesh.claims import Kind, PrefixClaim, PrefixClaims
 from services.agent.network.mesh.desired import location_of
 from tests.unit.agent.network.mesh.rows import A2, B1, C1, ME, OF_B, OF_C, B, C, named
 
 NODE = Reserved.REMOTE_NODE
 
 
-def claims_of(*nodes: Node, clusters: tuple[Cluster, ...] = (B, C)) -> Claims:
-    claims = Claims()
+def claims_of(*nodes: Node, clusters: tuple[Cluster, ...] = (B, C)) -> PrefixClaims:
+    claims = PrefixClaims()
     claims.set_clusters(clusters)
     claims.feed_nodes(named(*nodes), ())
     return claims
@@ -74,7 +74,7 @@ def test_node_claiming_another_nodes_address_gets_no_tunnel_endpoint(victim: Nod
     claim = claims_of(ME, liar, victim).holding[prefix(C1.ipv4)]
     assert location_of(claim, tunnels=True) == Location(NODE, 0, IpcacheFlag.FOREIGN | IpcacheFlag.ROUTED)
     alone = claims_of(ME, liar).holding[prefix(C1.ipv4)]
-    assert location_of(alone, tunnels=True).tunnel == ipv4_number(victim.ipv4)
+    assert location_of(alone, tunnels=True).tunnel == ipv4_to_int(victim.ipv4)
 
 
 @pytest.mark.parametrize(
@@ -100,7 +100,7 @@ def test_local_pod_cidr_overrides_overlapping_remote_cluster_cidr() -> None:
     claims.feed_nodes(named(replace(A2, pod_cidrs=("10.3.0.0/22",))), ())
     assert claims.take_changes() == {prefix("10.3.1.0/24"): None, prefix("10.3.1.1"): None}
     claims.feed_nodes({}, [A2.name])
-    assert claims.take_changes()[prefix("10.3.1.0/24")] == Claim(Kind.BLOCK, OF_C, C1)
+    assert claims.take_changes()[prefix("10.3.1.0/24")] == PrefixClaim(Kind.BLOCK, OF_C, C1)
 
 
 ADDRESSES = st.sampled_from(["192.0.2.1", "192.0.2.2", "192.0.2.3", "10.2.1.1", "10.3.1.9"])
@@ -130,7 +130,7 @@ CLUSTERS = st.sampled_from(
 def test_incrementally_updated_remote_cluster_addresses_equal_full_recomputation(
     history: list[Node | NodeName | tuple[Cluster, ...]],
 ) -> None:
-    claims, nodes, told = Claims(), dict[NodeName, Node](), dict[Prefix, Claim | None]()
+    claims, nodes, told = PrefixClaims(), dict[NodeName, Node](), dict[Prefix, PrefixClaim | None]()
     clusters: tuple[Cluster, ...] = ()
     for step in history:
         if isinstance(step, Node):

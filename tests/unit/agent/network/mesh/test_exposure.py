@@ -6,11 +6,11 @@ from cilia.contracts.identities import PREFIX_SCOPE, Reserved
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import BY_NAME, DNS_PROTOCOLS, PolicyEntry, PolicyKey, PrefixRow, SubjectKey
 from cilia.policy.engine.mapstate import DENY
-from services.agent.network.mesh.exposure import wider_than_nodes
+from services.agent.network.mesh.exposure import peers_allowed_more_than_nodes
 from tests.fakes.clock import in_fake_time
 from tests.unit.agent.network.mesh.agent import Agent, Machine, a_while, agent, mesh_service
 from tests.unit.agent.network.mesh.rows import B1, C1, B, C
-from tests.unit.agent.network.mesh.test_hearing import LARGE, heard
+from tests.unit.agent.network.mesh.test_subscriptions import LARGE, heard
 
 WORLD, NODE, CIDR = Identity(Reserved.WORLD_IPV4), Reserved.REMOTE_NODE, Identity(PREFIX_SCOPE + 1)
 ALLOWED, DENIED = PolicyEntry(deny=False, precedence=100), PolicyEntry(deny=True, precedence=DENY)
@@ -23,7 +23,7 @@ def to(peer: int, protocol: int = 0, port: int = 0, bits: int = 16) -> PolicyKey
 
 def allow(ours: Agent, peer: int, sequence: int = 1) -> bool:
     ours.resolved.commit({SubjectKey(Identity(400), to(peer)): ALLOWED}, shard="400", sequence=sequence)
-    return ours.peers.are_known(Identity(400))
+    return ours.peers.are_programmed(Identity(400))
 
 
 @pytest.mark.parametrize(
@@ -43,7 +43,7 @@ def allow(ours: Agent, peer: int, sequence: int = 1) -> bool:
 def test_agent_detects_policy_that_gives_world_more_access_than_nodes(
     entries: dict[PolicyKey, PolicyEntry], is_wider: bool
 ) -> None:
-    assert bool(wider_than_nodes(entries, {WORLD})) == is_wider
+    assert bool(peers_allowed_more_than_nodes(entries, {WORLD})) == is_wider
 
 
 @in_fake_time
@@ -58,7 +58,7 @@ async def test_agent_subscribes_only_to_remote_clusters_in_cidrs_allowed_by_poli
         assert heard(machine) == ["b"]
         assert not allow(ours, WORLD, sequence=3), "the policy must wait for the nodes of c"
         await a_while()
-        assert ours.peers.are_known(Identity(400))
+        assert ours.peers.are_programmed(Identity(400))
         assert heard(machine) == ["b", "c"]
 
 

@@ -15,7 +15,7 @@ from cilia.abi.enums import IpcacheFlag
 from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import EndpointId, Identity
 from cilia.contracts.tables import PodAddresses, PodKey
-from services.agent.base.address import ipv4_number, prefix
+from services.agent.base.address import ipv4_to_int, prefix
 from services.agent.config import RoutingMode
 from services.agent.network.ipcache.location import Location
 from services.agent.network.routes.desired import Route
@@ -33,7 +33,7 @@ each_routing = pytest.mark.parametrize("routing", RoutingMode)
 async def test_overlay_mode_installs_one_route_per_remote_cluster_network() -> None:
     machine = Machine()
     async with mesh_service(machine, (B,), B1), agent(machine, (ME,)):
-        tunnel = ipv4_number(B1.ipv4)
+        tunnel = ipv4_to_int(B1.ipv4)
         assert machine.word == WORD
         assert machine.at("10.2.0.0/16") == machine.at("fd00:2::/48") == Location(OF_B, 0, FOREIGN | UNPLACED)
         assert machine.at("10.2.1.0/24") == machine.at("fd00:2:0:1::/64") == Location(OF_B, tunnel, FOREIGN)

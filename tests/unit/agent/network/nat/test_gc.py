@@ -6,11 +6,11 @@ from cilia.abi import maps
 from cilia.abi.structs import Ct4Key, Ct6Key, CtEntry, CtSide, CtTwin, NatEntry, NatKey, NatTurn
 from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
 from cilia.datapath.errors import MapError
-from services.agent.base.address import number, packed
-from services.agent.network.nat.gc import NODE_ECHO_SECONDS, NatGc, flow_of, other_half
+from services.agent.base.address import ip_to_int, pack_ip
+from services.agent.network.nat.gc import NODE_ECHO_SECONDS, NatGc, conntrack_key_of, reverse_key
 from tests.unit.agent.maps import FakeObjects
 
-POD, NODE, WORLD = (packed(number(address)) for address in ("10.1.0.5", "192.0.2.1", "198.51.100.7"))
+POD, NODE, WORLD = (pack_ip(ip_to_int(address)) for address in ("10.1.0.5", "192.0.2.1", "198.51.100.7"))
 KEY = NatKey(WORLD, POD, 443, 40_000, 6, 0)
 VALUE = NatEntry(7, 0, 1, 5, 61_000, NODE, 0)
 SIDE = CtSide(1, 60, 0, 0, 0, 0, bytes(6), 0, 0, 0, 0)
@@ -32,13 +32,13 @@ class Table:
     def enter(self, key: NatKey = KEY, value: NatEntry = VALUE, *, flow: bool = True) -> None:
         """Enter both halves of a mapping, and its flow."""
         back = value._replace(address=key.local, port=key.local_port)
-        self.nat.held |= {key: value, other_half(key, value): back}
+        self.nat.held |= {key: value, reverse_key(key, value): back}
         self.turns.held[NatTurn(value.number, value.endpoint)] = key
         if flow:
             self.remember(key)
 
     def remember(self, key: NatKey = KEY) -> None:
-        known = flow_of(key)
+        known = conntrack_key_of(key)
         if isinstance(known, Ct4Key):
             self.ct4.held[known] = ENTRY
         else:
@@ -51,33 +51,33 @@ def table() -> Table:
 
 
 def test_conntrack_key_is_same_for_both_nat_directions() -> None:
-    there = flow_of(KEY)
-    back = flow_of(NatKey(POD, WORLD, 40_000, 443, 6, 0))
+    there = conntrack_key_of(KEY)
+    back = conntrack_key_of(NatKey(POD, WORLD, 40_000, 443, 6, 0))
     assert (
         there
         == back
-        == Ct4Key((number("10.1.0.5") & 0xFFFFFFFF, number("198.51.100.7") & 0xFFFFFFFF), (40_000, 443), 6)
+        == Ct4Key((ip_to_int("10.1.0.5") & 0xFFFFFFFF, ip_to_int("198.51.100.7") & 0xFFFFFFFF), (40_000, 443), 6)
     )
 
 
 def test_ipv6_nat_key_maps_to_ipv6_conntrack_key() -> None:
-    low, high = packed(number("2001:db8::1")), packed(number("fd00::5"))
-    assert flow_of(NatKey(high, low, 40_000, 443, 17, 0)) == Ct6Key((low, high), (443, 40_000), 17)
+    low, high = pack_ip(ip_to_int("2001:db8::1")), pack_ip(ip_to_int("fd00::5"))
+    assert conntrack_key_of(NatKey(high, low, 40_000, 443, 17, 0)) == Ct6Key((low, high), (443, 40_000), 17)
 
 
 @pytest.mark.parametrize(("identifier", "port"), [(0, 0), (8, 0xFFFF), (77, 77)])
 def test_icmp_echo_conntrack_key_has_identifier_and_type_as_ports(identifier: int, port: int) -> None:
-    assert flow_of(NatKey(WORLD, POD, 8, identifier, 1, 0)).port == (port, 8)
+    assert conntrack_key_of(NatKey(WORLD, POD, 8, identifier, 1, 0)).port == (port, 8)
 
 
 def test_conntrack_key_with_equal_addresses_is_ordered_by_port() -> None:
-    assert flow_of(NatKey(POD, POD, 9, 8, 6, 0)) == flow_of(NatKey(POD, POD, 8, 9, 6, 0))
+    assert conntrack_key_of(NatKey(POD, POD, 9, 8, 6, 0)) == conntrack_key_of(NatKey(POD, POD, 8, 9, 6, 0))
 
 
 def test_forward_and_reverse_nat_keys_derive_from_each_other() -> None:
-    other = other_half(KEY, VALUE)
+    other = reverse_key(KEY, VALUE)
     assert (other.local, other.local_port, other.is_reply) == (NODE, 61_000, 1)
-    assert other_half(other, VALUE._replace(address=POD, port=40_000)) == KEY
+    assert reverse_key(other, VALUE._replace(address=POD, port=40_000)) == KEY
 
 
 async def test_nat_mapping_is_kept_while_its_flow_exists(table: Table) -> None:
@@ -121,7 +121,7 @@ async def test_unpaired_nat_entry_is_removed_on_second_gc_run(table: Table, gone
 
 async def test_nat_gc_removes_mismatched_forward_and_reverse_entries(table: Table) -> None:
     table.enter()
-    table.nat.held[other_half(KEY, VALUE)] = VALUE._replace(address=POD, port=40_001)
+    table.nat.held[reverse_key(KEY, VALUE)] = VALUE._replace(address=POD, port=40_001)
     for _ in range(2):
         await table.gc.sweep()
     assert table.nat.held == {}

@@ -15,7 +15,7 @@ class Word:
         self.changed = asyncio.Event()
         self.closed = False
 
-    def follow(self, first: int, last: int) -> bool:
+    def set_range(self, first: int, last: int) -> bool:
         is_new = [(first, last)] != self.ranges[-1:]
         if is_new:
             self.ranges.append((first, last))
@@ -42,10 +42,10 @@ class Node:
 def test_ephemeral_port_range_change_moves_snat_range() -> None:
     node, word = Node(), Word()
     ports = NatPortRange(word, 5.0, node.read)  # type: ignore[arg-type]
-    ports.look()
+    ports.update_range()
     node.local = 1024, 32_767
-    ports.look()
-    ports.look()
+    ports.update_range()
+    ports.update_range()
     assert word.ranges == [(1024, 29_999), (32_768, 65_535)]
 
 
@@ -53,9 +53,9 @@ def test_ephemeral_port_range_change_moves_snat_range() -> None:
 def test_unreadable_port_range_sysctl_keeps_snat_range(failure: Exception) -> None:
     node, word = Node(), Word()
     ports = NatPortRange(word, 5.0, node.read)  # type: ignore[arg-type]
-    ports.look()
+    ports.update_range()
     node.failure = failure
-    ports.look()
+    ports.update_range()
     assert word.ranges == [(1024, 29_999)]
 
 

@@ -56,7 +56,7 @@ class Agent:
 
 @pytest.fixture(autouse=True)
 def no_linger(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(loop, "LINGER_SECONDS", 0.0)
+    monkeypatch.setattr(loop, "PRUNE_DELAY_SECONDS", 0.0)
 
 
 async def test_non_masquerade_cidrs_are_pruned_only_after_node_sync() -> None:

@@ -29,7 +29,7 @@ async def test_agent_immediately_reports_when_envoy_is_installed_or_removed(tmp_
     assert reports == [(False, False), (True, True)]
     await asyncio.sleep(400)
     assert len(reports) == 3
-    presence.learn_row(Node(N1, "", has_envoy=True))
+    presence.set_node_row(Node(N1, "", has_envoy=True))
     await asyncio.sleep(400)
     program.unlink()
     await asyncio.sleep(20)

@@ -10,7 +10,13 @@ from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.tables import Node
 from cilia.errors import Refused, Unavailable
 from cilia.rpc.reports import BUILD
-from services.agent.network.node.membership import ATTEMPTS, FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS, Action, Membership
+from services.agent.network.node.membership import (
+    ATTEMPTS,
+    FIRST_BACKOFF_SECONDS,
+    MAX_BACKOFF_SECONDS,
+    Action,
+    Membership,
+)
 
 N1 = NodeName("node1")
 OWN = RegisterNode(N1, "192.0.2.1")
@@ -25,7 +31,7 @@ def longest(_low: float, high: float) -> float:
 
 def member(stale_seconds: int = 30, incarnation: int = 7) -> Membership:
     membership = Membership(OWN, longest)
-    membership.registered(answer(stale_seconds, incarnation))
+    membership.on_registered(answer(stale_seconds, incarnation))
     return membership
 
 
@@ -38,14 +44,14 @@ def answer(stale_seconds: int = 30, incarnation: int = 7) -> Registered:
 def test_new_node_registers_without_delay() -> None:
     membership = Membership(OWN, longest)
     assert membership.next_action(is_connected=True) is Action.REGISTER
-    assert membership.pause_seconds() == 0
+    assert membership.delay_seconds() == 0
     assert membership.last_error == "not registered yet"
 
 
 def test_first_node_registration_is_attempted_even_without_nats() -> None:
     membership = Membership(OWN, longest)
     assert membership.next_action(is_connected=False) is Action.REGISTER
-    membership.not_registered(AWAY)
+    membership.on_register_failed(AWAY)
     assert membership.next_action(is_connected=False) is Action.AWAIT_BUS
     assert membership.next_action(is_connected=True) is Action.REGISTER
 
@@ -54,63 +60,63 @@ def test_node_registration_backoff_doubles_up_to_max() -> None:
     membership = Membership(OWN, longest)
     pauses = []
     for _ in range(8):
-        membership.not_registered(AWAY)
-        pauses.append(membership.pause_seconds())
-    assert pauses[:4] == [FIRST_PAUSE_SECONDS * factor for factor in (1, 2, 4, 8)]
-    assert pauses[-1] == MAX_PAUSE_SECONDS
+        membership.on_register_failed(AWAY)
+        pauses.append(membership.delay_seconds())
+    assert pauses[:4] == [FIRST_BACKOFF_SECONDS * factor for factor in (1, 2, 4, 8)]
+    assert pauses[-1] == MAX_BACKOFF_SECONDS
 
 
 def test_nats_reconnect_resets_registration_backoff() -> None:
     membership = Membership(OWN, longest)
     for _ in range(5):
-        membership.not_registered(AWAY)
-        membership.pause_seconds()
-    membership.bus_returned()
-    assert membership.pause_seconds() == FIRST_PAUSE_SECONDS
+        membership.on_register_failed(AWAY)
+        membership.delay_seconds()
+    membership.on_reconnect()
+    assert membership.delay_seconds() == FIRST_BACKOFF_SECONDS
 
 
 def test_repeated_node_registration_error_is_reported_once() -> None:
     membership = Membership(OWN, longest)
-    assert membership.not_registered(AWAY)
-    assert not membership.not_registered(AWAY)
-    assert membership.not_registered(BUSY)
+    assert membership.on_register_failed(AWAY)
+    assert not membership.on_register_failed(AWAY)
+    assert membership.on_register_failed(BUSY)
     assert membership.last_error == str(BUSY)
 
 
 def test_node_sends_three_heartbeats_per_stale_timeout_starting_immediately() -> None:
     membership = member(stale_seconds=30)
     assert membership.next_action(is_connected=False) is Action.HEARTBEAT
-    assert membership.pause_seconds() == 0
+    assert membership.delay_seconds() == 0
     assert membership.heartbeat == Heartbeat(N1, Incarnation(7), BUILD)
-    membership.beaten()
-    assert membership.pause_seconds() == 10
+    membership.on_heartbeat_ok()
+    assert membership.delay_seconds() == 10
     assert membership.last_error == ""
 
 
 def test_node_heartbeat_timeout_is_at_least_one_second() -> None:
-    assert member(stale_seconds=1).answer_seconds == 1
+    assert member(stale_seconds=1).timeout_seconds == 1
 
 
 def test_three_failed_node_heartbeats_are_reported_as_error() -> None:
     membership, seconds = member(stale_seconds=30), 0.0
-    membership.beaten()
+    membership.on_heartbeat_ok()
     for _ in range(ATTEMPTS):
         assert membership.last_error == ""
-        seconds += membership.pause_seconds() + membership.answer_seconds
-        assert not membership.not_beaten(AWAY)
+        seconds += membership.delay_seconds() + membership.timeout_seconds
+        assert not membership.on_heartbeat_failed(AWAY)
         assert membership.next_action(is_connected=True) is Action.HEARTBEAT
     assert seconds < 30
     assert membership.last_error == str(AWAY)
-    membership.beaten()
+    membership.on_heartbeat_ok()
     assert membership.last_error == ""
 
 
 def test_failed_heartbeat_triggers_reregistration_only_if_node_was_removed() -> None:
     membership = member()
-    assert not membership.not_beaten(BUSY)
-    assert membership.not_beaten(REMOVED)
+    assert not membership.on_heartbeat_failed(BUSY)
+    assert membership.on_heartbeat_failed(REMOVED)
     assert membership.next_action(is_connected=True) is Action.REGISTER
-    assert membership.pause_seconds() == 0
+    assert membership.delay_seconds() == 0
     assert membership.own.incarnation == 7
 
 
@@ -123,27 +129,27 @@ def test_registered_node_always_has_registration_id_and_bounded_heartbeat_delay(
         match event:
             case "registered" if not is_member:
                 incarnation += 1
-                membership.registered(answer(incarnation=incarnation))
+                membership.on_registered(answer(incarnation=incarnation))
             case "away" if not is_member:
-                membership.not_registered(AWAY)
+                membership.on_register_failed(AWAY)
             case "busy" if not is_member:
-                membership.not_registered(BUSY)
+                membership.on_register_failed(BUSY)
             case "beaten" if is_member:
-                membership.beaten()
+                membership.on_heartbeat_ok()
             case "silent" if is_member:
-                membership.not_beaten(AWAY)
+                membership.on_heartbeat_failed(AWAY)
             case "removed" if is_member:
-                membership.not_beaten(REMOVED)
+                membership.on_heartbeat_failed(REMOVED)
             case "bus":
-                membership.bus_returned()
+                membership.on_reconnect()
         is_member = membership.answer is not None
         assert membership.incarnation == incarnation
         assert (membership.next_action(is_connected=True) is Action.HEARTBEAT) == is_member
-        assert 0 <= membership.pause_seconds() <= MAX_PAUSE_SECONDS
+        assert 0 <= membership.delay_seconds() <= MAX_BACKOFF_SECONDS
 
 
 @pytest.mark.parametrize("stale_seconds", [1, 30, 60])
 def test_three_heartbeat_intervals_fit_into_node_stale_timeout(stale_seconds: int) -> None:
     membership = member(stale_seconds)
-    membership.beaten()
-    assert 3 * membership.pause_seconds() <= stale_seconds
+    membership.on_heartbeat_ok()
+    assert 3 * membership.delay_seconds() <= stale_seconds

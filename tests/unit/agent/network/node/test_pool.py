@@ -7,7 +7,14 @@ from hypothesis import strategies as st
 
 from cilia.contracts.tables import Pool
 from services.agent.errors import AddressTaken, BadField, PoolExhausted, UnknownBlock
-from services.agent.network.node.pool import LOW_WATER, REST_SECONDS, SPARE_SECONDS, Addresses, AddressPool, Wish
+from services.agent.network.node.pool import (
+    LOW_WATER,
+    REUSE_DELAY_SECONDS,
+    SPARE_SECONDS,
+    Addresses,
+    AddressPool,
+    AddressRequest,
+)
 
 
 def pool_of(*blocks: str) -> AddressPool:
@@ -39,7 +46,7 @@ def test_a_pod_gets_one_address_of_each_family() -> None:
 
 def test_disabled_ip_family_is_not_allocated() -> None:
     pool = granted("10.1.0.0/29", "fd00:1::/64", versions=[6])
-    assert (pool.allocate(), pool.lacking()) == (("", "fd00:1::2"), ())
+    assert (pool.allocate(), pool.missing_families()) == (("", "fd00:1::2"), ())
 
 
 def test_pod_ip_pool_exhaustion_error_includes_usage_count() -> None:
@@ -53,7 +60,7 @@ def test_dual_stack_pod_gets_no_ip_if_one_family_is_exhausted() -> None:
     pool = pool_of("10.1.0.0/30", "fd00:1::/64")
     pool.allocate()
     free = pool.free(6)
-    assert pool.lacking() == (4,)
+    assert pool.missing_families() == (4,)
     with pytest.raises(PoolExhausted):
         pool.allocate()
     assert pool.free(6) == free
@@ -108,9 +115,9 @@ def test_claimed_then_released_pod_ip_is_allocated_only_once() -> None:
 def test_new_pod_cidr_is_requested_before_node_runs_out_of_ips() -> None:
     pool = pool_of("10.1.0.0/27", "fd00::/64")
     while pool.free(4) >= LOW_WATER:
-        assert pool.low == ()
+        assert pool.low_families == ()
         pool.allocate()
-    assert pool.low == (4,)
+    assert pool.low_families == (4,)
 
 
 def test_new_pod_cidr_is_preferred_over_reusing_just_freed_ip() -> None:
@@ -118,13 +125,13 @@ def test_new_pod_cidr_is_preferred_over_reusing_just_freed_ip() -> None:
     pool = AddressPool([4], lambda: now)
     pool.add_block("10.1.0.0/27")
     held = [pool.allocate() for _ in range(pool.free(4) - LOW_WATER)]
-    assert not pool.low
+    assert not pool.low_families
     pool.release(held[0])
     pool.allocate()
     assert pool.free(4) == LOW_WATER
-    assert pool.low
-    now = REST_SECONDS
-    assert not pool.low
+    assert pool.low_families
+    now = REUSE_DELAY_SECONDS
+    assert not pool.low_families
 
 
 @given(st.lists(st.booleans(), max_size=60))
@@ -133,7 +140,7 @@ def test_pod_ip_is_never_allocated_twice(steps: list[bool]) -> None:
     held: list[Addresses] = []
     size = pool.free(4)
     for take in steps:
-        if take and not pool.lacking():
+        if take and not pool.missing_families():
             addresses = pool.allocate()
             assert not {*addresses} & {address for each in held for address in each}
             held.append(addresses)
@@ -148,7 +155,7 @@ def test_node_stops_allocating_ips_from_pod_cidr_it_lost() -> None:
     taken = [pool.allocate() for _ in range(8)]
     back = taken.pop(0)
     pool.release(back)
-    pool.hold(["10.2.0.0/29"])
+    pool.set_blocks(["10.2.0.0/29"])
     assert (pool.blocks, pool.gateways.ipv4) == (("10.2.0.0/29",), "10.2.0.1")
     assert [pool.is_lost(each) for each in taken] == [True] * 4 + [True, False, False]  # 10.2.0.1 is the gateway
     assert [pool.allocate().ipv4 for _ in range(pool.free(4))] == ["10.2.0.4", "10.2.0.5", "10.2.0.6"]
@@ -158,7 +165,7 @@ def test_setting_same_pod_cidrs_again_leaves_ip_allocator_unchanged() -> None:
     pool = pool_of("10.1.0.0/29", "fd00:1::/64")
     pool.allocate()
     free = pool.free(4), pool.free(6)
-    pool.hold(pool.blocks)
+    pool.set_blocks(pool.blocks)
     assert (pool.free(4), pool.free(6)) == free
     assert pool.allocate() == ("10.1.0.3", "fd00:1::3")
 
@@ -166,9 +173,9 @@ def test_setting_same_pod_cidrs_again_leaves_ip_allocator_unchanged() -> None:
 def test_regranted_pod_cidr_keeps_existing_pod_addresses_reserved() -> None:
     pool = pool_of("10.1.0.0/29")
     held = [pool.allocate(), pool.allocate()]
-    pool.hold([])
+    pool.set_blocks([])
     assert (pool.free(4), [pool.is_lost(each) for each in held]) == (0, [True, True])
-    pool.hold(["10.1.0.0/29"])
+    pool.set_blocks(["10.1.0.0/29"])
     assert [pool.is_lost(each) for each in held] == [False, False]
     assert [pool.allocate().ipv4 for _ in range(pool.free(4))] == ["10.1.0.4", "10.1.0.5", "10.1.0.6"]
 
@@ -182,7 +189,7 @@ RULES = {
 def with_rules(*blocks: str, clock: Callable[[], float] = lambda: 0.0) -> AddressPool:
     pool = AddressPool([4], clock)
     pool.set_pools(RULES, ["default"])
-    pool.hold(blocks)
+    pool.set_blocks(blocks)
     return pool
 
 
@@ -190,7 +197,7 @@ def test_reserved_pod_ips_are_allocated_only_on_explicit_request() -> None:
     pool = with_rules("10.1.0.0/28")
     given = [pool.allocate().ipv4 for _ in range(pool.free(4))]
     assert given == [f"10.1.0.{n}" for n in (2, 3, 8, 10, 11, 12, 13, 14)]
-    assert pool.allocate(Wish(fixed={4: "10.1.0.5"})) == holding("10.1.0.5")
+    assert pool.allocate(AddressRequest(fixed={4: "10.1.0.5"})) == holding("10.1.0.5")
 
 
 @pytest.mark.parametrize(
@@ -208,17 +215,17 @@ def test_unavailable_static_pod_ip_is_rejected_with_reason(address: str, reason:
     pool = with_rules("10.1.0.0/28")
     pool.allocate()
     with pytest.raises(AddressTaken, match=reason):
-        pool.allocate(Wish(fixed={ip_address(address).version: address}))
+        pool.allocate(AddressRequest(fixed={ip_address(address).version: address}))
 
 
 def test_named_ip_pool_serves_only_pods_that_select_it() -> None:
-    pool, blue = with_rules("10.1.0.0/28", "10.2.0.0/28"), Wish(pools={4: "blue"})
+    pool, blue = with_rules("10.1.0.0/28", "10.2.0.0/28"), AddressRequest(pools={4: "blue"})
     assert pool.allocate(blue) == holding("10.2.0.1")
-    while not pool.lacking():
+    while not pool.missing_families():
         assert pool.allocate().ipv4.startswith("10.1.0.")
-    assert (pool.lacking(blue), pool.lacking(Wish(pools={4: "default"}))) == ((), (4,))
+    assert (pool.missing_families(blue), pool.missing_families(AddressRequest(pools={4: "default"}))) == ((), (4,))
     with pytest.raises(BadField, match=r"cilia.io/pool=red.*default, blue"):
-        pool.allocate(Wish(pools={4: "red"}))
+        pool.allocate(AddressRequest(pools={4: "red"}))
 
 
 def test_pod_ip_reservation_takes_effect_immediately() -> None:
@@ -235,15 +242,15 @@ def test_pod_ip_reservation_takes_effect_immediately() -> None:
 def test_idle_pod_cidr_is_released_only_if_other_cidrs_have_free_ips() -> None:
     now = 0.0
     pool = with_rules("10.1.0.0/26", "10.1.0.64/28", "10.2.0.0/28", clock=lambda: now)
-    blue = pool.allocate(Wish(pools={4: "blue"}))
+    blue = pool.allocate(AddressRequest(pools={4: "blue"}))
     now = SPARE_SECONDS
-    assert pool.spare() == "10.1.0.64/28"  # not the gateway's, nor one with a pod
+    assert pool.find_spare_block() == "10.1.0.64/28"  # not the gateway's, nor one with a pod
     pool.drop_block("10.1.0.64/28")
-    assert pool.spare() is None
+    assert pool.find_spare_block() is None
     pool.release(blue)
-    assert pool.spare() is None
+    assert pool.find_spare_block() is None
     now += SPARE_SECONDS
-    assert pool.spare() == "10.2.0.0/28"
-    pool.hold(["10.1.0.64/28", "10.1.0.128/28"])
+    assert pool.find_spare_block() == "10.2.0.0/28"
+    pool.set_blocks(["10.1.0.64/28", "10.1.0.128/28"])
     now += SPARE_SECONDS
-    assert pool.spare() is None  # the rest would be too little
+    assert pool.find_spare_block() is None  # the rest would be too little

@@ -8,7 +8,7 @@ from cilia.contracts.agent import CreateEndpoint
 from cilia.contracts.pod_pools import FAMILY_POOLS, IP_POOL, PoolChoice
 from cilia.contracts.tables import Pool, PoolBinding
 from services.agent.errors import BadField
-from services.agent.network.node.pool_choice import wish_of
+from services.agent.network.node.pool_choice import address_request
 
 BLUE = PoolBinding("blue", pod_selector="app in (db)", namespace_selector="team in (a)")
 ROWS = {
@@ -24,7 +24,7 @@ SELECTED = {"labels": {"app": "db"}, "namespace_labels": {"team": "a"}}
 
 
 def pools(name: str = "web", versions: tuple[int, ...] = (4, 6), **fields: Any) -> object:
-    return wish_of(CreateEndpoint("shop", name, "", **fields), ROWS, versions).pools
+    return address_request(CreateEndpoint("shop", name, "", **fields), ROWS, versions).pools
 
 
 @pytest.mark.parametrize(

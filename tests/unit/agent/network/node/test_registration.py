@@ -13,9 +13,9 @@ from cilia.contracts.ipam import Granted, GrowBlocks, RegisterNode, ShrinkBlocks
 from cilia.contracts.messages import Empty, Problem, ProblemCode, Revised
 from cilia.contracts.tables import Pool
 from cilia.errors import Refused, Unavailable
-from services.agent.errors import AddressTaken, NodeDrains, PoolExhausted
-from services.agent.network.node.pool import SPARE_SECONDS, AddressPool, Wish
-from services.agent.network.node.registration import Kept, Registration, read_membership, write_membership
+from services.agent.errors import AddressTaken, NodeDraining, PoolExhausted
+from services.agent.network.node.pool import SPARE_SECONDS, AddressPool, AddressRequest
+from services.agent.network.node.registration import Registration, SavedRegistration, read_membership, write_membership
 from tests.fakes.clock import in_fake_time, now, settle
 from tests.unit.agent.network.node.test_membership import AWAY, N1, REMOVED, answer
 from tests.unit.agent.scripted_bus import ScriptedBus
@@ -85,7 +85,7 @@ async def test_registering_node_gets_registration_id_and_pod_cidrs(tmp_path: Pat
     assert await setting.registration.incarnation() == 1
     assert setting.registration.is_registered
     assert setting.pool.blocks == ("10.1.0.0/28",)
-    assert read_membership(setting.file) == Kept(Incarnation(1), ("10.1.0.0/28",))
+    assert read_membership(setting.file) == SavedRegistration(Incarnation(1), ("10.1.0.0/28",))
     assert (setting.registration.last_error, setting.registered_at) == ("", [0])
     await setting.stop()
 
@@ -157,7 +157,7 @@ async def test_pod_cidr_reassigned_to_other_node_is_not_used(tmp_path: Path) -> 
     again = [message for call, message in setting.bus.asked if call == "ipam.register"][-1]
     assert again.blocks == ("10.1.0.0/28", "10.2.0.0/28")  # it says what it had, and didn't get all
     assert setting.pool.blocks == ("10.1.0.0/28",)
-    assert read_membership(setting.file) == Kept(Incarnation(2), ("10.1.0.0/28",))
+    assert read_membership(setting.file) == SavedRegistration(Incarnation(2), ("10.1.0.0/28",))
     await setting.stop()
 
 
@@ -191,7 +191,7 @@ async def test_rejected_node_registration_is_retried_and_last_error_is_shown(tmp
 
 @in_fake_time
 async def test_restarted_agent_registers_with_saved_registration_id_and_pod_cidrs(tmp_path: Path) -> None:
-    write_membership(tmp_path / "membership.json", Kept(Incarnation(0xABC), ("10.9.0.0/28",)))
+    write_membership(tmp_path / "membership.json", SavedRegistration(Incarnation(0xABC), ("10.9.0.0/28",)))
     setting = Setting(tmp_path)
     setting.start()
     await setting.registration.incarnation()
@@ -209,7 +209,7 @@ async def test_failed_save_of_node_registration_file_is_retried(tmp_path: Path) 
     setting.file.parent.mkdir()
     await asyncio.sleep(30)
     assert setting.registration.disk_error == ""
-    assert read_membership(setting.file) == Kept(Incarnation(1), ("10.1.0.0/28",))
+    assert read_membership(setting.file) == SavedRegistration(Incarnation(1), ("10.1.0.0/28",))
     await setting.stop()
 
 
@@ -217,7 +217,7 @@ async def test_failed_save_of_node_registration_file_is_retried(tmp_path: Path) 
 def test_unreadable_node_registration_file_is_treated_as_empty(tmp_path: Path, text: str | None) -> None:
     if text is not None:
         (tmp_path / "membership.json").write_text(text)
-    assert read_membership(tmp_path / "membership.json") == Kept()
+    assert read_membership(tmp_path / "membership.json") == SavedRegistration()
 
 
 @in_fake_time
@@ -308,7 +308,7 @@ async def test_a_drained_node_takes_no_new_pods(tmp_path: Path) -> None:
     setting.start()
     await setting.registration.incarnation()
     setting.registration.draining = True
-    with pytest.raises(NodeDrains, match="cilia node undrain node1"):
+    with pytest.raises(NodeDraining, match="cilia node undrain node1"):
         await setting.registration.addresses()
     await setting.stop()
 
@@ -318,22 +318,22 @@ async def test_static_pod_ip_requests_its_cidr_or_reports_the_node_owning_it(tmp
     setting = Setting(tmp_path)
     setting.start()
     await setting.registration.incarnation()
-    assert await setting.registration.addresses(Wish(fixed={4: "10.2.0.7"})) == ("10.2.0.7", "")
+    assert await setting.registration.addresses(AddressRequest(fixed={4: "10.2.0.7"})) == ("10.2.0.7", "")
     asked = [message for call, message in setting.bus.asked if call == "ipam.grow"]
     assert asked == [GrowBlocks(N1, Incarnation(1), "four", ("10.1.0.0/28",), "10.2.0.7")]
     theirs = Refused(Problem(ProblemCode.CONFLICT, "its block is that of node n2"))
     setting.bus.answers["ipam.grow"] = lambda _: theirs
     with pytest.raises(AddressTaken, match="node n2"):
-        await setting.registration.addresses(Wish(fixed={4: "10.9.0.7"}))
+        await setting.registration.addresses(AddressRequest(fixed={4: "10.9.0.7"}))
     await setting.stop()
 
 
 def test_stale_ipam_response_does_not_undo_node_drain(tmp_path: Path) -> None:
     registration = Registration(ScriptedBus().as_bus(), OWN, AddressPool([4]), tmp_path / "x", _ignore, at_once)
-    registration.learn_draining(draining=True, sequence=9)
-    registration.learn_draining(draining=False, sequence=8)
+    registration.record_draining(draining=True, sequence=9)
+    registration.record_draining(draining=False, sequence=8)
     assert registration.draining
-    registration.learn_draining(draining=False, sequence=10)
+    registration.record_draining(draining=False, sequence=10)
     assert not registration.draining
 
 
@@ -347,7 +347,7 @@ async def test_pod_ip_allocation_waits_until_pool_config_is_known(tmp_path: Path
     setting.pool.set_pools({"four": before}, ["four"])
     setting.start()
     await setting.registration.incarnation()
-    wish = Wish(fixed={4: "10.2.0.5"})
+    wish = AddressRequest(fixed={4: "10.2.0.5"})
     with pytest.raises(PoolExhausted, match=r"not yet received the address pool that contains 10\.2\.0\.0/28"):
         await setting.registration.addresses(wish)
     setting.ipam.blocks = iter(["10.2.0.0/28"])  # a grant that the node doesn't say it knows
@@ -365,7 +365,7 @@ async def test_pod_ip_allocation_waits_until_pool_config_is_known(tmp_path: Path
 @in_fake_time
 async def test_node_reregisters_if_it_loses_a_pod_cidr_during_registration(tmp_path: Path) -> None:
     setting = Setting(tmp_path)
-    setting.registration.learn_blocks((), sequence=1000)
+    setting.registration.record_blocks((), sequence=1000)
     setting.start()
     await setting.registration.incarnation()
     assert setting.bus.calls().count("ipam.register") == 2
@@ -390,5 +390,5 @@ async def test_pod_that_needs_a_pod_cidr_does_not_wait_for_the_background_retry(
 
 def test_membership_file_with_invalid_utf8_is_set_aside(tmp_path: Path) -> None:
     (tmp_path / "membership.json").write_bytes(b'{"incarnation": 1, "blocks": ["\xff"]}')
-    assert read_membership(tmp_path / "membership.json") == Kept()
+    assert read_membership(tmp_path / "membership.json") == SavedRegistration()
     assert (tmp_path / "membership.json.damaged").exists()

@@ -8,7 +8,14 @@ import pytest
 from cilia.contracts.tables import Pool
 from services.agent.errors import UnknownBlock
 from services.agent.network.node import releases
-from services.agent.network.node.pool import MAX_RELEASES, REST_SECONDS, SPARE_SECONDS, Addresses, AddressPool, Wish
+from services.agent.network.node.pool import (
+    MAX_RELEASES,
+    REUSE_DELAY_SECONDS,
+    SPARE_SECONDS,
+    Addresses,
+    AddressPool,
+    AddressRequest,
+)
 from services.agent.network.node.releases import RELEASES_FILE, read_releases, write_releases
 
 BLOCKS = ("10.1.0.0/28", "fd00:1::/64")
@@ -21,7 +28,7 @@ def file(tmp_path: Path) -> Path:
 
 def start(file: Path, blocks: tuple[str, ...] = BLOCKS, now: float = 1.0) -> AddressPool:
     pool = AddressPool([4, 6], lambda: now, released=read_releases(file), save=partial(write_releases, file))
-    pool.hold(blocks)
+    pool.set_blocks(blocks)
     return pool
 
 
@@ -38,14 +45,14 @@ def test_freed_pod_ips_keep_reuse_order_across_restarts(file: Path) -> None:
     assert not {first.ipv6, second.ipv6} & {each.ipv6 for each in given}
 
 
-@pytest.mark.parametrize(("seconds", "low"), [(REST_SECONDS - 1, (4,)), (REST_SECONDS + 1, ())])
+@pytest.mark.parametrize(("seconds", "low"), [(REUSE_DELAY_SECONDS - 1, (4,)), (REUSE_DELAY_SECONDS + 1, ())])
 def test_agent_restart_neither_ends_nor_extends_pod_ip_reuse_delay(
     file: Path, seconds: float, low: tuple[int, ...]
 ) -> None:
     pool = start(file)
     for each in [pool.allocate() for _ in range(10)]:
         pool.release(each)
-    assert start(file, now=1.0 + seconds).low == low
+    assert start(file, now=1.0 + seconds).low_families == low
 
 
 def test_pod_ip_freed_before_node_registration_gets_reuse_delay(file: Path) -> None:
@@ -53,7 +60,7 @@ def test_pod_ip_freed_before_node_registration_gets_reuse_delay(file: Path) -> N
     with pytest.raises(UnknownBlock):
         pool.claim(held)
     pool.release(held)
-    pool.hold(BLOCKS)
+    pool.set_blocks(BLOCKS)
     assert pool.allocate().ipv4 == "10.1.0.3"
 
 
@@ -61,7 +68,7 @@ def test_pod_ip_reuse_delay_persists_when_its_pool_config_arrives(file: Path) ->
     write_releases(file, {"10.2.0.1": 1.0})
     pool = start(file, blocks=(*BLOCKS, "10.2.0.0/28"))
     pool.set_pools({"default": Pool("10.1.0.0/16", 28), "blue": Pool("10.2.0.0/16", 28)}, ["default"])
-    assert pool.allocate(Wish(pools={4: "blue"})).ipv4 == "10.2.0.2"
+    assert pool.allocate(AddressRequest(pools={4: "blue"})).ipv4 == "10.2.0.2"
 
 
 def test_reused_pod_ip_is_not_allocated_twice_after_pod_cidr_is_added(file: Path) -> None:

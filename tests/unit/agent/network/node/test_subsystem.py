@@ -13,7 +13,7 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.ipam import Registered, RegisterNode
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import Node, Pool
-from services.agent.base.address import number, packed
+from services.agent.base.address import ip_to_int, pack_ip
 from services.agent.config import Config
 from services.agent.datapath.drift.subsystem import DriftChecks
 from services.agent.datapath.kernel import Kernel
@@ -106,7 +106,7 @@ async def test_gateway_ip_is_programmed_before_agent_subsystems_learn_of_registr
         "first: 10.1.0.1, 1 in the map",
         "second: 10.1.0.1, 1 in the map",
     ]
-    assert gateways.held == {GatewayFamily.IPV4: packed(number("10.1.0.1"))}
+    assert gateways.held == {GatewayFamily.IPV4: pack_ip(ip_to_int("10.1.0.1"))}
 
 
 async def test_agent_status_shows_node_registration_state(setting: Setting) -> None:
@@ -152,13 +152,13 @@ def test_agent_runs_separate_sync_loop_for_each_cluster_state_table(setting: Set
 
 
 async def test_drift_check_repairs_gateway_map(setting: Setting) -> None:
-    setting.subsystem.gateways.write({number("10.1.0.1")})
+    setting.subsystem.gateways.write({ip_to_int("10.1.0.1")})
     (look,) = setting.kernel.drift_checks.groups["address"].looks.values()
     assert [drift.differences for drift in await look()] == [()]
-    setting.kernel.fake_objects.map(maps.GATEWAYS).held[GatewayFamily.IPV4] = packed(number("10.9.9.9"))
+    setting.kernel.fake_objects.map(maps.GATEWAYS).held[GatewayFamily.IPV4] = pack_ip(ip_to_int("10.9.9.9"))
     (drift,) = await look()
     assert drift.differences == ("gateway was 10.9.9.9, not 10.1.0.1",)
-    assert setting.kernel.fake_objects.map(maps.GATEWAYS).held == {GatewayFamily.IPV4: packed(number("10.1.0.1"))}
+    assert setting.kernel.fake_objects.map(maps.GATEWAYS).held == {GatewayFamily.IPV4: pack_ip(ip_to_int("10.1.0.1"))}
 
 
 @pytest.mark.parametrize("row", [None, Node(NodeName("node1"), "192.0.2.1", pod_cidrs=("10.9.0.0/28",))])
@@ -187,8 +187,8 @@ async def test_agent_subsystems_get_node_registration_revision_before_pod_creati
 def test_a_restarted_agent_does_not_reuse_the_address_that_was_just_freed(
     setting: Setting, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    setting.subsystem.pool.hold(["10.1.0.0/28"])
+    setting.subsystem.pool.set_blocks(["10.1.0.0/28"])
     setting.subsystem.pool.release(freed := setting.subsystem.pool.allocate())
     restarted = Setting(tmp_path, monkeypatch).subsystem.pool
-    restarted.hold(["10.1.0.0/28"])
+    restarted.set_blocks(["10.1.0.0/28"])
     assert restarted.allocate() != freed

@@ -6,7 +6,7 @@ import pytest
 
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import Node
-from services.agent.network.routes.desired import NativeWay, OverlayWay, Route, Routes
+from services.agent.network.routes.desired import NativeMode, Route, Routes, VxlanMode
 
 ME, A, B = NodeName("me"), NodeName("a"), NodeName("b")
 TUNNEL = Route("169.254.1.1", 7, "10.1.0.1", onlink=True)
@@ -22,14 +22,14 @@ def feed(routes: Routes, *rows: Node, removes: tuple[NodeName, ...] = ()) -> dic
 
 
 def test_native_routes_use_node_address_as_source() -> None:
-    routes = Routes(ME, NativeWay({4: "192.0.2.1", 6: ""}))
+    routes = Routes(ME, NativeMode({4: "192.0.2.1", 6: ""}))
     feed(routes, row(A, "192.0.2.2", "10.2.0.0/26", "fd00:2::/64", ipv6="2001:db8::2"))
     assert {route.source for route in routes.desired.values()} == {"192.0.2.1", ""}
 
 
 @pytest.fixture
 def native() -> Routes:
-    return Routes(ME, NativeWay())
+    return Routes(ME, NativeMode())
 
 
 def test_pod_cidr_is_routed_via_node_address_of_same_family(native: Routes) -> None:
@@ -78,7 +78,7 @@ def test_pod_cidr_granted_locally_loses_its_remote_route(native: Routes) -> None
 
 
 def test_overlay_routes_wait_for_source_address() -> None:
-    way = OverlayWay(7)
+    way = VxlanMode(7)
     routes = Routes(ME, way)
     assert feed(routes, row(A, "192.0.2.2", "10.1.1.0/26", "fd00:1::/120")) == {}
     way.sources[4] = "10.1.0.1"
@@ -90,6 +90,6 @@ def test_overlay_routes_wait_for_source_address() -> None:
 
 
 def test_overlay_routes_ignore_node_address_change() -> None:
-    routes = Routes(ME, OverlayWay(7, {4: "10.1.0.1"}))
+    routes = Routes(ME, VxlanMode(7, {4: "10.1.0.1"}))
     assert feed(routes, row(A, "192.0.2.2", "10.1.1.0/26")) == {"10.1.1.0/26": TUNNEL}
     assert feed(routes, row(A, "192.0.2.9", "10.1.1.0/26")) == {}

@@ -8,10 +8,10 @@ import pytest
 from cilia.contracts.tables import Node
 from cilia.errors import BadConfig
 from services.agent.config import Config, NativeFallback, RoutingMode
-from services.agent.datapath.loader.datapath import needs_reload, variables
+from services.agent.datapath.loader.datapath import config_variables, needs_reload
 from services.agent.datapath.loader.devices import NodeDevices
 from services.agent.lb.balancer.settings import BalancerConfig, Dispatch
-from services.agent.network.routes.desired import Abroad, Route
+from services.agent.network.routes.desired import RemotePrefix, Route
 from services.agent.network.routes.reconciler import routes_for
 from services.agent.preflight.routing import describe_routing
 
@@ -68,7 +68,7 @@ def test_native_routing_fallback_adds_only_direct_routes_for_remote_cluster(fall
     routes = routes_with(fallback)
     routes.take_changes()
     nodes = {"10.9.0.0/16": None, "10.9.1.0/24": Node("b/n", "192.0.2.9"), "10.9.2.0/24": Node("b/f", "198.51.100.9")}
-    routes.set_abroad({ip_network(block): Abroad(node) for block, node in nodes.items()})
+    routes.set_remote_prefixes({ip_network(block): RemotePrefix(node) for block, node in nodes.items()})
     assert by_text(routes.take_changes()) == {"10.9.1.0/24": Route("192.0.2.9", source="192.0.2.1")}
 
 
@@ -83,7 +83,7 @@ def test_native_routing_fallback_adds_only_direct_routes_for_remote_cluster(fall
 )
 def test_tunnel_use_depends_on_routing_and_fallback_settings(fallback, dispatch, has_tunnel, mask):
     config = native(fallback, balancer=BalancerConfig(dispatch=Dispatch(dispatch)))
-    found = variables(config, DEVICES, kernel=(6, 1), nat_entries=64, reads_offload=False)
+    found = config_variables(config, DEVICES, kernel=(6, 1), nat_entries=64, reads_offload=False)
     assert (config.has_tunnel, found["link_mask"]) == (has_tunnel, mask)
 
 

@@ -14,7 +14,7 @@ from cilia.contracts.tables import Node
 from cilia.reconcile import reconciler as loop
 from cilia.reconcile.plan import WriteResult
 from services.agent.datapath.drift.reporter import Drift
-from services.agent.network.routes.desired import NativeWay, Network, OverlayWay, Route, Routes
+from services.agent.network.routes.desired import NativeMode, Network, Route, Routes, VxlanMode
 from services.agent.network.routes.reconciler import RouteReconciler
 from tests.unit.agent.loops import running, until
 from tests.unit.agent.tables import MirroredTable, turns
@@ -57,7 +57,7 @@ class Agent:
         self.nodes: MirroredTable[NodeName, Node] = MirroredTable()
         self.before_call: Callable[[], None] = lambda: None
         sources: dict[int, str] = {}
-        routes = Routes(ME, OverlayWay(7, sources) if overlay else NativeWay())
+        routes = Routes(ME, VxlanMode(7, sources) if overlay else NativeMode())
         self.reconciler = RouteReconciler(
             routes,
             sources,
@@ -81,7 +81,7 @@ class Agent:
 
 @pytest.fixture(autouse=True)
 def no_linger(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(loop, "LINGER_SECONDS", 0.0)
+    monkeypatch.setattr(loop, "PRUNE_DELAY_SECONDS", 0.0)
 
 
 async def test_pod_cidr_routes_track_node_changes() -> None:
@@ -120,7 +120,7 @@ async def test_unregistered_agent_removes_no_overlay_route() -> None:
     async with running(agent.reconciler.run, agent.reconciler.prune):
         agent.feed(row(A, "192.0.2.2", BLOCK_A))
         await turns()
-        assert await agent.reconciler.drift.look() == [Drift("routes", ())]
+        assert await agent.reconciler.drift.check_drift() == [Drift("routes", ())]
         assert agent.kernel.held == left
         agent.reconciler.register({4: "10.1.0.1"})
         await until(lambda: agent.reconciler.plan.is_complete)
@@ -148,7 +148,7 @@ async def test_routes_are_restored_after_link_flap() -> None:
         agent.reconciler.register({})
         await until(lambda: agent.reconciler.plan.is_complete and agent.reconciler.plan.status(BLOCK_A) == "done")
         agent.kernel.held = {STALE: Route("192.0.2.9", 2)}
-        (drift,) = await agent.reconciler.drift.look()
+        (drift,) = await agent.reconciler.drift.check_drift()
         await until(lambda: agent.kernel.held == {BLOCK_A: Route("192.0.2.2", 2)})
     assert drift.differences == (
         "the route to 10.1.1.0/26 was missing, not via 192.0.2.2",
@@ -168,7 +168,7 @@ async def test_route_written_during_drift_check_is_not_reported() -> None:
             agent.feed(row(B, "192.0.2.3", BLOCK_B))
 
         agent.before_call = change
-        assert await agent.reconciler.drift.look() == [Drift("routes", ())]
+        assert await agent.reconciler.drift.check_drift() == [Drift("routes", ())]
         await until(lambda: agent.kernel.held.keys() == {BLOCK_A, BLOCK_B})
 
 

@@ -21,7 +21,7 @@ from services.agent.network.routes.table import (
     RTM_NEWROUTE,
     RTMSG,
     RouteTable,
-    is_as_wanted,
+    matches_desired,
 )
 
 BLOCK, BLOCK6 = ip_network("10.1.1.0/26"), ip_network("fd00:1::/120")
@@ -145,4 +145,4 @@ def test_closing_route_table_closes_netlink_socket(kernel: KernelNetlink) -> Non
     ],
 )
 def test_route_comparison_allows_only_device_to_be_unspecified(present: Route, wanted: Route, same: bool) -> None:
-    assert is_as_wanted(present, wanted) is same
+    assert matches_desired(present, wanted) is same

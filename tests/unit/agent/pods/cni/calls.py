@@ -5,15 +5,15 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from services.agent.pods.cni.deletions import Deletions
+from services.agent.pods.cni.deletions import SavedDeletions
 from services.agent.pods.cni.plugin import Plugin
-from services.agent.pods.endpoint.removals import Removals
+from services.agent.pods.endpoint.removals import RemovalQueue
 from services.agent.pods.endpoint.store import Pod
 from services.agent.pods.workloads.pods import KubernetesPods
 from tests.unit.agent.pods.endpoint.node import NETNS, Node
 
 
-class Told(NamedTuple):
+class CniResult(NamedTuple):
     """Exit status and document of a call; an empty one where nothing was printed."""
 
     status: int
@@ -30,8 +30,8 @@ class Runtime:
     def __init__(self, directory: Path, pods: KubernetesPods | None = None) -> None:
         self.node = Node()
         self.broken = ""
-        self.deletions = Deletions(directory)
-        self.removals = Removals(self.node.lifecycle.finish)
+        self.deletions = SavedDeletions(directory)
+        self.removals = RemovalQueue(self.node.lifecycle.finish_removal)
         self.plugin = Plugin(
             self.node.endpoints,
             self.node.lifecycle,
@@ -48,12 +48,12 @@ class Runtime:
     async def _has_process(self, _pod: Pod) -> bool:
         return False
 
-    async def call(self, command: str, container: str = "one", /, *, arguments: str = "", **members: Any) -> Told:
+    async def call(self, command: str, container: str = "one", /, *, arguments: str = "", **members: Any) -> CniResult:
         """Call the plugin for a container, with more members of the configuration."""
         environment = environment_of(command, container, arguments)
         configuration = {"cniVersion": "1.0.0", "name": "cilia", "type": "cilia-cni", **members}
-        status, output = await self.plugin.answer(environment, json.dumps(configuration).encode())
-        return Told(status, json.loads(output or b"{}"))
+        status, output = await self.plugin.handle_request(environment, json.dumps(configuration).encode())
+        return CniResult(status, json.loads(output or b"{}"))
 
     def pods(self) -> dict[str, Pod]:
         """Return the pods that aren't going, by attachment."""

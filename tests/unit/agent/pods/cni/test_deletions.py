@@ -64,7 +64,7 @@ async def test_restarted_agent_does_not_restore_pod_queued_for_deletion(tmp_path
     (tmp_path / "1.del").write_bytes(message("DEL", "one"))
     runtime.node.kernel.journal.clear()
     runtime.node.start()
-    runtime.deletions.mark(runtime.node.endpoints)
+    runtime.deletions.mark_disconnecting(runtime.node.endpoints)
     await runtime.node.restore()
     assert "enter one" not in runtime.node.kernel.journal
     assert runtime.node.is_clean()

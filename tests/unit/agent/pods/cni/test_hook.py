@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.fakes.clock import in_fake_time
-from tests.unit.agent.pods.cni.calls import Runtime, Told
+from tests.unit.agent.pods.cni.calls import CniResult, Runtime
 
 ID = "d3ffc4c8fe443de5974fb1abbde75fd8"
 
@@ -24,13 +24,13 @@ def store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-async def call(runtime: Runtime, **annotations: str) -> Told:
+async def call(runtime: Runtime, **annotations: str) -> CniResult:
     """Call the hook as podman does, for a container with annotations of ours."""
     given = {f"cilia.io/{name}": value for name, value in annotations.items()}
     state = {"ociVersion": "1.0.2", "id": ID, "status": "creating", "pid": os.getpid(), "annotations": given}
     state["bundle"] = f"overlay-containers/{ID}/userdata"
-    status, output = await runtime.plugin.answer({"CNI_COMMAND": "HOOK"}, json.dumps(state).encode())
-    return Told(status, json.loads(output or b"{}"))
+    status, output = await runtime.plugin.handle_request({"CNI_COMMAND": "HOOK"}, json.dumps(state).encode())
+    return CniResult(status, json.loads(output or b"{}"))
 
 
 def own_labels(runtime: Runtime) -> dict[str, list[str]]:
@@ -105,7 +105,7 @@ async def test_unreadable_podman_store_returns_io_error(tmp_path: Path, store: P
 
 @in_fake_time
 async def test_podman_hook_rejects_malformed_container_state(tmp_path: Path) -> None:
-    status, output = await Runtime(tmp_path).plugin.answer({"CNI_COMMAND": "HOOK"}, b'{"pid": "x"}')
+    status, output = await Runtime(tmp_path).plugin.handle_request({"CNI_COMMAND": "HOOK"}, b'{"pid": "x"}')
     assert (status, json.loads(output)["code"]) == (1, 6)
 
 

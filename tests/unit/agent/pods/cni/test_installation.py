@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from services.agent.pods.cni.installation import PROGRAM, configuration, install, uninstall
+from services.agent.pods.cni.installation import PROGRAM, install, render_conflist, uninstall
 from services.agent.pods.cni.settings import CniConfig
 
 SOCKET, DELETIONS = Path("/run/x.cni"), Path("/var/x")
@@ -85,5 +85,5 @@ def test_cni_install_is_atomic_when_killed(config: CniConfig, tmp_path: Path) ->
 
 @pytest.mark.parametrize(("chained", "asking"), [((), ["cilia-cni"]), (("portmap",), ["portmap"])])
 def test_only_one_chained_cni_plugin_gets_port_mappings_capability(chained: tuple[str, ...], asking: list[str]) -> None:
-    plugins = json.loads(configuration(CniConfig(chained=chained), SOCKET, DELETIONS, for_kubernetes=True))["plugins"]
+    plugins = json.loads(render_conflist(CniConfig(chained=chained), SOCKET, DELETIONS, for_kubernetes=True))["plugins"]
     assert [each["type"] for each in plugins if each["capabilities"].get("portMappings")] == asking

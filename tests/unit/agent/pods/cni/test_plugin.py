@@ -7,7 +7,7 @@ import pytest
 
 from cilia.contracts.ids import NodeName
 from cilia.errors import Unavailable
-from services.agent.errors import NodeDrains, PoolExhausted
+from services.agent.errors import NodeDraining, PoolExhausted
 from tests.fakes.clock import in_fake_time, settle
 from tests.unit.agent.loops import running
 from tests.unit.agent.pods.cni.calls import Runtime
@@ -84,7 +84,7 @@ async def test_cni_del_returns_after_disconnect_and_cleans_up_in_background(tmp_
     assert await runtime.call("DEL") == (0, {})
     kernel = runtime.node.kernel
     assert (kernel.table, kernel.ipcache, list(kernel.links)) == ({}, {}, ["lxc1"])
-    assert runtime.node.renewed == list(pod.numbers)  # flows that are known are decided anew
+    assert runtime.node.renewed == list(pod.address_ints)  # flows that are known are decided anew
     assert runtime.node.pool.used == 1
     async with running(runtime.removals.run):
         await settle()
@@ -130,7 +130,7 @@ async def test_failed_cni_add_error_code_indicates_retryability(tmp_path: Path, 
 
 
 @in_fake_time
-@pytest.mark.parametrize("error", [Unavailable("identity", "the bus is away"), NodeDrains(NodeName("node1"))])
+@pytest.mark.parametrize("error", [Unavailable("identity", "the bus is away"), NodeDraining(NodeName("node1"))])
 async def test_cni_status_succeeds_even_while_cni_add_fails(tmp_path: Path, error: Exception) -> None:
     runtime = Runtime(tmp_path)
     runtime.node.kernel.fail = {"publish": error}

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from services.agent.pods.cni.socket import MAX_BYTES, PluginSocket, read_message, sizes_of
+from services.agent.pods.cni.socket import MAX_BYTES, PluginSocket, parse_sizes, read_message
 from tests.unit.agent.loops import running, until
 from tests.unit.agent.pods.cni.calls import message
 
@@ -67,7 +67,7 @@ async def test_cni_plugin_exit_cancels_its_request_unless_it_is_cni_del(tmp_path
 @pytest.mark.parametrize("line", [b"", b"\n", b"7\n", b"a b\n", b"-1 5\n", b"1 %d\n" % MAX_BYTES])
 async def test_cni_socket_client_with_wrong_protocol_is_disconnected(tmp_path: Path, line: bytes) -> None:
     with pytest.raises(ValueError):  # noqa: PT011
-        sizes_of(line)
+        parse_sizes(line)
     async with served(tmp_path) as (slow, path):
         reader, writer = await asyncio.open_unix_connection(path)
         writer.write(line)

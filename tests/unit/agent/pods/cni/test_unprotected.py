@@ -14,7 +14,7 @@ import pytest
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.namespaces import create_namespace, delete_namespace
 from cilia.net.netns import inside
-from services.agent.datapath.netlink.notices import Notices
+from services.agent.datapath.netlink.notifications import Monitor
 from services.agent.datapath.netlink.queries import ifindex
 from services.agent.datapath.netlink.worker import Worker
 from services.agent.pods.cni.unprotected import Container, Containers, UnprotectedContainers, read_containers
@@ -107,7 +107,7 @@ class DisturbedWorker(Worker):
 
 @in_fake_time
 async def test_failed_unmanaged_container_scan_is_retried() -> None:
-    containers = UnprotectedContainers(cast(Notices, None), DisturbedWorker(), [])
+    containers = UnprotectedContainers(cast(Monitor, None), DisturbedWorker(), [])
     async with running(containers.run):
         await asyncio.sleep(60)
     assert containers.descriptions() == ("web by veth1",)

@@ -13,13 +13,13 @@ from cilia.contracts.agent import CreateEndpoint
 from cilia.contracts.identity_service import Published
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, NodeName, Revision
 from cilia.contracts.tables import Endpoint
-from services.agent.errors import NotRecorded
-from services.agent.network.node.pool import ANY, Addresses, AddressPool, Wish
+from services.agent.errors import RecordWriteFailed
+from services.agent.network.node.pool import ANY_ADDRESS, Addresses, AddressPool, AddressRequest
 from services.agent.pods.endpoint.lifecycle import EndpointLifecycle
-from services.agent.pods.endpoint.parts import Parts
+from services.agent.pods.endpoint.parts import LifecycleDeps
 from services.agent.pods.endpoint.publication import row_of
 from services.agent.pods.endpoint.records import RecordCounters
-from services.agent.pods.endpoint.republication import Republication
+from services.agent.pods.endpoint.republication import Republisher
 from services.agent.pods.endpoint.restore import restore
 from services.agent.pods.endpoint.store import Endpoints, Pod
 from services.agent.pods.endpoint.veth import PodLink
@@ -83,7 +83,7 @@ class FakeKernel:
         if "table" in self.fail:
             raise self.fail["table"]
         self.journal.append(f"enter {pod.name}")
-        for address in pod.numbers:
+        for address in pod.address_ints:
             self.table[address] = (pod.identity, slot, pod.audit)
 
     def remove(self, address: int, /) -> None:
@@ -106,7 +106,7 @@ class FakeKernel:
     def release(self, identity: Identity) -> None:
         self.policies.pop(identity, None)
 
-    def in_force(self, identity: Identity) -> bool:
+    def is_enforced(self, identity: Identity) -> bool:
         return self.policies.get(identity, False)
 
     async def wait_realised(self, identity: Identity, revision: Revision) -> None:
@@ -138,13 +138,13 @@ class FakeServices:
         await self.registered.wait()
         return self.current
 
-    async def addresses(self, wish: Wish = ANY, /) -> Addresses:
+    async def addresses(self, wish: AddressRequest = ANY_ADDRESS, /) -> Addresses:
         return self._pool.allocate(wish)
 
-    async def wait_known(self, pod: Pod, revision: Revision, *, seconds: float) -> None:
+    async def wait_propagated(self, pod: Pod, revision: Revision, *, seconds: float) -> None:
         await self._kernel.do("known", f"{pod.identity}@{revision}")
 
-    def forget_known(self, identity: Identity) -> None:
+    def forget_propagation(self, identity: Identity) -> None:
         self.unaware.pop(identity, None)
 
     async def publish(self, pod: Pod, incarnation: Incarnation) -> Published:
@@ -154,12 +154,12 @@ class FakeServices:
         self.rows[pod.id] = row
         return Published(row, Revision(10 + len(self.rows)))
 
-    async def at_least(self, revision: Revision) -> Mapping[EndpointId, Endpoint]:
+    async def wait_for_rows(self, revision: Revision) -> Mapping[EndpointId, Endpoint]:
         """Return the rows as the node's mirror has them, once it is that far."""
         await self.mirrored.wait_until(lambda: self.mirror_revision >= revision)
         return dict(self.rows)
 
-    async def next(self, revision: Revision) -> Revision:
+    async def wait_newer(self, revision: Revision) -> Revision:
         """Wait until the node's mirror has gone on."""
         await self.mirrored.wait_until(lambda: self.mirror_revision > revision)
         return Revision(self.mirror_revision)
@@ -209,7 +209,7 @@ class FakeHolds:
     def is_held_for_all(self, endpoint):
         return endpoint in self.held
 
-    def nodes_of(self, endpoint):
+    def awaited_nodes(self, endpoint):
         return ()
 
     def __len__(self):
@@ -232,7 +232,7 @@ class MemoryRecords:
 
     def save(self, pod: Pod) -> None:
         if self.is_full and pod.id not in self.pods:
-            raise NotRecorded(Path("state"), OSError(28, "No space left on device"))
+            raise RecordWriteFailed(Path("state"), OSError(28, "No space left on device"))
         self.pods[pod.id] = pod
 
     async def run(self) -> None:
@@ -253,13 +253,13 @@ class Node:
     def start(self, *blocks: str) -> None:
         """Start an agent over what a former one left."""
         self.pool = AddressPool([4], released=self.released, save=self._save_releases)
-        self.pool.hold(blocks or (BLOCK,))
+        self.pool.set_blocks(blocks or (BLOCK,))
         self.services = FakeServices(self.kernel, self.pool)
         self.endpoints = Endpoints(self.records.pods.values())
         self.renewed: list[int] = []
         self.purged: list[int] = []
         self.holds = FakeHolds()
-        self.parts = Parts(
+        self.parts = LifecycleDeps(
             endpoints=self.endpoints,
             records=self.records,
             pool=self.pool,
@@ -275,7 +275,7 @@ class Node:
             mtu_bytes=lambda: 1450,
         )
         self.lifecycle = EndpointLifecycle(self.parts)
-        self.republication = Republication(self.parts, self.lifecycle, self.services, NODE)
+        self.republication = Republisher(self.parts, self.lifecycle, self.services, NODE)
         self.unaware = self.services.unaware.get
 
     def _save_releases(self, released: Mapping[str, float]) -> None:

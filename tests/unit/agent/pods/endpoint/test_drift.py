@@ -12,14 +12,14 @@ from cilia.abi.structs import Endpoint as EndpointValue
 from cilia.abi.structs import EndpointKey
 from cilia.contracts.ids import EndpointId, Identity
 from cilia.datapath.errors import MapFull
-from services.agent.base.address import Prefix, number, packed
+from services.agent.base.address import Prefix, ip_to_int, pack_ip
 from services.agent.network.ipcache.revisions import AddressRevisions
 from services.agent.pods.endpoint.drift import EndpointDrift, LinkDrift
 from services.agent.pods.endpoint.maps import EndpointMap
 from services.agent.pods.endpoint.store import Endpoints, Pod
 from tests.unit.agent.maps import FakeMap, FakeObjects
 
-IPV4, IPV6 = number("10.1.0.5"), number("fd00::5")
+IPV4, IPV6 = ip_to_int("10.1.0.5"), ip_to_int("fd00::5")
 POD = Pod(
     id=EndpointId(7),
     namespace="shop",
@@ -43,7 +43,7 @@ class Revisions:
         self.renewed: list[Prefix] = []
         self.changes = 0
 
-    def note_change(self) -> None:
+    def invalidate_verdicts(self) -> None:
         self.changes += 1
 
     def renew(self, prefix: Prefix) -> None:
@@ -115,16 +115,16 @@ def test_restarted_agent_loads_existing_endpoint_map_entries(table: Table) -> No
 
 
 async def test_untouched_endpoint_map_reports_no_drift(table: Table) -> None:
-    (drift,) = await table.drift.look()
+    (drift,) = await table.drift.check_drift()
     assert drift.differences == ()
 
 
 async def test_repairing_endpoint_map_drift_reevaluates_flows(table: Table) -> None:
-    foreign, before = number("10.1.0.99"), table.map.read()
-    table.kernel.held[EndpointKey(packed(IPV4))] = before[IPV4]._replace(flags=1)
-    del table.kernel.held[EndpointKey(packed(IPV6))]
-    table.kernel.held[EndpointKey(packed(foreign))] = before[IPV4]
-    (drift,) = await table.drift.look()
+    foreign, before = ip_to_int("10.1.0.99"), table.map.read()
+    table.kernel.held[EndpointKey(pack_ip(IPV4))] = before[IPV4]._replace(flags=1)
+    del table.kernel.held[EndpointKey(pack_ip(IPV6))]
+    table.kernel.held[EndpointKey(pack_ip(foreign))] = before[IPV4]
+    (drift,) = await table.drift.check_drift()
     assert drift.part == "endpoints"
     assert [each.partition(" was ")[0] for each in drift.differences] == ["10.1.0.5", "fd00::5", "10.1.0.99"]
     assert "was missing, not Endpoint(" in drift.differences[1]
@@ -136,12 +136,12 @@ async def test_repairing_endpoint_map_drift_reevaluates_flows(table: Table) -> N
 async def test_pod_added_during_drift_check_is_not_reported(table: Table) -> None:
     def come() -> None:
         table.during = lambda: None
-        table.map.put(number("10.1.0.6"), table.map.entries[IPV4])
+        table.map.put(ip_to_int("10.1.0.6"), table.map.entries[IPV4])
 
     table.during = come
-    (drift,) = await table.drift.look()
+    (drift,) = await table.drift.check_drift()
     assert drift.differences == ()
-    assert number("10.1.0.6") in table.map.read()
+    assert ip_to_int("10.1.0.6") in table.map.read()
 
 
 async def test_pod_with_lost_veth_is_recovered_and_reported() -> None:
@@ -156,7 +156,7 @@ async def test_pod_with_lost_veth_is_recovered_and_reported() -> None:
     for devices, lost in (([(42, "lxc7")], False), ([(43, "lxc7")], True), ([(42, "lxc8")], True), ([], True)):
         recovered.clear()
         drift = LinkDrift(Endpoints([POD, *others]), recover, in_place, lambda devices=devices: devices)  # type: ignore[misc]
-        (told,) = await drift.look()
+        (told,) = await drift.check_drift()
         assert recovered == ([POD.id] if lost else [])
         assert told.differences == (("shop/web had lost its device lxc7",) if lost else ())
 

@@ -14,7 +14,7 @@ from cilia.contracts.tables import Node
 from cilia.errors import NoResponders
 from services.agent.base.address import cidr_of
 from services.agent.pods.endpoint.hold_map import HoldMap
-from services.agent.pods.endpoint.holds import MAX_UNLISTED_NODES, Holds
+from services.agent.pods.endpoint.holds import MAX_UNLISTED_NODES, TrafficHolds
 from services.agent.pods.endpoint.previous_owners import PreviousOwners
 from services.agent.pods.endpoint.store import Endpoints
 from tests.fakes.clock import in_fake_time
@@ -43,7 +43,7 @@ class Cluster:
 
     def restart(self):
         table = HoldMap(self.objects)
-        self.holds = Holds(
+        self.holds = TrafficHolds(
             self,
             "n1",
             table=table,
@@ -143,7 +143,7 @@ async def test_drift_check_restores_deleted_map_entry_that_blocks_new_pod_traffi
     cluster = Cluster()
     await cluster.connect()
     HoldMap(cluster.objects).replace(VAULT.id, {})
-    assert [drift.total for _ in range(2) for drift in await cluster.holds.look()] == [1, 0]
+    assert [drift.total for _ in range(2) for drift in await cluster.holds.check_drift()] == [1, 0]
     assert cluster.held() == DEAD_BLOCK
 
 
@@ -151,5 +151,5 @@ async def test_drift_check_restores_deleted_map_entry_that_blocks_new_pod_traffi
 async def test_drift_check_removes_externally_added_node_wide_traffic_block():
     cluster = Cluster()
     HoldMap(cluster.objects).hold_node(is_held=True)
-    assert [drift.total for _ in range(2) for drift in await cluster.holds.look()] == [1, 0]
+    assert [drift.total for _ in range(2) for drift in await cluster.holds.check_drift()] == [1, 0]
     assert not HoldMap(cluster.objects).holds_node

@@ -14,17 +14,17 @@ from cilia.contracts.messages import Problem, ProblemCode
 from cilia.datapath.errors import MapFull
 from cilia.errors import Refused, Unavailable
 from cilia.net.netns import NoNetworkNamespace, netns_cookie
-from services.agent.base.address import number
+from services.agent.base.address import ip_to_int
 from services.agent.errors import (
-    ExistsOtherwise,
+    CallTimedOut,
+    EndpointConflict,
     InterfaceTaken,
     LinkFailed,
     NameTaken,
-    NoSlot,
-    NotRecorded,
+    NoPolicySlot,
     PolicyDoesNotFit,
     PoolExhausted,
-    TooSlow,
+    RecordWriteFailed,
     UnknownEndpoint,
 )
 from tests.fakes.clock import in_fake_time, now, settle
@@ -43,8 +43,8 @@ async def test_created_pod_has_veth_endpoint_record_bpf_map_entry_and_policy() -
     pod = await node.create()
     assert (pod.ipv4, pod.gateway, pod.identity, pod.host_interface) == ("10.1.0.2", "10.1.0.1", WEB, "lxc1")
     assert pod.ifindex == node.kernel.links["lxc1"]
-    assert node.kernel.table == {number(pod.ipv4): (WEB, 100, False)}
-    assert node.kernel.ipcache == {number(pod.ipv4): WEB}
+    assert node.kernel.table == {ip_to_int(pod.ipv4): (WEB, 100, False)}
+    assert node.kernel.ipcache == {ip_to_int(pod.ipv4): WEB}
     assert node.records.pods == {pod.id: pod}
     assert node.kernel.policies == {WEB: True}
 
@@ -80,7 +80,7 @@ async def test_pod_state_file_is_saved_before_kernel_changes() -> None:
         ("publish", Unavailable("identity", "no answer")),
         ("table", MapFull("cilia_endpoints", 16, 7, key=b"", done=0)),
         ("policy", PolicyDoesNotFit(WEB, 100, 10)),
-        ("policy", NoSlot(WEB, 4095)),
+        ("policy", NoPolicySlot(WEB, 4095)),
     ],
 )
 @in_fake_time
@@ -111,7 +111,7 @@ async def test_veth_setup_failure_unregisters_the_endpoint() -> None:
 async def test_endpoint_create_timeout_names_pending_step_and_rolls_back(step: str, pending: str) -> None:
     node = Node()
     node.kernel.slow = {step: 60}
-    with pytest.raises(TooSlow, match=f"{pending} took longer than 5 s"):
+    with pytest.raises(CallTimedOut, match=f"{pending} took longer than 5 s"):
         await node.create(timeout_seconds=5)
     assert node.is_clean()
     assert now() == 5
@@ -170,7 +170,7 @@ async def test_endpoint_create_fails_when_address_pool_is_exhausted() -> None:
 async def test_endpoint_create_on_full_disk_releases_address() -> None:
     node = Node()
     node.records.is_full = True
-    with pytest.raises(NotRecorded, match="No space"):
+    with pytest.raises(RecordWriteFailed, match="No space"):
         await node.create()
     assert node.is_clean()
     node.records.is_full = False
@@ -233,7 +233,7 @@ async def test_pod_deletion_removes_all_its_state_including_conntrack_entries() 
     node.kernel.journal.clear()
     await node.lifecycle.delete(EndpointReference(id=pod.id))
     assert node.is_clean()
-    assert node.purged == [number(pod.ipv4)]
+    assert node.purged == [ip_to_int(pod.ipv4)]
     assert node.kernel.journal == ["leave", "unlink lxc1", "withdraw 1"]
 
 
@@ -324,7 +324,7 @@ async def test_relabelled_pod_switches_identity_once_new_policy_is_enforced() ->
     assert (relabelled.id, relabelled.identity) == (pod.id, DB)
     assert node.kernel.journal == ["publish web for 7", "policy 301@11", "known 301@11", "enter web"]
     assert node.kernel.policies == {DB: True}
-    assert node.kernel.table == {number(pod.ipv4): (DB, 101, False)}
+    assert node.kernel.table == {ip_to_int(pod.ipv4): (DB, 101, False)}
 
 
 @in_fake_time
@@ -338,7 +338,7 @@ async def test_abandoned_pod_label_change_keeps_old_identity() -> None:
             await node.lifecycle.relabel(RelabelEndpoint(named("web"), {"app": "db"}))
     node.kernel.realises = True
     assert node.endpoints.get(pod.id) == pod
-    assert node.kernel.table[pod.numbers[0]][0] == WEB
+    assert node.kernel.table[pod.address_ints[0]][0] == WEB
     assert await node.lifecycle.republish(pod.id)
     assert (node.services.rows[pod.id].identity, node.kernel.policies) == (WEB, {WEB: True})
 
@@ -370,11 +370,11 @@ async def test_pod_being_deleted_cannot_be_relabelled() -> None:
 async def test_changing_endpoint_audit_mode_reevaluates_its_flows() -> None:
     node = Node()
     pod = await node.create()
-    audited = await node.lifecycle.audit(AuditEndpoint(named("web"), audit=True))
+    audited = await node.lifecycle.set_audit_mode(AuditEndpoint(named("web"), audit=True))
     assert audited.audit
     assert node.records.pods[pod.id].audit
-    assert node.kernel.table == {number(pod.ipv4): (WEB, 100, True)}
-    assert node.renewed == [number(pod.ipv4)]
+    assert node.kernel.table == {ip_to_int(pod.ipv4): (WEB, 100, True)}
+    assert node.renewed == [ip_to_int(pod.ipv4)]
 
 
 @in_fake_time
@@ -383,7 +383,7 @@ async def test_audit_mode_change_does_not_restore_pod_being_deleted() -> None:
     await node.create()
     node.services.withdraws = False
     await node.lifecycle.delete(named("web"))
-    await node.lifecycle.audit(AuditEndpoint(named("web"), audit=True))
+    await node.lifecycle.set_audit_mode(AuditEndpoint(named("web"), audit=True))
     assert not node.kernel.table
 
 
@@ -409,7 +409,7 @@ async def test_endpoint_create_replaces_same_named_pod_whose_veth_is_gone() -> N
     fresh = await node.create(netns="/proc/self/ns/net")
     assert fresh.id != former.id
     assert node.kernel.links == {fresh.host_interface: fresh.ifindex}
-    assert set(node.kernel.table) == set(fresh.numbers)
+    assert set(node.kernel.table) == set(fresh.address_ints)
     assert list(node.records.pods) == [fresh.id]
 
 
@@ -454,9 +454,11 @@ async def test_concurrent_pod_label_changes_are_all_applied() -> None:
     node = Node()
     await node.create(namespace_labels={"team": "red"})
     patches: list[dict[str, str | None]] = [{"a": "1"}, {"b": "2"}, {"a": None, "c": ""}]
-    *_, pod = await asyncio.gather(*(node.lifecycle.label(LabelEndpoint(named("web"), each)) for each in patches))
+    *_, pod = await asyncio.gather(
+        *(node.lifecycle.update_labels(LabelEndpoint(named("web"), each)) for each in patches)
+    )
     assert split_workload(pod.labels) == ({"app": "web", "b": "2", "c": ""}, {"team": "red"})
-    pod = await node.lifecycle.label(LabelEndpoint(named("web"), {"app": "db"}, replace=True))
+    pod = await node.lifecycle.update_labels(LabelEndpoint(named("web"), {"app": "db"}, replace=True))
     assert split_workload(pod.labels) == ({"app": "db"}, {"team": "red"})
 
 
@@ -464,7 +466,7 @@ async def test_concurrent_pod_label_changes_are_all_applied() -> None:
 async def test_repeated_endpoint_create_with_different_labels_or_addresses_is_rejected() -> None:
     node = Node()
     await node.create()
-    with pytest.raises(ExistsOtherwise, match="different labels"):
+    with pytest.raises(EndpointConflict, match="different labels"):
         await node.create(namespace_labels={"team": "red"})
-    with pytest.raises(ExistsOtherwise, match="different addresses"):
+    with pytest.raises(EndpointConflict, match="different addresses"):
         await node.create(addresses=("10.1.0.60",))

@@ -12,9 +12,9 @@ def test_previous_ip_owner_is_remembered_until_nodes_confirm_new_pod(tmp_path):
     file = tmp_path / "owners"
     PreviousOwners(file).add(["10.0.0.2", ""], WEB)
     PreviousOwners(file).add(["10.0.0.2"], DB)
-    assert PreviousOwners(file).of(["10.0.0.2", ""]) == [WEB]
+    assert PreviousOwners(file).for_addresses(["10.0.0.2", ""]) == [WEB]
     PreviousOwners(file).remove(["10.0.0.2"])
-    assert PreviousOwners(file).of(["10.0.0.2"]) == []
+    assert PreviousOwners(file).for_addresses(["10.0.0.2"]) == []
 
 
 @pytest.mark.parametrize("damage", [b'["10.0.0.9",[["k8s', b"\0\0", b'["\xff",null]', b"{}"])
@@ -22,7 +22,7 @@ def test_corrupt_line_in_ip_owner_history_file_does_not_affect_other_records(tmp
     file = tmp_path / "owners"
     file.write_bytes(b'["10.0.0.2",[["k8s:app=web"],["n2"]]]\n' + damage)
     PreviousOwners(file).add(["10.0.0.3"], DB)
-    assert PreviousOwners(file).of(["10.0.0.2", "10.0.0.3"]) == [WEB, DB]
+    assert PreviousOwners(file).for_addresses(["10.0.0.2", "10.0.0.3"]) == [WEB, DB]
     assert len(file.read_bytes().split()) == 2
 
 
@@ -32,7 +32,7 @@ def test_ip_owner_history_file_keeps_only_latest_records(tmp_path, monkeypatch):
     for address in addresses:
         owners.add([address], WEB)
         assert len(file.read_bytes().split()) <= 6
-    assert [each for each in addresses if PreviousOwners(file).of([each])] == addresses[-3:]
+    assert [each for each in addresses if PreviousOwners(file).for_addresses([each])] == addresses[-3:]
 
 
 def test_failed_ip_owner_history_write_is_recovered_by_next_write(tmp_path):
@@ -40,4 +40,4 @@ def test_failed_ip_owner_history_write_is_recovered_by_next_write(tmp_path):
     owners.add(["10.0.0.2"], WEB)
     file.parent.mkdir()
     owners.add(["10.0.0.3"], DB)
-    assert PreviousOwners(file).of(["10.0.0.2", "10.0.0.3"]) == [WEB, DB]
+    assert PreviousOwners(file).for_addresses(["10.0.0.2", "10.0.0.3"]) == [WEB, DB]

@@ -13,7 +13,7 @@ from cilia.contracts.ids import EndpointId, Incarnation, NodeName, Revision
 from cilia.contracts.messages import Empty, Problem, ProblemCode, Revised
 from cilia.contracts.realisation import NodeRealised, Realised
 from cilia.errors import Refused, Unavailable
-from services.agent.pods.endpoint.publication import ATTEMPTS, Publication
+from services.agent.pods.endpoint.publication import ATTEMPTS, EndpointPublisher
 from tests.fakes.clock import in_fake_time, now, settle
 from tests.unit.agent.pods.endpoint.test_store import pod
 from tests.unit.agent.scripted_bus import ScriptedBus
@@ -22,8 +22,8 @@ AWAY = Unavailable("identity", "no answer")
 ID = EndpointId(7)
 
 
-def over(bus: ScriptedBus) -> Publication:
-    return Publication(bus.as_bus(), NodeName("node1"))
+def over(bus: ScriptedBus) -> EndpointPublisher:
+    return EndpointPublisher(bus.as_bus(), NodeName("node1"))
 
 
 @in_fake_time
@@ -144,14 +144,14 @@ async def test_identity_propagation_is_checked_once_but_ip_propagation_for_each_
     bus = ScriptedBus(policy_known=lambda _: known(), **ADDRESSES)
     rows = over(bus)
     for _ in range(2):
-        await rows.wait_known(POD, Revision(4), seconds=1)
+        await rows.wait_propagated(POD, Revision(4), seconds=1)
     assert [call for call, _ in bus.asked] == ["policy.known", "n2.addresses-wait", "n2.addresses-wait"]
     asked = bus.asked[-1][1]
     assert isinstance(asked, AwaitAddresses)
     assert (asked.addresses, asked.identity) == (("10.1.0.2",), POD.identity)
     assert dict(rows.unaware) == {}
-    rows.forget_known(POD.identity)
-    await rows.wait_known(POD, Revision(9), seconds=1)
+    rows.forget_propagation(POD.identity)
+    await rows.wait_propagated(POD, Revision(9), seconds=1)
     assert bus.asked[-2][0] == "policy.known"
 
 
@@ -160,18 +160,18 @@ async def test_lagging_nodes_are_listed_until_they_learn_identity() -> None:
     answers = iter([known(complete=False, stragglers=(N2,)), known(), known()])
     waits: list[Empty | Unavailable] = [AWAY, Empty()]
     rows = over(ScriptedBus(policy_known=lambda _: next(answers), **{"n2.addresses-wait": lambda _: waits.pop(0)}))
-    await rows.wait_known(POD, Revision(4), seconds=1)
+    await rows.wait_propagated(POD, Revision(4), seconds=1)
     assert rows.unaware == {POD.identity: (N2,)}
-    await rows.wait_known(POD, Revision(5), seconds=1)
+    await rows.wait_propagated(POD, Revision(5), seconds=1)
     assert rows.unaware == {POD.identity: (N2,)}, "it has the policy, and not the address"
-    await rows.wait_known(POD, Revision(5), seconds=1)
+    await rows.wait_propagated(POD, Revision(5), seconds=1)
     assert dict(rows.unaware) == {}
 
 
 @in_fake_time
 async def test_identity_propagation_is_unknown_while_policy_component_is_down() -> None:
     rows = over(ScriptedBus(policy_known=lambda _: AWAY))
-    await rows.wait_known(POD, Revision(4), seconds=1)
+    await rows.wait_propagated(POD, Revision(4), seconds=1)
     assert rows.unaware == {POD.identity: ()}
-    rows.forget_known(POD.identity)
+    rows.forget_propagation(POD.identity)
     assert dict(rows.unaware) == {}

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from cilia.contracts.ids import EndpointId
-from services.agent.errors import NotRecorded
+from services.agent.errors import RecordWriteFailed
 from services.agent.pods.endpoint import records as module
 from services.agent.pods.endpoint.records import PodRecords
 from tests.unit.agent.loops import running, until
@@ -106,7 +106,7 @@ async def test_full_disk_rejects_new_pods_but_allows_update_and_delete(
     records.save(pod(7))
     records.save(pod(9, "db"))
     ballast = fill(small_disk)
-    with pytest.raises(NotRecorded, match="No space left"):
+    with pytest.raises(RecordWriteFailed, match="No space left"):
         records.save(pod(8, "new"))
     changed = msgspec.structs.replace(pod(7), disconnecting=True)
     records.save(changed)
@@ -128,7 +128,7 @@ def test_partly_written_pod_state_file_is_removed_on_full_disk(small_disk: Path)
     ballast = fill(small_disk)
     with ballast.open("r+b") as file:
         file.truncate(ballast.stat().st_size - 4096)  # one of the two files of a record fits
-    with pytest.raises(NotRecorded):
+    with pytest.raises(RecordWriteFailed):
         records.save(pod(7))
     assert PodRecords(small_disk).load() == []
     assert [path.name for path in small_disk.iterdir()] == ["ballast"]

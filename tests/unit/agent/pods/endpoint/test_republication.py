@@ -12,7 +12,7 @@ from cilia.contracts.agent import EndpointReference
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, Revision
 from cilia.contracts.tables import ENDPOINTS, Endpoint, EndpointKey
 from cilia.errors import Unavailable
-from services.agent.pods.endpoint.republication import AT_ONCE, OWNER_RETRY_SECONDS, OwnRows
+from services.agent.pods.endpoint.republication import MAX_CONCURRENT, OWNER_RETRY_SECONDS, OwnRows
 from tests.fakes.clock import end, in_fake_time, now, settle
 from tests.unit.agent.pods.endpoint.node import NODE, Node
 from tests.unit.agent.tables import MirroredTable
@@ -119,7 +119,7 @@ async def test_only_pods_in_reassigned_pod_cidr_are_disconnected() -> None:
     node.start("10.1.0.0/30", "10.2.0.0/28")
     first, *others = [await node.create(f"web{each}") for each in range(4)]
     assert first.ipv4 == "10.1.0.2"
-    node.pool.hold(["10.2.0.0/28"])
+    node.pool.set_blocks(["10.2.0.0/28"])
     node.republication.compare(R2)
     await until_published(node)
     left = {pod.ipv4 for pod in node.endpoints}
@@ -130,7 +130,7 @@ async def test_only_pods_in_reassigned_pod_cidr_are_disconnected() -> None:
 @in_fake_time
 async def test_endpoint_resync_concurrency_is_limited() -> None:
     node = Node()
-    await removed(node, AT_ONCE + 8)
+    await removed(node, MAX_CONCURRENT + 8)
     node.kernel.slow = {"publish": 1}
     node.republication.compare(R2)
     await until_published(node)
@@ -250,7 +250,7 @@ async def test_agent_reads_own_endpoint_records_once_cache_reaches_required_revi
     table: MirroredTable[EndpointKey, Endpoint] = MirroredTable()
     mine = Endpoint(NODE, EndpointId(7), Identity(300), "10.1.0.2")
     rows = {EndpointKey(mine.node, mine.id): mine}
-    reading = asyncio.create_task(OwnRows(table.subscriber, NODE).at_least(R2))
+    reading = asyncio.create_task(OwnRows(table.subscriber, NODE).wait_for_rows(R2))
     shard = ENDPOINTS.shard(EndpointKey(NODE, EndpointId(0)))
     table.commit(rows, shard=shard, sequence=1)
     await settle()

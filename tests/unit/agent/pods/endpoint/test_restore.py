@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from cilia.contracts.agent import EndpointReference
-from services.agent.base.address import number
+from services.agent.base.address import ip_to_int
 from services.agent.errors import LinkFailed
 from tests.fakes.clock import in_fake_time
 from tests.unit.agent.pods.endpoint.node import WEB, Node
@@ -108,10 +108,10 @@ async def test_endpoint_restore_keeps_half_created_pod_out_of_bpf_maps() -> None
 async def test_endpoint_restore_prunes_map_entries_without_state_file() -> None:
     node = Node()
     pod = await node.create()
-    node.kernel.table[number("10.1.0.9")] = (WEB, 100, False)
+    node.kernel.table[ip_to_int("10.1.0.9")] = (WEB, 100, False)
     node.start()
     await node.restore()
-    assert node.kernel.table.keys() == {number(pod.ipv4)}
+    assert node.kernel.table.keys() == {ip_to_int(pod.ipv4)}
 
 
 @in_fake_time
@@ -143,7 +143,7 @@ async def test_deleted_pods_ip_is_not_reused_right_after_agent_restart() -> None
     await node.lifecycle.delete(EndpointReference(old.id))
     node.start()
     await node.restore()
-    assert node.purged == list(old.numbers)
+    assert node.purged == list(old.address_ints)
     assert (await node.create("next")).ipv4 != old.ipv4
 
 

@@ -9,12 +9,12 @@ from cilia.errors import Unavailable
 from services.agent.errors import NameTaken
 from services.agent.network.node.pool import Addresses
 from services.agent.pods.endpoint.stages import (
-    Restoration,
-    check_repeated,
-    link_of,
+    RestoreAction,
+    check_repeated_create,
+    choose_restore_action,
+    desired_link,
     new_pod,
     pending_step,
-    restoration,
     security_labels,
     state_of,
 )
@@ -43,24 +43,24 @@ def test_pod_state_derives_from_identity_policy_and_deletion(
 @pytest.mark.parametrize(
     ("disconnecting", "boot", "ifindex", "found"),
     [
-        (False, "present", 12, Restoration.KEEP),
-        (False, "", 12, Restoration.KEEP),
-        (False, "present", 13, Restoration.CONNECT),
-        (False, "present", 0, Restoration.CONNECT),
-        (False, "former", 12, Restoration.DISCONNECT),
-        (False, "former", 0, Restoration.DISCONNECT),
-        (True, "present", 12, Restoration.DISCONNECT),
-        (True, "present", 0, Restoration.DISCONNECT),
+        (False, "present", 12, RestoreAction.KEEP),
+        (False, "", 12, RestoreAction.KEEP),
+        (False, "present", 13, RestoreAction.CONNECT),
+        (False, "present", 0, RestoreAction.CONNECT),
+        (False, "former", 12, RestoreAction.DISCONNECT),
+        (False, "former", 0, RestoreAction.DISCONNECT),
+        (True, "present", 12, RestoreAction.DISCONNECT),
+        (True, "present", 0, RestoreAction.DISCONNECT),
     ],
 )
 def test_endpoint_restore_action_depends_on_reboot_veth_and_deletion_state(
-    disconnecting: bool, boot: str, ifindex: int, found: Restoration
+    disconnecting: bool, boot: str, ifindex: int, found: RestoreAction
 ) -> None:
-    assert restoration(replace(WEB, disconnecting=disconnecting, boot=boot), ifindex, "present") is found
+    assert choose_restore_action(replace(WEB, disconnecting=disconnecting, boot=boot), ifindex, "present") is found
 
 
 def test_endpoint_restore_connects_pod_whose_veth_was_never_created() -> None:
-    assert restoration(pod(7), 0, "present") is Restoration.CONNECT
+    assert choose_restore_action(pod(7), 0, "present") is RestoreAction.CONNECT
 
 
 def test_security_labels_are_sorted_and_include_namespace_labels() -> None:
@@ -87,24 +87,24 @@ def test_pod_has_one_gateway_per_ip_family(addresses: Addresses, gateways: tuple
     )
     assert made.gateways == gateways
     assert (made.host_interface, made.named_ports, made.identity) == ("lxc7", (("http", "TCP", 80),), 0)
-    link = link_of(made, 1450)
+    link = desired_link(made, 1450)
     assert (link.gateways, link.mtu_bytes, link.netns) == (gateways, 1450, asked.netns)
 
 
 def test_identical_endpoint_create_request_is_accepted_as_retry() -> None:
     again = request("web", netns=WEB.netns)
-    check_repeated(replace(WEB, labels=security_labels(again.namespace, again.labels, {})), again)
+    check_repeated_create(replace(WEB, labels=security_labels(again.namespace, again.labels, {})), again)
 
 
 @pytest.mark.parametrize("other", [{"netns": "/run/netns/other"}, {"interface": "eth1"}])
 def test_different_endpoint_create_request_with_same_name_is_rejected(other: dict[str, str]) -> None:
     with pytest.raises(NameTaken):
-        check_repeated(WEB, request("web", **{"netns": WEB.netns, **other}))
+        check_repeated_create(WEB, request("web", **{"netns": WEB.netns, **other}))
 
 
 def test_pod_name_cannot_be_reused_while_old_endpoint_is_being_unregistered() -> None:
     with pytest.raises(Unavailable, match="identity is unavailable"):
-        check_repeated(replace(WEB, disconnecting=True), request("web", netns=WEB.netns))
+        check_repeated_create(replace(WEB, disconnecting=True), request("web", netns=WEB.netns))
 
 
 def test_endpoint_being_created_reports_its_pending_step() -> None:

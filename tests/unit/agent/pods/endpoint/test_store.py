@@ -3,7 +3,7 @@ import pytest
 
 from cilia.contracts.agent import EndpointReference
 from cilia.contracts.ids import EndpointId, Identity
-from services.agent.base.address import number
+from services.agent.base.address import ip_to_int
 from services.agent.errors import NameTaken, NoEndpointId, UnknownEndpoint
 from services.agent.pods.endpoint.store import LAST_ID, Endpoints, Pod
 
@@ -85,4 +85,4 @@ def test_pod_exposes_address_and_gateway_per_family() -> None:
     dual = msgspec.structs.replace(pod(7), ipv6="fd00:1::2", gateway_ipv6="fd00:1::1")
     assert pod(7).gateways == (("10.1.0.2", "10.1.0.1"),)
     assert dual.gateways == (("10.1.0.2", "10.1.0.1"), ("fd00:1::2", "fd00:1::1"))
-    assert dual.numbers == (number("10.1.0.2"), number("fd00:1::2"))
+    assert dual.address_ints == (ip_to_int("10.1.0.2"), ip_to_int("fd00:1::2"))

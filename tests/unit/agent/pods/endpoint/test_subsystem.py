@@ -14,13 +14,13 @@ from cilia.abi import maps
 from cilia.contracts.agent import EndpointReference
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.diagnostics.metrics import Metrics
-from services.agent.base.address import number
+from services.agent.base.address import ip_to_int
 from services.agent.config import Config
 from services.agent.datapath.netlink.worker import open_worker
 from services.agent.errors import LinkFailed
 from services.agent.network.node.pool import Addresses
 from services.agent.pods.endpoint.parts import WorkerLinks
-from services.agent.pods.endpoint.stages import link_of
+from services.agent.pods.endpoint.stages import desired_link
 from services.agent.pods.endpoint.subsystem import EndpointSubsystem, PodStore
 from services.agent.pods.endpoint.veth import PodLink, PodLinks
 from tests.fakes.clock import in_fake_time, settle
@@ -76,12 +76,12 @@ async def test_endpoints_count_as_ready_from_policy_enforcement_until_deletion()
     setting = Setting()
     await setting.subsystem.lifecycle.create(request("web"))
     await setting.subsystem.lifecycle.create(request("db"))
-    assert setting.subsystem.ready() == 2
+    assert setting.subsystem.count_ready() == 2
     setting.node.kernel.policies[WEB] = False
-    assert setting.subsystem.ready() == 1
+    assert setting.subsystem.count_ready() == 1
     setting.node.services.withdraws = False
     await setting.subsystem.lifecycle.delete(EndpointReference(namespace="default", name="db"))
-    assert (setting.subsystem.ready(), len(setting.subsystem.endpoints)) == (0, 2)
+    assert (setting.subsystem.count_ready(), len(setting.subsystem.endpoints)) == (0, 2)
 
 
 @in_fake_time
@@ -109,7 +109,7 @@ async def test_agent_status_counts_pending_endpoint_deregistrations() -> None:
 @in_fake_time
 async def test_endpoint_count_is_exported_as_metric() -> None:
     setting, metrics = Setting(), Metrics()
-    setting.subsystem.measure(metrics)
+    setting.subsystem.register_metrics(metrics)
     await setting.subsystem.lifecycle.create(request("web"))
     assert "cilium_endpoint 1.0" in metrics.prometheus().decode()
     [states] = [family.numbers for family in metrics.collect() if family.name == "cilium_endpoint_state"]
@@ -132,7 +132,7 @@ class FailingNode:
         self.bus = self.pool = self.registration = self.gateways = self.reconciler = self.revisions = self
         self.tables = SimpleNamespace(endpoints=None, nodes=None)
         self.kernel = SimpleNamespace(links=self, readers=self, devices=self, blocks=None, objects=self.objects.loaded)
-        self.kernel.notices = lambda *_: Closable()
+        self.kernel.monitor = lambda *_: Closable()
 
     async def run(self, function: Callable[..., Any], *_: Any) -> Any:
         return self.opened if function is PodLinks else pod(7).ifindex
@@ -141,7 +141,7 @@ class FailingNode:
 
     def purge(self, _address: int) -> None: ...
 
-    def set_hosts(self, _gateways: set[int]) -> None: ...
+    def set_pod_gateways(self, _gateways: set[int]) -> None: ...
 
     def claim(self, _addresses: Addresses) -> None:
         raise OSError(28, "no room")
@@ -164,7 +164,7 @@ def test_endpoint_store_loads_records_of_previous_agent(tmp_path: Path) -> None:
     first.records.save(replace(pod(8, "db"), ipv6="fd00:1::2", gateway_ipv6="fd00:1::1"))
     second = PodStore(configured(tmp_path))
     assert [each.id for each in second.endpoints] == [7, 8]
-    assert second.gateways() == {number("10.1.0.1"), number("fd00:1::1")}
+    assert second.gateways() == {ip_to_int("10.1.0.1"), ip_to_int("fd00:1::1")}
     assert (second.count(Identity(300)), second.count(Identity(1))) == (2, 0)
 
 
@@ -194,7 +194,7 @@ async def test_veths_are_created_in_worker_thread_and_deleted_in_batches() -> No
     named = NamedLinks()
     async with open_worker("links") as worker:
         links = WorkerLinks(cast(PodLinks, named), worker)
-        assert await links.connect(link_of(pod(7), 1450)) == 11
+        assert await links.connect(desired_link(pod(7), 1450)) == 11
         blocked = asyncio.create_task(worker.run(time.sleep, 0.05))
         await asyncio.sleep(0)
         await asyncio.gather(*map(links.disconnect, ("lxc7", "lxc8", "lxc9")))

@@ -14,7 +14,7 @@ from cilia.netlink.rtnetlink import Request
 from cilia.netlink.tc import TcBlocks
 from services.agent.errors import InterfaceTaken, LinkFailed
 from services.agent.pods.endpoint import veth as module
-from services.agent.pods.endpoint.stages import link_of
+from services.agent.pods.endpoint.stages import desired_link
 from services.agent.pods.endpoint.veth import PodLink, PodLinks, random_mac
 from tests.unit.agent.pods.endpoint.test_store import pod
 
@@ -28,8 +28,8 @@ NAMES = {
     requests.RTM_NEWNEIGH: "neighbour",
     tc.RTM_NEWQDISC: "bind",
 }
-LINK = link_of(replace(pod(1), netns="/run/netns/web"), 1450)
-DUAL = link_of(replace(pod(1), netns="/run/netns/web", ipv6="fd00::2", gateway_ipv6="fd00::1"), 1450)
+LINK = desired_link(replace(pod(1), netns="/run/netns/web"), 1450)
+DUAL = desired_link(replace(pod(1), netns="/run/netns/web", ipv6="fd00::2", gateway_ipv6="fd00::1"), 1450)
 
 
 class Kernel:

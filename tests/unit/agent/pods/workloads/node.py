@@ -7,7 +7,7 @@ from cilia.contracts.workloads import Workload, WorkloadKey
 from services.agent.pods.endpoint.store import Pod
 from services.agent.pods.workloads.pods import KubernetesPods
 from services.agent.pods.workloads.reconciler import LabelReconciler
-from tests.unit.agent.pods.cni.calls import Runtime, Told
+from tests.unit.agent.pods.cni.calls import CniResult, Runtime
 from tests.unit.agent.pods.endpoint.node import NODE
 from tests.unit.agent.tables import MirroredTable
 
@@ -33,11 +33,11 @@ class Kubelet:
         """Have a pod's row arrive, or go."""
         key = WorkloadKey(NODE, "shop", name)
         self.table.commit({key: workload} if workload else {}, [] if workload else [key], shard=NODE)
-        self.labels.look_at(self.node.endpoints)
+        self.labels.update_desired(self.node.endpoints)
 
     async def add(
         self, container: str = "one", uid: str = "one", name: str = "web-0", more: str = "", **members: Any
-    ) -> Told:
+    ) -> CniResult:
         """Call ADD as containerd does."""
         arguments = f"IgnoreUnknown=1;K8S_POD_NAMESPACE=shop;K8S_POD_NAME={name};K8S_POD_UID={uid};{more}"
         return await self.runtime.call("ADD", container, arguments=arguments, **members)
@@ -48,6 +48,6 @@ class Kubelet:
 
     def app(self, container: str = "one") -> str:
         """Return the label ``app`` of the identity that the programs know a container by."""
-        identity = self.node.kernel.table[self.pod(container).numbers[0]][0]
+        identity = self.node.kernel.table[self.pod(container).address_ints[0]][0]
         (labels,) = (labels for labels, each in self.node.services.identities.items() if each == identity)
         return next(label.removeprefix("k8s:app=") for label in labels if label.startswith("k8s:app="))

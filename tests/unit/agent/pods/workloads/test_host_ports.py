@@ -7,22 +7,22 @@ import pytest
 from msgspec.structs import replace
 
 from cilia.contracts.agent import HostPort
-from services.agent.base.address import number, text, unpacked
+from services.agent.base.address import ip_text, ip_to_int, unpack_ip
 from services.agent.lb.balancer.directory import ServiceDirectory
 from services.agent.lb.balancer.frontends import routes_of
-from services.agent.pods.workloads.host_ports import HostPorts, view_of
+from services.agent.pods.workloads.host_ports import HostPorts, host_port_service
 from tests.fakes.clock import in_fake_time
 from tests.unit.agent.pods.endpoint.node import NODE, Node
 from tests.unit.agent.pods.workloads.node import Kubelet, row
 
-OWN = frozenset(map(number, ("192.0.2.1", "2001:db8::1", "127.0.0.1")))
+OWN = frozenset(map(ip_to_int, ("192.0.2.1", "2001:db8::1", "127.0.0.1")))
 POD4, POD6 = "10.1.0.2", "fd00::2"
 
 
 def ways(*views: Any) -> set[tuple[str, int, int, str, int]]:
     """Return address, port and protocol of each frontend, with its backend's address and port."""
     return {
-        (frontend.address, frontend.port, route.protocol, text(unpacked(address)), port)
+        (frontend.address, frontend.port, route.protocol, ip_text(unpack_ip(address)), port)
         for view in filter(None, views)
         for route in routes_of(view, NODE)
         for frontend in route.frontends
@@ -45,7 +45,7 @@ def ways(*views: Any) -> set[tuple[str, int, int, str, int]]:
 )
 async def test_host_port_uses_node_addresses_without_shadowing_services(port: HostPort, expected: set[Any]) -> None:
     pod = replace(await Node().create(host_ports=(port,)), ipv6=POD6)
-    assert ways(view_of(pod, NODE, OWN)) == expected
+    assert ways(host_port_service(pod, NODE, OWN)) == expected
 
 
 @in_fake_time
@@ -53,10 +53,10 @@ async def test_host_ports_track_pod_lifecycle_and_node_address(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     kubelet, directory = Kubelet(tmp_path), ServiceDirectory()
-    ports = HostPorts(NODE, kubelet.node.endpoints, directory.feed_own)
+    ports = HostPorts(NODE, kubelet.node.endpoints, directory.set_local_service)
 
     def served() -> set[tuple[str, int]]:
-        directory.settle(10)
+        directory.flush_changes(10)
         return {way[:2] for way in ways(*directory.views.values())}
 
     kubelet.tell(row())

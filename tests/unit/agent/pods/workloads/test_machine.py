@@ -12,9 +12,9 @@ from cilia.contracts.workloads import Machine
 from cilia.errors import BadConfig
 from services.agent.config import Config
 from services.agent.errors import AddressTaken, PoolExhausted
-from services.agent.network.node.pool import SPARE_SECONDS, Wish
-from services.agent.pods.workloads.desired import description_of
-from services.agent.pods.workloads.machine import MACHINE_FILE, OwnMachine
+from services.agent.network.node.pool import SPARE_SECONDS, AddressRequest
+from services.agent.pods.workloads.desired import node_info_of
+from services.agent.pods.workloads.machine import MACHINE_FILE, LocalKubernetesNode
 from services.agent.pods.workloads.settings import KubernetesConfig
 from tests.fakes.clock import in_fake_time
 from tests.unit.agent.loops import running
@@ -42,7 +42,7 @@ class Agent(Setting):
     def __init__(self, directory: Path) -> None:
         super().__init__(directory)
         self.zones: list[str] = []
-        self.machine = OwnMachine(
+        self.machine = LocalKubernetesNode(
             config_with(state_directory=str(directory)), self.registration, self.zones.append, at_once
         )
 
@@ -51,18 +51,18 @@ class Agent(Setting):
 
 
 def test_node_labels_are_limited_to_zone_and_role_unless_configured() -> None:
-    one, other = (description_of(machine(name=name), config_with()) for name in ("n1", "n2"))
+    one, other = (node_info_of(machine(name=name), config_with()) for name in ("n1", "n2"))
     assert one.labels == other.labels == ("node-role.kubernetes.io/edge=", f"{ZONE}=a")
     wanting = config_with(kubernetes=KubernetesConfig(enabled=True, node_labels=("*/hostname",)), labels=(f"{ZONE}=b",))
-    assert description_of(machine(), wanting) == (("kubernetes.io/hostname=n1", f"{ZONE}=b"), "b", ())
+    assert node_info_of(machine(), wanting) == (("kubernetes.io/hostname=n1", f"{ZONE}=b"), "b", ())
 
 
 def test_node_uses_only_kubernetes_pod_cidrs_of_its_enabled_ip_families() -> None:
     dual = machine("a", "fd00:0::/64", CIDR)
-    assert description_of(dual, config_with()).assigned == (CIDR,)
-    assert description_of(dual, config_with(pool6="six")).assigned == (CIDR, "fd00::/64")
+    assert node_info_of(dual, config_with()).assigned == (CIDR,)
+    assert node_info_of(dual, config_with(pool6="six")).assigned == (CIDR, "fd00::/64")
     with pytest.raises(ValueError, match="no IPv6 podCIDR"):
-        description_of(machine(), config_with(pool6="six"))
+        node_info_of(machine(), config_with(pool6="six"))
 
 
 def test_kubernetes_node_name_is_accepted_and_normalised() -> None:
@@ -93,11 +93,11 @@ async def test_new_agent_reports_that_it_waits_for_kubernetes_node_and_pod_cidr(
     async with running(agent.registration.run):
         await asyncio.sleep(60)
         assert "has not published Node 'node1'" in agent.registration.last_error
-        await agent.machine.follow(Machine())
+        await agent.machine.apply_and_save(Machine())
         await asyncio.sleep(60)
         assert "no IPv4 podCIDR" in agent.registration.last_error
         assert agent.bus.asked == []
-        await agent.machine.follow(machine())
+        await agent.machine.apply_and_save(machine())
         await agent.registration.incarnation()
     assert [(each.labels[-1], each.assigned) for each in agent.registrations()] == [(f"{ZONE}=a", (CIDR,))]
     assert (agent.registration.last_error, agent.machine.last_error, agent.zones) == ("", "", ["a"])
@@ -108,7 +108,7 @@ async def test_only_relevant_kubernetes_node_changes_trigger_reregistration(tmp_
     agent = Agent(tmp_path)
     async with running(agent.registration.run):
         for each in (machine(), machine(name="renamed"), machine("b"), Machine(pod_cidrs=("nonsense",))):
-            await agent.machine.follow(each)
+            await agent.machine.apply_and_save(each)
             await asyncio.sleep(1)
     assert [each.labels[-1] for each in agent.registrations()] == [f"{ZONE}=a", f"{ZONE}=b"]
     assert agent.registration.is_registered
@@ -123,7 +123,7 @@ async def test_only_relevant_kubernetes_node_changes_trigger_reregistration(tmp_
 @in_fake_time
 async def test_kubernetes_node_change_during_registration_is_also_registered(tmp_path: Path) -> None:
     agent = Agent(tmp_path)
-    await agent.machine.follow(machine())
+    await agent.machine.apply_and_save(machine())
     answer = agent.bus.answers["ipam.register"]
 
     def changing(request: RegisterNode) -> Any:
@@ -142,7 +142,7 @@ async def test_corrupt_or_unwritable_node_state_file_does_not_stop_agent(tmp_pat
     agent = Agent(tmp_path)
     assert "has not published" in agent.registration.last_error
     (tmp_path / MACHINE_FILE).mkdir()
-    await agent.machine.follow(machine())
+    await agent.machine.apply_and_save(machine())
     assert agent.zones == ["a"]
 
 
@@ -150,7 +150,7 @@ async def test_corrupt_or_unwritable_node_state_file_does_not_stop_agent(tmp_pat
 async def test_kubernetes_pod_cidrs_are_never_extended_or_released(tmp_path: Path) -> None:
     agent = Agent(tmp_path)
     registration = agent.registration
-    await agent.machine.follow(machine())
+    await agent.machine.apply_and_save(machine())
     async with running(registration.run, registration.request_blocks, registration.return_blocks):
         await registration.incarnation()
         for _ in range(agent.pool.free(4)):
@@ -158,6 +158,6 @@ async def test_kubernetes_pod_cidrs_are_never_extended_or_released(tmp_path: Pat
         with pytest.raises(PoolExhausted, match="podCIDRs"):
             await registration.addresses()
         with pytest.raises(AddressTaken, match="podCIDRs"):
-            await registration.addresses(Wish(fixed={4: "10.2.0.5"}))
+            await registration.addresses(AddressRequest(fixed={4: "10.2.0.5"}))
         await asyncio.sleep(2 * SPARE_SECONDS)
     assert set(agent.bus.calls()) == {"ipam.register", "ipam.heartbeat"}

@@ -86,7 +86,7 @@ async def test_non_pod_container_is_rejected_by_cni_plugin_and_podman_hook(tmp_p
     assert told.document["code"] == Code.INVALID_ENVIRONMENT
     assert "K8S_POD_UID" in told.document["msg"]
     state = msgspec.json.encode({"id": "one", "pid": 1, "bundle": str(tmp_path)})
-    _, document = await kubelet.runtime.plugin.answer({"CNI_COMMAND": "HOOK"}, state)
+    _, document = await kubelet.runtime.plugin.handle_request({"CNI_COMMAND": "HOOK"}, state)
     assert msgspec.json.decode(document)["code"] == Code.INVALID_ENVIRONMENT
     assert kubelet.node.is_clean()
 

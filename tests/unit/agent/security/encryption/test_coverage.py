@@ -2,19 +2,25 @@
 
 import pytest
 
-from services.agent.security.encryption.coverage import COVERAGE_FILE, Coverage, Listing, read_coverage, write_coverage
+from services.agent.security.encryption.coverage import (
+    COVERAGE_FILE,
+    Coverage,
+    TableSnapshot,
+    read_coverage,
+    write_coverage,
+)
 
 REMOTE = {"10.2.0.0/16": 1}
 KNOWN = Coverage(REMOTE, 50)
 
 
 def follow(coverage, entries, sequence, ordered_ns=10):
-    return coverage.following(Listing(entries, sequence), ordered_ns=ordered_ns, now_ns=20)
+    return coverage.updated_from(TableSnapshot(entries, sequence), ordered_ns=ordered_ns, now_ns=20)
 
 
 def test_ip_stays_encrypted_until_fully_synced_cluster_state_deletes_it():
     assert not follow(KNOWN, {}, 51).entries
-    assert KNOWN.following(None, ordered_ns=10, now_ns=20) == KNOWN
+    assert KNOWN.updated_from(None, ordered_ns=10, now_ns=20) == KNOWN
 
 
 @pytest.mark.parametrize("sequence", [3, 1_000_000_000_060])

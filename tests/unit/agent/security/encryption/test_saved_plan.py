@@ -17,7 +17,7 @@ def test_encryption_config_round_trips_through_file(tmp_path, phase):
 @pytest.mark.parametrize("data", [b"", b"{}", b"null", b"\xff", b'{"step":{}}', b'{"step":{"phase":"newer"}}'])
 def test_corrupt_encryption_config_fails_closed(tmp_path, caplog, data):
     (tmp_path / PLAN_FILE).write_bytes(data)
-    assert DatapathEncryption.of(read_plan(str(tmp_path))).is_strict
+    assert DatapathEncryption.from_plan(read_plan(str(tmp_path))).is_strict
     assert PLAN_FILE in caplog.text
 
 

@@ -6,7 +6,7 @@ from typing import cast
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import PolicyEntry, PolicyKey
 from services.agent.security.policy.instructions import Instruction, RealisedPolicy, StoreIdentity, Version
-from services.agent.security.policy.maps import FoundSlot, PolicyMaps, PolicySlot, Sets
+from services.agent.security.policy.maps import PolicyMaps, PolicySlot, RestoredSlot, Sets
 from tests.unit.agent.security.policy.policy_model import Kernel, Word
 
 
@@ -24,7 +24,7 @@ class FakePolicyMaps:
         self.performed: list[Instruction] = []
         self.reads = 0
         """Number of times that all entries were read."""
-        self._left = {slot: FoundSlot(*each) for slot, each in found.items()}
+        self._left = {slot: RestoredSlot(*each) for slot, each in found.items()}
 
     @property
     def maps(self) -> PolicyMaps:
@@ -35,13 +35,13 @@ class FakePolicyMaps:
     def policy_epoch(self) -> int:
         return self.kernel.policy_epoch
 
-    def read(self) -> dict[int, FoundSlot]:
+    def read(self) -> dict[int, RestoredSlot]:
         return self._left
 
     def store_identity(self, slot: int, identity: Identity) -> None:
         self.identities[slot] = identity
 
-    def perform(self, instructions: Iterable[Instruction]) -> None:
+    def execute(self, instructions: Iterable[Instruction]) -> None:
         for instruction in instructions:
             self.performed.append(instruction)
             if isinstance(instruction, StoreIdentity):

@@ -80,11 +80,11 @@ async def test_externally_changed_dns_pattern_matcher_map_is_repaired():
     async with running(*agent.loops):
         await enforce(agent, 1, web={HTTPS: ONE})
         before = dict(states.items())
-        assert await agent.automata.look() == []
+        assert await agent.automata.check_drift() == []
         states.delete(min(before))
-        assert [drift.part for drift in await agent.automata.look()] == ["name patterns"]
+        assert [drift.part for drift in await agent.automata.check_drift()] == ["name patterns"]
         await wait_until(lambda: dict(states.items()) == before)
-        assert await agent.automata.look() == []
+        assert await agent.automata.check_drift() == []
 
 
 async def test_truncated_dns_pattern_list_is_rejected_with_reason():

@@ -29,7 +29,7 @@ class Log(PolicyMaps):
         self.said: list[Instruction | str] = []
         self.grace = asyncio.Semaphore(0)
 
-    def perform(self, instructions: Iterable[Instruction]) -> None:
+    def execute(self, instructions: Iterable[Instruction]) -> None:
         self.said += instructions
 
     async def synchronize_rcu(self) -> None:

@@ -12,7 +12,13 @@ from cilia.contracts.tables import PolicyEntry, PolicyKey
 from cilia.datapath.errors import MapFull
 from services.agent.datapath.drift.reporter import Drift
 from services.agent.security.policy.drift import PolicyDrift, plan_repair
-from services.agent.security.policy.instructions import Instruction, RealisedPolicy, Version, named_only_of, shapes_of
+from services.agent.security.policy.instructions import (
+    Instruction,
+    RealisedPolicy,
+    Version,
+    no_wildcard_directions,
+    shapes_of,
+)
 from services.agent.security.policy.maps import PolicySlot, Sets
 from tests.unit.agent.security.policy.fake_maps import FakePolicyMaps
 from tests.unit.agent.security.policy.test_reconciler import ALLOW, DENY, WEB, Agent, left, many, port
@@ -85,14 +91,14 @@ def test_drift_repair_restores_policy_map_after_any_external_write(
     policy_epoch: int,
     identity: int,
 ) -> None:
-    own = RealisedPolicy(Version(3, 0, shapes_of(wanted), named_only=named_only_of(wanted)), wanted)
+    own = RealisedPolicy(Version(3, 0, shapes_of(wanted), named_only=no_wildcard_directions(wanted)), wanted)
     maps = FakePolicyMaps({1: (WEB, own)})
     maps.kernel.entries = {(1, 0): dict(found), (1, 1): dict(stray)}
     word = maps.kernel.words[1]
     word.current, word.next, word.policy_epoch = current, following, policy_epoch
     maps.identities[1] = Identity(identity)
     repair = plan_repair(1, own, maps.read_slot(1), maps.read_sets(), owner=WEB)
-    maps.perform(repair.instructions)
+    maps.execute(repair.instructions)
     assert maps.read_sets() == ({(1, 0): wanted} if wanted else {})
     assert maps.read_slot(1) == PolicySlot(repair.realised.version, following, 0, WEB)
     again = plan_repair(1, repair.realised, maps.read_slot(1), maps.read_sets(), owner=WEB)
@@ -117,58 +123,58 @@ async def test_drift_check_repairs_policy_and_next_check_is_clean() -> None:
     looker = Looker()
     kernel = looker.agent.maps.kernel
     kernel.entries[1, 0] = {port(): DENY, port(81): ALLOW}
-    (drift,) = await looker.drift.look()
+    (drift,) = await looker.drift.check_drift()
     assert (drift.part, len(drift.differences)) == ("policy of slot 1", 2)
     assert looker.agent.maps.in_force(1) == {port(): ALLOW}
-    assert await looker.drift.look() == []
+    assert await looker.drift.check_drift() == []
 
 
 async def test_policy_drift_check_skips_decoding_when_digest_matches() -> None:
     looker = Looker()
     maps, kernel = looker.agent.maps, looker.agent.maps.kernel
     for _ in range(3):
-        assert await looker.drift.look() == []
+        assert await looker.drift.check_drift() == []
     assert maps.reads == 0
     kernel.entries[1, 0] = {port(): DENY}
-    assert len(await looker.drift.look()) == 1
-    assert await looker.drift.look() == []
+    assert len(await looker.drift.check_drift()) == 1
+    assert await looker.drift.check_drift() == []
 
 
 @pytest.mark.parametrize("field", ["current", "policy_epoch"])
 async def test_policy_drift_check_verifies_metadata_even_if_entries_match(field: str) -> None:
     looker = Looker()
-    assert await looker.drift.look() == []
+    assert await looker.drift.check_drift() == []
     word = looker.agent.maps.kernel.words[1]
     setattr(word, field, {"current": Version(1, 1, 1), "policy_epoch": 1}[field])
-    assert [drift.part for drift in await looker.drift.look()] == ["policy of slot 1"]
+    assert [drift.part for drift in await looker.drift.check_drift()] == ["policy of slot 1"]
 
 
 async def test_drift_check_removes_policy_entries_that_belong_to_no_identity() -> None:
     looker = Looker()
     looker.agent.maps.kernel.entries[5, 0] = many(2)  # type: ignore[assignment]
-    assert [drift.part for drift in await looker.drift.look()] == ["policy of slot 5"]
+    assert [drift.part for drift in await looker.drift.check_drift()] == ["policy of slot 5"]
     assert looker.agent.maps.kernel.count() == 1
 
 
 async def test_drift_check_skips_policy_that_is_updated_concurrently() -> None:
     looker = Looker()
     looker.agent.maps.kernel.entries[1, 0] = {port(): DENY}
-    looker.during = lambda: looker.agent.reconciler.repaired(1, left({port(): DENY}))
-    assert await looker.drift.look() == []
+    looker.during = lambda: looker.agent.reconciler.record_repair(1, left({port(): DENY}))
+    assert await looker.drift.check_drift() == []
 
 
 async def test_drift_check_skips_policy_whose_old_entries_are_being_removed() -> None:
     looker = Looker()
     looker.agent.maps.kernel.entries[1, 0] = {port(): DENY}
     looker.agent.reconciler.cleanups.add([1], [], lambda: None)
-    assert await looker.drift.look() == []
+    assert await looker.drift.check_drift() == []
 
 
 async def test_policy_drift_repair_continues_after_one_repair_fails_on_full_map(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     looker = Looker()
-    maps, perform = looker.agent.maps, looker.agent.maps.perform
+    maps, perform = looker.agent.maps, looker.agent.maps.execute
     maps.kernel.entries[1, 0] = {}
     maps.kernel.entries[5, 0] = {port(): ALLOW}
 
@@ -177,12 +183,12 @@ async def test_policy_drift_repair_continues_after_one_repair_fails_on_full_map(
             raise MapFull("cilia_policy", 10, 7, key=b"", done=0)
         perform(instructions)
 
-    monkeypatch.setattr(maps, "perform", refuse_entries)
-    assert [drift.part for drift in await looker.drift.look()] == ["policy of slot 5"]
+    monkeypatch.setattr(maps, "execute", refuse_entries)
+    assert [drift.part for drift in await looker.drift.check_drift()] == ["policy of slot 5"]
     assert "failed to repair the BPF policy maps at index 1, will retry" in caplog.text
-    assert await looker.drift.look() == []
+    assert await looker.drift.check_drift() == []
     assert looker.drift.error.startswith("failed to repair the BPF policy maps at index 1, will retry: ")
-    monkeypatch.setattr(maps, "perform", perform)
-    (drift,) = await looker.drift.look()
+    monkeypatch.setattr(maps, "execute", perform)
+    (drift,) = await looker.drift.check_drift()
     assert looker.drift.error == ""
     assert drift == Drift("policy of slot 1", (f"{port()} was missing, not {ALLOW}",))

@@ -55,7 +55,11 @@ class Node:
     def restart(self):
         config = Config(node="node1", ipv4="192.0.2.1")
         self.proxy = subsystem.ProxySubsystem(
-            config, Mock(devices=Mock(mtu_bytes=1500)), None, Mock(owners=lambda: {0: WEB}), Mock(endpoints=Endpoints())
+            config,
+            Mock(devices=Mock(mtu_bytes=1500)),
+            None,
+            Mock(slot_identities=lambda: {0: WEB}),
+            Mock(endpoints=Endpoints()),
         )
 
     async def sync(self, state):
@@ -76,11 +80,11 @@ class Node:
         for is_restart in range(1 + restarts):
             if is_restart:
                 self.restart()
-            self.proxy.announce(WEB, policy)
+            self.proxy.set_pending(WEB, policy)
             await self.proxy.reconcile()
             look()
         self.kernel = policy | self.proxy.redirects(WEB).entries
-        self.proxy.settle(WEB)
+        self.proxy.mark_enforced(WEB)
         look()
         await self.proxy.reconcile()
         look()
@@ -145,7 +149,7 @@ async def test_agent_status_warns_of_too_many_overlapping_fqdn_header_rules(monk
 
 def change(table, path):
     (entry,) = table.assign(WEB, http([path]), {}, moves_peers=True).entries.values()
-    table.settle(WEB, 0)
+    table.mark_enforced(WEB, 0)
     return entry.precedence
 
 
@@ -156,7 +160,7 @@ def test_superseded_envoy_listener_stays_until_idle_even_without_rules():
     table.expire(LINGER_SECONDS, idle={first})
     assert table.retiring(LINGER_SECONDS) == (second,)
     table.assign(WEB, {}, {})
-    table.settle(WEB, 0)
+    table.mark_enforced(WEB, 0)
     assert not table.expire(LINGER_SECONDS)
     table.expire(LINGER_SECONDS, idle={second, third})
     assert not table.listeners()

@@ -5,7 +5,7 @@ from cilia.contracts.layer7 import HttpRule, Layer7, Layer7Rule, Unmatched
 from cilia.contracts.tables import PROXY_PROTOCOL, PolicyEntry, PolicyKey
 from services.agent.security.proxy.listeners import LINGER_SECONDS, ListenerTable
 from services.agent.security.proxy.names import MAX_UNIONS, find_combinations
-from services.agent.security.proxy.overlaps import Twins
+from services.agent.security.proxy.overlaps import ListenerVariants
 
 WEB = 1000
 
@@ -35,17 +35,21 @@ def test_different_selectors_sni_or_identities_get_separate_envoy_listeners():
 def test_connections_keep_envoy_listener_when_wider_allow_rule_is_added_and_removed():
     def assign(twins):
         (restricted,) = table.assign(WEB, entry(), {}, dict.fromkeys(entry(), twins)).entries.values()
-        table.settle(WEB, 0)
+        table.mark_enforced(WEB, 0)
         return restricted.precedence, {each.id: each.policy.unmatched for each in table.listeners()}
 
     table = ListenerTable()
-    used, _ = assign(Twins.RESTRICTED)
+    used, _ = assign(ListenerVariants.RESTRICTED)
     other = used ^ ProxyRule.OPEN
-    assert assign(Twins.OPEN) == (other, {used: Unmatched.ALLOW})
+    assert assign(ListenerVariants.OPEN) == (other, {used: Unmatched.ALLOW})
     table = ListenerTable(table.listeners())
-    assert assign(Twins.RESTRICTED) == (used, {used: Unmatched.DENY})
-    assign(Twins.OPEN)
-    for twins in Twins.OPEN | Twins.RESTRICTED, Twins.OPEN, Twins.RESTRICTED:  # both may have connections
+    assert assign(ListenerVariants.RESTRICTED) == (used, {used: Unmatched.DENY})
+    assign(ListenerVariants.OPEN)
+    for twins in (
+        ListenerVariants.OPEN | ListenerVariants.RESTRICTED,
+        ListenerVariants.OPEN,
+        ListenerVariants.RESTRICTED,
+    ):  # both may have connections
         assert assign(twins) == (other, {used: Unmatched.ALLOW, other: Unmatched.DENY})
 
 
@@ -59,7 +63,7 @@ def test_envoy_listener_from_before_restart_stays_until_policy_map_switches():
     table = ListenerTable(previous.listeners({WEB}))
     new = ids(table, entry(peers=1))
     assert not table.expire(1000, old)
-    table.settle(WEB, 1000)
+    table.mark_enforced(WEB, 1000)
     assert (table.expire(1001, old), table.expire(1000 + LINGER_SECONDS, old)) == (False, True)
     assert {each.id for each in table.listeners()} == new
 

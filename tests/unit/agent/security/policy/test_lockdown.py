@@ -61,7 +61,7 @@ async def test_policy_map_overflow_by_shared_peer_list_locks_down_identities_usi
         await publish(agent, 6, *[1] * 20)
         await until(lambda: agent.reconciler.locked_down == [WEB] and not agent.reconciler.cleanups.busy)
         await publish(agent, 7, 1)
-        await until(lambda: agent.reconciler.in_force(WEB))
+        await until(lambda: agent.reconciler.is_enforced(WEB))
 
 
 async def test_wait_for_policy_fails_with_reason_during_map_overflow_lockdown(agent):

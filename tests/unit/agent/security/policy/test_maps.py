@@ -23,7 +23,7 @@ from services.agent.security.policy.instructions import (
     Version,
 )
 from services.agent.security.policy.maps import PolicyMaps
-from services.agent.security.policy.plan import Change, plan, plan_release
+from services.agent.security.policy.plan import SlotChange, plan, plan_release
 from tests.unit.agent.maps import FakeObjects
 from tests.unit.agent.security.policy.test_reconciler import ALLOW, DENY, WEB, port
 
@@ -47,7 +47,9 @@ def realised(maps: PolicyMaps) -> dict[int, RealisedPolicy]:
 def steps(maps: PolicyMaps, desired: dict[int, Entries]) -> list[Instruction]:
     """Return the instructions from what the maps hold to what is desired, without grace periods."""
     held = realised(maps)
-    changes = [Change(slot, Identity(slot), held.get(slot, UNREALISED), entries) for slot, entries in desired.items()]
+    changes = [
+        SlotChange(slot, Identity(slot), held.get(slot, UNREALISED), entries) for slot, entries in desired.items()
+    ]
     made = plan(changes, policy_epoch=maps.policy_epoch, free=1000)
     return [step for step in made.visible + made.cleanup if not isinstance(step, AwaitGracePeriod)]
 
@@ -58,51 +60,51 @@ def in_force(maps: PolicyMaps) -> dict[int, Entries]:
 
 def test_restarted_agent_reads_back_enforced_policy(objects: FakeObjects) -> None:
     maps = open_maps(objects)
-    maps.perform(steps(maps, OLD))
+    maps.execute(steps(maps, OLD))
     assert in_force(maps) == OLD
     assert {slot: state.entries for slot, state in realised(open_maps(objects)).items()} == OLD
 
 
 def test_unchanged_policy_does_not_increment_datapath_change_counter(objects: FakeObjects) -> None:
     opened, word = open_maps(objects), objects.array(maps.CHANGE)
-    opened.perform(steps(opened, OLD))
+    opened.execute(steps(opened, OLD))
     before = word.load_u32(0)
-    opened.perform(steps(opened, OLD))
+    opened.execute(steps(opened, OLD))
     assert word.load_u32(0) == before
 
 
 @pytest.mark.parametrize("survived", range(12))
 def test_policy_map_update_stays_atomic_across_agent_crash(objects: FakeObjects, survived: int) -> None:
     maps = open_maps(objects)
-    maps.perform(steps(maps, OLD))
-    maps.perform(steps(maps, NEW)[:survived])
+    maps.execute(steps(maps, OLD))
+    maps.execute(steps(maps, NEW)[:survived])
     assert in_force(maps) in (OLD, NEW)
     successor = open_maps(objects)
     assert {slot: state.entries for slot, state in realised(successor).items()} in (OLD, NEW)
-    successor.perform(steps(successor, NEW))
+    successor.execute(steps(successor, NEW))
     assert in_force(successor) == NEW
     assert not any(state.leftover for state in realised(successor).values())
 
 
 def test_policy_read_from_bpf_maps_includes_identity_and_staged_version(objects: FakeObjects) -> None:
     maps = open_maps(objects)
-    maps.perform(steps(maps, OLD))
-    maps.perform([StoreIdentity(1, WEB)])
+    maps.execute(steps(maps, OLD))
+    maps.execute([StoreIdentity(1, WEB)])
     (current, following, policy_epoch, identity) = (
         getattr(maps.read_slot(1), name) for name in ("current", "next", "policy_epoch", "identity")
     )
     assert (current.revision, following, policy_epoch, identity) == (1, Version(), 0, WEB)
     prepared = steps(maps, NEW)
-    maps.perform(prepared[: next(at for at, each in enumerate(prepared) if type(each).__name__ == "StorePolicyEpoch")])
+    maps.execute(prepared[: next(at for at, each in enumerate(prepared) if type(each).__name__ == "StorePolicyEpoch")])
     assert maps.read_slot(1).policy_epoch == maps.policy_epoch + 1
     assert maps.read_slot(1).next.revision == 2
 
 
 def test_released_policy_map_index_keeps_its_revision(objects: FakeObjects) -> None:
     maps = open_maps(objects)
-    maps.perform(steps(maps, OLD))
+    maps.execute(steps(maps, OLD))
     gone = plan_release(1, realised(maps)[1])
-    maps.perform([step for step in gone.visible + gone.cleanup if not isinstance(step, AwaitGracePeriod)])
+    maps.execute([step for step in gone.visible + gone.cleanup if not isinstance(step, AwaitGracePeriod)])
     left = maps.read()[1]
     assert (left.identity, left.realised) == (0, RealisedPolicy(Version(2, 1), {}))
 
@@ -110,22 +112,22 @@ def test_released_policy_map_index_keeps_its_revision(objects: FakeObjects) -> N
 def test_write_to_full_policy_map_raises_error(objects: FakeObjects) -> None:
     maps = open_maps(objects)
     with pytest.raises(MapFull):
-        maps.perform([PutEntries(1, 0, {port(number): ALLOW for number in range(21)})])
+        maps.execute([PutEntries(1, 0, {port(number): ALLOW for number in range(21)})])
 
 
 def test_policy_map_writer_refuses_to_block_on_rcu_grace_period(objects: FakeObjects) -> None:
     with pytest.raises(ValueError, match="worker thread"):
-        open_maps(objects).perform([AwaitGracePeriod()])
+        open_maps(objects).execute([AwaitGracePeriod()])
 
 
 def test_every_policy_write_increments_datapath_change_counter(objects: FakeObjects) -> None:
     policy = open_maps(objects)
     count = objects.array(maps.CHANGE)
-    policy.perform([PutEntries(1, 0, {port(): ALLOW})])
+    policy.execute([PutEntries(1, 0, {port(): ALLOW})])
     assert count.load_u32(0) == ChangePart.DONE
     too_many = {port(number): ALLOW for number in range(1, 30)}
     with pytest.raises(MapFull):
-        policy.perform([StoreVersion(1, Version(2)), PutEntries(1, 1, too_many)])
+        policy.execute([StoreVersion(1, Version(2)), PutEntries(1, 1, too_many)])
     assert count.load_u32(0) == 2 * ChangePart.DONE
 
 
@@ -154,7 +156,7 @@ entries = st.builds(
 @given(st.dictionaries(keys, entries, max_size=20), st.integers(0, 1))
 def test_policy_entries_round_trip_through_bpf_map(wanted: dict[PolicyKey, PolicyEntry], entry_set: int) -> None:
     maps = open_maps(FakeObjects(cilia_policy_slots=8, cilia_policy=20))
-    maps.perform([PutEntries(5, entry_set, wanted)])
+    maps.execute([PutEntries(5, entry_set, wanted)])
     assert maps.read_sets() == ({(5, entry_set): wanted} if wanted else {})
 
 
@@ -170,5 +172,5 @@ def test_policy_entries_round_trip_through_bpf_map(wanted: dict[PolicyKey, Polic
 )
 def test_policy_version_round_trips_through_bpf_map(version: Version) -> None:
     maps = open_maps(FakeObjects(cilia_policy_slots=8))
-    maps.perform([StoreVersion(3, version)])
+    maps.execute([StoreVersion(3, version)])
     assert maps.read_slot(3).current == version

@@ -5,7 +5,7 @@ specially.
 from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import FIRST_PEER_SET, PolicyEntry, PolicyKey
-from services.agent.security.policy.peers import peers_told_apart
+from services.agent.security.policy.peers import distinguished_peers
 
 ALLOW, DENY = PolicyEntry(False, 1), PolicyEntry(True, 2)
 WEB, DB = Identity(300), Identity(301)
@@ -13,7 +13,7 @@ INIT, HEALTH = Identity(Reserved.INIT), Identity(Reserved.HEALTH)
 
 
 def told_apart(*entries: tuple[int, PolicyEntry]) -> frozenset[Identity]:
-    return peers_told_apart((PolicyKey(False, Identity(peer), 6, 80, 16), entry) for peer, entry in entries)
+    return distinguished_peers((PolicyKey(False, Identity(peer), 6, 80, 16), entry) for peer, entry in entries)
 
 
 def test_ipcache_tracks_all_policy_peers_if_no_rule_matches_every_pod() -> None:

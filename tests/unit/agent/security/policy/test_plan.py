@@ -8,11 +8,11 @@ from services.agent.security.policy.instructions import (
     RealisedPolicy,
     StoreVersion,
     Version,
-    named_only_of,
+    no_wildcard_directions,
     shape_of,
     shapes_of,
 )
-from services.agent.security.policy.plan import Change, inherit, is_churn, plan
+from services.agent.security.policy.plan import SlotChange, can_update_in_place, inherit_entries, plan
 
 ALLOW = PolicyEntry(deny=False, precedence=1)
 DENY = PolicyEntry(deny=True, precedence=2)
@@ -23,11 +23,11 @@ def port(identity: int, number: int = 80, *, egress: bool = False) -> PolicyKey:
 
 
 def realised(entries: Entries, revision: int = 3) -> RealisedPolicy:
-    return RealisedPolicy(Version(revision, 0, shapes_of(entries), named_only=named_only_of(entries)), entries)
+    return RealisedPolicy(Version(revision, 0, shapes_of(entries), named_only=no_wildcard_directions(entries)), entries)
 
 
-def change(before: RealisedPolicy, desired: Entries, slot: int = 1) -> Change:
-    return Change(slot, Identity(1000 + slot), before, desired)
+def change(before: RealisedPolicy, desired: Entries, slot: int = 1) -> SlotChange:
+    return SlotChange(slot, Identity(1000 + slot), before, desired)
 
 
 def test_policy_map_key_types_match_bpf_header() -> None:
@@ -67,11 +67,11 @@ def test_removing_peer_from_policy_map_in_place_reevaluates_flows() -> None:
 
 
 def test_new_port_for_existing_peer_does_not_count_as_peer_only_policy_change() -> None:
-    assert not is_churn({port(300): ALLOW}, {port(300): ALLOW, port(300, 81): ALLOW})
+    assert not can_update_in_place({port(300): ALLOW}, {port(300): ALLOW, port(300, 81): ALLOW})
 
 
 def test_wildcard_deny_prevents_in_place_policy_map_update() -> None:
-    assert not is_churn({port(0): DENY}, {port(0): DENY, port(300): ALLOW})
+    assert not can_update_in_place({port(0): DENY}, {port(0): DENY, port(300): ALLOW})
 
 
 def test_unchanged_policy_causes_no_map_writes() -> None:
@@ -95,4 +95,4 @@ def test_new_identity_inherits_policy_entries_of_its_parent_identity() -> None:
     entries = {port(9): ALLOW, port(9, 443, egress=True): DENY, port(300): ALLOW, port(5): DENY}
     heirs = {Identity(70): Identity(9), Identity(71): Identity(9), Identity(5): Identity(9), Identity(72): Identity(8)}
     expected = {port(heir): ALLOW for heir in (70, 71)} | {port(heir, 443, egress=True): DENY for heir in (70, 71)}
-    assert inherit(entries, heirs) == expected
+    assert inherit_entries(entries, heirs) == expected

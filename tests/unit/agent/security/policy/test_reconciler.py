@@ -10,14 +10,14 @@ import pytest
 
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.tables import PolicyEntry, PolicyKey, SubjectKey
-from services.agent.errors import NoSlot, PolicyDoesNotFit
+from services.agent.errors import NoPolicySlot, PolicyDoesNotFit
 from services.agent.security.policy.automata import Automata
 from services.agent.security.policy.automaton_maps import AutomatonMaps
 from services.agent.security.policy.instructions import (
     RealisedPolicy,
     StorePolicyEpoch,
     Version,
-    named_only_of,
+    no_wildcard_directions,
     shapes_of,
 )
 from services.agent.security.policy.reconciler import PolicyReconciler
@@ -40,7 +40,7 @@ def many(count: int, first: int = 1000) -> Entries:
 
 
 def left(entries: Entries, leftover: Entries | None = None) -> RealisedPolicy:
-    version = Version(3, 0, shapes_of(entries), named_only=named_only_of(entries))
+    version = Version(3, 0, shapes_of(entries), named_only=no_wildcard_directions(entries))
     return RealisedPolicy(version, entries, frozenset(leftover or {}))
 
 
@@ -56,13 +56,13 @@ class Peers:
     async def prepare(self, history: int) -> None:
         self.prepared += 1
 
-    def announce(self, subject: Identity, peers: Set[Identity]) -> None:
+    def set_pending(self, subject: Identity, peers: Set[Identity]) -> None:
         self.announced[subject] = peers
 
-    def are_known(self, subject: Identity) -> bool:
+    def are_programmed(self, subject: Identity) -> bool:
         return self.unknown.isdisjoint(self.announced.get(subject, ()))
 
-    def settle(self, subject: Identity) -> None:
+    def mark_enforced(self, subject: Identity) -> None:
         self.settled[subject] = self.announced[subject]
 
     def forget(self, subject: Identity) -> None:
@@ -128,11 +128,11 @@ async def test_resolved_policy_is_enforced_and_acknowledged() -> None:
         assert agent.reconciler.ensure(WEB) == 1
         await turns()
         assert agent.in_force(WEB) == {}
-        assert not agent.reconciler.in_force(WEB)
+        assert not agent.reconciler.is_enforced(WEB)
         agent.resolve(5, web={port(): ALLOW})
         await until(lambda: agent.in_force(WEB) == {port(): ALLOW})
         await until(lambda: agent.acknowledged == [{WEB: 5}])
-    assert agent.reconciler.in_force(WEB)
+    assert agent.reconciler.is_enforced(WEB)
     assert agent.maps.identities == {1: WEB}
     assert agent.reconciler.read(WEB) == {port(): ALLOW}
 
@@ -142,7 +142,7 @@ async def test_empty_policy_is_also_enforced() -> None:
     async with running(*agent.loops):
         agent.reconciler.ensure(WEB)
         agent.resolve(5, web={})
-        await until(lambda: agent.reconciler.in_force(WEB))
+        await until(lambda: agent.reconciler.is_enforced(WEB))
     assert agent.reconciler.realised == {WEB: 5}
 
 
@@ -171,7 +171,7 @@ async def test_pod_waiting_for_policy_does_not_trigger_partial_policy_activation
         await until(lambda: len(agent.reconciler.realised) == 2 and not agent.reconciler.cleanups.busy)
         agent.table.is_assembling = True
         agent.resolve(6, web={port(): ALLOW})
-        group.create_task(agent.reconciler.wait_reached(Revision(5)))
+        group.create_task(agent.reconciler.wait_revision(Revision(5)))
         await turns()
         assert agent.in_force(WEB) == {port(): DENY}
         agent.table.is_assembling = False
@@ -279,7 +279,7 @@ async def test_policy_map_entries_are_freed_when_identity_leaves_node() -> None:
         slot = agent.reconciler.ensure(WEB)
         agent.resolve(1, web={port(): ALLOW})
         await until(lambda: agent.reconciler.realised == {WEB: 1})
-        with pytest.raises(NoSlot):
+        with pytest.raises(NoPolicySlot):
             agent.reconciler.ensure(DB)
         agent.reconciler.release(WEB)
         await until(lambda: agent.reconciler.slots_in_use == 0)
@@ -307,7 +307,7 @@ async def test_old_policy_stays_enforced_after_restart_until_new_policy_arrives(
     agent = Agent(FakePolicyMaps({1: (WEB, left({port(): ALLOW}))}))
     async with running(*agent.loops):
         assert agent.reconciler.ensure(WEB) == 1
-        assert agent.reconciler.in_force(WEB)
+        assert agent.reconciler.is_enforced(WEB)
         await turns()
         assert (agent.in_force(WEB), agent.peers.prepared) == ({port(): ALLOW}, 0)
         agent.resolve(7, web={port(): ALLOW, port(81, 500): ALLOW})
@@ -369,7 +369,7 @@ async def test_policy_revision_is_reached_when_all_local_identities_enforce_it()
     async with running(*agent.loops):
         for identity in (WEB, DB):
             agent.reconciler.ensure(identity)
-        waiting = asyncio.create_task(agent.reconciler.wait_reached(Revision(5)))
+        waiting = asyncio.create_task(agent.reconciler.wait_revision(Revision(5)))
         agent.resolve(5, web={port(): ALLOW})
         await turns()
         assert not waiting.done()
@@ -382,7 +382,7 @@ async def test_wait_for_policy_revision_ignores_identity_that_left_node() -> Non
     agent = Agent()
     async with running(*agent.loops), asyncio.timeout(30):
         agent.reconciler.ensure(WEB)
-        waiting = asyncio.create_task(agent.reconciler.wait_reached(Revision(5)))
+        waiting = asyncio.create_task(agent.reconciler.wait_revision(Revision(5)))
         await turns()
         agent.reconciler.release(WEB)
         await waiting
@@ -390,10 +390,10 @@ async def test_wait_for_policy_revision_ignores_identity_that_left_node() -> Non
 
 async def test_new_identities_inherit_verdicts_only_if_policy_map_has_space() -> None:
     agent = Agent(FakePolicyMaps({1: (WEB, left({port(80, 9): ALLOW})), 2: (DB, left(many(3)))}, capacity=5))
-    agent.reconciler.inherit({Identity(70): Identity(9)})
+    agent.reconciler.inherit_verdicts({Identity(70): Identity(9)})
     assert agent.maps.in_force(1) == {port(80, 9): ALLOW, port(80, 70): ALLOW}
     assert agent.reconciler.entries == 5
-    agent.reconciler.inherit({Identity(71): Identity(9)})
+    agent.reconciler.inherit_verdicts({Identity(71): Identity(9)})
     assert port(80, 71) not in agent.maps.in_force(1)
 
 

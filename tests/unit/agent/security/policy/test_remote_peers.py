@@ -7,7 +7,7 @@ from itertools import compress, permutations, product
 from cilia.contracts.ids import Identity, Revision
 from cilia.policy.engine.events import IdentityRemoved
 from services.agent.security.policy.instructions import UNREALISED, Entries
-from services.agent.security.policy.plan import Change, is_churn, plan
+from services.agent.security.policy.plan import SlotChange, can_update_in_place, plan
 from tests.unit.agent.loops import running, until
 from tests.unit.agent.security.policy.fake_maps import FakePolicyMaps
 from tests.unit.agent.security.policy.policy_model import Kernel, Packet
@@ -25,8 +25,8 @@ def state(*chosen: bool) -> Entries:
 
 
 def walk(old: Entries, new: Entries) -> None:
-    realised = plan([Change(1, Identity(DB), UNREALISED, old)], policy_epoch=0, free=99).after[1]
-    kernel, steps = Kernel.holding({1: realised}, 0), plan([Change(1, DB, realised, new)], policy_epoch=0, free=99)
+    realised = plan([SlotChange(1, Identity(DB), UNREALISED, old)], policy_epoch=0, free=99).after[1]
+    kernel, steps = Kernel.holding({1: realised}, 0), plan([SlotChange(1, DB, realised, new)], policy_epoch=0, free=99)
     before = [kernel.verdict(1, each) for each in PACKETS]
     between = [[kernel.verdict(1, each) for each in PACKETS] for _ in kernel.run(steps.visible)]
     for seen in between:
@@ -37,7 +37,7 @@ def walk(old: Entries, new: Entries) -> None:
 
 def test_remote_pod_packet_gets_old_or_new_verdict_during_policy_update() -> None:
     states = [state(*chosen) for chosen in product((False, True), repeat=len(RULES) + 2)]
-    in_place = [(old, new) for old, new in permutations(states, 2) if old != new and is_churn(old, new)]
+    in_place = [(old, new) for old, new in permutations(states, 2) if old != new and can_update_in_place(old, new)]
     assert in_place
     for old, new in in_place:
         walk(old, new)

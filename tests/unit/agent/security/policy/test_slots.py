@@ -1,7 +1,7 @@
 import pytest
 
 from cilia.contracts.ids import Identity
-from services.agent.errors import NoSlot
+from services.agent.errors import NoPolicySlot
 from services.agent.security.policy.slots import Slots
 
 
@@ -29,5 +29,5 @@ def test_released_policy_map_index_is_reused_last() -> None:
 def test_policy_map_index_exhaustion_error_names_identity() -> None:
     slots = Slots(2)
     slots.assign(Identity(300))
-    with pytest.raises(NoSlot, match="identity 301"):
+    with pytest.raises(NoPolicySlot, match="identity 301"):
         slots.assign(Identity(301))

@@ -24,7 +24,7 @@ def test_simulated_bpf_array_copy_matches_kernel_memory_layout() -> None:
     array.store_u64(2, 7, PolicySlotOffset.NEXT)
     stride = len(array.copy()) // 4
     assert array.copy()[2 * stride + PolicySlotOffset.NEXT] == 7
-    assert array.written() == [2]
+    assert array.nonzero_indexes() == [2]
 
 
 def test_simulated_bpf_map_calls_write_hook_only_when_contents_change() -> None:

@@ -61,13 +61,13 @@ def test_simulation_detects_false_policy_acknowledgement(monkeypatch: pytest.Mon
 
 
 def test_simulation_detects_undelivered_policy(monkeypatch: pytest.MonkeyPatch) -> None:
-    hand_over = PolicyReconciler._hand_over
+    hand_over = PolicyReconciler._activate_batch
 
     async def lag(self: PolicyReconciler, identities: Iterable[Identity]) -> None:
         if asyncio.get_running_loop().time() < START_SECONDS + BEGIN_SECONDS + 3:
             await hand_over(self, identities)
 
-    monkeypatch.setattr(PolicyReconciler, "_hand_over", lag)
+    monkeypatch.setattr(PolicyReconciler, "_activate_batch", lag)
     outcome = simulate(1, parse("0 pod node1 w1 a\n4 apply p1 a<b\n5 within 2"))
     assert "another policy" in outcome.failure
 

@@ -15,11 +15,11 @@ from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import Flow, FlowKind, ObserveFlows, Totals
 from cilia.contracts.ids import NodeName
 from cilia.datapath.clock import UnixClock
-from cilia.relay.live import meanwhile
-from services.agent.monitoring.flows.namer import Namer
+from cilia.relay.live import in_background
+from services.agent.monitoring.flows.namer import EventNamer
 from services.agent.monitoring.flows.observers import Observers
 from services.agent.monitoring.flows.records import backlog, exporter
-from services.agent.monitoring.flows.records.meter import Meter
+from services.agent.monitoring.flows.records.meter import TrafficMeter
 from tests.fakes.clock import in_fake_time, now
 from tests.unit.agent.monitoring.flows.records.table import Table, ticks
 from tests.unit.agent.monitoring.flows.test_naming import NAMES
@@ -44,7 +44,7 @@ class Node(Table):
 
     def observe(self, period: float, rate: int = 1000) -> list[Flow]:
         wanted = ObserveFlows(records_seconds=period, seconds=30, rate=rate)
-        self.observers.hear(wanted)
+        self.observers.subscribe(wanted)
         return self.records[wanted.stream]
 
     async def go_on(self, seconds: int, sending: int = 0) -> None:
@@ -53,7 +53,7 @@ class Node(Table):
             if sending:
                 self.send(1, sending, now())
             await asyncio.sleep(0.6)
-            for stream, batch in self.observers.batches():
+            for stream, batch in self.observers.take_batches():
                 self.records[stream] += batch.flows
                 self.skipped += batch.skipped
 
@@ -62,12 +62,14 @@ class Node(Table):
 async def running() -> AsyncIterator[Node]:
     async def name(events: Sequence[Event]) -> list[Flow]:
         return (
-            await Namer(NODE, NAMES, now).name(b"".join(map(Event.pack, events)), itertools.repeat(0), UnixClock.now())
+            await EventNamer(NODE, NAMES, now).name(
+                b"".join(map(Event.pack, events)), itertools.repeat(0), UnixClock.now()
+            )
         )[1]
 
     node = Node()
     records = exporter.RecordExporter(node.observers, name, batches=node.batches, clock_ticks=lambda: ticks(now()))
-    async with meanwhile(records.run()):
+    async with in_background(records.run()):
         await asyncio.sleep(0.1)
         yield node
 
@@ -126,7 +128,7 @@ async def test_legacy_conntrack_entry_reports_bytes_without_duration() -> None:
 
 @in_fake_time
 async def test_connection_stats_export_over_limit_keeps_largest_connections(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(exporter, "Meter", lambda since: Meter(since, limit=8))
+    monkeypatch.setattr(exporter, "TrafficMeter", lambda since: TrafficMeter(since, limit=8))
     async with running() as node:
         records = node.observe(1, rate=2)
         for port in range(1, 11):

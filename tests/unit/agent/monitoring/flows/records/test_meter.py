@@ -9,14 +9,14 @@ from hypothesis import strategies as st
 from cilia.abi.enums import CtState
 from cilia.abi.structs import Ct4Key
 from cilia.datapath.errors import MapError
-from services.agent.monitoring.flows.records.meter import Meter
+from services.agent.monitoring.flows.records.meter import TrafficMeter
 from tests.unit.agent.monitoring.flows.records.table import Table, ticks
 
 
 class Metered(Table):
     def __init__(self, limit: int = 100) -> None:
         super().__init__()
-        self.meter = Meter(ticks(0), limit)
+        self.meter = TrafficMeter(ticks(0), limit)
 
     def scan(self, at: float) -> list[tuple[int, int, bool]]:
         told = []

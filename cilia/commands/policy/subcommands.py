@@ -1,0 +1,27 @@
+"""Registers ``cilia policy`` and its subcommands."""
+
+from cilia.commands.arguments import Parsers, add_group
+from cilia.commands.policy import (
+    apply,
+    cases,
+    diff,
+    edit,
+    explain,
+    generate,
+    history,
+    modes,
+    shadow,
+    verdicts,
+    views,
+    watch,
+)
+
+SUBCOMMANDS = (apply, edit, views, explain, history, modes, watch, verdicts, cases, diff, generate, shadow)
+"""The modules, in the order in which ``--help`` lists their subcommands."""
+
+
+def add_parser(nouns: Parsers) -> None:
+    """Add the command."""
+    verbs = add_group(nouns, "policy")
+    for module in SUBCOMMANDS:
+        module.add_verbs(verbs)

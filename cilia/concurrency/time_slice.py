@@ -1,0 +1,75 @@
+"""Makes long-running work yield to the event loop regularly, so that other tasks can run."""
+
+import asyncio
+import time
+from collections.abc import Callable, Generator, Iterable
+from typing import Any, Final, TypeAlias, TypeVar
+
+T = TypeVar("T")
+Steps: TypeAlias = Generator[None, None, T]
+"""A long computation, as a generator that yields wherever it may pause and returns its result."""
+
+SLICE_SECONDS: Final = 0.02
+"""Time slice after which long-running work yields to the event loop."""
+
+
+class TimeSlice:
+    """Measures how long a task has run without yielding to the event loop.
+
+    Args:
+        clock: Returns monotonic time in seconds.
+    """
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self._since = clock()
+
+    @property
+    def is_due(self) -> bool:
+        """Whether the task has used up its time slice."""
+        return self._clock() - self._since > SLICE_SECONDS
+
+    async def maybe_yield(self) -> None:
+        """Yield to the event loop if the time slice is used up. Call this after each item."""
+        if self.is_due:
+            await asyncio.sleep(0)
+            self._since = self._clock()
+
+
+async def run_sliced(work: Steps[T]) -> T:
+    """Run a computation to its end, and yield to the event loop after each time slice."""
+    pace = TimeSlice()
+    while True:
+        try:
+            next(work)
+        except StopIteration as end:
+            found: T = end.value
+            return found
+        if pace.is_due:
+            await pace.maybe_yield()
+
+
+def run_sync(work: Steps[T]) -> T:
+    """Run a computation to its end, without yielding to the event loop."""
+    while True:
+        try:
+            next(work)
+        except StopIteration as end:
+            found: T = end.value
+            return found
+
+
+def collect(items: Iterable[T]) -> Steps[list[T]]:
+    """Collect the items of a slow iterator into a list, one item per step."""
+    found = []
+    for item in items:
+        found.append(item)
+        yield
+    return found
+
+
+def drain(groups: dict[Any, Any]) -> Steps[None]:
+    """Empty a dict of large values, which would take too long to free all at once."""
+    while groups:
+        groups.popitem()
+        yield

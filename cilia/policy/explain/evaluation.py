@@ -1,0 +1,346 @@
+"""Evaluates many flows against one set of policies, and returns the deciding rules.
+
+Like ``cilia policy explain``, it works on the rules instead of policy map entries. It caches the
+rules that apply to each workload and each selector match, so 100,000 flows between a few hundred
+workloads take seconds.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import NamedTuple
+
+from cilia.contracts.explanations import RulePath, VerdictReason
+from cilia.policy.engine.authentication import can_authenticate
+from cilia.policy.engine.engine import INIT, Engine
+from cilia.policy.engine.groups import lookup_in
+from cilia.policy.engine.mapstate import Match, broader_matches, expand_rule
+from cilia.policy.engine.options import Mode
+from cilia.policy.engine.peer_classes import HOST
+from cilia.policy.engine.port_ranges import PORT_BITS
+from cilia.policy.engine.rules import PortRange, Rule, Selector, Spec
+from cilia.policy.engine.selectors import Peer, selects
+from cilia.policy.engine.unknown_pods import presume_denial
+from cilia.policy.explain.clauses import Clause, ProxyRules, clauses_of
+from cilia.policy.explain.flow_ends import NOT_ALLOCATED, FlowEnd
+from cilia.policy.explain.names import matches_any
+from cilia.policy.explain.packet import Packet
+from cilia.policy.explain.prohibited import is_prohibited
+from cilia.policy.explain.requests import RequestVerdict, evaluate_request
+
+
+@dataclass(frozen=True, slots=True)
+class SideVerdict:
+    """Verdict of one party's policies; fields as in :class:`cilia.contracts.explanations.Side`."""
+
+    allowed: bool
+    because: VerdictReason
+    rules: tuple[RulePath, ...] = ()
+    isolated_by: tuple[str, ...] = ()
+    audited: bool = False
+    """The flow is denied, but audit mode forwards it."""
+    proxied: ProxyRules = ()
+    denies_unmatched: bool = False
+    """Envoy denies the requests that ``proxied`` does not allow."""
+    request: RequestVerdict | None = None
+    """The result of ``proxied`` for the packet's request."""
+    assumption: str = ""
+    """A claim that cannot be checked, without which the request is denied."""
+    bypassed: tuple[RulePath, ...] = ()
+    """HTTP and TLS rules that match, but do not apply because the whole connection is allowed."""
+    lifted_by: tuple[RulePath, ...] = ()
+    """Rules without HTTP or TLS fields that allow the requests which ``proxied`` does not."""
+
+    def forwarded(self, packet: Packet) -> Packet:
+        """Return a packet as it leaves this side."""
+        return replace(packet, request=self.request.forwarded) if self.request else packet
+
+
+class Evaluation(NamedTuple):
+    """The egress and ingress verdicts of a flow. Ingress does not count if egress denies."""
+
+    egress: SideVerdict
+    ingress: SideVerdict
+
+    @property
+    def allowed(self) -> bool:
+        """Whether the flow passes."""
+        return self.egress.allowed and self.ingress.allowed
+
+    @property
+    def is_assumed(self) -> bool:
+        """Whether the flow is allowed only under an assumption."""
+        return self.allowed and bool(self.egress.assumption or self.ingress.assumption)
+
+    @property
+    def deciding(self) -> tuple[SideVerdict, ...]:
+        """The sides that the data plane evaluates: egress, and ingress unless egress denies."""
+        return (self.egress, self.ingress) if self.egress.allowed else (self.egress,)
+
+
+class SubjectRules(NamedTuple):
+    """Rules and defaults that concern one subject."""
+
+    rules: tuple[tuple[RulePath, Rule], ...]
+    isolated_by: tuple[tuple[str, ...], tuple[str, ...]]
+    """Keys of the policies that isolate it for ingress, and for egress."""
+    admits_host: bool
+    enforced: "SubjectRules | None" = None
+    """The rules and defaults without audited denials; None if no audited policy applies."""
+    presumed: tuple[tuple[RulePath, Rule], ...] = ()
+    """The deny rules as they apply to remote pods whose labels are unknown."""
+
+
+class Evaluator:
+    """Evaluates flows against fixed policies. Reuse the same parties to benefit from its caches."""
+
+    def __init__(self, engine: Engine) -> None:
+        self.engine = engine
+        self._mode = engine.mode
+        self._policies = engine.policies
+        self._applying: dict[Peer, SubjectRules] = {}
+        self._selects: dict[tuple[int, Peer], bool] = {}
+        self._covering: dict[tuple[bool, Packet], frozenset[Match]] = {}
+        self._matches: dict[tuple[int, Peer], frozenset[Match]] = {}  # by id(); the rules outlive this cache
+
+    @property
+    def rules(self) -> Iterator[RulePath]:
+        """Every rule that can match something, once."""
+        for key, policy in sorted(self._policies.items()):
+            paths = (
+                rule.path
+                for spec in policy.specs
+                for rule in spec.rules
+                if rule.peers != () or rule.services or rule.fqdns
+            )
+            yield from (RulePath(key, path) for path in dict.fromkeys(paths))
+
+    @property
+    def clauses(self) -> tuple[Clause, ...]:
+        """Every clause of the HTTP and TLS rules."""
+        return clauses_of(
+            (RulePath(key, rule.path), rule.layer7)
+            for key, policy in sorted(self._policies.items())
+            for spec in policy.specs
+            for rule in spec.rules
+            if rule.layer7
+        )
+
+    def evaluate(self, source: FlowEnd, destination: FlowEnd, packet: Packet) -> Evaluation:
+        """Return the verdict on a flow."""
+        egress = self.evaluate_side(source, destination, packet, egress=True)
+        return Evaluation(egress, self.evaluate_side(destination, source, egress.forwarded(packet), egress=False))
+
+    def evaluate_side(self, subject: FlowEnd, peer: FlowEnd, packet: Packet, *, egress: bool) -> SideVerdict:
+        """Return the verdict of one party's policies."""
+        if not subject.is_subject:
+            return SideVerdict(True, VerdictReason.REMOTE if subject.peer.cluster else VerdictReason.NOT_ENFORCED)
+        is_barred = peer.address in self.engine.options.barred
+        if is_barred or is_prohibited(peer.peer.identity, peer.address, packet, egress=egress):
+            return SideVerdict(False, VerdictReason.PROHIBITED)
+        if self._mode is Mode.NEVER:
+            return SideVerdict(True, VerdictReason.MODE)
+        applying = self.rules_for(subject)
+        full = self._evaluate_rules(applying, subject, peer, packet, egress=egress)
+        if full.allowed and not full.proxied:
+            return full
+        enforced = full
+        if applying.enforced is not None:
+            enforced = self._evaluate_rules(applying.enforced, subject, peer, packet, egress=egress)
+        if not enforced.allowed and (not self.engine.audit or enforced.because is VerdictReason.REFUSED):
+            return enforced
+        return replace(
+            full,
+            allowed=True,
+            audited=not full.allowed,
+            proxied=enforced.proxied,
+            denies_unmatched=enforced.denies_unmatched and not self.engine.audit,
+            request=enforced.request,
+            assumption="" if self.engine.audit else enforced.assumption,
+        )
+
+    def _evaluate_rules(
+        self, applying: SubjectRules, subject: FlowEnd, peer: FlowEnd, packet: Packet, *, egress: bool
+    ) -> SideVerdict:
+        matching = [
+            (path, rule)
+            for path, rule in applying.rules
+            if rule.egress == egress and self._rule_matches(rule, subject, peer, packet)
+        ]
+        is_from_host = not egress and peer.peer.identity == HOST
+        proxied = tuple((path, rule.layer7) for path, rule in matching if rule.layer7)
+        plain = [(path, rule) for path, rule in matching if not rule.layer7] if proxied else matching
+        default = self._default(applying, subject, egress=egress, is_from_host=is_from_host)
+        if peer.peer.is_unknown and (default.allowed or any(not rule.deny for _, rule in matching)):
+            presumed = (each for each in applying.presumed if each[1].egress == egress)
+            matching = matching + [each for each in presumed if self._rule_matches(each[1], subject, peer, packet)]
+        if denying := _distinct(
+            path
+            for path, rule in matching
+            if rule.deny or (rule.requires_authentication and not can_authenticate(peer.peer))
+        ):
+            if is_from_host and self.engine.options.probes_pass:
+                return SideVerdict(True, VerdictReason.HOST)
+            denied = SideVerdict(False, VerdictReason.RULE, denying)
+            if self.engine.audit and proxied and not (is_from_host and plain):  # Envoy forwards it
+                found = _evaluate_proxied(proxied, packet, denied)
+                return replace(found, allowed=False, rules=denying) if found.allowed else found
+            return denied
+        if matching and not proxied:
+            return SideVerdict(True, VerdictReason.RULE, _distinct(path for path, _ in matching))
+        if not matching:
+            return default
+        bypassed = _distinct(path for path, _ in proxied)
+        if plain:
+            paths = _distinct(path for path, rule in matching if not rule.layer7 or rule.requires_authentication)
+            allowed = SideVerdict(True, VerdictReason.RULE, paths)
+            if is_from_host or any(rule.dns for _, rule in plain):
+                return replace(allowed, bypassed=bypassed)
+            found = _evaluate_proxied(proxied, packet, allowed, is_open=True)
+            rules = _distinct((*paths, *found.rules)) if found.allowed else ()
+            return replace(found, rules=rules, lifted_by=_distinct(path for path, _ in plain))
+        if is_from_host and default.allowed:
+            return replace(default, bypassed=bypassed)
+        is_open = default.allowed and not self.rules_for(subject).isolated_by[egress]  # not even in audit mode
+        return replace(
+            _evaluate_proxied(proxied, packet, default, is_open=is_open), denies_unmatched=not default.allowed
+        )
+
+    def _default(self, applying: SubjectRules, subject: FlowEnd, *, egress: bool, is_from_host: bool) -> SideVerdict:
+        """Return the verdict if no rule matches."""
+        if is_from_host and applying.admits_host:
+            return SideVerdict(True, VerdictReason.HOST)
+        isolating = applying.isolated_by[egress]
+        if not isolating and self._mode is not Mode.ALWAYS and subject.peer.identity != INIT:
+            return SideVerdict(True, VerdictReason.OPEN)
+        because = VerdictReason.DEFAULT_DENY if isolating else VerdictReason.CLOSED
+        return SideVerdict(False, because, isolated_by=isolating)
+
+    def rules_for(self, subject: FlowEnd) -> SubjectRules:
+        """Return the rules and defaults that concern a subject."""
+        found = self._applying.get(subject.peer)
+        if found is None:
+            specs = [
+                (key, spec)
+                for key in sorted(self.engine.policies_of(subject.peer))
+                for spec in self._policies[key].specs
+                if selects(spec.subject, subject.peer)
+            ]
+            admits_host = self._admits_host(subject, specs)
+            found = _applying(specs, admits_host)
+            if any(spec.audit for _, spec in specs):
+                found = found._replace(enforced=_applying([(key, spec.enforced) for key, spec in specs], admits_host))
+            self._applying[subject.peer] = found
+        return found
+
+    def _admits_host(self, subject: FlowEnd, specs: Iterable[tuple[str, Spec]]) -> bool:
+        """Return True if the subject's own node may reach it by default.
+
+        For an ``init`` endpoint, which has no labels yet, this requires a policy with ingress
+        rules.
+        """
+        has_ingress = any(not rule.egress for _, spec in specs for rule in spec.rules)
+        return self.engine.options.admit_host and (subject.peer.identity != INIT or has_ingress)
+
+    def can_resolve(self, subject: FlowEnd, name: str) -> bool:
+        """Return True if the subject may look a name up under a DNS rule, as ``toFQDNs`` requires.
+
+        If its DNS servers are unknown, it is assumed to use the servers of its DNS rules.
+        """
+        if subject.resolvers:
+            return any(
+                self.has_dns_rule(subject, server, packet)
+                and self.evaluate_side(subject, server, replace(packet, query=name), egress=True).allowed
+                for server, packet in subject.resolvers
+            )
+        rules = [rule for _, rule in self.rules_for(subject).rules if rule.egress and not rule.deny]
+        return any(
+            matches_any(rule.dns, name) or any(self._allows_all_queries(other, rule, subject) for other in rules)
+            for rule in rules
+            if rule.dns
+        )
+
+    def has_dns_rule(self, subject: FlowEnd, server: FlowEnd, packet: Packet) -> bool:
+        """Return True if a DNS rule of the subject covers a server and port, for any names."""
+        rules = (rule for _, rule in self.rules_for(subject).rules if rule.dns)
+        return any(self._rule_matches(rule, subject, server, replace(packet, query="")) for rule in rules)
+
+    def _allows_all_queries(self, rule: Rule, dns_rule: Rule, subject: FlowEnd) -> bool:
+        """Return True if an ordinary rule allows a server of a DNS rule, and so every query."""
+        if rule.dns or rule.layer7 or rule.peers == ():
+            return False
+        if rule.ports is not None and not any(
+            one.protocol == other.protocol
+            and (
+                one.first <= other.first <= one.last
+                if isinstance(one, PortRange) and isinstance(other, PortRange)
+                else True
+            )
+            for one in rule.ports
+            for other in dns_rule.ports or ()
+        ):
+            return False
+        # An engine for recorded flows has no identities with which to compare selectors.
+        if rule.peers is None or dns_rule.peers is None or subject.peer.identity == NOT_ALLOCATED:
+            return True
+        servers = {identity for selector in dns_rule.peers for identity in self.engine.select(selector)}
+        return any(each in dns_rule.peers or not servers.isdisjoint(self.engine.select(each)) for each in rule.peers)
+
+    def _rule_matches(self, rule: Rule, subject: FlowEnd, peer: FlowEnd, packet: Packet) -> bool:
+        if rule.fqdns:
+            names = peer.names if peer.is_external and self.has_port(rule, peer, packet) else ()
+            return any(matches_any(rule.fqdns, name) and self.can_resolve(subject, name) for name in names)
+        if rule.peers is not None and not any(self._is_selected(selector, peer.peer) for selector in rule.peers):
+            return False
+        if rule.dns and packet.query and not matches_any(rule.dns, packet.query):
+            return False
+        return self.has_port(rule, peer if rule.egress else subject, packet)
+
+    def has_port(self, rule: Rule, server: FlowEnd, packet: Packet) -> bool:
+        """Return True if the ports of a rule include that of a packet to a server."""
+        destination = server.peer
+        matches = self._matches.get((id(rule), destination))
+        if matches is None:
+            plain = replace(rule, dns=(), layer7=None) if rule.dns or rule.layer7 else rule
+            rule_entries = expand_rule(plain, "", 0, lookup_in(destination.ports))
+            matches = self._matches[id(rule), destination] = frozenset(rule_entry.match for rule_entry in rule_entries)
+        return not matches.isdisjoint(self._covering_matches(rule.egress, packet.connection))
+
+    def _covering_matches(self, egress: bool, packet: Packet) -> frozenset[Match]:
+        found = self._covering.get((egress, packet))
+        if found is None:
+            exact = Match(egress, packet.protocol, packet.port, PORT_BITS)
+            found = self._covering[egress, packet] = frozenset((exact, *broader_matches(exact)))
+        return found
+
+    def _is_selected(self, selector: Selector, peer: Peer) -> bool:
+        known = self._selects.get((id(selector), peer))
+        if known is None:
+            known = self._selects[id(selector), peer] = selects(selector, peer)
+        return known
+
+
+def _evaluate_proxied(rules: ProxyRules, packet: Packet, default: SideVerdict, *, is_open: bool = False) -> SideVerdict:
+    """Return the verdict on a proxied connection, or on its request."""
+    if packet.request is None:
+        return SideVerdict(True, VerdictReason.RULE, _distinct(path for path, _ in rules), proxied=rules)
+    found = evaluate_request(rules, packet.request, is_open=is_open)
+    verdict = SideVerdict(False, VerdictReason.REFUSED) if found.is_refused else default
+    if found.clauses:
+        paths = _distinct(each.path for each in found.clauses)
+        verdict = SideVerdict(True, VerdictReason.RULE, paths, assumption="" if default.allowed else found.assumption)
+    return replace(verdict, proxied=rules, request=found)
+
+
+def _distinct(paths: Iterable[RulePath]) -> tuple[RulePath, ...]:
+    return tuple(dict.fromkeys(paths))
+
+
+def _applying(specs: Sequence[tuple[str, Spec]], admits_host: bool) -> SubjectRules:
+    rules = tuple((RulePath(key, rule.path), rule) for key, spec in specs for rule in spec.rules)
+    presumed = tuple((path, denial) for path, rule in rules if (denial := presume_denial(rule)))
+    isolated_by = _isolating_policies(specs, egress=False), _isolating_policies(specs, egress=True)
+    return SubjectRules(rules, isolated_by, admits_host, presumed=presumed)
+
+
+def _isolating_policies(specs: Iterable[tuple[str, Spec]], *, egress: bool) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(key for key, spec in specs if spec.isolates(egress)))

@@ -1,0 +1,46 @@
+"""Checks that a replica can reach etcd and NATS, which it needs in order to be the leader."""
+
+from dataclasses import dataclass
+from typing import Final
+
+from cilia.kvstore.election import LONG_LEASE_SECONDS
+from cilia.kvstore.watch import RELAXED_IDLE_SECONDS
+from cilia.replica.mirror import Mirror
+from cilia.rpc.stalls import StallDetector
+
+MAX_SILENCE_SECONDS: Final = 1.5
+"""Time without a response from etcd or the bus after which a replica must not lead. Both are
+normally probed every half second.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class HealthChecks:
+    """The connection health checks of one replica. The supervisor must run ``run``."""
+
+    mirror: Mirror
+    bus: StallDetector
+
+    def degraded_reason(self) -> str:
+        """Return why the replica can't do its work, or an empty text."""
+        is_starved = self.bus.tempo.is_starved
+        return self._check_servers(LONG_LEASE_SECONDS if is_starved else RELAXED_IDLE_SECONDS + MAX_SILENCE_SECONDS)
+
+    def ineligible_reason(self) -> str:
+        """Return why the replica must not lead, or an empty text."""
+        return self._check_servers(LONG_LEASE_SECONDS)
+
+    def _check_servers(self, relaxed_seconds: float) -> str:
+        """Apply the relaxed limit to each server until its frequent probes have resumed."""
+        etcd, bus, is_relaxed = self.mirror.silence, self.bus.silence, self.bus.tempo.is_relaxed
+        etcd_limit = relaxed_seconds if is_relaxed(RELAXED_IDLE_SECONDS + MAX_SILENCE_SECONDS) else MAX_SILENCE_SECONDS
+        bus_limit = relaxed_seconds if is_relaxed(MAX_SILENCE_SECONDS) else MAX_SILENCE_SECONDS
+        if self.bus.refused:
+            return f"the bus denied its subscription to {', '.join(sorted(self.bus.refused))}"
+        if etcd > etcd_limit:
+            return "etcd has not responded yet" if etcd == float("inf") else f"etcd has been silent for {etcd:.1f} s"
+        return f"the bus has not answered for {bus:.1f} s" if bus > bus_limit else ""
+
+    async def run(self) -> None:
+        """Probe the bus periodically, until cancelled. The mirror probes etcd."""
+        await self.bus.run()

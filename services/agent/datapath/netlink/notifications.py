@@ -1,0 +1,100 @@
+"""Subscribes to rtnetlink notifications about changes in a network namespace."""
+
+import errno
+import socket
+import struct
+from collections.abc import Callable
+from enum import IntFlag
+from typing import Final, Self
+
+from cilia.concurrency.notify import wait_readable
+from cilia.netlink.requests import IFINFOMSG, IFLA_IFNAME, RTM_DELLINK, RTM_NEWLINK
+from cilia.netlink.rtnetlink import HEADER, RECEIVE_BYTES, attributes
+
+TYPE: Final = struct.Struct("=4xH")
+"""The type field of a netlink header, which follows the length."""
+RTM_NEWNETCONF: Final = 80
+NETCONFA_FORWARDING: Final = 2
+
+
+class Subject(IntFlag):
+    """Multicast groups of rtnetlink."""
+
+    LINKS = 0x1
+    TC = 0x8
+    ADDRESSES = 0x10 | 0x100
+    ROUTES = 0x40 | 0x400
+    RULES = 0x80 | 0x40000
+    NETCONF = 0x800000 | 0x1000000
+    """Some sysctls of devices, among them ``forwarding``."""
+
+
+class Monitor:
+    """A non-blocking subscription to netlink notifications in the current network namespace.
+
+    Notifications only signal that something changed. The caller then reads the kernel's state,
+    because notifications can be redundant, incomplete or lost (ENOBUFS).
+
+    Args:
+        subject: Multicast groups of ``protocol``; for rtnetlink, a :class:`Subject`.
+        kind: The relevant message type, such as RTM_DELLINK; 0 for all types.
+        ignores: Returns True for a message that is not relevant.
+    """
+
+    def __init__(
+        self,
+        subject: int,
+        kind: int = 0,
+        ignores: Callable[[bytes], bool] = lambda _: False,
+        *,
+        protocol: int = socket.NETLINK_ROUTE,
+    ) -> None:
+        self._kind = kind
+        self._ignores = ignores
+        self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, protocol)
+        self._socket.bind((0, subject))
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close the socket."""
+        self._socket.close()
+
+    def drain(self) -> bool:
+        """Read all queued notifications. Return True if one is relevant or some were lost."""
+        counts = False
+        while True:
+            try:
+                notice = self._socket.recv(RECEIVE_BYTES)
+                (kind,) = TYPE.unpack_from(notice)
+                counts = counts or (self._kind in (0, kind) and not self._ignores(notice))
+            except BlockingIOError:
+                return counts
+            except OSError as error:
+                if error.errno != errno.ENOBUFS:
+                    raise
+                counts = True
+
+    async def watch(self, notice: Callable[[], None]) -> None:
+        """Call ``notice`` after each change, perhaps once for several, until cancelled."""
+        while True:
+            await wait_readable(self._socket)
+            if self.drain():
+                notice()
+
+
+def turns_off_forwarding(notice: bytes) -> bool:
+    """Return true if an RTM_NEWNETCONF says that the host or a device does not forward."""
+    return attributes(notice[HEADER.size + 4 :]).get(NETCONFA_FORWARDING) == bytes(4)
+
+
+def link_name(notice: bytes) -> str:
+    """Return the name of the device in a notice about a link, or an empty text for another one."""
+    if TYPE.unpack_from(notice)[0] not in (RTM_NEWLINK, RTM_DELLINK):
+        return ""
+    name = attributes(notice[HEADER.size + IFINFOMSG.size :]).get(IFLA_IFNAME, b"")
+    return name.rstrip(b"\0").decode(errors="replace")

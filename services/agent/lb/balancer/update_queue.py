@@ -1,0 +1,102 @@
+"""Queues updates of Services and backends from the control plane, and applies them in order.
+
+A full snapshot is applied one Service at a time, and only as fast as the agent can write the BPF
+maps. Few decoded records are therefore in memory at any time.
+"""
+
+from collections import defaultdict, deque
+from collections.abc import Callable, Generator, Iterable, Iterator
+from typing import Final, TypeVar
+
+from cilia.contracts.services import Backend, BackendKey, Service, shard_of
+from cilia.table.shard import Change
+from services.agent.lb.balancer.directory import ServiceDirectory
+
+MAX_UNQUEUED_ROWS: Final = 64
+NAMES_PER_STEP: Final = 4096
+K = TypeVar("K")
+V = TypeVar("V")
+Decode = Callable[[tuple[bytes, ...]], Iterable[Iterable[tuple[K, V]]]]
+Feed = Callable[[dict[K, V], Iterable[K]], None]
+
+
+class UpdateQueue:
+    """Queue of snapshots, large changes and the changes behind them. Others pass immediately."""
+
+    def __init__(self, directory: ServiceDirectory) -> None:
+        self._directory = directory
+        self._queue = deque[Iterator[bool]]()
+        """Each step yields True if it was slow enough that :meth:`advance` should return."""
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether the directory lacks changes that have arrived."""
+        return bool(self._queue)
+
+    def put_services(self, change: Change[str, Service], decode: Decode[str, Service]) -> None:
+        """Add a change of the services table."""
+        if change.blocks is not None:
+            self._queue.append(self._replace_services(change.shard, decode(change.blocks)))
+        self._put(self._directory.feed_services, change, str)
+
+    def put_backends(self, change: Change[BackendKey, Backend], decode: Decode[BackendKey, Backend]) -> None:
+        """Add a change of the backends table."""
+        if change.blocks is not None:
+            self._queue.append(self._replace_backends(change.shard, decode(change.blocks)))
+        self._put(self._directory.feed_backends, change, lambda key: key.service)
+
+    def advance(self, steps: int) -> None:
+        """Pass on up to ``steps`` Services."""
+        for _ in range(steps):
+            if not self._queue:
+                return
+            try:
+                if next(self._queue[0]):
+                    return
+            except StopIteration:
+                self._queue.popleft()
+
+    def _put(self, feed: Feed[K, V], change: Change[K, V], name_of: Callable[[K], str]) -> None:
+        if self._queue or len(change.upserts) + len(change.removes) > MAX_UNQUEUED_ROWS:
+            self._queue.append(_feed_by_service(feed, change, name_of))
+        else:
+            feed(change.upserts, change.removes)
+
+    def _names_in_shard(self, shard: str) -> Generator[bool, None, set[str]]:
+        names, found = self._directory.names(), set[str]()
+        for first in range(0, len(names), NAMES_PER_STEP):
+            found.update(name for name in names[first : first + NAMES_PER_STEP] if shard_of(name) == shard)
+            yield len(names) > NAMES_PER_STEP
+        return found
+
+    def _replace_services(self, shard: str, blocks: Iterable[Iterable[tuple[str, Service]]]) -> Iterator[bool]:
+        gone = yield from self._names_in_shard(shard)
+        for block in blocks:
+            for name, service in block:
+                gone.discard(name)
+                self._directory.feed_services({name: service}, ())
+                yield False
+        for name in gone:
+            self._directory.feed_services({}, [name])
+            yield False
+
+    def _replace_backends(self, shard: str, blocks: Iterable[Iterable[tuple[BackendKey, Backend]]]) -> Iterator[bool]:
+        known = yield from self._names_in_shard(shard)
+        services = defaultdict[str, dict[BackendKey, Backend]](dict, {name: {} for name in known})
+        for block in blocks:
+            for key, backend in block:
+                services[key.service][key] = backend
+            yield True
+        while services:
+            self._directory.replace_backends(*services.popitem())
+            yield False
+
+
+def _feed_by_service(feed: Feed[K, V], change: Change[K, V], name_of: Callable[[K], str]) -> Iterator[bool]:
+    """Pass on all rows of one Service in each step, because they change atomically."""
+    services = defaultdict[str, list[K]](list)
+    for key in (*change.upserts, *change.removes):
+        services[name_of(key)].append(key)
+    for keys in services.values():
+        feed({key: change.upserts[key] for key in keys if key in change.upserts}, change.removes.intersection(keys))
+        yield False

@@ -1,0 +1,102 @@
+"""Periodically checks the cluster for problems, and stores warnings for ``cilia status``.
+
+Only the leader of the operator component does this.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from functools import partial
+
+import msgspec
+
+from cilia.bus import Bus
+from cilia.contracts.ipam import IPAM_USAGE
+from cilia.contracts.keys import Keys
+from cilia.contracts.messages import Empty
+from cilia.errors import Refused, Unavailable
+from cilia.kvstore import Compare, Etcd, KvstoreRefused, Txn, delete, put
+from services.operator.cache import OperatorCache
+from services.operator.certificates import Certificates
+from services.operator.compaction import CompactionMonitor
+from services.operator.config import Config
+from services.operator.findings import Found, Kind, certificate_warnings, changes, compaction_warnings, pool_warnings
+from services.operator.row_checks import RowChecks
+
+log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterChecker:
+    """Runs the operator's checks. Only the leader runs it.
+
+    Attributes:
+        leader_fence: The etcd condition that this replica is the leader. It keeps a stalled leader
+            from writing after another replica has taken over.
+    """
+
+    bus: Bus
+    etcd: Etcd
+    keys: Keys
+    cache: OperatorCache
+    certificates: Certificates
+    config: Config
+    leader_fence: Compare
+    wall_ns: Callable[[], int] = time.time_ns
+    compaction: CompactionMonitor | None = None
+    _rows: RowChecks = field(default_factory=RowChecks, init=False)
+
+    async def run(self) -> None:
+        """Run the checks periodically, until cancelled."""
+        while True:
+            try:
+                await self.check_once()
+            except Unavailable as error:  # the next round finds the same again
+                log.warning("failed to store the operator's warnings, will retry: %s", error)
+            await asyncio.sleep(self.config.round_seconds)
+
+    async def check_once(self) -> None:
+        """Run all checks once, and store the changed findings.
+
+        Raises:
+            Unavailable: etcd does not respond. Some findings may have been written.
+        """
+        checks: Mapping[Kind, Callable[[], Awaitable[Found | None]]] = {
+            Kind.POOL: self._check_pools,
+            Kind.BLOCK: partial(self._rows.check_blocks, self.cache),
+            Kind.POLICY: partial(self._rows.check_policies, self.cache),
+            Kind.CERTIFICATE: self._check_certificates,
+            Kind.COMPACTION: self._check_compaction,
+        }
+        found: dict[Kind, Found] = {}
+        for kind, check in checks.items():
+            try:
+                if (texts := await check()) is not None:
+                    found[kind] = texts
+            except (KvstoreRefused, Refused, Unavailable) as error:
+                log.info("failed to run the %s check, keeping its previous warnings: %s", kind, error)
+        for name, finding in list(changes(found, self.cache.findings, self.wall_ns())):
+            key = self.keys.finding(name)
+            act = delete(key) if finding is None else put(key, msgspec.json.encode(finding))
+            if (await self.etcd.txn(Txn((self.leader_fence,), (act,)))).succeeded:
+                log.warning("%s: %s", name, finding.text if finding else "resolved")
+
+    async def _check_pools(self) -> Found:
+        usages = await self.bus.call(IPAM_USAGE, Empty(), timeout=3.0)
+        return pool_warnings(usages.pools, self.config.pool_share)
+
+    async def _check_certificates(self) -> Found:
+        ends = await self.certificates.poll_expiries(list(self.cache.nodes))
+        now = datetime.fromtimestamp(self.wall_ns() / 1e9, UTC)
+        return certificate_warnings(ends, now, self.config.certificate_days)
+
+    async def _check_compaction(self) -> Found | None:
+        """Return None while the result is unknown, so that a previous leader's finding remains."""
+        hours = self.config.compaction_hours
+        is_overdue = await self.compaction.is_overdue(hours * 3600) if self.compaction else None
+        if is_overdue is None:
+            return None
+        return compaction_warnings(hours) if is_overdue else {}
