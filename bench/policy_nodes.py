@@ -77,7 +77,7 @@ async def _measure(cluster: LocalCluster) -> list[Figure]:
 
 
 async def measure_realised(
-    bus: Bus, label: str, endpoints: int, name: str, pause_seconds: float = PAUSE_SECONDS
+    bus: Bus, label: str, endpoints: int, name: str, delay_seconds: float = PAUSE_SECONDS
 ) -> list[Figure]:
     """Time changes to the policy of pods with a label, until the last node enforces them.
 
@@ -87,7 +87,7 @@ async def measure_realised(
     """
     realised, accepted, told = [], [], []
     for _ in range(CHANGES):
-        await asyncio.sleep(pause_seconds)
+        await asyncio.sleep(delay_seconds)
         started = time.perf_counter()
         answer = await change(bus, label, next(_ports))
         told.append((time.perf_counter() - started) * 1e3)

@@ -50,9 +50,9 @@ def check_endpoints(
     for endpoint in endpoints:
         pod = f"{endpoint.namespace}/{endpoint.name} on {endpoint.node}"
         for address in filter(None, (endpoint.ipv4, endpoint.ipv6)):
-            former = owners.setdefault(address, pod)
-            if former != pod:
-                yield Contradiction(address, f"assigned to both pods {former} and {pod}")
+            previous = owners.setdefault(address, pod)
+            if previous != pod:
+                yield Contradiction(address, f"assigned to both pods {previous} and {pod}")
             reason = _address_problem(address, endpoint.node, members.get(endpoint.node))
             if reason:
                 yield Contradiction(address, f"assigned to pod {pod}, but {reason}")

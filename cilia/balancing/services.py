@@ -111,12 +111,12 @@ def _add_lb_fields(service: ServiceSpec, body: Mapping, annotations: Mapping, st
     is_shared = not foreign and sharing_key in annotations
     namespaces = find_ipam_key(annotations, names.SHARING_NAMESPACES)
     shared = annotations.read(namespaces, as_list, list[Field]()) if is_shared else []
-    former = _status_ingresses(body) if body.at.document.is_imported and not foreign else []
+    previous = _status_ingresses(body) if body.at.document.is_imported and not foreign else []
     return replace(
         service,
         balancer_class=foreign,
         balancer_ips=tuple(dict.fromkeys(read_each(given, stack.read_frontend))),
-        former_ips=tuple(read_each(former, stack.read_frontend)),
+        former_ips=tuple(read_each(previous, stack.read_frontend)),
         pool=annotations.read(names.POOL, read_subdomain, ""),
         sharing_key=annotations.read(sharing_key, read_label_value, "") if is_shared else "",
         sharing_namespaces=tuple("*" if each.value == "*" else read_label(each) for each in shared if each.value),

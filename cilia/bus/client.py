@@ -219,7 +219,7 @@ class Bus:
                     asking = self._client.ask_node(node, subject, payload, timeout=timeout, headers=headers)
                 else:
                     asking = self._client.request(subject, payload, timeout=timeout, headers=headers)
-                answer = await cancellable(asking)
+                response = await cancellable(asking)
         except nats.errors.NoRespondersError as error:
             raise NoResponders(service, call) from error
         except nats.errors.TimeoutError as error:
@@ -228,7 +228,7 @@ class Bus:
             raise Unavailable(
                 "bus", f"failed to send {call!r} to {service}: {str(error) or type(error).__name__}"
             ) from error
-        return read_reply(answer.data, reply_type, service=service, call=call)
+        return read_reply(response.data, reply_type, service=service, call=call)
 
     def _require_opened(self) -> None:
         if not self._opened.is_set():

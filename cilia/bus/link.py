@@ -62,15 +62,15 @@ class Link(Client):  # type: ignore[misc]
         try:
             await self.publish(subject, payload, reply=inbox, headers=headers)
             async with asyncio.timeout(timeout):
-                answer = await answered
+                response = await answered
         except TimeoutError:
             raise nats.errors.TimeoutError from None
         finally:
             if not self.is_closed:
                 await subscription.unsubscribe()
-        if (answer.headers or {}).get(Header.STATUS) == NO_RESPONDERS_STATUS:
+        if (response.headers or {}).get(Header.STATUS) == NO_RESPONDERS_STATUS:
             raise nats.errors.NoRespondersError
-        return answer
+        return response
 
     async def close(self) -> None:
         """Close the connection. Abort it if the server does not close its end in time."""

@@ -82,10 +82,10 @@ def list_stragglers(status: EncryptionStatus) -> str:
 async def find_status(session: Session) -> EncryptionStatus | None:
     """Request the status once; return None if ipam is old or down, or the call is not permitted."""
     try:
-        answer = await poll_status(session)
+        response = await poll_status(session)
     except Refused:
         return None
-    return None if isinstance(answer, Failure) else answer
+    return None if isinstance(response, Failure) else response
 
 
 async def poll_status(session: Session) -> EncryptionStatus | Failure:

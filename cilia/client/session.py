@@ -161,10 +161,10 @@ class Session:
             Refused: A replica refuses the request.
             Unavailable: No replica responds.
         """
-        answers: asyncio.Queue[bytes] = asyncio.Queue()
+        responses: asyncio.Queue[bytes] = asyncio.Queue()
 
         async def deliver(message: "Msg") -> None:
-            answers.put_nowait(message.data)
+            responses.put_nowait(message.data)
 
         def next_timeout() -> float:
             if not found:
@@ -177,10 +177,10 @@ class Session:
             await self.bus.publish(subject, msgspec.json.encode(message), reply=inbox)
             while True:
                 async with asyncio.timeout(next_timeout()):
-                    answer = await answers.get()
-                if not answer:
+                    response = await responses.get()
+                if not response:
                     raise NoResponders(call.component, call.name)
-                found.append(read_reply(answer, call.reply, service=call.component, call=call.name))
+                found.append(read_reply(response, call.reply, service=call.component, call=call.name))
         except TimeoutError:
             if not found:
                 raise Unavailable(call.component, f"no answer to {call.name!r} within {timeout:g} s") from None

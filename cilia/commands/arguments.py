@@ -59,10 +59,10 @@ class BadTime(argparse.ArgumentTypeError):
 
 
 def command(
-    verbs: Parsers, name: str, run: Handler, summary: str, examples: str = "", *, aliases: Sequence[str] | None = None
+    group: Parsers, name: str, run: Handler, summary: str, examples: str = "", *, aliases: Sequence[str] | None = None
 ) -> argparse.ArgumentParser:
     """Add a subcommand that ``run`` carries out."""
-    parser: argparse.ArgumentParser = verbs.add_parser(
+    parser: argparse.ArgumentParser = group.add_parser(
         name,
         aliases=SYNONYMS.get(name, ()) if aliases is None else aliases,
         help=summary,
@@ -78,11 +78,11 @@ def leaf_command(nouns: Parsers, name: str, run: Handler, examples: str) -> argp
     return command(nouns, name, run, COMMANDS[name].summary, examples, aliases=() if name in OBJECT_COMMANDS else None)
 
 
-def add_group(nouns: Parsers, name: str) -> Parsers:
+def add_group(commands: Parsers, name: str) -> Parsers:
     """Add a command, and return the collection to which its subcommands are added."""
     summary, aliases = COMMANDS[name]
     also = f"aliases: {', '.join(aliases)}" if aliases else None
-    parser = nouns.add_parser(
+    parser = commands.add_parser(
         name,
         aliases=SYNONYMS.get(name, ()),
         help=summary,
@@ -107,7 +107,7 @@ def add_output(parser: argparse.ArgumentParser, result: object, *more: str, defa
     parser.set_defaults(result=result, forms=forms)
 
 
-def add_listing(verbs: Parsers, run: Handler, item: Any, summary: str, examples: str) -> list[argparse.ArgumentParser]:
+def add_listing(group: Parsers, run: Handler, item: Any, summary: str, examples: str) -> list[argparse.ArgumentParser]:
     """Add the subcommands ``list`` and ``get``.
 
     They differ only in their machine-readable output; see :func:`one_or_all`.
@@ -120,7 +120,7 @@ def add_listing(verbs: Parsers, run: Handler, item: Any, summary: str, examples:
         ("list", summary, list[item]),
         ("get", "show items by name, or list all if no name is given", item | list[item]),
     ):
-        parser = command(verbs, verb, run, text, examples)
+        parser = command(group, verb, run, text, examples)
         add_names(parser, "name, as shown in the first column of the list")
         parser.set_defaults(is_get=verb == "get")
         add_output(parser, result, "name")

@@ -60,12 +60,12 @@ def build_parser(nouns: Collection[str] = COMMANDS) -> argparse.ArgumentParser:
     )
     parser.set_defaults(cluster=None, nats=os.environ.get("CILIA_NATS_URLS"), tls=None)
     commands = parser.add_subparsers(title="commands", dest="noun", required=True, metavar="COMMAND")
-    for name, noun in COMMANDS.items():
+    for name, command in COMMANDS.items():
         if name in nouns:
             import_module(f"cilia.commands.{_MODULES.get(name, name)}").add_parser(commands)
         else:
             aliases = [word for word, meaning in SYNONYMS.items() if meaning == name and word.isalpha()]
-            commands.add_parser(name, help=noun.summary, aliases=aliases)
+            commands.add_parser(name, help=command.summary, aliases=aliases)
     return parser
 
 
@@ -79,8 +79,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     atexit.register(gc.freeze)  # skips the final garbage collection, a tenth of a command's time
     escape_terminal_output()
     words, kind = reorder_arguments(sys.argv[1:] if argv is None else argv)
-    nouns = words[:1] if words and words[0] in COMMANDS else words
-    arguments = build_parser(nouns).parse_args(words, argparse.Namespace(kind=kind))
+    commands = words[:1] if words and words[0] in COMMANDS else words
+    arguments = build_parser(commands).parse_args(words, argparse.Namespace(kind=kind))
     signal.signal(signal.SIGTERM, _exit_on_sigterm)
     from cilia.commands.exit_codes import run_command  # not needed for --help and usage errors
 

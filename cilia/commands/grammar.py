@@ -125,12 +125,12 @@ def reorder_arguments(argv: Sequence[str]) -> CommandLine:
         head = _put_command_first(*head)
     if not head or head[0] not in ALIASES:
         return CommandLine([*head, *options, *rest])
-    noun, verbs = ALIASES[head[0]], head[1:]
-    if (noun, verbs) == ("fqdn", ["cache"]):  # Cilium's spelling
-        return reorder_arguments([noun, *options, *rest])
-    if not verbs and head[0] != noun:
-        verbs = ["list"]
-    return CommandLine([noun, *verbs, *options, *rest], KINDS.get(head[0], ""))
+    command, subcommands = ALIASES[head[0]], head[1:]
+    if (command, subcommands) == ("fqdn", ["cache"]):  # Cilium's spelling
+        return reorder_arguments([command, *options, *rest])
+    if not subcommands and head[0] != command:
+        subcommands = ["list"]
+    return CommandLine([command, *subcommands, *options, *rest], KINDS.get(head[0], ""))
 
 
 def _length_of_option(word: str) -> int:
@@ -140,23 +140,23 @@ def _length_of_option(word: str) -> int:
     return int(word in _FLAG_OPTIONS or word.partition("=")[0] in _VALUE_OPTIONS or word[:2] in _VALUE_OPTIONS)
 
 
-def _object_command(verb: str, word: str = "") -> CommandLine | None:
+def _object_command(subcommand: str, word: str = "") -> CommandLine | None:
     """Return the first words of one of the OBJECT_COMMANDS; None if another command is meant."""
-    noun, _, name = word.partition("/")
-    verb = "get" if verb in ("list", "describe") else verb
-    if verb == "delete" and noun in KINDS.values() and "/" in name:
-        return CommandLine([verb, word])  # a key from -o name; keys of other kinds may follow
-    if verb not in OBJECT_COMMANDS or noun.lower() in ALIASES:
+    command, _, name = word.partition("/")
+    subcommand = "get" if subcommand in ("list", "describe") else subcommand
+    if subcommand == "delete" and command in KINDS.values() and "/" in name:
+        return CommandLine([subcommand, word])  # a key from -o name; keys of other kinds may follow
+    if subcommand not in OBJECT_COMMANDS or command.lower() in ALIASES:
         return None
-    if verb == "delete" and noun.lower() in OBJECT_KINDS:
-        return CommandLine([*filter(None, (verb, name))], OBJECT_KINDS[noun.lower()])
-    return CommandLine([*filter(None, (verb, noun, name) if verb == "get" else (verb, word))])
+    if subcommand == "delete" and command.lower() in OBJECT_KINDS:
+        return CommandLine([*filter(None, (subcommand, name))], OBJECT_KINDS[command.lower()])
+    return CommandLine([*filter(None, (subcommand, command, name) if subcommand == "get" else (subcommand, word))])
 
 
-def _put_command_first(verb: str, word: str = "") -> list[str]:
-    noun, _, name = word.partition("/")
-    if noun.lower() not in ALIASES and KUBECTL_VERBS[verb]:
-        noun, name = KUBECTL_VERBS[verb], word
-    if noun in ("events", "flows", "status") and verb in ("get", "list"):
-        verb = ""
-    return [*filter(None, (noun.lower(), verb, name))] if noun else []
+def _put_command_first(subcommand: str, word: str = "") -> list[str]:
+    command, _, name = word.partition("/")
+    if command.lower() not in ALIASES and KUBECTL_VERBS[subcommand]:
+        command, name = KUBECTL_VERBS[subcommand], word
+    if command in ("events", "flows", "status") and subcommand in ("get", "list"):
+        subcommand = ""
+    return [*filter(None, (command.lower(), subcommand, name))] if command else []

@@ -15,18 +15,18 @@ class Backoff:
 
     Args:
         first_seconds: First delay, before jitter.
-        longest_seconds: Maximum delay.
+        max_seconds: Maximum delay.
         uniform: Returns a random number between its two arguments.
     """
 
     def __init__(
         self,
         first_seconds: float,
-        longest_seconds: float,
+        max_seconds: float,
         uniform: Callable[[float, float], float] = random.uniform,
     ) -> None:
         self._first = first_seconds
-        self._longest = longest_seconds
+        self._longest = max_seconds
         self._uniform = uniform
         self.failures = 0
         """Attempts that failed since the last success."""

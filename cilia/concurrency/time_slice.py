@@ -38,15 +38,15 @@ class TimeSlice:
 
 async def run_sliced(work: Steps[T]) -> T:
     """Run a computation to its end, and yield to the event loop after each time slice."""
-    pace = TimeSlice()
+    time_slice = TimeSlice()
     while True:
         try:
             next(work)
         except StopIteration as end:
             found: T = end.value
             return found
-        if pace.is_due:
-            await pace.maybe_yield()
+        if time_slice.is_due:
+            await time_slice.maybe_yield()
 
 
 def run_sync(work: Steps[T]) -> T:

@@ -103,8 +103,8 @@ async def find_container(name: str) -> Container:
         NotConnectable: There is no such container.
         Unavailable: The engine does not respond.
     """
-    async with call_engine(f"/containers/{quote(name, safe='')}/json") as (status, answer):
-        body = await answer.read()
+    async with call_engine(f"/containers/{quote(name, safe='')}/json") as (status, response):
+        body = await response.read()
     if status != "200":
         raise NotConnectable(name, json.loads(body).get("message", status))
     found = msgspec.json.decode(body, type=Container)
@@ -118,8 +118,8 @@ async def read_image_labels(image: str) -> dict[str, str]:
     Raises:
         NotConnectable: There is no such image.
     """
-    async with call_engine(f"/images/{quote(image, safe=':')}/json") as (status, answer):
-        body = await answer.read()
+    async with call_engine(f"/images/{quote(image, safe=':')}/json") as (status, response):
+        body = await response.read()
     if status != "200":
         raise NotConnectable(image, "cannot check which labels come from its image, because the image was removed")
     found = msgspec.json.decode(body, type=_Image).config
@@ -128,8 +128,8 @@ async def read_image_labels(image: str) -> dict[str, str]:
 
 async def list_containers(label: str) -> list[str]:
     """Return the ids of the containers that run and have a label."""
-    async with call_engine("/containers/json", label=[label]) as (_, answer):
-        return [each["Id"] for each in json.loads(await answer.read())]
+    async with call_engine("/containers/json", label=[label]) as (_, response):
+        return [each["Id"] for each in json.loads(await response.read())]
 
 
 @asynccontextmanager

@@ -46,20 +46,20 @@ async def _notify_peers(agents: Agents, cluster: str, _: Proto) -> Replies:
         await asyncio.sleep(POLL_SECONDS)
 
 
-async def _check_health(ailment: Callable[[], str], request: Proto) -> Replies:
+async def _check_health(degraded_reason: Callable[[], str], request: Proto) -> Replies:
     if request.service not in HEALTH_SERVICES:
         raise Unknown("service", request.service)
-    yield [_health_reply(ailment, request)]
+    yield [_health_reply(degraded_reason, request)]
 
 
-async def _watch_health(ailment: Callable[[], str], request: Proto) -> Replies:
+async def _watch_health(degraded_reason: Callable[[], str], request: Proto) -> Replies:
     sent = None
     while True:
-        if (health := _health_reply(ailment, request)) != sent:
+        if (health := _health_reply(degraded_reason, request)) != sent:
             yield [sent := health]
         await asyncio.sleep(POLL_SECONDS)
 
 
-def _health_reply(ailment: Callable[[], str], request: Proto) -> Proto:
-    status = "SERVICE_UNKNOWN" if request.service not in HEALTH_SERVICES else "NOT_SERVING" if ailment() else "SERVING"
+def _health_reply(degraded: Callable[[], str], request: Proto) -> Proto:
+    status = "SERVICE_UNKNOWN" if request.service not in HEALTH_SERVICES else "NOT_SERVING" if degraded() else "SERVING"
     return message_class("grpc.health.v1.HealthCheckResponse")(status=status)

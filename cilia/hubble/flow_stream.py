@@ -24,7 +24,7 @@ class FlowStream:
         self._cluster = cluster
         self._selection = selection
         self._encoder = encoder
-        self._pace = TimeSlice()
+        self._slice = TimeSlice()
 
     async def responses(self, query: FlowQuery, items: AsyncIterator[Item]) -> AsyncGenerator[Sequence[Proto], None]:
         """Yield batches of responses for the flows and notices of a query."""
@@ -47,29 +47,29 @@ class FlowStream:
         """Return the last ``number`` past events. The relay's own limit counts flows, not
         events.
         """
-        events, notices = deque[Flow](maxlen=number), list[Item]()
+        events, notifications = deque[Flow](maxlen=number), list[Item]()
         async for item in items:
             if isinstance(item, list):
                 events += await self._select_events(item)
             else:
-                notices.append(item)
+                notifications.append(item)
             if isinstance(item, LiveStart):
                 break
         kept = [*events]
-        return [*(kept[at : at + CHUNK_SIZE] for at in range(0, len(kept), CHUNK_SIZE)), *notices]
+        return [*(kept[at : at + CHUNK_SIZE] for at in range(0, len(kept), CHUNK_SIZE)), *notifications]
 
     async def _select_events(self, flows: Sequence[Flow]) -> list[Flow]:
         events = list[Flow]()
         for flow in flows:
             events += self._selection.events(flow)
-            await self._pace.maybe_yield()
+            await self._slice.maybe_yield()
         return events
 
     async def _encode(self, item: Item) -> list[Proto]:
         """Return the responses for an item. A flow that cannot be encoded is reported as lost."""
         if not isinstance(item, list):
-            notice = NodeChange(NodeState.CONNECTED, item.nodes) if isinstance(item, LiveStart) else item
-            return [encode_notification(notice, self._cluster, time.time_ns())]
+            notification = NodeChange(NodeState.CONNECTED, item.nodes) if isinstance(item, LiveStart) else item
+            return [encode_notification(notification, self._cluster, time.time_ns())]
         responses, invalid = list[Proto](), Counter[NodeName]()
         for flow in item:
             try:
@@ -77,7 +77,7 @@ class FlowStream:
                     responses += self._encoder.pack(flow)
                 else:
                     responses += self._encoder.pack(flow, self._selection.origins(flow))
-                    await self._pace.maybe_yield()
+                    await self._slice.maybe_yield()
             except ValueError:
                 invalid[flow.node] += 1
         for node, count in invalid.items():

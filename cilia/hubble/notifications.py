@@ -32,8 +32,8 @@ def encode_notification(notice: Loss | NodeChange | HistoryLimit | Caveat, clust
             lost = {"source": "HUBBLE_RING_BUFFER", "num_events_lost": overwritten}
             return Response(lost_events=lost, node_name=cluster, time=timestamp(since_ns))
         case Caveat(text):
-            told = {"state_change": "NODE_ERROR", "node_names": [cluster], "message": text}
-            return Response(node_status=told, node_name=cluster, time=time)
+            reported = {"state_change": "NODE_ERROR", "node_names": [cluster], "message": text}
+            return Response(node_status=reported, node_name=cluster, time=time)
         case HistoryLimit(since_ns):
             state, text = "NODE_ERROR", f"flows before {format_rfc3339(since_ns)} are not available"
         case NodeChange(NodeState.BUSY):

@@ -100,9 +100,9 @@ class Observer:
         yield [message_class("observer.GetNamespacesResponse")(namespaces=namespaces)]
 
     async def _get_status(self, _: Proto) -> Replies:
-        census = await read_statuses(self._agents)
-        present = [status for status in census.values() if status]
-        away = [f"{self._cluster}/{name}" for name, status in census.items() if not status]
+        responses = await read_statuses(self._agents)
+        present = [status for status in responses.values() if status]
+        away = [f"{self._cluster}/{name}" for name, status in responses.items() if not status]
         status = message_class("observer.ServerStatusResponse")(
             **_status_fields(present, __version__),
             num_connected_nodes={"value": len(present)},

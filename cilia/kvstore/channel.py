@@ -154,9 +154,9 @@ class Channel:
         horizon = self._horizon
         horizon.check_not_restored()
         known = horizon.revision
-        answer = await self._call_with_timeout(ask, method, idempotent, patience)
-        horizon.follow(known, answer.header)
-        return answer
+        response = await self._call_with_timeout(ask, method, idempotent, patience)
+        horizon.follow(known, response.header)
+        return response
 
     async def status_of(self, endpoint: int) -> Any:
         """Request the status of one endpoint, by its index. It responds even without a leader.
@@ -222,10 +222,10 @@ class Channel:
             finally:
                 stream.cancel()
 
-        answer = await self._call_with_timeout(ask, method, idempotent=True)
-        if answer is grpc.aio.EOF:
+        response = await self._call_with_timeout(ask, method, idempotent=True)
+        if response is grpc.aio.EOF:
             raise Unavailable(self.label, f"{method} ended without a response")
-        return answer
+        return response
 
     async def follow(self, method: str, request: Any, reply: str) -> AsyncGenerator[Any, None]:
         """Send one message, and yield the stream of responses. The timeout applies to each.
@@ -242,10 +242,10 @@ class Channel:
         try:
             while True:
                 async with asyncio.timeout(self.timeout_seconds):
-                    answer = await opened.read()
-                if answer is grpc.aio.EOF:
+                    response = await opened.read()
+                if response is grpc.aio.EOF:
                     return
-                yield answer
+                yield response
         except TimeoutError:
             raise Unavailable(self.label, f"{method} sent no data for {self.timeout_seconds:g} s") from None
         except grpc.aio.AioRpcError as error:

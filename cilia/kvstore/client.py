@@ -283,12 +283,12 @@ class Etcd:
 
 @asynccontextmanager
 async def connect_kvstore(
-    config: EtcdConfig, *, patience_seconds: float = 0.0, stranger: RemoteEtcd | None = None
+    config: EtcdConfig, *, timeout_seconds: float = 0.0, stranger: RemoteEtcd | None = None
 ) -> AsyncIterator[Etcd]:
     """Connect to etcd, and check that it responds.
 
     Args:
-        patience_seconds: How long to retry if etcd does not respond, because it may be starting.
+        timeout_seconds: How long to retry if etcd does not respond, because it may be starting.
         stranger: Credentials and size limit, if this is the etcd of a remote cluster.
 
     Raises:
@@ -304,7 +304,7 @@ async def connect_kvstore(
     group = GroupCommit(send, limits)
     try:
         etcd = Etcd(channel, group, limits)
-        await _wait_for_etcd(channel, etcd, patience_seconds)
+        await _wait_for_etcd(channel, etcd, timeout_seconds)
         sender = asyncio.create_task(group.run(), name="kvstore group commit")
         try:
             yield etcd
@@ -316,14 +316,14 @@ async def connect_kvstore(
         await channel.close()
 
 
-async def _wait_for_etcd(channel: Channel, etcd: Etcd, patience_seconds: float) -> None:
+async def _wait_for_etcd(channel: Channel, etcd: Etcd, timeout_seconds: float) -> None:
     """Authenticate, and wait until etcd responds.
 
     Some versions of etcd report their status only to root. Their refusal still shows that etcd
     runs and has a leader.
     """
     backoff, clock = Backoff(0.1, 1.0), asyncio.get_running_loop().time
-    until = clock() + patience_seconds
+    until = clock() + timeout_seconds
     while True:
         try:
             await channel.authenticate()

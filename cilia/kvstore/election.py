@@ -55,7 +55,7 @@ class Election:
     Args:
         unfit: Returns why this replica cannot lead, or an empty string if it can.
         prefers_long_lease: No standby is expected.
-        tempo: Reports whether this replica is starved. The election records in it whether the
+        timing: Reports whether this replica is starved. The election records in it whether the
             replica has a standby.
     """
 
@@ -68,17 +68,17 @@ class Election:
         ttl_seconds: int = 2,
         unfit: Callable[[], str] = always_eligible,
         prefers_long_lease: bool = False,
-        tempo: LeaseTiming | None = None,
+        timing: LeaseTiming | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._etcd = etcd
         self._key = key
         self._name = name
         self._ttl_seconds = ttl_seconds
-        self._unfit = unfit
+        self._ineligible = unfit
         self._clock = clock
         self._prefers_long_lease = prefers_long_lease
-        self._tempo = tempo or LeaseTiming(clock)
+        self._timing = timing or LeaseTiming(clock)
         self._until = self._renew_at = -1.0
         self._lease = 0
         self.changed = Broadcast()
@@ -89,14 +89,14 @@ class Election:
     @property
     def leading(self) -> bool:
         """True while this replica leads, as far as it can know."""
-        return self._clock() < self._until and not self._unfit()
+        return self._clock() < self._until and not self._ineligible()
 
     async def run(self) -> None:
         """Campaign for leadership and keep it until cancelled; then resign immediately."""
         backoff = Backoff(FIRST_DELAY_SECONDS, MAX_DELAY_SECONDS)
         while True:
             try:
-                while self._unfit():  # noqa: ASYNC110 - a change of health has no event to wait for
+                while self._ineligible():  # noqa: ASYNC110 - a change of health has no event to wait for
                     await asyncio.sleep(POLL_SECONDS)
                 await asyncio.sleep(random.uniform(0, JITTER_SECONDS))
                 found = await self._etcd.txn(Txn((), (get(self._key),)))
@@ -127,41 +127,41 @@ class Election:
 
     def _may_shorten_lease(self) -> bool:
         """Return False in a starved standby, which would not lead any better than the holder."""
-        return self._prefers_long_lease or not self._tempo.is_starved
+        return self._prefers_long_lease or not self._timing.is_starved
 
     async def _campaign(self) -> None:
         """Try to become the leader, and lead until the lease is lost or a health check fails."""
-        is_long = (self._prefers_long_lease or self._tempo.is_starved) and self._ttl_seconds < LONG_LEASE_SECONDS / 2
-        asked, seconds = self._clock(), LONG_LEASE_SECONDS if is_long else self._ttl_seconds
+        is_long = (self._prefers_long_lease or self._timing.is_starved) and self._ttl_seconds < LONG_LEASE_SECONDS / 2
+        requested, seconds = self._clock(), LONG_LEASE_SECONDS if is_long else self._ttl_seconds
         self._lease = await self._etcd.grant(seconds)
         try:
             won = await self._etcd.txn(Txn((absent(self._key),), (put(self._key, self._name.encode(), self._lease),)))
             if won.succeeded:
                 log.info("replica %s is now the leader (etcd key %s)", self._name, self._key)
-                self._tempo.is_alone = is_long
-                self._extend_term(won.revision, asked, seconds)
+                self._timing.is_alone = is_long
+                self._extend_term(won.revision, requested, seconds)
                 await self._hold_leadership()
         finally:
-            self._until, self._tempo.is_alone = -1.0, False
+            self._until, self._timing.is_alone = -1.0, False
             self.changed.notify()
             await self._resign(self._lease)
 
-    def _extend_term(self, term: int, asked: float, seconds: int) -> None:
-        self.term, self._until = term, asked + seconds
-        self._renew_at = next_tick(asked, seconds / 3) if self._tempo.is_alone else asked + seconds / 3
+    def _extend_term(self, term: int, requested: float, seconds: int) -> None:
+        self.term, self._until = term, requested + seconds
+        self._renew_at = next_tick(requested, seconds / 3) if self._timing.is_alone else requested + seconds / 3
         self.changed.notify()
 
     async def _hold_leadership(self) -> None:
         touched = Wakeup()
         watching = asyncio.create_task(self._watch_key(touched), name="leader key")
         try:
-            while not (reason := self._unfit()):
+            while not (reason := self._ineligible()):
                 if self._clock() >= self._until:
                     reason = "its lease expired, because etcd did not respond to renewals"
                     break
-                if self._tempo.is_alone or self._clock() >= self._renew_at:
+                if self._timing.is_alone or self._clock() >= self._renew_at:
                     await self._renew_lease()
-                seconds = self._renew_at - self._clock() if self._tempo.is_alone else 0.0
+                seconds = self._renew_at - self._clock() if self._timing.is_alone else 0.0
                 if await touched.wait(max(seconds, POLL_SECONDS)):
                     self._renew_at = -1.0
             log.warning("replica %s steps down as leader (etcd key %s): %s", self._name, self._key, reason)
@@ -171,7 +171,7 @@ class Election:
 
     async def _watch_key(self, touched: Wakeup) -> None:
         """Report changes of the key while the lease is long, because renewals are rare then."""
-        while self._tempo.is_alone:
+        while self._timing.is_alone:
             with suppress(Compacted, Unavailable):
                 found = await self._etcd.txn(Txn((), (get(self._key),)))
                 if any(record.mod_revision == self.term for record in found.records):
@@ -193,13 +193,13 @@ class Election:
             LeaseNotFound: The lease has expired, or this replica no longer holds the key because
                 etcd was restored or the key was deleted.
         """
-        asked = self._clock()
+        requested = self._clock()
         try:
-            async with asyncio.timeout(max(0.0, self._until - asked)):
+            async with asyncio.timeout(max(0.0, self._until - requested)):
                 holder = await self._etcd.get(self._key)
                 if holder and holder.value == self._name.encode() and _is_lease_shortened(holder):
-                    self._lease, self._tempo.is_alone = holder.lease, False
-                    self._until = min(self._until, asked + self._ttl_seconds)
+                    self._lease, self._timing.is_alone = holder.lease, False
+                    self._until = min(self._until, requested + self._ttl_seconds)
                 if holder is None or holder.lease != self._lease:
                     raise LeaseNotFound(self._lease)
                 seconds = await self._etcd.keep_alive(self._lease)
@@ -208,7 +208,7 @@ class Election:
                 "failed to renew the etcd lease of leader key %s, will retry: %s", self._key, str(error) or "no answer"
             )
             return
-        self._extend_term(holder.mod_revision, asked, seconds)  # a restore or a move begins a new term
+        self._extend_term(holder.mod_revision, requested, seconds)  # a restore or a move begins a new term
 
     async def _resign(self, lease: int) -> None:
         try:

@@ -59,10 +59,10 @@ async def save_snapshot(config: EtcdConfig, path: Path) -> int:
     try:
         await channel.authenticate()
         with os.fdopen(descriptor, "wb") as opened:
-            answers = channel.follow("Maintenance/Snapshot", message("SnapshotRequest")(), "SnapshotResponse")
-            async with aclosing(answers):
-                async for answer in answers:
-                    await asyncio.to_thread(opened.write, answer.blob)
+            responses = channel.follow("Maintenance/Snapshot", message("SnapshotRequest")(), "SnapshotResponse")
+            async with aclosing(responses):
+                async for response in responses:
+                    await asyncio.to_thread(opened.write, response.blob)
             opened.flush()
             size = opened.tell()
             await asyncio.to_thread(os.fsync, opened.fileno())

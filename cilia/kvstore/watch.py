@@ -212,8 +212,8 @@ async def _read_response(stream: Any, patience: int = 1, *, is_relaxed: bool = F
     """
     reading, now = asyncio.ensure_future(stream.read()), asyncio.get_running_loop().time()
     try:
-        for asked in range(MAX_PROBES):
-            seconds = next_tick(now, RELAXED_IDLE_SECONDS) - now if is_relaxed and not asked else IDLE_SECONDS
+        for requested in range(MAX_PROBES):
+            seconds = next_tick(now, RELAXED_IDLE_SECONDS) - now if is_relaxed and not requested else IDLE_SECONDS
             await asyncio.wait((reading,), timeout=seconds)
             if reading.done():
                 return await reading

@@ -41,8 +41,8 @@ def call(path: Path, call: Call[Q, R], arguments: Q, *, timeout_seconds: float =
             raise AgentUnreachable(path, str(error)) from error
     if not line:
         raise AgentUnreachable(path, "the agent closed the connection without a response")
-    answer: Reply[R] = msgspec.json.decode(line, type=Reply[call.reply])  # type: ignore[name-defined]
-    if answer.problem is not None:
-        raise Refused(answer.problem)
-    assert answer.ok is not None
-    return answer.ok
+    response: Reply[R] = msgspec.json.decode(line, type=Reply[call.reply])  # type: ignore[name-defined]
+    if response.problem is not None:
+        raise Refused(response.problem)
+    assert response.ok is not None
+    return response.ok

@@ -95,12 +95,12 @@ async def http_get(client: Machine, address: str, port: int, *, seconds: float =
                 loop = asyncio.get_running_loop()
                 await loop.sock_connect(opened, (address, port))
                 await loop.sock_sendall(opened, b"GET / HTTP/1.1\r\nHost: pod\r\n\r\n")
-                answer = b""
-                while not answer.partition(b"\r\n\r\n")[2]:  # servers may send head and body apart
+                response = b""
+                while not response.partition(b"\r\n\r\n")[2]:  # servers may send head and body apart
                     part = await loop.sock_recv(opened, 4096)
                     if not part:
                         return None
-                    answer += part
+                    response += part
         except (TimeoutError, OSError):
             return None
-    return answer.partition(b"\r\n\r\n")[2].decode().strip()
+    return response.partition(b"\r\n\r\n")[2].decode().strip()

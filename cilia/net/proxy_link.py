@@ -65,16 +65,16 @@ class ProxyVeth:
         self._mac = mac
         self._gateway_macs = {0: defaults.GATEWAY_MAC, **(marks or {})}
         self._block: int | None = None
-        self._notices: list[socket.socket] = []
+        self._notifications: list[socket.socket] = []
 
     def take_changes(self) -> bool:
         """Return True if the link may have changed since the previous call. Raises OSError."""
-        has_changed = not self._notices
+        has_changed = not self._notifications
         if has_changed:
             with inside(self._netns):
                 inner = _subscribe(_INNER_GROUPS)
-            self._notices = [inner, _subscribe(_HOST_GROUPS)]
-        for each in self._notices:
+            self._notifications = [inner, _subscribe(_HOST_GROUPS)]
+        for each in self._notifications:
             while select.select([each], [], [], 0)[0]:
                 has_changed = True
                 with suppress(OSError):  # ENOBUFS: notifications were lost
@@ -83,8 +83,8 @@ class ProxyVeth:
 
     def close(self) -> None:
         """Close the sockets of :meth:`take_changes`."""
-        while self._notices:
-            self._notices.pop().close()
+        while self._notifications:
+            self._notifications.pop().close()
 
     def ensure(self, settings: LinkSettings) -> int:
         """Create or adopt the link, undo changes to it, and return the host end's index.

@@ -96,11 +96,11 @@ class RtNetlink:
         """
         self._sequence += 1
         self._send([Request(kind, 0, body)], self._sequence, acknowledge=False)
-        (answer,) = (each for each in self._receive() if each.sequence == self._sequence)
-        if answer.kind == NLMSG_ERROR:
-            (error,) = struct.unpack_from("=i", answer.payload)
+        (response,) = (each for each in self._receive() if each.sequence == self._sequence)
+        if response.kind == NLMSG_ERROR:
+            (error,) = struct.unpack_from("=i", response.payload)
             raise OSError(-error, os.strerror(-error))
-        return answer.payload
+        return response.payload
 
     def dump(self, kind: int, body: bytes) -> list[bytes]:
         """Request a dump, and return the payload of each message.
@@ -113,22 +113,22 @@ class RtNetlink:
                 EAGAIN means that every attempt was interrupted.
         """
         for _ in range(DUMP_ATTEMPTS):
-            answers = self._dump(kind, body)
-            if not any(each.flags & NLM_F_DUMP_INTR for each in answers):
-                return [each.payload for each in answers[:-1]]
+            responses = self._dump(kind, body)
+            if not any(each.flags & NLM_F_DUMP_INTR for each in responses):
+                return [each.payload for each in responses[:-1]]
         raise OSError(errno.EAGAIN, "concurrent changes kept interrupting the netlink dump")
 
     def _dump(self, kind: int, body: bytes) -> list[Message]:
         """Return all messages of a dump, including the terminating message."""
         self._sequence += 1
         self._send([Request(kind, NLM_F_DUMP, body)], self._sequence, acknowledge=False)
-        answers: list[Message] = []
-        while not answers or answers[-1].kind not in (NLMSG_DONE, NLMSG_ERROR):
-            answers += [each for each in self._receive() if each.sequence == self._sequence]
-        (error,) = struct.unpack_from("=i", answers[-1].payload)
+        responses: list[Message] = []
+        while not responses or responses[-1].kind not in (NLMSG_DONE, NLMSG_ERROR):
+            responses += [each for each in self._receive() if each.sequence == self._sequence]
+        (error,) = struct.unpack_from("=i", responses[-1].payload)
         if error:
             raise OSError(-error, os.strerror(-error))
-        return answers
+        return responses
 
     def _call_batch(self, requests: Sequence[Request]) -> list[int]:
         first = self._sequence + 1
@@ -136,10 +136,10 @@ class RtNetlink:
         self._send(requests, first, acknowledge=True)
         errors: dict[int, int] = {}
         while len(errors) < len(requests):
-            for answer in self._receive():
-                if answer.kind == NLMSG_ERROR and first <= answer.sequence <= self._sequence:
-                    (error,) = struct.unpack_from("=i", answer.payload)
-                    errors[answer.sequence] = -error
+            for response in self._receive():
+                if response.kind == NLMSG_ERROR and first <= response.sequence <= self._sequence:
+                    (error,) = struct.unpack_from("=i", response.payload)
+                    errors[response.sequence] = -error
         return [errors[sequence] for sequence in range(first, self._sequence + 1)]
 
     def _send(self, requests: Sequence[Request], first: int, *, acknowledge: bool) -> None:

@@ -76,7 +76,7 @@ class PkiDirectory:
         self.path = path.absolute()
         self._subjects = Subjects(cluster)
         self.cluster = cluster
-        self._current, self._next, self._former = (
+        self._current, self._next, self._previous = (
             self.path / "authority" / phase for phase in ("current", "next", "former")
         )
         self._issued = self.path / "authority" / "issued"
@@ -104,7 +104,7 @@ class PkiDirectory:
 
     def authorities(self) -> dict[str, datetime]:
         """Return the expiry time of each authority: ``current``, ``next`` and ``former``."""
-        present = (each / CERTIFICATE for each in (self._current, self._next, self._former))
+        present = (each / CERTIFICATE for each in (self._current, self._next, self._previous))
         return {each.parent.name: expiry(each.read_bytes()) for each in present if each.exists()}
 
     def complete(self, principals: Iterable[Principal], hosts: Sequence[str], now: datetime) -> list[Principal]:
@@ -132,9 +132,9 @@ class PkiDirectory:
         authority, known = self._read_authority(now, self._current), self.holders()
         wanted = dict.fromkeys(principals, hosts)
         for principal, places in ({_NATS: ()} | wanted).items():
-            former = known.get(principal)
-            reached = places or (former.hosts if former else ())
-            generation = former.generation if former else secrets.token_hex(4)
+            previous = known.get(principal)
+            reached = places or (previous.hosts if previous else ())
+            generation = previous.generation if previous else secrets.token_hex(4)
             issued = issue(authority, principal, reached, now, generation=generation)
             self._record_serial(principal, read_certificate(issued.certificate).serial)
             self._write_trust_bundles((principal,))
@@ -227,7 +227,7 @@ class PkiDirectory:
 
     def prepare_authority(self, now: datetime) -> None:
         """Create the next authority, and add it to the trusted authorities of every principal."""
-        if self._former.exists():
+        if self._previous.exists():
             raise WrongPhase("prepare", "the previous CA is still trusted; run the step 'retire' first")
         if not self._next.exists():
             self._make_authority(self._next, now)
@@ -239,15 +239,15 @@ class PkiDirectory:
         """Make the next authority current, and reissue all certificates. Return the principals."""
         if self._next.exists():
             if self._current.exists():  # it is missing if an earlier attempt was interrupted here
-                self._current.rename(self._former)
+                self._current.rename(self._previous)
             self._next.rename(self._current)
-        elif not self._former.exists():
+        elif not self._previous.exists():
             raise WrongPhase("switch", "there is no new CA to switch to; run the step 'prepare' first")
         return self.rotate(now)
 
     def retire_authority(self, now: datetime) -> None:
         """Remove the previous authority from the trusted authorities of every principal."""
-        if not self._former.exists():
+        if not self._previous.exists():
             raise WrongPhase("retire", "there is no previous CA to retire")
         current = key_id((self._current / CERTIFICATE).read_bytes())
         left = [str(principal) for principal, holder in self.holders().items() if holder.authority != current]
@@ -256,10 +256,10 @@ class PkiDirectory:
                 "retire",
                 f"the previous CA signed the certificates of {', '.join(left)}; run the step 'switch' to renew them",
             )
-        (self._former / KEY).unlink(missing_ok=True)  # the directory is removed last, so that a retry works
+        (self._previous / KEY).unlink(missing_ok=True)  # the directory is removed last, so that a retry works
         self._write_trust_bundles(self.holders())
         self.rotate(now)
-        shutil.rmtree(self._former)
+        shutil.rmtree(self._previous)
 
     def _make_authority(self, place: Path, now: datetime) -> None:
         made = make_authority(f"cilia {self.cluster} {now:%Y-%m-%dT%H:%M:%SZ}", now)
@@ -281,7 +281,7 @@ class PkiDirectory:
         return found
 
     def _trust_bundle(self) -> bytes:
-        present = (self._current, self._next, self._former)
+        present = (self._current, self._next, self._previous)
         return b"".join((each / CERTIFICATE).read_bytes() for each in present if (each / KEY).exists())
 
     def _write_trust_bundles(self, principals: Iterable[Principal]) -> None:

@@ -53,8 +53,8 @@ async def try_icmp(client: Client, address: str, *, seconds: float, identifier: 
             async with sliced_timeout(seconds):
                 await loop.sock_sendall(opened, echo.request(identifier))
                 while True:
-                    answer = (await loop.sock_recv(opened, 1500))[echo.header_bytes :]
-                    if answer[0] == echo.answer and int.from_bytes(answer[4:6]) == identifier:
+                    response = (await loop.sock_recv(opened, 1500))[echo.header_bytes :]
+                    if response[0] == echo.answer and int.from_bytes(response[4:6]) == identifier:
                         return Outcome(True)
         except (TimeoutError, OSError) as error:
             return Outcome(False, _failure_reason(error, seconds))

@@ -78,16 +78,16 @@ async def call_all(
 ) -> dict[NodeName, R | None]:
     """Send a request to the given nodes, or to all. Return each response, or None on failure."""
     nodes = sorted({*(nodes or agents.nodes())})
-    answers, waiting = dict[NodeName, R | None].fromkeys(nodes), iter(nodes)
+    responses, waiting = dict[NodeName, R | None].fromkeys(nodes), iter(nodes)
 
     async def ask_next(worker: int) -> None:
         for _ in range(worker // STARTS_PER_ITERATION):
             await asyncio.sleep(0)
         for node in waiting:
-            answers[node] = await agents.call(node, call, request)
+            responses[node] = await agents.call(node, call, request)
 
     await asyncio.gather(*(ask_next(worker) for worker in range(min(len(nodes), MAX_CONCURRENT_REQUESTS))))
-    return answers
+    return responses
 
 
 @dataclass(frozen=True)

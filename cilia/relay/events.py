@@ -28,13 +28,13 @@ async def agent_events(agents: Agents, query: FlowQuery) -> AsyncGenerator[list[
         limit = MAX_PAST_EVENTS // max(1, len(nodes or agents.nodes()))
         last = min(limit, query.number) if query.is_backwards and not query.until_ns else limit
         request = RecallEvents(last, query.since_ns)
-        answers = await call_all(agents, AGENT_EVENTS, request, nodes) if query.includes_past else {}
-        for item in _past_events(answers, query, limit):
+        responses = await call_all(agents, AGENT_EVENTS, request, nodes) if query.includes_past else {}
+        for item in _past_events(responses, query, limit):
             yield item
         if coming is None:
             return
         yield LiveStart()
-        known = {event for answer in answers.values() if answer for event in answer.events}
+        known = {event for response in responses.values() if response for event in response.events}
         while True:
             batch = await coming.get()
             if nodes and batch.node not in nodes:
@@ -46,10 +46,10 @@ async def agent_events(agents: Agents, query: FlowQuery) -> AsyncGenerator[list[
 
 
 def _past_events(
-    answers: Mapping[NodeName, AgentEvents | None], query: FlowQuery, limit: int
+    responses: Mapping[NodeName, AgentEvents | None], query: FlowQuery, limit: int
 ) -> Iterator[list[AgentEvent] | Notification]:
-    told = {node: answer.events for node, answer in answers.items() if answer}
-    if silent := tuple(node for node in answers if node not in told):
+    told = {node: response.events for node, response in responses.items() if response}
+    if silent := tuple(node for node in responses if node not in told):
         yield NodeChange(NodeState.UNAVAILABLE, silent)
     if cut := {node: events[0].time_ns for node, events in told.items() if len(events) == limit != query.number}:
         yield HistoryLimit(max(cut.values()), tuple(cut), 0)

@@ -16,8 +16,8 @@ async def read_statuses(agents: Agents) -> dict[NodeName, FlowStatus | None]:
     """
     if len(agents.nodes()) <= SMALL_CLUSTER_NODES:
         return await call_all(agents, AGENT_FLOW_STATUS, Empty())
-    census = await query_nodes(agents.bus, agents.nodes(), call=AGENT_FLOW_STATUS, timeout=REPLY_SECONDS)
-    return {node: each if isinstance(each, FlowStatus) else None for node, each in census.outcomes.items()}
+    responses = await query_nodes(agents.bus, agents.nodes(), call=AGENT_FLOW_STATUS, timeout=REPLY_SECONDS)
+    return {node: each if isinstance(each, FlowStatus) else None for node, each in responses.outcomes.items()}
 
 
 async def read_namespaces(agents: Agents) -> list[str]:

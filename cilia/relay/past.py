@@ -57,7 +57,7 @@ class PastReader:
         self._sources: list[AsyncGenerator[Flow, None]] = []
         self._spare = FIRST_PAGES_FLOWS
         self._waited: dict[NodeName, float] = {}
-        self._notices: list[Item] = []
+        self._notifications: list[Item] = []
         self.silent: set[NodeName] = set()
 
     def covers(self, flow: Flow) -> bool:
@@ -91,10 +91,10 @@ class PastReader:
             found.reverse()
         self._record_losses()
         if count == number < query.number:
-            self._notices.append(HistoryLimit(found[0].time_ns, tuple(self._nodes), 0))
+            self._notifications.append(HistoryLimit(found[0].time_ns, tuple(self._nodes), 0))
         elif not query.is_backwards or count < number:
             self._record_history_limit()
-        for item in (*(found[at : at + CHUNK_SIZE] for at in range(0, len(found), CHUNK_SIZE)), *self._notices):
+        for item in (*(found[at : at + CHUNK_SIZE] for at in range(0, len(found), CHUNK_SIZE)), *self._notifications):
             yield item
 
     def _sort_key(self, flow: Flow) -> int:
@@ -104,8 +104,8 @@ class PastReader:
     async def _open_sources(self) -> None:
         clock = asyncio.get_running_loop().time
         began = clock()
-        asked = await call_all(self._agents, AGENT_FLOWS, self._request, self._nodes)
-        pages = {node: page for node, page in asked.items() if page}
+        requested = await call_all(self._agents, AGENT_FLOWS, self._request, self._nodes)
+        pages = {node: page for node, page in requested.items() if page}
         self._rings = {node: RingProgress(page.ring) for node, page in pages.items()}
         self.silent = set(self._nodes) - pages.keys()
         self._sources += (self._read_ring(node, page) for node, page in pages.items())
@@ -138,7 +138,7 @@ class PastReader:
                 self._open_history(self._sort_key(page.flows[-1]) - MAX_REORDER_NS)
             if following is None:
                 self.silent.add(node)
-                self._notices.append(NodeChange(NodeState.UNAVAILABLE, (node,)))
+                self._notifications.append(NodeChange(NodeState.UNAVAILABLE, (node,)))
                 return
             page = following
 
@@ -168,9 +168,9 @@ class PastReader:
         for node, ring in self._rings.items():
             since_ns = max(ring.state.oldest_ns, self._history_from_ns or 0)
             if (count := ring.count_missing()) and not self._history.has_all(node, since_ns, ring.state.now_ns):
-                self._notices.append(Loss(node, LossCause.OVERWRITTEN, count))
+                self._notifications.append(Loss(node, LossCause.OVERWRITTEN, count))
         if self._has_times:
-            self._notices += map(Caveat, filter(None, (*self._history.caveats, describe_gaps(self._open_gaps()))))
+            self._notifications += map(Caveat, filter(None, (*self._history.caveats, describe_gaps(self._open_gaps()))))
 
     def _open_gaps(self) -> Sequence[HistoryGap]:
         """Return the history's gaps that the rings have not filled."""
@@ -196,7 +196,7 @@ class PastReader:
         }
         if short:
             overwritten = 0 if history_ns else sum(self._rings[node].state.overwritten for node in short)
-            self._notices.append(HistoryLimit(max(short.values()), tuple(short), overwritten))
+            self._notifications.append(HistoryLimit(max(short.values()), tuple(short), overwritten))
 
 
 def _clock_leads_ns(rings: Mapping[NodeName, RingState], asking_seconds: float) -> dict[NodeName, int]:
@@ -219,7 +219,7 @@ async def _merge_sources(
         if (flow := await anext(sources[index], None)) is not None:
             heapq.heappush(heads, (rank(flow), index, flow))
 
-    pace, opened = TimeSlice(), 0
+    time_slice, opened = TimeSlice(), 0
     async with AsyncExitStack() as stack:
         while True:
             while opened < len(sources):
@@ -231,4 +231,4 @@ async def _merge_sources(
             _, index, flow = heapq.heappop(heads)
             yield flow
             await advance(index)
-            await pace.maybe_yield()
+            await time_slice.maybe_yield()

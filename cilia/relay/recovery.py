@@ -122,8 +122,8 @@ class RecoveringBacklog(Backlog):
 
     async def _request_page(self, node: NodeName, request: RecallFlows) -> RecalledFlows | None:
         """Request a page. Try twice, because the bus may fail again just after it has returned."""
-        for pause_seconds in (0, REPLY_SECONDS):
-            await asyncio.sleep(pause_seconds)
+        for delay_seconds in (0, REPLY_SECONDS):
+            await asyncio.sleep(delay_seconds)
             await self._bus.wait_connected()
             try:
                 return await self._bus.call_node(node, flow_events.AGENT_FLOWS, request, timeout=REPLY_SECONDS)

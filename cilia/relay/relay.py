@@ -91,8 +91,8 @@ class Relay:
                 waiting.add(batch.node, flows, int(clock() * 1e9), self._unix_ns())
             if clock() >= nodes_at:
                 nodes_at = clock() + REPORT_SECONDS
-                for notice in reports.changes(self._queried_nodes(query), self.agents.silent()):
-                    yield notice
+                for notification in reports.changes(self._queried_nodes(query), self.agents.silent()):
+                    yield notification
             for loss in reports.losses() if clock() >= losses_at else ():
                 losses_at = clock() + REPORT_SECONDS
                 yield loss
@@ -119,9 +119,9 @@ async def _filter_live(query: FlowQuery, flows: list[Flow]) -> list[Flow]:
         flows = [flow for flow in flows if query.spans(flow.time_ns)]
     if query.keeps is None:
         return flows
-    kept, pace = list[Flow](), TimeSlice()
+    kept, time_slice = list[Flow](), TimeSlice()
     for flow in flows:
         if query.keeps(flow):
             kept.append(flow)
-        await pace.maybe_yield()
+        await time_slice.maybe_yield()
     return kept

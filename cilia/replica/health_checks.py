@@ -23,7 +23,7 @@ class HealthChecks:
 
     def degraded_reason(self) -> str:
         """Return why the replica can't do its work, or an empty text."""
-        is_starved = self.bus.tempo.is_starved
+        is_starved = self.bus.timing.is_starved
         return self._check_servers(LONG_LEASE_SECONDS if is_starved else RELAXED_IDLE_SECONDS + MAX_SILENCE_SECONDS)
 
     def ineligible_reason(self) -> str:
@@ -32,7 +32,7 @@ class HealthChecks:
 
     def _check_servers(self, relaxed_seconds: float) -> str:
         """Apply the relaxed limit to each server until its frequent probes have resumed."""
-        etcd, bus, is_relaxed = self.mirror.silence, self.bus.silence, self.bus.tempo.is_relaxed
+        etcd, bus, is_relaxed = self.mirror.silence, self.bus.silence, self.bus.timing.is_relaxed
         etcd_limit = relaxed_seconds if is_relaxed(RELAXED_IDLE_SECONDS + MAX_SILENCE_SECONDS) else MAX_SILENCE_SECONDS
         bus_limit = relaxed_seconds if is_relaxed(MAX_SILENCE_SECONDS) else MAX_SILENCE_SECONDS
         if self.bus.refused:

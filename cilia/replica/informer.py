@@ -79,12 +79,12 @@ class Informer(BaseInformer):
     """The etcd key prefixes to watch for the cache."""
     cache: Cache
     publishers: Sequence[TablePublisher[Any, Any]]
-    survivors: LiveRows | None = None
+    live_rows: LiveRows | None = None
     """The watched keys that describe live state, and are rewritten after an etcd restore."""
     unreadable: Unreadable = field(default_factory=Unreadable)
 
     def _watch(self) -> AsyncIterator[Reset | Changes]:
-        return self.mirror.follow(self.prefixes, self.survivors)
+        return self.mirror.follow(self.prefixes, self.live_rows)
 
     async def _apply(self, step: Reset | Changes) -> None:
         await run_sliced(self._apply_step(step))

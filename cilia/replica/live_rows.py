@@ -52,7 +52,7 @@ def plan_writes(rows: Mapping[str, bytes], records: Iterable[Record]) -> list[Ro
     return steps
 
 
-async def restore_rows(etcd: Etcd, survivors: LiveRows) -> None:
+async def restore_rows(etcd: Etcd, live_rows: LiveRows) -> None:
     """Write the rows that are missing or different in a restored etcd, and delete surplus rows.
 
     Rows that conflict with other writers in every attempt are left to those writers.
@@ -61,11 +61,11 @@ async def restore_rows(etcd: Etcd, survivors: LiveRows) -> None:
         Unavailable: etcd does not respond. Some rows may have been written.
     """
     for _ in range(MAX_ATTEMPTS):
-        steps, is_complete = await _plan_pages(etcd, survivors), True
+        steps, is_complete = await _plan_pages(etcd, live_rows), True
         log.warning(
             "etcd was restored from a backup; writing %d keys under %s back from memory",
             len(steps),
-            ", ".join(survivors.prefixes),
+            ", ".join(live_rows.prefixes),
         )
         starts = range(0, len(steps), KEYS_PER_TXN)
         for first in range(0, len(starts), MAX_CONCURRENT_TXNS):
@@ -76,24 +76,24 @@ async def restore_rows(etcd: Etcd, survivors: LiveRows) -> None:
             return
 
 
-async def _plan_pages(etcd: Etcd, survivors: LiveRows) -> list[RowWrite]:
+async def _plan_pages(etcd: Etcd, live_rows: LiveRows) -> list[RowWrite]:
     """Plan page by page. Deletions come first, so that no address has two owners in between."""
-    rows, unseen, pace = survivors.rows(), SplitDict[str, bytes](), TimeSlice()
+    rows, unseen, time_slice = live_rows.rows(), SplitDict[str, bytes](), TimeSlice()
     for key, value in rows.items() if isinstance(rows, Mapping) else rows:
         unseen[key] = value
-        await pace.maybe_yield()
+        await time_slice.maybe_yield()
     deletions, found = list[RowWrite](), SplitDict[str, int]()
-    for prefix in survivors.prefixes:
+    for prefix in live_rows.prefixes:
         async for page, _ in etcd.pages(prefix, retries=LARGE_READ_RETRIES):
             for step in plan_writes({each.key: unseen.pop(each.key) for each in page if each.key in unseen}, page):
                 if step.value is None:
                     deletions.append(step)
                 else:
                     unseen[step.key], found[step.key] = step.value, step.revision
-    writes: dict[str, list[RowWrite]] = {prefix: [] for prefix in (*survivors.prefixes, "")}
+    writes: dict[str, list[RowWrite]] = {prefix: [] for prefix in (*live_rows.prefixes, "")}
     for key in unseen:  # in the order of the prefixes, so that an identity precedes its endpoints
         writes[next(filter(key.startswith, writes))].append(RowWrite(key, unseen.pop(key), found.take(key) or 0))
-        await pace.maybe_yield()
+        await time_slice.maybe_yield()
     return list(chain(deletions, *writes.values()))
 
 

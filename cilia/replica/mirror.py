@@ -52,7 +52,7 @@ class Mirror:
         self._keys = keys
         self._service = service
         self._clock = clock
-        self._heard = -inf
+        self._received = -inf
         self._taking_in = False
         self._expected = 0
         self._detector = RestoreDetector()
@@ -68,7 +68,7 @@ class Mirror:
     @property
     def silence(self) -> float:
         """Seconds since the last update from etcd was processed; infinite before the first."""
-        return 0.0 if self._taking_in else self._clock() - self._heard
+        return 0.0 if self._taking_in else self._clock() - self._received
 
     def expect(self, revision: int) -> None:
         """Record a revision that a subscriber has seen. If etcd is older, it was restored."""
@@ -95,12 +95,12 @@ class Mirror:
         await self.confirm()
 
     async def follow(
-        self, prefixes: Sequence[str], survivors: LiveRows | None = None
+        self, prefixes: Sequence[str], live_rows: LiveRows | None = None
     ) -> AsyncGenerator[Reset | Changes, None]:
         """Yield all keys under ``prefixes``, and then each change. Start over after a restore.
 
         Args:
-            survivors: The rows to rewrite after a restore, as of the last yielded step.
+            live_rows: The rows to rewrite after a restore, as of the last yielded step.
 
         Raises:
             Unavailable: etcd does not respond to the first read.
@@ -119,20 +119,20 @@ class Mirror:
                         check_formats(keys, _written_records(step, keys.all_progress))
                         if self._begins_history(step):
                             break
-                        self._taking_in = self._heard > -inf
+                        self._taking_in = self._received > -inf
                         self.barrier.receive(step)
                         yield step
                         self.barrier.apply()
                         self._is_outdated = False
-                        self._heard, self._taking_in = self._clock(), False
+                        self._received, self._taking_in = self._clock(), False
                         await self._check_expected()
                 backoff.reset()
             except Restored as error:
                 log.error("%s; reloading all state from etcd", error)
                 self._etcd.begin_history(max(self._etcd.history, history_of(error.known)) + 1)
-                await self._restore_live_rows(survivors if self._heard > -inf else None)
+                await self._restore_live_rows(live_rows if self._received > -inf else None)
             except Unavailable as error:
-                if self._heard == -inf:
+                if self._received == -inf:
                     raise
                 log.warning("failed to read from etcd, will retry: %s", error)
                 await backoff.sleep()
@@ -183,13 +183,13 @@ class Mirror:
         remotes, _ = await self._etcd.range(self._keys.remotes, keys_only=True)
         return (*RESTORING_ROLES, Role.MESH) if remotes else RESTORING_ROLES
 
-    async def _restore_live_rows(self, survivors: LiveRows | None) -> None:
+    async def _restore_live_rows(self, live_rows: LiveRows | None) -> None:
         """Write the live rows and the history number, then wait for the other components' rows."""
         backoff = Backoff(FIRST_DELAY_SECONDS, MAX_DELAY_SECONDS)
         while True:
             try:
                 await self._enter_newest_history()
-                if await self._is_written() or await self._write_back(survivors):
+                if await self._is_written() or await self._write_back(live_rows):
                     await self._wait_for_restores()
                     await self._enter_newest_history()
                     if await self._is_written():  # else a newer history began during the wait
@@ -206,14 +206,14 @@ class Mirror:
         """Return true if a replica of this component has written its rows in this history."""
         return (await self._read_histories()).get(self._service, 0) >= self._etcd.history
 
-    async def _write_back(self, survivors: LiveRows | None) -> bool:
+    async def _write_back(self, live_rows: LiveRows | None) -> bool:
         """Write the rows and the history number; return false if another replica is doing so."""
         async with try_lock(self._etcd, self._keys.restore_lock(self._service)) as is_held:
             if is_held and not await self._is_written():
                 await upgrade_format(self._etcd, self._keys, self._service)  # the backup may be older
-                if survivors is not None:
-                    await restore_rows(self._etcd, survivors)
-                await self._begin_recovery(has_rewritten=survivors is not None)
+                if live_rows is not None:
+                    await restore_rows(self._etcd, live_rows)
+                await self._begin_recovery(has_rewritten=live_rows is not None)
             return is_held
 
     async def _begin_recovery(self, *, has_rewritten: bool) -> None:

@@ -31,7 +31,7 @@ class Resources:
     bus: Bus
     etcd: Etcd
     mirror: Mirror
-    vitals: HealthChecks
+    checks: HealthChecks
     election: Election
 
 
@@ -52,24 +52,24 @@ async def open_resources(
     async with (
         open_stop_event() as stop,
         connect_bus(config.nats, cluster=config.cluster, name=f"{service}.{config.replica}") as bus,
-        connect_kvstore(config.etcd, patience_seconds=config.nats.connect_seconds) as etcd,
+        connect_kvstore(config.etcd, timeout_seconds=config.nats.connect_seconds) as etcd,
     ):
         keys, clock = Keys(config.cluster), asyncio.get_running_loop().time
         mirror = Mirror(etcd, keys, service, clock=clock)
         check_formats(keys, (await etcd.range(keys.all_progress))[0])
         await mirror.barrier.record_start()
         await upgrade_format(etcd, keys, service)
-        vitals = HealthChecks(mirror, StallDetector(bus, clock))
-        etcd.is_relaxed = vitals.bus.tempo.is_relaxed
+        checks = HealthChecks(mirror, StallDetector(bus, clock))
+        etcd.is_relaxed = checks.bus.timing.is_relaxed
         election = Election(
             etcd,
             keys.leader(service),
             config.replica,
             ttl_seconds=config.election_seconds,
-            unfit=lambda: vitals.ineligible_reason() or unfit(),
+            unfit=lambda: checks.ineligible_reason() or unfit(),
             # etcd cannot fence writes to the API server, so kubernetes keeps its lease short.
             prefers_long_lease=config.expected_replicas == 1 and service != Role.KUBERNETES,
-            tempo=vitals.bus.tempo,
+            timing=checks.bus.timing,
             clock=clock,
         )
-        yield Resources(service, config, stop, bus, etcd, mirror, vitals, election)
+        yield Resources(service, config, stop, bus, etcd, mirror, checks, election)

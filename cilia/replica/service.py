@@ -94,7 +94,7 @@ class Replica:
                     **tables,
                     "election": election.run,
                     "leadership": lambda: publish_while_elected(election, self.publishers),
-                    "vitals": self.resources.vitals.run,
+                    "vitals": self.resources.checks.run,
                     "expectations": self._check_for_restore,
                     "health": lambda: serve_health(telemetry.listen, self.metrics, self._degraded_reason),
                 },
@@ -105,8 +105,8 @@ class Replica:
         await self.ready.wait()
         resources = self.resources
         calls: Calls = {**PROCESS_CERTIFICATE.handled_by(self._certificate), **self.calls}
-        concurrency, pauses = resources.config.concurrency, resources.vitals.bus
-        await serve(resources.bus, resources.service, calls, concurrency=concurrency, pauses=pauses, admit=self._admit)
+        concurrency, stalls = resources.config.concurrency, resources.checks.bus
+        await serve(resources.bus, resources.service, calls, concurrency=concurrency, pauses=stalls, admit=self._admit)
 
     async def _admit(self, call: str, request: Msg) -> None:
         barrier = self.resources.mirror.barrier
@@ -122,7 +122,7 @@ class Replica:
         settings = RunningSettings(replica, resources.config, own=PER_REPLICA_SETTINGS)
         reports = report_calls(replica, settings, self.metrics)
         calls: Calls = {**REPLICA_STATUS.handled_by(self._status), **settings.calls(), **reports}
-        await serve_alone(resources.bus, resources.service, calls, pauses=resources.vitals.bus)
+        await serve_alone(resources.bus, resources.service, calls, pauses=resources.checks.bus)
 
     async def _status(self, _: Empty) -> ReplicaStatus:
         config, election = self.resources.config, self.resources.election
@@ -153,14 +153,14 @@ class Replica:
             for publisher in self.publishers:
                 if publisher.changelog.expected > publisher.changelog.sequence:
                     resources.mirror.expect(publisher.changelog.expected)
-            if resources.vitals.bus.tempo.is_relaxed():
+            if resources.checks.bus.timing.is_relaxed():
                 with suppress(Unavailable):  # a write wakes the mirror before its next probe
                     await resources.etcd.put(Keys(resources.config.cluster).progress(resources.service), b"")
             await asyncio.sleep(RESTORE_CHECK_SECONDS)
 
     def _degraded_reason(self) -> str:
         return (
-            (self.resources.vitals.degraded_reason() or self.ailment())
+            (self.resources.checks.degraded_reason() or self.ailment())
             if self.ready.is_set()
             else "loading its state from etcd"
         )

@@ -248,9 +248,9 @@ def check_caller(subject: str, request: Message) -> None:
     Raises:
         Refused: The request is made in another name.
     """
-    asker = subject.rpartition(".")[2]
-    if isinstance(request, SignedMessage) and request.signer != asker:
-        text = f"{asker} may not send requests on behalf of {request.signer!r}"
+    caller = subject.rpartition(".")[2]
+    if isinstance(request, SignedMessage) and request.signer != caller:
+        text = f"{caller} may not send requests on behalf of {request.signer!r}"
         field = "node" if isinstance(request, NodeMessage) else "author"
         raise Refused(Problem(ProblemCode.FORBIDDEN, text, field, request.signer))
 

@@ -70,7 +70,7 @@ class Fanout(Generic[Q, R]):
         The reply subject identifies the sender, because an agent may publish only to inboxes that
         name its node (:func:`cilia.contracts.permissions.answers_of`).
         """
-        bus, done, pace = self.bus, asyncio.Event(), TimeSlice()
+        bus, done, time_slice = self.bus, asyncio.Event(), TimeSlice()
 
         async def deliver(message: Msg) -> None:
             if (node := NodeName(message.subject.split(".")[-2])) in pending:
@@ -78,7 +78,7 @@ class Fanout(Generic[Q, R]):
                 report(node, self._decode(node, message.data))
             if not pending:
                 done.set()
-            await pace.maybe_yield()
+            await time_slice.maybe_yield()
 
         if not bus.connected:
             raise Unavailable("bus", "the connection to NATS is down")
@@ -92,7 +92,7 @@ class Fanout(Generic[Q, R]):
                     await bus.publish(subject, payload, headers=headers, reply=f"{prefix}.{node}.{token}")
                     if node == nodes[0]:  # a call that is not permitted fails here, only once
                         await bus.flush(timeout)
-                    await pace.maybe_yield()
+                    await time_slice.maybe_yield()
                 await finishes_within(timeout, done.wait())
         finally:
             await bus.unsubscribe(subscription)

@@ -32,13 +32,13 @@ class StallDetector:
 
     Args:
         clock: Returns the time in seconds. It must keep running during a stall.
-        tempo: Receives the stalls, and decides how often the server is pinged.
+        timing: Receives the stalls, and decides how often the server is pinged.
     """
 
-    def __init__(self, bus: Bus, clock: Callable[[], float], tempo: LeaseTiming | None = None) -> None:
+    def __init__(self, bus: Bus, clock: Callable[[], float], timing: LeaseTiming | None = None) -> None:
         self._bus = bus
         self._clock = clock
-        self.tempo = tempo or LeaseTiming(clock)
+        self.timing = timing or LeaseTiming(clock)
         self._answered = self._ticked = clock()
         self._running = asyncio.Lock()
         _detectors[bus] = self
@@ -48,7 +48,7 @@ class StallDetector:
         """Return the connection's detector. A process without an election gets a new one."""
         if (detector := _detectors.get(bus)) is None:
             detector = cls(bus, clock)
-            detector.tempo.is_alone = True
+            detector.timing.is_alone = True
         return detector
 
     @property
@@ -82,10 +82,10 @@ class StallDetector:
         """
         began = self._clock()
         is_due = began + TICK_SECONDS / 2 >= next_tick(self._answered, ALONE_PING_SECONDS)
-        if is_due or self.max_delay() or not self.tempo.is_alone:
+        if is_due or self.max_delay() or not self.timing.is_alone:
             await self._bus.flush(timeout=PING_TIMEOUT_SECONDS)
             self._answered = began
         self._ticked = began
         await asyncio.sleep(max(0.0, next_tick(began, TICK_SECONDS) - self._clock()))
         if self._clock() - began > STALL_SECONDS:
-            self.tempo.record_stall()
+            self.timing.record_stall()

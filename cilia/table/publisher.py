@@ -52,7 +52,7 @@ class TablePublisher(Generic[K, V]):
         computed: Mapping[str, Mapping[K, V]] | None = None,
         turn: AbstractAsyncContextManager[object] | None = None,
         subscribers_of: SubscribersOf | None = None,
-        pause_seconds: float = 0.0,
+        delay_seconds: float = 0.0,
         log_limit: int = LOG_LIMIT,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
@@ -63,12 +63,12 @@ class TablePublisher(Generic[K, V]):
             turn: A lock that is held while computed rows are read. A task that changes the rows
                 must hold it until it has committed them.
             subscribers_of: Returns a shard's known subscribers, to which deltas may be addressed.
-            pause_seconds: Delay before changes are sent, so that more urgent tables go first.
+            delay_seconds: Delay before changes are sent, so that more urgent tables go first.
         """
         self._bus = bus
         self._table = table
         self._subscribers_of = subscribers_of
-        self._pause_seconds = pause_seconds
+        self._delay_seconds = delay_seconds
         self._clock = clock
         self.changelog = Changelog(table, computed=computed, log_limit=log_limit)
         self.counters = PublisherCounters()
@@ -166,8 +166,8 @@ class TablePublisher(Generic[K, V]):
         """Publish pending deltas while leading, until cancelled."""
         while True:
             await self._pending.wait()
-            if self._pause_seconds:
-                await asyncio.sleep(self._pause_seconds)
+            if self._delay_seconds:
+                await asyncio.sleep(self._delay_seconds)
             await self._bus.wait_connected()
             self._sending = True  # a beacon must not announce deltas that are still being sent
             try:
@@ -184,17 +184,17 @@ class TablePublisher(Generic[K, V]):
 
     async def _publish_batch(self) -> None:
         sequence = self.changelog.sequence
-        pace, outgoing = TimeSlice(), self.changelog.take_pending()
+        time_slice, outgoing = TimeSlice(), self.changelog.take_pending()
         packed = pack(outgoing, self._subscribers_of) if self._subscribers_of else Packed((), outgoing)
         for batch in packed.batches:
             subject = self._bus.subjects.delta_batch(self._table, batch.subscriber)
             await self._bus.publish(subject, batch.payload, headers=_trace_headers(batch.traceparent))
-            await pace.maybe_yield()
+            await time_slice.maybe_yield()
         for each in packed.deltas:
             subject = self._bus.subjects.delta(self._table, each.shard)
             for payload in each.encode():
                 await self._bus.publish(subject, payload, headers=_trace_headers(each.traceparent))
-            await pace.maybe_yield()
+            await time_slice.maybe_yield()
         self._sent = sequence
         if any(each.delta.together for each in packed.deltas):
             await self._send_beacon(self._beacon_window())

@@ -12,12 +12,12 @@ from laboratory.wait import block_until
 
 
 @contextmanager
-def repeating(act: Callable[[], object], pause_seconds: float) -> Iterator[Future[None]]:
+def repeating(act: Callable[[], object], delay_seconds: float) -> Iterator[Future[None]]:
     """Call ``act`` repeatedly in a thread. An error stops it, and is raised after the block."""
     enough = Event()
 
     def repeat() -> None:
-        while not enough.wait(pause_seconds):
+        while not enough.wait(delay_seconds):
             act()
 
     with ThreadPoolExecutor(1) as thread:
@@ -59,9 +59,9 @@ class Load:
 
 
 @contextmanager
-def under_load(ways: Sequence[ClientPath], pause_seconds: float = 0.002) -> Iterator[Load]:
+def under_load(ways: Sequence[ClientPath], delay_seconds: float = 0.002) -> Iterator[Load]:
     """Make flows during the block, and assert that none failed."""
     load = Load(ways)
-    with repeating(load.make_flow, pause_seconds):
+    with repeating(load.make_flow, delay_seconds):
         yield load
     assert not load.failures, f"{len(load.failures)} of {load.made} flows failed: {load.failures[:10]}"

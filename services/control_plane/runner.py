@@ -43,18 +43,18 @@ class Runner:
             BadInput: The component refused its settings at its first start.
         """
         HOST.set(Host(self._stop, self._on_started))
-        clock, pause_seconds = asyncio.get_running_loop().time, FIRST_BACKOFF_SECONDS
+        clock, delay_seconds = asyncio.get_running_loop().time, FIRST_BACKOFF_SECONDS
         while True:
             began = clock()
             await self._run_once()
             had_started, self.metrics = self.metrics is not None, None
             if clock() - began > MAX_BACKOFF_SECONDS:
-                pause_seconds = FIRST_BACKOFF_SECONDS
-            if await finishes_within(pause_seconds, self._stop.wait()):
+                delay_seconds = FIRST_BACKOFF_SECONDS
+            if await finishes_within(delay_seconds, self._stop.wait()):
                 return
             if had_started:
                 _free_failed_state()
-            pause_seconds = min(2 * pause_seconds, MAX_BACKOFF_SECONDS)
+            delay_seconds = min(2 * delay_seconds, MAX_BACKOFF_SECONDS)
             self.restarts += 1
             log.info("restarting the component")
 

@@ -75,9 +75,9 @@ class Renumbering:
         """
         cache, absent = self.allocator.cache, set[NodeName]()
         pods = defaultdict[Identity, list[Endpoint]](list)
-        pace = TimeSlice()
+        time_slice = TimeSlice()
         for row in cache.endpoints.rows:
-            await pace.maybe_yield()
+            await time_slice.maybe_yield()
             if row.identity in cache.strays:
                 pods[row.identity].append(row)
         for stray, rows in pods.items():

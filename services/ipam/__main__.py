@@ -47,7 +47,7 @@ async def run(config: Config) -> None:
     cache = IpamCache(keys)
     _register_metrics(metrics, cache)
     async with open_resources("ipam", config) as resources:
-        bus, etcd, pauses = resources.bus, resources.etcd, resources.vitals.bus
+        bus, etcd, pauses = resources.bus, resources.etcd, resources.checks.bus
         await store_pools(etcd, keys, configured, reserved=config.reserved, excluded=config.excluded)
         plans, fence = PlanStore(etcd, keys), leader_fence(keys, "ipam", config.replica)
         await plans.initialise(settings)
@@ -57,7 +57,7 @@ async def run(config: Config) -> None:
         )
         encryption.register_metrics(metrics)
         tables = tuple(TablePublisher(bus, table) for table in (NODES, STALE_NODES, POOLS))
-        informer = Informer(resources.mirror, cache.prefixes, cache, tables, cache.survivors)
+        informer = Informer(resources.mirror, cache.prefixes, cache, tables, cache.live_rows)
         removal = NodeRemover(etcd, keys, cache, Random())
         requests = Requests(BlockAllocator(etcd, keys, cache, Random()), removal, config.stale_seconds, recovery)
         heartbeats = Heartbeats(

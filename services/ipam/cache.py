@@ -126,7 +126,7 @@ class IpamCache:
         return ()
 
     @property
-    def survivors(self) -> LiveRows:
+    def live_rows(self) -> LiveRows:
         """Nodes, labels, blocks, pools and the encryption plan, which a restore must not undo."""
         keys = self._keys
         prefixes = (keys.nodes, keys.pools, keys.blocks, keys.former_grants, keys.node_labels, keys.encryption)

@@ -122,10 +122,10 @@ class Heartbeats:
         before = self.clock()
         while True:
             await asyncio.sleep(self._liveness.sweep_seconds)
-            answers = await self._is_bus_reachable()
+            responses = await self._is_bus_reachable()
             now = self.clock()
             stale = self.cache.stale.keys()
-            steps = self._liveness.sweep(tuple(self.cache.nodes), stale, now - before, bus_answers=answers)
+            steps = self._liveness.sweep(tuple(self.cache.nodes), stale, now - before, bus_answers=responses)
             before = now
             self._forget_removed()
             marks = [step for step in steps if not isinstance(step, RemoveDead)]

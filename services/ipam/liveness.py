@@ -97,10 +97,10 @@ class Liveness:
             self._silences = {name: HeartbeatAge(was_heard=each.was_heard) for name, each in self._silences.items()}
             seconds = 0.0
         self._silences = {name: self._silences.get(name) or HeartbeatAge() for name in nodes}
-        heard = sum(each.seconds < self.stale_seconds for each in self._silences.values())
+        received = sum(each.seconds < self.stale_seconds for each in self._silences.values())
         for each in self._silences.values():
             each.seconds += seconds
-            each.counted_seconds += seconds if 2 * heard >= len(nodes) else 0.0
+            each.counted_seconds += seconds if 2 * received >= len(nodes) else 0.0
         return [step for name, each in self._silences.items() if (step := self._step(name, each, stale)) is not None]
 
     def _step(self, name: NodeName, silence: HeartbeatAge, stale: Set[NodeName]) -> Step | None:

@@ -75,19 +75,19 @@ class Coordinator:
 
     async def run(self, pauses: StallDetector) -> None:
         """Lead each recovery. In between, tell the agents the sources whenever those change."""
-        barrier, told = self._barrier, None
+        barrier, reported = self._barrier, None
         async with asyncio.TaskGroup() as group:
             group.create_task(serve_alone(self._bus, "ipam", recovery.IPAM_SKIP.handled_by(self._skip), pauses=pauses))
             while True:
                 if barrier.marks.is_before(Step.RELEASED):
                     await self._recover(barrier.marks.history)
-                    told = None
-                elif told != barrier.marks.sources:
+                    reported = None
+                elif reported != barrier.marks.sources:
                     if barrier.marks.has(Step.RELEASED) and not barrier.marks.was_used:
                         await barrier.mark(barrier.marks.history, Step.USED)
-                    told = barrier.marks.sources
+                    reported = barrier.marks.sources
                     fanout = Fanout(
-                        self._bus, recovery.AGENT_RECOVERY_SOURCES, Sources(told, barrier.start_before(sys.maxsize))
+                        self._bus, recovery.AGENT_RECOVERY_SOURCES, Sources(reported, barrier.start_before(sys.maxsize))
                     )
                     await fanout.gather(tuple(self._cache.nodes), RESPONSE_SECONDS)
                 else:

@@ -39,15 +39,15 @@ class RecoveryPoller:
         """Ask the nodes that are not done. Return those that are awaited, each with the reason."""
         due = [each for each in sorted({*registered, *self._newest.nodes}) if self._answers.get(each, NO_RESPONSE)]
         outcomes = await Fanout(self._bus, AGENT_RECOVERY, AskRecovery(self._history)).gather(due, RESPONSE_SECONDS)
-        answers = {node: each for node, each in outcomes.items() if isinstance(each, NodeRecovery)}
+        responses = {node: each for node, each in outcomes.items() if isinstance(each, NodeRecovery)}
         for node in due:
             self._answers.pop(node, None)
-        for node, answer in sorted(answers.items(), key=lambda each: -each[1].nodes_revision):
-            self.sources.update(filter(is_text, answer.sources))
-            if answer.nodes_revision > self._newest.nodes_revision:
+        for node, response in sorted(responses.items(), key=lambda each: -each[1].nodes_revision):
+            self.sources.update(filter(is_text, response.sources))
+            if response.nodes_revision > self._newest.nodes_revision:
                 listed = await self._poll_node(node, with_nodes=True)
                 self._newest = NodeRecovery("", (), listed.nodes_revision, tuple(filter(is_label, listed.nodes)))
-            self._answers[node], self._revisions[node] = answer.pending, answer.nodes_revision
+            self._answers[node], self._revisions[node] = response.pending, response.nodes_revision
         await self._poll_older_agents([each for each in registered if isinstance(outcomes.get(each), NoResponders)])
         awaited = {*(self._newest.nodes or registered), *self._answers}
         return {each: reason for each in sorted(awaited) if (reason := self._answers.get(each, NO_RESPONSE))}

@@ -23,12 +23,12 @@ class Summaries:
     def __init__(self, stale_seconds: float, now: float) -> None:
         self._overdue_seconds = stale_seconds * OVERDUE_FRACTION
         self._started = now
-        self._heard: dict[NodeName, float] = {}
+        self._received: dict[NodeName, float] = {}
         self._by_call = {call: dict[NodeName, Raw]() for call in SummarizedCall}
 
     def store(self, node: NodeName, summaries: Mapping[str, Raw], now: float) -> None:
         """Replace a node's summaries with those of a heartbeat."""
-        self._heard[node] = now
+        self._received[node] = now
         for call, kept in self._by_call.items():
             if call in summaries and len(summaries[call]) <= MAX_SUMMARY_BYTES:
                 kept[node] = summaries[call].copy()  # the original keeps the whole message alive
@@ -37,7 +37,7 @@ class Summaries:
 
     def forget(self, node: NodeName) -> None:
         """Drop the state of a removed node."""
-        self._heard.pop(node, None)
+        self._received.pop(node, None)
         for kept in self._by_call.values():
             kept.pop(node, None)
 
@@ -48,8 +48,8 @@ class Summaries:
         kept, size = self._by_call[request.call], 0
         found, overdue = dict[NodeName, Raw](), list[NodeName]()
         for node in sorted(node for node in nodes if node > request.after):
-            is_late = now - self._heard.get(node, self._started) > self._overdue_seconds
-            if is_late or (node in stale and node not in self._heard):
+            is_late = now - self._received.get(node, self._started) > self._overdue_seconds
+            if is_late or (node in stale and node not in self._received):
                 overdue.append(node)
             elif node in kept:
                 found[node] = kept[node]

@@ -40,8 +40,8 @@ async def run(config: Config) -> None:
     metrics, ready = Metrics(), asyncio.Event()
     async with connect_api(config.api) as client:
         watches = Watches(client, metrics)
-        fitness = LeaderEligibility(watches.degraded_reason)
-        async with open_resources("kubernetes", config, unfit=fitness.why_ineligible) as resources:
+        eligibility = LeaderEligibility(watches.degraded_reason)
+        async with open_resources("kubernetes", config, unfit=eligibility.why_ineligible) as resources:
             secrets = PolicySecrets(resources.bus, client, config.policy_secrets)
             imports = Imports(config, watches, metrics)
             following, elected = _build_subsystems(config, resources, watches, secrets, metrics, imports=imports)
@@ -53,7 +53,7 @@ async def run(config: Config) -> None:
                 **watches.loops(),
                 **following,
                 "bgp passwords": passwords.run,
-                "fitness": lambda: fitness.run(resources.bus),
+                "fitness": lambda: eligibility.run(resources.bus),
                 "etcd": lambda: _follow_etcd(resources, ready),
                 **{name: while_leading(resources, client, work) for name, work in elected.items()},
             }

@@ -32,7 +32,7 @@ class Events:
 
     def __init__(self, api: Writer, *, per_second: float = 10.0) -> None:
         self._api = api
-        self._pause_seconds = 1 / per_second
+        self._delay_seconds = 1 / per_second
         self._waiting: dict[tuple[str, str], dict[str, object]] = {}
         self._wakeup = Wakeup()
         self.dropped = 0
@@ -81,4 +81,4 @@ class Events:
             except Unavailable as error:  # such as a namespace that is being deleted
                 log.warning("failed to write Event %s/%s: %s", *key, error)
             del self._waiting[key]
-            await asyncio.sleep(self._pause_seconds)
+            await asyncio.sleep(self._delay_seconds)

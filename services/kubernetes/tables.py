@@ -52,11 +52,11 @@ class TableStore(Store[V], Generic[K, V]):
 
     async def apply_changes(self, changes: Iterable[Change[K, V]]) -> None:
         """Apply changes of the table."""
-        pace = TimeSlice()
+        time_slice = TimeSlice()
         for change in changes:
             for own, row in (*change.upserts.items(), *((each, None) for each in change.removes)):
                 self._apply_row(own, row)
-                await pace.maybe_yield()
+                await time_slice.maybe_yield()
 
     def _apply_row(self, own: K, row: V | None) -> None:
         before, after = self._keys.take(own) or "", "" if row is None else self._key_of(own, row)

@@ -36,12 +36,12 @@ class Waiter:
         self._bus, self._informer = bus, informer
         self._wanted: list[Revision] = []
         self._answers: dict[str, tuple[Revision, ServicesInForce]] = {}
-        self._asked: set[str] = set()
+        self._requested: set[str] = set()
         self._wakeup, self._answered = Wakeup(), Broadcast()
 
     async def wait(self, request: WaitRealised) -> Realised:
         """Reply when all nodes have programmed the revision, or with the stragglers on timeout."""
-        revision, asked_ns = request.revision, time.time_ns()
+        revision, requested_ns = request.revision, time.time_ns()
         with ExitStack() as stack:
             try:
                 async with asyncio.timeout(min(max(request.timeout_seconds, 0.0), MAX_SECONDS)):
@@ -50,8 +50,8 @@ class Waiter:
                     stack.enter_context(self._track_revision(revision))
                     await self._wait_for_nodes(revision)
             except TimeoutError:
-                return self._progress(revision or self._informer.revision, asked_ns, is_complete=False)
-            return self._progress(revision, asked_ns, is_complete=True)
+                return self._progress(revision or self._informer.revision, requested_ns, is_complete=False)
+            return self._progress(revision, requested_ns, is_complete=True)
 
     async def run(self) -> None:
         """Poll the nodes that clients are waiting for, until cancelled."""
@@ -62,8 +62,8 @@ class Waiter:
                     topology = self._informer.cache.topology
                     self._answers = {node: each for node, each in self._answers.items() if topology.is_live(node)}
                     late = filter(topology.is_live, self._lagging_nodes(max(self._wanted))) if self._wanted else ()
-                    if nodes := [NodeName(node) for node in late if node not in self._asked]:
-                        self._asked.update(nodes)
+                    if nodes := [NodeName(node) for node in late if node not in self._requested]:
+                        self._requested.update(nodes)
                         group.create_task(self._poll_nodes(nodes, max(self._wanted)))
                 self._answered.notify()  # a node may have been removed
 
@@ -107,7 +107,7 @@ class Waiter:
 
     async def _poll_nodes(self, nodes: list[NodeName], revision: Revision) -> None:
         def record(node: NodeName, answer: ServicesInForce | Failure) -> None:
-            self._asked.discard(node)
+            self._requested.discard(node)
             if isinstance(answer, Failure):
                 log.debug("failed to ask node %s which Service changes it has programmed: %s", node, answer)
             elif answer.complete:
@@ -120,11 +120,11 @@ class Waiter:
         request = AwaitServices(services, backends, REQUEST_SECONDS)
         await Fanout(self._bus, AGENT_SERVICES_AWAIT, request).stream(nodes, 2 * REQUEST_SECONDS, record)
 
-    def _progress(self, revision: Revision, asked_ns: int, *, is_complete: bool) -> Realised:
-        since_ns, heard_ns = self._informer.cache.recent.get(revision, (asked_ns, 0))
+    def _progress(self, revision: Revision, requested_ns: int, *, is_complete: bool) -> Realised:
+        since_ns, heard_ns = self._informer.cache.recent.get(revision, (requested_ns, 0))
         nodes = tuple(
-            NodeRealised(NodeName(node), answer.endpoints, max(answer.realised_ns - since_ns, 0) / 1e6)
-            for node, (at, answer) in sorted(self._answers.items())
+            NodeRealised(NodeName(node), response.endpoints, max(response.realised_ns - since_ns, 0) / 1e6)
+            for node, (at, response) in sorted(self._answers.items())
             if at >= revision
         )
         stragglers = tuple(map(NodeName, sorted(self._lagging_nodes(revision))))

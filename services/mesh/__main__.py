@@ -37,7 +37,7 @@ async def run(config: Config) -> None:
     async with open_resources("mesh", config) as resources:
         bus, etcd, leads = resources.bus, resources.etcd, leader_fence(keys, "mesh", config.replica)
         tables = (TablePublisher(bus, CLUSTERS), TablePublisher(bus, REMOTE_NODES))
-        informer = Informer(resources.mirror, cache.prefixes, cache, tables, cache.survivors)
+        informer = Informer(resources.mirror, cache.prefixes, cache, tables, cache.live_rows)
         barrier = resources.mirror.barrier
         exporter = Exporter(
             etcd=etcd,
@@ -48,7 +48,7 @@ async def run(config: Config) -> None:
             shares=shares,
             revision=lambda: tables[0].changelog.sequence,
             is_numbered=lambda: cache.membership.numbering.cluster_id > 0,
-            is_current=lambda: not resources.vitals.degraded_reason() and not barrier.is_before(Step.IMPORTED),
+            is_current=lambda: not resources.checks.degraded_reason() and not barrier.is_before(Step.IMPORTED),
         )
         vault = Vault(resources, keys.secrets)
         imports = Imports(etcd=etcd, keys=keys, config=config, cache=cache, leader_fence=leads, vault=vault)

@@ -61,7 +61,7 @@ class MeshCache:
         self.remotes: dict[str, Connection] = {}
         self.imported = SplitDict[str, bytes]()
         """The imported rows and status records of all remote clusters, by etcd key."""
-        self.survivors = LiveRows(self._imported, lambda: self.imported)
+        self.live_rows = LiveRows(self._imported, lambda: self.imported)
         """Imported rows survive a local etcd restore, because the remote clusters are
         unaffected.
         """

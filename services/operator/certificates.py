@@ -85,14 +85,14 @@ class Certificates:
         }
 
     async def _poll_agents(self, principals: Mapping[NodeName, str]) -> None:
-        answers = await Fanout(self._bus, PROCESS_CERTIFICATE, Empty()).gather(principals, RESPONSE_SECONDS)
-        pace = TimeSlice()
-        for node, answer in answers.items():
-            if isinstance(answer, Failure):
-                self._retry(principals[node], answer)
+        responses = await Fanout(self._bus, PROCESS_CERTIFICATE, Empty()).gather(principals, RESPONSE_SECONDS)
+        time_slice = TimeSlice()
+        for node, response in responses.items():
+            if isinstance(response, Failure):
+                self._retry(principals[node], response)
             else:
-                self._record_expiry(principals[node], answer.pem)
-            await pace.maybe_yield()
+                self._record_expiry(principals[node], response.pem)
+            await time_slice.maybe_yield()
 
     async def _fetch_expiry(self, name: str, fetcher: Fetcher) -> None:
         try:

@@ -135,9 +135,9 @@ class Requests:
 
     async def names(self, request: NamePolicies) -> PoliciesNamed:
         """Return the policy key for each requested cookie."""
-        asked = set(request.cookies)
+        requested = set(request.cookies)
         found = ((policy_cookie(key), key) for key in self.stored)
-        return PoliciesNamed(tuple((cookie, key) for cookie, key in found if cookie in asked))
+        return PoliciesNamed(tuple((cookie, key) for cookie, key in found if cookie in requested))
 
 
 def with_warnings(changed: PoliciesChanged, warnings: Mapping[str, tuple[str, ...]]) -> PoliciesChanged:

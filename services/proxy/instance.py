@@ -120,10 +120,10 @@ class EnvoyInstance:
     async def check(self, *, is_draining: bool) -> None:
         """Kill Envoy if it is frozen, fails to start, or is drained. Call about once a second."""
         # After /healthcheck/fail, Envoy ends each HTTP connection gracefully with a response.
-        answer = await self._admin_request("POST /healthcheck/fail" if is_draining else "GET /memory")
-        self.heap_bytes = int(found[1]) if (found := _ALLOCATED.search(answer)) else 0
-        self.misses = 0 if answer else self.misses + 1
-        if answer and not self.version:
+        response = await self._admin_request("POST /healthcheck/fail" if is_draining else "GET /memory")
+        self.heap_bytes = int(found[1]) if (found := _ALLOCATED.search(response)) else 0
+        self.misses = 0 if response else self.misses + 1
+        if response and not self.version:
             await self.read_version()
         if not self.record.turn:
             self._start_checks += 1
@@ -144,8 +144,8 @@ class EnvoyInstance:
 
     async def read_version(self) -> None:
         """Ask Envoy for its version."""
-        if answer := await self._admin_request("GET /server_info"):
-            self.version = found[1].decode() if (found := _VERSION.search(answer)) else "unknown"
+        if response := await self._admin_request("GET /server_info"):
+            self.version = found[1].decode() if (found := _VERSION.search(response)) else "unknown"
 
     def _on_message(self) -> None:
         self.misses = 0
@@ -160,13 +160,13 @@ class EnvoyInstance:
 
     async def _admin_request(self, request: str) -> bytes:
         """Return the admin interface's raw response, or nothing."""
-        loop, answer = asyncio.get_running_loop(), b""
+        loop, response = asyncio.get_running_loop(), b""
         with suppress(OSError), self._connect(admin_socket(self.process.slot)) as client:
             client.send(f"{request} HTTP/1.1\r\nHost: admin\r\nConnection: close\r\nContent-Length: 0\r\n\r\n".encode())
             async with asyncio.timeout(ADMIN_SECONDS):
                 while data := await loop.sock_recv(client, 65536):
-                    answer += data
-        return answer
+                    response += data
+        return response
 
     def _connect(self, name: str) -> socket.socket:
         client = self._new_socket()

@@ -75,8 +75,8 @@ class OpenStreams:
             self._is_reporting = False
 
     async def _idle_listeners(self) -> set[int]:
-        answer = await self._ask(f"GET /stats?filter={OPEN_REQUESTS}")
-        return set(map(int, re.findall(rf"http\.(\d+)\.{OPEN_REQUESTS}: 0\n".encode(), answer)))
+        response = await self._ask(f"GET /stats?filter={OPEN_REQUESTS}")
+        return set(map(int, re.findall(rf"http\.(\d+)\.{OPEN_REQUESTS}: 0\n".encode(), response)))
 
     async def _read_period(self, workers: Sequence[socket.socket]) -> list[bytes]:
         start, end = (f"{name}-{time.monotonic_ns()}" for name in ("start", "end"))
@@ -110,8 +110,8 @@ async def _catch_up(workers: Sequence[socket.socket]) -> None:
 async def _request(worker: socket.socket, marker: str) -> None:
     header = f"Marker: {marker}\r\n" if marker else ""
     worker.send(f"HEAD / HTTP/1.1\r\nHost: markers\r\n{header}\r\n".encode())
-    answer = b""
-    while not answer.endswith(b"\r\n\r\n"):
+    response = b""
+    while not response.endswith(b"\r\n\r\n"):
         if not (data := await asyncio.get_running_loop().sock_recv(worker, _READ_BYTES)):
             raise ConnectionResetError("Envoy closed the connection")
-        answer += data
+        response += data

@@ -122,7 +122,7 @@ class Supervisor:
 
     async def reconcile(self) -> None:
         """Run a round after each event."""
-        pause = FIRST_POLL_SECONDS
+        delay = FIRST_POLL_SECONDS
         while True:
             if self._fleet.reap():
                 self._file.refresh()
@@ -138,8 +138,8 @@ class Supervisor:
             self._log_problems()
             awaited = self._fleet.candidate or (None if self._is_synced else self._fleet.serving)
             is_polling = bool(awaited and awaited.is_settled)
-            pause = min(2 * pause, CHECK_SECONDS) if is_polling else FIRST_POLL_SECONDS / 2
-            await self._wakeup.wait(pause if is_polling else None)
+            delay = min(2 * delay, CHECK_SECONDS) if is_polling else FIRST_POLL_SECONDS / 2
+            await self._wakeup.wait(delay if is_polling else None)
 
     async def _repair(self, settings: ProxySettings) -> None:
         self._repaired_for, self._is_attached = settings, False

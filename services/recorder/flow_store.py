@@ -88,17 +88,17 @@ class FlowStore:
         Raises:
             Unavailable: etcd does not respond. Unwritten flows stay marked in the table.
         """
-        new, pace, written = set(table.new), TimeSlice(), dict[str, RecordedFlow]()
+        new, time_slice, written = set(table.new), TimeSlice(), dict[str, RecordedFlow]()
         for key in (*new, *(table.grown if counts else ())):
             if flow := table.rows.get(key):
                 written[key] = flow
-            await pace.maybe_yield()
+            await time_slice.maybe_yield()
         await self._put(list(written.values()))
         for key, flow in written.items():
             table.new.discard(key)
             if table.rows.get(key) is flow:  # otherwise it has grown meanwhile
                 table.grown.discard(key)
-            await pace.maybe_yield()
+            await time_slice.maybe_yield()
         summary = msgspec.json.encode(RecordSummary(table.since_ns, table.evicted))
         if summary != self._summary and (new or counts):
             await self._etcd.put(self._keys.flow_summary, summary)

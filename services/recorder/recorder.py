@@ -86,7 +86,7 @@ class Recorder:
         self._clock = clock
         self._table = FlowTable(config.distinct_flows, since_ns=0)
         self._last_batch: dict[str, str] = {}
-        self._lock, self._pace = asyncio.Lock(), TimeSlice()
+        self._lock, self._slice = asyncio.Lock(), TimeSlice()
         """Serialises reports, because a thousand of them at once would block the event loop."""
         self._write_wanted = Wakeup()
         self._written = Broadcast()
@@ -112,8 +112,8 @@ class Recorder:
         self._table = await self._store.load(self._config.distinct_flows)
         log.info("started recording with %d distinct flows loaded", self.flows)
         calls: Calls = {**RECORDER_RECORD.handled_by(self.record), **RECORDER_FLOWS.handled_by(self.list)}
-        answer = partial(serve, self._bus, "recorder", calls, concurrency=self._config.concurrency)
-        await supervise({"calls": answer, "write": self._write}, stop=asyncio.Event())
+        response = partial(serve, self._bus, "recorder", calls, concurrency=self._config.concurrency)
+        await supervise({"calls": response, "write": self._write}, stop=asyncio.Event())
 
     async def list(self, query: ListFlows) -> FlowPage:
         """Handle ``recorder.flows``: return a page of recorded flows."""
@@ -145,7 +145,7 @@ class Recorder:
                         self._counters.unknown += 1
                     else:
                         self._table.add(flow)
-                await self._pace.maybe_yield()
+                await self._slice.maybe_yield()
                 await run_sliced(self._table.evict())
                 verdicts = await self._shadows.evaluate_flows([flow for flow in flows if flow and not flow.query])
         except BadFlows as error:
@@ -157,7 +157,7 @@ class Recorder:
 
     async def _label_all(self, report: RecordFlows) -> Sequence[RecordedFlow | None]:
         async with self._lock:
-            await self._pace.maybe_yield()
+            await self._slice.maybe_yield()
         deadline = asyncio.get_running_loop().time() + IDENTITY_SECONDS
         return [await self._label_flow(seen, deadline) for seen in (*report.flows, *report.queries, *report.requests)]
 

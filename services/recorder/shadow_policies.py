@@ -72,7 +72,7 @@ class ShadowPolicies:
 
     async def apply_service_changes(self, step: Reset | Changes, prefix: str) -> None:
         """Apply etcd's changes to the Service objects under ``prefix``."""
-        values, pace = dict[str, bytes | None](), TimeSlice()
+        values, time_slice = dict[str, bytes | None](), TimeSlice()
         if isinstance(step, Reset):
             values = dict.fromkeys(self._services.parts)
             values.update(await run_sliced(collect((each.key, each.value) for each in step.below(prefix))))
@@ -85,7 +85,7 @@ class ShadowPolicies:
                 if self._services.affected_policies(key, part):
                     self._shadows = None
                 self._services.put(key, part)
-                await pace.maybe_yield()
+                await time_slice.maybe_yield()
 
     def _prepare(self) -> Callable[[], ShadowEvaluator]:
         """Return a function that compiles a copy of the current state."""

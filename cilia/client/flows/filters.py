@@ -174,8 +174,8 @@ def read_term(term: Term, namespaces: Sequence[str] = ("default",)) -> list[Flow
         case "type":
             kinds = tuple(filter(None, (_choose(TYPES, each) for each in values)))
             has_denials = FlowKind.VERDICT in kinds and not term.is_negated  # a denial is also a drop
-            judged = [FlowFilter(direction=each) for each in Direction if has_denials]
-            return [FlowFilter(kinds=kinds)] * bool(kinds) + judged + [L7_FLOWS] * (len(kinds) < len(values))
+            evaluated = [FlowFilter(direction=each) for each in Direction if has_denials]
+            return [FlowFilter(kinds=kinds)] * bool(kinds) + evaluated + [L7_FLOWS] * (len(kinds) < len(values))
         case "protocol":
             numbers = tuple(_parse_protocol(each) for each in values if each.lower() not in LAYERS)
             layers = tuple(each for each in map(str.lower, values) if each in LAYERS)

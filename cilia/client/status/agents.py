@@ -13,8 +13,8 @@ from cilia.errors import Failure, Refused
 
 def check_agents(survey: StatusResponses, now_ns: int) -> Iterator[Check]:
     """Yield the checks of the agents, with errors before warnings."""
-    answers = {node: each for node, each in survey.agents.items() if isinstance(each, AgentStatus)}
-    unready = [node for node in survey.agents if node not in answers or answers[node].state is not AgentState.READY]
+    responses = {node: each for node, each in survey.agents.items() if isinstance(each, AgentStatus)}
+    unready = [node for node in survey.agents if node not in responses or responses[node].state is not AgentState.READY]
     ready = f"{len(survey.agents) - len(unready)} of {len(survey.agents)} ready"
     if survey.nodes is None:
         yield Check(
@@ -33,19 +33,19 @@ def check_agents(survey: StatusResponses, now_ns: int) -> Iterator[Check]:
         yield Check("heartbeats", Level.OK, source)
     for node in unready:
         yield Check(node, Level.ERROR, _describe_problem(node, survey.agents[node], survey.stale.get(node), now_ns))
-    if len({each.settings for each in answers.values()} - {""}) > 1:
+    if len({each.settings for each in responses.values()} - {""}) > 1:
         yield Check("agents", Level.WARNING, "settings differ between nodes: see 'cilia config diff'")
-    for node, answer in answers.items():
+    for node, response in responses.items():
         if node in survey.stale:
             yield Check(node, Level.WARNING, describe_staleness(node, survey.stale[node], now_ns))
-        yield from (Check(node, Level.WARNING, remark) for remark in _agent_warnings(answer))
+        yield from (Check(node, Level.WARNING, remark) for remark in _agent_warnings(response))
 
 
-def _describe_problem(node: NodeName, answer: AgentStatus | Failure, staleness: Staleness | None, now_ns: int) -> str:
-    if isinstance(answer, AgentStatus):
-        return f"{answer.state}: {answer.ailment or 'its tables are not synced yet'}"
-    if isinstance(answer, Refused):
-        return answer.problem.message
+def _describe_problem(node: NodeName, response: AgentStatus | Failure, staleness: Staleness | None, now_ns: int) -> str:
+    if isinstance(response, AgentStatus):
+        return f"{response.state}: {response.ailment or 'its tables are not synced yet'}"
+    if isinstance(response, Refused):
+        return response.problem.message
     if staleness is not None:
         return describe_staleness(node, staleness, now_ns)
     return "its agent is not responding; the data plane keeps its last state"

@@ -52,18 +52,16 @@ def check_cluster(report: MeshReport, now_ns: int) -> Iterator[Check]:
 
 
 def _check_remote(remote: RemoteReport, renewal: str, now_ns: int) -> Iterator[tuple[Level, str]]:
-    standing, left_ns = remote.standing, remote.expires_ns - now_ns
+    status, left_ns = remote.standing, remote.expires_ns - now_ns
     if remote.remote.leave_seconds:
         yield Level.OK, "leaving"
         return
-    if standing.reach is Reach.READY:
+    if status.reach is Reach.READY:
         yield Level.OK, f"ready, {count(remote.counts.nodes, 'node')}, {count(remote.counts.endpoints, 'endpoint')}"
     else:
         age = "" if remote.age_seconds is None else f", last contact {format_age(remote.age_seconds)} ago"
-        reason = (
-            standing.reason or f"check that {','.join(remote.remote.endpoints)} is reachable from the mesh component"
-        )
-        yield Level.ERROR, f"{standing.reach}{age}; {reason}"
+        reason = status.reason or f"check that {','.join(remote.remote.endpoints)} is reachable from the mesh component"
+        yield Level.ERROR, f"{status.reach}{age}; {reason}"
     if remote.refused:
         yield Level.WARNING, f"{count(remote.refused, 'imported row')} refused; {join_few(remote.refusals)}"
     if remote.expires_ns and left_ns < EXPIRY_WARNING_NS:

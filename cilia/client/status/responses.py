@@ -64,17 +64,17 @@ async def collect_status(
         if nodes is None and (summary := await policies):
             names.update(summary.nodes)
         if fresh or len(names) <= SMALL_CLUSTER_NODES:
-            census = NodeResponses[AgentStatus](
+            responses = NodeResponses[AgentStatus](
                 await session.call_nodes(sorted(names), AGENT_STATUS, Empty(), REPLY_SECONDS)
             )
         else:
-            census = await query_nodes(session.bus, names, call=AGENT_STATUS, timeout=REPLY_SECONDS)
+            responses = await query_nodes(session.bus, names, call=AGENT_STATUS, timeout=REPLY_SECONDS)
     return StatusResponses(
-        replicas={service: asked.result() or () for service, asked in replicas.items()},
+        replicas={service: requested.result() or () for service, requested in replicas.items()},
         policies=policies.result(),
         nodes=nodes,
-        agents=census.outcomes,
-        summarized=census.summarized,
+        agents=responses.outcomes,
+        summarized=responses.summarized,
         stale=stale.result() or {},
         findings=findings.result(),
         mesh=mesh.result(),

@@ -29,10 +29,10 @@ class BackupWriteFailed(Failure):
         super().__init__(f"failed to save the backup to {path}: {error.strerror}; nothing was written")
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
     parser = leaf_command(
-        nouns,
+        commands,
         "backup",
         back_up,
         "  cilia backup\n  cilia backup --etcd etcd:2379 --file /var/backups/cilia.db\n  cilia --cluster k8s backup\n",

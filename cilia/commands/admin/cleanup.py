@@ -31,10 +31,10 @@ class NotConfirmed(Failure):
         super().__init__("nothing was removed: answer 'yes', or pass --yes")
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
     parser = leaf_command(
-        nouns,
+        commands,
         "cleanup",
         clean_host,
         "  cilia cleanup\n  cilia cleanup --config node.toml --yes\n",

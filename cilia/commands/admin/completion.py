@@ -13,14 +13,14 @@ from cilia.commands.cli import build_parser
 from cilia.commands.grammar import ALIASES, COMMANDS, KUBECTL_VERBS, OBJECT_KINDS
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
     examples = (
         "  cilia completion bash > /etc/bash_completion.d/cilia\n"
         "  cilia completion zsh > /usr/local/share/zsh/site-functions/_cilia\n"
         "  cilia completion fish > ~/.config/fish/completions/cilia.fish\n"
     )
-    parser = leaf_command(nouns, "completion", show_script, examples)
+    parser = leaf_command(commands, "completion", show_script, examples)
     parser.add_argument("shell", choices=("bash", "zsh", "fish"), help="shell to generate the script for")
 
 
@@ -36,23 +36,23 @@ def _commands_of(parser: argparse.ArgumentParser) -> Any:
     return next((action for action in parser._actions if isinstance(action.choices, dict)), None)
 
 
-def _add_kubectl_order(nouns: Parsers) -> None:
+def _add_kubectl_order(commands: Parsers) -> None:
     """Add completions for kubectl's word order (``get endpoints``).
 
     The parser lacks these forms, because the CLI reorders them before it parses.
     """
-    verbs = {alias: inner.choices for alias, noun in ALIASES.items() if (inner := _commands_of(nouns.choices[noun]))}
-    for verb, implied in KUBECTL_VERBS.items():
+    group = {alias: inner.choices for alias, noun in ALIASES.items() if (inner := _commands_of(commands.choices[noun]))}
+    for subcommand, implied in KUBECTL_VERBS.items():
         if implied:
-            nouns.choices[verb] = verbs[implied][verb]
-        elif verb not in ("apply", "validate"):
-            choices = {alias: own[verb] for alias, own in verbs.items() if verb in own}
-            general = nouns.choices.pop(verb, None)
-            parser = nouns.add_parser(
-                verb, help=COMMANDS[verb].summary if general else f"same as 'cilia COMMAND {verb}'"
+            commands.choices[subcommand] = group[implied][subcommand]
+        elif subcommand not in ("apply", "validate"):
+            choices = {alias: own[subcommand] for alias, own in group.items() if subcommand in own}
+            general = commands.choices.pop(subcommand, None)
+            parser = commands.add_parser(
+                subcommand, help=COMMANDS[subcommand].summary if general else f"same as 'cilia COMMAND {subcommand}'"
             )
             if general:
-                choices = dict.fromkeys((*OBJECT_KINDS, *(["all"] if verb == "get" else [])), general) | choices
+                choices = dict.fromkeys((*OBJECT_KINDS, *(["all"] if subcommand == "get" else [])), general) | choices
                 for action in general._actions:
                     if action.option_strings and action.option_strings[0] not in parser._option_string_actions:
                         parser._add_action(action)

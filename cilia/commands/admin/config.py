@@ -20,11 +20,11 @@ from cilia.errors import Failure
 REPLY_SECONDS = 15.0
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
-    verbs = add_group(nouns, "config")
+    subcommands = add_group(commands, "config")
     view = command(
-        verbs,
+        subcommands,
         "view",
         with_session(show_settings),
         "show settings, their values and their sources",
@@ -32,14 +32,14 @@ def add_parser(nouns: Parsers) -> None:
         aliases=("list", "get"),
     )
     diff = command(
-        verbs,
+        subcommands,
         "diff",
         with_session(show_differences),
         "show settings that differ between nodes or replicas; exit code 1 if any differ",
         "  cilia config diff\n",
     )
     change = command(
-        verbs,
+        subcommands,
         "set",
         with_session(change_settings),
         "change settings until the processes restart",
@@ -99,15 +99,15 @@ async def show_settings(arguments: argparse.Namespace, session: Session) -> int:
     """Print the settings. With several processes, omit per-process settings such as the node
     name.
     """
-    answers, code = await _call_processes(arguments, session, PROCESS_SETTINGS_GET, Empty())
+    responses, code = await _call_processes(arguments, session, PROCESS_SETTINGS_GET, Empty())
     if arguments.output.is_data:
-        arguments.output.data(answers)
+        arguments.output.data(responses)
         return code
-    is_one = len(answers) == 1
+    is_one = len(responses) == 1
     rows = [
         (row.setting.name, row.setting.value, row.setting.source or "default", _describe_effect(row.setting))
         + (() if is_one else (join_few(row.processes) if len(values) > 1 else "all",))
-        for values in merge_settings(answers)
+        for values in merge_settings(responses)
         for row in values
         if is_one or not row.setting.is_own
     ]
@@ -124,8 +124,8 @@ def _describe_effect(setting: Setting) -> str:
 
 async def show_differences(arguments: argparse.Namespace, session: Session) -> int:
     """Print the settings in which processes differ."""
-    answers, code = await _call_processes(arguments, session, PROCESS_SETTINGS_GET, Empty())
-    found = [row for rows in differing_settings(answers) for row in rows]
+    responses, code = await _call_processes(arguments, session, PROCESS_SETTINGS_GET, Empty())
+    found = [row for rows in differing_settings(responses) for row in rows]
     table = (
         (row.setting.name, row.setting.value, row.setting.source or "default", join_few(row.processes)) for row in found
     )
@@ -136,9 +136,9 @@ async def show_differences(arguments: argparse.Namespace, session: Session) -> i
 async def change_settings(arguments: argparse.Namespace, session: Session) -> int:
     """Change settings at run time, and print where they changed and how to make them permanent."""
     changes = dict(arguments.changes)
-    answers, code = await _call_processes(arguments, session, PROCESS_SETTINGS_SET, ChangeSettings(changes))
-    if answers:
-        where = join_few(sorted(answer.process for answer in answers))
+    responses, code = await _call_processes(arguments, session, PROCESS_SETTINGS_SET, ChangeSettings(changes))
+    if responses:
+        where = join_few(sorted(response.process for response in responses))
         variables = ", ".join("CILIA_" + name.replace(".", "_").upper() for name in changes)
         inform(
             f"changed on {where} until the next restart; to make it permanent, "
@@ -160,9 +160,9 @@ async def _call_processes(
     if node:
         return [await session.call_named_node(node, call, message)], 0
     names = [node.name for node in await session.nodes()]
-    answers = await session.call_nodes(names, call, message, REPLY_SECONDS)
-    for name, answer in answers.items():
-        if isinstance(answer, Failure):
-            inform(f"{name}: {answer}")
-    found = [each for each in answers.values() if isinstance(each, Settings)]
-    return found, int(len(found) < len(answers))
+    responses = await session.call_nodes(names, call, message, REPLY_SECONDS)
+    for name, response in responses.items():
+        if isinstance(response, Failure):
+            inform(f"{name}: {response}")
+    found = [each for each in responses.values() if isinstance(each, Settings)]
+    return found, int(len(found) < len(responses))

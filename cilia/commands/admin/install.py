@@ -29,13 +29,13 @@ class AlreadyInstalled(Failure):
         super().__init__(f"Cilia is already installed in namespace {namespace}; use 'cilia upgrade' to change it")
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
     examples = (
         "  cilia install --wait\n  cilia install --control-plane node1,node2 --set ipam.mode=kubernetes\n"
         "  cilia install --set encryption.enabled=true\n"
     )
-    parser = leaf_command(nouns, "install", install, examples)
+    parser = leaf_command(commands, "install", install, examples)
     parser.add_argument(
         "--control-plane",
         default="",

@@ -40,23 +40,23 @@ class CertificateView(Struct, frozen=True):
     state: str
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
-    verbs = add_group(nouns, "pki")
-    _add_issue_commands(verbs)
-    _add_maintenance_commands(verbs)
+    subcommands = add_group(commands, "pki")
+    _add_issue_commands(subcommands)
+    _add_maintenance_commands(subcommands)
 
 
-def _add_issue_commands(verbs: Parsers) -> None:
+def _add_issue_commands(subcommands: Parsers) -> None:
     init = _command(
-        verbs,
+        subcommands,
         "init",
         "create the certificate authority and any missing certificates",
         "  cilia pki init --hosts nats,etcd,127.0.0.1 agent.node1 agent.node2 admin.ann\n",
         run_init,
     )
     issue = _command(
-        verbs,
+        subcommands,
         "issue",
         "issue new certificates for the given agents or users",
         "  cilia pki issue agent.node4\n  cilia pki issue observer.bob\n",
@@ -77,9 +77,9 @@ def _add_issue_commands(verbs: Parsers) -> None:
         )
 
 
-def _add_maintenance_commands(verbs: Parsers) -> None:
+def _add_maintenance_commands(group: Parsers) -> None:
     rotate = _command(
-        verbs,
+        group,
         "rotate",
         "renew all certificates, or replace the certificate authority in three steps",
         "  cilia pki rotate\n  cilia pki rotate --authority prepare\n",
@@ -95,7 +95,7 @@ def _add_maintenance_commands(verbs: Parsers) -> None:
         ),
     )
     revoke = _command(
-        verbs,
+        group,
         "revoke",
         "revoke all certificates of the given agents, users or components, for example after a key was stolen",
         "  cilia pki revoke agent.node4 && cilia pki issue agent.node4\n",
@@ -107,10 +107,10 @@ def _add_maintenance_commands(verbs: Parsers) -> None:
         metavar="PRINCIPAL",
         help="holder of a certificate: agent.NODE, admin.NAME, or a component such as policy",
     )
-    state = _command(verbs, "status", "list certificates and their expiry dates", "  cilia pki status\n", run_status)
+    state = _command(group, "status", "list certificates and their expiry dates", "  cilia pki status\n", run_status)
     add_output(state, list[CertificateView], "name")
     authorize = _command(
-        verbs,
+        group,
         "authorize",
         "enable etcd authentication and set the permissions of each component",
         "  cilia pki authorize 127.0.0.1:2379\n",
@@ -120,9 +120,9 @@ def _add_maintenance_commands(verbs: Parsers) -> None:
 
 
 def _command(
-    verbs: Parsers, name: str, text: str, examples: str, run: Callable[[argparse.Namespace], int | None]
+    subcommands: Parsers, name: str, text: str, examples: str, run: Callable[[argparse.Namespace], int | None]
 ) -> argparse.ArgumentParser:
-    parser = command(verbs, name, run, text, examples)
+    parser = command(subcommands, name, run, text, examples)
     parser.add_argument(
         "--directory",
         type=Path,

@@ -93,24 +93,24 @@ async def compare_certificates(directory: PkiDirectory, nats: str | None) -> Map
     caller = Principal(Role.OPERATOR)  # this role has the permission to query certificates
     config = BusConfig(urls=tuple(nats.split(",")), tls=directory.of(caller), connect_seconds=HANDSHAKE_SECONDS)
     async with connect_bus(config, cluster=directory.cluster, name=f"{caller}.pki") as bus:
-        asked = [each for each in directory.holders() if each.role in (Role.AGENT, *SERVICES, *OPTIONAL)]
-        nodes = [NodeName(each.name) for each in asked if each.role is Role.AGENT]
+        requested = [each for each in directory.holders() if each.role in (Role.AGENT, *SERVICES, *OPTIONAL)]
+        nodes = [NodeName(each.name) for each in requested if each.role is Role.AGENT]
         of_agents = await Fanout(bus, PROCESS_CERTIFICATE, Empty()).gather(nodes, HANDSHAKE_SECONDS)
 
         async def has_newest(principal: Principal) -> bool | None:
             if principal.role is Role.AGENT:
-                answer = of_agents[NodeName(principal.name)]
+                reply = of_agents[NodeName(principal.name)]
             else:
                 try:
-                    answer = await bus.call(PROCESS_CERTIFICATE.of(principal.role), Empty(), timeout=HANDSHAKE_SECONDS)
+                    reply = await bus.call(PROCESS_CERTIFICATE.of(principal.role), Empty(), timeout=HANDSHAKE_SECONDS)
                 except (Refused, Unavailable) as error:
-                    answer = error
-            if not isinstance(answer, OwnCertificate):
+                    reply = error
+            if not isinstance(reply, OwnCertificate):
                 return None
-            return answer.pem == (directory.of(principal) / CERTIFICATE).read_text()
+            return reply.pem == (directory.of(principal) / CERTIFICATE).read_text()
 
-        answers = zip(asked, await asyncio.gather(*map(has_newest, asked)), strict=True)
-        return {each: has for each, has in answers if has is not None or each.role not in OPTIONAL}
+        responses = zip(requested, await asyncio.gather(*map(has_newest, requested)), strict=True)
+        return {each: has for each, has in responses if has is not None or each.role not in OPTIONAL}
 
 
 def _fetch_certificate(url: str) -> list[str]:

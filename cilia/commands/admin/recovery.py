@@ -9,10 +9,10 @@ from cilia.commands.session import with_session
 from cilia.contracts.recovery import IPAM_SKIP, SkipSources
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
     parser = command(
-        add_group(nouns, "recovery"),
+        add_group(commands, "recovery"),
         "skip",
         with_session(skip_sources),
         "stop waiting for a source that is gone; nodes then drop what etcd lacks of it",

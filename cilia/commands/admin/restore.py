@@ -43,10 +43,10 @@ class RestoreFailed(Failure):
         super().__init__(f"{reason}; nothing was changed")
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
     parser = leaf_command(
-        nouns,
+        commands,
         "restore",
         restore,
         "  cilia restore cilia.db --data-dir /var/lib/etcd/default\n"

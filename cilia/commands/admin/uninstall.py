@@ -32,9 +32,9 @@ class NodesNotClean(Failure):
         )
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
-    parser = leaf_command(nouns, "uninstall", uninstall, "  cilia uninstall\n  cilia uninstall --yes --force\n")
+    parser = leaf_command(commands, "uninstall", uninstall, "  cilia uninstall\n  cilia uninstall --yes --force\n")
     parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     parser.add_argument("--force", action="store_true", help="continue even if a node is not cleaned up in time")
     add_seconds(parser, "--timeout", 300.0, "time to wait for node cleanup (default %(default)s)")

@@ -31,9 +31,9 @@ class VersionView(Struct, frozen=True):
     """Reasons why the cluster, or a part of it, is missing from ``components``."""
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
-    parser = leaf_command(nouns, "version", show_versions, _EXAMPLES)
+    parser = leaf_command(commands, "version", show_versions, _EXAMPLES)
     parser.add_argument("--client", action="store_true", help="do not contact a cluster")
     add_output(parser, VersionView)
 

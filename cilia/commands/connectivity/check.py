@@ -74,15 +74,15 @@ class ConnectivityTest:
         self,
         session: Session,
         namespace: str,
-        parties: Sequence[Peer],
+        ends: Sequence[Peer],
         drops: "DropCollector",
         exposures: Sequence[ProbeService] = (),
     ) -> None:
         self.namespace = namespace
-        self.ways = (*find_paths(parties), *find_service_paths(parties, exposures))
+        self.ways = (*find_paths(ends), *find_service_paths(ends, exposures))
         self._session = session
         self._drops = drops
-        self._semaphores = {party.node: asyncio.Semaphore(MAX_CONCURRENT) for party in parties}
+        self._semaphores = {peer.node: asyncio.Semaphore(MAX_CONCURRENT) for peer in ends}
         self._reached: set[ProbePath] = set()
 
     async def run(self, steps: Sequence[Step] = STEPS) -> AsyncIterator[tuple[Step, list[Result]]]:
@@ -94,7 +94,7 @@ class ConnectivityTest:
         for step in steps:
             await self._enforce_policy(step)
             self._drops.clear()
-            attempts = [self._test_path(step, way) for way in self.ways]
+            attempts = [self._test_path(step, path) for path in self.ways]
             results = await asyncio.gather(*attempts)
             self._reached = {result.way for result in results if result.outcome.reached}
             yield step, results
@@ -108,34 +108,34 @@ class ConnectivityTest:
         if not realised.complete:
             raise PolicyNotEnforced(step.name, realised.stragglers)
 
-    async def _test_path(self, step: Step, way: ProbePath) -> Result:
-        passes = step.passes(way)
-        async with self._semaphores[way.source.node]:
+    async def _test_path(self, step: Step, path: ProbePath) -> Result:
+        passes = step.passes(path)
+        async with self._semaphores[path.source.node]:
             for _ in range(MAX_ATTEMPTS):
-                outcome = await self._send_probe(way, PASS_SECONDS if passes else DENIAL_SECONDS)
-                drop = None if outcome.reached else await self._drops.find(way, outcome)
+                outcome = await self._send_probe(path, PASS_SECONDS if passes else DENIAL_SECONDS)
+                drop = None if outcome.reached else await self._drops.find(path, outcome)
                 if outcome.reached or drop:
                     break
-        problem = find_problem(passes=passes, passed_before=way in self._reached, outcome=outcome, drop=drop)
-        explained = await self._explain_path(way) if problem else None
-        return Result(step.name, way, passes, problem, explained, outcome)
+        problem = find_problem(passes=passes, passed_before=path in self._reached, outcome=outcome, drop=drop)
+        explained = await self._explain_path(path) if problem else None
+        return Result(step.name, path, passes, problem, explained, outcome)
 
-    async def _send_probe(self, way: ProbePath, seconds: float) -> Attempted:
+    async def _send_probe(self, path: ProbePath, seconds: float) -> Attempted:
         request = Attempt(
-            way.protocol, way.address, way.port, way.source.pod, seconds, way.destination.role is Role.WORLD
+            path.protocol, path.address, path.port, path.source.pod, seconds, path.destination.role is Role.WORLD
         )
         try:
             return await self._session.call_node(
-                way.source.node, probes.AGENT_PROBE_ATTEMPT, request, timeout=seconds + 10
+                path.source.node, probes.AGENT_PROBE_ATTEMPT, request, timeout=seconds + 10
             )
         except (Refused, Unavailable) as error:
             return Attempted(False, f"its node failed to run the probe ({error})")
 
-    async def _explain_path(self, way: ProbePath) -> Explained | None:
+    async def _explain_path(self, path: ProbePath) -> Explained | None:
         """Request the policy explanation of a path, which is possible only while the test pods
         exist.
         """
-        request = ExplainFlow(PeerSelector(source_name(way)), PeerSelector(destination_name(way)), way.service)
+        request = ExplainFlow(PeerSelector(source_name(path)), PeerSelector(destination_name(path)), path.service)
         try:
             return await self._session.call(POLICY_EXPLAIN, request)
         except (Refused, Unavailable):

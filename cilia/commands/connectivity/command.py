@@ -63,11 +63,11 @@ def parse_world_address(text: str) -> Peer:
     raise argparse.ArgumentTypeError(f"{text!r} is not an IP address, IPV4:PORT or [IPV6]:PORT")
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
-    verbs = add_group(nouns, "connectivity")
+    subcommands = add_group(commands, "connectivity")
     parser = command(
-        verbs,
+        subcommands,
         "test",
         with_session(test),
         "test all paths between nodes with temporary pods: without policy, with a policy, and after a policy change",
@@ -127,9 +127,9 @@ async def _run_test(arguments: argparse.Namespace, session: Session) -> int:
             results += found
             lines = [*describe_step(step, found)]
             if encryption and not step.policy:  # all paths are open in this step
-                judged = await encryption.evaluate(found)
-                results += judged
-                lines += describe_encryption(judged)
+                evaluated = await encryption.evaluate(found)
+                results += evaluated
+                lines += describe_encryption(evaluated)
             if not arguments.output.is_data:
                 say("\n".join(lines))
     failures = sum(bool(result.problem) for result in results)
@@ -191,22 +191,22 @@ def describe_failure(result: Result) -> Iterator[str]:
 
 def explain_command(result: Result) -> str:
     """Return the ``cilia policy explain`` command for a result's path."""
-    way = result.way
-    return f"cilia policy explain --from {source_name(way)} --to {destination_name(way)} --port {way.service}"
+    path = result.way
+    return f"cilia policy explain --from {source_name(path)} --to {destination_name(path)} --port {path.service}"
 
 
 def as_row(result: Result) -> Tried:
     """Convert a result for the machine-readable output."""
-    way = result.way
+    path = result.way
     return {
         "step": result.step,
-        "from": source_name(way),
-        "from_node": way.source.node,
-        "to": destination_name(way),
-        "to_node": way.destination.node,
-        "address": way.address,
-        "service": way.service,
+        "from": source_name(path),
+        "from_node": path.source.node,
+        "to": destination_name(path),
+        "to_node": path.destination.node,
+        "address": path.address,
+        "service": path.service,
         "passes": result.passes,
         "problem": result.problem,
-        "via": way.via,
+        "via": path.via,
     }

@@ -50,17 +50,17 @@ class EncryptionCheck:
         faults = {
             node: _check_counters(node, self.before[node], after[node], minimum) for node, minimum in paths.items()
         }
-        judged, unseen = list[Result](), 0
+        evaluated, unseen = list[Result](), 0
         for result in crossed:
-            way = result.way
-            own = [flow for flow in flows.get(way.address, ()) if is_flow_of(way, result.outcome, flow)]
+            path = result.way
+            own = [flow for flow in flows.get(path.address, ()) if is_flow_of(path, result.outcome, flow)]
             unseen += not own
             clear = next((f"{flow.node} reports the flow as not encrypted" for flow in own if not flow.encrypted), "")
-            problem = clear or faults[way.source.node] or faults[way.destination.node]
-            judged.append(replace(result, step=STEP_NAME, problem=problem))
+            problem = clear or faults[path.source.node] or faults[path.destination.node]
+            evaluated.append(replace(result, step=STEP_NAME, problem=problem))
         if unseen:
             inform(f"{count(unseen, 'path')} had no flow event, so only the WireGuard counters were checked for them")
-        return judged
+        return evaluated
 
     async def _read_flows(self) -> dict[str, list[Flow]]:
         """Return the flows by destination address, once the nodes have had time to send them."""
@@ -103,8 +103,8 @@ async def _query_agents(session: Session, nodes: Sequence[NodeName]) -> Statuses
     return await session.call_nodes(nodes, AGENT_STATUS, Empty(), READ_SECONDS)
 
 
-def _crosses_nodes(way: ProbePath) -> bool:
-    return bool(way.source.pod and way.destination.pod) and way.source.node != way.destination.node and not way.via
+def _crosses_nodes(path: ProbePath) -> bool:
+    return bool(path.source.pod and path.destination.pod) and path.source.node != path.destination.node and not path.via
 
 
 def _check_counters(node: NodeName, before: AgentStatus | Failure, after: AgentStatus | Failure, paths: int) -> str:

@@ -89,36 +89,36 @@ PROBE_PORTS = (
 WEB_PORT = PROBE_PORTS[0]
 
 
-def find_paths(parties: Sequence[Peer]) -> Iterator[ProbePath]:
+def find_paths(ends: Sequence[Peer]) -> Iterator[ProbePath]:
     """Yield all paths to test, within and between nodes, in each IP family that both ends have.
 
     Clients try all ports of all servers; ``stranger`` pods and nodes try one port. Clients ping the
     nodes, and exchange data over TCP with the other nodes. Clients and nodes both try the external
     servers, so that a failure shows whether the fault is in the pod network.
     """
-    for source in parties:
-        for destination in parties:
+    for source in ends:
+        for destination in ends:
             for address in destination.addresses:
                 if _has_family(source, address):
                     for protocol, port in _ports_to_probe(source, destination):
                         yield ProbePath(source, destination, address, protocol, port)
 
 
-def find_service_paths(parties: Sequence[Peer], exposures: Sequence[ProbeService]) -> Iterator[ProbePath]:
+def find_service_paths(ends: Sequence[Peer], exposures: Sequence[ProbeService]) -> Iterator[ProbePath]:
     """Yield each client's connections to each ClusterIP, and to each NodePort on each node."""
-    nodes = [party for party in parties if party.role is Role.NODE]
+    nodes = [peer for peer in ends if peer.role is Role.NODE]
     for exposure in exposures:
         families = {":" in address for address in exposure.cluster_ips}
         frontends = [(address, WEB_PORT[1], "ClusterIP") for address in exposure.cluster_ips]
         frontends += [(each, exposure.node_port, f"NodePort on {node}") for node in nodes for each in node.addresses]
-        for source in parties:
+        for source in ends:
             for address, port, via in frontends if source.role is Role.CLIENT else ():
                 if (":" in address) in families and all(_has_family(end, address) for end in (source, exposure.server)):
                     yield ProbePath(source, exposure.server, address, ProbeProtocol.TCP, port, via)
 
 
-def _has_family(party: Peer, address: str) -> bool:
-    return any((":" in address) == (":" in own) for own in party.addresses)
+def _has_family(peer: Peer, address: str) -> bool:
+    return any((":" in address) == (":" in own) for own in peer.addresses)
 
 
 def _ports_to_probe(source: Peer, destination: Peer) -> Sequence[tuple[ProbeProtocol, int]]:

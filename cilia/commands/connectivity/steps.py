@@ -63,20 +63,20 @@ class Step:
     passes: Callable[[ProbePath], bool]
 
 
-def _first_policy_allows(way: ProbePath) -> bool:
-    match way.source.role, way.destination.role:
+def _first_policy_allows(path: ProbePath) -> bool:
+    match path.source.role, path.destination.role:
         case Role.CLIENT, Role.SERVER:
-            return bool(way.via) or (way.protocol, way.port) == WEB_PORT
+            return bool(path.via) or (path.protocol, path.port) == WEB_PORT
         case Role.NODE, Role.SERVER:
-            return way.source.node == way.destination.node
+            return path.source.node == path.destination.node
         case Role.NODE, Role.WORLD:
             return True
         case _:
             return False
 
 
-def _changed_policy_allows(way: ProbePath) -> bool:
-    return way.source.role is Role.NODE or not _first_policy_allows(way)
+def _changed_policy_allows(path: ProbePath) -> bool:
+    return path.source.role is Role.NODE or not _first_policy_allows(path)
 
 
 STEPS: Final = (

@@ -16,11 +16,11 @@ from cilia.localcluster.discovery import require_root
 from cilia.net.identify import identify
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
     summary = "serve the Docker network driver 'cilia' and the containers' published ports"
     example = "  cilia --nats nats://10.0.0.1:4222 docker serve --nodes node1\n"
-    parser = command(add_group(nouns, "docker"), "serve", run, summary, example)
+    parser = command(add_group(commands, "docker"), "serve", run, summary, example)
     parser.add_argument(
         "--nodes",
         type=_parse_nodes,

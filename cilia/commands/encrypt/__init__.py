@@ -4,8 +4,8 @@ from cilia.commands.arguments import Parsers, add_group
 from cilia.commands.encrypt import changes, status
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command and its subcommands."""
-    verbs = add_group(nouns, "encrypt")
-    status.add_verbs(verbs)
-    changes.add_verbs(verbs)
+    subcommands = add_group(commands, "encrypt")
+    status.add_subcommands(subcommands)
+    changes.add_subcommands(subcommands)

@@ -13,24 +13,24 @@ from cilia.contracts.encryption import IPAM_ENCRYPTION_CHANGE, ChangeEncryption,
 from cilia.errors import Refused
 
 
-def add_verbs(verbs: Parsers) -> None:
+def add_subcommands(subcommands: Parsers) -> None:
     """Add the subcommands."""
     examples = "  cilia encrypt enable\n  cilia encrypt enable --nodes --timeout 20m\n"
-    enabling = command(verbs, "enable", with_session(enable), "encrypt pod traffic between nodes", examples)
+    enabling = command(subcommands, "enable", with_session(enable), "encrypt pod traffic between nodes", examples)
     enabling.add_argument(
         "--nodes",
         action="store_true",
         help="also encrypt node-to-node traffic; without this option, node-to-node encryption is turned off",
     )
     summary = "stop encrypting, and delete the keys"
-    disabling = command(verbs, "disable", with_session(disable), summary, "  cilia encrypt disable\n")
+    disabling = command(subcommands, "disable", with_session(disable), summary, "  cilia encrypt disable\n")
     disabling.add_argument(
         "--force", action="store_true", help="disable encryption even if policies require authentication"
     )
     summary = "replace the keys of all nodes"
-    rotating = command(verbs, "rotate", with_session(rotate), summary, "  cilia encrypt rotate\n")
+    rotating = command(subcommands, "rotate", with_session(rotate), summary, "  cilia encrypt rotate\n")
     summary = "continue an encryption change without waiting for some nodes; they lose connectivity until they apply it"
-    skipping = command(verbs, "skip", with_session(skip_stragglers), summary, "  cilia encrypt skip node3\n")
+    skipping = command(subcommands, "skip", with_session(skip_stragglers), summary, "  cilia encrypt skip node3\n")
     skipping.add_argument("names", nargs="+", metavar="NAME", help="node to skip, or a remote cluster as CLUSTER/")
     for parser in (enabling, disabling, rotating, skipping):
         parser.add_argument(

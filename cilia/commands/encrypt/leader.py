@@ -69,19 +69,19 @@ async def fetch_status(session: Session) -> EncryptionStatus:
     clock = asyncio.get_running_loop().time
     deadline = clock() + ELECTION_SECONDS
     with hint_if_slow("waiting for the ipam component's leader"):
-        while isinstance(answer := await poll_status(session), Failure):
+        while isinstance(response := await poll_status(session), Failure):
             if clock() >= deadline:
                 break
             await asyncio.sleep(POLL_SECONDS)
-    if isinstance(answer, NoResponders):
+    if isinstance(response, NoResponders):
         replicas = await session.call_replicas(REPLICA_STATUS.of("ipam"), Empty())
         if not any(each.leading for each in replicas):
             raise Unavailable("ipam", "the component has no leader; see 'cilia status'")
-        if isinstance(answer := await poll_status(session), NoResponders):  # the election may just have ended
+        if isinstance(response := await poll_status(session), NoResponders):  # the election may just have ended
             raise OldIpam
-    if isinstance(answer, Failure):
-        raise answer
-    return answer
+    if isinstance(response, Failure):
+        raise response
+    return response
 
 
 async def wait_for_plan(session: Session, target: Step, seconds: float) -> EncryptionStatus:
@@ -96,17 +96,17 @@ async def wait_for_plan(session: Session, target: Step, seconds: float) -> Encry
     started = reported = clock()
     shown_step = shown_stragglers = ""
     while True:
-        answer = await poll_status(session)
-        if isinstance(answer, Failure):
+        response = await poll_status(session)
+        if isinstance(response, Failure):
             step, stragglers = "waiting for the ipam component's leader", ""
-        elif not _is_target_reached(answer.plan.target, target):
-            raise PlanSuperseded(answer.plan)
-        elif answer.plan.is_settled:
-            return answer
-        elif shown_step and answer.plan.step == answer.plan.previous and not answer.stragglers:
+        elif not _is_target_reached(response.plan.target, target):
+            raise PlanSuperseded(response.plan)
+        elif response.plan.is_settled:
+            return response
+        elif shown_step and response.plan.step == response.plan.previous and not response.stragglers:
             step, stragglers = shown_step, ""  # the next step is about to begin
         else:
-            step, stragglers = describe_plan(answer.plan), list_stragglers(answer)
+            step, stragglers = describe_plan(response.plan), list_stragglers(response)
         if step != shown_step:
             inform(step)
             shown_step, shown_stragglers, reported = step, "", clock()
@@ -114,11 +114,11 @@ async def wait_for_plan(session: Session, target: Step, seconds: float) -> Encry
             inform(f"  waiting for {stragglers}")
             shown_stragglers, reported = stragglers, clock()
         if clock() - started >= seconds:
-            if isinstance(answer, Failure):
+            if isinstance(response, Failure):
                 raise Unavailable(
                     "ipam", "no leader responds; the encryption change is stored, and the next leader continues it"
                 )
-            raise ChangeTimedOut(answer, seconds)
+            raise ChangeTimedOut(response, seconds)
         await asyncio.sleep(POLL_SECONDS)
 
 

@@ -42,11 +42,11 @@ class EncryptionReport(EncryptionStatus, frozen=True, kw_only=True):
     agents: tuple[NodeEncryptionView, ...]
 
 
-def add_verbs(verbs: Parsers) -> None:
+def add_subcommands(subcommands: Parsers) -> None:
     """Add the subcommand."""
     summary = "show the state of encryption, and each node's public key and counters"
     examples = "  cilia encrypt status\n  cilia encrypt status node1 -o yaml\n"
-    parser = command(verbs, "status", with_session(show), summary, examples)
+    parser = command(subcommands, "status", with_session(show), summary, examples)
     parser.add_argument("names", nargs="*", default=[], metavar="NODE", help="show only these nodes")
     add_output(parser, EncryptionReport)
 
@@ -80,11 +80,11 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
 
 async def _query_agents(session: Session, names: Sequence[NodeName]) -> tuple[NodeEncryptionView, ...]:
     views = list[NodeEncryptionView]()
-    for node, answer in (await session.call_nodes(names, AGENT_STATUS, Empty(), REPLY_SECONDS)).items():
-        if isinstance(answer, Failure):
-            views.append(NodeEncryptionView(node=node, error=str(answer)))
+    for node, response in (await session.call_nodes(names, AGENT_STATUS, Empty(), REPLY_SECONDS)).items():
+        if isinstance(response, Failure):
+            views.append(NodeEncryptionView(node=node, error=str(response)))
         else:
-            views.append(NodeEncryptionView(**asdict(answer.encryption or NodeEncryption()), node=node))
+            views.append(NodeEncryptionView(**asdict(response.encryption or NodeEncryption()), node=node))
     return tuple(views)
 
 

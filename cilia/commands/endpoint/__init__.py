@@ -4,8 +4,8 @@ from cilia.commands.arguments import Parsers, add_group
 from cilia.commands.endpoint import changes, views
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
-    verbs = add_group(nouns, "endpoint")
-    views.add_verbs(verbs)
-    changes.add_verbs(verbs)
+    subcommands = add_group(commands, "endpoint")
+    views.add_subcommands(subcommands)
+    changes.add_subcommands(subcommands)

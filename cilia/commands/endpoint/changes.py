@@ -58,24 +58,24 @@ def parse_patch(text: str) -> list[tuple[str, str | None]]:
     return [(each[:-1], None) if re.fullmatch(r"[^=]+-", each) else parse_labels(each)[0] for each in text.split(",")]
 
 
-def add_verbs(verbs: Parsers) -> None:
+def add_subcommands(subcommands: Parsers) -> None:
     """Add the subcommands."""
-    _add_create(verbs)
+    _add_create(subcommands)
     summary = f"connect all running and future containers that have the label {NODE_LABEL}"
-    join = command(verbs, "join", with_session(_join), summary, "  cilia endpoint join\n")
+    join = command(subcommands, "join", with_session(_join), summary, "  cilia endpoint join\n")
     join.add_argument(
         "--only-named", action="store_true", help=f"connect only containers whose label {CLUSTER} names this cluster"
     )
     join.set_defaults(connect_seconds=JOIN_CONNECT_SECONDS)
     relabel = command(
-        verbs,
+        subcommands,
         "relabel",
         with_session(relabel_endpoint),
         "set or remove labels of an endpoint, keeping its other labels",
         "  cilia endpoint relabel shop/web tier=canary old-\n  cilia endpoint relabel shop/web --replace -l app=web\n",
     )
     audit = command(
-        verbs,
+        subcommands,
         "audit",
         with_session(audit_endpoint),
         "set audit mode for an endpoint: report policy denials without dropping packets",
@@ -100,16 +100,16 @@ def add_verbs(verbs: Parsers) -> None:
     )
     audit.add_argument("state", choices=("on", "off"), help="turn audit mode on or off")
     examples = "  cilia endpoint delete shop/web\n  cilia delete ep -n shop -l app=web\n"
-    delete = command(verbs, "delete", with_session(delete_endpoints), "disconnect endpoints", examples)
+    delete = command(subcommands, "delete", with_session(delete_endpoints), "disconnect endpoints", examples)
     add_names(delete, NAME_HELP)
     add_namespace(delete)
     add_selector(delete)
     delete.set_defaults(node=None)
 
 
-def _add_create(verbs: Parsers) -> None:
+def _add_create(subcommands: Parsers) -> None:
     create = command(
-        verbs,
+        subcommands,
         "create",
         with_session(create_endpoint),
         "create an endpoint by connecting a network namespace on a node",

@@ -47,14 +47,14 @@ class EndpointView(Endpoint, frozen=True):
     """
 
 
-def add_verbs(verbs: Parsers) -> None:
+def add_subcommands(group: Parsers) -> None:
     """Add the subcommands."""
     examples = "  cilia endpoint list -n shop -l app=web\n  cilia get ep -o jsonpath='{.items[*].ipv4}'\n"
     listing = command(
-        verbs, "list", with_session(show_endpoints), "list endpoints with their labels and policy enforcement", examples
+        group, "list", with_session(show_endpoints), "list endpoints with their labels and policy enforcement", examples
     )
     summary = "show the details of one endpoint, or list several"
-    get = command(verbs, "get", with_session(show_endpoint), summary, "  cilia endpoint get shop/web\n")
+    get = command(group, "get", with_session(show_endpoint), summary, "  cilia endpoint get shop/web\n")
     for parser, result in ((listing, list[EndpointView]), (get, LocalEndpoint | list[EndpointView])):
         add_names(parser, NAME_HELP)
         parser.add_argument("--node", metavar="NAME", help="only endpoints on this node")
@@ -107,15 +107,15 @@ async def select_endpoints(
     if arguments.node and not rows and not cluster_of(arguments.node):
         await session.require_nodes([arguments.node])
     ours = [row for row in rows if not cluster_of(row.node)]
-    answers, isolations = await asyncio.gather(
+    responses, isolations = await asyncio.gather(
         session.call_nodes({row.node for row in ours}, AGENT_ENDPOINT_LIST, Empty(), LOOKUP_SECONDS),
         try_lookup("enforcement", _find_isolations(session, [*{row.identity for row in ours}])),
     )
-    if silent := sorted(node for node, answer in answers.items() if isinstance(answer, Failure)):
+    if silent := sorted(node for node, response in responses.items() if isinstance(response, Failure)):
         warn(f"no response from {join_few(silent)}")
     local = {
         (node, each.id): each
-        for node, some in answers.items()
+        for node, some in responses.items()
         if isinstance(some, LocalEndpoints)
         for each in some.endpoints
     }

@@ -27,12 +27,12 @@ class ProcessView(Struct, frozen=True):
     state: str
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
-    verbs = add_group(nouns, "cluster")
+    group = add_group(commands, "cluster")
     examples = ("--nodes 3", "--name two --replicas 2", "--name east --mesh local")
     start = command(
-        verbs, "up", up, "start a local cluster", "".join(f"  cilia cluster up {each}\n" for each in examples)
+        group, "up", up, "start a local cluster", "".join(f"  cilia cluster up {each}\n" for each in examples)
     )
     start.add_argument("--name", help="cluster name (default: --cluster, $CILIA_CLUSTER, or local)")
     start.add_argument("--nodes", type=int, default=3, help="number of nodes (default %(default)s)")
@@ -70,7 +70,7 @@ def add_parser(nouns: Parsers) -> None:
     )
     start.add_argument("--otlp", metavar="URL", default="", help="OTLP/HTTP collector for traces and metrics")
     state = command(
-        verbs,
+        group,
         "status",
         status,
         "show the processes of one or all local clusters",
@@ -82,18 +82,18 @@ def add_parser(nouns: Parsers) -> None:
         help="cluster to show (default: the value of --cluster or $CILIA_CLUSTER; if neither is set, all clusters)",
     )
     add_output(state, list[ProcessView])
-    _add_process_commands(verbs)
-    stop = command(verbs, "down", down, "stop a cluster and delete all its state", "  cilia cluster down --name two\n")
+    _add_process_commands(group)
+    stop = command(group, "down", down, "stop a cluster and delete all its state", "  cilia cluster down --name two\n")
     stop.add_argument("--name", help="cluster name (default: --cluster, $CILIA_CLUSTER, or local)")
     stop.add_argument("--all", action="store_true", help="stop every cluster on this machine")
 
 
-def _add_process_commands(verbs: Parsers) -> None:
+def _add_process_commands(group: Parsers) -> None:
     again = command(
-        verbs, "restart", restart, "restart processes, whether running or not", "  cilia cluster restart agent/node1\n"
+        group, "restart", restart, "restart processes, whether running or not", "  cilia cluster restart agent/node1\n"
     )
     again.add_argument("processes", nargs="+", metavar="PROCESS", help=PROCESS_HELP)
-    logs = command(verbs, "logs", show_logs, "print process logs", "  cilia cluster logs policy node1 --tail 20 -f\n")
+    logs = command(group, "logs", show_logs, "print process logs", "  cilia cluster logs policy node1 --tail 20 -f\n")
     logs.add_argument("processes", nargs="*", default=[], metavar="PROCESS", help=f"{PROCESS_HELP} (default: all)")
     logs.add_argument("-f", "--follow", action="store_true", help="keep printing new lines")
     logs.add_argument("--tail", type=parse_count, metavar="N", help="print only the last N lines of each log")

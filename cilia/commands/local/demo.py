@@ -11,9 +11,9 @@ from cilia.files.resources import EXAMPLES
 from cilia.localcluster.discovery import require_root
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
-    parser = leaf_command(nouns, "demo", run, "  cilia demo --keep\n  cilia demo --copy-examples examples\n")
+    parser = leaf_command(commands, "demo", run, "  cilia demo --keep\n  cilia demo --copy-examples examples\n")
     choice = parser.add_mutually_exclusive_group()
     choice.add_argument("--keep", action="store_true", help="leave the cluster 'demo' running afterwards")
     choice.add_argument(

@@ -4,8 +4,8 @@ from cilia.commands.arguments import Parsers, add_group
 from cilia.commands.mesh import check, connect, disconnect, invitations, status
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
-    verbs = add_group(nouns, "mesh")
+    subcommands = add_group(commands, "mesh")
     for module in (status, check, connect, invitations, disconnect):
-        module.add_verbs(verbs)
+        module.add_subcommands(subcommands)

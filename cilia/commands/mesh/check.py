@@ -32,10 +32,10 @@ class _ClusterReply(NamedTuple):
     encryption: EncryptionStatus | None
 
 
-def add_verbs(verbs: Parsers) -> None:
+def add_subcommands(subcommands: Parsers) -> None:
     """Add the subcommand."""
     examples = "  cilia mesh check\n  cilia mesh check north\n\nexit code: 1 if anything is not OK\n"
-    parser = command(verbs, "check", with_session(check), "diagnose mesh problems and suggest fixes", examples)
+    parser = command(subcommands, "check", with_session(check), "diagnose mesh problems and suggest fixes", examples)
     parser.add_argument(
         "others",
         nargs="*",
@@ -50,12 +50,12 @@ async def check(arguments: argparse.Namespace, session: Session) -> int:
     """Print the findings, the worst first."""
     ours, now_ns = await _read_cluster(session), time.time_ns()
     names, local = dict.fromkeys((*active_remotes(ours.report), *arguments.others)), cluster_names()
-    answers = await asyncio.gather(*(_query_cluster(name, arguments.others) for name in names if name not in local))
-    answers += [await _query_cluster(name, ()) for name in names if name in local]  # serially: each enters a netns
-    reached = {each.report.membership.name: each for each in (ours, *answers) if isinstance(each, _ClusterReply)}
+    responses = await asyncio.gather(*(_query_cluster(name, arguments.others) for name in names if name not in local))
+    responses += [await _query_cluster(name, ()) for name in names if name in local]  # serially: each enters a netns
+    reached = {each.report.membership.name: each for each in (ours, *responses) if isinstance(each, _ClusterReply)}
     reports = {name: each.report for name, each in reached.items()}
     checks = [found for report in reports.values() for found in check_cluster(report, now_ns)]
-    checks += [*compare_clusters(reports), *(each for each in answers if isinstance(each, Check))]
+    checks += [*compare_clusters(reports), *(each for each in responses if isinstance(each, Check))]
     checks += (each.view for each in reached.values() if isinstance(each.view, Check))
     checks += compare_services({name: view for name, (_, view, _) in reached.items() if isinstance(view, ClusterView)})
     checks += compare_encryption({name: is_enabled(each.encryption) for name, each in reached.items()})

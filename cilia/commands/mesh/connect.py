@@ -46,7 +46,7 @@ class _Direction(NamedTuple):
     invitation: Invitation
 
 
-def add_verbs(verbs: Parsers) -> None:
+def add_subcommands(subcommands: Parsers) -> None:
     """Add the subcommands."""
     examples = (
         "  cilia mesh connect west --wait\n  cilia mesh connect west --drain-after 30s\n"
@@ -55,12 +55,12 @@ def add_verbs(verbs: Parsers) -> None:
     summary = (
         "connect to another cluster in both directions; run it again to accept that cluster's changed configuration"
     )
-    first = command(verbs, "connect", with_session(connect), summary, examples)
+    first = command(subcommands, "connect", with_session(connect), summary, examples)
     first.set_defaults(keeps_claims=False)
     for field, (option, text) in TIMER_OPTIONS.items():
         first.add_argument(option, dest=field, type=_parse_timer, metavar="SECONDS", help=f"{text}, or never")
     summary = "renew the certificates of a mesh connection without changing its configuration"
-    again = command(verbs, "rotate", with_session(connect), summary, "  cilia mesh rotate west --wait\n")
+    again = command(subcommands, "rotate", with_session(connect), summary, "  cilia mesh rotate west --wait\n")
     again.set_defaults(keeps_claims=True, **dict.fromkeys(TIMER_OPTIONS))
     for parser in (first, again):
         parser.add_argument(

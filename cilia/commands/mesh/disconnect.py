@@ -18,13 +18,13 @@ from cilia.contracts.names import suggest
 from cilia.errors import Failure
 
 
-def add_verbs(verbs: Parsers) -> None:
+def add_subcommands(subcommands: Parsers) -> None:
     """Add the subcommand."""
     examples = "  cilia mesh disconnect west\n  cilia mesh disconnect west --now\n"
     summary = (
         "disconnect from another cluster and revoke its certificates; if that cluster is reachable, do the same there"
     )
-    parser = command(verbs, "disconnect", with_session(disconnect), summary, examples)
+    parser = command(subcommands, "disconnect", with_session(disconnect), summary, examples)
     parser.add_argument("other", metavar="CLUSTER", help="cluster name, as shown by 'cilia mesh status'")
     when = parser.add_mutually_exclusive_group()
     add_seconds(when, "--grace", Disconnect("").grace_seconds, "grace period for existing flows (default %(default)s)")  # type: ignore[arg-type]

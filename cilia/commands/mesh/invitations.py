@@ -36,10 +36,10 @@ class Invitation(Struct, frozen=True):
     """Whether the inviting cluster had encryption enabled; None if unknown."""
 
 
-def add_verbs(verbs: Parsers) -> None:
+def add_subcommands(subcommands: Parsers) -> None:
     """Add the subcommand."""
     summary = "print an invitation file, with which another cluster can connect to this one; it contains a private key"
-    parser = command(verbs, "invite", with_session(invite), summary, "  cilia mesh invite west > east.json\n")
+    parser = command(subcommands, "invite", with_session(invite), summary, "  cilia mesh invite west > east.json\n")
     parser.add_argument("other", metavar="CLUSTER", help="name of the cluster to invite")
     add_directory(parser)
 

@@ -27,10 +27,10 @@ COLUMNS = (
 )
 
 
-def add_verbs(verbs: Parsers) -> None:
+def add_subcommands(group: Parsers) -> None:
     """Add the subcommand."""
     summary = "show the clusters of the mesh and their sync state"
-    parser = command(verbs, "status", with_session(show), summary, "  cilia mesh status\n", aliases=("list", "get"))
+    parser = command(group, "status", with_session(show), summary, "  cilia mesh status\n", aliases=("list", "get"))
     add_output(parser, MeshReport, "name")
 
 

@@ -4,8 +4,8 @@ from cilia.commands.arguments import Parsers, add_group
 from cilia.commands.migrate import check, cleanup
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command and its subcommands."""
-    verbs = add_group(nouns, "migrate")
-    check.add_verb(verbs)
-    cleanup.add_verb(verbs)
+    subcommands = add_group(commands, "migrate")
+    check.add_subcommand(subcommands)
+    cleanup.add_subcommand(subcommands)

@@ -38,10 +38,10 @@ _HEADINGS: Final = {
 }
 
 
-def add_verb(verbs: Parsers) -> None:
+def add_subcommand(subcommands: Parsers) -> None:
     """Add the subcommand."""
     parser = command(
-        verbs, "check", check, "report how Cilium's objects and Helm values would work in Cilia", _EXAMPLES
+        subcommands, "check", check, "report how Cilium's objects and Helm values would work in Cilia", _EXAMPLES
     )
     summary = "check this file or directory (- for standard input) instead of the cluster; repeatable"
     add_repeatable(parser, "-f", "--filename", type=str, metavar="PATH", help=summary)

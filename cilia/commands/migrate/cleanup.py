@@ -26,10 +26,10 @@ _EXAMPLES: Final = """\
 """
 
 
-def add_verb(verbs: Parsers) -> None:
+def add_subcommand(subcommands: Parsers) -> None:
     """Add the subcommand."""
     parser = command(
-        verbs, "cleanup", clean, "remove the BPF programs, devices and rules that Cilium left behind", _EXAMPLES
+        subcommands, "cleanup", clean, "remove the BPF programs, devices and rules that Cilium left behind", _EXAMPLES
     )
     where = parser.add_mutually_exclusive_group()
     where.add_argument("--all-nodes", action="store_true", help="clean all Kubernetes nodes instead of this host")

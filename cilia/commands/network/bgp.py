@@ -18,20 +18,20 @@ from cilia.contracts.messages import Empty
 from cilia.errors import BadInput
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
-    verbs = add_group(nouns, "bgp")
+    group = add_group(commands, "bgp")
     peers = command(
-        verbs, "peers", with_session(show_peers), "list the BGP sessions of the nodes", "  cilia bgp peers\n"
+        group, "peers", with_session(show_peers), "list the BGP sessions of the nodes", "  cilia bgp peers\n"
     )
     example = "  cilia bgp routes --node node1 --peer 192.0.2.1\n"
-    routes = command(verbs, "routes", with_session(show_routes), "list the routes that the nodes advertise", example)
+    routes = command(group, "routes", with_session(show_routes), "list the routes that the nodes advertise", example)
     for parser, result in ((peers, list[BgpPeer]), (routes, list[BgpRoute])):
         add_repeatable(parser, "--node", help="only this node; may be repeated")
         parser.add_argument("--peer", default="", help="only the peer with this name or address")
         add_output(parser, result)
     summary = "run this node's BGP speaker (BIRD 2) in the foreground"
-    speaker = command(verbs, "speaker", lambda given: exec_bird(given.directory), summary, "  cilia bgp speaker\n")
+    speaker = command(group, "speaker", lambda given: exec_bird(given.directory), summary, "  cilia bgp speaker\n")
     speaker.add_argument(
         "--directory",
         type=Path,
@@ -72,11 +72,11 @@ async def _read_peers(arguments: argparse.Namespace, session: Session) -> tuple[
     await session.require_nodes(arguments.node)
     nodes = arguments.node or [node.name for node in await session.nodes()]
     peers, code = list[BgpPeer](), 0
-    for node, answer in (await session.call_nodes(nodes, bgp.AGENT_BGP_PEERS, Empty(), 10.0)).items():
-        if isinstance(answer, BgpPeers):
-            peers += (each for each in answer.peers if arguments.peer in ("", each.name, each.address))
+    for node, response in (await session.call_nodes(nodes, bgp.AGENT_BGP_PEERS, Empty(), 10.0)).items():
+        if isinstance(response, BgpPeers):
+            peers += (each for each in response.peers if arguments.peer in ("", each.name, each.address))
         else:
-            inform(f"failed to get the BGP sessions of {node}: {answer}")
+            inform(f"failed to get the BGP sessions of {node}: {response}")
             code = 3
     if arguments.peer and not peers and not code:
         raise BadInput(f"--peer {arguments.peer!r}", "no peer has this name or address; 'cilia bgp peers' lists all")

@@ -31,10 +31,10 @@ MAX_CONCURRENT_NODES: Final = 16
 _PATTERN: Final = re.compile(r"[-_a-zA-Z0-9.*]{1,255}")
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
     parser = command(
-        add_group(nouns, "fqdn"),
+        add_group(commands, "fqdn"),
         "list",
         with_session(show_records),
         "list the DNS names that pods have looked up, and their addresses",

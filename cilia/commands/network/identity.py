@@ -40,11 +40,11 @@ class IdentityView(Struct, frozen=True):
         return ",".join(each.removeprefix("k8s:") for each in self.labels if not each.startswith(implied))
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
     examples = "  cilia identity list -n shop -l app=web\n  cilia identity get 4711\n"
     for parser in add_listing(
-        add_group(nouns, "identity"), with_session(show_identities), IdentityView, "list identities", examples
+        add_group(commands, "identity"), with_session(show_identities), IdentityView, "list identities", examples
     ):
         add_scope(parser)
         add_selector(parser)

@@ -34,11 +34,11 @@ class AddressView(Struct, frozen=True):
     node: str = ""
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
     examples = "  cilia ip list -n shop\n  cilia ip get 10.244.0.7\n"
     for parser in add_listing(
-        add_group(nouns, "ip"), with_session(show_addresses), AddressView, "list IP addresses in use", examples
+        add_group(commands, "ip"), with_session(show_addresses), AddressView, "list IP addresses in use", examples
     ):
         add_scope(parser)
         add_clusters(parser)

@@ -31,14 +31,14 @@ class ContradictionView(Struct, frozen=True):
     text: str
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
-    verbs = add_group(nouns, "ipam")
+    group = add_group(commands, "ipam")
     summary = "show the usage of each pool, and when it will be full"
-    listing = command(verbs, "show", with_session(show_pools), summary, "  cilia ipam show\n", aliases=("list", "get"))
+    listing = command(group, "show", with_session(show_pools), summary, "  cilia ipam show\n", aliases=("list", "get"))
     add_output(listing, list[PoolView], "name")
     check = command(
-        verbs,
+        group,
         "check",
         with_session(check_tables),
         "check for addresses and blocks that are allocated twice; exit code 1 if there are any",

@@ -29,15 +29,15 @@ class MapEntry(Struct, frozen=True):
     decoded: Fields
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
-    verbs = add_group(nouns, "map")
+    group = add_group(commands, "map")
     summary = "list the BPF maps of a node and their usage"
-    listing = command(verbs, "list", with_session(show_maps), summary, "  cilia map list --node node1\n")
+    listing = command(group, "list", with_session(show_maps), summary, "  cilia map list --node node1\n")
     add_node(listing, "node name")
     add_output(listing, list[MapSummary], "name")
     summary = "show the entries of a map, or list the maps if no name is given"
-    get = command(verbs, "get", with_session(show_entries), summary, "  cilia map get --node node1 cilia_ipcache\n")
+    get = command(group, "get", with_session(show_entries), summary, "  cilia map get --node node1 cilia_ipcache\n")
     add_node(get, "node name")
     get.add_argument("name", nargs="?", metavar="NAME", help="map name, such as cilia_ipcache or ipcache")
     get.add_argument(

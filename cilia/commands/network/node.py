@@ -8,7 +8,7 @@ from msgspec.structs import asdict
 from cilia.client.formatting import count, format_age, join_addresses
 from cilia.client.session import Session
 from cilia.commands.arguments import Parsers, add_group, add_listing, add_selector, command, one_or_all
-from cilia.commands.network.node_check import add_verb as add_check
+from cilia.commands.network.node_check import add_subcommand as add_check
 from cilia.commands.output import inform
 from cilia.commands.session import with_session
 from cilia.contracts.ids import NodeName
@@ -22,13 +22,13 @@ class NodeView(Node, frozen=True):
     stale_since_ns: int = 0
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
-    verbs = add_group(nouns, "node")
-    for parser in add_listing(verbs, with_session(show_nodes), NodeView, "list nodes", "  cilia node list -l zone=a\n"):
+    group = add_group(commands, "node")
+    for parser in add_listing(group, with_session(show_nodes), NodeView, "list nodes", "  cilia node list -l zone=a\n"):
         add_selector(parser)
     delete = command(
-        verbs,
+        group,
         "delete",
         with_session(remove),
         "permanently remove a node, with its address blocks and endpoints",
@@ -42,10 +42,10 @@ def add_parser(nouns: Parsers) -> None:
         ("drain", "stop a node from accepting new pods; existing pods keep running"),
         ("undrain", "let a node accept new pods again"),
     ):
-        parser = command(verbs, verb, with_session(drain), summary, f"  cilia node {verb} node3\n")
+        parser = command(group, verb, with_session(drain), summary, f"  cilia node {verb} node3\n")
         parser.add_argument("name", metavar="NODE", help="name of the node")
         parser.set_defaults(draining=verb == "drain")
-    add_check(verbs)
+    add_check(group)
 
 
 async def show_nodes(arguments: argparse.Namespace, session: Session) -> None:

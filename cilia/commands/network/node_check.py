@@ -36,10 +36,10 @@ def parse_network(text: str) -> str:
         raise argparse.ArgumentTypeError(str(error)) from None
 
 
-def add_verb(verbs: Parsers) -> None:
+def add_subcommand(subcommands: Parsers) -> None:
     """Add the subcommand."""
     parser = command(
-        verbs,
+        subcommands,
         "check",
         check,
         "check that this host can be a node, before or after installation, and suggest fixes",

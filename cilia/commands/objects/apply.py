@@ -17,10 +17,10 @@ from cilia.contracts.names import display_key
 from cilia.contracts.service_objects import ServiceSpec
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
     examples = "  cilia apply -f shop.yaml --wait\n  cilia apply -f manifests/ -R --dry-run=server\n"
-    parser = leaf_command(nouns, "apply", apply, examples)
+    parser = leaf_command(commands, "apply", apply, examples)
     add_apply_options(parser, "Cilia objects")
     parser.set_defaults(result=parser.get_default("result") | ObjectsReport)
 

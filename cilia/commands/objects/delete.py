@@ -17,13 +17,13 @@ from cilia.contracts.names import display_key
 from cilia.errors import BadInput
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
     examples = (
         "  cilia delete -f shop.yaml --ignore-not-found\n  cilia delete cnp shop/allow-web\n"
         "  cilia delete ippool public\n\nA name without a kind is the name of a policy.\n"
     )
-    parser = leaf_command(nouns, "delete", delete, examples)
+    parser = leaf_command(commands, "delete", delete, examples)
     add_delete_options(parser, "Cilia objects")
     parser.set_defaults(result=parser.get_default("result") | ObjectsReport)
 

@@ -22,14 +22,14 @@ from cilia.errors import BadInput
 _KINDS_HELP = "all, policies, cnp, ccnp, netpol, ccg, services, endpointslices, ippools, or a kind's name"
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
     examples = (
         "  cilia get all\n  cilia get cnp,svc -n shop -o yaml\n  cilia get ippool public\n"
         "  cilia get -f shop.yaml\n  cilia get pods -n shop -o wide\n\n"
         "'cilia get COMMAND' is 'cilia COMMAND get', so it also lists nodes, endpoints and identities.\n"
     )
-    parser = leaf_command(nouns, "get", get, examples)
+    parser = leaf_command(commands, "get", get, examples)
     parser.add_argument("kinds", nargs="?", default="", metavar="KINDS", help=f"{_KINDS_HELP}; comma-separated")
     add_names(parser, "name, or namespace/name")
     add_file_options(parser, required=False, things="Cilia objects")

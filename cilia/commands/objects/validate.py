@@ -9,10 +9,10 @@ from cilia.commands.policy.apply import ValidObject, print_valid
 from cilia.commands.policy.files import add_file_options
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
     examples = "  cilia validate -f shop.yaml\n  cilia validate -f manifests/ -R --strict\n"
-    parser = leaf_command(nouns, "validate", validate, examples)
+    parser = leaf_command(commands, "validate", validate, examples)
     add_file_options(parser, required=True, things="Cilia objects")
     add_namespace(parser)
     add_allow_unenforced(parser)

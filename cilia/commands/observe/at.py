@@ -29,26 +29,26 @@ REPLY_SECONDS: Final = 60.0
 """Timeout for hubble, which loads the cluster's entire past state to compute a verdict."""
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command. Its subcommands follow the time argument."""
     summary = COMMANDS["at"].summary
-    parser = nouns.add_parser("at", help=summary, description=f"{summary.capitalize()}.")
+    parser = commands.add_parser("at", help=summary, description=f"{summary.capitalize()}.")
     parser.add_argument(
         "time", type=_parse_time, metavar="TIME", help="an age such as 2h, a time such as 2026-01-31T12:00, or now"
     )
-    verbs = parser.add_subparsers(title="subcommands", dest="verb", required=True, metavar="SUBCOMMAND")
+    group = parser.add_subparsers(title="subcommands", dest="verb", required=True, metavar="SUBCOMMAND")
 
     examples = "  cilia at 2h policy\n  cilia at 2h policy shop/web | cilia policy diff -f -\n"
     summary = "list the policies at that time, or print the named ones as YAML"
-    policy = command(verbs, "policy", with_session(show_policies), summary, examples)
+    policy = command(group, "policy", with_session(show_policies), summary, examples)
     add_names(policy, NAME_HELP)
     examples = "  cilia at 2026-01-31T12:00 identities -l app=web\n"
     identities = command(
-        verbs, "identities", with_session(show_identities), "list the identities at that time", examples
+        group, "identities", with_session(show_identities), "list the identities at that time", examples
     )
     identities.set_defaults(is_get=False)
     examples = "  cilia at 30m endpoints -n shop\n"
-    endpoints = command(verbs, "endpoints", with_session(show_endpoints), "list the endpoints at that time", examples)
+    endpoints = command(group, "endpoints", with_session(show_endpoints), "list the endpoints at that time", examples)
     for verb, result in ((policy, list[PastPolicy]), (identities, list[IdentityView]), (endpoints, list[PastEndpoint])):
         add_scope(verb)
         add_output(verb, result, "name")
@@ -58,7 +58,7 @@ def add_parser(nouns: Parsers) -> None:
 
     examples = "  cilia at 2h verdict --from shop/web --to shop/db --port 5432\n"
     verdict = command(
-        verbs, "verdict", with_session(show_verdict), "explain why a flow was allowed or denied at that time", examples
+        group, "verdict", with_session(show_verdict), "explain why a flow was allowed or denied at that time", examples
     )
     add_flow_options(verdict)
     add_report_options(verdict)

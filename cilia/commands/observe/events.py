@@ -15,10 +15,10 @@ from cilia.relay.events import agent_events
 from cilia.relay.query import FlowQuery
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
     examples = "  cilia events --since 10m\n  cilia events --node node1 --last 5 -f -o json\n"
-    parser = leaf_command(nouns, "events", with_session(show), examples)
+    parser = leaf_command(commands, "events", with_session(show), examples)
     add_repeatable(parser, "--node", metavar="NAME", help="only events of this node; repeatable")
     parser.add_argument("--last", type=parse_count, default=0, metavar="N", help="show only the last N events")
     parser.add_argument(

@@ -50,10 +50,10 @@ REPORT_DELAY_NS: Final = 120 * 10**9
 """Maximum delay between a flow and its node's report to the recorder."""
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
     parser = leaf_command(
-        nouns,
+        commands,
         "flows",
         with_session(show),
         "  cilia flows -n shop\n  cilia flows --verdict denied --since 1h\n"
@@ -132,7 +132,7 @@ async def _predicate(arguments: argparse.Namespace, session: Session) -> Callabl
 
 def _format_cells(flow: RecordedFlow) -> tuple[object, ...]:
     event = as_event(flow)
-    judged = (f"{flow.port}/{flow.protocol}", event.direction, describe_cause(event))
+    evaluated = (f"{flow.port}/{flow.protocol}", event.direction, describe_cause(event))
     source, destination = map(peer_name, ends_of(event))
     if flow.destination.names:
         more = " and others" if flow.destination.has_more_addresses else ""
@@ -141,4 +141,4 @@ def _format_cells(flow: RecordedFlow) -> tuple[object, ...]:
         destination += f" (query {flow.query})"
     if flow.request:
         destination += f" ({flow.request})"
-    return source, destination, *judged, flow.count, format_time(flow.first_ns), format_time(flow.last_ns)
+    return source, destination, *evaluated, flow.count, format_time(flow.first_ns), format_time(flow.last_ns)

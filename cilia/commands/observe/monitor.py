@@ -22,10 +22,10 @@ from cilia.relay.query import FlowQuery
 from cilia.relay.relay import Relay
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
     parser = leaf_command(
-        nouns,
+        commands,
         "monitor",
         with_session(show),
         "  cilia monitor --verdict DROPPED\n  cilia monitor --last 20 -n shop --not --reply\n"

@@ -72,8 +72,8 @@ async def print_stream(
     return count
 
 
-def _print_notification(notice: Notification, noun: str) -> None:
-    match notice:
+def _print_notification(notification: Notification, noun: str) -> None:
+    match notification:
         case Loss(node, cause, count):
             inform(f"{node}: {count} {cause}")
         case Caveat(text):

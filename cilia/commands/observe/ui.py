@@ -19,9 +19,9 @@ LOOPBACK: Final = "127.0.0.1"
 PORT: Final = 12000
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
-    parser = leaf_command(nouns, "ui", run, "  cilia ui\n  cilia ui --port 8080\n  cilia --cluster k8s ui\n")
+    parser = leaf_command(commands, "ui", run, "  cilia ui\n  cilia ui --port 8080\n  cilia --cluster k8s ui\n")
     parser.add_argument(
         "--port", type=int, default=PORT, help="local port to listen on; 0 picks a free port (default %(default)s)"
     )

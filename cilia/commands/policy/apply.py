@@ -63,10 +63,10 @@ class ValidObject(Struct, frozen=True):
     unenforced: tuple[str, ...]
 
 
-def add_verbs(verbs: Parsers) -> None:
+def add_subcommands(group: Parsers) -> None:
     """Add the subcommands."""
     apply = command(
-        verbs,
+        group,
         "apply",
         apply_policies,
         "create or update policies atomically",
@@ -76,14 +76,14 @@ def add_verbs(verbs: Parsers) -> None:
         "  kubectl get cnp -o yaml | cilia policy apply -f -\n",
     )
     summary = "check policy files for errors; needs no cluster"
-    check = command(verbs, "validate", validate, summary, "  cilia policy validate -f examples/shop -R\n")
+    check = command(group, "validate", validate, summary, "  cilia policy validate -f examples/shop -R\n")
     add_apply_options(apply, "policies")
     add_file_options(check, required=True)
     add_namespace(check)
     add_allow_unenforced(check)
     add_output(check, list[ValidObject], "name")
     examples = "  cilia policy delete shop/allow-web --wait\n  cilia policy delete -f examples/shop\n"
-    add_delete_options(command(verbs, "delete", delete_policies, "delete policies atomically", examples), "policies")
+    add_delete_options(command(group, "delete", delete_policies, "delete policies atomically", examples), "policies")
 
 
 def add_apply_options(parser: argparse.ArgumentParser, things: str) -> None:

@@ -24,10 +24,10 @@ class CasesReport(Struct, frozen=True):
     notes: tuple[str, ...] = ()
 
 
-def add_verbs(verbs: Parsers) -> None:
+def add_subcommands(subcommands: Parsers) -> None:
     """Add the subcommand."""
     parser = command(
-        verbs,
+        subcommands,
         "test",
         run,
         "run test cases against policies; needs no cluster",

@@ -127,7 +127,7 @@ def _report_failures(sessions: Sequence[Session], outcomes: Sequence[object]) ->
     return [*found.values()]
 
 
-async def _apply_changes(sessions: Sequence[Session], trials: Sequence[DryRun]) -> list[PoliciesChanged]:
+async def _apply_changes(sessions: Sequence[Session], dry_runs: Sequence[DryRun]) -> list[PoliciesChanged]:
     mark = f"in {count(len(sessions), 'cluster')} ({secrets.token_hex(3)})"
 
     async def make(session: Session, trial: DryRun) -> PoliciesChanged:
@@ -139,7 +139,7 @@ async def _apply_changes(sessions: Sequence[Session], trials: Sequence[DryRun]) 
         return await session.change(call, replace(trial.request, cause=f"{trial.request.cause or call.name} {mark}"))
 
     try:
-        made = await asyncio.gather(*(_outcome(make(*each)) for each in zip(sessions, trials, strict=True)))
+        made = await asyncio.gather(*(_outcome(make(*each)) for each in zip(sessions, dry_runs, strict=True)))
     except asyncio.CancelledError:
         warn(f"some clusters may have the change: look for {mark!r} in their 'cilia policy history'")
         raise

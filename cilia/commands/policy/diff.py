@@ -47,10 +47,10 @@ class FailOn(StrEnum):
                 assert_never(self)
 
 
-def add_verbs(verbs: Parsers) -> None:
+def add_subcommands(subcommands: Parsers) -> None:
     """Add the subcommands."""
     diff = command(
-        verbs,
+        subcommands,
         "diff",
         with_recorded(run_diff),
         "show the recorded flows whose verdict a policy change would alter",
@@ -78,7 +78,7 @@ def add_verbs(verbs: Parsers) -> None:
     add_flow_options(diff)
     add_output(diff, PolicyDiff)
     unused = command(
-        verbs,
+        subcommands,
         "unused",
         with_recorded(run_unused),
         "show rules that no recorded flow matched, and when the other rules last matched",

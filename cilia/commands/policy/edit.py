@@ -26,10 +26,10 @@ from cilia.policy.language.parse import find_oversized
 EDITORS = ("KUBE_EDITOR", "VISUAL", "EDITOR")
 
 
-def add_verbs(verbs: Parsers) -> None:
+def add_subcommands(subcommands: Parsers) -> None:
     """Add the subcommand."""
     summary = "edit a policy in $EDITOR; fails if the policy is changed in the meantime"
-    parser = command(verbs, "edit", edit, summary, "  cilia policy edit shop/web --wait -m 'port 8080, too'\n")
+    parser = command(subcommands, "edit", edit, summary, "  cilia policy edit shop/web --wait -m 'port 8080, too'\n")
     parser.add_argument("name", metavar="NAME", help=NAME_HELP)
     add_namespace(parser)
     add_allow_unenforced(parser)

@@ -42,10 +42,10 @@ class RequestIgnored(Failure):
         )
 
 
-def add_verbs(verbs: Parsers) -> None:
+def add_subcommands(subcommands: Parsers) -> None:
     """Add the subcommand."""
     parser = command(
-        verbs,
+        subcommands,
         "explain",
         run,
         "explain why a flow is allowed or denied, and what would allow it",

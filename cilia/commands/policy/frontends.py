@@ -80,12 +80,12 @@ async def _explain(session: Session, drops: NodeDrops, request: ExplainFlow) -> 
     if len(backends) > MAX_EVALUATED:
         warn(f"only the first {MAX_EVALUATED} of {len(backends)} backends are evaluated")
     protocol = protocol_name(frontend.service.ports[frontend.place].protocol)
-    judged = [
+    evaluated = [
         await drops.add_to(await _evaluate_backend(session, request, address, f"{port}/{protocol}"))
         for address, port, _ in backends[:MAX_EVALUATED]
     ]
-    verdicts = tuple(BackendVerdict(*backend, each.allowed) for backend, each in zip(backends, judged, strict=False))
-    return replace(min(judged, key=lambda each: each.leniency), service=frontend.name, backends=verdicts)
+    verdicts = tuple(BackendVerdict(*backend, each.allowed) for backend, each in zip(backends, evaluated, strict=False))
+    return replace(min(evaluated, key=lambda each: each.leniency), service=frontend.name, backends=verdicts)
 
 
 async def _evaluate_backend(session: Session, request: ExplainFlow, address: str, port: str) -> Explained:

@@ -16,10 +16,10 @@ from cilia.policy.observed.proposal import WorkloadFilter
 from cilia.text.yaml_writer import write_yaml
 
 
-def add_verbs(verbs: Parsers) -> None:
+def add_subcommands(subcommands: Parsers) -> None:
     """Add the subcommand."""
     parser = command(
-        verbs,
+        subcommands,
         "generate",
         with_recorded(run),
         "generate policies that allow only the flows recorded as allowed",

@@ -40,10 +40,10 @@ HISTORY_CALLS = {"policy": POLICY_HISTORY, "service": LOADBALANCER_HISTORY}
 """Command -> the call that lists its revisions."""
 
 
-def add_verbs(verbs: Parsers) -> None:
+def add_subcommands(group: Parsers) -> None:
     """Add the subcommands."""
     history = command(
-        verbs,
+        group,
         "history",
         with_session(show_history),
         "list policy revisions, newest first, or show the diff of one",
@@ -51,7 +51,7 @@ def add_verbs(verbs: Parsers) -> None:
     )
     add_history(history, "--policy", NAME_HELP)
     summary = "wait until a revision is enforced"
-    wait = command(verbs, "wait", with_session(wait_realised), summary, "  cilia policy wait 4711\n")
+    wait = command(group, "wait", with_session(wait_realised), summary, "  cilia policy wait 4711\n")
     wait.add_argument(
         "revision",
         type=int,
@@ -62,7 +62,7 @@ def add_verbs(verbs: Parsers) -> None:
     add_seconds(wait, "--timeout", 10.0, "maximum time to wait (default %(default)s)")
     add_output(wait, Realised)
     rollback = command(
-        verbs,
+        group,
         "rollback",
         with_session(roll_back),
         "restore all policies to a revision, in one transaction",
@@ -75,10 +75,10 @@ def add_verbs(verbs: Parsers) -> None:
         "0 is the state before the oldest stored revision",
     )
     add_change(rollback)
-    add_change(command(verbs, "undo", with_session(undo), "revert the newest revision", "  cilia policy undo --wait\n"))
+    add_change(command(group, "undo", with_session(undo), "revert the newest revision", "  cilia policy undo --wait\n"))
     summary = "show the revisions and authors of the rules that decide a flow"
     blame = command(
-        verbs, "blame", with_session(show_blame), summary, "  cilia policy blame shop/web shop/db 5432/TCP\n"
+        group, "blame", with_session(show_blame), summary, "  cilia policy blame shop/web shop/db 5432/TCP\n"
     )
     add_flow_options(blame)
     add_output(blame, Blamed)

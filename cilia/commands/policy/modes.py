@@ -25,10 +25,10 @@ class EnforcementView(Struct, frozen=True):
     audit: bool
 
 
-def add_verbs(verbs: Parsers) -> None:
+def add_subcommands(subcommands: Parsers) -> None:
     """Add the subcommands."""
     mode = command(
-        verbs,
+        subcommands,
         "mode",
         with_session(show_or_set_mode),
         "show or set the enforcement mode, which decides whether pods deny traffic by default",
@@ -42,7 +42,7 @@ def add_verbs(verbs: Parsers) -> None:
         "it applies to all pods; 'never': no policy has any effect",
     )
     audit = command(
-        verbs,
+        subcommands,
         "audit",
         with_session(set_audit),
         "set audit mode for the cluster or for some policies: report denials without dropping packets",

@@ -39,10 +39,10 @@ class NotInShadow(BadInput):
         super().__init__(policy_name(key), "is not in shadow mode; use 'cilia policy apply --shadow' first")
 
 
-def add_verbs(verbs: Parsers) -> None:
+def add_subcommands(subcommands: Parsers) -> None:
     """Add the subcommands."""
     shadow = command(
-        verbs,
+        subcommands,
         "shadow",
         run_shadow,
         "show the verdicts that shadow policies would give, for recorded or live flows",
@@ -62,7 +62,7 @@ def add_verbs(verbs: Parsers) -> None:
     add_namespace(shadow)
     add_output(shadow, list[ShadowView] | ShadowVerdict)
     promote = command(
-        verbs,
+        subcommands,
         "promote",
         with_session(run_promote),
         "start enforcing a shadow policy",

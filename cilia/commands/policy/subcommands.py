@@ -20,8 +20,8 @@ SUBCOMMANDS = (apply, edit, views, explain, history, modes, watch, verdicts, cas
 """The modules, in the order in which ``--help`` lists their subcommands."""
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
-    verbs = add_group(nouns, "policy")
+    subcommands = add_group(commands, "policy")
     for module in SUBCOMMANDS:
-        module.add_verbs(verbs)
+        module.add_subcommands(subcommands)

@@ -20,10 +20,10 @@ class Verdicts(Struct, frozen=True):
     verdicts: list[VerdictRow]
 
 
-def add_verbs(verbs: Parsers) -> None:
+def add_subcommands(subcommands: Parsers) -> None:
     """Add the subcommand."""
     judge = command(
-        verbs,
+        subcommands,
         "verdicts",
         print_verdicts,
         "print the verdict of every flow in a cluster that a file describes, as JSON; needs no cluster",

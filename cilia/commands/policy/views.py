@@ -54,12 +54,12 @@ class PolicyView(PolicyState, frozen=True, kw_only=True):
     """How the policy differs from the refused one that it replaces."""
 
 
-def add_verbs(verbs: Parsers) -> None:
+def add_subcommands(group: Parsers) -> None:
     """Add the subcommands."""
     summary = "list policies, their state and how many endpoints each selects"
-    listing = command(verbs, "list", with_session(show), summary, "  cilia policy list -n shop\n  cilia get cnp -A\n")
+    listing = command(group, "list", with_session(show), summary, "  cilia policy list -n shop\n  cilia get cnp -A\n")
     get = command(
-        verbs,
+        group,
         "get",
         with_session(show_policy),
         "print one policy as YAML, show an endpoint's policy map, or list several policies",
@@ -68,7 +68,7 @@ def add_verbs(verbs: Parsers) -> None:
     get.add_argument("--endpoint", metavar="NAME", help="show the policy map entries of this endpoint")
     summary = "list policy selectors and how many endpoints each selects"
     selectors = command(
-        verbs, "selectors", with_session(show_selectors), summary, "  cilia policy selectors shop/web\n"
+        group, "selectors", with_session(show_selectors), summary, "  cilia policy selectors shop/web\n"
     )
     for parser in (listing, get, selectors):
         add_names(parser, NAME_HELP)

@@ -53,10 +53,10 @@ class Synced(Message, frozen=True):
     """
 
 
-def add_verbs(verbs: Parsers) -> None:
+def add_subcommands(subcommands: Parsers) -> None:
     """Add the subcommand."""
     watch = command(
-        verbs,
+        subcommands,
         "watch",
         with_session(watch_directory),
         "keep policies in sync with the files in a directory",

@@ -13,15 +13,15 @@ from cilia.contracts.tables import policy_name
 from cilia.errors import Unknown
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
-    verbs = add_group(nouns, "secret")
+    subcommands = add_group(commands, "secret")
     summary = "list secrets, without their values"
     examples = "  cilia secret list\n  cilia secret get shop/web-tls -o json\n"
-    for parser in add_listing(verbs, with_session(show_secrets), SecretSummary, summary, examples):
+    for parser in add_listing(subcommands, with_session(show_secrets), SecretSummary, summary, examples):
         add_scope(parser)
-    changes.add_verbs(verbs)
-    encryption.add_verbs(verbs)
+    changes.add_subcommands(subcommands)
+    encryption.add_subcommands(subcommands)
 
 
 async def show_secrets(arguments: argparse.Namespace, session: Session) -> None:

@@ -30,10 +30,10 @@ from cilia.errors import BadInput, Failure, Unavailable, Unknown
 from cilia.pki.policy_secrets import CERTIFICATE, PRIVATE_KEY, InvalidSecret, check_secret
 
 
-def add_verbs(verbs: Parsers) -> None:
+def add_subcommands(group: Parsers) -> None:
     """Add the subcommands."""
     examples = "  cilia secret apply -f secrets.yaml\n"
-    parser = command(verbs, "apply", apply, "create or replace secrets from Kubernetes Secret manifests", examples)
+    parser = command(group, "apply", apply, "create or replace secrets from Kubernetes Secret manifests", examples)
     add_file_options(parser, required=True, things="Secrets")
     _add_common_options(parser)
 
@@ -41,7 +41,7 @@ def add_verbs(verbs: Parsers) -> None:
         "  cilia secret create tls web-tls --cert web.crt --key web.key\n"
         "  cilia secret create generic roots --from-file ca.crt=roots.pem --replace\n"
     )
-    parser = command(verbs, "create", create, "create a secret from files", examples)
+    parser = command(group, "create", create, "create a secret from files", examples)
     parser.add_argument("type", choices=("generic", "tls"), help="type of the secret; tls requires --cert and --key")
     parser.add_argument("name", metavar="NAME", help="name, or namespace/name")
     parser.add_argument("--cert", metavar="FILE", help=f"PEM certificate chain, stored as {CERTIFICATE}")
@@ -53,7 +53,7 @@ def add_verbs(verbs: Parsers) -> None:
     parser.add_argument("--replace", action="store_true", help="overwrite the secret if it exists")
     _add_common_options(parser)
 
-    parser = command(verbs, "delete", with_session(delete), "delete secrets", "  cilia secret delete shop/web-tls\n")
+    parser = command(group, "delete", with_session(delete), "delete secrets", "  cilia secret delete shop/web-tls\n")
     parser.add_argument("names", nargs="+", metavar="NAME", help="name, or namespace/name")
     parser.add_argument("--ignore-not-found", action="store_true", help="skip secrets that do not exist")
     _add_common_options(parser)
@@ -159,8 +159,8 @@ async def _wait_for_agents(arguments: argparse.Namespace, session: Session, name
     if not arguments.wait:
         return
     nodes, request = sorted(await session.read(NODES)), AwaitSecrets(tuple(names), arguments.timeout)
-    answers = await session.call_nodes(nodes, AGENT_SECRETS_WAIT, request, arguments.timeout + 1)
-    if late := [f"{node}: {answer}" for node, answer in answers.items() if isinstance(answer, Failure)]:
+    responses = await session.call_nodes(nodes, AGENT_SECRETS_WAIT, request, arguments.timeout + 1)
+    if late := [f"{node}: {response}" for node, response in responses.items() if isinstance(response, Failure)]:
         raise Unavailable(
             "a node",
             f"the change is stored, but {len(late):,} of {len(nodes):,} nodes have not confirmed it; "

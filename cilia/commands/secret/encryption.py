@@ -18,13 +18,13 @@ class StoredSecretsView(SecretsEncryption, frozen=True, kw_only=True):
     component: str
 
 
-def add_verbs(verbs: Parsers) -> None:
+def add_subcommands(subcommands: Parsers) -> None:
     """Add the subcommands."""
     for name, summary in (
         ("decrypt", "store secrets unencrypted in etcd, to prepare a rollback to an older release"),
         ("encrypt", "store secrets encrypted again, which is the default on a cluster with TLS"),
     ):
-        parser = command(verbs, name, with_session(convert_secrets), summary, f"  cilia secret {name}\n")
+        parser = command(subcommands, name, with_session(convert_secrets), summary, f"  cilia secret {name}\n")
         parser.set_defaults(encrypts=name == "encrypt")
         add_output(parser, list[StoredSecretsView])
 

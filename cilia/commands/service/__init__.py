@@ -7,8 +7,8 @@ from cilia.commands.arguments import Parsers, add_group
 from cilia.commands.service import changes, history, pools, trace, views
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
-    verbs = add_group(nouns, "service")
+    subcommands = add_group(commands, "service")
     for module in (changes, views, trace, pools, history):
-        module.add_verbs(verbs)
+        module.add_subcommands(subcommands)

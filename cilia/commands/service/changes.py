@@ -41,18 +41,18 @@ class ServicesReport(ServicesChanged, frozen=True):
     """Outcome of ``--wait``."""
 
 
-def add_verbs(verbs: Parsers) -> None:
+def add_subcommands(group: Parsers) -> None:
     """Add the subcommands."""
     examples = (
         "  cilia service apply -f examples/services --wait\n"
         "  kubectl get svc,endpointslices -o yaml | cilia service apply -f -\n"
         "  # without a cluster:\n  cilia service apply -f examples/services --dry-run=client\n"
     )
-    apply = command(verbs, "apply", apply_objects, "create or update Services and related objects atomically", examples)
+    apply = command(group, "apply", apply_objects, "create or update Services and related objects atomically", examples)
     add_file_options(apply, required=True, things="services")
     add_change(apply, ServicesReport | list[ValidObject])
     examples = "  cilia service delete shop/catalog --wait\n  cilia service delete -f examples/services\n"
-    delete = command(verbs, "delete", delete_objects, "delete Services and related objects atomically", examples)
+    delete = command(group, "delete", delete_objects, "delete Services and related objects atomically", examples)
     add_names(delete, NAME_HELP)
     for thing in ("slice", "pool"):
         add_repeatable(delete, f"--{thing}", metavar="NAME", help=f"name of a {thing} to delete; repeatable")
@@ -63,7 +63,7 @@ def add_verbs(verbs: Parsers) -> None:
         "  cilia service mark shop/catalog 10.244.1.7 --weight 10\n"
     )
     mark = command(
-        verbs, "mark", mark_backend, "override a backend's state or weight until it leaves the Service", examples
+        group, "mark", mark_backend, "override a backend's state or weight until it leaves the Service", examples
     )
     mark.add_argument("name", metavar="SERVICE", help=NAME_HELP)
     mark.add_argument("backend", metavar="BACKEND", help="backend address, pod name, or CLUSTER/POD")

@@ -9,11 +9,11 @@ from cilia.commands.service_names import NAME_HELP, find_services
 from cilia.commands.session import with_session
 
 
-def add_verbs(verbs: Parsers) -> None:
+def add_subcommands(subcommands: Parsers) -> None:
     """Add the subcommand."""
     summary = "list Service revisions, newest first, or show the diff of one"
     examples = "  cilia service history --service shop/catalog\n  cilia service history 4711\n"
-    add_history(command(verbs, "history", with_session(show), summary, examples), "--service", NAME_HELP)
+    add_history(command(subcommands, "history", with_session(show), summary, examples), "--service", NAME_HELP)
 
 
 async def show(arguments: argparse.Namespace, session: Session) -> None:

@@ -33,11 +33,11 @@ class BalancerPool(Struct, frozen=True):
     conditions: tuple[Condition, ...] = ()
 
 
-def add_verbs(verbs: Parsers) -> None:
+def add_subcommands(group: Parsers) -> None:
     """Add the subcommand."""
     summary = "list LoadBalancer address pools"
     add_output(
-        command(verbs, "pools", with_session(show), summary, "  cilia service pools\n"), list[BalancerPool], "name"
+        command(group, "pools", with_session(show), summary, "  cilia service pools\n"), list[BalancerPool], "name"
     )
 
 

@@ -50,7 +50,7 @@ class ServiceTrace(Struct, frozen=True):
     missing_remote: tuple[MissingBackends, ...] = ()
 
 
-def add_verbs(verbs: Parsers) -> None:
+def add_subcommands(subcommands: Parsers) -> None:
     """Add the subcommand."""
     examples = (
         "  cilia service trace --from shop/frontend-1 --to shop/catalog:80\n"
@@ -58,7 +58,7 @@ def add_verbs(verbs: Parsers) -> None:
         "  cilia service trace --from 198.51.100.7 --node node2 --to shop/frontend\n"
     )
     summary = "show which backend a client would get, why, and the policy verdict"
-    parser = command(verbs, "trace", with_session(trace), summary, examples)
+    parser = command(subcommands, "trace", with_session(trace), summary, examples)
     parser.add_argument("--from", dest="client", required=True, help="the client: a pod, node/NAME, or an address")
     parser.add_argument(
         "--to",
@@ -132,8 +132,8 @@ def _narrow_service(flow: TraceService, sharing: Sharing) -> Sharing:
 async def _evaluate_backends(
     session: Session, flow: TraceService, backends: Sequence[TracedBackend]
 ) -> list[JudgedBackend]:
-    judged = [JudgedBackend(**asdict(each), is_hairpin=each.address == flow.source) for each in backends]
-    for index, each in enumerate(judged[:MAX_EVALUATED]):
+    evaluated = [JudgedBackend(**asdict(each), is_hairpin=each.address == flow.source) for each in backends]
+    for index, each in enumerate(evaluated[:MAX_EVALUATED]):
         if each.is_hairpin:
             continue
         port = f"{each.port}/{protocol_name(flow.protocol)}"
@@ -141,8 +141,8 @@ async def _evaluate_backends(
         explained = await try_lookup("the policy verdict", session.call(POLICY_EXPLAIN, request))
         if explained is None:
             break
-        judged[index] = replace(each, policy=explained)
-    return judged
+        evaluated[index] = replace(each, policy=explained)
+    return evaluated
 
 
 def _print_trace(output: Output, result: ServiceTrace) -> None:

@@ -60,11 +60,11 @@ class ServiceDetails(ServiceView, frozen=True, kw_only=True):
     missing_remote: tuple[MissingBackends, ...] = ()
 
 
-def add_verbs(verbs: Parsers) -> None:
+def add_subcommands(subcommands: Parsers) -> None:
     """Add the subcommands."""
     summary = "list Services, their addresses and the number of active backends"
     examples = "  cilia service list -n shop\n  cilia get svc shop/catalog -o 'jsonpath={.cluster_ips[0]}'\n"
-    listing, get = add_listing(verbs, with_session(show_services), ServiceView, summary, examples)
+    listing, get = add_listing(subcommands, with_session(show_services), ServiceView, summary, examples)
     get.set_defaults(result=ServiceDetails | list[ServiceView])
     add_scope(listing)
     add_scope(get)

@@ -125,11 +125,11 @@ def _check_connection(cluster: str, remote: RemoteReport | None, offer: Offer | 
         return Cause.NOT_CONNECTED, f"{cluster} is not connected; run {connect}, or correct {CLUSTERS}"
     if remote.remote.leave_seconds:
         return Cause.NOT_CONNECTED, f"{cluster} was disconnected and is draining; {connect} connects it again"
-    standing = remote.standing
-    if standing.reach is Reach.READY or (offer and not standing.is_draining):
+    status = remote.standing
+    if status.reach is Reach.READY or (offer and not status.is_draining):
         return None
-    state = f"{standing.reach} and draining" if standing.is_draining else standing.reach
-    return Cause.UNREACHABLE, f"{cluster} is {state}; {standing.reason or 'see cilia mesh status'}"
+    state = f"{status.reach} and draining" if status.is_draining else status.reach
+    return Cause.UNREACHABLE, f"{cluster} is {state}; {status.reason or 'see cilia mesh status'}"
 
 
 def _check_refusals(name: str, cluster: str, remote: RemoteReport | None) -> Iterator[Reason]:

@@ -27,12 +27,12 @@ LARGE_CLUSTER_ROWS: Final = 10
 """Rows of the node table in a large cluster, where healthy nodes are only a sample."""
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
     examples = (
         "  cilia status\n  cilia status --wait --brief\n\nexit codes: 0 OK or WARNING, 1 DEGRADED, 3 UNREACHABLE\n"
     )
-    parser = leaf_command(nouns, "status", lambda arguments: asyncio.run(show(arguments)), examples)
+    parser = leaf_command(commands, "status", lambda arguments: asyncio.run(show(arguments)), examples)
     parser.add_argument("--brief", action="store_true", help="print only the summary line")
     parser.add_argument("--strict", action="store_true", help="also exit with code 1 for warnings")
     parser.add_argument("--wait", action="store_true", help="keep checking until the cluster is healthy")
@@ -74,13 +74,13 @@ async def _collect_report(arguments: argparse.Namespace) -> StatusReport:
     ]
     try:
         async with open_session(arguments) as session:
-            survey = await collect_status(
+            statuses = await collect_status(
                 session, nodes, fresh=arguments.fresh or arguments.wait or arguments.output.is_data
             )
     except Unavailable as error:
         checks = (Check("bus", Level.ERROR, error.reason), *local)
         return StatusReport(Verdict.UNREACHABLE, "cannot connect to the bus, so nothing else was checked", checks)
-    return evaluate_status(survey, session.cluster, local)
+    return evaluate_status(statuses, session.cluster, local)
 
 
 def _print_report(output: Output, report: StatusReport) -> None:

@@ -48,10 +48,10 @@ class OutputIsTerminal(Failure):
         )
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
     parser = leaf_command(
-        nouns,
+        commands,
         "sysdump",
         dump,
         "  cilia sysdump\n  cilia sysdump --node node3 --file /tmp/node3.tar.gz\n"

@@ -28,10 +28,10 @@ LAG_SECONDS: Final = 0.75
 """Offset after the full second at which an interval ends. Agents send records on the second."""
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
     parser = leaf_command(
-        nouns,
+        commands,
         "top",
         with_session(top),
         "  cilia top\n  cilia top --by pair --sort drops -n shop\n  cilia top --interval 10 --count 1 -o json\n",

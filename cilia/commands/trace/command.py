@@ -21,10 +21,10 @@ BPF_DROP_REASONS: Final = ("TC_INGRESS", "TC_EGRESS")
 """The kernel's drop reasons for packets that Cilia's data plane drops."""
 
 
-def add_parser(nouns: Parsers) -> None:
+def add_parser(commands: Parsers) -> None:
     """Add the command."""
     parser = leaf_command(
-        nouns,
+        commands,
         "trace",
         with_session(trace),
         "  cilia trace shop/db\n  cilia trace -n shop db --count 1 --timeout 30 -o json\n\n"
@@ -41,13 +41,13 @@ async def trace(arguments: argparse.Namespace, session: Session) -> int:
     """Print drops until interrupted, or until ``--count`` or ``--timeout`` is reached."""
     pod = qualify(arguments, arguments.name)
     printed, has_hinted = 0, False
-    async with aclosing(trace_drops(await _locate_pod(session, pod))) as looks:
+    async with aclosing(trace_drops(await _locate_pod(session, pod))) as checks:
         with hint_if_slow("compiling the probe"):
-            await anext(looks)
+            await anext(checks)
         session.reporter.listening()
         try:
             async with asyncio.timeout(arguments.timeout):
-                async for drop in (drop async for drops in looks for drop in drops):
+                async for drop in (drop async for drops in checks for drop in drops):
                     if arguments.output.is_data:
                         arguments.output.item(drop)
                     else:

@@ -27,7 +27,7 @@ async def show_balancing(pods: dict[str, Pod]) -> list[str]:
 
 
 async def _count_responses(client: Pod, address: str, expected: set[str]) -> list[str]:
-    answers = Counter([await http_get(client, address, HTTP) or "no backend" for _ in range(REQUESTS)])
-    line = f"{REQUESTS} requests to {address}: " + ", ".join(f"{n} to {name}" for name, n in sorted(answers.items()))
+    responses = Counter([await http_get(client, address, HTTP) or "no backend" for _ in range(REQUESTS)])
+    line = f"{REQUESTS} requests to {address}: " + ", ".join(f"{n} to {name}" for name, n in sorted(responses.items()))
     say(f"{line}\n")
-    return [] if answers.keys() == expected else [line]
+    return [] if responses.keys() == expected else [line]

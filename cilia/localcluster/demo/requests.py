@@ -34,8 +34,8 @@ async def try_requests(
 
 
 async def _probe_server(client: Pod, server: Pod) -> list[bool]:
-    answers = await asyncio.gather(*(http_get(client, address, HTTP) for address in server.addresses))
-    return [answer == server.name for answer in answers]
+    responses = await asyncio.gather(*(http_get(client, address, HTTP) for address in server.addresses))
+    return [response == server.name for response in responses]
 
 
 def _drops_since(began: datetime) -> dict[Request, str]:

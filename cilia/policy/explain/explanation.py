@@ -69,21 +69,21 @@ def explain_flow(engine: Engine, request: ExplainFlow, directory: Directory) -> 
     return explain(Evaluator(engine), source, replace(destination, names=tuple(sorted(names))), packet)
 
 
-def explain(judge: Evaluator, source: FlowEnd, destination: FlowEnd, packet: Packet) -> Explained:
+def explain(evaluator: Evaluator, source: FlowEnd, destination: FlowEnd, packet: Packet) -> Explained:
     """Explain a flow on both sides."""
-    egress = explain_side(judge, source, destination, packet, egress=True)
+    egress = explain_side(evaluator, source, destination, packet, egress=True)
     forwarded, layer7 = packet, None
     if packet.request:
-        judged = judge.evaluate_side(source, destination, packet, egress=True)
-        forwarded, layer7 = judged.forwarded(packet), suggest_rule(judged.proxied, packet)
-    ingress = explain_side(judge, destination, source, forwarded, egress=False)
+        evaluated = evaluator.evaluate_side(source, destination, packet, egress=True)
+        forwarded, layer7 = evaluated.forwarded(packet), suggest_rule(evaluated.proxied, packet)
+    ingress = explain_side(evaluator, destination, source, forwarded, egress=False)
     return Explained(
         source.name,
         destination.name,
         protocol_name(packet.protocol),
         packet.port,
         egress.allowed and ingress.allowed,
-        advise_on_names(judge, egress, source, destination, packet, layer7=layer7),
+        advise_on_names(evaluator, egress, source, destination, packet, layer7=layer7),
         ingress,
         names=destination.names,
         query=packet.query,
@@ -91,44 +91,44 @@ def explain(judge: Evaluator, source: FlowEnd, destination: FlowEnd, packet: Pac
     )
 
 
-def explain_side(judge: Evaluator, subject: FlowEnd, peer: FlowEnd, packet: Packet, *, egress: bool) -> Side:
+def explain_side(evaluator: Evaluator, subject: FlowEnd, peer: FlowEnd, packet: Packet, *, egress: bool) -> Side:
     """Explain the verdict of the source's egress policies or the destination's ingress policies."""
-    judged = judge.evaluate_side(subject, peer, packet, egress=egress)
-    clauses = judged.request.clauses if judged.request else clauses_of(judged.proxied)
+    evaluated = evaluator.evaluate_side(subject, peer, packet, egress=egress)
+    clauses = evaluated.request.clauses if evaluated.request else clauses_of(evaluated.proxied)
     more = [f"{len(clauses) - MAX_CLAUSES} more HTTP or TLS rules are not shown"] if len(clauses) > MAX_CLAUSES else []
-    if peer.peer.cluster and peer.peer.is_unknown and not judged.allowed and judged.rules:
+    if peer.peer.cluster and peer.peer.is_unknown and not evaluated.allowed and evaluated.rules:
         more.append("the remote pod's labels are unknown, so every deny rule that could select it applies")
-    authenticating = (*judged.rules, *(path for path, _ in judged.proxied)) if judged.rules else ()
+    authenticating = (*evaluated.rules, *(path for path, _ in evaluated.proxied)) if evaluated.rules else ()
     side = Side(
         Direction.of(egress),
         subject.name,
-        judged.allowed,
-        judged.because,
-        judged.rules,
-        judged.isolated_by,
-        audited=judged.audited,
-        services=_find_services(judge, subject, peer, judged.rules),
-        authentication=_auth_mode(judge, subject, authenticating),
-        notes=(*more, *request_notes(judged, packet)),
-        is_proxied=bool(judged.proxied),
+        evaluated.allowed,
+        evaluated.because,
+        evaluated.rules,
+        evaluated.isolated_by,
+        audited=evaluated.audited,
+        services=_find_services(evaluator, subject, peer, evaluated.rules),
+        authentication=_auth_mode(evaluator, subject, authenticating),
+        notes=(*more, *request_notes(evaluated, packet)),
+        is_proxied=bool(evaluated.proxied),
         clauses=tuple(each.describe() for each in clauses[:MAX_CLAUSES]),
-        assumption=judged.assumption,
+        assumption=evaluated.assumption,
     )
-    if judged.allowed or judged.rules or judged.because in (VerdictReason.PROHIBITED, VerdictReason.REFUSED):
+    if evaluated.allowed or evaluated.rules or evaluated.because in (VerdictReason.PROHIBITED, VerdictReason.REFUSED):
         return side
-    layer7 = suggest_rule(judged.proxied, packet)
+    layer7 = suggest_rule(evaluated.proxied, packet)
     return structs.replace(
         side,
         nearest=tuple(
-            _nearest_clauses(judged.proxied, packet) or _nearest(judge, subject, peer, packet, egress=egress)
+            _nearest_clauses(evaluated.proxied, packet) or _nearest(evaluator, subject, peer, packet, egress=egress)
         ),
-        suggestion=allow_policy(subject, peer, packet, egress=egress, home=judge.engine.home, layer7=layer7),
+        suggestion=allow_policy(subject, peer, packet, egress=egress, home=evaluator.engine.home, layer7=layer7),
     )
 
 
-def _auth_mode(judge: Evaluator, subject: FlowEnd, deciding: Sequence[RulePath]) -> str:
+def _auth_mode(evaluator: Evaluator, subject: FlowEnd, deciding: Sequence[RulePath]) -> str:
     """Return the strictest mode of the deciding rules; empty if a plain deny rule is among them."""
-    modes = {(rule.deny, rule.authentication) for path, rule in judge.rules_for(subject).rules if path in deciding}
+    modes = {(rule.deny, rule.authentication) for path, rule in evaluator.rules_for(subject).rules if path in deciding}
     if (True, Authentication.DISABLED) in modes:
         return ""
     if (True, Authentication.ALWAYS_FAIL) in modes:
@@ -160,11 +160,11 @@ def _port_lookup(rule: Rule, subject: FlowEnd, peer: FlowEnd) -> NameLookup:
     return lookup_in((peer if rule.egress else subject).peer.ports)
 
 
-def _nearest(judge: Evaluator, subject: FlowEnd, peer: FlowEnd, packet: Packet, *, egress: bool) -> list[NearRule]:
+def _nearest(evaluator: Evaluator, subject: FlowEnd, peer: FlowEnd, packet: Packet, *, egress: bool) -> list[NearRule]:
     """Return the allow rules that come nearest to matching, the nearest first."""
     found: list[tuple[int, str, str, NearRule]] = []
-    unlearnt = [name for name in peer.names if not judge.can_resolve(subject, name)]
-    for key, spec in _all_specs(judge.engine):
+    unlearnt = [name for name in peer.names if not evaluator.can_resolve(subject, name)]
+    for key, spec in _all_specs(evaluator.engine):
         of_subject = selector_mismatches(spec.subject, subject, Criterion.SUBJECT)
         for rule in spec.rules:
             if rule.deny or rule.egress != egress:

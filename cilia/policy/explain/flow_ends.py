@@ -118,41 +118,41 @@ def resolve_ends(
     return _as_seen_by(engine, one, other), _as_seen_by(engine, other, one)
 
 
-def _as_seen_by(engine: Engine, party: FlowEnd, other: FlowEnd) -> FlowEnd:
-    own, its = party.owner, other.owner
+def _as_seen_by(engine: Engine, peer: FlowEnd, other: FlowEnd) -> FlowEnd:
+    own, its = peer.owner, other.owner
     if own is None or its is None or not own.is_node or its.is_node or own.node != its.node:
-        return party
-    return replace(end_of_identity(engine, own.host, party.name), owner=own)
+        return peer
+    return replace(end_of_identity(engine, own.host, peer.name), owner=own)
 
 
-def resolve_end(engine: Engine, party: PeerSelector, directory: Directory) -> FlowEnd:
+def resolve_end(engine: Engine, peer: PeerSelector, directory: Directory) -> FlowEnd:
     """Resolve one end of a flow. A node resolves to a remote node.
 
     Raises:
         UnknownPeer: Nothing has this name.
     """
-    if party.labels:
-        return _hypothetical_pod(engine, party)
-    if party.name.startswith(POD_OF):
-        return _end_of_owner(engine, find_unknown_pod(engine.labels, party.name.removeprefix(POD_OF)))
-    if pod := _find_named(party, directory):
+    if peer.labels:
+        return _hypothetical_pod(engine, peer)
+    if peer.name.startswith(POD_OF):
+        return _end_of_owner(engine, find_unknown_pod(engine.labels, peer.name.removeprefix(POD_OF)))
+    if pod := _find_named(peer, directory):
         return _end_of_owner(engine, pod)
-    if party.name.isdigit():
-        return end_of_identity(engine, Identity(int(party.name)), party.name)
-    if party.name in ENTITIES:
-        return end_of_identity(engine, ENTITIES[party.name], party.name)
+    if peer.name.isdigit():
+        return end_of_identity(engine, Identity(int(peer.name)), peer.name)
+    if peer.name in ENTITIES:
+        return end_of_identity(engine, ENTITIES[peer.name], peer.name)
     try:
-        address = ip_address(party.name)
+        address = ip_address(peer.name)
     except ValueError:
-        raise UnknownPeer(party.name) from None
+        raise UnknownPeer(peer.name) from None
     owner = directory.at(str(address))
     if owner is not None and int(owner.identity) in prefix_range():
         return replace(end_of_identity(engine, owner.identity, owner.name), address=ip_network(address))
     return end_of_address(engine, ip_network(address)) if owner is None else _end_of_owner(engine, owner)
 
 
-def _find_named(party: PeerSelector, directory: Directory) -> IpOwner | None:
-    names = (party.name,) if "/" in party.name else (f"{party.namespace}/{party.name}", party.name)
+def _find_named(peer: PeerSelector, directory: Directory) -> IpOwner | None:
+    names = (peer.name,) if "/" in peer.name else (f"{peer.namespace}/{peer.name}", peer.name)
     return next(filter(None, map(directory.pod, names)), None)
 
 
@@ -204,18 +204,18 @@ def end_of_name(engine: Engine, name: str) -> FlowEnd:
     return replace(end_of_address(engine, ip_network("0.0.0.0/0")), name=name, address=None, names=(name,))
 
 
-def _hypothetical_pod(engine: Engine, party: PeerSelector) -> FlowEnd:
+def _hypothetical_pod(engine: Engine, end: PeerSelector) -> FlowEnd:
     """Return a hypothetical pod with the given labels. Namespace labels come from existing pods."""
     try:
-        given = parse_labels(party.labels)
+        given = parse_labels(end.labels)
     except BadLabel as error:
-        raise UnknownPeer(",".join(party.labels), str(error)) from error
+        raise UnknownPeer(",".join(end.labels), str(error)) from error
     cluster = engine.home.remote_of(given)
-    of_namespace = engine.labels_in_namespace(party.namespace, cluster)
+    of_namespace = engine.labels_in_namespace(end.namespace, cluster)
     known = {key.removeprefix(NAMESPACE_LABELS): value for key, value in of_namespace.items()}
-    place = {each for each in workload(party.namespace, {}, known) if (each.source, each.key) not in _label_keys(given)}
+    place = {each for each in workload(end.namespace, {}, known) if (each.source, each.key) not in _label_keys(given)}
     peer = make_peer(NOT_ALLOCATED, given | place, home=engine.home)
-    return FlowEnd(f"{party.namespace}/{{{','.join(sorted(party.labels))}}}", peer, is_subject=not cluster)
+    return FlowEnd(f"{end.namespace}/{{{','.join(sorted(end.labels))}}}", peer, is_subject=not cluster)
 
 
 def _label_keys(labels: frozenset[Label]) -> set[tuple[str, str]]:

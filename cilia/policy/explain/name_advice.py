@@ -65,22 +65,22 @@ def advise_on_names(
     return structs.replace(side, notes=tuple(notes), needs_names=needs_names)
 
 
-def _assumptions(judge: Evaluator, side: Side, subject: FlowEnd, peer: FlowEnd, packet: Packet) -> Iterator[str]:
+def _assumptions(evaluator: Evaluator, side: Side, subject: FlowEnd, peer: FlowEnd, packet: Packet) -> Iterator[str]:
     """Yield the limits of a verdict that is given without the address or without the query."""
-    rules = judge.rules_for(subject).rules
+    rules = evaluator.rules_for(subject).rules
     if peer.names and peer.is_external and peer.address is None:
         by_address = (
-            path for path, rule in rules if rule.egress and rule.prefixes and judge.has_port(rule, peer, packet)
+            path for path, rule in rules if rule.egress and rule.prefixes and evaluator.has_port(rule, peer, packet)
         )
         if path := next(by_address, None):
             yield (
                 f"the address of {peer.name} is unknown, but {display_key(path.policy)} {path.rule} depends on it; "
                 f"explain the flow to the address with --fqdn {peer.name}"
             )
-    deciding = [rule for path, rule in rules if path in side.rules and judge.has_port(rule, peer, packet)]
+    deciding = [rule for path, rule in rules if path in side.rules and evaluator.has_port(rule, peer, packet)]
     if deciding and not packet.query and all(rule.dns and "*" not in rule.dns for rule in deciding):
         yield "a DNS rule limits the names that may be queried; --query NAME explains one query"
-    if packet.query and side.allowed and not judge.has_dns_rule(subject, peer, packet):
+    if packet.query and side.allowed and not evaluator.has_dns_rule(subject, peer, packet):
         yield "no DNS rule covers this server and port, so toFQDNs does not allow the addresses in the answer"
 
 
@@ -98,9 +98,9 @@ def _explain_fqdn_miss(patterns: Sequence[str], peer: FlowEnd) -> Iterator[str]:
             yield "toFQDNs must match the name that the pod queries; a rule for the target of a CNAME allows nothing"
 
 
-def _find_servers(judge: Evaluator, rules: Sequence[Rule]) -> list[DnsServer]:
+def _find_servers(evaluator: Evaluator, rules: Sequence[Rule]) -> list[DnsServer]:
     """Guess the subject's DNS servers: the peers of its rules for DNS, or else kube-dns."""
-    engine = judge.engine
+    engine = evaluator.engine
     found = {
         (identity, port.first)
         for rule in rules

@@ -77,14 +77,14 @@ def compare(flows: Sequence[ObservedFlow], before: FlowEvaluator | None, after: 
     uncertain: list[FlowChange] = []
     same: dict[bool, list[ObservedFlow]] = {True: [], False: []}
     for flow in flows:
-        old, judged = before.evaluate_recorded(flow) if before else None, after.evaluate_recorded(flow)
-        passed, uncertainty = _baseline_verdict(flow, old, judged)
+        old, evaluated = before.evaluate_recorded(flow) if before else None, after.evaluate_recorded(flow)
+        passed, uncertainty = _baseline_verdict(flow, old, evaluated)
         if uncertainty and (passed or flow.request):
-            uncertain.append(structs.replace(_flow_change(flow, judged), uncertainty=uncertainty))
-        elif judged.allowed == passed or (judged.is_assumed and not uncertainty):
+            uncertain.append(structs.replace(_flow_change(flow, evaluated), uncertainty=uncertainty))
+        elif evaluated.allowed == passed or (evaluated.is_assumed and not uncertainty):
             same[passed].append(flow)
         else:
-            (allowed if judged.allowed else denied).append(_flow_change(flow, judged))
+            (allowed if evaluated.allowed else denied).append(_flow_change(flow, evaluated))
     return PolicyDiff(tuple(denied), tuple(allowed), _sum_flows(same[True]), _sum_flows(same[False]), tuple(uncertain))
 
 
@@ -108,9 +108,9 @@ def change_policies(base: Mapping[str, Policy], puts: Iterable[Policy], removes:
     return list((changed | {policy.key: policy for policy in puts}).values())
 
 
-def _flow_change(flow: ObservedFlow, judged: Evaluation) -> FlowChange:
-    sides = judged.deciding
-    deciding = [side for side in sides if side.allowed == judged.allowed]
+def _flow_change(flow: ObservedFlow, evaluated: Evaluation) -> FlowChange:
+    sides = evaluated.deciding
+    deciding = [side for side in sides if side.allowed == evaluated.allowed]
     return FlowChange(
         name_of(flow.source),
         name_of(flow.destination),

@@ -29,18 +29,18 @@ class FlowEvaluator:
     ) -> None:
         engine = Engine(options)
         engine.apply([*starmap(ServiceChanged, (services or {}).items()), *map(PolicyPut, policies)])
-        self._judge = Evaluator(engine)
-        self._parties = RecordedEnds(engine)
+        self._evaluator = Evaluator(engine)
+        self._ends = RecordedEnds(engine)
 
     @property
     def rules(self) -> Iterable[RulePath]:
         """Every rule that can match something."""
-        return self._judge.rules
+        return self._evaluator.rules
 
     @property
     def clauses(self) -> Iterable[Clause]:
         """Every clause of the HTTP and TLS rules."""
-        return self._judge.clauses
+        return self._evaluator.clauses
 
     def evaluate(
         self, source: RecordedPeer, destination: RecordedPeer, packet: Packet, *, resolvers: Resolvers = ()
@@ -50,11 +50,11 @@ class FlowEvaluator:
         Raises:
             BadFlows: The source or the destination is invalid.
         """
-        client, server = self._parties.find(source), self._parties.find(destination)
+        client, server = self._ends.find(source), self._ends.find(destination)
         if resolvers:
-            client = replace(client, resolvers=tuple((self._parties.find(end), port) for end, port in resolvers))
-        judged = self._judge.evaluate(client, server, packet)
-        return judged._replace(ingress=SideVerdict(True, VerdictReason.NOT_ENFORCED)) if packet.query else judged
+            client = replace(client, resolvers=tuple((self._ends.find(end), port) for end, port in resolvers))
+        evaluated = self._evaluator.evaluate(client, server, packet)
+        return evaluated._replace(ingress=SideVerdict(True, VerdictReason.NOT_ENFORCED)) if packet.query else evaluated
 
     def evaluate_recorded(self, flow: ObservedFlow) -> Evaluation:
         """Return the verdict on a flow that was recorded."""

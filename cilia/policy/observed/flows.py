@@ -84,7 +84,7 @@ def merge_flows(flows: Iterable[RecordedFlow]) -> list[ObservedFlow]:
     Queries for search-list expansions that do not exist are left out, because a denial gives the
     pod the same answer.
     """
-    asked: dict[tuple[str, ...], set[str]] = {}
+    requested: dict[tuple[str, ...], set[str]] = {}
     resolvers: dict[tuple[str, ...], dict[tuple[RecordedPeer, Packet], None]] = {}
     together: dict[tuple[object, ...], list[RecordedFlow]] = {}
     for flow in flows:
@@ -92,10 +92,10 @@ def merge_flows(flows: Iterable[RecordedFlow]) -> list[ObservedFlow]:
         key = (_peer_key(flow.source), _peer_key(flow.destination), flow.protocol, flow.port, flow.query, request)
         together.setdefault(key, []).append(flow)
         if flow.query:
-            asked.setdefault(flow.source.labels, set()).add(flow.query)
+            requested.setdefault(flow.source.labels, set()).add(flow.query)
             server = structs.replace(flow.destination, names=()), Packet(protocol_number(flow.protocol), flow.port)
             resolvers.setdefault(flow.source.labels, {})[server] = None
-    joined = [_merge_group(group) for group in together.values() if not _is_search_miss(group, asked)]
+    joined = [_merge_group(group) for group in together.values() if not _is_search_miss(group, requested)]
     joined = [
         replace(flow, resolvers=tuple(resolvers.get(flow.source.labels, ()))) if flow.destination.names else flow
         for flow in joined
@@ -105,13 +105,13 @@ def merge_flows(flows: Iterable[RecordedFlow]) -> list[ObservedFlow]:
     return sorted(joined, key=lambda flow: (-flow.count, name_of(flow.source), name_of(flow.destination)))
 
 
-def _is_search_miss(group: list[RecordedFlow], asked: dict[tuple[str, ...], set[str]]) -> bool:
+def _is_search_miss(group: list[RecordedFlow], requested: dict[tuple[str, ...], set[str]]) -> bool:
     name = group[0].query
     if not name or "*" in name:
         return False
     answered = max(group, key=lambda flow: (flow.verdict is not PolicyVerdict.DENIED, flow.last_ns))
     shorter = (name[:at] for at, character in enumerate(name) if character == ".")
-    return answered.is_nxdomain and not asked[answered.source.labels].isdisjoint(shorter)
+    return answered.is_nxdomain and not requested[answered.source.labels].isdisjoint(shorter)
 
 
 def _peer_key(end: RecordedPeer) -> tuple[object, ...]:

@@ -115,7 +115,7 @@ def _verify_policies(
     policies: Sequence[dict[str, Any]], flows: Sequence[ObservedFlow], wanted: WorkloadFilter, home: LocalScope
 ) -> Proposal:
     parsed = parse_policies("\n---\n".join(map(json.dumps, policies)), source="proposal")
-    judge = FlowEvaluator([each.policy for each in parsed], Options(cluster=home.name, peer_clusters=home.peers))
+    evaluator = FlowEvaluator([each.policy for each in parsed], Options(cluster=home.name, peer_clusters=home.peers))
     kept, refused = 0, 0
     lost: list[ProbedFlow] = []
     opened: list[ProbedFlow] = []
@@ -124,7 +124,7 @@ def _verify_policies(
     for source, destination, packet, egress in _flow_sides(recorded, wanted):
         peers = destination.names or [_peer_key(destination)]
         allowed.update((_peer_key(source), peer, packet, egress) for peer in peers)
-        if _is_allowed(judge, source, destination, packet, egress):
+        if _is_allowed(evaluator, source, destination, packet, egress):
             kept += 1
             if isinstance(packet.request, RequestSummary) and is_overflow(packet.request):
                 opened.append(_describe_probe(source, destination, packet, egress))
@@ -136,7 +136,7 @@ def _verify_policies(
             for peer in (_peer_key(destination), *destination.names)
         ):
             continue
-        if _is_allowed(judge, source, destination, packet, egress):
+        if _is_allowed(evaluator, source, destination, packet, egress):
             opened.append(_describe_probe(source, destination, packet, egress))
         else:
             refused += 1
@@ -144,10 +144,10 @@ def _verify_policies(
 
 
 def _is_allowed(
-    judge: FlowEvaluator, source: RecordedPeer, destination: RecordedPeer, packet: Packet, egress: bool
+    evaluator: FlowEvaluator, source: RecordedPeer, destination: RecordedPeer, packet: Packet, egress: bool
 ) -> bool:
-    judged = judge.evaluate(source, destination, packet)
-    return (judged.egress if egress else judged.ingress).allowed
+    evaluated = evaluator.evaluate(source, destination, packet)
+    return (evaluated.egress if egress else evaluated.ingress).allowed
 
 
 def _flow_sides(flows: Iterable[ObservedFlow], wanted: WorkloadFilter) -> Iterator[Side]:

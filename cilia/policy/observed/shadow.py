@@ -57,7 +57,7 @@ class ShadowEvaluator:
         known = self._known.get(key)
         if known is None:
             packet = Packet(protocol_number(flow.protocol), flow.port, request=flow.request)
-            now, then = (judge.evaluate(source, destination, packet) for judge in (self._now, self._then))
+            now, then = (evaluator.evaluate(source, destination, packet) for evaluator in (self._now, self._then))
             was_proxied = not flow.request and any(side.proxied for side in now)  # its requests get verdicts
             is_denied = now.is_assumed and flow.verdict is PolicyVerdict.DENIED
             uncertainty = "" if was_proxied else find_uncertainty(None if is_denied else now, then, packet)
@@ -78,7 +78,7 @@ class ShadowEvaluator:
         return tuple(verdict for verdict in found if verdict is not None)
 
 
-def _deciding_policies(judged: Evaluation) -> frozenset[str]:
-    sides = [side for side in judged.deciding if side.allowed == judged.allowed]
+def _deciding_policies(evaluated: Evaluation) -> frozenset[str]:
+    sides = [side for side in evaluated.deciding if side.allowed == evaluated.allowed]
     rules = (place.policy for side in sides for place in side.rules)
     return frozenset(rules) | {key for side in sides for key in side.isolated_by}

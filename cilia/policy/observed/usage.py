@@ -32,7 +32,7 @@ class RuleUse(Message, frozen=True):
     is_uncertain: bool = False
 
 
-def count_rule_usage(judge: FlowEvaluator, flows: Iterable[ObservedFlow]) -> list[RuleUse]:
+def count_rule_usage(evaluator: FlowEvaluator, flows: Iterable[ObservedFlow]) -> list[RuleUse]:
     """Return the use of every rule, by policy and path.
 
     A flow does not count for an allow rule that a deny rule overrules. It does not count for an
@@ -41,11 +41,11 @@ def count_rule_usage(judge: FlowEvaluator, flows: Iterable[ObservedFlow]) -> lis
     Raises:
         BadFlows: A flow's source or destination is invalid.
     """
-    hits: dict[RulePath | Clause, list[ObservedFlow]] = {rule: [] for rule in judge.rules}
-    hits |= {clause: [] for clause in judge.clauses if clause.path in hits}
+    hits: dict[RulePath | Clause, list[ObservedFlow]] = {rule: [] for rule in evaluator.rules}
+    hits |= {clause: [] for clause in evaluator.clauses if clause.path in hits}
     certain: set[RulePath | Clause] = set()
     for flow in flows:
-        for side in judge.evaluate_recorded(flow).deciding:
+        for side in evaluator.evaluate_recorded(flow).deciding:
             for used, is_certain in _used_rules(flow, side):
                 hits[used].append(flow)
                 if is_certain:

@@ -21,8 +21,8 @@ _ANY_POD: Final[list[Value]] = [{"key": f"k8s:{key}", "operator": "Exists"} for 
 _NEGATED_OPERATORS: Final = {"In": "NotIn", "NotIn": "In", "Exists": "DoesNotExist", "DoesNotExist": "Exists"}
 _ICMP_REQUESTS: Final[list[Value]] = [
     {"family": "IPv4" if protocol == IpProtocol.ICMP else "IPv6", "type": request}
-    for protocol, answers in ICMP_ANSWERS.items()
-    for request in answers.values()
+    for protocol, responses in ICMP_ANSWERS.items()
+    for request in responses.values()
 ]
 
 

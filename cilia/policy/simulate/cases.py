@@ -94,7 +94,7 @@ def run_cases(cluster: DescribedCluster) -> Results:
 
 
 def _case_flows(cluster: DescribedCluster, case: Expectation) -> Iterator[tuple[DescribedEnd, DescribedEnd, str]]:
-    destinations = [party for name in case.destinations for party in _find(cluster, name, cluster.find_destination)]
+    destinations = [peer for name in case.destinations for peer in _find(cluster, name, cluster.find_destination)]
     for name in case.sources:
         for source in _find(cluster, name, cluster.find):
             for destination in destinations:
@@ -116,7 +116,7 @@ def _find(cluster: DescribedCluster, name: str, find_one: Callable[[str], Descri
 
 def _explain(
     cluster: DescribedCluster,
-    judge: Evaluator,
+    evaluator: Evaluator,
     source: DescribedEnd,
     destination: DescribedEnd,
     port: str,
@@ -130,12 +130,12 @@ def _explain(
     if number is None:
         return None
     peer, packet = _flow_end(cluster, destination), Packet(protocol, number, read_query(query, protocol), request)
-    return explain(judge, _flow_end(cluster, source), replace(peer, names=peer.names + names), packet)
+    return explain(evaluator, _flow_end(cluster, source), replace(peer, names=peer.names + names), packet)
 
 
-def _flow_end(cluster: DescribedCluster, party: DescribedEnd) -> FlowEnd:
-    if party.is_fqdn:
-        return end_of_name(cluster.engine, party.name)
-    if party.address is not None:
-        return end_of_address(cluster.engine, party.address)
-    return end_of_identity(cluster.engine, party.identity, party.name)
+def _flow_end(cluster: DescribedCluster, peer: DescribedEnd) -> FlowEnd:
+    if peer.is_fqdn:
+        return end_of_name(cluster.engine, peer.name)
+    if peer.address is not None:
+        return end_of_address(cluster.engine, peer.address)
+    return end_of_identity(cluster.engine, peer.identity, peer.name)

@@ -96,16 +96,16 @@ class DescribedCluster:
         for key, policy in self.policies.items():
             self._criteria.put(key, criteria_of(policy))
         nodes = (self._node_peer(item, *item.addresses[:1]) for item in description.nodes)
-        self.parties = {party.name: party for party in (*self._load_identities(), *self._load_pods(), *nodes)}
+        self.parties = {peer.name: peer for peer in (*self._load_identities(), *self._load_pods(), *nodes)}
         self._at = dict(self._addresses())
         self._unknown_pods = dict(self._find_unknown_pods())
         modes = [each.event for item in policies if (each := item.enforcement) is not None]
         self.engine.apply([*map(PolicyPut, self.policies.values()), *modes, *self._engine_events()])
-        self.pods = {name: party.identity for name, party in self.parties.items()}
+        self.pods = {name: peer.identity for name, peer in self.parties.items()}
         outside = (*description.addresses, *description.entities)
         self.parties |= {name: self.find(name) for name in outside}
         self.fqdns = [self._fqdn_peer(read_name("fqdns", name)) for name in description.fqdns]
-        self._judge = Evaluator(self.engine)
+        self._evaluator = Evaluator(self.engine)
         self._states: dict[Identity, StateLookup] = {}
 
     def pod(self, name: str) -> IpOwner | None:
@@ -168,7 +168,7 @@ class DescribedCluster:
             if is_prohibited(peer.identity, peer.address, Packet(protocol, port), egress=egress):
                 return Verdict(False)
             identity = peer.host if peer.host and peer.node == subject.node else peer.identity
-            is_learnt = peer.is_fqdn and self._judge.can_resolve(
+            is_learnt = peer.is_fqdn and self._evaluator.can_resolve(
                 end_of_identity(self.engine, subject.identity, subject.name), peer.name
             )
             names = (peer.name,) if is_learnt else ()
@@ -292,10 +292,8 @@ def _read_server(text: str) -> Prefix:
         raise ValueError(f"kube_apiserver_addresses: {error}") from error
 
 
-def _address_owner(party: DescribedEnd) -> IpOwner:
-    return IpOwner(
-        party.name, party.identity, party.node, party.host is not None, party.host or Identity(Reserved.HOST)
-    )
+def _address_owner(peer: DescribedEnd) -> IpOwner:
+    return IpOwner(peer.name, peer.identity, peer.node, peer.host is not None, peer.host or Identity(Reserved.HOST))
 
 
 def _service_event(item: DescribedService) -> ServiceChanged:

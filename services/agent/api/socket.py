@@ -31,7 +31,7 @@ class ApiSocket:
 
     def __init__(self, path: Path, calls: Calls, sinks: FlowSignal) -> None:
         self._sinks = sinks
-        self._calls = {name: (msgspec.json.Decoder(kind), answer) for name, (kind, answer) in calls.items()}
+        self._calls = {name: (msgspec.json.Decoder(kind), response) for name, (kind, response) in calls.items()}
         self._decode = msgspec.json.Decoder(Call).decode
         self._listener = Listener(path, self._serve, LINE_LIMIT)
         self.run = self._listener.run
@@ -72,8 +72,8 @@ class ApiSocket:
     async def _dispatch_call(self, call: Call) -> Any:
         if call.call not in self._calls:
             raise Refused(Problem(ProblemCode.INVALID, f"unknown call {call.call!r}", "call", call.call))
-        decoder, answer = self._calls[call.call]
-        return await answer(decoder.decode(call.arguments))
+        decoder, response = self._calls[call.call]
+        return await response(decoder.decode(call.arguments))
 
 
 def _encode_line(message: Any) -> bytes:

@@ -121,8 +121,8 @@ async def _exchange_tcp(server: Server, query: bytes) -> bytes:
 
 def _matches(answer: bytes, query: bytes) -> bool:
     try:
-        (_, flags, answered), (_, _, asked) = parse_head(answer), parse_head(query)
+        (_, flags, answered), (_, _, requested) = parse_head(answer), parse_head(query)
     except MalformedMessage:
         return False
-    is_same = answered.name.lower() == asked.name.lower() and answered[1:] == asked[1:]
+    is_same = answered.name.lower() == requested.name.lower() and answered[1:] == requested[1:]
     return answer[:2] == query[:2] and bool(flags & RESPONSE) and is_same

@@ -67,8 +67,8 @@ class Zone:
 
     def answer(self, query: Message, max_bytes: int) -> bytes | None:
         """Return the response, or None if the name belongs to the upstream servers."""
-        asked, kind, dns_class = query.question
-        name = asked.lower()
+        requested, kind, dns_class = query.question
+        name = requested.lower()
         apex = next(filter(self._apexes.__contains__, _suffixes(name)), None)
         if apex is None and name not in self._records:
             return None
@@ -77,7 +77,7 @@ class Zone:
         if found := {each for each in self._records.get(name, ()) if kind in (each[1], RecordType.ANY)}:
             return self._respond(query, list(found), max_bytes)
         rcode = Rcode.NOERROR if name in self._records or name in self._children else Rcode.NXDOMAIN
-        soa = Record(apex or asked, RecordType.SOA, TTL_SECONDS, self._soa)
+        soa = Record(apex or requested, RecordType.SOA, TTL_SECONDS, self._soa)
         wire = build(make_response(query, rcode, flags=_FLAGS, authorities=[soa]))
         return wire if len(wire) <= max_bytes else build(make_response(query, rcode, flags=_FLAGS))
 

@@ -63,10 +63,10 @@ class Inspector:
         request = self._request._replace(time_ns=time.monotonic_ns(), is_continued=True)
         return self._run(request.pack() + wire) in (DnsOutcome.QUERY, DnsOutcome.AUDITED)
 
-    def learn_answer(self, wire: bytes, asked_ns: int) -> int:
+    def learn_answer(self, wire: bytes, requested_ns: int) -> int:
         """Learn an answer's addresses. The result is ANSWER only if all of them were learnt."""
         now = time.monotonic_ns()
-        latency_us = min((now - asked_ns) // 1000, _MAX_LATENCY_US)
+        latency_us = min((now - requested_ns) // 1000, _MAX_LATENCY_US)
         request = self._request._replace(time_ns=now, latency_us=latency_us, is_answer=True)
         fits = len(wire) <= DnsLimit.BYTES and count_answers(wire) <= DnsLimit.RECORDS
         if fits and (outcome := self._run(request.pack() + wire)) != DnsOutcome.TOO_LONG:

@@ -103,8 +103,8 @@ def _matches_query(query: Message, message_id: int, question: Question | None) -
     """Return True if a response with this ID and question belongs to a query (RFC 7766, 7)."""
     if query.id != message_id:
         return False
-    asked = query.question
-    return question is None or (question.name.lower(), question[1:]) == (asked.name.lower(), asked[1:])
+    requested = query.question
+    return question is None or (question.name.lower(), question[1:]) == (requested.name.lower(), requested[1:])
 
 
 def _require_flow(outcome: int) -> int:

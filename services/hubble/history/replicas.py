@@ -51,7 +51,7 @@ class Replicas:
     def __init__(self, bus: Bus, own: Calls, survey: Callable[[str], Awaitable[Coverage]]) -> None:
         self._bus, self._own, self._survey = bus, own, survey
         self._name = secrets.token_hex(8)
-        self._heard: dict[str, tuple[float, Coverage]] = {}
+        self._received: dict[str, tuple[float, Coverage]] = {}
         self._joined = Wakeup()
 
     @property
@@ -82,10 +82,10 @@ class Replicas:
             if coverage.replica not in (self._name, *valid):
                 log.info("found another replica that records history; queries will include its data")
                 self._joined.set()
-            self._heard = valid | {coverage.replica: (time.monotonic() + VALID_SECONDS, coverage)}
+            self._received = valid | {coverage.replica: (time.monotonic() + VALID_SECONDS, coverage)}
 
     def _valid(self) -> dict[str, tuple[float, Coverage]]:
-        return {name: heard for name, heard in self._heard.items() if heard[0] > time.monotonic()}
+        return {name: received for name, received in self._received.items() if received[0] > time.monotonic()}
 
     async def _handle_query(self, call: str, request: Message) -> Any:
         if isinstance(request, RecallFlows):
@@ -106,9 +106,9 @@ class Replicas:
         """Return a page with the flows of all replicas that respond."""
         others = [coverage for name, (_, coverage) in self._valid().items() if name != self._name]
         timeout = min(seconds_left() / 2, REPLY_SECONDS)
-        asked = (self._query_replica(coverage, request, timeout) for coverage in others)
+        requested = (self._query_replica(coverage, request, timeout) for coverage in others)
         own = asyncio.wait_for(self._own[HUBBLE_FLOWS.name][1](request), timeout if others else None)
-        results = await asyncio.gather(own, *asked, return_exceptions=True)
+        results = await asyncio.gather(own, *requested, return_exceptions=True)
         errors = [each for each in results if isinstance(each, BaseException)]
         for error in errors:
             if not isinstance(error, Refused | Unavailable | TimeoutError):
@@ -127,7 +127,7 @@ class Replicas:
         try:
             page = await self._bus.request(subject, request, RecalledFlows, timeout=timeout)
         except Unavailable:
-            self._heard.pop(coverage.replica, None)  # Later pages skip it until it announces itself again.
+            self._received.pop(coverage.replica, None)  # Later pages skip it until it announces itself again.
             raise
         return with_downtime(page, request, coverage.spans) if page.gaps is None else page
 

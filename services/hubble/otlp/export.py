@@ -92,11 +92,11 @@ class FlowExport:
         return flows
 
     async def _export(self, session: ClientSession, flows: list[Flow]) -> None:
-        records, now_ns, pace = [], time.time_ns(), TimeSlice()
+        records, now_ns, time_slice = [], time.time_ns(), TimeSlice()
         for flow in flows:
             with suppress(ValueError):  # counted as failed
                 records.append(to_log_record(flow, now_ns))
-            await pace.maybe_yield()
+            await time_slice.maybe_yield()
         rejected = await self._post(session, encode_request(records, self._cluster))
         taken = 0 if rejected is None else max(0, len(records) - rejected)
         self.counters.exported += taken
@@ -109,12 +109,12 @@ class FlowExport:
         url, backoff = f"{self._config.endpoint.rstrip('/')}/v1/logs", Backoff(RETRY_SECONDS, 10 * RETRY_SECONDS)
         for _ in range(ATTEMPTS):
             try:
-                async with session.post(url, data=body, allow_redirects=False) as answer:
-                    if answer.status // 100 == 2:
+                async with session.post(url, data=body, allow_redirects=False) as response:
+                    if response.status // 100 == 2:
                         self._record_result("")
-                        return await _count_rejected(answer)
-                    self._record_result(f"status {answer.status}")
-                    if answer.status not in RETRYABLE:
+                        return await _count_rejected(response)
+                    self._record_result(f"status {response.status}")
+                    if response.status not in RETRYABLE:
                         break
             except (ClientError, TimeoutError) as error:
                 self._record_result(type(error).__name__)
@@ -127,9 +127,9 @@ class FlowExport:
         self._failure = failure
 
 
-async def _count_rejected(answer: ClientResponse) -> int:
+async def _count_rejected(response: ClientResponse) -> int:
     try:
-        said = ExportLogsServiceResponse.FromString(await answer.content.read(RESPONSE_BYTES))
+        said = ExportLogsServiceResponse.FromString(await response.content.read(RESPONSE_BYTES))
     except (DecodeError, ClientError, TimeoutError):  # the 2xx status means that it accepted them
         return 0
     return max(0, said.partial_success.rejected_log_records)

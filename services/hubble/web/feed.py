@@ -74,14 +74,14 @@ class UpdateFeed:
             Unavailable: The history stopped responding.
         """
         selection = Selection(choice.wanted)
-        view, found, pace = _open_view(choice, 0.0, is_live=False), 0, TimeSlice()
+        view, found, time_slice = _open_view(choice, 0.0, is_live=False), 0, TimeSlice()
         wanted = replace(choice.wanted, records_seconds=RECORDS_SECONDS)  # for connections that began earlier
         query = FlowQuery(wanted, MAX_PAST, since_ns=max(1, time_ns - WINDOW_NS), until_ns=time_ns)
         async with aclosing(self._flows(choice, query)) as items:
             async for item in items:
                 view.receive(item)
                 found += len(selection.select(item)) if isinstance(item, list) else 0
-                await pace.maybe_yield()
+                await time_slice.maybe_yield()
         if found >= MAX_PAST:
             view.remarks.append(f"The map shows only the last {MAX_PAST:,} flows before that time.")
         return replace(view.take(0.0), now_ms=time_ns // 10**6)
@@ -126,17 +126,17 @@ class UpdateFeed:
         """Yield the relay's items, with the context merged into the flows of the past."""
         async with aclosing(self.relay.flows(query)) as items:
             if choice.context:
-                past, notices = list[Flow](), list[Item]()
+                past, notifications = list[Flow](), list[Item]()
                 async for item in items:
                     if isinstance(item, list):
                         past += item
                         continue
-                    notices.append(item)
+                    notifications.append(item)
                     if isinstance(item, LiveStart):
                         break
                 past += await self._query_context(choice, choice.context, past)
                 past.sort(key=lambda flow: flow.time_ns)
-                for item in (*(past[at : at + MAX_ROWS] for at in range(0, len(past), MAX_ROWS)), *notices):
+                for item in (*(past[at : at + MAX_ROWS] for at in range(0, len(past), MAX_ROWS)), *notifications):
                     yield item
             async for item in items:
                 yield item

@@ -69,9 +69,9 @@ class ServiceMapLinks:
             return
         latest_ns, link = self._links.get(key) or (-1, Link(*key, flow.verdict, "", 0, 0, None))
         is_drop, is_verdict = flow.kind is FlowKind.DROP, flow.kind is FlowKind.VERDICT
-        is_judged = is_drop or is_verdict or flow.is_layer7
+        is_evaluated = is_drop or is_verdict or flow.is_layer7
         seen_ns = min(flow.time_ns, self._unix_ns())
-        time_ns = seen_ns + WEIGHT_NS * (flow.verdict is not FlowVerdict.FORWARDED) if is_judged else 0
+        time_ns = seen_ns + WEIGHT_NS * (flow.verdict is not FlowVerdict.FORWARDED) if is_evaluated else 0
         has_traffic = flow.kind is not FlowKind.RECORD or flow.bytes > 0
         active_ms = (self._unix_ns() if is_live else seen_ns) // 10**9 * 1000 if has_traffic else 0
         owners = (flow.source_owner, flow.destination_owner)

@@ -50,8 +50,8 @@ class Poller:
 
     async def _sync(self, name: NodeName) -> None:
         is_slow = name in self._skipped or name in self._cache.stale
-        max_pause = MAX_SKIPPED_BACKOFF_SECONDS if name in self._skipped else MAX_BACKOFF_SECONDS
-        backoff = Backoff(FIRST_BACKOFF_SECONDS, max_pause)
+        max_delay = MAX_SKIPPED_BACKOFF_SECONDS if name in self._skipped else MAX_BACKOFF_SECONDS
+        backoff = Backoff(FIRST_BACKOFF_SECONDS, max_delay)
         while True:
             async with self._slow_semaphore if is_slow else self._semaphore:
                 try:

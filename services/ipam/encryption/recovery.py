@@ -115,10 +115,10 @@ class Recovery:
         """Compare the plan with some nodes' copies, once. Return False if no node responds."""
         if not self._is_confirmed:
             names = [name for name in self._cache.nodes if name != besides]
-            asked = random.sample(names, min(len(names), MAX_POLLED_NODES))
-            if not asked:
+            requested = random.sample(names, min(len(names), MAX_POLLED_NODES))
+            if not requested:
                 return True
-            if any(await asyncio.gather(*map(self._check_node, asked))):
+            if any(await asyncio.gather(*map(self._check_node, requested))):
                 self._is_confirmed = True
         return self._is_confirmed
 

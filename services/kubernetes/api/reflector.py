@@ -123,23 +123,23 @@ class Reflector(Store[T]):
 
     async def _list(self) -> None:
         self._version, self._missed_object = "", False
-        missing, query, pace = SplitDict[str, None](), {"limit": str(self._client.config.page_objects)}, TimeSlice()
+        missing, query, timer = SplitDict[str, None](), {"limit": str(self._client.config.page_objects)}, TimeSlice()
         for key in self.objects:
             missing[key] = None
-            await pace.maybe_yield()
+            await timer.maybe_yield()
         while True:
             page = await self._client.call(self._request(query, "List"), Page)
             for item in page.items or ():
                 key = _metadata(item).key
                 missing.take(key)
                 self._store_object(key, item)
-                await pace.maybe_yield()
+                await timer.maybe_yield()
             if not page.metadata.rest:
                 break
             query = {**query, "continue": page.metadata.rest}
         for key in missing:
             self.put(key, None)
-            await pace.maybe_yield()
+            await timer.maybe_yield()
         self._version, self._confirmed_at = page.metadata.resource_version, self._clock()
         self.lists += 1
         self.complete.set()
@@ -159,7 +159,7 @@ class Reflector(Store[T]):
     async def _watch(self) -> None:
         seconds = math.ceil(self._client.config.watch_seconds * random.uniform(0.5, 1))
         query = {"watch": "1", "allowWatchBookmarks": "1", "resourceVersion": self._version}
-        request, pace = self._request(query | {"timeoutSeconds": str(seconds)}, "", seconds), TimeSlice()
+        request, time_slice = self._request(query | {"timeoutSeconds": str(seconds)}, "", seconds), TimeSlice()
         async with self._client.open(request) as body:
             self._opened_at, config = self._clock(), self._client.config
             if self.age_seconds < config.watch_seconds + config.request_seconds:  # otherwise wait for an event
@@ -167,7 +167,7 @@ class Reflector(Store[T]):
             async for line in _read_lines(body):
                 self._apply_event(request, line)
                 self.problem, self._confirmed_at = "", self._clock()
-                await pace.maybe_yield()
+                await time_slice.maybe_yield()
         self.problem, self._confirmed_at = "", self._clock()
 
     def _apply_event(self, request: Request, line: bytes) -> None:

@@ -65,13 +65,13 @@ def request_certificate(config: Config, issuer: str) -> None:
         connection = HTTPSConnection(issuer, timeout=REQUEST_SECONDS, context=trust)
         try:
             connection.request("POST", ENROLMENT_PATH, _usable_certificate(config), headers)
-            answer = connection.getresponse()
-            body = answer.read()
+            response = connection.getresponse()
+            body = response.read()
         finally:
             connection.close()
-        if answer.status == HTTPStatus.OK:
+        if response.status == HTTPStatus.OK:
             _save_files(config.directory, msgspec.json.decode(body, type=dict[str, bytes]))
-        elif answer.status != HTTPStatus.NO_CONTENT:
+        elif response.status != HTTPStatus.NO_CONTENT:
             raise Unavailable(f"the certificate issuer at {issuer}", body.decode(errors="replace"))
     except (OSError, HTTPException) as error:
         raise Unavailable(f"the certificate issuer at {issuer}", str(error)) from error

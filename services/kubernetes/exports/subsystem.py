@@ -96,12 +96,12 @@ class Exports:
             (self._members, partial(self._on_node_change, {}, nodes, endpoints)),
         )
         with ExitStack() as stack:
-            pace = TimeSlice()  # queueing a million keys without yielding would let the lease expire
+            time_slice = TimeSlice()  # queueing a million keys without yielding would let the lease expire
             for store, changed in causes:
                 stack.enter_context(store.subscribe(changed, from_now=True))
                 for key in store.objects:
                     changed(key)
-                    await pace.maybe_yield()
+                    await time_slice.maybe_yield()
             async with asyncio.TaskGroup() as group:
                 for queue in queues:
                     group.create_task(queue.run(WORKERS))

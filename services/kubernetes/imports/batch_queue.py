@@ -41,8 +41,8 @@ class BatchQueue:
         The delay ends at a multiple of its length, so that retried keys share a round. This matters
         because two Services that swap their ports are accepted only together.
         """
-        pause = self._pauses[key] = min(2 * self._pauses.get(key, FIRST_BACKOFF_SECONDS / 2), MAX_BACKOFF_SECONDS)
-        self._due[key] = math.floor(self._clock() / pause + 1.5) * pause
+        delay = self._pauses[key] = min(2 * self._pauses.get(key, FIRST_BACKOFF_SECONDS / 2), MAX_BACKOFF_SECONDS)
+        self._due[key] = math.floor(self._clock() / delay + 1.5) * delay
         heapq.heappush(self._by_time, (self._due[key], key))
         self._wakeup.set()
 

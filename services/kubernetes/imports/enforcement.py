@@ -96,14 +96,14 @@ class EnforcementStates:
         newest = max(*revisions.values(), self._inventory.enforcement)
         try:
             request = InspectPolicies(tuple(revisions), newest, counts_nodes=True)
-            answer = await self._bus.call(POLICY_STATES, request, timeout=RESPONSE_SECONDS)
+            reply = await self._bus.call(POLICY_STATES, request, timeout=RESPONSE_SECONDS)
         except (Unavailable, Refused) as error:
             log.info("failed to query the enforcement status of policies, will retry: %s", error)
-            answer = PolicyStates({})
+            reply = PolicyStates({})
         for key, revision in revisions.items():
             if key in stored and stored[key].revision == revision:
                 self._record_state(
-                    key, EnforcementState(answer.states[key], answer.spreads[key]) if key in answer.spreads else None
+                    key, EnforcementState(reply.states[key], reply.spreads[key]) if key in reply.spreads else None
                 )
 
     def _record_state(self, key: str, found: EnforcementState | None) -> None:

@@ -138,19 +138,19 @@ class Importer:
     async def _next_round(self) -> list[str]:
         first, known = await self._rounds.take(), []
         async with self._sources.turn:
-            pace = TimeSlice()
+            time_slice = TimeSlice()
             for key in dict.fromkeys(first + self._rounds.take_now()):
                 if self._sources.is_safe_to_sync(key):
                     known.append(key)
-                await pace.maybe_yield()
+                await time_slice.maybe_yield()
         return known
 
     async def _plan(self, keys: Sequence[str]) -> list[ObjectChange]:
-        steps, pace = [], TimeSlice()
+        steps, time_slice = [], TimeSlice()
         for key in keys:
             if step := self._plan_change(key):
                 steps.append(step)
-            await pace.maybe_yield()
+            await time_slice.maybe_yield()
         return sorted(steps, key=lambda step: step.rank)
 
     def _plan_change(self, key: str) -> ObjectChange | None:
@@ -222,8 +222,8 @@ class Importer:
             self._rounds.retry(key)
             return False
 
-        answers = await asyncio.gather(*(confirm(step.key) for step in batch))
-        return [step for step, is_gone in zip(batch, answers, strict=True) if is_gone]
+        responses = await asyncio.gather(*(confirm(step.key) for step in batch))
+        return [step for step, is_gone in zip(batch, responses, strict=True) if is_gone]
 
     async def _send(self, batch: list[ObjectChange]) -> None:
         """Send a batch. If it is rejected, resend it without the named object, or else in

@@ -117,13 +117,13 @@ class Inventory(BaseInformer):
     async def _apply(self, step: Reset | Changes) -> None:
         if isinstance(step, Reset) and self.ready.is_set():
             raise Unavailable("etcd", "the watch of imported Kubernetes objects cannot resume from its last revision")
-        pace, found = TimeSlice(), []
+        time_slice, found = TimeSlice(), []
         for event in step.events:
             if self.revision:
                 found.append((event, self._read(event)))
             else:  # importers wait for the first revision, so the initial list may pause
                 self._changed(self._apply_event(event, self._read(event)))
-            await pace.maybe_yield()
+            await time_slice.maybe_yield()
         for key in [self._apply_event(*each) for each in found]:  # apply the revision atomically
             self._changed(key)
 

@@ -143,7 +143,7 @@ class Client:
         fence, self._fence = self._fence, None
         try:
             message = request(author=Role.KUBERNETES.value, fence=fence)
-            answer = await bus.call(call, message, timeout=seconds)
+            response = await bus.call(call, message, timeout=seconds)
         except NoResponders:
             self._fence = fence
             raise
@@ -153,9 +153,9 @@ class Client:
             self._fence = fence
             raise
         if not (isinstance(message, ApplyPolicies) and message.dry_run):
-            await self._inventory.reach_in_time(answer.revision)
+            await self._inventory.reach_in_time(response.revision)
         self._fence = fence
-        return answer
+        return response
 
 
 def _as_list(texts: Sequence[str]) -> str:

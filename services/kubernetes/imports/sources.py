@@ -86,7 +86,7 @@ class Sources:
         Args:
             stored: A live view of the imported keys, whose objects may have been deleted.
         """
-        pace = TimeSlice()
+        time_slice = TimeSlice()
 
         def notify(kind: str, name: str) -> None:
             changed(_key_of(kind, name))
@@ -99,8 +99,8 @@ class Sources:
                 listed = (_key_of(each, name) for each in kinds for name in self.reflectors[each].objects)
                 for key in chain(listed, (key for key in list(stored) if kind_of(key) == kind)):
                     changed(key)
-                    await pace.maybe_yield()
-                await pace.maybe_yield()
+                    await time_slice.maybe_yield()
+                await time_slice.maybe_yield()
 
         with ExitStack() as stack:
             stack.callback(self._listed.clear)

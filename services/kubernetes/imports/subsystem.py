@@ -167,7 +167,7 @@ class _ImportLoops:
         """
         if self._inventory.revision < term.revision:
             return False
-        stored, pace = self._inventory.stored, TimeSlice()
+        stored, time_slice = self._inventory.stored, TimeSlice()
         listed = [key for kind in self._sources.reflectors for key in await self._sources.wait_listed(kind)]
         for key in (*listed, *stored):
             was_stored, was_listed = stored.get(key), self._sources.get(key)
@@ -177,7 +177,7 @@ class _ImportLoops:
                 await asyncio.sleep(POLL_SECONDS)
                 if running() is not self:
                     return False
-            await pace.maybe_yield()
+            await time_slice.maybe_yield()
         return True
 
     def _is_current(self, key: str) -> bool:

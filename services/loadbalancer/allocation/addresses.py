@@ -23,8 +23,8 @@ def families_of(draft: Draft, spec: ServiceSpec, previous: Sequence[str]) -> tup
     if spec.is_headless:
         return ()
     known = (*map(family_of, previous), *draft.networks.cluster)
-    asked = (*spec.families, *map(family_of, spec.cluster_ips)) or known[:1] or (4,)
-    families = tuple(dict.fromkeys(asked + known * spec.prefers_dual_stack))
+    requested = (*spec.families, *map(family_of, spec.cluster_ips)) or known[:1] or (4,)
+    families = tuple(dict.fromkeys(requested + known * spec.prefers_dual_stack))
     for family in () if spec.is_imported else set(families).difference(known):
         reason = "needs a pod pool of that family, and a network in the setting cluster_networks that overlaps no pool"
         raise BadObject(spec.key, "spec.ipFamilies", f"IPv{family}", reason)

@@ -22,8 +22,8 @@ def reserve_ports(draft: Draft, spec: ServiceSpec, previous: Service) -> tuple[t
     Raises:
         Taken: A port is reserved for the nodes, or another Service uses it.
     """
-    asked = {spec.health_port, *(number for port in spec.ports for number in (port.node_port, port.host_port))}
-    spare = [port for port in previous.ports if port.node_port not in asked] if _has_node_ports(spec) else []
+    requested = {spec.health_port, *(number for port in spec.ports for number in (port.node_port, port.host_port))}
+    spare = [port for port in previous.ports if port.node_port not in requested] if _has_node_ports(spec) else []
     ports = _inherit_node_ports(list(spec.ports), spare)
     for index, port in enumerate(ports):
         if port.host_port in draft.networks.reserved_ports:
@@ -32,7 +32,7 @@ def reserve_ports(draft: Draft, spec: ServiceSpec, previous: Service) -> tuple[t
         for field, number in (("nodePort", port.node_port), ("hostPort", port.host_port)):
             if number:
                 draft.claim(spec, f"spec.ports[{index}].{field}", Claim(NODES, number, port.protocol))
-    kept = previous.health_port if _has_health_port(spec) and previous.health_port not in asked else 0
+    kept = previous.health_port if _has_health_port(spec) and previous.health_port not in requested else 0
     if health_port := spec.health_port or kept:
         draft.claim(spec, HEALTH_FIELD, Claim(NODES, health_port, IPPROTO_TCP))
     return ports, health_port

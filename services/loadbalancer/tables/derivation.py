@@ -144,29 +144,29 @@ class ServiceTables:
         self.rosters.pop(name, None)
         self.mark_dirty(name, self._derived[name])
         if spec is not None and allocation is not None:
-            roster = self.rosters[name] = BackendCandidates(name, allocation.service)
+            candidates = self.rosters[name] = BackendCandidates(name, allocation.service)
             slices = [*self._catalog.slices[name].values()]
             if name == API_SERVICE:
                 slices.append(lingering_slice(spec, slices, set(self.api_servers.values())))
-            for member in members_of(spec, roster.service, slices, self._pods):
-                roster.add(member)
+            for member in members_of(spec, candidates.service, slices, self._pods):
+                candidates.add(member)
                 yield
-            for (cluster, _), shared in self._remotes.backends[name].items() if roster.queues else ():
-                for member in remote_members(roster.service, cluster, shared):
-                    roster.add(member)
+            for (cluster, _), shared in self._remotes.backends[name].items() if candidates.queues else ():
+                for member in remote_members(candidates.service, cluster, shared):
+                    candidates.add(member)
                 yield
-            self.mark_dirty(name, roster.members)
+            self.mark_dirty(name, candidates.members)
         yield
 
     def _update_quota(self) -> Steps[None]:
         """Update the map usage of changed Services, and give spare capacity to remote backends."""
         for name in self._touched:
-            roster = self.rosters.get(name)
-            demand = required_entries(roster.service, roster.targets) if roster else None
+            candidates = self.rosters.get(name)
+            demand = required_entries(candidates.service, candidates.targets) if candidates else None
             self.demand = adjust_total(self.demand, self.demands.get(name, NO_ENTRIES), demand or NO_ENTRIES)
             assign(self.demands, name, demand)
-            if roster and roster.queues:
-                self.quota.claim(name, roster.service, roster.queues, roster.own)
+            if candidates and candidates.queues:
+                self.quota.claim(name, candidates.service, candidates.queues, candidates.own)
             else:
                 self.quota.release(name)
                 self.left_out.pop(name, None)
@@ -179,11 +179,11 @@ class ServiceTables:
                 assign(self.left_out, name, queues.excluded_count or None)
             yield
 
-    def _backend_row(self, roster: BackendCandidates, member: Member) -> Backend:
-        marks = self._catalog.marks[roster.name]
+    def _backend_row(self, candidates: BackendCandidates, member: Member) -> Backend:
+        marks = self._catalog.marks[candidates.name]
         if member.cluster:
-            return roster.remote_row(member, marks, self._remotes.draining)
-        return roster.row(member, marks, self._topology)
+            return candidates.remote_row(member, marks, self._remotes.draining)
+        return candidates.row(member, marks, self._topology)
 
     def _derive_backends(self, name: str, address: str, changed: dict[BackendKey, Backend | None]) -> None:
         roster = self.rosters.get(name)

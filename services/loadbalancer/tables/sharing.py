@@ -34,18 +34,18 @@ class _Tally:
         return Offer(ports, tuple(sorted(self.families)), dict(self.states), self.serving, self.marked, self.left_out)
 
 
-def summarise(cache: Cache, roster: BackendCandidates) -> Steps[Sharing]:
+def summarise(cache: Cache, candidates: BackendCandidates) -> Steps[Sharing]:
     """Compare what remote clusters share for a Service with its rows in the backends table."""
-    tallies, marks = defaultdict[str, _Tally](_Tally), cache.catalog.marks[roster.name]
-    for (cluster, address), shared in cache.remotes.backends[roster.name].items():
+    tallies, marks = defaultdict[str, _Tally](_Tally), cache.catalog.marks[candidates.name]
+    for (cluster, address), shared in cache.remotes.backends[candidates.name].items():
         tallies[cluster].ports.update((name, protocol) for name, protocol, port in shared.ports if port)
         tallies[cluster].families.add(family_of(address))
         yield
-    for address, members in roster.members.items():
+    for address, members in candidates.members.items():
         for member in members:
-            if member.cluster and roster.queues and not roster.queues.is_within_limit(member):
+            if member.cluster and candidates.queues and not candidates.queues.is_within_limit(member):
                 tallies[member.cluster].left_out += 1
-        for key, member in roster.at(address).items():
+        for key, member in candidates.at(address).items():
             row, tally = cache.tables.backends[key], tallies[member.cluster]
             mark, _ = marks.get(member.tag, (NO_OVERRIDE, 0))
             tally.states[row.state] += 1
@@ -53,5 +53,5 @@ def summarise(cache: Cache, roster: BackendCandidates) -> Steps[Sharing]:
             tally.marked += mark.state is not BackendState.ACTIVE or mark.weight == 0
         yield
     local = tallies.pop("", _Tally())
-    offers = {cluster: tally.offer(roster.service) for cluster, tally in tallies.items()}
-    return Sharing(roster.service, local.states.total(), local.serving, offers)
+    offers = {cluster: tally.offer(candidates.service) for cluster, tally in tallies.items()}
+    return Sharing(candidates.service, local.states.total(), local.serving, offers)

@@ -43,9 +43,9 @@ class Gateway:
         logging.getLogger("grpclib").setLevel(logging.WARNING)  # it logs every disconnection
         methods = {
             f"/etcdserverpb.{service}/{name}": Handler(
-                partial(self._guard, answer), cardinality, message(f"{name}Request"), message(f"{name}Response")
+                partial(self._guard, response), cardinality, message(f"{name}Request"), message(f"{name}Response")
             )
-            for service, name, cardinality, answer in (
+            for service, name, cardinality, response in (
                 ("KV", "Range", Cardinality.UNARY_UNARY, self._range),
                 ("Maintenance", "Status", Cardinality.UNARY_UNARY, self._status),
                 ("Watch", "Watch", Cardinality.STREAM_STREAM, self._watch),
@@ -53,7 +53,7 @@ class Gateway:
         }
         await Listener(methods, KEEPALIVE_SECONDS, self._peers.quota_owner).run(listening, tls)
 
-    async def _guard(self, answer: Callable[[Any, Any, Any], Awaitable[None]], stream: Any) -> None:
+    async def _guard(self, response: Callable[[Any, Any, Any], Awaitable[None]], stream: Any) -> None:
         certificate = stream.peer.cert()
         peer = self._peers.admit(certificate)
         if self._calls[peer] >= MAX_CALLS:
@@ -64,7 +64,7 @@ class Gateway:
                 if (request := await stream.recv_message()) is None:
                     raise GRPCError(Status.INVALID_ARGUMENT, "the gRPC call contains no request message")
                 self._peers.admit(certificate)  # access may have been revoked while the client delayed
-                await answer(stream, request, certificate)
+                await response(stream, request, certificate)
         except DecodeError as error:
             raise GRPCError(Status.INVALID_ARGUMENT, "failed to decode the request") from error
         except Compacted as error:
@@ -76,8 +76,8 @@ class Gateway:
         finally:
             self._calls[peer] -= 1
 
-    async def _range(self, stream: Any, asked: Any, _: Any) -> None:
-        await stream.send_message(await self._read(confine_range(asked, self._export)))
+    async def _range(self, stream: Any, requested: Any, _: Any) -> None:
+        await stream.send_message(await self._read(confine_range(requested, self._export)))
 
     async def _read(self, request: Any) -> Any:
         self._channel.begin_history()  # the remote cluster must detect a restore itself
@@ -94,8 +94,8 @@ class Gateway:
             header, version = (await self._read(message("RangeRequest")(key=self._export.encode()))).header, ""
         await stream.send_message(message("StatusResponse")(header=header, version=version))
 
-    async def _watch(self, stream: Any, asked: Any, certificate: Any) -> None:
-        request = confine_watch(asked, self._export, is_first=True)
+    async def _watch(self, stream: Any, requested: Any, certificate: Any) -> None:
+        request = confine_watch(requested, self._export, is_first=True)
         endpoint, watch = self._channel.open_stream("Watch/Watch", "WatchRequest", "WatchResponse")
 
         async def ask() -> None:

@@ -73,7 +73,7 @@ class Importer:
         self.bounds = bounds
         self._remote = remote
         self._store = store
-        self._commons = commons
+        self._resources = commons
         self._counters = counters
         self._admission = Admission(bounds, Quota(config), commons.addresses)
         self._allowance = TokenBucket(config.most_bytes_per_second, 2 * config.most_bytes)
@@ -114,13 +114,13 @@ class Importer:
         Raises:
             Unavailable: The local etcd does not respond.
         """
-        standing, secret = await self._store.open()
-        self._timers = Timers(self._remote, standing, self._commons.config.silent_seconds)
+        status, secret = await self._store.open()
+        self._timers = Timers(self._remote, status, self._resources.config.silent_seconds)
         self._dialler = Dialler(self._remote, secret, functools.cache(self._store.decrypt))  # its key may be retired
         self._expires_ns = self._dialler.expires_ns()
-        if standing.reach is Reach.REFUSED:
-            self._news.contradiction = standing.reason
-        self._news.trouble = standing.reason or NOT_READ_MESSAGE
+        if status.reach is Reach.REFUSED:
+            self._news.contradiction = status.reason
+        self._news.trouble = status.reason or NOT_READ_MESSAGE
         await self._revalidate_stored([Kind.NODES])
 
     async def run(self) -> None:
@@ -129,17 +129,17 @@ class Importer:
         Raises:
             Unavailable: The local etcd does not respond to the initial reads.
         """
-        async with self._commons.recalls:
+        async with self._resources.recalls:
             await self._revalidate_stored([Kind.IDENTITIES, Kind.ENDPOINTS, Kind.BACKENDS, Kind.ENCRYPTION])
-        config = self._commons.config
+        config = self._resources.config
         follower = ExportWatcher(
             bounds=self.bounds,
-            dial=self._commons.dial(self._dialler),
+            dial=self._resources.dial(self._dialler),
             inbox=self._inbox,
             news=self._news,
-            lists=self._commons.lists,
-            slow_lists=self._commons.slow_lists,
-            turns=self._commons.turns,
+            lists=self._resources.lists,
+            slow_lists=self._resources.slow_lists,
+            turns=self._resources.turns,
             counters=self._counters,
             max_bytes=max_held_bytes(config),
             allowance=TokenBucket(READ_RATE_FACTOR * config.most_bytes_per_second, 2 * max_held_bytes(config)),
@@ -154,7 +154,7 @@ class Importer:
         if Kind.IDENTITIES in kinds and stored.pop(unknown, None) != labels:
             self._unwritten[unknown] = labels
         offered = {key: as_exported(cluster, key, value) for key, value in stored.items()}
-        admitted = await self._commons.turns.run_job(self._admission.apply_changes(offered))
+        admitted = await self._resources.turns.run_job(self._admission.apply_changes(offered))
         wanted = dict.fromkeys(stored) | admitted
         self._unwritten |= {key: value for key, value in wanted.items() if value != stored.get(key, b"")}
 
@@ -179,7 +179,7 @@ class Importer:
     async def _apply(self, step: Step) -> None:
         admission, wholes, judged = self._admission, self._news.wholes, self._admission.judged
         rows = dict.fromkeys(admission.offered) | step.rows if step.is_whole else step.rows
-        changes = await self._commons.turns.run_job(admission.apply_changes(rows))
+        changes = await self._resources.turns.run_job(admission.apply_changes(rows))
         await self._store.write(changes)
         self._counters.changes += len(changes)
         self._wholes_written = wholes

@@ -67,9 +67,9 @@ class Store:
         self._prefixes = {
             kind.value: f"{each}{name}/" for kind, each in zip(Kind, imported_prefixes(keys), strict=True)
         }
-        self._standing_key = keys.standings + name
+        self._status_key = keys.standings + name
         self._fence = 0
-        self._standing = Standing()
+        self._state = Standing()
         self.capacity = transaction_capacity(etcd.limits)
 
     async def open(self) -> tuple[Standing, bytes | None]:
@@ -80,15 +80,15 @@ class Store:
         """
         secret = self._keys.secrets + self._name
         barrier = get_prefix(self._prefixes[Kind.NODES], limit=1)  # waits for all earlier transactions
-        found = await self._etcd.txn(Txn((), (get(self._standing_key), get(secret), barrier)))
+        found = await self._etcd.txn(Txn((), (get(self._status_key), get(secret), barrier)))
         for record in found.records:
-            if record.key == self._standing_key:
+            if record.key == self._status_key:
                 self._fence = record.mod_revision
                 try:
-                    self._standing = msgspec.json.decode(record.value, type=Standing)
+                    self._state = msgspec.json.decode(record.value, type=Standing)
                 except ValueError as error:
                     log.warning("failed to decode %s, will overwrite it: %s", record.key, error)
-        return self._standing, found.value(secret)
+        return self._state, found.value(secret)
 
     def decrypt(self, secret: bytes) -> bytes:
         """Decrypt the credentials that :meth:`open` returned, or raise Locked."""
@@ -113,8 +113,8 @@ class Store:
 
     async def write_status(self, standing: Standing) -> None:
         """Store the cluster's status, if it has changed."""
-        if standing != self._standing:
-            self._standing = standing
+        if standing != self._state:
+            self._state = standing
             await self._commit((), with_standing=True)
 
     async def remove(self) -> None:
@@ -140,12 +140,12 @@ class Store:
 
     async def _commit(self, operations: Sequence[Op], *, with_standing: bool = False) -> None:
         """Commit operations. A replica that has lost leadership retries until it is cancelled."""
-        key, backoff = self._standing_key, Backoff(FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
+        key, backoff = self._status_key, Backoff(FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
         while True:
             fence = self._fence
-            standing = [put(key, msgspec.json.encode(self._standing))] if with_standing else []
+            status = [put(key, msgspec.json.encode(self._state))] if with_standing else []
             try:
-                txn = Txn((*self._conditions, unchanged(key, fence)), (*operations, *standing), (get(key),))
+                txn = Txn((*self._conditions, unchanged(key, fence)), (*operations, *status), (get(key),))
                 outcome = await self._etcd.txn(txn)
             except Unavailable as error:
                 if not backoff.failures:

@@ -67,7 +67,7 @@ class Imports:
         self._keys = keys
         self._cache = cache
         self._leader_fence = leader_fence
-        self._commons = SharedResources(config, NodeAddresses(self._recheck_address), dial)
+        self._resources = SharedResources(config, NodeAddresses(self._recheck_address), dial)
         self._imports: dict[str, _Import] = {}
         self._counters: dict[str, Counters] = {}
 
@@ -119,7 +119,7 @@ class Imports:
     async def _reconcile_importers(self, connections: dict[str, Connection]) -> None:
         """Run one importer per connection. New ones start after all have claimed their nodes."""
         nodes, ours = tuple(self._cache.nodes.values()), self._cache.membership
-        self._commons.addresses.set_local(frozenset(_addresses(nodes)))
+        self._resources.addresses.set_local(frozenset(_addresses(nodes)))
         for name in sorted(self._imports.keys() - connections.keys()):
             await self._replace_importer(name, None)
         for name, connection in sorted(connections.items()):
@@ -134,7 +134,7 @@ class Imports:
         conditions = self._leader_fence, unchanged(self._keys.remotes + name, connection.revision)
         store = Store(self._etcd, self._keys, name, conditions, self._vault)
         counters = self._counters.setdefault(name, Counters())
-        return Importer(connection.remote, bounds, store=store, commons=self._commons, counters=counters)
+        return Importer(connection.remote, bounds, store=store, commons=self._resources, counters=counters)
 
     async def _replace_importer(self, name: str, successor: _Import | None) -> None:
         """Stop an importer. Its successor claims the node addresses before they are released."""

@@ -63,7 +63,7 @@ class Timers:
         self._left += seconds if self._remote.leave_seconds else 0.0
         reach = Reach.REFUSED if contradiction else self._reachability(has_pulsed)
         since_ns = now_ns - int(self._silence * 1e9) if reach is Reach.SILENT else now_ns
-        standing = replace(
+        status = replace(
             previous,
             reach=reach,
             reason="" if reach is Reach.READY else contradiction or trouble,
@@ -73,11 +73,11 @@ class Timers:
         )
         silence = self._silence if reach is not Reach.READY else 0.0
         if (
-            standing != previous
+            status != previous
             or _is_stale(previous.silent_seconds, silence)
             or _is_stale(previous.left_seconds, self._left)
         ):
-            self.standing = replace(standing, silent_seconds=silence, left_seconds=self._left)
+            self.standing = replace(status, silent_seconds=silence, left_seconds=self._left)
 
     def _reachability(self, has_pulsed: bool) -> Reach:
         if has_pulsed or (self.standing.reach is Reach.READY and self._silence < self._silent_seconds):

@@ -116,11 +116,11 @@ class MapCapacities:
         )
         return {node: self.known.get(node, int(PolicyLimit.ENTRIES)) for node in nodes}
 
-    def _record_response(self, node: NodeName, answer: MapList | Failure) -> None:
-        if not isinstance(answer, MapList):
-            log.debug("failed to get the map capacities of node %s: %s", node, answer)
+    def _record_response(self, node: NodeName, response: MapList | Failure) -> None:
+        if not isinstance(response, MapList):
+            log.debug("failed to get the map capacities of node %s: %s", node, response)
             return
-        for found in answer.maps:
+        for found in response.maps:
             if found.name == POLICY_MAP:
                 self.learn(node, found.max_entries)
 

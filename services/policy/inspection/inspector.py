@@ -167,15 +167,15 @@ class Inspector:
         return Isolations(await find(egress=False), await find(egress=True))
 
     async def _states(self, policies: Mapping[str, Traits], late: Set[NodeName]) -> dict[str, PolicyState]:
-        cluster, states, pace = self._enforcement(), {}, TimeSlice()
+        cluster, states, time_slice = self._enforcement(), {}, TimeSlice()
         selected = self._map_in_batches([*policies], lambda key: self._select(policies[key].subjects or ()))
         async for key, (identities, endpoints) in selected:
             traits = policies[key]
             has_subjects = traits.subjects is not None
-            stragglers = await self._find_lagging_nodes(late, key, identities if has_subjects else None, pace)
+            stragglers = await self._find_lagging_nodes(late, key, identities if has_subjects else None, time_slice)
             conditions = find_conditions(traits, cluster, endpoints=endpoints, is_late=bool(stragglers))
             states[key] = PolicyState(conditions, endpoints if has_subjects else None, stragglers, traits.unenforced)
-            await pace.maybe_yield()
+            await time_slice.maybe_yield()
         return states
 
     async def _count_conditions(self, policies: Sequence[Traits]) -> Counter[str]:
@@ -189,19 +189,19 @@ class Inspector:
         return Counter([each async for _, found in self._map_in_batches(policies, find) for each in found])
 
     async def _rollout_progress(self, policies: Mapping[str, Traits], late: Set[NodeName]) -> dict[str, Spread]:
-        counts, spreads, pace = self._informer.nodes.counts, {}, TimeSlice()
+        counts, spreads, time_slice = self._informer.nodes.counts, {}, TimeSlice()
         is_proven = cache(self._informer.ledger.is_confirmed)  # many policies are of one revision
         selected = self._map_in_batches([*policies], lambda key: self._select(policies[key].subjects or ()))
         async for key, (identities, _) in selected:
             nodes, revision, lacking = set[NodeName](), self._revision_of(key), 0
             for each in identities:
                 nodes.update(counts.get(each, ()))
-                await pace.maybe_yield()
+                await time_slice.maybe_yield()
             for node in nodes & late:
                 lacking += not is_proven(node, revision)
-                await pace.maybe_yield()
+                await time_slice.maybe_yield()
             spreads[key] = Spread(len(nodes), lacking)
-            await pace.maybe_yield()
+            await time_slice.maybe_yield()
         return spreads
 
     def _select(self, selectors: Iterable[Selector]) -> tuple[Set[Identity], int]:
@@ -222,18 +222,18 @@ class Inspector:
         return [peer for each in services.find([named]) for peer in peers_of(services.parts_of(each), deny=True)]
 
     async def _find_lagging_nodes(
-        self, late: Set[NodeName], key: str, subjects: Set[Identity] | None, pace: TimeSlice
+        self, late: Set[NodeName], key: str, subjects: Set[Identity] | None, time_slice: TimeSlice
     ) -> tuple[NodeName, ...]:
         """Return the first late nodes that lack a policy, or the enforcement mode."""
         informer, revision, lacking = self._informer, self._revision_of(key), list[NodeName]()
         nodes = set(late if subjects is None else ())
         for subject in subjects if late and subjects else ():
             nodes |= informer.nodes.counts.get(subject, {}).keys() & late
-            await pace.maybe_yield()
+            await time_slice.maybe_yield()
         for node in sorted(nodes):
             if len(lacking) < MAX_STRAGGLERS and not informer.ledger.is_confirmed(node, revision):
                 lacking.append(node)
-            await pace.maybe_yield()
+            await time_slice.maybe_yield()
         return tuple(lacking)
 
     def _revision_of(self, key: str) -> Revision:

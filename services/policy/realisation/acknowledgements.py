@@ -24,7 +24,7 @@ async def receive_acknowledgements(
     bus: Bus, ledger: RealisationLedger, learn_capacity: Callable[[NodeName, int], None], progressed: Broadcast
 ) -> None:
     """Record the agents' enforced revisions and policy map capacities until cancelled."""
-    decoder, pace = msgspec.json.Decoder(Acknowledgement), TimeSlice()
+    decoder, time_slice = msgspec.json.Decoder(Acknowledgement), TimeSlice()
 
     async def deliver(message: Msg) -> None:
         try:
@@ -42,7 +42,7 @@ async def receive_acknowledgements(
             return
         learn_capacity(acknowledgement.node, acknowledgement.capacity)
         progressed.notify()
-        await pace.maybe_yield()  # queued messages are delivered without a pause
+        await time_slice.maybe_yield()  # queued messages are delivered without a pause
 
     async with bus.subscribed(bus.subjects.ack(), deliver):
         await asyncio.Event().wait()

@@ -71,14 +71,14 @@ class RevisionWaiter:
     async def stragglers(self, timeout_seconds: float) -> tuple[NodeName, ...]:
         """Return the nodes that lack the newest revision after a wait."""
         ledger, deadline = self.ledger, asyncio.get_running_loop().time() + timeout_seconds
-        revision, pace = ledger.newest, TimeSlice()
+        revision, time_slice = ledger.newest, TimeSlice()
         late = sorted(await run_sliced(ledger.find_lagging_nodes(revision)) | ledger.unproven)
         is_proven = partial(ledger.is_confirmed, revision=revision)
         with suppress(TimeoutError):
             async with asyncio.timeout_at(deadline):
                 while not await self._wait_for_nodes(late, is_proven, 0 if ledger.unproven else POLL_AFTER_SECONDS):
                     await self._poll_nodes(late, revision)
-        await _remove_done(late, is_proven, pace)
+        await _remove_done(late, is_proven, time_slice)
         return tuple(late)
 
     async def _is_current(self) -> bool:
@@ -127,7 +127,7 @@ class RevisionWaiter:
 
         Unrelated updates do not extend the timeout, because a large cluster always has some.
         """
-        pace = TimeSlice()
+        time_slice = TimeSlice()
         while True:
             count = len(late)
             with suppress(TimeoutError):
@@ -135,14 +135,14 @@ class RevisionWaiter:
                     while late:
                         await self.progressed.wait_until(lambda: is_done(late[-1]))
                         late.pop()
-                        await pace.maybe_yield()
-            await _remove_done(late, is_done, pace)
+                        await time_slice.maybe_yield()
+            await _remove_done(late, is_done, time_slice)
             if not MANY_NODES < len(late) < count:
                 return not late
 
     async def _poll_nodes(self, nodes: list[NodeName], revision: Revision) -> None:
         """Ask nodes whether they enforce all policy up to a revision."""
-        revision, pause_seconds = max(revision, self.ledger.start_revision), 0.05
+        revision, delay_seconds = max(revision, self.ledger.start_revision), 0.05
 
         def report(node: NodeName, outcome: Empty | Failure) -> None:
             nonlocal delay_seconds
@@ -150,15 +150,15 @@ class RevisionWaiter:
                 self.ledger.record_confirmed(node, revision, time.time_ns())
             else:
                 log.debug("failed to confirm that node %s enforces policy revision %d: %s", node, revision, outcome)
-                pause_seconds = POLL_AFTER_SECONDS
+                delay_seconds = POLL_AFTER_SECONDS
 
         request = AwaitPolicy(revision, POLL_TIMEOUT_SECONDS - POLL_AFTER_SECONDS)
         await Fanout(self.bus, AGENT_POLICY_WAIT, request).stream(nodes, POLL_TIMEOUT_SECONDS, report)
-        await asyncio.sleep(pause_seconds)
+        await asyncio.sleep(delay_seconds)
 
 
-async def _remove_done(late: list[NodeName], is_done: Callable[[NodeName], bool], pace: TimeSlice) -> None:
+async def _remove_done(late: list[NodeName], is_done: Callable[[NodeName], bool], time_slice: TimeSlice) -> None:
     for place in reversed(range(len(late))):
         if is_done(late[place]):
             del late[place]
-        await pace.maybe_yield()
+        await time_slice.maybe_yield()

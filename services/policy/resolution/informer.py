@@ -160,15 +160,15 @@ class PolicyInformer(BaseInformer):
 
         async with self.turns.lock:
             await self.turns.run_in_thread(load)
-            pace = TimeSlice()
+            time_slice = TimeSlice()
             self.nodes.replace(nodes)
-            await pace.maybe_yield()
+            await time_slice.maybe_yield()
             self.stored.clear()
             self.stored.update(stored)
             self.journal.reset(self.stored)
-            await pace.maybe_yield()
+            await time_slice.maybe_yield()
             self.policies.reset({key: each.row for key, each in stored.items()}, step.revision, self.mirror.epoch)
-            await pace.maybe_yield()
+            await time_slice.maybe_yield()
             self.resolved.reset({}, step.revision, self.mirror.epoch)
             newest = max((each.revision for each in stored.values()), default=Revision(0))
             self.ledger.start(Revision(step.revision), newest=newest, nodes=self.nodes.nodes)
@@ -179,7 +179,7 @@ class PolicyInformer(BaseInformer):
             (revision, [self._read(event.key, None if event.removed else event.record.value) for event in some])
             for revision, some in revisions
         )
-        pace = TimeSlice()
+        time_slice = TimeSlice()
         while some := list(islice(read, REVISIONS_PER_BATCH)):
             batch = [
                 (Revision(revision), [event for event in events if event is not None]) for revision, events in some
@@ -190,7 +190,7 @@ class PolicyInformer(BaseInformer):
                 for (revision, events), changes in zip(batch, resolved, strict=True):
                     await self._commit(revision, events, changes, stored_ns)
                     self.revision = revision
-                    await pace.maybe_yield()
+                    await time_slice.maybe_yield()
             self.progressed.notify()
         self.policies.commit(step.revision, {})
         self.resolved.commit(step.revision, {})
@@ -205,7 +205,7 @@ class PolicyInformer(BaseInformer):
     async def _commit(
         self, revision: Revision, events: Sequence[Event], resolved: ResolvedChanges, stored_ns: int
     ) -> None:
-        pace, policies = TimeSlice(), self._index_events(events)
+        time_slice, policies = TimeSlice(), self._index_events(events)
         if policies:
             self.journal.record(revision, policies, self.stored, [*filterfalse(is_shared_set, resolved.subjects)])
         for key, row in policies.items():
@@ -225,7 +225,7 @@ class PolicyInformer(BaseInformer):
             self.ledger.record_identity_change(
                 revision, identities_of(events), resolved.subjects, stored_ns, is_by_pods=by_pods
             )
-        await pace.maybe_yield()
+        await time_slice.maybe_yield()
         if LayoutEvent() in events:
             self.resolved.reset({}, revision, self.mirror.epoch)
         outside = any(map(_changes_prefixes, events))

@@ -82,7 +82,7 @@ class Rows(Mapping[str, Mapping[SubjectKey, PolicyEntry]]):
         if not shard.isdecimal():
             raise KeyError(shard)
         subject = Identity(int(shard))
-        tried = [trial.differences[subject] for trial in self.trials() if subject in trial.differences]
+        tried = [dry_run.differences[subject] for dry_run in self.trials() if subject in dry_run.differences]
         state = {} if tried and not self.current().size(subject) else self.current().map_state(subject)
         for difference in reversed(tried):
             difference.revert(state)
@@ -177,7 +177,7 @@ class EngineResolver:
     @property
     def pending_dry_runs(self) -> list[DesiredPolicies]:
         """The changes of all pending trials, oldest first."""
-        return [trial.desired for trial in self._trials]
+        return [dry_run.desired for dry_run in self._trials]
 
     def size(self, subject: Identity) -> int:
         """Return a subject's number of entries, including all pending trials."""
@@ -205,7 +205,7 @@ class EngineResolver:
             self._roll_back_from(place)
 
     def _find_dry_run(self, desired: DesiredPolicies) -> int | None:
-        return next((place for place, trial in enumerate(self._trials) if trial.desired == desired), None)
+        return next((place for place, dry_run in enumerate(self._trials) if dry_run.desired == desired), None)
 
     def _dry_run(self, desired: DesiredPolicies) -> DryRun:
         place = self._find_dry_run(desired)
@@ -223,9 +223,9 @@ class EngineResolver:
         new_names, problem = self._names_by_spec(desired) - old_names, self._layer7_problem(desired, differences)
         sets_of = self._engine.shared_sets_of if self._engine.shared_sets.numbers else None
         sizes = EntryCounts(before, after, self._names_before(differences), new_names, problem, sets_of)
-        trial = DryRun(dict(desired), undo, differences, sizes, bool(provisional))
-        self._trials.append(trial)
-        return trial
+        dry_run = DryRun(dict(desired), undo, differences, sizes, bool(provisional))
+        self._trials.append(dry_run)
+        return dry_run
 
     def _layer7_problem(self, keys: Iterable[str], differences: Differences) -> tuple[str, str] | None:
         """Return a policy whose HTTP and TLS rules have just overflowed, and the reason."""

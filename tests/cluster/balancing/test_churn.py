@@ -87,7 +87,7 @@ def test_fault_during_backend_churn_loses_no_flow_or_update(site: Site, churn: C
 
 @pytest.mark.timeout(800)
 def test_no_connection_fails_while_backends_churn(churn: Churn) -> None:
-    with under_load([way for way in churn.ways if way.target.protocol == "tcp"], pause_seconds=0) as load:
+    with under_load([way for way in churn.ways if way.target.protocol == "tcp"], delay_seconds=0) as load:
         while (load.made < CONNECTIONS or churn.steps < 4) and not load.failures:
             churn.step(load)
     assert len(load.answered) == 4

@@ -30,12 +30,12 @@ pytestmark = pytest.mark.timeout(1200)
 
 
 @contextmanager
-def repeating(step, pause_seconds):
+def repeating(step, delay_seconds):
     """Call ``step`` with 1, 2, ... in a thread during the block; yields the completed numbers."""
     stop, done = threading.Event(), []
 
     def run():
-        while not stop.wait(pause_seconds):
+        while not stop.wait(delay_seconds):
             step(len(done) + 1)
             done.append(len(done) + 1)
 

@@ -45,7 +45,7 @@ specs:
 
 @asynccontextmanager
 async def new_flows(
-    client: Machine, address: str, port: int, *, pause_seconds: float = 0.005
+    client: Machine, address: str, port: int, *, delay_seconds: float = 0.005
 ) -> AsyncIterator[PacketCounts]:
     """Send one datagram from each new socket, and wait for its echo, for the block."""
     loop, tally, stop = asyncio.get_running_loop(), PacketCounts(), asyncio.Event()
@@ -61,7 +61,7 @@ async def new_flows(
                 except OSError:
                     continue
                 tally.received += 1
-            await asyncio.sleep(pause_seconds)
+            await asyncio.sleep(delay_seconds)
 
     task = asyncio.create_task(exchange())
     try:

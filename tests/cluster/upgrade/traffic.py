@@ -111,7 +111,7 @@ async def run_traffic(
         for client, address, port in allowed:
             established = steady_udp(machines[client], address, port, per_second=50)
             watched.allowed[f"{client} to {address}, established"] = await stack.enter_async_context(established)
-            fresh = new_flows(machines[client], address, port, pause_seconds=0.05)
+            fresh = new_flows(machines[client], address, port, delay_seconds=0.05)
             watched.allowed[f"{client} to {address}, new"] = await stack.enter_async_context(fresh)
         sender = asyncio.create_task(_send_denied(watched, machines, list(denied)))
         try:

@@ -70,11 +70,11 @@ async def test_all_written_identity_keys_are_republished_after_etcd_restore() ->
         await requests.publish(PublishEndpoint(endpoint, (f"app={number}",), incarnation))
     etcd.set(KEYS.identity_unused(Identity(256)), b"")
     cache = IdentityCache(KEYS)
-    survivors = rows_to_restore(KEYS, cache)
-    written = tuple(record for record in etcd.records.values() if record.key.startswith(survivors.prefixes))
+    live_rows = rows_to_restore(KEYS, cache)
+    written = tuple(record for record in etcd.records.values() if record.key.startswith(live_rows.prefixes))
     apply_events(cache, Reset(etcd.revision, written), Unreadable())
     assert len(written) > 5
-    assert plan_writes(dict(survivors.rows()), written) == []
+    assert plan_writes(dict(live_rows.rows()), written) == []
 
 
 @in_fake_time

@@ -423,10 +423,10 @@ async def test_all_written_ipam_keys_are_republished_after_etcd_restore() -> Non
         await replica.grants.register(request(name, ipv4))
     await replica.removal.remove(N1)
     replica.catch_up()
-    survivors = replica.cache.survivors
-    written = [each for each in replica.etcd.records.values() if each.key.startswith(survivors.prefixes)]
+    live_rows = replica.cache.live_rows
+    written = [each for each in replica.etcd.records.values() if each.key.startswith(live_rows.prefixes)]
     assert len(written) > 3
-    assert plan_writes(survivors.rows(), written) == []
+    assert plan_writes(live_rows.rows(), written) == []
 
 
 @in_fake_time

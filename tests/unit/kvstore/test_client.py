@@ -201,7 +201,7 @@ async def test_etcd_client_waits_for_server_that_starts_late(server: Server) -> 
 
     async def connect() -> int:
         config = EtcdConfig(endpoints=(server.address,), timeout_seconds=0.3)
-        async with connect_kvstore(config, patience_seconds=60) as etcd:
+        async with connect_kvstore(config, timeout_seconds=60) as etcd:
             return await etcd.put("a", b"")
 
     connecting = asyncio.create_task(connect())

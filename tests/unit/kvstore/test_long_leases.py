@@ -14,11 +14,11 @@ from tests.fakes.etcd import FakeEtcd
 @asynccontextmanager
 async def candidate(etcd: FakeEtcd, name: str, *, is_starved: bool = False) -> AsyncIterator[Election]:
     """Run a single replica, or one of several starved replicas."""
-    tempo = LeaseTiming(now)
+    timing = LeaseTiming(now)
     if is_starved:
-        tempo.record_stall()
-        tempo.record_stall()
-    election = Election(etcd, "leader", name, prefers_long_lease=not is_starved, tempo=tempo, clock=now)
+        timing.record_stall()
+        timing.record_stall()
+    election = Election(etcd, "leader", name, prefers_long_lease=not is_starved, timing=timing, clock=now)
     task = asyncio.create_task(election.run())
     try:
         await asyncio.sleep(0.2)

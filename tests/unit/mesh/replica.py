@@ -51,7 +51,7 @@ class Replica:
         self.connections = Connections(etcd, KEYS, self.cache, self.shares.cluster_ips)
         tables = (TablePublisher(bus, CLUSTERS), TablePublisher(bus, REMOTE_NODES))
         mirror = Mirror(etcd, KEYS, "mesh", clock=now)
-        self.informer = Informer(mirror, self.cache.prefixes, self.cache, tables, self.cache.survivors)
+        self.informer = Informer(mirror, self.cache.prefixes, self.cache, tables, self.cache.live_rows)
         self.exporter = Exporter(
             etcd=etcd,
             keys=KEYS,

@@ -50,7 +50,7 @@ class FakeNode:
         self.seen: list[Flow] = []
         self.answer_seconds = 0.001
         self.hangs = False
-        self.pause_seconds = 0.2
+        self.delay_seconds = 0.2
 
     def restart(self) -> None:
         """Forget the ring and the observers, as a new agent process does."""
@@ -81,7 +81,7 @@ class FakeNode:
 
     async def _publish(self) -> None:
         while True:
-            await asyncio.sleep(self.pause_seconds)
+            await asyncio.sleep(self.delay_seconds)
             self.see(0)
             for stream, batch in self.observers.take_batches():
                 if self.bus.connected and not self.hangs:

@@ -48,7 +48,7 @@ async def test_switch_from_past_to_live_flows_has_no_gap_or_duplicate(number: in
 async def test_live_flow_stream_sorts_flows_under_clock_skew_without_dropping_late_ones() -> None:
     async with running_nodes() as nodes:
         for node, skew_ms in zip(nodes, (-200, 0, 200), strict=True):
-            node.skew_ns, node.pause_seconds = skew_ms * 10**6, 0.17 - skew_ms / 10**4
+            node.skew_ns, node.delay_seconds = skew_ms * 10**6, 0.17 - skew_ms / 10**4
             node.see(50)
         async with nodes.following(number=150) as items:
             await asyncio.sleep(0.01)

@@ -86,7 +86,7 @@ async def test_flow_query_reports_hung_node_once_until_it_recovers() -> None:
         assert await nodes.ask() == without
         assert now() - began == pytest.approx(STALE_REPLY_SECONDS, abs=0.01)
         for node in nodes:
-            node.pause_seconds = 600
+            node.delay_seconds = 600
         await asyncio.sleep(3600)
         nodes[1].hangs = nodes[2].hangs = False
         assert await nodes.ask() == [flows]

@@ -19,27 +19,27 @@ KEYS = Keys("test")
 async def test_replica_is_healthy_only_while_nats_and_etcd_respond() -> None:
     bus, etcd = Broker().bus(), FakeEtcd(now)
     mirror = Mirror(etcd, KEYS, "tests", clock=now)
-    vitals = HealthChecks(mirror, StallDetector(bus, now))
-    assert vitals.degraded_reason() == "etcd has not responded yet"
+    checks = HealthChecks(mirror, StallDetector(bus, now))
+    assert checks.degraded_reason() == "etcd has not responded yet"
 
     async def follow() -> None:
         async for _ in mirror.follow((KEYS.nodes,)):
             pass
 
-    tasks = [asyncio.create_task(follow()), asyncio.create_task(vitals.run())]
+    tasks = [asyncio.create_task(follow()), asyncio.create_task(checks.run())]
     for _ in range(50):
         await asyncio.sleep(0.3)
-        assert vitals.degraded_reason() == ""
+        assert checks.degraded_reason() == ""
     bus.disconnect()
     await asyncio.sleep(2 * MAX_SILENCE_SECONDS)
-    assert vitals.degraded_reason().startswith("the bus has not answered for")
+    assert checks.degraded_reason().startswith("the bus has not answered for")
     bus.reconnect()
     await asyncio.sleep(1)
-    assert vitals.degraded_reason() == ""
+    assert checks.degraded_reason() == ""
     etcd.away = True
     await asyncio.sleep(2 * MAX_SILENCE_SECONDS)
-    assert vitals.degraded_reason().startswith("etcd has been silent for")
+    assert checks.degraded_reason().startswith("etcd has been silent for")
     etcd.away = False
     await asyncio.sleep(1)
-    assert vitals.degraded_reason() == ""
+    assert checks.degraded_reason() == ""
     await end(*tasks)

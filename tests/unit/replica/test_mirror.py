@@ -35,8 +35,8 @@ class Follower:
         return {key: value for key, value in self._rows.items() if key.startswith((KEYS.endpoints, KEYS.policies))}
 
     async def run(self) -> None:
-        survivors = LiveRows((KEYS.endpoints,), self._surviving)
-        async for step in self.mirror.follow((KEYS.endpoints, KEYS.policies), survivors):
+        live_rows = LiveRows((KEYS.endpoints,), self._surviving)
+        async for step in self.mirror.follow((KEYS.endpoints, KEYS.policies), live_rows):
             self.revisions.append(step.revision)
             if isinstance(step, Reset):
                 self._rows = {record.key: record.value for record in step.records}
@@ -209,9 +209,9 @@ async def test_replica_adopts_etcd_restore_epoch_that_changes_during_startup() -
 
 @in_fake_time
 async def test_starting_component_waits_until_live_state_is_rewritten_to_restored_etcd() -> None:
-    async def write_slowly(etcd: FakeEtcd, survivors: LiveRows) -> None:
+    async def write_slowly(etcd: FakeEtcd, live_rows: LiveRows) -> None:
         await asyncio.sleep(60)
-        await restore_rows(etcd, survivors)
+        await restore_rows(etcd, live_rows)
 
     etcd = populated()
     backup = etcd.back_up()

@@ -115,7 +115,7 @@ async def test_rpc_queue_delay_estimate_stays_bounded_with_slow_nats_server() ->
         setting.bus.answers_after = 1.25
         await asyncio.sleep(60)
         assert setting.pauses.max_delay() <= 2.5
-        assert setting.pauses.tempo.is_starved
+        assert setting.pauses.timing.is_starved
 
 
 @in_fake_time
@@ -126,14 +126,14 @@ async def test_process_counts_as_cpu_starved_temporarily_after_two_stalls() -> N
             await asyncio.sleep(1)
             setting.pause(3)
             await asyncio.sleep(seconds)
-            seen.append(setting.pauses.tempo.is_starved)
+            seen.append(setting.pauses.timing.is_starved)
         assert seen == [False, True, False]
 
 
 @in_fake_time
 async def test_sole_replica_detects_own_stall_despite_pinging_nats_rarely() -> None:
     async with running() as setting:
-        setting.pauses.tempo.is_alone = True
+        setting.pauses.timing.is_alone = True
         assert StallDetector.of(setting.bus, now) is setting.pauses
         for _ in range(100):
             await asyncio.sleep(0.2)

@@ -200,7 +200,7 @@ class ConntrackGc:
             FlowTable(objects.map(maps.CT6), Ct6Key.unpack_each, unpack_ip, 1),
         )
         self._gateways = objects.map(maps.GATEWAYS)
-        self._twins = [PairedEntries(table.map, partial(self._gateways.lookup, table.family)) for table in self._tables]
+        self._pairs = [PairedEntries(table.map, partial(self._gateways.lookup, table.family)) for table in self._tables]
         self.loads = BackendLoads(objects, lambda: self.external.loads)
         self.external = ExternalFlows(objects, clock_ticks)
         self._quota = quota
@@ -235,7 +235,7 @@ class ConntrackGc:
         flow.
         """
         for table in self._tables:
-            yield from starmap(self._twins[table.family].merge_pairs, table.map.batches(BATCH_SIZE))
+            yield from starmap(self._pairs[table.family].merge_pairs, table.map.batches(BATCH_SIZE))
 
     async def flow_addresses(self) -> set[int]:
         """Return the addresses of all flows, read in small steps.
@@ -332,7 +332,7 @@ class ConntrackGc:
                 share = quota_index(entry, table.family)
                 space = Space.CROWDED if share in crowded else usual
                 if entry.role & SERVICE_ENTRY:
-                    back = self._twins[table.family].backend_entry_of(key, entry)
+                    back = self._pairs[table.family].backend_entry_of(key, entry)
                     is_dead = not back or is_over(*back, space, now)
                 else:
                     is_dead = is_over(key, entry, space, now) or (

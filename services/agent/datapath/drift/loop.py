@@ -43,20 +43,20 @@ class DriftLoop:
     """Runs drift checks periodically. The supervisor runs ``run``.
 
     Args:
-        looks: The checks, keyed by the name of the state that each reads.
+        checks: The checks, keyed by the name of the state that each reads.
         seconds: Interval between two rounds of checks.
     """
 
     def __init__(
         self,
-        looks: Mapping[str, DriftCheck],
+        checks: Mapping[str, DriftCheck],
         reporter: DriftReporter,
         *,
         seconds: float,
         clock: Callable[[], float] = time.monotonic,
         sleep: Sleep = asyncio.sleep,
     ) -> None:
-        self._looks = looks
+        self._checks = checks
         self._reporter = reporter
         self._seconds = seconds
         self._clock = clock
@@ -78,7 +78,7 @@ class DriftLoop:
 
     async def check_drift(self) -> None:
         """Run each check once. A check that fails does not stop the others."""
-        for noun, look in self._looks.items():
+        for noun, look in self._checks.items():
             try:
                 for drift in await look():
                     self._reporter.report(drift)

@@ -42,8 +42,8 @@ class Drift(NamedTuple):
 
 def summarise_drift(part: str, differences: Iterable[str], total: int) -> Drift:
     """Build a report of ``total`` differences, formatting only the first MAX_REPORTED."""
-    told = tuple(islice(differences, MAX_REPORTED))
-    return Drift(part, told, total - len(told))
+    reported = tuple(islice(differences, MAX_REPORTED))
+    return Drift(part, reported, total - len(reported))
 
 
 @dataclass(slots=True)

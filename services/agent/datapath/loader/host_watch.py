@@ -84,20 +84,20 @@ class HostWatch:
         """Note changes of addresses, and of devices other than those of pods, until cancelled."""
         with Monitor(
             Subject.LINKS | Subject.ADDRESSES, ignores=lambda notice: bool(POD_DEVICE.fullmatch(link_name(notice)))
-        ) as notices:
+        ) as notifications:
             self._record_change()  # for changes since the agent's start
-            await notices.watch(self._record_change)
+            await notifications.watch(self._record_change)
 
     async def watch_sysctls(self) -> None:
         """Note when forwarding is turned off, until cancelled."""
-        with Monitor(Subject.NETCONF, RTM_NEWNETCONF, lambda notice: not turns_off_forwarding(notice)) as notices:
-            await notices.watch(self._wakeup.set)
+        with Monitor(Subject.NETCONF, RTM_NEWNETCONF, lambda notice: not turns_off_forwarding(notice)) as notifications:
+            await notifications.watch(self._wakeup.set)
 
     async def watch_ipsec(self) -> None:
         """Note changes of IPsec policies, until cancelled."""
         try:
-            with Monitor(XFRMGRP_POLICY, protocol=NETLINK_XFRM) as notices:
-                await notices.watch(self._wakeup.set)
+            with Monitor(XFRMGRP_POLICY, protocol=NETLINK_XFRM) as notifications:
+                await notifications.watch(self._wakeup.set)
         except OSError as error:
             log.info("failed to watch IPsec policies, will poll them instead (setting 'drift_seconds'): %s", error)
         await asyncio.Event().wait()

@@ -28,8 +28,8 @@ class ProgramWatch:
     async def watch_filters(self) -> None:
         """Note changes of filters, and deleted qdiscs, until cancelled."""
         kinds = RTM_DELQDISC, RTM_NEWTFILTER, RTM_DELTFILTER
-        with Monitor(Subject.TC, ignores=lambda notice: TYPE.unpack_from(notice)[0] not in kinds) as notices:
-            await notices.watch(self._changed.set)
+        with Monitor(Subject.TC, ignores=lambda notice: TYPE.unpack_from(notice)[0] not in kinds) as notifications:
+            await notifications.watch(self._changed.set)
 
     async def watch_pins(self) -> None:
         """Note changes of the pins, until cancelled."""

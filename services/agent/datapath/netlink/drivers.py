@@ -53,8 +53,8 @@ def transmits_xdp(ifindex: int) -> bool:
 
 def _query_int(family: int, command: int, subject: bytes, wanted: int) -> int:
     with RtNetlink(NETLINK_GENERIC) as netlink:
-        answer = netlink.get(family, GENLMSGHDR.pack(command, 1) + subject)
-    return int.from_bytes(attributes(answer[GENLMSGHDR.size :])[wanted], sys.byteorder)
+        response = netlink.get(family, GENLMSGHDR.pack(command, 1) + subject)
+    return int.from_bytes(attributes(response[GENLMSGHDR.size :])[wanted], sys.byteorder)
 
 
 def _text(value: bytes) -> str:

@@ -69,9 +69,9 @@ class Monitor:
         counts = False
         while True:
             try:
-                notice = self._socket.recv(RECEIVE_BYTES)
-                (kind,) = TYPE.unpack_from(notice)
-                counts = counts or (self._kind in (0, kind) and not self._ignores(notice))
+                notification = self._socket.recv(RECEIVE_BYTES)
+                (kind,) = TYPE.unpack_from(notification)
+                counts = counts or (self._kind in (0, kind) and not self._ignores(notification))
             except BlockingIOError:
                 return counts
             except OSError as error:
@@ -79,22 +79,22 @@ class Monitor:
                     raise
                 counts = True
 
-    async def watch(self, notice: Callable[[], None]) -> None:
-        """Call ``notice`` after each change, perhaps once for several, until cancelled."""
+    async def watch(self, notification: Callable[[], None]) -> None:
+        """Call ``notification`` after each change, perhaps once for several, until cancelled."""
         while True:
             await wait_readable(self._socket)
             if self.drain():
-                notice()
+                notification()
 
 
-def turns_off_forwarding(notice: bytes) -> bool:
+def turns_off_forwarding(notification: bytes) -> bool:
     """Return true if an RTM_NEWNETCONF says that the host or a device does not forward."""
-    return attributes(notice[HEADER.size + 4 :]).get(NETCONFA_FORWARDING) == bytes(4)
+    return attributes(notification[HEADER.size + 4 :]).get(NETCONFA_FORWARDING) == bytes(4)
 
 
-def link_name(notice: bytes) -> str:
+def link_name(notification: bytes) -> str:
     """Return the name of the device in a notice about a link, or an empty text for another one."""
-    if TYPE.unpack_from(notice)[0] not in (RTM_NEWLINK, RTM_DELLINK):
+    if TYPE.unpack_from(notification)[0] not in (RTM_NEWLINK, RTM_DELLINK):
         return ""
-    name = attributes(notice[HEADER.size + IFINFOMSG.size :]).get(IFLA_IFNAME, b"")
+    name = attributes(notification[HEADER.size + IFINFOMSG.size :]).get(IFLA_IFNAME, b"")
     return name.rstrip(b"\0").decode(errors="replace")

@@ -77,10 +77,10 @@ def mac_of(name: str) -> str:
     """Return the MAC address of a device in the thread's namespace; empty if there is none."""
     with socket.socket() as probe:
         try:
-            answer = ioctl(probe, _SIOCGIFHWADDR, name.encode().ljust(_IFREQ_BYTES, b"\0"))
+            response = ioctl(probe, _SIOCGIFHWADDR, name.encode().ljust(_IFREQ_BYTES, b"\0"))
         except OSError:
             return ""
-    return answer[_ADDRESS].hex(":")
+    return response[_ADDRESS].hex(":")
 
 
 def read_links(netlink: RtNetlink) -> dict[int, Link]:
@@ -110,8 +110,8 @@ def read_carrier(index: int) -> Carrier:
 
 def netns_id(netlink: RtNetlink, netns: int) -> int:
     """Return the ID of a network namespace (a descriptor) in the socket's namespace, or -1."""
-    answer = netlink.get(RTM_GETNSID, bytes(4) + attribute(NETNSA_FD, struct.pack("=I", netns)))
-    return _signed(attributes(answer[4:])[NETNSA_NSID])
+    response = netlink.get(RTM_GETNSID, bytes(4) + attribute(NETNSA_FD, struct.pack("=I", netns)))
+    return _signed(attributes(response[4:])[NETNSA_NSID])
 
 
 def _signed(value: bytes) -> int:

@@ -59,10 +59,10 @@ class SockDiag(RtNetlink):
         if 0 < len(peers) <= MAX_FILTERED:
             options += attribute(REQ_BYTECODE, _build_peer_filter(peers))
         for family in (AF_INET, AF_INET6):
-            for answer in self.dump(SOCK_DIAG_BY_FAMILY, REQUEST.pack(family, protocol, OPEN_STATES, b"") + options):
-                (socket_id,) = RESPONSE.unpack_from(answer)
+            for response in self.dump(SOCK_DIAG_BY_FAMILY, REQUEST.pack(family, protocol, OPEN_STATES, b"") + options):
+                (socket_id,) = RESPONSE.unpack_from(response)
                 low, high = COOKIE.unpack(socket_id)
-                stored = answer[RESPONSE.size :]
+                stored = response[RESPONSE.size :]
                 for kind in (STORAGES, STORAGE, STORAGE_VALUE):
                     stored = attributes(stored).get(kind, b"")
                 yield ConnectedSocket(high << 32 | low, stored, REQUEST.pack(family, protocol, OPEN_STATES, socket_id))
@@ -70,8 +70,8 @@ class SockDiag(RtNetlink):
     def peers(self) -> Iterator[bytes]:
         """Yield the 16-byte peer addresses of all connected TCP and UDP sockets."""
         for family, protocol in product((AF_INET, AF_INET6), (IPPROTO_TCP, IPPROTO_UDP)):
-            for answer in self.dump(SOCK_DIAG_BY_FAMILY, REQUEST.pack(family, protocol, OPEN_STATES, b"")):
-                (address,) = PEER.unpack_from(answer)
+            for response in self.dump(SOCK_DIAG_BY_FAMILY, REQUEST.pack(family, protocol, OPEN_STATES, b"")):
+                (address,) = PEER.unpack_from(response)
                 yield address if family == AF_INET6 else IPV4_MAPPED + address[:4]
 
     def destroy(self, sockets: Iterable[ConnectedSocket]) -> int:

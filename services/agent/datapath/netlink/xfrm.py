@@ -18,9 +18,9 @@ def has_ipsec_policies() -> bool:
     """Return true if the thread's network namespace has policies other than those of sockets."""
     try:
         with RtNetlink(NETLINK_XFRM) as netlink:
-            answer = netlink.get(XFRM_MSG_GETSPDINFO, bytes(4))
+            response = netlink.get(XFRM_MSG_GETSPDINFO, bytes(4))
     except OSError as error:
         if error.errno == errno.EPROTONOSUPPORT:
             return False
         raise
-    return any(struct.unpack_from("=3I", attributes(answer[4:])[XFRMA_SPD_INFO]))  # in, out, forward
+    return any(struct.unpack_from("=3I", attributes(response[4:])[XFRMA_SPD_INFO]))  # in, out, forward

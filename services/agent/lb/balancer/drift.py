@@ -39,13 +39,13 @@ class ServiceDrift:
 
     async def check_drift(self) -> list[Drift]:
         """Check the next part of the maps. Any difference triggers a full read and a repair."""
-        steps, pace = list[str](), TimeSlice()
+        steps, time_slice = list[str](), TimeSlice()
         for step in islice(self._round, ENTRIES_PER_CHECK):
             if self._maps.is_stale:
                 return []
             steps.append(step)
             if not len(steps) % BATCH_SIZE:
-                await pace.maybe_yield()
+                await time_slice.maybe_yield()
         if wrong := list(filter(None, steps)):
             self._maps.is_stale = True
             self._reconciler.wake()

@@ -168,9 +168,9 @@ class BalancerSubsystem(Subsystem):
     async def _sweep(self) -> None:
         while True:
             await self.reconciler.written.wait_until(lambda: self.maps.has_retired)
-            pause = PRESSURE_SWEEP_SECONDS if self.maps.is_over_half_full else SWEEP_SECONDS
+            delay = PRESSURE_SWEEP_SECONDS if self.maps.is_over_half_full else SWEEP_SECONDS
             await self.maps.sweep(lambda: self._kernel.readers.run(synchronize_rcu))
-            await asyncio.sleep(pause)
+            await asyncio.sleep(delay)
 
     async def _await_services(self, wanted: AwaitServices) -> ServicesInForce:
         try:

@@ -21,10 +21,10 @@ async def fetch_passwords(config: Config, bus: Bus, names: Collection[str], know
         return await asyncio.to_thread(_read_files, Path(config.state_directory, SECRETS_DIRECTORY), names)
     kept = {name: known[name] for name in names if name in known}
     try:
-        answer = await bus.call(KUBERNETES_BGP_PASSWORDS, GetPasswords(config.node), timeout=3.0)
+        response = await bus.call(KUBERNETES_BGP_PASSWORDS, GetPasswords(config.node), timeout=3.0)
     except (Refused, Unavailable) as error:
         return Passwords(kept, {name: str(error) for name in names if name not in kept})
-    return Passwords({name: kept[name] for name in kept.keys() - answer.missing} | answer.found, answer.missing)
+    return Passwords({name: kept[name] for name in kept.keys() - response.missing} | response.found, response.missing)
 
 
 def _read_files(directory: Path, names: Collection[str]) -> Passwords:

@@ -62,7 +62,7 @@ class RouteReconciler:
 
     async def recompute_routes(self, exports: Sequence[Export], drain: DrainState, *, is_complete: bool) -> None:
         """Recompute the routes of the outdated Services."""
-        outdated, self.outdated, pace = self.outdated, {}, TimeSlice()
+        outdated, self.outdated, time_slice = self.outdated, {}, TimeSlice()
         for name, view in outdated.items():
             wishes: list[PrefixAdvert] = []
             with suppress(ValueError):  # the balancer reports rows that cannot be read
@@ -71,7 +71,7 @@ class RouteReconciler:
                 wishes = [wish for wish in wishes if wish.prefix in self.applied]
                 self.outdated.setdefault(name, view)
             self._pending |= self._desired.replace(name, wishes)
-            await pace.maybe_yield()
+            await time_slice.maybe_yield()
         if is_complete and not self.has_pruned:
             self._pending.update(self.applied)
             self.has_pruned = True

@@ -42,11 +42,11 @@ class Advert(NamedTuple):
         """Parse a frame's payload. Return None if it is not a valid advertisement."""
         if len(payload) < HEADER.size:
             return None
-        magic, sender, standing, page, life_ms, number = HEADER.unpack_from(payload)
+        magic, sender, status, page, life_ms, number = HEADER.unpack_from(payload)
         packed = payload[HEADER.size : HEADER.size + number * ADDRESS_BYTES]
-        if magic != MAGIC or standing > ConnectionState.CUT_OFF or len(packed) != number * ADDRESS_BYTES:
+        if magic != MAGIC or status > ConnectionState.CUT_OFF or len(packed) != number * ADDRESS_BYTES:
             return None
-        return cls(Candidate(sender, ConnectionState(standing)), page, min(life_ms / 1000, MAX_LIFE_SECONDS), packed)
+        return cls(Candidate(sender, ConnectionState(status)), page, min(life_ms / 1000, MAX_LIFE_SECONDS), packed)
 
     def pack(self) -> bytes:
         """Encode the advertisement as a frame's payload."""

@@ -28,7 +28,7 @@ class Speaker:
     Args:
         wanted: Addresses that the node may claim. Call :meth:`mark_changed` after changing them.
         standing: Returns the current state of the node's bus connection.
-        tell: Called with the addresses that were gained and the addresses that were lost.
+        notify: Called with the addresses that were gained and the addresses that were lost.
     """
 
     def __init__(
@@ -37,9 +37,9 @@ class Speaker:
         own: Candidate,
         wanted: Set[bytes],
         standing: Callable[[], ConnectionState],
-        tell: Callable[[Collection[bytes], Collection[bytes]], None],
+        notify: Callable[[Collection[bytes], Collection[bytes]], None],
     ) -> None:
-        self._sockets, self._own, self._wanted, self._standing, self._tell = sockets, own, wanted, standing, tell
+        self._sockets, self._own, self._wanted, self._state, self._notify = sockets, own, wanted, standing, notify
         self._loop = asyncio.get_running_loop()
         self._carrier = Carrier(is_up=False, changes=0, mac=bytes(6))
         self._election = Election(own, frozenset(), 0.0)
@@ -63,7 +63,7 @@ class Speaker:
         """
         previous, self._carrier = self._carrier, carrier
         if carrier.is_up != previous.is_up:
-            self._tell((), self.held)
+            self._notify((), self.held)
             self._election = Election(self._own, self._wanted if carrier.is_up else frozenset(), self._loop.time())
         elif carrier != previous:
             self._election.announce(self.held)
@@ -90,17 +90,17 @@ class Speaker:
         for frame in receive(sockets.adverts):
             if advert := Advert.parse(frame[ETHERNET.size :]):
                 election.receive_advert(advert, now)
-        election.set_connection_state(self._standing())
+        election.set_connection_state(self._state())
         step = election.step(now)
         self._advertise(step.adverts)
         for address in step.announced:
             sockets.send(build_announcement(address, mac))
-        for opened, answer in ((sockets.arp, reply_to_arp), (sockets.solicitations, reply_to_solicitation)):
+        for opened, response in ((sockets.arp, reply_to_arp), (sockets.solicitations, reply_to_solicitation)):
             for frame in receive(opened) if election.held else ():
-                if reply := answer(frame, election.held, mac):
+                if reply := response(frame, election.held, mac):
                     sockets.send(reply)
         if step.gained or step.lost:
-            self._tell(step.gained, step.lost)
+            self._notify(step.gained, step.lost)
 
     def _advertise(self, adverts: Iterable[Advert]) -> None:
         for advert in adverts:
@@ -108,11 +108,11 @@ class Speaker:
 
     async def _wait(self) -> None:
         sockets = self._sockets
-        heard = (sockets.adverts, sockets.arp, sockets.solicitations) if self.held else (sockets.adverts,)
-        for opened in heard:
+        received = (sockets.adverts, sockets.arp, sockets.solicitations) if self.held else (sockets.adverts,)
+        for opened in received:
             self._loop.add_reader(opened.fileno(), self._due.set)
         try:
             await self._due.wait(self._election.next_step_time() - self._loop.time())
         finally:
-            for opened in heard:
+            for opened in received:
                 self._loop.remove_reader(opened.fileno())

@@ -124,15 +124,15 @@ class AnnouncerSubsystem(Subsystem):
     async def _run_speaker(self, uplink: int) -> None:
         sockets = await self._retry(uplink, partial(self._kernel.links.run, LinkSockets, uplink))
         own, changed = Candidate(candidate_id(self._cluster, self._events.node, sockets.name)), Wakeup()
-        tell = partial(self._record_address_events, sockets.name, changed)
+        notify = partial(self._record_address_events, sockets.name, changed)
         speaker = self._speakers[uplink] = Speaker(
-            sockets, own, self._candidacies[uplink].addresses, self._connection_state, tell
+            sockets, own, self._candidacies[uplink].addresses, self._connection_state, notify
         )
         try:
-            with self._kernel.monitor(Subject.LINKS) as notices:
+            with self._kernel.monitor(Subject.LINKS) as notifications:
                 async with asyncio.TaskGroup() as group:
                     group.create_task(speaker.run())
-                    group.create_task(notices.watch(changed.set))
+                    group.create_task(notifications.watch(changed.set))
                     while True:
                         await self._retry(uplink, partial(self._check_uplink, uplink, sockets, speaker))
                         await asyncio.sleep(MIN_CHECK_SECONDS)

@@ -51,7 +51,7 @@ class Checker:
     Args:
         probe: Returns why a backend fails, or an empty string if it passes.
         send: Calls ``loadbalancer.health``.
-        tell: Called with a backend and its probe result when its health starts to differ from the
+        notify: Called with a backend and its probe result when its health starts to differ from the
             backends table.
     """
 
@@ -60,9 +60,9 @@ class Checker:
         node: NodeName,
         probe: Callable[[Target], Awaitable[str]],
         send: Callable[[ReportHealth], Awaitable[object]],
-        tell: Callable[[Target, str], None],
+        notify: Callable[[Target, str], None],
     ) -> None:
-        self._node, self._probe, self._send, self._tell = node, probe, send, tell
+        self._node, self._probe, self._send, self._notify = node, probe, send, notify
         self._findings: dict[Target, CheckResults] = {}
         self._news: dict[Target, CheckResults] = {}
         self._due = Wakeup()
@@ -133,7 +133,7 @@ class Checker:
         if finding := self._findings.get(target):
             finding.record_result(target.check, has_passed=not failure)
             if finding.needs_report and target not in self._news:
-                self._tell(target, failure)
+                self._notify(target, failure)
             self._queue_if_changed(target)
 
     def _queue_if_changed(self, target: Target) -> None:

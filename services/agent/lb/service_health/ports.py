@@ -25,14 +25,14 @@ class HealthPorts:
     """Serves health check ports on all node addresses. The supervisor runs ``listeners.run``.
 
     Args:
-        tell: Called with a Service's name and the reason when its port cannot be opened.
+        notify: Called with a Service's name and the reason when its port cannot be opened.
 
     Attributes:
         errors: Port -> why it is not open.
     """
 
-    def __init__(self, node: str, tell: Callable[[str, str], None]) -> None:
-        self._node, self._tell = node, tell
+    def __init__(self, node: str, notify: Callable[[str, str], None]) -> None:
+        self._node, self._notify = node, notify
         self._answers: dict[int, dict[str, dict[bool, bytes]]] = {}
         """Responses by port and Service. While a port moves between Services, the newer Service
         wins.
@@ -75,7 +75,7 @@ class HealthPorts:
                 if port not in self.errors:
                     self.errors[port] = f"failed to open healthCheckNodePort {port}: {os.strerror(error.errno or 0)}"
                     for name in self._answers.get(port, ()):
-                        self._tell(name, self.errors[port])
+                        self._notify(name, self.errors[port])
             await backoff.sleep()
 
     def _response_for(self, port: int, is_ipv6: bool) -> bytes:

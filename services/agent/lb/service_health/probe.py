@@ -58,10 +58,10 @@ def _request(target: Target) -> bytes:
 
 
 async def _evaluate_response(opened: socket.socket) -> str:
-    answer, backoff = b"", Backoff(FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
-    while len(answer) < MAX_BYTES and (more := await asyncio.get_running_loop().sock_recv(opened, MAX_BYTES)):
-        answer += more
-        if status := STATUS_LINE.match(answer):
+    response, backoff = b"", Backoff(FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
+    while len(response) < MAX_BYTES and (more := await asyncio.get_running_loop().sock_recv(opened, MAX_BYTES)):
+        response += more
+        if status := STATUS_LINE.match(response):
             return "" if status[1].startswith((b"2", b"3")) else f"status {status[1].decode()}"
         await backoff.sleep()  # a backend that sends byte by byte must not keep the agent busy
     return "no valid HTTP response"

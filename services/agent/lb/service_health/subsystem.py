@@ -53,8 +53,8 @@ class CheckSubsystem(Subsystem):
     async def _is_alive(self, node: str) -> bool:
         if (row := self._nodes.rows(ONE_SHARD).get(NodeName(node))) is None:
             return False
-        asked = Probe("node", "tcp", "ipv4", self._config.ipv4, row.ipv4)
-        return await ProbeSockets(self._config.health).send(asked) is not None
+        requested = Probe("node", "tcp", "ipv4", self._config.ipv4, row.ipv4)
+        return await ProbeSockets(self._config.health).send(requested) is not None
 
     def _record_health_change(self, target: Target, failure: str) -> None:
         kind = AgentEventKind.BACKEND_FAILING if failure else AgentEventKind.BACKEND_PASSING

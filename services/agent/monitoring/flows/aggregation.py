@@ -106,7 +106,7 @@ class DistinctFlows:
         self._requests: OrderedDict[RequestKey, Row] = OrderedDict()
         self._request_quota = RequestQuota()
         self._quota = NameQuota()
-        self._asked: dict[tuple[int, str], Key] = {}
+        self._requested: dict[tuple[int, str], Key] = {}
         """Keys of recent queries by endpoint ID and name, to which their answers are applied."""
         self._fresh = 0
         self._lost = 0
@@ -213,12 +213,12 @@ class DistinctFlows:
 
     def _record_query(self, flow: Flow, key: Key) -> None:
         if flow.dns and flow.dns.query == key[7]:
-            if len(self._asked) >= self._limit:
-                self._asked.clear()
-            self._asked[flow.source_id, key[7]] = key
+            if len(self._requested) >= self._limit:
+                self._requested.clear()
+            self._requested[flow.source_id, key[7]] = key
 
     def _record_dns_answer(self, endpoint: int, dns: DnsDetails) -> None:
-        key, is_nxdomain = self._asked.get((endpoint, dns.query)), dns.rcode == Rcode.NXDOMAIN
+        key, is_nxdomain = self._requested.get((endpoint, dns.query)), dns.rcode == Rcode.NXDOMAIN
         if key and (row := self._outside.get(key)) and row.is_nxdomain != is_nxdomain:
             self._fresh += row.is_known
             row.is_nxdomain, row.is_known = is_nxdomain, False

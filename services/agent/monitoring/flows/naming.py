@@ -118,7 +118,7 @@ def with_peers(context: Flow, event: Event, source: Peer, destination: Peer) -> 
 def context_of(event: Event, node: NodeName, clock: UnixClock, names: NameResolver) -> Flow:
     """Return the part of an event's flow that does not depend on its addresses."""
     dropped = event.kind == EventKind.DROP
-    is_judged = event.kind == EventKind.VERDICT or event.reason in POLICY_DROP_REASONS
+    is_evaluated = event.kind == EventKind.VERDICT or event.reason in POLICY_DROP_REASONS
     sides = split_by_direction(event)
     return Flow(
         time_ns=clock.unix_ns(event.time_ns),
@@ -130,12 +130,12 @@ def context_of(event: Event, node: NodeName, clock: UnixClock, names: NameResolv
         destination="",
         source_port=event.port[0],
         destination_port=event.port[1],
-        direction=DIRECTIONS[event.direction] if is_judged else None,
+        direction=DIRECTIONS[event.direction] if is_evaluated else None,
         reason=reason_name(event.reason) if dropped else "",
-        policy=names.policy(event.cookie) if event.cookie and is_judged else "",
+        policy=names.policy(event.cookie) if event.cookie and is_evaluated else "",
         bytes=event.length,
         is_reply=bool(event.is_reply),
-        isolated_by=names.isolating(sides[0]) if is_judged else (),
+        isolated_by=names.isolating(sides[0]) if is_evaluated else (),
         tcp_flags=0 if event.icmp_error else event.tcp_flags,
         icmp_error=event.icmp_error,
         interface=event.ifindex,
@@ -145,8 +145,8 @@ def context_of(event: Event, node: NodeName, clock: UnixClock, names: NameResolv
         frontend=_format_address(event.frontend, event.family) if event.frontend_port else "",
         frontend_port=event.frontend_port,
         icmp_code=event.icmp_code,
-        match=match_of(event) if is_judged else PolicyMatch.NONE,
-        egress=_egress_verdict(names, *sides) if is_judged and len(sides) > 1 else None,
+        match=match_of(event) if is_evaluated else PolicyMatch.NONE,
+        egress=_egress_verdict(names, *sides) if is_evaluated and len(sides) > 1 else None,
         next_hop="" if dropped else NEXT_HOPS.get(event.next_hop & HopBits.KIND, ""),
         encrypted=bool(event.next_hop & HopBits.ENCRYPTED),
     )

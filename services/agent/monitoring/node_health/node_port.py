@@ -64,9 +64,9 @@ class HealthPort:
 
 def _has_listener(address: str, port: int) -> bool:
     try:
-        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as trial:
-            trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            trial.bind((address, port))
+        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as dry_run:
+            dry_run.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            dry_run.bind((address, port))
     except OSError as error:
         return error.errno == errno.EADDRINUSE
     return False

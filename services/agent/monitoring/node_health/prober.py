@@ -75,15 +75,15 @@ class Prober:
     """Loops that keep the peers' health up to date.
 
     Args:
-        tell: Called when a peer's set of failing probes changes.
+        notify: Called when a peer's set of failing probes changes.
     """
 
-    def __init__(self, config: Config, peers: Peers, sender: Sender, tell: Callable[[PeerHealth], None]) -> None:
+    def __init__(self, config: Config, peers: Peers, sender: Sender, notify: Callable[[PeerHealth], None]) -> None:
         self._config = config.health
         self._node_port_from = _node_port_client(config)
         self._peers = peers
         self._sender = sender
-        self._tell = tell
+        self._notify = notify
         self._unsendable: set[str] = set()
         self._short_seconds = min(config.health.period_seconds, SHORT_PERIOD_SECONDS)
         self._joined, self._failed, self._grown = Wakeup(), Wakeup(), Wakeup()
@@ -129,14 +129,14 @@ class Prober:
 
     async def run_rechecks(self) -> None:
         """Visit the unhealthy peers until cancelled."""
-        pause = self._short_seconds / PEERS_PER_ROUND
+        delay = self._short_seconds / PEERS_PER_ROUND
         while True:
             if not self._peers.unhealthy():
                 await self._failed.wait()
-            await asyncio.sleep(min(pause * self._peers.rounds_per_cycle, MAX_RECHECK_SECONDS))
+            await asyncio.sleep(min(delay * self._peers.rounds_per_cycle, MAX_RECHECK_SECONDS))
             for peer in filter(self._peers.__contains__, self._peers.unhealthy()):
                 await self._probe_peer(peer)
-                await asyncio.sleep(pause if peer.health.failing else RECOVERY_SECONDS)
+                await asyncio.sleep(delay if peer.health.failing else RECOVERY_SECONDS)
 
     def _is_new(self, own: Member, peer: Member) -> bool:
         """Return True if the peer's programs may not know this node yet, and would report drops."""
@@ -162,20 +162,20 @@ class Prober:
         if own is None or self._is_new(own, peer):
             return
         probes = plan_probes(own.row, peer.row)
-        answers = await self._send_probes(probes, before)
+        replies = await self._send_probes(probes, before)
         further = plan_endpoint_probes(own.row, peer.row, node_port_from=self._node_port_from)
         gateways = [each for each in probes if (each.path, each.protocol) == ("pods", "tcp")]
-        for some in await asyncio.gather(*(self._probe_endpoints(each, answers, further, before) for each in gateways)):
-            answers |= some
+        for some in await asyncio.gather(*(self._probe_endpoints(each, replies, further, before) for each in gateways)):
+            replies |= some
         if peer.health.failing != before.failing:
             return  # another loop has visited the peer in the meantime
-        if answers and peer in self._peers and own in self._peers:
-            after = evaluate(before.node, answers, time.time_ns())
+        if replies and peer in self._peers and own in self._peers:
+            after = evaluate(before.node, replies, time.time_ns())
             if after.failing != before.failing:
                 level = logging.WARNING if after.failing else logging.INFO
                 log.log(level, "node %s is %s: %s", after.node, after.state, after.detail or "all probes succeed")
-                self._tell(after)
-            elif after.failing and not answers.keys() >= {*probes}:  # those that prove a path may be unsent
+                self._notify(after)
+            elif after.failing and not replies.keys() >= {*probes}:  # those that prove a path may be unsent
                 after = replace(after, state=before.state, detail=before.detail)
             self._peers.record(peer, after)
             if after.failing and not before.failing:
@@ -185,28 +185,28 @@ class Prober:
         self, probes: Sequence[Probe], before: PeerHealth, gateways: Probe | None = None
     ) -> dict[Probe, float | None]:
         """Send probes concurrently. An unsent probe has a result only if it was already failing."""
-        answers: dict[Probe, float | None] = {}
+        responses: dict[Probe, float | None] = {}
 
         async def ask(probe: Probe) -> None:
             await asyncio.sleep(0 if gateways or probe is probes[0] else HEAD_START_SECONDS)
             try:
-                answers[probe] = await self._confirm_result(probe, gateways, was_failing=probe.name in before.failing)
+                responses[probe] = await self._confirm_result(probe, gateways, was_failing=probe.name in before.failing)
             except _EndpointGone:
                 pass
             except OSError as error:
                 self._record_unsent(probe, error)
                 if probe.name in before.failing:
-                    answers[probe] = None
+                    responses[probe] = None
 
         await asyncio.gather(*map(ask, probes))
-        return answers
+        return responses
 
     async def _probe_endpoints(
-        self, gateways: Probe, answers: ProbeResults, probes: Sequence[Probe], before: PeerHealth
+        self, gateways: Probe, responses: ProbeResults, probes: Sequence[Probe], before: PeerHealth
     ) -> ProbeResults:
         """Send the endpoint probes of one family, if its gateways and both endpoints answer."""
         probes = [probe for probe in probes if probe.family == gateways.family]
-        if gateways in answers and answers[gateways] is None:
+        if gateways in responses and responses[gateways] is None:
             return {}
         try:
             if not await self._sender.have_endpoints(gateways, after_loss=False):

@@ -82,5 +82,5 @@ def desired_entries(present: Iterable[DeviceAddress]) -> Mapping[int, HostAddres
 def published_addresses(present: Iterable[DeviceAddress]) -> tuple[str, ...]:
     """Return the global addresses to publish, sorted and limited to MAX_NODE_ADDRESSES."""
     found: set[IPv4Address | IPv6Address] = {ip_address(each.address) for each in present if each.is_global}
-    told = sorted((each for each in found if not each.is_link_local), key=lambda each: (each.version, each))
-    return tuple(map(str, told[:MAX_NODE_ADDRESSES]))
+    reported = sorted((each for each in found if not each.is_link_local), key=lambda each: (each.version, each))
+    return tuple(map(str, reported[:MAX_NODE_ADDRESSES]))

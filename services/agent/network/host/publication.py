@@ -45,7 +45,7 @@ class AddressPublisher:
         self._incarnation = incarnation
         self._addresses = addresses
         self._due = Wakeup()
-        self._told: TellAddresses | None = None
+        self._reported: TellAddresses | None = None
         self.is_done = False
         """No publication is due."""
         self.last_error = ""
@@ -72,7 +72,7 @@ class AddressPublisher:
     async def _publish(self) -> bool:
         """Publish the addresses. Return False if a retry is needed."""
         request = TellAddresses(self._node, await self._incarnation(), self._addresses())
-        if request == self._told:
+        if request == self._reported:
             return True
         try:
             await self._bus.call(IPAM_ADDRESSES, request)
@@ -83,5 +83,5 @@ class AddressPublisher:
         except Unavailable as error:
             self.last_error = f"failed to publish the node's addresses: {error}"
             return False
-        self._told, self.last_error = request, ""
+        self._reported, self.last_error = request, ""
         return True

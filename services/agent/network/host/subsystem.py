@@ -42,7 +42,7 @@ class HostSubsystem(Subsystem):
     def __init__(self, kernel: Kernel, node: NodeSubsystem, renew: Callable[[Prefix], None]) -> None:
         self.addresses = HostAddresses()
         self._changed = Signal[[]]()
-        self._notices = self.own(kernel.monitor(Subject.ADDRESSES))
+        self._notifications = self.own(kernel.monitor(Subject.ADDRESSES))
         self._table = self.own(host_address_table(kernel, renew))
         registration = node.registration
         self.publication = AddressPublisher(
@@ -76,7 +76,7 @@ class HostSubsystem(Subsystem):
     def loops(self) -> dict[str, Loop]:
         """Return the loops that watch, read, write and publish the addresses."""
         return {
-            "host address notices": lambda: self._notices.watch(self.reconciler.schedule_read),
+            "host address notices": lambda: self._notifications.watch(self.reconciler.schedule_read),
             "host address reading": self.reconciler.watch_addresses,
             "host addresses": self.reconciler.run,
             "host address publication": self.publication.run,

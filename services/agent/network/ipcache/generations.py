@@ -120,5 +120,5 @@ class GenerationPoller:
         """Request the endpoint generations that differ from the known ones."""
         known = tuple((ip_text(address), self._owners.known.get(address, 0)) for address in addresses)
         request = CheckOwners(known, Revision(self._sequence()))
-        answer = await self._bus.call(IDENTITY_OWNERS, request, timeout=REQUEST_TIMEOUT_SECONDS)
-        return {ip_to_int(address): owner for address, owner in answer.owners}
+        response = await self._bus.call(IDENTITY_OWNERS, request, timeout=REQUEST_TIMEOUT_SECONDS)
+        return {ip_to_int(address): owner for address, owner in response.owners}

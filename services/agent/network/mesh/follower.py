@@ -130,12 +130,12 @@ class RemoteClusterSync:
 
     def sync_subscriptions(self) -> None:
         """Subscribe to the nodes of the chosen clusters, and unsubscribe from all others."""
-        heard = self._hearing.subscribed
-        for name in heard - self._shards:
+        received = self._hearing.subscribed
+        for name in received - self._shards:
             self._tables.remote_nodes.add_shard(name)
-        for name in self._shards - heard:
+        for name in self._shards - received:
             self._tables.remote_nodes.drop_shard(name)
-        self._shards = set(heard)
+        self._shards = set(received)
 
     async def watch_clusters(self) -> None:
         """Wait for the local nodes, and then apply changes of the clusters table until

@@ -74,10 +74,10 @@ class NameDirectory:
 
     async def _fetch_isolating_policies(self, sides: Sequence[Subject]) -> Mapping[Subject, tuple[str, ...]]:
         request = FindIsolation(tuple({side.identity for side in sides}))
-        answer = await self._bus.call(POLICY_ISOLATION, request, timeout=REQUEST_TIMEOUT_SECONDS)
-        found = ((side, (answer.egress if side.egress else answer.ingress).get(side.identity)) for side in sides)
+        response = await self._bus.call(POLICY_ISOLATION, request, timeout=REQUEST_TIMEOUT_SECONDS)
+        found = ((side, (response.egress if side.egress else response.ingress).get(side.identity)) for side in sides)
         return {side: isolation.policies if isolation else () for side, isolation in found}
 
     async def _fetch_policy_names(self, cookies: Sequence[int]) -> Mapping[int, str]:
-        answer = await self._bus.call(POLICY_NAMES, NamePolicies(tuple(cookies)), timeout=REQUEST_TIMEOUT_SECONDS)
-        return dict(answer.names)
+        response = await self._bus.call(POLICY_NAMES, NamePolicies(tuple(cookies)), timeout=REQUEST_TIMEOUT_SECONDS)
+        return dict(response.names)

@@ -60,8 +60,8 @@ class LookupCache(Generic[K, V]):
 
     def get(self, key: K) -> V | None:
         """Return the value that :meth:`fetch_missing` has cached for a key, or None."""
-        answer = self._answers.get(key)
-        return answer.value if answer is not None else None
+        response = self._answers.get(key)
+        return response.value if response is not None else None
 
     async def fetch_missing(self, keys: Iterable[K]) -> None:
         """Look up the keys that are missing or expired. On failure, keep the cached values."""
@@ -87,5 +87,5 @@ class LookupCache(Generic[K, V]):
             self._answers.popitem(last=False)
 
     def _is_expired(self, key: K, now: float) -> bool:
-        answer = self._answers.get(key)
-        return answer is None or now - answer.asked >= TTL_SECONDS
+        response = self._answers.get(key)
+        return response is None or now - response.asked >= TTL_SECONDS

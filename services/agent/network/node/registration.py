@@ -316,25 +316,25 @@ class Registration:
     async def _register(self) -> None:
         changes = self._changes
         try:
-            answer = await self._request_registration()
+            response = await self._request_registration()
         except (Refused, Unavailable) as error:
             if self._membership.on_register_failed(error):
                 log.warning("failed to register the node, will retry: %s", error)
             return
         if self._changes != changes:
             return  # the response may list outdated blocks, so register again
-        self._membership.on_registered(answer)
-        self.record_draining(draining=answer.node.draining, sequence=answer.revision)
-        self._pool.set_blocks(cidr for cidr in answer.node.pod_cidrs if cidr != self._leaving)
+        self._membership.on_registered(response)
+        self.record_draining(draining=response.node.draining, sequence=response.revision)
+        self._pool.set_blocks(cidr for cidr in response.node.pod_cidrs if cidr != self._leaving)
         await self._save_membership()
         log.info(
             "registered the node with the ipam component",
-            extra={"incarnation": answer.incarnation, "blocks": ",".join(answer.node.pod_cidrs)},
+            extra={"incarnation": response.incarnation, "blocks": ",".join(response.node.pod_cidrs)},
         )
-        await self._registered(answer.revision)
-        await self.accepted.emit(answer)
+        await self._registered(response.revision)
+        await self.accepted.emit(response)
         (sequence, listed), self._listed = self._listed, (0, ())
-        if sequence > answer.revision and not set(self._pool.blocks) <= set(listed):
+        if sequence > response.revision and not set(self._pool.blocks) <= set(listed):
             self._mark_unregistered()  # ipam has taken a block back since it responded
         else:
             self._is_member.set()

@@ -139,7 +139,7 @@ class Routes:
     def __init__(self, node: NodeName, way: RoutingStrategy, dead_end: int = 0) -> None:
         self._dead_end = dead_end
         self._node = node
-        self._way = way
+        self._mode = way
         self.encrypted_way: RoutingStrategy | None = None
         """Overrides the routing mode while the node encrypts. Call :meth:`renew` after a change."""
         self._nodes: dict[NodeName, Node] = {}
@@ -195,7 +195,7 @@ class Routes:
 
     def _update(self, block: Network) -> None:
         holder = self._holders.newest(block)
-        way, wanted = self.encrypted_way or self._way, None
+        way, wanted = self.encrypted_way or self._mode, None
         if holder and holder != self._node:
             wanted = way.route_to(self._nodes[holder], block)
         elif holder and self._dead_end:

@@ -89,9 +89,9 @@ class RouteReconciler(Reconciler[Network, Route]):
         """Return the number of desired routes to other nodes' pods."""
         return self._routes.count_remote()
 
-    def is_unwanted(self, notice: bytes) -> bool:
+    def is_unwanted(self, notification: bytes) -> bool:
         """Return True if a deleted route is not desired, such as that of a removed node or pod."""
-        return parse_route_notification(notice) not in self._routes.desired
+        return parse_route_notification(notification) not in self._routes.desired
 
     def set_remote_prefixes(self, changes: Mapping[Network, RemotePrefix | None]) -> None:
         """Apply changes to remote clusters' networks and blocks."""

@@ -31,9 +31,9 @@ _OFF_LINK: Final = (os.strerror(errno.ENETUNREACH), os.strerror(errno.EHOSTUNREA
 class RouteSubsystem(Subsystem):
     """Routes of the node to other nodes' pods."""
 
-    def __init__(self, reconciler: RouteReconciler, notices: Monitor) -> None:
+    def __init__(self, reconciler: RouteReconciler, notifications: Monitor) -> None:
         self.reconciler = reconciler
-        self._notices = self.own(notices)
+        self._notifications = self.own(notifications)
         self._gone = Wakeup()
         self._subnets: Mapping[int, Network] | None = None
 
@@ -87,7 +87,7 @@ class RouteSubsystem(Subsystem):
         return {
             "routes": self.reconciler.run,
             "routes prune": self.reconciler.prune,
-            "route notices": lambda: self._notices.watch(self._gone.set),
+            "route notices": lambda: self._notifications.watch(self._gone.set),
         }
 
     def statuses(self) -> Iterable[LoopStatus]:

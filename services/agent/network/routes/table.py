@@ -70,9 +70,9 @@ def read_third_party_routes(netlink: RtNetlink) -> Iterator[tuple[Network, Route
                 yield _parse(payload)
 
 
-def parse_route_notification(notice: bytes) -> Network | None:
+def parse_route_notification(notification: bytes) -> Network | None:
     """Return the destination in a notice about a route; None if the route is not Cilia's."""
-    payload = notice[HEADER.size :]
+    payload = notification[HEADER.size :]
     return _parse(payload)[0] if payload[5] == PROTOCOL else None
 
 

@@ -140,8 +140,8 @@ class Plugin:
         previous = request.network.prev_result
         if previous is None:
             raise CniError(Code.INVALID_CONFIGURATION, "prevResult is missing: CNI CHECK requires it")
-        told = {msgspec.json.decode(each).get("address", "").partition("/")[0] for each in previous.ips or ()}
-        lacking = set(filter(None, pod.addresses)) - told
+        reported = {msgspec.json.decode(each).get("address", "").partition("/")[0] for each in previous.ips or ()}
+        lacking = set(filter(None, pod.addresses)) - reported
         wrong = f"prevResult lacks {', '.join(sorted(lacking))}" if lacking else await self._check_link(pod)
         if wrong:
             raise CniError(Code.CHANGED, f"container {request.container}, {request.interface}: {wrong}")

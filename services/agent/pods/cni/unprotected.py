@@ -54,13 +54,13 @@ class UnprotectedContainers:
     """Tracks containers on other networks. The supervisor runs ``watch`` and ``run``.
 
     Args:
-        notices: Netlink notifications about links. :meth:`close` closes them.
+        notifications: Netlink notifications about links. :meth:`close` closes them.
         worker: Thread in the node's network namespace.
         uplinks: Devices to ignore, because they lead to other nodes, possibly on this machine.
     """
 
-    def __init__(self, notices: Monitor, worker: Worker, uplinks: Collection[int]) -> None:
-        self._notices = notices
+    def __init__(self, notifications: Monitor, worker: Worker, uplinks: Collection[int]) -> None:
+        self._notifications = notifications
         self._worker = worker
         self._uplinks = frozenset(uplinks)
         self._changed = Wakeup()
@@ -68,7 +68,7 @@ class UnprotectedContainers:
 
     def close(self) -> None:
         """Close the netlink socket."""
-        self._notices.close()
+        self._notifications.close()
 
     def descriptions(self) -> tuple[str, ...]:
         """Describe each container, as in ``container 0123456789ab (nginx) by veth3``."""
@@ -76,7 +76,7 @@ class UnprotectedContainers:
 
     async def watch(self) -> None:
         """Receive link notifications until cancelled."""
-        await self._notices.watch(self._changed.set)
+        await self._notifications.watch(self._changed.set)
 
     async def run(self) -> None:
         """Scan after each link change, until cancelled."""

@@ -101,12 +101,12 @@ class LinkDrift:
         missing = [
             pod for pod in self._endpoints if is_linked(pod) and (pod.ifindex, pod.host_interface) not in present
         ]
-        told = [
+        reported = [
             f"{pod.full_name} had lost its device {pod.host_interface}"
             for pod in missing
             if await self._recover(pod.id)
         ]
-        return [Drift("links", tuple(told))]
+        return [Drift("links", tuple(reported))]
 
 
 def _expected_entries(written: dict[int, EndpointValue], found: dict[int, EndpointValue]) -> dict[int, EndpointValue]:

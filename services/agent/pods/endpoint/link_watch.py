@@ -8,16 +8,16 @@ class LinkWatch:
     """Triggers the check of pod links. The supervisor runs ``run``.
 
     Args:
-        notices: Netlink notifications about deleted devices. :meth:`close` closes them.
+        notifications: Netlink notifications about deleted devices. :meth:`close` closes them.
     """
 
-    def __init__(self, notices: Monitor) -> None:
-        self._notices = notices
+    def __init__(self, notifications: Monitor) -> None:
+        self._notifications = notifications
         self._gone = Wakeup()
 
     def close(self) -> None:
         """Close the netlink socket."""
-        self._notices.close()
+        self._notifications.close()
 
     async def wait_for_change(self, seconds: float) -> None:
         """Wait for ``seconds``, or until a device is deleted."""
@@ -25,4 +25,4 @@ class LinkWatch:
 
     async def run(self) -> None:
         """Receive notifications about deleted devices until cancelled."""
-        await self._notices.watch(self._gone.set)
+        await self._notifications.watch(self._gone.set)

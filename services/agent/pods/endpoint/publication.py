@@ -122,10 +122,10 @@ class EndpointPublisher:
 
     async def _wait_identity(self, identity: Identity, revision: Revision, seconds: float) -> tuple[NodeName, ...]:
         request = WaitKnown(identity, revision, seconds - RESPONSE_MARGIN_SECONDS)
-        answer = await self._bus.call(POLICY_KNOWN, request)
-        if not answer.complete:
-            raise IdentityNotPropagated(answer.stragglers)
-        return tuple(each.node for each in answer.nodes if each.node != self._node)
+        response = await self._bus.call(POLICY_KNOWN, request)
+        if not response.complete:
+            raise IdentityNotPropagated(response.stragglers)
+        return tuple(each.node for each in response.nodes if each.node != self._node)
 
     async def _wait_addresses(self, node: NodeName, pod: Pod, seconds: float) -> None:
         request = AwaitAddresses(tuple(filter(None, pod.addresses)), pod.identity, seconds - RESPONSE_MARGIN_SECONDS)

@@ -40,7 +40,7 @@ class FqdnSubsystem(Subsystem):
 
     async def read_page(self, request: ListFqdns) -> FqdnPage:
         """Return one page of the records that pass the request's filters."""
-        pattern, pace = normalize_pattern(request.pattern or EVERY_NAME), TimeSlice()
+        pattern, time_slice = normalize_pattern(request.pattern or EVERY_NAME), TimeSlice()
         now_ns = time.monotonic_ns()
         boot_ns = time.time_ns() - now_ns
         found: list[FqdnRecord] = []
@@ -54,7 +54,7 @@ class FqdnSubsystem(Subsystem):
                 and each.name.startswith(request.prefix)
                 and matches(pattern, each.name)
             )
-            await pace.maybe_yield()
+            await time_slice.maybe_yield()
         evictions = (
             FqdnEviction(pod.full_name, each.setting, boot_ns + each.time_ns)
             for pod in self._matching_pods(request)

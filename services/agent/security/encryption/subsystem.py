@@ -160,22 +160,22 @@ class EncryptionSubsystem(Subsystem):
         await finishes_within(SYNC_SECONDS, self._passed.wait_until(lambda: self._applied.version == request.version))
         return self._state()
 
-    async def _on_registered(self, answer: Registered) -> None:
+    async def _on_registered(self, response: Registered) -> None:
         """Adopt the plan, and delay new pods until the BPF programs drop the plaintext that it
         forbids.
         """
-        plan = answer.encryption or Plan()
+        plan = response.encryption or Plan()
         if not self._is_confirmed:
             self._adopt_plan(plan)
         elif plan.version != self._plan.version:
             self._needs_plan = True  # the loop may have fetched a newer plan than this one
         # A row without keys is new: the node was deleted, and its keys must not come back.
-        was_deleted = not (answer.node.wireguard or answer.is_recovering) and answer.encryption is not None
+        was_deleted = not (response.node.wireguard or response.is_recovering) and response.encryption is not None
         self._reconciler.revokes |= self._is_active and was_deleted
-        self._are_keys_due = self._is_active and answer.is_recovering
-        self._is_active |= bool(answer.node.wireguard)
+        self._are_keys_due = self._is_active and response.is_recovering
+        self._is_active |= bool(response.node.wireguard)
         self._due.set()
-        is_inherited = answer.is_recovering and self._may_forward.is_set()  # no table arrives before this returns
+        is_inherited = response.is_recovering and self._may_forward.is_set()  # no table arrives before this returns
         if self._plan is not LOST_PLAN and self._plan.step.phase.includes(Phase.SENDING) and not is_inherited:
             await self._passed.wait_until(lambda: self._reconciler.enforced.includes(Phase.SENDING))
         self._may_forward.set()
@@ -294,5 +294,5 @@ class EncryptionSubsystem(Subsystem):
         await self._passed.wait_until(lambda: self._is_active)
         with Monitor(
             Subject.ROUTES | Subject.RULES, ignores=lambda each: each[HEADER.size + 4] >= RT_TABLE_MAIN
-        ) as notices:
-            await notices.watch(self._wake)
+        ) as notifications:
+            await notifications.watch(self._wake)

@@ -37,8 +37,8 @@ class PendingGroups:
 
     def contains_any(self, identities: Iterable[Identity]) -> bool:
         """Return True if any of these identities is pending."""
-        asked = set(identities)
-        return not all(asked.isdisjoint(group) for group in self._groups)
+        requested = set(identities)
+        return not all(requested.isdisjoint(group) for group in self._groups)
 
     def take(self, is_free: Callable[[Identity], bool]) -> set[Identity]:
         """Remove and return the groups whose identities are all free. ``is_free`` may add more."""

@@ -141,7 +141,7 @@ async def test_encryption_state_and_wireguard_keys_are_rewritten_after_etcd_rest
     async with running() as rig:
         agent, restored = await rig.agent(1), FakeEtcd()
         plan = (await rig.change(Phase.STRICT)).plan
-        await restore_rows(restored, rig.cache.survivors)
+        await restore_rows(restored, rig.cache.live_rows)
         assert (await PlanStore(restored, KEYS).read())[0] == plan
         assert agent.keys[0].public_key.encode() in (restored.value(KEYS.node(agent.name)) or b"")
 

@@ -70,7 +70,7 @@ async def east(servers: tuple[PkiDirectory, Server], monkeypatch: pytest.MonkeyP
     ready.set()
     config = Config(cluster="east", listen=address, etcd=as_client_of_etcd(server, pki, "mesh"))
     serving = asyncio.create_task(run_gateway(config, remotes.__contains__, ready))
-    async with connect_kvstore(as_client_of_etcd(server, pki, "keeper"), patience_seconds=30) as keeper:
+    async with connect_kvstore(as_client_of_etcd(server, pki, "keeper"), timeout_seconds=30) as keeper:
         await keeper.delete_prefix("cilia/")
         await keeper.put_many([(EXPORT + "a", b"1"), (EXPORT + "b", b"2"), (SECRET, b"key")])
         yield East(pki, server, keeper, address, remotes)

@@ -201,7 +201,7 @@ class Home:
         """Keep the cache, and note what happens to imported rows."""
         mirror = Mirror(self.etcd, KEYS, "mesh", clock=now)
         unreadable = Unreadable()
-        async for step in mirror.follow(self.cache.prefixes, self.cache.survivors):
+        async for step in mirror.follow(self.cache.prefixes, self.cache.live_rows):
             apply_events(self.cache, step, unreadable)
             ready.set()
             events = [each for each in getattr(step, "events", ()) if each.key.startswith(KEYS.mesh)]

@@ -24,8 +24,8 @@ async def poll_discarded_lines(control_socket: Path, has_read: Wakeup, add: Call
         await has_read.wait()
         await asyncio.sleep(POLL_SECONDS)
         try:
-            answer = await read_socket(control_socket, 2 * SYNC_SECONDS)
-            total = msgspec.json.decode(answer, type=ProxyStatus).discarded_flows
+            response = await read_socket(control_socket, 2 * SYNC_SECONDS)
+            total = msgspec.json.decode(response, type=ProxyStatus).discarded_flows
         except (OSError, msgspec.DecodeError) as error:
             log.debug("failed to get the number of discarded HTTP flows from cilia-proxy, will retry: %s", error)
             continue
