@@ -92,10 +92,10 @@ int from_pod(struct __sk_buff *ctx)
 	}
 	next = state->parse_verdict ? STAGE_NEIGHBOUR
 	       : is_from_envoy(ctx) ? STAGE_ENVOY
-	       : is_from_proxy(ctx) ? STAGE_PROXY
+	       : is_from_proxy(ctx) ? STAGE_DNS_PROXY
 				    : STAGE_CONNTRACK;
 	run_stage(ctx, state, &next, STAGE_NEIGHBOUR, stage_neighbour);
-	run_stage(ctx, state, &next, STAGE_PROXY, stage_proxy);
+	run_stage(ctx, state, &next, STAGE_DNS_PROXY, stage_dns_proxy);
 	run_stage(ctx, state, &next, STAGE_ENVOY, stage_envoy);
 	run_stage(ctx, state, &next, STAGE_CONNTRACK, stage_conntrack);
 	run_stage(ctx, state, &next, STAGE_SERVICE, stage_service);

@@ -74,7 +74,7 @@ struct {
 	__type(value, __u64);
 } faults SEC(".maps");
 
-static __always_inline int note(__u32 fault)
+static __always_inline int record_fault(__u32 fault)
 {
 	__u64 *count = bpf_map_lookup_elem(&faults, &fault);
 
@@ -91,9 +91,9 @@ static __always_inline int check(const struct ct_key *key, __u32 number)
 	__u32 end;
 
 	if (!entry)
-		return number <= LASTING ? note(MISSED) : 0;
+		return number <= LASTING ? record_fault(MISSED) : 0;
 	end = entry->service;
-	return entry->stamp == number && end != number ? note(TORN) : 0;
+	return entry->stamp == number && end != number ? record_fault(TORN) : 0;
 }
 
 /* Insert, replace, remove or check one of the keys, at random. */

@@ -9,7 +9,7 @@
 #include <bpf/bpf_helpers.h>
 
 #include "lib/dns/context.h"
-#include "lib/dns/recall.h"
+#include "lib/dns/name_lookup.h"
 #include "lib/dns/rules.h"
 #include "lib/dns/server.h"
 #include "lib/lookup/policy.h"

@@ -8,7 +8,7 @@
 
 #include "lib/base/barrier.h"
 #include "lib/dns/context.h"
-#include "lib/dns/recall.h"
+#include "lib/dns/name_lookup.h"
 #include "lib/dns/server.h"
 #include "lib/dns/use.h"
 #include "lib/lookup/locate.h"
@@ -24,7 +24,7 @@ __noinline bool begin_review(struct __sk_buff *ctx, struct dns_context *dns)
 	if (!dns || bpf_skb_load_bytes(ctx, 0, &review, sizeof(review)) ||
 	    !locate_local(&review.pod, &pod))
 		return false;
-	begin_recall(dns, pod.ifindex, &review.peer, true);
+	begin_lookup(dns, pod.ifindex, &review.peer, true);
 	dns->name_id = review.name;
 	dns->query = (struct policy_query){.slot = pod.policy_slot,
 					   .direction = POLICY_EGRESS,

@@ -98,7 +98,7 @@ static __always_inline bool has_accepted_lately(const struct segment *syn)
 	return until_ns && bpf_ktime_get_ns() < *until_ns;
 }
 
-static __always_inline void note_accepted(const struct probe *probe)
+static __always_inline void mark_accepted(const struct probe *probe)
 {
 	__u64 now_ns = bpf_ktime_get_ns(), ns = (now_ns - probe->sent_ns) * TRUSTED_ROUND_TRIPS;
 	struct handshake_key key = without_client_port(&probe->syn);
@@ -186,7 +186,7 @@ static __noinline int finish_probe(struct __sk_buff *ctx, struct segment *sent, 
 		bpf_map_delete_elem(&cilia_handshakes, &probe->syn);
 	if (flags & SYN) {
 		if (!probe->is_ingress)
-			note_accepted(probe);
+			mark_accepted(probe);
 		sent->tcp = (typeof(sent->tcp)){
 		    .source_port = sent->tcp.source_port,
 		    .destination_port = sent->tcp.destination_port,

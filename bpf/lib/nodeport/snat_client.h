@@ -36,9 +36,9 @@ __noinline __u32 snat_client_identity(const struct address *address)
 }
 
 /* Keep the external identity of one end of a TCP connection whose external flow was evicted. */
-static __always_inline void recall_snat_client(const struct packet *packet,
-					       const struct ct_lookup *lookup, struct location *end,
-					       bool is_source)
+static __always_inline void restore_snat_client(const struct packet *packet,
+						const struct ct_lookup *lookup,
+						struct location *end, bool is_source)
 {
 	const struct ct_entry *known;
 	__u32 identity;
@@ -67,7 +67,7 @@ __noinline int locate_snat_client(const struct packet *packet, const struct ct_l
 		nat_key_of(packet, &key);
 	flow = lookup_external(&key);
 	if (!flow) {
-		recall_snat_client(packet, lookup, end, is_source);
+		restore_snat_client(packet, lookup, end, is_source);
 		return 0;
 	}
 	end->bucket = bucket_of(&flow->outer.remote);

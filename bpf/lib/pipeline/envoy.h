@@ -83,7 +83,7 @@ __noinline enum stage evaluate_reply(struct pipeline *state, struct ct_entry *en
 	swap_ends(packet);
 	locate_destination(packet, server);
 	swap_ends(packet);
-	recall_remote(server, &packet->source, entry, state->ct.from);
+	restore_remote(server, &packet->source, entry, state->ct.from);
 	return STAGE_POLICY;
 }
 

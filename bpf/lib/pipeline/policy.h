@@ -105,12 +105,12 @@ static __always_inline void account_allowed(struct __sk_buff *ctx, struct pipeli
 
 /* Copy the state of a flow's previous entry into `decision`. A TCP connection keeps CT_DNS, because
  * it cannot leave the DNS proxy. */
-static __always_inline void recall_state(struct decision *decision, const struct packet *packet,
-					 const struct ct_entry *old)
+static __always_inline void restore_state(struct decision *decision, const struct packet *packet,
+					  const struct ct_entry *old)
 {
 	decision->is_known = true;
 	decision->was_allowed = !(old->state & CT_DENIED);
-	recall_proxy(&decision->proxy, old);
+	restore_proxy(&decision->proxy, old);
 	decision->state =
 	    old->state & ~(packet->protocol == IPPROTO_TCP ? CT_DENIED : CT_DENIED | CT_DNS);
 	if (!old->role)
@@ -118,17 +118,17 @@ static __always_inline void recall_state(struct decision *decision, const struct
 }
 
 /* Complete the decision and the event of a known flow from its previous entry. */
-static __always_inline void recall_flow(struct pipeline *state, const struct ct_entry *old)
+static __always_inline void restore_flow(struct pipeline *state, const struct ct_entry *old)
 {
 	const struct packet *packet = &state->packet;
 	struct decision *decision = &state->decision;
 
-	recall_remote(&decision->destination, &packet->destination, old, !state->ct.from);
-	recall_state(decision, packet, old);
+	restore_remote(&decision->destination, &packet->destination, old, !state->ct.from);
+	restore_state(decision, packet, old);
 	state->info.identity[1] = decision->destination.identity;
 	state->info.is_reply = old->initiator != state->ct.from;
 	if (decision->proxy.home)
-		recall_move(&decision->proxy, packet, state->info.is_reply);
+		restore_move(&decision->proxy, packet, state->info.is_reply);
 }
 
 /* Return true if a flow's slot was reused for another flow while its entry was read. */
@@ -187,7 +187,7 @@ static __always_inline int build_entry(struct __sk_buff *ctx, struct pipeline *s
 		return -DROP_CT_INVALID;
 	decision->proxy.is_upstream = packet->is_from_envoy;
 	if (old) {
-		recall_flow(state, old);
+		restore_flow(state, old);
 	} else if (is_icmp_reply(packet)) {
 		return -DROP_CT_INVALID;
 	} else if (packet->protocol == IPPROTO_TCP && !is_syn(packet)) {

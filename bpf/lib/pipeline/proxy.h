@@ -56,7 +56,7 @@ static __always_inline enum stage reply_to_pod(struct __sk_buff *ctx, struct pip
 
 /* Forward a segment that the DNS proxy sends to a server or to a pod. Segments to the pod need no
  * policy check, because policy is checked on the pod's own segments and on each query. */
-__noinline enum stage stage_proxy(struct __sk_buff *ctx, struct pipeline *state)
+__noinline enum stage stage_dns_proxy(struct __sk_buff *ctx, struct pipeline *state)
 {
 	struct ct_entry *entry;
 	struct packet *packet;

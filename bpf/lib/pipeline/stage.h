@@ -36,7 +36,7 @@
 enum stage {
 	STAGE_DONE, /* `action` is the packet's TC action */
 	STAGE_NEIGHBOUR,
-	STAGE_PROXY,
+	STAGE_DNS_PROXY,
 	STAGE_ENVOY,
 	STAGE_REVERSE_NAT,
 	STAGE_ORIGIN,

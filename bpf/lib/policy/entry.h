@@ -115,8 +115,8 @@ static __always_inline bool has_new_owner(const struct ct_entry *entry, __u32 fr
  * through the tunnel and the address is still behind the same node. Replies then return through the
  * tunnel, and a pod that the ipcache does not list keeps its identity. `side` is the destination's.
  */
-static __always_inline void recall_tunnel(struct location *end, const struct address *address,
-					  const struct ct_entry *old, __u32 side)
+static __always_inline void restore_tunnel(struct location *end, const struct address *address,
+					   const struct ct_entry *old, __u32 side)
 {
 	struct ipcache_info known = {};
 	__be32 tunnel;
@@ -132,13 +132,13 @@ static __always_inline void recall_tunnel(struct location *end, const struct add
 
 /* Complete the location of a destination that is not a local pod from the flow's previous entry.
  * Only that entry shows that a node's address stands for a forwarded client. */
-__noinline int recall_remote(struct location *end, const struct address *address,
-			     const struct ct_entry *old, __u32 side)
+__noinline int restore_remote(struct location *end, const struct address *address,
+			      const struct ct_entry *old, __u32 side)
 {
 	if (!end || !address || !old || end->ifindex)
 		return 0;
 	if (!end->tunnel)
-		recall_tunnel(end, address, old, side);
+		restore_tunnel(end, address, old, side);
 	if (may_have_opened(old, side) && is_external_identity(identity_of(old, side)))
 		identify_forwarded(end, address);
 	return 0;

@@ -71,7 +71,7 @@ static __always_inline int evaluate_end(struct policy_query *query, const struct
 	query->is_audited = local->flags & ENDPOINT_AUDIT;
 	if (egress && (query->version.has_names || query->version.proxied >> POLICY_EGRESS & 1) &&
 	    is_external_identity(query->identity) &&
-	    !recall_names(query, decision, address, local->ifindex))
+	    !lookup_names(query, decision, address, local->ifindex))
 		return -DROP_POLICY_NOT_READY;
 	if (peer->identity == IDENTITY_HOST)
 		lookup_host_policy(query, host_identity_of(address), &result);

@@ -11,7 +11,7 @@
 
 #include "lib/base/packet.h"
 #include "lib/dns/context.h"
-#include "lib/dns/recall.h"
+#include "lib/dns/name_lookup.h"
 #include "lib/dns/rules.h"
 #include "lib/lookup/locate.h"
 #include "lib/lookup/policy.h"

@@ -32,8 +32,8 @@ static __always_inline bool is_same_listener(__u32 one, __u32 other)
 }
 
 /* Complete `home`, and set `known_listener` to the listener whose rules a connection has. */
-__noinline int recall_move(struct proxy_decision *proxy, const struct packet *packet,
-			   __u32 is_reply)
+__noinline int restore_move(struct proxy_decision *proxy, const struct packet *packet,
+			    __u32 is_reply)
 {
 	const struct move *move;
 	struct move_key key;

@@ -11,7 +11,7 @@
 #include "lib/dns/adopt.h"
 #include "lib/dns/context.h"
 #include "lib/dns/proxy.h"
-#include "lib/dns/recall.h"
+#include "lib/dns/name_lookup.h"
 #include "lib/dns/rules.h"
 #include "lib/lookup/locate.h"
 #include "lib/lookup/policy.h"
@@ -35,7 +35,7 @@ static __always_inline bool can_inspect(const struct policy_query *query,
 /* Find the names of a flow from the pod behind `ifindex` to an external `address`. They stay in the
  * packets' DNS context, for evaluate_names() and evaluate_proxy(). Returns false if some are
  * observed names, which adopt_names() must check first. */
-__noinline bool recall_names(const struct policy_query *query, struct decision *decision,
+__noinline bool lookup_names(const struct policy_query *query, struct decision *decision,
 			     const struct address *address, __u32 ifindex)
 {
 	struct dns_context *dns = dns_context(DNS_FOR_PACKETS);
@@ -47,7 +47,7 @@ __noinline bool recall_names(const struct policy_query *query, struct decision *
 		return true;
 	loop.dns = dns;
 	dns->query = *query;
-	begin_recall(dns, ifindex, address, decision->was_allowed);
+	begin_lookup(dns, ifindex, address, decision->was_allowed);
 	if (decision->name.id)
 		add_candidate(&dns->candidates, decision->name.id, ~0U);
 	find_names(&loop, true);
@@ -56,7 +56,7 @@ __noinline bool recall_names(const struct policy_query *query, struct decision *
 	return !decision->needs_adoption;
 }
 
-/* Reject the observed names of recall_names() that the policy does not adopt. */
+/* Reject the observed names of lookup_names() that the policy does not adopt. */
 __noinline int adopt_names(struct decision *decision)
 {
 	struct dns_context *dns = dns_context(DNS_FOR_PACKETS);

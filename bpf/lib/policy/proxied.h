@@ -18,7 +18,7 @@
 #include "maps/next_hop.h"
 
 /* Copy the listener and Envoy's roles from a connection's previous entry into `proxy`. */
-__noinline int recall_proxy(struct proxy_decision *proxy, const struct ct_entry *old)
+__noinline int restore_proxy(struct proxy_decision *proxy, const struct ct_entry *old)
 {
 	struct next_hop hop;
 

@@ -11,7 +11,7 @@ FEATURES = {
     "services/proxy/resources/chains.py": "http",
     "bpf/lib/pipeline/encryption.h": "encryption",
     "services/agent/lb/bgp/subsystem.py": "bgp",
-    "bpf/lib/dns/recall.h": "dns",
+    "bpf/lib/dns/name_lookup.h": "dns",
     "services/mesh/config.py": "mesh",
     "cilia/docker/desired.py": "compose",
     "cilia/files/formats.py": "upgrade",

@@ -139,7 +139,7 @@ static __always_inline void find_names(struct dns_loop *loop, bool is_trusted)
  *
  * A flow that `is_open` may have begun since the last sweep, so its address need only have been
  * valid then. It may also be older than the rules, so an observed address counts at any age. */
-__noinline int begin_recall(struct dns_context *dns, __u32 ifindex, const struct address *address,
+__noinline int begin_lookup(struct dns_context *dns, __u32 ifindex, const struct address *address,
 			    __u32 is_open)
 {
 	struct name_candidates *candidates;
