@@ -92,8 +92,9 @@ def test_migrate_cleanup_requires_cilium_pods_gone_and_deletes_own_pods_on_timeo
 
 
 async def test_cilia_status_lists_ignored_cilium_objects_with_helm_chart_rbac(
-    apiserver: ApiServer, stage: Harness
-) -> None:  # noqa: F811
+    apiserver: ApiServer,
+    stage: Harness,  # noqa: F811
+) -> None:
     objects = render(apiserver, values())
     apiserver.apply(objects["ServiceAccount/cilia-kubernetes"])
     token = apiserver.kubectl("create", "token", "cilia-kubernetes", f"--namespace={NAMESPACE}").strip()

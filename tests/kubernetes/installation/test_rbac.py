@@ -150,8 +150,10 @@ def test_helm_chart_grants_only_rbac_verbs_needed_by_enabled_features(
 @pytest.mark.usefixtures("objects")
 @pytest.mark.parametrize("name", CHECKS)
 async def test_helm_chart_service_account_passes_all_rbac_checks(
-    apiserver: ApiServer, stage: Harness, name: str
-) -> None:  # noqa: F811
+    apiserver: ApiServer,
+    stage: Harness,  # noqa: F811
+    name: str,
+) -> None:
     account = f"cilia-{CHECKS[name].account}"
     refusals = Refusals(apiserver, account)
     async with open_trial(apiserver, stage, account, as_process=True) as trial:
@@ -178,8 +180,11 @@ async def test_network_policy_in_helm_chart_is_valid_and_fully_enforced(apiserve
 )
 @pytest.mark.usefixtures("objects")
 async def test_every_rbac_verb_in_helm_chart_is_necessary(
-    apiserver: ApiServer, stage: Harness, grant: Grant, name: str
-) -> None:  # noqa: F811
+    apiserver: ApiServer,
+    stage: Harness,  # noqa: F811
+    grant: Grant,
+    name: str,
+) -> None:
     """The check gets more time than it took with the verb, counted from the refusal."""
     refusals = Refusals(apiserver, grant.account_without)
     async with open_trial(apiserver, stage, grant.account_without, as_process=False) as trial:

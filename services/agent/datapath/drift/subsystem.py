@@ -19,7 +19,7 @@ from services.agent.subsystem import Subsystem
 class CheckGroup(NamedTuple):
     """Drift checks that run in sequence, keyed by the name of the state that each reads."""
 
-    looks: dict[str, DriftCheck]
+    checks: dict[str, DriftCheck]
     seconds: float = 0
     """Interval between two rounds of the group; 0 selects ``drift_seconds``."""
     sleep: Sleep = asyncio.sleep
@@ -34,7 +34,7 @@ class DriftChecks:
 
     def add(self, name: str, check: DriftCheck) -> None:
         """Add a check to the loop that most maps share."""
-        self.groups["address"].looks[name] = check
+        self.groups["address"].checks[name] = check
 
     def add_loop(
         self, name: str, checks: dict[str, DriftCheck], sleep: Sleep = asyncio.sleep, seconds: float = 0

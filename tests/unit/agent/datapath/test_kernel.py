@@ -113,7 +113,7 @@ async def test_drift_check_repairs_bpf_programs_on_pod_devices(setting: Setting)
     async with open_kernel(config()) as kernel:
         kernel.check_programs_on(lambda: {7: "lxc1"})
         kernel.check_programs_on(lambda: {8: "lxc0"})
-        (look,) = kernel.drift_checks.groups["program"].looks.values()
+        (look,) = kernel.drift_checks.groups["program"].checks.values()
         (drift,) = await look()
     assert setting.repaired == [{7: "lxc1", 8: "lxc0"}]
     assert (drift.part, tuple(drift.differences)) == ("programs", ("lxc1 was bound to none",))

@@ -177,7 +177,7 @@ def test_policy_explain_defers_remote_pod_verdict_to_its_cluster(cluster: FakeCl
 
 
 def test_every_verdict_reason_has_a_test_case() -> None:
-    marks = [mark for mark in test_every_reason_for_a_verdict_is_told.pytestmark if mark.name == "parametrize"]  # type: ignore[attr-defined]
+    marks = [mark for mark in test_policy_explain_prints_each_verdict_reason.pytestmark if mark.name == "parametrize"]  # type: ignore[attr-defined]
     assert {because for because, _ in marks[0].args[1]} == set(VerdictReason) - {VerdictReason.REMOTE}
 
 

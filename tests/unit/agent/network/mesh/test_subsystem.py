@@ -175,7 +175,7 @@ async def test_local_pod_cidr_overrides_remote_ipcache_entries_and_routes() -> N
 async def test_datapath_cluster_id_config_drift_is_repaired_and_reported() -> None:
     machine = Machine()
     async with mesh_service(machine, (B,), B1), agent(machine) as ours:
-        look = ours.drift_checks.groups["address"].looks["numbering"]
+        look = ours.drift_checks.groups["address"].checks["numbering"]
         assert await look() == []
         machine.objects.loaded.array(maps.NUMBERING).store_u32(0, 0)
         assert (len(list(await look())), machine.word, len(ours.renewals)) == (1, WORD, 2)

@@ -153,7 +153,7 @@ def test_agent_runs_separate_sync_loop_for_each_cluster_state_table(setting: Set
 
 async def test_drift_check_repairs_gateway_map(setting: Setting) -> None:
     setting.subsystem.gateways.write({ip_to_int("10.1.0.1")})
-    (look,) = setting.kernel.drift_checks.groups["address"].looks.values()
+    (look,) = setting.kernel.drift_checks.groups["address"].checks.values()
     assert [drift.differences for drift in await look()] == [()]
     setting.kernel.fake_objects.map(maps.GATEWAYS).held[GatewayFamily.IPV4] = pack_ip(ip_to_int("10.9.9.9"))
     (drift,) = await look()
