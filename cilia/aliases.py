@@ -88,6 +88,8 @@ MODULES: Final[Mapping[str, str]] = {
     "cilia.relay.census": "cilia.relay.node_statuses",
     "cilia.relay.notices": "cilia.relay.notifications",
     "cilia.rpc.pauses": "cilia.rpc.stalls",
+    "services.agent.proxy": "services.agent.security.proxy",
+    "services.agent.proxy.names": "services.agent.security.proxy.names",  # in the manual of release 0.3
 }
 """Old module path -> current module path."""
 

@@ -34,8 +34,7 @@ from services.agent.lb.balancer.entries import (
 )
 
 ENDED: Final = (U32.pack(0), U32.pack(BackendFlag.SKIPS_REDIRECT))
-"""Flags of a backend whose flows
-            must end."""
+"""Flags of a backend whose flows must end."""
 
 
 class ServiceMaps:
