@@ -165,7 +165,7 @@ class Scene:
     def endpoint(self) -> Any:
         """Return the client as the agent knows it."""
         ifindex, numbers = self.node.devices[self.client.device], (address_number(self.client.address),)
-        return SimpleNamespace(id=1, namespace="shop", full_name="shop/web", ifindex=ifindex, numbers=numbers)
+        return SimpleNamespace(id=1, namespace="shop", full_name="shop/web", ifindex=ifindex, address_ints=numbers)
 
     @contextmanager
     def agent(self, pods: Any = None) -> Iterator[tuple[DnsSubsystem, ConntrackGc]]:

@@ -70,7 +70,7 @@ def wireguard_in_memory(current: Callable[[], MemoryWireguard]) -> Iterator[None
         "security.encryption.reconciler.KernelDriver": current,
         "security.encryption.reconciler.write_routing": lambda *_, **__: None,
         "security.encryption.devices.WireguardDevices._configure_link": lambda *_: None,
-        "security.encryption.devices.WireguardDevices.counted": lambda devices: devices.states.values(),
+        "security.encryption.devices.WireguardDevices.read_counters": lambda devices: devices.states.values(),
         **{f"{module}.ifindex": lambda device: current().ifindex(device) for module in users_of_ifindex},
     }
     with ExitStack() as stack:

@@ -100,7 +100,7 @@ class Rows(Mapping[str, Mapping[SubjectKey, PolicyEntry]]):
 
 
 class EngineResolver:
-    """Implements :class:`services.policy.resolution.informer.Resolver` with the policy engine.
+    """Feeds each revision to the policy engine, and returns the changes of the policy maps.
 
     Concurrent trials are stacked, and are reused if their etcd events arrive in the same order. Any
     other event rolls back all trials.
