@@ -5,7 +5,7 @@ library.
 """
 
 from functools import cache
-from pathlib import Path
+from os import PathLike
 
 __version__ = "0.1.0"
 
@@ -16,19 +16,21 @@ if __name__ == "cilia":  # a build hook runs this file outside of its package
 
 
 @cache
-def find_commit(package: Path = Path(__file__).parent) -> str:
+def find_commit(directory: PathLike[str] | None = None) -> str:
     """Return the short hash of the commit that this code comes from; empty if it is unknown.
 
     A built package has it in the file ``COMMIT``. In a checkout, git reports it, and ``-dirty``
     marks uncommitted changes. A long-running process calls this when it starts, because an upgrade
     may replace the files later.
     """
+    import subprocess  # every command imports this module, and few need the commit
+    from pathlib import Path
+
+    package = Path(directory) if directory else Path(__file__).parent
     if (package / "COMMIT").exists():
         return (package / "COMMIT").read_text().strip()
     if not (package.parent / ".git").exists():
         return ""
-    import subprocess  # every command imports this module, and few need the commit
-
     command = ("git", "--no-optional-locks", "status", "--porcelain=v2", "--branch", "--untracked-files=no")
     try:
         status = subprocess.run(command, cwd=package.parent, capture_output=True, check=True, timeout=10)
