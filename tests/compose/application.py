@@ -105,7 +105,8 @@ def publish_by_labels(cluster):
 
 def restart_application(cluster):
     """the application is restarted and recreated"""
-    shell(cluster, f"{APPLICATION} restart; {APPLICATION} up --wait")
+    for services in ("db", "api web"):  # restart ignores depends_on, and api exits without db
+        shell(cluster, f"{APPLICATION} restart {services}; {APPLICATION} up --wait")
     check_application(cluster)
     shell(cluster, f"{APPLICATION} up --wait --force-recreate")
     check_application(cluster)
