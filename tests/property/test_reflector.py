@@ -75,6 +75,6 @@ async def play(acts: list[tuple[str, int, bool]], directory: Path) -> None:
 @settings(max_examples=25, deadline=None)
 @given(st.lists(ACTS, min_size=8, max_size=30))
 def test_kubernetes_reflector_matches_fresh_list_after_any_event_sequence(acts: list[tuple[str, int, bool]]) -> None:
-    hurried = mock.patch.multiple(reflector, FIRST_PAUSE_SECONDS=0.001, MAX_PAUSE_SECONDS=0.005)
+    hurried = mock.patch.multiple(reflector, FIRST_BACKOFF_SECONDS=0.001, MAX_BACKOFF_SECONDS=0.005)
     with tempfile.TemporaryDirectory() as directory, hurried:
         asyncio.run(play(acts, Path(directory)))

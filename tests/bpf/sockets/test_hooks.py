@@ -28,7 +28,7 @@ from services.agent.config import Config
 from services.agent.datapath.loader.devices import NodeDevices
 from services.agent.datapath.loader.socket_hooks import SocketHooks
 hooks = SocketHooks(Config(node="here", ipv4="192.0.2.1", pin_directory=sys.argv[1]), NodeDevices(0, 0, 0, (), 1500))
-hooks.demand()
+hooks.enable()
 print(hooks.status().last_error, end="")
 """
 
