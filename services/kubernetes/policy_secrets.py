@@ -73,7 +73,7 @@ class PolicySecrets:
 
     async def wait_for_sync(self, keys: Keys, term: Term) -> None:
         """Wait until the Secrets of the policies that etcd has now are imported."""
-        records, _ = await term.etcd.range(keys.policies)
+        records = [each for prefix in keys.policy_prefixes for each in (await term.etcd.range(prefix))[0]]
         if not any(b"secret" in each.value for each in records):  # older NATS permissions deny the list
             return
         revision = await term.etcd.put(keys.progress(Role.KUBERNETES), b"")
