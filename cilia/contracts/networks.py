@@ -1,0 +1,73 @@
+"""The Docker networks of a container (docs/guides/docker-networks.md).
+
+A container has one endpoint, however many networks it is on. Its networks become labels of its
+identity, from which the policy engine derives the isolation. Their keys have the platform's prefix,
+so a workload cannot set them.
+"""
+
+from collections.abc import Iterable
+from enum import StrEnum
+from typing import Final
+
+from cilia.contracts.labels import DEFAULT_SOURCE, PLATFORM_PREFIX, Label
+from cilia.contracts.messages import Message
+
+DOCKER_PREFIX: Final = f"{PLATFORM_PREFIX}docker."
+PROJECT: Final = f"{DOCKER_PREFIX}project"
+NETWORK_PREFIX: Final = f"{DOCKER_PREFIX}network."
+ISOLATION: Final = f"{DOCKER_PREFIX}isolation"
+MAX_NETWORKS: Final = 16
+
+
+class Isolation(StrEnum):
+    """The peers that a container cannot talk to, unless they share a network with it."""
+
+    NONE = ""
+    PROJECT = "project"
+    """The containers of its own project."""
+    PODS = "pods"
+    """All containers and pods."""
+    INTERNAL = "internal"
+    """Every peer but its own node."""
+
+
+class JoinedNetwork(Message, frozen=True):
+    """One network of a container."""
+
+    name: str
+    """Docker's name, such as ``shop_front``. Equal names on different nodes are one network."""
+    aliases: tuple[str, ...] = ()
+    """The container's DNS names on this network only."""
+    is_internal: bool = False
+    is_isolated: bool = False
+    """The network is also closed to the containers of other projects, and to pods."""
+
+
+class Membership(Message, frozen=True):
+    """All networks of a container."""
+
+    networks: tuple[JoinedNetwork, ...]
+    project: str = ""
+    """The Compose project within which networks isolate; empty if there is none."""
+    is_segmented: bool = False
+    """The project has several networks. Two containers are kept apart if either has this flag."""
+
+    @property
+    def isolation(self) -> Isolation:
+        """The isolation that the container's node must enforce."""
+        if all(each.is_internal for each in self.networks):
+            return Isolation.INTERNAL
+        if all(each.is_internal or each.is_isolated for each in self.networks):
+            return Isolation.PODS
+        return Isolation.PROJECT if self.project and self.is_segmented else Isolation.NONE
+
+    @property
+    def labels(self) -> frozenset[str]:
+        """The security labels that record the membership."""
+        values = {PROJECT: self.project, ISOLATION: self.isolation.value}
+        values |= {NETWORK_PREFIX + each.name: "true" for each in self.networks}
+        return frozenset(str(Label(DEFAULT_SOURCE, key, value)) for key, value in values.items() if value)
+
+    def is_honoured_by(self, labels: Iterable[str]) -> bool:
+        """Return False if an endpoint lacks its isolation, because its agent is too old."""
+        return not self.isolation or self.labels <= set(labels)
