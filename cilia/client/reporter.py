@@ -40,3 +40,14 @@ class LogReporter:
     def warn(self, text: str) -> None:
         """Log at the level WARNING."""
         log.warning("%s", text)
+
+
+class WarningCollector(LogReporter):
+    """Keeps the warnings of one request, so that a server can send them with its response."""
+
+    def __init__(self) -> None:
+        self.warnings: list[str] = []
+
+    def warn(self, text: str) -> None:
+        """Keep a warning."""
+        self.warnings.append(text)

@@ -21,7 +21,7 @@ from cilia.contracts.messages import Message
 from cilia.contracts.names import is_label
 from cilia.contracts.principals import ANONYMOUS
 from cilia.contracts.tables import ENDPOINTS, NODES, STALE_NODES, Endpoint, Node, Staleness, Table
-from cilia.errors import BadInput, Failure, NoResponders, Unavailable, Unknown
+from cilia.errors import BadInput, Failure, NoResponders, Refused, Unavailable, Unknown
 from cilia.relay.live import in_background, observe
 from cilia.rpc.fanout import Fanout
 from cilia.table.subscriber import ALL, TableSubscriber
@@ -66,6 +66,16 @@ def choose_endpoint(endpoints: Sequence[Endpoint], name: str) -> Endpoint:
     return found[0]
 
 
+async def lookup_or_warn(warn: Callable[[str], None], what: str, asking: Awaitable[V]) -> V | None:
+    """Await an optional lookup. If it fails or is slow, warn and return None."""
+    try:
+        async with asyncio.timeout(LOOKUP_SECONDS):
+            return await asking
+    except (TimeoutError, Unavailable, Refused) as error:
+        warn(f"failed to look up {what}: {str(error) or f'no response within {LOOKUP_SECONDS:g} s'}")
+        return None
+
+
 class Session:
     """A connection to a cluster's components and agents.
 
@@ -99,6 +109,10 @@ class Session:
     async def call(self, call: Call[Q, R], message: Q, *, timeout: float = 10.0) -> R:
         """Send a request to any replica of a component."""
         return await self.request(call.component, call.name, message, call.reply, timeout=timeout)
+
+    async def try_lookup(self, what: str, asking: Awaitable[V]) -> V | None:
+        """Await an optional lookup. If it fails or is slow, warn the reporter and return None."""
+        return await lookup_or_warn(self.reporter.warn, what, asking)
 
     async def change(self, call: Call[Q, R], message: Q) -> R:
         """Send a change of stored objects, which may take long."""

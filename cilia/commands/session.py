@@ -11,10 +11,9 @@ from typing import TypeVar
 import msgspec
 
 from cilia.bus import BusConfig, connect_bus
-from cilia.client.session import LOOKUP_SECONDS, Session
+from cilia.client.session import Session, lookup_or_warn
 from cilia.commands.kubernetes.choice import cluster_named, is_kubernetes
 from cilia.commands.output import TerminalReporter, hint_if_slow, warn
-from cilia.errors import Refused, Unavailable
 from cilia.localcluster.discovery import find_cluster
 from cilia.net.identify import identify
 from cilia.net.netns import enter
@@ -26,12 +25,7 @@ CONNECT_SECONDS = 3.0
 
 async def try_lookup(what: str, asking: Awaitable[R]) -> R | None:
     """Await an optional lookup. If it fails or is slow, print a warning and return None."""
-    try:
-        async with asyncio.timeout(LOOKUP_SECONDS):
-            return await asking
-    except (TimeoutError, Unavailable, Refused) as error:
-        warn(f"failed to look up {what}: {str(error) or f'no response within {LOOKUP_SECONDS:g} s'}")
-        return None
+    return await lookup_or_warn(warn, what, asking)
 
 
 def from_environment(arguments: argparse.Namespace, variable: str) -> str | None:

@@ -241,6 +241,15 @@ class Explained(Message, frozen=True):
         return self.egress.is_proxied or self.ingress.is_proxied
 
     @property
+    def deciding(self) -> tuple[tuple[str, str], ...]:
+        """The deciding policies, each with a rule. The rule is empty for a default deny."""
+        found: list[tuple[str, str]] = []
+        for side in (self.egress, self.ingress):
+            found += ((path.policy, path.rule) for path in side.rules)
+            found += ((key, "") for key in side.isolated_by)
+        return tuple(dict.fromkeys(found))
+
+    @property
     def leniency(self) -> tuple[bool, bool, bool]:
         """Sort key that puts a denial first, then a conditional verdict, then a proxied flow."""
         return self.allowed, not self.assumption, not self.is_proxied

@@ -1,16 +1,15 @@
 """``cilia fqdn``: lists the DNS names that pods have looked up, with their addresses."""
 
 import argparse
-import asyncio
 import re
 import time
-from collections.abc import Iterable
 from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.client.formatting import format_age, format_time
+from cilia.client.formatting import format_age
 from cilia.client.session import Session
+from cilia.client.verdicts.dns_cache import read_records
 from cilia.commands.arguments import (
     Parsers,
     add_group,
@@ -21,13 +20,11 @@ from cilia.commands.arguments import (
     parse_count,
     qualify,
 )
-from cilia.commands.output import inform, warn
+from cilia.commands.output import inform
 from cilia.commands.session import with_session
-from cilia.contracts.fqdn import AGENT_FQDN_LIST, FqdnPage, FqdnRecord, ListFqdns
-from cilia.contracts.ids import NodeName
-from cilia.errors import BadInput, Refused, Unavailable
+from cilia.contracts.fqdn import FqdnRecord, ListFqdns
+from cilia.errors import BadInput
 
-MAX_CONCURRENT_NODES: Final = 16
 _PATTERN: Final = re.compile(r"[-_a-zA-Z0-9.*]{1,255}")
 
 
@@ -78,32 +75,6 @@ async def show_records(arguments: argparse.Namespace, session: Session) -> int:
     if len(records) > len(shown):
         inform(f"showing only {len(shown):,} addresses; add a filter or raise --limit to see others")
     return 3 if failed else 0
-
-
-async def read_records(
-    session: Session, requests: Iterable[tuple[NodeName, ListFqdns]], *, limit: int
-) -> tuple[list[FqdnRecord], list[str]]:
-    """Read until there are more than ``limit`` records. Return them and the nodes that failed."""
-    records, failed, waiting = list[FqdnRecord](), list[str](), iter(requests)
-
-    async def read() -> None:
-        for node, request in waiting:
-            page = FqdnPage(next=request.start)
-            try:
-                while page.next and len(records) <= limit:
-                    page = await session.call_node(node, AGENT_FQDN_LIST, replace(request, start=page.next))
-                    records.extend(page.records)
-                for each in page.evictions:
-                    warn(
-                        f"the DNS cache of {each.pod} reached {each.setting}, and last evicted a valid record "
-                        f"at {format_time(each.time_ns)}; toFQDNs allows an evicted name only after another lookup"
-                    )
-            except (Refused, Unavailable) as error:
-                failed.append(node)
-                warn(f"failed to list the DNS names that pods on {node} have looked up: {error}")
-
-    await asyncio.gather(*(read() for _ in range(MAX_CONCURRENT_NODES)))
-    return records, failed
 
 
 def _format_row(record: FqdnRecord) -> tuple[str, ...]:

@@ -5,9 +5,9 @@ import re
 
 from cilia.client.explanations import describe_explanation
 from cilia.client.session import Session
+from cilia.client.verdicts.frontends import explain_in_cluster
 from cilia.commands.arguments import Parsers, add_namespace, add_output, add_repeatable, command
 from cilia.commands.output import inform, say
-from cilia.commands.policy.frontends import explain_in_cluster
 from cilia.commands.policy.verdicts import add_description, read_cluster
 from cilia.commands.session import with_session
 from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector

@@ -9,10 +9,10 @@ from msgspec.structs import replace
 from cilia.client.explanations import describe_explanation
 from cilia.client.formatting import format_time, join_few
 from cilia.client.session import CHANGE_SECONDS, Session
+from cilia.client.verdicts.frontends import explain_in_cluster
 from cilia.commands.arguments import Parsers, add_namespace, add_output, add_seconds, command, parse_count, qualify
 from cilia.commands.output import say
 from cilia.commands.policy.changes import add_change, await_realised, conclude, diff, is_dry_run, report_change
-from cilia.commands.policy.dns_cache import explain_with_cache
 from cilia.commands.policy.explain import add_flow_options, check_evaluated, flow_request
 from cilia.commands.policy.names import NAME_HELP, find_named
 from cilia.commands.session import with_session
@@ -181,19 +181,23 @@ async def _roll_back_to(arguments: argparse.Namespace, session: Session, revisio
 
 async def show_blame(arguments: argparse.Namespace, session: Session) -> None:
     """Print the rules that decide a flow, and the revision that each rule comes from."""
-    responses: dict[ExplainFlow, Blamed] = {}
+    origins: dict[tuple[str, str], Origin] = {}
 
     async def explain(request: ExplainFlow) -> Explained:
-        responses[request] = await session.call(POLICY_BLAME, request)
-        return responses[request].explained
+        response = await session.call(POLICY_BLAME, request)
+        origins.update({(each.policy, each.rule): each for each in response.origins})
+        return response.explained
 
-    request, explained = await explain_with_cache(session, flow_request(arguments), explain)
+    explained = await explain_in_cluster(session, flow_request(arguments), explain)
     check_evaluated(arguments, explained)
-    blamed = Blamed(explained, responses[request].origins)
+    blamed = Blamed(explained, tuple(origins[each] for each in explained.deciding))
     if arguments.output.is_data:
         arguments.output.data(blamed)
         return
-    say(next(describe_explanation(blamed.explained)))
+    say(next(describe_explanation(explained)))
+    for side in (explained.egress, explained.ingress):
+        for note in side.notes if side.blocked_by or side.audited or side.authentication else ():
+            say(f"  note: {note}")
     rows = [(policy_name(each.policy), each.rule or "(isolates)", *_origin_cells(each)) for each in blamed.origins]
     arguments.output.table(("policy", "rule", *COLUMNS), rows, empty="no policy applies to this flow", extra=("time",))
 

@@ -11,12 +11,12 @@ from msgspec import structs
 
 from cilia.client.formatting import count
 from cilia.client.session import Session
+from cilia.client.verdicts.live_state import is_unencrypted, read_options
 from cilia.commands.arguments import add_repeatable, add_since
 from cilia.commands.kubernetes.choice import cluster_named
 from cilia.commands.observe.record import add_addresses, fetch_flows, find_pods_of
 from cilia.commands.output import hint_if_slow, inform, warn
 from cilia.commands.policy.files import read_file, read_manifests
-from cilia.commands.policy.live_state import is_unencrypted, read_options
 from cilia.commands.session import open_session
 from cilia.contracts.flows import ListFlows, RecordedFlow
 from cilia.contracts.names import display_key

@@ -15,6 +15,7 @@ from cilia.balancing.fields import MAX_WEIGHT
 from cilia.balancing.manifests import ServiceManifests
 from cilia.balancing.warnings import object_warnings
 from cilia.client.formatting import count
+from cilia.client.service_names import NAME_HELP, find_services
 from cilia.client.session import Session
 from cilia.commands.arguments import Parsers, add_names, add_namespace, add_repeatable, command, parse_number, qualify
 from cilia.commands.output import warn
@@ -30,7 +31,6 @@ from cilia.commands.policy.changes import (
     print_changes,
 )
 from cilia.commands.policy.files import add_file_options, join_documents, read_files
-from cilia.commands.service_names import NAME_HELP, find_services
 from cilia.commands.session import with_session
 from cilia.contracts import loadbalancer
 from cilia.contracts.calls import Call, Q

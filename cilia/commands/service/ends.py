@@ -7,9 +7,9 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from cilia.client.service_names import as_address
 from cilia.client.session import choose_endpoint
-from cilia.commands.policy.frontend_traces import Client
-from cilia.commands.service_names import as_address
+from cilia.client.verdicts.frontend_traces import Client
 from cilia.contracts.loadbalancer import TraceService
 from cilia.contracts.protocols import TRANSPORTS, protocol_name
 from cilia.contracts.services import Service, ServicePort

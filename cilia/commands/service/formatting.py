@@ -2,8 +2,8 @@
 
 from collections.abc import Collection, Iterator, Sequence
 
+from cilia.client.service_names import with_port
 from cilia.commands.output import Row
-from cilia.commands.service_names import with_port
 from cilia.contracts.protocols import protocol_name
 from cilia.contracts.services import Affinity, Algorithm, Balancing, Service, ServicePort, ServiceType
 

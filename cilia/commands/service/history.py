@@ -2,10 +2,10 @@
 
 import argparse
 
+from cilia.client.service_names import NAME_HELP, find_services
 from cilia.client.session import Session
 from cilia.commands.arguments import Parsers, command, qualify
 from cilia.commands.policy.history import add_history, fetch_history, history_query, print_history
-from cilia.commands.service_names import NAME_HELP, find_services
 from cilia.commands.session import with_session
 
 

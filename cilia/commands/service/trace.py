@@ -8,15 +8,15 @@ from msgspec import Struct
 from msgspec.structs import asdict, replace
 
 from cilia.client.explanations import describe_explanation
+from cilia.client.service_names import as_address, find_services, with_port
 from cilia.client.session import Session
+from cilia.client.verdicts.frontend_traces import Client
+from cilia.client.verdicts.frontends import complete_for_backend
+from cilia.client.verdicts.node_drops import NodeDrops
 from cilia.commands.arguments import Parsers, add_namespace, add_output, command, parse_number, qualify
 from cilia.commands.output import Output, inform, say
-from cilia.commands.policy.frontend_traces import Client
-from cilia.commands.policy.frontends import complete_for_backend
-from cilia.commands.policy.node_drops import NodeDrops
 from cilia.commands.service.ends import Destination, find_client, find_node, flow_to_address, flow_to_service
 from cilia.commands.service.formatting import with_clusters
-from cilia.commands.service_names import as_address, find_services, with_port
 from cilia.commands.session import try_lookup, with_session
 from cilia.commands.sharing.causes import MissingBackends
 from cilia.commands.sharing.queries import explain_service, print_causes

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from msgspec.structs import asdict
 
 from cilia.client.formatting import format_time
+from cilia.client.service_names import find_services, with_port
 from cilia.client.session import Session
 from cilia.commands.arguments import Parsers, add_listing, add_scope, qualify
 from cilia.commands.origins import with_origins
@@ -19,7 +20,6 @@ from cilia.commands.service.formatting import (
     list_frontends,
     with_clusters,
 )
-from cilia.commands.service_names import find_services, with_port
 from cilia.commands.session import with_session
 from cilia.commands.sharing.causes import MissingBackends
 from cilia.commands.sharing.queries import explain_service, print_causes

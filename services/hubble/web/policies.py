@@ -2,18 +2,23 @@
 
 import time
 from collections.abc import Collection, Iterator
+from copy import copy
 from typing import Final
+
+from msgspec.structs import replace
 
 from cilia.client.data import dump_yaml
 from cilia.client.explanations import describe_mismatch, describe_reason
+from cilia.client.reporter import WarningCollector
 from cilia.client.session import Session
-from cilia.contracts.explanations import POLICY_EXPLAIN, ExplainFlow, MismatchKind, PeerSelector, Side
+from cilia.client.verdicts.frontends import NoBackend, explain_in_cluster
+from cilia.contracts.explanations import Explained, ExplainFlow, MismatchKind, PeerSelector, Side
 from cilia.contracts.flow_events import FlowVerdict
 from cilia.contracts.http_requests import HttpRequest
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import POLICIES, policy_name, policy_object_key
 from cilia.contracts.timeline import HUBBLE_POLICIES_AT, HUBBLE_TIMELINE, HUBBLE_VERDICT_AT, ExplainAt, ListAt
-from cilia.errors import Refused, Unavailable
+from cilia.errors import BadInput, Refused, Unavailable, Unknown
 from cilia.policy.stored.recovery import decode_document
 from services.hubble.web.messages import Change, Citation, Explanation, Question, Ruling, Timeline
 
@@ -27,7 +32,7 @@ async def explain(session: Session, question: Question, time_ns: int) -> Explana
     """Explain a flow with the policies at ``time_ns``, or with the current policies if that is 0.
 
     Raises:
-        Refused, Unavailable: The flow is invalid, or the component does not respond.
+        BadInput, Refused, Unavailable: The flow is invalid, or the component does not respond.
     """
     names = tuple(filter(None, question.names.split(",")))
     request = HttpRequest(question.method, question.path, question.host, server_name=question.server_name)
@@ -42,7 +47,7 @@ async def explain(session: Session, question: Question, time_ns: int) -> Explana
     if time_ns:
         explained = await session.call(HUBBLE_VERDICT_AT, ExplainAt(time_ns, flow))
     else:
-        explained = await session.call(POLICY_EXPLAIN, flow)
+        explained = await _explain_now(session, flow)
     sides = [direction_verdict(explained.egress), direction_verdict(explained.ingress)]
     cited = [*dict.fromkeys(each.policy for side in sides for each in (*side.deciding, *side.nearest))]
     documents = await _read_documents(session, cited[:MAX_DOCUMENTS], time_ns) if cited else {}
@@ -50,6 +55,18 @@ async def explain(session: Session, question: Question, time_ns: int) -> Explana
         key: dump_yaml(decode_document(each)) for key, each in documents.items() if len(each) <= MAX_DOCUMENT_LENGTH
     }
     return Explanation(explained.allowed, sides, texts)
+
+
+async def _explain_now(shared: Session, flow: ExplainFlow) -> Explained:
+    """Explain a flow as ``cilia policy explain`` does. That command's warnings become notes."""
+    session, collector = copy(shared), WarningCollector()
+    session.reporter = collector
+    try:
+        explained = await explain_in_cluster(session, flow)
+    except (NoBackend, Unknown) as error:
+        raise BadInput("destination", str(error)) from error
+    notes = dict.fromkeys((*explained.egress.notes, *explained.choices, *collector.warnings))
+    return replace(explained, egress=replace(explained.egress, notes=tuple(notes)))
 
 
 def direction_verdict(side: Side) -> Ruling:

@@ -14,13 +14,5 @@ async def blame(
     """Handle ``policy.blame``: explain a flow, and find the last change of each deciding rule."""
     explained = await explain(request)
     rows = await history.read()
-    deciding = [
-        (policy, rule)
-        for side in (explained.egress, explained.ingress)
-        for policy, rule in (
-            *((path.policy, path.rule) for path in side.rules),
-            *((key, "") for key in side.isolated_by),
-        )
-    ]
-    origins = (Origin(policy, rule, find_origin(rows, policy, rule)) for policy, rule in dict.fromkeys(deciding))
+    origins = (Origin(policy, rule, find_origin(rows, policy, rule)) for policy, rule in explained.deciding)
     return Blamed(explained, tuple(origins))

@@ -1,5 +1,6 @@
 """Previews use the state of the nodes, of encryption and of secrets, and predict resets."""
 
+import asyncio
 import json
 
 import msgspec
@@ -9,6 +10,7 @@ from msgspec.structs import replace
 from cilia.contracts.agent import LocalEndpoints
 from cilia.contracts.encryption import EncryptionStatus, Phase, Plan, Step
 from cilia.contracts.flows import FlowPage, RecordedFlow
+from cilia.contracts.history import Blamed, Origin
 from cilia.contracts.inspection import EngineSettings, PolicySummary
 from cilia.contracts.loadbalancer import ServiceTraced, TracedBackend
 from cilia.contracts.policies import ChangeAction, PoliciesChanged, PolicyChange
@@ -19,6 +21,9 @@ from cilia.policy.explain.explanation import explain_flow
 from cilia.policy.language.enforcement import ENFORCEMENT, KEY, Enforcement
 from cilia.policy.simulate.cluster import build_cluster
 from cilia.policy.simulate.description import DescribedPod, Description
+from services.hubble.web import policies as page
+from services.hubble.web.messages import Question
+from tests.unit.commands.fake_cluster import FakeBus, FakeSession
 from tests.unit.commands.samples import ENDPOINTS, LOCAL
 from tests.unit.policy.observed.record import flow, pod
 
@@ -169,3 +174,23 @@ def test_dry_run_warns_about_the_recorded_flows_that_it_would_cut(cluster, after
     )
     run = cluster.run("policy", "apply", "-f", "-", "--dry-run=server", text=text)
     assert f"would {effect} 1 recorded flow: shop/web -> shop/db 80/TCP" in run.err
+
+
+@pytest.mark.parametrize("to", ["shop/db", "10.96.0.1"])
+@pytest.mark.parametrize(
+    ("rule", "state", "is_allowed"),
+    [({"peer": "cache"}, {"audit": True}, True), ({"mode": "required"}, {}, False), ({}, {"is_blocked": True}, False)],
+)
+def test_blame_and_the_web_page_give_the_verdict_of_explain(cluster, to, rule, state, is_allowed):
+    def blame(asked):
+        found = cluster.answers["request.policy.explain"](asked)
+        return Blamed(found, tuple(Origin(*each, None) for each in found.deciding))
+
+    prepare(cluster, policy(**rule))
+    cluster.answers["request.policy.blame"] = blame
+    cluster.answers["node.node1.endpoint-list"] = LocalEndpoints((replace(LOCAL, **state),))
+    blamed = cluster.run("policy", "blame", "shop/web", to, "80", "-o", "json").json["explained"]
+    assert blamed == explain(cluster, to, "80")
+    shown = asyncio.run(page.explain(FakeSession(FakeBus(cluster), cluster), Question("shop/web", to, "80"), 0))
+    assert shown.allowed == blamed["allowed"] == is_allowed
+    assert "failed to look up whether node2 drops" in shown.sides[0].notes[-1]

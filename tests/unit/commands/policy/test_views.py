@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 import yaml
+from msgspec.structs import replace
 
 from cilia.client.formatting import format_time
 from cilia.contracts.agent import EndpointPolicy, EndpointReference, PolicyRule
@@ -270,8 +271,9 @@ def test_empty_policy_history_prints_notice(cluster: FakeCluster) -> None:
 
 
 def test_policy_blame_shows_revisions_of_rules_matching_flow(cluster: FakeCluster) -> None:
+    ingress = replace(explained().ingress, rules=(RulePath(DB, "spec.ingress[0]"),), isolated_by=(WEB,))
     origins = (Origin(DB, "spec.ingress[0]", row(42, "apply", DB)), Origin(WEB, "", None))
-    cluster.answers["request.policy.blame"] = Blamed(explained(), origins)
+    cluster.answers["request.policy.blame"] = Blamed(explained(ingress=ingress), origins)
     run = cluster.run("policy", "blame", "shop/web", "shop/db", "5432/TCP")
     assert run.table == [
         ["shop/web -> shop/db 5432/TCP: DENIED"],

@@ -3,23 +3,24 @@
 The cache gives the names of a destination address, and the addresses of a destination name.
 """
 
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
 from cilia.client.formatting import format_time
 from cilia.client.session import Session
-from cilia.commands.network.fqdn import read_records
-from cilia.commands.output import warn
-from cilia.commands.session import try_lookup
 from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector
-from cilia.contracts.fqdn import FqdnRecord, ListFqdns
+from cilia.contracts.fqdn import AGENT_FQDN_LIST, FqdnPage, FqdnRecord, ListFqdns
+from cilia.contracts.ids import NodeName
 from cilia.contracts.names import workload_of
 from cilia.contracts.tables import Endpoint
+from cilia.errors import Refused, Unavailable
 from cilia.policy.explain.names import without_search_suffix
 
 MAX_PODS: Final = 8
+MAX_CONCURRENT_NODES: Final = 16
 MAX_ADDRESSES: Final = 16
 Explain = Callable[[ExplainFlow], Awaitable[Explained]]
 
@@ -34,8 +35,10 @@ async def explain_with_cache(session: Session, request: ExplainFlow, explain: Ex
         own = [each for each in records if each.name == explained.destination]
         if own and explained.egress.rules and not any(each.counts_for_policy for each in own):
             for reason in _describe_invalid([max(own, key=lambda each: each.expires_ns)]):
-                warn(f"the result assumes a new lookup: {reason}")
-        requests = _address_requests(request, explained.destination, [each for each in records if not each.is_expired])
+                session.reporter.warn(f"the result assumes a new lookup: {reason}")
+        requests = _address_requests(
+            session, request, explained.destination, [each for each in records if not each.is_expired]
+        )
         results = [(each, await explain(each)) for each in requests]
         return min(results, key=lambda each: each[1].leniency, default=(request, explained))
     if not explained.egress.needs_names:
@@ -60,13 +63,15 @@ def _with_names(request: ExplainFlow, records: Sequence[FqdnRecord]) -> ExplainF
     return replace(request, names=tuple(sorted({each.name for each in records})))
 
 
-def _address_requests(request: ExplainFlow, name: str, records: Sequence[FqdnRecord]) -> list[ExplainFlow]:
+def _address_requests(
+    session: Session, request: ExplainFlow, name: str, records: Sequence[FqdnRecord]
+) -> list[ExplainFlow]:
     """Return a request for each of the latest addresses of a name, or of its autopath answers."""
     found = [each for each in records if each.name == name]
     found = found or [each for each in records if without_search_suffix(each.name) == name]
     latest = {each.address: each.name for each in sorted(found, key=lambda each: -each.learnt_ns)}
     if len(latest) > MAX_ADDRESSES:
-        warn(f"only {MAX_ADDRESSES} of the addresses of {name} are evaluated")
+        session.reporter.warn(f"only {MAX_ADDRESSES} of the addresses of {name} are evaluated")
     return [
         replace(request, destination=PeerSelector(address), names=(learnt, *request.names))
         for address, learnt in sorted([*latest.items()][:MAX_ADDRESSES])
@@ -99,8 +104,36 @@ async def find_pods(session: Session, subject: str) -> list[Endpoint]:
 
 async def _read_records(session: Session, source: str, request: ListFqdns) -> list[FqdnRecord]:
     """Return the records of a pod, or of some pods of a workload."""
-    pods = await try_lookup(f"the DNS cache of {source}", find_pods(session, source)) or []
+    pods = await session.try_lookup(f"the DNS cache of {source}", find_pods(session, source)) or []
     if len(pods) > MAX_PODS:
-        warn(f"{source} has {len(pods)} pods; the DNS lookups of only {MAX_PODS} of them are considered")
+        session.reporter.warn(
+            f"{source} has {len(pods)} pods; the DNS lookups of only {MAX_PODS} of them are considered"
+        )
     requests = [(pod.node, replace(request, endpoint=pod.id)) for pod in pods[:MAX_PODS]]
     return (await read_records(session, requests, limit=10_000))[0]
+
+
+async def read_records(
+    session: Session, requests: Iterable[tuple[NodeName, ListFqdns]], *, limit: int
+) -> tuple[list[FqdnRecord], list[str]]:
+    """Read until there are more than ``limit`` records. Return them and the nodes that failed."""
+    records, failed, waiting = list[FqdnRecord](), list[str](), iter(requests)
+
+    async def read() -> None:
+        for node, request in waiting:
+            page = FqdnPage(next=request.start)
+            try:
+                while page.next and len(records) <= limit:
+                    page = await session.call_node(node, AGENT_FQDN_LIST, replace(request, start=page.next))
+                    records.extend(page.records)
+                for each in page.evictions:
+                    session.reporter.warn(
+                        f"the DNS cache of {each.pod} reached {each.setting}, and last evicted a valid record "
+                        f"at {format_time(each.time_ns)}; toFQDNs allows an evicted name only after another lookup"
+                    )
+            except (Refused, Unavailable) as error:
+                failed.append(node)
+                session.reporter.warn(f"failed to list the DNS names that pods on {node} have looked up: {error}")
+
+    await asyncio.gather(*(read() for _ in range(MAX_CONCURRENT_NODES)))
+    return records, failed

@@ -6,11 +6,10 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from cilia.client.service_names import as_address
 from cilia.client.session import Session
-from cilia.commands.policy.dns_cache import MAX_PODS
-from cilia.commands.policy.frontend_lookup import Target, addresses_of
-from cilia.commands.service_names import as_address
-from cilia.commands.session import try_lookup
+from cilia.client.verdicts.dns_cache import MAX_PODS
+from cilia.client.verdicts.frontend_lookup import Target, addresses_of
 from cilia.contracts.loadbalancer import AGENT_SERVICES_TRACE, ServiceTraced, TracedBackend, TraceService
 from cilia.contracts.messages import ProblemCode
 from cilia.contracts.tables import Endpoint, Node
@@ -77,7 +76,7 @@ def find_clients(
 async def trace_clients(session: Session, clients: Sequence[Client], target: Target) -> list[Trace]:
     """Trace each client's flows to a target. Return nothing if an agent does not respond."""
     asking = (
-        try_lookup(f"which backends {client.node.name} selects", _trace(session, client, flow, target.node))
+        session.try_lookup(f"which backends {client.node.name} selects", _trace(session, client, flow, target.node))
         for client in clients
         for flow in _flows(client, target)
     )

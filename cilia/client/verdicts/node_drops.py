@@ -7,10 +7,8 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from cilia.client.session import Session
-from cilia.commands.output import warn
-from cilia.commands.policy.dns_cache import MAX_PODS, find_pods
-from cilia.commands.policy.live_state import find_unusable_secrets, is_unencrypted
-from cilia.commands.session import try_lookup
+from cilia.client.verdicts.dns_cache import MAX_PODS, Explain, find_pods
+from cilia.client.verdicts.live_state import find_unusable_secrets, is_unencrypted
 from cilia.contracts.agent import AGENT_ENDPOINT_LIST, EndpointState, LocalEndpoint
 from cilia.contracts.explanations import POLICY_EXPLAIN, Explained, ExplainFlow, Side, VerdictReason
 from cilia.contracts.ids import NodeName
@@ -23,11 +21,17 @@ class NodeDrops:
     """Asks the agents of a flow's pods. It looks up each pod and each node once."""
 
     session: Session
+    by_rules: Explain | None = None
+    """Replaces the request ``policy.explain``."""
     _pods: dict[str, list[Endpoint]] = field(default_factory=dict)
     _reports: dict[NodeName, Sequence[LocalEndpoint]] = field(default_factory=dict)
     _can_find_pods: bool = True
     _is_unencrypted: bool | None = None
     _unusable_secrets: set[str] | None = None
+
+    async def evaluate(self, request: ExplainFlow) -> Explained:
+        """Return the policy component's verdict."""
+        return await (self.by_rules(request) if self.by_rules else self.session.call(POLICY_EXPLAIN, request))
 
     async def add_to(self, explained: Explained, request: ExplainFlow) -> Explained:
         """Return an explanation that is denied if a node drops the flow for any of its pods."""
@@ -63,7 +67,7 @@ class NodeDrops:
         exact = replace(request, audited=audited, is_unencrypted=bool(needs_encryption and self._is_unencrypted))
         if exact == request:
             return explained
-        again = await self.session.call(POLICY_EXPLAIN, exact)
+        again = await self.evaluate(exact)
         egress, ingress = (
             _with_causes(*each, exact) for each in zip(sides, (again.egress, again.ingress), strict=True)
         )
@@ -76,15 +80,17 @@ class NodeDrops:
         """Return the pods of this cluster that a side's subject stands for."""
         name = side.subject
         if name.count("/") == 1 and "{" not in name and name not in self._pods and self._can_find_pods:
-            pods = await try_lookup(f"the node of {name}", find_pods(self.session, name))
+            pods = await self.session.try_lookup(f"the node of {name}", find_pods(self.session, name))
             self._pods[name], self._can_find_pods = pods or [], pods is not None
             if pods and len(pods) > MAX_PODS:
-                warn(f"{name} has {len(pods)} pods; the nodes of only {MAX_PODS} of them are checked for drops")
+                self.session.reporter.warn(
+                    f"{name} has {len(pods)} pods; the nodes of only {MAX_PODS} of them are checked for drops"
+                )
         return self._pods.get(name, [])
 
     async def _query_node(self, node: NodeName) -> None:
         asking = self.session.call_node(node, AGENT_ENDPOINT_LIST, Empty())
-        report = await try_lookup(f"whether {node} drops the flow regardless of the rules", asking)
+        report = await self.session.try_lookup(f"whether {node} drops the flow regardless of the rules", asking)
         self._reports[node] = report.endpoints if report else ()
 
     def _apply_drops(self, side: Side, rows: Sequence[Endpoint], peers: Sequence[Endpoint]) -> Side:

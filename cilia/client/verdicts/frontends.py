@@ -11,14 +11,12 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from cilia.client.session import Session
-from cilia.commands.output import warn
-from cilia.commands.policy.dns_cache import explain_with_cache
-from cilia.commands.policy.frontend_lookup import Frontend, Target, find_target
-from cilia.commands.policy.frontend_traces import Trace, find_clients, trace_clients
-from cilia.commands.policy.node_drops import NodeDrops
+from cilia.client.verdicts.dns_cache import Explain, explain_with_cache
+from cilia.client.verdicts.frontend_lookup import Frontend, Target, find_target
+from cilia.client.verdicts.frontend_traces import Trace, find_clients, trace_clients
+from cilia.client.verdicts.node_drops import NodeDrops
 from cilia.contracts.direction import Direction
 from cilia.contracts.explanations import (
-    POLICY_EXPLAIN,
     BackendVerdict,
     Explained,
     ExplainFlow,
@@ -52,9 +50,9 @@ class _Path(NamedTuple):
     egress: Side | None = None
 
 
-async def explain_in_cluster(session: Session, request: ExplainFlow) -> Explained:
+async def explain_in_cluster(session: Session, request: ExplainFlow, by_rules: Explain | None = None) -> Explained:
     """Explain a flow, also to a DNS name, a frontend or ``service/NAMESPACE/NAME``."""
-    drops = NodeDrops(session)
+    drops = NodeDrops(session, by_rules)
     request, explained = await explain_with_cache(session, request, partial(_explain, drops))
     return explained if explained.service else await drops.add_to(explained, request)
 
@@ -63,10 +61,10 @@ async def _explain(drops: NodeDrops, request: ExplainFlow) -> Explained:
     session = drops.session
     target, nodes = await find_target(session, request)
     if target is None:
-        return await session.call(POLICY_EXPLAIN, request)
+        return await drops.evaluate(request)
     port = f"{target.port}/{protocol_name(target.protocol)}"
     request = replace(request, destination=PeerSelector(target.address or "world"), port=port)
-    direct = await session.call(POLICY_EXPLAIN, request)
+    direct = await drops.evaluate(request)
     if target.reserved_by:
         return _dropped(direct, target.reserved_by, "no-frontend", f"{target.address} has no frontend for {port}")
     rows = await _read_backends(session, target)
@@ -85,7 +83,9 @@ async def _explain(drops: NodeDrops, request: ExplainFlow) -> Explained:
         text = f"{first.node.name} does not serve {first.flow.address} port {first.flow.port} to {first.client.name}"
         return _dropped(replace(direct, destination=first.flow.address), target.frontend.name, "no-frontend", text)
     if not traces and not target.node:
-        warn(f"the verdict ignores the local redirect of {target.address}, because it depends on the client's node")
+        drops.session.reporter.warn(
+            f"the verdict ignores the local redirect of {target.address}, because it depends on the client's node"
+        )
     return direct
 
 
@@ -105,7 +105,7 @@ async def _explain_untraced(
     """Evaluate all backends, because no node has reported its choice."""
     balancing = frontend.service.balancing
     if frontend.service.redirects or balancing.internal_local or balancing.external_local or balancing.source_ranges:
-        warn(
+        drops.session.reporter.warn(
             f"the verdict ignores the local redirects, traffic policies and source ranges of {frontend.name}, "
             "because they depend on the client's node and address"
         )
@@ -137,12 +137,12 @@ async def _explain_paths(drops: NodeDrops, request: ExplainFlow, paths: Sequence
     """Return the strictest explanation, with the verdict of each backend."""
     paths = sorted(dict.fromkeys(paths), key=lambda each: each[:3])
     if len(paths) > MAX_EVALUATED:
-        warn(f"only the first {MAX_EVALUATED} of {len(paths)} paths to backends are evaluated")
+        drops.session.reporter.warn(f"only the first {MAX_EVALUATED} of {len(paths)} paths to backends are evaluated")
     protocol, evaluated, verdicts = request.port.partition("/")[2], [], dict[tuple[str, int, str], bool]()
     for path in paths[:MAX_EVALUATED]:
         port, backend = f"{path.port}/{protocol}", PeerSelector(path.address)
         flow = replace(request, source=path.source, destination=backend, port=port, names=())
-        explained = await complete_for_backend(drops, flow, await drops.session.call(POLICY_EXPLAIN, flow))
+        explained = await complete_for_backend(drops, flow, await drops.evaluate(flow))
         if path.egress:
             is_allowed = path.egress.allowed and explained.ingress.allowed
             explained = replace(explained, allowed=is_allowed, egress=path.egress)

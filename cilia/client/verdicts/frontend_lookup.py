@@ -3,9 +3,8 @@
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from cilia.client.service_names import as_address, find_services
 from cilia.client.session import Session
-from cilia.commands.service_names import as_address, find_services
-from cilia.commands.session import try_lookup
 from cilia.contracts.explanations import ExplainFlow
 from cilia.contracts.protocols import protocol_name
 from cilia.contracts.services import SERVICES, Backend, BackendKey, Service
@@ -65,10 +64,10 @@ async def find_target(session: Session, request: ExplainFlow) -> tuple[Target | 
     is_named, address = kind == "service" and "/" in name, as_address(request.destination.name)
     if not is_named and not address:
         return None, []
-    nodes = await try_lookup("the nodes", session.nodes()) or []
+    nodes = await session.try_lookup("the nodes", session.nodes()) or []
     if is_named:
         return _find_port(name, (await find_services(session, [name]))[name], request.port), nodes
-    services = await try_lookup(f"whether {address} is a Service address", session.read(SERVICES))
+    services = await session.try_lookup(f"whether {address} is a Service address", session.read(SERVICES))
     return _find_by_address(services or {}, nodes, address, *read_port(request.port)), nodes
 
 
