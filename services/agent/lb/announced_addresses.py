@@ -28,6 +28,8 @@ class AddressReport:
     addresses: list[str] = field(default_factory=list)
     on_link: list[str] = field(default_factory=list)
     problems: dict[str, list[str]] = field(default_factory=dict)
+    bgp_stall: str = ""
+    """Input from a :class:`ChangeCheck`."""
 
 
 class AnnouncementsSubsystem(Subsystem):
@@ -64,7 +66,7 @@ class AnnouncementsSubsystem(Subsystem):
             self._notify()
             check.obstacles += self.warnings() if check.scope.l2_policies or check.scope.changes_bgp else ()
         await self.checking_change.emit(check)
-        self.checked.emit(sorted(check.addresses), report := AddressReport())
+        self.checked.emit(sorted(check.addresses), report := AddressReport(bgp_stall=check.bgp_stall))
         check.announcements |= {address: problem for problem, some in report.problems.items() for address in some}
         check.announcements |= dict.fromkeys(report.addresses, "")
 

@@ -14,12 +14,14 @@ class ChangeCheck:
     Attributes:
         obstacles: What the change still waits for on this node.
         announcements: See :class:`cilia.contracts.loadbalancer.ServicesInForce`.
+        bgp_stall: Why the last known state of the BGP sessions does not count; empty if it does.
     """
 
     def __init__(self, scope: ServiceScope, directory: ServiceDirectory) -> None:
         self.scope, self._names, self._views = scope, frozenset(scope.names), directory.views
         self.obstacles: list[str] = []
         self.announcements: dict[str, str] = {}
+        self.bgp_stall = ""
 
     @cached_property
     def addresses(self) -> set[str]:

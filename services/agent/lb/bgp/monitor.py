@@ -17,6 +17,8 @@ from services.agent.lb.bgp.pings import RouterPings
 
 PAGE_ROUTES: Final = 2500
 LIST_SECONDS: Final = 10.0
+UNKNOWN: Final = "unknown"
+"""State of a session while the speaker does not respond."""
 
 
 class Monitor:
@@ -45,7 +47,7 @@ class Monitor:
                 with suppress(CommandRefused):  # no session with BFD is configured
                     bfd = parse_bfd(await run_command(self._directory, "show bfd sessions"))
         except (Unavailable, CommandRefused) as error:
-            absent = SessionState("unknown", error=str(error))
+            absent = SessionState(UNKNOWN, error=str(error))
         self._peers = tuple(
             self._describe(peering, SessionState("unconfigured", error=session), bfd)
             if isinstance(session, str)

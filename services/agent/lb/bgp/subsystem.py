@@ -13,7 +13,7 @@ from cilia.bird.config import Session
 from cilia.bird.control import CommandRefused
 from cilia.concurrency.notify import Broadcast, Wakeup, finishes_within
 from cilia.contracts.announcements import Announcements, Peering
-from cilia.contracts.bgp import AGENT_BGP_PEERS, AGENT_BGP_ROUTES, ESTABLISHED, Passwords
+from cilia.contracts.bgp import AGENT_BGP_PEERS, AGENT_BGP_ROUTES, ESTABLISHED, BgpPeers, Passwords
 from cilia.diagnostics.metrics import Metrics
 from cilia.net.spans import family_of
 from cilia.process.lifecycle import Loop
@@ -29,7 +29,7 @@ from services.agent.lb.balancer.subsystem import BalancerSubsystem
 from services.agent.lb.bgp.desired import DrainState, network_adverts
 from services.agent.lb.bgp.handover import can_hand_over
 from services.agent.lb.bgp.host import Host, read_host
-from services.agent.lb.bgp.monitor import Monitor
+from services.agent.lb.bgp.monitor import UNKNOWN, Monitor
 from services.agent.lb.bgp.passwords import fetch_passwords
 from services.agent.lb.bgp.routes import RouteReconciler
 from services.agent.lb.bgp.sessions import NoSession, resolve_session
@@ -46,6 +46,7 @@ RETRY_SECONDS: Final = 0.5
 DEBOUNCE_SECONDS: Final = 0.05
 """Delay after a route is deleted, so that one repair covers further deletions."""
 CHECK_SECONDS: Final = 1.5
+ANY_ROUTES: Final = "routes by BGP"
 DRAIN_SECONDS: Final = 10.0
 """Time between the community GRACEFUL_SHUTDOWN and the withdrawal."""
 
@@ -64,6 +65,9 @@ class BgpSubsystem(Subsystem):
         self._clock = asyncio.get_running_loop().time
         self._row: Announcements | None = None
         self._derived: object = None
+        self._loaded: object = None
+        self._confirmed: object = None
+        """The peerings and exports that had been loaded when the speaker last responded."""
         self._due, self._sessions_changed = Wakeup(), Wakeup()
         self._reconciled = Broadcast()
         self._poll_at = self._passwords_at = self._refresh_at = -math.inf
@@ -118,19 +122,44 @@ class BgpSubsystem(Subsystem):
         exported = check.find_addresses({each.services for each in self._row.exports if each.services})
         check.addresses.update(exported if check.scope.needs_bgp else ())
         is_concerned = check.scope.changes_bgp or exported & check.addresses
-        if is_concerned and not await finishes_within(CHECK_SECONDS, self._catch_up(check)):
-            check.obstacles.append(self._error or "the BGP speaker has not applied the change")
+        if not is_concerned:
+            return
+        deadline = self._clock() + CHECK_SECONDS
+        has_routes = await finishes_within(CHECK_SECONDS, self._catch_up())
+        if not (has_routes and await finishes_within(deadline - self._clock(), self._check_sessions(check))):
+            self._report_stall(check, self._row, () if has_routes else exported & check.addresses)
 
-    async def _catch_up(self, check: ChangeCheck) -> None:
+    def _report_stall(self, check: ChangeCheck, row: Announcements, unwritten: Iterable[str]) -> None:
+        """Block a change of this speaker's configuration. Other nodes can complete other changes.
+
+        Args:
+            unwritten: Addresses whose routes may not be in the kernel yet.
+        """
+        check.bgp_stall = self._error or "the BGP speaker has not applied the change"
+        check.announcements |= dict.fromkeys(unwritten, check.bgp_stall)
+        if check.scope.changes_bgp and self._confirmed != (row.peerings, row.exports):
+            check.obstacles.append(check.bgp_stall)
+        elif check.scope.needs_bgp and row.peerings:
+            check.announcements[ANY_ROUTES] = check.bgp_stall
+
+    async def _catch_up(self) -> None:
         for _ in range(2):  # the first round may have begun before the change
             self._due.set()
             await self._reconciled.wait()
-        peers = (await self._monitor.read_peers()).peers
+
+    async def _read_peers(self) -> BgpPeers:
+        loaded, response = self._loaded, await self._monitor.read_peers()
+        if all(each.state != UNKNOWN for each in response.peers):
+            self._confirmed = loaded
+        return response
+
+    async def _check_sessions(self, check: ChangeCheck) -> None:
+        peers = (await self._read_peers()).peers
         if check.scope.needs_bgp and self._error:
             check.obstacles.append(self._error)
         elif check.scope.needs_bgp and peers:
             is_up = any(each.state == ESTABLISHED for each in peers)
-            check.announcements["routes by BGP"] = "" if is_up else next(self._monitor.warnings())
+            check.announcements[ANY_ROUTES] = "" if is_up else next(self._monitor.warnings())
 
     def _on_service_change(self, name: str, before: ServiceView | None, after: ServiceView | None) -> None:
         if self._row and any(
@@ -147,7 +176,9 @@ class BgpSubsystem(Subsystem):
         lengths = {each.aggregation for each in (self._row or Announcements()).exports if each.aggregation is not None}
         for address in addresses if self._row else ():
             receivers = self._routes.find_receivers(address, lengths)
-            obstacles = [*self._monitor.find_obstacles(receivers, family_of(address))]
+            obstacles = [
+                each or report.bgp_stall for each in self._monitor.find_obstacles(receivers, family_of(address))
+            ]
             if "" in obstacles:
                 report.addresses.append(address)
             elif problem := next(iter(obstacles), self._error):
@@ -167,7 +198,7 @@ class BgpSubsystem(Subsystem):
         while True:
             await self._sessions_changed.wait(POLL_SECONDS if self._monitor.sessions else None)
             await self._monitor.ping_routers()
-            own, row = await self._monitor.read_peers(), self._row
+            own, row = await self._read_peers(), self._row
             if row and row.is_leaving and not row.draining and any(each.services for each in row.exports):
                 self._can_hand_over = await can_hand_over(self._bus, own, row.substitutes)
                 self._due.set()
@@ -211,6 +242,7 @@ class BgpSubsystem(Subsystem):
         await self._routes.write([each for each in self._monitor.sessions.values() if not isinstance(each, str)])
         if is_poll:
             await self._speaker.load()
+        self._loaded = (row.peerings, row.exports) if self._speaker.is_loaded else None
 
     async def _poll(self, row: Announcements, now: float) -> None:
         if now >= self._refresh_at:
