@@ -1,5 +1,6 @@
 """Tests that the clusters of a mesh enable encryption, rotate keys and disable it together."""
 
+import json
 import os
 from functools import partial
 
@@ -54,9 +55,22 @@ def rotate(cluster, clusters):
     assert are_peers(*clusters)
 
 
+@pytest.fixture
+def closed_gateways(clusters):
+    """West's input chains drop all that comes from east's pod network, including the probes."""
+    east, west = clusters
+    nodes = json.loads(cilia("--cluster", east.layout.name, "node", "list", "-o", "json").stdout)
+    blocks = ", ".join(each for node in nodes for each in node["pod_cidrs"] if ":" not in each)
+    match = f"ip saddr {{ {blocks} }} ct state new"
+    with dropping_input(west, "node1", match), dropping_input(west, "node2", match):
+        yield
+
+
+@pytest.mark.usefixtures("closed_gateways")
 def test_cluster_mesh_loses_no_packet_on_encryption_enable_key_rotation_or_disable(clusters):
     east, west = clusters
-    connect(east, west)
+    connecting = cilia("--cluster", east.layout.name, "mesh", "connect", west.layout.name, "--wait")
+    assert connecting.returncode == 0, connecting.stderr
     pairs = pairs_of(east, west)
     with lossy_traffic(*pairs) as first:
         first.wait_for_echoes()

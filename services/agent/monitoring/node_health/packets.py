@@ -10,7 +10,6 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from cilia.contracts.identities import Reserved
-from cilia.contracts.mesh import cluster_of
 from cilia.contracts.tables import Node
 from cilia.reach.attempts import checksum
 from services.agent.monitoring.node_health.paths import endpoint_address
@@ -61,9 +60,9 @@ class Packet(NamedTuple):
         return _with_ip_header(outer, socket.IPPROTO_UDP, udp + frame)
 
 
-def can_probe_endpoint(health: HealthConfig, peer: Node) -> bool:
-    """Return True if a node should have a health endpoint that this node can reach."""
-    return bool(health.period_seconds and health.endpoint and not cluster_of(peer.name))
+def expects_endpoints(health: HealthConfig) -> bool:
+    """Return True if nodes with these settings have a health endpoint."""
+    return bool(health.period_seconds and health.endpoint)
 
 
 def pod_network_probes(health: HealthConfig, own: Node, peer: Node, path: Path) -> Iterator[Packet]:
@@ -75,7 +74,7 @@ def pod_network_probes(health: HealthConfig, own: Node, peer: Node, path: Path) 
     if source and gateway:
         yield Packet(source, gateway, ECHO, path)
         yield Packet(source, gateway, health.port, path)
-        if can_probe_endpoint(health, peer):
+        if expects_endpoints(health):
             yield Packet(source, endpoint_address(gateway), ECHO, path)
 
 

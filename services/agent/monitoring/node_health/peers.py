@@ -72,6 +72,7 @@ class Peers:
 
     def feed(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName], now: float) -> None:
         """Apply changes of the nodes table."""
+        joined = list[Member]()
         for name in removes:
             if (gone := self._members.pop(name, None)) and name != self._node:
                 self._turns.remove(gone)
@@ -85,6 +86,9 @@ class Peers:
             if name != self._node:
                 self._turns.insert(self._chance.randint(0, len(self)), self._members[name])
                 self._counts[Reachability.PENDING] += 1
+                joined.append(self._members[name])
+        has_lost_neighbour = not all(map(self.__contains__, self._neighbours))
+        self._neighbours = self._find_neighbours(self._turns if has_lost_neighbour else self._neighbours + joined)
 
     def record(self, peer: Member, health: PeerHealth) -> None:
         """Store the result of a visit to a current peer."""
@@ -102,13 +106,12 @@ class Peers:
 
     def regular_names(self) -> set[NodeName]:
         """Return the peers that are visited in every round."""
-        regular = self._turns if len(self) <= PEERS_PER_ROUND else self._neighbours or self._find_neighbours()
+        regular = self._turns if len(self) <= PEERS_PER_ROUND else self._neighbours
         return {peer.row.name for peer in regular}
 
     def neighbours(self) -> list[Member]:
         """Return this node's successors on the ring. Every node is a successor of some others."""
-        known = [*filter(self.__contains__, self._neighbours)] if len(self) > PEERS_PER_ROUND else []
-        return known or self._find_neighbours()
+        return self._neighbours
 
     def choose_comparable(self, preferred: Container[str]) -> list[Member]:
         """Return a few peers with this node's routing mode. Mixed modes are expected to fail."""
@@ -125,16 +128,15 @@ class Peers:
     def _plan_probe_order(self) -> Iterator[Member | None]:
         while True:
             if len(self) > PEERS_PER_ROUND:
-                self._neighbours = self._find_neighbours()
                 yield from filter(self.__contains__, self._neighbours)
             for _ in range(PEERS_PER_ROUND - NEIGHBOURS):
                 self._turns.rotate(-1)
                 yield self._turns[-1] if self._turns else None
 
-    def _find_neighbours(self) -> list[Member]:
+    def _find_neighbours(self, candidates: Iterable[Member]) -> list[Member]:
         """Return the next nodes by a hash of the name, because similar names often share a rack."""
         own = crc32(self._node.encode())
-        return nsmallest(NEIGHBOURS, self._turns, key=lambda peer: (crc32(peer.row.name.encode()) - own) % 2**32)
+        return nsmallest(NEIGHBOURS, candidates, key=lambda peer: (crc32(peer.row.name.encode()) - own) % 2**32)
 
     def unhealthy(self) -> list[Member]:
         """Return the peers with at least one failing probe."""

@@ -8,8 +8,9 @@ import asyncio
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
-from itertools import islice
+from itertools import chain, islice
 from typing import Final
+from zlib import crc32
 
 from cilia.concurrency.notify import finishes_within
 from cilia.contracts.encryption import DEVICES, Phase, Plan
@@ -25,7 +26,7 @@ from services.agent.monitoring.node_health.firewall_advice import (
     advise_unencrypted,
     uses_tunnel,
 )
-from services.agent.monitoring.node_health.packets import Packet, Path, pod_network_probes
+from services.agent.monitoring.node_health.packets import Packet, Path, expects_endpoints, pod_network_probes
 from services.agent.monitoring.node_health.peers import Member
 from services.agent.monitoring.node_health.raw_sockets import find_silent
 from services.agent.monitoring.node_health.subsystem import HealthSubsystem
@@ -56,6 +57,8 @@ class PodPathSubsystem(Subsystem):
         self._silent_clusters: set[str] = set()
         self._unreachable_clusters: set[str] = set()
         """The clusters that were silent in two consecutive checks."""
+        self._proven_clusters: set[str] = set()
+        """The clusters that have replied, so their firewalls pass the probes."""
 
     def loops(self) -> dict[str, Loop]:
         """Return the loop that probes, unless health probes are off."""
@@ -77,7 +80,7 @@ class PodPathSubsystem(Subsystem):
     async def _run(self) -> None:
         interval = max(MIN_INTERVAL_SECONDS, self._config.health.period_seconds / CHECKS_PER_ROUND)
         while True:
-            await asyncio.sleep(RECHECK_SECONDS if self._silent_clusters else interval)
+            await asyncio.sleep(RECHECK_SECONDS if self._silent_clusters - self._unreachable_clusters else interval)
             neighbours = map(self._health.prober.check_pod_path, self._health.peers.neighbours())
             await asyncio.gather(self._check_clusters(), *neighbours)
 
@@ -98,10 +101,20 @@ class PodPathSubsystem(Subsystem):
         if await self._find_silent_clusters([name]):
             return ClusterProbed(problem=self._describe_cluster(name))
         self._unreachable_clusters.discard(name)
-        return ClusterProbed(is_reachable=True)
+        return ClusterProbed(is_reachable=name in self._proven_clusters)
 
     async def _find_silent_clusters(self, names: Iterable[str]) -> set[str]:
-        return await find_silent({name: self._probes_of(name) for name in names}, self._config.health.timeout_seconds)
+        """Return the clusters whose silence shows a fault.
+
+        Without health endpoints, input chains may drop all probes while the pods are reachable.
+        """
+        health, targets = self._config.health, dict[str, Iterable[Packet]]()
+        for name in names:
+            if first := next(probes := self._probes_of(name), None):
+                targets[name] = chain([first], probes)
+        silent = await find_silent(targets, health.timeout_seconds)
+        self._proven_clusters |= targets.keys() - silent
+        return silent if expects_endpoints(health) else silent & self._proven_clusters
 
     def _probes_of(self, cluster: str) -> Iterator[Packet]:
         own = self._health.peers.own
@@ -110,8 +123,10 @@ class PodPathSubsystem(Subsystem):
                 yield from pod_network_probes(self._config.health, own.row, row, Path())
 
     def _nodes_of(self, cluster: str) -> list[Node]:
-        table = self._remote_nodes
-        return [*islice(table.rows(cluster).values(), MAX_REMOTE_NODES)] if cluster in table.shards else []
+        """Return a few nodes. Agents choose different ones, so that no node gets all probes."""
+        rows = self._remote_nodes.rows(cluster).values()
+        start = crc32(self._config.node.encode()) % (len(rows) or 1)
+        return [*islice(chain(rows, rows), start, start + min(len(rows), MAX_REMOTE_NODES))]
 
     def _describe_cluster(self, name: str) -> str:
         if not (nodes := self._nodes_of(name)):

@@ -19,7 +19,8 @@ from services.agent.monitoring.node_health.packets import TOKEN_OFFSET, Packet
 
 K = TypeVar("K")
 
-ATTEMPTS: Final = 3
+ADDED_PROBES: Final = (1, 2, None)
+"""For each attempt, how many further probes of a silent target it sends; None means all."""
 SOURCE_PORTS: Final = range(512, 1024)
 """These are below the NAT ports, so they take no entry of cilia_nat."""
 BUFFER_BYTES: Final = 4 << 20
@@ -30,19 +31,15 @@ _REPLY_BYTES: Final = TOKEN_OFFSET + 4
 async def find_silent(targets: Mapping[K, Iterable[Packet]], timeout_seconds: float) -> set[K]:
     """Return the targets that have probes, and reply to none of them in several attempts.
 
-    The first attempt sends only the first probe of each target.
-
     Raises:
         OSError: This node cannot open a socket.
     """
     unsent = {key: iter(packets) for key, packets in targets.items()}
-    probes = [(key, packet) for key, packets in unsent.items() for packet in islice(packets, 1)]
-    silent = set[K]()
-    for _ in range(ATTEMPTS):
-        if probes:
-            silent = await _exchange(probes, timeout_seconds)
-            probes = [each for each in probes if each[0] in silent]
-            probes += [(key, packet) for key in silent for packet in unsent[key]]
+    probes, silent = list[tuple[K, Packet]](), set(targets)
+    for added in ADDED_PROBES:
+        probes = [each for each in probes if each[0] in silent]
+        probes += [(key, packet) for key in silent for packet in islice(unsent[key], added)]
+        silent = await _exchange(probes, timeout_seconds) if probes else set()
     return silent
 
 

@@ -11,7 +11,7 @@ import socket
 import sys
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from cilia.contracts.encryption import DEVICES, Plan, Step
@@ -20,10 +20,12 @@ from cilia.contracts.tables import Node
 from services.agent.config import Config
 from services.agent.datapath.loader.devices import NodeDevices
 from services.agent.monitoring.node_health import firewall_advice
-from services.agent.monitoring.node_health.packets import ECHO, Packet, Path, can_probe_endpoint, pod_network_probes
+from services.agent.monitoring.node_health.packets import ECHO, Packet, Path, expects_endpoints, pod_network_probes
 from services.agent.monitoring.node_health.raw_sockets import find_silent
 
 BATCH_SIZE: Final = 256
+MAX_RETESTED: Final = 8
+"""Nodes of a failed trial that must pass before all nodes are probed again."""
 MAX_PORTS: Final = 8
 """Ports in use that are probed on one node."""
 _TCP_LISTEN: Final = "0A"
@@ -47,6 +49,8 @@ class Trial:
     own: Node
     has_failed: bool = False
     """The previous trial failed, so a silent node may only have lost its health endpoint."""
+    closed: set[str] = field(default_factory=set)
+    """The nodes that have failed earlier trials of this step. The trial updates the set."""
 
     async def find_problem(self, nodes: Iterable[Node]) -> str:
         """Return the traffic that the step would cut, with the rule to add; empty if there is none.
@@ -61,12 +65,13 @@ class Trial:
         ]
         moves_nodes = following.node_slot != step.node_slot
         ports = await asyncio.to_thread(read_ports_in_use) if moves_nodes else {}
-        for start in range(0, len(peers), BATCH_SIZE):
-            batch = peers[start : start + BATCH_SIZE]
+        retested = [row for row in peers if row.name in self.closed][:MAX_RETESTED]
+        for batch in (retested, *(peers[start : start + BATCH_SIZE] for start in range(0, len(peers), BATCH_SIZE))):
             if following.sending_slot != step.sending_slot and (problem := await self._try_pods(batch)):
                 return problem
             if moves_nodes and (problem := await self._try_nodes(batch, ports)):
                 return problem
+            self.closed.difference_update(row.name for row in batch)
         return ""
 
     async def _try_pods(self, peers: Sequence[Node]) -> str:
@@ -76,10 +81,8 @@ class Trial:
                 return ""
             advice = firewall_advice.advise_unencrypted(self._new_pod_path(cut[0].node).vxlan_port)
             return f"unencrypted probes do not reach the pod network of {_name_nodes(cut)}; firewalls must {advice}"
-        # Without a health endpoint, an input chain that drops all probes looks like a broken path.
-        untested = [
-            each for each in unknown if self.has_failed or not can_probe_endpoint(self.config.health, each.node)
-        ]
+        untested = [each for each in unknown if self._must_reply(each.node)]
+        self.closed.update(each.node.name for each in untested)
         if not (cut or untested):
             return ""
         text = (
@@ -87,6 +90,17 @@ class Trial:
             f"{_name_nodes(cut or untested)}; the firewall must {firewall_advice.advise_encrypted(self.config.vxlan_port)}"
         )
         return text if cut else f"{text}; {firewall_advice.PROBE_ADVICE}"
+
+    def _must_reply(self, peer: Node) -> bool:
+        """Return True if a node that is silent on both paths keeps traffic out of the new device.
+
+        Without a health endpoint, an input chain that drops all probes looks like a broken path.
+        A rotation goes on if such a node is remote: it already accepts this node's encrypted
+        traffic, and has completed a handshake on the new device.
+        """
+        if cluster_of(peer.name):
+            return self.plan.step.sending_slot is None or peer.name in self.closed
+        return self.has_failed or not expects_endpoints(self.config.health)
 
     async def _try_nodes(self, peers: Sequence[Node], ports: Mapping[str, set[int]]) -> str:
         targets = (
@@ -111,6 +125,7 @@ class Trial:
         seconds, new = self.config.health.timeout_seconds, {each: probes(each, self.following) for each in targets}
         lost = await find_silent(new, seconds)
         silent = await find_silent({each: probes(each, self.plan.step) for each in lost}, seconds)
+        self.closed.update(each.node.name for each in lost - silent)
         return [each for each in new if each in lost and each not in silent], [each for each in new if each in silent]
 
     def _pod_probes(self, target: _Target, step: Step) -> Iterable[Packet]:

@@ -21,12 +21,13 @@ class TrialRunner:
         self._due, self._finished = Wakeup(), Broadcast()
         self._requested = Plan(), Step()
         self._result = UNFINISHED
+        self._closed: set[str] = set()
         self._is_running = False
 
     async def request(self, plan: Plan, following: Step) -> TrialResult:
         """Return the latest result, and repeat a failed trial. A success is returned only once."""
         if (plan, following) != self._requested:
-            self._requested, self._result = (plan, following), UNFINISHED
+            self._requested, self._result, self._closed = (plan, following), UNFINISHED, set()
         if self._result.problem and not self._is_running:
             self._due.set()
         await finishes_within(WAIT_SECONDS, self._finished.wait_until(lambda: not self._result.problem))
@@ -57,6 +58,7 @@ class TrialRunner:
             following=following,
             own=own,
             has_failed=self._result.is_blocked,
+            closed=self._closed,
         )
         try:
             problem = await trial.find_problem(members.nodes)

@@ -14,13 +14,16 @@ from services.agent.security.encryption.trial import Trial
 from tests.fakes.encrypting_agent import new_key
 from tests.unit.agent.monitoring.node_health.nodes import node
 
-ENABLE, DISABLE = (Phase.HANDSHAKES, Phase.SENDING), (Phase.SENDING, Phase.PEERS)
+ENABLE, DISABLE = (Step(Phase.HANDSHAKES), Step(Phase.SENDING)), (Step(Phase.SENDING), Step(Phase.PEERS))
+ROTATE = Step(Phase.STRICT, 3), Step(Phase.STRICT, 4)
 NO_ENDPOINT = HealthConfig(endpoint=False)
 
 
 @pytest.fixture
 def find_problem(monkeypatch):
-    async def run(phases, replies, *, skipped=(), has_failed=False, **settings):
+    closed, keys = set(), tuple(replace(new_key(), slot=slot) for slot in (0, 1))
+
+    async def run(phases, replies, *, skipped=(), has_failed=False, prefix="", **settings):
         async def exchange(probes, _):
             return {key for key, _ in probes} - {key for key, packet in probes if replies(packet)}
 
@@ -29,12 +32,15 @@ def find_problem(monkeypatch):
         trial = Trial(
             config=Config(node=own.name, ipv4=own.ipv4, **settings),
             devices=NodeDevices(1, 2, 3, (), 1500, subnets={4: ip_network(own.ipv4)}),
-            plan=Plan(step=Step(phases[0]), skipped=skipped),
-            following=Step(phases[1]),
+            plan=Plan(step=phases[0], skipped=skipped),
+            following=phases[1],
             own=own,
             has_failed=has_failed,
+            closed=closed,
         )
-        return await trial.find_problem(replace(node(each), wireguard=(new_key(),)) for each in range(2, 300))
+        return await trial.find_problem(
+            replace(node(each), name=f"{prefix}n{each}", wireguard=keys) for each in range(2, 300)
+        )
 
     return run
 
@@ -64,3 +70,29 @@ async def test_trial_of_native_routing_needs_the_tunnel_only_if_it_is_the_fallba
     settings = {"routing": RoutingMode.NATIVE, "native_fallback": fallback}
     problem = await find_problem(DISABLE, lambda packet: not packet.path.vxlan_port, **settings)
     assert bool(problem) == (fallback is NativeFallback.TUNNEL)
+
+
+@pytest.mark.parametrize("phases", [ENABLE, ROTATE])
+async def test_trial_passes_if_only_the_health_endpoints_of_a_remote_cluster_reply(find_problem, phases):
+    assert not await find_problem(phases, lambda packet: packet.destination.endswith(".0"), prefix="west/")
+
+
+async def test_silent_remote_node_stops_a_rotation_only_after_it_has_failed_on_the_new_path(find_problem):
+    assert not await find_problem(ROTATE, lambda _: False, prefix="west/", has_failed=True)
+    assert await find_problem(ROTATE, lambda packet: not packet.path.device, prefix="west/")
+    assert await find_problem(ROTATE, lambda _: False, prefix="west/")
+
+
+async def test_blocked_trial_probes_only_the_closed_node_until_it_replies(find_problem):
+    closed, probed = node(299).ipv4, set()
+
+    def replies(packet):
+        probed.add(packet.path.via)
+        return packet.path.via != closed
+
+    assert await find_problem(ENABLE, replies)
+    probed.clear()
+    assert await find_problem(ENABLE, replies)
+    assert probed == {closed, ""}
+    closed = node(298).ipv4
+    assert "n298" in await find_problem(ENABLE, replies)
