@@ -37,6 +37,8 @@ ESSENTIAL_PROBES: Final = frozenset({"pods/tcp/ipv4", f"{POD_TO_POD}/tcp/ipv4"})
 """The probes that are expected to work if the previous agent saved no baseline."""
 Baseline = dict[str, frozenset[str]]
 """Node -> names of the probes that it replied to."""
+ROUTING_KEY: Final = "/routing"
+"""Key of a baseline under which its routing mode is stored. No node has this name."""
 
 
 def find_broken_probes(baseline: Baseline | None, results: Mapping[NodeName, ProbeResults]) -> list[str]:
@@ -130,7 +132,7 @@ class RolloutSubsystem(Subsystem):
         if not self._is_healthy():  # without NATS, live nodes look dead
             return
         results = {peer.row.name: replies for peer, replies in visits.items() if replies}
-        if broken := find_broken_probes(self._baseline, results):
+        if broken := find_broken_probes(self._comparable_baseline(), results):
             problem = (
                 f"the health probes {', '.join(broken)} get no reply from {', '.join(sorted(results))}; "
                 "roll back, repair the path, or set the agent's health.stop_rollout to false"
@@ -140,6 +142,19 @@ class RolloutSubsystem(Subsystem):
             log.warning("the agent's pod stays unready: %s", problem)
         for peer, replies in visits.items():
             self._record(peer, replies)
+
+    def _routing(self) -> frozenset[str]:
+        own = self._health.peers.own
+        return frozenset([own.row.routing] if own else [])
+
+    def _comparable_baseline(self) -> Baseline | None:
+        """Return None after a change of the routing mode.
+
+        The previous agent could not reach the nodes that already had the new mode, so its results
+        would excuse every failure.
+        """
+        routing = self._routing()
+        return self._baseline if (self._baseline or {}).get(ROUTING_KEY, routing) == routing else None
 
     def _check_endpoint(self) -> str:
         """Return why the health endpoint cannot send, unless it did not work before either."""
@@ -162,6 +177,7 @@ class RolloutSubsystem(Subsystem):
             return
         regular, name = self._health.peers.regular_names(), peer.row.name
         baseline = {node: names for node, names in (self._baseline or {}).items() if node in regular}
+        baseline[ROUTING_KEY] = self._routing()
         if name in regular:
             baseline[name] = baseline.get(name, frozenset()) - {probe.name for probe in replies} | _answered(replies)
         if baseline != self._baseline:

@@ -134,3 +134,13 @@ async def test_agent_becomes_ready_after_its_probes_and_stays_ready_without_the_
         assert not readiness.why_unready()
         machine.error = "not connected to NATS"
         assert not readiness.why_unready()
+
+
+@in_fake_time
+async def test_change_to_a_routing_mode_that_does_not_work_stops_at_the_second_node(machine):
+    machine.nodes = {name: replace(row, routing="vxlan:8472") for name, row in table(3).items()}
+    machine.nodes["n2"] = replace(node(2), routing="native")
+    assert await machine.passes(to(2))
+    machine.nodes["n1"] = replace(node(1), routing="native")
+    assert not await machine.passes(on("pods"))
+    assert await machine.passes(to(3))
