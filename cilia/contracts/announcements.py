@@ -150,7 +150,7 @@ class Announcements(Row, frozen=True):
     is_leaving: bool = False
     """The node is drained or cordoned, so other nodes are preferred for Service addresses."""
     substitutes: tuple[NodeName, ...] = ()
-    """If the node is leaving, a few staying nodes with the same BGP peers and Services."""
+    """If the node is leaving, a few staying nodes that can take over its BGP routes."""
 
 
 class Condition(Row, frozen=True):

@@ -2,6 +2,7 @@
 
 import argparse
 import time
+from typing import Final
 
 from msgspec.structs import asdict
 
@@ -11,9 +12,13 @@ from cilia.commands.arguments import Parsers, add_group, add_listing, add_select
 from cilia.commands.network.node_check import add_subcommand as add_check
 from cilia.commands.output import inform
 from cilia.commands.session import with_session
+from cilia.contracts.bgp import AGENT_BGP_PEERS, BgpPeers
 from cilia.contracts.ids import NodeName
 from cilia.contracts.ipam import IPAM_DRAIN, IPAM_UNREGISTER, DrainNode, UnregisterNode
+from cilia.contracts.messages import Empty
 from cilia.contracts.tables import Node, Staleness
+
+AGENT_SECONDS: Final = 2.0
 
 
 class NodeView(Node, frozen=True):
@@ -100,3 +105,9 @@ async def drain(arguments: argparse.Namespace, session: Session) -> None:
         else "it has no pods left; to remove it, run cilia-agent-teardown on the node"
     )
     inform(f"node {name} accepts no new pods; {rest}")
+    response = (await session.call_nodes([name], AGENT_BGP_PEERS, Empty(), AGENT_SECONDS)).get(name)
+    if isinstance(response, BgpPeers) and any(each.advertised for each in response.peers):
+        inform(
+            f"node {name} still advertises BGP routes; before you stop it, wait 15 s and run 'cilia status', "
+            "which warns if no other node can take over its Services"
+        )

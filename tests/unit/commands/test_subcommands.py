@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from cilia.contracts.agent import EndpointReference, EndpointState, MapContents, MapList, MapQuery, MapSummary
+from cilia.contracts.bgp import BgpPeer, BgpPeers
 from cilia.contracts.history import PolicyHistory
 from cilia.contracts.ids import EndpointId, Revision
 from cilia.contracts.ipam import DrainNode, PoolUsage, PoolUsages, UnregisterNode
@@ -359,12 +360,15 @@ def test_cli_timeout_is_longer_for_agent_requests_than_for_cluster_state_reads(
     assert [(request.subject, request.timeout) for request in cluster.requests] == [(subject, 15.0)]
 
 
-def test_node_drain_reports_remaining_pods(cluster: FakeCluster) -> None:
+def test_node_drain_reports_remaining_pods_and_bgp_routes(cluster: FakeCluster) -> None:
     cluster.tables = TABLES
     cluster.answers["request.ipam.drain"] = Revised(Revision(9))
     assert "it still has 2 pods" in cluster.run("node", "drain", "node1").err
     assert "accepts new pods" in cluster.run("node", "undrain", "node1").err
-    assert [request.message for request in cluster.requests] == [DrainNode(NODE1), DrainNode(NODE1, draining=False)]
+    drain, peers, undrain = cluster.requests
+    assert (drain.message, undrain.message) == (DrainNode(NODE1), DrainNode(NODE1, draining=False))
+    cluster.answers[peers.subject] = BgpPeers((BgpPeer(NODE1, "main", "tor", "", 1, 2, "established", advertised=1),))
+    assert "still advertises BGP routes" in cluster.run("node", "drain", "node1").err
 
 
 def test_ipam_show_lists_pool_usage_and_exhaustion_forecast(cluster: FakeCluster) -> None:

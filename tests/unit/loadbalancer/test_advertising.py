@@ -138,3 +138,13 @@ def test_substitutes_of_a_cordoned_node_are_staying_nodes_with_the_same_router(w
     assert write(3, is_cordoned=True) == ()
     write(1)
     assert world.rows["n3"].substitutes == ("n1",)
+
+
+def test_substitutes_of_a_drained_node_may_have_another_router(world):
+    elsewhere = cluster_config(peer(peerAddress="192.0.2.200"), name="west")
+    world.apply(cluster_config(nodeSelector=EAST), elsewhere, peer_config(), advertisement())
+    world.node(2, "west")
+    world.write({KEYS.node("n1"): Node("n1", "192.0.2.1", labels=(f"{ZONE_LABEL}=east",), draining=True)})
+    assert world.rows["n1"].substitutes == ("n2",)
+    world.write({KEYS.node("n2"): None})
+    assert world.rows["n1"].substitutes == ()

@@ -73,7 +73,7 @@ class BgpSubsystem(Subsystem):
         self._poll_at = self._passwords_at = self._refresh_at = -math.inf
         self._drained_at = -math.inf  # an agent that starts on a drained node does not warn again
         self._can_hand_over: bool | None = None
-        """None until a cordoned node has asked its substitutes."""
+        """None until a leaving node has asked its substitutes."""
         self._error = ""
         self._is_used, self._may_lack_routes = asyncio.Event(), False
         balancer.directory.service_changed.subscribe(self._on_service_change)
@@ -109,7 +109,8 @@ class BgpSubsystem(Subsystem):
         """
         yield from (self._error, *self._monitor.warnings())
         if self._can_hand_over is False:
-            yield "the node is cordoned, but keeps its BGP routes to Services: no uncordoned node can take them over"
+            state = "drained" if self._row and self._row.draining else "cordoned"
+            yield f"the node is {state}, but keeps its BGP routes to Services: no un{state} node can take them over"
 
     def register_metrics(self, metrics: Metrics) -> None:
         """Register the gauges of the sessions."""
@@ -199,8 +200,8 @@ class BgpSubsystem(Subsystem):
             await self._sessions_changed.wait(POLL_SECONDS if self._monitor.sessions else None)
             await self._monitor.ping_routers()
             own, row = await self._read_peers(), self._row
-            if row and row.is_leaving and not row.draining and any(each.services for each in row.exports):
-                self._can_hand_over = await can_hand_over(self._bus, own, row.substitutes)
+            if row and row.is_leaving and any(each.services for each in row.exports):
+                self._can_hand_over = await can_hand_over(self._bus, own, row.substitutes, is_drained=row.draining)
                 self._due.set()
             else:
                 self._can_hand_over = None
@@ -233,7 +234,8 @@ class BgpSubsystem(Subsystem):
             await self._poll(row, now)
         drain = DrainState.NONE
         if row.draining or row.is_leaving:
-            may_withdraw = row.draining or (row.substitutes and self._can_hand_over)
+            # An older loadbalancer component sets only `draining`, and names no substitutes.
+            may_withdraw = not row.is_leaving or (row.substitutes and self._can_hand_over)
             drain = DrainState.DONE if may_withdraw and now >= self._drained_at + DRAIN_SECONDS else DrainState.WARNING
         if self._derived != (row.exports, drain):
             self._derived = (row.exports, drain)

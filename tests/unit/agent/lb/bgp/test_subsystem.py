@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from cilia.bird.config import Session, protocol_name
 from cilia.bird.control import REPLY_SECONDS, SessionState
 from cilia.contracts.announcements import Announcements, Peering
-from cilia.contracts.bgp import ESTABLISHED
+from cilia.contracts.bgp import ESTABLISHED, BgpPeer, BgpPeers
 from cilia.contracts.loadbalancer import ServiceScope
 from cilia.errors import Unavailable
 from cilia.reconcile.plan import Status
@@ -99,3 +99,18 @@ async def test_frozen_speaker_blocks_only_the_bgp_objects_that_change_its_config
         for exports in ((), (TAGGED,)):
             await node.follow(replace(ROW, exports=exports))
             assert await node.check(changes_bgp=True) == ([STALL], {})
+
+
+@in_fake_time
+async def test_drained_node_keeps_its_routes_until_another_node_advertises(node):
+    drained = replace(ROW, draining=True, is_leaving=True, substitutes=("n2",))
+    other = BgpPeer("n2", "main", "tor", "198.51.100.1", 64513, 64512, "idle")
+    async with node.started():
+        node.bus.call_node.return_value = BgpPeers((other,))
+        await node.follow(drained)
+        assert node.routes
+        assert "drained, but keeps its BGP routes" in "".join(node.bgp.warnings())
+        node.bus.call_node.return_value = BgpPeers((replace(other, state=ESTABLISHED, advertised=1),))
+        await node.follow(drained)
+        assert not node.routes
+        assert not any(node.bgp.warnings())
