@@ -9,11 +9,13 @@ from laboratory.wait import block_until
 
 pytestmark = pytest.mark.cluster
 CLUSTER_CONFIG = Configuration(
-    nodes=2, external_host=True, agent_settings=(("drift-seconds", "3600"), ("routes-refresh-seconds", "3600"))
+    nodes=2,
+    external_host=True,
+    agent_settings=(("health-period-seconds", "60"), ("drift-seconds", "3600"), ("routes-refresh-seconds", "3600")),
 )
 ALTERS_CLUSTER = True
 STATE = """
-ip route show table all | grep -E 'cilia_|{pod}'; ip neigh show dev {pod}; ip -o addr show cilia_host
+ip route show table all | grep -E 'cilia_|lxc0 |{pod}'; ip neigh show dev {pod}; ip -o addr show cilia_host
 tc qdisc show dev cilia_net; cat /sys/class/net/cilia_host/mtu
 """
 DAMAGE = (
@@ -28,6 +30,10 @@ DAMAGE = (
     "ip link set {pod} down",
     "ip route flush dev {pod}",
     "ip neigh flush dev {pod} nud permanent",
+    "ip route replace blackhole $(ip route show dev {pod} | cut -d' ' -f1)",
+    "ip route replace blackhole $(ip route show proto 193 | head -1 | cut -d' ' -f1)",
+    "ip link set lxc0 down",
+    "ip link del lxc0",
 )
 
 

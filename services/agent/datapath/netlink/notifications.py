@@ -9,15 +9,17 @@ from enum import IntFlag
 from typing import Final, Self
 
 from cilia.concurrency.notify import wait_readable
-from cilia.netlink.requests import IFINFOMSG, IFLA_IFNAME, RTM_DELLINK, RTM_NEWLINK
-from cilia.netlink.rtnetlink import HEADER, RECEIVE_BYTES, attributes
+from cilia.netlink.requests import IFINFOMSG, IFLA_IFNAME, RTM_DELLINK, RTM_NEWLINK, RTM_NEWROUTE
+from cilia.netlink.rtnetlink import HEADER, NLM_F_REPLACE, RECEIVE_BYTES, attributes
 
 TYPE: Final = struct.Struct("=4xH")
 """The type field of a netlink header, which follows the length."""
 RTM_NEWNETCONF: Final = 80
 NETCONFA_FORWARDING, NETCONFA_RP_FILTER = 2, 3
 SO_ATTACH_FILTER: Final = 26
-LOAD_HALF, JUMP_IF_EQUAL, RETURN = 0x28, 0x15, 0x06
+LOAD_HALF, JUMP_IF_EQUAL, JUMP_IF_SET, RETURN = 0x28, 0x15, 0x45, 0x06
+ROUTE_REPLACED: Final = NLM_F_REPLACE << 16 | RTM_NEWROUTE
+"""A message type with a flag that it must have. A replaced route causes no RTM_DELROUTE."""
 Kinds = int | tuple[int, ...]
 
 
@@ -100,8 +102,12 @@ def attach_filter(opened: socket.socket, instructions: Sequence[tuple[int, int, 
 
 
 def _accept_types(kinds: Sequence[int]) -> list[tuple[int, int, int, int]]:
-    tests = [(JUMP_IF_EQUAL, len(kinds) - at, 0, socket.htons(kind)) for at, kind in enumerate(kinds)]
-    return [(LOAD_HALF, 0, 0, 4), *tests, (RETURN, 0, 0, 0), (RETURN, 0, 0, RECEIVE_BYTES)]
+    instructions = []
+    for flag, kind in (divmod(each, 1 << 16) for each in kinds):
+        accept = [(LOAD_HALF, 0, 0, 6), (JUMP_IF_SET, 0, 1, socket.htons(flag))] if flag else []
+        accept.append((RETURN, 0, 0, RECEIVE_BYTES))
+        instructions += [(LOAD_HALF, 0, 0, 4), (JUMP_IF_EQUAL, 0, len(accept), socket.htons(kind)), *accept]
+    return [*instructions, (RETURN, 0, 0, 0)]
 
 
 def changes_rp_filter(notification: bytes) -> bool:

@@ -112,6 +112,8 @@ class HealthEndpoint:
                 self._listen(self._servers, self, addresses)
                 self.addresses = addresses
         except (AgentError, DatapathError, NoNetworkNamespace, OSError) as error:
+            if self.addresses:  # the link is gone, so it is created again without a delay
+                self._changed.set()
             self._stop_serving()
             return f"failed to set up the health endpoint: {error}"
         if problem := self._keep_port(addresses):

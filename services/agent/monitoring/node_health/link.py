@@ -70,6 +70,10 @@ class HealthLink:
         """Return the host's end, index -> name, so that its programs are checked like a pod's."""
         return {self._connected[1]: HEALTH_DEVICE} if self._connected else {}
 
+    def routes(self) -> list[tuple[int, str]]:
+        """Return the ifindex and the address of each route to the endpoint."""
+        return [(self._connected[1], address) for address, _ in self._connected[0].gateways] if self._connected else []
+
     def close(self) -> None:
         """Release the namespace. The kernel then removes the link."""
         if self._netns is not None:

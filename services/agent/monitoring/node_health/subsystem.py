@@ -92,6 +92,7 @@ def open_node_health(
     subsystem = HealthSubsystem(config, partial(record_peer, log), endpoint)
     kernel.check_programs_on(link.devices)
     kernel.host.updated.subscribe(endpoint.check_soon)
+    pods.link_watch.host_ends.health_routes = link.routes
     pods.link_watch.damaged.subscribe(endpoint.check_soon)
     pods.endpoints.changing.subscribe(lambda _, pod: endpoint.check_soon() if pod.host_ports else None)
     node.registered.subscribe(endpoint.on_registered)

@@ -27,7 +27,7 @@ from services.agent.network.routes.desired import (
     Routes,
     VxlanMode,
 )
-from services.agent.network.routes.table import RouteTable, matches_desired, parse_route_notification
+from services.agent.network.routes.table import RouteTable, matches_desired, removes_desired
 
 BATCH_SIZE: Final = 512
 
@@ -90,8 +90,8 @@ class RouteReconciler(Reconciler[Network, Route]):
         return self._routes.count_remote()
 
     def is_unwanted(self, notification: bytes) -> bool:
-        """Return True if a deleted route is not desired, such as that of a removed node or pod."""
-        return parse_route_notification(notification) not in self._routes.desired
+        """Return True if a deletion or replacement leaves the desired routes intact."""
+        return not removes_desired(notification, self._routes.desired)
 
     def set_remote_prefixes(self, changes: Mapping[Network, RemotePrefix | None]) -> None:
         """Apply changes to remote clusters' networks and blocks."""

@@ -19,7 +19,7 @@ from services.agent.datapath.netlink.notifications import Monitor, Subject
 from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.network.routes.desired import Network
 from services.agent.network.routes.reconciler import RouteReconciler, open_routes
-from services.agent.network.routes.table import RTM_DELROUTE
+from services.agent.network.routes.table import ROUTE_REMOVALS
 from services.agent.subsystem import Subsystem
 
 DEBOUNCE_SECONDS: Final = 0.1
@@ -51,7 +51,7 @@ class RouteSubsystem(Subsystem):
             config, lambda: kernel.devices, kernel.links, nodes_complete=node.tables.node_feed.wait_complete
         )
         reconciler = await stack.enter_async_context(routes)
-        subsystem = cls(reconciler, kernel.monitor(Subject.ROUTES, RTM_DELROUTE, reconciler.is_unwanted))
+        subsystem = cls(reconciler, kernel.monitor(Subject.ROUTES, ROUTE_REMOVALS, reconciler.is_unwanted))
         # The kernel sends no notice for the IPv4 routes of a device that goes down.
         kernel.host.updated.subscribe(subsystem._gone.set)
         if config.routing is RoutingMode.NATIVE and (config.has_tunnel or kernel.devices.subnets):

@@ -14,11 +14,13 @@ from typing import Final
 
 from cilia.netlink.rtnetlink import HEADER, NLM_F_CREATE, NLM_F_REPLACE, Request, RtNetlink, attribute, attributes
 from cilia.reconcile.plan import WriteResult
+from services.agent.datapath.netlink.notifications import ROUTE_REPLACED, TYPE
 from services.agent.network.routes.desired import Network, Route, intern_route
 
 PROTOCOL: Final = 0xC1
 """Cilia's routing protocol number (rtm_protocol). iproute2 assigns it to no other protocol."""
 RTM_NEWROUTE, RTM_DELROUTE, RTM_GETROUTE = 24, 25, 26
+ROUTE_REMOVALS: Final = (RTM_DELROUTE, ROUTE_REPLACED)
 RT_TABLE_MAIN: Final = 254
 RT_SCOPE_UNIVERSE: Final = 0
 RT_SCOPE_NOWHERE: Final = 255  # in a removal: whatever the scope
@@ -70,10 +72,14 @@ def read_third_party_routes(netlink: RtNetlink) -> Iterator[tuple[Network, Route
                 yield _parse(payload)
 
 
-def parse_route_notification(notification: bytes) -> Network | None:
-    """Return the destination in a notice about a route; None if the route is not Cilia's."""
+def removes_desired(notification: bytes, desired: Mapping[Network, Route]) -> bool:
+    """Return True if a notice says that a desired route was deleted, or replaced by another."""
     payload = notification[HEADER.size :]
-    return _parse(payload)[0] if payload[5] == PROTOCOL else None
+    is_own, is_deleted = payload[5] == PROTOCOL, TYPE.unpack_from(notification)[0] == RTM_DELROUTE
+    if payload[4] != RT_TABLE_MAIN or (is_deleted and not is_own):
+        return False
+    network, route = _parse(payload)
+    return network in desired and (is_deleted or not is_own or not matches_desired(route, desired[network]))
 
 
 def matches_desired(present: Route, wanted: Route) -> bool:

@@ -7,7 +7,7 @@ the links are read only after such a notification, and when the agent starts.
 import errno
 import os
 import sys
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from ipaddress import ip_address
 from socket import AF_INET, AF_INET6
@@ -22,12 +22,12 @@ from services.agent.datapath.netlink.neighbours import RTM_DELNEIGH, read_perman
 from services.agent.datapath.netlink.notifications import TYPE, Subject
 from services.agent.datapath.netlink.queries import read_links
 from services.agent.datapath.netlink.rates import TC_H_ROOT, limit_rate
-from services.agent.network.routes.table import RTM_DELROUTE, RTM_GETROUTE, RTMSG
+from services.agent.network.routes.table import ROUTE_REMOVALS, RTM_DELROUTE, RTM_GETROUTE, RTMSG
 from services.agent.pods.endpoint.drift import is_linked
 from services.agent.pods.endpoint.store import Endpoints, Pod
 
 SUBJECTS: Final = Subject.ROUTES | Subject.NEIGHBOURS | Subject.TC
-DELETIONS: Final = (RTM_DELROUTE, RTM_DELNEIGH, RTM_DELQDISC)
+DELETIONS: Final = (*ROUTE_REMOVALS, RTM_DELNEIGH, RTM_DELQDISC)
 
 
 class HostEndDrift:
@@ -40,13 +40,26 @@ class HostEndDrift:
     def __init__(self, endpoints: Endpoints, in_thread: Callable[..., Awaitable[Any]]) -> None:
         self._endpoints, self._in_thread = endpoints, in_thread
         self.is_due = True
+        self.health_routes: Callable[[], Iterable[tuple[int, str]]] = tuple
+        """Returns the ifindex and each address of the health endpoint, which repairs itself."""
 
     def ignores(self, notification: bytes) -> bool:
-        """Return True unless a deletion concerns the link of a connected pod."""
-        payload = notification[HEADER.size :]
-        if TYPE.unpack_from(notification)[0] != RTM_DELROUTE:
-            return int.from_bytes(payload[4:8], sys.byteorder) not in self._endpoints.devices()
-        return payload[5] != requests.RTPROT_STATIC or _parse_route(payload)[0] not in self._endpoints.devices()
+        """Return True unless a notice concerns the link of a pod or of the health endpoint."""
+        payload, (kind,) = notification[HEADER.size :], TYPE.unpack_from(notification)
+        if kind == requests.RTM_NEWROUTE:
+            return not self._replaces_route(payload)
+        if kind == RTM_DELROUTE and payload[5] != requests.RTPROT_STATIC:
+            return True
+        index = _parse_route(payload)[0] if kind == RTM_DELROUTE else int.from_bytes(payload[4:8], sys.byteorder)
+        return index not in self._endpoints.devices() and index not in dict(self.health_routes())
+
+    def _replaces_route(self, payload: bytes) -> bool:
+        index, packed = _parse_route(payload)
+        if payload[4] != requests.RT_TABLE_MAIN or not packed or payload[1] != 8 * len(packed):
+            return False
+        routes = [(pod.ifindex, address) for pod in self._endpoints if is_linked(pod) for address in pod.addresses]
+        destination = str(ip_address(packed))
+        return any(address == destination and own != index for own, address in (*routes, *self.health_routes()))
 
     async def check_drift(self) -> list[Drift]:
         """Repair the links, and return what they lacked."""

@@ -6,8 +6,10 @@ import asyncio
 import socket
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
+from msgspec.structs import replace
 
 from cilia.contracts.ids import NodeName
 from laboratory.datapath.namespace import Namespace
@@ -81,3 +83,14 @@ async def test_third_party_listener_on_health_endpoint_readiness_port_is_reporte
         async with running(own.run, other.run):
             await wait_until(lambda: "failed to listen on TCP port 4240" in other.error)
             assert (own.error, await asyncio.wait_for(is_announced(own), 10)) == ("", False)
+
+
+async def test_deleted_link_of_the_health_endpoint_is_created_again_without_a_delay() -> None:
+    link = AsyncMock(FakeLink)
+    link.connect.side_effect, link.repair.side_effect = FakeLink().connect, OSError("no such device")
+    endpoint = HealthEndpoint(replace(CONFIG, drift_seconds=30), link, lambda _: "")
+    endpoint.on_registered(Addresses(OWN))
+    async with running(endpoint.run):
+        await wait_until(lambda: endpoint.addresses)
+        endpoint.check_soon()
+        await asyncio.wait_for(wait_until(lambda: link.connect.await_count == 2 and endpoint.addresses), 3)
