@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from cilia.contracts.labels import Label, Labels
+from cilia.contracts.networks import DOCKER_PREFIX
 from cilia.errors import BadConfig
 from cilia.text.lists import split_at_commas
 
@@ -72,6 +73,8 @@ class LabelFilter:
         return frozenset(filter(self._is_relevant, labels))
 
     def _is_relevant(self, label: Label) -> bool:
+        if label.key.startswith(DOCKER_PREFIX):  # without them, Docker's networks would be open
+            return True
         lengths = [(rule.match_length(label), rule.leaves_out) for rule in self.rules]
         taken = max((length for length, leaves_out in lengths if not leaves_out), default=0)
         left = min((length for length, leaves_out in lengths if leaves_out and length), default=0)

@@ -6,6 +6,7 @@ from typing import assert_never
 from cilia.client.flows.descriptions import with_port
 from cilia.contracts.explanations import Criterion, Explained, Mismatch, Side, VerdictReason
 from cilia.contracts.names import display_key
+from cilia.contracts.networks import is_network_key
 from cilia.policy.engine.rules import Authentication
 from cilia.policy.observed.flows import with_names
 
@@ -54,6 +55,8 @@ def _describe_side(side: Side) -> Iterator[str]:
         yield "  authentication is required, and only pods and the pod's own node can authenticate"
     elif side.authentication:
         yield f"  no peer can authenticate, because the rule's authentication mode is {side.authentication}"
+    elif any(is_network_key(each.policy) for each in side.rules):
+        yield "  no policy can allow it: change the containers' networks"
     elif side.because is VerdictReason.RULE:
         yield "  no policy can allow it while this rule exists: deny rules take precedence"
     if side.nearest:

@@ -8,6 +8,7 @@ so a workload cannot set them.
 from collections.abc import Iterable
 from enum import StrEnum
 from typing import Final
+from urllib.parse import quote
 
 from cilia.contracts.labels import DEFAULT_SOURCE, PLATFORM_PREFIX, Label
 from cilia.contracts.messages import Message
@@ -16,7 +17,12 @@ DOCKER_PREFIX: Final = f"{PLATFORM_PREFIX}docker."
 PROJECT: Final = f"{DOCKER_PREFIX}project"
 NETWORK_PREFIX: Final = f"{DOCKER_PREFIX}network."
 ISOLATION: Final = f"{DOCKER_PREFIX}isolation"
+DOCKER_LABEL: Final = f"{DEFAULT_SOURCE}:{DOCKER_PREFIX}"
+"""Prefix of the text of all these labels."""
+NETWORK_KIND: Final = "DockerNetwork"
+"""Kind in the key ``DockerNetwork/PROJECT/NETWORK+NETWORK``, by which verdicts name networks."""
 MAX_NETWORKS: Final = 16
+MAX_NAME_BYTES: Final = 255
 
 
 class Isolation(StrEnum):
@@ -64,10 +70,25 @@ class Membership(Message, frozen=True):
     @property
     def labels(self) -> frozenset[str]:
         """The security labels that record the membership."""
-        values = {PROJECT: self.project, ISOLATION: self.isolation.value}
-        values |= {NETWORK_PREFIX + each.name: "true" for each in self.networks}
+        values = {PROJECT: quote(self.project, safe=""), ISOLATION: self.isolation.value}
+        values |= {NETWORK_PREFIX + quote(each.name, safe=""): "true" for each in self.networks}
         return frozenset(str(Label(DEFAULT_SOURCE, key, value)) for key, value in values.items() if value)
 
     def is_honoured_by(self, labels: Iterable[str]) -> bool:
         """Return False if an endpoint lacks its isolation, because its agent is too old."""
         return not self.isolation or self.labels <= set(labels)
+
+
+def network_labels(labels: Iterable[str]) -> set[str]:
+    """Return the security labels that record a membership."""
+    return {each for each in labels if each.startswith(DOCKER_LABEL)}
+
+
+def has_isolation(labels: Iterable[str]) -> bool:
+    """Return True if an endpoint with these security labels is isolated by its networks."""
+    return any(each.startswith(f"{DEFAULT_SOURCE}:{ISOLATION}=") for each in labels)
+
+
+def is_network_key(key: str) -> bool:
+    """Return True if a verdict's policy key stands for Docker networks."""
+    return key.startswith(f"{NETWORK_KIND}/")

@@ -9,6 +9,7 @@ import zlib
 from collections.abc import Iterable
 from typing import Final
 
+from cilia.contracts.networks import MAX_NAME_BYTES, MAX_NETWORKS, Membership
 from cilia.contracts.tables import EndpointKey, Readers, Row, Table
 
 SHARDS: Final = 16
@@ -26,6 +27,7 @@ class PodNames(Row, frozen=True):
     namespace: str
     names: tuple[str, ...]
     addresses: tuple[str, ...]
+    membership: Membership | None = None
 
 
 def is_dns_name(text: str) -> bool:
@@ -36,6 +38,20 @@ def is_dns_name(text: str) -> bool:
 def select_dns_names(texts: Iterable[str]) -> tuple[str, ...]:
     """Return the distinct texts that are valid DNS names, in lower case."""
     return tuple(dict.fromkeys(filter(is_dns_name, map(str.lower, texts))))
+
+
+def find_membership_problem(membership: Membership) -> tuple[str, str] | None:
+    """Return an invalid value of a container's networks and the reason; None if all are valid."""
+    names = [each.name for each in membership.networks]
+    if not 0 < len(names) == len(set(names)) <= MAX_NETWORKS:
+        return ",".join(names), f"must be 1 to {MAX_NETWORKS} different networks"
+    for name in (*names, *filter(None, [membership.project])):
+        if not 0 < len(name.encode()) <= MAX_NAME_BYTES:
+            return name, f"the name of a network or project must have 1 to {MAX_NAME_BYTES} bytes"
+    for each in membership.networks:
+        if len(each.aliases) > MAX_ALIASES or not all(map(is_dns_name, each.aliases)):
+            return ",".join(each.aliases), f"aliases must be up to {MAX_ALIASES} names of {NAME_IN_WORDS}"
+    return None
 
 
 POD_NAMES: Final = Table(

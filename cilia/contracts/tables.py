@@ -19,6 +19,7 @@ from msgspec import Struct
 
 from cilia.contracts.ids import EndpointId, Identity, NamedPort, NodeName, Revision
 from cilia.contracts.layer7 import Layer7
+from cilia.contracts.networks import Membership, is_network_key
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -134,6 +135,8 @@ class Endpoint(Row, frozen=True):
     """DNS names within the namespace; empty unless the node has ``names.enabled``."""
     owner: str = ""
     """``Kind/name`` of the pod's workload; empty if the runtime did not report it."""
+    membership: Membership | None = None
+    """A container's Docker networks; None unless the node has ``names.enabled``."""
 
     @property
     def generation(self) -> tuple[str, int, str]:
@@ -285,6 +288,9 @@ class PolicyKey(Row, frozen=True, cache_hash=True):
         return self.protocol == PROXY_PROTOCOL
 
 
+NETWORK_MARK: Final = PolicyKey(False, Identity(251), 0, 0, 0)
+"""Key that no packet has. It shows that a subject's entries isolate its Docker networks."""
+
 NamePatterns = tuple[tuple[str, int], ...]
 """Sorted, distinct name patterns (:mod:`cilia.dns.patterns`), each with its policy's cookie."""
 
@@ -358,6 +364,8 @@ def policy_object_key(kind: str, namespace: str, name: str) -> str:
 
 def policy_name(object_key: str) -> str:
     """Return a policy's display name: ``namespace/name``, or just the name if clusterwide."""
+    if is_network_key(object_key):
+        return f"Docker network {object_key.rpartition('/')[2]}"
     return object_key.partition("/")[2].removeprefix("/") or object_key
 
 

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from cilia.contracts.calls import Call
 from cilia.contracts.messages import Message
+from cilia.contracts.networks import Membership
 from cilia.errors import Failure
 from cilia.localcluster import agent_client, processes
 from cilia.localcluster.credentials import make_credentials
@@ -310,6 +311,7 @@ class LocalCluster:
         addresses: tuple[str, ...] = (),
         owner: str = "",
         service_account: str = "",
+        membership: Membership | None = None,
     ) -> Pod:
         """Create a pod, and return when the agent has connected it and enforces its policy.
 
@@ -332,6 +334,7 @@ class LocalCluster:
             addresses,
             owner=owner,
             service_account=service_account,
+            membership=membership,
         )
         self.pods.append(pod)
         return pod

@@ -5,6 +5,7 @@ from pathlib import Path
 
 from cilia.contracts import agent
 from cilia.contracts.agent import CreateEndpoint, EndpointReference, LocalEndpoint, RelabelEndpoint
+from cilia.contracts.networks import Membership
 from cilia.localcluster import agent_client
 from cilia.localcluster.layout import Layout, netns_path
 from cilia.localcluster.machine import Machine
@@ -53,6 +54,7 @@ def create_pod(
     *,
     owner: str = "",
     service_account: str = "",
+    membership: Membership | None = None,
 ) -> Pod:
     """Create a network namespace, and connect it through the node's agent.
 
@@ -71,6 +73,7 @@ def create_pod(
         addresses=addresses,
         owner=owner,
         service_account=service_account,
+        membership=membership,
     )
     try:
         endpoint = agent_client.call(layout.agent_socket(node), agent.AGENT_ENDPOINT_CREATE, request)

@@ -138,7 +138,7 @@ async def open_subsystems(
     for feature in chain(_open_announcers(config, kernel, bus, lb, events), _open_hubble(config, flows, events)):
         add(feature)
     add(EnrolmentSubsystem(config))
-    add(open_names(config, node, lb))
+    add(open_names(config, node, lb, endpoints))
     add(DockerSubsystem(node, pods, config.names))
     datapath = Datapath(config, kernel, ipcache, routes.reconciler, mesh.follower, pods)
     encryption = add(EncryptionSubsystem(config, kernel, node, datapath))

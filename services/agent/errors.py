@@ -195,6 +195,17 @@ class NoPolicySlot(AgentError):
         self.limit = limit
 
 
+class NetworksNotIsolated(AgentError):
+    """An identity's policy lacks the isolation of its Docker networks."""
+
+    def __init__(self, identity: Identity) -> None:
+        super().__init__(
+            f"the policy of identity {identity} does not isolate its Docker networks; "
+            "upgrade the policy and identity components"
+        )
+        self.identity = identity
+
+
 class PolicyDoesNotFit(AgentError):
     """An identity's entries do not fit into cilia_policy; its old policy stays enforced."""
 

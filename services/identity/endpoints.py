@@ -172,7 +172,7 @@ def _name_changes(key: EndpointKey, previous: Endpoint | None, row: Endpoint | N
     """Return the change of a pod's DNS names. The names of remote-cluster pods are ignored."""
     if row and row.dns_names and not cluster_of(key.node):
         addresses = tuple(filter(None, (row.ipv4, row.ipv6)))
-        return (RowChange(POD_NAMES, key, PodNames(row.namespace, row.dns_names, addresses)),)
+        return (RowChange(POD_NAMES, key, PodNames(row.namespace, row.dns_names, addresses, row.membership)),)
     return (RowChange(POD_NAMES, key, None),) if previous and previous.dns_names else ()
 
 

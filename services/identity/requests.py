@@ -53,7 +53,7 @@ from cilia.contracts.names import (
     is_text,
 )
 from cilia.contracts.node_addresses import Criterion
-from cilia.contracts.pod_names import MAX_NAMES, NAME_IN_WORDS, is_dns_name
+from cilia.contracts.pod_names import MAX_NAMES, NAME_IN_WORDS, find_membership_problem, is_dns_name
 from cilia.contracts.tables import Endpoint
 from cilia.errors import Unavailable
 from cilia.kvstore import Etcd, Op, Txn, put
@@ -303,6 +303,8 @@ def _check_names(row: Endpoint) -> None:
         raise BadField("endpoint.namespace", row.namespace, f"a namespace must consist of {LABEL_IN_WORDS}")
     if row.name and not is_subdomain(row.name):
         raise BadField("endpoint.name", row.name, f"an endpoint name must consist of {SUBDOMAIN_IN_WORDS}")
+    if problem := row.membership and find_membership_problem(row.membership):
+        raise BadField("endpoint.membership", *problem)
     if row.owner and not is_owner(row.owner):
         raise BadField("endpoint.owner", row.owner, f"the workload that owns an endpoint must be {OWNER_IN_WORDS}")
 

@@ -62,6 +62,8 @@ class Requests:
     """See :func:`services.policy.changes.layer7.admit_layer7`."""
     check_secrets: Callable[[Sequence[Policy]], Awaitable[Mapping[str, tuple[str, ...]]]] | None = None
     """Returns the warnings about missing secrets, by policy key."""
+    networks: Callable[[], Collection[str]] = tuple
+    """Returns the keys under which verdicts name Docker networks."""
 
     @property
     def calls(self) -> Calls:
@@ -135,7 +137,7 @@ class Requests:
     async def names(self, request: NamePolicies) -> PoliciesNamed:
         """Return the policy key for each requested cookie."""
         requested = set(request.cookies)
-        found = ((policy_cookie(key), key) for key in self.stored)
+        found = ((policy_cookie(key), key) for key in (*self.stored, *self.networks()))
         return PoliciesNamed(tuple((cookie, key) for cookie, key in found if cookie in requested))
 
 

@@ -8,7 +8,7 @@ from typing import Final
 from cilia.abi import codec, enums, structs
 from cilia.contracts.protocols import protocol_name
 from cilia.contracts.shared_sets import SHARED_SET
-from cilia.contracts.tables import BY_NAME, DNS_PROTOCOLS, EVERY_POD, FIRST_PEER_SET, PROXY_PROTOCOL
+from cilia.contracts.tables import BY_NAME, DNS_PROTOCOLS, EVERY_POD, FIRST_PEER_SET, NETWORK_MARK, PROXY_PROTOCOL
 
 Fields = dict[str, int | str]
 MAPPED_BITS: Final = 96
@@ -103,6 +103,8 @@ def describe_peer(number: int) -> str:
     """Name the peer of a policy entry: an identity, a set of identities, all other pods, or any."""
     if number == BY_NAME:
         return "by name"
+    if number == NETWORK_MARK.identity:
+        return "other networks"
     if number == SHARED_SET:
         return "shared set"
     if number == EVERY_POD:

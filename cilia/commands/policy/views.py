@@ -24,7 +24,15 @@ from cilia.contracts.inspection import Condition, InspectPolicies, PolicyState, 
 from cilia.contracts.layer7 import Unmatched
 from cilia.contracts.origins import is_imported
 from cilia.contracts.shared_sets import SHARED_SET
-from cilia.contracts.tables import POLICIES, PolicyEntry, PolicyKey, PolicyObject, policy_cookie, policy_name
+from cilia.contracts.tables import (
+    NETWORK_MARK,
+    POLICIES,
+    PolicyEntry,
+    PolicyKey,
+    PolicyObject,
+    policy_cookie,
+    policy_name,
+)
 from cilia.errors import BadInput, Refused, Unavailable
 from cilia.policy.engine.mapstate import AUDITED_DEFAULT, NEEDS_AUTH
 from cilia.policy.explain.clauses import describe_clause, split_rule
@@ -157,6 +165,7 @@ async def _show_entries(arguments: argparse.Namespace, session: Session) -> None
         arguments.output.data(policy)
         return
     names = {policy_cookie(key): policy_name(key) for key in await session.read(POLICIES)}
+    names |= {rule.entry.cookie: "Docker networks" for rule in policy.rules if rule.key == NETWORK_MARK}
     rows = [
         (
             Direction.of(rule.key.egress),

@@ -7,7 +7,7 @@ from typing import Final
 
 from cilia.contracts.ids import Identity
 from cilia.contracts.shared_sets import SHARED_SET
-from cilia.contracts.tables import BY_NAME
+from cilia.contracts.tables import BY_NAME, NETWORK_MARK
 from cilia.policy.engine.differences import Difference, PeersChanged
 from cilia.policy.engine.groups import Group, GroupKey
 from cilia.policy.engine.mapstate import ANY_PEER, NO_ENTRIES, Entries
@@ -53,6 +53,7 @@ class Comparison:
             (ANY_PEER, old.any_peer, new.any_peer),
             (BY_NAME, old.by_name, new.by_name),
             (SHARED_SET, old.references, new.references),
+            (NETWORK_MARK.identity, old.network_mark, new.network_mark),
         ]
         pairs += [
             (number, before.sets.get(number, NO_ENTRIES), now.sets.get(number, NO_ENTRIES))

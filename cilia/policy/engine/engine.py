@@ -31,6 +31,7 @@ from cilia.policy.engine.events import (
 from cilia.policy.engine.groups import Group, GroupKey, MergeCache
 from cilia.policy.engine.layer7 import Listeners
 from cilia.policy.engine.names import NameLists
+from cilia.policy.engine.networks import NetworkSpecs
 from cilia.policy.engine.options import Mode, Options
 from cilia.policy.engine.peer_classes import Criteria, PeerClass, PeerClasses
 from cilia.policy.engine.pod_addresses import PodAddresses
@@ -64,6 +65,7 @@ class Engine:
         self._addresses: dict[Identity, PodAddresses] = {}
         self._ports: dict[Identity, frozenset[ContainerPort]] = {}
         self._specs = BoundSpecs(self._index)
+        self.networks = NetworkSpecs(self._index)
         self.shared_sets = SharedSets(self._index)
         self._merges: MergeCache = {}
         self._idle_groups: set[Group] = set()
@@ -271,6 +273,7 @@ class Engine:
             if not group.subjects and group not in emptied:
                 self._drop_group(group)
         self._specs.release()
+        self.networks.release()
         self._idle_groups = emptied
 
     def _apply_event(self, event: Event) -> None:
@@ -393,6 +396,7 @@ class Engine:
             self._index.remove(identity)
         else:
             self._index.put(peer)
+        self.networks.put(identity, peer if identity in self._workloads else None)
         self._stale_subjects.add(identity)
 
     def _may_be_subject(self, identity: Identity, labels: Labels) -> bool:
@@ -458,8 +462,9 @@ class Engine:
         return classes
 
     def _group_key(self, subject: Identity) -> GroupKey:
+        network = self.networks.of_subject(subject)
         if self._mode is Mode.NEVER:
-            return GroupKey(frozenset(), open_ingress=True, open_egress=True, admits_host=False)
+            return GroupKey(frozenset(), open_ingress=True, open_egress=True, admits_host=False, network=network)
         specs = self._specs.of_subject(self._index.selecting(subject))
         closed = self._mode is Mode.ALWAYS or subject == INIT
         return GroupKey(
@@ -470,6 +475,7 @@ class Engine:
             own_ports=self._own_ports(subject, specs),
             audited=self._audit,
             probes_pass=self._options.probes_pass and _denies_ingress(specs),
+            network=network,
         )
 
     def _own_ports(self, subject: Identity, specs: frozenset[BoundSpec]) -> frozenset[ContainerPort]:

@@ -13,7 +13,15 @@ from typing import NamedTuple
 from cilia.contracts.ids import Identity
 from cilia.contracts.layer7 import Unmatched
 from cilia.contracts.shared_sets import SHARED_SET
-from cilia.contracts.tables import BY_NAME, FIRST_PEER_SET, REMOTE_POD, UNKNOWN_PODS, PolicyEntry, PolicyKey
+from cilia.contracts.tables import (
+    BY_NAME,
+    FIRST_PEER_SET,
+    NETWORK_MARK,
+    REMOTE_POD,
+    UNKNOWN_PODS,
+    PolicyEntry,
+    PolicyKey,
+)
 from cilia.policy.engine.audit_marks import enforce_default_deny, find_marks, split_catch_all_marks
 from cilia.policy.engine.bound_specs import BoundSpec
 from cilia.policy.engine.differences import key_of
@@ -45,6 +53,7 @@ from cilia.policy.engine.unknown_pods import limit_to_allowed
 
 FROM_HOST: Entries = {Match(False, 0, 0, 0): PolicyEntry(deny=False, precedence=DENY)}
 """Entry that allows all ingress. It has the precedence of a denial, which ends the lookup."""
+_NO_NETWORK = frozenset[Selection](), NO_ENTRIES
 MERGE_CACHE_SIZE = 1024
 DEFAULT_POLICY_KEY = "\U0010ffff"
 """Policy key of default entries. It sorts last, so that a real policy's entry wins a tie."""
@@ -65,6 +74,8 @@ class GroupKey:
     """Every denial is let through and reported."""
     probes_pass: bool = False
     """No rule denies the subject's own node."""
+    network: BoundSpec | None = None
+    """The isolation of the subject's Docker networks, which no mode turns off or audits."""
 
     def default(self, egress: bool) -> RuleEntry | None:
         """Return the entry for flows that no rule matches; None if they are dropped."""
@@ -111,6 +122,7 @@ class Group:
         by_name: Entries of ``toFQDNs``.
         shared_sets: The set to which the entries for every pod are limited, by direction.
         references: Entries that name those sets.
+        network_mark: The entry under NETWORK_MARK, if networks isolate the subjects.
         criteria: The selectors and named ports that distinguish the group's peers.
         classes: The sizes of the peer classes, which the engine keeps up to date.
     """
@@ -144,6 +156,8 @@ class Group:
         self.by_name = merge_names(fqdns)
         for bound in key.specs:
             self._rule_entries.update((scope, []) for _, scope in bound.presumed)
+        self._separated, self._separation = self._index_network(key.network) if key.network else _NO_NETWORK
+        self.network_mark = in_direction(self._separation, egress=False) or NO_ENTRIES
         self.criteria = Criteria(frozenset(self._rule_entries), bool(self._named))
         self.classes = PeerClasses(self.criteria, {})
         self._of_every_pod, self.shared_sets = self._find_entries_of_every_pod()
@@ -176,7 +190,9 @@ class Group:
         """Number of entries."""
         if self._size[0] != self.classes.moves:
             layout, sizes = self.lay_out(self.classes.present), self.classes.sizes
-            shared = len(self.any_peer) + len(self.by_name) + len(self.references) + layout.shared
+            shared = (
+                len(self.any_peer) + len(self.by_name) + len(self.references) + len(self.network_mark) + layout.shared
+            )
             self._size = self.classes.moves, shared + sum(len(rows) * sizes[each] for each, rows in layout.rows.items())
         return self._size[1]
 
@@ -253,6 +269,13 @@ class Group:
             if by_peer:
                 self._named.setdefault(selection, []).append((rule, bound))
 
+    def _index_network(self, network: BoundSpec) -> tuple[frozenset[Selection], Entries]:
+        """Index the isolation of networks. Return its peer selectors, and those peers' entries."""
+        for rule, selections in network.peers:
+            self._index_rule(rule, network, selections or ())
+        entries = {Match(egress, 0, 0, 0): PolicyEntry(True, DENY, network.cookie) for egress in (False, True)}
+        return frozenset(each for _, selections in network.peers for each in selections or ()), entries
+
     def _find_entries_of_every_pod(self) -> tuple[Entries, dict[bool, SharedSet]]:
         """Return the entries for every local pod, and the shared sets to which they are limited."""
         every_pod = frozenset(each for each in self._rule_entries if ANY_POD in each.members)
@@ -328,6 +351,8 @@ class Group:
         return self._merge_entries(PeerClass(of_their_cluster, frozenset(), remoteness=UNKNOWN_PODS))
 
     def _merge_entries(self, peers: PeerClass) -> Entries:
+        if not self._separated.isdisjoint(peers.selections):  # a merge could prefer an audited denial
+            return self._separation
         expanded = list(self._rule_entries_of(peers))
         any_peer = self._for_any if peers.is_pod or peers.remoteness or peers.is_host else self._for_external
         own, marks = self._l4_entries(expanded, self._for_any), find_marks(expanded, any_peer)
@@ -374,7 +399,7 @@ class Group:
         """Yield every key and entry."""
         layout = self.lay_out(self.classes.present)
         fixed = (ANY_PEER, self.any_peer), (BY_NAME, self.by_name), (SHARED_SET, self.references)
-        for number, entries in (*fixed, *layout.sets.items()):
+        for number, entries in (*fixed, (NETWORK_MARK.identity, self.network_mark), *layout.sets.items()):
             yield from ((key_of(number, match), entry) for match, entry in entries.items())
         for peers, members in self.criteria.find_members(index).items():
             for match, entry in layout.rows.get(peers, {}).items():

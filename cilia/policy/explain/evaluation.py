@@ -15,6 +15,7 @@ from cilia.policy.engine.authentication import can_authenticate
 from cilia.policy.engine.engine import INIT, Engine
 from cilia.policy.engine.groups import lookup_in
 from cilia.policy.engine.mapstate import Match, broader_matches, expand_rule
+from cilia.policy.engine.networks import network_spec_of
 from cilia.policy.engine.options import Mode
 from cilia.policy.engine.peer_classes import HOST
 from cilia.policy.engine.port_ranges import PORT_BITS
@@ -145,6 +146,8 @@ class Evaluator:
         is_barred = peer.address in self.engine.options.barred
         if is_barred or is_prohibited(peer.peer.identity, peer.address, packet, egress=egress):
             return SideVerdict(False, VerdictReason.PROHIBITED)
+        if (network := network_spec_of(subject.peer)) and network.denies(peer.peer):
+            return SideVerdict(False, VerdictReason.RULE, (RulePath(network.key, network.spec.rules[0].path),))
         if self._mode is Mode.NEVER:
             return SideVerdict(True, VerdictReason.MODE)
         applying = self.rules_for(subject)

@@ -23,6 +23,7 @@ from cilia.contracts.explanations import (
     VerdictReason,
 )
 from cilia.contracts.http_requests import HttpRequest
+from cilia.contracts.networks import is_network_key
 from cilia.contracts.protocols import protocol_name
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.groups import lookup_in
@@ -97,7 +98,9 @@ def explain_side(evaluator: Evaluator, subject: FlowEnd, peer: FlowEnd, packet: 
     evaluated = evaluator.evaluate_side(subject, peer, packet, egress=egress)
     clauses = evaluated.request.clauses if evaluated.request else clauses_of(evaluated.proxied)
     more = [f"{len(clauses) - MAX_CLAUSES} more HTTP or TLS rules are not shown"] if len(clauses) > MAX_CLAUSES else []
-    if peer.peer.cluster and peer.peer.is_unknown and not evaluated.allowed and evaluated.rules:
+    if any(is_network_key(each.policy) for each in evaluated.rules):
+        more.append(f"{peer.name} is on none of the Docker networks of {subject.name}")
+    elif peer.peer.cluster and peer.peer.is_unknown and not evaluated.allowed and evaluated.rules:
         more.append("the remote pod's labels are unknown, so every deny rule that could select it applies")
     authenticating = (*evaluated.rules, *(path for path, _ in evaluated.proxied)) if evaluated.rules else ()
     side = Side(

@@ -13,6 +13,7 @@ from cilia.contracts.identities import Reserved, is_own_node, prefix_range
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import NAMESPACE, NAMESPACE_LABELS, BadLabel, Label, Labels, parse_labels, workload
 from cilia.contracts.names import POD_OF
+from cilia.contracts.networks import DOCKER_PREFIX
 from cilia.policy.engine.clusters import cluster_label
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.reserved import labels_of_prefix, world_identity
@@ -219,8 +220,16 @@ def _hypothetical_pod(engine: Engine, end: PeerSelector) -> FlowEnd:
     of_namespace = engine.labels_in_namespace(end.namespace, cluster)
     known = {key.removeprefix(NAMESPACE_LABELS): value for key, value in of_namespace.items()}
     place = {each for each in workload(end.namespace, {}, known) if (each.source, each.key) not in _label_keys(given)}
+    place |= _networks_of(engine, given | place)
     peer = make_peer(NOT_ALLOCATED, given | place, home=engine.home)
     return FlowEnd(f"{end.namespace}/{{{','.join(sorted(end.labels))}}}", peer, is_subject=not cluster)
+
+
+def _networks_of(engine: Engine, labels: Labels) -> Labels:
+    """Return the network labels of the containers that have some labels, if they all agree."""
+    matching = filter(labels.issubset, engine.labels.values()) if engine.networks.keys else ()
+    found = {frozenset(label for label in each if label.key.startswith(DOCKER_PREFIX)) for each in matching}
+    return found.pop() if len(found) == 1 else frozenset()
 
 
 def _label_keys(labels: frozenset[Label]) -> set[tuple[str, str]]:

@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 from cilia.contracts.identities import Reserved, is_reserved
 from cilia.contracts.labels import CLUSTER, NAMESPACE, NAMESPACE_LABELS, NODE
 from cilia.contracts.layer7 import Layer7Rule, TlsContext
+from cilia.contracts.networks import DOCKER_PREFIX
 from cilia.contracts.node_addresses import OTHER_VALUE
 from cilia.contracts.protocols import PORTLESS, TRANSPORTS, IpProtocol, protocol_name
 from cilia.policy.engine.clusters import UNNAMED, LocalScope
@@ -132,7 +133,7 @@ def _peer_field(subject: FlowEnd, peer: FlowEnd, home: LocalScope) -> tuple[str,
 def _selector_for(end: FlowEnd) -> dict[str, dict[str, str]]:
     labels = {}
     for (source, key), value in sorted(end.peer.labels.items()):
-        if source == ANY_SOURCE or key in (NAMESPACE, CLUSTER) or key.startswith(NAMESPACE_LABELS):
+        if source == ANY_SOURCE or key in (NAMESPACE, CLUSTER) or key.startswith((NAMESPACE_LABELS, DOCKER_PREFIX)):
             continue
         labels[key if source == "k8s" else f"{source}:{key}"] = value
     return {"matchLabels": labels} if labels else {}

@@ -15,6 +15,7 @@ from cilia.contracts.flows import PolicyVerdict, RecordedPeer
 from cilia.contracts.http_requests import RequestSummary
 from cilia.contracts.identities import Reserved
 from cilia.contracts.labels import CLUSTER, NAMED_PORT, NAMESPACE, NAMESPACE_LABELS, Label, parse_labels
+from cilia.contracts.networks import DOCKER_PREFIX
 from cilia.contracts.protocols import PORTLESS, TRANSPORTS, IpProtocol, protocol_name
 from cilia.policy.engine.clusters import UNNAMED, LocalScope
 from cilia.policy.engine.rules import RESERVED, Prefix
@@ -276,7 +277,7 @@ def selection_of(end: RecordedPeer, every_label: bool) -> Selection:
         for label in parse_labels(end.labels)
         if label.source != NAMED_PORT
         and label.key not in (NAMESPACE, CLUSTER)
-        and not label.key.startswith(NAMESPACE_LABELS)
+        and not label.key.startswith((NAMESPACE_LABELS, DOCKER_PREFIX))
         and (every_label or label.key not in REPLICA_LABELS)
     }
     return _namespace(end), tuple(sorted(labels.items()))

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator
 from cilia.contracts.explanations import RulePath
 from cilia.contracts.flows import PolicyVerdict
 from cilia.contracts.messages import Message
+from cilia.contracts.networks import is_network_key
 from cilia.policy.explain.clauses import Clause, clauses_of, describe_clause
 from cilia.policy.explain.evaluation import SideVerdict
 from cilia.policy.observed.evaluator import FlowEvaluator
@@ -64,7 +65,7 @@ def _used_rules(flow: ObservedFlow, side: SideVerdict) -> Iterator[tuple[RulePat
             paths = {each.path for each in hidden} - {*side.rules}
             yield from _with_certainty(paths, hidden, is_certain=False)
     elif not side.proxied:
-        yield from ((each, True) for each in side.rules)
+        yield from ((each, True) for each in side.rules if not is_network_key(each.policy))
     elif not flow.has_requests:
         yield from _with_certainty(side.lifted_by, is_certain=True)
         yield from _with_certainty({*side.rules} - {*side.lifted_by}, clauses_of(side.proxied), is_certain=False)

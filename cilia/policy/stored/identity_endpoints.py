@@ -113,7 +113,7 @@ class IdentityEndpoints:
         if before := self._open.pop(key.id, None):
             self._count_endpoint(_decode(before), -1)
         if row is not None:
-            self._open[key.id] = _encode(replace(row, node="", dns_names=()))
+            self._open[key.id] = _encode(replace(row, node="", dns_names=(), membership=None))
             self._count_endpoint(row, 1)
 
     def take(self, events: Iterable[EndpointEvent] = ()) -> Iterator[EndpointsChanged]:

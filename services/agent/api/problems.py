@@ -17,6 +17,7 @@ from services.agent.errors import (
     EndpointConflict,
     InterfaceTaken,
     NameTaken,
+    NetworksNotIsolated,
     NodeDraining,
     NoEndpointId,
     NoPolicySlot,
@@ -60,7 +61,7 @@ def error_to_problem(error: AgentError | NoNetworkNamespace | BadLabel | Datapat
             return Problem(ProblemCode.EXHAUSTED, str(error))
         case BadLabel():
             return Problem(ProblemCode.INVALID, str(error), "labels", error.text)
-        case RulesNotInEnvoy():
+        case RulesNotInEnvoy() | NetworksNotIsolated():
             return Problem(ProblemCode.UNAVAILABLE, str(error))
         case CallTimedOut():
             return Problem(ProblemCode.UNAVAILABLE, str(error), "timeout_seconds", f"{error.seconds:g}")

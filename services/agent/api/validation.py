@@ -8,7 +8,7 @@ from typing import Final
 from cilia.contracts.agent import CreateEndpoint, HostPort
 from cilia.contracts.ids import NamedPort
 from cilia.contracts.names import LABEL_IN_WORDS, OWNER_IN_WORDS, SUBDOMAIN_IN_WORDS, is_label, is_owner, is_subdomain
-from cilia.contracts.pod_names import MAX_ALIASES, NAME_IN_WORDS, is_dns_name
+from cilia.contracts.pod_names import MAX_ALIASES, NAME_IN_WORDS, find_membership_problem, is_dns_name
 from cilia.contracts.protocols import TRANSPORTS
 from services.agent.errors import BadField
 
@@ -56,6 +56,8 @@ def _check_names(request: CreateEndpoint) -> None:
         raise BadField("namespace", request.namespace, LABEL_IN_WORDS)
     if not is_subdomain(request.name):
         raise BadField("name", request.name, SUBDOMAIN_IN_WORDS)
+    if problem := request.membership and find_membership_problem(request.membership):
+        raise BadField("membership", *problem)
     if request.owner and not is_owner(request.owner):
         raise BadField("owner", request.owner, f"must be {OWNER_IN_WORDS}")
 

@@ -27,6 +27,7 @@ from cilia.dns.message import (
     make_response,
     parse,
 )
+from cilia.dns.views import decode_view
 from cilia.dns.zone import REFRESH_SECONDS, ResolverSettings
 from services.dns.names.upstream import MAX_MESSAGE_BYTES, Upstreams, read_framed
 from services.dns.names.zone import Zone
@@ -83,8 +84,8 @@ class Resolver:
         self._own = settings.addresses
         self._networks = [*map(ip_network, settings.clients + settings.addresses)]
         self._is_client = lru_cache(4096)(self._is_in_networks)
-        self._cache: dict[bytes, bytes] = {}
-        """UDP responses from the zone by their queries, both without the ID."""
+        self._cache: dict[tuple[bytes, bytes], bytes] = {}
+        """UDP responses from the zone by the client's view and the query, both without the ID."""
         self._refresh_at = 0.0
         self._forwards = _ClientTasks(MAX_FORWARDS, MAX_CLIENT_FORWARDS)
         self._connections = _ClientTasks(MAX_CONNECTIONS, MAX_CLIENT_CONNECTIONS)
@@ -116,7 +117,7 @@ class Resolver:
                 self._cache.clear()
             self._refresh_at = time.monotonic() + REFRESH_SECONDS
 
-    def _resolve_locally(self, wire: bytes, *, is_tcp: bool) -> bytes | Message:
+    def _resolve_locally(self, wire: bytes, view: bytes, *, is_tcp: bool) -> bytes | Message:
         """Return the response, or the query to forward, or empty bytes if the input is not a
         query.
         """
@@ -132,7 +133,8 @@ class Resolver:
             return _error_response(query, Rcode.BADVERS)
         if query.question.type in (RecordType.AXFR, RecordType.IXFR):
             return _error_response(query, Rcode.REFUSED)
-        return self._zone.answer(query, MAX_MESSAGE_BYTES if is_tcp else min(query.udp_bytes, EDNS_UDP_BYTES)) or query
+        max_bytes = MAX_MESSAGE_BYTES if is_tcp else min(query.udp_bytes, EDNS_UDP_BYTES)
+        return self._zone.answer(query, max_bytes, decode_view(view) if view else None) or query
 
     async def _forward(self, wire: bytes, query: Message, client: str, *, is_tcp: bool) -> bytes:
         # The node's own DNS server may be our upstream, so forwarding its queries could loop.
@@ -155,13 +157,14 @@ class Resolver:
                 wire, peer = listener.recvfrom(MAX_QUERY_BYTES)
                 if not self._is_client(peer[0]):
                     continue
-                if cached := self._cache.get(wire[2:]):
+                if cached := self._cache.get((self._zone.view_of(peer[0]), wire[2:])):
                     listener.sendto(wire[:2] + cached, peer)
                 else:
                     self._respond(listener, wire, peer)
 
     def _respond(self, listener: socket.socket, wire: bytes, peer: tuple[str, int]) -> None:
-        result = self._resolve_locally(wire, is_tcp=False)
+        view = self._zone.view_of(peer[0])
+        result = self._resolve_locally(wire, view, is_tcp=False)
         if isinstance(result, Message):
             if self._forwards.has_capacity(peer[0]):
                 self._forwards.start(peer[0], self._forward_udp(listener, wire, result, peer))
@@ -172,7 +175,7 @@ class Resolver:
                 self._cache.clear()
             # Several answer records need a new order for each query.
             if int.from_bytes(result[6:8]) <= 1 and len(wire) <= MAX_CACHED_QUERY_BYTES:
-                self._cache[wire[2:]] = result[2:]
+                self._cache[view, wire[2:]] = result[2:]
             listener.sendto(result, peer)
 
     async def _forward_udp(self, listener: socket.socket, wire: bytes, query: Message, peer: tuple[str, int]) -> None:
@@ -199,7 +202,8 @@ class Resolver:
                         await writer.drain()
                         wire = await read_framed(reader)
                     self._refresh()
-                    if isinstance(result := self._resolve_locally(wire, is_tcp=True), Message):
+                    view = self._zone.view_of(client)
+                    if isinstance(result := self._resolve_locally(wire, view, is_tcp=True), Message):
                         result = await self._forward(wire, result, client, is_tcp=True)
                     if not result or writer.is_closing():
                         return

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
+from cilia.contracts.networks import Isolation
 from cilia.dns.message import (
     AUTHORITATIVE,
     CLASS_IN,
@@ -21,6 +22,7 @@ from cilia.dns.message import (
     encode_name,
     make_response,
 )
+from cilia.dns.views import HIDDEN, View, client_name, decode_view, owner_name, scoped_name
 from cilia.dns.zone import CLUSTERSET, Shard, ZoneRecord, decode_entry, read_shard, shard_paths
 
 log = logging.getLogger(__name__)
@@ -65,21 +67,36 @@ class Zone:
                     log.error("failed to read %s, keeping the DNS records last read from that file: %s", path, error)
         return has_changed
 
-    def answer(self, query: Message, max_bytes: int) -> bytes | None:
+    def view_of(self, client: str) -> bytes:
+        """Return the encoded view of a client's address; empty if it is on no Docker network."""
+        found = self._records.get(client_name(client))
+        return found[-1][2] if found else b""
+
+    def answer(self, query: Message, max_bytes: int, view: View | None = None) -> bytes | None:
         """Return the response, or None if the name belongs to the upstream servers."""
         requested, kind, dns_class = query.question
         name = requested.lower()
         apex = next(filter(self._apexes.__contains__, _suffixes(name)), None)
-        if apex is None and name not in self._records:
+        records = self._visible_records(name, view) if view else self._records.get(name, [])
+        is_internal = view is not None and view.isolation is Isolation.INTERNAL
+        if apex is None and not (records or is_internal or name in self._records):
             return None
         if dns_class != CLASS_IN:
             return build(make_response(query, Rcode.REFUSED))
-        if found := {each for each in self._records.get(name, ()) if kind in (each[1], RecordType.ANY)}:
+        if found := {each for each in records if kind in (each[1], RecordType.ANY)}:
             return self._respond(query, list(found), max_bytes)
-        rcode = Rcode.NOERROR if name in self._records or name in self._children else Rcode.NXDOMAIN
+        rcode = Rcode.NOERROR if records or name in self._children else Rcode.NXDOMAIN
         soa = Record(apex or requested, RecordType.SOA, TTL_SECONDS, self._soa)
         wire = build(make_response(query, rcode, flags=_FLAGS, authorities=[soa]))
         return wire if len(wire) <= max_bytes else build(make_response(query, rcode, flags=_FLAGS))
+
+    def _visible_records(self, name: bytes, view: View) -> list[ZoneRecord]:
+        """Return the records of a name that a container may see."""
+        found = [(name, *each[1:]) for net in view.networks for each in self._records.get(scoped_name(name, net), ())]
+        for record in self._records.get(name, ()):
+            if not any(view.needs_network(decode_view(each[2])) for each in self._records.get(owner_name(record), ())):
+                found.append(record)
+        return found
 
     def _respond(self, query: Message, found: list[ZoneRecord], max_bytes: int) -> bytes:
         """Return as many records as fit, in random order, because most clients use the first."""
@@ -126,7 +143,7 @@ class Zone:
                 self._count_parent_names(name, -1)
 
     def _count_parent_names(self, name: bytes, step: int) -> None:
-        if name.endswith((b"\x07in-addr\x04arpa\0", b"\x03ip6\x04arpa\0")):
+        if name.startswith(HIDDEN) or name.endswith((b"\x07in-addr\x04arpa\0", b"\x03ip6\x04arpa\0")):
             return
         for parent in _suffixes(name[name[0] + 1 :]):
             self._children[parent] += step

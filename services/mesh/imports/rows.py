@@ -200,7 +200,7 @@ def _read_endpoint(bounds: ImportBounds, name: str, value: bytes) -> Candidate:
         _require(bounds.pods.holds(number, number), field, address, f"is outside of its pod networks; {ADVICE}")
     needs = sys.intern(f"{Kind.NODES}/{row.node}"), sys.intern(f"{Kind.IDENTITIES}/{row.identity}")
     # The identity's labels have the named ports, and DNS names are local to a cluster.
-    ours = replace(row, node=_local_name(bounds, row.node), named_ports=(), dns_names=())
+    ours = replace(row, node=_local_name(bounds, row.node), named_ports=(), dns_names=(), membership=None)
     return Candidate(msgspec.json.encode(ours), needs, tuple(number for _, _, number in own))
 
 

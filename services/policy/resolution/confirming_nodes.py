@@ -99,15 +99,16 @@ class ConfirmingNodeFinder:
         # The engine includes dry runs, which may never be stored.
         tried = {key for desired in informer.resolver.pending_dry_runs for key in desired}
         pod = engine.peer(request.identity)
+        separated = self._nodes_of(engine.networks.denying(pod)) if pod else set()
         if pod is None or ((engine.audit or engine.mode is Mode.NEVER) and ENFORCEMENT_KEY not in tried):
-            return set(), set()
+            return separated, set()
         owners = [make_peer(request.identity, labels, home=engine.home) for labels in previous]
         stored = engine.specs_selecting((pod, *owners))
         stored += (spec for key in tried & informer.stored.keys() for spec in self._specs_of(informer.stored[key].row))
         misjudges = partial(gives_wrong_verdict, pod=pod, previous=owners)
         has_overflowed = len(self._replaced) == MAX_REPLACED_SPECS
         if_lagging = set(informer.nodes.nodes) if has_overflowed else self._nodes_of(filter(misjudges, self._replaced))
-        return self._nodes_of(filter(misjudges, stored)), if_lagging
+        return separated | self._nodes_of(filter(misjudges, stored)), if_lagging
 
     def _read_replaced(self) -> None:
         rows = self._informer.replaced

@@ -9,10 +9,12 @@ from collections.abc import Iterator
 from socket import AF_INET, AF_INET6, inet_pton
 
 from cilia.contracts.names import is_label
-from cilia.contracts.pod_names import PodNames
+from cilia.contracts.networks import JoinedNetwork
+from cilia.contracts.pod_names import PodNames, is_dns_name
 from cilia.contracts.protocols import protocol_name
 from cilia.contracts.services import BackendState, Service
 from cilia.dns.message import RecordType, encode_name
+from cilia.dns.views import View, owner_name, scoped_name
 from cilia.dns.zone import CLUSTERSET, ZoneRecord
 from services.agent.lb.balancer.directory import ServiceView
 
@@ -49,7 +51,28 @@ def service_records(key: str, view: ServiceView, *, domain: str, cluster: str) -
 
 def pod_records(row: PodNames, domain: str) -> Iterator[ZoneRecord]:
     """Yield the records of a pod."""
-    names = [f"{name}.{row.namespace}.pod.{domain}" for name in row.names]
+    if row.membership is None:
+        yield from _namespace_records(row, (), domain)
+        return
+    view = View.of(row.membership)
+    for network in row.membership.networks:
+        shared = list(_namespace_records(row, network.aliases, domain))
+        yield from shared
+        yield from (view.record(owner_name(each)) for each in shared)
+        for name, kind, data in (*shared, *_network_records(row, network, domain)):
+            yield scoped_name(name, network.name), kind, data
+
+
+def _network_records(row: PodNames, network: JoinedNetwork, domain: str) -> Iterator[ZoneRecord]:
+    """Yield the records of ``NAME.NETWORK``, both as it is and as the search list extends it."""
+    for name in filter(is_dns_name, (f"{each}.{network.name.lower()}" for each in (*row.names, *network.aliases))):
+        # A network's name must not let a container answer for a Service or another namespace.
+        if not name.endswith((".svc", ".pod", f".{domain}", f".{CLUSTERSET}")):
+            yield from (_address_record(each, at) for each in (name, f"{name}.{domain}") for at in row.addresses)
+
+
+def _namespace_records(row: PodNames, aliases: tuple[str, ...], domain: str) -> Iterator[ZoneRecord]:
+    names = [f"{name}.{row.namespace}.pod.{domain}" for name in (*row.names, *aliases)]
     for address in row.addresses:
         yield from (_address_record(name, address) for name in names)
         yield from (_ptr_record(address, name) for name in names[:1])

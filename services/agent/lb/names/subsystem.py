@@ -11,12 +11,15 @@ from typing import Final
 
 import msgspec
 
+from cilia.contracts.networks import Isolation
 from cilia.contracts.pod_names import POD_NAMES, PodNames
 from cilia.contracts.services import RESOLVER_ID, Backend, BackendKey, Service, ServicePort, ServiceType
 from cilia.contracts.tables import ONE_SHARD, EndpointKey
 from cilia.dns.files import NAMES_FILE, dns_directory
 from cilia.dns.resolv_conf import DNS_PORT
+from cilia.dns.views import View, client_name
 from cilia.dns.zone import REFRESH_SECONDS, ZONE_DIRECTORY, ResolverSettings
+from cilia.errors import Unavailable
 from cilia.net.socket_store import store_sockets
 from cilia.process.lifecycle import Loop
 from cilia.table.shard import Change
@@ -30,17 +33,21 @@ from services.agent.lb.names.records import pod_records, service_records
 from services.agent.lb.names.writer import ZoneWriter
 from services.agent.network.node.pool import Addresses
 from services.agent.network.node.subsystem import NodeSubsystem
+from services.agent.pods.endpoint.store import Pod
+from services.agent.pods.endpoint.subsystem import EndpointSubsystem
 from services.agent.subsystem import Subsystem
 
 RETRY_SECONDS: Final = 5.0
+_CLIENT: Final = "client:"
+"""Prefix of the entries that have the networks of local containers."""
 _POD: Final = "pod:"
 """Prefix of the pods' entries. A Service's entry has its ``namespace/name`` as the key."""
 
 
-def open_names(config: Config, node: NodeSubsystem, balancer: BalancerSubsystem) -> Subsystem:
+def open_names(config: Config, node: NodeSubsystem, balancer: BalancerSubsystem, local: EndpointSubsystem) -> Subsystem:
     """Return the subsystem. If names are off, remove their files, which stops the resolver."""
     if config.names.enabled:
-        return NamesSubsystem(config, node, balancer)
+        return NamesSubsystem(config, node, balancer, local)
     directory = dns_directory(config.state_directory)
     (directory / NAMES_FILE).unlink(missing_ok=True)
     shutil.rmtree(directory / ZONE_DIRECTORY, ignore_errors=True)
@@ -50,7 +57,9 @@ def open_names(config: Config, node: NodeSubsystem, balancer: BalancerSubsystem)
 class NamesSubsystem(Subsystem):
     """Keeps the files of :mod:`cilia.dns.zone` up to date."""
 
-    def __init__(self, config: Config, node: NodeSubsystem, balancer: BalancerSubsystem) -> None:
+    def __init__(
+        self, config: Config, node: NodeSubsystem, balancer: BalancerSubsystem, local: EndpointSubsystem
+    ) -> None:
         self._config, self._balancer, self._pools = config, balancer, node.tables.pools
         self._directory = dns_directory(config.state_directory)
         self._writer = ZoneWriter(self._directory)
@@ -61,6 +70,12 @@ class NamesSubsystem(Subsystem):
         balancer.directory.service_changed.subscribe(self._on_service_change)
         balancer.checking_change.subscribe(self._check_change)
         node.registered.subscribe(self._on_registered)
+        local.endpoints.changing.subscribe(self._put_client)
+        local.lifecycle.before_start.subscribe(self._wait_client)
+        for key in [key for key in self._writer.inherited if key.startswith(_CLIENT)]:
+            self._writer.put(key, ())
+        for pod in local.endpoints:
+            self._put_client(None, pod)
         with suppress(OSError, ValueError):  # the port's redirect must not wait for a registration
             previous = msgspec.json.decode((self._directory / NAMES_FILE).read_bytes(), type=ResolverSettings)
             self._redirect_dns_port(previous)
@@ -92,6 +107,21 @@ class NamesSubsystem(Subsystem):
             check.obstacles.append(self._writer.error)
         elif problem := await why_not_serving(self._directory / NAMES_FILE):
             check.obstacles.append(f"service names need cilia-dns, but {problem}")
+
+    def _put_client(self, previous: Pod | None, pod: Pod) -> None:
+        if pod.membership and not pod.disconnecting:
+            view = View.of(pod.membership)
+            self._writer.put(f"{_CLIENT}{pod.id}", [view.record(client_name(each)) for each in pod.addresses if each])
+        elif previous and previous.membership:
+            self._writer.put(f"{_CLIENT}{pod.id}", ())
+
+    async def _wait_client(self, pod: Pod) -> None:
+        """Delay an internal container until the resolver no longer forwards its queries."""
+        if pod.membership and pod.membership.isolation is Isolation.INTERNAL:
+            await self._writer.wait_flushed()
+            if self._writer.error:
+                raise Unavailable("the node's resolver", self._writer.error)
+            await asyncio.sleep(REFRESH_SECONDS)
 
     def _on_registered(self, gateways: Addresses) -> None:
         self._addresses = tuple(filter(None, gateways))

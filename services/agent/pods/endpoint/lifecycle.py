@@ -18,6 +18,7 @@ from cilia.concurrency.notify import AsyncSignal, Broadcast
 from cilia.contracts.agent import AuditEndpoint, CreateEndpoint, EndpointReference, LabelEndpoint, RelabelEndpoint
 from cilia.contracts.identity_service import Published
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, Revision
+from cilia.contracts.networks import has_isolation
 from cilia.datapath.errors import DatapathError
 from cilia.errors import Refused, Unavailable
 from cilia.net.netns import NoNetworkNamespace, boot_id, netns_cookie
@@ -32,6 +33,8 @@ from services.agent.pods.endpoint.stages import (
     patch_labels,
     pending_step,
     security_labels,
+    update_pod,
+    with_networks,
 )
 from services.agent.pods.endpoint.store import Pod
 from services.agent.pods.endpoint.veth import random_mac
@@ -58,6 +61,8 @@ class EndpointLifecycle:
         """Notified when a pod's addresses have been released."""
         self.before_deletion = AsyncSignal[Pod]()
         """Emitted while the pod is still connected."""
+        self.before_start = AsyncSignal[Pod]()
+        """Emitted when a new pod's policy is enforced, before the runtime gets the response."""
 
     async def create(self, request: CreateEndpoint) -> Pod:
         """Connect a pod, and return once its policy is enforced. A failure is rolled back.
@@ -189,6 +194,7 @@ class EndpointLifecycle:
                     "endpoint", known.full_name, "its labels come from its Kubernetes pod: use 'kubectl label'"
                 )
             pod = change(known)
+            pod = replace(pod, labels=with_networks(pod.labels, known.labels))
             unnumbered = replace(pod, identity=Identity(0))  # its identity belongs to its old labels
             published = await self._parts.publisher.publish(unnumbered, await self._incarnation(RELABEL_SECONDS))
             return await self._adopt_identity(known, pod, published)
@@ -198,10 +204,14 @@ class EndpointLifecycle:
 
         Raises:
             UnknownEndpoint: The pod does not exist.
+            BadField: Docker networks isolate the pod.
         """
         pod = self._parts.endpoints.find(request.endpoint)
         async with self._locks.hold(pod.key):
             pod = replace(self._parts.endpoints.find(EndpointReference(pod.id)), audit=request.audit)
+            if pod.audit and has_isolation(pod.labels):
+                reason = "audit mode would open its Docker networks; use 'cilia policy audit' instead"
+                raise BadField("endpoint", pod.full_name, reason)
             self.save_record(pod)
             if pod.identity and not pod.disconnecting:
                 self.add_to_maps(pod)
@@ -322,11 +332,11 @@ class EndpointLifecycle:
         check_repeated_create(pod, request)
         if cookie and not pod.netns_cookie:  # the namespace of a staged pod exists now
             self.save_record(pod := replace(pod, netns_cookie=cookie))
-        # Docker reveals aliases after the start, and an older agent stored no owner.
-        renamed = replace(pod, aliases=request.aliases or pod.aliases, owner=request.owner or pod.owner)
-        if renamed != pod:
-            published = await self._parts.publisher.publish(renamed, await self._incarnation(RELABEL_SECONDS))
-            pod = await self._adopt_identity(pod, renamed, published)
+        if (updated := update_pod(pod, request)) != pod:
+            row = updated if updated.labels == pod.labels else replace(updated, identity=Identity(0))
+            published = await self._parts.publisher.publish(row, await self._incarnation(RELABEL_SECONDS))
+            async with asyncio.timeout(request.timeout_seconds):
+                pod = await self._adopt_identity(pod, updated, published)
         if not self._parts.policy.is_enforced(pod.identity):
             async with asyncio.timeout(request.timeout_seconds):
                 await self._parts.policy.wait_realised(pod.identity, Revision(0))
@@ -444,6 +454,7 @@ class EndpointLifecycle:
         self.save_record(pod)
         self.add_to_maps(pod)
         await self._wait_realised(pod, published.revision)
+        await self.before_start.emit(pod)
         return pod
 
     async def _wait_realised(self, pod: Pod, revision: Revision, previous: Pod | None = None) -> None:

@@ -204,7 +204,17 @@ class EndpointPublisher:
 
 def row_of(node: NodeName, pod: Pod, *, with_names: bool = False) -> Endpoint:
     """Return the row that a pod has in the table of endpoints."""
-    names = pod.dns_names if with_names else ()
+    names, membership = (pod.dns_names, pod.membership) if with_names else ((), None)
     return Endpoint(
-        node, pod.id, pod.identity, pod.ipv4, pod.ipv6, pod.namespace, pod.name, pod.named_ports, names, pod.owner
+        node,
+        pod.id,
+        pod.identity,
+        pod.ipv4,
+        pod.ipv6,
+        pod.namespace,
+        pod.name,
+        pod.named_ports,
+        names,
+        pod.owner,
+        membership,
     )

@@ -182,7 +182,7 @@ class Republisher:
                         revision = await self._rows.wait_newer(revision)
             rows = await self._rows.wait_for_rows(revision)
             found = frozenset(self._differences(rows))
-            ownerless = frozenset(filter(self._lacks_only_owner, found))
+            ownerless = frozenset(filter(self._lacks_only_new_fields, found))
             if clock() < owners_due:
                 found -= ownerless
             elif ownerless & suspects:
@@ -196,9 +196,12 @@ class Republisher:
             suspects = found - suspects
             await asyncio.sleep(SETTLE_SECONDS if found else max(SETTLE_SECONDS, len(rows) / ROWS_PER_SECOND))
 
-    def _lacks_only_owner(self, difference: Difference) -> bool:
+    def _lacks_only_new_fields(self, difference: Difference) -> bool:
         _, row, pod = difference
-        return pod is not None and row == replace(self._row_of(pod), owner="")
+        if pod is None:
+            return False
+        older = replace(self._row_of(pod), membership=None)  # as an older identity component stores it
+        return row in (older, replace(older, owner=""))
 
     def _differences(self, rows: Mapping[EndpointId, Endpoint]) -> Iterator[Difference]:
         for pod in self._parts.endpoints:

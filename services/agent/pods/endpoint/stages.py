@@ -12,12 +12,15 @@ removed last, so an endpoint without a record has no kernel state. All packets o
 until its policy is programmed.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from enum import Enum, auto
+
+from msgspec.structs import replace
 
 from cilia.contracts.agent import CreateEndpoint, EndpointState, LabelEndpoint
 from cilia.contracts.ids import EndpointId
 from cilia.contracts.labels import DEFAULT_SOURCE, SERVICE_ACCOUNT, Label, parse_labels, split_workload, workload
+from cilia.contracts.networks import has_isolation, network_labels
 from cilia.errors import Unavailable
 from services.agent.errors import EndpointConflict, NameTaken
 from services.agent.network.node.pool import Addresses
@@ -78,6 +81,23 @@ def security_labels(
     return found
 
 
+def with_networks(labels: tuple[str, ...], source: Iterable[str]) -> tuple[str, ...]:
+    """Return security labels whose Docker networks are those among the labels ``source``."""
+    return tuple(sorted(set(labels) - network_labels(labels) | network_labels(source)))
+
+
+def update_pod(pod: Pod, request: CreateEndpoint) -> Pod:
+    """Apply the fields that a repeated request may replace.
+
+    Docker reveals aliases after the start, and can change networks. Older agents stored no owner.
+    """
+    pod = replace(pod, aliases=request.aliases or pod.aliases, owner=request.owner or pod.owner)
+    if request.membership is None:
+        return pod
+    labels = with_networks(pod.labels, request.membership.labels)
+    return replace(pod, membership=request.membership, labels=labels, audit=pod.audit and not has_isolation(labels))
+
+
 def patch_labels(pod: Pod, request: LabelEndpoint) -> tuple[str, ...]:
     """Return the security labels of a pod after applying a patch.
 
@@ -122,7 +142,7 @@ def new_pod(
         ipv6=addresses.ipv6,
         gateway=gateways.ipv4 if addresses.ipv4 else "",
         gateway_ipv6=gateways.ipv6 if addresses.ipv6 else "",
-        labels=labels,
+        labels=with_networks(labels, request.membership.labels) if request.membership else labels,
         named_ports=request.named_ports,
         netns_cookie=netns_cookie,
         boot=boot,
@@ -133,6 +153,7 @@ def new_pod(
         host_ports=request.host_ports,
         aliases=request.aliases,
         owner=request.owner,
+        membership=request.membership,
     )
 
 
@@ -156,7 +177,8 @@ def check_repeated_create(pod: Pod, request: CreateEndpoint) -> None:
     if not set(request.addresses) <= set(pod.addresses):
         raise EndpointConflict(pod.key, "addresses", ",".join(filter(None, pod.addresses)))
     wanted = security_labels(request.namespace, request.labels, request.namespace_labels)
-    if wanted != pod.labels and not pod.attachment:  # a container can get more labels after creation
+    # A container can get more labels after creation.
+    if wanted != with_networks(pod.labels, ()) and not pod.attachment:
         own, _ = split_workload(pod.labels)
         raise EndpointConflict(pod.key, "labels", ",".join(map("=".join, own.items())))
 

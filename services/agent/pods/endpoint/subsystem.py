@@ -10,6 +10,7 @@ from typing import Self
 
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.contracts.ids import Identity, NodeName
+from cilia.contracts.networks import has_isolation
 from cilia.diagnostics.metrics import Metrics, Series
 from cilia.process.lifecycle import Loop
 from services.agent.base.address import ip_to_int
@@ -32,7 +33,7 @@ from services.agent.pods.endpoint.records import PodRecords
 from services.agent.pods.endpoint.removals import RemovalQueue
 from services.agent.pods.endpoint.republication import OwnRows, Republisher
 from services.agent.pods.endpoint.restore import restore
-from services.agent.pods.endpoint.store import LAST_ID, Endpoints
+from services.agent.pods.endpoint.store import LAST_ID, Endpoints, Pod
 from services.agent.pods.endpoint.veth import PodLinks
 from services.agent.security.policy.reconciler import PolicyReconciler
 from services.agent.subsystem import Subsystem
@@ -82,6 +83,9 @@ class EndpointSubsystem(Subsystem):
         self._republication = republication
         self.link_watch = self.own(link_watch)
         self.holds = self.own(holds)
+        self.endpoints.changing.subscribe(self._require_isolation)
+        for pod in self.endpoints:
+            self._require_isolation(None, pod)
 
     @classmethod
     async def open(
@@ -150,6 +154,12 @@ class EndpointSubsystem(Subsystem):
             "routes of endpoints": self.link_watch.host_ends.check_drift,
         }
         kernel.drift_checks.add_loop("link", checks, self.link_watch.wait_for_change)
+
+    def _require_isolation(self, _previous: Pod | None, pod: Pod) -> None:
+        if pod.identity and not pod.disconnecting:
+            others = (each for each in self.endpoints.with_identity(pod.identity) if each.id != pod.id)
+            is_required = any(each.membership and has_isolation(each.labels) for each in others)
+            self._policy.set_isolation(pod.identity, is_required=is_required or has_isolation(pod.labels))
 
     def unaware(self, identity: Identity) -> tuple[NodeName, ...] | None:
         """Return the nodes that did not apply an identity in time; None if all did."""

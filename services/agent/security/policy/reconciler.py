@@ -30,11 +30,11 @@ from cilia.concurrency.notify import AsyncSignal, Broadcast, Signal, Wakeup, fin
 from cilia.contracts.agent import RuleNeeds
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.shared_sets import is_shared_set
-from cilia.contracts.tables import DNS_PROTOCOLS, PolicyEntry, PolicyKey, SubjectKey
+from cilia.contracts.tables import DNS_PROTOCOLS, NETWORK_MARK, PolicyEntry, PolicyKey, SubjectKey
 from cilia.diagnostics.metrics import counter
 from cilia.diagnostics.telemetry import span
 from cilia.table.subscriber import TableSubscriber
-from services.agent.errors import NoPolicySlot, PolicyDoesNotFit
+from services.agent.errors import NetworksNotIsolated, NoPolicySlot, PolicyDoesNotFit
 from services.agent.security.policy.automata import Automata
 from services.agent.security.policy.automaton_maps import automaton_id, automaton_of, entry_for
 from services.agent.security.policy.cleanup import Cleanups
@@ -95,6 +95,7 @@ class PolicyReconciler:
         self._slots = Slots(maps.slots, taken)
         self._entries = sum(len(realised.entries) + len(realised.leftover) for realised in self._slot_policies.values())
         self._wanted: set[Identity] = set()
+        self._isolated: set[Identity] = set()
         self._sets = SharedSets(self._slots, self._slot_policies)
         self._stale: set[Identity] = set()
         """Subjects whose flows must be evaluated again, because a shared set has changed."""
@@ -165,10 +166,18 @@ class PolicyReconciler:
             self._enqueue([identity])
         return slot
 
+    def set_isolation(self, identity: Identity, *, is_required: bool) -> None:
+        """Set whether an identity is locked down unless its policy isolates Docker networks."""
+        if is_required != (identity in self._isolated):
+            self._isolated ^= {identity}
+            if identity in self._wanted:
+                self._enqueue([identity])
+
     def release(self, identity: Identity) -> None:
         """Stop maintaining the policy of an identity that no longer has local endpoints."""
         if identity in self._wanted:
             self._wanted.discard(identity)
+            self._isolated.discard(identity)
             self._resolved.drop_shard(str(identity))
             self._enqueue([identity])
 
@@ -439,6 +448,10 @@ class PolicyReconciler:
         return self.proxy.redirects(identity) or Redirects()
 
     def _find_refusal(self, identity: Identity) -> Refusal | None:
+        if identity in self._isolated:
+            rows = self._resolved.rows(str(identity))
+            if rows and SubjectKey(identity, NETWORK_MARK) not in rows:  # no rows deny everything
+                return NetworksNotIsolated(identity)
         for number in self._sets.pending_sets(identity):
             if not self._slots.get(number):
                 return NoPolicySlot(identity, self._maps.slots - 1)

@@ -5,11 +5,11 @@ from collections.abc import Callable, Iterable
 
 from cilia.contracts.ids import Identity
 from cilia.contracts.shared_sets import is_shared_set
-from services.agent.errors import NoPolicySlot, PatternsDoNotFit, PolicyDoesNotFit
+from services.agent.errors import NetworksNotIsolated, NoPolicySlot, PatternsDoNotFit, PolicyDoesNotFit
 
 log = logging.getLogger(__name__)
 
-Refusal = PolicyDoesNotFit | PatternsDoNotFit | NoPolicySlot
+Refusal = PolicyDoesNotFit | PatternsDoNotFit | NoPolicySlot | NetworksNotIsolated
 
 
 class Refusals(dict[Identity, Refusal]):
@@ -30,7 +30,7 @@ class Refusals(dict[Identity, Refusal]):
         known = {identity: self.pop(identity, None) for identity in attempted}
         for refusal in refused:
             if known[refusal.identity] is None:
-                keeps = self._in_force(refusal.identity) and not self._locks_down()
+                keeps = self._in_force(refusal.identity) and not self._loses_policy(refusal)
                 log.error("%s; the identity %s", refusal, "keeps its previous policy" if keeps else "is locked down")
             self[refusal.identity] = refusal
         return any(was and is_shared_set(each) and each not in self for each, was in known.items())
@@ -48,4 +48,8 @@ class Refusals(dict[Identity, Refusal]):
             freeing: Entries that cleanups are about to free. A cleanup ends with another attempt.
         """
         is_passing = isinstance(refusal, PolicyDoesNotFit) and 0 < refusal.wanted - refusal.free <= freeing
-        return self._locks_down() and not is_passing and self._in_force(refusal.identity)
+        return self._loses_policy(refusal) and not is_passing and self._in_force(refusal.identity)
+
+    def _loses_policy(self, refusal: Refusal) -> bool:
+        # An older policy would let in the containers that start later.
+        return self._locks_down() or isinstance(refusal, NetworksNotIsolated)

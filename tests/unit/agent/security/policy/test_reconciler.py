@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from cilia.contracts.ids import Identity, Revision
-from cilia.contracts.tables import PolicyEntry, PolicyKey, SubjectKey
-from services.agent.errors import NoPolicySlot, PolicyDoesNotFit
+from cilia.contracts.tables import NETWORK_MARK, PolicyEntry, PolicyKey, SubjectKey
+from services.agent.errors import NetworksNotIsolated, NoPolicySlot, PolicyDoesNotFit
 from services.agent.security.policy.automata import Automata
 from services.agent.security.policy.automaton_maps import AutomatonMaps
 from services.agent.security.policy.instructions import (
@@ -432,3 +432,17 @@ async def test_policies_changed_together_fetch_peer_ips_concurrently() -> None:
         agent.peers.unknown = set()
         agent.reconciler.peers_known()
         await until(lambda: agent.reconciler.realised == {WEB: 5, DB: 5})
+
+
+async def test_isolated_container_is_locked_down_while_policy_component_ignores_networks() -> None:
+    agent, marked = Agent(), {port(): ALLOW, NETWORK_MARK: DENY}
+    async with running(*agent.loops):
+        agent.reconciler.set_isolation(WEB, is_required=True)
+        agent.reconciler.ensure(WEB)
+        for sequence in (5, 7):  # before an upgrade, and after a rollback
+            agent.resolve(sequence, web={port(): ALLOW})
+            with pytest.raises(NetworksNotIsolated):
+                await agent.reconciler.wait_realised(WEB, Revision(sequence))
+            assert (agent.in_force(WEB), agent.reconciler.locked_down) == ({}, [WEB])
+            agent.resolve(sequence + 1, web=marked)
+            await until(lambda: agent.in_force(WEB) == marked)
