@@ -1,6 +1,6 @@
 """The Docker networks of a container (docs/guides/docker-networks.md).
 
-A container has one endpoint, however many networks it is on. Its networks become labels of its
+All endpoints of a container have the same membership. Its networks become labels of their
 identity, from which the policy engine derives the isolation. Their keys have the platform's prefix,
 so a workload cannot set them.
 """
@@ -57,6 +57,8 @@ class Membership(Message, frozen=True):
     """The Compose project within which networks isolate; empty if there is none."""
     is_segmented: bool = False
     """The project has several networks. Two containers are kept apart if either has this flag."""
+    attached: str = ""
+    """The network on which names resolve to this endpoint's addresses; empty means all."""
 
     @property
     def isolation(self) -> Isolation:

@@ -45,6 +45,8 @@ def find_membership_problem(membership: Membership) -> tuple[str, str] | None:
     names = [each.name for each in membership.networks]
     if not 0 < len(names) == len(set(names)) <= MAX_NETWORKS:
         return ",".join(names), f"must be 1 to {MAX_NETWORKS} different networks"
+    if membership.attached not in ("", *names):
+        return membership.attached, "the attached network must be one of the container's networks"
     for name in (*names, *filter(None, [membership.project])):
         if not 0 < len(name.encode()) <= MAX_NAME_BYTES:
             return name, f"the name of a network or project must have 1 to {MAX_NAME_BYTES} bytes"

@@ -15,7 +15,7 @@ from tests.cluster.test_new_denied_pods import PORT, allow, dead, delivered, pol
 
 pytestmark = pytest.mark.cluster
 
-CLUSTER_CONFIG = Configuration(nodes=2, secure=True, agent_settings=(("names-enabled", "true"),))
+CLUSTER_CONFIG = Configuration(nodes=2, external_host=True, agent_settings=(("names-enabled", "true"),))
 FRONT, BACK = JoinedNetwork("shop_front"), JoinedNetwork("shop_back", is_internal=True)
 SERVICE = """
 apiVersion: v1
@@ -47,9 +47,9 @@ async def test_containers_talk_only_on_shared_networks_whatever_policies_allow(c
     db.relabel({"app": "db", "version": "2"})
     assert [delivered(*each) for each in pairs] == [0, 0, 4, 4, 4]
     assert policies.cilia("apply", "-f", "-", "--wait", text=SERVICE).returncode == 0
-    async with await serve_tcp(db, PORT), await serve_tcp(cluster.world, PORT):
+    async with await serve_tcp(db, PORT), await serve_tcp(cluster.external_host, PORT):
         assert [await reaches_tcp(each, "10.96.0.70", PORT) for each in (api, web)] == [True, False]
-        assert [await reaches_tcp(each, cluster.world.ipv4, PORT) for each in (api, db)] == [True, False]
+        assert [await reaches_tcp(each, cluster.external_host.ipv4, PORT) for each in (api, db)] == [True, False]
     assert policies.cilia("delete", "service", "shop/store").returncode == 0
 
 

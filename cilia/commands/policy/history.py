@@ -31,6 +31,7 @@ from cilia.contracts.history import (
 )
 from cilia.contracts.ids import Revision
 from cilia.contracts.messages import ProblemCode
+from cilia.contracts.networks import is_network_key
 from cilia.contracts.realisation import Realised
 from cilia.contracts.tables import POLICIES, policy_name
 from cilia.errors import BadInput, Refused
@@ -203,6 +204,8 @@ async def show_blame(arguments: argparse.Namespace, session: Session) -> None:
 
 
 def _origin_cells(origin: Origin) -> tuple[object, ...]:
+    if is_network_key(origin.policy):
+        return "set in Docker", "-", "-", "-"
     return _cells(origin.row) if origin.row is not None else ("before the history", "-", "-", "-")
 
 

@@ -56,6 +56,8 @@ def pod_records(row: PodNames, domain: str) -> Iterator[ZoneRecord]:
         return
     view = View.of(row.membership)
     for network in row.membership.networks:
+        if row.membership.attached not in ("", network.name):
+            continue
         shared = list(_namespace_records(row, network.aliases, domain))
         yield from shared
         yield from (view.record(owner_name(each)) for each in shared)

@@ -45,3 +45,12 @@ async def test_hidden_names_and_external_names_of_internal_container_do_not_exis
     assert (await rig.ask("12.0.77.127.in-addr.arpa", "PTR", source=WEB)).rcode() == NXDOMAIN
     assert (await rig.ask("example.com", source=DB)).rcode() == NXDOMAIN
     assert (await rig.ask("example.com", source=API)).rcode() == REFUSED  # there is no upstream server
+
+
+async def test_container_with_address_on_each_network_resolves_to_that_of_shared_network(rig):
+    networks = JoinedNetwork("shop_front"), JoinedNetwork("shop_back", is_internal=True)
+    for network, address in zip(networks, ("10.1.0.1", "10.1.0.2"), strict=True):
+        membership = Membership(networks, "shop", is_segmented=True, attached=network.name)
+        await rig.put(address, pod_records(PodNames("shop", ("job",), (address,), membership), "cluster.local"))
+    found = [await rig.values("job.shop.pod.cluster.local", source=each) for each in (WEB, DB)]
+    assert found == [["10.1.0.1"], ["10.1.0.2"]]

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from cilia.contracts.flows import RecordedPeer
 from cilia.contracts.identities import Reserved
-from cilia.contracts.labels import BadLabel, parse_labels, workload
+from cilia.contracts.labels import NAMESPACE, BadLabel, parse_labels, workload
 from cilia.contracts.networks import NETWORK_PREFIX, JoinedNetwork, Membership, is_network_key
 from cilia.contracts.pod_names import find_membership_problem
 from cilia.contracts.tables import NETWORK_MARK
@@ -118,7 +118,7 @@ def test_project_with_one_network_gets_same_entries_as_plain_pod():
 def test_network_labels_pass_every_label_filter_but_stay_out_of_generated_policies():
     membership = Membership((JoinedNetwork("a;b=c/d"),), "shop", is_segmented=True)
     labels = labels_of(membership)
-    assert set(map(str, read_label_filter(["!.*"]).identity_labels(labels))) == membership.labels
+    assert read_label_filter(["!.*"]).identity_labels(labels) == parse_labels([*membership.labels, f"{NAMESPACE}=x"])
     assert selection_of(RecordedPeer(labels=tuple(map(str, labels))), True) == ("x", (("app", "a"),))
 
 
