@@ -47,9 +47,9 @@ async def test_containers_talk_only_on_shared_networks_whatever_policies_allow(c
     db.relabel({"app": "db", "version": "2"})
     assert [delivered(*each) for each in pairs] == [0, 0, 4, 4, 4]
     assert policies.cilia("apply", "-f", "-", "--wait", text=SERVICE).returncode == 0
-    async with await serve_tcp(db, PORT), await serve_tcp(cluster.external_host, PORT):
+    async with await serve_tcp(db, PORT), await serve_tcp(cluster.external_host(), PORT):
         assert [await reaches_tcp(each, "10.96.0.70", PORT) for each in (api, web)] == [True, False]
-        assert [await reaches_tcp(each, cluster.external_host.ipv4, PORT) for each in (api, db)] == [True, False]
+        assert [await reaches_tcp(each, cluster.external_host().ipv4, PORT) for each in (api, db)] == [True, False]
     assert policies.cilia("delete", "service", "shop/store").returncode == 0
 
 
