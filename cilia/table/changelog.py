@@ -7,7 +7,7 @@ sent them. No I/O.
 """
 
 from collections import deque
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from itertools import groupby, islice, repeat, takewhile
 from operator import itemgetter
 from typing import Final, Generic, TypeVar
@@ -28,6 +28,8 @@ LOG_LIMIT: Final = 65_536
 """Maximum number of row changes in the log."""
 MANY_SHARDS: Final = 4096
 """Packed changes to this many shards bypass the log. A subscriber that misses them resyncs."""
+MAX_SKIPS: Final = 256
+"""Number of remembered commits that advanced the sequence by more than one."""
 Rows = Collection[tuple[K, V | None]] | Packed[tuple[K, V | None]]
 """Pairs of key and row. None marks a removed row."""
 
@@ -106,6 +108,9 @@ class Changelog(Generic[K, V]):
         self._versions: dict[str, int] = {}
         self._pending: dict[str, _Pending[K, V]] = {}
         self._together = False
+        self._skips: deque[tuple[int, int]] = deque(maxlen=MAX_SKIPS)
+        self.on_replace: Callable[[K, V], None] | None = None
+        """Called with each row that a commit replaces or removes."""
 
     @property
     def rows(self) -> Mapping[str, Mapping[K, V]]:
@@ -180,6 +185,8 @@ class Changelog(Generic[K, V]):
         if sequence <= self.sequence:
             return
         self._together |= together
+        if sequence > self.sequence + 1:
+            self._skips.append((self.sequence, sequence))
         self.sequence = sequence
         changed: Rows[K, V] = [*zip(removes, repeat(None)), *upserts.items()]
         shards = map(self.table.shard, (key for key, _ in changed))
@@ -229,6 +236,8 @@ class Changelog(Generic[K, V]):
             self._rows[shard] = self._rows[shard].copy()
         rows = self._rows.setdefault(shard, {})
         for key, row in changes:
+            if self.on_replace and key in rows:
+                self.on_replace(key, rows[key])
             if row is None:
                 rows.pop(key, None)
             else:
@@ -261,6 +270,11 @@ class Changelog(Generic[K, V]):
             return None
         recent = list(takewhile(lambda entry: entry[0] > since, reversed(self._log.get(shard, ()))))
         return {key: row for _, rows in reversed(recent) for key, row in rows}
+
+    def has_skipped(self, first: int, last: int) -> bool:
+        """Return True if a sequence from ``first`` to ``last`` may lack a commit of its own."""
+        is_forgotten = len(self._skips) == MAX_SKIPS and first < self._skips[0][0]
+        return is_forgotten or any(before < last and first < after for before, after in self._skips)
 
     def lead(self, since: int) -> int:
         """Start publishing, and resend changes after ``since`` in case the previous leader did not.

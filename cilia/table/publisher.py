@@ -74,12 +74,12 @@ class TablePublisher(Generic[K, V]):
         self.counters = PublisherCounters()
         self._sending = False
         self._pending = Wakeup()
-        self._advanced = Broadcast()
+        self.advanced = Broadcast()
         self._beacon_due = Wakeup()
         self._beacons = BeaconSchedule()
         self._sending = False
         self._sent = 0  # every delta up to it has been published
-        self._snapshots = SnapshotServer(bus, self.changelog, self._advanced, self.counters, turn=turn or nullcontext())
+        self._snapshots = SnapshotServer(bus, self.changelog, self.advanced, self.counters, turn=turn or nullcontext())
         self._snapshots.on_request = self._record_activity  # a beacon may spare other subscribers their requests
         bus.on_reconnect(self._schedule_beacon)
 
@@ -127,7 +127,7 @@ class TablePublisher(Generic[K, V]):
     def _notify(self) -> None:
         if self.changelog.has_pending:
             self._pending.set()
-        self._advanced.notify()
+        self.advanced.notify()
 
     def lead(self) -> None:
         """Start publishing, and resend recent changes in case the previous leader did not."""

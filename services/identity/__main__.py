@@ -21,6 +21,7 @@ from cilia.replica.informer import Informer
 from cilia.replica.optional_tables import OptionalTables
 from cilia.replica.resources import open_resources
 from cilia.replica.service import Replica
+from cilia.replica.watches.server import WatchServer
 from cilia.table.churn import SparseBeaconPublisher
 from cilia.table.publisher import TablePublisher
 from services.identity.address_writer import AddressWriter
@@ -37,6 +38,7 @@ from services.identity.renumbering import Renumbering
 from services.identity.republication import Republication
 from services.identity.requests import Requests
 from services.identity.restore_rows import rows_to_restore
+from services.identity.views import make_views
 
 
 async def run(config: Config) -> None:
@@ -78,6 +80,7 @@ async def run(config: Config) -> None:
         )
         renumbering = Renumbering(bus, pods, gc, lambda: election.leading, config.renumber_seconds)
         settle = partial(report_identities_ready, barrier, addresses.is_settled)
+        watches = WatchServer(resources, *make_views(tables[0], of_pods[0]))
         owner = Replica(
             resources=resources,
             unreadable=informer.unreadable,
@@ -91,7 +94,7 @@ async def run(config: Config) -> None:
                 "renumbering": renumbering.run,
                 "names": lambda: OptionalTables(bus, names).run(election, lambda: any(names.changelog.rows.values())),
             },
-            leader_loops={"recovery": settle, "addresses": addresses.run},
+            leader_loops={"recovery": settle, "addresses": addresses.run, "watches": watches.run},
             ready=informer.ready,
             metrics=metrics,
             withheld=(IDENTITY_OWNERS,),

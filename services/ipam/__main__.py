@@ -19,6 +19,7 @@ from cilia.replica.informer import Informer
 from cilia.replica.leadership import leader_fence
 from cilia.replica.resources import Resources, open_resources
 from cilia.replica.service import Replica
+from cilia.replica.watches.server import WatchServer
 from cilia.table.publisher import TablePublisher
 from services.ipam.cache import IpamCache
 from services.ipam.config import Config
@@ -37,6 +38,7 @@ from services.ipam.pools import parse_pools, with_reservations
 from services.ipam.recovery import Coordinator
 from services.ipam.removal import NodeRemover
 from services.ipam.requests import Requests
+from services.ipam.views import make_view
 
 
 async def run(config: Config) -> None:
@@ -52,7 +54,7 @@ async def run(config: Config) -> None:
         await store_pools(etcd, keys, configured, reserved=config.reserved, excluded=config.excluded)
         encryption = await _open_encryption(resources, keys, cache, settings)
         encryption.register_metrics(metrics)
-        tables = tuple(TablePublisher(bus, table) for table in (NODES, STALE_NODES, POOLS))
+        tables = (TablePublisher(bus, NODES), TablePublisher(bus, STALE_NODES), TablePublisher(bus, POOLS))
         informer = Informer(resources.mirror, cache.prefixes, cache, tables, cache.live_rows)
         removal = NodeRemover(etcd, keys, cache, Random())
         grants = BlockAllocator(etcd, keys, cache, Random(), lambda: resources.mirror.barrier.is_rebuilt)
@@ -86,6 +88,7 @@ async def run(config: Config) -> None:
                 "recovery": partial(coordinator.run, pauses),
                 "orphans": orphans.run,
                 "encryption": encryption.run,
+                "watches": WatchServer(resources, make_view(*tables[:2])).run,
             },
             ready=informer.ready,
             metrics=metrics,

@@ -18,6 +18,7 @@ from cilia.process.lifecycle import run_service
 from cilia.replica.history import History
 from cilia.replica.resources import open_resources
 from cilia.replica.service import Replica
+from cilia.replica.watches.server import WatchServer
 from services.loadbalancer.advertising.conditions import NO_POOL
 from services.loadbalancer.advertising.publication import NOT_PERMITTED
 from services.loadbalancer.changes.store import Store
@@ -30,6 +31,7 @@ from services.loadbalancer.requests import Requests
 from services.loadbalancer.state.records import LoadBalancerKeys
 from services.loadbalancer.tables.cache import Cache
 from services.loadbalancer.tables.entry_counts import MAPS
+from services.loadbalancer.views import make_views
 from services.loadbalancer.waiter import Waiter
 
 
@@ -57,7 +59,11 @@ async def run(config: Config) -> None:
                 "waiter": waiter.run,
                 "history": lambda: history.prune_while_leader(lambda: resources.election.leading),
             },
-            leader_loops={"upkeep": Maintenance(config, informer, store).run, "pool checks": PoolChecks(informer).run},
+            leader_loops={
+                "upkeep": Maintenance(config, informer, store).run,
+                "pool checks": PoolChecks(informer).run,
+                "watches": WatchServer(resources, *make_views(informer)).run,
+            },
             ready=informer.ready,
             metrics=_register_metrics(informer.cache),
             warnings=lambda: tuple(islice(_warnings(informer), MAX_WARNINGS)),

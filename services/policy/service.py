@@ -24,6 +24,7 @@ from cilia.replica.editions import require_known_kinds
 from cilia.replica.history import History
 from cilia.replica.resources import open_resources
 from cilia.replica.service import Replica
+from cilia.replica.watches.server import WatchServer
 from cilia.table.publisher import TablePublisher
 from services.policy.changes.applied import report_applied
 from services.policy.changes.broken_files import BrokenFiles
@@ -37,6 +38,7 @@ from services.policy.config import Config
 from services.policy.history.restores import RestoreLog
 from services.policy.inspection.change_waiter import ChangeWaiter
 from services.policy.inspection.inspector import Inspector
+from services.policy.inspection.views import make_views
 from services.policy.realisation.acknowledgements import receive_acknowledgements
 from services.policy.realisation.ledger import RealisationLedger
 from services.policy.realisation.metrics import NewestRevision, PropagationHistogram, register_metrics
@@ -87,7 +89,8 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
         calls = {**requests.calls, **secrets.calls, **inspector.calls, **files.calls}
         calls |= POLICY_SERVICES.handled_by(services.list_parts) | POLICY_EDITS.handled_by(informer.edits)
         calls |= POLICY_KNOWN.handled_by(ConfirmingNodeFinder(informer, waiter.known, waiter.stragglers).list_or_wait)
-        owner = Replica(
+        await record_layout(etcd, keys, config, time.time())
+        await Replica(
             resources=resources,
             unreadable=informer.unreadable,
             publishers=(informer.policies, informer.resolved),
@@ -104,14 +107,13 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
                 "vault": secrets.vault.run,
                 "applied": partial(report_applied, informer),
                 "restores": RestoreLog(etcd, keys).run,
+                "watches": WatchServer(resources, *make_views(bus, informer, inspector)).run,
             },
             ready=informer.ready,
             metrics=metrics,
             withheld=(POLICY_SECRET_FETCH, POLICY_KNOWN),
             warnings=lambda: secrets.warnings,
-        )
-        await record_layout(etcd, keys, config, time.time())
-        await owner.run()
+        ).run()
 
 
 def _make_store(bus: Bus, informer: PolicyInformer, capacities: MapCapacities, services: ResolvedServices) -> Store:

@@ -72,8 +72,8 @@ def find_handlers(path: Path, text: str) -> Iterator[tuple[str, Any]]:
 
     Releases without ``handled_by`` have tables of the form ``{"name": (RequestType, handler)}``.
     """
-    for constant in re.findall(r"([\w.]+)\.handled_by\(", text):
-        declared = attrgetter(constant)(_module(path))
+    for handled, watched in re.findall(r"([\w.]*[A-Z_]{2,})\.handled_by\(|\bView\((WATCH_\w+)", text):
+        declared = attrgetter(handled or watched)(_module(path))
         yield declared.name, declared.request
     if '": (' not in text or path.parts[1] == "commands":
         return

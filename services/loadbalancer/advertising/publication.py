@@ -23,8 +23,8 @@ class AnnouncementPublisher(OptionalTables):
 
     def __init__(self, bus: Bus) -> None:
         self._announcements = TablePublisher(bus, ANNOUNCEMENTS)
-        self._conditions = TablePublisher(bus, CONDITIONS)
-        super().__init__(bus, self._announcements, self._conditions)
+        self.conditions = TablePublisher(bus, CONDITIONS)
+        super().__init__(bus, self._announcements, self.conditions)
 
     @property
     def last_change(self) -> Revision:
@@ -35,4 +35,4 @@ class AnnouncementPublisher(OptionalTables):
     def commit(self, changed: ChangedRows, step: Reset | Changes, epoch: int) -> None:
         """Commit the rows that one step of etcd changed."""
         commit_step(self._announcements, changed.announcements, step, epoch)
-        commit_step(self._conditions, changed.conditions, step, epoch)
+        commit_step(self.conditions, changed.conditions, step, epoch)
