@@ -88,14 +88,16 @@ class Requests:
         if informer.publication.is_refused and any(key.startswith(ANNOUNCEMENT_KINDS) for key in objects):
             warnings.insert(0, NOT_PERMITTED)
         cause = replace(cause, applied_ns=time.time_ns())
-        planner = partial(plan_objects, self.config, objects, author=request.author)
+        planner = partial(plan_objects, self.config, objects, author=request.author, dry_run=request.dry_run)
         changed = await self.store.change(planner, cause, dry_run=request.dry_run, fence=request.fence)
         return replace(changed, warnings=(*warnings[:MAX_WARNINGS], *changed.warnings))
 
     async def delete(self, request: DeleteServices) -> ServicesChanged:
         """Delete objects atomically."""
         cause = _build_cause("delete", request.author, request.message)
-        planner = partial(plan_objects, self.config, dict.fromkeys(request.keys), author=request.author)
+        planner = partial(
+            plan_objects, self.config, dict.fromkeys(request.keys), author=request.author, dry_run=request.dry_run
+        )
         return await self.store.change(planner, cause, dry_run=request.dry_run, fence=request.fence)
 
     async def override_backend(self, request: MarkBackend) -> ServicesChanged:

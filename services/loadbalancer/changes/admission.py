@@ -29,7 +29,7 @@ def admit(cache: Cache, draft: Draft, changed: Mapping[str, AnySpec | None]) -> 
     Raises:
         NoCapacity: A map would be too full, or a Service would have too many backends.
     """
-    slices, total = _slices_after(cache.catalog, changed), cache.tables.demand
+    slices, total = slices_after(cache.catalog, changed), cache.tables.demand
     demands: dict[str, EntryCounts] = {}
     for name in {**draft.allocations, **slices}:
         spec, held = changed.get(key_of(name), cache.catalog.specs.get(name)), draft.allocation(name)
@@ -70,7 +70,7 @@ def _check_capacity(
         raise NoCapacity(key_of(largest), "spec", entries, reason)
 
 
-def _slices_after(catalog: Catalog, changed: Mapping[str, AnySpec | None]) -> dict[str, dict[str, SliceSpec]]:
+def slices_after(catalog: Catalog, changed: Mapping[str, AnySpec | None]) -> dict[str, dict[str, SliceSpec]]:
     """Return all EndpointSlices, after the change, of each Service whose slices it affects."""
     after: dict[str, dict[str, SliceSpec]] = {}
     for key, new in changed.items():

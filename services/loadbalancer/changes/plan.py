@@ -18,6 +18,7 @@ from services.loadbalancer.allocation.allocator import allocate
 from services.loadbalancer.allocation.draft import Draft
 from services.loadbalancer.allocation.networks import Networks
 from services.loadbalancer.changes.admission import admit
+from services.loadbalancer.changes.cuts import find_cuts
 from services.loadbalancer.changes.pod_pools import admit_pod_pools
 from services.loadbalancer.changes.warnings import warnings_of
 from services.loadbalancer.config import Config
@@ -52,9 +53,17 @@ class Plan:
 
 
 def plan_objects(
-    config: Config, desired: Mapping[str, ServiceObject | None], cache: Cache, *, author: str = ""
+    config: Config,
+    desired: Mapping[str, ServiceObject | None],
+    cache: Cache,
+    *,
+    author: str = "",
+    dry_run: bool = False,
 ) -> Steps[Plan]:
     """Plan to store or delete (None) objects, and to give free addresses to pending Services.
+
+    Args:
+        dry_run: Also warn about the open connections that the change cuts.
 
     Raises:
         BadObject: An object cannot be applied or deleted in this cluster.
@@ -74,6 +83,8 @@ def plan_objects(
     forecast = yield from admit(cache, draft, specs)
     warnings = yield from admit_pod_pools(cache, draft, specs)
     warnings += yield from warnings_of(cache, draft, [each for each in desired.values() if each])
+    if dry_run:
+        warnings += yield from find_cuts(cache, draft, specs)
     writes: dict[str, Struct | None] = {
         keys.stored_object("loadbalancer", key): to_row(new) if new and edition_of(key) else new
         for key, new in changed.items()

@@ -11,6 +11,7 @@ import msgspec
 
 from cilia.concurrency.split_dict import SplitDict
 from cilia.concurrency.time_slice import Steps, drain
+from cilia.contracts.announcements import selects
 from cilia.contracts.labels import DEFAULT_SOURCE, NAMESPACE, from_canonical
 from cilia.contracts.service_objects import ServiceSpec
 from cilia.contracts.tables import Endpoint
@@ -93,3 +94,10 @@ class Pods:
             for identity, terms in min((self._identities[term] for term in wanted), key=len).items():
                 if all(term in terms for term in wanted):
                     yield from map(_POD_DECODER.decode, self._pods[identity].values())
+
+    def matching(self, namespace: str, selector: str) -> Iterator[Pod]:
+        """Yield the pods of a namespace whose identity labels match a label selector."""
+        (in_namespace,) = _terms(namespace, {NAMESPACE: namespace})
+        for identity, terms in self._identities[in_namespace].items():
+            if selects(selector, dict(term.partition(" ")[2].partition("=")[::2] for term in terms)):
+                yield from map(_POD_DECODER.decode, self._pods[identity].values())
