@@ -4,6 +4,8 @@
 of the policy component (:mod:`~.realisation`, :mod:`~.history`).
 """
 
+from enum import StrEnum
+
 from cilia.contracts.announcements import Condition
 from cilia.contracts.calls import ADMINS, AGENTS, KUBERNETES, OBSERVERS, Call
 from cilia.contracts.ids import NodeName, Revision
@@ -163,6 +165,19 @@ class TraceService(Message, frozen=True):
     """The client's port; 0 if it is unknown."""
     is_external: bool = False
     """The flow arrives on an uplink, not from a pod or the node itself."""
+    wants_path: bool = False
+    """Another node has the address. If no frontend matches, return ``path`` instead of failing."""
+
+
+class NodePath(StrEnum):
+    """How a pod's connection arrives at a host port of another node."""
+
+    ROUTED = "routed"
+    """With the pod's address."""
+    MASQUERADED = "masqueraded"
+    """With the address of the pod's node, which counts as ``world``."""
+    REFUSED = "refused"
+    """With the pod's address, which the other node accepts only in the tunnel."""
 
 
 class TracedBackend(Message, frozen=True):
@@ -193,6 +208,8 @@ class ServiceTraced(Message, frozen=True):
     backends: tuple[TracedBackend, ...]
     why: str
     """One sentence: how the backend is chosen, or why there is none."""
+    path: NodePath | None = None
+    """Set instead of a frontend, in response to ``wants_path``."""
 
 
 LOADBALANCER_APPLY = Call("loadbalancer", "apply", ApplyServices, ServicesChanged, ADMINS | KUBERNETES)

@@ -10,7 +10,7 @@ from cilia.client.service_names import as_address
 from cilia.client.session import Session
 from cilia.client.verdicts.dns_cache import MAX_PODS
 from cilia.client.verdicts.frontend_lookup import Target, addresses_of
-from cilia.contracts.loadbalancer import AGENT_SERVICES_TRACE, ServiceTraced, TracedBackend, TraceService
+from cilia.contracts.loadbalancer import AGENT_SERVICES_TRACE, NodePath, ServiceTraced, TracedBackend, TraceService
 from cilia.contracts.messages import ProblemCode
 from cilia.contracts.tables import Endpoint, Node
 from cilia.errors import Refused
@@ -30,14 +30,14 @@ class Trace(NamedTuple):
 
     Attributes:
         traced: None if the node has no such frontend.
-        is_forwarded: The client's own node does not translate the flow, and sends it to ``node``.
+        path: Set if the client's own node does not translate the flow, and sends it to ``node``.
     """
 
     client: Client
     node: Node
     flow: TraceService
     traced: ServiceTraced | None
-    is_forwarded: bool = False
+    path: NodePath | None = None
 
     @property
     def is_translated(self) -> bool:
@@ -100,14 +100,20 @@ def _flows(client: Client, target: Target) -> Iterator[TraceService]:
 
 
 async def _trace(session: Session, client: Client, flow: TraceService, owner: Node | None) -> Trace:
-    traced = await _ask(session, client.node, flow)
-    if traced or owner is None or owner == client.node:
-        return Trace(client, client.node, flow, traced)
-    # Only its own node serves a hostPort. Under an overlay, it sees a masqueraded client.
-    masqueraded = client.node.ipv6 if ":" in flow.address else client.node.ipv4
-    source = flow.source if client.node.routing == "native" else masqueraded or flow.source
-    flow = replace(flow, source=source, is_external=True)
-    return Trace(client, owner, flow, await _ask(session, owner, flow), is_forwarded=True)
+    is_elsewhere = owner is not None and owner != client.node
+    own = await _ask(session, client.node, replace(flow, wants_path=is_elsewhere))
+    if owner is None or not is_elsewhere or (own and not own.path):
+        return Trace(client, client.node, flow, own)
+    flow = replace(flow, is_external=True)  # only its own node serves a hostPort
+    traced, path = await _ask(session, owner, flow), own.path if own else None
+    if flow.source in addresses_of(client.node):
+        path = NodePath.MASQUERADED  # the receiver cannot tell a node from its masqueraded pods
+    elif path is None and traced:
+        path = NodePath.ROUTED if client.node.routing == "native" else NodePath.MASQUERADED
+        session.reporter.warn(
+            f"the agent of {client.node.name} is too old to report it, so the flow is assumed to be {path}"
+        )
+    return Trace(client, owner, flow, traced, path)
 
 
 async def _ask(session: Session, node: Node, flow: TraceService) -> ServiceTraced | None:

@@ -24,6 +24,7 @@ from cilia.contracts.explanations import (
     Side,
     VerdictReason,
 )
+from cilia.contracts.loadbalancer import NodePath
 from cilia.contracts.protocols import protocol_name
 from cilia.contracts.services import BACKENDS, Backend, BackendKey, BackendState, shard_of
 from cilia.errors import Failure
@@ -119,6 +120,12 @@ async def _explain_traced(
     paths, choices, service = list[_Path](), list[str](), ""
     for trace, traced in ((each, each.traced) for each in traces if each.traced):
         choice, service = f"on {trace.node.name}, {traced.why}", traced.service
+        if trace.path is NodePath.REFUSED:
+            text = (
+                f"{trace.client.node.name} does not masquerade the flow, and {trace.node.name} does not serve "
+                "host ports to the addresses of pods behind the tunnel; use a ClusterIP"
+            )
+            return _dropped(direct, service, "no-frontend", text)
         if not trace.backends:
             cause = "no-backend" if all(each.why_not for each in traced.backends) else "source-range"
             reasons = sorted({each.why_not for each in traced.backends}) if cause == "no-backend" else []
@@ -126,8 +133,11 @@ async def _explain_traced(
             return _dropped(replace(direct, destination=trace.flow.address), service, cause, text)
         if traced.frontend == "LocalRedirect" or len(trace.backends) < len(traced.backends):
             choices.append(f"{choice}, among {len(trace.backends)} of {len(traced.backends)} backends")
-        egress = (await drops.add_to(direct, request)).egress if trace.is_forwarded else None
+        egress = (await drops.add_to(direct, request)).egress if trace.path else None
         source = PeerSelector(trace.flow.source)
+        if trace.path is NodePath.MASQUERADED:
+            source = PeerSelector("world")
+            choices.append(f"{trace.node.name} sees the address of {trace.client.node.name}, and treats it as world")
         paths += (_Path(each.address, each.port, each.pod, source, egress) for each in trace.backends)
     found = await _explain_paths(drops, request, paths)
     return replace(found, source=direct.source, service=service, choices=tuple(dict.fromkeys(choices)))

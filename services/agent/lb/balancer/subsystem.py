@@ -18,14 +18,17 @@ from cilia.concurrency.time_slice import run_sliced
 from cilia.contracts import loadbalancer
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.contracts.loadbalancer import AwaitServices, ServicesInForce, ServiceTraced, TraceService
+from cilia.contracts.messages import ProblemCode
 from cilia.contracts.services import BACKENDS, SERVICES, SHARDS, ZONE_LABEL
 from cilia.contracts.tables import ONE_SHARD
 from cilia.datapath.rcu import synchronize_rcu
 from cilia.diagnostics.metrics import Metrics
+from cilia.errors import Refused
 from cilia.process.lifecycle import Loop
 from cilia.rpc.calls import Calls
 from cilia.table.shard import Change
 from cilia.table.stream import TableStream
+from services.agent.base.address import parse_packed
 from services.agent.config import Config
 from services.agent.datapath.kernel import Kernel
 from services.agent.lb.balancer.change_check import ChangeCheck
@@ -35,6 +38,7 @@ from services.agent.lb.balancer.eligibility import Place
 from services.agent.lb.balancer.entries import LAYOUTS
 from services.agent.lb.balancer.lookup import FrontendLookup
 from services.agent.lb.balancer.maps import ServiceMaps
+from services.agent.lb.balancer.node_paths import NodePaths
 from services.agent.lb.balancer.reconciler import ServiceReconciler
 from services.agent.lb.balancer.tracer import Tracer
 from services.agent.network.node.subsystem import NodeSubsystem
@@ -75,6 +79,7 @@ class BalancerSubsystem(Subsystem):
             self._backends: self.reconciler.intake.put_backends,
         }
         self._frontends = self.own(FrontendLookup(kernel.objects, self._is_node_address))
+        self.node_paths = self.own(NodePaths(config, kernel))
         self._tracer = Tracer(kernel.objects, self._frontends, self.reconciler.names, self.directory.views, here)
         kernel.drift_checks.add("services", ServiceDrift(self.maps, self.reconciler).check_drift)
 
@@ -144,7 +149,12 @@ class BalancerSubsystem(Subsystem):
         return {layout.name: partial(self._count_entries, part) for part, layout in enumerate(LAYOUTS)}
 
     async def _trace(self, flow: TraceService) -> ServiceTraced:
-        return await self._tracer.trace(flow)
+        try:
+            return await self._tracer.trace(flow)
+        except Refused as refused:
+            if not flow.wants_path or refused.problem.code is not ProblemCode.NOT_FOUND:
+                raise
+            return ServiceTraced("", "", (), refused.problem.message, self.node_paths.find(parse_packed(flow.address)))
 
     def _count_entries(self, part: int) -> int:
         return self.maps.counts[part]
