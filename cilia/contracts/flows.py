@@ -191,6 +191,8 @@ class ShadowVerdict(Message, frozen=True):
     """Keys of the shadow policies that decide, by a matching rule or by default deny."""
     uncertainty: str = ""
     """Why ``would_be`` may be wrong, if HTTP or TLS rules need more than is recorded."""
+    is_audited: bool = False
+    """``would_be`` is True only because of audit mode. Only the command line sets it."""
 
 
 class ShadowVerdicts(Message, frozen=True):

@@ -212,6 +212,7 @@ export interface Tally {
 export interface PolicyDiff {
   newly_denied: FlowChange[];
   newly_allowed: FlowChange[];
+  newly_audited?: FlowChange[];
   uncertain: FlowChange[];
   reset: FlowChange[];
   still_allowed: Tally;

@@ -17,7 +17,7 @@ from cilia.commands.policy.names import find_named
 from cilia.commands.policy.recorded import RecordedInput, add_flow_options, with_recorded
 from cilia.contracts.tables import policy_name
 from cilia.errors import BadInput
-from cilia.policy.observed.comparison import FlowChange, PolicyDiff
+from cilia.policy.observed.comparison import SOME_NODES, FlowChange, PolicyDiff
 from cilia.policy.observed.flows import with_names
 from cilia.policy.observed.usage import RuleUse, count_rule_usage
 
@@ -75,7 +75,7 @@ def add_subcommands(subcommands: Parsers) -> None:
     diff.add_argument(
         "--require-certain",
         action="store_true",
-        help="also exit with code 1 if HTTP or TLS rules make a verdict uncertain",
+        help="also exit with code 1 if a verdict is uncertain",
     )
     add_flow_options(diff)
     add_output(diff, PolicyDiff)
@@ -113,6 +113,7 @@ def print_diff(output: Output, found: PolicyDiff) -> None:
     columns = ("verdict", "source", "destination", "port", "count", "first seen", "last seen", "because of")
     rows = [("newly denied", *_format_cells(change)) for change in found.newly_denied]
     rows += [("reset", *_format_cells(change)) for change in found.reset]
+    rows += [("newly audited", *_format_cells(change)) for change in found.newly_audited]
     rows += [("newly allowed", *_format_cells(change)) for change in found.newly_allowed]
     rows += [("uncertain", *_format_cells(change)) for change in found.uncertain]
     output.table(
@@ -129,9 +130,12 @@ def print_diff(output: Output, found: PolicyDiff) -> None:
         f"{found.still_allowed.flows} allowed ({count(found.still_allowed.count, 'time')}), "
         f"{found.still_denied.flows} denied ({count(found.still_denied.count, 'time')})"
     )
-    if found.uncertain:
+    of_nodes = sum(SOME_NODES in each.uncertainty for each in found.uncertain)
+    if of_nodes:
+        inform(f"{count(of_nodes, 'flow')} uncertain: the name and the IP family of a flow's node are not recorded")
+    if len(found.uncertain) > of_nodes:
         inform(
-            f"{count(len(found.uncertain), 'flow')} uncertain: "
+            f"{count(len(found.uncertain) - of_nodes, 'flow')} uncertain: "
             "the verdict depends on HTTP requests, which are recorded only while a port is proxied, "
             "and without host, headers and query (docs/guides/http-tools.md)"
         )

@@ -1,24 +1,18 @@
 """Warns in a dry run about the recorded flows that a policy change would cut."""
 
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import Final
 
 from cilia.client.formatting import count, join_few
 from cilia.client.session import Session
 from cilia.commands.output import warn
-from cilia.commands.policy.recorded import (
-    fetch_services,
-    fetch_unencrypted_nodes,
-    read_recorded,
-    require_authentication,
-)
+from cilia.commands.policy.recorded import read_recorded, with_live_state
 from cilia.commands.session import try_lookup
 from cilia.contracts.flows import RECORDER_FLOWS, ListFlows
 from cilia.contracts.policies import ChangeAction, PolicyChange
 from cilia.contracts.tables import PolicyObject
 from cilia.errors import Refused, Unavailable
-from cilia.policy.observed.comparison import FlowChange, PolicyDiff
+from cilia.policy.observed.comparison import PARTLY_DENIED, FlowChange, PolicyDiff
 from cilia.policy.observed.record import BadFlows
 from cilia.policy.stored.recovery import load_policy
 
@@ -36,7 +30,14 @@ async def find_cuts(session: Session, changes: Sequence[PolicyChange]) -> list[s
     except (BadFlows, Refused, Unavailable) as error:
         warn(f"failed to look up {_SUBJECT}: {error}")
         return []
-    effects = {"deny": () if found.is_audited else found.newly_denied, "reset the open connections of": found.reset}
+    uncertain = (
+        [] if found.is_audited else [each for each in found.uncertain if each.uncertainty.startswith(PARTLY_DENIED)]
+    )
+    effects = {
+        "deny": () if found.is_audited else found.newly_denied,
+        "reset the open connections of": found.reset,
+        "deny some node addresses in": uncertain,
+    }
     return [f"the change would {effect} {_describe(flows)}" for effect, flows in effects.items() if flows]
 
 
@@ -47,9 +48,7 @@ async def _compare(session: Session, changes: Sequence[PolicyChange]) -> PolicyD
         puts.append(load_policy(PolicyObject(kind, namespace, name, change.after)))
     recorded = await read_recorded(session, quietly=True)
     policies = [*recorded.enforced.values(), *(each.policy for each in puts)]
-    services = await fetch_services(session) if any(each.services for each in policies) else {}
-    nodes = await fetch_unencrypted_nodes(session, recorded.flows) if require_authentication(policies) else None
-    recorded = replace(recorded, services=lambda: services, unencrypted_nodes=lambda: nodes)
+    recorded = await with_live_state(session, recorded, policies)
     return recorded.compare(puts, [each.key for each in changes if each.action is ChangeAction.DELETED])
 
 

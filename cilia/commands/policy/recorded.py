@@ -11,7 +11,7 @@ from msgspec import structs
 
 from cilia.client.formatting import count
 from cilia.client.session import Session
-from cilia.client.verdicts.live_state import is_unencrypted, read_options
+from cilia.client.verdicts.live_state import find_audited, is_unencrypted, read_options
 from cilia.commands.arguments import add_repeatable, add_since
 from cilia.commands.kubernetes.choice import cluster_named
 from cilia.commands.observe.record import add_addresses, fetch_flows, find_pods_of
@@ -19,17 +19,21 @@ from cilia.commands.output import hint_if_slow, inform, warn
 from cilia.commands.policy.files import read_file, read_manifests
 from cilia.commands.session import open_session
 from cilia.contracts.flows import ListFlows, RecordedFlow
+from cilia.contracts.messages import Empty
 from cilia.contracts.names import display_key
 from cilia.contracts.service_parts import POLICY_SERVICES, ListServiceParts, ServicePart
-from cilia.contracts.tables import POLICIES
+from cilia.contracts.settings import PROCESS_SETTINGS_GET
+from cilia.contracts.tables import POLICIES, PREFIXES, PolicyObject
+from cilia.policy.engine.node_criteria import criteria_of
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.rules import Policy
 from cilia.policy.language.enforcement import KEY as ENFORCEMENT_KEY
 from cilia.policy.language.manifests import PolicyManifests
 from cilia.policy.language.parse import ParsedPolicy, enforcement_among
 from cilia.policy.observed.comparison import PolicyDiff, change_policies, compare
-from cilia.policy.observed.evaluator import FlowEvaluator, PodNodes
+from cilia.policy.observed.evaluator import FlowEvaluator, PodNodes, Workloads
 from cilia.policy.observed.flows import ObservedFlow, merge_flows
+from cilia.policy.observed.node_ends import ClusterNodes, NodeEnds, is_node
 from cilia.policy.observed.record import read_flows
 from cilia.policy.stored.recovery import load_policy
 
@@ -47,6 +51,8 @@ class RecordedInput:
         audit: The cluster is in audit mode.
         unencrypted_nodes: Returns the pods' nodes if the cluster does not encrypt. It is called
             only if a rule requires authentication.
+        audited_pods: Returns the pods that are in audit mode.
+        nodes: Returns the nodes. It is called only if :meth:`needs_nodes`.
     """
 
     flows: list[RecordedFlow]
@@ -55,32 +61,49 @@ class RecordedInput:
     services: Callable[[], Mapping[str, ServicePart]] = dict
     audit: bool = False
     unencrypted_nodes: Callable[[], PodNodes | None] = lambda: None
+    audited_pods: Callable[[], Workloads] = frozenset
+    nodes: Callable[[], ClusterNodes] = ClusterNodes
 
-    def evaluator(self, policies: Collection[Policy], *, audit: bool = False) -> FlowEvaluator:
+    def evaluator(
+        self, policies: Collection[Policy], *, audit: bool = False, pods: Workloads = frozenset()
+    ) -> FlowEvaluator:
         """Return an evaluator of flows for the given policies."""
         services = self.services() if any(each.services for each in policies) else {}
         nodes = self.unencrypted_nodes() if require_authentication(policies) else None
-        return FlowEvaluator(policies, self.options, services, audit=audit, unencrypted_nodes=nodes)
+        return FlowEvaluator(policies, self.options, services, audit=audit, audited_pods=pods, unencrypted_nodes=nodes)
+
+    def needs_nodes(self, policies: Collection[Policy]) -> bool:
+        """Return True if policies may select the node of a flow by its address or labels."""
+        has_nodes = any(is_node(each.source) or is_node(each.destination) for each in self.flows)
+        return has_nodes and any(any(criteria_of(each)) for each in policies)
 
     def compare(self, puts: Collection[ParsedPolicy], removes: Collection[str]) -> PolicyDiff:
         """Return the effect on the flows of writing some policies and removing others.
 
         If the cluster stays in audit mode, the verdicts are those that the audit reports.
         """
-        changed, observed = self, self.observed
+        changed = self
         if ENFORCEMENT_KEY in (*(each.key for each in puts), *removes):
             enforcement = enforcement_among(puts)
             changed = replace(self, options=enforcement.unaudited(self.options), audit=enforcement.audit)
-        policies = change_policies(self.enforced, (each.policy for each in puts), removes)
+        return self.compare_with(change_policies(self.enforced, (each.policy for each in puts), removes), changed)
 
-        def evaluate(*, was_audited: bool, is_audited: bool) -> PolicyDiff:
-            before = None if self.policies is None else self.evaluator(self.enforced.values(), audit=was_audited)
-            return compare(observed, before, changed.evaluator(policies, audit=is_audited))
+    def compare_with(self, policies: Collection[Policy], changed: "RecordedInput") -> PolicyDiff:
+        """Return the effect of enforcing other policies, in the enforcement mode of ``changed``."""
+        observed, enforced = self.observed, self.enforced.values()
+        both = [*enforced, *policies]
+        nodes = NodeEnds(self.nodes(), both) if self.needs_nodes(both) else None
+
+        def evaluate(*, was_audited: bool, is_audited: bool, pods: Workloads = frozenset()) -> PolicyDiff:
+            before = None if self.policies is None else self.evaluator(enforced, audit=was_audited, pods=pods)
+            return compare(observed, before, changed.evaluator(policies, audit=is_audited, pods=pods), nodes)
 
         found = evaluate(was_audited=self.audit, is_audited=changed.audit)
-        if not (self.audit and changed.audit):
-            return found
-        return structs.replace(evaluate(was_audited=False, is_audited=False), reset=found.reset, is_audited=True)
+        if self.audit and changed.audit:
+            return structs.replace(evaluate(was_audited=False, is_audited=False), reset=found.reset, is_audited=True)
+        if (found.reset or found.still_allowed.flows < len(observed)) and (pods := self.audited_pods()):
+            return evaluate(was_audited=self.audit, is_audited=changed.audit, pods=pods)
+        return found
 
     @property
     def enforced(self) -> dict[str, Policy]:
@@ -137,7 +160,14 @@ def _read_from_files(arguments: argparse.Namespace) -> RecordedInput:
     policies = {key: each.policy for key, each in parsed.items()}
     enforcement = enforcement_among(parsed.values())
     options = enforcement.unaudited(Options(cluster=cluster_named(arguments)))
-    return RecordedInput(flows, policies if files else None, options, cache(_no_services), enforcement.audit)
+    return RecordedInput(
+        flows, policies if files else None, options, cache(_no_services), enforcement.audit, nodes=cache(_no_nodes)
+    )
+
+
+def _no_nodes() -> ClusterNodes:
+    inform("the --flows file does not describe nodes, so they match only the CIDRs and labels that were recorded")
+    return ClusterNodes()
 
 
 def _no_services() -> dict[str, ServicePart]:
@@ -155,14 +185,22 @@ def _read_from_cluster(arguments: argparse.Namespace) -> RecordedInput:
         recorded,
         services=cache(lambda: asyncio.run(connected(fetch_services))),
         unencrypted_nodes=cache(lambda: asyncio.run(connected(partial(fetch_unencrypted_nodes, flows=recorded.flows)))),
+        audited_pods=cache(lambda: asyncio.run(connected(partial(_fetch_audited, flows=recorded.flows)))),
+        nodes=cache(lambda: asyncio.run(connected(_fetch_nodes))),
     )
 
 
 async def read_recorded(session: Session, *, since_ns: int = 0, quietly: bool = False) -> RecordedInput:
     """Read a cluster's flows, policies and settings, without the Services and the pods' nodes."""
-    rows = await session.read(POLICIES)
     wanted = ListFlows(since_ns=since_ns, with_queries=True, with_requests=True)
     flows = await add_addresses(session, await fetch_flows(session, wanted, quietly=quietly))
+    return await with_policies(session, flows, await session.read(POLICIES), quietly=quietly)
+
+
+async def with_policies(
+    session: Session, flows: list[RecordedFlow], rows: Mapping[str, PolicyObject], *, quietly: bool
+) -> RecordedInput:
+    """Combine flows with stored policies and the cluster's settings."""
     parsed = {key: load_policy(row) for key, row in rows.items()}
     for key, each in parsed.items():
         if each.problem and not quietly:
@@ -172,6 +210,33 @@ async def read_recorded(session: Session, *, since_ns: int = 0, quietly: bool = 
             )
     enforcement, policies = enforcement_among(parsed.values()), {key: each.policy for key, each in parsed.items()}
     return RecordedInput(flows, policies, enforcement.unaudited(await read_options(session)), audit=enforcement.audit)
+
+
+async def with_live_state(session: Session, recorded: RecordedInput, policies: Collection[Policy]) -> RecordedInput:
+    """Read in advance all that is needed to evaluate some policies inside an event loop."""
+    services = await fetch_services(session) if any(each.services for each in policies) else {}
+    pod_nodes = await fetch_unencrypted_nodes(session, recorded.flows) if require_authentication(policies) else None
+    nodes = await _fetch_nodes(session) if recorded.needs_nodes(policies) else ClusterNodes()
+    pods = await _fetch_audited(session, recorded.flows)
+    return replace(
+        recorded,
+        services=lambda: services,
+        unencrypted_nodes=lambda: pod_nodes,
+        audited_pods=lambda: pods,
+        nodes=lambda: nodes,
+    )
+
+
+async def _fetch_audited(session: Session, flows: list[RecordedFlow]) -> Workloads:
+    return await find_audited(session, await find_pods_of(session, flows))
+
+
+async def _fetch_nodes(session: Session) -> ClusterNodes:
+    asking = session.call(PROCESS_SETTINGS_GET.of("identity"), Empty())
+    identity = await session.try_lookup("the setting policy_cidr_match_mode", asking)
+    settings = {each.name: each.value for each in identity.settings} if identity else {}
+    servers = frozenset(prefix for prefix, row in (await session.read(PREFIXES)).items() if row.is_api_server)
+    return ClusterNodes(await session.nodes(), servers, "nodes" in settings.get("policy_cidr_match_mode", ""))
 
 
 async def fetch_services(session: Session) -> dict[str, ServicePart]:
@@ -186,7 +251,7 @@ async def fetch_unencrypted_nodes(session: Session, flows: list[RecordedFlow]) -
     """Return the nodes of the flows' pods, or None if the cluster encrypts."""
     if not await is_unencrypted(session):
         return None
-    inform("encryption is off, so rules that require authentication deny the flows between nodes")
+    session.reporter.inform("encryption is off, so rules that require authentication deny the flows between nodes")
     nodes: dict[tuple[str, ...], set[str]] = {}
     for labels, row in await find_pods_of(session, flows):
         nodes.setdefault(labels, set()).add(row.node)

@@ -4,6 +4,7 @@ A shadow policy is stored and evaluated against flows, but is not enforced.
 """
 
 import argparse
+from contextlib import aclosing
 
 from msgspec import Struct
 
@@ -15,12 +16,13 @@ from cilia.commands.policy.changes import add_change, store
 from cilia.commands.policy.diff import print_diff
 from cilia.commands.policy.names import NAME_HELP, find_named
 from cilia.commands.policy.recorded import RecordedInput, add_flow_options, with_recorded
+from cilia.commands.policy.shadow_stream import stream_verdicts
 from cilia.commands.session import with_session
-from cilia.contracts.flows import ShadowVerdict, ShadowVerdicts
+from cilia.contracts.flows import ShadowVerdict
 from cilia.contracts.tables import POLICIES, PolicyObject, policy_name
 from cilia.errors import BadInput
 from cilia.policy.language.parse import decode_object, put_in_shadow
-from cilia.policy.observed.comparison import FlowChange, PolicyDiff, change_policies, compare
+from cilia.policy.observed.comparison import FlowChange, PolicyDiff, change_policies
 from cilia.policy.observed.flows import name_of, with_names
 from cilia.policy.stored.recovery import load_policy
 
@@ -99,9 +101,8 @@ def show_verdicts(arguments: argparse.Namespace, recorded: RecordedInput) -> Non
         if key not in shadows:
             raise NotInShadow(key)
         shadows = {key: shadows[key]}
-    before, observed = recorded.evaluator(recorded.enforced.values()), recorded.observed
     found = {
-        key: compare(observed, before, recorded.evaluator(change_policies(recorded.enforced, [policy], ())))
+        key: recorded.compare_with(change_policies(recorded.enforced, [policy], ()), recorded)
         for key, policy in sorted(shadows.items())
     }
     if arguments.output.is_data:
@@ -115,6 +116,10 @@ def show_verdicts(arguments: argparse.Namespace, recorded: RecordedInput) -> Non
         ]
         arguments.output.table(columns, rows, empty="no shadow policies")
         for key, each in found.items():
+            if each.newly_audited:
+                inform(
+                    f"audit mode would forward {count(len(each.newly_audited), 'flow')} that {policy_name(key)} denies"
+                )
             if each.reset:
                 inform(f"{policy_name(key)} would reset the open connections of {count(len(each.reset), 'flow')}")
             if each.uncertain:
@@ -132,10 +137,8 @@ async def follow_verdicts(arguments: argparse.Namespace, session: Session) -> No
     """Print the verdicts of shadow policies as the recorder publishes them."""
     key = (await _find_in_shadow(arguments, session))[0] if arguments.name else ""
     shown = 0
-    async for report in session.listen(session.bus.subjects.shadow(), ShadowVerdicts):
-        for verdict in report.verdicts:
-            if key and key not in verdict.policies:
-                continue
+    async with aclosing(stream_verdicts(session, key)) as verdicts:
+        async for verdict in verdicts:
             if arguments.output.is_data:
                 arguments.output.item(verdict)
             else:
@@ -150,6 +153,8 @@ def describe_verdict(verdict: ShadowVerdict) -> str:
     flow = verdict.flow
     now, then = ("ALLOWED" if allowed else "DENIED" for allowed in (verdict.allowed, verdict.would_be))
     would = "as before" if now == then else f"would be {then}"
+    if verdict.is_audited:
+        would = "would be denied, but forwarded in audit mode"
     if verdict.uncertainty:
         would = f"uncertain ({verdict.uncertainty})"
     destination = with_names(name_of(flow.destination), flow.destination.names, request=str(flow.request or ""))

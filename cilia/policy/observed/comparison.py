@@ -1,6 +1,7 @@
 """Finds the recorded flows whose verdict would differ between two sets of policies."""
 
 from collections.abc import Iterable, Mapping, Sequence
+from typing import Final
 
 from msgspec import structs
 
@@ -9,10 +10,14 @@ from cilia.contracts.messages import Message
 from cilia.contracts.protocols import IpProtocol, protocol_name
 from cilia.policy.engine.rules import Policy
 from cilia.policy.explain.evaluation import Evaluation
-from cilia.policy.observed.evaluator import FlowEvaluator
+from cilia.policy.observed.evaluator import FlowEvaluator, is_audited
 from cilia.policy.observed.flows import ObservedFlow, name_of
+from cilia.policy.observed.node_ends import NodeEnds
 from cilia.policy.observed.resets import find_envoy_reset
 from cilia.policy.observed.uncertainty import find_uncertainty, may_allow_more
+
+SOME_NODES: Final = "only for some node addresses"
+PARTLY_DENIED: Final = f"denied {SOME_NODES}"
 
 
 class FlowChange(Message, frozen=True):
@@ -68,13 +73,18 @@ class PolicyDiff(Message, frozen=True):
     """Flows that can connect after the change, but whose open connections are reset."""
     is_audited: bool = False
     """The cluster stays in audit mode, so denied flows are only reported."""
+    newly_audited: tuple[FlowChange, ...] = ()
+    """Flows of ``still_allowed`` that pass after the change only because of audit mode."""
 
 
-def compare(flows: Sequence[ObservedFlow], before: FlowEvaluator | None, after: FlowEvaluator) -> PolicyDiff:
+def compare(
+    flows: Sequence[ObservedFlow], before: FlowEvaluator | None, after: FlowEvaluator, nodes: NodeEnds | None = None
+) -> PolicyDiff:
     """Evaluate recorded flows before and after a policy change.
 
     Args:
         before: The previous policies. If None, the recorded verdicts are used instead.
+        nodes: If None, nodes keep their recorded labels.
 
     Raises:
         BadFlows: A flow's source or destination is invalid.
@@ -83,21 +93,46 @@ def compare(flows: Sequence[ObservedFlow], before: FlowEvaluator | None, after: 
     allowed: list[FlowChange] = []
     uncertain: list[FlowChange] = []
     reset: list[FlowChange] = []
+    audited: list[FlowChange] = []
     same: dict[bool, list[ObservedFlow]] = {True: [], False: []}
     for flow in flows:
-        old, evaluated = before.evaluate_recorded(flow) if before else None, after.evaluate_recorded(flow)
+        variant, doubt = _choose_node(nodes.variants(flow) if nodes else {}, before, after) or (flow, "")
+        old, evaluated = before.evaluate_recorded(variant) if before else None, after.evaluate_recorded(variant)
         passed, uncertainty = _baseline_verdict(flow, old, evaluated)
-        if before and old and (reason := _find_reset(flow, (before, after), old, evaluated)):
+        if before and old and (reason := _find_reset(variant, (before, after), old, evaluated)):
             reset.append(structs.replace(_flow_change(flow, evaluated), reset_reason=reason))
-        if uncertainty and (passed or flow.request):
-            uncertain.append(structs.replace(_flow_change(flow, evaluated), uncertainty=uncertainty))
+        if doubt or (uncertainty and (passed or flow.request)):
+            uncertain.append(structs.replace(_flow_change(flow, evaluated), uncertainty=doubt or uncertainty))
         elif evaluated.allowed == passed or (evaluated.is_assumed and not uncertainty):
             same[passed].append(flow)
+            if passed and old and is_audited(evaluated) and not is_audited(old):
+                audited.append(_flow_change(flow, evaluated, only_audited=True))
         else:
             (allowed if evaluated.allowed else denied).append(_flow_change(flow, evaluated))
     return PolicyDiff(
-        tuple(denied), tuple(allowed), _sum_flows(same[True]), _sum_flows(same[False]), tuple(uncertain), tuple(reset)
+        tuple(denied),
+        tuple(allowed),
+        _sum_flows(same[True]),
+        _sum_flows(same[False]),
+        tuple(uncertain),
+        tuple(reset),
+        newly_audited=tuple(audited),
     )
+
+
+def _choose_node(
+    variants: Mapping[str, ObservedFlow], before: FlowEvaluator | None, after: FlowEvaluator
+) -> tuple[ObservedFlow, str] | None:
+    """Return the variant of a node's flow to report, and why its verdict is uncertain."""
+    if not variants:
+        return None
+    old = {name: before.evaluate_recorded(each).allowed if before else each.passed for name, each in variants.items()}
+    likely = [name for name, each in variants.items() if old[name] == each.passed] or [*variants]
+    changed = [name for name in likely if after.evaluate_recorded(variants[name]).allowed != old[name]]
+    if len(changed) in (0, len(likely)):
+        return variants[likely[0]], ""
+    verdict = PARTLY_DENIED if old[changed[0]] else f"allowed {SOME_NODES}"
+    return variants[changed[0]], f"{verdict}, such as {changed[0]}"
 
 
 def _find_reset(
@@ -132,9 +167,9 @@ def change_policies(base: Mapping[str, Policy], puts: Iterable[Policy], removes:
     return list((changed | {policy.key: policy for policy in puts}).values())
 
 
-def _flow_change(flow: ObservedFlow, evaluated: Evaluation) -> FlowChange:
+def _flow_change(flow: ObservedFlow, evaluated: Evaluation, *, only_audited: bool = False) -> FlowChange:
     sides = evaluated.deciding
-    deciding = [side for side in sides if side.allowed == evaluated.allowed]
+    deciding = [side for side in sides if (side.audited if only_audited else side.allowed == evaluated.allowed)]
     return FlowChange(
         name_of(flow.source),
         name_of(flow.destination),

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Mapping, Set
 from dataclasses import replace
+from functools import cache, partial
 from itertools import starmap
 
 from cilia.contracts.direction import Direction
@@ -20,6 +21,8 @@ from cilia.policy.observed.flows import ObservedFlow, Resolvers
 
 PodNodes = Mapping[tuple[str, ...], Set[str]]
 """The nodes that run pods with each set of security labels."""
+Workloads = Set[tuple[tuple[str, ...], str]]
+"""Groups of pods, each as the labels and the workload of a recorded peer."""
 
 
 class FlowEvaluator:
@@ -27,6 +30,7 @@ class FlowEvaluator:
 
     Args:
         audit: The cluster is in audit mode.
+        audited_pods: The pods that are in audit mode themselves.
         unencrypted_nodes: The pods' nodes if the cluster does not encrypt, and otherwise None.
     """
 
@@ -37,12 +41,14 @@ class FlowEvaluator:
         services: Mapping[str, ServicePart] | None = None,
         *,
         audit: bool = False,
+        audited_pods: Workloads = frozenset(),
         unencrypted_nodes: PodNodes | None = None,
     ) -> None:
-        engine, audited = Engine(options), tuple(Direction) if audit else ()
+        engine = Engine(options)
         engine.apply([*starmap(ServiceChanged, (services or {}).items()), *map(PolicyPut, policies)])
-        self._evaluator = Evaluator(engine, audited=audited)
-        self._in_clear_text = Evaluator(engine, audited=audited, is_unencrypted=True)
+        self._evaluator = Evaluator(engine)
+        self._variant = cache(partial(Evaluator, engine))
+        self._audit, self._audited_pods = audit, audited_pods
         self._nodes = unencrypted_nodes
         self._ends = RecordedEnds(engine)
 
@@ -83,11 +89,21 @@ class FlowEvaluator:
     def needs_dns_rule(self, flow: ObservedFlow) -> bool:
         """Return True if a flow has a DNS rule, and would be dropped without that rule."""
         client, server = self._ends.find(flow.source), self._ends.find(flow.destination)
-        return client.is_subject and self._evaluator.needs_dns_rule(client, server, flow.packet)
+        evaluator = self._evaluator_for(flow.source, flow.destination)
+        return client.is_subject and evaluator.needs_dns_rule(client, server, flow.packet)
 
     def _evaluator_for(self, source: RecordedPeer, destination: RecordedPeer) -> Evaluator:
+        sides = (Direction.EGRESS, source), (Direction.INGRESS, destination)
+        audited = tuple(side for side, end in sides if self._audit or (end.labels, end.workload) in self._audited_pods)
+        return self._variant(audited=audited, is_unencrypted=self._is_unencrypted(source, destination))
+
+    def _is_unencrypted(self, source: RecordedPeer, destination: RecordedPeer) -> bool:
         if self._nodes is None:
-            return self._evaluator
+            return False
         nodes = self._nodes.get(source.labels, frozenset())
-        is_local = len(nodes) == 1 and nodes == self._nodes.get(destination.labels)
-        return self._evaluator if is_local else self._in_clear_text
+        return len(nodes) != 1 or nodes != self._nodes.get(destination.labels)
+
+
+def is_audited(evaluated: Evaluation) -> bool:
+    """Return True if a flow passes only because of audit mode."""
+    return evaluated.allowed and any(side.audited for side in evaluated)

@@ -63,7 +63,7 @@ def test_explain_trace_and_diff_agree_with_real_connections(site, seed):
         probes += pick.sample([each for each in frontends if each.client != "outside"], 6)
         probes += (each for each in frontends if each.client == "outside")
         wrong = [text for found in threads.map(lambda each: [*check_request(site, each)], probes) for text in found]
-    wrong += check_change(site, text_of(*after))
+        wrong += check_change(site, text_of(*after))
     assert not wrong, "\n".join(wrong)
 
 

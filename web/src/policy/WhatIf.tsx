@@ -95,9 +95,10 @@ function Outcome({ diff, notes }: Trial) {
       ))}
       <Changes title="Flows that would be denied" changes={diff.newly_denied} />
       <Changes title="Flows whose open connections would be reset" changes={diff.reset} />
+      <Changes title="Flows that only audit mode would forward" changes={diff.newly_audited ?? []} />
       <Changes title="Flows that would be allowed" changes={diff.newly_allowed} />
       <Changes title="Flows whose verdict may change" changes={diff.uncertain} />
-      {!diff.newly_denied.length && !diff.newly_allowed.length && !diff.uncertain.length && (
+      {![diff.newly_denied, diff.newly_allowed, diff.newly_audited, diff.uncertain].some((each) => each?.length) && (
         <p class="empty">No recorded flow changes its verdict.</p>
       )}
     </>

@@ -9,14 +9,14 @@ from msgspec.structs import replace
 
 from cilia.contracts.agent import LocalEndpoints
 from cilia.contracts.encryption import EncryptionStatus, Phase, Plan, Step
-from cilia.contracts.flows import FlowPage, RecordedFlow
+from cilia.contracts.flows import FlowPage, PolicyVerdict, RecordedFlow, ShadowVerdict, ShadowVerdicts
 from cilia.contracts.history import Blamed, Origin
 from cilia.contracts.inspection import EngineSettings, PolicySummary
-from cilia.contracts.loadbalancer import ServiceTraced, TracedBackend
+from cilia.contracts.loadbalancer import NodePath, ServiceTraced, TracedBackend
 from cilia.contracts.policies import ChangeAction, PoliciesChanged, PolicyChange
 from cilia.contracts.secrets import SecretsListed, SecretSummary
 from cilia.contracts.services import Backend, BackendKey, BackendState, Service, ServicePort, ServiceType
-from cilia.contracts.tables import Node, PolicyObject
+from cilia.contracts.tables import IdentityRow, Node, PolicyObject
 from cilia.policy.explain.explanation import explain_flow
 from cilia.policy.language.enforcement import ENFORCEMENT, KEY, Enforcement
 from cilia.policy.simulate.cluster import build_cluster
@@ -25,6 +25,7 @@ from services.hubble.web import policies as page
 from services.hubble.web.messages import Question
 from tests.unit.commands.fake_cluster import FakeBus, FakeSession
 from tests.unit.commands.samples import ENDPOINTS, LOCAL
+from tests.unit.policy.observed import record
 from tests.unit.policy.observed.record import flow, pod
 
 WEB, DB, CACHE = "10.244.0.2", "10.244.0.66", "10.244.0.9"
@@ -194,3 +195,63 @@ def test_blame_and_the_web_page_give_the_verdict_of_explain(cluster, to, rule, s
     shown = asyncio.run(page.explain(FakeSession(FakeBus(cluster), cluster), Question("shop/web", to, "80"), 0))
     assert shown.allowed == blamed["allowed"] == is_allowed
     assert "failed to look up whether node2 drops" in shown.sides[0].notes[-1]
+
+
+@pytest.mark.parametrize("routing", ["native", "vxlan:8472"])
+@pytest.mark.parametrize(
+    ("cidr", "listed"), [("172.31.0.0/24", []), ("172.31.0.1/32", ["uncertain"]), ("192.0.2.0/24", ["newly_denied"])]
+)
+def test_policy_diff_matches_a_first_ip_block_with_the_addresses_of_nodes(cluster, routing, cidr, listed):
+    prepare(cluster, policy())
+    nodes = (Node(f"node{n}", f"172.31.0.{n}", pod_cidrs=(f"10.244.{n}.0/24",), routing=routing) for n in (1, 2))
+    cluster.tables["nodes"] = {each.name: each for each in nodes}
+    seen = flow({"labels": ["reserved:remote-node"]}, pod("shop", "db"), "80/TCP")
+    cluster.answers["request.recorder.flows"] = FlowPage((msgspec.convert(seen, RecordedFlow),))
+    spec = {"podSelector": {}, "ingress": [{"from": [{"ipBlock": {"cidr": cidr}}]}]}
+    document = policy() | {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "spec": spec}
+    found = diff(cluster, document, "-o", "json").json
+    assert [each for each in ("newly_denied", "uncertain") if found[each]] == listed
+
+
+def audit_web(cluster, audit=True):
+    cluster.tables["identities"] = {LOCAL.identity: IdentityRow(tuple(pod("shop", "web")["labels"]))}
+    cluster.answers["node.node1.endpoint-list"] = LocalEndpoints((replace(LOCAL, audit=audit),))
+
+
+def test_policy_diff_applies_the_audit_mode_of_a_pod_only_to_its_own_side(cluster):
+    prepare(cluster, policy())
+    audit_web(cluster)
+    run = diff(cluster, policy(peer="cache"))
+    assert (run.code, run.table[1][0]) == (0, "newly audited")
+    assert diff(cluster, record.policy("db", record.ingress("db", {}))).code == 1
+    audit_web(cluster, audit=False)
+    assert diff(cluster, policy(peer="cache")).code == 1
+
+
+@pytest.mark.parametrize(
+    ("rule", "audit", "seen", "line"),
+    [
+        ({"peer": "cache"}, True, "allowed", "ALLOWED, would be denied, but forwarded in audit mode"),
+        ({"mode": "required"}, False, "allowed", "ALLOWED, would be DENIED"),
+        ({}, False, "denied", "DENIED, uncertain (the node denied it"),
+    ],
+)
+def test_followed_shadow_verdicts_include_the_state_of_the_cluster(cluster, rule, audit, seen, line):
+    document = policy(**rule)
+    document["metadata"]["annotations"] = {"cilia.io/shadow": "true"}
+    prepare(cluster, document)
+    audit_web(cluster, audit)
+    recorded = replace(cluster.answers["request.recorder.flows"].flows[0], verdict=PolicyVerdict(seen))
+    by_rules = ShadowVerdict(recorded, True, "peer" not in rule, (POLICY,))
+    cluster.published["cilia.v1.shop.shadow"] = [ShadowVerdicts("node1", (by_rules,))]
+    assert line in cluster.run("policy", "shadow", "--follow", "--count=1").out
+
+
+@pytest.mark.parametrize("path", NodePath)
+@pytest.mark.parametrize(("entity", "admitted"), [("world", NodePath.MASQUERADED), ("cluster", NodePath.ROUTED)])
+def test_policy_explain_asks_how_a_pod_reaches_the_host_port_of_another_node(cluster, path, entity, admitted):
+    prepare(cluster, record.policy("db", record.ingress("db", {"fromEntities": [entity]})))
+    cluster.tables["nodes"]["node2"] = Node("node2", "172.31.0.12")
+    cluster.answers["node.node1.services-trace"] = ServiceTraced("", "", (), "", path)
+    cluster.answers["node.node2.services-trace"] = traced(DB, "HostPort")
+    assert explain(cluster, "172.31.0.12:8080")["allowed"] == (path is admitted)
