@@ -9,6 +9,7 @@ from typing import Annotated, Any, Generic, TypeVar
 from msgspec import Meta
 
 from cilia.contracts.calls import OBSERVERS, Call
+from cilia.contracts.ids import EndpointId, NodeName
 from cilia.contracts.inspection import Condition
 from cilia.contracts.messages import Message
 from cilia.contracts.services import ServiceType
@@ -73,8 +74,8 @@ class PodItem(Item, frozen=True):
 
     namespace: str
     name: str
-    node: str
-    id: int
+    node: NodeName
+    id: EndpointId
     """Endpoint ID on its node."""
     identity: int
     labels: tuple[str, ...]

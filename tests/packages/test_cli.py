@@ -85,6 +85,12 @@ async def test_cli_only_package_works_with_running_control_plane(cli, stage):
         assert "node1" in await cilia("version -o wide")
 
 
+def test_cli_only_package_offers_the_typed_python_client(cli):
+    module = Path(cli.run("python", "-I", "-c", "from cilia.client import api; print(api.__file__)").strip())
+    assert module.is_relative_to(cli.prefix)
+    assert (module.parents[1] / "py.typed").is_file()
+
+
 def test_cli_only_package_finds_bundled_helm_chart(cli):
     found = cli.run("python", "-c", LIBRARY + "from cilia.commands.kubernetes.release import chart; print(chart())")
     assert found.startswith(str(cli.prefix))

@@ -21,6 +21,8 @@ _PUBLIC_NAMES: Final = (
     "cilia.bus:Bus",
     "cilia.bus:BusConfig",
     "cilia.bus:connect_bus",
+    *(f"cilia.client.api:{name}" for name in ("connect", "Client", "Applied", "NotEnforced")),
+    *(f"cilia.client.api:{name}" for name in ("Failure", "BadConfig", "BadInput", "Refused", "Unavailable")),
     "cilia.table.subscriber:ALL",
     "cilia.table.subscriber:TableSubscriber",
     "cilia.cluster.local:LocalCluster",
