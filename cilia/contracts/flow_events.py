@@ -31,6 +31,8 @@ HTTP: Final = "http"
 TLS: Final = "tls"
 """Values of ``FlowFilter.headers`` that match the flows of Envoy (:attr:`HttpDetails.layer`)."""
 LAYERS: Final = (DNS, HTTP, TLS)
+NAMED_STREAM: Final = "json-"
+"""Prefix of the streams that observers name. It keeps them apart from the shared streams."""
 _KEPT_LABELS: Final = (f"k8s:{NAMESPACE}=", f"k8s:{CLUSTER}=")
 
 
@@ -337,11 +339,13 @@ class FlowBatch(Message, frozen=True):
     offset: Count = 0
     """Number of flows in the stream's earlier batches. A gap shows that the bus lost some."""
     is_refused: bool = False
-    """The agent does not serve this stream, because it has reached its limit of streams."""
+    """The agent does not serve this stream, because of its limit of streams or ``problem``."""
     position: StreamPosition | None = None
     """Position of the batch in an observer's stream. It is None if the batch belongs to no such
     stream, or if the agent is too old to report it.
     """
+    problem: str = ""
+    """Why the agent refuses a named stream."""
 
 
 class PeerFilter(Message, frozen=True, omit_defaults=True):
@@ -444,6 +448,10 @@ class ObserveFlows(Message, frozen=True, omit_defaults=True):
     """How long the observer has been listening. An agent that missed the start catches up."""
     wants_position: bool = False
     """The observer may have missed batches. Each agent sends a batch now, even an empty one."""
+    name: str = ""
+    """If set, the flows are sent on ``flow.<node>.json-<name>``, and are never compressed. A name
+    has lowercase letters, digits and ``-``, and at most 63 characters.
+    """
 
     @property
     def wants_dns(self) -> bool:
@@ -481,6 +489,8 @@ class ObserveFlows(Message, frozen=True, omit_defaults=True):
     @property
     def stream(self) -> str:
         """Name of the stream that carries these flows. Observers of the same flows share it."""
+        if self.name:
+            return NAMED_STREAM + self.name
         rest = (self.required, self.excluded, self.records_seconds)
         further = rest if any(rest) else ()
         return blake2s(msgspec.json.encode((self.filters, self.nodes, *further)), digest_size=8).hexdigest()

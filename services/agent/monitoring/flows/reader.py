@@ -29,7 +29,7 @@ from cilia.bus import Bus
 from cilia.concurrency.notify import Broadcast, Signal, Wakeup, finishes_within
 from cilia.concurrency.time_slice import run_sliced
 from cilia.contracts.agent import LoopName, LoopStatus
-from cilia.contracts.flow_events import Flow, FlowBatch, FlowVerdict
+from cilia.contracts.flow_events import NAMED_STREAM, Flow, FlowBatch, FlowVerdict
 from cilia.contracts.ids import NodeName
 from cilia.datapath.clock import UnixClock
 from cilia.datapath.ring import DrainResult
@@ -360,7 +360,7 @@ class EventReader:
 
     async def _send_batches(self) -> None:
         for stream, batch in self.observers.take_batches():
-            payload = encode_batch(batch)
+            payload = msgspec.json.encode(batch) if stream.startswith(NAMED_STREAM) else encode_batch(batch)
             if (take := self.observers.local.get(stream)) is not None:
                 take(payload)
                 continue

@@ -12,6 +12,8 @@ from cilia.flows.selection import Selection
 
 FLOWS_PER_STEP: Final = 32
 BATCH_FLOWS: Final = 512
+PLAIN_BATCH_FLOWS: Final = 64
+"""Size of the batches of a named stream, which must fit into a message without compression."""
 RATE_SECONDS: Final = 2.5
 """Time for which a requested rate overrides lower rates, because observers share streams."""
 MAX_SECONDS: Final = 30.0
@@ -103,9 +105,10 @@ class Stream:
         has_counts = (lost or limited or self._skipped) and now - self._reported_at >= COUNTS_SECONDS
         if not (self._flows or has_counts or self.owes_position):
             return None
-        batch = FlowBatch(node, tuple(self._flows[:BATCH_FLOWS]), lost, limited, self._skipped, self._sent)
+        size = PLAIN_BATCH_FLOWS if self.wanted.name else BATCH_FLOWS
+        batch = FlowBatch(node, tuple(self._flows[:size]), lost, limited, self._skipped, self._sent)
         self._sent += len(batch.flows)
-        self._flows, self._skipped, self._reported, self._reported_at = self._flows[BATCH_FLOWS:], 0, unshown, now
+        self._flows, self._skipped, self._reported, self._reported_at = self._flows[size:], 0, unshown, now
         self.owes_position = False
         return replace(batch, position=self._advance_position(batch, unix_ns))
 

@@ -304,3 +304,14 @@ async def test_warning_of_omitted_flow_events_ends_and_keeps_the_total(setting: 
     setting.limited = 41
     assert not reader.status().is_quiet
     running.cancel()
+
+
+@in_fake_time
+async def test_named_stream_has_each_flow_once_in_uncompressed_json(setting: Setting) -> None:
+    reader = setting.reader()
+    reader.observers.subscribe(ObserveFlows(name="mine"))
+    setting.ring.events.extend(events(*range(1, 201)))
+    reader.drain()
+    await reader.deliver_flows()
+    own = [json.loads(data) for subject, data in setting.bus.published if subject.endswith(".flow.node1.json-mine")]
+    assert [flow["sequence"] for batch in own for flow in batch["flows"]] == [*range(1, 201)]
