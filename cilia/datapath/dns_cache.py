@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Iterator
 from typing import Final, NamedTuple
 
 from cilia.abi import maps
-from cilia.abi.enums import DnsKind, DnsSearch
+from cilia.abi.enums import DnsKind, DnsSearch, DnsSets
 from cilia.abi.structs import DNS_ADDRESS, DNS_NAME, DNS_USE, DnsAddress, DnsName, DnsReview, DnsSetKey, DnsUse
 from cilia.datapath.objects import LoadedObject
 
@@ -18,6 +18,7 @@ _HASH_PRIME: Final = 0x9E3779B97F4A7C15
 _U64_MASK: Final = (1 << 64) - 1
 _COARSE_LAG_SECONDS: Final = 0.1
 """Upper bound of the time by which the programs' coarse clock is behind."""
+_OVERDUE_US, _QUERY_TIMEOUT_US = 1_000_000, 30_000_000
 _QUOTA_SETTINGS: Final = {DnsKind.NAMES: "dns.pod_names", DnsKind.ADDRESSES: "dns.pod_addresses"}
 
 
@@ -68,8 +69,8 @@ class DnsCaches:
         self._overflow = objects.map(maps.DNS_OVERFLOW)
         self._swept = objects.map(maps.DNS_SWEPT)
         self._program = objects.program
-        queries = objects.map(maps.DNS_QUERIES)
-        self._maps = (self._addresses, self._names, self._uses, self._overflow, queries, self._caches)
+        self._queries = objects.map(maps.DNS_QUERIES)
+        self._maps = (self._addresses, self._names, self._uses, self._overflow, self._queries, self._caches)
 
     def close(self) -> None:
         """Close the maps."""
@@ -133,6 +134,19 @@ class DnsCaches:
             cache = self._caches.lookup(DnsSetKey(ifindex, 0, is_trusted))
             for number in range(max(start - first, 0), cache.address_sets if cache else 0):
                 yield first + number, self._read_set(DnsSetKey(ifindex, number, is_trusted))
+
+    def count_unanswered(self, ifindex: int, now_ns: int) -> int:
+        """Count a pod's UDP queries of the last 30 s that have had no answer for a second.
+
+        The younger queries of a full set count too, because a flood evicts them within a second.
+        """
+        total = 0
+        for number in range(DnsSets.QUERIES):
+            words = memoryview(self._queries.lookup(DnsSetKey(ifindex, number, 0)) or b"").cast("Q")
+            ages_us = [(now_ns // 1000 - word) % 2**32 for word in words if word]
+            min_age_us = 0 if len(ages_us) == len(words) else _OVERDUE_US
+            total += sum(min_age_us <= age <= _QUERY_TIMEOUT_US for age in ages_us)
+        return total
 
     def pods(self) -> set[int]:
         """Return the pods that have a cache or have sent a query."""

@@ -1,6 +1,7 @@
 """Tests that DNS rules decide which queries reach a DNS server."""
 
 import re
+import time
 
 import dns.flags
 import dns.name
@@ -156,3 +157,12 @@ def test_stored_dns_name_is_sanitized_to_printable_text(scene):
     assert {each.name for each in scene.records()} == {
         re.sub(rb"[^-\w]", b"?", each.lower()).decode() for each in labels
     }
+
+
+def test_only_overdue_queries_without_an_answer_count_as_unanswered(scene):
+    scene.enforce(dns_rule("a.test"))
+    scene.learn("a.test", 1)
+    started_ns, ifindex = time.monotonic_ns(), scene.endpoint().ifindex
+    assert scene.may_ask("a.test")
+    counts = [scene.caches.count_unanswered(ifindex, started_ns + int(each * 1e9)) for each in (0.9, 20, 60)]
+    assert counts == [0, 1, 0]

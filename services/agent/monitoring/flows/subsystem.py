@@ -106,7 +106,7 @@ class FlowSubsystem(Subsystem):
 
     def warnings(self) -> Iterable[str]:
         """Return a warning while a DNS server under a DNS rule is silent."""
-        yield self._reader.unanswered.warning(time.monotonic_ns())
+        yield self._reader.unanswered.warning(time.monotonic_ns(), self._dns_caches.count_unanswered)
 
     def request_consumers(self) -> Consumers:
         """Return the consumers of the requests in Envoy's access log."""

@@ -1,6 +1,6 @@
 """Finds the pods whose DNS server does not answer the lookups that DNS rules allow. No I/O."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final
 
@@ -19,6 +19,8 @@ MAX_GAP_NS: Final = 30 * 10**9
 class _Silence:
     since_ns: int
     latest: Event
+    omitted: int
+    """Number of DNS events that had been lost before the silence."""
     queries: int = 0
 
 
@@ -37,18 +39,23 @@ class UnansweredLookups:
             elif event.kind == EventKind.VERDICT:
                 silence = self._pods.get(event.ifindex)
                 if not silence or event.time_ns - silence.latest.time_ns > MAX_GAP_NS:
-                    silence = self._pods[event.ifindex] = _Silence(event.time_ns, event)
+                    silence = self._pods[event.ifindex] = _Silence(event.time_ns, event, self._omitted)
                 silence.latest, silence.queries = event, silence.queries + 1
-        if omitted != self._omitted:
-            self._pods, self._omitted = {}, omitted
+        self._omitted = omitted
 
-    def warning(self, now_ns: int) -> str:
-        """Return a sentence about the silent servers, or an empty string."""
+    def warning(self, now_ns: int, count_unanswered: Callable[[int, int], int]) -> str:
+        """Return a sentence about the silent servers, or an empty string.
+
+        Args:
+            count_unanswered: Returns the kernel's count for an ifindex and a time. It must confirm
+                a silence during which events were lost.
+        """
         self._pods = {pod: each for pod, each in self._pods.items() if now_ns - each.latest.time_ns <= MAX_GAP_NS}
         servers = {
             ip_text(unpack_ip(each.latest.destination))
-            for each in self._pods.values()
+            for pod, each in self._pods.items()
             if each.queries >= MIN_QUERIES and each.latest.time_ns - each.since_ns >= MIN_SILENCE_NS
+            if each.omitted == self._omitted or count_unanswered(pod, now_ns) >= MIN_QUERIES
         }
         if not servers:
             return ""
