@@ -13,6 +13,7 @@ import nats.errors
 from nats.aio.msg import Msg
 from nats.aio.subscription import Subscription
 
+from cilia.bus.ignored import is_set
 from cilia.bus.inline import subscribe_inline
 from cilia.bus.link import Link
 from cilia.bus.payload import address, read_reply, require_fit, with_patience, with_trace
@@ -30,6 +31,7 @@ from cilia.errors import NoResponders, TooLarge, Unavailable
 log = logging.getLogger(__name__)
 
 Deliver = Callable[[Msg], Awaitable[None]]
+_MAX_WARNINGS: Final = 256
 _CONNECTION_ERRORS: Final = (nats.errors.Error, ConnectionError, RuntimeError)
 """Errors of a broken connection. uvloop raises RuntimeError if the connection has just closed."""
 
@@ -51,6 +53,9 @@ class Bus:
     """The newest state that this client has seen. An agent sets it, and its requests carry it."""
     on_checkpoint: Callable[[Checkpoint], None] | None = None
     """Called with the checkpoint of each beacon that a table subscriber receives."""
+    on_ignored: Callable[[str], None] | None = None
+    """Receives a warning if a server ignored a field of a request. By default, it is logged."""
+    _warnings: frozenset[str] = frozenset()
 
     def __init__(self, client: Link, subjects: Subjects, *, has_tls: bool = True) -> None:
         self._client = client
@@ -240,7 +245,24 @@ class Bus:
             raise Unavailable(
                 "bus", f"failed to send {call!r} to {service}: {str(error) or type(error).__name__}"
             ) from error
-        return read_reply(response.data, reply_type, service=service, call=call)
+        return self.read_reply(response.data, message, reply_type, service=service, call=call)
+
+    def read_reply(self, payload: bytes, request: Message, reply_type: type[R], *, service: str, call: str) -> R:
+        """Decode a response. Warn once about each field that the request set and a server ignored.
+
+        Raises:
+            Refused: The component responded with an error.
+            Unavailable: The response is malformed or empty.
+        """
+
+        def warn(paths: tuple[str, ...]) -> None:
+            for path in paths:
+                what = f"the field {path!r} of the request {call!r}"
+                if what not in self._warnings and len(self._warnings) < _MAX_WARNINGS and is_set(request, path):
+                    self._warnings |= {what}
+                    (self.on_ignored or log.warning)(f"{service} ignored {what}; it probably runs an older release")
+
+        return read_reply(payload, reply_type, service=service, call=call, on_ignored=warn)
 
     def _require_opened(self) -> None:
         if not self._opened.is_set():

@@ -1,6 +1,6 @@
 """Helpers for NATS messages: size checks, trace context, timeouts and reply decoding. No I/O."""
 
-from collections.abc import Hashable, Mapping
+from collections.abc import Callable, Hashable, Mapping
 from functools import lru_cache
 from typing import Any, Final, TypeVar
 
@@ -68,8 +68,18 @@ def patience_of(headers: Mapping[str, str] | None) -> float:
         return float("inf")
 
 
-def read_reply(payload: bytes, reply_type: type[R], *, service: str, call: str) -> R:
+def read_reply(
+    payload: bytes,
+    reply_type: type[R],
+    *,
+    service: str,
+    call: str,
+    on_ignored: Callable[[tuple[str, ...]], None] | None = None,
+) -> R:
     """Decode the response to a call.
+
+    Args:
+        on_ignored: Receives the paths of the fields that the server ignored, if there are any.
 
     Raises:
         Refused: The component responded with an error.
@@ -79,6 +89,8 @@ def read_reply(payload: bytes, reply_type: type[R], *, service: str, call: str) 
         reply: Reply[R] = _reply_decoder(reply_type).decode(payload)  # type: ignore[arg-type]
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise Unavailable(service, f"malformed response to {call!r}: {error}") from error
+    if reply.ignored and on_ignored:
+        on_ignored(reply.ignored)
     if reply.problem is not None:
         raise Refused(reply.problem)
     if reply.ok is None:

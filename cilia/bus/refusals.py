@@ -7,7 +7,7 @@ module, the caller would just wait until its timeout.
 import asyncio
 import re
 from collections import defaultdict
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Final
 
@@ -30,15 +30,21 @@ class Refusals:
         """
         self.probes: dict[str, bool] = {}
         """Subject of a trial subscription -> whether it is permitted so far."""
+        self.optional: dict[str, Callable[[], None]] = {}
+        """Subject of a subscription that health does not depend on -> callback for its denial."""
         self._waiting: dict[str, set[asyncio.Timeout]] = defaultdict(set)
 
     def note_probe(self, error: str) -> bool:
-        """Record the refusal of a trial subscription; return False for any other error."""
+        """Record the denial of a trial or optional subscription; return False for other errors."""
         found = _REFUSAL_RE.search(error)
-        if found and found[1] == "subscription" and found[2] in self.probes:
-            self.probes[found[2]] = False
-            return True
-        return False
+        subject = found[2] if found and found[1] == "subscription" else ""
+        if subject in self.probes:
+            self.probes[subject] = False
+        elif subject in self.optional:
+            self.optional[subject]()
+        else:
+            return False
+        return True
 
     def note(self, error: str) -> bool:
         """Record an error from the server. Return True if it is a permission violation."""

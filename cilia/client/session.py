@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import msgspec
 
 from cilia.bus import Bus
-from cilia.bus.payload import read_reply
 from cilia.client.reporter import LogReporter, Reporter
 from cilia.contracts.agent import EndpointReference
 from cilia.contracts.calls import Call, Q, R
@@ -99,6 +98,7 @@ class Session:
         self.person = person
         self.credentials = credentials
         self.reporter = reporter or LogReporter()
+        bus.on_ignored = self.reporter.warn
         self._endpoint_count = 0
 
     async def request(self, service: str, call: str, message: Message, reply: type[R], *, timeout: float = 10.0) -> R:
@@ -194,7 +194,7 @@ class Session:
                     response = await responses.get()
                 if not response:
                     raise NoResponders(call.component, call.name)
-                found.append(read_reply(response, call.reply, service=call.component, call=call.name))
+                found.append(self.bus.read_reply(response, message, call.reply, service=call.component, call=call.name))
         except TimeoutError:
             if not found:
                 raise Unavailable(call.component, f"no answer to {call.name!r} within {timeout:g} s") from None

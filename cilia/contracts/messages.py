@@ -1,6 +1,7 @@
 """Base classes of the requests, replies and events on NATS, and the common responses.
 
-Messages are JSON. Unknown fields are ignored, and missing fields take their default.
+Messages are JSON. Missing fields take their default. Unknown fields are ignored, and a reply names
+those of its request.
 """
 
 from enum import StrEnum
@@ -87,6 +88,8 @@ class Reply(Message, Generic[T], frozen=True, omit_defaults=True):
 
     ok: T | None = None
     problem: Problem | None = None
+    ignored: tuple[str, ...] = ()
+    """Paths of the request's unknown fields, such as ``filters[*].colour``."""
 
 
 class Empty(Message, frozen=True):

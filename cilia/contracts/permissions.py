@@ -16,6 +16,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
 from cilia.contracts.catalog import all_calls, all_tables
+from cilia.contracts.discovery import DISCOVERY, discovery_subjects
 from cilia.contracts.ids import NodeName
 from cilia.contracts.keys import Keys
 from cilia.contracts.kinds import kinds_of
@@ -164,6 +165,7 @@ def of_service(subjects: Subjects, service: str) -> Permissions:
             subjects.every("delta"),
             subjects.every("beacon"),
             subjects.ack(),
+            *discovery_subjects(service),
             f"{inbox(f'{service}.*')}.>",
         ),
     )
@@ -187,6 +189,7 @@ def of_admin(subjects: Subjects, name: str) -> Permissions:
             subjects.every("node"),
             subjects.every("snapshot"),
             subjects.observe(),
+            f"{DISCOVERY}.>",
         ),
         subscribe=_readable_subjects(subjects, Principal(Role.ADMIN, name)),
     )
@@ -195,7 +198,12 @@ def of_admin(subjects: Subjects, name: str) -> Permissions:
 def of_observer(subjects: Subjects, name: str) -> Permissions:
     """Return the bus permissions of a read-only user."""
     return Permissions(
-        publish=(*_calls_of(subjects, Role.OBSERVER, name), subjects.every("snapshot"), subjects.observe()),
+        publish=(
+            *_calls_of(subjects, Role.OBSERVER, name),
+            subjects.every("snapshot"),
+            subjects.observe(),
+            f"{DISCOVERY}.>",
+        ),
         subscribe=_readable_subjects(subjects, Principal(Role.OBSERVER, name)),
     )
 
@@ -208,7 +216,12 @@ def of_hubble(subjects: Subjects) -> Permissions:
     mutual = subjects.request("history")
     return Permissions(
         publish=(*of_observer(subjects, "*").publish, mutual, *(f"{inbox(f'{role}.*')}.>" for role in callers)),
-        subscribe=(*_readable_subjects(subjects, Principal(Role.HUBBLE, "*")), subjects.request("hubble"), mutual),
+        subscribe=(
+            *_readable_subjects(subjects, Principal(Role.HUBBLE, "*")),
+            subjects.request("hubble"),
+            mutual,
+            *discovery_subjects(Role.HUBBLE),
+        ),
     )
 
 

@@ -35,6 +35,7 @@ from cilia.replica.resources import Resources
 from cilia.replica.saving import SaveWaiter
 from cilia.replica.unreadable import Unreadable, register_unreadable
 from cilia.rpc.calls import Calls, serve, serve_alone
+from cilia.rpc.discovery import DiscoveryResponder
 from cilia.rpc.reports import BUILD, report_calls
 from cilia.rpc.settings import RunningSettings
 from cilia.table.publisher import TablePublisher
@@ -95,6 +96,7 @@ class Replica:
                     **{name: partial(run_while_elected, election, loop) for name, loop in self.leader_loops.items()},
                     "requests": self._serve_calls,
                     "own calls": self._serve_own_calls,
+                    "discovery": self._serve_discovery,
                     **tables,
                     "election": election.run,
                     "leadership": lambda: publish_while_elected(election, self.publishers),
@@ -135,6 +137,10 @@ class Replica:
         reports = report_calls(replica, settings, self.metrics)
         calls: Calls = {**REPLICA_STATUS.handled_by(self._status), **settings.calls(), **reports}
         await serve_alone(resources.bus, resources.service, calls, pauses=resources.checks.bus)
+
+    async def _serve_discovery(self) -> None:
+        resources, config = self.resources, self.resources.config
+        await DiscoveryResponder(resources.bus, resources.service, cluster=config.cluster, replica=config.replica).run()
 
     async def _status(self, _: Empty) -> ReplicaStatus:
         config, election = self.resources.config, self.resources.election

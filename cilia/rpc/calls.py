@@ -5,7 +5,7 @@ All components, including the agents, receive their requests through this module
 
 import asyncio
 import logging
-import re
+import time
 from collections.abc import Awaitable, Callable, Mapping
 from math import inf
 from typing import Any, Final
@@ -23,6 +23,9 @@ from cilia.contracts.messages import Message, NodeMessage, Problem, ProblemCode,
 from cilia.contracts.permissions import is_inbox
 from cilia.diagnostics.telemetry import TRACEPARENT, span, traceparent
 from cilia.errors import Refused, TooLarge, Unavailable
+from cilia.rpc.decoding import RequestDecoder
+from cilia.rpc.decoding import decode_problem as decode_problem
+from cilia.rpc.served import ServedCall, served_calls
 from cilia.rpc.stalls import StallDetector
 
 log = logging.getLogger(__name__)
@@ -30,7 +33,6 @@ log = logging.getLogger(__name__)
 Handler = Callable[[Any], Awaitable[Any]]
 Admit = Callable[[str, Msg], Awaitable[None]]
 """Checks a call's name and request before it is handled. May raise Unavailable."""
-_Decode = Callable[[Msg], Any]
 Calls = Mapping[str, tuple[type[Any], Handler]]
 """Entries from ``Call.handled_by``: name -> request type and handler, which may raise Refused."""
 
@@ -41,6 +43,15 @@ MAX_QUEUED: Final = 8192
 _ALWAYS_SIGNED: Final = {IPAM_REGISTER.name, IPAM_HEARTBEAT.name, IPAM_GROW.name, IDENTITY_PUBLISH.name}
 """Calls without an unsigned form, because that form needs a lease, which nodes do not have."""
 BUSY = Problem(ProblemCode.BUSY, "too many requests are in progress; try again")
+_ERROR_NUMBERS: Final = {
+    ProblemCode.INVALID: 400,
+    ProblemCode.FORBIDDEN: 403,
+    ProblemCode.NOT_FOUND: 404,
+    ProblemCode.CONFLICT: 409,
+    ProblemCode.BUSY: 429,
+    ProblemCode.UNAVAILABLE: 503,
+    ProblemCode.EXHAUSTED: 507,
+}
 
 
 async def serve(
@@ -114,15 +125,16 @@ async def _serve(
     accepted: set[asyncio.Task[None]] = set()
     turns = LifoSemaphore(concurrency)
     subscriptions = []
+    served: list[ServedCall] = []
     clock = asyncio.get_running_loop().time
     detector = pauses or StallDetector.of(bus, clock)
     async with asyncio.TaskGroup() as group:
 
-        def start(call: str, decode: _Decode, answer: Handler) -> Callable[[Msg], Awaitable[None]]:
+        def start(call: ServedCall, decoder: RequestDecoder[Any], answer: Handler) -> Callable[[Msg], Awaitable[None]]:
             async def deliver(message: Msg) -> None:
                 timeout_seconds = patience_of(message.headers) - detector.max_delay()
                 if timeout_seconds <= MIN_REMAINING_SECONDS:
-                    log.warning("dropped request %r: it timed out before it was received", call)
+                    log.warning("dropped request %r: it timed out before it was received", call.name)
                     return
                 if len(accepted) >= concurrency + waiting:
                     await _reply(bus, message, Reply(problem=BUSY), call)
@@ -137,21 +149,24 @@ async def _serve(
                     async with asyncio.timeout(None if timeout_seconds == inf else timeout_seconds):
                         await turns.acquire()
                 except TimeoutError:
-                    log.debug("dropped request %r: it timed out in the queue", call)
+                    log.debug("dropped request %r: it timed out in the queue", call.name)
                     return
                 try:
-                    await _handle(bus, message, call, decode, answer, admit)
+                    await _handle(bus, message, call, decoder, answer, admit)
                 finally:
                     turns.release()
 
             return deliver
 
         try:
-            for subject, (call, kind, answer) in subjects.items():
-                deliver = start(call, _make_decoder(kind, is_signed=subject.endswith(".*")), answer)
+            for subject, (name, kind, answer) in subjects.items():
+                served.append(ServedCall(name, subject, queue))
+                deliver = start(served[-1], RequestDecoder(kind), answer)
                 subscriptions.append(await bus.subscribe(subject, deliver, queue=queue))
+            served_calls(bus).update(served)
             await (detector.run() if pauses is None else asyncio.Event().wait())
         finally:
+            served_calls(bus).difference_update(served)
             for subscription in subscriptions:
                 await bus.unsubscribe(subscription)
 
@@ -192,54 +207,58 @@ class LifoSemaphore:
         self._free += 1
 
 
-def _make_decoder(kind: type[Any], *, is_signed: bool) -> _Decode:
-    """Return the function that reads the requests of one subscription and checks their signer."""
-    decoder = msgspec.json.Decoder(kind)
-
-    def decode(message: Msg) -> Any:
-        request = decoder.decode(message.data)
-        if is_signed:
-            check_caller(message.subject, request)
-        return request
-
-    return decode
-
-
-async def _handle(bus: Bus, message: Msg, call: str, decode: _Decode, answer: Handler, admit: Admit | None) -> None:
-    with span(call, parent=(message.headers or {}).get(TRACEPARENT, "")):
+async def _handle(
+    bus: Bus, message: Msg, call: ServedCall, decoder: RequestDecoder[Any], answer: Handler, admit: Admit | None
+) -> None:
+    began_ns, result, problem = time.monotonic_ns(), None, None
+    ignored: tuple[str, ...] = ()
+    with span(call.name, parent=(message.headers or {}).get(TRACEPARENT, "")):
         try:
             if admit:
-                await admit(call, message)
-            reply: Reply[Message] = Reply(ok=await answer(decode(message)))
+                await admit(call.name, message)
+            request, ignored = decoder.decode(message.data)
+            if call.subject.endswith(".*"):
+                check_caller(message.subject, request)
+            result = await answer(request)
         except msgspec.DecodeError as error:
-            reply = Reply(problem=decode_problem(error))
+            problem = decode_problem(error)
         except Refused as refused:
-            reply = Reply(problem=refused.problem)
+            problem = refused.problem
         except Unavailable as error:
-            reply = Reply(problem=Problem(ProblemCode.UNAVAILABLE, str(error)))
+            problem = Problem(ProblemCode.UNAVAILABLE, str(error))
         except Exception as error:  # one bad request must not crash the replica
-            log.exception("failed to handle request %s", call)
-            reply = Reply(problem=Problem(ProblemCode.INTERNAL, f"{type(error).__name__}: {error}"))
-        await _reply(bus, message, reply, call)
+            log.exception("failed to handle request %s", call.name)
+            problem = Problem(ProblemCode.INTERNAL, f"{type(error).__name__}: {error}")
+        await _reply(bus, message, Reply(result, problem, ignored), call, time.monotonic_ns() - began_ns)
 
 
-async def _reply(bus: Bus, message: Msg, reply: Reply[Any], call: str) -> None:
+async def _reply(bus: Bus, message: Msg, reply: Reply[Any], call: ServedCall, processing_ns: int = 0) -> None:
+    """Send a response. If it is too large, send an error, so that the caller need not wait."""
+    payload, problem = msgspec.json.encode(reply), reply.problem
+    try:
+        bus.check_size(
+            f"the response to {call.name!r}", payload, {TRACEPARENT: traceparent(), **_error_headers(problem)}
+        )
+    except TooLarge as error:
+        problem = error.problem
+        payload = msgspec.json.encode(Reply[Any](None, problem, reply.ignored))
+    call.count(problem, processing_ns)
     if not is_inbox(message.reply):  # a caller could otherwise publish on any subject through this reply
         return
     try:
-        await bus.publish(message.reply, _encode(bus, reply, call))
+        await bus.publish(message.reply, payload, headers=_error_headers(problem))
     except Unavailable as error:
         log.warning("failed to send a response: %s", error)
 
 
-def _encode(bus: Bus, reply: Reply[Any], call: str) -> bytes:
-    """Encode a response. If it is too large, encode an error, so that the caller need not wait."""
-    payload = msgspec.json.encode(reply)
-    try:
-        bus.check_size(f"the response to {call!r}", payload, {TRACEPARENT: traceparent()})
-    except TooLarge as error:
-        return msgspec.json.encode(Reply[Any](problem=error.problem))
-    return payload
+def _error_headers(problem: Problem | None) -> dict[str, str]:
+    """Return the headers by which NATS' service clients recognise an error (NATS ADR-32)."""
+    if problem is None:
+        return {}
+    return {
+        "Nats-Service-Error": problem.code.value,
+        "Nats-Service-Error-Code": str(_ERROR_NUMBERS.get(problem.code, 500)),
+    }
 
 
 def check_caller(subject: str, request: Message) -> None:
@@ -253,11 +272,3 @@ def check_caller(subject: str, request: Message) -> None:
         text = f"{caller} may not send requests on behalf of {request.signer!r}"
         field = "node" if isinstance(request, NodeMessage) else "author"
         raise Refused(Problem(ProblemCode.FORBIDDEN, text, field, request.signer))
-
-
-def decode_problem(error: msgspec.DecodeError) -> Problem:
-    """Describe a message that could not be decoded; ``field`` is its path, such as ``ipv4`` or
-    ``endpoint.id``.
-    """
-    reason, _, path = str(error).partition(" - at `")
-    return Problem(ProblemCode.INVALID, reason, field=re.sub(r"^\$\.?|`$", "", path))

@@ -10,7 +10,7 @@ import msgspec
 from nats.aio.msg import Msg
 
 from cilia.bus import Bus
-from cilia.bus.payload import read_reply, with_patience
+from cilia.bus.payload import with_patience
 from cilia.concurrency.deadline import seconds_left
 from cilia.concurrency.notify import finishes_within
 from cilia.concurrency.time_slice import TimeSlice
@@ -101,7 +101,7 @@ class Fanout(Generic[Q, R]):
         if not payload:  # the server's notice that the subject has no subscriber
             return NoResponders(node, self.call.name)
         try:
-            return read_reply(payload, self.call.reply, service=node, call=self.call.name)
+            return self.bus.read_reply(payload, self.request, self.call.reply, service=node, call=self.call.name)
         except (Refused, Unavailable) as error:
             return error
 

@@ -23,6 +23,7 @@ from cilia.process.lifecycle import Loop, run_service, supervise
 from cilia.relay.agents import ClusterAgents
 from cilia.relay.relay import Relay
 from cilia.rpc.calls import Calls, serve, serve_alone
+from cilia.rpc.discovery import DiscoveryResponder
 from cilia.rpc.reports import BUILD, report_calls
 from cilia.rpc.settings import RunningSettings
 from cilia.table.subscriber import TableSubscriber
@@ -64,6 +65,7 @@ async def run(config: Config) -> None:
             **history.loops,
             "requests": lambda: serve(bus, "hubble", history.calls),
             "own calls": lambda: serve_alone(bus, "hubble", _replica_calls(config, metrics, ailment, warnings)),
+            "discovery": DiscoveryResponder(bus, "hubble", cluster=config.cluster, replica=config.replica).run,
             "health": lambda: serve_health(config.telemetry.listen, metrics, ailment),
         }
         loops |= page_loops(config.web, Session(bus, config.cluster), relay, config.nats)

@@ -15,6 +15,7 @@ from cilia.contracts.messages import Empty, Reply
 from cilia.contracts.permissions import is_inbox
 from cilia.contracts.replicas import KUBERNETES_UP_TO_DATE
 from cilia.errors import Refused, Unavailable
+from cilia.rpc.decoding import RequestDecoder
 
 CHECK_SECONDS: Final = 1.0
 MAX_LAGGING_CHECKS: Final = 3
@@ -46,13 +47,20 @@ class LeaderEligibility:
 
         async def answer(message: Msg) -> None:
             if is_inbox(message.reply) and not self._behind():
-                await bus.publish(message.reply, msgspec.json.encode(Reply(ok=Empty())))
+                await bus.publish(message.reply, msgspec.json.encode(_reply_to(message.data)))
 
         async with bus.subscribed(subject, answer):
             while True:
                 rounds = rounds + 1 if self._behind() else 0
                 self._is_outdone = rounds > MAX_LAGGING_CHECKS and await _gets_response(bus)
                 await asyncio.sleep(CHECK_SECONDS)
+
+
+def _reply_to(payload: bytes) -> Reply[Empty]:
+    try:
+        return Reply(Empty(), ignored=RequestDecoder(Empty).decode(payload or b"{}")[1])
+    except Refused as refused:
+        return Reply(problem=refused.problem)
 
 
 async def _gets_response(bus: Bus) -> bool:

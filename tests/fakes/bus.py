@@ -14,7 +14,7 @@ from nats.aio.subscription import Subscription
 
 from cilia.bus import Bus, BusCounters
 from cilia.bus.client import Deliver
-from cilia.bus.payload import address, read_reply, require_fit, with_patience
+from cilia.bus.payload import address, require_fit, with_patience
 from cilia.bus.refusals import Refusals
 from cilia.concurrency.notify import Broadcast
 from cilia.contracts.messages import Message
@@ -172,4 +172,4 @@ class FakeBus(Bus):
             await self.unsubscribe(subscription)
         if not payload:
             raise NoResponders(service, call)
-        return read_reply(payload, reply_type, service=service, call=call)
+        return self.read_reply(payload, message, reply_type, service=service, call=call)

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from tools.reference import commands, contracts, drop_reasons, helm_values, kinds, limits, metrics, settings
+from tools.reference import asyncapi, commands, contracts, drop_reasons, helm_values, kinds, limits, metrics, settings
 from tools.tree import ROOT
 
 DIRECTORY: Final = ROOT / "docs/reference"
@@ -29,4 +29,5 @@ if __name__ == "__main__":
     DIRECTORY.mkdir(exist_ok=True)
     for file, page in render_pages().items():
         (DIRECTORY / file).write_text(page)
+    asyncapi.FILE.write_text(asyncapi.render())
     kinds.CHART_FILE.write_text(kinds.render_chart_file())

@@ -2,7 +2,7 @@
 
 import ast
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import cache
 from importlib import import_module
 from itertools import pairwise
@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from cilia.contracts.calls import COMPONENTS, Call
 from cilia.contracts.catalog import all_tables
+from cilia.contracts.channels import Channel
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import NodeMessage, SignedMessage
 from cilia.contracts.permissions import on_the_bus
@@ -40,14 +41,14 @@ table. A table has the single shard `all`, unless this list says otherwise. See
 
 @cache
 def read_declarations() -> tuple[tuple[Any, str, str], ...]:
-    """Return each declared call and table, with its module's name and its docstring."""
+    """Return each declared call, table and channel, with its module's name and its docstring."""
     found = []
     for path in sorted((ROOT / "cilia/contracts").glob("[!_]*.py")):
         names = vars(import_module(f"cilia.contracts.{path.stem}"))
         for statement, following in pairwise((*ast.parse(path.read_text()).body, None)):
             match statement:
                 case ast.Assign([ast.Name(name)]) | ast.AnnAssign(ast.Name(name)):
-                    if isinstance(names[name], Call | Table):
+                    if isinstance(names[name], Call | Table | Channel):
                         text = ast.literal_eval(following.value) if isinstance(following, ast.Expr) else ""
                         found.append((names[name], path.stem, text))
     return tuple(found)
@@ -58,10 +59,10 @@ def render_calls() -> Iterator[str]:
     sections: dict[str, list[tuple[str, ...]]] = {}
     calls = (each for each in read_declarations() if isinstance(each[0], Call))
     for call, module, text in sorted(calls, key=lambda each: (each[0].component, each[0].name)):
-        name = _link(call.name + _suffix(call, "<node>", "<author>"), module)
+        name = _link(call.name + signer_suffix(call, "<node>", "<author>"), module)
         types = f"{_type_name(call.request)} -> {_type_name(call.reply)}"
         heading = "all components" if call.component == "*" else call.component
-        sections.setdefault(heading, []).append((name, types, _callers(call), _summary(text or call.request.__doc__)))
+        sections.setdefault(heading, []).append((name, types, _callers(call), summarize(text or call.request.__doc__)))
     yield _CALLS
     yield links(sections)
     for heading, rows in sections.items():
@@ -78,7 +79,7 @@ def render_tables() -> Iterator[str]:
     for each in all_tables():
         module, text = declared[each]
         types = f"{_type_name(each.key)} -> {_type_name(each.row)}"
-        content = re.sub(r" Writer: [^.]*\.", "", _summary(text or each.row.__doc__ or ""))
+        content = re.sub(r" Writer: [^.]*\.", "", summarize(text or each.row.__doc__ or ""))
         rows.append((_link(each.name, module), each.owner, types, each.readers.value, content))
     yield _TABLES
     yield table(("table", "writer", "key -> row", "an agent may read", "content"), rows)
@@ -90,14 +91,19 @@ def may_call(role: Role, call: Call[Any, Any]) -> bool:
         subject = _SUBJECTS.node(NodeName(role), call.name)
     else:
         component = Role.POLICY if call.component == "*" else call.component
-        subject = _SUBJECTS.request(component, call.name + _suffix(call, role, role))
+        subject = _SUBJECTS.request(component, call.name + signer_suffix(call, role, role))
     return _publishable(role).fullmatch(subject) is not None
 
 
 @cache
 def _publishable(role: Role) -> re.Pattern[str]:
     permissions = on_the_bus(_SUBJECTS, Principal(role, role))
-    subjects = "|".join(map(re.escape, permissions.publish if permissions else ()))
+    return match_subjects(permissions.publish if permissions else ())
+
+
+def match_subjects(patterns: Iterable[str]) -> re.Pattern[str]:
+    """Return an expression for the subjects that match any of these NATS wildcards."""
+    subjects = "|".join(map(re.escape, patterns))
     return re.compile(subjects.replace(r"\*", "[^.]+").replace(">", ".+"))
 
 
@@ -106,7 +112,8 @@ def _callers(call: Call[Any, Any]) -> str:
     return ", ".join(sorted({*(roles - COMPONENTS), "components"} if roles >= COMPONENTS else roles))
 
 
-def _suffix(call: Call[Any, Any], node: str, author: str) -> str:
+def signer_suffix(call: Call[Any, Any], node: str, author: str) -> str:
+    """Return the end of a signed call's subject: a dot, and ``node`` or ``author``."""
     if call.component == Role.AGENT or not issubclass(call.request, SignedMessage):
         return ""
     return f".{node if issubclass(call.request, NodeMessage) else author}"
@@ -121,7 +128,7 @@ def _type_name(kind: object) -> str:
     return f"`{name}`"
 
 
-def _summary(docstring: str) -> str:
+def summarize(docstring: str) -> str:
     """Return the first paragraph as Markdown, without a leading call name or "Request to"."""
     text = re.sub(r"^([^:.`]*``[^:]*``: |Request to )", "", " ".join(docstring.partition("\n\n")[0].split()))
     return sentence(re.sub(r":\w+:`(?:~[\w.]*\.)?", "`", text).replace("``", "`"))

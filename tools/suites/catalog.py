@@ -185,6 +185,13 @@ SUITES: Final = _with_paths(
     Suite(
         "page", "the web page in Chromium", "pytest tests/page", 5, tests=("tests/page",), packages=("browser", "http")
     ),
+    Suite(
+        "asyncapi",
+        "the AsyncAPI document against its parser and a cluster's messages; service discovery; needs npm's registry",
+        "pytest tests/asyncapi",
+        minutes=2,
+        tests=("tests/asyncapi",),
+    ),
     Suite("screens", "docs/screens against a real cluster", "python -m tools.screens --check", 2.5),
     Suite("scan", "the vulnerability scanner; needs PyPI", "pytest tests/scan", 1, tests=("tests/scan",)),
     Suite("scenarios", "each feature of the policy language on real traffic", "python -m tests.cluster.scenarios", 1),

@@ -11,7 +11,8 @@ from cilia.contracts.agent import Call, MonitorFilter
 from cilia.contracts.messages import Message, Problem, ProblemCode, Reply
 from cilia.diagnostics.telemetry import span
 from cilia.errors import Refused, Unavailable
-from cilia.rpc.calls import BUSY, Calls, decode_problem
+from cilia.rpc.calls import BUSY, Calls
+from cilia.rpc.decoding import RequestDecoder, decode_problem
 from services.agent.api.listener import Listener
 from services.agent.api.monitor import stream_flows
 from services.agent.monitoring.flows.reader import FlowSignal
@@ -31,8 +32,8 @@ class ApiSocket:
 
     def __init__(self, path: Path, calls: Calls, sinks: FlowSignal) -> None:
         self._sinks = sinks
-        self._calls = {name: (msgspec.json.Decoder(kind), response) for name, (kind, response) in calls.items()}
-        self._decode = msgspec.json.Decoder(Call).decode
+        self._calls = {name: (RequestDecoder(kind), response) for name, (kind, response) in calls.items()}
+        self._decode = RequestDecoder(Call).decode
         self._listener = Listener(path, self._serve, LINE_LIMIT)
         self.run = self._listener.run
 
@@ -53,27 +54,34 @@ class ApiSocket:
 
     async def _reply_to(self, line: bytes) -> Reply[Message] | MonitorFilter:
         """Return the response to a line, or the filter of a request for a stream of flows."""
+        ignored: tuple[str, ...] = ()
         try:
-            call = self._decode(line)
-            if call.call == "monitor":
-                return msgspec.json.decode(call.arguments, type=MonitorFilter)
+            call, ignored = self._decode(line.rstrip(b"\n"))
+            arguments, unknown = self._find_decoder(call.call).decode(bytes(call.arguments))
+            ignored += tuple(f"arguments.{path}" for path in unknown)
+            if isinstance(arguments, MonitorFilter):
+                if ignored:  # the stream has no reply that could name them
+                    log.warning("ignoring unknown fields of a request to monitor flows: %.500r", ignored)
+                return arguments
             with span(call.call, parent=call.traceparent):
-                return Reply(ok=await self._dispatch_call(call))
+                return Reply(ok=await self._calls[call.call][1](arguments), ignored=ignored)
         except msgspec.DecodeError as error:
-            return Reply(problem=decode_problem(error))
+            problem = decode_problem(error)
         except Refused as refused:
-            return Reply(problem=refused.problem)
+            problem = refused.problem
         except Unavailable as error:
-            return Reply(problem=Problem(ProblemCode.UNAVAILABLE, str(error)))
+            problem = Problem(ProblemCode.UNAVAILABLE, str(error))
         except Exception as error:  # one bad request must not end the agent
             log.exception("failed to handle an API request")
-            return Reply(problem=Problem(ProblemCode.INTERNAL, f"{type(error).__name__}: {error}"))
+            problem = Problem(ProblemCode.INTERNAL, f"{type(error).__name__}: {error}")
+        return Reply(problem=problem, ignored=ignored)
 
-    async def _dispatch_call(self, call: Call) -> Any:
-        if call.call not in self._calls:
-            raise Refused(Problem(ProblemCode.INVALID, f"unknown call {call.call!r}", "call", call.call))
-        decoder, response = self._calls[call.call]
-        return await response(decoder.decode(call.arguments))
+    def _find_decoder(self, call: str) -> RequestDecoder[Any]:
+        if call == "monitor":
+            return RequestDecoder(MonitorFilter)
+        if call not in self._calls:
+            raise Refused(Problem(ProblemCode.INVALID, f"unknown call {call!r}", "call", call))
+        return self._calls[call][0]
 
 
 def _encode_line(message: Any) -> bytes:

@@ -53,12 +53,12 @@ OPTIONAL_PERMISSION: Final = re.compile(
     r"\.flow\.[^.]+$|\.(announcements|conditions|podnames)\b|\.bgp-|\.fqdn-list$|\.ipam\.label$"
     r"|\.policy\.edits$|\.pods\.changed$|\.ipam\.encryption-status$|\.ipam\.summaries$"
     r"|\.policy\.secret-|\.secrets\.changed$|/policy-secrets/|/secrets-version$"
-    r"|\.mesh-probe$|\.ipam\.cordon$"
+    r"|\.mesh-probe$|\.ipam\.cordon$| \$SRV\."
 )
 """Permissions that format 2 lacked. They serve the setting ``flows``, BGP and L2 policies, service
 names, ``cilia fqdn list``, fresher pod names in flows, the labels of policy events, encryption,
-secrets, agents' summaries, the probes of an observer's ``cilia mesh check``, or Kubernetes, whose
-issuer updates the permissions itself.
+secrets, agents' summaries, the probes of an observer's ``cilia mesh check``, service discovery, or
+Kubernetes, whose issuer updates the permissions itself.
 """
 ALARMS: Final = (
     "Traceback",

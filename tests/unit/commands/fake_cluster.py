@@ -118,7 +118,7 @@ class FakeBus:
         self._cluster = cluster
         self._listeners: list[tuple[str, Callable[[Any], Any]]] = []
 
-    call, call_node = Bus.call, Bus.call_node
+    call, call_node, read_reply = Bus.call, Bus.call_node, Bus.read_reply
 
     async def request(self, subject: str, message: Message, reply_type: type[Any], *, timeout: float) -> Any:
         service, call = subject.split(".")[-2:]

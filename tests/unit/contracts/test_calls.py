@@ -50,7 +50,7 @@ def test_every_shared_library_rpc_handler_has_an_rpc_declaration():
 
 
 def test_no_rpc_or_state_table_is_declared_twice():
-    counts = Counter((getattr(each, "component", "table"), each.name) for each, _, _ in read_declarations())
+    counts = Counter((getattr(each, "component", type(each)), each.name) for each, _, _ in read_declarations())
     assert [name for name, count in counts.items() if count > 1] == []
 
 

@@ -7,11 +7,11 @@ A subscription expires unless the client renews it.
 import asyncio
 import logging
 import time
+from collections import deque
 from collections.abc import Callable, Sequence
 from functools import cache
 from typing import Final
 
-import msgspec
 from nats.aio.msg import Msg
 
 from cilia.bus import Bus
@@ -19,7 +19,9 @@ from cilia.concurrency.notify import Wakeup
 from cilia.concurrency.time_slice import Steps
 from cilia.contracts.flow_events import AgentRun, Flow, FlowBatch, ObserveFlows
 from cilia.contracts.ids import NodeName
+from cilia.errors import Refused
 from cilia.flows.selection import size_problem
+from cilia.rpc.decoding import RequestDecoder
 from services.agent.monitoring.flows.stream import Stream
 
 log = logging.getLogger(__name__)
@@ -69,15 +71,23 @@ class Observers:
 
     async def run(self) -> None:
         """Receive subscription requests until cancelled."""
-        decoder = msgspec.json.Decoder(ObserveFlows)
+        decoder, logged = RequestDecoder(ObserveFlows), deque[str](maxlen=MAX_STREAMS)
+
+        def warn_once(text: str) -> None:  # an observer repeats its request every second
+            if text not in logged:
+                logged.append(text)
+                log.warning("%s", text)
 
         async def deliver(message: Msg) -> None:
             try:
                 if len(message.data) > MAX_BYTES:
                     raise ValueError(f"the request is too large ({len(message.data)} bytes)")
-                self.subscribe(decoder.decode(message.data))
-            except (msgspec.DecodeError, ValueError) as error:
-                log.warning("ignoring an invalid request to observe flows: %s", error)
+                wanted, ignored = decoder.decode(message.data)
+                if ignored:
+                    warn_once(f"ignoring unknown fields of a request to observe flows: {ignored!r:.500}")
+                self.subscribe(wanted)
+            except (Refused, ValueError) as error:
+                warn_once(f"ignoring an invalid request to observe flows: {error!s:.500}")
 
         self._bus.on_reconnect(self._report_positions)
         async with self._bus.subscribed(self._bus.subjects.observe(), deliver):
