@@ -112,6 +112,14 @@ class GrowBlocks(NodeMessage, frozen=True):
     """
 
 
+class ClaimSubnet(NodeMessage, frozen=True):
+    """``ipam.subnet``: grant the node a Docker network's IPv4 subnet as one block. Idempotent."""
+
+    node: NodeName
+    incarnation: Incarnation
+    cidr: str
+
+
 class Granted(Message, frozen=True):
     """Response to ``ipam.grow``."""
 
@@ -201,6 +209,7 @@ class PoolUsages(Message, frozen=True):
 IPAM_REGISTER = Call("ipam", "register", RegisterNode, Registered)
 IPAM_HEARTBEAT = Call("ipam", "heartbeat", Heartbeat, Empty)
 IPAM_GROW = Call("ipam", "grow", GrowBlocks, Granted)
+IPAM_SUBNET = Call("ipam", "subnet", ClaimSubnet, Granted)
 IPAM_SHRINK = Call("ipam", "shrink", ShrinkBlocks, Revised)
 IPAM_ADDRESSES = Call("ipam", "addresses", TellAddresses, Revised)
 IPAM_UNREGISTER = Call("ipam", "unregister", UnregisterNode, Revised, KUBERNETES)

@@ -15,6 +15,8 @@ FAMILY_POOLS: Final = {4: "ipam.cilium.io/ipv4-pool", 6: "ipam.cilium.io/ipv6-po
 REQUIRE_MATCH: Final = "ipam.cilium.io/require-pool-match"
 ANNOTATIONS: Final = (IP_POOL, *FAMILY_POOLS.values(), REQUIRE_MATCH)
 MAX_NAME_LENGTH: Final = 253
+SUBNET_PREFIX: Final = "docker_"
+"""Starts the name of the pool of a Docker network's subnet. No object can have such a name."""
 
 
 class PodPoolSpec(Spec, frozen=True, kw_only=True):

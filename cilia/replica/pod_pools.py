@@ -18,7 +18,7 @@ from cilia.contracts.tables import Pool, PoolBinding
 from cilia.net.spans import Span, family_of, int_to_ip
 
 IPV6_SUFFIX: Final = "_v6"
-"""Follows an object's name in the key of its IPv6 row. No other pool's name has an underscore."""
+"""Follows an object's name in the key of its IPv6 row. An object's name has no underscore."""
 
 
 class PoolConflict(Exception):
@@ -76,12 +76,13 @@ class AddressSpace:
             reason = f"is a pool in the ipam component's settings, with {networks}; use those values or another name"
             raise PoolConflict("metadata.name", key, reason)
         if old is None or (old.cidrs, old.block_prefix) != (family.cidrs, family.block_prefix):
-            self._check_vacant(key, family, f"{field}.cidrs")
+            self.check_vacant(key, family, f"{field}.cidrs")
             if old:
                 self._check_blocks_stay(old, family, field)
         return key, replace(family, binding=binding)
 
-    def _check_vacant(self, key: str, family: Pool, field: str) -> None:
+    def check_vacant(self, key: str, family: Pool, field: str) -> None:
+        """Raise PoolConflict if the pool with this key would overlap addresses that are in use."""
         spans = {cidr: Span.of(cidr) for cidr in family.cidrs}
         for user, used in self._address_users(key):
             for cidr, span in spans.items():

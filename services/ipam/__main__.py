@@ -9,7 +9,7 @@ from functools import partial
 from random import Random
 from typing import NoReturn
 
-from cilia.contracts.ipam import IPAM_GROW
+from cilia.contracts.ipam import IPAM_GROW, IPAM_SUBNET
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import NODES, POOLS, STALE_NODES
 from cilia.diagnostics.metrics import Metrics
@@ -58,7 +58,7 @@ async def run(config: Config) -> None:
         informer = Informer(resources.mirror, cache.prefixes, cache, tables, cache.live_rows)
         removal = NodeRemover(etcd, keys, cache, Random())
         grants = BlockAllocator(etcd, keys, cache, Random(), lambda: resources.mirror.barrier.is_rebuilt)
-        requests = Requests(grants, removal, config.stale_seconds, encryption.recovery)
+        requests = Requests(grants, removal, config.stale_seconds, encryption.recovery, config.docker_subnets)
         heartbeats = Heartbeats(
             bus=bus,
             etcd=etcd,
@@ -92,7 +92,7 @@ async def run(config: Config) -> None:
             },
             ready=informer.ready,
             metrics=metrics,
-            withheld=(IPAM_GROW,),
+            withheld=(IPAM_GROW, IPAM_SUBNET),
             awaited=coordinator.awaited,
             agent_builds=heartbeats.agent_builds,
         )

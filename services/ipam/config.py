@@ -1,5 +1,6 @@
 """Settings of the ipam component: pod address pools, node timeouts and encryption."""
 
+from ipaddress import IPv4Network
 from typing import ClassVar, Literal
 
 from cilia.contracts.encryption import DEFAULT_PORT
@@ -22,6 +23,11 @@ class Config(ReplicaConfig, frozen=True, kw_only=True):
     """Addresses or networks in the pools that a pod gets only if it requests such an address."""
     excluded: tuple[str, ...] = ()
     """Addresses or networks in the pools that are never given to a pod."""
+    docker_subnets: tuple[str, ...] = ()
+    """IPv4 networks within which Docker networks may have subnets. Any node can claim such a
+    subnet, and then receives the pods' traffic to it. Leave out the ClusterIP range, and external
+    networks that pods need.
+    """
     stale_seconds: float = 30.0
     """Time without a heartbeat from its agent after which a node is marked stale. A stale node
     keeps its blocks and endpoints.
@@ -49,6 +55,11 @@ class Config(ReplicaConfig, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         ReplicaConfig.__post_init__(self)
         self.require_positive("stale_seconds")
+        for cidr in self.docker_subnets:
+            try:
+                IPv4Network(cidr)
+            except ValueError as error:
+                raise BadConfig("docker_subnets", cidr, reason=f"must be an IPv4 network: {error}") from error
         if not 0 < self.wireguard_port < 0xFFFF:
             raise BadConfig("wireguard_port", self.wireguard_port, reason="must be 1 to 65534")
         for port in self.encryption_exempt_ports:

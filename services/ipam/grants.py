@@ -20,8 +20,9 @@ import msgspec
 
 from cilia.concurrency.backoff import Backoff
 from cilia.contracts.ids import Incarnation, NodeName, Revision, history_of
-from cilia.contracts.ipam import Granted, GrowBlocks, RegisterNode
+from cilia.contracts.ipam import ClaimSubnet, Granted, GrowBlocks, RegisterNode
 from cilia.contracts.keys import Block, FormerGrant, Keys
+from cilia.contracts.pod_pools import SUBNET_PREFIX
 from cilia.contracts.tables import Endpoint, Node
 from cilia.errors import NotRegistered, TooContended
 from cilia.kvstore import Compare, Etcd, Txn, absent, delete, get, put, unchanged, unchanged_prefix, value_is
@@ -41,6 +42,7 @@ from services.ipam.errors import (
     WrongFamily,
 )
 from services.ipam.pools import AddressPool, check_assigned, choose_block
+from services.ipam.subnets import subnet_pool
 
 T = TypeVar("T")
 ATTEMPTS: Final = 20
@@ -133,6 +135,42 @@ class BlockAllocator:
             return None if revision is None else Granted(cidr, revision)
 
         return await self._retry(node, attempt, f"allocate another block to node {node}")
+
+    async def grant_subnet(self, request: ClaimSubnet, allowed: Sequence[str]) -> Granted:
+        """Grant a node the subnet of a Docker network (:mod:`~.subnets`).
+
+        Raises:
+            BadField: The subnet is not within ``allowed``, or is in use.
+            NotRegistered, TooContended, Unavailable: See :meth:`grant_block`.
+        """
+        keys, node, cidr = self.keys, request.node, request.cidr
+
+        async def attempt(found: Registration | None) -> Granted | None:
+            if found is None or found.incarnation != request.incarnation:
+                raise NotRegistered(node, request.incarnation)
+            pool = subnet_pool(self.cache, found.row, cidr, allowed)
+            if cidr in found.row.pod_cidrs:
+                return Granted(cidr, found.revision)
+            row, block = (
+                msgspec.structs.replace(found.row, pod_cidrs=(*found.row.pod_cidrs, cidr)),
+                keys.block(pool.name, cidr),
+            )
+            compare = [unchanged(keys.node(node), found.revision), absent(block)]
+            compare += [unchanged_prefix(each, self.cache.revision) for each in (keys.pools, keys.remotes)]
+            rows = {
+                keys.pool(pool.name): pool.row,
+                block: Block(cidr, node, pool.name, time.time_ns()),
+                keys.node(node): row,
+                keys.former_grant(node): FormerGrant(row.pod_cidrs),
+            }
+            writes = [put(key, msgspec.json.encode(value)) for key, value in rows.items()]
+            if (outcome := await self.etcd.txn(Txn(compare, writes))).succeeded:
+                return Granted(cidr, Revision(outcome.revision))
+            if (owner := self.cache.block_owner(cidr)) and owner != node:
+                raise BadField("subnet", cidr, f"a Docker network on node {owner} has it; choose another subnet")
+            return None
+
+        return await self._retry(node, attempt, f"allocate subnet {cidr} to node {node}")
 
     async def store_addresses(self, node: NodeName, incarnation: Incarnation, addresses: tuple[str, ...]) -> Revision:
         """Store the addresses of a node's devices. An unchanged row is not written.
@@ -271,6 +309,11 @@ class BlockAllocator:
             put(self.keys.former_grant(row.name), msgspec.json.encode(FormerGrant(row.pod_cidrs))),
             *(put(key, self._block_value(cidr, row.name)) for cidr, key in blocks.items()),
             *(delete(self.cache.block_key(cidr)) for cidr in returned),
+            *(
+                delete(self.keys.pool(name))
+                for name in map(self.cache.require_pool_of, returned)
+                if name.startswith(SUBNET_PREFIX)
+            ),
         ]
         outcome = await self.etcd.txn(Txn(compare, ops, [get(key) for key in blocks.values()]))
         if outcome.succeeded:

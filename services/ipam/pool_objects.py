@@ -39,9 +39,8 @@ class PoolObjectSync:
 
     async def step(self) -> float | None:
         """Write the pools of one object; return the seconds after which another step is due."""
-        rows, objects = {name: pool.row for name, pool in self._cache.pools.items()}, self._cache.pool_objects
-        space = AddressSpace(rows, cache(lambda: list(self._node_ranges())), self._cache.remotes.values())
-        bindings = [row.binding for row in rows.values() if row.binding]
+        space, objects = address_space(self._cache), self._cache.pool_objects
+        bindings = [row.binding for row in space.pools.values() if row.binding]
         conflicts = {}
         for name in sorted({*objects, *(each.name for each in bindings)}):
             if name in objects and objects[name] is None:
@@ -71,7 +70,14 @@ class PoolObjectSync:
         ]
         await self._etcd.txn(Txn(conditions, writes))
 
-    def _node_ranges(self) -> Iterator[tuple[str, Span]]:
-        yield from ((block.node, Span.of(block.cidr)) for block in self._cache.blocks)
-        for node in self._cache.nodes.values():
-            yield from ((node.name, Span.of(each)) for each in (node.ipv4, node.ipv6, *node.addresses) if each)
+
+def address_space(state: IpamCache) -> AddressSpace:
+    """Return the addresses that pools, nodes and remote clusters use."""
+    rows = {name: pool.row for name, pool in state.pools.items()}
+    return AddressSpace(rows, cache(lambda: list(_node_ranges(state))), state.remotes.values())
+
+
+def _node_ranges(state: IpamCache) -> Iterator[tuple[str, Span]]:
+    yield from ((block.node, Span.of(block.cidr)) for block in state.blocks)
+    for node in state.nodes.values():
+        yield from ((node.name, Span.of(each)) for each in (node.ipv4, node.ipv6, *node.addresses) if each)

@@ -44,6 +44,7 @@ class Requests:
     removal: NodeRemover
     stale_seconds: float
     recovery: Recovery | None = None
+    docker_subnets: tuple[str, ...] = ()
 
     @property
     def calls(self) -> Calls:
@@ -51,6 +52,7 @@ class Requests:
         return {
             **ipam.IPAM_REGISTER.handled_by(self.register),
             **ipam.IPAM_GROW.handled_by(self.grant_block),
+            **ipam.IPAM_SUBNET.handled_by(self.grant_subnet),
             **ipam.IPAM_ADDRESSES.handled_by(self.store_addresses),
             **ipam.IPAM_SHRINK.handled_by(self.release_block),
             **ipam.IPAM_UNREGISTER.handled_by(self.unregister),
@@ -101,6 +103,11 @@ class Requests:
         if request.address:
             _check_address("address", request.address)
         return await self.grants.grant_block(request)
+
+    async def grant_subnet(self, request: ipam.ClaimSubnet) -> Granted:
+        """Grant the subnet of a Docker network."""
+        _check_name("node", request.node)
+        return await self.grants.grant_subnet(request, self.docker_subnets)
 
     async def store_addresses(self, request: TellAddresses) -> Revised:
         """Store the addresses of a node's devices."""

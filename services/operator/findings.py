@@ -35,6 +35,8 @@ def pool_warnings(usages: Iterable[PoolUsage], share: float) -> Found:
     """Return warnings for pools that are over ``share`` allocated, or will be full within a day."""
     found = {}
     for usage in usages:
+        if usage.pool.binding and usage.pool.binding.is_retired:
+            continue  # no node needs another block of it
         if usage.granted >= usage.blocks:
             outlook = "the pool is full; add a network to it (the setting 'pools' of ipam)"
         elif usage.granted > share * usage.blocks:

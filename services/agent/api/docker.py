@@ -41,6 +41,8 @@ class DockerSubsystem(Subsystem):
         return {
             **docker.AGENT_DOCKER_ADDRESSES.handled_by(with_api_errors(self._get_free_addresses)),
             **docker.AGENT_DOCKER_REPORT.handled_by(self._store_report),
+            **docker.AGENT_DOCKER_STATE.handled_by(self._get_report),
+            **docker.AGENT_DOCKER_SUBNETS.handled_by(with_api_errors(self._change_subnets)),
             **docker.AGENT_DOCKER_RESOLVER.handled_by(with_api_errors(self._get_resolver)),
         }
 
@@ -70,4 +72,15 @@ class DockerSubsystem(Subsystem):
 
     async def _store_report(self, report: DockerReport) -> Empty:
         self._report, self._reported_at = report, self._clock()
+        return Empty()
+
+    async def _get_report(self, _: Empty) -> DockerReport:
+        is_current = self._clock() - self._reported_at <= REPORT_TIMEOUT_SECONDS
+        return self._report if is_current else DockerReport(self._report.containers, self.problems())
+
+    async def _change_subnets(self, request: docker.ChangeSubnets) -> Empty:
+        if request.release_except is not None:
+            await self._node.registration.release_subnets((*request.claim, *request.release_except))
+        for cidr in request.claim:
+            await self._node.registration.claim_subnet(cidr)
         return Empty()

@@ -22,6 +22,7 @@ from operator import itemgetter
 from typing import Final, NamedTuple
 
 from cilia.contracts.labels import POOLS
+from cilia.contracts.pod_pools import SUBNET_PREFIX
 from cilia.contracts.tables import Pool
 from services.agent.errors import AddressTaken, BadField, PoolExhausted, UnknownBlock
 
@@ -276,6 +277,11 @@ class AddressPool:
             for (version, name), pool in self._pools.items()
         )
         return next((str(block) for block in found if block is not None), None)
+
+    def subnets(self) -> dict[str, bool]:
+        """Return the blocks that are subnets of Docker networks, and whether each is in use."""
+        found = (block for block in self._blocks if self._pool_of(block).startswith(SUBNET_PREFIX))
+        return {str(block): any(_contains(block, each) for each in (*self._used, *self.gateways)) for block in found}
 
     def is_lost(self, addresses: Addresses) -> bool:
         """Return True if one of a pod's addresses is outside the node's blocks, or is the

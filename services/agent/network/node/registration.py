@@ -8,7 +8,7 @@ again, but may have lost an address block.
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Container
 from pathlib import Path
 from typing import Final
 
@@ -245,6 +245,33 @@ class Registration:
                 if self._leaving and self.is_registered:
                     await self._return_block(self._leaving)
 
+    async def claim_subnet(self, cidr: str) -> None:
+        """Get the subnet of a Docker network as a block, unless the node has it.
+
+        Raises:
+            Refused, Unavailable, PoolExhausted: ipam did not grant it.
+        """
+        async with self._growing:
+            if cidr in self._pool.subnets():
+                return
+            if not self.is_registered:
+                raise Unavailable("ipam", f"the node is not registered ({self.last_error})")
+            if self._membership.own.assigned:
+                raise AddressTaken(cidr, "the node is limited to its podCIDRs")
+            request = ipam.ClaimSubnet(self.node, self._membership.incarnation, cidr)
+            await self._bus.call(ipam.IPAM_SUBNET, request, timeout=REQUEST_TIMEOUT_SECONDS)
+            if self._leaving == cidr:
+                self._leaving = ""
+            await self._adopt_block(cidr)
+
+    async def release_subnets(self, kept: Container[str]) -> None:
+        """Return the unused subnets that are not ``kept``. :meth:`return_blocks` retries."""
+        async with self._growing:
+            for cidr in self._pool.subnets():
+                if not self._leaving and cidr not in kept and not self._pool.subnets().get(cidr, True):
+                    self._leaving = cidr
+                    await self._return_block(cidr)
+
     async def _return_block(self, cidr: str) -> None:
         """Return a block. If ipam does not respond, the block stays unused until a retry."""
         self._pool.drop_block(cidr)
@@ -285,8 +312,11 @@ class Registration:
                 self._pool.used,
                 "the node was removed from the cluster during the request; try again",
             )
-        await self._wait_for_pool(granted.cidr)
-        self._pool.add_block(granted.cidr)
+        await self._adopt_block(granted.cidr)
+
+    async def _adopt_block(self, cidr: str) -> None:
+        await self._wait_for_pool(cidr)
+        self._pool.add_block(cidr)
         self._changes += 1
         await self._save_membership()
 
