@@ -192,6 +192,7 @@ class EndpointFlag(IntEnum):
 
     AUDIT = 1
     QUEUED = 2
+    PROXY_ARP = 4
     MAC_LEARNT = 240
 
 

@@ -272,6 +272,8 @@ class LocalEndpoint(Message, frozen=True):
     """Nodes that have yet to confirm the pod. Its traffic with their pods is dropped."""
     is_held_for_all: bool = False
     """Its traffic with the pods of all other nodes is dropped, as while its node rejoins."""
+    segment: str = ""
+    """The Docker network of this link; empty if the network driver did not connect it."""
 
 
 class LocalEndpoints(Message, frozen=True):

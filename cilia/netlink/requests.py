@@ -26,7 +26,7 @@ IFA_F_NODAD: Final = 2
 NDA_DST, NDA_LLADDR = 1, 2
 NETNSA_NSID, NETNSA_FD = 1, 3
 NUD_PERMANENT: Final = 0x80
-RTA_DST, RTA_OIF, RTA_GATEWAY = 1, 4, 5
+RTA_DST, RTA_OIF, RTA_GATEWAY, RTA_PRIORITY = 1, 4, 5, 6
 RT_TABLE_MAIN: Final = 254
 RT_TABLE_LOCAL: Final = 255
 RTPROT_STATIC: Final = 4
@@ -147,10 +147,11 @@ def set_host_route(ifindex: int, address: str) -> Request:
     return Request(RTM_NEWROUTE, _REPLACE_FLAGS, head + attribute(RTA_DST, parsed.packed) + _oif(ifindex))
 
 
-def add_default_route(ifindex: int, gateway: str, table: int = RT_TABLE_MAIN) -> Request:
+def add_default_route(ifindex: int, gateway: str, table: int = RT_TABLE_MAIN, *, metric: int = 0) -> Request:
     """Add a default route with the flag ``onlink``, so that the gateway may have any address."""
     parsed = ip_address(gateway)
     head = _ROUTE.pack(_family(parsed), 0, 0, 0, table, RTPROT_STATIC, RT_SCOPE_UNIVERSE, RTN_UNICAST, RTNH_F_ONLINK)
+    head += attribute(RTA_PRIORITY, _u32(metric)) if metric else b""
     return Request(RTM_NEWROUTE, _CREATE_FLAGS, head + attribute(RTA_GATEWAY, parsed.packed) + _oif(ifindex))
 
 

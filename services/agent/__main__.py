@@ -50,6 +50,7 @@ from services.agent.network.routes.subsystem import RouteSubsystem
 from services.agent.pods.cni.deletions import SavedDeletions
 from services.agent.pods.cni.subsystem import CniSubsystem
 from services.agent.pods.endpoint.absent_nodes import AbsentNodeSubsystem
+from services.agent.pods.endpoint.multihoming import MultihomingSubsystem
 from services.agent.pods.endpoint.rejoining import RejoiningSubsystem
 from services.agent.pods.endpoint.subsystem import EndpointSubsystem, PodStore
 from services.agent.pods.workloads.redirects import Redirects
@@ -139,6 +140,7 @@ async def open_subsystems(
         add(feature)
     add(EnrolmentSubsystem(config))
     add(open_names(config, node, lb, endpoints))
+    add(MultihomingSubsystem(pods, endpoints.lifecycle.record_interface, kernel.links.run))
     add(DockerSubsystem(node, pods, config.names))
     datapath = Datapath(config, kernel, ipcache, routes.reconciler, mesh.follower, pods)
     encryption = add(EncryptionSubsystem(config, kernel, node, datapath))

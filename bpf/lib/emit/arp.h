@@ -17,6 +17,7 @@
 #include "lib/lookup/locate.h"
 #include "lib/parse/cursor.h"
 #include "maps/address.h"
+#include "maps/endpoint.h"
 
 #define ARP_ETHERNET 1
 #define ARP_REQUEST  1
@@ -90,6 +91,18 @@ static __noinline int handle_arp_reply(struct __sk_buff *ctx)
 	return TC_ACT_OK;
 }
 
+/* Return true if an ARP request's sender gets the gateway's MAC address for every target. Docker
+ * gives a container an on-link subnet, and needs another gateway address for each of its links. */
+static __noinline bool has_proxy_arp(struct __sk_buff *ctx, __be32 sender)
+{
+	const struct endpoint *pod;
+	struct endpoint_key key;
+
+	map_ipv4(&key.address, sender);
+	pod = bpf_map_lookup_elem(&cilia_endpoints, &key);
+	return pod && pod->ifindex == ctx->ifindex && pod->flags & ENDPOINT_PROXY_ARP;
+}
+
 /* Reply to a pod's ARP request for the gateway, or check the pod's own ARP reply and pass it to the
  * host; returns a verdict. */
 static __always_inline int handle_arp(struct __sk_buff *ctx)
@@ -103,7 +116,7 @@ static __always_inline int handle_arp(struct __sk_buff *ctx)
 	if (arp->operation == bpf_htons(ARP_REPLY) || arp->sender == arp->target)
 		return handle_arp_reply(ctx);
 	map_ipv4(&target, arp->target);
-	if (!is_gateway(&target))
+	if (!is_gateway(&target) && !has_proxy_arp(ctx, arp->sender))
 		return -DROP_UNKNOWN_TARGET;
 	turn_into_reply(arp);
 	return bpf_redirect(ctx->ifindex, 0);

@@ -1,6 +1,10 @@
 """Handles requests to the agent's API (cilia.contracts.agent), from its unix socket or NATS."""
 
 import asyncio
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+from msgspec.structs import replace
 
 from cilia.contracts import agent
 from cilia.contracts.agent import (
@@ -42,6 +46,8 @@ from services.agent.pods.endpoint.stages import state_of
 from services.agent.pods.endpoint.store import Pod
 from services.agent.pods.endpoint.subsystem import EndpointSubsystem
 from services.agent.security.policy.reconciler import PolicyReconciler
+
+C = TypeVar("C", RelabelEndpoint, LabelEndpoint, AuditEndpoint)
 
 
 class Api:
@@ -110,13 +116,20 @@ class Api:
         return Empty()
 
     async def _relabel(self, request: RelabelEndpoint) -> LocalEndpoint:
-        return self._describe_endpoint(await self._lifecycle.relabel(request))
+        return await self._change_container(self._lifecycle.relabel, request)
 
     async def _patch_labels(self, request: LabelEndpoint) -> LocalEndpoint:
-        return self._describe_endpoint(await self._lifecycle.update_labels(request))
+        return await self._change_container(self._lifecycle.update_labels, request)
 
     async def _set_audit_mode(self, request: AuditEndpoint) -> LocalEndpoint:
-        return self._describe_endpoint(await self._lifecycle.set_audit_mode(request))
+        return await self._change_container(self._lifecycle.set_audit_mode, request)
+
+    async def _change_container(self, change: Callable[[C], Awaitable[Pod]], request: C) -> LocalEndpoint:
+        """Change an endpoint, and those of the same container on its other Docker networks."""
+        pod = await change(request)
+        for sibling in self._endpoints.siblings_of(pod):
+            await change(replace(request, endpoint=EndpointReference(sibling.id)))
+        return self._describe_endpoint(pod)
 
     async def _republish(self, request: EndpointReference) -> Empty:
         await self._lifecycle.republish(request.id)
@@ -215,6 +228,7 @@ class Api:
             known_everywhere=unaware is None and not self._holds.is_held_for_all(pod.id),
             unaware_nodes=unaware or (),
             owner=pod.owner,
+            segment=pod.segment,
             attachment=pod.attachment,
             is_blocked=pod.is_blocked,
             policy_problem=str(self._policy.refused.get(pod.identity, "")),

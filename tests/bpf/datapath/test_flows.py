@@ -5,7 +5,7 @@ from scapy.layers.inet import ICMP, TCP
 from scapy.layers.l2 import ARP, Ether
 from scapy.layers.sctp import SCTP
 
-from cilia.abi.enums import DropReason, EventKind, Hook
+from cilia.abi.enums import DropReason, EndpointFlag, EventKind, Hook
 from cilia.abi.structs import Event
 from laboratory.datapath.packets import arp, echo, error, sent, tcp, udp
 from laboratory.datapath.rig import (
@@ -200,6 +200,13 @@ def test_packet_to_local_pod_ip_without_endpoint_is_dropped(here: Node) -> None:
     here.locate("10.1.0.50", 1007)
     gone = Pod("10.1.0.50", 1007)
     assert_dropped(here, "from_pod", tcp(A, gone), "lxc1", DropReason.NO_ENDPOINT)
+
+
+def test_datapath_replies_to_arp_for_any_address_only_on_the_link_with_proxy_arp(here: Node) -> None:
+    here.add_pod(A, flags=EndpointFlag.PROXY_ARP)
+    reply = Ether(here.run("from_pod", arp("10.1.0.77"), "lxc1").packet)[ARP]
+    assert (reply.op, reply.psrc, reply.hwsrc) == (2, "10.1.0.77", GATEWAY_MAC.hex(":"))
+    assert here.run("from_pod", arp("10.1.0.77"), "lxc2").retval != TC_ACT_REDIRECT
 
 
 def test_datapath_replies_to_arp_for_gateway(here: Node) -> None:

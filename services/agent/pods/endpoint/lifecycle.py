@@ -219,6 +219,14 @@ class EndpointLifecycle:
                     self._parts.renew_flows(address)
             return pod
 
+    async def record_interface(self, endpoint: EndpointId, name: str) -> None:
+        """Store the name that Docker gave to a pod's device, so that a recreated link keeps it."""
+        if pod := self._parts.endpoints.get(endpoint):
+            async with self._locks.hold(pod.key):
+                if pod := self._parts.endpoints.get(endpoint):
+                    with suppress(AgentError):  # status reports a record that cannot be written
+                        self.save_record(replace(pod, interface=name))
+
     async def republish(self, endpoint: EndpointId) -> bool:
         """Publish a pod's row again, under the node's current registration.
 

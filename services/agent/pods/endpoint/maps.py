@@ -45,6 +45,7 @@ class EndpointMap:
         """
         mac = bytes.fromhex(pod.mac.replace(":", ""))
         flags = (EndpointFlag.AUDIT if pod.audit else 0) | (EndpointFlag.QUEUED if pod.ingress_rate else 0)
+        flags |= EndpointFlag.PROXY_ARP if pod.segment else 0
         value = EndpointValue(pod.ifindex, pod.identity, pod.id, slot, mac, flags)
         for address in pod.address_ints:
             self.put(address, value)

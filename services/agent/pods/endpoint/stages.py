@@ -172,7 +172,8 @@ def check_repeated_create(pod: Pod, request: CreateEndpoint) -> None:
     """
     if pod.disconnecting:
         raise Unavailable("identity", f"the previous endpoint {pod.full_name} is still being removed")
-    if pod.netns != request.netns or pod.interface != request.interface or pod.uid != request.uid:
+    is_other_device = pod.interface != request.interface and not request.membership  # Docker names its devices
+    if pod.netns != request.netns or is_other_device or pod.uid != request.uid:
         raise NameTaken(pod.key, pod.netns)
     if not set(request.addresses) <= set(pod.addresses):
         raise EndpointConflict(pod.key, "addresses", ",".join(filter(None, pod.addresses)))
@@ -200,4 +201,5 @@ def desired_link(pod: Pod, mtu_bytes: int, staging_netns: str = "") -> PodLink:
         ingress_rate=pod.ingress_rate,
         egress_rate=pod.egress_rate,
         staging_netns=staging_netns,
+        route_metric=pod.id if pod.segment else 0,
     )

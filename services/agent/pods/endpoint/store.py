@@ -90,6 +90,11 @@ class Pod(Struct, frozen=True, kw_only=True):
         return tuple(ip_to_int(address) for address in self.addresses if address)
 
     @property
+    def segment(self) -> str:
+        """The Docker network of the pod's link; empty if there is none."""
+        return self.membership.attached if self.membership else ""
+
+    @property
     def full_name(self) -> str:
         """``namespace/name``."""
         return f"{self.namespace}/{self.name}"
@@ -151,6 +156,11 @@ class Endpoints:
         if pod is None:
             raise UnknownEndpoint(field, value)
         return pod
+
+    def siblings_of(self, pod: Pod) -> list[Pod]:
+        """Return the endpoints of the same container on its other Docker networks."""
+        linked = (each for each in self._pods.values() if each.segment and not each.disconnecting)
+        return [each for each in linked if each.netns == pod.netns and each.id != pod.id]
 
     def with_identity(self, identity: Identity) -> tuple[Pod, ...]:
         """Return the pods of one identity."""

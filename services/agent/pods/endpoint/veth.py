@@ -74,6 +74,8 @@ class PodLink:
     """The pod's end does no neighbour discovery, so it sends no multicast reports either."""
     staging_netns: str = ""
     """If set, the pod's end is left unconfigured in this namespace, for Docker to move."""
+    route_metric: int = 0
+    """Metric of the default routes. Each link of a namespace needs its own."""
 
 
 class PodLinks:
@@ -171,7 +173,8 @@ class PodLinks:
             pod_index = ifindex(link.interface)
             _prepare_ipv6(link)
         _send_batch(pod, "configuration", link.interface, link.netns, _pod_side_requests(link, pod_index))
-        if errno.EEXIST in (errors := pod.call_many([add_default_route(pod_index, each) for _, each in link.gateways])):
+        routes = [add_default_route(pod_index, each, metric=link.route_metric) for _, each in link.gateways]
+        if errno.EEXIST in (errors := pod.call_many(routes)):
             raise DefaultRouteTaken(link.interface, link.netns)
         _raise_first_error(errors, "default route", link.interface, link.netns)
         with inside(link.netns):
