@@ -67,8 +67,8 @@ class Realised(Message, frozen=True):
 
 
 class ConfirmingNodes(Realised, frozen=True):
-    """Response to ``policy.known`` with ``list_confirming``. From ``revision`` on, resolved policy
-    includes the identity.
+    """Response to ``policy.known``. With ``list_confirming``, it lists nodes, and resolved policy
+    includes the identity from ``revision`` on.
     """
 
     confirming: tuple[NodeName, ...] = ()
@@ -93,6 +93,6 @@ class Acknowledgement(Message, frozen=True):
 
 
 POLICY_WAIT = Call("policy", "wait", WaitRealised, Realised, KUBERNETES | OBSERVERS)
-POLICY_KNOWN = Call("policy", "known", WaitKnown, Realised, AGENTS | COMPONENTS | OBSERVERS)
+POLICY_KNOWN = Call("policy", "known", WaitKnown, ConfirmingNodes, AGENTS | COMPONENTS | OBSERVERS)
 LOADBALANCER_WAIT = Call("loadbalancer", "wait", WaitRealised, Realised, OBSERVERS)
 """Wait until all nodes have programmed a revision; 0 means all that etcd holds, including pods."""

@@ -13,6 +13,7 @@ from cilia.bus import BusConfig, connect_bus
 from cilia.contracts.catalog import all_calls
 from cilia.contracts.messages import Empty
 from cilia.contracts.permissions import Permissions, is_inbox
+from cilia.contracts.watches import Watch
 from cilia.localcluster.cluster import LocalCluster, hubble_with_history
 from cilia.localcluster.single_process import MERGED_COMPONENTS
 from cilia.pki.directory import NATS_CONFIG
@@ -101,13 +102,14 @@ async def exercise(cluster, bus):
     frontend = await asyncio.to_thread(cluster.pod, "node1", "shop", "frontend", {"app": "frontend"})
     db = await asyncio.to_thread(cluster.pod, "node2", "shop", "db", {"app": "db"})
     await bus.publish(bus.subjects.observe(), b'{"seconds": 60}')
+    await bus.publish(bus.subjects.observe(), b'{"seconds": 60, "name": "mine"}')
     await wait_until(lambda: reaches_icmp(frontend, db.ipv4))
     for command in COMMANDS.splitlines():
         await asyncio.to_thread(run_command, cluster, command)
     for call in all_calls():
         if call.request is Empty and call.component == "agent":
             await ask(bus, bus.subjects.node("node1", call.name))
-        elif call.request is Empty and call.component in MERGED_COMPONENTS:
+        elif call.request in (Empty, Watch) and call.component in MERGED_COMPONENTS:
             await ask(bus, bus.subjects.request(call.component, call.name))
     await asyncio.to_thread(cluster.restart, "agent/node2")
 
@@ -130,8 +132,15 @@ async def test_every_message_on_the_bus_matches_the_asyncapi_document(cluster, b
             errors.add(f"{message.subject} is not in the document")
     answered = {name for name, is_reply in seen if is_reply}
     print(f"{len(captured)} messages of {len(dict(seen))} operations, {len(answered)} with replies")
-    assert sorted(errors) == []
-    assert {"policy.apply", "identity.publish", "ipam.register", "agent.flows", "snapshot.nodes"} <= answered
+    assert not errors, "\n".join(sorted(errors))
+    assert {
+        "policy.apply",
+        "identity.publish",
+        "ipam.register",
+        "agent.flows",
+        "identity.watch-pods",
+        "snapshot.nodes",
+    } <= answered
     assert {"ack", "observe", "flow.stream", "events", "delta.endpoints"} <= dict(seen).keys()
     assert len(answered) >= 60
 

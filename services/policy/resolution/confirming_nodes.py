@@ -11,6 +11,8 @@ from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import Final
 
+from msgspec.structs import asdict
+
 from cilia.concurrency.time_slice import run_sliced
 from cilia.contracts.ids import NodeName
 from cilia.contracts.labels import BadLabel, Labels, parse_labels
@@ -55,7 +57,7 @@ class ConfirmingNodeFinder:
         self._replaced = deque[Spec](maxlen=MAX_REPLACED_SPECS)
         """Specs that are gone from etcd, but perhaps not from every node."""
 
-    async def list_or_wait(self, request: WaitKnown) -> Realised:
+    async def list_or_wait(self, request: WaitKnown) -> ConfirmingNodes:
         """Return the nodes that must confirm an identity, or wait until the nodes know it.
 
         Raises:
@@ -63,7 +65,7 @@ class ConfirmingNodeFinder:
             Unavailable: This replica did not reach the requested revision in time.
         """
         if not request.list_confirming:
-            return await self._wait_known(request)
+            return ConfirmingNodes(**asdict(await self._wait_known(request)))
         try:
             previous = [parse_labels(each) for each in request.previous_labels]
         except BadLabel as error:

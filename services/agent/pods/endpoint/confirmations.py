@@ -31,7 +31,7 @@ async def list_confirming_nodes(
     """
     request = WaitKnown(pod.identity, revision, 0.0, list_confirming=True, previous_labels=tuple(previous_labels))
     try:
-        return await bus.call(POLICY_KNOWN.decoded_as(ConfirmingNodes), request, timeout=LIST_SECONDS)
+        return await bus.call(POLICY_KNOWN, request, timeout=LIST_SECONDS)
     except (Refused, Unavailable) as error:
         log.info("failed to find the nodes whose policies restrict endpoint %s: %s", pod.full_name, error)
         return None
