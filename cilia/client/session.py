@@ -50,7 +50,8 @@ _MAX_PENDING: Final = 64
 def choose_endpoint(endpoints: Sequence[Endpoint], name: str) -> Endpoint:
     """Return the endpoint called ``namespace/name``, ``node/id``, or ``name`` in ``default``.
 
-    The name of a remote endpoint starts with ``cluster/``.
+    The name of a remote endpoint starts with ``cluster/``. A container on several Docker networks
+    has equivalent endpoints, of which the first is returned.
 
     Raises:
         Unknown, BadInput: No endpoint matches, or several do.
@@ -60,7 +61,7 @@ def choose_endpoint(endpoints: Sequence[Endpoint], name: str) -> Endpoint:
     found = [each for each in endpoints if wanted in (endpoint_name(each), f"{each.node}/{each.id}")]
     if not found:
         raise Unknown("endpoint", name.removeprefix("default/"), map(endpoint_name, endpoints))
-    if len(found) > 1:
+    if len({(each.node, each.identity, each.name) for each in found}) > 1:
         raise BadInput(name, f"ambiguous name; use one of: {', '.join(f'{one.node}/{one.id}' for one in found)}")
     return found[0]
 
