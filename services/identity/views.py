@@ -38,7 +38,7 @@ def make_views(
         )
 
     return (
-        View(WATCH_PODS, endpoints, describe_pod, key_text=_pod_key),
+        View(WATCH_PODS, endpoints, describe_pod, key_text=_pod_key, row_fields=("namespace", "name")),
         View(WATCH_IDENTITIES, identities, lambda key, row: IdentityItem(str(key), key, row.labels)),
     )
 

@@ -21,13 +21,13 @@ class ItemFilter:
 
     def __init__(self, call: Call[Watch, Any], request: Watch) -> None:
         supported = [field for field in FILTERS if field in get_args(call.reply)[0].__struct_fields__]
-        self._values = {field: value for field in FILTERS if (value := getattr(request, field))}
-        for field, value in self._values.items():
+        self.values = {field: value for field in FILTERS if (value := getattr(request, field))}
+        for field, value in self.values.items():
             if field not in supported:
                 text = f"{call.name} cannot filter by {field}, only by {', '.join(supported)}"
                 raise Refused(Problem(ProblemCode.INVALID, text, field, value))
         self.node = request.node
-        labels = self._values.pop("labels", "")
+        labels = self.values.pop("labels", "")
         try:
             self._selects = lru_cache(LabelSelector.parse(labels).selects) if labels else None
         except ValueError as error:
@@ -42,4 +42,4 @@ class ItemFilter:
         return self.matches(old) if getattr(old, "labels", ()) else self._has_values(old)
 
     def _has_values(self, item: Item) -> bool:
-        return all(getattr(item, field) == value for field, value in self._values.items())
+        return all(getattr(item, field) == value for field, value in self.values.items())

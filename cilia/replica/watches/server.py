@@ -53,7 +53,7 @@ class WatchServer:
 
     async def run(self) -> None:
         """Serve the calls until cancelled."""
-        resources, calls = self._resources, {}
+        resources, calls = self._resources, dict[str, Any]()
         for view in self._views:
             calls |= view.call.handled_by(partial(self.watch, view))
         concurrency = 2 * MAX_WATCHES  # the other half responds "busy"

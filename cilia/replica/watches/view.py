@@ -4,8 +4,9 @@ A page costs its own rows, and sorting the shards' names and the keys of the sha
 """
 
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from dataclasses import KW_ONLY, dataclass
+from itertools import islice
 from typing import Any, Final, Generic, TypeVar
 
 import msgspec
@@ -47,6 +48,7 @@ class View(Generic[K, V, T]):
     Attributes:
         describe: Returns the object of a row, or None for a row that clients do not see.
         key_text: Returns the object's key.
+        row_fields: Fields that rows and objects share, by which a list skips rows cheaply.
         joined: Tables with the same keys and sequence, which ``describe`` also reads.
         refresh: Updates a table that this process computes on request, with its own sequences.
     """
@@ -56,6 +58,7 @@ class View(Generic[K, V, T]):
     describe: Callable[[K, V], T | None]
     _: KW_ONLY
     key_text: Callable[[K], str] = str
+    row_fields: tuple[str, ...] = ()
     joined: tuple[TablePublisher[K, Any], ...] = ()
     refresh: Callable[[], Awaitable[None]] | None = None
     clock: Callable[[], float] = time.monotonic
@@ -91,7 +94,7 @@ class View(Generic[K, V, T]):
         log, time_slice = self.log, TimeSlice(self.clock)
         cursor = replace(cursor, epoch=log.epoch, began=cursor.began or log.sequence, seen=log.sequence)
         items, deleted, size, after = list[T](), list[str](), 0, cursor.after
-        for visits, (shard, text, key) in enumerate(self._keys_after(cursor, wanted.node)):
+        for visits, (shard, text, key) in enumerate(self._keys_after(cursor, wanted)):
             row = log.rows.get(shard, {}).get(key)
             item = None if row is None else self.describe(key, row)
             item = item if item and wanted.matches(item) else None
@@ -108,14 +111,23 @@ class View(Generic[K, V, T]):
         following = replace(cursor, since=cursor.began if more else log.sequence, began=0, after=("", ""))
         return Page(tuple(items), tuple(deleted), more, following)
 
-    def _keys_after(self, cursor: Cursor, node: str) -> Iterator[tuple[str, str, K]]:
+    def _keys_after(self, cursor: Cursor, wanted: ItemFilter) -> Iterator[tuple[str, str, K]]:
         """Yield the rest of a pass. Only pods have a node, which is also their shard."""
-        since, logs = cursor.since, self._logs
+        since, logs, node = cursor.since, self._logs, wanted.node
         shards = {shard for log in logs for shard, _ in log.heads.since(since)} if since else self.log.rows.keys()
         for shard in sorted(each for each in (shards & {node} if node else shards) if each >= cursor.after[0]):
-            keys = [key for log in logs for key in log.changes(shard, since) or ()] if since else self.log.rows[shard]
+            changed = (key for log in logs for key in log.changes(shard, since) or ())
+            keys = changed if since else self._candidates(shard, wanted)
             by_text = {self.key_text(key): key for key in keys}
             yield from ((shard, text, by_text[text]) for text in sorted(by_text) if (shard, text) > cursor.after)
+
+    def _candidates(self, shard: str, wanted: ItemFilter) -> Iterable[K]:
+        """Return the keys that may match, or else any key, so that a page can end in this shard."""
+        rows = self.log.rows[shard]
+        for field in wanted.values.keys() & self.row_fields:
+            value = wanted.values[field]
+            rows = {key: row for key, row in rows.items() if getattr(row, field) == value}
+        return rows or islice(self.log.rows[shard], 1)
 
     def _may_have_matched(self, key: K, since: int, wanted: ItemFilter) -> bool:
         """Return False if the client cannot have the key, and so needs no deletion."""

@@ -25,7 +25,7 @@ def make_views(bus: Bus, informer: PolicyInformer, inspector: Inspector) -> tupl
     """Return the views of policies and of their conditions."""
     states = _States(bus, informer, inspector)
     return (
-        View(WATCH_POLICIES, informer.policies, _describe_policy),
+        View(WATCH_POLICIES, informer.policies, _describe_policy, row_fields=("namespace", "name")),
         View(WATCH_POLICY_CONDITIONS, states.table, _describe_state, refresh=states.refresh),
     )
 

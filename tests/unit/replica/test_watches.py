@@ -51,7 +51,11 @@ class Leader:
         return self.etcd_revision
 
     def commit(self, sequence, pods):
-        rows = {key_of(n): Endpoint(key_of(n).node, n, identity, "") for n, identity in pods.items() if identity}
+        rows = {
+            key_of(n): Endpoint(key_of(n).node, n, identity, "", name=str(identity))
+            for n, identity in pods.items()
+            if identity
+        }
         self.pods.commit(sequence, rows, [key_of(n) for n in pods if not pods[n]])
 
     async def read(self, cursor="", **fields):
@@ -60,8 +64,9 @@ class Leader:
         )
 
 
+@pytest.mark.parametrize("wanted", [{}, {"labels": "", "name": str(WEB)}], ids=["labels", "name"])
 @in_fake_time
-async def test_copy_is_exact_after_each_last_page_despite_changes_lag_and_failovers():
+async def test_copy_is_exact_after_each_last_page_despite_changes_lag_and_failovers(wanted):
     random, leaders, states = Random(1), [Leader(log_limit=30), Leader(log_limit=30)], [{}, {}]
     copy, cursor, exact, resets = {}, "", 0, 0
     for _ in range(1500):
@@ -74,7 +79,7 @@ async def test_copy_is_exact_after_each_last_page_despite_changes_lag_and_failov
         if random.random() < 0.2:
             leaders.reverse()
         try:
-            update = await leaders[0].read(cursor, limit=2)
+            update = await leaders[0].read(cursor, limit=2, **wanted)
         except Unavailable:
             continue
         update.apply_to(copy)

@@ -9,16 +9,20 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import cache
 from typing import Final
 
+import msgspec
+from msgspec.structs import replace
 from nats.aio.msg import Msg
 
 from cilia.bus import Bus
 from cilia.concurrency.notify import Wakeup
 from cilia.concurrency.time_slice import Steps
-from cilia.contracts.flow_events import AgentRun, Flow, FlowBatch, ObserveFlows
+from cilia.contracts.flow_events import NAMED_STREAM, AgentRun, Flow, FlowBatch, ObserveFlows
 from cilia.contracts.ids import NodeName
+from cilia.contracts.names import LABEL_IN_WORDS, is_label
 from cilia.errors import Refused
 from cilia.flows.selection import size_problem
 from cilia.rpc.decoding import RequestDecoder
@@ -28,8 +32,17 @@ log = logging.getLogger(__name__)
 
 MAX_STREAMS: Final = 32
 """Maximum concurrent streams. A further observer gets a refusal, and retries a second later."""
+MAX_NAMED_STREAMS: Final = MAX_STREAMS // 2
+"""Maximum streams with a name. They are not shared, and must not crowd out hubble and the CLI."""
+MAX_REFUSALS: Final = 1024
 MAX_BYTES: Final = 256 << 10
 """Maximum size of a subscription request. Larger filters would take too long to evaluate."""
+
+
+class _Addressee(msgspec.Struct):
+    """The part of an invalid request that says where its refusal goes."""
+
+    name: str = ""
 
 
 class Observers:
@@ -56,7 +69,8 @@ class Observers:
         self._started = clock()
         self._streams: dict[str, Stream] = {}
         self._lapsed: dict[str, Stream] = {}
-        self._refused: set[str] = set()
+        self._refused: dict[str, str] = {}
+        """Stream name -> the reason for its refusal, which is yet to be sent."""
         self.recent: Sequence[Flow] = ()
         """The node's recent flows, replayed to observers whose subscription arrived late."""
         self.agent_run = AgentRun(unix_ns())
@@ -83,11 +97,16 @@ class Observers:
                 if len(message.data) > MAX_BYTES:
                     raise ValueError(f"the request is too large ({len(message.data)} bytes)")
                 wanted, ignored = decoder.decode(message.data)
+                if ignored and wanted.name:
+                    raise ValueError(f"unknown fields: {', '.join(ignored)!r}")
                 if ignored:
                     warn_once(f"ignoring unknown fields of a request to observe flows: {ignored!r:.500}")
                 self.subscribe(wanted)
             except (Refused, ValueError) as error:
                 warn_once(f"ignoring an invalid request to observe flows: {error!s:.500}")
+                with suppress(msgspec.DecodeError, ValueError, RecursionError):
+                    if is_label(name := msgspec.json.decode(message.data, type=_Addressee).name):
+                        self._refuse(NAMED_STREAM + name, f"{error!s:.500}")
 
         self._bus.on_reconnect(self._report_positions)
         async with self._bus.subscribed(self._bus.subjects.observe(), deliver):
@@ -101,21 +120,38 @@ class Observers:
         """Start or renew a subscription, from the bus or for the in-process stream named ``local``.
 
         Raises:
-            ValueError: The filters contain an invalid prefix, or are too expensive.
+            ValueError: The name is invalid, or the filters are invalid or too expensive.
         """
         if wanted.nodes and self._node not in wanted.nodes:
             return
+        if wanted.name and not is_label(wanted.name):  # it becomes one token of a subject
+            raise ValueError(f"name {wanted.name[:80]!r}: must be {LABEL_IN_WORDS}")
         now, name = self._clock(), local or wanted.stream
         stream = self.streams().get(name)
+        if problem := self._find_obstacle(stream, wanted):
+            self._refuse(name, problem if wanted.name else "")
+            return
         if stream is None:
-            if len(self._streams) == MAX_STREAMS:
-                self._refused.add(name)
-                return
             stream = self._streams[name] = self._start_stream(name, wanted, now)
             self.on_new_stream()
             if wanted.records_seconds:
                 self.wants_records.set()
         stream.renew(wanted, now)
+
+    def _find_obstacle(self, stream: Stream | None, wanted: ObserveFlows) -> str:
+        if stream:
+            is_taken = wanted.name and not _has_same_filters(stream.wanted, wanted)
+            return f"name {wanted.name!r}: it is in use with other filters, which stay in effect" if is_taken else ""
+        if len(self._streams) == MAX_STREAMS:
+            return f"the agent serves {MAX_STREAMS} streams already"
+        if wanted.name and sum(name.startswith(NAMED_STREAM) for name in self._streams) == MAX_NAMED_STREAMS:
+            return f"the agent serves {MAX_NAMED_STREAMS} named streams already"
+        return ""
+
+    def _refuse(self, name: str, problem: str) -> None:
+        if len(self._refused) < MAX_REFUSALS:
+            self._refused[name] = problem
+            self.on_new_stream()  # wakes the loop that sends the batches
 
     def _start_stream(self, name: str, wanted: ObserveFlows, now: float) -> Stream:
         """Create a stream, or resume an expired stream whose observer kept listening."""
@@ -124,7 +160,7 @@ class Observers:
         previous, age = self._lapsed.pop(name, None), min(wanted.age_seconds, 1e9)
         unshown = self.unshown_with_layer7 if wanted.wants_layer7 else self._unshown
         since_ns = max(self._unix_ns() - int(max(age, 0) * 1e9), 0)
-        if previous and now - age <= previous.ends:
+        if previous and now - age <= previous.ends and _has_same_filters(previous.wanted, wanted):
             stream = previous
         else:
             stream = Stream(wanted, now, unshown(), run=self.agent_run, since_ns=since_ns)
@@ -142,7 +178,7 @@ class Observers:
         """End a stream of this process."""
         del self.local[local]
         self._streams.pop(local, None)
-        self._refused.discard(local)
+        self._refused.pop(local, None)
 
     def streams(self) -> dict[str, Stream]:
         """Expire the streams that were not renewed, and return the active streams."""
@@ -154,7 +190,7 @@ class Observers:
 
     def take_batches(self) -> list[tuple[str, FlowBatch]]:
         """Remove and return the pending batches, each with its stream's name."""
-        if not self._streams:
+        if not (self._streams or self._refused):
             return []
         now, of_packets, with_layer7 = self._clock(), cache(self._unshown), cache(self.unshown_with_layer7)
         taken = []
@@ -162,6 +198,12 @@ class Observers:
             unshown = with_layer7() if stream.wanted.wants_layer7 else of_packets()
             while (batch := stream.take(self._node, now, unshown, self._unix_ns())) is not None:
                 taken.append((name, batch))
-        taken += [(name, FlowBatch(self._node, (), is_refused=True)) for name in self._refused]
+        taken += [
+            (name, FlowBatch(self._node, (), is_refused=True, problem=why)) for name, why in self._refused.items()
+        ]
         self._refused.clear()
         return taken
+
+
+def _has_same_filters(one: ObserveFlows, other: ObserveFlows) -> bool:
+    return replace(one, name="").stream == replace(other, name="").stream

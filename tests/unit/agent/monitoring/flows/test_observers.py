@@ -1,12 +1,13 @@
 """Tests flow subscriptions: renewal, filters, rate limits and reports of lost flows."""
 
 import asyncio
+import json
 
 from cilia.abi.structs import Event
 from cilia.contracts.flow_events import FlowBatch, FlowFilter, FlowVerdict, ObserveFlows
 from cilia.contracts.ids import NodeName
 from cilia.flows.observation import announce_filters, decode_batch, encode_batch
-from services.agent.monitoring.flows.observers import MAX_STREAMS, Observers
+from services.agent.monitoring.flows.observers import MAX_NAMED_STREAMS, MAX_STREAMS, Observers
 from tests.fakes.bus import Broker
 from tests.fakes.clock import end, in_fake_time, now, settle
 from tests.unit.agent.monitoring.flows.test_naming import event, named
@@ -103,3 +104,32 @@ def test_only_large_flow_batches_are_compressed() -> None:
     assert encode_batch(small).startswith(b"{")
     assert len(encode_batch(large)) < 200 * 50
     assert [decode_batch(encode_batch(each)) for each in (small, large)] == [small, large]
+
+
+def test_named_flow_stream_keeps_its_filters_and_leaves_capacity_for_shared_streams() -> None:
+    setting = Setting()
+    for number in range(MAX_NAMED_STREAMS + 1):
+        setting.observers.subscribe(ObserveFlows(DROPS.filters, name=str(number)))
+    setting.observers.subscribe(ObserveFlows(name="0"))
+    setting.observers.subscribe(ObserveFlows())
+    refusals = setting.see()
+    assert "in use with other filters" in refusals["json-0"].problem
+    assert "named streams already" in refusals[f"json-{MAX_NAMED_STREAMS}"].problem
+    batches = setting.see(event(), event(2))
+    assert [len(batches[name].flows) for name in ("json-0", ObserveFlows().stream)] == [1, 2]
+
+
+@in_fake_time
+async def test_agent_reports_invalid_filters_only_on_streams_whose_name_is_one_subject_token() -> None:
+    bus = Broker().bus()
+    observers = Observers(bus, NODE, lambda: (0, 0), now)
+    running = asyncio.create_task(observers.run())
+    await settle()
+    requests = [{"name": name} for name in ("a.b", ">", "*", "a b", "a\n")]
+    for request in (*requests, {"name": "mine", "filters": [{"verdicts": ["lost"]}]}):
+        await bus.publish(bus.subjects.observe(), json.dumps(request).encode())
+    await settle()
+    ((stream, batch),) = observers.take_batches()
+    assert (stream, batch.is_refused, observers.streams()) == ("json-mine", True, {})
+    assert "filters[0].verdicts[0]" in batch.problem
+    await end(running)
