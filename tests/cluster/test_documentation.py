@@ -19,6 +19,7 @@ pytestmark = pytest.mark.cluster
 
 GUIDE = (ROOT / "docs/getting-started/quickstart.md").read_text()
 PAGE = (ROOT / "docs/reference/integration.md").read_text()
+CLIENT = (ROOT / "docs/reference/python-client.md").read_text()
 APART = "timeout --signal=KILL 280 unshare --mount --pid --fork --mount-proc --kill-child bash -eo pipefail -c"
 FRESH = "mount -t tmpfs run /run; mount -t bpf bpf /sys/fs/bpf"
 
@@ -38,23 +39,25 @@ def paste(*lines: str) -> str:
 def test_first_policy_and_integration_examples_work_as_documented(tmp_path: Path) -> None:
     typed, promised = blocks(GUIDE.partition("## A first policy")[2])[:2]
     *play, clean_up = typed.splitlines()
-    issue, run = blocks(PAGE, "sh")[0].splitlines()
-    for name, source in zip(("flows", "policies", "table"), blocks(PAGE, "python"), strict=True):
+    issue, run = blocks(CLIENT, "sh")[0].splitlines()
+    sources = ((ROOT / "examples/clients/drops.py").read_text(), *blocks(CLIENT, "python"))
+    for name, source in zip(("flows", "policies", "table"), sources, strict=True):
         (tmp_path / name).mkdir()
-        (tmp_path / name / "example").write_text(source)
+        (tmp_path / name / "example.py").write_text(source)
     ping = "! ip netns exec catalog ping -c 1 -W 0.2 $frontend"
     shown = paste(
         f"cd {tmp_path}; cilia demo --copy-examples examples",
         *play,
-        issue,
+        f"export HOME={tmp_path}; {issue}",
         f"cd {tmp_path}/policies; {run}",
-        f"cd ../flows; {run} >out & until grep 'dropped .* policy-denied' out; do kill -0 $!; {ping}; done; kill $!",
+        f"cd ../flows; {run} >out & until grep 'ALERT .* policy-denied' out; do kill -0 $!; {ping}; done; kill $!",
         f'cd ../table; {run} >out & until grep "shop frontend $frontend" out; do kill -0 $!; sleep 0.2; done; kill $!',
         clean_up,
     )
     assert "dropped; but why?" in shown
     assert promised.partition(" ")[2] in shown
-    assert "created CiliumNetworkPolicy/shop/from-the-bus True\nspec.endpointSelectr" in shown
+    assert "pod frontend " in shown
+    assert re.search("created CiliumNetworkPolicy/shop/from-the-bus\napply: .*spec.endpointSelectr", shown)
 
 
 def test_demo_output_is_complete_and_fits_80_columns() -> None:

@@ -6,11 +6,15 @@ from collections.abc import Iterable, Iterator
 from functools import cache
 from importlib import import_module
 from itertools import pairwise
-from typing import Any, Final
+from typing import Any, Final, get_args
+
+from msgspec import Struct
+from msgspec.structs import fields
 
 from cilia.contracts.calls import COMPONENTS, Call
 from cilia.contracts.catalog import all_tables
 from cilia.contracts.channels import Channel
+from cilia.contracts.distribution import Beacon, Delta, DeltaBatch, SnapshotChunk, SnapshotRequest
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import NodeMessage, SignedMessage
 from cilia.contracts.permissions import on_the_bus
@@ -36,7 +40,12 @@ _TABLES: Final = """\
 
 A table is a set of rows that one component publishes on NATS. Components, admins and observers may read every
 table. A table has the single shard `all`, unless this list says otherwise. See
-[an example client](integration.md#tables) and [the protocol](../internals/tables.md)."""
+[how to read a table](integration.md#tables) and [the protocol](../internals/tables.md)."""
+_FIELD_ORDER: Final = """\
+## Field order
+
+Each type is a msgpack array with its fields at these indexes. A type without indexes is a map. A later
+release may append fields, and an earlier one may lack the last fields."""
 
 
 @cache
@@ -83,6 +92,31 @@ def render_tables() -> Iterator[str]:
         rows.append((_link(each.name, module), each.owner, types, each.readers.value, content))
     yield _TABLES
     yield table(("table", "writer", "key -> row", "an agent may read", "content"), rows)
+    yield _FIELD_ORDER
+    messages = (SnapshotRequest, SnapshotChunk, Delta, DeltaBatch, Beacon)
+    structs = _find_structs([*messages, *(kind for each in all_tables() for kind in (each.key, each.row))])
+    ordered = (*messages, *sorted(structs.difference(messages), key=lambda kind: kind.__name__))
+    yield table(("type", "fields"), ((_type_name(kind), _list_fields(kind)) for kind in ordered))
+
+
+def _find_structs(kinds: Iterable[Any]) -> set[type[Struct]]:
+    """Return the structs among some types, and all that those types contain."""
+    found, left = set[type[Struct]](), list(kinds)
+    while left:
+        left += get_args(kind := left.pop())
+        if isinstance(kind, type) and issubclass(kind, Struct) and kind not in found:
+            found.add(kind)
+            left += (field.type for field in fields(kind))
+    return found
+
+
+def _list_fields(kind: type[Struct]) -> str:
+    listed = []
+    for index, field in enumerate(fields(kind)):
+        position = f"{index} " if kind.__struct_config__.array_like else ""
+        nested = f" ({_type_name(field.type)})" if _find_structs([field.type]) else ""
+        listed.append(f"{position}`{field.encode_name}`{nested}")
+    return ", ".join(listed)
 
 
 def may_call(role: Role, call: Call[Any, Any]) -> bool:
