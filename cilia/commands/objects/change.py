@@ -17,7 +17,7 @@ from cilia.commands.policy.changes import ChangeReport, is_dry_run, print_rollou
 from cilia.commands.service.changes import ServicesReport
 from cilia.contracts.kinds import OWNERS
 from cilia.contracts.policies import PolicyChange
-from cilia.errors import BadInput, Failure, Refused, Unavailable
+from cilia.errors import Failure, Refused, Unavailable
 
 
 class ObjectsReport(Struct, frozen=True):
@@ -36,18 +36,6 @@ class PartlyChanged(Failure):
     def __init__(self, done: str, error: Refused | Unavailable, advice: str) -> None:
         reason = describe_problem(error.problem) if isinstance(error, Refused) else error
         super().__init__(f"{done}, but the request for the other objects failed: {reason}; {advice}")
-
-
-def refuse_policy_options(arguments: argparse.Namespace, example: str) -> None:
-    """Refuse the options that work only for policies.
-
-    Args:
-        example: Name of an object in the input that is not a policy.
-    """
-    for option in ("shadow", "clusters"):
-        if getattr(arguments, option, None):
-            advice = f"'cilia policy {arguments.noun}' takes only the policies"
-            raise BadInput(f"--{option}", f"works only for policies, but the input has {example}; {advice}")
 
 
 async def change_objects(arguments: argparse.Namespace, session: Session, changes: Mapping[str, Send[Any]]) -> int:

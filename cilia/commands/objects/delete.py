@@ -1,19 +1,20 @@
 """``cilia delete``: deletes objects of any kind, by name or as listed in files."""
 
 import argparse
+import asyncio
 from collections.abc import Mapping
 from functools import partial
 
 from cilia.client.session import Session
 from cilia.commands.arguments import Parsers, leaf_command
-from cilia.commands.objects.change import ObjectsReport, change_objects, refuse_policy_options
+from cilia.commands.objects.change import ObjectsReport, change_objects
+from cilia.commands.objects.clusters import ClusterObjects, Prepared, change_in_clusters
 from cilia.commands.objects.files import read_objects
 from cilia.commands.objects.stored import key_of
 from cilia.commands.objects.stores import STORES
 from cilia.commands.output import inform
-from cilia.commands.policy.apply import add_delete_options, delete_named, run_traced
+from cilia.commands.policy.apply import add_delete_options, delete_named, dry_run_delete, run_traced
 from cilia.contracts.kinds import KINDS, kind_of, kinds_of
-from cilia.contracts.names import display_key
 from cilia.errors import BadInput
 
 
@@ -25,7 +26,7 @@ def add_parser(commands: Parsers) -> None:
     )
     parser = leaf_command(commands, "delete", delete, examples)
     add_delete_options(parser, "Cilia objects")
-    parser.set_defaults(result=parser.get_default("result") | ObjectsReport)
+    parser.set_defaults(result=parser.get_default("result") | ObjectsReport | list[ClusterObjects])
 
 
 def delete(arguments: argparse.Namespace) -> int:
@@ -40,10 +41,10 @@ def delete(arguments: argparse.Namespace) -> int:
         names.setdefault(kind.owner if kind else "policy", []).append(name)
     if arguments.kind and not names:
         names[KINDS[arguments.kind].owner] = []
-    if not (others := names.keys() - {"policy"}):
+    if names.keys() <= {"policy"}:
         return delete_named(_narrow(arguments, "policy", names.get("policy", [])))
-    keys = (key_of(name, arguments.kind, arguments.namespace) for owner in others for name in names[owner])
-    refuse_policy_options(arguments, display_key(min(keys, default=arguments.kind)))
+    if arguments.clusters:
+        return asyncio.run(change_in_clusters(arguments, partial(_prepare, names, arguments)))
     return run_traced("delete", partial(_delete, names), arguments)
 
 
@@ -60,3 +61,9 @@ async def _delete(names: Mapping[str, list[str]], arguments: argparse.Namespace,
     if not changes:
         inform("nothing to change")
     return await change_objects(arguments, session, changes)
+
+
+async def _prepare(names: Mapping[str, list[str]], arguments: argparse.Namespace, session: Session) -> Prepared:
+    own = {owner: _narrow(arguments, owner, found) for owner, found in names.items()}
+    policies = await dry_run_delete(own["policy"], session) if "policy" in own else None
+    return Prepared(policies, await STORES["loadbalancer"].delete(own["loadbalancer"], session))

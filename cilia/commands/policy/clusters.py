@@ -72,17 +72,13 @@ def add_clusters(parser: argparse.ArgumentParser) -> None:
 
 async def change_clusters(arguments: argparse.Namespace, attempt: Callable[[Session], Awaitable[DryRun]]) -> int:
     """Make a change in all clusters or in none, and report it. Returns the exit code."""
-    if arguments.otlp:
-        raise BadInput("--otlp", "cannot be combined with --clusters: tracing covers only one cluster")
     async with AsyncExitStack() as stack:
-        sessions = await _open_sessions(arguments, stack)
-        tried = await asyncio.gather(*(_outcome(attempt(each)) for each in sessions))
-        trials = [each for each in tried if isinstance(each, DryRun)]
-        if failures := _report_failures(sessions, tried):
-            inform("nothing was stored in any cluster")
-            raise failures[0]
+        sessions = await open_sessions(arguments, stack)
+        trials = await try_everywhere(sessions, attempt)
         changed = [each.planned for each in trials] if is_dry_run(arguments) else await _apply_changes(sessions, trials)
-        results = await asyncio.gather(*(_follow(arguments, *each) for each in zip(sessions, changed, strict=True)))
+        results = await asyncio.gather(
+            *(follow_policies(arguments, *each) for each in zip(sessions, changed, strict=True))
+        )
     if arguments.output.is_data:
         arguments.output.data(results)
     for result in results:
@@ -90,10 +86,12 @@ async def change_clusters(arguments: argparse.Namespace, attempt: Callable[[Sess
     return 0 if all(each.report.realisation is None or each.report.realisation.complete for each in results) else 3
 
 
-async def _open_sessions(arguments: argparse.Namespace, stack: AsyncExitStack) -> list[Session]:
+async def open_sessions(arguments: argparse.Namespace, stack: AsyncExitStack) -> list[Session]:
     """Connect to the clusters one at a time, because each local one has its own network
     namespace.
     """
+    if arguments.otlp:
+        raise BadInput("--otlp", "cannot be combined with --clusters: tracing covers only one cluster")
     sessions, names = [], arguments.clusters
     if names == [ALL]:
         sessions.append(await stack.enter_async_context(open_session(arguments)))
@@ -113,14 +111,24 @@ async def _open_sessions(arguments: argparse.Namespace, stack: AsyncExitStack) -
     return sessions
 
 
-async def _outcome(asking: Awaitable[R]) -> R | Failure:
+async def try_everywhere(sessions: Sequence[Session], attempt: Callable[[Session], Awaitable[R]]) -> list[R]:
+    """Return the result of a dry run in each cluster, or raise the first cluster's failure."""
+    tried = await asyncio.gather(*(outcome_of(attempt(each)) for each in sessions))
+    if failures := report_failures(sessions, tried):
+        inform("nothing was stored in any cluster")
+        raise failures[0]
+    return [each for each in tried if not isinstance(each, Failure)]
+
+
+async def outcome_of(asking: Awaitable[R]) -> R | Failure:
+    """Return the result of a request, or its failure."""
     try:
         return await asking
     except Failure as failure:
         return failure
 
 
-def _report_failures(sessions: Sequence[Session], outcomes: Sequence[object]) -> list[Failure]:
+def report_failures(sessions: Sequence[Session], outcomes: Sequence[object]) -> list[Failure]:
     """Return the failures among the outcomes, and print each with its cluster."""
     found = {each.cluster: one for each, one in zip(sessions, outcomes, strict=True) if isinstance(one, Failure)}
     for cluster, failure in found.items():
@@ -128,46 +136,58 @@ def _report_failures(sessions: Sequence[Session], outcomes: Sequence[object]) ->
     return [*found.values()]
 
 
+def make_mark(sessions: Sequence[Session]) -> str:
+    """Return a unique text by which a change can be found in each cluster's history."""
+    return f"in {count(len(sessions), 'cluster')} ({secrets.token_hex(3)})"
+
+
+async def send_policies(session: Session, trial: DryRun, mark: str) -> PoliciesChanged:
+    """Make the change that a dry run has tried."""
+    if trial.request is None:
+        return trial.planned
+    call: Call[Any, PoliciesChanged] = (
+        policies.POLICY_APPLY if isinstance(trial.request, ApplyPolicies) else policies.POLICY_DELETE
+    )
+    return await session.change(call, replace(trial.request, cause=f"{trial.request.cause or call.name} {mark}"))
+
+
 async def _apply_changes(sessions: Sequence[Session], dry_runs: Sequence[DryRun]) -> list[PoliciesChanged]:
-    mark = f"in {count(len(sessions), 'cluster')} ({secrets.token_hex(3)})"
-
-    async def make(session: Session, trial: DryRun) -> PoliciesChanged:
-        if trial.request is None:
-            return trial.planned
-        call: Call[Any, PoliciesChanged] = (
-            policies.POLICY_APPLY if isinstance(trial.request, ApplyPolicies) else policies.POLICY_DELETE
-        )
-        return await session.change(call, replace(trial.request, cause=f"{trial.request.cause or call.name} {mark}"))
-
+    mark = make_mark(sessions)
     try:
-        made = await asyncio.gather(*(_outcome(make(*each)) for each in zip(sessions, dry_runs, strict=True)))
+        made = await asyncio.gather(
+            *(outcome_of(send_policies(*each, mark)) for each in zip(sessions, dry_runs, strict=True))
+        )
     except asyncio.CancelledError:
         warn(f"some clusters may have the change: look for {mark!r} in their 'cilia policy history'")
         raise
-    if failures := _report_failures(sessions, made):
-        await asyncio.gather(*(_revert_change(*each, mark) for each in zip(sessions, made, strict=True)))
+    if failures := report_failures(sessions, made):
+        await asyncio.gather(*(revert_policies(*each, mark) for each in zip(sessions, made, strict=True)))
         raise failures[0]
     return [each for each in made if isinstance(each, PoliciesChanged)]
 
 
-async def _revert_change(session: Session, made: PoliciesChanged | Failure, mark: str) -> None:
-    """Revert a change, even if its response was lost, and print the cluster's resulting state."""
+async def revert_policies(session: Session, made: PoliciesChanged | Failure, mark: str) -> bool:
+    """Revert a change, even if its response was lost, and print the cluster's resulting state.
+
+    Return True if the cluster is known to be without the change.
+    """
     if isinstance(made, PoliciesChanged):
         is_changed = any(each.action is not ChangeAction.UNCHANGED for each in made.changes)
         revision = made.revision if is_changed else None
-    elif isinstance(found := await _outcome(_find_revision(session, mark)), Failure):
+    elif isinstance(found := await outcome_of(_find_revision(session, mark)), Failure):
         warn(f"{session.cluster} may have the change: look for {mark!r} in its 'cilia policy history'")
-        return
+        return False
     else:
         revision = found
     if revision is None:
         inform(f"{session.cluster}: nothing was stored")
-        return
-    reverted = await _outcome(session.change(POLICY_REVERT, RevertPolicies(revision, session.person)))
+        return True
+    reverted = await outcome_of(session.change(POLICY_REVERT, RevertPolicies(revision, session.person)))
     if isinstance(reverted, Failure):
         warn(f"{session.cluster} may still have the change, revision {revision}: {reverted}")
     else:
         inform(f"{session.cluster}: revision {revision} was reverted by revision {reverted.revision}")
+    return not isinstance(reverted, Failure)
 
 
 async def _find_revision(session: Session, mark: str) -> Revision | None:
@@ -175,20 +195,28 @@ async def _find_revision(session: Session, mark: str) -> Revision | None:
     return next((row.revision for row in history.rows if row.change.cause.endswith(mark)), None)
 
 
-async def _follow(arguments: argparse.Namespace, session: Session, changed: PoliciesChanged) -> ClusterChange:
-    """Wait for a change with ``--wait``, and return its report. Stragglers get a cluster prefix."""
+async def follow_policies(arguments: argparse.Namespace, session: Session, changed: PoliciesChanged) -> ClusterChange:
+    """Wait for a change with ``--wait``, and return its report."""
     dry, realised, name_prefix = is_dry_run(arguments), None, f"{session.cluster}/"
     warnings = await find_warnings(session, changed, dry=dry)
     if arguments.wait and not dry:
-        found = await _outcome(
-            await_realised(session, changed.revision, arguments.timeout, keys=keys_of(changed), name_prefix=name_prefix)
+        waiting = await_realised(
+            session, changed.revision, arguments.timeout, keys=keys_of(changed), name_prefix=name_prefix
         )
-        if isinstance(found, Failure):
-            warnings, realised = (*warnings, str(found)), Realised(changed.revision, False, (), ())
-        else:
-            realised = replace(found, stragglers=tuple(NodeName(name_prefix + node) for node in found.stragglers))
+        realised, problems = await wait_in_cluster(session, changed.revision, waiting)
+        warnings += problems
     report = ChangeReport(changed.revision, changed.changes, changed.forecast, dry, warnings, realised)
     return ClusterChange(session.cluster, report)
+
+
+async def wait_in_cluster(
+    session: Session, revision: Revision, waiting: Awaitable[Realised]
+) -> tuple[Realised, tuple[str, ...]]:
+    """Return the outcome of a wait, and a warning if it failed. Stragglers get a cluster prefix."""
+    found = await outcome_of(waiting)
+    if isinstance(found, Failure):
+        return Realised(revision, False, (), ()), (str(found),)
+    return replace(found, stragglers=tuple(NodeName(f"{session.cluster}/{node}") for node in found.stragglers)), ()
 
 
 def _print_result(arguments: argparse.Namespace, result: ClusterChange) -> None:

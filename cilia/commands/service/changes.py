@@ -186,16 +186,15 @@ async def follow_services(arguments: argparse.Namespace, session: Session, chang
     """Print a change of Services as text, wait for it with ``--wait``, and return its report."""
     dry, realised = is_dry_run(arguments), None
     if not arguments.output.is_data:
-        notable = (each for each in changed.forecast if each.entries > (0 if dry else each.capacity / 2))
-        print_changes(arguments, changed, map(_describe_forecast, notable))
+        print_changes(arguments, changed, forecast_lines(arguments, changed))
     for text in changed.warnings:
         warn(text)
     if arguments.wait and not dry:
-        realised = await _await_services(session, changed, arguments.timeout)
+        realised = await await_services(session, changed, arguments.timeout)
     return ServicesReport(changed.revision, changed.changes, changed.forecast, changed.warnings, dry, realised)
 
 
-async def _await_services(session: Session, changed: ServicesChanged, timeout_seconds: float) -> Realised:
+async def await_services(session: Session, changed: ServicesChanged, timeout_seconds: float) -> Realised:
     """Wait for the Services, and then for the ``toServices`` rules that they affect."""
     now, keys = asyncio.get_running_loop().time, keys_of(changed)
     deadline = now() + timeout_seconds
@@ -216,6 +215,12 @@ async def _await_services(session: Session, changed: ServicesChanged, timeout_se
             reasons = tuple(f"toServices rules: {each}" for each in rules.reasons or ["they are not updated yet"])
             nodes = tuple(each for each in realised.nodes if each.node not in rules.stragglers)
             return replace(realised, complete=False, nodes=nodes, stragglers=rules.stragglers, reasons=reasons)
+
+
+def forecast_lines(arguments: argparse.Namespace, changed: ServicesChanged) -> list[str]:
+    """Describe the maps that are more than half full; in a dry run, all maps that have entries."""
+    dry = is_dry_run(arguments)
+    return [_describe_forecast(each) for each in changed.forecast if each.entries > (0 if dry else each.capacity / 2)]
 
 
 def _describe_forecast(each: MapForecast) -> str:

@@ -89,7 +89,7 @@ def test_generic_resource_command_with_only_policies_behaves_like_policy_subcomm
         ("apply -f -", MIXED.replace("Service", "\uff33\uff45\uff52vice"), "must be one of"),
         ("apply -f - --strict", f"kind: Deployment\n---\n{MIXED}", "Deployment"),
         ("apply -f - --shadow", MIXED, "--shadow: works only for policies"),
-        ("delete -f - --clusters all", MIXED, "--clusters: works only for policies"),
+        ("delete -f - --clusters all --otlp x", MIXED, "cannot be combined with --clusters"),
         ("delete ippool", "", "specify names"),
         ("delete ippool -f -", MIXED, "not both"),
         ("get", "", "specify either"),
