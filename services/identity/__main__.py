@@ -31,7 +31,7 @@ from services.identity.backfill import Backfill
 from services.identity.cache import IdentityCache
 from services.identity.config import Config
 from services.identity.gc import GCCounters, IdentityGC
-from services.identity.numbering import store_numbering
+from services.identity.numbering import store_numbering, with_kept_id
 from services.identity.numbers import identity_range
 from services.identity.recovery import report_identities_ready
 from services.identity.renumbering import Renumbering
@@ -43,6 +43,7 @@ from services.identity.views import make_views
 
 async def run(config: Config) -> None:
     """Run the component until it is stopped."""
+    config = await with_kept_id(config)
     numbers = identity_range(config.numbering, config.identities)
     label_filter = read_label_filter(config.labels)
     keys, metrics, collected = Keys(config.cluster), Metrics(), GCCounters()

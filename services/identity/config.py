@@ -23,6 +23,8 @@ class Config(ReplicaConfig, frozen=True, kw_only=True):
     """How many of an identity's 24 bits contain the cluster ID, 2 to 12. It must be equal in all
     clusters of a mesh.
     """
+    keep_cluster_id: bool = False
+    """If ``cluster_id`` and ``former_cluster_id`` are 0, use the ID that is stored in etcd."""
     former_cluster_id: int = 0
     """Previous value of ``cluster_id``. Set it to confirm a change of the cluster's ID."""
     former_cluster_id_bits: int = 8

@@ -14,7 +14,8 @@ import msgspec
 from cilia.contracts.identities import Numbering
 from cilia.contracts.keys import Keys
 from cilia.errors import BadConfig
-from cilia.kvstore import Etcd, Txn, absent, absent_prefix, put, unchanged
+from cilia.kvstore import Etcd, Txn, absent, absent_prefix, connect_kvstore, put, unchanged
+from services.identity.config import Config
 
 log = logging.getLogger(__name__)
 
@@ -29,14 +30,33 @@ def check_change(stored: Numbering, wanted: Numbering, previous: Numbering, remo
     """
     field = "cluster_id" if wanted.cluster_id != stored.cluster_id else "cluster_id_bits"
     has = f"the cluster has ID {stored.cluster_id} ({stored.cluster_id_bits} bits)"
+    keep = f"to keep it, set {field}={getattr(stored, field)} (CILIA_{field.upper()})"
+    consent = f"former_cluster_id={stored.cluster_id} and former_cluster_id_bits={stored.cluster_id_bits}"
     if remotes:
-        reason = f"{has} and is connected to {', '.join(remotes)}; run `cilia mesh disconnect` before changing the ID"
+        change = f"to change it, do that first, then run `cilia mesh disconnect`, and set {consent} with the new ID"
+        reason = f"{has} and is connected to {', '.join(remotes)}; {keep}; {change}"
     elif previous != stored:
-        consent = f"former_cluster_id={stored.cluster_id} and former_cluster_id_bits={stored.cluster_id_bits}"
-        reason = f"{has}, and all replicas must agree; to change the ID, also set {consent}"
+        reason = f"{has}, and all replicas must agree; {keep}; to change it, also set {consent}"
     else:
         return
     raise BadConfig(field, getattr(wanted, field), reason=reason)
+
+
+async def with_kept_id(config: Config) -> Config:
+    """Return the settings with the stored cluster ID, if ``keep_cluster_id`` applies.
+
+    Raises:
+        Unavailable: etcd does not respond.
+    """
+    if not config.keep_cluster_id or config.cluster_id or config.former_cluster_id:
+        return config
+    async with connect_kvstore(config.etcd, timeout_seconds=config.nats.connect_seconds) as etcd:
+        records, _ = await etcd.range(Keys(config.cluster).numbering)
+    if not records:
+        return config
+    stored = NUMBERING_DECODER.decode(records[0].value).cluster_id
+    log.info("keeping the stored cluster ID %d, because cluster_id is not set", stored)
+    return msgspec.structs.replace(config, cluster_id=stored)
 
 
 async def store_if_absent(etcd: Etcd, keys: Keys, numbering: Numbering) -> None:

@@ -188,3 +188,10 @@ async def test_per_pod_labels_do_not_create_new_identities(stage: Harness) -> No
         assert set(numbers) == {plain}
         with pytest.raises(Refused, match="none of the labels is identity-relevant"):
             await allocate(stage.bus, "h9", "pod-template-hash=1")
+
+
+async def test_replica_without_an_id_keeps_the_stored_cluster_id(stage: Harness) -> None:
+    async with stage.inside("ipam"):
+        for index, cluster_id in enumerate(("3", "0")):
+            async with stage.inside("identity", cluster_id=cluster_id, keep_cluster_id="true"):
+                assert await allocate(stage.bus, f"n{index}", f"app=a{index}") >> 16 == 3

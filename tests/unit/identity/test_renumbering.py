@@ -57,7 +57,7 @@ async def test_changing_cluster_id_needs_confirmation_and_no_remote_clusters(wan
     with pytest.raises(BadConfig, match=f"{said}.*former_cluster_id=3"):
         await store_numbering(etcd, KEYS, wanted, NONE)
     etcd.set(KEYS.remotes + "paris", b"{}")
-    with pytest.raises(BadConfig, match=f"{said}.*paris.*disconnect"):
+    with pytest.raises(BadConfig, match=f"{said}.*paris; to keep it, set cluster_id(=3|_bits=8).*disconnect"):
         await store_numbering(etcd, KEYS, wanted, THREE)
     assert stored(etcd) == THREE
     etcd.remove(KEYS.remotes + "paris")
