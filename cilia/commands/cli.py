@@ -82,7 +82,13 @@ def _default_nats_urls() -> str | None:
         from cilia.configuration.servers_file import ServersFile
 
         return ",".join(ServersFile(Path(path)).servers.nats)
-    return os.environ.get("CILIA_NATS_URLS")
+    urls = os.environ.get("CILIA_NATS_URLS")
+    if urls and urls.startswith("nats://127.0.0.1:") and (cluster := os.environ.get("CILIA_CLUSTER")):
+        from cilia.localcluster.forwarder import is_forwarded
+
+        if is_forwarded(cluster, urls):
+            return None  # 'cilia credentials' has set it; commands know more about a local cluster than its bus
+    return urls
 
 
 def main(argv: Sequence[str] | None = None) -> int:

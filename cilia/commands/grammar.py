@@ -72,6 +72,7 @@ COMMANDS: Final = {
     "upgrade": Command("upgrade Cilia in Kubernetes, or change its Helm values"),
     "uninstall": Command("remove Cilia from a Kubernetes cluster"),
     "pki": Command("manage certificates of components, nodes and users"),
+    "credentials": Command("give a client of the bus its URL and certificate"),
     "completion": Command("print a shell completion script"),
     "version": Command("show the versions of this command and of the cluster"),
 }

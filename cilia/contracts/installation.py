@@ -9,6 +9,10 @@ ADMIN_SECRET: Final = "cilia-admin"
 """Secret with an admin's credentials. Its items URLS_KEY and CLUSTER_KEY contain the NATS URLs and
 the name of the cluster.
 """
+OBSERVER_SECRET: Final = "cilia-observer"
+"""Secret with read-only credentials, and the same items as ADMIN_SECRET."""
+SECRET_USER: Final = "kubectl"
+"""The individual name in the certificates of ADMIN_SECRET and OBSERVER_SECRET."""
 AUTHORITY_SECRET: Final = "cilia-authority"
 """Secret with the certificate authorities and their keys (:mod:`cilia.pki.secret`)."""
 TRUST_SECRET: Final = "cilia-trust"

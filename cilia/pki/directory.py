@@ -63,6 +63,8 @@ NATS_CONFIG: Final = "nats.conf"
 CRL_FILE: Final = "revoked.crl"
 FORMAT_FILE: Final = "format"
 HANDSHAKE_SECONDS: Final = 10
+LOOPBACK_HOSTS: Final = ("127.0.0.1", "localhost")
+"""NATS's certificate always has these names, for clients of a published or forwarded port."""
 
 
 class PkiDirectory:
@@ -134,6 +136,8 @@ class PkiDirectory:
         for principal, places in ({_NATS: ()} | wanted).items():
             previous = known.get(principal)
             reached = places or (previous.hosts if previous else ())
+            if principal == _NATS:
+                reached = tuple(dict.fromkeys((*reached, *LOOPBACK_HOSTS)))
             generation = previous.generation if previous else secrets.token_hex(4)
             issued = issue(authority, principal, reached, now, generation=generation)
             self._record_serial(principal, read_certificate(issued.certificate).serial)

@@ -3,7 +3,6 @@
 import argparse
 import asyncio
 import socket
-from contextlib import closing, suppress
 from typing import Final
 
 from cilia.commands.arguments import Parsers, leaf_command
@@ -13,9 +12,9 @@ from cilia.commands.kubernetes.web import forward_page
 from cilia.commands.output import inform
 from cilia.errors import BadInput, Unavailable
 from cilia.localcluster.discovery import find_cluster, token_file
+from cilia.localcluster.forwarder import LOOPBACK, forward_port
 from cilia.net.netns import enter
 
-LOOPBACK: Final = "127.0.0.1"
 PORT: Final = 12000
 
 
@@ -50,27 +49,9 @@ def run(arguments: argparse.Namespace) -> None:
     enter(cluster.hub_path)
     token = token_file(cluster.name).read_text().strip()
     _show_link(f"http://{LOOPBACK}:{listening.getsockname()[1]}/#token={token}")
-    asyncio.run(_serve(listening))
+    asyncio.run(forward_port(listening, LOOPBACK, PORT))
 
 
 def _show_link(link: str) -> None:
     print(link, flush=True)
     inform("open this link in a browser; press Ctrl-C to stop")
-
-
-async def _serve(listening: socket.socket) -> None:
-    await (await asyncio.start_server(_forward_connection, sock=listening)).serve_forever()
-
-
-async def _forward_connection(from_browser: asyncio.StreamReader, to_browser: asyncio.StreamWriter) -> None:
-    # Without this, asyncio prints a traceback for each connection that Ctrl-C cancels.
-    with closing(to_browser), suppress(OSError, asyncio.CancelledError):
-        from_hubble, to_hubble = await asyncio.open_connection(LOOPBACK, PORT)
-        await asyncio.gather(_copy_stream(from_browser, to_hubble), _copy_stream(from_hubble, to_browser))
-
-
-async def _copy_stream(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    with closing(writer), suppress(OSError):
-        while data := await reader.read(1 << 16):
-            writer.write(data)
-            await writer.drain()

@@ -104,6 +104,8 @@ def _log_command(arguments: argparse.Namespace, local: ClusterState | None, proc
 
         programs = programs_for(cluster_named(arguments) if is_kubernetes(arguments) else "")
         return logs.in_kubernetes(shlex.join(programs.command("kubectl")), process)
+    if arguments.nats in logs.COMPOSE_URLS:
+        return logs.in_compose(logs.COMPOSE_URLS[arguments.nats], process)
     compose = re.fullmatch(r"nats://(\w+-|)nats:4222", arguments.nats)
     return logs.in_compose(compose[1], process) if compose else logs.in_systemd(process)
 

@@ -23,6 +23,8 @@ MENTIONS: Final = {
 SERVERS: Final = {"bus": "nats", "etcd": "etcd"}
 _SHARED_PODS: Final = {"dns": "proxy", "nats": "server", "etcd": "server"}
 """Process -> the other pod in which the chart may run it."""
+COMPOSE_URLS: Final = {"nats://127.0.0.1:14222": "", "nats://127.0.0.1:14223": "west-"}
+"""URL of a bus that compose.yaml publishes -> the prefix of its cluster's services."""
 
 
 class Process(NamedTuple):

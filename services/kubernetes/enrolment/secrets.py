@@ -10,13 +10,16 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
+from http import HTTPStatus
 from typing import Final
 
 from cilia.contracts.installation import (
     ADMIN_SECRET,
     AUTHORITY_SECRET,
     CLUSTER_KEY,
+    OBSERVER_SECRET,
     SECRET_LABELS,
+    SECRET_USER,
     TRUST_SECRET,
     URLS_KEY,
 )
@@ -27,7 +30,7 @@ from cilia.pki.authority import IssuedCert, make_authority, read_certificate
 from cilia.pki.sealing import KEY_HOLDERS, SECRETS_KEY, make_key
 from cilia.pki.secret import AUTHORITY_NAMES, extra_authority
 from services.kubernetes.api.client import Client, Request
-from services.kubernetes.api.errors import Conflict, NotFound
+from services.kubernetes.api.errors import Conflict, NotFound, Rejected
 from services.kubernetes.api.objects import Metadata, Part
 from services.kubernetes.api.resources import SECRETS
 from services.kubernetes.enrolment.certificates import Files, Signer
@@ -36,8 +39,9 @@ from services.kubernetes.enrolment.config import Config
 log = logging.getLogger(__name__)
 
 MEMBERS_SECRET: Final = "cilia-etcd-members"
-ADMIN: Final = Principal(Role.ADMIN, "kubectl")
+ADMIN: Final = Principal(Role.ADMIN, SECRET_USER)
 """The principal of every user who can read the admin Secret."""
+OBSERVER: Final = Principal(Role.OBSERVER, SECRET_USER)
 
 
 class _Metadata(Metadata, frozen=True):
@@ -93,6 +97,12 @@ async def ensure_secrets(client: Client, config: Config, now: datetime, *, is_pi
     roles = (*ELECTED, Role.HUBBLE, *((Role.ETCD, Role.KEEPER) if is_pinned else ()))
     kept = [await keep(f"cilia-{role}", partial(renew, role)) for role in roles]
     kept.append(await keep(ADMIN_SECRET, lambda files: {**signer.renew(ADMIN, files, now), **place}))
+    try:
+        kept.append(await keep(OBSERVER_SECRET, lambda files: {**signer.renew(OBSERVER, files, now), **place}))
+    except Rejected as error:
+        if error.status.code != HTTPStatus.FORBIDDEN:
+            raise
+        log.warning("failed to read the Secret %s, which an older chart does not allow: %s", OBSERVER_SECRET, error)
     holders = (read_certificate(files[CERTIFICATE]) for files in kept)
     return Keyring(signer, peer_signer, peers, {holder.principal: holder.generation for holder in holders})
 

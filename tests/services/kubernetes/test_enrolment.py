@@ -192,6 +192,24 @@ async def test_deleting_credentials_secret_revokes_old_credentials(
     assert not await issuer.lets_in(former)
 
 
+async def test_observer_secret_has_read_only_credentials(
+    issuer: RunningIssuer, api: FakeApiServer, tmp_path: Path
+) -> None:
+    credentials = unpack(api, "cilia-observer", tmp_path / "observer")
+    assert str(identify(credentials)) == "observer.kubectl"
+    await wait_until(lambda: issuer.lets_in(credentials))
+
+
+async def test_issuer_works_under_a_role_without_the_observer_secret(api: FakeApiServer, tmp_path: Path) -> None:
+    async def forbid(call: Call, request: web.BaseRequest) -> web.StreamResponse | None:
+        return web.json_response({"code": 403}, status=403) if request.path.endswith("/cilia-observer") else None
+
+    api.faults.append(forbid)
+    async with running_issuer(api.kubeconfig, tmp_path / "issuer") as running:
+        assert "admin.kubectl" in running.users
+        assert "observer.kubectl" not in running.users
+
+
 async def test_upgrade_gives_secret_encryption_key_only_to_policy_and_mesh_components(
     api: FakeApiServer, tmp_path: Path
 ) -> None:

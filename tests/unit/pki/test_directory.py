@@ -164,7 +164,7 @@ def test_pki_commands_report_actions_without_printing_keys(tmp_path: Path, capsy
     assert "agent.n1" in out
     assert "PRIVATE" not in out + told
     hosts = PkiDirectory(tmp_path / "pki", "local").holders()[Principal(Role.NATS)].hosts
-    assert hosts == ("nats",)  # kept by rotation
+    assert hosts == ("nats", "127.0.0.1", "localhost")  # kept by rotation
 
 
 def snapshot(pki: PkiDirectory, *roles: Role) -> dict[Path, bytes]:

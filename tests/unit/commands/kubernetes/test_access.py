@@ -30,3 +30,14 @@ def test_only_cilia_status_falls_back_to_kubeconfig_when_no_cluster_is_selected(
     assert not kubernetes.commands
     run = cilia("status")
     assert (run.code, 'secrets "cilia-admin" not found' in run.out) == (3, True)
+
+
+@pytest.mark.parametrize(("secret", "options"), [("cilia-observer", ()), ("cilia-admin", ("--admin",))])
+def test_cilia_credentials_reads_the_secret_of_the_role(
+    cilia: Callable[..., Run], kubernetes: Kubernetes, tmp_path: Path, secret: str, options: tuple[str, ...]
+) -> None:
+    files = {"ca.crt": "a", "tls.crt": "b", "tls.key": "c", "cluster": "one", "nats": "nats://x,nats://y"}
+    kubernetes.secrets[secret] = {name: base64.b64encode(text.encode()).decode() for name, text in files.items()}
+    run = cilia("credentials", "--cluster", "k8s", "--to", str(tmp_path), "-o", "json", *options)
+    assert run.json == {"CILIA_NATS_URLS": files["nats"], "CILIA_CLUSTER": "one", "CILIA_TLS": str(tmp_path)}
+    assert (tmp_path / "tls.key").read_text() == "c"
