@@ -19,6 +19,7 @@ from cilia.net.causes import CLOSED, TLS_ADVICE, describe_failure
 from cilia.net.tls import Credentials, TlsFiles
 
 FAREWELL_SECONDS: Final = 1.0
+MAX_HANDSHAKE_SECONDS: Final = 8.0
 
 
 class Link(Client):  # type: ignore[misc]
@@ -38,6 +39,8 @@ class Link(Client):  # type: ignore[misc]
         self._address = ""
         self._causes: dict[tuple[str, bool], str] = {}
         """Server and order of the handshake -> why the latest attempt failed."""
+        self._handshake_seconds: dict[tuple[str, bool], float] = {}
+        """Timeouts that were doubled since the last connection, for overloaded machines."""
 
     @property
     def causes(self) -> str:
@@ -154,10 +157,15 @@ class Link(Client):  # type: ignore[misc]
         nats-py would wait for the connection to close. After a failed TLS handshake it would wait
         forever, because asyncio does not report that close.
         """
+        attempt, usual = (self._address, bool(self.options["tls_handshake_first"])), self.options["connect_timeout"]
+        self.options["connect_timeout"] = allowed = self._handshake_seconds.get(attempt, usual)
         try:
             await super()._process_connect_init()
             self._causes.clear()
+            self._handshake_seconds.clear()
         except BaseException as error:
+            if isinstance(error, TimeoutError):
+                self._handshake_seconds[attempt] = min(2 * allowed, MAX_HANDSHAKE_SECONDS)
             if isinstance(error, Exception):
                 self._record_failure(_describe_handshake(error))
             if self._tries_both_orders:
@@ -167,6 +175,8 @@ class Link(Client):  # type: ignore[misc]
                 transport.close()
                 transport._bare_io_writer.close()  # close TCP now; the TLS layer would delay that
             raise
+        finally:
+            self.options["connect_timeout"] = usual
 
     def _connect_command(self) -> bytes:
         """Reject a clear-text connection if TLS is configured. nats-py lets the server decide."""

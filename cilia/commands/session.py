@@ -12,8 +12,10 @@ import msgspec
 
 from cilia.bus import BusConfig, connect_bus
 from cilia.client.session import Session, lookup_or_warn
+from cilia.commands.arguments import BadNumber, parse_seconds
 from cilia.commands.kubernetes.choice import cluster_named, is_kubernetes
 from cilia.commands.output import TerminalReporter, hint_if_slow, warn
+from cilia.errors import BadInput
 from cilia.localcluster.discovery import find_cluster
 from cilia.net.identify import identify
 from cilia.net.netns import enter
@@ -31,6 +33,14 @@ async def try_lookup(what: str, asking: Awaitable[R]) -> R | None:
 def from_environment(arguments: argparse.Namespace, variable: str) -> str | None:
     """Return an environment variable, or None for a cluster that :mod:`.contexts` selected."""
     return None if getattr(arguments, "is_other", False) else os.environ.get(variable)
+
+
+def _connect_seconds() -> float:
+    text = os.environ.get("CILIA_NATS_CONNECT_SECONDS")
+    try:
+        return parse_seconds(text) if text else CONNECT_SECONDS
+    except BadNumber as error:
+        raise BadInput("$CILIA_NATS_CONNECT_SECONDS", str(error)) from None
 
 
 def _with_tls_files(arguments: argparse.Namespace, config: BusConfig) -> BusConfig:
@@ -63,7 +73,7 @@ async def open_session(arguments: argparse.Namespace) -> AsyncIterator[Session]:
             local = find_cluster(arguments.cluster)
             enter(local.hub_path)
             cluster, urls, credentials = local.name, (local.nats,), credentials or local.credentials
-        timeout = getattr(arguments, "connect_seconds", CONNECT_SECONDS)
+        timeout = getattr(arguments, "connect_seconds", None) or _connect_seconds()
         tls = Path(credentials) if credentials else None
         config = BusConfig(urls=urls, servers_file=servers_file, tls=tls, connect_seconds=timeout)
         if config.tls is None:

@@ -6,6 +6,7 @@ affected calls.
 """
 
 import asyncio
+import re
 import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
@@ -40,7 +41,6 @@ _OPTIONS: Final = (
     ("grpc.keepalive_timeout_ms", 5_000),
     ("grpc.http2.max_pings_without_data", 0),
     ("grpc.initial_reconnect_backoff_ms", 50),
-    ("grpc.min_reconnect_backoff_ms", 1_000),  # despite its name, the minimum timeout of a connection attempt
     ("grpc.max_reconnect_backoff_ms", 500),
     ("grpc.use_local_subchannel_pool", 1),  # components in one process do not share a connection
     ("grpc.max_send_message_length", -1),
@@ -64,6 +64,9 @@ _BROKEN_STREAM: Final = ("Internal error from Core", "Stream removed")
 TLS shuts down.
 """
 _CONNECT_ERRORS: Final = ("failed to connect", "Connection refused", "connection attempt timed out", "No route to host")
+_SLOW_HANDSHAKE: Final = re.compile(
+    "handshake.*(timed out|endpoint closing)|timed out before receiving SETTINGS", re.IGNORECASE
+)
 _NOT_SERVING: Final = ("rpc not supported for learner", "etcdserver: not capable", "raft proposal dropped")
 """A member that is joining or leaving has refused the call, without applying it."""
 _INTERRUPTED: Final = (
@@ -293,10 +296,15 @@ class Channel:
         while True:
             self._endpoints.refresh()
             endpoint, token = self._endpoints.current, self._token
+            allowed_seconds = self._endpoints.connect_seconds
             check_deadline()
             try:
-                return await ask()
+                response = await ask()
+                self._endpoints.record_response()
+                return response
             except grpc.aio.AioRpcError as error:
+                if _SLOW_HANDSHAKE.search(error.details() or ""):
+                    self._endpoints.record_slow_handshake(endpoint, allowed_seconds)
                 if token and is_stale_token(error.details() or ""):
                     await self.authenticate(token)
                     continue

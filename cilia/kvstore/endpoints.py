@@ -12,6 +12,9 @@ from cilia.net.tls import Credentials, KeyPair
 
 POLL_SECONDS: Final = 1.0
 """Minimum interval between checks for new TLS credentials and members."""
+FIRST_CONNECT_SECONDS: Final = 1
+"""Timeout of a connection attempt. It is short, so that a call has time to try another member."""
+MAX_CONNECT_SECONDS: Final = 16
 
 
 class Endpoints:
@@ -23,6 +26,7 @@ class Endpoints:
     Attributes:
         addresses: Each member as ``host:port``.
         current: Index of the endpoint in use.
+        connect_seconds: Timeout of a connection attempt, including the TLS handshake.
     """
 
     def __init__(self, config: EtcdConfig, pair: KeyPair | None, options: tuple[tuple[str, int], ...]) -> None:
@@ -34,6 +38,8 @@ class Endpoints:
         self._next_reload = 0.0
         self.addresses = () if self._file else config.endpoints
         self.current = 0
+        self.connect_seconds = FIRST_CONNECT_SECONDS
+        self._slow: set[int] = set()
         self.refresh()
 
     def refresh(self) -> None:
@@ -82,14 +88,32 @@ class Endpoints:
         if self.addresses and endpoint == self.current:
             self.current = (endpoint + 1) % len(self.addresses)
 
+    def record_response(self) -> None:
+        """Record that a member has responded, so the timeout for connecting is long enough."""
+        self._slow.clear()
+
+    def record_slow_handshake(self, endpoint: int, allowed_seconds: int) -> None:
+        """Allow more time for connecting, once a majority of the members has needed more.
+
+        The machines are then overloaded, and each abandoned handshake would only add to their load.
+        """
+        if allowed_seconds != self.connect_seconds or allowed_seconds >= MAX_CONNECT_SECONDS:
+            return
+        self._slow.add(endpoint)
+        if len(self._slow) > len(self.addresses) / 2:
+            self.connect_seconds, self._slow, self._channels = allowed_seconds * 4, set(), {}
+            self.refresh()
+
     async def close(self) -> None:
         """Close all connections."""
         for channel in self._channels.values():
             await channel.close(None)
 
     def _open(self, address: str) -> Any:
+        # Despite its name, this option is the minimum timeout of a connection attempt.
+        options = (*self._options, ("grpc.min_reconnect_backoff_ms", self.connect_seconds * 1000))
         if (pair := self._pair) is None:
-            return grpc.aio.insecure_channel(address, options=self._options)
+            return grpc.aio.insecure_channel(address, options=options)
         credentials = grpc.ssl_channel_credentials(pair.authorities, pair.key or None, pair.certificate or None)
         named = (("grpc.ssl_target_name_override", self._server_name),) if self._server_name else ()
-        return grpc.aio.secure_channel(address, credentials, options=(*self._options, *named))
+        return grpc.aio.secure_channel(address, credentials, options=(*options, *named))

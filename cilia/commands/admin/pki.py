@@ -11,7 +11,7 @@ from typing import Final
 from msgspec import Struct
 
 from cilia.commands.admin.pki_servers import OUTDATED, compare_certificates, nats_has_newest, reloading_servers
-from cilia.commands.arguments import Parsers, add_group, add_output, command
+from cilia.commands.arguments import Parsers, add_group, add_output, add_seconds, command
 from cilia.commands.kubernetes.authority import rotate_authority
 from cilia.commands.kubernetes.choice import cluster_named, is_kubernetes
 from cilia.commands.kubernetes.programs import programs_for
@@ -117,6 +117,7 @@ def _add_maintenance_commands(group: Parsers) -> None:
         run_authorize,
     )
     authorize.add_argument("etcd", metavar="HOST:PORT", help="etcd address")
+    add_seconds(authorize, "--timeout", 30.0, "timeout of each request to etcd (default %(default)s)")
 
 
 def _command(
@@ -269,7 +270,8 @@ def run_authorize(arguments: argparse.Namespace) -> None:
     """Create etcd's users and permissions, and enable its authentication."""
     directory = _open_directory(arguments)
     credentials = directory.of(Principal(Role.KEEPER))
-    asyncio.run(enforce_permissions(EtcdConfig(endpoints=(arguments.etcd,), tls=credentials), directory.cluster))
+    config = EtcdConfig(endpoints=(arguments.etcd,), tls=credentials, timeout_seconds=arguments.timeout)
+    asyncio.run(enforce_permissions(config, directory.cluster))
     inform(f"etcd at {arguments.etcd} now requires a client certificate and enforces each client's permissions")
 
 
