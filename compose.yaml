@@ -26,21 +26,17 @@ x-service: &service
     CILIA_ETCD_MAX_TXN_OPS: 10000
     CILIA_ETCD_MAX_REQUEST_BYTES: 10485760
     CILIA_POOLS: default=10.244.0.0/16/26,default6=fd00:244::/48/64
-    CILIA_ENCRYPTION:  # from your environment: off, pods or nodes (docs/guides/encryption.md)
+    CILIA_NATS_CONNECT_SECONDS: 600  # `up --wait` fails if a container gives up on a slow machine
+    CILIA_ETCD_TIMEOUT_SECONDS: 15  # there is no other member to fail over to
     CILIA_NAMES_ENABLED: "true"
-    CILIA_NAMES_UPSTREAMS:  # from your environment; by default, the machine's DNS servers
-    CILIA_HUBBLE_EXPORT_FILE_PATH:  # from your environment, like the next three (docs/guides/export.md)
-    CILIA_HUBBLE_EXPORT_ALLOWLIST:
-    CILIA_HUBBLE_EXPORT_DENYLIST:
-    CILIA_HUBBLE_EXPORT_FIELDMASK:
     CILIA_DNS_START_PROCESS: "false"
     CILIA_PROXY_START_PROCESS: "false"
     CILIA_POOL6: default6  # remove this on a kernel without IPv6
   healthcheck: &healthcheck
     test: [CMD, bash, -c, "exec 3<>/dev/tcp/localhost/9090; printf 'GET /healthz HTTP/1.0\\r\\n\\r\\n' >&3; grep -q '200 OK' <&3"]
     interval: 30s
-    start_period: 60s
-    start_interval: 2s
+    start_period: 10m  # it ends with the first success
+    start_interval: 5s  # each check takes CPU time from the containers that are starting
 
 x-replicas: &replicas {<<: *service, deploy: {replicas: 2}}
 
@@ -54,7 +50,26 @@ x-node: &node
 
 x-agent: &agent
   <<: *service
-  command: bash -c 'exec cilia-agent --ipv4 "$$(hostname -i)"'
+  # These come from your environment. The node remembers each until you export another value, or an
+  # empty one, so that `up` from a new shell changes nothing.
+  environment: &remembered
+    CILIA_NAMES_UPSTREAMS:  # by default, the machine's DNS servers
+    CILIA_HUBBLE_EXPORT_FILE_PATH:  # docs/guides/export.md
+    CILIA_HUBBLE_EXPORT_ALLOWLIST:
+    CILIA_HUBBLE_EXPORT_DENYLIST:
+    CILIA_HUBBLE_EXPORT_FIELDMASK:
+  command:
+    - bash
+    - -c
+    - |
+      for name in CILIA_{NAMES_UPSTREAMS,HUBBLE_EXPORT_{FILE_PATH,ALLOWLIST,DENYLIST,FIELDMASK}}; do
+        file=/var/lib/cilia/$$name
+        if [[ -v $$name ]]; then printf %s "$${!name}" >$$file
+        elif [[ -s $$file ]]; then export "$$name=$$(<$$file)"; echo "keeping $$name=$${!name}"
+        fi
+        [[ $${!name} ]] || unset $$name
+      done
+      exec cilia-agent --ipv4 "$$(hostname -i)"
   user: root
   cap_add: [BPF, DAC_OVERRIDE, NET_ADMIN, NET_BIND_SERVICE, NET_RAW, PERFMON, SYS_ADMIN]  # see docs/operations/security.md
   security_opt: [no-new-privileges, apparmor=unconfined, systempaths=unconfined]
@@ -97,9 +112,17 @@ services:
     volumes: ["pki:/pki"]
   authorize: &authorize
     <<: *pki
-    command: cilia pki authorize etcd:2379
+    command: cilia pki authorize etcd:2379 --timeout 10m
     depends_on: {etcd: *ready}
     volumes: [{<<: *tls, target: /pki/keeper, volume: {subpath: keeper}}]
+  # For a client on the host: eval "$(docker compose run --rm -T credentials)" (docs/reference/credentials.md).
+  credentials:
+    <<: *pki
+    profiles: [credentials]
+    restart: "no"
+    logging: {driver: none}  # it prints a private key
+    entrypoint: cilia credentials --name host --url nats://127.0.0.1:14222 --embed
+    command: --output shell
 
   etcd:
     build: {context: ., target: etcd}
@@ -124,7 +147,7 @@ services:
 
   nats:
     build: {context: ., target: nats}
-    ports: ["127.0.0.1:14222:4222"]  # for the network driver
+    ports: ["127.0.0.1:14222:4222"]  # for the network driver, and for clients on the host
     <<: &nats
       <<: *container
       image: cilia-nats
@@ -142,12 +165,16 @@ services:
     command: cilia endpoint join
     user: root  # root owns Docker's socket
     cap_add: [DAC_OVERRIDE]  # the user `nobody` owns the credentials
-    environment: {<<: *environment, CILIA_TLS: /tls}
+    environment: {<<: *environment, CILIA_TLS: /tls, CILIA_NATS_CONNECT_SECONDS: 15}
     volumes:
       - /var/run/docker.sock:/var/run/docker.sock
       - ./examples:/examples:ro
       - {<<: *tls, volume: {subpath: admin.compose}}
-    healthcheck: &status {test: [CMD, cilia, status], interval: 60s, start_period: 60s, start_interval: 3s}
+    healthcheck: &status
+      <<: *healthcheck
+      test: [CMD, cilia, status, --wait, --timeout, "60"]  # waiting costs less than starting Python again
+      timeout: 3m
+      interval: 60s
 
   # The network driver `cilia`, and the published ports of all connected containers (docs/getting-started/docker.md).
   driver:
@@ -161,7 +188,7 @@ services:
     volumes:
       - /var/run/docker.sock:/var/run/docker.sock
       - /run/docker/plugins:/run/docker/plugins
-      # The containers' resolv.conf files. Set DOCKER_ROOT if Docker has another data-root.
+      # The containers' resolv.conf files. Set DOCKER_ROOT in .env if Docker has another data-root.
       - ${DOCKER_ROOT:-/var/lib/docker}/containers:${DOCKER_ROOT:-/var/lib/docker}/containers
       - *pods
       - {<<: *tls, volume: {subpath: docker}}
@@ -169,9 +196,14 @@ services:
 
   identity:
     <<: *replicas
-    command: cilia-identity --cluster-id ${CILIA_CLUSTER_ID:-0}
+    command: cilia-identity --keep-cluster-id true --cluster-id ${CILIA_CLUSTER_ID:-0} --former-cluster-id ${CILIA_FORMER_CLUSTER_ID:-0}
     volumes: [{<<: *tls, volume: {subpath: identity}}]
-  ipam: {<<: *replicas, command: cilia-ipam, volumes: [{<<: *tls, volume: {subpath: ipam}}]}
+  ipam:
+    <<: *replicas
+    command: cilia-ipam
+    # From your environment: off, pods or nodes. Without it, the cluster keeps its state (docs/guides/encryption.md).
+    environment: {<<: *environment, CILIA_ENCRYPTION: &encryption "${CILIA_ENCRYPTION:-keep}"}
+    volumes: [{<<: *tls, volume: {subpath: ipam}}]
   operator: {<<: *replicas, command: cilia-operator --expects-hubble true, volumes: [{<<: *tls, volume: {subpath: operator}}]}
   policy: {<<: *replicas, command: cilia-policy, volumes: [{<<: *tls, volume: {subpath: policy}}]}
   loadbalancer: {<<: *replicas, command: cilia-loadbalancer, volumes: [{<<: *tls, volume: {subpath: loadbalancer}}]}
@@ -193,17 +225,17 @@ services:
   agent1:
     <<: *agent
     network_mode: service:node1
-    environment: {<<: *environment, CILIA_NODE: node1}
+    environment: {<<: [*environment, *remembered], CILIA_NODE: node1}
     volumes: ["pins1:/sys/fs/bpf", "state1:/var/lib/cilia", *pods, *cgroups, {<<: *tls, volume: {subpath: agent.node1}}]
   agent2:
     <<: *agent
     network_mode: service:node2
-    environment: {<<: *environment, CILIA_NODE: node2}
+    environment: {<<: [*environment, *remembered], CILIA_NODE: node2}
     volumes: ["pins2:/sys/fs/bpf", "state2:/var/lib/cilia", *pods, *cgroups, {<<: *tls, volume: {subpath: agent.node2}}]
   agent3:
     <<: *agent
     network_mode: service:node3
-    environment: {<<: *environment, CILIA_NODE: node3}
+    environment: {<<: [*environment, *remembered], CILIA_NODE: node3}
     volumes: ["pins3:/sys/fs/bpf", "state3:/var/lib/cilia", *pods, *cgroups, {<<: *tls, volume: {subpath: agent.node3}}]
   dns1: {<<: *dns, network_mode: "service:node1", volumes: ["pins1:/sys/fs/bpf", "state1:/var/lib/cilia"]}
   dns2: {<<: *dns, network_mode: "service:node2", volumes: ["pins2:/sys/fs/bpf", "state2:/var/lib/cilia"]}
@@ -254,8 +286,13 @@ services:
     <<: *pki
     profiles: [mesh]
     command: cilia mesh connect west --wait
-    restart: "no"
-    environment: {CILIA_PKI: /pki, CILIA_TLS: /pki/admin.compose, CILIA_NATS_URLS: nats://nats:4222, CILIA_CONTEXTS: /examples/mesh/contexts.toml}
+    restart: on-failure:5
+    environment:
+      CILIA_PKI: /pki
+      CILIA_TLS: /pki/admin.compose
+      CILIA_NATS_URLS: nats://nats:4222
+      CILIA_NATS_CONNECT_SECONDS: 15
+      CILIA_CONTEXTS: /examples/mesh/contexts.toml
     depends_on: {mesh: *ready, agent1: *ready, west-mesh: *ready, west-agent: *ready}
     volumes: ["pki:/pki", "west-pki:/west-pki", "./examples:/examples:ro"]
   west-pki:
@@ -268,7 +305,7 @@ services:
     <<: *authorize
     profiles: [mesh]
     environment: {CILIA_CLUSTER: west, CILIA_PKI: /pki}
-    command: cilia pki authorize west-etcd:2379
+    command: cilia pki authorize west-etcd:2379 --timeout 10m
     depends_on: {west-etcd: *ready}
     volumes: [{<<: *west-tls, target: /pki/keeper, volume: {subpath: keeper}}]
   west-etcd:
@@ -279,6 +316,7 @@ services:
   west-nats:
     <<: *nats
     profiles: [mesh]
+    ports: ["127.0.0.1:14223:4222"]
     depends_on: {west-pki: *done}
     volumes: [{<<: *west-tls, target: /pki/nats, volume: {subpath: nats}}]
   west-identity:
@@ -295,7 +333,11 @@ services:
         CILIA_POOLS: default=10.245.0.0/16/26,default6=fd00:245::/48/64
     command: cilia-identity --cluster-id 2
     volumes: [{<<: *west-tls, volume: {subpath: identity}}]
-  west-ipam: {<<: *west, command: cilia-ipam, volumes: [{<<: *west-tls, volume: {subpath: ipam}}]}
+  west-ipam:
+    <<: *west
+    command: cilia-ipam
+    environment: {<<: *west-environment, CILIA_ENCRYPTION: *encryption}
+    volumes: [{<<: *west-tls, volume: {subpath: ipam}}]
   west-operator: {<<: *west, command: cilia-operator, volumes: [{<<: *west-tls, volume: {subpath: operator}}]}
   west-policy: {<<: *west, command: cilia-policy, volumes: [{<<: *west-tls, volume: {subpath: policy}}]}
   west-loadbalancer: {<<: *west, command: cilia-loadbalancer, volumes: [{<<: *west-tls, volume: {subpath: loadbalancer}}]}
@@ -307,7 +349,7 @@ services:
     profiles: [mesh]
     depends_on: {west-authorize: *done, west-nats: *ready}
     network_mode: service:west-node
-    environment: {<<: *west-environment, CILIA_NODE: node1}
+    environment: {<<: [*west-environment, *remembered], CILIA_NODE: node1}
     volumes: ["west-pins:/sys/fs/bpf", "west-state:/var/lib/cilia", *pods, *cgroups, {<<: *west-tls, volume: {subpath: agent.node1}}]
   west-dns:
     <<: *dns
@@ -326,7 +368,7 @@ services:
     healthcheck: *status
     command: cilia endpoint join --only-named
     depends_on: {connect: *done}
-    environment: {<<: *west-environment, CILIA_TLS: /tls}
+    environment: {<<: *west-environment, CILIA_TLS: /tls, CILIA_NATS_CONNECT_SECONDS: 15}
     volumes: [/var/run/docker.sock:/var/run/docker.sock, "./examples:/examples:ro", {<<: *west-tls, volume: {subpath: admin.compose}}]
   west-catalog:
     <<: *example

@@ -5,6 +5,7 @@ services:
     command: >-
       cilia-control-plane --nats-tls /pki/{component} --etcd-tls /pki/{component}
       --expected-replicas 1 --identity.cluster-id ${CILIA_CLUSTER_ID:-0}
+      --identity.keep-cluster-id true --identity.former-cluster-id ${CILIA_FORMER_CLUSTER_ID:-0}
     deploy: {replicas: 1}
     volumes:
       - {type: volume, source: pki, target: /pki/identity, read_only: true, volume: {subpath: identity}}

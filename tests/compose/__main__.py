@@ -10,14 +10,14 @@ import re
 import signal
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from cilia import __version__
 from laboratory.wait import block_until
-from tests.compose import application, http_rules, names, speakers
+from tests.compose import application, credentials, http_rules, machines, names, speakers
 from tests.compose.cluster import ASK, COMPOSE, FAMILIES, ComposeCluster
 from tests.compose.engine import start_engine
 from tests.compose.packages import prepare_programs
@@ -53,6 +53,7 @@ ARCHIVE: Final = next(
     if line.startswith("docker compose exec -T")
 )
 PING: Final = Path(__file__).with_name("ping.yaml").read_text()
+EXPORT: Final = "flows/events.log"
 NEW_RELEASE: Final = "FROM cilia\nLABEL release=next\n"
 
 
@@ -221,15 +222,29 @@ def lose_nodes(cluster: ComposeCluster) -> None:
 
 
 def keep_state(cluster: ComposeCluster) -> None:
-    """policies are still there after down and up"""
+    """policies are still there after down and up, which works without shared mounts too"""
     cluster.compose("down")
-    cluster.up()
+    machines.start_without_propagation(cluster)
     check_policy(cluster)
 
 
 def join_mesh(cluster: ComposeCluster) -> None:
     """the profile mesh adds a cluster by the documented lines, and one policy holds in both"""
-    cluster.engine.run("sh", "-ec", "\n".join(MESH_COMMANDS[:-1]))
+    cluster.engine.run("env", f"CILIA_HUBBLE_EXPORT_FILE_PATH={EXPORT}", "sh", "-ec", "\n".join(MESH_COMMANDS[:-1]))
+    assert "shop/catalogs" in cluster.compose("exec", "-T", "west-cilia", "cilia", "get", "services")
+    check_mesh(cluster)
+
+
+def keep_settings(cluster: ComposeCluster) -> None:
+    """up from a new shell keeps the cluster's ID, the mesh and the export of flows"""
+    cluster.engine.run("docker", "compose", "up", "--wait")
+    assert EXPORT in cluster.compose("exec", "-T", "agent1", "cat", "/proc/1/environ")
+    cluster.compose("restart", "frontend")  # its new endpoint needs the identity component
+    check_mesh(cluster)
+
+
+def check_mesh(cluster: ComposeCluster) -> None:
+    """Check that the frontend reaches west's catalog, and that the local catalog does not."""
     inside = (*COMPOSE, "exec", "-T")
     west = ("west-cilia", "cilia", "endpoint", "get", "shop/cilia-west-catalog-1", "-o", "jsonpath={.ipv4} [{.ipv6}]")
     addresses = block_until(lambda: cluster.engine.attempt(*inside, *west).stdout).split()
@@ -239,7 +254,12 @@ def join_mesh(cluster: ComposeCluster) -> None:
 
     block_until(lambda: reached("frontend") == FAMILIES)
     assert not reached("catalog")
+
+
+def remove_mesh(cluster: ComposeCluster) -> None:
+    """the documented line removes both clusters"""
     cluster.engine.run("sh", "-c", MESH_COMMANDS[-1])
+    assert not cluster.engine.run("docker", "ps", "-aq")
 
 
 def leave_nothing(cluster: ComposeCluster) -> None:
@@ -267,6 +287,7 @@ STEPS: Final[tuple[Callable[[ComposeCluster], None], ...]] = (
     enforce,
     record,
     observe,
+    credentials.connect_from_host,
     speakers.start_speakers,
     confine,
     speakers.stop_speakers,
@@ -295,6 +316,9 @@ STEPS: Final[tuple[Callable[[ComposeCluster], None], ...]] = (
     keep_state,
     leave_nothing,
     join_mesh,
+    keep_settings,
+    remove_mesh,
+    machines.start_beside_busy_loops,
     tag_images,
 )
 
@@ -303,32 +327,42 @@ def main() -> int:
     """Carry the steps out, and print how long each took."""
     parser = argparse.ArgumentParser(description=__doc__.partition(":")[0])
     parser.add_argument("--allow-skip", action="store_true", help="succeed where no engine can run, and say why")
-    allows_skip = parser.parse_args().allow_skip
+    parser.add_argument("--keep-going", action="store_true", help="continue after a failed step")
+    known = {step.__name__: step for step in STEPS}
+    parser.add_argument("steps", nargs="*", metavar="STEP", help=f"run only these, in this order: {', '.join(known)}")
+    arguments = parser.parse_args()
+    if unknown := [name for name in arguments.steps if name not in known]:
+        parser.error(f"no such step: {', '.join(unknown)}")
+    allows_skip, steps = arguments.allow_skip, [known[name] for name in arguments.steps] or STEPS
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended by SIGTERM"))  # as ^C does: nothing is left
     started = time.monotonic()
     try:
         prepare_programs()
         with start_engine() as engine:
             print(f"{time.monotonic() - started:6.1f} s  an engine runs", flush=True)
-            return carry_out(ComposeCluster(engine))
+            return carry_out(ComposeCluster(engine), steps, keeps_going=arguments.keep_going)
     except CannotPrepare as reason:
         print(f"{'skipped' if allows_skip else 'FAILED'}: {reason}")
         return 0 if allows_skip else 1
 
 
-def carry_out(cluster: ComposeCluster) -> int:
+def carry_out(cluster: ComposeCluster, steps: Sequence[Callable[[ComposeCluster], None]], *, keeps_going: bool) -> int:
     """Return 1 if a step fails, with what the containers say."""
-    for step in STEPS:
+    code = 0
+    for step in steps:
         began = time.monotonic()
         try:
             step(cluster)
         except AssertionError as failure:
             for words in (("logs", "--tail", "20"), ("ps", "-a")):
                 print(cluster.engine.attempt(*COMPOSE, *words).stdout)
-            print(f"FAILED    {step.__doc__}\n{type(failure).__name__}: {failure}")
-            return 1
-        print(f"{time.monotonic() - began:6.1f} s  {step.__doc__}", flush=True)
-    return 0
+            print(f"FAILED    {step.__doc__}\n{type(failure).__name__}: {failure}", flush=True)
+            code = 1
+            if not keeps_going:
+                break
+        else:
+            print(f"{time.monotonic() - began:6.1f} s  {step.__doc__}", flush=True)
+    return code
 
 
 if __name__ == "__main__":
