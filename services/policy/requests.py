@@ -55,15 +55,13 @@ class Requests:
     history: History
     wait: Callable[[WaitRealised], Awaitable[Realised]]
     explain: Explain
-    stored: Collection[str]
-    """Keys of all policies, a live view."""
+    verdict_keys: Callable[[], Collection[str]]
+    """Returns the keys of all policies and Docker networks."""
     check_together: CheckTogether | None = None
     admit_layer7: Callable[[ParsedPolicies, bool], Awaitable[Mapping[str, tuple[str, ...]]]] | None = None
     """See :func:`services.policy.changes.layer7.admit_layer7`."""
     check_secrets: Callable[[Sequence[Policy]], Awaitable[Mapping[str, tuple[str, ...]]]] | None = None
     """Returns the warnings about missing secrets, by policy key."""
-    networks: Callable[[], Collection[str]] = tuple
-    """Returns the keys under which verdicts name Docker networks."""
 
     @property
     def calls(self) -> Calls:
@@ -137,7 +135,7 @@ class Requests:
     async def names(self, request: NamePolicies) -> PoliciesNamed:
         """Return the policy key for each requested cookie."""
         requested = set(request.cookies)
-        found = ((policy_cookie(key), key) for key in (*self.stored, *self.networks()))
+        found = ((policy_cookie(key), key) for key in self.verdict_keys())
         return PoliciesNamed(tuple((cookie, key) for cookie, key in found if cookie in requested))
 
 

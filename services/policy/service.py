@@ -84,16 +84,7 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
         store = _make_store(bus, informer, capacities, services)
         checks = partial(check_dns_rules, informer), partial(admit_layer7, informer), secrets.check_policies
         inspector, changes = Inspector(informer, waiter), ChangeWaiter(informer, waiter)
-        requests = Requests(
-            store,
-            parse,
-            history,
-            changes.wait,
-            informer.explain,
-            informer.stored.keys(),
-            *checks,
-            lambda: informer.resolver.current().networks.keys,
-        )
+        requests = Requests(store, parse, history, changes.wait, informer.explain, informer.verdict_keys, *checks)
         files = BrokenFiles(etcd, keys, partial(sync_source, mirror.barrier, requests.sync), inspector.summary)
         calls = {**requests.calls, **secrets.calls, **inspector.calls, **files.calls}
         calls |= POLICY_SERVICES.handled_by(services.list_parts) | POLICY_EDITS.handled_by(informer.edits)

@@ -123,6 +123,10 @@ class PolicyInformer(BaseInformer):
         rows = self.policies.changelog.rows.get(ONE_SHARD, {}).values()
         return frozenset(prefix for row in rows for prefix in row.prefixes)
 
+    def verdict_keys(self) -> tuple[str, ...]:
+        """Return the keys that a verdict can name: those of policies and of Docker networks."""
+        return *self.stored, *self.resolver.current().networks.keys
+
     async def explain(self, request: ExplainFlow) -> Explained:
         """Handle ``policy.explain``.
 

@@ -31,7 +31,7 @@ def text(name: str, **spec: object) -> str:
 def requests(etcd: FakeEtcd, cache: ParseCache | None = None) -> Requests:
     reader = PolicyReader(cache or ParseCache())
     store, history = store_in(etcd, KEYS), History(etcd, KEYS.policy_revisions)
-    return Requests(store, reader.read, history, None, None, stored=(f"{KEY}a", f"{KEY}b"))  # type: ignore[arg-type]
+    return Requests(store, reader.read, history, None, None, lambda: (f"{KEY}a", f"{KEY}b"))  # type: ignore[arg-type]
 
 
 async def test_policies_in_one_request_are_stored_and_deleted_together() -> None:
