@@ -2,7 +2,7 @@
 
 Each step builds on the previous ones, and the exit code is 1 if any fails. The test first checks
 that Docker can run and that its containers reach the registries. If not, it fails unless
-``--allow-skip`` is given.
+``--allow-skip`` is given. To run only some steps, name them: ``build start enforce``.
 """
 
 import argparse
