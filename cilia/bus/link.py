@@ -182,6 +182,8 @@ class Link(Client):  # type: ignore[misc]
         """Reject a clear-text connection if TLS is configured. nats-py lets the server decide."""
         if self._tries_both_orders and self._transport._io_writer.get_extra_info("ssl_object") is None:
             raise nats.errors.Error("TLS is configured, but the NATS server does not require it")
+        if self._credentials and (writer := getattr(self._transport, "_io_writer", None)):
+            writer._protocol._over_ssl = True  # nats-py leaves it unset, so asyncio would warn at each close
         command: bytes = super()._connect_command()
         return command
 
