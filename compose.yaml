@@ -25,6 +25,7 @@ x-service: &service
     CILIA_ETCD_ENDPOINTS: etcd:2379
     CILIA_ETCD_MAX_TXN_OPS: 10000
     CILIA_ETCD_MAX_REQUEST_BYTES: 10485760
+    CILIA_DOCKER_SUBNETS: 10.0.0.0/10,10.128.0.0/9,172.16.0.0/12,192.168.0.0/16  # private, without the ClusterIPs
     CILIA_POOLS: default=10.244.0.0/16/26,default6=fd00:244::/48/64
     CILIA_NATS_CONNECT_SECONDS: 600  # `up --wait` fails if a container gives up on a slow machine
     CILIA_ETCD_TIMEOUT_SECONDS: 15  # there is no other member to fail over to

@@ -6,7 +6,7 @@ from typing import Final
 
 from cilia.errors import Failure
 
-AGENT_COMMANDS: Final = ("bgp speaker", "cleanup", "cluster", "demo", "docker", "node check", "trace")
+AGENT_COMMANDS: Final = ("bgp speaker", "cleanup", "cluster", "demo", "docker serve", "node check", "trace")
 _AGENT_DIR: Final = Path(__file__).parents[2] / "services/agent"
 
 

@@ -65,7 +65,7 @@ COMMANDS: Final = {
     "config": Command("view and change settings of running components"),
     "demo": Command("run a guided demo on a local cluster"),
     "cluster": Command("manage local clusters in network namespaces", ("clusters",)),
-    "docker": Command("run the Docker network driver"),
+    "docker": Command("run the Docker network driver, and list its ports"),
     "mesh": Command("manage connections to other clusters"),
     "migrate": Command("check and clean up a Cilium installation, to replace it"),
     "install": Command("install Cilia in a Kubernetes cluster"),

@@ -1,6 +1,6 @@
 """Connects Docker and Podman containers to Cilia. :mod:`.server` runs the Docker network driver.
 
 Docker calls :mod:`.plugin` while a container starts and stops. :mod:`.reconciler` repairs whatever
-those calls missed, so the driver stores nothing. :mod:`.host` manages the containers' routes and
-published ports.
+those calls missed, so the driver stores only the host ports that it chose. :mod:`.host` manages the
+containers' routes and published ports.
 """

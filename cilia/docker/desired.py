@@ -29,7 +29,15 @@ from cilia.errors import BadInput
 ATTACHMENT_PREFIX: Final = "docker:driver/"
 """Prefix of the driver's attachments. No CNI network can have a colon in its name."""
 _RESOLVERS: Final = ("cilia", "docker")
-_NEEDS_HOST_PORT: Final = "give one host port, as in 8080:80; Docker cannot show a port that a driver chooses"
+_ISOLATIONS: Final = ("project", "all", "none")
+_OPTIONS: Final = (
+    "node",
+    "namespace",
+    "dns",
+    "isolation",
+    "com.docker.network.enable_ipv4",
+    "com.docker.network.enable_ipv6",
+)
 
 
 class Port(NamedTuple):
@@ -38,10 +46,14 @@ class Port(NamedTuple):
     protocol: str
     host: str
     port: int
+    """The host's port; 0 lets the driver choose one."""
     target: int
+    last: int = 0
+    """If set, the driver chooses a host port from ``port`` to ``last``."""
 
     def __str__(self) -> str:
-        return f"{self.host or '*'}:{self.port}/{self.protocol}"
+        ports = f"{self.port}-{self.last}" if self.last else self.port
+        return f"{self.host or '*'}:{ports}/{self.protocol}"
 
 
 def attachment_of(endpoint_id: str) -> str:
@@ -58,18 +70,15 @@ def select_node(options: Mapping[str, str] | None, nodes: Sequence[NodeName]) ->
             raise BadInput(f"namespace {value!r}", f"must be {LABEL_IN_WORDS}")
         if key == "dns" and value not in _RESOLVERS:
             raise BadInput(f"driver option dns={value}", "must be cilia or docker")
-        if key not in ("node", "namespace", "dns", "com.docker.network.enable_ipv4", "com.docker.network.enable_ipv6"):
-            raise BadInput(f"driver option {key}={value}", "unknown option; use node, namespace or dns")
+        if key == "isolation" and value not in _ISOLATIONS:
+            raise BadInput(f"driver option isolation={value}", "must be project, all or none")
+        if key not in _OPTIONS:
+            raise BadInput(f"driver option {key}={value}", "unknown option; use node, namespace, dns or isolation")
     return NodeName((options or {}).get("node", nodes[0]))
 
 
-def check_placement(container: Summary, *, cluster: str, node: NodeName) -> None:
-    """Refuse a second network, and labels that the driver cannot honour."""
-    if len(container.networks) > 1:
-        raise BadInput(
-            f"networks {', '.join(container.networks)}",
-            "use only one network, because traffic on a second network would bypass policy",
-        )
+def check_labels(container: Summary, *, cluster: str, node: NodeName) -> None:
+    """Refuse labels that the driver cannot honour."""
     fixed = {NODE_LABEL: node, CLUSTER: cluster}
     for key, value in (container.labels or {}).items():
         if value != fixed.get(key, value):
@@ -108,17 +117,22 @@ def parse_port(protocol: str, host: str, port: str, target: int) -> Port:
     """Validate a published port. ``port`` is as the user wrote it."""
     if protocol not in ("tcp", "udp"):
         raise BadInput(f"published port {target}/{protocol}", "only TCP and UDP can be published")
-    if not port.isdecimal() or not int(port):
-        raise BadInput(f"published port {target}/{protocol}", _NEEDS_HOST_PORT)
-    return Port(protocol, host, int(port), target)
+    first, _, last = (port or "0").partition("-")
+    last = last or first
+    if not (first.isdecimal() and last.isdecimal() and int(first) <= int(last) <= 0xFFFF):
+        raise BadInput(f"published port {target}/{protocol}", f"the host port {port!r} is not a port or a range")
+    return Port(protocol, host, int(first), target, int(last) if int(last) > int(first) else 0)
 
 
 def ports_of(container: Container) -> frozenset[Port]:
     """Return the published ports of a running container."""
-    if container.host_config.publish_all_ports and container.host_config.network_mode == "none":
-        raise BadInput("--publish-all", _NEEDS_HOST_PORT)
+    config = container.host_config
+    bindings = {key: [("", "")] for key in container.config.exposed_ports or () if config.publish_all_ports}
+    bindings |= {
+        key: [(b.host_ip, b.host_port) for b in each] for key, each in (config.port_bindings or {}).items() if each
+    }
     return frozenset(
-        parse_port(key.partition("/")[2] or "tcp", each.host_ip, each.host_port, int(key.partition("/")[0]))
-        for key, bindings in (container.host_config.port_bindings or {}).items()
-        for each in bindings or ()
+        parse_port(key.partition("/")[2] or "tcp", host, port, int(key.partition("/")[0]))
+        for key, pairs in bindings.items()
+        for host, port in pairs
     )

@@ -62,6 +62,7 @@ class _HostConfig(Struct, rename="pascal"):
 
 class _Config(Struct, rename="pascal"):
     labels: dict[str, str] | None = None
+    exposed_ports: dict[str, object] | None = None
 
 
 class _Image(Struct, rename="pascal"):
@@ -78,10 +79,9 @@ class Container(Struct, rename="pascal"):
     network_settings: _Settings
     config: _Config
 
-    @property
-    def dns_names(self) -> list[str]:
-        """The names that Docker's DNS server has for it: its name, aliases, host name and ID."""
-        return [name for each in (self.network_settings.networks or {}).values() for name in each.dns_names or ()]
+    def dns_names(self, network: str) -> list[str]:
+        """Return its names in Docker's DNS on a network: its name, aliases, host name and ID."""
+        return (self.network_settings.networks or {}).get(network, _Membership()).dns_names or []
 
     def netns(self) -> str:
         """Return the path of the container's network namespace.

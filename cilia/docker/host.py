@@ -3,12 +3,15 @@
 import asyncio
 import errno
 import socket
-from collections.abc import Callable, Collection
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from ipaddress import ip_address
+from pathlib import Path
 
+from cilia.contracts.docker import PublishedPort
 from cilia.docker.desired import Port
-from cilia.docker.proxy import forward_port
+from cilia.docker.port_choices import PortChoices
+from cilia.docker.proxy import Forwarding, forward_port
 from cilia.docker.routes import sync_routes
 from cilia.errors import BadInput
 
@@ -17,26 +20,39 @@ from cilia.errors import BadInput
 class _ExposedContainer:
     address: str
     node_address: str
-    ports: dict[Port, Callable[[], None]] = field(default_factory=dict)
+    container_id: str
+    ports: dict[Port, Forwarding] = field(default_factory=dict)
 
 
 class Host:
-    """Routes and ports, by a container's key: its attachment, or its ID if it joined by labels."""
+    """Routes and ports, by an endpoint's key: its attachment, or the ID of a labelled container."""
 
-    def __init__(self, *, unfiltered_ports: bool = False) -> None:
+    def __init__(self, *, unfiltered_ports: bool = False, ports_file: Path | None = None) -> None:
+        self.choices = PortChoices(ports_file)
         self._unfiltered_ports = unfiltered_ports
         self._exposed: dict[str, _ExposedContainer] = {}
         self._routing = asyncio.Lock()
-        self.stopped: set[str] = set()
-        """Containers that stopped during the reconciler's round, which must not restore them."""
+        self.changed: set[str] = set()
+        """Keys that Docker joined or deleted during the reconciler's round, whose view is stale."""
 
     @property
     def containers(self) -> set[str]:
         """The keys of the exposed containers."""
         return set(self._exposed)
 
-    async def expose(self, key: str, ports: Collection[Port], *, address: str, node_address: str) -> None:
+    def published(self, names: Mapping[str, str]) -> Iterator[PublishedPort]:
+        """Yield the open ports. ``names`` maps container IDs to names."""
+        for exposed in self._exposed.values():
+            name = names.get(exposed.container_id, exposed.container_id[:12])
+            for port, forwarding in exposed.ports.items():
+                yield PublishedPort(name, port.protocol, port.target, port.host, forwarding.port)
+
+    async def expose(
+        self, key: str, ports: Collection[Port], *, address: str, node_address: str, container_id: str = ""
+    ) -> None:
         """Open a container's missing ports, and note its route for :meth:`route`.
+
+        A port that leads to another endpoint of the same container stays there.
 
         Raises:
             BadInput: A port cannot be opened. The other ports are open.
@@ -47,32 +63,36 @@ class Host:
             return
         if key in self._exposed and self._exposed[key].address != address:
             self.withdraw(key)
-        exposed = self._exposed.setdefault(key, _ExposedContainer(address, node_address))
+        exposed = self._exposed.setdefault(key, _ExposedContainer(address, node_address, container_id or key))
         exposed.node_address = node_address
         failures = []
-        for port in sorted(set(ports) - exposed.ports.keys()):
+        opened = (each.ports for each in self._exposed.values() if each.container_id == exposed.container_id)
+        for port in sorted(set(ports).difference(*opened)):
             if not self._unfiltered_ports and _bypasses_policy(port, node_address):
                 reason = "remote clients would bypass ingress policy, because the Docker host is itself the Cilia node"
                 advice = "publish it on 127.0.0.1, or start the driver with --unfiltered-ports"
                 failures.append(BadInput(f"published port {port}", f"{reason}; {advice}"))
                 continue
             try:
-                close = await forward_port(port, address)
+                await self._open(key, exposed, port)
             except OSError as error:
-                failures.append(BadInput(f"published port {port}", str(error.strerror)))
-                continue
-            if self._exposed.get(key) is not exposed:  # withdrawn meanwhile
-                close()
-                return
-            exposed.ports[port] = close
+                failures.append(BadInput(f"published port {port}", str(error if error.filename else error.strerror)))
         if failures:
             raise failures[0]
+
+    async def _open(self, key: str, exposed: _ExposedContainer, port: Port) -> None:
+        forwarding = await forward_port(port, exposed.address, self.choices.candidates(exposed.container_id, port))
+        if self._exposed.get(key) is not exposed or port in exposed.ports:  # withdrawn or opened meanwhile
+            forwarding.close()
+            return
+        exposed.ports[port] = forwarding
+        self.choices.record(exposed.container_id, port, forwarding.port)
 
     def withdraw(self, key: str) -> None:
         """Close a container's ports. The next pruning deletes its route."""
         if exposed := self._exposed.pop(key, None):
-            for close in exposed.ports.values():
-                close()
+            for forwarding in exposed.ports.values():
+                forwarding.close()
 
     async def route(self, *, prune: bool = False) -> dict[str, str]:
         """Write the routes, and return the reason for each address that could not be routed."""

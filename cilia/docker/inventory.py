@@ -5,7 +5,8 @@ This module therefore uses only API calls that do not take the lock.
 """
 
 import asyncio
-from typing import Final, TypeVar
+from contextlib import suppress
+from typing import Final, NamedTuple, TypeVar
 from urllib.parse import quote
 
 import msgspec
@@ -16,6 +17,11 @@ from cilia.errors import Unavailable
 
 TIMEOUT_SECONDS: Final = 5.0
 T = TypeVar("T")
+_STARTABLE_STATES: Final = ["created", "exited", "restarting", "running", "paused"]
+
+
+class _Removed(Unavailable):
+    """Docker does not have the requested object."""
 
 
 class Member(Struct, rename="pascal"):
@@ -32,6 +38,15 @@ class Member(Struct, rename="pascal"):
         return tuple(each.partition("/")[0] for each in (self.ipv4, self.ipv6) if each)
 
 
+class _Range(Struct, rename="pascal"):
+    subnet: str = ""
+
+
+class _Ipam(Struct, rename="pascal", frozen=True):
+    driver: str = "null"
+    config: list[_Range] | None = None
+
+
 class Network(Struct, rename="pascal"):
     """A Docker network."""
 
@@ -39,6 +54,24 @@ class Network(Struct, rename="pascal"):
     name: str
     options: dict[str, str] | None = None
     containers: dict[str, Member] | None = None
+    labels: dict[str, str] | None = None
+    internal: bool = False
+    ipam: _Ipam = field(name="IPAM", default=_Ipam())
+
+    @property
+    def subnets(self) -> list[str]:
+        """The subnets from which Docker assigns addresses; empty if Cilia assigns them."""
+        return [] if self.ipam.driver == "null" else [each.subnet for each in self.ipam.config or ()]
+
+    def is_called(self, name: str) -> bool:
+        """Return True for its name or ID. A new container lists a network as the user wrote it."""
+        return name in (self.name, self.id, self.id[:12])
+
+    def member_for(self, container: "Summary") -> Member | None:
+        """Return a container's endpoint. Until ``Join`` ends, Docker lists it only by name."""
+        members = self.containers or {}
+        joining = (each for key, each in members.items() if key.startswith("ep-") and each.name == container.name)
+        return members.get(container.id) or next(joining, None)
 
     def member(self, endpoint_id: str) -> Member | None:
         """Return an endpoint by its ID."""
@@ -57,6 +90,12 @@ class Summary(Struct, rename="pascal"):
     network_settings: _Networks
     image: str = field(name="ImageID")
     labels: dict[str, str] | None = None
+    state: str = ""
+
+    @property
+    def is_running(self) -> bool:
+        """Whether its process exists."""
+        return self.state in ("running", "paused")
 
     @property
     def name(self) -> str:
@@ -67,6 +106,13 @@ class Summary(Struct, rename="pascal"):
     def networks(self) -> list[str]:
         """The names of its networks."""
         return sorted(self.network_settings.networks or ())
+
+
+class Inventory(NamedTuple):
+    """The driver's networks, sorted by name, and all containers that run or can be started."""
+
+    networks: list[Network]
+    containers: list[Summary]
 
 
 class _DockerInfo(Struct, rename="pascal"):
@@ -85,7 +131,17 @@ async def read_network(network_id: str) -> Network:
 
 async def read_networks(driver: str) -> list[Network]:
     """Return the networks of a driver, with their endpoints."""
-    return [await read_network(each.id) for each in await _get_json("/networks", list[Network], driver=[driver])]
+    found = []
+    for each in await _get_json("/networks", list[Network], driver=[driver]):
+        with suppress(_Removed):
+            found.append(await read_network(each.id))
+    return sorted(found, key=lambda each: each.name)
+
+
+async def read_inventory(driver: str) -> Inventory:
+    """Return the containers, and the networks of a driver."""
+    containers = await read_containers(status=_STARTABLE_STATES)
+    return Inventory(await read_networks(driver), containers)
 
 
 async def read_containers(**filters: list[str]) -> list[Summary]:
@@ -100,5 +156,6 @@ async def _get_json(path: str, kind: type[T], **filters: list[str]) -> T:
     except TimeoutError:
         raise Unavailable("Docker", f"no response to {path} within {TIMEOUT_SECONDS:g} s") from None
     if status != "200":
-        raise Unavailable("Docker", f"{path}: {body.decode(errors='replace').strip()}")
+        failure = _Removed if status == "404" else Unavailable
+        raise failure("Docker", f"{path}: {body.decode(errors='replace').strip()}")
     return msgspec.json.decode(body, type=kind)

@@ -1,10 +1,11 @@
 """Forwards a published TCP or UDP port to a container, as docker-proxy does."""
 
 import asyncio
+import errno
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from cilia.docker.desired import Port
 
@@ -15,15 +16,23 @@ MAX_UDP_CLIENTS: Final = 1024
 _IP_PKTINFO: Final = 8  # linux/in.h
 
 
-async def forward_port(port: Port, address: str) -> Callable[[], None]:
-    """Start forwarding, and return the function that stops it.
+class Forwarding(NamedTuple):
+    """An open host port, and the function that closes it."""
+
+    port: int
+    close: Callable[[], None]
+
+
+async def forward_port(port: Port, address: str, candidates: Iterable[int]) -> Forwarding:
+    """Start forwarding from the first host port among ``candidates`` that is free.
 
     Raises:
-        OSError: The port cannot be opened.
+        OSError: No such port can be opened.
     """
-    listener, target = _bind(port), (address, port.target)
+    listener, target = _bind_any(port, candidates), (address, port.target)
+    chosen = listener.getsockname()[1]
     if port.protocol == "udp":
-        return _UdpProxy(listener, target).close
+        return Forwarding(chosen, _UdpProxy(listener, target).close)
     connections: set[asyncio.Task[None]] = set()
 
     def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -36,7 +45,18 @@ async def forward_port(port: Port, address: str) -> Callable[[], None]:
             task.cancel()
 
     server = await asyncio.start_server(accept, sock=listener, backlog=socket.SOMAXCONN)
-    return close
+    return Forwarding(chosen, close)
+
+
+def _bind_any(port: Port, candidates: Iterable[int]) -> socket.socket:
+    *preferred, last = candidates
+    for number in preferred:
+        try:
+            return _bind(port._replace(port=number))
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE:
+                raise
+    return _bind(port._replace(port=last))
 
 
 def _bind(port: Port) -> socket.socket:
@@ -55,6 +75,8 @@ def _bind(port: Port) -> socket.socket:
         if is_ipv6:
             listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, bool(port.host))
         listener.bind((port.host, port.port))
+        if port.protocol == "tcp":
+            listener.listen()  # with SO_REUSEADDR, only this reserves the port
     except OSError:
         listener.close()
         raise

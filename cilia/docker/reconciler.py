@@ -18,20 +18,13 @@ from cilia.contracts.agent import CreateEndpoint, EndpointReference, EndpointSta
 from cilia.contracts.docker import AGENT_DOCKER_REPORT, DockerReport
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
-from cilia.contracts.pod_names import MAX_ALIASES, select_dns_names
 from cilia.docker.containers import CILIA_PREFIX, CLUSTER, DNS, NODE_LABEL, describe_endpoint, refuse_image_labels
-from cilia.docker.desired import (
-    ATTACHMENT_PREFIX,
-    attachment_of,
-    check_placement,
-    endpoint_of,
-    ports_of,
-    select_node,
-    uses_resolver,
-)
+from cilia.docker.desired import ATTACHMENT_PREFIX, attachment_of, check_labels, ports_of, select_node
+from cilia.docker.endpoints import Endpoints, check_honoured
 from cilia.docker.engine import Container, NotConnectable, find_container, read_image_labels
 from cilia.docker.host import Host
-from cilia.docker.inventory import Member, Network, Summary, read_containers, read_networks
+from cilia.docker.inventory import Inventory, Summary, read_inventory
+from cilia.docker.placement import Link, Placement
 from cilia.docker.resolver import set_resolver
 from cilia.errors import Failure, Refused, Unavailable
 
@@ -40,25 +33,23 @@ CONTAINER_SECONDS: Final = 12.0
 
 
 class _Node(NamedTuple):
+    name: NodeName
     address: str
     endpoints: Sequence[LocalEndpoint]
-
-
-class _Membership(NamedTuple):
-    network: Network
-    member: Member
 
 
 class Reconciler:
     """Each call of :meth:`reconcile` is one round."""
 
-    def __init__(self, session: Session, nodes: Sequence[NodeName], host: Host, *, driver: str) -> None:
+    def __init__(
+        self, session: Session, nodes: Sequence[NodeName], host: Host, *, endpoints: Endpoints, driver: str
+    ) -> None:
         self._session = session
         self._nodes = nodes
         self._host = host
         self._driver = driver
-        self._confirmed: set[str] = set()
-        """Containers whose agent has seen their network namespace."""
+        self._endpoints = endpoints
+        self._image_labels: dict[str, dict[str, str]] = {}
         self._resolvers: dict[str, tuple[str, str]] = {}
         self._report = DockerReport(0)
 
@@ -67,7 +58,7 @@ class Reconciler:
         try:
             report = await self._repair()
         except Unavailable as error:
-            report = DockerReport(self._report.containers, (str(error),))
+            report = replace(self._report, problems=(str(error),))
         for problem in sorted(set(report.problems) - set(self._report.problems)):
             self._session.reporter.inform(problem)
         self._report = report
@@ -75,14 +66,30 @@ class Reconciler:
 
     async def _repair(self) -> DockerReport:
         # Docker is read last, so a container that starts meanwhile never looks like a leftover.
-        self._host.stopped.clear()
-        exposed = self._host.containers
+        self._host.changed.clear()
+        exposed, with_choices = self._host.containers, self._host.choices.containers
         nodes = dict(zip(self._nodes, await asyncio.gather(*map(self._read_node, self._nodes)), strict=True))
-        running = await read_containers()
-        networks = await read_networks(self._driver)
-        members = {key: _Membership(net, each) for net in networks for key, each in (net.containers or {}).items()}
-        alive = {attachment_of(each.member.endpoint_id) for each in members.values()} | {each.id for each in running}
-        self._confirmed &= alive
+        inventory = await read_inventory(self._driver)
+        names = {each.id: each.name for each in inventory.containers}
+        self._host.choices.forget(with_choices - names.keys())
+        await self._remove_leftovers(inventory, exposed, nodes)
+        running = (Placement(each, inventory) for each in inventory.containers if each.is_running)
+        own = {each.name for each in inventory.networks}
+        managed = [
+            p for p in running if p.links or (self._is_labelled(p.container) and own.isdisjoint(p.container.networks))
+        ]
+        problems = await asyncio.gather(*(self._check_container(each, nodes) for each in managed))
+        unrouted = await self._host.route(prune=all(nodes.values()))
+        ports = tuple(self._host.published(names))
+        return DockerReport(len(managed), (*sorted(filter(None, problems)), *unrouted.values()), ports)
+
+    async def _remove_leftovers(
+        self, inventory: Inventory, exposed: set[str], nodes: Mapping[NodeName, _Node | None]
+    ) -> None:
+        alive = {attachment_of(m.endpoint_id) for each in inventory.networks for m in (each.containers or {}).values()}
+        alive |= {key for each in inventory.containers if each.is_running for key in (each.id, each.image)}
+        self._endpoints.retain(alive | self._host.changed)
+        self._image_labels = {key: labels for key, labels in self._image_labels.items() if key in alive}
         self._resolvers = {key: state for key, state in self._resolvers.items() if key in alive}
         for key in exposed - alive:
             self._host.withdraw(key)
@@ -90,84 +97,114 @@ class Reconciler:
             if endpoint.attachment.startswith(ATTACHMENT_PREFIX) and endpoint.attachment not in alive:
                 reference = EndpointReference(attachment=endpoint.attachment)
                 await self._session.call_nodes([endpoint.node], agent.AGENT_ENDPOINT_DELETE, reference, AGENT_SECONDS)
-        names = {each.name for each in networks}
-        managed = [c for c in running if c.id in members or (self._is_labelled(c) and names.isdisjoint(c.networks))]
-        problems = await asyncio.gather(*(self._check_container(each, members.get(each.id), nodes) for each in managed))
-        unrouted = await self._host.route(prune=all(nodes.values()))
-        return DockerReport(len(managed), (*sorted(filter(None, problems)), *unrouted.values()))
 
     async def _read_node(self, node: NodeName) -> _Node | None:
         with suppress(Failure):
             status = await self._session.call_node(node, agent.AGENT_STATUS, Empty(), AGENT_SECONDS)
             listed = await self._session.call_node(node, agent.AGENT_ENDPOINT_LIST, Empty(), AGENT_SECONDS)
-            return _Node(status.ipv4, [each for each in listed.endpoints if each.state != EndpointState.DISCONNECTING])
+            return _Node(
+                node, status.ipv4, [each for each in listed.endpoints if each.state != EndpointState.DISCONNECTING]
+            )
         return None
 
     def _is_labelled(self, container: Summary) -> bool:
         labels, cluster = container.labels or {}, self._session.cluster
         return labels.get(CLUSTER, cluster) == cluster and any(key.startswith(CILIA_PREFIX) for key in labels)
 
-    async def _check_container(
-        self, container: Summary, joined: _Membership | None, nodes: Mapping[NodeName, _Node | None]
-    ) -> str:
+    async def _check_container(self, placement: Placement, nodes: Mapping[NodeName, _Node | None]) -> str:
         """Repair one container, and return its problem or an empty string."""
+        container, links = placement.container, placement.links
         try:
             async with asyncio.timeout(CONTAINER_SECONDS):
-                name = select_node(joined.network.options if joined else _label_options(container), self._nodes)
+                name = select_node(links[0].network.options if links else _label_options(container), self._nodes)
                 if node := nodes[name]:  # otherwise its ports stay open, and the status names the agent
-                    await self._connect(container, joined, name=name, node=node)
-                check_placement(container, cluster=self._session.cluster, node=name)
+                    details = await find_container(container.id)
+                    if details.state.pid:
+                        await (self._connect_links if links else self._connect_labelled)(placement, details, node)
+                if links:
+                    placement.check(cluster=self._session.cluster, nodes=self._nodes)
+                else:
+                    check_labels(container, cluster=self._session.cluster, node=name)
         except NotConnectable as error:
             return str(error)
         except (Failure, TimeoutError) as error:
             return f"container {container.name!r}: {str(error) or 'Docker or the agent did not respond'}"
         return ""
 
-    async def _connect(self, container: Summary, joined: _Membership | None, *, name: NodeName, node: _Node) -> None:
-        key = attachment_of(joined.member.endpoint_id) if joined else container.id
-        details = await find_container(container.id)
-        netns = details.network_settings.sandbox_key
-        if not details.state.pid or key in self._host.stopped:
-            return
-        endpoint = next((each for each in node.endpoints if each.netns == netns), None)
-        if endpoint is None or (joined and key not in self._confirmed):
-            wanted = await _build_request(container, details, joined)
+    async def _connect_links(self, placement: Placement, details: Container, node: _Node) -> None:
+        """Update the endpoint and the ports of each link, even if another link fails."""
+        container, failures = placement.container, []
+        if container.image not in self._image_labels:
+            self._image_labels[container.image] = await read_image_labels(container.image)
+        for link in placement.links:
             try:
-                endpoint = await self._session.call_node(name, agent.AGENT_ENDPOINT_CREATE, wanted)
-            except Refused:
-                self._host.withdraw(key)  # another pod may get its address
-                raise
-            self._confirmed.add(key)
+                await self._connect_link(placement, link, details=details, node=node)
+            except Failure as failure:
+                failures.append(failure)
+        if failures:
+            raise failures[0]
+        if placement.uses_resolver:
+            _check_dns_servers(details)
+        if ports_of(details) and all(each.internal for each in placement.networks):
+            raise NotConnectable(container.name, "its ports are not published, because all its networks are internal")
+
+    async def _connect_link(self, placement: Placement, link: Link, *, details: Container, node: _Node) -> None:
+        if self._is_stale(placement):
+            return
+        container, key = placement.container, link.attachment
+        aliases = details.dns_names(link.network.name) if placement.uses_resolver else ()
+        labels, netns = self._image_labels[container.image], details.network_settings.sandbox_key
+        wanted = placement.request(link, image_labels=labels, netns=netns, aliases=aliases)
+        endpoint = next((each for each in node.endpoints if each.attachment == key), None)
+        try:
+            if endpoint is None:
+                self._host.withdraw(key)  # another pod may have its address
+                await self._endpoints.claim_subnets(node.name, link.network.subnets)
+            if endpoint is None or not self._endpoints.is_current(wanted, endpoint):
+                endpoint = await self._endpoints.apply(node.name, wanted)
+        finally:
+            if endpoint and not self._is_stale(placement):
+                ports = () if link.network.internal else ports_of(details)
+                await self._host.expose(
+                    key, ports, address=endpoint.ipv4, node_address=node.address, container_id=container.id
+                )
+        check_honoured(wanted, endpoint)
+
+    def _is_stale(self, placement: Placement) -> bool:
+        """Return True if its links changed in this round. Docker's event starts another round."""
+        return any(each.attachment in self._host.changed for each in placement.links)
+
+    async def _connect_labelled(self, placement: Placement, details: Container, node: _Node) -> None:
+        container = placement.container
+        endpoint = next((each for each in node.endpoints if each.netns == details.network_settings.sandbox_key), None)
+        if endpoint is None:
+            self._host.withdraw(container.id)  # another pod may have its address
+            wanted = await _describe_labelled(container, details)
+            endpoint = await self._session.call_node(node.name, agent.AGENT_ENDPOINT_CREATE, wanted)
         elif not endpoint.owner:  # it was connected by an older version
             with suppress(Refused, NotConnectable):
-                wanted = await _build_request(container, details, joined)
-                if joined or (wanted.namespace, wanted.name) == (endpoint.namespace, endpoint.name):
-                    await self._session.call_node(name, agent.AGENT_ENDPOINT_CREATE, wanted)
-        if key not in self._host.stopped:
-            await self._host.expose(key, ports_of(details), address=endpoint.ipv4, node_address=node.address)
-            if uses_resolver(container, joined.network if joined else None):
-                await self._ensure_resolver(container.id, details, endpoint)
-
-    async def _ensure_resolver(self, container_id: str, details: Container, endpoint: LocalEndpoint) -> None:
-        """Set the resolver of a container that joined by labels, once for each start."""
-        state = endpoint.netns, endpoint.gateway
-        if not endpoint.attachment and self._resolvers.get(container_id) != state:
-            await set_resolver(self._session, container_id, endpoint)
-            self._resolvers[container_id] = state
-        if servers := details.host_config.dns:
-            reason = f"the node's resolver replaces the container's DNS servers {', '.join(servers)}"
-            raise NotConnectable(details.name, f"{reason}; remove them, or add the label {DNS}=docker")
+                wanted = await _describe_labelled(container, details)
+                if (wanted.namespace, wanted.name) == (endpoint.namespace, endpoint.name):
+                    await self._session.call_node(node.name, agent.AGENT_ENDPOINT_CREATE, wanted)
+        await self._host.expose(container.id, ports_of(details), address=endpoint.ipv4, node_address=node.address)
+        if placement.uses_resolver:
+            state = endpoint.netns, endpoint.gateway
+            if self._resolvers.get(container.id) != state:  # once for each start
+                await set_resolver(self._session, container.id, endpoint)
+                self._resolvers[container.id] = state
+            _check_dns_servers(details)
 
 
-async def _build_request(container: Summary, details: Container, joined: _Membership | None) -> CreateEndpoint:
+def _check_dns_servers(details: Container) -> None:
+    if servers := details.host_config.dns:
+        reason = f"the node's resolver replaces the container's DNS servers {', '.join(servers)}"
+        raise NotConnectable(details.name, f"{reason}; remove them, or add the label {DNS}=docker")
+
+
+async def _describe_labelled(container: Summary, details: Container) -> CreateEndpoint:
     image_labels = await read_image_labels(container.image)
-    if not joined:
-        refuse_image_labels(container.name, container.labels or {}, image_labels)
-        return describe_endpoint(container.name, container.labels or {}, details.netns(), image_labels=image_labels)
-    wanted = endpoint_of(container, *joined, image_labels=image_labels, netns=details.network_settings.sandbox_key)
-    if uses_resolver(container, joined.network):
-        return replace(wanted, aliases=select_dns_names([*wanted.aliases, *details.dns_names])[:MAX_ALIASES])
-    return wanted
+    refuse_image_labels(container.name, container.labels or {}, image_labels)
+    return describe_endpoint(container.name, container.labels or {}, details.netns(), image_labels=image_labels)
 
 
 def _label_options(container: Summary) -> dict[str, str]:

@@ -13,6 +13,7 @@ from cilia.client.session import Session
 from cilia.concurrency.notify import finishes_within
 from cilia.contracts.docker import REPORT_SECONDS
 from cilia.contracts.ids import NodeName
+from cilia.docker.endpoints import Endpoints
 from cilia.docker.engine import call_engine
 from cilia.docker.host import Host
 from cilia.docker.plugin import Plugin
@@ -26,8 +27,9 @@ async def serve(session: Session, nodes: Sequence[NodeName], path: Path, *, unfi
     """Serve on the Unix socket ``path`` until cancelled."""
     _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))  # a published connection needs two
-    host, driver = Host(unfiltered_ports=unfiltered_ports), path.stem
-    plugin = Plugin(session, nodes, host)
+    host = Host(unfiltered_ports=unfiltered_ports, ports_file=path.with_suffix(".ports"))
+    endpoints, driver = Endpoints(session, nodes), path.stem
+    plugin = Plugin(session, nodes, host, endpoints=endpoints, driver=driver)
 
     async def handle(request: web.BaseRequest) -> web.Response:
         response = await plugin.respond(request.path.rpartition(".")[2], await request.read())
@@ -38,7 +40,7 @@ async def serve(session: Session, nodes: Sequence[NodeName], path: Path, *, unfi
     await web.SockSite(runner, _listen(path)).start()
     session.reporter.inform(f"serving the network driver {driver!r} for {', '.join(nodes)}")
     try:
-        await _follow_events(session, Reconciler(session, nodes, host, driver=driver), driver)
+        await _follow_events(session, Reconciler(session, nodes, host, endpoints=endpoints, driver=driver), driver)
     finally:
         path.unlink(missing_ok=True)  # noqa: ASYNC240
         await runner.cleanup()

@@ -1,4 +1,4 @@
-"""``cilia docker serve``: the Docker network driver (docs/getting-started/docker.md)."""
+"""``cilia docker``: the Docker network driver (docs/getting-started/docker.md)."""
 
 import argparse
 import socket
@@ -6,6 +6,7 @@ from pathlib import Path
 
 from cilia.client.session import Session
 from cilia.commands.arguments import Parsers, add_group, command
+from cilia.commands.docker.ports import add_ports
 from cilia.commands.output import disable_slow_hints
 from cilia.commands.session import from_environment, with_session
 from cilia.contracts.ids import NodeName
@@ -20,7 +21,9 @@ def add_parser(commands: Parsers) -> None:
     """Add the command."""
     summary = "serve the Docker network driver 'cilia' and the containers' published ports"
     example = "  cilia --nats nats://10.0.0.1:4222 docker serve --nodes node1\n"
-    parser = command(add_group(commands, "docker"), "serve", run, summary, example)
+    group = add_group(commands, "docker")
+    add_ports(group)
+    parser = command(group, "serve", run, summary, example)
     parser.add_argument(
         "--nodes",
         type=_parse_nodes,

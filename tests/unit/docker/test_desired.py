@@ -31,7 +31,7 @@ def test_container_labels_override_docker_network_options_which_override_compose
     assert (wanted.name, wanted.addresses) == ("my-web", ("10.244.0.2",))
 
 
-@pytest.mark.parametrize(("protocol", "port"), [("tcp", ""), ("tcp", "0"), ("udp", "80-90"), ("sctp", "80")])
+@pytest.mark.parametrize(("protocol", "port"), [("tcp", "x"), ("tcp", "65536"), ("udp", "90-80"), ("sctp", "80")])
 def test_error_names_container_port_that_cannot_be_published(protocol, port):
     with pytest.raises(BadInput, match=f"published port 53/{protocol}"):
         parse_port(protocol, "", port, 53)

@@ -75,3 +75,30 @@ async def test_published_port_stays_in_use_until_container_is_removed(host):
 async def test_publishing_container_port_is_refused_if_it_would_bypass_ingress_policy(bound):
     with pytest.raises(BadInput, match="would bypass ingress policy"):
         await expose(Host(), "web", Port("tcp", bound, free_port(), 80))
+
+
+@pytest.mark.parametrize("protocol", ["tcp", "udp"])
+@pytest.mark.parametrize("is_range", [False, True])
+async def test_chosen_host_port_is_the_same_after_a_restart_of_the_docker_driver(tmp_path, protocol, is_range):
+    first, found = free_port(), []
+    port = Port(protocol, HERE, first, 80, first + 20) if is_range else Port(protocol, HERE, 0, 80)
+    for order in ("ab", "ba"):
+        host = Host(ports_file=tmp_path / "cilia.ports")
+        for key in order:
+            await expose(host, key, port)
+        found.append({each.container: each.port for each in host.published({})})
+        for key in order:
+            host.withdraw(key)
+    assert found[0] == found[1]
+    assert 0 != found[0]["a"] != found[0]["b"]
+
+
+async def test_published_port_moves_to_the_remaining_endpoint_of_its_container(host):
+    async def expose_link(key):
+        await host.expose(key, [Port("tcp", HERE, 0, 80)], address=HERE, node_address=HERE, container_id="web")
+        return list(host.published({}))
+
+    (published,) = await expose_link("front")
+    assert await expose_link("back") == [published]
+    host.withdraw("front")
+    assert await expose_link("back") == [published]

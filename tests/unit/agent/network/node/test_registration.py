@@ -392,3 +392,27 @@ def test_membership_file_with_invalid_utf8_is_set_aside(tmp_path: Path) -> None:
     (tmp_path / "membership.json").write_bytes(b'{"incarnation": 1, "blocks": ["\xff"]}')
     assert read_membership(tmp_path / "membership.json") == SavedRegistration()
     assert (tmp_path / "membership.json.damaged").exists()
+
+
+@pytest.mark.parametrize("is_released", [True, False])
+@in_fake_time
+async def test_docker_subnet_is_returned_only_when_unused_also_without_a_request(
+    tmp_path: Path, is_released: bool
+) -> None:
+    setting, subnet = Setting(tmp_path), "172.20.0.0/24"
+    registration, pool = setting.registration, setting.pool
+    setting.bus.answers["ipam.subnet"] = lambda _: Granted(subnet, Revision(8))
+    setting.bus.answers["ipam.shrink"] = lambda _: Revised(Revision(9))
+    pool.set_pools({"default": Pool("10.1.0.0/16", 28), "docker_a": Pool(subnet, 24)}, ["default"])
+    setting.start(registration.run, registration.return_blocks)
+    await registration.incarnation()
+    await registration.claim_subnet(subnet)
+    await registration.release_subnets(kept=[subnet])
+    taken = await registration.addresses(AddressRequest(fixed={4: "172.20.0.2"}))
+    await registration.release_subnets(kept=[])
+    assert (pool.subnets(), pool.free(4)) == ({subnet: True}, 13)
+    pool.release(taken)
+    await (registration.release_subnets(kept=[]) if is_released else asyncio.sleep(SPARE_SECONDS + 100))
+    assert read_membership(setting.file).blocks == ("10.1.0.0/28",)
+    assert setting.bus.calls().count("ipam.shrink") == 1
+    await setting.stop()
