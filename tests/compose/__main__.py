@@ -17,7 +17,7 @@ from typing import Final
 
 from cilia import __version__
 from laboratory.wait import block_until
-from tests.compose import application, credentials, http_rules, machines, names, speakers
+from tests.compose import application, credentials, http_rules, machines, names, speakers, subnets, tiers
 from tests.compose.cluster import ASK, COMPOSE, FAMILIES, ComposeCluster
 from tests.compose.engine import start_engine
 from tests.compose.packages import prepare_programs
@@ -301,6 +301,8 @@ STEPS: Final[tuple[Callable[[ComposeCluster], None], ...]] = (
     application.publish_by_labels,
     *names.STEPS,
     http_rules.enforce_http_rule,
+    subnets.fix_addresses,
+    *tiers.STEPS,
     application.restart_application,
     application.stop_agent_and_driver,
     replace_agents,
@@ -309,9 +311,13 @@ STEPS: Final[tuple[Callable[[ComposeCluster], None], ...]] = (
     roll_out,
     restart_each,
     application.check_application,
+    tiers.check_tiers,
     application.start_agent_too_early,
     application.restart_docker,
+    tiers.check_tiers,
+    tiers.remove_tiers,
     application.remove_application,
+    subnets.reach_dockers_port,  # its firewall rules stay until the next step replaces the nodes
     lose_nodes,
     keep_state,
     leave_nothing,

@@ -30,7 +30,9 @@ def status(cluster):
 
 
 def names(cluster):
-    return sorted(each["name"] for each in cluster.json("endpoint", "list", "-A") if each["namespace"] != "shop")
+    return sorted(
+        each["name"] for each in cluster.json("endpoint", "list", "-A") if each["namespace"] not in ("shop", "tiers")
+    )
 
 
 def check_application(cluster):
@@ -66,14 +68,16 @@ def refuse_options(cluster):
     cluster.engine.run("docker", "build", "-t", "posing", "-", text="FROM busybox\nLABEL cilia.label.app=api\n")
     shell(cluster, "docker network create other")
     for command, reason in (
-        (f"{NETWORK} x", "--ipam-driver null"),
-        (f"{NETWORK} --ipam-driver null --internal x", "internal: true"),
+        (f"{NETWORK} --subnet 10.244.7.0/24 x", "overlaps pod pool default"),
+        (f"{NETWORK} --subnet 10.96.0.0/24 x", "docker_subnets"),
+        (f"{NETWORK} --ipv6 --subnet fd00:1::/64 x", "subnet fd00:1::/64"),
+        (f"{NETWORK} --ipam-driver null -o isolation=yes x", "isolation=yes"),
         (f"{NETWORK} --ipam-driver null -o node=node9 x", "node 'node9'"),
         (f"{NETWORK} --ipam-driver null -o nod=node1 x", "nod=node1"),
         (f"{RUN} -p 127.0.0.1:8080:80 busybox true", "127.0.0.1:8080/tcp: Address already in use"),
         (f"{NETWORK} --ipam-driver null -o dns=yes x", "dns=yes"),
         (f"{RUN} -l cilia.dns=true busybox true", "cilia.dns=true"),
-        (f"{RUN} -p 80 busybox true", "give one host port"),
+        (f"{RUN} -p 80/sctp busybox true", "only TCP and UDP"),
         (f"{RUN} -l cilia.lable.app=web busybox true", "cilia.lable.app=web"),
         (f"{RUN} -l cilia.node=node3 busybox true", "cilia.node=node3"),
         (f"{RUN} --mac-address 02:00:00:00:00:01 busybox true", "mac_address"),
