@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from cilia.contracts.explanations import ExplainFlow, PeerSelector
 from cilia.contracts.flows import RecordedPeer
 from cilia.contracts.identities import Reserved
 from cilia.contracts.labels import NAMESPACE, BadLabel, parse_labels, workload
@@ -21,10 +22,12 @@ from cilia.policy.engine.events import IdentityPut, IdentityRemoved, ModeSet, Po
 from cilia.policy.engine.options import Mode
 from cilia.policy.engine.verdict import StateLookup
 from cilia.policy.explain.evaluation import Evaluator
+from cilia.policy.explain.explanation import explain_flow
 from cilia.policy.explain.flow_ends import end_of_identity
 from cilia.policy.explain.packet import Packet
 from cilia.policy.language.parse import parse_policies
 from cilia.policy.observed.proposal import selection_of
+from cilia.policy.stored.directory import ClusterDirectory
 
 FRONT, BACK = JoinedNetwork("front"), JoinedNetwork("back")
 VAULT, OWN = JoinedNetwork("vault", is_internal=True), JoinedNetwork("own", is_isolated=True)
@@ -130,3 +133,13 @@ def test_workload_cannot_set_network_label():
 @pytest.mark.parametrize("networks", [(), (FRONT, FRONT), (JoinedNetwork(""),), (JoinedNetwork("a", ("no name",)),)])
 def test_invalid_network_membership_is_reported(networks):
     assert find_membership_problem(Membership(networks))
+
+
+def test_explanation_by_labels_uses_networks_of_matching_containers():
+    engine = Engine()
+    for identity, network in ((300, FRONT), (301, BACK)):
+        labels = parse_labels(Membership((network,), "shop", is_segmented=True).labels)
+        engine.apply([IdentityPut(identity, workload("x", {"app": network.name}) | labels)])
+    ends = (PeerSelector(namespace="x", labels=(f"app={each}",)) for each in ("front", "back"))
+    side = explain_flow(engine, ExplainFlow(*ends, "80"), ClusterDirectory((), (), engine.labels)).egress
+    assert (side.allowed, side.rules[0].policy, side.suggestion) == (False, "DockerNetwork/shop/front", "")
