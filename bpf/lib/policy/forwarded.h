@@ -2,6 +2,9 @@
 /* Identity of clients that a host forwards with its own source address, as Docker's NAT rules do.
  * Such a client is the world, because policy trusts only what a node sends itself.
  *
+ * The same holds for a flow from another node's address that this host's DNAT forwards to a pod, if
+ * that node masquerades its pods towards this one.
+ *
  * This applies only to the initiator of a flow. If a pod connects to a port that the host forwards
  * to a container, the replies are still the host's. */
 #pragma once
@@ -74,6 +77,19 @@ static __always_inline bool may_forward(const struct location *end)
 	return end->identity == IDENTITY_HOST || (end->tunnel && is_remote_node(end->identity));
 }
 
+/* Return true if an end is a node that masquerades its pods' packets to this node (see
+ * is_non_masquerade()), and that sends its own packets for local pods through the tunnel. */
+static __always_inline bool may_hide_pod(const struct location *end, const struct address *address)
+{
+	struct ipcache_info known;
+	__be32 node;
+
+	if (!is_remote_node(end->identity) || is_switching_path())
+		return false;
+	node = lookup_tunnel_node(address, &known);
+	return is_tunnelled(node, known.flags);
+}
+
 /* Return the identity of 0.0.0.0/0 or ::/0, whichever contains an address. */
 static __always_inline __u32 world_identity(const struct address *address)
 {
@@ -86,7 +102,7 @@ static __always_inline __u32 world_identity(const struct address *address)
 /* Give an end the identity of the world, if it was located as the node that forwards for it. */
 __noinline int identify_forwarded(struct location *end, const struct address *address)
 {
-	if (end && address && may_forward(end))
+	if (end && address && (may_forward(end) || may_hide_pod(end, address)))
 		end->identity = world_identity(address);
 	return 0;
 }

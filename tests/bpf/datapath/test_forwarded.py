@@ -5,7 +5,23 @@ import pytest
 from cilia.contracts.identities import Reserved
 from cilia.datapath.programs import skb_context
 from laboratory.datapath.packets import udp
-from laboratory.datapath.rig import A6, EGRESS, HOST, INGRESS, NODE, NODE6, TC_ACT_OK, A, Node, Pod
+from laboratory.datapath.rig import (
+    A6,
+    EGRESS,
+    HOST,
+    INGRESS,
+    NODE,
+    NODE6,
+    OTHER_NODE,
+    OTHER_NODE6,
+    REMOTE_NODE,
+    TC_ACT_OK,
+    A,
+    Node,
+    Pod,
+    node,
+    populate,
+)
 
 pytestmark = pytest.mark.parametrize(
     ("own", "pod"), [(Pod(NODE, Reserved.WORLD_IPV4), A), (Pod(NODE6, Reserved.WORLD_IPV6), A6)], ids=["IPv4", "IPv6"]
@@ -63,3 +79,37 @@ def test_a_pod_reaches_itself_through_the_hosts_nat(here: Node, own: Pod, pod: P
     here.allow(pod, INGRESS, identity=HOST)
     assert reaches_pod(here, own, pod, pod.device)
     assert not reaches_pod(here, own, pod, "lxc2")
+
+
+def other_node(own: Pod) -> Pod:
+    return own._replace(address=OTHER_NODE if own.address == NODE else OTHER_NODE6)
+
+
+def test_client_behind_another_nodes_masquerading_and_the_hosts_dnat_is_the_world(
+    here: Node, own: Pod, pod: Pod
+) -> None:
+    client = other_node(own)
+    here.allow(pod, INGRESS, identity=REMOTE_NODE)
+    assert not reaches_pod(here, client, pod, "uplink")
+    here.allow(pod, INGRESS, identity=own.identity)
+    assert reaches_pod(here, client, pod, "uplink")
+    here.realise(pod.slot, 2)
+    assert reaches_host(here, client, pod)
+    here.allow(pod, INGRESS, identity=REMOTE_NODE, entry_set=1)
+    here.realise(pod.slot, 3, entry_set=1)
+    assert not reaches_host(here, client, pod)
+    assert not reaches_pod(here, client, pod, "uplink")
+
+
+def test_replies_of_another_node_keep_its_identity_through_the_host(here: Node, own: Pod, pod: Pod) -> None:
+    here.allow(pod, EGRESS, identity=REMOTE_NODE)
+    assert reaches_host(here, other_node(own), pod)
+    here.realise(pod.slot, 2)
+    assert reaches_pod(here, other_node(own), pod, "uplink")
+
+
+def test_natively_routed_node_keeps_its_identity_through_the_host(own: Pod, pod: Pod) -> None:
+    with node(has_overlay=False, variables={"is_native": 1}, programs=frozenset({"to_pod"})) as native:
+        populate(native)
+        native.allow(pod, INGRESS, identity=REMOTE_NODE)
+        assert reaches_pod(native, other_node(own), pod, "uplink")

@@ -50,3 +50,12 @@ def test_ingress_policy_of_a_published_pod_sees_the_client_pod(site, undo):
     assert failures(ways_through(site, site.client, 8002, 8003), datagram_bytes=1200) == {}
     denied = ways_through(site, other, 8002, 8003)
     assert len(failures(denied, seconds=0.2, datagram_bytes=1200)) == len(denied)
+
+
+def test_policy_that_admits_nodes_denies_a_pod_at_a_port_that_another_node_publishes(site, undo):
+    publish(site, undo, {8002: site.web[0]})
+    policies = Policies(site.cluster)
+    undo.callback(policies.delete_all)
+    policies.apply(FROM_APP.replace("fromEndpoints: [{matchLabels: {app: client}}]", "fromEntities: [remote-node]"))
+    denied = ways_through(site, site.web[1], 8002)
+    assert len(failures(denied, seconds=0.2, datagram_bytes=1200)) == len(denied)
