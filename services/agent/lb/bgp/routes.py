@@ -21,7 +21,7 @@ from services.agent.lb.bgp.table import Blackhole, loop_guard, parse_notificatio
 
 log = logging.getLogger(__name__)
 
-BATCH_SIZE: Final = 64
+BATCH_SIZE: Final = 32
 BATCH_DELAY_SECONDS: Final = 0.005
 """Delay between batches. A burst would overflow BIRD's netlink socket."""
 _NETWORKS: Final = ""
@@ -112,15 +112,15 @@ class RouteReconciler:
                 used = {route.metric for routes in self.applied.values() for route in routes}
                 await self._speaker.configure(sessions, needed, used)
         finally:  # even with a full disk, routes are withdrawn and known classes are used
-            metrics = {**self._speaker.metrics, (): 0}
+            metrics = {**self._speaker.metrics, (): ()}
             await self._write_routes([(prefix, metrics[each]) for prefix, each in classes.items() if each in metrics])
 
-    async def _write_routes(self, changes: list[tuple[str, int]]) -> None:
-        """Give each prefix its metric. 0 removes it, after any prefix that replaces it is there."""
+    async def _write_routes(self, changes: list[tuple[str, tuple[int, ...]]]) -> None:
+        """Give each prefix its metrics. A prefix without any is removed last."""
         changes.sort(key=lambda change: not change[1])
         for first in range(0, len(changes), BATCH_SIZE):
             await asyncio.sleep(BATCH_DELAY_SECONDS if first else 0)
-            batch = {prefix: self._routes_of(prefix, metric) for prefix, metric in changes[first : first + BATCH_SIZE]}
+            batch = {prefix: self._routes_of(prefix, each) for prefix, each in changes[first : first + BATCH_SIZE]}
             new = {route for routes in batch.values() for route in routes}
             old = {route for prefix in batch for route in self.applied.get(prefix, ())}
             if new != old:
@@ -132,6 +132,6 @@ class RouteReconciler:
                     del self.applied[prefix]
             self._pending.difference_update(batch)
 
-    def _routes_of(self, prefix: str, metric: int) -> tuple[Blackhole, ...]:
+    def _routes_of(self, prefix: str, metrics: tuple[int, ...]) -> tuple[Blackhole, ...]:
         guards = (loop_guard(prefix),) if self._desired.is_aggregate(prefix) else ()
-        return (Blackhole(prefix, metric), *guards) if metric else ()
+        return (*(Blackhole(prefix, metric) for metric in metrics), *guards) if metrics else ()

@@ -5,6 +5,7 @@ import shutil
 import zlib
 from collections.abc import Container, Iterable, Sequence
 from contextlib import suppress
+from itertools import count
 from pathlib import Path
 from typing import Final
 
@@ -42,7 +43,7 @@ class Speaker:
         self.directory = Path(state_directory, DIRECTORY)
         self.was_used, self.state = False, SpeakerState()
         self.is_loaded = False
-        self.metrics: dict[RouteClass, int] = {}
+        self.metrics: dict[RouteClass, tuple[int, ...]] = {}
         self._sessions: Sequence[Session] | None = None
         path = self.directory / STATE_FILE
         try:
@@ -67,11 +68,7 @@ class Speaker:
             OSError, ValueError, CommandRefused: The previous configuration stays.
         """
         classes = {metric: each for metric, each in self.state.classes.items() if metric in used}
-        for each in set(needed).difference(_current_metrics(classes)):
-            metric = FIRST_METRIC + (zlib.crc32(msgspec.json.encode(each)) >> 2)  # the same if the state is lost
-            while metric in classes:
-                metric += 1
-            classes[metric] = each
+        metrics = {each: _assign_metrics(classes, each) for each in dict.fromkeys((*classes.values(), *needed))}
         passwords = {session.peering.options.secret: session.password for session in sessions if session.password}
         state = SpeakerState(classes, passwords)
         await asyncio.to_thread(self._write, NEXT_FILE, render_config(sessions, classes).encode())
@@ -80,7 +77,7 @@ class Speaker:
         await asyncio.to_thread(self._write, STATE_FILE, msgspec.json.encode(state))
         (self.directory / NEXT_FILE).replace(self.directory / CONFIG_FILE)
         self.state, self._sessions, self.was_used, self.is_loaded = state, sessions, True, False
-        self.metrics = _current_metrics(classes)
+        self.metrics = metrics
         await self.load()
 
     async def load(self) -> None:
@@ -104,9 +101,17 @@ class Speaker:
         sync_files([self.directory / name])
 
 
-def _current_metrics(classes: dict[int, RouteClass]) -> dict[RouteClass, int]:
-    """Leave out the metrics of release 0.3, so that its routes are replaced."""
-    return {each: metric for metric, each in classes.items() if metric >= FIRST_METRIC}
+def _assign_metrics(classes: dict[int, RouteClass], route_class: RouteClass) -> tuple[int, ...]:
+    """Return the metrics of a class's blackhole and device routes, and add them to ``classes``.
+
+    They derive from the class, so that they stay the same if the state is lost.
+    """
+    checksum, metrics = zlib.crc32(msgspec.json.encode(route_class)), []
+    for first in (1 + (checksum >> 1), FIRST_METRIC + (checksum >> 2)):
+        metric = next(each for each in count(first) if classes.get(each, route_class) == route_class)
+        classes[metric] = route_class
+        metrics.append(metric)
+    return tuple(metrics)
 
 
 def remove_bgp(state_directory: str) -> None:

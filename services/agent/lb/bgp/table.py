@@ -1,7 +1,10 @@
 """Reads and writes the kernel routes that tell BIRD which prefixes to advertise.
 
-The routes lead to ``cilia_net``, because systemd-networkd keeps the routes of a device that it does
-not manage. It deletes blackhole routes unless their protocol is ``kernel``, which BIRD 2.0 ignores.
+Each prefix has two routes, and BIRD advertises it while either exists:
+
+- A route to ``cilia_net``, because systemd-networkd keeps the routes of a device that it does not
+  manage. It deletes blackhole routes unless their protocol is ``kernel``, which BIRD 2.0 ignores.
+- A blackhole route, because an agent that is rolled back to release 0.3 adopts only those.
 
 Calls block on the kernel's RTNL lock and must run in the worker thread.
 """
@@ -36,8 +39,8 @@ PROTOCOL: Final = 0xCB
 RTN_BLACKHOLE: Final = 6
 RTA_PRIORITY, RTA_TABLE = 6, 15
 FIRST_METRIC: Final = 0x9000_0000
-"""Release 0.3 uses lower metrics, and sees only blackhole routes. After a rollback, its routes
-therefore win, and its filters reject those that it cannot delete.
+"""Lowest metric of a route to ``cilia_net``. Blackhole routes have lower metrics. They therefore
+win after a rollback to release 0.3, whose filters reject the routes that it cannot delete.
 """
 
 
@@ -47,6 +50,11 @@ class Blackhole(NamedTuple):
     prefix: str
     metric: int
     table: int = KERNEL_TABLE
+
+    @property
+    def has_device(self) -> bool:
+        """Whether the route should lead to ``cilia_net``."""
+        return self.table == KERNEL_TABLE and self.metric >= FIRST_METRIC
 
 
 def loop_guard(prefix: str) -> Blackhole:
@@ -76,9 +84,10 @@ def write_routes(added: Iterable[Blackhole], removed: Iterable[Blackhole]) -> No
     Raises:
         OSError: The kernel refused a route. All the others were written.
     """
-    routes, device = list(added), ifindex(NET)
+    # In this order, BIRD's best route changes only once when a prefix is added or removed.
+    routes, removed, device = sorted(added), sorted(removed, reverse=True), ifindex(NET)
     with RtNetlink() as netlink:
-        errors = netlink.call_many([_add(route, device if route.table == KERNEL_TABLE else 0) for route in routes])
+        errors = netlink.call_many([_add(route, device if route.has_device else 0) for route in routes])
         # The device may be down, or have no IPv6.
         requests = [_add(route, 0) for route, error in zip(routes, errors, strict=True) if error]
         requests += (Request(RTM_DELROUTE, 0, _pack(route, RT_SCOPE_NOWHERE, 0)) for route in removed)

@@ -112,4 +112,17 @@ async def test_blackhole_routes_of_release_0_3_are_replaced_in_one_write(node):
     node.kernel = {Blackhole(PREFIX, 7)}
     await node.routes.read()
     assert PREFIX in await node.step(web=WEB)
-    assert ([each.metric >= FIRST_METRIC for each in node.kernel], node.writes) == ([True], 1)
+    assert ([each.metric >= FIRST_METRIC for each in sorted(node.kernel)], node.writes) == ([False, True], 1)
+    assert Blackhole(PREFIX, 7) not in node.kernel
+
+
+async def test_best_route_of_a_prefix_is_a_blackhole_whose_class_release_0_3_keeps_after_a_rollback(node):
+    await node.step(TAGGED, web=WEB)
+    best, spare = sorted(node.kernel)
+    stored = Speaker(str(node.directory)).state.classes
+    assert (best.has_device, spare.has_device) == (False, True)
+    assert stored[best.metric] == stored[spare.metric] == (("tor", TAGGED.attributes),)
+    node.kernel = {spare}  # as systemd-networkd leaves it
+    await node.routes.read()
+    await node.step(TAGGED)
+    assert node.kernel == {best, spare}
