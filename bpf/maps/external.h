@@ -42,7 +42,8 @@ enum external_state {
 	EXTERNAL_RESET = 0x04,  /* a RST was seen, and no packet since */
 	EXTERNAL_CLIENT_ENDED = 0x08,
 	EXTERNAL_BACKEND_ENDED = 0x10,
-	EXTERNAL_RELAYED = 0x20, /* DSR: a packet was sent to the backend */
+	EXTERNAL_RELAYED = 0x20,   /* DSR: a packet was sent to the backend */
+	EXTERNAL_TENTATIVE = 0x40, /* its SYN may be stray; see lib/nodeport/replaced.h */
 	EXTERNAL_ENDED = EXTERNAL_CLIENT_ENDED | EXTERNAL_BACKEND_ENDED,
 };
 

@@ -31,6 +31,12 @@ class ChangePart(IntEnum):
     DONE = 16
 
 
+class CtOrigin(IntEnum):
+    """``enum ct_origin``."""
+
+    DIRECT = 2147483647
+
+
 class CtRole(IntEnum):
     """``enum ct_role``."""
 
@@ -220,6 +226,7 @@ class ExternalState(IntEnum):
     CLIENT_ENDED = 8
     BACKEND_ENDED = 16
     RELAYED = 32
+    TENTATIVE = 64
     ENDED = 24
 
 
@@ -310,7 +317,8 @@ class Hook(IntEnum):
 class HopBits(IntEnum):
     """``enum hop_bits``."""
 
-    KIND = 127
+    KIND = 63
+    DIRECT = 64
     ENCRYPTED = 128
 
 

@@ -69,6 +69,9 @@ POLICY_EPOCH: Final = MapLayout("cilia_policy_epoch", MapKind.ARRAY, codec.U32, 
 POLICY_SLOTS: Final = MapLayout("cilia_policy_slots", MapKind.ARRAY, codec.U32, structs.POLICY_SLOT, 4096, 0x400)
 PROXY_LIMITS: Final = MapLayout("cilia_proxy_limits", MapKind.HASH, structs.PROXY_USER, codec.U64, 256, 0x1)
 PROXY_MOVES: Final = MapLayout("cilia_proxy_moves", MapKind.HASH, structs.MOVE_KEY, structs.MOVE, 65536, 0x1)
+REPLACED_FLOWS: Final = MapLayout(
+    "cilia_replaced_flows", MapKind.LRU_HASH, structs.NAT_KEY, structs.REPLACED_FLOW, 4096
+)
 SLOTS: Final = MapLayout("cilia_slots", MapKind.HASH, structs.SLOT_KEY, structs.SLOT, 524288, 0x1)
 SOCKET_PODS: Final = MapLayout("cilia_socket_pods", MapKind.HASH, codec.U64, structs.SOCKET_POD, 4096, 0x1)
 SOURCE_RANGES: Final = MapLayout(

@@ -552,6 +552,7 @@ class PacketOffset(IntEnum):
     ICMP_CODE = 68
     IS_FROM_ENVOY = 69
     IS_FORWARDED = 70
+    IS_DIRECT = 71
     FRONTEND = 72
     FRONTEND_PORT = 88
     CLIENT_PORT = 90
@@ -605,6 +606,14 @@ class ProxyUserOffset(IntEnum):
 
     ADDRESS = 0
     IS_SERVER = 16
+
+
+class ReplacedFlowOffset(IntEnum):
+    """Members of ``struct replaced_flow``."""
+
+    BACKEND = 0
+    SEQUENCE = 24
+    NEW_SEQUENCE = 28
 
 
 class SlotOffset(IntEnum):

@@ -2682,7 +2682,7 @@ class Numbering(NamedTuple):
 NUMBERING: Final = Codec("struct numbering", 4, Numbering.pack, Numbering.unpack)
 
 
-PACKET_FORMAT = Struct("=16s16sHHHHBBBBBBBBIIIIIBBB1x16sHHI")
+PACKET_FORMAT = Struct("=16s16sHHHHBBBBBBBBIIIIIBBBB16sHHI")
 
 
 class Packet(NamedTuple):
@@ -2714,6 +2714,7 @@ class Packet(NamedTuple):
     icmp_code: int = 0  # __u8
     is_from_envoy: int = 0  # __u8
     is_forwarded: int = 0  # __u8
+    is_direct: int = 0  # __u8
 
     def pack(self) -> bytes:
         return PACKET_FORMAT.pack(
@@ -2739,6 +2740,7 @@ class Packet(NamedTuple):
             self.icmp_code,
             self.is_from_envoy,
             self.is_forwarded,
+            self.is_direct,
             exact(self.frontend, 16),
             htons(self.frontend_port),
             htons(self.client_port),
@@ -2769,14 +2771,15 @@ class Packet(NamedTuple):
                 v[15],
                 ntohl(v[16]),
                 ntohl(v[18]),
-                v[22],
-                ntohs(v[23]),
+                v[23],
                 ntohs(v[24]),
-                v[25],
+                ntohs(v[25]),
+                v[26],
                 ntohl(v[17]),
                 v[19],
                 v[20],
                 v[21],
+                v[22],
             ],
         )
 
@@ -3025,6 +3028,43 @@ class ProxyUser(NamedTuple):
 
 
 PROXY_USER: Final = Codec("struct proxy_user", 24, ProxyUser.pack, ProxyUser.unpack)
+
+
+REPLACED_FLOW_FORMAT = Struct("=I16sHB1xII")
+
+
+class ReplacedFlow(NamedTuple):
+    """``struct replaced_flow``, 32 bytes."""
+
+    backend: Backend  # struct backend
+    sequence: int  # __u32
+    new_sequence: int  # __u32
+
+    def pack(self) -> bytes:
+        return REPLACED_FLOW_FORMAT.pack(
+            self.backend.service,
+            exact(self.backend.address, 16),
+            htons(self.backend.port),
+            self.backend.protocol,
+            self.sequence,
+            self.new_sequence,
+        )
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [tuple.__new__(Backend, [v[0], v[1], ntohs(v[2]), v[3]]), v[4], v[5]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(REPLACED_FLOW_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, REPLACED_FLOW_FORMAT.iter_unpack(data))
+
+
+REPLACED_FLOW: Final = Codec("struct replaced_flow", 32, ReplacedFlow.pack, ReplacedFlow.unpack)
 
 
 SLOT_FORMAT = Struct("=16sHHHH")

@@ -92,6 +92,9 @@ class Edge:
             rig.empty(table)
         if maps.FRAGMENT_PATHS.name in here.objects.maps:  # benchmarks also load other revisions
             self.age_fragments(3)
+        if maps.REPLACED_FLOWS.name in here.objects.maps:
+            with here.objects.map(maps.REPLACED_FLOWS) as replaced:
+                rig.empty(replaced)
         rig.populate(here)
         for pod in (A, A6):
             here.add_pod(pod, flags=EndpointFlag.QUEUED)  # both ends of its link are in one namespace

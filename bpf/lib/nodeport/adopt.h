@@ -87,6 +87,25 @@ __noinline int invalidate_flow(const struct packet *packet)
 	return 0;
 }
 
+/* Take an outer key from the flow that has it. An open connection keeps its flow and its inner key,
+ * because a stray SYN may have gone to another local backend (lib/nodeport/replaced.h). */
+__noinline int release_outer_key(const struct nat_key *outer)
+{
+	const struct external_flow *flow;
+	struct nat_key key;
+
+	if (!outer)
+		return 0;
+	flow = flow_with_key(outer);
+	if (!flow)
+		return 0;
+	if (flow->way != WAY_LOCAL || priority_of(flow) != PRIORITY_VERIFIED ||
+	    has_begun_teardown(flow))
+		return remove_external(flow->number);
+	key = *outer;
+	return bpf_map_delete_elem(&cilia_external_keys, &key);
+}
+
 /* Insert `np->fresh`, unless the flow is already known; returns 0 or a verdict.
  *
  * The new flow replaces another flow with the same inner key, because the entry node decides which
@@ -116,8 +135,8 @@ __noinline int adopt_flow(const struct packet *packet, struct nodeport_context *
 		remove_external(known->number);
 	if (np->fresh.way == WAY_REMOTE_SNAT)
 		invalidate_flow(packet);
-	else if ((known = flow_with_key(&np->fresh.outer)))
-		remove_external(known->number);
+	else
+		release_outer_key(&np->fresh.outer);
 	return insert_external(np);
 }
 

@@ -104,8 +104,8 @@ static __always_inline bool has_begun_teardown(const struct external_flow *flow)
 /* Return true if a client's SYN with this sequence number opens another connection than the flow's.
  *
  * A node that sees no replies cannot know whether the backend has reset the connection, so only a
- * retransmitted SYN keeps the flow. Otherwise a SYN leaves an open connection alone, because it may
- * be forged (RFC 5961, section 4). */
+ * retransmitted SYN keeps the flow (but see lib/nodeport/replaced.h). Otherwise a SYN leaves an
+ * open connection alone, because it may be forged (RFC 5961, section 4). */
 static __always_inline bool is_new_connection(const struct external_flow *flow, __u32 sequence)
 {
 	bool sees_replies = flow->way != WAY_DSR && flow->state & EXTERNAL_ANSWERED;

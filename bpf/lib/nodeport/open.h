@@ -21,6 +21,7 @@
 #include "lib/nat/mapping.h"
 #include "lib/nat/ports.h"
 #include "lib/nodeport/flow.h"
+#include "lib/nodeport/replaced.h"
 #include "lib/nodeport/table.h"
 #include "lib/parse/l4.h"
 #include "maps/address.h"
@@ -196,7 +197,9 @@ __noinline int prepare_external(struct __sk_buff *ctx, const struct packet *pack
 	if (packet->tcp_flags & TCP_RST)
 		return -DROP_CT_INVALID;
 	client = client_identity(&packet->source);
-	verdict = client < 0 ? client : choose_backend(selection);
+	if (client < 0)
+		return client;
+	verdict = take_replaced(packet, np) ? 0 : choose_backend(selection);
 	if (!verdict)
 		verdict = choose_mode(np);
 	if (verdict)
@@ -216,6 +219,7 @@ __noinline int prepare_external(struct __sk_buff *ctx, const struct packet *pack
 	np->fresh.service = selection->frontend.service;
 	np->fresh.stamp = make_stamp(change_counter, 0);
 	np->fresh.is_load = !!(selection->frontend.flags & FRONTEND_LEAST_LOADED);
+	relate_to_replaced(packet, np);
 	flow_with_key(&np->key);
 	return find_inner_key(ctx, np);
 }

@@ -7,7 +7,7 @@
  * - packets with IP options or extension headers, fragments, and ICMP errors
  * - TCP segments with SYN, FIN or RST
  * - packets that exceed the MTU
- * - packets of unknown flows, and of flows that were not validated since the last change
+ * - packets of unknown or tentative flows, and of flows not validated since the last change
  * - packets whose cached next hop is due for a new lookup
  * - packets that arrive through the tunnel */
 #pragma once
@@ -249,7 +249,8 @@ static __always_inline int xdp_to_backend(struct xdp_md *ctx, __u32 family,
 	__u32 option = flow->is_to_pod && may_be_unknown(flow) ? lb_option_bytes(family) : 0;
 	__u32 tunnel = flow->tunnel ? TUNNEL_BYTES : 0;
 
-	if (!is_stamp_valid(flow->stamp, read_change_counter(), 0) ||
+	if (flow->state & EXTERNAL_TENTATIVE ||
+	    !is_stamp_valid(flow->stamp, read_change_counter(), 0) ||
 	    !can_use_xdp_tx(ctx, &flow->to_backend, packet->frame_bytes + option))
 		return XDP_PASS;
 	if (tunnel + option && bpf_xdp_adjust_head(ctx, -(int)(tunnel + option)))

@@ -28,6 +28,7 @@
 #include "lib/nodeport/frame.h"
 #include "lib/nodeport/open.h"
 #include "lib/nodeport/relay.h"
+#include "lib/nodeport/replaced.h"
 #include "lib/nodeport/table.h"
 #include "lib/parse/fragment.h"
 #include "lib/parse/l4.h"
@@ -145,8 +146,13 @@ __noinline enum stage stage_nodeport(struct __sk_buff *ctx, struct pipeline *sta
 	if (!flow)
 		return is_local(&packet->destination) ? STAGE_CONNTRACK : STAGE_NODEPORT_NEW;
 	if (is_same_key(&flow->outer, &np->key)) {
+		if (flow->state & EXTERNAL_TENTATIVE && !keeps_tentative(packet, np, flow)) {
+			remove_external(flow->number);
+			return STAGE_NODEPORT_NEW;
+		}
 		if (!is_flow_over(packet, np, flow))
 			return after_nodeport(ctx, state, from_client(ctx, packet, np, flow));
+		save_replaced(packet, flow);
 		remove_external(flow->number);
 		if (packet->protocol == IPPROTO_TCP && !is_syn(packet))
 			return conclude(

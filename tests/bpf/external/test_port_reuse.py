@@ -2,10 +2,11 @@
 
 import pytest
 
-from cilia.abi.enums import DropReason, ExternalState, Way
+from cilia.abi.enums import DropReason, EndpointFlag, ExternalState, Way
 from cilia.contracts.services import Backend, BackendState, Balancing, Forwarding
 from laboratory.datapath.edge import PEER, POD, ROUTER, Edge, Fate, got
-from laboratory.datapath.talk import TCPS, Talk
+from laboratory.datapath.rig import A, empty
+from laboratory.datapath.talk import TCPS, End, Talk
 from laboratory.service_maps import service_view, set_services
 
 pytestmark = pytest.mark.parametrize("talk", TCPS, ids=str)
@@ -69,3 +70,54 @@ def test_backend_node_starts_new_flow_for_syn_after_backend_has_closed(native: E
         assert got(native.from_pod(talk.packet(talk.local, talk.client, reply)), ROUTER)
     assert got(native.from_peer(syn), POD)
     assert [flow.state & ExternalState.ENDED for _, flow in native.flows.items()] == [0]
+
+
+def establish(edge: Edge, talk: Talk) -> None:
+    edge.serve(talk.remote, forwarding=Forwarding.DSR)
+    assert got(send(edge, talk, "S", FIRST), PEER)
+    assert got(send(edge, talk, "A", FIRST + 1), PEER)
+
+
+def neighbour_of(end: End) -> End:
+    return end._replace(address=end.address + "1")
+
+
+@pytest.mark.parametrize("strays", [(NEXT, NEXT), (NEXT, 2 * NEXT), (NEXT, FIRST, NEXT)])
+@pytest.mark.parametrize("is_local", [True, False])
+def test_established_dsr_connection_keeps_its_backend_after_stray_syns(
+    native: Edge, talk: Talk, strays: tuple[int, ...], is_local: bool
+) -> None:
+    establish(native, talk)
+    other = talk.local if is_local else neighbour_of(talk.remote)
+    rows = {talk.remote.address: Backend(1, BackendState.TERMINATING), other.address: Backend(1)}
+    set_services(native.here.objects, service_view(rows, balancing=Balancing(forwarding=Forwarding.DSR)))
+    for _ in range(2):
+        for sequence in strays:
+            send(native, talk, "S", sequence)
+        assert talk.read(got(send(native, talk, "A", FIRST + 1), PEER)).dst == talk.remote.address
+
+
+def test_idle_dsr_connection_outlives_the_flow_of_a_stray_syn(edge: Edge, talk: Talk) -> None:
+    establish(edge, talk)
+    drain_remote_backend(edge, talk, Forwarding.DSR)
+    assert got(send(edge, talk, "S", NEXT), POD)
+    empty(edge.flows)
+    empty(edge.keys)
+    assert got(send(edge, talk, "A", FIRST + 1), PEER)
+
+
+def test_next_dsr_connection_keeps_its_backend_after_late_segments_of_the_previous(native: Edge, talk: Talk) -> None:
+    establish(native, talk)
+    drain_remote_backend(native, talk, Forwarding.DSR)
+    for flags, sequence in (("S", NEXT), ("R", FIRST + 1), ("A", NEXT + 1), ("A", FIRST + 1), ("A", 2 * NEXT)):
+        assert got(send(native, talk, flags, sequence), POD)
+
+
+def test_dsr_backend_replies_from_the_frontend_after_a_stray_syn_to_its_neighbour(native: Edge, talk: Talk) -> None:
+    other, entry = neighbour_of(talk.local), talk.peer.at(talk.client.port)
+    native.here.add_pod(A._replace(address=other.address), flags=EndpointFlag.QUEUED)
+    native.serve(talk.local, other, forwarding=Forwarding.DSR)
+    for backend, request, reply in ((talk.local, "S", "SA"), (talk.local, "A", "A"), (other, "S", "A")):
+        assert got(native.from_peer(talk.noted(talk.packet(entry, backend, request), Way.DSR)), POD)
+        sent = got(native.from_pod(talk.packet(talk.local, talk.client, reply)), ROUTER)
+        assert talk.read(sent).src == talk.frontend.address
