@@ -34,6 +34,7 @@
 #include "lib/pipeline/service.h"
 #include "lib/pipeline/stage.h"
 #include "lib/policy/forwarded.h"
+#include "lib/trace/direct.h"
 #include "maps/socket.h"
 
 char _license[] SEC("license") = "Dual BSD/GPL";
@@ -167,6 +168,7 @@ int from_overlay(struct __sk_buff *ctx)
 	if (state->parse_verdict)
 		return drop(ctx, &state->packet, NULL, state->parse_verdict);
 	detect_forwarded(ctx, &state->packet);
+	detect_direct(ctx, &state->packet);
 	next = state->packet.identity == IDENTITY_WORLD ? STAGE_NODEPORT_TUNNEL : STAGE_CONNTRACK;
 	run_stage(ctx, state, &next, STAGE_NODEPORT_TUNNEL, stage_nodeport_tunnel);
 	run_stage(ctx, state, &next, STAGE_CONNTRACK, stage_conntrack);

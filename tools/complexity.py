@@ -28,6 +28,7 @@ SLACK: Final = 16
 """Absolute growth that is always allowed, because some CPUs need a few more bytes per program."""
 VARIABLES: Final = {
     "masquerades": 1,
+    "marks_direct_flows": 1,
     "finds_route_source": 1,
     "wireguard_port": 51871,
     "encrypts": 1,

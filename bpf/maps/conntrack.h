@@ -95,6 +95,11 @@ enum ct_role {
 	CT_DISPLACED = CT_ASIDE,
 };
 
+/* What the client's node reported about a flow (lib/trace/direct.h). */
+enum ct_origin {
+	CT_ORIGIN_DIRECT = 0x7fffffff, /* the client called no Service */
+};
+
 /* Tuple of the paired entry of a service flow, without the client address and the protocol. */
 struct ct_twin {
 	struct address address; /* service entry: the backend; backend entry: the frontend */
@@ -132,7 +137,7 @@ struct ct_entry {
 	/* Service flows: tuple of the paired entry. Other flows have a struct flow_name in place of
 	 * its address (lib/policy/decision.h). */
 	struct ct_twin twin;
-	__u32 service; /* service ID; valid while CT_LOADED is set */
+	__u32 service; /* service ID while CT_LOADED is set; without a role, 0 or enum ct_origin */
 };
 
 _Static_assert(sizeof(struct ct4_key) == 16, "ct4_key");

@@ -31,7 +31,8 @@ enum match_bits {
 
 /* How the packet travels, in one byte. */
 enum hop_bits {
-	HOP_KIND = 0x7f,      /* enum next_hop_kind of a forwarded packet */
+	HOP_KIND = 0x3f,      /* enum next_hop_kind of a forwarded packet */
+	HOP_DIRECT = 0x40,    /* the client's node reported that the flow is not to a Service */
 	HOP_ENCRYPTED = 0x80, /* the packet arrived through WireGuard, or leaves through it */
 };
 

@@ -99,6 +99,10 @@ const volatile __u16 dns_name_sets = 64;
 const volatile __u16 dns_address_sets = 128;
 const volatile __u32 dns_grace_seconds = 60;
 
+/* Mark direct flows in the tunnel (lib/trace/direct.h). It is off if the pods' sockets are
+ * load-balanced, because all their flows then look direct. */
+const volatile bool marks_direct_flows = false;
+
 /* Use the fast path (lib/fast/path.h) for eligible packets. Only tests turn it off. */
 const volatile bool has_fast_path = true;
 

@@ -39,7 +39,7 @@ struct packet {
 	__u8 icmp_code;
 	__u8 is_from_envoy; /* Envoy sent it with a pod's address; see MARK_ENVOY */
 	__u8 is_forwarded;  /* a host's stack forwarded it; see lib/policy/forwarded.h */
-	__u8 pad;
+	__u8 is_direct;     /* its client called no Service; see lib/trace/direct.h */
 	/* Frontend of a service flow. `source` and `destination` are then the client and the
 	 * backend. */
 	struct address frontend;

@@ -35,6 +35,7 @@
 #include "lib/parse/tunnel.h"
 #include "lib/table/search.h"
 #include "lib/trace/budget.h"
+#include "lib/trace/direct.h"
 #include "lib/trace/event.h"
 #include "maps/conntrack.h"
 #include "maps/event.h"
@@ -85,6 +86,9 @@ static __always_inline int forward_fast(struct __sk_buff *ctx, const struct fast
 		return FAST_MISS;
 	if (verdict < 0)
 		return FAST_MISS;
+	if (hook == HOOK_FROM_POD && hop.kind == NEXT_HOP_TUNNEL && !entry->role &&
+	    entry->initiator == fast->from)
+		mark_direct(ctx);
 	ct_add(entry, side, fast->tcp_flags, fast->acknowledged, ctx->len, now);
 	count(FORWARDED, hook, ctx->len);
 	return verdict;

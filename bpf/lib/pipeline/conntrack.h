@@ -269,6 +269,7 @@ __noinline enum stage stage_conntrack(struct __sk_buff *ctx, struct pipeline *st
 	}
 	if (is_reopening(entry, packet, from))
 		return evaluate_again(state);
+	packet->is_direct = entry->service == CT_ORIGIN_DIRECT;
 	state->next_hop = next_hop_of(side_of(entry, from));
 	is_expected =
 	    is_known_next_hop(state->next_hop) && is_expected_source(ctx, packet, entry, from);

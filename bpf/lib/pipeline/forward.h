@@ -25,6 +25,7 @@
 #include "lib/parse/fragment.h"
 #include "lib/pipeline/route.h"
 #include "lib/pipeline/stage.h"
+#include "lib/trace/direct.h"
 #include "lib/trace/drop.h"
 #include "lib/trace/event.h"
 #include "maps/metrics.h"
@@ -54,6 +55,16 @@ __noinline bool exceeds_veth_mtu(struct __sk_buff *ctx, __u32 ifindex)
 	return bpf_check_mtu(ctx, ifindex, &mtu, -4, 0) == BPF_MTU_CHK_RET_FRAG_NEEDED;
 }
 
+/* Mark a packet for the tunnel if its pod called the destination itself. A proxy may have got the
+ * destination from a Service. */
+__noinline int mark_if_direct(struct __sk_buff *ctx, const struct pipeline *state)
+{
+	if (state && state->packet.hook == HOOK_FROM_POD && !state->info.is_reply &&
+	    !state->packet.translation && !state->packet.is_from_envoy && !state->is_upstream)
+		mark_direct(ctx);
+	return 0;
+}
+
 /* Send a packet to its next hop, if it fits; returns a verdict. */
 static __always_inline int send_packet(struct __sk_buff *ctx, struct pipeline *state)
 {
@@ -67,8 +78,11 @@ static __always_inline int send_packet(struct __sk_buff *ctx, struct pipeline *s
 		return send_to_proxy(ctx);
 	if (hop->kind == NEXT_HOP_PROXY)
 		return send_to_envoy(ctx, packet, listener_of(hop));
-	if (hop->kind == NEXT_HOP_TUNNEL && is_too_big(ctx, packet))
-		return -DROP_TOO_BIG;
+	if (hop->kind == NEXT_HOP_TUNNEL) {
+		if (is_too_big(ctx, packet))
+			return -DROP_TOO_BIG;
+		mark_if_direct(ctx, state);
+	}
 	if (hop->kind == NEXT_HOP_POD && unlikely(hop->is_queued) &&
 	    packet->hook == HOOK_FROM_UPLINK && exceeds_veth_mtu(ctx, hop->ifindex))
 		return -DROP_TOO_BIG;

@@ -81,6 +81,7 @@ static __always_inline void fill_entry(struct ct_entry *entry, const struct pack
 		entry->service = old->service;
 	} else {
 		entry->started = coarse_now();
+		entry->service = packet->is_direct * CT_ORIGIN_DIRECT;
 		if (packet->translation) {
 			entry->role = CT_BACKEND | (packet->translation & CT_SHARED_ROLES);
 			entry->twin = frontend_tuple(packet);

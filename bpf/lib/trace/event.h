@@ -112,6 +112,7 @@ static __always_inline void fill_packet(struct event *event, const struct packet
 	event->hook = packet->hook;
 	event->icmp_error = packet->is_error * packet->icmp_type;
 	event->icmp_code = packet->icmp_code;
+	event->next_hop = packet->is_direct * HOP_DIRECT;
 	event->port[0] = is_icmp(packet) ? 0 : packet->source_port;
 	event->port[1] = is_icmp(packet) ? bpf_htons(packet->icmp_type) : packet->destination_port;
 	copy_address(&event->source, &packet->source);
@@ -120,6 +121,7 @@ static __always_inline void fill_packet(struct event *event, const struct packet
 	event->frontend_port = packet->frontend_port;
 }
 
+/* Complete an event after fill_packet(). */
 static __always_inline void fill_event_info(struct event *event, const struct event_info *info)
 {
 	event->direction = info->direction;
@@ -132,15 +134,15 @@ static __always_inline void fill_event_info(struct event *event, const struct ev
 	event->cookie = info->cookie;
 	event->egress_cookie = info->egress_cookie;
 	*(__u16 *)event->match = *(const __u16 *)info->match;
-	event->next_hop = info->next_hop;
+	event->next_hop |= info->next_hop;
 }
 
 /* Set HOP_ENCRYPTED in an event whose other members are filled. A dropped packet never leaves, so
  * only its arrival counts. */
 static __always_inline void fill_encrypted(struct event *event, bool was_decrypted)
 {
-	if ((wireguard_port && was_decrypted) ||
-	    (encrypts && event->kind != EVENT_DROP && event->next_hop == NEXT_HOP_TUNNEL))
+	if ((wireguard_port && was_decrypted) || (encrypts && event->kind != EVENT_DROP &&
+						  (event->next_hop & HOP_KIND) == NEXT_HOP_TUNNEL))
 		event->next_hop |= HOP_ENCRYPTED;
 }
 

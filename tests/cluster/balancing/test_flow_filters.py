@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from cilia.localcluster.mesh import routing_of
 from laboratory.balancing.clients import Flow, Target, ask
 from laboratory.balancing.manifests import TARGET_PORT
 from laboratory.balancing.site import Site
@@ -49,12 +50,12 @@ def test_service_filter_finds_all_flows_and_drops(site: Site, policies: Policies
         block_until(lambda: "denied" in policies.cilia("flows", "--to-service", f"shop/{mode}").stdout)
 
 
-def test_service_filter_finds_drop_at_unused_port_but_no_direct_flow_within_a_node(
-    site: Site, policies: Policies
-) -> None:
-    address = site.targets(site.expose(selector={"name": "web1"}), Kind.CLUSTER_IP)[0].address
+def test_service_filter_finds_drop_at_unused_port_but_no_direct_flow(site: Site, policies: Policies) -> None:
+    address = site.targets(site.expose(), Kind.CLUSTER_IP)[0].address
     find = partial(observe, policies, datetime.now(UTC))
     ask(site.client, Target(site.web[0].ipv4, TARGET_PORT, "tcp"))
+    if routing_of(site.cluster) == "overlay":  # only the tunnel carries the mark of a direct flow
+        ask(site.client, Target(site.web[1].ipv4, TARGET_PORT, "tcp"))
     with closing(Flow(site.client, Target(address, 9, "udp"))) as flow:
         flow.socket.send(b"x")
     block_until(lambda: find("--drops --to-port 9"))

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from cilia.abi.codec import Buffer
-from cilia.abi.enums import CtRole
+from cilia.abi.enums import CtOrigin, CtRole, HopBits
 from cilia.abi.offsets import CtEntryOffset
 from cilia.abi.structs import CT_ENTRY, Ct4Key, Ct6Key, CtEntry, CtTwin
 from cilia.datapath.clock import TICKS_WRAP
@@ -91,3 +91,8 @@ class PairedEntries:
         found = self._table.lookup(other)
         own = CtTwin(*end_of(key, 1 - entry.initiator), key.port[entry.initiator])
         return (other, found) if found and found.twin == own else None
+
+
+def hop_bits_of(entry: CtEntry) -> int:
+    """Return the bits of ``Event.next_hop`` that all events of a flow have."""
+    return HopBits.DIRECT if entry.service == CtOrigin.DIRECT else 0

@@ -25,7 +25,7 @@ from services.agent.datapath.loader.encryption import DatapathEncryption
 from services.agent.datapath.loader.format_1 import seed_host_addresses
 from services.agent.datapath.loader.nat_ports import NatPortsMap, ephemeral_ports, masquerade_ports
 from services.agent.datapath.loader.sizes import dns_entries, dns_sets, max_entries, memory_bytes
-from services.agent.lb.balancer.settings import Dispatch
+from services.agent.lb.balancer.settings import Dispatch, SocketScope
 from services.agent.security.dns.settings import DnsDenial
 
 BPF_OBJECT: Final = OBJECTS_DIR / "cilia.o"
@@ -147,6 +147,7 @@ def config_variables(
         "event_burst": EVENT_BURST_SECONDS * config.event_limit,
         "node_event_rate": config.node_event_limit,
         "node_event_burst": EVENT_BURST_SECONDS * config.node_event_limit,
+        "marks_direct_flows": config.balancer.sockets is not SocketScope.PODS,
         "observes_dns": config.dns.visibility,
         "dns_denial_rcode": DENIAL_RCODES[config.dns.denial],
         "dns_grace_seconds": config.dns.grace_seconds,

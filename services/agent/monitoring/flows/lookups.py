@@ -7,7 +7,7 @@ from functools import lru_cache
 from operator import attrgetter
 from typing import Final
 
-from cilia.abi.enums import DropReason, Hook, PolicyDirection
+from cilia.abi.enums import DropReason, Hook, HopBits, PolicyDirection
 from cilia.abi.structs import Event
 from cilia.contracts.flow_events import UNASSIGNED, labels_in_flows
 from cilia.contracts.identities import PREFIX_SCOPE, Reserved, is_pod, is_remote_node
@@ -226,6 +226,8 @@ class NameLookup:
         The node sees which address its own pod calls, but Envoy connects straight to the backend.
         An event without both identities was made without the conntrack entry and its frontend.
         """
+        if event.next_hop & HopBits.DIRECT:
+            return None
         server = event.source if event.is_reply else event.destination
         if event.frontend_port or not (found := self._backend_at(server, event.protocol)):
             return None

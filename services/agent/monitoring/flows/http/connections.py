@@ -11,7 +11,7 @@ from cilia.abi.enums import DropReason, EventKind, PolicyDirection
 from cilia.abi.structs import EVENT, CtEntry, Event
 from cilia.proxy.access_log import Action, Connection, RequestHead
 from services.agent.base.address import ip_to_int, pack_ip
-from services.agent.datapath.conntrack.pairs import FlowKey, build_flow_key, client_of, end_of
+from services.agent.datapath.conntrack.pairs import FlowKey, build_flow_key, client_of, end_of, hop_bits_of
 
 CACHE_SIZE: Final = 2048
 _EMPTY: Final = Event.unpack(bytes(EVENT.size))
@@ -63,4 +63,5 @@ class Connections:
             source=client_of(key, entry),
             frontend=entry.twin.address if entry.twin.port else event.frontend,
             frontend_port=entry.twin.port,
+            next_hop=hop_bits_of(entry),
         )

@@ -13,7 +13,7 @@ from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import Flow, FlowKind, Totals
 from cilia.contracts.protocols import ICMP_ANSWERS
 from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP, ktime_ns
-from services.agent.datapath.conntrack.pairs import client_of, end_of
+from services.agent.datapath.conntrack.pairs import client_of, end_of, hop_bits_of
 from services.agent.monitoring.flows.records.meter import TrafficReading
 
 NameEvents = Callable[[Sequence[Event]], Awaitable[list[Flow]]]
@@ -56,7 +56,7 @@ def _event_of(packed_key: bytes, entry: CtEntry, now_ticks: int) -> Event:
         frontend=entry.twin.address if entry.twin.port else bytes(16),
         egress_cookie=0,
         match=bytes(2),
-        next_hop=0,
+        next_hop=hop_bits_of(entry),
         icmp_code=0,
     )
 

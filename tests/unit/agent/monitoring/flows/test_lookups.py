@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from cilia.abi.enums import HopBits
 from cilia.abi.structs import Event
 from cilia.contracts.identities import Reserved
 from cilia.contracts.identity_service import PodsLocated
@@ -128,3 +129,7 @@ async def test_service_frontend_lookup_is_cached_per_flow_batch() -> None:
 async def test_local_pods_flow_names_services_of_its_backend_only_if_envoy_may_have_sent_it() -> None:
     services = (await lookup()).backend_services(event())
     assert [services.at((port, 80), False) for port in (40_000, 20_001)] == [(), ("shop/db",)]
+
+
+async def test_flow_that_the_clients_node_marked_as_direct_names_no_service() -> None:
+    assert (await lookup()).backend_services(event()._replace(next_hop=HopBits.DIRECT)) is None
