@@ -263,6 +263,9 @@ __noinline int lookup_policy(const struct policy_query *query, struct policy_res
 		entry = found.exact;
 		result->match = found.exact_shape | MATCH_PEER;
 	}
+	/* `match` must be read from memory below. A branch on the shapes themselves makes the
+	 * verifier of Linux 6.1 check the probes again for each pair of shapes. */
+	barrier();
 	result->verdict = -DROP_POLICY_DENIED;
 	result->is_default = DEFAULT_DENY;
 	if (entry) {
