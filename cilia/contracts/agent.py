@@ -15,7 +15,7 @@ from cilia.contracts.calls import AGENTS, DOCKER, OBSERVERS
 from cilia.contracts.encryption import NodeEncryption
 from cilia.contracts.ids import EndpointId, Identity, NamedPort, NodeName, Revision
 from cilia.contracts.messages import Count, Empty, Message
-from cilia.contracts.networks import Membership
+from cilia.contracts.networks import NetworkMembership
 from cilia.contracts.node_health import NodeHealth
 from cilia.contracts.pod_pools import NO_CHOICE, PoolChoice
 from cilia.contracts.tables import PolicyEntry, PolicyKey
@@ -101,7 +101,7 @@ class CreateEndpoint(Message, frozen=True):
     """``Kind/name`` of the pod's workload. If it is empty, the workload is guessed from the pod's
     name. A repeated request may replace it.
     """
-    membership: Membership | None = None
+    membership: NetworkMembership | None = None
     """The container's Docker networks. A repeated request may replace them."""
 
 

@@ -49,7 +49,7 @@ class JoinedNetwork(Message, frozen=True):
     """The network is also closed to the containers of other projects, and to pods."""
 
 
-class Membership(Message, frozen=True):
+class NetworkMembership(Message, frozen=True):
     """All networks of a container."""
 
     networks: tuple[JoinedNetwork, ...]

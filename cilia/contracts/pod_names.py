@@ -9,7 +9,7 @@ import zlib
 from collections.abc import Iterable
 from typing import Final
 
-from cilia.contracts.networks import MAX_NAME_BYTES, MAX_NETWORKS, Membership
+from cilia.contracts.networks import MAX_NAME_BYTES, MAX_NETWORKS, NetworkMembership
 from cilia.contracts.tables import EndpointKey, Readers, Row, Table
 
 SHARDS: Final = 16
@@ -27,7 +27,7 @@ class PodNames(Row, frozen=True):
     namespace: str
     names: tuple[str, ...]
     addresses: tuple[str, ...]
-    membership: Membership | None = None
+    membership: NetworkMembership | None = None
 
 
 def is_dns_name(text: str) -> bool:
@@ -40,7 +40,7 @@ def select_dns_names(texts: Iterable[str]) -> tuple[str, ...]:
     return tuple(dict.fromkeys(filter(is_dns_name, map(str.lower, texts))))
 
 
-def find_membership_problem(membership: Membership) -> tuple[str, str] | None:
+def find_membership_problem(membership: NetworkMembership) -> tuple[str, str] | None:
     """Return an invalid value of a container's networks and the reason; None if all are valid."""
     names = [each.name for each in membership.networks]
     if not 0 < len(names) == len(set(names)) <= MAX_NETWORKS:

@@ -19,7 +19,7 @@ from msgspec import Struct
 
 from cilia.contracts.ids import EndpointId, Identity, NamedPort, NodeName, Revision
 from cilia.contracts.layer7 import Layer7
-from cilia.contracts.networks import Membership, is_network_key
+from cilia.contracts.networks import NetworkMembership, is_network_key
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -135,7 +135,7 @@ class Endpoint(Row, frozen=True):
     """DNS names within the namespace; empty unless the node has ``names.enabled``."""
     owner: str = ""
     """``Kind/name`` of the pod's workload; empty if the runtime did not report it."""
-    membership: Membership | None = None
+    membership: NetworkMembership | None = None
     """A container's Docker networks; None unless the node has ``names.enabled``."""
 
     @property

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple, Self
 
 import msgspec
 
-from cilia.contracts.networks import Isolation, Membership
+from cilia.contracts.networks import Isolation, NetworkMembership
 from cilia.dns.zone import ZoneRecord
 
 HIDDEN: Final = b"\0"
@@ -29,7 +29,7 @@ class View(NamedTuple):
     networks: tuple[str, ...]
 
     @classmethod
-    def of(cls, membership: Membership) -> Self:
+    def of(cls, membership: NetworkMembership) -> Self:
         """Return the view of a container."""
         return cls(membership.project, membership.isolation, tuple(each.name for each in membership.networks))
 

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from cilia.contracts.agent import CreateEndpoint
 from cilia.contracts.ids import NodeName
-from cilia.contracts.networks import JoinedNetwork, Membership
+from cilia.contracts.networks import JoinedNetwork, NetworkMembership
 from cilia.contracts.pod_names import MAX_ALIASES, select_dns_names
 from cilia.docker.containers import COMPOSE_PREFIX, NAMESPACE, is_from_compose
 from cilia.docker.desired import attachment_of, check_labels, endpoint_of, select_node, uses_resolver
@@ -91,7 +91,7 @@ class Placement:
             request,
             interface=f"eth{self.links.index(link)}",
             aliases=select_dns_names([*request.aliases, *aliases])[:MAX_ALIASES],
-            membership=Membership(joined, project, is_segmented, attached=link.network.name),
+            membership=NetworkMembership(joined, project, is_segmented, attached=link.network.name),
         )
 
     def _option(self, key: str) -> dict[str, str]:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from cilia.contracts.calls import Call
 from cilia.contracts.messages import Message
-from cilia.contracts.networks import Membership
+from cilia.contracts.networks import NetworkMembership
 from cilia.errors import Failure
 from cilia.localcluster import agent_client, processes
 from cilia.localcluster.credentials import make_credentials
@@ -311,7 +311,7 @@ class LocalCluster:
         addresses: tuple[str, ...] = (),
         owner: str = "",
         service_account: str = "",
-        membership: Membership | None = None,
+        membership: NetworkMembership | None = None,
     ) -> Pod:
         """Create a pod, and return when the agent has connected it and enforces its policy.
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from cilia.contracts import agent
 from cilia.contracts.agent import CreateEndpoint, EndpointReference, LocalEndpoint, RelabelEndpoint
-from cilia.contracts.networks import Membership
+from cilia.contracts.networks import NetworkMembership
 from cilia.localcluster import agent_client
 from cilia.localcluster.layout import Layout, netns_path
 from cilia.localcluster.machine import Machine
@@ -54,7 +54,7 @@ def create_pod(
     *,
     owner: str = "",
     service_account: str = "",
-    membership: Membership | None = None,
+    membership: NetworkMembership | None = None,
 ) -> Pod:
     """Create a network namespace, and connect it through the node's agent.
 

@@ -5,7 +5,7 @@ import socket
 import pytest
 
 from cilia.contracts.agent import CreateEndpoint, LocalEndpoint
-from cilia.contracts.networks import JoinedNetwork, Membership
+from cilia.contracts.networks import JoinedNetwork, NetworkMembership
 from laboratory.pool import Configuration
 from laboratory.traffic.attempts import reaches_tcp
 from laboratory.traffic.echo_servers import serve_tcp
@@ -26,7 +26,7 @@ spec: {clusterIP: 10.96.0.70, selector: {app: db}, ports: [{port: 5000}]}
 
 
 def start(cluster, node, app, *networks):
-    membership = Membership(networks, "shop", is_segmented=True) if networks else None
+    membership = NetworkMembership(networks, "shop", is_segmented=True) if networks else None
     pod = cluster.pod(node, "shop", app, {"app": app}, membership=membership)
     pod.listen(PORT, socket.SOCK_DGRAM)
     return pod
@@ -61,7 +61,7 @@ def test_network_is_named_as_reason_until_container_joins_it(cluster, policies, 
     assert "denied by Docker network shop_front" in policies.cilia("observe", "--verdict=DROPPED", "--last=50").stdout
     assert "would open its Docker networks" in policies.cilia("endpoint", "audit", "shop/db", "on").stderr
     assert look_up(web, "db.shop.pod.cluster.local") == []
-    both = Membership((FRONT, BACK), "shop", is_segmented=True)
+    both = NetworkMembership((FRONT, BACK), "shop", is_segmented=True)
     request = CreateEndpoint("shop", "web", web.endpoint.netns, {"app": "web"}, membership=both)
     assert both.is_honoured_by(cluster.agent_call("node1", "endpoint-create", request, LocalEndpoint).labels)
     block_until(lambda: delivered(web, db) == 4)

@@ -14,7 +14,7 @@ from cilia.concurrency.notify import Signal
 from cilia.contracts.agent import EndpointReference, HostPort
 from cilia.contracts.ids import EndpointId, Identity
 from cilia.contracts.labels import split_workload
-from cilia.contracts.networks import Membership
+from cilia.contracts.networks import NetworkMembership
 from cilia.contracts.pod_names import select_dns_names
 from services.agent.base.address import ip_to_int
 from services.agent.errors import NameTaken, NoEndpointId, UnknownEndpoint
@@ -65,7 +65,7 @@ class Pod(Struct, frozen=True, kw_only=True):
     """``Kind/name`` of the pod's workload; empty if the runtime did not report it."""
     is_blocked: bool = False
     """All its packets are dropped, because its Pod's current labels cannot become an identity."""
-    membership: Membership | None = None
+    membership: NetworkMembership | None = None
     """The container's Docker networks."""
 
     @property

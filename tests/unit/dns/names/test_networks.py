@@ -3,7 +3,7 @@
 import pytest
 from dns.rcode import NXDOMAIN, REFUSED
 
-from cilia.contracts.networks import JoinedNetwork, Membership
+from cilia.contracts.networks import JoinedNetwork, NetworkMembership
 from cilia.contracts.pod_names import PodNames
 from cilia.dns.views import View, client_name
 from services.agent.lb.names.records import pod_records
@@ -20,7 +20,7 @@ async def containers(rig):
         ("db", DB, "shop", (JoinedNetwork("shop_back", is_internal=True),)),
         ("web", OTHER, "blog", (JoinedNetwork("shop.svc"),)),
     ):
-        membership = Membership(networks, project, is_segmented=project == "shop")
+        membership = NetworkMembership(networks, project, is_segmented=project == "shop")
         records = pod_records(PodNames(project, (name,), (address,), membership), "cluster.local")
         await rig.put(address, [*records, View.of(membership).record(client_name(address))])
 
@@ -50,7 +50,7 @@ async def test_hidden_names_and_external_names_of_internal_container_do_not_exis
 async def test_container_with_address_on_each_network_resolves_to_that_of_shared_network(rig):
     networks = JoinedNetwork("shop_front"), JoinedNetwork("shop_back", is_internal=True)
     for network, address in zip(networks, ("10.1.0.1", "10.1.0.2"), strict=True):
-        membership = Membership(networks, "shop", is_segmented=True, attached=network.name)
+        membership = NetworkMembership(networks, "shop", is_segmented=True, attached=network.name)
         await rig.put(address, pod_records(PodNames("shop", ("job",), (address,), membership), "cluster.local"))
     found = [await rig.values("job.shop.pod.cluster.local", source=each) for each in (WEB, DB)]
     assert found == [["10.1.0.1"], ["10.1.0.2"]]

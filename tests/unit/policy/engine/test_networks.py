@@ -11,7 +11,7 @@ from cilia.contracts.explanations import ExplainFlow, PeerSelector
 from cilia.contracts.flows import RecordedPeer
 from cilia.contracts.identities import Reserved
 from cilia.contracts.labels import NAMESPACE, BadLabel, parse_labels, workload
-from cilia.contracts.networks import NETWORK_PREFIX, JoinedNetwork, Membership, is_network_key
+from cilia.contracts.networks import NETWORK_PREFIX, JoinedNetwork, NetworkMembership, is_network_key
 from cilia.contracts.pod_names import find_membership_problem
 from cilia.contracts.tables import NETWORK_MARK
 from cilia.dns.views import View
@@ -32,7 +32,7 @@ from cilia.policy.stored.directory import ClusterDirectory
 FRONT, BACK = JoinedNetwork("front"), JoinedNetwork("back")
 VAULT, OWN = JoinedNetwork("vault", is_internal=True), JoinedNetwork("own", is_isolated=True)
 MEMBERSHIPS = st.builds(
-    Membership,
+    NetworkMembership,
     st.lists(st.sampled_from([FRONT, BACK, VAULT, OWN]), min_size=1, max_size=2, unique=True).map(tuple),
     st.sampled_from(["shop", "blog", ""]),
     st.booleans(),
@@ -114,12 +114,12 @@ def test_names_are_hidden_exactly_between_separated_containers(one, other):
 
 def test_project_with_one_network_gets_same_entries_as_plain_pod():
     engine = Engine()
-    engine.apply([IdentityPut(POD, labels_of()), IdentityPut(300, labels_of(Membership((FRONT,), "shop")))])
+    engine.apply([IdentityPut(POD, labels_of()), IdentityPut(300, labels_of(NetworkMembership((FRONT,), "shop")))])
     assert engine.map_state(300) == engine.map_state(POD)
 
 
 def test_network_labels_pass_every_label_filter_but_stay_out_of_generated_policies():
-    membership = Membership((JoinedNetwork("a;b=c/d"),), "shop", is_segmented=True)
+    membership = NetworkMembership((JoinedNetwork("a;b=c/d"),), "shop", is_segmented=True)
     labels = labels_of(membership)
     assert read_label_filter(["!.*"]).identity_labels(labels) == parse_labels([*membership.labels, f"{NAMESPACE}=x"])
     assert selection_of(RecordedPeer(labels=tuple(map(str, labels))), True) == ("x", (("app", "a"),))
@@ -132,13 +132,13 @@ def test_workload_cannot_set_network_label():
 
 @pytest.mark.parametrize("networks", [(), (FRONT, FRONT), (JoinedNetwork(""),), (JoinedNetwork("a", ("no name",)),)])
 def test_invalid_network_membership_is_reported(networks):
-    assert find_membership_problem(Membership(networks))
+    assert find_membership_problem(NetworkMembership(networks))
 
 
 def test_explanation_by_labels_uses_networks_of_matching_containers():
     engine = Engine()
     for identity, network in ((300, FRONT), (301, BACK)):
-        labels = parse_labels(Membership((network,), "shop", is_segmented=True).labels)
+        labels = parse_labels(NetworkMembership((network,), "shop", is_segmented=True).labels)
         engine.apply([IdentityPut(identity, workload("x", {"app": network.name}) | labels)])
     ends = (PeerSelector(namespace="x", labels=(f"app={each}",)) for each in ("front", "back"))
     side = explain_flow(engine, ExplainFlow(*ends, "80"), ClusterDirectory((), (), engine.labels)).egress

@@ -6,7 +6,7 @@ import subprocess
 import pytest
 from msgspec.structs import replace
 
-from cilia.contracts.networks import Membership
+from cilia.contracts.networks import NetworkMembership
 from cilia.net.netns import inside, new_netns
 from services.agent.pods.endpoint.multihoming import plan_routing, write_routing
 from tests.unit.agent.pods.endpoint.test_store import pod
@@ -20,7 +20,7 @@ def linked(number, segment, netns):
         "gateway_ipv6": "fd00::1",
     }
     return replace(
-        pod(number), ifindex=100 + number, membership=Membership((), attached=segment), netns=netns, **addresses
+        pod(number), ifindex=100 + number, membership=NetworkMembership((), attached=segment), netns=netns, **addresses
     )
 
 
