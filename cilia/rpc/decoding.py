@@ -6,8 +6,11 @@ spelling of a known field is refused, because ignoring ``dryRun`` would execute 
 
 import re
 from collections.abc import Iterator
-from functools import cached_property
-from typing import Final, Generic, TypeVar
+from contextlib import suppress
+from functools import cached_property, reduce
+from operator import or_
+from types import GenericAlias
+from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 from msgspec import Raw, inspect
@@ -40,6 +43,10 @@ class RequestDecoder(Generic[T]):
     def _type(self) -> inspect.Type:
         return inspect.type_info(self._kind)
 
+    @cached_property
+    def _strict(self) -> "msgspec.json.Decoder[Any]":
+        return msgspec.json.Decoder(_make_strict(self._type))
+
     def decode(self, payload: bytes) -> tuple[T, tuple[str, ...]]:
         """Return the request, and the paths of its unknown fields (see ``Reply.ignored``).
 
@@ -52,7 +59,7 @@ class RequestDecoder(Generic[T]):
             except msgspec.ValidationError:
                 self._find_ignored(payload)  # a required field may be missing because it is misspelt
                 raise
-            # Cilia's own requests encode to the same bytes again, so they need no search.
+            # A request from this release encodes to the same bytes, which is the cheapest check.
             return request, () if msgspec.json.encode(request) == payload else self._find_ignored(payload)
         except msgspec.DecodeError as error:
             raise Refused(decode_problem(error)) from error
@@ -60,6 +67,9 @@ class RequestDecoder(Generic[T]):
             raise Refused(Problem(ProblemCode.INVALID, f"JSON is malformed: {error}")) from error
 
     def _find_ignored(self, payload: bytes) -> tuple[str, ...]:
+        with suppress(msgspec.ValidationError):  # much faster than the search, for older agents
+            self._strict.decode(payload)
+            return ()
         paths: dict[str, None] = {}
         size = 0
         for path in _find_unknown(self._type, Raw(payload.lstrip()), ""):
@@ -82,6 +92,30 @@ def decode_problem(error: msgspec.DecodeError) -> Problem:
 def normalize_name(name: str) -> str:
     """Return what all spellings of a field's name share: its letters and digits, in lower case."""
     return "".join(filter(str.isalnum, name)).casefold()
+
+
+def _make_strict(kind: inspect.Type) -> Any:
+    """Return a type of the same shape that rejects unknown fields, and skips all other values."""
+    match kind:
+        case inspect.StructType():
+            return msgspec.defstruct(
+                "Strict",
+                [(each.name, _make_strict(each.type), None) for each in kind.fields],
+                rename={each.name: each.encode_name for each in kind.fields},
+                array_like=kind.array_like,
+                tag=kind.tag,
+                tag_field=kind.tag_field,
+                forbid_unknown_fields=True,
+            )
+        case inspect.UnionType() if members := {*map(_make_strict, kind.types)} - {Raw}:
+            return reduce(or_, members) | None
+        case inspect.TupleType() if {*(items := tuple(map(_make_strict, kind.item_types)))} - {Raw}:
+            return GenericAlias(tuple, items)
+        case inspect.CollectionType() if (item := _make_strict(kind.item_type)) is not Raw:
+            return GenericAlias(list, item)
+        case inspect.DictType() if (item := _make_strict(kind.value_type)) is not Raw:
+            return GenericAlias(dict, (str, item))
+    return Raw
 
 
 def _find_unknown(kind: inspect.Type, text: Raw, path: str) -> Iterator[str]:

@@ -58,6 +58,8 @@ def values_of(hint: Any) -> st.SearchStrategy[Any]:
     origin, parts = get_origin(hint), get_args(hint)
     if origin is Annotated and parts[0] is int:
         return st.integers(parts[1].ge, parts[1].le)
+    if origin is Annotated and parts[0] is float:
+        return st.floats(parts[1].ge, parts[1].le)
     if origin is Annotated and parts[0] is str:
         return st.text(max_size=parts[1].max_length)
     if origin in (Union, types.UnionType):

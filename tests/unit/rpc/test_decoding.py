@@ -57,6 +57,7 @@ class Whole(Message, frozen=True):
         (b'{"groups": [[{}, {"x": 1}], [{"x": 2, "y": 3}]]}', ("groups[*][*].x", "groups[*][*].y")),
         (b'{"named": {"a": {"x": 1}}}', ("named[*].x",)),
         (b'{"row": [{"x": 1}, 2, 3]}', ("row[0].x", "row[2]")),
+        (b'{"row": [{}, 2, 3]}', ("row[2]",)),
         (b'{"side": {"type": "Right", "right": 1, "left": 1}}', ("side.left",)),
     ],
 )
@@ -96,7 +97,7 @@ def test_every_object_of_every_declared_request_is_checked_for_unknown_and_missp
     for kind in {each.request for each in all_calls()}:
         sample, decoder = sample_of(kind), RequestDecoder(kind)
         body = json.loads(msgspec.json.encode(sample))
-        for count, each in enumerate(list(objects_in(sample, body)), 1):
+        for each in list(objects_in(sample, body)):
             for name in list(each):
                 each[name.upper()] = each.pop(name)
                 with pytest.raises(Refused, match=f"must be spelt '{name}'"):
@@ -104,7 +105,14 @@ def test_every_object_of_every_declared_request_is_checked_for_unknown_and_missp
                 each[name] = each.pop(name.upper())
             each["novelty"] = 1
             request, ignored = decoder.decode(json.dumps(body).encode())
-            assert (request, len(ignored)) == (sample, count)
+            assert (request, len(ignored)) == (sample, 1)
+            del each["novelty"]
+
+
+def test_request_without_unknown_fields_is_not_searched_whatever_its_encoding(monkeypatch):
+    monkeypatch.delattr("cilia.rpc.decoding._find_unknown")
+    for kind in {each.request for each in all_calls()}:
+        assert RequestDecoder(kind).decode(msgspec.json.encode(sample_of(kind)) + b" ")[1] == ()
 
 
 def test_no_message_has_two_spellings_of_a_field_because_older_servers_would_refuse_the_new_one():
