@@ -1,8 +1,30 @@
 """NATS subjects: ``cilia.v1.<cluster>.<kind>...``. Tokens are lower case; names have no dots.
 
-Calls, tables and :mod:`cilia.contracts.channels` declare the messages on each subject, and
-docs/reference/asyncapi.json lists them all. :mod:`cilia.contracts.permissions` defines which
-principal may use which subject.
+``<root>`` is ``cilia.v1.<cluster>``, and ``<sub>`` is the name of a subscriber.
+:mod:`cilia.contracts.permissions` defines which principal may use which subject.
+
+====================================  ===========================================  ================
+subject                               payload                                      publisher
+====================================  ===========================================  ================
+``<root>.delta.<table>.<shard>``      msgpack :class:`~.distribution.Delta`        table's owner
+``<root>.delta-batch.<table>.<sub>``  msgpack :class:`~.distribution.DeltaBatch`   table's owner
+``<root>.beacon.<table>``             msgpack :class:`~.distribution.Beacon`       table's owner
+``<root>.beacon.pods.changed``        JSON ``PodsChanged``                         identity
+``<root>.beacon.secrets.changed``     JSON :class:`~.secrets.SecretsBeacon`        policy
+``<root>.snapshot.<table>.<shard>``   request; msgpack chunks to the reply inbox   any client
+``<root>.request.<service>.<call>``   JSON request and reply                       any client
+``<root>.request.<service>.<call>.    JSON request and reply, in a caller's name   node, user
+<signer>``                            (:class:`~.messages.SignedMessage`)
+``<root>.node.<node>.<call>``         JSON request and reply, to one agent         CLI, operator
+``<root>.ack.<node>``                 JSON :class:`~.realisation.Acknowledgement`  agents
+``<root>.observe``                    JSON :class:`~.flow_events.ObserveFlows`     observers
+``<root>.flow.<node>.<stream>``       JSON :class:`~.flow_events.FlowBatch`, or    agents
+                                      compressed by zlib
+``<root>.flow.<node>``                JSON :class:`~.flow_events.FlowBatch`        agents, if set
+``<root>.drift.<node>``               JSON :class:`~.drift.ForeignChange`          agents
+``<root>.events.<node>``              JSON :class:`~.agent_events.AgentEvents`     agents
+``<root>.shadow``                     JSON :class:`~.flows.ShadowVerdicts`         recorder
+====================================  ===========================================  ================
 """
 
 from cilia.contracts.ids import NodeName
