@@ -266,6 +266,16 @@ static __always_inline bool is_from_node(const struct packet *packet, __be32 nod
 	       (entry->flags & (IPCACHE_FOREIGN | IPCACHE_ROUTED)) != IPCACHE_FOREIGN;
 }
 
+/* Return true if a remote cluster's health endpoint sends to this node's gateway, as it does when
+ * it replies to a probe. Its identity is refused for all other destinations, because policies that
+ * allow it mean the local cluster. */
+static __always_inline bool is_mesh_probe_reply(const struct packet *packet,
+						const struct ipcache_info *known)
+{
+	return packet->identity == IDENTITY_HEALTH && known->flags & IPCACHE_FOREIGN &&
+	       is_pod(known->identity) && is_gateway(&packet->destination);
+}
+
 /* Locate the source of a packet from the overlay; returns 0 or a verdict.
  *
  * The packet states its identity and its sending node. Any host can forge such a packet, so both
@@ -283,7 +293,8 @@ static __always_inline int locate_remote(const struct packet *packet, struct loc
 		return -DROP_NO_REMOTE_NODE;
 	if (!is_from_node(packet, source->tunnel))
 		return -DROP_UNKNOWN_SENDER;
-	if (!is_valid_identity(packet->identity, known.identity))
+	if (!is_valid_identity(packet->identity, known.identity) &&
+	    !is_mesh_probe_reply(packet, &known))
 		return -DROP_INVALID_IDENTITY;
 	source->identity = is_remote_node(known.identity) ? known.identity : packet->identity;
 	source->owner = known.owner;

@@ -10,7 +10,7 @@ from socket import AF_PACKET, SOCK_RAW, socket
 
 import pytest
 from scapy.data import ETH_P_IP
-from scapy.layers.inet import IP
+from scapy.layers.inet import ICMP, IP
 from scapy.layers.l2 import Ether
 from scapy.layers.vxlan import VXLAN
 
@@ -92,6 +92,7 @@ SENDERS = {
     "b with our number by IPv6": Sender(B1.ipv4, OURS, OF_B6, A6, reason=FALSE),
     "b with a number of no cluster": Sender(B1.ipv4, 300, OF_B, A, reason=FALSE),
     "b as our unknown pod": Sender(B1.ipv4, 255, OF_B, A, reason=FALSE),
+    "b's health endpoint to a pod": Sender(B1.ipv4, 4, Pod("10.20.1.0", 4), A, reason=FALSE),
     "b with c's number": Sender(B1.ipv4, THIRD, OF_B, A, reason=FALSE),
     "b's pod as a host": Sender(B1.ipv4, HOST, OF_B, A, reason=FALSE),
     "b's host as its pod": Sender(B1.ipv4, THEIRS, Pod("10.20.1.1", 0), A, reason=FALSE),
@@ -192,3 +193,17 @@ def test_masquerading_treats_remote_cluster_pods_and_nodes_like_local_cluster(me
     if member.variables["is_native"]:
         assert member.run("from_pod", tcp(A, OF_B), "lxc1").retval == TC_ACT_OK
         assert member.events()[-1].identity == (A.identity, UNKNOWN_OF_B)
+
+
+@pytest.mark.parametrize("is_tracked", [False, True])
+def test_reply_of_a_remote_health_endpoint_reaches_the_gateway(tunnel: Tunnel, is_tracked: bool) -> None:
+    here, endpoint, link = tunnel.here, "10.20.1.0", Ether(src="02:00:00:00:00:01", dst="02:00:00:00:00:02")
+    if is_tracked:
+        request = link / IP(src=GATEWAY, dst=endpoint) / ICMP(id=1)
+        assert here.run("to_overlay", bytes(request), "overlay").retval != TC_ACT_SHOT
+    with here.namespace.inside(), socket(AF_PACKET, SOCK_RAW) as host:
+        host.bind(("overlay", ETH_P_IP))
+        host.settimeout(SECONDS)
+        tunnel.send(B1.ipv4, 4, bytes(link / IP(src=endpoint, dst=GATEWAY) / ICMP(type=0, id=int(is_tracked))))
+        assert Ether(host.recv(2048))[IP].src == endpoint
+    assert EventKind.DROP not in [event.kind for event in here.events()]
