@@ -34,7 +34,7 @@ from services.agent.lb.bgp.passwords import fetch_passwords
 from services.agent.lb.bgp.routes import RouteReconciler
 from services.agent.lb.bgp.sessions import NoSession, resolve_session
 from services.agent.lb.bgp.speaker import Speaker
-from services.agent.network.routes.table import RTM_DELROUTE
+from services.agent.network.routes.table import ROUTE_REMOVALS
 from services.agent.subsystem import Subsystem
 
 log = logging.getLogger(__name__)
@@ -192,7 +192,7 @@ class BgpSubsystem(Subsystem):
 
     async def _watch_routes(self) -> None:
         await self._is_used.wait()
-        with self._kernel.monitor(Subject.ROUTES, RTM_DELROUTE, self._routes.is_unwanted) as notifications:
+        with self._kernel.monitor(Subject.ROUTES, ROUTE_REMOVALS, self._routes.is_unwanted) as notifications:
             await notifications.watch(self._check_routes_soon)
 
     async def _watch(self) -> None:

@@ -20,6 +20,7 @@ from typing import Final, NamedTuple
 from cilia.bird.config import KERNEL_TABLE
 from cilia.netlink.rtnetlink import HEADER, NLM_F_CREATE, NLM_F_REPLACE, Request, RtNetlink, attribute, attributes
 from services.agent.datapath.loader.devices import NET
+from services.agent.datapath.netlink.notifications import TYPE
 from services.agent.datapath.netlink.queries import ifindex
 from services.agent.network.routes.table import (
     FAMILIES,
@@ -74,8 +75,9 @@ def read_routes() -> list[Blackhole]:
 
 
 def parse_notification(notification: bytes) -> Blackhole | None:
-    """Return the route in a netlink notification; None if it is not one of this module's."""
-    return _parse(notification[HEADER.size :])
+    """Return the deleted route of this module, or the route that another program has replaced."""
+    payload, is_deleted = notification[HEADER.size :], TYPE.unpack_from(notification)[0] == RTM_DELROUTE
+    return _parse_key(payload) if is_deleted == (payload[5] == PROTOCOL) else None
 
 
 def write_routes(added: Iterable[Blackhole], removed: Iterable[Blackhole]) -> None:
@@ -98,10 +100,15 @@ def write_routes(added: Iterable[Blackhole], removed: Iterable[Blackhole]) -> No
 def _parse(payload: bytes) -> Blackhole | None:
     if payload[5] != PROTOCOL:
         return None
+    route = _parse_key(payload)
+    return route if route.table == KERNEL_TABLE or payload[7] == RTN_BLACKHOLE else None
+
+
+def _parse_key(payload: bytes) -> Blackhole:
     given = attributes(payload[RTMSG.size :])
     prefix = ip_network((given.get(RTA_DST, bytes(4 if payload[0] == FAMILIES[4] else 16)), payload[1]))
     metric, table = (int.from_bytes(given.get(key, b""), sys.byteorder) for key in (RTA_PRIORITY, RTA_TABLE))
-    return Blackhole(str(prefix), metric, table) if table == KERNEL_TABLE or payload[7] == RTN_BLACKHOLE else None
+    return Blackhole(str(prefix), metric, table)
 
 
 def _add(route: Blackhole, device: int) -> Request:
