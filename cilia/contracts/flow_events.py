@@ -265,6 +265,10 @@ class Flow(Message, frozen=True, omit_defaults=True, gc=False):
     """Services that have the responder's address and port as a backend. It is set instead of
     ``service`` if the node cannot see which address the client called.
     """
+    is_client_translated: bool = False
+    """The client is external, but has a node's address because of SNAT. Policy saw the client's
+    identity, not the node's.
+    """
 
     @property
     def is_layer7(self) -> bool:

@@ -5,6 +5,7 @@ from typing import Final
 
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import TLS, DnsDetails, Flow, FlowVerdict, Totals
+from cilia.contracts.identities import Reserved
 from cilia.contracts.kernel_drops import KernelDrop
 from cilia.contracts.names import in_cluster
 from cilia.contracts.protocols import ICMP_ANSWERS, TRANSPORTS, protocol_number
@@ -20,6 +21,7 @@ RULE_DENY: Final = "denied-by-rule"
 AUTH_REQUIRED: Final = "auth-required"
 SHOWN_ADDRESSES: Final = 4
 _HOPS: Final = {"proxy": " (to the proxy)", "reset": " (connection reset)"}
+_ENTITIES: Final = {each.value: each.label.removeprefix("reserved:") for each in Reserved}
 _RCODES: Final = {each.value: each.name for each in Rcode}
 _ICMP_NAMES: Final = {
     4: {0: "echo reply", 3: "unreachable", 8: "echo", 11: "time exceeded", 12: "parameter problem"},
@@ -61,6 +63,14 @@ def describe_service(flow: Flow) -> str:
 def peer_name(end: FlowEnd) -> str:
     """Return a source or destination in the form that ``cilia policy explain`` accepts."""
     return in_cluster(end.cluster, end.pod) or end.address or entity_of(end.labels) or str(end.identity or "unknown")
+
+
+def client_name(flow: Flow) -> str:
+    """Return the client for ``cilia policy explain``. After SNAT, only its identity is known."""
+    client, _ = by_role(flow)
+    if not flow.is_client_translated:
+        return peer_name(client)
+    return _ENTITIES.get(client.identity, str(client.identity))
 
 
 def with_port(name: str, port: int) -> str:
@@ -168,10 +178,10 @@ def explain_arguments(flow: Flow) -> list[str]:
     """Return the options of ``cilia policy explain`` for a policy denial; empty for other flows."""
     if flow.icmp_error or not (flow.reason in (DEFAULT_DENY, RULE_DENY) or flow.verdict is FlowVerdict.AUDIT):
         return []
-    initiator, responder = by_role(flow)
+    _, responder = by_role(flow)
     query = (f"--query={flow.dns.query}",) if flow.dns else ()  # a name can start with a dash
     request = (f"--{field.replace('_', '-')}={value}" for field, value in request_of(flow).items())
-    return ["--from", peer_name(initiator), "--to", peer_name(responder), "--port", name_port(flow), *query, *request]
+    return ["--from", client_name(flow), "--to", peer_name(responder), "--port", name_port(flow), *query, *request]
 
 
 def request_of(flow: Flow) -> dict[str, str]:

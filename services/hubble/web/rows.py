@@ -7,6 +7,7 @@ from cilia.client.flows.descriptions import (
     DEFAULT_DENY,
     RULE_DENY,
     by_role,
+    client_name,
     describe_cause,
     describe_packet,
     describe_service,
@@ -124,13 +125,13 @@ def explain_request(flow: Flow) -> Question | None:
     """Return the explanation request for a flow, or None if policy did not decide its verdict."""
     if flow.icmp_error or flow.reason not in ("", DEFAULT_DENY, RULE_DENY):
         return None
-    source, destination = by_role(flow)
+    _, destination = by_role(flow)
     names = "" if flow.expired_name else ",".join(destination.names)
     if len(names) > MAX_TEXT_LENGTH:
         names = names[:MAX_TEXT_LENGTH].rpartition(",")[0]
     query = flow.dns.query if flow.dns else ""
     request = {field: value[:MAX_PATH] for field, value in request_of(flow).items()}
-    return Question(*map(_clip, (peer_name(source), peer_name(destination), name_port(flow), names, query)), **request)
+    return Question(*map(_clip, (client_name(flow), peer_name(destination), name_port(flow), names, query)), **request)
 
 
 def _clip(text: str) -> str:

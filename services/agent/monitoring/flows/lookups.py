@@ -10,7 +10,7 @@ from typing import Final
 from cilia.abi.enums import DropReason, Hook, HopBits, PolicyDirection
 from cilia.abi.structs import Event
 from cilia.contracts.flow_events import UNASSIGNED, labels_in_flows
-from cilia.contracts.identities import PREFIX_SCOPE, Reserved, is_pod, is_remote_node
+from cilia.contracts.identities import PREFIX_SCOPE, Reserved, is_pod, is_remote_node, prefix_range
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import cluster_label
 from cilia.contracts.mesh import Cluster
@@ -43,6 +43,7 @@ _FIXED_LABELS: Final = {
     )
 }
 _WORLDS: Final = Reserved.WORLD_IPV6.label, Reserved.WORLD_IPV4.label
+_WORLD_IDS: Final = frozenset(map(int, (Reserved.WORLD, Reserved.WORLD_IPV4, Reserved.WORLD_IPV6)))
 _verdict: Final = attrgetter("reason", "audited", "cookie", "direction", "identity", "is_reply")
 _parse_ip = lru_cache(maxsize=8192)(ip_to_int)
 _cidr = lru_cache(maxsize=8192)(cidr_of)
@@ -61,6 +62,7 @@ class NameLookup:
         prefixes: Returns the rows of the prefixes table.
         backend_at: Returns the Services of a backend's address and protocol, by port.
         balances_pod_sockets: Pods reach Services through socket load balancing.
+        is_other_node: Returns True if another node has an address.
     """
 
     def __init__(
@@ -75,7 +77,9 @@ class NameLookup:
         prefixes: Callable[[], Mapping[str, PrefixRow]] = dict,
         backend_at: Callable[[bytes, int], Mapping[int, tuple[str, ...]]] = lambda *_: {},
         balances_pod_sockets: bool = False,
+        is_other_node: Callable[[bytes], bool] = lambda _: False,
     ) -> None:
+        self._is_other_node = lru_cache(maxsize=1024)(is_other_node)
         self._backend_at = backend_at
         self._balances_pod_sockets = balances_pod_sockets
         self._prefixes = prefixes
@@ -112,6 +116,7 @@ class NameLookup:
         self._remotes = self._index(tuple(self._clusters()))
         self._service_at.cache_clear()
         self._device.cache_clear()
+        self._is_other_node.cache_clear()
         self._cidrs.begin_batch()
         verdicts = dict(zip(map(_verdict, events), events, strict=True)).values()
         await asyncio.gather(
@@ -141,7 +146,13 @@ class NameLookup:
             return Peer(
                 self._specific(identity) or row.identity, f"{row.namespace}/{row.name}", remote.labels, 0, row.owner
             )
-        return Peer(identity, "", self._reserved_labels(identity, address, time_ns))
+        labels = self._reserved_labels(identity, address, time_ns)
+        is_external_client = end == event.is_reply and (identity in _WORLD_IDS or int(identity) in prefix_range())
+        if is_external_client and self._is_other_node(event.destination if end else event.source):
+            return Peer(
+                identity, "", labels if Reserved.WORLD.label in labels else (Reserved.WORLD.label,), is_translated=True
+            )
+        return Peer(identity, "", labels)
 
     def _local_pod(self, event: Event, end: int) -> Pod | None:
         if event.endpoint[end]:

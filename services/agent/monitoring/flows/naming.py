@@ -53,6 +53,8 @@ class Peer(NamedTuple):
     """ID of a local endpoint."""
     owner: str = ""
     """A pod's workload as ``Kind/name``."""
+    is_translated: bool = False
+    """It is an external client that has the address of another node."""
 
 
 class BackendServices(NamedTuple):
@@ -129,6 +131,7 @@ def with_peers(context: Flow, event: Event, source: Peer, destination: Peer) -> 
         destination_id=destination.id,
         source_owner=source.owner,
         destination_owner=destination.owner,
+        is_client_translated=(destination if event.is_reply else source).is_translated,
     )
 
 

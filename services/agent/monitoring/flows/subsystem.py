@@ -71,6 +71,7 @@ class FlowSubsystem(Subsystem):
             prefixes=lambda: node.tables.prefixes.rows(ONE_SHARD),
             backend_at=BackendIndex(balancer.directory).find,
             balances_pod_sockets=config.balancer.sockets is SocketScope.PODS,
+            is_other_node=balancer.node_paths.is_other_node,
         )
         self._records = bool(config.distinct_flows)
         run = AgentRun(time.time_ns(), kernel.is_first_run)

@@ -5,6 +5,7 @@ from msgspec.structs import replace
 
 from cilia.abi.enums import HopBits
 from cilia.abi.structs import Event
+from cilia.client.flows.descriptions import explain_arguments
 from cilia.contracts.identities import Reserved
 from cilia.contracts.identity_service import PodsLocated
 from cilia.contracts.ids import EndpointId, Identity, NodeName
@@ -14,8 +15,10 @@ from cilia.contracts.policies import PoliciesNamed
 from cilia.contracts.tables import Endpoint, Pool, PrefixRow
 from services.agent.base.address import ip_to_int, pack_ip
 from services.agent.monitoring.flows.lookups import NameLookup
+from services.agent.monitoring.flows.naming import UnixClock, event_to_flow
 from services.agent.network.node.directory import NameDirectory
 from services.agent.pods.endpoint.store import Endpoints
+from services.hubble.web.rows import explain_request
 from tests.unit.agent.monitoring.flows.test_naming import event
 from tests.unit.agent.pods.endpoint.test_store import pod
 from tests.unit.agent.scripted_bus import ScriptedBus
@@ -47,6 +50,7 @@ async def lookup(*events: Event) -> NameLookup:
         clusters=lambda: CLUSTERS,
         in_force=lambda _: 1,
         service_at=lambda *_: next(services),
+        is_other_node=lambda address: address == pack_ip(ip_to_int("10.2.0.1")),
         backend_at=lambda *_: {80: ("shop/db",)},
         prefixes=lambda: {"192.0.2.0/24": PrefixRow(Identity(1 << 24 | 6))},
     )
@@ -133,3 +137,21 @@ async def test_local_pods_flow_names_services_of_its_backend_only_if_envoy_may_h
 
 async def test_flow_that_the_clients_node_marked_as_direct_names_no_service() -> None:
     assert (await lookup()).backend_services(event()._replace(next_hop=HopBits.DIRECT)) is None
+
+
+@pytest.mark.parametrize(
+    ("address", "identity", "client"),
+    [
+        ("10.2.0.1", Reserved.WORLD_IPV4, "world-ipv4"),
+        ("10.2.0.1", 1 << 24 | 6, "16777222"),
+        ("10.2.0.1", Reserved.REMOTE_NODE, "10.2.0.1"),
+        ("192.0.2.1", Reserved.WORLD_IPV4, "192.0.2.1"),
+    ],
+)
+async def test_explain_hint_names_a_translated_client_by_its_identity(address: str, identity: int, client: str) -> None:
+    seen = event(2, direction=1)._replace(
+        source=pack_ip(ip_to_int(address)), identity=(identity, 300), endpoint=(0, 7), ifindex=1
+    )
+    flow = event_to_flow(seen, DB.node, UnixClock.now(), await lookup(seen))
+    question = explain_request(flow)
+    assert explain_arguments(flow)[1] == (question and question.source) == client
