@@ -16,6 +16,7 @@ from cilia.contracts.direction import Direction
 from cilia.contracts.ids import NodeName
 from cilia.contracts.labels import CLUSTER, NAMESPACE
 from cilia.contracts.messages import Count, Empty, Message, Natural
+from cilia.contracts.networks import DOCKER_LABEL
 
 UNASSIGNED: Final = "reserved:unassigned"
 """Label of a pod address that is not assigned to any pod. It appears only in flows."""
@@ -33,13 +34,13 @@ TLS: Final = "tls"
 LAYERS: Final = (DNS, HTTP, TLS)
 NAMED_STREAM: Final = "json-"
 """Prefix of the streams that observers name. It keeps them apart from the shared streams."""
-_KEPT_LABELS: Final = (f"k8s:{NAMESPACE}=", f"k8s:{CLUSTER}=")
+_KEPT_LABELS: Final = (f"k8s:{NAMESPACE}=", f"k8s:{CLUSTER}=", DOCKER_LABEL)
 
 
 def labels_in_flows(labels: Iterable[str]) -> tuple[str, ...]:
     """Return the labels of a source or destination as flows carry them.
 
-    If they exceed LABEL_CHARACTERS, keep the namespace, the cluster and the shortest other labels.
+    If they exceed LABEL_CHARACTERS, keep namespace, cluster, networks and the shortest others.
     """
     kept, remaining = [], LABEL_CHARACTERS
     for label in sorted(labels, key=lambda label: (not label.startswith(_KEPT_LABELS), len(label))):
