@@ -19,6 +19,7 @@ from cilia.commands.output import hint_if_slow, inform, warn
 from cilia.commands.policy.files import read_file, read_manifests
 from cilia.commands.session import open_session
 from cilia.contracts.flows import ListFlows, RecordedFlow
+from cilia.contracts.identities import Reserved
 from cilia.contracts.messages import Empty
 from cilia.contracts.names import display_key
 from cilia.contracts.service_parts import POLICY_SERVICES, ListServiceParts, ServicePart
@@ -74,7 +75,10 @@ class RecordedInput:
 
     def needs_nodes(self, policies: Collection[Policy]) -> bool:
         """Return True if policies may select the node of a flow by its address or labels."""
-        has_nodes = any(is_node(each.source) or is_node(each.destination) for each in self.flows)
+        may_deny = any(rule.deny for policy in policies for spec in policy.specs for rule in spec.rules)
+        # A node reaches its own pods whatever its labels are, unless a rule denies it.
+        flows = (each for each in self.flows if may_deny or Reserved.HOST.label not in each.source.labels)
+        has_nodes = any(is_node(each.source) or is_node(each.destination) for each in flows)
         return has_nodes and any(any(criteria_of(each)) for each in policies)
 
     def compare(self, puts: Collection[ParsedPolicy], removes: Collection[str]) -> PolicyDiff:
