@@ -29,6 +29,7 @@ x-service: &service
     CILIA_POOLS: default=10.244.0.0/16/26,default6=fd00:244::/48/64
     CILIA_NATS_CONNECT_SECONDS: 600  # `up --wait` fails if a container gives up on a slow machine
     CILIA_ETCD_TIMEOUT_SECONDS: 15  # there is no other member to fail over to
+    CILIA_ELECTION_SECONDS: 5  # on one machine, a leader is more often slow than dead
     CILIA_NAMES_ENABLED: "true"
     CILIA_DNS_START_PROCESS: "false"
     CILIA_PROXY_START_PROCESS: "false"
@@ -130,6 +131,7 @@ services:
     <<: &etcd
       <<: *container
       image: cilia-etcd
+      cpu_shares: &server-shares 8192  # on a busy machine, all leases and pings depend on the servers
       pull_policy: never
       # When the CA or the revocation list changes, on-change stops etcd. Docker then restarts etcd,
       # which loads the new files.
@@ -152,6 +154,7 @@ services:
     <<: &nats
       <<: *container
       image: cilia-nats
+      cpu_shares: *server-shares
       pull_policy: never
       depends_on: {pki: *done}
       volumes: [{<<: *tls, target: /pki/nats, volume: {subpath: nats}}]  # the path that nats.conf uses
