@@ -17,7 +17,7 @@ from typing import Final
 
 from cilia import __version__
 from laboratory.wait import block_until
-from tests.compose import application, credentials, http_rules, machines, names, speakers, subnets, tiers
+from tests.compose import application, clients, credentials, http_rules, machines, names, speakers, subnets, tiers
 from tests.compose.cluster import ASK, COMPOSE, FAMILIES, ComposeCluster
 from tests.compose.engine import start_engine
 from tests.compose.packages import prepare_programs
@@ -295,6 +295,7 @@ STEPS: Final[tuple[Callable[[ComposeCluster], None], ...]] = (
     connect_by_name,
     refuse_strangers,
     forget_container,
+    *clients.STEPS,
     application.start_application,
     application.send_first_packets,
     application.refuse_options,
