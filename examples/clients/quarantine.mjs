@@ -13,12 +13,16 @@ spec:
 const [namespace, name] = (process.argv[2] ?? "").split("/");
 if (!namespace || !name) throw new Error("usage: node quarantine.mjs NAMESPACE/NAME");
 
-let page = { more: true, items: [] };
-while (page.more && !page.items.length) {
+const pods = new Map();
+for (let page = { more: true }; page.more; ) {
   page = await call("request.identity.watch-pods", { namespace, name, cursor: page.cursor });
+  if (page.reset) pods.clear();
+  for (const key of page.deleted) pods.delete(key);
+  for (const pod of page.items) pods.set(pod.key, pod);
 }
-if (page.items.length !== 1) throw new Error(`${page.items.length} pods are called ${namespace}/${name}`);
-const [pod] = page.items;
+const count = new Set([...pods.values()].map((pod) => pod.node)).size;
+if (count !== 1) throw new Error(`${count} pods are called ${namespace}/${name}`);
+const [pod] = pods.values(); // one for each Docker network; they share their labels
 
 const { revision, changes } = await call(`request.policy.apply.${author}`, { text, namespace, author }, 60_000);
 const waited = await call("request.policy.wait", { revision, keys: [changes[0].key], timeout_seconds: 30 }, 35_000);

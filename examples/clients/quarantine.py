@@ -23,9 +23,9 @@ async def main() -> None:
         sys.exit(__doc__)
     async with connect() as client:
         pods = await client.list(WATCH_PODS, namespace=namespace, name=name)
-        if len(pods) != 1:
-            sys.exit(f"{len(pods)} pods are called {namespace}/{name}")
-        (pod,) = pods.values()
+        if (count := len({pod.node for pod in pods.values()})) != 1:
+            sys.exit(f"{count} pods are called {namespace}/{name}")
+        pod, *_others = pods.values()  # one for each Docker network; they share their labels
         await client.wait(await client.apply(POLICY, namespace=namespace))
         # Policies select labels, which replicas share. The pod therefore gets a label of its own.
         request = LabelEndpoint(EndpointReference(pod.id), {"quarantine": "true"})

@@ -43,7 +43,7 @@ def test_first_policy_and_integration_examples_work_as_documented(tmp_path: Path
     sources = ((ROOT / "examples/clients/drops.py").read_text(), *blocks(CLIENT, "python"))
     for name, source in zip(("flows", "policies", "table"), sources, strict=True):
         (tmp_path / name).mkdir()
-        (tmp_path / name / "example.py").write_text(source)
+        (tmp_path / name / "example").write_text(source)
     ping = "! ip netns exec catalog ping -c 1 -W 0.2 $frontend"
     shown = paste(
         f"cd {tmp_path}; cilia demo --copy-examples examples",
