@@ -40,7 +40,7 @@ def apply(policies, text, verb="apply"):
     assert run.returncode == 0, run.stderr
 
 
-def test_unusable_secret_blocks_only_the_waits_that_need_it(cluster, policies, server):
+def test_unusable_secret_blocks_only_the_waits_that_need_it(cluster, policies, client, server):
     def store(items):
         return policies.cilia(
             "secret", "apply", "--wait", "-f", "-", text=json.dumps(secret_manifest("shop/tls", items))

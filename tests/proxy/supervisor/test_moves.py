@@ -80,7 +80,7 @@ def test_passthrough_tls_connection_moves_only_to_envoy_listener_that_does_not_d
     clients = [*(client for _, client in opened), silent]
     assert all(move(node, OTHER, *clients) + flowing(*opened))
     assert move(node, OTHER + 0x100, *clients) == [True, False, False, False]
-    assert flowing(*opened) == [True, False, False]
+    block_until(lambda: flowing(*opened) == [True, False, False])  # the resets follow the map's update
 
 
 def test_terminated_tls_connection_changes_envoy_listener_unless_mtls_is_required(node):
