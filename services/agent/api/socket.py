@@ -57,7 +57,7 @@ class ApiSocket:
         ignored: tuple[str, ...] = ()
         try:
             call, ignored = self._decode(line.rstrip(b"\n"))
-            arguments, unknown = self._find_decoder(call.call).decode(bytes(call.arguments))
+            arguments, unknown = self._find_decoder(call).decode(bytes(call.arguments))
             ignored += tuple(f"arguments.{path}" for path in unknown)
             if isinstance(arguments, MonitorFilter):
                 if ignored:  # the stream has no reply that could name them
@@ -76,12 +76,12 @@ class ApiSocket:
             problem = Problem(ProblemCode.INTERNAL, f"{type(error).__name__}: {error}")
         return Reply(problem=problem, ignored=ignored)
 
-    def _find_decoder(self, call: str) -> RequestDecoder[Any]:
-        if call == "monitor":
+    def _find_decoder(self, call: Call) -> RequestDecoder[Any]:
+        if call.call == "monitor":
             return RequestDecoder(MonitorFilter)
-        if call not in self._calls:
-            raise Refused(Problem(ProblemCode.INVALID, f"unknown call {call!r}", "call", call))
-        return self._calls[call][0]
+        if call.call not in self._calls:
+            raise Refused(Problem(ProblemCode.INVALID, f"unknown call {call.call!r}", "call", call.call))
+        return self._calls[call.call][0]
 
 
 def _encode_line(message: Any) -> bytes:
