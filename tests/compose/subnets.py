@@ -27,7 +27,7 @@ def fix_addresses(cluster):
         cluster, f"docker restart fixed-web-1; curl -fm 5 --retry 3 --retry-connrefused http://{ADDRESS}/etc/hostname"
     )
     assert SUBNET in cluster.cilia("ipam", "show")
-    assert SUBNET not in status(cluster)
+    assert "docker_" not in status(cluster)
     cluster.cilia("ipam", "check")
     shell(cluster, "docker rm -f linked; docker compose -p fixed down")
     shell(cluster, f"{NETWORK} -o node=node2 --subnet 172.28.0.0/16 wider; docker network rm wider")

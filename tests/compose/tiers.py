@@ -1,6 +1,7 @@
 """Steps that compare an application with two tiers on Docker's bridge and on Cilia."""
 
 import json
+from itertools import product
 
 from laboratory.wait import block_until
 from tests.compose.application import NETWORK, is_published, shell, status, succeeds
@@ -26,6 +27,7 @@ WITH_RESOLVER = TIERS.format(dns="", driver='driver: cilia, ipam: {driver: "null
 FRONT, BACK = {"proxy", "web", "api"}, {"api", "worker", "db"}
 SERVICES = sorted(FRONT | BACK)
 NAMES = [name + suffix for name in (*SERVICES, "jobs") for suffix in ("", ".tiers_front", ".tiers_back")]
+NAMES_AT_ONCE = 6  # each takes up to twelve queries, and they share one deadline
 PROBE = """
 for host; do (
     said=$(timeout 4 wget -qO /dev/null "http://$host/etc/hostname" 2>&1) && echo "$host reached" && exit
@@ -59,7 +61,9 @@ def survey(cluster):
     """Return the peers that each service reaches by address, and the outcome of each name."""
     at = {each: service for service in SERVICES for each in addresses(cluster, f"tiers-{service}-1").values()}
     at[addresses(cluster, "outside", "Gateway")["bridge"] + ":8090"] = "world"
-    found = {service: probe(cluster, f"tiers-{service}-1", *at, *NAMES) for service in SERVICES}
+    found = {service: probe(cluster, f"tiers-{service}-1", *at) for service in SERVICES}
+    for service, first in product(SERVICES, range(0, len(NAMES), NAMES_AT_ONCE)):
+        found[service] |= probe(cluster, f"tiers-{service}-1", *NAMES[first : first + NAMES_AT_ONCE])
     peers = {service: {at[host] for host in at if said[host] == "reached"} for service, said in found.items()}
     return peers, {(service, name, said[name]) for service, said in found.items() for name in NAMES}
 
