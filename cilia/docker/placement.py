@@ -58,7 +58,7 @@ class Placement:
     @property
     def uses_resolver(self) -> bool:
         """Whether its label, or else one of its networks, chooses the node's resolver."""
-        return any(uses_resolver(self.container, each) for each in self.networks or [None])
+        return any(uses_resolver(self.container, each) for each in self.networks or (None,))
 
     def check(self, *, cluster: str, nodes: Sequence[NodeName]) -> None:
         """Refuse another driver's network, networks that disagree, and unusable labels."""

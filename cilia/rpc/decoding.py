@@ -120,7 +120,7 @@ def _make_strict(kind: inspect.Type) -> Any:
 
 def _find_unknown(kind: inspect.Type, text: Raw, path: str) -> Iterator[str]:
     """Yield the paths of a value's unknown fields. Values without fields are never parsed."""
-    if not isinstance(kind, _CONTAINERS) or memoryview(text)[:1] not in (b"{", b"["):
+    if not isinstance(kind, _CONTAINERS) or bytes(memoryview(text)[:1]) not in (b"{", b"["):
         return
     if isinstance(kind, inspect.UnionType):
         for member in kind.types:  # msgspec allows one array type, and tells objects apart by their tag

@@ -93,7 +93,7 @@ def render_tables() -> Iterator[str]:
     yield _TABLES
     yield table(("table", "writer", "key -> row", "an agent may read", "content"), rows)
     yield _FIELD_ORDER
-    messages = (SnapshotRequest, SnapshotChunk, Delta, DeltaBatch, Beacon)
+    messages: tuple[type[Struct], ...] = (SnapshotRequest, SnapshotChunk, Delta, DeltaBatch, Beacon)
     structs = _find_structs([*messages, *(kind for each in all_tables() for kind in (each.key, each.row))])
     ordered = (*messages, *sorted(structs.difference(messages), key=lambda kind: kind.__name__))
     yield table(("type", "fields"), ((_type_name(kind), _list_fields(kind)) for kind in ordered))
