@@ -44,8 +44,7 @@ from services.identity.views import make_views
 async def run(config: Config) -> None:
     """Run the component until it is stopped."""
     config = await with_kept_id(config)
-    numbers = identity_range(config.numbering, config.identities)
-    label_filter = read_label_filter(config.labels)
+    numbers, label_filter = identity_range(config.numbering, config.identities), read_label_filter(config.labels)
     keys, metrics, collected = Keys(config.cluster), Metrics(), GCCounters()
     cache = IdentityCache(keys, config.numbering, cidrs_match_nodes="nodes" in config.policy_cidr_match_mode)
     metrics.count("identity_gc", collected)
