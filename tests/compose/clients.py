@@ -88,7 +88,7 @@ def quarantine_and_alert(cluster: ComposeCluster) -> None:
 
     def has_alerts() -> bool:
         assert not reaches("web-1", "web-3")
-        return all(any(re.search("clients/web-1 -> .* policy-", line) for line in lines) for lines in read())
+        return all(any(re.search("clients/web-1 -> .* denied-by-rule", line) for line in lines) for lines in read())
 
     with _running(cluster, "drops") as read:
         for suffix in INTERPRETERS:
