@@ -128,6 +128,7 @@ def change_networks(cluster):
     """a running container joins and leaves networks, its first one too, and keeps its port"""
     proxy, port = "tiers-proxy-1", host_port(cluster, "tiers-proxy-1")
     (db,), (web,) = (addresses(cluster, f"tiers-{each}-1").values() for each in ("db", "web"))
+    cluster.cilia("endpoint", "relabel", f"tiers/{proxy}", "reviewed=true")
     for change, expected in (
         ("connect tiers_back", {db, web}),
         ("disconnect tiers_front", {db}),
@@ -138,6 +139,7 @@ def change_networks(cluster):
         found = probe(cluster, proxy, db, web)
         assert {host for host, said in found.items() if said == "reached"} == expected, (change, found)
         assert is_published(cluster, port) == (web in expected), change
+    assert "reviewed=true" in cluster.cilia("endpoint", "get", f"tiers/{proxy}", "-o", "json")
     shell(cluster, f"{NETWORK} --ipam-driver null -o node=node2 far")
     refused = cluster.engine.attempt("sh", "-c", "docker run --rm --network far --network tiers_front busybox true")
     assert "must have the same node" in refused.stderr, refused

@@ -28,6 +28,7 @@ from services.agent.pods.endpoint.parts import LifecycleDeps
 from services.agent.pods.endpoint.stages import (
     check_repeated_create,
     desired_link,
+    inherit_settings,
     key_of,
     new_pod,
     patch_labels,
@@ -412,7 +413,7 @@ class EndpointLifecycle:
                 netns_cookie=cookie,
                 boot=boot_id(),
             )
-            self.save_record(pod)
+            self.save_record(pod := inherit_settings(pod, parts.endpoints.siblings_of(pod) if pod.segment else ()))
         except AgentError:
             parts.pool.release(addresses)
             raise

@@ -98,6 +98,18 @@ def update_pod(pod: Pod, request: CreateEndpoint) -> Pod:
     return replace(pod, membership=request.membership, labels=labels, audit=pod.audit and not has_isolation(labels))
 
 
+def inherit_settings(pod: Pod, siblings: Iterable[Pod]) -> Pod:
+    """Give a container's new link the labels and the audit mode of its other links.
+
+    Otherwise joining a network would undo ``cilia endpoint relabel``, such as a quarantine.
+    """
+    for sibling in siblings:
+        if sibling.full_name == pod.full_name:
+            labels = with_networks(sibling.labels, pod.labels)
+            return replace(pod, labels=labels, audit=sibling.audit and not has_isolation(labels))
+    return pod
+
+
 def patch_labels(pod: Pod, request: LabelEndpoint) -> tuple[str, ...]:
     """Return the security labels of a pod after applying a patch.
 
