@@ -89,6 +89,7 @@ def with_remote_cluster(deployment):
         stack.callback(disconnect, local, remote)
         deployment.remote_pod = remote.pod("node1", "shop", "far", {"app": "far"})
         deployment.site.backends.serve(deployment.remote_pod)
+        stack.callback(deployment.site.backends.stop, deployment.remote_pod)  # the next row's pod has the same name
         yield
 
 
