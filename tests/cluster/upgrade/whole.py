@@ -54,6 +54,7 @@ OPTIONAL_PERMISSION: Final = re.compile(
     r"|\.policy\.edits$|\.pods\.changed$|\.ipam\.encryption-status$|\.ipam\.summaries$"
     r"|\.policy\.secret-|\.secrets\.changed$|/policy-secrets/|/secrets-version$"
     r"|\.mesh-probe$|\.ipam\.cordon$| \$SRV\."
+    r"|\.watch-[a-z]+$|\.docker-(state|subnets)$|\.ipam\.subnet\."
 )
 """Permissions that format 2 lacked. They serve the setting ``flows``, BGP and L2 policies, service
 names, ``cilia fqdn list``, fresher pod names in flows, the labels of policy events, encryption,
