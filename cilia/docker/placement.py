@@ -42,6 +42,7 @@ class Placement:
 
     container: Summary
     inventory: Inventory
+    default_node: NodeName
 
     @cached_property
     def links(self) -> list[Link]:
@@ -86,12 +87,12 @@ class Placement:
             for each in self.networks
         )
         project = "" if "none" in isolation.values() else self._project(image_labels)
-        is_segmented = bool(project) and self._is_segmented(project)
+        scope, is_segmented = self._scope(project, self._node_of(link.network)) if project else ("", False)
         return replace(
             request,
             interface=f"eth{self.links.index(link)}",
             aliases=select_dns_names([*request.aliases, *aliases])[:MAX_ALIASES],
-            membership=NetworkMembership(joined, project, is_segmented, attached=link.network.name),
+            membership=NetworkMembership(joined, scope, is_segmented, attached=link.network.name),
         )
 
     def _option(self, key: str) -> dict[str, str]:
@@ -103,10 +104,22 @@ class Placement:
             return _project_of(self.container)
         return next(filter(None, map(_project_of, self.networks)), "")
 
-    def _is_segmented(self, project: str) -> bool:
+    def _node_of(self, network: Network) -> str:
+        return (network.options or {}).get("node", self.default_node)
+
+    def _scope(self, project: str, node: str) -> tuple[str, bool]:
+        """Return the name within which networks isolate, and whether it has several networks.
+
+        An application needs a network for each node that it uses, and no container can join two of
+        those. Each node therefore counts as a project of its own, unless the user asks otherwise.
+        """
         used = {name for each in self.inventory.containers if _project_of(each) == project for name in each.networks}
         used |= {each.name for each in self.networks}
-        return sum(_project_of(each) == project or each.name in used for each in self.inventory.networks) > 1
+        own = [each for each in self.inventory.networks if _project_of(each) == project or each.name in used]
+        if any((each.options or {}).get("isolation") == "project" for each in own):
+            return project, len(own) > 1
+        name = project if node == self.default_node else f"{project}.{node}"  # no project has a dot
+        return name, sum(self._node_of(each) == node for each in own) > 1
 
 
 def _project_of(labelled: Network | Summary) -> str:

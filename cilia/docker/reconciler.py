@@ -73,7 +73,7 @@ class Reconciler:
         names = {each.id: each.name for each in inventory.containers}
         self._host.choices.forget(with_choices - names.keys())
         await self._remove_leftovers(inventory, exposed, nodes)
-        running = (Placement(each, inventory) for each in inventory.containers if each.is_running)
+        running = (Placement(each, inventory, self._nodes[0]) for each in inventory.containers if each.is_running)
         own = {each.name for each in inventory.networks}
         managed = [
             p for p in running if p.links or (self._is_labelled(p.container) and own.isdisjoint(p.container.networks))

@@ -17,8 +17,8 @@ services:
   front: &web {image: busybox, command: httpd -f, init: true, networks: [near]}
   api: {<<: *web, deploy: {replicas: 2}, networks: {far: {aliases: [old_api.internal]}}}
 networks:
-  near: {driver: cilia, ipam: {driver: "null"}, driver_opts: {dns: cilia, node: node2, isolation: none}}
-  far: {driver: cilia, ipam: {driver: "null"}, driver_opts: {dns: cilia, node: node3, isolation: none}}
+  near: {driver: cilia, ipam: {driver: "null"}, driver_opts: {dns: cilia, node: node2}}
+  far: {driver: cilia, ipam: {driver: "null"}, driver_opts: {dns: cilia, node: node3}}
 """
 RESOLVE = "import socket, sys; print(*{each[4][0] for each in socket.getaddrinfo(sys.argv[1], 0, socket.AF_INET)})"
 FEED = (ROOT / "tests/compose/feed.py").read_text()

@@ -4,6 +4,7 @@ import msgspec
 import pytest
 
 from cilia.contracts.networks import Isolation
+from cilia.dns.views import View
 from cilia.docker.inventory import Inventory, Member, Network, Summary
 from cilia.docker.placement import Placement
 from cilia.errors import BadInput
@@ -26,7 +27,7 @@ def place(*networks, state="running", listed=("front",), labels=COMPOSED):
         "State": state,
     }
     container = msgspec.convert(summary, Summary)
-    placement = Placement(container, Inventory(list(networks), [container]))
+    placement = Placement(container, Inventory(list(networks), [container]), "node1")
     placement.check(cluster="default", nodes=["node1", "node2"])
     return [placement.request(each, image_labels={}, netns="/netns") for each in placement.links]
 
@@ -52,12 +53,27 @@ def test_endpoints_of_one_container_share_the_namespace_and_the_labels():
         ([network("front")], Isolation.NONE),
         ([network("front"), network("back", key="")], Isolation.PROJECT),
         ([network("front", isolation="none"), network("back", key="")], Isolation.NONE),
+        ([network("front"), network("back", key="", node="node1")], Isolation.PROJECT),
+        ([network("front"), network("back", key="", node="node2")], Isolation.NONE),
         ([network("front", isolation="all")], Isolation.PODS),
         ([network("front", internal=True, isolation="none")], Isolation.INTERNAL),
     ],
 )
 def test_container_isolation_follows_the_networks_of_its_project(networks, expected, labels):
     assert place(*networks, labels=labels)[0].membership.isolation is expected
+
+
+@pytest.mark.parametrize("options", [{}, {"isolation": "project"}])
+def test_docker_networks_on_different_nodes_are_isolated_only_on_request(options):
+    def view_on(joined):
+        nodes = {"front": "node1", "back": "node1", "far": "node2", "far-back": "node2"}
+        networks = [network(name, key="1" * (name == joined), node=node) for name, node in nodes.items()]
+        networks[1].options.update(options)
+        return View.of(place(*networks, listed=(joined,))[0].membership)
+
+    assert view_on("front").needs_network(view_on("back"))
+    assert view_on("far").needs_network(view_on("far-back"))
+    assert view_on("front").needs_network(view_on("far")) == bool(options)
 
 
 @pytest.mark.parametrize(
