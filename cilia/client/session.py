@@ -99,7 +99,8 @@ class Session:
         self.person = person
         self.credentials = credentials
         self.reporter = reporter or LogReporter()
-        bus.on_ignored = self.reporter.warn
+        if reporter:
+            bus.on_ignored = reporter.warn
         self._endpoint_count = 0
 
     async def request(self, service: str, call: str, message: Message, reply: type[R], *, timeout: float = 10.0) -> R:
