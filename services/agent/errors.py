@@ -6,25 +6,26 @@
     +-- PoolExhausted          no free pod address on this node
     +-- UnknownBlock           an address lies in none of this node's blocks
     +-- AddressTaken           the requested address is not available
-    +-- NodeDraining             the node takes no new pods
+    +-- NodeDraining           the node takes no new pods
     +-- NoEndpointId           all 65,535 endpoint IDs are in use
     +-- UnknownEndpoint        no local endpoint has that ID or name
-    +-- EndpointConflict        the endpoint exists with other labels or addresses
+    +-- EndpointConflict       the endpoint exists with other labels or addresses
     +-- NameTaken              the pod's name belongs to another network namespace
     +-- BadField               a field of a request has an impossible value
     +-- InterfaceTaken         the pod already has a device with the requested name
     +-- LinkFailed             the kernel refused a link, an address or a route
     |   +-- DefaultRouteTaken  the pod is on another network, which has its default route
-    +-- RecordWriteFailed            a new endpoint's record cannot be written to disk
-    +-- NoPolicySlot                 the node already has 4,095 local identities
+    +-- RecordWriteFailed      a new endpoint's record cannot be written to disk
+    +-- NoPolicySlot           the node already has 4,095 local identities
     +-- PatternsDoNotFit       an identity's DNS name patterns exceed their maps
     +-- PolicyDoesNotFit       an identity's entries exceed what is free in cilia_policy
+    +-- NetworksNotIsolated    an identity's policy lacks the isolation of its Docker networks
     +-- RulesNotInEnvoy        Envoy has not confirmed an identity's HTTP or TLS rules
-    +-- CallTimedOut                a step of a call took longer than its caller would wait
+    +-- CallTimedOut           a step of a call took longer than its caller would wait
 
     CannotStart                (a Failure) the node's devices or programs cannot be set up
-    AgentAlreadyRunning                  (a Failure) the node has an agent already
-    StateOwnerMismatch               (a Failure) the state directory is another node's
+    AgentAlreadyRunning        (a Failure) the node has an agent already
+    StateOwnerMismatch         (a Failure) the state directory is another node's
 """
 
 from pathlib import Path

@@ -32,6 +32,7 @@ CASES: tuple[tuple[Exception, ProblemCode, str, str], ...] = (
     (errors.PolicyDoesNotFit(Identity(300), 100, 10), ProblemCode.EXHAUSTED, "", ""),
     (MapFull("cilia_endpoints", 16, 7, key=b"", done=0), ProblemCode.EXHAUSTED, "", ""),
     (BadLabel("web;db", "no"), ProblemCode.INVALID, "labels", "web;db"),
+    (errors.NetworksNotIsolated(Identity(300)), ProblemCode.UNAVAILABLE, "", ""),
     (errors.RulesNotInEnvoy(Identity(300)), ProblemCode.UNAVAILABLE, "", ""),
     (errors.CallTimedOut("its link", 2.5), ProblemCode.UNAVAILABLE, "timeout_seconds", "2.5"),
     (TimeoutError(), ProblemCode.UNAVAILABLE, "timeout_seconds", ""),

@@ -104,6 +104,8 @@ class FakeKernel:
         self.policies.setdefault(identity, False)
         return int(identity) - 200
 
+    def set_isolation(self, identity: Identity, *, is_required: bool) -> None: ...
+
     def release(self, identity: Identity) -> None:
         self.policies.pop(identity, None)
 
