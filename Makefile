@@ -55,7 +55,7 @@ pictures: ## regenerate the screenshots in docs/web, in both themes and three wi
 	@tools/bootstrap browser http
 	@$(PYTHON) -m tests.page.pictures
 
-compose: setup ## test compose.yaml end to end on a private Docker engine (about ten minutes)
+compose: setup ## test compose.yaml end to end on a private Docker engine (about half an hour)
 	@$(PYTHON) -m tests.compose
 
 kubernetes: ## test on two Kubernetes nodes, including upstream conformance tests (about an hour)

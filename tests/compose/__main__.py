@@ -337,10 +337,14 @@ def main() -> int:
     parser.add_argument("--keep-going", action="store_true", help="continue after a failed step")
     known = {step.__name__: step for step in STEPS}
     parser.add_argument("steps", nargs="*", metavar="STEP", help=f"run only these, in this order: {', '.join(known)}")
+    parser.add_argument("--until", choices=known, metavar="STEP", help="stop after this step")
     arguments = parser.parse_args()
     if unknown := [name for name in arguments.steps if name not in known]:
         parser.error(f"no such step: {', '.join(unknown)}")
-    allows_skip, steps = arguments.allow_skip, [known[name] for name in arguments.steps] or STEPS
+    if arguments.until and arguments.steps:
+        parser.error("--until cannot be combined with a list of steps")
+    first = STEPS[: STEPS.index(known[arguments.until]) + 1] if arguments.until else STEPS
+    allows_skip, steps = arguments.allow_skip, [known[name] for name in arguments.steps] or first
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended by SIGTERM"))  # as ^C does: nothing is left
     started = time.monotonic()
     try:

@@ -242,7 +242,19 @@ SUITES: Final = _with_paths(
         minutes=4,
     ),
     Suite("busy", "make test beside one busy loop per core", "tools/busy make test", 14),
-    Suite("compose", "compose.yaml on a Docker engine of its own", "python -m tests.compose --allow-skip", 18),
+    Suite(
+        "compose",
+        "compose.yaml on a Docker engine of its own: applications, bus clients, restarts",
+        "python -m tests.compose --allow-skip --until restart_each",
+        minutes=18,
+    ),
+    Suite(
+        "compose-full",
+        "the suite compose, then lost nodes, a mesh, and a start on a busy machine",
+        "python -m tests.compose --allow-skip",
+        minutes=26,
+        in_ci=InCi.NEVER,
+    ),
     Suite(
         "kubernetes-api",
         "the chart, RBAC and the watcher against a real API server",
