@@ -116,7 +116,7 @@ class NamesSubsystem(Subsystem):
             self._writer.put(f"{_CLIENT}{pod.id}", ())
 
     async def _wait_client(self, pod: Pod) -> None:
-        """Delay an internal container until the resolver no longer forwards its queries."""
+        """Delay an internal container until the resolver refuses to forward its queries."""
         if pod.membership and pod.membership.isolation is Isolation.INTERNAL:
             await self._writer.wait_flushed()
             if self._writer.error:
