@@ -1,0 +1,1 @@
+"""Gateway API and Ingress: parsing, resolution and request matching. No I/O."""
