@@ -21,7 +21,7 @@ NATIVE = Path("cilia/datapath/native")
 OBJECTS = Path("cilia/datapath/objects")
 PLUGIN = Path("cilia/cni/cilia-cni")
 PAGE = Path("services/hubble/web/static/index.html")
-ENVOY_API = Path("services/proxy/xds/envoy.binpb")
+ENVOY_API = Path("cilia/xds/envoy.binpb")
 ENVOY_LIBRARY = Path("services/proxy/native/libcilia-envoy.so")
 XDS_PROTOS = Path(sys.prefix, "share/xds-protos")
 """Where tools/bootstrap puts that package. An isolated build has it among its requirements."""

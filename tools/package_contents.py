@@ -28,7 +28,7 @@ def commit_of_build() -> str:
 
 def portable_files() -> Iterator[Path]:
     """Yield the library's modules and protobuf descriptors, which run on every platform."""
-    for pattern in ("*.py", "*.binpb", "py.typed"):
+    for pattern in ("*.py", "descriptors.binpb", "py.typed"):
         yield from sorted((ROOT / "cilia").rglob(pattern))
 
 

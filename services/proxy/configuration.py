@@ -18,13 +18,13 @@ from cilia.abi.structs import Move, MoveKey
 from cilia.net.proxy_link import FAMILIES
 from cilia.proxy.files import Listener, ProxySettings, ProxyState, Secrets
 from cilia.proxy.processes import EnvoyRecord
+from cilia.xds.session import LISTENER, ROUTES, Key, Resource
 from services.proxy.command import WORKING_DIRECTORY
 from services.proxy.move_table import base_listener_id, describe_ends, move_key
 from services.proxy.permissions import ALLOW_ALL, DENY_ALL, Permissions
 from services.proxy.resources import Message, Resources, pack, resources_for, shared_resources
 from services.proxy.resources.moved_routes import with_moved
 from services.proxy.resources.stream_reports import Stream
-from services.proxy.xds.session import LISTENER, ROUTES, Key, Resource
 
 FIRST_PORT: Final = 30_000
 MAX_LISTENERS: Final = 8192

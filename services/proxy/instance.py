@@ -13,13 +13,13 @@ from typing import Final
 from cilia.abi.structs import Move, MoveKey
 from cilia.net.netns import inside
 from cilia.proxy.files import ProxyState
+from cilia.xds.server import AdsServer
 from services.proxy.command import admin_socket, marker_socket, xds_socket
 from services.proxy.configuration import Configuration
 from services.proxy.process import EnvoyProcess, listens_on
 from services.proxy.resources.overload import RESET_STREAMS
 from services.proxy.revocation import revoke_streams
 from services.proxy.streams import OpenStreams
-from services.proxy.xds.server import AdsServer
 
 ADMIN_SECONDS: Final = 1.0
 REVOCATION_SECONDS: Final = 10.0

@@ -13,7 +13,7 @@ from cilia.proxy.files import Secrets
 from cilia.proxy.matching import Request, match_request
 from cilia.proxy.paths import HIDDEN_PARENT, normalise_path
 from cilia.proxy.precedence import allows_other_protocols, normalises_paths
-from services.proxy.resources.messages import digest
+from cilia.xds.messages import digest
 from services.proxy.resources.stream_reports import Stream
 
 _MAX_PAIRS: Final = 4096

@@ -3,8 +3,8 @@
 import socket
 from typing import Final
 
+from cilia.xds.messages import Message, typed
 from services.proxy.resources import protocols
-from services.proxy.resources.messages import Message, typed
 
 PLAIN_HTTP: Final = "http"
 CLOSED: Final = "closed"

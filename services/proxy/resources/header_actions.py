@@ -11,8 +11,8 @@ from cilia.contracts.layer7 import HeaderMismatch, HttpRule, Layer7Rule
 from cilia.proxy.credentials import BadSecret, header_value
 from cilia.proxy.limits import compile_expression, rule_problem
 from cilia.proxy.precedence import HEADER_ACTIONS, action_key, allows_tunnel, header_name, inspects, request_order
+from cilia.xds.messages import Message, extension, typed
 from services.proxy.resources import tls
-from services.proxy.resources.messages import Message, extension, typed
 from services.proxy.resources.translation import Translation
 
 _EXPRESSIONS: Final = "filters.http.header_to_metadata.v3.Config"

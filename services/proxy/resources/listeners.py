@@ -9,8 +9,8 @@ from cilia.contracts.layer7 import Layer7Rule
 from cilia.proxy.credentials import BadSecret
 from cilia.proxy.files import TO_POD_MARK, Listener, ProxySettings, Secrets
 from cilia.proxy.precedence import connection_order, protected_forms
+from cilia.xds.messages import LISTENER, NO_TIMEOUT, ROUTES, Message, Resources, extension
 from services.proxy.resources import chains, protocols, tls
-from services.proxy.resources.messages import LISTENER, NO_TIMEOUT, ROUTES, Message, Resources, extension
 from services.proxy.resources.routes import route_configuration
 from services.proxy.resources.stream_reports import pipe_name
 from services.proxy.resources.translation import Translation

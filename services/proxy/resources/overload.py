@@ -3,8 +3,8 @@
 from typing import Final
 
 from cilia.proxy.files import ProxySettings
+from cilia.xds.messages import Message, typed
 from services.proxy.quotas import PRESSURE_HEAP, STREAM_RESET_HEAP
-from services.proxy.resources.messages import Message, typed
 
 EXEMPT: Final = {"ignore_global_conn_limit": True, "bypass_overload_manager": True}
 """Fields of a listener that the supervisor needs."""

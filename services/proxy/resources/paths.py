@@ -7,7 +7,7 @@ take. It then has Envoy choose the route again. If the script fails, the respons
 
 from typing import Final
 
-from services.proxy.resources.messages import Message, extension, typed
+from cilia.xds.messages import Message, extension, typed
 
 _NAME: Final = "paths"
 _UNCHANGED: Final = r"-\w~!$&'()*+,:;=@\[\]"

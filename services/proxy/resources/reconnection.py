@@ -7,7 +7,7 @@ another, but Envoy alone would keep the connection and answer 503 for ever.
 from typing import Final
 
 from cilia.proxy.access_log import FAILURE_HEADER
-from services.proxy.resources.messages import Message, extension
+from cilia.xds.messages import Message, extension
 
 _MARK: Final = ":" + "^" * 24 + "%UNIQUE_ID%"
 """native/messages.c finds this text even in HPACK, where it is neither compressed nor indexed."""

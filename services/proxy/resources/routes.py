@@ -18,8 +18,8 @@ from cilia.proxy.precedence import (
     originations,
     request_order,
 )
+from cilia.xds.messages import CLUSTER, NO_TIMEOUT, Message, digest
 from services.proxy.resources import clusters, header_actions, moved_routes, paths, protocols, tls
-from services.proxy.resources.messages import CLUSTER, NO_TIMEOUT, Message, digest
 from services.proxy.resources.stream_reports import route_metadata
 from services.proxy.resources.translation import Translation
 

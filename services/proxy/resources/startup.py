@@ -3,8 +3,8 @@
 from pathlib import Path
 from typing import Final
 
+from cilia.xds.messages import CLUSTER, FROM_SUPERVISOR, NO_TIMEOUT, Message, Resources, typed
 from services.proxy.resources import clusters
-from services.proxy.resources.messages import CLUSTER, FROM_SUPERVISOR, NO_TIMEOUT, Message, Resources, typed
 from services.proxy.resources.overload import RESET_STREAMS
 from services.proxy.resources.stream_reports import OPEN_REQUESTS
 

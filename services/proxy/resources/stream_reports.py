@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from cilia.proxy.access_log import PERIOD_SECONDS
-from services.proxy.resources.messages import NO_TIMEOUT, Message, digest, extension
+from cilia.xds.messages import NO_TIMEOUT, Message, digest, extension
 
 RUNTIME_KEY: Final = "cilia.report_streams"
 OPEN_REQUESTS: Final = "downstream_rq_active"

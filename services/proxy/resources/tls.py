@@ -10,7 +10,7 @@ from typing import Final
 from cilia.contracts.layer7 import TlsContext
 from cilia.dns.patterns import EVERY_NAME, SUBDOMAINS
 from cilia.proxy.credentials import Credentials, originating_credentials, terminating_credentials
-from services.proxy.resources.messages import FROM_SUPERVISOR, SECRET, Message, digest, extension
+from cilia.xds.messages import FROM_SUPERVISOR, SECRET, Message, digest, extension
 from services.proxy.resources.translation import Translation
 
 CONNECTION_STATE: Final = "cilia.connection"

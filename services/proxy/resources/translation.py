@@ -7,7 +7,7 @@ from pathlib import Path
 
 from cilia.proxy.files import Listener, LogSettings, Secrets
 from cilia.proxy.precedence import expects_tls
-from services.proxy.resources.messages import Message, Resources, digest
+from cilia.xds.messages import Message, Resources, digest
 
 
 @dataclass(slots=True)

@@ -8,8 +8,8 @@ from contextlib import suppress
 
 import grpc
 
+from cilia.xds.schema import DeltaDiscoveryRequest, DeltaDiscoveryResponse
 from services.proxy.resources import CLUSTER, LISTENER, ROUTES, SECRET, pack
-from services.proxy.xds.schema import DeltaDiscoveryRequest, DeltaDiscoveryResponse
 
 TYPES = (SECRET, CLUSTER, LISTENER, ROUTES)
 

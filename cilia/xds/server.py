@@ -9,8 +9,8 @@ from typing import Any, Final
 from grpclib.const import Cardinality, Handler
 from grpclib.server import Server, Stream
 
-from services.proxy.xds.schema import DeltaDiscoveryRequest, DeltaDiscoveryResponse
-from services.proxy.xds.session import Key, Resource, Session, Update
+from cilia.xds.schema import DeltaDiscoveryRequest, DeltaDiscoveryResponse
+from cilia.xds.session import Key, Resource, Session, Update
 
 _METHOD: Final = "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources"
 

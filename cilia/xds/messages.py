@@ -6,7 +6,7 @@ from typing import Any, Final
 import msgspec
 from google.protobuf import json_format
 
-from services.proxy.xds.schema import POOL, message_class
+from cilia.xds.schema import POOL, message_class
 
 Message = dict[str, Any]
 Resources = dict[str, dict[str, Message]]

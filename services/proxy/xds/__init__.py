@@ -1,3 +1,0 @@
-"""A server for Envoy's incremental configuration protocol (delta xDS over ADS). It knows Envoy's
-resource types, but nothing about policy.
-"""
