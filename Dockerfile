@@ -59,7 +59,7 @@ USER nobody
 CMD ["etcd"]
 
 FROM debian:bookworm-slim AS cilia
-RUN apt-get update && apt-get install -y --no-install-recommends bird2 iptables libbpf1 python3 \
+RUN apt-get update && apt-get install -y --no-install-recommends bird2 ca-certificates iptables libbpf1 python3 \
     && rm -rf /var/lib/apt/lists/* && install -d -o nobody -g nogroup -m 700 /pki /west-pki /hubble
 COPY --from=envoy /usr/local/bin/envoy /usr/local/bin/
 COPY --from=build /opt/cilia /opt/cilia
