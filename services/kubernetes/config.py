@@ -1,5 +1,6 @@
 """Settings of the kubernetes component."""
 
+import msgspec
 from msgspec import Struct
 
 from cilia.contracts.label_selectors import LabelSelector
@@ -35,11 +36,47 @@ class UnmanagedPodsConfig(Struct, frozen=True, kw_only=True):
         return LabelSelector.parse(self.selector) if self.selector else LabelSelector()
 
 
+class GatewaysConfig(Struct, frozen=True, kw_only=True):
+    """Gateway API and Ingress."""
+
+    gateway_api: bool = False
+    """Import the kinds of Gateway API, and write their status."""
+    ingress: bool = False
+    """Import Ingresses and IngressClasses, and write the status of Ingresses."""
+    namespace: str = ""
+    """Namespace of the gateways' pods. Anyone who can create pods in it can act as any gateway."""
+    image: str = ""
+    """Container image of the gateways' pods."""
+    pod: str = "{}"
+    """Further fields of the pods' ``spec`` as a JSON object, such as ``nodeSelector``."""
+    container: str = "{}"
+    """Further fields of the pods' container as a JSON object, such as ``resources``."""
+    create_class: bool = True
+    """Create the GatewayClass ``cilium`` if it is missing."""
+
+    def __post_init__(self) -> None:
+        if (self.namespace or self.is_enabled) and not is_label(self.namespace):
+            raise BadConfig("gateways.namespace", self.namespace, reason=f"is not a valid namespace: {LABEL_IN_WORDS}")
+        if self.is_enabled and not self.image:
+            raise BadConfig("gateways.image", self.image, reason="is required for Gateway API and Ingress")
+        for name, text in (("pod", self.pod), ("container", self.container)):
+            try:
+                msgspec.json.decode(text, type=dict)
+            except msgspec.DecodeError as error:
+                raise BadConfig(f"gateways.{name}", text, reason="must be a JSON object") from error
+
+    @property
+    def is_enabled(self) -> bool:
+        """True if Kubernetes runs gateways."""
+        return self.gateway_api or self.ingress
+
+
 class Config(ReplicaConfig, frozen=True, kw_only=True):
     """The kubernetes component imports objects from the API server and writes their status back."""
 
     api: ApiConfig = ApiConfig()
     unmanaged_pods: UnmanagedPodsConfig = UnmanagedPodsConfig()
+    gateways: GatewaysConfig = GatewaysConfig()
     follow_cordons: bool = True
     """Move a cordoned Node's BGP and L2 announcements of Services to other nodes."""
     retaint: bool = False
