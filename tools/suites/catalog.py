@@ -286,6 +286,14 @@ SUITES: Final = _with_paths(
         packages=("http", "systemd"),
     ),
     Suite(
+        "gateway",
+        "gateways with Envoy, alone and on a cluster: each protocol, policy, changes under load, restarts",
+        "pytest tests/gateway",
+        minutes=6,
+        tests=("tests/gateway",),
+        packages=("http",),
+    ),
+    Suite(
         "differential",
         "real applications get the same results with no rule and under DNS, HTTP and TLS rules",
         "pytest tests/cluster/differential",
