@@ -1,4 +1,4 @@
-"""API of the policy component for the secrets that HTTP and TLS rules refer to.
+"""API of the policy component for the secrets that HTTP rules, TLS rules and gateways refer to.
 
 Secret values are never broadcast. They are sent only in requests whose sender NATS has verified,
 and in the replies. A secret is always identified as ``namespace/name``.
@@ -41,6 +41,10 @@ class ApplySecret(AuthoredMessage, frozen=True):
     must_be_new: bool = False
     source_version: str = ""
     """UID and resource version of the Kubernetes Secret from which the secret was copied."""
+    for_gateways: bool = False
+    """Store a copy that no policy can use. If it is invalid, only the reason is stored."""
+    problem: str = ""
+    """With ``for_gateways``: why the Secret cannot be copied."""
 
 
 class DeleteSecret(AuthoredMessage, frozen=True):
@@ -48,6 +52,7 @@ class DeleteSecret(AuthoredMessage, frozen=True):
 
     name: str
     author: str = ""
+    for_gateways: bool = False
 
 
 class SecretChanged(Message, frozen=True):
@@ -63,14 +68,14 @@ class SecretSummary(Message, frozen=True):
 
     name: str
     is_missing: bool = False
-    """Policies name the secret, but it is not stored."""
+    """Policies or gateways name the secret, but it is not stored."""
     items: tuple[str, ...] = ()
     expires_seconds: int | None = None
     """Unix time at which its certificates expire; None if it has none."""
     author: str = ""
     source_version: str = ""
     users: tuple[str, ...] = ()
-    """Keys of the first MAX_LISTED_USERS policies that name it."""
+    """Keys of the first MAX_LISTED_USERS policies and gateways that name it."""
     user_count: int = 0
     locked: str = ""
     """Why the stored secret cannot be decrypted; empty if it can."""
@@ -87,6 +92,8 @@ class ListSecrets(Message, frozen=True):
 
     at_least: int = 0
     """Revision of the policies that the replica must have reached."""
+    for_gateways: bool | None = None
+    """True lists only the copies for imported gateways, and False ignores gateways."""
 
 
 class FetchSecrets(NodeMessage, frozen=True):
@@ -95,6 +102,8 @@ class FetchSecrets(NodeMessage, frozen=True):
     node: NodeName
     known: dict[str, int]
     """Name of each wanted secret -> revision of the node's copy, or 0."""
+    gateway: str = ""
+    """ID of the gateway whose replicas need the secrets; empty if policies need them."""
 
 
 class SecretsFetched(Message, frozen=True):
@@ -107,7 +116,7 @@ class SecretsFetched(Message, frozen=True):
     missing: tuple[str, ...] = ()
     denied: tuple[str, ...] = ()
     """Secrets that are withheld, because no resolved policy of the node's pods refers to them, as
-    far as the replica knows.
+    far as the replica knows. A gateway's secret is also withheld until it has been imported.
     """
     postponed: tuple[str, ...] = ()
     """Secrets that did not fit into this response."""
@@ -120,6 +129,8 @@ class SecretsBeacon(Message, frozen=True):
     """A number that changes whenever any secret changes."""
     policies: int = 0
     """Revision of the policies at which the set of named secrets last changed."""
+    gateways: int = 0
+    """Revision at which the secrets that gateways name last changed."""
 
 
 class SetSecretsEncryption(Message, frozen=True):

@@ -4,6 +4,7 @@ from ipaddress import ip_network
 
 from cilia.errors import check_setting
 from cilia.replica.config import ReplicaConfig
+from services.loadbalancer.gateway_settings import GatewayConfig, IngressConfig
 
 
 class Config(ReplicaConfig, frozen=True, kw_only=True):
@@ -27,6 +28,8 @@ class Config(ReplicaConfig, frozen=True, kw_only=True):
     """
     reserved_ports: tuple[int, ...] = (22, 2379, 2380, 4222, 4240, 6443, 8472, 10_250)
     """Ports that cannot be host ports, because the nodes need them."""
+    gateway: GatewayConfig = GatewayConfig()
+    ingress: IngressConfig = IngressConfig()
 
     def __post_init__(self) -> None:
         super().__post_init__()

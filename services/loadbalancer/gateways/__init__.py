@@ -1,0 +1,1 @@
+"""Derives the tables of gateways from the stored objects, and publishes them."""
