@@ -1,4 +1,4 @@
-"""Extract the descriptors of the parts of Envoy's API that cilia-proxy uses.
+"""Extract the descriptors of the parts of Envoy's API that cilia-proxy and gateways use.
 
 tools/build.py runs this. The descriptors come from the PyPI package xds-protos. That package must
 not be installed at run time, because it overwrites opentelemetry-proto with older files, and so
@@ -20,19 +20,25 @@ _MODULES: Final = (
     "extensions.access_loggers.filters.cel.v3.cel",
     "extensions.common.matching.v3.extension_matcher",
     "extensions.filters.common.matcher.action.v3.skip_action",
+    "extensions.filters.http.cors.v3.cors",
+    "extensions.filters.http.fault.v3.fault",
     "extensions.filters.http.header_mutation.v3.header_mutation",
     "extensions.filters.http.header_to_metadata.v3.header_to_metadata",
     "extensions.filters.http.lua.v3.lua",
     "extensions.filters.http.router.v3.router",
     "extensions.filters.listener.original_dst.v3.original_dst",
     "extensions.filters.listener.original_src.v3.original_src",
+    "extensions.filters.listener.proxy_protocol.v3.proxy_protocol",
     "extensions.filters.listener.tls_inspector.v3.tls_inspector",
     "extensions.filters.network.http_connection_manager.v3.http_connection_manager",
     "extensions.filters.network.set_filter_state.v3.set_filter_state",
     "extensions.filters.network.tcp_proxy.v3.tcp_proxy",
+    "extensions.filters.udp.udp_proxy.v3.route",
+    "extensions.filters.udp.udp_proxy.v3.udp_proxy",
     "extensions.http.early_header_mutation.header_mutation.v3.header_mutation",
     "extensions.http.header_formatters.preserve_case.v3.preserve_case",
     "extensions.matching.common_inputs.network.v3.network_inputs",
+    "extensions.retry.host.previous_hosts.v3.previous_hosts",
     "extensions.transport_sockets.tls.v3.tls",
     "extensions.upstreams.http.v3.http_protocol_options",
     "service.discovery.v3.discovery",

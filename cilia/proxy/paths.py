@@ -19,10 +19,12 @@ _ESCAPED_SLASH: Final = re.compile(r"%2f|%5c", re.IGNORECASE)
 _INVALID_RE: Final = re.compile(r"[^!-~]|#")
 
 
-def normalise_path(target: str) -> str:
+def normalise_path(target: str, *, keeps_escaped_slashes: bool = False) -> str:
     """Resolve dot segments, merge slashes and decode needless escapes. The query is unchanged."""
     path, mark, query = target.partition("?")
-    path = _DOT_PARAMETERS.sub(r"\1", _ESCAPED_SLASH.sub("/", path)).replace("\\", "/")
+    if not keeps_escaped_slashes:
+        path = _ESCAPED_SLASH.sub("/", path)
+    path = _DOT_PARAMETERS.sub(r"\1", path).replace("\\", "/")
     path = _NESTED_ESCAPE.sub("%25", path)
     path = _ESCAPE_RE.sub(_decode_unreserved, quote(path, safe=_UNESCAPED, errors="replace"))
     segments = path.removeprefix("/").split("/")
