@@ -13,7 +13,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from cilia.contracts.labels import Label, Labels
+from cilia.contracts.gateway_labels import INGRESS
+from cilia.contracts.labels import NAMESPACE_LABELS, Label, Labels
 from cilia.contracts.networks import DOCKER_PREFIX
 from cilia.errors import BadConfig
 from cilia.text.lists import split_at_commas
@@ -70,6 +71,10 @@ class LabelFilter:
 
     def identity_labels(self, labels: Labels) -> Labels:
         """Return the labels that are relevant for an identity."""
+        if INGRESS in labels:  # a replica's own labels decide which keys and policies it gets
+            return frozenset(
+                each for each in labels if not each.key.startswith(NAMESPACE_LABELS) or self._is_relevant(each)
+            )
         return frozenset(filter(self._is_relevant, labels))
 
     def _is_relevant(self, label: Label) -> bool:

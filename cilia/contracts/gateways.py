@@ -10,14 +10,15 @@ from typing import Final
 
 from cilia.contracts.announcements import Condition
 from cilia.contracts.calls import OBSERVERS, Call
+from cilia.contracts.gateway_labels import GATEWAY_KEY, GATEWAY_NAME_KEY
 from cilia.contracts.gateway_routes import GatewayRoute, Pairs
 from cilia.contracts.messages import Message
 from cilia.contracts.tables import Readers, Row, Table
 
 CONTROLLER_NAME: Final = "io.cilium/gateway-controller"
-GATEWAY_LABEL: Final = "io.cilia.gateway"
+GATEWAY_LABEL: Final = GATEWAY_KEY
 """Label of a replica's identity, with the name of the gateway's Service. No user can set it."""
-GATEWAY_NAME_LABEL: Final = "gateway.networking.k8s.io/gateway-name"
+GATEWAY_NAME_LABEL: Final = GATEWAY_NAME_KEY
 GATEWAY_ANNOTATION: Final = "cilia.io/gateway"
 """The gateway's ID, on its Service and pods. It counts only on pods in the gateways' namespace."""
 PROBE_PORT: Final = 19021

@@ -40,6 +40,10 @@ class Workload(Row, frozen=True):
     """The pod is ready and not terminating, so a local redirect policy may send it new flows."""
     owner: str = ""
     """``Kind/name`` of the pod's workload; ``Pod/<name>`` if it has no controller."""
+    gateway: str = ""
+    """ID of the gateway whose replica the pod is."""
+    gateway_namespace_labels: Pairs = ()
+    """Labels of that gateway's namespace. An older agent sees an ordinary pod without them."""
 
 
 class Machine(Row, frozen=True):

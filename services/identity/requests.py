@@ -12,6 +12,7 @@ import msgspec
 from cilia.concurrency.time_slice import run_sliced
 from cilia.contracts import identity_service
 from cilia.contracts.flow_events import labels_in_flows
+from cilia.contracts.gateway_labels import GATEWAY_KEY, INGRESS, gateway_of
 from cilia.contracts.identities import Reserved
 from cilia.contracts.identity_service import (
     Allocated,
@@ -262,17 +263,23 @@ def read_labels(texts: Iterable[str]) -> Labels:
 def reject_spoofed_labels(labels: Labels, row: Endpoint) -> None:
     """Reject labels with which an endpoint could impersonate another namespace or a non-workload.
 
+    A gateway's replica has the labels of its Gateway's namespace, wherever its pod runs.
+
     Raises:
         BadField: A label has a source that workloads may not use, or names another namespace.
     """
-    for label in sorted(labels):
+    gateway = gateway_of(labels) if INGRESS in labels else ""
+    namespace = gateway.partition("/")[0] or row.namespace
+    for label in sorted(labels - {INGRESS} if gateway else labels):
+        if label.key == GATEWAY_KEY and not gateway:
+            raise BadField("labels", str(label), "this label is reserved for the replicas of gateways")
         if label.source not in WORKLOAD_SOURCES and str(label) not in WORKLOAD_RESERVED:
             raise BadField("labels", str(label), "this label source is not allowed for workloads")
-        if label.key in (NAMESPACE, NAMESPACE_LABELS + NAME_OF_NAMESPACE) and label.value != row.namespace:
+        if label.key in (NAMESPACE, NAMESPACE_LABELS + NAME_OF_NAMESPACE) and label.value != namespace:
             raise BadField(
                 "labels",
                 str(label),
-                f"this label names another namespace; the endpoint's namespace is {row.namespace!r}",
+                f"this label names another namespace; the endpoint's namespace is {namespace!r}",
             )
 
 

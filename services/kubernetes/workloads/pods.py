@@ -12,6 +12,7 @@ from typing import Final, TypeVar
 import msgspec
 from msgspec import Raw, Struct
 
+from cilia.contracts.gateways import GATEWAY_ANNOTATION
 from cilia.contracts.ids import NamedPort, NodeName
 from cilia.contracts.labels import is_platform_key
 from cilia.contracts.names import node_name
@@ -39,6 +40,8 @@ class Pod(Struct, frozen=True, gc=False):
     pools: PoolChoice = NO_CHOICE
     is_ready: bool = False
     owner: str = ""
+    claimed_gateway: str = ""
+    """The gateway that its annotation names. Any user can set that annotation."""
 
 
 class Namespace(Struct, frozen=True, gc=False):
@@ -123,6 +126,7 @@ def read_pod(text: Raw) -> Pod | None:
         pools=_read_pools("Pod", metadata),
         is_ready=_READY in (found.status.conditions or ()) and not metadata.deletion_timestamp,
         owner=_intern(owner_of(metadata.name, metadata.owner_references or (), metadata.labels or {})),
+        claimed_gateway=(metadata.annotations or {}).get(GATEWAY_ANNOTATION, ""),
     )
 
 

@@ -34,11 +34,13 @@ BATCH_SIZE: Final = 500
 class Workloads:
     """Every replica keeps the rows up to date (``derive``), and the leader publishes them."""
 
-    def __init__(self, bus: Bus, watches: Watches, nodes: Reflector[Node], metrics: Metrics) -> None:
+    def __init__(
+        self, bus: Bus, watches: Watches, nodes: Reflector[Node], metrics: Metrics, *, replica_namespace: str = ""
+    ) -> None:
         self.pods = watches.watch(PODS, read_pod)
         self._namespaces = watches.watch(NAMESPACES, read_namespace, metadata_only=True)
         self._nodes = nodes
-        self._rows = Rows(self.pods.objects, self._namespaces.objects)
+        self._rows = Rows(self.pods.objects, self._namespaces.objects, replica_namespace)
         self._machines: dict[str, dict[NodeName, Machine]] = {}
         self._turn = asyncio.Lock()
         self._of_pods = TablePublisher(bus, WORKLOADS, computed=self._rows.by_node, turn=self._turn)

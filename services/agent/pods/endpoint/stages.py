@@ -18,6 +18,7 @@ from enum import Enum, auto
 from msgspec.structs import replace
 
 from cilia.contracts.agent import CreateEndpoint, EndpointState, LabelEndpoint
+from cilia.contracts.gateway_labels import GATEWAY_NAME_KEY, replica_labels
 from cilia.contracts.ids import EndpointId
 from cilia.contracts.labels import DEFAULT_SOURCE, SERVICE_ACCOUNT, Label, parse_labels, split_workload, workload
 from cilia.contracts.networks import has_isolation, network_labels
@@ -26,6 +27,15 @@ from services.agent.errors import EndpointConflict, NameTaken
 from services.agent.network.node.pool import Addresses
 from services.agent.pods.endpoint.store import Pod
 from services.agent.pods.endpoint.veth import PodLink
+
+
+class CreateReplica(CreateEndpoint, frozen=True):
+    """Request to connect a gateway's replica. No call decodes it, so only the agent can make one.
+
+    Of its ``labels``, only the Gateway's name counts.
+    """
+
+    gateway: str = ""
 
 
 class RestoreAction(Enum):
@@ -79,6 +89,30 @@ def security_labels(
     found = tuple(sorted(map(str, workload(namespace, labels, namespace_labels) | account)))
     parse_labels(found)
     return found
+
+
+def replica_security_labels(
+    gateway: str, labels: Mapping[str, str], namespace_labels: Mapping[str, str]
+) -> tuple[str, ...]:
+    """Return the security labels of a gateway's replica, sorted.
+
+    Raises:
+        BadLabel: A label is invalid.
+    """
+    found = tuple(sorted(map(str, replica_labels(gateway, namespace_labels, labels.get(GATEWAY_NAME_KEY, "")))))
+    parse_labels(found)
+    return found
+
+
+def requested_labels(request: CreateEndpoint) -> tuple[str, ...]:
+    """Return the security labels of a new endpoint, sorted.
+
+    Raises:
+        BadLabel: A label is invalid.
+    """
+    if isinstance(request, CreateReplica):
+        return replica_security_labels(request.gateway, request.labels, request.namespace_labels)
+    return security_labels(request.namespace, request.labels, request.namespace_labels, request.service_account)
 
 
 def with_networks(labels: tuple[str, ...], source: Iterable[str]) -> tuple[str, ...]:
@@ -189,7 +223,7 @@ def check_repeated_create(pod: Pod, request: CreateEndpoint) -> None:
         raise NameTaken(pod.key, pod.netns)
     if not set(request.addresses) <= set(pod.addresses):
         raise EndpointConflict(pod.key, "addresses", ",".join(filter(None, pod.addresses)))
-    wanted = security_labels(request.namespace, request.labels, request.namespace_labels)
+    wanted = requested_labels(request)
     # A container can get more labels after creation.
     if wanted != with_networks(pod.labels, ()) and not pod.attachment:
         own, _ = split_workload(pod.labels)

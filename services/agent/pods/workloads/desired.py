@@ -8,7 +8,7 @@ from fnmatch import fnmatchcase
 from ipaddress import ip_network
 from typing import NamedTuple
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from cilia.contracts.agent import CreateEndpoint
 from cilia.contracts.ids import NamedPort
@@ -17,7 +17,7 @@ from cilia.contracts.labels import node as node_labels
 from cilia.contracts.services import ZONE_LABEL
 from cilia.contracts.workloads import Machine, Workload
 from services.agent.config import Config
-from services.agent.pods.endpoint.stages import security_labels
+from services.agent.pods.endpoint.stages import CreateReplica, replica_security_labels, security_labels
 
 
 class NodeInfo(NamedTuple):
@@ -33,6 +33,8 @@ def with_pod_metadata(request: CreateEndpoint, row: Workload) -> CreateEndpoint:
     ports: dict[tuple[str, str], NamedPort] = {}
     for port in row.named_ports:  # two containers may use one name; Kubernetes uses the first
         ports.setdefault((port[0], port[1].upper()), port)
+    if row.gateway:
+        request = CreateReplica(**asdict(request), gateway=row.gateway)
     return replace(
         request,
         labels=_pod_labels(row),
@@ -50,6 +52,8 @@ def labels_of(namespace: str, row: Workload) -> tuple[str, ...]:
     Raises:
         BadLabel: A label is invalid, or there are too many.
     """
+    if row.gateway:
+        return replica_security_labels(row.gateway, _pod_labels(row), _namespace_labels(row))
     return security_labels(namespace, _pod_labels(row), _namespace_labels(row), row.service_account)
 
 
@@ -58,7 +62,8 @@ def _pod_labels(row: Workload) -> dict[str, str]:
 
 
 def _namespace_labels(row: Workload) -> dict[str, str]:
-    return {key: value for key, value in row.namespace_labels if key != NAME_OF_NAMESPACE}
+    labels = row.gateway_namespace_labels if row.gateway else row.namespace_labels
+    return {key: value for key, value in labels if key != NAME_OF_NAMESPACE}
 
 
 def node_info_of(machine: Machine, config: Config) -> NodeInfo:
