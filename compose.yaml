@@ -91,7 +91,8 @@ x-dns: &dns
   cap_add: [BPF, NET_ADMIN, NET_BIND_SERVICE, NET_RAW, SYS_ADMIN]
   security_opt: [no-new-privileges, apparmor=unconfined, systempaths=unconfined]
 
-# A node's Envoy, which runs while the node has HTTP or TLS rules (docs/internals/proxy.md).
+# A node's Envoy, which runs while the node has HTTP or TLS rules (docs/internals/proxy.md), and its
+# replicas of gateways (docs/guides/gateway.md).
 x-proxy: &proxy
   <<: *dns
   command: cilia-proxy-on-demand

@@ -174,6 +174,10 @@ class Service(Row, frozen=True):
     """Local redirect policies for the Service. A policy with an ``addressMatcher`` has a row of its
     own, which lists only that policy.
     """
+    gateway_nodes: tuple[str, ...] = ()
+    """The nodes whose agents must run a replica of the gateway that has this Service."""
+    gateway_labels: tuple[str, ...] = ()
+    """Security labels of those replicas; empty unless the loadbalancer made the Service."""
 
 
 class BackendKey(Row, frozen=True):

@@ -137,6 +137,8 @@ class Endpoint(Row, frozen=True):
     """``Kind/name`` of the pod's workload; empty if the runtime did not report it."""
     membership: NetworkMembership | None = None
     """A container's Docker networks; None unless the node has ``names.enabled``."""
+    is_unready: bool = False
+    """Services that select the pod send it no new flows. Only a gateway's replica reports this."""
 
     @property
     def generation(self) -> tuple[str, int, str]:

@@ -39,7 +39,9 @@ fi
 mkdir -p /etc/cilia /etc/systemd/network /etc/systemd/networkd.conf.d /opt/python /opt/source /opt/cilia/bin
 mount --bind "$PYTHON" /opt/python
 mount --bind "$SOURCE" /opt/source
-cp /opt/source/deploy/systemd/*.service /opt/source/deploy/systemd/*.path /etc/systemd/system
+for kind in service path socket; do
+	cp /opt/source/deploy/systemd/*."$kind" /etc/systemd/system
+done
 
 # An installation in /opt/cilia that other users than root can read.
 install_program() {

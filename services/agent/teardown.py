@@ -27,6 +27,7 @@ from cilia.netlink.tc import TrafficControl
 from cilia.process.lifecycle import run_service
 from cilia.proxy import files as proxy_files
 from cilia.proxy.processes import LOOKUP_PIN, kill_envoys
+from cilia.proxy.runner_files import replicas_directory
 from services.agent.config import Config
 from services.agent.datapath.loader.attachments import drop_all_links, drop_filters
 from services.agent.datapath.loader.devices import HOST, VXLAN
@@ -104,6 +105,7 @@ def _tear_down(config: Config) -> None:
     remove_bgp(config.state_directory)
     shutil.rmtree(dns_directory(config.state_directory), ignore_errors=True)  # cilia-dns then exits
     _remove_envoy(config)
+    shutil.rmtree(replicas_directory(config.state_directory), ignore_errors=True)  # their runners then kill them
     _remove_devices(*links)  # first, because pods would send in clear text without the programs
     drop_all_links(Path(config.pin_directory))
     with TrafficControl() as control:

@@ -205,6 +205,7 @@ def test_systemd_units_pass_verify_and_security_analysis(machine: Machine) -> No
         "/etc/systemd/system/cilia@ipam.service",
         "cilia-dns.path",
         "cilia-dns.service",
+        "cilia-gateway.socket",
         "cilia-proxy.path",
         "cilia-proxy.service",
     )
@@ -214,6 +215,7 @@ def test_systemd_units_pass_verify_and_security_analysis(machine: Machine) -> No
         ("cilia-agent.service", 55),
         ("cilia-dns.service", 50),
         ("cilia-proxy.service", 55),
+        ("cilia-gateway@.service", 55),
         ("cilia@.service", 15),
         ("cilia-control-plane.service", 15),
         ("cilia-credentials@.service", 30),

@@ -22,8 +22,9 @@ from services.loadbalancer.changes.cuts import find_cuts
 from services.loadbalancer.changes.pod_pools import admit_pod_pools
 from services.loadbalancer.changes.warnings import warnings_of
 from services.loadbalancer.config import Config
-from services.loadbalancer.errors import NoCapacity, ObjectMissing
+from services.loadbalancer.errors import BadObject, NoCapacity, ObjectMissing
 from services.loadbalancer.state.catalog import Catalog, service_of
+from services.loadbalancer.state.placements import GATEWAY_AUTHOR, read_placement
 from services.loadbalancer.state.readers import to_row
 from services.loadbalancer.state.records import LoadBalancerKeys
 from services.loadbalancer.tables.cache import Cache
@@ -97,6 +98,13 @@ def _change_of(catalog: Catalog, key: str, new: ServiceObject | None, author: st
     old = catalog.objects.get(key)
     if old and is_imported(old.author) != is_imported(author):
         raise OtherOrigin(key, old.author)
+    if (
+        old
+        and old.author == GATEWAY_AUTHOR != author
+        and read_placement(old)
+        and (new and new.document) != old.document
+    ):
+        raise BadObject("", "keys", key, "belongs to a gateway; change or delete its Gateway or Ingress instead")
     before, is_there = old.document if old else "", old is not None or key in catalog.damaged
     if new is None:
         if not is_there:

@@ -37,6 +37,8 @@ class NodeLocation(NamedTuple):
     zone: str
     spans: dict[Span, bool]
     """True for a self-reported device address. Registered addresses and blocks take precedence."""
+    accepts_gateways: bool = False
+    """The node has Envoy, and accepts new pods."""
 
     @classmethod
     def read(cls, value: bytes) -> "NodeLocation":
@@ -44,9 +46,10 @@ class NodeLocation(NamedTuple):
         node = msgspec.json.decode(value, type=Node)
         labels = dict(label.partition("=")[::2] for label in node.labels)
         networks = dict.fromkeys(node.addresses, True) | dict.fromkeys((node.ipv4, node.ipv6, *node.pod_cidrs), False)
-        return cls(
-            labels.get(ZONE_LABEL, ""), {Span.of(each): is_reported for each, is_reported in networks.items() if each}
-        )
+        spans = {Span.of(each): is_reported for each, is_reported in networks.items() if each}
+        # On a Kubernetes node, no container would run the replica.
+        accepts_gateways = node.has_envoy and not (node.draining or node.is_absent or node.in_kubernetes)
+        return cls(labels.get(ZONE_LABEL, ""), spans, accepts_gateways)
 
 
 class Topology:

@@ -72,6 +72,8 @@ class BackendCandidates:
         """Return a member's row. If its source and its marks disagree, the worst state applies."""
         listed, (mark, _) = member.listed, marks.get(member.tag, (NO_OVERRIDE, 0))
         node, state = listed.node or topology.node_at(listed.address), max(listed.state, mark.state, key=SEVERITY)
+        if self.service.gateway_labels and node in topology.stale:  # no agent reports its readiness
+            state = max(state, BackendState.TERMINATING, key=SEVERITY)
         is_checked = self.service.balancing.check is not None and state in CHECKED_STATES
         return Backend(
             generation=self.service.generation,

@@ -18,6 +18,7 @@ from cilia.contracts.services import Backend, BackendKey, Service, ServiceType
 from cilia.net.spans import Span
 from services.loadbalancer.state.catalog import Catalog, key_of, pool_with
 from services.loadbalancer.state.index import Index, assign
+from services.loadbalancer.state.placements import Placement, read_placement
 from services.loadbalancer.state.pods import Pod, Pods
 from services.loadbalancer.state.readers import balancer_class_of
 from services.loadbalancer.state.remotes import RemoteBackends
@@ -79,6 +80,8 @@ class ServiceTables:
         self.frozen: set[str] = set()
         self.suspects: dict[str, bool] = {}
         self.suspended: dict[str, str] = {}
+        self.placements: dict[str, Placement] = {}
+        """The Services that the loadbalancer has made for gateways."""
         self.conditions = Conditions()
         self._touched: dict[str, set[str]] = {}
         self._derived = Index[str, str, tuple[tuple[BackendKey, ...], tuple[int, ...]]]()
@@ -143,8 +146,12 @@ class ServiceTables:
         self._pods.set_selector(name, spec if allocation else None)
         self.rosters.pop(name, None)
         self.mark_dirty(name, self._derived[name])
+        assign(self.placements, name, placement := read_placement(self._catalog.objects.get(key_of(name))))
         if spec is not None and allocation is not None:
-            candidates = self.rosters[name] = BackendCandidates(name, allocation.service)
+            service = allocation.service
+            if placement:
+                service = replace(service, gateway_nodes=placement.nodes, gateway_labels=placement.labels)
+            candidates = self.rosters[name] = BackendCandidates(name, service)
             slices = [*self._catalog.slices[name].values()]
             if name == API_SERVICE:
                 slices.append(lingering_slice(spec, slices, set(self.api_servers.values())))

@@ -82,9 +82,11 @@ def pod_members(service: Service, pod: Pod) -> Iterator[Member]:
     """Yield a selected pod once for each family."""
     row, revision = pod
     ports, tag = tuple(target_of(port, row) for port in service.ports), f"{service.id},{row.node},{row.id},{row.name}"
+    state = BackendState.UNREADY if row.is_unready else BackendState.ACTIVE
     for address in filter(None, (row.ipv4, row.ipv6)):
         if _is_usable(service, address, ports):
-            yield Member(ListedBackend(address, node=row.node, pod=row.name), ports, tag, (BY_SELECTOR, revision, tag))
+            listed = ListedBackend(address, state=state, node=row.node, pod=row.name)
+            yield Member(listed, ports, tag, (BY_SELECTOR, revision, tag))
 
 
 def remote_members(service: Service, cluster: str, shared: SharedBackend) -> Iterator[Member]:

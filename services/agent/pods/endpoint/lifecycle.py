@@ -228,6 +228,14 @@ class EndpointLifecycle:
                     with suppress(AgentError):  # status reports a record that cannot be written
                         self.save_record(replace(pod, interface=name))
 
+    async def set_readiness(self, endpoint: EndpointId, *, is_ready: bool) -> None:
+        """Store whether Services may use a pod, and try to publish its row."""
+        if pod := self._parts.endpoints.get(endpoint):
+            async with self._locks.hold(pod.key):
+                if pod := self._parts.endpoints.get(endpoint):
+                    self.save_record(replace(pod, is_unready=not is_ready))
+            await self.republish(endpoint)
+
     async def republish(self, endpoint: EndpointId) -> bool:
         """Publish a pod's row again, under the node's current registration.
 

@@ -217,4 +217,5 @@ def row_of(node: NodeName, pod: Pod, *, with_names: bool = False) -> Endpoint:
         names,
         pod.owner,
         membership,
+        pod.is_unready,
     )

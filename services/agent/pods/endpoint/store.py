@@ -67,6 +67,8 @@ class Pod(Struct, frozen=True, kw_only=True):
     """All its packets are dropped, because its Pod's current labels cannot become an identity."""
     membership: NetworkMembership | None = None
     """The container's Docker networks."""
+    is_unready: bool = False
+    """The pod is a gateway's replica that must get no new connections."""
 
     @property
     def dns_names(self) -> tuple[str, ...]:
