@@ -21,4 +21,5 @@ class ServiceManifests(Manifests[ServiceObject]):
 
     def is_foreign(self, kind: str) -> bool:
         """Return True for an unrelated kind, such as ServiceAccount, that is not a likely typo."""
-        return not get_close_matches(kind.lower(), map(str.lower, KINDS), 1, 0.85)
+        own = (name.lower() for name, each in KINDS.items() if not each.feature)  # MCPRoute is no typo
+        return not get_close_matches(kind.lower(), own, 1, 0.85)

@@ -11,6 +11,7 @@ from cilia.contracts.service_objects import ServiceObject, ServiceSpec
 from cilia.policy.language.documents import Field
 from cilia.policy.language.formats import load_format
 from cilia.policy.language.objects import check_namespace, list_objects, name_field, read_name, write_object
+from cilia.policy.language.shared_kinds import stored_part
 from cilia.policy.language.texts import read_documents
 
 KINDS: Final = kinds_of("loadbalancer")
@@ -62,4 +63,7 @@ def parse_object(at: Field, default_namespace: str) -> ServiceObject:
     spec = FORMATS[kind.name].read(body, *read_name(body, default_namespace if kind.is_namespaced else ""))
     spec = replace(spec, is_imported=at.document.is_imported)
     keeps_status = isinstance(spec, ServiceSpec) and bool(spec.balancer_class)
-    return ServiceObject(spec, write_object(at, spec.namespace, keeps_status=keeps_status))
+    is_admitted = bool(kind.feature) and (at.document.is_imported or at.document.is_stored)
+    kept = at if is_admitted else stored_part(at)
+    document = write_object(kept, spec.namespace, keeps_status=keeps_status, keeps_age=is_admitted)
+    return ServiceObject(spec, document)

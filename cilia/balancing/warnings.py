@@ -21,6 +21,8 @@ def object_warnings(found: ServiceObject) -> tuple[str, ...]:
         if isinstance(spec, ServiceSpec):
             uses_pools = spec.type is ServiceType.LOAD_BALANCER and not spec.balancer_class
             return used_annotations(annotations, uses_pools=uses_pools)
+        if spec.kind == "Ingress":  # its parser reports them
+            return annotations
         return FORMATS[spec.kind].annotations
 
     texts = (*document_warnings(found.document, used), *describe_unused_parts(spec))
@@ -29,6 +31,7 @@ def object_warnings(found: ServiceObject) -> tuple[str, ...]:
 
 def describe_unused_parts(spec: AnySpec) -> Iterator[str]:
     """Yield a warning for each part of an object's spec that has no effect."""
+    yield from spec.describe_ineffective()
     for field in spec.idle_fields if isinstance(spec, PodPoolSpec) else ():
         yield f"spec.{field} has no effect: pods never get the first or last address of a block"
     if isinstance(spec, AdvertisementSpec):

@@ -136,6 +136,15 @@ class RouteBackend(Row, frozen=True):
     problem: str = ""
 
 
+class Retry(Row, frozen=True):
+    """Repeats a request after a connection error, a backend timeout or one of some status codes."""
+
+    attempts: int = 1
+    """Maximum number of retries."""
+    codes: tuple[int, ...] = ()
+    backoff_ms: int = 0
+
+
 class RouteRule(Row, frozen=True):
     """One rule. Without a redirect or a backend that has weight, its requests get 500."""
 
@@ -150,6 +159,7 @@ class RouteRule(Row, frozen=True):
     backend_timeout_ms: int = 0
     problem: str = ""
     """Why the rule cannot be carried out. Its requests get 500, rather than another rule."""
+    retry: Retry | None = None
 
 
 class RouteAttachment(Row, frozen=True):

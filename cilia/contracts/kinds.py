@@ -29,6 +29,8 @@ class Kind(NamedTuple):
     """0 for the kinds of release 0.3. A new kind needs a higher number than any released kind,
     which keeps its objects away from older processes (docs/internals/state.md).
     """
+    feature: str = ""
+    """``gateway`` or ``ingress``: Cilia reads it from Kubernetes only while that feature is on."""
 
     @property
     def group(self) -> str:
@@ -53,6 +55,28 @@ _POLICY, _LB = "policy", "loadbalancer"
 _V2, _ALPHA = ("cilium.io/v2",), ("cilium.io/v2alpha1", "cilium.io/v2")
 _ENFORCED, _READY = ("Valid", "InForce"), ("Valid", "Ready")
 _CILIUM = "policy.language.schemas.policies"
+_CORE, _NETWORKING = ("v1",), ("networking.k8s.io/v1",)
+
+
+def _gateway_api(*older: str) -> tuple[str, ...]:
+    return tuple(f"gateway.networking.k8s.io/{each}" for each in ("v1", *older))
+
+
+def _for_gateways(name: str, parser: str, versions: tuple[str, ...], *short_names: str) -> Kind:
+    return Kind(
+        name,
+        _LB,
+        f"gateway.parsing.{parser}",
+        short_names,
+        versions,
+        is_namespaced=name not in ("GatewayClass", "IngressClass", "Namespace"),
+        is_imported=False,
+        status=(),
+        edition=1,
+        feature="ingress" if versions == _NETWORKING else "gateway",
+    )
+
+
 _DECLARED = [
     Kind(
         "CiliumNetworkPolicy",
@@ -103,6 +127,21 @@ _DECLARED = [
         status=_READY,
         migration_note="pods with hostNetwork are not used as its backends",
     ),
+    _for_gateways("GatewayClass", "classes:GATEWAY_CLASS", _gateway_api("v1beta1"), "gc"),
+    _for_gateways("CiliumGatewayClassConfig", "classes:CONFIG", ("cilium.io/v2alpha1",), "cgcc"),
+    _for_gateways("Gateway", "gateways:GATEWAY", _gateway_api("v1beta1"), "gtw"),
+    _for_gateways("ListenerSet", "gateways:LISTENER_SET", _gateway_api(), "lset"),
+    _for_gateways("HTTPRoute", "routes:HTTP", _gateway_api("v1beta1")),
+    _for_gateways("GRPCRoute", "routes:GRPC", _gateway_api("v1alpha2")),
+    _for_gateways("TLSRoute", "routes:TLS", _gateway_api("v1alpha3", "v1alpha2")),
+    _for_gateways("TCPRoute", "routes:TCP", _gateway_api("v1alpha2")),
+    _for_gateways("UDPRoute", "routes:UDP", _gateway_api("v1alpha2")),
+    _for_gateways("ReferenceGrant", "trust:GRANT", _gateway_api("v1beta1", "v1alpha2"), "refgrant"),
+    _for_gateways("BackendTLSPolicy", "trust:BACKEND_TLS", _gateway_api("v1alpha3"), "btlspolicy"),
+    _for_gateways("ConfigMap", "trust:CONFIG_MAP", _CORE, "cm"),
+    _for_gateways("Namespace", "trust:NAMESPACE", _CORE, "ns"),
+    _for_gateways("IngressClass", "classes:INGRESS_CLASS", _NETWORKING),
+    _for_gateways("Ingress", "ingress:FORMAT", _NETWORKING, "ing"),
 ]
 KINDS: Final = {kind.name: kind for kind in _DECLARED}
 OWNERS: Final = tuple(dict.fromkeys(kind.owner for kind in _DECLARED))

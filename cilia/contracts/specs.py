@@ -20,3 +20,7 @@ class Spec(Message, frozen=True, kw_only=True, tag=True, tag_field="spec", omit_
     def key(self) -> str:
         """``<kind>/<namespace>/<name>``; a cluster-wide kind has no namespace."""
         return f"{self.kind}/{self.namespace}/{self.name}"
+
+    def describe_ineffective(self) -> tuple[str, ...]:
+        """Return a warning for each accepted part that the parser found to have no effect."""
+        return ()

@@ -76,7 +76,7 @@ def read_manifests(paths: Sequence[str], manifests: Manifests[T], *, recursive: 
         for source, text in texts.items():
             manifests.read(source, text)
     for skipped in manifests.skipped:
-        is_known = skipped.rpartition(": ")[2] in OBJECT_KINDS.values()
+        is_known = skipped.rpartition(": ")[2] in set(OBJECT_KINDS.values()) - {"ConfigMap", "Namespace"}
         hint = "; 'cilia apply', 'delete' and 'validate' accept all kinds of objects" if is_known else ""
         hint += "; 'cilia secret apply' stores it" if skipped.endswith(": Secret") else ""
         warn(f"{skipped} is not a {manifests.noun} and was skipped{hint}")

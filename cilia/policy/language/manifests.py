@@ -15,6 +15,7 @@ from cilia.policy.errors import BadPolicy
 from cilia.policy.language.documents import Field
 from cilia.policy.language.objects import list_objects, name_field
 from cilia.policy.language.parse import KINDS, ParsedPolicy, parse_edited
+from cilia.policy.language.shared_kinds import describe_unrelated
 from cilia.policy.language.texts import read_documents
 
 T = TypeVar("T")
@@ -73,10 +74,13 @@ class Manifests(ABC, Generic[T]):
     def _read_object(self, at: Field) -> None:
         kind, source = at.mapping().require("kind"), at.document.source
         may_skip = not self.strict and kind.text().isascii()  # Kubernetes has only ASCII kinds
-        if may_skip and kind.text() not in self.kinds and self.is_foreign(kind.text()):
+        unrelated = describe_unrelated(at) if kind.text() in self.kinds else ""
+        if may_skip and (unrelated or kind.text() not in self.kinds) and self.is_foreign(kind.text()):
             line, column = at.document.place(kind.path)
-            self.skipped.append(f"{source}:{line}:{column}: {kind.text()}")
+            self.skipped.append(f"{source}:{line}:{column}: {unrelated or kind.text()}")
             return
+        if unrelated:
+            kind.refuse(f"{unrelated} is not a {self.noun}")
         key, parsed = self.parse(at)
         if key in self.objects:
             name_field(at).refuse(f"is defined twice: it is also in {self._sources[key]}")

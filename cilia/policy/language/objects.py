@@ -83,7 +83,7 @@ def read_name(body: Mapping, default_namespace: str) -> tuple[str, str]:
     return name.text(), namespace
 
 
-def write_object(at: Field, namespace: str, *, keeps_status: bool = False) -> str:
+def write_object(at: Field, namespace: str, *, keeps_status: bool = False, keeps_age: bool = False) -> str:
     """Return an object as canonical JSON, without the fields that an API server adds.
 
     Raises:
@@ -95,7 +95,8 @@ def write_object(at: Field, namespace: str, *, keeps_status: bool = False) -> st
     metadata = body.get("metadata")
     kept: dict[str, Value] = {}
     if isinstance(metadata, dict):
-        kept = {key: metadata[key] for key in ("name", "labels", "annotations") if metadata.get(key) is not None}
+        keys = ("name", "labels", "annotations", *(("generation", "creationTimestamp") if keeps_age else ()))
+        kept = {key: metadata[key] for key in keys if metadata.get(key) is not None}
     if namespace:
         kept["namespace"] = namespace
     text = write_json(body | {"metadata": kept})

@@ -1,0 +1,1 @@
+"""Parses Gateway API objects and Ingresses, with the validation of their CRDs."""

@@ -1,0 +1,50 @@
+"""Handles the kinds that Cilia shares with other software, such as Ingress and ConfigMap."""
+
+from difflib import get_close_matches
+from typing import Final
+
+from cilia.contracts.kinds import KINDS
+from cilia.policy.language.documents import Field, Value
+
+CA_KEY: Final = "ca.crt"
+NAMESPACE_ANNOTATION: Final = "cilia.io/gateway-labels"
+
+
+def _find(value: Value, *path: str) -> Value:
+    for key in path:
+        value = value.get(key) if isinstance(value, dict) else None
+    return value
+
+
+def ingress_class_of(at: Field) -> str:
+    """Return the class that an Ingress names. The annotation wins, as in Cilium."""
+    annotation = _find(at.value, "metadata", "annotations", "kubernetes.io/ingress.class")
+    return str(annotation or _find(at.value, "spec", "ingressClassName") or "")
+
+
+def describe_unrelated(at: Field) -> str:
+    """Describe an object of a shared kind that is not meant for Cilia, or return ``""``."""
+    kind, version = KINDS.get(str(_find(at.value, "kind"))), str(_find(at.value, "apiVersion") or "")
+    if kind is None or not kind.feature:
+        return ""
+    if kind.name == "ConfigMap" and _find(at.value, "data", CA_KEY) is None:
+        return f"ConfigMap without {CA_KEY}"
+    if kind.name == "Namespace" and _find(at.value, "metadata", "annotations", NAMESPACE_ANNOTATION) != "true":
+        return f'Namespace without the annotation {NAMESPACE_ANNOTATION}="true"'
+    if kind.name == "Ingress" and "cili" not in (ingress_class_of(at) or "cilium"):
+        return f"Ingress of the class {ingress_class_of(at)!r}"
+    is_typo = kind.feature == "gateway" and get_close_matches(version, kind.versions, 1, 0.85)
+    return f"{kind.name} of {version!r}" if version and version not in kind.versions and not is_typo else ""
+
+
+def stored_part(at: Field) -> Field:
+    """Return an object without the contents that belong to other software."""
+    if not isinstance(at.value, dict) or at.value["kind"] not in ("ConfigMap", "Namespace"):
+        return at
+    metadata = {key: _find(at.value, "metadata", key) for key in ("name", "labels")}
+    body: dict[str, Value] = {"apiVersion": "v1", "kind": at.value["kind"], "metadata": metadata}
+    if at.value["kind"] == "Namespace":
+        metadata["annotations"] = {NAMESPACE_ANNOTATION: "true"}
+    elif (authorities := _find(at.value, "data", CA_KEY)) is not None:
+        body["data"] = {CA_KEY: authorities}
+    return Field(at.document, at.path, body)
