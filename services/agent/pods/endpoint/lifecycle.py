@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from cilia.concurrency.keyed_lock import KeyedLock
 from cilia.concurrency.notify import AsyncSignal, Broadcast
 from cilia.contracts.agent import AuditEndpoint, CreateEndpoint, EndpointReference, LabelEndpoint, RelabelEndpoint
+from cilia.contracts.gateway_labels import gateway_of
 from cilia.contracts.identity_service import Published
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, Revision
 from cilia.contracts.networks import has_isolation
@@ -33,6 +34,7 @@ from services.agent.pods.endpoint.stages import (
     new_pod,
     patch_labels,
     pending_step,
+    requested_labels,
     security_labels,
     update_pod,
     with_networks,
@@ -75,7 +77,7 @@ class EndpointLifecycle:
             Refused, Unavailable: The identity component rejected the pod or did not respond.
             CallTimedOut: ``request.timeout_seconds`` passed.
         """
-        labels = security_labels(request.namespace, request.labels, request.namespace_labels, request.service_account)
+        labels = requested_labels(request)
         async with self._locks.hold(key_of(request)):
             deadline = asyncio.get_running_loop().time() + request.timeout_seconds
             known = self._parts.endpoints.by_key(key_of(request))
@@ -195,6 +197,8 @@ class EndpointLifecycle:
                     "endpoint", known.full_name, "its labels come from its Kubernetes pod: use 'kubectl label'"
                 )
             pod = change(known)
+            if not uid and gateway_of(pod.labels) != gateway_of(known.labels):
+                raise BadField("endpoint", known.full_name, "it is a gateway's replica, whose labels cannot be changed")
             pod = replace(pod, labels=with_networks(pod.labels, known.labels))
             unnumbered = replace(pod, identity=Identity(0))  # its identity belongs to its old labels
             published = await self._parts.publisher.publish(unnumbered, await self._incarnation(RELABEL_SECONDS))
