@@ -129,6 +129,12 @@ class HttpDetails(Message, frozen=True, omit_defaults=True, gc=False):
     server_name: str = ""
     is_truncated: bool = False
     """The path or the query string was too long, and has been truncated."""
+    gateway: str = ""
+    """The gateway that passed the request on, as ``namespace/name`` of its Service. The flow is
+    then from the gateway's client to the backend, or to the replica if that responded itself.
+    """
+    route: str = ""
+    """The gateway's rule that matched, as ``<kind>/<namespace>/<name>#<position of the rule>``."""
 
     @property
     def layer(self) -> str:

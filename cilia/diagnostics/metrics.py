@@ -72,12 +72,12 @@ class Histogram:
         if sampled := _SAMPLED_TRACE.fullmatch(traceparent):
             self.exemplars[bucket] = Exemplar(value, time.time_ns(), sampled[1], sampled[2])
 
-    def observe_all(self, values: Sequence[float]) -> None:
-        """Count many values, without exemplars."""
+    def observe_all(self, values: Sequence[float], times: int = 1) -> None:
+        """Count each of many values several times, without exemplars."""
         counts, bounds = self.counts, self.bounds
         for value in values:
-            counts[bisect_left(bounds, value)] += 1
-        self.sum += sum(values)
+            counts[bisect_left(bounds, value)] += times
+        self.sum += sum(values) * times
 
 
 class Kind(StrEnum):

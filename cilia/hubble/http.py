@@ -24,6 +24,8 @@ def http_summary(http: HttpDetails, *, is_response: bool) -> str:
     if http.layer == TLS:
         return f"TLS {http.server_name or 'without a server name'}"
     request = f"{http.method or '?'} {http.url}{'...' if http.is_truncated else ''}"
+    if http.gateway:
+        request += f" via {http.route or http.gateway}"
     if is_response:
         return f"{http.protocol} {http.status} {http.latency_us // 1000}ms ({request})"
     return f"{http.protocol or 'HTTP'} {request}"

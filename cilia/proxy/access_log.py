@@ -136,17 +136,11 @@ def http_log_fields(listener: Listener, settings: LogSettings, directory: Path, 
     """
     if not settings.enabled:
         return {}
-    check_header_names(settings.headers)
     request = f"%ROUTE_NAME%%RESP({FAILURE_HEADER}):1% %PROTOCOL% %RESPONSE_CODE% %REQ(:METHOD):{MAX_METHOD}%"
-    log = _file_log(
-        directory,
+    log = file_log(
+        directory / ACCESS_LOG,
         _head_format(listener, "https" if is_tls else "http", request),
-        "%COMMON_DURATION(DS_RX_BEG:DS_TX_BEG:us)%",
-        "%START_TIME(%s%6f)%",
-        "%REQUESTED_SERVER_NAME%" if is_tls else "",
-        f"%REQ(:AUTHORITY):{MAX_HOST}%",
-        f"%PATH({'WQ' if settings.query else 'NQ'}:PATH):{MAX_PATH + 1}%",
-        *(f"{name}:%REQ({name}):{MAX_HEADER_VALUE}%" for name in map(str.lower, settings.headers)),
+        *request_fields(settings, is_tls=is_tls),
     )
     has_ended = {"log_type_filter": {"types": ["DownstreamEnd"]}}
     first, period = OPEN_SECONDS * 1000 - 50, int(PERIOD_SECONDS * 1000)
@@ -155,6 +149,19 @@ def http_log_fields(listener: Listener, settings: LogSettings, directory: Path, 
         "access_log": [log | {"filter": {"or_filter": {"filters": [has_ended, is_due]}}}],
         "access_log_options": {"access_log_flush_interval": f"{PERIOD_SECONDS}s"},
     }
+
+
+def request_fields(settings: LogSettings, *, is_tls: bool) -> tuple[str, ...]:
+    """Return the formats of the fields after the head. Raises ValueError for a bad header name."""
+    check_header_names(settings.headers)
+    return (
+        "%COMMON_DURATION(DS_RX_BEG:DS_TX_BEG:us)%",
+        "%START_TIME(%s%6f)%",
+        "%REQUESTED_SERVER_NAME%" if is_tls else "",
+        f"%REQ(:AUTHORITY):{MAX_HOST}%",
+        f"%PATH({'WQ' if settings.query else 'NQ'}:PATH):{MAX_PATH + 1}%",
+        *(f"{name}:%REQ({name}):{MAX_HEADER_VALUE}%" for name in map(str.lower, settings.headers)),
+    )
 
 
 def _age_filter(operator: str, milliseconds: int) -> dict[str, Any]:
@@ -173,7 +180,7 @@ def tls_log_fields(listener: Listener, settings: LogSettings, directory: Path, *
     if not settings.enabled:
         return {}
     head = _head_format(listener, "tls", f"{route}  0 ")
-    log = _file_log(directory, head, "", "%START_TIME(%s%6f)%", "%REQUESTED_SERVER_NAME%", "", "")
+    log = file_log(directory / ACCESS_LOG, head, "", "%START_TIME(%s%6f)%", "%REQUESTED_SERVER_NAME%", "", "")
     return {
         "access_log": [log | {"filter": {"log_type_filter": {"types": ["TcpPeriodic"], "exclude": True}}}],
         "access_log_options": {"flush_access_log_on_connected": True},
@@ -186,10 +193,11 @@ def _head_format(listener: Listener, scheme: str, request: str) -> str:
     return f"{ends} {'e' if listener.egress else 'i'} {listener.subject} {scheme} %ACCESS_LOG_TYPE% {request}"
 
 
-def _file_log(directory: Path, *fields: str) -> dict[str, Any]:
+def file_log(path: str | Path, *fields: str) -> dict[str, Any]:
+    """Return an access log whose lines have these fields, and then the connection ID."""
     line = SEPARATOR.decode().join((*fields, "%CONNECTION_ID%\n"))
     log_format = {"text_format_source": {"inline_string": line}, "omit_empty_values": True}
-    config = {"@type": _FILE_LOG, "path": str(directory / ACCESS_LOG), "log_format": log_format}
+    config = {"@type": _FILE_LOG, "path": str(path), "log_format": log_format}
     return {"name": "envoy.access_loggers.file", "typed_config": config}
 
 
@@ -200,20 +208,22 @@ def parse_head(head: bytes) -> RequestHead:
         ValueError: It is malformed.
     """
     number, client, server, direction, subject, scheme, stage, route, protocol, status, method = head.split(b" ", 10)
-    connection = Connection(int(number), *_end(client), *_end(server), direction == b"e", _parse_number(subject, 32))
+    connection = Connection(
+        int(number), *parse_address(client), *parse_address(server), direction == b"e", _parse_number(subject, 32)
+    )
     if client.startswith(b"[") != server.startswith(b"["):
         raise ValueError("the client and server in a line of Envoy's access log have different IP families")
     action, cookie, *_ = route.decode().split(":") if route else (Action.INVALID, "0")
     is_open = stage in _OPEN_STAGES
     return RequestHead(
         connection,
-        _decode_text(scheme),
+        decode_text(scheme),
         is_open,
         Action(action),
         _parse_number(cookie, 32),
-        _decode_text(protocol),
+        decode_text(protocol),
         0 if route.endswith(b":") else _parse_number(status or "0", 16),
-        _decode_text(method),
+        decode_text(method),
     )
 
 
@@ -235,15 +245,15 @@ def parse_line(line: bytes, hidden: Set[str] | None = frozenset()) -> LoggedRequ
     # A truncated host may have lost the "@" after its user info.
     if len(host) >= MAX_HOST or "host" in hidden or ":authority" in hidden:
         host = b""
-    text = _decode_text(target.partition(b"#")[0]) if target.startswith((b"/", b"*")) else ""
+    text = decode_text(target.partition(b"#")[0]) if target.startswith((b"/", b"*")) else ""
     path, _, query = text[:MAX_PATH].partition("?")
-    pairs = (_decode_text(each).partition(":") for each in headers)
+    pairs = (decode_text(each).partition(":") for each in headers)
     return LoggedRequest(
         head,
         int(start) * 1000,
         int(latency or 0),
-        _decode_text(server_name)[:MAX_HOST].lower(),
-        _decode_text(host.rpartition(b"@")[2])[:MAX_HOST],
+        decode_text(server_name)[:MAX_HOST].lower(),
+        decode_text(host.rpartition(b"@")[2])[:MAX_HOST],
         path,
         query,
         tuple((name, value[:MAX_HEADER_VALUE]) for name, _, value in pairs if value and name not in hidden),
@@ -251,7 +261,8 @@ def parse_line(line: bytes, hidden: Set[str] | None = frozenset()) -> LoggedRequ
     )
 
 
-def _end(text: bytes) -> tuple[str, int]:
+def parse_address(text: bytes) -> tuple[str, int]:
+    """Return the IP address and port of ``address:port``. Raises ValueError."""
     address, _, port = text.rpartition(b":")
     name = address.strip(b"[]").decode()
     try:
@@ -267,5 +278,6 @@ def _parse_number(text: bytes | str, bits: int) -> int:
     return number
 
 
-def _decode_text(data: bytes) -> str:
+def decode_text(data: bytes) -> str:
+    """Return bytes as text, and percent-encode all but printable ASCII."""
     return quote_from_bytes(data, _PRINTABLE) if data.translate(None, _PRINTABLE) else data.decode()

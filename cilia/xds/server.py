@@ -12,7 +12,7 @@ from grpclib.server import Server, Stream
 from cilia.xds.schema import DeltaDiscoveryRequest, DeltaDiscoveryResponse
 from cilia.xds.session import Key, Resource, Session, Update
 
-_METHOD: Final = "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources"
+METHOD: Final = "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources"
 
 
 class AdsServer:
@@ -30,7 +30,7 @@ class AdsServer:
         self._server = Server([self])
 
     def __mapping__(self) -> dict[str, Handler]:
-        return {_METHOD: Handler(self._serve, Cardinality.STREAM_STREAM, DeltaDiscoveryRequest, DeltaDiscoveryResponse)}
+        return {METHOD: Handler(self._serve, Cardinality.STREAM_STREAM, DeltaDiscoveryRequest, DeltaDiscoveryResponse)}
 
     async def start(self, listening: socket.socket) -> None:
         """Take over a bound socket."""

@@ -26,6 +26,7 @@ from services.agent.datapath.kernel import Kernel, open_kernel
 from services.agent.lb.announced_addresses import AnnouncementsSubsystem
 from services.agent.lb.balancer.subsystem import BalancerSubsystem
 from services.agent.lb.bgp.subsystem import BgpSubsystem
+from services.agent.lb.gateway.subsystem import GatewaySubsystem
 from services.agent.lb.l2.subsystem import AnnouncerSubsystem
 from services.agent.lb.names.subsystem import open_names
 from services.agent.lb.service_health.subsystem import CheckSubsystem
@@ -128,13 +129,14 @@ async def open_subsystems(
     k8s = add(WorkloadSubsystem(config, node, endpoints, host, lb, redirects)) if config.kubernetes.enabled else None
     cni = add(CniSubsystem(config, kernel, node, endpoints, deletions, k8s))
     probes = add(ProbeSubsystem(kernel, endpoints, echo_port=config.health.port))
-    add(HttpFlowSubsystem(config, kernel, flows))
+    gateways = add(GatewaySubsystem(config, bus, pods, lb, add(HttpFlowSubsystem(config, kernel, flows))))
     add(AbsentNodeSubsystem(node, ipcache, policy.reconciler, endpoints))
     add(RejoiningSubsystem(node, ipcache, endpoints))
     add(CheckSubsystem(config, node, lb.directory, events.log))
     add(DnsSubsystem(kernel, pods, conntrack.gc))
     add(DnsProcessSubsystem(config, kernel, policy.reconciler))
-    add(ProxySubsystem(config, kernel, bus, policy.reconciler, endpoints))
+    proxy = add(ProxySubsystem(config, kernel, bus, policy.reconciler, endpoints))
+    proxy.awaiting_secrets.subscribe(gateways.await_secrets)
     add(FqdnSubsystem(config.node, kernel.objects, pods))
     for feature in chain(_open_announcers(config, kernel, bus, lb, events), _open_hubble(config, flows, events)):
         add(feature)

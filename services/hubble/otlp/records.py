@@ -76,6 +76,8 @@ def _http_attributes(http: HttpDetails) -> Iterator[tuple[str, str | int | tuple
     yield "url.full", http.url if http.layer == HTTP else ""
     yield "url.path", http.path
     yield "cilia.http.latency_us", http.latency_us
+    yield "cilia.http.gateway", http.gateway
+    yield "cilia.http.route", http.route
     for name, value in http.headers:
         yield f"http.request.header.{name}", (value,)
 

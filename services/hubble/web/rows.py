@@ -123,7 +123,7 @@ def verdict_cause(flow: Flow) -> str:
 
 def explain_request(flow: Flow) -> Question | None:
     """Return the explanation request for a flow, or None if policy did not decide its verdict."""
-    if flow.icmp_error or flow.reason not in ("", DEFAULT_DENY, RULE_DENY):
+    if flow.icmp_error or flow.reason not in ("", DEFAULT_DENY, RULE_DENY) or (flow.http and flow.http.gateway):
         return None
     _, destination = by_role(flow)
     names = "" if flow.expired_name else ",".join(destination.names)

@@ -92,6 +92,11 @@ class BalancerSubsystem(Subsystem):
         await run_sliced(maps.adopt())
         return cls(config, kernel, node, count_endpoints, maps)
 
+    @property
+    def place(self) -> Place:
+        """The name and zone of this node."""
+        return self._tracer.here
+
     def set_zone(self, zone: str) -> None:
         """Set the node's zone, which affects the selection of backends."""
         self._tracer = replace(self._tracer, here=self._tracer.here._replace(zone=zone))

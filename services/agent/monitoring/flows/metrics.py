@@ -125,14 +125,20 @@ class FlowMetrics:
         if len(tallies) > TALLIES or self._pending > MAX_PENDING:
             self._flush_tallies()
 
-    def add_requests(self, head: RequestHead, flow: Flow | None, *, count: int, latencies_us: Sequence[int]) -> None:
-        """Count similar finished requests. ``flow`` names their ends, if there is a context."""
+    def add_requests(
+        self, head: RequestHead, flow: Flow | None, *, count: int, latencies_us: Sequence[int], weight: int = 1
+    ) -> None:
+        """Count similar finished requests. ``flow`` names their ends, if there is a context.
+
+        Args:
+            weight: Number of requests that each latency stands for.
+        """
         peers = [(end.pod, end.owner, end.labels, end.names, end.address) for end in ends_of(flow)] if flow else []
         for metric, labels, is_reply in http_series_of(head, self._config.options):
             source, destination = [*map(self._end, SIDES, peers[::-1] if is_reply else peers)] or (End(), End())
             key = self._table.add(metric, labels, source, destination, count)
             if metric == DURATION:
-                self._durations[key].observe_all([each / 1e6 for each in latencies_us])
+                self._durations[key].observe_all([each / 1e6 for each in latencies_us], weight)
 
     def register_metrics(self, metrics: Metrics) -> None:
         """Register the flow metrics, and the metrics about their series limits."""

@@ -10,7 +10,7 @@ releases do not allow the request.
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Set
+from collections.abc import Callable, Iterable, Mapping, Set
 from typing import Final
 
 import msgspec
@@ -42,12 +42,21 @@ class SecretCache:
         known: Values from before the agent's restart.
         changed: Called when :meth:`values`, :meth:`are_settled` or :meth:`problems` may differ.
         named: Secrets that the previous agent wanted. Those not in ``known`` did not exist.
+        gateway: ID of the gateway whose replicas need the secrets; empty if rules need them.
     """
 
     def __init__(
-        self, bus: Bus, node: NodeName, known: Secrets, changed: Callable[[], None], named: Iterable[SecretRef] = ()
+        self,
+        bus: Bus,
+        node: NodeName,
+        known: Secrets,
+        changed: Callable[[], None],
+        named: Iterable[SecretRef] = (),
+        *,
+        gateway: str = "",
     ) -> None:
         self._bus, self._node, self._changed = bus, node, changed
+        self._gateway = gateway
         self._values = {name: items for name, items in known.items() if items}
         self._wanted: dict[str, int] = {}  # name -> revision of its value, or 0
         self._failures: dict[str, str] = {}
@@ -96,6 +105,10 @@ class SecretCache:
         """Return True if each secret has a value, is missing, or could not be fetched."""
         return ((self._values.keys() | self._failures.keys()) - self._doubtful).issuperset(map(str, refs))
 
+    def get(self, name: str) -> Mapping[str, bytes] | None:
+        """Return a secret's items: empty if it does not exist, and None if that is not known."""
+        return self._values.get(name, {} if name in self._missing else None)
+
     def values(self) -> Secrets:
         """Return the secrets that have a value."""
         return dict(sorted(self._values.items()))
@@ -139,7 +152,7 @@ class SecretCache:
 
     async def _fetch(self) -> bool:
         """Ask for changes once. Return True if nothing is left to ask for."""
-        request, self._version = FetchSecrets(self._node, dict(self._wanted)), None
+        request, self._version = FetchSecrets(self._node, dict(self._wanted), self._gateway), None
         before = dict(self._values), dict(self._failures)
         doubtful = set(self._doubtful)
         self._requests += 1

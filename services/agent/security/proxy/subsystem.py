@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from cilia.bus import Bus
-from cilia.concurrency.notify import Broadcast, Wakeup, finishes_within
+from cilia.concurrency.notify import AsyncSignal, Broadcast, Wakeup, finishes_within
 from cilia.contracts.agent import AGENT_SECRETS_WAIT, AwaitSecrets, RuleNeeds
 from cilia.contracts.ids import Identity
 from cilia.contracts.layer7 import Layer7
@@ -76,6 +76,8 @@ class ProxySubsystem(Subsystem):
     ) -> None:
         self._config, self._kernel, self._pods, self._changed = config, kernel, pods.endpoints, policy.proxy_changed
         self._wakeup, self._synced = Wakeup(), Broadcast()
+        self.awaiting_secrets = AsyncSignal[AwaitSecrets]()
+        """Other users of secrets delay the response to ``secrets-wait`` here."""
         self._leaving: set[str] = set()
         self._process = ProxyProcess(config)
         known = self._process.written
@@ -157,6 +159,7 @@ class ProxySubsystem(Subsystem):
         return AGENT_SECRETS_WAIT.handled_by(self._await_secrets)
 
     async def _await_secrets(self, request: AwaitSecrets) -> Empty:
+        await self.awaiting_secrets.emit(request)
         if names := set(map(str, self._table.secrets_in_use())).intersection(request.names):
             try:
                 async with asyncio.timeout(request.timeout_seconds):

@@ -54,6 +54,8 @@ class Connections:
             source=client,
             destination=server,
         )
+        if (":" in connection.client) != (":" in connection.server):  # a gateway's client behind a proxy
+            return event
         key = build_flow_key((client, connection.client_port), (server, connection.server_port), IPPROTO_TCP)
         entry = self._lookup(key)
         if entry is None or end_of(key, entry.initiator) != (client, connection.client_port):

@@ -4,6 +4,7 @@ directory of ``cilia-proxy`` exists on the node.
 
 import asyncio
 import time
+from collections.abc import Set
 from contextlib import closing
 from pathlib import Path
 from typing import Final
@@ -57,6 +58,10 @@ class LogReader:
                     await asyncio.sleep(CHECK_SECONDS)
                 else:
                     await watch.wait()
+
+    def hidden_headers(self) -> Set[str] | None:
+        """Return the headers that this node's rules take from secrets; None means all."""
+        return self._secret_headers.names() if (self._directory / STATE_FILE).exists() else frozenset()
 
     async def count_discards(self) -> None:
         """Count the lines that never reached the agent, until cancelled."""

@@ -10,7 +10,7 @@ from cilia.contracts.flow_events import Flow
 from cilia.datapath.clock import UnixClock, ktime_ns
 from cilia.diagnostics.metrics import counter
 from cilia.diagnostics.recent import RECENT_SECONDS
-from cilia.proxy.access_log import Action, LoggedRequest, parse_line
+from cilia.proxy.access_log import Action, LoggedRequest, RequestHead, parse_line
 from services.agent.monitoring.flows.http.budget import FLOWS_PER_REQUEST, RequestBudget
 from services.agent.monitoring.flows.http.connections import Connections, exceeded_limit
 from services.agent.monitoring.flows.http.groups import RequestGroup, group_lines
@@ -75,14 +75,23 @@ class RequestFlows:
         await self._count([group for group in groups if not group.head.is_open])
         if self._sinks or self._reader.has_consumers:
             await self._report(self._sample(groups, hidden, is_busy=is_busy))
-        self._report_losses()
+        self.report_losses()
 
     def add_discarded(self, lines: int) -> None:
-        """Count lines that ``cilia-proxy`` took out of the full pipe."""
+        """Count lines that were dropped, because the agent did not read them in time."""
         self.counters.discarded += lines
-        self._report_losses()
+        self.report_losses()
 
-    def _report_losses(self) -> None:
+    def admit(self, head: RequestHead, count: int) -> bool:
+        """Count the requests that a gateway's line stands for. Return True if it may be a flow."""
+        self._budget.refill(self._clock())
+        granted = self._budget.take(head, 1)
+        self.counters.requests += count
+        self.counters.limited += count - granted
+        return bool(granted)
+
+    def report_losses(self) -> None:
+        """Tell the observers how many flows are missing."""
         lost = self.counters.damaged + self.counters.discarded
         self._reader.unreported_http = lost * FLOWS_PER_REQUEST, self.counters.limited * FLOWS_PER_REQUEST
 

@@ -1,6 +1,7 @@
 """HTTP flow subsystem: reports the requests and TLS connections that pass Envoy."""
 
 from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
 from cilia.abi.maps import CT4, CT6
 from cilia.abi.structs import Ct4Key, CtEntry
@@ -17,6 +18,9 @@ from services.agent.monitoring.flows.http.requests import RequestFlows
 from services.agent.monitoring.flows.subsystem import FlowSubsystem
 from services.agent.subsystem import Subsystem
 
+if TYPE_CHECKING:
+    from services.agent.monitoring.flows.http.gateways import GatewayFlows
+
 
 class HttpFlowSubsystem(Subsystem):
     """The reader of Envoy's access log."""
@@ -25,11 +29,21 @@ class HttpFlowSubsystem(Subsystem):
         self._ct4 = self.own(kernel.objects.map(CT4))
         self._ct6 = self.own(kernel.objects.map(CT6))
         budget, consumers = RequestBudget(config.event_limit, config.node_event_limit), flows.request_consumers()
+        self._consumers, self._share = consumers, config.event_share
         self._requests = RequestFlows(Connections(self._lookup), budget, consumers)
         self._log = LogReader(proxy_directory(config.state_directory), self._requests, share=config.event_share)
         self._is_enabled = config.proxy.flows
         if self._is_enabled:
             consumers.reader.wait_for_http = self._log.catch_up
+
+    def gateway_flows(self) -> "GatewayFlows":
+        """Return a converter for the requests of gateways. Only nodes with replicas import it."""
+        from services.agent.monitoring.flows.http.gateways import GatewayFlows
+
+        hidden = self._log.hidden_headers
+        return GatewayFlows(
+            Connections(self._lookup), self._consumers, self._requests, hidden=hidden, share=self._share
+        )
 
     def _lookup(self, key: FlowKey) -> CtEntry | None:
         return self._ct4.lookup(key) if isinstance(key, Ct4Key) else self._ct6.lookup(key)

@@ -1,0 +1,1 @@
+"""Configures the gateway replicas that run on this node, and reports what they serve."""

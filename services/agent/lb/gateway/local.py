@@ -1,0 +1,183 @@
+"""One gateway on this node: fills its feed from the agent's tables, and links its replicas."""
+
+import asyncio
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from itertools import islice
+from typing import Final, NamedTuple
+
+from cilia.bus import Bus
+from cilia.concurrency.notify import Broadcast, Wakeup, finishes_within
+from cilia.concurrency.time_slice import run_sliced
+from cilia.contracts.agent import AwaitSecrets
+from cilia.contracts.gateways import AwaitGateway, GatewayKey, GatewayPart, GatewayReplicas, gateway_shard
+from cilia.contracts.ids import EndpointId
+from cilia.contracts.layer7 import SecretRef
+from cilia.errors import Unavailable
+from cilia.net.gateway_link import EntryKey, EntryKind, Requests, split_backends_name
+from cilia.proxy.files import LogSettings
+from cilia.table.subscriber import TableSubscriber
+from services.agent.config import Config
+from services.agent.lb.balancer.subsystem import BalancerSubsystem
+from services.agent.lb.gateway.backends import select_targets
+from services.agent.lb.gateway.feed import Feed, NotKnown
+from services.agent.lb.gateway.link import ReplicaLink
+from services.agent.pods.endpoint.store import Pod
+from services.agent.security.proxy.secrets import SecretCache
+
+MAX_WAIT_SECONDS: Final = 30.0
+CATCH_UP_SECONDS: Final = 0.2
+"""Longest wait for other changes that may have preceded a change of routes."""
+
+
+class Sources(NamedTuple):
+    """What the gateways of a node share."""
+
+    config: Config
+    bus: Bus
+    table: TableSubscriber[GatewayKey, GatewayPart]
+    balancer: BalancerSubsystem
+    on_requests: Callable[[str, Requests], None]
+    on_status: Callable[[], None]
+
+
+class LocalGateway:
+    """A gateway's feed, secrets and links."""
+
+    def __init__(self, name: str, sources: Sources) -> None:
+        self.shard = gateway_shard(name)
+        self.links: dict[EndpointId, ReplicaLink] = {}
+        self._name, self._sources = name, sources
+        proxy = sources.config.proxy
+        log = LogSettings(enabled=proxy.flows, query=proxy.flow_query, headers=proxy.flow_headers)
+        self._feed = Feed(self._look_up, log)
+        self._secrets = SecretCache(sources.bus, sources.config.node, {}, self._on_secrets, gateway=name)
+        self._wanted_secrets: set[str] = set()
+        self._touched = set(sources.table.rows(self.shard))
+        self._tasks: dict[EndpointId, asyncio.Task[None]] = {}
+        self._families: set[int] = set()
+        self._wakeup, self._progressed = Wakeup(), Broadcast()
+        self._begun_rounds = self._ended_rounds = 0
+
+    def set_replicas(self, pods: Sequence[Pod], group: asyncio.TaskGroup) -> None:
+        """Start the links of new replicas in ``group``, and end those of former ones."""
+        self._families = {4} if all(pod.ipv4 for pod in pods) else set()
+        self._families |= {6} if all(pod.ipv6 for pod in pods) else set()
+        for endpoint in self.links.keys() - {pod.id for pod in pods}:
+            del self.links[endpoint]
+            self._tasks.pop(endpoint).cancel()
+        for pod in pods:
+            if pod.id not in self.links:
+                link = ReplicaLink(pod, self._feed, on_requests=partial(self._sources.on_requests, self._name))
+                link.changed.subscribe(self._progressed.notify)
+                link.changed.subscribe(self._sources.on_status)
+                self.links[pod.id], self._tasks[pod.id] = link, group.create_task(link.run())
+            self.links[pod.id].pod = pod
+        self._progressed.notify()
+
+    def touch_parts(self, keys: Iterable[GatewayKey]) -> None:
+        """Record that rows of the gateway's shard have changed."""
+        self._touched.update(keys)
+        self._wakeup.set()
+
+    def warnings(self) -> Iterator[str]:
+        """Yield what is wrong with the replicas."""
+        for link in self.links.values():
+            replica = link.describe()
+            subject = f"replica {replica.pod} of gateway {self._name}"
+            if link.is_late and not replica.is_draining:
+                yield f"{subject} {'is out of date' if replica.sequence else 'is not serving'}: {replica.obstacle}"
+            for name, reason in islice(replica.refused.items(), 1):
+                yield f"{subject} does not serve {name or 'its options'}: {reason}"
+        yield from (f"gateway {self._name}: {problem}" for problem in self._secrets.problems()[:1])
+
+    async def await_sequence(self, request: AwaitGateway) -> GatewayReplicas:
+        """Wait until the replicas serve a sequence, and the backends that the agent has now."""
+        numbers: dict[ReplicaLink, int] = {}
+
+        async def wait() -> None:
+            await self._sources.table.wait_sequence(self.shard, request.sequence)
+            if missing := {name for name in self._wanted_secrets if self._secrets.get(name) == {}}:
+                await finishes_within(CATCH_UP_SECONDS, self._secrets.refresh(missing))
+            await self._confirm(request.sequence, numbers)
+
+        if request.timeout_seconds > 0:
+            await finishes_within(min(request.timeout_seconds, MAX_WAIT_SECONDS), wait())
+        replicas = tuple(link.describe(numbers.get(link)) for link in self.links.values())
+        for link in self.links.values():
+            if link not in numbers:
+                link.probe()  # so that the next call notices a frozen replica
+        return GatewayReplicas(replicas)
+
+    async def await_secrets(self, request: AwaitSecrets) -> None:
+        """Wait until the replicas use the current values of some secrets. Raises Unavailable."""
+        if names := self._wanted_secrets.intersection(request.names):
+            try:
+                async with asyncio.timeout(request.timeout_seconds):
+                    await self._secrets.refresh(names)
+                    await self._confirm(0, {})
+            except TimeoutError:
+                raise Unavailable(f"gateway {self._name}", "it has not loaded the secrets in time") from None
+
+    async def _confirm(self, sequence: int, numbers: dict[ReplicaLink, int]) -> None:
+        """Wait until the replicas confirm an update with all that the agent knows now."""
+        begun, feed = self._begun_rounds, self._feed
+        self._wakeup.set()
+        await self._progressed.wait_until(lambda: self._ended_rounds > begun and feed.sequence >= sequence)
+        numbers.update({link: link.probe() for link in self.links.values()})
+        await self._progressed.wait_until(
+            lambda: all(link.has_left or link.serves(numbers.get(link, 0)) for link in self.links.values())
+        )
+
+    async def run(self) -> None:
+        """Keep the feed up to date until cancelled."""
+        balancer = self._sources.balancer
+        balancer.directory.service_changed.subscribe(self._on_service)
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._secrets.run())
+                await balancer.wait_tables()  # before that, a Service would seem to be deleted
+                while True:
+                    await self._advance()
+                    await self._wakeup.wait(self._feed.deadline and self._feed.deadline - time.monotonic())
+        finally:
+            balancer.directory.service_changed.unsubscribe(self._on_service)
+            for task in self._tasks.values():
+                task.cancel()
+
+    async def _advance(self) -> None:
+        self._begun_rounds += 1
+        table = self._sources.table
+        if self._touched:
+            await finishes_within(CATCH_UP_SECONDS, self._sources.balancer.wait_tables())
+        if table.shard_complete(self.shard) and not table.has_unread(self.shard):
+            rows, touched, self._touched = table.rows(self.shard), self._touched, set()
+            parts = {key.name: rows.get(key) for key in touched if key.gateway == self._name}
+            await run_sliced(self._feed.put_parts(parts, table.sequence(self.shard)))
+        await run_sliced(self._feed.advance(time.monotonic()))
+        if self._feed.secrets != self._wanted_secrets:
+            self._wanted_secrets = set(self._feed.secrets)
+            self._secrets.set_wanted(SecretRef(*name.partition("/")[::2]) for name in self._wanted_secrets)
+        self._ended_rounds += 1
+        self._progressed.notify()
+
+    def _look_up(self, key: EntryKey) -> object:
+        if key[0] == EntryKind.SECRET:
+            if (items := self._secrets.get(key[1])) is None:
+                raise NotKnown
+            return items or None
+        service, port, is_udp = split_backends_name(key[1])
+        directory, here = self._sources.balancer.directory, self._sources.balancer.place
+        if key not in self._feed.entries and (service in directory.changed or service in directory.torn):
+            raise NotKnown
+        view = directory.views.get(service)
+        return select_targets(view, port, is_udp=is_udp, here=here, families=self._families) if view else None
+
+    def _on_service(self, name: str, *_views: object) -> None:
+        if self._feed.touch_service(name):
+            self._wakeup.set()
+
+    def _on_secrets(self) -> None:
+        self._feed.touch_secrets()
+        self._wakeup.set()

@@ -1,0 +1,117 @@
+"""Serves resources to one Envoy over delta ADS, in batches.
+
+Unlike :mod:`cilia.xds.server`, it works on changes only, and leaves their order to its caller. One
+message for each cluster would take Envoy quadratic time.
+"""
+
+import asyncio
+import itertools
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from grpclib.const import Cardinality, Handler
+from grpclib.server import Stream
+
+from cilia.concurrency.notify import Broadcast, Wakeup
+from cilia.xds.schema import DeltaDiscoveryRequest, DeltaDiscoveryResponse
+from cilia.xds.server import METHOD
+from cilia.xds.session import CLUSTER, LISTENER, SECRET, Key, Resource
+
+BATCH: Final = 1000
+_WILDCARD_TYPES: Final = (CLUSTER, LISTENER)
+
+
+class Ads:
+    """A gRPC service. Envoy gets an offered resource as soon as it has subscribed to it.
+
+    Attributes:
+        rejected: The resources of the batches that Envoy rejected, with its reason. It may have
+            accepted some of them.
+        progressed: Notified after each message from Envoy.
+    """
+
+    def __init__(self) -> None:
+        self.offered: dict[Key, Resource] = {}
+        self.rejected: dict[Key, str] = {}
+        self.subscribed: set[Key] = set()
+        self.progressed = Broadcast()
+        self.messages = 0
+        self._types: set[str] = set()
+        # Envoy does not finish its start until it has an answer of each wildcard type.
+        self._unsent = defaultdict[str, set[str]](set, {kind: set() for kind in _WILDCARD_TYPES})
+        self._unanswered: dict[str, tuple[str, list[str]]] = {}
+        self._nonces = itertools.count(1)
+        self._wakeup = Wakeup()
+        self._one_stream = asyncio.Lock()
+
+    def __mapping__(self) -> dict[str, Handler]:
+        return {METHOD: Handler(self._serve, Cardinality.STREAM_STREAM, DeltaDiscoveryRequest, DeltaDiscoveryResponse)}
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether Envoy has answered everything that it has subscribed to."""
+        return not self._unsent and not self._unanswered
+
+    def offer(self, changes: Mapping[Key, Resource | None]) -> None:
+        """Add, replace or, with None, remove resources."""
+        for key, resource in changes.items():
+            if resource:
+                self.offered[key] = resource
+            else:
+                self.offered.pop(key, None)
+            if key[0] in _WILDCARD_TYPES or (resource and key in self.subscribed):
+                self._unsent[key[0]].add(key[1])
+        self._wakeup.set()
+
+    async def _serve(self, stream: Stream[Any, Any]) -> None:
+        async with self._one_stream, asyncio.TaskGroup() as group:
+            writer = group.create_task(self._write(stream))
+            try:
+                async for request in stream:
+                    self._receive(request)
+            finally:
+                writer.cancel()
+                self._types.clear()  # subscriptions remain, so that changes wait for the next stream
+                for kind, names in self._unanswered.values():
+                    self._unsent[kind].update(names)
+                self._unanswered.clear()
+
+    def _receive(self, request: Any) -> None:
+        self.messages += 1
+        kind = request.type_url
+        self._types.add(kind)
+        _, names = self._unanswered.pop(request.response_nonce, ("", []))
+        if request.HasField("error_detail"):
+            # Envoy's message can quote the resource.
+            reason = "a certificate or its key is unusable" if kind == SECRET else request.error_detail.message
+            for name in names:
+                self.rejected[kind, name] = reason
+                self.offered.pop((kind, name), None)
+        self.subscribed.difference_update((kind, name) for name in request.resource_names_unsubscribe)
+        for name in request.resource_names_subscribe:
+            self.subscribed.add((kind, name))
+            if (kind, name) in self.offered:
+                self._unsent[kind].add(name)
+        self._wakeup.set()
+        self.progressed.notify()
+
+    async def _write(self, stream: Stream[Any, Any]) -> None:
+        while True:
+            await self._wakeup.wait()
+            for response in [*self._take_responses()]:
+                await stream.send_message(response)
+
+    def _take_responses(self) -> Iterator[Any]:
+        for kind in self._types & self._unsent.keys():
+            names = sorted(self._unsent.pop(kind))
+            for start in range(0, len(names) or 1, BATCH):
+                response = DeltaDiscoveryResponse(type_url=kind, nonce=str(next(self._nonces)))
+                self._unanswered[response.nonce] = kind, (batch := names[start : start + BATCH])
+                for name in batch:
+                    if resource := self.offered.get((kind, name)):
+                        packed = {"type_url": kind, "value": resource.body}
+                        response.resources.add(name=name, version=resource.version, resource=packed)
+                    elif kind in _WILDCARD_TYPES:  # Envoy unsubscribes from the others by itself
+                        response.removed_resources.append(name)
+                yield response

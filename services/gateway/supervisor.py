@@ -1,0 +1,111 @@
+"""Keeps an Envoy running with the latest configuration, and tells what it serves."""
+
+import asyncio
+import logging
+import time
+from collections.abc import Sequence
+from itertools import islice
+from pathlib import Path
+from typing import Final
+
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.notify import Wakeup
+from cilia.net.gateway_link import MAX_REASON_CHARACTERS, MAX_REFUSED, EntryKey, Status, Update
+from services.gateway.configuration import Configuration
+from services.gateway.delivery import Delivery, Rejected
+from services.gateway.envoy import UNREADY_MISSES, Envoy, EnvoyFailed, run_envoy
+from services.gateway.link import AgentLink
+from services.gateway.requests import forward_requests
+from services.gateway.state import State
+
+log = logging.getLogger(__name__)
+
+STABLE_SECONDS: Final = 30.0
+"""An Envoy that has run this long is restarted at once."""
+RETRY_SECONDS: Final = 60.0
+"""Interval at which rejected entries are tried again. A port may have been in use, for example."""
+
+
+class Supervisor:
+    """One replica."""
+
+    def __init__(self, command: Sequence[str], directory: Path) -> None:
+        self.link = AgentLink(self._on_update, self.status)
+        self.envoy: Envoy | None = None
+        self.is_draining = False
+        self.restarts = 0
+        self._command, self._directory = command, directory
+        self._state, self._configuration = State(directory), Configuration()
+        self._changed: set[EntryKey] = set()
+        self._wakeup = Wakeup()
+        self._served = Status()
+        self._failure = ""
+
+    def status(self) -> Status:
+        """Return what Envoy serves."""
+        served, is_frozen = self._served, self.envoy and self.envoy.misses >= UNREADY_MISSES
+        return Status(
+            number=served.number,
+            sequence=0 if is_frozen else served.sequence,
+            obstacle="Envoy does not respond" if is_frozen else self._find_obstacle(),
+            refused=served.refused,
+            is_draining=self.is_draining,
+            envoy_version=self.envoy.version if self.envoy else "",
+        )
+
+    def _find_obstacle(self) -> str:
+        if self._failure:
+            return self._failure
+        if self._state.lacking:
+            return "it waits for the {} {}".format(*min(self._state.lacking))
+        if not self._state.is_complete:
+            return "it waits for its configuration from the agent"
+        return "" if self._served.sequence else "Envoy is loading its configuration"
+
+    def _on_update(self, update: Update) -> None:
+        self._changed |= self._state.apply(update)
+        self._wakeup.set()
+
+    async def run(self) -> None:
+        """Run one Envoy after the other, until cancelled."""
+        backoff = Backoff(0.05, 10.0)
+        while True:
+            began = time.monotonic()
+            try:
+                async with run_envoy(self._command, self._directory) as envoy, asyncio.TaskGroup() as group:
+                    self.envoy = envoy
+                    group.create_task(envoy.watch(self.link.report))
+                    group.create_task(forward_requests(envoy, self.link.send_requests))
+                    group.create_task(self._configure(envoy))
+            except* EnvoyFailed as errors:
+                self._failure = f"Envoy {errors.exceptions[0]}"
+            except* (OSError, Rejected) as errors:
+                self._failure = f"failed to run Envoy with its last configuration: {errors.exceptions[0]}"
+            log.error("%s; restarting it", self._failure)
+            self.envoy, self._served = None, Status()
+            self.restarts += 1
+            self.link.report()
+            if time.monotonic() - began > STABLE_SECONDS:
+                backoff.reset()
+            await backoff.sleep()
+
+    async def _configure(self, envoy: Envoy) -> None:
+        """Apply changes in rounds. Those that arrive during a round are merged into the next."""
+        delivery, state, configuration = Delivery(envoy), self._state, self._configuration
+        await configuration.restore(delivery)
+        await envoy.read_version()
+        self._changed |= state.entries.keys() | configuration.keys
+        retry_at = time.monotonic() + RETRY_SECONDS
+        while True:
+            if retries := time.monotonic() >= retry_at:
+                retry_at = time.monotonic() + RETRY_SECONDS
+            number, sequence = state.number, state.sequence if state.is_complete else 0
+            changed, self._changed = self._changed, set()
+            await configuration.apply(delivery, state.entries, changed, retries=retries)
+            first = islice(configuration.refused().items(), MAX_REFUSED)
+            refused = {name: reason[:MAX_REASON_CHARACTERS] for name, reason in first}
+            if sequence and not self._served.sequence:
+                log.info("Envoy %s is serving", envoy.version)
+            self._served, self._failure = Status(number=number, sequence=sequence, refused=refused), ""
+            self.link.report()
+            await self._wakeup.wait(delivery.prune() or (RETRY_SECONDS if configuration.has_rejections else None))
