@@ -1,7 +1,7 @@
 """Accepts the first object of a new kind only when all replicas and agents know the kind.
 
-An older process would not enforce the object. Further objects need no check, so that a node that
-is down blocks no edit. Neither does a recovery, which only stores again what etcd has lost.
+An older process would not enforce the object. Further objects of its edition need no check, so that
+a node that is down blocks no edit. Neither does a recovery, which only stores what etcd has lost.
 """
 
 import asyncio
@@ -19,23 +19,28 @@ from cilia.errors import NoResponders, Refused, Unavailable
 from cilia.replica.barrier import Barrier
 
 RESPONSE_SECONDS: Final = 3.0
+_OPTIONAL_ROLES: Final = (Role.KUBERNETES, Role.MESH, Role.RECORDER, Role.OPERATOR)
+"""Components without which objects are still enforced."""
 
 
 async def require_known_kinds(bus: Bus, barrier: Barrier, stored: Collection[str], written: Iterable[str]) -> None:
-    """Check the keys that a change writes, given the keys that are stored.
+    """Check the keys that a change writes, given the keys or kinds that are stored.
 
     Raises:
         Refused: A process is too old for one of the kinds, or its release is unknown.
     """
     kinds = {kind_of(key) for key in written if edition_of(key)}
-    if not kinds or barrier.is_recovering or not (kinds := kinds.difference(map(kind_of, stored))):
+    if not kinds or barrier.is_recovering:
         return
     kind = max(sorted(kinds), key=edition_of)
+    if any(edition_of(key) >= edition_of(kind) for key in stored):
+        return
     found = await asyncio.gather(*(_find_older(Session(bus, ""), role, edition_of(kind)) for role in ELECTED))
     if older := [name for names in found for name in names]:
         text = (
             f"all replicas and agents must know the kind {kind}, but these have not confirmed it: {join_few(older)}; "
-            "finish the upgrade, including the new permissions, and check it with 'cilia version'"
+            "wait until 'cilia status' shows them; during an upgrade, finish it, including the new permissions "
+            "('cilia pki init' and 'cilia pki authorize'), and check it with 'cilia version'"
         )
         raise Refused(Problem(ProblemCode.CONFLICT, text, "kind", kind))
 
@@ -46,7 +51,7 @@ async def _find_older(session: Session, role: Role, edition: int) -> list[str]:
             REPLICA_STATUS.of(role), Empty(), timeout=RESPONSE_SECONDS, are_all=lambda _: False
         )
     except NoResponders:
-        return [] if role in (Role.KUBERNETES, Role.MESH) else [f"{role} (not running)"]
+        return [] if role in _OPTIONAL_ROLES else [f"{role} (not running)"]
     except (Refused, Unavailable):
         return [f"{role} (no response)"]
     older = [f"{role} {each.replica}" for each in replicas if each.build.edition < edition]

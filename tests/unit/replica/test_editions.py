@@ -59,3 +59,14 @@ async def test_version_check_outage_does_not_block_existing_resource_kinds_or_re
     assert not await find_refusal(key="Service/shop/web")
     assert not await find_refusal(stored=["Route//b"])
     assert not await find_refusal(is_recovering=True)
+
+
+async def test_stored_object_confirms_the_kinds_of_its_edition_but_no_later_kind(responses):
+    responses["ipam"] = Unavailable("ipam", "timeout")
+    assert not await find_refusal(key="HTTPRoute/shop/web", stored=["Gateway"])
+    assert await find_refusal(stored=["Gateway"])
+
+
+async def test_stopped_recorder_does_not_block_a_new_kind(responses):
+    responses["recorder"] = NoResponders("recorder", "status")
+    assert not await find_refusal()
