@@ -12,6 +12,8 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.principals import Role
 
 MISSING: Final = "does not exist"
+TLS_ITEMS: Final = ("tls.crt", "tls.key")
+"""The only items of a secret that a gateway gets."""
 
 
 class SecretAccess(Struct, frozen=True, omit_defaults=True):

@@ -18,7 +18,9 @@ bus message.
 MAX_ITEMS: Final = 32
 """Maximum number of items in one secret."""
 MAX_SECRETS: Final = 1000
-"""Maximum number of secrets in a cluster, including those from Kubernetes."""
+"""Maximum number of secrets in a cluster, including those from Kubernetes. The copies for gateways
+are counted separately.
+"""
 MAX_LISTED_USERS: Final = 10
 
 
@@ -85,6 +87,8 @@ class SecretsListed(Message, frozen=True):
     """Response to ``policy.secret-list``: the stored and the missing secrets, sorted by name."""
 
     secrets: tuple[SecretSummary, ...] = ()
+    for_gateways: bool = False
+    """These are the copies for gateways. An older replica lists the policies' secrets instead."""
 
 
 class ListSecrets(Message, frozen=True):

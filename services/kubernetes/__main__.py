@@ -25,13 +25,13 @@ from services.kubernetes.definitions.subsystem import keep_registered
 from services.kubernetes.eligibility import LeaderEligibility
 from services.kubernetes.exports.flow_events import FlowEvents
 from services.kubernetes.exports.subsystem import Exports
+from services.kubernetes.gateway_secrets import SecretImports
 from services.kubernetes.ignored import IgnoredObjects
 from services.kubernetes.imports.subsystem import Imports
 from services.kubernetes.node import read_node
 from services.kubernetes.nodes.cordons import send_cordons
 from services.kubernetes.nodes.labels import wait_for_labels
 from services.kubernetes.nodes.subsystem import Nodes
-from services.kubernetes.policy_secrets import PolicySecrets
 from services.kubernetes.recovery import report_import, report_lost_nodes
 from services.kubernetes.restarts.restarter import Restarter
 from services.kubernetes.term import LeaderTask, while_leading
@@ -46,14 +46,14 @@ async def run(config: Config) -> None:
         watches = Watches(client, metrics)
         eligibility = LeaderEligibility(watches.degraded_reason)
         async with open_resources("kubernetes", config, unfit=eligibility.why_ineligible) as resources:
-            secrets = PolicySecrets(resources.bus, client, config.policy_secrets)
+            secrets = SecretImports(resources.bus, client, config)
             imports = Imports(config, watches, metrics)
             following, elected, restarter = _build_subsystems(
                 config, resources, watches, secrets, metrics, imports=imports
             )
             ignored = IgnoredObjects(client, watches.kinds())
             elected["ignored objects"] = lambda _: ignored.run()
-            elected["policy secrets"] = lambda _: secrets.run()
+            elected |= secrets.tasks()
             own_policy = OwnPolicy(config)
             if config.helm_release:
                 elected["own policy"] = own_policy.run
@@ -85,7 +85,7 @@ def _build_subsystems(
     config: Config,
     resources: Resources,
     watches: Watches,
-    secrets: PolicySecrets,
+    secrets: SecretImports,
     metrics: Metrics,
     *,
     imports: Imports,

@@ -41,6 +41,8 @@ class PolicySecrets:
         readable: The Secrets that may be imported, each ``namespace/name`` or ``namespace/*``.
     """
 
+    for_gateways = False
+
     def __init__(self, bus: Bus, client: Client, readable: Collection[str]) -> None:
         self._bus, self._secrets = bus, SecretReader(client, readable)
         self._wakeup = Wakeup()
@@ -73,8 +75,7 @@ class PolicySecrets:
 
     async def wait_for_sync(self, keys: Keys, term: Term) -> None:
         """Wait until the Secrets of the policies that etcd has now are imported."""
-        records = [each for prefix in keys.policy_prefixes for each in (await term.etcd.range(prefix))[0]]
-        if not any(b"secret" in each.value for each in records):  # older NATS permissions deny the list
+        if not await self._has_users(keys, term):  # older NATS permissions deny the list
             return
         revision = await term.etcd.put(keys.progress(Role.KUBERNETES), b"")
         while self._copied < revision:
@@ -82,25 +83,34 @@ class PolicySecrets:
             self._wakeup.set()
             await asyncio.sleep(RETRY_SECONDS / 4)
 
+    @property
+    def _max_watched(self) -> int:
+        return MAX_WATCHED
+
+    async def _has_users(self, keys: Keys, term: Term) -> bool:
+        records = [each for prefix in keys.policy_prefixes for each in (await term.etcd.range(prefix))[0]]
+        return any(b"secret" in each.value for each in records)
+
     async def _receive_beacon(self, message: Msg) -> None:
         beacon = msgspec.json.decode(message.data, type=SecretsBeacon)
         if beacon != self._beacon:
-            self._beacon, self._policies = beacon, max(self._policies, beacon.policies)
+            self._beacon, self._policies = beacon, max(self._policies, beacon.policies, beacon.gateways)
             self._wakeup.set()
 
     async def _reconcile(self, group: asyncio.TaskGroup) -> bool:
         """Make the stored copies match the API server. Return True if no retry is needed."""
         revision = self._policies
         try:
-            listed = await self._bus.call(secrets.POLICY_SECRET_LIST, ListSecrets(revision))
+            listed = await self._bus.call(secrets.POLICY_SECRET_LIST, ListSecrets(revision, self.for_gateways))
         except (Refused, Unavailable) as error:
-            log.warning("failed to list the secrets used by policies, will retry: %s", error)
+            log.warning("failed to list the secrets that are in use, will retry: %s", error)
             self._policies = self._beacon.policies if self._beacon else 0  # etcd may have been replaced
             return False
-        managed = [each for each in listed.secrets if each.is_missing or is_imported(each.author)]
-        managed.sort(key=lambda each: each.is_missing)  # a new name must not displace an imported one
+        known = listed.secrets if listed.for_gateways == self.for_gateways else ()
+        managed = [each for each in known if each.is_missing or is_imported(each.author)]
+        managed.sort(key=lambda each: not (each.items or each.locked))  # a new name must not displace an imported one
         wanted = [each.name for each in managed if each.users and self._secrets.may_read(each.name)]
-        self._watch_only(set(wanted[:MAX_WATCHED]), group)
+        self._watch_only(set(wanted[: self._max_watched]), group)
         problems = {}
         is_complete = all(each.complete.is_set() for each, _ in self._watches.values())
         for each in managed:
@@ -123,7 +133,10 @@ class PolicySecrets:
 
     async def _watch_secret(self, reflector: Reflector[ApiSecret]) -> None:
         with reflector.subscribe(lambda _: self._wakeup.set()):
-            await reflector.run()
+            async with asyncio.TaskGroup() as group:
+                group.create_task(reflector.run())
+                await reflector.complete.wait()
+                self._wakeup.set()  # the Secret may be absent
 
     async def _copy_secret(self, stored: SecretSummary) -> str:
         """Update or delete the copy of one Secret. Return why it is not imported, if it is not."""

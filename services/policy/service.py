@@ -104,6 +104,7 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
             },
             leader_loops={
                 "secrets": secrets.announce,
+                "gateway secrets": secrets.check_for_gateways,
                 "vault": secrets.vault.run,
                 "applied": partial(report_applied, informer),
                 "restores": RestoreLog(etcd, keys).run,

@@ -8,6 +8,7 @@ from cilia.client.session import Session
 from cilia.commands.arguments import Parsers, add_group, add_listing, add_scope, one_or_all, qualify
 from cilia.commands.secret import changes, encryption
 from cilia.commands.session import with_session
+from cilia.contracts.kinds import kind_of, kinds_of
 from cilia.contracts.secrets import POLICY_SECRET_LIST, ListSecrets, SecretSummary
 from cilia.contracts.tables import policy_name
 from cilia.errors import Unknown
@@ -25,7 +26,7 @@ def add_parser(commands: Parsers) -> None:
 
 
 async def show_secrets(arguments: argparse.Namespace, session: Session) -> None:
-    """Print the stored secrets, and the missing ones that policies name."""
+    """Print the stored secrets, and the missing ones that policies or gateways name."""
     listed = await session.call(POLICY_SECRET_LIST, ListSecrets())
     known = {each.name: each for each in listed.secrets}
     names = [qualify(arguments, name) for name in arguments.names]
@@ -45,7 +46,7 @@ def _format_row(secret: SecretSummary) -> tuple[str, ...]:
     if secret.expires_seconds is not None:
         left = secret.expires_seconds - time.time()
         expires = f"in {format_age(left)}" if left > 0 else f"{format_age(-left)} ago"
-    users = ",".join(map(policy_name, secret.users[:2]))
+    users = ",".join(policy_name(key) if kind_of(key) in kinds_of("policy") else key for key in secret.users[:2])
     users += f" and {secret.user_count - 2} more" if secret.user_count > 2 else ""
     items = "(missing)" if secret.is_missing else "(cannot be decrypted)" if secret.locked else ",".join(secret.items)
     return secret.name, items, expires, users or "-", secret.author or "-"

@@ -24,7 +24,7 @@ JSON: Final = "application/json"
 CREDENTIALS_SECONDS: Final = 300.0
 """Credentials are reloaded at this age. A service account token is valid for at least 600 s."""
 MAX_RETRY_AFTER_SECONDS: Final = 30.0
-MAX_CONNECTIONS: Final = 512
+MAX_CONNECTIONS: Final = 960
 """Each watch holds a connection, and each imported Secret has a watch."""
 ATTEMPTS: Final = 3
 """Maximum number of attempts per request. Each additional API server adds two, one per TLS name."""

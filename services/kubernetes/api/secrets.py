@@ -12,6 +12,7 @@ from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.resources import SECRETS
 
 CACHE_SECONDS: Final = 10.0
+EVERY_SECRET: Final = "*"
 
 
 class ApiSecret(Object, frozen=True):
@@ -24,7 +25,7 @@ class SecretReader:
     """Reads the Secrets of one feature. Each feature has its own reader, with its own cache.
 
     Args:
-        readable: The feature's Secrets, each ``namespace/name`` or ``namespace/*``.
+        readable: The feature's Secrets, each ``namespace/name``, ``namespace/*`` or EVERY_SECRET.
     """
 
     def __init__(self, client: Client, readable: Collection[str]) -> None:
@@ -34,7 +35,7 @@ class SecretReader:
 
     def may_read(self, key: str) -> bool:
         """Return True if a Secret belongs to this feature. Only such a Secret may be requested."""
-        return key in self._readable or f"{key.partition('/')[0]}/*" in self._readable
+        return any(each in self._readable for each in (key, f"{key.partition('/')[0]}/*", EVERY_SECRET))
 
     def reflector(self, key: str) -> Reflector[ApiSecret]:
         """Return a reflector of one Secret. It needs the RBAC verbs get, list and watch."""

@@ -21,6 +21,7 @@ import msgspec
 
 from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.explanations import Explained, ExplainFlow
+from cilia.contracts.gateway_secrets import access_keys
 from cilia.contracts.identities import PREFIX_SCOPE
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.keys import Keys
@@ -50,6 +51,7 @@ from services.policy.resolution.events import (
     read_event,
     unreadable_event,
 )
+from services.policy.resolution.gateway_access import GatewayAccess
 from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.journal import Journal
 from services.policy.resolution.layout import layout_key
@@ -86,6 +88,7 @@ class PolicyInformer(BaseInformer):
     """The latest policies that were replaced or deleted. ``turns`` guards them."""
     journal: Journal = field(default_factory=Journal)
     unreadable: Unreadable = field(default_factory=Unreadable)
+    gateways: GatewayAccess = field(default_factory=GatewayAccess)
 
     def _watch(self) -> AsyncIterator[Reset | Changes]:
         keys = self.keys
@@ -99,13 +102,17 @@ class PolicyInformer(BaseInformer):
             keys.remote_identities,
             address_keys(keys),
             layout_key(keys),
+            access_keys(keys),
+            keys.secrets_version,
         )
         return self.mirror.follow(prefixes)
 
     async def _apply(self, step: Reset | Changes) -> None:
         if isinstance(step, Reset):
             await self._reload(step)
+            self.gateways.apply(step, self.keys)
             return
+        self.gateways.apply(step, self.keys)
         await self._apply_changes(step)
         for event in step.events:
             if event.key.startswith(self.keys.nodes):

@@ -1,4 +1,4 @@
-"""Handles requests to store, list and fetch the secrets of HTTP and TLS rules.
+"""Handles requests to store, list and fetch the secrets of HTTP rules, TLS rules and gateways.
 
 It also publishes a heartbeat (*beacon*) with the version of the secrets, so that subscribers notice
 changes. The messages are defined in :mod:`cilia.contracts.secrets`.
@@ -7,7 +7,7 @@ changes. The messages are defined in :mod:`cilia.contracts.secrets`.
 import asyncio
 import logging
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -16,6 +16,7 @@ import msgspec
 from cilia.bus import Bus
 from cilia.concurrency.lease_timing import wait_for_tick
 from cilia.contracts import secrets
+from cilia.contracts.gateway_secrets import TLS_ITEMS
 from cilia.contracts.ids import Revision
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.names import suggest
@@ -42,7 +43,8 @@ from cilia.replica.history import check_text
 from cilia.replica.vault import Vault
 from cilia.rpc.calls import Calls
 from services.policy.resolution.informer import PolicyInformer
-from services.policy.secrets.store import SecretStore, Snapshot, StoredSecret
+from services.policy.secrets.gateways import record_checks, select_for_gateway
+from services.policy.secrets.store import GATEWAY_COPY, SecretStore, Snapshot, StoredSecret
 from services.policy.secrets.usage import SecretUsage, secrets_in
 from services.policy.secrets.warnings import describe_all, describe_expiry, describe_locked, describe_missing
 
@@ -81,21 +83,25 @@ class SecretRequests:
         is_active = True
         try:
             while True:
-                if (users := await self._usage.users()) or is_active:
+                if (users := await self._usage.users()) or is_active or self._informer.gateways.records:
                     snapshot = await self._store.read()
-                    self._warnings = describe_all(users, snapshot.rows, time.time())
-                    if is_active := bool(users or snapshot.rows):
+                    self._warnings = describe_all(users, snapshot.select(copies=False), time.time())
+                    if is_active := bool(users or snapshot.rows or self._informer.gateways.records):
                         await self._send_beacon(snapshot.announced_version)
                 await wait_for_tick(BEACON_SECONDS)
         finally:
             self._warnings = ()
+
+    async def check_for_gateways(self) -> None:
+        """Tell the loadbalancer whether gateways' secrets are usable, until cancelled."""
+        await record_checks(self._informer, self._store, self._send_beacon)
 
     async def check_policies(self, policies: Sequence[Policy]) -> dict[str, tuple[str, ...]]:
         """Return warnings about the missing secrets of some policies, by policy key."""
         named = {policy.key: secrets_in(policy.specs) for policy in policies}
         if any(named.values()):
             with suppress(Unavailable):  # the change is stored, so the request must not fail
-                rows = (await self._store.read()).rows
+                rows = (await self._store.read()).select(copies=False)
                 return {
                     key: tuple(
                         f"secret {name} is missing{suggest(name, rows) or '; see docs/guides/secrets.md'}"
@@ -109,16 +115,13 @@ class SecretRequests:
     async def _apply(self, request: ApplySecret) -> SecretChanged:
         check_text("author", request.author)
         check_text("source_version", request.source_version)
+        if request.for_gateways:
+            return await self._apply_copy(request)
         name, expires = request.secret.name, await asyncio.to_thread(_validate, request.secret)
         row = StoredSecret(request.secret, expires, request.author, request.source_version)
         snapshot = await self._store.read()
         old, warnings = snapshot.rows.get(name), tuple(describe_expiry(row, time.time()))
-        if old is None and len(snapshot.rows) >= MAX_SECRETS:
-            raise Refused(
-                Problem(
-                    ProblemCode.EXHAUSTED, f"cannot store secret {name}: a cluster has at most {MAX_SECRETS:,} secrets"
-                )
-            )
+        _require_room(name, snapshot.select(copies=False))
         if old is not None:
             _require_same_origin(old, request.author)
             if request.must_be_new:
@@ -128,38 +131,70 @@ class SecretRequests:
         await self._write(name, row, snapshot, request.signer)
         return SecretChanged(name, ChangeAction.CHANGED if old else ChangeAction.CREATED, warnings)
 
+    async def _apply_copy(self, request: ApplySecret) -> SecretChanged:
+        check_text("problem", request.problem)
+        name = request.secret.name
+        if not is_imported(request.author) or name not in self._informer.gateways.users(only_imported=True):
+            raise Refused(Problem(ProblemCode.CONFLICT, f"secret {name} is not to be imported for any gateway"))
+        row, snapshot = await asyncio.to_thread(_make_copy, request), await self._store.read()
+        _require_room(name, snapshot.select(copies=True))
+        old = snapshot.rows.get(GATEWAY_COPY + name)
+        if old and row.problem and not request.problem:  # a bad renewal must not end the service
+            row = msgspec.structs.replace(row, secret=old.secret, expires_seconds=old.expires_seconds)
+        await self._write(GATEWAY_COPY + name, row, snapshot, request.signer)
+        return SecretChanged(name, ChangeAction.CHANGED if old else ChangeAction.CREATED)
+
     async def _delete(self, request: DeleteSecret) -> SecretChanged:
         check_text("author", request.author)
-        name, snapshot = request.name, await self._store.read()
+        name, snapshot = (GATEWAY_COPY if request.for_gateways else "") + request.name, await self._store.read()
         if name not in snapshot.revisions:
+            if copy := snapshot.rows.get(GATEWAY_COPY + name):
+                _require_same_origin(copy, request.author)
             raise Refused(Problem(ProblemCode.NOT_FOUND, f"no secret {name!r}{suggest(name, snapshot.rows)}"))
         users = (await self._usage.users()).get(name, ())
         if name in snapshot.rows and (users or is_imported(request.author)):  # an admin may remove a leftover
             _require_same_origin(snapshot.rows[name], request.author)
         await self._write(name, None, snapshot, request.signer)
-        return SecretChanged(name, ChangeAction.DELETED, tuple(describe_missing(name, users)))
+        gateways = self._informer.gateways.users().get(name, ())[:MAX_LISTED_USERS]
+        lacking = (f"secret {name} is missing; it is needed by {each}" for each in gateways)
+        return SecretChanged(name, ChangeAction.DELETED, (*describe_missing(name, users), *lacking))
 
     async def _list(self, request: ListSecrets) -> SecretsListed:
         await self._informer.reach_in_time(Revision(request.at_least))
-        rows, users = (await self._store.read()).rows, await self._usage.users()
-        return SecretsListed(
-            tuple(_summarise(name, rows.get(name), users.get(name, ())) for name in sorted({*rows, *users}))
+        snapshot, access = await self._store.read(), self._informer.gateways
+        rows = snapshot.select(copies=bool(request.for_gateways))
+        users = dict[str, Sequence[str]](
+            access.users(only_imported=True) if request.for_gateways else await self._usage.users()
         )
+        if request.for_gateways is None:
+            copies = snapshot.select(copies=True).items()
+            # A copy does not help the policies that name the secret, so for them it stays missing.
+            rows = {name: row for name, row in copies if row.secret.items and name not in users} | rows
+            users |= {name: (*users.get(name, ()), *keys) for name, keys in access.users().items()}
+        summaries = (_summarise(name, rows.get(name), users.get(name, ())) for name in sorted({*rows, *users}))
+        return SecretsListed(tuple(summaries), bool(request.for_gateways))
 
     async def _fetch(self, request: FetchSecrets) -> SecretsFetched:
-        snapshot = await self._store.read()
-        version, revisions, rows = snapshot.announced_version, snapshot.revisions, snapshot.rows
-        outdated = {name for name, known in request.known.items() if name in rows and known != revisions[name]}
-        needed = await self._usage.needed_on(request.node, outdated)
+        snapshot, known = await self._store.read(), request.known
+        if request.gateway:
+            usable, missing = await select_for_gateway(self._informer, request, snapshot)
+            due = {name: each for name, each in usable.items() if each[0] != known[name]}
+            denied = known.keys() - usable.keys() - missing
+        else:
+            revisions, rows = snapshot.revisions, snapshot.select(copies=False)
+            outdated = {name for name in known if name in rows and known[name] != revisions[name]}
+            needed = await self._usage.needed_on(request.node, outdated)
+            due = {name: (0 if rows[name].locked else revisions[name], rows[name].secret) for name in needed}
+            missing, denied = known.keys() - rows.keys(), outdated - needed
         changed, postponed, size = list[tuple[int, Secret]](), list[str](), 0
-        for name in sorted(needed):
-            size += len(msgspec.json.encode(rows[name].secret))
+        for name in sorted(due):
+            size += len(msgspec.json.encode(due[name][1]))
             if changed and size > MAX_SECRET_BYTES:
                 postponed.append(name)
             else:
-                changed.append((0 if rows[name].locked else revisions[name], rows[name].secret))
-        missing, denied = sorted(request.known.keys() - rows.keys()), sorted(outdated - needed)
-        return SecretsFetched(version, tuple(changed), tuple(missing), tuple(denied), tuple(postponed))
+                changed.append(due[name])
+        version = snapshot.announced_version
+        return SecretsFetched(version, tuple(changed), tuple(sorted(missing)), tuple(sorted(denied)), tuple(postponed))
 
     async def _write(self, name: str, row: StoredSecret | None, based_on: Snapshot, author: str) -> None:
         version = await self._store.write(name, row, based_on)
@@ -167,7 +202,7 @@ class SecretRequests:
         await self._send_beacon(version)
 
     async def _send_beacon(self, version: int) -> None:
-        beacon = msgspec.json.encode(SecretsBeacon(version, self._usage.revision))
+        beacon = msgspec.json.encode(SecretsBeacon(version, self._usage.revision, self._informer.gateways.revision))
         with suppress(Unavailable):  # the leader's next beacon replaces it
             await self._bus.publish(self._bus.subjects.secret_changes(), beacon)
 
@@ -179,6 +214,23 @@ def _validate(secret: Secret) -> int | None:
         return check_secret(secret)
     except InvalidSecret as error:
         raise Refused(Problem(ProblemCode.INVALID, f"secret {secret.name}: {error}")) from None
+
+
+def _make_copy(request: ApplySecret) -> StoredSecret:
+    secret = request.secret
+    problem = request.problem or next((f"has no item {each}" for each in TLS_ITEMS if not secret.items.get(each)), "")
+    if not problem:
+        try:
+            return StoredSecret(secret, _validate(secret), request.author, request.source_version)
+        except Refused as error:
+            problem = "is invalid" + error.problem.message.removeprefix(f"secret {secret.name}")
+    return StoredSecret(Secret(secret.name, {}), None, request.author, request.source_version, problem=problem)
+
+
+def _require_room(name: str, stored: Collection[str]) -> None:
+    if name not in stored and len(stored) >= MAX_SECRETS:
+        text = f"cannot store secret {name}: a cluster has at most {MAX_SECRETS:,} secrets"
+        raise Refused(Problem(ProblemCode.EXHAUSTED, text))
 
 
 def _require_same_origin(row: StoredSecret, author: str) -> None:

@@ -11,7 +11,7 @@ import asyncio
 import logging
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -28,6 +28,9 @@ from cilia.replica.vault import Vault
 
 log = logging.getLogger(__name__)
 
+GATEWAY_COPY: Final = "gateway:"
+"""Prefix of the name under which a Kubernetes Secret is stored for gateways."""
+
 
 class StoredSecret(msgspec.Struct, frozen=True, omit_defaults=True):
     """A secret as etcd has it, in JSON."""
@@ -38,6 +41,8 @@ class StoredSecret(msgspec.Struct, frozen=True, omit_defaults=True):
     source_version: str = ""
     locked: str = ""
     """Why the secret cannot be decrypted, and so has no items. This field is never stored."""
+    problem: str = ""
+    """Why a copy for gateways lacks the items of its ``source_version``."""
 
 
 class Snapshot(NamedTuple):
@@ -46,6 +51,11 @@ class Snapshot(NamedTuple):
     version: int
     revisions: Mapping[str, int]
     rows: Mapping[str, StoredSecret]
+
+    def select(self, *, copies: bool) -> dict[str, StoredSecret]:
+        """Return either the copies for gateways or the other secrets, by ``namespace/name``."""
+        rows = self.rows.items()
+        return {name.removeprefix(GATEWAY_COPY): row for name, row in rows if name.startswith(GATEWAY_COPY) == copies}
 
     @property
     def announced_version(self) -> int:
