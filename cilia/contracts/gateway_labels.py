@@ -26,6 +26,11 @@ def is_gateway_id(text: str) -> bool:
     return is_label(namespace) and is_label(service)
 
 
+def may_be_gateway(service: str) -> bool:
+    """Return True if a Service's ``namespace/name`` has the form that gateways use."""
+    return service.partition("/")[2].startswith((_SERVICE_PREFIX, "cilium-ingress"))
+
+
 def replica_labels(gateway: str, namespace_labels: Mapping[str, str] | None = None, name: str = "") -> Labels:
     """Return the labels of a gateway's replicas.
 

@@ -58,6 +58,8 @@ REASONS: Final = {
 }
 """Drop reason in Cilia's or Hubble's spelling -> Cilia's spelling."""
 ENTITIES: Final = ("world", "host", "remote-node", "kube-apiserver", "unassigned")
+_IDENTITIES: Final = (*ENTITIES, "ingress")
+"""Elsewhere, ``ingress`` may be the name of a pod or a namespace."""
 RECORDS_SECONDS: Final = 1.0
 NAME_FILTERS: Final = ("pod", "workload", "endpoint")
 """Filters whose values may be ``cluster/namespace/name``."""
@@ -138,7 +140,7 @@ def read_peers(term: Term, namespaces: Sequence[str]) -> list[PeerFilter]:
         case "identity" if text.isdecimal():
             return [PeerFilter(identities=(int(text),))]
     if term.subject == "identity" or text in ENTITIES:
-        return [PeerFilter(labels=(_choose({each: f"reserved:{each}" for each in ENTITIES}, text),))]
+        return [PeerFilter(labels=(_choose({each: f"reserved:{each}" for each in _IDENTITIES}, text),))]
     with suppress(ValueError):
         return read_peers(term._replace(subject="ip"), namespaces)
     return [PeerFilter(pods=names, labels=(LOCAL_SELECTOR,)), PeerFilter(workloads=names, labels=(LOCAL_SELECTOR,))]
@@ -257,7 +259,7 @@ def _add_peer_filters(add: Callable[..., object]) -> None:
         ("ip", (), "CIDR", "an IP address or CIDR"),
         ("fqdn", (), "NAME", "external addresses by DNS name, such as '*.example.com'"),
         ("port", (), "PORT", "a port, such as 80 or 80/TCP"),
-        ("identity", (), "ID", f"a numeric identity, or {', '.join(ENTITIES)}"),
+        ("identity", (), "ID", f"a numeric identity, or {', '.join(_IDENTITIES)}"),
     ):
         add_sides(subject, (*short, f"--{subject}", f"--from-{subject}", f"--to-{subject}"), value, summary)
     summary = "a pod, workload, address or entity, as shown in the output"

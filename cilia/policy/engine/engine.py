@@ -8,6 +8,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Set
 from typing import Final, assert_never
 
+from cilia.contracts.gateway_labels import INGRESS
 from cilia.contracts.identities import Reserved, is_any_pod, is_reserved
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import NAMESPACE, NAMESPACE_LABELS, Label, Labels
@@ -402,7 +403,9 @@ class Engine:
     def _may_be_subject(self, identity: Identity, labels: Labels) -> bool:
         if is_reserved(identity):
             return identity in self._options.reserved_subjects
-        return not self._home.remote_of(labels) and not any(label.source in (CIDR, RESERVED) for label in labels)
+        return not self._home.remote_of(labels) and not any(
+            label.source in (CIDR, RESERVED) and label != INGRESS for label in labels
+        )
 
     def _regroup(self) -> dict[Identity, Group | None]:
         """Reassign the stale subjects to groups. Return the old group of each subject that

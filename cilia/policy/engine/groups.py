@@ -48,7 +48,14 @@ from cilia.policy.engine.peer_classes import NO_PORTS, Criteria, PeerClass, Peer
 from cilia.policy.engine.peer_hash import hash_selectors
 from cilia.policy.engine.peersets import Layout, PeerEntries, in_direction, lay_out, split_by_direction
 from cilia.policy.engine.rules import Authentication, NamedPort, Rule
-from cilia.policy.engine.selectors import ANY_POD, ContainerPort, Selection, SelectorIndex, tests_only_cluster
+from cilia.policy.engine.selectors import (
+    ANY_POD,
+    ContainerPort,
+    Selection,
+    SelectorIndex,
+    excludes_pods,
+    tests_only_cluster,
+)
 from cilia.policy.engine.unknown_pods import limit_to_allowed
 
 FROM_HOST: Entries = {Match(False, 0, 0, 0): PolicyEntry(deny=False, precedence=DENY)}
@@ -296,9 +303,12 @@ class Group:
     def _find_denied(self, every_pod: frozenset[Selection], *, egress: bool) -> Iterator[Selection]:
         """Yield the selectors whose local pods may get less access than the other pods."""
         for selection, entries in self._rule_entries.items():
-            by_number = selection not in every_pod and any(
-                each.match.egress is egress and each.precedence in (DENY, AUTH, AUTH_FAILS) for each in entries
-            )
+            limits = [
+                each for each in entries if each.match.egress is egress and each.precedence in (DENY, AUTH, AUTH_FAILS)
+            ]
+            if limits and excludes_pods(selection.selector):  # 'cluster' names 'ingress' and all pods
+                limits = [each for each in limits if not any(each in self._rule_entries[pods] for pods in every_pod)]
+            by_number = selection not in every_pod and bool(limits)
             named = self._named.get(selection, ()) if egress else ()
             by_name = any(rule.deny or rule.requires_authentication for rule, _ in named)
             if selection.may_select_our_pods and (by_number or by_name):

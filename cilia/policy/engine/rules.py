@@ -117,6 +117,8 @@ class Selector:
     """It matches no peer of the local cluster."""
     is_source_cidr: bool = False
     """It is a CIDR of an ingress rule, so it matches a node's gateway by the node's address."""
+    is_subject: bool = False
+    """It selects the subjects of a spec, so it sees fewer labels of a gateway's replica."""
 
     @property
     def is_by_address(self) -> bool:
@@ -237,6 +239,10 @@ class Spec:
     isolates_egress: bool
     audit: bool = False
     """Traffic that only audited specs deny is forwarded and reported."""
+
+    def __post_init__(self) -> None:
+        if not self.subject.is_subject:
+            object.__setattr__(self, "subject", replace(self.subject, is_subject=True))
 
     def isolates(self, egress: bool) -> bool:
         """Return True if subjects are denied by default in a direction."""

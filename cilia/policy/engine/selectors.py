@@ -17,6 +17,7 @@ from cilia.contracts.labels import CLUSTER, NAMED_PORT, NAMESPACE, Labels
 from cilia.contracts.node_addresses import NODE_CIDR, UNDERLAY
 from cilia.contracts.tables import REMOTE_POD, UNKNOWN_PODS
 from cilia.policy.engine.clusters import UNNAMED, LocalScope, clusters_of, ports_named_by, remote_labels, tests_cluster
+from cilia.policy.engine.gateways import INGRESS_KEY, visible_labels
 from cilia.policy.engine.pod_addresses import PodAddresses, are_listed
 from cilia.policy.engine.rules import (
     ANY_SOURCE,
@@ -183,7 +184,8 @@ def selects(selector: Selector, peer: Peer) -> bool:
         return False
     if selector.listed is not None and not are_listed(peer.prefixes, selector.listed):
         return False
-    return all(requirement.admits(peer.labels) for requirement in selector.requirements)
+    labels = visible_labels(selector, peer.labels) if selector.is_subject else peer.labels
+    return all(requirement.admits(labels) for requirement in selector.requirements)
 
 
 def covers_cluster(selector: Selector, peer: Peer) -> bool:
@@ -193,14 +195,18 @@ def covers_cluster(selector: Selector, peer: Peer) -> bool:
 
 
 def _may_select_pods(selector: Selector, cluster: LabelView) -> bool:
-    """Return False only if a selector certainly cannot match any pod of a cluster."""
-    return not excludes_pods(selector) and all(
+    """Return False only if a selector certainly cannot match any pod of the local cluster."""
+    others = tuple(item for item in selector.requirements if (item.source, item.key) != INGRESS_KEY)
+    return not excludes_pods(Selector(others)) and all(
         item.admits(cluster) for item in filter(tests_cluster, selector.requirements)
     )
 
 
 def excludes_pods(selector: Selector) -> bool:
-    """Return True if a selector requires a label that only nodes, prefixes or entities have."""
+    """Return True if a selector requires a label that only nodes, prefixes or entities have.
+
+    The only pods that it can match are the replicas of local gateways.
+    """
     return any(
         item.operator in (Operator.IN, Operator.EXISTS) and item.source in (RESERVED, CIDR, CIDR_GROUP)
         for item in selector.requirements

@@ -13,8 +13,10 @@ the local cluster.
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
+from cilia.contracts.gateway_labels import may_be_gateway
 from cilia.contracts.labels import NAMESPACE
 from cilia.contracts.service_parts import ServicePart
+from cilia.policy.engine.gateways import select_replicas
 from cilia.policy.engine.rules import (
     ALL_PEERS,
     CIDR,
@@ -54,6 +56,8 @@ def peers_of(parts: Sequence[ServicePart], *, deny: bool) -> Iterator[Selector]:
         labels = sorted((*service.selector.items(), (NAMESPACE, service.service.partition("/")[0])))
         requirements = tuple(Requirement("k8s", key, Operator.IN, (value,)) for key, value in labels)
         yield Selector(requirements, clusters=Clusters.ALL if service.is_global else Clusters.LOCAL)
+    elif may_be_gateway(service.service):  # its slices lag behind its replicas during a rollout
+        yield select_replicas(service.service)
     listed += (parse_prefix(address) for part in parts for address in part.pod_addresses)
     if listed:
         ipv4, ipv6 = (frozenset(int(each[0]) for each in listed if each.version == version) for version in (4, 6))

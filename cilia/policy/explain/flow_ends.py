@@ -9,6 +9,7 @@ from ipaddress import ip_address, ip_network
 from typing import Final, NamedTuple, Protocol
 
 from cilia.contracts.explanations import PeerSelector
+from cilia.contracts.gateway_labels import INGRESS, gateway_of
 from cilia.contracts.identities import Reserved, is_own_node, prefix_range
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import NAMESPACE, NAMESPACE_LABELS, BadLabel, Label, Labels, parse_labels, workload
@@ -16,6 +17,7 @@ from cilia.contracts.names import POD_OF
 from cilia.contracts.networks import DOCKER_PREFIX
 from cilia.policy.engine.clusters import cluster_label
 from cilia.policy.engine.engine import Engine
+from cilia.policy.engine.gateways import ALL_REPLICAS, select_replicas
 from cilia.policy.engine.reserved import labels_of_prefix, world_identity
 from cilia.policy.engine.rules import Prefix
 from cilia.policy.engine.selectors import Peer, make_peer
@@ -145,6 +147,8 @@ def resolve_end(engine: Engine, peer: PeerSelector, directory: Directory) -> Flo
         return _end_of_owner(engine, pod)
     if peer.name.isdigit():
         return end_of_identity(engine, Identity(int(peer.name)), peer.name)
+    if replica := find_replica(engine, peer.name):
+        return end_of_identity(engine, replica, peer.name)
     if peer.name in ENTITIES:
         return end_of_identity(engine, ENTITIES[peer.name], peer.name)
     try:
@@ -155,6 +159,20 @@ def resolve_end(engine: Engine, peer: PeerSelector, directory: Directory) -> Flo
     if owner is not None and int(owner.identity) in prefix_range():
         return replace(end_of_identity(engine, owner.identity, owner.name), address=ip_network(address))
     return end_of_address(engine, ip_network(address)) if owner is None else _end_of_owner(engine, owner)
+
+
+def find_replica(engine: Engine, name: str) -> Identity | None:
+    """Return the identity of a gateway's replicas, given its ID or the entity ``ingress``.
+
+    Raises:
+        UnknownPeer: The entity stands for several gateways.
+    """
+    found = sorted(engine.select(ALL_REPLICAS if name == INGRESS.key else select_replicas(name)))
+    running = [each for each in found if (peer := engine.peer(each)) and peer.prefixes]
+    gateways = {gateway_of(engine.labels[each]): each for each in running or found}
+    if len(gateways) > 1:
+        raise UnknownPeer(name, f"matches several gateways; specify one, such as {', '.join(sorted(gateways)[:3])}")
+    return next(iter(gateways.values()), None)
 
 
 def _find_named(peer: PeerSelector, directory: Directory) -> IpOwner | None:

@@ -7,6 +7,7 @@ from typing import Final
 from cilia.contracts.explanations import Criterion, Mismatch, MismatchKind
 from cilia.contracts.labels import CLUSTER, NAMESPACE, NAMESPACE_LABELS
 from cilia.contracts.protocols import protocol_name
+from cilia.policy.engine.gateways import visible_labels
 from cilia.policy.engine.mapstate import NameLookup
 from cilia.policy.engine.rules import (
     CIDR,
@@ -35,6 +36,8 @@ def selector_mismatches(selector: Selector, end: FlowEnd, criterion: Criterion) 
     """Return the reasons why a rule's subject or peer selector does not match a party."""
     if end.peer.underlay is not None:
         end = replace(end, peer=matched_form(selector, end.peer))
+    if (visible := visible_labels(selector, end.peer.labels)) is not end.peer.labels:
+        end = replace(end, peer=replace(end.peer, labels=visible))
     found = [_unmet_label(item, end, criterion) for item in selector.requirements if not item.admits(end.peer.labels)]
     # A local pod would not match an entity such as world either, so the cluster is not the reason.
     if not covers_cluster(selector, end.peer) and not any(each.kind is MismatchKind.ENTITY for each in found):

@@ -9,6 +9,7 @@ import zlib
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
+from cilia.contracts.gateway_labels import GATEWAY_KEY
 from cilia.contracts.identities import Reserved, is_reserved
 from cilia.contracts.labels import CLUSTER, NAMESPACE, NAMESPACE_LABELS, NODE
 from cilia.contracts.layer7 import Layer7Rule, TlsContext
@@ -131,6 +132,8 @@ def _peer_field(subject: FlowEnd, peer: FlowEnd, home: LocalScope) -> tuple[str,
 
 
 def _selector_for(end: FlowEnd) -> dict[str, dict[str, str]]:
+    if gateway := end.peer.labels.get(("k8s", GATEWAY_KEY)):  # a reserved label would lift the namespace
+        return {"matchLabels": {GATEWAY_KEY: gateway}}
     labels = {}
     for (source, key), value in sorted(end.peer.labels.items()):
         if source == ANY_SOURCE or key in (NAMESPACE, CLUSTER) or key.startswith((NAMESPACE_LABELS, DOCKER_PREFIX)):

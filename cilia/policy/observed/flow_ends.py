@@ -4,6 +4,7 @@ from dataclasses import replace
 from ipaddress import ip_network
 
 from cilia.contracts.flows import RecordedPeer
+from cilia.contracts.gateway_labels import gateway_of
 from cilia.contracts.labels import parse_labels
 from cilia.contracts.protocols import TRANSPORTS
 from cilia.policy.engine.engine import INIT, Engine
@@ -66,4 +67,4 @@ class RecordedEnds:
         )
         if end.prefixes:
             peer = replace(peer, prefixes=tuple(map(ip_network, end.prefixes)))
-        return FlowEnd(name_of(end), peer, is_subject=not reserved or identity == INIT)
+        return FlowEnd(name_of(end), peer, is_subject=not reserved or identity == INIT or bool(gateway_of(labels)))

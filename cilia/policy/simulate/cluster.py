@@ -4,6 +4,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from ipaddress import ip_address, ip_network
 
+from cilia.contracts.gateway_labels import replica_labels
 from cilia.contracts.identities import Numbering, Reserved, host_range, node_range, prefix_range
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import Labels, named_port_labels, node, parse_labels, workload
@@ -22,7 +23,14 @@ from cilia.policy.engine.selectors import ContainerPort
 from cilia.policy.engine.service_peers import with_peers
 from cilia.policy.engine.verdict import StateLookup, Verdict
 from cilia.policy.explain.evaluation import Evaluator
-from cilia.policy.explain.flow_ends import ENTITIES, IpOwner, end_of_identity, end_of_name, find_unknown_pod
+from cilia.policy.explain.flow_ends import (
+    ENTITIES,
+    IpOwner,
+    end_of_identity,
+    end_of_name,
+    find_replica,
+    find_unknown_pod,
+)
 from cilia.policy.explain.names import external_name, read_name
 from cilia.policy.explain.packet import Packet
 from cilia.policy.explain.prohibited import is_prohibited
@@ -130,6 +138,8 @@ class DescribedCluster:
             return self.parties[f"default/{name}"]
         if name.startswith(POD_OF):
             return DescribedEnd(name, find_unknown_pod(self.engine.labels, name.removeprefix(POD_OF)).identity)
+        if replica := find_replica(self.engine, name):
+            return DescribedEnd(name, replica)
         if name in ENTITIES:
             return DescribedEnd(name, ENTITIES[name])
         try:
@@ -193,6 +203,10 @@ class DescribedCluster:
     def _load_pods(self) -> Iterator[DescribedEnd]:
         for pod in self.description.pods:
             labels = workload(pod.namespace, pod.labels, self.description.namespaces.get(pod.namespace))
+            if pod.gateway:
+                labels = replica_labels(
+                    f"{pod.namespace}/{pod.gateway}", self.description.namespaces.get(pod.namespace)
+                )
             if cluster := pod.cluster or self.description.cluster:
                 labels |= {cluster_label(cluster)}
             labels |= _port_labels(pod.ports)
@@ -275,6 +289,8 @@ def build_cluster(description: Description, *, source: str = "", more_policies: 
             raise BadDescription(source, f"the pod {name} is defined twice")
     nodes = {"", *(item.name for item in description.nodes)}
     for pod in description.pods:
+        if pod.gateway and pod.labels:
+            raise BadDescription(source, f"the pod {description.name_of(pod)} cannot have both 'gateway' and 'labels'")
         if pod.node not in nodes:
             raise BadDescription(
                 source, f"the node {pod.node!r} of pod {description.name_of(pod)} is not listed under 'nodes'"

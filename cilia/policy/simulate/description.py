@@ -51,6 +51,8 @@ class DescribedPod(DescriptionPart, frozen=True, kw_only=True):
     """The pod's cluster in the mesh; empty for the described cluster."""
     node: str = ""
     """Name of the described node that it runs on; empty: none of them."""
+    gateway: str = ""
+    """Makes it a replica of the gateway that has this Service, such as ``cilium-gateway-web``."""
 
 
 class DescribedIdentity(DescriptionPart, frozen=True, kw_only=True):

@@ -11,10 +11,13 @@ from dataclasses import replace
 from typing import Final, TypeVar
 
 from cilia.contracts.tables import PolicyObject, policy_object_key
+from cilia.policy.engine.gateways import GATEWAY_KEYS
 from cilia.policy.engine.options import Mode
 from cilia.policy.engine.rules import (
+    ANY_SOURCE,
     GROUP_NAME,
     Clusters,
+    Operator,
     Policy,
     PrefixGroup,
     Requirement,
@@ -211,4 +214,6 @@ def _widen_subject(selector: Value, read_key: KeyReader, namespace: str) -> Sele
     for part in (None, *parts):  # the empty selector still requires the namespace
         if found := _try_read(read_subject, _make_field("", part or {}), read_key, namespace):
             requirements += found.requirements
+    keys = {key.rpartition(":")[2] for key in labels}  # without these, it would select no gateway
+    requirements += (Requirement(ANY_SOURCE, key, Operator.EXISTS) for key in GATEWAY_KEYS if key in keys)
     return Selector(tuple(dict.fromkeys(requirements)))

@@ -12,6 +12,7 @@ import msgspec
 from cilia.concurrency.split_dict import SplitDict
 from cilia.concurrency.time_slice import Steps, drain
 from cilia.contracts.announcements import selects
+from cilia.contracts.gateway_labels import GATEWAY_KEY
 from cilia.contracts.labels import DEFAULT_SOURCE, NAMESPACE, from_canonical
 from cilia.contracts.service_objects import ServiceSpec
 from cilia.contracts.tables import Endpoint
@@ -28,6 +29,8 @@ _POD_DECODER: Final = msgspec.msgpack.Decoder(Pod)
 def read_terms(value: bytes) -> Terms:
     """Parse an identity's labels into terms. An identity without a namespace has no terms."""
     labels = {key: text for source, key, text in from_canonical(value.decode()) if source == DEFAULT_SOURCE}
+    if GATEWAY_KEY in labels and NAMESPACE in labels:  # only a Service that names the gateway selects it
+        return _terms(labels[NAMESPACE], {GATEWAY_KEY: labels[GATEWAY_KEY]})
     return _terms(labels[NAMESPACE], labels) if NAMESPACE in labels else ()
 
 

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from cilia.concurrency.split_dict import SplitDict
 from cilia.concurrency.time_slice import Steps, drain
 from cilia.contracts.encryption import Progress
+from cilia.contracts.gateway_labels import INGRESS
 from cilia.contracts.ids import Identity
 from cilia.contracts.keys import ExportKeys
 from cilia.contracts.label_selectors import LabelSelector
@@ -31,6 +32,11 @@ class _Pod(msgspec.Struct, frozen=True, gc=False):
     identity: Identity
     addresses: tuple[str, ...]
     value: bytes
+
+
+def _as_pod(labels: bytes) -> bytes:
+    """Remove ``reserved:ingress``, because clusters refuse each other's reserved labels."""
+    return labels.replace(f";{INGRESS}=;".encode(), b";")
 
 
 class ExportSelection:
@@ -135,7 +141,7 @@ class ExportSelection:
         self.identities.pop(identity, None)
         if labels is not None:
             self.identities[identity] = labels
-        self.backlog.want(f"{self._keys.identities}{identity}", labels if is_chosen else None)
+        self.backlog.want(f"{self._keys.identities}{identity}", _as_pod(labels) if labels and is_chosen else None)
         if is_chosen != (identity in self._chosen):
             self._chosen ^= {identity}
             for name in self._bearers.get(identity, ()):

@@ -10,6 +10,7 @@ from cilia.abi.codec import U32
 from cilia.abi.enums import BackendFlag
 from cilia.abi.structs import Backend as BackendEntry
 from cilia.contracts.announcements import selects
+from cilia.contracts.gateway_labels import gateway_of
 from cilia.contracts.ids import EndpointId
 from cilia.contracts.labels import split_workload
 from cilia.contracts.redirects import Redirect
@@ -87,7 +88,8 @@ class Redirects(Subsystem):
 
     def _backends(self, service: Service, policy: Redirect) -> Iterator[tuple[str, Backend]]:
         for pod in self._pods.values():
-            if pod.namespace == policy.namespace and selects(policy.selector, split_workload(pod.labels)[0]):
+            is_candidate = pod.namespace == policy.namespace and not gateway_of(pod.labels)
+            if is_candidate and selects(policy.selector, split_workload(pod.labels)[0]):
                 is_ready = self.is_ready(pod) if pod.uid else True
                 if is_ready is None:
                     is_ready = self._was_ready(service, pod)
