@@ -92,7 +92,7 @@ def _build_subsystems(
 ) -> tuple[dict[str, Loop], dict[str, LeaderTask], Restarter]:
     """Build the subsystems. Return every replica's loops, the leader's work, and the restarter."""
     bus, keys, nodes = resources.bus, Keys(config.cluster), watches.watch(NODES, read_node)
-    workloads = Workloads(bus, watches, nodes, metrics)
+    workloads = Workloads(bus, watches, nodes, metrics, replica_namespace=config.gateways.namespace)
     members = Nodes(bus, nodes, retaint=config.retaint)
     passes = imports.wait_for_sync, partial(wait_for_labels, keys, nodes), partial(secrets.wait_for_sync, keys)
     following: dict[str, Loop] = {"rows": workloads.sync_rows, **members.loops()}
