@@ -65,7 +65,7 @@ class Decision:
 
     @property
     def status(self) -> int:
-        """Return the status of the gateway's own response; 0 if a rule decides, or there is none."""
+        """Return the status of the gateway's own response; 0 for the other outcomes."""
         return {Outcome.BAD_REQUEST: 400, Outcome.NOT_FOUND: 404, Outcome.MISDIRECTED: 421}.get(self.outcome, 0)
 
 

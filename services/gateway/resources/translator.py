@@ -1,0 +1,143 @@
+"""Translates a gateway incrementally. The same input gives the same bytes in any order."""
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from typing import Final
+
+from cilia.contracts.gateway_routes import GatewayRoute
+from cilia.contracts.gateways import GatewayListener, GatewayOptions, ListenerProtocol
+from cilia.gateway.matching.decision import Part
+from cilia.xds.session import Key
+from services.gateway.resources.checks import check_route
+from services.gateway.resources.clusters import Clusters
+from services.gateway.resources.environment import Endpoint, Environment, ServicePort
+from services.gateway.resources.listeners import Context, make_listener
+from services.gateway.resources.output import Output
+from services.gateway.resources.ports import Port
+from services.gateway.resources.tls import CLIENT_CERTIFICATE, KeyPairs
+
+_OPTIONS: Final = ""
+"""Name of the part with the gateway's options."""
+
+
+class Translator:
+    """The resources of one gateway.
+
+    Attributes:
+        resources: By type URL and name. They contain private keys, so never log them.
+    """
+
+    def __init__(self, environment: Environment) -> None:
+        self._output = Output()
+        self.resources = self._output.resources
+        self._context = Context(environment, Clusters(environment, self._output), KeyPairs(), GatewayOptions(""))
+        self._routes: dict[str, GatewayRoute] = {}
+        self._attached: dict[str, set[str]] = {}
+        """A listener's part -> the parts of its routes. The listener may not have arrived yet."""
+        self._ports: dict[tuple[int, bool], Port] = {}
+        self._port_of: dict[str, Port] = {}
+        self._refused: dict[str, str] = {}
+
+    @property
+    def refused(self) -> dict[str, str]:
+        """Return the reason for each part that is not served as it asks."""
+        return self._refused | {part: reason for port in self._ports.values() for part, reason in port.refused.items()}
+
+    def update(
+        self,
+        parts: Mapping[str, Part | None] | None = None,
+        backends: Mapping[ServicePort, Sequence[Endpoint] | None] | None = None,
+        secrets: Mapping[str, dict[str, bytes] | None] | None = None,
+    ) -> set[Key]:
+        """Apply changes, in which None removes. Return the keys of changed and removed resources."""
+        parts = parts or {}
+        if secrets:
+            for name, items in secrets.items():
+                self._context.key_pairs.put(name, items)
+            self._touch(lambda listener: any(each in secrets for each in listener.certificates))
+        if backends:
+            for service_port, endpoints in backends.items():
+                self._context.clusters.put_backends(service_port, endpoints)
+            if any(is_udp for _, _, is_udp in backends):
+                self._touch(lambda listener: listener.protocol is ListenerProtocol.UDP)
+        options = parts.get(_OPTIONS, self._context.options)
+        self._put_options(options if isinstance(options, GatewayOptions) else GatewayOptions(""))
+        for name, part in parts.items():
+            if name != _OPTIONS:
+                self._put_listener(name, part if isinstance(part, GatewayListener) else None)
+                route, problem = check_route(part) if isinstance(part, GatewayRoute) else (None, "")
+                self._put_route(name, route)
+                self._report(name, problem)
+        self._context.clusters.flush()
+        for port in self._ports.values():
+            port.flush(self._context)
+        self._ports = {key: port for key, port in self._ports.items() if port.listeners}
+        return self._output.take_changes()
+
+    def parts_of(self, key: Key) -> set[str]:
+        """Return the parts that are not served as they ask if Envoy rejects a resource."""
+        if key in self._output.keys_of(CLIENT_CERTIFICATE):
+            return {_OPTIONS}
+        listeners = {part for port in self._ports.values() for part in port.parts_of(key)}
+        return listeners or set(self._context.clusters.parts_of(key))
+
+    def _put_options(self, options: GatewayOptions) -> None:
+        context = self._context
+        names = [options.client_certificate] if options.client_certificate else []
+        certificate = context.key_pairs.resources(CLIENT_CERTIFICATE, names)
+        self._output.replace(CLIENT_CERTIFICATE, certificate)
+        self._report(_OPTIONS, context.key_pairs.problem(names))
+        if (options, bool(certificate)) == (context.options, context.clusters.is_mutual):
+            return
+        self._context = replace(context, options=options)
+        context.clusters.is_mutual = bool(certificate)
+        for name, route in self._routes.items():
+            context.clusters.put_route(name, route, route)
+        for name, port in list(self._port_of.items()):
+            self._put_listener(name, port.listeners[name].spec)
+
+    def _put_listener(self, name: str, spec: GatewayListener | None) -> None:
+        if old := self._port_of.pop(name, None):
+            old.put(name, None)
+        if spec is None:
+            return
+        listener = make_listener(name, spec, self._context)
+        for part in self._attached.get(name, ()):
+            listener.put_route(part, self._routes[part])
+        is_udp = spec.protocol is ListenerProtocol.UDP
+        port = self._ports.setdefault((spec.port, is_udp), Port(spec.port, self._output, is_udp=is_udp))
+        port.put(name, listener)
+        self._port_of[name] = port
+
+    def _put_route(self, name: str, route: GatewayRoute | None) -> None:
+        old = self._routes.pop(name, None)
+        if route:
+            self._routes[name] = route
+        if route == old:
+            return
+        self._context.clusters.put_route(name, old, route)
+        before, after = _listeners_of(old), _listeners_of(route)
+        for listener in after:
+            self._attached.setdefault(listener, set()).add(name)
+        for listener in before - after:
+            self._attached[listener].remove(name)
+            if not self._attached[listener]:
+                del self._attached[listener]
+        for listener in before | after:
+            if port := self._port_of.get(listener):
+                port.listeners[listener].put_route(name, route if listener in after else None)
+                port.touch(port.listeners[listener])
+
+    def _touch(self, is_affected: Callable[[GatewayListener], bool]) -> None:
+        for name, port in self._port_of.items():
+            if is_affected(port.listeners[name].spec):
+                port.touch(port.listeners[name])
+
+    def _report(self, part: str, problem: str) -> None:
+        self._refused.pop(part, None)
+        if problem:
+            self._refused[part] = problem
+
+
+def _listeners_of(route: GatewayRoute | None) -> set[str]:
+    return {each.listener for each in route.attachments} if route else set()
