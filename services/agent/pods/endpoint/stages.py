@@ -36,6 +36,7 @@ class CreateReplica(CreateEndpoint, frozen=True):
     """
 
     gateway: str = ""
+    is_unready: bool = False
 
 
 class RestoreAction(Enum):
@@ -183,6 +184,7 @@ def new_pod(
         netns=request.netns,
         interface=request.interface,
         host_interface=host_interface(endpoint),
+        is_unready=isinstance(request, CreateReplica) and request.is_unready,
         mac=mac,
         ipv4=addresses.ipv4,
         ipv6=addresses.ipv6,
