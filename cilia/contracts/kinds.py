@@ -58,6 +58,15 @@ _CILIUM = "policy.language.schemas.policies"
 _CORE, _NETWORKING = ("v1",), ("networking.k8s.io/v1",)
 
 
+_GATEWAY_STATUS = {
+    **dict.fromkeys(("GatewayClass", "CiliumGatewayClassConfig"), ("Accepted",)),
+    **dict.fromkeys(("Gateway", "ListenerSet"), ("Accepted", "Programmed")),
+    **dict.fromkeys(("HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute", "UDPRoute"), ("parents",)),
+    "BackendTLSPolicy": ("ancestors",),
+    "Ingress": ("loadBalancer",),
+}
+
+
 def _gateway_api(*older: str) -> tuple[str, ...]:
     return tuple(f"gateway.networking.k8s.io/{each}" for each in ("v1", *older))
 
@@ -71,7 +80,7 @@ def _for_gateways(name: str, parser: str, versions: tuple[str, ...], *short_name
         versions,
         is_namespaced=name not in ("GatewayClass", "IngressClass", "Namespace"),
         is_imported=False,
-        status=(),
+        status=_GATEWAY_STATUS.get(name, ()),
         edition=1,
         feature="ingress" if versions == _NETWORKING else "gateway",
     )

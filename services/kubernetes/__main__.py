@@ -26,6 +26,7 @@ from services.kubernetes.eligibility import LeaderEligibility
 from services.kubernetes.exports.flow_events import FlowEvents
 from services.kubernetes.exports.subsystem import Exports
 from services.kubernetes.gateway_secrets import SecretImports
+from services.kubernetes.gateways.subsystem import Gateways
 from services.kubernetes.ignored import IgnoredObjects
 from services.kubernetes.imports.subsystem import Imports
 from services.kubernetes.node import read_node
@@ -57,6 +58,9 @@ async def run(config: Config) -> None:
             own_policy = OwnPolicy(config)
             if config.helm_release:
                 elected["own policy"] = own_policy.run
+            gateways = Gateways(config.gateways, imports, resources.mirror.barrier)
+            if config.gateways.is_enabled:
+                elected["gateways"] = gateways.run
             passwords = BgpPasswords(resources.bus, client, config.bgp_secrets_namespace)
             loops = {
                 **watches.loops(),
@@ -75,7 +79,12 @@ async def run(config: Config) -> None:
                 metrics=metrics,
                 ailment=watches.degraded_reason,
                 warnings=lambda: (
-                    ignored.warnings + secrets.warnings + imports.warnings + restarter.warnings + own_policy.warnings
+                    ignored.warnings
+                    + secrets.warnings
+                    + imports.warnings
+                    + restarter.warnings
+                    + own_policy.warnings
+                    + gateways.warnings
                 ),
             )
             await owner.run()
@@ -97,7 +106,7 @@ def _build_subsystems(
     passes = imports.wait_for_sync, partial(wait_for_labels, keys, nodes), partial(secrets.wait_for_sync, keys)
     following: dict[str, Loop] = {"rows": workloads.sync_rows, **members.loops()}
     elected: dict[str, LeaderTask] = {
-        "definitions": keep_registered,
+        "definitions": partial(keep_registered, has_gateway_api=config.gateways.gateway_api),
         "imports": imports.run,
         "workloads": imports.after_policy_import(workloads.publish),
         "nodes": members.reconcile,

@@ -53,6 +53,8 @@ class GatewaysConfig(Struct, frozen=True, kw_only=True):
     """Further fields of the pods' container as a JSON object, such as ``resources``."""
     create_class: bool = True
     """Create the GatewayClass ``cilium`` if it is missing."""
+    default_ingress_class: bool = False
+    """Mark the IngressClass ``cilium`` as the cluster's default."""
 
     def __post_init__(self) -> None:
         if (self.namespace or self.is_enabled) and not is_label(self.namespace):

@@ -21,7 +21,7 @@ class Watches:
     """The reflectors of all watched kinds. Subsystems register theirs when they are built."""
 
     def __init__(self, client: Client, metrics: Metrics) -> None:
-        self._client = client
+        self.client = client
         self._metrics = metrics
         self._reflectors: dict[str, Reflector[Any]] = {}
         metrics.counters("cilia_api_requests_total", "requests sent to the API server", lambda: [({}, client.requests)])
@@ -30,9 +30,14 @@ class Watches:
         self, resource: Resource, read: Callable[[Raw], T | None], *, metadata_only: bool = False
     ) -> Reflector[T]:
         """Create the reflector of a kind. Each kind may be registered only once."""
-        assert resource.plural not in self._reflectors, f"{resource.plural} are already being watched"
-        found = self._reflectors[resource.plural] = Reflector(self._client, resource, read, metadata_only=metadata_only)
-        metrics, kind = self._metrics, resource.kind
+        return self.add(Reflector(self.client, resource, read, metadata_only=metadata_only))
+
+    def add(self, found: Reflector[T], *, name: str = "") -> Reflector[T]:
+        """Register a reflector. A second reflector of a kind needs a name for its metrics."""
+        plural = name or found.resource.plural
+        assert plural not in self._reflectors, f"{plural} are already being watched"
+        self._reflectors[plural] = found
+        metrics, kind = self._metrics, name or found.resource.kind
         metrics.gauge(
             "watch_age_seconds",
             "time since the API server last confirmed that the watch is up to date",

@@ -35,6 +35,7 @@ class WorkQueue:
         self._waiting = SplitDict[str, None]()
         self._taken: set[str] = set()
         self._retries: dict[str, tuple[Backoff, asyncio.TimerHandle]] = {}
+        self._scheduled: dict[str, asyncio.TimerHandle] = {}
         self._quiet_until = 0.0
 
     def add(self, key: str) -> None:
@@ -44,6 +45,16 @@ class WorkQueue:
             if key not in self._taken:
                 self._queue.put_nowait(key)
 
+    def add_at(self, when: float, key: str) -> None:
+        """Queue a key at a time of the event loop's clock, instead of any time given before."""
+        if key in self._scheduled:
+            self._scheduled[key].cancel()
+        self._scheduled[key] = self._loop.call_at(when, self._add_scheduled, key)
+
+    def _add_scheduled(self, key: str) -> None:
+        del self._scheduled[key]
+        self.add(key)
+
     async def run(self, workers: int) -> None:
         """Work until cancelled."""
         try:
@@ -52,6 +63,8 @@ class WorkQueue:
                     group.create_task(self._work())
         finally:
             for _, timer in self._retries.values():
+                timer.cancel()
+            for timer in self._scheduled.values():
                 timer.cancel()
 
     async def _work(self) -> None:

@@ -226,6 +226,71 @@ envoy:
   # Resource requests and limits of the Envoy pod. Raise them if you use HTTP or TLS rules.
   resources: {requests: {cpu: 10m, memory: 8Mi}}
 
+# Gateway API (docs/guides/gateway-kubernetes.md).
+gatewayAPI:
+  # Serve Gateways and their routes. This permits Cilia to read all Secrets and ConfigMaps, and to
+  # write Services. Install Gateway API's CRDs before or afterwards.
+  enabled: false
+  gatewayClass:
+    # With `auto` or `true`, Cilia creates the GatewayClass `cilium` whenever it is missing.
+    create: auto
+  # `externalTrafficPolicy` of the Services of Gateways and Ingresses. `Local` keeps the client's
+  # address.
+  externalTrafficPolicy: Local
+  # Number of proxies in front of a Gateway whose `X-Forwarded-For` entries are trusted.
+  xffNumTrustedHops: 0
+  # Require the PROXY protocol on all connections to Gateways.
+  enableProxyProtocol: false
+
+# Ingress (docs/guides/gateway-kubernetes.md).
+ingressController:
+  # Serve the Ingresses of the class `cilium`. This permits Cilia to read all Secrets, and to write
+  # Services.
+  enabled: false
+  # Make `cilium` the default IngressClass.
+  default: false
+  # With `dedicated`, each Ingress has its own pods and Service. With `shared`, they share them.
+  loadbalancerMode: dedicated
+  # Redirect HTTP to HTTPS for hosts that have a certificate.
+  enforceHttps: true
+  # Number of proxies in front of an Ingress whose `X-Forwarded-For` entries are trusted.
+  xffNumTrustedHops: 0
+  # Require the PROXY protocol on all connections to Ingresses.
+  enableProxyProtocol: false
+  # Secret with the certificate for `tls` entries that name none.
+  defaultSecretName: ""
+  # Namespace of `defaultSecretName`. If empty, it is Cilia's namespace.
+  defaultSecretNamespace: ""
+  # The Service of the shared Ingresses.
+  service:
+    # Name of the shared Service.
+    name: cilium-ingress
+    # Namespace of the shared Service. If empty, it is Cilia's namespace.
+    namespace: ""
+    # Type of the shared Service: `LoadBalancer`, `NodePort` or `ClusterIP`.
+    type: LoadBalancer
+    # Labels of the shared Service.
+    labels: {}
+    # Annotations of the shared Service, such as `lbipam.cilium.io/ips`.
+    annotations: {}
+
+# The pods that serve Gateways and Ingresses.
+gateways:
+  # Namespace of these pods. The chart creates and deletes it. Anyone who can create pods in it can
+  # get the keys of all gateways.
+  namespace: cilia-gateways
+  # Number of pods with which a gateway starts. You can scale its Deployment afterwards.
+  replicas: 2
+  # Resource requests and limits of a gateway's pod. Envoy sheds load before it reaches the memory limit.
+  resources: {requests: {cpu: 50m, memory: 128Mi}, limits: {memory: 1Gi}}
+  # Labels that a node must have to run gateways, in addition to `agent.nodeSelector`.
+  nodeSelector: {}
+  # Tolerations of the gateways' pods.
+  tolerations: []
+  # Names of the Secrets in `gateways.namespace` with credentials for the image registry. If empty,
+  # the names in `images.pullSecrets` apply.
+  imagePullSecrets: []
+
 # Export of flows as JSON lines to a file on each node (docs/guides/export.md). The keys match Cilium's
 # `hubble.export.static`.
 hubbleExport:

@@ -5,6 +5,8 @@ from collections import defaultdict
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from cilia.contracts.kinds import Kind
+
 Json = dict[str, Any]
 
 
@@ -40,7 +42,7 @@ def key_of(body: Json) -> str:
 
 def plural_of(kind: str) -> str:
     """Return a kind's plural name, as used in URL paths."""
-    return kind.lower().removesuffix("y") + ("ies" if kind.endswith("y") else "s")
+    return Kind(kind, "", "").plural
 
 
 class Storage:

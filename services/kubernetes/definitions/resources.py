@@ -1,10 +1,11 @@
 """The custom resource definitions, with Cilium's names and versions."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
 from cilia.contracts.kinds import KINDS, Kind
+from cilia.gateway.parsing.classes import CONFIG_SCHEMA
 from cilia.policy.language.formats import load_format
 from cilia.policy.language.schemas.blocks import TEXT, Schema, choice, column, items, open_mapping, with_cel_rules
 
@@ -90,9 +91,11 @@ class Definition:
         }
 
 
-def _define(kind: Kind) -> Definition:
+def _define(kind: Kind, fields: Mapping[str, Schema] | None = None) -> Definition:
     found = load_format(kind)
-    schema = open_mapping({**_COMMON_FIELDS, **found.fields, "status": _STATUS}, () if found.rules else ("spec",))
+    schema = open_mapping(
+        {**_COMMON_FIELDS, **(fields or found.fields), "status": _STATUS}, () if found.rules else ("spec",)
+    )
     conditions = (column(name, _condition_path(name)) for name in kind.status)
     return Definition(
         kind.name,
@@ -144,3 +147,5 @@ EXPORTED_DEFINITIONS: Final = (
     ),
 )
 DEFINITIONS: Final = (*(_define(each) for each in KINDS.values() if load_format(each).fields), *EXPORTED_DEFINITIONS)
+CLASS_CONFIG: Final = _define(KINDS["CiliumGatewayClassConfig"], CONFIG_SCHEMA)
+"""It is registered only while Gateway API is enabled."""

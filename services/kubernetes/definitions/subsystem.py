@@ -14,7 +14,7 @@ from services.kubernetes.api import resources
 from services.kubernetes.api.client import Request
 from services.kubernetes.api.errors import NotFound
 from services.kubernetes.api.writer import Writer
-from services.kubernetes.definitions.resources import DEFINITIONS, EDITION, Definition
+from services.kubernetes.definitions.resources import CLASS_CONFIG, DEFINITIONS, EDITION, Definition
 from services.kubernetes.definitions.upgrade import Manifest, is_current, upgrade
 from services.kubernetes.term import Term
 
@@ -42,12 +42,12 @@ async def register(api: Writer, definition: Definition) -> None:
     log.info("registered a CRD", extra={"definition": definition.name, "edition": EDITION})
 
 
-async def keep_registered(term: Term) -> None:
+async def keep_registered(term: Term, *, has_gateway_api: bool = False) -> None:
     """Keep all CRDs registered until cancelled. A rejected CRD does not block the others."""
     backoff = Backoff(0.5, 30.0)
     while True:
         is_done = True
-        for definition in DEFINITIONS:
+        for definition in (*DEFINITIONS, CLASS_CONFIG) if has_gateway_api else DEFINITIONS:
             try:
                 await register(term.api, definition)
             except Unavailable as error:

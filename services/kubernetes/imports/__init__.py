@@ -6,6 +6,7 @@ An object's *owner* is the component that stores it: policy or loadbalancer.
 objects       converts an object into the document that its owner stores; no I/O
 services      converts a Service, leaving out unsupported parts; no I/O
 slices        converts an EndpointSlice; no I/O
+gateways      watches and converts the objects of Gateway API and Ingresses
 sources       desired state: all watched Kubernetes objects, indexed by their keys in Cilia
 inventory     actual state: the imported objects in etcd
 owners        sends requests to the policy and loadbalancer components

@@ -1,8 +1,8 @@
 """Syncs Kubernetes objects to the policy or loadbalancer component.
 
 Differences are sent in batches. A rejected object does not block the others. A rejected policy is
-replaced by a stricter version, and other objects keep their stored version. An object is retried
-unless it is invalid itself.
+replaced by a stricter version, an invalid route is removed, and other objects keep their stored
+version. An object is retried unless it is invalid itself.
 """
 
 import asyncio
@@ -23,6 +23,7 @@ from cilia.errors import NoResponders, Refused, Unavailable
 from cilia.policy.language.left_out import LEFT_OUT, read_annotation
 from cilia.policy.reduction.second_names import rename, second_key
 from services.kubernetes.imports.batch_queue import BatchQueue
+from services.kubernetes.imports.gateways import GATEWAY_KINDS, KEPT_IF_INVALID
 from services.kubernetes.imports.inventory import Inventory
 from services.kubernetes.imports.objects import Rank
 from services.kubernetes.imports.owners import POLICY, Client, LeaderTermEnded
@@ -276,6 +277,9 @@ class Importer:
             if second and not self._sources.get(second) and await self._inventory.is_key_taken(key):
                 key, source = second, rename(source, second)
             document, may_improve = await store_reduced(self._client, self._inventory, key, source)
+        is_of_gateway = kind_of(key) in GATEWAY_KINDS
+        if is_of_gateway and is_final and kind_of(key) not in KEPT_IF_INVALID and key in self._inventory.stored:
+            may_improve = bool(await self._request([ObjectChange(Rank.REMOVAL, key)]))
         self._suspects.discard(step.key)
         if document and document == step.document:
             return
@@ -285,7 +289,8 @@ class Importer:
         stored_as = key if document else ""
         known = previous and (previous.problem.code, previous.problem.field, previous.left_out, previous.stored_as)
         if known != (problem.code, problem.field, left_out, stored_as):
-            log.warning("failed to import %s: %s", step.key, problem.message)
+            level = logging.INFO if is_of_gateway else logging.WARNING  # it may be another controller's
+            log.log(level, "failed to import %s: %s", step.key, problem.message)
             self.refusals[step.key] = Refusal(step.document, problem, is_final, left_out, stored_as)
             self._counters.refusals += 1
             self._refused(step.key)

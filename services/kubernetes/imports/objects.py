@@ -99,6 +99,8 @@ class ImportedObject(Struct, frozen=True, gc=False):
     """Warnings about parts of the object that ``document`` leaves out."""
     is_foreign: bool = False
     """Another controller assigns the Service's LoadBalancer addresses."""
+    status_json: bytes = b"{}"
+    """The whole status of a Gateway API object or an Ingress."""
 
 
 class _GenericObject(Part, frozen=True):

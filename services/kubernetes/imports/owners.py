@@ -46,7 +46,7 @@ class StoringComponent:
     @cached_property
     def kinds(self) -> Collection[str]:
         """The kinds that it imports."""
-        return [name for name, kind in kinds_of(self.role).items() if kind.is_imported]
+        return [name for name, kind in kinds_of(self.role).items() if kind.is_imported or kind.feature]
 
     def why_invalid(self, text: str) -> str:
         """Return why an object is invalid, with field and value, or an empty string if it

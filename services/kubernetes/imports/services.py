@@ -16,6 +16,7 @@ from cilia.balancing import annotations as names
 from cilia.balancing.addresses import FAMILIES, family_of
 from cilia.balancing.services import CILIA_LB_CLASSES
 from cilia.contracts.announcements import DEFAULT_CLASS
+from cilia.contracts.gateways import GATEWAY_ANNOTATION
 from cilia.contracts.services import Algorithm, Forwarding, ServiceType
 from cilia.policy.language.objects import write_json
 from cilia.policy.language.warnings import describe_unused_annotations
@@ -32,6 +33,11 @@ SATISFIED: Final = "cilium.io/IPAMRequestSatisfied"
 WITHHELD_CLASS: Final = "cilia.io/withheld"
 """The ``loadBalancerClass`` of a :func:`reduce_service` Service, so that it gets no address."""
 LB_PROTOCOLS: Final = ("TCP", "UDP")
+SOURCE: Final = "cilia.io/gateway-source"
+"""Annotation of a gateway's objects, with the key of its Gateway or Ingress."""
+APPLIED: Final = "cilia.io/last-applied"
+"""Annotation of a gateway's objects, with the manifest that Cilia has last merged into them."""
+OF_GATEWAYS: Final = (GATEWAY_ANNOTATION, SOURCE, APPLIED)
 
 
 class _Port(Part, frozen=True, omit_defaults=True):
@@ -40,6 +46,7 @@ class _Port(Part, frozen=True, omit_defaults=True):
     protocol: str = "TCP"
     target_port: int | str = 0
     node_port: int = 0
+    app_protocol: str | None = None
 
 
 class _Spec(Part, frozen=True, omit_defaults=True):
@@ -79,11 +86,14 @@ class _Service(Part, frozen=True):
 _SERVICE_DECODER: Final = msgspec.json.Decoder(_Service)
 
 
-def read_service(text: Raw | bytes | str, defaults: Mapping[str, str] | None = None) -> ImportedObject:
+def read_service(
+    text: Raw | bytes | str, defaults: Mapping[str, str] | None = None, *, has_gateways: bool = False
+) -> ImportedObject:
     """Read a Service.
 
     Args:
         defaults: Annotations that it gets if it is reachable from outside and lacks them.
+        has_gateways: Keep ``appProtocol``, which only gateways use.
     """
     found = _SERVICE_DECODER.decode(text)
     about, spec = found.metadata, found.spec
@@ -91,7 +101,8 @@ def read_service(text: Raw | bytes | str, defaults: Mapping[str, str] | None = N
     if spec.type == "ExternalName" or OTHER_PROXY in about.labels or (HEADLESS in about.labels and not is_headless):
         return ImportedObject(about.without_labels, "", found.status)
     omissions = tuple(_describe_unsupported(found))
-    spec = replace(spec, ports=tuple(each for each in spec.ports if each.protocol in LB_PROTOCOLS))
+    ports = spec.ports if has_gateways else (replace(each, app_protocol=None) for each in spec.ports)
+    spec = replace(spec, ports=tuple(each for each in ports if each.protocol in LB_PROTOCOLS))
     if not spec.ports and not is_headless:
         return ImportedObject(about.without_labels, "", found.status, omissions=omissions)
     spec = _with_external_ips(spec, () if is_headless else tuple(filter(spec.has_family, spec.external_ips)))
@@ -161,6 +172,6 @@ def _describe_unsupported(found: _Service) -> Iterator[str]:
     for port in found.spec.ports:
         if port.protocol not in LB_PROTOCOLS and found.spec.cluster_ip != "None":
             yield f"port {port.port}/{port.protocol} is not load-balanced, because only TCP and UDP are supported"
-    given = found.metadata.annotations
+    given = {key: value for key, value in found.metadata.annotations.items() if key not in OF_GATEWAYS}
     uses_pools = found.spec.type == ServiceType.LOAD_BALANCER and not _third_party_class(found)
     yield from describe_unused_annotations(given, names.used_annotations(given, uses_pools=uses_pools))

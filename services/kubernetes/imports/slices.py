@@ -17,7 +17,7 @@ from cilia.policy.language.warnings import describe_unused_annotations
 from services.kubernetes.api.objects import Part
 from services.kubernetes.api.resources import ENDPOINT_SLICES
 from services.kubernetes.imports.objects import FullMetadata, ImportedObject, Rank, write_document
-from services.kubernetes.imports.services import HEADLESS, LB_PROTOCOLS, OTHER_PROXY
+from services.kubernetes.imports.services import HEADLESS, LB_PROTOCOLS, OF_GATEWAYS, OTHER_PROXY
 
 MANAGED_BY: Final = "endpointslice.kubernetes.io/managed-by"
 BY_SELECTOR: Final = "endpointslice-controller.k8s.io"
@@ -64,14 +64,18 @@ class _Slice(Part, frozen=True):
 _SLICE_DECODER: Final = msgspec.json.Decoder(_Slice)
 
 
-def read_slice(text: Raw | bytes | str) -> ImportedObject:
-    """Read an EndpointSlice. Like kube-proxy, ignore FQDN slices and slices without a Service."""
+def read_slice(text: Raw | bytes | str, *, has_gateways: bool = False) -> ImportedObject:
+    """Read an EndpointSlice. Like kube-proxy, ignore FQDN slices and slices without a Service.
+
+    Args:
+        has_gateways: Keep the slices of headless Services, which can be the backends of routes.
+    """
     found = _SLICE_DECODER.decode(text)
     about = found.metadata
     service = about.labels.get(SERVICE_NAME, "")
     if not is_label(service) or OTHER_PROXY in about.labels or found.address_type not in FAMILIES:
         return ImportedObject(about.without_labels, "")
-    if HEADLESS in about.labels and about.labels.get(MANAGED_BY) == BY_SELECTOR:
+    if HEADLESS in about.labels and about.labels.get(MANAGED_BY) == BY_SELECTOR and not has_gateways:
         return ImportedObject(about.without_labels, "")  # nothing is balanced, and toServices has the selector
     document = write_document(
         ENDPOINT_SLICES,
@@ -82,7 +86,7 @@ def read_slice(text: Raw | bytes | str) -> ImportedObject:
         endpoints=sorted(map(_trim_endpoint, found.endpoints or ()), key=lambda each: each.addresses),
         ports=[each for each in found.ports or () if each.port and each.protocol in LB_PROTOCOLS],
     )
-    unused = tuple(describe_unused_annotations(about.annotations, (WEIGHT,)))
+    unused = tuple(describe_unused_annotations(about.annotations, (WEIGHT, *OF_GATEWAYS)))
     return ImportedObject(about.without_labels, document, rank=Rank.SLICE, omissions=unused)
 
 

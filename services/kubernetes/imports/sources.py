@@ -15,6 +15,8 @@ from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.kinds import kind_of
 from cilia.contracts.service_objects import PoolSpec
 from services.kubernetes.api import resources
+from services.kubernetes.config import GatewaysConfig
+from services.kubernetes.imports.gateways import watch_gateway_kinds
 from services.kubernetes.imports.objects import ImportedObject, Rank, read_generic_object
 from services.kubernetes.imports.services import read_service
 from services.kubernetes.imports.slices import read_slice
@@ -36,13 +38,14 @@ class Sources:
         reflectors: The reflector of each kind.
     """
 
-    def __init__(self, watches: Watches, service_defaults: Mapping[str, str]) -> None:
+    def __init__(self, watches: Watches, service_defaults: Mapping[str, str], gateways: GatewaysConfig) -> None:
         readers: dict[resources.Resource, Callable[[Raw], ImportedObject | None]] = {
             **{each: partial(read_generic_object, each) for each in resources.IMPORTED.values()},
-            resources.SERVICES: partial(read_service, defaults=service_defaults),
-            resources.ENDPOINT_SLICES: read_slice,
+            resources.SERVICES: partial(read_service, defaults=service_defaults, has_gateways=gateways.is_enabled),
+            resources.ENDPOINT_SLICES: partial(read_slice, has_gateways=gateways.is_enabled),
         }
         self.reflectors = {each.kind: watches.watch(each, read) for each, read in readers.items()}
+        self.reflectors |= watch_gateway_kinds(watches, gateways)
         self.turn = asyncio.Lock()
         """Held while the keys of a kind are reported, and while an importer collects a round."""
         self._listed: set[str] = set()
@@ -61,12 +64,12 @@ class Sources:
         """Return True if it is safe to import or delete an object.
 
         Its kind must be completely listed, and so must the pools if it needs a LoadBalancer
-        address.
+        address. The objects of a disabled kind are deleted.
         """
         found, kinds = self.get(key), [kind_of(key)]
         if found and found.rank in (Rank.HOLDER, Rank.BALANCER):
             kinds.append(PoolSpec.kind)
-        return self._listed.issuperset(kinds)
+        return self._listed.issuperset(kinds) or kinds[0] not in self.reflectors
 
     async def is_unwanted(self, key: str) -> bool:
         """Return True if Cilia does not handle an object, or the API server confirms its deletion.
@@ -74,8 +77,8 @@ class Sources:
         Raises:
             Unavailable: The API server gave no response about the object.
         """
-        found = self.get(key)
-        return not found.document if found else await self.reflectors[kind_of(key)].is_gone(_name_of(key))
+        found, reflector = self.get(key), self.reflectors.get(kind_of(key))
+        return not found.document if found else not reflector or await reflector.is_gone(_name_of(key))
 
     async def watch_changes(self, changed: Callable[[str], None], stored: Collection[str]) -> None:
         """Call ``changed`` with each key that needs to be reconciled, until cancelled.

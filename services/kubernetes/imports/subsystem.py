@@ -6,7 +6,7 @@ from collections import ChainMap
 from collections.abc import Callable
 from typing import Final
 
-from cilia.concurrency.notify import finishes_within
+from cilia.concurrency.notify import Signal, finishes_within
 from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.announcements import CONDITIONS
 from cilia.contracts.keys import Keys
@@ -18,6 +18,7 @@ from cilia.errors import Unavailable
 from cilia.process.lifecycle import Loop, LoopFailed, supervise
 from services.kubernetes.config import Config
 from services.kubernetes.imports.enforcement import EnforcementStates
+from services.kubernetes.imports.gateways import GATEWAY_KINDS
 from services.kubernetes.imports.importer import ImportCounters, Importer, Refusal
 from services.kubernetes.imports.inventory import Inventory
 from services.kubernetes.imports.owners import LOADBALANCER, POLICY, STORES, Client
@@ -44,7 +45,10 @@ class Imports:
     """
 
     def __init__(self, config: Config, watches: Watches, metrics: Metrics) -> None:
-        self._sources = Sources(watches, default_annotations(config.service_forwarding, config.service_algorithm))
+        defaults = default_annotations(config.service_forwarding, config.service_algorithm)
+        self.sources = Sources(watches, defaults, config.gateways)
+        self.gateway_object_changed = Signal[[str]]()
+        """Emits the key of a Gateway API object or Ingress that was changed, stored or refused."""
         self._keys, self._counters = Keys(config.cluster), ImportCounters()
         self._parts: _ImportLoops | None = None
         self._caught_up = asyncio.Event()
@@ -67,13 +71,30 @@ class Imports:
         more = [f"{len(found) - MAX_WARNINGS:,} more policies are not enforced"] if len(found) > MAX_WARNINGS else []
         return *found[:MAX_WARNINGS], *more
 
+    def is_stored(self, key: str) -> bool:
+        """Return True if the current version of an object is imported."""
+        return self._parts is not None and self._parts.is_current(key)
+
+    def refusal_of(self, key: str) -> str:
+        """Return why the current version of an object is refused, or an empty string."""
+        found, refusal = self.sources.get(key), self._parts.refusals.get(key) if self._parts else None
+        if found and refusal and refusal.document == found.document and not self.is_stored(key):
+            return refusal.problem.message
+        return ""
+
     async def run(self, term: Term) -> None:
         """Import objects and write their status until cancelled.
 
         Raises:
             Unavailable: The term is over, or etcd must be read again.
         """
-        parts = self._parts = _ImportLoops(term, keys=self._keys, sources=self._sources, counters=self._counters)
+        parts = self._parts = _ImportLoops(
+            term,
+            keys=self._keys,
+            sources=self.sources,
+            counters=self._counters,
+            gateway_changed=self.gateway_object_changed.emit,
+        )
         try:
             await supervise({**parts.loops(), "start": lambda: self._signal_caught_up(parts)}, stop=asyncio.Event())
         except LoopFailed as failed:
@@ -100,7 +121,7 @@ class Imports:
 
     async def wait_for_sync(self, term: Term) -> None:
         """Wait until each object that differs between the API server and etcd has been handled."""
-        for each in self._sources.reflectors.values():
+        for each in self.sources.reflectors.values():
             await each.complete.wait()
         while not (self._parts and await self._parts.wait_all_handled(term, lambda: self._parts)):  # noqa: ASYNC110
             await asyncio.sleep(POLL_SECONDS)
@@ -114,8 +135,16 @@ class Imports:
 class _ImportLoops:
     """The import loops of one leadership term, and the callbacks that connect them."""
 
-    def __init__(self, term: Term, *, keys: Keys, sources: Sources, counters: ImportCounters) -> None:
-        self._sources = sources
+    def __init__(
+        self,
+        term: Term,
+        *,
+        keys: Keys,
+        sources: Sources,
+        counters: ImportCounters,
+        gateway_changed: Callable[[str], None],
+    ) -> None:
+        self._sources, self._gateway_changed = sources, gateway_changed
         inventory = self._inventory = Inventory(term.etcd, keys, self._on_stored)
         self._survey = EnforcementStates(term.bus, inventory, self._queue_status)
         self._importers = {
@@ -171,7 +200,7 @@ class _ImportLoops:
         listed = [key for kind in self._sources.reflectors for key in await self._sources.wait_listed(kind)]
         for key in (*listed, *stored):
             was_stored, was_listed = stored.get(key), self._sources.get(key)
-            while key not in self.refusals and not self._is_current(key):
+            while key not in self.refusals and not self.is_current(key):
                 if stored.get(key) != was_stored and self._sources.get(key) != was_listed:
                     break  # an object that changes all the time may never be equal
                 await asyncio.sleep(POLL_SECONDS)
@@ -180,7 +209,8 @@ class _ImportLoops:
             await time_slice.maybe_yield()
         return True
 
-    def _is_current(self, key: str) -> bool:
+    def is_current(self, key: str) -> bool:
+        """Return True if etcd has the same version of an object as the API server."""
         found = self._sources.get(key)
         if not found and self._sources.get(self._inventory.original_key_of(key)):
             return True
@@ -203,4 +233,4 @@ class _ImportLoops:
             self._importers[LOADBALANCER.role].retry_now()
 
     def _queue_status(self, key: str) -> None:
-        self._status.queue.add(key)
+        (self._gateway_changed if kind_of(key) in GATEWAY_KINDS else self._status.queue.add)(key)

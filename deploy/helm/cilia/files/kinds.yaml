@@ -26,6 +26,46 @@ rules:
   - {"apiGroups": ["cilium.io"], "resources": ["ciliumpodippools/status"], "verbs": ["patch"]}
   - {"apiGroups": ["cilium.io"], "resources": ["ciliumlocalredirectpolicies"], "verbs": ["get", "list", "watch"]}
   - {"apiGroups": ["cilium.io"], "resources": ["ciliumlocalredirectpolicies/status"], "verbs": ["patch"]}
+gateway:
+  - {"apiGroups": ["gateway.networking.k8s.io"], "resources": ["gatewayclasses"], "verbs": ["get", "list", "watch"]}
+  - {"apiGroups": ["gateway.networking.k8s.io"], "resources": ["gatewayclasses/status"], "verbs": ["patch"]}
+  - {"apiGroups": ["cilium.io"], "resources": ["ciliumgatewayclassconfigs"], "verbs": ["get", "list", "watch"]}
+  - {"apiGroups": ["cilium.io"], "resources": ["ciliumgatewayclassconfigs/status"], "verbs": ["patch"]}
+  - {"apiGroups": ["gateway.networking.k8s.io"], "resources": ["gateways"], "verbs": ["get", "list", "watch"]}
+  - {"apiGroups": ["gateway.networking.k8s.io"], "resources": ["gateways/status"], "verbs": ["patch"]}
+  - {"apiGroups": ["gateway.networking.k8s.io"], "resources": ["listenersets"], "verbs": ["get", "list", "watch"]}
+  - {"apiGroups": ["gateway.networking.k8s.io"], "resources": ["listenersets/status"], "verbs": ["patch"]}
+  - {"apiGroups": ["gateway.networking.k8s.io"], "resources": ["httproutes"], "verbs": ["get", "list", "watch"]}
+  - {"apiGroups": ["gateway.networking.k8s.io"], "resources": ["httproutes/status"], "verbs": ["patch"]}
+  - {"apiGroups": ["gateway.networking.k8s.io"], "resources": ["grpcroutes"], "verbs": ["get", "list", "watch"]}
+  - {"apiGroups": ["gateway.networking.k8s.io"], "resources": ["grpcroutes/status"], "verbs": ["patch"]}
+  - {"apiGroups": ["gateway.networking.k8s.io"], "resources": ["tlsroutes"], "verbs": ["get", "list", "watch"]}
+  - {"apiGroups": ["gateway.networking.k8s.io"], "resources": ["tlsroutes/status"], "verbs": ["patch"]}
+  - {"apiGroups": ["gateway.networking.k8s.io"], "resources": ["tcproutes"], "verbs": ["get", "list", "watch"]}
+  - {"apiGroups": ["gateway.networking.k8s.io"], "resources": ["tcproutes/status"], "verbs": ["patch"]}
+  - {"apiGroups": ["gateway.networking.k8s.io"], "resources": ["udproutes"], "verbs": ["get", "list", "watch"]}
+  - {"apiGroups": ["gateway.networking.k8s.io"], "resources": ["udproutes/status"], "verbs": ["patch"]}
+  - {"apiGroups": ["gateway.networking.k8s.io"], "resources": ["referencegrants"], "verbs": ["get", "list", "watch"]}
+  - {"apiGroups": ["gateway.networking.k8s.io"], "resources": ["backendtlspolicies"], "verbs": ["get", "list", "watch"]}
+  - {"apiGroups": ["gateway.networking.k8s.io"], "resources": ["backendtlspolicies/status"], "verbs": ["patch"]}
+  - {"apiGroups": [""], "resources": ["configmaps"], "verbs": ["get", "list", "watch"]}
+  - {"apiGroups": [""], "resources": ["namespaces"], "verbs": ["get", "list", "watch"]}
+ingress:
+  - {"apiGroups": ["networking.k8s.io"], "resources": ["ingressclasses"], "verbs": ["get", "list", "watch"]}
+  - {"apiGroups": ["networking.k8s.io"], "resources": ["ingresses"], "verbs": ["get", "list", "watch"]}
+  - {"apiGroups": ["networking.k8s.io"], "resources": ["ingresses/status"], "verbs": ["patch"]}
+gatewayDefinitions:
+  - "gatewayclasses.gateway.networking.k8s.io"
+  - "ciliumgatewayclassconfigs.cilium.io"
+  - "gateways.gateway.networking.k8s.io"
+  - "listenersets.gateway.networking.k8s.io"
+  - "httproutes.gateway.networking.k8s.io"
+  - "grpcroutes.gateway.networking.k8s.io"
+  - "tlsroutes.gateway.networking.k8s.io"
+  - "tcproutes.gateway.networking.k8s.io"
+  - "udproutes.gateway.networking.k8s.io"
+  - "referencegrants.gateway.networking.k8s.io"
+  - "backendtlspolicies.gateway.networking.k8s.io"
 definitions:
   - "ciliumnetworkpolicies.cilium.io"
   - "ciliumclusterwidenetworkpolicies.cilium.io"

@@ -38,6 +38,13 @@
   {{- end }}
 {{- end }}
 {{- with .Values.policySecrets }}{{ $_ := set $special.kubernetes "policy_secrets" . }}{{ end }}
+{{- if include "cilia.gatewayNamespace" . }}
+  {{- range $component, $settings := include "cilia.gatewaySettings" . | fromYaml }}
+    {{- range $name, $value := $settings }}
+      {{- if not (kindIs "invalid" $value) }}{{ $_ := set (get $special $component) $name $value }}{{ end }}
+    {{- end }}
+  {{- end }}
+{{- end }}
 {{- with .Values.policyCIDRMatchMode }}{{ $_ := set $special "identity" (dict "policy_cidr_match_mode" .) }}{{ end }}
 {{- if eq (toString (.Values.envoy).httpNormalizePath) "false" }}
 {{- $_ := set $special "policy" (dict "http_normalize_path" false) }}
