@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from difflib import get_close_matches
 from typing import Final
 
+from cilia.contracts.gateways import GATEWAY_ANNOTATION
 from cilia.contracts.names import suggest
 from cilia.policy.language.documents import Field, Mapping
 
@@ -45,7 +46,7 @@ OLD_IPAM_NAMES: Final = {
 }
 """Older spellings that Cilium still honours. The current spelling wins if a service has both."""
 SERVICE_KEYS: Final = (
-    *(ALGORITHM, FORWARDING, RANGES_POLICY, MAGLEV_SIZE, NO_BACKEND, CHECK),
+    *(ALGORITHM, FORWARDING, RANGES_POLICY, MAGLEV_SIZE, NO_BACKEND, CHECK, GATEWAY_ANNOTATION),
     *(*CHECK_KEYS, *IPAM_KEYS, *OLD_IPAM_NAMES.values(), *MESH_KEYS),
 )
 _DOMAINS: Final = ("service.cilium.io", "lbipam.cilium.io", "service.cilia.io", "cilia.io")

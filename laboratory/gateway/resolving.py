@@ -1,0 +1,31 @@
+"""Runs the gateway resolver on manifests, without a cluster."""
+
+from cilia.balancing.parse import parse_objects
+from cilia.gateway.facts import read_ports
+from cilia.gateway.inputs import GatewaySettings, SecretFacts, ServiceFacts
+from cilia.gateway.matching.decision import Part
+from cilia.gateway.objects import GatewayObject
+from cilia.gateway.resolver import Resolver
+
+
+def feed(resolver: Resolver, text: str, *, is_imported: bool = True) -> None:
+    """Give a resolver the objects and Services of a text. Only imported objects have an age."""
+    for found in parse_objects(text, is_imported=is_imported):
+        spec: object = found.spec
+        if isinstance(spec, GatewayObject):
+            resolver.put(spec)
+        elif found.spec.kind == "Service":
+            resolver.set_service(f"{found.spec.namespace}/{found.spec.name}", ServiceFacts(read_ports(found.document)))
+
+
+def resolve(text: str) -> Resolver:
+    """Resolve a text in which every secret is usable. With a GatewayClass, it counts as imported."""
+    resolver = Resolver(GatewaySettings(), find_secret=lambda _: SecretFacts())
+    feed(resolver, text, is_imported="GatewayClass" in text)
+    resolver.flush()
+    return resolver
+
+
+def parts_of(resolver: Resolver, gateway: str) -> dict[str, Part]:
+    """Return a gateway's parts by name."""
+    return {key.name: part.value for key, part in resolver.parts.items() if key.gateway == gateway}
