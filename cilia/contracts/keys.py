@@ -63,7 +63,8 @@ key                                            value                      lease 
 ``cilia/flows/v1/<cluster>/summary``           :class:`RecordSummary`     none       recorder
 =============================================  =========================  =========  ==============
 
-The identity component also writes the keys of :mod:`cilia.contracts.node_addresses`.
+The identity component also writes the keys of :mod:`cilia.contracts.node_addresses`. The
+loadbalancer and policy components write those of :mod:`cilia.contracts.gateway_secrets`.
 
 The mesh component writes the following keys (:mod:`cilia.contracts.mesh`). ``<export>`` is
 ``cilia/export/v1/<cluster>``, the only prefix that remote clusters may read.

@@ -357,6 +357,9 @@ class PolicyObject(Row, frozen=True):
     """The owner's file that contains the policy."""
     prefixes: tuple[str, ...] = ()
     """Prefixes in the policy that need an identity, such as ``10.0.0.0/8``."""
+    generation: int = 0
+    """Number of the object's version. Only the kinds of gateways have it, and a creation time."""
+    created_seconds: int = 0
 
 
 def policy_object_key(kind: str, namespace: str, name: str) -> str:

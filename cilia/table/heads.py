@@ -34,6 +34,10 @@ class Heads:
             self.start = self._heads.pop(next(iter(self._heads)))
         return before
 
+    def of(self, shard: str) -> int:
+        """Return the sequence from which on a shard is known to be unchanged."""
+        return self._heads.get(shard, self.start)
+
     def changed(self, shard: str, since: int) -> bool:
         """Return True if a shard may have changed after ``since``."""
         return since < self.start or self._heads.get(shard, 0) > since

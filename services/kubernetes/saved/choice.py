@@ -5,6 +5,7 @@ from enum import Enum, auto
 
 import msgspec
 
+from cilia.contracts.gateway_secrets import access_keys
 from cilia.contracts.keys import Keys
 from cilia.contracts.node_addresses import address_keys, held_keys
 from cilia.contracts.origins import is_imported
@@ -51,12 +52,14 @@ class SavedKeys:
             *(keys.nodes, keys.blocks, keys.former_grants, keys.node_labels),
             *(keys.identities, keys.identity_values, keys.identity_refs, address_keys(keys), held_keys(keys)),
             *(keys.remote_nodes, keys.remote_identities, keys.remote_encryption),
+            keys.loadbalancer + "gateway-reports/",  # so that no Gateway's status flaps
         )
         derived = (
             *(keys.endpoints, keys.stale, keys.identities_unused, keys.findings, keys.policy_cause),
             *(keys.standings, keys.remote_endpoints, keys.remote_backends, keys.mesh_replicas, keys.export.root),
             *(keys.histories, keys.leaders, keys.fences, keys.all_progress, keys.deleted_addresses),
             *(keys.loadbalancer + "head", keys.loadbalancer + "precedence", keys.loadbalancer + "announced"),
+            *(access_keys(keys), keys.loadbalancer + "gateway-settings"),
         )
         too_large = (keys.policy_revisions, keys.service_revisions, keys.flows)
         self.rules = {

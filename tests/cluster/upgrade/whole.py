@@ -55,11 +55,12 @@ OPTIONAL_PERMISSION: Final = re.compile(
     r"|\.policy\.secret-|\.secrets\.changed$|/policy-secrets/|/secrets-version$"
     r"|\.mesh-probe$|\.ipam\.cordon$| \$SRV\."
     r"|\.watch-[a-z]+$|\.docker-(state|subnets)$|\.ipam\.subnet\."
+    r"|\.gateway(s|workloads|status)\b|\.gateway-await$|/objects/|loadbalancer\b.*\.request\.\*\.status$"
 )
 """Permissions that format 2 lacked. They serve the setting ``flows``, BGP and L2 policies, service
 names, ``cilia fqdn list``, fresher pod names in flows, the labels of policy events, encryption,
-secrets, agents' summaries, the probes of an observer's ``cilia mesh check``, service discovery, or
-Kubernetes, whose issuer updates the permissions itself.
+secrets, agents' summaries, the probes of an observer's ``cilia mesh check``, service discovery,
+gateways, or Kubernetes, whose issuer updates the permissions itself.
 """
 ALARMS: Final = (
     "Traceback",
