@@ -23,6 +23,8 @@ from cilia.commands.kubernetes.servers import ISSUED_OBJECTS
 from cilia.commands.output import inform, warn
 from cilia.errors import Failure
 
+GATEWAY_FEATURES: Final = ("gatewayAPI", "ingressController")
+GATEWAY_NAMESPACE: Final = "--selector=app.kubernetes.io/name=cilia,app.kubernetes.io/component=gateways"
 MAX_ATTEMPTS: Final = 5
 FORCED_SECONDS: Final = 30.0
 """How long ``--force`` waits for pods to end. Those of an unreachable node never do."""
@@ -71,8 +73,20 @@ def uninstall(arguments: argparse.Namespace) -> None:
         inform("the Helm release was deleted, but Cilia's programs and data may remain on the skipped nodes")
 
 
+def _stop_gateways(programs: Programs, values: Values, arguments: argparse.Namespace) -> None:
+    """Delete the gateways' namespace, because its pods cannot end once the CNI plugin is gone."""
+    if values.get("cleanup") or not any((values.get(name) or {}).get("enabled") for name in GATEWAY_FEATURES):
+        return
+    inform("waiting for the gateways to stop")
+    try:
+        programs.kubectl("delete", "namespace", GATEWAY_NAMESPACE, f"--timeout={max(1, arguments.timeout):.0f}s")
+    except ProgramFailed as error:
+        warn(f"failed to delete the gateways' namespace; delete it before the next installation: {error}")
+
+
 def _clean_nodes(programs: Programs, values: Values, arguments: argparse.Namespace) -> bool:
     """Run the cleanup pods. Return False if ``--force`` has skipped a node."""
+    _stop_gateways(programs, values, arguments)
     put_release(programs, {**values, "cleanup": True})
     programs.kubectl("delete", DNS_DAEMONSET, "--ignore-not-found")  # an interrupted move has kept it
     inform("waiting for the nodes to be cleaned up")

@@ -133,6 +133,13 @@ def test_cilia_uninstall_removes_only_cilia_resources_and_taints(cilia: Cilia, k
     assert (kubernetes.is_clean, kubernetes.values, kubernetes.secrets) == (True, None, {})
 
 
+def test_uninstall_stops_gateways_before_it_cleans_the_nodes(cilia: Cilia, kubernetes: Kubernetes) -> None:
+    kubernetes.values = {"gatewayAPI": {"enabled": True}}
+    kubernetes.outputs["delete namespace"] = ""
+    assert cilia("uninstall", "--yes").code == 0
+    assert {"delete", "namespace"} <= set(kubernetes.changes[0])
+
+
 def test_cilia_uninstall_requires_confirmation(cilia: Cilia, kubernetes: Kubernetes) -> None:
     cilia("install")
     assert (cilia("uninstall").code, "cleanup" in (kubernetes.values or {"cleanup": 1})) == (2, False)
