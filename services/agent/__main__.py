@@ -54,6 +54,7 @@ from services.agent.pods.endpoint.absent_nodes import AbsentNodeSubsystem
 from services.agent.pods.endpoint.multihoming import MultihomingSubsystem
 from services.agent.pods.endpoint.rejoining import RejoiningSubsystem
 from services.agent.pods.endpoint.subsystem import EndpointSubsystem, PodStore
+from services.agent.pods.gateway_replicas.subsystem import GatewayReplicaSubsystem
 from services.agent.pods.workloads.redirects import Redirects
 from services.agent.pods.workloads.subsystem import WorkloadSubsystem
 from services.agent.security.dns.listing import FqdnSubsystem
@@ -130,6 +131,7 @@ async def open_subsystems(
     cni = add(CniSubsystem(config, kernel, node, endpoints, deletions, k8s))
     probes = add(ProbeSubsystem(kernel, endpoints, echo_port=config.health.port))
     gateways = add(GatewaySubsystem(config, bus, pods, lb, add(HttpFlowSubsystem(config, kernel, flows))))
+    add(GatewayReplicaSubsystem(config, pods, endpoints.lifecycle, lb, gateways))
     add(AbsentNodeSubsystem(node, ipcache, policy.reconciler, endpoints))
     add(RejoiningSubsystem(node, ipcache, endpoints))
     add(CheckSubsystem(config, node, lb.directory, events.log))

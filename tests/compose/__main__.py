@@ -17,7 +17,18 @@ from typing import Final
 
 from cilia import __version__
 from laboratory.wait import block_until
-from tests.compose import application, clients, credentials, http_rules, machines, names, speakers, subnets, tiers
+from tests.compose import (
+    application,
+    clients,
+    credentials,
+    gateways,
+    http_rules,
+    machines,
+    names,
+    speakers,
+    subnets,
+    tiers,
+)
 from tests.compose.cluster import ASK, COMPOSE, FAMILIES, ComposeCluster
 from tests.compose.engine import start_engine
 from tests.compose.packages import prepare_programs
@@ -296,6 +307,7 @@ STEPS: Final[tuple[Callable[[ComposeCluster], None], ...]] = (
     refuse_strangers,
     forget_container,
     *clients.STEPS,
+    gateways.serve_gateway,
     application.start_application,
     application.send_first_packets,
     application.refuse_options,

@@ -10,6 +10,7 @@ import pytest
 
 from cilia.localcluster.namespaces import create_namespace, delete_namespace, ip
 from cilia.localcluster.programs import find_program
+from laboratory.programs.envoy import envoy_path
 from laboratory.programs.systemd import boot
 from laboratory.wait import block_until
 from tools.dist import build_packages
@@ -67,6 +68,7 @@ def install(directory):
     script = f"umask 022; mount --bind {directory}/opt /opt\n{blocks('getting-started/systemd.md')[0][1]}"
     command = ("unshare", "--mount", "bash", "-ec", script)
     subprocess.run(command, cwd=directory, env=os.environ | {"PATH": PATH}, check=True)
+    shutil.copy(envoy_path(), directory / "opt/cilia/share")  # the machines' /root is empty
     return directory / "opt/cilia"
 
 

@@ -5,6 +5,7 @@ import time
 
 import pytest
 
+from laboratory.wait import block_until
 from tests.systemd.conftest import blocks
 
 pytestmark = pytest.mark.timeout(1200)
@@ -15,6 +16,17 @@ POLICY = """cilia apply --wait --timeout 10s -f - <<END
 {apiVersion: cilium.io/v2, kind: CiliumNetworkPolicy, metadata: {name: %s},
  spec: {endpointSelector: {}, ingress: [{fromEndpoints: [{}]}]}}
 END"""
+GATEWAY = """cilia apply --wait --timeout %s -f - <<END
+{apiVersion: cilium.io/v2, kind: CiliumLoadBalancerIPPool, metadata: {name: gateways},
+ spec: {blocks: [{cidr: 10.0.0.200/32}], announce: true}}
+---
+{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: web},
+ spec: {gatewayClassName: cilium, listeners: [{name: http, port: 80, protocol: HTTP}]}}
+END"""
+
+
+def list_gateway_units(site, node):
+    return re.findall(r"cilia-gateway@\S+", site.run(node, "systemctl list-units --full --state=running"))
 
 
 def create_pod(site, node, name):
@@ -94,6 +106,20 @@ def test_control_plane_can_switch_to_single_process_mode_and_back(site):
     assert site.run("admin", HEALTHY).count("3 of 3 replicas") == 6
 
 
+def test_only_replica_of_a_gateway_fails_no_request_while_agent_and_envoy_are_replaced(site):
+    install = "install /opt/cilia/share/envoy /usr/local/bin/new; mv /usr/local/bin/{new,envoy}"
+    request = "curl -sS -m 10 -w '%{http_code}\\n' 10.0.0.200"
+    assert "Envoy" in site.attempt("admin", GATEWAY % "5s").stderr
+    site.run("node2", install)
+    site.retry("admin", GATEWAY % "50s")
+    assert not list_gateway_units(site, "node1")
+    (old,) = list_gateway_units(site, "node2")
+    site.run("admin", f"until [ -e /run/done ]; do {request} || :; sleep 0.1; done >/run/codes 2>&1 &")
+    site.run("node2", f"systemctl restart cilia-agent; {install}")
+    block_until(lambda: old not in list_gateway_units(site, "node2"))
+    assert set(site.run("admin", f"touch /run/done; cat /run/codes; {request}").splitlines()) == {"404"}
+
+
 def test_documented_systemd_upgrade_backup_restore_and_removal_work(site):
     site.run("admin", POLICY % "saved")
     for step in blocks("operations/running.md"):
@@ -101,5 +127,6 @@ def test_documented_systemd_upgrade_backup_restore_and_removal_work(site):
         if "cilia backup" in step[1]:
             site.run("admin", f"{HEALTHY}\n{POLICY % 'unsaved'}")
     assert re.findall(r"\w*saved", site.run("admin", "cilia get policies -o name")) == ["saved"]
+    block_until(lambda: not list_gateway_units(site, "node2"))
     assert "cilia_host" not in site.run("node2", "ip link")
     assert "node2" not in site.run("admin", "cilia get nodes")

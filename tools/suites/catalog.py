@@ -180,7 +180,7 @@ SUITES: Final = _with_paths(
         "pytest -x tests/systemd",
         minutes=7,
         tests=("tests/systemd",),
-        packages=("systemd", "ssh"),
+        packages=("systemd", "ssh", "http"),
     ),
     Suite(
         "page", "the web page in Chromium", "pytest tests/page", 5, tests=("tests/page",), packages=("browser", "http")

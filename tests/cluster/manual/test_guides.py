@@ -149,6 +149,13 @@ def test_envoy_terminates_tls_with_the_stored_secret(shell, monkeypatch):
     assert shell.responses.endswith("edge/gateway-1\n")
 
 
+def test_gateway_guide_example_routes_an_external_request_to_the_catalog(shell, monkeypatch):
+    monkeypatch.setenv("PATH", str(envoy_path().parent), prepend=":")
+    shown = shell.run_on_demo(example("guides/gateway.md", "Example"))
+    assert re.fullmatch(r"shop/catalog-\d\n", shell.responses)
+    assert "ALLOWED" in shown
+
+
 def test_pod_in_documented_example_has_tunnel_mtu_and_is_masqueraded(shell):
     shell.run(example("guides/hosts.md", "Example"))
     assert "mtu 1450 " in shell.responses
