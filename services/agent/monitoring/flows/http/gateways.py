@@ -91,10 +91,13 @@ class GatewayFlows:
     async def _report(self, gateway: str, decoded: list[tuple[GatewayRequest, int]]) -> None:
         offset_ns, found = UnixClock.now().offset_ns, list[tuple[Event, Flow]]()
         events = [self._event_of(each, offset_ns) for each, _ in decoded]
-        for ((request, route, _), weight), event, packet in zip(
+        for ((request, route, backend), weight), event, packet in zip(
             decoded, events, await self._reader.name(events), strict=True
         ):
-            flow = request_flow(packet, request)
+            # An event has one IP family, but the client's and the backend's may differ.
+            flow = request_flow(
+                replace(packet, destination=backend[0] if backend else request.head.connection.server), request
+            )
             flow = replace(flow, direction=None, http=flow.http and replace(flow.http, gateway=gateway, route=route))
             if self._metrics:
                 ends = flow if self._metrics.has_context else None
@@ -113,7 +116,6 @@ class GatewayFlows:
         event = self._connections.event_of(head, min(logged.request.start_ns - offset_ns, ktime_ns()))
         address, port = logged.backend or (ends.server, ends.server_port)
         return event._replace(
-            family=6 if ":" in ends.client + address else 4,  # an IPv4 end is then IPv4-mapped
             destination=parse_packed(address),
             port=(ends.client_port, port),
             identity=(event.identity[0], 0),

@@ -1,0 +1,1 @@
+"""cilia-gateway: one replica of a gateway, which supervises and configures an Envoy."""
