@@ -1,8 +1,8 @@
 """The loadbalancer component: stores Services, allocates their addresses, and computes backends.
 
-It publishes four tables on NATS: ``services``, ``backends``, ``announcements`` (each node's L2 and
-BGP configuration) and ``conditions`` (the status of objects). All state is in etcd, so any number
-of replicas can run, and each can be killed at any time.
+It publishes these tables on NATS: ``services``, ``backends``, ``announcements`` (each node's L2 and
+BGP configuration), ``conditions`` (the status of objects), and those of gateways. All state is in
+etcd, so any number of replicas can run, and each can be killed at any time.
 """
 
 from collections.abc import Iterator
@@ -24,10 +24,14 @@ from services.loadbalancer.advertising.publication import NOT_PERMITTED
 from services.loadbalancer.changes.store import Store
 from services.loadbalancer.changes.warnings import MAX_WARNINGS
 from services.loadbalancer.config import Config
+from services.loadbalancer.gateway_settings import resolver_settings
+from services.loadbalancer.gateways.publication import GATEWAYS_NOT_PERMITTED
+from services.loadbalancer.gateways.warnings import warn_about_state
 from services.loadbalancer.informer import Informer
 from services.loadbalancer.maintenance import Maintenance
 from services.loadbalancer.pool_checks import PoolChecks
 from services.loadbalancer.requests import Requests
+from services.loadbalancer.serving.checks import GatewayChecks
 from services.loadbalancer.state.records import LoadBalancerKeys
 from services.loadbalancer.tables.cache import Cache
 from services.loadbalancer.tables.entry_counts import MAPS
@@ -39,7 +43,8 @@ async def run(config: Config) -> None:
     """Run the component until it is stopped."""
     keys = LoadBalancerKeys(config.cluster)
     async with open_resources("loadbalancer", config) as resources:
-        informer = Informer(resources.bus, resources.etcd, keys, resources.mirror)
+        settings = resolver_settings(config.gateway, config.ingress)
+        informer = Informer(resources.bus, resources.etcd, keys, resources.mirror, settings)
         store, waiter = Store(informer), Waiter(resources.bus, informer)
         history = History(resources.etcd, keys.service_revisions)
         owner = Replica(
@@ -56,12 +61,14 @@ async def run(config: Config) -> None:
                 "announcements": lambda: informer.publication.run(
                     resources.election, lambda: bool(informer.cache.advertising.specs)
                 ),
+                "gateways": lambda: informer.gateways.run(resources.election, lambda: informer.cache.gateways.is_used),
                 "waiter": waiter.run,
                 "history": lambda: history.prune_while_leader(lambda: resources.election.leading),
             },
             leader_loops={
                 "upkeep": Maintenance(config, informer, store).run,
                 "pool checks": PoolChecks(informer).run,
+                "gateway checks": GatewayChecks(informer).run,
                 "watches": WatchServer(resources, *make_views(informer)).run,
             },
             ready=informer.ready,
@@ -78,6 +85,10 @@ def _warnings(informer: Informer) -> Iterator[str]:
         yield from (f"{display_key(key)}: {each.message}" for each in conditions if each.is_problem)
     if (others := informer.cache.advertising.reported.get(NO_POOL)) and others.is_problem:
         yield others.message
+    if informer.cache.gateways.is_used and informer.gateways.is_refused:
+        yield GATEWAYS_NOT_PERMITTED
+    if not informer.barrier.is_recovering:
+        yield from warn_about_state(informer.cache.gateways)
 
 
 def _register_metrics(cache: Cache) -> Metrics:
@@ -97,6 +108,15 @@ def _register_metrics(cache: Cache) -> Metrics:
             (own + remote) / each.max_entries
             for each, own, remote in zip(MAPS, cache.tables.demand, cache.tables.quota.required_entries, strict=True)
         ),
+    )
+    metrics.gauge("gateways", "gateways that serve Gateways and Ingresses", lambda: len(cache.gateways.workloads))
+    metrics.gauge(
+        "gateways_unprogrammed",
+        "gateways whose replicas do not serve their configuration",
+        lambda: sum(not each.is_programmed for each in cache.gateways.reports.values()),
+    )
+    metrics.gauge(
+        "gateway_problems", "Gateways, routes and Ingresses with a problem", lambda: len(cache.gateways.problems)
     )
     return metrics
 

@@ -1,4 +1,4 @@
-"""Settings of Gateways and Ingresses. They must be equal on all replicas of the loadbalancer."""
+"""Settings of Gateways and Ingresses. Those of the loadbalancer's leader apply."""
 
 from typing import Annotated, Literal
 

@@ -11,11 +11,12 @@ from collections.abc import AsyncIterator
 from typing import Any, Final
 
 from cilia.bus import Bus
-from cilia.concurrency.notify import finishes_within
+from cilia.concurrency.notify import Wakeup, finishes_within
 from cilia.concurrency.time_slice import run_sliced
 from cilia.contracts.ids import Revision
 from cilia.contracts.principals import Role
 from cilia.contracts.services import BACKENDS, SERVICES
+from cilia.gateway.inputs import GatewaySettings
 from cilia.kvstore import Changes, Etcd, Reset
 from cilia.replica.informer import BaseInformer, commit_step, install_tables
 from cilia.replica.mirror import Mirror
@@ -23,8 +24,10 @@ from cilia.table.churn import ChurnPublisher
 from cilia.table.publisher import TablePublisher
 from cilia.table.reload import Reload
 from services.loadbalancer.advertising.publication import AnnouncementPublisher
+from services.loadbalancer.gateways.publication import GatewayPublisher
 from services.loadbalancer.state.records import LoadBalancerKeys
 from services.loadbalancer.tables.cache import Cache
+from services.loadbalancer.tables.derivation import ChangedRows
 
 WATCH_SECONDS: Final = 0.01
 """Time within which a watch usually delivers a write."""
@@ -35,14 +38,17 @@ class Informer(BaseInformer):
 
     Attributes:
         turn: The lock that a task holds while it needs the cache to stay at one revision.
+        records_due: Set when the leader's records about gateways may be outdated.
     """
 
     subject = Role.LOADBALANCER
 
-    def __init__(self, bus: Bus, etcd: Etcd, keys: LoadBalancerKeys, mirror: Mirror) -> None:
+    def __init__(
+        self, bus: Bus, etcd: Etcd, keys: LoadBalancerKeys, mirror: Mirror, settings: GatewaySettings | None = None
+    ) -> None:
         super().__init__()
         self.bus, self.etcd, self.keys, self._mirror = bus, etcd, keys, mirror
-        self.cache = Cache(keys)
+        self.cache = Cache(keys, settings)
         self.publishers: tuple[TablePublisher[Any, Any], ...] = (
             TablePublisher(bus, SERVICES),
             ChurnPublisher(bus, BACKENDS),
@@ -50,6 +56,7 @@ class Informer(BaseInformer):
         self.publication = AnnouncementPublisher(bus)
         self.barrier = mirror.barrier
         self.publication.guard(self.barrier)
+        self.gateways, self.records_due = GatewayPublisher(bus, self.barrier), Wakeup()
         self.turn = asyncio.Lock()
 
     async def catch_up(self) -> Revision:
@@ -76,6 +83,24 @@ class Informer(BaseInformer):
         async with self.turn:
             await self._apply_step(step)
 
+    async def _update_gateways(self, step: Reset | Changes, difference: ChangedRows) -> None:
+        tables = self.cache.gateways
+        changed = await run_sliced(tables.recompute())
+        self.gateways.commit(changed, step, self._mirror.epoch, is_used=tables.is_used)
+        if tables.workloads:
+            for gateway in tables.workloads.keys() & {
+                *difference.services,
+                *(key.service for key in difference.backends),
+            }:
+                self.gateways.reconfigured.emit(gateway)
+        if (
+            isinstance(step, Reset)
+            or changed.workloads
+            or (tables.is_used and not tables.stored_settings)
+            or any(event.key.startswith(self.keys.gateway_records) for event in step.events)
+        ):
+            self.records_due.set()
+
     async def _apply_step(self, step: Reset | Changes) -> None:
         if isinstance(step, Reset):
             await run_sliced(self.cache.pods.drain())
@@ -87,6 +112,7 @@ class Informer(BaseInformer):
         advertised = await run_sliced(self.cache.advertising.recompute(difference.services))
         advertised.conditions.update(self.cache.tables.conditions.take_changes())
         self.publication.commit(advertised, step, self._mirror.epoch)
+        await self._update_gateways(step, difference)
         tables: tuple[dict[Any, Any], ...] = difference
         if isinstance(step, Changes):
             for publisher, rows in zip(self.publishers, tables, strict=True):

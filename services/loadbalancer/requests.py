@@ -84,7 +84,7 @@ class Requests:
         read = partial(_parse_request, request, cause.applied_ns, warnings.append)
         objects = read() if len(request.text) <= SHORT_TEXT else await asyncio.to_thread(read)
         informer = self.informer
-        await require_known_kinds(informer.bus, informer.barrier, informer.cache.catalog.objects, objects)
+        await require_known_kinds(informer.bus, informer.barrier, informer.cache.catalog.kinds, objects)
         if informer.publication.is_refused and any(key.startswith(ANNOUNCEMENT_KINDS) for key in objects):
             warnings.insert(0, NOT_PERMITTED)
         cause = replace(cause, applied_ns=time.time_ns())

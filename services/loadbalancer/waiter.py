@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import chain, islice
 from typing import Final
 
 from msgspec.structs import replace
@@ -20,6 +20,7 @@ from cilia.bus import Bus
 from cilia.concurrency.notify import Broadcast, Wakeup, finishes_within
 from cilia.contracts.announcement_objects import ANNOUNCEMENT_KINDS
 from cilia.contracts.ids import NodeName, Revision
+from cilia.contracts.kinds import kind_of
 from cilia.contracts.loadbalancer import AGENT_SERVICES_AWAIT, AwaitServices, ServicesInForce
 from cilia.contracts.realisation import NodeRealised, Realised, WaitRealised
 from cilia.contracts.services import SHARDS
@@ -28,7 +29,9 @@ from cilia.rpc.fanout import Fanout
 from cilia.rpc.node_poll import MAX_REASONS, NO_RESPONSE, NodePoll, summarize_reasons
 from cilia.table.heads import Heads
 from services.loadbalancer.advertising.publication import NOT_PERMITTED
+from services.loadbalancer.gateways.derivation import GATEWAY_KINDS
 from services.loadbalancer.informer import Informer
+from services.loadbalancer.serving.waits import GatewayWait
 from services.loadbalancer.tables.change_scope import describe_unready, find_scope
 
 log = logging.getLogger(__name__)
@@ -42,6 +45,7 @@ POLL_SECONDS: Final = 0.25
 class _ObjectWait:
     """The progress of a wait for named objects."""
 
+    gateways: GatewayWait
     unready: tuple[str, ...] = ()
     poll: NodePoll = field(default_factory=NodePoll)
     done: dict[str, ServicesInForce] = field(default_factory=dict)
@@ -76,11 +80,13 @@ class Waiter:
         revision, requested_ns = request.revision, time.time_ns()
         seconds = min(max(request.timeout_seconds, 0.0), MAX_SECONDS)
         if request.keys:
-            state = _ObjectWait()
+            state = _ObjectWait(GatewayWait(self._informer, revision, request.keys))
             is_complete = await finishes_within(seconds, self._wait_for_objects(revision, request.keys, state))
             timed = self._with_times(revision or self._informer.revision, requested_ns, state.done)
             reasons = state.unready + summarize_reasons(state.poll.late)
-            return replace(timed, complete=is_complete, stragglers=tuple(sorted(state.poll.late)), reasons=reasons)
+            reasons += tuple(sorted(filter(None, state.gateways.reasons.values()))[:MAX_REASONS])
+            late = set(state.poll.late).union(*state.gateways.late.values())
+            return replace(timed, complete=is_complete, stragglers=tuple(sorted(late)), reasons=reasons)
         with ExitStack() as stack:
             try:
                 async with asyncio.timeout(seconds):
@@ -111,10 +117,16 @@ class Waiter:
         await self._wait_revision(revision)
         await informer.barrier.wait_for()
         changes_announcements = any(key.partition("/")[0] in ANNOUNCEMENT_KINDS for key in keys)
+        keys, gateways = tuple(key for key in keys if kind_of(key) not in GATEWAY_KINDS), state.gateways
         while True:
             async with informer.turn:
-                state.unready = tuple(islice(describe_unready(cache, keys), MAX_REASONS))
-                scope, nodes = find_scope(cache, keys), [*map(NodeName, cache.topology.sites)]
+                scope = find_scope(cache, keys)
+                gateways.find_gateways(scope.names)
+                scope = replace(scope, names=tuple(sorted(gateways.services.union(scope.names))))
+                nodes = [*map(NodeName, cache.topology.sites)] if keys or scope.names else []
+                state.unready = tuple(
+                    islice(chain(describe_unready(cache, keys), gateways.describe_unready()), MAX_REASONS)
+                )
             if informer.publication.is_refused:
                 state.unready += (NOT_PERMITTED,) if changes_announcements and cache.advertising.specs else ()
             elif changes_announcements or (cache.advertising.specs and cache.catalog.public.keys() & scope.names):
@@ -128,6 +140,18 @@ class Waiter:
         )
         fanout = Fanout(self._bus, AGENT_SERVICES_AWAIT, AwaitServices(services, backends, REQUEST_SECONDS / 2, scope))
         await state.poll.run(fanout, nodes, state.find_obstacle)
+        await self._wait_for_gateways(state)
+
+    async def _wait_for_gateways(self, state: _ObjectWait) -> None:
+        await state.gateways.wait_for_replicas()
+        for node, confirmed_ns in state.gateways.confirmed.items():
+            state.done[node] = replace(state.done.get(node, ServicesInForce(True)), realised_ns=confirmed_ns)
+        while True:
+            async with self._informer.turn:
+                state.unready = tuple(islice(state.gateways.describe_unprogrammed(), MAX_REASONS))
+            if not state.unready:
+                return
+            await self._informer.progressed.wait()
 
     async def _wait_revision(self, revision: Revision) -> Revision:
         while True:

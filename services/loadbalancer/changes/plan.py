@@ -23,9 +23,10 @@ from services.loadbalancer.changes.pod_pools import admit_pod_pools
 from services.loadbalancer.changes.warnings import warnings_of
 from services.loadbalancer.config import Config
 from services.loadbalancer.errors import BadObject, NoCapacity, ObjectMissing
+from services.loadbalancer.gateways.warnings import warn_about_change
 from services.loadbalancer.state.catalog import Catalog, service_of
 from services.loadbalancer.state.placements import GATEWAY_AUTHOR, read_placement
-from services.loadbalancer.state.readers import to_row
+from services.loadbalancer.state.readers import gateway_object, to_row, with_age
 from services.loadbalancer.state.records import LoadBalancerKeys
 from services.loadbalancer.tables.cache import Cache
 
@@ -71,6 +72,7 @@ def plan_objects(
         OtherOrigin: A user tried to change a Kubernetes object, or the reverse.
     """
     catalog, keys = cache.catalog, LoadBalancerKeys(config.cluster)
+    desired = {key: new and _aged(new, catalog.objects.get(key)) for key, new in desired.items()}
     changes = tuple(_change_of(catalog, key, new, author) for key, new in desired.items())
     created = sum(each.action is ChangeAction.CREATED for each in changes)
     if created and (count := len(catalog.objects) + created) > MAX_OBJECTS:
@@ -84,6 +86,8 @@ def plan_objects(
     forecast = yield from admit(cache, draft, specs)
     warnings = yield from admit_pod_pools(cache, draft, specs)
     warnings += yield from warnings_of(cache, draft, [each for each in desired.values() if each])
+    if not is_imported(author) and author != GATEWAY_AUTHOR:
+        warnings += warn_about_change(cache.gateways, desired)
     if dry_run:
         warnings += yield from find_cuts(cache, draft, specs)
     writes: dict[str, Struct | None] = {
@@ -92,6 +96,13 @@ def plan_objects(
     }
     writes |= {keys.allocations + name: new for name, new in draft.allocations.items()}
     return Plan(writes, draft.cursors, changes, forecast, warnings)
+
+
+def _aged(new: ServiceObject, old: ServiceObject | None) -> ServiceObject:
+    """Keep the creation time across edits, because the oldest route wins a conflict."""
+    if old and (spec := gateway_object(old)):
+        return with_age(new, spec.generation + (new.document != old.document), spec.created_seconds)
+    return with_age(new, 1, new.applied_ns // 10**9)
 
 
 def _change_of(catalog: Catalog, key: str, new: ServiceObject | None, author: str) -> PolicyChange:

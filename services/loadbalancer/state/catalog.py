@@ -5,6 +5,7 @@ them.
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from cilia.contracts.kinds import kind_of
 from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.redirects import RedirectSpec
@@ -57,6 +58,7 @@ class Catalog:
     """The stored objects by key, and indexes of them by Service.
 
     Attributes:
+        kinds: The number of objects of each stored kind.
         damaged: Keys of objects that cannot be decoded. They can still be replaced or deleted.
         redirects: Local redirect policies, by the name of the row that carries them.
         address_redirects: The policies with an address, by the name of their own row.
@@ -67,6 +69,7 @@ class Catalog:
 
     def __init__(self) -> None:
         self.objects: dict[str, ServiceObject] = {}
+        self.kinds: dict[str, int] = {}
         self.damaged: set[str] = set()
         self.specs: dict[str, ServiceSpec] = {}
         self.slices = Index[str, str, SliceSpec]()
@@ -98,6 +101,8 @@ class Catalog:
                     self.redirects.set(policy.row_name, key, policy if is_there else None)
                     assign(self.address_redirects, policy.row_name, policy if is_there and policy.address else None)
                     concerned.append(policy.row_name)
+        count = self.kinds.get(kind_of(key), 0) + (new is not None) - (key in self.objects)
+        assign(self.kinds, kind_of(key), count or None)
         assign(self.objects, key, new)
         return concerned
 

@@ -98,6 +98,12 @@ class Pods:
                 if all(term in terms for term in wanted):
                     yield from map(_POD_DECODER.decode, self._pods[identity].values())
 
+    def labelled(self, namespace: str, key: str, value: str) -> Iterator[Pod]:
+        """Yield the pods whose identities have a namespace and a label."""
+        (term,) = _terms(namespace, {key: value})
+        for identity in self._identities[term]:
+            yield from map(_POD_DECODER.decode, self._pods[identity].values())
+
     def matching(self, namespace: str, selector: str) -> Iterator[Pod]:
         """Yield the pods of a namespace whose identity labels match a label selector."""
         (in_namespace,) = _terms(namespace, {NAMESPACE: namespace})

@@ -4,7 +4,7 @@ A bad value raises ValueError immediately, so that it cannot break this componen
 """
 
 import logging
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from msgspec.json import decode
 from msgspec.structs import replace
@@ -18,6 +18,7 @@ from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceObject, ServiceSpec, SliceSpec
 from cilia.contracts.tables import Endpoint, PolicyObject, Pool
+from cilia.gateway.objects import GatewayObject
 from cilia.net.spans import Span, ip_to_int
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language.documents import Document, Field
@@ -72,7 +73,22 @@ def read_object(key: str, value: bytes) -> ServiceObject:
 def to_row(found: ServiceObject) -> PolicyObject:
     """Return an object without its spec, which is how kinds with an edition are stored and sent."""
     spec = found.spec
-    return PolicyObject(spec.kind, spec.namespace, spec.name, found.document, found.author, found.applied_ns)
+    row = PolicyObject(spec.kind, spec.namespace, spec.name, found.document, found.author, found.applied_ns)
+    aged = gateway_object(found)
+    return replace(row, generation=aged.generation, created_seconds=aged.created_seconds) if aged else row
+
+
+def gateway_object(found: ServiceObject | None) -> GatewayObject | None:
+    """Return an object's spec if it is an input of the gateways' resolver."""
+    spec = cast(object, found and found.spec)
+    return spec if isinstance(spec, GatewayObject) else None
+
+
+def with_age(found: ServiceObject, generation: int, created_seconds: int) -> ServiceObject:
+    """Give a gateway object the metadata that only an API server would set."""
+    if (spec := gateway_object(found)) is None or spec.is_imported:
+        return found
+    return replace(found, spec=replace(spec, generation=generation, created_seconds=created_seconds))
 
 
 def _parse_row(row: PolicyObject) -> ServiceObject:
@@ -81,7 +97,7 @@ def _parse_row(row: PolicyObject) -> ServiceObject:
         spec = parse_object(Field(source, "", decode_document(row.document)), row.namespace).spec
     except BadPolicy as error:
         raise ValueError(error.without_place) from error
-    return ServiceObject(spec, row.document, row.author, row.applied_ns)
+    return with_age(ServiceObject(spec, row.document, row.author, row.applied_ns), row.generation, row.created_seconds)
 
 
 def _selectors_of(spec: AnySpec) -> list[str]:

@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
+from cilia.contracts.gateway_secrets import access_keys
 from cilia.contracts.keys import Keys
 from cilia.contracts.services import BackendState, Service
 
@@ -26,6 +27,9 @@ class LoadBalancerKeys(Keys):
         self.precedence = self.loadbalancer + "precedence"
         self.announced = self.loadbalancer + "announced"
         self.marks = self.loadbalancer + "marks/"
+        self.gateway_reports = self.loadbalancer + "gateway-reports/"
+        self.gateway_settings = self.loadbalancer + "gateway-settings"
+        self.gateway_records = self.gateway_reports, self.gateway_settings, access_keys(self)
 
     def mark(self, service: str, tag: str) -> str:
         """Key of a backend's mark."""

@@ -10,10 +10,11 @@ from functools import partial
 from ipaddress import ip_interface
 from typing import Final, TypeVar
 
-from msgspec.json import Decoder
+from msgspec.json import Decoder, decode
 
 from cilia.concurrency.time_slice import Steps
 from cilia.contracts.announcements import Condition
+from cilia.contracts.gateway_secrets import SecretAccess, SecretCheck, access_keys, check_keys
 from cilia.contracts.mesh import Membership, Remote
 from cilia.contracts.node_addresses import API_SERVICE, CriterionKind, held_keys
 from cilia.contracts.node_labels import NodeLabels
@@ -21,12 +22,15 @@ from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import PoolSpec
 from cilia.contracts.tables import Node
+from cilia.gateway.inputs import GatewaySettings
 from cilia.kvstore import Event, Record
 from cilia.net.spans import Span, ip_to_int
 from cilia.replica.pod_pools import AddressSpace
 from cilia.replica.unreadable import Unreadable
 from services.loadbalancer.advertising.derivation import AnnouncementTables
-from services.loadbalancer.state.catalog import Catalog
+from services.loadbalancer.gateways.derivation import GatewayTables
+from services.loadbalancer.gateways.reports import Report
+from services.loadbalancer.state.catalog import Catalog, key_of
 from services.loadbalancer.state.index import assign
 from services.loadbalancer.state.pods import Pods, read_terms
 from services.loadbalancer.state.readers import PodPool, read_allocation, read_endpoint, read_object
@@ -57,9 +61,9 @@ class Cache:
         precedence: The revision of the key that makes other changes wait; 0 if it does not exist.
     """
 
-    def __init__(self, keys: LoadBalancerKeys) -> None:
+    def __init__(self, keys: LoadBalancerKeys, settings: GatewaySettings | None = None) -> None:
         self.unreadable = Unreadable()
-        self._keys = keys
+        self._keys, self._settings = keys, settings or GatewaySettings()
         self._folds: dict[str, Callable[[str, Event], None]] = {
             keys.endpoints: self._apply_pod,
             keys.identities: self._apply_identity,
@@ -77,6 +81,10 @@ class Cache:
             keys.remote_backends: self._apply_shared_backend,
             keys.remotes: self._apply_remote,
             keys.standings: self._apply_remote_status,
+            keys.gateway_reports: self._apply_gateway_report,
+            keys.gateway_settings: self._apply_gateway_settings,
+            access_keys(keys): self._apply_secret_access,
+            check_keys(keys): self._apply_secret_check,
         }
         self._of_addresses = (keys.allocations, keys.nodes, keys.pools, keys.services + RedirectSpec.kind)
         self._of_pod_pools = (keys.pools, keys.remotes, keys.services + PodPoolSpec.kind)
@@ -89,6 +97,7 @@ class Cache:
         self.catalog, self.pods, self.topology, self.remotes = Catalog(), Pods(), Topology(), RemoteBackends()
         self.tables = ServiceTables(self.catalog, self.pods, self.topology, self.remotes)
         self.advertising = AnnouncementTables(self.catalog, self.tables.services)
+        self.gateways = GatewayTables(self.catalog, self._settings)
         self.pod_pools: dict[str, PodPool] = {}
         self._memberships: dict[str, Membership] = {}
         self.head, self.precedence = LatestChange(), 0
@@ -163,6 +172,7 @@ class Cache:
         (self.catalog.damaged.discard if found or event.removed else self.catalog.damaged.add)(key)
         self.tables.outdated.update(self.catalog.set_object(key, found))
         self.advertising.on_object_change(key)
+        self.gateways.on_object_change(key)
         if found is None:
             self.tables.conditions.set(key, None)
         if key.startswith(PoolSpec.kind):
@@ -171,6 +181,7 @@ class Cache:
 
     def _apply_allocation(self, service: str, event: Event) -> None:
         self.catalog.set_allocation(service, self._read(event, read_allocation))
+        self.gateways.on_object_change(key_of(service))
         self.tables.outdated.add(service)
 
     def _apply_override(self, key: str, event: Event) -> None:
@@ -197,6 +208,21 @@ class Cache:
     def _apply_reported(self, rest: str, event: Event) -> None:
         if not rest:
             self.advertising.set_reported(self._read(event, _REPORTED_DECODER.decode) or {})
+
+    def _apply_gateway_report(self, gateway: str, event: Event) -> None:
+        self.gateways.set_report(gateway, self._read(event, partial(decode, type=Report)))
+
+    def _apply_gateway_settings(self, rest: str, event: Event) -> None:
+        if not rest:
+            self.gateways.stored_settings = self._read(event, partial(decode, type=GatewaySettings))
+
+    def _apply_secret_access(self, gateway: str, event: Event) -> None:
+        self.gateways.access[gateway] = self._read(event, partial(decode, type=SecretAccess))
+        if event.removed:
+            del self.gateways.access[gateway]
+
+    def _apply_secret_check(self, secret: str, event: Event) -> None:
+        self.gateways.set_check(secret, self._read(event, partial(decode, type=SecretCheck)))
 
     def _apply_node(self, node: str, event: Event) -> None:
         site = self._read(event, NodeLocation.read)

@@ -1,0 +1,221 @@
+"""Feeds the resolver from etcd's data, and indexes its results. No I/O.
+
+Every input is in etcd, including the states of secrets and the replicas' reports. All replicas of
+the loadbalancer therefore derive the same rows for a revision.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Final
+
+from msgspec.structs import replace
+
+from cilia.concurrency.time_slice import Steps
+from cilia.contracts.gateway_routes import GatewayRoute
+from cilia.contracts.gateway_secrets import MISSING, SecretAccess, SecretCheck
+from cilia.contracts.gateways import GatewayKey, GatewayListener, GatewayObjectStatus, GatewayPart, GatewayWorkload
+from cilia.contracts.kinds import KINDS, kind_of
+from cilia.contracts.service_objects import ServiceObject, ServiceSpec
+from cilia.contracts.services import ServiceType
+from cilia.gateway.facts import read_ports
+from cilia.gateway.inputs import Changes, GatewaySettings, SecretFacts, ServiceFacts, Serving
+from cilia.gateway.resolver import Resolver
+from services.loadbalancer.gateways.reports import Report, digest_of
+from services.loadbalancer.gateways.statuses import describe_problems, describe_unprogrammed, with_pending
+from services.loadbalancer.state.catalog import Catalog, key_of
+from services.loadbalancer.state.index import Index, assign
+from services.loadbalancer.state.readers import gateway_object
+
+GATEWAY_KINDS: Final = frozenset(name for name, kind in KINDS.items() if kind.feature)
+
+
+class GatewayTables:
+    """The rows of gateways at one revision.
+
+    Attributes:
+        stored_settings: The leader's settings. They override ``own_settings``.
+        listeners: By gateway and part.
+        backends: For each Service, the number of routes to it on each gateway.
+        access: The stored records of the gateways' secrets; None if one is unreadable.
+        problems: The first problem of each object that has one.
+    """
+
+    def __init__(self, catalog: Catalog, settings: GatewaySettings) -> None:
+        self._catalog = catalog
+        self.own_settings = self._settings = settings
+        self.stored_settings: GatewaySettings | None = None
+        self._resolver = self._make_resolver()
+        self._previewed: Mapping[str, ServiceObject | None] = {}
+        self.parts: dict[GatewayKey, GatewayPart] = {}
+        self.workloads: dict[str, GatewayWorkload] = {}
+        self.statuses: dict[str, GatewayObjectStatus] = {}
+        self.listeners = Index[str, str, GatewayListener]()
+        self.backends = Index[str, str, int]()
+        self.reports: dict[str, Report] = {}
+        self.checks: dict[str, SecretCheck] = {}
+        self.access: dict[str, SecretAccess | None] = {}
+        self.problems: dict[str, str] = {}
+        self._listeners_of = Index[str, GatewayKey, GatewayListener]()
+        self._readers = Index[str, str, bool]()
+        self._changed_objects: set[str] = set()
+        self._changed_gateways: set[str] = set()
+
+    @property
+    def is_used(self) -> bool:
+        """Whether any object of gateways is stored."""
+        return not GATEWAY_KINDS.isdisjoint(self._catalog.kinds)
+
+    @property
+    def is_damaged(self) -> bool:
+        """Whether an object cannot be read, so that ``workloads`` may be incomplete."""
+        return any(kind_of(key) in GATEWAY_KINDS for key in self._catalog.damaged)
+
+    def on_object_change(self, key: str) -> None:
+        """Note that an object, or a Service's allocation, has changed in the catalog."""
+        if self._depends_on(key):
+            self._changed_objects.add(key)
+
+    def set_check(self, secret: str, check: SecretCheck | None) -> None:
+        """Store or delete (None) the state of a secret."""
+        assign(self.checks, secret, check)
+        self._resolver.set_secret(secret, self._find_secret(secret))
+        self._changed_gateways.update(self._readers[secret])
+
+    def set_report(self, gateway: str, report: Report | None) -> None:
+        """Store or delete (None) the report about a gateway's replicas."""
+        assign(self.reports, gateway, report)
+        serving = Serving(report.is_programmed, report.obstacle, report.refused) if report else None
+        self._resolver.set_serving(gateway, serving)
+        self._changed_gateways.add(gateway)
+
+    def recompute(self) -> Steps[Changes]:
+        """Bring the rows up to date, and return those that have changed."""
+        if (settings := self.stored_settings or self.own_settings) != self._settings:
+            changes = self._resolve_again(settings)
+        elif self._changed_objects or self._changed_gateways:
+            changes = self._resolve(self._changed_objects)
+        else:
+            return Changes()
+        outdated = self._changed_objects | changes.statuses.keys()
+        for part_key, part in changes.parts.items():
+            outdated.update(self._set_part(part_key, part))
+            yield
+        for gateway, workload in changes.workloads.items():
+            for each, is_there in ((self.workloads.get(gateway), None), (workload, True)):
+                for secret in each.secrets if each else ():
+                    self._readers.set(secret, gateway, is_there)
+            assign(self.workloads, gateway, workload)
+        for gateway in self._changed_gateways:
+            outdated.update(each.source for each in self.listeners[gateway].values())
+        self._changed_objects, self._changed_gateways, changes.statuses = set(), set(), {}
+        for key in outdated:
+            if (status := self._derive_status(key)) != self.statuses.get(key):
+                assign(self.statuses, key, status)
+                changes.statuses[key] = status
+            assign(self.problems, key, self._find_problem(key, status))
+            yield
+        return changes
+
+    def preview(self, desired: Mapping[str, ServiceObject | None]) -> dict[str, GatewayObjectStatus | None]:
+        """Return the status after a change, of its objects and of those that it affects.
+
+        The change is resolved and undone, so the cost does not depend on the other objects.
+        """
+        if not any(map(self._depends_on, desired)):
+            return {}
+        self._previewed = desired
+        try:
+            affected = sorted(self._resolve(desired).statuses)
+            return {key: self._resolver.statuses.get(key) for key in (*desired, *affected) if self._find_object(key)}
+        finally:
+            self._previewed = {}
+            self._resolve(desired)
+
+    def _make_resolver(self) -> Resolver:
+        return Resolver(self._settings, find_service=self._find_service, find_secret=self._find_secret)
+
+    def _resolve_again(self, settings: GatewaySettings) -> Changes:
+        self._settings = settings
+        self._resolver = self._make_resolver()
+        for gateway, report in self.reports.items():
+            self.set_report(gateway, report)
+        rows = self._resolve(self._catalog.objects)
+        parts = {
+            key: row for key, row in (dict.fromkeys(self.parts) | rows.parts).items() if row != self.parts.get(key)
+        }
+        return Changes(
+            parts, dict.fromkeys(self.workloads) | rows.workloads, dict.fromkeys(self.statuses) | rows.statuses
+        )
+
+    def _depends_on(self, key: str) -> bool:
+        kind, _, name = key.partition("/")
+        return kind in GATEWAY_KINDS or (kind == ServiceSpec.kind and self._resolver.needs_service(name))
+
+    def _resolve(self, keys: Iterable[str]) -> Changes:
+        for key in filter(self._depends_on, keys):
+            kind, _, name = key.partition("/")
+            if kind == ServiceSpec.kind:
+                self._resolver.set_service(name, self._find_service(name))
+            elif spec := gateway_object(self._find_object(key)):
+                self._resolver.put(spec)
+            else:
+                self._resolver.delete(key)
+        return self._resolver.flush()
+
+    def _find_object(self, key: str) -> ServiceObject | None:
+        return self._previewed.get(key, self._catalog.objects.get(key))
+
+    def _find_service(self, name: str) -> ServiceFacts | None:
+        if (found := self._find_object(key_of(name))) is None:
+            return None
+        if (held := self._catalog.allocations.get(name)) is None:
+            return ServiceFacts(read_ports(found.document))
+        row = held.service
+        addresses = row.balancer_ips if row.type is ServiceType.LOAD_BALANCER else row.cluster_ips
+        return ServiceFacts(read_ports(found.document), addresses, row.pending)
+
+    def _find_secret(self, name: str) -> SecretFacts | None:
+        """An unknown secret counts as usable, so that an outage closes no listener."""
+        problem = self.checks.get(name, SecretCheck()).problem
+        return None if problem == MISSING else SecretFacts(problem)
+
+    def _set_part(self, key: GatewayKey, new: GatewayPart | None) -> list[str]:
+        """Index a changed part. Return the objects whose listener it is or was."""
+        sources = []
+        for part, step in ((self.parts.get(key), -1), (new, 1)):
+            match part and part.value:
+                case GatewayListener() as listener:
+                    self.listeners.set(key.gateway, key.name, listener if step > 0 else None)
+                    self._listeners_of.set(listener.source, key, listener if step > 0 else None)
+                    sources.append(listener.source)
+                case GatewayRoute() as route:
+                    for name in set(_services_of(route)):
+                        self.backends.set(name, key.gateway, self.backends[name].get(key.gateway, 0) + step or None)
+        assign(self.parts, key, new)
+        return sources
+
+    def _derive_status(self, key: str) -> GatewayObjectStatus | None:
+        status = self._resolver.statuses.get(key)
+        if status is None or not self._listeners_of[key]:
+            return status
+        pending, warnings = set[str](), set[str]()
+        for part, listener in self._listeners_of[key].items():
+            report = self.reports.get(part.gateway, Report())
+            if not listener.is_closed and digest_of(listener) not in report.listeners:
+                pending.add(listener.name)
+            warnings.update(self.checks[name].warning for name in listener.certificates if name in self.checks)
+            warnings.add(report.obstacle if report.is_programmed else "")
+        status = replace(status, warnings=(*status.warnings, *sorted(warnings - {""})))
+        return with_pending(status, pending) if pending else status
+
+    def _find_problem(self, key: str, status: GatewayObjectStatus | None) -> str | None:
+        found = self._catalog.objects.get(key)
+        if found is None or (status is None and found.spec.is_imported):  # another controller may serve it
+            return None
+        return next(iter(describe_problems(key, status) or describe_unprogrammed(status)), None)
+
+
+def _services_of(route: GatewayRoute) -> Iterator[str]:
+    for rule in route.rules:
+        yield from (each.upstream.service for each in rule.backends if each.upstream)
+        for filters in filter(None, (rule.filters, *(each.filters for each in rule.backends))):
+            yield from (each.upstream.service for each in filters.mirrors)

@@ -1,0 +1,115 @@
+"""The leader's loop that stores the settings, and each gateway's report and access to secrets.
+
+A record is written only when it changes, so a change of routes writes none. Each gateway has its
+own task, so that frozen replicas delay no other gateway. Without gateways, the loop is idle.
+"""
+
+import asyncio
+import logging
+from typing import Final
+
+from msgspec.json import encode
+
+from cilia.concurrency.notify import Wakeup
+from cilia.contracts.gateway_secrets import SecretAccess, access_keys
+from cilia.errors import Unavailable
+from cilia.kvstore import KvstoreError
+from services.loadbalancer.gateways.reports import GRACE_SECONDS, Report, digest_of, next_report
+from services.loadbalancer.informer import Informer
+from services.loadbalancer.serving.surveys import survey_replicas
+from services.loadbalancer.state.catalog import key_of
+
+log = logging.getLogger(__name__)
+
+ROUND_SECONDS: Final = 5.0
+SECONDS_PER_GATEWAY: Final = 0.05
+"""Lengthens the rounds, so that many idle gateways cause at most 20 surveys a second."""
+GAP_SECONDS: Final = 0.1
+RETRY_SECONDS: Final = 1.0
+
+
+class GatewayChecks:
+    """Keeps the records of all gateways up to date."""
+
+    def __init__(self, informer: Informer) -> None:
+        self._informer = informer
+        self._due: dict[str, Wakeup] = {}
+        informer.gateways.reconfigured.subscribe(self._wake)
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        informer, tasks = self._informer, dict[str, asyncio.Task[None]]()
+        await informer.ready.wait()
+        self._due.clear()
+        informer.records_due.set()
+        async with asyncio.TaskGroup() as group:
+            is_done = True
+            while True:
+                await informer.records_due.wait(None if is_done else RETRY_SECONDS)
+                await informer.barrier.wait_for()
+                async with informer.turn:
+                    gateways, writes = set(informer.cache.gateways.workloads), self._plan_records()
+                for gateway in tasks.keys() - gateways:
+                    tasks.pop(gateway).cancel()
+                    del self._due[gateway]
+                for gateway in gateways - tasks.keys():
+                    self._due[gateway] = Wakeup()
+                    tasks[gateway] = group.create_task(self._check(gateway, self._due[gateway]))
+                is_done = await self._write(writes)
+
+    def _wake(self, gateway: str) -> None:
+        if due := self._due.get(gateway):
+            due.set()
+
+    def _plan_records(self) -> dict[str, bytes | None]:
+        keys, tables = self._informer.keys, self._informer.cache.gateways
+        wanted = {
+            gateway: SecretAccess(each.source or key_of(gateway), each.secrets, each.is_imported)
+            for gateway, each in tables.workloads.items()
+            if each.secrets
+        }
+        writes: dict[str, bytes | None] = {
+            access_keys(keys) + name: encode(each) for name, each in wanted.items() if tables.access.get(name) != each
+        }
+        if tables.stored_settings != tables.own_settings and (tables.is_used or tables.stored_settings):
+            writes[keys.gateway_settings] = encode(tables.own_settings)
+        writes |= dict.fromkeys(access_keys(keys) + name for name in tables.access.keys() - wanted.keys())
+        return writes | dict.fromkeys(
+            keys.gateway_reports + name for name in tables.reports.keys() - tables.workloads.keys()
+        )
+
+    async def _check(self, gateway: str, due: Wakeup) -> None:
+        informer, now = self._informer, asyncio.get_running_loop().time
+        sound_at = now()
+        while True:
+            if informer.barrier.is_recovering:
+                await informer.barrier.wait_for()
+                sound_at = now()
+            async with informer.turn:
+                tables = informer.cache.gateways
+                stored, listeners = tables.reports.get(gateway), [*map(digest_of, tables.listeners[gateway].values())]
+            survey = await survey_replicas(informer, gateway)
+            report = next_report(stored or Report(), survey, listeners, now() - sound_at)
+            is_done = report == stored or await self._write({informer.keys.gateway_reports + gateway: encode(report)})
+            is_settled = is_done and (survey.is_served or now() - sound_at > GRACE_SECONDS)
+            await asyncio.sleep(GAP_SECONDS)
+            await due.wait(
+                max(ROUND_SECONDS, SECONDS_PER_GATEWAY * len(self._due)) if is_settled else RETRY_SECONDS / 4
+            )
+            if not survey.obstacle or (survey.is_served and report.obstacle):
+                sound_at = now()
+
+    async def _write(self, writes: dict[str, bytes | None]) -> bool:
+        """Store or delete (None) records. Return False if that must be repeated."""
+        informer = self._informer
+        if informer.barrier.is_recovering:
+            return False
+        try:
+            await informer.etcd.delete_many([key for key, value in writes.items() if value is None])
+            await informer.reach_in_time(
+                await informer.etcd.put_many((key, value) for key, value in writes.items() if value)
+            )
+        except (KvstoreError, Unavailable) as error:
+            log.warning("failed to store the state of gateways, will retry: %s", error)
+            return False
+        return True
