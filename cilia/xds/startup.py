@@ -13,6 +13,8 @@ _RUNTIME: Final = {
     # Otherwise one allowed value of a repeated header would let the other values pass.
     "envoy.reloadable_features.match_headers_individually": False,
     "envoy.reloadable_features.fixed_heap_use_allocated": True,  # freed memory ends an overload
+    # Otherwise Envoy rewrites %PER_REQUEST_STATE(a)% in header values, even if escaped.
+    "envoy.reloadable_features.remove_legacy_route_formatter": True,
 }
 
 

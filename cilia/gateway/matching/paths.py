@@ -11,7 +11,8 @@ from cilia.proxy.paths import normalise_path
 
 HIDDEN_PARENT: Final = r"(?i)[^?]*(?:/|%2f|%5c)\.\.(?:/|%2f|%5c|;|\?|$)"
 """Matches the start of a normalised path with a segment that a backend may read as ``..``."""
-_INVALID: Final = re.compile(r"[\x00-\x20\x7f#]|^[^?]*%00")
+_INVALID: Final = re.compile(r"[\x00-\x20\x7f#]|^[^?]*/(?!\.\.?;)[^/?]*%00")
+"""Envoy drops the parameters of a dot segment before it looks for an escaped NUL."""
 
 
 def normalise_target(target: str) -> str:

@@ -1,6 +1,5 @@
 """The inputs of the translation, other than the gateway's parts."""
 
-from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from cilia.xds.messages import Message
@@ -19,6 +18,4 @@ class Environment:
     """Each listener binds all of these."""
     log_fields: Message = field(default_factory=dict)
     """The access log, as fields of an HttpConnectionManager."""
-    connection_log: Callable[[str], Sequence[Message]] | None = None
-    """Returns the access loggers of a TCP or TLS rule, given its name."""
     system_authorities: str = "/etc/ssl/certs/ca-certificates.crt"

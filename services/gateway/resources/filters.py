@@ -100,7 +100,7 @@ def _substitute(pattern: str, text: str) -> Message:
 
 
 def _host_as_rewrite(filters: Filters) -> Filters:
-    """Turn a change of the Host header into a rewrite, which is the only form that Envoy accepts."""
+    """Turn a change of the Host header into a rewrite, the only form that Envoy accepts."""
     changes = filters.request_headers
     if not changes or not (hosts := [value for name, value in changes.set if name.lower() == "host"]):
         return filters

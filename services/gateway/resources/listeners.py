@@ -17,7 +17,7 @@ from services.gateway.resources.connection_manager import connection_manager
 from services.gateway.resources.encoding import EXTENSION
 from services.gateway.resources.environment import Environment
 from services.gateway.resources.hosts import Hosts, misdirected_host, route_table
-from services.gateway.resources.routes import route_entries, rule_name
+from services.gateway.resources.routes import route_entries
 from services.gateway.resources.sockets import filter_chain, port_name
 
 
@@ -153,9 +153,8 @@ class _StreamListener(Listener):
         return {own: best.get(""), **owned}
 
     def _build_host(self, host: str, route: GatewayRoute | None) -> tuple[bytes, Key, bytes]:
-        name, make_log = f"{self.name}/{host or '*'}", self._context.environment.connection_log
-        log = make_log(rule_name(route, route.rules[0])) if route and make_log else ()
-        proxy = streams.tcp_proxy(name, route.rules[0] if route else None, self._context.clusters, log)
+        name = f"{self.name}/{host or '*'}"
+        proxy = streams.tcp_proxy(name, route.rules[0] if route else None, self._context.clusters)
         return self._chain(streams.tcp_proxy_reference(name), host), (EXTENSION, name), proxy
 
 

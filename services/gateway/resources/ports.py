@@ -90,7 +90,7 @@ class Port:
             self._head = self._build_head(first.spec.protocol, context)
 
     def _choose(self) -> dict[str, Listener]:
-        """Return the listeners that can share the port. Others exist if a change arrives in parts."""
+        """Return the listeners that can share the port. A partial change can leave others."""
         self.refused = {part: reason for part, reason in self.refused.items() if part in self.listeners}
         served: dict[str, Listener] = {}
         ordered = sorted(self.listeners.values(), key=lambda each: (each.spec.is_closed, each.spec.hostname, each.part))

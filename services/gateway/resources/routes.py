@@ -41,11 +41,6 @@ class _Share(NamedTuple):
     high: int = _MILLION
 
 
-def rule_name(route: GatewayRoute, rule: RouteRule) -> str:
-    """Return the name of a rule in the access log."""
-    return f"{route.source}#{rule.index}"
-
-
 def host_condition(**matcher: object) -> bytes:
     """Return bytes that, appended to a route, also require a Host header."""
     return encode(_ROUTE, match={"headers": [{"name": ":authority", "string_match": matcher}]})
@@ -56,13 +51,14 @@ def route_entries(part: str, route: GatewayRoute, listener: GatewayListener, clu
     # gRPC clients must get UNAVAILABLE, which Envoy derives from 503.
     failure = {"status": 503 if route.source.lower().startswith("grpcroute") else 500}
     for rule in route.rules:
+        name = f"{route.source}#{rule.index}"  # for the access log
         shares = list(_shares(rule))
         retry = encode_json(_ROUTE, {"route": {"retry_policy": own_policy(rule)}}) if rule.retry else b""
         for position, match in enumerate(rule.matches):
             conditions, routes = _conditions(match), []
             for share in shares:
                 bound = {"runtime_fraction": _fraction(share.high)} if share.high < _MILLION else {}
-                fields = {"name": rule_name(route, rule), "match": conditions | bound, **header_fields(share.filters)}
+                fields = {"name": name, "match": conditions | bound, **header_fields(share.filters)}
                 if share.filters.redirect:
                     action, port = redirect_action(share.filters.redirect, match, listener)
                     if port:

@@ -1,6 +1,6 @@
 """Translates the rules of TCP, TLS and UDP routes."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Final
 
 from cilia.contracts.gateway_routes import RouteBackend, RouteRule
@@ -26,7 +26,7 @@ def tcp_proxy_reference(name: str) -> Message:
     return {"name": name, "config_discovery": discovery}
 
 
-def tcp_proxy(name: str, rule: RouteRule | None, clusters: Clusters, log: Sequence[Message]) -> bytes:
+def tcp_proxy(name: str, rule: RouteRule | None, clusters: Clusters) -> bytes:
     """Return the resource that forwards connections to a rule's backends."""
     shares = [
         {"name": clusters.name(each.upstream) if each.upstream else _NO_CLUSTER, "weight": each.weight}
@@ -38,7 +38,6 @@ def tcp_proxy(name: str, rule: RouteRule | None, clusters: Clusters, log: Sequen
         weighted_clusters={"clusters": shares or [{"name": _NO_CLUSTER, "weight": 1}]},
         idle_timeout=limits.STREAM_IDLE_TIMEOUT,
         max_connect_attempts=3,
-        access_log=list(log),
     )
     return encode_json(EXTENSION, {"name": name, "typed_config": proxy})
 

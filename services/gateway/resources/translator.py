@@ -49,7 +49,7 @@ class Translator:
         backends: Mapping[ServicePort, Sequence[Endpoint] | None] | None = None,
         secrets: Mapping[str, dict[str, bytes] | None] | None = None,
     ) -> set[Key]:
-        """Apply changes, in which None removes. Return the keys of changed and removed resources."""
+        """Apply changes, in which None removes. Return the keys that changed or were removed."""
         parts = parts or {}
         if secrets:
             for name, items in secrets.items():

@@ -17,6 +17,12 @@ def context(name, **items):
     return TlsContext(SecretRef("ns", name), **items)
 
 
+def _alternative_name(name):
+    if "://" in name:
+        return x509.UniformResourceIdentifier(name)
+    return x509.IPAddress(ip_address(name)) if name[0].isdigit() else x509.DNSName(name)
+
+
 class Authority:
     def __init__(self):
         self._key = ec.generate_private_key(ec.SECP256R1())
@@ -24,7 +30,7 @@ class Authority:
 
     def issue(self, *names, key=None, days=1):
         key = key or ec.generate_private_key(ec.SECP256R1())
-        alternatives = [x509.IPAddress(ip_address(each)) if each[0].isdigit() else x509.DNSName(each) for each in names]
+        alternatives = [_alternative_name(each) for each in names]
         return {
             "tls.crt": self._sign(names[0], key, x509.SubjectAlternativeName(alternatives), days),
             "tls.key": key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()),
