@@ -24,6 +24,7 @@ from services.loadbalancer.advertising.publication import NOT_PERMITTED
 from services.loadbalancer.changes.store import Store
 from services.loadbalancer.changes.warnings import MAX_WARNINGS
 from services.loadbalancer.config import Config
+from services.loadbalancer.gateway_services import GatewayServices
 from services.loadbalancer.gateway_settings import resolver_settings
 from services.loadbalancer.gateways.publication import GATEWAYS_NOT_PERMITTED
 from services.loadbalancer.gateways.warnings import warn_about_state
@@ -68,6 +69,7 @@ async def run(config: Config) -> None:
             leader_loops={
                 "upkeep": Maintenance(config, informer, store).run,
                 "pool checks": PoolChecks(informer).run,
+                "gateway services": GatewayServices(config, informer, store).run,
                 "gateway checks": GatewayChecks(informer).run,
                 "watches": WatchServer(resources, *make_views(informer)).run,
             },

@@ -30,6 +30,8 @@ def describe_shortage(cache: Cache, gateway: str, pods: list[ReplicaPod]) -> str
     workload, service = cache.gateways.workloads.get(gateway), cache.tables.services.get(gateway)
     if workload is None or not workload.service:
         return ""
+    if problem := cache.refused_services.get(gateway):
+        return problem
     if service is None:
         return f"its Service {gateway} does not exist yet"
     active = [each.node for each in pods if each.is_active]

@@ -8,8 +8,8 @@ from cilia.policy.stored.recovery import decode_document, lenient_mapping
 
 GATEWAY_AUTHOR: Final = Role.LOADBALANCER.value
 """The author of gateways' Services. The annotations mean nothing on other Services."""
-NODES_ANNOTATION: Final = "cilia.io/gateway-nodes"
-IDENTITY_ANNOTATION: Final = "cilia.io/gateway-identity"
+NODES_ANNOTATION: Final = "replicas.gateway.cilia.io/nodes"
+IDENTITY_ANNOTATION: Final = "replicas.gateway.cilia.io/identity"
 
 
 class Placement(NamedTuple):

@@ -63,6 +63,8 @@ class Cache:
 
     def __init__(self, keys: LoadBalancerKeys, settings: GatewaySettings | None = None) -> None:
         self.unreadable = Unreadable()
+        self.refused_services: dict[str, str] = {}
+        """On the leader: for each gateway whose Service cannot be stored, the reason."""
         self._keys, self._settings = keys, settings or GatewaySettings()
         self._folds: dict[str, Callable[[str, Event], None]] = {
             keys.endpoints: self._apply_pod,

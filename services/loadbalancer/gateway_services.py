@@ -1,0 +1,125 @@
+"""Stores and deletes the Services of the gateways that users apply without Kubernetes.
+
+A Service also names the nodes of its gateway's replicas, so each placement is one atomic change.
+"""
+
+import asyncio
+import logging
+import time
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from cilia.balancing.parse import parse_objects
+from cilia.concurrency.notify import finishes_within
+from cilia.concurrency.time_slice import Steps, run_sliced
+from cilia.contracts.history import PolicyRevision
+from cilia.contracts.labels import BadLabel
+from cilia.contracts.service_objects import ServiceObject
+from cilia.contracts.services import BackendState
+from cilia.errors import Refused, Unavailable
+from cilia.kvstore import KvstoreError
+from cilia.policy.errors import BadPolicy
+from services.loadbalancer.changes.plan import Plan, plan_objects
+from services.loadbalancer.changes.store import Store
+from services.loadbalancer.config import Config
+from services.loadbalancer.errors import ValueTaken
+from services.loadbalancer.gateways.placement import build_service, choose_labels, choose_nodes
+from services.loadbalancer.informer import Informer
+from services.loadbalancer.state.catalog import key_of
+from services.loadbalancer.state.placements import GATEWAY_AUTHOR, Placement
+from services.loadbalancer.tables.cache import Cache
+
+log = logging.getLogger(__name__)
+
+ROUND_SECONDS: Final = 0.2
+"""Minimum time between two rounds. A round runs only after a change in etcd, or a failure."""
+RETRY_SECONDS: Final = 5.0
+
+
+class ServicePlanner:
+    """Compares the gateways' Services with what they should be. No I/O."""
+
+    def __init__(self, config: Config) -> None:
+        self._config = config
+        self._parsed: dict[str, tuple[tuple[str, Placement], ServiceObject]] = {}
+
+    def find_changes(self, gateway: str, cache: Cache) -> dict[str, ServiceObject | None]:
+        """Return the gateway's Service if it must be stored, or None for it if it must be deleted.
+
+        Raises:
+            ValueTaken: A user's Service has its name.
+            BadLabel, BadPolicy: The Service would be invalid.
+        """
+        key, workload = key_of(gateway), cache.gateways.workloads.get(gateway)
+        stored, placed = cache.catalog.objects.get(key), cache.tables.placements.get(gateway)
+        if workload is None or workload.is_imported or not workload.service:
+            self._parsed.pop(gateway, None)
+            return {key: None} if placed and not cache.gateways.is_damaged else {}
+        if key in cache.catalog.damaged or (stored and not placed):
+            raise ValueTaken("", "name", key, "exists already; delete that Service, or rename the gateway")
+        members = cache.tables.rosters.get(gateway, ())
+        serving = {each.listed.node for each in members if each.listed.state is BackendState.ACTIVE}
+        current = placed.nodes if placed else ()
+        nodes = choose_nodes(gateway, workload.replicas, cache.topology, current=current, serving=serving)
+        placement = Placement(nodes, choose_labels(gateway, workload, cache.catalog))
+        if gateway not in self._parsed or self._parsed[gateway][0] != (workload.service, placement):
+            (parsed,) = parse_objects(build_service(workload, placement), key, gateway.partition("/")[0])
+            self._parsed[gateway] = (workload.service, placement), parsed
+        wanted = self._parsed[gateway][1]
+        if stored and stored.document == wanted.document and gateway in cache.catalog.allocations:
+            return {}
+        return {key: replace(wanted, author=GATEWAY_AUTHOR, applied_ns=time.time_ns())}
+
+    def plan(self, gateway: str, cache: Cache) -> Steps[Plan]:
+        """Plan the change of one gateway's Service, so that a refusal affects no other gateway."""
+        return plan_objects(self._config, self.find_changes(gateway, cache), cache, author=GATEWAY_AUTHOR)
+
+
+class GatewayServices:
+    """The leader's loop."""
+
+    def __init__(self, config: Config, informer: Informer, store: Store) -> None:
+        self._informer, self._store, self._planner = informer, store, ServicePlanner(config)
+
+    async def run(self) -> None:
+        """Keep the Services up to date, until cancelled."""
+        informer = self._informer
+        await informer.ready.wait()
+        try:
+            while True:
+                await informer.barrier.wait_for()  # until then, etcd may lack nodes and replicas
+                async with informer.turn:
+                    revision, gateways = informer.revision, self._list_gateways()
+                found = {gateway: await self._update(gateway) for gateway in sorted(gateways)}
+                informer.cache.refused_services = {gateway: problem for gateway, problem in found.items() if problem}
+                if not gateways:
+                    await informer.gateways.workloads_changed.wait_until(lambda: bool(self._list_gateways()))
+                    continue
+                await asyncio.sleep(ROUND_SECONDS)
+                changed = informer.reach(revision + 1)
+                await (finishes_within(RETRY_SECONDS, changed) if informer.cache.refused_services else changed)
+        finally:
+            informer.cache.refused_services = {}
+
+    def _list_gateways(self) -> set[str]:
+        cache = self._informer.cache
+        applied = (name for name, workload in cache.gateways.workloads.items() if not workload.is_imported)
+        return {*applied, *cache.tables.placements}
+
+    async def _update(self, gateway: str) -> str:
+        """Bring one Service up to date. Return why that failed, or the empty string."""
+        informer, plan = self._informer, partial(self._planner.plan, gateway)
+        await asyncio.sleep(0)
+        try:
+            async with informer.turn:
+                if not self._planner.find_changes(gateway, informer.cache):
+                    return ""
+                await run_sliced(plan(informer.cache))  # a refusal must not reach etcd in each round
+            await self._store.change(plan, PolicyRevision(GATEWAY_AUTHOR, time.time_ns(), "place gateway", ()))
+        except (BadLabel, BadPolicy, KvstoreError, Refused, Unavailable) as error:
+            if (problem := f"failed to store its Service: {error}") != informer.cache.refused_services.get(gateway):
+                log.warning("gateway %s: %s", gateway, problem)
+            return problem
+        return ""
