@@ -1,4 +1,4 @@
-"""The configuration and status of *gateways*: the Envoy workloads that serve Gateways and Ingresses.
+"""The configuration and status of *gateways*: the Envoy workloads for Gateways and Ingresses.
 
 A gateway's ID is the ``namespace/name`` of its Service, such as ``shop/cilium-gateway-web``.
 docs/internals/gateway.md follows a route from its object to Envoy.
@@ -84,11 +84,10 @@ class GatewayWorkload(Row, frozen=True):
 
     source: str
     service: str
-    """Manifest of its Service as JSON, without a selector; empty if it has no port."""
+    """Manifest of its Service as JSON, without a selector."""
     replicas: int = 2
     secrets: tuple[str, ...] = ()
     """The Secrets that it names and may read, including missing ones."""
-    config_maps: tuple[str, ...] = ()
     labels: Pairs = ()
     """The Gateway's ``spec.infrastructure.labels``."""
     annotations: Pairs = ()
@@ -114,7 +113,7 @@ class ParentStatus(Row, frozen=True):
 
 
 class GatewayObjectStatus(Row, frozen=True):
-    """Status of an object that Cilia is responsible for. Writer: loadbalancer. Key: the object's."""
+    """Status of an object that Cilia serves. Writer: loadbalancer. Key: the object's."""
 
     generation: int = 0
     """The ``metadata.generation`` that the status describes."""

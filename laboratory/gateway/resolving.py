@@ -19,7 +19,7 @@ def feed(resolver: Resolver, text: str, *, is_imported: bool = True) -> None:
 
 
 def resolve(text: str) -> Resolver:
-    """Resolve a text in which every secret is usable. With a GatewayClass, it counts as imported."""
+    """Resolve a text whose secrets are all usable. With a GatewayClass, it counts as imported."""
     resolver = Resolver(GatewaySettings(), find_secret=lambda _: SecretFacts())
     feed(resolver, text, is_imported="GatewayClass" in text)
     resolver.flush()

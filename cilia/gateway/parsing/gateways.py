@@ -101,14 +101,18 @@ def _read_class(body: Mapping, gateway: Gateway) -> Gateway:
     return replace(gateway, class_name=read_text(body.inner("spec").require("gatewayClassName")))
 
 
-def _read_infrastructure(body: Mapping, gateway: Gateway) -> Gateway:
-    spec, local = body.inner("spec"), Reference(namespace=gateway.namespace)
+def _read_addresses(body: Mapping, gateway: Gateway) -> Gateway:
+    spec = body.inner("spec")
     addresses = read_list(spec, "addresses", _read_address, 16)
     refuse_repeats(spec, "addresses", "value", (each if each[1] else None for each in addresses))
+    return replace(gateway, addresses=tuple(dict.fromkeys(addresses)))
+
+
+def _read_infrastructure(body: Mapping, gateway: Gateway) -> Gateway:
+    spec, local = body.inner("spec"), Reference(namespace=gateway.namespace)
     infrastructure = spec.inner("infrastructure").only("labels", "annotations", "parametersRef")
     return replace(
         gateway,
-        addresses=tuple(dict.fromkeys((kind, _normalise(kind, value)) for kind, value in addresses)),
         labels=_read_pairs(infrastructure.inner("labels"), read_label_value, 8),
         annotations=_read_pairs(infrastructure.inner("annotations"), lambda at: read_text(at, 4096, 0), 16),
         parameters=infrastructure.read("parametersRef", lambda at: read_reference(at, local), None),
@@ -129,14 +133,9 @@ def _read_address(at: Field) -> tuple[str, str]:
     if value and kind == "Hostname":
         fields.read_hostname(body.require("value"))
     try:
-        _normalise(kind, value)
+        return kind, str(ip_address(value)) if value and kind == "IPAddress" else value
     except ValueError:
         body.require("value").refuse("must be an IPv4 or IPv6 address")
-    return kind, value
-
-
-def _normalise(kind: str, value: str) -> str:
-    return str(ip_address(value)) if value and kind == "IPAddress" else value
 
 
 def _read_access(body: Mapping, gateway: Gateway) -> Gateway:
@@ -184,5 +183,5 @@ def _read_set(body: Mapping, found: ListenerSet) -> ListenerSet:
     return _read_listeners(body, found)
 
 
-GATEWAY: Final = staged(Gateway, _read_access, _read_class, _read_listeners, _read_infrastructure)
+GATEWAY: Final = staged(Gateway, _read_access, _read_class, _read_listeners, _read_addresses, _read_infrastructure)
 LISTENER_SET: Final = staged(ListenerSet, _read_parent, _read_set)

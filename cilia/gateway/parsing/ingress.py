@@ -108,7 +108,7 @@ def _read_backend(at: Field, namespace: str) -> Reference:
 
 
 def _read_annotations(body: Mapping, ingress: Ingress) -> Ingress:
-    annotations = dict(sorted(body.inner("metadata").inner("annotations")))
+    annotations = dict(sorted(body.inner("metadata").inner("annotations"), key=lambda each: each[0]))
     copied = {key: at.text() for key, at in annotations.items() if key.startswith(_COPIED)}
     labels = sorted((key, at.text()) for key, at in body.inner("metadata").inner("labels") if key.startswith(_COPIED))
     problems, warnings = [ingress.problem], []

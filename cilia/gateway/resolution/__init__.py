@@ -1,1 +1,1 @@
-"""The steps of the resolver. Each is a function of one key, and is repeated when its inputs change."""
+"""The steps of the resolver. Each is repeated when its inputs change."""

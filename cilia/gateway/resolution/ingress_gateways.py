@@ -99,7 +99,7 @@ def choose_owner(state: State, key: str) -> None:
     gateway, _, host = key.partition("#")
     wider = min(state.routed_claims.get(f"{gateway}#{wildcard_of(host)}"), default=claims[0])
     if wider < claims[0] and wider.namespace != claims[0].namespace:
-        claims = [wider]
+        return
     own = (each for each in claims if each.namespace == claims[0].namespace)
     usable = next((each for each in own if not (each.secret and describe_unusable(state, each.secret))), None)
     owner = usable or claims[0]

@@ -73,7 +73,9 @@ class _Routes:
 
     def describe_unused_tls(self) -> Iterator[str]:
         for host, claim in self.claims.items():
-            if (owner := self._find_owner(host)) and owner.secret != claim.secret:
+            if (
+                owner := self._find_owner(host) or self._find_owner(wildcard_of(host))
+            ) and owner.secret != claim.secret:
                 yield f"its TLS settings for {host or 'all hosts'} have no effect: those of {owner.seniority[1]} apply"
         for host, _ in () if self.ingress.is_passthrough else self.ingress.certificates:
             if host not in self.claims:

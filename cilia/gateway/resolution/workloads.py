@@ -51,9 +51,12 @@ def build_service(gateway: str, spec: dict[str, Value], labels: Pairs, annotatio
             problem = problem or f"its Service would be invalid: {error.without_place}"
             if kept.pop(error.path.removeprefix("metadata.annotations[").removesuffix("]"), None) is not None:
                 continue
-            body["spec"] = {"type": spec["type"], "ports": [build_port("closed", 80)]}
             if error.path.startswith("metadata.labels"):
                 del metadata["labels"]
+                continue
+            if body["spec"] is spec:
+                body["spec"] = {"type": spec["type"], "ports": [build_port("closed", 80)]}
+                continue
         return write_json(body), problem
 
 

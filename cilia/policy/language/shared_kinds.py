@@ -1,5 +1,6 @@
 """Handles the kinds that Cilia shares with other software, such as Ingress and ConfigMap."""
 
+import re
 from difflib import get_close_matches
 from typing import Final
 
@@ -31,7 +32,7 @@ def describe_unrelated(at: Field) -> str:
         return f"ConfigMap without {CA_KEY}"
     if kind.name == "Namespace" and _find(at.value, "metadata", "annotations", NAMESPACE_ANNOTATION) != "true":
         return f'Namespace without the annotation {NAMESPACE_ANNOTATION}="true"'
-    if kind.name == "Ingress" and "cili" not in (ingress_class_of(at) or "cilium"):
+    if kind.name == "Ingress" and not re.search("cilium|cilia|^$", ingress_class_of(at)):
         return f"Ingress of the class {ingress_class_of(at)!r}"
     is_typo = kind.feature == "gateway" and get_close_matches(version, kind.versions, 1, 0.85)
     return f"{kind.name} of {version!r}" if version and version not in kind.versions and not is_typo else ""
