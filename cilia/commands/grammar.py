@@ -47,6 +47,7 @@ COMMANDS: Final = {
     "secret": Command("manage the secrets of HTTP and TLS rules", ("secrets",)),
     "fqdn": Command("list the DNS names that pods have looked up", ("fqdns",)),
     "service": Command("manage load-balanced Services", ("services", "svc")),
+    "gateway": Command("show gateways, and explain how they route a URL", ("gateways",)),
     "bgp": Command("show BGP sessions and advertised routes"),
     "encrypt": Command("manage WireGuard encryption between nodes"),
     "map": Command("inspect the BPF maps of a node", ("maps",)),
@@ -147,7 +148,8 @@ def _object_command(subcommand: str, word: str = "") -> CommandLine | None:
     subcommand = "get" if subcommand in ("list", "describe") else subcommand
     if subcommand == "delete" and command in KINDS.values() and "/" in name:
         return CommandLine([subcommand, word])  # a key from -o name; keys of other kinds may follow
-    if subcommand not in OBJECT_COMMANDS or command.lower() in ALIASES:
+    # 'cilia gateway' shows what runs, and leaves the objects of the kind Gateway to these commands.
+    if subcommand not in OBJECT_COMMANDS or ALIASES.get(command.lower()) not in (None, "gateway"):
         return None
     if subcommand == "delete" and command.lower() in OBJECT_KINDS:
         return CommandLine([*filter(None, (subcommand, name))], OBJECT_KINDS[command.lower()])
@@ -156,7 +158,8 @@ def _object_command(subcommand: str, word: str = "") -> CommandLine | None:
 
 def _put_command_first(subcommand: str, word: str = "") -> list[str]:
     command, _, name = word.partition("/")
-    if command.lower() not in ALIASES and KUBECTL_VERBS[subcommand]:
+    # In 'cilia explain gateway db 80', 'gateway' is a pod.
+    if ALIASES.get(command.lower()) in (None, "gateway") and KUBECTL_VERBS[subcommand]:
         command, name = KUBECTL_VERBS[subcommand], word
     if command in ("events", "flows", "status") and subcommand in ("get", "list"):
         subcommand = ""

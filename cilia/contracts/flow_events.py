@@ -13,6 +13,7 @@ import msgspec
 
 from cilia.contracts.calls import OBSERVERS, Call
 from cilia.contracts.direction import Direction
+from cilia.contracts.gateway_labels import GATEWAY_KEY, GATEWAY_NAME_KEY, INGRESS
 from cilia.contracts.ids import NodeName
 from cilia.contracts.labels import CLUSTER, NAMESPACE
 from cilia.contracts.messages import Count, Empty, Message, Natural
@@ -34,13 +35,21 @@ TLS: Final = "tls"
 LAYERS: Final = (DNS, HTTP, TLS)
 NAMED_STREAM: Final = "json-"
 """Prefix of the streams that observers name. It keeps them apart from the shared streams."""
-_KEPT_LABELS: Final = (f"k8s:{NAMESPACE}=", f"k8s:{CLUSTER}=", DOCKER_LABEL)
+_KEPT_LABELS: Final = (
+    f"k8s:{NAMESPACE}=",
+    f"k8s:{CLUSTER}=",
+    DOCKER_LABEL,
+    str(INGRESS),
+    f"k8s:{GATEWAY_KEY}=",
+    f"k8s:{GATEWAY_NAME_KEY}=",
+)
 
 
 def labels_in_flows(labels: Iterable[str]) -> tuple[str, ...]:
     """Return the labels of a source or destination as flows carry them.
 
-    If they exceed LABEL_CHARACTERS, keep namespace, cluster, networks and the shortest others.
+    If they exceed LABEL_CHARACTERS, keep namespace, cluster, networks, gateway and the shortest
+    others.
     """
     kept, remaining = [], LABEL_CHARACTERS
     for label in sorted(labels, key=lambda label: (not label.startswith(_KEPT_LABELS), len(label))):

@@ -22,6 +22,7 @@ from cilia.policy.engine.rules import (
 )
 
 HOST, INIT = 1, 5
+GATEWAY = "io.cilium.k8s.policy.gateway"
 CLUSTER, NAMESPACE = "io.cilium.k8s.policy.cluster", "io.kubernetes.pod.namespace"
 
 
@@ -57,7 +58,7 @@ class Model:
         if self.mode == "never":
             return "allowed"
         own, other = self.workloads[subject], self.workloads[peer]
-        specs = [spec for policy in self.policies.values() for spec in policy.specs if _selects(spec.subject, own)]
+        specs = [spec for policy in self.policies.values() for spec in policy.specs if _applies(spec.subject, own)]
         speaking = [
             (rule, spec.audit)
             for spec in specs
@@ -135,6 +136,14 @@ def _speaks(rule: Rule, own: Workload, other: Workload, protocol: int, port: int
 def _is_named(item: NamedPort, ports: frozenset[tuple[str, int, int]], port: int, deny: bool) -> bool:
     numbers = [number for name, protocol, number in ports if (name, protocol) == (item.name, item.protocol)]
     return port in numbers and (deny or len(numbers) == 1)
+
+
+def _applies(subject: Selector, own: Workload) -> bool:
+    """A replica is Cilium's ingress endpoint, unless the selector asks for a gateway."""
+    asks = any(item.key == GATEWAY and item.operator in (Operator.IN, Operator.EXISTS) for item in subject.requirements)
+    if "reserved:ingress" in own.labels and not asks:
+        own = replace(own, labels=frozenset(each for each in own.labels if _split(each)[1] in ("ingress", GATEWAY)))
+    return _selects(subject, own)
 
 
 def _selects(selector: Selector, workload: Workload) -> bool:

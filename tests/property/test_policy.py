@@ -44,7 +44,7 @@ from cilia.policy.engine.rules import (
 from cilia.policy.engine.selectors import ContainerPort
 from cilia.policy.engine.verdict import StateLookup
 from tests.property.examples import examples
-from tests.property.policy_model import Model, Workload
+from tests.property.policy_model import GATEWAY, Model, Workload
 
 NAMESPACE = "io.kubernetes.pod.namespace"
 PREFIXES = ("10.0.0.0/8", "10.1.0.0/16", "10.1.2.0/24", "192.0.2.0/24")
@@ -69,7 +69,7 @@ requirements = st.one_of(
     st.builds(
         Requirement,
         st.sampled_from(["k8s", "any"]),
-        st.sampled_from(["app", "tier", NAMESPACE, CLUSTER]),
+        st.sampled_from(["app", "tier", NAMESPACE, CLUSTER, GATEWAY]),
         st.sampled_from([Operator.EXISTS, Operator.ABSENT]),
     ),
 )
@@ -89,7 +89,7 @@ blocks = st.builds(
     st.sampled_from([*PREFIXES, "0.0.0.0/0"]),
     st.lists(st.sampled_from(PREFIXES), max_size=1),
 )
-entities = st.sampled_from(["host", "world", "init", "remote-node"]).map(
+entities = st.sampled_from(["host", "world", "init", "remote-node", "ingress"]).map(
     lambda name: Selector((Requirement("reserved", name, Operator.EXISTS),))
 )
 cluster_selectors = st.one_of(
@@ -147,6 +147,7 @@ labels = st.builds(
     st.one_of(st.none(), values),
     values,
 )
+replicas = values.map(lambda namespace: {"reserved:ingress", f"k8s:{GATEWAY}=a", f"k8s:{NAMESPACE}={namespace}"})
 named = st.frozensets(
     st.builds(ContainerPort, st.sampled_from(["http", "dns"]), protocols, st.sampled_from([80, 443, 8080])), max_size=2
 )
@@ -164,7 +165,7 @@ events: st.SearchStrategy[Event] = st.one_of(
     st.builds(remote_identity, remote_pods, labels, named),
     st.builds(PolicyPut, policies),
     policies.map(lambda policy: PolicyRemoved(policy.key)),
-    st.builds(lambda identity, texts: IdentityPut(identity, parse_labels(texts)), pods, labels),
+    st.builds(lambda identity, texts: IdentityPut(identity, parse_labels(texts)), pods, labels | replicas),
     st.builds(IdentityRemoved, pods | remote_pods),
     st.builds(EndpointsChanged, pods, addresses, named, addresses),
     st.sampled_from(range(len(PREFIXES))).map(

@@ -2,24 +2,29 @@
 
 import argparse
 import time
-from collections.abc import Sequence, Set
+from collections.abc import Mapping, Sequence, Set
 from functools import partial
+from typing import Any
 
 from cilia.client.formatting import format_age
+from cilia.client.gateways.state import GatewaysUnsupported, refuses_kind
 from cilia.client.session import Session
 from cilia.commands.arguments import Parsers, add_names, add_output, add_scope, add_selector, leaf_command
 from cilia.commands.grammar import ALIASES, KINDS, OBJECT_KINDS
 from cilia.commands.objects.files import read_objects
+from cilia.commands.objects.gateways import GATEWAY_COLUMNS, KINDS_WITH_STATUS, describe_objects
 from cilia.commands.objects.stored import Row, StoredObject, key_of, select_objects
-from cilia.commands.objects.stores import STORES
+from cilia.commands.objects.stores import STORES, Store
 from cilia.commands.policy.changes import as_yaml
 from cilia.commands.policy.files import add_file_options
 from cilia.commands.session import with_session
 from cilia.contracts.kinds import kind_of, kinds_of
 from cilia.contracts.names import display_key, suggest
-from cilia.errors import BadInput
+from cilia.errors import BadInput, Refused
 
-_KINDS_HELP = "all, policies, cnp, ccnp, netpol, ccg, services, endpointslices, ippools, or a kind's name"
+_KINDS_HELP = (
+    "all, policies, cnp, ccnp, netpol, ccg, services, endpointslices, ippools, gateways, httproutes, or a kind's name"
+)
 
 
 def add_parser(commands: Parsers) -> None:
@@ -69,7 +74,7 @@ async def _show_objects(kinds: Set[str], keys: Sequence[str], arguments: argpars
     stored: dict[str, Row] = {}
     for owner, store in STORES.items():
         if own := kinds & kinds_of(owner).keys():  # the other components may be down
-            stored |= await store.read(session, own)
+            stored |= await _read_known_kinds(session, store, own)
     found, output = select_objects(arguments, stored, keys), arguments.output
     if arguments.namespace and not keys and len(kinds) > 1:
         found = [each for each in found if each.namespace]
@@ -78,9 +83,26 @@ async def _show_objects(kinds: Set[str], keys: Sequence[str], arguments: argpars
         output.data(found[0] if is_one else found)
     elif is_one and output.form == "table":
         print(as_yaml(found[0].document), end="")
+    elif found and kinds <= KINDS_WITH_STATUS and output.form != "name":
+        cells = zip(map(_format_row, found), await describe_objects(session, found), strict=True)
+        table = [(name, *more, *rest) for (name, *rest), more in cells]
+        output.table(("object", *GATEWAY_COLUMNS, "author", "age"), table, empty="", extra=("author",))
     else:
         rows = [(each.key,) if output.form == "name" else _format_row(each) for each in found]
         output.table(("object", "author", "age"), rows, empty="no objects")
+
+
+async def _read_known_kinds(session: Session, store: Store[Any, Any], kinds: Set[str]) -> Mapping[str, Row]:
+    """Read objects. An older component refuses the kinds of gateways, of which it has none."""
+    try:
+        return await store.read(session, kinds)
+    except Refused as error:
+        older = kinds - {name for name, kind in kinds_of("loadbalancer").items() if kind.feature}
+        if older == kinds or not refuses_kind(error):
+            raise
+        if not older:
+            raise GatewaysUnsupported from error
+        return await store.read(session, older)
 
 
 def _format_row(stored: StoredObject) -> tuple[str, ...]:

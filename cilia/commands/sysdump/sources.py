@@ -15,6 +15,7 @@ from typing import Any, Final
 from cilia.client.data import as_data
 from cilia.client.session import Session
 from cilia.commands.sysdump.collection import Collection
+from cilia.commands.sysdump.gateways import collect_gateways
 from cilia.contracts import services
 from cilia.contracts.agent import AGENT_ENDPOINT_LIST, AGENT_MAP_GET, AGENT_MAP_LIST, AGENT_STATUS, MapQuery
 from cilia.contracts.calls import Call, Q, R
@@ -62,6 +63,7 @@ async def collect_cluster(session: Session, collection: Collection) -> None:
     parts.append(collection.add("policy-history.json", history))
     parts.append(collection.add("encryption.json", _read_encryption(session)))
     parts.append(_collect_mesh(session, collection))
+    parts.append(collect_gateways(session, collection))
     parts += [_collect_optional(session, collection, service) for service in OPTIONAL]
     await asyncio.gather(*parts, *(_collect_service(session, collection, service) for service in SERVICES))
 

@@ -1,0 +1,243 @@
+"""Follows a URL from its client through a gateway to the backends, with policy on both legs."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from cilia.client.gateways.other_routes import explain_other_routes
+from cilia.client.gateways.rule_texts import describe_filters, describe_listener, describe_match, describe_rule
+from cilia.client.gateways.state import NO_GATEWAYS, Gateways, Parts, problems_of
+from cilia.client.gateways.urls import Url, decide_url, nearest_gateways
+from cilia.client.verdicts.frontend_lookup import Frontend
+from cilia.client.verdicts.frontends import MAX_EVALUATED, explain_in_cluster
+from cilia.client.verdicts.node_drops import NodeDrops
+from cilia.contracts.explanations import BackendVerdict, Explained, ExplainFlow, PeerSelector
+from cilia.contracts.gateway_labels import replica_labels
+from cilia.contracts.gateway_routes import Filters, Match, RouteBackend, RouteRule, Upstream
+from cilia.contracts.gateways import GatewayOptions
+from cilia.contracts.http_requests import HttpRequest
+from cilia.contracts.labels import NAMESPACE, NAMESPACE_LABELS
+from cilia.contracts.protocols import TRANSPORTS
+from cilia.contracts.services import BackendState
+from cilia.errors import BadInput, Failure
+from cilia.gateway.matching.decision import HTTP_PROTOCOLS, Decision, Outcome
+from cilia.gateway.matching.forwarding import apply_filters, with_forwarded_headers
+
+
+class ExplainedBackend(Struct, frozen=True):
+    """A backend of the rule. ``service`` is empty if its reference is invalid."""
+
+    service: str
+    port: int
+    weight: int
+    filters: tuple[str, ...]
+    problem: str = ""
+    policy: Explained | None = None
+    """The strictest verdict from the gateway to an endpoint. Its ``backends`` lists them all."""
+    bypasses_egress: bool = False
+    """The client's own egress policy would deny a direct connection to that endpoint."""
+
+
+class ExplainedUrl(Struct, frozen=True):
+    """Result of ``cilia gateway explain``."""
+
+    url: str
+    gateway: str
+    allowed: bool
+    """A rule takes the request, and it succeeds whichever backend and endpoint it gets."""
+    reason: str
+    """The first obstacle; empty if the request is allowed."""
+    outcome: Outcome
+    listener: str
+    route: str
+    rule: int | None
+    match: str
+    filters: tuple[str, ...]
+    policy: Explained | None
+    """The verdict from the client to the gateway; None if no listener takes the request."""
+    backends: tuple[ExplainedBackend, ...]
+    other_routes: dict[str, str]
+    """Routes for the host that do not take the request -> the reason."""
+    notes: tuple[str, ...]
+
+
+async def explain_url(state: Gateways, url: Url, client: PeerSelector | None, gateway: str = "") -> ExplainedUrl:
+    """Explain a request. Without a client, it comes from an address that no policy names.
+
+    Raises:
+        Failure: The cluster has no gateway.
+        BadInput: No gateway is given, and several route the request.
+    """
+    if not state.workloads:
+        raise Failure("; ".join(state.rejected[:3]) or NO_GATEWAYS)
+    addressed = [gateway] if gateway else [each for each in state.workloads if url.server in state.addresses_of(each)]
+    parts = await state.read_parts(addressed or state.workloads)
+    decisions = {name: decide_url(each, url) for name, each in parts.items()}
+    gateway, *others = nearest = nearest_gateways(decisions)
+    if others and decisions[gateway].route:
+        names = ", ".join(map(state.name_of, nearest))
+        raise BadInput("--gateway", f"is needed, because several gateways route {url.text}: {names}")
+    if others:
+        state.session.reporter.warn("no gateway routes the request; use --gateway to see another one's reason")
+    return await _Path(
+        state, NodeDrops(state.session), url, client, gateway, parts[gateway], decisions[gateway]
+    ).explain()
+
+
+@dataclass(frozen=True, slots=True)
+class _Path:
+    """One request at one gateway."""
+
+    state: Gateways
+    drops: NodeDrops
+    url: Url
+    client: PeerSelector | None
+    gateway: str
+    parts: Parts
+    decision: Decision
+
+    async def explain(self) -> ExplainedUrl:
+        decision, rule = self.decision, self.decision.rule
+        policy = await self._explain_client() if decision.listener and not decision.listener.is_closed else None
+        backends = []
+        if rule and not rule.problem and not self._responds_itself(rule.filters):
+            await self.state.read_services({each.upstream.service for each in rule.backends if each.upstream})
+            backends = [await self._explain_backend(rule, each) for each in rule.backends]
+        reason = next(self._obstacles(policy, backends), "")
+        return ExplainedUrl(
+            url=self.url.text,
+            gateway=self.state.name_of(self.gateway),
+            allowed=not reason,
+            reason=reason,
+            outcome=decision.outcome,
+            listener=describe_listener(decision.listener) if decision.listener else "",
+            route=decision.route.source if decision.route else "",
+            rule=rule.index if rule else None,
+            match=describe_match(decision.match) if decision.match and self._is_http else "",
+            filters=tuple(describe_rule(rule)) if rule else (),
+            policy=policy,
+            backends=tuple(backends),
+            other_routes=await explain_other_routes(self.state, self.parts, self.url, decision),
+            notes=tuple(self._notes()),
+        )
+
+    @property
+    def _is_http(self) -> bool:
+        return self.decision.listener is not None and self.decision.listener.protocol in HTTP_PROTOCOLS
+
+    @property
+    def _options(self) -> GatewayOptions:
+        return found if isinstance(found := self.parts.get(""), GatewayOptions) else GatewayOptions("")
+
+    @property
+    def _replica(self) -> PeerSelector:
+        """A ready replica, or else a hypothetical one."""
+        if ready := self.state.ready_replicas(self.gateway):
+            return PeerSelector(ready[min(ready)])
+        namespace, _, name = self.state.name_of(self.gateway).partition("/")
+        labels = replica_labels(self.gateway, name=name)
+        return PeerSelector(
+            "", tuple(str(each) for each in labels if not each.key.startswith((NAMESPACE, NAMESPACE_LABELS))), namespace
+        )
+
+    def _responds_itself(self, filters: Filters) -> bool:
+        names = {name.lower() for name, _ in self.url.request.headers}
+        is_preflight = self.url.request.method == "OPTIONS" and {"origin", "access-control-request-method"} <= names
+        return bool(filters.redirect or (filters.cors and is_preflight))
+
+    async def _explain_client(self) -> Explained:
+        world = PeerSelector("world-ipv6" if ":" in self.url.server else "world-ipv4")
+        flow = ExplainFlow(
+            self.client or world, self._replica, f"{self.url.port}/{self.url.transport}", request=self.url.request
+        )
+        if self.client and self.state.ready_replicas(self.gateway):
+            service = PeerSelector(f"service/{self.gateway}")
+            return await explain_in_cluster(self.state.session, replace(flow, destination=service))
+        return await self._evaluate(flow)
+
+    async def _evaluate(self, flow: ExplainFlow) -> Explained:
+        return await self.drops.add_to(await self.drops.evaluate(flow), flow)
+
+    async def _explain_backend(self, rule: RouteRule, backend: RouteBackend) -> ExplainedBackend:
+        upstream, filters = backend.upstream, backend.filters or Filters()
+        service, number = (upstream.service, upstream.port) if upstream else ("", 0)
+        found = ExplainedBackend(service, number, backend.weight, tuple(describe_filters(filters)))
+        if self._responds_itself(filters):
+            return found
+        if upstream is None:
+            return replace(found, problem=backend.problem or "a backend's reference is invalid")
+        if not (endpoints := self._endpoints_of(upstream)):
+            return replace(found, problem=f"Service {service} has no ready endpoint for port {number}")
+        request, replica = self._forwarded(upstream, rule.filters, filters), self._replica
+        flows = [
+            ExplainFlow(replica, PeerSelector(address), f"{port}/{self.url.transport}", request=request)
+            for address, port, _ in endpoints
+        ]
+        results = [await self._evaluate(each) for each in flows]
+        verdicts = tuple(BackendVerdict(*each, result.allowed) for each, result in zip(endpoints, results, strict=True))
+        flow, strictest = min(zip(flows, results, strict=True), key=lambda pair: pair[1].leniency)
+        if self.client:
+            direct = await self.drops.evaluate(replace(flow, source=self.client))
+            found = replace(found, bypasses_egress=not direct.egress.allowed)
+        return replace(found, policy=replace(strictest, backends=verdicts))
+
+    def _endpoints_of(self, upstream: Upstream) -> list[tuple[str, int, str]]:
+        """Return address, port and pod of the active endpoints, or else of the terminating ones."""
+        row, wanted = self.state.services.get(upstream.service), (upstream.port, TRANSPORTS[self.url.transport])
+        ports = [(each.port, each.protocol) for each in row.ports] if row else []
+        if row is None or wanted not in ports:
+            return []
+        frontend = Frontend(upstream.service, row, ports.index(wanted))
+        by_state: dict[BackendState, list[tuple[str, int, str]]] = {}
+        for key, each in self.state.backends[upstream.service].items():
+            if each.weight and frontend.has_backend(key, each):
+                by_state.setdefault(each.state, []).append((key.address, key.ports[frontend.place], each.pod))
+        found = sorted(by_state.get(BackendState.ACTIVE) or by_state.get(BackendState.TERMINATING, []))
+        if len(found) > MAX_EVALUATED:
+            self.state.session.reporter.warn(
+                f"only {MAX_EVALUATED} of the {len(found)} endpoints of {upstream.service} are evaluated"
+            )
+        return found[:MAX_EVALUATED]
+
+    def _forwarded(self, upstream: Upstream, *filters: Filters) -> HttpRequest:
+        request, decision = self.url.request, self.decision
+        if self._is_http:
+            request = with_forwarded_headers(
+                replace(request, path=decision.path), self.url.scheme, self._options.trusted_hops
+            )
+            request = apply_filters(request, decision.match or Match(), filters)
+        if upstream.tls:
+            return replace(request, server_name=upstream.tls.server_name)
+        return replace(request, server_name="") if decision.listener and decision.listener.certificates else request
+
+    def _obstacles(self, policy: Explained | None, backends: list[ExplainedBackend]) -> Iterator[str]:
+        decision, used = self.decision, [each for each in backends if each.weight]
+        if policy and not policy.allowed:
+            yield "the connection from the client to the gateway is denied"
+        if decision.rule is None:
+            yield decision.reason + (f" (status {decision.status})" if decision.status else "")
+        elif decision.rule.problem:
+            yield decision.rule.problem
+        elif not used and not self._responds_itself(decision.rule.filters):
+            yield "the rule has no backend with a weight"
+        if not self.state.ready_replicas(self.gateway):
+            yield "the gateway has no ready replica"
+        for each in used:
+            if each.problem:
+                yield each.problem
+            elif each.policy and not each.policy.allowed:
+                yield f"network policy denies the gateway's traffic to {each.service}"
+
+    def _notes(self) -> Iterator[str]:
+        listener, service = self.decision.listener, self.state.services.get(self.gateway)
+        for key in dict.fromkeys(each.source for each in (self._options, listener, self.decision.route) if each):
+            if status := self.state.statuses.get(key):
+                yield from (f"{key}: {text}" for text in problems_of(status))
+        if listener and listener.client_authorities and not listener.allows_unverified_clients:
+            yield "the listener requires a client certificate"
+        if self._options.expects_proxy_protocol:
+            yield "the gateway requires the PROXY protocol"
+        if service and service.balancing.source_ranges and not self.client:
+            yield "the gateway's Service has source ranges; use --from ADDRESS to evaluate them"
