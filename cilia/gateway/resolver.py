@@ -4,7 +4,7 @@ The result depends only on the current inputs, never on their order. A change co
 the objects that it affects.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Any, Final
 
@@ -110,10 +110,15 @@ class Resolver:
         self._state.serving.set(gateway, serving)
         self._state.graph.schedule(Stage.REPORTS, gateway)
 
+    def steps(self) -> Iterator[None]:
+        """Do the work of the next flush in small steps. The caller may abandon them."""
+        return self._state.graph.run([partial(self._run, stage) for stage in Stage])
+
     def flush(self) -> Changes:
         """Bring the tables up to date, and return their changes."""
         state = self._state
-        state.graph.run([partial(self._run, stage) for stage in Stage])
+        for _ in self.steps():
+            pass
         return Changes(state.parts.drain(), state.workloads.drain(), state.statuses.drain())
 
     def _schedule(self, found: GatewayObject) -> None:

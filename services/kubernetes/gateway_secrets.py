@@ -29,6 +29,10 @@ class GatewaySecrets(PolicySecrets):
 
     for_gateways = True
 
+    def __init__(self, bus: Bus, client: Client, config: Config) -> None:
+        super().__init__(bus, client, (EVERY_SECRET,) if config.gateways.is_enabled else ())
+        self._own_prefix = f"{config.helm_release.partition('/')[0]}/cilia-"
+
     @property
     def _max_watched(self) -> int:
         return MAX_CERTIFICATES
@@ -43,7 +47,9 @@ class GatewaySecrets(PolicySecrets):
                 await self._bus.call(POLICY_SECRET_DELETE, DeleteSecret(name, Role.KUBERNETES, for_gateways=True))
             return ""
         reflector = self._watches[name][0] if name in self._watches else None
-        if reflector is None:
+        if name.startswith(self._own_prefix):
+            version = problem = "is not imported, because its name is reserved for Cilia's own credentials"
+        elif reflector is None:
             version = problem = f"is not imported, because gateways name more than {MAX_CERTIFICATES} Secrets"
         elif found := reflector.objects.get(name):
             version = f"{found.metadata.uid}/{found.metadata.resource_version}"
@@ -66,7 +72,7 @@ class SecretImports:
     def __init__(self, bus: Bus, client: Client, config: Config) -> None:
         self._importers = (
             PolicySecrets(bus, client, config.policy_secrets),
-            GatewaySecrets(bus, client, (EVERY_SECRET,) if config.gateways.is_enabled else ()),
+            GatewaySecrets(bus, client, config),
         )
 
     @property

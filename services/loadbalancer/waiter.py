@@ -20,7 +20,6 @@ from cilia.bus import Bus
 from cilia.concurrency.notify import Broadcast, Wakeup, finishes_within
 from cilia.contracts.announcement_objects import ANNOUNCEMENT_KINDS
 from cilia.contracts.ids import NodeName, Revision
-from cilia.contracts.kinds import kind_of
 from cilia.contracts.loadbalancer import AGENT_SERVICES_AWAIT, AwaitServices, ServicesInForce
 from cilia.contracts.realisation import NodeRealised, Realised, WaitRealised
 from cilia.contracts.services import SHARDS
@@ -29,7 +28,6 @@ from cilia.rpc.fanout import Fanout
 from cilia.rpc.node_poll import MAX_REASONS, NO_RESPONSE, NodePoll, summarize_reasons
 from cilia.table.heads import Heads
 from services.loadbalancer.advertising.publication import NOT_PERMITTED
-from services.loadbalancer.gateways.derivation import GATEWAY_KINDS
 from services.loadbalancer.informer import Informer
 from services.loadbalancer.serving.waits import GatewayWait
 from services.loadbalancer.tables.change_scope import describe_unready, find_scope
@@ -81,7 +79,9 @@ class Waiter:
         seconds = min(max(request.timeout_seconds, 0.0), MAX_SECONDS)
         if request.keys:
             state = _ObjectWait(GatewayWait(self._informer, revision, request.keys))
-            is_complete = await finishes_within(seconds, self._wait_for_objects(revision, request.keys, state))
+            is_complete = await finishes_within(
+                seconds, self._wait_for_objects(revision, state.gateways.other_keys, state)
+            )
             timed = self._with_times(revision or self._informer.revision, requested_ns, state.done)
             reasons = state.unready + summarize_reasons(state.poll.late)
             reasons += tuple(sorted(filter(None, state.gateways.reasons.values()))[:MAX_REASONS])
@@ -113,11 +113,10 @@ class Waiter:
                 self._answered.notify()  # a node may have been removed
 
     async def _wait_for_objects(self, revision: Revision, keys: tuple[str, ...], state: _ObjectWait) -> None:
-        informer, cache = self._informer, self._informer.cache
+        informer, cache, gateways = self._informer, self._informer.cache, state.gateways
         await self._wait_revision(revision)
         await informer.barrier.wait_for()
         changes_announcements = any(key.partition("/")[0] in ANNOUNCEMENT_KINDS for key in keys)
-        keys, gateways = tuple(key for key in keys if kind_of(key) not in GATEWAY_KINDS), state.gateways
         while True:
             async with informer.turn:
                 scope = find_scope(cache, keys)

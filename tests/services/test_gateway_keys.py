@@ -1,15 +1,20 @@
 """A gateway's key from the command line to its node, under the real permissions."""
 
+import asyncio
 import json
 
 from cilia.client.session import Session
+from cilia.contracts.agent import AGENT_SECRETS_WAIT
 from cilia.contracts.gateway_labels import replica_labels
-from cilia.contracts.gateways import GATEWAYS
+from cilia.contracts.gateways import AGENT_GATEWAY_AWAIT, GATEWAYS, GatewayReplica, GatewayReplicas
 from cilia.contracts.loadbalancer import LOADBALANCER_DELETE, DeleteServices
+from cilia.contracts.messages import Empty
 from cilia.contracts.secrets import POLICY_SECRET_FETCH, POLICY_SECRET_LIST, FetchSecrets, ListSecrets
+from cilia.rpc.calls import serve_node
 from laboratory.certificates import secret_manifest, self_signed
 from laboratory.requests import publish, register
 from laboratory.wait import wait_until
+from tests.fakes.clock import end
 from tests.services.test_permissions import secure as secure
 from tests.services.test_secrets import run, wait_warning
 from tests.unit.loadbalancer.gateways import EDGE, EDGE_KEY, GROUP, gateway, manifest
@@ -44,10 +49,16 @@ async def test_only_a_replicas_node_gets_its_key_and_only_while_the_grant_exists
         await wait_warning(ann, "loadbalancer", NAME)
         assert not await is_served()
 
+        calls = AGENT_SECRETS_WAIT.handled_by(lambda _: asyncio.sleep(0, Empty()))
+        calls |= AGENT_GATEWAY_AWAIT.handled_by(
+            lambda asked: asyncio.sleep(0, GatewayReplicas((GatewayReplica("", asked.sequence),)))
+        )
+        agents = [asyncio.create_task(serve_node(*each, calls)) for each in ((one, "n1"), (two, "n2"))]
         items = self_signed("a.test", days=3)
         secret = secret_manifest(NAME, items | {"token": b"x"}) | {"type": "kubernetes.io/tls"}
-        await run(secure, "secret apply -f -", text=json.dumps(secret))
-        await wait_until(is_served)
+        await run(secure, "secret apply -f - --wait", text=json.dumps(secret))
+        assert await is_served()
+        await end(*agents)
         await wait_warning(ann, "loadbalancer", f"secret {NAME} expires on")
         assert [each.items for _, each in (await fetch()).changed] == [items]
         assert [each.users for each in (await ann.call(POLICY_SECRET_LIST, ListSecrets())).secrets] == [(EDGE_KEY,)]

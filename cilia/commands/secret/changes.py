@@ -1,4 +1,4 @@
-"""``cilia secret apply``, ``create`` and ``delete``: change the secrets that policies refer to."""
+"""``cilia secret apply``, ``create`` and ``delete``: change secrets of policies and gateways."""
 
 import argparse
 import os
@@ -9,11 +9,14 @@ from pathlib import Path
 from cilia.client.session import Session
 from cilia.commands.arguments import Parsers, add_namespace, add_output, add_repeatable, add_seconds, command, qualify
 from cilia.commands.output import Output, say, warn
+from cilia.commands.policy.changes import await_realised
 from cilia.commands.policy.files import add_file_options, read_files
 from cilia.commands.secret.manifests import SecretManifests
 from cilia.commands.session import with_session
 from cilia.contracts.agent import AGENT_SECRETS_WAIT, AwaitSecrets
 from cilia.contracts.calls import Call, Q
+from cilia.contracts.ids import Revision
+from cilia.contracts.kinds import kind_of, kinds_of
 from cilia.contracts.secrets import (
     MAX_SECRET_BYTES,
     POLICY_SECRET_APPLY,
@@ -131,6 +134,8 @@ def _store_secrets(arguments: argparse.Namespace, secrets: Collection[Secret], *
     async def send(_: argparse.Namespace, session: Session) -> None:
         requests = (ApplySecret(secret, session.person, must_be_new) for secret in secrets)
         await _send_requests(session, POLICY_SECRET_APPLY, requests, arguments.output)
+        if arguments.wait:
+            await _wait_for_gateways(session, {secret.name for secret in secrets}, arguments.timeout)
         await _wait_for_agents(arguments, session, (secret.name for secret in secrets))
 
     for secret in secrets:
@@ -152,6 +157,20 @@ async def _send_requests(session: Session, call: Call[Q, SecretChanged], request
             warn(text)
     if output.is_data:
         output.data(results)
+
+
+async def _wait_for_gateways(session: Session, names: Collection[str], timeout_seconds: float) -> None:
+    """Wait for the listeners that were closed because their secrets were missing."""
+    listed = (each for each in (await session.call(POLICY_SECRET_LIST, ListSecrets())).secrets if each.name in names)
+    if keys := tuple(
+        f"Secret/{each.name}" for each in listed if {*map(kind_of, each.users)} - kinds_of("policy").keys()
+    ):
+        realised = await await_realised(session, Revision(0), timeout_seconds, keys=keys, owner="loadbalancer")
+        if not realised.complete:
+            reasons = "; ".join(realised.reasons or realised.stragglers)
+            raise Unavailable(
+                "a gateway", f"the change is stored, but is not served yet; see 'cilia status'. {reasons}"
+            )
 
 
 async def _wait_for_agents(arguments: argparse.Namespace, session: Session, names: Iterable[str]) -> None:

@@ -4,7 +4,7 @@ A *task* is a stage's function for one key. It may read only what earlier stages
 reaches the same result as a computation from scratch.
 """
 
-from collections.abc import Callable, Collection, Hashable, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterator, Sequence
 from typing import Any, Generic, TypeVar
 
 V = TypeVar("V", bound=Hashable)
@@ -27,13 +27,14 @@ class Graph:
         """Include a task in the next pass."""
         self._pending.setdefault(stage, set()).add(key)
 
-    def run(self, stages: Sequence[Callable[[str], None]]) -> None:
-        """Run the scheduled tasks, and those that depend on their results."""
+    def run(self, stages: Sequence[Callable[[str], None]]) -> Iterator[None]:
+        """Run the scheduled tasks, and those that depend on their results. Yield after each."""
         for stage, function in enumerate(stages):
             for key in self._pending.get(stage, ()):
                 self.reads, self.writes = set(), set()
                 function(key)
                 self._record((stage, key))
+                yield
             self._pending.pop(stage, None)
 
     def _record(self, task: Task) -> None:

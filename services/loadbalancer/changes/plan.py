@@ -87,7 +87,7 @@ def plan_objects(
     warnings = yield from admit_pod_pools(cache, draft, specs)
     warnings += yield from warnings_of(cache, draft, [each for each in desired.values() if each])
     if not is_imported(author) and author != GATEWAY_AUTHOR:
-        warnings += warn_about_change(cache.gateways, desired)
+        warnings += yield from warn_about_change(cache.gateways, desired)
     if dry_run:
         warnings += yield from find_cuts(cache, draft, specs)
     writes: dict[str, Struct | None] = {

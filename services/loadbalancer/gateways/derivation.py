@@ -4,7 +4,7 @@ Every input is in etcd, including the states of secrets and the replicas' report
 the loadbalancer therefore derive the same rows for a revision.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from msgspec.structs import replace
@@ -33,6 +33,7 @@ class GatewayTables:
 
     Attributes:
         stored_settings: The leader's settings. They override ``own_settings``.
+        readers: For each secret, the gateways that may read it.
         listeners: By gateway and part.
         backends: For each Service, the number of routes to it on each gateway.
         access: The stored records of the gateways' secrets; None if one is unreadable.
@@ -45,6 +46,8 @@ class GatewayTables:
         self.stored_settings: GatewaySettings | None = None
         self._resolver = self._make_resolver()
         self._previewed: Mapping[str, ServiceObject | None] = {}
+        self._resolved = Changes()
+        """The resolver's rows that may differ from those below."""
         self.parts: dict[GatewayKey, GatewayPart] = {}
         self.workloads: dict[str, GatewayWorkload] = {}
         self.statuses: dict[str, GatewayObjectStatus] = {}
@@ -55,7 +58,7 @@ class GatewayTables:
         self.access: dict[str, SecretAccess | None] = {}
         self.problems: dict[str, str] = {}
         self._listeners_of = Index[str, GatewayKey, GatewayListener]()
-        self._readers = Index[str, str, bool]()
+        self.readers = Index[str, str, bool]()
         self._changed_objects: set[str] = set()
         self._changed_gateways: set[str] = set()
 
@@ -78,7 +81,7 @@ class GatewayTables:
         """Store or delete (None) the state of a secret."""
         assign(self.checks, secret, check)
         self._resolver.set_secret(secret, self._find_secret(secret))
-        self._changed_gateways.update(self._readers[secret])
+        self._changed_gateways.update(self.readers[secret])
 
     def set_report(self, gateway: str, report: Report | None) -> None:
         """Store or delete (None) the report about a gateway's replicas."""
@@ -89,69 +92,70 @@ class GatewayTables:
 
     def recompute(self) -> Steps[Changes]:
         """Bring the rows up to date, and return those that have changed."""
+        self._previewed = {}
         if (settings := self.stored_settings or self.own_settings) != self._settings:
-            changes = self._resolve_again(settings)
-        elif self._changed_objects or self._changed_gateways:
-            changes = self._resolve(self._changed_objects)
-        else:
+            self._restart_resolver(settings)
+        elif not (self._changed_objects or self._changed_gateways):
             return Changes()
-        outdated = self._changed_objects | changes.statuses.keys()
+        yield from self._resolve()
+        resolved, self._resolved = self._resolved, Changes()
+        changes = Changes(
+            {key: row for key, row in resolved.parts.items() if row != self.parts.get(key)},
+            {key: row for key, row in resolved.workloads.items() if row != self.workloads.get(key)},
+        )
+        outdated = set(resolved.statuses)
         for part_key, part in changes.parts.items():
             outdated.update(self._set_part(part_key, part))
             yield
         for gateway, workload in changes.workloads.items():
             for each, is_there in ((self.workloads.get(gateway), None), (workload, True)):
                 for secret in each.secrets if each else ():
-                    self._readers.set(secret, gateway, is_there)
+                    self.readers.set(secret, gateway, is_there)
             assign(self.workloads, gateway, workload)
         for gateway in self._changed_gateways:
             outdated.update(each.source for each in self.listeners[gateway].values())
-        self._changed_objects, self._changed_gateways, changes.statuses = set(), set(), {}
+        self._changed_objects, self._changed_gateways = set(), set()
         for key in outdated:
             if (status := self._derive_status(key)) != self.statuses.get(key):
                 assign(self.statuses, key, status)
                 changes.statuses[key] = status
-            assign(self.problems, key, self._find_problem(key, status))
+            assign(
+                self.problems, key, next(iter(describe_problems(key, status) or describe_unprogrammed(status)), None)
+            )
             yield
         return changes
 
-    def preview(self, desired: Mapping[str, ServiceObject | None]) -> dict[str, GatewayObjectStatus | None]:
-        """Return the status after a change, of its objects and of those that it affects.
+    def preview(self, desired: Mapping[str, ServiceObject | None]) -> Steps[dict[str, GatewayObjectStatus]]:
+        """Return the status after a change, of its objects and of those that it may affect.
 
-        The change is resolved and undone, so the cost does not depend on the other objects.
+        Only the resolver gets the change. Its next run returns to the stored objects, and so has
+        little to do if the change was stored.
         """
-        if not any(map(self._depends_on, desired)):
+        if not (self.is_used or any(map(self._depends_on, desired))):
             return {}
         self._previewed = desired
-        try:
-            affected = sorted(self._resolve(desired).statuses)
-            return {key: self._resolver.statuses.get(key) for key in (*desired, *affected) if self._find_object(key)}
-        finally:
-            self._previewed = {}
-            self._resolve(desired)
+        self._changed_objects.update(desired)
+        yield from self._resolve()
+        statuses = self._resolver.statuses
+        return {key: statuses[key] for key in (*desired, *sorted(self._resolved.statuses)) if key in statuses}
 
     def _make_resolver(self) -> Resolver:
         return Resolver(self._settings, find_service=self._find_service, find_secret=self._find_secret)
 
-    def _resolve_again(self, settings: GatewaySettings) -> Changes:
+    def _restart_resolver(self, settings: GatewaySettings) -> None:
         self._settings = settings
         self._resolver = self._make_resolver()
+        self._resolved = Changes(dict.fromkeys(self.parts), dict.fromkeys(self.workloads), dict.fromkeys(self.statuses))
+        self._changed_objects.update(filter(self._depends_on, self._catalog.objects))
         for gateway, report in self.reports.items():
             self.set_report(gateway, report)
-        rows = self._resolve(self._catalog.objects)
-        parts = {
-            key: row for key, row in (dict.fromkeys(self.parts) | rows.parts).items() if row != self.parts.get(key)
-        }
-        return Changes(
-            parts, dict.fromkeys(self.workloads) | rows.workloads, dict.fromkeys(self.statuses) | rows.statuses
-        )
 
     def _depends_on(self, key: str) -> bool:
         kind, _, name = key.partition("/")
         return kind in GATEWAY_KINDS or (kind == ServiceSpec.kind and self._resolver.needs_service(name))
 
-    def _resolve(self, keys: Iterable[str]) -> Changes:
-        for key in filter(self._depends_on, keys):
+    def _resolve(self) -> Steps[None]:
+        for key in filter(self._depends_on, self._changed_objects):
             kind, _, name = key.partition("/")
             if kind == ServiceSpec.kind:
                 self._resolver.set_service(name, self._find_service(name))
@@ -159,7 +163,12 @@ class GatewayTables:
                 self._resolver.put(spec)
             else:
                 self._resolver.delete(key)
-        return self._resolver.flush()
+            yield
+        yield from self._resolver.steps()
+        changes = self._resolver.flush()
+        self._resolved.parts |= changes.parts
+        self._resolved.workloads |= changes.workloads
+        self._resolved.statuses |= changes.statuses
 
     def _find_object(self, key: str) -> ServiceObject | None:
         return self._previewed.get(key, self._catalog.objects.get(key))
@@ -206,12 +215,6 @@ class GatewayTables:
             warnings.add(report.obstacle if report.is_programmed else "")
         status = replace(status, warnings=(*status.warnings, *sorted(warnings - {""})))
         return with_pending(status, pending) if pending else status
-
-    def _find_problem(self, key: str, status: GatewayObjectStatus | None) -> str | None:
-        found = self._catalog.objects.get(key)
-        if found is None or (status is None and found.spec.is_imported):  # another controller may serve it
-            return None
-        return next(iter(describe_problems(key, status) or describe_unprogrammed(status)), None)
 
 
 def _services_of(route: GatewayRoute) -> Iterator[str]:

@@ -11,19 +11,15 @@ from cilia.contracts.kinds import kind_of
 
 PROGRAMMED: Final = "Programmed"
 _PENDING: Final = Condition(PROGRAMMED, False, "Pending", "the replicas have not confirmed the changed listeners yet")
-_WITHOUT_STATUS: Final = {
-    "Gateway": "it is not served, because its gatewayClassName is no class of Cilia",
-    "Ingress": "it is not served, because it has no IngressClass of Cilia",
-    "ListenerSet": "it attaches to nothing, because its parentRef is no Gateway of Cilia",
-}
+_MAY_BE_UNUSED: Final = ("GatewayClass", "BackendTLSPolicy")
 
 
 def describe_problems(key: str, status: GatewayObjectStatus | None) -> list[str]:
     """Return what is wrong with a stored object, apart from its address and its replicas."""
     if status is None:
-        if kind_of(key).endswith("Route"):
-            return ["it attaches to nothing, because none of its parentRefs is a Gateway of Cilia"]
-        return [text] if (text := _WITHOUT_STATUS.get(kind_of(key))) else []
+        return []
+    if not (status.conditions or status.parents or status.gateways or kind_of(key) in _MAY_BE_UNUSED):
+        return list(status.warnings)  # they say why it attaches to nothing
     found = (text for text, each in _conditions_of(status) if each.is_problem and each.type != PROGRAMMED)
     return list(dict.fromkeys(found))
 

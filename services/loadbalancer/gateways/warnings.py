@@ -4,24 +4,32 @@ import heapq
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from cilia.concurrency.time_slice import Steps
+from cilia.contracts.gateways import GatewayObjectStatus
 from cilia.contracts.kinds import kind_of
 from cilia.contracts.names import display_key
 from cilia.contracts.service_objects import ServiceObject
 from services.loadbalancer.gateways.derivation import GatewayTables
 from services.loadbalancer.gateways.statuses import describe_problems
+from services.loadbalancer.state.readers import gateway_object
 
 MAX_NAMED: Final = 5
 """Number of warnings of one type, so that one tenant's routes cannot hide all other warnings."""
 _SEE_ALL: Final = "see 'cilia gateway list'"
 
 
-def warn_about_change(tables: GatewayTables, desired: Mapping[str, ServiceObject | None]) -> tuple[str, ...]:
+def warn_about_change(tables: GatewayTables, desired: Mapping[str, ServiceObject | None]) -> Steps[tuple[str, ...]]:
     """Return the problems of a change's objects, and those that it causes in other objects."""
     found = list[str]()
-    for key, status in tables.preview(desired).items():
-        known = () if key in desired else describe_problems(key, tables.statuses.get(key))
-        subject = display_key(key) if key in desired else f"this change affects {display_key(key)}"
-        found += (f"{subject}: {text}" for text in describe_problems(key, status) if text not in known)
+    for key, status in (yield from tables.preview(desired)).items():
+        if spec := gateway_object(desired.get(key)):
+            subject, known = display_key(key), spec.warnings  # the parser has reported them
+        else:
+            old = tables.statuses.get(key, GatewayObjectStatus())
+            subject, known = f"this change affects {display_key(key)}", (*describe_problems(key, old), *old.warnings)
+        texts = dict.fromkeys((*describe_problems(key, status), *status.warnings))
+        found += (f"{subject}: {text}" for text in texts if text not in known)
+        yield
     if len(found) > (limit := 4 * MAX_NAMED):
         found[limit:] = [f"{len(found) - limit:,} more warnings about gateways and routes are omitted"]
     return tuple(found)

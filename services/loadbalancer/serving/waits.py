@@ -5,6 +5,7 @@ import time
 from collections.abc import Collection, Iterator
 
 from cilia.concurrency.backoff import Backoff
+from cilia.contracts.gateway_secrets import SecretCheck
 from cilia.contracts.gateways import GatewayKey
 from cilia.contracts.ids import NodeName
 from cilia.contracts.kinds import kind_of
@@ -22,6 +23,7 @@ class GatewayWait:
     """One client's wait for the objects of a change.
 
     Attributes:
+        other_keys: The objects that the nodes must program.
         services: The Services of the gateways that the change defines.
         late: By gateway, the nodes whose replicas have not confirmed the change.
         reasons: By gateway, what the change is waiting for.
@@ -31,6 +33,8 @@ class GatewayWait:
     def __init__(self, informer: Informer, revision: int, keys: Collection[str]) -> None:
         self._informer, self._revision = informer, revision
         self._keys = dict.fromkeys(key for key in keys if kind_of(key) in GATEWAY_KINDS)
+        self._secrets = [key.partition("/")[2] for key in keys if kind_of(key) == "Secret"]
+        self.other_keys = tuple(key for key in keys if key not in self._keys and kind_of(key) != "Secret")
         self._affected: set[str] = set()
         self._required: set[str] = set()
         """The gateways of the change's objects. Unlike other affected ones, they need replicas."""
@@ -49,6 +53,7 @@ class GatewayWait:
         namespaces = tuple(name for name in services if name.endswith("/"))
         within = [name for name in tables.backends.groups if name.startswith(namespaces)] if namespaces else []
         self._affected = self._required.union(changed, *(tables.backends[name] for name in (*services, *within)))
+        self._affected.update(*(tables.readers[name] for name in self._secrets))
         defines_gateways = any(kind_of(key) in ("Gateway", "ListenerSet", "Ingress") for key in self._keys)
         self.services = self._required | changed if defines_gateways else set()
 
@@ -61,6 +66,9 @@ class GatewayWait:
             yield from (
                 f"{display_key(key)}: {text}" for text in describe_problems(key, cache.gateways.statuses.get(key))
             )
+        for name in filter(cache.gateways.readers.__getitem__, self._secrets):
+            if problem := cache.gateways.checks.get(name, SecretCheck("has not been checked yet")).problem:
+                yield f"secret {name} {problem}"
         for gateway in sorted(self.services):
             if text := self._find_obstacle(gateway):
                 yield f"gateway {gateway}: {text}"

@@ -170,7 +170,7 @@ class SecretRequests:
             copies = snapshot.select(copies=True).items()
             # A copy does not help the policies that name the secret, so for them it stays missing.
             rows = {name: row for name, row in copies if row.secret.items and name not in users} | rows
-            users |= {name: (*users.get(name, ()), *keys) for name, keys in access.users().items()}
+            users |= {name: (*keys, *users.get(name, ())) for name, keys in access.users().items()}
         summaries = (_summarise(name, rows.get(name), users.get(name, ())) for name in sorted({*rows, *users}))
         return SecretsListed(tuple(summaries), bool(request.for_gateways))
 

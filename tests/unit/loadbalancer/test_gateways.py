@@ -1,12 +1,14 @@
 """Tests the gateways' tables, their status, and the waits and warnings of their changes."""
 
 import asyncio
-from itertools import count
+from collections import deque
+from itertools import count, islice
 from types import SimpleNamespace
 
 import pytest
 from msgspec.json import encode
 
+from cilia.balancing.parse import parse_objects
 from cilia.concurrency.notify import Broadcast
 from cilia.contracts.gateway_secrets import MISSING, SecretCheck, access_keys, check_keys
 from cilia.contracts.gateways import GATEWAY_WORKLOADS, GatewayKey
@@ -20,7 +22,7 @@ from services.loadbalancer.gateways.warnings import warn_about_state
 from tests.fakes.clock import in_fake_time
 from tests.unit.loadbalancer.gateways import EDGE, EDGE_KEY, Scene, gateway, route, serving
 from tests.unit.loadbalancer.replica import running
-from tests.unit.loadbalancer.world import KEYS, pool, service
+from tests.unit.loadbalancer.world import KEYS, pool, service, text_of
 
 SITE = "HTTPRoute/shop/site"
 
@@ -119,7 +121,9 @@ async def test_route_that_envoy_refuses_fails_only_its_own_status_and_wait():
 @in_fake_time
 async def test_dry_runs_warn_about_broken_references_and_change_no_gateway():
     async with serving() as scene:
-        assert "attaches to nothing" in str((await scene.apply(route(parent="typo"), dry_run=True)).warnings)
+        orphan = await scene.apply(route("orphan", parent="typo"))
+        assert "shop/typo" in str(orphan.warnings)
+        assert (await scene.wait(orphan)).reasons == orphan.warnings
         assert not (await scene.apply(route(backend="next"), service("next"), dry_run=True)).warnings
         for key in (EDGE_KEY, "Service/shop/web"):
             assert f"this change affects {SITE}" in str((await scene.delete(key, dry_run=True)).warnings)
@@ -173,7 +177,7 @@ async def test_component_keeps_gateway_workloads_while_a_restored_etcd_lacks_the
         table = TableSubscriber(scene.replica.bus, GATEWAY_WORKLOADS, ALL)
         scene.replica.tasks.append(asyncio.create_task(table.run()))
         await scene.apply(gateway())
-        await asyncio.sleep(3)
+        await table.wait_until(lambda: EDGE in table.rows(ONE_SHARD))
         scene.etcd.restore(backup)
         await asyncio.sleep(60)
         assert (barrier.is_recovering, scene.tables.workloads, [*table.rows(ONE_SHARD)]) == (True, {}, [EDGE])
@@ -181,3 +185,14 @@ async def test_component_keeps_gateway_workloads_while_a_restored_etcd_lacks_the
         await barrier.mark(scene.etcd.history, Step.RELEASED)
         await asyncio.sleep(15)
         assert table.rows(ONE_SHARD)[EDGE].secrets == scene.tables.access[EDGE].secrets == ("shop/a",)
+
+
+@in_fake_time
+async def test_abandoned_previews_leave_no_trace_in_the_tables_of_gateways():
+    async with serving() as scene:
+        edits = text_of(gateway(hostname="a.test"), route(backend="next"), route("new"), service("next"))
+        desired = {each.spec.key: each for each in parse_objects(edits)} | {"Service/shop/web": None}
+        for steps in range(1, 16):
+            deque(islice(scene.tables.preview(desired), steps))
+            await scene.apply(route("other", backend=("web", "next")[steps % 2]))
+            await assert_new_replica_agrees(scene)

@@ -10,13 +10,18 @@ from laboratory.certificates import secret_manifest, self_signed
 from laboratory.wait import wait_until
 from services.policy.secrets.store import SecretStore
 
-ENABLED = {"gateways_ingress": "true", "gateways_namespace": "cilia-gateways", "gateways_image": "cilia"}
+ENABLED = {
+    "gateways_ingress": "true",
+    "gateways_namespace": "cilia-gateways",
+    "gateways_image": "cilia",
+    "helm_release": "system/cilia",
+}
 
 
 async def test_gateways_certificate_is_copied_and_renewed_but_stays_missing_for_policies(stage, api):
-    async def wait_state(text, items):
+    async def wait_state(text, items, name="shop/a"):
         async def holds():
-            check, rows = await stage.kvstore.get(check_keys(keys) + "shop/a"), (await store.read()).rows
+            check, rows = await stage.kvstore.get(check_keys(keys) + name), (await store.read()).rows
             return check and text in check.value.decode() and [each.secret.items for each in rows.values()] == [items]
 
         await wait_until(holds)
@@ -43,5 +48,8 @@ async def test_gateways_certificate_is_copied_and_renewed_but_stays_missing_for_
         assert (await stage.bus.call(POLICY_SECRET_FETCH, FetchSecrets("n1", dict.fromkeys(names, 0)))).missing == names
         api.delete("Secret", "shop/a")
         await wait_state(MISSING, {})
+        api.apply(secret_manifest(own := "system/cilia-admin", first))
+        await stage.kvstore.put(access, encode(SecretAccess("Gateway/shop/edge", (own,), is_imported=True)))
+        await wait_state("Cilia's own credentials", {}, own)
         await stage.kvstore.delete(access)
         await wait_until(is_forgotten)
