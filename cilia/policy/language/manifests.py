@@ -15,7 +15,7 @@ from cilia.policy.errors import BadPolicy
 from cilia.policy.language.documents import Field
 from cilia.policy.language.objects import list_objects, name_field
 from cilia.policy.language.parse import KINDS, ParsedPolicy, parse_edited
-from cilia.policy.language.shared_kinds import describe_unrelated
+from cilia.policy.language.shared_kinds import describe_unrelated, is_misspelt
 from cilia.policy.language.texts import read_documents
 
 T = TypeVar("T")
@@ -75,7 +75,8 @@ class Manifests(ABC, Generic[T]):
         kind, source = at.mapping().require("kind"), at.document.source
         may_skip = not self.strict and kind.text().isascii()  # Kubernetes has only ASCII kinds
         unrelated = describe_unrelated(at) if kind.text() in self.kinds else ""
-        if may_skip and (unrelated or kind.text() not in self.kinds) and self.is_foreign(kind.text()):
+        is_unknown = kind.text() not in self.kinds and not is_misspelt(at, self.kinds)
+        if may_skip and (unrelated or is_unknown) and self.is_foreign(kind.text()):
             line, column = at.document.place(kind.path)
             self.skipped.append(f"{source}:{line}:{column}: {unrelated or kind.text()}")
             return

@@ -1,6 +1,7 @@
 """Handles the kinds that Cilia shares with other software, such as Ingress and ConfigMap."""
 
 import re
+from collections.abc import Collection
 from difflib import get_close_matches
 from typing import Final
 
@@ -36,6 +37,13 @@ def describe_unrelated(at: Field) -> str:
         return f"Ingress of the class {ingress_class_of(at)!r}"
     is_typo = kind.feature == "gateway" and get_close_matches(version, kind.versions, 1, 0.85)
     return f"{kind.name} of {version!r}" if version and version not in kind.versions and not is_typo else ""
+
+
+def is_misspelt(at: Field, kinds: Collection[str]) -> bool:
+    """Return True if an object of Gateway API has a kind that is nearly one of ``kinds``."""
+    if not str(_find(at.value, "apiVersion")).startswith("gateway.networking.k8s.io/"):
+        return False
+    return bool(get_close_matches(str(_find(at.value, "kind")).lower(), map(str.lower, kinds), 1, 0.92))
 
 
 def stored_part(at: Field) -> Field:

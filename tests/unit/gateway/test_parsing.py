@@ -114,6 +114,11 @@ def test_object_of_other_software_is_skipped_unless_strict(validate, found):
     assert validate(found).code == validate(found, service(), options=["--strict"]).code == 2
 
 
+def test_misspelt_route_kind_is_an_error(validate):
+    run = validate(route() | {"kind": "HttpRoute"}, service())
+    assert (run.code, "did you mean HTTPRoute?" in run.err) == (2, True)
+
+
 def test_only_ca_certificates_of_a_config_map_are_stored():
     found = authority()
     found["data"]["password"] = "x"
