@@ -75,7 +75,7 @@ class Site:
     def renew_certificate(self):
         items = self_signed(f"issuer-{len(self.trust.get_ca_certs())}.test", HOST)
         self.trust.load_verify_locations(cadata=items["tls.crt"].decode())
-        self.apply(json.dumps(secret_manifest("edge/shop", items)))
+        self.cilia("secret", "apply", "-f", "-", "--wait", text=json.dumps(secret_manifest("edge/shop", items)))
         return ssl.PEM_cert_to_DER_cert(items["tls.crt"].decode())
 
     def get(self, host=HOST, path="/", *, address=IPV4, client=None, seconds=SECONDS):
@@ -137,4 +137,4 @@ class Site:
                 yield
             finally:
                 done.set()
-            asking.result()
+                asking.result()

@@ -71,7 +71,7 @@ def test_gateway_forwards_only_the_routed_grpc_method(site, tmp_path):
 
 def test_observe_shows_a_gateway_request_with_its_client_and_route(site):
     assert site.get(path="/observed") == 200
-    shown = block_until(lambda: site.cilia("observe", "--http-path", "/observed").strip())
+    shown = block_until(lambda: site.cilia("observe", "--last", "5", "--http-path", "/observed").strip())
     assert site.world.ipv4 in shown
     assert "shop/storefront" in shown
 
