@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from cilia.balancing.backends import SERVICE_NAME
 from cilia.contracts.gateways import GATEWAY_ANNOTATION, GATEWAY_NAME_LABEL, PROBE_PORT, GatewayWorkload, gateway_shard
 from cilia.contracts.kinds import kind_of
+from cilia.gateway.resolution.workloads import shorten
 from services.kubernetes.api.objects import Metadata
 from services.kubernetes.api.resources import Resource
 from services.kubernetes.config import GatewaysConfig
@@ -23,7 +24,6 @@ ID_LABEL: Final = "cilia.io/gateway-id"
 """Label of all objects of a gateway, with a hash of its ID."""
 GRACE_SECONDS: Final = 70
 """A replica waits 5 s for the nodes to stop choosing it, and then drains for up to 60 s."""
-MAX_LABEL_LENGTH: Final = 63
 MAX_SLICE_ENDPOINTS: Final = 1000
 MAX_SLICE_PORTS: Final = 100
 _DIRECTORY: Final = "/run/gateway"
@@ -185,6 +185,6 @@ def _metadata(gateway: str, workload: GatewayWorkload, key: str) -> Json:
     namespace, _, name = key.partition("/")
     labels = {ID_LABEL: gateway_shard(gateway)}
     if kind_of(workload.source) == "Gateway":
-        labels[GATEWAY_NAME_LABEL] = workload.source.rpartition("/")[2][:MAX_LABEL_LENGTH].rstrip(".-")
+        labels[GATEWAY_NAME_LABEL] = shorten(workload.source.rpartition("/")[2], allows_dots=True)
     annotations = {GATEWAY_ANNOTATION: gateway, SOURCE: workload.source}
     return {"namespace": namespace, "name": name, "labels": labels, "annotations": annotations}

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from cilia.concurrency.backoff import Backoff
 from cilia.concurrency.time_slice import TimeSlice
-from cilia.contracts.kinds import kind_of
+from cilia.contracts.kinds import edition_of, kind_of
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.recovery import KUBERNETES
 from cilia.contracts.service_objects import ServiceSpec
@@ -38,6 +38,15 @@ MAX_BACKOFF_SECONDS: Final = 1.0
 SHORT_TEXT: Final = 4096
 """Up to this many characters are parsed on the event loop, which is faster than using a thread."""
 CONFIRM_BATCH_SIZE: Final = 16
+RELEASE_CHECK_SECONDS: Final = 5.0
+"""How long new kinds are not sent again while a process is too old for them. Each attempt takes
+seconds, during which no other object is imported.
+"""
+
+
+def awaits_upgrade(problem: Problem) -> bool:
+    """Return True if objects are refused only because a process may not know their kind."""
+    return problem.code is ProblemCode.CONFLICT and problem.field == "kind"
 
 
 class ObjectChange(NamedTuple):
@@ -95,6 +104,9 @@ class Importer:
         self._rounds = BatchQueue(client.max_objects)
         self._suspects: set[str] = set()
         """Keys in requests that got no response. Each is resent alone, as it may be the cause."""
+        self._too_new: tuple[Problem, float] | None = None
+        """The last refusal of a new kind, and the time until which it stands."""
+        self._clock = asyncio.get_running_loop().time
 
     def enqueue(self, key: str) -> None:
         """Queue an object for comparison, if this importer handles its kind."""
@@ -235,7 +247,10 @@ class Importer:
             if not (part := parts.pop()) or not (problem := await self._request(part)):
                 continue
             named = problem.message.partition(" ")[0].removesuffix(":")
-            if blamed := next((step for step in part if step.key == named or len(part) == 1), None):
+            if awaits_upgrade(problem) and (new := _find_too_new(part, problem)):
+                rejected += [(step, problem) for step in part if step.key in new]
+                parts.append([step for step in part if step.key not in new])
+            elif blamed := next((step for step in part if step.key == named or len(part) == 1), None):
                 rejected.append((blamed, problem))
                 parts.append([step for step in part if step is not blamed])
             else:
@@ -244,6 +259,8 @@ class Importer:
             await self._record_rejection(step, problem, is_final=False)
 
     async def _request(self, steps: Sequence[ObjectChange]) -> Problem | None:
+        if self._too_new and self._clock() < self._too_new[1] and _find_too_new(steps, self._too_new[0]):
+            return self._too_new[0]
         try:
             if steps[0].text:
                 await self._client.apply([step.text for step in steps])
@@ -252,11 +269,16 @@ class Importer:
                 await self._client.delete([step.key for step in steps])
                 self._counters.removed += len(steps)
         except Refused as refused:
+            if awaits_upgrade(refused.problem):
+                self._too_new = refused.problem, self._clock() + RELEASE_CHECK_SECONDS
             return refused.problem
         except Unavailable as error:
             if not isinstance(error, NoResponders):
                 self._suspects.update(step.key for step in steps)
             raise
+        if self._too_new and _find_too_new(steps, self._too_new[0]):
+            self._too_new = None
+            self.retry_now()
         return None
 
     async def _import_reduced_service(self, step: ObjectChange) -> None:
@@ -294,3 +316,7 @@ class Importer:
             self.refusals[step.key] = Refusal(step.document, problem, is_final, left_out, stored_as)
             self._counters.refusals += 1
             self._refused(step.key)
+
+
+def _find_too_new(steps: Sequence[ObjectChange], problem: Problem) -> set[str]:
+    return {step.key for step in steps if step.text and edition_of(step.key) >= edition_of(problem.value)}

@@ -19,7 +19,7 @@ from cilia.process.lifecycle import Loop, LoopFailed, supervise
 from services.kubernetes.config import Config
 from services.kubernetes.imports.enforcement import EnforcementStates
 from services.kubernetes.imports.gateways import GATEWAY_KINDS
-from services.kubernetes.imports.importer import ImportCounters, Importer, Refusal
+from services.kubernetes.imports.importer import ImportCounters, Importer, Refusal, awaits_upgrade
 from services.kubernetes.imports.inventory import Inventory
 from services.kubernetes.imports.owners import LOADBALANCER, POLICY, STORES, Client
 from services.kubernetes.imports.services import default_annotations
@@ -61,7 +61,7 @@ class Imports:
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """Describes the refused policies in whose place nothing could be stored."""
+        """Describes the refused policies in whose place nothing is stored, and waiting gateways."""
         refusals = self._parts.refusals.items() if self._parts else ()
         found = sorted(
             f"the current version of {key} is not enforced: {each.problem.message}"
@@ -69,6 +69,9 @@ class Imports:
             if kind_of(key) in POLICY.kinds and each.document and not each.stored_as
         )
         more = [f"{len(found) - MAX_WARNINGS:,} more policies are not enforced"] if len(found) > MAX_WARNINGS else []
+        held = (each.problem for key, each in refusals if kind_of(key) in GATEWAY_KINDS)
+        if problem := next(filter(awaits_upgrade, held), None):
+            more.append(f"Gateways and Ingresses are not imported yet: {problem.message}")
         return *found[:MAX_WARNINGS], *more
 
     def is_stored(self, key: str) -> bool:
@@ -76,10 +79,13 @@ class Imports:
         return self._parts is not None and self._parts.is_current(key)
 
     def refusal_of(self, key: str) -> str:
-        """Return why the current version of an object is refused, or an empty string."""
+        """Return why the current version of an object is refused, or an empty string.
+
+        Waiting for a rollout is no refusal, because external-dns would delete the object's records.
+        """
         found, refusal = self.sources.get(key), self._parts.refusals.get(key) if self._parts else None
         if found and refusal and refusal.document == found.document and not self.is_stored(key):
-            return refusal.problem.message
+            return "" if awaits_upgrade(refusal.problem) else refusal.problem.message
         return ""
 
     async def run(self, term: Term) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import AsyncExitStack
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -9,6 +10,7 @@ from cilia.commands.kubernetes.programs import NAMESPACE
 from cilia.contracts.gateways import GATEWAY_ANNOTATION
 from cilia.contracts.keys import Keys
 from cilia.contracts.kinds import KINDS
+from cilia.replica import editions
 from laboratory.errors import CommandFailed
 from laboratory.kubernetes.fake_api.objects import namespace
 from laboratory.kubernetes.gateway_api import OPEN, build, definition, gateway, ingress, route
@@ -63,6 +65,7 @@ def settings_of(objects, component):
 
 @pytest.fixture
 async def run(apiserver, objects, stage, monkeypatch):  # noqa: F811
+    monkeypatch.setattr(editions, "_find_older", AsyncMock(return_value=[]))  # ipam and identity do not run
     monkeypatch.setattr(optional, "POLL_SECONDS", 1.0)
     kubeconfig = apiserver.kubeconfig_for(NAMESPACE, "cilia-kubernetes")
     async with connect_api(ApiConfig(kubeconfig=str(apiserver.kubeconfig))) as admin, AsyncExitStack() as stack:

@@ -3,15 +3,18 @@
 import asyncio
 import json
 import time
+from unittest.mock import AsyncMock
 
 import pytest
 
 from cilia.contracts.gateways import CONTROLLER_NAME
 from cilia.policy.language.objects import MAX_CHARACTERS
+from cilia.replica import editions
 from laboratory.kubernetes.fake_api.objects import namespace
 from laboratory.kubernetes.gateway_api import build, definition, gateway, ingress, route
 from laboratory.wait import wait_until, wait_while
 from services.kubernetes.gateways import infrastructure, status
+from services.kubernetes.imports import importer
 from services.kubernetes.imports.services import HEADLESS
 from tests.unit.kubernetes.imports.manifests import endpoint, endpoint_slice, manifest, marked, service
 
@@ -22,6 +25,7 @@ HUGE = {"note": "x" * MAX_CHARACTERS}
 
 @pytest.fixture(autouse=True)
 def _short_delays(rig, monkeypatch):
+    monkeypatch.setattr(editions, "_find_older", AsyncMock(return_value=[]))
     monkeypatch.setattr(status, "WITHDRAWAL_SECONDS", 0.1)
     monkeypatch.setattr(infrastructure, "KEEP_SECONDS", 0.1)
     rig.api.apply(namespace("shop"), namespace("edge"), service())
@@ -39,11 +43,24 @@ def parents(rig, name="web"):
 
 async def stored(rig, key):
     record = await rig.stage.kvstore.get(rig.keys.stored_object("loadbalancer", key))
-    return record and json.loads(json.loads(record.value)["document"])
+    return record and json.loads(json.loads(record.value)[3])
 
 
 async def wait_removed(rig, key):
     await wait_while(lambda: stored(rig, key))
+
+
+async def test_old_agent_delays_gateways_without_a_request_or_a_red_status_for_each_object(rig, monkeypatch):
+    monkeypatch.setattr(editions, "_find_older", older := AsyncMock(return_value=["agent old"]))
+    monkeypatch.setattr(importer, "RELEASE_CHECK_SECONDS", 0.5)
+    rig.api.apply(gateway(), *(namespace(f"n{number}") for number in range(50)))
+    async with rig.overheard() as requests, enabled(rig):
+        await wait_until(lambda: older.called)
+        await rig.settle()
+        assert len(requests) < 25
+        assert "status" not in rig.api.get("Gateway", "shop/web")
+        older.return_value = []
+        await rig.wait_reason("Accepted", "Accepted", "shop/web", "Gateway")
 
 
 async def test_route_status_keeps_foreign_entries_and_loses_stale_own_entries(rig):
@@ -111,7 +128,7 @@ async def test_inputs_of_routes_are_imported_only_while_they_are_needed(rig):
         assert not await stored(rig, "ConfigMap/shop/unused")
         assert (await wait_until(lambda: stored(rig, "Namespace//shop")))["metadata"]["labels"] == {"tier": "front"}
         await wait_until(lambda: "10.0.0.1:8080" in rig.members())
-        assert (await stored(rig, "Service/shop/web"))["spec"]["ports"] == ports
+        assert (await rig.stored())["Service/shop/web"]["spec"]["ports"] == ports
         rig.api.delete("BackendTLSPolicy", "shop/web")
         await wait_removed(rig, "ConfigMap/shop/used")
     async with rig.watcher():
