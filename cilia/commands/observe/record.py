@@ -11,6 +11,7 @@ from cilia.client.formatting import count, format_time
 from cilia.client.session import Session
 from cilia.commands.output import hint_if_slow, inform
 from cilia.contracts.flows import RECORDER_FLOWS, FlowPage, ListFlows, RecordedFlow, RecordedPeer
+from cilia.contracts.gateway_labels import gateway_of
 from cilia.contracts.labels import DEFAULT_SOURCE, NAMESPACE
 from cilia.contracts.tables import ENDPOINTS, IDENTITIES, Endpoint
 from cilia.errors import Unavailable
@@ -64,7 +65,8 @@ async def _read_candidates(session: Session, peers: Iterable[tuple[str, ...]]) -
     """Return the endpoints in the peers' namespaces, or all if those are many or unknown."""
     prefix = f"{DEFAULT_SOURCE}:{NAMESPACE}="
     namespaces = {next((each.removeprefix(prefix) for each in peer if each.startswith(prefix)), "") for peer in peers}
-    if "" in namespaces or len(namespaces) > MAX_SEARCHES:
+    # A gateway's replicas may run outside the namespace that their labels name.
+    if "" in namespaces or len(namespaces) > MAX_SEARCHES or any(map(gateway_of, peers)):
         return (await session.read(ENDPOINTS)).values()
     return await session.endpoints_in(namespaces)
 
