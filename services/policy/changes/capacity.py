@@ -24,9 +24,10 @@ from cilia.contracts.messages import Empty
 from cilia.contracts.policies import NodeForecast
 from cilia.contracts.tables import policy_cookie
 from cilia.errors import Failure
+from cilia.name_capacity import NameCapacity, NameUsage, NodePatterns
+from cilia.policy.engine.names import NameLists
 from cilia.rpc.fanout import Fanout
 from services.policy.changes.errors import TooManyEntries, TooManyHttpRules
-from services.policy.changes.name_capacity import NameCapacity, NameUsage, NodePatterns, names_by_node
 from services.policy.resolution.dry_run import DesiredPolicies, EntryCounts
 from services.policy.resolution.engine_lock import EngineLock
 from services.policy.resolution.identity_nodes import IdentityNodes
@@ -60,6 +61,18 @@ class EntriesNeeded:
 
 
 DryRunResult = tuple[EntryCounts, Mapping[NodeName, EntriesNeeded], Mapping[NodeName, NodePatterns]]
+
+
+def names_by_node(
+    identity_nodes: IdentityNodes, sizes: EntryCounts, names_of: Callable[[Identity], NameLists]
+) -> dict[NodeName, NodePatterns]:
+    """Collect the pattern lists of the nodes on which a change alters some."""
+    found = {}
+    for node in {node for subject in sizes.names_before for node in identity_nodes.counts.get(subject, ())}:
+        after = {subject: names_of(subject) for subject in identity_nodes.on(node)}
+        before = frozenset(sizes.names_before.get(subject, names) for subject, names in after.items())
+        found[node] = NodePatterns(before, frozenset(after.values()))
+    return found
 
 
 def entries_needed(

@@ -93,13 +93,6 @@ class PoliciesContended(Refused):
         super().__init__(Problem(ProblemCode.BUSY, text))
 
 
-class TooManyNames(Refused):
-    """The name patterns of a change do not fit into an automaton, or the automata into a node."""
-
-    def __init__(self, policy: str, reason: str, patterns: int) -> None:
-        super().__init__(Problem(ProblemCode.EXHAUSTED, f"{policy}: {reason}", field=policy, value=str(patterns)))
-
-
 class TooManyHttpRules(Refused):
     """The HTTP and TLS rules of a change are too large, or need too many listeners."""
 

@@ -6,8 +6,9 @@ import pytest
 from cilia.contracts.policies import ApplyPolicies
 from cilia.contracts.tables import Node
 from cilia.errors import Refused
+from cilia.name_capacity import TooManyNames
 from cilia.policy.engine.options import Options
-from services.policy.changes.errors import TooManyHttpRules, TooManyNames
+from services.policy.changes.errors import TooManyHttpRules
 from services.policy.changes.layer7 import admit_layer7, stored_layer7_warnings
 from services.policy.changes.reading import PolicyReader
 from services.policy.resolution.parse_cache import ParseCache

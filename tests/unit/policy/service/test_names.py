@@ -2,13 +2,13 @@
 
 import pytest
 
+from cilia import name_capacity
 from cilia.contracts.policies import ApplyPolicies, DeletePolicies
 from cilia.contracts.tables import PolicyObject
 from cilia.dns import automaton
+from cilia.name_capacity import TooManyNames
 from cilia.policy.language.parse import decode_object
-from services.policy.changes import name_capacity
 from services.policy.changes.dns_rules import check_dns_rules
-from services.policy.changes.errors import TooManyNames
 from tests.unit.policy.names import ANY_LOOKUP, fqdns, row
 from tests.unit.policy.service.replica import Replica, replica, small_cluster
 

@@ -7,7 +7,7 @@ lock the policy engine, and caches the computed sizes.
 """
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Mapping, Set
+from collections.abc import Collection, Iterable, Mapping, Set
 from dataclasses import dataclass
 from functools import cache
 from hashlib import blake2b
@@ -16,14 +16,13 @@ from typing import Final, NamedTuple
 
 from cilia.abi.enums import AutomatonLimit
 from cilia.abi.maps import DNS_PATTERNS, DNS_STATES
-from cilia.contracts.ids import Identity, NodeName
+from cilia.contracts.ids import NodeName
+from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.tables import NamePatterns, policy_cookie
 from cilia.dns.automaton import TooManyStates, compile_patterns
 from cilia.dns.patterns import size_problem
+from cilia.errors import Refused
 from cilia.policy.engine.names import NameLists
-from services.policy.changes.errors import TooManyNames
-from services.policy.resolution.dry_run import EntryCounts
-from services.policy.resolution.identity_nodes import IdentityNodes
 
 PAGE_STATES: Final = int(AutomatonLimit.PAGE_STATES)
 MAX_NODE_STATES: Final = DNS_STATES.max_entries * PAGE_STATES
@@ -61,16 +60,12 @@ class _Automaton:
     problem: str
 
 
-def names_by_node(
-    identity_nodes: IdentityNodes, sizes: EntryCounts, names_of: Callable[[Identity], NameLists]
-) -> dict[NodeName, NodePatterns]:
-    """Collect the pattern lists of the nodes on which a change alters some."""
-    found = {}
-    for node in {node for subject in sizes.names_before for node in identity_nodes.counts.get(subject, ())}:
-        after = {subject: names_of(subject) for subject in identity_nodes.on(node)}
-        before = frozenset(sizes.names_before.get(subject, names) for subject, names in after.items())
-        found[node] = NodePatterns(before, frozenset(after.values()))
-    return found
+class TooManyNames(Refused):
+    """The name patterns of a change do not fit into an automaton, or the automata into a node."""
+
+    def __init__(self, policy: str, reason: str, patterns: int) -> None:
+        super().__init__(Problem(ProblemCode.EXHAUSTED, f"{policy}: {reason}", field=policy, value=str(patterns)))
+        self.policy, self.reason = policy, reason
 
 
 class NameCapacity:
