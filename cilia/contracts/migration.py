@@ -32,6 +32,8 @@ class MigrationFinding(Message, frozen=True):
     detail: str
     source: str
     """Where the item was found: ``file:line``, or ``cluster``."""
+    installations: tuple[str, ...] = ()
+    """The installations of Cilium that it concerns, named as in ``values``."""
 
 
 class MigrationReport(Message, frozen=True):

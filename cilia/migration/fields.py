@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from cilia.policy.language.documents import Field, join_path
+from cilia.policy.language.documents import Field, Value, join_path
 
 
 def child(at: Field, *keys: str) -> Field:
@@ -14,7 +14,9 @@ def child(at: Field, *keys: str) -> Field:
 
 def text_at(at: Field, *keys: str) -> str:
     """Return a nested string, or an empty one."""
-    value = child(at, *keys).value
+    value = at.value
+    for key in keys:
+        value = value.get(key) if isinstance(value, dict) else None
     return value if isinstance(value, str) else ""
 
 
@@ -49,3 +51,25 @@ def subject_of(at: Field) -> str:
     """Return ``Kind namespace/name`` of an object, or ``file`` for any other document."""
     name = "/".join(filter(None, (text_at(at, "metadata", "namespace"), text_at(at, "metadata", "name"))))
     return f"{text_at(at, 'kind')} {name}".strip() or "file"
+
+
+def with_value(at: Field, value: Value) -> Field:
+    """Return another value at the place of a field."""
+    return Field(at.document, at.path, value)
+
+
+def is_object(at: Field, kind: str, name: str | None = None) -> bool:
+    """Return True if a document has a kind and, if one is given, a name."""
+    is_kind = isinstance(at.value, dict) and at.value.get("kind") == kind
+    return is_kind and name in (None, text_at(at, "metadata", "name"))
+
+
+def values_at(at: Field, *keys: str) -> dict[str, Value]:
+    """Return a copy of a nested mapping, or an empty one."""
+    found = child(at, *keys).value
+    return dict(found) if isinstance(found, dict) else {}
+
+
+def with_metadata(at: Field, **fields: Value) -> Field:
+    """Return an object with some fields of its metadata replaced."""
+    return with_value(at, values_at(at) | {"metadata": values_at(at, "metadata") | fields})

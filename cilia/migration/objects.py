@@ -3,7 +3,7 @@
 It uses the same parsers as Cilia's components.
 """
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from cilia.balancing import parse as balancing
@@ -13,7 +13,8 @@ from cilia.contracts.migration import MigrationFinding, Support
 from cilia.dns.patterns import EVERY_NAME
 from cilia.migration.annotations import Result, check_annotations
 from cilia.migration.fields import child, list_at, source_of, subject_of, text_at, walk
-from cilia.migration.kinds import check_unparsed, group_of, is_cilium_class
+from cilia.migration.gateways import is_gateway_object
+from cilia.migration.kinds import check_unparsed, group_of
 from cilia.migration.services import check_service
 from cilia.migration.variables import describe_unresolved
 from cilia.policy.engine.rules import PortRange, Rule
@@ -27,24 +28,29 @@ from cilia.policy.language.warnings import NO_EXEMPTION_TEXT, policy_warnings
 
 _API_GROUPS: Final = {kind.group for kind in KINDS.values() if kind.is_imported}
 """Knative's Service and Calico's NetworkPolicy are in other groups."""
-_EMPTY_ENTITIES: Final = ("ingress", "unmanaged")
+_EMBEDDED_GROUPS: Final = ("cilium.io", "networking.k8s.io", "gateway.networking.k8s.io", "policy.networking.k8s.io")
+_EMPTY_ENTITIES: Final = ("unmanaged",)
 
 
-def check_objects(documents: Sequence[Field]) -> Iterator[MigrationFinding]:
+def list_objects(documents: Sequence[Field]) -> list[Field]:
+    """Return the documents, and the complete objects inside them, such as those in Helm values."""
+    inner = (at for each in documents if text_at(each, "kind") not in ("Pod", "Node") for _, at in walk(each))
+    return [*documents, *(at for at in inner if group_of(at) in _EMBEDDED_GROUPS and text_at(at, "metadata", "name"))]
+
+
+def check_objects(objects: Sequence[Field]) -> Iterator[MigrationFinding]:
     """Yield at least one finding for each object that concerns the network."""
-    classes = {"cilium", *(text_at(at, "metadata", "name") for at in documents if is_cilium_class(at))} - {""}
-    for document in documents:
-        # Helm values may contain complete objects.
-        inner = (at for _, at in walk(document) if group_of(at) == "cilium.io" and text_at(at, "metadata", "name"))
-        for at in (document, *inner):
-            for support, detail, where in _check_object(at, classes):
-                yield MigrationFinding(support, subject_of(at), detail, source_of(where))
+    for at in objects:
+        for support, detail, where in _check_object(at):
+            yield MigrationFinding(support, subject_of(at), detail, source_of(where))
 
 
-def _check_object(at: Field, classes: Collection[str]) -> list[Result]:
+def _check_object(at: Field) -> list[Result]:
     kind = text_at(at, "kind")
-    if group_of(at) not in _API_GROUPS or kind not in KINDS:
-        return [*check_unparsed(at, classes), *check_annotations(at)]
+    if is_gateway_object(at):
+        return []
+    if group_of(at) not in _API_GROUPS or kind not in KINDS or KINDS[kind].feature:
+        return [*check_unparsed(at), *check_annotations(at)]
     at.document.is_imported = at.document.allow_unenforced = True
     at.document.unenforced.clear()
     check = _check_policy if kind in policies.KINDS else check_service if kind == "Service" else _check_balancing

@@ -1,8 +1,8 @@
 """``cilia migrate check``: reports what changes when Cilia replaces Cilium."""
 
 import argparse
-import os
 from collections import Counter
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
@@ -10,19 +10,20 @@ from cilia.commands.arguments import Parsers, add_output, add_repeatable, comman
 from cilia.commands.kubernetes.choice import cluster_named
 from cilia.commands.kubernetes.programs import programs_for
 from cilia.commands.migrate import cluster
-from cilia.commands.migrate.files import read_text, read_texts
+from cilia.commands.migrate.disk import LocalDisk
+from cilia.commands.migrate.files import is_program, read_text, read_texts
+from cilia.commands.migrate.values_files import write_values
 from cilia.commands.network.node_check import parse_network
 from cilia.commands.output import hint_if_slow, inform, say, warn
-from cilia.contracts.migration import MigrationReport, Support
+from cilia.contracts.migration import MigrationFinding, MigrationReport, Support
 from cilia.errors import BadInput
 from cilia.migration.fields import text_at
-from cilia.migration.installations import find_installations
+from cilia.migration.gitops.clusters import Survey
+from cilia.migration.gitops.repository import Repository, join
 from cilia.migration.report import build_report
-from cilia.migration.repository import check_unreadable, read_repository
 from cilia.migration.values.given import Installation
-from cilia.migration.variables import find_variables, substitute
+from cilia.migration.variables import Variables
 from cilia.policy.language.texts import read_documents
-from cilia.text.yaml_writer import write_yaml
 
 _EXAMPLES: Final = """\
   cilia migrate check
@@ -51,7 +52,8 @@ def add_subcommand(subcommands: Parsers) -> None:
     add_repeatable(parser, "--var", type=parse_pair, metavar="NAME=VALUE", help=summary)
     summary = "pod CIDR (default: the one in Cilium's Helm values); repeatable"
     add_repeatable(parser, "--pod-network", type=parse_network, metavar="CIDR", help=summary)
-    parser.add_argument("--write-values", type=Path, metavar="FILE", help="write Cilia's Helm values to a new file")
+    summary = "write Cilia's Helm values to a new file, or one file for each cluster to an existing directory"
+    parser.add_argument("--write-values", type=Path, metavar="FILE", help=summary)
     parser.add_argument(
         "--strict", action="store_true", help="also exit with code 1 if an object or value works differently in Cilia"
     )
@@ -67,7 +69,7 @@ def check(arguments: argparse.Namespace) -> int:
     else:
         _print_report(report, shows_all=arguments.output.form == "wide")
     if arguments.write_values:
-        _write_values(report, arguments.write_values)
+        write_values(report, arguments.write_values)
     elif not report.values:
         warn("found no configuration of Cilium, so only objects were checked; pass its Helm values with --values")
     passing = (Support.UNCHANGED,) if arguments.strict else (Support.UNCHANGED, Support.DIFFERENT)
@@ -77,24 +79,22 @@ def check(arguments: argparse.Namespace) -> int:
 def _check_cluster(arguments: argparse.Namespace) -> MigrationReport:
     if arguments.var:
         raise BadInput("--var", "applies only to files; pass -f or --values")
-    programs = programs_for(cluster_named(arguments))
-    objects, unread = cluster.read_objects(programs)
-    installations = cluster.read_installations(programs)
-    return build_report(objects, installations, pod_networks=arguments.pod_network, unread=unread)
+    clusters = cluster.read_clusters(programs_for(cluster_named(arguments)))
+    return build_report(clusters, pod_networks=arguments.pod_network)
 
 
 def _check_files(arguments: argparse.Namespace) -> MigrationReport:
     texts, unread = read_texts(arguments.filename)
-    repository = read_repository(texts, dict(arguments.var))
-    for path in map(os.path.normpath, arguments.filename):
-        if path in repository.errors:
-            raise repository.errors[path]
-    unread += check_unreadable(repository, texts)
-    if arguments.values:
-        installations = [_read_values(arguments.values, find_variables(repository.documents) | dict(arguments.var))]
-    else:
-        installations = find_installations(repository)
-    report = build_report(repository.documents, installations, pod_networks=arguments.pod_network, unread=unread)
+    repository = Repository(LocalDisk(arguments.filename), texts)
+    named = [join("", each) for each in arguments.filename]
+    manifests = [path for path in texts if path in named or not is_program(path)]
+    survey = Survey(repository, manifests, dict(arguments.var))
+    for path in named:
+        if path in manifests:
+            repository.parse(path, survey.variables)  # a file that the user has named must be valid
+    found = survey.find_clusters(_read_values(arguments.values, survey.variables) if arguments.values else None)
+    clusters = (each._replace(unread=(*unread, *each.unread)) for each in found)
+    report = build_report(clusters, pod_networks=arguments.pod_network)
     if not report.findings:
         raise BadInput(
             ", ".join(arguments.filename), "found no Cilium objects or configuration; pass Helm values with --values"
@@ -102,42 +102,36 @@ def _check_files(arguments: argparse.Namespace) -> MigrationReport:
     return report
 
 
-def _read_values(paths: list[str], variables: dict[str, str]) -> Installation:
+def _read_values(paths: list[str], variables: Variables) -> Installation:
     found = Installation(paths[0])
     for path in paths:
-        for at in read_documents(substitute(read_text(path), variables), path):
+        for at in read_documents(variables.substitute(read_text(path)), path):
             if kind := text_at(at.mapping().at, "kind"):
                 raise BadInput(f"--values {path}", f"the file contains a {kind}, not Helm values; pass it with -f")
-            found.add(at)
+            found.add_layer(at)
     return found
 
 
 def _print_report(report: MigrationReport, *, shows_all: bool) -> None:
-    counts = Counter(each.support for each in report.findings)
+    names = sorted({name for each in report.findings for name in each.installations})
+    if len(names) < 2:
+        _print_findings(report.findings, shows_all=shows_all)
+    else:
+        for name in names:
+            say(f"Installation {name}")
+            _print_findings([each for each in report.findings if name in each.installations], shows_all=shows_all)
+            say()
+    if not shows_all and any(each.support is Support.UNCHANGED for each in report.findings):
+        inform("-o wide also lists the objects and settings that work as they do in Cilium")
+
+
+def _print_findings(findings: Sequence[MigrationFinding], *, shows_all: bool) -> None:
+    counts = Counter(each.support for each in findings)
     for support in counts:
         if shows_all or support is not Support.UNCHANGED:
             say(f"{_HEADINGS[support]}:")
-            for each in (each for each in report.findings if each.support is support):
+            for each in (each for each in findings if each.support is support):
                 say(f"  {each.subject} ({each.source})")
                 say(f"    {each.detail}")
             say()
     say(", ".join(f"{counts[support]} {support}" for support in Support))
-    if counts[Support.UNCHANGED] and not shows_all:
-        inform("-o wide also lists the objects and settings that work as they do in Cilium")
-
-
-def _write_values(report: MigrationReport, path: Path) -> None:
-    texts = {write_yaml(values, sort_keys=True) for values in report.values.values()}
-    if len(texts) != 1:
-        found = (
-            f"different installations of Cilium ({', '.join(report.values)})" if texts else "no Helm values of Cilium"
-        )
-        raise BadInput("--write-values", f"found {found}; select one with -f or --values")
-    try:
-        with path.open("x", encoding="utf-8") as file:
-            file.write(f"# Converted from Cilium's values, for 'cilia install -f'.\n{texts.pop()}")
-    except OSError as error:
-        raise BadInput(f"--write-values {path}", error.strerror or str(error)) from None
-    inform(f"wrote {path}")
-    if any(each.support is Support.UNKNOWN and each.subject.startswith("value") for each in report.findings):
-        warn(f"{path} is incomplete: it lacks the Helm values that the report lists as unknown")

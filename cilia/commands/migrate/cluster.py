@@ -7,8 +7,10 @@ import msgspec
 from cilia.commands.kubernetes.programs import ProgramFailed, Programs
 from cilia.contracts.kinds import KINDS
 from cilia.contracts.migration import MigrationFinding, Support
-from cilia.migration.fields import child, list_at, text_at
-from cilia.migration.values.given import Installation
+from cilia.migration.fields import list_at, text_at, walk
+from cilia.migration.gateways import is_gateway_object
+from cilia.migration.report import Cluster
+from cilia.migration.values.rendered import read_rendered
 from cilia.policy.language.documents import Document, Field
 
 SOURCE: Final = "cluster"
@@ -18,11 +20,8 @@ _BUILT_IN_RESOURCES: Final = (
     *(f"{plural}.networking.k8s.io" for plural in ("networkpolicies", "ingresses", "ingressclasses")),
 )
 _API_GROUPS: Final = ("cilium.io", "isovalent.com", "policy.networking.k8s.io")
-_GATEWAYS: Final = ("gateways.gateway.networking.k8s.io", "gatewayclasses.gateway.networking.k8s.io")
 _STATE: Final = ("ciliumendpoints", "ciliumendpointslices", "ciliumidentities", "ciliumnodes", "podinfo")
 """Resources that are large and configure nothing."""
-_VOLUME_VALUES: Final = {"cni-path": "cni.binPath", "etc-cni-netd": "cni.confPath"}
-_DEPLOYMENTS: Final = {"hubble-relay": "hubble.relay.enabled", "hubble-ui": "hubble.ui.enabled"}
 
 
 def list_objects(programs: Programs, resource: str, *options: str) -> list[Field]:
@@ -34,7 +33,7 @@ def list_objects(programs: Programs, resource: str, *options: str) -> list[Field
 def read_objects(programs: Programs) -> tuple[list[Field], list[MigrationFinding]]:
     """Return all objects that concern Cilium, and a finding for each resource that failed."""
     defined = [each.partition("/")[2] for each in programs.kubectl("get", "crd", "--output=name").split()]
-    known = {*_GATEWAYS, *(f"{kind.plural}.{kind.group}" for kind in KINDS.values())}
+    known = {f"{kind.plural}.{kind.group}" for kind in KINDS.values()}
     custom = [each for each in defined if each.partition(".")[2] in _API_GROUPS or each in known]
     objects, unread = [], []
     for resource in (*_BUILT_IN_RESOURCES, *(each for each in custom if each.partition(".")[0] not in _STATE)):
@@ -42,22 +41,21 @@ def read_objects(programs: Programs) -> tuple[list[Field], list[MigrationFinding
             objects += list_objects(programs, resource)
         except ProgramFailed as error:
             unread.append(MigrationFinding(Support.UNKNOWN, resource, f"not checked: {error}", SOURCE))
+    lists = (each for at in filter(is_gateway_object, objects) for key, each in walk(at) if key == "caCertificateRefs")
+    for name in sorted({text_at(ref, "name") for each in lists for ref in list_at(each)}):
+        objects += list_objects(programs, "configmaps", f"--field-selector=metadata.name={name}")
     return objects, unread
 
 
-def read_installations(programs: Programs) -> list[Installation]:
-    """Return Cilium's configuration. Its ConfigMap exists whichever tool installed it."""
-    config_maps = list_objects(programs, "configmaps", "--field-selector=metadata.name=cilium-config")
-    agents = list_objects(programs, "daemonsets", AGENT_SELECTOR)
-    hubble = list_objects(programs, "deployments", f"--selector=k8s-app in ({','.join(_DEPLOYMENTS)})")
-    installations = []
-    for at in config_maps:
-        found = Installation(f"{text_at(at, 'metadata', 'namespace')}/cilium-config")
-        found.add(child(at, "data"), "extraConfig")
-        for volume in (each for agent in agents for each in list_at(agent, "spec", "template", "spec", "volumes")):
-            if key := _VOLUME_VALUES.get(text_at(volume, "name")):
-                found.add(child(volume, "hostPath", "path"), key)
-        for each in hubble:
-            found.add(Field(each.document, "", True), _DEPLOYMENTS[text_at(each, "metadata", "labels", "k8s-app")])
-        installations.append(found)
-    return installations
+def read_clusters(programs: Programs) -> list[Cluster]:
+    """Return the objects with Cilium's configuration, whose ConfigMap exists with any installer."""
+    objects, unread = read_objects(programs)
+    clusters = []
+    for at in list_objects(programs, "configmaps", "--field-selector=metadata.name=cilium-config"):
+        namespace = text_at(at, "metadata", "namespace")
+        beside = f"--field-selector=metadata.namespace={namespace}"
+        workloads = list_objects(programs, "daemonsets,deployments", beside)
+        masquerade = list_objects(programs, "configmaps", f"{beside},metadata.name=ip-masq-agent")
+        found = read_rendered(f"{namespace}/cilium-config", at, objects + workloads)
+        clusters.append(Cluster(found, objects + masquerade, unread))
+    return clusters or [Cluster(None, objects, unread)]

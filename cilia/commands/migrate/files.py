@@ -9,8 +9,14 @@ from typing import Final
 from cilia.contracts.migration import MigrationFinding, Support
 from cilia.errors import BadInput
 from cilia.files.encoding import BadEncoding, decode_text
+from cilia.migration.gitops.repository import join
 
-_SUFFIXES: Final = (".yaml", ".yml", ".json", ".yaml.j2", ".yml.j2", ".yaml.gotmpl")
+_MANIFESTS: Final = (".yaml", ".yml", ".json", "kustomization")
+_PROGRAMS: Final = (
+    *(".bash", ".cue", ".gotmpl", ".hcl", ".j2", ".jsonnet", ".just", ".libsonnet", ".mk", ".nix", ".ps1", ".sh"),
+    *(".tf", ".tftpl", ".tfvars", ".tmpl", ".tofu", ".tpl", ".go", ".py", ".ts", "justfile", "makefile"),
+)
+"""Files that are only searched for signs that they configure Cilium."""
 
 
 def read_text(path: str) -> str:
@@ -27,10 +33,15 @@ def read_text(path: str) -> str:
         raise BadInput(path, str(error)) from None
 
 
+def is_program(path: str) -> bool:
+    """Return True for a script or template. Even valid YAML may have conditions in its comments."""
+    return path.lower().endswith(_PROGRAMS)
+
+
 def read_texts(paths: Iterable[str]) -> tuple[dict[str, str], list[MigrationFinding]]:
     """Return the texts by path, and a finding for each unreadable entry of a directory."""
     texts, unread = {}, []
-    for path in map(os.path.normpath, paths):
+    for path in (join("", each) for each in paths):
         if not Path(path).is_dir():
             texts[path] = read_text(path)
             continue
@@ -47,6 +58,13 @@ def read_texts(paths: Iterable[str]) -> tuple[dict[str, str], list[MigrationFind
 def _files_in(directory: str, errors: list[Exception]) -> Iterator[str]:
     for parent, children, names in os.walk(directory, onerror=errors.append):
         children[:] = sorted(name for name in children if not name.startswith(".") and name != "node_modules")
+        for link in (each for name in children if (each := Path(parent, name)).is_symlink()):
+            if not link.resolve().is_relative_to(Path(directory).resolve()):
+                errors.append(BadInput(str(link), "it links to another directory; check that one with -f"))
         for name in sorted(names):
-            if name.lower().endswith(_SUFFIXES) and not name.startswith(".") and Path(parent, name).is_file():
+            if (
+                name.lower().endswith(_MANIFESTS + _PROGRAMS)
+                and not name.startswith(".")
+                and Path(parent, name).is_file()
+            ):
                 yield str(Path(parent, name))

@@ -6,7 +6,8 @@ from typing import Final
 
 from cilia.contracts.migration import Support
 from cilia.migration.values.conversion import Conversion
-from cilia.migration.values.readers import any_networks, boolean, networks, number
+from cilia.migration.values.masquerade import convert_masquerading
+from cilia.migration.values.readers import boolean, networks, number
 
 _MODES: Final = {"cluster-pool": "pools", "kubernetes": "kubernetes", "multi-pool": "pools"}
 _CLUSTER_POOLS: Final = {4: "10.0.0.0/8", 6: "fd00::/104"}
@@ -28,7 +29,7 @@ def convert_addresses(to: Conversion, pod_networks: Sequence[str]) -> None:
         _convert_pool(to, mode, version, [each for each in pod_networks if ip_network(each).version == version])
     if versions == [6] and "ipv6" in to.values["ipam"]:
         to.write("ipam.ipv4", "")
-    _convert_masquerading(to, versions or [4])
+    convert_masquerading(to, versions or [4])
     for version in (4, 6):
         to.accept("pods get addresses of the same families", f"ipv{version}.enabled")
         unused = (f"enableIPv{version}Masquerade", *_pool_keys("cluster-pool", version))
@@ -67,6 +68,9 @@ def _convert_pod_cidrs(to: Conversion, version: int, chosen: list[str]) -> None:
     """Infer the cluster's pod network. Cilium uses only podCIDRs, so its values may omit it."""
     target, native = f"ipam.ipv{version}", f"ipv{version}NativeRoutingCIDR"
     cidrs = chosen or to.read(native, networks(version), list[str]())
+    origin = "--pod-network" if chosen else native
+    if not cidrs and version == 4 and to.installation.usual_network:
+        cidrs, origin = [to.installation.usual_network], "the distribution's default"
     if not cidrs:
         advice = "Cilia needs the controller manager's --cluster-cidr; pass it as --pod-network"
         to.report(target, Support.UNKNOWN, advice)
@@ -74,22 +78,5 @@ def _convert_pod_cidrs(to: Conversion, version: int, chosen: list[str]) -> None:
     length = max(24 if version == 4 else 64, *(ip_network(each).prefixlen for each in cidrs))
     value = f"{'+'.join(cidrs)}/{length}"
     advice = "it must match the controller manager's --cluster-cidr and --node-cidr-mask-size"
-    to.report(target, Support.DIFFERENT, f"{value} is assumed from {'--pod-network' if chosen else native}; {advice}")
+    to.report(target, Support.DIFFERENT, f"{value} is assumed from {origin}; {advice}")
     to.write(target, value)
-
-
-def _convert_masquerading(to: Conversion, versions: Sequence[int]) -> None:
-    keys = {version: f"enableIPv{version}Masquerade" for version in versions}
-    off = [version for version, key in keys.items() if not to.read(key, boolean, True)]
-    sources = ["ipv4NativeRoutingCIDR", "ipv6NativeRoutingCIDR"]
-    excluded = [cidr for each in (4, 6) for cidr in to.read(f"ipv{each}NativeRoutingCIDR", networks(each), list[str]())]
-    if len(off) == len(versions):
-        to.write("agent.settings.masquerade", False, *keys.values(), *sources)
-        return
-    if to.read("ipMasqAgent.enabled", boolean, False):
-        sources.append("ipMasqAgent.config.nonMasqueradeCIDRs")
-        excluded += to.read(sources[-1], any_networks, list[str]())
-    excluded += ["0.0.0.0/0" if version == 4 else "::/0" for version in off]
-    if excluded:
-        to.write("agent.settings.masquerade_exclude", excluded, *sources, *(keys[version] for version in off))
-    to.accept("Cilia masquerades by default", *keys.values())

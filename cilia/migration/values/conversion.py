@@ -31,7 +31,7 @@ class Conversion:
             try:
                 return reader(given.value)
             except ValueError as error:
-                problem = f"{given.value!r}: {error}"
+                problem = str(error) if key.endswith(("extraArgs", "extraEnv")) else f"{given.value!r}: {error}"
         self.report(key, Support.UNKNOWN, f"not converted: {problem}")
         return default
 

@@ -5,19 +5,29 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from cilia.contracts.migration import Support
+from cilia.migration.parsed import parse_valid
 from cilia.migration.values.addresses import convert_addresses
+from cilia.migration.values.arguments import adopt_arguments
 from cilia.migration.values.conversion import Conversion
 from cilia.migration.values.dns import convert_dns
 from cilia.migration.values.encryption import ENABLED_KEY, convert_encryption
 from cilia.migration.values.explain import explain
 from cilia.migration.values.flow_export import convert_flow_export
 from cilia.migration.values.flow_metrics import convert_flow_metrics
+from cilia.migration.values.gateways import convert_gateways
 from cilia.migration.values.given import Installation
-from cilia.migration.values.implied import adopt_default_pool, convert_redirects
+from cilia.migration.values.implied import (
+    adopt_default_pool,
+    adopt_masquerade_config,
+    check_switches,
+    convert_redirects,
+    convert_secrets,
+)
 from cilia.migration.values.pods import convert_pods
 from cilia.migration.values.readers import boolean, label_rules, matching, number, one_of, read_list
 from cilia.migration.values.unmanaged_pods import convert_unmanaged_pods
 from cilia.policy.language.documents import Field, Value
+from cilia.policy.language.parse import KINDS, parse_object
 
 _PATH_READER: Final = matching(r"/.+", "an absolute path")
 _CLUSTER_READER: Final = matching(r"[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?", "a DNS label of at most 32 characters")
@@ -34,6 +44,7 @@ _KEY_MAPPING: Final[dict[str, tuple[str, Callable[[Value], object]]]] = {
     "bpf.mapDynamicSizeRatio": ("agent.settings.maps.memory_share", lambda value: float(_RATIO_READER(value))),
     "bpf.root": ("agent.paths.bpffs", _PATH_READER),
     "cluster.id": ("services.identity.settings.cluster_id", number(0, 255)),
+    "clusterHealthPort": ("agent.settings.health.port", number(1, 65535)),
     "cni.binPath": ("agent.paths.cniPrograms", _PATH_READER),
     "cni.confPath": ("agent.paths.cniConfiguration", _PATH_READER),
     "envoy.httpNormalizePath": ("envoy.httpNormalizePath", boolean),
@@ -59,12 +70,17 @@ _KEY_MAPPING: Final[dict[str, tuple[str, Callable[[Value], object]]]] = {
 def convert(installation: Installation, objects: Sequence[Field] = (), pod_networks: Sequence[str] = ()) -> Conversion:
     """Return Cilia's values, and a finding for each of Cilium's."""
     to = Conversion(installation)
+    adopt_arguments(to)
+    adopt_masquerade_config(to, objects)
     to.write("cluster", to.read("cluster.name", _CLUSTER_READER, "default"), "cluster.name")  # policies may name it
     adopt_default_pool(to, objects)
     convert_addresses(to, pod_networks)
     convert_redirects(to, objects)
     convert_encryption(to)
     convert_unmanaged_pods(to)
+    policies = [each for _, each in parse_valid(objects, KINDS, parse_object)]
+    convert_secrets(to, policies)
+    check_switches(to, objects, policies)
     for key, (target, reader) in _KEY_MAPPING.items():
         if (value := to.read(key, reader, None)) is not None:
             to.write(target, value, key)
@@ -77,6 +93,7 @@ def convert(installation: Installation, objects: Sequence[Field] = (), pod_netwo
         _convert_api_servers,
         _convert_hubble,
         convert_dns,
+        convert_gateways,
         convert_pods,
     ):
         step(to)

@@ -1,65 +1,19 @@
 """The Helm values of one installation of Cilium, flattened to dotted keys."""
 
+import re
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from cilia.contracts.migration import MigrationFinding, Support
-from cilia.migration.fields import mapping_at, source_of
+from cilia.migration.fields import child, mapping_at, source_of, with_value
+from cilia.migration.values.flags import HELM_KEYS
+from cilia.migration.variables import describe_unresolved
+from cilia.policy.errors import BadPolicy
 from cilia.policy.language.documents import Field, Value
+from cilia.policy.language.texts import read_documents
 
-_HELM_KEYS: Final = {
-    "auto-direct-node-routes": "autoDirectNodeRoutes",
-    "bgp-secrets-namespace": "bgpControlPlane.secretsNamespace.name",
-    "bpf-lb-acceleration": "loadBalancer.acceleration",
-    "bpf-lb-algorithm": "loadBalancer.algorithm",
-    "bpf-lb-dsr-dispatch": "loadBalancer.dsrDispatch",
-    "bpf-lb-mode": "loadBalancer.mode",
-    "bpf-lb-sock": "socketLB.enabled",
-    "bpf-lb-sock-hostns-only": "socketLB.hostNamespaceOnly",
-    "bpf-map-dynamic-size-ratio": "bpf.mapDynamicSizeRatio",
-    "bpf-root": "bpf.root",
-    "cluster-id": "cluster.id",
-    "cluster-name": "cluster.name",
-    "cluster-pool-ipv4-cidr": "ipam.operator.clusterPoolIPv4PodCIDRList",
-    "cluster-pool-ipv4-mask-size": "ipam.operator.clusterPoolIPv4MaskSize",
-    "cluster-pool-ipv6-cidr": "ipam.operator.clusterPoolIPv6PodCIDRList",
-    "cluster-pool-ipv6-mask-size": "ipam.operator.clusterPoolIPv6MaskSize",
-    "debug": "debug.enabled",
-    "direct-routing-skip-unreachable": "directRoutingSkipUnreachable",
-    "enable-bgp-control-plane": "bgpControlPlane.enabled",
-    "enable-endpoint-health-checking": "endpointHealthChecking.enabled",
-    "enable-endpoint-lockdown-on-policy-overflow": "endpointLockdownOnMapOverflow",
-    "enable-host-legacy-routing": "bpf.hostLegacyRouting",
-    "enable-ipv4": "ipv4.enabled",
-    "enable-ipv4-masquerade": "enableIPv4Masquerade",
-    "enable-ipv6": "ipv6.enabled",
-    "enable-ipv6-masquerade": "enableIPv6Masquerade",
-    "encrypt-node": "encryption.nodeEncryption",
-    "hubble-drop-events": "hubble.dropEventEmitter.enabled",
-    "hubble-export-allowlist": "hubble.export.static.allowList",
-    "hubble-export-denylist": "hubble.export.static.denyList",
-    "hubble-export-fieldmask": "hubble.export.static.fieldMask",
-    "hubble-export-file-compress": "hubble.export.static.fileCompress",
-    "hubble-export-file-max-backups": "hubble.export.static.fileMaxBackups",
-    "hubble-export-file-max-size-mb": "hubble.export.static.fileMaxSizeMb",
-    "hubble-metrics": "hubble.metrics.enabled",
-    "ipam": "ipam.mode",
-    "ipv4-native-routing-cidr": "ipv4NativeRoutingCIDR",
-    "ipv6-native-routing-cidr": "ipv6NativeRoutingCIDR",
-    "kube-proxy-replacement": "kubeProxyReplacement",
-    "lrp-address-matcher-cidrs": "localRedirectPolicies.addressMatcherCIDRs",
-    "mtu": "MTU",
-    "pod-restart-selector": "operator.unmanagedPodWatcher.selector",
-    "policy-cidr-match-mode": "policyCIDRMatchMode",
-    "routing-mode": "routingMode",
-    "http-normalize-path": "envoy.httpNormalizePath",
-    "tofqdns-dns-reject-response-code": "dnsProxy.dnsRejectResponseCode",
-    "tofqdns-idle-connection-grace-period": "dnsProxy.idleConnectionGracePeriod",
-    "tofqdns-min-ttl": "dnsProxy.minTtl",
-    "tunnel-port": "tunnelPort",
-    "unmanaged-pod-watcher-interval": "operator.unmanagedPodWatcher.intervalSeconds",
-}
-"""Key in ``cilium-config`` -> Helm value, for the values that are converted."""
+_DOTTED_KEY: Final = re.compile(r"\w+(\.\w+)+")
+_FREE_KEYS: Final = re.compile(r"(?i).*(annotations|labels|selector|options|tags|resources|quotas|clusters|pools)")
 
 
 class HelmValue(NamedTuple):
@@ -68,6 +22,8 @@ class HelmValue(NamedTuple):
     name: str
     value: Value
     source: str
+    is_flag: bool = False
+    """It comes from ``cilium-config`` or from an argument, and so overrides the Helm value."""
 
 
 @dataclass(slots=True)
@@ -78,23 +34,73 @@ class Installation:
     given: dict[str, HelmValue] = field(default_factory=dict)
     missing: list[MigrationFinding] = field(default_factory=list)
     """Findings about layers of values that could not be read."""
+    files: set[str] = field(default_factory=set)
+    """The files from which it takes values."""
+    namespace: str = "kube-system"
+    usual_network: str = ""
+    """The default IPv4 pod network of the Kubernetes distribution, if that is known."""
+
+    def add_layer(self, at: Field, prefix: str = "", *, below: str = "", file: str = "") -> None:
+        """Add values as Helm reads them from a file. They may be YAML inside a string.
+
+        Args:
+            below: The key that has Cilium's values among those of a wrapper chart.
+            file: The file from which the string was read.
+        """
+        self.files.add(file or at.document.source)
+        layers = [at]
+        if isinstance(at.value, str):
+            try:
+                layers = read_documents(at.value, file or source_of(at))
+            except BadPolicy as error:
+                self.mark_unreadable(at, describe_unresolved(at.value) or f"{at.path} {error.reason}")
+                return
+            for inner in () if file else layers:
+                inner.document.places = {"": (0, 0)}  # its lines are not the file's
+        for layer in (child(each, below) if below else each for each in layers):
+            self.add(with_value(layer, self._without_dotted_keys(layer)), prefix)
 
     def add(self, at: Field, prefix: str = "") -> None:
-        """Add a layer of values, which overrides the earlier layers."""
+        """Add values that override the earlier ones. A dot in a key nests, as in ``--set``."""
         if inner := mapping_at(at):
             for key, each in inner.items():
                 self.add(each, f"{prefix}.{key}" if prefix else key)
+        elif prefix.startswith("extraConfig."):
+            self.set_flag(prefix.removeprefix("extraConfig."), at.value, source_of(at))
         elif prefix:
-            name = prefix.removeprefix("extraConfig.")
-            key = name if name == prefix else _HELM_KEYS.get(name, name)
             if at.value is None:  # Helm removes the whole subtree
-                self.given = {old: each for old, each in self.given.items() if not old.startswith(f"{key}.")}
-            if name != key or self.given.get(key, HelmValue(key, None, "")).name == key:  # extraConfig wins
-                self.given[key] = HelmValue(name, at.value, source_of(at))
+                self.given = {
+                    key: each
+                    for key, each in self.given.items()
+                    if not ("extraConfig." if each.is_flag else key).startswith(f"{prefix}.")
+                }
+            if not (prefix in self.given and self.given[prefix].is_flag):
+                self.given[prefix] = HelmValue(prefix, at.value, source_of(at))
         elif at.value:
-            self.mark_unreadable(at, "they are not a mapping")
+            self.mark_unreadable(at, describe_unresolved(at.value) or "they are not a mapping")
+
+    def set_flag(self, name: str, value: Value, source: str) -> None:
+        """Add a flag of the agent or the operator, under the key of the Helm value that sets it."""
+        self.given[HELM_KEYS.get(name, name)] = HelmValue(name, value, source, is_flag=True)
 
     def mark_unreadable(self, at: Field, reason: str) -> None:
         """Record that a layer of values could not be read."""
-        detail = f"some values are not checked: {reason}; pass all values with --values"
-        self.missing.append(MigrationFinding(Support.UNKNOWN, "values", detail, source_of(at)))
+        self.missing.append(unread_values(reason, source_of(at)))
+
+    def _without_dotted_keys(self, at: Field) -> Value:
+        if not isinstance(at.value, dict):
+            return at.value
+        kept: dict[str, Value] = {}
+        for key, each in mapping_at(at).items():
+            if _DOTTED_KEY.fullmatch(key):
+                detail = "not converted: Helm does not split a key at its dots, so Cilium ignores it; nest or remove it"
+                self.missing.append(MigrationFinding(Support.UNKNOWN, f"value {key}", detail, source_of(each)))
+            else:
+                kept[key] = each.value if _FREE_KEYS.fullmatch(key) else self._without_dotted_keys(each)
+        return kept
+
+
+def unread_values(reason: str, source: str) -> MigrationFinding:
+    """Return the finding about values of Cilium that could not be read."""
+    detail = f"some values are not checked: {reason}; check the cluster, or pass all values with --values"
+    return MigrationFinding(Support.UNKNOWN, "values", detail, source)

@@ -1,4 +1,4 @@
-"""Derives Helm values from CiliumPodIPPool and CiliumLocalRedirectPolicy objects.
+"""Derives Helm values from the cluster's objects.
 
 Cilium needs only the objects, but Cilia also needs matching values in its chart.
 """
@@ -6,12 +6,24 @@ Cilium needs only the objects, but Cilia also needs matching values in its chart
 from collections.abc import Sequence
 from contextlib import suppress
 from ipaddress import ip_network
+from typing import Final
 
 from cilia.contracts.migration import Support
-from cilia.migration.fields import child, text_at
+from cilia.migration.fields import child, subject_of, text_at
 from cilia.migration.values.conversion import Conversion
-from cilia.migration.values.readers import any_networks
+from cilia.migration.values.masquerade import AGENT_CONFIG, AGENT_SWITCH
+from cilia.migration.values.readers import any_networks, boolean
 from cilia.policy.language.documents import Field
+from cilia.policy.language.parse import ParsedPolicy
+
+_SWITCHES: Final = {
+    "CiliumL2AnnouncementPolicy": (False, ("l2announcements.enabled",)),
+    "CiliumLoadBalancerIPPool": (True, ("enableLBIPAM",)),
+    "CiliumLocalRedirectPolicy": (False, ("localRedirectPolicies.enabled", "localRedirectPolicy")),
+    "nodes": (False, ("nodeSelectorLabels",)),
+    "proxy": (True, ("l7Proxy",)),
+}
+"""A kind or a feature of policies -> whether Cilium has it on by default, and its switches."""
 
 
 def adopt_default_pool(to: Conversion, objects: Sequence[Field]) -> None:
@@ -39,3 +51,43 @@ def convert_redirects(to: Conversion, objects: Sequence[Field]) -> None:
     if found:
         to.report(key, Support.DIFFERENT, f"only {', '.join(sorted(found))} may be redirected; {target} lists them")
         to.write(target, sorted(found))
+
+
+def adopt_masquerade_config(to: Conversion, objects: Sequence[Field]) -> None:
+    """Treat the ConfigMap ``ip-masq-agent`` as the values from which the chart would create it."""
+    for at in objects if to.read(AGENT_SWITCH, boolean, False) else ():
+        if (text_at(at, "kind"), text_at(at, "metadata", "name")) == ("ConfigMap", "ip-masq-agent"):
+            if text_at(at, "data", "config"):  # even an empty mapping ends the default exemptions
+                to.installation.add(Field(at.document, at.path, []), f"{AGENT_CONFIG}.nonMasqueradeCIDRs")
+            to.installation.add_layer(child(at, "data", "config"), AGENT_CONFIG)
+
+
+def convert_secrets(to: Conversion, policies: Sequence[ParsedPolicy]) -> None:
+    """Permit exactly the Secrets that policies use today. Cilium lets a policy use any Secret."""
+    rules = ((each.namespace, rule) for each in policies for spec in each.policy.specs for rule in spec.rules)
+    used = {(namespace, secret) for namespace, rule in rules if rule.layer7 for secret in rule.layer7.secrets}
+    if names := sorted({str(secret) for _, secret in used}):
+        to.write("policySecrets", names)
+        to.report("policySecrets", Support.DIFFERENT, f"policies may use only the listed Secrets: {', '.join(names)}")
+    if shared := sorted({secret.namespace for namespace, secret in used if namespace not in ("", secret.namespace)}):
+        to.write("services.policy.settings.shared_secret_namespaces", shared)
+
+
+def check_switches(to: Conversion, objects: Sequence[Field], policies: Sequence[ParsedPolicy]) -> None:
+    """Report the objects whose effect changes, because Cilia lacks one of Cilium's switches."""
+    users = {text_at(at, "kind"): subject_of(at) for at in objects}
+    for each in policies:
+        rules = [rule for spec in each.policy.specs for rule in spec.rules]
+        if '"fromNodes"' in each.document or '"toNodes"' in each.document:
+            users["nodes"] = each.key
+        if any(rule.layer7 or rule.dns for rule in rules):
+            users["proxy"] = each.key
+        if any(rule.requires_authentication for rule in rules):
+            users["authentication"] = each.key
+    for feature, (default, keys) in _SWITCHES.items():
+        if feature in users and not any(to.read(key, boolean, default) for key in keys):
+            detail = f"it is off, but Cilia has no such switch, so {users[feature]} takes effect; remove or review it"
+            to.report(keys[0], Support.UNSUPPORTED, detail)
+    if "authentication" in users and "encryption" not in to.values:
+        detail = f"{users['authentication']} drops traffic between nodes, unless you set encryption.enabled"
+        to.report("authentication.enabled", Support.UNSUPPORTED, detail)

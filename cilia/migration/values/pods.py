@@ -40,7 +40,8 @@ def convert_pods(to: Conversion) -> None:
         if items := to.read(key, _read_mappings, None):
             to.write(_target_of(key), items, key)
     for key in maps:
-        _convert_map(to, key)
+        if found := read_map(to, key, _OF_CILIUM):
+            to.write(_target_of(key), found, *(f"{key}.{name}" for name in found))
 
 
 def _target_of(key: str) -> str:
@@ -48,17 +49,17 @@ def _target_of(key: str) -> str:
     return key if key.startswith(("envoy.", _MONITOR)) else f"agent.{key}"
 
 
-def _convert_map(to: Conversion, parent: str) -> None:
+def read_map(to: Conversion, parent: str, skipped: tuple[str, ...] = ()) -> dict[str, str]:
+    """Return the labels or annotations below a key, without those that have some prefixes."""
     found = {}
     for key, given in to.installation.given.items():
         name = key.removeprefix(f"{parent}.")
-        if name == key or name.startswith(_OF_CILIUM):
+        if name == key or name.startswith(skipped):
             continue
         # An empty label, as in a node's role, is not an unset value.
         if (text := "" if given.value == "" else to.read(key, _read_text, None)) is not None:
             found[name] = text
-    if found:
-        to.write(_target_of(parent), found, *(f"{parent}.{name}" for name in found))
+    return found
 
 
 def _read_text(value: Value) -> str:

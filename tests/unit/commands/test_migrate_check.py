@@ -19,10 +19,7 @@ FAILING = {
     "flux-bgp": [],
     "flux-l2": [],
     "ipv6-bgp": [],
-    "kustomize-gateway": [
-        "Gateway shop/edge: Cilia has no Ingress or Gateway controller, so it serves no traffic; install one",
-        "value gatewayAPI.enabled: Gateways serve no traffic; install another controller",
-    ],
+    "kustomize-gateway": [],
     "multi-pool": [],
 }
 RELEASE = "kind: HelmRelease\nspec: {chart: {spec: {chart: cilium}}, %s}"
@@ -96,11 +93,11 @@ def test_migrate_check_finds_helm_values_among_unrelated_files(check: Check, fil
         (manifest("CiliumFuture", "{}"), "Cilia does not know this kind"),
         (manifest("CiliumNetworkPolicy", "{endpointSelector: {}, ingres: []}"), "that it selects: spec.ingres"),
         (manifest("CiliumClusterwideNetworkPolicy", "{nodeSelector: {}, ingress: [{}]}"), "selects nothing"),
-        (manifest("CiliumNetworkPolicy", "{endpointSelector: {}, ingress: [{fromEntities: [ingress]}]}"), "entity"),
+        (manifest("CiliumNetworkPolicy", "{endpointSelector: {}, ingress: [{fromEntities: [unmanaged]}]}"), "entity"),
         (manifest("CiliumL2AnnouncementPolicy", "{}"), "it announces nothing"),
         (manifest("CiliumCIDRGroup", "{externalCIDRs: ['${LAN}']}"), "pass --var LAN="),
         (manifest("CiliumCIDRGroup", "{{ .Values.spec }}"), "it is a template"),
-        (manifest("Ingress", "{ingressClassName: cilium}", "networking.k8s.io/v1"), "no Ingress or Gateway"),
+        (manifest("Ingress", "{ingressClassName: cilium}", "networking.k8s.io/v1"), "needs rules"),
         ("podAnnotations: {policy.cilium.io/no-track-port: '53'}", "no-track-port has no effect"),
         ("extra: [{apiVersion: cilium.io/v2, kind: CiliumEnvoyConfig, metadata: {name: a}}]", "its listeners"),
         (RELEASE % "valuesFrom: [{kind: Secret, name: private}]", "of the Secret private"),

@@ -19,6 +19,9 @@ dnsProxy: {dnsRejectResponseCode: nameError, minTtl: 3600, idleConnectionGracePe
 enableIPv6Masquerade: false
 encryption: {enabled: true, type: wireguard, nodeEncryption: true, strictMode: {cidr: 10.0.0.0/8}}
 endpointHealthChecking: {enabled: false}
+clusterHealthPort: 4250
+gatewayAPI: {enabled: true, xffNumTrustedHops: 1, gatewayClass: {create: true}}
+ingressController: {enabled: true, defaultSecretName: all, service: {loadBalancerIP: 192.0.2.7, labels: {a: b}}}
 hubble:
   dropEventEmitter: {enabled: true}
   ui: {enabled: true}
@@ -112,14 +115,14 @@ def test_helm_migration_report_covers_every_cilium_helm_key(value: str) -> None:
         ("encryption.enabled", "'false'", "unchanged", "false"),
         ("encryption.enabled", "${ON}", "unknown", "--var ON="),
         ("encryption.enabeld", "true", "unknown", "did you mean encryption.enabled?"),
-        ("extraArgs", "[--enable-wireguard]", "unknown", "does not know"),
+        ("extraArgs", "[enable-wireguard]", "unknown", "must be flags"),
         ("extraConfig.enable-wireguard", "'true'", "different", "cilium_wg0 holds UDP 51871"),
         ("hubble.export.dynamic.enabled", "true", "unsupported", "one flow export"),
         ("hubble.metrics.dynamic.enabled", "true", "unsupported", "no filters"),
         ("hubble.future", "1", "unknown", "does not know"),
         ("ipam.mode", "eni", "unsupported", "no mode eni"),
         ("MTU", "100", "unknown", "100: must be 576 to 65535"),
-        ("policyEnforcementMode", "always", "different", "cilia policy mode"),
+        ("policyEnforcementMode", "always", "unsupported", "cilia policy mode"),
     ],
 )
 def test_helm_migration_report_gives_support_level_source_and_detail_per_value(

@@ -1,0 +1,178 @@
+"""Judges the Gateways, routes and Ingresses of Cilium's classes with Cilia's own resolver."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from cilia.balancing.parse import parse_object
+from cilia.contracts.gateways import CONTROLLER_NAME, GatewayObjectStatus
+from cilia.contracts.kinds import KINDS
+from cilia.contracts.migration import MigrationFinding, Support
+from cilia.gateway import objects as gateway
+from cilia.gateway.inputs import CLASS_NAME, INGRESS_CONTROLLER, GatewaySettings, PortFacts, SecretFacts, ServiceFacts
+from cilia.gateway.resolver import Resolver
+from cilia.migration.fields import child, is_object, list_at, source_of, subject_of, text_at
+from cilia.migration.gateway_policies import describe_gateway_differences
+from cilia.migration.kinds import group_of
+from cilia.migration.parsed import parse_valid
+from cilia.migration.services import check_service
+from cilia.migration.variables import describe_unresolved
+from cilia.policy.errors import BadPolicy
+from cilia.policy.language import parse as policies
+from cilia.policy.language.documents import Field
+from cilia.policy.language.texts import read_documents
+
+_Verdict = tuple[Support, str]
+_SWITCHES: Final = {"gateway": "gatewayAPI", "ingress": "ingressController"}
+_UNSEEN_GATEWAY: Final = "cilia-gateways/cilium-ingress"
+"""Stands for the gateways of a cluster whose files have none."""
+
+
+def is_gateway_object(at: Field) -> bool:
+    """Return True for an object of Gateway API or Ingress, whichever controller serves it."""
+    kind = KINDS.get(text_at(at, "kind"))
+    return kind is not None and bool(kind.feature and kind.group) and kind.group == group_of(at)
+
+
+def check_gateways(objects: Sequence[Field], values: Mapping[str, Any]) -> Iterator[MigrationFinding]:
+    """Yield the findings. No Secret is read, so each counts as a usable certificate.
+
+    Args:
+        values: Cilia's converted Helm values; empty if Cilium's are unknown.
+    """
+    judge = _Judge(objects, values)
+    for at in filter(is_gateway_object, objects):
+        for support, detail in dict.fromkeys(judge.check(at)):
+            yield MigrationFinding(support, subject_of(at), detail, source_of(at))
+    gateways = judge.gateways or ([_UNSEEN_GATEWAY] if values.keys() & _SWITCHES.values() else [])
+    for at, parsed in parse_valid(objects, policies.KINDS, policies.parse_object) if gateways else ():
+        for detail in describe_gateway_differences(parsed.policy, gateways):
+            yield MigrationFinding(Support.DIFFERENT, subject_of(at), detail, source_of(at))
+
+
+class _Judge:
+    """The resolver, loaded as Cilia's chart and the cluster's objects would load it."""
+
+    def __init__(self, objects: Sequence[Field], values: Mapping[str, Any]) -> None:
+        self._values, ingress = values, values.get("ingressController", {})
+        self._services = {_name_of(at): at for at in objects if is_object(at, "Service") and not group_of(at)}
+        self._resolver = resolver = Resolver(_read_settings(ingress), self._find_service, lambda _: SecretFacts())
+        if values.get("gatewayAPI", {}).get("gatewayClass", {}).get("create") != "false":
+            resolver.put(gateway.GatewayClass(name=CLASS_NAME, controller=CONTROLLER_NAME, is_imported=True))
+        is_default = ingress.get("default", False)
+        resolver.put(
+            gateway.IngressClass(
+                name=CLASS_NAME, controller=INGRESS_CONTROLLER, is_default=is_default, is_imported=True
+            )
+        )
+        for _, parsed in parse_valid(objects, {name for name, kind in KINDS.items() if kind.feature}, parse_object):
+            spec: object = parsed.spec
+            if isinstance(spec, gateway.GatewayObject):
+                resolver.put(spec)
+        resolver.flush()
+        self.gateways = [*resolver.workloads]
+
+    def check(self, at: Field) -> Iterator[_Verdict]:
+        """Yield the verdicts on an object, and none if it belongs to another controller."""
+        try:
+            key = parse_object(at, "default").spec.key
+        except BadPolicy as error:
+            if self._may_be_ours(at):
+                yield Support.UNKNOWN, f"not checked: {describe_unresolved(error.value) or error.without_place}"
+            return
+        status, switch = self._resolver.statuses.get(key), _SWITCHES[KINDS[text_at(at, "kind")].feature]
+        verdicts = [*self._check_parents(at)]
+        if status is not None:
+            verdicts += (*self._read_status(status), *self._check_own_service(at, status))
+            if self._values and switch not in self._values:
+                yield Support.DIFFERENT, f"it is not served, because {switch}.enabled is off in Cilium's values"
+        elif _class_of(at) and self._may_be_ours(at):
+            verdicts.append((Support.UNKNOWN, f"not checked: the class {_class_of(at)} was not found"))
+        elif is_object(at, "ReferenceGrant") and self._resolver.workloads:
+            verdicts += ((Support.UNSUPPORTED, each) for each in self._resolver.objects[key].describe_ineffective())
+        if (verdicts or status) and (advice := describe_unresolved(child(at, "spec").value)):
+            verdicts = [(Support.UNKNOWN, f"not checked: {advice}")]
+        yield from verdicts if verdicts or status is None else [(Support.UNCHANGED, "it is supported")]
+
+    def _may_be_ours(self, at: Field) -> bool:
+        if not (name := _class_of(at)):
+            return any(self._check_parents(at)) or any(key in self._resolver.statuses for key in _parents_of(at))
+        found = self._resolver.objects.get(f"{text_at(at, 'kind')}Class//{name}")
+        if isinstance(found, gateway.GatewayClass | gateway.IngressClass):
+            return found.controller in (CONTROLLER_NAME, INGRESS_CONTROLLER)
+        return CLASS_NAME in name or bool(describe_unresolved(name))
+
+    def _check_parents(self, at: Field) -> Iterator[_Verdict]:
+        for key in _parents_of(at) if not self._values or "gatewayAPI" in self._values else ():
+            name = key.replace("/", " ", 1)
+            if key.startswith("Service/"):
+                yield Support.UNSUPPORTED, f"its parent {name} is balanced without it, because Cilia is no service mesh"
+            elif key not in self._resolver.objects:
+                yield Support.UNKNOWN, f"not checked: its parent {name} was not found"
+
+    def _read_status(self, status: GatewayObjectStatus) -> Iterator[_Verdict]:
+        groups = [("", status.conditions), *(("", each.conditions) for each in status.parents)]
+        for prefix, conditions in (
+            *groups,
+            *((f"listener {each.name}: ", each.conditions) for each in status.listeners),
+        ):
+            for each in (each for each in conditions if each.is_problem and each.type != "Programmed"):
+                name = each.message.removeprefix("Service ").partition(" ")[0]
+                if each.reason == "BackendNotFound" and name not in self._services:
+                    yield Support.UNKNOWN, f"not fully checked: its backend, the Service {name}, was not found"
+                else:
+                    yield Support.UNSUPPORTED, f"{prefix}{each.reason}: {each.message}"
+        yield from ((Support.UNSUPPORTED, each) for each in status.warnings)
+
+    def _check_own_service(self, at: Field, status: GatewayObjectStatus) -> Iterator[_Verdict]:
+        """Check the Service that Cilia would create, which inherits annotations and a class."""
+        names = status.gateways if text_at(at, "kind") in ("Gateway", "Ingress") else ()
+        for workload in filter(None, map(self._resolver.workloads.get, names)):
+            for service in read_documents(workload.service, source_of(at)):
+                service.document.is_imported = True
+                try:
+                    found = [(support, detail) for support, detail, _ in check_service(service)]
+                except BadPolicy as error:
+                    advice = describe_unresolved(error.value)
+                    found = [(Support.UNKNOWN, advice) if advice else (Support.UNSUPPORTED, error.without_place)]
+                yield from (
+                    (support, f"its Service: {text}") for support, text in found if support is not Support.UNCHANGED
+                )
+
+    def _find_service(self, name: str) -> ServiceFacts | None:
+        if (at := self._services.get(name)) is None or text_at(at, "spec", "type") == "ExternalName":
+            return None
+        return ServiceFacts(
+            tuple(
+                PortFacts(port, text_at(each, "name"), text_at(each, "protocol") or "TCP", text_at(each, "appProtocol"))
+                for each in list_at(at, "spec", "ports")
+                if isinstance(port := child(each, "port").value, int)
+            )
+        )
+
+
+def _read_settings(ingress: Mapping[str, Any]) -> GatewaySettings:
+    secret, service = ingress.get("defaultSecretName", ""), ingress.get("service", {})
+    return GatewaySettings(
+        ingress_mode=ingress.get("loadbalancerMode", "dedicated"),
+        is_default_ingress_class=ingress.get("default", False),
+        forces_https=ingress.get("enforceHttps", True),
+        default_secret=secret and f"{ingress['defaultSecretNamespace']}/{secret}",
+        shared_service_type=service.get("type", "LoadBalancer"),
+        shared_annotations=tuple(service.get("annotations", {}).items()),
+    )
+
+
+def _name_of(at: Field) -> str:
+    return f"{text_at(at, 'metadata', 'namespace') or 'default'}/{text_at(at, 'metadata', 'name')}"
+
+
+def _class_of(at: Field) -> str:
+    legacy = text_at(at, "metadata", "annotations", "kubernetes.io/ingress.class")
+    return text_at(at, "spec", "gatewayClassName") or legacy or text_at(at, "spec", "ingressClassName")
+
+
+def _parents_of(at: Field) -> Iterator[str]:
+    own = text_at(at, "metadata", "namespace") or "default"
+    for each in (*list_at(at, "spec", "parentRefs"), child(at, "spec", "parentRef")):
+        if name := text_at(each, "name"):
+            yield f"{text_at(each, 'kind') or 'Gateway'}/{text_at(each, 'namespace') or own}/{name}"
