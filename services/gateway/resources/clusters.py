@@ -89,13 +89,6 @@ class Clusters:
             if not users:
                 del self._users[_service_port(target.upstream)]
 
-    def parts_of(self, key: Key) -> Iterator[str]:
-        """Yield the routes that use a resource."""
-        for users in self._users.values():
-            for target, parts in users.items():
-                if key in self._output.keys_of(target):
-                    yield from parts
-
     def _resources(self, target: _Target) -> dict[Key, bytes]:
         name, upstream = self.name(*target), target.upstream
         resources = cluster_resources(name, upstream.protocol, self.endpoints(upstream), target.has_own_retries)

@@ -27,10 +27,6 @@ class Output:
         if bodies:
             self._owned[owner] = tuple(bodies)
 
-    def keys_of(self, owner: Hashable) -> tuple[Key, ...]:
-        """Return the keys of an owner's resources."""
-        return self._owned.get(owner, ())
-
     def take_changes(self) -> set[Key]:
         """Return the keys that were changed or removed since the last call."""
         changed, self._changed = self._changed, set()

@@ -1,6 +1,6 @@
 """Combines the listeners of one port into one Envoy listener."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 
 from cilia.contracts.gateways import ListenerProtocol
 from cilia.gateway.matching.decision import TLS_PROTOCOLS
@@ -60,11 +60,6 @@ class Port:
                     self.refused[listener.part] = problem
         if is_changed:
             self._output.replace(self._name, self._resources() if self._served else {})
-
-    def parts_of(self, key: Key) -> Iterator[str]:
-        """Yield the listeners that use a resource."""
-        is_shared = key in self._output.keys_of(self._name)
-        return (each.part for each in self._served.values() if is_shared or key in self._output.keys_of(each.name))
 
     def _resources(self) -> dict[Key, bytes]:
         pieces = [each.piece for each in self._served.values()]

@@ -13,9 +13,11 @@ DEFAULT_POLICY: Final[Message] = {
     "host_selection_retry_max_attempts": 5,
 }
 """Clusters have it, because Envoy parses all routes and hosts again when one changes."""
+_IS_IDEMPOTENT: Final = "request.method == 'GET' || request.method in ['HEAD', 'OPTIONS', 'PUT', 'DELETE']"
+"""CEL builds the list for each request that reaches it."""
 RETRY_IDEMPOTENT: Final = {
     "key": "x-envoy-retry-on",
-    "value": "%CEL(request.method in ['GET', 'HEAD', 'OPTIONS', 'PUT', 'DELETE'] ? 'reset' : '')%",
+    "value": f"%CEL({_IS_IDEMPOTENT} ? 'reset' : '')%",
 }
 """A request header that Envoy's router consumes. It also repeats an idempotent request if the
 connection ends before the response. A retry policy cannot make one condition depend on the method.

@@ -74,13 +74,6 @@ class Translator:
         self._ports = {key: port for key, port in self._ports.items() if port.listeners}
         return self._output.take_changes()
 
-    def parts_of(self, key: Key) -> set[str]:
-        """Return the parts that are not served as they ask if Envoy rejects a resource."""
-        if key in self._output.keys_of(CLIENT_CERTIFICATE):
-            return {_OPTIONS}
-        listeners = {part for port in self._ports.values() for part in port.parts_of(key)}
-        return listeners or set(self._context.clusters.parts_of(key))
-
     def _put_options(self, options: GatewayOptions) -> None:
         context = self._context
         names = [options.client_certificate] if options.client_certificate else []
