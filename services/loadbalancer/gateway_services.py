@@ -11,7 +11,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.balancing.parse import parse_objects
 from cilia.concurrency.notify import finishes_within
 from cilia.concurrency.time_slice import Steps, run_sliced
 from cilia.contracts.history import PolicyRevision
@@ -38,50 +37,40 @@ ROUND_SECONDS: Final = 0.2
 RETRY_SECONDS: Final = 5.0
 
 
-class ServicePlanner:
-    """Compares the gateways' Services with what they should be. No I/O."""
+def find_changes(gateway: str, cache: Cache) -> dict[str, ServiceObject | None]:
+    """Return the gateway's Service if it must be stored, or None for it if it must be deleted.
 
-    def __init__(self, config: Config) -> None:
-        self._config = config
-        self._parsed: dict[str, tuple[tuple[str, Placement], ServiceObject]] = {}
+    Raises:
+        ValueTaken: A user's Service has its name.
+        BadLabel, BadPolicy: The Service would be invalid.
+    """
+    key, workload = key_of(gateway), cache.gateways.workloads.get(gateway)
+    stored, placed = cache.catalog.objects.get(key), cache.tables.placements.get(gateway)
+    if workload is None or workload.is_imported or not workload.service:
+        return {key: None} if placed and not cache.gateways.is_damaged else {}
+    if key in cache.catalog.damaged or (stored and not placed):
+        raise ValueTaken("", "name", key, "exists already; delete that Service, or rename the gateway")
+    members = cache.tables.rosters.get(gateway, ())
+    serving = {each.listed.node for each in members if each.listed.state is BackendState.ACTIVE}
+    current = placed.nodes if placed else ()
+    nodes = choose_nodes(gateway, workload.replicas, cache.topology, current=current, serving=serving)
+    placement = Placement(nodes, choose_labels(gateway, workload, cache.catalog))
+    wanted = build_service(workload.service, placement)
+    if stored and stored.document == wanted.document and gateway in cache.catalog.allocations:
+        return {}
+    return {key: replace(wanted, author=GATEWAY_AUTHOR, applied_ns=time.time_ns())}
 
-    def find_changes(self, gateway: str, cache: Cache) -> dict[str, ServiceObject | None]:
-        """Return the gateway's Service if it must be stored, or None for it if it must be deleted.
 
-        Raises:
-            ValueTaken: A user's Service has its name.
-            BadLabel, BadPolicy: The Service would be invalid.
-        """
-        key, workload = key_of(gateway), cache.gateways.workloads.get(gateway)
-        stored, placed = cache.catalog.objects.get(key), cache.tables.placements.get(gateway)
-        if workload is None or workload.is_imported or not workload.service:
-            self._parsed.pop(gateway, None)
-            return {key: None} if placed and not cache.gateways.is_damaged else {}
-        if key in cache.catalog.damaged or (stored and not placed):
-            raise ValueTaken("", "name", key, "exists already; delete that Service, or rename the gateway")
-        members = cache.tables.rosters.get(gateway, ())
-        serving = {each.listed.node for each in members if each.listed.state is BackendState.ACTIVE}
-        current = placed.nodes if placed else ()
-        nodes = choose_nodes(gateway, workload.replicas, cache.topology, current=current, serving=serving)
-        placement = Placement(nodes, choose_labels(gateway, workload, cache.catalog))
-        if gateway not in self._parsed or self._parsed[gateway][0] != (workload.service, placement):
-            (parsed,) = parse_objects(build_service(workload, placement), key, gateway.partition("/")[0])
-            self._parsed[gateway] = (workload.service, placement), parsed
-        wanted = self._parsed[gateway][1]
-        if stored and stored.document == wanted.document and gateway in cache.catalog.allocations:
-            return {}
-        return {key: replace(wanted, author=GATEWAY_AUTHOR, applied_ns=time.time_ns())}
-
-    def plan(self, gateway: str, cache: Cache) -> Steps[Plan]:
-        """Plan the change of one gateway's Service, so that a refusal affects no other gateway."""
-        return plan_objects(self._config, self.find_changes(gateway, cache), cache, author=GATEWAY_AUTHOR)
+def plan_service(config: Config, gateway: str, cache: Cache) -> Steps[Plan]:
+    """Plan the change of one gateway's Service, so that a refusal affects no other gateway."""
+    return plan_objects(config, find_changes(gateway, cache), cache, author=GATEWAY_AUTHOR)
 
 
 class GatewayServices:
     """The leader's loop."""
 
     def __init__(self, config: Config, informer: Informer, store: Store) -> None:
-        self._informer, self._store, self._planner = informer, store, ServicePlanner(config)
+        self._informer, self._store, self._config = informer, store, config
 
     async def run(self) -> None:
         """Keep the Services up to date, until cancelled."""
@@ -110,11 +99,11 @@ class GatewayServices:
 
     async def _update(self, gateway: str) -> str:
         """Bring one Service up to date. Return why that failed, or the empty string."""
-        informer, plan = self._informer, partial(self._planner.plan, gateway)
+        informer, plan = self._informer, partial(plan_service, self._config, gateway)
         await asyncio.sleep(0)
         try:
             async with informer.turn:
-                if not self._planner.find_changes(gateway, informer.cache):
+                if not find_changes(gateway, informer.cache):
                     return ""
                 await run_sliced(plan(informer.cache))  # a refusal must not reach etcd in each round
             await self._store.change(plan, PolicyRevision(GATEWAY_AUTHOR, time.time_ns(), "place gateway", ()))

@@ -2,16 +2,21 @@
 
 import json
 from collections.abc import Container, Sequence
+from contextlib import suppress
+from functools import lru_cache
 from heapq import nsmallest
 from typing import cast
 
+from cilia.balancing.parse import parse_objects
 from cilia.contracts.gateway_labels import replica_labels
 from cilia.contracts.gateways import GATEWAY_LABEL, GatewayWorkload
 from cilia.contracts.names import is_label
+from cilia.contracts.service_objects import ServiceObject
 from cilia.contracts.specs import Spec
 from cilia.gateway.objects import Namespace
-from services.loadbalancer.state.catalog import Catalog
-from services.loadbalancer.state.placements import Placement
+from cilia.policy.errors import BadPolicy
+from services.loadbalancer.state.catalog import Catalog, key_of
+from services.loadbalancer.state.placements import Placement, read_placement
 from services.loadbalancer.state.topology import Topology, ring_point
 
 
@@ -45,10 +50,21 @@ def choose_labels(gateway: str, workload: GatewayWorkload, catalog: Catalog) -> 
     return tuple(sorted(map(str, replica_labels(gateway, of_namespace, name if fits_label else ""))))
 
 
-def build_service(workload: GatewayWorkload, placement: Placement) -> str:
-    """Return the manifest of a gateway's Service, which selects only the gateway's replicas."""
-    manifest = json.loads(workload.service)
+def is_service_current(gateway: str, workload: GatewayWorkload, catalog: Catalog) -> bool:
+    """Return True if the stored Service matches the workload, wherever the replicas are."""
+    stored = catalog.objects.get(key_of(gateway))
+    with suppress(BadPolicy):
+        if stored and (placement := read_placement(stored)):
+            return stored.document == build_service(workload.service, placement).document
+    return False
+
+
+@lru_cache(maxsize=4096)
+def build_service(template: str, placement: Placement) -> ServiceObject:
+    """Return a workload's Service, which selects only the gateway's replicas. Raises BadPolicy."""
+    manifest = json.loads(template)
     metadata = manifest["metadata"]
     metadata["annotations"] = metadata.get("annotations", {}) | placement.annotations
     manifest["spec"]["selector"] = {GATEWAY_LABEL: metadata["name"]}
-    return json.dumps(manifest)
+    (service,) = parse_objects(json.dumps(manifest), "gateway", metadata["namespace"])
+    return service

@@ -3,6 +3,7 @@
 import json
 import socket
 import ssl
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection
@@ -17,6 +18,7 @@ from laboratory.balancing.control import Services
 from laboratory.certificates import secret_manifest, self_signed
 from laboratory.policies import Policies
 from laboratory.wait import block_until
+from services.agent.lb.l2.election import ADVERT_TTL_SECONDS
 from tests.cluster.http.web import SECONDS, connect, status
 
 OBJECTS = Path(__file__).with_name("objects.yaml").read_text()
@@ -109,6 +111,7 @@ class Site:
             return is_serving and [each.node for each in self.replicas()] == nodes
 
         block_until(is_settled)
+        time.sleep(ADVERT_TTL_SECONDS)  # a node whose replica is new may still claim an address
         block_until(lambda: all(self.get(address=each, seconds=2) == 200 for each in ADDRESSES))
         return self.replicas()
 

@@ -7,10 +7,12 @@ from pathlib import Path
 
 import pytest
 
+from cilia.contracts.services import SERVICES
+from cilia.localcluster.namespaces import ip
 from laboratory.faults.etcd_backups import restore_snapshot
 from laboratory.wait import block_until
 from tests.cluster.http.web import serving
-from tests.gateway.cluster.site import GATEWAY, ROUTE
+from tests.gateway.cluster.site import ADDRESSES, GATEWAY, OBJECTS, ROUTE
 
 pytestmark = pytest.mark.cluster
 
@@ -33,14 +35,15 @@ def test_each_gateway_replica_has_its_own_user_and_directory_and_no_capability(r
     assert len(users - {0}) == 2
 
 
-def test_wait_names_a_frozen_gateway_replica(site, replicas):
+@pytest.mark.parametrize("process", ["supervisor", "envoy"])
+def test_wait_names_a_frozen_gateway_replica(site, replicas, process):
     route, frozen = ROUTE % {"name": "late"}, replicas[0]
-    os.kill(frozen.envoy, signal.SIGSTOP)
+    os.kill(pid := getattr(frozen, process), signal.SIGSTOP)
     try:
-        waited = site.attempt("apply", "-f", "-", "--wait", "--timeout", "5s", text=route)
+        waited = site.attempt("apply", "-f", "-", "--wait", "--timeout", "8s", text=route)
     finally:
-        os.kill(frozen.envoy, signal.SIGCONT)
-    assert waited.returncode
+        os.kill(pid, signal.SIGCONT)
+    assert waited.returncode or process == "envoy", "a replica whose Envoy hangs leaves the Service instead"
     assert frozen.node in waited.stdout + waited.stderr
     with site.applied(route):
         assert site.get("late.test") == 200
@@ -63,12 +66,33 @@ def test_no_gateway_request_fails_while_certificates_and_backends_change(site):
         new.delete()
 
 
-def test_no_gateway_request_fails_while_the_agents_restart(site, replicas):
-    with site.no_failed_request():
-        for each in replicas:
-            site.cluster.restart(f"agent/{each.node}")
-        with site.applied(ROUTE % {"name": "restarted"}):
-            assert site.get("restarted.test") == 200
+def test_no_request_to_a_routed_gateway_address_fails_while_the_agent_restarts(site, replicas):
+    """An announced address would move to the other replica, which ends its connections."""
+    hub, node = f"-n {site.cluster.layout.hub}", site.cluster.host(replicas[0].node)
+    ip(hub, [f"route add {each} via {hop}" for each, hop in zip(ADDRESSES, node.addresses, strict=True)])
+    try:
+        with site.no_failed_request():
+            site.cluster.restart(f"agent/{node.name}")
+            with site.applied(ROUTE % {"name": "restarted"}):
+                assert site.get("restarted.test") == 200
+    finally:
+        ip(hub, [f"route del {each}" for each in ADDRESSES])
+    assert site.replicas() == replicas
+
+
+def test_no_gateway_request_fails_with_dsr_and_maglev_while_the_announced_address_moves(site, replicas):
+    annotations = "{service.cilium.io/forwarding-mode: dsr, service.cilium.io/lb-algorithm: maglev}"
+    name = "  gatewayClassName: cilium\n"
+    site.cluster.restart("service/loadbalancer-1", settings={"gateway-traffic-policy": "Cluster"})
+    try:
+        site.apply(OBJECTS.replace(name, f"{name}  infrastructure: {{annotations: {annotations}}}\n"))
+        assert site.services.read(SERVICES)[GATEWAY].balancing.forwarding == "dsr"
+        with site.no_failed_request():
+            for node in site.cluster.state.nodes:
+                site.cluster.restart(f"agent/{node.name}")
+    finally:
+        site.cluster.restart("service/loadbalancer-1")
+        site.apply(OBJECTS)
     assert site.replicas() == replicas
 
 

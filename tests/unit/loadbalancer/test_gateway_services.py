@@ -6,7 +6,7 @@ from cilia.contracts.gateway_labels import replica_labels
 from cilia.contracts.labels import canonical, split_workload
 from cilia.contracts.tables import Endpoint, Node
 from services.loadbalancer.errors import BadObject, ValueTaken
-from services.loadbalancer.gateway_services import ServicePlanner
+from services.loadbalancer.gateway_services import find_changes, plan_service
 from tests.unit.loadbalancer.world import KEYS, finish, pool, service
 
 NAME = "cilium-gateway-web"
@@ -30,9 +30,9 @@ def run_replica(world, number, *, is_unready=False):
 
 def place(world):
     finish(world.cache.gateways.recompute())
-    world.write(finish(ServicePlanner(world.config).plan(ID, world.cache)).writes)
+    world.write(finish(plan_service(world.config, ID, world.cache)).writes)
     finish((restarted := world.restarted()).gateways.recompute())
-    assert not ServicePlanner(world.config).find_changes(ID, restarted)
+    assert not find_changes(ID, restarted)
     return world.row(NAME).gateway_nodes if ID in world.tables.services else None
 
 

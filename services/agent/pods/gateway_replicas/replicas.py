@@ -54,6 +54,8 @@ class NodeReplicas:
             is_leaving = runner is not current and (is_replaced or pod is None or runner.is_stopping())
             if pod:
                 is_ready = not is_leaving and self._is_ready(runner, pod)
+                if is_ready:
+                    runner.clear_problem()
                 if is_ready == pod.is_unready or (wanted and is_ready != (runner.pod in ready)):
                     await self.lifecycle.set_readiness(pod.id, is_ready=is_ready)
             if is_leaving and runner.pod not in ready and not runner.is_stopping():

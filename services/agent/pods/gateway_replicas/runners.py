@@ -106,6 +106,10 @@ class ReplicaRunner:
             return (self._directory / files.PROBLEM_FILE).read_text(errors="replace")
         return NOT_STARTED if (self._directory / files.START_FILE).exists() else ""
 
+    def clear_problem(self) -> None:
+        """Forget the runner's latest failure."""
+        (self._directory / files.PROBLEM_FILE).unlink(missing_ok=True)
+
     def open_netns(self) -> None:
         """Get the network namespace, if the runner offers it. It may block for SOCKET_SECONDS."""
         with suppress(OSError), self._opened() as directory, socket.socket(socket.AF_UNIX) as runner:
