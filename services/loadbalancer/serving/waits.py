@@ -12,6 +12,7 @@ from cilia.contracts.kinds import kind_of
 from cilia.contracts.names import display_key
 from cilia.gateway.facts import read_ports
 from services.loadbalancer.gateways.derivation import GATEWAY_KINDS
+from services.loadbalancer.gateways.placement import is_service_current
 from services.loadbalancer.gateways.publication import GATEWAYS_NOT_PERMITTED
 from services.loadbalancer.gateways.reports import Report, Survey
 from services.loadbalancer.gateways.statuses import describe_problems, describe_unprogrammed
@@ -96,6 +97,8 @@ class GatewayWait:
             return f"the policy component has not checked secret {unknown[0]} yet"
         if service and {each.port for each in read_ports(workload.service)} != {each.port for each in service.ports}:
             return "the ports of its Service have not been updated yet"
+        if gateway in cache.tables.placements and not is_service_current(gateway, workload, cache.catalog):
+            return cache.gateways.reports.get(gateway, Report()).obstacle or "its Service has not been updated yet"
         if service and service.pending:
             return f"it has no address: {service.pending}"
         shortage = describe_shortage(cache, gateway, find_replicas(cache, gateway))
@@ -109,6 +112,9 @@ class GatewayWait:
             self.late[gateway] = [each.node for each in find_replicas(informer.cache, gateway) if each.is_active]
         while True:
             survey = await survey_replicas(informer, gateway)
+            # A replica that hangs leaves the Service during the wait, but keeps its connections.
+            for node in set(self.late[gateway]).intersection(survey.starting).difference(survey.serving):
+                survey.late[node] = survey.starting[node]
             self.late[gateway], self.reasons[gateway] = survey.late, self._judge(gateway, survey)
             if not self.reasons[gateway]:
                 self.confirmed |= dict.fromkeys(survey.serving, time.time_ns())

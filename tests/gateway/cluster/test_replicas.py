@@ -40,10 +40,10 @@ def test_wait_names_a_frozen_gateway_replica(site, replicas, process):
     route, frozen = ROUTE % {"name": "late"}, replicas[0]
     os.kill(pid := getattr(frozen, process), signal.SIGSTOP)
     try:
-        waited = site.attempt("apply", "-f", "-", "--wait", "--timeout", "8s", text=route)
+        waited = site.attempt("apply", "-f", "-", "--wait", "--timeout", "6s", text=route)
     finally:
         os.kill(pid, signal.SIGCONT)
-    assert waited.returncode or process == "envoy", "a replica whose Envoy hangs leaves the Service instead"
+    assert waited.returncode
     assert frozen.node in waited.stdout + waited.stderr
     with site.applied(route):
         assert site.get("late.test") == 200
