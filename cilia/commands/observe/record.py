@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final
 
 from msgspec import structs
@@ -61,7 +61,7 @@ async def find_pods_of(session: Session, flows: Iterable[RecordedFlow]) -> list[
     return [(labels[row.identity], row) for row in rows if row.identity in labels]
 
 
-async def _read_candidates(session: Session, peers: Iterable[tuple[str, ...]]) -> Iterable[Endpoint]:
+async def _read_candidates(session: Session, peers: Collection[tuple[str, ...]]) -> Iterable[Endpoint]:
     """Return the endpoints in the peers' namespaces, or all if those are many or unknown."""
     prefix = f"{DEFAULT_SOURCE}:{NAMESPACE}="
     namespaces = {next((each.removeprefix(prefix) for each in peer if each.startswith(prefix)), "") for peer in peers}
