@@ -43,6 +43,8 @@ export interface Request {
   latency_us: number;
   host: string;
   answers: string[];
+  gateway: string;
+  route: string;
 }
 
 export interface ErrorRate {

@@ -111,7 +111,8 @@ class Exchange(Entry):
         if not (http := outcome.http) or http.layer == TLS:
             return None
         target = http.path + (f"?{http.query}" if http.query else "") + ("..." if http.is_truncated else "")
-        return Request(HTTP, http.method, target, self.result, str(http.status or ""), http.latency_us, http.host)
+        request = Request(HTTP, http.method, target, self.result, str(http.status or ""), http.latency_us, http.host)
+        return replace(request, gateway=http.gateway, route=http.route)
 
 
 class Exchanges:

@@ -85,6 +85,9 @@ class Request(Message, frozen=True):
     latency_us: int = 0
     host: str = ""
     answers: tuple[str, ...] = ()
+    gateway: str = ""
+    route: str = ""
+    """The rule by which ``gateway`` passed the request on."""
 
 
 class ErrorRate(Message, frozen=True):

@@ -27,6 +27,8 @@ export function RequestFacts({ request }: { request: Request }) {
       <dd>
         <RequestLine request={request} />
         {request.host && <p class="muted">Host: {request.host}</p>}
+        {request.gateway && <p class="muted">Gateway: {request.gateway}</p>}
+        {request.route && <p class="muted">Route: {request.route}</p>}
       </dd>
       {request.status && (
         <>
