@@ -36,7 +36,6 @@ class Ads:
         self.rejected: dict[Key, str] = {}
         self.subscribed: set[Key] = set()
         self.progressed = Broadcast()
-        self.messages = 0
         self._types: set[str] = set()
         # Envoy does not finish its start until it has an answer of each wildcard type.
         self._unsent = defaultdict[str, set[str]](set, {kind: set() for kind in _WILDCARD_TYPES})
@@ -78,7 +77,6 @@ class Ads:
                 self._unanswered.clear()
 
     def _receive(self, request: Any) -> None:
-        self.messages += 1
         kind = request.type_url
         self._types.add(kind)
         _, names = self._unanswered.pop(request.response_nonce, ("", []))

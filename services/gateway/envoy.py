@@ -12,7 +12,6 @@ import signal
 import socket
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
-from functools import partial
 from pathlib import Path
 from subprocess import DEVNULL, PIPE, Popen
 from typing import Final
@@ -20,11 +19,11 @@ from urllib.parse import quote
 
 import msgspec
 from grpclib.server import Server
-from services.gateway.resources.startup import bootstrap
 
 from cilia.concurrency.notify import finishes_within
 from services.gateway.ads import Ads
 from services.gateway.limits import Limits
+from services.gateway.resources.startup import bootstrap
 
 ADMIN_SOCKET: Final = "admin.sock"
 XDS_SOCKET: Final = "xds.sock"
@@ -34,7 +33,10 @@ MAX_MISSES: Final = 6
 """Failed checks in a row after which Envoy is killed. Counting checks instead of seconds keeps a
 pause of the supervisor from being blamed on Envoy.
 """
-MAX_START_MISSES: Final = 30
+MAX_BUSY_CHECKS: Final = 30
+"""Checks that Envoy may miss while its main thread works. A large change keeps all replicas busy at
+the same time, but their workers go on serving.
+"""
 FLUSH_SECONDS: Final = 0.1
 CHAIN_DRAIN_SECONDS: Final = 60
 """Time after which Envoy closes the connections of a changed or removed listener."""
@@ -106,17 +108,33 @@ class Envoy:
 
     async def watch(self, checked: Callable[[], None]) -> None:
         """Raise EnvoyFailed when Envoy ends or is frozen. Call ``checked`` after each check."""
-        loop, pause = asyncio.get_running_loop(), CHECK_SECONDS
+        loop, pause, busy_checks = asyncio.get_running_loop(), CHECK_SECONDS, 0
         while not await finishes_within(pause, self.ended.wait()):
-            began, messages = loop.time(), self.ads.messages
-            is_alive = await self.request("GET /ready") or messages != self.ads.messages
-            self.misses = 0 if is_alive else self.misses + 1
-            if self.misses >= (MAX_MISSES if self.ads.messages else MAX_START_MISSES):
+            began = loop.time()
+            if await self.request("GET /ready"):
+                self.misses = busy_checks = 0
+            elif busy_checks < MAX_BUSY_CHECKS and self._is_busy():
+                busy_checks += 1
+            else:
+                self.misses += 1
+            if self.misses >= MAX_MISSES:
                 raise EnvoyFailed("did not respond, and was killed")
             checked()
             pause = began + CHECK_SECONDS - loop.time()
         code = self._process.wait()
         raise EnvoyFailed(f"exited with code {code}" if code >= 0 else f"was ended by signal {-code}")
+
+    def _is_busy(self) -> bool:
+        """Return True if the main thread runs, or waits for a CPU or the disk."""
+        with suppress(OSError):
+            return Path(f"/proc/{self._process.pid}/stat").read_text().rpartition(") ")[2].startswith(("R", "D"))
+        return False
+
+
+def _tie_to_parent() -> None:
+    """End with the supervisor, but not on a signal to their group, which must start a drain."""
+    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
+    signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGTERM, signal.SIGINT))
 
 
 @asynccontextmanager
@@ -128,8 +146,7 @@ async def run_envoy(command: Sequence[str], directory: Path) -> AsyncIterator[En
         server = Server([ads])
         await server.start(sock=socket.create_server(str(directory / XDS_SOCKET), family=socket.AF_UNIX))
         stack.callback(server.close)
-        bind = partial(ctypes.CDLL(None).prctl, _PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
-        process = Popen(command, stdin=DEVNULL, stdout=PIPE, cwd=directory, preexec_fn=bind)  # noqa: PLW1509 (no threads)
+        process = Popen(command, stdin=DEVNULL, stdout=PIPE, cwd=directory, preexec_fn=_tie_to_parent)  # noqa: PLW1509 (no threads)
         stack.callback(process.wait)
         stack.callback(process.kill)
         envoy, pidfd = Envoy(process, ads, directory), os.pidfd_open(process.pid)

@@ -21,14 +21,10 @@ _CREDENTIALS: Final = struct.Struct("iII")
 
 
 class AgentLink:
-    """The connection of the latest agent.
-
-    Attributes:
-        discarded: Requests that were logged while no agent read them.
-    """
+    """The connection of the latest agent."""
 
     def __init__(self, on_update: Callable[[Update], None], status: Callable[[], Status]) -> None:
-        self.discarded = self._reported = 0
+        self._discarded = 0
         self._on_update, self._status = on_update, status
         self._writer: asyncio.StreamWriter | None = None
         self._wakeup = Wakeup()
@@ -46,10 +42,10 @@ class AgentLink:
         """Send lines of the access log, or count them if the agent is absent or slow."""
         writer = self._writer
         if not writer or writer.is_closing() or writer.transport.get_write_buffer_size() > MAX_BUFFERED_BYTES:
-            self.discarded += len(batch.lines) * batch.weight
+            self._discarded += len(batch.lines) * batch.weight
         else:
-            writer.write(encode_frame(replace(batch, discarded=self.discarded - self._reported)))
-            self._reported = self.discarded
+            writer.write(encode_frame(replace(batch, discarded=self._discarded)))
+            self._discarded = 0
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Handle a connection. An abstract socket has no permissions, so this checks the user."""

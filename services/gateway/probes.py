@@ -3,12 +3,13 @@
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable
 from contextlib import closing, suppress
 from http import HTTPStatus
 from typing import Final
 
 from cilia.diagnostics.health import PROMETHEUS_MIME, REQUEST_SECONDS, TEXT_MIME, http_response
+from cilia.diagnostics.metrics import Metrics, Series
 from services.gateway.supervisor import Supervisor
 from services.gateway.traffic import read_traffic
 
@@ -24,6 +25,8 @@ class Probes:
         self._supervisor = supervisor
         self._clients: list[asyncio.StreamWriter] = []
         self._traffic, self._expires = Counter[str](), 0.0
+        self._metrics = Metrics()
+        self._register_metrics(self._metrics)
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Handle a connection. If there are too many, close the oldest."""
@@ -46,32 +49,29 @@ class Probes:
                 if time.monotonic() >= self._expires:
                     self._expires = time.monotonic() + FRESH_SECONDS
                     self._traffic = await read_traffic(self._supervisor.envoy) or self._traffic
-                return http_response(HTTPStatus.OK, PROMETHEUS_MIME, "".join(self._metrics()).encode())
+                return http_response(HTTPStatus.OK, PROMETHEUS_MIME, self._metrics.prometheus())
         return http_response(HTTPStatus.NOT_FOUND, TEXT_MIME, b"not found; use GET /ready, /live or /metrics\n")
 
     def _why_unready(self) -> str:
         status = self._supervisor.status()
         return "it is draining" if status.is_draining else "" if status.sequence else status.obstacle
 
-    def _metrics(self) -> Iterator[str]:
-        supervisor, traffic = self._supervisor, self._traffic
-        yield _describe("responses_total", "HTTP responses, by the class of their status")
-        for code in ("1xx", "2xx", "3xx", "4xx", "5xx"):
-            yield f'cilia_gateway_responses_total{{code="{code}"}} {traffic["http.downstream_rq_" + code]}\n'
-        for name, text, value in (
-            ("ready", "1 if the replica should get new clients", not self._why_unready()),
-            ("agent_connected", "1 if the node's agent is connected", supervisor.link.is_connected),
-            ("refused_parts", "listeners and routes that are not served", len(supervisor.status().refused)),
-            ("envoy_restarts_total", "times that Envoy ended or was frozen", supervisor.restarts),
-            ("envoy_heap_bytes", "memory that Envoy has allocated", traffic["server.memory_allocated"]),
-            ("connections_total", "accepted TCP connections", traffic["listener.downstream_cx_total"]),
-            ("open_connections", "open TCP connections of clients", traffic["listener.downstream_cx_active"]),
-            ("open_requests", "HTTP requests in progress", traffic["http.downstream_rq_active"]),
-            ("unreported_requests_total", "requests whose log no agent read", supervisor.link.discarded),
-        ):
-            yield f"{_describe(name, text)}cilia_gateway_{name} {value:d}\n"
+    def _count_responses(self) -> Series:
+        return [({"code": f"{digit}xx"}, self._traffic[f"http.downstream_rq_{digit}xx"]) for digit in "12345"]
 
+    def _register_metrics(self, metrics: Metrics) -> None:
+        supervisor = self._supervisor
 
-def _describe(name: str, text: str) -> str:
-    kind = "counter" if name.endswith("_total") else "gauge"
-    return f"# HELP cilia_gateway_{name} {text}\n# TYPE cilia_gateway_{name} {kind}\n"
+        def read(name: str) -> Callable[[], float]:
+            return lambda: self._traffic[name]
+
+        metrics.count("gateway", supervisor.counters)
+        metrics.counters("cilia_gateway_responses_total", "HTTP responses, by class of status", self._count_responses)
+        metrics.gauge("gateway_ready", "1 if the replica should get new clients", lambda: not self._why_unready())
+        metrics.gauge("gateway_agent_connected", "1 if the agent is connected", lambda: supervisor.link.is_connected)
+        metrics.gauge(
+            "gateway_refused_parts", "unserved listeners and routes", lambda: len(supervisor.status().refused)
+        )
+        metrics.gauge("gateway_envoy_heap_bytes", "memory that Envoy has allocated", read("server.memory_allocated"))
+        metrics.gauge("gateway_open_connections", "TCP connections of clients", read("listener.downstream_cx_active"))
+        metrics.gauge("gateway_open_requests", "HTTP requests in progress", read("http.downstream_rq_active"))

@@ -4,12 +4,14 @@ import asyncio
 import logging
 import time
 from collections.abc import Sequence
+from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
 from typing import Final
 
 from cilia.concurrency.backoff import Backoff
 from cilia.concurrency.notify import Wakeup
+from cilia.diagnostics.metrics import counter
 from cilia.net.gateway_link import MAX_REASON_CHARACTERS, MAX_REFUSED, EntryKey, Status, Update
 from services.gateway.configuration import Configuration
 from services.gateway.delivery import Delivery, Rejected
@@ -26,6 +28,13 @@ RETRY_SECONDS: Final = 60.0
 """Interval at which rejected entries are tried again. A port may have been in use, for example."""
 
 
+@dataclass(slots=True)
+class ReplicaCounters:
+    """Failures of a replica."""
+
+    envoy_restarts: int = counter("times that a gateway's Envoy ended or was frozen")
+
+
 class Supervisor:
     """One replica."""
 
@@ -33,7 +42,7 @@ class Supervisor:
         self.link = AgentLink(self._on_update, self.status)
         self.envoy: Envoy | None = None
         self.is_draining = False
-        self.restarts = 0
+        self.counters = ReplicaCounters()
         self._command, self._directory = command, directory
         self._state, self._configuration = State(directory), Configuration()
         self._changed: set[EntryKey] = set()
@@ -83,7 +92,7 @@ class Supervisor:
                 self._failure = f"failed to run Envoy with its last configuration: {errors.exceptions[0]}"
             log.error("%s; restarting it", self._failure)
             self.envoy, self._served = None, Status()
-            self.restarts += 1
+            self.counters.envoy_restarts += 1
             self.link.report()
             if time.monotonic() - began > STABLE_SECONDS:
                 backoff.reset()

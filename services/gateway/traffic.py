@@ -5,6 +5,7 @@ from collections import Counter
 from typing import Final
 
 from services.gateway.envoy import Envoy
+from services.gateway.resources.startup import STAT_PREFIX
 from services.gateway.supervisor import Supervisor
 
 POLL_SECONDS: Final = 0.25
@@ -16,13 +17,8 @@ IDLE_SECONDS: Final = 5.0
 
 async def read_traffic(envoy: Envoy | None) -> Counter[str]:
     """Return sums over all listeners, named like ``http.downstream_rq_active``."""
-    sums = Counter[str]()
-    for name, value in (await envoy.statistics(r"downstream_|^server\.memory") if envoy else {}).items():
-        first, *middle, last = name.split(".")
-        is_repeated = first == "listener" and middle and middle[-1].startswith(("worker_", "main_thread"))
-        if middle[:1] != ["admin"] and not is_repeated:
-            sums[f"{first}.{last}"] += value
-    return sums
+    found = await envoy.statistics(r"downstream_|^server\.memory") if envoy else {}
+    return Counter({name.replace(f".{STAT_PREFIX}.", "."): value for name, value in found.items()})
 
 
 async def drain(supervisor: Supervisor, delay_seconds: float) -> None:

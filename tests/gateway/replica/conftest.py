@@ -1,5 +1,7 @@
 """A replica with a real Envoy, and backends on the ports 8001 and 8002."""
 
+import asyncio
+
 import pytest
 from aiohttp import web
 
@@ -26,6 +28,7 @@ async def new_replica(tmp_path):
             replica.set_backends(WEB, 8001)
             yield replica
         await runner.cleanup()
+        await asyncio.sleep(0.25)  # TLS clients finish closing when Envoy has ended
 
 
 @pytest.fixture

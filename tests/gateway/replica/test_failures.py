@@ -23,7 +23,7 @@ async def test_dead_or_frozen_envoy_is_reported_and_replaced(replica, fault):
     await replica.disconnect()
     await wait_until(is_ready, seconds=60)
     assert await status_of("/late") == 200
-    assert "cilia_gateway_envoy_restarts_total 1\n" in (await get("/metrics", PROBE_PORT))[1]
+    assert "cilia_gateway_envoy_restarts_total 1.0\n" in (await get("/metrics", PROBE_PORT))[1]
 
 
 async def test_restarted_replica_serves_from_its_directory_without_an_agent(replica):
@@ -64,8 +64,9 @@ async def test_draining_replica_serves_and_follows_backends_until_its_clients_ha
 
 async def test_draining_replica_waits_for_a_silent_websocket(replica):
     async with aiohttp.ClientSession() as session, session.ws_connect("ws://127.0.0.1/app") as websocket:
-        assert "cilia_gateway_open_connections 1\n" in (await get("/metrics", PROBE_PORT))[1]
+        assert "cilia_gateway_open_connections 1.0\n" in (await get("/metrics", PROBE_PORT))[1]
         replica.process.terminate()
+        os.kill(replica.envoy_pid, signal.SIGTERM)  # as a signal to the whole group does
         await asyncio.sleep(IDLE_SECONDS + 2)
         await websocket.send_str("still here")
         assert await websocket.receive_str() == "still here"

@@ -23,7 +23,7 @@ async def test_log_has_client_route_and_backend_but_no_credentials(replica):
     assert (found.request.head.connection.client, found.request.head.connection.server_port) == ("127.0.0.1", 80)
     assert (unmatched.request.head.status, unmatched.backend) == (404, None)
     assert b"MARK" not in b"".join(lines_of(replica))
-    assert 'cilia_gateway_responses_total{code="2xx"} 1\n' in (await get("/metrics", PROBE_PORT))[1]
+    assert 'cilia_gateway_responses_total{code="2xx"} 1.0\n' in (await get("/metrics", PROBE_PORT))[1]
 
 
 async def test_flood_is_sampled_and_counted_without_hiding_server_errors(replica):

@@ -23,6 +23,8 @@ from services.agent.pods.endpoint.store import Pod
 SILENT_SECONDS: Final = 3.0
 LATE_SECONDS: Final = 20.0
 """Time without progress after which ``cilia status`` names a replica."""
+UNREADY_SECONDS: Final = 0.5
+"""Shortest time that a replica counts as unready, because each change may reach all nodes."""
 FRAME_SECONDS: Final = 0.002
 BYTES_PER_SECOND: Final = 4 << 20
 """With FRAME_SECONDS, the pause after each message of a replica."""
@@ -35,7 +37,7 @@ class ReplicaLink:
     def __init__(self, pod: Pod, feed: Feed, *, on_requests: Callable[[Requests], None]) -> None:
         self.pod = pod
         self.status = _UNLINKED
-        self.changed = Signal[[]]()
+        self.changed, self.readiness_changed = Signal[[]](), Signal[[]]()
         self._feed, self._on_requests = feed, on_requests
         self._unsent: set[EntryKey] | None = None  # None means all
         self._wakeup = Wakeup()
@@ -144,7 +146,10 @@ class ReplicaLink:
         while True:
             message, size = await read_frame(reader, gateway_link.MAX_REPORT_BYTES)
             if isinstance(message, Status):
+                was_ready = self.is_ready
                 self._set_status(message)
+                if was_ready and not self.is_ready:
+                    await asyncio.sleep(UNREADY_SECONDS)
             elif isinstance(message, Requests):
                 self._on_requests(message)
             await asyncio.sleep(FRAME_SECONDS + size / BYTES_PER_SECOND)
@@ -153,8 +158,10 @@ class ReplicaLink:
         if status != self.status:
             if status.sequence and status.number != self.status.number:
                 self._progressed_at = time.monotonic()
-            self.status = status
+            was_ready, self.status = self.is_ready, status
             self.changed.emit()
+            if self.is_ready != was_ready:
+                self.readiness_changed.emit()
 
 
 def _connect(pod: Pod) -> socket.socket:

@@ -39,7 +39,7 @@ class Sources(NamedTuple):
     table: TableSubscriber[GatewayKey, GatewayPart]
     balancer: BalancerSubsystem
     on_requests: Callable[[str, Requests], None]
-    on_status: Callable[[], None]
+    on_readiness: Callable[[], None]
 
 
 class LocalGateway:
@@ -71,7 +71,7 @@ class LocalGateway:
             if pod.id not in self.links:
                 link = ReplicaLink(pod, self._feed, on_requests=partial(self._sources.on_requests, self._name))
                 link.changed.subscribe(self._progressed.notify)
-                link.changed.subscribe(self._sources.on_status)
+                link.readiness_changed.subscribe(self._sources.on_readiness)
                 self.links[pod.id], self._tasks[pod.id] = link, group.create_task(link.run())
             self.links[pod.id].pod = pod
         self._progressed.notify()

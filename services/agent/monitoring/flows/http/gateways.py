@@ -119,5 +119,6 @@ class GatewayFlows:
             destination=parse_packed(address),
             port=(ends.client_port, port),
             identity=(event.identity[0], 0),
+            frontend_port=0 if logged.backend else event.frontend_port,  # the backend has its own Services
             next_hop=0,
         )

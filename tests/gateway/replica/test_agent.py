@@ -1,0 +1,106 @@
+"""The agent's subsystem with a real replica, and scripted tables and secrets."""
+
+import asyncio
+import signal
+import ssl
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+from msgspec.structs import replace
+
+from cilia.contracts.agent import AwaitSecrets
+from cilia.contracts.gateway_labels import replica_labels
+from cilia.contracts.gateways import AwaitGateway, GatewayKey, GatewayPart, gateway_shard
+from cilia.contracts.secrets import Secret, SecretsFetched
+from cilia.contracts.services import Backend, BackendKey, Service, ServicePort, ServiceType
+from cilia.contracts.subjects import Subjects
+from cilia.errors import Unavailable
+from cilia.table.subscriber import TableSubscriber
+from laboratory.certificates import self_signed
+from laboratory.gateway.replica import local_pod
+from laboratory.wait import wait_until
+from services.agent.lb.balancer.directory import ServiceDirectory
+from services.agent.lb.balancer.eligibility import Place
+from services.agent.lb.gateway import subsystem
+from services.agent.pods.endpoint.store import Endpoints
+from services.agent.security.proxy.settings import ProxyConfig
+from tests.fakes.clock import end
+from tests.gateway.replica.clients import get
+from tests.gateway.replica.parts import BASE, WEB, listener
+
+GATEWAY = "shop/cilium-gateway-web"
+POD = replace(local_pod(), identity=300, labels=tuple(map(str, replica_labels(GATEWAY))))
+PARTS = BASE | {"https": listener(443, "shop/tls")}
+
+
+class Agent:
+    def __init__(self):
+        self.bus, self.pods = AsyncMock(subjects=Subjects("c"), connected=True), Endpoints([POD])
+        self.balancer = AsyncMock(directory=ServiceDirectory(), place=Place("n"))
+        self.table = Mock(TableSubscriber, **{"sequence.return_value": 7, "has_unread.return_value": False})
+        self.table.rows.return_value = {GatewayKey(GATEWAY, name): GatewayPart(each) for name, each in PARTS.items()}
+        self.table.changes.return_value = AsyncMock()
+
+    def start(self):
+        config, flows = (
+            SimpleNamespace(node="n", proxy=ProxyConfig()),
+            Mock(gateway_flows=lambda: Mock(run=AsyncMock())),
+        )
+        self.gateways = subsystem.GatewaySubsystem(config, self.bus, self.pods, self.balancer, flows)
+        self.task = asyncio.create_task(self.gateways.loops()["gateways"]())
+
+    def set_backend(self, port):
+        service = Service(1, 1, ServiceType.CLUSTER_IP, (ServicePort("", 6, 80),), (), has_backends=True)
+        self.balancer.directory.feed_services({WEB.service: service}, ())
+        self.balancer.directory.replace_backends(
+            WEB.service, {BackendKey(WEB.service, "127.0.0.1", (port,)): Backend(1)}
+        )
+        self.balancer.directory.flush_changes(1)
+
+    def renew_certificate(self):
+        self.bus.call.return_value = SecretsFetched(1, ((1, Secret("shop/tls", items := self_signed("a.test"))),))
+        return items["tls.crt"].decode()
+
+    async def wait(self, seconds=30):
+        return (await self.gateways._await_gateway(AwaitGateway(GATEWAY, 7, seconds))).replicas[0]
+
+
+@pytest.fixture
+async def agent(new_replica, monkeypatch):
+    await new_replica.disconnect()
+    agent = Agent()
+    monkeypatch.setattr(subsystem, "TableSubscriber", lambda *_: agent.table)
+    agent.set_backend(8001)
+    agent.renew_certificate()
+    agent.start()
+    await wait_until(lambda: agent.gateways.is_ready(POD.id), seconds=60)
+    yield agent
+    await end(agent.task)
+
+
+async def test_waits_cover_backends_and_keys_and_name_a_frozen_replica(agent, new_replica):
+    agent.set_backend(8002)
+    found = await agent.wait()
+    assert (found.sequence, found.obstacle, await get("/app", 443)) == (7, "", (200, "8002"))
+    renewed = agent.renew_certificate()
+    await agent.gateways.await_secrets(AwaitSecrets(("shop/tls",)))
+    assert ssl.get_server_certificate(("127.0.0.1", 443)) == renewed
+    new_replica.process.send_signal(signal.SIGSTOP)
+    assert "not confirmed" in (await agent.wait(0.5)).obstacle
+
+
+async def test_restarted_agent_without_secrets_leaves_the_key_and_sends_backends(agent):
+    await end(agent.task)
+    agent.bus.call.side_effect = Unavailable("policy", "it is down")
+    agent.set_backend(8002)
+    agent.start()
+    assert "could not be fetched" in (await wait_until(agent.gateways.warnings))[0]
+    assert ((await agent.wait()).obstacle, await get("/app", 443)) == ("", (200, "8002"))
+
+
+async def test_agent_forgets_a_gateway_with_its_last_replica(agent):
+    agent.pods.put(replace(POD, disconnecting=True))
+    await wait_until(lambda: agent.bus.unsubscribe.called and not agent.balancer.directory.service_changed)
+    agent.table.drop_shard.assert_called_once_with(gateway_shard(GATEWAY))
+    assert agent.gateways.is_ready(POD.id) is None
