@@ -8,11 +8,14 @@ import pytest
 
 from cilia.client.flows.descriptions import describe_packet, describe_verdict
 from cilia.contracts.flow_events import Flow
+from cilia.hubble.encoder import FlowEncoder
+from cilia.hubble.events import events_of
 from cilia.net.gateway_link import Requests
 from laboratory.wait import wait_until
 from services.agent.monitoring.flows.http.connections import Connections
 from services.agent.monitoring.flows.http.gateways import MAX_WAITING_LINES, GatewayFlows
 from services.agent.monitoring.flows.http.requests import Consumers
+from services.hubble.history.flows.rows import decode_term, encode_terms
 from services.hubble.web.rows import explain_request
 from tests.fakes.clock import end
 from tests.unit.agent.monitoring.flows.access_log import Pipeline, line
@@ -60,3 +63,10 @@ async def test_mutated_and_surplus_lines_are_counted():
     pipeline = await convert(*lines)
     assert pipeline.requests.counters.discarded == 5
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(pipeline.flows), type=list[Flow]) == pipeline.flows
+
+
+async def test_route_reaches_hubble_api_and_history():
+    request, _ = (await convert(LINE)).flows
+    (event,) = events_of(request)
+    assert "via HTTPRoute/shop/app#1" in FlowEncoder("c", lambda _: ()).encode(event).flow.Summary
+    assert decode_term(encode_terms(request)[0]).http == request.http
