@@ -19,7 +19,7 @@ from cilia.replica.marks import Step
 from cilia.table.subscriber import ALL, TableSubscriber
 from services.loadbalancer.gateways.reports import GRACE_SECONDS
 from services.loadbalancer.gateways.warnings import warn_about_state
-from tests.fakes.clock import in_fake_time
+from tests.fakes.clock import in_fake_time, now
 from tests.unit.loadbalancer.gateways import EDGE, EDGE_KEY, Scene, gateway, route, serving
 from tests.unit.loadbalancer.replica import running
 from tests.unit.loadbalancer.world import KEYS, pool, service, text_of
@@ -174,7 +174,7 @@ async def test_component_keeps_gateway_workloads_while_a_restored_etcd_lacks_the
     async with serving(is_started=False) as scene:
         backup, barrier = scene.etcd.back_up(), scene.replica.informer.barrier
         publish(scene, monkeypatch)
-        table = TableSubscriber(scene.replica.bus, GATEWAY_WORKLOADS, ALL)
+        table = TableSubscriber(scene.replica.bus, GATEWAY_WORKLOADS, ALL, clock=now)
         scene.replica.tasks.append(asyncio.create_task(table.run()))
         await scene.apply(gateway())
         await table.wait_until(lambda: EDGE in table.rows(ONE_SHARD))
