@@ -11,6 +11,7 @@ from cilia.balancing.annotations import SERVICE_KEYS
 from cilia.contracts.migration import Support
 from cilia.migration.fields import mapping_at, text_at, walk
 from cilia.policy.language.documents import Field
+from cilia.policy.language.shared_kinds import NAMESPACE_ANNOTATION
 from cilia.policy.language.warnings import is_cilium_annotation
 
 Result = tuple[Support, str, Field]
@@ -35,6 +36,8 @@ def check_annotations(document: Field) -> Iterator[Result]:
                 yield Support.DIFFERENT, f"the annotation {key} always applies, and needs ipam.mode: pools", at
             elif key in SERVICE_KEYS and may_have_services:
                 yield Support.UNCHANGED, f"the annotation {key} works on a Service; its value is not checked", at
+            elif key == NAMESPACE_ANNOTATION:
+                yield Support.UNCHANGED, f"the annotation {key} is needed only without Kubernetes", at
             elif _WRITTEN_BY_CILIUM.match(key):
                 yield Support.UNCHANGED, f"the annotation {key} is Cilium's own state, and is not needed", at
             elif is_cilium_annotation(key):
