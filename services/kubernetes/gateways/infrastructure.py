@@ -9,6 +9,7 @@ from msgspec import Raw
 
 from cilia.contracts.gateways import GatewayObjectStatus, GatewayWorkload
 from cilia.contracts.kinds import kind_of
+from cilia.contracts.names import is_subdomain
 from services.kubernetes.api.errors import Conflict, Rejected
 from services.kubernetes.api.objects import Metadata, Object
 from services.kubernetes.api.reflector import Reflector
@@ -121,7 +122,7 @@ class Infrastructure:
     async def _collect(self, gateway: str) -> bool:
         """Delete the objects of a gateway that has no row. Return False if it is too early."""
         left = [each for kind in self._written for each in kind.of(gateway)]
-        source = left[-1]["metadata"]["annotations"].get(SOURCE, "") if left else ""
+        source = _read_source(gateway, left[-1]) if left else ""
         if left and not (source and await self._sources.is_unwanted(source)):
             now = asyncio.get_running_loop().time()
             if await self._expects_row(gateway, source):
@@ -154,6 +155,13 @@ async def _attempt(resource: Resource, writing: Awaitable[None]) -> Failure | No
         message = f"failed to write the {resource.kind}: {error.status.message}"
         return Failure(message, affects_traffic=resource in (SERVICES, ENDPOINT_SLICES))
     return None
+
+
+def _read_source(gateway: str, body: Json) -> str:
+    """Return the key in an object's annotation if it is valid, because a tenant can edit it."""
+    source: str = body["metadata"]["annotations"].get(SOURCE, "")
+    (place, _, name), namespace = source.rpartition("/"), gateway.partition("/")[0]
+    return source if place in (f"Gateway/{namespace}", f"Ingress/{namespace}") and is_subdomain(name) else ""
 
 
 def _read_metadata(text: Raw) -> Metadata:
