@@ -140,7 +140,7 @@ def _read_pools(kind: str, metadata: _Metadata) -> PoolChoice:
     """Read the annotations that choose address pools, and warn about Cilium's other annotations."""
     if not metadata.annotations:
         return NO_CHOICE
-    warn_of_annotations(kind, (key for key in metadata.annotations if key not in ANNOTATIONS))
+    warn_of_annotations(kind, (key for key in metadata.annotations if key not in (*ANNOTATIONS, GATEWAY_ANNOTATION)))
     return _intern(PoolChoice.read(metadata.annotations))
 
 
