@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from msgspec import Struct
 from msgspec.structs import fields
 
+from cilia.contracts import gateway_routes, gateways
 from cilia.contracts.announcements import (
     Announcements,
     Attributes,
@@ -175,6 +176,65 @@ LAYOUTS: dict[type[Struct], tuple[str, ...]] = {
     Redirect: ("namespace", "name", "selector", "ports", "skips_backends", "address"),
     RedirectPort: ("protocol", "port", "target", "name"),
     PoolBinding: ("name", "labels", "pod_selector", "namespace_selector", "is_configured", "is_retired"),
+    gateway_routes.BackendTls: ("server_name", "authorities", "dns_names", "uris"),
+    gateway_routes.Cors: ("origins", "methods", "headers", "exposed", "allows_credentials", "max_age_seconds"),
+    gateway_routes.Filters: ("request_headers", "response_headers", "redirect", "hostname", "path", "mirrors", "cors"),
+    gateway_routes.GatewayRoute: (
+        "source",
+        "attachments",
+        "rules",
+        "created_seconds",
+        "has_one_label_wildcards",
+        "is_fallback",
+    ),
+    gateway_routes.HeaderChanges: ("set", "add", "remove"),
+    gateway_routes.Match: ("path", "path_type", "method", "headers", "query", "grpc_lengths"),
+    gateway_routes.NamedMatch: ("name", "value", "type"),
+    gateway_routes.PathChange: ("value", "is_prefix"),
+    gateway_routes.RequestMirror: ("upstream", "per_million"),
+    gateway_routes.RequestRedirect: ("status", "scheme", "hostname", "port", "path"),
+    gateway_routes.Retry: ("attempts", "codes", "backoff_ms"),
+    gateway_routes.RouteAttachment: ("listener", "hostnames"),
+    gateway_routes.RouteBackend: ("upstream", "weight", "filters", "problem"),
+    gateway_routes.RouteRule: (
+        "index",
+        "matches",
+        "backends",
+        "filters",
+        "name",
+        "timeout_ms",
+        "backend_timeout_ms",
+        "problem",
+        "retry",
+    ),
+    gateway_routes.Upstream: ("service", "port", "protocol", "tls"),
+    gateways.GatewayKey: ("gateway", "name"),
+    gateways.GatewayListener: (
+        "source",
+        "name",
+        "port",
+        "protocol",
+        "hostname",
+        "certificates",
+        "client_authorities",
+        "allows_unverified_clients",
+        "is_closed",
+    ),
+    gateways.GatewayObjectStatus: (
+        "generation",
+        "conditions",
+        "listeners",
+        "parents",
+        "addresses",
+        "attached_listener_sets",
+        "gateways",
+        "warnings",
+    ),
+    gateways.GatewayOptions: ("source", "client_certificate", "trusted_hops", "expects_proxy_protocol"),
+    gateways.GatewayPart: ("value",),
+    gateways.GatewayWorkload: ("source", "service", "replicas", "secrets", "labels", "annotations", "is_imported"),
+    gateways.ListenerStatus: ("name", "conditions", "supported_kinds", "attached_routes"),
+    gateways.ParentStatus: ("reference", "conditions"),
     Beacon: ("epoch", "since", "sequence", "heads"),
     SnapshotRequest: ("epoch", "since", "at_least"),
     Delta: ("epoch", "previous", "sequence", "upserts", "removes", "part", "parts", "batch", "together"),
@@ -182,6 +242,11 @@ LAYOUTS: dict[type[Struct], tuple[str, ...]] = {
     SnapshotChunk: ("epoch", "sequence", "since", "part", "last", "upserts", "removes"),
 }
 """Order of the fields on the wire and in etcd; it may only grow at the end."""
+
+
+def tag_of(kind: type[Struct]) -> list[object]:
+    """Return what precedes the fields of a row that is a member of a union."""
+    return [tag] if (tag := kind.__struct_config__.tag) else []
 
 
 @pytest.mark.parametrize("kind", LAYOUTS, ids=lambda kind: kind.__name__)
@@ -213,7 +278,7 @@ def test_state_table_row_from_older_version_gets_defaults_for_new_fields(kind: t
     values = as_array(row)
     least = len(list(fields_where(kind, is_required)))
     for length in range(least, len(values)):
-        found = msgspec.msgpack.decode(msgspec.msgpack.encode(values[:length]), type=kind)
+        found = msgspec.msgpack.decode(msgspec.msgpack.encode([*tag_of(kind), *values[:length]]), type=kind)
         assert as_array(found)[:length] == values[:length]
         for field in fields(kind)[length:]:
             default = field.default if field.default is not msgspec.NODEFAULT else field.default_factory()
@@ -223,7 +288,7 @@ def test_state_table_row_from_older_version_gets_defaults_for_new_fields(kind: t
 @every_row
 def test_extra_fields_in_state_table_row_from_newer_version_are_ignored(kind: type[Struct]) -> None:
     row = sample_of(kind)
-    longer = [*as_array(row), "appended", {"later": 1}]
+    longer = [*tag_of(kind), *as_array(row), "appended", {"later": 1}]
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(longer), type=kind) == row
 
 
@@ -238,8 +303,10 @@ def test_state_table_row_that_lacks_a_required_field_is_refused(kind: type[Struc
     values = as_array(sample_of(kind))
     least = len(list(fields_where(kind, is_required)))
     if least:
-        with pytest.raises(msgspec.ValidationError, match=f"Expected `array` of at least length {least}"):
-            msgspec.msgpack.decode(msgspec.msgpack.encode(values[: least - 1]), type=kind)
+        with pytest.raises(
+            msgspec.ValidationError, match=f"Expected `array` of at least length {len(tag_of(kind)) + least}"
+        ):
+            msgspec.msgpack.decode(msgspec.msgpack.encode([*tag_of(kind), *values[: least - 1]]), type=kind)
 
 
 def test_state_deltas_and_snapshots_round_trip_through_msgpack() -> None:
