@@ -24,7 +24,7 @@ def migrated(site, tmp_path):
     (tmp_path / "backend.pem").write_bytes(b"".join(of_backend.values()))
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(tmp_path / "backend.pem")
-    site.apply(json.dumps(secret_manifest("doors/wildcard", of_gateway)))
+    site.cilia("secret", "apply", "-f", "-", "--wait", text=json.dumps(secret_manifest("doors/wildcard", of_gateway)))
 
     def get(gateway, host, path="/", *, port=443, passes_through=False):
         address = site.services.read(SERVICES)[f"doors/cilium-gateway-{gateway}"].balancer_ips[0]
