@@ -123,3 +123,21 @@ async def test_open_connections_survive_changes_of_routes_weights_keys_and_other
             assert await each.receive_str() == "open"
             await each.close()
     assert [await gateway.result(port=port, sni=sni, certificate=client) for port, sni in targets] == ["b"] * 4
+
+
+async def test_a_silent_request_outlasts_envoys_default_timeout_but_an_idle_backend_connection_is_closed(gateway):
+    closed = asyncio.Event()
+
+    async def respond(reader, writer):
+        await reader.readuntil(b"\r\n\r\n")
+        await asyncio.sleep(15.5)
+        writer.write(b"HTTP/1.1 204 No Content\r\n\r\n")
+        await reader.read()
+        writer.close()
+        closed.set()
+
+    async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
+        await gateway.update(backends={("ns/slow", 80, False): [(*server.sockets[0].getsockname(), 1)]})
+        await gateway.serve(route(rule("/", "slow")))
+        assert await gateway.result() == 204
+        await asyncio.wait_for(closed.wait(), 5)
