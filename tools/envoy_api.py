@@ -20,6 +20,7 @@ _MODULES: Final = (
     "extensions.access_loggers.filters.cel.v3.cel",
     "extensions.common.matching.v3.extension_matcher",
     "extensions.filters.common.matcher.action.v3.skip_action",
+    "extensions.filters.http.composite.v3.composite",
     "extensions.filters.http.cors.v3.cors",
     "extensions.filters.http.fault.v3.fault",
     "extensions.filters.http.header_mutation.v3.header_mutation",
