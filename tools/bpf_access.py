@@ -24,6 +24,8 @@ ALLOWED: Final[Mapping[str, frozenset[str]]] = {
     "services/agent/base/malloc.py": frozenset({"ctypes"}),  # mallopt(3) and malloc_trim(3)
     "cilia/files/directory_watch.py": frozenset({"ctypes"}),  # inotify(7)
     "services/dns/privileges.py": frozenset({"ctypes"}),  # capset(2) and prctl(2)
+    "services/gateway/envoy.py": frozenset({"ctypes"}),  # prctl(2)
+    "services/gateway/runner/sandbox.py": frozenset({"ctypes"}),  # unshare(2), mount(2) and prctl(2)
     "services/proxy/launcher.py": frozenset({"ctypes"}),  # capset(2) and prctl(2)
 }
 """File -> modules that it may use nevertheless."""
