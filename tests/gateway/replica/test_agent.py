@@ -104,3 +104,19 @@ async def test_agent_forgets_a_gateway_with_its_last_replica(agent):
     await wait_until(lambda: agent.bus.unsubscribe.called and not agent.balancer.directory.service_changed)
     agent.table.drop_shard.assert_called_once_with(gateway_shard(GATEWAY))
     assert agent.gateways.is_ready(POD.id) is None
+
+
+@pytest.mark.parametrize("deleted", ["gateway", "replica"])
+async def test_wait_for_a_refused_secret_ends_when_its_user_is_deleted(agent, deleted):
+    agent.bus.call.reset_mock()
+    agent.bus.call.return_value = SecretsFetched(2, denied=("shop/tls",))
+    waiting = asyncio.create_task(agent.gateways.await_secrets(AwaitSecrets(("shop/tls",))))
+    await wait_until(lambda: agent.bus.call.called)
+    assert not waiting.done()
+    if deleted == "gateway":
+        keys, agent.table.rows.return_value = agent.table.rows.return_value, {}
+        agent.gateways._gateways[GATEWAY].touch_parts(keys)
+    else:
+        agent.pods.put(replace(POD, disconnecting=True))
+    await waiting
+    assert await get("/app", 443) == (200, "8001")

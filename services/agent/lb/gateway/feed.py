@@ -63,12 +63,12 @@ class Feed:
         """Why the replicas do not get the latest parts; empty if they do."""
         if not self._held_sequence:
             return "the agent has not received the routes and Services from the loadbalancer component"
-        if not self._exists:
+        if not self.exists:
             return "the loadbalancer component does not know the gateway"
         return "the agent waits for the {} {}".format(*min(self.unknown)) if self._held and self.unknown else ""
 
     @property
-    def _exists(self) -> bool:
+    def exists(self) -> bool:
         return self._held.get(_OPTIONS, self._parts.get(_OPTIONS)) is not None
 
     def put_parts(self, parts: Mapping[str, GatewayPart | None], sequence: int) -> Steps[None]:
@@ -99,7 +99,7 @@ class Feed:
             yield
         deadlines = {key: since + HOLD_SECONDS for key, since in self.unknown.items() if since + HOLD_SECONDS > now}
         self.deadline = min(deadlines.values(), default=None)
-        if self._exists and not self._must_hold(deadlines, now):
+        if self.exists and not self._must_hold(deadlines, now):
             yield from self._release_parts(changes)
             sequence = self._held_sequence
         for key in [each for each in self._stale if each not in self._users]:

@@ -124,7 +124,9 @@ class LocalGateway:
         """Wait until the replicas confirm an update with all that the agent knows now."""
         begun, feed = self._begun_rounds, self._feed
         self._wakeup.set()
-        await self._progressed.wait_until(lambda: self._ended_rounds > begun and feed.sequence >= sequence)
+        await self._progressed.wait_until(
+            lambda: not self.links or (self._ended_rounds > begun and feed.sequence >= sequence)
+        )
         numbers.update({link: link.probe() for link in self.links.values()})
         await self._progressed.wait_until(
             lambda: all(link.has_left or link.serves(numbers.get(link, 0)) for link in self.links.values())
@@ -145,6 +147,9 @@ class LocalGateway:
             balancer.directory.service_changed.unsubscribe(self._on_service)
             for task in self._tasks.values():
                 task.cancel()
+            self.links.clear()  # no replica is left to wait for
+            self._secrets.set_wanted(())
+            self._progressed.notify()
 
     async def _advance(self) -> None:
         self._begun_rounds += 1
@@ -156,8 +161,9 @@ class LocalGateway:
             parts = {key.name: rows.get(key) for key in touched if key.gateway == self._name}
             await run_sliced(self._feed.put_parts(parts, table.sequence(self.shard)))
         await run_sliced(self._feed.advance(time.monotonic()))
-        if self._feed.secrets != self._wanted_secrets:
-            self._wanted_secrets = set(self._feed.secrets)
+        # The replicas of a deleted gateway drain with their last keys. New ones are refused.
+        if (wanted := self._feed.secrets if self._feed.exists else set()) != self._wanted_secrets:
+            self._wanted_secrets = set(wanted)
             self._secrets.set_wanted(SecretRef(*name.partition("/")[::2]) for name in self._wanted_secrets)
         self._ended_rounds += 1
         self._progressed.notify()
