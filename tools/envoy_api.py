@@ -23,6 +23,7 @@ _MODULES: Final = (
     "extensions.filters.http.composite.v3.composite",
     "extensions.filters.http.cors.v3.cors",
     "extensions.filters.http.fault.v3.fault",
+    "extensions.filters.http.grpc_web.v3.grpc_web",
     "extensions.filters.http.header_mutation.v3.header_mutation",
     "extensions.filters.http.header_to_metadata.v3.header_to_metadata",
     "extensions.filters.http.lua.v3.lua",

@@ -7,6 +7,7 @@ from typing import Final
 from cilia.xds.messages import FROM_SUPERVISOR, NO_TIMEOUT, Message, typed
 
 HEAP: Final = "envoy.resource_monitors.fixed_heap"
+CONNECTIONS: Final = "envoy.resource_monitors.global_downstream_max_connections"
 _SUPERVISOR: Final = "supervisor"
 _RUNTIME: Final = {
     "re2.max_program_size.error_level": 1 << 30,  # Cilia's parsers have their own limit
@@ -55,7 +56,7 @@ def resource_monitors(max_memory_mib: int, max_connections: int) -> Message:
         "refresh_interval": "0.25s",
         "resource_monitors": [
             {"name": HEAP, "typed_config": heap},
-            {"name": "envoy.resource_monitors.global_downstream_max_connections", "typed_config": connections},
+            {"name": CONNECTIONS, "typed_config": connections},
         ],
         "buffer_factory_config": {"minimum_account_to_track_power_of_two": 16},
     }

@@ -11,8 +11,6 @@ from contextlib import suppress
 from typing import Final
 
 import msgspec
-from services.gateway.resources.environment import Environment
-from services.gateway.resources.translator import Translator
 
 from cilia.contracts.gateway_routes import GatewayRoute
 from cilia.contracts.gateways import GatewayPart
@@ -21,6 +19,8 @@ from cilia.proxy.files import LogSettings
 from cilia.proxy.gateway_log import access_logs
 from cilia.xds.session import Key
 from services.gateway.delivery import Delivery, Rejected
+from services.gateway.resources.environment import Environment, safe_upgrades
+from services.gateway.resources.translator import Translator
 
 log = logging.getLogger(__name__)
 
@@ -37,7 +37,8 @@ class Configuration:
 
     def __init__(self) -> None:
         self._entries: dict[EntryKey, bytes] = {}
-        self._translator = _new_translator(None)
+        self._upgrades = safe_upgrades("")
+        self._translator = _new_translator(None, self._upgrades)
         self._undelivered = set(self._translator.resources)
         self._rejected: dict[EntryKey, dict[str, str]] = {}
 
@@ -64,6 +65,13 @@ class Configuration:
             entries = dict(self._entries)
             self._translate(dict.fromkeys(entries))
             await self.apply(delivery, entries, entries.keys())
+
+    async def adapt(self, delivery: Delivery, envoy_version: str) -> None:
+        """Serve what this version of Envoy can serve safely, if the version is known."""
+        if envoy_version and (upgrades := safe_upgrades(envoy_version)) != self._upgrades:
+            self._upgrades = upgrades
+            self._rebuild()
+            await self._deliver(delivery)
 
     async def apply(
         self, delivery: Delivery, desired: Mapping[EntryKey, bytes], keys: Set[EntryKey], *, retries: bool = False
@@ -138,17 +146,18 @@ class Configuration:
 
     def _rebuild(self) -> None:
         self._undelivered |= self._translator.resources.keys()
-        self._translator = _new_translator(self._entries.get(_LOG))
+        self._translator = _new_translator(self._entries.get(_LOG), self._upgrades)
         _update(self._translator, self._entries)
         self._undelivered |= self._translator.resources.keys()
 
 
-def _new_translator(log_entry: bytes | None) -> Translator:
+def _new_translator(log_entry: bytes | None, upgrades: tuple[str, ...]) -> Translator:
     logs = access_logs(msgspec.msgpack.decode(log_entry, type=LogSettings)) if log_entry else []
     return Translator(
         Environment(
             addresses=("0.0.0.0", "::") if socket.has_dualstack_ipv6() else ("0.0.0.0",),
             log_fields={"access_log": logs},
+            upgrades=upgrades,
         )
     )
 

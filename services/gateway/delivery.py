@@ -6,8 +6,9 @@ from collections.abc import Mapping, Set
 from typing import Final
 
 from cilia.concurrency.notify import finishes_within
-from cilia.xds.session import CLUSTER, ENDPOINTS, LISTENER, SECRET, Key, Resource
+from cilia.xds.session import CLUSTER, ENDPOINTS, LISTENER, ROUTES, SECRET, Key, Resource
 from services.gateway.envoy import Envoy
+from services.gateway.resources.hosts import misdirected_host, route_table
 
 LINGER_SECONDS: Final = 15.0
 """Time for which an unused cluster stays. A request that has begun still has the old routes."""
@@ -67,6 +68,12 @@ class Delivery:
         while any(kind == LISTENER for kind, _ in self._unfinished) and not await self._are_listeners_open():
             await asyncio.sleep(POLL_SECONDS)
             await self._settle()
+        await self._settle()
+        await self._close_tables({key for key in self._unfinished if key[0] == ROUTES and key not in resources})
+
+    async def _close_tables(self, keys: Set[Key]) -> None:
+        """Answer new requests with 421. A removed filter chain keeps its table while it drains."""
+        self._ads.offer({key: Resource(route_table(key[1], [misdirected_host([""])]), "closed") for key in keys})
         await self._settle()
 
     async def _settle(self, expected: Set[Key] = frozenset()) -> None:

@@ -103,6 +103,7 @@ class Supervisor:
         delivery, state, configuration = Delivery(envoy), self._state, self._configuration
         await configuration.restore(delivery)
         await envoy.read_version()
+        await configuration.adapt(delivery, envoy.version)
         self._changed |= state.entries.keys() | configuration.keys
         retry_at = time.monotonic() + RETRY_SECONDS
         while True:

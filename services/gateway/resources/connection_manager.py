@@ -6,7 +6,8 @@ from cilia.contracts.gateways import GatewayOptions
 from cilia.gateway.matching.paths import HIDDEN_PARENT
 from cilia.xds.messages import FROM_SUPERVISOR, Message, extension
 from services.gateway.resources import limits
-from services.gateway.resources.filters import CORS_FILTER
+from services.gateway.resources.environment import Environment
+from services.gateway.resources.filters import CORS_FILTER, GRPC_WEB_FILTER
 from services.gateway.resources.startup import STAT_PREFIX
 
 _ENVOY_HEADERS: Final = "x-envoy-.*"
@@ -29,14 +30,16 @@ _HTTP1: Final = {
 }
 
 
-def connection_manager(table: str, options: GatewayOptions, log_fields: Message, *, verifies_clients: bool) -> Message:
+def connection_manager(
+    table: str, options: GatewayOptions, environment: Environment, *, verifies_clients: bool
+) -> Message:
     """Return the network filter that serves a route table."""
     return extension(
         "filters.network.http_connection_manager.v3.HttpConnectionManager",
         stat_prefix=STAT_PREFIX,
         rds={"route_config_name": table, "config_source": FROM_SUPERVISOR},
-        http_filters=[_REJECT_HIDDEN_PARENT, CORS_FILTER, _ROUTER],
-        upgrade_configs=[{"upgrade_type": "websocket"}],
+        http_filters=[_REJECT_HIDDEN_PARENT, CORS_FILTER, GRPC_WEB_FILTER, _ROUTER],
+        upgrade_configs=[{"upgrade_type": each} for each in environment.upgrades],
         use_remote_address=True,
         xff_num_trusted_hops=options.trusted_hops,
         early_header_mutation_extensions=[_remove_untrusted_headers(options)],
@@ -57,7 +60,7 @@ def connection_manager(table: str, options: GatewayOptions, log_fields: Message,
         },
         http_protocol_options=_HTTP1,
         http2_protocol_options=limits.HTTP2,
-        **log_fields,
+        **environment.log_fields,
     )
 
 

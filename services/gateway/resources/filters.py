@@ -11,6 +11,7 @@ from cilia.gateway.matching.paths import matched_path
 from cilia.xds.messages import Message, extension
 from services.gateway.resources.encoding import encode
 
+GRPC_WEB_FILTER: Final = extension("filters.http.grpc_web.v3.GrpcWeb") | {"disabled": True}
 CORS_FILTER: Final = extension("filters.http.cors.v3.Cors") | {"disabled": True}
 """A route with a policy enables it."""
 REDIRECT_CODES: Final = {

@@ -32,7 +32,7 @@ class Context:
 
     def connection_manager(self, table: str, *, verifies_clients: bool = False) -> Message:
         """Return the network filter that serves a route table."""
-        return connection_manager(table, self.options, self.environment.log_fields, verifies_clients=verifies_clients)
+        return connection_manager(table, self.options, self.environment, verifies_clients=verifies_clients)
 
 
 class Listener(ABC):
@@ -110,11 +110,17 @@ class _HttpListener(Listener):
         hosts = self._hosts.serialise()
         if self.spec.protocol is ListenerProtocol.HTTP:
             return hosts, {}
-        return self._https_chain, {(ROUTES, self.name): route_table(self.name, [hosts, misdirected_host(self.foreign)])}
+        table = route_table(self._table, [hosts, misdirected_host(self.foreign)])
+        return self._https_chain, {(ROUTES, self._table): table}
+
+    @property
+    def _table(self) -> str:
+        """Connections from before client certificates were required must not share the table."""
+        return f"{self.name}/verified" if tls.verifies_clients(self.spec) else self.name
 
     @cached_property
     def _https_chain(self) -> bytes:
-        manager = self._context.connection_manager(self.name, verifies_clients=tls.verifies_clients(self.spec))
+        manager = self._context.connection_manager(self._table, verifies_clients=tls.verifies_clients(self.spec))
         return self._chain(manager, self.spec.hostname)
 
 

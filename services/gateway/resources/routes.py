@@ -8,18 +8,21 @@ route takes the numbers below its bound that the routes before it left.
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from cilia.contracts.gateway_routes import Filters, GatewayRoute, Match, MatchType, RouteRule, Upstream
+from cilia.contracts.gateway_routes import BackendProtocol, Filters, GatewayRoute, Match, MatchType, RouteRule, Upstream
 from cilia.contracts.gateways import GatewayListener
 from cilia.gateway.matching.order import MatchRank, match_rank
 from cilia.gateway.matching.paths import matched_path
 from cilia.xds.messages import Message
 from services.gateway.resources.clusters import Clusters
 from services.gateway.resources.encoding import encode, encode_json
-from services.gateway.resources.filters import combine, header_fields, path_rewrite, redirect_action
+from services.gateway.resources.filters import GRPC_WEB_FILTER, combine, header_fields, path_rewrite, redirect_action
 from services.gateway.resources.retries import own_policy
 
 _ROUTE: Final = "envoy.config.route.v3.Route"
 _MILLION: Final = 1_000_000
+_ENABLED: Final = {"@type": "type.googleapis.com/envoy.config.route.v3.FilterConfig", "config": {}}
+_GRPC_WEB: Final = encode_json(_ROUTE, {"typed_per_filter_config": {GRPC_WEB_FILTER["name"]: _ENABLED}})
+"""Translates gRPC-Web to gRPC. An HTTP/1.1 backend cannot speak gRPC, so it gets the original."""
 
 
 class Entry(NamedTuple):
@@ -67,8 +70,9 @@ def route_entries(part: str, route: GatewayRoute, listener: GatewayListener, clu
                     routes.append(encode(_ROUTE, **fields, redirect=action))
                 elif share.upstream:
                     cluster = {"cluster": clusters.name(share.upstream, bool(rule.retry))}
+                    more = retry + (_GRPC_WEB if share.upstream.protocol is BackendProtocol.HTTP2 else b"")
                     routes.append(
-                        encode(_ROUTE, **fields, route=cluster | _forward(rule, match, share, clusters)) + retry
+                        encode(_ROUTE, **fields, route=cluster | _forward(rule, match, share, clusters)) + more
                     )
                 else:
                     routes.append(encode(_ROUTE, **fields, direct_response=failure))

@@ -4,7 +4,7 @@ from pathlib import Path
 from typing import Final
 
 from cilia.xds.messages import Message
-from cilia.xds.startup import HEAP, base_bootstrap, resource_monitors
+from cilia.xds.startup import CONNECTIONS, HEAP, base_bootstrap, resource_monitors
 
 STAT_PREFIX: Final = "gateway"
 """All listeners share their statistics, so that the number of series is constant."""
@@ -41,13 +41,13 @@ def _overload_actions() -> Message:
     def above(name: str, share: float) -> Message:
         return {"name": f"envoy.{name}", "triggers": [{"name": HEAP, "threshold": {"value": share}}]}
 
-    def between(name: str, low: float, high: float) -> Message:
+    def between(name: str, low: float, high: float, *others: str) -> Message:
         scaled = {"scaling_threshold": low, "saturation_threshold": high}
-        return {"name": f"envoy.{name}", "triggers": [{"name": HEAP, "scaled": scaled}]}
+        return {"name": f"envoy.{name}", "triggers": [{"name": each, "scaled": scaled} for each in (HEAP, *others)]}
 
     return {
         "actions": [
-            between("overload_actions.reduce_timeouts", 0.8, 0.9) | {"typed_config": _SHORTER_TIMEOUTS},
+            between("overload_actions.reduce_timeouts", 0.8, 0.9, CONNECTIONS) | {"typed_config": _SHORTER_TIMEOUTS},
             between("overload_actions.reset_high_memory_stream", 0.85, 0.95),
             above("overload_actions.shrink_heap", 0.9),
             above("overload_actions.disable_http_keepalive", 0.95),

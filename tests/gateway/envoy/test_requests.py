@@ -6,6 +6,7 @@ import socket
 import ssl
 from contextlib import closing
 
+import aiohttp
 import pytest
 from google.protobuf.wrappers_pb2 import StringValue
 from grpclib.client import Channel, UnaryUnaryMethod
@@ -122,3 +123,16 @@ async def test_grpc_works_with_and_without_tls_and_an_invalid_backend_is_unavail
                 with pytest.raises(GRPCError) as caught:
                     await UnaryUnaryMethod(channel, method, StringValue, StringValue)(StringValue())
                 assert caught.value.status is status
+
+
+async def test_grpc_web_is_translated_only_for_an_http2_backend(gateway):
+    server = await gateway.stack.enter_async_context(Server([Echo()]))
+    await server.start(sock=(bound := socket.create_server(("127.0.0.1", 0))))
+    gateway.stack.push_async_callback(gateway.restart)  # ends Envoy's connection to the server
+    await gateway.update(backends={("ns/echo", 80, False): [(*bound.getsockname(), 1)]})
+    await gateway.serve(route(rule("/Echo", backend("echo", protocol="http2")), rule("/", "a")))
+    headers, frame = {"content-type": "application/grpc-web+proto"}, b"\0\0\0\0\3\n\1x"
+    async with aiohttp.request("POST", f"http://127.0.0.1:{gateway.port}/Echo/Say", data=frame, headers=headers) as got:
+        body = await got.read()
+    assert (body[: len(frame)], b"grpc-status:0" in body) == (frame, True)
+    assert headers.items() <= (await gateway.ask(method="POST", headers=headers)).seen.items()

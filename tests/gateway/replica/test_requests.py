@@ -6,6 +6,7 @@ from cilia.contracts.gateway_routes import Upstream
 from cilia.contracts.gateways import PROBE_PORT
 from cilia.proxy.gateway_log import parse_line
 from laboratory.wait import wait_until
+from services.gateway.resources.environment import safe_upgrades
 from tests.gateway.replica.clients import get, load, status_of
 from tests.gateway.replica.parts import route
 
@@ -41,3 +42,9 @@ async def test_flood_is_sampled_and_counted_without_hiding_server_errors(replica
     await wait_until(lambda: len(lines_of(replica, b"503")) == 5)
     assert len(lines_of(replica)) < results.total() / 2
     assert 0.7 < sum(len(each.lines) * each.weight for each in replica.logged) / results.total() < 1.3
+
+
+async def test_only_a_recent_envoy_forwards_upgrades_other_than_websockets(replica):
+    found = [await status_of("/app", connection="upgrade", upgrade=each) for each in ("SPDY/3.1", "unknown")]
+    assert found == [400, 403]  # the backend takes only WebSockets
+    assert safe_upgrades("1.37.9") == safe_upgrades("") == ("websocket",)

@@ -72,3 +72,9 @@ def test_the_route_table_does_not_grow_with_the_product_of_hosts_and_wildcard_ro
     named = {f"h{each}": route(rule("/own", "a"), hosts=[f"h{each}.test"]) for each in range(count)}
     translator.update({"web": listener(80), "all": route(*(rule(f"/{each}", "a") for each in range(count))), **named})
     assert len(translator.resources[ROUTES, "tcp/80"].body) < count * 500
+
+
+def test_system_authorities_are_the_first_bundle_that_exists(monkeypatch, tmp_path):
+    (bundle := tmp_path / "bundle").touch()
+    monkeypatch.setattr("services.gateway.resources.environment.CA_BUNDLES", (str(tmp_path / "none"), str(bundle)))
+    assert Environment().system_authorities == str(bundle)
