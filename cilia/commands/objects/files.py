@@ -4,7 +4,7 @@ import argparse
 from typing import Any
 
 from cilia.commands.objects.stores import STORES
-from cilia.commands.policy.files import read_files
+from cilia.commands.service.gateway_objects import read_own_files
 from cilia.contracts.kinds import KINDS, OWNERS, kind_of
 from cilia.policy.language.documents import Field
 from cilia.policy.language.manifests import Manifests
@@ -34,6 +34,7 @@ def read_objects(arguments: argparse.Namespace, *, allow_unenforced: bool = True
     """Read and validate the objects of ``-f``; return none if there is no ``-f``."""
     manifests = MixedManifests(arguments.namespace or "default", allow_unenforced, arguments.strict)
     objects: Objects = {owner: {} for owner in OWNERS}
-    for key, each in read_files(arguments, manifests).items() if arguments.files else ():
+    only_stored = arguments.noun in ("get", "delete")
+    for key, each in read_own_files(arguments, manifests, only_stored=only_stored).items() if arguments.files else ():
         objects[KINDS[kind_of(key)].owner][key] = each
     return {owner: found for owner, found in objects.items() if found}

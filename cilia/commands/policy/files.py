@@ -2,7 +2,7 @@
 
 import argparse
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import TypeVar
 
@@ -51,16 +51,23 @@ def read_policies(arguments: argparse.Namespace, *, allow_unenforced: bool = Tru
     return read_files(arguments, PolicyManifests(arguments.namespace, allow_unenforced, arguments.strict))
 
 
-def read_files(arguments: argparse.Namespace, manifests: Manifests[T]) -> dict[str, T]:
+def read_files(
+    arguments: argparse.Namespace, manifests: Manifests[T], finish: Callable[[], None] | None = None
+) -> dict[str, T]:
     """Read the objects of ``-f`` like :func:`read_manifests`, and fail if there are none."""
-    found = read_manifests(arguments.files, manifests, recursive=arguments.recursive)
+    found = read_manifests(arguments.files, manifests, recursive=arguments.recursive, finish=finish)
     if not found:
         raise BadInput(", ".join(map(_source_name, arguments.files)), f"contains no {manifests.noun}")
     return found
 
 
-def read_manifests(paths: Sequence[str], manifests: Manifests[T], *, recursive: bool = False) -> dict[str, T]:
+def read_manifests(
+    paths: Sequence[str], manifests: Manifests[T], *, recursive: bool = False, finish: Callable[[], None] | None = None
+) -> dict[str, T]:
     """Read all files and directories, even after an error, and return their objects by key.
+
+    Args:
+        finish: Reads the postponed objects, after the last file.
 
     Raises:
         BadInput: A path is a URL, or a directory without manifests.
@@ -75,6 +82,8 @@ def read_manifests(paths: Sequence[str], manifests: Manifests[T], *, recursive: 
     with hint_if_slow(f"reading {count(len(texts), 'file')}"):
         for source, text in texts.items():
             manifests.read(source, text)
+    if finish:
+        finish()
     for skipped in manifests.skipped:
         is_known = skipped.rpartition(": ")[2] in set(OBJECT_KINDS.values()) - {"ConfigMap", "Namespace"}
         hint = "; 'cilia apply', 'delete' and 'validate' accept all kinds of objects" if is_known else ""

@@ -30,7 +30,8 @@ from cilia.commands.policy.changes import (
     keys_of,
     print_changes,
 )
-from cilia.commands.policy.files import add_file_options, join_documents, read_files
+from cilia.commands.policy.files import add_file_options, join_documents
+from cilia.commands.service.gateway_objects import read_own_files
 from cilia.commands.session import with_session
 from cilia.contracts import loadbalancer
 from cilia.contracts.calls import Call, Q
@@ -96,8 +97,10 @@ def add_subcommands(group: Parsers) -> None:
         add_namespace(parser)
 
 
-def _read_objects(arguments: argparse.Namespace) -> dict[str, ServiceObject]:
-    return read_files(arguments, ServiceManifests(arguments.namespace, strict=arguments.strict))
+def _read_objects(arguments: argparse.Namespace, *, only_stored: bool = False) -> dict[str, ServiceObject]:
+    return read_own_files(
+        arguments, ServiceManifests(arguments.namespace, strict=arguments.strict), only_stored=only_stored
+    )
 
 
 def apply_objects(arguments: argparse.Namespace) -> int:
@@ -138,7 +141,7 @@ def delete_objects(arguments: argparse.Namespace) -> int:
         *(f"{ServiceSpec.kind}/{name}" for name in services),
         *(f"{SliceSpec.kind}/{qualify(arguments, name)}" for name in arguments.slice),
         *(f"{PoolSpec.kind}//{name}" for name in arguments.pool),
-        *(_read_objects(arguments) if arguments.files else ()),
+        *(_read_objects(arguments, only_stored=True) if arguments.files else ()),
     )
     if not keys:
         raise BadInput("service delete", "specify Service names, --slice, --pool, or files with -f")

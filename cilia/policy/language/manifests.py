@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from difflib import get_close_matches
 from typing import ClassVar, Generic, TypeVar
 
+from cilia.contracts.kinds import KINDS as ALL_KINDS
 from cilia.contracts.names import MAX_TEXT_LENGTH
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language.documents import Field
@@ -32,6 +33,7 @@ class Manifests(ABC, Generic[T]):
         objects: The objects by key. Use them only if there are no ``errors``.
         skipped: Objects of unrelated kinds, as ``file:line:column: kind``.
         warnings: Fields that have no effect and are not stored.
+        postpones: The objects of gateways go to ``postponed``, for :meth:`read_postponed`.
     """
 
     noun: ClassVar[str]
@@ -43,6 +45,8 @@ class Manifests(ABC, Generic[T]):
     errors: list[BadPolicy] = field(default_factory=list)
     skipped: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
+    postpones: bool = False
+    postponed: list[Field] = field(default_factory=list)
     _sources: dict[str, str] = field(default_factory=dict)
 
     @abstractmethod
@@ -64,6 +68,20 @@ class Manifests(ABC, Generic[T]):
                             self._read_object(at)
                 self.warnings += document.document.warnings
 
+    def read_postponed(self, at: Field, skip_warning: str) -> None:
+        """Read an object. With a warning, skip it, and report its error as a warning too."""
+        if not skip_warning:
+            reported = len(at.document.warnings)
+            with self._collect_errors():
+                self._add(at)
+            self.warnings += at.document.warnings[reported:]
+            return
+        self.warnings.append(f"{at.document.source}: {skip_warning}")
+        try:
+            self.parse(at)
+        except BadPolicy as error:
+            self.warnings.append(str(error))
+
     def _objects_in(self, document: Field) -> Iterable[Field]:
         """Return the objects of a document, which may be what ``cilia ... -o yaml`` printed."""
         if isinstance(document.value, list):
@@ -82,10 +100,17 @@ class Manifests(ABC, Generic[T]):
             return
         if unrelated:
             kind.refuse(f"{unrelated} is not a {self.noun}")
+        known = ALL_KINDS.get(kind.text())
+        if self.postpones and (known.feature if known else not is_unknown):
+            self.postponed.append(at)
+        else:
+            self._add(at)
+
+    def _add(self, at: Field) -> None:
         key, parsed = self.parse(at)
         if key in self.objects:
             name_field(at).refuse(f"is defined twice: it is also in {self._sources[key]}")
-        self.objects[key], self._sources[key] = parsed, source
+        self.objects[key], self._sources[key] = parsed, at.document.source
 
     @contextmanager
     def _collect_errors(self) -> Iterator[None]:

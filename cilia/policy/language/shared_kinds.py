@@ -12,7 +12,8 @@ CA_KEY: Final = "ca.crt"
 NAMESPACE_ANNOTATION: Final = "cilia.io/gateway-labels"
 
 
-def _find(value: Value, *path: str) -> Value:
+def find_value(value: Value, *path: str) -> Value:
+    """Return a nested value of an object that may be invalid, or None."""
     for key in path:
         value = value.get(key) if isinstance(value, dict) else None
     return value
@@ -20,18 +21,18 @@ def _find(value: Value, *path: str) -> Value:
 
 def ingress_class_of(at: Field) -> str:
     """Return the class that an Ingress names. The annotation wins, as in Cilium."""
-    annotation = _find(at.value, "metadata", "annotations", "kubernetes.io/ingress.class")
-    return str(annotation or _find(at.value, "spec", "ingressClassName") or "")
+    annotation = find_value(at.value, "metadata", "annotations", "kubernetes.io/ingress.class")
+    return str(annotation or find_value(at.value, "spec", "ingressClassName") or "")
 
 
 def describe_unrelated(at: Field) -> str:
     """Describe an object of a shared kind that is not meant for Cilia, or return ``""``."""
-    kind, version = KINDS.get(str(_find(at.value, "kind"))), str(_find(at.value, "apiVersion") or "")
+    kind, version = KINDS.get(str(find_value(at.value, "kind"))), str(find_value(at.value, "apiVersion") or "")
     if kind is None or not kind.feature:
         return ""
-    if kind.name == "ConfigMap" and _find(at.value, "data", CA_KEY) is None:
+    if kind.name == "ConfigMap" and find_value(at.value, "data", CA_KEY) is None:
         return f"ConfigMap without {CA_KEY}"
-    if kind.name == "Namespace" and _find(at.value, "metadata", "annotations", NAMESPACE_ANNOTATION) != "true":
+    if kind.name == "Namespace" and find_value(at.value, "metadata", "annotations", NAMESPACE_ANNOTATION) != "true":
         return f'Namespace without the annotation {NAMESPACE_ANNOTATION}="true"'
     if kind.name == "Ingress" and not re.search("cilium|cilia|^$", ingress_class_of(at)):
         return f"Ingress of the class {ingress_class_of(at)!r}"
@@ -41,19 +42,19 @@ def describe_unrelated(at: Field) -> str:
 
 def is_misspelt(at: Field, kinds: Collection[str]) -> bool:
     """Return True if an object of Gateway API has a kind that is nearly one of ``kinds``."""
-    if not str(_find(at.value, "apiVersion")).startswith("gateway.networking.k8s.io/"):
+    if not str(find_value(at.value, "apiVersion")).startswith("gateway.networking.k8s.io/"):
         return False
-    return bool(get_close_matches(str(_find(at.value, "kind")).lower(), map(str.lower, kinds), 1, 0.92))
+    return bool(get_close_matches(str(find_value(at.value, "kind")).lower(), map(str.lower, kinds), 1, 0.92))
 
 
 def stored_part(at: Field) -> Field:
     """Return an object without the contents that belong to other software."""
     if not isinstance(at.value, dict) or at.value["kind"] not in ("ConfigMap", "Namespace"):
         return at
-    metadata = {key: _find(at.value, "metadata", key) for key in ("name", "labels")}
+    metadata = {key: find_value(at.value, "metadata", key) for key in ("name", "labels")}
     body: dict[str, Value] = {"apiVersion": "v1", "kind": at.value["kind"], "metadata": metadata}
     if at.value["kind"] == "Namespace":
         metadata["annotations"] = {NAMESPACE_ANNOTATION: "true"}
-    elif (authorities := _find(at.value, "data", CA_KEY)) is not None:
+    elif (authorities := find_value(at.value, "data", CA_KEY)) is not None:
         body["data"] = {CA_KEY: authorities}
     return Field(at.document, at.path, body)

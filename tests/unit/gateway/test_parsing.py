@@ -115,7 +115,7 @@ def test_object_of_other_software_is_skipped_unless_strict(validate, found):
 
 
 def test_misspelt_route_kind_is_an_error(validate):
-    run = validate(route() | {"kind": "HttpRoute"}, service())
+    run = validate(route() | {"kind": "HttpRoute"}, service(), gateway())
     assert (run.code, "did you mean HTTPRoute?" in run.err) == (2, True)
 
 
