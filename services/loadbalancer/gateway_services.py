@@ -47,7 +47,12 @@ def find_changes(gateway: str, cache: Cache) -> dict[str, ServiceObject | None]:
     key, workload = key_of(gateway), cache.gateways.workloads.get(gateway)
     stored, placed = cache.catalog.objects.get(key), cache.tables.placements.get(gateway)
     if workload is None or workload.is_imported or not workload.service:
-        return {key: None} if placed and not cache.gateways.is_damaged else {}
+        if not (stored and placed) or cache.gateways.is_damaged:
+            return {}
+        if workload or gateway != cache.gateways.shared_gateway:
+            return {key: None}
+        idle = build_service(stored.document, placed._replace(nodes=()))  # keeps the address for the next Ingress
+        return {key: replace(idle, author=GATEWAY_AUTHOR, applied_ns=time.time_ns())} if placed.nodes else {}
     if key in cache.catalog.damaged or (stored and not placed):
         raise ValueTaken("", "name", key, "exists already; delete that Service, or rename the gateway")
     members = cache.tables.rosters.get(gateway, ())

@@ -14,12 +14,13 @@ from cilia.contracts.tables import Endpoint
 from laboratory.wait import wait_until
 from tests.services.test_object_commands import cilia as cilia
 from tests.services.test_policy_explain import N1, place
+from tests.unit.loadbalancer.world import pool
 
 OBJECTS = """
 apiVersion: v1
 kind: Service
 metadata: {name: api, namespace: shop}
-spec: {selector: {app: api}, ports: [{port: 80, targetPort: 8080}]}
+spec: {selector: {app: api}, ports: [{name: a, port: 80, targetPort: 8080}, {name: b, port: 81}]}
 ---
 apiVersion: gateway.networking.k8s.io/v1
 kind: Gateway
@@ -39,6 +40,7 @@ spec:
     filters:
     - {type: URLRewrite, urlRewrite: {path: {type: ReplacePrefixMatch, replacePrefixMatch: /v2}}}
     - {type: RequestHeaderModifier, requestHeaderModifier: {set: [{name: X-Key, value: sesame}]}}
+    - {type: RequestMirror, requestMirror: {backendRef: {name: api, port: 81}}}
     backendRefs: [{name: api, port: 80}]
   - matches: [{path: {value: /old}, headers: [{name: X-Key, value: sesame}]}]
     filters: [{type: RequestRedirect, requestRedirect: {scheme: https}}]
@@ -93,9 +95,12 @@ async def test_commands_follow_a_request_through_routes_rewrites_and_policy(stag
     await stage.kvstore.put(keys.identity(300), canonical(replica_labels("shop/cilium-gateway-edge")).encode())
     await stage.kvstore.put(keys.endpoint(N1, 9), msgspec.json.encode(replica))
     await wait_until(is_ready)
+    assert "has no address" in (await explain("shop.test/api/items"))["reason"]
+    await cilia("apply -f -", json.dumps(pool()))
     text = await cilia("gateway explain shop.test/api/items --from shop/web --expect allowed")
     for expected in ("HTTPRoute/shop/api, rule 0", "/v2/items", "endpoint 10.0.0.1:8080", "not apply behind"):
         assert expected in text
+    assert "mirror shop/api:81: network policy denies the copy" in text
     assert "traffic to shop/api" in (await explain("shop.test/api/items -X POST"))["reason"]
     await cilia("gateway explain shop.test/api/items --from 198.51.100.7 --expect allowed", code=1)
     assert (await explain("shop.test/old -H X-Key:sesame --gateway shop/edge"))["allowed"]

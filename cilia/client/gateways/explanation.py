@@ -61,6 +61,8 @@ class ExplainedUrl(Struct, frozen=True):
     other_routes: dict[str, str]
     """Routes for the host that do not take the request -> the reason."""
     notes: tuple[str, ...]
+    mirrors: tuple[ExplainedBackend, ...] = ()
+    """The Services that get a copy. They do not affect ``allowed``."""
 
 
 async def explain_url(state: Gateways, url: Url, client: PeerSelector | None, gateway: str = "") -> ExplainedUrl:
@@ -101,10 +103,11 @@ class _Path:
     async def explain(self) -> ExplainedUrl:
         decision, rule = self.decision, self.decision.rule
         policy = await self._explain_client() if decision.listener and not decision.listener.is_closed else None
-        backends = []
+        backends, mirrors = [], []
         if rule and not rule.problem and not self._responds_itself(rule.filters):
             await self.state.read_services({each.upstream.service for each in rule.backends if each.upstream})
             backends = [await self._explain_backend(rule, each) for each in rule.backends]
+            mirrors = await self._explain_mirrors(rule)
         reason = next(self._obstacles(policy, backends), "")
         return ExplainedUrl(
             url=self.url.text,
@@ -121,6 +124,7 @@ class _Path:
             backends=tuple(backends),
             other_routes=await explain_other_routes(self.state, self.parts, self.url, decision),
             notes=tuple(self._notes()),
+            mirrors=tuple(mirrors),
         )
 
     @property
@@ -183,6 +187,18 @@ class _Path:
             found = replace(found, bypasses_egress=not direct.egress.allowed)
         return replace(found, policy=replace(strictest, backends=verdicts))
 
+    async def _explain_mirrors(self, rule: RouteRule) -> list[ExplainedBackend]:
+        """A copy has passed the filters of the backend that gets the original."""
+        used = (each.filters or Filters() for each in rule.backends if each.weight and each.upstream)
+        copies = dict.fromkeys(
+            (mirror.upstream, filters)
+            for filters in used
+            for mirror in (*rule.filters.mirrors, *filters.mirrors)
+            if mirror.per_million and not self._responds_itself(filters)
+        )
+        await self.state.read_services({upstream.service for upstream, _ in copies})
+        return [await self._explain_backend(rule, RouteBackend(upstream, 0, filters)) for upstream, filters in copies]
+
     def _endpoints_of(self, upstream: Upstream) -> list[tuple[str, int, str]]:
         """Return address, port and pod of the active endpoints, or else of the terminating ones."""
         row, wanted = self.state.services.get(upstream.service), (upstream.port, TRANSPORTS[self.url.transport])
@@ -224,6 +240,9 @@ class _Path:
             yield "the rule has no backend with a weight"
         if not self.state.ready_replicas(self.gateway):
             yield "the gateway has no ready replica"
+        service = self.state.services.get(self.gateway)
+        if service and service.pending and not (service.balancer_ips or service.external_ips):
+            yield f"the gateway has no address: {service.pending}"
         for each in used:
             if each.problem:
                 yield each.problem

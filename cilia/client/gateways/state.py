@@ -196,6 +196,8 @@ class Gateways:
     def summarize(self, gateway: str) -> GatewaySummary:
         """Return a gateway's summary."""
         workload, objects, service = self.workloads[gateway], self._objects_of(gateway), self.services.get(gateway)
+        # Kubernetes may have scaled the Deployment.
+        pods = {row.pod for row in self.backends[gateway].values() if row.state is not BackendState.TERMINATING}
         return GatewaySummary(
             name=self.name_of(gateway),
             id=gateway,
@@ -204,7 +206,7 @@ class Gateways:
             ports=tuple(sorted({each.port for each in service.ports})) if service else (),
             routes=sum(kind_of(key).endswith(("Route", "Ingress")) for key in objects),
             ready_replicas=len(self.ready_replicas(gateway)),
-            wanted_replicas=workload.replicas,
+            wanted_replicas=len(pods) if workload.is_imported and pods else workload.replicas,
             problems=tuple(f"{key}: {text}" for key, status in objects.items() for text in problems_of(status)),
         )
 

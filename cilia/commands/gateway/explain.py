@@ -84,5 +84,8 @@ def _describe(explained: ExplainedUrl) -> Iterator[str]:
             yield from (f"  {line}" for line in describe_explanation(replace(backend.policy, backends=())))
         if backend.bypasses_egress and explained.allowed:
             yield "  note: the client's egress policy denies this backend, but does not apply behind the gateway"
+    for mirror in explained.mirrors:
+        verdict = "allowed" if mirror.policy and mirror.policy.allowed else "network policy denies the copy"
+        yield f"mirror {mirror.service}:{mirror.port}: {mirror.problem or verdict}"
     yield from (f"not used: {key}: {reason}" for key, reason in explained.other_routes.items())
     yield from (f"note: {each}" for each in explained.notes)

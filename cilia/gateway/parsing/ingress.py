@@ -39,7 +39,10 @@ _CONTROLLER_RE: Final = re.compile(
 _GUARD_RE: Final = re.compile(
     r"/.*(auth|jwt|(white|allow|black|deny|block)-?list|source-range|inbound-cidrs|middlewares|plugins|snippet)"
 )
-_SWITCHES: Final = {"enabled": True, "true": True, "1": True, "disabled": False, "false": False, "0": False}
+_SWITCHES: Final = {
+    **dict.fromkeys(("enabled", "true", "t", "1"), True),
+    **dict.fromkeys(("disabled", "false", "f", "0"), False),
+}
 _read_duration: Final = fields.matching(r"0|([0-9]{1,7}(\.[0-9]+)?(ms|h|m|s)){1,4}", "a duration, such as 30s")
 
 
@@ -118,7 +121,7 @@ def _read_annotations(body: Mapping, ingress: Ingress) -> Ingress:
         except BadPolicy as error:  # an API server accepts any value
             problems.append(describe(annotations[key], error.reason))
     for key, at in annotations.items():
-        if key in _KNOWN or key in copied or not _CONTROLLER_RE.match(key):
+        if key in _KNOWN or key in copied or not _CONTROLLER_RE.match(key) or _allows_everyone(key, at):
             continue
         if _GUARD_RE.search(key) and at.text() not in ("", "false"):
             problems.append(f"the annotation {key} may restrict access, and Cilia does not enforce it")
@@ -135,6 +138,12 @@ def _read_annotations(body: Mapping, ingress: Ingress) -> Ingress:
         warnings=tuple(warnings),
     )
     return as_shared(ingress) if ingress.mode == "shared" else ingress
+
+
+def _allows_everyone(key: str, at: Field) -> bool:
+    """cert-manager puts such an annotation on the Ingress of each HTTP-01 challenge."""
+    is_allowlist = key.endswith(("/whitelist-source-range", "/allowlist-source-range"))
+    return is_allowlist and {"0.0.0.0/0", "::/0"} <= set(map(str.strip, at.text().split(",")))
 
 
 def _apply(ingress: Ingress, name: str, at: Field) -> Ingress:

@@ -60,6 +60,7 @@ def resolve_gateway(state: State, gateway: Gateway) -> None:
     unbuilt = _draft_workload(state, gateway, name, config, sets)
     fault = _check_gateway(gateway) or fault or unbuilt
     listeners = Listeners(state, gateway, name, fault)
+    listeners.find_overlaps([gateway, *sets])
     own, attached = listeners.add(gateway), 0
     for each in sets:
         added = listeners.add(each)

@@ -23,7 +23,7 @@ from cilia.gateway.resolution.references import describe_unusable
 from cilia.gateway.resolution.state import HostClaim, State
 from cilia.gateway.resolution.status import check_replicas, find_addresses
 
-_TO_HTTPS: Final = Filters(redirect=RequestRedirect(308, "https"))
+_TO_HTTPS: Final = Filters(redirect=RequestRedirect(301, "https"))
 _ACME_PATH: Final = "/.well-known/acme-challenge/"
 """Never redirected, because the host has no certificate until the challenge has succeeded."""
 

@@ -6,6 +6,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.contracts.gateways import PROBE_PORT, GatewayListener, ListenerProtocol
+from cilia.gateway.matching.hosts import covering_patterns
 from cilia.gateway.objects import GROUP, ClientValidation, Gateway, Listener, ListenerSet
 from cilia.gateway.resolution.conditions import Fault, condition, fault_if, flag
 from cilia.gateway.resolution.references import check_certificate, find_authorities
@@ -42,6 +43,20 @@ class Listeners:
     """Closes all listeners."""
     _families: dict[tuple[int, str], set[str]] = field(default_factory=dict)
     _hosts: dict[tuple[tuple[int, str], str], list[str]] = field(default_factory=dict)
+    _overlaps: dict[str, str] = field(default_factory=dict)
+
+    def find_overlaps(self, owners: list[Owner]) -> None:
+        """Note the TLS listeners whose host name covers, or is covered by, another on the port."""
+        parts: dict[tuple[int, str], str] = {}
+        for owner in owners:
+            for each in owner.listeners:
+                if _family(each) == "TLS":
+                    parts.setdefault((each.port, each.hostname), f"{owner.key}#{each.name}")
+        for (port, hostname), part in parts.items():
+            for pattern in covering_patterns(hostname):
+                if (wider := parts.get((port, pattern), part)) != part:
+                    self._overlaps.setdefault(part, f"its host names overlap those of the listener {wider}")
+                    self._overlaps.setdefault(wider, f"its host names overlap those of the listener {part}")
 
     def add(self, owner: Owner) -> tuple[CheckedListener, ...]:
         """Publish an owner's listeners. Those that conflict with each other all lose."""
@@ -75,12 +90,14 @@ class Listeners:
             is_closed = rejected or broken or self.fault
             self.state.publish(self.id, part, replace(row, is_closed=True) if is_closed else secured)
         cause = rejected or broken or self.fault
+        overlap = fault_if("OverlappingHostnames", self._overlaps.get(part, ""))
+        flags = *flag("Conflicted", conflict), *flag("OverlappingTLSConfig", overlap, is_problem=False)
         terminates = bool(listener.certificates)
         return CheckedListener(
             Slot(
                 part, listener.name, listener.port, listener.hostname, kinds, listener.namespaces, terminates, has_row
             ),
-            (condition("Accepted", rejected), condition("ResolvedRefs", unresolved), *flag("Conflicted", conflict)),
+            (condition("Accepted", rejected), condition("ResolvedRefs", unresolved), *flags),
             conflict or (Fault("Invalid", cause.message) if cause else None),
         )
 

@@ -121,7 +121,10 @@ class Infrastructure:
 
     async def _collect(self, gateway: str) -> bool:
         """Delete the objects of a gateway that has no row. Return False if it is too early."""
-        left = [each for kind in self._written for each in kind.of(gateway)]
+        is_shared = any(not each["metadata"]["annotations"].get(SOURCE) for each in self._services.of(gateway))
+        kept = self._services if is_shared and self._config.ingress else None  # its address is in DNS
+        kinds = [kind for kind in self._written if kind is not kept]
+        left = [each for kind in kinds for each in kind.of(gateway)]
         source = _read_source(gateway, left[-1]) if left else ""
         if left and not (source and await self._sources.is_unwanted(source)):
             now = asyncio.get_running_loop().time()
@@ -130,7 +133,7 @@ class Infrastructure:
                 return False
             if now < self._deadlines.setdefault(gateway, now + KEEP_SECONDS):
                 return False
-        for kind in self._written:
+        for kind in kinds:
             if gateway not in self._workloads:
                 await kind.prune(gateway)
         self._deadlines.pop(gateway, None)

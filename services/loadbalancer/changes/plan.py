@@ -24,7 +24,7 @@ from services.loadbalancer.changes.warnings import warnings_of
 from services.loadbalancer.config import Config
 from services.loadbalancer.errors import BadObject, NoCapacity, ObjectMissing
 from services.loadbalancer.gateways.warnings import warn_about_change
-from services.loadbalancer.state.catalog import Catalog, service_of
+from services.loadbalancer.state.catalog import service_of
 from services.loadbalancer.state.placements import GATEWAY_AUTHOR, read_placement
 from services.loadbalancer.state.readers import gateway_object, to_row, with_age
 from services.loadbalancer.state.records import LoadBalancerKeys
@@ -73,7 +73,7 @@ def plan_objects(
     """
     catalog, keys = cache.catalog, LoadBalancerKeys(config.cluster)
     desired = {key: new and _aged(new, catalog.objects.get(key)) for key, new in desired.items()}
-    changes = tuple(_change_of(catalog, key, new, author) for key, new in desired.items())
+    changes = tuple(_change_of(cache, key, new, author) for key, new in desired.items())
     created = sum(each.action is ChangeAction.CREATED for each in changes)
     if created and (count := len(catalog.objects) + created) > MAX_OBJECTS:
         raise NoCapacity("", "text", count, f"objects would be stored; the limit per cluster is {MAX_OBJECTS:,}")
@@ -105,14 +105,16 @@ def _aged(new: ServiceObject, old: ServiceObject | None) -> ServiceObject:
     return with_age(new, 1, new.applied_ns // 10**9)
 
 
-def _change_of(catalog: Catalog, key: str, new: ServiceObject | None, author: str) -> PolicyChange:
+def _change_of(cache: Cache, key: str, new: ServiceObject | None, author: str) -> PolicyChange:
+    catalog = cache.catalog
     old = catalog.objects.get(key)
     if old and is_imported(old.author) != is_imported(author):
         raise OtherOrigin(key, old.author)
     if (
         old
         and old.author == GATEWAY_AUTHOR != author
-        and read_placement(old)
+        and (placed := read_placement(old))
+        and (new or placed.nodes or key.partition("/")[2] in cache.gateways.workloads)
         and (new and new.document) != old.document
     ):
         raise BadObject("", "keys", key, "belongs to a gateway; change or delete its Gateway or Ingress instead")

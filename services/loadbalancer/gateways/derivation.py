@@ -68,6 +68,11 @@ class GatewayTables:
         return not GATEWAY_KINDS.isdisjoint(self._catalog.kinds)
 
     @property
+    def shared_gateway(self) -> str:
+        """The ID of the gateway of shared Ingresses, whose Service outlives them."""
+        return f"{self._settings.shared_namespace}/{self._settings.shared_name}"
+
+    @property
     def is_damaged(self) -> bool:
         """Whether an object cannot be read, so that ``workloads`` may be incomplete."""
         return any(kind_of(key) in GATEWAY_KINDS for key in self._catalog.damaged)

@@ -36,7 +36,9 @@ def describe_shortage(cache: Cache, gateway: str, pods: list[ReplicaPod]) -> str
         return f"its Service {gateway} does not exist yet"
     active = [each.node for each in pods if each.is_active]
     if workload.is_imported:
-        return f"{len(active)} of {workload.replicas} replicas are ready" if len(active) < workload.replicas else ""
+        # The Deployment may be scaled down. The kubernetes component reports failed pods.
+        wanted = min(workload.replicas, len(pods)) or 1
+        return f"{len(active)} of {wanted} replicas are ready" if len(active) < wanted else ""
     if lacking := sorted(set(service.gateway_nodes).difference(active)):
         return f"no replica is ready on {', '.join(lacking)}"
     return "" if service.gateway_nodes else NO_NODE

@@ -90,7 +90,10 @@ class GatewayWait:
         cache = self._informer.cache
         workload, service = cache.gateways.workloads.get(gateway), cache.tables.services.get(gateway)
         if workload is None or not workload.service:
-            return "its Service has not been deleted yet" if gateway in cache.tables.placements else ""
+            placed = cache.tables.placements.get(gateway)
+            if gateway == cache.gateways.shared_gateway:
+                return "its replicas have not been removed yet" if placed and placed.nodes else ""
+            return "its Service has not been deleted yet" if placed else ""
         if gateway not in self._required:
             return ""
         if unknown := [name for name in workload.secrets if name not in cache.gateways.checks]:

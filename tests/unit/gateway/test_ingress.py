@@ -37,7 +37,7 @@ def test_ingress_without_a_class_is_served_only_by_the_default_class():
 @pytest.mark.parametrize("host", ["a.test", "*.test", ""])
 def test_tls_hosts_are_redirected_to_https_unless_that_is_disabled(host):
     world = World(ingress(host=host, more=EXACT_TLS))
-    assert (world.ask(), world.ask(port=443)) == (308, APP)
+    assert (world.ask(), world.ask(port=443)) == (301, APP)
     assert world.ask(host="b.test") == (404 if host == "a.test" else APP)
     world.add(ingress(host=host, more=EXACT_TLS, annotations={"ingress.cilium.io/force-https": "disabled"}))
     assert (world.ask(), world.ask(port=443)) == (APP, APP)
@@ -107,3 +107,12 @@ def test_tenants_with_wildcard_certificates_each_keep_theirs_for_their_own_hosts
     world = World(ingress(more=TLS), ingress("other/i", "b.test", more=TLS), settings=SHARING)
     found = [world.decide("/", host, 443).listener.certificates for host in ("a.test", "b.test")]
     assert found == [("default/cert",), ("other/cert",)]
+
+
+@pytest.mark.parametrize("kind", ["Exact", "ImplementationSpecific"])
+def test_solver_ingress_of_cert_manager_wins_over_the_redirect_of_its_host(kind):
+    path, allowed = "/.well-known/acme-challenge/a_B-1", "nginx.ingress.kubernetes.io/whitelist-source-range"
+    solver = ingress("solver", path=path, annotations={allowed: "0.0.0.0/0,::/0"})
+    solver["spec"]["rules"][0]["http"]["paths"][0]["pathType"] = kind
+    world = World(ingress(more=EXACT_TLS), solver, settings=SHARING)
+    assert (world.ask(path), world.ask(), world.statuses["Ingress/default/solver"].warnings) == (APP, 301, ())

@@ -227,3 +227,23 @@ def test_gateway_is_closed_until_the_configuration_of_its_class_exists():
     assert (world.ask(), world.manifest()["spec"]["loadBalancerSourceRanges"]) == ("default/app", ["10.0.0.0/8"])
     assert world.manifest()["metadata"]["annotations"]["service.cilium.io/src-ranges-policy"] == "deny"
     assert "instead of the client's" in world.statuses[WEB].warnings[0]
+
+
+def test_overlapping_tls_listeners_of_one_port_are_flagged_but_valid():
+    hosts = {"a": "443, hostname: a.test", "b": "443, hostname: a.org", "c": "443, hostname: '*.test'", "d": "8443"}
+    world = World(gateway(", ".join(HTTPS.replace("https", name).replace("443", hosts[name]) for name in hosts)))
+    listeners = world.statuses["Gateway/default/web"].listeners
+    assert [each.name for each in listeners if "OverlappingTLSConfig" in str(each.conditions)] == ["a", "c"]
+    assert not world.problems("Gateway/default/web")
+
+
+def test_solver_route_of_cert_manager_is_served_while_the_certificate_is_missing():
+    path, for_dns = "/.well-known/acme-challenge/x", "external-dns.alpha.kubernetes.io/hostname"
+    world = World(
+        gateway(f"{HTTP}, {HTTPS}", f"infrastructure: {{annotations: {{{for_dns}: a.test}}}}"),
+        route("filters: [{type: RequestRedirect, requestRedirect: {scheme: https}}]"),
+        route(f"matches: [{{path: {{type: Exact, value: {path}}}}}], {TO_APP}", name="s", more="hostnames: [a.test]"),
+    )
+    world.set_secret("default/cert", None)
+    assert (world.ask(path), world.ask()) == ("default/app", 302)
+    assert world.manifest()["metadata"]["annotations"][for_dns] == "a.test"

@@ -1,12 +1,15 @@
 """The loadbalancer stores the Service of an applied gateway, and places its replicas."""
 
 import pytest
+from msgspec.structs import replace
 
 from cilia.contracts.gateway_labels import replica_labels
 from cilia.contracts.labels import canonical, split_workload
 from cilia.contracts.tables import Endpoint, Node
 from services.loadbalancer.errors import BadObject, ValueTaken
 from services.loadbalancer.gateway_services import find_changes, plan_service
+from services.loadbalancer.serving.surveys import describe_shortage, find_replicas
+from tests.unit.gateway.world import SHARED, ingress
 from tests.unit.loadbalancer.world import KEYS, finish, pool, service
 
 NAME = "cilium-gateway-web"
@@ -106,3 +109,27 @@ def test_gateway_neither_overwrites_nor_deletes_a_users_service(world):
         place(world)
     world.delete("Gateway/shop/web")
     assert place(world) == ()
+
+
+def test_shared_service_keeps_its_address_without_replicas_until_a_user_deletes_it(served):
+    def settle():
+        finish(served.cache.gateways.recompute())
+        served.write(finish(plan_service(served.config, SHARED, served.cache)).writes)
+        assert not find_changes(SHARED, served.cache)
+        return served.tables.services.get(SHARED)
+
+    served.apply(ingress("shop/i", annotations={"ingress.cilium.io/loadbalancer-mode": "shared"}))
+    (address,) = settle().balancer_ips
+    served.delete("Ingress/shop/i")
+    assert (settle().balancer_ips, settle().gateway_nodes) == ((address,), ())
+    served.delete(f"Service/{SHARED}")
+    assert settle() is None
+
+
+def test_deployment_that_was_scaled_down_lacks_replicas_only_if_one_is_unready(served):
+    workloads = served.cache.gateways.workloads
+    workloads[ID] = replace(workloads[ID], is_imported=True, replicas=5)
+    assert not describe_shortage(served.cache, ID, find_replicas(served.cache, ID))
+    assert describe_shortage(served.cache, ID, [])
+    run_replica(served, 2, is_unready=True)
+    assert describe_shortage(served.cache, ID, find_replicas(served.cache, ID)) == "1 of 2 replicas are ready"

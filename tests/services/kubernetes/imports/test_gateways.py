@@ -178,3 +178,14 @@ async def test_pods_stay_while_the_table_lacks_a_gateway_and_go_when_it_changes_
         rig.api.apply(gateway(gatewayClassName="other"))
         await wait_until(lambda: not rig.api.all("Deployment") and not rig.api.get("Service", SERVICE))
         await rig.wait_reason("Programmed", "Pending", "shop/web", "Gateway")
+
+
+async def test_shared_service_outlives_its_last_ingress_without_pods(rig):
+    rig.api.apply(
+        namespace("kube-system"), marked(ingress(), annotations={"ingress.cilium.io/loadbalancer-mode": "shared"})
+    )
+    async with enabled(rig):
+        await wait_until(lambda: rig.api.all("PodDisruptionBudget"))
+        rig.api.delete("Ingress", "shop/web")
+        await wait_while(lambda: rig.api.all("Deployment"))
+        assert rig.api.get("Service", "kube-system/cilium-ingress")
