@@ -20,6 +20,7 @@ enum frontend_scope {
 	FRONTEND_SCOPE_INTERNAL = 0, /* for pods and the node */
 	FRONTEND_SCOPE_EXTERNAL = 1, /* for packets from an uplink */
 	FRONTEND_SCOPE_REDIRECT = 2, /* replaces an internal frontend; see lib/lb/redirect.h */
+	FRONTEND_SCOPE_HANDOVER = 3, /* for connections that another node has accepted */
 };
 
 /* Each LoadBalancer IP or external IP also has an entry with port 0 and protocol 0. */

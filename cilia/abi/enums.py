@@ -291,6 +291,7 @@ class FrontendScope(IntEnum):
     INTERNAL = 0
     EXTERNAL = 1
     REDIRECT = 2
+    HANDOVER = 3
 
 
 class GatewayFamily(IntEnum):

@@ -209,6 +209,10 @@ class Backend(Row, frozen=True):
     """Node that checks the backend's health; empty if no node does."""
     cluster: str = ""
     """Remote cluster that shares the backend; empty for a local backend."""
+    is_leaving: bool = False
+    """With ``externalTrafficPolicy: Local``: the backend is terminating, or its node is drained.
+    The node that takes over the Service's address relays the open connections to it.
+    """
 
 
 def is_whole(service: Service, backends: Collection[Backend]) -> bool:

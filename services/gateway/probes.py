@@ -53,8 +53,9 @@ class Probes:
         return http_response(HTTPStatus.NOT_FOUND, TEXT_MIME, b"not found; use GET /ready, /live or /metrics\n")
 
     def _why_unready(self) -> str:
+        """A draining replica stays ready, so Kubernetes lists it as terminating but serving."""
         status = self._supervisor.status()
-        return "it is draining" if status.is_draining else "" if status.sequence else status.obstacle
+        return "" if status.sequence else status.obstacle
 
     def _count_responses(self) -> Series:
         return [({"code": f"{digit}xx"}, self._traffic[f"http.downstream_rq_{digit}xx"]) for digit in "12345"]
@@ -67,7 +68,7 @@ class Probes:
 
         metrics.count("gateway", supervisor.counters)
         metrics.counters("cilia_gateway_responses_total", "HTTP responses, by class of status", self._count_responses)
-        metrics.gauge("gateway_ready", "1 if the replica should get new clients", lambda: not self._why_unready())
+        metrics.gauge("gateway_ready", "1 if the replica serves clients", lambda: not self._why_unready())
         metrics.gauge("gateway_agent_connected", "1 if the agent is connected", lambda: supervisor.link.is_connected)
         metrics.gauge(
             "gateway_refused_parts", "unserved listeners and routes", lambda: len(supervisor.status().refused)

@@ -182,6 +182,19 @@ static __always_inline bool is_for_frontend(struct __sk_buff *ctx, const struct 
 	       (is_syn(packet) || socket_of(ctx, &np->key) != SOCKET_CONNECTED);
 }
 
+/* Replace the frontend in `selection` by its handover entry, if it has one. That is a DSR frontend
+ * for the backends of the nodes that have just given up the address. */
+__noinline bool select_handover(struct lb_selection *selection)
+{
+	struct frontend_key key;
+
+	if (!selection || !(selection->frontend.flags & FRONTEND_LOCAL))
+		return false;
+	key = selection->to;
+	key.is_external = FRONTEND_SCOPE_HANDOVER;
+	return select_frontend(selection, &key);
+}
+
 /* Select the backend, forwarding mode and port of a new flow to the frontend in `np`, and build the
  * flow in `np->fresh`; returns 0 or a verdict. Only a DSR frontend accepts a connection mid-stream,
  * because the connection may have used another entry node until now. */
@@ -199,6 +212,8 @@ __noinline int prepare_external(struct __sk_buff *ctx, const struct packet *pack
 	client = client_identity(&packet->source);
 	if (client < 0)
 		return client;
+	if (packet->protocol == IPPROTO_TCP && !is_syn(packet))
+		select_handover(selection);
 	verdict = take_replaced(packet, np) ? 0 : choose_backend(selection);
 	if (!verdict)
 		verdict = choose_mode(np);

@@ -24,6 +24,8 @@ ID_LABEL: Final = "cilia.io/gateway-id"
 """Label of all objects of a gateway, with a hash of its ID."""
 GRACE_SECONDS: Final = 70
 """A replica waits 5 s for the nodes to stop choosing it, and then drains for up to 60 s."""
+SETTLE_SECONDS: Final = 10
+"""Time for the other new pods to become ready, before a rollout stops an old pod on any node."""
 MAX_SLICE_ENDPOINTS: Final = 1000
 MAX_SLICE_PORTS: Final = 100
 _DIRECTORY: Final = "/run/gateway"
@@ -48,7 +50,6 @@ def owner_reference(resource: Resource, owner: Metadata) -> Json:
 def build_deployment(gateway: str, workload: GatewayWorkload, config: GatewaysConfig) -> Json:
     """Return the Deployment of a gateway."""
     metadata, selector = _workload_metadata(gateway, workload, config), _selector(gateway)
-    spread = {"maxSkew": 1, "whenUnsatisfiable": "ScheduleAnyway", "labelSelector": selector}
     pod = {
         "automountServiceAccountToken": False,
         "enableServiceLinks": False,
@@ -60,9 +61,7 @@ def build_deployment(gateway: str, workload: GatewayWorkload, config: GatewaysCo
             "seccompProfile": {"type": "RuntimeDefault"},
             "sysctls": [{"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"}],
         },
-        "topologySpreadConstraints": [
-            spread | {"topologyKey": "kubernetes.io/hostname", "matchLabelKeys": ["pod-template-hash"]}
-        ],
+        "affinity": _build_affinity(selector),
         "containers": [_build_container(config)],
         "volumes": [{"name": "state", "emptyDir": {"medium": "Memory"}}],
     }
@@ -71,10 +70,24 @@ def build_deployment(gateway: str, workload: GatewayWorkload, config: GatewaysCo
         "replicas": workload.replicas,
         "selector": selector,
         "revisionHistoryLimit": 2,
-        "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 0, "maxSurge": "25%"}},
+        "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 0, "maxSurge": "100%"}},
+        "minReadySeconds": SETTLE_SECONDS,
         "template": {"metadata": about, "spec": pod | json.loads(config.pod)},
     }
     return {"metadata": metadata, "spec": spec}
+
+
+def _build_affinity(selector: Json) -> Json:
+    """Spread the pods, but start each new one beside an old one, so that no announcement moves.
+
+    Kubernetes before 1.31 drops the label keys. The higher weight then still spreads the pods.
+    """
+
+    def prefer(weight: int, keys: str) -> Json:
+        term = {"labelSelector": selector, "topologyKey": "kubernetes.io/hostname", keys: ["pod-template-hash"]}
+        return {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": weight, "podAffinityTerm": term}]}
+
+    return {"podAffinity": prefer(25, "mismatchLabelKeys"), "podAntiAffinity": prefer(100, "matchLabelKeys")}
 
 
 def _build_container(config: GatewaysConfig) -> Json:

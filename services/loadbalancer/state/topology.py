@@ -39,6 +39,8 @@ class NodeLocation(NamedTuple):
     """True for a self-reported device address. Registered addresses and blocks take precedence."""
     accepts_gateways: bool = False
     """The node has Envoy, and accepts new pods."""
+    is_leaving: bool = False
+    """The node is drained or cordoned, so its announcements move to other nodes."""
 
     @classmethod
     def read(cls, value: bytes) -> "NodeLocation":
@@ -49,7 +51,7 @@ class NodeLocation(NamedTuple):
         spans = {Span.of(each): is_reported for each, is_reported in networks.items() if each}
         # On a Kubernetes node, no container would run the replica.
         accepts_gateways = node.has_envoy and not (node.draining or node.is_absent or node.in_kubernetes)
-        return cls(labels.get(ZONE_LABEL, ""), spans, accepts_gateways)
+        return cls(labels.get(ZONE_LABEL, ""), spans, accepts_gateways, node.draining or node.is_cordoned)
 
 
 class Topology:
@@ -85,6 +87,10 @@ class Topology:
         """Return True if a node is registered and not stale."""
         return node in self.sites and node not in self.stale
 
+    def is_leaving(self, node: str) -> bool:
+        """Return True if a node is drained or cordoned."""
+        return node in self.sites and self.sites[node].is_leaving
+
     def zone_of(self, node: str) -> str:
         """Return a node's zone; empty: it has none."""
         return self.sites[node].zone if node in self.sites else ""
@@ -103,10 +109,10 @@ class Topology:
             return node
         return self._ring[bisect_left(self._ring, (ring_point(address), "")) % len(self._ring)][1]
 
-    def _node_span_states(self, node: str) -> set[tuple[Span, bool, str, bool]]:
+    def _node_span_states(self, node: str) -> set[tuple[Span, bool, str, bool, bool]]:
         site, point = self.sites.get(node), node_point(node)
         spans = {Span(point, point): False, **site.spans} if site else {}
-        return {(*each, self.zone_of(node), self.is_live(node)) for each in spans.items()}
+        return {(*each, self.zone_of(node), self.is_live(node), self.is_leaving(node)) for each in spans.items()}
 
     def _update_ring(self, node: str) -> list[Span]:
         """Add a node to the ring or remove it; return the arcs whose checker changes."""

@@ -85,6 +85,9 @@ class BackendCandidates:
             for_zones=listed.for_zones,
             for_nodes=listed.for_nodes,
             checker=topology.checker_of(node, listed.address) if is_checked else "",
+            is_leaving=self.service.balancing.external_local
+            and topology.is_live(node)
+            and (state is BackendState.TERMINATING or topology.is_leaving(node)),
         )
 
     def remote_row(self, member: Member, marks: Mapping[str, tuple[Mark, int]], draining: Container[str]) -> Backend:

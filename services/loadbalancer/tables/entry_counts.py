@@ -39,8 +39,9 @@ def required_entries(service: Service, targets: int) -> EntryCounts:
     sets = 1 + (balancing.internal_local or balancing.external_local or any(port.host_port for port in ports))
     pages = ceil(balancing.maglev_size / SLOTS_PER_PAGE) * (balancing.algorithm is Algorithm.MAGLEV)
     unused_port_guards = families + balanced + addresses
+    handovers = len(ports) * addresses * balancing.external_local
     return (
-        families * len(ports) + 2 * public + unused_port_guards,
+        families * len(ports) + 2 * public + unused_port_guards + handovers,
         targets,
         targets * sets,
         pages * families * len(ports) * sets,

@@ -24,7 +24,7 @@ from laboratory.datapath.rig import (
     mapped,
 )
 from laboratory.datapath.talk import TCPS, UDPS, Talk
-from laboratory.service_maps import service_view, set_services
+from laboratory.service_maps import HERE, service_view, set_services
 
 
 @pytest.mark.parametrize("way", [Way.SNAT, Way.DSR], ids=["SNAT", "DSR"])
@@ -176,6 +176,21 @@ def test_packet_embedded_in_icmp_error_is_reverse_translated_for_remote_backend(
 def test_dsr_accepts_midstream_connection_from_another_ingress_node(native: Edge, talk: Talk) -> None:
     native.serve(talk.remote, forwarding=Forwarding.DSR)
     assert native.from_world(talk.packet(talk.client, talk.frontend, "A")) == (PEER, talk.relayed(Way.DSR, "A"))
+
+
+@pytest.mark.parametrize("talk", TCPS, ids=str)
+def test_local_policy_relays_midstream_connection_only_to_a_leaving_backend(native: Edge, talk: Talk) -> None:
+    def send(flags, *, is_leaving=True, **balancing):
+        leaving = Backend(1, node="other", is_leaving=is_leaving)
+        backends = {talk.local.address: Backend(1, node=HERE.node), talk.remote.address: leaving}
+        set_services(native.here.objects, service_view(backends, balancing=Balancing(external_local=True, **balancing)))
+        return native.from_world(talk.packet(talk.client, talk.frontend, flags))
+
+    assert send("A", source_ranges=("192.0.2.255/32",)) is DropReason.SOURCE_RANGE
+    assert send("A", is_leaving=False) is DropReason.CT_MIDWAY
+    assert got(native.fate(), ROUTER)
+    assert send("A") == (PEER, talk.relayed(Way.DSR, "A"))
+    assert got(native.from_world(talk.packet(talk.client.at(4321), talk.frontend)), POD)
 
 
 @pytest.mark.parametrize("talk", UDPS, ids=str)

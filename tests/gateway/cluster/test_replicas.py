@@ -129,17 +129,20 @@ def test_gateway_replica_returns_after_its_agent_and_runner_were_killed(site, re
     assert lost.runner not in [each.runner for each in site.settle()]
 
 
-def test_drain_moves_a_gateway_replica_only_after_its_successor_runs(site, replicas):
-    drained, other = replicas
-    site.cilia("node", "drain", drained.node)
-    try:
-        block_until(lambda: sum(bool(each.envoy) for each in site.replicas()) == 3)
-        moved = site.settle()
-    finally:
-        site.cilia("node", "undrain", drained.node)
-    assert other in moved
-    assert drained.node not in [each.node for each in moved]
-    assert site.settle() == moved
+def test_drain_moves_a_gateway_replica_and_its_address_without_a_failed_request(site, replicas):
+    moved = replicas
+    with site.no_failed_request():
+        for drained in replicas:  # one of their nodes announces the address
+            (other,) = (each for each in moved if each != drained)
+            site.cilia("node", "drain", drained.node)
+            try:
+                block_until(lambda: sum(bool(each.envoy) for each in site.replicas()) == 3)
+                moved = site.settle()
+            finally:
+                site.cilia("node", "undrain", drained.node)
+            assert other in moved
+            assert drained.node not in [each.node for each in moved]
+            assert site.settle() == moved
 
 
 def test_restore_returns_to_the_saved_routes_without_a_failed_request(site, replicas, tmp_path):

@@ -52,8 +52,9 @@ async def test_draining_replica_serves_and_follows_backends_until_its_clients_ha
     async with aiohttp.ClientSession() as session:
         async with load(lambda: status_of("/app")) as results:
             replica.process.terminate()
-            await wait_while(is_ready)
+            await wait_while(lambda: replica.link.is_ready)
             await asyncio.sleep(2.5)
+            assert await is_ready()
             replica.set_backends(WEB, 8002)
             assert (await replica.apply({})).is_draining
             async with session.get("http://127.0.0.1/app") as response:

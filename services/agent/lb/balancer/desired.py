@@ -18,7 +18,7 @@ from cilia.datapath.maglev import maglev_table
 from services.agent.base.address import pack_ip, parse_packed, prefix
 from services.agent.lb.balancer.alias import alias_columns
 from services.agent.lb.balancer.directory import ServiceView
-from services.agent.lb.balancer.eligibility import Place, Targets, eligible_backends
+from services.agent.lb.balancer.eligibility import Place, Targets, eligible_backends, leaving_backends
 from services.agent.lb.balancer.entries import (
     BACKENDS,
     FRONTENDS,
@@ -90,6 +90,8 @@ class _EntryBuilder:
             for frontend in route.frontends:
                 if frontend.is_local is is_local:
                     self._add_frontend(frontend, route.protocol, name, len(eligible))
+            if is_local and eligible and route.protocol == IPPROTO_TCP:
+                self._add_handover(route, leaving_backends(route.backends, here))
         for (address, port), bits in flags.items():
             key = structs.BACKEND_FORMAT.pack(self._id, address, htons(port), route.protocol)
             self._flags[key] = self._flags.get(key, 0) | bits
@@ -131,6 +133,16 @@ class _EntryBuilder:
         self._parts[FRONTENDS][key] = structs.FRONTEND_FORMAT.pack(
             self._id, self._maglev, name, ranges, self._balancing.affinity_seconds, count, flags
         )
+
+    def _add_handover(self, route: Route, leaving: Targets) -> None:
+        """Add the entries that keep connections open when an address moves to this node."""
+        flags = FrontendFlag.DSR | FrontendFlag.DENIES_RANGES * self._balancing.denies_ranges
+        for frontend in route.frontends if leaving else ():
+            if frontend.is_local and frontend.kind in (Kind.LOAD_BALANCER, Kind.EXTERNAL_IP):
+                address, name = parse_packed(frontend.address), self._add_backend_set(leaving, 0)
+                key = structs.FrontendKey(address, frontend.port, route.protocol, FrontendScope.HANDOVER)
+                value = structs.Frontend(self._id, 0, name, self._ranges, 0, len(leaving), flags)
+                self._parts[FRONTENDS][key.pack()] = value.pack()
 
     def _add_backend_set(self, eligible: Targets, maglev: int) -> int:
         targets = sorted(eligible)

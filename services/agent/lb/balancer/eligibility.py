@@ -37,6 +37,17 @@ def eligible_backends(backends: Targets, here: Place, choices: Balancing, *, is_
     return active if is_local else _apply_hints(active, here) or _preferred(active, here, choices.preference) or active
 
 
+def leaving_backends(backends: Targets, here: Place) -> Targets:
+    """Return the other nodes' backends that may own a connection that arrives here mid-stream.
+
+    Terminating ones come first, because a node can stay cordoned for days.
+    """
+    leaving = {
+        key: each for key, each in backends.items() if each.is_leaving and each.weight and each.node != here.node
+    }
+    return _filter_by_state(leaving, BackendState.TERMINATING) or leaving
+
+
 def why_not_eligible(backend: Backend, eligible: Targets, here: Place, choices: Balancing, *, is_local: bool) -> str:
     """Return why a backend is not in ``eligible``, the result of :func:`eligible_backends`."""
     if is_local and backend.node != here.node:

@@ -26,6 +26,9 @@ class EligibleAddresses:
     """The addresses that this node may announce on one uplink.
 
     Services that share an address vote. The node needs one vote for it, and none against it.
+
+    Attributes:
+        sticky: The addresses of Services with ``externalTrafficPolicy: Local``.
     """
 
     def __init__(self, node: str) -> None:
@@ -34,6 +37,7 @@ class EligibleAddresses:
         self._rules: tuple[L2Rule, ...] = ()
         self._segment: Segment | None = None
         self.addresses: set[bytes] = set()
+        self.sticky = Counter[bytes]()
 
     def update_service(self, before: ServiceView | None, after: ServiceView | None, name: str = "") -> set[bytes]:
         """Apply a change of a Service, and return the addresses that were added or removed."""
@@ -52,6 +56,7 @@ class EligibleAddresses:
         """
         self._rules, self._segment = rules, segment
         self._votes.clear()
+        self.sticky.clear()
         return self._decide(self.addresses.union(*(self._count_service(name, view, 1) for name, view in views.items())))
 
     def _count_service(self, name: str, view: ServiceView | None, step: int) -> set[bytes]:
@@ -61,6 +66,10 @@ class EligibleAddresses:
             self._votes[vote] += step
             if not self._votes[vote]:
                 del self._votes[vote]
+            if view and view.service.balancing.external_local:
+                self.sticky[vote[0]] += step
+                if not self.sticky[vote[0]]:
+                    del self.sticky[vote[0]]
         return touched
 
     def _decide(self, touched: set[bytes]) -> set[bytes]:
@@ -86,9 +95,14 @@ class EligibleAddresses:
 
 
 def _serving_nodes(view: ServiceView, is_ipv6: bool) -> set[str]:
-    return {
-        backend.node
+    """Return the nodes with active backends or, without any, those with terminating ones.
+
+    An address thus moves while its old node can still serve the clients that lag behind.
+    """
+    serving = {
+        (backend.node, backend.state)
         for key, backend in view.backends.items()
         if (":" in key.address) is is_ipv6 and backend.state in SERVING_STATES and backend.weight
         if backend.node and not backend.cluster
     }
+    return {node for node, state in serving if state is BackendState.ACTIVE} or {node for node, _ in serving}

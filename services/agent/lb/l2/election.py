@@ -6,7 +6,7 @@ nodes know different Services. Claims travel on the same link as client traffic,
 cut off from the other nodes cannot reach clients either.
 """
 
-from collections.abc import Iterable, Set
+from collections.abc import Container, Iterable, Set
 from itertools import islice, takewhile
 from typing import Final, NamedTuple
 
@@ -43,10 +43,11 @@ class Election:
     Args:
         wanted: Addresses that the candidate may claim. Call :meth:`mark_changed` after changing
             them.
+        sticky: Addresses that it leaves to a healthy holder, because a move would end connections.
     """
 
-    def __init__(self, own: Candidate, wanted: Set[bytes], now: float) -> None:
-        self._own, self._wanted = own, wanted
+    def __init__(self, own: Candidate, wanted: Set[bytes], now: float, sticky: Container[bytes] = ()) -> None:
+        self._own, self._wanted, self._sticky = own, wanted, sticky
         self._holdings, self._claims = AnnouncedAddresses(), PeerClaims()
         self.held = self._holdings.page_of.keys()
         self._listens_until = now + LISTEN_SECONDS
@@ -111,7 +112,8 @@ class Election:
 
     def _update_claim(self, address: bytes, now: float) -> bool:
         """Schedule or cancel the claim of an address. Return True if this node should hold it."""
-        wins = Candidate.outranks if address in self.held else Candidate.blocks_claim
+        blocks = Candidate.blocks_sticky_claim if address in self._sticky else Candidate.blocks_claim
+        wins = Candidate.outranks if address in self.held else blocks
         if address not in self._wanted or any(wins(each, self._own, address) for each in self._claims.rivals(address)):
             self._claim_at.pop(address, None)
             return False

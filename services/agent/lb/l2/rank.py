@@ -68,6 +68,10 @@ class Candidate(NamedTuple):
         """
         return self.standing < other.standing == ConnectionState.CUT_OFF or self.outranks(other, address)
 
+    def blocks_sticky_claim(self, other: "Candidate", address: bytes) -> bool:
+        """Like :meth:`blocks_claim`, but a better hash alone displaces no holder."""
+        return abs(self.standing - other.standing) <= 1 or self.blocks_claim(other, address)
+
     def claim_delay_seconds(self, address: bytes) -> float:
         """Return how long this candidate waits before it claims an address.
 

@@ -9,6 +9,7 @@ from typing import Final
 from cilia.concurrency.notify import Wakeup
 from services.agent.datapath.netlink.queries import Carrier
 from services.agent.lb.l2.adverts import Advert
+from services.agent.lb.l2.candidacy import EligibleAddresses
 from services.agent.lb.l2.election import Election
 from services.agent.lb.l2.neighbours import ETHERNET, build_announcement, reply_to_arp, reply_to_solicitation
 from services.agent.lb.l2.rank import Candidate, ConnectionState
@@ -35,7 +36,7 @@ class Speaker:
         self,
         sockets: LinkSockets,
         own: Candidate,
-        wanted: Set[bytes],
+        wanted: EligibleAddresses,
         standing: Callable[[], ConnectionState],
         notify: Callable[[Collection[bytes], Collection[bytes]], None],
     ) -> None:
@@ -69,7 +70,8 @@ class Speaker:
         previous, self._carrier = self._carrier, carrier
         if carrier.is_up != previous.is_up:
             self._notify((), self.held)
-            self._election = Election(self._own, self._wanted if carrier.is_up else frozenset(), self._loop.time())
+            wanted = self._wanted.addresses if carrier.is_up else frozenset()
+            self._election = Election(self._own, wanted, self._loop.time(), self._wanted.sticky)
         elif carrier != previous:
             self._election.announce(self.held)
         self._due.set()

@@ -160,7 +160,7 @@ class AnnouncerSubsystem(Subsystem):
         own, changed = Candidate(candidate_id(self._cluster, self._events.node, sockets.name)), Wakeup()
         notify = partial(self._record_address_events, sockets.name, changed)
         speaker = self._speakers[uplink] = Speaker(
-            sockets, own, self._candidacies[uplink].addresses, self._connection_state, notify
+            sockets, own, self._candidacies[uplink], self._connection_state, notify
         )
         try:
             with self._kernel.monitor(Subject.LINKS) as notifications:

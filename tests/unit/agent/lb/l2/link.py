@@ -28,8 +28,8 @@ class Link:
         for name in self.wanted:
             self.start(name)
 
-    def start(self, name: str) -> None:
-        self.nodes[name] = Election(Candidate(candidate_id(name)), self.wanted[name], self.now)
+    def start(self, name: str, sticky=()) -> None:
+        self.nodes[name] = Election(Candidate(candidate_id(name)), self.wanted[name], self.now, sticky)
 
     def toggle(self, name: str, address: bytes) -> None:
         self.wanted[name] ^= {address}

@@ -29,6 +29,7 @@ def local(*backends: Backend, prefix: str = "10.0.0.") -> ServiceView:
         ([local()], False),
         ([local(HERE, prefix="fd00::")], False),
         ([local(Backend(1, BackendState.TERMINATING, node="here"))], True),
+        ([local(Backend(1, BackendState.TERMINATING, node="here"), THERE)], False),
         ([local(Backend(1, BackendState.QUARANTINED, node="here"))], False),
         ([local(Backend(1, weight=0, node="here"))], False),
         ([ANYWHERE, local(THERE)], False),
@@ -51,5 +52,7 @@ def test_shared_ip_stays_eligible_for_l2_announcement_until_last_service_is_remo
     assert not candidacy.update_service(None, local(HERE))
     assert not candidacy.update_service(ANYWHERE, None)
     assert not candidacy.update_service(local(HERE), local(HERE, THERE))
+    assert parse_packed(ADDRESS) in candidacy.sticky
     assert candidacy.update_service(local(HERE, THERE), None) == {parse_packed(ADDRESS)}
+    assert not candidacy.sticky
     assert not candidacy.addresses

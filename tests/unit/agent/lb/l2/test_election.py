@@ -42,6 +42,18 @@ def test_l2_announcements_fail_over_only_for_ips_of_dead_node(link: Link) -> Non
     assert link.gains == [name for name in before.values() if name == "a"]
 
 
+def test_sticky_address_moves_to_a_returning_node_only_when_its_holder_is_drained(link: Link) -> None:
+    del link.nodes["a"]
+    link.run(2)
+    link.start("a", sticky=ALL)
+    link.run(3)
+    assert not link.gains
+    for name in "bc":
+        link.nodes[name].set_connection_state(ConnectionState.CUT_OFF)
+    link.run(2)
+    assert link.holders() == dict.fromkeys(ALL, "a")
+
+
 def test_two_lost_heartbeats_cause_no_l2_announcement_failover(link: Link) -> None:
     link.mute = {"a"}
     link.run(2 * HEARTBEAT_SECONDS)
