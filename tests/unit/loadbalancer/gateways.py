@@ -10,7 +10,6 @@ from unittest.mock import AsyncMock, patch
 
 from msgspec.json import encode
 
-from cilia.balancing.parse import parse_objects
 from cilia.contracts.announcements import Condition
 from cilia.contracts.gateway_labels import replica_labels
 from cilia.contracts.gateways import AGENT_GATEWAY_AWAIT, GATEWAY_LABEL, AwaitGateway, GatewayReplica, GatewayReplicas
@@ -29,6 +28,7 @@ from cilia.contracts.tables import Endpoint
 from cilia.rpc.calls import serve_node
 from laboratory.balancing.manifests import Manifest
 from services.loadbalancer.gateways.derivation import GatewayTables
+from services.loadbalancer.gateways.placement import build_service
 from services.loadbalancer.serving.checks import GatewayChecks
 from services.loadbalancer.state.placements import GATEWAY_AUTHOR, Placement
 from tests.unit.loadbalancer.replica import Replica, running
@@ -92,11 +92,10 @@ class Scene:
         made["spec"]["selector"] = {GATEWAY_LABEL: made["metadata"]["name"]}
         made["metadata"].pop("annotations", None)
         await self.apply(made)
-        (found,) = parse_objects(json.dumps(made))
-        made["metadata"]["annotations"] = Placement(("n1", "n2"), tuple(sorted(map(str, labels)))).annotations
-        self.etcd.set(
-            KEYS.services + found.spec.key, encode(ServiceObject(found.spec, json.dumps(made), GATEWAY_AUTHOR))
+        found = build_service(
+            self.tables.workloads[EDGE].service, Placement(("n1", "n2"), tuple(sorted(map(str, labels))))
         )
+        self.etcd.set(KEYS.services + found.spec.key, encode(ServiceObject(found.spec, found.document, GATEWAY_AUTHOR)))
         self.etcd.set(KEYS.identity(Identity(900)), canonical(labels).encode())
         for at in (1, 2):
             row = Endpoint(NodeName(f"n{at}"), EndpointId(9), Identity(900), f"10.244.{at}.9", name=f"edge-n{at}")
