@@ -114,6 +114,8 @@ def test_only_replica_of_a_gateway_fails_no_request_while_agent_and_envoy_are_re
     site.retry("admin", GATEWAY % "50s")
     assert not list_gateway_units(site, "node1")
     (old,) = list_gateway_units(site, "node2")
+    assert site.run("admin", request) == "404\n"
+    site.run("admin", "ip route add 10.0.0.200 via 10.0.0.12")  # a restarting agent answers no ARP
     site.run("admin", f"until [ -e /run/done ]; do {request} || :; sleep 0.1; done >/run/codes 2>&1 &")
     site.run("node2", f"systemctl restart cilia-agent; {install}")
     block_until(lambda: old not in list_gateway_units(site, "node2"))

@@ -12,7 +12,7 @@ from cilia.contracts.loadbalancer import MapForecast
 from cilia.contracts.origins import is_imported
 from cilia.contracts.policies import ChangeAction, PolicyChange
 from cilia.contracts.redirects import RedirectSpec
-from cilia.contracts.service_objects import ServiceObject, ServiceSpec
+from cilia.contracts.service_objects import PoolSpec, ServiceObject, ServiceSpec
 from cilia.replica.origins import OtherOrigin
 from services.loadbalancer.allocation.allocator import allocate
 from services.loadbalancer.allocation.draft import Draft
@@ -24,7 +24,7 @@ from services.loadbalancer.changes.warnings import warnings_of
 from services.loadbalancer.config import Config
 from services.loadbalancer.errors import BadObject, NoCapacity, ObjectMissing
 from services.loadbalancer.gateways.warnings import warn_about_change
-from services.loadbalancer.state.catalog import service_of
+from services.loadbalancer.state.catalog import key_of, service_of
 from services.loadbalancer.state.placements import GATEWAY_AUTHOR, read_placement
 from services.loadbalancer.state.readers import gateway_object, to_row, with_age
 from services.loadbalancer.state.records import LoadBalancerKeys
@@ -74,6 +74,12 @@ def plan_objects(
     catalog, keys = cache.catalog, LoadBalancerKeys(config.cluster)
     desired = {key: new and _aged(new, catalog.objects.get(key)) for key, new in desired.items()}
     changes = tuple(_change_of(cache, key, new, author) for key, new in desired.items())
+    if cache.tables.placements and any(key.startswith(PoolSpec.kind) for key in desired):
+        # The leader would delete these Services later, but their addresses block the pool's change.
+        removed = cache.tables.placements.keys() & (yield from cache.gateways.find_removed(desired))
+        orphans = sorted(set(map(key_of, removed)) - desired.keys())
+        changes += tuple(_change_of(cache, key, None, GATEWAY_AUTHOR) for key in orphans)
+        desired = {**desired, **dict.fromkeys(orphans)}
     created = sum(each.action is ChangeAction.CREATED for each in changes)
     if created and (count := len(catalog.objects) + created) > MAX_OBJECTS:
         raise NoCapacity("", "text", count, f"objects would be stored; the limit per cluster is {MAX_OBJECTS:,}")

@@ -144,6 +144,11 @@ class GatewayTables:
         statuses = self._resolver.statuses
         return {key: statuses[key] for key in (*desired, *sorted(self._resolved.statuses)) if key in statuses}
 
+    def find_removed(self, desired: Mapping[str, ServiceObject | None]) -> Steps[set[str]]:
+        """Return the gateways that a change would remove."""
+        yield from self.preview(desired)
+        return set() if self.is_damaged else self.workloads.keys() - self._resolver.workloads.keys()
+
     def _make_resolver(self) -> Resolver:
         return Resolver(self._settings, find_service=self._find_service, find_secret=self._find_secret)
 

@@ -10,7 +10,7 @@ from services.loadbalancer.errors import BadObject, ValueTaken
 from services.loadbalancer.gateway_services import find_changes, plan_service
 from services.loadbalancer.serving.surveys import describe_shortage, find_replicas
 from tests.unit.gateway.world import SHARED, ingress
-from tests.unit.loadbalancer.world import KEYS, finish, pool, service
+from tests.unit.loadbalancer.world import KEYS, POOL, finish, pool, service
 
 NAME = "cilium-gateway-web"
 ID = f"shop/{NAME}"
@@ -100,6 +100,13 @@ def test_gateway_service_is_deleted_only_with_its_gateway(served):
     served.write({KEYS.stored_object("loadbalancer", "Gateway/shop/web"): b"damaged"})
     assert place(served) == ("n1", "n2")
     served.delete("Gateway/shop/web")
+    assert place(served) is None
+
+
+def test_pool_can_be_deleted_together_with_the_gateway_that_uses_it(served):
+    with pytest.raises(BadObject, match="is in use"):
+        served.delete(POOL)
+    served.delete(POOL, "Gateway/shop/web")
     assert place(served) is None
 
 
