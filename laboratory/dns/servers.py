@@ -1,36 +1,21 @@
 """Runs dnsmasq and CoreDNS in network namespaces. Neither uses the machine's resolvers."""
 
-import shutil
 import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Final
 
-from cilia.errors import Failure
 from cilia.localcluster.machine import Machine
-from laboratory.kubernetes.binaries import CACHE
+from laboratory.programs.conda import find_program
 from laboratory.wait import block_until
 
 COREDNS_VERSION: Final = "1.8.4"
 
 
-class NoCoreDns(Failure):
-    """CoreDNS is not installed and cannot be fetched."""
-
-
 def find_coredns() -> str:
-    """Return the path of CoreDNS; micromamba fetches it the first time. Raises NoCoreDns."""
-    prefix = CACHE / f"coredns-{COREDNS_VERSION}"
-    if found := shutil.which("coredns") or shutil.which("coredns", path=prefix / "bin"):
-        return found
-    if not shutil.which("micromamba"):
-        raise NoCoreDns("put coredns or micromamba on PATH")
-    command = ["micromamba", "create", "-y", "-p", str(prefix), "-c", "conda-forge", f"coredns={COREDNS_VERSION}"]
-    fetched = subprocess.run(command, check=False, capture_output=True, text=True)
-    if fetched.returncode:
-        raise NoCoreDns(f"{' '.join(command)}: {fetched.stderr.strip()[-600:]}")
-    return str(prefix / "bin/coredns")
+    """Return the path of CoreDNS; micromamba fetches it the first time. Raises NotFetched."""
+    return find_program("coredns", COREDNS_VERSION)
 
 
 def inside(machine: Machine, *command: str) -> list[str]:

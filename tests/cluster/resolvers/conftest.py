@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from laboratory.dns.servers import NoCoreDns, find_coredns
+from laboratory.dns.servers import find_coredns
+from laboratory.programs.conda import NotFetched
 from tests.cluster.resolvers.site import Site
 
 HERE = Path(__file__).parent
@@ -29,7 +30,7 @@ def server(request):
     if request.param == "CoreDNS":
         try:
             find_coredns()
-        except NoCoreDns as error:
+        except NotFetched as error:
             pytest.skip(str(error))
     return request.param
 
