@@ -6,6 +6,7 @@ An HTTP policy rule applies to two of the servers.
 import json
 import os
 import subprocess
+import sys
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -58,12 +59,12 @@ def node_processes(cluster: LocalCluster, node: str) -> set[str]:
 
 
 @contextmanager
-def serving(pod: Pod, command: Sequence[str]) -> Iterator[None]:
-    """Run a server in a pod. Like Cilia's Envoy, it has its own session for the scheduler."""
-    with subprocess.Popen(inside(pod, *command), start_new_session=True) as process:
+def serving(pod: Pod, command: Sequence[str]) -> Iterator[int]:
+    """Run a server in a pod, and yield its PID. Like Cilia's Envoy, it has its own session."""
+    with subprocess.Popen(inside(pod, *command), stdout=sys.stderr, start_new_session=True) as process:
         try:
             block_until(lambda: subprocess.check_output(inside(pod, "ss", "-Hltn")))
-            yield
+            yield process.pid
         finally:
             process.kill()
 
