@@ -10,7 +10,7 @@ from cilia.contracts.migration import MigrationFinding, Support
 from cilia.gateway import objects as gateway
 from cilia.gateway.inputs import CLASS_NAME, INGRESS_CONTROLLER, GatewaySettings, PortFacts, SecretFacts, ServiceFacts
 from cilia.gateway.resolver import Resolver
-from cilia.migration.fields import child, is_object, list_at, source_of, subject_of, text_at
+from cilia.migration.fields import child, is_object, list_at, mapping_at, source_of, subject_of, text_at
 from cilia.migration.gateway_policies import describe_gateway_differences
 from cilia.migration.kinds import group_of
 from cilia.migration.parsed import parse_valid
@@ -54,6 +54,7 @@ class _Judge:
 
     def __init__(self, objects: Sequence[Field], values: Mapping[str, Any]) -> None:
         self._values, ingress = values, values.get("ingressController", {})
+        self._restricted = next(map(subject_of, filter(_restricts_announcing_nodes, objects)), "")
         self._services = {_name_of(at): at for at in objects if is_object(at, "Service") and not group_of(at)}
         self._resolver = resolver = Resolver(_read_settings(ingress), self._find_service, lambda _: SecretFacts())
         if values.get("gatewayAPI", {}).get("gatewayClass", {}).get("create") != "false":
@@ -129,6 +130,7 @@ class _Judge:
         for workload in filter(None, map(self._resolver.workloads.get, names)):
             for service in read_documents(workload.service, source_of(at)):
                 service.document.is_imported = True
+                yield from self._check_local_policy(service)
                 try:
                     found = [(support, detail) for support, detail, _ in check_service(service)]
                 except BadPolicy as error:
@@ -137,6 +139,20 @@ class _Judge:
                 yield from (
                     (support, f"its Service: {text}") for support, text in found if support is not Support.UNCHANGED
                 )
+
+    def _check_local_policy(self, service: Field) -> Iterator[_Verdict]:
+        """Report what ``Local`` breaks. Cilium's gateways run on every node, so it cannot there."""
+        if (text_at(service, "spec", "type"), text_at(service, "spec", "externalTrafficPolicy")) != (
+            "LoadBalancer",
+            "Local",
+        ):
+            return
+        if self._restricted:
+            advice = "place its pods there with gateways.nodeSelector and gateways.tolerations"
+            yield Support.UNSUPPORTED, f"{self._restricted} announces it only from selected nodes that run it; {advice}"
+        if any(key.endswith("sharing-key") for key in mapping_at(service, "metadata", "annotations")):
+            advice = "give it its own, or set gatewayAPI.externalTrafficPolicy: Cluster"
+            yield Support.UNSUPPORTED, f"with the traffic policy Local, it cannot share an address; {advice}"
 
     def _find_service(self, name: str) -> ServiceFacts | None:
         if (at := self._services.get(name)) is None or text_at(at, "spec", "type") == "ExternalName":
@@ -148,6 +164,17 @@ class _Judge:
                 if isinstance(port := child(each, "port").value, int)
             )
         )
+
+
+def _restricts_announcing_nodes(at: Field) -> bool:
+    if text_at(at, "kind") not in ("CiliumBGPClusterConfig", "CiliumL2AnnouncementPolicy"):
+        return False
+    selector = child(at, "spec", "nodeSelector")
+    keys = {
+        *mapping_at(selector, "matchLabels"),
+        *(text_at(each, "key") for each in list_at(selector, "matchExpressions")),
+    }
+    return bool(keys - {"kubernetes.io/os"})
 
 
 def _read_settings(ingress: Mapping[str, Any]) -> GatewaySettings:

@@ -19,7 +19,10 @@ FAILING = {
     "flux-bgp": [],
     "flux-l2": [],
     "ipv6-bgp": [],
-    "kustomize-gateway": [],
+    "kustomize-gateway": [
+        "Gateway shop/edge: CiliumBGPClusterConfig edge announces it only from selected nodes that run it; "
+        "place its pods there with gateways.nodeSelector and gateways.tolerations"
+    ],
     "multi-pool": [],
 }
 RELEASE = "kind: HelmRelease\nspec: {chart: {spec: {chart: cilium}}, %s}"

@@ -25,6 +25,12 @@ FILES = {
     ),
 }
 FAULTS = [
+    (
+        "gateway.yaml",
+        "listeners",
+        "infrastructure: {annotations: {lbipam.cilium.io/sharing-key: a}}, listeners",
+        "cannot share",
+    ),
     ("route.yaml", "port: 80", "port: 81", "has no TCP port 81"),
     ("route.yaml", "port: 80", "port: 80, namespace: b", "RefNotPermitted"),
     ("route.yaml", "name: a, port", "name: b, port", "the Service default/b, was not found"),
@@ -93,3 +99,10 @@ def test_policy_on_the_ports_of_a_gateway_works_differently(check: Check) -> Non
     report = check(FILES | {"policy.yaml": manifest("CiliumClusterwideNetworkPolicy", spec)})
     (finding,) = (each for each in report.findings if each.source.startswith("policy.yaml"))
     assert (finding.support, "its listeners" in finding.detail) == ("different", True)
+
+
+@pytest.mark.parametrize(("label", "count"), [("kubernetes.io/os: linux", 0), ("rack: a", 2)])
+def test_gateways_fail_the_check_if_only_some_nodes_announce(check: Check, label: str, count: int) -> None:
+    spec = f"{{loadBalancerIPs: true, nodeSelector: {{matchLabels: {{{label}}}}}}}"
+    report = check(FILES | {"l2.yaml": manifest("CiliumL2AnnouncementPolicy", spec)})
+    assert sum("gateways.nodeSelector" in each for each in failing(report)) == count

@@ -69,6 +69,7 @@ class Feed:
 
     @property
     def exists(self) -> bool:
+        """Whether the table has the gateway."""
         return self._held.get(_OPTIONS, self._parts.get(_OPTIONS)) is not None
 
     def put_parts(self, parts: Mapping[str, GatewayPart | None], sequence: int) -> Steps[None]:
