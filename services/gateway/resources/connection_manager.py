@@ -8,18 +8,14 @@ from cilia.xds.messages import FROM_SUPERVISOR, Message, extension
 from services.gateway.resources import limits
 from services.gateway.resources.environment import Environment
 from services.gateway.resources.filters import CORS_FILTER, GRPC_WEB_FILTER
+from services.gateway.resources.retries import IDEMPOTENT_METHODS, NO_RETRY_RESET
 from services.gateway.resources.startup import STAT_PREFIX
 
 _ENVOY_HEADERS: Final = "x-envoy-.*"
 _FORWARDED_HEADERS: Final = "x-forwarded-.*|x-real-ip|forwarded"
-_REJECT_HIDDEN_PARENT: Final = extension(
-    "filters.http.fault.v3.HTTPFault",
-    abort={"http_status": 400, "percentage": {"numerator": 100}},
-    headers=[
-        {"name": ":path", "string_match": {"contains": ".."}},
-        # Unlike a dot, \C also matches bytes that are not UTF-8.
-        {"name": ":path", "string_match": {"safe_regex": {"regex": HIDDEN_PARENT + r"\C*"}}},
-    ],
+_HEADER_INPUT: Final = "type.googleapis.com/envoy.type.matcher.v3.HttpRequestHeaderMatchInput"
+_REJECT: Final = extension(
+    "filters.http.fault.v3.HTTPFault", abort={"http_status": 400, "percentage": {"numerator": 100}}
 )
 _ROUTER: Final = extension("filters.http.router.v3.Router", suppress_envoy_headers=True, dynamic_stats=False)
 _HTTP1: Final = {
@@ -38,7 +34,7 @@ def connection_manager(
         "filters.network.http_connection_manager.v3.HttpConnectionManager",
         stat_prefix=STAT_PREFIX,
         rds={"route_config_name": table, "config_source": FROM_SUPERVISOR},
-        http_filters=[_REJECT_HIDDEN_PARENT, CORS_FILTER, GRPC_WEB_FILTER, _ROUTER],
+        http_filters=[_special_cases(), CORS_FILTER, GRPC_WEB_FILTER, _ROUTER],
         upgrade_configs=[{"upgrade_type": each} for each in environment.upgrades],
         use_remote_address=True,
         xff_num_trusted_hops=options.trusted_hops,
@@ -61,6 +57,35 @@ def connection_manager(
         http_protocol_options=_HTTP1,
         http2_protocol_options=limits.HTTP2,
         **environment.log_fields,
+    )
+
+
+def _special_cases() -> Message:
+    """Return a filter that rejects hidden parent segments, and marks requests as not idempotent.
+
+    It creates a filter only for such a request, because each filter costs about 4% of Envoy's time.
+    """
+
+    def header(name: str, **matcher: object) -> Message:
+        source = {"name": name, "typed_config": {"@type": _HEADER_INPUT, "header_name": name}}
+        return {"single_predicate": {"input": source, "value_match": matcher}}
+
+    def run(http_filter: Message, **predicate: Message) -> Message:
+        action = extension("filters.http.composite.v3.ExecuteFilterAction", typed_config=http_filter)
+        return {"predicate": predicate, "on_match": {"action": action}}
+
+    expression = {"google_re2": {}, "regex": HIDDEN_PARENT + r"\C*"}  # \C also matches bytes that are not UTF-8.
+    methods = [header(":method", exact=each) for each in IDEMPOTENT_METHODS]
+    cases = [
+        run(
+            _REJECT, and_matcher={"predicate": [header(":path", contains=".."), header(":path", safe_regex=expression)]}
+        ),
+        run(NO_RETRY_RESET, not_matcher={"or_matcher": {"predicate": methods}}),
+    ]
+    return extension(
+        "common.matching.v3.ExtensionWithMatcher",
+        extension_config=extension("filters.http.composite.v3.Composite"),
+        xds_matcher={"matcher_list": {"matchers": cases}},
     )
 
 

@@ -14,7 +14,7 @@ from cilia.contracts.gateway_routes import GatewayRoute
 from cilia.gateway.matching.hosts import best_pattern, covering_patterns, host_rank
 from cilia.xds.session import ROUTES
 from services.gateway.resources.encoding import embed, encode
-from services.gateway.resources.retries import RETRY_IDEMPOTENT
+from services.gateway.resources.retries import RETRY_RESET
 from services.gateway.resources.routes import Entry, host_condition
 
 MAX_COPIES: Final = 20_000
@@ -30,8 +30,7 @@ _Member = tuple[Entry, bytes]
 
 def route_table(name: str, hosts: Iterable[bytes]) -> bytes:
     """Join virtual hosts to a route table."""
-    headers = [{"header": RETRY_IDEMPOTENT, "append_action": "OVERWRITE_IF_EXISTS_OR_ADD"}]
-    head = encode(ROUTES, name=name, ignore_port_in_host_matching=True, request_headers_to_add=headers)
+    head = encode(ROUTES, name=name, ignore_port_in_host_matching=True, request_headers_to_add=[RETRY_RESET])
     return b"".join((head, *hosts))
 
 

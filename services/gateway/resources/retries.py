@@ -13,15 +13,16 @@ DEFAULT_POLICY: Final[Message] = {
     "host_selection_retry_max_attempts": 5,
 }
 """Clusters have it, because Envoy parses all routes and hosts again when one changes."""
-_IS_IDEMPOTENT: Final = "request.method == 'GET' || request.method in ['HEAD', 'OPTIONS', 'PUT', 'DELETE']"
-"""CEL builds the list for each request that reaches it."""
-RETRY_IDEMPOTENT: Final = {
-    "key": "x-envoy-retry-on",
-    "value": f"%CEL({_IS_IDEMPOTENT} ? 'reset' : '')%",
-}
-"""A request header that Envoy's router consumes. It also repeats an idempotent request if the
-connection ends before the response. A retry policy cannot make one condition depend on the method.
-"""
+IDEMPOTENT_METHODS: Final = "GET", "HEAD", "OPTIONS", "PUT", "DELETE"
+_HEADER: Final = "x-envoy-retry-on"
+"""Adds a condition for one request. A policy's conditions cannot depend on the method."""
+RETRY_RESET: Final = {"header": {"key": _HEADER, "value": "reset"}, "append_action": "ADD_IF_ABSENT"}
+"""A header of route tables. It repeats a request if the connection ends before the response."""
+NO_RETRY_RESET: Final = extension(
+    "filters.http.header_mutation.v3.HeaderMutation",
+    mutations={"request_mutations": [{"append": {"header": {"key": _HEADER, "value": "connect-failure"}}}]},
+)
+"""An HTTP filter for requests that are not idempotent. Its header keeps RETRY_RESET out."""
 
 
 def own_policy(rule: RouteRule) -> Message:
