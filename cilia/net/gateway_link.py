@@ -11,7 +11,7 @@ import asyncio
 import struct
 from collections.abc import Iterator
 from enum import StrEnum
-from typing import Final
+from typing import Final, cast
 
 import msgspec
 from msgspec import Struct
@@ -117,12 +117,12 @@ async def read_frame(reader: asyncio.StreamReader, max_bytes: int) -> tuple[Fram
         if size > max_bytes:
             raise ConnectionError(f"a message has {size} bytes, but the limit is {max_bytes}")
         body = await reader.readexactly(size)
-        message: Frame | None = msgspec.msgpack.decode(body, type=_KINDS[kind]) if kind < len(_KINDS) else None
+        message = msgspec.msgpack.decode(body, type=_KINDS[kind]) if kind < len(_KINDS) else None
     except asyncio.IncompleteReadError:
         raise ConnectionError("the connection was closed") from None
     except (msgspec.DecodeError, ValueError, RecursionError) as error:
         raise ConnectionError(f"a message is invalid: {error}") from None
-    return message, size
+    return cast(Frame | None, message), size
 
 
 def backends_key(upstream: Upstream) -> EntryKey:

@@ -4,7 +4,7 @@ It then supervises the loops of those subsystems (:mod:`services.agent.subsystem
 """
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, closing
 from functools import partial
 from itertools import chain
@@ -96,16 +96,22 @@ async def run_subsystems(kernel: Kernel, config: Config, stop: asyncio.Event) ->
         await supervise(merge_loops(subsystems), stop=stop)
 
 
-async def open_subsystems(
-    config: Config, kernel: Kernel, bus: Bus, metrics: Metrics, stack: AsyncExitStack
-) -> list[Subsystem]:
-    """Open the agent's features in dependency order. ``stack`` closes them in reverse order."""
+def _collect(stack: AsyncExitStack) -> tuple[Callable[[R], R], list[Subsystem]]:
+    """Return a function that lists a subsystem and has ``stack`` close it, and that list."""
     added: list[Subsystem] = []
 
     def add(subsystem: R) -> R:
         added.append(stack.enter_context(closing(subsystem)))
         return subsystem
 
+    return add, added
+
+
+async def open_subsystems(
+    config: Config, kernel: Kernel, bus: Bus, metrics: Metrics, stack: AsyncExitStack
+) -> list[Subsystem]:
+    """Open the agent's features in dependency order. ``stack`` closes them in reverse order."""
+    add, added = _collect(stack)
     store, deletions = PodStore(config), SavedDeletions(Path(config.cni_deletions))
     pods, events = store.endpoints, add(EventSubsystem(bus, config.node))
     drift = add(DriftSubsystem(config, bus, kernel.drift_checks))

@@ -21,7 +21,7 @@ def read_http_match(at: Field) -> Match:
     """Read a match of an HTTPRoute."""
     body = at.mapping().only("path", "method", "headers", "queryParams")
     path = body.inner("path").only("type", "value")
-    kind = MatchType(path.read("type", choice(*MatchType), MatchType.PREFIX))
+    kind = MatchType(path.read("type", choice(*MatchType), MatchType.PREFIX.value))
     if kind is not MatchType.REGEX:
         path.read("value", _read_encoded, "")
     return Match(
@@ -53,7 +53,7 @@ def read_grpc_match(at: Field) -> Match:
     headers, call = _read_named(body, "headers", 4096), body.inner("method").only("type", "service", "method")
     if "method" not in body:
         return Match(headers=headers)
-    is_exact = call.read("type", _read_type, MatchType.EXACT) == MatchType.EXACT
+    is_exact = call.read("type", _read_type, MatchType.EXACT.value) == MatchType.EXACT
     service = call.read("service", _read_service if is_exact else _read_pattern, "")
     method = call.read("method", _read_method if is_exact else _read_pattern, "")
     if not service and not method:
@@ -74,7 +74,7 @@ def _without_anchors(expression: str) -> str:
 def _read_named(body: Mapping, key: str, most: int) -> tuple[NamedMatch, ...]:
     def read(at: Field) -> NamedMatch:
         item = at.mapping().only("type", "name", "value")
-        kind, value = MatchType(item.read("type", _read_type, MatchType.EXACT)), item.require("value")
+        kind, value = MatchType(item.read("type", _read_type, MatchType.EXACT.value)), item.require("value")
         name, text = fields.read_header_name(item.require("name")), read_line(value, most)
         return NamedMatch(name, read_regex(value) if kind is MatchType.REGEX else text, kind)
 

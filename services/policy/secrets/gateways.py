@@ -10,10 +10,10 @@ import time
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
-from cilia.contracts.gateway_labels import gateway_of
 from msgspec.json import encode
 from msgspec.structs import replace
 
+from cilia.contracts.gateway_labels import gateway_of
 from cilia.contracts.gateway_secrets import MISSING, TLS_ITEMS, SecretCheck, check_keys
 from cilia.contracts.secrets import FetchSecrets, Secret
 from cilia.kvstore import KvstoreError

@@ -39,7 +39,7 @@ def presented(client, address):
             return secured.getpeercert(binary_form=True)
 
 
-def test_no_request_fails_while_a_certificate_is_renewed_and_gateways_restart(cluster, namespace):
+def test_no_request_fails_while_a_certificate_is_renewed_and_gateways_restart(cluster, namespace, world):
     present = cluster.kubectl("get", "crd", "-o", "name")
     crds = [
         each
@@ -47,7 +47,7 @@ def test_no_request_fails_while_a_certificate_is_renewed_and_gateways_restart(cl
         if each["metadata"]["name"] not in present
     ]
     selector = {"matchLabels": {"io.kubernetes.service.namespace": namespace.name}}
-    pool = {"blocks": [{"cidr": "172.31.2.0/28"}], "serviceSelector": selector}
+    pool = {"blocks": [{"cidr": "172.31.2.0/28"}], "serviceSelector": selector, "announce": True}
     cluster.apply(*crds, manifest("CiliumLoadBalancerIPPool", "gateway-scenario", pool))
     switch(cluster, "true")
     first, edge = renew(namespace), Namespace(cluster, "cilia-gateways")
@@ -57,9 +57,9 @@ def test_no_request_fails_while_a_certificate_is_renewed_and_gateways_restart(cl
     namespace.kubectl("wait", "--for=jsonpath={.status.loadBalancer.ingress}", "ingress/web", TIMEOUT)
     one = namespace.get("gateway", "web")["status"]["addresses"][0]["value"]
     other = namespace.get("ingress", "web")["status"]["loadBalancer"]["ingress"][0]["ip"]
-    block_until(lambda: fetch(client, one, 80) == fetch(client, other, 80) == "web", seconds=SECONDS)
+    block_until(lambda: fetch(world, one, 80) == fetch(client, other, 80) == "web", seconds=SECONDS)
     assert presented(client, one) == first
-    with steady_requests(client, one, 80) as of_gateway, steady_requests(client, other, 80) as of_ingress:
+    with steady_requests(world, one, 80) as of_gateway, steady_requests(client, other, 80) as of_ingress:
         second, old = renew(namespace), edge.kubectl("get", "pods", "-o", "name").split()
         block_until(lambda: presented(client, one) == second)
         edge.kubectl("rollout", "restart", "deployment")
