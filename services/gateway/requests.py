@@ -32,17 +32,18 @@ class Sampler:
 
     def count(self, lines: int, now: float) -> int:
         """Count lines and adjust ``weight``. Return the number of requests that each stands for."""
-        if now < self._since:  # Envoy may have logged them before the last change
-            return min(self.weight, self._previous)
+        if now < self._since:  # Envoy may have logged them before the weight rose
+            return self._previous
         weight, elapsed = self.weight, now - self._since
         self._lines += lines
-        if elapsed >= WINDOW_SECONDS or self._lines > BURST_LINES:
+        if elapsed >= WINDOW_SECONDS or self._lines > self._credit + WINDOW_SECONDS * LINES_PER_SECOND:
             self._credit = min(max(self._credit + elapsed * LINES_PER_SECOND - self._lines, 0), BURST_LINES)
             load = self._lines / max(elapsed, FLUSH_SECONDS) / LINES_PER_SECOND
             self._since, self._lines = now, 0
             if (load > 1 and not self._credit) or (load < 0.5 and weight > 1):
                 self._previous, self.weight = weight, min(math.ceil(weight * load) or 1, ALL // 100)
-                self._since += 2 * FLUSH_SECONDS
+                if self.weight > weight:
+                    self._since += 2 * FLUSH_SECONDS
         return weight
 
 

@@ -9,7 +9,7 @@ import pytest
 from cilia.net.gateway_link import Status, Update, read_frame
 from services.gateway.config import Config
 from services.gateway.limits import find_limits
-from services.gateway.requests import LINES_PER_SECOND, Sampler
+from services.gateway.requests import BURST_LINES, LINES_PER_SECOND, Sampler
 from services.gateway.state import JOURNAL, MIN_GROWTH_BYTES, State
 
 PART, KEY = ("part", "a"), ("secret", "shop/tls")
@@ -63,6 +63,21 @@ def test_sampler_limits_a_flood_and_returns_to_every_request():
     for second in range(11, 14):
         sampler.count(0, second)
     assert sampler.weight == 1
+
+
+def test_sampler_grants_a_flood_one_burst_and_no_second_after_a_short_pause():
+    sampler = Sampler(0.0)
+
+    def unsampled_lines(start):
+        lines = 0
+        while sampler.weight == 1:
+            lines += 10
+            sampler.count(10, start + lines / 5000)
+        return lines
+
+    assert BURST_LINES <= unsampled_lines(0) < 1.2 * BURST_LINES
+    sampler.count(0, 2)
+    assert 0 < unsampled_lines(2) < 3 * LINES_PER_SECOND
 
 
 async def read(kind, body):
