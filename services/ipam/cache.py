@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple, Self
 
 import msgspec
 
+from cilia.allocation.pod_pools import check_stored
 from cilia.concurrency.notify import Wakeup
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.keys import Block, FormerGrant, Keys
@@ -21,7 +22,6 @@ from cilia.contracts.service_objects import ServiceObject
 from cilia.contracts.tables import NODES, POOLS, STALE_NODES, Node, Pool, Staleness
 from cilia.replica.cache import RowChange
 from cilia.replica.live_rows import LiveRows
-from cilia.replica.pod_pools import check_stored
 from services.ipam.encryption.cache import EncryptionCache
 from services.ipam.errors import NoSuchPool
 from services.ipam.pools import AddressPool

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import NoReturn
 
+from cilia.allocation.entry_counts import MAPS
 from cilia.contracts.history import LOADBALANCER_HISTORY
 from cilia.contracts.names import display_key
 from cilia.contracts.realisation import LOADBALANCER_WAIT
@@ -35,7 +36,6 @@ from services.loadbalancer.requests import Requests
 from services.loadbalancer.serving.checks import GatewayChecks
 from services.loadbalancer.state.records import LoadBalancerKeys
 from services.loadbalancer.tables.cache import Cache
-from services.loadbalancer.tables.entry_counts import MAPS
 from services.loadbalancer.views import make_views
 from services.loadbalancer.waiter import Waiter
 

@@ -2,6 +2,7 @@
 
 from ipaddress import ip_network
 
+from cilia.allocation.networks import ALL_NETWORKS, CLUSTER_NETWORKS, NetworkSettings
 from cilia.errors import check_setting
 from cilia.replica.config import ReplicaConfig
 from services.loadbalancer.gateway_settings import GatewayConfig, IngressConfig
@@ -12,7 +13,7 @@ class Config(ReplicaConfig, frozen=True, kw_only=True):
     backends.
     """
 
-    cluster_networks: tuple[str, ...] = ("10.96.0.0/16", "172.30.0.0/16", "fd00:96::/112")
+    cluster_networks: tuple[str, ...] = CLUSTER_NETWORKS
     """Networks for ClusterIPs. Cilia uses the first network of each address family that overlaps no
     pod pool.
     """
@@ -20,7 +21,7 @@ class Config(ReplicaConfig, frozen=True, kw_only=True):
     """Networks from which Kubernetes allocates ClusterIPs. Cilia allows no pool, external IP or
     ClusterIP of its own there.
     """
-    external_networks: tuple[str, ...] = ("0.0.0.0/0", "::/0")
+    external_networks: tuple[str, ...] = ALL_NETWORKS
     """Networks in which Services may have external IPs."""
     redirect_networks: tuple[str, ...] = ()
     """Networks in which the ``addressMatcher`` of a local redirect policy may take addresses. If
@@ -35,3 +36,14 @@ class Config(ReplicaConfig, frozen=True, kw_only=True):
         super().__post_init__()
         for field in ("cluster_networks", "kubernetes_networks", "external_networks", "redirect_networks"):
             check_setting(field, getattr(self, field), ip_network)
+
+    @property
+    def networks(self) -> NetworkSettings:
+        """The settings that the allocator needs."""
+        return NetworkSettings(
+            self.cluster_networks,
+            self.kubernetes_networks,
+            self.external_networks,
+            self.redirect_networks,
+            self.reserved_ports,
+        )

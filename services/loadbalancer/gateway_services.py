@@ -11,6 +11,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cilia.allocation.catalog import key_of
+from cilia.allocation.errors import ValueTaken
 from cilia.concurrency.notify import finishes_within
 from cilia.concurrency.time_slice import Steps, run_sliced
 from cilia.contracts.history import PolicyRevision
@@ -23,10 +25,8 @@ from cilia.policy.errors import BadPolicy
 from services.loadbalancer.changes.plan import Plan, plan_objects
 from services.loadbalancer.changes.store import Store
 from services.loadbalancer.config import Config
-from services.loadbalancer.errors import ValueTaken
 from services.loadbalancer.gateways.placement import build_service, choose_labels, choose_nodes
 from services.loadbalancer.informer import Informer
-from services.loadbalancer.state.catalog import key_of
 from services.loadbalancer.state.placements import GATEWAY_AUTHOR, Placement
 from services.loadbalancer.tables.cache import Cache
 

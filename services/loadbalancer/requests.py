@@ -11,6 +11,9 @@ from typing import Final
 from msgspec.json import encode
 from msgspec.structs import replace
 
+from cilia.allocation.catalog import Catalog, key_of, pool_with
+from cilia.allocation.errors import ObjectMissing
+from cilia.allocation.records import Mark
 from cilia.balancing.parse import KINDS, parse_objects
 from cilia.concurrency.time_slice import Steps, run_sliced
 from cilia.contracts import loadbalancer
@@ -43,11 +46,8 @@ from services.loadbalancer.changes.plan import OVERHEAD, plan_objects
 from services.loadbalancer.changes.store import Store
 from services.loadbalancer.changes.warnings import MAX_WARNINGS
 from services.loadbalancer.config import Config
-from services.loadbalancer.errors import ObjectMissing
 from services.loadbalancer.informer import Informer
-from services.loadbalancer.state.catalog import Catalog, key_of, pool_with
 from services.loadbalancer.state.readers import to_row
-from services.loadbalancer.state.records import Mark
 from services.loadbalancer.tables.cache import Cache
 from services.loadbalancer.tables.sharing import summarise
 

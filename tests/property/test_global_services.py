@@ -10,11 +10,11 @@ from random import Random
 import msgspec
 import pytest
 
+from cilia.allocation.errors import BadObject
 from cilia.contracts.mesh import SharedBackend, Standing
 from cilia.contracts.services import BackendKey, BackendState, Service, is_whole
 from cilia.kvstore import Event
 from laboratory.balancing.manifests import Manifest
-from services.loadbalancer.errors import BadObject
 from services.loadbalancer.tables.cache import Cache
 from tests.property.test_loadbalancer import check_same
 from tests.unit.loadbalancer.mesh import GLOBAL, Mesh, key_of, shrink_maps

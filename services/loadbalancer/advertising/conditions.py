@@ -4,10 +4,10 @@ from collections.abc import Collection, Iterator
 from heapq import nsmallest
 from typing import Final
 
+from cilia.allocation.index import Index
 from cilia.balancing.warnings import describe_unused_parts
 from cilia.contracts.announcements import Condition
 from services.loadbalancer.advertising.objects import Objects
-from services.loadbalancer.state.index import Index
 
 MAX_LISTED_NAMES: Final = 3
 NO_NODE: Final = "cilium.io/NoMatchingNode"

@@ -13,6 +13,9 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from cilia.allocation.catalog import Catalog, pool_with
+from cilia.allocation.index import Index, assign
+from cilia.allocation.networks import PodPool
 from cilia.concurrency.time_slice import Steps
 from cilia.contracts.announcement_objects import ANNOUNCEMENT_KINDS, AnnouncementSpec
 from cilia.contracts.announcements import Announcements, Condition, ServiceChoice
@@ -24,9 +27,6 @@ from cilia.net.spans import family_of
 from services.loadbalancer.advertising import conditions
 from services.loadbalancer.advertising.objects import LabelledPool, NodeAnnouncements, Objects
 from services.loadbalancer.advertising.substitutes import Substitutes
-from services.loadbalancer.state.catalog import Catalog, pool_with
-from services.loadbalancer.state.index import Index, assign
-from services.loadbalancer.state.readers import PodPool
 
 
 class ChangedRows(NamedTuple):

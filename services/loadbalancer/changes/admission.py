@@ -2,25 +2,18 @@
 
 from collections import Counter
 from collections.abc import Mapping
-from typing import Final
 
+from cilia.allocation.catalog import Catalog, key_of, service_of
+from cilia.allocation.draft import Draft
+from cilia.allocation.entry_counts import MAPS, NO_ENTRIES, EntryCounts, adjust_total, check_capacity, required_entries
+from cilia.allocation.errors import NoCapacity
 from cilia.concurrency.time_slice import Steps
 from cilia.contracts.loadbalancer import MapForecast
 from cilia.contracts.service_objects import AnySpec, ServiceSpec, SliceSpec
 from cilia.contracts.services import MAX_BACKENDS
 from cilia.net.spans import family_of
-from services.loadbalancer.allocation.draft import Draft
-from services.loadbalancer.errors import NoCapacity
-from services.loadbalancer.state.catalog import Catalog, key_of, service_of
 from services.loadbalancer.tables.cache import Cache
-from services.loadbalancer.tables.entry_counts import MAPS, NO_ENTRIES, EntryCounts, adjust_total, required_entries
 from services.loadbalancer.tables.members import members_of
-
-HEADROOM: Final = 8
-"""One in this many map entries stays free, or as many as the largest Service needs if that is more.
-A node writes a Service's new entries before it deletes the old ones, and new pods become backends
-without an admission check.
-"""
 
 
 def admit(cache: Cache, draft: Draft, changed: Mapping[str, AnySpec | None]) -> Steps[tuple[MapForecast, ...]]:
@@ -50,24 +43,8 @@ def admit(cache: Cache, draft: Draft, changed: Mapping[str, AnySpec | None]) -> 
         yield
     for index in range(len(MAPS)):
         if total[index] > cache.tables.demand[index]:
-            _check_capacity(index, total[index], demands, cache.tables.demands)
+            check_capacity(MAPS[index], index, total[index], demands, cache.tables.demands)
     return tuple(MapForecast(each.name, entries, each.max_entries) for each, entries in zip(MAPS, total, strict=True))
-
-
-def _check_capacity(
-    index: int, entries: int, changed: Mapping[str, EntryCounts], known: Mapping[str, EntryCounts]
-) -> None:
-    layout = MAPS[index]
-    if entries <= layout.max_entries // 2:
-        return
-    spare = max(layout.max_entries // HEADROOM, *(each[index] for each in {**known, **changed}.values()))
-    if entries + spare > layout.max_entries:
-        largest = max(changed, key=lambda name: changed[name][index])
-        reason = (
-            f"entries of {layout.name} are needed, plus {spare:,} for updates; "
-            f"this BPF map holds only {layout.max_entries:,} on each node"
-        )
-        raise NoCapacity(key_of(largest), "spec", entries, reason)
 
 
 def slices_after(catalog: Catalog, changed: Mapping[str, AnySpec | None]) -> dict[str, dict[str, SliceSpec]]:

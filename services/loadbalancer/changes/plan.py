@@ -6,6 +6,11 @@ from typing import Final
 
 from msgspec import Struct
 
+from cilia.allocation.allocator import allocate
+from cilia.allocation.catalog import key_of, service_of
+from cilia.allocation.draft import Draft
+from cilia.allocation.errors import BadObject, NoCapacity, ObjectMissing
+from cilia.allocation.networks import Networks
 from cilia.concurrency.time_slice import Steps
 from cilia.contracts.kinds import edition_of
 from cilia.contracts.loadbalancer import MapForecast
@@ -14,17 +19,12 @@ from cilia.contracts.policies import ChangeAction, PolicyChange
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import PoolSpec, ServiceObject, ServiceSpec
 from cilia.replica.origins import OtherOrigin
-from services.loadbalancer.allocation.allocator import allocate
-from services.loadbalancer.allocation.draft import Draft
-from services.loadbalancer.allocation.networks import Networks
 from services.loadbalancer.changes.admission import admit
 from services.loadbalancer.changes.cuts import find_cuts
 from services.loadbalancer.changes.pod_pools import admit_pod_pools
 from services.loadbalancer.changes.warnings import warnings_of
 from services.loadbalancer.config import Config
-from services.loadbalancer.errors import BadObject, NoCapacity, ObjectMissing
 from services.loadbalancer.gateways.warnings import warn_about_change
-from services.loadbalancer.state.catalog import key_of, service_of
 from services.loadbalancer.state.placements import GATEWAY_AUTHOR, read_placement
 from services.loadbalancer.state.readers import gateway_object, to_row, with_age
 from services.loadbalancer.state.records import LoadBalancerKeys
@@ -85,7 +85,7 @@ def plan_objects(
         raise NoCapacity("", "text", count, f"objects would be stored; the limit per cluster is {MAX_OBJECTS:,}")
     changed = {each.key: desired[each.key] for each in changes if each.action is not ChangeAction.UNCHANGED}
     specs = {key: new.spec if new else None for key, new in changed.items()}
-    draft = Draft(catalog, Networks(config, cache.pod_pools, cache.topology), cache.head.cursors)
+    draft = Draft(catalog, Networks(config.networks, cache.pod_pools, cache.topology.node_at), cache.head.cursors)
     yield from allocate(
         draft, specs, max_pending=min(config.etcd.max_txn_ops - OVERHEAD - 2 * len(changed), MAX_SERVED)
     )

@@ -7,15 +7,15 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 
+from cilia.allocation.draft import Draft
+from cilia.allocation.errors import ValueTaken
+from cilia.allocation.index import assign
+from cilia.allocation.pod_pools import PoolConflict
 from cilia.concurrency.time_slice import Steps
 from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.service_objects import AnySpec
 from cilia.contracts.tables import Pool
 from cilia.net.spans import Span, ip_to_int
-from cilia.replica.pod_pools import PoolConflict
-from services.loadbalancer.allocation.draft import Draft
-from services.loadbalancer.errors import ValueTaken
-from services.loadbalancer.state.index import assign
 from services.loadbalancer.tables.cache import Cache
 
 

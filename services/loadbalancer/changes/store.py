@@ -8,6 +8,7 @@ from typing import Final
 from msgspec.json import encode
 from msgspec.structs import replace
 
+from cilia.allocation.errors import BadObject
 from cilia.concurrency.deadline import check_deadline
 from cilia.concurrency.time_slice import Steps, run_sliced
 from cilia.contracts.history import PolicyRevision, PolicyStep
@@ -23,7 +24,6 @@ from cilia.replica.history import record_change
 from cilia.replica.origins import fence_conditions, require_fence
 from services.loadbalancer.changes.plan import Plan
 from services.loadbalancer.changes.precedence import PriorityLock
-from services.loadbalancer.errors import BadObject
 from services.loadbalancer.informer import Informer
 from services.loadbalancer.state.records import LatestChange
 from services.loadbalancer.tables.cache import Cache

@@ -3,6 +3,8 @@
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from cilia.allocation.catalog import key_of, service_of
+from cilia.allocation.draft import Draft
 from cilia.balancing.annotations import GLOBAL
 from cilia.balancing.warnings import object_warnings
 from cilia.concurrency.time_slice import Steps
@@ -12,8 +14,6 @@ from cilia.contracts.service_objects import ServiceObject, ServiceSpec, SliceSpe
 from cilia.contracts.services import Affinity, Service
 from cilia.label_filter import read_label_filter
 from cilia.net.spans import family_of
-from services.loadbalancer.allocation.draft import Draft
-from services.loadbalancer.state.catalog import key_of, service_of
 from services.loadbalancer.tables.cache import Cache
 from services.loadbalancer.tables.derivation import FROZEN
 from services.loadbalancer.tables.members import remote_members, target_of

@@ -9,6 +9,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cilia.allocation.catalog import Catalog, key_of
+from cilia.allocation.index import Index, assign
 from cilia.concurrency.time_slice import Steps
 from cilia.contracts.gateway_routes import GatewayRoute
 from cilia.contracts.gateway_secrets import MISSING, SecretAccess, SecretCheck
@@ -21,8 +23,6 @@ from cilia.gateway.inputs import Changes, GatewaySettings, SecretFacts, ServiceF
 from cilia.gateway.resolver import Resolver
 from services.loadbalancer.gateways.reports import Report, digest_of
 from services.loadbalancer.gateways.statuses import describe_problems, describe_unprogrammed, with_pending
-from services.loadbalancer.state.catalog import Catalog, key_of
-from services.loadbalancer.state.index import Index, assign
 from services.loadbalancer.state.readers import gateway_object
 
 GATEWAY_KINDS: Final = frozenset(name for name, kind in KINDS.items() if kind.feature)

@@ -7,6 +7,7 @@ from functools import lru_cache
 from heapq import nsmallest
 from typing import cast
 
+from cilia.allocation.catalog import Catalog, key_of
 from cilia.balancing.parse import parse_objects
 from cilia.contracts.gateway_labels import replica_labels
 from cilia.contracts.gateways import GATEWAY_LABEL, GatewayWorkload
@@ -15,7 +16,6 @@ from cilia.contracts.service_objects import ServiceObject
 from cilia.contracts.specs import Spec
 from cilia.gateway.objects import Namespace
 from cilia.policy.errors import BadPolicy
-from services.loadbalancer.state.catalog import Catalog, key_of
 from services.loadbalancer.state.placements import Placement, read_placement
 from services.loadbalancer.state.topology import Topology, ring_point
 

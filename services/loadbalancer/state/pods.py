@@ -9,6 +9,7 @@ from typing import Final
 
 import msgspec
 
+from cilia.allocation.index import Index, assign
 from cilia.concurrency.split_dict import SplitDict
 from cilia.concurrency.time_slice import Steps, drain
 from cilia.contracts.announcements import selects
@@ -16,7 +17,6 @@ from cilia.contracts.gateway_labels import GATEWAY_KEY
 from cilia.contracts.labels import DEFAULT_SOURCE, NAMESPACE, from_canonical
 from cilia.contracts.service_objects import ServiceSpec
 from cilia.contracts.tables import Endpoint
-from services.loadbalancer.state.index import Index, assign
 
 Terms = tuple[str, ...]
 """Labels within a namespace, ``<namespace> <key>=<value>`` each."""

@@ -4,11 +4,14 @@ A bad value raises ValueError immediately, so that it cannot break this componen
 """
 
 import logging
-from typing import NamedTuple, cast
+from typing import cast
 
 from msgspec.json import decode
 from msgspec.structs import replace
 
+from cilia.allocation.catalog import BalancerPool
+from cilia.allocation.pod_pools import check_stored
+from cilia.allocation.records import Allocation
 from cilia.balancing.parse import parse_object
 from cilia.contracts.announcement_objects import AdvertisementSpec, ClusterConfigSpec, L2PolicySpec, PeerConfigSpec
 from cilia.contracts.announcements import selects
@@ -17,36 +20,14 @@ from cilia.contracts.origins import is_imported
 from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceObject, ServiceSpec, SliceSpec
-from cilia.contracts.tables import Endpoint, PolicyObject, Pool
+from cilia.contracts.tables import Endpoint, PolicyObject
 from cilia.gateway.objects import GatewayObject
-from cilia.net.spans import Span, ip_to_int
+from cilia.net.spans import ip_to_int
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language.documents import Document, Field
 from cilia.policy.stored.recovery import decode_document, lenient_mapping
-from cilia.replica.pod_pools import check_stored
-from services.loadbalancer.state.catalog import BalancerPool
-from services.loadbalancer.state.records import Allocation
 
 log = logging.getLogger(__name__)
-
-
-class PodPool(NamedTuple):
-    """Pool of the pods' addresses."""
-
-    spans: tuple[Span, ...]
-    excluded: tuple[Span, ...]
-    row: Pool
-
-    @classmethod
-    def read(cls, value: bytes) -> "PodPool":
-        """Read a pool's row."""
-        pool = decode(value, type=Pool)
-        return cls(tuple(map(Span.of, pool.cidrs)), tuple(map(Span.of, pool.excluded)), pool)
-
-    def overlaps(self, span: Span) -> bool:
-        """Return True if a pod could be allocated an address in ``span``."""
-        is_excluded = any(each.has(span.first) and each.has(span.last) for each in self.excluded)
-        return not is_excluded and any(map(span.overlaps, self.spans))
 
 
 def read_object(key: str, value: bytes) -> ServiceObject:

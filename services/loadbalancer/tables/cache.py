@@ -12,6 +12,11 @@ from typing import Final, TypeVar
 
 from msgspec.json import Decoder, decode
 
+from cilia.allocation.catalog import Catalog, key_of
+from cilia.allocation.index import assign
+from cilia.allocation.networks import PodPool
+from cilia.allocation.pod_pools import AddressSpace
+from cilia.allocation.records import Claim, Mark
 from cilia.concurrency.time_slice import Steps
 from cilia.contracts.announcements import Condition
 from cilia.contracts.gateway_secrets import SecretAccess, SecretCheck, access_keys, check_keys
@@ -25,16 +30,13 @@ from cilia.contracts.tables import Node
 from cilia.gateway.inputs import GatewaySettings
 from cilia.kvstore import Event, Record
 from cilia.net.spans import Span, ip_to_int
-from cilia.replica.pod_pools import AddressSpace
 from cilia.replica.unreadable import Unreadable
 from services.loadbalancer.advertising.derivation import AnnouncementTables
 from services.loadbalancer.gateways.derivation import GatewayTables
 from services.loadbalancer.gateways.reports import Report
-from services.loadbalancer.state.catalog import Catalog, key_of
-from services.loadbalancer.state.index import assign
 from services.loadbalancer.state.pods import Pods, read_terms
-from services.loadbalancer.state.readers import PodPool, read_allocation, read_endpoint, read_object
-from services.loadbalancer.state.records import Claim, LatestChange, LoadBalancerKeys, Mark
+from services.loadbalancer.state.readers import read_allocation, read_endpoint, read_object
+from services.loadbalancer.state.records import LatestChange, LoadBalancerKeys
 from services.loadbalancer.state.remotes import RemoteBackends, read_draining, read_shared
 from services.loadbalancer.state.topology import NodeLocation, Topology
 from services.loadbalancer.tables.conditions import pod_pool_condition

@@ -11,13 +11,14 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from cilia.allocation.catalog import Catalog, key_of, pool_with
+from cilia.allocation.entry_counts import NO_ENTRIES, EntryCounts, adjust_total, required_entries
+from cilia.allocation.index import Index, assign
 from cilia.concurrency.time_slice import Steps, drain
 from cilia.contracts.mesh import SharedBackend
 from cilia.contracts.node_addresses import API_SERVICE
 from cilia.contracts.services import Backend, BackendKey, Service, ServiceType
 from cilia.net.spans import Span
-from services.loadbalancer.state.catalog import Catalog, key_of, pool_with
-from services.loadbalancer.state.index import Index, assign
 from services.loadbalancer.state.placements import Placement, read_placement
 from services.loadbalancer.state.pods import Pod, Pods
 from services.loadbalancer.state.readers import balancer_class_of
@@ -26,7 +27,6 @@ from services.loadbalancer.state.topology import Topology
 from services.loadbalancer.tables.api_servers import lingering_slice
 from services.loadbalancer.tables.candidates import BackendCandidates
 from services.loadbalancer.tables.conditions import Conditions, ready_condition
-from services.loadbalancer.tables.entry_counts import NO_ENTRIES, EntryCounts, adjust_total, required_entries
 from services.loadbalancer.tables.members import Member, members_of, pod_members, remote_members
 from services.loadbalancer.tables.quota import RemoteBackendQuota
 from services.loadbalancer.tables.redirects import describe_unmatched, resolve_redirect

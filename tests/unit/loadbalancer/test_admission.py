@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 
+from cilia.allocation.entry_counts import MAPS
+from cilia.allocation.errors import NoCapacity
 from laboratory.balancing import manifests
 from services.agent.lb.balancer.desired import build_entries
 from services.agent.lb.balancer.directory import ServiceView
 from services.agent.lb.balancer.eligibility import Place
 from services.agent.lb.balancer.entries import LAYOUTS, split_by_map
 from services.loadbalancer.changes import admission, plan
-from services.loadbalancer.errors import NoCapacity
-from services.loadbalancer.tables.entry_counts import MAPS
 from tests.unit.loadbalancer.world import World, endpoint_slice, service
 
 MAGLEV = {"lb-algorithm": "maglev", "service.cilia.io/maglev-table-size": "1021"}

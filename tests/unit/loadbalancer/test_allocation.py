@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
+from cilia.allocation import ports
+from cilia.allocation.errors import BadObject, NoCapacity
 from cilia.contracts.tables import Pool
 from cilia.errors import BadConfig
 from cilia.net.spans import Span, family_of
-from services.loadbalancer.allocation import ports
 from services.loadbalancer.config import Config
-from services.loadbalancer.errors import BadObject, NoCapacity
 from tests.unit.loadbalancer.world import KEYS, World, balancer, pool, service
 
 

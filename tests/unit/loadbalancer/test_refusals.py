@@ -4,9 +4,9 @@ state.
 
 import pytest
 
+from cilia.allocation.errors import BadObject
 from laboratory.balancing.manifests import Manifest, address_pool
 from services.loadbalancer.changes.warnings import MAX_WARNINGS
-from services.loadbalancer.errors import BadObject
 from tests.unit.loadbalancer.world import POOL, SHARED, World, balancer, endpoint_slice, pool, service
 
 NAMED = "service.cilia.io/pool"

@@ -6,6 +6,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from cilia.allocation.index import assign
 from cilia.balancing.parse import parse_objects
 from cilia.concurrency.time_slice import Steps
 from cilia.contracts.ids import EndpointId, Identity, NamedPort, NodeName
@@ -20,7 +21,6 @@ from services.loadbalancer.changes.marks import evaluate_health, find_orphans, p
 from services.loadbalancer.changes.plan import Plan, plan_objects
 from services.loadbalancer.config import Config
 from services.loadbalancer.requests import QUARANTINE
-from services.loadbalancer.state.index import assign
 from services.loadbalancer.state.records import LatestChange, LoadBalancerKeys
 from services.loadbalancer.tables.cache import Cache
 from services.loadbalancer.tables.derivation import ChangedRows

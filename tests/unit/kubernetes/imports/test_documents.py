@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 from msgspec.json import encode
 
+from cilia.allocation.errors import ValueTaken
 from cilia.balancing.parse import parse_objects
 from cilia.contracts.service_objects import ListedBackend, ServiceObject, ServiceSpec, SliceSpec
 from cilia.contracts.service_parts import read_part
@@ -19,7 +20,6 @@ from services.kubernetes.imports.objects import ImportedObject, read_generic_obj
 from services.kubernetes.imports.services import HEADLESS, OTHER_PROXY, read_service, reduce_service, request_text
 from services.kubernetes.imports.slices import read_slice
 from services.loadbalancer.changes.plan import plan_objects
-from services.loadbalancer.errors import ValueTaken
 from tests.unit.kubernetes.imports.manifests import (
     balancer,
     cnp,

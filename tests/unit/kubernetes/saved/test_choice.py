@@ -3,6 +3,7 @@
 import msgspec
 import pytest
 
+from cilia.allocation.records import Allocation
 from cilia.contracts.kinds import KINDS
 from cilia.contracts.node_addresses import address_keys, held_keys
 from cilia.contracts.permissions import in_etcd
@@ -12,7 +13,7 @@ from cilia.contracts.service_objects import ServiceObject, ServiceSpec
 from cilia.contracts.services import Service, ServiceType
 from cilia.contracts.tables import PolicyObject
 from services.kubernetes.saved.choice import SavedKeys, Saving
-from services.loadbalancer.state.records import Allocation, LoadBalancerKeys
+from services.loadbalancer.state.records import LoadBalancerKeys
 from services.policy.secrets.store import StoredSecret
 
 KEYS, CHOICE = LoadBalancerKeys("one"), SavedKeys("one")

@@ -1,11 +1,44 @@
 """The cluster's ClusterIP ranges, and the addresses that are already used for other purposes."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from typing import Final, NamedTuple
 
+from msgspec.json import decode
+
+from cilia.contracts.tables import Pool
 from cilia.net.spans import Span, ip_to_int
-from services.loadbalancer.config import Config
-from services.loadbalancer.state.readers import PodPool
-from services.loadbalancer.state.topology import Topology
+
+CLUSTER_NETWORKS: Final = ("10.96.0.0/16", "172.30.0.0/16", "fd00:96::/112")
+ALL_NETWORKS: Final = ("0.0.0.0/0", "::/0")
+
+
+class NetworkSettings(NamedTuple):
+    """The loadbalancer's settings of the same names."""
+
+    cluster_networks: tuple[str, ...] = CLUSTER_NETWORKS
+    kubernetes_networks: tuple[str, ...] = ()
+    external_networks: tuple[str, ...] = ALL_NETWORKS
+    redirect_networks: tuple[str, ...] = ()
+    reserved_ports: tuple[int, ...] = ()
+
+
+class PodPool(NamedTuple):
+    """Pool of the pods' addresses."""
+
+    spans: tuple[Span, ...]
+    excluded: tuple[Span, ...]
+    row: Pool
+
+    @classmethod
+    def read(cls, value: bytes) -> "PodPool":
+        """Read a pool's row."""
+        pool = decode(value, type=Pool)
+        return cls(tuple(map(Span.of, pool.cidrs)), tuple(map(Span.of, pool.excluded)), pool)
+
+    def overlaps(self, span: Span) -> bool:
+        """Return True if a pod could be allocated an address in ``span``."""
+        is_excluded = any(each.has(span.first) and each.has(span.last) for each in self.excluded)
+        return not is_excluded and any(map(span.overlaps, self.spans))
 
 
 class Networks:
@@ -13,10 +46,13 @@ class Networks:
 
     Attributes:
         cluster: The ClusterIP range of each IP family that pods use.
+        node_at: Returns the node that has an address, or the empty string.
     """
 
-    def __init__(self, config: Config, pod_pools: Mapping[str, PodPool], topology: Topology) -> None:
-        self._pod_pools, self.topology = pod_pools, topology
+    def __init__(
+        self, config: NetworkSettings, pod_pools: Mapping[str, PodPool], node_at: Callable[[str], str]
+    ) -> None:
+        self._pod_pools, self.node_at = pod_pools, node_at
         self.external = tuple(map(Span.of, config.external_networks))
         self.redirectable = tuple(map(Span.of, config.redirect_networks))
         self.reserved_ports = config.reserved_ports
@@ -44,5 +80,5 @@ class Networks:
         """Describe the range, pod pool or node that an address belongs to; empty if there is
         none.
         """
-        number, node = ip_to_int(address), self.topology.node_at(address)
+        number, node = ip_to_int(address), self.node_at(address)
         return self.describe_overlap(Span(number, number)) or (node and f"node {node}")

@@ -9,16 +9,16 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cilia.allocation.addresses import check_external, claim_frontends
+from cilia.allocation.catalog import BalancerPool, pool_with
+from cilia.allocation.draft import Draft
+from cilia.allocation.errors import BadObject, ObjectMissing, ValueTaken
+from cilia.allocation.sharing import shareable_addresses, why_not_shared
 from cilia.concurrency.time_slice import Steps
 from cilia.contracts.names import suggest
 from cilia.contracts.service_objects import ServiceSpec
 from cilia.contracts.services import Service, ServiceType
 from cilia.net.spans import family_of, int_to_ip
-from services.loadbalancer.allocation.addresses import check_external, claim_frontends
-from services.loadbalancer.allocation.draft import Draft
-from services.loadbalancer.allocation.sharing import shareable_addresses, why_not_shared
-from services.loadbalancer.errors import BadObject, ObjectMissing, ValueTaken
-from services.loadbalancer.state.catalog import BalancerPool, pool_with
 
 ADDRESS_FIELD: Final = "spec.loadBalancerIP"
 POOL_FIELD: Final = "metadata.annotations[service.cilia.io/pool]"

@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 from typing import Final
 
+from cilia.allocation.catalog import pool_with
+from cilia.allocation.draft import Draft
+from cilia.allocation.errors import BadObject, NoCapacity, ValueTaken
+from cilia.allocation.records import Claim
 from cilia.contracts.service_objects import ServiceSpec, SliceSpec
 from cilia.net.spans import family_of, int_to_ip, ip_to_int
-from services.loadbalancer.allocation.draft import Draft
-from services.loadbalancer.errors import BadObject, NoCapacity, ValueTaken
-from services.loadbalancer.state.catalog import pool_with
-from services.loadbalancer.state.records import Claim
 
 STATIC_BAND: Final = 256
 """Number of low ClusterIPs that are allocated last, because users request them (KEP-3070)."""

@@ -5,12 +5,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cilia.allocation.draft import Draft
+from cilia.allocation.errors import NoCapacity, ValueTaken
+from cilia.allocation.records import NODES, Claim
 from cilia.contracts.service_objects import ServiceSpec
 from cilia.contracts.services import NODE_PORTS, Service, ServicePort, ServiceType
 from cilia.net.spans import Span
-from services.loadbalancer.allocation.draft import Draft
-from services.loadbalancer.errors import NoCapacity, ValueTaken
-from services.loadbalancer.state.records import NODES, Claim
 
 NODE_PORT_RANGE: Final = Span(NODE_PORTS[0], NODE_PORTS[-1])
 HEALTH_FIELD: Final = "spec.healthCheckNodePort"

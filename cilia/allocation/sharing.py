@@ -2,10 +2,10 @@
 
 from collections.abc import Iterator
 
+from cilia.allocation.catalog import service_of
+from cilia.allocation.draft import Draft
+from cilia.allocation.records import Claim, SharingTerms
 from cilia.contracts.service_objects import ServiceSpec
-from services.loadbalancer.allocation.draft import Draft
-from services.loadbalancer.state.catalog import service_of
-from services.loadbalancer.state.records import Claim, SharingTerms
 
 
 def sharing_of(spec: ServiceSpec) -> SharingTerms | None:

@@ -7,14 +7,14 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import Final
 
+from cilia.allocation.catalog import pool_with
+from cilia.allocation.draft import Draft
+from cilia.allocation.errors import BadObject, ValueTaken
+from cilia.allocation.records import Claim
 from cilia.concurrency.time_slice import Steps
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import AnySpec
 from cilia.net.spans import ip_to_int
-from services.loadbalancer.allocation.draft import Draft
-from services.loadbalancer.errors import BadObject, ValueTaken
-from services.loadbalancer.state.catalog import pool_with
-from services.loadbalancer.state.records import Claim
 
 ADDRESS_FIELD: Final = "spec.redirectFrontend.addressMatcher.ip"
 

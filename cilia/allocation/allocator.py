@@ -12,18 +12,18 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from cilia.allocation import addresses, pools, ports
+from cilia.allocation.catalog import BalancerPool, service_of
+from cilia.allocation.draft import Draft
+from cilia.allocation.index import assign
+from cilia.allocation.records import IDS, Allocation, Claim
+from cilia.allocation.redirects import check_redirects
+from cilia.allocation.sharing import sharing_of
 from cilia.concurrency.time_slice import Steps
 from cilia.contracts.redirects import ROW_SUFFIX, RedirectSpec
 from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceSpec, SliceSpec
 from cilia.contracts.services import RESOLVER_ID, Service, ServiceType
 from cilia.net.spans import Span, family_of
-from services.loadbalancer.allocation import addresses, pools, ports
-from services.loadbalancer.allocation.draft import Draft
-from services.loadbalancer.allocation.redirects import check_redirects
-from services.loadbalancer.allocation.sharing import sharing_of
-from services.loadbalancer.state.catalog import BalancerPool, service_of
-from services.loadbalancer.state.index import assign
-from services.loadbalancer.state.records import IDS, Allocation, Claim
 
 ID_SPAN: Final = Span(1, RESOLVER_ID - 1)
 QUEUED_IDS: Final = Span(1 << 29, (1 << 30) - 1)

@@ -1,11 +1,14 @@
 """Computes an upper bound on the map entries that a Service needs per node (bpf/maps/service.h)."""
 
+from collections.abc import Mapping
 from math import ceil
 from operator import add, sub
 from typing import Any, Final
 
 from cilia.abi import maps
 from cilia.abi.codec import MapLayout
+from cilia.allocation.catalog import key_of
+from cilia.allocation.errors import NoCapacity
 from cilia.contracts.services import Algorithm, Service, ServiceType
 
 MAPS: Final[tuple[MapLayout[Any, Any], ...]] = (
@@ -20,6 +23,11 @@ EntryCounts = tuple[int, ...]
 """Entries for each of MAPS."""
 NO_ENTRIES: Final[EntryCounts] = (0,) * len(MAPS)
 SLOTS_PER_PAGE: Final = maps.MAGLEV.value.size // 2
+HEADROOM: Final = 8
+"""One in this many map entries stays free, or as many as the largest Service needs if that is more.
+A node writes a Service's new entries before it deletes the old ones, and new pods become backends
+without an admission check.
+"""
 
 
 def required_entries(service: Service, targets: int) -> EntryCounts:
@@ -53,3 +61,23 @@ def required_entries(service: Service, targets: int) -> EntryCounts:
 def adjust_total(total: EntryCounts, before: EntryCounts, after: EntryCounts) -> EntryCounts:
     """Return ``total`` with the demand ``before`` replaced by ``after``."""
     return tuple(map(add, total, map(sub, after, before)))
+
+
+def check_capacity(
+    layout: MapLayout[Any, Any],
+    index: int,
+    entries: int,
+    changed: Mapping[str, EntryCounts],
+    known: Mapping[str, EntryCounts],
+) -> None:
+    """Raise NoCapacity if the map at an index of MAPS has no room for ``entries`` and for updates."""
+    if entries <= layout.max_entries // 2:
+        return
+    spare = max(layout.max_entries // HEADROOM, *(each[index] for each in {**known, **changed}.values()))
+    if entries + spare > layout.max_entries:
+        largest = max(changed, key=lambda name: changed[name][index])
+        reason = (
+            f"entries of {layout.name} are needed, plus {spare:,} for updates; "
+            f"this BPF map holds only {layout.max_entries:,} on each node"
+        )
+        raise NoCapacity(key_of(largest), "spec", entries, reason)

@@ -5,14 +5,14 @@ them.
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from cilia.allocation.index import Index, assign
+from cilia.allocation.records import Allocation, Claim, Mark
 from cilia.contracts.kinds import kind_of
 from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import PoolSpec, ServiceObject, ServiceSpec, SliceSpec
 from cilia.net.spans import Span, ip_to_int
-from services.loadbalancer.state.index import Index, assign
-from services.loadbalancer.state.records import Allocation, Claim, Mark
 
 
 def service_of(spec: ServiceSpec | SliceSpec) -> str:

@@ -5,13 +5,13 @@ The draft is layered over the stored state, so a rejected change leaves that sta
 
 from collections.abc import Callable, Mapping
 
+from cilia.allocation.catalog import Catalog, service_of
+from cilia.allocation.errors import ValueTaken
+from cilia.allocation.networks import Networks
+from cilia.allocation.records import Allocation, Claim
 from cilia.contracts.protocols import protocol_name
 from cilia.contracts.service_objects import ServiceSpec
 from cilia.net.spans import Span, int_to_ip
-from services.loadbalancer.allocation.networks import Networks
-from services.loadbalancer.errors import ValueTaken
-from services.loadbalancer.state.catalog import Catalog, service_of
-from services.loadbalancer.state.records import Allocation, Claim
 
 
 class Draft:
@@ -39,7 +39,7 @@ class Draft:
     def is_vacant(self, number: int) -> bool:
         """Return True if an address belongs to neither a Service nor a node."""
         address = int_to_ip(number)
-        return not self.holders(Claim(address)) and not self.networks.topology.node_at(address)
+        return not self.holders(Claim(address)) and not self.networks.node_at(address)
 
     def release(self, name: str) -> None:
         """Release a Service's allocation and all its claims."""
