@@ -70,7 +70,7 @@ def check_capacity(
     changed: Mapping[str, EntryCounts],
     known: Mapping[str, EntryCounts],
 ) -> None:
-    """Raise NoCapacity if the map at an index of MAPS has no room for ``entries`` and for updates."""
+    """Raise NoCapacity if the map at an index of MAPS has no room for ``entries`` and updates."""
     if entries <= layout.max_entries // 2:
         return
     spare = max(layout.max_entries // HEADROOM, *(each[index] for each in {**known, **changed}.values()))

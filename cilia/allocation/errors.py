@@ -23,6 +23,7 @@ class BadObject(Refused):
     def __init__(self, key: str, field: str, value: object, reason: str) -> None:
         text = f"{key}: {value} {reason}" if key else f"{value} {reason}"
         super().__init__(Problem(self.code, text, field, str(value)))
+        self.key, self.without_key = key, f"{field}: {value} {reason}"
 
 
 class ValueTaken(BadObject):

@@ -32,7 +32,11 @@ class PodPool(NamedTuple):
     @classmethod
     def read(cls, value: bytes) -> "PodPool":
         """Read a pool's row."""
-        pool = decode(value, type=Pool)
+        return cls.of(decode(value, type=Pool))
+
+    @classmethod
+    def of(cls, pool: Pool) -> "PodPool":
+        """Return the addresses of a pool."""
         return cls(tuple(map(Span.of, pool.cidrs)), tuple(map(Span.of, pool.excluded)), pool)
 
     def overlaps(self, span: Span) -> bool:

@@ -11,14 +11,12 @@ from typing import Any
 from cilia.abi.enums import PolicyLimit
 from cilia.contracts.identities import Numbering, prefix_range
 from cilia.contracts.ids import Identity, NodeName
-from cilia.contracts.labels import NAMESPACE, Label, Labels, workload
 from cilia.contracts.migration import MigrationFinding, Support
-from cilia.label_filter import read_label_filter
 from cilia.migration.conflicts import find_conflicts
-from cilia.migration.fields import child, is_object, list_at, mapping_at, source_of, subject_of, text_at
+from cilia.migration.fields import source_of, subject_of
 from cilia.migration.parsed import parse_valid
+from cilia.migration.workloads import Workloads, implied_pod
 from cilia.name_capacity import NameCapacity, NodePatterns, TooManyNames
-from cilia.policy.engine.clusters import cluster_label
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.events import IdentityPut, PolicyPut
 from cilia.policy.engine.layer7 import capacity_problem, listeners_in, standalone_entries
@@ -30,13 +28,15 @@ from cilia.policy.language.documents import Field
 from cilia.policy.language.parse import KINDS, parse_object
 
 
-def check_admission(objects: Sequence[Field], values: Mapping[str, Any]) -> Iterator[MigrationFinding]:
+def check_admission(
+    objects: Sequence[Field], values: Mapping[str, Any], workloads: Workloads
+) -> Iterator[MigrationFinding]:
     """Yield a finding for each valid object that a cluster with these Helm values would refuse."""
-    for at, reason in (*_check_policies(objects, values), *find_conflicts(objects, values)):
+    for at, reason in (*_check_policies(objects, workloads), *find_conflicts(objects, values, workloads)):
         yield MigrationFinding(Support.UNSUPPORTED, subject_of(at), f"it is rejected: {reason}", source_of(at))
 
 
-def _check_policies(objects: Sequence[Field], values: Mapping[str, Any]) -> Iterator[tuple[Field, str]]:
+def _check_policies(objects: Sequence[Field], workloads: Workloads) -> Iterator[tuple[Field, str]]:
     names, sources, policies = NameCapacity(), dict[str, Field](), dict[str, Policy]()
     for at, parsed in parse_valid(objects, KINDS, parse_object):
         if problem := _check_alone(parsed.policy, names):
@@ -44,7 +44,7 @@ def _check_policies(objects: Sequence[Field], values: Mapping[str, Any]) -> Iter
         else:
             sources[parsed.key], policies[parsed.key] = at, parsed.policy
     if policies:
-        engine, groups = _load_engine([*policies.values()], objects, values)
+        engine, groups = _load_engine([*policies.values()], workloads)
         problems = (each for node, subjects in groups for each in _check_together(engine, node, subjects, names))
         yield from ((sources[key], problem) for key, problem in dict(problems).items())
 
@@ -80,46 +80,20 @@ def _check_together(
 
 
 def _load_engine(
-    policies: Sequence[Policy], objects: Sequence[Field], values: Mapping[str, Any]
+    policies: Sequence[Policy], workloads: Workloads
 ) -> tuple[Engine, list[tuple[NodeName, set[Identity]]]]:
     """Return the engine, and the groups of identities that are known to share a node."""
-    cluster = values.get("cluster", "default")
-    relevant = read_label_filter(values.get("services", {}).get("identity", {}).get("settings", {}).get("labels", ()))
-    pods = [(node, relevant.identity_labels(labels) | {cluster_label(cluster)}) for node, labels in _list_pods(objects)]
+    implied = [implied_pod(spec.subject) for each in policies for spec in each.specs]
+    pods = [(pod.node, workloads.identity_of(pod)) for pod in workloads.pods + implied if not pod.uses_host_network]
     identities = dict(
         zip(dict.fromkeys(labels for _, labels in pods), map(Identity, Numbering().numbers), strict=False)
     )
     prefixes = {labels_of_prefix(prefix) for policy in policies for prefix in policy.prefixes if prefix.prefixlen}
     peers = identities | dict(zip(prefixes, map(Identity, prefix_range()), strict=False))
-    engine = Engine(Options(cluster=cluster, probes_pass=True))
+    engine = Engine(Options(cluster=workloads.cluster, probes_pass=True))
     engine.load([*map(PolicyPut, policies), *(IdentityPut(number, labels) for labels, number in peers.items())])
     groups = defaultdict[tuple[str, int], set[Identity]](set)
     for node, labels in pods:
         if (number := identities.get(labels)) is not None and number in engine.subjects:
             groups[(node, 0) if node else ("a node", number)].add(number)
     return engine, [(NodeName(node), subjects) for (node, _), subjects in groups.items()]
-
-
-def _list_pods(objects: Sequence[Field]) -> Iterator[tuple[str, Labels]]:
-    """Yield the node, if it is known, and the labels of each pod."""
-    namespaces = {
-        text_at(at, "metadata", "name"): _texts(at, "metadata", "labels")
-        for at in objects
-        if is_object(at, "Namespace")
-    }
-    for at in objects:
-        namespace = text_at(at, "metadata", "namespace") or "default"
-        pod = at if is_object(at, "Pod") else child(at, "spec", "template")
-        is_managed = list_at(pod, "spec", "containers") and not child(pod, "spec", "hostNetwork").value
-        tables = [_texts(pod, "metadata", "labels")] if is_managed else []
-        for spec in (child(at, "spec"), *list_at(at, "specs")) if text_at(at, "kind") in KINDS else ():
-            tables.append(_texts(spec, "endpointSelector", "matchLabels") | _texts(spec, "podSelector", "matchLabels"))
-        for table in tables:
-            own = {key.rpartition(":")[2]: value for key, value in table.items()}
-            home = own.pop(NAMESPACE, namespace)
-            labels = workload(home, {}, namespaces.get(home)) | {Label("k8s", *each) for each in own.items()}
-            yield text_at(pod, "spec", "nodeName"), labels
-
-
-def _texts(at: Field, *keys: str) -> dict[str, str]:
-    return {key: text_at(each) for key, each in mapping_at(at, *keys).items()}

@@ -1,49 +1,109 @@
-"""Finds the addresses that the loadbalancer component refuses, because they have another use."""
+"""Runs the loadbalancer component's allocator, to find the objects that it would refuse."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from ipaddress import ip_network
 from typing import Any, Final
 
+from msgspec.structs import replace
+
+from cilia.allocation.allocator import allocate
+from cilia.allocation.catalog import Catalog, pool_with
+from cilia.allocation.draft import Draft
+from cilia.allocation.entry_counts import MAPS, check_capacity, required_entries
+from cilia.allocation.errors import BadObject, NoCapacity
+from cilia.allocation.networks import ALL_NETWORKS, Networks, NetworkSettings, PodPool
+from cilia.allocation.pod_pools import AddressSpace, PoolConflict
 from cilia.balancing.parse import parse_object
+from cilia.concurrency.time_slice import run_sync
 from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.redirects import RedirectSpec
-from cilia.contracts.service_objects import PoolSpec, ServiceSpec
-from cilia.migration.fields import is_object, list_at, subject_of, text_at
+from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceObject, ServiceSpec
+from cilia.contracts.tables import Pool
+from cilia.migration.fields import is_object, list_at, text_at
 from cilia.migration.parsed import parse_valid
-from cilia.net.spans import Span, ip_to_int
+from cilia.migration.services import list_services
+from cilia.migration.workloads import Workloads, configured_pools, node_addresses, settings_in
+from cilia.net.spans import Span, family_of, int_to_ip, ip_to_int
 from cilia.policy.language.documents import Field
 
-_KINDS: Final = (PodPoolSpec.kind, PoolSpec.kind, RedirectSpec.kind, ServiceSpec.kind)
+_PLACEHOLDERS: Final = {4: ip_to_int("255.0.0.0"), 6: ip_to_int("100::")}
+"""Reserved addresses that stand for the ClusterIPs which the API server would assign."""
 
 
-def find_conflicts(objects: Sequence[Field], values: Mapping[str, Any]) -> Iterator[tuple[Field, str]]:
-    """Yield each object whose addresses overlap those of pods, nodes or pools, with the reason."""
-    parsed = [(at, each.spec) for at, each in parse_valid(objects, _KINDS, parse_object)]
-    pools = (values.get("ipam", {}).get(family, "").rpartition("/")[0] for family in ("ipv4", "ipv6"))
-    pods = {"the pod network": [Span.of(cidr) for each in pools if each for cidr in each.split("+")]}
-    balancers: dict[str, list[Span]] = {}
-    nodes = {subject_of(at): [*_addresses_of(at)] for at in objects if is_object(at, "Node")}
-    for at, spec in sorted(parsed, key=lambda each: _KINDS.index(each[1].kind)):
-        name = f"{spec.kind} {spec.name}"
-        if isinstance(spec, PodPoolSpec) and spec.name != "default":
-            pods[name] = [*map(Span.of, spec.cidrs)]
-            field, spans, taken = "spec", pods[name], pods
-        elif isinstance(spec, PoolSpec):
-            balancers[name] = [Span(*map(ip_to_int, each)) for each in spec.ranges]
-            field, spans, taken = "spec.blocks", balancers[name], pods | balancers
-        elif isinstance(spec, RedirectSpec) and spec.address:
-            field, spans, taken = "spec.redirectFrontend", [Span.of(spec.address)], pods | balancers | nodes
-        elif isinstance(spec, ServiceSpec) and (addresses := spec.external_ips + spec.balancer_ips):
-            field, spans, taken = "its public address", [*map(Span.of, addresses)], pods | nodes
-        else:
+def find_conflicts(
+    objects: Sequence[Field], values: Mapping[str, Any], workloads: Workloads
+) -> Iterator[tuple[Field, str]]:
+    """Yield each pool, Service and redirect that would be refused, with the reason."""
+    nodes, pools, ranges = node_addresses(objects), configured_pools(values), dict(_service_networks(objects))
+    yield from _add_pod_pools(objects, pools, nodes)
+    pods = {name: PodPool.of(pool) for name, pool in pools.items()}
+    for cidr, at in ranges.items():
+        for name in (name for name, pool in pods.items() if pool.overlaps(Span.of(cidr))):
+            yield at, f"pod pool {name} overlaps the ClusterIP range {cidr}; change the pool, or pass --pod-network"
+    redirectable = tuple(settings_in(values, "loadbalancer").get("redirect_networks", ALL_NETWORKS))
+    settings = NetworkSettings(kubernetes_networks=tuple(ranges), redirect_networks=redirectable)
+    networks = Networks(settings, pods, lambda address: nodes.get(address, ""))
+    catalog, cursors, sources = Catalog(), dict[str, int](), dict[str, Field]()
+    # Services that have or request an address go first, so that no other one is given it.
+    services = sorted(list_services(objects), key=lambda each: (not each[1].former_ips, not each[1].balancer_ips))
+    ordered = [*_specs_of(objects, PoolSpec.kind), *services, *_specs_of(objects, RedirectSpec.kind)]
+    for number, (at, given) in enumerate(ordered):
+        spec = _complete(given, catalog, number) if isinstance(given, ServiceSpec) else given
+        draft = Draft(catalog, networks, cursors)
+        try:
+            run_sync(allocate(draft, {spec.key: spec}, max_pending=0))
+        except BadObject as error:
+            yield at, error.without_key
             continue
-        for user, used in taken.items():
-            if user != name and (span := next((each for each in spans if any(map(each.overlaps, used))), None)):
-                yield at, f"{field}: {span} overlaps {user}"
+        cursors, sources[spec.key] = draft.cursors, at
+        catalog.set_object(spec.key, ServiceObject(spec, ""))
+        for name, allocation in draft.allocations.items():
+            catalog.set_allocation(name, allocation)
+    yield from ((sources[key], reason) for key, reason in _check_maps(catalog, workloads))
 
 
-def _addresses_of(node: Field) -> Iterator[Span]:
-    for each in list_at(node, "status", "addresses"):
-        if text_at(each, "type") == "InternalIP":
-            with suppress(ValueError):
-                yield Span.of(text_at(each, "address"))
+def _specs_of(objects: Sequence[Field], kind: str) -> list[tuple[Field, AnySpec]]:
+    return [(at, each.spec) for at, each in parse_valid(objects, (kind,), parse_object)]
+
+
+def _service_networks(objects: Sequence[Field]) -> Iterator[tuple[str, Field]]:
+    for at in objects:
+        for each in list_at(at, "spec", "cidrs") if is_object(at, "ServiceCIDR") else ():
+            with suppress(ValueError):  # the API server refuses it
+                yield str(ip_network(text_at(each))), at
+
+
+def _add_pod_pools(
+    objects: Sequence[Field], pools: dict[str, Pool], nodes: Mapping[str, str]
+) -> Iterator[tuple[Field, str]]:
+    space = AddressSpace(pools, lambda: ((node, Span.of(address)) for address, node in nodes.items()), ())
+    for at, spec in _specs_of(objects, PodPoolSpec.kind):
+        if isinstance(spec, PodPoolSpec):
+            try:
+                pools.update({key: row for key, row in space.changes_for(spec.name, spec).items() if row})
+            except PoolConflict as conflict:
+                yield at, str(conflict)
+
+
+def _complete(spec: ServiceSpec, catalog: Catalog, number: int) -> ServiceSpec:
+    """Add ClusterIPs, and drop requests outside of all pools, as Cilium does."""
+    public = (*spec.external_ips, *spec.balancer_ips)
+    families = dict.fromkeys((*spec.families, *map(family_of, public)) or (4,))
+    assigned = tuple(int_to_ip(_PLACEHOLDERS[family] + number) for family in families)
+    requested = (each for each in spec.balancer_ips if spec.balancer_class or pool_with(catalog.pools.values(), each))
+    return replace(spec, cluster_ips=spec.cluster_ips or assigned, balancer_ips=tuple(requested), is_imported=True)
+
+
+def _check_maps(catalog: Catalog, workloads: Workloads) -> Iterator[tuple[str, str]]:
+    """Yield the key of the largest Service and the reason, for each map that is too small."""
+    demands = {}
+    for name, spec in catalog.specs.items():
+        service = catalog.allocations[name].service
+        backends = len(workloads.select(spec.namespace, spec.selector)) * len(service.cluster_ips)
+        demands[name] = required_entries(service, backends * len(spec.ports))
+    for index, layout in enumerate(MAPS):
+        try:
+            check_capacity(layout, index, sum(each[index] for each in demands.values()), demands, {})
+        except NoCapacity as error:
+            yield error.key, error.without_key

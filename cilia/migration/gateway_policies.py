@@ -4,12 +4,13 @@ Cilium's Envoy evaluates the client's and the gateway's policy against the chose
 request is two connections, and a gateway is also a pod of its namespace.
 """
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 from functools import lru_cache
 from typing import Final
 
 from cilia.contracts.gateway_labels import GATEWAY_KEY, INGRESS, is_gateway_id, replica_labels
+from cilia.contracts.gateways import GatewayKey, GatewayListener, GatewayPart
 from cilia.contracts.identities import FIRST_ALLOCATED, Reserved
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import DEFAULT_SOURCE, NAME_OF_NAMESPACE, NAMESPACE_LABELS
@@ -33,6 +34,18 @@ def describe_gateway_differences(policy: Policy, gateways: Collection[str]) -> l
                 verb = "deny" if rule.deny else "allow"
                 texts.append(f"{rule.path} can also {verb} the gateway {matched[0]}, as a pod of its namespace")
     return list(dict.fromkeys(texts))
+
+
+def describe_unreadable_https(policy: Policy, parts: Mapping[GatewayKey, GatewayPart]) -> str:
+    """Describe a gateway's ingress rule that expects HTTP on the port of an HTTPS listener."""
+    rules = (rule for spec in policy.specs if selects(spec.subject, _CILIUM_GATEWAY) for rule in spec.rules)
+    for rule in (each for each in rules if not each.egress and each.layer7 and each.layer7.http):
+        ranges = [each for each in rule.ports or () if isinstance(each, PortRange)]
+        for key, part in parts.items():
+            port = part.value.port if isinstance(part.value, GatewayListener) and part.value.certificates else -1
+            if any(each.first <= port <= each.last for each in ranges):
+                return f"{rule.path} blocks HTTPS on port {port} of {key.gateway}; move its HTTP rules to egress"
+    return ""
 
 
 def _check_subject(spec: Spec) -> Iterator[str]:

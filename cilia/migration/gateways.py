@@ -11,11 +11,13 @@ from cilia.gateway import objects as gateway
 from cilia.gateway.inputs import CLASS_NAME, INGRESS_CONTROLLER, GatewaySettings, PortFacts, SecretFacts, ServiceFacts
 from cilia.gateway.resolver import Resolver
 from cilia.migration.fields import child, is_object, list_at, mapping_at, source_of, subject_of, text_at
-from cilia.migration.gateway_policies import describe_gateway_differences
+from cilia.migration.gateway_flows import GatewayFlows
+from cilia.migration.gateway_policies import describe_gateway_differences, describe_unreadable_https
 from cilia.migration.kinds import group_of
 from cilia.migration.parsed import parse_valid
-from cilia.migration.services import check_service
+from cilia.migration.services import check_service, list_services
 from cilia.migration.variables import describe_unresolved
+from cilia.migration.workloads import Workloads
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language import parse as policies
 from cilia.policy.language.documents import Field
@@ -33,7 +35,9 @@ def is_gateway_object(at: Field) -> bool:
     return kind is not None and bool(kind.feature and kind.group) and kind.group == group_of(at)
 
 
-def check_gateways(objects: Sequence[Field], values: Mapping[str, Any]) -> Iterator[MigrationFinding]:
+def check_gateways(
+    objects: Sequence[Field], values: Mapping[str, Any], workloads: Workloads
+) -> Iterator[MigrationFinding]:
     """Yield the findings. No Secret is read, so each counts as a usable certificate.
 
     Args:
@@ -44,7 +48,14 @@ def check_gateways(objects: Sequence[Field], values: Mapping[str, Any]) -> Itera
         for support, detail in dict.fromkeys(judge.check(at)):
             yield MigrationFinding(support, subject_of(at), detail, source_of(at))
     gateways = judge.gateways or ([_UNSEEN_GATEWAY] if values.keys() & _SWITCHES.values() else [])
-    for at, parsed in parse_valid(objects, policies.KINDS, policies.parse_object) if gateways else ():
+    found = [*parse_valid(objects, policies.KINDS, policies.parse_object)] if gateways else []
+    if not found:
+        return
+    services = [spec for _, spec in list_services(objects)]
+    changes = GatewayFlows([each.policy for _, each in found], services, workloads).find_changes(judge.parts)
+    for at, parsed in found:
+        for detail in filter(None, (changes.get(parsed.key), describe_unreadable_https(parsed.policy, judge.parts))):
+            yield MigrationFinding(Support.UNSUPPORTED, subject_of(at), detail, source_of(at))
         for detail in describe_gateway_differences(parsed.policy, gateways):
             yield MigrationFinding(Support.DIFFERENT, subject_of(at), detail, source_of(at))
 
@@ -70,7 +81,7 @@ class _Judge:
             if isinstance(spec, gateway.GatewayObject):
                 resolver.put(spec)
         resolver.flush()
-        self.gateways = [*resolver.workloads]
+        self.gateways, self.parts = [*resolver.workloads], resolver.parts
 
     def check(self, at: Field) -> Iterator[_Verdict]:
         """Yield the verdicts on an object, and none if it belongs to another controller."""

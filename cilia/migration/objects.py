@@ -17,7 +17,6 @@ from cilia.migration.gateways import is_gateway_object
 from cilia.migration.kinds import check_unparsed, group_of
 from cilia.migration.services import check_service
 from cilia.migration.variables import describe_unresolved
-from cilia.policy.engine.rules import PortRange, Rule
 from cilia.policy.engine.secret_scope import find_foreign_secret
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language import parse as policies
@@ -105,15 +104,21 @@ def _check_policy(at: Field) -> Iterator[Result]:
     for key, inner in (*walk(child(at, "spec")), *walk(child(at, "specs"))):
         if key == "ipBlock":
             yield Support.DIFFERENT, f"the ipBlock {text_at(inner, 'cidr')} also matches nodes and pods in it", inner
-        if key == "type" and inner.value in (0, "0", "EchoReply") and any(map(_has_icmp_type_0, rules)):
-            yield Support.DIFFERENT, "ICMP type 0 (EchoReply) means only that type; Cilium reads it as all types", inner
+        for each in list_at(inner) if key == "fields" else ():
+            if _is_icmp_type_0(each):
+                yield (
+                    Support.UNSUPPORTED,
+                    "ICMP type 0 means only that type, but all types in Cilium; list the types",
+                    each,
+                )
         for entity in list_at(inner) if key.endswith("Entities") else ():
             if entity.value in _EMPTY_ENTITIES:
                 yield Support.UNSUPPORTED, f"the entity {entity.value} matches no traffic", entity
 
 
-def _has_icmp_type_0(rule: Rule) -> bool:
-    return any(isinstance(port, PortRange) and not port.last for port in rule.ports or ())
+def _is_icmp_type_0(at: Field) -> bool:
+    given = child(at, "type").value
+    return given in (0, "0") or (given == "EchoReply" and text_at(at, "family") != "IPv6")
 
 
 def _check_balancing(at: Field) -> Iterator[Result]:

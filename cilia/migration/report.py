@@ -10,8 +10,10 @@ from cilia.contracts.migration import MigrationFinding, MigrationReport, Support
 from cilia.migration.admission import check_admission
 from cilia.migration.gateways import check_gateways
 from cilia.migration.objects import check_objects, list_objects
+from cilia.migration.reach import check_reach
 from cilia.migration.values.convert import convert
 from cilia.migration.values.given import Installation
+from cilia.migration.workloads import Workloads
 from cilia.policy.language.documents import Field
 
 
@@ -49,7 +51,10 @@ def build_report(clusters: Iterable[Cluster], *, pod_networks: Sequence[str] = (
 
 def _check_all(objects: Sequence[Field], values: Mapping[str, Any]) -> list[MigrationFinding]:
     """Check objects alone and together. A joint finding replaces an object's "unchanged"."""
-    joint = [*check_admission(objects, values), *check_gateways(objects, values)]
+    workloads = Workloads(objects, values)
+    joint = [
+        each for check in (check_admission, check_gateways, check_reach) for each in check(objects, values, workloads)
+    ]
     subjects = {each.subject for each in joint}
     return joint + [
         each for each in check_objects(objects) if each.support is not Support.UNCHANGED or each.subject not in subjects

@@ -3,15 +3,17 @@
 Like ``cilia-kubernetes``, it removes the unsupported parts and then parses the rest.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from cilia.balancing.annotations import RANGES, used_annotations
 from cilia.balancing.parse import parse_object
 from cilia.balancing.services import CILIA_LB_CLASSES
 from cilia.contracts.migration import Support
+from cilia.contracts.service_objects import ServiceSpec
 from cilia.migration.annotations import Result
-from cilia.migration.fields import child, list_at, mapping_at, text_at
+from cilia.migration.fields import child, list_at, mapping_at, text_at, values_at
+from cilia.migration.parsed import parse_valid
 from cilia.policy.language.documents import Field, Value
 from cilia.policy.language.warnings import is_cilium_annotation
 
@@ -24,38 +26,66 @@ def check_service(at: Field) -> Iterator[Result]:
     Raises:
         BadPolicy: The parser rejects the remaining parts.
     """
-    kind, chosen = text_at(at, "spec", "type"), text_at(at, "spec", "loadBalancerClass")
-    if kind == "ExternalName" or _OTHER_PROXY in mapping_at(at, "metadata", "labels"):
+    chosen = text_at(at, "spec", "loadBalancerClass")
+    if _is_ignored(at):
         return
     if chosen.startswith("io.cilium/") and chosen not in CILIA_LB_CLASSES:
         yield Support.UNSUPPORTED, f"it gets no address, because Cilia does not serve the class {chosen}", at
-    ports: list[Value] = []
     for port in list_at(at, "spec", "ports"):
-        if text_at(port, "protocol") != "SCTP":
-            ports.append(port.value)
-        elif text_at(at, "spec", "clusterIP") != "None":
+        if text_at(port, "protocol") == "SCTP" and text_at(at, "spec", "clusterIP") != "None":
             yield (
                 Support.UNSUPPORTED,
                 f"port {child(port, 'port').value}/SCTP is not load-balanced, because only TCP and UDP are supported",
                 port,
             )
     given = mapping_at(at, "metadata", "annotations")
-    texts = {key: "" if each.value is None else str(each.value) for key, each in given.items()}
-    used = used_annotations(texts, uses_pools=kind == "LoadBalancer" and chosen in ("", *CILIA_LB_CLASSES))
+    texts, used = _read_annotations(at)
     readable = used_annotations(texts, uses_pools=True)
     for key in filter(is_cilium_annotation, given):
         if key not in readable and texts[key]:
             yield Support.UNSUPPORTED, f"the annotation {key} has no effect", given[key]
         elif key not in used:
             yield Support.UNCHANGED, f"the annotation {key} has no effect here, as in Cilium", given[key]
+    _parse_served(at, "default")
+    for key in sorted(used):
+        yield Support.UNCHANGED, f"the annotation {key} is supported", given[key]
+
+
+def list_services(objects: Sequence[Field]) -> list[tuple[Field, ServiceSpec]]:
+    """Return the valid Services, as Cilia would serve them."""
+    return [(at, spec) for at, spec in parse_valid(objects, (ServiceSpec.kind,), _parse_served) if spec]
+
+
+def _is_ignored(at: Field) -> bool:
+    return text_at(at, "spec", "type") == "ExternalName" or _OTHER_PROXY in mapping_at(at, "metadata", "labels")
+
+
+def _read_annotations(at: Field) -> tuple[dict[str, str], set[str]]:
+    """Return a Service's annotations, and the keys of those that have an effect."""
+    kind, chosen = text_at(at, "spec", "type"), text_at(at, "spec", "loadBalancerClass")
+    given = mapping_at(at, "metadata", "annotations")
+    texts = {key: "" if each.value is None else str(each.value) for key, each in given.items()}
+    used = used_annotations(texts, uses_pools=kind == "LoadBalancer" and chosen in ("", *CILIA_LB_CLASSES))
+    return texts, set(used)
+
+
+def _parse_served(at: Field, namespace: str) -> ServiceSpec | None:
+    ports: list[Value] = [each.value for each in list_at(at, "spec", "ports") if text_at(each, "protocol") != "SCTP"]
+    if not ports or _is_ignored(at):
+        return None
+    kind, (texts, used) = text_at(at, "spec", "type"), _read_annotations(at)
     spec = {key: each.value for key, each in mapping_at(at, "spec").items()} | {"ports": ports}
     if kind != "LoadBalancer":
         spec.pop("loadBalancerIP", None)
     kept = used | ({RANGES} if kind == "LoadBalancer" and texts.get(RANGES) else set())
     metadata = {key: each.value for key, each in mapping_at(at, "metadata").items()}
     metadata["annotations"] = {key: texts[key] for key in kept}
-    if ports:
-        body: Value = {"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec}
-        parse_object(Field(at.document, at.path, body), "default")
-    for key in sorted(used):
-        yield Support.UNCHANGED, f"the annotation {key} is supported", given[key]
+    body: Value = {
+        "apiVersion": "v1",
+        "kind": "Service",
+        "metadata": metadata,
+        "spec": spec,
+        "status": values_at(at, "status"),
+    }
+    parsed = parse_object(Field(at.document, at.path, body), namespace).spec
+    return parsed if isinstance(parsed, ServiceSpec) else None

@@ -11,7 +11,7 @@ from cilia.commands.kubernetes.choice import cluster_named
 from cilia.commands.kubernetes.programs import programs_for
 from cilia.commands.migrate import cluster
 from cilia.commands.migrate.disk import LocalDisk
-from cilia.commands.migrate.files import is_program, read_text, read_texts
+from cilia.commands.migrate.files import check_hidden, is_program, read_text, read_texts
 from cilia.commands.migrate.values_files import write_values
 from cilia.commands.network.node_check import parse_network
 from cilia.commands.output import hint_if_slow, inform, say, warn
@@ -93,6 +93,7 @@ def _check_files(arguments: argparse.Namespace) -> MigrationReport:
         if path in manifests:
             repository.parse(path, survey.variables)  # a file that the user has named must be valid
     found = survey.find_clusters(_read_values(arguments.values, survey.variables) if arguments.values else None)
+    unread += check_hidden(named, {*repository.texts, *(join("", each) for each in arguments.values)})
     clusters = (each._replace(unread=(*unread, *each.unread)) for each in found)
     report = build_report(clusters, pod_networks=arguments.pod_network)
     if not report.findings:

@@ -17,7 +17,7 @@ SOURCE: Final = "cluster"
 AGENT_SELECTOR: Final = "--selector=k8s-app=cilium"
 _BUILT_IN_RESOURCES: Final = (
     *("services", "namespaces", "nodes", "pods"),
-    *(f"{plural}.networking.k8s.io" for plural in ("networkpolicies", "ingresses", "ingressclasses")),
+    *(f"{plural}.networking.k8s.io" for plural in ("networkpolicies", "ingresses", "ingressclasses", "servicecidrs")),
 )
 _API_GROUPS: Final = ("cilium.io", "isovalent.com", "policy.networking.k8s.io")
 _STATE: Final = ("ciliumendpoints", "ciliumendpointslices", "ciliumidentities", "ciliumnodes", "podinfo")
@@ -40,6 +40,8 @@ def read_objects(programs: Programs) -> tuple[list[Field], list[MigrationFinding
         try:
             objects += list_objects(programs, resource)
         except ProgramFailed as error:
+            if resource.startswith("servicecidrs.") and "doesn't have a resource type" in error.words:
+                continue  # before Kubernetes 1.33
             unread.append(MigrationFinding(Support.UNKNOWN, resource, f"not checked: {error}", SOURCE))
     lists = (each for at in filter(is_gateway_object, objects) for key, each in walk(at) if key == "caCertificateRefs")
     for name in sorted({text_at(ref, "name") for each in lists for ref in list_at(each)}):

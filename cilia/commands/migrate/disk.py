@@ -38,6 +38,15 @@ class LocalDisk:
         except (OSError, ValueError):
             return None
 
+    def follow(self, path: str) -> str:
+        """Return the target of a symbolic link, or any other path itself."""
+        parent = os.path.dirname(path)
+        return (
+            join(parent, os.path.relpath(os.path.realpath(path), os.path.realpath(parent)))
+            if os.path.islink(path)
+            else path
+        )
+
     def locate(self, path: str, origin: str) -> str | None:
         """Find a path below the root of the Git checkout, or else below a given directory."""
         parents = Path(os.path.abspath(origin)).parents

@@ -2,14 +2,15 @@
 
 import os
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
 from cilia.contracts.migration import MigrationFinding, Support
 from cilia.errors import BadInput
 from cilia.files.encoding import BadEncoding, decode_text
-from cilia.migration.gitops.repository import join
+from cilia.migration.gitops.leftovers import has_configuration
+from cilia.migration.gitops.repository import UNSEARCHED, join
 
 _MANIFESTS: Final = (".yaml", ".yml", ".json", "kustomization")
 _PROGRAMS: Final = (
@@ -62,9 +63,25 @@ def _files_in(directory: str, errors: list[Exception]) -> Iterator[str]:
             if not link.resolve().is_relative_to(Path(directory).resolve()):
                 errors.append(BadInput(str(link), "it links to another directory; check that one with -f"))
         for name in sorted(names):
-            if (
-                name.lower().endswith(_MANIFESTS + _PROGRAMS)
-                and not name.startswith(".")
-                and Path(parent, name).is_file()
-            ):
-                yield str(Path(parent, name))
+            if name.lower().endswith(_MANIFESTS + _PROGRAMS) and not name.startswith("."):
+                if (file := Path(parent, name)).is_file():
+                    yield str(file)
+                elif not file.exists():
+                    errors.append(BadInput(str(file), "it links to a missing file"))
+
+
+def check_hidden(paths: Iterable[str], read: Container[str]) -> Iterator[MigrationFinding]:
+    """Yield a finding for each directory with an unread hidden file that concerns Cilium."""
+    for directory in paths:
+        for parent, children, names in os.walk(directory):
+            children[:] = sorted(set(children) - UNSEARCHED)
+            files = (join(parent, name) for name in sorted(names) if name.lower().endswith(_MANIFESTS + _PROGRAMS))
+            if found := next((each for each in files if each not in read and _concerns_cilium(each)), None):
+                yield MigrationFinding(Support.UNKNOWN, "file", "not checked: it is hidden; name it with -f", found)
+
+
+def _concerns_cilium(path: str) -> bool:
+    try:
+        return os.path.isfile(path) and has_configuration(path, read_text(path))
+    except BadInput:
+        return False

@@ -6,27 +6,23 @@ belongs to the installations whose paths are most similar to its own.
 """
 
 import os
-import re
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import PurePath
-from typing import Final
 
 from cilia.contracts.migration import MigrationFinding, Support
 from cilia.migration.fields import is_object, list_at, source_of, text_at
 from cilia.migration.gitops.deployment import Deployment, is_flux, is_link
 from cilia.migration.gitops.installations import Finder
-from cilia.migration.gitops.leftovers import check_leftover, find_values_files
-from cilia.migration.gitops.repository import KUSTOMIZATION_NAMES, RELEVANT_RE, Reader, Repository
+from cilia.migration.gitops.leftovers import OBJECT_RE, check_leftover, find_values_files
+from cilia.migration.gitops.repository import KUSTOMIZATION_NAMES, RELEVANT_RE, Reader, Repository, join
 from cilia.migration.report import Cluster
-from cilia.migration.values.given import Installation
+from cilia.migration.values.given import Installation, unread_values
 from cilia.migration.variables import Variables, find_variables
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language.documents import Field
 from cilia.policy.language.texts import read_documents
-
-_OBJECT_RE: Final = re.compile(r"""\bkind["']?\s*[:=]\s*["']?(Cilium\w+|NetworkPolicy|Gateway|[A-Z]+Route)\b""")
 
 
 @dataclass(slots=True)
@@ -69,15 +65,20 @@ class Survey:
             if not self._files[path]:  # its installation reports it
                 loose[path].unread.clear()
         for path in (each for each in self._paths if each not in self._files):
-            if found_kind := _OBJECT_RE.search(self._repository.text(path)):
+            if found_kind := OBJECT_RE.search(self._repository.text(path)):
                 (reader := self._reader()).fail(path, f"it generates a {found_kind[1]}; check the cluster")
                 parts.append(_Part(path, [], reader.unread))
+        dependencies = [*self._list_dependencies()]
+        parts += (_Part(path, [], [], charts={name: path}) for path, name in dependencies if name != "cilium")
         if chosen:
             return [_join_parts(chosen, parts)]
         plain = {path: documents for path, documents in self._files.items() if path not in self._read}
         for path, found in find_values_files(plain):
             self._read.add(path)
             parts.append(_Part(path, [], [], [found]))
+        for path, name in dependencies:
+            if name == "cilium" and self._read.isdisjoint((path, join(os.path.dirname(path), "values.yaml"))):
+                parts.append(_Part(path, [], [unread_values("the values for its dependency were not found", path)]))
         for path in self._paths:
             text, documents = self._repository.text(path), self._files.get(path, ())
             is_reported = path in loose and bool(loose[path].unread)
@@ -88,6 +89,12 @@ class Survey:
                     for each in check_leftover(path, text, documents, is_read=path in self._read)
                 )
         return _assign(parts)
+
+    def _list_dependencies(self) -> Iterator[tuple[str, str]]:
+        """Yield the file and the name of each dependency of a local chart."""
+        for path, documents in self._files.items():
+            for at in documents if os.path.basename(path) in ("Chart.yaml", "requirements.yaml") else ():
+                yield from ((path, text_at(each, "name")) for each in list_at(at, "dependencies"))
 
     def _reader(self) -> Reader:
         return Reader(self._repository, self.variables)

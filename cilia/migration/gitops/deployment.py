@@ -142,6 +142,8 @@ class Deployment:
                 # The directories that it generates are checked as entry points of their own.
                 if options.value or mapping_at(source, "helm") or text_at(source, "chart"):
                     self.reader.fail(source_of(source), "the options of generated Applications; check the cluster")
+                elif not self._generates_local_paths(at, source):
+                    self.reader.fail(source_of(source), "its Applications are not among the files; check the cluster")
                 continue
             remote = "/".join(
                 re.split("[/:]", text_at(source, "repoURL").lower().rstrip("/").removesuffix(".git"))[-2:]
@@ -150,6 +152,14 @@ class Deployment:
                 for each in self._render_argo(source, directory):
                     has_own = text_at(each, "metadata", "namespace") or is_object(each, "Namespace")
                     yield each if has_own or not namespace else in_namespace(each, namespace)
+
+    def _generates_local_paths(self, at: Field, source: Field) -> bool:
+        """Return True if the fixed start of each path of an ApplicationSet is in this checkout."""
+        entries = (source, *(each for _, each in walk(child(at, "spec", "generators"))))
+        paths = (text_at(each, "path") for each in entries if not child(each, "exclude").value)
+        starts = filter(None, (re.sub(r"[^/]*[*?{\[].*", "", path) for path in paths))
+        is_present = all(self.reader.repository.disk.locate(each, at.document.source) for each in starts)
+        return is_present and not describe_unresolved(text_at(source, "repoURL"))
 
     def _render_argo(self, source: Field, directory: str) -> list[Field]:
         names, options = self.reader.repository.disk.entries(directory) or (), child(source, "kustomize")

@@ -12,6 +12,7 @@ from cilia.migration.fields import child, is_object, list_at, mapping_at, source
 from cilia.migration.gitops.deployment import argo_sources, argo_spec
 from cilia.migration.gitops.generators import find_generated_file
 from cilia.migration.gitops.repository import Reader, join
+from cilia.migration.values.flags import HELM_KEYS
 from cilia.migration.values.given import Installation
 from cilia.migration.values.rendered import read_rendered
 from cilia.policy.language.documents import Field, Value
@@ -61,6 +62,9 @@ class Finder:
             directory = os.path.dirname(at.document.source)
             beside = (each for each in self.others if os.path.dirname(each.document.source) == directory)
             yield read_rendered(source_of(at), at, [*self.documents, *beside])
+        elif is_object(at, "ConfigMap", "cilium-config"):
+            if any(key in HELM_KEYS or key.startswith("enable-") for key in mapping_at(at, "data")):
+                self.reader.fail(source_of(at), "it changes the output of Cilium's chart; check the cluster")
         elif at.path.startswith("helmCharts[") and self._is_cilium(at, text_at(at, "name")):
             yield self._read_kustomize(at)
         for source in argo_sources(at):

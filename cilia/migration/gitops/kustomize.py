@@ -24,7 +24,7 @@ from cilia.migration.fields import (
     with_value,
 )
 from cilia.migration.gitops.generators import find_generated_file, generate_config_map
-from cilia.migration.gitops.repository import MANIFEST_SUFFIXES, NotRendered, Reader, join
+from cilia.migration.gitops.repository import MANIFEST_SUFFIXES, UNSEARCHED, NotRendered, Reader, join
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language.documents import Field, Value
 from cilia.policy.language.texts import read_documents
@@ -32,6 +32,7 @@ from cilia.policy.language.texts import read_documents
 MAX_LEVELS: Final = 2000
 """Maximum number of directories in one rendering, so that cycles of links end."""
 _MAX_DEPTH: Final = 40
+_NOT_APPLIED: Final = UNSEARCHED | {".circleci", ".github", ".gitlab-ci.yml", ".sops.yaml"}
 _ORIGIN: Final = "migrate.cilia.io/origin"
 _COPIED: Final = ("namespace", "namePrefix", "nameSuffix", "commonLabels", "labels", "commonAnnotations")
 """Fields that cannot name a file, a URL or a program."""
@@ -96,7 +97,7 @@ class Rendering:
         if repository.kustomization_in(directory):
             yield directory
         elif self._may_enter(directory):
-            for name in (each for each in repository.disk.entries(directory) or () if not each.startswith(".")):
+            for name in (each for each in repository.disk.entries(directory) or () if each not in _NOT_APPLIED):
                 if repository.disk.entries(path := join(directory, name)) is None:
                     yield from [path] if name.endswith(MANIFEST_SUFFIXES) else ()
                 elif is_recursive:
@@ -110,6 +111,7 @@ class Rendering:
         return True
 
     def _add_directory(self, directory: str) -> Iterator[tuple[str, list[Field]]]:
+        directory = self.reader.repository.disk.follow(directory)  # its relative paths start at the target
         path = self.reader.repository.kustomization_in(directory)
         if path is None:
             self.reader.fail(directory, "a kustomization includes this directory, which has no kustomization.yaml")

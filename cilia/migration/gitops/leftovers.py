@@ -18,6 +18,7 @@ from cilia.migration.values.flags import HELM_KEYS
 from cilia.migration.values.given import Installation, unread_values
 from cilia.policy.language.documents import Field
 
+OBJECT_RE: Final = re.compile(r"""\bkind["']?\s*[:=]\s*["']?(Cilium\w+|NetworkPolicy|Gateway|[A-Z]+Route)\b""")
 _CILIUM_ONLY_KEYS: Final = frozenset(
     {
         *("autoDirectNodeRoutes", "bgpControlPlane", "hostFirewall", "hubble", "ipMasqAgent", "ipv4NativeRoutingCIDR"),
@@ -26,7 +27,7 @@ _CILIUM_ONLY_KEYS: Final = frozenset(
     }
 )
 """Keys that identify a file as values of Cilium's chart."""
-_TOP_KEYS: Final = {"extraConfig", "extraArgs", "extraEnv", "devices", "labels"} | {
+_TOP_KEYS: Final = {"extraConfig", "extraArgs", "extraEnv", "devices", "labels", "global", "sops"} | {
     key.partition(".")[0] for key in (*NOTES, *HELM_KEYS.values())
 }
 _VALUES_FILE: Final = re.compile(r"(^|[/\\])(cilium[/\\]([^/\\]+[/\\])?[^/\\]*values|cilium.values|values.cilium)")
@@ -81,6 +82,12 @@ def check_leftover(path: str, text: str, documents: Sequence[Field], *, is_read:
                 "it configures Cilium through a program or template that the check does not run", source
             )
             return
+
+
+def has_configuration(path: str, text: str) -> bool:
+    """Return True if a file seems to have objects or values for Cilium."""
+    is_named = OBJECT_RE.search(text) or _VALUES_FILE.search(path)
+    return bool(is_named or [*check_leftover(path, text, (), is_read=False)])
 
 
 def _unwrap(at: Field) -> Field:

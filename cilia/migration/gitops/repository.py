@@ -17,8 +17,12 @@ from cilia.policy.language.texts import read_documents
 MANIFEST_SUFFIXES: Final = (".yaml", ".yml", ".json")
 KUSTOMIZATION_NAMES: Final = ("kustomization.yaml", "kustomization.yml", "Kustomization")
 RELEVANT_RE: Final = re.compile(
-    r"""(?i:cilium)|NetworkPolicy|kubeProxyReplacement|gateway\.networking|kind"?: *["']?(Service|Ingress)\b"""
+    r"""(?i:cilium)|NetworkPolicy|kubeProxyReplacement|gateway\.networking|kind"?: *["']?(Service|Ingress|ENC)\b"""
 )
+UNSEARCHED: Final = frozenset(
+    {".cache", ".direnv", ".git", ".mypy_cache", ".terraform", ".tox", ".venv", "node_modules"}
+)
+"""Directories in which tools keep downloads and their own state."""
 _REMOTE_RE: Final = re.compile(r"://|^git@|^github\.com[/:]|\?ref=")
 
 
@@ -34,6 +38,9 @@ class Disk(Protocol):
 
     def entries(self, path: str) -> Sequence[str] | None:
         """Return the sorted names in a directory, or None if the path is not a directory."""
+
+    def follow(self, path: str) -> str:
+        """Return the target of a symbolic link, or any other path itself."""
 
     def locate(self, path: str, origin: str) -> str | None:
         """Find a path that starts at the root of the repository that has the file ``origin``."""
@@ -91,13 +98,19 @@ class Reader:
         """Return the documents of a file, or record why it has none."""
         self.used.add(path)
         try:
-            return self.repository.parse(path, self.variables)
+            found = self.repository.parse(path, self.variables)
         except BadInput as error:
             self.fail(path, str(error))
         except BadPolicy as error:
             line = "".join(self.repository.text(path).splitlines()[error.line - 1 : error.line])
             reason = describe_unresolved(line) or ": ".join(filter(None, (error.path, error.reason)))
             self.fail(f"{path}:{error.line}", reason)
+        else:
+            for at in found:
+                advice = describe_unresolved([text_at(at, "kind"), text_at(at, "apiVersion")])
+                if advice and mapping_at(at).keys() & {"spec", "specs", "items"}:
+                    self.fail(source_of(at), advice)
+            return found
         return []
 
     def text(self, at: Field, name: str) -> str | None:

@@ -13,6 +13,7 @@ from cilia.migration.fields import child, subject_of, text_at
 from cilia.migration.values.conversion import Conversion
 from cilia.migration.values.masquerade import AGENT_CONFIG, AGENT_SWITCH
 from cilia.migration.values.readers import any_networks, boolean
+from cilia.migration.workloads import list_pods
 from cilia.policy.language.documents import Field
 from cilia.policy.language.parse import ParsedPolicy
 
@@ -88,6 +89,30 @@ def check_switches(to: Conversion, objects: Sequence[Field], policies: Sequence[
         if feature in users and not any(to.read(key, boolean, default) for key in keys):
             detail = f"it is off, but Cilia has no such switch, so {users[feature]} takes effect; remove or review it"
             to.report(keys[0], Support.UNSUPPORTED, detail)
+    if "nodes" in users and to.read("nodeLabels", str, ""):
+        to.report("nodeLabels", Support.UNSUPPORTED, f"{users['nodes']} also sees the nodes' other labels; review it")
+    _check_host_ports(to, objects)
+    _check_probes(to, objects, has_pools="CiliumLoadBalancerIPPool" in users)
     if "authentication" in users and "encryption" not in to.values:
         detail = f"{users['authentication']} drops traffic between nodes, unless you set encryption.enabled"
         to.report("authentication.enabled", Support.UNSUPPORTED, detail)
+
+
+def _check_host_ports(to: Conversion, objects: Sequence[Field]) -> None:
+    keys = ("hostPort.enabled", "kubeProxyReplacement", "cni.chainingMode")
+    if any(to.read(key, str, "").lower() in ("true", "strict", "portmap") for key in keys):
+        return
+    for pod in list_pods(objects):
+        if not pod.uses_host_network and any(child(each, "hostPort").value for each in pod.ports):
+            to.report(keys[0], Support.UNSUPPORTED, f"it is off, but Cilia opens the hostPort of {pod.name}; review it")
+
+
+def _check_probes(to: Conversion, objects: Sequence[Field], *, has_pools: bool) -> None:
+    """Report the Services whose external load balancer may probe kube-proxy's health port."""
+    key = "kubeProxyReplacementHealthzBindAddr"
+    for at in objects if to.read(key, str, "") else ():
+        chosen = text_at(at, "spec", "loadBalancerClass")
+        is_external = not chosen.startswith("io.cilium/") if chosen else not has_pools
+        if is_external and text_at(at, "spec", "type") == "LoadBalancer":
+            detail = f"Cilia does not listen there; make the load balancer of {subject_of(at)} probe agent.port"
+            to.report(key, Support.UNSUPPORTED, detail)

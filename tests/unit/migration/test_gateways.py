@@ -106,3 +106,51 @@ def test_gateways_fail_the_check_if_only_some_nodes_announce(check: Check, label
     spec = f"{{loadBalancerIPs: true, nodeSelector: {{matchLabels: {{{label}}}}}}}"
     report = check(FILES | {"l2.yaml": manifest("CiliumL2AnnouncementPolicy", spec)})
     assert sum("gateways.nodeSelector" in each for each in failing(report)) == count
+
+
+WEB = "toEndpoints: [{matchLabels: {app: web}}]"
+GATEWAY = "toEntities: [ingress]"
+PORT = "toPorts: [{ports: [{port: '%d', protocol: TCP}]}]"
+HTTP = "toPorts: [{ports: [{port: '%d', protocol: TCP}], rules: {http: [{path: /a}]}}]"
+BACKEND = {
+    "service.yaml": manifest("Service", "{selector: {app: web}, ports: [{port: 80, targetPort: http}]}", "v1"),
+    "pod.yaml": "{kind: Pod, metadata: {labels: {app: web, tier: a}}, "
+    "spec: {containers: [{ports: [{name: http, containerPort: 8080}]}]}}",
+}
+
+
+@pytest.mark.parametrize(
+    ("app", "policies", "reason"),
+    [
+        ("job", [f"egress: [{{{GATEWAY}}}]"], "bypass"),
+        ("job", ["egress: [{toServices: [{k8sService: {serviceName: cilium-gateway-a}}]}]"], "bypass"),
+        ("job", ["egress: [{toEntities: [all]}]", "egressDeny: [{toEndpoints: [{matchLabels: {tier: a}}]}]"], "bypass"),
+        ("job", [f"egress: [{{{PORT % 80}}}]"], "bypass"),
+        ("job", [f"egress: [{{{GATEWAY}}}, {{{WEB}, {HTTP % 8080}}}]"], "bypass"),
+        ("job", [f"egress: [{{{GATEWAY}}}]", f"egress: [{{{WEB}, {PORT % 8080}}}]"], ""),
+        ("job", [f"egress: [{{{GATEWAY}}}, {{toServices: [{{k8sService: {{serviceName: a}}}}]}}]"], ""),
+        ("job", ["egress: [{toEntities: [all]}], egressDeny: [{toEndpoints: [{matchLabels: {app: db}}]}]"], ""),
+        ("job", [f"egress: [{{toEntities: [all]}}], egressDeny: [{{{WEB}}}, {{{GATEWAY}}}]"], ""),
+        ("job", [f"egress: [{{{PORT % 443}}}, {{toEntities: [world]}}]"], ""),
+        ("web", ["ingress: [{fromEndpoints: [{}]}]"], "admits the gateway"),
+        ("web", ["ingress: [{fromEndpoints: [{}]}]", "ingress: [{fromEntities: [ingress]}]"], ""),
+        ("web", ["ingress: [{fromEntities: [cluster]}]"], ""),
+        ("web", ["ingress: [{fromEntities: [ingress]}], ingressDeny: [{fromEndpoints: [{}]}]"], "denies the gateway"),
+    ],
+)
+def test_policy_fails_only_if_a_route_changes_its_verdict(
+    check: Check, app: str, policies: list[str], reason: str
+) -> None:
+    files = FILES | BACKEND
+    for index, rules in enumerate(policies):
+        text = manifest("CiliumNetworkPolicy", f"{{endpointSelector: {{matchLabels: {{app: {app}}}}}, {rules}}}")
+        files[f"p{index}.yaml"] = text.replace("{name: a}", f"{{name: p{index}}}")
+    assert [reason in each for each in failing(check(files))] == [True] * bool(reason)
+
+
+def test_http_rule_on_an_https_listener_fails_the_check(check: Check) -> None:
+    spec = f"{{endpointSelector: {{matchLabels: {{'reserved:ingress': ''}}}}, ingress: [{{{HTTP % 80}}}]}}"
+    assert not failing(check(FILES | {"policy.yaml": manifest("CiliumClusterwideNetworkPolicy", spec)}))
+    secure = FILES["gateway.yaml"].replace("HTTP", "HTTPS, tls: {certificateRefs: [{name: a}]}")
+    (finding,) = failing(check({"gateway.yaml": secure}))
+    assert "blocks HTTPS on port 80" in finding

@@ -46,6 +46,17 @@ PATCH_FILE = overlay("patches: [{path: encrypt.yaml}]") | {"prod/encrypt.yaml": 
 VARIABLE = BASE | {"base/release.yaml": release("values: {encryption: {enabled: '${ON:=false}', type: wireguard}}")}
 TURN_ON = json.dumps(flux("postBuild: {substitute: {'ON': 'true'}}"))
 PATCHED = {
+    "replacement": overlay(
+        "configMapGenerator: [{name: v, literals: [safe=true]}]\n"
+        "replacements: [{source: {kind: ConfigMap, fieldPath: data.safe}, "
+        "targets: [{select: {kind: HelmRelease}, fieldPaths: [spec.values.encryption.enabled]}]}]"
+    )
+    | {"base/release.yaml": release("values: {encryption: {enabled: false, type: wireguard}}")},
+    "JSON patch in a hidden component": overlay("components: [.safe]")
+    | {
+        "prod/.safe/kustomization.yaml": "kind: Component\npatches: [{path: p.json, target: {kind: Helm.*}}]",
+        "prod/.safe/p.json": '[{"op": "add", "path": "/spec/values/extraArgs", "value": ["--enable-wireguard"]}]',
+    },
     "patch file": PATCH_FILE,
     "strategic merge": PATCH_FILE | overlay("patchesStrategicMerge: [encrypt.yaml]"),
     "JSON patch of a renamed object": overlay("patches: [{path: p.yaml, target: {name: cilium}}]")
@@ -70,6 +81,17 @@ PATCHED = {
     "Argo CD": BASE | {"apps/net.yaml": argo(f"path: base, kustomize: {{{INLINE}}}")},
 }
 LAYERED = {
+    "hidden directory of Flux": {"a.yaml": flux("path: net"), "net/.cni/a.yaml": release(f"values: {{{WIREGUARD}}}")},
+    "parameter over valuesObject": {
+        "a.yaml": argo(
+            "chart: cilium, helm: {valuesObject: {encryption: {enabled: false, type: wireguard}}, "
+            "parameters: [{name: encryption.enabled, value: 'true'}]}"
+        )
+    },
+    "extraEnv over extraConfig": {
+        "cilium/values.yaml": "extraConfig: {enable-wireguard: 'false'}\n"
+        "extraEnv: [{name: CILIUM_ENABLE_WIREGUARD, value: 'true'}]"
+    },
     "helmfile": {
         "helmfile.yaml": f"releases: [{{chart: cilium/cilium, values: [{{{PLAIN}}}, a.yaml]}}]",
         "a.yaml": WIREGUARD,
@@ -99,6 +121,31 @@ LAYERED = {
     },
 }
 UNRESOLVED = [
+    ("it is hidden", BASE | {".deploy/a.yaml": "kind: CiliumNodeConfig", ".git/a.yaml": PLAIN, ".b.yaml": "a: b"}),
+    ("it is hidden", BASE | {".github/up.yml": "run: cilium upgrade --set encryption.enabled=true"}),
+    ("is encrypted", BASE | {"a.sops.yaml": "kind: ENC[AES256_GCM,data:a]\nspec: {endpointSelector: {}}"}),
+    ("merged with a.yaml", {"values.yaml": PLAIN, "a.yaml": "encryption:\n enabled: ENC[AES256_GCM,data:a]\nsops: {}"}),
+    (
+        "its dependency",
+        {"Chart.yaml": "dependencies: [{name: cilium, alias: a}]", "values.yaml": f"a: {{{WIREGUARD}}}"},
+    ),
+    ("in the charts db", BASE | {"shop/Chart.yaml": "dependencies: [{name: db}]"}),
+    ("of the ConfigMap v", {"a.yaml": release("valuesFrom: [{kind: ConfigMap, name: v, targetPath: MTU}]")}),
+    (
+        "output of Cilium's chart",
+        {
+            "a.yaml": f"{release()}\n---\n"
+            "{kind: ConfigMap, metadata: {name: cilium-config}, data: {enable-wireguard: 'true'}}"
+        },
+    ),
+    (
+        "its Applications are not among",
+        BASE
+        | {
+            "a.yaml": "kind: ApplicationSet\nspec: {generators: [{git: {directories: [{path: teams/*}]}}], "
+            "template: {spec: {source: {path: '{{path}}'}}}}"
+        },
+    ),
     ("is remote", overlay("components: ['https://git.invalid/a']")),
     ("no such file", overlay("patches: [{path: absent.yaml}]")),
     ("include each other", overlay("bases: [../prod]")),
@@ -214,3 +261,19 @@ def test_applications_with_different_destinations_are_different_clusters(check: 
 def test_rke2_keeps_the_defaults_of_its_own_chart(check: Check) -> None:
     (values,) = check({"a.yaml": "{kind: HelmChartConfig, metadata: {name: rke2-cilium}}"}).values.values()
     assert values["ipam"] == {"mode": "kubernetes", "ipv4": "10.42.0.0/16/24"}
+
+
+def test_linked_kustomization_takes_its_bases_from_beside_the_target(check: Check) -> None:
+    Path("link").symlink_to("real/prod")
+    files = BASE | {f"real/{name}": text for name, text in overlay("").items()}
+    files |= {
+        "real/base/release.yaml": release(f"values: {{{WIREGUARD}}}"),
+        "top/kustomization.yaml": "bases: [../link]",
+    }
+    assert encrypted(check(files, path="top")) == [True]
+
+
+def test_link_to_a_missing_file_fails_the_check(check: Check) -> None:
+    Path("policy.yaml").symlink_to("submodule/policy.yaml")
+    (finding,) = failing(check(BASE))
+    assert "links to a missing file" in finding

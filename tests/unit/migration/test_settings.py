@@ -25,6 +25,7 @@ def names(*patterns: str) -> str:
     "text",
     [
         "policyAuditMode: true",
+        "bpf: {vlanBypass: [10]}",
         "policyEnforcementMode: always",
         "daemon: {enableSourceIPVerification: false}",
         "extraConfig: {enable-source-ip-verification: 'false'}",
@@ -117,7 +118,7 @@ def test_policy_with_too_many_http_listeners_is_rejected(check: Check, monkeypat
     assert "combinations of port and HTTP" in finding
 
 
-@pytest.mark.parametrize(("cidr", "user"), [("192.0.2.8/29", "IPPool a"), ("10.244.1.0/24", "the pod network")])
+@pytest.mark.parametrize(("cidr", "user"), [("192.0.2.8/29", "pool a"), ("10.244.1.0/24", "pod pool ipam.ipv4")])
 def test_pool_that_overlaps_another_range_is_rejected(check: Check, cidr: str, user: str) -> None:
     pool = manifest("CiliumLoadBalancerIPPool", "{blocks: [{cidr: %s}]}")
     files = {"a.yaml": pool % "192.0.2.0/24", "b.yaml": pool.replace("name: a", "name: b") % cidr, "c.yaml": PLAIN}

@@ -18,7 +18,6 @@ _DATAPATH: Final = (
     ("the tunnel is VXLAN, by default on UDP port 8472", "tunnelProtocol=vxlan"),
     ("the kernel selects the source ports", "tunnelSourcePortRange=0-0"),
     ("pods are connected by veth pairs", "bpf.datapathMode=veth"),
-    ("Cilia has no filter for VLAN tags, so all VLANs reach the node", "bpf.vlanBypass"),
     (
         "Cilia does not raise the devices' GSO and GRO limits",
         "enableIPv4BIGTCP=false enableIPv6BIGTCP=false enableTunnelBIGTCP=false",

@@ -66,6 +66,7 @@ _SERVICES: Final = (
     ("SCTP works in policies, but is neither balanced nor masqueraded", "sctp.enabled=false"),
 )
 _NETWORK: Final = (
+    ("Cilia has no filter for VLAN tags, so all VLANs reach the node", "bpf.vlanBypass=0|[0]|['0']"),
     ("pods' traffic leaves from their own nodes", "egressGateway.enabled=false"),
     (
         "Cilia masquerades on all uplinks; see the agent's settings uplinks and masquerade_exclude",
