@@ -29,7 +29,7 @@ def _read_listeners(body: Mapping, owner: Owner) -> Owner:
     refuse_repeats(spec, "listeners", "name", (each.name for each in listeners))
     places = ((each.port, each.protocol, each.hostname) for each in listeners)
     refuse_repeats(spec, "listeners", "port, protocol and hostname", places)
-    warnings = [f"a listener is not served: {each.problem}" for each in listeners if each.problem]
+    warnings: list[str] = [f"a listener is not served: {each.problem}" for each in listeners if each.problem]
     for at, listener in zip(spec.listed("listeners"), listeners, strict=True):
         unused = () if listener.certificates or listener.problem else ("certificateRefs",)
         warnings += describe_ignored(at.mapping().inner("tls"), "options", *unused)
