@@ -35,6 +35,8 @@ def measure(parts: Sequence[str], *, is_quick: bool) -> Iterator[Figure]:
         for name, function in PARTS.items():
             if name in parts:
                 yield from function(scene)
+            if scene.rounds.interrupted:
+                raise KeyboardInterrupt
 
 
 def main() -> int:
