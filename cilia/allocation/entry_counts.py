@@ -9,6 +9,7 @@ from cilia.abi import maps
 from cilia.abi.codec import MapLayout
 from cilia.allocation.catalog import key_of
 from cilia.allocation.errors import NoCapacity
+from cilia.contracts.protocols import IpProtocol
 from cilia.contracts.services import Algorithm, Service, ServiceType
 
 MAPS: Final[tuple[MapLayout[Any, Any], ...]] = (
@@ -47,7 +48,7 @@ def required_entries(service: Service, targets: int) -> EntryCounts:
     sets = 1 + (balancing.internal_local or balancing.external_local or any(port.host_port for port in ports))
     pages = ceil(balancing.maglev_size / SLOTS_PER_PAGE) * (balancing.algorithm is Algorithm.MAGLEV)
     unused_port_guards = families + balanced + addresses
-    handovers = len(ports) * addresses * balancing.external_local
+    handovers = sum(port.protocol == IpProtocol.TCP for port in ports) * addresses * balancing.external_local
     return (
         families * len(ports) + 2 * public + unused_port_guards + handovers,
         targets,

@@ -44,6 +44,7 @@ def test_service_map_usage_estimate_covers_entries_that_agent_writes(world: Worl
     world.pod(3, 2)
     made = world.apply(manifests.address_pool(), manifests.service("web", MAGLEV, **spec))
     forecast = {each.map: each.entries for each in made.forecast}
+    world.mark("p3", "terminating")  # its handover needs the most entries
     entries = build_entries(ServiceView(world.row(), world.backends()), Place("n1"))
     for layout, part in zip(LAYOUTS, split_by_map(entries), strict=True):
         written = len(part) // (layout.key.size + layout.value.size)
