@@ -291,7 +291,7 @@ SUITES: Final = _with_paths(
         "pytest tests/gateway",
         minutes=6,
         tests=("tests/gateway",),
-        packages=("http",),
+        packages=("bgp", "http"),
     ),
     Suite(
         "differential",
