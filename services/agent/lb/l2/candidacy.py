@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from cilia.contracts.announcements import L2Rule
+from cilia.contracts.gateway_labels import may_be_gateway
 from cilia.contracts.services import BackendState
 from services.agent.base.address import parse_packed
 from services.agent.datapath.loader.uplinks import Segment
@@ -28,7 +29,7 @@ class EligibleAddresses:
     Services that share an address vote. The node needs one vote for it, and none against it.
 
     Attributes:
-        sticky: The addresses of Services with ``externalTrafficPolicy: Local``.
+        sticky: The addresses of gateways with ``externalTrafficPolicy: Local``.
     """
 
     def __init__(self, node: str) -> None:
@@ -66,7 +67,7 @@ class EligibleAddresses:
             self._votes[vote] += step
             if not self._votes[vote]:
                 del self._votes[vote]
-            if view and view.service.balancing.external_local:
+            if view and view.service.balancing.external_local and may_be_gateway(name):
                 self.sticky[vote[0]] += step
                 if not self.sticky[vote[0]]:
                     del self.sticky[vote[0]]

@@ -46,13 +46,20 @@ def test_node_is_l2_announcement_candidate_only_if_it_can_serve_address(
     assert bool(candidacy.addresses) == is_candidate
 
 
+@pytest.mark.parametrize(("name", "is_sticky"), [("shop/web", False), ("shop/cilium-gateway-web", True)])
+def test_only_the_address_of_a_gateway_stays_with_its_holder(name: str, is_sticky: bool) -> None:
+    candidacy = EligibleAddresses("here")
+    candidacy.update_service(None, local(HERE), name)
+    assert (parse_packed(ADDRESS) in candidacy.sticky) == is_sticky
+    candidacy.update_service(local(HERE), None, name)
+    assert not candidacy.sticky
+
+
 def test_shared_ip_stays_eligible_for_l2_announcement_until_last_service_is_removed() -> None:
     candidacy = EligibleAddresses("here")
     assert candidacy.update_service(None, ANYWHERE) == {parse_packed(ADDRESS)}
     assert not candidacy.update_service(None, local(HERE))
     assert not candidacy.update_service(ANYWHERE, None)
     assert not candidacy.update_service(local(HERE), local(HERE, THERE))
-    assert parse_packed(ADDRESS) in candidacy.sticky
     assert candidacy.update_service(local(HERE, THERE), None) == {parse_packed(ADDRESS)}
-    assert not candidacy.sticky
     assert not candidacy.addresses
