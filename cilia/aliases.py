@@ -29,7 +29,7 @@ def _grouped(package: str, modules: str) -> dict[str, str]:
 
 _DOCKER_DRIVER: Final = "desired host inventory plugin proxy reconciler resolver restarts routes server"
 _REPLICA_MODULES: Final = """barrier cache config formats history informer leadership marks migrations mirror
-optional_tables origins pod_pools resources restore_lock service unreadable vault"""
+optional_tables origins resources restore_lock service unreadable vault"""
 MODULES: Final[Mapping[str, str]] = {
     **_grouped("cilia.concurrency", "backoff cancellation deadline mailbox notify"),
     **_grouped("cilia.diagnostics", "health logs metrics otlp redaction telemetry"),
@@ -78,6 +78,7 @@ MODULES: Final[Mapping[str, str]] = {
     "cilia.concurrency.tempo": "cilia.concurrency.lease_timing",
     "cilia.hubble.notices": "cilia.hubble.notifications",
     "cilia.owner": "cilia.replica",
+    "cilia.owner.pod_pools": "cilia.allocation.pod_pools",
     "cilia.owner.survivors": "cilia.replica.live_rows",
     "cilia.owner.vitals": "cilia.replica.health_checks",
     "cilia.pace": "cilia.concurrency.time_slice",
