@@ -7,12 +7,14 @@ from cilia.client.session import Session
 from cilia.contracts.agent import AGENT_SECRETS_WAIT
 from cilia.contracts.gateway_labels import replica_labels
 from cilia.contracts.gateways import AGENT_GATEWAY_AWAIT, GATEWAYS, GatewayReplica, GatewayReplicas
-from cilia.contracts.loadbalancer import LOADBALANCER_DELETE, DeleteServices
+from cilia.contracts.loadbalancer import LOADBALANCER_DELETE, DeleteServices, GetObjects
 from cilia.contracts.messages import Empty
+from cilia.contracts.principals import SERVICES
+from cilia.contracts.replicas import ReplicaStatus
 from cilia.contracts.secrets import POLICY_SECRET_FETCH, POLICY_SECRET_LIST, FetchSecrets, ListSecrets
 from cilia.rpc.calls import serve_node
 from laboratory.certificates import secret_manifest, self_signed
-from laboratory.requests import publish, register
+from laboratory.requests import ask, publish, register
 from laboratory.wait import wait_until
 from tests.fakes.clock import end
 from tests.services.test_permissions import secure as secure
@@ -40,6 +42,9 @@ async def test_only_a_replicas_node_gets_its_key_and_only_while_the_grant_exists
         secure.connected("agent.n1") as one,
         secure.connected("agent.n2") as two,
     ):
+        for component in SERVICES:  # the first Gateway is refused until they all run
+            await ask(ann, component, "status", Empty(), ReplicaStatus)
+        await ask(ann, "loadbalancer", "get", GetObjects(), Empty)
         await run(
             secure, "apply -f -", text=text_of(gateway(NAME), manifest("ReferenceGrant", "keys", "vault", **TERMS))
         )
