@@ -38,7 +38,8 @@ def installed(source, packages, no_compiler, tmp_path_factory):
 
 
 def files_in(directory):
-    return {path.relative_to(directory): path.read_bytes() for path in directory.rglob("*") if path.is_file()}
+    paths = (path for path in directory.rglob("*") if path.is_file() and path.suffix != ".pyc")  # pip adds those
+    return {path.relative_to(directory): path.read_bytes() for path in paths}
 
 
 def test_installed_package_reports_its_version_and_commit(installed, source):
