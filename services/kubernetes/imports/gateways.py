@@ -26,6 +26,8 @@ CONFIG_MAPS: Final = Resource("v1", "ConfigMap", "configmaps")
 GATEWAY_KINDS: Final = {name: kind for name, kind in KINDS.items() if kind.feature}
 KEPT_IF_INVALID: Final = ("GatewayClass", "IngressClass", "CiliumGatewayClassConfig", "Gateway", "BackendTLSPolicy")
 """Kinds whose last valid version stays, because other objects would stop working or lose TLS."""
+TRUST_KINDS: Final = ("BackendTLSPolicy", "ConfigMap", "ReferenceGrant")
+"""Kinds whose refusal ``cilia status`` reports, because no status of their own may show it."""
 _LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
 
 

@@ -18,7 +18,7 @@ from cilia.errors import Unavailable
 from cilia.process.lifecycle import Loop, LoopFailed, supervise
 from services.kubernetes.config import Config
 from services.kubernetes.imports.enforcement import EnforcementStates
-from services.kubernetes.imports.gateways import GATEWAY_KINDS
+from services.kubernetes.imports.gateways import GATEWAY_KINDS, TRUST_KINDS
 from services.kubernetes.imports.importer import ImportCounters, Importer, Refusal, awaits_upgrade
 from services.kubernetes.imports.inventory import Inventory
 from services.kubernetes.imports.owners import LOADBALANCER, POLICY, STORES, Client
@@ -66,7 +66,8 @@ class Imports:
         found = sorted(
             f"the current version of {key} is not enforced: {each.problem.message}"
             for key, each in refusals
-            if kind_of(key) in POLICY.kinds and each.document and not each.stored_as
+            if kind_of(key) in POLICY.kinds or (kind_of(key) in TRUST_KINDS and not awaits_upgrade(each.problem))
+            if each.document and not each.stored_as
         )
         more = [f"{len(found) - MAX_WARNINGS:,} more policies are not enforced"] if len(found) > MAX_WARNINGS else []
         held = (each.problem for key, each in refusals if kind_of(key) in GATEWAY_KINDS)
