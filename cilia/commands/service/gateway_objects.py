@@ -66,7 +66,7 @@ def _look_up(
 ) -> tuple[dict[str, Value] | None, str]:
     """Return the stored objects, if they can be known, and the reason for skipping an object."""
     if manifests.errors or arguments.noun == "validate" or getattr(arguments, "dry_run", "") == "client":
-        return None, "only a cluster can tell whether it belongs to a class or a Gateway of Cilia"
+        return None, "checking whether it belongs to a class or a Gateway of Cilia requires a cluster"
     if is_kubernetes(arguments):
         raise _NotApplicable(_KUBERNETES)
     try:
