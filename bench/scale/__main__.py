@@ -1,4 +1,4 @@
-"""Measures a cluster of up to 5,000 nodes and a million pods on one machine. It needs root.
+"""Measures a cluster of up to 20,000 nodes and four million pods on one machine. It needs root.
 
 etcd, NATS, two replicas of each component, and three agents with their kernel state and pods are
 real. The other nodes are simulated. A figure is measured unless its note starts with COMPUTED.
@@ -17,9 +17,10 @@ import uvloop
 
 from bench.report import report
 from bench.scale.cluster import NAME, Cluster, local_cluster
+from bench.scale.costs import memory
 from bench.scale.phases import Phases, say
-from bench.scale.scenario import BRIEF, PARTS, THOROUGH, Scenario
-from bench.scale.workload import FULL_NODES, Workload
+from bench.scale.scenario import BRIEF, LEAN, LEAN_PARTS, PARTS, THOROUGH, Scenario
+from bench.scale.workload import FULL_NODES, MAX_NODES, Workload
 from cilia.bus import BusConfig, connect_bus
 from cilia.errors import Failure
 from cilia.kvstore import EtcdConfig, connect_kvstore
@@ -29,7 +30,7 @@ from cilia.localcluster.processes import MAX_REQUEST_BYTES, MAX_TXN_OPS
 
 DEFAULT_NODES: Final = FULL_NODES // 5
 QUICK_NODES: Final = FULL_NODES // 50
-SIZES: Final = range(50, FULL_NODES + 1, 5)
+SIZES: Final = range(50, MAX_NODES + 1, 5)
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -39,7 +40,8 @@ def parse_arguments() -> argparse.Namespace:
     size.add_argument("--full", dest="nodes", action="store_const", const=FULL_NODES, help=f"{FULL_NODES:,} nodes")
     size.add_argument("--nodes", type=int, help=f"nodes; all else is in proportion (default {DEFAULT_NODES})")
     parser.add_argument("--quick", action="store_true", help=f"measure briefly, by default with {QUICK_NODES} nodes")
-    parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS, help="measure only these parts")
+    parser.add_argument("--lean", action="store_true", help="single replicas and few phases, for the largest sizes")
+    parser.add_argument("--only", nargs="+", choices=(*PARTS, "rebuild"), help="measure only these parts")
     parser.add_argument("--json", action="store_true", help="print one JSON object per figure")
     parser.add_argument("--logs", type=Path, metavar="DIRECTORY", help="keep the logs and the loop probes' files")
     arguments = parser.parse_args()
@@ -47,12 +49,13 @@ def parse_arguments() -> argparse.Namespace:
         arguments.nodes = QUICK_NODES if arguments.quick else DEFAULT_NODES
     if arguments.nodes not in SIZES:
         parser.error(f"--nodes {arguments.nodes}: must be a multiple of {SIZES.step} from {SIZES[0]} to {SIZES[-1]}")
+    arguments.only = arguments.only or (LEAN_PARTS if arguments.lean else PARTS)
     return arguments
 
 
-async def measure(local: LocalCluster, phases: Phases, arguments: argparse.Namespace) -> None:
+async def measure(local: LocalCluster, workload: Workload, phases: Phases, arguments: argparse.Namespace) -> None:
     """Connect to the cluster and run all phases."""
-    workload, effort = Workload(arguments.nodes), BRIEF if arguments.quick else THOROUGH
+    effort = LEAN if arguments.lean else BRIEF if arguments.quick else THOROUGH
     etcd = EtcdConfig(
         endpoints=(local.layout.etcd,), timeout_seconds=60, max_txn_ops=MAX_TXN_OPS, max_request_bytes=MAX_REQUEST_BYTES
     )
@@ -60,7 +63,8 @@ async def measure(local: LocalCluster, phases: Phases, arguments: argparse.Names
         connect_bus(BusConfig(urls=(local.layout.nats,)), cluster=NAME, name="bench") as bus,
         connect_kvstore(etcd) as kvstore,
     ):
-        await Scenario(Cluster(local, workload, bus, kvstore), phases, effort, arguments.only).run()
+        cluster = Cluster(local, workload, bus, kvstore)
+        await phases.within_memory(Scenario(cluster, phases, effort, arguments.only).run(), memory(cluster, "at_end."))
 
 
 def main() -> int:
@@ -71,8 +75,9 @@ def main() -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         require_root("bench.scale")
-        with local_cluster(arguments.logs) as local:
-            uvloop.run(measure(local, phases, arguments))
+        workload = Workload(arguments.nodes)
+        with local_cluster(workload, arguments.logs, is_lean=arguments.lean) as local:
+            uvloop.run(measure(local, workload, phases, arguments))
     except KeyboardInterrupt:
         say("interrupted; the figures so far are above")
         return 128 + signal.SIGINT

@@ -33,7 +33,7 @@ NODES: Final = node_names(REAL_NODES)
 AGENTS: Final = tuple(f"agent/{node}" for node in NODES)
 PROBED_AGENT: Final = AGENTS[0]
 """The agent with the loop probe. The other agents run unmodified, and give CPU time and memory."""
-POOL: Final = "default=10.0.0.0/10/24"
+POOL: Final = "default=10.0.0.0/9/24"
 SIMULATED_NETWORK: Final = "172.16.0.0/16"
 NATS_MONITOR: Final = "127.0.0.1:8222"
 POLL_SECONDS: Final = 0.5
@@ -44,10 +44,15 @@ class PhaseFailed(Exception):
 
 
 @contextmanager
-def local_cluster(logs: Path | None) -> Iterator[LocalCluster]:
+def local_cluster(workload: Workload, logs: Path | None, *, is_lean: bool) -> Iterator[LocalCluster]:
     """Run an empty cluster, and enter its hub's network namespace. Copy its logs to ``logs``."""
+    settings = {
+        "ipam": {"pools": POOL},
+        "loadbalancer": {"cluster-networks": "100.64.0.0/16"},
+        "identity": {"cluster-id-bits": str(workload.numbering.cluster_id_bits)},
+    }
     local = LocalCluster.up(
-        NAME, nodes=REAL_NODES, replicas=2, families=Families.IPV4, service_settings={"ipam": {"pools": POOL}}
+        NAME, nodes=REAL_NODES, replicas=1 if is_lean else 2, families=Families.IPV4, service_settings=settings
     )
     layout = local.layout
     try:
@@ -116,7 +121,7 @@ class Cluster:
         """End processes."""
         await asyncio.to_thread(processes.terminate, [*map(self.local.process, names)])
 
-    async def start(self, name: str, timeout_seconds: float = 600.0) -> tuple[float, float]:
+    async def start(self, name: str, timeout_seconds: float = 1800.0) -> tuple[float, float]:
         """Start a process, and return the wall and CPU seconds until it was ready."""
         probe = (sys.executable, "-m", "bench.scale.loop_probe", str(self.probe_file(name)))
         began = time.monotonic()

@@ -1,18 +1,23 @@
 """Runs the phases of the scale benchmark. If one fails, the results of the others are kept."""
 
 import asyncio
+import re
 import sys
 import time
 import traceback
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
 
 from bench.report import Figure, summarize
+from cilia.concurrency.cancellation import cancel_all
 
 Figures = AsyncIterator[Figure]
 PHASE_SECONDS: Final = 240.0
+MIN_AVAILABLE_MB: Final = 1500
+"""The run ends when the machine has less memory left, before the kernel kills a process."""
 
 
 def figure(name: str, unit: str, samples: float | Sequence[float], note: str = "") -> Figure:
@@ -28,6 +33,11 @@ def computed(name: str, unit: str, samples: float | Sequence[float], formula: st
 def say(text: str) -> None:
     """Print progress to standard error."""
     print(text, file=sys.stderr, flush=True)
+
+
+def available_mb() -> float:
+    """Return the memory that the machine has left."""
+    return int(re.findall(r"MemAvailable:\s+(\d+)", Path("/proc/meminfo").read_text())[0]) * 1024 / 1e6
 
 
 class Phases:
@@ -53,6 +63,19 @@ class Phases:
         now, outcome = time.monotonic(), "FAILED" if name in self.failed else "done"
         say(f"[{now - self._starts[0][0]:4.0f} s] {name}: {outcome} after {now - began:.1f} s")
         return name not in self.failed
+
+    async def within_memory(self, work: Coroutine[object, object, None], last: Figures) -> None:
+        """Run ``work``. If memory runs low, cancel it, and report ``last`` and a failure."""
+        task = asyncio.create_task(work)
+        try:
+            while (left := available_mb()) >= MIN_AVAILABLE_MB:
+                if (await asyncio.wait([task], timeout=0.5))[0]:
+                    return task.result()
+            self.failed.append("low_memory")
+            self._emit(figure("failed.low_memory", "phase", 1, f"only {left:.0f} MB are available"))
+            await self.run("last_figures", last)
+        finally:
+            await cancel_all(task)
 
     def name_at(self, moment: float) -> str:
         """Return the phase that was running at a time of the monotonic clock."""

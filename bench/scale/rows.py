@@ -25,9 +25,11 @@ def node_row(number: int) -> Node:
 
 
 def _prefix_of(node: int) -> str:
-    """Skip 10.4.0.0/16, in which ipam places the block of a real node, by a hash of its name."""
+    """Skip each /16 in which ipam places the block of a real node, by a hash of its name."""
     second, third = divmod(node, 256)
-    return f"10.{second + (second >= 4)}.{third}"
+    for skipped in (4, 37, 68):
+        second += second >= skipped
+    return f"10.{second}.{third}"
 
 
 def block_of(node: int) -> str:

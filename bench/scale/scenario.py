@@ -29,8 +29,9 @@ from bench.scale.rebuild import Rebuild
 from bench.scale.simulated_agents import SimulatedAgents
 from cilia.localcluster.processes import SERVICES
 
-PARTS: Final = ("policy", "commands", "churn", "restart", "faults", "all-pods", "rebuild")
-SETUP_SECONDS: Final = 900.0
+PARTS: Final = ("policy", "commands", "churn", "restart", "faults", "all-pods")
+LEAN_PARTS: Final = ("policy", "commands", "churn")
+SETUP_SECONDS: Final = 1800.0
 SHORT_SECONDS: Final = 30.0
 PODS_PER_CORE_SECOND: Final = 10
 """Limit of the churn while latency is measured, so that the machine is not saturated."""
@@ -52,6 +53,7 @@ class Effort:
 THOROUGH: Final = Effort(35.9, 5, (0, 15, 35))
 """Each real node replaces two pods. Hanging agents are first unnoticed, then late, then stale."""
 BRIEF: Final = Effort(8.0, 3, (0,), starts_at_once=True)
+LEAN: Final = Effort(12.0, 2, ())
 
 
 class Scenario:
@@ -89,7 +91,8 @@ class Scenario:
         groups = {"components": SERVICES} if self._effort.starts_at_once else {each: (each,) for each in SERVICES}
         for name, components in groups.items():
             await run(f"start_{name}", startup.start_components(cluster, components), SETUP_SECONDS)
-        await run("start_agents", startup.start_agents(cluster, "start"))
+        await run("memory_after_start", memory(cluster, "started."))
+        await run("start_agents", startup.start_agents(cluster, "start"), SETUP_SECONDS)
         _, revision = await cluster.kvstore.range(cluster.keys.leader("ipam"))
         await self._acks.start(revision)
         await run("create_pods", startup.create_pods(cluster), SETUP_SECONDS)
@@ -114,8 +117,7 @@ class Scenario:
             await asyncio.sleep(self._effort.churn_seconds / 4)  # replicas may have a backlog
         await run("memory", memory(cluster))
         await run("servers", servers(cluster))
-        if "commands" in self._parts:
-            moments = self._effort.hanging_seconds
+        if "commands" in self._parts and (moments := self._effort.hanging_seconds):
             await run("status_hanging", commands.status_while_hanging(cluster, self._agents, moments))
         if "restart" in self._parts:
             await run("restart_agents", startup.start_agents(cluster, "restart"))
@@ -139,7 +141,7 @@ class Scenario:
         if await run("cold_start", rebuild.cold_start(), SETUP_SECONDS):
             if set(self._parts) == {"rebuild"}:
                 await run("start_agents", startup.start_agents(self._cluster, "start"))
-            await run("rebuild", rebuild.run(), 2 * SETUP_SECONDS)
+            await run("rebuild", rebuild.run(), SETUP_SECONDS)
 
     async def _change_policy(self, name: str, document: str) -> None:
         await self._phases.run(f"policy_{name}", change_policies(self._cluster, f"policy_realised.{name}", [document]))

@@ -23,7 +23,7 @@ from cilia.errors import Failure
 
 DOCUMENTS_PER_CHANGE: Final = 500
 APPLY_SECONDS: Final = 60.0
-AGENT_SECONDS: Final = 180.0
+AGENT_SECONDS: Final = 300.0
 SETTLE_SECONDS: Final = 3.0
 SETTLE_ROUNDS: Final = 15
 SETTLED_SHARE: Final = 0.06

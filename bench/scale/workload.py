@@ -12,11 +12,14 @@ from random import Random
 from typing import Final
 
 from bench.scale.population import NAMESPACE_PODS, SimulatedPod, namespace_name, policies, probe
-from cilia.contracts.identities import FIRST_ALLOCATED
+from cilia.contracts.identities import FIRST_ALLOCATED, Numbering
 from cilia.contracts.ids import EndpointId, Identity
 from cilia.contracts.labels import Labels, workload
 
 FULL_NODES: Final = 5_000
+MAX_NODES: Final = 20_000
+MAX_SERVICES: Final = 40_000
+"""Their backends fill three quarters of ``cilia_backends``. Further namespaces have no Services."""
 REAL_NODES: Final = 3
 """The nodes with the first numbers run real agents."""
 NODE_PODS: Final = 200
@@ -35,6 +38,8 @@ spec:
 """
 """An administrator's denial. A quarter of the namespaces also have a rule that allows all pods."""
 _APPS: Final = tuple((index, app) for index, (app, pods) in enumerate(DEPLOYMENTS.items()) for _ in range(pods))
+_DAEMON_PLACE: Final = (probe(0).identity - FIRST_ALLOCATED) // len(DEPLOYMENTS)
+"""The namespace that would get the DaemonSet's identity. That range of identities is skipped."""
 
 
 class Workload:
@@ -44,7 +49,8 @@ class Workload:
         self.nodes = nodes
         self.pods = nodes * NODE_PODS
         self.namespaces = self.pods // NAMESPACE_PODS
-        self.service_count = self.namespaces * len(BACKENDS)
+        self.service_count = min(self.namespaces * len(BACKENDS), MAX_SERVICES)
+        self.numbering = Numbering() if self.namespaces < _DAEMON_PLACE else Numbering(cluster_id_bits=6)
         self.churn_per_second = self.pods / POD_LIFE_SECONDS
         self._numbers = array("I", range(self.pods))
         Random(1).shuffle(self._numbers)
@@ -77,7 +83,8 @@ class Workload:
 
     def services(self) -> Iterator[str]:
         """Yield the YAML documents of all Services."""
-        return (service(namespace_name(place), app, 80) for place in range(self.namespaces) for app in BACKENDS)
+        places = range(self.service_count // len(BACKENDS))
+        return (service(namespace_name(place), app, 80) for place in places for app in BACKENDS)
 
 
 def service(namespace: str, app: str, port: int) -> str:
@@ -101,6 +108,7 @@ def namespace_identities(identity: Identity) -> range:
 
 def _identity(number: int) -> Identity:
     place, within = divmod(number, NAMESPACE_PODS)
+    place += place >= _DAEMON_PLACE
     return Identity(FIRST_ALLOCATED + place * len(DEPLOYMENTS) + _APPS[within][0])
 
 
