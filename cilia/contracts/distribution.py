@@ -90,6 +90,10 @@ class SnapshotRequest(Row, frozen=True):
     """Sequence that the replica must reach before it responds. It waits for a limited time."""
     shards: tuple[str, ...] = ()
     """Shards to return if the subject addresses all shards; empty means every shard."""
+    combines_rules: bool = False
+    """The reader of ``resolved`` understands its shared form. Any other reader makes the whole
+    cluster use the flat form.
+    """
 
 
 class SnapshotChunk(Row, Generic[K, V], frozen=True):

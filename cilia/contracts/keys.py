@@ -48,6 +48,7 @@ key                                            value                      lease 
                                                Fence`'s token
 ``<root>/progress/<service>``                  empty: forces a revision   none       each component
 ``<root>/progress/policy/layout``              engine and its settings    none       policy
+``<root>/progress/policy/flat-reader``        its time and name (text)   none       policy
 ``<root>/progress/<service>/format``           format version (text)      none       each component
 ``<root>/progress/policy/broken/<digest>``     a watcher's broken files   5 minutes  policy
 ``<root>/progress/policy/origin``              etcd's ID and history      none       policy

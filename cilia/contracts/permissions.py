@@ -146,6 +146,8 @@ def of_service(subjects: Subjects, service: str) -> Permissions:
     ]
     if any(kind.edition for kind in kinds_of(service).values()):  # to check that all replicas know the kind
         own.append(subjects.request("*", REPLICA_STATUS.name))
+    if service == Role.POLICY:  # to check that all replicas can share rules
+        own.append(subjects.request(service, REPLICA_STATUS.name))
     return Permissions(
         publish=(
             *own,

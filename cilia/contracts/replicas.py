@@ -46,6 +46,8 @@ class ReplicaStatus(Message, frozen=True):
     """The first few unread sources -> the reason. Only ipam's leader reports them."""
     expects_hubble: bool = False
     """The installation includes the hubble component. Only the operator reports this."""
+    can_share_rules: bool = False
+    """The replica can publish resolved policy in the shared form. Only policy reports this."""
 
 
 REPLICA_STATUS = Call("*", "status", Empty, ReplicaStatus, OBSERVERS)

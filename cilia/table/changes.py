@@ -72,6 +72,10 @@ class PendingChanges(Generic[K, V]):
         changes, self._pending = self._pending, {}
         return list(changes.values())
 
+    def take_one(self, shard: str) -> Change[K, V] | None:
+        """Remove and return a shard's pending change, ahead of the others."""
+        return self._pending.pop(shard, None)
+
     async def _assemble(self) -> None:
         if not (self._assembly_seconds and self._assembling_to):
             return

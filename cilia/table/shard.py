@@ -84,6 +84,10 @@ class SubscribedShard(Generic[K, V]):
         """Messages may have been lost. The shard resyncs unless a beacon shows that it is
         current.
         """
+        self.changed_at = (0, 0)
+        """The rows are those of every position from this one up to :attr:`position`."""
+        self.is_urgent = False
+        """A reader waits for the shard to catch up, so its request is not delayed."""
         self._beacons_behind = 0
         self._assumed = 0  # all deltas up to here were sent, according to a beacon without a shard list
         self._newest_seen = (0, 0)
@@ -120,6 +124,11 @@ class SubscribedShard(Generic[K, V]):
         """Initialise this shard as empty, at the position of the placeholder shard ``empty``."""
         self.epoch, self.sequence, self.complete = empty.epoch, empty.sequence, empty.complete
         self._assumed = empty.reached
+
+    def expect(self, position: tuple[int, int], *, is_urgent: bool) -> None:
+        """Count as behind until the rows are proven to be those of a position, or of a later one."""
+        self._record_position(*position)
+        self.is_urgent = is_urgent
 
     def feed_delta(self, delta: Delta[K, V], traceparent: str = "") -> list[Change[K, V]]:
         """Apply or buffer a delta, and return the resulting changes."""
@@ -275,4 +284,6 @@ class SubscribedShard(Generic[K, V]):
             del self.rows[key]
         self.rows.update(changed)
         self.sequence = sequence
+        if full or upserts or removes:  # equal rows may have differed in between
+            self.changed_at = self.epoch, sequence
         return Change(self.shard, sequence, changed, gone, full, traceparent)

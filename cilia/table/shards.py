@@ -29,7 +29,7 @@ class ResyncReason(Enum):
     """Reasons to request a snapshot, most urgent first."""
 
     NEW = auto()
-    """The shard has not been loaded yet."""
+    """The shard has not been loaded yet, or a reader waits for it."""
     GAP = auto()
     """A delta is missing for certain."""
     SUSPECT = auto()
@@ -132,6 +132,12 @@ class SubscribedShards(Generic[K, V]):
         self._rest.feed_snapshot(Snapshot(snapshot.epoch, snapshot.sequence, snapshot.since, {}))
         return changes
 
+    def expect(self, known: SubscribedShard[K, V], position: tuple[int, int], *, is_urgent: bool) -> None:
+        """Have a shard request a position, unless it already needs a snapshot."""
+        if not known.behind:
+            known.expect(position, is_urgent=is_urgent)
+            self._update_staleness(known)
+
     def suspect_loss(self) -> None:
         """Record that messages may have been lost, for example while the bus was disconnected."""
         for known in self._all_shards():
@@ -187,8 +193,8 @@ class SubscribedShards(Generic[K, V]):
     def _update_staleness(self, known: SubscribedShard[K, V]) -> None:
         if known.behind or known.suspect:
             self._stale[known.shard] = known
-        else:
-            self._stale.pop(known.shard, None)
+        elif self._stale.pop(known.shard, None):
+            known.is_urgent = False
 
     def _get_shard(self, shard: str) -> SubscribedShard[K, V] | None:
         known = self.shards.get(shard)
@@ -209,6 +215,6 @@ class SubscribedShards(Generic[K, V]):
 
 
 def _resync_reason(known: SubscribedShard[K, V]) -> ResyncReason:
-    if not known.complete:
+    if not known.complete or known.is_urgent:
         return ResyncReason.NEW
     return ResyncReason.GAP if known.behind else ResyncReason.SUSPECT

@@ -21,7 +21,7 @@ from nats.aio.subscription import Subscription
 
 from cilia.bus import Bus
 from cilia.concurrency.notify import Broadcast, Wakeup
-from cilia.contracts.distribution import Beacon, Delta, DeltaBatch, SnapshotChunk
+from cilia.contracts.distribution import Beacon, Delta, DeltaBatch, SnapshotChunk, SnapshotRequest
 from cilia.contracts.recovery import Checkpoint
 from cilia.contracts.tables import Table
 from cilia.diagnostics.telemetry import TRACEPARENT
@@ -309,10 +309,13 @@ class TableSubscriber(Generic[K, V]):
         for name, shard in self._requests.begin(self._shards.stale(), self._clock()):
             subject = self._bus.subjects.snapshot(self._table, shard)
             try:
-                await self._bus.publish(subject, encode(self._shards.request(shard)), reply=f"{inbox}.{name}")
+                await self._bus.publish(subject, encode(self._request(shard)), reply=f"{inbox}.{name}")
                 self.counters.requests += 1
             except Unavailable as error:
                 log.debug("failed to request %s, will retry: %s", subject, error)
+
+    def _request(self, shard: str) -> SnapshotRequest:
+        return self._shards.request(shard)
 
     def _seconds_to_next_request(self) -> float | None:
         at = self._requests.next_time() if self._may_request else None
