@@ -56,7 +56,9 @@ async def _wait_for(condition: Callable[[], Any], is_enough: Callable[[Any], boo
         await asyncio.sleep(POLL_SECONDS)
 
 
-def block_until(condition: Callable[[], T], *, seconds: float = PATIENCE_SECONDS) -> T:
+def block_until(
+    condition: Callable[[], T], *, seconds: float = PATIENCE_SECONDS, poll_seconds: float = POLL_SECONDS
+) -> T:
     """Call a condition until what it returns is true, and return that, without an event loop.
 
     Raises:
@@ -66,5 +68,5 @@ def block_until(condition: Callable[[], T], *, seconds: float = PATIENCE_SECONDS
     while not (seen := condition()):
         if time.monotonic() > deadline:
             raise NotInTime(condition, seconds, seen)
-        time.sleep(POLL_SECONDS)
+        time.sleep(poll_seconds)
     return seen

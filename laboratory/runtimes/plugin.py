@@ -36,11 +36,15 @@ class Plugin:
 
     Args:
         network: Name of the network namespace.
+        prefix: A wrapper command, such as ``nsenter`` with its arguments.
     """
 
-    def __init__(self, program: Path, configuration: Mapping[str, Any], network: str) -> None:
+    def __init__(
+        self, program: Path, configuration: Mapping[str, Any], network: str, prefix: tuple[str, ...] = ()
+    ) -> None:
         self.program = program
         self.configuration = {"cniVersion": "1.0.0", "name": "cilia", "type": program.name, **configuration}
+        self.prefix = prefix
         self._network = network
 
     def environment(self, command: str, container: str, netns: str) -> dict[str, str]:
@@ -82,7 +86,10 @@ class Plugin:
         path = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}
         with inside(netns_path(self._network)):
             return subprocess.Popen(
-                [str(self.program)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, env={**path, **environment}
+                [*self.prefix, str(self.program)],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                env={**path, **environment},
             )
 
 
