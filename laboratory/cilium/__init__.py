@@ -1,0 +1,1 @@
+"""Runs a real Cilium, from programs outside this repository, on nodes that are namespaces."""
