@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 
 from bench.chart import draw
-from bench.performance.record import BENCHMARKS, RESULTS, Run
+from bench.performance.record import BENCHMARKS, RESULTS, VERSUS, Run
 from bench.report import Figure
 from tools.tree import ROOT
 
@@ -68,6 +68,8 @@ def render() -> dict[Path, str]:
         ValueError: The results come from different machines.
     """
     recorded = {name: read_results(name) for name in BENCHMARKS}
+    if (RESULTS / f"{VERSUS}.jsonl").exists():
+        recorded[VERSUS] = read_results(VERSUS)
     runs = [run for run, _ in recorded.values()]
     results = {name: figures for name, (_, figures) in recorded.items()}
     if len(machines := {run.machine for run in runs}) > 1:

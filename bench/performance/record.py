@@ -42,6 +42,8 @@ BENCHMARKS: Final[dict[str, tuple[str, ...]]] = {
     "idle": (),
 }
 """Module of :mod:`bench` -> its arguments."""
+VERSUS: Final = "versus"
+"""The comparison with Cilium, which is recorded only with ``--cilium DIR``."""
 
 
 class Run(msgspec.Struct, frozen=True):
@@ -62,11 +64,11 @@ def describe_machine() -> str:
     return f"{cores}, {memory_gib:.0f} GiB of memory, Linux {kernel} and Python {platform.python_version()}"
 
 
-def record(name: str) -> bool:
+def record(name: str, *arguments: str) -> bool:
     """Run a benchmark and store its figures. If it fails, keep the old file and return False."""
     print(f"running bench.{name}", file=sys.stderr, flush=True)
     commit, started = find_commit(), time.monotonic()
-    command = (sys.executable, "-m", f"bench.{name}", *BENCHMARKS[name], "--json")
+    command = (sys.executable, "-m", f"bench.{name}", *BENCHMARKS.get(name, ()), *arguments, "--json")
     process = subprocess.run(command, stdout=subprocess.PIPE, check=False)
     if process.returncode:
         print(f"bench.{name} failed with exit code {process.returncode}", file=sys.stderr, flush=True)
@@ -81,10 +83,16 @@ def main() -> None:
     """Record the benchmarks that the command line names, or all."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"{', '.join(BENCHMARKS)} (default: all)")
-    names = parser.parse_args().names or list(BENCHMARKS)
-    for unknown in set(names) - BENCHMARKS.keys():
+    parser.add_argument("--cilium", metavar="DIR", help=f"directory of Cilium's programs; adds the benchmark {VERSUS}")
+    arguments = parser.parse_args()
+    further = {VERSUS: ("--cilium", arguments.cilium)} if arguments.cilium else {}
+    names = arguments.names or [*BENCHMARKS, *further]
+    if VERSUS in names and not further:
+        parser.error(f"the benchmark {VERSUS} needs --cilium DIR")
+    for unknown in set(names) - {*BENCHMARKS, VERSUS}:
         parser.error(f"unknown benchmark {unknown!r}; choose from {', '.join(BENCHMARKS)}")
-    if failed := [name for name in names if not record(name)]:
+    if failed := [name for name in names if not record(name, *further.get(name, ()))]:
+        failed += further[VERSUS] if VERSUS in failed else ()
         sys.exit(f"repeat the failed benchmarks: python -m bench.performance.record {' '.join(failed)}")
 
 
