@@ -93,6 +93,11 @@ def issue(
         hosts = (ETCD_CLIENT,) if principal.role in (*ELECTED, Role.KEEPER) else ()
     if hosts:
         builder = builder.add_extension(x509.SubjectAlternativeName([_host(host) for host in hosts]), critical=False)
+    elif principal.role is Role.AGENT:
+        # nats-server finds the user of an alternative name with one lookup. For a subject, it
+        # parses all users' names under its global lock, for every client on every reload.
+        user = x509.UniformResourceIdentifier(subject_of(principal, generation))
+        builder = builder.add_extension(x509.SubjectAlternativeName([user]), critical=False)
     builder = builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
     builder = builder.add_extension(_key_usage("digital_signature"), critical=True)
     return _sign(builder.add_extension(x509.ExtendedKeyUsage(purposes), critical=False), key, signing)
@@ -127,7 +132,7 @@ def read_certificate(pem: bytes) -> CertInfo:
     signer = certificate.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value.key_identifier
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-        hosts = tuple(str(each.value) for each in names)
+        hosts = tuple(str(each.value) for each in names if not isinstance(each, x509.UniformResourceIdentifier))
     except x509.ExtensionNotFound:
         hosts = ()
     generation = "".join(str(each.value) for each in certificate.subject.get_attributes_for_oid(NameOID.SERIAL_NUMBER))

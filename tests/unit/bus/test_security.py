@@ -349,3 +349,11 @@ async def test_closing_connection_to_hung_nats_server_does_not_block(
         async with connect_bus(config, cluster="test", name="ipam.b"):
             os.kill(server.pid, signal.SIGSTOP)
         await wait_until(lambda: not staying.connected)
+
+
+async def test_nats_finds_user_of_agent_without_searching_all_users(tmp_path: Path, pki: PkiDirectory) -> None:
+    log = tmp_path / "debug.log"
+    with start_nats(tmp_path, ("-c", str(pki.path / "nats" / NATS_CONFIG), "-D", "-l", str(log))) as server:
+        async with connect_bus(as_client_of(server, pki, str(AGENT)), cluster="test", name=str(AGENT)):
+            assert "Using URI found in cert for auth" in log.read_text()
+    assert pki.holders()[AGENT].hosts == ()
