@@ -21,7 +21,8 @@ class IdentitiesExhausted(Refused):
     def __init__(self, numbers: range) -> None:
         text = (
             f"all {len(numbers)} identities ({numbers[0]} to {numbers[-1]}) are in use; "
-            "use fewer distinct label sets, or exclude labels from identities (setting 'labels')"
+            "use fewer distinct label sets, or exclude labels from identities (setting 'labels'); "
+            "a lower 'cluster_id_bits' gives more identities"
         )
         super().__init__(Problem(ProblemCode.EXHAUSTED, text, field="labels"))
 
