@@ -84,9 +84,12 @@ class ResyncSchedule:
         return MAX_IN_FLIGHT - sum(request.deadline is not None for request in self._requests.values())
 
     def progress(self, shard: str, now: float) -> None:
-        """Extend a request's deadline, because a chunk of its snapshot has arrived."""
+        """Extend a request's deadline, because a chunk of its snapshot has arrived.
+
+        A request that has timed out resumes, because a retry would discard the late response.
+        """
         request = self._requests.get(shard)
-        if request is not None and request.deadline is not None:
+        if request is not None and (request.deadline is not None or (request.backoff.failures and self._free_slots())):
             request.deadline = now + CHUNK_SECONDS
 
     def fail(self, shard: str, now: float) -> None:

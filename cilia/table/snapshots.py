@@ -43,7 +43,7 @@ class _CachedShard:
         """Yield each block in compressed form."""
         for index, block in enumerate(self.blocks):
             if index == len(self.packed):
-                self.packed.append(zlib.compress(bytes(array(block)), COMPRESSION))
+                self.packed.append(_compress(block))
             yield self.packed[index]
 
 
@@ -62,9 +62,12 @@ class Snapshots(Generic[K, V]):
         """
         return list(self.stream(shard, request))
 
-    def stream(self, shard: str, request: SnapshotRequest) -> Iterator[bytes]:
+    def stream(self, shard: str, request: SnapshotRequest, *, compress: bool = False) -> Iterator[bytes]:
         """Return the chunks of :meth:`answer` lazily. The changelog may change between two chunks,
         unless its rows are computed.
+
+        Args:
+            compress: Compress a full snapshot, because several subscribers may get it.
         """
         changelog = self._changelog
         head = changelog.epoch, changelog.sequence
@@ -81,6 +84,8 @@ class Snapshots(Generic[K, V]):
             return _encode_chunks((*head, 0), ((EMPTY, EMPTY, each) for each in kept.compressed()))
         rows = changelog.lend(versions)
         blocks = merge(block for each, version in versions.items() for block in self._pack_blocks(each, version, rows))
+        if compress:
+            return _encode_chunks((*head, 0), ((EMPTY, EMPTY, _compress(block)) for block in blocks))
         return _encode_chunks((*head, 0), ((block, EMPTY, b"") for block in blocks))
 
     def _changes_since(self, shards: Sequence[str], since: int) -> dict[K, V | None] | None:
@@ -116,6 +121,10 @@ class Snapshots(Generic[K, V]):
         self._size += kept.size
         while self._size > KEPT_BYTES and len(self._kept) > 1:
             self._size -= self._kept.popitem(last=False)[1].size
+
+
+def _compress(block: Block) -> bytes:
+    return zlib.compress(bytes(array(block)), COMPRESSION)
 
 
 def _encode_chunks(head: tuple[int, int, int], parts: Iterator[tuple[Block, Block, bytes]]) -> Iterator[bytes]:
