@@ -29,6 +29,7 @@
 #include "lib/fast/denials.h"
 #include "lib/fast/parse.h"
 #include "lib/fast/route.h"
+#include "lib/fast/segments.h"
 #include "lib/lb/pair.h"
 #include "lib/parse/cursor.h"
 #include "lib/parse/l4.h"
@@ -44,13 +45,13 @@
 #include "maps/next_hop.h"
 
 /* Return true if the fast path may use a next hop. A kind that is not listed here takes the general
- * path. So does a packet that may exceed the tunnel's MTU. */
+ * path. So does a packet that exceeds the tunnel's MTU. */
 static __always_inline bool is_fast_next_hop(struct __sk_buff *ctx, const struct next_hop *hop)
 {
 	if (likely(hop->kind == NEXT_HOP_POD))
 		return true;
 	if (hop->kind == NEXT_HOP_TUNNEL)
-		return !overlay_mtu || ctx->len <= overlay_mtu + ETH_HLEN;
+		return !overlay_mtu || ctx->len <= overlay_mtu + ETH_HLEN || segments_fit_tunnel(ctx);
 	return hop->kind == NEXT_HOP_HOST;
 }
 

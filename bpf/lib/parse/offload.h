@@ -97,24 +97,26 @@ static __always_inline bool has_l4_checksum_offload(struct __sk_buff *ctx, __u8 
 	       l4 + skb->csum_offset == checksum_offset(protocol, l4);
 }
 
-/* Return true if the segmentation offload `type` matches a packet's headers. Fragments and ICMP
- * errors must not be segmented. */
-static __always_inline bool fits_segmentation(const struct packet *packet, __u32 type)
+/* Return true if the segmentation type of a GSO packet matches its headers. This needs
+ * `reads_offload`. */
+static __always_inline bool fits_segmentation(struct __sk_buff *ctx, __u32 family, __u32 protocol)
 {
-	if (packet->fragment || packet->is_error)
-		return false;
-	if (packet->protocol == IPPROTO_TCP)
-		return type & (packet->family == 6 ? GSO_TCPV6 : GSO_TCPV4) &&
+	const struct sk_buff___offload *skb = bpf_cast_to_kern_ctx(ctx);
+	const struct skb_shared_info *shared =
+	    bpf_rdonly_cast(skb->head + skb->end, bpf_core_type_id_kernel(struct skb_shared_info));
+	__u32 type = shared->gso_type;
+
+	if (protocol == IPPROTO_TCP)
+		return type & (family == 6 ? GSO_TCPV6 : GSO_TCPV4) &&
 		       !(type & (GSO_UDP | GSO_UDP_L4 | GSO_TUNNEL));
-	if (packet->protocol == IPPROTO_UDP)
+	if (protocol == IPPROTO_UDP)
 		return type & (GSO_UDP | GSO_UDP_L4 | GSO_TUNNEL);
-	return type & (packet->protocol == IPPROTO_SCTP ? GSO_SCTP : GSO_TUNNEL);
+	return type & (protocol == IPPROTO_SCTP ? GSO_SCTP : GSO_TUNNEL);
 }
 
 /* Check the offloads of a packet that a pod sends; returns 0 or a verdict. */
 static __always_inline int check_offload(struct __sk_buff *ctx, const struct packet *packet)
 {
-	const struct skb_shared_info *shared;
 	const struct sk_buff___offload *skb;
 
 	if (!reads_offload)
@@ -126,7 +128,7 @@ static __always_inline int check_offload(struct __sk_buff *ctx, const struct pac
 		return -DROP_INVALID_OFFLOAD;
 	if (!ctx->gso_size)
 		return 0;
-	shared =
-	    bpf_rdonly_cast(skb->head + skb->end, bpf_core_type_id_kernel(struct skb_shared_info));
-	return fits_segmentation(packet, shared->gso_type) ? 0 : -DROP_INVALID_OFFLOAD;
+	if (packet->fragment || packet->is_error) /* these must not be segmented */
+		return -DROP_INVALID_OFFLOAD;
+	return fits_segmentation(ctx, packet->family, packet->protocol) ? 0 : -DROP_INVALID_OFFLOAD;
 }

@@ -8,6 +8,7 @@ from scapy.layers.inet6 import ICMPv6PacketTooBig, IPv6
 from scapy.layers.l2 import Ether
 
 from cilia.abi.enums import DropReason
+from cilia.datapath.features import reads_kernel_context
 from laboratory.datapath.packets import sent
 from laboratory.datapath.rig import (
     A6,
@@ -17,6 +18,7 @@ from laboratory.datapath.rig import (
     GATEWAY6,
     GATEWAY_MAC,
     INGRESS,
+    POD_PROGRAMS,
     R6,
     TC_ACT_REDIRECT,
     A,
@@ -123,3 +125,26 @@ def test_gso_packet_is_checked_against_mtu_by_segment_size(here: Node) -> None:
     assert (ran.retval, ran.packet) == (TC_ACT_REDIRECT, frame)
     ran = here.run("from_pod", frame, "lxc1", gso_size=MTU - 39)
     assert Ether(ran.packet)[ICMP].nexthopmtu == MTU
+
+
+@pytest.mark.parametrize(("source", "target"), [(A, R), (A6, R6)], ids=["IPv4", "IPv6"])
+@pytest.mark.parametrize("l4", [TCP(flags="A", options=[("Timestamp", (1, 2))]), UDP()], ids=["TCP", "UDP"])
+def test_segments_of_established_flow_must_fit(here: Node, source: Pod, target: Pod, l4: TCP | UDP) -> None:
+    here.allow(A, INGRESS)
+    here.run("from_pod", sent(source, target, l4), "lxc1")
+    frame = sent(source, target, l4, bytes(3000), flags="DF") if source is A else sent(source, target, l4, bytes(3000))
+    largest = MTU - (len(frame) - 14 - 3000)
+    ran = here.run("from_pod", frame, "lxc1", gso_size=largest)
+    assert (ran.retval, ran.packet) == (TC_ACT_REDIRECT, frame)
+    here.run("from_pod", frame, "lxc1", gso_size=largest + 1)
+    assert here.events()[-1].reason == DropReason.TOO_BIG
+
+
+@pytest.mark.skipif(not reads_kernel_context(), reason="needs Linux 6.2")
+def test_established_flow_needs_a_segmentation_type_to_enter_tunnel() -> None:
+    with node(variables={"overlay_mtu": MTU, "reads_offload": 1}, programs=POD_PROGRAMS) as here:
+        populate(here)
+        here.allow(A, EGRESS)
+        assert here.run("from_pod", datagram(A, R, 100), "lxc1", repeat=2).retval == TC_ACT_REDIRECT
+        here.run("from_pod", datagram(A, R, 3000), "lxc1", gso_size=1000)  # a test run sets no type
+        assert here.events()[-1].reason == DropReason.INVALID_OFFLOAD
