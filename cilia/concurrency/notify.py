@@ -12,50 +12,73 @@ P = ParamSpec("P")
 F = TypeVar("F")
 
 
-class Wakeup:
-    """Wakes up a single loop. Several wake-ups between two iterations are coalesced into one."""
-
-    def __init__(self) -> None:
-        self._event = asyncio.Event()
-
-    @property
-    def is_set(self) -> bool:
-        """Whether a wake-up is pending."""
-        return self._event.is_set()
-
-    def set(self) -> None:
-        """Request another iteration of the loop."""
-        self._event.set()
-
-    async def wait(self, timeout_seconds: float | None = None) -> bool:
-        """Wait for a wake-up and consume it. Return False if the timeout expires first."""
-        if timeout_seconds is None:  # entering a timeout costs more than the wait
-            await self._event.wait()
-        elif not await finishes_within(timeout_seconds, self._event.wait()):
-            return False
-        self._event.clear()
-        return True
-
-
 class Broadcast:
     """Wakes up all tasks that are currently waiting. A notification is not kept for later tasks."""
 
     def __init__(self) -> None:
-        self._event = asyncio.Event()
+        self._waiters: dict[asyncio.Future[bool], None] = {}
 
     def notify(self) -> None:
         """Wake up all waiting tasks."""
-        self._event.set()
-        self._event = asyncio.Event()
+        for waiter in self._waiters:
+            if not waiter.done():
+                waiter.set_result(True)
+        self._waiters.clear()
 
     async def wait(self) -> None:
         """Wait for the next :meth:`notify`. Use ``asyncio.timeout`` to limit the wait."""
-        await self._event.wait()
+        await self.wait_for(None)
+
+    async def wait_for(self, timeout_seconds: float | None) -> bool:
+        """Wait for the next :meth:`notify`. Return False if the timeout expires first.
+
+        Every loop waits here, so it uses a bare timer: ``asyncio.timeout`` costs much more.
+        """
+        loop = asyncio.get_running_loop()
+        waiter: asyncio.Future[bool] = loop.create_future()
+        timer = None if timeout_seconds is None else loop.call_later(timeout_seconds, _expire, waiter)
+        self._waiters[waiter] = None
+        try:
+            return await waiter
+        finally:
+            self._waiters.pop(waiter, None)
+            if timer:
+                timer.cancel()
 
     async def wait_until(self, holds: Callable[[], bool]) -> None:
         """Wait, without a timeout, until ``holds()`` is true. Check it after each notification."""
         while not holds():
-            await self._event.wait()
+            await self.wait_for(None)
+
+
+def _expire(waiter: "asyncio.Future[bool]") -> None:
+    if not waiter.done():
+        waiter.set_result(False)
+
+
+class Wakeup:
+    """Wakes up a single loop. Several wake-ups between two iterations are coalesced into one."""
+
+    def __init__(self) -> None:
+        self._is_set, self._was_set = False, Broadcast()
+
+    @property
+    def is_set(self) -> bool:
+        """Whether a wake-up is pending."""
+        return self._is_set
+
+    def set(self) -> None:
+        """Request another iteration of the loop."""
+        if not self._is_set:
+            self._is_set = True
+            self._was_set.notify()
+
+    async def wait(self, timeout_seconds: float | None = None) -> bool:
+        """Wait for a wake-up and consume it. Return False if the timeout expires first."""
+        if not (self._is_set or await self._was_set.wait_for(timeout_seconds)):
+            return False
+        self._is_set = False
+        return True
 
 
 async def finishes_within(seconds: float, waiting: Awaitable[object]) -> bool:
