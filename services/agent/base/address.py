@@ -4,6 +4,7 @@ IPv4 addresses are IPv4-mapped (RFC 4291, 2.5.5.2): 192.0.2.1 is ::ffff:192.0.2.
 a /120. Both families can therefore share one table, one sort order and one longest-prefix match.
 """
 
+from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from socket import AF_INET, AF_INET6, inet_pton
 from typing import Final, NamedTuple
@@ -12,6 +13,8 @@ HOST_BITS: Final = 128
 IPV4_MAPPED: Final = 0xFFFF << 32
 """The prefix ::ffff:0:0/96. Adding an IPv4 address to it gives the IPv4-mapped address."""
 MAPPED_BITS: Final = 96
+_MAPPED_BYTES: Final = IPV4_MAPPED.to_bytes(16)[:12]
+_IPV4_LENGTHS: Final = {str(length): MAPPED_BITS + length for length in range(33)}
 
 
 class Prefix(NamedTuple):
@@ -40,7 +43,10 @@ def ip_to_int(address: str) -> int:
 
 def ipv4_to_int(address: str) -> int:
     """Parse an IPv4 address into a 32-bit integer in host byte order."""
-    return int(IPv4Address(address))
+    try:
+        return int.from_bytes(inet_pton(AF_INET, address))
+    except OSError:
+        return int(IPv4Address(address))  # raises a ValueError with the reason
 
 
 def is_ipv4(number: int) -> bool:
@@ -60,7 +66,7 @@ def pack_ip(number: int) -> bytes:
 
 def parse_packed(address: str) -> bytes:
     """Parse an IP address into ``struct address``; raise OSError if it is invalid."""
-    return inet_pton(AF_INET6, address if ":" in address else "::ffff:" + address)
+    return inet_pton(AF_INET6, address) if ":" in address else _MAPPED_BYTES + inet_pton(AF_INET, address)
 
 
 def unpack_ip(address: bytes) -> int:
@@ -74,6 +80,11 @@ def prefix(cidr: str) -> Prefix:
     Raises:
         ValueError: The CIDR is invalid, or has host bits set.
     """
+    address, _, bits = cidr.partition("/")
+    if ":" not in address and (length := _IPV4_LENGTHS.get(bits)):  # ipaddress takes ten times as long
+        with suppress(ValueError):
+            if not (number := ip_to_int(address)) % (1 << HOST_BITS - length):
+                return Prefix(number, length)
     network = ip_network(cidr)
     length = network.prefixlen + (MAPPED_BITS if network.version == 4 else 0)
     return Prefix(ip_to_int(str(network.network_address)), length)

@@ -5,7 +5,6 @@ computing time.
 """
 
 from array import array
-from hashlib import blake2b
 from socket import IPPROTO_TCP, htons
 from typing import Final
 
@@ -28,9 +27,11 @@ from services.agent.lb.balancer.entries import (
     SOURCE_RANGES,
     Entries,
     Pairs,
+    content_hash,
     pack_entries,
 )
 from services.agent.lb.balancer.frontends import Frontend, Kind, Route, redirected_routes, routes_of
+from services.agent.lb.balancer.plain import build_plain_entries
 
 PAGE_BYTES: Final = LAYOUTS[MAGLEV].value.size
 RANGES_BITS: Final = 96
@@ -42,6 +43,11 @@ IS_REMOTE: Final = int(BackendFlag.IS_REMOTE)
 
 def build_entries(view: ServiceView, here: Place) -> Entries:
     """Return all map entries that a Service needs on a node."""
+    return build_plain_entries(view) or build_any_entries(view, here)
+
+
+def build_any_entries(view: ServiceView, here: Place) -> Entries:
+    """Compute :func:`build_entries` for a Service with any options."""
     draft = _EntryBuilder(view.service)
     for route in routes_of(view, here.node):
         draft.add_route(route, here)
@@ -151,7 +157,7 @@ class _EntryBuilder:
             structs.SLOT_FORMAT.pack(address, htons(port), weight, yields, alias)
             for (address, port), weight, (yields, alias) in zip(targets, weights, alias_columns(weights), strict=True)
         ]
-        name = _content_hash(b"".join(slots) + U32.pack(maglev))
+        name = content_hash(b"".join(slots) + U32.pack(maglev))
         if structs.SLOT_KEY_FORMAT.pack(self._id, 0, name) in self._parts[SLOTS]:
             return name
         self._add_indexed_entries(SLOTS, name, slots)
@@ -166,16 +172,12 @@ class _EntryBuilder:
         self._parts[part] |= {pack_key(self._id, index, name): each for index, each in enumerate(values)}
 
     def _add_source_ranges(self) -> int:
-        name = _content_hash(",".join(sorted(self._balancing.source_ranges)).encode())
+        name = content_hash(",".join(sorted(self._balancing.source_ranges)).encode())
         for cidr in self._balancing.source_ranges:
             address, length = prefix(cidr)
             key = structs.SourceRangeKey(RANGES_BITS + length, self._id, name, pack_ip(address))
             self._parts[SOURCE_RANGES][key.pack()] = U32.pack(6 if ":" in cidr else 4)
         return name
-
-
-def _content_hash(content: bytes) -> int:
-    return int.from_bytes(blake2b(content, digest_size=8).digest()) or 1
 
 
 def _frontend_flags(frontend: Frontend, protocol: int, balancing: Balancing) -> int:

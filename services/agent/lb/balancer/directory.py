@@ -8,6 +8,7 @@ data, and compresses the records that are not being changed.
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import islice
+from operator import attrgetter
 from typing import NamedTuple
 
 import msgspec
@@ -35,6 +36,7 @@ class ServiceView(NamedTuple):
     redirects: tuple[LocalRedirect, ...] = ()
 
 
+_cluster_of = attrgetter("cluster")
 _decode = msgspec.msgpack.Decoder(tuple[Service | None, dict[BackendKey, Backend]]).decode
 
 
@@ -79,7 +81,7 @@ class ServiceViews(Mapping[str, ServiceView]):
         self._views[name] = view if view.host_addresses or view.redirects else deflate((service, view.backends))
         if service.balancer_ips or service.external_ips or service.announced_ips:
             self.public.add(name)
-        if any(each.cluster for each in view.backends.values()):
+        if any(map(_cluster_of, view.backends.values())):
             self.remote.add(name)
 
 
@@ -113,6 +115,8 @@ class ServiceDirectory:
         self._unmatched: dict[str, bytes] = {}
         """Compressed rows, by Service name, that the Service's current view does not reflect."""
         self._own: dict[str, ServiceView] = {}
+        self.fed_shards: set[tuple[str, str]] = set()
+        """The tables' shards from which the directory may have rows."""
 
     def names(self) -> list[str]:
         """Return all names that may have rows. Some are repeated."""
@@ -129,8 +133,16 @@ class ServiceDirectory:
     def feed_services(self, upserts: Mapping[str, Service], removes: Iterable[str]) -> None:
         """Apply changes of the services table."""
         for name, service in (dict.fromkeys(removes) | dict(upserts)).items():
-            if (rows := self._read_rows(name)).service != service:
-                self._edit_rows(name, rows).service = service
+            self.put_service(name, service)
+
+    def put_service(self, name: str, service: Service | None) -> None:
+        """Set a Service's row. None removes it."""
+        is_known = name in self._unmatched or name in self.changed or name in self.views
+        if service and service.has_backends and not is_known:  # a flush would only find it torn
+            self.torn.add(name)
+            self._unmatched[name] = deflate((service, {}))
+        elif (rows := self._read_rows(name)).service != service:
+            self._edit_rows(name, rows).service = service
 
     def feed_backends(self, upserts: Mapping[BackendKey, Backend], removes: Iterable[BackendKey]) -> None:
         """Apply changes of the backends table."""

@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Sequence
+from hashlib import blake2b
 from operator import add
 from struct import Struct
 from typing import Any, Final
@@ -22,6 +23,9 @@ LAYOUTS: Final[tuple[MapLayout[Any, Any], ...]] = (
 """The maps, in the order in which they are written."""
 PARTS: Final = range(len(LAYOUTS))
 BACKENDS, SLOTS, MAGLEV, SOURCE_RANGES, FRONTENDS = PARTS
+_ID_OFFSETS: Final = (0, 0, 0, U32.size, maps.FRONTENDS.key.size)
+SERVICE_ID: Final = tuple(slice(at, at + U32.size) for at in _ID_OFFSETS)
+"""For each map, the place of the Service's ID in an entry's key and value."""
 
 Pairs = dict[bytes, bytes]
 Entries = bytes
@@ -48,15 +52,14 @@ def split_pairs(joined: bytes, part: int) -> Pairs:
     return dict(_PAIRS[part].iter_unpack(joined))
 
 
-def map_pairs(entries: Entries, part: int) -> Pairs:
-    """Return the keys and values of one map."""
-    return split_pairs(split_by_map(entries)[part], part)
+def content_hash(content: bytes) -> int:
+    """Return the name of a backend set or of source ranges, which is never 0."""
+    return int.from_bytes(blake2b(content, digest_size=8).digest()) or 1
 
 
 def service_id_of(part: int, key: bytes, value: bytes) -> int:
     """Return the ID of the Service that an entry belongs to."""
-    holder = value if part == FRONTENDS else key[U32.size :] if part == SOURCE_RANGES else key
-    return int.from_bytes(holder[: U32.size], sys.byteorder)
+    return int.from_bytes((key + value)[SERVICE_ID[part]], sys.byteorder)
 
 
 _decode = msgspec.msgpack.Decoder(tuple[bytes, ...]).decode

@@ -1,22 +1,17 @@
 """Compresses the small records that the agent keeps for each of up to 20,000 Services."""
 
-import zlib
-from typing import Final
-
 import msgspec
 
-_WINDOW_BITS: Final = -10
-"""Raw deflate with a window of 1 KiB. Setting up zlib's defaults takes longer than a record."""
-_MEMORY_LEVEL: Final = 3
-_encode = msgspec.msgpack.Encoder().encode
+from cilia.datapath.records import RecordCompressor
+
+_compressor = RecordCompressor()
+_encode, _compress = msgspec.msgpack.Encoder().encode, _compressor.compress
 
 
 def deflate(record: object) -> bytes:
     """Return a record as compressed MessagePack. Equal records give equal bytes."""
-    stream = zlib.compressobj(1, zlib.DEFLATED, _WINDOW_BITS, _MEMORY_LEVEL)
-    return stream.compress(_encode(record)) + stream.flush()
+    return _compress(_encode(record))
 
 
-def inflate(packed: bytes) -> bytes:
-    """Return the MessagePack of a record that :func:`deflate` compressed."""
-    return zlib.decompress(packed, _WINDOW_BITS)
+inflate = _compressor.expand
+"""Returns the MessagePack of a record that :func:`deflate` compressed."""

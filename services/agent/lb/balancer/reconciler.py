@@ -192,7 +192,8 @@ class ServiceReconciler(Reconciler[int, Entries]):
             self._wanted.pop(service, None)
         else:
             self._wanted[service] = applied if applied == entries else entries  # keeps one copy
-        self.plan.touch([service])
+        if applied != entries or self.plan.refusals:
+            self.plan.touch([service])
 
     def _entries_of(self, name: str, view: ServiceView) -> Entries:
         try:

@@ -8,7 +8,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import Final, TypeVar
 
-from cilia.contracts.services import Backend, BackendKey, Service, shard_of
+from cilia.contracts.services import BACKENDS, SERVICES, Backend, BackendKey, Service, shard_of
 from cilia.table.shard import Change
 from services.agent.lb.balancer.directory import ServiceDirectory
 
@@ -17,6 +17,7 @@ NAMES_PER_STEP: Final = 4096
 K = TypeVar("K")
 V = TypeVar("V")
 Decode = Callable[[tuple[bytes, ...]], Iterable[Iterable[tuple[K, V]]]]
+Search = Generator[bool, None, set[str]]
 Feed = Callable[[dict[K, V], Iterable[K]], None]
 
 
@@ -35,14 +36,16 @@ class UpdateQueue:
 
     def put_services(self, change: Change[str, Service], decode: Decode[str, Service]) -> None:
         """Add a change of the services table."""
+        known = self._known_names(SERVICES.name, change.shard)
         if change.blocks is not None:
-            self._queue.append(self._replace_services(change.shard, decode(change.blocks)))
+            self._queue.append(self._replace_services(known, decode(change.blocks)))
         self._put(self._directory.feed_services, change, str)
 
     def put_backends(self, change: Change[BackendKey, Backend], decode: Decode[BackendKey, Backend]) -> None:
         """Add a change of the backends table."""
+        known = self._known_names(BACKENDS.name, change.shard)
         if change.blocks is not None:
-            self._queue.append(self._replace_backends(change.shard, decode(change.blocks)))
+            self._queue.append(self._replace_backends(known, decode(change.blocks)))
         self._put(self._directory.feed_backends, change, lambda key: key.service)
 
     def advance(self, steps: int) -> None:
@@ -62,26 +65,37 @@ class UpdateQueue:
         else:
             feed(change.upserts, change.removes)
 
-    def _names_in_shard(self, shard: str) -> Generator[bool, None, set[str]]:
+    def _known_names(self, table: str, shard: str) -> Search | None:
+        """Return a search for the names whose rows a snapshot replaces; None if there are none."""
+        if (table, shard) in self._directory.fed_shards:
+            return self._names_in_shard(shard)
+        self._directory.fed_shards.add((table, shard))
+        return None
+
+    def _names_in_shard(self, shard: str) -> Search:
         names, found = self._directory.names(), set[str]()
         for first in range(0, len(names), NAMES_PER_STEP):
             found.update(name for name in names[first : first + NAMES_PER_STEP] if shard_of(name) == shard)
             yield len(names) > NAMES_PER_STEP
         return found
 
-    def _replace_services(self, shard: str, blocks: Iterable[Iterable[tuple[str, Service]]]) -> Iterator[bool]:
-        gone = yield from self._names_in_shard(shard)
+    def _replace_services(
+        self, search: Search | None, blocks: Iterable[Iterable[tuple[str, Service]]]
+    ) -> Iterator[bool]:
+        gone = (yield from search) if search else set()
         for block in blocks:
             for name, service in block:
                 gone.discard(name)
-                self._directory.feed_services({name: service}, ())
+                self._directory.put_service(name, service)
                 yield False
         for name in gone:
-            self._directory.feed_services({}, [name])
+            self._directory.put_service(name, None)
             yield False
 
-    def _replace_backends(self, shard: str, blocks: Iterable[Iterable[tuple[BackendKey, Backend]]]) -> Iterator[bool]:
-        known = yield from self._names_in_shard(shard)
+    def _replace_backends(
+        self, search: Search | None, blocks: Iterable[Iterable[tuple[BackendKey, Backend]]]
+    ) -> Iterator[bool]:
+        known = (yield from search) if search else set()
         services = defaultdict[str, dict[BackendKey, Backend]](dict, {name: {} for name in known})
         for block in blocks:
             for key, backend in block:

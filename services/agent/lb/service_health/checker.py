@@ -75,6 +75,8 @@ class Checker:
 
     def update_service(self, _name: str, before: ServiceView | None, after: ServiceView | None) -> None:
         """Start and stop checks after a Service has changed."""
+        if not (self._findings or (after and after.service.balancing.check)):
+            return
         wanted = targets_of(after, self._node)
         for target in targets_of(before, self._node).keys() - wanted:
             del self._findings[target]

@@ -43,7 +43,7 @@ class HealthPorts:
 
     def update_service(self, name: str, before: ServiceView | None, after: ServiceView | None) -> None:
         """Update the ports and their responses after a Service has changed."""
-        previous, port = (view.service.health_port if view else 0 for view in (before, after))
+        previous, port = before.service.health_port if before else 0, after.service.health_port if after else 0
         if previous and previous != port:
             del self._answers[previous][name]
             if not self._answers[previous]:

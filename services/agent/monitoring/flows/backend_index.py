@@ -7,8 +7,10 @@ does if the client's socket was load-balanced. Their flows name the backend's Se
 from array import array
 from bisect import bisect_left
 from collections import defaultdict
+from collections.abc import Set
 from typing import Final
 
+from cilia.contracts.services import BackendKey
 from services.agent.base.address import parse_packed
 from services.agent.lb.balancer.directory import ServiceDirectory, ServiceView
 from services.agent.lb.balancer.frontends import redirected_routes
@@ -16,14 +18,15 @@ from services.agent.lb.balancer.frontends import redirected_routes
 MAX_SERVICES: Final = 16
 """Services that a flow names, so that a batch of flows fits into a message."""
 _PORT_MASK: Final = 0xFFFF
-_BUCKET_SHIFT: Final = 56
+_BUCKET_SHIFT: Final = 54
+_NONE: Final[Set[BackendKey]] = frozenset()
 
 
 class BackendIndex:
     """The backends of all Services, in 16 bytes each, because a node may have 20,000 Services.
 
     A key is a 48-bit hash of the address and the protocol, followed by the port. The keys are in
-    256 sorted arrays, so that an insertion moves little memory.
+    1,024 sorted arrays, so that an insertion moves little memory.
     """
 
     def __init__(self, directory: ServiceDirectory) -> None:
@@ -38,35 +41,39 @@ class BackendIndex:
         keys, names = self._buckets[first >> _BUCKET_SHIFT]
         for at in range(bisect_left(keys, first), bisect_left(keys, first + _PORT_MASK + 1)):
             found[keys[at] & _PORT_MASK].append(names[at])
-        return {port: tuple(sorted(services)[:MAX_SERVICES]) for port, services in found.items()}
+        return {port: tuple(sorted(set(services))[:MAX_SERVICES]) for port, services in found.items()}
 
     def _update_service(self, name: str, before: ServiceView | None, after: ServiceView | None) -> None:
-        old, new = _keys_of(before), _keys_of(after)
-        for key in old ^ new:
+        old, new = before.backends.keys() if before else _NONE, after.backends.keys() if after else _NONE
+        if before and after and before.service == after.service:
+            old, new = old - new, new - old
+        for key in _keys_of(before, old) if before else ():
+            keys, names = self._buckets[key >> _BUCKET_SHIFT]
+            at = names.index(name, bisect_left(keys, key))
+            del keys[at], names[at]
+        for key in _keys_of(after, new) if after else ():
             keys, names = self._buckets[key >> _BUCKET_SHIFT]
             at = bisect_left(keys, key)
-            if key in new:
-                keys.insert(at, key)
-                names.insert(at, name)
-            else:
-                at = names.index(name, at)
-                del keys[at], names[at]
+            keys.insert(at, key)
+            names.insert(at, name)
 
 
 def _key(address: bytes, protocol: int, port: int) -> int:
     return hash((address, protocol)) & ~_PORT_MASK | port & _PORT_MASK
 
 
-def _keys_of(view: ServiceView | None) -> set[int]:
-    """Return the keys of the backends to which a Service's frontends can lead."""
-    if view is None or not view.service.cluster_ips:
-        return set()
-    try:
-        return {
-            _key(parse_packed(backend.address), port.protocol, target)
-            for backend in view.backends
-            for port, target in zip(view.service.ports, backend.ports, strict=False)
-            if target
-        } | {_key(at, route.protocol, port) for _, route in redirected_routes(view) for at, port in route.backends}
-    except (OSError, ValueError):  # the load balancer reports an invalid address
-        return set()
+def _keys_of(view: ServiceView, backends: Set[BackendKey]) -> list[int]:
+    """Return the keys of some of a Service's backends, and of its redirects. Keys may repeat."""
+    if not view.service.cluster_ips:
+        return []
+    keys = []
+    for index, port in enumerate(view.service.ports):
+        for backend in backends:
+            try:
+                if target := backend.ports[index]:
+                    keys.append(_key(parse_packed(backend.address), port.protocol, target))
+            except (OSError, ValueError, IndexError):  # the load balancer reports an invalid row
+                continue
+    for _, route in redirected_routes(view) if view.redirects else ():
+        keys += (_key(at, route.protocol, number) for at, number in route.backends)
+    return keys

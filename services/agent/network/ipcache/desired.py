@@ -36,6 +36,7 @@ WORLD_LOCATIONS: Final[Mapping[Prefix, Location]] = {
     Prefix(ip_to_int("::"), 0): Location(Reserved.WORLD_IPV6),
 }
 """The default entries, which apply if no longer prefix matches."""
+_NODE_IDENTITIES: Final = (Reserved.HOST, Reserved.REMOTE_NODE)
 _tunnel_number = lru_cache(maxsize=8192)(ipv4_to_int)
 """Cached, so that all entries of one node share one integer object."""
 _shared_identity = lru_cache(maxsize=4096)(int)
@@ -285,14 +286,14 @@ class Ipcache:
 
     def _update(self, prefix: Prefix) -> None:
         """Recompute one entry."""
-        is_gateway = prefix.length == HOST_BITS and prefix.address in self._gateways
-        wanted = Location(Reserved.HOST) if is_gateway else self._own.get(prefix)
-        if wanted is None and prefix.length == HOST_BITS and prefix.address in self._host_addresses:
-            wanted = Location(Reserved.HOST)
-        if wanted is None and prefix.length == HOST_BITS:
-            wanted = self._pod_entry(prefix.address) or self._host_entry(prefix)
+        address, length = prefix
+        wanted = self._own.get(prefix)
+        if length == HOST_BITS:
+            if address in self._gateways or (wanted is None and address in self._host_addresses):
+                wanted = Location(Reserved.HOST)
+            wanted = wanted or self._pod_entry(address) or self._host_entry(prefix)
         wanted = wanted or self._block_entry(prefix) or self._remote_cluster_entry(prefix) or self._outside.get(prefix)
-        if wanted is not None and wanted.identity in (Reserved.HOST, Reserved.REMOTE_NODE):
+        if wanted is not None and wanted.identity in _NODE_IDENTITIES:
             wanted = self._with_label_identity(prefix, wanted)
         if wanted == self.desired.get(prefix):
             return
@@ -361,17 +362,22 @@ class Ipcache:
             claims = [row for row in claims if address in _addresses(row)] or claims
         return self._host_locations(claims[-1])[address] if claims else None
 
-    def _host_locations(self, row: Node | None) -> dict[int, Location]:
-        if row is None or row.name == self._node:
-            return dict.fromkeys(_addresses(row), Location(Reserved.HOST))
-        routed = IpcacheFlag.ROUTED if self._tunnels else 0
-        met_by = (*_underlay_addresses(row), *map(ip_to_int, row.addresses))
-        underlay = dict.fromkeys(met_by, Location(Reserved.REMOTE_NODE, self._tunnel_to(row), routed))
-        behind = dict.fromkeys(_gateways(row), Location(Reserved.REMOTE_NODE, self._tunnel_to(row)))
-        return {**underlay, **behind}
+    def _host_locations(self, row: Node | None) -> Mapping[int, Location]:
+        return _locate_addresses(row, row.name == self._node, self._tunnels) if row else {}
 
     def _tunnel_to(self, home: Node) -> int:
         return _tunnel_number(home.ipv4) if self._tunnels else 0
+
+
+@lru_cache(maxsize=2)
+def _locate_addresses(row: Node, is_own: bool, tunnels: bool) -> Mapping[int, Location]:
+    """Return the entries of a node's addresses. A changed row is asked for once per address."""
+    if is_own:
+        return dict.fromkeys(_addresses(row), Location(Reserved.HOST))
+    tunnel, routed = (_tunnel_number(row.ipv4), IpcacheFlag.ROUTED) if tunnels else (0, 0)
+    met_by = (*_underlay_addresses(row), *map(ip_to_int, row.addresses))
+    underlay = dict.fromkeys(met_by, Location(Reserved.REMOTE_NODE, tunnel, routed))
+    return underlay | dict.fromkeys(_gateways(row), Location(Reserved.REMOTE_NODE, tunnel))
 
 
 def _addresses(row: Node | None) -> tuple[int, ...]:

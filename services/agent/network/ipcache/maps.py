@@ -7,10 +7,11 @@ descriptor, so they may run outside the writer's thread, but only in one thread 
 from collections.abc import Mapping
 from functools import cache
 from itertools import islice
+from socket import ntohl
 from typing import Final
 
 from cilia.abi import maps
-from cilia.abi.structs import IpcacheEntry, IpcacheKey
+from cilia.abi.structs import IPCACHE_ENTRY_FORMAT, IPCACHE_KEY_FORMAT, IpcacheEntry, IpcacheKey
 from cilia.datapath.errors import MapFull
 from cilia.datapath.objects import LoadedObject
 from cilia.datapath.raw_map import RawMap
@@ -93,14 +94,12 @@ def read_ipcache(objects: LoadedObject) -> dict[Prefix, Location]:
 
 
 def _entries_in(ipcache: RawMap) -> dict[Prefix, Location]:
-    pairs = ((IpcacheKey.unpack(key), IpcacheEntry.unpack(value)) for key, value in ipcache.pairs())
-    shared = cache(int)  # many entries have the same identity or node
-    return {
-        Prefix(unpack_ip(key.address), key.prefixlen): Location(
-            shared(value.identity), shared(value.tunnel), value.flags, value.owner
-        )
-        for key, value in pairs
-    }
+    entries, shared = {}, cache(int)  # many entries have the same identity or node
+    for key, value in ipcache.pairs():
+        length, address = IPCACHE_KEY_FORMAT.unpack(key)
+        identity, tunnel, flags, owner = IPCACHE_ENTRY_FORMAT.unpack(value)
+        entries[Prefix(unpack_ip(address), length)] = Location(shared(identity), shared(ntohl(tunnel)), flags, owner)
+    return entries
 
 
 def _key(prefix: Prefix) -> IpcacheKey:

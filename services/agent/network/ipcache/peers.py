@@ -221,11 +221,12 @@ class PeerAddresses:
         async for changes in self._table.changes():
             any_asked, self._is_applying = False, True
             for change in changes:
-                await self._entries.put_pods(change.upserts)
+                identity = Identity(int(change.shard))
+                if change.upserts or self._states.get(identity) is not SubscriptionState.KNOWN:
+                    await self._entries.put_pods(change.upserts)
                 if change.removes:
                     self._left.put(change.removes)
                     self._left_at = max(self._left_at, change.sequence)
-                identity = Identity(int(change.shard))
                 any_asked |= self._states.get(identity) is SubscriptionState.ASKED
                 self._advance_state(identity)
             self._is_applying = False

@@ -24,7 +24,10 @@ class RemotePods:
 
     def owner(self, address: int, among: range | None = None) -> PodKey | None:
         """Return the pod that has an address, considering only identities in ``among`` if given."""
-        claims = (key for key in self._claims.values(address) if among is None or key.identity in among)
+        found = self._claims.values(address)
+        if len(found) < 2 and among is None:
+            return found[0] if found else None
+        claims = (key for key in found if among is None or key.identity in among)
         return max(claims, key=lambda key: self._rows[key].since, default=None)
 
     def addresses_on(self, nodes: Iterable[NodeName]) -> Iterator[int]:
@@ -48,11 +51,11 @@ class RemotePods:
         row = self._rows.pop(key, None)
         if row is None:
             return frozenset()
-        for address in _addresses(row):
+        for address in (addresses := _addresses(row)):
             self._claims.remove(address, key)
         self._by_node.remove(key.node, key)
-        return _addresses(row)
+        return addresses
 
 
 def _addresses(row: PodAddresses) -> frozenset[int]:
-    return frozenset(ip_to_int(address) for address in (row.ipv4, row.ipv6) if address)
+    return frozenset(map(ip_to_int, filter(None, (row.ipv4, row.ipv6))))

@@ -84,6 +84,8 @@ class Redirects(Subsystem):
             self.refresh(namespace)
 
     def _find(self, service: Service) -> tuple[LocalRedirect, ...]:
+        if not service.redirects:
+            return ()
         return tuple(LocalRedirect(each, dict(self._backends(service, each))) for each in service.redirects)
 
     def _backends(self, service: Service, policy: Redirect) -> Iterator[tuple[str, Backend]]:
