@@ -336,6 +336,8 @@ class PolicyEntry(Row, frozen=True):
     ``deny`` requires authentication, and ``audit`` makes that an audit. ``audit`` alone means that
     an audited deny rule matches.
     """
+    source: bytes = b""
+    """Unmerged rules, only in the layers of the shared form (:mod:`~.shared_rules`)."""
 
 
 class PolicyObject(Row, frozen=True):

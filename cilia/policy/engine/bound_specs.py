@@ -7,15 +7,16 @@ state, so the engine need not regroup the pods that it selects.
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from functools import cached_property
+from itertools import chain
 
-from cilia.contracts.ids import Identity
 from cilia.policy.engine.authentication import select_listed_pods
 from cilia.policy.engine.rules import Policy, Rule, Spec
-from cilia.policy.engine.selectors import Selection, SelectorIndex, tests_only_cluster
+from cilia.policy.engine.selectors import ANY_POD, NO_SELECTIONS, Selection, SelectorIndex, tests_only_cluster
 from cilia.policy.engine.unknown_pods import presume_denial
 
 
-@dataclass(eq=False, slots=True)
+@dataclass(eq=False)
 class BoundSpec:
     """A spec of an enforced policy, with its resolved selectors. Compared by object identity."""
 
@@ -33,6 +34,34 @@ class BoundSpec:
     def selections(self) -> Iterator[Selection]:
         """All selectors that the spec uses."""
         yield self.subject
+        yield from self.peer_selections
+
+    @cached_property
+    def limited(self) -> frozenset[Selection]:
+        """The selectors with which it denies or authenticates local pods."""
+        return (
+            frozenset(each for _, peers in self._limits() for each in peers if each.may_select_our_pods)
+            or NO_SELECTIONS
+        )
+
+    @cached_property
+    def is_separable(self) -> bool:
+        """Whether a layer can hold it: its limits depend on neither port names nor addresses."""
+        return not any(
+            rule.is_named or any(each.selector.is_by_address for each in peers) for rule, peers in self._limits()
+        )
+
+    @cached_property
+    def directions_for_all_pods(self) -> tuple[bool, ...]:
+        """The directions in which a rule selects all local pods; True is egress."""
+        return tuple({rule.egress for rule, peers in self.peers for each in peers or () if ANY_POD in each.members})
+
+    def _limits(self) -> Iterator[tuple[Rule, tuple[Selection, ...]]]:
+        return ((rule, peers or ()) for rule, peers in self.peers if rule.deny or rule.requires_authentication)
+
+    @property
+    def peer_selections(self) -> Iterator[Selection]:
+        """All selectors but that of the subjects."""
         for _, peers in self.peers:
             yield from peers or ()
         yield from (selection for _, selection in (*self.listed, *self.presumed))
@@ -59,12 +88,21 @@ class BoundSpecs:
         self._of_policy: dict[str, list[BoundSpec]] = {}
         self._of_subject: defaultdict[Selection, list[BoundSpec]] = defaultdict(list)
         self._of_peer: defaultdict[Selection, set[BoundSpec]] = defaultdict(set)
-        self._retiring: list[BoundSpec] = []
-        self._idle: list[BoundSpec] = []
+        self._retiring: dict[str, list[BoundSpec]] = {}
+        self._idle: dict[str, list[BoundSpec]] = {}
 
     def __iter__(self) -> Iterator[str]:
         """Yield the keys of the policies that have an enforced spec."""
         return iter(self._of_policy)
+
+    @property
+    def enforced(self) -> set[BoundSpec]:
+        """All specs that have not been removed."""
+        return set(chain.from_iterable(self._of_policy.values()))
+
+    def is_enforced(self, bound: BoundSpec) -> bool:
+        """Return False for a spec that was removed."""
+        return bound in self._of_policy.get(bound.policy, ())
 
     def of_policy(self, key: str) -> tuple[Spec, ...]:
         """Return the specs of a policy."""
@@ -78,33 +116,32 @@ class BoundSpecs:
         """Return the specs that use one of these selectors to distinguish pods from each other."""
         return {bound for selection in selections for bound in self._of_peer.get(selection, ())}
 
-    def put(self, policy: Policy) -> set[Identity]:
-        """Add or replace a policy, and return the identities whose specs change."""
+    def put(self, policy: Policy) -> set[BoundSpec]:
+        """Add or replace a policy, and return the specs that this adds or removes."""
         outgoing = self._of_policy.pop(policy.key, [])
-        concerned: set[Identity] = set()
+        added: set[BoundSpec] = set()
         kept: list[BoundSpec] = []
         for spec in () if policy.shadow else policy.specs:
-            bound = _pop_spec(outgoing, policy.key, spec)
+            bound = _pop_spec(outgoing, spec)
             if bound is None:
-                bound = _pop_spec(self._idle, policy.key, spec) or self._bind(policy, spec)
+                bound = _pop_spec(self._idle.get(policy.key, []), spec) or self._bind(policy, spec)
                 self._of_subject[bound.subject].append(bound)
                 for selection in bound.distinguishing:
                     self._of_peer[selection].add(bound)
-                concerned |= bound.subject.members
+                added.add(bound)
             kept.append(bound)
         for bound in outgoing:
-            concerned |= bound.subject.members
             self._retire(bound)
         if kept:
             self._of_policy[policy.key] = kept
-        return concerned
+        return added.union(outgoing)
 
     def release(self) -> None:
         """Unbind the specs that were unused at the previous call and are still unused."""
-        for bound in self._idle:
+        for bound in chain.from_iterable(self._idle.values()):
             for selection in bound.selections:
                 self._index.release(selection)
-        self._idle, self._retiring = self._retiring, []
+        self._idle, self._retiring = self._retiring, {}
 
     def _bind(self, policy: Policy, spec: Spec) -> BoundSpec:
         use = self._index.use
@@ -124,11 +161,11 @@ class BoundSpecs:
             self._of_peer[selection].remove(bound)
             if not self._of_peer[selection]:
                 del self._of_peer[selection]
-        self._retiring.append(bound)
+        self._retiring.setdefault(bound.policy, []).append(bound)
 
 
-def _pop_spec(bounds: list[BoundSpec], policy: str, spec: Spec) -> BoundSpec | None:
-    found = next((bound for bound in bounds if bound.policy == policy and bound.spec == spec), None)
+def _pop_spec(bounds: list[BoundSpec], spec: Spec) -> BoundSpec | None:
+    found = next((bound for bound in bounds if bound.spec == spec), None)
     if found is not None:
         bounds.remove(found)
     return found

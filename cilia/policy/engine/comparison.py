@@ -6,11 +6,11 @@ from functools import cached_property
 from typing import Final
 
 from cilia.contracts.ids import Identity
-from cilia.contracts.shared_sets import SHARED_SET
-from cilia.contracts.tables import BY_NAME, NETWORK_MARK
+from cilia.policy.engine.base_group import BaseGroup
 from cilia.policy.engine.differences import Difference, PeersChanged
-from cilia.policy.engine.groups import Group, GroupKey
-from cilia.policy.engine.mapstate import ANY_PEER, NO_ENTRIES, Entries
+from cilia.policy.engine.group_keys import GroupKey
+from cilia.policy.engine.groups import Group
+from cilia.policy.engine.mapstate import NO_ENTRIES, Entries
 from cilia.policy.engine.peer_classes import Criteria, PeerClass, PeerClasses, Remainder
 from cilia.policy.engine.peersets import Layout
 from cilia.policy.engine.selectors import PeerInfo, SelectorIndex
@@ -40,7 +40,7 @@ class Comparison:
     def _moved_peers(self) -> frozenset[Identity]:
         return frozenset(self.moves)
 
-    def compare(self, old: Group | None, new: Group | None) -> Difference:
+    def compare(self, old: BaseGroup | None, new: BaseGroup | None) -> Difference:
         """Compare the entries of ``old`` before the batch with the entries of ``new`` after it.
 
         Both may be the same group. None stands for an empty policy map.
@@ -50,14 +50,10 @@ class Comparison:
         before = old.lay_out(self.present_before.get(old.classes, old.classes.present))
         now = new.lay_out(new.classes.present)
         pairs = [
-            (ANY_PEER, old.any_peer, new.any_peer),
-            (BY_NAME, old.by_name, new.by_name),
-            (SHARED_SET, old.references, new.references),
-            (NETWORK_MARK.identity, old.network_mark, new.network_mark),
-        ]
-        pairs += [
-            (number, before.sets.get(number, NO_ENTRIES), now.sets.get(number, NO_ENTRIES))
-            for number in before.sets.keys() | now.sets.keys()
+            (number, old_rows.get(number, NO_ENTRIES), new_rows.get(number, NO_ENTRIES))
+            for old_rows, new_rows in ((old.fixed, new.fixed), (before.sets, now.sets))
+            if old_rows is not new_rows
+            for number in old_rows.keys() | new_rows.keys()
         ]
         for identity, (seen_before, seen_now) in () if is_new else self.moves.items():
             left, joined = old.criteria.classify(identity, seen_before), new.criteria.classify(identity, seen_now)

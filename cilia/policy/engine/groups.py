@@ -7,8 +7,6 @@ references and a few sets of entries. A new identity costs one lookup per affect
 """
 
 from collections.abc import Collection, Hashable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
-from typing import NamedTuple
 
 from cilia.contracts.ids import Identity
 from cilia.contracts.layer7 import Unmatched
@@ -20,11 +18,11 @@ from cilia.contracts.tables import (
     REMOTE_POD,
     UNKNOWN_PODS,
     PolicyEntry,
-    PolicyKey,
 )
 from cilia.policy.engine.audit_marks import enforce_default_deny, find_marks, split_catch_all_marks
+from cilia.policy.engine.base_group import BaseGroup, SharedSet
 from cilia.policy.engine.bound_specs import BoundSpec
-from cilia.policy.engine.differences import key_of
+from cilia.policy.engine.group_keys import DEFAULT_POLICY_KEY, GroupKey
 from cilia.policy.engine.layer7 import Listeners, authenticate_plain_allows, listeners_in, merge_layer7
 from cilia.policy.engine.mapstate import (
     ALLOW,
@@ -44,7 +42,7 @@ from cilia.policy.engine.mapstate import (
     merge_rule_entries,
 )
 from cilia.policy.engine.names import NameLists, merge_names, names_in
-from cilia.policy.engine.peer_classes import NO_PORTS, Criteria, PeerClass, PeerClasses
+from cilia.policy.engine.peer_classes import NO_PORTS, Criteria, PeerClass
 from cilia.policy.engine.peer_hash import hash_selectors
 from cilia.policy.engine.peersets import Layout, PeerEntries, in_direction, lay_out, split_by_direction
 from cilia.policy.engine.rules import Authentication, NamedPort, Rule
@@ -52,7 +50,6 @@ from cilia.policy.engine.selectors import (
     ANY_POD,
     ContainerPort,
     Selection,
-    SelectorIndex,
     excludes_pods,
     tests_only_cluster,
 )
@@ -62,52 +59,6 @@ FROM_HOST: Entries = {Match(False, 0, 0, 0): PolicyEntry(deny=False, precedence=
 """Entry that allows all ingress. It has the precedence of a denial, which ends the lookup."""
 _NO_NETWORK = frozenset[Selection](), NO_ENTRIES
 MERGE_CACHE_SIZE = 1024
-DEFAULT_POLICY_KEY = "\U0010ffff"
-"""Policy key of default entries. It sorts last, so that a real policy's entry wins a tie."""
-
-
-@dataclass(frozen=True, slots=True)
-class GroupKey:
-    """Everything that determines a group's entries, apart from the cluster's identities."""
-
-    specs: frozenset[BoundSpec]
-    open_ingress: bool
-    open_egress: bool
-    """The direction has no default deny, except from audited specs."""
-    admits_host: bool
-    own_ports: frozenset[ContainerPort] = frozenset()
-    """Named ports of the subject, where a rule for ingress names ports."""
-    audited: bool = False
-    """Every denial is let through and reported."""
-    probes_pass: bool = False
-    """No rule denies the subject's own node."""
-    network: BoundSpec | None = None
-    """The isolation of the subject's Docker networks, which no mode turns off or audits."""
-
-    def default(self, egress: bool) -> RuleEntry | None:
-        """Return the entry for flows that no rule matches; None if they are dropped."""
-        everything = Match(egress, 0, 0, 0)
-        if not (self.open_egress if egress else self.open_ingress):
-            return RuleEntry(everything, AUDITED_DEFAULT, DEFAULT_POLICY_KEY, 0) if self.audited else None
-        if isolating := [(bound.policy, bound.cookie) for bound in self.specs if bound.spec.isolates(egress)]:
-            return RuleEntry(everything, AUDITED_DEFAULT, *min(isolating))
-        return RuleEntry(everything, ALLOW, DEFAULT_POLICY_KEY, 0)
-
-    def unmatched(self, egress: bool) -> Unmatched:
-        """Return what happens to requests that no HTTP or TLS rule matches."""
-        default = self.default(egress)
-        if default is None:
-            return Unmatched.DENY
-        return Unmatched.ALLOW if default.precedence == ALLOW else Unmatched.AUDIT
-
-
-class SharedSet(NamedTuple):
-    """All local pod identities except those that some selectors select."""
-
-    number: Identity
-    excluded: frozenset[Selection]
-
-
 MergeCache = dict[Hashable, PeerEntries]
 """Entries of peer classes by all their inputs. A cluster-wide rule repeats them in many groups."""
 
@@ -121,23 +72,24 @@ def lookup_in(ports: frozenset[ContainerPort]) -> NameLookup:
     return lookup
 
 
-class Group:
+def shared_set_without(excluded: frozenset[Selection]) -> SharedSet:
+    """Return the set of the local pods that none of some selectors select."""
+    return SharedSet(Identity(FIRST_PEER_SET | hash_selectors({each.selector for each in excluded})), excluded)
+
+
+class Group(BaseGroup):
     """The policy map entries of all subjects with the same :class:`GroupKey`.
 
     Attributes:
         any_peer: Entries for any peer.
         by_name: Entries of ``toFQDNs``.
-        shared_sets: The set to which the entries for every pod are limited, by direction.
-        references: Entries that name those sets.
-        network_mark: The entry under NETWORK_MARK, if networks isolate the subjects.
-        criteria: The selectors and named ports that distinguish the group's peers.
-        classes: The sizes of the peer classes, which the engine keeps up to date.
     """
+
+    key: GroupKey
 
     def __init__(self, key: GroupKey, merges: MergeCache | None = None) -> None:
         self._merges = {} if merges is None else merges
         self.key = key
-        self.subjects: set[Identity] = set()
         self._listed = {each for bound in key.specs for each in bound.listed}
         self._has_auth = any(
             rule.authentication is not Authentication.DISABLED for bound in key.specs for rule in bound.spec.rules
@@ -164,16 +116,16 @@ class Group:
         for bound in key.specs:
             self._rule_entries.update((scope, []) for _, scope in bound.presumed)
         self._separated, self._separation = self._index_network(key.network) if key.network else _NO_NETWORK
-        self.network_mark = in_direction(self._separation, egress=False) or NO_ENTRIES
-        self.criteria = Criteria(frozenset(self._rule_entries), bool(self._named))
-        self.classes = PeerClasses(self.criteria, {})
         self._of_every_pod, self.shared_sets = self._find_entries_of_every_pod()
-        self.references = {
-            Match(egress, 0, 0, 0): PolicyEntry(deny=False, precedence=0, cookie=each.number)
-            for egress, each in self.shared_sets.items()
-        } or NO_ENTRIES
-        self._layout: tuple[tuple[PeerClass, ...], Layout[PeerClass]] = ((), lay_out({}))
-        self._size = -1, 0
+        fixed = {ANY_PEER: self.any_peer, BY_NAME: self.by_name}
+        if self.shared_sets:
+            fixed[SHARED_SET] = {
+                Match(egress, 0, 0, 0): PolicyEntry(deny=False, precedence=0, cookie=each.number)
+                for egress, each in self.shared_sets.items()
+            }
+        if key.network:
+            fixed[NETWORK_MARK.identity] = in_direction(self._separation, egress=False)
+        super().__init__(Criteria(frozenset(self._rule_entries), bool(self._named)), fixed)
         self._names: tuple[Layout[PeerClass] | None, NameLists] = (None, frozenset())
         self._listeners: tuple[Layout[PeerClass] | None, Listeners] = (None, frozenset())
 
@@ -192,22 +144,8 @@ class Group:
             self._names = layout, names_in((self.any_peer, self.by_name, *layout.sets.values()))
         return self._names[1]
 
-    @property
-    def size(self) -> int:
-        """Number of entries."""
-        if self._size[0] != self.classes.moves:
-            layout, sizes = self.lay_out(self.classes.present), self.classes.sizes
-            shared = (
-                len(self.any_peer) + len(self.by_name) + len(self.references) + len(self.network_mark) + layout.shared
-            )
-            self._size = self.classes.moves, shared + sum(len(rows) * sizes[each] for each, rows in layout.rows.items())
-        return self._size[1]
-
-    def lay_out(self, present: tuple[PeerClass, ...]) -> Layout[PeerClass]:
-        """Return the layout of the policy map for these non-empty peer classes."""
-        if self._layout[0] is not present:
-            self._layout = present, lay_out({each: self._merge_class(each) for each in present}, self._of_every_pod)
-        return self._layout[1]
+    def _arrange(self, present: tuple[PeerClass, ...]) -> Layout[PeerClass]:
+        return lay_out({each: self._merge_class(each) for each in present}, self._of_every_pod)
 
     def _expand_all(self) -> Iterator[RuleEntry]:
         """Yield the rule entries for any peer, and index the other entries by selector."""
@@ -285,23 +223,26 @@ class Group:
 
     def _find_entries_of_every_pod(self) -> tuple[Entries, dict[bool, SharedSet]]:
         """Return the entries for every local pod, and the shared sets to which they are limited."""
-        every_pod = frozenset(each for each in self._rule_entries if ANY_POD in each.members)
+        every_pod = self._select_every_pod()
         if not every_pod:
             return NO_ENTRIES, {}
         entries, shared = self._merge_entries(PeerClass(every_pod, frozenset(), is_pod=True)), {}
         for egress in {match.egress for match in entries}:
-            denied = frozenset(self._find_denied(every_pod, egress=egress))
+            denied = frozenset(self.find_denied(egress=egress))
             # A set's members must depend on labels alone, not on port names or addresses. Otherwise
             # a running pod could leave the set before a node has that pod's own entries.
             if denied & every_pod or any(each.selector.is_by_address for each in denied):
                 entries = in_direction(entries, egress=not egress)
             elif denied:
-                number = FIRST_PEER_SET | hash_selectors(each.selector for each in denied)
-                shared[egress] = SharedSet(Identity(number), denied)
+                shared[egress] = shared_set_without(denied)
         return entries, shared
 
-    def _find_denied(self, every_pod: frozenset[Selection], *, egress: bool) -> Iterator[Selection]:
+    def _select_every_pod(self) -> frozenset[Selection]:
+        return frozenset(each for each in self._rule_entries if ANY_POD in each.members)
+
+    def find_denied(self, *, egress: bool) -> Iterator[Selection]:
         """Yield the selectors whose local pods may get less access than the other pods."""
+        every_pod = self._select_every_pod()
         for selection, entries in self._rule_entries.items():
             limits = [
                 each for each in entries if each.match.egress is egress and each.precedence in (DENY, AUTH, AUTH_FAILS)
@@ -404,13 +345,3 @@ class Group:
             yield from self._rule_entries[selection]
             for rule, bound in self._named.get(selection, ()):
                 yield from expand_rule(rule, bound.policy, bound.cookie, lookup, audit=bound.spec.audit)
-
-    def state(self, index: SelectorIndex) -> Iterator[tuple[PolicyKey, PolicyEntry]]:
-        """Yield every key and entry."""
-        layout = self.lay_out(self.classes.present)
-        fixed = (ANY_PEER, self.any_peer), (BY_NAME, self.by_name), (SHARED_SET, self.references)
-        for number, entries in (*fixed, (NETWORK_MARK.identity, self.network_mark), *layout.sets.items()):
-            yield from ((key_of(number, match), entry) for match, entry in entries.items())
-        for peers, members in self.criteria.find_members(index).items():
-            for match, entry in layout.rows.get(peers, {}).items():
-                yield from ((key_of(identity, match), entry) for identity in members)

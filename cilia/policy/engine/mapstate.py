@@ -103,7 +103,7 @@ def expand_rule(
         precedence = AUDITED_AUTH if audit else AUTH
     if rule.layer7 is not None:
         for each in rule.ports or ():
-            peers = hash_peers(rule, each.name if isinstance(each, NamedPort) else "")
+            peers = rule.layer7.peers or hash_peers(rule, each.name if isinstance(each, NamedPort) else "")
             layer7 = structs.replace(rule.layer7, cookie=cookie, peers=peers, fqdns=tuple(sorted(rule.fqdns)))
             for _, port, bits in _expand_ports((each,), lookup, deny=False):
                 yield RuleEntry(Match(rule.egress, PROXY_PROTOCOL, port, bits), precedence, policy, cookie, (), layer7)

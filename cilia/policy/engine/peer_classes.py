@@ -33,6 +33,7 @@ class PeerClass(NamedTuple):
     is_host: bool = False
     is_pod: bool = False
     remoteness: int = 0
+    cluster: str = ""
 
 
 @dataclass(frozen=True)
@@ -62,25 +63,30 @@ class Criteria(NamedTuple):
 
     selections: frozenset[Selection]
     by_ports: bool
+    by_cluster: bool = False
 
     def join(self, other: "Criteria") -> "Criteria":
         """Return the union of two sets of criteria."""
-        return Criteria(self.selections | other.selections, self.by_ports or other.by_ports)
+        return Criteria(
+            self.selections | other.selections, self.by_ports or other.by_ports, self.by_cluster or other.by_cluster
+        )
 
     def classify(self, identity: Identity, seen: PeerInfo | None) -> PeerClass | None:
         """Return a peer's class, or None if the peer does not exist or no rule applies to it."""
         if seen is None:
             return None
         is_pod = not seen.remoteness and is_any_pod(identity)
-        return self.restrict(PeerClass(seen.selecting, seen.ports, identity == HOST, is_pod, seen.remoteness))
+        return self.restrict(
+            PeerClass(seen.selecting, seen.ports, identity == HOST, is_pod, seen.remoteness, seen.cluster)
+        )
 
     def restrict(self, narrow: PeerClass) -> PeerClass | None:
         """Return the class that contains ``narrow``, which is a class under finer criteria."""
         selections = narrow.selections & self.selections
         if not selections and not narrow.is_host:
             return None
-        ports = narrow.ports if self.by_ports else NO_PORTS
-        return PeerClass(selections, ports, narrow.is_host, narrow.is_pod, narrow.remoteness)
+        ports, cluster = narrow.ports if self.by_ports else NO_PORTS, narrow.cluster if self.by_cluster else ""
+        return PeerClass(selections, ports, narrow.is_host, narrow.is_pod, narrow.remoteness, cluster)
 
     def find_members(
         self, index: SelectorIndex, without: Set[Identity] = frozenset()
@@ -105,31 +111,39 @@ class Criteria(NamedTuple):
     ) -> dict[PeerClass, set[Identity]]:
         found: dict[PeerClass, set[Identity]] = {}
         for selections, members in split_members(selected).items():
-            for some, is_pod, remoteness in _split_kinds(members - without if without else members, index):
+            for some, kind in _split_kinds(
+                members - without if without else members, index, by_cluster=self.by_cluster
+            ):
                 if self.by_ports:
                     for identity in some:
                         seen = index.seen(identity)
                         ports = seen.ports if seen is not None else NO_PORTS
-                        found.setdefault(PeerClass(selections, ports, False, is_pod, remoteness), set()).add(identity)
+                        found.setdefault(PeerClass(selections, ports, False, *kind), set()).add(identity)
                 elif some:
-                    found[PeerClass(selections, NO_PORTS, False, is_pod, remoteness)] = some
+                    found[PeerClass(selections, NO_PORTS, False, *kind)] = some
         host = self.classify(HOST, index.seen(HOST))
         if host is not None and HOST not in without:
             found[host] = {HOST}
         return found
 
 
-def _split_kinds(members: set[Identity], index: SelectorIndex) -> Iterator[tuple[set[Identity], bool, int]]:
+def _split_kinds(
+    members: set[Identity], index: SelectorIndex, *, by_cluster: bool
+) -> Iterator[tuple[set[Identity], tuple[bool, int, str]]]:
     """Split peers into local pods, known and unknown remote pods, and the rest without the host."""
     others = members & index.others
-    yield members - others, True, 0
+    yield members - others, (True, 0, "")
     if not others:
         return
     for remoteness, remote in index.remote.items():
-        if some := others & remote:
-            others -= some
-            yield some, False, remoteness
-    yield others - {HOST}, False, 0
+        some = others & remote
+        others -= some
+        while by_cluster and some and (peer := index.peer(next(iter(some)))):
+            neighbours = some & index.in_cluster(peer)
+            some -= neighbours
+            yield neighbours, (False, remoteness, peer.cluster)
+        yield some, (False, remoteness, "")
+    yield others - {HOST}, (False, 0, "")
 
 
 def split_members(selected: Mapping[Selection, Set[Identity]]) -> dict[frozenset[Selection], set[Identity]]:

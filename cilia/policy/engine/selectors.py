@@ -255,6 +255,8 @@ class Selection:
     users: int = 0
     may_select_our_pods: bool = True
     anchors: tuple[Anchor, ...] = ()
+    number: int = 0
+    """The selector's digest, once a layer has needed it."""
 
 
 NO_SELECTIONS: Final[frozenset[Selection]] = frozenset()
@@ -266,6 +268,7 @@ class PeerInfo(NamedTuple):
     selecting: frozenset[Selection]
     ports: frozenset[ContainerPort]
     remoteness: int = 0
+    cluster: str = ""
 
 
 class SelectorIndex:
@@ -293,6 +296,10 @@ class SelectorIndex:
         self.remote: dict[int, set[Identity]] = {REMOTE_POD: set(), UNKNOWN_PODS: set()}
         """The identities of remote clusters, by :attr:`Peer.remoteness`."""
 
+    def in_cluster(self, peer: Peer) -> Set[Identity]:
+        """Return all identities of a remote pod's cluster."""
+        return self._index_for(peer)["k8s", CLUSTER, peer.cluster]
+
     def selecting(self, identity: Identity) -> Set[Selection]:
         """Return the selectors in use that select an identity."""
         return self._selecting.get(identity, NO_SELECTIONS)
@@ -308,7 +315,9 @@ class SelectorIndex:
     def seen(self, identity: Identity) -> PeerInfo | None:
         """Return an identity's matching selectors and named ports, or None if it is unknown."""
         peer = self._peers.get(identity)
-        return PeerInfo(frozenset(self._selecting[identity]), peer.ports, peer.remoteness) if peer is not None else None
+        return (
+            PeerInfo(frozenset(self._selecting[identity]), peer.ports, peer.remoteness, peer.cluster) if peer else None
+        )
 
     def use(self, selector: Selector) -> Selection:
         """Take a reference to a selector. The first reference adds it to the index."""

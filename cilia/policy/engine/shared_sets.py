@@ -12,8 +12,9 @@ from typing import Final
 from cilia.contracts.ids import Identity
 from cilia.contracts.shared_sets import WORD_BITS, word_entry, word_key
 from cilia.contracts.tables import PolicyEntry, PolicyKey
+from cilia.policy.engine.base_group import BaseGroup, SharedSet
 from cilia.policy.engine.differences import Difference, PeersChanged
-from cilia.policy.engine.groups import Group, SharedSet
+from cilia.policy.engine.exclusions import Exclusion
 from cilia.policy.engine.mapstate import NO_ENTRIES, Entries, Match
 from cilia.policy.engine.selectors import SelectorIndex
 
@@ -22,7 +23,7 @@ _MATCH_ALL: Final = Match(False, 0, 0, 0)
 
 @dataclass(slots=True)
 class _Members:
-    users: dict[SharedSet, set[Group]] = field(default_factory=dict)
+    users: dict[SharedSet, set[BaseGroup | Exclusion]] = field(default_factory=dict)
     words: dict[int, int] = field(default_factory=dict)
     """The words of the bitmap that are not zero, by index."""
 
@@ -51,7 +52,9 @@ class SharedSets:
         """
         return {word_key(index): word_entry(bits) for index, bits in self._sets[number].words.items()}
 
-    def update(self, groups: Iterable[Group], peers: Collection[Identity]) -> dict[Identity, Difference]:
+    def update(
+        self, groups: Iterable[BaseGroup | Exclusion], peers: Collection[Identity]
+    ) -> dict[Identity, Difference]:
         """Apply a batch of changes, and return the difference of each set that it changes.
 
         Args:
@@ -69,7 +72,7 @@ class SharedSets:
                 del self._sets[number]
         return differences
 
-    def _use(self, shared: SharedSet, group: Group) -> bool:
+    def _use(self, shared: SharedSet, group: BaseGroup | Exclusion) -> bool:
         """Add or remove a user of a set; returns True if it is the first or the last."""
         users = self._sets.setdefault(shared.number, _Members()).users
         is_new = shared not in users

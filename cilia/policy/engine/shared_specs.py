@@ -1,0 +1,26 @@
+"""Decides which specs belong to the shared layer."""
+
+from typing import Final
+
+from cilia.contracts.labels import NAMESPACE
+from cilia.policy.engine.bound_specs import BoundSpec
+from cilia.policy.engine.rules import CIDR_GROUP, Operator
+from cilia.policy.engine.selectors import COMMON_KEYS
+
+MIN_SHARED_SUBJECTS: Final = 256
+"""Number of identities from which a spec is shared although its subjects need a certain label."""
+
+
+def should_share(bound: BoundSpec) -> bool:
+    """Return True if a spec has so many subjects that every agent should receive it."""
+    subject = bound.spec.subject
+    needed = [each for each in subject.requirements if each.operator in (Operator.IN, Operator.EXISTS)]
+    if any(each.key == NAMESPACE and len(each.values) == 1 for each in needed):
+        return False
+    is_wide = all(each.key in COMMON_KEYS and not (each.key == NAMESPACE and each.values) for each in needed)
+    return (
+        (is_wide or len(bound.subject.members) >= MIN_SHARED_SUBJECTS)
+        and bound.is_separable
+        and not (subject.is_by_address or subject.is_remote_only)
+        and all(each.source != CIDR_GROUP for each in subject.requirements)
+    )
