@@ -51,6 +51,8 @@ class Bus:
 
     checkpoint = Checkpoint()
     """The newest state that this client has seen. An agent sets it, and its requests carry it."""
+    known_nodes = 0
+    """Size of the cluster. An agent sets it, so that not all agents reconnect at once."""
     on_checkpoint: Callable[[Checkpoint], None] | None = None
     """Called with the checkpoint of each beacon that a table subscriber receives."""
     on_ignored: Callable[[str], None] | None = None

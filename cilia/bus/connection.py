@@ -112,6 +112,9 @@ async def _connect_with_retry(client: Link, bus: Bus, config: BusConfig, name: s
 
 
 async def _connect(client: Link, bus: Bus, config: BusConfig, name: str) -> None:
+    def choose_server(servers: list[Any], info: object) -> tuple[Any, float]:
+        return next_server(servers, info, client.spread.seconds(bus.known_nodes, asyncio.get_running_loop().time()))
+
     await client.connect(
         list(config.urls),
         name=name,
@@ -121,7 +124,7 @@ async def _connect(client: Link, bus: Bus, config: BusConfig, name: str) -> None
         reconnected_cb=bus.on_reconnected,
         max_reconnect_attempts=-1,
         reconnect_time_wait=FIRST_PAUSE_SECONDS * 4,
-        reconnect_to_server_handler=next_server,
+        reconnect_to_server_handler=choose_server,
         ping_interval=config.ping_seconds,
         max_outstanding_pings=PINGS,
         **authentication(config),
@@ -129,9 +132,9 @@ async def _connect(client: Link, bus: Bus, config: BusConfig, name: str) -> None
     bus.on_connect()
 
 
-def next_server(servers: list[Any], _info: object) -> tuple[Any, float]:
+def next_server(servers: list[Any], _info: object, spread_seconds: float = 0.0) -> tuple[Any, float]:
     """Return the server with the fewest failures, and a jittered backoff delay for it."""
     server = min(servers, key=lambda each: (each.reconnects, random.random()))
     backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
     backoff.failures = server.reconnects
-    return server, backoff.next_seconds()
+    return server, backoff.next_seconds() + random.uniform(0.0, spread_seconds)

@@ -12,6 +12,7 @@ from nats.aio.msg import Msg
 from nats.js.api import Header
 from nats.protocol.parser import PERMISSIONS_ERR
 
+from cilia.bus.spread import ReconnectSpread
 from cilia.concurrency.cancellation import cancellable
 from cilia.concurrency.lease_timing import wait_for_tick
 from cilia.errors import Unavailable
@@ -36,6 +37,7 @@ class Link(Client):  # type: ignore[misc]
         super().__init__()
         self._credentials = Credentials(tls) if tls else None
         self._tries_both_orders = isinstance(tls, TlsFiles)
+        self.spread = ReconnectSpread()
         self._address = ""
         self._causes: dict[tuple[str, bool], str] = {}
         """Server and order of the handshake -> why the latest attempt failed."""
@@ -157,6 +159,7 @@ class Link(Client):  # type: ignore[misc]
         nats-py would wait for the connection to close. After a failed TLS handshake it would wait
         forever, because asyncio does not report that close.
         """
+        self.spread.note_handshake(asyncio.get_running_loop().time())
         attempt, usual = (self._address, bool(self.options["tls_handshake_first"])), self.options["connect_timeout"]
         self.options["connect_timeout"] = allowed = self._handshake_seconds.get(attempt, usual)
         try:

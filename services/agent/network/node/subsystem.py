@@ -134,6 +134,7 @@ class NodeSubsystem(Subsystem):
 
     async def _watch_nodes(self) -> None:
         async for changes in self.tables.nodes.changes():
+            self.bus.known_nodes = len(self.tables.nodes.rows(ONE_SHARD))
             for change in changes:
                 self._check_own_row(change)
                 await self.tables.node_feed.deliver(change, self.nodes_changed.emit)
