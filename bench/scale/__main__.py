@@ -8,6 +8,7 @@ describes the figures and what the simulation leaves out.
 
 import argparse
 import os
+import resource
 import signal
 import sys
 from pathlib import Path
@@ -16,12 +17,13 @@ from typing import Final
 import uvloop
 
 from bench.report import report
-from bench.scale.cluster import NAME, Cluster, local_cluster
+from bench.scale.cluster import BENCH, NAME, Cluster, local_cluster
 from bench.scale.costs import memory
 from bench.scale.phases import Phases, say
 from bench.scale.scenario import BRIEF, LEAN, LEAN_PARTS, PARTS, THOROUGH, Scenario
 from bench.scale.workload import FULL_NODES, MAX_NODES, Workload
 from cilia.bus import BusConfig, connect_bus
+from cilia.contracts.principals import Role
 from cilia.errors import Failure
 from cilia.kvstore import EtcdConfig, connect_kvstore
 from cilia.localcluster.cluster import LocalCluster
@@ -40,7 +42,9 @@ def parse_arguments() -> argparse.Namespace:
     size.add_argument("--full", dest="nodes", action="store_const", const=FULL_NODES, help=f"{FULL_NODES:,} nodes")
     size.add_argument("--nodes", type=int, help=f"nodes; all else is in proportion (default {DEFAULT_NODES})")
     parser.add_argument("--quick", action="store_true", help=f"measure briefly, by default with {QUICK_NODES} nodes")
-    parser.add_argument("--lean", action="store_true", help="single replicas and few phases, for the largest sizes")
+    parser.add_argument(
+        "--lean", action="store_true", help="single replicas, no TLS and few phases, for the largest sizes"
+    )
     parser.add_argument("--only", nargs="+", choices=(*PARTS, "rebuild"), help="measure only these parts")
     parser.add_argument("--json", action="store_true", help="print one JSON object per figure")
     parser.add_argument("--logs", type=Path, metavar="DIRECTORY", help="keep the logs and the loop probes' files")
@@ -50,17 +54,27 @@ def parse_arguments() -> argparse.Namespace:
     if arguments.nodes not in SIZES:
         parser.error(f"--nodes {arguments.nodes}: must be a multiple of {SIZES.step} from {SIZES[0]} to {SIZES[-1]}")
     arguments.only = arguments.only or (LEAN_PARTS if arguments.lean else PARTS)
+    if arguments.lean and (needy := {"storms", "faults", "kubernetes"}.intersection(arguments.only)):
+        parser.error(f"--only {min(needy)}: cannot be combined with --lean")
+    if {"rebuild", "kubernetes"} <= set(arguments.only):
+        parser.error("--only rebuild: cannot be combined with kubernetes")
     return arguments
 
 
 async def measure(local: LocalCluster, workload: Workload, phases: Phases, arguments: argparse.Namespace) -> None:
     """Connect to the cluster and run all phases."""
     effort = LEAN if arguments.lean else BRIEF if arguments.quick else THOROUGH
+    pki = None if arguments.lean else local.layout.credentials
+    nats = BusConfig(urls=(local.layout.nats,), tls=pki / str(BENCH) if pki else None, ping_seconds=10)
     etcd = EtcdConfig(
-        endpoints=(local.layout.etcd,), timeout_seconds=60, max_txn_ops=MAX_TXN_OPS, max_request_bytes=MAX_REQUEST_BYTES
+        endpoints=(local.layout.etcd,),
+        tls=pki / Role.KEEPER if pki else None,
+        timeout_seconds=60,
+        max_txn_ops=MAX_TXN_OPS,
+        max_request_bytes=MAX_REQUEST_BYTES,
     )
     async with (
-        connect_bus(BusConfig(urls=(local.layout.nats,)), cluster=NAME, name="bench") as bus,
+        connect_bus(nats, cluster=NAME, name="bench") as bus,
         connect_kvstore(etcd) as kvstore,
     ):
         cluster = Cluster(local, workload, bus, kvstore)
@@ -72,6 +86,8 @@ def main() -> int:
     arguments = parse_arguments()
     phases = Phases(lambda figure: report([figure], as_json=arguments.json))
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # an installation does not compile at each start
+    _, max_files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max_files, max_files))
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         require_root("bench.scale")

@@ -5,7 +5,7 @@ It covers real and simulated nodes. A tenth of the replaced pods are backends of
 
 import asyncio
 from collections import defaultdict, deque
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from enum import Enum, auto
 from itertools import count
@@ -60,6 +60,7 @@ class Churn:
         self._busy: set[int] = set()
         self._inbox = self._bus.new_inbox()
         self._selected = cluster.workload.selected_namespaces(range(1, REAL_NODES))
+        self.on_replaced: Callable[[SimulatedPod], None] = lambda _: None
         self.replaced = 0
         self.errors: list[str] = []
 
@@ -91,6 +92,7 @@ class Churn:
             if node < REAL_NODES:
                 await self._cluster.create_pod(pod)
             elif load is not Load.AGENTS_SHARE or is_backend(pod) or pod.namespace in self._selected:
+                self.on_replaced(pod)
                 published = await self._replace_row(pod)
                 if load is Load.WRITES_AND_READS:
                     await self._read(pod, published)
@@ -112,7 +114,7 @@ class Churn:
         """Request the pod's policy and its peers' addresses, and wait until peers know the pod."""
         bus = self._bus
         for table, shards in ((RESOLVED, [pod.identity]), (ADDRESSES, namespace_identities(pod.identity))):
-            request = msgspec.msgpack.encode(SnapshotRequest(shards=tuple(map(str, shards))))
+            request = msgspec.msgpack.encode(SnapshotRequest(shards=tuple(map(str, shards)), combines_rules=True))
             await bus.publish(bus.subjects.snapshot(table, EVERY_SHARD), request, reply=self._inbox)
         await self._acks.acknowledge(pod.node, {pod.identity: published.revision})
         known = WaitKnown(pod.identity, published.revision)

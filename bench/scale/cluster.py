@@ -1,6 +1,7 @@
 """Runs the real processes of the scale benchmark: a local cluster, two replicas per component."""
 
 import asyncio
+import json
 import math
 import shutil
 import sys
@@ -8,8 +9,11 @@ import time
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
+
+from msgspec.structs import replace
 
 from bench.scale.monitor import Monitor
 from bench.scale.population import SimulatedPod
@@ -19,14 +23,17 @@ from cilia.contracts.agent import AgentStatus, LoopName
 from cilia.contracts.keys import Keys
 from cilia.contracts.labels import is_platform_key
 from cilia.contracts.messages import Empty
+from cilia.contracts.principals import Principal, Role
 from cilia.kvstore import Etcd
 from cilia.localcluster import processes
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.health import find_problem
-from cilia.localcluster.layout import Families, node_names
+from cilia.localcluster.layout import Families, Layout, node_names
 from cilia.localcluster.namespaces import ip
 from cilia.localcluster.pod import Pod
 from cilia.localcluster.procfs import cpu_seconds, is_running
+from cilia.net.tls import Credentials
+from cilia.pki.directory import NATS_CONFIG, PkiDirectory
 
 NAME: Final = "benchscale"
 NODES: Final = node_names(REAL_NODES)
@@ -36,6 +43,8 @@ PROBED_AGENT: Final = AGENTS[0]
 POOL: Final = "default=10.0.0.0/9/24"
 SIMULATED_NETWORK: Final = "172.16.0.0/16"
 NATS_MONITOR: Final = "127.0.0.1:8222"
+NATS_SERVERS: Final = ("nats", "nats/2", "nats/3")
+BENCH: Final = Principal(Role.ADMIN, "scale-bench")
 POLL_SECONDS: Final = 0.5
 
 
@@ -52,11 +61,19 @@ def local_cluster(workload: Workload, logs: Path | None, *, is_lean: bool) -> It
         "identity": {"cluster-id-bits": str(workload.numbering.cluster_id_bits)},
     }
     local = LocalCluster.up(
-        NAME, nodes=REAL_NODES, replicas=1 if is_lean else 2, families=Families.IPV4, service_settings=settings
+        NAME,
+        nodes=REAL_NODES,
+        replicas=1 if is_lean else 2,
+        secure=not is_lean,
+        families=Families.IPV4,
+        service_settings=settings,
     )
     layout = local.layout
     try:
         layout.nats_config.write_text(f'{layout.nats_config.read_text()}\nhttp: "{NATS_MONITOR}"\n')
+        if not is_lean:
+            PkiDirectory(layout.credentials, NAME).issue([BENCH], (), datetime.now(UTC))
+            permit_bench(layout)
         local.restart("nats")
         ip(f"-n {layout.hub}", [f"route add blackhole {SIMULATED_NETWORK}"])
         for node in NODES:
@@ -69,6 +86,15 @@ def local_cluster(workload: Workload, logs: Path | None, *, is_lean: bool) -> It
                 shutil.copytree(layout.log("etcd").parent, logs, dirs_exist_ok=True)
         finally:
             local.down()
+
+
+def permit_bench(layout: Layout) -> None:
+    """Let the benchmark's own NATS user use every subject, because it acts for many nodes."""
+    file = layout.credentials / Role.NATS / NATS_CONFIG
+    config = json.loads(file.read_text())
+    (user,) = (each for each in config["authorization"]["users"] if each["user"].endswith(f"CN={BENCH}"))
+    del user["permissions"]
+    file.write_text(json.dumps(config, indent=1))
 
 
 def program_of(process: str) -> str:
@@ -91,7 +117,9 @@ class Cluster:
     def __init__(self, local: LocalCluster, workload: Workload, bus: Bus, kvstore: Etcd) -> None:
         self.local, self.workload, self.bus, self.kvstore = local, workload, bus, kvstore
         self.keys = Keys(NAME)
-        self.monitor = Monitor(f"http://{NATS_MONITOR}", f"http://{local.layout.etcd}")
+        self.is_secure = bool(local.state.credentials)
+        tls = Credentials(local.layout.credentials / Role.KEEPER).context() if self.is_secure else None
+        self.monitor = Monitor(f"http://{NATS_MONITOR}", f"{'https' if tls else 'http'}://{local.layout.etcd}", (), tls)
         self.startups = defaultdict[str, list[tuple[float, float]]](list)
         """Process -> the times at which it was started and became ready."""
         self.pods: dict[tuple[int, int], Pod] = {}
@@ -116,6 +144,11 @@ class Cluster:
     def probe_file(self, name: str) -> Path:
         """Return the file of a process's loop probe."""
         return self.local.layout.log(name).with_suffix(".blocks.jsonl")
+
+    def define(self, name: str, command: tuple[str, ...], *, like: str) -> None:
+        """Set the command with which a process next starts, in the namespace of ``like``."""
+        state, process = self.local.state, replace(self.local.process(like), command=command)
+        self.local.state = replace(state, processes=state.processes | {name: process})
 
     async def stop(self, names: Sequence[str]) -> None:
         """End processes."""

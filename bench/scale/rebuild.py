@@ -18,7 +18,7 @@ from cilia.contracts.ipam import IPAM_REGISTER, RegisterNode
 from cilia.contracts.messages import Empty
 from cilia.contracts.replicas import REPLICA_STATUS
 from cilia.errors import Failure
-from cilia.localcluster.processes import SERVICES
+from cilia.localcluster.processes import SERVICES, authorize_etcd
 from cilia.replica.rebuild import begin_recovery
 from services.identity.republication import MAX_CONCURRENT
 from services.kubernetes.saved.choice import SavedKeys
@@ -73,6 +73,8 @@ class Rebuild:
         await cluster.stop(["etcd"])
         await asyncio.to_thread(shutil.rmtree, cluster.local.layout.directory / "etcd")
         await asyncio.to_thread(cluster.local.start, "etcd")
+        if cluster.is_secure:
+            await asyncio.to_thread(authorize_etcd, cluster.local.layout)
         cluster.kvstore.begin_history(0)
         return saved
 

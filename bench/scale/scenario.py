@@ -22,14 +22,17 @@ from bench.scale.enforcement import (
     subject_entries,
 )
 from bench.scale.failover import fail_over, unplanned_elections
+from bench.scale.kubernetes import Kubernetes
 from bench.scale.pacing import running
 from bench.scale.phases import Figures, Phases, figure
 from bench.scale.population import PROBES
 from bench.scale.rebuild import Rebuild
+from bench.scale.servers import form_nats_cluster
 from bench.scale.simulated_agents import SimulatedAgents
+from bench.scale.storms.phases import Storms
 from cilia.localcluster.processes import SERVICES
 
-PARTS: Final = ("policy", "commands", "churn", "restart", "faults", "all-pods")
+PARTS: Final = ("kubernetes", "policy", "commands", "churn", "restart", "faults", "all-pods", "storms")
 LEAN_PARTS: Final = ("policy", "commands", "churn")
 SETUP_SECONDS: Final = 1800.0
 SHORT_SECONDS: Final = 30.0
@@ -65,6 +68,8 @@ class Scenario:
         self._agents = SimulatedAgents(cluster.bus)
         self._acks = Acknowledgements(cluster.bus, cluster.workload)
         self._churn = Churn(cluster, self._agents.incarnations, self._acks)
+        self._kubernetes = Kubernetes(cluster)
+        self._churn.on_replaced = self._kubernetes.replace_pod
         self._costs = Costs(cluster, self._churn, effort.churn_seconds)
 
     async def run(self) -> None:
@@ -72,6 +77,7 @@ class Scenario:
         cluster, run = self._cluster, self._phases.run
         if not (
             await run("store_objects", startup.store_objects(cluster), SETUP_SECONDS)
+            and (not cluster.is_secure or await run("nats_cluster", form_nats_cluster(cluster)))
             and await run("store_rows", startup.store_rows(cluster, self._agents.incarnations), SETUP_SECONDS)
         ):
             return
@@ -81,9 +87,12 @@ class Scenario:
                 if set(self._parts) != {"rebuild"}:
                     await self._start()
                     await self._measure()
+                if "storms" in self._parts:
+                    await Storms(cluster, self._agents).run(self._phases)
                 if "rebuild" in self._parts:
                     await self._rebuild()
         finally:
+            await self._kubernetes.api.stop()
             await run("loop_blocks", longest_blocks(cluster, self._phases))
 
     async def _start(self) -> None:
@@ -95,7 +104,10 @@ class Scenario:
         await run("start_agents", startup.start_agents(cluster, "start"), SETUP_SECONDS)
         _, revision = await cluster.kvstore.range(cluster.keys.leader("ipam"))
         await self._acks.start(revision)
-        await run("create_pods", startup.create_pods(cluster), SETUP_SECONDS)
+        async with asyncio.TaskGroup() as group:
+            if "kubernetes" in self._parts:
+                group.create_task(run("start_kubernetes", self._kubernetes.start(), SETUP_SECONDS / 3))
+            await run("create_pods", startup.create_pods(cluster), SETUP_SECONDS)
 
     async def _measure(self) -> None:
         cluster, run, costs = self._cluster, self._phases.run, self._costs

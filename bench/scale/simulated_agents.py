@@ -1,11 +1,12 @@
 """Simulates the agents of the scale benchmark's nodes that exist only as entries in etcd.
 
-The simulated agents share one NATS connection. They copy one real agent, the *model*: its latest
+Outside the storms, they share one NATS connection. They copy a real agent, the *model*: its latest
 heartbeat, and its response to each request. Their messages therefore have the real content and
 size, and they never respond before a real kernel has been programmed.
 """
 
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
@@ -50,7 +51,9 @@ class SimulatedAgents:
         self.unpublished: set[str] = set()
         """Nodes whose pods a rebuilt etcd lacks."""
         self._heartbeat = b'{"node":%b,%b}' % (_MODEL_NAME, _NO_INCARNATION)
-        self._inbox = bus.new_inbox()
+        self.connections: dict[int, Callable[[str, bytes], None]] = {}
+        """Sends a heartbeat on the node's own connection, if it has one."""
+        self._inbox = f"_INBOX.bench.copies.{MODEL}"  # the model may reply only under its own name
         self._forwarded: list[_Forwarded] = []
         self._latest: dict[tuple[str, bytes], _Forwarded] = {}
 
@@ -67,6 +70,9 @@ class SimulatedAgents:
             node, incarnation = node_name(number), self.incarnations[number]
             if node not in self.hanging:
                 payload = _renamed(self._heartbeat, node).replace(_NO_INCARNATION, b'"incarnation":%d' % incarnation)
+                if send := self.connections.get(number):
+                    send(f"{subject}.{node}", payload)
+                    continue
                 with suppress(Unavailable):
                     await bus.publish(f"{subject}.{node}", payload, reply=inbox)
 

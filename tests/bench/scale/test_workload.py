@@ -3,8 +3,9 @@
 from collections import Counter
 
 from bench.scale.enforcement import cluster_wide_policy, policy
+from bench.scale.population import probe
 from bench.scale.rows import address_of
-from bench.scale.workload import BACKENDS, DENIAL, Workload, namespace_identities
+from bench.scale.workload import BACKENDS, DENIAL, Workload, _identity, namespace_identities
 from cilia.policy.language.parse import parse_policies
 
 WORKLOAD = Workload(5)
@@ -29,3 +30,9 @@ def test_benchmark_pod_identities_are_consistent_with_labels_nodes_and_namespace
 def test_scale_benchmark_policies_are_distinct_and_enforceable() -> None:
     documents = {policy("team-1"), policy("team-1"), cluster_wide_policy(), DENIAL}
     assert [bool(parse_policies(each)[0].unenforced) for each in documents] == [False] * 4
+
+
+def test_no_deployment_of_large_workload_gets_identity_of_daemon_set() -> None:
+    identities = {*map(_identity, range(1_812_000, 1_815_000))}
+    assert min(identities) < probe(0).identity < max(identities)
+    assert probe(0).identity not in identities

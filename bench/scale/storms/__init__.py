@@ -1,0 +1,1 @@
+"""Measures the storms in which all agents of the scale benchmark reconnect or restart."""
