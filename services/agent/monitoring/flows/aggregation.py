@@ -9,7 +9,7 @@ external peers and DNS queries. A port scan therefore cannot displace the cluste
 """
 
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
@@ -46,6 +46,9 @@ LAST_POD: Final = (1 << 24) - 1
 """The highest pod identity. Higher identities belong to prefixes."""
 MAX_REQUEST_CHARACTERS: Final = 50_000
 """Total length of the requests in a report, so that it fits into a message."""
+MAX_SHAPES: Final = 1024
+"""Number of recent events whose keys are remembered."""
+TRACE: Final = EventKind.TRACE.value
 HOST: Final = Reserved.HOST.value
 WORLD: Final = (Reserved.WORLD, Reserved.WORLD_IPV4, Reserved.WORLD_IPV6)
 
@@ -108,6 +111,8 @@ class DistinctFlows:
         self._quota = NameQuota()
         self._requested: dict[tuple[int, str], Key] = {}
         """Keys of recent queries by endpoint ID and name, to which their answers are applied."""
+        self._keys: dict[tuple[int, int], tuple[Event, Key]] = {}
+        """Keys by ``id`` of an event and port. An entry holds its event, to keep the ID unique."""
         self._fresh = 0
         self._lost = 0
         self.changed = Wakeup()
@@ -121,6 +126,26 @@ class DistinctFlows:
     def has_new_flows(self) -> bool:
         """Whether any flow has never been reported to the recorder."""
         return self._fresh > 0
+
+    def add_all(self, events: Sequence[Event], flows: Sequence[Flow]) -> None:
+        """Count a batch, except for its HTTP flows, which ``add_request`` counts.
+
+        Flows that share an event object have the same pods and policy, so they share a key too.
+        """
+        self.changed.set()
+        keys = self._keys
+        for event, flow in zip(events, flows, strict=True):
+            if flow.http is not None or (event.kind == TRACE and flow.dns is None):
+                continue
+            if flow.dns or flow.is_reply or flow.destination_names or (flow.egress and flow.egress.is_audited):
+                self.add(event, flow)
+            elif known := keys.get(shape := (id(event), flow.destination_port)):
+                self._count_key(known[1], event, flow)
+            elif key := key_of(event, flow, self._host_identity):
+                if len(keys) == MAX_SHAPES:
+                    keys.clear()
+                keys[shape] = event, key
+                self._count_key(key, event, flow)
 
     def add(self, event: Event, flow: Flow) -> None:
         """Count an event, which is also given as a flow with names."""
@@ -162,9 +187,10 @@ class DistinctFlows:
         self._requests.move_to_end(request_key)
 
     def _count_flow(self, event: Event, flow: Flow) -> None:
-        key = key_of(event, flow, self._host_identity)
-        if key is None:
-            return
+        if key := key_of(event, flow, self._host_identity):
+            self._count_key(key, event, flow)
+
+    def _count_key(self, key: Key, event: Event, flow: Flow) -> None:
         example = key[1].address
         rows = self._outside if key[0].address or example or flow.dns else self._inside
         if flow.dns or key[1].names:

@@ -50,10 +50,10 @@ class RecentFlows:
         self._seen += len(flows)
         sources = {flow.source_endpoint: flow.source_labels for flow in flows}
         destinations = {flow.destination_endpoint: flow.destination_labels for flow in flows}
-        pods = (pod for pod, labels in (*sources.items(), *destinations.items()) if pod and not cluster_in(labels))
-        for namespace in {pod.partition("/")[0] for pod in pods}:
-            self._namespaces[namespace] = second
-            self._namespaces.move_to_end(namespace)
+        for pod, labels in (*sources.items(), *destinations.items()):
+            if pod and self._namespaces.get(namespace := pod.partition("/")[0]) != second and not cluster_in(labels):
+                self._namespaces[namespace] = second
+                self._namespaces.move_to_end(namespace)
         while len(self._namespaces) > MAX_NAMESPACES:
             self._namespaces.popitem(last=False)
 

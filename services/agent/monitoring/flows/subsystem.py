@@ -130,9 +130,7 @@ class FlowSubsystem(Subsystem):
     def _store_flows(self, events: Sequence[Event], flows: Sequence[Flow]) -> None:
         self._recent.add(flows)
         if self._records:
-            for event, flow in zip(events, flows, strict=True):
-                if flow.http is None:  # requests are counted through _request_sinks
-                    self._distinct.add(event, flow)
+            self._distinct.add_all(events, flows)
 
     def calls(self) -> Calls:
         """Return the handlers for recent flows and flow statistics."""
