@@ -4,11 +4,11 @@ Agents use it for live and recent flows, and the CLI for recorded flows.
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from fnmatch import fnmatchcase
 from functools import lru_cache
 from ipaddress import ip_address, ip_network
-from itertools import chain, product, starmap
+from itertools import chain
 from typing import Final, NamedTuple
 
 from msgspec.structs import astuple, replace
@@ -78,31 +78,37 @@ class FlowEnd(NamedTuple):
 
 def ends_of(flow: Flow) -> tuple[FlowEnd, FlowEnd]:
     """Return a flow's source and its destination."""
-    sending, receiving = (flow.service, "") if flow.is_reply else ("", flow.service)
-    return (
-        FlowEnd(
-            flow.source,
-            flow.source_port,
-            flow.source_identity,
-            flow.source_endpoint,
-            flow.source_labels,
-            sending,
-            flow.source_names,
-            flow.source_owner,
-            flow.backend_of if flow.is_reply else (),
-        ),
-        FlowEnd(
-            flow.destination,
-            flow.destination_port,
-            flow.destination_identity,
-            flow.destination_endpoint,
-            flow.destination_labels,
-            receiving,
-            flow.destination_names,
-            flow.destination_owner,
-            () if flow.is_reply else flow.backend_of,
-        ),
+    return _source_of(flow), _destination_of(flow)
+
+
+def _source_of(flow: Flow) -> FlowEnd:
+    fields = (
+        flow.source,
+        flow.source_port,
+        flow.source_identity,
+        flow.source_endpoint,
+        flow.source_labels,
+        flow.service if flow.is_reply else "",
+        flow.source_names,
+        flow.source_owner,
+        flow.backend_of if flow.is_reply else (),
     )
+    return tuple.__new__(FlowEnd, fields)  # faster than the constructor
+
+
+def _destination_of(flow: Flow) -> FlowEnd:
+    fields = (
+        flow.destination,
+        flow.destination_port,
+        flow.destination_identity,
+        flow.destination_endpoint,
+        flow.destination_labels,
+        "" if flow.is_reply else flow.service,
+        flow.destination_names,
+        flow.destination_owner,
+        () if flow.is_reply else flow.backend_of,
+    )
+    return tuple.__new__(FlowEnd, fields)
 
 
 def swap_ends(flow: Flow) -> Flow:
@@ -129,6 +135,9 @@ class PeerSelection:
     def __init__(self, wanted: PeerFilter) -> None:
         self._wanted = wanted
         self._is_any = wanted == ANY_PEER
+        self._is_pod = _compile_names(wanted.pods)
+        self._is_service = _compile_names(wanted.services)
+        self._is_workload = _compile_names(wanted.workloads)
         self._prefixes = tuple(map(ip_network, wanted.prefixes))
         self._names = tuple(map(name_pattern, wanted.names))
         selectors = tuple(map(LabelSelector.parse, wanted.labels))
@@ -140,9 +149,9 @@ class PeerSelection:
         return self._is_any or (
             (not wanted.ports or end.port in wanted.ports)
             and (not wanted.identities or end.identity in wanted.identities)
-            and (not wanted.pods or any(_matches_name(each, end.pod) for each in wanted.pods))
-            and (not wanted.services or any(starmap(_matches_name, product(wanted.services, end.services))))
-            and (not wanted.workloads or any(_matches_name(each, end.workload) for each in wanted.workloads))
+            and (not wanted.pods or self._is_pod(end.pod))
+            and (not wanted.services or any(map(self._is_service, end.services)))
+            and (not wanted.workloads or self._is_workload(end.workload))
             and (not self._prefixes or any(end.address and _address(end.address) in each for each in self._prefixes))
             and (not wanted.labels or self._selects(end.labels))
             and (not self._names or any(fnmatchcase(name, each) for name in end.names for each in self._names))
@@ -159,8 +168,9 @@ class _Filter:
         self._conditions = [compile_condition(each) for each in wanted.headers if layer_of(each) in (HTTP, TLS)]
         self._of_flow = [compile_flow_condition(each) for each in wanted.headers if each.startswith(PREFIXES)]
         peers = (wanted.source, wanted.destination, wanted.either)
-        self._source, self._destination, self._either = map(PeerSelection, peers)
-        self._names_ends = any(peer != ANY_PEER for peer in peers)
+        self._source, self._destination, self._either = (
+            None if each == ANY_PEER else PeerSelection(each) for each in peers
+        )
 
     def matches(self, flow: Flow) -> bool:
         wanted = self._wanted
@@ -176,7 +186,13 @@ class _Filter:
             and (not self._protocols or flow.protocol in self._protocols)
             and wanted.is_reply in (None, flow.is_reply)
             and (wanted.direction is None or self._has_direction(flow, wanted.direction))
-            and (not self._names_ends or self._matches_peers(*ends_of(flow)))
+            and (not self._source or self._source.matches(_source_of(flow)))
+            and (not self._destination or self._destination.matches(_destination_of(flow)))
+            and (
+                not self._either
+                or self._either.matches(_source_of(flow))
+                or self._either.matches(_destination_of(flow))
+            )
         )
 
     def _meets_condition(self, flow: Flow) -> bool:
@@ -188,10 +204,6 @@ class _Filter:
 
     def _has_direction(self, flow: Flow, direction: Direction) -> bool:
         return has_direction(flow, direction) if self._is_of_all_kinds else flow.direction == direction
-
-    def _matches_peers(self, source: FlowEnd, destination: FlowEnd) -> bool:
-        has_both = self._source.matches(source) and self._destination.matches(destination)
-        return has_both and (self._either.matches(source) or self._either.matches(destination))
 
 
 class Selection:
@@ -211,8 +223,13 @@ class Selection:
         """Return True if a flow matches the filters."""
         if (flow.dns is not None and not self._wants_dns) or (flow.http is not None and not self._wants_http):
             return False
-        is_wanted = all(any(each.matches(flow) for each in group) for group in self._groups)
-        return is_wanted and not any(each.matches(flow) for each in self._excluded)
+        for group in self._groups:  # plain loops, because generators cost more than most filters
+            for each in group:
+                if each.matches(flow):
+                    break
+            else:
+                return False
+        return not (self._excluded and any(each.matches(flow) for each in self._excluded))
 
     def select(self, flows: Sequence[Flow]) -> Sequence[Flow]:
         """Return the flows that match the filters."""
@@ -250,7 +267,17 @@ def _count_values(wanted: FlowFilter | PeerFilter) -> int:
     return listed + sum(_count_values(field) for field in fields if isinstance(field, PeerFilter))
 
 
-def _matches_name(wanted: str, name: str) -> bool:
-    if wanted.startswith("/"):
-        name = name[name.find("/") :]
-    return name.startswith(wanted[:-1]) if wanted.endswith("*") else name == wanted
+def _compile_names(patterns: Sequence[str]) -> Callable[[str], bool]:
+    """Return a test for ``namespace/name``, with the patterns of :attr:`PeerFilter.pods`."""
+    exact = {each for each in patterns if not each.endswith("*")}
+    starts = tuple(each[:-1] for each in patterns if each.endswith("*"))
+    has_any_namespace = any(each.startswith("/") for each in patterns)
+
+    def matches(name: str) -> bool:
+        if name in exact or name.startswith(starts):
+            return True
+        if not has_any_namespace or (at := name.find("/")) < 0:
+            return False
+        return name[at:] in exact or name.startswith(starts, at)
+
+    return matches
