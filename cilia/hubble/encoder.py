@@ -1,25 +1,46 @@
 """Serialises flow events quickly into Hubble's protobuf message GetFlowsResponse. No I/O.
 
-Events that differ only in time, ID and ports share a template, which is serialised once, with the
-client's field mask applied. The time, ID and ports are appended in the wire format, which allows
-fields in any order: https://protobuf.dev/programming-guides/encoding/. This is several times faster
-than setting them through the protobuf library.
+Flows that differ only in time, ID and ports share a *format*: the serialised response, with ``%b``
+in place of these values. Their varints are padded to a fixed width, so all lengths are constant.
+
+A new format is joined from parts, because the wire format allows fields in any order
+(https://protobuf.dev/programming-guides/encoding/). The parts are each end, the Service, the
+observing device, and a *template* with the remaining fields. They are serialised once, with the
+client's field mask applied, and cached separately, because there are far more pairs of pods than
+pods. Each key has all values that its entry is made from, so no entry is ever out of date.
 """
 
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from functools import lru_cache
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
+from google.protobuf.field_mask_pb2 import FieldMask
 from msgspec.structs import replace
 
-from cilia.contracts.flow_events import Flow
+from cilia.contracts.flow_events import DnsDetails, Flow, HttpDetails
 from cilia.contracts.ids import NodeName
+from cilia.flows.selection import FlowEnd
 from cilia.hubble.events import FlowEvent, Origin, events_of
-from cilia.hubble.flows import VARIANTS, Response, response_of, uuid_parts
+from cilia.hubble.flows import (
+    UUID_START,
+    VARIANTS,
+    Response,
+    endpoint_fields,
+    place_fields,
+    response_of,
+    service_fields,
+    uuid_digits,
+    uuid_end,
+)
 from cilia.hubble.headers import WITH_PORTS
-from cilia.hubble.schema import Proto
+from cilia.hubble.schema import Proto, message_class
 
 MAX_TEMPLATES: Final = 4096
+"""Maximum number of cached formats, and of cached parts of each kind."""
+_PART_FIELDS: Final = (
+    *(side + field for side in ("source", "destination") for field in ("", "_names", "_service")),
+    *("node_name", "node_labels", "interface"),
+)
 _BYTE: Final = tuple(number.to_bytes() for number in range(256))
 
 
@@ -33,53 +54,116 @@ def _varint(number: int) -> bytes:
     return encoded + _BYTE[number]
 
 
+def _wide_varint(number: int) -> bytes:
+    """Return a number below 2**35 as a varint of five bytes.
+
+    Each addition moves the bits above a group of seven up by one place.
+    """
+    number += number & -0x80
+    number += number & -0x8000
+    number += number & -0x80_0000
+    return (number + (number & -0x8000_0000) | 0x8080_8080).to_bytes(5, "little")
+
+
+@lru_cache(maxsize=4096)
+def _port_varint(port: int) -> bytes:
+    """Return a port as a varint of three bytes."""
+    port += port & -0x80
+    return (port + (port & -0x8000) | 0x8080).to_bytes(3, "little")
+
+
 def _tag(field: int) -> bytes:
     """Return the tag of a string or a message."""
     return _varint(field << 3 | 2)
 
 
 _common_varint = lru_cache(maxsize=4096)(_varint)
+_uuid_end = lru_cache(maxsize=4096)(uuid_end)
 _FIRST, _SECOND = b"\x08", b"\x10"
 """Tags of the integer fields 1 and 2: seconds and nanoseconds, or the two ports."""
 _FLOW, _RESPONSE_TIME = _tag(1), _tag(1001)
-_TIME, _L4, _L7, _UUID = _tag(1), _tag(6), _tag(15), _tag(34) + _varint(36)
+_TIME, _IP, _L4, _L7, _UUID = _tag(1), _tag(5), _tag(6), _tag(15), _tag(34) + _varint(36)
+_SOURCE, _DESTINATION = _tag(1), _tag(2)
+_TIME_BYTES: Final = 12
+_OMIT: Final = b"%.0b"
+"""Takes a value of a format, and writes nothing."""
+_PREFIX_BYTES: Final = 5
+_Format = tuple[list[tuple[Origin, bytes, bytes]], bytes, bytes]
+"""Each event's origin, constant start, and digit in the ID; then the formats of the bytes before
+and after that digit, which the events share.
+"""
 
 
-class _Layer4(NamedTuple):
-    """Template of a header with ports."""
+@lru_cache(maxsize=64)
+def _time_prefix(seconds: int) -> bytes:
+    """Return the length and the start of a Timestamp, up to the value of its nanoseconds."""
+    return _BYTE[_TIME_BYTES] + _FIRST + _wide_varint(seconds) + _SECOND
+
+
+def _field(tag: bytes, value: bytes) -> bytes:
+    return tag + _common_varint(len(value)) + value
+
+
+def _escape(constant: bytes) -> bytes:
+    return constant.replace(b"%", b"%%")
+
+
+class _Header(NamedTuple):
+    """Template of a message with two addresses or two ports, which the mask may leave out."""
 
     tag: bytes
     has_source: bool
     has_destination: bool
-    flags: bytes
-
-    def pack(self, flow: Flow) -> bytes:
-        header = self.flags
-        if self.has_source:
-            header += _FIRST + _common_varint(flow.source_port)
-        if self.has_destination:
-            header += _SECOND + _common_varint(flow.destination_port)
-        return b"".join((_L4, _BYTE[len(header) + 2], self.tag, _BYTE[len(header)], header))
+    rest: bytes
 
 
 class _Template(NamedTuple):
-    """The serialised constant fields of an event, and the variable fields that the mask selects."""
+    """The serialised constant fields of a flow, and the variable fields that the mask selects."""
 
-    flow: bytes
-    response: bytes
-    """The fields after ``flow``, up to the tag of ``time``."""
-    origin: Origin
-    variant: bytes
-    """The UUID digit that distinguishes this event from the other events of its flow."""
-    has_time: bool
+    events: list[tuple[Origin, bytes]]
+    numbers: bytes
+    """Format of the fields ``l4`` and ``time``."""
+    numbers_size: int
     has_uuid: bool
-    layer4: _Layer4 | None
+    layer3: _Header | None
     layer7: bytes | None
     """``l7`` without its latency; None if there is no latency to append."""
 
 
+class _Parts(NamedTuple):
+    """Serialises the fields in ``_PART_FIELDS``."""
+
+    cluster: str
+    mask: Proto
+
+    def end(
+        self,
+        side: str,
+        identity: int,
+        pod: str,
+        labels: tuple[str, ...],
+        local_id: int,
+        owner: str,
+        names: tuple[str, ...],
+    ) -> bytes:
+        fields = endpoint_fields(FlowEnd("", 0, identity, pod, labels), local_id, owner, self.cluster)
+        return self._serialise({side: fields, f"{side}_names": names})
+
+    def service(self, is_reply: bool, services: tuple[str, ...]) -> bytes:
+        return self._serialise({"source_service" if is_reply else "destination_service": service_fields(services)})
+
+    def place(self, node: str, labels: Sequence[str], interface: int, name: str) -> tuple[bytes, bytes]:
+        """Return fields of the flow, and the response's fields up to the tag of ``time``."""
+        fields = place_fields(self.cluster, node, labels, interface, name)
+        return self._serialise(fields), Response(node_name=fields["node_name"]).SerializeToString() + _RESPONSE_TIME
+
+    def _serialise(self, fields: dict[str, Any]) -> bytes:
+        mask = self.mask and FieldMask(paths=[path for path in self.mask.paths if path.partition(".")[0] in fields])
+        return bytes(_apply_mask(message_class("flow.Flow")(**fields), mask).SerializeToString())
+
+
 class FlowEncoder:
-    """Serialises events from cached templates. Raises ValueError for a number that is out of range.
+    """Serialises events from cached parts. Raises ValueError for a number that is out of range.
 
     Args:
         node_labels: Returns the labels of a node.
@@ -90,7 +174,12 @@ class FlowEncoder:
         self._cluster = cluster
         self._node_labels = node_labels
         self._mask = mask
-        self._templates: dict[tuple[Flow, Sequence[str]], list[_Template]] = {}
+        self._templates: dict[tuple[object, ...], _Template] = {}
+        self._formats: dict[tuple[Flow, Sequence[str]], _Format] = {}
+        parts = _Parts(cluster, mask)
+        self._end = lru_cache(MAX_TEMPLATES)(parts.end)
+        self._service = lru_cache(MAX_TEMPLATES)(parts.service)
+        self._place = lru_cache(MAX_TEMPLATES)(parts.place)
 
     def encode(self, event: FlowEvent) -> Proto:
         """Return the response with one event."""
@@ -98,71 +187,192 @@ class FlowEncoder:
 
     def pack(self, flow: Flow, origins: Container[Origin] = tuple(Origin)) -> list[bytes]:
         """Return the serialised responses for some events of a flow, or for a single event."""
-        if (flow.source_port | flow.destination_port) >> 16 or flow.time_ns >> 64:
-            raise ValueError("cannot encode a flow for Hubble: its port or timestamp is out of range")
-        key = (_template_key(flow), self._node_labels(flow.node))
-        templates = self._templates.get(key) or self._build_templates(key)
-        seconds, nanos = divmod(flow.time_ns, 10**9)
-        time = _FIRST + _common_varint(seconds) + _SECOND + _varint(nanos)
-        time = _BYTE[len(time)] + time
-        first = templates[0]  # the events of a flow are about the same packet
-        shared = _TIME + time if first.has_time else b""
-        if first.layer4 is not None:
-            shared += first.layer4.pack(flow)
-        if first.layer7 is not None and (message := flow.dns or flow.http):
-            layer7 = first.layer7 + _SECOND + _varint(min(message.latency_us * 1000, 1 << 63))
-            shared += _L7 + _varint(len(layer7)) + layer7
-        before, after = uuid_parts(flow) if first.has_uuid and flow.sequence else (b"", b"")
-        if before:
-            shared += _UUID + before
-        size, ending = len(shared) + len(after) + bool(after), after + first.response + time
-        return [
-            b"".join((_FLOW, _common_varint(size + len(each.flow)), each.flow, shared, after and each.variant, ending))
-            for each in templates
-            if each.origin in origins
-        ]
+        parts, invalid = self._parts_of([(flow, origins)])
+        if invalid:
+            raise ValueError("cannot encode a flow for Hubble: one of its numbers is out of range")
+        return [b"".join(parts[at : at + 4])[_PREFIX_BYTES:] for at in range(0, len(parts), 4)]
 
-    def _build_templates(self, key: tuple[Flow, Sequence[str]]) -> list[_Template]:
-        shape, node_labels = key
-        events = (shape,) if isinstance(shape, FlowEvent) else events_of(shape)
+    def pack_all(self, flows: Iterable[tuple[Flow, Container[Origin]]]) -> tuple[bytes, list[Flow]]:
+        """Return the responses, each after its gRPC prefix, and the flows that are invalid."""
+        parts, invalid = self._parts_of(flows)
+        return b"".join(parts), invalid
+
+    def _parts_of(self, flows: Iterable[tuple[Flow, Container[Origin]]]) -> tuple[list[bytes], list[Flow]]:
+        """Return four parts for each response, and the flows with a number out of range."""
+        parts: list[bytes] = []
+        invalid: list[Flow] = []
+        labels: Sequence[str] = ()
+        node, formats, second_ns, prefix = None, self._formats, 0, _time_prefix(0)
+        for flow, origins in flows:
+            if (flow.source_port | flow.destination_port) >> 16 or flow.time_ns >> 64:
+                invalid.append(flow)
+                continue
+            if flow.node != node:
+                node, labels = flow.node, self._node_labels(flow.node)
+            port = 0 if flow.protocol in WITH_PORTS else flow.destination_port
+            shape = replace(
+                flow, time_ns=0, source_port=0, destination_port=port, bytes=0, sequence=flow.sequence and 1
+            )
+            try:
+                events, before, after = formats.get((shape, labels)) or self._add_format(shape, labels)
+            except ValueError:
+                invalid.append(flow)
+                continue
+            if not 0 <= (nanos := flow.time_ns - second_ns) < 10**9:
+                seconds, nanos = divmod(flow.time_ns, 10**9)
+                second_ns, prefix = seconds * 10**9, _time_prefix(seconds)
+            time = prefix + _wide_varint(nanos)
+            first, second, third, fourth, fifth = uuid_digits(flow)
+            before %= _port_varint(flow.source_port), _port_varint(flow.destination_port), time, first, second, third
+            after %= fourth, fifth, time
+            for origin, start, digit in events:
+                if origin in origins:
+                    parts += start, before, digit, after
+        return parts, invalid
+
+    def _add_format(self, flow: Flow, node_labels: Sequence[str]) -> _Format:
+        key = _template_key(flow)
+        events, numbers, size, has_uuid, layer3, layer7 = self._templates.get(key) or self._add_template(key, flow)
+        shared, response = self._place(flow.node, node_labels, flow.interface, flow.interface_name)
+        shared += self._pack_ends(flow)
+        if layer3 is not None:
+            source = _field(_SOURCE, flow.source.encode()) if layer3.has_source else b""
+            destination = _field(_DESTINATION, flow.destination.encode()) if layer3.has_destination else b""
+            shared += _field(layer3.tag, source + destination + layer3.rest)
+        if layer7 is not None and (message := flow.dns or flow.http):
+            shared += _field(_L7, layer7 + _SECOND + _varint(min(message.latency_us * 1000, 1 << 63)))
+        if has_uuid := has_uuid and flow.sequence != 0:
+            size += len(_UUID) + 36
+        starts = []
+        for origin, own in events:
+            start = b"".join((_FLOW, _common_varint(len(own) + len(shared) + size), own, shared))
+            length = len(start) + size + len(response) + 1 + _TIME_BYTES
+            starts.append((origin, length.to_bytes(_PREFIX_BYTES) + start, VARIANTS[origin] if has_uuid else b""))
+        before, after = (_UUID + UUID_START, _uuid_end(flow.node)) if has_uuid else (_OMIT * 3, _OMIT * 2)
+        made = starts, numbers + before, after + _escape(response) + b"%b"
+        if layer7 is None:  # a latency rarely repeats
+            if len(self._formats) == MAX_TEMPLATES:
+                self._formats.clear()
+            self._formats[flow, node_labels] = made
+        return made
+
+    def _pack_ends(self, flow: Flow) -> bytes:
+        ends = self._end(
+            "source",
+            flow.source_identity,
+            flow.source_endpoint,
+            flow.source_labels,
+            flow.source_id,
+            flow.source_owner,
+            flow.source_names,
+        ) + self._end(
+            "destination",
+            flow.destination_identity,
+            flow.destination_endpoint,
+            flow.destination_labels,
+            flow.destination_id,
+            flow.destination_owner,
+            flow.destination_names,
+        )
+        if flow.service or flow.backend_of:
+            return ends + self._service(flow.is_reply, flow.backend_of or (flow.service,))
+        return ends
+
+    def _add_template(self, key: tuple[object, ...], flow: Flow) -> _Template:
+        shape = _with_placeholders(flow)
+        made = [*map(self._make_template, (shape,) if isinstance(shape, FlowEvent) else events_of(shape))]
         if len(self._templates) == MAX_TEMPLATES:
             self._templates.clear()
-        self._templates[key] = [self._make_template(event, node_labels) for event in events]
-        return self._templates[key]
+        # The events of a flow are about the same packet, so they have the same variable fields.
+        template = self._templates[key] = made[0]._replace(events=[each.events[0] for each in made])
+        return template
 
-    def _make_template(self, shape: FlowEvent, node_labels: Sequence[str]) -> _Template:
-        whole = response_of(shape, self._cluster, node_labels)
-        flow = whole.flow
-        if self._mask is not None:
-            flow = type(flow)()
-            self._mask.MergeMessage(whole.flow, flow)
-        layer4 = layer7 = None
+    def _make_template(self, shape: FlowEvent) -> _Template:
+        flow = _apply_mask(response_of(shape, self._cluster).flow, self._mask)
+        layer3 = layer4 = layer7 = None
+        if flow.HasField("IP"):
+            addresses = _clear_field(flow.IP, "source"), _clear_field(flow.IP, "destination")
+            layer3 = _Header(_IP, *addresses, flow.IP.SerializeToString())
         if (name := flow.l4.WhichOneof("protocol")) and shape.header in WITH_PORTS:
             header, tag = getattr(flow.l4, name), _tag(flow.l4.DESCRIPTOR.fields_by_name[name].number)
             ports = _clear_field(header, "source_port"), _clear_field(header, "destination_port")
-            layer4 = _Layer4(tag, *ports, header.SerializeToString())
+            layer4 = _Header(tag, *ports, header.SerializeToString())
             flow.ClearField("l4")
         if _clear_field(flow.l7, "latency_ns"):
             layer7 = flow.l7.SerializeToString()
             flow.ClearField("l7")
-        has_time, has_uuid = flow.HasField("time"), _clear_field(flow, "uuid")
-        flow.ClearField("time")
-        response = Response(node_name=whole.node_name).SerializeToString() + _RESPONSE_TIME
-        return _Template(
-            flow.SerializeToString(), response, shape.origin, VARIANTS[shape.origin], has_time, has_uuid, layer4, layer7
-        )
+        numbers = (_ports_format(layer4) if layer4 else _OMIT * 2) + (_TIME + b"%b" if flow.HasField("time") else _OMIT)
+        size = len(numbers % (_port_varint(0), _port_varint(0), bytes(1 + _TIME_BYTES)))
+        has_uuid = _clear_field(flow, "uuid")
+        for field in ("time", "IP", *_PART_FIELDS):
+            flow.ClearField(field)
+        return _Template([(shape.origin, flow.SerializeToString())], numbers, size, has_uuid, layer3, layer7)
 
 
-def _template_key(flow: Flow) -> Flow:
-    """Return a flow with the placeholder 1 in its variable fields, for use as a template key.
+def _ports_format(header: _Header) -> bytes:
+    """Return the field ``l4`` as a format for the two ports."""
+    size = len(header.rest) + len(_FIRST + _port_varint(0)) * (header.has_source + header.has_destination)
+    source = _FIRST + b"%b" if header.has_source else _OMIT
+    destination = _SECOND + b"%b" if header.has_destination else _OMIT
+    return _escape(_L4 + _BYTE[size + 2] + header.tag + _BYTE[size] + header.rest) + source + destination
+
+
+def _template_key(flow: Flow) -> tuple[object, ...]:
+    """Return all that a template depends on. A test varies each field of a flow to check this."""
+    return (
+        flow.kind,
+        flow.verdict,
+        flow.protocol,
+        flow.direction,
+        flow.reason,
+        flow.policy,
+        flow.is_reply,
+        flow.isolated_by,
+        flow.tcp_flags,
+        flow.icmp_error,
+        flow.icmp_code,
+        flow.hook,
+        flow.match,
+        flow.egress,
+        flow.next_hop,
+        flow.encrypted,
+        not flow.source_id,
+        not flow.destination_id,
+        flow.source and ":" in flow.source,
+        flow.destination and ":" in flow.destination,
+        None if flow.protocol in WITH_PORTS else flow.destination_port,
+        flow.names_expired_ns and (flow.names_expired_ns, flow.destination_names),
+        flow.dns and _dns_shape(flow.dns),
+        flow.http and _http_shape(flow.http),
+        flow.origin if type(flow) is FlowEvent else None,
+    )
+
+
+def _with_placeholders(flow: Flow) -> Flow:
+    """Return a flow with the placeholder 1 in its variable numbers.
 
     The placeholder is not zero, so that a masked message shows which of these fields the mask kept.
     """
     port = 1 if flow.protocol in WITH_PORTS else flow.destination_port
-    dns = replace(flow.dns, latency_us=1) if flow.dns and flow.dns.latency_us else flow.dns
-    if flow.http and flow.http.latency_us:  # the summary has whole milliseconds
-        flow = replace(flow, http=replace(flow.http, latency_us=flow.http.latency_us // 1000 * 1000 + 1))
-    return replace(flow, time_ns=1, sequence=1, bytes=0, source_port=1, destination_port=port, dns=dns)
+    dns, http = flow.dns and _dns_shape(flow.dns), flow.http and _http_shape(flow.http)
+    return replace(flow, time_ns=1, sequence=1, source_port=1, destination_port=port, dns=dns, http=http)
+
+
+def _dns_shape(dns: DnsDetails) -> DnsDetails:
+    return replace(dns, latency_us=1) if dns.latency_us else dns
+
+
+def _http_shape(http: HttpDetails) -> HttpDetails:
+    """Keep the whole milliseconds of the latency, because the summary has them."""
+    return replace(http, latency_us=http.latency_us // 1000 * 1000 + 1) if http.latency_us else http
+
+
+def _apply_mask(whole: Proto, mask: Proto) -> Proto:
+    if mask is None:
+        return whole
+    masked = type(whole)()
+    mask.MergeMessage(whole, masked)
+    return masked
 
 
 def _clear_field(message: Proto, field: str) -> bool:

@@ -5,7 +5,6 @@ flows. They send every flow that may have a matching event, and omit a flow for 
 all of its events match. The server of Hubble's API then filters the individual events.
 """
 
-from operator import attrgetter
 from typing import Final
 
 from msgspec.structs import replace
@@ -39,10 +38,6 @@ KINDS: Final = {
 }
 """Kinds of the flows that can have an event of a type."""
 CACHE_SIZE: Final = 1024
-_traits: Final = attrgetter(
-    "kind", "verdict", "reason", "direction", "egress", "is_reply", "hook", "next_hop", "source_id", "destination_id"
-)
-"""The fields of a flow that determine the type, verdict and direction of its events."""
 
 
 class EventFilter:
@@ -55,11 +50,26 @@ class EventFilter:
         self._directions = {*map(DIRECTIONS.get, given.traffic_direction)}
         self._types = {(each.type, each.sub_type if each.match_sub_type else None) for each in given.event_type}
         self._origins: dict[object, frozenset[Origin]] = {}
-        self.is_empty = not (self._verdicts or self._reasons or self._directions or self._types)
+        self.conditions = self._verdicts, self._wants_redirected, self._reasons, self._directions, self._types
+        self.is_empty = not any(self.conditions)
 
     def origins(self, flow: Flow) -> frozenset[Origin]:
         """Return which events of a flow match."""
-        key = _traits(flow), flow.is_layer7, flow.reason and flow.family
+        key = (  # all that determines the type, verdict and direction of the events
+            flow.kind,
+            flow.verdict,
+            flow.reason,
+            flow.direction,
+            flow.egress,
+            flow.is_reply,
+            flow.hook,
+            flow.next_hop,
+            not flow.source_id,
+            not flow.destination_id,
+            flow.dns is None,
+            flow.http is None,
+            flow.reason and flow.family,
+        )
         if (found := self._origins.get(key)) is None:
             if len(self._origins) >= CACHE_SIZE:
                 self._origins.clear()

@@ -2,19 +2,23 @@
 
 import time
 from collections import Counter, deque
-from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Container, Sequence
+from typing import Final
 
 from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.flow_events import Flow
-from cilia.contracts.ids import NodeName
 from cilia.hubble.encoder import FlowEncoder
-from cilia.hubble.events import FlowEvent
+from cilia.hubble.events import FlowEvent, Origin
 from cilia.hubble.notifications import encode_notification
 from cilia.hubble.requests import EventSelection
 from cilia.hubble.schema import Proto
+from cilia.hubble.transport import Prefixed
 from cilia.relay.notifications import Item, LiveStart, Loss, LossCause, NodeChange, NodeState
 from cilia.relay.past import CHUNK_SIZE
 from cilia.relay.query import FlowQuery
+
+FLOWS_PER_STEP: Final = 64
+"""Flows that are encoded without a pause. A flow without cached parts takes up to a millisecond."""
 
 
 class FlowStream:
@@ -70,16 +74,19 @@ class FlowStream:
         if not isinstance(item, list):
             notification = NodeChange(NodeState.CONNECTED, item.nodes) if isinstance(item, LiveStart) else item
             return [encode_notification(notification, self._cluster, time.time_ns())]
-        responses, invalid = list[Proto](), Counter[NodeName]()
-        for flow in item:
-            try:
-                if self._selection.is_exact or isinstance(flow, FlowEvent):
-                    responses += self._encoder.pack(flow)
-                else:
-                    responses += self._encoder.pack(flow, self._selection.origins(flow))
+        origins: list[Container[Origin]] = [tuple(Origin)] * len(item)
+        for at, flow in enumerate(() if self._selection.is_exact else item):
+            if type(flow) is not FlowEvent:
+                origins[at] = self._selection.origins_of_kept(flow)
+                if self._slice.is_due:
                     await self._slice.maybe_yield()
-            except ValueError:
-                invalid[flow.node] += 1
-        for node, count in invalid.items():
+        responses, invalid = list[Proto](), list[Flow]()
+        for at in range(0, len(item), FLOWS_PER_STEP):
+            step = slice(at, at + FLOWS_PER_STEP)
+            packed, rejected = self._encoder.pack_all(zip(item[step], origins[step], strict=True))
+            responses.append(Prefixed(packed))
+            invalid += rejected
+            await self._slice.maybe_yield()
+        for node, count in Counter(flow.node for flow in invalid).items():
             responses += await self._encode(Loss(node, LossCause.LOST, count))
         return responses

@@ -24,7 +24,10 @@ from cilia.hubble.schema import Proto, message_class, timestamp
 Response: Final = message_class("observer.GetFlowsResponse")
 VARIANTS: Final = (b"8", b"9", b"a")
 """The digit of a UUID that stands for each origin."""
-_UUID: Final = Struct("!QII")
+UUID_START: Final = b"%b-%b-8%b-"
+"""Format of a UUID before that digit, for the first three values of :func:`uuid_digits`."""
+_UUID: Final = Struct("!QI")
+_UUID_DIGITS: Final = Struct("8s 4s 3s s 2x 6s")
 MATCH_TYPES: Final = {
     PolicyMatch.NONE: 0,
     PolicyMatch.L3_ONLY: 1,
@@ -44,7 +47,8 @@ def as_hubble(flow: Flow, cluster: str) -> dict[str, Any]:
 def response_of(flow: FlowEvent, cluster: str, node_labels: Sequence[str] = ()) -> Proto:
     """Return the GetFlowsResponse for an event, with all known fields set."""
     (source, destination), (kind, sub_type) = ends_of(flow), event_type_of(flow)
-    seen = {"time": timestamp(flow.time_ns), "node_name": flow.node and f"{cluster}/{flow.node}"}
+    place = place_fields(cluster, flow.node, node_labels, flow.interface, flow.interface_name)
+    seen = {"time": timestamp(flow.time_ns), "node_name": place["node_name"]}
     addresses = {"source": flow.source, "destination": flow.destination, "ipVersion": f"IPv{flow.family}"}
     fields: dict[str, Any] = {
         "uuid": uuid_of(flow, flow.origin),
@@ -52,20 +56,18 @@ def response_of(flow: FlowEvent, cluster: str, node_labels: Sequence[str] = ()) 
         "verdict": "REDIRECTED" if is_redirected(flow) else flow.verdict.upper(),
         "IP": {**addresses, "encrypted": flow.encrypted} if flow.source or flow.destination else None,
         "l4": layer4_of(flow),
-        "source": _endpoint_fields(source, flow.source_id, flow.source_owner, cluster),
-        "destination": _endpoint_fields(destination, flow.destination_id, flow.destination_owner, cluster),
-        "source_service": _service_fields(source),
-        "destination_service": _service_fields(destination),
+        "source": endpoint_fields(source, flow.source_id, flow.source_owner, cluster),
+        "destination": endpoint_fields(destination, flow.destination_id, flow.destination_owner, cluster),
+        "source_service": service_fields(source.services),
+        "destination_service": service_fields(destination.services),
         "source_names": source.names,
         "destination_names": destination.names,
         "Type": "L7" if flow.is_layer7 else "L3_L4",
         "l7": _layer7_fields(flow),
-        "node_labels": [label.partition(":")[2] or label for label in node_labels],
         "event_type": {"type": kind, "sub_type": sub_type},
         "traffic_direction": flow.direction and flow.direction.upper(),
         "reply": flow.is_reply,
         "is_reply": {"value": flow.is_reply},
-        "interface": {"index": flow.interface, "name": flow.interface_name} if flow.interface else None,
         "Summary": _summary(flow),
     }
     if number := reason_number(flow):
@@ -76,7 +78,7 @@ def response_of(flow: FlowEvent, cluster: str, node_labels: Sequence[str] = ()) 
         fields |= {"trace_observation_point": sub_type or "TO_ENDPOINT", "trace_reason": _trace_reason(flow)}
     else:
         fields |= _policy_lists(flow)
-    return Response(flow=seen | fields, **seen)
+    return Response(flow=seen | place | fields, **seen)
 
 
 def uuid_of(flow: Flow, origin: Origin = Origin.REPORTED) -> str:
@@ -84,13 +86,18 @@ def uuid_of(flow: Flow, origin: Origin = Origin.REPORTED) -> str:
 
     It is a UUID of version 8 (RFC 9562) made of the time, node, sequence number and origin.
     """
-    return VARIANTS[origin].join(uuid_parts(flow)).decode() if flow.sequence else ""
+    text = (UUID_START + VARIANTS[origin] + uuid_end(flow.node)) % uuid_digits(flow) if flow.sequence else b""
+    return text.decode()
 
 
-def uuid_parts(flow: Flow) -> tuple[bytes, bytes]:
-    """Return the parts of a flow's UUIDs before and after the digit that identifies the event."""
-    text = hexlify(_UUID.pack(flow.time_ns, zlib.crc32(flow.node.encode()), (flow.sequence & 0xFFFFFF) << 8))
-    return b"%b-%b-8%b-" % (text[:8], text[8:12], text[12:15]), text[15:18] + b"-" + text[18:30]
+def uuid_end(node: str) -> bytes:
+    """Return the end of a node's UUIDs, as a format for the last values of :func:`uuid_digits`."""
+    return b"%%b%02x-%06x%%b" % divmod(zlib.crc32(node.encode()), 1 << 24)
+
+
+def uuid_digits(flow: Flow) -> tuple[bytes, ...]:
+    """Return the time and the sequence number of a flow as five groups of hexadecimal digits."""
+    return _UUID_DIGITS.unpack(hexlify(_UUID.pack(flow.time_ns, flow.sequence & 0xFFFFFF)))
 
 
 def _layer7_fields(flow: Flow) -> dict[str, Any] | None:
@@ -118,7 +125,8 @@ def _summary(flow: Flow) -> str:
     return f"{text}; {flow.reason}" if flow.reason and reason_number(flow) not in DROP_REASONS else text
 
 
-def _endpoint_fields(end: FlowEnd, local_id: int, owner: str, cluster: str) -> dict[str, Any]:
+def endpoint_fields(end: FlowEnd, local_id: int, owner: str, cluster: str) -> dict[str, Any]:
+    """Return the fields of ``flow.Endpoint``."""
     known = {"ID": local_id, "identity": end.identity, "labels": end.labels, "cluster_name": end.cluster}
     namespace, _, name = end.pod.partition("/")
     if not name:
@@ -129,9 +137,19 @@ def _endpoint_fields(end: FlowEnd, local_id: int, owner: str, cluster: str) -> d
     return known | {"namespace": namespace, "pod_name": name, "workloads": [workload]}
 
 
-def _service_fields(end: FlowEnd) -> dict[str, str] | None:
-    namespace, _, name = end.services[0].partition("/")
-    return {"namespace": namespace, "name": name} if name and len(end.services) == 1 else None
+def service_fields(services: Sequence[str]) -> dict[str, str] | None:
+    """Return the fields of ``flow.Service``, or None unless there is exactly one Service."""
+    namespace, _, name = services[0].partition("/")
+    return {"namespace": namespace, "name": name} if name and len(services) == 1 else None
+
+
+def place_fields(cluster: str, node: str, labels: Sequence[str], interface: int, name: str) -> dict[str, Any]:
+    """Return the fields of ``flow.Flow`` that describe the observing node and its device."""
+    return {
+        "node_name": node and f"{cluster}/{node}",
+        "node_labels": [label.partition(":")[2] or label for label in labels],
+        "interface": {"index": interface, "name": name} if interface else None,
+    }
 
 
 def _policy_lists(flow: Flow) -> dict[str, Any]:

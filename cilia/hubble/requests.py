@@ -17,6 +17,7 @@ from cilia.hubble.encoder import FlowEncoder
 from cilia.hubble.event_filters import EventFilter
 from cilia.hubble.events import FlowEvent, Origin, events_of
 from cilia.hubble.filters import read_filter, read_http_conditions
+from cilia.hubble.flows import Response
 from cilia.hubble.schema import Proto, message_class
 from cilia.relay.live import FLOWS_PER_SECOND
 from cilia.relay.query import FlowQuery
@@ -46,8 +47,9 @@ class _Filter:
             return _NO_ORIGINS
         if not self.checks:
             return found
-        events = (each for each in events_of(flow) if each.origin in found)
-        return frozenset(each.origin for each in events if self._passes_checks(encoder.encode(each).flow))
+        return frozenset(
+            each for each in found if self._passes_checks(Response.FromString(encoder.pack(flow, (each,))[0]).flow)
+        )
 
     def _passes_checks(self, encoded: Proto) -> bool:
         return all(check(encoded) for check in self.checks)
@@ -73,6 +75,11 @@ class EventSelection:
         self._allow, self._deny = [*map(_Filter, allow or [message_class("flow.FlowFilter")()])], [*map(_Filter, deny)]
         self._encoder = encoder
         self.is_exact = all(each.of_events.is_empty and not each.needs_relay for each in (*self._allow, *self._deny))
+        first = self._allow[0].of_events
+        is_uniform = not deny and all(
+            each.of_events.conditions == first.conditions and not each.checks for each in self._allow
+        )
+        self._common = first if is_uniform else None
         self.wanted = self._agent_filters(EventFilter.narrow_to_any)
         if size_problem(self.wanted):  # narrowing adds values, and is optional
             self.wanted = self._agent_filters(lambda _, base: [base])
@@ -91,12 +98,18 @@ class EventSelection:
         origins = self.origins(flow)
         return [each for each in events_of(flow) if each.origin in origins] if origins else ()
 
+    def origins_of_kept(self, flow: Flow) -> frozenset[Origin]:
+        """Return :meth:`origins` faster, for a flow that is known to have a selected event."""
+        return self._common.origins(flow) if self._common else self.origins(flow)
+
     def origins(self, flow: Flow) -> frozenset[Origin]:
         """Return which events of a flow are selected; none if its numbers cannot be encoded."""
         found = _NO_ORIGINS
         try:
             for each in self._allow:
                 found |= each.origins(flow, self._encoder)
+                if found and self._common:  # the other filters select the same events
+                    return found
             for each in self._deny if found else ():
                 found -= each.origins(flow, self._encoder)
         except ValueError:

@@ -31,12 +31,21 @@ Method = Callable[[Proto], Replies]
 Services = Mapping[str, Mapping[str, Method]]
 
 MAX_CALLS: Final = 256
+WRITE_BYTES: Final = 128 << 10
+"""Maximum size of one write, which is buffered if the client does not read."""
 ERROR_STATUSES: Final[dict[type[Exception], Status]] = {
     BadInput: Status.INVALID_ARGUMENT,
     DecodeError: Status.INVALID_ARGUMENT,
     Unknown: Status.NOT_FOUND,
     Unavailable: Status.UNAVAILABLE,
 }
+
+
+@dataclass(frozen=True, slots=True)
+class Prefixed:
+    """Any number of serialised messages, each after its gRPC prefix."""
+
+    data: bytes
 
 
 @dataclass(frozen=True)
@@ -115,9 +124,38 @@ class GrpcServer:
             async for messages in replies:
                 self._authorize(stream)
                 if messages:
-                    packed = (each if isinstance(each, bytes) else each.SerializeToString() for each in messages)
-                    await stream._stream.send_data(b"".join(len(each).to_bytes(5) + each for each in packed))
+                    await _send(stream._stream, _with_prefixes(messages))
                 await asyncio.sleep(0)
+
+
+def _with_prefixes(messages: Sequence[Proto]) -> bytes:
+    """Join messages, each after gRPC's prefix: a zero byte for no compression, and the length."""
+    parts = list[bytes]()
+    for each in messages:
+        if isinstance(each, Prefixed):
+            parts.append(each.data)
+        else:
+            packed = each if isinstance(each, bytes) else each.SerializeToString()
+            parts += len(packed).to_bytes(5), packed
+    return b"".join(parts)
+
+
+async def _send(stream: Any, data: bytes) -> None:
+    """Send data on an HTTP/2 stream, with several frames in each write.
+
+    grpclib makes a system call for each frame of 16 KiB. Here, frames that fit into the client's
+    window are queued first, and grpclib writes them together with the next frame.
+    """
+    connection, at = stream._h2_connection, 0
+    while at < len(data):
+        await stream.connection.write_ready.wait()
+        size = min(connection.max_outbound_frame_size, WRITE_BYTES)
+        end = min(len(data), at + min(connection.local_flow_control_window(stream.id), WRITE_BYTES))
+        while at + size < end:
+            connection.send_data(stream.id, data[at : at + size])
+            at += size
+        await stream.send_data(data[at : at + size])
+        at += size
 
 
 @contextmanager

@@ -96,7 +96,7 @@ class Backlog:
         except msgspec.DecodeError as error:
             log.debug("failed to decode flows from node %s: %s", node, error)
             return None
-        if {batch.node, *(flow.node for flow in batch.flows)} != {node}:
+        if {flow.node for flow in batch.flows} | {batch.node} != {node}:
             return None  # a node may report only under its own name
         return self._cursors.advance(batch, age_ns, outages)
 

@@ -123,5 +123,6 @@ async def _filter_live(query: FlowQuery, flows: list[Flow]) -> list[Flow]:
     for flow in flows:
         if query.keeps(flow):
             kept.append(flow)
-        await time_slice.maybe_yield()
+        if time_slice.is_due:
+            await time_slice.maybe_yield()
     return kept

@@ -37,7 +37,8 @@ class SortBuffer:
             self._offset_ns = unix_ns - now_ns
         latest, limit = self._latest.get(node, -self._offset_ns), now_ns + SKEW_NS
         for flow in flows:
-            latest = max(latest, min(flow.time_ns - self._offset_ns, limit))
+            if (due := flow.time_ns - self._offset_ns) > latest:
+                latest = due if due < limit else max(latest, limit)
             self._waiting.append((latest, flow))
         self._latest[node] = latest
 
