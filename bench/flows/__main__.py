@@ -4,10 +4,15 @@ import argparse
 import sys
 from itertools import chain
 
-from bench.flows import history, overhead, pipeline
+from bench.flows import history, overhead, pipeline, release
 from bench.report import report_until_interrupted
 
-PARTS = {"pipeline": pipeline.measure, "overhead": overhead.measure, "history": history.measure}
+PARTS = {
+    "pipeline": pipeline.measure,
+    "release": release.measure,
+    "overhead": overhead.measure,
+    "history": history.measure,
+}
 
 
 def main() -> int:
