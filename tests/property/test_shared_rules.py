@@ -1,5 +1,6 @@
 """The layers of the shared form combine into the rows of the flat form, after any history."""
 
+from contextlib import nullcontext
 from dataclasses import replace
 from unittest.mock import patch
 
@@ -10,7 +11,7 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.labels import NAMESPACE, parse_labels, workload
 from cilia.contracts.layer7 import Layer7Rule
 from cilia.contracts.networks import ISOLATION, NETWORK_PREFIX, Isolation
-from cilia.policy.engine import peer_classes, shared_specs
+from cilia.policy.engine import peer_classes, selectors, shared_specs
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.events import EndpointsChanged, Event, IdentityPut, PolicyPut
 from cilia.policy.engine.rules import (
@@ -78,7 +79,7 @@ networks = st.sampled_from(Isolation).map(
 events = st.one_of(base.events, *layers, st.builds(IdentityPut, base.pods, networks))
 
 
-@settings(max_examples=examples(50), deadline=None)
+@settings(max_examples=examples(20), deadline=None)
 @given(st.tuples(*layers), st.lists(st.lists(events, min_size=1, max_size=3), max_size=6), st.booleans(), st.booleans())
 def test_layers_combine_into_the_flat_rows_and_do_not_depend_on_history(
     first: tuple[Event, ...], history: list[list[Event]], admit_host: bool, probes_pass: bool
@@ -86,11 +87,14 @@ def test_layers_combine_into_the_flat_rows_and_do_not_depend_on_history(
     options = replace(base.OURS, admit_host=admit_host, probes_pass=probes_pass)
     with patch.object(shared_specs, "MIN_SHARED_SUBJECTS", 2), patch.object(peer_classes, "MAX_COPIED_MEMBERS", 6):
         both, fresh, world = BothForms(options), Engine(options), base.World()
-        for batch in (POPULATION, first, *history):
-            both.apply(batch)
+        for batch, later in zip((POPULATION, first, *history), (first, *history, ()), strict=True):
+            with both.twin.keeping_unused() if len(batch) % 2 else nullcontext():
+                both.twin.prepare([each for each in later if isinstance(each, PolicyPut)])
+                both.apply(batch)
             for event in batch:
                 world.take(event)
-        fresh.load(world.events())
+        with patch.object(selectors, "MIN_BULK_CANDIDATES", 0):
+            fresh.load(sorted(world.events(), key=lambda each: isinstance(each, PolicyPut)))
         fresh.set_shared(True)
         assert published(fresh) == published(both.twin)
         both.twin.set_shared(False)

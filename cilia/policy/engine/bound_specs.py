@@ -136,6 +136,12 @@ class BoundSpecs:
             self._of_policy[policy.key] = kept
         return added.union(outgoing)
 
+    def keep(self) -> None:
+        """End a batch like :meth:`release`, but keep all unused specs bound."""
+        while self._retiring:
+            key, retired = self._retiring.popitem()
+            self._idle.setdefault(key, []).extend(retired)
+
     def release(self) -> None:
         """Unbind the specs that were unused at the previous call and are still unused."""
         for bound in chain.from_iterable(self._idle.values()):

@@ -4,7 +4,8 @@ It uses no clock and does no I/O. The result depends only on the current state: 
 batching of events, it equals what a new engine computes from the final state.
 """
 
-from collections.abc import Iterable, Mapping, Set
+from collections.abc import Collection, Iterable, Iterator, Mapping, Set
+from contextlib import contextmanager
 from typing import assert_never
 
 from cilia.contracts.ids import Identity
@@ -65,6 +66,7 @@ class Engine:
         self.services = ServiceIndex()
         self._stale_policies: set[str] = set()
         self._changed_specs: set[BoundSpec] = set()
+        self._keepers = 0
 
     @property
     def is_shared(self) -> bool:
@@ -238,6 +240,28 @@ class Engine:
         self._update(events, shared=self.is_shared, compare=False)
         self.max_size_bound()  # lays out all groups; otherwise the first change would have to
 
+    @contextmanager
+    def keeping_unused(self) -> Iterator[None]:
+        """Keep what :meth:`prepare` computes. A batch may be running in another thread."""
+        self._keepers += 1
+        try:
+            yield
+        finally:
+            self._keepers -= 1
+
+    def prepare(self, changes: Collection[PolicyPut | PolicyRemoved]) -> None:
+        """Apply a part of a large change and revert it, which changes no rows.
+
+        Within :meth:`keeping_unused`, the whole change then reuses the specs, groups and
+        differences of its parts. Other batches may be applied between the parts. The policies of
+        one namespace should be in the same part.
+        """
+        undo = [
+            PolicyPut(self.policy(each.policy.key if isinstance(each, PolicyPut) else each.key)) for each in changes
+        ]
+        self.apply(changes)
+        self._update(undo, shared=self.is_shared, compare=False)
+
     def set_shared(self, shared: bool) -> None:
         """Switch the form. No differences are computed, so readers need new snapshots."""
         self._update((), shared=shared, compare=False)
@@ -249,9 +273,13 @@ class Engine:
         while self._stale_policies:
             self._put_policy(self.policy(self._stale_policies.pop()))
         changed, self._changed_specs = self._changed_specs, set()
+        keeps_unused = self._shards.groups.keeps_unused = self._keepers > 0
         differences = self._shards.update(changed, self._enforcement(), shared=shared, compare=compare)
-        self._specs.release()
-        self.networks.release()
+        if keeps_unused:
+            self._specs.keep()
+        else:
+            self._specs.release()
+            self.networks.release()
         return differences
 
     def _enforcement(self) -> Enforcement:

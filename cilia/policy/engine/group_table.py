@@ -29,6 +29,9 @@ class GroupTable:
         self._sharing: defaultdict[PeerClasses, set[BaseGroup]] = defaultdict(set)
         self._using: defaultdict[Selection, set[PeerClasses]] = defaultdict(set)
         self.of_subject: dict[Identity, BaseGroup] = {}
+        self.keeps_unused = False
+        self._kept: dict[tuple[BaseGroup, int, BaseGroup, int], Difference] = {}
+        """Differences between kept groups. Each group is followed by its count of moved peers."""
 
     def __iter__(self) -> Iterator[BaseGroup]:
         return iter(self._groups.values())
@@ -70,6 +73,10 @@ class GroupTable:
     def drop_unused(self, left: Iterable[BaseGroup | None]) -> None:
         """Drop the groups that stayed unused in this batch, and remember the newly unused."""
         emptied = {group for group in left if group is not None and not group.subjects}
+        if self.keeps_unused:
+            self._idle |= emptied
+            return
+        self._kept.clear()
         while self._idle:  # freeing thousands at once would keep other threads from running
             group = self._idle.pop()
             if not group.subjects and group not in emptied:
@@ -137,10 +144,18 @@ class GroupTable:
         for subject, old, new in subjects:
             difference = known.get((old, new))
             if difference is None:
-                difference = known[old, new] = comparison.compare(old, new)
+                difference = known[old, new] = self._compare_pair(old, new, comparison)
             if difference:
                 differences[subject] = difference
         return differences
+
+    def _compare_pair(self, old: BaseGroup | None, new: BaseGroup | None, comparison: Comparison) -> Difference:
+        if not (self.keeps_unused and old and new) or comparison.moves:
+            return comparison.compare(old, new)
+        key = old, old.classes.moves, new, new.classes.moves
+        if key not in self._kept:
+            self._kept[key] = comparison.compare(old, new)
+        return self._kept[key]
 
 
 def affected_selectors(before: PeerInfo | None, now: PeerInfo | None) -> Set[Selection]:

@@ -36,6 +36,8 @@ from cilia.policy.engine.rules import (
 )
 
 COMMON_KEYS: Final = frozenset({NAMESPACE, CLUSTER})
+MIN_BULK_CANDIDATES: Final = 64
+"""Number of identities from which local pods are matched by set operations, not one by one."""
 T = TypeVar("T")
 Anchor = tuple[str, ...]
 """(source, key) or (source, key, value). All identities are also indexed under ()."""
@@ -221,6 +223,20 @@ def tests_only_cluster(selector: Selector) -> bool:
     )
 
 
+def tests_only_labels(selector: Selector) -> bool:
+    """Return True if :func:`labels_tested_by` decides which local pods match, except gateways."""
+    return not (selector.is_by_address or selector.is_remote_only) and all(
+        item.source != CIDR_GROUP for item in selector.requirements
+    )
+
+
+def labels_tested_by(item: Requirement) -> list[Anchor]:
+    """Return the labels of which a peer needs one (``In``, ``Exists``), or must have none."""
+    if item.operator in (Operator.EXISTS, Operator.ABSENT):
+        return [(item.source, item.key)]
+    return [(item.source, item.key, value) for value in item.values]
+
+
 def _contains_all(block: Block, prefixes: Collection[Prefix]) -> bool:
     """Return True if there are prefixes of a block's family, and the block contains them all."""
     if isinstance(prefixes, PodAddresses):
@@ -344,7 +360,17 @@ class SelectorIndex:
             for anchors in _anchor_choices(selector) or [((),)]
         )
         candidates = set[Identity]().union(*min(choices, key=lambda filed: sum(map(len, filed))))
-        return (identity for identity in candidates if selects(selector, self._peers[identity]))
+        found = set[Identity]()
+        if len(candidates) >= MIN_BULK_CANDIDATES and tests_only_labels(selector):
+            found = candidates.difference(self.others, self._by_label.get(INGRESS_KEY, ()), (ANY_POD,))
+            candidates -= found
+            for item in selector.requirements:
+                having = set[Identity]().union(
+                    *(found & self._by_label.get(each, set()) for each in labels_tested_by(item))
+                )
+                found = having if item.operator in (Operator.IN, Operator.EXISTS) else found - having
+        found.update(identity for identity in candidates if selects(selector, self._peers[identity]))
+        return found
 
     def _index_for(self, peer: Peer) -> defaultdict[Anchor, set[Identity]]:
         return self._named_by_label if peer.must_be_named else self._by_label

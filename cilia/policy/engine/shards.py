@@ -217,7 +217,9 @@ class Shards:
                 if type(group) is not Layer:
                     alike[group].append(subject)
                 elif group.has_names or has_layer7:
-                    alike[selectors, group.has_names and group, self.layered[subject].ports].append(subject)
+                    # An audited denial can split the port range of an HTTP rule.
+                    is_distinct = group.has_names or any(each.spec.audit for each in group.key.specs)
+                    alike[selectors, is_distinct and group, self.layered[subject].ports].append(subject)
                 else:
                     alike[selectors].append(subject)
         return {min(each): each for each in alike.values()}

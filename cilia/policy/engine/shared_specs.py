@@ -4,8 +4,8 @@ from typing import Final
 
 from cilia.contracts.labels import NAMESPACE
 from cilia.policy.engine.bound_specs import BoundSpec
-from cilia.policy.engine.rules import CIDR_GROUP, Operator
-from cilia.policy.engine.selectors import COMMON_KEYS
+from cilia.policy.engine.rules import Operator
+from cilia.policy.engine.selectors import COMMON_KEYS, tests_only_labels
 
 MIN_SHARED_SUBJECTS: Final = 256
 """Number of identities from which a spec is shared although its subjects need a certain label."""
@@ -21,6 +21,5 @@ def should_share(bound: BoundSpec) -> bool:
     return (
         (is_wide or len(bound.subject.members) >= MIN_SHARED_SUBJECTS)
         and bound.is_separable
-        and not (subject.is_by_address or subject.is_remote_only)
-        and all(each.source != CIDR_GROUP for each in subject.requirements)
+        and tests_only_labels(subject)
     )

@@ -35,7 +35,7 @@ from cilia.policy.engine.rules import (
     Selector,
     Spec,
 )
-from cilia.policy.engine.selectors import ANY_POD, ContainerPort, Peer, Selection, tests_only_cluster
+from cilia.policy.engine.selectors import ANY_POD, ContainerPort, Peer, Selection, labels_tested_by, tests_only_cluster
 
 _WITHHELD: Final = Selector((Requirement(RESERVED, "withheld", Operator.EXISTS),), is_subject=True)
 """Stands for a selector of which only the members are known."""
@@ -114,9 +114,7 @@ def _hash_label(*parts: str) -> int:
 
 
 def _hash_requirement(item: Requirement) -> tuple[bool, tuple[int, ...]]:
-    if item.operator in (Operator.EXISTS, Operator.ABSENT):
-        return item.operator is Operator.EXISTS, (_hash_label(item.source, item.key),)
-    return item.operator is Operator.IN, tuple(_hash_label(item.source, item.key, value) for value in item.values)
+    return item.operator in (Operator.IN, Operator.EXISTS), tuple(starmap(_hash_label, labels_tested_by(item)))
 
 
 def _text_of(selector: Selector) -> SelectorText:

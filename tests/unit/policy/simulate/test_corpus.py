@@ -8,6 +8,7 @@ import json
 import re
 from dataclasses import replace
 from pathlib import Path
+from zlib import crc32
 
 import pytest
 import yaml
@@ -22,7 +23,9 @@ from cilia.policy.engine.selectors import ContainerPort
 from cilia.policy.engine.verdict import StateLookup
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language.parse import parse_policies
+from tests.property.examples import examples
 from tests.unit.policy.corpus import PROTOCOLS, Json, directory, identities_of, load, unknown_pods_of
+from tests.unit.policy.forms import BothForms
 
 REFUSED_CLUSTERS = ("port/hex", "port/octal", "port/range-reversed", "port/range-from-0", "port/named-with-end")
 
@@ -76,7 +79,10 @@ def _with_every_type(policy: Policy) -> Policy:
 
 def _differences(cluster: Json, probes: list[tuple[int, int]]) -> list[str]:
     subjects = frozenset(map(Identity, (4, 5, 8)))
-    engine = Engine(Options(dual_stack=cluster["ipv6"], reserved_subjects=subjects, cluster="default"))
+    is_sampled = crc32(cluster["name"].encode()) % 10 < examples(1)  # all with CILIA_EXAMPLES=10
+    engine = (BothForms if is_sampled else Engine)(
+        Options(dual_stack=cluster["ipv6"], reserved_subjects=subjects, cluster="default")
+    )
     texts = [json.dumps(policy) for policy in cluster["policies"]]
     parsed = [item.policy for text in texts for item in parse_policies(text)]
     engine.apply([*(PolicyPut(_with_every_type(policy)) for policy in parsed), *identities_of(cluster)])
