@@ -13,7 +13,7 @@ fi
 
 cd "$node"
 mkdir -p netns programs tmp lib cilium/cgroupv2
-ln -s /run/programs/bpf lib/bpf
+cp -RL "$programs/bpf" lib/bpf # the agent writes headers into it
 mount -n --rbind /run/netns netns
 mount -n --bind -o ro "$programs" programs
 mount -n --rbind "$node" /run
