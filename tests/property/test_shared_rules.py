@@ -87,6 +87,7 @@ def test_layers_combine_into_the_flat_rows_and_do_not_depend_on_history(
     options = replace(base.OURS, admit_host=admit_host, probes_pass=probes_pass)
     with patch.object(shared_specs, "MIN_SHARED_SUBJECTS", 2), patch.object(peer_classes, "MAX_COPIED_MEMBERS", 6):
         both, fresh, world = BothForms(options), Engine(options), base.World()
+        both.apply([])
         for batch, later in zip((POPULATION, first, *history), (first, *history, ()), strict=True):
             with both.twin.keeping_unused() if len(batch) % 2 else nullcontext():
                 both.twin.prepare([each for each in later if isinstance(each, PolicyPut)])

@@ -254,7 +254,7 @@ class Engine:
 
         Within :meth:`keeping_unused`, the whole change then reuses the specs, groups and
         differences of its parts. Other batches may be applied between the parts. The policies of
-        one namespace should be in the same part.
+        one namespace should be in the same part. The engine must have been loaded.
         """
         undo = [
             PolicyPut(self.policy(each.policy.key if isinstance(each, PolicyPut) else each.key)) for each in changes
