@@ -17,7 +17,7 @@ from cilia.contracts.redirects import Redirect
 from cilia.contracts.services import Backend, BackendState, Service
 from services.agent.base.address import parse_packed
 from services.agent.lb.balancer.directory import LocalRedirect, ServiceView
-from services.agent.lb.balancer.entries import BACKENDS, NO_ENTRIES, map_pairs
+from services.agent.lb.balancer.entries import BACKENDS, NO_ENTRIES, split_by_map, split_pairs
 from services.agent.lb.balancer.subsystem import BalancerSubsystem
 from services.agent.pods.endpoint.store import Endpoints, Pod
 from services.agent.subsystem import Subsystem
@@ -101,7 +101,8 @@ class Redirects(Subsystem):
 
     def _was_ready(self, service: Service, pod: Pod) -> bool:
         addresses = {parse_packed(address) for address in pod.addresses if address}
+        backends = split_by_map(self._maps.held.get(service.id, NO_ENTRIES))[BACKENDS]
         return any(
             U32.unpack(flags) & BackendFlag.IN_REDIRECT_SET and BackendEntry.unpack(key).address in addresses
-            for key, flags in map_pairs(self._maps.held.get(service.id, NO_ENTRIES), BACKENDS).items()
+            for key, flags in split_pairs(backends, BACKENDS).items()
         )
