@@ -126,7 +126,7 @@ class SubscribedShard(Generic[K, V]):
         self._assumed = empty.reached
 
     def expect(self, position: tuple[int, int], *, is_urgent: bool) -> None:
-        """Count as behind until the rows are proven to be those of a position, or of a later one."""
+        """Count as behind until the rows are proven to have reached a position."""
         self._record_position(*position)
         self.is_urgent = is_urgent
 

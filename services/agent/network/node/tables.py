@@ -3,7 +3,7 @@ policies. The agent receives only the parts (shards) that this node needs.
 """
 
 from dataclasses import dataclass, field
-from typing import Any, Final, Self
+from typing import Any, Self
 
 from cilia.bus import Bus
 from cilia.contracts.ids import NodeName
@@ -14,25 +14,17 @@ from cilia.contracts.tables import (
     ONE_SHARD,
     POOLS,
     PREFIXES,
-    RESOLVED,
     Endpoint,
     EndpointKey,
     Node,
     PodAddresses,
     PodKey,
-    PolicyEntry,
     Pool,
     PrefixRow,
-    SubjectKey,
 )
 from cilia.table.subscriber import TableSubscriber
 from services.agent.network.node.feed import NodeFeed
-
-SHARD_WAIT_SECONDS: Final = 1.0
-"""Maximum wait for all shards of one policy revision, so that they are activated together.
-
-The wait normally ends at once. It must outlast a publisher that is descheduled between two deltas.
-"""
+from services.agent.network.node.resolved import ResolvedPolicy
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +36,7 @@ class Tables:
     """The published endpoints of this node."""
     addresses: TableSubscriber[PodKey, PodAddresses]
     """Addresses of the peers that local policy selects. PeerAddresses adds and drops shards."""
-    resolved: TableSubscriber[SubjectKey, PolicyEntry]
+    resolved: ResolvedPolicy
     """Policy of the local identities. The policy reconciler adds and drops shards."""
     prefixes: TableSubscriber[str, PrefixRow]
     pools: TableSubscriber[str, Pool]
@@ -57,7 +49,7 @@ class Tables:
             nodes=TableSubscriber(bus, NODES, [ONE_SHARD]),
             endpoints=TableSubscriber(bus, ENDPOINTS, [node]),
             addresses=TableSubscriber(bus, ADDRESSES),
-            resolved=TableSubscriber(bus, RESOLVED, name=node, assembly_seconds=SHARD_WAIT_SECONDS),
+            resolved=ResolvedPolicy(bus, name=node),
             prefixes=TableSubscriber(bus, PREFIXES, [ONE_SHARD]),
             pools=TableSubscriber(bus, POOLS, [ONE_SHARD]),
         )

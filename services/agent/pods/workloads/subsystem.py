@@ -10,13 +10,13 @@ from collections.abc import Iterable
 
 from cilia.contracts.agent import LoopStatus
 from cilia.contracts.identities import Reserved
-from cilia.contracts.tables import RESOLVED
 from cilia.contracts.workloads import MACHINES, WORKLOADS
 from cilia.process.lifecycle import Loop
 from cilia.table.subscriber import TableSubscriber
 from services.agent.config import Config
 from services.agent.lb.balancer.subsystem import BalancerSubsystem
 from services.agent.network.host.subsystem import HostSubsystem
+from services.agent.network.node.resolved import ResolvedPolicy
 from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.pods.endpoint.subsystem import EndpointSubsystem
 from services.agent.pods.workloads.host_ports import HostPorts
@@ -43,7 +43,7 @@ class WorkloadSubsystem(Subsystem):
         self._endpoints = endpoints.endpoints
         self._workloads = TableSubscriber(node.bus, WORKLOADS, [config.node])
         self._machines = TableSubscriber(node.bus, MACHINES, [config.node])
-        self._policy = TableSubscriber(node.bus, RESOLVED, [str(Reserved.INIT.value)])
+        self._policy = ResolvedPolicy(node.bus, [str(Reserved.INIT.value)])
         self.pods = KubernetesPods(self._workloads, config.node, config.kubernetes.wait_seconds)
         self._labels = LabelReconciler(endpoints.endpoints, endpoints.lifecycle, self.pods.row_of)
         self._machine = LocalKubernetesNode(config, node.registration, balancer.set_zone)

@@ -280,10 +280,14 @@ class PolicyReconciler:
         """Queue changes of the resolved policy table, until cancelled."""
         async for changes in self._resolved.changes():
             self._causes.update((Identity(int(each.shard)), each.traceparent) for each in changes if each.traceparent)
-            for change in changes:
-                if (change.upserts or change.removes) and (identity := Identity(int(change.shard))) in self.realised:
+            for identity in (Identity(int(each.shard)) for each in changes if each.upserts or each.removes):
+                self._announced.pop(identity, None)  # a late delta changes rows at a sequence that was assumed
+                if identity in self.realised:
                     self.delays.begin(identity)
-            self._enqueue(Identity(int(change.shard)) for change in changes)
+            changed = [Identity(int(change.shard)) for change in changes]
+            for identity in filterfalse(self.is_enforced, changed):  # a new pod waits for no other policy
+                self._enqueue([identity])
+            self._enqueue(filter(self.is_enforced, changed))
 
     async def run(self, peers: PeerAddresses) -> None:
         """Program queued policy changes until cancelled.

@@ -35,7 +35,10 @@ class PolicySubsystem(Subsystem):
         self, config: Config, kernel: Kernel, node: NodeSubsystem, count_endpoints: Callable[[Identity], int]
     ) -> None:
         self._maps = self.own(PolicyMaps(kernel.objects))
-        self.acknowledgements = Acknowledgements(node.bus, config.node, count_endpoints, self._maps.capacity)
+        self._resolved = node.tables.resolved
+        self.acknowledgements = Acknowledgements(
+            node.bus, config.node, count_endpoints, self._maps.capacity, self._resolved.condense
+        )
         self._automaton_maps = self.own(AutomatonMaps(kernel.objects))
         self._automata = Automata(self._automaton_maps, lambda: kernel.readers.run(synchronize_rcu))
         self.reconciler = PolicyReconciler(
@@ -58,7 +61,14 @@ class PolicySubsystem(Subsystem):
             "policy": lambda: self.reconciler.run(self.peers),
             "cleanup": self.reconciler.cleanups.run,
             "name patterns": self.reconciler.run_automata,
+            "shared rules": self._acknowledge_shared_rules,
         }
+
+    async def _acknowledge_shared_rules(self) -> None:
+        """Acknowledge the changes of the shared rules that leave nothing to write on this node."""
+        while True:
+            await self._resolved.wait_until(self._resolved.has_shared_news)
+            await self.acknowledgements.publish({})
 
     def statuses(self) -> Iterable[LoopStatus]:
         """Return the number of local identities whose policy does not fit into the policy map."""
@@ -68,7 +78,7 @@ class PolicySubsystem(Subsystem):
 
     def errors(self) -> Iterable[str]:
         """Return the errors of policies that do not fit or cannot be repaired."""
-        return *self._describe_refusals(), self._drift.error
+        return *self._describe_refusals(), next(iter(self._resolved.errors.values()), ""), self._drift.error
 
     def _describe_refusals(self) -> list[str]:
         locked = set(self.reconciler.locked_down)
