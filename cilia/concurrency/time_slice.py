@@ -11,6 +11,8 @@ Steps: TypeAlias = Generator[None, None, T]
 
 SLICE_SECONDS: Final = 0.02
 """Time slice after which long-running work yields to the event loop."""
+SHORT_SLICE_SECONDS: Final = 0.001
+"""For work beside urgent requests, which wait for one slice at each of their dozens of steps."""
 
 
 class TimeSlice:
@@ -20,14 +22,15 @@ class TimeSlice:
         clock: Returns monotonic time in seconds.
     """
 
-    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, clock: Callable[[], float] = time.monotonic, *, is_short: bool = False) -> None:
+        self._is_short = is_short
         self._clock = clock
         self._since = clock()
 
     @property
     def is_due(self) -> bool:
         """Whether the task has used up its time slice."""
-        return self._clock() - self._since > SLICE_SECONDS
+        return self._clock() - self._since > (SHORT_SLICE_SECONDS if self._is_short else SLICE_SECONDS)
 
     async def maybe_yield(self) -> None:
         """Yield to the event loop if the time slice is used up. Call this after each item."""
@@ -36,9 +39,9 @@ class TimeSlice:
             self._since = self._clock()
 
 
-async def run_sliced(work: Steps[T]) -> T:
+async def run_sliced(work: Steps[T], *, is_short: bool = False) -> T:
     """Run a computation to its end, and yield to the event loop after each time slice."""
-    time_slice = TimeSlice()
+    time_slice = TimeSlice(is_short=is_short)
     while True:
         try:
             next(work)

@@ -134,6 +134,8 @@ class NodeForecast(Message, frozen=True):
     """
     name_patterns: int = 0
     """Number of DNS name patterns after the change; 0 if the change does not affect them."""
+    is_upper_bound: bool = False
+    """The node has room and was not counted exactly, so ``entries`` and ``peak`` may be lower."""
 
 
 class PoliciesChanged(Message, frozen=True):

@@ -59,6 +59,7 @@ class Replica:
         withheld: The calls that agents must not use during a recovery.
         awaited: Returns the sources that a recovery waits for; only ipam knows them.
         expects_hubble: The installation includes hubble; only the operator knows that.
+        can_share_rules: The replica can publish resolved policy in the shared form.
     """
 
     resources: Resources
@@ -75,6 +76,7 @@ class Replica:
     awaited: Callable[[], dict[str, str]] = dict
     leader_loops: Mapping[str, Loop] = field(default_factory=dict)
     expects_hubble: bool = False
+    can_share_rules: bool = False
 
     async def run(self) -> None:
         """Run all loops until the stop event is set."""
@@ -162,6 +164,7 @@ class Replica:
             is_recovering=self.resources.mirror.barrier.is_recovering,
             awaited=self.awaited() if election.leading else {},
             expects_hubble=self.expects_hubble,
+            can_share_rules=self.can_share_rules,
         )
 
     async def _check_for_restore(self) -> None:

@@ -12,6 +12,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Generic, TypeVar
 
 from msgspec.structs import replace
+from nats.aio.msg import Msg
 
 from cilia.bus import Bus
 from cilia.concurrency.notify import Broadcast, Wakeup
@@ -143,6 +144,14 @@ class TablePublisher(Generic[K, V]):
     def guard(self, gate: Gate) -> None:
         """Let ``gate`` decide which snapshot requests are served."""
         self._snapshots.gate = gate
+
+    def defer_if(self, defers: Callable[[Msg], bool]) -> None:
+        """Keep some requests until :meth:`retry_deferred`. The test runs under ``turn``."""
+        self._snapshots.defers = defers
+
+    def retry_deferred(self) -> None:
+        """Try again to serve the deferred snapshot requests."""
+        self._snapshots.retry_withheld()
 
     def on_behind(self, listener: Callable[[], None]) -> None:
         """Call ``listener`` when a subscriber requests a sequence that this replica lacks."""

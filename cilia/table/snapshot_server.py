@@ -86,6 +86,7 @@ class SnapshotServer(Generic[K, V]):
         """The latest withheld request of each subscriber and subject."""
         self._has_withheld = Wakeup()
         self.gate: Gate | None = None
+        self.defers: Callable[[Msg], bool] = lambda _: False
         self.on_request: Callable[[], None] = lambda: None
         self.on_behind: Callable[[], None] = lambda: None
 
@@ -165,17 +166,22 @@ class SnapshotServer(Generic[K, V]):
         while True:
             await self._has_withheld.wait()
             await gate.wait_for()
-            while self._withheld:
-                self._enqueue(self._withheld.popitem()[1])
+            self.retry_withheld()
+
+    def retry_withheld(self) -> None:
+        """Queue the requests again that were kept for later."""
+        while self._withheld:
+            self._enqueue(self._withheld.popitem()[1])
 
     def _withhold(self, message: Msg) -> bool:
-        """Keep a request for later and return True, if the gate demands it."""
+        """Keep a request for later and return True, if the gate or ``defers`` demands it."""
         # Agents need the endpoints during a recovery, to find the pods that etcd lacks.
-        if not (self.gate and self.gate.withholds(message)) or self._changelog.table.name == ENDPOINTS.name:
+        if self.gate and self.gate.withholds(message) and self._changelog.table.name != ENDPOINTS.name:
+            self._has_withheld.set()
+        elif not self.defers(message):
             return False
         if len(self._withheld) < PENDING:
             self._withheld[message.reply.rpartition(".")[0], message.subject] = message
-        self._has_withheld.set()
         return True
 
     async def _send_snapshot(self, messages: Sequence[Msg], request: SnapshotRequest) -> None:

@@ -26,9 +26,19 @@ class Config(ReplicaConfig, frozen=True, kw_only=True):
     """Normalise the paths of requests where HTTP rules match on paths. If it is off, a rule for
     ``/public/.*`` also allows ``/public/../admin``. It must be equal on all replicas.
     """
+    shared_form_identities: int = 2000
+    """From this number of local identities on, rules for many pods are resolved and sent only once
+    (the shared form). The flat form returns below half of it. With 0, any cluster shares rules.
+    """
+    flat_form_seconds: float = 21_600.0
+    """Time for which the flat form is kept after an older agent or another program has read it."""
 
     def __post_init__(self) -> None:
         super().__post_init__()
+        if self.shared_form_identities < 0:
+            raise BadConfig("shared_form_identities", self.shared_form_identities, reason="must not be negative")
+        if not self.flat_form_seconds >= 1:
+            raise BadConfig("flat_form_seconds", self.flat_form_seconds, reason="must be at least 1")
         for namespace in self.shared_secret_namespaces:
             if not is_label(namespace):
                 reason = f"is not a valid namespace: {LABEL_IN_WORDS}"

@@ -10,19 +10,19 @@ from collections.abc import Iterable
 from functools import partial
 
 from cilia.bus import Bus
-from cilia.concurrency.notify import Broadcast
 from cilia.contracts.ids import Identity
 from cilia.contracts.keys import Keys
 from cilia.contracts.policy_edits import POLICY_EDITS
 from cilia.contracts.realisation import POLICY_KNOWN
 from cilia.contracts.secrets import POLICY_SECRET_FETCH
 from cilia.contracts.service_parts import POLICY_SERVICES
+from cilia.contracts.shared_rules import SHARED_RULES
 from cilia.contracts.shared_sets import is_shared_set
 from cilia.contracts.tables import ONE_SHARD, POLICIES, RESOLVED, PolicyEntry, SubjectKey
 from cilia.diagnostics.metrics import Metrics
 from cilia.replica.editions import require_known_kinds
 from cilia.replica.history import History
-from cilia.replica.resources import open_resources
+from cilia.replica.resources import Resources, open_resources
 from cilia.replica.service import Replica
 from cilia.replica.watches.server import WatchServer
 from cilia.table.publisher import TablePublisher
@@ -46,6 +46,7 @@ from services.policy.realisation.waiter import RevisionWaiter
 from services.policy.requests import Parse, Requests
 from services.policy.resolution.confirming_nodes import ConfirmingNodeFinder
 from services.policy.resolution.engine_lock import EngineLock
+from services.policy.resolution.form import FormSwitch
 from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.informer import PolicyInformer
 from services.policy.resolution.layout import record_layout
@@ -57,22 +58,10 @@ from services.policy.secrets.store import make_vault
 
 async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
     """Run the component until it receives a stop signal."""
-    keys, metrics, nodes = Keys(config.cluster), Metrics(), IdentityNodes()
-    ledger, progressed, turns = RealisationLedger(nodes), Broadcast(), EngineLock()
     async with open_resources("policy", config) as resources:
         bus, etcd, mirror = resources.bus, resources.etcd, resources.mirror
-        informer = PolicyInformer(
-            etcd=etcd,
-            keys=keys,
-            mirror=mirror,
-            resolver=resolver,
-            turns=turns,
-            nodes=nodes,
-            ledger=ledger,
-            policies=TablePublisher(bus, POLICIES),
-            resolved=_publisher_of_resolved(bus, resolver, turns, nodes),
-            progressed=progressed,
-        )
+        informer, metrics = _make_informer(resources, resolver), Metrics()
+        keys, ledger, progressed = informer.keys, informer.ledger, informer.progressed
         history, capacities = History(etcd, keys.policy_revisions), MapCapacities(bus)
         confirm = mirror.confirm_complete
         waiter = RevisionWaiter(bus, ledger, reach=informer.reach, confirm=confirm, progressed=progressed)
@@ -89,6 +78,7 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
         calls = {**requests.calls, **secrets.calls, **inspector.calls, **files.calls}
         calls |= POLICY_SERVICES.handled_by(services.list_parts) | POLICY_EDITS.handled_by(informer.edits)
         calls |= POLICY_KNOWN.handled_by(ConfirmingNodeFinder(informer, waiter.known, waiter.stragglers).list_or_wait)
+        form = FormSwitch(bus, informer, config)
         await record_layout(etcd, keys, config, time.time())
         await Replica(
             resources=resources,
@@ -97,6 +87,7 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
             calls=calls,
             loops={
                 "informer": informer.run,
+                "flat readers": form.serve_flat_readers,
                 "acknowledgements": lambda: receive_acknowledgements(bus, ledger, capacities.learn, progressed),
                 "inspection": inspector.read_ahead,
                 "newest revision": newest.track_progress,
@@ -105,6 +96,7 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
             leader_loops={
                 "secrets": secrets.announce,
                 "gateway secrets": secrets.check_for_gateways,
+                "form": form.choose,
                 "vault": secrets.vault.run,
                 "applied": partial(report_applied, informer),
                 "restores": RestoreLog(etcd, keys).run,
@@ -113,8 +105,24 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
             ready=informer.ready,
             metrics=metrics,
             withheld=(POLICY_SECRET_FETCH, POLICY_KNOWN),
-            warnings=lambda: secrets.warnings,
+            warnings=lambda: (*secrets.warnings, *form.warnings),
+            can_share_rules=True,
         ).run()
+
+
+def _make_informer(resources: Resources, resolver: EngineResolver) -> PolicyInformer:
+    nodes, turns = IdentityNodes(), EngineLock()
+    return PolicyInformer(
+        etcd=resources.etcd,
+        keys=Keys(resources.config.cluster),
+        mirror=resources.mirror,
+        resolver=resolver,
+        turns=turns,
+        nodes=nodes,
+        ledger=RealisationLedger(nodes),
+        policies=TablePublisher(resources.bus, POLICIES),
+        resolved=_publisher_of_resolved(resources.bus, resolver, turns, nodes),
+    )
 
 
 def _make_store(bus: Bus, informer: PolicyInformer, capacities: MapCapacities, services: ResolvedServices) -> Store:
@@ -141,7 +149,7 @@ def _publisher_of_resolved(
 ) -> TablePublisher[SubjectKey, PolicyEntry]:
     def subscribers_of(shard: str) -> Iterable[str] | None:
         subject = Identity(int(shard))
-        return None if is_shared_set(subject) else nodes.counts.get(subject, ())
+        return None if is_shared_set(subject) or subject == SHARED_RULES else nodes.counts.get(subject, ())
 
     return TablePublisher(bus, RESOLVED, computed=resolver.rows, turn=turns.lock, subscribers_of=subscribers_of)
 
@@ -158,5 +166,8 @@ def _register_metrics(metrics: Metrics, informer: PolicyInformer) -> None:
         "policy_resolved_revision",
         "latest etcd revision for which policy map entries are computed",
         lambda: resolved.changelog.sequence,
+    )
+    metrics.gauge(
+        "policy_shared_form", "1 while rules for many pods are resolved only once", lambda: informer.is_shared
     )
     metrics.count("policy", informer.resolver.counters)

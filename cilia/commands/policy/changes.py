@@ -291,14 +291,15 @@ def describe_realisation(realised: Realised, stale: Mapping[NodeName, Staleness]
 def describe_forecast(nodes: Sequence[NodeForecast]) -> Iterator[str]:
     """Yield a line for each of the nodes whose policy maps are fullest after a change."""
     for node in nodes[:SHOWN_NODES]:
-        share = 100 * node.peak / node.capacity
+        share, limit = 100 * node.peak / node.capacity, "at most " if node.is_upper_bound else ""
         names = f"; {count(node.name_patterns, 'name pattern')} in {count(node.name_states, 'state')}"
         yield (
-            f"{node.node}: {count(node.entries, 'entry')}, {node.peak:,} during the update, "
+            f"{node.node}: {limit}{count(node.entries, 'entry')}, {node.peak:,} during the update, "
             f"of {node.capacity:,} ({share:.1f} %){names if node.name_patterns else ''}"
         )
     if len(nodes) > SHOWN_NODES:
-        yield f"and {len(nodes) - SHOWN_NODES} more nodes with lower usage"
+        usage = "lower usage or enough room" if nodes[-1].is_upper_bound else "lower usage"
+        yield f"and {len(nodes) - SHOWN_NODES} more nodes with {usage}"
 
 
 def diff(key: str, before: str, after: str) -> Iterator[str]:

@@ -11,13 +11,15 @@ even if the old and new entries do not fit together.
 
 import logging
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
 from cilia.abi.enums import PolicyLimit
 from cilia.bus import Bus
+from cilia.concurrency.time_slice import run_sliced
 from cilia.contracts.agent import AGENT_MAP_LIST, MapList
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.messages import Empty
@@ -28,7 +30,8 @@ from cilia.name_capacity import NameCapacity, NameUsage, NodePatterns
 from cilia.policy.engine.names import NameLists
 from cilia.rpc.fanout import Fanout
 from services.policy.changes.errors import TooManyEntries, TooManyHttpRules
-from services.policy.resolution.dry_run import DesiredPolicies, EntryCounts
+from services.policy.changes.measurement import Measurement
+from services.policy.resolution.dry_run import DesiredPolicies, EntriesNeeded, EntryCounts
 from services.policy.resolution.engine_lock import EngineLock
 from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.resolver import EngineResolver
@@ -38,26 +41,10 @@ log = logging.getLogger(__name__)
 REQUEST_SECONDS: Final = 1.0
 FEW_NODES: Final = 100
 """For more nodes than this, reading the sizes of all identities is faster than listing theirs."""
+COUNTED_NODES: Final = 8
+"""In the shared form, a forecast is exact for this many nodes, and for all that may overflow."""
+PART_POLICIES: Final = 24
 POLICY_MAP: Final = "cilia_policy"
-
-
-@dataclass(frozen=True, slots=True)
-class EntriesNeeded:
-    """The number of entries that a node's policy map needs for a change.
-
-    Attributes:
-        before: Entries before the change.
-        afterwards: Entries after the change.
-        peak: Entries during the update, while old and new entries coexist.
-    """
-
-    before: int
-    afterwards: int
-    peak: int
-
-    def fits(self, capacity: int) -> bool:
-        """Return True if the change fits into a map, or ends the map's overflow."""
-        return self.peak <= capacity or self.afterwards <= capacity < self.before
 
 
 DryRunResult = tuple[EntryCounts, Mapping[NodeName, EntriesNeeded], Mapping[NodeName, NodePatterns]]
@@ -160,7 +147,8 @@ class Admission:
     async def admit(self, desired: DesiredPolicies) -> tuple[NodeForecast, ...]:
         """Check a change that will be stored. Return the affected nodes' usage, fullest first.
 
-        The change stays in the engine as a trial until it is stored or withdrawn.
+        The change stays in the engine as a trial until it is stored or withdrawn. In the shared
+        form, the result leaves out the nodes that clearly have room.
 
         Raises:
             TooManyEntries: The change does not fit into a node's policy map.
@@ -168,7 +156,9 @@ class Admission:
             TooManyHttpRules: Its HTTP and TLS rules do not fit.
         """
         try:
-            return await self._check_capacity(desired, *await self.turns.run(partial(self._dry_run, desired)))
+            async with self._prepared(desired):
+                tried = await self.turns.run(partial(self._dry_run, desired))
+                return await self._check(desired, tried, is_forecast=False)
         except BaseException:
             self.withdraw(desired)
             raise
@@ -180,13 +170,29 @@ class Admission:
             TooManyEntries, TooManyNames, TooManyHttpRules: The change does not fit.
         """
         try:
-            return await self._check_capacity(desired, *await self.turns.run(partial(self._forecast, desired)))
+            async with self._prepared(desired):
+                tried = await self.turns.run(partial(self._forecast, desired))
+                return await self._check(desired, tried, is_forecast=True)
         finally:
             self.withdraw(desired)  # building the error starts another trial
 
     def withdraw(self, desired: DesiredPolicies) -> None:
         """Schedule the rollback of an admitted change that will not be stored."""
         self.turns.defer(partial(self.trials.drop_dry_run, desired))
+
+    @asynccontextmanager
+    async def _prepared(self, desired: DesiredPolicies) -> AsyncIterator[None]:
+        """Resolve many policies of a large cluster in parts, between which new pods get a turn."""
+        engine = self.trials.current()
+        if len(desired) <= 2 * PART_POLICIES or not engine.is_shared:
+            yield
+            return
+        keys = sorted(desired, key=lambda key: key.partition("/")[2])  # by namespace
+        with engine.keeping_unused():
+            for at in range(0, len(keys), PART_POLICIES):
+                part = {key: desired[key] for key in keys[at : at + PART_POLICIES]}
+                await self.turns.run(partial(self.trials.prepare, part))
+            yield
 
     def _dry_run(self, desired: DesiredPolicies) -> DryRunResult:
         sizes = self.trials.dry_run_sizes(desired)
@@ -201,19 +207,57 @@ class Admission:
         self.trials.drop_dry_run(desired)
         return tried
 
+    async def _check(
+        self, desired: DesiredPolicies, tried: DryRunResult, *, is_forecast: bool
+    ) -> tuple[NodeForecast, ...]:
+        sizes = tried[0]
+        if sizes.extent is None or sizes.layer7_problem:
+            return await self._check_capacity(desired, *tried)
+        measurement = Measurement(
+            desired, sizes.extent, trials=self.trials, turns=self.turns, nodes=self.nodes, keeps_trial=not is_forecast
+        )
+        if problem := await measurement.layer7_problem():
+            raise TooManyHttpRules(*problem)
+        capacities = await self.capacities(
+            await run_sliced(self.nodes.nodes_with(sizes.extent.subjects), is_short=True)
+        )
+        names = await measurement.name_patterns(capacities)
+        needs, bounds = await self._measure(measurement, capacities, is_forecast=is_forecast)
+        return await self._check_capacity(desired, replace(sizes, after=measurement.entries), needs, names, bounds)
+
+    async def _measure(
+        self, measurement: Measurement, capacities: Mapping[NodeName, int], *, is_forecast: bool
+    ) -> tuple[dict[NodeName, EntriesNeeded], dict[NodeName, EntriesNeeded]]:
+        """Return exact needs where they matter, and for a forecast the other nodes' bounds."""
+        needs: dict[NodeName, EntriesNeeded] = {}
+        if self.may_overflow and not is_forecast:
+            return needs, {}
+        nodes = [node for node, room in capacities.items() if is_forecast or measurement.may_overflow(node, room)]
+        bounds = await measurement.bound_entries(nodes)
+        nodes.sort(key=lambda node: (bounds[node].peak / capacities[node], node), reverse=True)
+        doubtful = sum(bounds[node].peak > capacities[node] for node in nodes)
+        counted, first = nodes[: max(doubtful, COUNTED_NODES if is_forecast else 0)], 0
+        while some := counted[first : 2 * first + COUNTED_NODES]:  # the first few usually show an overflow
+            needs |= await measurement.count_entries(some)
+            first += len(some)
+            if not self.may_overflow and not all(need.fits(capacities[node]) for node, need in needs.items()):
+                break
+        return needs, {node: bounds[node] for node in nodes[len(counted) :] if is_forecast}
+
     async def _check_capacity(
         self,
         desired: DesiredPolicies,
         sizes: EntryCounts,
         needs: Mapping[NodeName, EntriesNeeded],
         names: Mapping[NodeName, NodePatterns],
+        bounds: Mapping[NodeName, EntriesNeeded] | None = None,
     ) -> tuple[NodeForecast, ...]:
         if sizes.layer7_problem:
             raise TooManyHttpRules(*sizes.layer7_problem)
         usages: Mapping[NodeName, NameUsage] = {}
         if names or sizes.new_names:
             usages = await self.turns.run_unlocked(partial(self.names.forecast, desired, sizes.new_names, names))
-        capacities = await self.capacities(set(needs))
+        capacities = await self.capacities({*needs, *(bounds or ())})
         found = [
             NodeForecast(node, need.afterwards, need.peak, capacities[node], *usages.get(node, NameUsage()))
             for node, need in needs.items()
@@ -222,6 +266,9 @@ class Admission:
         full = next((each for each in found if not needs[each.node].fits(each.capacity)), None)
         if full and not self.may_overflow:
             raise await self.turns.run(partial(self._refuse, desired, sizes, full))
+        for node, need in (bounds or {}).items():
+            usage = usages.get(node, NameUsage())
+            found.append(NodeForecast(node, need.afterwards, need.peak, capacities[node], *usage, is_upper_bound=True))
         return tuple(found)
 
     def _refuse(self, desired: DesiredPolicies, sizes: EntryCounts, node: NodeForecast) -> TooManyEntries:

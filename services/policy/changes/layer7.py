@@ -11,6 +11,7 @@ from typing import Final
 
 import msgspec
 
+from cilia.concurrency.time_slice import run_sync
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.tables import Node
@@ -64,7 +65,8 @@ async def stored_layer7_warnings(informer: PolicyInformer, keys: Collection[str]
         engine = current()
         found = {key: _check_policies(informer, [engine.policy(key)])[key] for key in wanted}
         for each in found.values():
-            if not all(rules.rules for some in set(map(engine.listeners_of, each.subjects)) for _, rules in some):
+            distinct = engine.distinct_by_names(each.subjects)
+            if not all(rules.rules for some in set(map(engine.listeners_of, distinct)) for _, rules in some):
                 each.warnings += (f"a port of the selected pods allows no requests, because {OVERFLOW_TEXT}",)
         return found
 
@@ -98,7 +100,7 @@ def _check_policies(informer: PolicyInformer, policies: Sequence[Policy]) -> dic
         found[policy.key] = _CheckResults(
             next((rule.path for spec in specs for rule in spec.rules if rule.layer7), ""),
             subjects,
-            {node for each in subjects for node in informer.nodes.counts.get(each, ())},
+            run_sync(informer.nodes.nodes_with(subjects)),
             list(_check_secrets(engine, policy)),
             warnings.get(policy.key, ()),
         )

@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
+from itertools import takewhile
 
 from cilia.contracts.agent import RuleNeeds
 from cilia.contracts.ids import Identity
@@ -52,7 +53,11 @@ def scope_of_services(engine: Engine, keys: Collection[str]) -> ChangeScope:
 
 def _subjects(engine: Engine, specs: Iterable[Spec], changed: Iterable[Identity]) -> set[Identity]:
     found = set(changed).union(*map(engine.select, {spec.subject for spec in specs}))
-    return found.union(*map(engine.shared_sets_of, found))
+    unused = set(engine.shared_sets.numbers)
+    for subject in takewhile(lambda _: unused, found):
+        unused.difference_update(engine.shared_sets_of(subject))
+    found.update(each for each in engine.shared_sets.numbers if each not in unused)
+    return found
 
 
 def _texts(prefixes: Iterable[Prefix]) -> tuple[str, ...]:

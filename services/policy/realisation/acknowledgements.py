@@ -24,7 +24,7 @@ async def receive_acknowledgements(
     bus: Bus, ledger: RealisationLedger, learn_capacity: Callable[[NodeName, int], None], progressed: Broadcast
 ) -> None:
     """Record the agents' enforced revisions and policy map capacities until cancelled."""
-    decoder, time_slice = msgspec.json.Decoder(Acknowledgement), TimeSlice()
+    decoder, time_slice = msgspec.json.Decoder(Acknowledgement), TimeSlice(is_short=True)
 
     async def deliver(message: Msg) -> None:
         try:

@@ -4,6 +4,9 @@ A node must acknowledge a revision if that revision changes the policy map entri
 node that still lacks an earlier revision is waited for too, because the new revision may rely on
 entries that the earlier one added.
 
+A change of the shared rules is one change, of the subject SHARED_RULES. A node with affected pods
+acknowledges either that subject or each of their identities.
+
 Every replica receives all acknowledgements, so any replica can report progress. A newly started
 replica does not know which nodes were lagging, so each node has to confirm its state once.
 """
@@ -18,8 +21,10 @@ from typing import Final, Protocol
 from cilia.concurrency.time_slice import Steps
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.realisation import Acknowledgement, NodeRealised, Realised
+from cilia.contracts.shared_rules import SHARED_RULES
 from cilia.contracts.shared_sets import is_shared_set
 from services.policy.realisation.sequences import Sequences, Subjects
+from services.policy.realisation.shared_rules import KEPT_CHANGES, AffectedSubjects
 from services.policy.realisation.shared_sets import SharedSetVersions
 
 REMEMBERED_CHANGES: Final = 4096
@@ -50,6 +55,14 @@ class IdentityPlacement(Protocol):
         """Return how many endpoints of a node have one of some identities."""
         ...
 
+    def first_on(self, node: NodeName, identities: Set[Identity]) -> Identity | None:
+        """Return one of some identities that has an endpoint on a node, if there is any."""
+        ...
+
+    def nodes_with(self, identities: Set[Identity]) -> Steps[set[NodeName]]:
+        """Return the nodes that have an endpoint of one of some identities."""
+        ...
+
     def on(self, node: NodeName) -> Set[Identity]:
         """Return the identities that have endpoints on a node."""
         ...
@@ -78,6 +91,7 @@ class RealisationLedger:
     def __init__(self, places: IdentityPlacement) -> None:
         self._places = places
         self.set_holders = SharedSetVersions()
+        self._by_policies, self._by_identities = AffectedSubjects(), AffectedSubjects()
         self._changes: OrderedDict[Revision, RevisionChange] = OrderedDict()
         self._identities: OrderedDict[Identity, tuple[Revision, RevisionChange]] = OrderedDict()
         self._unsettled: dict[Identity, list[Revision]] = {}
@@ -118,7 +132,7 @@ class RealisationLedger:
     def record_confirmed(self, node: NodeName, revision: Revision, realised_ns: int) -> None:
         """Record that a node enforces all policy up to a revision."""
         here = dict.fromkeys(self._places.on(node) & self._unsettled.keys(), revision)
-        self.acknowledge(Acknowledgement(node, here, 0, realised_ns))
+        self.acknowledge(Acknowledgement(node, here | {SHARED_RULES: revision}, 0, realised_ns))
         self.set_holders.record_confirmed(node, revision)
         if revision >= self.start_revision:
             self._unproven.discard(node)
@@ -142,6 +156,7 @@ class RealisationLedger:
         self._times.clear()
         self._timed_subjects.clear()
         self._identities.clear()
+        self._by_policies, self._by_identities = AffectedSubjects(), AffectedSubjects()
         self._newest = newest
         self.start_revision = self._forgotten = revision
         self._unproven = set(nodes)
@@ -154,9 +169,13 @@ class RealisationLedger:
         accepted_ns: int,
         stored_ns: int = 0,
         traceparent: str = "",
+        *,
+        layered: Set[Identity] = frozenset(),
     ) -> None:
-        """Record the subjects whose resolved policy ``revision`` changed."""
+        """Record the shards that ``revision`` changed, and the subjects of its shared rules."""
         changed = self._changes[revision] = RevisionChange(Subjects(subjects), accepted_ns, stored_ns, traceparent)
+        if SHARED_RULES in changed.subjects:
+            self._by_policies.record(revision, layered)
         for subject in changed.subjects:
             unsettled = self._unsettled.setdefault(subject, [])
             unsettled.append(revision)
@@ -179,9 +198,12 @@ class RealisationLedger:
         stored_ns: int,
         *,
         is_by_pods: bool = False,
+        layered: Set[Identity] = frozenset(),
     ) -> None:
         """Record the subjects whose resolved policy changed because these identities changed."""
         changed = RevisionChange(Subjects(subjects), stored_ns, stored_ns, is_by_pods=is_by_pods)
+        if SHARED_RULES in subjects:
+            self._by_identities.record(revision, layered)
         for identity in identities:
             self._identities[identity] = (revision, changed)
             self._identities.move_to_end(identity)
@@ -208,7 +230,9 @@ class RealisationLedger:
         node = self._nodes.setdefault(ack.node, Sequences())
         node.latest_ns = max(node.latest_ns, ack.realised_ns)
         now = ack.subjects
-        before = node.advance(now, lambda: self._places.on(ack.node))
+        own = {each: now[each] for each in now if each != SHARED_RULES} if SHARED_RULES in now else now
+        before = node.advance(own, lambda: self._places.on(ack.node)) if own else {}
+        before[SHARED_RULES], node.shared = Revision(node.shared), max(node.shared, now.get(SHARED_RULES, 0))
         self.set_holders.acknowledge(ack.node, now)
         oldest = min(map(before.get, now, repeat(0)), default=0)
         for revision, subjects in reversed(self._timed_subjects.items()):
@@ -228,7 +252,8 @@ class RealisationLedger:
 
     def subjects_of(self, revision: Revision) -> Iterable[Identity]:
         """Return the subjects that a revision changed; all if it is not in the ledger."""
-        return self._changes[revision].subjects if revision in self._changes else self._places.counts
+        changed = self._changes.get(revision)
+        return _affected(revision, changed, self._by_policies) if changed else self._places.counts
 
     def progress(self, revision: Revision, excused: Set[NodeName] = frozenset()) -> Steps[Realised]:
         """Return which nodes enforce ``revision`` and all earlier revisions, and which lag.
@@ -240,10 +265,13 @@ class RealisationLedger:
         """
         late = (yield from self.find_lagging_nodes(revision)) - excused
         changed = self._changes.get(revision) or RevisionChange(Subjects(self._places.counts), 0)
-        return (yield from self._progress(revision, changed, late))
+        return (yield from self._progress(revision, changed, late, _affected(revision, changed, self._by_policies)))
 
     def has_realised(self, node: NodeName, revision: Revision) -> bool:
         """Return True if a node has acknowledged all recorded changes up to ``revision``."""
+        for each in self._unsettled.get(SHARED_RULES, ()):
+            if each <= revision and self._lacks_shared(node, each, self._by_policies):
+                return False
         behind = self._behind(node, self._unsettled.keys(), revision).items()
         return all(sequence >= _newest_until(revision, self._unsettled[subject]) for subject, sequence in behind)
 
@@ -262,22 +290,45 @@ class RealisationLedger:
         subjects, holders = frozenset(changed.subjects), self.set_holders
         candidates = holders.candidates if is_shared_set(changed.subjects.highest) else ()
         late = {node for node in candidates if holders.is_behind(node, changed.subjects, revision)}
-        for node in (yield from self._nodes_of(subjects)):
+        for node in (yield from self._places.nodes_with(subjects)):
             if self._behind(node, subjects, revision):
                 late.add(node)
             yield
-        return (yield from self._progress(revision, changed, late))
+        if SHARED_RULES in subjects:
+            late |= yield from self._find_lacking_shared(revision, self._by_identities)
+        return (yield from self._progress(revision, changed, late, _affected(revision, changed, self._by_identities)))
 
     def knows_identity(self, node: NodeName, identity: Identity) -> bool:
         """Return True if a node's enforced policy includes an identity's last change."""
         revision, changed = self._identities.get(identity, UNCHANGED)
         if self.set_holders.is_behind(node, changed.subjects, revision):
             return False
+        if SHARED_RULES in changed.subjects and self._lacks_shared(node, revision, self._by_identities):
+            return False
+        if len(changed.subjects) <= FEW_SUBJECTS:
+            return not self._behind(node, frozenset(changed.subjects), revision)
         return not any(subject in changed.subjects for subject in self._behind(node, self._places.on(node), revision))
 
-    def _progress(self, revision: Revision, changed: RevisionChange, late: Set[NodeName]) -> Steps[Realised]:
-        subjects, since, nodes = frozenset(changed.subjects), changed.accepted_ns, []
-        for node in sorted((yield from self._nodes_of(subjects)) - late):
+    def _lacks_shared(self, node: NodeName, revision: Revision, affected: AffectedSubjects) -> bool:
+        """Return True if a pod of a node may lack the change of the shared rules at a revision."""
+        sequences, subjects = self._nodes.get(node, NO_SEQUENCES), affected.of(revision)
+        if sequences.shared >= revision or (first := self._places.first_on(node, subjects)) is None:
+            return False
+        return sequences.get(first) < revision or bool(self._behind(node, subjects, revision))
+
+    def _find_lacking_shared(self, revision: Revision, affected: AffectedSubjects) -> Steps[set[NodeName]]:
+        late = set()
+        for node in (yield from self._places.nodes_with(affected.of(revision))):
+            if self._lacks_shared(node, revision, affected):
+                late.add(node)
+            yield
+        return late
+
+    def _progress(
+        self, revision: Revision, changed: RevisionChange, late: Set[NodeName], subjects: Set[Identity]
+    ) -> Steps[Realised]:
+        since, nodes = changed.accepted_ns, []
+        for node in sorted((yield from self._places.nodes_with(subjects)) - late):
             milliseconds = max(0, self._realised_ns(node, revision) - since) / 1e6 if since else 0.0
             nodes.append(NodeRealised(node, self._places.count_on(node, subjects), milliseconds))
             yield
@@ -290,25 +341,23 @@ class RealisationLedger:
         """
         due = {subject: _newest_until(revision, changes) for subject, changes in self._unsettled.items()}
         late, lagging = set[NodeName](), set[Identity]()
-        for node in (yield from self._nodes_of(due)):
+        for node in (yield from self._places.nodes_with(due.keys())):
             behind = self._behind(node, due.keys(), revision).items()
             if lacking := [each for each, sequence in behind if sequence < due[each]]:
                 late.add(node)
                 lagging.update(lacking)
             yield
+        shared = [each for each in self._unsettled.get(SHARED_RULES, ()) if each <= revision]
+        for each in shared[-KEPT_CHANGES - 1 :]:  # the first of these stands for all older changes
+            if lacking_shared := (yield from self._find_lacking_shared(each, self._by_policies)):
+                late |= lacking_shared
+                lagging.add(SHARED_RULES)
         for subject in due.keys() - lagging:
             changes = self._unsettled.get(subject, [])
             del changes[: bisect_right(changes, due[subject])]
             if not changes:
                 self._unsettled.pop(subject, None)
         return late
-
-    def _nodes_of(self, subjects: Iterable[Identity]) -> Steps[set[NodeName]]:
-        nodes = set[NodeName]()
-        for subject in subjects:
-            nodes.update(self._places.counts.get(subject, ()))
-            yield
-        return nodes
 
     def _behind(self, node: NodeName, subjects: Set[Identity], revision: Revision) -> dict[Identity, int]:
         """Return the given subjects that lag behind a revision on a node, with their sequences."""
@@ -324,6 +373,14 @@ class RealisationLedger:
         """Return when a node had fully enforced a revision; 0 if that time is no longer kept."""
         times = self._times.get(revision)
         return times.get(node, self._nodes.get(node, NO_SEQUENCES).latest_ns) if times is not None else 0
+
+
+def _affected(revision: Revision, changed: RevisionChange, layered: AffectedSubjects) -> Set[Identity]:
+    """Return the subjects that a change affects through their own rules or the shared rules."""
+    own = frozenset(changed.subjects) - {SHARED_RULES}
+    if SHARED_RULES not in changed.subjects:
+        return own
+    return layered.of(revision) if own <= layered.of(revision) else own | layered.of(revision)
 
 
 def _newest_until(revision: Revision, changes: Sequence[Revision]) -> Revision:

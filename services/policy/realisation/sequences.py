@@ -30,6 +30,9 @@ class Subjects:
         place = bisect_left(self._sorted, subject)
         return place < len(self._sorted) and self._sorted[place] == subject
 
+    def __len__(self) -> int:
+        return len(self._sorted)
+
     def __iter__(self) -> Iterator[Identity]:
         return cast("Iterator[Identity]", iter(self._sorted))
 
@@ -39,12 +42,14 @@ class Sequences:
 
     Attributes:
         latest_ns: The Unix time at which the node last enforced a change.
+        shared: The sequence of the shared rules that all of the node's subjects enforce.
     """
 
     def __init__(self) -> None:
         self._subjects = array("I")
         self._sequences = array("Q")
         self.latest_ns = 0
+        self.shared = 0
 
     def advance(
         self, sequences: Mapping[Identity, Revision], present: Callable[[], Set[Identity]]

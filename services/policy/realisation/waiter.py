@@ -84,8 +84,8 @@ class RevisionWaiter:
     async def stragglers(self, timeout_seconds: float) -> tuple[NodeName, ...]:
         """Return the nodes that lack the newest revision after a wait."""
         ledger, deadline = self.ledger, asyncio.get_running_loop().time() + timeout_seconds
-        revision, time_slice = ledger.newest, TimeSlice()
-        late = sorted(await run_sliced(ledger.find_lagging_nodes(revision)) | ledger.unproven)
+        revision, time_slice = ledger.newest, TimeSlice(is_short=True)
+        late = sorted(await run_sliced(ledger.find_lagging_nodes(revision), is_short=True) | ledger.unproven)
         is_proven = partial(ledger.is_confirmed, revision=revision)
         with suppress(TimeoutError):
             async with asyncio.timeout_at(deadline):
@@ -113,19 +113,21 @@ class RevisionWaiter:
         try:
             async with asyncio.timeout(min(max(request.timeout_seconds, 0.0), MAX_SECONDS)):
                 await self.reach(request.revision)
-                while not (progress := await run_sliced(self.ledger.progress_of_identity(request.identity))).complete:
+                while not (
+                    progress := await run_sliced(self.ledger.progress_of_identity(request.identity), is_short=True)
+                ).complete:
                     late = list(progress.stragglers)
                     await self._wait_for_nodes(late, knows_identity, POLL_AFTER_SECONDS)
                     if holders := self.ledger.set_holders.candidates.intersection(late):
                         self.ledger.set_holders.unknown -= holders  # a silent node delays one wait, not all
                         await self._poll_nodes(list(holders), progress.revision)
         except TimeoutError:
-            progress = await run_sliced(self.ledger.progress_of_identity(request.identity))
+            progress = await run_sliced(self.ledger.progress_of_identity(request.identity), is_short=True)
         return progress
 
     async def progress(self, revision: Revision, excused: Set[NodeName] = frozenset()) -> Realised:
         """Return the nodes' progress. A node is a straggler until it confirms its initial state."""
-        found = await run_sliced(self.ledger.progress(revision, excused))
+        found = await run_sliced(self.ledger.progress(revision, excused), is_short=True)
         unproven = self.ledger.unproven - excused
         if not unproven:
             return found
@@ -140,7 +142,7 @@ class RevisionWaiter:
 
         Unrelated updates do not extend the timeout, because a large cluster always has some.
         """
-        time_slice = TimeSlice()
+        time_slice = TimeSlice(is_short=True)
         while True:
             count = len(late)
             with suppress(TimeoutError):

@@ -19,7 +19,7 @@ from cilia.policy.engine.events import ServiceChanged
 from cilia.policy.stored.identity_endpoints import EndpointEvent
 from cilia.policy.stored.policies import unreadable_row
 from services.policy.resolution.endpoint_slots import MAX_ID
-from services.policy.resolution.layout import layout_key, requires_reload
+from services.policy.resolution.layout import layout_key, requires_reload, shared_epoch
 
 _ENDPOINT_DECODER: Final = msgspec.json.Decoder(Endpoint)
 _POLICY_DECODER: Final = msgspec.json.Decoder(PolicyObject)
@@ -61,7 +61,10 @@ class AddressEvent:
 
 @dataclass(frozen=True, slots=True)
 class LayoutEvent:
-    """A replica resolves differently (:mod:`services.policy.resolution.layout`)."""
+    """The layout record has changed (:mod:`services.policy.resolution.layout`)."""
+
+    requires_reload: bool
+    shared_epoch: int
 
 
 Event = LayoutEvent | PolicyEvent | AddressEvent | IdentityEvent | EndpointEvent | ServiceChanged | CauseEvent
@@ -88,7 +91,7 @@ def read_event(keys: Keys, key: str, value: bytes | None) -> Event | None:
         return AddressEvent(key.removeprefix(prefix), None if value is None else _ADDRESS_LABELS_DECODER.decode(value))
     if key == keys.policy_cause:
         return None if value is None else CauseEvent(_CAUSE_DECODER.decode(value))
-    return LayoutEvent() if key == layout_key(keys) and requires_reload(value) else None
+    return LayoutEvent(requires_reload(value), shared_epoch(value)) if key == layout_key(keys) else None
 
 
 def unreadable_event(keys: Keys, key: str) -> Event | None:

@@ -4,6 +4,7 @@ import sys
 from collections import defaultdict
 from collections.abc import Mapping, Set
 
+from cilia.concurrency.time_slice import Steps
 from cilia.contracts.ids import Identity, NodeName
 from cilia.policy.stored.identity_endpoints import EndpointEvent
 from services.policy.resolution.endpoint_slots import EndpointSlots
@@ -34,6 +35,30 @@ class IdentityNodes:
         """Return the identities that have endpoints on a node."""
         slots = self._on.get(node)
         return frozenset(slots.values if slots else ())
+
+    def endpoints_on(self, node: NodeName) -> int:
+        """Return the number of a node's endpoints."""
+        slots = self._on.get(node)
+        return len(slots.values) if slots else 0
+
+    def first_on(self, node: NodeName, identities: Set[Identity]) -> Identity | None:
+        """Return one of some identities that has an endpoint on a node, if there is any."""
+        slots = self._on.get(node)
+        return next(filter(identities.__contains__, slots.values), None) if slots else None
+
+    def nodes_with(self, identities: Set[Identity]) -> Steps[set[NodeName]]:
+        """Return the nodes that have an endpoint of one of some identities."""
+        found = set[NodeName]()
+        if len(identities) > len(self._on):
+            for node in tuple(self._on):
+                if self.first_on(node, identities) is not None:
+                    found.add(node)
+                yield
+        else:
+            for identity in tuple(identities):
+                found.update(self._counts.get(identity, ()))
+                yield
+        return found
 
     def count_on(self, node: NodeName, identities: Set[Identity]) -> int:
         """Return how many endpoints of a node have one of some identities."""

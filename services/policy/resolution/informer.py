@@ -23,11 +23,12 @@ from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.explanations import Explained, ExplainFlow
 from cilia.contracts.gateway_secrets import access_keys
 from cilia.contracts.identities import PREFIX_SCOPE
-from cilia.contracts.ids import NodeName, Revision
+from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.node_addresses import address_keys
-from cilia.contracts.policy_edits import EditsListed, ListEdits
+from cilia.contracts.policy_edits import MAX_IDENTITIES, EditsListed, ListEdits
 from cilia.contracts.principals import Role
+from cilia.contracts.shared_rules import SHARED_RULES
 from cilia.contracts.shared_sets import is_shared_set
 from cilia.contracts.tables import ONE_SHARD, Node, PolicyEntry, PolicyObject, SubjectKey
 from cilia.kvstore import Changes, Etcd, Reset
@@ -54,7 +55,7 @@ from services.policy.resolution.events import (
 from services.policy.resolution.gateway_access import GatewayAccess
 from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.journal import Journal
-from services.policy.resolution.layout import layout_key
+from services.policy.resolution.layout import layout_key, shared_epoch
 from services.policy.resolution.omissions import with_omissions
 from services.policy.resolution.remotes import RemoteReader
 from services.policy.resolution.resolver import EngineResolver
@@ -89,6 +90,8 @@ class PolicyInformer(BaseInformer):
     journal: Journal = field(default_factory=Journal)
     unreadable: Unreadable = field(default_factory=Unreadable)
     gateways: GatewayAccess = field(default_factory=GatewayAccess)
+    is_shared: bool = False
+    """``resolved`` has the shared form. ``turns`` guards this."""
 
     def _watch(self) -> AsyncIterator[Reset | Changes]:
         keys = self.keys
@@ -160,6 +163,7 @@ class PolicyInformer(BaseInformer):
         self.unreadable.clear()
         node_rows = list(step.below(self.keys.nodes))
         nodes, stored = IdentityNodes(), dict[str, StoredPolicy]()
+        is_shared = any(shared_epoch(each.value) == self.mirror.epoch for each in step.below(layout_key(self.keys)))
 
         def read() -> Iterator[Event]:
             for record in step.records:
@@ -173,13 +177,15 @@ class PolicyInformer(BaseInformer):
 
         def load() -> None:
             self.resolver.clear()
+            if is_shared:
+                self.resolver.set_form(is_shared=True)
             self.resolver.load(read())
-            nodes.sum_weights_by_node(
-                {each: self.resolver.size(each) for each in nodes.counts}
-            )  # for the first forecast
+            if not is_shared:  # for the first forecast
+                nodes.sum_weights_by_node({each: self.resolver.size(each) for each in nodes.counts})
 
         async with self.turns.lock:
             await self.turns.run_in_thread(load)
+            self.is_shared = is_shared
             time_slice = TimeSlice()
             self.nodes.replace(nodes)
             await time_slice.maybe_yield()
@@ -223,14 +229,19 @@ class PolicyInformer(BaseInformer):
         return unreadable_event(self.keys, key) if event is None and key in self.unreadable else event
 
     def _resolve(self, batch: Sequence[Sequence[Event]]) -> list[ResolvedChanges]:
-        return [self.resolver.apply_events(events) for events in batch]
+        resolved = []
+        for events in batch:
+            if layout := _layout_in(events):
+                self.resolver.set_form(is_shared=layout.shared_epoch == self.mirror.epoch)
+            resolved.append(self.resolver.apply_events(events))
+        return resolved
 
     async def _commit(
         self, revision: Revision, events: Sequence[Event], resolved: ResolvedChanges, stored_ns: int
     ) -> None:
         time_slice, policies = TimeSlice(), self._index_events(events)
         if policies:
-            self.journal.record(revision, policies, self.stored, [*filterfalse(is_shared_set, resolved.subjects)])
+            self.journal.record(revision, policies, self.stored, _edited_identities(resolved))
         for key, row in policies.items():
             if key in self.stored:
                 self.replaced.append(self.stored[key].row)
@@ -242,15 +253,24 @@ class PolicyInformer(BaseInformer):
         traceparent = cause.traceparent if cause is not None else ""
         if policies:
             accepted_ns = cause.accepted_ns if cause is not None else stored_ns
-            self.ledger.record_change(revision, resolved.subjects, accepted_ns, stored_ns, traceparent)
+            self.ledger.record_change(
+                revision, resolved.subjects, accepted_ns, stored_ns, traceparent, layered=resolved.layered
+            )
         elif resolved.subjects:
             by_pods = not any(isinstance(event, IdentityEvent) for event in events)
             self.ledger.record_identity_change(
-                revision, identities_of(events), resolved.subjects, stored_ns, is_by_pods=by_pods
+                revision,
+                identities_of(events),
+                resolved.subjects,
+                stored_ns,
+                is_by_pods=by_pods,
+                layered=resolved.layered,
             )
         await time_slice.maybe_yield()
-        if LayoutEvent() in events:
-            self.resolved.reset({}, revision, self.mirror.epoch)
+        if layout := _layout_in(events):
+            was_shared, self.is_shared = self.is_shared, layout.shared_epoch == self.mirror.epoch
+            if layout.requires_reload or was_shared != self.is_shared:
+                self.resolved.reset({}, revision, self.mirror.epoch)
         outside = any(map(_changes_prefixes, events))
         self.resolved.commit(
             revision,
@@ -275,6 +295,17 @@ class PolicyInformer(BaseInformer):
                     if self.nodes.apply_event(event):
                         self.ledger.forget_node(event.key.node)
         return policies
+
+
+def _layout_in(events: Iterable[Event]) -> LayoutEvent | None:
+    return next((event for event in events if isinstance(event, LayoutEvent)), None)
+
+
+def _edited_identities(resolved: ResolvedChanges) -> list[Identity] | None:
+    """Return the identities that a change affects; None if the journal would not list so many."""
+    if len(resolved.layered) > MAX_IDENTITIES:
+        return None
+    return [*filterfalse(is_shared_set, (resolved.subjects - {SHARED_RULES}) | resolved.layered)]
 
 
 def _may_mean_node(request: ExplainFlow) -> bool:

@@ -16,10 +16,12 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.labels import from_canonical
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.node_addresses import AddressLabels
-from cilia.contracts.tables import Node, PolicyEntry, PolicyObject, SubjectKey
+from cilia.contracts.shared_rules import RULES_REFERENCE, SHARED_RULES
+from cilia.contracts.tables import Node, PolicyEntry, PolicyKey, PolicyObject, SubjectKey
 from cilia.diagnostics.metrics import counter
 from cilia.errors import Refused
 from cilia.policy.engine import events as engine
+from cilia.policy.engine.combination import SharedRules
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.layer7 import capacity_problem, listeners_in, standalone_entries
 from cilia.policy.engine.names import NameLists, names_by_spec, names_in
@@ -34,7 +36,7 @@ from cilia.policy.language.enforcement import KEY as ENFORCEMENT_KEY
 from cilia.policy.stored.directory import ClusterDirectory, RemoteRows
 from cilia.policy.stored.identity_endpoints import EndpointEvent, IdentityEndpoints
 from cilia.policy.stored.policies import put_policy, services_of
-from services.policy.resolution.dry_run import DesiredPolicies, EntryCounts
+from services.policy.resolution.dry_run import DesiredPolicies, EntryCounts, Extent
 from services.policy.resolution.events import AddressEvent, CauseEvent, Event, IdentityEvent, PolicyEvent
 from services.policy.resolution.parse_cache import ParseCache
 from services.policy.resolution.subject_changes import NO_CHANGES, Differences, ResolvedChanges, resolved_changes
@@ -58,6 +60,7 @@ class DryRun:
         differences: The policy map changes, by subject.
         sizes: The numbers of entries of those subjects.
         provisional: The trial uses provisional identities for some prefixes.
+        layered: The subjects that its change of the shared rules may affect.
     """
 
     desired: DesiredPolicies
@@ -65,6 +68,7 @@ class DryRun:
     differences: Differences
     sizes: EntryCounts
     provisional: bool
+    layered: frozenset[Identity]
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,11 +86,24 @@ class Rows(Mapping[str, Mapping[SubjectKey, PolicyEntry]]):
         if not shard.isdecimal():
             raise KeyError(shard)
         subject = Identity(int(shard))
+        return {SubjectKey(subject, key): entry for key, entry in self._published(subject).items()}
+
+    def combined(self, subject: Identity) -> Mapping[PolicyKey, PolicyEntry]:
+        """Return the entries that the agents program for a subject."""
+        own = self._published(subject)
+        return SharedRules(self._published(SHARED_RULES)).combine(own) if RULES_REFERENCE in own else own
+
+    def _published(self, subject: Identity) -> dict[PolicyKey, PolicyEntry]:
         tried = [dry_run.differences[subject] for dry_run in self.trials() if subject in dry_run.differences]
-        state = {} if tried and not self.current().size(subject) else self.current().map_state(subject)
+        try:
+            state = dict(self.current().rows(subject))
+        except KeyError:
+            if not tried:
+                raise
+            state = {}
         for difference in reversed(tried):
             difference.revert(state)
-        return {SubjectKey(subject, key): entry for key, entry in state.items()}
+        return state
 
     def __iter__(self) -> Iterator[str]:
         return map(str, self._subjects())
@@ -95,8 +112,7 @@ class Rows(Mapping[str, Mapping[SubjectKey, PolicyEntry]]):
         return len(self._subjects())
 
     def _subjects(self) -> set[Identity]:
-        current = self.current()
-        return {*current.subjects, *current.shared_sets.numbers}.union(*(each.differences for each in self.trials()))
+        return {*self.current().shards}.union(*(each.differences for each in self.trials()))
 
 
 class EngineResolver:
@@ -124,6 +140,11 @@ class EngineResolver:
         self._endpoints.clear()
         self._addresses: dict[str, AddressLabels] = {}
 
+    def set_form(self, *, is_shared: bool) -> None:
+        """Switch to the shared or the flat form. All published rows may change."""
+        if is_shared != self._engine.is_shared:
+            self._roll_back_all().set_shared(is_shared)
+
     def has_api_server(self) -> bool:
         """Return True if any address belongs to the entity ``kube-apiserver``."""
         return any(API_SERVER in from_canonical(each.labels) for each in set(self._addresses.values()))
@@ -144,20 +165,24 @@ class EngineResolver:
     def apply_events(self, events: Sequence[Event]) -> ResolvedChanges:
         """Apply one revision's events, and return the changes to resolved policy."""
         facts = [event for event in events if not isinstance(event, CauseEvent)]
-        return resolved_changes(self._resolve(facts)) if facts else NO_CHANGES
+        return self._resolve(facts) if facts else NO_CHANGES
 
-    def _resolve(self, events: Sequence[Event]) -> Differences:
+    def _resolve(self, events: Sequence[Event]) -> ResolvedChanges:
         changed = {event.key: event.row for event in events if isinstance(event, PolicyEvent)}
         trial = self._trials[0] if self._trials else None
         if trial is not None and not trial.provisional and len(changed) == len(events) and changed == trial.desired:
             del self._trials[0]
             self.counters.trials_adopted += 1
-            return trial.differences
+            return resolved_changes(trial.differences, trial.layered)
         changes = list(self._translate(events))
         if self._trials and any(map(self._may_affect_policy, changes)):
             self._roll_back_all()
         self.counters.resolutions += bool(changed)
-        return self._engine.apply(changes)
+        return resolved_changes(*self._apply(changes))
+
+    def _apply(self, changes: Iterable[engine.Event]) -> tuple[Differences, frozenset[Identity]]:
+        differences = self._engine.apply(changes)
+        return differences, frozenset(self._engine.shared_subjects_changed if SHARED_RULES in differences else ())
 
     def _may_affect_policy(self, change: engine.Event) -> bool:
         """Return True if an event may alter resolved policy, with or without the pending trials.
@@ -186,6 +211,11 @@ class EngineResolver:
     def patterns_of(self, subject: Identity) -> NameLists:
         """Return a subject's lists of name patterns, including all pending trials."""
         return self._engine.names_of(subject)
+
+    def prepare(self, part: DesiredPolicies) -> None:
+        """Do the work for a part of a large change in advance; see :meth:`Engine.prepare`."""
+        events = (self._put(key, row) for key, row in part.items())
+        self._engine.prepare([each for each in events if isinstance(each, engine.PolicyPut | engine.PolicyRemoved)])
 
     def dry_run_sizes(self, desired: DesiredPolicies) -> EntryCounts:
         """Apply a change as a trial, which :meth:`apply_events` can reuse. Return its effect on map
@@ -216,16 +246,37 @@ class EngineResolver:
         undo.append(engine.ModeSet(self._engine.mode, self._engine.audit, self._engine.home.peers))
         undo += (engine.IdentityRemoved(put.identity) for put in provisional)
         old_names = self._names_by_spec(desired)
-        differences = self._engine.apply([*provisional, *(self._put(key, row) for key, row in desired.items())])
+        old_bound, had_names = self._engine.max_size_bound() if self._engine.is_shared else 0, self._has_names(desired)
+        differences, layered = self._apply([*provisional, *(self._put(key, row) for key, row in desired.items())])
         self.counters.resolutions += 1
-        after = {subject: self._engine.size(subject) for subject in differences}
-        before = {subject: size - differences[subject].growth for subject, size in after.items()}
-        new_names, problem = self._names_by_spec(desired) - old_names, self._layer7_problem(desired, differences)
-        sets_of = self._engine.shared_sets_of if self._engine.shared_sets.numbers else None
-        sizes = EntryCounts(before, after, self._names_before(differences), new_names, problem, sets_of)
-        dry_run = DryRun(dict(desired), undo, differences, sizes, bool(provisional))
+        new_names = self._names_by_spec(desired) - old_names
+        if self._engine.is_shared:
+            extent = Extent(
+                layered.union(differences.keys() - {SHARED_RULES}),
+                old_bound + self._engine.max_size_bound(),
+                sum(map(self._engine.size, self._engine.shared_sets.numbers)),
+                had_names or self._has_names(desired),
+                frozenset(self._engine.layer7_policies.intersection(desired)),
+            )
+            sizes = EntryCounts({}, {}, {}, new_names, self._layer7_problem(desired, {}), extent=extent)
+        else:
+            after = {subject: self._engine.size(subject) for subject in differences}
+            before = {subject: size - differences[subject].growth for subject, size in after.items()}
+            problem = self._layer7_problem(desired, differences)
+            sets_of = self._engine.shared_sets_of if self._engine.shared_sets.numbers else None
+            sizes = EntryCounts(before, after, self._names_before(differences), new_names, problem, sets_of)
+        dry_run = DryRun(dict(desired), undo, differences, sizes, bool(provisional), layered)
         self._trials.append(dry_run)
         return dry_run
+
+    def _has_names(self, keys: Iterable[str]) -> bool:
+        """Return True if some objects have name patterns, or can decide where others' apply."""
+        return any(
+            policy.key == ENFORCEMENT_KEY
+            or policy.group is not None
+            or any(rule.dns or rule.fqdns or rule.layer7 for spec in policy.specs for rule in spec.rules)
+            for policy in map(self._engine.policy, keys)
+        )
 
     def _layer7_problem(self, keys: Iterable[str], differences: Differences) -> tuple[str, str] | None:
         """Return a policy whose HTTP and TLS rules have just overflowed, and the reason."""

@@ -34,13 +34,15 @@ class ResolvedChanges:
     """One revision's changes to resolved policy, either as ``rows`` or ``packed`` by shard.
 
     Attributes:
-        subjects: The affected subjects.
+        subjects: The changed shards.
+        layered: The subjects that the change of the shared rules, if any, may affect.
         rows: The new entries by key. A removed key maps to None.
     """
 
     subjects: frozenset[Identity] = frozenset()
     rows: Mapping[SubjectKey, PolicyEntry | None] = field(default_factory=dict)
     packed: "Mapping[str, SubjectChanges]" = field(default_factory=dict)
+    layered: frozenset[Identity] = frozenset()
 
     @property
     def count(self) -> int:
@@ -87,14 +89,14 @@ def _encode_peers(peers: tuple[Identity, ...]) -> list[tuple[bytes, ...]]:
     return [tuple(map(encode, peers[at : at + BLOCK_ROWS])) for at in range(0, len(peers), BLOCK_ROWS)]
 
 
-def resolved_changes(differences: Differences) -> ResolvedChanges:
+def resolved_changes(differences: Differences, layered: frozenset[Identity] = frozenset()) -> ResolvedChanges:
     """Return a small change as rows, and a large change in packed form."""
     subjects = frozenset(differences)
     shared = {id(each): each for each in differences.values()}
     counts = {name: each.count for name, each in shared.items()}
     if len(subjects) >= MANY_SHARDS or sum(counts[id(each)] for each in differences.values()) >= PACKING_THRESHOLD:
         packed = {str(subject): SubjectChanges(subject, each) for subject, each in differences.items()}
-        return ResolvedChanges(subjects, packed=packed)
+        return ResolvedChanges(subjects, packed=packed, layered=layered)
     rows = {name: each.rows for name, each in shared.items()}
     return ResolvedChanges(
         subjects,
@@ -103,4 +105,5 @@ def resolved_changes(differences: Differences) -> ResolvedChanges:
             for subject, difference in differences.items()
             for key, entry in rows[id(difference)].items()
         },
+        layered=layered,
     )

@@ -57,7 +57,7 @@ class SecretUsage:
         for subject in self._informer.nodes.on(node):
             # The specs are a cheap filter. Only the rows decide, because specs include dry runs.
             if left and subject in engine.subjects and left & secrets_in(spec for _, spec in engine.specs_of(subject)):
-                resolved = {entry.layer7 for entry in resolver.rows[str(subject)].values() if entry.layer7}
+                resolved = {entry.layer7 for entry in resolver.rows.combined(subject).values() if entry.layer7}
                 left -= {str(ref) for each in resolved for rule in each.rules for ref in rule.secrets}
         return set(names - left)
 

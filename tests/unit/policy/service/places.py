@@ -15,5 +15,9 @@ class Places:
     def count_on(self, node: NodeName, identities: Set[Identity]) -> int:
         return sum(self.counts.get(identity, {}).get(node, 0) for identity in identities)
 
+    def nodes_with(self, identities):
+        yield
+        return {node for identity in identities for node in self.counts.get(identity, ())}
+
     def on(self, node: NodeName) -> Set[Identity]:
         return {identity for identity, nodes in self.counts.items() if node in nodes}

@@ -1,0 +1,159 @@
+"""The agent combines own and shared rules only as they were at one revision."""
+
+import asyncio
+from contextlib import asynccontextmanager
+from random import Random
+
+import pytest
+
+from cilia.contracts.shared_rules import SHARED_RULES
+from cilia.contracts.tables import RESOLVED
+from cilia.table import beacons
+from cilia.table.publisher import TablePublisher
+from services.agent.network.node.resolved import SHARED, ResolvedPolicy
+from services.policy.resolution.events import PolicyEvent
+from tests.fakes.bus import Broker
+from tests.fakes.clock import in_fake_time, now, settle
+from tests.unit.agent.loops import running
+from tests.unit.policy.service.changes_of import identity, key, new_resolver, policy
+from tests.unit.policy.service.wide import WIDE_KEY, from_peers, wide
+
+LOCAL = ("300", "301")
+
+
+def own(port):
+    return PolicyEvent(key("web"), policy("web", "web", port))
+
+
+def shared(port):
+    return PolicyEvent(WIDE_KEY, wide(ingress=from_peers(port)))
+
+
+class Stage:
+    """A publisher, an agent's subscriber, and the flat rows of every sequence."""
+
+    def __init__(self):
+        self.broker, self.resolver, self.flat = Broker(), new_resolver(), new_resolver()
+        self.publisher = TablePublisher(self.broker.bus(), RESOLVED, computed=self.resolver.rows, clock=now)
+        self.view = ResolvedPolicy(self.broker.bus(), clock=now)
+        self.history, self.batches = [{}], []
+        self.switch()
+        self.commit(identity(300, "k8s:app=web"), identity(301, "k8s:app=db"), identity(302, "k8s:role=peer"))
+        self.publisher.lead()
+
+    def switch(self):
+        self.resolver.set_form(is_shared=not self.resolver.current().is_shared)
+        self.publisher.reset({}, len(self.history), 1)
+        self.history.append(self.history[-1])
+
+    def commit(self, *events):
+        self.flat.apply_events(events)
+        rows = self.resolver.apply_events(events).rows
+        upserts = {key: row for key, row in rows.items() if row}
+        self.publisher.commit(len(self.history), upserts, rows.keys() - upserts.keys(), together=True)
+        self.history.append(dict(self.flat.rows))
+
+    def is_current(self, *shards):
+        return all(self.view.rows(each) == self.history[-1][each] for each in shards or LOCAL)
+
+    def enforce(self, *shards):
+        return set(self.view.condense({int(each): self.view.sequence(each) for each in shards}))
+
+    async def read(self):
+        async for changes in self.view.changes():
+            self.batches.append({each.shard for each in changes})
+            for each in changes:
+                if rows := self.view.rows(each.shard):
+                    assert any(rows == stored.get(each.shard) for stored in self.history[each.sequence :])
+
+
+@asynccontextmanager
+async def started():
+    stage = Stage()
+    async with running(*stage.publisher.loops().values(), stage.view.run, stage.read):
+        for shard in LOCAL:
+            stage.view.add_shard(shard)
+        await asyncio.sleep(0.5)
+        assert stage.is_current()
+        assert stage.enforce(*LOCAL) == {300, 301, SHARED_RULES}
+        stage.batches.clear()
+        yield stage
+
+
+@in_fake_time
+async def test_shared_change_is_one_batch_and_one_acknowledgement():
+    async with started() as stage:
+        stage.commit(shared(80))
+        await asyncio.sleep(0.2)
+        assert stage.batches == [set(LOCAL)]
+        assert stage.is_current()
+        assert not stage.view.has_shared_news()
+        assert stage.enforce(*LOCAL) == {SHARED_RULES}
+
+
+@in_fake_time
+async def test_shared_change_is_acknowledged_only_with_the_last_identity():
+    async with started() as stage:
+        stage.commit(shared(80), own(90))
+        await asyncio.sleep(0.2)
+        assert stage.enforce("301") == {301}
+        assert stage.enforce("300") == {300, SHARED_RULES}
+
+
+@in_fake_time
+async def test_shared_change_without_local_effect_is_acknowledged_without_a_batch():
+    async with started() as stage:
+        others = {"matchExpressions": [{"key": "app", "operator": "DoesNotExist"}]}
+        stage.commit(PolicyEvent(WIDE_KEY, wide(endpointSelector=others, ingress=from_peers(80))))
+        await stage.view.wait_until(stage.view.has_shared_news)
+        assert (stage.batches, stage.enforce(), stage.enforce()) == ([], {SHARED_RULES}, set())
+
+
+@pytest.mark.parametrize("lost", ["300", SHARED])
+@in_fake_time
+async def test_identity_keeps_its_rows_and_sequence_while_one_layer_is_missing(lost):
+    async with started() as stage:
+        before = stage.view.rows("300"), stage.view.sequence("300")
+        stage.broker.loses = lambda message: message.subject.endswith(f".resolved.{lost}")
+        stage.commit(shared(80), own(90))
+        await asyncio.sleep(5)
+        assert (stage.view.rows("300"), stage.view.sequence("300")) == before
+        assert SHARED_RULES not in stage.enforce(*LOCAL)
+        stage.broker.loses = lambda _: False
+        await asyncio.sleep(10)
+        assert stage.is_current()
+
+
+@in_fake_time
+async def test_new_identity_waits_neither_for_a_beacon_nor_for_an_unfinished_batch():
+    async with started() as stage:
+        stage.broker.loses = lambda message: ".beacon." in message.subject
+        stage.commit(shared(80), own(90))
+        await settle()
+        stage.commit(identity(303, "k8s:app=new"))
+        stage.view.add_shard("303")
+        await asyncio.sleep(0.01)
+        assert stage.batches == [{"303"}]
+        assert stage.is_current("303")
+
+
+@pytest.mark.parametrize("heads", [0, beacons.HEADS_AT_ONCE])
+@pytest.mark.parametrize("seed", range(2))
+@in_fake_time
+async def test_rows_are_always_those_of_a_stored_revision_despite_losses_and_switches(seed, heads, monkeypatch):
+    monkeypatch.setattr(beacons, "HEADS_AT_ONCE", heads)
+    random = Random(seed)
+    async with started() as stage:
+        stage.broker.loses = lambda _: random.random() < 0.2
+        for port in range(1, 120, 2):
+            if random.random() < 0.1:
+                stage.switch()
+            stage.commit(*random.sample([shared(port), own(1000 + port)], random.randint(1, 2)))
+            random.choice([stage.view.add_shard, stage.view.drop_shard])("302")
+            await asyncio.sleep(random.choice([0, 0.01, 0.3, 2]))
+        stage.broker.loses = lambda _: False
+        stage.view.add_shard("302")
+        await asyncio.sleep(70)
+        assert stage.is_current(*LOCAL, "302")
+        assert not stage.view.errors
+        assert not any(map(stage.view.has_unread, stage.view.shards))
