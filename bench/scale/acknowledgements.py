@@ -18,6 +18,7 @@ from cilia.bus import Bus
 from cilia.contracts.distribution import Delta, DeltaBatch
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.realisation import Acknowledgement
+from cilia.contracts.shared_rules import SHARED_RULES
 from cilia.contracts.tables import RESOLVED
 
 NODES_PER_TURN: Final = 100
@@ -30,7 +31,10 @@ class Acknowledgements:
 
     def __init__(self, bus: Bus, workload: Workload) -> None:
         self._bus = bus
-        self._identities = {node: workload.identities_on(node) for node in range(REAL_NODES, workload.nodes)}
+        self._identities = {
+            node: array("I", (*workload.identities_on(node), SHARED_RULES))
+            for node in range(REAL_NODES, workload.nodes)
+        }
         self._numbers: dict[str, int] = {node_name(node): node for node in self._identities}
         self._nodes: defaultdict[int, array[int]] = defaultdict(lambda: array("I"))
         for node, identities in self._identities.items():

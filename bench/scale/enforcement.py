@@ -3,7 +3,6 @@
 import asyncio
 import math
 import time
-from collections import defaultdict
 from collections.abc import Sequence
 from itertools import count
 from typing import Final
@@ -36,9 +35,11 @@ def policy(namespace: str) -> str:
     return _allow("CiliumNetworkPolicy", f", namespace: {namespace}", f"matchLabels: {{{NAMESPACE_LABEL}: {CLIENTS}}}")
 
 
-def cluster_wide_policy() -> str:
-    """Return a policy that opens a new port of all pods to all pods."""
-    return _allow("CiliumClusterwideNetworkPolicy", "", "")
+def cluster_wide_policy(namespace: str = "") -> str:
+    """Return a policy that opens a new port of all pods to all pods, or to one namespace."""
+    return _allow(
+        "CiliumClusterwideNetworkPolicy", "", namespace and f"matchLabels: {{{NAMESPACE_LABEL}: {namespace}}}"
+    )
 
 
 def _allow(kind: str, scope: str, peers: str) -> str:
@@ -59,34 +60,41 @@ async def subject_entries(cluster: Cluster, name: str) -> Figures:
 
 
 async def change_policies(cluster: Cluster, name: str, documents: Sequence[str]) -> Figures:
-    """Apply each document, and time it from its acceptance to the nodes' acknowledgements.
+    """Apply and time each document."""
+    results = [await change_policy(cluster, document) for document in documents]
+    last, nodes = results[-1]
+    for quantity in last:
+        yield figure(f"{name}.{quantity}", "ms", [each[quantity] for each, _ in results], f"{nodes:,} nodes")
+
+
+async def change_policy(cluster: Cluster, document: str) -> tuple[dict[str, float], int]:
+    """Time a document from its acceptance to the nodes' acknowledgements, and count those nodes.
 
     A simulated node programs no kernel, so it counts as no faster than the median real node.
     """
-    bus, samples, nodes = cluster.bus, defaultdict[str, list[float]](list), 0
+    bus, began, before = cluster.bus, time.monotonic(), cluster.cpu()
     apply, wait = bus.subjects.request("policy", "apply"), bus.subjects.request("policy", "wait")
-    for document in documents:
-        began, before = time.monotonic(), cluster.cpu()
-        changed = await bus.request(apply, ApplyPolicies(document), PoliciesChanged, timeout=WAIT_SECONDS)
-        request = WaitRealised(changed.revision, WAIT_SECONDS)
-        realised = await bus.request(wait, request, Realised, timeout=WAIT_SECONDS + 10)
-        samples["apply_and_wait.ms"].append((time.monotonic() - began) * 1e3)
-        real = [each.milliseconds for each in realised.nodes if each.node in NODES]
-        if not realised.complete or not real:
-            late = realised.stragglers
-            raise PhaseFailed(f"{len(real)} real nodes enforce the policy, and {len(late)} nodes are late: {late[:5]}")
-        floor, nodes = percentile(real, 50), len(realised.nodes)
-        times = [max(each.milliseconds, floor) for each in realised.nodes]
-        samples["p50_ms"].append(percentile(times, 50))
-        samples["p99_ms"].append(percentile(times, 99))
-        samples["slowest_real_node.ms"].append(max(real))
-        samples["stored.ms"].append(realised.storing_milliseconds)
-        await asyncio.sleep(PAUSE_SECONDS)
-        after = cluster.cpu()
-        busiest = max(after[each] - before[each] for each in cluster.replicas("policy") if each in after)
-        samples["policy.cpu_ms"].append(busiest * 1e3)
-    for quantity, values in samples.items():
-        yield figure(f"{name}.{quantity}", "ms", values, f"{nodes:,} nodes")
+    changed = await bus.request(apply, ApplyPolicies(document), PoliciesChanged, timeout=WAIT_SECONDS)
+    request = WaitRealised(changed.revision, WAIT_SECONDS)
+    realised = await bus.request(wait, request, Realised, timeout=WAIT_SECONDS + 10)
+    waited = time.monotonic() - began
+    real = [each.milliseconds for each in realised.nodes if each.node in NODES]
+    if not realised.complete or not real:
+        late = realised.stragglers
+        raise PhaseFailed(f"{len(real)} real nodes enforce the policy, and {len(late)} nodes are late: {late[:5]}")
+    floor = percentile(real, 50)
+    times = [max(each.milliseconds, floor) for each in realised.nodes]
+    await asyncio.sleep(PAUSE_SECONDS)
+    after = cluster.cpu()
+    measured = {
+        "apply_and_wait.ms": waited * 1e3,
+        "p50_ms": percentile(times, 50),
+        "p99_ms": percentile(times, 99),
+        "slowest_real_node.ms": max(real),
+        "stored.ms": realised.storing_milliseconds,
+        "policy.cpu_ms": max(after[each] - before[each] for each in cluster.replicas("policy") if each in after) * 1e3,
+    }
+    return measured, len(times)
 
 
 def ordinary_policies(cluster: Cluster, changes: int) -> list[str]:

@@ -9,13 +9,13 @@ from typing import Final
 
 from bench.scale import commands, startup
 from bench.scale.acknowledgements import Acknowledgements
+from bench.scale.all_pods import AllPods, wait_for_form
 from bench.scale.blocks import longest_blocks
 from bench.scale.churn import Churn, Load
 from bench.scale.cluster import Cluster
 from bench.scale.costs import Costs, memory, servers
 from bench.scale.enforcement import (
     change_policies,
-    cluster_wide_policy,
     new_pods,
     ordinary_policies,
     policy,
@@ -100,6 +100,7 @@ class Scenario:
         groups = {"components": SERVICES} if self._effort.starts_at_once else {each: (each,) for each in SERVICES}
         for name, components in groups.items():
             await run(f"start_{name}", startup.start_components(cluster, components), SETUP_SECONDS)
+        await run("policy_form", wait_for_form(cluster))
         await run("memory_after_start", memory(cluster, "started."))
         await run("start_agents", startup.start_agents(cluster, "start"), SETUP_SECONDS)
         _, revision = await cluster.kvstore.range(cluster.keys.leader("ipam"))
@@ -143,8 +144,11 @@ class Scenario:
             await run("service_after_failover", commands.apply_service("service_apply_wait.after_failover"))
             await self._change_policy("after_failover", policy(PROBES))
         if "all-pods" in self._parts:
-            await self._change_policy("all_pods", cluster_wide_policy())
+            all_pods = AllPods(cluster, self._effort.changes)
+            await run("policy_all_pods", all_pods.changes())
             await run("entries_all_pods", subject_entries(cluster, "subject.all_pods.entries"), SHORT_SECONDS)
+            await run("new_pod_during_change", all_pods.new_pods())
+            await run("new_peer_of_all_pods", all_pods.new_peers())
         await run("memory_at_end", memory(cluster, "at_end."))
 
     async def _rebuild(self) -> None:
