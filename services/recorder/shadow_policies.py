@@ -35,6 +35,8 @@ class ShadowPolicies:
         self._policies: dict[str, ParsedPolicy] = {}
         self._services = ServiceIndex()
         self._unreadable = Unreadable()
+        self._without_shadows = ShadowEvaluator({})
+        """Built once, because even empty engines take over a millisecond."""
         self._shadows: asyncio.Future[ShadowEvaluator] | ShadowEvaluator | None = None
         """The compiled policies, or None if they must be recompiled."""
 
@@ -51,7 +53,7 @@ class ShadowPolicies:
         """
         if self._shadows is None:
             if not self.count:
-                self._shadows = ShadowEvaluator({})
+                self._shadows = self._without_shadows
             elif len(self._policies) <= MANY_POLICIES:
                 self._shadows = self._prepare()()
             else:
