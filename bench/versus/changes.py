@@ -24,7 +24,7 @@ from laboratory.wait import block_until
 
 POD_ROUNDS: Final = 20
 POLICY_ROUNDS: Final = 40
-RESTART_ROUNDS: Final = 4
+RESTART_ROUNDS: Final = 2
 SETTLE_SECONDS: Final = 0.1
 """Pause before a measurement, in which either side finishes its background work."""
 TIMEOUT_SECONDS: Final = 180.0

@@ -40,7 +40,7 @@ class Cilia(Side):
     def plugin(self, node: str) -> Plugin:
         """Return the plugin behind nsenter, because Cilium's plugin has to pay for that too."""
         plugin = cilia_cni(self.layout, node)
-        plugin.configuration["labels"] = self.new_pod_labels
+        plugin.configuration |= {"namespace": NAMESPACE, "labels": self.new_pod_labels}
         plugin.prefix = ("nsenter", f"--net={netns_path(self.layout.namespace(node))}")
         return plugin
 

@@ -61,7 +61,7 @@ class Cilium(Side):
         try:
             self._start_agents()
         except CiliumFailed as error:
-            if "BIG TCP" not in str(error):
+            if "BIG TCP in tunneling mode" not in str(error):
                 raise
             self._settings[BIG_TCP] = "false"
             self._start_agents()

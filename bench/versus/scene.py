@@ -61,8 +61,8 @@ class Scene:
 
     def call_plugin(self, command: str, node: str, pod: Machine) -> Answer:
         """Call a node's CNI plugin for a pod. Raises NotComparable if it fails."""
-        arguments = {"CNI_ARGS": f"K8S_POD_NAMESPACE={NAMESPACE};K8S_POD_NAME={pod.name}"}
-        answer = self.side.plugin(node).call(command, pod.name, pod.network, environment=arguments)
+        # No K8S_POD_NAME is passed, because a restarted Cilium would keep looking for that Pod.
+        answer = self.side.plugin(node).call(command, pod.name, pod.network)
         if answer.status:
             raise NotComparable(self.side, f"CNI {command} of {pod.name} failed: {answer.output.decode()}")
         return answer
