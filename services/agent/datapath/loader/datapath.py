@@ -95,7 +95,7 @@ def load_auxiliary(config: Config, devices: NodeDevices, name: str) -> LoadedObj
 def _load_options(config: Config, devices: NodeDevices) -> LoadOptions:
     pins = Path(config.pin_directory)
     pins.mkdir(parents=True, exist_ok=True)
-    sizes = max_entries(config.maps, memory_bytes()) | dns_entries(config.dns)
+    sizes = max_entries(config.maps, memory_bytes(), has_ipv6=bool(config.pool6)) | dns_entries(config.dns)
     return LoadOptions(
         variables=config_variables(
             config,

@@ -24,6 +24,8 @@ INDEX_BYTES: Final = TABLE_LINE.size // TableLimit.SLOTS_PER_SET
 """Bytes of a table's index per slot."""
 HEALTH_ENTRIES: Final = 2
 """Entries of cilia_endpoints for the health endpoint, in addition to those of the setting."""
+UNUSED_IPV6_ENTRIES: Final = 8192
+"""Size of cilia_ct6 on a node without an IPv6 pool. Only pods of a former pool can use it."""
 SIZE_MULTIPLE: Final = 1024
 """Sizes are rounded down to a multiple of this, so that small changes in memory resize no map."""
 
@@ -46,11 +48,12 @@ def entries_from_memory(total_bytes: int, sizes: MapSizes, layouts: Iterable[Map
     return min(max(entries, sizes.least_entries), sizes.most_entries)
 
 
-def max_entries(sizes: MapSizes, total_bytes: int) -> dict[str, int]:
+def max_entries(sizes: MapSizes, total_bytes: int, *, has_ipv6: bool = True) -> dict[str, int]:
     """Return the map sizes that override the defaults compiled into the BPF object."""
     shared = entries_from_memory(total_bytes, sizes, (*CONNTRACK_MAPS, maps.NAT))
     wanted = {
-        **{layout.name: sizes.conntrack or shared for layout in CONNTRACK_MAPS},
+        maps.CT4.name: sizes.conntrack or shared,
+        maps.CT6.name: sizes.conntrack or (shared if has_ipv6 else min(shared, UNUSED_IPV6_ENTRIES)),
         maps.NAT.name: sizes.nat or shared,
         maps.NAT_TURNS.name: max((sizes.nat or shared) // 2, 1),
         maps.EXTERNAL.name: sizes.external,

@@ -55,3 +55,9 @@ def test_small_memory_difference_does_not_change_bpf_map_sizes() -> None:
 def test_out_of_range_bpf_map_size_is_rejected(setting: str, value: float) -> None:
     with pytest.raises(BadConfig, match=f"maps.{setting}"):
         msgspec.structs.replace(MapSizes(), **{setting: value})
+
+
+def test_ipv6_conntrack_is_small_without_an_ipv6_pool_unless_its_size_is_set():
+    dual = max_entries(MapSizes(), 240 * GIB)
+    assert max_entries(MapSizes(), 240 * GIB, has_ipv6=False) == dual | {"cilia_ct6": 8192}
+    assert max_entries(MapSizes(conntrack=50000), 240 * GIB, has_ipv6=False)["cilia_ct6"] == 50000
