@@ -129,4 +129,5 @@ def _restart(scene: Scene) -> float:
         seconds = probe.wait_until_allowed(0.01) - started
     side.wait_until_ready()
     scene.check()
+    side.wait_until_ready()  # Cilium reloads its programs once more, shortly after it is ready
     return seconds
