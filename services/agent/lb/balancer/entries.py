@@ -52,6 +52,11 @@ def split_pairs(joined: bytes, part: int) -> Pairs:
     return dict(_PAIRS[part].iter_unpack(joined))
 
 
+def map_pairs(entries: Entries, part: int) -> Pairs:
+    """Return the keys and values of one map."""
+    return split_pairs(split_by_map(entries)[part], part)
+
+
 def content_hash(content: bytes) -> int:
     """Return the name of a backend set or of source ranges, which is never 0."""
     return int.from_bytes(blake2b(content, digest_size=8).digest()) or 1
