@@ -11,7 +11,7 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.labels import NAMESPACE, parse_labels, workload
 from cilia.contracts.layer7 import Layer7Rule
 from cilia.contracts.networks import ISOLATION, NETWORK_PREFIX, Isolation
-from cilia.policy.engine import peer_classes, selectors, shared_specs
+from cilia.policy.engine import peer_classes, selector_index, shared_specs
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.events import EndpointsChanged, Event, IdentityPut, PolicyPut
 from cilia.policy.engine.rules import (
@@ -94,7 +94,7 @@ def test_layers_combine_into_the_flat_rows_and_do_not_depend_on_history(
                 both.apply(batch)
             for event in batch:
                 world.take(event)
-        with patch.object(selectors, "MIN_BULK_CANDIDATES", 0):
+        with patch.object(selector_index, "MIN_BULK_CANDIDATES", 0):
             fresh.load(sorted(world.events(), key=lambda each: isinstance(each, PolicyPut)))
         fresh.set_shared(True)
         assert published(fresh) == published(both.twin)

@@ -12,7 +12,8 @@ from itertools import chain
 
 from cilia.policy.engine.authentication import select_listed_pods
 from cilia.policy.engine.rules import Policy, Rule, Spec
-from cilia.policy.engine.selectors import ANY_POD, NO_SELECTIONS, Selection, SelectorIndex, tests_only_cluster
+from cilia.policy.engine.selector_index import SelectorIndex
+from cilia.policy.engine.selectors import ANY_POD, NO_SELECTIONS, Selection, tests_only_cluster
 from cilia.policy.engine.unknown_pods import presume_denial
 
 

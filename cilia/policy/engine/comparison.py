@@ -13,7 +13,8 @@ from cilia.policy.engine.groups import Group
 from cilia.policy.engine.mapstate import NO_ENTRIES, Entries
 from cilia.policy.engine.peer_classes import Criteria, PeerClass, PeerClasses, Remainder
 from cilia.policy.engine.peersets import Layout
-from cilia.policy.engine.selectors import PeerInfo, SelectorIndex
+from cilia.policy.engine.selector_index import SelectorIndex
+from cilia.policy.engine.selectors import PeerInfo
 
 PeerChanges = Mapping[Identity, tuple[PeerInfo | None, PeerInfo | None]]
 """The old and new state of each changed peer. None means that the peer does not exist."""

@@ -9,7 +9,8 @@ from cilia.policy.engine.bound_specs import BoundSpec, BoundSpecs
 from cilia.policy.engine.group_keys import GroupKey
 from cilia.policy.engine.groups import Group, shared_set_without
 from cilia.policy.engine.peer_classes import split_members
-from cilia.policy.engine.selectors import Selection, SelectorIndex
+from cilia.policy.engine.selector_index import SelectorIndex
+from cilia.policy.engine.selectors import Selection
 
 _Excluded = frozenset[tuple[bool, Selection]]
 """Selectors of the pods that are denied or must authenticate, each with True for egress."""

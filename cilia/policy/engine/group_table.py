@@ -13,7 +13,8 @@ from cilia.policy.engine.group_keys import GroupKey
 from cilia.policy.engine.groups import Group, MergeCache
 from cilia.policy.engine.layers import EncodedSpecs, Layer, LayerKey
 from cilia.policy.engine.peer_classes import Criteria, PeerClass, PeerClasses
-from cilia.policy.engine.selectors import ANY_POD, PeerInfo, Selection, SelectorIndex
+from cilia.policy.engine.selector_index import SelectorIndex
+from cilia.policy.engine.selectors import ANY_POD, PeerInfo, Selection
 
 
 class GroupTable:

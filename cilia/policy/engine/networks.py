@@ -25,7 +25,8 @@ from cilia.policy.engine.rules import (
     Selector,
     Spec,
 )
-from cilia.policy.engine.selectors import Peer, SelectorIndex, selects
+from cilia.policy.engine.selector_index import SelectorIndex
+from cilia.policy.engine.selectors import Peer, selects
 
 _ISOLATION: Final = (DEFAULT_SOURCE, ISOLATION)
 _REMOTE_PODS: Final = Selector((NAMESPACED,), clusters=Clusters.ALL, is_remote_only=True)

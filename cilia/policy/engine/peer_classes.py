@@ -12,7 +12,8 @@ from typing import Final, NamedTuple
 
 from cilia.contracts.identities import Reserved, is_any_pod
 from cilia.contracts.ids import Identity
-from cilia.policy.engine.selectors import ANY_POD, ContainerPort, PeerInfo, Selection, SelectorIndex
+from cilia.policy.engine.selector_index import SelectorIndex
+from cilia.policy.engine.selectors import ANY_POD, ContainerPort, PeerInfo, Selection
 
 HOST: Final = Identity(Reserved.HOST)
 NO_PORTS: Final = frozenset[ContainerPort]()

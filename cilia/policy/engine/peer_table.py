@@ -18,7 +18,8 @@ from cilia.policy.engine.peer_classes import NO_PORTS
 from cilia.policy.engine.pod_addresses import PodAddresses
 from cilia.policy.engine.reserved import reserved_labels
 from cilia.policy.engine.rules import CIDR, CIDR_GROUP, RESERVED, LabelView, Prefix, PrefixGroup
-from cilia.policy.engine.selectors import ANY_POD, ContainerPort, Peer, PeerInfo, SelectorIndex, make_peer
+from cilia.policy.engine.selector_index import SelectorIndex
+from cilia.policy.engine.selectors import ANY_POD, ContainerPort, Peer, PeerInfo, make_peer
 
 
 class PeerTable:

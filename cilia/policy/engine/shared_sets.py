@@ -16,7 +16,7 @@ from cilia.policy.engine.base_group import BaseGroup, SharedSet
 from cilia.policy.engine.differences import Difference, PeersChanged
 from cilia.policy.engine.exclusions import Exclusion
 from cilia.policy.engine.mapstate import NO_ENTRIES, Entries, Match
-from cilia.policy.engine.selectors import SelectorIndex
+from cilia.policy.engine.selector_index import SelectorIndex
 
 _MATCH_ALL: Final = Match(False, 0, 0, 0)
 

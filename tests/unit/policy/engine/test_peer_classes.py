@@ -10,7 +10,8 @@ from cilia.contracts.labels import workload
 from cilia.policy.engine.peer_classes import MAX_COPIED_MEMBERS, Criteria, PeerClass, PeerClasses, split_members
 from cilia.policy.engine.reserved import reserved_labels
 from cilia.policy.engine.rules import EVERYTHING, NAMESPACED, Operator, Requirement, Selector
-from cilia.policy.engine.selectors import ANY_POD, Selection, SelectorIndex, make_peer
+from cilia.policy.engine.selector_index import SelectorIndex
+from cilia.policy.engine.selectors import ANY_POD, Selection, make_peer
 from tests.property.examples import examples
 
 ONE, OTHER = Selection(EVERYTHING, set()), Selection(EVERYTHING, set())

@@ -10,7 +10,8 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.labels import parse_labels
 from cilia.policy.engine.pod_addresses import PodAddresses
 from cilia.policy.engine.rules import EVERYTHING, Block, Operator, Requirement, Selector, cidr_label, parse_prefix
-from cilia.policy.engine.selectors import ContainerPort, Peer, Selection, SelectorIndex, make_peer, selects
+from cilia.policy.engine.selector_index import SelectorIndex
+from cilia.policy.engine.selectors import ContainerPort, Peer, Selection, make_peer, selects
 from tests.property.examples import examples
 from tests.property.test_policy import blocks, cidr_selectors, entities, label_selectors, labels
 
