@@ -28,6 +28,7 @@ _PLAIN: Final[dict[type, Schema]] = {
     inspect.IntType: {"$ref": "#/$defs/Integer"},
     inspect.FloatType: {"type": "number"},
     inspect.StrType: {"type": "string"},
+    inspect.BytesType: {"type": "string"},
 }
 _COMMON: Final[Schema] = {
     "Integer": {"type": "integer", "maximum": EXACT},

@@ -159,7 +159,7 @@ async def test_policy_change_is_acknowledged_once_enforced(node: Node) -> None:
             assert message.subjects[web["identity"]] < revision
     print(f"acknowledged after {(time.perf_counter() - began) * 1000:.1f} ms")
     rules = (await node.call("policy-get", id=web["id"]))["rules"]
-    assert {"key": [False, 0, 6, 80, 16], "entry": [True, 7, 99, False, 0, [], None]} in rules
+    assert {"key": [False, 0, 6, 80, 16], "entry": [True, 7, 99, False, 0, [], None, ""]} in rules
     assert len(rules) == 3
 
 
@@ -316,7 +316,7 @@ async def test_external_policy_map_change_is_repaired_and_reported(node: Node) -
     assert (loop["failures"], "not" in loop["last_error"]) == (2, True)
     assert await denied()
     rules = (await node.call("policy-get", id=db["id"]))["rules"]
-    assert {"key": [False, 0, 1, 8, 16], "entry": [True, 7, 0, False, 0, [], None]} in rules
+    assert {"key": [False, 0, 1, 8, 16], "entry": [True, 7, 0, False, 0, [], None, ""]} in rules
     assert len(rules) == 3
 
 

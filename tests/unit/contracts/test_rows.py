@@ -29,6 +29,15 @@ from cilia.contracts.pod_names import PodNames
 from cilia.contracts.pod_pools import PoolChoice
 from cilia.contracts.redirects import Redirect, RedirectPort
 from cilia.contracts.services import Backend, BackendKey, Balancing, HealthCheck, Service, ServicePort
+from cilia.contracts.shared_rules import (
+    Enforcement,
+    LayeredSubject,
+    LayerRule,
+    LayerSelector,
+    LayerSpec,
+    Membership,
+    SelectorText,
+)
 from cilia.contracts.tables import (
     Endpoint,
     EndpointKey,
@@ -93,7 +102,24 @@ LAYOUTS: dict[type[Struct], tuple[str, ...]] = {
     Pool: ("cidr", "block_prefix", "reserved", "excluded"),
     Finding: ("text", "since_ns"),
     PolicyKey: ("egress", "identity", "protocol", "port", "port_bits"),
-    PolicyEntry: ("deny", "precedence", "cookie", "audit", "peer_set", "names"),
+    PolicyEntry: ("deny", "precedence", "cookie", "audit", "peer_set", "names", "layer7", "source"),
+    Enforcement: ("mode", "audit", "admit_host", "probes_pass", "peer_clusters"),
+    LayeredSubject: ("labels", "ports"),
+    SelectorText: ("requirements", "clusters", "is_remote_only", "is_source_cidr"),
+    LayerSelector: ("number", "selects_all_pods", "limits_pods", "text"),
+    LayerRule: ("egress", "deny", "peers", "ports", "port_names", "fqdns", "dns", "authentication", "layer7"),
+    LayerSpec: (
+        "policy",
+        "subject",
+        "isolates_ingress",
+        "isolates_egress",
+        "audit",
+        "selectors",
+        "rules",
+        "listed",
+        "presumed",
+    ),
+    Membership: ("selectors", "ports", "is_host", "is_pod", "remoteness", "cluster"),
     PolicyObject: (
         "kind",
         "namespace",
