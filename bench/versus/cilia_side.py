@@ -44,9 +44,9 @@ class Cilia(Side):
         plugin.prefix = ("nsenter", f"--net={netns_path(self.layout.namespace(node))}")
         return plugin
 
-    def label(self, node: str, pod: str, address: str, labels: dict[str, str]) -> None:
+    def label(self, node: str, container: str, address: str, labels: dict[str, str]) -> None:
         """Relabel the pod through its agent."""
-        request = RelabelEndpoint(EndpointReference(namespace=NAMESPACE, name=pod), labels, {})
+        request = RelabelEndpoint(EndpointReference(namespace=NAMESPACE, name=container), labels, {})
         agent_client.call(self.layout.agent_socket(node), AGENT_ENDPOINT_RELABEL, request)
 
     @asynccontextmanager

@@ -91,7 +91,7 @@ class Cilium(Side):
         """Return cilium-cni."""
         return self._nodes[node].plugin
 
-    def label(self, node: str, pod: str, address: str, labels: dict[str, str]) -> None:
+    def label(self, node: str, container: str, address: str, labels: dict[str, str]) -> None:
         """Relabel the pod through its agent."""
         self._nodes[node].label(address, NAMESPACE, labels)
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+from hashlib import sha256
 from itertools import count
 from typing import Final
 
@@ -62,7 +63,7 @@ class Scene:
     def call_plugin(self, command: str, node: str, pod: Machine) -> Answer:
         """Call a node's CNI plugin for a pod. Raises NotComparable if it fails."""
         # No K8S_POD_NAME is passed, because a restarted Cilium would keep looking for that Pod.
-        answer = self.side.plugin(node).call(command, pod.name, pod.network)
+        answer = self.side.plugin(node).call(command, _container_id(pod), pod.network)
         if answer.status:
             raise NotComparable(self.side, f"CNI {command} of {pod.name} failed: {answer.output.decode()}")
         return answer
@@ -70,7 +71,7 @@ class Scene:
     def _add_pod(self, node: str, name: str, **labels: str) -> Machine:
         pod = self.create_pod(name)
         self.connect(node, pod)
-        self.side.label(node, name, pod.ipv4, labels)
+        self.side.label(node, _container_id(pod), pod.ipv4, labels)
         return pod
 
     def apply(self, *policies: Manifest) -> None:
@@ -104,6 +105,11 @@ class Scene:
         for client, port in denied:
             if _probe_mtu(client, server, address, port):
                 raise NotComparable(self.side, f"{client.name} reaches {address}:{port}, which policy denies")
+
+
+def _container_id(pod: Machine) -> str:
+    """Return an ID like a runtime's. Cilium names a device after its first five characters."""
+    return sha256(pod.name.encode()).hexdigest()[:32]
 
 
 def _probe_mtu(client: Machine, server: Machine, address: str, port: int) -> int:

@@ -45,7 +45,7 @@ class Side(ABC):
         """Return a node's CNI plugin."""
 
     @abstractmethod
-    def label(self, node: str, pod: str, address: str, labels: dict[str, str]) -> None:
+    def label(self, node: str, container: str, address: str, labels: dict[str, str]) -> None:
         """Replace the labels of a new pod."""
 
     @abstractmethod
