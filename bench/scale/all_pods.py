@@ -26,6 +26,8 @@ from services.policy.resolution.layout import layout_key, shared_epoch
 
 MONITORS: Final = "monitors"
 """Namespace of the peers of a policy for all pods."""
+WARM_UP_PODS: Final = 8
+"""After its start, each replica polls all nodes for one new identity. That is not rest."""
 _names = count()
 
 
@@ -66,6 +68,8 @@ class AllPods:
     async def new_pods(self) -> Figures:
         """Create real pods with new identities, at rest and at moments spread over a change."""
         at_rest, during = [], []
+        for _ in range(WARM_UP_PODS):
+            await self._time_new_pod(PAUSE_SECONDS)
         for turn in range(self._samples):
             at_rest.append(await self._time_new_pod(PAUSE_SECONDS))
             await asyncio.sleep(PAUSE_SECONDS)

@@ -16,7 +16,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.bus import Bus
-from cilia.concurrency.notify import Broadcast
+from cilia.concurrency.notify import Broadcast, finishes_within
 from cilia.concurrency.time_slice import TimeSlice, run_sliced
 from cilia.contracts.agent import AGENT_POLICY_WAIT, AwaitPolicy, PolicyEnforced, RuleNeeds
 from cilia.contracts.ids import Identity, NodeName, Revision
@@ -117,7 +117,11 @@ class RevisionWaiter:
                     progress := await run_sliced(self.ledger.progress_of_identity(request.identity), is_short=True)
                 ).complete:
                     late = list(progress.stragglers)
-                    await self._wait_for_nodes(late, knows_identity, POLL_AFTER_SECONDS)
+                    if self.ledger.set_holders.unknown.isdisjoint(late):
+                        await self._wait_for_nodes(late, knows_identity, POLL_AFTER_SECONDS)
+                    else:  # the other nodes' progress would extend the wait beyond a new pod's timeout
+                        await finishes_within(POLL_AFTER_SECONDS, self._wait_for_nodes(late, knows_identity))
+                        await _remove_done(late, knows_identity, TimeSlice(is_short=True))
                     if holders := self.ledger.set_holders.candidates.intersection(late):
                         self.ledger.set_holders.unknown -= holders  # a silent node delays one wait, not all
                         await self._poll_nodes(list(holders), progress.revision)

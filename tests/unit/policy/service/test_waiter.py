@@ -9,10 +9,11 @@ from cilia.contracts.agent import AwaitPolicy, PolicyEnforced
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.messages import Empty, Problem, ProblemCode
 from cilia.contracts.realisation import Acknowledgement, WaitKnown, WaitRealised
+from cilia.contracts.tables import FIRST_PEER_SET
 from cilia.kvstore import Restored
 from services.policy.realisation.acknowledgements import receive_acknowledgements
 from services.policy.realisation.ledger import RealisationLedger
-from services.policy.realisation.waiter import MAX_SECONDS, RevisionWaiter
+from services.policy.realisation.waiter import MANY_NODES, MAX_SECONDS, RevisionWaiter
 from tests.fakes.bus import Broker, FakeBus
 from tests.fakes.clock import in_fake_time, now, settle
 from tests.unit.policy.service.agents import answer
@@ -179,6 +180,21 @@ async def test_identity_rollout_wait_ends_when_affected_nodes_acknowledge() -> N
     waits.sequence = 12
     waits.progressed.notify()
     assert (await waiting).complete
+
+
+@in_fake_time
+async def test_many_nodes_without_shared_sets_delay_only_the_first_new_identity() -> None:
+    waits, delays = Waits(N1), []
+    waits.ledger.start(Revision(5), Revision(5), {N1, *(f"quiet-{each}" for each in range(2 * MANY_NODES))})
+    for revision in (6, 7):
+        waits.ledger.record_identity_change(revision, [301], frozenset({FIRST_PEER_SET}), stored_ns=0)
+        began, waiting = now(), asyncio.create_task(waits.waiter.known(WaitKnown(301, revision, 0.8)))
+        await asyncio.sleep(0.01)
+        waits.ledger.acknowledge(Acknowledgement(N1, {FIRST_PEER_SET: revision}, 0, 0))
+        waits.progressed.notify()
+        await waiting
+        delays.append(now() - began)
+    assert delays[0] >= 0.5 > delays[1]
 
 
 @in_fake_time
