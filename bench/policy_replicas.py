@@ -47,6 +47,8 @@ NODES: Final = 300
 CLIENTS: Final = 8
 CONNECTIONS: Final = 30
 MAX_SECONDS: Final = 300.0
+FLAT_FORM: Final = {"shared_form_identities": "1000000000"}
+"""The subscribers here request no snapshots, so they could not follow a switch of the form."""
 T = TypeVar("T")
 
 
@@ -187,8 +189,8 @@ async def measure_replicas(*, quick: bool) -> list[Figure]:
         started = time.perf_counter()
         try:
             async with (
-                stage.service("policy", "a", telemetry_listen=f"127.0.0.1:{ports[0]}"),
-                stage.service("policy", "b", telemetry_listen=f"127.0.0.1:{ports[1]}"),
+                stage.service("policy", "a", telemetry_listen=f"127.0.0.1:{ports[0]}", **FLAT_FORM),
+                stage.service("policy", "b", telemetry_listen=f"127.0.0.1:{ports[1]}", **FLAT_FORM),
             ):
                 await asyncio.gather(*(health.wait_ready() for health in healths))
                 loaded = time.perf_counter() - started

@@ -97,8 +97,12 @@ class FormSwitch:
             while True:
                 if self._informer.is_shared:
                     await self._check_shared()
+                elif not self._is_large:
+                    self._obstacle = ""
                 else:
-                    self._obstacle = await self._switch_to_shared() if self._is_large else ""
+                    self._obstacle = await self._switch_to_shared()
+                    if not self._obstacle:  # it has switched, or another write came first
+                        continue
                 await asyncio.sleep(min(CHECK_SECONDS, self._config.flat_form_seconds))
         finally:
             self._obstacle = ""
