@@ -12,25 +12,31 @@ Figures, by name:
 - ``*.crr.*``: requests and responses, each on a new connection.
 - ``*.stream.*``: throughput of one connection.
 - ``*.ratio``: Cilia's rate divided by plain Linux's.
+- ``sustained.*``: masqueraded connections of several pods to one server, with default map sizes,
+  for longer than TIME_WAIT. Rates are per second of elapsed time, so retransmissions count. The
+  ratio divides the rate of the second half by that of the first two seconds.
 """
 
 import argparse
 import os
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import Final
 
 from bench.datapath import ROUNDS, STREAMS, ratio, runs, throughput, transactions
 from bench.plain import CLIENT, MTU_BYTES, SERVER, PlainNode, address, ip, plain_nodes, way
-from bench.report import Figure, report_until_interrupted
-from bench.traffic import TrafficPath, compiled_generator
+from bench.report import Figure, report_until_interrupted, summarize
+from bench.traffic import PORT, TrafficPath, compiled_generator
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.external_host import ADDRESS, create_external_host
 from cilia.localcluster.layout import Layout, netns_path
 from laboratory.faults.firewalls import set_firewall
 from laboratory.rounds import Rounds
 
+SUSTAINED_PODS: Final = 4
+WINDOWS: Final = 40
+WINDOW_SECONDS: Final = 2
 MASQUERADE: Final = """
 table ip nat {
     chain postrouting {
@@ -59,6 +65,24 @@ def measure(rounds: int) -> Iterator[Figure]:
             yield from throughput(samples) if kind == "stream" else transactions(kind, samples)
             for name in ours:
                 yield ratio(f"{name}.{kind}.ratio", samples[name], samples[f"plain_{name}"])
+    if not turns.interrupted:
+        yield from measure_sustained()
+
+
+def measure_sustained() -> Iterator[Figure]:
+    """Yield the rate of masqueraded connections after the NAT ports have passed between pods."""
+    with ExitStack() as stack:
+        generator = stack.enter_context(compiled_generator())
+        cluster = LocalCluster.up(f"bench-{os.getpid()}", nodes=1, external_host=True)
+        stack.callback(cluster.down)
+        pods = [cluster.pod("node1", "bench", f"client-{n}", {"app": "client"}) for n in range(SUSTAINED_PODS)]
+        server = netns_path(cluster.layout.external_host)
+        path = TrafficPath.of_many((netns_path(pod.network) for pod in pods), [server], [str(ADDRESS)], PORT)
+        samples = [generator.run("many", path, WINDOW_SECONDS, shares_cpu=True) for _ in range(WINDOWS)]
+    rates = [each.count / each.seconds for each in samples]
+    late = rates[WINDOWS // 2 :]
+    yield summarize("sustained.crr.per_s", "/s", late)
+    yield summarize("sustained.crr.ratio", "ratio", [rate / rates[0] for rate in late])
 
 
 @contextmanager

@@ -13,6 +13,7 @@
 #include "lib/nat/idle.h"
 #include "lib/nat/mapping.h"
 #include "lib/nat/ports.h"
+#include "lib/nat/time_wait.h"
 #include "maps/address.h"
 #include "maps/nat.h"
 
@@ -33,6 +34,8 @@ static __always_inline bool prepare_mapping(struct nat_request *request,
 	request->reply = request->forward;
 	request->reply.is_reply = 1;
 	request->reply.local = *source;
+	request->reply.local_port = 0;
+	request->server = nat_tag(&request->reply);
 	request->entry = (struct nat_entry){.checked = coarse_now(),
 					    .endpoint = endpoint,
 					    .port = packet->source_port,
@@ -91,6 +94,7 @@ static __always_inline int create_mapping(struct __sk_buff *ctx, const struct pa
 		return -DROP_NAT_QUOTA;
 	if (!prepare_mapping(request, packet, source, endpoint))
 		return -DROP_NAT_NO_PORT;
+	request->clock = read_tcp_clock(ctx, packet);
 	verdict = insert_mapping(ctx, request);
 	if (verdict == -DROP_NAT_NO_ROOM && free_one_mapping(endpoint))
 		verdict = insert_mapping(ctx, request);

@@ -25,11 +25,13 @@ struct nat_request {
 	struct nat_entry entry; /* value of the reply entry */
 	__u32 start;            /* random offset at which the port search begins */
 	__s32 best_score;       /* of the best port to take over so far; -1: none */
+	__u32 clock;            /* see read_tcp_clock() */
+	__u32 server;           /* see struct port_clock */
 	__be16 best_port;
 	__u16 first_port;
 	__u16 ports;
-	__u8 is_full; /* cilia_nat has no free entry */
-	__u8 pad;
+	__u8 is_full;    /* cilia_nat has no free entry */
+	__u8 clock_rule; /* enum clock_rule */
 };
 
 static __always_inline struct nat_ports nat_ports(void)

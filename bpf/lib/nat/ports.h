@@ -16,6 +16,7 @@
 #include "lib/lookup/encrypted.h"
 #include "lib/nat/idle.h"
 #include "lib/nat/mapping.h"
+#include "lib/nat/time_wait.h"
 #include "maps/address.h"
 #include "maps/external.h"
 #include "maps/nat.h"
@@ -126,15 +127,19 @@ static __always_inline __be16 port_at(const struct nat_request *request, __u32 n
  * port meanwhile is found by the next check of the mapping. */
 __noinline bool take_port(struct __sk_buff *ctx, struct nat_request *request, __u32 port)
 {
+	struct port_clock *last;
 	int error;
 
 	if (!request)
 		return false;
 	request->reply.local_port = port;
-	if (!is_port_free(ctx, &request->reply))
+	last = port_clock_of(request);
+	if (!fits_clock(request, last) || !is_port_free(ctx, &request->reply))
 		return false;
 	error = store_nat(&request->reply, &request->entry, BPF_NOEXIST);
 	request->is_full = error == -E2BIG;
+	if (last && !error)
+		*last = (struct port_clock){request->server, request->clock};
 	return !error;
 }
 
@@ -148,8 +153,11 @@ __noinline int score_port(struct nat_request *request, __u32 port)
 	if (!request)
 		return 0;
 	request->reply.local_port = port;
+	if (!fits_clock(request, port_clock_of(request)))
+		return 0;
 	score = expired_ticks(&request->reply);
-	if (score < 0)
+	/* While other ports may be free, a closed connection gets time for its last segments. */
+	if (score < (request->clock_rule == CLOCK_ANY ? 0 : (__s32)(ticks_per_second / 2)))
 		return 0;
 	entry = lookup_nat(&request->reply);
 	if (entry && entry->endpoint == request->entry.endpoint)
@@ -176,24 +184,33 @@ static __always_inline bool take_over_port(struct __sk_buff *ctx, struct nat_req
 	return take_port(ctx, request, request->best_port);
 }
 
+/* Take the preferred port of a request, one of NAT_TRIES others, or that of an expired mapping. */
+__noinline bool take_any_port(struct __sk_buff *ctx, struct nat_request *request, __u32 clock_rule)
+{
+	const struct nat_key *key;
+	__u32 preferred;
+
+	if (!request)
+		return false;
+	key = &request->forward;
+	preferred = request->first_port + preferred_offset(key, key->local_port, request->ports);
+	request->clock_rule = clock_rule;
+	/* UDP ports stay random, which protects DNS clients against forged replies. */
+	if (key->protocol == IPPROTO_TCP && take_port(ctx, request, bpf_htons(preferred)))
+		return true;
+	for (int i = 0; i < NAT_TRIES && !request->is_full; i++)
+		if (take_port(ctx, request, port_at(request, i)))
+			return true;
+	return !request->is_full && take_over_port(ctx, request);
+}
+
 /* Find a port and store the reply entry of a request under it; returns 0 or a verdict. */
 static __always_inline int search_port(struct __sk_buff *ctx, struct nat_request *request)
 {
-	const struct nat_key *key = &request->forward;
-	__u32 preferred =
-	    request->first_port + preferred_offset(key, key->local_port, request->ports);
-
 	request->is_full = false;
-	/* UDP ports stay random, which protects DNS clients against forged replies. */
-	if (key->protocol == IPPROTO_TCP && take_port(ctx, request, bpf_htons(preferred)))
-		return 0;
-	for (int i = 0; i < NAT_TRIES; i++) {
-		if (take_port(ctx, request, port_at(request, i)))
-			return 0;
-		if (request->is_full)
-			return -DROP_NAT_NO_ROOM;
-	}
-	if (take_over_port(ctx, request))
+	if ((request->clock && (take_any_port(ctx, request, CLOCK_SAME) ||
+				take_any_port(ctx, request, CLOCK_EARLIER))) ||
+	    take_any_port(ctx, request, CLOCK_ANY))
 		return 0;
 	return request->is_full ? -DROP_NAT_NO_ROOM : -DROP_NAT_NO_PORT;
 }

@@ -1,14 +1,17 @@
 """Tests reclaiming idle SNAT ports when none is free, and the limit on ports per pod."""
 
+import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
+from scapy.layers.inet import TCP
 
 from cilia.abi import maps
 from cilia.abi.enums import DropReason
 from cilia.abi.kinds import MapKind
 from cilia.abi.structs import NatTurn, NatUsage
+from laboratory.datapath import packets
 from laboratory.datapath.packets import echo, tcp, udp
 from laboratory.datapath.rig import HOST, NODE, SIZES, A, B, Node, Pod, W, empty, mapped, node
 from tests.bpf.datapath.masquerading import (
@@ -110,6 +113,49 @@ def test_reused_pod_tcp_port_gets_same_snat_port(here: Node, pod: Pod, world: Po
     first, again = ([port_after_reclaim(here, tcp(pod, world, 40000 + n)) for n in range(16)] for _ in range(2))
     assert first == again
     assert sorted(first) == list(range(FIRST, FIRST + 16))
+
+
+def syn_at(pod: Pod, world: Pod, port: int, server_port: int, timestamp: int) -> bytes:
+    """Return a SYN with the options of Linux, from a clock that started at ``timestamp``."""
+    now = (timestamp + time.monotonic_ns() // 10**6) % 2**32
+    options = [("MSS", 1460), ("SAckOK", b""), ("Timestamp", (now, 0)), ("NOP", None), ("WScale", 7)]
+    return packets.sent(pod, world, TCP(sport=port, dport=server_port, flags="S", options=options), b"")
+
+
+@EACH_FAMILY
+def test_timestamps_on_a_reused_snat_port_do_not_go_back(here: Node, pod: Pod, world: Pod, host: Pod) -> None:
+    """All these ports prefer one NAT port. The clocks wrap around."""
+    clocks = {40000 + n * len(PORTS): (1 - n) * 10**8 for n in range(len(PORTS))}
+    taken = [port_after_reclaim(here, syn_at(pod, world, port, 81, clock)) for port, clock in clocks.items()]
+    assert set(taken) == PORTS
+    assert port_after_reclaim(here, syn_at(pod, world, 40400, 81, 10**9)) == taken[0], "a later clock may follow"
+    assert port_after_reclaim(here, syn_at(pod, world, 40400, 82, 0)) == taken[0], "another server"
+
+
+def test_pods_keep_to_the_snat_ports_that_had_their_clock(here: Node) -> None:
+    def ports_of(timestamp: int, count: int) -> set[int]:
+        return {port_after_reclaim(here, syn_at(A, W, 40000 + n, 84, timestamp)) for n in range(count)}
+
+    early = ports_of(0, 2)
+    assert ports_of(10**9, 8) == PORTS - early
+    assert ports_of(0, 8) == early
+
+
+@pytest.mark.parametrize(("seconds", "is_taken_over"), [(10, False), (11, True)])
+def test_long_expired_mapping_goes_before_a_free_port_with_a_later_clock(
+    here: Node, seconds: int, is_taken_over: bool
+) -> None:
+    server_port = 100 + seconds
+    for number in range(1, len(PORTS)):
+        port_after_reclaim(here, syn_at(A, W, 40000 + number, server_port, 10**9))
+    own = port_after_reclaim(here, syn_at(A, W, 40000, server_port, 0))
+    idle(here, seconds)
+    assert (send(here, syn_at(A, W, 50001, server_port, 0)) == own) == is_taken_over
+
+
+def test_syn_whose_timestamp_is_behind_on_every_snat_port_still_gets_one(here: Node) -> None:
+    assert {port_after_reclaim(here, syn_at(A, W, 40000 + n, 83, 10**9)) for n in range(len(PORTS))} == PORTS
+    assert port_after_reclaim(here, syn_at(A, W, 50000, 83, 0)) in PORTS
 
 
 def test_snat_picks_another_port_if_preferred_port_is_in_use(here: Node) -> None:
