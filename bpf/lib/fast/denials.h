@@ -74,9 +74,6 @@ static __always_inline int drop_cached(struct __sk_buff *ctx, struct fast_packet
 	denial = find_denial(ctx, family, &fast->key, fast->from, hook, &fast->source);
 	if (!denial)
 		return FAST_MISS;
-	/* Linux 6.1 requires all bytes of a global function's argument to be initialised. */
-	for (int i = key_words(family); i < key_words(6); i++)
-		fast->key.word[i] = 0;
-	fast->pad = 0;
+	complete_fast_packet(fast, family, hook);
 	return drop_by_denial(ctx, denial, fast, family, hook);
 }

@@ -15,6 +15,7 @@
 #include <bpf/bpf_endian.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/base/address.h"
 #include "lib/base/config.h"
 #include "lib/ct/key.h"
 #include "lib/parse/cursor.h"
@@ -24,6 +25,7 @@
 #include "lib/parse/offload.h"
 #include "lib/parse/tunnel.h"
 #include "lib/table/search.h"
+#include "maps/metrics.h"
 
 #define IPV6_VERSION_6    0x60
 #define IPV6_VERSION_MASK 0xf0 /* the other bits of the first byte belong to the traffic class */
@@ -34,7 +36,8 @@ struct fast_packet {
 	__be32 acknowledged;
 	__u32 from; /* side that sent the packet */
 	__u32 tcp_flags;
-	__u32 pad;
+	__u16 family; /* this member and the next are set by complete_fast_packet() */
+	__u16 hook;
 };
 
 /* Outcomes of the fast path other than a TC action. */
@@ -44,6 +47,37 @@ enum fast_outcome {
 };
 
 _Static_assert(FAST_MISS < TC_ACT_UNSPEC, "outcomes differ from all TC actions");
+
+/* Prepare a packet as the argument of a global function, of which Linux 6.1 requires all bytes to
+ * be initialised. `family` and `hook` must be constants. */
+static __always_inline void complete_fast_packet(struct fast_packet *fast, __u32 family, __u32 hook)
+{
+	for (int i = key_words(family); i < key_words(6); i++)
+		fast->key.word[i] = 0;
+	if (hook == HOOK_FROM_POD)
+		fast->source = (struct tunnel_source){};
+	fast->family = family;
+	fast->hook = hook;
+}
+
+static __always_inline __u8 fast_protocol(const struct fast_packet *fast)
+{
+	return fast->family == 6 ? protocol_of(6, &fast->key) : protocol_of(4, &fast->key);
+}
+
+/* Copy the address of one side of a completed packet; returns its port. */
+static __always_inline __be16 read_fast_end(const struct fast_packet *fast, __u32 side,
+					    struct address *address)
+{
+	const __u64 *word = fast->key.word;
+
+	if (fast->family == 6) {
+		copy_address(address, (const struct address *)&word[2 * (side & 1)]);
+		return port_of(6, &fast->key, side);
+	}
+	map_ipv4(address, word[0] >> 32 * (side & 1));
+	return port_of(4, &fast->key, side);
+}
 
 /* Return the sequence number of a TCP segment that this parser has accepted. */
 static __always_inline __u32 fast_sequence(struct __sk_buff *ctx, __u32 family)

@@ -2,8 +2,8 @@
 /* Fast path for packets that pods send, here or through the tunnel: one conntrack lookup, no stage.
  *
  * The result is the same as on the general path. Everything else is left to the general path with
- * the packet unchanged: a RST, a handshake or trace that emits an event, a denied or reset flow,
- * DNS, and a flow that has not been validated since the last change. */
+ * the packet unchanged: a SYN, a RST, a denied or reset flow, DNS, and a flow that has not been
+ * validated since the last change. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -22,22 +22,19 @@
 #include "lib/ct/entry.h"
 #include "lib/ct/key.h"
 #include "lib/ct/next_hop.h"
-#include "lib/ct/quota.h"
-#include "lib/ct/teardown.h"
 #include "lib/emit/next_hop.h"
 #include "lib/emit/rewrite_in_place.h"
 #include "lib/fast/denials.h"
 #include "lib/fast/parse.h"
 #include "lib/fast/route.h"
 #include "lib/fast/segments.h"
+#include "lib/fast/track.h"
 #include "lib/lb/pair.h"
 #include "lib/parse/cursor.h"
 #include "lib/parse/l4.h"
 #include "lib/parse/tunnel.h"
 #include "lib/table/search.h"
-#include "lib/trace/budget.h"
 #include "lib/trace/direct.h"
-#include "lib/trace/event.h"
 #include "maps/conntrack.h"
 #include "maps/event.h"
 #include "maps/identity.h"
@@ -51,7 +48,8 @@ static __always_inline bool is_fast_next_hop(struct __sk_buff *ctx, const struct
 	if (likely(hop->kind == NEXT_HOP_POD))
 		return true;
 	if (hop->kind == NEXT_HOP_TUNNEL)
-		return !overlay_mtu || ctx->len <= overlay_mtu + ETH_HLEN || segments_fit_tunnel(ctx);
+		return !overlay_mtu || ctx->len <= overlay_mtu + ETH_HLEN ||
+		       segments_fit_tunnel(ctx);
 	return hop->kind == NEXT_HOP_HOST;
 }
 
@@ -109,44 +107,27 @@ static __always_inline bool is_fast_source(struct __sk_buff *ctx, const struct f
 		identity_of(entry, fast->from) == fast->source.identity);
 }
 
-/* Track a packet that opens or closes a connection, or that is due for a trace. Returns false if
- * the general path has more to do: emit an event, check a RST, update a service entry or delete the
- * flow. A pod that has spent its event budget thus keeps its short connections on the fast path. */
-static __noinline bool track_fast(struct __sk_buff *ctx, const struct fast_packet *fast,
-				  struct ct_entry *entry, __u32 family, __u32 hook)
+/* Track a packet that opens or closes a connection, is due for a trace, or has a service entry that
+ * is not fresh. Returns false if the general path must handle it. */
+__noinline bool track_fast(struct __sk_buff *ctx, const struct fast_packet *fast,
+			   struct ct_entry *entry)
 {
-	struct ct_side *side = side_of(entry, fast->from);
-	__u32 flags = fast->tcp_flags, now = coarse_now();
-	bool is_due = is_trace_due(side, now);
+	struct next_hop hop;
 
-	if (entry->state & CT_DNS)
+	if (!fast || !entry)
 		return false;
-	if (!is_due && !(flags & TCP_CONTROL_FLAGS) && !(entry->state & CT_CARE) &&
-	    !is_closed(entry))
-		return true;
-	if (entry->role || entry->state & (CT_DENIED | CT_RESET) || flags & TCP_RST)
-		return false;
-	if (is_due || (trace_ticks && flags & ~side->tcp_flags & TCP_CONTROL_FLAGS)) {
-		if (!is_budget_spent(budget_ifindex(ctx, hook, next_hop_of(side).ifindex), hook,
-				     now))
-			return false;
-		count(LIMITED_EVENT, hook, sizeof(struct event));
-		side->tcp_flags |= flags;
-		side->traced = now;
-	}
-	if (flags & TCP_FIN || entry->state & CT_ENDING)
-		track_teardown(entry, fast->from, flags, fast_sequence(ctx, family),
-			       bpf_ntohl(fast->acknowledged));
-	return flags & (TCP_SYN | TCP_FIN) || !is_closed(entry) ||
-	       !deletes_closed_early(family, entry);
+	if (!(entry->role & CT_SERVICE) && !(entry->role && fast->tcp_flags & TCP_FIN))
+		return track_flow(ctx, fast, entry);
+	hop = next_hop_of(side_of(entry, fast->from));
+	return is_fast_next_hop(ctx, &hop) && track_service_flow(ctx, fast, entry);
 }
 
 /* Forward a packet of an established flow, with DNAT or reverse NAT if the flow is to a service;
  * returns a TC action or an enum fast_outcome. */
-static __always_inline int pass_established(struct __sk_buff *ctx, const struct fast_packet *fast,
+static __always_inline int pass_established(struct __sk_buff *ctx, struct fast_packet *fast,
 					    __u32 family, __u32 hook)
 {
-	__u32 stamp, now, role;
+	__u32 stamp, now, role, needs_tracking;
 	struct ct_entry *entry;
 	struct ct_side *side;
 	struct ct_twin tuple;
@@ -164,16 +145,21 @@ static __always_inline int pass_established(struct __sk_buff *ctx, const struct 
 	barrier_var(side);
 	if (!is_fast_source(ctx, fast, entry, side, hook))
 		return FAST_MISS;
-	if (unlikely(entry->state | (fast->tcp_flags & TCP_CONTROL_FLAGS) ||
-		     is_trace_due(side, now)) &&
-	    (entry->stamp != stamp || !track_fast(ctx, fast, entry, family, hook)))
-		return FAST_MISS;
+	needs_tracking = entry->state | (fast->tcp_flags & TCP_CONTROL_FLAGS);
 	role = entry->role;
+	if (role) {
+		if (role & CT_MOVED || (role & CT_BACKEND && entry->initiator == fast->from))
+			return FAST_MISS;
+		if (role & CT_SERVICE && !is_service_entry_fresh(entry, now))
+			needs_tracking = true;
+	}
+	if (unlikely(needs_tracking || is_trace_due(side, now))) {
+		complete_fast_packet(fast, family, hook);
+		if (entry->stamp != stamp || !track_fast(ctx, fast, entry))
+			return FAST_MISS;
+	}
 	if (likely(!role))
 		return forward_fast(ctx, fast, entry, side, stamp, now, hook);
-	if (role & CT_MOVED || (role & CT_SERVICE ? !is_service_entry_fresh(entry, now)
-						  : entry->initiator == fast->from))
-		return FAST_MISS;
 	tuple = entry->twin;
 	verdict = forward_fast(ctx, fast, entry, side, stamp, now, hook);
 	if (verdict == FAST_MISS ||

@@ -19,6 +19,7 @@
 #include "lib/lookup/locate.h"
 #include "lib/parse/l4.h"
 #include "lib/table/search.h"
+#include "lib/table/slots.h"
 #include "maps/address.h"
 #include "maps/conntrack.h"
 
@@ -50,6 +51,8 @@ __noinline enum key_use probe_backend_key(const struct packet *packet, const str
 		return KEY_TAKEN;
 	tuple = selected_tuple(lb);
 	backend->from = pair_key(&backend->key, client, &tuple, packet->protocol);
+	if (lb->is_new_backend)
+		prefetch_free_slot(packet->family, true); /* for the service entry */
 	entry = packet->family == 6 ? lookup_in(6, &backend->key) : lookup_in(4, &backend->key);
 	if (!entry)
 		return KEY_FREE;

@@ -103,13 +103,11 @@ static __always_inline bool forwards_like(struct ct_entry *service, struct ct_en
 /* Update a service entry from its backend entry. It then forwards packets on its own for a second,
  * unless the flow is inspected as DNS, is opening or is closing. No address or next hop is written,
  * because the slot may belong to another flow by now (see tag_of). */
-static __always_inline void refresh_service_entry(const struct packet *packet,
-						  struct ct_entry *service,
-						  struct ct_entry *backend, __u32 stamp)
+static __always_inline void copy_client_side(struct ct_entry *service, struct ct_entry *backend,
+					     bool is_opening)
 {
 	const struct ct_side *latest = side_of(backend, backend->initiator);
 	struct ct_side *side = side_of(service, service->initiator);
-	bool is_opening = packet->protocol == IPPROTO_TCP && !(latest->tcp_flags & TCP_ACK);
 	__u32 now = coarse_now();
 
 	side->packets = latest->packets;
@@ -121,6 +119,15 @@ static __always_inline void refresh_service_entry(const struct packet *packet,
 	service->started = is_opening || backend->state & (CT_CARE | CT_DNS) || is_closed(backend)
 			       ? now - ticks_per_second
 			       : now;
+}
+
+static __always_inline void refresh_service_entry(const struct packet *packet,
+						  struct ct_entry *service,
+						  struct ct_entry *backend, __u32 stamp)
+{
+	copy_client_side(service, backend,
+			 packet->protocol == IPPROTO_TCP &&
+			     !(initiator_of(backend)->tcp_flags & TCP_ACK));
 	service->stamp = stamp;
 }
 

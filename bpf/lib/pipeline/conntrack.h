@@ -225,7 +225,7 @@ static __always_inline struct ct_entry *find_flow_entry(struct pipeline *state)
 	if (!state->is_service_flow) /* else the service stage has set the backend entry's key */
 		lookup->from = ct_key_of(packet, &lookup->key);
 	if (is_syn(packet))
-		prefetch_free_slot(packet->family);
+		prefetch_free_slot(packet->family, false);
 	return packet->family == 6 ? lookup_in(6, &lookup->key) : lookup_in(4, &lookup->key);
 }
 

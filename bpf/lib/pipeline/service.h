@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Service stage: DNAT of a pod's packet to a frontend. It sees a flow's first packet, the packets
- * that open and close it, the first after a change, and one packet a second. The packet then
- * continues as one to the backend. The service entry stage runs after it was forwarded. */
+/* Service stage: DNAT of a pod's packet to a frontend. It sees a flow's first packet, the first
+ * after a change, and those that the fast path leaves. The packet then continues as one to the
+ * backend. The service entry stage runs after it was forwarded. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -15,6 +15,7 @@
 #include "lib/base/packet.h"
 #include "lib/ct/entry.h"
 #include "lib/ct/key.h"
+#include "lib/ct/proxied.h"
 #include "lib/ct/quota.h"
 #include "lib/emit/reject.h"
 #include "lib/lb/backend.h"
@@ -85,6 +86,15 @@ __noinline enum stage dnat_to_selected(struct __sk_buff *ctx, struct pipeline *s
 	return STAGE_POLICY;
 }
 
+/* Return true if the backend answered a SYN from TIME_WAIT, and the client's RST has ended that
+ * state. The client repeats its SYN at once, but would wait a second if another backend did the
+ * same. */
+static __always_inline bool has_ended_time_wait(const struct ct_entry *backend)
+{
+	return backend && initiator_of(backend)->tcp_flags & TCP_RST &&
+	       responder_of(backend)->tcp_flags == TCP_ACK;
+}
+
 /* Merge a service entry into its backend entry, and mark a TCP connection as reset unless it
  * `keeps_backend`. Returns the use of the backend entry's key. A SYN on a connection that is
  * closing, or has no backend entry, gets KEY_TAKEN, so that it selects a backend again. */
@@ -96,6 +106,8 @@ __noinline enum key_use resume_flow(const struct packet *packet, const struct lb
 
 	if (!packet || !lb || !lookup)
 		return KEY_TAKEN;
+	if (use == KEY_CLOSED && has_ended_time_wait(lookup_flow(packet, &lookup->key)))
+		return use;
 	service = lookup_flow(packet, &lb->service.key);
 	backend = use == KEY_OWN ? lookup_flow(packet, &lookup->key) : NULL;
 	barrier_var(backend);
@@ -162,7 +174,9 @@ static __always_inline bool find_pod_frontend(struct pipeline *state)
 	struct location *destination = &state->decision.destination;
 
 	if (find_exact_frontend(&state->lb.selection))
-		return redirect_pod(&state->packet, &state->lb);
+		return !(state->lb.selection.frontend.flags &
+			 (FRONTEND_HAS_REDIRECT | FRONTEND_ONLY_REDIRECT)) ||
+		       redirect_pod(&state->packet, &state->lb);
 	locate_destination(&state->packet, destination);
 	return (destination->identity == IDENTITY_HOST || is_remote_node(destination->identity)) &&
 	       find_node_frontend(&state->lb.selection);

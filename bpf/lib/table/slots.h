@@ -106,14 +106,17 @@ static __always_inline __u32 claim_free_slot(const struct free_slot *free_slot)
 	return free_slot->number;
 }
 
-/* Read the slot that this CPU will fill next. Called before the lookup of a flow's first packet, it
- * lets the CPU wait for both cache misses at once. */
-static __always_inline void prefetch_free_slot(__u32 family)
+/* Read the slot that this CPU will fill next, or the one after it. Called before the lookup of a
+ * flow's first packet, it lets the CPU wait for both cache misses at once. */
+static __always_inline void prefetch_free_slot(__u32 family, bool is_second)
 {
 	const struct table_hand *slots = cpu_slots(family);
 	const volatile __u64 *slot;
 
-	slot = slots ? slot_at(family, slots->word * 64 + lowest_bit(slots->spare)) : NULL;
+	if (!slots)
+		return;
+	slot = slot_at(family,
+		       slots->word * 64 + lowest_bit(slots->spare & (slots->spare - is_second)));
 	for (int i = 0; slot && i < 3; i++)
 		(void)slot[i * sizeof(struct table_line) / 8];
 }

@@ -42,14 +42,6 @@ static __always_inline struct event_budget *budget_of(__u32 ifindex, __u32 hook)
 	return bpf_map_lookup_elem(&cilia_event_budgets, &index);
 }
 
-/* Return true if a device's budget was refilled in this tick and has no credit for an event. */
-static __always_inline bool is_budget_spent(__u32 ifindex, __u32 hook, __u32 now)
-{
-	const struct event_budget *own = budget_of(ifindex, hook);
-
-	return event_rate && own && own->refilled == now && own->credit < ticks_per_second;
-}
-
 /* Spend the credit for one event of a device; returns false if the event is over budget. */
 static __always_inline bool spend_budget(__u32 ifindex, __u32 hook)
 {

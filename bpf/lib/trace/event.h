@@ -148,10 +148,10 @@ static __always_inline void fill_encrypted(struct event *event, bool was_decrypt
 
 /* Return true if a flow is a health probe: it has a health endpoint at one end, and no user's pod
  * at the other. */
-static __always_inline bool is_health_probe(const struct event_info *info)
+static __always_inline bool is_health_probe(const __u32 *identity)
 {
-	return (info->identity[0] == IDENTITY_HEALTH && !is_allocated(info->identity[1])) ||
-	       (info->identity[1] == IDENTITY_HEALTH && !is_allocated(info->identity[0]));
+	return (identity[0] == IDENTITY_HEALTH && !is_allocated(identity[1])) ||
+	       (identity[1] == IDENTITY_HEALTH && !is_allocated(identity[0]));
 }
 
 /* Emit an event for a packet. If the event is over budget or the ring buffer is full, the event is
@@ -162,7 +162,7 @@ static __always_inline void emit_event(struct __sk_buff *ctx, const struct packe
 	struct event *event;
 	__u64 flags;
 
-	if (kind != EVENT_DROP && is_health_probe(info))
+	if (kind != EVENT_DROP && is_health_probe(info->identity))
 		return;
 	if (!take_event_budget(budget_ifindex(ctx, packet->hook, info->ifindex), packet->hook))
 		return;

@@ -170,6 +170,8 @@ class ServiceModel(Model):
         if not offer or link.backend not in offer[:2]:
             flow.is_reset |= link.protocol == TCP and not (is_syn and flow.is_closed)
             return False
+        if flow.is_closed and flow.sent[link.seen].tcp_flags & RST and flow.sent[link.backend].tcp_flags == ACK:
+            return True  # the RST has ended the backend's TIME_WAIT
         return not (
             is_syn and (flow.denied or flow.is_reset or any(each.tcp_flags & FIN for each in flow.sent.values()))
         )

@@ -41,6 +41,26 @@ def test_tuple_of_closed_connection_is_reusable_through_any_frontend(tcp: Scene)
             assert same(tcp.send(tcp.back(tcp.local, theirs), tcp.local), tcp.back(target, theirs))
 
 
+def test_syn_returns_to_the_backend_whose_time_wait_the_client_has_reset(tcp: Scene) -> None:
+    """Linux repeats only its first SYN at once, so a second TIME_WAIT would cost a second."""
+    tcp.serve(tcp.local)
+    tcp.reach("S")
+    tcp.serve(tcp.local, *tcp.many(30))
+    for _ in range(4):
+        assert tcp.send(tcp.back(tcp.local, "A", ack=77), tcp.local)
+        assert tcp.reach("R", seq=77) == tcp.reach("S") == tcp.local.address
+    tcp.connect(tcp.local)
+
+
+def test_syn_after_time_wait_avoids_a_removed_backend(tcp: Scene) -> None:
+    tcp.serve(tcp.local)
+    tcp.reach("S")
+    tcp.send(tcp.back(tcp.local, "A", ack=77), tcp.local)
+    tcp.reach("R", seq=77)
+    tcp.serve(tcp.remote)
+    assert tcp.reach("S") == tcp.remote.address
+
+
 def test_service_connection_survives_loss_of_only_one_of_its_two_conntrack_entries(tcp: Scene) -> None:
     tcp.serve(*tcp.many(30))
     backend = tcp.reach("S")
