@@ -69,12 +69,12 @@ __noinline int complete_mapping(const struct nat_request *request)
 }
 
 /* Choose a port and store both entries of a mapping; returns 0 or a verdict. */
-__noinline int insert_mapping(struct __sk_buff *ctx, struct nat_request *request)
+static __always_inline int insert_mapping(struct __sk_buff *ctx, struct nat_request *request)
 {
 	struct nat_usage *usage;
 	__u32 endpoint;
 
-	if (!request || !request->ports)
+	if (!request->ports)
 		return -DROP_NAT_NO_PORT;
 	endpoint = request->entry.endpoint;
 	usage = bpf_map_lookup_elem(&cilia_nat_usage, &endpoint);

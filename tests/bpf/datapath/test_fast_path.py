@@ -41,7 +41,7 @@ DENIED = 82
 TRACES = {"overlay_mtu": 1450, "trace_ticks": 3600 * TICKS_PER_SECOND, "ticks_per_second": TICKS_PER_SECOND}
 """Configuration in which flows are traced when TCP begins or ends, and not by the clock."""
 SPENT = TRACES | {"event_rate": 1, "event_burst": 0}
-"""As TRACES, without event budget, so that handshake and teardown take the fast path."""
+"""As TRACES, without event budget."""
 
 
 class Pair(NamedTuple):
