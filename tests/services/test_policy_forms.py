@@ -9,7 +9,8 @@ from cilia.contracts.replicas import REPLICA_STATUS, ReplicaStatus
 from cilia.contracts.tables import RESOLVED
 from cilia.rpc.calls import serve_alone
 from cilia.table.subscriber import TableSubscriber
-from services.agent.network.node.resolved import SHARED, ResolvedPolicy
+from services.agent.network.node.cuts import SHARED
+from services.agent.network.node.resolved import ResolvedPolicy
 from services.policy.resolution import form
 from tests.unit.agent.loops import running
 

@@ -1,11 +1,8 @@
 """Subscribes to resolved policy, and combines each identity's own rules with the shared rules.
 
 Readers see complete rows in either form (:mod:`cilia.contracts.shared_rules`). The two shards of a
-*layered* identity arrive separately, and a mix of two revisions could allow more than either. They
-are therefore combined only if both are proven to hold at one revision::
-
-    own rules       changed at 40 |-----------| proven up to 47
-    shared rules             changed at 45 |---------| proven up to 50     combined as of 47
+*layered* identity arrive separately, and are combined only if both are proven to hold at one
+revision (:mod:`.cuts`).
 
 The beacon that follows each delta normally provides the proof. Until then, readers see the previous
 rows and sequence.
@@ -15,8 +12,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from dataclasses import dataclass
-from functools import cached_property
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -25,51 +21,29 @@ from cilia.concurrency.notify import Wakeup, finishes_within
 from cilia.contracts.distribution import SnapshotRequest
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.shared_rules import RULES_REFERENCE, SHARED_RULES
-from cilia.contracts.tables import RESOLVED, PolicyEntry, PolicyKey, SubjectKey
+from cilia.contracts.tables import RESOLVED, PolicyEntry, SubjectKey
 from cilia.policy.errors import PolicyError
 from cilia.table.changes import PendingChanges
 from cilia.table.counters import SubscriberCounters
 from cilia.table.shard import Change
 from cilia.table.subscriber import TableSubscriber
+from services.agent.network.node.cuts import SHARED, Cut, Cuts
 
-if TYPE_CHECKING:
-    from cilia.policy.engine.combination import SharedRules
-
-SHARED: Final = str(SHARED_RULES)
 SHARD_WAIT_SECONDS: Final = 1.0
 """Maximum wait for all shards of one policy revision, so that they are activated together.
 
 The wait normally ends at once. It must outlast a publisher that is descheduled between two deltas.
 """
+PROOF_GAP_SECONDS: Final = 1.0
+"""Sustained interval between requests for proofs after shared changes, which all agents send."""
+PROOF_BURST: Final = 8
 
 PolicyChange = Change[SubjectKey, PolicyEntry]
 
 
-@dataclass(eq=False)
-class _Layer:
-    """A copy of one version of a shard."""
-
-    changed_at: tuple[int, int]
-    rows: Mapping[PolicyKey, PolicyEntry]
-
-    @cached_property
-    def rules(self) -> "SharedRules":
-        from cilia.policy.engine.combination import SharedRules  # only the agents of a large cluster load it
-
-        return SharedRules(self.rows)
-
-
-class _Cut(NamedTuple):
-    """Both layers of an identity at one sequence."""
-
-    own: _Layer
-    shared: _Layer
-    sequence: int
-
-
 @dataclass(slots=True)
 class _Combined:
-    cut: _Cut
+    cut: Cut
     rows: Mapping[SubjectKey, PolicyEntry]
     sequence: int
     """Advances while neither layer changes."""
@@ -87,7 +61,9 @@ class ResolvedPolicy(TableSubscriber[SubjectKey, PolicyEntry]):
     ) -> None:
         super().__init__(bus, RESOLVED, shards, name=name, assembly_seconds=SHARD_WAIT_SECONDS, clock=clock)
         self.errors: dict[str, str] = {}
-        self._layers: dict[str, _Layer] = {}
+        self._cuts = Cuts(self._shards.shards)
+        self._combining: set[str] = set()
+        self._next_proof_at = float("-inf")
         self._combined: dict[str, _Combined] = {}
         self._new: set[str] = set()
         """Shards that have had no rows yet. A pod waits for them, so they overtake all others."""
@@ -147,18 +123,6 @@ class ResolvedPolicy(TableSubscriber[SubjectKey, PolicyEntry]):
             return shard in self._ready or shard not in self._combined
         return shard in self._ready or shard in self._changes or shard in self._held or shard in self._in_batch
 
-    def add_shard(self, shard: str) -> None:
-        """Subscribe to an identity or a shared set."""
-        if shard not in self._shards.shards:
-            self._forget_layers(shard)
-            self._new.add(shard)
-        super().add_shard(shard)
-
-    def drop_shard(self, shard: str) -> None:
-        """Unsubscribe from an identity or a shared set."""
-        self._new.discard(shard)
-        super().drop_shard(shard)
-
     # acknowledgements
 
     def has_shared_news(self) -> bool:
@@ -168,9 +132,12 @@ class ResolvedPolicy(TableSubscriber[SubjectKey, PolicyEntry]):
             return False
         if self._outdated or self._in_batch or self._unenforced or not self.complete:
             return False
-        return all(
-            self._is_up_to_date(each) if self._is_layered(each) else not self.has_unread(each) for each in self.shards
-        )
+        return all(self._has_delivered(each, shared.changed_at[1]) for each in self.shards)
+
+    def _has_delivered(self, shard: str, sequence: int) -> bool:
+        if self._is_layered(shard):
+            return self._is_up_to_date(shard)
+        return self.sequence(shard) >= sequence and not self.has_unread(shard)  # if it lags, it may be layered by now
 
     def condense(self, enforced: Mapping[Identity, Revision]) -> dict[Identity, Revision]:
         """Record the sequences that the node now enforces, and return those to acknowledge.
@@ -185,7 +152,9 @@ class ResolvedPolicy(TableSubscriber[SubjectKey, PolicyEntry]):
         if self.has_shared_news():
             news = {each: sequence for each, sequence in news.items() if not self._is_acknowledged(str(each))}
             news[SHARED_RULES] = Revision(self._shards.shards[SHARED].sequence)
-        self._acknowledged.update((str(each), sequence) for each, sequence in news.items() if str(each) in self._layers)
+        for each, sequence in news.items():
+            if each == SHARED_RULES or str(each) in self._combined:
+                self._acknowledged[str(each)] = sequence
         return news
 
     def _is_acknowledged(self, shard: str) -> bool:
@@ -205,6 +174,13 @@ class ResolvedPolicy(TableSubscriber[SubjectKey, PolicyEntry]):
     def _request(self, shard: str) -> SnapshotRequest:
         return replace(super()._request(shard), combines_rules=True)
 
+    async def _sync_subscriptions(self) -> None:
+        before = set(self.shards)
+        await super()._sync_subscriptions()
+        for shard in before.difference(self.shards):
+            self._forget_layers(shard)
+        self._new = {each for each in self.shards if each in self._new or each not in before}
+
     def _process_events(self) -> None:
         super()._process_events()
         for shard in tuple(self._new):
@@ -215,10 +191,13 @@ class ResolvedPolicy(TableSubscriber[SubjectKey, PolicyEntry]):
         if not super().rows(shard):
             return
         if self._is_layered(shard):
-            if not self._are_aligned(shard):
-                self._request_proof(shard, is_urgent=True)
-                return
-            self._emit(self._install(shard, self._combine(shard, self._cut(shard))))
+            if not self._cuts.are_aligned(shard):
+                self._request_proofs([shard], is_urgent=True)
+                if not self._cuts.has_earlier(shard):
+                    return
+                self._outdated.add(shard)
+            self._held.take_one(shard)  # the end of an earlier subscription
+            self._emit(self._install(shard, self._combine(shard, self._cuts.take(shard))))
         else:
             self._emit(filter(None, (self._held.take_one(shard), self._changes.take_one(shard))))
         self._new.discard(shard)
@@ -247,18 +226,22 @@ class ResolvedPolicy(TableSubscriber[SubjectKey, PolicyEntry]):
         self._outdated.update(each for each in layered if not self._is_up_to_date(each))
 
     def _check_outdated(self) -> None:
-        for shard in filter(self._is_layered, self._outdated):
-            if self._are_aligned(shard):
-                self._has_work.set()
-            else:
-                self._request_proof(shard, is_urgent=False)
+        layered = list(filter(self._is_layered, self._outdated))
+        if unaligned := [each for each in layered if not self._cuts.are_aligned(each)]:
+            self._request_proofs(unaligned, is_urgent=False)
+        if len(unaligned) < len(layered) or any(map(self._cuts.has_earlier, unaligned)):
+            self._has_work.set()
 
     async def _combine_batches(self) -> None:
         while True:
             await self._has_work.wait()
             await finishes_within(SHARD_WAIT_SECONDS, self.wait_until(lambda: all(map(self._is_due, self._outdated))))
-            cuts, held = {each: self._cut(each) for each in self._outdated if self._is_due(each)}, self._held.take_now()
-            self._outdated -= cuts.keys()
+            layered, held = filter(self._is_layered, self._outdated), self._held.take_now()
+            cuts = {
+                each: self._cuts.take(each) for each in layered if self._is_due(each) or self._cuts.has_earlier(each)
+            }
+            self._outdated.difference_update(filter(self._cuts.are_aligned, cuts))
+            self._combining = set(cuts)
             self._in_batch = {*cuts, *(each.shard for each in held)}
             results = {}
             for shard, cut in cuts.items():
@@ -267,7 +250,7 @@ class ResolvedPolicy(TableSubscriber[SubjectKey, PolicyEntry]):
                 if isinstance(result, _Combined) and result.rows is not before:
                     await asyncio.sleep(0)  # a new pod goes first
             for shard, result in results.items():
-                if self._layers.get(shard) is cuts[shard].own:  # else it was dropped meanwhile
+                if shard in self._combining:  # else it was dropped meanwhile
                     held += self._install(shard, result)
             self._in_batch, self._traceparent = set(), ""
             self._emit(held)
@@ -292,37 +275,28 @@ class ResolvedPolicy(TableSubscriber[SubjectKey, PolicyEntry]):
         cut, known = combined.cut, self._shards.shards
         return cut.own.changed_at == known[shard].changed_at and cut.shared.changed_at == known[SHARED].changed_at
 
-    def _are_aligned(self, shard: str) -> bool:
-        """Return True if both layers are proven to hold at one position."""
-        own, shared = self._shards.shards[shard], self._shards.shards.get(SHARED)
-        return shared is not None and max(own.changed_at, shared.changed_at) <= min(own.position, shared.position)
-
     def _is_due(self, shard: str) -> bool:
         is_received = shard not in self._changes and SHARED not in self._changes
-        return is_received and self._is_layered(shard) and self._are_aligned(shard)
+        return is_received and self._is_layered(shard) and self._cuts.are_aligned(shard)
 
-    def _request_proof(self, shard: str, *, is_urgent: bool) -> None:
-        """Request the older layer, if a pod waits or a beacon has passed without a proof."""
-        own, shared = self._shards.shards[shard], self._shards.shards.get(SHARED)
-        if shared is None:
-            super().add_shard(SHARED)
+    def _request_proofs(self, shards: Iterable[str], *, is_urgent: bool) -> None:
+        """Request the older layers, if a pod waits or a beacon has passed without a proof."""
+        if SHARED not in self._shards.shards:
+            self.add_shard(SHARED)
             return
-        older, newer = (own, shared) if own.position < shared.changed_at else (shared, own)
-        if not older.behind and (is_urgent or older.reached >= newer.changed_at[1]):
+        now = self._clock()
+        allowed_at = max(self._next_proof_at, now - PROOF_BURST * PROOF_GAP_SECONDS)
+        for older, newer in map(self._cuts.advance, shards):
+            if older.behind or not (is_urgent or older.reached >= newer.changed_at[1]):
+                continue
+            if not is_urgent and older.shard != SHARED:
+                if now < allowed_at:  # the next beacon retries
+                    continue
+                self._next_proof_at = allowed_at + PROOF_GAP_SECONDS
             self._shards.expect(older, newer.changed_at, is_urgent=is_urgent)
             self._wake.set()
 
-    def _cut(self, shard: str) -> _Cut:
-        known = self._shards.shards
-        return _Cut(self._layer(shard), self._layer(SHARED), min(known[shard].sequence, known[SHARED].sequence))
-
-    def _layer(self, shard: str) -> _Layer:
-        known = self._shards.shards[shard]
-        if shard not in self._layers or self._layers[shard].changed_at != known.changed_at:
-            self._layers[shard] = _Layer(known.changed_at, {key.key: row for key, row in known.rows.items()})
-        return self._layers[shard]
-
-    def _combine(self, shard: str, cut: _Cut) -> _Combined | PolicyError:
+    def _combine(self, shard: str, cut: Cut) -> _Combined | PolicyError:
         before, subject = self._combined.get(shard), Identity(int(shard))
         try:
             rules = cut.shared.rules
@@ -349,5 +323,7 @@ class ResolvedPolicy(TableSubscriber[SubjectKey, PolicyEntry]):
 
     def _forget_layers(self, shard: str) -> None:
         self._outdated.discard(shard)
-        for store in (self._layers, self._combined, self._acknowledged, self.errors):
+        self._combining.discard(shard)
+        self._cuts.forget(shard)
+        for store in (self._combined, self._acknowledged, self.errors):
             store.pop(shard, None)

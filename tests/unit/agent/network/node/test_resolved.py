@@ -10,7 +10,8 @@ from cilia.contracts.shared_rules import SHARED_RULES
 from cilia.contracts.tables import RESOLVED
 from cilia.table import beacons
 from cilia.table.publisher import TablePublisher
-from services.agent.network.node.resolved import SHARED, ResolvedPolicy
+from services.agent.network.node.cuts import SHARED
+from services.agent.network.node.resolved import ResolvedPolicy
 from services.policy.resolution.events import PolicyEvent
 from tests.fakes.bus import Broker
 from tests.fakes.clock import in_fake_time, now, settle
@@ -36,14 +37,14 @@ class Stage:
         self.broker, self.resolver, self.flat = Broker(), new_resolver(), new_resolver()
         self.publisher = TablePublisher(self.broker.bus(), RESOLVED, computed=self.resolver.rows, clock=now)
         self.view = ResolvedPolicy(self.broker.bus(), clock=now)
-        self.history, self.batches = [{}], []
+        self.history, self.batches, self.epoch = [{}], [], 1
         self.switch()
         self.commit(identity(300, "k8s:app=web"), identity(301, "k8s:app=db"), identity(302, "k8s:role=peer"))
         self.publisher.lead()
 
     def switch(self):
         self.resolver.set_form(is_shared=not self.resolver.current().is_shared)
-        self.publisher.reset({}, len(self.history), 1)
+        self.publisher.reset({}, len(self.history), self.epoch)
         self.history.append(self.history[-1])
 
     def commit(self, *events):
@@ -157,3 +158,97 @@ async def test_rows_are_always_those_of_a_stored_revision_despite_losses_and_swi
         assert stage.is_current(*LOCAL, "302")
         assert not stage.view.errors
         assert not any(map(stage.view.has_unread, stage.view.shards))
+
+
+@in_fake_time
+async def test_shared_change_is_not_acknowledged_while_an_identity_has_flat_rows_from_before_the_switch():
+    async with started() as stage:
+        stage.switch()
+        await asyncio.sleep(2)
+        stage.enforce(*LOCAL)
+        stage.broker.loses = lambda message: message.subject.endswith(".resolved.301")
+        stage.switch()
+        stage.commit(shared(80))
+        await asyncio.sleep(3)
+        assert stage.is_current("300")
+        assert stage.enforce("300") == {300}
+
+
+@in_fake_time
+async def test_identity_that_is_dropped_and_added_while_it_waits_for_a_proof_gets_its_rows():
+    async with started() as stage:
+        stage.broker.loses = lambda message: ".beacon." in message.subject or message.subject.endswith(SHARED)
+        stage.commit(identity(303, "k8s:app=new"))
+        stage.view.add_shard("303")
+        await asyncio.sleep(0.1)
+        stage.view.drop_shard("303")
+        stage.view.add_shard("303")
+        stage.broker.loses = lambda _: False
+        await asyncio.sleep(10)
+        assert stage.is_current("303")
+
+
+@asynccontextmanager
+async def delaying(broker, seconds_for):
+    route = broker.route
+
+    async def deliver(message):
+        await asyncio.sleep(seconds_for(message))
+        await route(message)
+
+    async def route_later(message):
+        group.create_task(deliver(message))
+
+    async with asyncio.TaskGroup() as group:
+        broker.route = route_later
+        yield
+        broker.route = route
+
+
+@pytest.mark.parametrize("heads", [0, beacons.HEADS_AT_ONCE])
+@pytest.mark.parametrize("seed", range(2))
+@in_fake_time
+async def test_rows_and_acknowledgements_are_true_despite_reordering_and_new_epochs(seed, heads, monkeypatch):
+    monkeypatch.setattr(beacons, "HEADS_AT_ONCE", heads)
+    random = Random(seed)
+    async with started() as stage:
+        view = stage.view
+        stage.broker.loses = lambda _: random.random() < 0.1
+        async with delaying(stage.broker, lambda _: random.choice([0, 0, 0.05, 0.5])):
+            for port in range(1, 120, 2):
+                if random.random() < 0.1:
+                    stage.epoch += random.randrange(2)
+                    stage.switch()
+                elif random.random() < 0.1:
+                    stage.publisher.follow()
+                stage.commit(*random.sample([shared(port), own(1000 + port)], random.randint(1, 2)))
+                stage.publisher.lead()
+                for change in random.choices([view.add_shard, view.drop_shard], k=2):
+                    change("302")
+                await asyncio.sleep(random.choice([0, 0.01, 0.1, 0.3, 2]))
+                enforced = {int(each): view.sequence(each) for each in view.shards if not view.has_unread(each)}
+                if sequence := view.condense(enforced).get(SHARED_RULES):
+                    assert view.rows("301") == stage.history[sequence]["301"] or view.sequence("301") > sequence
+        stage.broker.loses = lambda _: False
+        view.add_shard("302")
+        await asyncio.sleep(70)
+        assert stage.is_current(*LOCAL, "302")
+        assert not view.errors
+        assert not any(map(view.has_unread, view.shards))
+
+
+@in_fake_time
+async def test_continuous_shared_changes_cost_about_one_request_a_second(monkeypatch):
+    monkeypatch.setattr(beacons, "HEADS_AT_ONCE", 0)
+    async with started() as stage:
+        stage.commit(*(identity(each, f"k8s:app=a{each}") for each in range(310, 318)))
+        for each in range(310, 318):
+            stage.view.add_shard(str(each))
+        for port in range(1, 81):
+            if port == 41:
+                before = stage.view.counters.requests
+            stage.commit(shared(port))
+            await asyncio.sleep(0.125)
+        assert stage.view.counters.requests - before <= 6
+        await asyncio.sleep(2.5)
+        assert stage.is_current(*stage.view.shards)
