@@ -92,6 +92,8 @@ def _with_next_hop_kind(kind: Type) -> Type:
             for member in kind.members:
                 if (kind.name, member.name, member.bit_width) == ("ct_side", "is_queued", 0):
                     members += replace(member, bit_width=1), Member("kind", member.type, member.bit_offset + 1, 7)
+                elif isinstance(member.type, Integer):
+                    members.append(member)
                 else:
                     members.append(replace(member, type=_with_next_hop_kind(member.type)))
             return replace(kind, members=tuple(members))

@@ -146,6 +146,8 @@ class SubscribedShards(Generic[K, V]):
 
     def stale(self) -> dict[str, ResyncReason]:
         """Return the shards that need a snapshot, with the reason. EVERY_SHARD replaces many."""
+        if not (self._stale or self._may_be_unproven or self._unseen_shards()):
+            return {}
         candidates = chain(self._stale.values(), self._unseen_shards())
         stale = {known.shard: _resync_reason(known) for known in candidates if known.behind or known.suspect}
         if EVERY_SHARD in stale or len(stale) > REQUEST_EVERY:

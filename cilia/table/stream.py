@@ -71,7 +71,10 @@ class _CompressingRequests(SnapshotRequests[Any, Any]):
             shards = defaultdict(list)
             for pair in chunk.upserts:
                 shards[self._shard_of(pair[0])].append(pair)
-            blocks = tuple((_BlockKey(each, chunk.part), zlib.compress(encode(shards[each]), 1)) for each in shards)
+            packed = chunk.packed if len(shards) == 1 else b""
+            blocks = tuple(
+                (_BlockKey(each, chunk.part), packed or zlib.compress(encode(shards[each]), 1)) for each in shards
+            )
             chunk = msgspec.structs.replace(chunk, upserts=blocks)
         return super().take(name, chunk, now)
 

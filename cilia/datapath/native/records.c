@@ -5,6 +5,7 @@
  *     0nnnnnnn, then n + 1 bytes     these bytes
  *     1nnnnnnn, then a distance      n + MIN_COPY bytes from that far back in the record
  */
+#include <endian.h>
 #include <string.h>
 
 #include "native.h"
@@ -16,13 +17,29 @@ static uint8_t hash_at(const uint8_t *at)
 	return (at[0] | at[1] << 8 | at[2] << 16) * 0x9e3779b1u >> 24;
 }
 
-static uint32_t copy_length(const uint8_t *record, uint32_t size, uint32_t at, uint32_t distance)
+static uint64_t word_at(const uint8_t *at)
 {
+	uint64_t word;
+
+	memcpy(&word, at, sizeof(word));
+	return le64toh(word);
+}
+
+static inline uint32_t copy_length(const uint8_t *record, uint32_t size, uint32_t at, uint32_t distance)
+{
+	const uint32_t limit = size - at < MAX_COPY ? size - at : MAX_COPY;
+	const uint8_t *to = record + at, *from = to - distance;
 	uint32_t length = 0;
 
 	if (!distance || distance > MAX_DISTANCE)
 		return 0;
-	while (length < MAX_COPY && at + length < size && record[at + length] == record[at + length - distance])
+	for (; length + 8 <= limit; length += 8) {
+		const uint64_t difference = word_at(to + length) ^ word_at(from + length);
+
+		if (difference)
+			return length + __builtin_ctzll(difference) / 8;
+	}
+	while (length < limit && to[length] == from[length])
 		length++;
 	return length;
 }

@@ -4,10 +4,13 @@ IPv4 addresses are IPv4-mapped (RFC 4291, 2.5.5.2): 192.0.2.1 is ::ffff:192.0.2.
 a /120. Both families can therefore share one table, one sort order and one longest-prefix match.
 """
 
+from collections.abc import Iterator
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from socket import AF_INET, AF_INET6, inet_pton
-from typing import Final, NamedTuple
+from typing import Final
+
+from msgspec import Struct
 
 HOST_BITS: Final = 128
 IPV4_MAPPED: Final = 0xFFFF << 32
@@ -17,11 +20,17 @@ _MAPPED_BYTES: Final = IPV4_MAPPED.to_bytes(16)[:12]
 _IPV4_LENGTHS: Final = {str(length): MAPPED_BITS + length for length in range(33)}
 
 
-class Prefix(NamedTuple):
-    """An IP prefix. The address is in host byte order, and its host bits are zero."""
+class Prefix(Struct, frozen=True, order=True, gc=False):
+    """An IP prefix. The address is in host byte order, and its host bits are zero.
+
+    It is not a tuple, which would take twice the memory and be scanned by the garbage collector.
+    """
 
     address: int
     length: int = HOST_BITS
+
+    def __iter__(self) -> Iterator[int]:
+        return iter((self.address, self.length))
 
     def holds(self, inner: "Prefix") -> bool:
         """Return True if this prefix contains or equals ``inner``."""

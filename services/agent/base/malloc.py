@@ -5,11 +5,14 @@ default, glibc keeps much of that memory, in a separate arena for each thread.
 """
 
 import ctypes
+import gc
 from typing import Final
 
 from cilia.concurrency.backoff import Backoff
 
 M_ARENA_MAX: Final = -8
+YOUNG_OBJECTS: Final = 10_000
+"""More than the tuples of a snapshot's block, which are freed before they are scanned."""
 FIRST_TRIM_SECONDS, MAX_TRIM_SECONDS = 1.0, 120.0
 _libc = ctypes.CDLL(None)
 
@@ -18,6 +21,11 @@ def use_one_arena() -> None:
     """Let all threads share an arena. They rarely contend for it, because of the GIL."""
     if hasattr(_libc, "mallopt"):
         _libc.mallopt(M_ARENA_MAX, 1)
+
+
+def collect_rarely() -> None:
+    """Start Python's garbage collector less often. Most of the agent's objects form no cycles."""
+    gc.set_threshold(YOUNG_OBJECTS, 3)
 
 
 async def trim_heap() -> None:

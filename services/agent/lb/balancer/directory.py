@@ -5,6 +5,7 @@ its previous view until both updates have arrived. This module holds the agent's
 data, and compresses the records that are not being changed.
 """
 
+import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import islice
@@ -197,5 +198,6 @@ class ServiceDirectory:
                 self._publish(name, before, before._replace(redirects=found))
 
     def _publish(self, name: str, before: ServiceView | None, after: ServiceView | None) -> None:
+        name = sys.intern(name)  # listeners keep it, and each row brings a copy
         self.views.put(name, after)
         self.service_changed.emit(name, before, after)

@@ -70,6 +70,9 @@ class Ipcache:
         """Identities that node addresses have for the pods of their own node, unless ``host``."""
         self._adopted: dict[Prefix, int] = {}
         """Identities of node addresses in the kernel at the start, until their rows arrive."""
+        self._applied: Mapping[Prefix, Location] = {}
+        self._inherited: dict[Prefix, Prefix] = {}
+        """The keys of the kernel's entries at the start, until they are desired."""
         self._sorted: list[Prefix] = []
         """Sorted list of the prefixes table's keys and the addresses with a known generation."""
         self.desired: dict[Prefix, Location] = {}
@@ -86,13 +89,19 @@ class Ipcache:
         return {prefix: self.desired.get(prefix) for prefix in changed}
 
     def adopt(self, entries: Mapping[Prefix, Location]) -> None:
-        """Keep the identities of node addresses, so that a restart changes no verdict on them."""
+        """Keep the identities of node addresses, so that a restart changes no verdict on them.
+
+        Args:
+            entries: A live view of the kernel's entries.
+        """
+        self._applied, self._inherited = entries, dict(zip(entries, entries, strict=True))
         self._adopted = {prefix: each.identity for prefix, each in entries.items() if each.identity > NODE_SCOPE}
         for prefix in self._adopted:
             self._update(prefix)
 
     def drop_adopted(self, rows: Iterable[str]) -> None:
         """Forget the adopted identities of the addresses that the complete prefixes table lacks."""
+        self._inherited = {}
         for prefix in self._adopted.keys() - map(parse_prefix, rows):
             del self._adopted[prefix]
             self._update(prefix)
@@ -174,8 +183,9 @@ class Ipcache:
     def close_lost_blocks(self, entries: Mapping[Prefix, Location]) -> None:
         """Close the blocks among a previous agent's entries that the complete nodes table lacks."""
         blocks: set[Prefix] = set()
-        left = (prefix for prefix, each in entries.items() if each.identity == Reserved.POD)
-        for prefix in sorted(each for each in left if each.length < HOST_BITS and not self._blocks.around(each)):
+        wide = ((prefix, each) for prefix, each in entries.items() if prefix.length < HOST_BITS)
+        left = (prefix for prefix, each in wide if each.identity == Reserved.POD)
+        for prefix in sorted(each for each in left if not self._blocks.around(each)):
             blocks |= self._closed.close(prefix)
         for block in self._blocks if blocks else ():
             blocks |= self._closed.reopen_overlapping(block)
@@ -286,7 +296,7 @@ class Ipcache:
 
     def _update(self, prefix: Prefix) -> None:
         """Recompute one entry."""
-        address, length = prefix
+        address, length = prefix.address, prefix.length
         wanted = self._own.get(prefix)
         if length == HOST_BITS:
             if address in self._gateways or (wanted is None and address in self._host_addresses):
@@ -296,6 +306,9 @@ class Ipcache:
         if wanted is not None and wanted.identity in _NODE_IDENTITIES:
             wanted = self._with_label_identity(prefix, wanted)
         if wanted == self.desired.get(prefix):
+            return
+        if wanted and (same := self._inherited.pop(prefix, None)) and (found := self._applied.get(same)) == wanted:
+            self.desired[same] = found  # shares the memory, and needs no write
             return
         if wanted is None:
             del self.desired[prefix]
@@ -319,7 +332,7 @@ class Ipcache:
         home = self._nodes.get(key.node) if key is not None else None
         if key is None or home is None:
             return None
-        return Location(key.identity, self._tunnel_to(home), owner=owner_number(key.node, key.id))
+        return Location(key.identity, self._tunnel_to(home), 0, owner_number(key.node, key.id))
 
     def _block_entry(self, prefix: Prefix) -> Location | None:
         """Return the entry for a remote node's block, or for a prefix inside it that needs one.

@@ -1,9 +1,13 @@
 """The agent's in-memory form of a cilia_ipcache entry."""
 
-from typing import NamedTuple
+from collections.abc import Iterator
+from typing import Self
+
+from msgspec import Struct
+from msgspec.structs import astuple, replace
 
 
-class Location(NamedTuple):
+class Location(Struct, frozen=True, gc=False):
     """An entry of cilia_ipcache: the identity of a prefix, and the tunnel that leads to it."""
 
     identity: int
@@ -13,3 +17,9 @@ class Location(NamedTuple):
     """:class:`~cilia.abi.enums.IpcacheFlag`."""
     owner: int = 0
     """Endpoint generation of a remote pod, or 0. The programs use it to detect address reuse."""
+
+    def __iter__(self) -> Iterator[int]:
+        return iter(astuple(self))
+
+    def _replace(self, **fields: int) -> Self:
+        return replace(self, **fields)

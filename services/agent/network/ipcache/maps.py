@@ -16,7 +16,7 @@ from cilia.datapath.errors import MapFull
 from cilia.datapath.objects import LoadedObject
 from cilia.datapath.raw_map import RawMap
 from cilia.reconcile.plan import Differences, WriteResult
-from services.agent.base.address import Prefix, pack_ip, unpack_ip
+from services.agent.base.address import Prefix, pack_ip
 from services.agent.network.ipcache.location import Location
 from services.agent.network.ipcache.revisions import AddressRevisions
 
@@ -66,12 +66,14 @@ class IpcacheMap:
         if removes:
             self._map.delete_many(map(_key, removes))
         written, reason = upserts, ""
+        entries = list(map(_to_map_entry, upserts.items()))
         try:
-            self._map.update_many(map(_to_map_entry, upserts.items()))
+            self._map.update_many(entries)
         except MapFull as full:
             written, reason = dict(islice(upserts.items(), full.done)), str(full)
+        added = self._map.digest_of(entries[: len(written)])
         previous = {prefix: self.entries[prefix] for prefix in (*written, *removes) if prefix in self.entries}
-        self.digest = (self.digest + self._digest_of(written) - self._digest_of(previous)) % DIGEST_MODULUS
+        self.digest = (self.digest + added - self._digest_of(previous)) % DIGEST_MODULUS
         self.writes += 1
         for prefix in changes:
             self._revisions.renew(prefix)
@@ -98,7 +100,9 @@ def _entries_in(ipcache: RawMap) -> dict[Prefix, Location]:
     for key, value in ipcache.pairs():
         length, address = IPCACHE_KEY_FORMAT.unpack(key)
         identity, tunnel, flags, owner = IPCACHE_ENTRY_FORMAT.unpack(value)
-        entries[Prefix(unpack_ip(address), length)] = Location(shared(identity), shared(ntohl(tunnel)), flags, owner)
+        entries[Prefix(int.from_bytes(address), length)] = Location(
+            shared(identity), shared(ntohl(tunnel)), flags, owner
+        )
     return entries
 
 

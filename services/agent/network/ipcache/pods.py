@@ -38,13 +38,13 @@ class RemotePods:
 
     def put(self, key: PodKey, row: PodAddresses) -> Set[int]:
         """Store a pod's row, and return its old and new addresses."""
-        before = self.remove(key)
+        before = self.remove(key) if key in self._rows else None
         self._rows[key] = row
         self._by_node.add(key.node, key)
         addresses = _addresses(row)
         for address in addresses:
             self._claims.add(address, key)
-        return addresses | before
+        return addresses | before if before else addresses
 
     def remove(self, key: PodKey) -> Set[int]:
         """Forget a pod; return the addresses that it had."""
@@ -57,5 +57,8 @@ class RemotePods:
         return addresses
 
 
-def _addresses(row: PodAddresses) -> frozenset[int]:
-    return frozenset(map(ip_to_int, filter(None, (row.ipv4, row.ipv6))))
+def _addresses(row: PodAddresses) -> Set[int]:
+    addresses = {ip_to_int(row.ipv4)} if row.ipv4 else set()
+    if row.ipv6:
+        addresses.add(ip_to_int(row.ipv6))
+    return addresses

@@ -52,5 +52,7 @@ class PrefixMap(Generic[V]):
 
     def within(self, outer: Prefix) -> list[Prefix]:
         """Return the prefixes that lie inside ``outer`` or equal it."""
+        if not self._sorted:
+            return []
         last = Prefix(outer.address + (1 << HOST_BITS - outer.length) - 1)
         return self._sorted[bisect_left(self._sorted, outer) : bisect_right(self._sorted, last)]

@@ -94,6 +94,8 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
         self._prefixes_sequence = 0
         """Sequence of the last change of the prefixes table that is part of the desired state."""
         self._prefixes_fed = Broadcast()
+        self._rows_in_turn = 0
+        """Work of :meth:`put_pods` since it last let other tasks run."""
 
     def set_local(self, addresses: Iterable[int], identity: Identity | None) -> None:
         """Write the entries of a local pod immediately. An identity of None removes them."""
@@ -169,9 +171,13 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
         await self._sources.node_feed.wait_idle()  # a pod has no entry before its node
         rows = list(upserts.items())
         for first in range(0, len(rows) or 1, BATCH_SIZE):
-            self._ipcache.feed_pods(dict(rows[first : first + BATCH_SIZE]), ())
-            await self.write_all()
-            await asyncio.sleep(0)  # after a restart, write_all has no work and never yields
+            self._ipcache.feed_pods(dict(some := rows[first : first + BATCH_SIZE]), ())
+            if self.write_now() and self.plan.pending:
+                await self.write_all()
+            self._rows_in_turn += len(some) + 1
+            if self._rows_in_turn >= BATCH_SIZE:
+                self._rows_in_turn = 0
+                await asyncio.sleep(0)
         self.written.notify()
         if self.plan.pending:
             self.wake()  # to retry

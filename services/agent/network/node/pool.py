@@ -144,6 +144,8 @@ class BlockPool:
             gateway: The pods' gateway, whose block is never returned.
             is_own: Whether this is the node's default pool.
         """
+        if all(_contains(block, gateway) for block in self.blocks):
+            return None
         used = [ip_address(address) for address in self._used]
         needs_reserve = is_own or any(address in block for address in used for block in self.blocks)
         for block in reversed(self.blocks):

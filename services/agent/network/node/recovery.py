@@ -6,6 +6,7 @@ are not synced, because they protect BPF maps, which a crash of the machine also
 
 import asyncio
 import logging
+import random
 from collections.abc import Callable, Mapping, Sized
 from contextlib import suppress
 from pathlib import Path
@@ -37,6 +38,8 @@ CHECKPOINT_FILE: Final = "checkpoint.json"
 SOURCES_FILE: Final = "sources.json"
 MIN_INTERVAL_SECONDS: Final = 0.25
 """Minimum interval between two writes, and between two verifications."""
+CLUSTER_SAVES_PER_SECOND: Final = 1000
+"""Limit for all agents together. One saved checkpoint is enough to reveal a restored etcd."""
 REQUEST_SECONDS: Final = 2.0
 
 
@@ -61,6 +64,8 @@ class RecoverySubsystem(Subsystem):
         self._bus.checkpoint = self._offered = _read(directory / CHECKPOINT_FILE, Checkpoint)
         self._known = _read(directory / SOURCES_FILE, _SavedState)
         self._unsaved, self._unverified = Wakeup(), Wakeup()
+        self._urgent = Wakeup()
+        """Set when more than the checkpoint's revision is unsaved."""
         self._bus.on_checkpoint = self._on_beacon
         self._bus.on_reconnect(self._unverified.set)
         node.nodes_changed.subscribe(self._feed_nodes)
@@ -90,6 +95,8 @@ class RecoverySubsystem(Subsystem):
 
     def _advance_checkpoint(self, checkpoint: Checkpoint) -> None:
         if checkpoint.revision > self._bus.checkpoint.revision:
+            if checkpoint.start != self._bus.checkpoint.start:
+                self._urgent.set()
             self._bus.checkpoint = checkpoint
             self._unsaved.set()
 
@@ -123,6 +130,7 @@ class RecoverySubsystem(Subsystem):
     def _set_sources(self, names: tuple[str, ...] | None) -> None:
         if names is not None and names != self._known.sources:
             self._known = replace(self._known, sources=names)
+            self._urgent.set()
             self._unsaved.set()
 
     def _feed_nodes(self, *_: object) -> None:
@@ -130,6 +138,7 @@ class RecoverySubsystem(Subsystem):
         rows = tables.nodes.rows(ONE_SHARD)
         if not tables.node_feed.has_more and rows.keys() != known:
             self._known = replace(self._known, nodes=frozenset(rows), nodes_revision=tables.nodes.sequence(ONE_SHARD))
+            self._urgent.set()
             self._unsaved.set()
 
     async def _report(self, request: AskRecovery) -> NodeRecovery:
@@ -161,6 +170,8 @@ class RecoverySubsystem(Subsystem):
                     log.warning("failed to save the agent's checkpoint, will retry: %s", error)
                 has_failed = True
             await asyncio.sleep(MIN_INTERVAL_SECONDS)
+            if (longer := len(self._known.nodes) / CLUSTER_SAVES_PER_SECOND - MIN_INTERVAL_SECONDS) > 0:
+                await self._urgent.wait(random.uniform(0.5, 1.5) * longer)
 
 
 def _read(path: Path, kind: type[T]) -> T:
