@@ -23,7 +23,7 @@ from cilia.datapath.descriptor import Descriptor, check_errno, ffi, lib
 from cilia.datapath.errors import LoadFailed, MapMismatch, NotPinned, UnknownName, VariableMismatch, WrongArchitecture
 from cilia.datapath.format_1 import find_pin
 from cilia.datapath.map_info import MapInfo, map_info, open_map_info
-from cilia.datapath.map_types import btf_of_object, is_same_types, types_in_object, types_of_pinned
+from cilia.datapath.map_types import btf_of_object, is_same_types, kernel_btf, types_in_object, types_of_pinned
 from cilia.datapath.maps import Map
 from cilia.datapath.per_cpu_map import PerCpuMap
 from cilia.datapath.programs import Program
@@ -287,6 +287,7 @@ def _pin_maps(handle: Any, pins: Path, options: LoadOptions) -> tuple[str, ...]:
                 raise MapMismatch(name, differences)
             remade.add(name)
             (pins / NEXT_PINS_DIR).mkdir(exist_ok=True)
+    kernel_btf.cache_clear()  # a parsed object takes megabytes
     remade.update(*(halves for halves in tables if not remade.isdisjoint(halves)))
     for name, one in present.items():
         path = pins / NEXT_PINS_DIR / name if name in remade else pins / name

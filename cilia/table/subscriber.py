@@ -172,6 +172,14 @@ class TableSubscriber(Generic[K, V]):
 
     # requests of readers
 
+    def release_rows(self, change: Change[K, V], placeholder: V) -> None:
+        """Replace the rows of a change that the reader has stored elsewhere. Their keys remain.
+
+        No real row may equal ``placeholder``. A later snapshot reports these rows as changed.
+        """
+        if known := self._shards.shards.get(change.shard):
+            known.rows.update(dict.fromkeys(filter(known.rows.__contains__, change.upserts), placeholder))
+
     def add_shard(self, shard: str) -> None:
         """Subscribe to a shard. It is complete once its snapshot has arrived."""
         self._interest.add(shard)

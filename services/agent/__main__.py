@@ -18,7 +18,7 @@ from cilia.diagnostics.telemetry import open_telemetry
 from cilia.process.lifecycle import run_service, stop_on_signals, supervise
 from services.agent.api.docker import DockerSubsystem
 from services.agent.api.subsystem import ApiSubsystem
-from services.agent.base.malloc import collect_rarely, use_one_arena
+from services.agent.base.malloc import collect_rarely, limit_heap
 from services.agent.config import Config
 from services.agent.datapath.conntrack.subsystem import ConntrackSubsystem
 from services.agent.datapath.drift.subsystem import DriftSubsystem
@@ -190,7 +190,7 @@ def _open_hubble(config: Config, flows: FlowSubsystem, events: EventSubsystem) -
 
 def main() -> None:
     """Entry point of ``cilia-agent``."""
-    use_one_arena()
+    limit_heap()
     collect_rarely()
     run_service("agent", Config, run)
 

@@ -10,17 +10,25 @@ from typing import Final
 
 from cilia.concurrency.backoff import Backoff
 
+M_TRIM_THRESHOLD: Final = -1
+M_MMAP_THRESHOLD: Final = -3
 M_ARENA_MAX: Final = -8
+LARGE_BYTES: Final = 1 << 20
 YOUNG_OBJECTS: Final = 10_000
 """More than the tuples of a snapshot's block, which are freed before they are scanned."""
-FIRST_TRIM_SECONDS, MAX_TRIM_SECONDS = 1.0, 120.0
+FIRST_TRIM_SECONDS, MAX_TRIM_SECONDS = 1.0, 30.0
 _libc = ctypes.CDLL(None)
 
 
-def use_one_arena() -> None:
-    """Let all threads share an arena. They rarely contend for it, because of the GIL."""
+def limit_heap() -> None:
+    """Keep large tables out of the heap, where they leave holes, and let all threads share it.
+
+    The threads rarely contend for the one arena, because of the GIL.
+    """
     if hasattr(_libc, "mallopt"):
         _libc.mallopt(M_ARENA_MAX, 1)
+        _libc.mallopt(M_MMAP_THRESHOLD, LARGE_BYTES)
+        _libc.mallopt(M_TRIM_THRESHOLD, 2 * LARGE_BYTES)
 
 
 def collect_rarely() -> None:

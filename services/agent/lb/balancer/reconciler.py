@@ -52,7 +52,7 @@ class ServiceReconciler(Reconciler[int, Entries]):
         self._maps, self.intake = maps, UpdateQueue(directory)
         self._max_targets = max(BACKENDS_MAP.max_entries, maps.maps[BACKENDS].info.max_entries)
         self._wanted: dict[int, Entries] = {}
-        self._inherited = dict.fromkeys(maps.held)
+        self._inherited = {service: service for service in maps.held}
         """Service IDs that the previous agent left in the maps, and that no row has used yet."""
         self._displaced: dict[str, int] = {}
         """Services whose ID was taken by another Service.
@@ -142,7 +142,7 @@ class ServiceReconciler(Reconciler[int, Entries]):
     async def _wait_consistent(self) -> None:
         await self._wait_tables()
         await self._wait_caught_up(lambda: {*self._directory.changed, *self._directory.torn})
-        self._inherited = dict.fromkeys(list(self._inherited))  # a smaller hash table
+        self._inherited = dict(self._inherited.items())  # a smaller hash table
 
     async def _wait_caught_up(self, behind: Callable[[], set[str]]) -> None:
         """Wait until each Service that is pending now has caught up at least once.
@@ -183,10 +183,9 @@ class ServiceReconciler(Reconciler[int, Entries]):
             self._set_desired(name, after)
 
     def _set_desired(self, name: str, view: ServiceView) -> None:
-        service = view.service.id
+        service = self._inherited.pop(view.service.id, view.service.id)  # keeps one copy
         if (other := self.names.setdefault(service, name)) != name:
             self._displaced[other], self.names[service] = service, name
-        self._inherited.pop(service, None)
         entries, applied = self._entries_of(name, view), self.plan.applied.get(service)
         if entries == NO_ENTRIES:
             self._wanted.pop(service, None)

@@ -4,8 +4,8 @@ Only the node that translates a packet sees its frontend. The backend's node doe
 does if the client's socket was load-balanced. Their flows name the backend's Services instead.
 """
 
+import sys
 from array import array
-from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Set
 from typing import Final
@@ -19,6 +19,7 @@ MAX_SERVICES: Final = 16
 """Services that a flow names, so that a batch of flows fits into a message."""
 _PORT_MASK: Final = 0xFFFF
 _BUCKET_SHIFT: Final = 54
+_HASH_BYTES: Final = slice(2, 8) if sys.byteorder == "little" else slice(0, 6)
 _NONE: Final[Set[BackendKey]] = frozenset()
 
 
@@ -26,7 +27,7 @@ class BackendIndex:
     """The backends of all Services, in 16 bytes each, because a node may have 20,000 Services.
 
     A key is a 48-bit hash of the address and the protocol, followed by the port. The keys are in
-    1,024 sorted arrays, so that an insertion moves little memory.
+    1,024 unsorted arrays, each short enough for a search of its bytes.
     """
 
     def __init__(self, directory: ServiceDirectory) -> None:
@@ -39,8 +40,11 @@ class BackendIndex:
         """Return the sorted names of an address's Services, by the backend's port."""
         first, found = _key(address, protocol, 0), defaultdict[int, list[str]](list)
         keys, names = self._buckets[first >> _BUCKET_SHIFT]
-        for at in range(bisect_left(keys, first), bisect_left(keys, first + _PORT_MASK + 1)):
-            found[keys[at] & _PORT_MASK].append(names[at])
+        packed, wanted = keys.tobytes(), first.to_bytes(8, sys.byteorder, signed=True)[_HASH_BYTES]
+        at = -1
+        while (at := packed.find(wanted, at + 1)) >= 0:
+            if at % 8 == _HASH_BYTES.start:
+                found[keys[at // 8] & _PORT_MASK].append(names[at // 8])
         return {port: tuple(sorted(set(services))[:MAX_SERVICES]) for port, services in found.items()}
 
     def _update_service(self, name: str, before: ServiceView | None, after: ServiceView | None) -> None:
@@ -49,13 +53,14 @@ class BackendIndex:
             old, new = old - new, new - old
         for key in _keys_of(before, old) if before else ():
             keys, names = self._buckets[key >> _BUCKET_SHIFT]
-            at = names.index(name, bisect_left(keys, key))
+            at = keys.index(key)
+            while names[at] != name:
+                at = keys.index(key, at + 1)
             del keys[at], names[at]
         for key in _keys_of(after, new) if after else ():
             keys, names = self._buckets[key >> _BUCKET_SHIFT]
-            at = bisect_left(keys, key)
-            keys.insert(at, key)
-            names.insert(at, name)
+            keys.append(key)
+            names.append(name)
 
 
 def _key(address: bytes, protocol: int, port: int) -> int:

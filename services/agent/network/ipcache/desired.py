@@ -279,7 +279,10 @@ class Ipcache:
                 if (home := self._nodes.get(key.node)) and home.name == key.node:
                     force_setattr(key, "node", home.name)  # frees the key's copy of the name
                 force_setattr(key, "identity", _shared_identity(key.identity))
-                self._update_all(self._pods.put(key, row))
+                self._update_all(self._pods.put(key, row, self._inherited_address if self._inherited else None))
+
+    def _inherited_address(self, address: int) -> int:
+        return same.address if (same := self._inherited.get(Prefix(address))) else address
 
     def set_generations(self, numbers: Mapping[int, int]) -> None:
         """Replace the endpoint generations of the remote addresses in this node's flows."""

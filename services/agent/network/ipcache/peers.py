@@ -20,7 +20,7 @@ from enum import Enum, auto
 from typing import Final, Generic, Protocol, TypeVar
 
 from cilia.concurrency.notify import Signal, Wakeup, finishes_within
-from cilia.contracts.ids import REVISIONS, Identity, history_of
+from cilia.contracts.ids import REVISIONS, Identity, Revision, history_of
 from cilia.contracts.tables import PodAddresses, PodKey
 from cilia.table.subscriber import TableSubscriber
 from services.agent.network.ipcache.needed_peers import NeededPeers
@@ -31,6 +31,7 @@ LEAVE_SECONDS: Final = 1.0
 """How long a pod's addresses keep their identity after the pod has left it."""
 NODES_SECONDS: Final = 10.0
 """How much longer they keep it while the nodes table lags. This outlasts a failover of ipam."""
+_RELEASED: Final = PodAddresses("", since=Revision(-1))
 POLL_SECONDS: Final = 0.005
 UNUSED_SECONDS: Final = 10.0
 """How long the agent stays subscribed to an identity that no local policy needs."""
@@ -220,10 +221,13 @@ class PeerAddresses:
         """Apply changes of the addresses table until cancelled."""
         async for changes in self._table.changes():
             any_asked, self._is_applying = False, True
-            for change in changes:
+            changes.reverse()
+            while changes:
+                change = changes.pop()  # frees its rows before the next ones are stored
                 identity = Identity(int(change.shard))
                 if change.upserts or self._states.get(identity) is not SubscriptionState.KNOWN:
                     await self._entries.put_pods(change.upserts)
+                    self._table.release_rows(change, _RELEASED)
                 if change.removes:
                     self._left.put(change.removes)
                     self._left_at = max(self._left_at, change.sequence)

@@ -3,12 +3,17 @@
 Only pods whose identity a local policy selects are stored, because only they need ipcache entries.
 """
 
-from collections.abc import Iterable, Iterator, Set
+from collections.abc import Callable, Iterable, Iterator, Set
+from typing import Final
 
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import PodAddresses, PodKey
-from services.agent.base.address import ip_to_int
+from services.agent.base.address import HOST_BITS, ip_to_int
 from services.agent.base.multimap import MultiMap
+
+_REVISION_BITS: Final = 64
+_REVISION_MASK: Final = (1 << _REVISION_BITS) - 1
+_NO_ADDRESS: Final = frozenset({0})
 
 
 class RemotePods:
@@ -18,7 +23,8 @@ class RemotePods:
     """
 
     def __init__(self) -> None:
-        self._rows: dict[PodKey, PodAddresses] = {}
+        self._rows: dict[PodKey, int] = {}
+        """IPv6 address, IPv4 address and revision in one number, a third of a row's memory."""
         self._claims = MultiMap[int, PodKey]()
         self._by_node = MultiMap[NodeName, PodKey]()
 
@@ -28,7 +34,7 @@ class RemotePods:
         if len(found) < 2 and among is None:
             return found[0] if found else None
         claims = (key for key in found if among is None or key.identity in among)
-        return max(claims, key=lambda key: self._rows[key].since, default=None)
+        return max(claims, key=lambda key: self._rows[key] & _REVISION_MASK, default=None)
 
     def addresses_on(self, nodes: Iterable[NodeName]) -> Iterator[int]:
         """Yield the addresses of the pods on some nodes."""
@@ -36,14 +42,19 @@ class RemotePods:
             for key in self._by_node.values(node):
                 yield from _addresses(self._rows[key])
 
-    def put(self, key: PodKey, row: PodAddresses) -> Set[int]:
-        """Store a pod's row, and return its old and new addresses."""
+    def put(self, key: PodKey, row: PodAddresses, share: Callable[[int], int] | None = None) -> Set[int]:
+        """Store a pod's row, and return its old and new addresses.
+
+        Args:
+            share: Returns an equal address that is in memory already.
+        """
         before = self.remove(key) if key in self._rows else None
-        self._rows[key] = row
+        ipv4, ipv6 = ip_to_int(row.ipv4) if row.ipv4 else 0, ip_to_int(row.ipv6) if row.ipv6 else 0
+        self._rows[key] = (ipv6 << HOST_BITS | ipv4) << _REVISION_BITS | row.since & _REVISION_MASK
         self._by_node.add(key.node, key)
-        addresses = _addresses(row)
+        addresses = {ipv4, ipv6} - _NO_ADDRESS
         for address in addresses:
-            self._claims.add(address, key)
+            self._claims.add(share(address) if share else address, key)
         return addresses | before if before else addresses
 
     def remove(self, key: PodKey) -> Set[int]:
@@ -57,8 +68,5 @@ class RemotePods:
         return addresses
 
 
-def _addresses(row: PodAddresses) -> Set[int]:
-    addresses = {ip_to_int(row.ipv4)} if row.ipv4 else set()
-    if row.ipv6:
-        addresses.add(ip_to_int(row.ipv6))
-    return addresses
+def _addresses(row: int) -> Set[int]:
+    return {*divmod(row >> _REVISION_BITS, 1 << HOST_BITS)} - _NO_ADDRESS
