@@ -92,6 +92,9 @@ class MirroredTable(Generic[K, V]):
     def rows(self, shard: str) -> Mapping[K, V]:
         return self._rows.get(shard, {}) if self.sequence(shard) else {}
 
+    def release_rows(self, _change: object, _placeholder: object) -> None:
+        """Keep the rows, because memory does not matter here."""
+
     def add_shard(self, shard: str) -> None:
         self.interest.add(shard)
         self._news.notify()
