@@ -5,8 +5,6 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Final
 
-from cilia.concurrency.lease_timing import next_tick
-
 SLICES: Final = 8
 
 
@@ -29,12 +27,12 @@ async def sliced_timeout(seconds: float) -> AsyncIterator[None]:
 
 
 class _Countdown:
-    """Runs timers for SLICES slices, and then calls ``end``. Countdowns share their wake-ups."""
+    """Runs SLICES timers one after another, and then calls ``end``."""
 
     def __init__(self, slice_seconds: float, end: Callable[[], None]) -> None:
         self._slice_seconds = slice_seconds
         self._end = end
-        self._left_seconds = SLICES * slice_seconds
+        self._left = SLICES
         self._schedule()
 
     def cancel(self) -> None:
@@ -42,14 +40,11 @@ class _Countdown:
         self._timer.cancel()
 
     def _schedule(self) -> None:
-        loop = asyncio.get_running_loop()
-        now, left = loop.time(), self._left_seconds
-        seconds = min(left, next_tick(now, self._slice_seconds) - now) if left > 0 else left
-        self._left_seconds -= seconds
-        self._timer = loop.call_later(seconds, self._tick)
+        self._timer = asyncio.get_running_loop().call_later(self._slice_seconds, self._tick)
 
     def _tick(self) -> None:
-        if self._left_seconds > 0:
+        self._left -= 1
+        if self._left:
             self._schedule()
         else:
             self._end()

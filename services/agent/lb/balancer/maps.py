@@ -6,7 +6,6 @@ still read them. If an update does not fit into a map, the Service stays unchang
 """
 
 from collections.abc import Awaitable, Callable, Mapping
-from itertools import filterfalse
 from typing import Final
 
 from cilia.abi import structs
@@ -142,13 +141,13 @@ class ServiceMaps:
         for part in PARTS:
             if held[part] != wanted[part]:
                 before, after = split_pairs(held[part], part), split_pairs(wanted[part], part)
-                more = len(set(after).difference(before, self._retired[part]))
+                more = len((after.keys() - before).difference(self._retired[part]))
                 if more and self.counts[part] + more > self.maps[part].info.max_entries:
                     return f"map {LAYOUTS[part].name} is full: it has {self.counts[part]} entries and needs {more} more"
                 steps.append((part, before, after, more))
         for part, before, after, more in steps:
             self.counts[part] += more
-            changed = dict(filterfalse(before.items().__contains__, after.items())) if before else after
+            changed = {key: value for key, value in after.items() if before.get(key) != value} if before else after
             if part == FRONTENDS:
                 for key in (*changed, *(before.keys() - after)):
                     self._claim(key, service, after.get(key), updates[part], removals[part])
