@@ -90,6 +90,7 @@ class SubscribedShard(Generic[K, V]):
         """A reader waits for the shard to catch up, so its request is not delayed."""
         self._beacons_behind = 0
         self._assumed = 0  # all deltas up to here were sent, according to a beacon without a shard list
+        self._covered = (0, 0, 0)  # epoch, start and end of the latest beacons without a gap
         self._newest_seen = (0, 0)
         self._kept: dict[int, Delta[K, V]] = {}
         self._parts: list[Delta[K, V]] = []
@@ -158,22 +159,37 @@ class SubscribedShard(Generic[K, V]):
         self._record_position(beacon.epoch, 0)
         if not self.complete or self.epoch != beacon.epoch:
             return
+        since = self._extend_covered(beacon)
         if beacon.heads is None:
-            if self.reached < beacon.since:
-                self._record_position(beacon.epoch, beacon.since)
+            if self.reached < since:
+                self._record_position(beacon.epoch, since)
             elif not (self.suspect or self.behind):
                 self._assumed = beacon.sequence
             return
         head = beacon.heads.get(self.shard)
         if head is not None and head > self.sequence:
             self._record_position(beacon.epoch, head)
-        elif head is None and self.reached < beacon.since:
-            self._record_position(beacon.epoch, beacon.since)
+        elif head is None and self.reached < since:
+            self._record_position(beacon.epoch, since)
         elif head is None and self.sequence < beacon.since:
-            self._assumed = self._assumed if self.suspect else beacon.sequence
+            self._assumed = self._assumed if self.suspect or self.behind else beacon.sequence
         else:
             self.sequence = max(self.sequence, beacon.sequence)
             self.suspect = self.suspect and self._newest_seen > self.position
+
+    def _extend_covered(self, beacon: Beacon) -> int:
+        """Return the sequence since which the beacons have had no gap.
+
+        A snapshot only has to reach that sequence. Otherwise, one that takes longer than the
+        interval between two beacons would always arrive outdated.
+        """
+        if self.reached >= beacon.since and not (self.behind or self.suspect):
+            return beacon.since
+        epoch, start, end = self._covered
+        continues = epoch == beacon.epoch and beacon.since <= end and not self.suspect
+        start = min(start, beacon.since) if continues else beacon.since
+        self._covered = beacon.epoch, start, beacon.sequence
+        return start
 
     @staticmethod
     def advance_unchanged(

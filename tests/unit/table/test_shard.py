@@ -233,3 +233,18 @@ def test_two_changes_to_same_state_shard_merge_into_one() -> None:
     later = Change("s", 6, {"c": 2, "b": 2}, frozenset({"a"}))
     both = first.then(later)
     assert both == Change("s", 6, {"b": 2, "c": 2}, frozenset({"a", "d"}), True, "first")
+
+
+@pytest.mark.parametrize("heads", [None, {}])
+@pytest.mark.parametrize("loss", ["", "beacon", "suspected"])
+def test_snapshot_that_later_beacons_overtook_suffices_unless_more_was_lost(heads, loss):
+    shard = SubscribedShard[str, int]("s")
+    shard.feed_snapshot(Snapshot(1, 5, 0, {}))
+    shard.feed_beacon(Beacon(1, 6, 7, heads))
+    if loss != "beacon":
+        shard.feed_beacon(Beacon(1, 7, 8, heads))
+    shard.suspect = loss == "suspected"
+    shard.feed_beacon(Beacon(1, 8, 9, heads))
+    shard.feed_snapshot(Snapshot(1, 7, 5, {}))
+    shard.feed_beacon(Beacon(1, 9, 10, heads))
+    assert (shard.behind, shard.sequence, shard.reached) == ((True, 7, 7) if loss else (False, 7, 10))

@@ -205,6 +205,20 @@ async def delaying(broker, seconds_for):
         broker.route = route
 
 
+@pytest.mark.parametrize("changes", [[shared], [own], [own, *[shared] * 9]], ids=["shared", "own", "both"])
+@in_fake_time
+async def test_policy_advances_while_rules_change_faster_than_proofs_arrive(changes, monkeypatch):
+    monkeypatch.setattr(beacons, "HEADS_AT_ONCE", 0)
+    async with started() as stage, delaying(stage.broker, lambda message: 0.4 * ("INBOX" in message.subject)):
+        for port in range(1, 61):
+            stage.commit(changes[port % len(changes)](port))
+            if port == 20:
+                stage.view.add_shard("302")
+            await asyncio.sleep(0.15)
+        for shard in (*LOCAL, "302"):
+            assert stage.view.rows(shard) in [each[shard] for each in stage.history[-25:]]
+
+
 @pytest.mark.parametrize("heads", [0, beacons.HEADS_AT_ONCE])
 @pytest.mark.parametrize("seed", range(2))
 @in_fake_time
