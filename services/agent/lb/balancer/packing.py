@@ -1,17 +1,30 @@
 """Compresses the small records that the agent keeps for each of up to 20,000 Services."""
 
+import zlib
+from typing import Final
+
+import lz4.block
 import msgspec
 
-from cilia.datapath.records import RecordCompressor
-
-_compressor = RecordCompressor()
-_encode, _compress = msgspec.msgpack.Encoder().encode, _compressor.compress
+MAX_SMALL_BYTES: Final = 4096
+"""LZ4 is over ten times as fast as zlib for small records, but zlib's results are smaller."""
+_ZLIB_MARK: Final = b"\xff" * 4
+"""Takes the place of the size with which an LZ4 block starts."""
+_WINDOW_BITS: Final = -10
+_encode = msgspec.msgpack.Encoder().encode
 
 
 def deflate(record: object) -> bytes:
     """Return a record as compressed MessagePack. Equal records give equal bytes."""
-    return _compress(_encode(record))
+    if len(encoded := _encode(record)) > MAX_SMALL_BYTES:
+        return _ZLIB_MARK + zlib.compress(encoded, 1, _WINDOW_BITS)
+    packed: bytes = lz4.block.compress(encoded)
+    return packed
 
 
-inflate = _compressor.expand
-"""Returns the MessagePack of a record that :func:`deflate` compressed."""
+def inflate(packed: bytes) -> bytes:
+    """Return the MessagePack of a record that :func:`deflate` compressed."""
+    if packed.startswith(_ZLIB_MARK):
+        return zlib.decompress(packed[len(_ZLIB_MARK) :], _WINDOW_BITS)
+    encoded: bytes = lz4.block.decompress(packed)
+    return encoded
