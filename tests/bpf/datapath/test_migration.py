@@ -33,6 +33,8 @@ from laboratory.datapath.rig import (
     node,
     populate,
 )
+from services.agent.datapath.loader.settings import MapSizes
+from services.agent.datapath.loader.sizes import max_entries, may_have_ipv6
 from tests.bpf.datapath.variant import FORMAT_2, SMALLER_NAMES, WIDER_FLOWS, WIDER_POLICY, compile_variant
 from tools.build import ROOT, compile_bpf
 
@@ -269,3 +271,12 @@ def test_bpf_map_migration_crash_after_commit_is_completed_on_recovery(
             assert run(here, objects, tcp(B, A, 80, port, flags="SA"), "lxc2") == TC_ACT_REDIRECT
         assert here.events() == []
         assert run(here, objects, tcp(A, B, 45000, 81), "lxc1") == TC_ACT_SHOT
+
+
+def test_ipv6_conntrack_grows_with_an_ipv6_pool_and_stays_large_without_it(here: Node, pins: Path) -> None:
+    assert not may_have_ipv6("", pins / "absent")
+    for pool6, expected in (("", 8192), ("six", 131072), ("", 131072)):
+        size = max_entries(MapSizes(), 1 << 30, has_ipv6=may_have_ipv6(pool6, pins))["cilia_ct6"]
+        with load_later(here, OBJECTS_DIR / "cilia.o", pins, cilia_ct6=size) as objects:
+            migrate(objects, pins)
+        assert open_map_info(pins / "cilia_ct6").max_entries == expected

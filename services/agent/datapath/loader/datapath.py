@@ -24,7 +24,7 @@ from services.agent.datapath.loader.devices import NodeDevices
 from services.agent.datapath.loader.encryption import DatapathEncryption
 from services.agent.datapath.loader.format_1 import seed_host_addresses
 from services.agent.datapath.loader.nat_ports import NatPortsMap, ephemeral_ports, masquerade_ports
-from services.agent.datapath.loader.sizes import dns_entries, dns_sets, max_entries, memory_bytes
+from services.agent.datapath.loader.sizes import dns_entries, dns_sets, max_entries, may_have_ipv6, memory_bytes
 from services.agent.lb.balancer.settings import Dispatch, SocketScope
 from services.agent.security.dns.settings import DnsDenial
 
@@ -95,7 +95,8 @@ def load_auxiliary(config: Config, devices: NodeDevices, name: str) -> LoadedObj
 def _load_options(config: Config, devices: NodeDevices) -> LoadOptions:
     pins = Path(config.pin_directory)
     pins.mkdir(parents=True, exist_ok=True)
-    sizes = max_entries(config.maps, memory_bytes(), has_ipv6=bool(config.pool6)) | dns_entries(config.dns)
+    has_ipv6 = may_have_ipv6(config.pool6, pins)
+    sizes = max_entries(config.maps, memory_bytes(), has_ipv6=has_ipv6) | dns_entries(config.dns)
     return LoadOptions(
         variables=config_variables(
             config,

@@ -21,7 +21,7 @@ class MapSizes(Struct, frozen=True, kw_only=True):
     """
     conntrack: int = 0
     """Number of entries in the conntrack table of each address family, up to 16,777,216. If 0,
-    ``maps.memory_share`` determines the size, but without ``pool6`` the IPv6 table has at most
+    ``maps.memory_share`` determines the size, but without ``pool6`` a new IPv6 table has at most
     8,192 entries.
     """
     nat: int = 0

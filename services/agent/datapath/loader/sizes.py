@@ -7,6 +7,7 @@ tables and gives each at least 131,072 entries (Documentation/network/ebpf/maps.
 
 import os
 from collections.abc import Iterable
+from pathlib import Path
 from typing import Any, Final
 
 from cilia.abi import maps
@@ -14,6 +15,7 @@ from cilia.abi.codec import MapLayout
 from cilia.abi.enums import DnsSets, DnsWays, TableLimit
 from cilia.abi.kinds import MapKind
 from cilia.abi.structs import TABLE_LINE
+from cilia.datapath.map_info import open_map_info
 from services.agent.datapath.loader.settings import MapSizes
 from services.agent.security.dns.settings import DnsConfig
 
@@ -25,7 +27,7 @@ INDEX_BYTES: Final = TABLE_LINE.size // TableLimit.SLOTS_PER_SET
 HEALTH_ENTRIES: Final = 2
 """Entries of cilia_endpoints for the health endpoint, in addition to those of the setting."""
 UNUSED_IPV6_ENTRIES: Final = 8192
-"""Size of cilia_ct6 on a node without an IPv6 pool. Only pods of a former pool can use it."""
+"""Size of cilia_ct6 on a node whose pods have no IPv6 addresses."""
 SIZE_MULTIPLE: Final = 1024
 """Sizes are rounded down to a multiple of this, so that small changes in memory resize no map."""
 
@@ -46,6 +48,12 @@ def entries_from_memory(total_bytes: int, sizes: MapSizes, layouts: Iterable[Map
     budget = int(total_bytes * sizes.memory_share)
     entries = budget // sum(map(entry_bytes, layouts)) // SIZE_MULTIPLE * SIZE_MULTIPLE
     return min(max(entries, sizes.least_entries), sizes.most_entries)
+
+
+def may_have_ipv6(pool6: str, pins: Path) -> bool:
+    """Return True if pods may have IPv6 addresses, also from the pool of a previous agent."""
+    pin = pins / maps.CT6.name
+    return bool(pool6) or (pin.exists() and open_map_info(pin).max_entries > UNUSED_IPV6_ENTRIES)
 
 
 def max_entries(sizes: MapSizes, total_bytes: int, *, has_ipv6: bool = True) -> dict[str, int]:
