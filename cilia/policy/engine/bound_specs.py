@@ -11,6 +11,7 @@ from functools import cached_property
 from itertools import chain
 
 from cilia.policy.engine.authentication import select_listed_pods
+from cilia.policy.engine.mapstate import RuleEntry, expand_rule
 from cilia.policy.engine.rules import Policy, Rule, Spec
 from cilia.policy.engine.selector_index import SelectorIndex
 from cilia.policy.engine.selectors import ANY_POD, NO_SELECTIONS, Selection, tests_only_cluster
@@ -36,6 +37,16 @@ class BoundSpec:
         """All selectors that the spec uses."""
         yield self.subject
         yield from self.peer_selections
+
+    @cached_property
+    def rule_entries(self) -> tuple[tuple[RuleEntry, ...] | None, ...]:
+        """The entries of each rule in ``peers``; None if they depend on named ports."""
+        return tuple(
+            None
+            if rule.is_named
+            else tuple(expand_rule(rule, self.policy, self.cookie, lambda _: (), audit=self.spec.audit))
+            for rule, _ in self.peers
+        )
 
     @cached_property
     def limited(self) -> frozenset[Selection]:

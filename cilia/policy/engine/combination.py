@@ -7,7 +7,7 @@ result equals the rows of the flat form. See :mod:`cilia.contracts.shared_rules`
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property, lru_cache
 from itertools import starmap
 from typing import Final
@@ -28,7 +28,7 @@ from cilia.contracts.shared_rules import (
 )
 from cilia.contracts.tables import PolicyEntry, PolicyKey
 from cilia.policy.engine.clusters import LocalScope, cluster_label
-from cilia.policy.engine.group_keys import build_key
+from cilia.policy.engine.group_keys import GroupKey, build_key
 from cilia.policy.engine.groups import Group, MergeCache
 from cilia.policy.engine.peer_classes import HOST, PeerClass
 from cilia.policy.engine.rules import Clusters
@@ -71,12 +71,34 @@ class _DecodedLayer:
         self.members = {memberships[number]: members[number] for number in sorted(members)}
 
 
+class OwnRules:
+    """One state of a subject's shard. It is decoded once for all states of the shared rules."""
+
+    def __init__(self, rows: Rows) -> None:
+        self.rows = rows
+        self.is_layered = is_layered(rows)
+
+    @cached_property
+    def subject(self) -> LayeredSubject:
+        """The content of the reference row."""
+        with _reading("an identity's rules"):
+            return msgpack.decode(self.rows[RULES_REFERENCE].source, type=LayeredSubject)
+
+    @cached_property
+    def layer(self) -> _DecodedLayer:
+        """The specs and their peers."""
+        with _reading("an identity's rules"):
+            return _DecodedLayer(self.rows)
+
+
 @dataclass(frozen=True)
 class _View:
     """The part of the shared layer that applies to a subject."""
 
     specs: Mapping[int, DecodedSpec]
     members: Mapping[Membership, set[Identity]]
+    entries: dict[GroupKey, Rows] = field(default_factory=dict)
+    """The results for subjects without specs of their own."""
 
     @cached_property
     def fingerprint(self) -> int:
@@ -99,36 +121,47 @@ class SharedRules:
                 raise ValueError("the enforcement mode is missing")
         self._enforcement = self._layer.enforcement
         self._views: dict[tuple[int, ...], _View] = {}
+        self._tested = frozenset(
+            each for spec in self._layer.specs.values() for _, some in spec.subject for each in some
+        )
+        self._views_by_labels: dict[frozenset[int], _View] = {}
         self._merges: MergeCache = {}
 
-    def affects(self, own: Rows, since: "SharedRules") -> bool:
+    def affects(self, own: OwnRules, since: "SharedRules") -> bool:
         """Return False if a subject's rows certainly combine as they did with an earlier state."""
-        if not is_layered(own):
-            return False
-        with _reading("an identity's rules"):
-            subject = msgpack.decode(own[RULES_REFERENCE].source, type=LayeredSubject)
-        return self.fingerprint_for(subject) != since.fingerprint_for(subject)
+        return own.is_layered and self.fingerprint_for(own.subject) != since.fingerprint_for(own.subject)
 
     def fingerprint_for(self, subject: LayeredSubject) -> tuple[Enforcement, int]:
         """Return a value that changes with the settings, specs and peers that a subject uses."""
         return self._enforcement, self._view_of(subject).fingerprint
 
-    def combine(self, own: Rows) -> dict[PolicyKey, PolicyEntry]:
+    def combine(self, own: OwnRules) -> Rows:
         """Return a subject's policy map entries. Rows that are complete stay as they are."""
-        if not is_layered(own):
-            return dict(own)
+        if not own.is_layered:
+            return own.rows
+        layer, view = own.layer, self._view_of(own.subject)
         with _reading("an identity's rules"):
-            subject, layer = msgpack.decode(own[RULES_REFERENCE].source, type=LayeredSubject), _DecodedLayer(own)
-            view, ports = self._view_of(subject), frozenset(starmap(ContainerPort, subject.ports))
+            ports = frozenset(starmap(ContainerPort, own.subject.ports))
             specs = [*layer.specs.values(), *view.specs.values()]
             key = build_key(frozenset(each.bound for each in specs), self._enforcement, ports)
+            if not layer.specs and (known := view.entries.get(key)) is not None:
+                return known
             members = self._classify(specs if key.specs else (), layer.members, view.members)
         group = Group(key, self._merges)
         group.count_peers(members)
-        return group.rows(members)
+        rows = group.rows(members)
+        if not layer.specs:
+            view.entries[key] = rows
+        return rows
 
     def _view_of(self, subject: LayeredSubject) -> _View:
-        labels, layer = frozenset(subject.labels), self._layer
+        labels = self._tested.intersection(subject.labels)
+        if (view := self._views_by_labels.get(labels)) is None:
+            view = self._views_by_labels[labels] = self._select_view(labels)
+        return view
+
+    def _select_view(self, labels: frozenset[int]) -> _View:
+        layer = self._layer
         numbers = tuple(number for number, spec in layer.specs.items() if spec.selects(labels))
         if (view := self._views.get(numbers)) is None:
             specs = {number: layer.specs[number] for number in numbers}

@@ -7,6 +7,7 @@ references and a few sets of entries. A new identity costs one lookup per affect
 """
 
 from collections.abc import Collection, Hashable, Iterable, Iterator, Sequence
+from functools import lru_cache
 
 from cilia.contracts.ids import Identity
 from cilia.contracts.layer7 import Unmatched
@@ -58,6 +59,7 @@ from cilia.policy.engine.unknown_pods import limit_to_allowed
 FROM_HOST: Entries = {Match(False, 0, 0, 0): PolicyEntry(deny=False, precedence=DENY)}
 """Entry that allows all ingress. It has the precedence of a denial, which ends the lookup."""
 _NO_NETWORK = frozenset[Selection](), NO_ENTRIES
+_hash_selectors = lru_cache(maxsize=256)(hash_selectors)
 MERGE_CACHE_SIZE = 1024
 MergeCache = dict[Hashable, PeerEntries]
 """Entries of peer classes by all their inputs. A cluster-wide rule repeats them in many groups."""
@@ -74,7 +76,9 @@ def lookup_in(ports: frozenset[ContainerPort]) -> NameLookup:
 
 def shared_set_without(excluded: frozenset[Selection]) -> SharedSet:
     """Return the set of the local pods that none of some selectors select."""
-    return SharedSet(Identity(FIRST_PEER_SET | hash_selectors({each.selector for each in excluded})), excluded)
+    return SharedSet(
+        Identity(FIRST_PEER_SET | _hash_selectors(frozenset(each.selector for each in excluded))), excluded
+    )
 
 
 class Group(BaseGroup):
@@ -116,6 +120,12 @@ class Group(BaseGroup):
         for bound in key.specs:
             self._rule_entries.update((scope, []) for _, scope in bound.presumed)
         self._separated, self._separation = self._index_network(key.network) if key.network else _NO_NETWORK
+        self._merge_context = (
+            *(key.audited, key.admits_host, key.probes_pass, self._has_audit, self._has_auth, self._closed),
+            frozenset(self._for_external) or None,
+            *sorted(self._unmatched.items()),
+        )
+        """The inputs of a merge that all peers have in common."""
         self._of_every_pod, self.shared_sets = self._find_entries_of_every_pod()
         fixed = {ANY_PEER: self.any_peer, BY_NAME: self.by_name}
         if self.shared_sets:
@@ -153,12 +163,7 @@ class Group(BaseGroup):
             if egress not in self._unmatched and (default := self.key.default(egress)):
                 yield default
         for bound in self.key.specs:
-            for rule, selections in bound.peers:
-                if selections is None:
-                    own = lookup_in(self.key.own_ports)
-                    yield from expand_rule(rule, bound.policy, bound.cookie, own, audit=bound.spec.audit)
-                else:
-                    self._index_rule(rule, bound, selections)
+            yield from self._index_spec(bound)
 
     def _proxied_defaults(self) -> Entries:
         """Return the default entries of the directions with HTTP or TLS rules.
@@ -184,7 +189,7 @@ class Group(BaseGroup):
         self, own: Sequence[RuleEntry], any_peer: Sequence[RuleEntry], below: Entries, marks: Iterable[RuleEntry]
     ) -> Entries:
         if not self._has_audit:
-            return merge_rule_entries(own, below, audited=self.key.audited)
+            return merge_rule_entries(own, below, audited=self.key.audited) if own else {}
         # Where an audited denial meets no plain allow, it is only a mark, so that the flow keeps
         # its HTTP and TLS restrictions.
         found = [
@@ -203,21 +208,25 @@ class Group(BaseGroup):
                 if rule.fqdns:
                     yield from expand_rule(rule, bound.policy, bound.cookie, lookup_in(NO_PORTS))
 
-    def _index_rule(self, rule: Rule, bound: BoundSpec, selections: tuple[Selection, ...]) -> None:
-        by_peer = rule.egress and rule.is_named
-        own = lookup_in(self.key.own_ports)
-        rule_entries = (
-            [] if by_peer else list(expand_rule(rule, bound.policy, bound.cookie, own, audit=bound.spec.audit))
-        )
-        for selection in selections:
-            self._rule_entries.setdefault(selection, []).extend(rule_entries)
-            if by_peer:
-                self._named.setdefault(selection, []).append((rule, bound))
+    def _index_spec(self, bound: BoundSpec) -> list[RuleEntry]:
+        """Index a spec's rule entries by selector, and return those for any peer."""
+        for_any: list[RuleEntry] = []
+        for (rule, selections), numbered in zip(bound.peers, bound.rule_entries, strict=True):
+            entries, by_peer = numbered or (), numbered is None and rule.egress and selections is not None
+            if numbered is None and not by_peer:
+                own = lookup_in(self.key.own_ports)
+                entries = tuple(expand_rule(rule, bound.policy, bound.cookie, own, audit=bound.spec.audit))
+            if selections is None:
+                for_any += entries
+            for selection in selections or ():
+                self._rule_entries.setdefault(selection, []).extend(entries)
+                if by_peer:
+                    self._named.setdefault(selection, []).append((rule, bound))
+        return for_any
 
     def _index_network(self, network: BoundSpec) -> tuple[frozenset[Selection], Entries]:
         """Index the isolation of networks. Return its peer selectors, and those peers' entries."""
-        for rule, selections in network.peers:
-            self._index_rule(rule, network, selections or ())
+        self._index_spec(network)
         entries = {Match(egress, 0, 0, 0): PolicyEntry(True, DENY, network.cookie) for egress in (False, True)}
         return frozenset(each for _, selections in network.peers for each in selections or ()), entries
 
@@ -226,7 +235,7 @@ class Group(BaseGroup):
         every_pod = self._select_every_pod()
         if not every_pod:
             return NO_ENTRIES, {}
-        entries, shared = self._merge_entries(PeerClass(every_pod, frozenset(), is_pod=True)), {}
+        entries, shared = self._merge_every_pod(PeerClass(every_pod, NO_PORTS, is_pod=True)), {}
         for egress in {match.egress for match in entries}:
             denied = frozenset(self.find_denied(egress=egress))
             # A set's members must depend on labels alone, not on port names or addresses. Otherwise
@@ -236,6 +245,16 @@ class Group(BaseGroup):
             elif denied:
                 shared[egress] = shared_set_without(denied)
         return entries, shared
+
+    def _merge_every_pod(self, peers: PeerClass) -> Entries:
+        inputs = self._merge_context, frozenset(self._rule_entries_of(peers))
+        return (self._merges.get(inputs) or self._cache_merge(inputs, PeerEntries((), self._merge_entries(peers)))).rows
+
+    def _cache_merge(self, inputs: Hashable, merged: PeerEntries) -> PeerEntries:
+        if len(self._merges) >= MERGE_CACHE_SIZE:
+            self._merges.clear()
+        self._merges[inputs] = merged
+        return merged
 
     def _select_every_pod(self) -> frozenset[Selection]:
         return frozenset(each for each in self._rule_entries if ANY_POD in each.members)
@@ -267,20 +286,11 @@ class Group(BaseGroup):
             egress for egress, each in self.shared_sets.items() if peers.is_pod and each.excluded & peers.selections
         ]
         fallback = self._fallback_of(peers)
+        rule_entries = frozenset(self._rule_entries_of(peers))
         inputs = (
-            (self.key.audited, self.key.admits_host, self.key.probes_pass, self._has_audit, self._has_auth),
-            (peers.is_host, peers.is_pod, peers.remoteness, self._closed),
-            *map(
-                frozenset,
-                (
-                    self._rule_entries_of(peers),
-                    self._for_external,
-                    self._unmatched.items(),
-                    fallback.items(),
-                    listed,
-                    excluded,
-                ),
-            ),
+            self._merge_context,
+            (peers.is_host, peers.is_pod, peers.remoteness),
+            (rule_entries, frozenset(fallback.items()), frozenset(listed), frozenset(excluded)),
         )
         if (known := self._merges.get(inputs)) is None:
             entries = self._merge_entries(peers)
@@ -288,9 +298,7 @@ class Group(BaseGroup):
             listed.update(
                 each for each in excluded if in_direction(entries, egress=each) == in_direction(fallback, egress=each)
             )
-            if len(self._merges) >= MERGE_CACHE_SIZE:
-                self._merges.clear()
-            known = self._merges[inputs] = split_by_direction(entries, fallback, peers.remoteness, listed=listed)
+            known = self._cache_merge(inputs, split_by_direction(entries, fallback, peers.remoteness, listed=listed))
         self._merged[peers] = known
         return known
 

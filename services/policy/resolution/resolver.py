@@ -21,7 +21,7 @@ from cilia.contracts.tables import Node, PolicyEntry, PolicyKey, PolicyObject, S
 from cilia.diagnostics.metrics import counter
 from cilia.errors import Refused
 from cilia.policy.engine import events as engine
-from cilia.policy.engine.combination import SharedRules
+from cilia.policy.engine.combination import OwnRules, SharedRules
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.layer7 import capacity_problem, listeners_in, standalone_entries
 from cilia.policy.engine.names import NameLists, names_by_spec, names_in
@@ -91,7 +91,7 @@ class Rows(Mapping[str, Mapping[SubjectKey, PolicyEntry]]):
     def combined(self, subject: Identity) -> Mapping[PolicyKey, PolicyEntry]:
         """Return the entries that the agents program for a subject."""
         own = self._published(subject)
-        return SharedRules(self._published(SHARED_RULES)).combine(own) if RULES_REFERENCE in own else own
+        return SharedRules(self._published(SHARED_RULES)).combine(OwnRules(own)) if RULES_REFERENCE in own else own
 
     def _published(self, subject: Identity) -> dict[PolicyKey, PolicyEntry]:
         tried = [dry_run.differences[subject] for dry_run in self.trials() if subject in dry_run.differences]

@@ -7,7 +7,7 @@ from msgspec import msgpack
 from cilia.contracts.ids import Identity
 from cilia.contracts.shared_rules import SHARED_RULES
 from cilia.contracts.tables import PolicyEntry, PolicyKey
-from cilia.policy.engine.combination import SharedRules
+from cilia.policy.engine.combination import OwnRules, SharedRules
 from cilia.policy.engine.differences import Difference
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.events import Event
@@ -43,7 +43,7 @@ class BothForms(Engine):
         assert self.twin.subjects == self.subjects
         old, self._rules = self._rules, SharedRules(self._received[SHARED_RULES])
         for subject in self.subjects:
-            own = self._received.get(subject, {})
+            own = OwnRules(self._received.get(subject, {}))
             assert self._rules.combine(own) == self.map_state(subject)
             self._check_queries(subject)
             if old and subject in flat and subject not in layered:

@@ -151,8 +151,8 @@ class PeerAddresses:
 
     def are_programmed(self, subject: Identity) -> bool:
         """Return True if the kernel has the addresses that a subject's next policy needs."""
-        peers = self._interest.pending_peers(subject)
-        return self.has_nodes(subject) and all(self._states.get(peer) is SubscriptionState.KNOWN for peer in peers)
+        states = [*map(self._states.get, self._interest.pending_peers(subject))]
+        return self.has_nodes(subject) and states.count(SubscriptionState.KNOWN) == len(states)
 
     def mark_enforced(self, subject: Identity) -> None:
         """Record that a subject's next policy is now enforced."""
@@ -204,7 +204,8 @@ class PeerAddresses:
         self._entries.remove_pods([key for key in keys if key not in self._table.rows(str(key.identity))])
 
     def _sync_subscriptions(self) -> None:
-        changed = self._interest.take_changes()
+        if not (changed := self._interest.take_changes()):
+            return
         for identity in changed:
             if identity in self._interest and identity not in self._states:
                 self._subscribe(identity)

@@ -19,7 +19,7 @@ from cilia.contracts.tables import PolicyEntry, PolicyKey, SubjectKey
 from cilia.table.shard import SubscribedShard
 
 if TYPE_CHECKING:
-    from cilia.policy.engine.combination import SharedRules
+    from cilia.policy.engine.combination import OwnRules, SharedRules
 
 SHARED: Final = str(SHARED_RULES)
 _Shard = SubscribedShard[SubjectKey, PolicyEntry]
@@ -38,6 +38,13 @@ class Layer:
         from cilia.policy.engine.combination import SharedRules  # only the agents of a large cluster load it
 
         return SharedRules(self.rows)
+
+    @cached_property
+    def own_rules(self) -> "OwnRules":
+        """The decoded rows of an identity's layer."""
+        from cilia.policy.engine.combination import OwnRules
+
+        return OwnRules(self.rows)
 
 
 class Cut(NamedTuple):

@@ -12,6 +12,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final
 
 from msgspec.structs import replace
@@ -47,6 +48,11 @@ class _Combined:
     rows: Mapping[SubjectKey, PolicyEntry]
     sequence: int
     """Advances while neither layer changes."""
+
+
+@lru_cache(maxsize=1024)
+def _reference_key(shard: str) -> SubjectKey:
+    return SubjectKey(Identity(int(shard)), RULES_REFERENCE)
 
 
 class ResolvedPolicy(TableSubscriber[SubjectKey, PolicyEntry]):
@@ -267,7 +273,8 @@ class ResolvedPolicy(TableSubscriber[SubjectKey, PolicyEntry]):
     # layers
 
     def _is_layered(self, shard: str) -> bool:
-        return shard != SHARED and SubjectKey(Identity(int(shard)), RULES_REFERENCE) in super().rows(shard)
+        known = self._shards.shards.get(shard)
+        return known is not None and shard != SHARED and _reference_key(shard) in known.rows
 
     def _is_up_to_date(self, shard: str) -> bool:
         if (combined := self._combined.get(shard)) is None:
@@ -299,10 +306,10 @@ class ResolvedPolicy(TableSubscriber[SubjectKey, PolicyEntry]):
     def _combine(self, shard: str, cut: Cut) -> _Combined | PolicyError:
         before, subject = self._combined.get(shard), Identity(int(shard))
         try:
-            rules = cut.shared.rules
-            if before and before.cut.own is cut.own and not rules.affects(cut.own.rows, since=before.cut.shared.rules):
+            rules, own = cut.shared.rules, cut.own.own_rules
+            if before and before.cut.own is cut.own and not rules.affects(own, since=before.cut.shared.rules):
                 return _Combined(cut, before.rows, cut.sequence)
-            rows = {SubjectKey(subject, key): row for key, row in rules.combine(cut.own.rows).items()}
+            rows = {SubjectKey(subject, key): row for key, row in rules.combine(own).items()}
         except PolicyError as error:
             return error
         return _Combined(cut, rows, cut.sequence)
@@ -315,10 +322,14 @@ class ResolvedPolicy(TableSubscriber[SubjectKey, PolicyEntry]):
         self.errors.pop(shard, None)
         before, self._combined[shard] = self._combined.get(shard), now
         old = before.rows if before else {}
-        if before and before.cut.own is now.cut.own and (old is now.rows or old == now.rows):
+        is_own_unchanged = before is not None and before.cut.own is now.cut.own
+        if is_own_unchanged and old is now.rows:
             return []
-        upserts = {key: row for key, row in now.rows.items() if old.get(key) != row}
-        removes = frozenset(old.keys() - now.rows.keys())
+        remaining = dict(old)
+        upserts = {key: row for key, row in now.rows.items() if remaining.pop(key, None) != row}
+        removes = frozenset(remaining)
+        if is_own_unchanged and not (upserts or removes):
+            return []
         return [Change(shard, now.sequence, upserts, removes, before is None, self._traceparent)]
 
     def _forget_layers(self, shard: str) -> None:

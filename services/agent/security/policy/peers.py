@@ -19,6 +19,8 @@ from cilia.contracts.tables import EVERY_POD, UNKNOWN_PODS, PolicyEntry, PolicyK
 
 RESERVED_PODS: Final = (Identity(Reserved.INIT), Identity(Reserved.HEALTH))
 """Reserved identities of pods without their own labels. Rules for all pods may not match them."""
+_LISTED_BESIDE: Final = frozenset({Identity(Reserved.POD), *RESERVED_PODS})
+_COMPARED: Final = _LISTED_BESIDE | {Identity(EVERY_POD)}
 
 
 class PeerAddresses(Protocol):
@@ -47,14 +49,18 @@ class PeerAddresses(Protocol):
 
 def distinguished_peers(entries: Iterable[tuple[PolicyKey, PolicyEntry]]) -> frozenset[Identity]:
     """Return the pod identities that a subject's entries treat differently from other pods."""
-    by_peer: dict[int, set[tuple[bool, int, int, int, PolicyEntry]]] = {Reserved.POD: set(), EVERY_POD: set()}
-    by_peer.update((identity, set()) for identity in RESERVED_PODS)
-    for key, entry in entries:
-        if entry.peer_set and entry.precedence == UNKNOWN_PODS:
-            continue
-        if FIRST_ALLOCATED <= key.identity < PREFIX_SCOPE or key.identity in by_peer:
-            about = by_peer.setdefault(key.identity, set())
-            about.add((key.egress, key.protocol, key.port, key.port_bits, entry))
+    rows = [
+        (key, entry)
+        for key, entry in entries
+        if (FIRST_ALLOCATED <= key.identity < PREFIX_SCOPE or key.identity in _COMPARED)
+        and not (entry.peer_set and entry.precedence == UNKNOWN_PODS)
+    ]
+    named = {key.identity for key, _ in rows}
+    if named.isdisjoint(_LISTED_BESIDE):  # the usual case: any entry sets its peer apart
+        return frozenset(named.union(RESERVED_PODS) - {EVERY_POD} if EVERY_POD in named else named)
+    by_peer: dict[int, set[tuple[bool, int, int, int, PolicyEntry]]] = {each: set() for each in _COMPARED | named}
+    for key, entry in rows:
+        by_peer[key.identity].add((key.egress, key.protocol, key.port, key.port_bits, entry))
     beside, once = by_peer.pop(Reserved.POD), by_peer.pop(EVERY_POD)
     return frozenset(
         Identity(identity)

@@ -26,7 +26,7 @@ from msgspec.structs import replace
 
 from cilia.contracts.ids import Identity
 from cilia.contracts.shared_sets import SHARED_SET, is_shared_set
-from cilia.contracts.tables import EVERY_POD, FIRST_PEER_SET, REMOTE_POD, PolicyEntry, PolicyKey
+from cilia.contracts.tables import BY_NAME, EVERY_POD, FIRST_PEER_SET, REMOTE_POD, PolicyEntry, PolicyKey
 from services.agent.errors import PolicyDoesNotFit
 from services.agent.security.policy.instructions import (
     AwaitGracePeriod,
@@ -49,6 +49,7 @@ from services.agent.security.policy.instructions import (
 
 CHURN_LIMIT: Final = 256
 """More changed entries than this are written as a whole new set."""
+_SPECIAL_PEERS: Final = frozenset({0, EVERY_POD, BY_NAME})
 
 
 class SlotChange(Struct, frozen=True):
@@ -106,15 +107,19 @@ def can_update_in_place(old: Entries, new: Entries) -> bool:
     If there are entries for all pods of the local or a remote cluster, a single write must replace
     them with a peer's own. The peer's set must then exist both before and after the change.
     """
-    changed = [key for key in old.keys() | new.keys() if old.get(key) != new.get(key)]
-    if len(changed) > CHURN_LIMIT or any(
-        key.is_about_names or key.is_proxied or (key in old and key in new) for key in changed
-    ):
-        return False
+    removed, changed = dict(old), []
+    for key, entry in new.items():
+        if (known := removed.pop(key, None)) is None:
+            changed.append(key)
+        elif known != entry:
+            return False
+    changed += removed
     peers = {key.identity for key in changed}
+    if len(changed) > CHURN_LIMIT or peers & {0, EVERY_POD, SHARED_SET}:
+        return False
     before = {key.identity for key in old} & peers
     after = {key.identity for key in new} & peers
-    if peers & {0, EVERY_POD, SHARED_SET} or before & after:
+    if before & after or any(key.is_about_names or key.is_proxied for key in changed):
         return False
     every_pod = all_pods_directions(old) | remote_pods_directions(old) | remote_pods_directions(new)
     if any(key.identity >= FIRST_PEER_SET and every_pod >> key.egress & 1 for key in changed):
@@ -277,11 +282,12 @@ def _switch_together(
 
 def _next_version(change: SlotChange) -> Version:
     version = change.realised.version
-    keys = change.desired.keys()
+    # Most keys are those of a set's members, which add nothing but the shape 0.
+    keys = [key for key in change.desired if key.protocol or key.identity in _SPECIAL_PEERS]
     return Version(
         version.revision + 1,
         version.set ^ 1,
-        shapes_of(keys),
+        shapes_of(keys) | (len(keys) < len(change.desired)),
         named_only=no_wildcard_directions(keys),
         every_pod=all_pods_directions(keys),
         has_names=any(key.is_about_names for key in keys),

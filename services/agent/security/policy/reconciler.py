@@ -338,13 +338,13 @@ class PolicyReconciler:
         shard = str(identity)
         sequence = self._resolved.sequence(shard)
         if sequence and self._announced.get(identity) != sequence:
-            entries = ((key.key, entry) for key, entry in self._resolved.rows(shard).items())
+            rows = self._resolved.rows(shard)
+            entries = [(key.key, entry) for key, entry in rows.items()]
+            special = [entry for entry in rows.values() if entry.names or entry.layer7]
             self._peers.set_pending(identity, distinguished_peers(entries))
-            self._automata.want(identity, self._resolved.rows(shard).values())
-            rows = self._resolved.rows(shard).items()
-            is_proxied = any(entry.layer7 for _, entry in rows)
-            self.proxy.set_pending(identity, {key.key: entry for key, entry in rows} if is_proxied else {})
-            self._sets.set_pending(identity, self._resolved.rows(shard))
+            self._automata.want(identity, special)
+            self.proxy.set_pending(identity, dict(entries) if any(entry.layer7 for entry in special) else {})
+            self._sets.set_pending(identity, rows)
             self._announced[identity] = sequence
         has_sets = self._ensure_sets(self._sets.pending_sets(identity))
         if (redirects := self.proxy.redirects(identity)) is None:
@@ -375,20 +375,20 @@ class PolicyReconciler:
 
     async def _activate_batch(self, identities: Iterable[Identity]) -> None:
         """Activate the policies of a batch of identities, if they are complete and fit."""
-        changes = [self._build_change(each) for each in sorted(identities) if self._resolved.shard_complete(str(each))]
-        if not changes:
+        complete = (each for each in sorted(identities) if self._resolved.shard_complete(str(each)))
+        sequences = {each: Revision(self._resolved.sequence(str(each))) for each in complete}
+        if not sequences:
             return
-        sequences = {each.identity: Revision(self._resolved.sequence(str(each.identity))) for each in changes}
         free = self._maps.capacity - self._entries - self.cleanups.entries
-        refused: list[Refusal] = [found for each in sequences if (found := self._find_refusal(each))]
-        changes = [each for each in changes if not self._find_refusal(each.identity)]
+        refusals = {each: found for each in sequences if (found := self._find_refusal(each))}
+        changes = [self._build_change(each) for each in sequences if each not in refusals]
         self.before_activation.emit(changes)
         steps = plan(
             changes, policy_epoch=self._maps.policy_epoch, free=free, reserve=int(self._maps.capacity * RESERVE)
         )
         self._maps.execute(steps.visible)
         self._record_applied(steps)
-        refused += steps.refused
+        refused: list[Refusal] = [*refusals.values(), *steps.refused]
         if self.refused.record(sequences, refused):
             self._retry_refused()
         self.counters.refused += len(refused)

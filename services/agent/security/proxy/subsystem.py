@@ -100,6 +100,8 @@ class ProxySubsystem(Subsystem):
 
     def set_pending(self, subject: Identity, entries: Mapping[PolicyKey, PolicyEntry], /) -> None:
         """Register the entries of a subject's next policy."""
+        if not entries and subject not in self._subjects:
+            return
         twins, steering = find_listener_variants(entries), hash_steering(entries)
         entries = {key: entries[key] for key in twins}
         known = self._subjects.get(subject)

@@ -8,7 +8,7 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.labels import NAMESPACE, workload
 from cilia.contracts.shared_rules import CHUNK_BYTES, SHARED_RULES, RowKind
 from cilia.policy.engine import shared_specs
-from cilia.policy.engine.combination import SharedRules
+from cilia.policy.engine.combination import OwnRules, SharedRules
 from cilia.policy.engine.comparison import Comparison
 from cilia.policy.engine.engine import INIT, Engine
 from cilia.policy.engine.events import Event, IdentityPut, IdentityRemoved, ModeSet, PolicyPut, PolicyRemoved
@@ -68,7 +68,7 @@ def test_new_peer_affects_only_the_subjects_of_its_rule() -> None:
     old = SharedRules(engine.rows(SHARED_RULES))
     engine.apply([pod(NEW, "monitor", "kube-system")])
     new = SharedRules(engine.rows(SHARED_RULES))
-    affected = {each for each in engine.subjects if new.affects(engine.rows(each), since=old)}
+    affected = {each for each in engine.subjects if new.affects(OwnRules(engine.rows(each)), since=old)}
     assert affected == engine.shared_subjects_changed == {WEB, DB}
 
 
