@@ -7,7 +7,6 @@ references and a few sets of entries. A new identity costs one lookup per affect
 """
 
 from collections.abc import Collection, Hashable, Iterable, Iterator, Sequence
-from functools import lru_cache
 
 from cilia.contracts.ids import Identity
 from cilia.contracts.layer7 import Unmatched
@@ -58,8 +57,8 @@ from cilia.policy.engine.unknown_pods import limit_to_allowed
 
 FROM_HOST: Entries = {Match(False, 0, 0, 0): PolicyEntry(deny=False, precedence=DENY)}
 """Entry that allows all ingress. It has the precedence of a denial, which ends the lookup."""
+_ADMIT_HOST = RuleEntry(Match(False, 0, 0, 0), ALLOW, DEFAULT_POLICY_KEY, 0)
 _NO_NETWORK = frozenset[Selection](), NO_ENTRIES
-_hash_selectors = lru_cache(maxsize=256)(hash_selectors)
 MERGE_CACHE_SIZE = 1024
 MergeCache = dict[Hashable, PeerEntries]
 """Entries of peer classes by all their inputs. A cluster-wide rule repeats them in many groups."""
@@ -76,9 +75,7 @@ def lookup_in(ports: frozenset[ContainerPort]) -> NameLookup:
 
 def shared_set_without(excluded: frozenset[Selection]) -> SharedSet:
     """Return the set of the local pods that none of some selectors select."""
-    return SharedSet(
-        Identity(FIRST_PEER_SET | _hash_selectors(frozenset(each.selector for each in excluded))), excluded
-    )
+    return SharedSet(Identity(FIRST_PEER_SET | hash_selectors(frozenset(each.selector for each in excluded))), excluded)
 
 
 class Group(BaseGroup):
@@ -263,6 +260,8 @@ class Group(BaseGroup):
         """Yield the selectors whose local pods may get less access than the other pods."""
         every_pod = self._select_every_pod()
         for selection, entries in self._rule_entries.items():
+            if not selection.may_select_our_pods:
+                continue
             limits = [
                 each for each in entries if each.match.egress is egress and each.precedence in (DENY, AUTH, AUTH_FAILS)
             ]
@@ -271,7 +270,7 @@ class Group(BaseGroup):
             by_number = selection not in every_pod and bool(limits)
             named = self._named.get(selection, ()) if egress else ()
             by_name = any(rule.deny or rule.requires_authentication for rule, _ in named)
-            if selection.may_select_our_pods and (by_number or by_name):
+            if by_number or by_name:
                 yield selection
 
     def has_rows(self, peers: PeerClass) -> bool:
@@ -312,7 +311,7 @@ class Group(BaseGroup):
     def _merge_entries(self, peers: PeerClass) -> Entries:
         if not self._separated.isdisjoint(peers.selections):  # a merge could prefer an audited denial
             return self._separation
-        expanded = list(self._rule_entries_of(peers))
+        expanded = self._rule_entries_of(peers)
         any_peer = self._for_any if peers.is_pod or peers.remoteness or peers.is_host else self._for_external
         own, marks = self._l4_entries(expanded, self._for_any), find_marks(expanded, any_peer)
         entries = self._merge_l4_entries(own, self._ordinary_for_any, self._below, marks)
@@ -325,10 +324,11 @@ class Group(BaseGroup):
             return {match: entry for match, entry in entries.items() if match.egress} | FROM_HOST
         return entries
 
-    def _rule_entries_of(self, peers: PeerClass) -> Iterator[RuleEntry]:
-        yield from self._selected_entries_of(peers)
+    def _rule_entries_of(self, peers: PeerClass) -> list[RuleEntry]:
+        found = self._selected_entries_of(peers)
         if peers.remoteness == UNKNOWN_PODS:
-            yield from self._presumed_denials_of(peers)
+            found += self._presumed_denials_of(peers)
+        return found
 
     def _presumed_denials_of(self, peers: PeerClass) -> Iterator[RuleEntry]:
         key = self.key
@@ -345,11 +345,10 @@ class Group(BaseGroup):
         )
         return limit_to_allowed(denials, (*self._selected_entries_of(peers), *self._for_any, *defaults))
 
-    def _selected_entries_of(self, peers: PeerClass) -> Iterator[RuleEntry]:
-        if peers.is_host and self.key.admits_host:
-            yield RuleEntry(Match(False, 0, 0, 0), ALLOW, DEFAULT_POLICY_KEY, 0)
-        lookup = lookup_in(peers.ports)
+    def _selected_entries_of(self, peers: PeerClass) -> list[RuleEntry]:
+        found = [_ADMIT_HOST] if peers.is_host and self.key.admits_host else []
         for selection in peers.selections:
-            yield from self._rule_entries[selection]
+            found += self._rule_entries[selection]
             for rule, bound in self._named.get(selection, ()):
-                yield from expand_rule(rule, bound.policy, bound.cookie, lookup, audit=bound.spec.audit)
+                found += expand_rule(rule, bound.policy, bound.cookie, lookup_in(peers.ports), audit=bound.spec.audit)
+        return found

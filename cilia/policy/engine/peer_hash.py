@@ -4,7 +4,7 @@ Every replica and every release must compute the same hash for the same selector
 """
 
 import json
-from collections.abc import Iterable
+from functools import lru_cache
 from hashlib import blake2b
 
 from cilia.policy.engine.rules import Rule, Selector
@@ -23,7 +23,8 @@ def hash_peers(rule: Rule, port_name: str) -> int:
     return int.from_bytes(blake2b(text.encode(), digest_size=8).digest(), "big") >> 1
 
 
-def hash_selectors(selectors: Iterable[Selector]) -> int:
+@lru_cache(maxsize=256)
+def hash_selectors(selectors: frozenset[Selector]) -> int:
     """Return a 31-bit hash of some selectors, in any order."""
     text = json.dumps(sorted(map(_encode_selector, selectors)))
     return int.from_bytes(blake2b(text.encode(), digest_size=4).digest(), "big") >> 1

@@ -3,7 +3,7 @@ cluster.
 """
 
 import random
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Self
@@ -52,9 +52,9 @@ class PodStore:
         """Return the pods' gateway addresses as 128-bit integers."""
         return {ip_to_int(gateway) for pod in self.endpoints for _, gateway in pod.gateways}
 
-    def count(self, identity: Identity) -> int:
-        """Return how many pods have an identity."""
-        return len(self.endpoints.with_identity(identity))
+    def count(self, identities: Collection[Identity]) -> int:
+        """Return how many pods have one of some identities."""
+        return sum(pod.identity in identities for pod in self.endpoints)
 
 
 class EndpointSubsystem(Subsystem):

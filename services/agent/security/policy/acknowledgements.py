@@ -2,7 +2,7 @@
 
 import logging
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 
 import msgspec
 
@@ -20,7 +20,7 @@ class Acknowledgements:
     """Publishes acknowledgements. The next one for the same identity supersedes a lost one.
 
     Args:
-        count_endpoints: Returns the number of local endpoints with an identity.
+        count_endpoints: Returns the number of local endpoints with any of some identities.
         capacity: Maximum number of entries in the node's policy map.
         condense: Returns the sequences that stand for the enforced ones in a message.
     """
@@ -29,7 +29,7 @@ class Acknowledgements:
         self,
         bus: Bus,
         node: NodeName,
-        count_endpoints: Callable[[Identity], int],
+        count_endpoints: Callable[[Collection[Identity]], int],
         capacity: int,
         condense: Callable[[Mapping[Identity, Revision]], dict[Identity, Revision]] = dict,
     ) -> None:
@@ -47,7 +47,7 @@ class Acknowledgements:
         news = self._condense(sequences)
         if not self._bus.connected:
             return
-        concerned = sum(map(self._count_endpoints, sequences))
+        concerned = self._count_endpoints(sequences)
         message = Acknowledgement(self._node, news, concerned, time.time_ns(), self._capacity)
         try:
             await self._bus.publish(self._bus.subjects.ack(self._node), msgspec.json.encode(message))

@@ -43,6 +43,10 @@ class PendingGroups:
     def take(self, is_free: Callable[[Identity], bool]) -> set[Identity]:
         """Remove and return the groups whose identities are all free. ``is_free`` may add more."""
         free = {each: is_free(each) for group in self._groups for each in group}
-        ready = [group for group in self._groups if all(map(free.get, group))]
-        self._groups = [group for group in self._groups if group not in ready]
-        return set().union(*ready)
+        groups, self._groups, ready = self._groups, [], set[Identity]()
+        for group in groups:
+            if all(map(free.get, group)):
+                ready |= group
+            else:
+                self._groups.append(group)
+        return ready

@@ -1,6 +1,6 @@
 """Policy subsystem: programs the policy maps for local identities, and checks them for drift."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 
 from cilia.abi import maps
 from cilia.abi.enums import AutomatonLimit
@@ -32,7 +32,11 @@ class PolicySubsystem(Subsystem):
     peers: PeerAddresses
 
     def __init__(
-        self, config: Config, kernel: Kernel, node: NodeSubsystem, count_endpoints: Callable[[Identity], int]
+        self,
+        config: Config,
+        kernel: Kernel,
+        node: NodeSubsystem,
+        count_endpoints: Callable[[Collection[Identity]], int],
     ) -> None:
         self._maps = self.own(PolicyMaps(kernel.objects))
         self._resolved = node.tables.resolved

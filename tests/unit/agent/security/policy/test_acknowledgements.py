@@ -12,7 +12,7 @@ NODE, WEB, DB = NodeName("node1"), Identity(300), Identity(301)
 
 
 def acknowledgements(bus: ScriptedBus) -> Acknowledgements:
-    return Acknowledgements(bus.as_bus(), NODE, {WEB: 2, DB: 1}.__getitem__, capacity=77)
+    return Acknowledgements(bus.as_bus(), NODE, len, capacity=77)
 
 
 async def test_one_acknowledgement_covers_whole_policy_batch() -> None:
