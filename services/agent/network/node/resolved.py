@@ -23,7 +23,6 @@ from cilia.contracts.distribution import SnapshotRequest
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.shared_rules import RULES_REFERENCE, SHARED_RULES
 from cilia.contracts.tables import RESOLVED, PolicyEntry, SubjectKey
-from cilia.policy.errors import PolicyError
 from cilia.table.changes import PendingChanges
 from cilia.table.counters import SubscriberCounters
 from cilia.table.shard import Change
@@ -303,7 +302,9 @@ class ResolvedPolicy(TableSubscriber[SubjectKey, PolicyEntry]):
             self._shards.expect(older, newer.changed_at, is_urgent=is_urgent)
             self._wake.set()
 
-    def _combine(self, shard: str, cut: Cut) -> _Combined | PolicyError:
+    def _combine(self, shard: str, cut: Cut) -> _Combined | Exception:
+        from cilia.policy.errors import PolicyError  # only the agents of a large cluster load the engine
+
         before, subject = self._combined.get(shard), Identity(int(shard))
         try:
             rules, own = cut.shared.rules, cut.own.own_rules
@@ -314,9 +315,9 @@ class ResolvedPolicy(TableSubscriber[SubjectKey, PolicyEntry]):
             return error
         return _Combined(cut, rows, cut.sequence)
 
-    def _install(self, shard: str, now: _Combined | PolicyError) -> list[PolicyChange]:
+    def _install(self, shard: str, now: _Combined | Exception) -> list[PolicyChange]:
         """Show combined rows to the readers, and return the change if they have to act on it."""
-        if isinstance(now, PolicyError):
+        if isinstance(now, Exception):
             self.errors[shard] = f"failed to combine the policy of identity {shard} with the shared rules: {now}"
             return []
         self.errors.pop(shard, None)

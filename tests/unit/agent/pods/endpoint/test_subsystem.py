@@ -169,7 +169,7 @@ def test_endpoint_store_loads_records_of_previous_agent(tmp_path: Path) -> None:
     second = PodStore(configured(tmp_path))
     assert [each.id for each in second.endpoints] == [7, 8]
     assert second.gateways() == {ip_to_int("10.1.0.1"), ip_to_int("fd00:1::1")}
-    assert (second.count(Identity(300)), second.count(Identity(1))) == (2, 0)
+    assert (second.count({Identity(300)}), second.count({Identity(1)})) == (2, 0)
 
 
 class NamedLinks:
