@@ -59,9 +59,8 @@ class IpcacheDrift:
         digest = await read_between_writes(lambda: self._in_thread(self._table.read_digest), self._write_count)
         if digest in (None, self._table.digest):
             return []
-        found = await read_between_writes(self._read, self._write_count)
-        if found is None:
-            return []
+        self._reconciler.plan.begin_check()  # a large map is rarely read without a write in between
+        found: dict[Prefix, Location] = await self._in_thread(self._table.read)
         differences: Differences[Prefix, Location] = {}
         for some in self._reconciler.plan.compare(found):
             self._table.adopt(some)
@@ -75,11 +74,6 @@ class IpcacheDrift:
             for prefix, (present, written) in differences.items()
         )
         return [summarise_drift("ipcache", described, len(differences))]
-
-    async def _read(self) -> dict[Prefix, Location]:
-        self._reconciler.plan.begin_check()
-        found: dict[Prefix, Location] = await self._in_thread(self._table.read)
-        return found
 
     def _write_count(self) -> int:
         return self._table.writes

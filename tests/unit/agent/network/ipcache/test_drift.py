@@ -82,6 +82,21 @@ async def test_ipcache_drift_check_is_retried_after_concurrent_write() -> None:
     assert looker.reads == ["read_digest"] * 3
 
 
+async def test_ipcache_drift_is_repaired_despite_writes_while_entries_are_read() -> None:
+    looker, foreign = Looker(), prefix("198.51.100.0/24")
+    table = looker.agent.table
+
+    def write() -> None:
+        if looker.reads[-1] == "read":
+            looker.agent.reconciler.set_local([POD.address], Identity(400 + len(looker.reads)))
+
+    looker.during = write
+    table.kernel[foreign] = Location(1)
+    (drift,) = await looker.drift.check_drift()
+    assert list(drift.differences) == [f"198.51.100.0/24 was {Location(1)}, not missing"]
+    assert (table.kernel.get(foreign), table.kernel[POD]) == (None, Location(402))
+
+
 async def test_ipcache_drift_check_under_continuous_writes_reports_nothing() -> None:
     looker, identity = Looker(), [400]
 
