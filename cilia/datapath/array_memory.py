@@ -34,6 +34,7 @@ class ArrayMemory:
         self._memory: Any = lib.cilia_map_memory(array.fileno(), self._size)
         if self._memory == ffi.NULL:
             raise KernelError(f"mmap the BPF array {array.name}", ffi.errno)
+        self._start = ffi.cast("char *", self._memory)
 
     def copy(self) -> bytes:
         """Read all elements at once, each ``value_size`` bytes, padded to a multiple of 8."""
@@ -97,4 +98,4 @@ class ArrayMemory:
             raise IndexError(
                 f"{self._name}: invalid {width}-byte access at offset {offset} of {self._value_size} bytes"
             )
-        return ffi.cast("char *", self._memory) + index * self._stride_bytes + offset
+        return self._start + (index * self._stride_bytes + offset)

@@ -7,7 +7,7 @@ from typing import Generic, Self
 from cilia.abi.codec import K, MapLayout, V
 from cilia.datapath.descriptor import ffi, get_pinned, lib
 from cilia.datapath.errors import MapMismatch
-from cilia.datapath.raw_map import RawMap
+from cilia.datapath.raw_map import Packed, RawMap
 
 
 class Map(RawMap, Generic[K, V]):
@@ -87,11 +87,11 @@ class Map(RawMap, Generic[K, V]):
     def digest(self) -> int:
         """Return the digest of the whole map: the sum of its elements' digests, modulo 2^64."""
         keys, values = self.dump()
-        return self._digest_packed(keys, values)
+        return self.digest_packed(keys, values)
 
     def digest_of(self, entries: Iterable[tuple[K, V]]) -> int:
         """Return the digest of the given entries, without reading the map."""
-        return self._digest_packed(*self._pack_entries(entries))
+        return self.digest_packed(*self._pack_entries(entries))
 
     def _pack_entries(self, entries: Iterable[tuple[K, V]]) -> tuple[bytearray, bytearray]:
         keys, values = bytearray(), bytearray()
@@ -100,6 +100,7 @@ class Map(RawMap, Generic[K, V]):
             values += self._pack_value(value)
         return keys, values
 
-    def _digest_packed(self, keys: bytearray | memoryview, values: bytearray | memoryview) -> int:
+    def digest_packed(self, keys: Packed, values: Packed) -> int:
+        """Return the digest of concatenated keys and concatenated values."""
         key, value = self.layout.key.size, self.layout.value.size
         return int(lib.cilia_digest(ffi.from_buffer(keys), key, ffi.from_buffer(values), value, len(keys) // key))

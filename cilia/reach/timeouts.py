@@ -5,7 +5,11 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Final
 
+from cilia.concurrency.lease_timing import next_tick
+
 SLICES: Final = 8
+MIN_SECONDS: Final = 0.001
+"""Resolution of the event loop's timers."""
 
 
 @asynccontextmanager
@@ -19,7 +23,7 @@ async def sliced_timeout(seconds: float) -> AsyncIterator[None]:
         TimeoutError: The last timer expired.
     """
     async with asyncio.timeout(None) as bound:
-        countdown = _Countdown(seconds / SLICES, lambda: bound.reschedule(0))
+        countdown = _Countdown(seconds, lambda: bound.reschedule(0))
         try:
             yield
         finally:
@@ -27,12 +31,16 @@ async def sliced_timeout(seconds: float) -> AsyncIterator[None]:
 
 
 class _Countdown:
-    """Runs SLICES timers one after another, and then calls ``end``."""
+    """Runs timers that add up to ``seconds`` one after another, and then calls ``end``.
 
-    def __init__(self, slice_seconds: float, end: Callable[[], None]) -> None:
-        self._slice_seconds = slice_seconds
+    Concurrent countdowns of the same length share all wake-ups but their last.
+    """
+
+    def __init__(self, seconds: float, end: Callable[[], None]) -> None:
+        self._slice_seconds = seconds / SLICES
         self._end = end
-        self._left = SLICES
+        self._left = seconds
+        self._loop = asyncio.get_running_loop()
         self._schedule()
 
     def cancel(self) -> None:
@@ -40,10 +48,12 @@ class _Countdown:
         self._timer.cancel()
 
     def _schedule(self) -> None:
-        self._timer = asyncio.get_running_loop().call_later(self._slice_seconds, self._tick)
+        now = self._loop.time()
+        seconds = min(self._left, next_tick(now, self._slice_seconds) - now) if self._left > MIN_SECONDS else self._left
+        self._left -= seconds
+        self._timer = self._loop.call_later(seconds, self._tick)
 
     def _tick(self) -> None:
-        self._left -= 1
         if self._left:
             self._schedule()
         else:

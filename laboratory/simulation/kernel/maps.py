@@ -99,6 +99,11 @@ class MemoryMap(Generic[K, V]):
         """Return the sum of the entries' hashes. The real map uses a different hash function."""
         return sum(hash(each) % 1_000_003 for each in entries)
 
+    def digest_packed(self, keys: bytes, values: bytes) -> int:
+        """Return the digest of keys and values, packed in a row."""
+        layout = self.layout
+        return self.digest_of(zip(self._unpacked(keys, layout.key), self._unpacked(values, layout.value), strict=True))
+
     def batches(self, step: int = 128) -> Iterator[tuple[bytes, bytes]]:
         """Yield a snapshot of the entries in packed batches."""
         entries = list(self.held.items())

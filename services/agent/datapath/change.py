@@ -5,8 +5,7 @@ writer adds to the counter atomically before and after its change, so several th
 the same time. The BPF programs mark no verdict as valid while a change is in progress.
 """
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 
 from cilia.abi import maps
 from cilia.abi.enums import ChangePart
@@ -27,18 +26,19 @@ class ChangeCounter:
         """Invalidate all cached results. Call this after a change."""
         self._memory.add_u32(0, ChangePart.DONE)
 
-    @contextmanager
-    def under_way(self) -> Iterator[None]:
+    def under_way(self) -> AbstractContextManager[None]:
         """Mark a change as in progress for the duration of the block.
 
         Each write in the block takes effect immediately, and all earlier cached results become
         invalid.
         """
+        return self
+
+    def __enter__(self) -> None:
         self._memory.add_u32(0)
-        try:
-            yield
-        finally:
-            self._memory.add_u32(0, ChangePart.DONE - 1)
+
+    def __exit__(self, *_: object) -> None:
+        self._memory.add_u32(0, ChangePart.DONE - 1)
 
 
 def clear_in_progress_marks(objects: LoadedObject) -> None:

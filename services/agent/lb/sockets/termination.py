@@ -57,11 +57,13 @@ class SocketTerminator:
 
     def queue_backends(self, gone: Iterable[Backend]) -> None:
         """Queue backends whose connections must end."""
+        was_idle = not self._lingering
         self._lingering.update(gone := list(gone))
         if used := self._backends_with_sockets(gone):
             self._due.update(used)
             self._noted += 1
-        self._changed.notify()
+        if used or was_idle:
+            self._changed.notify()
 
     async def wait_done(self) -> None:
         """Wait until the queued backends' sockets are destroyed, if the kernel supports that."""

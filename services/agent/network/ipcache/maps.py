@@ -7,11 +7,11 @@ descriptor, so they may run outside the writer's thread, but only in one thread 
 from collections.abc import Mapping
 from functools import cache
 from itertools import islice
-from socket import ntohl
+from socket import htonl, ntohl
 from typing import Final
 
 from cilia.abi import maps
-from cilia.abi.structs import IPCACHE_ENTRY_FORMAT, IPCACHE_KEY_FORMAT, IpcacheEntry, IpcacheKey
+from cilia.abi.structs import IPCACHE_ENTRY_FORMAT, IPCACHE_KEY_FORMAT
 from cilia.datapath.errors import MapFull
 from cilia.datapath.objects import LoadedObject
 from cilia.datapath.raw_map import RawMap
@@ -21,6 +21,7 @@ from services.agent.network.ipcache.location import Location
 from services.agent.network.ipcache.revisions import AddressRevisions
 
 DIGEST_MODULUS: Final = 1 << 64
+_ALL_WRITTEN: Final[WriteResult[Prefix]] = WriteResult()
 
 
 class IpcacheMap:
@@ -61,23 +62,28 @@ class IpcacheMap:
         Deletions come first, to free space. If the map fills up, the entries written so far still
         apply to existing flows.
         """
-        upserts = {prefix: location for prefix, location in changes.items() if location is not None}
-        removes = [prefix for prefix, location in changes.items() if location is None]
+        upserts, previous, removes = {}, {}, []
+        for prefix, location in changes.items():
+            if location is None:
+                removes.append(prefix)
+            else:
+                upserts[prefix] = location
+            if present := self.entries.get(prefix):
+                previous[prefix] = present
         if removes:
-            self._map.delete_many(map(_key, removes))
-        written, reason = upserts, ""
-        entries = list(map(_to_map_entry, upserts.items()))
+            self._map.delete_packed(b"".join(map(_pack_key, removes)))
+        result, (keys, values) = _ALL_WRITTEN, _pack(upserts)
         try:
-            self._map.update_many(entries)
+            self._map.update_packed(keys, values, len(upserts))
         except MapFull as full:
-            written, reason = dict(islice(upserts.items(), full.done)), str(full)
-        added = self._map.digest_of(entries[: len(written)])
-        previous = {prefix: self.entries[prefix] for prefix in (*written, *removes) if prefix in self.entries}
-        self.digest = (self.digest + added - self._digest_of(previous)) % DIGEST_MODULUS
+            result = WriteResult(full=str(full), left=set(islice(upserts, full.done, None)))
+            keys, values = _pack(dict(islice(upserts.items(), full.done)))
+            previous = {prefix: each for prefix, each in previous.items() if prefix not in result.left}
+        self.digest = (self.digest + self._map.digest_packed(keys, values) - self._digest_of(previous)) % DIGEST_MODULUS
         self.writes += 1
         for prefix in changes:
             self._revisions.renew(prefix)
-        return WriteResult(full=reason, left=upserts.keys() - written.keys())
+        return result
 
     def adopt(self, differences: Differences[Prefix, Location]) -> None:
         """Update the digest to match the differing entries that were found in the kernel."""
@@ -86,7 +92,7 @@ class IpcacheMap:
         self.digest = (self.digest + self._digest_of(found) - self._digest_of(written)) % DIGEST_MODULUS
 
     def _digest_of(self, entries: Mapping[Prefix, Location]) -> int:
-        return self._map.digest_of(map(_to_map_entry, entries.items())) if entries else 0
+        return self._map.digest_packed(*_pack(entries)) if entries else 0
 
 
 def read_ipcache(objects: LoadedObject) -> dict[Prefix, Location]:
@@ -106,10 +112,13 @@ def _entries_in(ipcache: RawMap) -> dict[Prefix, Location]:
     return entries
 
 
-def _key(prefix: Prefix) -> IpcacheKey:
-    return IpcacheKey(prefix.length, pack_ip(prefix.address))
+def _pack(entries: Mapping[Prefix, Location]) -> tuple[bytes, bytes]:
+    return b"".join(map(_pack_key, entries)), b"".join(map(_pack_value, entries.values()))
 
 
-def _to_map_entry(entry: tuple[Prefix, Location]) -> tuple[IpcacheKey, IpcacheEntry]:
-    prefix, location = entry
-    return _key(prefix), IpcacheEntry(*location)
+def _pack_key(prefix: Prefix) -> bytes:
+    return IPCACHE_KEY_FORMAT.pack(prefix.length, pack_ip(prefix.address))
+
+
+def _pack_value(location: Location) -> bytes:
+    return IPCACHE_ENTRY_FORMAT.pack(location.identity, htonl(location.tunnel), location.flags, location.owner)

@@ -77,9 +77,11 @@ class RouteSubsystem(Subsystem):
     async def wait_for_change(self, seconds: float) -> None:
         """Wait for ``seconds``, or until routes are deleted, as by a restart of systemd-networkd.
 
-        The interval grows with the number of routes, because a check reads all of them.
+        The interval grows with the number of routes, because a check reads all of them. After a
+        restart, they are in the kernel before they are desired.
         """
-        if await self._gone.wait(seconds * max(1, self.reconciler.desired / DECODED_PER_CHECK)):
+        routes = max(self.reconciler.desired, len(self.reconciler.plan.applied))
+        if await self._gone.wait(seconds * max(1, routes / DECODED_PER_CHECK)):
             await asyncio.sleep(DEBOUNCE_SECONDS)
 
     def loops(self) -> dict[str, Loop]:

@@ -129,12 +129,8 @@ class PolicyMaps:
 
     def digest_of(self, slot: int, policy: RealisedPolicy) -> int:
         """Return the digest that the enforced entries of a slot should have."""
-        return self._read_map.digest_of(
-            (EntryKey.unpack(key), EntryValue.unpack(_packed_value(entry)))
-            for key, entry in zip(
-                _packed_keys(slot, policy.version.set, policy.entries), policy.entries.values(), strict=True
-            )
-        )
+        keys = _packed_keys(slot, policy.version.set, policy.entries)
+        return self._read_map.digest_packed(b"".join(keys), b"".join(map(_packed_value, policy.entries.values())))
 
     def read_slot(self, slot: int) -> PolicySlot:
         """Return a slot as it is in the kernel."""
