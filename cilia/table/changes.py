@@ -39,6 +39,11 @@ class PendingChanges(Generic[K, V]):
     def __contains__(self, shard: str) -> bool:
         return shard in self._pending
 
+    @property
+    def count(self) -> int:
+        """Number of shards with a pending change."""
+        return len(self._pending)
+
     def put(self, changes: Iterable[Change[K, V]]) -> None:
         """Add changes, in the order in which they happened."""
         for change in changes:

@@ -23,6 +23,7 @@ REQUEST_EVERY: Final = 8
 """If more shards than this are stale, one combined request is cheaper than separate requests."""
 MAX_REQUESTED: Final = 4096
 """Maximum number of shards in one request. Further shards are requested afterwards."""
+LOAD_PARTS, MIN_PART_SHARDS = 8, 128
 
 
 class ResyncReason(Enum):
@@ -53,6 +54,7 @@ class SubscribedShards(Generic[K, V]):
         every: Track all shards of the table, instead of only those passed to :meth:`add`.
         count: Number of shards that the table can have. Once all are known, the placeholder for
             unseen shards is ignored.
+        loads_in_parts: Spread many new shards over about LOAD_PARTS requests.
     """
 
     def __init__(
@@ -62,7 +64,9 @@ class SubscribedShards(Generic[K, V]):
         every: bool,
         new_shard: Callable[[str], SubscribedShard[K, V]] = SubscribedShard,
         count: int | None = None,
+        loads_in_parts: bool = False,
     ) -> None:
+        self.loads_in_parts = loads_in_parts
         self._new_shard, self._count = new_shard, count
         self.table = table
         self.every = every
@@ -177,7 +181,10 @@ class SubscribedShards(Generic[K, V]):
         known = self.shards.values()
         stale = [each for each in known if each.behind or each.suspect]
         if len(stale) > REQUEST_EVERY:
-            return ([each for each in stale if not each.complete] or stale)[:MAX_REQUESTED]
+            new = [each for each in stale if not each.complete]
+            if self.loads_in_parts:
+                del new[max(MIN_PART_SHARDS, len(known) // LOAD_PARTS) :]
+            return (new or stale)[:MAX_REQUESTED]
         return [each for each in known if each.unproven][:MAX_REQUESTED]
 
     def _all_shards(self) -> Iterable[SubscribedShard[K, V]]:

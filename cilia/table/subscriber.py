@@ -29,7 +29,7 @@ from cilia.errors import Unavailable
 from cilia.table.changes import PendingChanges
 from cilia.table.counters import SubscriberCounters
 from cilia.table.shard import Change
-from cilia.table.shards import ResyncReason, SubscribedShards
+from cilia.table.shards import MIN_PART_SHARDS, ResyncReason, SubscribedShards
 from cilia.table.snapshot_requests import SnapshotRequests
 from cilia.table.wire import encode
 
@@ -66,6 +66,7 @@ class TableSubscriber(Generic[K, V]):
         name: str = "",
         assembly_seconds: float = 0.0,
         is_optional: bool = False,
+        loads_in_parts: bool = False,
         random: Random | None = None,
         clock: Callable[[], float] = time.monotonic,
         holder: str = "",
@@ -80,6 +81,8 @@ class TableSubscriber(Generic[K, V]):
             assembly_seconds: See :meth:`changes`.
             is_optional: The cluster may have no publisher of this table. If a request has no
                 responders, it is only retried after a beacon arrives.
+            loads_in_parts: Load many new shards in parts, each after the reader has taken the
+                previous one. This saves memory if the reader calls :meth:`release_rows`.
             holder, gather_seconds: The old names of ``name`` and ``assembly_seconds``.
         """
         self._bus = bus
@@ -88,7 +91,7 @@ class TableSubscriber(Generic[K, V]):
         self._is_optional = is_optional
         self._awaits_beacon = False
         self._clock = clock
-        self._shards = SubscribedShards(table, every=shards is ALL)
+        self._shards = SubscribedShards(table, every=shards is ALL, loads_in_parts=loads_in_parts)
         self._interest: set[str] = {"*"} if shards is ALL else set(shards)
         self._interest_changed = True
         self._subscriptions: dict[str, Subscription] = {}
@@ -160,7 +163,7 @@ class TableSubscriber(Generic[K, V]):
         last of them has arrived, for at most ``assembly_seconds``.
         """
         while True:
-            yield await self._changes.take()
+            yield self._resume_loading(await self._changes.take())
 
     def has_unread(self, shard: str) -> bool:
         """Return True if a shard's rows include a change that :meth:`changes` has yet to yield."""
@@ -168,7 +171,12 @@ class TableSubscriber(Generic[K, V]):
 
     def take_changes(self) -> list[Change[K, V]]:
         """Remove and return the batch that :meth:`changes` would yield next, without waiting."""
-        return self._changes.take_now()
+        return self._resume_loading(self._changes.take_now())
+
+    def _resume_loading(self, taken: list[Change[K, V]]) -> list[Change[K, V]]:
+        if len(taken) >= MIN_PART_SHARDS:
+            self._wake.set()
+        return taken
 
     # requests of readers
 
@@ -300,16 +308,18 @@ class TableSubscriber(Generic[K, V]):
         if taken is not None:
             shard, snapshot = taken
             self.epoch = max(self.epoch, snapshot.epoch)
-            self._changes.put(self._shards.feed_snapshot(shard, snapshot))
+            self._changes.put(changes := self._shards.feed_snapshot(shard, snapshot))
             reason = self._shards.stale().get(shard, ResyncReason.UNPROVEN)
-            if reason is ResyncReason.UNPROVEN:
+            is_part = self._shards.loads_in_parts and reason is ResyncReason.NEW and any(each.full for each in changes)
+            if is_part or reason is ResyncReason.UNPROVEN:
                 self._requests.settle(shard)
             else:
                 self._requests.note_useless(shard, now)
 
     @property
     def _may_request(self) -> bool:
-        return self._bus.connected and not self._awaits_beacon
+        awaits_reader = self._shards.loads_in_parts and self._changes.count >= MIN_PART_SHARDS
+        return self._bus.connected and not (self._awaits_beacon or awaits_reader)
 
     async def _request_snapshots(self, inbox: str) -> None:
         if not self._may_request:

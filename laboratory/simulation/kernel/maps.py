@@ -83,6 +83,10 @@ class MemoryMap(Generic[K, V]):
         """Return all entries, packed."""
         return [(self.layout.key.pack(key), self.layout.value.pack(value)) for key, value in self.held.items()]
 
+    def dump(self) -> tuple[bytes, bytes]:
+        """Return all keys and all values, packed in a row."""
+        return b"".join(map(self.layout.key.pack, self.held)), b"".join(map(self.layout.value.pack, self.held.values()))
+
     def keys(self) -> list[K]:
         """Return all keys."""
         return list(self.held)

@@ -12,6 +12,21 @@ NUMBERS = Table("numbers", "identity", str, int)
 
 
 @in_fake_time
+async def test_many_new_shards_are_loaded_in_parts_at_the_pace_of_the_reader() -> None:
+    bus, table, rows = Broker().bus(), Table("single", "identity", int, int, str), dict.fromkeys(range(300), 1)
+    publisher = TablePublisher(bus, table, clock=now)
+    subscriber = TableSubscriber(bus, table, map(str, rows), loads_in_parts=True, clock=now)
+    publisher.reset(rows, 5, 1)
+    publisher.lead()
+    tasks = [asyncio.ensure_future(loop()) for loop in (*publisher.loops().values(), subscriber.run)]
+    await asyncio.sleep(10)
+    changes = subscriber.changes()
+    parts = [(len(await anext(changes)), subscriber.complete, now()) for _ in range(3)]
+    assert parts == [(128, False, now()), (128, False, now()), (44, True, now())]
+    await end(*tasks)
+
+
+@in_fake_time
 async def test_released_rows_are_still_changed_and_removed_by_a_snapshot() -> None:
     bus = Broker().bus()
     publisher = TablePublisher(bus, NUMBERS, clock=now)

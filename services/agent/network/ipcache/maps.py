@@ -103,9 +103,9 @@ def read_ipcache(objects: LoadedObject) -> dict[Prefix, Location]:
 
 def _entries_in(ipcache: RawMap) -> dict[Prefix, Location]:
     entries, shared = {}, cache(int)  # many entries have the same identity or node
-    for key, value in ipcache.pairs():
-        length, address = IPCACHE_KEY_FORMAT.unpack(key)
-        identity, tunnel, flags, owner = IPCACHE_ENTRY_FORMAT.unpack(value)
+    keys, values = ipcache.dump()
+    pairs = zip(IPCACHE_KEY_FORMAT.iter_unpack(keys), IPCACHE_ENTRY_FORMAT.iter_unpack(values), strict=True)
+    for (length, address), (identity, tunnel, flags, owner) in pairs:
         entries[Prefix(int.from_bytes(address), length)] = Location(
             shared(identity), shared(ntohl(tunnel)), flags, owner
         )

@@ -48,7 +48,7 @@ class Tables:
         return cls(
             nodes=TableSubscriber(bus, NODES, [ONE_SHARD]),
             endpoints=TableSubscriber(bus, ENDPOINTS, [node]),
-            addresses=TableSubscriber(bus, ADDRESSES),
+            addresses=TableSubscriber(bus, ADDRESSES, loads_in_parts=True),
             resolved=ResolvedPolicy(bus, name=node),
             prefixes=TableSubscriber(bus, PREFIXES, [ONE_SHARD]),
             pools=TableSubscriber(bus, POOLS, [ONE_SHARD]),
