@@ -116,7 +116,7 @@ struct {
  * Writer: the agent, from its settings and the pod networks of the nodes table. */
 struct {
 	__uint(type, BPF_MAP_TYPE_LPM_TRIE);
-	__uint(max_entries, 16384);
+	__uint(max_entries, 512000); /* as cilia_ipcache, which also holds every node's blocks */
 	__uint(map_flags, BPF_F_NO_PREALLOC);
 	__type(key, struct ipcache_key);
 	__type(value, __u32);

@@ -50,7 +50,7 @@ class MapSizes(Struct, frozen=True, kw_only=True):
     """
     non_masquerade: int = 0
     """Number of entries in the map of destination networks that are not masqueraded. If 0, the map
-    has 16,384 entries.
+    has 512,000 entries.
     """
 
     def __post_init__(self) -> None:
