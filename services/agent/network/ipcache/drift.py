@@ -5,7 +5,7 @@ The map can be large, so individual entries are compared only if a digest of the
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 from cilia.reconcile.plan import Differences
 from services.agent.base.address import HOST_BITS, Prefix, cidr_of
@@ -13,6 +13,9 @@ from services.agent.datapath.drift.loop import read_between_writes
 from services.agent.datapath.drift.reporter import Drift, summarise_drift
 from services.agent.network.ipcache.location import Location
 from services.agent.network.ipcache.reconciler import IpcacheReconciler
+
+MAX_INCONCLUSIVE: Final = 10
+"""If writes overlap the digest in this many checks in a row, the entries are compared anyway."""
 
 
 class DigestedTable(Protocol):
@@ -53,11 +56,13 @@ class IpcacheDrift:
         self._table = table
         self._in_thread = in_thread
         self._renew_all = renew_all
+        self._inconclusive = 0
 
     async def check_drift(self) -> list[Drift]:
         """Check and repair the map once, and return the differences."""
         digest = await read_between_writes(lambda: self._in_thread(self._table.read_digest), self._write_count)
-        if digest in (None, self._table.digest):
+        self._inconclusive = (self._inconclusive + 1) % MAX_INCONCLUSIVE if digest is None else 0
+        if self._inconclusive or digest == self._table.digest:
             return []
         self._reconciler.plan.begin_check()  # a large map is rarely read without a write in between
         found: dict[Prefix, Location] = await self._in_thread(self._table.read)
@@ -73,7 +78,7 @@ class IpcacheDrift:
             f"{cidr_of(prefix)} was {present or 'missing'}, not {written or 'missing'}"
             for prefix, (present, written) in differences.items()
         )
-        return [summarise_drift("ipcache", described, len(differences))]
+        return [summarise_drift("ipcache", described, len(differences))] if differences else []
 
     def _write_count(self) -> int:
         return self._table.writes

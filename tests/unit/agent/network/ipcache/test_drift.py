@@ -7,7 +7,7 @@ from cilia.contracts.ids import Identity
 from services.agent.base.address import Prefix, ip_to_int, prefix
 from services.agent.datapath.drift.reporter import Drift
 from services.agent.network.ipcache.desired import WORLD_LOCATIONS
-from services.agent.network.ipcache.drift import IpcacheDrift
+from services.agent.network.ipcache.drift import MAX_INCONCLUSIVE, IpcacheDrift
 from services.agent.network.ipcache.location import Location
 from tests.unit.agent.network.ipcache.table import FakeIpcacheMap
 from tests.unit.agent.network.ipcache.test_reconciler import POD, WEB, Agent
@@ -95,6 +95,15 @@ async def test_ipcache_drift_is_repaired_despite_writes_while_entries_are_read()
     (drift,) = await looker.drift.check_drift()
     assert list(drift.differences) == [f"198.51.100.0/24 was {Location(1)}, not missing"]
     assert (table.kernel.get(foreign), table.kernel[POD]) == (None, Location(402))
+
+
+async def test_ipcache_drift_is_repaired_although_writes_overlap_every_digest() -> None:
+    looker, foreign = Looker(), prefix("198.51.100.0/24")
+    looker.during = lambda: looker.agent.reconciler.set_local([POD.address], Identity(400 + len(looker.reads)))
+    looker.agent.table.kernel[foreign] = Location(1)
+    reports = [each for _ in range(2 * MAX_INCONCLUSIVE) for each in await looker.drift.check_drift()]
+    assert (len(reports), looker.reads.count("read")) == (1, 2)
+    assert foreign not in looker.agent.table.kernel
 
 
 async def test_ipcache_drift_check_under_continuous_writes_reports_nothing() -> None:
