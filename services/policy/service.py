@@ -77,7 +77,8 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
         files = BrokenFiles(etcd, keys, partial(sync_source, mirror.barrier, requests.sync), inspector.summary)
         calls = {**requests.calls, **secrets.calls, **inspector.calls, **files.calls}
         calls |= POLICY_SERVICES.handled_by(services.list_parts) | POLICY_EDITS.handled_by(informer.edits)
-        calls |= POLICY_KNOWN.handled_by(ConfirmingNodeFinder(informer, waiter.known, waiter.stragglers).list_or_wait)
+        finder = ConfirmingNodeFinder(informer, waiter.known, waiter.stragglers)
+        calls |= POLICY_KNOWN.handled_by(finder.list_or_wait)
         form = FormSwitch(bus, informer, config)
         await record_layout(etcd, keys, config, time.time())
         await Replica(
@@ -89,6 +90,7 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
                 "informer": informer.run,
                 "flat readers": form.serve_flat_readers,
                 "acknowledgements": lambda: receive_acknowledgements(bus, ledger, capacities.learn, progressed),
+                "unproven nodes": finder.poll_many_nodes,
                 "inspection": inspector.read_ahead,
                 "newest revision": newest.track_progress,
                 "history": lambda: history.prune_while_leader(lambda: resources.election.leading),

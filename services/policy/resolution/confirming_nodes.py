@@ -13,6 +13,7 @@ from typing import Final
 
 from msgspec.structs import asdict
 
+from cilia.concurrency.notify import Wakeup
 from cilia.concurrency.time_slice import run_sliced
 from cilia.contracts.ids import NodeName
 from cilia.contracts.labels import BadLabel, Labels, parse_labels
@@ -31,6 +32,9 @@ from services.policy.resolution.parse_cache import ParseCache
 
 MAX_REPLACED_SPECS: Final = 256
 POLL_SECONDS: Final = 0.3
+MANY_NODES: Final = 64
+"""More nodes than this may not respond within POLL_SECONDS, so they are polled in the background."""
+LONG_POLL_SECONDS: Final = 10.0
 
 
 class ConfirmingNodeFinder:
@@ -53,6 +57,7 @@ class ConfirmingNodeFinder:
         self._polling = asyncio.Lock()
         self._polled = (0, 0)
         """The ledger's start revision and number of unproven nodes before the latest poll."""
+        self._has_many_unproven = Wakeup()
         self._parsed = ParseCache()
         self._replaced = deque[Spec](maxlen=MAX_REPLACED_SPECS)
         """Specs that are gone from etcd, but perhaps not from every node."""
@@ -80,12 +85,23 @@ class ConfirmingNodeFinder:
             nodes.update((await run_sliced(ledger.progress_of_identity(request.identity))).stragglers)
         return ConfirmingNodes(ledger.revision_of(request.identity), not nodes, confirming=tuple(sorted(nodes)))
 
+    async def poll_many_nodes(self) -> None:
+        """Poll a large cluster's unproven nodes while new pods have to ask them, until cancelled."""
+        while True:
+            await self._has_many_unproven.wait()
+            if self._informer.ledger.unproven:
+                await self._poll(LONG_POLL_SECONDS)
+                await asyncio.sleep(LONG_POLL_SECONDS)
+
     async def _unconfirmed_nodes(self) -> frozenset[NodeName]:
         """Return the nodes that may enforce policies from before this replica started.
 
         Polling stops when it makes no progress, so that a dead node does not delay every pod.
         """
         ledger = self._informer.ledger
+        if len(unproven := ledger.unproven) > MANY_NODES:
+            self._has_many_unproven.set()
+            return unproven
         async with self._polling:  # one poll serves all new pods
             while ledger.unproven and self._polled != (before := (ledger.start_revision, len(ledger.unproven))):
                 await self._poll(POLL_SECONDS)

@@ -1,6 +1,7 @@
 """Tests which nodes must confirm a pod's identity. ``web`` runs on n1, and the pod on n2."""
 
 import json
+import asyncio
 from unittest.mock import AsyncMock
 
 import pytest
@@ -98,6 +99,27 @@ async def test_pod_identity_needs_ack_from_node_with_unknown_policy_revision():
         for _ in range(2):
             assert "n1" in await confirming(finder, revision)
         poll.assert_awaited_once()
+
+
+@in_fake_time
+async def test_many_slow_nodes_stop_confirming_every_pod_after_replica_start():
+    async with replica(small_cluster()) as one:
+        ledger = one.informer.ledger
+
+        async def poll(seconds):
+            await asyncio.sleep(min(seconds, 2))
+            for node in ledger.unproven if seconds > 2 else ():
+                ledger.record_confirmed(node, ledger.start_revision, 0)
+
+        revision = (await one.store.apply([policy({"egress": [TO_OTHER]})])).revision
+        await one.informer.reach(revision)
+        ledger.start(revision, revision, {f"n{number}" for number in range(100)})
+        finder = ConfirmingNodeFinder(one.informer, None, poll)
+        polling = asyncio.create_task(finder.poll_many_nodes())
+        assert len(await confirming(finder, revision)) == 100
+        await asyncio.sleep(3)
+        assert await confirming(finder, revision) == ()
+        polling.cancel()
 
 
 @in_fake_time
