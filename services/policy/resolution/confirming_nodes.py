@@ -33,7 +33,7 @@ from services.policy.resolution.parse_cache import ParseCache
 MAX_REPLACED_SPECS: Final = 256
 POLL_SECONDS: Final = 0.3
 MANY_NODES: Final = 64
-"""More nodes than this may not respond within POLL_SECONDS, so they are polled in the background."""
+"""More nodes than this may need over POLL_SECONDS, so they are polled in the background."""
 LONG_POLL_SECONDS: Final = 10.0
 
 
@@ -86,7 +86,7 @@ class ConfirmingNodeFinder:
         return ConfirmingNodes(ledger.revision_of(request.identity), not nodes, confirming=tuple(sorted(nodes)))
 
     async def poll_many_nodes(self) -> None:
-        """Poll a large cluster's unproven nodes while new pods have to ask them, until cancelled."""
+        """Poll many unproven nodes while new pods have to ask them, until cancelled."""
         while True:
             await self._has_many_unproven.wait()
             if self._informer.ledger.unproven:

@@ -245,7 +245,7 @@ class ResolvedPolicy(TableSubscriber[SubjectKey, PolicyEntry]):
             cuts = {
                 each: self._cuts.take(each) for each in layered if self._is_due(each) or self._cuts.has_earlier(each)
             }
-            self._outdated.difference_update(filter(self._cuts.are_aligned, cuts))
+            self._outdated -= {each for each in cuts if self._cuts.are_aligned(each)}
             self._combining = set(cuts)
             self._in_batch = {*cuts, *(each.shard for each in held)}
             results = {}

@@ -1,7 +1,7 @@
 """Tests which nodes must confirm a pod's identity. ``web`` runs on n1, and the pod on n2."""
 
-import json
 import asyncio
+import json
 from unittest.mock import AsyncMock
 
 import pytest
