@@ -62,7 +62,7 @@ ALTERED: Final = frozenset(
         "cilia_scratch",
         "cilia_dns_scratch",
     }
-    | {"cilia_frontends"}
+    | {"cilia_frontends", "cilia_non_masquerade"}
 )
 """Maps that have another size or layout in some release. Each swap migrates them."""
 FORMER_FLOWS: Final = "150000"

@@ -81,7 +81,7 @@ def find_missing(before: Inventory, after: Inventory) -> list[str]:
 def _without_additions(before: object, after: object) -> object:
     """Return ``after`` without the JSON fields that ``before`` lacks."""
     if isinstance(before, dict) and isinstance(after, dict):
-        return {key: after[key] for key in before.keys() & after}
+        return {key: _without_additions(before[key], after[key]) for key in before.keys() & after}
     if isinstance(before, list) and isinstance(after, list) and len(before) == len(after):
         return [*map(_without_additions, before, after)]
     return after
