@@ -24,9 +24,12 @@ _SUFFIXES: Final = {
     **dict.fromkeys(("/s", "1/s", "per_s"), "/s"),
     **dict.fromkeys(("%", "percent"), "%"),
     "mb": " MB",
+    "gbit_per_s": " Gbit/s",
     "us": " µs",
 }
 """Units that the page does not print as the benchmarks spell them."""
+_OWN_MACHINE: Final = ("scale", VERSUS)
+"""Benchmarks whose sections name their machine."""
 Results = Mapping[str, Mapping[str, Figure]]
 
 
@@ -65,17 +68,16 @@ def render() -> dict[Path, str]:
     """Return the text of each generated file.
 
     Raises:
-        ValueError: The results come from different machines.
+        ValueError: Results that the page attributes to one machine come from several.
     """
-    recorded = {name: read_results(name) for name in BENCHMARKS}
-    if (RESULTS / f"{VERSUS}.jsonl").exists():
-        recorded[VERSUS] = read_results(VERSUS)
+    recorded = {name: read_results(name) for name in (*BENCHMARKS, VERSUS)}
     runs = [run for run, _ in recorded.values()]
     results = {name: figures for name, (_, figures) in recorded.items()}
-    if len(machines := {run.machine for run in runs}) > 1:
+    if len(machines := {run.machine for name, (run, _) in recorded.items() if name not in _OWN_MACHINE}) > 1:
         raise ValueError(f"the results come from different machines {sorted(machines)}; record all of them again")
     facts = {
         "machine": runs[0].machine,
+        **{f"{name}_machine": recorded[name][0].machine for name in _OWN_MACHINE},
         "commits": ", ".join(dict.fromkeys(run.commit for run in runs)),
         "minutes": round(sum(run.seconds for run in runs) / 60),
     }
