@@ -12,7 +12,7 @@ MIN_SHARED_SUBJECTS: Final = 256
 
 
 def should_share(bound: BoundSpec) -> bool:
-    """Return True if a spec has so many subjects that every agent should receive it."""
+    """Return True if a spec has enough subjects to be sent to every agent."""
     subject = bound.spec.subject
     needed = [each for each in subject.requirements if each.operator in (Operator.IN, Operator.EXISTS)]
     if any(each.key == NAMESPACE and len(each.values) == 1 for each in needed):

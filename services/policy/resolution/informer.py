@@ -302,7 +302,7 @@ def _layout_in(events: Iterable[Event]) -> LayoutEvent | None:
 
 
 def _edited_identities(resolved: ResolvedChanges) -> list[Identity] | None:
-    """Return the identities that a change affects; None if the journal would not list so many."""
+    """Return the identities that a change affects; None if they exceed the journal's limit."""
     if len(resolved.layered) > MAX_IDENTITIES:
         return None
     return [*filterfalse(is_shared_set, (resolved.subjects - {SHARED_RULES}) | resolved.layered)]
