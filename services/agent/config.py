@@ -21,7 +21,14 @@ from cilia.contracts.labels import node as node_labels
 from cilia.contracts.names import LABEL_IN_WORDS, is_label, is_subdomain, node_name
 from cilia.diagnostics.logs import LogConfig
 from cilia.diagnostics.telemetry import TelemetryConfig
-from services.agent.base.validation import MAX_INTERVAL_SECONDS, MAX_MAP_ENTRIES, check_address, check_range, refuse
+from services.agent.base.validation import (
+    MAX_INTERVAL_SECONDS,
+    MAX_MAP_ENTRIES,
+    check_address,
+    check_range,
+    refuse,
+    split_server,
+)
 from services.agent.datapath.conntrack.settings import TimeoutConfig
 from services.agent.datapath.loader.settings import MapSizes
 from services.agent.lb.balancer.settings import BalancerConfig, Dispatch
@@ -230,6 +237,31 @@ class Config(Struct, frozen=True, kw_only=True):
     the agent fetches its certificate from the issuers in ``nats.servers_file`` into ``nats.tls``,
     and renews it.
     """
+    host_firewall: bool = False
+    """Enforce the policies that select this node with ``nodeSelector``. It must be equal in all
+    agents and in the policy component.
+    """
+    host_firewall_frontends: bool = False
+    """Apply host policies to NodePorts, host ports and LoadBalancer addresses too."""
+    host_admin_networks: tuple[str, ...] = ()
+    """Networks from which no host policy can deny SSH, NATS and the Kubernetes API server."""
+    host_ssh_ports: tuple[int, ...] = (22,)
+    """TCP ports of SSH. A new host policy that cuts an open session on one is rolled back."""
+    host_join_networks: tuple[str, ...] = ()
+    """Networks of future nodes and of control-plane machines. No host policy can deny their traffic
+    on ``host_server_ports``. If empty, the subnets of the node's addresses count if they are
+    private.
+    """
+    host_server_ports: tuple[int, ...] = (2379, 2380, 4222, 6222)
+    """TCP ports of etcd, NATS and the issuer, including those between their members. No host policy
+    can deny them within the cluster.
+    """
+    host_mesh_ports: tuple[int, ...] = (2378,)
+    """TCP ports of the mesh components. No host policy can deny them between connected clusters."""
+    host_servers: tuple[str, ...] = ()
+    """Further servers that no host policy can cut this node off from, each as a URL or
+    ``host:port``. List an external etcd, or the load balancer of the API servers.
+    """
     nats: BusConfig = BusConfig()
     balancer: BalancerConfig = BalancerConfig()
     cni: CniConfig = CniConfig()
@@ -288,6 +320,17 @@ class Config(Struct, frozen=True, kw_only=True):
             refuse("mesh_nodes", self.mesh_nodes, "must be 0 or more nodes")
         if not self.versions:
             refuse("pool", self.pool, "pods need a pool: set pool, pool6 or both")
+        self._check_host_firewall()
+
+    def _check_host_firewall(self) -> None:
+        for name in ("host_admin_networks", "host_join_networks"):
+            for cidr in getattr(self, name):
+                check_address(name, cidr, ip_network)
+        for name in ("host_ssh_ports", "host_server_ports", "host_mesh_ports"):
+            for port in getattr(self, name):
+                check_range(name, port, 1, 65_535)
+        for server in self.host_servers:
+            check_address("host_servers", server, split_server)
 
     @property
     def tunnels_pods(self) -> bool:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from typing import NoReturn
+from urllib.parse import urlsplit
 
 from cilia.errors import BadConfig
 
@@ -11,6 +12,7 @@ bits.
 """
 MAX_INTERVAL_SECONDS = 86_400
 """Maximum interval, because the data plane counts time in 32 bits, in ticks of at least 1 ms."""
+_DEFAULT_PORTS = {"nats": 4222, "tls": 4222, "http": 80, "ws": 80, "https": 443, "wss": 443}
 
 
 def refuse(field: str, value: object, reason: str) -> NoReturn:
@@ -30,3 +32,12 @@ def check_address(field: str, text: str, parse: Callable[[str], object]) -> None
         parse(text)
     except ValueError as error:
         refuse(field, text, str(error))
+
+
+def split_server(server: str) -> tuple[str, int]:
+    """Return the host and the port of a URL or of ``host:port``; raises ValueError."""
+    url = urlsplit(server if "://" in server else f"//{server}")
+    port = _DEFAULT_PORTS.get(url.scheme) if url.port is None else url.port
+    if not (url.hostname and port):
+        raise ValueError("must be a URL or host:port")
+    return url.hostname, port
