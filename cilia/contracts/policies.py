@@ -21,6 +21,8 @@ class ChangeOfPolicies(AuthoredMessage, frozen=True, kw_only=True):
     """``apply`` and ``sync`` accept a change that overflows a node's policy map, or exceeds the
     maximum number of policies. A dry run then returns the forecast without the documents.
     """
+    needs_confirmation: bool = False
+    """Nodes roll their host firewall back after this change, unless ``policy.confirm`` follows."""
 
 
 class ApplyPolicies(ChangeOfPolicies, frozen=True):
