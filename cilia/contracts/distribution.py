@@ -6,6 +6,10 @@ from which subscribers detect lost deltas. All three are msgpack arrays.
 A subscriber first subscribes to deltas and buffers them. It then requests a snapshot from any
 replica, and applies the deltas that are newer than the snapshot. ``cilia.table`` implements this
 for all tables in :mod:`cilia.contracts.tables`.
+
+In the shared form of ``resolved``, all messages have the negated epoch. Both forms describe the
+same history, so only the magnitude orders them, but changes apply only to rows of the same sign.
+Older subscribers discard such messages as outdated, and older publishers respond with all rows.
 """
 
 from typing import Generic, TypeVar

@@ -137,9 +137,9 @@ class Changelog(Generic[K, V]):
 
         Within one epoch, this commits the differences, so that subscribers need no snapshot. They
         do need a snapshot if there are many differences, or if the rows are computed. An older
-        state is ignored. Epochs begin at 1.
+        state is ignored. Epochs begin at 1, and are negated in the shared form of a table.
         """
-        if (epoch, sequence) < (self.epoch, self.sequence):
+        if (abs(epoch), sequence) < (abs(self.epoch), self.sequence):
             return
         reload = rows if isinstance(rows, Reload) else Reload(self.table)
         if not isinstance(rows, Reload):

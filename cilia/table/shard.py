@@ -4,7 +4,8 @@ The copy is built from the publisher's snapshots, updates (*deltas*) and heartbe
 
 The copy never returns to an older version; versions are ordered by epoch, and then by sequence
 number. Deltas that arrive too early are buffered, and outdated messages are dropped. ``behind``
-means that a snapshot is needed.
+means that a snapshot is needed. The sign of an epoch is the form of the rows
+(:mod:`cilia.contracts.distribution`), and only a full snapshot changes it.
 
 The delta buffer handles this race::
 
@@ -98,8 +99,8 @@ class SubscribedShard(Generic[K, V]):
 
     @property
     def position(self) -> tuple[int, int]:
-        """(epoch, sequence) of the rows."""
-        return self.epoch, self.sequence
+        """(epoch, sequence) of the rows, which is the same in both forms."""
+        return abs(self.epoch), self.sequence
 
     @property
     def behind(self) -> bool:
@@ -133,15 +134,15 @@ class SubscribedShard(Generic[K, V]):
 
     def feed_delta(self, delta: Delta[K, V], traceparent: str = "") -> list[Change[K, V]]:
         """Apply or buffer a delta, and return the resulting changes."""
-        if (delta.epoch, delta.sequence) <= self.position and self.complete:
+        if (abs(delta.epoch), delta.sequence) <= self.position and self.complete:
             return []
         if self._is_next(delta):
-            self._newest_seen = max(self._newest_seen, (delta.epoch, delta.sequence))
+            self._newest_seen = max(self._newest_seen, (abs(delta.epoch), delta.sequence))
             upserts = dict(delta.upserts)
             return [self._apply(delta.sequence, upserts, delta.removes, traceparent=traceparent)]
         whole = self._assemble_delta(delta)
         self._record_position(delta.epoch, delta.sequence)
-        if whole is None or whole.epoch < self._newest_seen[0]:
+        if whole is None or abs(whole.epoch) < self._newest_seen[0]:
             return []
         self._buffer_delta(whole, traceparent)
         return self._apply_buffered()
@@ -152,14 +153,21 @@ class SubscribedShard(Generic[K, V]):
         If beacons stay older than the rows, etcd may have been restored from a backup. The shard
         then requests a snapshot at its own sequence, which makes the publisher detect the restore.
         """
-        self._beacons_behind = self._beacons_behind + 1 if (beacon.epoch, beacon.sequence) < self.position else 0
+        self._beacons_behind = self._beacons_behind + 1 if (abs(beacon.epoch), beacon.sequence) < self.position else 0
         self.suspect = self.suspect or self._beacons_behind >= BEACONS_BEHIND
-        if beacon.epoch < self._newest_seen[0] or self._beacons_behind:
+        if abs(beacon.epoch) < self._newest_seen[0] or self._beacons_behind:
             return
         self._record_position(beacon.epoch, 0)
-        if not self.complete or self.epoch != beacon.epoch:
+        if not self.complete or abs(self.epoch) != abs(beacon.epoch):
             return
         since = self._extend_covered(beacon)
+        if beacon.epoch != self.epoch:  # it proves nothing about rows of the other form
+            self._record_position(beacon.epoch, min(max(since, self.sequence + 1), beacon.sequence))
+            self.suspect = self.suspect or not self.behind
+        else:
+            self._follow_beacon(beacon, since)
+
+    def _follow_beacon(self, beacon: Beacon, since: int) -> None:
         if beacon.heads is None:
             if self.reached < since:
                 self._record_position(beacon.epoch, since)
@@ -221,10 +229,11 @@ class SubscribedShard(Generic[K, V]):
 
     def feed_snapshot(self, snapshot: Snapshot[K, V]) -> list[Change[K, V]]:
         """Apply a snapshot, unless it is older than the rows or than the newest known epoch."""
-        if snapshot.epoch < self._newest_seen[0]:
+        epoch = abs(snapshot.epoch)
+        if epoch < self._newest_seen[0] or (self.complete and (epoch, snapshot.sequence) < self.position):
             return []
-        if self.complete and (snapshot.epoch, snapshot.sequence) <= self.position:
-            self.suspect = self.suspect and (snapshot.epoch, snapshot.sequence) < self.position
+        if self.complete and (snapshot.epoch, snapshot.sequence) == (self.epoch, self.sequence):
+            self.suspect = False
             return []
         if snapshot.since and not (self.complete and self.epoch == snapshot.epoch and snapshot.since <= self.sequence):
             return []
@@ -241,6 +250,7 @@ class SubscribedShard(Generic[K, V]):
         return Change(self.shard, self.sequence, {}, frozenset(self.rows), full=True)
 
     def _record_position(self, epoch: int, sequence: int) -> None:
+        epoch = abs(epoch)
         if epoch > self._newest_seen[0]:
             self._kept.clear()
             self._parts.clear()
@@ -249,7 +259,7 @@ class SubscribedShard(Generic[K, V]):
     def _is_next(self, delta: Delta[K, V]) -> bool:
         """Return True in the common case: the delta applies directly, and none is buffered."""
         is_plain = delta.parts == 1 and not self._kept and not self._parts
-        is_current_epoch = delta.epoch == self.epoch == self._newest_seen[0]
+        is_current_epoch = delta.epoch == self.epoch and abs(self.epoch) == self._newest_seen[0]
         return is_plain and is_current_epoch and self.complete and delta.previous <= self.sequence
 
     def _assemble_delta(self, delta: Delta[K, V]) -> Delta[K, V] | None:
@@ -280,10 +290,10 @@ class SubscribedShard(Generic[K, V]):
         changes = []
         for sequence in sorted(self._kept):
             delta = self._kept[sequence]
-            if not self.complete or delta.epoch != self.epoch:
+            if not self.complete or abs(delta.epoch) != abs(self.epoch):
                 break
             if sequence > self.sequence:
-                if delta.previous > self.sequence:
+                if delta.previous > self.sequence or delta.epoch != self.epoch:
                     break
                 traceparent = self._traceparents.get(sequence, "")
                 changes.append(self._apply(sequence, dict(delta.upserts), delta.removes, traceparent=traceparent))
@@ -301,5 +311,5 @@ class SubscribedShard(Generic[K, V]):
         self.rows.update(changed)
         self.sequence = sequence
         if full or upserts or removes:  # equal rows may have differed in between
-            self.changed_at = self.epoch, sequence
+            self.changed_at = self.position
         return Change(self.shard, sequence, changed, gone, full, traceparent)

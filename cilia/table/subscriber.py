@@ -307,7 +307,7 @@ class TableSubscriber(Generic[K, V]):
         taken = self._requests.take(name, chunk, now)
         if taken is not None:
             shard, snapshot = taken
-            self.epoch = max(self.epoch, snapshot.epoch)
+            self.epoch = max(self.epoch, abs(snapshot.epoch))
             self._changes.put(changes := self._shards.feed_snapshot(shard, snapshot))
             reason = self._shards.stale().get(shard, ResyncReason.UNPROVEN)
             is_part = self._shards.loads_in_parts and reason is ResyncReason.NEW and any(each.full for each in changes)

@@ -1,8 +1,10 @@
 """Chooses between the flat and the shared form of resolved policy.
 
-The form is part of the layout record in etcd, so all replicas switch at one revision, and discard
-their logs of updates there. No reader can therefore apply a delta of one form to rows of the other.
-It has to request a snapshot, and that request says whether it understands the shared form.
+The form is part of the layout record in etcd, so all replicas switch at one revision. Each reader
+then has to request a snapshot, and that request says whether it understands the shared form.
+
+Replicas of releases before 0.3 ignore the record, and publish the flat form regardless. Every
+message shows its form (:mod:`cilia.contracts.distribution`), so readers never mix the two.
 """
 
 import asyncio
@@ -75,7 +77,22 @@ class FormSwitch:
         return is_shared
 
     async def serve_flat_readers(self) -> None:
-        """Switch to the flat form for the readers that need it, until cancelled."""
+        """Switch to the flat form for the readers and replicas that need it, until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._watch_replicas())
+            await self._watch_readers()
+
+    async def _watch_replicas(self) -> None:
+        """Look for older replicas. Followers do so too, because the leader may be one of those."""
+        while True:
+            await asyncio.sleep(min(CHECK_SECONDS, self._config.flat_form_seconds))
+            if self._informer.is_shared and (older := _find_older(await self._poll_replicas())):
+                try:
+                    await self._switch_to_flat(older)
+                except Unavailable as error:
+                    log.warning("failed to switch to the flat form of policy, will retry: %s", error)
+
+    async def _watch_readers(self) -> None:
         while True:
             await self._has_reader.wait()
             self._record_again_at = time.monotonic() + self._config.flat_form_seconds / 10
@@ -111,8 +128,6 @@ class FormSwitch:
         self._obstacle = ""
         if not self._is_large and not self._informer.mirror.barrier.is_recovering:
             await self._switch_to_flat("the cluster has few identities")
-        elif older := _find_older(await self._poll_replicas()):  # release 0.2 does not write the layout record
-            await self._switch_to_flat(older)
 
     async def _switch_to_flat(self, reason: str) -> None:
         while (record := await self._etcd.get(self._layout_key)) and shared_epoch(record.value):

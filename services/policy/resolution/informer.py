@@ -195,12 +195,16 @@ class PolicyInformer(BaseInformer):
             await time_slice.maybe_yield()
             self.policies.reset({key: each.row for key, each in stored.items()}, step.revision, self.mirror.epoch)
             await time_slice.maybe_yield()
-            self.resolved.reset({}, step.revision, self.mirror.epoch)
+            self._reset_resolved(step.revision)
             newest = max((each.revision for each in stored.values()), default=Revision(0))
             self.ledger.start(Revision(step.revision), newest=newest, nodes=self.nodes.nodes)
             self.ledger.absent.clear()
             for record in node_rows:
                 self._record_node(record.key, record.value)
+
+    def _reset_resolved(self, revision: int) -> None:
+        """Make all readers reload. The sign of the epoch tells them the form."""
+        self.resolved.reset({}, revision, -self.mirror.epoch if self.is_shared else self.mirror.epoch)
 
     async def _apply_changes(self, step: Changes) -> None:
         revisions = groupby(step.events, key=lambda event: event.revision)
@@ -270,7 +274,7 @@ class PolicyInformer(BaseInformer):
         if layout := _layout_in(events):
             was_shared, self.is_shared = self.is_shared, layout.shared_epoch == self.mirror.epoch
             if layout.requires_reload or was_shared != self.is_shared:
-                self.resolved.reset({}, revision, self.mirror.epoch)
+                self._reset_resolved(revision)
         outside = any(map(_changes_prefixes, events))
         self.resolved.commit(
             revision,

@@ -19,15 +19,18 @@ from msgspec.structs import replace
 
 from cilia.bus import Bus
 from cilia.concurrency.notify import Wakeup, finishes_within
+from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.distribution import SnapshotRequest
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.shared_rules import RULES_REFERENCE, SHARED_RULES
 from cilia.contracts.tables import RESOLVED, PolicyEntry, SubjectKey
+from cilia.table.beacons import BEACON_GAP_SECONDS
 from cilia.table.changes import PendingChanges
 from cilia.table.counters import SubscriberCounters
 from cilia.table.shard import Change
 from cilia.table.subscriber import TableSubscriber
 from services.agent.network.node.cuts import SHARED, Cut, Cuts
+from services.agent.network.node.joint_snapshots import request_jointly
 
 SHARD_WAIT_SECONDS: Final = 1.0
 """Maximum wait for all shards of one policy revision, so that they are activated together.
@@ -79,7 +82,7 @@ class ResolvedPolicy(TableSubscriber[SubjectKey, PolicyEntry]):
         self._in_batch: set[str] = set()
         self._ready = PendingChanges[SubjectKey, PolicyEntry](0, SubscriberCounters())
         self._traceparent = ""
-        self._has_work = Wakeup()
+        self._has_work, self._has_contested = Wakeup(), Wakeup()
         self._unenforced: dict[str, int] = {}
         self._acknowledged: dict[str, int] = {}
 
@@ -174,7 +177,21 @@ class ResolvedPolicy(TableSubscriber[SubjectKey, PolicyEntry]):
         async with asyncio.TaskGroup() as group:
             group.create_task(self._receive_changes())
             group.create_task(self._combine_batches())
+            group.create_task(self._fetch_contested())
             await super().run()
+
+    async def _fetch_contested(self) -> None:
+        while True:
+            await self._has_contested.wait()
+            await asyncio.sleep(BEACON_GAP_SECONDS)  # a beacon may make the request unnecessary
+            if request := self._cuts.begin_joint_request():
+                self.counters.requests += 1
+                response = await request_jointly(self._bus, request)
+                for shard, snapshot in response.items():
+                    self._changes.put(self._shards.feed_snapshot(shard, snapshot))
+                self._cuts.end_joint_request(request, response)
+                self._wake.set()
+                await asyncio.sleep(PROOF_GAP_SECONDS)
 
     def _request(self, shard: str) -> SnapshotRequest:
         return replace(super()._request(shard), combines_rules=True)
@@ -188,8 +205,12 @@ class ResolvedPolicy(TableSubscriber[SubjectKey, PolicyEntry]):
 
     def _process_events(self) -> None:
         super()._process_events()
+        time_slice = TimeSlice(self._clock)
         for shard in tuple(self._new):
             self._deliver_new(shard)
+            if shard not in self._new and time_slice.is_due:  # after a restart, all shards are new
+                self._wake.set()
+                break
         self._check_outdated()
 
     def _deliver_new(self, shard: str) -> None:
@@ -276,7 +297,7 @@ class ResolvedPolicy(TableSubscriber[SubjectKey, PolicyEntry]):
         return known is not None and shard != SHARED and _reference_key(shard) in known.rows
 
     def _is_up_to_date(self, shard: str) -> bool:
-        if (combined := self._combined.get(shard)) is None:
+        if (combined := self._combined.get(shard)) is None or not self._cuts.has_shared_layer:
             return False
         cut, known = combined.cut, self._shards.shards
         return cut.own.changed_at == known[shard].changed_at and cut.shared.changed_at == known[SHARED].changed_at
@@ -290,6 +311,8 @@ class ResolvedPolicy(TableSubscriber[SubjectKey, PolicyEntry]):
         if SHARED not in self._shards.shards:
             self.add_shard(SHARED)
             return
+        if not self._cuts.has_shared_layer:  # the next beacon makes the shards of the wrong form reload
+            return
         now = self._clock()
         allowed_at = max(self._next_proof_at, now - PROOF_BURST * PROOF_GAP_SECONDS)
         for older, newer in map(self._cuts.advance, shards):
@@ -301,6 +324,8 @@ class ResolvedPolicy(TableSubscriber[SubjectKey, PolicyEntry]):
                 self._next_proof_at = allowed_at + PROOF_GAP_SECONDS
             self._shards.expect(older, newer.changed_at, is_urgent=is_urgent)
             self._wake.set()
+        if self._cuts.contested:
+            self._has_contested.set()
 
     def _combine(self, shard: str, cut: Cut) -> _Combined | Exception:
         from cilia.policy.errors import PolicyError  # only the agents of a large cluster load the engine

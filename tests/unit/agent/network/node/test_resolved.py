@@ -37,6 +37,8 @@ class Stage:
         self.broker, self.resolver, self.flat = Broker(), new_resolver(), new_resolver()
         self.publisher = TablePublisher(self.broker.bus(), RESOLVED, computed=self.resolver.rows, clock=now)
         self.view = ResolvedPolicy(self.broker.bus(), clock=now)
+        self.old = TablePublisher(self.broker.bus(), RESOLVED, computed=self.flat.rows, clock=now)
+        self.old.reset({}, 1, 1)  # a replica of release 0.2, which only some tests run
         self.history, self.batches, self.epoch = [{}], [], 1
         self.switch()
         self.commit(identity(300, "k8s:app=web"), identity(301, "k8s:app=db"), identity(302, "k8s:role=peer"))
@@ -44,14 +46,14 @@ class Stage:
 
     def switch(self):
         self.resolver.set_form(is_shared=not self.resolver.current().is_shared)
-        self.publisher.reset({}, len(self.history), self.epoch)
+        self.publisher.reset({}, len(self.history), -self.epoch if self.resolver.current().is_shared else self.epoch)
         self.history.append(self.history[-1])
 
     def commit(self, *events):
-        self.flat.apply_events(events)
-        rows = self.resolver.apply_events(events).rows
-        upserts = {key: row for key, row in rows.items() if row}
-        self.publisher.commit(len(self.history), upserts, rows.keys() - upserts.keys(), together=True)
+        for resolver, publisher in (self.flat, self.old), (self.resolver, self.publisher):
+            rows = resolver.apply_events(events).rows
+            upserts = {key: row for key, row in rows.items() if row}
+            publisher.commit(len(self.history), upserts, rows.keys() - upserts.keys(), together=True)
         self.history.append(dict(self.flat.rows))
 
     def is_current(self, *shards):
@@ -61,11 +63,15 @@ class Stage:
         return set(self.view.condense({int(each): self.view.sequence(each) for each in shards}))
 
     async def read(self):
+        newest = {}
         async for changes in self.view.changes():
             self.batches.append({each.shard for each in changes})
             for each in changes:
                 if rows := self.view.rows(each.shard):
                     assert any(rows == stored.get(each.shard) for stored in self.history[each.sequence :])
+                if each.shard in LOCAL:
+                    assert each.sequence >= newest.get(each.shard, 0)
+                    newest[each.shard] = each.sequence
 
 
 @asynccontextmanager
@@ -205,7 +211,9 @@ async def delaying(broker, seconds_for):
         broker.route = route
 
 
-@pytest.mark.parametrize("changes", [[shared], [own], [own, *[shared] * 9]], ids=["shared", "own", "both"])
+@pytest.mark.parametrize(
+    "changes", [[shared], [own], [own, *[shared] * 9], [own, shared]], ids=["shared", "own", "1:9", "1:1"]
+)
 @in_fake_time
 async def test_policy_advances_while_rules_change_faster_than_proofs_arrive(changes, monkeypatch):
     monkeypatch.setattr(beacons, "HEADS_AT_ONCE", 0)
@@ -266,3 +274,62 @@ async def test_continuous_shared_changes_cost_about_one_request_a_second(monkeyp
         assert stage.view.counters.requests - before <= 6
         await asyncio.sleep(2.5)
         assert stage.is_current(*stage.view.shards)
+
+
+@pytest.mark.parametrize(("gap", "round_trip"), [(0.04, 0.2), (0.2, 2.0)])
+@in_fake_time
+async def test_alternating_changes_delay_policy_by_a_bounded_time(gap, round_trip, monkeypatch):
+    monkeypatch.setattr(beacons, "HEADS_AT_ONCE", 0)
+    lag = int((2.5 + 2 * round_trip) / gap)
+    async with started() as stage, delaying(stage.broker, lambda message: round_trip * ("INBOX" in message.subject)):
+        for port in range(1, 2 * lag):
+            stage.commit((own, shared)[port % 2](port))
+            await asyncio.sleep(gap)
+            assert stage.view.rows("300") in [each.get("300") for each in stage.history[-lag:]]
+
+
+@pytest.mark.parametrize("changes", [[], [own(90)], [shared(81)]], ids=["idle", "own", "shared"])
+@in_fake_time
+async def test_agent_reloads_when_only_a_replica_with_the_flat_form_is_left(changes):
+    stage = Stage()
+    stage.commit(shared(80), own(70))
+    for shard in LOCAL:
+        stage.view.add_shard(shard)
+    async with running(stage.view.run, stage.read):
+        async with running(*stage.publisher.loops().values()):
+            await asyncio.sleep(0.5)
+        assert stage.view.rows(SHARED)
+        stage.old.lead()
+        async with running(*stage.old.loops().values()):
+            for change in changes:
+                stage.commit(change)
+            await asyncio.sleep(0.5 if changes else 5)
+            assert stage.is_current()
+            assert (stage.view.rows(SHARED), stage.view.errors) == ({}, {})
+            assert stage.enforce(*LOCAL) == {300, 301}
+
+
+@pytest.mark.parametrize("heads", [0, beacons.HEADS_AT_ONCE])
+@pytest.mark.parametrize("seed", range(2))
+@in_fake_time
+async def test_forms_are_never_mixed_while_replicas_of_both_forms_respond_and_lead(seed, heads, monkeypatch):
+    monkeypatch.setattr(beacons, "HEADS_AT_ONCE", heads)
+    random = Random(seed)
+    async with started() as stage:
+        stage.broker.loses = lambda _: random.shuffle(stage.broker.subscriptions)  # any replica responds
+        async with running(*stage.old.loops().values()):
+            for port in range(1, 80, 2):
+                if random.random() < 0.3:
+                    leader, follower = random.sample([stage.old, stage.publisher], 2)
+                    follower.follow()
+                    leader.lead()
+                stage.commit(*random.sample([shared(port), own(1000 + port)], random.randint(1, 2)))
+                random.choice([stage.view.add_shard, stage.view.drop_shard])("302")
+                await asyncio.sleep(random.choice([0.01, 0.3, 2]))
+                assert not stage.view.errors
+                for shard in LOCAL:
+                    assert stage.view.rows(shard) == stage.history[stage.view.sequence(shard)].get(shard, {})
+        stage.publisher.lead()
+        stage.view.add_shard("302")
+        await asyncio.sleep(70)
+        assert stage.is_current(*LOCAL, "302")
