@@ -13,16 +13,17 @@ replica does not know which nodes were lagging, so each node has to confirm its 
 
 from bisect import bisect_right
 from collections import OrderedDict
-from collections.abc import Iterable, Mapping, Sequence, Set
+from collections.abc import Iterable, Sequence, Set
 from dataclasses import dataclass
 from itertools import repeat
-from typing import Final, Protocol
+from typing import Final
 
 from cilia.concurrency.time_slice import Steps
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.realisation import Acknowledgement, NodeRealised, Realised
 from cilia.contracts.shared_rules import SHARED_RULES
 from cilia.contracts.shared_sets import is_shared_set
+from services.policy.realisation.placement import IdentityPlacement, endpoint_counter
 from services.policy.realisation.sequences import Sequences, Subjects
 from services.policy.realisation.shared_rules import KEPT_CHANGES, AffectedSubjects
 from services.policy.realisation.shared_sets import SharedSetVersions
@@ -41,31 +42,6 @@ ones.
 FEW_SUBJECTS: Final = 32
 """Up to this many subjects are looked up, instead of scanning all the endpoints of a node."""
 NO_SEQUENCES: Final = Sequences()
-
-
-class IdentityPlacement(Protocol):
-    """An index of the nodes on which each identity has endpoints."""
-
-    @property
-    def counts(self) -> Mapping[Identity, Mapping[NodeName, int]]:
-        """Numbers of endpoints by subject identity and node."""
-        ...
-
-    def count_on(self, node: NodeName, identities: Set[Identity]) -> int:
-        """Return how many endpoints of a node have one of some identities."""
-        ...
-
-    def first_on(self, node: NodeName, identities: Set[Identity]) -> Identity | None:
-        """Return one of some identities that has an endpoint on a node, if there is any."""
-        ...
-
-    def nodes_with(self, identities: Set[Identity]) -> Steps[set[NodeName]]:
-        """Return the nodes that have an endpoint of one of some identities."""
-        ...
-
-    def on(self, node: NodeName) -> Set[Identity]:
-        """Return the identities that have endpoints on a node."""
-        ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -328,9 +304,11 @@ class RealisationLedger:
         self, revision: Revision, changed: RevisionChange, late: Set[NodeName], subjects: Set[Identity]
     ) -> Steps[Realised]:
         since, nodes = changed.accepted_ns, []
-        for node in sorted((yield from self._places.nodes_with(subjects)) - late):
+        done = (yield from self._places.nodes_with(subjects)) - late
+        count_on = yield from endpoint_counter(self._places, subjects)
+        for node in sorted(done):
             milliseconds = max(0, self._realised_ns(node, revision) - since) / 1e6 if since else 0.0
-            nodes.append(NodeRealised(node, self._places.count_on(node, subjects), milliseconds))
+            nodes.append(NodeRealised(node, count_on(node), milliseconds))
             yield
         storing = max(0, changed.stored_ns - since) / 1e6 if since else 0.0
         return Realised(revision, not late, tuple(nodes), tuple(sorted(late)), storing)

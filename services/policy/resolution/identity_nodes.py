@@ -60,11 +60,6 @@ class IdentityNodes:
                 yield
         return found
 
-    def count_on(self, node: NodeName, identities: Set[Identity]) -> int:
-        """Return how many endpoints of a node have one of some identities."""
-        slots = self._on.get(node)
-        return sum(map(identities.__contains__, slots.values)) if slots else 0
-
     def sum_weights_by_node(self, weights: Mapping[Identity, int]) -> Mapping[NodeName, int]:
         """Set the weights of some identities, and return the sum over each node's identities.
 

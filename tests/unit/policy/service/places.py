@@ -12,8 +12,8 @@ class Places:
 
     counts: dict[Identity, dict[NodeName, int]]
 
-    def count_on(self, node: NodeName, identities: Set[Identity]) -> int:
-        return sum(self.counts.get(identity, {}).get(node, 0) for identity in identities)
+    def endpoints_on(self, node: NodeName) -> int:
+        return sum(nodes.get(node, 0) for nodes in self.counts.values())
 
     def nodes_with(self, identities):
         yield
