@@ -33,6 +33,8 @@ class Fanout(Generic[Q, R]):
     bus: Bus
     call: Call[Q, R]
     request: Q
+    has_short_slices: bool = False
+    """Yield to the event loop more often, because many such requests may run at once."""
 
     async def gather(self, nodes: Iterable[NodeName], timeout: float) -> dict[NodeName, R | Failure]:
         """Return the outcome for each node, in the order of ``nodes``."""
@@ -59,8 +61,11 @@ class Fanout(Generic[Q, R]):
             await self._scatter(pending, min(timeout, seconds_left()), report)
         except (Refused, Unavailable) as error:
             failure = error
-        for node in pending:
+        time_slice = TimeSlice(is_short=self.has_short_slices)
+        while pending:
+            node = pending.pop()
             report(node, failure or Unavailable(node, f"no answer to {self.call.name!r} within {timeout:g} s"))
+            await time_slice.maybe_yield()
 
     async def _scatter(
         self, pending: set[NodeName], timeout: float, report: Callable[[NodeName, R | Failure], None]
@@ -70,7 +75,7 @@ class Fanout(Generic[Q, R]):
         The reply subject identifies the sender, because an agent may publish only to inboxes that
         name its node (:func:`cilia.contracts.permissions.answers_of`).
         """
-        bus, done, time_slice = self.bus, asyncio.Event(), TimeSlice()
+        bus, done, time_slice = self.bus, asyncio.Event(), TimeSlice(is_short=self.has_short_slices)
 
         async def deliver(message: Msg) -> None:
             if (node := NodeName(message.subject.split(".")[-2])) in pending:

@@ -86,10 +86,11 @@ class ConfirmingNodeFinder:
         return ConfirmingNodes(ledger.revision_of(request.identity), not nodes, confirming=tuple(sorted(nodes)))
 
     async def poll_many_nodes(self) -> None:
-        """Poll many unproven nodes while new pods have to ask them, until cancelled."""
+        """Poll many unproven nodes until cancelled, if possible before new pods must ask them."""
+        ledger = self._informer.ledger
         while True:
-            await self._has_many_unproven.wait()
-            if self._informer.ledger.unproven:
+            is_needed = await self._has_many_unproven.wait(LONG_POLL_SECONDS)
+            if (is_needed and ledger.unproven) or (ledger.newest and len(ledger.unproven - ledger.absent) > MANY_NODES):
                 await self._poll(LONG_POLL_SECONDS)
                 await asyncio.sleep(LONG_POLL_SECONDS)
 

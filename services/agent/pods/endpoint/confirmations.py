@@ -9,7 +9,7 @@ from cilia.contracts.agent import AGENT_ADDRESSES_WAIT, AwaitAddresses
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.messages import Empty
 from cilia.contracts.realisation import POLICY_KNOWN, ConfirmingNodes, WaitKnown
-from cilia.errors import Refused, Unavailable
+from cilia.errors import Failure, Refused, Unavailable
 from cilia.rpc.fanout import Fanout
 from services.agent.pods.endpoint.publication import RESPONSE_MARGIN_SECONDS
 from services.agent.pods.endpoint.store import Pod
@@ -45,5 +45,13 @@ async def request_confirmations(bus: Bus, pod: Pod, revision: Revision, nodes: C
     """
     addresses = tuple(filter(None, pod.addresses))
     request = AwaitAddresses(addresses, pod.identity, CONFIRM_SECONDS - RESPONSE_MARGIN_SECONDS, revision)
-    outcomes = await Fanout(bus, AGENT_ADDRESSES_WAIT, request).gather(sorted(nodes), CONFIRM_SECONDS)
-    return {node for node, outcome in outcomes.items() if isinstance(outcome, Empty)}
+    confirmed = set[NodeName]()
+
+    def report(node: NodeName, outcome: Empty | Failure) -> None:
+        if isinstance(outcome, Empty):
+            confirmed.add(node)
+
+    await Fanout(bus, AGENT_ADDRESSES_WAIT, request, has_short_slices=True).stream(
+        sorted(nodes), CONFIRM_SECONDS, report
+    )
+    return confirmed

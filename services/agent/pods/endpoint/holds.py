@@ -11,18 +11,21 @@ A relabelled pod skips the first hold, so it loses no traffic with nodes that re
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import nullcontext
 from dataclasses import dataclass, field
+from heapq import nsmallest
 from typing import Final
 
 from cilia.bus import Bus
 from cilia.concurrency.notify import AsyncSignal, Wakeup
+from cilia.concurrency.time_slice import TimeSlice
 from cilia.contracts.ids import EndpointId, Identity, NodeName, Revision
 from cilia.contracts.tables import ONE_SHARD, Node
 from cilia.datapath.errors import MapFull
 from cilia.table.subscriber import TableSubscriber
 from services.agent.base.address import Prefix
-from services.agent.datapath.drift.loop import differences
+from services.agent.datapath.drift.loop import differences, read_between_writes
 from services.agent.datapath.drift.reporter import Drift
 from services.agent.network.node.blocks import blocks_of
 from services.agent.pods.endpoint.confirmations import list_confirming_nodes, request_confirmations
@@ -41,6 +44,11 @@ MAX_UNLISTED_NODES: Final = 64
 MAX_REMEMBERED: Final = 8192
 """Number of identities whose revisions are remembered."""
 MAX_LISTED_NAMES: Final = 3
+MANY_NODES: Final = 1024
+"""Only LARGE_RETRIES pods at a time ask more nodes than this again."""
+LARGE_RETRIES: Final = 2
+MAX_COMPARED_ENTRIES: Final = 1024
+"""The drift check decodes a larger map only if its digest is wrong."""
 
 
 @dataclass(eq=False, slots=True)
@@ -82,6 +90,9 @@ class TrafficHolds:
         self._revisions: dict[Identity, Revision] = {}
         """The revision that the policy component last named for each identity."""
         self._wakeup = Wakeup()
+        self._large_retries = asyncio.Semaphore(LARGE_RETRIES)
+        self._blocks: dict[tuple[str, ...], tuple[Prefix, ...]] = {}
+        """The parsed pod CIDRs of the awaited nodes, which all holds share."""
         self.absent: set[NodeName] = set()
         """Nodes whose pods this node does not know (:mod:`~.absent_nodes`). They cannot confirm."""
         self.before_adoption = AsyncSignal[[]]()
@@ -101,9 +112,9 @@ class TrafficHolds:
     def warnings(self) -> Iterator[str]:
         """Yield a description of the traffic that is held back, if there is any."""
         if pods := [pod.full_name for pod in self._endpoints if pod.id in self._holds or pod.id in self._inherited]:
-            nodes = sorted({node for hold in self._holds.values() for node in hold.nodes})
+            nodes = set[str]().union(*(hold.nodes for hold in self._holds.values()))
             yield (
-                f"traffic between {_join_few(pods)} and the pods on {_join_few([*nodes]) or 'other nodes'} is dropped "
+                f"traffic between {_join_few(pods)} and the pods on {_join_few(nodes) or 'other nodes'} is dropped "
                 "(peer-not-ready) until the agents there confirm which policy rules apply; check those agents"
             )
 
@@ -170,7 +181,11 @@ class TrafficHolds:
 
     async def check_drift(self) -> list[Drift]:
         """Check and repair the map once, and return the differences."""
-        written, self.table.entries = self.table.entries, self.table.read()
+        is_large = sum(map(len, self.table.entries.values())) > MAX_COMPARED_ENTRIES
+        if is_large and await read_between_writes(self.table.is_intact, lambda: self.table.writes) is not False:
+            return [Drift("holds", ())]
+        written = self.table.entries
+        self.table.reload()
         wrong = differences(self.table.entries, {endpoint: each for endpoint, each in written.items() if each})
         for endpoint, (_, blocks) in wrong.items():
             self._write(endpoint, blocks or {})
@@ -200,11 +215,22 @@ class TrafficHolds:
         if len(self._revisions) >= MAX_REMEMBERED:
             self._revisions.clear()
         self._revisions[pod.identity] = listed.revision
-        return _Hold(listed.revision, set(listed.confirming))
+        rows = self._rows  # their names take no further memory
+        return _Hold(listed.revision, {rows[each].name if each in rows else each for each in listed.confirming})
 
     async def _request_confirmations(self, pod: Pod, hold: _Hold) -> None:
         if nodes := hold.nodes - self.absent:
             hold.nodes -= await request_confirmations(self._bus, pod, hold.revision, nodes) - self.absent
+        if len(hold.nodes) > MANY_NODES:  # parse now, because _store cannot pause
+            time_slice = TimeSlice(is_short=True)
+            for row in filter(None, map(self._rows.get, tuple(hold.nodes))):
+                self._blocks_of(row)
+                await time_slice.maybe_yield()
+
+    def _blocks_of(self, row: Node) -> tuple[Prefix, ...]:
+        if (blocks := self._blocks.get(row.pod_cidrs)) is None:
+            blocks = self._blocks[row.pod_cidrs] = blocks_of(row)
+        return blocks
 
     def _nodes_in_map(self, endpoint: EndpointId) -> set[NodeName]:
         """Return the nodes whose blocks are among an endpoint's entries."""
@@ -213,7 +239,7 @@ class TrafficHolds:
         blocks = self.table.entries.get(endpoint, {}).keys()
         if ALL_NODES in blocks:  # the pod's previous labels may be lost, so any node may still allow those
             return self._rows.keys() - {self._node}
-        return {name for name, row in self._rows.items() if not blocks.isdisjoint(blocks_of(row))}
+        return {name for name, row in self._rows.items() if not blocks.isdisjoint(self._blocks_of(row))}
 
     async def _retry(self, endpoint: EndpointId) -> None:
         pod, hold = self._endpoints.get(endpoint), self._holds.get(endpoint)
@@ -221,7 +247,8 @@ class TrafficHolds:
             if pod is None:
                 self._store(endpoint, _Hold(Revision(0)))
             elif hold is not None:
-                await self._request_confirmations(pod, hold)
+                async with self._large_retries if len(hold.nodes - self.absent) > MANY_NODES else nullcontext():
+                    await self._request_confirmations(pod, hold)
                 if self._holds.get(endpoint) is hold:  # the pod may have been relabelled or deleted
                     self._store(endpoint, hold)
             elif endpoint in self._inherited and pod.identity:
@@ -243,13 +270,16 @@ class TrafficHolds:
 
     def _store(self, endpoint: EndpointId, hold: _Hold) -> None:
         """Write a hold to the map, without the nodes that have left the cluster."""
-        hold.nodes = {node for node in hold.nodes if node != self._node and node in self._rows}
-        self._write(endpoint, {block: hold.revision for node in hold.nodes for block in blocks_of(self._rows[node])})
+        rows = self._rows
+        hold.nodes = set(filter(rows.__contains__, hold.nodes)) - {self._node}
+        self._write(endpoint, {block: hold.revision for node in hold.nodes for block in self._blocks_of(rows[node])})
         self._inherited.discard(endpoint)
         self._holds.pop(endpoint, None)
         if hold.nodes:
             self._holds[endpoint] = hold
             self._wakeup.set()
+        if not self.table.entries or len(self._blocks) > 2 * len(rows):
+            self._blocks.clear()
 
     def _write(self, endpoint: EndpointId, blocks: HeldBlocks) -> None:
         if self.table.replace(endpoint, blocks) and (pod := self._endpoints.get(endpoint)):
@@ -257,6 +287,6 @@ class TrafficHolds:
                 self._renew_flows(address)
 
 
-def _join_few(names: list[str]) -> str:
+def _join_few(names: Collection[str]) -> str:
     more = f" (and {len(names) - MAX_LISTED_NAMES} more)" if len(names) > MAX_LISTED_NAMES else ""
-    return ", ".join(names[:MAX_LISTED_NAMES]) + more
+    return ", ".join(nsmallest(MAX_LISTED_NAMES, names)) + more

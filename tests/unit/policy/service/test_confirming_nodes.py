@@ -10,8 +10,9 @@ from cilia.contracts.realisation import Acknowledgement, WaitKnown
 from cilia.contracts.tables import PolicyObject
 from cilia.errors import Refused
 from cilia.policy.language.enforcement import Enforcement
-from services.policy.resolution.confirming_nodes import ConfirmingNodeFinder
+from services.policy.resolution.confirming_nodes import LONG_POLL_SECONDS, ConfirmingNodeFinder
 from tests.fakes.clock import in_fake_time
+from tests.unit.agent.loops import running
 from tests.unit.policy.service.changes_of import NAMESPACE, endpoint, key
 from tests.unit.policy.service.replica import put_fact, replica, small_cluster
 
@@ -158,3 +159,12 @@ async def test_error_for_invalid_previous_pod_labels_names_the_request_field():
         with pytest.raises(Refused) as refused:
             await confirming(finder_of(one), 1, (("k8s:a=1", "k8s:a=2"),))
         assert refused.value.problem.field == "previous_labels"
+
+
+@in_fake_time
+async def test_many_nodes_are_polled_before_the_first_pod_has_to_ask_them():
+    async with replica(small_cluster()) as one:
+        one.informer.ledger.start(1, 1, {f"n{number}" for number in range(100)})
+        async with running(finder_of(one).poll_many_nodes):
+            await asyncio.sleep(LONG_POLL_SECONDS + 1)
+        assert not one.informer.ledger.unproven

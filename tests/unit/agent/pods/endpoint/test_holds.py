@@ -6,13 +6,15 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from cilia.abi import maps
 from cilia.bus import Bus
 from cilia.contracts.messages import Empty
 from cilia.contracts.realisation import ConfirmingNodes, WaitKnown
 from cilia.contracts.subjects import Subjects
 from cilia.contracts.tables import Node
+from cilia.datapath.errors import MapFull
 from cilia.errors import NoResponders
-from services.agent.base.address import cidr_of
+from services.agent.base.address import Prefix, cidr_of
 from services.agent.pods.endpoint.hold_map import HoldMap
 from services.agent.pods.endpoint.holds import MAX_UNLISTED_NODES, TrafficHolds
 from services.agent.pods.endpoint.previous_owners import PreviousOwners
@@ -153,3 +155,31 @@ async def test_drift_check_removes_externally_added_node_wide_traffic_block():
     HoldMap(cluster.objects).hold_node(is_held=True)
     assert [drift.total for _ in range(2) for drift in await cluster.holds.check_drift()] == [1, 0]
     assert not HoldMap(cluster.objects).holds_node
+
+
+async def test_large_holds_share_their_blocks_and_are_decoded_only_after_drift(monkeypatch):
+    cluster = Cluster()
+    cluster.nodes = {f"m{n}": Node(f"m{n}", "192.0.2.9", pod_cidrs=(f"fd00:{n}::/64",)) for n in range(1100)}
+    holds, table = cluster.holds, cluster.holds.table
+    for endpoint, revision in (7, 5), (8, 5), (7, 6):
+        holds.extend(endpoint, set(cluster.nodes), revision)
+    assert set(map(id, table.entries[7])) == set(map(id, table.entries[8]))
+    holds.forget(pod(8, "gone"))
+    table.hold_node(is_held=True)
+    with monkeypatch.context() as patch:
+        patch.delattr(HoldMap, "reload")
+        assert [drift.total for drift in await holds.check_drift()] == [0]
+    HoldMap(cluster.objects).replace(7, dict(list(table.entries[7].items())[1:]))
+    assert [drift.total for drift in await holds.check_drift()] == [1]
+    assert (len(cluster.held()), await table.is_intact()) == (1100, True)
+
+
+async def test_full_map_keeps_previous_hold_and_tracks_entries_that_fitted():
+    objects = FakeObjects().loaded
+    objects.map(maps.HOLDS).capacity = 3
+    table = HoldMap(objects)
+    table.replace(7, {Prefix(0, 0): 1})
+    with pytest.raises(MapFull):
+        table.replace(7, {Prefix(n): 2 for n in range(1, 5)})
+    assert table.entries == HoldMap(objects).entries == {7: {Prefix(0, 0): 1, Prefix(1): 2, Prefix(2): 2}}
+    assert await table.is_intact()
