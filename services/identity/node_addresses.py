@@ -137,7 +137,7 @@ class NodeAddresses:
             underlay = _underlay_of(row, prefix) if address in owner.registered else None
         found = self._criteria.labels_of(prefix, labels, is_api_server=is_server, underlay=underlay)
         remote, host = map(_canonical, found)
-        return None if remote == by_row else AddressLabels(remote, host)
+        return None if remote == by_row and not host else AddressLabels(remote, host)
 
     def _owner(self, address: str) -> _NodeEntry | None:
         """Return the one node that has an address; None if several do, as with Docker's bridge."""

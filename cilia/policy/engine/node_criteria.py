@@ -18,18 +18,22 @@ API_SERVER: Final = Label.parse(Reserved.KUBE_APISERVER.label)
 HOST_LABEL: Final = Label.parse(Reserved.HOST.label)
 REMOTE_NODE: Final = Label.parse(Reserved.REMOTE_NODE.label)
 SERVER_KINDS: Final = (CriterionKind.LISTED_SERVER, CriterionKind.CONFIGURED_SERVER)
+_OWN_NODE: Final = Criterion(CriterionKind.LABEL, "(own node)")
+"""Gives a node its labels towards its own pods too. No label has this key."""
 
 
 def criteria_of(policy: Policy) -> Iterator[Criterion]:
     """Yield the prefixes and node labels that a policy's rules name."""
     yield from (Criterion(CriterionKind.CIDR, str(prefix)) for prefix in policy.prefixes)
-    for peer in (peer for spec in policy.specs for rule in spec.rules for peer in rule.peers or ()):
+    for tier, peer in ((spec.tier, peer) for spec in policy.specs for rule in spec.rules for peer in rule.peers or ()):
         if peer.block is not None:
             yield from (Criterion(CriterionKind.BLOCK, str(each)) for each in (peer.block.cidr, *peer.block.excepts))
         for item in peer.requirements:
             if item.source == NODE:
                 yield Criterion(CriterionKind.LABEL, item.key)
                 yield from (Criterion(CriterionKind.LABEL, f"{item.key}={value}") for value in item.values)
+                if tier:
+                    yield _OWN_NODE
 
 
 class NodeCriteria:
@@ -100,9 +104,10 @@ class NodeCriteria:
         if address is not None and (longest := self._longest_prefix(address)):
             common.add(longest)
         remote = common | {Label(NODE, key, value) for key, value in labels.items()}
+        own = set(remote if _OWN_NODE in self._uses else common)
         if underlay is not None and (label := self._longest_prefix(underlay)) and label not in common:
             remote.add(label._replace(source=UNDERLAY + label.source))
-        return frozenset(remote and remote | {REMOTE_NODE}), frozenset(common and common | {HOST_LABEL})
+        return frozenset(remote and remote | {REMOTE_NODE}), frozenset(own and own | {HOST_LABEL})
 
     def _longest_prefix(self, address: Prefix) -> Label | None:
         number = int(address.network_address)

@@ -47,14 +47,15 @@ class PodAddresses(Collection[Prefix]):
         first, last = _prefix_span(block.cidr)
         if not held or held[0] < first or held[-1] > last:
             return False
-        return not any(self._overlaps(hole) for hole in block.excepts if hole.version == block.cidr.version)
+        return not any(self.overlaps(hole) for hole in block.excepts if hole.version == block.cidr.version)
 
     def count_among(self, version: int, listed: frozenset[int]) -> tuple[int, int]:
         """Return how many addresses of a family are listed, and how many there are."""
         held = self._ipv4 if version == 4 else self._ipv6
         return len(listed.intersection(held)), len(held)
 
-    def _overlaps(self, prefix: Prefix) -> bool:
+    def overlaps(self, prefix: Prefix) -> bool:
+        """Return True if a prefix contains any of the addresses."""
         held, (first, last) = self._of_family(prefix), _prefix_span(prefix)
         place = bisect_left(held, first)
         return place < len(held) and held[place] <= last

@@ -7,7 +7,7 @@ its object is written again.
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from enum import Enum
+from enum import Enum, StrEnum
 from functools import lru_cache
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import Final
@@ -79,6 +79,8 @@ class Block:
 
     cidr: Prefix
     excepts: tuple[Prefix, ...] = ()
+    one_suffices: bool = False
+    """One pod in the block is enough to select its identity. The block then has no exceptions."""
 
     def holds(self, prefix: Prefix) -> bool:
         """Return True if every address of ``prefix`` is in the block."""
@@ -169,6 +171,25 @@ class Authentication(Enum):
     """The rule is a deny rule, with the drop reason of a failed authentication."""
 
 
+class Tier(StrEnum):
+    """A ClusterNetworkPolicy's tier. All other policies come between these two."""
+
+    ADMIN = "Admin"
+    BASELINE = "Baseline"
+
+
+class Action(StrEnum):
+    """The effect of a tiered rule (cilia/policy/engine/tiers.py)."""
+
+    ACCEPT = "Accept"
+    DENY = "Deny"
+    PASS = "Pass"
+    MAY_PASS = "MayPass"
+    """Only the engine makes these. Later rules of the tier still deny, but an Accept passes."""
+    EXCEPT = "Except"
+    """Only the engine makes these. The next rule does not match this rule's peers."""
+
+
 @dataclass(frozen=True, slots=True)
 class Rule:
     """Peers and ports that one element of a policy allows or denies.
@@ -185,6 +206,7 @@ class Rule:
             ports are single ports of UDP and TCP.
         layer7: HTTP and TLS rules, which limit what it allows. Its ports are then TCP. The engine
             fills in ``cookie``, ``peers`` and ``fqdns`` when it makes entries.
+        action: Set exactly in a spec with a tier. ``deny`` is then set for Deny.
     """
 
     egress: bool
@@ -198,6 +220,7 @@ class Rule:
     dns: tuple[str, ...] = ()
     authentication: Authentication = Authentication.DISABLED
     layer7: Layer7Rule | None = None
+    action: Action | None = None
 
     @property
     def requires_authentication(self) -> bool:
@@ -239,6 +262,10 @@ class Spec:
     isolates_egress: bool
     audit: bool = False
     """Traffic that only audited specs deny is forwarded and reported."""
+    tier: Tier | None = None
+    """With a tier, the first matching rule decides, and the spec isolates no subject."""
+    priority: int = 0
+    """The order within the tier: the lowest first, and then the smallest policy key."""
 
     def __post_init__(self) -> None:
         if not self.subject.is_subject:
@@ -251,7 +278,12 @@ class Spec:
     @property
     def has_dns_rule(self) -> bool:
         """Whether its subjects can learn addresses from some DNS server."""
-        return any(rule.dns and (rule.peers != () or rule.services) for rule in self.rules)
+        return self.has_domain_names or any(rule.dns and (rule.peers != () or rule.services) for rule in self.rules)
+
+    @property
+    def has_domain_names(self) -> bool:
+        """Whether it has a tier and names. Its subjects learn from their lookups on port 53."""
+        return self.tier is not None and any(rule.fqdns for rule in self.rules)
 
     @property
     def enforced(self) -> "Spec":

@@ -134,7 +134,7 @@ class SelectorIndex:
     def _index_selection(self, selection: Selection) -> None:
         if selection.selector.is_by_address:
             self._of_blocks.add(selection)
-            if selection.selector.block is None or selection.selector.block.excepts:
+            if (block := selection.selector.block) is None or block.excepts or block.one_suffices:
                 self._with_exceptions.add(selection)
         # The least used anchors, because thousands of namespaces may each select "app=web".
         selection.anchors = min(
@@ -186,7 +186,7 @@ class SelectorIndex:
 
         Args:
             outermost: The lowest or highest address has changed. Otherwise only address lists and
-                blocks with exceptions are evaluated.
+                blocks with exceptions or ``one_suffices`` are evaluated.
 
         Returns:
             The selectors that have started or stopped matching the identity.

@@ -174,7 +174,7 @@ def selects(selector: Selector, peer: Peer) -> bool:
     if peer.underlay is not None:
         peer = matched_form(selector, peer)
     block = selector.block
-    if block is not None and not _contains_all(block, peer.prefixes):
+    if block is not None and not (_contains_any if block.one_suffices else _contains_all)(block, peer.prefixes):
         return False
     if selector.listed is not None and not are_listed(peer.prefixes, selector.listed):
         return False
@@ -219,6 +219,10 @@ def labels_tested_by(item: Requirement) -> list[Anchor]:
     if item.operator in (Operator.EXISTS, Operator.ABSENT):
         return [(item.source, item.key)]
     return [(item.source, item.key, value) for value in item.values]
+
+
+def _contains_any(block: Block, prefixes: Collection[Prefix]) -> bool:
+    return prefixes.overlaps(block.cidr) if isinstance(prefixes, PodAddresses) else any(map(block.holds, prefixes))
 
 
 def _contains_all(block: Block, prefixes: Collection[Prefix]) -> bool:

@@ -5,13 +5,14 @@ Such a node takes the pod for any pod of the cluster, or for the previous owner 
 
 from collections.abc import Collection
 
-from cilia.policy.engine.rules import NamedPort, Rule, Spec
+from cilia.policy.engine.rules import Action, NamedPort, Rule, Spec
 from cilia.policy.engine.selectors import Peer, selects, tests_only_cluster
+from cilia.policy.engine.tiers import ordered_rules
 
 
 def restricts_traffic(rule: Rule) -> bool:
     """Return True if a rule protects traffic even where a wider rule allows it."""
-    if rule.deny or rule.requires_authentication:
+    if rule.deny or rule.requires_authentication or rule.action is Action.PASS:
         return True
     layer7 = rule.layer7
     return layer7 is not None and bool(
@@ -25,7 +26,7 @@ def gives_wrong_verdict(spec: Spec, pod: Peer, previous: Collection[Peer]) -> bo
     Args:
         previous: The earlier owners of the pod's addresses.
     """
-    for rule in spec.enforced.rules:
+    for rule in ordered_rules(spec.enforced) if spec.tier else spec.enforced.rules:
         peers = rule.peers or ()
         selecting = [each for each in peers if selects(each, pod)]
         if selecting:

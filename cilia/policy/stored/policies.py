@@ -58,7 +58,8 @@ def has_unlisted_criteria(row: PolicyObject) -> bool:
 
     A row lists its prefixes, unless their length is 0 or it is a shadow policy.
     """
-    return _may_omit_prefixes(row) or any(text in row.document for text in ('Nodes"', '"node:', "/0", SHADOW))
+    hints = ('Nodes"', '"nodes"', '"networks"', '"node:', "/0", SHADOW)
+    return _may_omit_prefixes(row) or any(text in row.document for text in hints)
 
 
 def node_criteria_of(row: PolicyObject) -> set[Criterion]:
