@@ -63,6 +63,21 @@ enum policy_precedence {
 	PRECEDENCE_DENY = 0xffffffff, /* nothing overrides it, so the search may stop */
 };
 
+/* In a direction with ClusterNetworkPolicy, an entry's precedence has these bits above the low byte
+ * of its enum policy_precedence. Each entry is the finished result of all tiers. An Admin Accept is
+ * an allow with PRECEDENCE_DENY. Programs that lack these bits see a plain allow or denial. */
+enum tier_bits {
+	TIER_MASK = 0xf0000000,
+	TIER_ENTRY = 0xe0000000,    /* the value under TIER_MASK */
+	TIER_PEER = 0x08000000,     /* makes a peer's entry outrank every entry of the wildcard */
+	TIER_UNMARKED = 0x04000000, /* a default deny that marks no audited deny rule */
+	TIER_BY_RULE = 0x02000000,  /* a default deny that a Baseline rule causes */
+	/* Number of the list of domainNames that are accepted in spite of the entry; 0: none. The
+	 * list is an entry of the peer or the wildcard, with PROTOCOL_DNS_UDP, SHAPE_PROTOCOL and
+	 * this number as its port. */
+	TIER_NAMES = 0x00ffff00,
+};
+
 /* The shape of an entry is its prefix length over {protocol, port}. 0: any protocol. 1 + n: one
  * protocol, and the n leading bits of the port. */
 enum policy_shape {

@@ -506,6 +506,17 @@ class TcpFlag(IntEnum):
     ACK = 16
 
 
+class TierBits(IntEnum):
+    """``enum tier_bits``."""
+
+    MASK = 4026531840
+    ENTRY = 3758096384
+    PEER = 134217728
+    UNMARKED = 67108864
+    BY_RULE = 33554432
+    NAMES = 16776960
+
+
 class Way(IntEnum):
     """``enum way``."""
 

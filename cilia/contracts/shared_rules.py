@@ -103,6 +103,7 @@ class LayerRule(Row, frozen=True):
     dns: tuple[str, ...]
     authentication: str
     layer7: Layer7Rule | None
+    action: str | None = None
 
 
 class LayerSpec(Row, frozen=True):
@@ -118,6 +119,8 @@ class LayerSpec(Row, frozen=True):
     rules: tuple[LayerRule, ...]
     listed: tuple[tuple[bool, int], ...]
     presumed: tuple[LayerRule, ...]
+    tier: str | None = None
+    priority: int = 0
 
 
 class Membership(Row, frozen=True):

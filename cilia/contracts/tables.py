@@ -281,8 +281,13 @@ class PolicyKey(Row, frozen=True, cache_hash=True):
 
     @property
     def is_about_names(self) -> bool:
-        """Whether the entry belongs to ``toFQDNs`` or to a DNS rule."""
+        """Whether the entry belongs to ``toFQDNs``, ``domainNames`` or a DNS rule."""
         return self.identity == BY_NAME or self.protocol in DNS_PROTOCOLS.values()
+
+    @property
+    def is_domain_names(self) -> bool:
+        """Whether the entry is a list of ``domainNames``. ``port`` is then the list's number."""
+        return self.protocol == DOMAIN_NAMES_PROTOCOL and not self.port_bits
 
     @property
     def is_proxied(self) -> bool:
@@ -295,6 +300,9 @@ NETWORK_MARK: Final = PolicyKey(False, Identity(251), 0, 0, 0)
 
 NamePatterns = tuple[tuple[str, int], ...]
 """Sorted, distinct name patterns (:mod:`cilia.dns.patterns`), each with its policy's cookie."""
+NO_NAMES: Final[NamePatterns] = ((".", 0),)
+"""The patterns of a DNS rule that allows nothing, and only makes a pod learn from its lookups."""
+DOMAIN_NAMES_PROTOCOL: Final = DNS_PROTOCOLS[17]
 
 
 class PolicyEntry(Row, frozen=True):

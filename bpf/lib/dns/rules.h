@@ -57,6 +57,23 @@ __noinline __u32 find_dns_rules(struct dns_context *dns)
 	return dns->rules.count;
 }
 
+/* Find a list of domainNames (TIER_NAMES) for the peer of `dns->query`; returns 0 without one. */
+__noinline __u32 find_domain_names(struct dns_context *dns, __u32 number)
+{
+	struct policy_key key;
+
+	if (!dns)
+		return 0;
+	dns->rules.count = 0;
+	key = egress_key(&dns->query);
+	key.protocol = PROTOCOL_DNS_UDP;
+	key.port = bpf_htons(number);
+	key.shape = SHAPE_PROTOCOL;
+	add_rule(&dns->rules, &key, policy_peer_id(&dns->query));
+	add_rule(&dns->rules, &key, 0);
+	return dns->rules.count;
+}
+
 static long probe_name_shape(__u32 masked_bits, struct dns_loop *loop)
 {
 	const struct policy_query *query = &loop->dns->query;

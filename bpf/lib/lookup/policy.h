@@ -35,7 +35,8 @@ enum default_deny {
 };
 
 struct policy_result {
-	__s32 verdict; /* 0 or a negated drop reason */
+	__s16 verdict;      /* 0 or a negated drop reason */
+	__u16 domain_names; /* see TIER_NAMES */
 	__u32 cookie;
 	__u8 audited;
 	__u8 is_final;   /* the entry has the precedence of a deny rule, which nothing overrules */
@@ -233,6 +234,21 @@ static __always_inline void read_auth_entry(__u32 precedence, struct policy_resu
 	}
 }
 
+/* Fill in `result` from an entry with enum tier_bits; returns its enum policy_precedence. */
+static __always_inline __u32 read_tier_entry(const struct policy_entry *entry,
+					     struct policy_result *result)
+{
+	__u32 bits = entry->precedence, precedence = bits | PRECEDENCE_AUDITED_DEFAULT;
+
+	result->domain_names = (bits & TIER_NAMES) >> 8;
+	if (precedence == PRECEDENCE_AUDITED_DEFAULT) {
+		result->is_default = bits & TIER_UNMARKED ? DEFAULT_DENY : DEFAULT_DENY_MARKED;
+		if (!(bits & TIER_BY_RULE))
+			result->verdict = -DROP_POLICY_DENIED;
+	}
+	return precedence;
+}
+
 /* Replace a default verdict by that of a DNS, toFQDNs or HTTP rule that allows the flow. */
 static __always_inline void allow_by_rule(struct policy_result *result, __u32 cookie, __u8 match)
 {
@@ -250,6 +266,7 @@ __noinline int lookup_policy(const struct policy_query *query, struct policy_res
 {
 	struct policy_matches found = {};
 	const struct policy_entry *entry;
+	__u32 precedence = 0;
 	bool is_audited;
 
 	if (!query || !result)
@@ -269,21 +286,24 @@ __noinline int lookup_policy(const struct policy_query *query, struct policy_res
 	result->verdict = -DROP_POLICY_DENIED;
 	result->is_default = DEFAULT_DENY;
 	if (entry) {
-		result->is_default = entry->deny && entry->precedence == PRECEDENCE_AUDITED_DEFAULT;
+		precedence = entry->precedence;
+		result->is_default = entry->deny && precedence == PRECEDENCE_AUDITED_DEFAULT;
 		result->cookie = entry->cookie;
 		if (!result->is_default)
 			result->verdict = entry->deny ? -DROP_DENIED_BY_RULE : 0;
 		else if (result->match != SHAPE_ANY || !entry->audit)
 			result->is_default = DEFAULT_DENY_MARKED;
-		result->is_final = entry->precedence == PRECEDENCE_DENY;
+		if ((precedence & TIER_MASK) == TIER_ENTRY)
+			precedence = read_tier_entry(entry, result);
+		result->is_final = precedence == PRECEDENCE_DENY;
 		is_audited |= entry->audit;
 	}
-	if (result->is_default)
+	if (result->verdict == -DROP_POLICY_DENIED)
 		result->match = MATCH_NO_RULE;
 	result->audited = result->verdict && is_audited;
 	if (result->audited)
 		result->verdict = 0;
 	if (entry && entry->deny)
-		read_auth_entry(entry->precedence, result, auth);
+		read_auth_entry(precedence, result, auth);
 	return result->verdict;
 }

@@ -82,7 +82,9 @@ static __always_inline int evaluate_end(struct policy_query *query, const struct
 	if (egress && observes_dns && !result.verdict && query->protocol == IPPROTO_UDP &&
 	    query->port == bpf_htons(DNS_PORT))
 		decision->state |= CT_DNS;
-	if (egress && query->version.has_names)
+	if (egress && query->version.has_names &&
+	    !(result.domain_names && !packet->translation &&
+	      accept_domain_names(query, decision, &result)))
 		evaluate_names(query, decision, &result, packet->translation);
 	if (unlikely(may_be_proxied(query, &result, !egress && peer->identity == IDENTITY_HOST)))
 		evaluate_proxy(query, decision, &result, packet, peer == &decision->source);

@@ -165,6 +165,7 @@ __noinline int evaluate_proxy(const struct policy_query *query, struct decision 
 			      __u32 is_peer_source)
 {
 	const struct policy_entry *rule;
+	bool is_accepted;
 	__u32 listener;
 
 	if (!query || !decision || !result || !packet || query->protocol != IPPROTO_TCP)
@@ -178,13 +179,15 @@ __noinline int evaluate_proxy(const struct policy_query *query, struct decision 
 	if (!(rule->precedence & PROXY_RULE_LISTENER) && !resolve_names(query, decision, packet))
 		return 0;
 	listener = rule->precedence | (query->is_audited ? PROXY_RULE_AUDITED : 0);
+	is_accepted = result->is_final && !result->audited; /* by the Admin tier */
 	if (result->is_default || !result->cookie) {
 		allow_by_rule(result, rule->cookie, decision->proxy.match);
 		result->audited |= rule->audit && !rule->deny;
-	} else if (!result->is_final) {
+	} else if (!result->is_final || is_accepted) {
 		listener = rule->precedence ^ PROXY_RULE_OPEN;
 	}
-	if (rule->deny && query->identity != IDENTITY_HOST && !is_labelled_host(query->identity))
+	if (rule->deny && !is_accepted && query->identity != IDENTITY_HOST &&
+	    !is_labelled_host(query->identity))
 		authenticate(is_peer_source ? &decision->source : &decision->destination,
 			     is_peer_source ? &packet->source : &packet->destination, result,
 			     rule->audit | query->is_audited);

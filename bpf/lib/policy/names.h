@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /* Egress rules about names: DNS rules, and toFQDNs. They apply only where no other entry decides,
- * so deny rules win. */
+ * so deny rules win. A ClusterNetworkPolicy's domainNames instead overrule the entry that refers to
+ * them. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -101,7 +102,30 @@ static __always_inline __u32 allow_by_name(struct dns_context *dns, struct flow_
 	return cookie_of_pattern(dns, name->pattern);
 }
 
-/* Apply DNS and toFQDNs rules to the `result` of an egress lookup.
+/* Accept a flow to one of the domainNames of `result`. Returns true if only they let it pass. */
+__noinline bool accept_domain_names(const struct policy_query *query, struct decision *decision,
+				    struct policy_result *result)
+{
+	struct dns_context *dns = dns_context(DNS_FOR_PACKETS);
+	bool was_denied;
+	__u32 cookie;
+
+	if (!dns || !query || !decision || !result || !is_external_identity(query->identity))
+		return false;
+	dns->query = *query;
+	decision->depends_on_names = true;
+	if (!find_domain_names(dns, result->domain_names))
+		return false;
+	cookie = allow_by_name(dns, &decision->name);
+	if (!cookie)
+		return false;
+	was_denied = result->verdict;
+	*result = (struct policy_result){.cookie = cookie, .is_final = true, .match = MATCH_PEER};
+	return was_denied;
+}
+
+/* Apply DNS and toFQDNs rules to the `result` of an egress lookup. A DNS rule without a cookie
+ * allows nothing. It only makes the pod learn from the lookups that pass anyway.
  *
  * A TCP connection that only a DNS rule allows, and that is older than the rule, cannot enter the
  * proxy. It is reset, so that the resolver connects again at once. */
@@ -115,10 +139,12 @@ __noinline int evaluate_names(const struct policy_query *query, struct decision 
 		return 0;
 	dns->query = *query;
 	if (find_dns_rules(dns) && can_inspect(&dns->query, decision, result)) {
-		decision->state |= CT_DNS;
 		cookie = cookie_of_pattern(dns, 0);
-	} else if (!result->is_final && !is_to_service &&
-		   is_external_identity(dns->query.identity) && find_fqdn_rules(dns)) {
+		if (cookie || !result->verdict)
+			decision->state |= CT_DNS;
+	}
+	if (!cookie && !result->is_final && !is_to_service &&
+	    is_external_identity(dns->query.identity) && find_fqdn_rules(dns)) {
 		/* Record the name even if another rule allows the flow, so that the flow continues
 		 * if that rule is removed. */
 		decision->depends_on_names = true;
@@ -126,8 +152,9 @@ __noinline int evaluate_names(const struct policy_query *query, struct decision 
 	}
 	if (!cookie && result->verdict && result->is_default && query->protocol == IPPROTO_TCP &&
 	    find_dns_rules(dns)) {
-		decision->proxy.is_broken = true;
 		cookie = cookie_of_pattern(dns, 0);
+		if (cookie)
+			decision->proxy.is_broken = true;
 	}
 	if (cookie && result->is_default)
 		allow_by_rule(result, cookie, dns->rules.match);

@@ -12,9 +12,10 @@ from itertools import chain
 
 from cilia.policy.engine.authentication import select_listed_pods
 from cilia.policy.engine.mapstate import RuleEntry, expand_rule
-from cilia.policy.engine.rules import Policy, Rule, Spec
+from cilia.policy.engine.rules import Action, Policy, Rule, Spec
 from cilia.policy.engine.selector_index import SelectorIndex
 from cilia.policy.engine.selectors import ANY_POD, NO_SELECTIONS, Selection, tests_only_cluster
+from cilia.policy.engine.tiers import Step, ordered_rules, steps_of
 from cilia.policy.engine.unknown_pods import presume_denial
 
 
@@ -49,8 +50,26 @@ class BoundSpec:
         )
 
     @cached_property
+    def steps(self) -> tuple[Step, ...]:
+        """The step of each rule in ``peers``, if the spec has a tier."""
+        return tuple(step for step, _ in steps_of(self.policy, self.spec, (rule for rule, _ in self.peers)))
+
+    @cached_property
+    def tier_limits(self) -> frozenset[tuple[bool, Selection]]:
+        """The selectors that deny or pass some local pods by label, each with True for egress."""
+        return frozenset(
+            (rule.egress, each)
+            for rule, peers in self.peers
+            if rule.action is Action.PASS or (rule.action is Action.DENY and not self.spec.audit)
+            for each in peers or ()
+            if each.may_select_our_pods and not (each.selector.is_by_address or tests_only_cluster(each.selector))
+        )
+
+    @cached_property
     def limited(self) -> frozenset[Selection]:
         """The selectors with which it denies or authenticates local pods."""
+        if self.spec.tier:
+            return frozenset(each for _, each in self.tier_limits)
         return (
             frozenset(each for _, peers in self._limits() for each in peers if each.may_select_our_pods)
             or NO_SELECTIONS
@@ -59,7 +78,7 @@ class BoundSpec:
     @cached_property
     def is_separable(self) -> bool:
         """Whether a layer can hold it: its limits depend on neither port names nor addresses."""
-        return not any(
+        return self.spec.tier is not None or not any(
             rule.is_named or any(each.selector.is_by_address for each in peers) for rule, peers in self._limits()
         )
 
@@ -162,12 +181,10 @@ class BoundSpecs:
         self._idle, self._retiring = self._retiring, {}
 
     def _bind(self, policy: Policy, spec: Spec) -> BoundSpec:
-        use = self._index.use
-        peers = tuple(
-            (rule, None if rule.peers is None else tuple(use(peer) for peer in rule.peers)) for rule in spec.rules
-        )
+        use, rules = self._index.use, ordered_rules(spec) if spec.tier else spec.rules
+        peers = tuple((rule, None if rule.peers is None else tuple(use(peer) for peer in rule.peers)) for rule in rules)
         listed = tuple((rule.egress, use(pods)) for rule in spec.rules for pods in select_listed_pods(rule))
-        denials = filter(None, map(presume_denial, spec.rules))
+        denials = filter(None, map(presume_denial, () if spec.tier else spec.rules))
         presumed = tuple((rule, use(scope)) for rule in denials for scope in rule.peers or ())
         return BoundSpec(policy.key, policy.cookie, spec, use(spec.subject), peers, listed, presumed)
 

@@ -6,7 +6,7 @@ and in the kernel (cilia/policy/engine/peersets.py). 10,000 identities thus need
 references and a few sets of entries. A new identity costs one lookup per affected group.
 """
 
-from collections.abc import Collection, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Sequence
 
 from cilia.contracts.ids import Identity
 from cilia.contracts.layer7 import Unmatched
@@ -35,24 +35,24 @@ from cilia.policy.engine.mapstate import (
     NO_ENTRIES,
     Entries,
     Match,
-    NameLookup,
     RuleEntry,
     expand_rule,
     limit_audited_denials,
+    lookup_in,
     merge_rule_entries,
 )
 from cilia.policy.engine.names import NameLists, merge_names, names_in
 from cilia.policy.engine.peer_classes import NO_PORTS, Criteria, PeerClass
 from cilia.policy.engine.peer_hash import hash_selectors
 from cilia.policy.engine.peersets import Layout, PeerEntries, in_direction, lay_out, split_by_direction
-from cilia.policy.engine.rules import Authentication, NamedPort, Rule
+from cilia.policy.engine.rules import Authentication, Rule
 from cilia.policy.engine.selectors import (
     ANY_POD,
-    ContainerPort,
     Selection,
     excludes_pods,
     tests_only_cluster,
 )
+from cilia.policy.engine.tier_merge import TierMerge
 from cilia.policy.engine.unknown_pods import limit_to_allowed
 
 FROM_HOST: Entries = {Match(False, 0, 0, 0): PolicyEntry(deny=False, precedence=DENY)}
@@ -62,15 +62,6 @@ _NO_NETWORK = frozenset[Selection](), NO_ENTRIES
 MERGE_CACHE_SIZE = 1024
 MergeCache = dict[Hashable, PeerEntries]
 """Entries of peer classes by all their inputs. A cluster-wide rule repeats them in many groups."""
-
-
-def lookup_in(ports: frozenset[ContainerPort]) -> NameLookup:
-    """Return a lookup among the ports of one identity."""
-
-    def lookup(name: NamedPort) -> Collection[int]:
-        return {item.port for item in ports if item.name == name.name and item.protocol == name.protocol}
-
-    return lookup
 
 
 def shared_set_without(excluded: frozenset[Selection]) -> SharedSet:
@@ -101,7 +92,7 @@ class Group(BaseGroup):
         proxied = {rule.egress for bound in key.specs for rule in bound.spec.rules if rule.layer7}
         self._unmatched = {egress: key.unmatched(egress) for egress in proxied}
         """The action for unmatched requests, for each direction with HTTP or TLS rules."""
-        self._has_audit = any(bound.spec.audit for bound in key.specs)
+        self._has_audit = any(bound.spec.audit and not bound.spec.tier for bound in key.specs)
         self._for_any, fqdns = list(self._expand_all()), list(self._expand_fqdns())
         self._closed = frozenset(egress for egress in (False, True) if self._has_audit and not key.default(egress))
         """The directions with an enforced default deny, if some policy is audited."""
@@ -113,6 +104,7 @@ class Group(BaseGroup):
             layer7 = merge_layer7(self._for_external, (), self._unmatched, audited=key.audited)
             self.any_peer = self._proxied_defaults() | self.any_peer | layer7
             self.any_peer |= split_catch_all_marks(self._below, proxied)
+        self._tiers = self._add_tiers()
         self.by_name = merge_names(fqdns)
         for bound in key.specs:
             self._rule_entries.update((scope, []) for _, scope in bound.presumed)
@@ -120,6 +112,7 @@ class Group(BaseGroup):
         self._merge_context = (
             *(key.audited, key.admits_host, key.probes_pass, self._has_audit, self._has_auth, self._closed),
             frozenset(self._for_external) or None,
+            self._tiers and self._tiers.context,
             *sorted(self._unmatched.items()),
         )
         """The inputs of a merge that all peers have in common."""
@@ -132,7 +125,8 @@ class Group(BaseGroup):
             }
         if key.network:
             fixed[NETWORK_MARK.identity] = in_direction(self._separation, egress=False)
-        super().__init__(Criteria(frozenset(self._rule_entries), bool(self._named)), fixed)
+        by_ports = bool(self._named or (self._tiers and self._tiers.named))
+        super().__init__(Criteria(frozenset(self._rule_entries), by_ports), fixed)
         self._names: tuple[Layout[PeerClass] | None, NameLists] = (None, frozenset())
         self._listeners: tuple[Layout[PeerClass] | None, Listeners] = (None, frozenset())
 
@@ -160,7 +154,18 @@ class Group(BaseGroup):
             if egress not in self._unmatched and (default := self.key.default(egress)):
                 yield default
         for bound in self.key.specs:
-            yield from self._index_spec(bound)
+            if not bound.spec.tier:
+                yield from self._index_spec(bound)
+
+    def _add_tiers(self) -> TierMerge | None:
+        """Index the tiered specs, and apply them to the entries for any peer."""
+        if not (specs := [bound for bound in self.key.specs if bound.spec.tier]):
+            return None
+        for selection in (each for bound in specs for each in bound.peer_selections):
+            self._rule_entries.setdefault(selection, [])
+        tiers = TierMerge(self.key, specs, self.any_peer, self._for_any)
+        self.any_peer = tiers.any_peer
+        return tiers
 
     def _proxied_defaults(self) -> Entries:
         """Return the default entries of the directions with HTTP or TLS rules.
@@ -202,7 +207,7 @@ class Group(BaseGroup):
     def _expand_fqdns(self) -> Iterator[RuleEntry]:
         for bound in self.key.specs:
             for rule in bound.spec.rules:
-                if rule.fqdns:
+                if rule.fqdns and not rule.action:
                     yield from expand_rule(rule, bound.policy, bound.cookie, lookup_in(NO_PORTS))
 
     def _index_spec(self, bound: BoundSpec) -> list[RuleEntry]:
@@ -232,8 +237,11 @@ class Group(BaseGroup):
         every_pod = self._select_every_pod()
         if not every_pod:
             return NO_ENTRIES, {}
-        entries, shared = self._merge_every_pod(PeerClass(every_pod, NO_PORTS, is_pod=True)), {}
+        pods = PeerClass(every_pod, NO_PORTS, is_pod=True)
+        entries, shared = self._merge_every_pod(pods), {}
         for egress in {match.egress for match in entries}:
+            if self._tiers and self._tiers.restricts(pods, entries, egress=egress):
+                continue  # a new identity, which is in no set yet, must not escape these entries
             denied = frozenset(self.find_denied(egress=egress))
             # A set's members must depend on labels alone, not on port names or addresses. Otherwise
             # a running pod could leave the set before a node has that pod's own entries.
@@ -244,8 +252,12 @@ class Group(BaseGroup):
         return entries, shared
 
     def _merge_every_pod(self, peers: PeerClass) -> Entries:
-        inputs = self._merge_context, frozenset(self._rule_entries_of(peers))
+        inputs = self._merge_context, self._rules_of(peers)
         return (self._merges.get(inputs) or self._cache_merge(inputs, PeerEntries((), self._merge_entries(peers)))).rows
+
+    def _rules_of(self, peers: PeerClass) -> Hashable:
+        ordinary = frozenset(self._rule_entries_of(peers))
+        return (ordinary, frozenset(self._tiers.steps_for(peers))) if self._tiers else ordinary
 
     def _cache_merge(self, inputs: Hashable, merged: PeerEntries) -> PeerEntries:
         if len(self._merges) >= MERGE_CACHE_SIZE:
@@ -272,6 +284,8 @@ class Group(BaseGroup):
             by_name = any(rule.deny or rule.requires_authentication for rule, _ in named)
             if by_number or by_name:
                 yield selection
+        for bound in self._tiers.specs if self._tiers else ():
+            yield from (each for direction, each in bound.tier_limits if direction is egress)
 
     def has_rows(self, peers: PeerClass) -> bool:
         """Return True if each peer of a class needs entries of its own."""
@@ -285,11 +299,10 @@ class Group(BaseGroup):
             egress for egress, each in self.shared_sets.items() if peers.is_pod and each.excluded & peers.selections
         ]
         fallback = self._fallback_of(peers)
-        rule_entries = frozenset(self._rule_entries_of(peers))
         inputs = (
             self._merge_context,
             (peers.is_host, peers.is_pod, peers.remoteness),
-            (rule_entries, frozenset(fallback.items()), frozenset(listed), frozenset(excluded)),
+            (self._rules_of(peers), frozenset(fallback.items()), frozenset(listed), frozenset(excluded)),
         )
         if (known := self._merges.get(inputs)) is None:
             entries = self._merge_entries(peers)
@@ -317,9 +330,11 @@ class Group(BaseGroup):
         entries = self._merge_l4_entries(own, self._ordinary_for_any, self._below, marks)
         entries |= merge_names(expanded)
         if self._unmatched:
-            if peers.is_host and self.key.admits_host:  # its ingress is never proxied
-                expanded = [each for each in expanded if each.match.egress]
-            entries |= merge_layer7(expanded, any_peer, self._unmatched, audited=self.key.audited)
+            is_admitted = peers.is_host and self.key.admits_host  # its ingress is never proxied
+            proxied = [each for each in expanded if each.match.egress] if is_admitted else expanded
+            entries |= merge_layer7(proxied, any_peer, self._unmatched, audited=self.key.audited)
+        if self._tiers:
+            entries = self._tiers.merge(peers, entries, expanded)
         if peers.is_host and self.key.probes_pass:
             return {match: entry for match, entry in entries.items() if match.egress} | FROM_HOST
         return entries
@@ -343,7 +358,8 @@ class Group(BaseGroup):
         defaults = (
             RuleEntry(Match(egress, 0, 0, 0), ALLOW, DEFAULT_POLICY_KEY, 0) for egress, is_open in directions if is_open
         )
-        return limit_to_allowed(denials, (*self._selected_entries_of(peers), *self._for_any, *defaults))
+        accepts = self._tiers.baseline_accepts(peers) if self._tiers else ()
+        return limit_to_allowed(denials, (*self._selected_entries_of(peers), *self._for_any, *defaults, *accepts))
 
     def _selected_entries_of(self, peers: PeerClass) -> list[RuleEntry]:
         found = [_ADMIT_HOST] if peers.is_host and self.key.admits_host else []

@@ -43,18 +43,21 @@ class Extent(NamedTuple):
     matches: int
     has_dns: bool
     has_layer7: bool
+    has_tiers: bool
 
     def bound_with(self, other: "Extent") -> int:
         """Return an upper bound of the number of entries that two layers combine into.
 
         A peer has at most one row in each direction. A class has at most one entry for each match,
         which DNS and HTTP rules may repeat under another protocol, and four default entries. The
-        host, any peer, every pod and ``toFQDNs`` count as four more classes.
+        host, any peer, every pod and ``toFQDNs`` count as four more classes. Tiers add the
+        joined ranges of ports, and a list of names for each entry.
         """
         peers = self.peers + other.peers
         classes = min((self.classes + 1) * (other.classes + 1) - 1, peers) + 4
         protocols = 1 + (self.has_dns or other.has_dns) + (self.has_layer7 or other.has_layer7)
-        return 2 * peers + classes * (protocols * (self.matches + other.matches) + 4)
+        factor = 3 if self.has_tiers or other.has_tiers else 1
+        return 2 * peers + factor * classes * (protocols * (self.matches + other.matches) + 4)
 
 
 class _EncodedSpec(NamedTuple):
@@ -82,7 +85,8 @@ class Layer(BaseGroup):
         self.limits_pods = any(bound.limited for bound in key.specs)
         self.has_names = any(rule.dns or rule.fqdns or rule.layer7 for rule, _ in rules)
         has_dns, has_layer7 = any(rule.dns for rule, _ in rules), any(rule.layer7 for rule, _ in rules)
-        self._extent = -1, Extent(0, 0, sum(each.matches for each in specs), has_dns, has_layer7)
+        has_tiers = any(bound.spec.tier for bound in key.specs)
+        self._extent = -1, Extent(0, 0, sum(each.matches for each in specs), has_dns, has_layer7, has_tiers)
         selections = frozenset(each for bound in key.specs for each in bound.peer_selections)
         super().__init__(Criteria(selections, bool(self._named), by_cluster=True), fixed)
 

@@ -26,6 +26,7 @@ from cilia.contracts.tables import DNS_PROTOCOLS, PROXY_PROTOCOL, PolicyEntry
 from cilia.policy.engine.peer_hash import hash_peers
 from cilia.policy.engine.port_ranges import PORT_BITS, split_range
 from cilia.policy.engine.rules import Authentication, NamedPort, PortRange, Ports, Rule
+from cilia.policy.engine.selectors import ContainerPort
 
 ANY_PEER: Final = Identity(0)
 DENY: Final = PolicyPrecedence.DENY.value
@@ -87,6 +88,15 @@ MIN_ENTRIES_TO_JOIN: Final = 8
 """Minimum number of entries for which adjacent ports are joined."""
 
 NO_ENTRIES: Final[Entries] = {}
+
+
+def lookup_in(ports: frozenset[ContainerPort]) -> NameLookup:
+    """Return a lookup among the ports of one identity."""
+
+    def lookup(name: NamedPort) -> Collection[int]:
+        return {item.port for item in ports if item.name == name.name and item.protocol == name.protocol}
+
+    return lookup
 
 
 def expand_rule(

@@ -62,7 +62,13 @@ def names_by_spec(policy: Policy) -> set[NameLists]:
 @lru_cache(maxsize=256)
 def _merge_patterns(sources: frozenset[_Source]) -> PolicyEntry:
     """Build an entry that ports and groups share. The smallest policy key owns each pattern."""
-    ordered, cookies, bytes_left = sorted(sources), dict[str, int](), MAX_RESOLVED_BYTES
+    return merge_in_order(tuple(sorted(sources)))
+
+
+@lru_cache(maxsize=256)
+def merge_in_order(ordered: tuple[_Source, ...]) -> PolicyEntry:
+    """Build an entry with the patterns of some rules. The first rule with a pattern owns it."""
+    cookies, bytes_left = dict[str, int](), MAX_RESOLVED_BYTES
     for _, cookie, patterns in ordered:
         for pattern in patterns:
             if pattern not in cookies and (bytes_left := bytes_left - count_bytes(pattern)) >= 0:

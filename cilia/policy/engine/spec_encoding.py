@@ -25,6 +25,7 @@ from cilia.policy.engine.bound_specs import BoundSpec
 from cilia.policy.engine.peer_hash import hash_peers
 from cilia.policy.engine.rules import (
     RESERVED,
+    Action,
     Authentication,
     Clusters,
     NamedPort,
@@ -34,6 +35,7 @@ from cilia.policy.engine.rules import (
     Rule,
     Selector,
     Spec,
+    Tier,
 )
 from cilia.policy.engine.selectors import ANY_POD, ContainerPort, Peer, Selection, labels_tested_by, tests_only_cluster
 
@@ -68,7 +70,7 @@ def number_of(selection: Selection) -> int:
     """Return the digest of a selector."""
     if not selection.number:
         block, listed = selection.selector.block, selection.selector.listed
-        prefixes = block and [*map(str, (block.cidr, *block.excepts))]
+        prefixes = block and [*map(str, (block.cidr, *block.excepts)), *["any"] * block.one_suffices]
         addresses = listed and (sorted(listed.ipv4), sorted(map(str, listed.ipv6)), listed.one_suffices)
         selection.number = digest(msgpack.encode((_text_of(selection.selector), prefixes, addresses)))
     return selection.number
@@ -87,6 +89,8 @@ def encode_spec(bound: BoundSpec) -> LayerSpec:
         tuple(each for rule, peers in bound.peers for each in _encode_rule(rule, peers, places)),
         tuple((egress, places[each]) for egress, each in bound.listed),
         tuple(each for rule, scope in bound.presumed for each in _encode_rule(rule, (scope,), places)),
+        spec.tier,
+        spec.priority,
     )
 
 
@@ -96,10 +100,19 @@ def decode_spec(record: LayerSpec) -> DecodedSpec:
     peers = tuple(_decode_rule(each, selections) for each in record.rules)
     denials = (_decode_rule(each, selections) for each in record.presumed)
     rules = tuple(rule for rule, _ in peers)
+    tier = Tier(record.tier) if record.tier else None
     bound = BoundSpec(
         record.policy,
         policy_cookie(record.policy),
-        Spec(_WITHHELD, rules, record.isolates_ingress, record.isolates_egress, record.audit),
+        Spec(
+            _WITHHELD,
+            rules,
+            record.isolates_ingress,
+            record.isolates_egress,
+            record.audit,
+            tier=tier,
+            priority=record.priority,
+        ),
         Selection(_WITHHELD, set()),
         peers,
         tuple((egress, selections[place]) for egress, place in record.listed),
@@ -157,6 +170,7 @@ def _encode_rule(
         rule.dns,
         rule.authentication.value,
         rule.layer7 and structs.replace(rule.layer7, peers=hash_peers(rule, "")),
+        rule.action,
     )
     yield record
     if rule.layer7:
@@ -176,5 +190,6 @@ def _decode_rule(record: LayerRule, selections: Sequence[Selection]) -> tuple[Ru
         dns=record.dns,
         authentication=Authentication(record.authentication),
         layer7=record.layer7,
+        action=Action(record.action) if record.action else None,
     )
     return rule, peers

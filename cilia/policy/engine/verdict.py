@@ -6,12 +6,21 @@ from dataclasses import dataclass, replace
 
 from msgspec import structs
 
+from cilia.abi.enums import TierBits
 from cilia.contracts.identities import Reserved, is_any_pod, is_own_node, prefix_range
 from cilia.contracts.ids import Identity
 from cilia.contracts.layer7 import Layer7, Unmatched
 from cilia.contracts.protocols import IpProtocol
 from cilia.contracts.shared_sets import REFERENCE_KEYS, is_member
-from cilia.contracts.tables import BY_NAME, DNS_PROTOCOLS, EVERY_POD, PROXY_PROTOCOL, PolicyEntry, PolicyKey
+from cilia.contracts.tables import (
+    BY_NAME,
+    DNS_PROTOCOLS,
+    DOMAIN_NAMES_PROTOCOL,
+    EVERY_POD,
+    PROXY_PROTOCOL,
+    PolicyEntry,
+    PolicyKey,
+)
 from cilia.dns.patterns import matches
 from cilia.policy.engine.mapstate import (
     ANY_PEER,
@@ -24,6 +33,7 @@ from cilia.policy.engine.mapstate import (
     broader_matches,
 )
 from cilia.policy.engine.port_ranges import PORT_BITS
+from cilia.policy.engine.tier_entries import decode_entry, name_list_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,10 +54,12 @@ class Verdict:
     """The rules under which Envoy forwards it, without those whose ``fqdns`` do not match."""
     audited_by: int = 0
     """Cookie of an audited policy whose mark the flow has passed (:mod:`.audit_marks`)."""
+    tier_bits: int = 0
+    """The tier bits of the entry, which here has an ordinary precedence (:mod:`.tier_entries`)."""
 
     @property
     def is_default_deny(self) -> bool:
-        """Whether no rule matches in an isolated direction, audited or not."""
+        """Whether no rule matches in an isolated direction, or Baseline denies; audited or not."""
         return self.entry is None or (self.entry.deny and self.entry.precedence == AUDITED_DEFAULT)
 
     @property
@@ -63,9 +75,14 @@ class Verdict:
         return self.entry is not None and self.entry.precedence in (DENY, AUTH_FAILS)
 
     @property
+    def is_accepted(self) -> bool:
+        """Whether a final entry allows the packet, as that of an Admin Accept does."""
+        return self.is_final and self.allowed and not self.audited
+
+    @property
     def cookie(self) -> int:
         """The cookie of the deciding policy; 0 for a default."""
-        if self.entry is None or (self.is_default_deny and not self.allowed):
+        if self.entry is None or (self.is_default_deny and not (self.allowed or self.tier_bits & TierBits.BY_RULE)):
             return 0
         return self.audited_by or self.entry.cookie
 
@@ -74,6 +91,8 @@ class Verdict:
         if other is None or not (other.allowed and self.is_default_deny and self.key and self.entry):
             return other or self
         is_mark = self.key.identity != ANY_PEER or self.key.protocol or not self.entry.audit
+        if self.tier_bits:
+            is_mark = not self.tier_bits & TierBits.UNMARKED
         return replace(other, audited_by=self.entry.cookie) if is_mark else other
 
 
@@ -125,6 +144,11 @@ class StateLookup:
                 only for an external peer.
         """
         verdict = self._look_up(peer, egress, protocol, port)
+        is_inspected = egress and any(
+            entry.cookie or verdict.allowed for _, entry in self._dns_rules(peer, protocol, port)
+        )
+        if accepted := self._accept_by_name(peer, verdict, names):
+            verdict, is_inspected = accepted, is_inspected and verdict.allowed
         if egress and self._names and verdict.is_default_deny:
             verdict = verdict.overruled_by(self._allow_by_name(peer, protocol, port, names))
         is_from_host = not egress and is_own_node(peer)
@@ -137,14 +161,26 @@ class StateLookup:
             return verdict
         if not verdict.is_default_deny and (is_from_host or not verdict.allowed):
             return verdict
-        proxied = self._proxy_verdict(peer, egress, port, names if is_external(peer) else ())
+        proxied = self._proxy_verdict(
+            peer, egress, port, names if is_external(peer) else (), is_accepted=verdict.is_accepted
+        )
         if proxied is None:
             return verdict
         combined = _combine_verdicts(verdict, proxied)
         # The DNS proxy takes a connection under a DNS rule.
-        return replace(combined, layer7=None) if egress and self._dns_rules(peer, protocol, port) else combined
+        return replace(combined, layer7=None) if is_inspected else combined
 
-    def _proxy_verdict(self, peer: Identity, egress: bool, port: int, names: Collection[str]) -> Verdict | None:
+    def _accept_by_name(self, peer: Identity, verdict: Verdict, names: Collection[str]) -> Verdict | None:
+        """Return the verdict of the ``domainNames`` that come before an entry, if one matches."""
+        if not (names and is_external(peer) and (number := name_list_of(verdict.tier_bits))):
+            return None
+        keys = ((each, DOMAIN_NAMES_PROTOCOL, number, 0) for each in (self._set_of(peer, True), ANY_PEER))
+        found = _match_names((self._names[key] for key in keys if key in self._names), names)
+        return replace(found, entry=structs.replace(found.entry, precedence=DENY)) if found and found.entry else None
+
+    def _proxy_verdict(
+        self, peer: Identity, egress: bool, port: int, names: Collection[str], *, is_accepted: bool = False
+    ) -> Verdict | None:
         """Return the verdict of the HTTP and TLS rules on a connection; None if no rule applies."""
         for identity in (self._set_of(peer, egress), ANY_PEER):
             found = self._longest_match(identity, egress, PROXY_PROTOCOL, port)
@@ -162,6 +198,8 @@ class StateLookup:
         if not rules:
             return None
         key, entry = found
+        if is_accepted:
+            entry = structs.replace(entry, deny=False)
         is_authenticated = entry.deny and (is_any_pod(peer) or is_own_node(peer))
         if entry.deny and not (is_authenticated or entry.audit):
             return Verdict(False, key, entry)
@@ -181,13 +219,13 @@ class StateLookup:
         return bool(self._dns_rules(server, protocol, port))
 
     def _dns_rules(self, server: Identity, protocol: int, port: int) -> list[MatchedEntry]:
-        if protocol not in DNS_PROTOCOLS:
+        if not self._names or protocol not in DNS_PROTOCOLS:
             return []
         keys = ((each, DNS_PROTOCOLS[protocol], port, PORT_BITS) for each in (self._set_of(server, True), ANY_PEER))
         return [self._names[key] for key in keys if key in self._names]
 
     def _allow_by_name(self, peer: Identity, protocol: int, port: int, names: Collection[str]) -> Verdict | None:
-        if dns_rules := self._dns_rules(peer, protocol, port):
+        if (dns_rules := self._dns_rules(peer, protocol, port)) and dns_rules[0][1].cookie:
             return Verdict(True, *dns_rules[0])
         if not names or not is_external(peer):
             return None
@@ -204,9 +242,10 @@ class StateLookup:
             own = other
         if own is None:
             return DEFAULT_DENY
-        if own[1].precedence in NEEDS_AUTH and (is_any_pod(peer) or is_own_node(peer)):
-            return Verdict(True, *own, is_authenticated=True)
-        return Verdict(not own[1].deny or own[1].audit, *own)
+        entry, bits = decode_entry(own[1])
+        if entry.precedence in NEEDS_AUTH and (is_any_pod(peer) or is_own_node(peer)):
+            return Verdict(True, own[0], entry, is_authenticated=True, tier_bits=bits)
+        return Verdict(not entry.deny or entry.audit, own[0], entry, tier_bits=bits)
 
     def _longest_match(self, identity: Identity, egress: bool, protocol: int, port: int) -> MatchedEntry | None:
         entries = self._entries.get((egress, identity))
@@ -254,7 +293,9 @@ def _combine_verdicts(plain: Verdict, proxied: Verdict) -> Verdict:
     if plain.is_default_deny or not plain.cookie or not proxied.layer7:
         return plain.overruled_by(proxied)
     lacks_authentication = proxied.entry is not None and proxied.entry.deny and not proxied.is_authenticated
-    layer7 = proxied.layer7 if plain.is_final else Layer7(proxied.layer7.rules, Unmatched.ALLOW)
+    layer7 = (
+        proxied.layer7 if plain.is_final and not plain.is_accepted else Layer7(proxied.layer7.rules, Unmatched.ALLOW)
+    )
     return replace(proxied if lacks_authentication and not plain.audited else plain, layer7=layer7)
 
 

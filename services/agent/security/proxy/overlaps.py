@@ -10,7 +10,7 @@ from socket import IPPROTO_TCP
 
 from msgspec.structs import replace
 
-from cilia.abi.enums import PolicyPrecedence
+from cilia.abi.enums import PolicyPrecedence, TierBits
 from cilia.contracts.ids import Identity
 from cilia.contracts.shared_sets import SHARED_SET
 from cilia.contracts.tables import BY_NAME, EVERY_POD, PolicyEntry, PolicyKey
@@ -33,8 +33,12 @@ def find_listener_variants(entries: Mapping[PolicyKey, PolicyEntry]) -> dict[Pol
     for key, entry in entries.items() if proxied else ():
         if key.protocol in (0, IPPROTO_TCP) and entry.cookie and key.identity != SHARED_SET:
             by_peer.setdefault(key.identity, []).append(key)
+    tiered = {key.egress for key, entry in entries.items() if _is_tiered(entry)} if proxied else set()
     found = {}
     for key in proxied:
+        if key.egress in tiered:  # a narrower entry may undo any broader entry
+            found[key] = ListenerVariants.RESTRICTED | ListenerVariants.OPEN
+            continue
         peers = {0: by_peer.keys(), EVERY_POD: (0, EVERY_POD)}.get(key.identity, (0, key.identity, BY_NAME))
         others = [(each, entries[each]) for peer in peers for each in by_peer.get(peer, ()) if _overlap(key, each)]
         found[key] = _variants_for_overlaps(key, others)
@@ -52,13 +56,22 @@ def hash_steering(entries: Mapping[PolicyKey, PolicyEntry]) -> int:
     for key, entry in entries.items():
         if key.egress not in directions or entry.peer_set:
             continue
-        if entry.layer7 or key.identity == SHARED_SET or any(_overlap(key, each) for each in ports):
+        if (
+            entry.layer7
+            or key.is_domain_names
+            or key.identity == SHARED_SET
+            or any(_overlap(key, each) for each in ports)
+        ):
             part = (entry.deny, entry.audit, frozenset(map(shape_of, entry.layer7.rules))) if entry.layer7 else entry
             by_peer.setdefault((key.egress, key.identity), set()).add((replace(key, identity=Identity(0)), part))
     numbers = {(key.egress, entry.peer_set) for key, entry in members.items()}
     sets = {each: frozenset(by_peer.pop(each, ())) for each in numbers}
     of_members = ((key, entry.precedence, sets[key.egress, entry.peer_set]) for key, entry in members.items())
     return hash((frozenset(of_members), frozenset((peer, frozenset(parts)) for peer, parts in by_peer.items())))
+
+
+def _is_tiered(entry: PolicyEntry) -> bool:
+    return entry.precedence & TierBits.MASK == TierBits.ENTRY
 
 
 def _overlap(one: PolicyKey, other: PolicyKey) -> bool:
