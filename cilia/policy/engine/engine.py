@@ -18,6 +18,7 @@ from cilia.policy.engine.differences import Difference
 from cilia.policy.engine.events import (
     EndpointsChanged,
     Event,
+    HostVersionPut,
     IdentityPut,
     IdentityRemoved,
     ModeSet,
@@ -25,6 +26,7 @@ from cilia.policy.engine.events import (
     PolicyRemoved,
     ServiceChanged,
 )
+from cilia.policy.engine.host_subjects import HostSubjects
 from cilia.policy.engine.layer7 import Listeners
 from cilia.policy.engine.names import NameLists
 from cilia.policy.engine.options import Mode, Options
@@ -53,7 +55,11 @@ class Engine:
         self._peers = PeerTable(self._options)
         self._index = self._peers.index
         self._specs = BoundSpecs(self._index)
-        self._shards = Shards(self._peers, self._specs, self._enforcement(), shared=shared)
+        self.services = ServiceIndex()
+        self.hosts = HostSubjects(self._index, self.services)
+        self.host_policies: dict[str, tuple[Spec, ...]] = {}
+        """Policy key -> its host specs, unless it is in shadow. Only versions enforce them."""
+        self._shards = Shards(self._peers, self._specs, self.hosts, self._enforcement(), shared=shared)
         self.networks = self._peers.networks
         self.shared_sets = self._shards.sets
         self._prefix_groups: dict[str, PrefixGroup] = {}
@@ -63,7 +69,6 @@ class Engine:
         """Policy key -> subject selectors of its enforced specs that have a DNS rule."""
         self.layer7_policies: set[str] = set()
         """Keys of the enforced policies that have HTTP or TLS rules."""
-        self.services = ServiceIndex()
         self._stale_policies: set[str] = set()
         self._changed_specs: set[BoundSpec] = set()
         self._keepers = 0
@@ -130,11 +135,18 @@ class Engine:
     @property
     def policies(self) -> dict[str, Policy]:
         """All policies that have an enforced spec or a CIDR group, by key."""
-        return {key: self.policy(key) for key in (*self._specs, *self._prefix_groups)}
+        return {key: self.policy(key) for key in (*self._specs, *self._prefix_groups, *self.host_policies)}
 
     def policy(self, key: str) -> Policy:
         """Return a policy, or an empty policy if the key is unknown."""
-        return Policy(key, self._specs.of_policy(key), group=self._prefix_groups.get(key))
+        group, host_specs = self._prefix_groups.get(key), self.host_policies.get(key, ())
+        return Policy(key, self._specs.of_policy(key), group=group, host_specs=host_specs)
+
+    def host_version(self, number: Identity) -> HostVersionPut | None:
+        """Return a host version with the current peers of its Services; None if it is unknown."""
+        if (found := self.hosts.versions.get(number)) is None:
+            return None
+        return HostVersionPut(number, tuple(with_peers(each, self.services) for each in found.policies), found.audit)
 
     def peer(self, identity: Identity) -> Peer | None:
         """Return an identity in the form that selectors match, or None if it is unknown."""
@@ -146,7 +158,8 @@ class Engine:
 
     def specs_of(self, subject: Identity) -> list[tuple[str, Spec]]:
         """Return the enforced specs that select a subject, each with its policy's key."""
-        return [(bound.policy, bound.spec) for bound in self._specs.of_subject(self._index.selecting(subject))]
+        specs = self.hosts.specs_of(subject) or self._specs.of_subject(self._index.selecting(subject))
+        return [(bound.policy, bound.spec) for bound in specs]
 
     def policies_of(self, subject: Peer) -> set[str]:
         """Return the keys of the enforced policies that select a real or hypothetical subject."""
@@ -270,6 +283,7 @@ class Engine:
     def _update(self, events: Iterable[Event], *, shared: bool, compare: bool) -> dict[Identity, Difference]:
         for event in events:
             self._apply_event(event)
+        self._stale_policies = self.hosts.refresh(self._stale_policies)
         while self._stale_policies:
             self._put_policy(self.policy(self._stale_policies.pop()))
         changed, self._changed_specs = self._changed_specs, set()
@@ -280,6 +294,7 @@ class Engine:
         else:
             self._specs.release()
             self.networks.release()
+            self.hosts.release()
         return differences
 
     def _enforcement(self) -> Enforcement:
@@ -301,6 +316,8 @@ class Engine:
                 self._put_policy(policy)
             case PolicyRemoved(key):
                 self._put_policy(Policy(key, ()))
+            case HostVersionPut():
+                self.hosts.put(event)
             case IdentityPut(identity, labels):
                 self._peers.put_identity(identity, labels)
             case IdentityRemoved(identity):
@@ -332,6 +349,9 @@ class Engine:
 
     def _put_policy(self, policy: Policy) -> None:
         self._prefixes = None
+        self.host_policies.pop(policy.key, None)
+        if policy.host_specs and not policy.shadow:
+            self.host_policies[policy.key] = policy.host_specs
         policy = without_foreign_secrets(policy, self._options.shared_secret_namespaces)
         if policy.has_layer7 and not self._options.http_normalize_path:
             policy = with_raw_paths(policy)

@@ -79,4 +79,25 @@ class ModeSet:
     """The clusters that a selector covers if it names no cluster."""
 
 
-Event = PolicyPut | PolicyRemoved | IdentityPut | IdentityRemoved | EndpointsChanged | ServiceChanged | ModeSet
+@dataclass(frozen=True, slots=True)
+class HostVersionPut:
+    """A host version was added, or was removed (no policies).
+
+    All ``specs`` of the policies apply to it, whatever their subject (:mod:`.hosts`).
+    """
+
+    number: Identity
+    policies: tuple[Policy, ...] = ()
+    audit: bool = False
+
+
+Event = (
+    HostVersionPut
+    | PolicyPut
+    | PolicyRemoved
+    | IdentityPut
+    | IdentityRemoved
+    | EndpointsChanged
+    | ServiceChanged
+    | ModeSet
+)

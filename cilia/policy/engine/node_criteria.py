@@ -25,7 +25,9 @@ _OWN_NODE: Final = Criterion(CriterionKind.LABEL, "(own node)")
 def criteria_of(policy: Policy) -> Iterator[Criterion]:
     """Yield the prefixes and node labels that a policy's rules name."""
     yield from (Criterion(CriterionKind.CIDR, str(prefix)) for prefix in policy.prefixes)
-    for tier, peer in ((spec.tier, peer) for spec in policy.specs for rule in spec.rules for peer in rule.peers or ()):
+    for tier, peer in (
+        (spec.tier, peer) for spec in policy.all_specs for rule in spec.rules for peer in rule.peers or ()
+    ):
         if peer.block is not None:
             yield from (Criterion(CriterionKind.BLOCK, str(each)) for each in (peer.block.cidr, *peer.block.excepts))
         for item in peer.requirements:

@@ -121,6 +121,8 @@ class Selector:
     """It is a CIDR of an ingress rule, so it matches a node's gateway by the node's address."""
     is_subject: bool = False
     """It selects the subjects of a spec, so it sees fewer labels of a gateway's replica."""
+    is_node_selector: bool = False
+    """It selects the nodes that a host spec applies to (:mod:`.hosts`)."""
 
     @property
     def is_by_address(self) -> bool:
@@ -322,6 +324,19 @@ class Policy:
     specs: tuple[Spec, ...]
     shadow: bool = False
     group: PrefixGroup | None = None
+    host_specs: tuple[Spec, ...] = ()
+    """The specs with a ``nodeSelector``. They take effect only as part of a host version."""
+
+    @classmethod
+    def of(cls, key: str, specs: tuple[Spec, ...], *, shadow: bool, group: PrefixGroup | None = None) -> "Policy":
+        """Return a policy, with its specs for pods and for nodes apart."""
+        for_pods = tuple(each for each in specs if not each.subject.is_node_selector)
+        return cls(key, for_pods, shadow, group, tuple(each for each in specs if each.subject.is_node_selector))
+
+    @property
+    def all_specs(self) -> tuple[Spec, ...]:
+        """The specs for pods and for nodes."""
+        return self.specs + self.host_specs
 
     def with_rules(self, change: Callable[[Rule], Rule]) -> "Policy":
         """Return a copy of the policy with ``change`` applied to each rule."""
@@ -335,7 +350,7 @@ class Policy:
     @property
     def services(self) -> frozenset[ServiceReference]:
         """The ``toServices`` references of all rules."""
-        return frozenset(each for spec in self.specs for rule in spec.rules for each in rule.services)
+        return frozenset(each for spec in self.all_specs for rule in spec.rules for each in rule.services)
 
     @property
     def has_layer7(self) -> bool:
@@ -350,7 +365,7 @@ class Policy:
     @property
     def prefixes(self) -> frozenset[Prefix]:
         """Prefixes that need an identity while the policy exists, exceptions included."""
-        named = frozenset(prefix for spec in self.specs for rule in spec.rules for prefix in rule.prefixes)
+        named = frozenset(prefix for spec in self.all_specs for rule in spec.rules for prefix in rule.prefixes)
         return named | self.group.prefixes if self.group is not None else named
 
 

@@ -8,6 +8,7 @@ from collections import defaultdict
 from collections.abc import Collection, Hashable, Iterable, Mapping, Set
 from typing import Final
 
+from cilia.contracts.host_policy import VERSION_MARK, is_host_version
 from cilia.contracts.identities import Reserved, is_reserved
 from cilia.contracts.ids import Identity
 from cilia.contracts.shared_rules import SHARED_RULES, Enforcement
@@ -22,7 +23,9 @@ from cilia.policy.engine.gateways import INGRESS_KEY
 from cilia.policy.engine.group_keys import GroupKey, build_key
 from cilia.policy.engine.group_table import GroupTable, affected_selectors
 from cilia.policy.engine.groups import Group
+from cilia.policy.engine.host_subjects import MARK_ENTRIES, HostSubjects
 from cilia.policy.engine.layers import Layer, LayerKey, reference_of
+from cilia.policy.engine.mapstate import NO_ENTRIES
 from cilia.policy.engine.peer_classes import split_members
 from cilia.policy.engine.peer_table import PeerTable
 from cilia.policy.engine.selectors import Peer, Selection
@@ -39,9 +42,11 @@ class Shards:
         layered: The subjects whose rows refer to the shared layer, as those rows describe them.
     """
 
-    def __init__(self, peers: PeerTable, specs: BoundSpecs, enforcement: Enforcement, *, shared: bool) -> None:
+    def __init__(
+        self, peers: PeerTable, specs: BoundSpecs, hosts: HostSubjects, enforcement: Enforcement, *, shared: bool
+    ) -> None:
         self._peers, self._index, self._specs = peers, peers.index, specs
-        self._enforcement = enforcement
+        self._hosts, self._enforcement = hosts, enforcement
         self.is_shared = shared
         self.groups = GroupTable(self._index)
         self.sets = SharedSets(self._index)
@@ -129,6 +134,8 @@ class Shards:
                 described[subject] = old
         if self.is_shared:
             groups[SHARED_RULES] = self.groups.group_for(LayerKey(self._shared_specs, self._enforcement))
+        for version, key in self._hosts.take_changes().items():
+            groups[version] = key and self.groups.group_for(key)
         return self.groups.assign(groups), described
 
     def _may_layer(self, subject: Peer) -> bool:
@@ -158,6 +165,11 @@ class Shards:
             if (was := reference_of(old)) != (now := reference_of(self.layered.get(subject))):
                 changes = differences[subject].changes if subject in differences else ()
                 differences[subject] = Difference((*changes, PeersChanged((SHARED_RULES,), was, now)))
+        for version in filter(is_host_version, before):
+            if (is_new := before[version] is None) or version not in self._hosts.versions:
+                was, now = (NO_ENTRIES, MARK_ENTRIES) if is_new else (MARK_ENTRIES, NO_ENTRIES)
+                changes = differences[version].changes if version in differences else ()
+                differences[version] = Difference((*changes, PeersChanged((VERSION_MARK.identity,), was, now)))
         return differences
 
     def _find_affected(self, old_specs: frozenset[BoundSpec], moves: PeerChanges) -> set[Selection]:
@@ -178,6 +190,8 @@ class Shards:
         group, reference = self.groups.of_subject[shard], reference_of(self.layered.get(shard))
         rows = group.rows(group.criteria.find_members(self._index))
         rows.update((key_of(SHARED_RULES, match), entry) for match, entry in reference.items())
+        if is_host_version(shard):
+            (rows[VERSION_MARK],) = MARK_ENTRIES.values()
         return rows
 
     def merged(self, subject: Identity) -> Group | None:

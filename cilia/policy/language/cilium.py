@@ -15,6 +15,7 @@ from cilia.policy.language.addresses import mark_source_cidr, read_cidr_set, rea
 from cilia.policy.language.authentication import read_authentication
 from cilia.policy.language.documents import Field, Mapping, Value, path_in_object, read_both, read_each
 from cilia.policy.language.entities import read_entities
+from cilia.policy.language.hosts import check_host_rule, warn_of_named_ports
 from cilia.policy.language.http import read_layer7
 from cilia.policy.language.names import read_dns_rule, read_patterns
 from cilia.policy.language.objects import write_json
@@ -50,18 +51,19 @@ def read_specs(body: Mapping, namespace: str) -> tuple[Spec, ...]:
 
 
 def read_spec(at: Field, namespace: str) -> tuple[Spec, ...]:
-    """Read one spec. The result is empty for a spec that selects nodes."""
+    """Read one spec, for pods or for nodes."""
     body = at.mapping().only(
         "endpointSelector", "nodeSelector", *SECTIONS, "enableDefaultDeny", "labels", "description", "log"
     )
     _check_texts(body)
     present = {name: items for name in SECTIONS if (items := body.listed(name))}
-    subject, rules = read_both(lambda: _read_subject(body, namespace), lambda: _read_rules(present, namespace))
+    subject, rules = read_both(
+        lambda: _read_subject(body, namespace),
+        lambda: _read_rules(present, namespace, for_nodes="nodeSelector" in body),
+    )
     if not present:
         at.refuse(f"needs at least one rule in {', '.join(SECTIONS)}")
     ingress, egress = _read_isolation(body)
-    if subject is None:
-        return ()
     return (
         Spec(
             subject,
@@ -72,9 +74,9 @@ def read_spec(at: Field, namespace: str) -> tuple[Spec, ...]:
     )
 
 
-def _read_rules(sections: dict[str, list[Field]], namespace: str) -> tuple[Rule, ...]:
+def _read_rules(sections: dict[str, list[Field]], namespace: str, *, for_nodes: bool) -> tuple[Rule, ...]:
     listed = ((item, name) for name, items in sections.items() for item in items)
-    read = read_each(listed, lambda each: read_rule(*each, namespace))
+    read = read_each(listed, lambda each: read_rule(*each, namespace, for_nodes=for_nodes))
     return tuple(part for rules in read for rule in rules for part in split_named_ports(rule))
 
 
@@ -86,8 +88,7 @@ def _check_texts(body: Mapping) -> None:
         label.require("key").text()
 
 
-def _read_subject(body: Mapping, namespace: str) -> Selector | None:
-    """Return the subject selector, or None for a ``nodeSelector``, which is not enforced yet."""
+def _read_subject(body: Mapping, namespace: str) -> Selector:
     endpoints, nodes = body.get("endpointSelector"), body.get("nodeSelector")
     if nodes is None:
         return read_subject(body.require("endpointSelector"), cilium_key, namespace)
@@ -95,9 +96,7 @@ def _read_subject(body: Mapping, namespace: str) -> Selector | None:
         nodes.refuse("only a CiliumClusterwideNetworkPolicy can select nodes")
     if endpoints is not None:
         nodes.refuse("cannot be combined with endpointSelector; select either endpoints or nodes")
-    read_selector(nodes, cilium_key)
-    nodes.mark_unenforced()
-    return None
+    return replace(read_selector(nodes, cilium_key), is_node_selector=True)
 
 
 def _read_isolation(body: Mapping) -> tuple[bool, bool]:
@@ -105,7 +104,7 @@ def _read_isolation(body: Mapping) -> tuple[bool, bool]:
     return option.read("ingress", Field.boolean, True), option.read("egress", Field.boolean, True)
 
 
-def read_rule(at: Field, section: str, namespace: str) -> list[Rule]:
+def read_rule(at: Field, section: str, namespace: str, *, for_nodes: bool = False) -> list[Rule]:
     """Read one rule of a section, such as ``ingressDeny``.
 
     Its plain ports and each DNS, HTTP or TLS rule become separate rules with the same path.
@@ -128,6 +127,10 @@ def read_rule(at: Field, section: str, namespace: str) -> list[Rule]:
     )
     has_names = bool(body.listed("toFQDNs")) or any(part.dns for part in parts)
     rule = read_authentication(body, Rule(egress, deny, peers, None, path_in_object(at)), has_names=has_names)
+    if for_nodes:
+        check_host_rule(body, rule.authentication)
+        if not egress:
+            warn_of_named_ports(body)
     if len(present) == 1 and (services := body.listed("toServices")):
         rule = replace(rule, services=tuple(map(read_service, services)))
     elif len(present) == 1 and (fqdns := body.get("toFQDNs")) is not None:
@@ -143,7 +146,7 @@ def read_rule(at: Field, section: str, namespace: str) -> list[Rule]:
     if not present and not parts[0].ports:
         rule = replace(rule, peers=())  # an empty rule only turns default deny on
     return [
-        replace(rule, ports=ports or None, dns=dns, layer7=None if rule.deny else proxied)
+        replace(rule, ports=ports or None, dns=dns, layer7=None if rule.deny or for_nodes else proxied)
         for ports, dns, proxied in parts
     ]
 

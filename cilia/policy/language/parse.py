@@ -15,6 +15,7 @@ from cilia.policy.language.cilium import MAX_RULES
 from cilia.policy.language.documents import Field, Mapping
 from cilia.policy.language.enforcement import ENFORCEMENT, SHADOW, Enforcement, is_audited, read_enforcement
 from cilia.policy.language.formats import load_format
+from cilia.policy.language.hosts import check_confirmation
 from cilia.policy.language.left_out import LEFT_OUT, ORIGINAL_NAME
 from cilia.policy.language.objects import check_namespace, list_objects, name_field, read_name, write_json, write_object
 from cilia.policy.language.texts import read_documents
@@ -164,6 +165,8 @@ def parse_object(at: Field, default_namespace: str) -> ParsedPolicy:
     shadow = is_shadow(body)
     marked = len(at.document.unenforced)
     specs = FORMATS[kind].read(body, name, namespace)
+    if any(spec.subject.is_node_selector for spec in specs):
+        check_confirmation(body)
     if is_audited(body):
         specs = tuple(replace(spec, audit=True) for spec in specs)
     key = policy_object_key(kind, namespace, name)
@@ -175,7 +178,7 @@ def parse_object(at: Field, default_namespace: str) -> ParsedPolicy:
         namespace,
         name,
         text,
-        Policy(key, specs, shadow, _read_prefix_group(body, name) if kind == CIDR_GROUP else None),
+        Policy.of(key, specs, shadow=shadow, group=_read_prefix_group(body, name) if kind == CIDR_GROUP else None),
         tuple(dict.fromkeys(at.document.unenforced[marked:])),
         read_enforcement(body) if kind == ENFORCEMENT else None,
         warnings=tuple(at.document.warnings[warned:]),

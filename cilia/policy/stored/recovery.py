@@ -80,7 +80,7 @@ def _recover_policy(row: PolicyObject, problem: str) -> ParsedPolicy:
         fields = _make_field("", body).mapping()
         audit = bool(_try_read(is_audited, fields))
         specs = tuple(replace(spec, audit=audit) for spec in _recover_specs(row, fields))
-        policy = Policy(key, specs, shadow=bool(_try_read(is_shadow, fields)))
+        policy = Policy.of(key, specs, shadow=bool(_try_read(is_shadow, fields)))
     return ParsedPolicy(row.kind, row.namespace, row.name, row.document, policy, (), enforcement, problem)
 
 
@@ -166,17 +166,22 @@ def _recover_kubernetes_spec(spec: Mapping, namespace: str, *, may_allow: bool) 
 
 def _recover_cilium_spec(spec: Mapping, namespace: str, *, may_allow: bool) -> Iterator[Spec]:
     frames = _try_read(cilium.read_spec, _without_rules(spec), namespace)
-    rules: list[Rule] = []
+    rules, for_nodes = list[Rule](), "nodeSelector" in spec
     for section, at in _rules_in(spec, cilium.SECTIONS):
         if section.endswith("Deny"):
             rules += split_named_ports(_recover_deny_rule(at, section, namespace))
-        elif may_allow and frames and (read := _try_read(cilium.read_rule, at, section, namespace)):
+        elif (
+            may_allow and frames and (read := _try_read(cilium.read_rule, at, section, namespace, for_nodes=for_nodes))
+        ):
             rules += (part for rule in read for part in split_named_ports(rule))
     if frames is not None:
         yield from (replace(frame, rules=tuple(rules)) for frame in frames)
     elif "endpointSelector" in spec or "nodeSelector" not in spec:  # a policy for nodes selects no pod
         subject = _widen_subject(lenient_mapping(spec.at.value).get("endpointSelector"), cilium_key, namespace)
         yield Spec(subject, tuple(rules), *_isolated_directions(spec))
+    elif not namespace:
+        subject = _widen_subject(spec.require("nodeSelector").value, cilium_key, "")
+        yield Spec(replace(subject, is_node_selector=True), tuple(rules), *_isolated_directions(spec))
 
 
 def _isolated_directions(spec: Mapping) -> tuple[bool, bool]:

@@ -5,6 +5,7 @@ Their CRD schemas mirror the parser in :mod:`cilia.policy.language.cilium`.
 
 from typing import Final
 
+from cilia.contracts.host_policy import CONFIRM
 from cilia.contracts.names import LABEL
 from cilia.policy.engine.rules import Spec
 from cilia.policy.language.cilium import MAX_RULES, SECTIONS, read_specs
@@ -108,7 +109,7 @@ def _build_format(*, clusterwide: bool) -> Format[tuple[Spec, ...]]:
         fields,
         rules,
         "ciliumpolicy",
-        annotations=(AUDIT, SHADOW),
+        annotations=(AUDIT, SHADOW, CONFIRM) if clusterwide else (AUDIT, SHADOW),
     )
 
 
