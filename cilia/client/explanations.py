@@ -4,10 +4,10 @@ from collections.abc import Iterator
 from typing import assert_never
 
 from cilia.client.flows.descriptions import with_port
-from cilia.contracts.explanations import Criterion, Explained, Mismatch, Side, VerdictReason
+from cilia.contracts.explanations import Criterion, Explained, Mismatch, Side, TierStep, VerdictReason
 from cilia.contracts.names import display_key
 from cilia.contracts.networks import is_network_key
-from cilia.policy.engine.rules import Authentication
+from cilia.policy.engine.rules import Authentication, Tier
 from cilia.policy.observed.flows import with_names
 
 
@@ -43,6 +43,7 @@ def _describe_side(side: Side) -> Iterator[str]:
     if side.services:
         yield f"  as a backend of {', '.join(side.services)}"
     yield from (f"    {display_key(key)}" for key in side.isolated_by)
+    yield from (f"  {describe_tier(each)}" for each in side.tiers)
     if side.is_proxied:
         yield "  proxied by Envoy" + (", which allows:" if side.clauses else "")
     yield from (f"    {display_key(each.policy)}  {each.rule}  {each.allows}" for each in side.clauses)
@@ -57,6 +58,11 @@ def _describe_side(side: Side) -> Iterator[str]:
         yield f"  no peer can authenticate, because the rule's authentication mode is {side.authentication}"
     elif any(is_network_key(each.policy) for each in side.rules):
         yield "  no policy can allow it: change the containers' networks"
+    elif tier := next((each.tier for each in side.tiers if each.path in side.rules), ""):
+        if tier == Tier.ADMIN:
+            yield "  only an earlier Accept or Pass in the Admin tier can override this rule"
+    elif side.because is VerdictReason.RULE and side.tiers:
+        yield "  only an Accept in the Admin tier can override this rule"
     elif side.because is VerdictReason.RULE:
         yield "  no policy can allow it while this rule exists: deny rules take precedence"
     if side.nearest:
@@ -67,6 +73,12 @@ def _describe_side(side: Side) -> Iterator[str]:
     if side.suggestion:
         yield "  the smallest policy that allows it on this side:"
         yield from (f"    {line}" for line in side.suggestion.splitlines())
+
+
+def describe_tier(step: TierStep) -> str:
+    """Return one step of a flow's path through the tiers."""
+    rule = f" by {display_key(step.path.policy)} {step.path.rule} (priority {step.priority})" if step.path else ""
+    return f"tier {step.tier}: {'audited ' if step.is_audited else ''}{step.action or 'no verdict'}{rule}"
 
 
 def describe_mismatch(item: Mismatch) -> str:

@@ -63,6 +63,20 @@ class RuleClause(Message, frozen=True):
     """The clause's conditions, as readable text."""
 
 
+class TierStep(Message, frozen=True):
+    """The result of one tier for a flow."""
+
+    tier: str
+    """``Admin``, ``NetworkPolicy`` (which includes Cilium's kinds) or ``Baseline``."""
+    action: str = ""
+    """``Accept``, ``Deny`` or ``Pass``; empty if the tier has no verdict on the flow."""
+    path: RulePath | None = None
+    """The matching rule of a ClusterNetworkPolicy."""
+    priority: int = 0
+    is_audited: bool = False
+    """The rule's denial is only reported, so the tier continues."""
+
+
 class Criterion(StrEnum):
     """Part of a rule that a flow is compared with."""
 
@@ -165,7 +179,7 @@ class Side(Message, frozen=True):
     nearest: tuple[NearRule, ...] = ()
     suggestion: str = ""
     """The smallest policy that allows the flow on this side, as YAML. Empty if a rule denies the
-    flow, because no policy can then allow it.
+    flow, unless that rule is in the Baseline tier.
     """
     audited: bool = False
     """The flow is denied for the given reason, but audit mode forwards and reports it."""
@@ -195,6 +209,8 @@ class Side(Message, frozen=True):
     """
     secrets: tuple[str, ...] = ()
     """Secrets, as ``namespace/name``, without which Envoy refuses the flow."""
+    tiers: tuple[TierStep, ...] = ()
+    """The flow's path through the tiers; empty if no ClusterNetworkPolicy concerns this side."""
 
     def __post_init__(self) -> None:
         force_setattr(self, "suggestion", self.suggestion or self.remedy)

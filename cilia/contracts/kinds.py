@@ -31,6 +31,8 @@ class Kind(NamedTuple):
     """
     feature: str = ""
     """``gateway`` or ``ingress``: Cilia reads it from Kubernetes only while that feature is on."""
+    is_optional: bool = False
+    """The user installs its CRD, which may be missing."""
 
     @property
     def group(self) -> str:
@@ -108,6 +110,17 @@ _DECLARED = [
         status=(),
     ),
     Kind(
+        "ClusterNetworkPolicy",
+        _POLICY,
+        "policy.language.cluster_policy:FORMAT",
+        ("kcnp",),
+        ("policy.networking.k8s.io/v1alpha2",),
+        status=_ENFORCED,
+        migration_note="it is enforced even without k8sClusterNetworkPolicy.enabled",
+        edition=2,
+        is_optional=True,
+    ),
+    Kind(
         "CiliaEnforcement",
         _POLICY,
         "policy.language.enforcement:FORMAT",
@@ -155,6 +168,11 @@ _DECLARED = [
 KINDS: Final = {kind.name: kind for kind in _DECLARED}
 OWNERS: Final = tuple(dict.fromkeys(kind.owner for kind in _DECLARED))
 """The components that store objects. Policy is first, because its objects protect the others."""
+REPLACED_KINDS: Final = {
+    name: f"convert it to a ClusterNetworkPolicy (policy.networking.k8s.io/v1alpha2) with the tier {tier}"
+    for name, tier in (("AdminNetworkPolicy", "Admin"), ("BaselineAdminNetworkPolicy", "Baseline"))
+}
+"""The kinds of ``policy.networking.k8s.io/v1alpha1``, which Cilia refuses, each with advice."""
 
 
 def kinds_of(owner: str) -> dict[str, Kind]:

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
+from cilia.contracts.kinds import REPLACED_KINDS
 from cilia.contracts.migration import CILIUM_STATE_KINDS, TETRAGON_KINDS, Support
 from cilia.migration.annotations import Result
 from cilia.migration.fields import is_object, list_at, text_at
@@ -34,7 +35,8 @@ def check_unparsed(at: Field) -> Iterator[Result]:
     elif group in ("cilium.io", "isovalent.com") or kind.startswith("Cilium"):
         yield Support.UNSUPPORTED, f"it is ignored: {_EFFECTS.get(kind, 'Cilia does not know this kind')}", at
     elif group == "policy.networking.k8s.io":
-        yield Support.UNSUPPORTED, "it is ignored: it neither allows nor denies traffic", at
+        advice = f"; {REPLACED_KINDS[kind]}" if kind in REPLACED_KINDS else ""
+        yield Support.UNSUPPORTED, f"it is ignored: it neither allows nor denies traffic{advice}", at
 
 
 def _is_generated(at: Field) -> bool:

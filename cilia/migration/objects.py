@@ -21,6 +21,7 @@ from cilia.policy.engine.secret_scope import find_foreign_secret
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language import parse as policies
 from cilia.policy.language.cilium import protects_traffic
+from cilia.policy.language.cluster_policy import KCNP
 from cilia.policy.language.documents import Field, describe_enforced_part
 from cilia.policy.language.name_warnings import ONLY_TCP_WARNING
 from cilia.policy.language.warnings import NO_EXEMPTION_TEXT, policy_warnings
@@ -76,6 +77,8 @@ def _describe_rejection(at: Field, error: BadPolicy) -> Result:
     effect = "it is rejected, and has no effect"
     if kind == "Service":
         effect = "it is rejected, or served without its annotations and public addresses"
+    elif kind == KCNP:
+        effect = "it is rejected, and a stricter version may deny more traffic"
     elif kind.endswith("NetworkPolicy"):
         effect = "it is rejected, and a stricter version isolates the pods that it selects"
     return Support.UNSUPPORTED, f"{effect}: {error.without_place.removeprefix(f'{at.path}.')}", where
@@ -86,9 +89,10 @@ def _check_policy(at: Field) -> Iterator[Result]:
     yield from (_classify_warning(text, at) for text in policy_warnings(parsed.kind, parsed.document))
     rules = [rule for spec in parsed.policy.specs for rule in spec.rules]
     if any(rule.fqdns for rule in rules):
+        by_name = "domainNames" if parsed.kind == KCNP else "toFQDNs"
         yield (
             Support.DIFFERENT,
-            "toFQDNs allows an address only for the pod that looked it up, not for all on its node",
+            f"{by_name} allows an address only for the pod that looked it up, not for all on its node",
             at,
         )
     if any(rule.requires_authentication for rule in rules):
@@ -104,6 +108,8 @@ def _check_policy(at: Field) -> Iterator[Result]:
     for key, inner in (*walk(child(at, "spec")), *walk(child(at, "specs"))):
         if key == "ipBlock":
             yield Support.DIFFERENT, f"the ipBlock {text_at(inner, 'cidr')} also matches nodes and pods in it", inner
+        if key == "networks" and list_at(inner):
+            yield Support.DIFFERENT, "networks also matches the nodes and pods in its prefixes", inner
         for each in list_at(inner) if key == "fields" else ():
             if _is_icmp_type_0(each):
                 yield (

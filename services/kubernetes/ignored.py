@@ -1,4 +1,4 @@
-"""Finds the objects of ``cilium.io`` that Cilia does not read, for ``cilia status``.
+"""Finds the objects that Cilia does not read, of ``cilium.io`` and of replaced policy kinds.
 
 Only the leader searches, once a minute. It lists a few names of each kind, so the cost does not
 depend on the number of nodes or objects.
@@ -9,6 +9,7 @@ from collections.abc import Collection
 from contextlib import suppress
 from typing import Final
 
+from cilia.contracts.kinds import REPLACED_KINDS
 from cilia.contracts.migration import CILIUM_STATE_KINDS, TETRAGON_KINDS
 from cilia.errors import Unavailable
 from services.kubernetes.api.client import Client, Request
@@ -68,7 +69,10 @@ class IgnoredObjects:
 
     async def _discover(self) -> list[Resource]:
         found: dict[str, Resource] = {}
-        for version in (await self._client.call(Request("GET", "/apis/cilium.io"), _Group)).versions:
+        versions = (await self._client.call(Request("GET", "/apis/cilium.io"), _Group)).versions
+        with suppress(NotFound):
+            versions += (await self._client.call(Request("GET", "/apis/policy.networking.k8s.io"), _Group)).versions
+        for version in versions:
             served = await self._client.call(Request("GET", f"/apis/{version.group_version}"), _Resources)
             for each in served.resources:
                 if "/" not in each.name and each.kind not in self._exempt:
@@ -87,4 +91,5 @@ class IgnoredObjects:
             )
         names = ", ".join(each.metadata.key for each in page.items or ())
         more = " and more" if page.metadata.rest else ""
-        return names and f"Cilia ignores {resource.kind} {names}{more}; see 'cilia migrate check'"
+        advice = REPLACED_KINDS.get(resource.kind, "see 'cilia migrate check'")
+        return names and f"Cilia ignores {resource.kind} {names}{more}; {advice}"

@@ -44,6 +44,8 @@ CheckTogether = Callable[[Sequence[Policy], PoliciesChanged, bool], Awaitable[Ma
 """Takes a request's policies, its result, and whether it is a dry run. Returns, by key, a warning
 that depends on the cluster's other policies.
 """
+CheckTiers = Callable[[Sequence[Policy], PoliciesChanged, bool], Awaitable[Mapping[str, tuple[str, ...]]]]
+"""See :func:`services.policy.changes.tiers.check_tiers`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +64,7 @@ class Requests:
     """See :func:`services.policy.changes.layer7.admit_layer7`."""
     check_secrets: Callable[[Sequence[Policy]], Awaitable[Mapping[str, tuple[str, ...]]]] | None = None
     """Returns the warnings about missing secrets, by policy key."""
+    check_tiers: CheckTiers | None = None
 
     @property
     def calls(self) -> Calls:
@@ -120,6 +123,8 @@ class Requests:
     ) -> PoliciesChanged:
         if self.check_secrets:
             changed = with_warnings(changed, await self.check_secrets(policies))
+        if self.check_tiers:
+            changed = with_warnings(changed, await self.check_tiers(policies, changed, is_dry_run))
         found = await self.check_together(policies, changed, is_dry_run) if self.check_together else {}
         return with_warnings(changed, {key: (text,) for key, text in found.items()})
 

@@ -33,6 +33,7 @@ from services.policy.changes.dns_rules import check_dns_rules
 from services.policy.changes.layer7 import admit_layer7
 from services.policy.changes.prefix_reservation import PrefixReservation
 from services.policy.changes.store import Store
+from services.policy.changes.tiers import check_tiers
 from services.policy.changes.watchers import sync_source
 from services.policy.config import Config
 from services.policy.history.restores import RestoreLog
@@ -71,7 +72,12 @@ async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
         _register_metrics(metrics, informer)
         register_metrics(metrics, lambda: newest.progress, propagation)
         store = _make_store(bus, informer, capacities, services)
-        checks = partial(check_dns_rules, informer), partial(admit_layer7, informer), secrets.check_policies
+        checks = (
+            partial(check_dns_rules, informer),
+            partial(admit_layer7, informer),
+            secrets.check_policies,
+            partial(check_tiers, informer),
+        )
         inspector, changes = Inspector(informer, waiter), ChangeWaiter(informer, waiter)
         requests = Requests(store, parse, history, changes.wait, informer.explain, informer.verdict_keys, *checks)
         files = BrokenFiles(etcd, keys, partial(sync_source, mirror.barrier, requests.sync), inspector.summary)

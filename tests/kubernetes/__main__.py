@@ -71,6 +71,7 @@ PARTS: Final[dict[str, Callable[[KubernetesCluster], bool]]] = {
     "workloads": partial(check_scenarios, "services pods exports hubble kube_proxy"),
     "rates": partial(check_scenarios, "rates"),
     "http": partial(check_scenarios, "http"),
+    "tiers": partial(check_scenarios, "tiers"),
     "gateway": partial(check_scenarios, "gateway"),
     "dns": partial(check_scenarios, "dns"),  # before upstream, which installs its own kube-dns
     "protection": partial(check_scenarios, "protection"),

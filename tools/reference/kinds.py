@@ -55,6 +55,7 @@ def render_chart_file() -> str:
         ("gateway", _build_rules("gateway")),
         ("ingress", _build_rules("ingress")),
         ("gatewayDefinitions", [f"{kind.plural}.{kind.group}" for kind in custom]),
+        ("optionalDefinitions", [f"{kind.plural}.{kind.group}" for kind in KINDS.values() if kind.is_optional]),
         ("definitions", names),
         ("exported", [each.plural for each in EXPORTED_DEFINITIONS]),
     ):

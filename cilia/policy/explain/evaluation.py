@@ -10,7 +10,9 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from cilia.contracts.direction import Direction
-from cilia.contracts.explanations import RulePath, VerdictReason
+from cilia.contracts.explanations import RulePath, TierStep, VerdictReason
+from cilia.contracts.tables import DNS_PROTOCOLS
+from cilia.dns.resolv_conf import DNS_PORT
 from cilia.policy.engine.authentication import can_authenticate
 from cilia.policy.engine.engine import INIT, Engine
 from cilia.policy.engine.groups import lookup_in
@@ -19,8 +21,9 @@ from cilia.policy.engine.networks import network_spec_of
 from cilia.policy.engine.options import Mode
 from cilia.policy.engine.peer_classes import HOST
 from cilia.policy.engine.port_ranges import PORT_BITS
-from cilia.policy.engine.rules import PortRange, Rule, Selector, Spec
+from cilia.policy.engine.rules import Action, PortRange, Rule, Selector, Spec, Tier
 from cilia.policy.engine.selectors import Peer, selects
+from cilia.policy.engine.tiers import matches_flow
 from cilia.policy.engine.unknown_pods import presume_denial
 from cilia.policy.explain.clauses import Clause, ProxyRules, clauses_of
 from cilia.policy.explain.flow_ends import NOT_ALLOCATED, FlowEnd
@@ -28,6 +31,15 @@ from cilia.policy.explain.names import matches_any
 from cilia.policy.explain.packet import Packet
 from cilia.policy.explain.prohibited import is_prohibited
 from cilia.policy.explain.requests import RequestVerdict, evaluate_request
+from cilia.policy.explain.tiers import (
+    NO_TIERS,
+    TieredRules,
+    TierOutcomes,
+    override_rules,
+    path_of,
+    tiered_rules,
+    walk_tiers,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +63,14 @@ class SideVerdict:
     """HTTP and TLS rules that match, but do not apply because the whole connection is allowed."""
     lifted_by: tuple[RulePath, ...] = ()
     """Rules without HTTP or TLS fields that allow the requests which ``proxied`` does not."""
+    tiers: tuple[TierStep, ...] = ()
+    reaches_baseline: bool = False
+    """No rule of a policy without a tier matches, and no such policy isolates the subject."""
+
+    @property
+    def passed_by(self) -> tuple[RulePath, ...]:
+        """The Pass rules that took the flow to a later tier."""
+        return tuple(each.path for each in self.tiers if each.path and each.action == Action.PASS)
 
     def forwarded(self, packet: Packet) -> Packet:
         """Return a packet as it leaves this side."""
@@ -90,6 +110,13 @@ class SubjectRules(NamedTuple):
     """The rules and defaults without audited denials; None if no audited policy applies."""
     presumed: tuple[tuple[RulePath, Rule], ...] = ()
     """The deny rules as they apply to remote pods whose labels are unknown."""
+    tiered: TieredRules = ()
+    """The rules of ClusterNetworkPolicies, which are not among ``rules``."""
+
+    @property
+    def has_domain_names(self) -> bool:
+        """Whether the subject learns addresses from all its allowed lookups on port 53."""
+        return any(step.names for step, _ in self.tiered)
 
 
 class Evaluator:
@@ -150,13 +177,32 @@ class Evaluator:
             return SideVerdict(False, VerdictReason.RULE, (RulePath(network.key, network.spec.rules[0].path),))
         if self._mode is Mode.NEVER:
             return SideVerdict(True, VerdictReason.MODE)
+        tiers = self._walk_tiers(subject, peer, packet, egress=egress)
+        verdict = self._evaluate_audited(tiers, subject, peer, packet, egress=egress)
+        return verdict if tiers is NO_TIERS or verdict.because is VerdictReason.HOST else _with_path(verdict, tiers)
+
+    def _walk_tiers(self, subject: FlowEnd, peer: FlowEnd, packet: Packet, *, egress: bool) -> TierOutcomes:
+        rules = [each for each in self.rules_for(subject).tiered if each[1].egress == egress]
+        if not rules:
+            return NO_TIERS
+        matching = [
+            step
+            for step, rule in rules
+            if matches_flow(rule, subject.peer, peer.peer, protocol=packet.protocol, port=packet.port)
+        ]
+        return walk_tiers(matching, lambda patterns: self._has_name(patterns, subject, peer, packet))
+
+    def _evaluate_audited(
+        self, tiers: TierOutcomes, subject: FlowEnd, peer: FlowEnd, packet: Packet, *, egress: bool
+    ) -> SideVerdict:
+        """Combine the verdicts with and without the audited policies."""
         applying = self.rules_for(subject)
-        full = self._evaluate_rules(applying, subject, peer, packet, egress=egress)
+        full = self._evaluate_rules(applying, subject, peer, packet, egress=egress, tiers=tiers)
         if full.allowed and not full.proxied:
             return full
         enforced = full
         if applying.enforced is not None:
-            enforced = self._evaluate_rules(applying.enforced, subject, peer, packet, egress=egress)
+            enforced = self._evaluate_rules(applying.enforced, subject, peer, packet, egress=egress, tiers=tiers)
         if not enforced.allowed and (not self._audits[egress] or enforced.because is VerdictReason.REFUSED):
             return enforced
         return replace(
@@ -170,18 +216,35 @@ class Evaluator:
         )
 
     def _evaluate_rules(
-        self, applying: SubjectRules, subject: FlowEnd, peer: FlowEnd, packet: Packet, *, egress: bool
+        self,
+        applying: SubjectRules,
+        subject: FlowEnd,
+        peer: FlowEnd,
+        packet: Packet,
+        *,
+        egress: bool,
+        tiers: TierOutcomes,
     ) -> SideVerdict:
         matching = [
             (path, rule)
             for path, rule in applying.rules
             if rule.egress == egress and self._rule_matches(rule, subject, peer, packet)
         ]
+        if admin := tiers.admin.deciding:
+            matching = override_rules(admin, matching, egress=egress)
         is_from_host = not egress and peer.peer.identity == HOST
         proxied = tuple((path, rule.layer7) for path, rule in matching if rule.layer7)
         plain = [(path, rule) for path, rule in matching if not rule.layer7] if proxied else matching
         default = self._default(applying, subject, egress=egress, is_from_host=is_from_host)
-        if peer.peer.is_unknown and (default.allowed or any(not rule.deny for _, rule in matching)):
+        if (
+            default.reaches_baseline
+            and (step := tiers.baseline.deciding)
+            and (step.action is Action.ACCEPT or not proxied)
+        ):
+            default = replace(
+                default, allowed=step.action is Action.ACCEPT, because=VerdictReason.RULE, rules=(path_of(step),)
+            )
+        if peer.peer.is_unknown and not admin and (default.allowed or any(not rule.deny for _, rule in matching)):
             presumed = (each for each in applying.presumed if each[1].egress == egress)
             matching = matching + [each for each in presumed if self._rule_matches(each[1], subject, peer, packet)]
         if denying := _distinct(
@@ -225,9 +288,9 @@ class Evaluator:
             return SideVerdict(True, VerdictReason.HOST)
         isolating = applying.isolated_by[egress]
         if not isolating and self._mode is not Mode.ALWAYS and subject.peer.identity != INIT:
-            return SideVerdict(True, VerdictReason.OPEN)
+            return SideVerdict(True, VerdictReason.OPEN, reaches_baseline=True)
         because = VerdictReason.DEFAULT_DENY if isolating else VerdictReason.CLOSED
-        return SideVerdict(False, because, isolated_by=isolating)
+        return SideVerdict(False, because, isolated_by=isolating, reaches_baseline=not isolating)
 
     def rules_for(self, subject: FlowEnd) -> SubjectRules:
         """Return the rules and defaults that concern a subject."""
@@ -239,8 +302,9 @@ class Evaluator:
                 for spec in self._policies[key].specs
                 if selects(spec.subject, subject.peer)
             ]
+            tiered, specs = tiered_rules(specs), [each for each in specs if not each[1].tier]
             admits_host = self._admits_host(subject, specs)
-            found = _applying(specs, admits_host)
+            found = _applying(specs, admits_host)._replace(tiered=tiered)
             if any(spec.audit for _, spec in specs):
                 found = found._replace(enforced=_applying([(key, spec.enforced) for key, spec in specs], admits_host))
             self._applying[subject.peer] = found
@@ -262,16 +326,31 @@ class Evaluator:
         """
         if subject.resolvers:
             return any(
-                self.has_dns_rule(subject, server, packet)
-                and self.evaluate_side(subject, server, replace(packet, query=name), egress=True).allowed
+                self.learns_from(subject, server, packet)
+                and self.evaluate_side(
+                    subject, replace(server, names=()), replace(packet, query=name), egress=True
+                ).allowed
                 for server, packet in subject.resolvers
             )
-        rules = [rule for _, rule in self.rules_for(subject).rules if rule.egress and not rule.deny]
+        applying = self.rules_for(subject)
+        rules = [rule for _, rule in applying.rules if rule.egress and not rule.deny]
+        if applying.has_domain_names and not (applying.isolated_by[True] and any(rule.dns for rule in rules)):
+            return True
+        rules += (
+            rule
+            for step, rule in applying.tiered
+            if rule.egress and (step.tier, step.action) == (Tier.ADMIN, Action.ACCEPT)
+        )
         return any(
             matches_any(rule.dns, name) or any(self._allows_all_queries(other, rule, subject) for other in rules)
             for rule in rules
             if rule.dns
         )
+
+    def learns_from(self, subject: FlowEnd, server: FlowEnd, packet: Packet) -> bool:
+        """Return True if the subject learns addresses from its allowed queries to a server."""
+        is_dns = packet.port == DNS_PORT and packet.protocol in DNS_PROTOCOLS
+        return (is_dns and self.rules_for(subject).has_domain_names) or self.has_dns_rule(subject, server, packet)
 
     def has_dns_rule(self, subject: FlowEnd, server: FlowEnd, packet: Packet) -> bool:
         """Return True if a DNS rule of the subject covers a server and port, for any names."""
@@ -284,7 +363,8 @@ class Evaluator:
             return False
         applying = self.rules_for(subject).enforced or self.rules_for(subject)
         others = tuple((path, rule) for path, rule in applying.rules if not rule.dns and not rule.layer7)
-        return not self._evaluate_rules(applying._replace(rules=others), subject, server, packet, egress=True).allowed
+        applying, tiers = applying._replace(rules=others), self._walk_tiers(subject, server, packet, egress=True)
+        return not self._evaluate_rules(applying, subject, server, packet, egress=True, tiers=tiers).allowed
 
     def _allows_all_queries(self, rule: Rule, dns_rule: Rule, subject: FlowEnd) -> bool:
         """Return True if an ordinary rule allows a server of a DNS rule, and so every query."""
@@ -309,15 +389,17 @@ class Evaluator:
 
     def _rule_matches(self, rule: Rule, subject: FlowEnd, peer: FlowEnd, packet: Packet) -> bool:
         if rule.fqdns:
-            if packet.query and self.has_dns_rule(subject, peer, packet):
-                return False  # a DNS rule filters its queries even if toFQDNs allows the server
-            names = peer.names if peer.is_external and self.has_port(rule, peer, packet) else ()
-            return any(matches_any(rule.fqdns, name) and self.can_resolve(subject, name) for name in names)
+            return self.has_port(rule, peer, packet) and self._has_name(rule.fqdns, subject, peer, packet)
         if rule.peers is not None and not any(self._is_selected(selector, peer.peer) for selector in rule.peers):
             return False
         if rule.dns and packet.query and not matches_any(rule.dns, packet.query):
             return False
         return self.has_port(rule, peer if rule.egress else subject, packet)
+
+    def _has_name(self, patterns: Sequence[str], subject: FlowEnd, peer: FlowEnd, packet: Packet) -> bool:
+        if not peer.is_external or (packet.query and self.has_dns_rule(subject, peer, packet)):
+            return False  # a DNS rule filters its queries even if toFQDNs allows the server
+        return any(matches_any(patterns, name) and self.can_resolve(subject, name) for name in peer.names)
 
     def has_port(self, rule: Rule, server: FlowEnd, packet: Packet) -> bool:
         """Return True if the ports of a rule include that of a packet to a server."""
@@ -353,6 +435,17 @@ def _evaluate_proxied(rules: ProxyRules, packet: Packet, default: SideVerdict, *
         paths = _distinct(each.path for each in found.clauses)
         verdict = SideVerdict(True, VerdictReason.RULE, paths, assumption="" if default.allowed else found.assumption)
     return replace(verdict, proxied=rules, request=found)
+
+
+def _with_path(verdict: SideVerdict, tiers: TierOutcomes) -> SideVerdict:
+    """Add the path through the tiers to a verdict, and report an audited Deny on that path."""
+    path = tiers.describe(reaches_baseline=verdict.reaches_baseline, allowed=verdict.allowed and not verdict.audited)
+    if verdict.allowed and (audited := [each.path for each in path if each.path and each.is_audited]):
+        return replace(
+            verdict, because=VerdictReason.RULE, rules=(audited[0],), isolated_by=(), audited=True, tiers=path
+        )
+    admin = tiers.admin.deciding
+    return replace(verdict, rules=(path_of(admin),) if admin and verdict.rules else verdict.rules, tiers=path)
 
 
 def _distinct(paths: Iterable[RulePath]) -> tuple[RulePath, ...]:

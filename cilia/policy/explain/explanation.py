@@ -28,7 +28,7 @@ from cilia.contracts.protocols import protocol_name
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.groups import lookup_in
 from cilia.policy.engine.mapstate import NameLookup
-from cilia.policy.engine.rules import Authentication, Rule, Spec
+from cilia.policy.engine.rules import Authentication, Rule, Spec, Tier
 from cilia.policy.engine.selectors import selects
 from cilia.policy.engine.service_peers import peers_of
 from cilia.policy.explain.clauses import ProxyRules, clauses_of, describe_clause
@@ -103,6 +103,8 @@ def explain_side(evaluator: Evaluator, subject: FlowEnd, peer: FlowEnd, packet: 
     elif peer.peer.cluster and peer.peer.is_unknown and not evaluated.allowed and evaluated.rules:
         more.append("the remote pod's labels are unknown, so every deny rule that could select it applies")
     authenticating = (*evaluated.rules, *(path for path, _ in evaluated.proxied)) if evaluated.rules else ()
+    if any(each.path in evaluated.rules and each.tier == Tier.ADMIN for each in evaluated.tiers):
+        authenticating = ()
     side = Side(
         Direction.of(egress),
         subject.name,
@@ -118,8 +120,10 @@ def explain_side(evaluator: Evaluator, subject: FlowEnd, peer: FlowEnd, packet: 
         clauses=tuple(each.describe() for each in clauses[:MAX_CLAUSES]),
         assumption=evaluated.assumption,
         secrets=_needed_secrets(evaluated),
+        tiers=evaluated.tiers,
     )
-    if evaluated.allowed or evaluated.rules or evaluated.because in (VerdictReason.PROHIBITED, VerdictReason.REFUSED):
+    is_final = evaluated.rules and not evaluated.reaches_baseline
+    if evaluated.allowed or is_final or evaluated.because in (VerdictReason.PROHIBITED, VerdictReason.REFUSED):
         return side
     layer7 = suggest_rule(evaluated.proxied, packet)
     return structs.replace(
@@ -186,7 +190,7 @@ def _nearest(evaluator: Evaluator, subject: FlowEnd, peer: FlowEnd, packet: Pack
     for key, spec in _all_specs(evaluator.engine):
         of_subject = selector_mismatches(spec.subject, subject, Criterion.SUBJECT)
         for rule in spec.rules:
-            if rule.deny or rule.egress != egress:
+            if rule.deny or spec.tier or rule.egress != egress:
                 continue
             of_flow = (*_mismatches(rule, subject, peer, packet), *dns_mismatches(rule, packet, unlearnt))
             names_nobody = rule.peers == () and not rule.services and not rule.fqdns

@@ -19,6 +19,7 @@ from cilia.policy.explain.flow_ends import FlowEnd, end_of_identity
 from cilia.policy.explain.names import matches_any, without_search_suffix
 from cilia.policy.explain.packet import Packet
 from cilia.policy.explain.suggestion import DnsServer, allow_policy
+from cilia.policy.explain.tiers import path_of
 
 MAX_SERVERS: Final = 4
 KUBE_DNS: Final = Selector(
@@ -39,7 +40,15 @@ def advise_on_names(
     """
     rules = [rule for _, rule in judge.rules_for(subject).rules if rule.egress] if subject.is_subject else []
     notes = [*side.notes, *_assumptions(judge, side, subject, peer, packet)] if rules else []
-    if side.because not in (VerdictReason.DEFAULT_DENY, VerdictReason.CLOSED) or packet.query:
+    if side.tiers:
+        notes = [*(notes or side.notes), *_tier_assumptions(judge, side, subject, peer)]
+        has_names = judge.rules_for(subject).has_domain_names or any(rule.fqdns for rule in rules)
+        is_unnamed = peer.is_external and peer.address is not None and not peer.names
+        if has_names and is_unnamed and not packet.query and (side.audited or not side.allowed):
+            notes.append(f"no name is known for {peer.name}, so no rule matches by name; use --fqdn NAME to give one")
+            return structs.replace(side, notes=tuple(notes), needs_names=True)
+    is_baseline_deny = side.rules and side.suggestion
+    if not (is_baseline_deny or side.because in (VerdictReason.DEFAULT_DENY, VerdictReason.CLOSED)) or packet.query:
         return structs.replace(side, notes=tuple(notes))
     patterns = [each for rule in rules for each in rule.fqdns]
     if patterns:
@@ -80,8 +89,16 @@ def _assumptions(evaluator: Evaluator, side: Side, subject: FlowEnd, peer: FlowE
     deciding = [rule for path, rule in rules if path in side.rules and evaluator.has_port(rule, peer, packet)]
     if deciding and not packet.query and all(rule.dns and "*" not in rule.dns for rule in deciding):
         yield "a DNS rule limits the names that may be queried; --query NAME explains one query"
-    if packet.query and side.allowed and not evaluator.has_dns_rule(subject, peer, packet):
+    if packet.query and side.allowed and not evaluator.learns_from(subject, peer, packet):
         yield "no DNS rule covers this server and port, so toFQDNs does not allow the addresses in the answer"
+
+
+def _tier_assumptions(evaluator: Evaluator, side: Side, subject: FlowEnd, peer: FlowEnd) -> Iterator[str]:
+    tiered = evaluator.rules_for(subject).tiered if peer.names and peer.is_external else ()
+    if any(step.names and path_of(step) in side.rules for step, _ in tiered):
+        yield f"domainNames matches only after a lookup, so {subject.name} must also reach a DNS server on port 53"
+    if peer.address is None and any(each.prefixlen for _, rule in tiered for each in rule.prefixes):
+        yield f"a rule with networks may match the address of {peer.name}; explain the flow to it with --fqdn {peer.name}"
 
 
 def _explain_fqdn_miss(patterns: Sequence[str], peer: FlowEnd) -> Iterator[str]:

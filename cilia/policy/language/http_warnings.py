@@ -71,7 +71,7 @@ def _overlapping_specs(spec: Spec, engine: Engine | None, given: Mapping[str, Po
 
 
 def _allow_rules(specs: Iterable[tuple[str, Spec]]) -> list[_KeyedRule]:
-    rules = ((key, rule) for key, spec in specs for rule in spec.rules if not (rule.deny or rule.dns))
+    rules = ((key, rule) for key, spec in specs for rule in spec.rules if not (rule.deny or rule.dns or spec.tier))
     return list(islice(rules, _MAX_ITEMS))
 
 

@@ -13,6 +13,7 @@ from typing import ClassVar, Generic, TypeVar
 from cilia.contracts.kinds import KINDS as ALL_KINDS
 from cilia.contracts.names import MAX_TEXT_LENGTH
 from cilia.policy.errors import BadPolicy
+from cilia.policy.language.cluster_policy import KCNP
 from cilia.policy.language.documents import Field
 from cilia.policy.language.objects import list_objects, name_field
 from cilia.policy.language.parse import KINDS, ParsedPolicy, parse_edited
@@ -139,5 +140,7 @@ class PolicyManifests(Manifests[ParsedPolicy]):
 
     def is_foreign(self, kind: str) -> bool:
         """Return True if a kind resembles no policy kind. Skipping a typo would leave pods open."""
-        is_similar = get_close_matches(kind[:MAX_TEXT_LENGTH].lower(), map(str.lower, KINDS), 1, 0.65)
+        word = kind[:MAX_TEXT_LENGTH].lower()
+        # Kyverno's ClusterPolicy and OpenShift's ClusterNetwork are no typos.
+        is_similar = any(get_close_matches(word, [each.lower()], 1, 0.9 if each == KCNP else 0.65) for each in KINDS)
         return not is_similar and not kind.lower().endswith("networkpolicy")

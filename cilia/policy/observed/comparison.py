@@ -178,7 +178,7 @@ def _flow_change(flow: ObservedFlow, evaluated: Evaluation, *, only_audited: boo
         protocol_name(flow.packet.protocol),
         flow.packet.port,
         flow.verdict,
-        tuple(rule for side in deciding for rule in side.rules),
+        tuple(rule for side in deciding for rule in side.rules or (side.passed_by if side.allowed else ())),
         tuple(dict.fromkeys(key for side in deciding for key in side.isolated_by)),
         flow.count,
         flow.first_ns,

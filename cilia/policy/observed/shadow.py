@@ -81,4 +81,5 @@ class ShadowEvaluator:
 def _deciding_policies(evaluated: Evaluation) -> frozenset[str]:
     sides = [side for side in evaluated.deciding if side.allowed == evaluated.allowed]
     rules = (place.policy for side in sides for place in side.rules)
-    return frozenset(rules) | {key for side in sides for key in side.isolated_by}
+    passing = {place.policy for side in sides for place in side.passed_by}
+    return frozenset(rules) | passing | {key for side in sides for key in side.isolated_by}

@@ -56,6 +56,7 @@ def count_rule_usage(evaluator: FlowEvaluator, flows: Iterable[ObservedFlow]) ->
 
 def _used_rules(flow: ObservedFlow, side: SideVerdict) -> Iterator[tuple[RulePath | Clause, bool]]:
     """Yield the rules and clauses that a flow uses on one side, and whether that is certain."""
+    yield from _with_certainty(side.passed_by, is_certain=True)
     if side.request:
         clauses = side.request.clauses
         is_certain = not side.request.assumption or (len(clauses) == 1 and flow.verdict is PolicyVerdict.ALLOWED)

@@ -8,11 +8,13 @@ from typing import Final
 
 from cilia.contracts.names import is_label, is_subdomain
 from cilia.contracts.tables import policy_object_key
+from cilia.policy.language.cluster_policy import KCNP
 from cilia.policy.language.documents import Value
 from cilia.policy.language.enforcement import AUDIT, SHADOW
 from cilia.policy.language.left_out import DENY_ONLY, LEFT_OUT, ORIGINAL_NAME, REDUCED_FROM
 from cilia.policy.language.objects import write_json
 from cilia.policy.language.parse import CCNP, CIDR_GROUP, CNP, KINDS, NP, parse_object
+from cilia.policy.reduction.cluster_policy import outline_tiered
 from cilia.policy.reduction.denials import cover_prefixes
 from cilia.policy.reduction.rules import Form
 from cilia.policy.reduction.specs import SpecOutline, outline_cilium, outline_kubernetes
@@ -76,6 +78,8 @@ def outline_of(key: str, source: Value, *, has_previous: bool) -> Outline | None
     if kind == CIDR_GROUP:
         return _outline_group(key, body)
     outside = {name: body[name] for name in body if name not in ("apiVersion", "kind", "metadata", "status", "spec")}
+    if kind == KCNP:
+        return _outline_cluster_policy(key, body, outside)
     written = {"spec": body["spec"]} if "spec" in body and kind in (CNP, CCNP, NP) else {}
     if kind in (CNP, CCNP):
         written |= {f"specs[{index}]": each for index, each in enumerate(elements_of(outside.pop("specs", None)))}
@@ -93,6 +97,17 @@ def outline_of(key: str, source: Value, *, has_previous: bool) -> Outline | None
             notes += spec.notes
     rules = [forms for spec in specs.values() for _, forms in spec.rules]
     return Outline(key, body, rules, notes, partial(_write_specs, specs)) if specs else None
+
+
+def _outline_cluster_policy(key: str, body: Body, outside: Body) -> Outline | None:
+    spec = outline_tiered(fields_of(body.get("spec")), outside)
+    if not spec.knows_pods:
+        return None
+    rules, notes = [forms for _, forms in spec.rules], _metadata_notes(body) + spec.notes
+    if not notes and not any(forms[0].note for forms in rules):  # such as a list that is too long
+        errors = errors_of(partial(parse_object, default_namespace=""), body, "")
+        notes = [f"an error without effect is tolerated ({each.without_place})" for each in errors[:1]]
+    return Outline(key, body, rules, notes, lambda chosen: {"spec": spec.write(chosen)})
 
 
 def _write_specs(specs: dict[str, SpecOutline], chosen: Iterator[Form]) -> Body:

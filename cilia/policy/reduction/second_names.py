@@ -3,6 +3,7 @@
 from hashlib import blake2b
 from typing import Final
 
+from cilia.policy.language.cluster_policy import KCNP
 from cilia.policy.language.documents import Value
 from cilia.policy.language.left_out import ORIGINAL_NAME
 from cilia.policy.language.parse import CCNP, CIDR_GROUP, CNP, NP
@@ -18,7 +19,7 @@ def second_key(key: str, place: str) -> str:
     Args:
         place: Tells this definition from the others that have the same key.
     """
-    if key.partition("/")[0] not in (CNP, CCNP, NP, CIDR_GROUP):
+    if key.partition("/")[0] not in (CNP, CCNP, KCNP, NP, CIDR_GROUP):
         return ""
     scope, _, name = key.rpartition("/")
     digest = blake2b(f"{key} {place}".encode(errors="replace"), digest_size=4).hexdigest()

@@ -84,6 +84,7 @@ def run_cases(cluster: DescribedCluster) -> Results:
             explained = _explain(cluster, judge, source, destination, port, names=names, query=query, request=request)
             if explained is not None:
                 hit |= {rule for side in (explained.egress, explained.ingress) for rule in side.rules}
+                hit |= {step.path for step in (*explained.egress.tiers, *explained.ingress.tiers) if step.path}
             if explained is None or explained.allowed != (case.expect is Expected.ALLOWED):
                 broken.append(Broken(name, source.name, destination.name, port, case.expect, explained))
             elif explained.assumption:

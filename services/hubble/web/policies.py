@@ -8,7 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.client.data import dump_yaml
-from cilia.client.explanations import describe_mismatch, describe_reason
+from cilia.client.explanations import describe_mismatch, describe_reason, describe_tier
 from cilia.client.reporter import WarningCollector
 from cilia.client.session import Session
 from cilia.client.verdicts.frontends import NoBackend, explain_in_cluster
@@ -84,7 +84,7 @@ def direction_verdict(side: Side) -> Ruling:
             Citation(near.policy, near.rule, (*map(describe_mismatch, near.mismatches),)) for near in side.nearest
         ],
         suggestion=side.suggestion,
-        notes=(*_proxy_hints(side), *side.notes),
+        notes=(*map(describe_tier, side.tiers), *_proxy_hints(side), *side.notes),
     )
 
 

@@ -293,7 +293,7 @@ class Importer:
     async def _record_rejection(self, step: ObjectChange, problem: Problem, *, is_final: bool) -> None:
         """Record a rejection. A policy is reduced first, because a rejection counts as imported."""
         key, document, may_improve = step.key, "", False
-        if step.text and self._client.owner is POLICY:
+        if step.text and self._client.owner is POLICY and not awaits_upgrade(problem):
             self._suspects.add(step.key)
             source, second = json.loads(step.document), second_key(key, KUBERNETES)
             if second and not self._sources.get(second) and await self._inventory.is_key_taken(key):

@@ -8,13 +8,15 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import ExitStack
 from functools import partial
 from itertools import chain
+from typing import TypeGuard
 
 from msgspec import Raw
 
 from cilia.concurrency.time_slice import TimeSlice
-from cilia.contracts.kinds import kind_of
+from cilia.contracts.kinds import KINDS, kind_of
 from cilia.contracts.service_objects import PoolSpec
 from services.kubernetes.api import resources
+from services.kubernetes.api.optional import OptionalReflector
 from services.kubernetes.config import GatewaysConfig
 from services.kubernetes.imports.gateways import watch_gateway_kinds
 from services.kubernetes.imports.objects import ImportedObject, Rank, read_generic_object
@@ -31,6 +33,11 @@ def _key_of(kind: str, name: str) -> str:
     return f"{kind}/{name}" if "/" in name else f"{kind}//{name}"
 
 
+def _is_unreadable(reflector: object) -> TypeGuard[OptionalReflector[ImportedObject]]:
+    """Return True if a kind's objects may exist in a version that Cilia does not know."""
+    return isinstance(reflector, OptionalReflector) and reflector.is_defined and bool(reflector.absence)
+
+
 class Sources:
     """The caches of all imported kinds. Every replica keeps them.
 
@@ -44,11 +51,25 @@ class Sources:
             resources.SERVICES: partial(read_service, defaults=service_defaults, has_gateways=gateways.is_enabled),
             resources.ENDPOINT_SLICES: partial(read_slice, has_gateways=gateways.is_enabled),
         }
-        self.reflectors = {each.kind: watches.watch(each, read) for each, read in readers.items()}
+        self.reflectors = {
+            each.kind: watches.add(OptionalReflector(watches.client, [each], read))
+            if KINDS[each.kind].is_optional
+            else watches.watch(each, read)
+            for each, read in readers.items()
+        }
         self.reflectors |= watch_gateway_kinds(watches, gateways)
         self.turn = asyncio.Lock()
         """Held while the keys of a kind are reported, and while an importer collects a round."""
         self._listed: set[str] = set()
+
+    @property
+    def warnings(self) -> list[str]:
+        """Describes the optional kinds whose CRD is installed, but cannot be read."""
+        return [
+            f"changes of {kind} objects are not imported, because {each.absence}"
+            for kind, each in self.reflectors.items()
+            if KINDS[kind].is_optional and _is_unreadable(each)
+        ]
 
     def get(self, key: str) -> ImportedObject | None:
         """Return an object."""
@@ -78,6 +99,8 @@ class Sources:
             Unavailable: The API server gave no response about the object.
         """
         found, reflector = self.get(key), self.reflectors.get(kind_of(key))
+        if KINDS[kind_of(key)].is_optional and _is_unreadable(reflector):
+            return False
         return not found.document if found else not reflector or await reflector.is_gone(_name_of(key))
 
     async def watch_changes(self, changed: Callable[[str], None], stored: Collection[str]) -> None:

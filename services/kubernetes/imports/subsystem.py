@@ -73,7 +73,7 @@ class Imports:
         held = (each.problem for key, each in refusals if kind_of(key) in GATEWAY_KINDS)
         if problem := next(filter(awaits_upgrade, held), None):
             more.append(f"Gateways and Ingresses are not imported yet: {problem.message}")
-        return *found[:MAX_WARNINGS], *more
+        return *found[:MAX_WARNINGS], *more, *self.sources.warnings
 
     def is_stored(self, key: str) -> bool:
         """Return True if the current version of an object is imported."""
@@ -193,8 +193,12 @@ class _ImportLoops:
         await self._inventory.reach_in_time(1)
         for kind in (PodPoolSpec.kind, *POLICY.kinds):
             for key in await self._sources.wait_listed(kind):
-                while self._sources.get(key) and key not in self._inventory.stored and key not in self.refusals:  # noqa: ASYNC110
+                while self._sources.get(key) and key not in self._inventory.stored and not self._is_rejected(key):  # noqa: ASYNC110
                     await asyncio.sleep(POLL_SECONDS)
+
+    def _is_rejected(self, key: str) -> bool:
+        """A new kind is not rejected while it waits for components that are still starting."""
+        return key in self.refusals and not awaits_upgrade(self.refusals[key].problem)
 
     async def wait_all_handled(self, term: Term, running: Callable[[], object]) -> bool:
         """Wait until each object has been stored, deleted or rejected at least once.

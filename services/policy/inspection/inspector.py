@@ -46,6 +46,7 @@ from cilia.policy.stored.recovery import load_policy
 from cilia.rpc.calls import Calls
 from services.policy.changes.layer7 import stored_layer7_warnings
 from services.policy.changes.plan import object_key
+from services.policy.changes.tiers import tier_warnings
 from services.policy.inspection.traits import Traits, find_conditions, read_traits
 from services.policy.realisation.waiter import RevisionWaiter
 from services.policy.resolution.informer import PolicyInformer
@@ -103,6 +104,8 @@ class Inspector:
         layer7 = await stored_layer7_warnings(self._informer, spreads)
         async for key, found in self._map_in_batches([*spreads], lambda key: stored_policy_warnings(current(), key)):
             states[key] = structs.replace(states[key], warnings=layer7.get(key, ()) + found + policies[key].warnings)
+        for key, found in (await tier_warnings(self._informer, spreads, {})).items():
+            states[key] = structs.replace(states[key], warnings=states[key].warnings + found)
         return PolicyStates(states, spreads)
 
     async def summary(self, _: Empty) -> PolicySummary:

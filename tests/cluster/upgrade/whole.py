@@ -56,7 +56,7 @@ OPTIONAL_PERMISSION: Final = re.compile(
     r"|\.mesh-probe$|\.ipam\.cordon$| \$SRV\."
     r"|\.watch-[a-z]+$|\.docker-(state|subnets)$|\.ipam\.subnet\."
     r"|\.gateway(s|workloads|status)\b|\.gateway-await$|/objects/|loadbalancer\b.*\.request\.\*\.status$"
-    r"|policy\b.*\.request\.policy\.status$"
+    r"|policy\b.*\.request\.(policy|\*)\.status$"
 )
 """Permissions that format 2 lacked. They serve the setting ``flows``, BGP and L2 policies, service
 names, ``cilia fqdn list``, fresher pod names in flows, the labels of policy events, encryption,

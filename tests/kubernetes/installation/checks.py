@@ -12,9 +12,11 @@ from typing import NamedTuple
 
 from cilia.commands.kubernetes.programs import NAMESPACE
 from cilia.contracts.ids import NodeName
+from cilia.contracts.kinds import KINDS
 from cilia.contracts.workloads import WORKLOADS, Workload, WorkloadKey
 from cilia.errors import Unavailable
 from laboratory.bgp.manifests import advertisement, cluster_config, l2_policy, peer_config
+from laboratory.cluster_policies import cluster_policy
 from laboratory.kubernetes.agents import agent, register
 from laboratory.kubernetes.fake_api.objects import pod
 from laboratory.wait import wait_until, wait_while
@@ -50,6 +52,7 @@ IMPORTED: dict[Resource, tuple[str, Json]] = {
     kinds.IMPORTED["NetworkPolicy"]: ("default/", {"spec": {"podSelector": {}}}),
     kinds.IMPORTED["CiliumNetworkPolicy"]: ("default/", POLICY),
     kinds.IMPORTED["CiliumClusterwideNetworkPolicy"]: ("", POLICY),
+    kinds.IMPORTED["ClusterNetworkPolicy"]: ("", {"spec": cluster_policy("")["spec"]}),
     kinds.IMPORTED["CiliumCIDRGroup"]: ("", {"spec": {"externalCIDRs": ["192.0.2.0/24"]}}),
     kinds.IMPORTED["CiliumLoadBalancerIPPool"]: ("", {"spec": {"blocks": [{"cidr": "198.51.100.0/24"}]}}),
     **{kinds.IMPORTED[each["kind"]]: ("", {"spec": each["spec"]}) for each in ANNOUNCING},
@@ -74,7 +77,7 @@ async def an_object_comes_and_goes(kind: Resource, trial: CheckRun) -> None:
     await trial.watch(*OWNERS)
     await trial.create(kind, key := place + trial.name, body)
     await wait_until(lambda: trial.is_stored(kind, key))
-    if kind.api_version.startswith("cilium.io"):
+    if "Valid" in KINDS[kind.kind].status:
         await trial.until(kind, key, lambda found: found.get("status", {}).get("conditions"))
     await trial.delete(kind, key)
     await wait_while(lambda: trial.is_stored(kind, key))
@@ -210,7 +213,7 @@ class Check(NamedTuple):
 
 
 def _imported(kind: Resource) -> Check:
-    status = {f"{kind.plural}/status": "patch"} if kind.api_version.startswith("cilium.io") else {}
+    status = {f"{kind.plural}/status": "patch"} if "Valid" in KINDS[kind.kind].status else {}
     return Check("kubernetes", partial(an_object_comes_and_goes, kind), {kind.plural: "get list watch", **status})
 
 

@@ -11,6 +11,7 @@ import pytest
 
 from cilia.commands.kubernetes.programs import NAMESPACE
 from laboratory.kubernetes.apiserver import ApiServer
+from laboratory.kubernetes.gateway_api import definition
 from laboratory.programs.services import Harness
 from laboratory.wait import wait_until
 from services.kubernetes.api import resources
@@ -56,6 +57,7 @@ def objects(apiserver: ApiServer) -> dict[str, Json]:
     rendered = render(apiserver, WITH_EXPORTS)
     lesser = [each for grant in NEEDED for each in account_without(rendered, grant)]
     items = [*rendered.values(), *lesser, *(each.manifest() for each in DEFINITIONS)]
+    items.append(definition("ClusterNetworkPolicy", "v1alpha2"))
     whole = json.dumps({"apiVersion": "v1", "kind": "List", "items": items})
     apiserver.kubectl("create", "--validate=false", "--filename=-", text=whole)
     return rendered

@@ -34,6 +34,7 @@ _DEPLOYMENT: Final = (
     f"hubble.relay: {_POD} extraEnv replicas hubble.ui: {_POD} labels.* replicas tmpVolume.*",
     f"hubble.ui.backend: {_POD} extraEnv hubble.ui.frontend: {_POD} extraEnv server.ipv6.enabled",
 )
+_TIERS: Final = ("ClusterNetworkPolicies are enforced if their CRD is installed", "k8sClusterNetworkPolicy.enabled")
 _TUNING: Final = (
     "it tunes Cilium's implementation, and is not needed",
     "apiRateLimit bpfClockProbe connectivityProbeFrequencyRatio conntrackGCInterval conntrackGCMaxInterval",
@@ -115,5 +116,14 @@ _OF_MISSING_FEATURES: Final = (
     "hubble: export.dynamic.* metrics.dynamic.* metrics.tls.*",
 )
 UNNEEDED: Final = read_notes(
-    Support.UNCHANGED, _DEPLOYMENT, _TUNING, _DNS, _CERTIFICATES, _SECRETS, _REDACTION, _OPTIONS, _OF_MISSING_FEATURES
+    Support.UNCHANGED,
+    _DEPLOYMENT,
+    _TIERS,
+    _TUNING,
+    _DNS,
+    _CERTIFICATES,
+    _SECRETS,
+    _REDACTION,
+    _OPTIONS,
+    _OF_MISSING_FEATURES,
 )

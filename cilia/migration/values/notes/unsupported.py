@@ -11,7 +11,6 @@ _POLICY: Final = (
     (f"denied traffic is dropped; run 'cilia policy audit on' {_AFTER_INSTALLING}", "policyAuditMode=false"),
     ("policies do NOT protect the nodes", "hostFirewall.enabled=false"),
     ("Cilia enforces the NetworkPolicies that Cilium ignores", "k8sNetworkPolicy.enabled=true"),
-    ("ClusterNetworkPolicies neither allow nor deny traffic", "k8sClusterNetworkPolicy.enabled=false"),
     ("policies that turn off enableDefaultDeny no longer isolate pods", "enableNonDefaultDenyPolicies=true"),
     ("a node reaches its own pods without a rule that allows it", "allow-localhost=auto|always"),
     ("the entity host does not match other nodes", "remoteNodeIdentity=true enable-remote-node-identity=true"),

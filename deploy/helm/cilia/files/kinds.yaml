@@ -7,6 +7,8 @@ rules:
   - {"apiGroups": ["cilium.io"], "resources": ["ciliumcidrgroups"], "verbs": ["get", "list", "watch"]}
   - {"apiGroups": ["cilium.io"], "resources": ["ciliumcidrgroups/status"], "verbs": ["patch"]}
   - {"apiGroups": ["networking.k8s.io"], "resources": ["networkpolicies"], "verbs": ["get", "list", "watch"]}
+  - {"apiGroups": ["policy.networking.k8s.io"], "resources": ["clusternetworkpolicies"], "verbs": ["get", "list", "watch"]}
+  - {"apiGroups": ["policy.networking.k8s.io"], "resources": ["clusternetworkpolicies/status"], "verbs": ["patch"]}
   - {"apiGroups": [""], "resources": ["services"], "verbs": ["get", "list", "watch"]}
   - {"apiGroups": [""], "resources": ["services/status"], "verbs": ["patch"]}
   - {"apiGroups": ["discovery.k8s.io"], "resources": ["endpointslices"], "verbs": ["get", "list", "watch"]}
@@ -66,6 +68,8 @@ gatewayDefinitions:
   - "udproutes.gateway.networking.k8s.io"
   - "referencegrants.gateway.networking.k8s.io"
   - "backendtlspolicies.gateway.networking.k8s.io"
+optionalDefinitions:
+  - "clusternetworkpolicies.policy.networking.k8s.io"
 definitions:
   - "ciliumnetworkpolicies.cilium.io"
   - "ciliumclusterwidenetworkpolicies.cilium.io"

@@ -26,6 +26,7 @@ rules:
     resources: [customresourcedefinitions]
     resourceNames: {{ toJson $kinds.definitions }}
     verbs: [get, update]
+  - {apiGroups: [apiextensions.k8s.io], resources: [customresourcedefinitions], resourceNames: {{ toJson $kinds.optionalDefinitions }}, verbs: [get]}
   {{- if (.Values.unmanagedPods).restart }}
   - {apiGroups: [""], resources: [pods], verbs: [get]}
   - {apiGroups: [""], resources: [pods/eviction], verbs: [create]}
