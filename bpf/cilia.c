@@ -18,6 +18,7 @@
 #include "lib/parse/parse.h"
 #include "lib/parse/tunnel.h"
 #include "lib/pipeline/conntrack.h"
+#include "lib/pipeline/deny.h"
 #include "lib/pipeline/dns.h"
 #include "lib/pipeline/encryption.h"
 #include "lib/pipeline/envoy.h"
@@ -26,6 +27,7 @@
 #include "lib/pipeline/fragments.h"
 #include "lib/pipeline/host.h"
 #include "lib/pipeline/host_nat.h"
+#include "lib/pipeline/host_port.h"
 #include "lib/pipeline/nat.h"
 #include "lib/pipeline/neighbour.h"
 #include "lib/pipeline/nodeport.h"
@@ -108,6 +110,8 @@ int from_pod(struct __sk_buff *ctx)
 	run_stage(ctx, state, &next, STAGE_DNS, stage_dns);
 	run_stage(ctx, state, &next, STAGE_FORWARD, stage_forward);
 	run_stage(ctx, state, &next, STAGE_RESET, stage_reset);
+	if (deny_response_rate)
+		run_stage(ctx, state, &next, STAGE_DENY, stage_deny);
 	run_stage(ctx, state, &next, STAGE_SERVICE_ENTRY, stage_service_entry);
 	return end_pipeline(ctx, state, next);
 }
@@ -174,6 +178,11 @@ int from_overlay(struct __sk_buff *ctx)
 	run_stage(ctx, state, &next, STAGE_CONNTRACK, stage_conntrack);
 	run_stage(ctx, state, &next, STAGE_HOST_NAT, stage_host_nat);
 	run_stage(ctx, state, &next, STAGE_POLICY, stage_policy);
+	if (unlikely(next == STAGE_NODEPORT)) {
+		next = serve_host_port(ctx, state);
+		run_stage(ctx, state, &next, STAGE_CONNTRACK, stage_conntrack);
+		run_stage(ctx, state, &next, STAGE_POLICY, stage_policy);
+	}
 	run_stage(ctx, state, &next, STAGE_STORE, stage_store);
 	run_stage(ctx, state, &next, STAGE_DNS, stage_dns);
 	run_stage(ctx, state, &next, STAGE_FORWARD, stage_forward);
@@ -198,6 +207,9 @@ int to_overlay(struct __sk_buff *ctx)
 	if (!state)
 		return TC_ACT_SHOT;
 	state->parse_verdict = parse(ctx, &state->packet);
+	verdict = reply_from_host_port(ctx, state);
+	if (verdict)
+		return drop(ctx, &state->packet, NULL, verdict);
 	verdict = track_host_nat(ctx, state);
 	if (verdict)
 		return drop(ctx, &state->packet, &state->info, verdict);
@@ -272,10 +284,12 @@ static __always_inline int leave_by_uplink(struct __sk_buff *ctx)
 	if (is_strict && relay_mark(ctx))
 		return TC_ACT_UNSPEC;
 	if (unlikely(ctx->tc_index == FROM_POD_INDEX)) {
-		int verdict = track_host_nat(ctx, state);
+		int verdict = track_host_nat(ctx, state) ?: tunnel_host_nat(ctx, state);
 
-		if (verdict)
+		if (verdict < 0)
 			return drop(ctx, &state->packet, &state->info, verdict);
+		if (verdict)
+			return forwarded(ctx, &state->packet, verdict);
 		clear_from_pod(ctx);
 	}
 	if (state->parse_verdict)

@@ -95,8 +95,9 @@ enum ct_role {
 	CT_DISPLACED = CT_ASIDE,
 };
 
-/* What the client's node reported about a flow (lib/trace/direct.h). */
+/* What the client of a flow without a role has called (lib/trace/direct.h). */
 enum ct_origin {
+	CT_ORIGIN_NODE = 0x7ffffffe, /* another node, by tunnel; see lib/policy/pod_to_node.h */
 	CT_ORIGIN_DIRECT = 0x7fffffff, /* the client called no Service */
 };
 

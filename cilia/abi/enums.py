@@ -34,6 +34,7 @@ class ChangePart(IntEnum):
 class CtOrigin(IntEnum):
     """``enum ct_origin``."""
 
+    NODE = 2147483646
     DIRECT = 2147483647
 
 

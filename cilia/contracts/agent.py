@@ -274,6 +274,8 @@ class LocalEndpoint(Message, frozen=True):
     """Its traffic with the pods of all other nodes is dropped, as while its node rejoins."""
     segment: str = ""
     """The Docker network of this link; empty if the network driver did not connect it."""
+    gets_deny_response: bool = False
+    """Connections that its egress policy denies fail at once."""
 
 
 class LocalEndpoints(Message, frozen=True):

@@ -115,10 +115,10 @@ def disable_link_local(ifindex: int) -> Request:
     return Request(RTM_SETLINK, 0, _link(ifindex) + attribute(IFLA_AF_SPEC, attribute(socket.AF_INET6, mode)))
 
 
-def add_address(ifindex: int, address: str) -> Request:
+def add_address(ifindex: int, address: str, scope: int = RT_SCOPE_UNIVERSE) -> Request:
     """Add a /32 or /128 address to a device, without duplicate address detection."""
     parsed = ip_address(address)
-    head = IFADDRMSG.pack(_family(parsed), parsed.max_prefixlen, IFA_F_NODAD, RT_SCOPE_UNIVERSE, ifindex)
+    head = IFADDRMSG.pack(_family(parsed), parsed.max_prefixlen, IFA_F_NODAD, scope, ifindex)
     packed = parsed.packed
     return Request(RTM_NEWADDR, _CREATE_FLAGS, head + attribute(IFA_LOCAL, packed) + attribute(IFA_ADDRESS, packed))
 

@@ -88,6 +88,15 @@ class HostRouting(StrEnum):
     """Flows pass the host's stack and its firewall, in both directions. NodePort flows do not."""
 
 
+class DenyResponse(StrEnum):
+    """What a client gets for a packet that its egress policy denies."""
+
+    NONE = "none"
+    """Nothing, so the client waits for its timeout."""
+    ICMP = "icmp"
+    """A RST for a TCP SYN, and the ICMP error "administratively prohibited" for other protocols."""
+
+
 class Config(Struct, frozen=True, kw_only=True):
     """Settings of the agent, which connects a node's pods and programs its data plane."""
 
@@ -194,6 +203,10 @@ class Config(Struct, frozen=True, kw_only=True):
     """Drop all traffic of the pods whose policy does not fit into the BPF maps, until it fits. If
     false, they keep their previous policy.
     """
+    policy_deny_response: DenyResponse = DenyResponse.NONE
+    """Response to packets that egress policy denies. With ``icmp``, the client fails at once."""
+    policy_deny_response_limit: int = 100
+    """Maximum number of such responses per second for each pod and for the host, 1 to 1,000,000."""
     drift_seconds: float = 30.0
     """Interval at which the agent checks whether another process has changed its maps, programs or
     devices, and repairs them. Changes that the kernel reports are repaired at once. Large maps are
@@ -310,6 +323,7 @@ class Config(Struct, frozen=True, kw_only=True):
             refuse("event_share", self.event_share, "must be a fraction of a CPU core, above 0 and up to 1")
         for name in ("event_limit", "node_event_limit"):
             check_range(name, getattr(self, name), 0, MAX_EVENTS, "events per second")
+        check_range("policy_deny_response_limit", self.policy_deny_response_limit, 1, MAX_EVENTS, "per second")
         try:
             node_labels(self.labels)
         except BadLabel as error:

@@ -67,6 +67,12 @@ const volatile bool has_l3_devices = false;
 const volatile bool masquerades = false;
 const volatile __u32 nat_quota = 8192;
 
+/* The host firewall is on, so pods keep their identity to nodes (lib/policy/pod_to_node.h). */
+const volatile bool has_host_firewall = false;
+
+/* Responses to egress denials, per second and sender (lib/emit/deny.h); 0: none are sent. */
+const volatile __u32 deny_response_rate = 0;
+
 /* Maximum number of entries in cilia_external. */
 const volatile __u32 external_flows = 65536;
 

@@ -12,6 +12,7 @@
 #include "lib/base/likely.h"
 #include "lib/base/mark.h"
 #include "lib/ct/key.h"
+#include "lib/emit/deny.h"
 #include "lib/fast/parse.h"
 #include "lib/parse/tunnel.h"
 #include "lib/policy/denials.h"
@@ -49,6 +50,9 @@ __noinline int drop_by_denial(struct __sk_buff *ctx, struct denial *denial,
 
 	if (!denial || !fast)
 		return FAST_MISS;
+	if (wants_deny_response(&denial->info, denial->reason) && hook == HOOK_FROM_POD &&
+	    has_response_credit(ctx->ifindex, false))
+		return FAST_MISS; /* the deny stage responds */
 	port =
 	    family == 6 ? port_of(6, &fast->key, fast->from) : port_of(4, &fast->key, fast->from);
 	/* The port that was denied last is known to have no conntrack entry. */

@@ -29,6 +29,16 @@ static __always_inline void dnat_tuple(struct packet *packet, const struct ct_tw
 	packet->source_port = backend->client_port;
 }
 
+/* Restore the tuple that a client has sent, if dnat_tuple() has changed it. */
+static __always_inline void undo_dnat_tuple(struct packet *packet)
+{
+	if (!(packet->translation & CT_SERVICE))
+		return;
+	packet->destination = packet->frontend;
+	packet->destination_port = packet->frontend_port;
+	packet->source_port = packet->client_port;
+}
+
 /* Save the frontend from a backend entry in the parsed tuple of a reply, for reverse NAT. */
 static __always_inline void rev_nat_tuple(struct packet *packet, const struct ct_entry *entry)
 {

@@ -209,7 +209,7 @@ __noinline int prepare_external(struct __sk_buff *ctx, const struct packet *pack
 	selection = &np->selection;
 	if (packet->tcp_flags & TCP_RST)
 		return -DROP_CT_INVALID;
-	client = client_identity(&packet->source);
+	client = packet->hook == HOOK_FROM_OVERLAY ? IDENTITY_POD : client_identity(&packet->source);
 	if (client < 0)
 		return client;
 	if (packet->protocol == IPPROTO_TCP && !is_syn(packet))
@@ -219,6 +219,8 @@ __noinline int prepare_external(struct __sk_buff *ctx, const struct packet *pack
 		verdict = choose_mode(np);
 	if (verdict)
 		return verdict;
+	if (packet->hook == HOOK_FROM_OVERLAY && np->fresh.way != WAY_LOCAL)
+		return -DROP_NO_FRONTEND; /* the pod's own node has yet to learn the Service */
 	if (packet->protocol == IPPROTO_TCP && !is_syn(packet) &&
 	    !(selection->frontend.flags & FRONTEND_DSR))
 		return -DROP_CT_MIDWAY;

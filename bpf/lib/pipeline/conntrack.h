@@ -123,6 +123,14 @@ static __always_inline enum stage evaluate_again(struct pipeline *state)
 		   : STAGE_POLICY;
 }
 
+/* Return the next stage for a packet without a conntrack entry, unless the cache denies it. */
+static __always_inline enum stage begin_flow(struct __sk_buff *ctx, struct pipeline *state)
+{
+	const struct denial *denial = denial_of(ctx, &state->packet, &state->ct);
+
+	return denial ? deny(ctx, state, &denial->info, denial->reason) : evaluate_again(state);
+}
+
 /* Send a packet from an uplink to its pod through the host's stack. to_pod applies policy
  * afterwards, but would treat a packet with a source address of this node as the host's, so such a
  * packet is dropped here. */
@@ -252,8 +260,7 @@ __noinline enum stage stage_conntrack(struct __sk_buff *ctx, struct pipeline *st
 	if (may_reply_to_envoy(packet, entry, lookup->from) && is_reply_to_envoy(ctx, packet))
 		return conclude(ctx, state, send_to_envoy(ctx, packet, 0));
 	if (!entry)
-		return drop_if_denied(ctx, packet, lookup) ? done(state, TC_ACT_SHOT)
-							   : evaluate_again(state);
+		return begin_flow(ctx, state);
 	from = lookup->from;
 	generation = *(volatile __u32 *)&entry->generation;
 	cpu_barrier();
@@ -281,7 +288,7 @@ __noinline enum stage stage_conntrack(struct __sk_buff *ctx, struct pipeline *st
 			   !revalidate(entry, generation, tag, lookup->change_counter))))
 		return evaluate_again(state);
 	next = pass_known(ctx, state, entry, generation);
-	if (next != STAGE_DONE && is_closed(entry))
+	if (next != STAGE_DONE && next != STAGE_DENY && is_closed(entry))
 		release_closed(packet, &lookup->key, entry);
 	return next;
 }

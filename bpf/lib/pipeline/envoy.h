@@ -19,6 +19,7 @@
 #include "lib/emit/envoy.h"
 #include "lib/emit/next_hop.h"
 #include "lib/emit/reject.h"
+#include "lib/lb/translate.h"
 #include "lib/lookup/locate.h"
 #include "lib/pipeline/conntrack.h"
 #include "lib/pipeline/proxy.h"
@@ -134,11 +135,7 @@ __noinline enum stage stage_reset(struct __sk_buff *ctx, struct pipeline *state)
 	if (!state)
 		return STAGE_DONE;
 	packet = &state->packet;
-	if (packet->translation & CT_SERVICE) {
-		packet->destination = packet->frontend;
-		packet->destination_port = packet->frontend_port;
-		packet->source_port = packet->client_port;
-	}
+	undo_dnat_tuple(packet);
 	if (!reject(ctx, packet))
 		return done(state, TC_ACT_SHOT);
 	bpf_skb_change_type(ctx, PACKET_HOST);

@@ -15,11 +15,13 @@
 #include "lib/ct/key.h"
 #include "lib/ct/quota.h"
 #include "lib/ct/teardown.h"
+#include "lib/emit/encap.h"
 #include "lib/pipeline/conntrack.h"
 #include "lib/pipeline/stage.h"
 #include "lib/policy/ends.h"
 #include "lib/policy/entry.h"
 #include "lib/policy/hold.h"
+#include "lib/policy/pod_to_node.h"
 
 __noinline int account_host_nat(struct __sk_buff *ctx, const struct packet *packet,
 				struct ct_entry *entry, __u32 from)
@@ -58,6 +60,8 @@ static __always_inline int insert_host_nat(struct __sk_buff *ctx, struct pipelin
 		entry->side[i].source_ifindex = SOURCE_HOST_NAT;
 		set_next_hop(&entry->side[i], (struct next_hop){.kind = NEXT_HOP_HOST});
 	}
+	if (must_keep_identity(&state->decision))
+		entry->service = CT_ORIGIN_NODE;
 	set_quota_owner(entry, state->info.endpoint);
 	account_host_nat(ctx, &state->packet, entry, state->ct.from);
 	return insert_flow(&state->packet, &state->ct.key, entry, true);
@@ -93,6 +97,25 @@ __noinline int track_host_nat(struct __sk_buff *ctx, struct pipeline *state)
 	if (entry)
 		delete_flow(packet, &state->ct.key, entry);
 	return insert_host_nat(ctx, state);
+}
+
+/* After track_host_nat() at an uplink, send a packet through the tunnel if the host has translated
+ * it to another node and its pod keeps its identity; returns a verdict, or 0 for other packets. */
+__noinline int tunnel_host_nat(struct __sk_buff *ctx, struct pipeline *state)
+{
+	const struct ct_entry *entry;
+	__be32 node;
+
+	if (!state || state->parse_verdict || !is_forwarded_for_pod(ctx, &state->packet))
+		return 0;
+	entry = lookup_flow(&state->packet, &state->ct.key);
+	if (!entry || !is_host_nat_entry(entry) || entry->service != CT_ORIGIN_NODE)
+		return 0;
+	node = tunnel_to_node(&state->packet.destination);
+	if (!node)
+		return 0;
+	track_fragment(ctx, &state->packet);
+	return send_by_tunnel(ctx, state->info.identity[0], node);
 }
 
 /* Pass a reply that matches a host NAT entry to the host's stack. to_pod checks it against the

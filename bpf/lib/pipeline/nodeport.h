@@ -54,6 +54,8 @@ __noinline int reject_client(struct __sk_buff *ctx, struct packet *packet,
 	if (!is_broken &&
 	    (verdict != -DROP_NO_BACKEND || !(selection->frontend.flags & FRONTEND_REJECTS)))
 		return TC_ACT_SHOT;
+	if (packet->hook == HOOK_FROM_OVERLAY && set_tunnel(ctx, IDENTITY_HOST, packet->tunnel))
+		return TC_ACT_SHOT;
 	return reject(ctx, packet) ? send_back(ctx) : TC_ACT_SHOT;
 }
 

@@ -44,6 +44,7 @@
 #include "lib/policy/evaluate.h"
 #include "lib/policy/hold.h"
 #include "lib/policy/moves.h"
+#include "lib/policy/pod_to_node.h"
 #include "lib/policy/proxied.h"
 #include "lib/trace/drop.h"
 #include "lib/trace/event.h"
@@ -186,6 +187,29 @@ static __always_inline bool needs_handshake(const struct proxy_decision *proxy,
 	return proxy->listener || proxy->is_broken || packet->is_from_envoy;
 }
 
+/* Choose the next hops of an evaluated flow, and fill in its entry. */
+__noinline int route_entry(struct __sk_buff *ctx, struct pipeline *state,
+					const struct ct_entry *old)
+{
+	const struct packet *packet;
+	struct decision *decision;
+
+	if (!state)
+		return 0;
+	packet = &state->packet;
+	decision = &state->decision;
+	/* A tunnelled flow follows a virtual IP to another node. */
+	if (must_keep_identity(decision) && !state->info.is_reply &&
+	    (!old || next_hop_of(initiator_of(old)).tunnel))
+		decision->destination.tunnel = tunnel_to_node(&packet->destination);
+	decision->routed_hop =
+	    has_routed_end(decision) ? choose_routed_hop(ctx, state, old) : NEXT_HOP_HOST;
+	fill_entry(&state->new_entry, packet, &state->ct, old, decision);
+	if (is_translated_by_node(ctx, packet, &decision->source) && !state->new_entry.role)
+		state->new_entry.service = CT_ORIGIN_NODE;
+	return 0;
+}
+
 /* Evaluate a flow whose ends are located; returns 0 or a verdict. If the flow is allowed or was
  * known, its entry is built in `state->new_entry`, and `decision.store` says how to store it. */
 static __always_inline int build_entry(struct __sk_buff *ctx, struct pipeline *state)
@@ -225,9 +249,7 @@ static __always_inline int build_entry(struct __sk_buff *ctx, struct pipeline *s
 		delete_flow(packet, &lookup->key, known);
 		known = NULL;
 	}
-	decision->routed_hop =
-	    has_routed_end(decision) ? choose_routed_hop(ctx, state, old) : NEXT_HOP_HOST;
-	fill_entry(entry, packet, lookup, old, decision);
+	route_entry(ctx, state, old);
 	if (involves_proxy(&decision->proxy) && !add_proxy(entry, decision, packet, lookup->from))
 		return -DROP_CT_INVALID;
 	if (known)
@@ -279,7 +301,7 @@ __noinline enum stage stage_policy(struct __sk_buff *ctx, struct pipeline *state
 	if (!decision->source.ifindex && !decision->destination.ifindex) {
 		state->next_hop =
 		    (struct next_hop){.kind = NEXT_HOP_HOST}; /* no pod, so no policy */
-		return STAGE_FORWARD;
+		return packet->hook == HOOK_FROM_OVERLAY ? STAGE_NODEPORT : STAGE_FORWARD;
 	}
 	/* A known flow's entry stays stale, so the flow resumes when the hold ends. */
 	if (is_flow_held(packet, decision))
@@ -292,7 +314,7 @@ __noinline enum stage stage_policy(struct __sk_buff *ctx, struct pipeline *state
 	if ((verdict == -DROP_POLICY_DENIED || verdict == -DROP_DENIED_BY_RULE) &&
 	    !packet->is_known && !decision->depends_on_names)
 		cache_denial(ctx, packet, &state->ct, &state->info, -verdict);
-	return done(state, drop(ctx, packet, &state->info, verdict));
+	return deny(ctx, state, &state->info, -verdict);
 }
 
 /* Store the entry that the policy stage has built. If a denied entry cannot be stored, the old

@@ -123,5 +123,8 @@ __noinline int route_packet(struct __sk_buff *ctx, struct pipeline *state)
 		route->source_port = flow->outer.local_port;
 	}
 	route->bytes = wire_bytes(ctx, packet);
-	return find_route(ctx, route, packet->protocol, 0);
+	find_route(ctx, route, packet->protocol, 0);
+	if (flow && flow->way == WAY_LOCAL && route->fib.ifindex == overlay_ifindex)
+		route->role = DEVICE_UPLINK; /* see lib/pipeline/host_port.h */
+	return route->status;
 }

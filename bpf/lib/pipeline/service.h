@@ -64,6 +64,7 @@ __noinline enum stage reject_pod(struct __sk_buff *ctx, struct pipeline *state, 
 __noinline enum stage dnat_to_selected(struct __sk_buff *ctx, struct pipeline *state,
 				       enum key_use use)
 {
+	const struct denial *denial;
 	struct packet *packet;
 	struct ct_twin tuple;
 	__u32 role;
@@ -81,9 +82,8 @@ __noinline enum stage dnat_to_selected(struct __sk_buff *ctx, struct pipeline *s
 	packet->is_known = use != KEY_FREE;
 	if (packet->is_known)
 		return STAGE_CONNTRACK;
-	if (!(role & CT_HAIRPIN) && drop_if_denied(ctx, packet, &state->ct))
-		return done(state, TC_ACT_SHOT);
-	return STAGE_POLICY;
+	denial = role & CT_HAIRPIN ? NULL : denial_of(ctx, packet, &state->ct);
+	return denial ? deny(ctx, state, &denial->info, denial->reason) : STAGE_POLICY;
 }
 
 /* Return true if the backend answered a SYN from TIME_WAIT, and the client's RST has ended that

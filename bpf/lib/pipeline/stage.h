@@ -21,6 +21,7 @@
 #include "lib/base/packet.h"
 #include "lib/ct/key.h"
 #include "lib/ct/proxied.h"
+#include "lib/emit/deny.h"
 #include "lib/lb/context.h"
 #include "lib/lookup/route.h"
 #include "lib/nat/mapping.h"
@@ -53,6 +54,7 @@ enum stage {
 	STAGE_DNS,
 	STAGE_FORWARD,
 	STAGE_RESET,
+	STAGE_DENY,
 	STAGE_SERVICE_ENTRY,
 	STAGE_SNAT,
 	STAGE_NODEPORT_REPLY,
@@ -173,13 +175,21 @@ static __always_inline enum stage drop_and_reset(struct __sk_buff *ctx, struct p
 	return STAGE_RESET;
 }
 
+/* Drop a packet that policy has not allowed, and respond if it is a pod's denied egress. */
+static __always_inline enum stage deny(struct __sk_buff *ctx, struct pipeline *state,
+				       const struct event_info *info, __u32 reason)
+{
+	state->action = drop(ctx, &state->packet, info, -(int)reason);
+	return wants_deny_response(info, reason) && state->packet.hook == HOOK_FROM_POD ? STAGE_DENY : STAGE_DONE;
+}
+
 /* Drop a packet of a denied flow. A local client of Envoy also gets a RST, because it would
  * otherwise hang after its server pod is deleted: policy denies the deleted pod's address, and so
  * Envoy's FIN. For the same reason, it gets a probe in place of Envoy's segments. */
 static __always_inline enum stage drop_denied(struct __sk_buff *ctx, struct pipeline *state,
 					      const struct ct_entry *entry)
 {
-	int action = drop(ctx, &state->packet, &state->info, -(int)entry->reason);
+	enum stage next = deny(ctx, state, &state->info, entry->reason);
 
 	if (state->info.is_reply && state->packet.is_from_envoy &&
 	    next_hop_of(responder_of(entry)).kind == NEXT_HOP_POD) {
@@ -191,5 +201,5 @@ static __always_inline enum stage drop_denied(struct __sk_buff *ctx, struct pipe
 	return is_proxy_side(responder_of(entry)) && !state->info.is_reply &&
 		       state->packet.hook == HOOK_FROM_POD
 		   ? STAGE_RESET
-		   : done(state, action);
+		   : next;
 }

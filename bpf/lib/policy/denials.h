@@ -19,7 +19,6 @@
 #include "lib/parse/icmp.h"
 #include "lib/parse/tunnel.h"
 #include "lib/table/search.h"
-#include "lib/trace/drop.h"
 #include "lib/trace/event.h"
 #include "maps/address.h"
 #include "maps/event.h"
@@ -90,8 +89,8 @@ static __always_inline struct denial *find_denial(struct __sk_buff *ctx, __u32 f
 	return denial->ifindex == ctx->ifindex && has_mac(ctx, denial->mac) ? denial : NULL;
 }
 
-/* Drop a packet that has no conntrack entry if the cache denies it; returns true if it did. */
-static __always_inline bool drop_if_denied(struct __sk_buff *ctx, const struct packet *packet,
+/* Return the cached denial of a packet that has no conntrack entry, or NULL. */
+static __always_inline const struct denial *denial_of(struct __sk_buff *ctx, const struct packet *packet,
 					   const struct ct_lookup *lookup)
 {
 	struct tunnel_source source = {packet->identity, packet->tunnel};
@@ -100,10 +99,7 @@ static __always_inline bool drop_if_denied(struct __sk_buff *ctx, const struct p
 		? find_denial(ctx, 6, &lookup->key, lookup->from, packet->hook, &source)
 		: find_denial(ctx, 4, &lookup->key, lookup->from, packet->hook, &source);
 
-	if (!denial || packet->is_error || is_icmp_reply(packet))
-		return false;
-	drop(ctx, packet, &denial->info, -(int)denial->reason);
-	return true;
+	return !denial || packet->is_error || is_icmp_reply(packet) ? NULL : denial;
 }
 
 /* Write the key of a flow into its cache entry, and return the entry. */

@@ -17,6 +17,7 @@
 #include "lib/lookup/locate.h"
 #include "lib/parse/cursor.h"
 #include "lib/parse/tunnel.h"
+#include "lib/policy/pod_to_node.h"
 #include "maps/address.h"
 #include "maps/encrypted.h"
 #include "maps/identity.h"
@@ -42,8 +43,8 @@ static __always_inline int locate_local_source(struct __sk_buff *ctx, const stru
 
 /* Locate a source that came from the host's stack or an uplink; returns 0 or a verdict. Packets of
  * local pods, and of remote pods under an overlay, never arrive there, so their addresses are
- * forged. The same is true of the node's own addresses at an uplink. The exception is a
- * local pod's packet that the host has translated; see is_behind_host(). */
+ * forged. The same is true of the node's own addresses at an uplink. The exception is a pod's
+ * packet that this node has translated; see is_behind_host() and is_translated_by_node(). */
 static __always_inline int locate_other_source(struct __sk_buff *ctx, const struct packet *packet,
 					       struct location *source)
 {
@@ -57,6 +58,8 @@ static __always_inline int locate_other_source(struct __sk_buff *ctx, const stru
 		return -DROP_OWN_SOURCE;
 	if (source->ifindex && packet->hook == HOOK_TO_POD && is_forwarded_for_pod(ctx, packet))
 		source->ifindex = 0;
+	if (is_translated_by_node(ctx, packet, source))
+		source->tunnel = 0;
 	return source->ifindex || (source->tunnel && !is_switching_path()) ? -DROP_INVALID_SOURCE
 									   : 0;
 }

@@ -144,6 +144,8 @@ __noinline int restore_remote(struct location *end, const struct address *addres
 			end->ifindex = 0;
 		return 0;
 	}
+	if (old->service == CT_ORIGIN_NODE)
+		end->tunnel = 0;
 	if (!end->tunnel)
 		restore_tunnel(end, address, old, side);
 	if (may_have_opened(old, side) && is_external_identity(identity_of(old, side)))

@@ -57,6 +57,7 @@ _KEY_MAPPING: Final[dict[str, tuple[str, Callable[[Value], object]]]] = {
     "loadBalancer.acceleration": ("agent.settings.balancer.xdp", lambda value: _ACCELERATION(value) != "disabled"),
     "operator.replicas": ("replicas", number(1, 100)),
     "policyCIDRMatchMode": ("policyCIDRMatchMode", lambda value: [*map(one_of("nodes"), read_list(value))]),
+    "policyDenyResponse": ("policyDenyResponse", one_of("none", "icmp")),
     "prometheus.port": ("agent.port", number(1024, 65535)),
     "tunnelPort": ("agent.settings.vxlan_port", lambda value: number(0, 65535)(value) or 8472),
     "updateStrategy.rollingUpdate.maxUnavailable": (

@@ -54,6 +54,9 @@ apiServers: []
 # `ipBlock` always matches them.
 policyCIDRMatchMode: []
 
+# With `icmp`, a connection that egress policy denies fails at once. With `none`, it times out.
+policyDenyResponse: none
+
 # Drop all traffic of the pods whose policy does not fit into a node's BPF maps, until it fits. If
 # false, they keep their previous policy.
 endpointLockdownOnMapOverflow: false

@@ -63,6 +63,7 @@ class Api:
         objects: LoadedObject,
         status: StatusCollector,
         readers: Worker,
+        sends_deny_responses: bool = False,
     ) -> None:
         """Create the handlers for a node.
 
@@ -80,6 +81,7 @@ class Api:
         self._objects = objects
         self._collector = status
         self._readers = readers
+        self._sends_deny_responses = sends_deny_responses
 
     def calls(self) -> Calls:
         """Return every call with the type of its arguments."""
@@ -234,4 +236,5 @@ class Api:
             policy_problem=str(self._policy.refused.get(pod.identity, "")),
             held_for=self._holds.awaited_nodes(pod.id),
             is_held_for_all=self._holds.is_held_for_all(pod.id),
+            gets_deny_response=self._sends_deny_responses,
         )

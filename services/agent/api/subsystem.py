@@ -62,6 +62,7 @@ class ApiSubsystem(Subsystem):
             objects=kernel.objects,
             status=status,
             readers=kernel.readers,
+            sends_deny_responses=config.policy_deny_response is DenyResponse.ICMP,
         )
         reports = report_calls(config.node, status.settings, metrics)
         self._calls = {**api.calls(), **reports, **status.settings.calls(), **others}

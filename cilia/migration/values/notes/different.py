@@ -27,7 +27,6 @@ _DATAPATH: Final = (
     ("Cilia does not set tcp_mtu_probing in pods", "pmtuDiscovery.packetizationLayerPMTUDMode=native"),
     ("other CNI files stay; remove those that sort before 05-cilia", "cni.exclusive=false"),
     ("the annotation service.cilia.io/maglev-table-size sets the size", "maglev: tableSize hashSeed"),
-    ("denied packets are dropped without an ICMP error, so clients time out", "policyDenyResponse=none"),
     (
         "a Service without backends rejects connections, unless it has the annotation "
         "service.cilia.io/no-backend-response: drop",

@@ -20,6 +20,9 @@
 {{- if not (or .Values.controlPlane .Values.cleanup) }}
   {{- $_ := set $own "enrolment_directory" "/enrolment" }}
 {{- end }}
+{{- if eq (toString .Values.policyDenyResponse) "icmp" }}
+  {{- $_ := set $own "policy_deny_response" "icmp" }}
+{{- end }}
 {{- if .Values.endpointLockdownOnMapOverflow }}
   {{- $_ := set $own "endpoint_lockdown_on_policy_overflow" true }}
 {{- end }}

@@ -19,7 +19,7 @@ from cilia.datapath.migration import Migration, recover
 from cilia.datapath.objects import OBJECTS_DIR, LoadedObject, LoadOptions, load, read_map_names, read_variables
 from cilia.net.netns import own_netns_cookie
 from services.agent.base.address import ip_to_int, ipv4_to_int, pack_ip
-from services.agent.config import Config, HostRouting, NativeFallback, RoutingMode
+from services.agent.config import Config, DenyResponse, HostRouting, NativeFallback, RoutingMode
 from services.agent.datapath.loader.devices import NodeDevices
 from services.agent.datapath.loader.encryption import DatapathEncryption
 from services.agent.datapath.loader.format_1 import seed_host_addresses
@@ -154,8 +154,15 @@ def config_variables(
         "dns_grace_seconds": config.dns.grace_seconds,
         "dns_name_sets": name_sets,
         "dns_address_sets": address_sets,
+        **_policy_variables(config),
         **_encryption_variables(devices.encryption),
     }
+
+
+def _policy_variables(config: Config) -> dict[str, int]:
+    rate = config.policy_deny_response_limit if config.policy_deny_response is DenyResponse.ICMP else 0
+    variables = {"deny_response_rate": rate, "has_host_firewall": config.host_firewall}
+    return {name: value for name, value in variables.items() if value}  # object_file may lack them
 
 
 def _encryption_variables(encryption: DatapathEncryption) -> dict[str, int | bool | bytes]:

@@ -40,7 +40,7 @@ from cilia.netlink.rtnetlink import RtNetlink
 from cilia.netlink.tc import TcBlocks, bind_to_blocks
 from services.agent.config import MAX_MTU_BYTES, Config, HostRouting, NativeFallback
 from services.agent.datapath.loader.encryption import UNENCRYPTED, DatapathEncryption, wireguard_mtu
-from services.agent.datapath.loader.sysctls import enable_forwarding, enable_ipv6
+from services.agent.datapath.loader.sysctls import enable_forwarding, enable_ipv6, loosen_rp_filter
 from services.agent.datapath.loader.uplinks import Segment, carries_traffic, find_segments, select_uplinks, underlay_of
 from services.agent.datapath.netlink.addresses import DeviceAddress, read_addresses
 from services.agent.datapath.netlink.queries import Link, ifindex, read_links
@@ -52,6 +52,10 @@ log = logging.getLogger(__name__)
 VXLAN_OVERHEAD_BYTES: Final = 50
 MIN_IPV6_MTU_BYTES: Final = 1280
 HOST, NET, VXLAN = "cilia_host", "cilia_net", "cilia_vxlan"
+VXLAN_ADDRESS: Final = "127.193.26.3"
+"""An unused address. On a device without an address, even a loose rp_filter is strict."""
+RT_SCOPE_HOST: Final = 254
+"""The scope that keeps netfilter from masquerading with an address."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,6 +161,8 @@ def _ensure_devices(
     mtus = {links[index].mtu_bytes for index in (host, net, vxlan) if index in links}
     if mtus != {mtu} or is_damaged or has_tunnel != bool(vxlan):
         host, net, vxlan = _own_devices(netlink, config, blocks, mtu, (host, net, vxlan), has_tunnel=has_tunnel)
+    if vxlan and config.host_firewall:
+        _accept_nodes_in_tunnel(netlink, vxlan)
     wireguard = tuple(index for index, link in links.items() if link.name in WIREGUARD_DEVICES)
     role = DeviceRole.UPLINK if encryption.has_uplinks else DeviceRole.IGNORED
     entries |= dict.fromkeys(wireguard, Device(bytes(16), bytes(16), role, L3Kind.WIREGUARD))
@@ -241,6 +247,17 @@ def _ensure_vxlan(netlink: RtNetlink, vxlan_port: int | None, previous: int) -> 
     return vxlan
 
 
+def _accept_nodes_in_tunnel(netlink: RtNetlink, vxlan: int) -> None:
+    """Let replies from other nodes' addresses pass rp_filter, although no route leads back here.
+
+    They reach the stack if its NAT rules have sent a pod to that node. from_overlay has checked
+    their source.
+    """
+    with suppress(FileExistsError):
+        netlink.call(*add_address(vxlan, VXLAN_ADDRESS, RT_SCOPE_HOST))
+    loosen_rp_filter(VXLAN)
+
+
 def pod_mtu(config: Config, underlay: Link, uplinks: Iterable[Link]) -> int:
     """Return the MTU of pods without encryption."""
     return inner_mtu(config, underlay_mtu(config, underlay, uplinks), UNENCRYPTED)
@@ -274,6 +291,8 @@ def _set_sysctls(config: Config, devices: Iterable[str]) -> tuple[str, ...]:
             log.info("set sysctls for forwarding: %s", ", ".join(changed))
         for name in (HOST, NET, VXLAN) if config.pool6 else ():
             enable_ipv6(name)
+        if config.host_firewall:
+            loosen_rp_filter(VXLAN)
     except OSError as error:
         return (str(error.strerror),)
     return ()

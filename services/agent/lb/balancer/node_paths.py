@@ -32,11 +32,13 @@ class NodePaths:
         """Return how a pod's new connection reaches an address of another node."""
         key = IpcacheKey(HOST_BITS, address)
         entry = self._ipcache.lookup(key)
-        if not self._is_behind_tunnel(entry.tunnel if entry else 0):
+        if self._config.host_firewall or not self._is_behind_tunnel(entry.tunnel if entry else 0):
             return NodePath.ROUTED
         with self._kernel.objects.map(maps.NON_MASQUERADE) as excluded:
             is_masqueraded = self._config.masquerade and excluded.lookup(key) is None
-        return NodePath.MASQUERADED if is_masqueraded else NodePath.REFUSED
+        if is_masqueraded:
+            return NodePath.MASQUERADED
+        return NodePath.ROUTED if self._kernel.devices.encryption.encrypts else NodePath.REFUSED
 
     def _is_behind_tunnel(self, node: int) -> bool:
         if self._config.routing is not RoutingMode.NATIVE:

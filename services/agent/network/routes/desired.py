@@ -93,7 +93,7 @@ class VxlanMode:
 
     device: int
     sources: dict[int, str] = field(default_factory=dict)
-    """The pods' gateway for each IP version, once it is known."""
+    """The host's source address for each IP version, once the pods' gateway is known."""
 
     def route_to(self, node: Node | None, block: Network) -> Route | None:
         """Return the route into the tunnel; None while the node has no address to send from."""

@@ -28,6 +28,17 @@ _OFF_LINK: Final = (os.strerror(errno.ENETUNREACH), os.strerror(errno.EHOSTUNREA
 """The kernel's refusals of an IPv4 and an IPv6 gateway that is on no link."""
 
 
+def _sources(config: Config, gateway4: str, gateway6: str) -> dict[int, str]:
+    """Return the source addresses of overlay routes, which are normally the pods' gateways.
+
+    Under the host firewall, remote pods call the node's own address through the tunnel. A UDP
+    server that is bound to all addresses replies from the route's source, so that must match.
+    """
+    if not config.host_firewall:
+        return {4: gateway4, 6: gateway6}
+    return {4: gateway4 and config.ipv4, 6: gateway6 and (config.ipv6 or gateway6)}
+
+
 class RouteSubsystem(Subsystem):
     """Routes of the node to other nodes' pods."""
 
@@ -58,8 +69,7 @@ class RouteSubsystem(Subsystem):
             subsystem._on_subnets_change(kernel, renew_flows)
             kernel.host.updated.subscribe(lambda: subsystem._on_subnets_change(kernel, renew_flows))
         node.nodes_changed.subscribe(reconciler.feed)
-        # The pods' gateways are the source addresses of overlay routes.
-        node.registered.subscribe(lambda gateways: reconciler.register({4: gateways.ipv4, 6: gateways.ipv6}))
+        node.registered.subscribe(lambda gateways: reconciler.register(_sources(config, gateways.ipv4, gateways.ipv6)))
         checks: dict[str, DriftCheck] = {"routes": reconciler.drift.check_drift}
         kernel.drift_checks.add_loop("route", checks, subsystem.wait_for_change, config.routes_refresh_seconds)
         return subsystem

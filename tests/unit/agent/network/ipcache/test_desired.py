@@ -275,7 +275,7 @@ def test_local_pod_cidrs_have_no_ipcache_entry(ipcache: Ipcache) -> None:
 
 
 @pytest.mark.parametrize("nodes_first", [True, False])
-def test_policy_cidr_inside_pod_cidr_keeps_pod_identity(ipcache: Ipcache, nodes_first: bool) -> None:
+def test_policy_cidr_inside_pod_cidr_has_host_firewall(ipcache: Ipcache, nodes_first: bool) -> None:
     cidrs, outside = ("10.2.0.0/16", "10.2.0.0/28", "10.2.0.9/32", "10.9.0.0/28"), Location(1 << 24 | 9)
     if nodes_first:
         ipcache.feed_nodes({PEER: NODE2}, ())

@@ -1,0 +1,52 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* HostPorts for remote pods that reach this node through the tunnel (lib/policy/pod_to_node.h).
+ * They are external flows with a local backend, for which the VXLAN device acts as the uplink. */
+#pragma once
+
+#include <linux/bpf.h>
+#include <linux/if_packet.h>
+#include <bpf/bpf_helpers.h>
+
+#include "lib/lookup/locate.h"
+#include "lib/pipeline/nodeport.h"
+#include "lib/pipeline/stage.h"
+
+/* Run the NodePort stages on a tunnelled packet for the host, whose source the policy stage has
+ * checked; returns the next stage. Only an entry point may call this. */
+static __always_inline enum stage serve_host_port(struct __sk_buff *ctx, struct pipeline *state)
+{
+	enum stage next = STAGE_NODEPORT;
+
+	if (!is_allocated(state->packet.identity))
+		return STAGE_FORWARD;
+	bpf_skb_change_type(ctx, PACKET_HOST);
+	run_stage(ctx, state, &next, STAGE_NODEPORT, stage_nodeport);
+	run_stage(ctx, state, &next, STAGE_NODEPORT_NEW, stage_nodeport_new);
+	state->packet.identity = state->info.identity[0];
+	if (next == STAGE_CONNTRACK)
+		state->packet.hook = HOOK_FROM_UPLINK;
+	return next == STAGE_HOST ? STAGE_FORWARD : next;
+}
+
+/* Give a backend's reply the address of its HostPort, so that it enters the tunnel as a packet of
+ * the host; returns 0 or a verdict. Other packets are ignored. */
+__noinline int reply_from_host_port(struct __sk_buff *ctx, struct pipeline *state)
+{
+	struct nodeport_context *np;
+	struct external_flow *flow;
+
+	if (!state || state->parse_verdict || !is_tcp_or_udp(&state->packet) ||
+	    !has_external_flows())
+		return 0;
+	np = &state->nodeport;
+	nat_key_of(&state->packet, &np->key);
+	flow = lookup_external(&np->key);
+	if (!flow)
+		return 0;
+	np->ends = flow->outer;
+	if (flow->way != WAY_LOCAL || !is_same_key(&flow->inner, &np->key))
+		return 0;
+	track_external(&state->packet, flow, false);
+	track_fragment(ctx, &state->packet);
+	return set_ends(ctx, &state->packet, &np->ends, false);
+}

@@ -1,0 +1,54 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* Flows from pods to the addresses of other nodes.
+ *
+ * If that node's pods are behind the tunnel, such a flow is normally masqueraded, and host policy
+ * would take the pod for its node. With `has_host_firewall`, it uses the tunnel instead. Only new
+ * flows follow the setting, because a connection cannot change its source address.
+ *
+ * The other node may translate the flow to one of its own pods, by a HostPort or by the host's NAT
+ * rules. Replies must pass that translation again, so the client counts as routed there. This half
+ * does not depend on the setting, because nodes change it one after the other. */
+#pragma once
+
+#include <linux/bpf.h>
+#include <stdbool.h>
+#include <bpf/bpf_helpers.h>
+
+#include "lib/base/config.h"
+#include "lib/base/packet.h"
+#include "lib/lookup/locate.h"
+#include "lib/policy/decision.h"
+#include "maps/identity.h"
+#include "maps/metrics.h"
+
+/* Return true if a new flow must reach another node with the address of its pod. The health
+ * endpoint has no ID and is exempt, because its probes test masquerading. */
+static __always_inline bool must_keep_identity(const struct decision *decision)
+{
+	return has_host_firewall && decision->source.endpoint &&
+	       is_remote_node(decision->destination.identity);
+}
+
+/* Return the tunnel endpoint for an address of another node, or 0 if its pods are routed. */
+__noinline __be32 tunnel_to_node(const struct address *address)
+{
+	struct ipcache_info known;
+	__be32 node;
+
+	if (!address)
+		return 0;
+	node = lookup_tunnel_node(address, &known);
+	return is_remote_node(known.identity) && is_tunnelled(node, known.flags) ? node : 0;
+}
+
+/* Return true if a remote pod's packet came through the tunnel for an address of this node, and was
+ * translated to a local pod. from_overlay has checked its source. */
+static __always_inline bool is_translated_by_node(struct __sk_buff *ctx,
+						  const struct packet *packet,
+						  const struct location *source)
+{
+	if (packet->hook == HOOK_TO_POD)
+		return overlay_ifindex && ctx->ingress_ifindex == overlay_ifindex &&
+		       is_pod(source->identity);
+	return packet->hook == HOOK_FROM_UPLINK && packet->tunnel && is_allocated(packet->identity);
+}
