@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from cilia.abi.enums import TierBits
 from cilia.client.formatting import format_age
 from cilia.client.session import Session
 from cilia.commands.arguments import Parsers, add_names, add_output, add_scope, add_selector, command, qualify
@@ -26,6 +27,7 @@ from cilia.contracts.origins import is_imported
 from cilia.contracts.shared_sets import SHARED_SET
 from cilia.contracts.tables import (
     NETWORK_MARK,
+    NO_NAMES,
     POLICIES,
     PolicyEntry,
     PolicyKey,
@@ -35,6 +37,7 @@ from cilia.contracts.tables import (
 )
 from cilia.errors import BadInput, Refused, Unavailable
 from cilia.policy.engine.mapstate import AUDITED_DEFAULT, NEEDS_AUTH
+from cilia.policy.engine.tier_entries import decode_entry, name_list_of
 from cilia.policy.explain.clauses import describe_clause, split_rule
 from cilia.policy.language.left_out import LEFT_OUT, read_annotation
 from cilia.policy.stored.recovery import decode_document
@@ -171,7 +174,7 @@ async def _show_entries(arguments: argparse.Namespace, session: Session) -> None
             Direction.of(rule.key.egress),
             _format_verdict(rule.key, rule.entry),
             describe_peer(rule.key.identity),
-            describe_protocol(rule.key.protocol),
+            describe_protocol(0 if rule.key.is_domain_names else rule.key.protocol),
             {0: "any", 16: rule.key.port}.get(rule.key.port_bits, f"{rule.key.port}/{rule.key.port_bits}"),
             names.get(cookie, "-"),
             pattern,
@@ -196,7 +199,7 @@ def _pattern_cells(rule: PolicyRule) -> Sequence[tuple[str, int]]:
             for each in layer7.rules
             for clause in split_rule(each)
         ] or [("nothing: the rules are too large", rule.entry.cookie)]
-    if not (rule.key.is_about_names or rule.key.is_proxied):
+    if rule.entry.names == NO_NAMES or not (rule.key.is_about_names or rule.key.is_proxied):
         return [("-", rule.entry.cookie)]
     named = [(pattern or ".", cookie) for pattern, cookie in rule.entry.names]
     return named or [("unknown until the agent connects to NATS", 0)]
@@ -218,8 +221,18 @@ def _format_verdict(key: PolicyKey, entry: PolicyEntry) -> str:
         return "limits other pods"
     if entry.peer_set:
         return f"as {describe_peer(entry.peer_set)}"
+    if key.is_domain_names:
+        return f"name list {key.port}"
+    if key.is_about_names:
+        return "learn names" if entry.names == NO_NAMES else "allow"
+    entry, bits = decode_entry(entry)
+    number = name_list_of(bits)
+    return (f"allow name list {number}, else " if number else "") + _plain_verdict(entry, bits)
+
+
+def _plain_verdict(entry: PolicyEntry, tier_bits: int) -> str:
     if entry.precedence in NEEDS_AUTH:
         return "audit unless authenticated" if entry.audit else "allow if authenticated"
     if entry.precedence == AUDITED_DEFAULT and entry.deny and not entry.audit:
-        return "audit if allowed"
+        return "deny by default" if tier_bits & TierBits.UNMARKED else "audit if allowed"
     return "audit" if entry.audit else "deny" if entry.deny else "allow"
