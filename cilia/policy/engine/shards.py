@@ -28,6 +28,7 @@ from cilia.policy.engine.layers import Layer, LayerKey, reference_of
 from cilia.policy.engine.mapstate import NO_ENTRIES
 from cilia.policy.engine.peer_classes import split_members
 from cilia.policy.engine.peer_table import PeerTable
+from cilia.policy.engine.rules import Tier
 from cilia.policy.engine.selectors import Peer, Selection
 from cilia.policy.engine.shared_sets import SharedSets
 from cilia.policy.engine.shared_specs import should_share
@@ -223,13 +224,16 @@ class Shards:
         parts = split_members({each.subject: each.subject.members & wanted for each in self._shared_specs})
         parts[frozenset()] = wanted.difference(*parts.values())
         for selectors, members in parts.items():
-            has_layer7 = any(
-                rule.layer7 for each in self._shared_specs if each.subject in selectors for rule in each.spec.rules
-            )
+            specs = [each.spec for each in self._shared_specs if each.subject in selectors]
+            has_layer7 = any(rule.layer7 for spec in specs for rule in spec.rules)
+            named_tiers = {spec.tier for spec in specs if spec.has_domain_names}
             for subject in members:
                 group = self.groups.of_subject[subject]
                 if type(group) is not Layer:
                     alike[group].append(subject)
+                elif named_tiers and (Tier.BASELINE in named_tiers or group.extent.has_tiers):
+                    # Its own rules may come before those names.
+                    alike[selectors, group, self.layered[subject].ports].append(subject)
                 elif group.has_names or has_layer7:
                     # An audited denial can split the port range of an HTTP rule.
                     is_distinct = group.has_names or any(each.spec.audit for each in group.key.specs)
