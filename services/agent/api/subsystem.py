@@ -18,7 +18,7 @@ from services.agent.api.readiness import Readiness
 from services.agent.api.socket import ApiSocket
 from services.agent.api.status import StatusCollector
 from services.agent.api.summaries import summarize
-from services.agent.config import OWN_SETTINGS, Config
+from services.agent.config import OWN_SETTINGS, Config, DenyResponse
 from services.agent.datapath.kernel import Kernel
 from services.agent.monitoring.flows.reader import FlowSignal
 from services.agent.monitoring.metrics.pressure import MapPressure
