@@ -30,6 +30,8 @@ class Configuration:
     """True: processes talk by mutual TLS."""
     agent_settings: tuple[tuple[str, str], ...] = ()
     """Further flags of the agents, without their dashes, and values."""
+    policy_settings: tuple[tuple[str, str], ...] = ()
+    """Flags of the policy component."""
     firewall: str = USUAL
     """The nodes' nftables rules."""
 
@@ -92,6 +94,7 @@ def start_cluster(name: str, configuration: Configuration) -> LocalCluster:
             "health-period-seconds": "0",  # tests count packets, and reuse a cluster right after a fault
             **dict(configuration.agent_settings),
         },
+        service_settings={"policy": dict(configuration.policy_settings)},
         forks=True,
     )
     try:

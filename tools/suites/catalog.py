@@ -77,6 +77,7 @@ _OWN_SUITES: Final = tuple(
         "differential",
         "encryption",
         "footprint",
+        "host_firewall",
         "http",
         "manual",
         "mesh",
@@ -128,6 +129,14 @@ SUITES: Final = _with_paths(
         minutes=6,
         tests=("tests/cluster/bgp",),
         packages=("bgp", "systemd"),
+    ),
+    Suite(
+        "host-firewall",
+        "host policies on real traffic: SSH, 200 random policies, faults; with tiers, encryption, BGP and DSR",
+        "pytest tests/cluster/host_firewall",
+        minutes=7,
+        tests=("tests/cluster/host_firewall",),
+        packages=("bgp", "dns", "ssh"),
     ),
     Suite(
         "dns",
