@@ -120,6 +120,12 @@ def describe_reason(side: Side) -> str:
             return f": the rules allow it, but the node drops it ({side.blocked_by})"
         case VerdictReason.PROHIBITED:
             return ": such packets are always dropped between these peers, regardless of policy"
+        case VerdictReason.NOT_ENFORCED if side.guard:
+            return f": no host policy can deny this guarded flow: {side.guard}"
+        case VerdictReason.NOT_ENFORCED if side.node:
+            return ": host policy does not apply to a node's traffic with itself"
+        case VerdictReason.NOT_ENFORCED if side.notes:
+            return f": {side.subject} is not an endpoint of the cluster"
         case VerdictReason.NOT_ENFORCED:
             return f": {side.subject} is not an endpoint of the cluster; no policy is enforced there"
         case VerdictReason.REFUSED:

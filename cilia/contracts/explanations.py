@@ -6,8 +6,9 @@ from msgspec.structs import force_setattr
 
 from cilia.contracts.calls import OBSERVERS, Call
 from cilia.contracts.direction import Direction
+from cilia.contracts.host_policy import HostFirewall
 from cilia.contracts.http_requests import HttpRequest
-from cilia.contracts.ids import Revision
+from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.messages import Message
 
 
@@ -44,6 +45,10 @@ class ExplainFlow(Message, frozen=True):
     """The sides whose endpoints are in audit mode, which only their agents know."""
     is_unencrypted: bool = False
     """The flow travels between nodes in clear text, so its pods are not authenticated."""
+    firewalls: dict[NodeName, HostFirewall] = {}
+    """The responses of agents to ``host-firewall``. Without one, a node's guarded flows are
+    unknown, and its version is taken from its last report.
+    """
 
 
 class RulePath(Message, frozen=True):
@@ -209,6 +214,10 @@ class Side(Message, frozen=True):
     """
     secrets: tuple[str, ...] = ()
     """Secrets, as ``namespace/name``, without which Envoy refuses the flow."""
+    node: str = ""
+    """The node whose host firewall gives this verdict."""
+    guard: str = ""
+    """Name of the node's guarded flow that no rule can deny. ``because`` is ``not-enforced``."""
     tiers: tuple[TierStep, ...] = ()
     """The flow's path through the tiers; empty if no ClusterNetworkPolicy concerns this side."""
 
@@ -250,6 +259,8 @@ class Explained(Message, frozen=True):
     """The request that was evaluated, without its headers."""
     choices: tuple[str, ...] = ()
     """How the client's node selects a backend, if it does not use all backends of the service."""
+    has_host_firewall: bool = False
+    """The cluster's host firewall is on."""
 
     @property
     def is_proxied(self) -> bool:

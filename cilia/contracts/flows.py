@@ -7,6 +7,8 @@ it was seen. Agents count locally and send new flows and increased counts. The r
 
 from enum import StrEnum
 
+from msgspec.structs import replace
+
 from cilia.contracts.calls import OBSERVERS, Call
 from cilia.contracts.http_requests import RequestSummary
 from cilia.contracts.ids import NamedPort
@@ -38,6 +40,8 @@ class FlowPeer(Message, frozen=True, omit_defaults=True, cache_hash=True):
     """The names have too many addresses to record separately. This peer represents all addresses
     over the quota, and ``address`` is one example.
     """
+    is_host_subject: bool = False
+    """It is the reporting node, and the verdict is that of its host policy."""
 
 
 class DistinctFlow(Message, frozen=True, omit_defaults=True):
@@ -118,6 +122,10 @@ class RecordedPeer(Message, frozen=True, omit_defaults=True):
     """The names have too many addresses to record separately. This peer represents all addresses
     over the quota, and ``address`` is one example.
     """
+    node: str = ""
+    """The name of the node that it is, if the verdict is that of this node's host policy."""
+    node_labels: tuple[tuple[str, str], ...] = ()
+    """Labels of ``node`` for a ``nodeSelector``. Like ``prefixes``, they are not recorded."""
 
 
 class RecordedFlow(Message, frozen=True, omit_defaults=True):
@@ -142,6 +150,17 @@ class RecordedFlow(Message, frozen=True, omit_defaults=True):
     is_nxdomain: bool = False
     request: RequestSummary | None = None
 
+    @property
+    def node(self) -> str:
+        """The node whose host policy gave the verdict; empty if a pod's policy gave it."""
+        return self.source.node or self.destination.node
+
+    def with_node_labels(self, labels: tuple[tuple[str, str], ...]) -> "RecordedFlow":
+        """Return the flow with the labels of its :attr:`node`."""
+        if self.source.node:
+            return replace(self, source=replace(self.source, node_labels=labels))
+        return replace(self, destination=replace(self.destination, node_labels=labels))
+
 
 class ListFlows(Message, frozen=True, omit_defaults=True):
     """``recorder.flows``: list recorded flows in key order, starting after the key ``after``.
@@ -161,6 +180,8 @@ class ListFlows(Message, frozen=True, omit_defaults=True):
     """Also list the flows that count DNS queries."""
     with_requests: bool = False
     """Also list the flows that count HTTP requests and server names."""
+    only_nodes: bool = False
+    """List only the verdicts of host policies."""
 
 
 class FlowPage(Message, frozen=True):

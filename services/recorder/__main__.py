@@ -7,6 +7,7 @@ stored state, and agents resend the flows that were not acknowledged.
 """
 
 import asyncio
+from functools import partial
 from typing import NoReturn
 
 from cilia.contracts.keys import Keys
@@ -20,7 +21,7 @@ from cilia.table.subscriber import ALL, TableSubscriber
 from services.recorder.config import Config
 from services.recorder.flow_store import FlowStore
 from services.recorder.recorder import Recorder, RecorderCounters
-from services.recorder.shadow_policies import ShadowPolicies
+from services.recorder.shadow_policies import ShadowPolicies, read_node_labels
 
 
 async def run(config: Config) -> None:
@@ -30,7 +31,12 @@ async def run(config: Config) -> None:
         bus, etcd = resources.bus, resources.etcd
         identities = TableSubscriber(bus, IDENTITIES, ALL)
         policies = TableSubscriber(bus, POLICIES, [ONE_SHARD])
-        shadows = ShadowPolicies(policies, remember=config.distinct_flows, cluster=config.cluster)
+        shadows = ShadowPolicies(
+            policies,
+            remember=config.distinct_flows,
+            cluster=config.cluster,
+            read_labels=partial(read_node_labels, etcd, keys),
+        )
         recorder = Recorder(bus, FlowStore(etcd, keys), config, identities, shadows, counters)
         metrics.count("recorder", counters)
         metrics.gauge("recorder_flows", "distinct flows currently recorded", lambda: recorder.flows)

@@ -11,7 +11,7 @@ from msgspec import structs
 
 from cilia.concurrency.time_slice import Steps
 from cilia.contracts.flow_events import labels_in_flows
-from cilia.contracts.flows import DistinctFlow, FlowPage, FlowPeer, ListFlows, RecordedFlow, RecordedPeer
+from cilia.contracts.flows import DistinctFlow, FlowPage, FlowPeer, ListFlows, PolicyVerdict, RecordedFlow, RecordedPeer
 from cilia.contracts.identities import Reserved, is_own_node, is_remote_node, is_reserved
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import NAMESPACE, cluster_in, cluster_label
@@ -27,6 +27,8 @@ EVICTION_DIVISOR: Final = 50
 """An eviction frees an extra ``limit / EVICTION_DIVISOR`` flows, to amortise the cost of its
 scan.
 """
+MAX_SCAN_COUNT: Final = 3
+"""A scanner repeats an unanswered packet only a few times."""
 STEP_FLOWS: Final = 500
 """Number of flows that are examined before yielding to the event loop."""
 
@@ -120,14 +122,14 @@ class FlowTable:
         return FlowPage(flows, keys[limit - 1] if len(keys) > limit else "", self.since_ns, self.evicted)
 
     def evict(self) -> Steps[None]:
-        """Evict the oldest flows: first requests, then external flows and DNS queries."""
+        """Evict the oldest flows: scans of nodes, requests, then all but those between pods."""
         if len(self.rows) <= self._limit:
             return
         excess = len(self.rows) - self._limit + self._limit // EVICTION_DIVISOR
-        victims: list[tuple[bool, bool, int, int, str]] = []
+        victims: list[tuple[bool, bool, bool, int, int, str]] = []
         for place, (key, flow) in enumerate(self.rows.items()):
-            is_external = bool(flow.source.address or flow.destination.address or flow.query)
-            rank = bool(flow.request), is_external, -flow.last_ns, -place, key
+            is_external = bool(flow.source.address or flow.destination.address or flow.query or flow.node)
+            rank = _may_be_scan(flow), bool(flow.request), is_external, -flow.last_ns, -place, key
             (heappush if place < excess else heappushpop)(victims, rank)
             if not place % STEP_FLOWS:
                 yield
@@ -147,7 +149,7 @@ class FlowTable:
 
     def _apply_quota(self, flow: RecordedFlow) -> RecordedFlow:
         """Count a flow against the quota of its source, and return it as it is recorded."""
-        source = flow.source.labels, flow.source.workload
+        source = flow.source.labels, flow.source.node or flow.source.workload
         if flow.query and (query := self._quota.limit_query(source, flow.query)) != flow.query:
             return structs.replace(flow, query=query, is_nxdomain=False)
         if flow.destination.names:
@@ -164,12 +166,19 @@ class FlowTable:
         return structs.replace(flow, source=source, destination=destination)
 
 
+def _may_be_scan(flow: RecordedFlow) -> bool:
+    """Return True for a rare flow from an external address to a node, which no rule allows."""
+    is_inbound = bool(flow.destination.node and flow.source.address)
+    return is_inbound and flow.verdict is not PolicyVerdict.ALLOWED and flow.count <= MAX_SCAN_COUNT
+
+
 def _matches(query: ListFlows, flow: RecordedFlow) -> bool:
     ends = (flow.source, flow.destination)
     return (
         flow.last_ns >= query.since_ns
         and (query.with_queries or not flow.query)
         and (query.with_requests or not flow.request)
+        and (not query.only_nodes or bool(flow.node))
         and query.verdict in (None, flow.verdict)
         and (not query.workload or query.workload in map(_workload, ends))
         and (not query.namespace or any(f"k8s:{NAMESPACE}={query.namespace}" in end.labels for end in ends))
@@ -182,7 +191,7 @@ def _workload(end: RecordedPeer) -> str:
 
 def _end_keys(flow: RecordedFlow) -> list[tuple[tuple[str, ...], str, str]]:
     return [
-        (end.labels, end.workload, "" if end.has_more_addresses else end.address)
+        (end.labels, end.node or end.workload, "" if end.has_more_addresses else end.address)
         for end in (flow.source, flow.destination)
     ]
 
@@ -195,11 +204,15 @@ def key_of(flow: RecordedFlow) -> str:
     return blake2b(msgspec.msgpack.encode(parts), digest_size=12).hexdigest()
 
 
-def to_recorded_flow(seen: DistinctFlow, labels_of: LabelsOf) -> RecordedFlow | None:
-    """Add identity labels to a flow from an agent; None if an identity is not known yet."""
+def to_recorded_flow(seen: DistinctFlow, labels_of: LabelsOf, node: str = "") -> RecordedFlow | None:
+    """Add identity labels to a flow from a node's agent; None if an identity is not known yet."""
     source, destination = _end(seen.source, labels_of), _end(seen.destination, labels_of, seen.ports)
     if source is None or destination is None:
         return None
+    if seen.source.is_host_subject:
+        source = structs.replace(source, node=node)
+    elif seen.destination.is_host_subject:
+        destination = structs.replace(destination, node=node)
     return RecordedFlow(
         source,
         destination,

@@ -133,6 +133,7 @@ class Recorder:
 
     async def _add_report(self, report: RecordFlows) -> None:
         flows = await self._label_all(report)
+        shadowed = await self._shadows.add_node_labels([flow for flow in flows if flow and not flow.query])
         try:
             async with self._lock:
                 if report.batch and self._last_batch.get(report.node) == report.batch:
@@ -147,7 +148,7 @@ class Recorder:
                         self._table.add(flow)
                 await self._slice.maybe_yield()
                 await run_sliced(self._table.evict())
-                verdicts = await self._shadows.evaluate_flows([flow for flow in flows if flow and not flow.query])
+                verdicts = await self._shadows.evaluate_flows(shadowed)
         except BadFlows as error:
             raise Refused(Problem(ProblemCode.INVALID, str(error), "flows")) from error
         if verdicts:
@@ -159,19 +160,22 @@ class Recorder:
         async with self._lock:
             await self._slice.maybe_yield()
         deadline = asyncio.get_running_loop().time() + IDENTITY_SECONDS
-        return [await self._label_flow(seen, deadline) for seen in (*report.flows, *report.queries, *report.requests)]
+        return [
+            await self._label_flow(seen, report.node, deadline)
+            for seen in (*report.flows, *report.queries, *report.requests)
+        ]
 
-    async def _label_flow(self, seen: DistinctFlow, deadline: float) -> RecordedFlow | None:
+    async def _label_flow(self, seen: DistinctFlow, node: str, deadline: float) -> RecordedFlow | None:
         """Return a flow with labels; None if an identity is still unknown at the deadline."""
-        flow = to_recorded_flow(seen, self._labels_of)
+        flow = to_recorded_flow(seen, self._labels_of, node)
         if flow is not None:
             return flow
         try:
             async with asyncio.timeout_at(deadline):
-                await self._identities.wait_until(lambda: to_recorded_flow(seen, self._labels_of) is not None)
+                await self._identities.wait_until(lambda: to_recorded_flow(seen, self._labels_of, node) is not None)
         except TimeoutError:
             return None
-        return to_recorded_flow(seen, self._labels_of)
+        return to_recorded_flow(seen, self._labels_of, node)
 
     def _labels_of(self, identity: Identity) -> tuple[str, ...] | None:
         row = self._identities.rows(IDENTITIES.shard(identity)).get(identity)

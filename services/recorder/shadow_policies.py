@@ -4,15 +4,20 @@ It tracks the stored policies, and the Services in etcd that those policies refe
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final
 
+import msgspec
+
 from cilia.concurrency.time_slice import TimeSlice, collect, run_sliced
 from cilia.contracts.flows import RecordedFlow, ShadowVerdict
+from cilia.contracts.ids import NodeName
+from cilia.contracts.keys import Keys
+from cilia.contracts.node_labels import NodeLabels, selectable_labels
 from cilia.contracts.service_parts import read_part, unreadable_part
-from cilia.contracts.tables import PolicyObject
-from cilia.kvstore import Changes, Reset
+from cilia.contracts.tables import Node, PolicyObject
+from cilia.kvstore import Changes, Etcd, Reset
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.service_index import ServiceIndex
 from cilia.policy.language.parse import ParsedPolicy, enforcement_among
@@ -23,12 +28,32 @@ from cilia.table.subscriber import TableSubscriber
 
 MANY_POLICIES: Final = 100
 """More policies than this are compiled in a thread."""
+ReadLabels = Callable[[NodeName], Awaitable[dict[str, str]]]
+
+
+async def read_node_labels(etcd: Etcd, keys: Keys, node: NodeName) -> dict[str, str]:
+    """Return the labels that a ``nodeSelector`` matches; none if they are missing or unreadable."""
+    row, labels = await etcd.get(keys.node(node)), await etcd.get(keys.node_labels + node)
+    try:
+        stored = msgspec.json.decode(labels.value, type=NodeLabels) if labels else None
+        return (selectable_labels(msgspec.json.decode(row.value, type=Node), stored) if row else None) or {}
+    except msgspec.DecodeError:
+        return {}
 
 
 class ShadowPolicies:
     """Keeps the compiled shadow policies up to date. The supervisor must run ``watch``."""
 
-    def __init__(self, policies: TableSubscriber[str, PolicyObject], *, remember: int, cluster: str) -> None:
+    def __init__(
+        self,
+        policies: TableSubscriber[str, PolicyObject],
+        *,
+        remember: int,
+        cluster: str,
+        read_labels: ReadLabels | None = None,
+    ) -> None:
+        self._read_labels = read_labels
+        self._has_host_shadow = False
         self._options = Options(cluster=cluster)
         self._table = policies
         self._remember = remember
@@ -44,6 +69,15 @@ class ShadowPolicies:
     def count(self) -> int:
         """The number of shadow policies."""
         return sum(each.policy.shadow for each in self._policies.values())
+
+    async def add_node_labels(self, flows: Sequence[RecordedFlow]) -> Sequence[RecordedFlow]:
+        """Return one report's flows with their node's labels, if a shadow policy needs them."""
+        if not (self._has_host_shadow and self._read_labels) or not (
+            node := max((each.node for each in flows), default="")
+        ):
+            return flows
+        labels = tuple(sorted((await self._read_labels(NodeName(node))).items()))
+        return [each.with_node_labels(labels) if each.node else each for each in flows]
 
     async def evaluate_flows(self, flows: Sequence[RecordedFlow]) -> tuple[ShadowVerdict, ...]:
         """Return the verdicts for the flows that a shadow policy affects.
@@ -70,6 +104,9 @@ class ShadowPolicies:
                     self._policies.pop(key, None)
                     self._services.set_references(key, frozenset())
                 self._policies.update(parsed)
+                self._has_host_shadow = any(
+                    each.policy.shadow and each.policy.host_specs for each in self._policies.values()
+                )
                 self._shadows = None
 
     async def apply_service_changes(self, step: Reset | Changes, prefix: str) -> None:

@@ -17,7 +17,7 @@ def as_event(flow: RecordedFlow) -> Flow:
     source, destination, is_denied = flow.source, flow.destination, flow.verdict is PolicyVerdict.DENIED
     return Flow(
         time_ns=flow.last_ns,
-        node=NodeName(""),
+        node=NodeName(flow.node),
         kind=FlowKind.DROP if is_denied else FlowKind.VERDICT,
         verdict=VERDICTS[flow.verdict],
         protocol=flow.protocol.lower(),

@@ -4,12 +4,13 @@ The client's node reports which backends can get the flow. Policy is evaluated f
 the backend's port.
 """
 
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 from functools import partial
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from cilia.client.service_names import as_address
 from cilia.client.session import Session
 from cilia.client.verdicts.dns_cache import Explain, explain_with_cache
 from cilia.client.verdicts.frontend_lookup import Frontend, Target, find_target
@@ -24,6 +25,7 @@ from cilia.contracts.explanations import (
     Side,
     VerdictReason,
 )
+from cilia.contracts.ids import NodeName
 from cilia.contracts.loadbalancer import NodePath
 from cilia.contracts.protocols import protocol_name
 from cilia.contracts.services import BACKENDS, Backend, BackendKey, BackendState, shard_of
@@ -62,7 +64,7 @@ async def _explain(drops: NodeDrops, request: ExplainFlow) -> Explained:
     session = drops.session
     target, nodes = await find_target(session, request)
     if target is None:
-        return await drops.evaluate(request)
+        return await _explain_direct(drops, request)
     port = f"{target.port}/{protocol_name(target.protocol)}"
     request = replace(request, destination=PeerSelector(target.address or "world"), port=port)
     direct = await drops.evaluate(request)
@@ -75,9 +77,14 @@ async def _explain(drops: NodeDrops, request: ExplainFlow) -> Explained:
     if target.frontend and not rows and not any(each.backends for each in traces):
         raise NoBackend(target.frontend.name, port)
     if target.frontend and not traces:
-        return await _explain_untraced(drops, request, target.frontend, rows)
+        found = await _explain_untraced(drops, request, target.frontend, rows)
+        is_inside = direct.egress.node or direct.egress.because is not VerdictReason.NOT_ENFORCED
+        entrances = {(target.node.name, target.port)} if target.node and not is_inside else set()
+        return await _with_host_firewalls(drops, request, found, entrances)
     if translated := [each for each in traces if each.is_translated]:
         found = await _explain_traced(drops, request, direct, translated)
+        entrances = {(each.node.name, each.flow.port) for each in translated if each.flow.is_external}
+        found = await _with_host_firewalls(drops, request, found, entrances)
         return found if translated == traces or target.frontend else min(found, direct, key=lambda each: each.leniency)
     if target.frontend:
         first = traces[0]
@@ -88,6 +95,41 @@ async def _explain(drops: NodeDrops, request: ExplainFlow) -> Explained:
             f"the verdict ignores the local redirect of {target.address}, because it depends on the client's node"
         )
     return direct
+
+
+async def _explain_direct(drops: NodeDrops, request: ExplainFlow) -> Explained:
+    """Explain a flow to a name. A port of a node may be a frontend, which its firewall ignores."""
+    direct = await drops.evaluate(request)
+    if direct.ingress.node and not as_address(request.destination.name):
+        for node in await drops.session.try_lookup("the nodes", drops.session.nodes()) or ():
+            if node.name == direct.ingress.node and (address := node.ipv6 if ":" in direct.source else node.ipv4):
+                found = await _explain(drops, replace(request, destination=PeerSelector(address)))
+                return found if found.service else direct
+    return direct
+
+
+async def _with_host_firewalls(
+    drops: NodeDrops, request: ExplainFlow, found: Explained, entrances: Set[tuple[NodeName, int]]
+) -> Explained:
+    """Apply the host policies of the nodes at which a flow reaches a frontend's port."""
+    notes, protocol = [*found.ingress.notes], request.port.partition("/")[2]
+    for node, port in sorted(entrances) if found.has_host_firewall else ():
+        direct = await drops.evaluate(replace(request, destination=PeerSelector(node), port=f"{port}/{protocol}"))
+        if direct.ingress.allowed and not direct.ingress.audited:
+            continue
+        text = f"the host policy of {node} denies {port}/{protocol}"
+        if (firewall := await drops.firewall_of(node)) is None:
+            notes.append(f"{text}, which closes this frontend if the node has the setting host_firewall_frontends")
+        elif not firewall.covers_frontends:
+            notes.append(f"{text}, but it does not apply to Service frontends unless host_firewall_frontends is set")
+        elif direct.ingress.audited:
+            notes.append(f"{text}, but is in audit mode")
+        else:
+            reason = "host_firewall_frontends is set, so the host policy also applies to Service frontends"
+            return replace(
+                direct, service=found.service, ingress=replace(direct.ingress, notes=(*direct.ingress.notes, reason))
+            )
+    return replace(found, ingress=replace(found.ingress, notes=tuple(notes)))
 
 
 async def _read_backends(session: Session, target: Target) -> dict[BackendKey, Backend]:

@@ -11,6 +11,7 @@ from cilia.client.verdicts.dns_cache import MAX_PODS, Explain, find_pods
 from cilia.client.verdicts.live_state import find_unusable_secrets, is_unencrypted
 from cilia.contracts.agent import AGENT_ENDPOINT_LIST, EndpointState, LocalEndpoint
 from cilia.contracts.explanations import POLICY_EXPLAIN, Explained, ExplainFlow, Side, VerdictReason
+from cilia.contracts.host_policy import AGENT_HOST_FIREWALL, HostFirewall, InspectHost
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import Endpoint
@@ -25,12 +26,26 @@ class NodeDrops:
     """Replaces the request ``policy.explain``."""
     _pods: dict[str, list[Endpoint]] = field(default_factory=dict)
     _reports: dict[NodeName, Sequence[LocalEndpoint]] = field(default_factory=dict)
+    _firewalls: dict[NodeName, HostFirewall | None] = field(default_factory=dict)
     _can_find_pods: bool = True
     _is_unencrypted: bool | None = None
     _unusable_secrets: set[str] | None = None
 
     async def evaluate(self, request: ExplainFlow) -> Explained:
-        """Return the policy component's verdict."""
+        """Return the policy component's verdict, given the host firewalls that agents report."""
+        explained = await self._ask(request)
+        nodes = {NodeName(side.node) for side in (explained.egress, explained.ingress) if side.node}
+        firewalls = {node: found for node in nodes if (found := await self.firewall_of(node))}
+        return await self._ask(replace(request, firewalls=firewalls)) if firewalls else explained
+
+    async def firewall_of(self, node: NodeName) -> HostFirewall | None:
+        """Return a node's host firewall; None if its agent does not respond."""
+        if node not in self._firewalls:
+            asking = self.session.call_node(node, AGENT_HOST_FIREWALL, InspectHost())
+            self._firewalls[node] = await self.session.try_lookup(f"the host firewall of {node}", asking)
+        return self._firewalls[node]
+
+    async def _ask(self, request: ExplainFlow) -> Explained:
         return await (self.by_rules(request) if self.by_rules else self.session.call(POLICY_EXPLAIN, request))
 
     async def add_to(self, explained: Explained, request: ExplainFlow) -> Explained:

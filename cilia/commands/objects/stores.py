@@ -12,6 +12,7 @@ from cilia.client.session import Session
 from cilia.commands.objects.stored import Row, key_of, select_objects
 from cilia.commands.policy.apply import ValidObject, check_policies, dry_run_delete
 from cilia.commands.policy.changes import ChangeReport, follow_change, request_to_store
+from cilia.commands.policy.host_check import check_hosts
 from cilia.commands.service.changes import (
     ServicesReport,
     check_services,
@@ -28,7 +29,7 @@ from cilia.contracts.loadbalancer import (
     GetObjects,
     ServicesChanged,
 )
-from cilia.contracts.policies import POLICY_APPLY, POLICY_DELETE, DeletePolicies, PoliciesChanged
+from cilia.contracts.policies import POLICY_APPLY, POLICY_DELETE, ApplyPolicies, DeletePolicies, PoliciesChanged
 from cilia.contracts.service_objects import ServiceObject
 from cilia.contracts.tables import POLICIES
 from cilia.errors import Failure
@@ -67,7 +68,14 @@ def _apply_policies(
     arguments: argparse.Namespace, session: Session, objects: Collection[ParsedPolicy]
 ) -> Send[PoliciesChanged]:
     request = request_to_store(arguments, session, documents=[each.document for each in objects], cause="apply")
-    return lambda is_dry: session.change(POLICY_APPLY, replace(request, dry_run=is_dry))
+    checked: ApplyPolicies | None = None
+
+    async def send(is_dry: bool) -> PoliciesChanged:
+        nonlocal checked
+        checked = checked or await check_hosts(arguments, session, request)
+        return await session.change(POLICY_APPLY, replace(checked, dry_run=is_dry))
+
+    return send
 
 
 async def _delete_policies(arguments: argparse.Namespace, session: Session) -> Send[PoliciesChanged]:

@@ -30,7 +30,7 @@ from cilia.commands.observe.printer import FlowPrinter
 from cilia.commands.observe.record import add_addresses, fetch_flows
 from cilia.commands.output import inform
 from cilia.commands.session import with_session
-from cilia.contracts.flow_events import FlowFilter
+from cilia.contracts.flow_events import Flow, FlowFilter
 from cilia.contracts.flows import ListFlows, RecordedFlow
 from cilia.errors import BadInput
 from cilia.flows.selection import Selection, ends_of
@@ -101,7 +101,7 @@ async def show(arguments: argparse.Namespace, session: Session) -> int:
         return 0
     columns = ("source", "destination", "port", "side", "verdict", "count", "first seen", "last seen")
     output.table(columns, [*map(_format_cells, flows)], empty="no flows", extra=("count", "last seen", "first seen"))
-    if command := next(filter(None, (printer.explain_command(as_event(flow)) for flow in reversed(flows))), ""):
+    if command := next(filter(None, (printer.explain_command(_with_node_name(flow)) for flow in reversed(flows))), ""):
         inform(f"to explain the latest denial, run\n  {command}")
     return 0
 
@@ -146,8 +146,14 @@ async def _predicate(arguments: argparse.Namespace, session: Session) -> Callabl
     return lambda flow: flow.first_ns <= (arguments.until or flow.first_ns) and selection.matches(as_event(flow))
 
 
+def _with_node_name(flow: RecordedFlow) -> Flow:
+    """Return a flow as an event in which a node has its name, instead of ``host``."""
+    source, destination = (end.node or end.workload for end in (flow.source, flow.destination))
+    return replace(as_event(flow), source_endpoint=source, destination_endpoint=destination)
+
+
 def _format_cells(flow: RecordedFlow) -> tuple[object, ...]:
-    event = as_event(flow)
+    event = _with_node_name(flow)
     evaluated = (f"{flow.port}/{flow.protocol}", event.direction, describe_cause(event))
     source, destination = map(peer_name, ends_of(event))
     if flow.destination.names:

@@ -8,6 +8,7 @@ from typing import Final
 from msgspec import structs
 
 from cilia.client.formatting import count, format_time
+from cilia.client.hosts import add_node_labels
 from cilia.client.session import Session
 from cilia.commands.output import hint_if_slow, inform
 from cilia.contracts.flows import RECORDER_FLOWS, FlowPage, ListFlows, RecordedFlow, RecordedPeer
@@ -39,7 +40,11 @@ async def fetch_flows(session: Session, query: ListFlows, *, quietly: bool = Fal
 
 
 async def add_addresses(session: Session, flows: list[RecordedFlow]) -> list[RecordedFlow]:
-    """Return flows with the addresses of all pods that have a peer's labels, for an ``ipBlock``."""
+    """Return flows with the addresses of all pods that have a peer's labels, for an ``ipBlock``.
+
+    A node gets its labels, for a ``nodeSelector``.
+    """
+    flows = await add_node_labels(session, flows)
     addresses: defaultdict[tuple[str, ...], set[str]] = defaultdict(set)
     for labels, row in await find_pods_of(session, flows):
         addresses[labels].update(filter(None, (row.ipv4, row.ipv6)))

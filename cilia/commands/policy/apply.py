@@ -33,6 +33,7 @@ from cilia.commands.policy.changes import (
 )
 from cilia.commands.policy.clusters import ClusterChange, DryRun, add_clusters, change_clusters
 from cilia.commands.policy.files import add_file_options, read_policies
+from cilia.commands.policy.host_check import check_hosts
 from cilia.commands.policy.names import NAME_HELP, find_named, select_keys
 from cilia.commands.session import with_session
 from cilia.contracts.ids import Revision
@@ -194,6 +195,7 @@ async def dry_run_store(
 ) -> DryRun:
     """Check with a dry run that the policies can be stored."""
     request = request_to_store(arguments, session, documents=documents, cause=cause)
+    request = await check_hosts(arguments, session, request)
     return DryRun(await session.change(POLICY_APPLY, replace(request, dry_run=True)), request)
 
 
@@ -215,7 +217,8 @@ async def dry_run_delete(arguments: argparse.Namespace, session: Session) -> Dry
         keys = [key for key in keys if key not in imported]
     plan = (PolicyChange(key, ChangeAction.DELETED, known[key].document, owner=known[key].owner) for key in keys)
     request = DeletePolicies(tuple(keys), session.person, message=arguments.message) if keys else None
-    return DryRun(PoliciesChanged(Revision(0), tuple(plan)), request)
+    checked = await check_hosts(arguments, session, request) if request else None
+    return DryRun(PoliciesChanged(Revision(0), tuple(plan)), checked)
 
 
 def _keys_to_delete(arguments: argparse.Namespace, known: Mapping[str, PolicyObject]) -> list[str]:

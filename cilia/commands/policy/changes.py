@@ -14,6 +14,7 @@ from cilia.client.session import Session
 from cilia.commands.arguments import add_dry_run, add_output, add_seconds
 from cilia.commands.output import inform, warn
 from cilia.commands.policy.files import join_documents
+from cilia.commands.policy.host_check import add_host_options, check_hosts
 from cilia.commands.session import try_lookup
 from cilia.contracts import policies
 from cilia.contracts.ids import NodeName, Revision
@@ -57,12 +58,14 @@ class ChangeReport(PoliciesChanged, frozen=True):
                 force_setattr(self, name, getattr(self.realisation, name))
 
 
-def add_change(parser: argparse.ArgumentParser, result: object = ChangeReport) -> None:
+def add_change(parser: argparse.ArgumentParser, result: object = ChangeReport, *, of_policies: bool = True) -> None:
     """Add the options of every subcommand that changes policies or Services."""
     parser.add_argument(
         "-m", "--message", default="", metavar="TEXT", help="reason for the change, stored in the history"
     )
     add_dry_run(parser)
+    if of_policies:
+        add_host_options(parser)
     add_wait(parser, result)
 
 
@@ -93,6 +96,7 @@ async def store(
     """
     request = request_to_store(arguments, session, documents=documents, cause=cause)
     request = replace(request, based_on={key: row.applied_ns if row else 0 for key, row in based_on.items()})
+    request = await check_hosts(arguments, session, request)
     return await report_change(arguments, session, await session.change(policies.POLICY_APPLY, request))
 
 

@@ -14,7 +14,7 @@ from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector
 from cilia.contracts.http_requests import HttpRequest
 from cilia.contracts.protocols import IpProtocol
 from cilia.errors import BadInput, Failure
-from cilia.policy.explain.explanation import explain_flow
+from cilia.policy.explain.hosts import explain_with_hosts
 from cilia.policy.explain.request_input import read_header, read_request
 
 PEER_HELP = "a pod or workload as [cluster/]namespace/name, a node, an address, an entity such as world, or an identity"
@@ -159,7 +159,7 @@ def run(arguments: argparse.Namespace) -> int:
     request = flow_request(arguments)
     if arguments.file:
         cluster = read_cluster(arguments)
-        return print_explanation(arguments, explain_flow(cluster.engine, request, cluster))
+        return print_explanation(arguments, explain_with_hosts(cluster.engine, request, cluster, cluster.firewalls))
     if arguments.policies:
         raise BadInput("--policies", "requires a file that describes the cluster; specify one with -f")
 

@@ -6,6 +6,7 @@ from dataclasses import replace
 from cilia.client.formatting import count
 from cilia.commands.arguments import Parsers, add_output, command, parse_count
 from cilia.commands.output import inform
+from cilia.commands.policy.generate_hosts import add_node_options, generate_host_policy
 from cilia.commands.policy.recorded import RecordedInput, add_flow_options, with_recorded
 from cilia.contracts.labels import BadLabel, parse_labels
 from cilia.errors import BadInput
@@ -25,6 +26,7 @@ def add_subcommands(subcommands: Parsers) -> None:
         "generate policies that allow only the flows recorded as allowed",
         "  cilia policy generate --from-flows --namespace shop > shop.yaml\n"
         "  cilia policy generate --from-flows --workload shop/db --since 7d\n"
+        "  cilia policy generate --from-flows --node node1 --trust 192.0.2.0/24 --public 443/TCP\n"
         "  # without a cluster:\n  cilia policy generate --from-flows --labels app=web --flows flows.json\n\n"
         "exit codes: 0 success, 1 a recorded flow is denied or extra traffic is allowed, 2 invalid input\n",
     )
@@ -61,6 +63,7 @@ def add_subcommands(subcommands: Parsers) -> None:
         help="'recorded' allows only the recorded HTTP requests and TLS server names; "
         "'none' generates port rules only (default %(default)s)",
     )
+    add_node_options(parser)
     add_flow_options(parser, policies=False)
     add_output(parser, Proposal)
 
@@ -74,7 +77,7 @@ def run(arguments: argparse.Namespace, recorded: RecordedInput) -> int:
     wanted = WorkloadFilter(arguments.namespace, arguments.workload, labels)
     if arguments.http == "none":
         recorded = replace(recorded, flows=[flow for flow in recorded.flows if not flow.request])
-    proposal = generate(
+    proposal = generate_host_policy(arguments, recorded) or generate(
         recorded.observed,
         wanted,
         max_prefixes=arguments.most_addresses,

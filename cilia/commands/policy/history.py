@@ -14,6 +14,7 @@ from cilia.commands.arguments import Parsers, add_namespace, add_output, add_sec
 from cilia.commands.output import say
 from cilia.commands.policy.changes import add_change, await_realised, conclude, diff, is_dry_run, report_change
 from cilia.commands.policy.explain import add_flow_options, check_evaluated, flow_request
+from cilia.commands.policy.host_check import check_hosts
 from cilia.commands.policy.names import NAME_HELP, find_named
 from cilia.commands.session import with_session
 from cilia.contracts.explanations import Explained, ExplainFlow
@@ -177,6 +178,7 @@ async def _roll_back_to(arguments: argparse.Namespace, session: Session, revisio
     request = RollbackPolicies(
         Revision(revision), session.person, is_dry_run(arguments), cause=cause, message=arguments.message
     )
+    request = await check_hosts(arguments, session, request)
     return await report_change(arguments, session, await session.change(POLICY_ROLLBACK, request))
 
 

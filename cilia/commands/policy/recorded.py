@@ -77,7 +77,7 @@ class RecordedInput:
         """Return True if policies may select the node of a flow by its address or labels."""
         may_deny = any(rule.deny for policy in policies for spec in policy.specs for rule in spec.rules)
         # A node reaches its own pods whatever its labels are, unless a rule denies it.
-        flows = (each for each in self.flows if may_deny or Reserved.HOST.label not in each.source.labels)
+        flows = (each for each in self.flows if may_deny or each.node or Reserved.HOST.label not in each.source.labels)
         has_nodes = any(is_node(each.source) or is_node(each.destination) for each in flows)
         return has_nodes and any(any(criteria_of(each)) for each in policies)
 
@@ -96,6 +96,12 @@ class RecordedInput:
         """Return the effect of enforcing other policies, in the enforcement mode of ``changed``."""
         observed, enforced = self.observed, self.enforced.values()
         both = [*enforced, *policies]
+        if any(each.host_specs and each not in enforced for each in policies) and not any(
+            each.node for each in self.flows
+        ):
+            inform(
+                "no flows of nodes are recorded; a node records only while it has a host policy, such as one in audit mode"
+            )
         nodes = NodeEnds(self.nodes(), both) if self.needs_nodes(both) else None
 
         def evaluate(*, was_audited: bool, is_audited: bool, pods: Workloads = frozenset()) -> PolicyDiff:
@@ -190,7 +196,7 @@ def _read_from_cluster(arguments: argparse.Namespace) -> RecordedInput:
         services=cache(lambda: asyncio.run(connected(fetch_services))),
         unencrypted_nodes=cache(lambda: asyncio.run(connected(partial(fetch_unencrypted_nodes, flows=recorded.flows)))),
         audited_pods=cache(lambda: asyncio.run(connected(partial(_fetch_audited, flows=recorded.flows)))),
-        nodes=cache(lambda: asyncio.run(connected(_fetch_nodes))),
+        nodes=cache(lambda: asyncio.run(connected(fetch_nodes))),
     )
 
 
@@ -220,7 +226,7 @@ async def with_live_state(session: Session, recorded: RecordedInput, policies: C
     """Read in advance all that is needed to evaluate some policies inside an event loop."""
     services = await fetch_services(session) if any(each.services for each in policies) else {}
     pod_nodes = await fetch_unencrypted_nodes(session, recorded.flows) if require_authentication(policies) else None
-    nodes = await _fetch_nodes(session) if recorded.needs_nodes(policies) else ClusterNodes()
+    nodes = await fetch_nodes(session) if recorded.needs_nodes(policies) else ClusterNodes()
     pods = await _fetch_audited(session, recorded.flows)
     return replace(
         recorded,
@@ -235,7 +241,8 @@ async def _fetch_audited(session: Session, flows: list[RecordedFlow]) -> Workloa
     return await find_audited(session, await find_pods_of(session, flows))
 
 
-async def _fetch_nodes(session: Session) -> ClusterNodes:
+async def fetch_nodes(session: Session) -> ClusterNodes:
+    """Return the nodes, with all that decides which rules match their addresses."""
     asking = session.call(PROCESS_SETTINGS_GET.of("identity"), Empty())
     identity = await session.try_lookup("the setting policy_cidr_match_mode", asking)
     settings = {each.name: each.value for each in identity.settings} if identity else {}

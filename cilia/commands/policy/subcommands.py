@@ -9,6 +9,7 @@ from cilia.commands.policy import (
     explain,
     generate,
     history,
+    hosts,
     modes,
     shadow,
     verdicts,
@@ -16,7 +17,7 @@ from cilia.commands.policy import (
     watch,
 )
 
-SUBCOMMANDS = (apply, edit, views, explain, history, modes, watch, verdicts, cases, diff, generate, shadow)
+SUBCOMMANDS = (apply, edit, views, explain, history, modes, watch, verdicts, cases, diff, generate, shadow, hosts)
 """The modules, in the order in which ``--help`` lists their subcommands."""
 
 

@@ -63,14 +63,14 @@ def add_subcommands(group: Parsers) -> None:
     )
     apply = command(group, "apply", apply_objects, "create or update Services and related objects atomically", examples)
     add_file_options(apply, required=True, things="services")
-    add_change(apply, ServicesReport | list[ValidObject])
+    add_change(apply, ServicesReport | list[ValidObject], of_policies=False)
     examples = "  cilia service delete shop/catalog --wait\n  cilia service delete -f examples/services\n"
     delete = command(group, "delete", delete_objects, "delete Services and related objects atomically", examples)
     add_names(delete, NAME_HELP)
     for thing in ("slice", "pool"):
         add_repeatable(delete, f"--{thing}", metavar="NAME", help=f"name of a {thing} to delete; repeatable")
     add_file_options(delete, required=False, things="services")
-    add_change(delete, ServicesReport)
+    add_change(delete, ServicesReport, of_policies=False)
     examples = (
         "  cilia service mark shop/catalog catalog-1 --state maintenance --wait\n"
         "  cilia service mark shop/catalog 10.244.1.7 --weight 10\n"

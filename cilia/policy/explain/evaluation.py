@@ -5,7 +5,7 @@ rules that apply to each workload and each selector match, so 100,000 flows betw
 workloads take seconds.
 """
 
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
@@ -21,7 +21,7 @@ from cilia.policy.engine.networks import network_spec_of
 from cilia.policy.engine.options import Mode
 from cilia.policy.engine.peer_classes import HOST
 from cilia.policy.engine.port_ranges import PORT_BITS
-from cilia.policy.engine.rules import Action, PortRange, Rule, Selector, Spec, Tier
+from cilia.policy.engine.rules import Action, Policy, PortRange, Rule, Selector, Spec, Tier
 from cilia.policy.engine.selectors import Peer, selects
 from cilia.policy.engine.tiers import matches_flow
 from cilia.policy.engine.unknown_pods import presume_denial
@@ -125,18 +125,31 @@ class Evaluator:
     Args:
         audited: The directions whose subjects are endpoints in audit mode.
         is_unencrypted: The flows travel between nodes in clear text, so no pod is authenticated.
+        policies: Replaces the engine's policies.
     """
 
-    def __init__(self, engine: Engine, *, audited: Container[Direction] = (), is_unencrypted: bool = False) -> None:
+    def __init__(
+        self,
+        engine: Engine,
+        *,
+        audited: Container[Direction] = (),
+        is_unencrypted: bool = False,
+        policies: Mapping[str, Policy] | None = None,
+    ) -> None:
         self.engine = engine
         self._is_unencrypted = is_unencrypted
         self._audits = {egress: engine.audit or Direction.of(egress) in audited for egress in (False, True)}
         self._mode = engine.mode
-        self._policies = engine.policies
+        self._policies = engine.policies if policies is None else policies
         self._applying: dict[Peer, SubjectRules] = {}
         self._selects: dict[tuple[int, Peer], bool] = {}
         self._covering: dict[tuple[bool, Packet], frozenset[Match]] = {}
         self._matches: dict[tuple[int, Peer], frozenset[Match]] = {}  # by id(); the rules outlive this cache
+
+    @property
+    def specs(self) -> Iterator[tuple[str, Spec]]:
+        """Every spec, with the key of its policy."""
+        return ((key, spec) for key, policy in sorted(self._policies.items()) for spec in policy.specs)
 
     @property
     def rules(self) -> Iterator[RulePath]:
@@ -304,9 +317,11 @@ class Evaluator:
             ]
             tiered, specs = tiered_rules(specs), [each for each in specs if not each[1].tier]
             admits_host = self._admits_host(subject, specs)
-            found = _applying(specs, admits_host)._replace(tiered=tiered)
+            found = subject_rules(specs, admits_host)._replace(tiered=tiered)
             if any(spec.audit for _, spec in specs):
-                found = found._replace(enforced=_applying([(key, spec.enforced) for key, spec in specs], admits_host))
+                found = found._replace(
+                    enforced=subject_rules([(key, spec.enforced) for key, spec in specs], admits_host)
+                )
             self._applying[subject.peer] = found
         return found
 
@@ -452,7 +467,8 @@ def _distinct(paths: Iterable[RulePath]) -> tuple[RulePath, ...]:
     return tuple(dict.fromkeys(paths))
 
 
-def _applying(specs: Sequence[tuple[str, Spec]], admits_host: bool) -> SubjectRules:
+def subject_rules(specs: Sequence[tuple[str, Spec]], admits_host: bool) -> SubjectRules:
+    """Return the rules and defaults of the specs that select a subject."""
     rules = tuple((RulePath(key, rule.path), rule) for key, spec in specs for rule in spec.rules)
     presumed = tuple((path, denial) for path, rule in rules if (denial := presume_denial(rule)))
     isolated_by = _isolating_policies(specs, egress=False), _isolating_policies(specs, egress=True)

@@ -4,7 +4,7 @@ It can therefore name every deciding rule, or report what is missing if none mat
 agree with the map entries, so the two implementations cross-check each other.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -28,7 +28,7 @@ from cilia.contracts.protocols import protocol_name
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.groups import lookup_in
 from cilia.policy.engine.mapstate import NameLookup
-from cilia.policy.engine.rules import Authentication, Rule, Spec, Tier
+from cilia.policy.engine.rules import Authentication, Rule, Tier
 from cilia.policy.engine.selectors import selects
 from cilia.policy.engine.service_peers import peers_of
 from cilia.policy.explain.clauses import ProxyRules, clauses_of, describe_clause
@@ -59,6 +59,12 @@ def explain_flow(engine: Engine, request: ExplainFlow, directory: Directory) -> 
     Raises:
         UnknownPeer, BadPort, BadName, BadRequest: A part of the flow is invalid.
     """
+    flow = read_flow(engine, request, directory)
+    return explain(Evaluator(engine, audited=request.audited, is_unencrypted=request.is_unencrypted), *flow)
+
+
+def read_flow(engine: Engine, request: ExplainFlow, directory: Directory) -> tuple[FlowEnd, FlowEnd, Packet]:
+    """Return the source, the destination and the packet that a request describes."""
     source, destination = resolve_ends(engine, request.source, request.destination, directory)
     port, protocol = read_port(request.port)
     number = destination.number(port, protocol)
@@ -67,8 +73,7 @@ def explain_flow(engine: Engine, request: ExplainFlow, directory: Directory) -> 
     names = {*destination.names, *(read_name("fqdn", each) for each in request.names)}
     http = read_request(request.request, protocol, request.query)
     packet = Packet(protocol, number, read_query(request.query, protocol), http)
-    evaluator = Evaluator(engine, audited=request.audited, is_unencrypted=request.is_unencrypted)
-    return explain(evaluator, source, replace(destination, names=tuple(sorted(names))), packet)
+    return source, replace(destination, names=tuple(sorted(names))), packet
 
 
 def explain(evaluator: Evaluator, source: FlowEnd, destination: FlowEnd, packet: Packet) -> Explained:
@@ -172,12 +177,6 @@ def _find_services(judge: Evaluator, subject: FlowEnd, peer: FlowEnd, deciding: 
     return tuple(sorted(found))
 
 
-def _all_specs(engine: Engine) -> Iterator[tuple[str, Spec]]:
-    for key, policy in sorted(engine.policies.items()):
-        for spec in policy.specs:
-            yield key, spec
-
-
 def _port_lookup(rule: Rule, subject: FlowEnd, peer: FlowEnd) -> NameLookup:
     """Return the lookup for a rule's named ports, which are resolved at the destination."""
     return lookup_in((peer if rule.egress else subject).peer.ports)
@@ -187,7 +186,7 @@ def _nearest(evaluator: Evaluator, subject: FlowEnd, peer: FlowEnd, packet: Pack
     """Return the allow rules that come nearest to matching, the nearest first."""
     found: list[tuple[int, str, str, NearRule]] = []
     unlearnt = [name for name in peer.names if not evaluator.can_resolve(subject, name)]
-    for key, spec in _all_specs(evaluator.engine):
+    for key, spec in evaluator.specs:
         of_subject = selector_mismatches(spec.subject, subject, Criterion.SUBJECT)
         for rule in spec.rules:
             if rule.deny or spec.tier or rule.egress != egress:

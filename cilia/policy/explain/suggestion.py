@@ -15,6 +15,7 @@ from cilia.contracts.labels import CLUSTER, NAMESPACE, NAMESPACE_LABELS, NODE
 from cilia.contracts.layer7 import Layer7Rule, TlsContext
 from cilia.contracts.networks import DOCKER_PREFIX
 from cilia.contracts.node_addresses import OTHER_VALUE
+from cilia.contracts.node_labels import HOSTNAME_LABEL
 from cilia.contracts.protocols import PORTLESS, TRANSPORTS, IpProtocol, protocol_name
 from cilia.policy.engine.clusters import UNNAMED, LocalScope
 from cilia.policy.engine.rules import ANY_SOURCE, CIDR, RESERVED
@@ -66,7 +67,7 @@ def allow_policy(
         elif found := _peer_field(subject, server.party, home):
             rules.append({f"to{found[0]}": found[1], **_dns_ports(server.port, name)})
     spec = {
-        "endpointSelector": _selector_for(subject),
+        **_subject_field(subject),
         "enableDefaultDeny": {direction: False},
         direction: rules,
     }
@@ -129,6 +130,12 @@ def _peer_field(subject: FlowEnd, peer: FlowEnd, home: LocalScope) -> tuple[str,
     if cluster := peer.peer.cluster or home.needed_name:
         selector.setdefault("matchLabels", {})[f"k8s:{CLUSTER}"] = cluster
     return "Endpoints", [selector]
+
+
+def _subject_field(subject: FlowEnd) -> dict[str, Any]:
+    if subject.peer.identity == Reserved.HOST and (name := subject.peer.labels.get((NODE, HOSTNAME_LABEL))):
+        return {"nodeSelector": {"matchLabels": {HOSTNAME_LABEL: name}}}
+    return {"endpointSelector": _selector_for(subject)}
 
 
 def _selector_for(end: FlowEnd) -> dict[str, dict[str, str]]:

@@ -15,9 +15,10 @@ from cilia.policy.engine.options import Mode, Options
 from cilia.policy.engine.rules import Policy
 from cilia.policy.explain.clauses import Clause
 from cilia.policy.explain.evaluation import Evaluation, Evaluator, SideVerdict
+from cilia.policy.explain.host_evaluation import HostEvaluator, HostRules, RuleSelector, host_rule_paths
 from cilia.policy.explain.packet import Packet
 from cilia.policy.observed.flow_ends import RecordedEnds
-from cilia.policy.observed.flows import ObservedFlow, Resolvers
+from cilia.policy.observed.flows import ObservedFlow, Resolvers, node_labels_of
 
 PodNodes = Mapping[tuple[str, ...], Set[str]]
 """The nodes that run pods with each set of security labels."""
@@ -32,6 +33,7 @@ class FlowEvaluator:
         audit: The cluster is in audit mode.
         audited_pods: The pods that are in audit mode themselves.
         unencrypted_nodes: The pods' nodes if the cluster does not encrypt, and otherwise None.
+        hosts: The rules of some nodes, to use instead of the host policies in ``policies``.
     """
 
     def __init__(
@@ -43,6 +45,7 @@ class FlowEvaluator:
         audit: bool = False,
         audited_pods: Workloads = frozenset(),
         unencrypted_nodes: PodNodes | None = None,
+        hosts: Mapping[str, HostRules] | None = None,
     ) -> None:
         engine = Engine(options)
         engine.apply([*starmap(ServiceChanged, (services or {}).items()), *map(PolicyPut, policies)])
@@ -51,11 +54,20 @@ class FlowEvaluator:
         self._audit, self._audited_pods = audit, audited_pods
         self._nodes = unencrypted_nodes
         self._ends = RecordedEnds(engine)
+        self._hosts = dict(hosts or {})
+        self._selector = RuleSelector(engine.policies.values(), engine.mode, audit=audit)
+        self._rules_of = cache(lambda end: self._hosts.get(end.node) or self._selector.select(node_labels_of(end)))
+        self._host_evaluator = cache(partial(HostEvaluator, engine))
 
     @property
     def rules(self) -> Iterable[RulePath]:
         """Every rule that can match something."""
         return self._evaluator.rules
+
+    @property
+    def host_rules(self) -> Iterable[RulePath]:
+        """Every rule of host policies that can match something."""
+        return host_rule_paths(self._evaluator.engine)
 
     @property
     def clauses(self) -> Iterable[Clause]:
@@ -67,12 +79,23 @@ class FlowEvaluator:
     ) -> Evaluation:
         """Return the verdict on a flow. A query has only an egress verdict, as in the record.
 
+        A flow that a host policy has recorded has only the verdict of that node.
+
         Raises:
             BadFlows: The source or the destination is invalid.
         """
         client, server = self._ends.find(source), self._ends.find(destination)
         if resolvers:
             client = replace(client, resolvers=tuple((self._ends.find(end), port) for end, port in resolvers))
+        if source.node or destination.node:
+            evaluator = self._host_evaluator(self._rules_of(source if source.node else destination))
+            other = SideVerdict(True, VerdictReason.NOT_ENFORCED)
+            if source.node:
+                client = replace(
+                    client, resolvers=tuple((evaluator.relabel(end), port) for end, port in client.resolvers)
+                )
+                return Evaluation(evaluator.evaluate_side(client, server, packet, egress=True), other)
+            return Evaluation(other, evaluator.evaluate_side(server, client, packet, egress=False))
         evaluated = self._evaluator_for(source, destination).evaluate(client, server, packet)
         return evaluated._replace(ingress=SideVerdict(True, VerdictReason.NOT_ENFORCED)) if packet.query else evaluated
 

@@ -9,6 +9,7 @@ from cilia.contracts.flows import PolicyVerdict, RecordedFlow, RecordedPeer
 from cilia.contracts.http_requests import RequestSummary
 from cilia.contracts.labels import cluster_in
 from cilia.contracts.names import POD_OF, in_cluster
+from cilia.contracts.node_labels import HOSTNAME_LABEL, OS_LABEL
 from cilia.contracts.protocols import protocol_number
 from cilia.policy.explain.packet import Packet
 from cilia.proxy.quota import without_example
@@ -68,7 +69,12 @@ def name_of(end: RecordedPeer) -> str:
     if cluster := cluster_in(end.labels):
         return in_cluster(cluster, end.workload) or POD_OF + cluster
     reserved = next((label.removeprefix("reserved:") for label in end.labels if label.startswith("reserved:")), "")
-    return end.workload or end.address or reserved or f"identity {end.identity}"
+    return end.node or end.workload or end.address or reserved or f"identity {end.identity}"
+
+
+def node_labels_of(end: RecordedPeer) -> dict[str, str]:
+    """Return the labels of a flow's node. Without any, it has those that every node gets."""
+    return dict(end.node_labels) or {HOSTNAME_LABEL: end.node, OS_LABEL: "linux"}
 
 
 def with_names(destination: str, names: Sequence[str], query: str = "", request: str = "") -> str:
@@ -85,7 +91,7 @@ def merge_flows(flows: Iterable[RecordedFlow]) -> list[ObservedFlow]:
     pod the same answer.
     """
     requested: dict[tuple[str, ...], set[str]] = {}
-    resolvers: dict[tuple[str, ...], dict[tuple[RecordedPeer, Packet], None]] = {}
+    resolvers: dict[tuple[tuple[str, ...], str], dict[tuple[RecordedPeer, Packet], None]] = {}
     together: dict[tuple[object, ...], list[RecordedFlow]] = {}
     for flow in flows:
         request = flow.request and without_example(flow.request)
@@ -94,10 +100,12 @@ def merge_flows(flows: Iterable[RecordedFlow]) -> list[ObservedFlow]:
         if flow.query:
             requested.setdefault(flow.source.labels, set()).add(flow.query)
             server = structs.replace(flow.destination, names=()), Packet(protocol_number(flow.protocol), flow.port)
-            resolvers.setdefault(flow.source.labels, {})[server] = None
+            resolvers.setdefault((flow.source.labels, flow.source.node), {})[server] = None
     joined = [_merge_group(group) for group in together.values() if not _is_search_miss(group, requested)]
     joined = [
-        replace(flow, resolvers=tuple(resolvers.get(flow.source.labels, ()))) if flow.destination.names else flow
+        replace(flow, resolvers=tuple(resolvers.get((flow.source.labels, flow.source.node), ())))
+        if flow.destination.names
+        else flow
         for flow in joined
     ]
     if edges := {flow.edge for flow in joined if flow.request}:
@@ -115,7 +123,7 @@ def _is_search_miss(group: list[RecordedFlow], requested: dict[tuple[str, ...], 
 
 
 def _peer_key(end: RecordedPeer) -> tuple[object, ...]:
-    return end.labels, end.workload, end.address, end.names, end.has_more_addresses
+    return end.labels, end.node or end.workload, end.address, end.names, end.has_more_addresses
 
 
 def _merge_group(group: list[RecordedFlow]) -> ObservedFlow:

@@ -32,8 +32,8 @@ class ClusterNodes(NamedTuple):
 
 
 def is_node(peer: RecordedPeer) -> bool:
-    """Return True if a flow's source or destination is a node."""
-    return not _ENTITIES.isdisjoint(peer.labels)
+    """Return True if a flow's source or destination is a node that the record does not name."""
+    return not peer.node and not _ENTITIES.isdisjoint(peer.labels)
 
 
 class NodeEnds:
@@ -51,15 +51,16 @@ class NodeEnds:
         peer = flow.source if is_source else flow.destination
         if not is_node(peer):
             return {}
-        if (key := (peer.labels, is_source)) not in self._known:
-            self._known[key] = dict(self._relabel(parse_labels(peer.labels), is_source=is_source))
+        is_to_pod = is_source and not flow.destination.node
+        if (key := (peer.labels, is_to_pod)) not in self._known:
+            self._known[key] = dict(self._relabel(parse_labels(peer.labels), is_to_pod=is_to_pod))
         peers = {example: structs.replace(peer, labels=labels) for labels, example in self._known[key].items()}
         return {
             example: replace(flow, source=each) if is_source else replace(flow, destination=each)
             for example, each in peers.items()
         }
 
-    def _relabel(self, recorded: Labels, *, is_source: bool) -> Iterator[tuple[tuple[str, ...], str]]:
+    def _relabel(self, recorded: Labels, *, is_to_pod: bool) -> Iterator[tuple[tuple[str, ...], str]]:
         is_host, is_server = HOST_LABEL in recorded, API_SERVER in recorded
         seen = {each.key: each.value for each in recorded if each.source == NODE}
         for node in self._nodes.rows:
@@ -69,7 +70,7 @@ class NodeEnds:
             if is_server and f"{node.ipv4}/32" not in self._nodes.api_servers:
                 continue
             selected = self._criteria.selected_labels(labels)
-            for address, underlay in _addresses(node, uses_gateway=is_source and (is_host or node.routing != "native")):
+            for address, underlay in _addresses(node, uses_gateway=is_to_pod and (is_host or node.routing != "native")):
                 if _fits(recorded, address, underlay):
                     remote, host = self._criteria.labels_of(
                         address, selected, is_api_server=is_server, underlay=underlay

@@ -99,21 +99,23 @@ def generate(
         BadPolicy: A generated policy is invalid, which is a bug in Cilia.
         BadFlows: A flow's source or destination is invalid.
     """
+    flows = [each for each in flows if not (each.source.node or each.destination.node)]
     flows = plan_lookups(plan_requests(flows), wanted, dns)
     by_meaningful_labels, by_all_labels = (
         make_policies(flows, wanted, max_prefixes=max_prefixes, every_label=every, home=home) for every in (False, True)
     )
-    proposals = [_verify_policies(by_meaningful_labels, flows, wanted, home)]
+    proposals = [verify_policies(by_meaningful_labels, flows, wanted, home)]
     if not proposals[0].proof.is_exact and by_all_labels != by_meaningful_labels:
-        proposals.append(_verify_policies(by_all_labels, flows, wanted, home))
+        proposals.append(verify_policies(by_all_labels, flows, wanted, home))
     best = min(proposals, key=lambda each: (len(each.proof.lost), each.proof.opened_count))
     requests = [flow for flow in flows if flow.request and any(_flow_sides([flow], wanted))]
     return structs.replace(best, notes=tuple(describe_limits(requests)))
 
 
-def _verify_policies(
+def verify_policies(
     policies: Sequence[dict[str, Any]], flows: Sequence[ObservedFlow], wanted: WorkloadFilter, home: LocalScope
 ) -> Proposal:
+    """Check that policies allow the recorded allowed flows, and deny other tested flows."""
     parsed = parse_policies("\n---\n".join(map(json.dumps, policies)), source="proposal")
     evaluator = FlowEvaluator([each.policy for each in parsed], Options(cluster=home.name, peer_clusters=home.peers))
     kept, refused = 0, 0

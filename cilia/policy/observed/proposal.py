@@ -160,7 +160,7 @@ def _build_rules(peers: Mapping[PeerKey, set[Packet]], field: str, namespace: st
         peers_by_packets.items(), key=lambda item: (item[0][0] != "Endpoints", str(item))
     ):
         named = _peer_fields(kind, members, namespace, max_prefixes)
-        for ports in _build_ports(packets):
+        for ports in build_ports(packets):
             yield {field + kind_: values for kind_, values in named.items()} | ports
 
 
@@ -207,7 +207,7 @@ def _endpoint_selector(selection: Selection, namespace: str) -> Json:
     return {"matchLabels": wanted}
 
 
-def _build_ports(packets: Sequence[Packet]) -> Iterator[Json]:
+def build_ports(packets: Sequence[Packet]) -> Iterator[Json]:
     """Yield the ports of a peer. DNS, HTTP, other ports and ICMP each get their own rule."""
     queries: dict[Packet, list[str]] = {}
     requests: dict[Packet, list[RequestSummary]] = {}

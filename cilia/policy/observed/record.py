@@ -8,6 +8,7 @@ import msgspec
 
 from cilia.contracts.flows import PolicyVerdict, RecordedFlow
 from cilia.contracts.http_requests import UNKNOWN, RequestSummary
+from cilia.contracts.identities import Reserved
 from cilia.contracts.labels import parse_labels
 from cilia.contracts.protocols import IpProtocol, protocol_number
 from cilia.contracts.times import parse_rfc3339
@@ -68,6 +69,11 @@ def _check_flow(flow: RecordedFlow) -> None:
     if not 0 <= flow.port <= 65_535:
         raise ValueError(f"port: {flow.port} is not in 0..65535")
     protocol_number(flow.protocol)
+    for field, end, egress in (("source", flow.source, True), ("destination", flow.destination, False)):
+        if end.node and (flow.egress != egress or Reserved.HOST.label not in end.labels):
+            raise ValueError(
+                f"{field}.node: {end.node!r} needs the label reserved:host, and 'egress' {str(egress).lower()}"
+            )
     if flow.request:
         _check_request(flow, flow.request)
     query = () if flow.query in ("", "*") else (flow.query.removeprefix("*."),)

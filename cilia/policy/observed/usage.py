@@ -1,6 +1,6 @@
 """Counts the recorded flows that each policy rule decides, so that unused rules can be found."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 
 from cilia.contracts.explanations import RulePath
 from cilia.contracts.flows import PolicyVerdict
@@ -33,7 +33,7 @@ class RuleUse(Message, frozen=True):
     is_uncertain: bool = False
 
 
-def count_rule_usage(evaluator: FlowEvaluator, flows: Iterable[ObservedFlow]) -> list[RuleUse]:
+def count_rule_usage(evaluator: FlowEvaluator, flows: Sequence[ObservedFlow]) -> list[RuleUse]:
     """Return the use of every rule, by policy and path.
 
     A flow does not count for an allow rule that a deny rule overrules. It does not count for an
@@ -44,6 +44,8 @@ def count_rule_usage(evaluator: FlowEvaluator, flows: Iterable[ObservedFlow]) ->
     """
     hits: dict[RulePath | Clause, list[ObservedFlow]] = {rule: [] for rule in evaluator.rules}
     hits |= {clause: [] for clause in evaluator.clauses if clause.path in hits}
+    if any(flow.source.node or flow.destination.node for flow in flows):  # the host firewall is in use
+        hits |= {rule: [] for rule in evaluator.host_rules}
     certain: set[RulePath | Clause] = set()
     for flow in flows:
         for side in evaluator.evaluate_recorded(flow).deciding:

@@ -11,7 +11,8 @@ from cilia.contracts.explanations import Explained, RulePath
 from cilia.contracts.http_requests import HttpRequest
 from cilia.policy.explain.evaluation import Evaluator
 from cilia.policy.explain.explanation import explain
-from cilia.policy.explain.flow_ends import FlowEnd, end_of_address, end_of_identity, end_of_name
+from cilia.policy.explain.host_evaluation import host_rule_paths
+from cilia.policy.explain.hosts import with_host_sides
 from cilia.policy.explain.names import BadName, read_name
 from cilia.policy.explain.packet import Packet, read_port, read_query
 from cilia.policy.explain.request_input import BadRequest, read_request
@@ -91,7 +92,12 @@ def run_cases(cluster: DescribedCluster) -> Results:
                 notes[f"{name} assumes that {explained.assumption}"] = None
             elif explained.allowed and explained.is_proxied and not request:
                 notes[f"{name} tests only a connection that has HTTP or TLS rules; add path or server_name"] = None
-    return Results(flows, tuple(broken), tuple(judge.rules), frozenset(hit), tuple(notes))
+    rules = [*judge.rules]
+    if cluster.description.host_firewall:
+        rules += host_rule_paths(cluster.engine)
+    elif cluster.engine.host_policies:
+        notes[cluster.firewalls.otherwise] = None
+    return Results(flows, tuple(broken), tuple(rules), frozenset(hit), tuple(notes))
 
 
 def _case_flows(cluster: DescribedCluster, case: Expectation) -> Iterator[tuple[DescribedEnd, DescribedEnd, str]]:
@@ -130,13 +136,6 @@ def _explain(
     number = destination.number(name, protocol)
     if number is None:
         return None
-    peer, packet = _flow_end(cluster, destination), Packet(protocol, number, read_query(query, protocol), request)
-    return explain(evaluator, _flow_end(cluster, source), replace(peer, names=peer.names + names), packet)
-
-
-def _flow_end(cluster: DescribedCluster, peer: DescribedEnd) -> FlowEnd:
-    if peer.is_fqdn:
-        return end_of_name(cluster.engine, peer.name)
-    if peer.address is not None:
-        return end_of_address(cluster.engine, peer.address)
-    return end_of_identity(cluster.engine, peer.identity, peer.name)
+    peer, packet = cluster.flow_end(destination, source), Packet(protocol, number, read_query(query, protocol), request)
+    flow = cluster.flow_end(source, destination), replace(peer, names=peer.names + names), packet
+    return with_host_sides(explain(evaluator, *flow), cluster.engine, flow, cluster.firewalls)

@@ -1,7 +1,7 @@
 """Simulates a cluster that a file describes, to compute policy verdicts for its pods offline."""
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from ipaddress import ip_address, ip_network
 
 from cilia.contracts.gateway_labels import replica_labels
@@ -25,7 +25,9 @@ from cilia.policy.engine.verdict import StateLookup, Verdict
 from cilia.policy.explain.evaluation import Evaluator
 from cilia.policy.explain.flow_ends import (
     ENTITIES,
+    FlowEnd,
     IpOwner,
+    end_of_address,
     end_of_identity,
     end_of_name,
     find_replica,
@@ -42,6 +44,7 @@ from cilia.policy.simulate.description import (
     DescribedService,
     Description,
 )
+from cilia.policy.simulate.hosts import describe_firewalls
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,6 +118,7 @@ class DescribedCluster:
         self.fqdns = [self._fqdn_peer(read_name("fqdns", name)) for name in description.fqdns]
         self._evaluator = Evaluator(self.engine)
         self._states: dict[Identity, StateLookup] = {}
+        self.firewalls = describe_firewalls(description, self.engine)
 
     def pod(self, name: str) -> IpOwner | None:
         """Return a pod by ``namespace/name``, or a node (:class:`.Directory` of explanations)."""
@@ -157,6 +161,17 @@ class DescribedCluster:
             if name := external_name(text):
                 return self._fqdn_peer(name)
             raise
+
+    def flow_end(self, end: DescribedEnd, other: DescribedEnd) -> FlowEnd:
+        """Return a party as explanations need it. With the host firewall, it keeps its node."""
+        if end.is_fqdn:
+            return end_of_name(self.engine, end.name)
+        if end.address is not None:
+            return end_of_address(self.engine, end.address)
+        if not self.description.host_firewall or not end.node:
+            return end_of_identity(self.engine, end.identity, end.name)
+        identity = end.host if end.host and end.node == other.node else end.identity
+        return replace(end_of_identity(self.engine, identity, end.name), owner=_address_owner(end))
 
     def _fqdn_peer(self, name: str) -> DescribedEnd:
         return DescribedEnd(name, end_of_name(self.engine, name).peer.identity, is_fqdn=True)

@@ -134,6 +134,7 @@ class Description(DescriptionPart, frozen=True, kw_only=True):
         probes: The ports to evaluate, written as in :class:`Expectation`.
         cluster: The cluster's name, which selectors can use.
         kube_apiserver_addresses, policy_cidr_match_mode: As the identity component's settings.
+        host_firewall: Host policies apply to the ``nodes``.
         cases: The assertions of ``cilia policy test``.
     """
 
@@ -148,6 +149,7 @@ class Description(DescriptionPart, frozen=True, kw_only=True):
     policies: tuple[dict[str, Any], ...] = ()
     probes: tuple[str, ...] = ()
     mode: Mode = Mode.DEFAULT
+    host_firewall: bool = False
     dual_stack: bool = False
     cluster: str = ""
     kube_apiserver_addresses: tuple[str, ...] = ()

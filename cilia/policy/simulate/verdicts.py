@@ -7,7 +7,8 @@ from msgspec import Struct
 
 from cilia.contracts.protocols import protocol_name
 from cilia.policy.engine.verdict import Verdict
-from cilia.policy.explain.packet import read_port
+from cilia.policy.explain.hosts import explain_host
+from cilia.policy.explain.packet import Packet, read_port
 from cilia.policy.simulate.cluster import DescribedCluster, DescribedEnd
 
 
@@ -71,8 +72,22 @@ def _evaluate_flow(
     if number is None:
         return VerdictRow(source.name, destination.name, name, port, None)
     found = cluster.evaluate(source, destination, protocol=protocol, port=number)
-    sides = (_describe_side(side, keys) for side in (found.egress, found.ingress))
-    return VerdictRow(source.name, destination.name, name, number, found.allowed, *sides)
+    packet = Packet(protocol, number)
+    egress = _host_side(cluster, source, destination, packet, egress=True) or _describe_side(found.egress, keys)
+    ingress = _host_side(cluster, destination, source, packet, egress=False) or _describe_side(found.ingress, keys)
+    is_allowed = found.allowed and SideOutcome.DENIED not in (egress.verdict, ingress.verdict)
+    return VerdictRow(source.name, destination.name, name, number, is_allowed, egress, ingress)
+
+
+def _host_side(
+    cluster: DescribedCluster, node: DescribedEnd, peer: DescribedEnd, packet: Packet, *, egress: bool
+) -> SideVerdict | None:
+    """Return the verdict of a node's host policy; None if the party has no host firewall."""
+    if not node.host or (firewall := cluster.firewalls.find(node.node)) is None:
+        return None
+    side = explain_host(cluster.engine, firewall, cluster.flow_end(peer, node), packet, addresses=[], egress=egress)
+    verdict = SideOutcome.AUDITED if side.audited else SideOutcome.ALLOWED if side.allowed else SideOutcome.DENIED
+    return SideVerdict(verdict, side.rules[0].policy if side.rules else "default")
 
 
 def _describe_side(side: Verdict | None, keys: Mapping[int, str]) -> SideVerdict:

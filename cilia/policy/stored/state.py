@@ -16,6 +16,7 @@ from cilia.policy.engine.options import Options
 from cilia.policy.engine.rules import ALL_PEERS, Policy
 from cilia.policy.errors import PolicyError
 from cilia.policy.explain.explanation import explain_flow
+from cilia.policy.explain.hosts import Firewalls, explain_with_hosts
 from cilia.policy.language.parse import decode_object
 from cilia.policy.stored.directory import ClusterDirectory
 from cilia.policy.stored.identity_endpoints import EndpointEvent, IdentityEndpoints
@@ -58,7 +59,8 @@ class StoredState(NamedTuple):
         directory = ClusterDirectory(
             self.endpoints.values(), [*self.nodes.values()], engine.labels, options.cluster, addresses=addresses
         )
-        explained = explain_flow(engine, request, directory)
+        unknown = Firewalls(otherwise="host policies are not evaluated, because a node's past rules are not recorded")
+        explained = explain_with_hosts(engine, request, directory, unknown)
         passes = _is_allowed(explained)
         if naming := [policy for policy in engine.policies.values() if policy.services]:
             engine.apply([PolicyPut(_with_any_backend(policy, deny=passes)) for policy in naming])

@@ -32,7 +32,7 @@ from cilia.diagnostics.metrics import counter
 from cilia.dns.message import Rcode
 from cilia.dns.quota import NameQuota
 from cilia.proxy.quota import RequestQuota, summarise, without_example
-from services.agent.monitoring.flows.sides import split_by_direction
+from services.agent.monitoring.flows.sides import is_host_verdict, split_by_direction
 
 VERDICTS: Final[dict[tuple[int, int], PolicyVerdict]] = {
     (EventKind.VERDICT, False): PolicyVerdict.ALLOWED,
@@ -50,6 +50,7 @@ MAX_SHAPES: Final = 1024
 """Number of recent events whose keys are remembered."""
 TRACE: Final = EventKind.TRACE.value
 HOST: Final = Reserved.HOST.value
+_HOST_SUBJECT: Final = FlowPeer(HOST, is_host_subject=True)
 WORLD: Final = (Reserved.WORLD, Reserved.WORLD_IPV4, Reserved.WORLD_IPV6)
 
 NamedPorts = tuple[tuple[str, str, int], ...]
@@ -285,7 +286,11 @@ def key_of(event: Event, flow: Flow, host_identity: Callable[[str], int]) -> Key
     if event.is_reply:
         source, destination = destination, source
         port = ICMP_ANSWERS.get(event.protocol, {}).get(flow.destination_port, flow.source_port)
+    if is_host_verdict(event):
+        is_egress = flow.direction is not Direction.INGRESS
+        source, destination = (_HOST_SUBJECT, destination) if is_egress else (source, _HOST_SUBJECT)
     if flow.dns:
+        source = _HOST_SUBJECT if flow.source_identity == HOST else source
         return source, destination, event.protocol, port, verdict, True, flow.policy, flow.dns.query
     names = flow.source_names if event.is_reply else flow.destination_names
     # A connection can outlive its DNS names, but no FQDN rule allows a new one after they expire.

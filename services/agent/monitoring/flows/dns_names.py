@@ -1,5 +1,5 @@
-"""Adds DNS names to flows between a local pod and an external address. The names come from the
-cache of that pod's DNS lookups.
+"""Adds DNS names to flows between a local pod or the node and an external address. The names come
+from the cache of that client's DNS lookups.
 """
 
 from collections.abc import Callable, Sequence
@@ -19,10 +19,11 @@ from cilia.datapath.dns_cache import LearntAddress
 MAX_NAMES: Final = 8
 MAX_CHARACTERS: Final = 512
 """Total length of a flow's names, so that a batch of flows fits into a message."""
+_HOST: Final = Reserved.HOST.value
 _WORLD: Final = Reserved.WORLD.label
 
 DnsCacheReader = Callable[[int], Callable[[bytes], Sequence[LearntAddress]]]
-"""Given the ID of a local endpoint, returns a function that reads its records of an address."""
+"""Given a local endpoint's ID, or 0 for the node, returns a reader of its records of an address."""
 
 
 class DnsNames:
@@ -40,9 +41,9 @@ class DnsNames:
         """Replace each flow that has a named external end. ``clock`` gave the flows their times."""
         offset_ns = clock.offset_ns
         for at, flow in enumerate(flows):
-            if flow.source_id and _WORLD in flow.destination_labels:
+            if (flow.source_id or flow.source_identity == _HOST) and _WORLD in flow.destination_labels:
                 field, records = "destination_names", self._records(flow.source_id, events[at].destination)
-            elif flow.destination_id and _WORLD in flow.source_labels:
+            elif (flow.destination_id or flow.destination_identity == _HOST) and _WORLD in flow.source_labels:
                 field, records = "source_names", self._records(flow.destination_id, events[at].source)
             else:
                 continue

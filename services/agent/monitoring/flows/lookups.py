@@ -10,6 +10,7 @@ from typing import Final
 from cilia.abi.enums import DropReason, Hook, HopBits, PolicyDirection
 from cilia.abi.structs import Event
 from cilia.contracts.flow_events import UNASSIGNED, labels_in_flows
+from cilia.contracts.host_policy import NO_VERSION
 from cilia.contracts.identities import PREFIX_SCOPE, Reserved, is_pod, is_remote_node, prefix_range
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import cluster_label
@@ -95,6 +96,8 @@ class NameLookup:
         self._cidrs = PrefixLabels(prefixes)
         self._networks: list[range] = []
         self._is_dual_stack = False
+        self.host_version: Callable[[], Identity] = lambda: NO_VERSION
+        """Returns the version of the host policy that the node enforces."""
 
     async def sync_pods(self, events: Sequence[Event]) -> int:
         """Wait for pod changes that preceded events; return a number that changes with any pod."""
@@ -257,6 +260,8 @@ class NameLookup:
             return None
         egress = event.direction == PolicyDirection.EGRESS
         identity = Identity(event.identity[egress == bool(event.is_reply)])  # egress is the initiator's
+        if identity == Reserved.HOST and (version := self.host_version()):
+            return Subject(version, egress, 0)
         return Subject(identity, egress, self._in_force(identity))
 
 

@@ -5,6 +5,7 @@ from typing import Final
 from cilia.abi.enums import EventKind, MatchBits, PolicyDirection, PolicyShape
 from cilia.abi.structs import Event
 from cilia.contracts.flow_events import PolicyMatch
+from cilia.contracts.identities import Reserved
 
 _MATCHES: Final[dict[int, tuple[PolicyMatch, PolicyMatch]]] = {
     MatchBits.NO_RULE: (PolicyMatch.NONE, PolicyMatch.NONE),
@@ -28,6 +29,12 @@ def split_by_direction(event: Event) -> tuple[Event, ...]:
         audited=bool(egress & MatchBits.AUDITED),
     )
     return event._replace(audited=bool(ingress & MatchBits.AUDITED)), passed
+
+
+def is_host_verdict(event: Event) -> bool:
+    """Return True if the node's host policy decided an event."""
+    subject = (event.direction == PolicyDirection.EGRESS) == bool(event.is_reply)
+    return event.identity[subject] == Reserved.HOST and bool(event.match[event.direction])
 
 
 def match_of(event: Event) -> PolicyMatch:

@@ -13,7 +13,7 @@ from cilia.concurrency.time_slice import run_sliced
 from cilia.contracts import flow_events
 from cilia.contracts.agent import LoopStatus
 from cilia.contracts.flow_events import AgentRun, Flow, FlowStatus, RecalledFlows, RecallFlows
-from cilia.contracts.ids import EndpointId
+from cilia.contracts.ids import EndpointId, Identity
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import ONE_SHARD
 from cilia.datapath.dns_cache import DnsCaches, LearntAddress
@@ -41,6 +41,9 @@ from services.agent.pods.endpoint.store import Endpoints
 from services.agent.security.policy.reconciler import PolicyReconciler
 from services.agent.subsystem import Subsystem
 
+HOST_DNS_KEY = 1
+"""The node's own DNS records are stored under the index of the loopback device."""
+
 
 class FlowSubsystem(Subsystem):
     """Connects the event ring buffers to observers, metrics, recent flows and the recorder."""
@@ -61,7 +64,7 @@ class FlowSubsystem(Subsystem):
         self._dns_counters = self.own(kernel.objects.per_cpu_map(DNS_METRICS))
         self._endpoints = endpoints
         self._node = node
-        lookup = NameLookup(
+        lookup = self._lookup = NameLookup(
             endpoints,
             node.directory,
             pools=lambda: node.tables.pools.rows(ONE_SHARD).values(),
@@ -105,6 +108,10 @@ class FlowSubsystem(Subsystem):
         if self._has_metrics:
             self._reader.sinks.subscribe(self._metrics.add)
 
+    def follow_host(self, subject: Callable[[], Identity]) -> None:
+        """Take the policies behind the node's default deny from the host version it enforces."""
+        self._lookup.host_version = subject
+
     def warnings(self) -> Iterable[str]:
         """Return a warning while a DNS server under a DNS rule is silent."""
         yield self._reader.unanswered.warning(time.monotonic_ns(), self._dns_caches.count_unanswered)
@@ -124,6 +131,8 @@ class FlowSubsystem(Subsystem):
         return DnsSource(self._dns_ring, self._dns_cache_reader, unreported)
 
     def _dns_cache_reader(self, endpoint: int) -> Callable[[bytes], list[LearntAddress]]:
+        if not endpoint:
+            return self._dns_caches.reader(HOST_DNS_KEY)
         pod = self._endpoints.get(EndpointId(endpoint))
         return self._dns_caches.reader(pod.ifindex) if pod else lambda _: []
 
